@@ -64,7 +64,7 @@ type Task struct {
 	// Interval is the minimum time between two starts, at least one second. A due task starts after the agent's next
 	// decision, which is up to loop_wait later.
 	Interval time.Duration
-	// Timeout limits one run.
+	// Timeout limits one run. The default is one minute.
 	Timeout time.Duration
 	// LeaderOnly skips the task on other members and cancels a run when the leader lease ends.
 	LeaderOnly bool

@@ -1,8 +1,12 @@
 package feature
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"maps"
+	"math"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,6 +19,8 @@ import (
 const (
 	// minInterval limits how often a task can wake the decision loop, which the end of each run does.
 	minInterval = time.Second
+	// defaultTimeout applies to a task without a timeout, whose context would otherwise expire before each run.
+	defaultTimeout = time.Minute
 	// The delay before a service is restarted doubles from minBackoff to maxBackoff.
 	minBackoff = time.Second
 	maxBackoff = 30 * time.Second
@@ -91,7 +97,8 @@ func (h *Host) Isolate(t Task) IsolatedTask {
 		}
 	}
 	return IsolatedTask{
-		Name: t.Name, Interval: max(t.Interval, minInterval), Timeout: t.Timeout, LeaderOnly: t.LeaderOnly, Run: run,
+		Name: t.Name, Interval: max(t.Interval, minInterval), Timeout: cmp.Or(t.Timeout, defaultTimeout),
+		LeaderOnly: t.LeaderOnly, Run: run,
 	}
 }
 
@@ -110,7 +117,15 @@ type prefixedReporter struct {
 
 func (r prefixedReporter) Clear(source string) { r.next.Clear(r.prefix + source) }
 
+// Set copies the measurements, because a write to the map while the REST API encodes it would crash the agent. It omits
+// NaN and infinity, which JSON cannot represent and which would make /pgha/status and /pgha/why fail.
 func (r prefixedReporter) Set(source string, problems ...problem.Problem) {
+	problems = slices.Clone(problems)
+	for i := range problems {
+		fields := maps.Clone(problems[i].Fields)
+		maps.DeleteFunc(fields, func(_ string, v float64) bool { return math.IsNaN(v) || math.IsInf(v, 0) })
+		problems[i].Fields = fields
+	}
 	r.next.Set(r.prefix+source, problems...)
 }
 

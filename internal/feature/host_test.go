@@ -3,6 +3,8 @@ package feature
 import (
 	"context"
 	"errors"
+	"maps"
+	"math"
 	"runtime"
 	"slices"
 	"sync/atomic"
@@ -194,4 +196,24 @@ func TestEnv_ProblemSourcesArePrivate(t *testing.T) {
 	a.wantProblems(t, "repository_full")
 	a.envFor("backup").Problems.Clear("disk")
 	a.wantProblems(t)
+}
+
+func TestEnv_ProblemFieldsAreCopiedAndFinite(t *testing.T) {
+	a := newAgent(t, newStore(), "a")
+	fields := map[string]float64{"files": 1, "ratio": math.NaN(), "remaining_seconds": math.Inf(1)}
+	a.envFor("backup").Problems.Set("disk", problem.Problem{Code: "repository_full", Fields: fields})
+	fields["files"] = 2
+	got, want := a.problems["feature backup: disk"][0].Fields, map[string]float64{"files": 1}
+	if !maps.Equal(got, want) {
+		t.Errorf("got fields %v, want %v", got, want)
+	}
+}
+
+func TestTask_TimeoutHasDefault(t *testing.T) {
+	a := newAgent(t, newStore(), "a")
+	for given, want := range map[time.Duration]time.Duration{0: time.Minute, time.Second: time.Second} {
+		if got := a.Isolate(Task{Name: "check", Timeout: given}).Timeout; got != want {
+			t.Errorf("timeout %s: got %s, want %s", given, got, want)
+		}
+	}
 }

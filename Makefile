@@ -233,7 +233,7 @@ check-gen: ## Fail if a generated file differs from what the code generates
 .PHONY: docs
 docs: ## Build the documentation site in dist/site; fail on broken links
 	@tools/deps.sh docs >/dev/null
-	@$(STAGE) docs mkdocs build --quiet --strict
+	@$(STAGE) docs mkdocs build --strict
 	@$(STAGE) docs-links go test ./internal -run '^TestDocs_'
 
 .PHONY: fuzz

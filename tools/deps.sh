@@ -60,7 +60,7 @@ procps|pgrep|finding the processes of a node
 # Packages for `tools/deps.sh docs`, which needs no others.
 readonly DOCS='
 mkdocs|mkdocs|building the documentation site
-mkdocs-material|/usr/share/doc/mkdocs-material|its theme
+mkdocs-material|/usr/share/mkdocs/themes/material|its theme
 python3-pymdownx|/usr/lib/python3/dist-packages/pymdownx|its Markdown extensions
 '
 readonly GO_MINIMUM=1.26

@@ -1,10 +1,11 @@
-// Package agent is the machine round a member (internal/member): it observes the store, the local server, the
-// peers and the clock, keeps in order what no decision asks for, and tells people. It decides nothing itself about
-// who may write: every step towards a writable server goes through a plan of the core and the fencer's armed deadline.
+// Package agent connects a member (internal/member) to its environment. It observes the store, the local server, the
+// peers and the clock, runs background tasks, and reports status and problems. It never decides which server may accept
+// writes: every step toward a writable server requires a plan from the election package and a deadline armed in the
+// fencer.
 //
-// One goroutine decides, one keeps the lease, one watches the store, one observes the local server, one owns the
-// fencer's connection, one asks the leader whether it is there; a job has a goroutine of its own. They share the
-// facts (server.Facts), each under its one lock, and have the member decide anew when something changed.
+// Separate goroutines run the decision loop, renew the lease, watch the store, observe the local server, own the fencer
+// connection and send heartbeats to the leader. Each job also has a goroutine. They share server.Facts, which one lock
+// protects, and wake the decision loop after a change.
 package agent
 
 import (
@@ -35,10 +36,10 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// storeCall bounds one short write to the store. It moves no line of the lease.
+// storeTimeout limits one short write to the store. It does not affect any lease deadline.
 const storeCall = member.StoreCall
 
-// Options are the parts an agent is made of.
+// Options holds the dependencies of an Agent.
 type Options struct {
 	Config      *config.Config
 	Store       dcs.Store
@@ -49,24 +50,24 @@ type Options struct {
 	Log         *zap.Logger
 	Version     string
 	Incarnation string
-	// Clock is that of the lease; nil: CLOCK_BOOTTIME.
+	// Clock is the lease clock. If nil, CLOCK_BOOTTIME is used.
 	Clock func() election.Instant
-	// Reload reads the node-local configuration again.
+	// Reload rereads the local configuration file.
 	Reload func() (*config.Config, error)
 	// MoveEtcd, if set, moves the leadership of an embedded etcd off this node.
 	MoveEtcd func(context.Context) error
 }
 
-// Agent is one member's agent.
+// Agent runs one cluster member.
 type Agent struct {
 	opt   Options
 	world host.Runtime
-	// endLife ends the world's life.
+	// cancelRuntime cancels the context of runtime.
 	endLife context.CancelFunc
 	store   dcs.Store
 	pg      *postgres.Server
 
-	// m carries out what concerns leading; the rest of this package is the machine round it.
+	// m executes everything that concerns leadership. The rest of this package supports it.
 	m     *member.Member
 	facts server.Facts
 
@@ -87,14 +88,14 @@ type Agent struct {
 
 	published atomic.Pointer[publication]
 
-	// settled is closed when it is known whether the fencer's token is still a leader lease.
+	// settled is closed once the agent has determined whether the fencer's token is still a valid leader lease.
 	settled chan struct{}
 }
 
-// New wires an agent. Nothing runs yet.
+// New returns an Agent with its saved state restored. Call Run to start it.
 func New(o Options) (*Agent, error) {
 	if o.Config == nil || o.Store == nil || o.Postgres == nil || o.Log == nil {
-		return nil, errors.New("agent: configuration, store, server and logger are needed")
+		return nil, errors.New("could not create agent: Config, Store, Postgres and Log are required")
 	}
 	a := assemble(context.Background(), o)
 	a.server.Restore(o.Config)
@@ -103,7 +104,7 @@ func New(o Options) (*Agent, error) {
 	return a, nil
 }
 
-// assemble is an agent that has read nothing yet.
+// assemble connects the components of an Agent without reading any saved state.
 func assemble(ctx context.Context, o Options) *Agent {
 	if o.Clock == nil {
 		o.Clock = fencer.Now
@@ -132,7 +133,8 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.namesakes = &namesakes{
 		Tracker: a.Tracker, client: o.Peers, name: o.Config.Name, incarnation: o.Incarnation,
 		written: a.facts.MemberKeyRevision, giveWay: a.facts.StopUnlessPaused,
-		leads: func() bool { own, _ := a.m.LeaderLease(); return own.Held() && a.Now() < own.ExpiresAt() }, // a machine that slept holds one that is over
+		// the lease may have expired while the host was suspended
+		leads: func() bool { own, _ := a.m.LeaderLease(); return own.Held() && a.Now() < own.ExpiresAt() },
 	}
 	a.declared = &declared{Tracker: a.Tracker, settings: a.facts.CurrentSettings, snapshot: a.facts.StoreSnapshot, store: a.storeConfig}
 	people := &people{Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish}
@@ -143,7 +145,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
 	people.metrics = a.metrics
 	if o.Registry != nil {
-		_ = o.Registry.Register(newProblemCollector(a.exportedProblems)) // see newMetrics about the error
+		_ = o.Registry.Register(newProblemCollector(a.exportedProblems)) // newMetrics explains why the error is ignored
 	}
 	a.server.Attach(a.m, a.metrics)
 	a.peers.SilentLeader, a.peers.Heartbeat.Heard = a.m.SilentLeader, a.m.Heard
@@ -154,8 +156,8 @@ func assemble(ctx context.Context, o Options) *Agent {
 	return a
 }
 
-// Run blocks until ctx ends, or until an orderly stop (Stop) has brought the server down. The
-// server and the fencer are left as they are when ctx ends.
+// Run blocks until ctx is canceled or a graceful stop (see Stop) has shut down the server. Canceling ctx leaves the
+// server and the fencer running.
 func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -178,7 +180,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	return err
 }
 
-// afterFencer does something once the fencer has been reached.
+// afterFencer calls do after the first successful connection to the fencer.
 func (a *Agent) afterFencer(ctx context.Context, do func(context.Context) error) error {
 	select {
 	case <-ctx.Done():
@@ -192,19 +194,19 @@ func (a *Agent) keepLease(ctx context.Context) error {
 	return a.m.KeepLease(ctx, func() { close(a.settled) })
 }
 
-// errStopped ends Run after an orderly stop.
+// errStopped makes Run return after a graceful stop.
 var errStopped = errors.New("stopped")
 
-// Stop asks for an orderly stop: the server is shut down, the leader key released, then Run ends.
+// Stop requests a graceful stop: the agent shuts down the server and releases the leader key, and then Run returns.
 func (a *Agent) Stop() {
 	a.facts.With(func(f *server.Facts) { f.RequestStop(f.Clock()) })
 	a.poke()
 }
 
-// ReloadNow reads the node-local configuration again and applies it.
+// ReloadNow rereads and applies the local configuration file. On error the previous configuration remains in effect.
 func (a *Agent) ReloadNow() error {
 	if a.opt.Reload == nil {
-		return errors.New("reload: not available")
+		return errors.New("could not reload the configuration: this agent does not support reloading")
 	}
 	c, err := a.opt.Reload()
 	if err != nil {
@@ -212,7 +214,7 @@ func (a *Agent) ReloadNow() error {
 			"could not reload the configuration file, so the previous settings remain: %s",
 			strings.ReplaceAll(err.Error(), "\n", "; ")).
 			WithRemedy("correct the file and run pghactl reload"))
-		return fmt.Errorf("reload: the old configuration stays: %w", err)
+		return fmt.Errorf("could not reload the configuration file, so the previous settings remain in effect: %w", err)
 	}
 	a.facts.Reload(c)
 	a.tellConfig(c)
@@ -220,13 +222,13 @@ func (a *Agent) ReloadNow() error {
 	return nil
 }
 
-// poke has the member decide anew. It never blocks.
+// wake triggers the decision loop. It never blocks.
 func (a *Agent) poke() { a.m.News() }
 
-// The agent looks on when its member decides, and does what is to be done besides.
+// The member calls the agent's hooks in every iteration of the decision loop.
 var _ member.Upkeep = (*Agent)(nil)
 
-// Decided tells people of a plan.
+// Decided reports a plan in the log, the journal and the callbacks before the member executes it.
 func (a *Agent) Decided(v *election.View, p *election.Plan) {
 	a.watchClock()
 	a.note(v, *p)
@@ -235,14 +237,15 @@ func (a *Agent) Decided(v *election.View, p *election.Plan) {
 	a.tasks.Begin(v, true)
 }
 
-// Begun keeps the rest in order, and says whether this life of the agent is over.
+// Started runs after the member has started a plan. It reconciles background state and returns the time until the next
+// scheduled restart (0 if none). A non-nil error makes the agent exit.
 func (a *Agent) Begun(ctx context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
 	a.tend(v)
 	a.metrics.loop(a.Now()-v.Now, p.Actions)
 	return a.restarts.until(time.Now()), a.ends(ctx, v, *p)
 }
 
-// tend looks after what changes with the facts, and begins what else is due.
+// reconcile updates the problems and callbacks that depend on v, and starts the tasks that are due.
 func (a *Agent) tend(v *election.View) {
 	a.server.ReportSlots(v)
 	a.scripts.Notify(a.scripts.FoundRunning(v)...)
@@ -251,7 +254,7 @@ func (a *Agent) tend(v *election.View) {
 	a.tasks.Begin(v, false)
 }
 
-// lastWord publishes the stopped state; the key stays until its lease runs out (row H-233).
+// publishStopped publishes the stopped state. The member key remains until its lease expires (row H-233).
 func (a *Agent) lastWord(ctx context.Context, v *election.View) {
 	silent := false
 	a.facts.With(func(f *server.Facts) { silent = f.StoreErr != "" })
@@ -262,14 +265,14 @@ func (a *Agent) lastWord(ctx context.Context, v *election.View) {
 	defer cancel()
 	value := dcs.EncodeMember(a.memberData(a.State(), v))
 	if _, err := a.store.Apply(wctx, dcs.PutMember(v.Self.Name, v.Lease, value)); err != nil {
-		a.Log.Warn("stopped state not published", zap.Error(err))
+		a.Log.Warn("could not publish the stopped state to etcd", zap.Error(err))
 	}
 }
 
-// etcdEvery is how often a leader looks whether etcd's leadership is on its own node.
+// etcdLeaderCheckInterval is how often the leader checks whether the etcd leader is on the same node.
 const etcdEvery = 30 * time.Second
 
-// note remembers and logs a decision, once per change.
+// recordDecision adds a decision to the journal and the log, unless it repeats the previous one.
 func (a *Agent) note(v *election.View, p election.Plan) {
 	if !a.Journal.Add(v, p) {
 		return
@@ -289,7 +292,7 @@ func (a *Agent) note(v *election.View, p election.Plan) {
 	switch {
 	case p.Rule == "guard.refused":
 		a.metrics.GuardRefused()
-		a.Log.Error("plan refused by the guard", fields...)
+		a.Log.Error("safety guard rejected the agent's plan; this is a bug in pgha, please report it", fields...)
 	case p.Trouble:
 		a.Log.Warn("decision changed", fields...)
 	default:
@@ -297,12 +300,12 @@ func (a *Agent) note(v *election.View, p election.Plan) {
 	}
 }
 
-// view is what a decision would be made of at this moment.
+// view returns the current input of the decision rules.
 func (a *Agent) view() *election.View {
 	v := new(election.View)
 	a.m.View(v)
 	return v
 }
 
-// name is this member's.
+// name returns the member name.
 func (a *Agent) name() string { return a.opt.Config.Name }

@@ -20,7 +20,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// idle is member a, of which nothing runs. It has no store, no server and no fencer, and no peers unless the options say so.
+// newIdleAgent returns an agent named "a" that is not running. It has no store, server, fencer or peers unless o
+// provides them.
 func idle(t *testing.T, o Options) *Agent {
 	t.Helper()
 	if o.Config == nil {
@@ -40,8 +41,8 @@ func idle(t *testing.T, o Options) *Agent {
 	return a
 }
 
-// Whoever started the agent ends it if it shows no sign of life: within 8 s where the ttl is 3 s.
-func TestAnAgentThatWaitsForScriptsShowsThatItLives(t *testing.T) {
+// The supervisor kills an agent whose loop appears to hang: within 8 s if ttl is 3 s.
+func TestLiveness_ReportedWhileWaitingForCallbacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := idle(t, Options{})
 		a.scripts.Commands = func() config.Callbacks { return config.Callbacks{OnStop: "hang"} }
@@ -51,20 +52,21 @@ func TestAnAgentThatWaitsForScriptsShowsThatItLives(t *testing.T) {
 		begun := time.Now()
 		a.scripts.Await(t.Context(), a.alive)
 		if took := time.Since(begun); took != callback.ShutdownTimeout || a.State().NextLoop < a.Now() {
-			t.Errorf("waited for %s, want %s; its loop seems to live: %t", took, callback.ShutdownTimeout, a.State().NextLoop >= a.Now())
+			t.Errorf("waited for %s, want %s; loop reported as alive: %t, want true", took, callback.ShutdownTimeout, a.State().NextLoop >= a.Now())
 		}
 	})
 }
 
-// silentFencer answers nothing.
+// unresponsiveFencer fails every state request.
 type silentFencer struct{ member.FencerClient }
 
 func (silentFencer) State(context.Context) (fencer.State, error) {
 	return fencer.State{}, errors.New("no response")
 }
 
-// A voter without a known copy of the data is none: the leader would do without it from one moment to the next.
-func TestAServerOnItsWayDownHasTheSameData(t *testing.T) {
+// A voter must have a known data ID. If the ID disappeared during a shutdown, the leader would drop the voter
+// immediately.
+func TestObserve_ExitingServerKeepsDataID(t *testing.T) {
 	dir := t.TempDir()
 	pg, err := postgres.New(postgres.Options{DataDir: filepath.Join(dir, "data"), StateDir: dir}, zap.NewNop())
 	if err != nil {
@@ -79,7 +81,7 @@ func TestAServerOnItsWayDownHasTheSameData(t *testing.T) {
 		return a.facts.Local
 	}
 	if l := look(); l.Server != election.ServerDying || l.DataID != "" {
-		t.Errorf("without data: %v, data %q", l.Server, l.DataID)
+		t.Errorf("empty data directory: got state %v and data ID %q, want a dying server without a data ID", l.Server, l.DataID)
 	}
 	for _, name := range []string{"PG_VERSION", "global/pg_control", "base/1", "pg_wal/1"} {
 		path := filepath.Join(dir, "data", name)
@@ -91,6 +93,6 @@ func TestAServerOnItsWayDownHasTheSameData(t *testing.T) {
 		}
 	}
 	if l := look(); l.DataID != "copy" {
-		t.Errorf("data %q", l.DataID)
+		t.Errorf("got data ID %q, want it unchanged", l.DataID)
 	}
 }

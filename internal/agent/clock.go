@@ -7,22 +7,21 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// stepAtLeast is by how much the wall clock must be set for anybody to be told.
+// minClockStep is the smallest wall clock step that is reported.
 const stepAtLeast = 2 * time.Second
 
-// wallClock notices that somebody set the time. No lease depends on that; what is scheduled does, and so do
-// people who read logs.
+// wallClock detects steps of the system clock. Leases do not depend on that clock, but schedules and log timestamps do.
 type wallClock struct {
-	ahead time.Duration // of the wall clock, against that of the lease
+	ahead time.Duration // wall clock minus lease clock
 	known bool
 }
 
-// look says by how much the clock was set since the last look; zero: it was not.
+// observe returns the size of the clock step since the previous call, or 0 if there was none.
 func (w *wallClock) look(now election.Instant, wall time.Time) time.Duration {
 	ahead := time.Duration(wall.UnixNano()) - now
 	step := ahead - w.ahead
 	if w.known && step.Abs() < stepAtLeast {
-		// A clock that is slewed must not add up to a step.
+		// Track the offset so that gradual slewing does not accumulate into a step.
 		w.ahead = ahead
 		return 0
 	}
@@ -34,13 +33,13 @@ func (w *wallClock) look(now election.Instant, wall time.Time) time.Duration {
 	return step
 }
 
-// watchClock runs with every decision.
+// detectClockStep reports a step of the system clock. It runs with every decision.
 func (a *Agent) watchClock() {
 	before := a.Now()
 	wall := time.Now()
 	now := a.Now()
 	if now-before > stepAtLeast/4 {
-		return // this process stood still between the two: they do not belong together
+		return // the process stalled between the readings, so they are not comparable
 	}
 	step := a.wall.look(now, wall)
 	if step == 0 {

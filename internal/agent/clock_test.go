@@ -5,8 +5,8 @@ import (
 	"time"
 )
 
-// A clock that is set is noticed once; one that is slewed, however far, is not.
-func TestTheWallClockIsSeenToBeSet(t *testing.T) {
+// A clock step is detected once. Slewing is never detected, regardless of its total.
+func TestWallClock_DetectsStepsButNotSlewing(t *testing.T) {
 	var w wallClock
 	start := time.Date(2031, 5, 4, 3, 2, 1, 0, time.UTC)
 	rows := []struct {
@@ -24,7 +24,7 @@ func TestTheWallClockIsSeenToBeSet(t *testing.T) {
 	}
 	for _, r := range rows {
 		if got := w.look(r.now, start.Add(r.now+r.ahead)); got != r.set {
-			t.Errorf("after %s, %s ahead: set by %s, want %s", r.now, r.ahead, got, r.set)
+			t.Errorf("at %s with offset %s: got step %s, want %s", r.now, r.ahead, got, r.set)
 		}
 	}
 }

@@ -17,21 +17,23 @@ import (
 
 const declaredTopic = "declared settings"
 
-// declared has the leader carry what the members' files declare (pgha.declared) into /config.
+// declared applies the settings in pgha.declared of the configuration files to /config. It runs on the leader.
 type declared struct {
 	*agentproblem.Tracker
 	settings func() *server.Settings
 	snapshot func() dcs.Snapshot
-	// store writes a configuration in the place of another one.
+	// store replaces the dynamic configuration before with next.
 	store func(ctx context.Context, before, next []byte, txn dcs.Txn) restapi.Reply
-	// done is the declaration that was found in force, or unusable, and the revision of /config. There is nothing to do until one of them changes.
+	// done records the last declaration that was already applied or was unusable, and the revision of /config at that
+	// time. No work is needed until one of them changes.
 	done struct {
 		declaration string
 		config      int64
 	}
 }
 
-// work is the leader's. It waits until all members that run declare the same: otherwise the next leader, whose file is an older one, would carry that back.
+// work returns the write that applies the declared settings, or nil if none is due. It waits until all running members
+// declare the same settings. Otherwise a later leader with an older file would revert them.
 func (d *declared) work(v *election.View) task.Work {
 	mine, snapshot := &d.settings().Config.Pgha, d.snapshot()
 	own := mine.DeclaredID
@@ -45,7 +47,7 @@ func (d *declared) work(v *election.View) task.Work {
 	}
 	next, changed, err := config.Declare(kv.Value, mine.Declared)
 	if err != nil || !changed {
-		d.SetProblems(declaredTopic) // what cannot be read is named already
+		d.SetProblems(declaredTopic) // a parse error has already been reported elsewhere
 		d.done.declaration, d.done.config = own, kv.ModRevision
 		return nil
 	}
@@ -69,7 +71,7 @@ func (d *declared) work(v *election.View) task.Work {
 			return errors.New(why)
 		}
 		d.SetProblems(declaredTopic)
-		d.Log.Info("the cluster's configuration says now what the files declare (pgha.declared)")
+		d.Log.Info("applied pgha.declared to the dynamic configuration")
 		return nil
 	}
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// What the files declare is carried into the cluster's configuration by the leader, once, and not while they differ.
-func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
+// The leader applies the declared settings once, and only when all members declare the same settings.
+func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	set := &server.Settings{Config: new(config.Config)}
 	set.Config.Pgha.DeclaredID, set.Config.Pgha.Declared = "one", map[string]any{"ttl": 25}
 	var stored []byte
@@ -34,7 +34,7 @@ func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
 		t.Helper()
 		do := d.work(v)
 		if (do != nil) != want || d.Has(declaredTopic) != trouble {
-			t.Errorf("%s: due %t, a problem: %t", when, do != nil, d.Has(declaredTopic))
+			t.Errorf("%s: unexpected result: due = %t, problem reported = %t", when, do != nil, d.Has(declaredTopic))
 		}
 		return do
 	}
@@ -44,9 +44,9 @@ func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
 		snapshot.KVs = append(snapshot.KVs[:1:1], dcs.KV{Key: dcs.MemberKey("b"), Value: dcs.EncodeMember(dcs.MemberData{Member: election.Member{PghaVersion: "1"}, PghaExtra: map[string]any{dcs.ExtraDeclared: id}})})
 	}
 	says("another")
-	due("another file says something else", false, true)
+	due("declarations differ", false, true)
 	says("one")
-	do := due("all say the same", true, true)
+	do := due("declarations match", true, true)
 	if do == nil {
 		return
 	}
@@ -54,20 +54,20 @@ func TestWhenDeclaredSettingsAreCarried(t *testing.T) {
 		t.Fatal(err)
 	}
 	if d, _, err := config.ParseDynamic(json.RawMessage(stored)); err != nil || d.TTL.Seconds() != 25 {
-		t.Errorf("stored %s, %v", stored, err)
+		t.Errorf("got stored configuration %s (error %v), want ttl 25", stored, err)
 	}
 	snapshot.KVs[0].Value, snapshot.KVs[0].ModRevision = stored, 6
-	due("it is in force", false, false)
+	due("already applied", false, false)
 }
 
-func TestOnlyTheLeaderCarriesDeclaredSettingsAndTellsOfThem(t *testing.T) {
+func TestDeclared_OnlyLeaderAppliesAndReports(t *testing.T) {
 	a := idle(t, Options{})
 	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks, func(u *task.Task) bool { return u.Name == "apply declared settings" })]
 	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
 		a.declared.report(problem.New(problem.DeclaredConfigNotApplied, "the files differ"))
 		a.Expire(v)
 		if leads := v.Own.Held(); u.While.Active(v) != leads || a.Has(declaredTopic) != leads {
-			t.Errorf("leads: %t, carries them: %t, tells of a problem: %t", leads, u.While.Active(v), a.Has(declaredTopic))
+			t.Errorf("leader = %t, task active = %t, problem reported = %t; want all equal", leads, u.While.Active(v), a.Has(declaredTopic))
 		}
 	}
 }

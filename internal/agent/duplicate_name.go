@@ -18,43 +18,46 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Two agents of one name would take each other's keys, slots and votes for their own (row H-002). The second is mostly a copy of a
-// machine with all that is on it, which somebody started beside the first. So whoever finds that another one bears his name, and
-// lives, gives way: when it starts, and later, too, since a machine may have been asleep when its copy took its place.
+// Two agents with the same name would mistake each other's keys, slots and votes for theirs (row H-002). The usual
+// cause is a cloned host that was started while the original is running. An agent therefore exits if it finds a live
+// agent with its name. It checks at startup and also later, because a host may have been suspended while its clone
+// replaced it.
 
-// ErrNamesake says that another agent of the same name is alive.
-var ErrNamesake = errors.New("another member of this name is running")
+// ErrDuplicateName indicates that another agent with the same member name is running.
+var ErrNamesake = errors.New("another member with this name is already running")
 
-// namesakeTime bounds the question to whoever wrote members/<own name>.
+// duplicateProbeTimeout limits the probe of the agent that wrote this member's key.
 const namesakeTime = 3 * time.Second
 
 var _ restapi.NamesakeObserver = (*Agent)(nil)
 
-// Namesake takes up that another agent of this name asked from somewhere, before it gives way.
+// DuplicateName records a probe by another agent with the same name, from the given address. It reports whether this
+// agent keeps running, in which case the other agent exits.
 func (a *Agent) Namesake(from, incarnation string) (stays bool) {
 	return a.namesakes.askedBy(from, incarnation)
 }
 
-// namesakes are other agents of this member's name.
+// duplicateNames detects other agents with this member's name and decides which agent exits.
 type namesakes struct {
 	*agentproblem.Tracker
 	client            peer.Requester
 	name, incarnation string
-	// written is the revision of the own key as this agent wrote it last, leads says that it leads.
+	// written returns the revision of this agent's last write to its member key. isLeader reports whether it holds an
+	// unexpired leader lease.
 	written func() int64
 	leads   func() bool
-	// giveWay has the agent end.
+	// stop makes the agent exit.
 	giveWay func()
 
 	mu    sync.Mutex
-	lives error            // one lives, so this one ends
-	asked int64            // the revision of the own key whose writer was asked
-	asker string           // the incarnation that asked last, until this agent has asked it in turn
-	told  election.Instant // when another one last gave way to this one
+	lives error            // non-nil once a live duplicate requires this agent to exit
+	asked int64            // revision of the member key whose writer was last probed
+	asker string           // incarnation that last probed this agent; cleared after the reverse probe
+	told  election.Instant // when a rejected duplicate was last reported
 }
 
-// refuse asks the address that members/<own name> shows. An answer by this very process, or
-// silence, is in order; an answer by anybody else is not.
+// checkAtStartup probes the API address in this member's key. It returns ErrDuplicateName if another agent with this
+// name responds, and nil if this process responds or the probe fails.
 func (n *namesakes) refuse(ctx context.Context, s dcs.Snapshot) error {
 	seen := dcs.Decode(s)
 	m, ok := seen.Member(n.name)
@@ -64,7 +67,8 @@ func (n *namesakes) refuse(ctx context.Context, s dcs.Snapshot) error {
 	return n.at(ctx, m.APIURL)
 }
 
-// at is ErrNamesake if another agent of this name answers at an address. That one shows it to its operator.
+// probe returns ErrDuplicateName if another agent with this name responds at apiURL. That agent reports the probe as a
+// problem.
 func (n *namesakes) at(ctx context.Context, apiURL string) error {
 	u, err := url.Parse(apiURL)
 	if err != nil || u.Host == "" {
@@ -75,12 +79,13 @@ func (n *namesakes) at(ctx context.Context, apiURL string) error {
 	defer cancel()
 	st, err := n.client.Peer(ctx, u.String())
 	if err != nil || st.Pgha.Incarnation == n.incarnation || st.Name != "" && st.Name != n.name {
-		return nil // whoever it was is gone
+		return nil // the writer of the key no longer runs at this address
 	}
-	return fmt.Errorf("%w: %s answers at %s; give this one another name, or stop that one", ErrNamesake, n.name, apiURL)
+	return fmt.Errorf("%w: %s responds at %s; change the name of this member or stop the other agent", ErrNamesake, n.name, apiURL)
 }
 
-// askedBy tells of another one that gives way, unless this one does already. One that finds the key of its own life before asks itself.
+// probedBy handles a probe and reports whether this agent keeps running. If so, it reports the prober as a rejected
+// duplicate. An agent that finds the key of its previous incarnation probes itself, which is not reported.
 func (n *namesakes) askedBy(from, incarnation string) (stays bool) {
 	n.mu.Lock()
 	if stays = n.lives == nil; !stays || incarnation == n.incarnation {
@@ -89,7 +94,7 @@ func (n *namesakes) askedBy(from, incarnation string) (stays bool) {
 	}
 	n.asker = incarnation
 	now := n.Clock()
-	known := n.told != 0 && now-n.told < time.Minute // a service manager starts it again and again
+	known := n.told != 0 && now-n.told < time.Minute // a service manager may restart the duplicate repeatedly
 	if !known {
 		n.told = now
 	}
@@ -103,9 +108,10 @@ func (n *namesakes) askedBy(from, incarnation string) (stays bool) {
 	return true
 }
 
-// ownKey says whether the own member key may be written, and whose it is if its writer is to be asked first. One that another life of an
-// agent wrote since is not written over before: both would find the other's, and give way. Nor is there a second address for whoever
-// leads under this name.
+// checkMemberKey reports whether this agent may write its member key, and returns the key if its writer must be probed
+// first. A key that another incarnation has written since is not overwritten before the probe, because both agents
+// would then find the other's key and exit. The key is also left unchanged while another agent is the leader under this
+// name, so that the leader has only one address.
 func (n *namesakes) ownKey(v *election.View) (may bool, ask election.Member) {
 	m, _ := v.Store.Cluster.Member(n.name)
 	written, l := n.written(), v.Store.Cluster.Leader
@@ -120,7 +126,7 @@ func (n *namesakes) ownKey(v *election.View) (may bool, ask election.Member) {
 	return false, m
 }
 
-// work asks whoever wrote the own member key, and gives way if it lives.
+// work returns a probe of the agent that overwrote this member's key, or nil if none is needed.
 func (n *namesakes) work(v *election.View) task.Work {
 	_, m := n.ownKey(v)
 	if m.Name == "" {
@@ -132,9 +138,10 @@ func (n *namesakes) work(v *election.View) task.Work {
 	}
 }
 
-// decide gives way to the writer of the own key if it lives. Where both have asked before either has decided, the greater incarnation stays.
+// resolve stops this agent if the probe of m's writer found a live duplicate. If both agents probed each other before
+// either resolved the conflict, the one with the greater incarnation keeps running.
 func (n *namesakes) decide(m election.Member, lives error) {
-	leads := n.leads() // the other finds the key of a leader, and gives way
+	leads := n.leads() // the duplicate will see the leader key and exit
 	n.mu.Lock()
 	if leads || n.asker != "" && n.asker == m.Incarnation && n.incarnation > m.Incarnation {
 		lives = nil
@@ -146,14 +153,15 @@ func (n *namesakes) decide(m election.Member, lives error) {
 	}
 }
 
-// found is ErrNamesake once this agent has to give way.
+// err returns ErrDuplicateName once this agent must exit, and nil otherwise.
 func (n *namesakes) found() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.lives
 }
 
-// ends says why the agent's life is over: it was told to stop and has, or gave way to a namesake. Nil: it is not.
+// exitReason returns errStopped after a requested stop has completed, ErrDuplicateName if the agent exits because of a
+// duplicate, and nil if it keeps running.
 func (a *Agent) ends(ctx context.Context, v *election.View, p election.Plan) error {
 	namesake := a.namesakes.found()
 	if namesake != nil && v.Policy.Pause {

@@ -16,8 +16,9 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// A machine was copied with all that is on it, and both run. One of the two gives way, whichever came first, and never who leads.
-func TestOneOfTwoNamesakesGivesWay(t *testing.T) {
+// A host and its clone are both running. One agent exits, regardless of which started first, and it is never the
+// leader.
+func TestDuplicateName_OneAgentExits(t *testing.T) {
 	answers := func(name, life string) string {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"state":"running","patroni":{"name":"`+name+`"},"pgha":{"version":"1","incarnation":"`+life+`"}}`)
@@ -39,17 +40,17 @@ func TestOneOfTwoNamesakesGivesWay(t *testing.T) {
 		key           election.Member
 		leads         bool
 		leader        election.Leader
-		yields, signs bool // in the end
+		yields, signs bool // expected after the probe
 	}{
-		{name: "the own key", key: wrote("own", silent.URL), signs: true},
+		{name: "key written by this agent", key: wrote("own", silent.URL), signs: true},
 		{name: "no key", signs: true},
-		{name: "another one lives", key: wrote("other", answers("a", "other")), yields: true},
-		{name: "a Patroni of that name lives", key: wrote("", answers("a", "")), yields: true},
-		{name: "this one leads", key: wrote("other", answers("a", "other")), leads: true, signs: true},
-		{name: "its writer is gone", key: wrote("other", silent.URL), signs: true},
-		{name: "another member has the address by now", key: wrote("other", answers("b", "other")), signs: true},
-		{name: "the copy gives this one's address for its own", key: wrote("other", answers("a", "own")), signs: true},
-		{name: "a namesake leads, and is silent", leader: election.Leader{Present: true, Name: "a", Lease: 5}},
+		{name: "duplicate is running", key: wrote("other", answers("a", "other")), yields: true},
+		{name: "Patroni with the same name is running", key: wrote("", answers("a", "")), yields: true},
+		{name: "this agent is the leader", key: wrote("other", answers("a", "other")), leads: true, signs: true},
+		{name: "writer of the key is unreachable", key: wrote("other", silent.URL), signs: true},
+		{name: "address now belongs to another member", key: wrote("other", answers("b", "other")), signs: true},
+		{name: "clone publishes this agent's address", key: wrote("other", answers("a", "own")), signs: true},
+		{name: "unreachable duplicate is the leader", leader: election.Leader{Present: true, Name: "a", Lease: 5}},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			ends := false
@@ -64,50 +65,50 @@ func TestOneOfTwoNamesakesGivesWay(t *testing.T) {
 			}
 			foreign := tc.key.Incarnation != "own" && tc.key.Name != ""
 			if signs, _ := n.ownKey(&v); signs != (tc.signs && !foreign) {
-				t.Errorf("before its writer was asked, the key may be written: %t", signs)
+				t.Errorf("before the probe: unexpected mayWrite = %t", signs)
 			}
 			if ask := n.work(&v); (ask != nil) != foreign {
-				t.Errorf("its writer is asked: %t", ask != nil)
+				t.Errorf("unexpected probe due = %t", ask != nil)
 			} else if ask != nil {
 				_ = ask(t.Context())
 			}
 			if signs, _ := n.ownKey(&v); signs != tc.signs {
-				t.Errorf("the key may be written: %t, want %t", signs, tc.signs)
+				t.Errorf("mayWrite = %t, want %t", signs, tc.signs)
 			}
 			if gone := errors.Is(n.found(), ErrNamesake); gone != tc.yields || ends != tc.yields {
-				t.Errorf("gives way: %v, has the agent end: %t; want %t", n.found(), ends, tc.yields)
+				t.Errorf("got error %v and stopped = %t, want exit = %t", n.found(), ends, tc.yields)
 			}
 			if tc.key.Name == "" {
 				return
 			}
-			// The same at the start, when nobody leads by this agent's word yet.
+			// Repeat the check at startup, when this agent cannot be the leader yet.
 			s := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.MemberKey("a"), Value: dcs.EncodeMember(dcs.MemberData{Member: election.Member{APIURL: tc.key.APIURL, PghaVersion: "1", Incarnation: tc.key.Incarnation}})}}}
 			if err := n.refuse(t.Context(), s); errors.Is(err, ErrNamesake) != (tc.yields || tc.leads) {
-				t.Errorf("at the start: %v", err)
+				t.Errorf("at startup: unexpected result %v", err)
 			}
 		})
 	}
 }
 
-// The one that stays tells its operator, who would otherwise have to look at the log of the other.
-func TestANamesakeIsToldOfOnce(t *testing.T) {
+// The surviving agent reports the duplicate, which would otherwise appear only in the duplicate's log.
+func TestDuplicateName_ReportedOnce(t *testing.T) {
 	n := &namesakes{Tracker: agenttest.Tracker(), name: "a", incarnation: "own"}
-	n.askedBy("10.0.0.1", "own") // it found the key of its life before
+	n.askedBy("10.0.0.1", "own") // the agent found the key of its previous incarnation
 	if got := problem.Strings(n.Problems()); len(got) != 0 {
-		t.Errorf("this agent takes itself for another: %q", got)
+		t.Errorf("agent reported itself as a duplicate: %q", got)
 	}
-	for range 3 { // its service manager starts it again and again
+	for range 3 { // a service manager restarts the duplicate repeatedly
 		n.askedBy("10.0.0.9", "other")
 	}
 	got := problem.Strings(n.Problems())
 	if len(got) != 1 || !strings.Contains(got[0], "also uses the member name a ") || !strings.Contains(got[0], "10.0.0.9") {
-		t.Errorf("got %q", got)
+		t.Errorf("got %q, want one problem with the name and address of the duplicate", got)
 	}
 }
 
-// Each wrote over the other's key, and both asked at their heartbeat: both ended.
-func TestOfTwoNamesakesThatAskEachOtherOneStays(t *testing.T) {
-	// A capital: that one's question arrives. A small letter: it has the answer, and decides.
+// Regression test: each agent overwrote the other's key, both probed at the same time, and both exited.
+func TestDuplicateName_MutualProbesLeaveOneAgent(t *testing.T) {
+	// An uppercase letter is the arrival of that agent's probe. A lowercase letter is its handling of the response.
 	for _, order := range []string{"AaBb", "BbAa", "ABab", "ABba", "BAab", "BAba"} {
 		agents := map[rune]*namesakes{}
 		lives, ended := map[rune]error{}, 0
@@ -125,7 +126,7 @@ func TestOfTwoNamesakesThatAskEachOtherOneStays(t *testing.T) {
 			}
 		}
 		if ended != 1 {
-			t.Errorf("%s: %d give way", order, ended)
+			t.Errorf("order %s: %d agents exited, want 1", order, ended)
 		}
 	}
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
-// failsafeCall is what this leader says when it asks for promises.
+// failsafeCall builds the request with which the leader collects failsafe promises.
 func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.FailsafeCall) {
 	a.facts.With(func(f *server.Facts) {
 		call = client.FailsafeCall{
@@ -35,11 +35,12 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 	return call
 }
 
-// hearMembers takes up how far the members are that promised. Their keys do not say it now.
+// recordMemberPositions records the WAL positions in failsafe responses, because the member keys are not updated while
+// the store is unreachable.
 func hearMembers(f *server.Facts, answers []client.FailsafeAnswer) {
 	f.Lock()
 	defer f.Unlock()
-	members := slices.Clone(f.Known.Cluster.Members) // decisions refer to those before
+	members := slices.Clone(f.Known.Cluster.Members) // earlier views still refer to the old slice
 	for i := range members {
 		for _, got := range answers {
 			if got.Name == members[i].Name {
@@ -50,12 +51,12 @@ func hearMembers(f *server.Facts, answers []client.FailsafeAnswer) {
 	f.Known.Cluster.Members = members
 }
 
-// Failsafe answers a primary that cannot reach the store: it may go on if this member promises not to race
-// for as long as it relies on that.
+// Failsafe handles a request from a primary that cannot reach the store. The primary may keep running if this member
+// promises not to enter the leader race for as long as the primary relies on the promise.
 func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (reply restapi.Reply, lsn election.LSN) {
 	if name, scope := a.name(), a.facts.CurrentSettings().Config.Scope; req.To != "" && req.To != name || req.Scope != "" && req.Scope != scope {
-		// The caller has an old address: its word would count as that of the member that it means.
-		return restapi.Refused(http.StatusServiceUnavailable, fmt.Sprintf("this is %s of %s", name, scope)), 0
+		// The caller used a stale address and would attribute the response to a different member.
+		return restapi.Refused(http.StatusServiceUnavailable, fmt.Sprintf("request reached the wrong member: this is member %s of cluster %s", name, scope)), 0
 	}
 	v, why := a.m.Promise(ctx, req.Name, req.ReceivedAt, req.TTL)
 	switch {
@@ -64,7 +65,7 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 	case !v.Policy.FailsafeMode && len(v.Store.Cluster.Failsafe) == 0:
 		return restapi.FailsafeOff(), 0
 	case why != "":
-		a.Log.Warn("failsafe: no promise given", zap.String("to", req.Name), zap.String("why", why))
+		a.Log.Warn("refused the primary's failsafe request", zap.String("to", req.Name), zap.String("why", why))
 		return restapi.Refused(http.StatusServiceUnavailable, why), 0
 	}
 	if v.Local.Role == election.RoleStandby {
@@ -74,8 +75,8 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 	return restapi.FailsafeAccepted(), lsn
 }
 
-// hearSlots takes up how far the users of the leader's slots are while the store does not say it (row R-110). Its next news replaces that.
-// Callers hold the facts.
+// recordSlotPositions records the leader's slot positions while the store is unreachable (row R-110). The next update
+// from the store replaces them. The caller must hold the lock of f.
 func hearSlots(f *server.Facts, said map[string]election.LSN) {
 	if len(said) == 0 {
 		return

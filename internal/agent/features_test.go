@@ -37,7 +37,7 @@ func TestAddTask_FaultyFeaturesDoNotBlockScheduler(t *testing.T) {
 			time.Sleep(time.Second)
 			a.tasks.Begin(&election.View{}, false)
 		}
-		a.world.Wait() // the exit of the agent does not wait for the task that hangs
+		a.world.Wait() // shutdown does not wait for the hanging task
 		var failed []string
 		for _, s := range a.tasks.State() {
 			if s.Failure != "" {
@@ -68,7 +68,7 @@ func TestWatchStore_SkipsOperationRecords(t *testing.T) {
 			}
 			synctest.Wait()
 			if seen := a.view().Store.Revision == res.Revision; seen != c.seen {
-				t.Errorf("a write of %s reached the member: %t", c.key, seen)
+				t.Errorf("write of %s: unexpected forwarded to the member = %t", c.key, seen)
 			}
 		}
 	})

@@ -11,14 +11,14 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// heartbeat is the last line of that kind.
+// heartbeatLog holds the most recent heartbeat log line.
 type heartbeat struct {
 	said string
 	at   election.Instant
 }
 
-// sayHeartbeat logs how this member is in Patroni's words (row H-008), once in a loop_wait and whenever that changes: there are alerts that
-// look for these lines, or for their absence.
+// logHeartbeat logs the member's status in Patroni's wording (row H-008), once per loop_wait and on every change.
+// Existing alerts match these lines or their absence.
 func (a *Agent) sayHeartbeat(v *election.View, p *election.Plan) {
 	say, once, away := false, false, false
 	a.facts.With(func(f *server.Facts) {
@@ -67,7 +67,7 @@ func heartbeatWords(v *election.View, p *election.Plan, away bool) string {
 	return words
 }
 
-// plans says that a plan has an action of this kind.
+// hasAction reports whether p contains an action of type T.
 func plans[T election.Action](p *election.Plan) bool {
 	return slices.ContainsFunc(p.Actions, func(act election.Action) bool { _, is := act.(T); return is })
 }

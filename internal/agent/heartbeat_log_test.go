@@ -11,7 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-func TestHeartbeatsHaveTheWordsThatAlertsLookFor(t *testing.T) {
+func TestHeartbeatMessage_MatchesPatroni(t *testing.T) {
 	leader := election.View{Self: election.Self{Name: "a"}, Own: election.Own{Revision: 1, Lease: 1}}
 	leader.Store.Cluster.Leader.Name = "a"
 	leader.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
@@ -21,7 +21,7 @@ func TestHeartbeatsHaveTheWordsThatAlertsLookFor(t *testing.T) {
 	paused.Policy.Pause = true
 	copies.Policy.StandbyCluster, copies.Local.Role, remote.Policy.StandbyCluster = true, election.RoleStandby, true
 	busy.Job.Kind = election.JobPromote
-	reason := election.Plan{Reason: "asking the others"}
+	reason := election.Plan{Reason: "probing the other members"}
 	alone := standby
 	alone.Store.Cluster.Leader.Name = ""
 	for _, test := range []struct {
@@ -40,17 +40,17 @@ func TestHeartbeatsHaveTheWordsThatAlertsLookFor(t *testing.T) {
 		{leader, election.Demote{}, false, "demoting self because I do not have the lock and I was a leader"},
 		{leader, election.Demote{}, true, "demoted self because DCS is not accessible and I was a leader"},
 		{standby, nil, true, "DCS is not accessible"},
-		{alone, nil, false, "asking the others"},
+		{alone, nil, false, "probing the other members"},
 	} {
 		plan := reason
 		plan.Actions = []election.Action{test.act}
 		if got := heartbeatWords(&test.view, &plan, test.away); got != test.want {
-			t.Errorf("%q, want %q", got, test.want)
+			t.Errorf("got %q, want %q", got, test.want)
 		}
 	}
 }
 
-func TestHeartbeatsAreSaidOnceInALoopWait(t *testing.T) {
+func TestLogHeartbeat_OncePerLoopWait(t *testing.T) {
 	for _, test := range []struct {
 		say, once bool
 		want      int
@@ -60,12 +60,12 @@ func TestHeartbeatsAreSaidOnceInALoopWait(t *testing.T) {
 		a.facts.Config.Pgha.HeartbeatLog, a.facts.Config.Log.DeduplicateHeartbeatLogs = test.say, test.once
 		v := election.View{Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, Own: election.Own{Revision: 1, Lease: 1}}
 		v.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
-		for range 9 { // it decides every second
+		for range 9 { // one decision per second
 			a.sayHeartbeat(&v, &election.Plan{})
 			v.Now += time.Second
 		}
 		if got := logs.FilterMessageSnippet("the leader with the lock").Len(); got != test.want || logs.Len() != got {
-			t.Errorf("%+v: said %d times: %v", test, got, logs.All())
+			t.Errorf("%+v: logged %d times: %v", test, got, logs.All())
 		}
 	}
 }

@@ -11,8 +11,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// metrics are pgha's own; what Patroni's dashboards expect is served by restapi. Label sets are
-// closed: rule IDs, action names, job kinds.
+// metrics holds the pgha-specific metrics; package restapi serves the Patroni-compatible ones. All label values come
+// from fixed sets: rule IDs, action names and job kinds.
 type metrics struct {
 	decisions *prometheus.CounterVec
 	actions   *prometheus.CounterVec
@@ -29,36 +29,36 @@ func newMetrics(reg prometheus.Registerer, version string, done *member.Counters
 		reg = prometheus.NewRegistry()
 	}
 	m := &metrics{
-		decisions: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_decisions_total", Help: "Changed decisions, by rule."}, []string{"rule"}),
-		actions:   prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_actions_total", Help: "Actions asked for by plans, by kind."}, []string{"action"}),
-		jobs:      prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_jobs_total", Help: "Finished local jobs, by kind and result."}, []string{"job", "result"}),
+		decisions: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_decisions_total", Help: "Number of decision changes, by rule."}, []string{"rule"}),
+		actions:   prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_actions_total", Help: "Number of planned actions, by kind."}, []string{"action"}),
+		jobs:      prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_jobs_total", Help: "Number of finished local jobs, by kind and result."}, []string{"job", "result"}),
 		jobTime: prometheus.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "pgha_job_duration_seconds", Help: "How long local jobs took.",
+			Name: "pgha_job_duration_seconds", Help: "Duration of local jobs.",
 			Buckets: []float64{.05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300, 1800},
 		}, []string{"job"}),
 		loopTime: prometheus.NewHistogram(prometheus.HistogramOpts{
-			Name: "pgha_loop_duration_seconds", Help: "How long one round of deciding took.",
+			Name: "pgha_loop_duration_seconds", Help: "Duration of one iteration of the decision loop.",
 			Buckets: []float64{.0005, .001, .005, .025, .1, .5, 2},
 		}),
-		guarded:   prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_guard_violations_total", Help: "Plans that the guard refused. Any is a defect."}),
-		lostBytes: prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_rejoin_lost_bytes_total", Help: "WAL of this member beyond the fork that rejoining gave up."}),
-		lostTxns:  prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_rejoin_lost_transactions_total", Help: "Transactions of this member beyond the fork that rejoining gave up."}),
+		guarded:   prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_guard_violations_total", Help: "Number of plans rejected by the safety guard. A nonzero value indicates a bug."}),
+		lostBytes: prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_rejoin_lost_bytes_total", Help: "Bytes of diverged WAL that this member discarded to rejoin the cluster."}),
+		lostTxns:  prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_rejoin_lost_transactions_total", Help: "Number of transactions in diverged WAL that this member discarded to rejoin the cluster."}),
 	}
 	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "pgha_build_info", Help: "Version of the agent."}, []string{"version"})
 	info.WithLabelValues(version).Set(1)
 	renewals := func(result string, n *atomic.Uint64) prometheus.Collector {
 		return prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "pgha_lease_renewals_total", Help: "Rounds of lease renewal and proof of ownership.", ConstLabels: prometheus.Labels{"result": result},
+			Name: "pgha_lease_renewals_total", Help: "Number of attempts to renew the lease and verify ownership of the leader key, by result.", ConstLabels: prometheus.Labels{"result": result},
 		}, func() float64 { return float64(n.Load()) })
 	}
 	for _, c := range []prometheus.Collector{
 		renewals(result(true), &done.RenewalsOK), renewals(result(false), &done.RenewalsFailed),
-		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "pgha_dcs_writes_total", Help: "Writes to the consensus store beyond lease renewals."},
+		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "pgha_dcs_writes_total", Help: "Number of writes to the DCS, excluding lease renewals."},
 			func() float64 { return float64(done.Writes.Load()) }),
 		m.decisions, m.actions, m.jobs, m.jobTime, m.loopTime, m.guarded, m.lostBytes, m.lostTxns, info,
 	} {
-		// Two agents on one registry would be a defect of the caller; its counters then count
-		// for nobody, which is better than a dead agent.
+		// Registration fails only if the caller uses one registry for two agents. Losing the second agent's metrics is
+		// better than failing to start it.
 		_ = reg.Register(c)
 	}
 	return m
@@ -91,7 +91,8 @@ func result(ok bool) string {
 	return "error"
 }
 
-// counters are what dashboards of a synchronous cluster ask for; restapi shows them. cancelled are waits of commits.
+// counters returns the replication and failover counters that restapi exports. cancelled counts the commits whose wait
+// for a synchronous standby was canceled.
 func counters(c *member.Counters, cancelled *atomic.Uint64) restapi.Counters {
 	return restapi.Counters{
 		VotesCast: c.Votes.Load(), Freezes: c.Freezes.Load(), FruitlessFreezes: c.FruitlessFreezes.Load(),

@@ -23,32 +23,33 @@ var (
 	_ restapi.HeartbeatObserver = (*Agent)(nil)
 )
 
-// State is the last published snapshot.
+// State returns the most recently published state.
 func (a *Agent) State() *restapi.State { return a.published.Load().state }
 
-// LeaderUntil is until when this member may show itself as the primary.
+// LeaderUntil returns the time until which this member may report itself as the primary.
 func (a *Agent) LeaderUntil() election.Instant { return a.m.ServeUntil() }
 
-// Heartbeat notes that a voter heard this leader: the last question of it that was answered here was asked at or after heard.
+// Heartbeat records a voter's heartbeat. The voter sent its last heartbeat that this leader responded to at or after
+// sentAt.
 func (a *Agent) Heartbeat(from string, revision int64, heard election.Instant) {
 	a.m.HeardBy(from, revision, heard)
 }
 
-// HandsOff leaves a paused server to the next agent.
+// Detach leaves the server running for the next agent process. It does nothing unless the cluster is paused.
 func (a *Agent) HandsOff(ctx context.Context) {
 	if a.Paused() {
 		a.m.HandsOff(ctx)
 	}
 }
 
-// Now is the clock of the lease.
+// Now returns the current time on the lease clock.
 func (a *Agent) Now() election.Instant { return a.world.Now() }
 
-// freshTime is how long an answer waits for a look at the server: who races waits for no answer longer than peer.ProbeTimeout, and a
-// server that is starting takes longer to look at.
+// observeTimeout is how long Fresh waits for a new observation. A candidate waits at most peer.ProbeTimeout for a
+// response, and observing a server that is starting can take longer than that.
 const freshTime = peer.ProbeTimeout / 2
 
-// Fresh looks at the server once more and returns the state after it.
+// Fresh requests a new observation of the server, waits up to observeTimeout for it, and returns the state.
 func (a *Agent) Fresh(ctx context.Context) *restapi.State {
 	ch := a.server.NextObservation()
 	a.m.LookSoon()
@@ -62,7 +63,7 @@ func (a *Agent) Fresh(ctx context.Context) *restapi.State {
 	return a.State()
 }
 
-// Cluster loads the consensus store's content now.
+// Cluster reads the current cluster state from the store.
 func (a *Agent) Cluster(ctx context.Context) (restapi.ClusterView, error) {
 	s, err := a.store.Load(ctx)
 	if err != nil {
@@ -85,7 +86,7 @@ func (a *Agent) Cluster(ctx context.Context) (restapi.ClusterView, error) {
 	return view, nil
 }
 
-// PatchConfig merges a patch into the dynamic configuration, by compare and swap.
+// PatchConfig merges a patch into the dynamic configuration with a compare-and-swap.
 func (a *Agent) PatchConfig(ctx context.Context, patch json.RawMessage) restapi.Reply {
 	var p map[string]any
 	if err := json.Unmarshal(patch, &p); err != nil {
@@ -135,10 +136,10 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	return restapi.ConfigDocument(doc)
 }
 
-// Switchover writes the request, and waits for its outcome unless it is scheduled.
+// Switchover writes a switchover or failover request and, unless it is scheduled, waits for the outcome.
 func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) restapi.Reply {
 	if a.view().Job.Kind == election.JobHandOver {
-		return restapi.InProgress("switchover") // another request would void the one that is carried out
+		return restapi.InProgress("switchover") // a new request would invalidate the one in progress
 	}
 	s, err := a.store.Load(ctx)
 	if err != nil {
@@ -152,7 +153,7 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 	if err != nil {
 		return restapi.Failed(err)
 	}
-	if !adopted { // else the server is yet to start
+	if !adopted { // after an adoption the server has not started yet
 		if refused := a.precheck(ctx, c, req); refused != nil {
 			return *refused
 		}
@@ -163,7 +164,7 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome) && !req.ScheduledAt.IsZero():
 		return req.StatusUnknown(time.Since(begun))
-	case errors.Is(err, dcs.ErrUnknownOutcome): // it may be carried out all the same
+	case errors.Is(err, dcs.ErrUnknownOutcome): // the write may have succeeded, so wait for the outcome
 	case err != nil:
 		return req.WriteFailed()
 	}
@@ -173,8 +174,8 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 	return a.awaitSwitchover(ctx, c.Leader, req, begun, res.Revision)
 }
 
-// adoptLost names the system in a store that was lost, when an operator names this member to lead it: a standby does not
-// do that unasked, since the primary may only be late.
+// initializeLostStore writes this member's system identifier to a store that has lost its data, if req is a manual
+// failover to this member. A standby never does so automatically, because the primary may merely be slow to start.
 func (a *Agent) adoptLost(ctx context.Context, c election.Cluster, req restapi.SwitchoverRequest) (adopted bool, err error) {
 	v := a.view()
 	v.Store.Cluster = c
@@ -185,10 +186,11 @@ func (a *Agent) adoptLost(ctx context.Context, c election.Cluster, req restapi.S
 	return res.Done, err
 }
 
-// promotionWait is how long the answer to a switchover is held back for the new leader to serve.
+// promotionWait is how long a switchover response waits for the new leader to finish its promotion.
 const promotionWait = 3 * time.Second
 
-// awaitSwitchover follows the store's news until the leader changed or the request is gone. It was written at a revision, zero: that is not known.
+// awaitSwitchover polls the cached cluster state until the leader changes or the request is removed. written is the
+// revision at which the request was stored, or 0 if unknown.
 func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, begun time.Time, written int64) restapi.Reply {
 	patience := 2 * max(10*time.Second, a.facts.CurrentSettings().Dynamic.LoopWait)
 	wctx, cancel := context.WithTimeout(ctx, patience)
@@ -208,7 +210,7 @@ func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req re
 		}
 		why := a.Journal.RefusalSince(begun)
 		if why == "" && written != 0 && seen >= written && now.Leader.Present {
-			why = now.Leader.Name + " refused it, and its log says why"
+			why = now.Leader.Name + " refused the request; see its log for the reason"
 		}
 		if why != "" && now.Leader.Name == old.Name && now.Failover.IsZero() {
 			return req.Failed().Because(why)
@@ -219,7 +221,7 @@ func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req re
 	}
 }
 
-// CancelSwitchover drops a scheduled switchover.
+// CancelSwitchover deletes a scheduled switchover.
 func (a *Agent) CancelSwitchover(ctx context.Context) restapi.Reply {
 	s, err := a.store.Load(ctx)
 	if err != nil {
@@ -239,19 +241,19 @@ func (a *Agent) CancelSwitchover(ctx context.Context) restapi.Reply {
 	return restapi.SwitchoverCancelled()
 }
 
-// ask hands a command to the rules and waits for its outcome.
+// runCommand submits a command to the decision loop and waits for its outcome.
 func (a *Agent) ask(ctx context.Context, c election.Command) (string, error) {
 	id, answer := a.command(c)
 	select {
 	case out := <-answer:
 		return out, nil
 	case <-ctx.Done():
-		a.m.FinishCommand(id, "given up")
+		a.m.FinishCommand(id, "request was canceled or timed out")
 		return "", ctx.Err()
 	}
 }
 
-// command hands a command to the rules.
+// submitCommand queues a command for the decision loop and returns a channel that receives its outcome.
 func (a *Agent) command(c election.Command) (id uint64, answer <-chan string) {
 	c.ID, answer = a.outcomes.expect()
 	c.Asked = a.Now()
@@ -260,7 +262,7 @@ func (a *Agent) command(c election.Command) (id uint64, answer <-chan string) {
 	return c.ID, answer
 }
 
-// Reload asks the main loop to read the local configuration again.
+// Reload handles POST /reload by calling ReloadNow.
 func (a *Agent) Reload(context.Context) restapi.Reply {
 	if err := a.ReloadNow(); err != nil {
 		return restapi.ReloadFailed(err)
@@ -268,10 +270,11 @@ func (a *Agent) Reload(context.Context) restapi.Reply {
 	return restapi.ReloadScheduled()
 }
 
-// reinitPatience is how long the answer to a request for a fresh copy is held back for the first look. Clients wait for ten seconds.
+// reinitResponseTimeout is how long Reinitialize waits for the initial checks. Clients time out after ten seconds.
 const reinitPatience = 8 * time.Second
 
-// Reinitialize asks for a fresh copy of the data. It answers when the copy is begun, or when it is refused.
+// Reinitialize requests a new clone of the data. It returns when the clone has started or was refused, or after
+// reinitResponseTimeout.
 func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeRequest) restapi.Reply {
 	v := a.view()
 	switch {
@@ -282,21 +285,22 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 	case v.Job.Kind != election.JobNone && !req.Force:
 		return restapi.InProgress(string(v.Job.Kind))
 	case v.Job.Kind != election.JobNone:
-		a.m.CancelJob("reinitialize was asked for with force")
+		a.m.CancelJob("canceled by a forced reinitialize request")
 	}
 	_, answer := a.command(election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader})
 	select {
 	case why := <-answer:
 		if why != "" {
-			return restapi.NotPossible("reinitialize refused, the data stays as it is: " + why)
+			return restapi.NotPossible("reinitialize refused, the data directory is unchanged: " + why)
 		}
 	case <-ctx.Done():
-	case <-time.After(reinitPatience): // it looks on, and says in `list` what it finds
+	case <-time.After(reinitPatience): // the checks continue, and `pghactl list` shows their result
 	}
 	return restapi.ReinitializeStarted()
 }
 
-// CaughtUp waits until the standby has received the log up to lsn.
+// CaughtUp waits until the standby has received WAL up to lsn or ctx is done. It returns the received position and
+// whether that reached lsn.
 func (a *Agent) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
 	for {
 		got, err := a.pg.ReceivedLSN(ctx)

@@ -13,25 +13,25 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// The leader refuses, and this agent sees only that the request is gone (row R-108).
-func TestARefusalByAnotherMemberIsNotWaitedFor(t *testing.T) {
+// The leader refuses the request, and this agent sees only that it was removed (row R-108).
+func TestAwaitSwitchover_DetectsRefusalByLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		a := idle(t, Options{})
 		leader := election.Leader{Present: true, Name: "b", ModRevision: 5}
 		a.facts.With(func(f *server.Facts) { f.Known.Revision, f.Known.Cluster.Leader = 11, leader })
 		req := restapi.SwitchoverRequest{Leader: "b", Candidate: "c"}
 		if r := a.awaitSwitchover(t.Context(), leader, req, time.Now(), 10); r.Outcome() != restapi.OutcomeFailed || !strings.HasPrefix(r.Text, "Switchover failed: b refused") {
-			t.Errorf("refused: %+v", r)
+			t.Errorf("refused request: got %+v, want a failure that names the leader", r)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if r := a.awaitSwitchover(ctx, leader, req, time.Now(), 12); r.Outcome() != restapi.OutcomeUnknown {
-			t.Errorf("not seen yet: %+v", r)
+			t.Errorf("request not yet observed: got %+v, want an unknown outcome", r)
 		}
 	})
 }
 
-func TestWhoIsAskedWhetherItMayLeadItselfGoesByItsTags(t *testing.T) {
+func TestIsEligible_LocalMemberRespectsTags(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		tags config.Tags
@@ -40,12 +40,12 @@ func TestWhoIsAskedWhetherItMayLeadItselfGoesByItsTags(t *testing.T) {
 		{nil, true},
 		{config.Tags{"nofailover": true}, false},
 		{config.Tags{"failover_priority": 0}, false},
-		{config.Tags{"failover_priority": 0, "nofailover": false}, true}, // nofailover wins
+		{config.Tags{"failover_priority": 0, "nofailover": false}, true}, // nofailover takes precedence
 	} {
 		a := idle(t, Options{Config: &config.Config{Name: "a", Tags: tc.tags}})
 		a.facts.With(func(f *server.Facts) { f.Answering = true })
 		if got := a.wouldLead(t.Context(), election.Member{Name: "a"}, true); got != tc.may {
-			t.Errorf("%v: got %t", tc.tags, got)
+			t.Errorf("tags %v: unexpected eligible = %t", tc.tags, got)
 		}
 	}
 }

@@ -8,7 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// precheck refuses before anything is touched: by what the store holds, and by what the members say that are asked. Nil: it does not.
+// precheck validates a switchover or failover request against the store and the candidates' responses before anything
+// is changed. It returns the refusal, or nil if the request may proceed.
 func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.SwitchoverRequest) *restapi.Reply {
 	move := cluster.Move{Leader: req.Leader, Candidate: req.Candidate, At: req.ScheduledAt, Failover: !req.IsSwitchover()}
 	switch why, now := c.Refusal(move, func(m cluster.Member) bool { return a.wouldLead(ctx, m.Member, move.Failover) }); {
@@ -17,9 +18,9 @@ func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.Swit
 	case why != "":
 		return new(restapi.PreconditionFailed(why))
 	case !move.At.IsZero():
-		return nil // by then all may be different
+		return nil // the cluster may change before the scheduled time
 	}
-	// Only the leader can try it; whichever member was asked, the hand-over does so again.
+	// Only the leader can run this check. The handover repeats it, regardless of which member received the request.
 	if m, ok := c.Find(req.Candidate); ok && req.IsSwitchover() && c.Leader.Name == a.name() {
 		if err := a.server.CouldFollow(ctx, a.view(), m.Member); err != nil {
 			return new(restapi.PreconditionFailed(move.NotPossible(err.Error())))
@@ -28,12 +29,12 @@ func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.Swit
 	return nil
 }
 
-// wouldLead asks a member, which may be this one, whether it would lead.
+// isEligible reports whether m, which may be this member, is able to become the leader.
 func (a *Agent) wouldLead(ctx context.Context, m election.Member, byHand bool) bool {
 	if m.Name != a.name() {
 		return a.peers.Candidate(ctx, m, byHand) == nil
 	}
 	own := election.OwnAnswer(*a.view(), a.facts.Alive())
-	own.Primary = false // a request may name the own server while it is a primary without the leader key: the rules decide then
+	own.Primary = false // a request may name a local primary that lacks the leader key; the rules handle that case
 	return election.JudgeCandidate(m.Name, own, byHand) == nil
 }

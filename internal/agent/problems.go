@@ -10,7 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// currentProblems returns all problems of this member. That of the last plan comes first.
+// currentProblems returns all problems of this member, starting with the problem of the last plan, if any.
 func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	var out []problem.Problem
 	if last.Trouble {
@@ -39,10 +39,11 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	return append(out, a.Problems()...)
 }
 
-// NoteEtcd replaces the problems of individual etcd servers.
+// SetEtcdProblems replaces the problems of individual etcd servers.
 func (a *Agent) NoteEtcd(problems []problem.Problem) { a.SetProblems("etcd", problems...) }
 
-// NoteRestart takes up which settings of the file, as it was read again, wait for a restart of the agent.
+// ReportRestartRequired reports the reloaded settings that take effect only after an agent restart. An empty list
+// clears the problem.
 func (a *Agent) NoteRestart(settings []string) {
 	if len(settings) == 0 {
 		a.SetProblems("reload")
@@ -53,7 +54,7 @@ func (a *Agent) NoteRestart(settings []string) {
 		WithRemedy("restart the agent; PostgreSQL keeps running"))
 }
 
-// NoteReloaded takes up why a section of the file, as it was read again, could not be taken over; nil: it was.
+// ReportReload reports that a section of the reloaded file could not be applied. A nil err clears the problem.
 func (a *Agent) NoteReloaded(section string, err error) {
 	if err == nil {
 		a.SetProblems("reload " + section)
@@ -64,8 +65,8 @@ func (a *Agent) NoteReloaded(section string, err error) {
 		WithRemedy("correct the file and run pghactl reload"))
 }
 
-// NoteRest takes up where the REST API answers after the file was read again, or why it goes on answering where it did: nobody is told
-// an address at which nobody answers.
+// ReportRESTReload records the result of reloading the restapi section. If err is not nil, the old address remains
+// published, so that the member key never contains an address on which the API does not listen.
 func (a *Agent) NoteRest(now config.RestAPI, err error) {
 	if err != nil {
 		a.SetProblems("restapi", problem.New(problem.ConfigReloadFailed,

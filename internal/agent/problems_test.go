@@ -10,19 +10,20 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
-// Whoever asks the agent something has it publish anew. That says nothing of its loop, which may hang: then the agent is to be ended.
-func TestOnlyTheLoopShowsThatItLives(t *testing.T) {
+// API requests also publish the state. That must not count as liveness, because an agent whose loop hangs must be
+// killed.
+func TestLiveness_NotRefreshedByPublish(t *testing.T) {
 	a := idle(t, Options{})
 	a.Journal.Add(a.view(), election.Plan{Rule: "leader.steady"})
 	a.Journal.Alive(a.Now() - time.Hour)
 	a.publish()
 	if st := a.State(); st.NextLoop > a.Now() {
-		t.Errorf("the loop last ran an hour ago, and is expected in %s", st.NextLoop-a.Now())
+		t.Errorf("loop last ran an hour ago, but its next run is expected in %s", st.NextLoop-a.Now())
 	}
 }
 
-// A new address at which the API cannot listen is no address to tell others.
-func TestOthersAreToldWhereTheAPIReallyAnswers(t *testing.T) {
+// A new address must not be published if the API cannot listen on it.
+func TestReportRESTReload_PublishesOnlyWorkingAddress(t *testing.T) {
 	a := idle(t, Options{})
 	a.facts.SetConfig(&config.Config{RestAPI: config.RestAPI{ConnectAddress: "10.0.0.1:8008"}}, config.DefaultDynamic())
 	a.opt.Reload = func() (*config.Config, error) {
@@ -40,7 +41,7 @@ func TestOthersAreToldWhereTheAPIReallyAnswers(t *testing.T) {
 			t.Errorf("%v: got %s, want %s", tc.fails, got, tc.want)
 		}
 		if told := a.Has("restapi"); told != (tc.fails != nil) {
-			t.Errorf("%v: told %t", tc.fails, told)
+			t.Errorf("error %v: unexpected problem reported = %t", tc.fails, told)
 		}
 	}
 }

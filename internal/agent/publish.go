@@ -16,10 +16,10 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// publication is what REST handlers read, replaced as a whole.
+// publication is the immutable state that REST handlers read.
 type publication struct{ state *restapi.State }
 
-// publish makes the present facts the ones that health checks, metrics and /patroni see.
+// publish makes the current facts visible to health checks, metrics and /patroni.
 func (a *Agent) publish() {
 	st := &restapi.State{
 		Version: buildinfo.PatroniVersion, PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation,
@@ -27,7 +27,7 @@ func (a *Agent) publish() {
 	}
 	v, spared := a.view(), a.m.Fencer.Spares()
 	st.LeaderRevision, st.LostLeader = v.Own.Revision, election.LostLeader(*v)
-	// By what is known now: since the last decision a standby may have caught up.
+	// Use the current view, because a standby may have caught up since the last decision.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
 	st.Soon = election.CouldLeadSoon(*v)
 	own := election.OwnAnswer(*v, a.facts.Alive())
@@ -50,7 +50,7 @@ func (a *Agent) publish() {
 		st.Sync = syncState(f, v)
 		st.ScheduledRestart = a.restarts.next.Load().state()
 		st.FailsafeUntil = failsafeUntil(f, v)
-		st.Pause = f.Dynamic.Pause && spared // said only once it is so
+		st.Pause = f.Dynamic.Pause && spared // reported only after the fencer has switched to observing
 		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation)
 		st.TTL = f.Dynamic.TTL
 	})
@@ -66,13 +66,13 @@ func (a *Agent) publish() {
 	a.published.Store(&publication{state: st})
 }
 
-// alive shows that the loop lives although it decides nothing at the moment.
+// markAlive records that the decision loop is alive while it is not making decisions.
 func (a *Agent) alive() {
 	a.Journal.Alive(a.Now())
 	a.publish()
 }
 
-// publishedRole is what others are told of a server that is in this state.
+// publishedRole returns the role to publish for a server in state l.
 func (a *Agent) publishedRole(l *election.Local) (role string) {
 	a.facts.With(func(f *server.Facts) { role = f.Policy.PublishedRole(l, f.Leader().Held()) })
 	return role
@@ -110,7 +110,8 @@ func (a *Agent) fencerState() restapi.FencerState {
 
 func serverState(f *server.Facts) restapi.ServerState {
 	o, l := f.Observation, f.Local
-	leads := f.Leader().Held() && f.Job.Kind != election.JobPromote // else another site may take the writes, because it is a standby
+	// otherwise another site may see a standby and start accepting writes
+	leads := f.Leader().Held() && f.Job.Kind != election.JobPromote
 	s := restapi.ServerState{
 		ObservedAt: l.At, State: stateWord(f), Role: f.Policy.PublishedRole(&f.Local, leads), Answering: f.Lives(), SystemID: l.SystemID,
 		DataIncarnation: l.DataID, Frozen: frozenState(f),
@@ -155,7 +156,8 @@ func replicationState(o postgres.Observation) string {
 func viewState(f *server.Facts) restapi.ViewState {
 	c, d := f.Known.Cluster, f.Dynamic
 	v := restapi.ViewState{
-		// Compared with the own position of that look: what the leader has published since is no lag.
+		// Use the leader's position as of the local observation. WAL that the leader has published since then is not
+		// lag.
 		Leader: c.Leader.Name, LeaderOptime: f.Optime, StandbyCluster: d.StandbyCluster != nil,
 		MaximumLag: int64(d.MaximumLagOnFailover), FailsafeMode: d.FailsafeMode, Config: f.RawConfig,
 	}
@@ -207,7 +209,8 @@ func pendingReasons(o postgres.Observation) (bool, map[string]restapi.ChangedVal
 	return true, m
 }
 
-// describe is the value of members/<name>.
+// encodeMemberKey returns the value of members/<name>. If positions is true, it includes WAL positions and returns nil
+// while the key must not be written.
 func (a *Agent) describe(v *election.View, positions bool) []byte {
 	if may, _ := a.namesakes.ownKey(v); positions && !may {
 		return nil
@@ -265,14 +268,14 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	return m
 }
 
-// tellConfig says what is to be said of a configuration file that was read: which settings have no effect, or another one than
-// was probably meant. Mistakes are shown until they are mended.
+// reportConfig logs the settings of a configuration file that have no effect, or probably not the intended one. Invalid
+// settings are reported as problems until they are fixed.
 func (a *Agent) tellConfig(c *config.Config) {
 	for _, w := range c.Warnings {
-		a.Log.Warn("configuration", zap.String("warning", w.String()))
+		a.Log.Warn("configuration file has a questionable setting", zap.String("warning", w.String()))
 	}
 	for _, s := range c.Ignored {
-		a.Log.Warn("setting without effect", zap.String("setting", s))
+		a.Log.Warn("ignoring configuration setting that has no effect in pgha", zap.String("setting", s))
 	}
 	mistakes := make([]problem.Problem, len(c.Mistakes))
 	for i, m := range c.Mistakes {
@@ -282,7 +285,7 @@ func (a *Agent) tellConfig(c *config.Config) {
 	a.SetProblems("configuration file", mistakes...)
 }
 
-// frozenState is the freeze as peers and operators see it; nil: not frozen.
+// frozenState returns the freeze state to publish, or nil if the standby is not frozen.
 func frozenState(f *server.Facts) *restapi.Frozen {
 	z := f.Freeze
 	if !z.Recorded {
@@ -294,7 +297,8 @@ func frozenState(f *server.Facts) *restapi.Frozen {
 	}
 }
 
-// syncState is what a leader shows of its quorum configuration; zero where it leads no synchronous cluster.
+// syncState returns the quorum configuration to publish. It is zero unless this member is the leader of a synchronous
+// cluster.
 func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 	e := f.Known.Cluster.Sync.QuorumConfig
 	if !v.Own.Held() || f.Known.Cluster.Sync.Leader != v.Self.Name || e == nil || len(e.Sets) == 0 {
@@ -308,8 +312,8 @@ func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 	return s
 }
 
-// failsafeUntil is how long failsafe mode counts as active here: after a promise to the primary, or as the
-// primary after a round in which everybody promised.
+// failsafeUntil returns the time until which failsafe mode is reported as active: on a standby after a promise, and on
+// the primary after a round in which every member promised.
 func failsafeUntil(f *server.Facts, v *election.View) election.Instant {
 	until := f.Promises.Given
 	if f.Promises.OkAt != 0 && v.Own.Held() && f.Promises.OkAt >= v.Own.Sent {
@@ -318,7 +322,7 @@ func failsafeUntil(f *server.Facts, v *election.View) election.Instant {
 	return until
 }
 
-// stateWord is the state to publish (row D-28). Callers hold the facts.
+// publishedState returns the member state to publish (row D-28). The caller must hold the lock of f.
 func stateWord(f *server.Facts) election.MemberState {
 	word := f.Policy.StateWord(f.Doing, &f.Local, f.Results)
 	if b := f.Config.Bootstrap; b != nil && b.Method != server.InitdbMethod && !f.Policy.StandbyCluster {

@@ -9,8 +9,9 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// A standby with an archive reads that whenever it does not stream, also while a walreceiver tries to connect (row D-39).
-func TestWhatAStandbyIsFedBy(t *testing.T) {
+// A standby with restore_command reads the archive whenever it is not streaming, including while its WAL receiver is
+// connecting (row D-39).
+func TestReplicationState_StreamingOrArchiveRecovery(t *testing.T) {
 	for _, c := range []struct {
 		receiver, restore, want string
 	}{
@@ -26,12 +27,12 @@ func TestWhatAStandbyIsFedBy(t *testing.T) {
 			o.WalReceiver = &postgres.WalReceiver{Status: c.receiver}
 		}
 		if got := replicationState(o); got != c.want {
-			t.Errorf("receiver %q, restore_command %q: %q, want %q", c.receiver, c.restore, got, c.want)
+			t.Errorf("receiver %q, restore_command %q: got %q, want %q", c.receiver, c.restore, got, c.want)
 		}
 	}
 }
 
-func TestABootstrapByAMethodHasItsOwnStates(t *testing.T) {
+func TestPublishedState_CustomBootstrap(t *testing.T) {
 	failed := election.Results{{Kind: election.JobBootstrap, Err: "no backup"}}
 	for _, c := range []struct {
 		method  string

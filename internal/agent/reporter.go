@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// people are told what a member does: by the log, `pghactl why`, metrics and scripts.
+// reporter forwards the member's activity to the log, `pghactl why`, the metrics and the callbacks.
 type people struct {
 	*agentproblem.Tracker
 	scripts  *callback.Runner
@@ -53,17 +53,17 @@ func (p *people) JobEnds(job election.Job, before election.Role, took time.Durat
 			zap.String("class", string(server.Classify(err))), zap.Error(err))
 		return
 	}
-	p.Log.Info("job done", zap.String("job", string(job.Kind)), zap.Duration("took", took))
+	p.Log.Info("job completed", zap.String("job", string(job.Kind)), zap.Duration("took", took))
 }
 
-// outcomes are what operators wait for who asked for something.
+// outcomes delivers the results of commands to the requests that wait for them.
 type outcomes struct {
 	mu   sync.Mutex
 	last uint64
-	open map[uint64]chan string // by command
+	open map[uint64]chan string // by command ID
 }
 
-// expect begins a command.
+// register allocates a command ID and a channel for its outcome.
 func (o *outcomes) expect() (command uint64, outcome <-chan string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
@@ -76,12 +76,12 @@ func (o *outcomes) expect() (command uint64, outcome <-chan string) {
 	return o.last, ch
 }
 
-// give tells whoever waits for a command how it came out; only the first answer counts.
+// deliver sends the outcome of a command. Later outcomes for the same command are ignored.
 func (o *outcomes) give(command uint64, outcome string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	if ch, ok := o.open[command]; ok {
 		delete(o.open, command)
-		ch <- outcome // buffered by one
+		ch <- outcome // never blocks: the channel has capacity 1
 	}
 }

@@ -18,8 +18,8 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// A job that failed changed nothing that scripts should act upon. Its log line says what may be done about it.
-func TestPeopleAreToldHowAJobEnded(t *testing.T) {
+// A failed job runs no callback, and its log line includes the error class.
+func TestReporter_JobOutcome(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
 	told := agenttest.Tracker()
 	told.Log = zap.New(core)
@@ -35,24 +35,24 @@ func TestPeopleAreToldHowAJobEnded(t *testing.T) {
 	p.JobEnds(job, election.RoleStandby, time.Second, fmt.Errorf("promote: %w", dcs.ErrUnavailable))
 	p.scripts.Wait()
 	if line := logs.FilterMessage("job failed").All(); len(line) != 1 || line[0].ContextMap()["class"] != string(election.ClassStore) || role != "" {
-		t.Errorf("failed: log %v, scripts were told %q", line, role)
+		t.Errorf("failed job: got log %v and callback role %q, want one line with the error class and no callback", line, role)
 	}
 	p.JobEnds(job, election.RoleStandby, time.Second, nil)
 	p.scripts.Wait()
-	if logs.FilterMessage("job done").Len() != 1 || role != "primary" {
-		t.Errorf("done: log %v, scripts were told %q", logs.All(), role)
+	if logs.FilterMessage("job completed").Len() != 1 || role != "primary" {
+		t.Errorf("completed job: got log %v and callback role %q, want one completion line and role primary", logs.All(), role)
 	}
 }
 
-func TestWhoeverAskedHearsTheFirstOutcome(t *testing.T) {
+func TestOutcomes_DeliversFirstOutcomeOnly(t *testing.T) {
 	var o outcomes
 	first, of := o.expect()
 	second, _ := o.expect()
 	p := &people{outcomes: &o}
-	p.Answer(second, "of another command")
+	p.Answer(second, "outcome of another command")
 	p.Answer(first, "refused")
-	p.Answer(first, "") // waits for nobody
+	p.Answer(first, "") // must not block
 	if got := <-of; got != "refused" || len(o.open) != 0 {
-		t.Errorf("heard %q, and %d are left", got, len(o.open))
+		t.Errorf("got outcome %q and %d pending commands, want refused and 0", got, len(o.open))
 	}
 }

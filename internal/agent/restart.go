@@ -26,10 +26,10 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// restartPatience is how long a restart may take if nobody said otherwise.
+// defaultRestartTimeout applies to a restart request without a timeout.
 const restartPatience = 5 * election.Minute
 
-// Restart restarts the local server and waits for it, or notes that it shall be done later.
+// Restart restarts the local server and waits until it responds, or schedules the restart if req has a schedule.
 func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi.Reply {
 	if !req.Schedule.IsZero() {
 		return a.scheduleRestart(req)
@@ -43,14 +43,16 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	case st.Server.State == election.StateStarting:
 		return restapi.StillStarting()
 	case a.facts.CurrentSettings().Dynamic.Pause && a.m.Fencer.IsDown() && a.nobodyElseLeads():
-		return restapi.NotPossible("the server is down, the cluster is paused, and nobody leads: end the pause first")
+		return restapi.NotPossible("could not restart PostgreSQL: it is stopped and the paused cluster has no " +
+			"leader to follow; run pghactl resume first")
 	}
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(req.Timeout, 0), restartPatience))
 	defer cancel()
 	if why := a.restartNow(ctx, req.Timeout); why != "" {
 		return restapi.RestartFailed().Because(why)
 	}
-	// Whoever restarts one member after the other must not have all of them recover at the same time (row H-200).
+	// Wait for the server, so that a rolling restart does not leave all members in recovery at the same time (row
+	// H-200).
 	for {
 		now := a.State().Server
 		if now.Answering && !now.StartTime.Equal(st.Server.StartTime) {
@@ -62,20 +64,20 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	}
 }
 
-// nobodyElseLeads says that there is no leader for a standby here to follow.
+// noOtherLeader reports whether there is no leader that a local standby could follow.
 func (a *Agent) nobodyElseLeads() bool {
 	l := a.view().Store.Cluster.Leader
 	return !l.Present || l.Name == a.name()
 }
 
-// restartWanted says whether the conditions of a request hold (row H-197).
+// restartWanted reports whether the conditions of req are met (row H-197).
 func restartWanted(st *restapi.State, req restapi.RestartRequest) bool {
 	return (req.Role == "" || req.Role == st.Server.Role) &&
 		(!req.RestartPending || st.PendingRestart) &&
 		(req.PostgresVersion == "" || olderThan(st.Server.Version, req.PostgresVersion))
 }
 
-// restartNow has the rules restart the server, and says why that failed; empty: it did not.
+// restartNow restarts the server through the decision loop. It returns the reason for a failure, or "" on success.
 func (a *Agent) restartNow(ctx context.Context, timeout time.Duration) string {
 	if timeout <= 0 {
 		timeout = restartPatience
@@ -89,8 +91,8 @@ func (a *Agent) restartNow(ctx context.Context, timeout time.Duration) string {
 	return out
 }
 
-// schedule is a restart that waits for its hour. It is kept in the state directory, so that a new agent knows
-// of it, and is meant for one life of the server: whatever restarts that in the meantime has done its work.
+// schedule is a scheduled restart. It is saved in the state directory to survive an agent restart. It applies to one
+// postmaster process, so any earlier restart of the server makes it obsolete.
 type schedule struct {
 	Request restapi.RestartRequest `json:"request"`
 	Life    time.Time              `json:"postmaster_start_time"`
@@ -98,21 +100,21 @@ type schedule struct {
 
 const scheduleFile = "restart.json"
 
-// restarts does the scheduled one.
+// restarts stores and runs the scheduled restart.
 type restarts struct {
 	*agentproblem.Tracker
 	pg server.StateKeeper
-	// state is what is published of the server, publish does so anew.
+	// state returns the published state, and publish refreshes it.
 	state   func() *restapi.State
 	publish func()
-	// restart restarts the server, and says why that failed; empty: it did not.
+	// restart restarts the server. It returns the reason for a failure, or "" on success.
 	restart func(ctx context.Context, timeout time.Duration) string
 
-	mu   sync.Mutex // serializes what replaces it
+	mu   sync.Mutex // serializes updates of next
 	next atomic.Pointer[schedule]
 }
 
-// loadSchedule reads it; what cannot be read is not done.
+// loadSchedule returns the saved restart, or nil if there is none or it cannot be read.
 func loadSchedule(stateDir string, log *zap.Logger) *schedule {
 	b, err := os.ReadFile(filepath.Join(stateDir, scheduleFile))
 	if errors.Is(err, os.ErrNotExist) {
@@ -123,13 +125,13 @@ func loadSchedule(stateDir string, log *zap.Logger) *schedule {
 		err = json.Unmarshal(b, s)
 	}
 	if err != nil || s.Request.Schedule.IsZero() {
-		log.Warn("a scheduled restart cannot be read and will not be done", zap.Error(err))
+		log.Warn("could not read the scheduled restart, so it will not run; schedule it again with pghactl restart", zap.Error(err))
 		return nil
 	}
 	return s
 }
 
-// replace puts another schedule in the place of the one that the caller saw, if it is still that.
+// replace saves next if the current schedule is still seen, and reports whether it did.
 func (r *restarts) replace(seen, next *schedule) (done bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -143,7 +145,7 @@ func (r *restarts) replace(seen, next *schedule) (done bool, err error) {
 		}
 	}
 	if err := r.pg.SaveState(scheduleFile, content); err != nil {
-		return false, fmt.Errorf("scheduled restart: %w", err)
+		return false, fmt.Errorf("could not save the restart schedule: %w", err)
 	}
 	r.next.Store(next)
 	r.publish()
@@ -159,7 +161,7 @@ func (a *Agent) scheduleRestart(req restapi.RestartRequest) restapi.Reply {
 	case a.restarts.next.Load() != nil:
 		return restapi.RestartAlreadyScheduled()
 	case !st.Server.Answering:
-		return restapi.NotPossible("postgres does not run: there is nothing to restart later")
+		return restapi.NotPossible("could not schedule a restart: PostgreSQL is not running")
 	}
 	done, err := a.restarts.replace(nil, &schedule{Request: req, Life: st.Server.StartTime})
 	switch {
@@ -171,7 +173,7 @@ func (a *Agent) scheduleRestart(req restapi.RestartRequest) restapi.Reply {
 	return restapi.RestartScheduled()
 }
 
-// CancelRestart drops a scheduled restart.
+// CancelRestart deletes the scheduled restart.
 func (a *Agent) CancelRestart(context.Context) restapi.Reply {
 	seen := a.restarts.next.Load()
 	if seen == nil {
@@ -182,32 +184,33 @@ func (a *Agent) CancelRestart(context.Context) restapi.Reply {
 	case err != nil:
 		return restapi.Failed(err)
 	case !done:
-		return restapi.NoRestartScheduled() // it has just begun, or was dropped by somebody else
+		return restapi.NoRestartScheduled() // it has just started, or another request deleted it
 	}
 	return restapi.RestartCancelled()
 }
 
-// due says what becomes of a scheduled restart now: it waits, it is done, or it is dropped for a reason.
+// due reports whether the restart should run now, or returns the reason to discard it. If both results are zero, the
+// restart remains scheduled.
 func (s *schedule) due(st *restapi.State, wall time.Time, loopWait time.Duration) (now bool, drop string) {
 	late := wall.Sub(s.Request.Schedule)
 	switch {
 	case st.Server.Answering && !st.Server.StartTime.Equal(s.Life):
-		return false, "the server was restarted meanwhile"
+		return false, "PostgreSQL has been restarted since it was scheduled"
 	case late > max(loopWait*3/2, 10*time.Second):
-		return false, "its time is over"
+		return false, "the scheduled time was missed"
 	case late < 0 || st.Pause || st.Job != nil || !st.Server.Answering:
 		return false, ""
 	case !restartWanted(st, s.Request):
-		return false, "its conditions (role, version, pending restart) do not hold"
+		return false, "its conditions (role, version, pending restart) are not met"
 	}
 	return true, ""
 }
 
-// restartMost is longer than anybody waits for a restart: each one has its own bound.
+// restartTaskTimeout is deliberately long, because each restart has a separate timeout.
 const restartMost = 24 * time.Hour
 
-// work does a scheduled restart when its time has come. It is struck off first: a restart that is
-// forgotten is better than one that is done twice.
+// work returns the task that runs or discards the scheduled restart, or nil if it is not due. The schedule is deleted
+// first, because skipping a restart is safer than running it twice.
 func (r *restarts) work(v *election.View) task.Work {
 	s := r.next.Load()
 	if s == nil {
@@ -228,7 +231,7 @@ func (r *restarts) work(v *election.View) task.Work {
 					WithRemedy("if it is still needed, run pghactl restart"))
 			return nil
 		}
-		r.Log.Info("scheduled restart begins", zap.String("schedule", at))
+		r.Log.Info("starting scheduled restart of PostgreSQL", zap.String("schedule", at))
 		if why := r.restart(ctx, s.Request.Timeout); why != "" {
 			r.ReportEvent("restart.failed",
 				problem.New(problem.RequestFailed, "the restart scheduled for %s failed: %s", at, why).
@@ -238,7 +241,7 @@ func (r *restarts) work(v *election.View) task.Work {
 	}
 }
 
-// until is how long the loop may sleep for the sake of a scheduled restart; zero: there is none ahead.
+// until returns the time remaining until the scheduled restart, or 0 if none is in the future.
 func (r *restarts) until(wall time.Time) time.Duration {
 	if s := r.next.Load(); s != nil {
 		return max(0, s.Request.Schedule.Sub(wall))
@@ -246,7 +249,7 @@ func (r *restarts) until(wall time.Time) time.Duration {
 	return 0
 }
 
-// state is how GET /patroni shows it, member how members/<name> does (rows R-059, D-41).
+// state returns the schedule as shown by GET /patroni, and member as stored in members/<name> (rows R-059, D-41).
 func (s *schedule) state() *restapi.ScheduledRestart {
 	if s == nil {
 		return nil
@@ -272,9 +275,9 @@ func (s *schedule) member() *dcs.ScheduledRestart {
 	return m
 }
 
-// olderThan compares server_version_num with "X.Y" or "X.Y.Z".
+// olderThan reports whether the server_version_num have is older than want, given as "X.Y" or "X.Y.Z".
 func olderThan(have int, want string) bool {
 	major, minor := 0, 0
-	_, _ = fmt.Sscanf(want, "%d.%d", &major, &minor) // "X" alone is X.0
+	_, _ = fmt.Sscanf(want, "%d.%d", &major, &minor) // "X" alone means X.0
 	return have < major*10000+minor
 }

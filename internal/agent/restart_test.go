@@ -14,33 +14,33 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// A scheduled restart is done at its time, once, and only to the server it was meant for.
-func TestWhenAScheduledRestartIsDue(t *testing.T) {
+// A scheduled restart runs at the scheduled time, and only for the postmaster it was scheduled for.
+func TestScheduledRestart_Due(t *testing.T) {
 	at := time.Date(2031, 5, 4, 3, 0, 0, 0, time.UTC)
 	life := at.Add(-time.Hour)
 	rows := []struct {
 		name   string
-		wall   time.Duration // after its time
+		wall   time.Duration // relative to the scheduled time
 		change func(*restapi.State, *restapi.RestartRequest)
 		now    bool
 		drop   string
 	}{
-		{name: "before its time", wall: -time.Millisecond},
-		{name: "at its time", now: true},
-		{name: "a little late", wall: 9 * time.Second, now: true},
-		{name: "too late", wall: 11 * time.Second, drop: "its time is over"},
-		{name: "restarted meanwhile", wall: -time.Minute, drop: "restarted meanwhile", change: func(st *restapi.State, _ *restapi.RestartRequest) {
+		{name: "early", wall: -time.Millisecond},
+		{name: "on time", now: true},
+		{name: "slightly late", wall: 9 * time.Second, now: true},
+		{name: "too late", wall: 11 * time.Second, drop: "the scheduled time was missed"},
+		{name: "already restarted", wall: -time.Minute, drop: "has been restarted", change: func(st *restapi.State, _ *restapi.RestartRequest) {
 			st.Server.StartTime = life.Add(time.Minute)
 		}},
 		{name: "paused", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Pause = true }},
-		{name: "something else is being done", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Job = &restapi.Job{Kind: "clone"} }},
-		{name: "the server is down", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Server = restapi.ServerState{} }},
-		{name: "another role", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RolePrimary }},
-		{name: "its role", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RoleReplica }},
-		{name: "new enough", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.4" }},
-		{name: "too old", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.5" }},
-		{name: "nothing pending", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.RestartPending = true }},
-		{name: "a restart is pending", now: true, change: func(st *restapi.State, r *restapi.RestartRequest) {
+		{name: "job in progress", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Job = &restapi.Job{Kind: "clone"} }},
+		{name: "server is down", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Server = restapi.ServerState{} }},
+		{name: "role differs", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RolePrimary }},
+		{name: "role matches", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RoleReplica }},
+		{name: "version is not older", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.4" }},
+		{name: "version is older", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.5" }},
+		{name: "no pending restart", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.RestartPending = true }},
+		{name: "pending restart", now: true, change: func(st *restapi.State, r *restapi.RestartRequest) {
 			st.PendingRestart, r.RestartPending = true, true
 		}},
 	}
@@ -61,22 +61,22 @@ func TestWhenAScheduledRestartIsDue(t *testing.T) {
 	}
 }
 
-// A restart that is forgotten is better than one that is done twice: it is struck off, on disk too, before it begins.
-func TestAScheduledRestartIsDoneOnce(t *testing.T) {
+// The schedule is deleted from memory and disk before the restart starts, so that it cannot run twice.
+func TestScheduledRestart_RunsOnce(t *testing.T) {
 	life, wall := time.Unix(1000, 0).UTC(), time.Unix(9000, 0).UTC()
 	for name, r := range map[string]struct {
 		at   time.Time
-		told string // empty: it waits
+		told string // empty if the restart remains scheduled
 	}{
-		"its time has come": {wall, "restart.failed"},
-		"its time is over":  {wall.Add(-time.Hour), "restart.dropped"},
-		"it is for later":   {wall.Add(time.Hour), ""},
+		"due now":                       {wall, "restart.failed"},
+		"the scheduled time was missed": {wall.Add(-time.Hour), "restart.dropped"},
+		"not due yet":                   {wall.Add(time.Hour), ""},
 	} {
 		t.Run(name, func(t *testing.T) {
 			pg, dir := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
 			said := agenttest.Tracker()
 			all := &restarts{
-				Tracker: said, pg: pg, publish: func() {}, restart: func(context.Context, time.Duration) string { return "nobody decides here" },
+				Tracker: said, pg: pg, publish: func() {}, restart: func(context.Context, time.Duration) string { return "decision loop is not running" },
 				state: func() *restapi.State {
 					return &restapi.State{Server: restapi.ServerState{Answering: true, StartTime: life}}
 				},
@@ -84,20 +84,20 @@ func TestAScheduledRestartIsDoneOnce(t *testing.T) {
 			kept := func() *schedule { return loadSchedule(filepath.Join(dir, "data.pgha"), zap.NewNop()) }
 			s := &schedule{Request: restapi.RestartRequest{Schedule: r.at, Timeout: time.Millisecond}, Life: life}
 			if done, err := all.replace(nil, s); err != nil || !done || kept() == nil {
-				t.Fatalf("not scheduled: %t, %v", done, err)
+				t.Fatalf("could not schedule the restart: done = %t, error %v", done, err)
 			}
 			if done, _ := all.replace(nil, s); done {
-				t.Error("a second one took its place")
+				t.Error("second schedule replaced the first")
 			}
 			do := all.work(&election.View{Wall: wall, Policy: election.Policy{LoopWait: 3 * time.Second}})
 			if (do != nil) != (r.told != "") {
-				t.Fatalf("due: %t", do != nil)
+				t.Fatalf("unexpected due = %t", do != nil)
 			}
 			if do == nil {
 				return
 			}
 			if err := do(t.Context()); err != nil || all.next.Load() != nil || kept() != nil || agenttest.FirstRule(said) != r.told {
-				t.Errorf("%v; still scheduled: %v, on disk %v; told: %s", err, all.next.Load(), kept(), agenttest.FirstRule(said))
+				t.Errorf("got error %v, schedule %v in memory and %v on disk, event %s", err, all.next.Load(), kept(), agenttest.FirstRule(said))
 			}
 		})
 	}

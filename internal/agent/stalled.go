@@ -7,7 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// takesNoWrites says that the server of this leader runs, and that no client can write to it.
+// writesUnavailable reports whether this member is the leader and its running primary cannot accept writes.
 func (a *Agent) takesNoWrites(v *election.View) bool {
 	known := a.Has(server.SourceWrites)
 	st, _ := a.m.Fencer.State()
@@ -17,11 +17,13 @@ func (a *Agent) takesNoWrites(v *election.View) bool {
 	return known && v.Own.Held() && v.Local.Role == election.RolePrimary
 }
 
-// stalled says what has been going on for long without an end in sight: nothing here is cut off for that alone.
+// stalled returns a problem for each activity that has shown no progress for a long time. It does not cancel any of
+// them.
 func (a *Agent) stalled() []problem.Problem {
 	var out []problem.Problem
 	job, p := a.view().Job, a.progress.View()
-	endless := job.Kind != election.JobNone && job.Kind != election.JobPromote // which ends when its replay stands still
+	// a promotion times out when its replay stalls
+	endless := job.Kind != election.JobNone && job.Kind != election.JobPromote
 	if now := a.Now(); endless && now-max(job.Since, p.Moved) > agentproblem.StalledAfter {
 		what, idle := string(job.Kind), now-max(job.Since, p.Moved)
 		if job.Detail != "" {
@@ -57,7 +59,7 @@ func (a *Agent) stalled() []problem.Problem {
 	return out
 }
 
-// stalledRemedy names what a job of this kind usually waits for.
+// stalledRemedy returns the remedy for a stalled job, based on the usual cause for its kind.
 func stalledRemedy(kind election.JobKind) string {
 	switch kind {
 	case election.JobClone:

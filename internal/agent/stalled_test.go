@@ -12,35 +12,35 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-func TestAnArchiveThatHangsIsToldOf(t *testing.T) {
+func TestStalled_ReportsSlowRestoreCommand(t *testing.T) {
 	a := idle(t, Options{})
 	for since, says := range map[time.Duration]string{30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min"} {
 		a.facts.With(func(f *server.Facts) { f.RestoreSince, f.Restored.Since = a.Now()-time.Hour, a.Now()-since })
 		if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, says) || says == "" && got != "" {
-			t.Errorf("after %s: %q, want %q", since, got, says)
+			t.Errorf("after %s: got %q, want %q", since, got, says)
 		}
 	}
 }
 
-// What may last for hours is not cut off, and not passed over in silence.
-func TestALongJobIsToldOf(t *testing.T) {
+// A job may run for hours and is not canceled, but a lack of progress is reported.
+func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
 	a := idle(t, Options{})
 	for name, c := range map[string]struct {
 		job   election.Job
-		moved time.Duration // ago; zero: never
+		moved time.Duration // time since the last progress; 0 means never
 		says  string
 	}{
-		"nothing runs": {},
-		"a short one":  {job: election.Job{Kind: election.JobClone, Since: a.Now() - 30*time.Second}},
-		"one that comes on": {
+		"no job":           {},
+		"recently started": {job: election.Job{Kind: election.JobClone, Since: a.Now() - 30*time.Second}},
+		"making progress": {
 			job: election.Job{Kind: election.JobClone, Since: a.Now() - time.Hour}, moved: time.Second,
 		},
-		"one that stands still": {
+		"no progress": {
 			job: election.Job{Kind: election.JobClone, Detail: "b", Since: a.Now() - time.Hour - time.Second}, moved: 5*time.Minute + time.Second,
 			says: "the clone (b) has been running for 60 min, and has shown no progress for 5 min; ",
 		},
-		"a promotion that replays": {job: election.Job{Kind: election.JobPromote, Since: a.Now() - time.Hour}},
-		"a script of the operator's": {
+		"promotion replaying WAL": {job: election.Job{Kind: election.JobPromote, Since: a.Now() - time.Hour}},
+		"custom bootstrap script": {
 			job: election.Job{Kind: election.JobBootstrap, Detail: "roles", Since: a.Now() - 3*time.Minute - time.Second},
 			says: "the bootstrap (roles) has been running for 3 min, and has shown no progress for 3 " +
 				"min; check initdb and bootstrap.post_bootstrap",
@@ -58,8 +58,9 @@ func TestALongJobIsToldOf(t *testing.T) {
 	}
 }
 
-// A checkpoint whose sync takes its time holds up the agent's look, and nobody else: the health check stays green as well.
-func TestAServerThatMissesALookStillTakesWrites(t *testing.T) {
+// A slow checkpoint sync can delay the agent's observation without affecting clients. The health check also keeps
+// passing.
+func TestWritesUnavailable_ToleratesMissedObservation(t *testing.T) {
 	a := idle(t, Options{})
 	a.m.Fencer.Connected(&fencer.Client{}, fencer.State{Postmaster: 7})
 	v := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerSilent, Role: election.RolePrimary}}
@@ -68,7 +69,7 @@ func TestAServerThatMissesALookStillTakesWrites(t *testing.T) {
 	for ago, want := range map[time.Duration]bool{member.StallPatience / 2: false, 2 * member.StallPatience: true} {
 		f.AnsweredAt = a.Now() - ago
 		if got := a.takesNoWrites(&v); got != want {
-			t.Errorf("%s after its last answer: takes no writes: %t, want %t", ago, got, want)
+			t.Errorf("%s after the last response: writesUnavailable = %t, want %t", ago, got, want)
 		}
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// store is the consensus store as the member reads it.
+// store adapts a dcs.Store to member.Store.
 type store struct{ dcs.Store }
 
 var _ member.Store = store{}
@@ -32,7 +32,7 @@ func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
 	defer cancel()
 	now, err := s.Store.Load(ctx)
 	if err != nil {
-		return fmt.Errorf("something changed meanwhile: %w", err)
+		return fmt.Errorf("keys in etcd changed concurrently and could not be reread: %w", err)
 	}
 	var changed []string
 	for _, c := range txn.If {
@@ -44,7 +44,7 @@ func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
 			changed = append(changed, fmt.Sprintf("%s (lease)", c.Key))
 		}
 	}
-	return errors.New("changed meanwhile: " + cmp.Or(strings.Join(changed, ", "), "nothing that is seen any more"))
+	return errors.New("keys in etcd changed concurrently: " + cmp.Or(strings.Join(changed, ", "), "the change is no longer visible"))
 }
 
 var _ member.FencerClient = (*fencer.Client)(nil)

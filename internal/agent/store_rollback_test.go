@@ -8,24 +8,25 @@ import (
 	"github.com/pgha/pgha/internal/member"
 )
 
-// After etcd was restored from an older copy the leader has the last word, and people are told about what.
-func TestWhatTheLeaderWritesBack(t *testing.T) {
+// After etcd is restored from an older snapshot, the leader's state takes precedence, and the report lists the
+// rewritten items.
+func TestRolledBackItems_ListsRewrittenState(t *testing.T) {
 	led := func(by string, standbys ...string) election.Cluster {
 		return election.Cluster{Leader: election.Leader{Present: true, Name: by}, Sync: election.SyncState{Leader: by, Standbys: standbys}}
 	}
 	for name, c := range map[string]struct {
 		was, is election.Cluster
-		config  string // in the copy
+		config  string // in the restored snapshot
 		follows bool
-		lost    string // first words of each
+		lost    string // expected prefix
 		old     bool
 	}{
 		"nothing":                          {was: led("a", "b"), is: led("a", "b"), config: `{"ttl":30}`},
-		"who leads":                        {was: led("a"), is: led("b"), config: `{"ttl":30}`, lost: "who leads"},
-		"the configuration":                {was: led("a"), is: led("a"), config: `{"ttl":20}`, lost: "the dynamic configuration", old: true},
-		"no configuration in the copy":     {was: led("a"), is: led("a")},
-		"a standby takes up what it finds": {was: led("b"), is: led("b"), config: `{"ttl":20}`, follows: true},
-		"the standbys":                     {was: led("a", "b"), is: led("a", "c"), config: `{"ttl":30}`, lost: "the synchronous standbys"},
+		"the leader key":                   {was: led("a"), is: led("b"), config: `{"ttl":30}`, lost: "the leader key"},
+		"configuration":                    {was: led("a"), is: led("a"), config: `{"ttl":20}`, lost: "the dynamic configuration", old: true},
+		"no configuration in the snapshot": {was: led("a"), is: led("a")},
+		"standby accepts the restored configuration": {was: led("b"), is: led("b"), config: `{"ttl":20}`, follows: true},
+		"synchronous standbys":                       {was: led("a", "b"), is: led("a", "c"), config: `{"ttl":30}`, lost: "the synchronous standbys"},
 	} {
 		a := idle(t, Options{})
 		f, lost := &a.facts, ""
@@ -39,7 +40,7 @@ func TestWhatTheLeaderWritesBack(t *testing.T) {
 			return false
 		})
 		if !strings.HasPrefix(lost, c.lost) || (lost == "") != (c.lost == "") || strings.Contains(lost, ";") || f.Known.OldConfig != c.old {
-			t.Errorf("%s: writes back %q, and an old configuration: %t", name, lost, f.Known.OldConfig)
+			t.Errorf("%s: got rewritten items %q and OldConfig = %t", name, lost, f.Known.OldConfig)
 		}
 	}
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
-// watchStore turns what the store delivers into facts. It waits until it is settled whether the
-// fencer's token is a leader lease, so that no decision is made about a running primary before.
+// watchStore applies updates from the store to the facts. It first waits until the agent has determined whether the
+// fencer's token is a leader lease, so that no decision about a running primary is made before then.
 func (a *Agent) watchStore(ctx context.Context) error {
 	select {
 	case <-ctx.Done():
@@ -46,7 +46,7 @@ func (a *Agent) watchStore(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// takeSnapshot makes a snapshot the present one.
+// applySnapshot makes s the current snapshot.
 func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
 	c := dcs.Decode(s)
 	var back, leads bool
@@ -64,12 +64,13 @@ func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
 		if first && !there && !c.Leader.Present {
 			f.ForgetPause()
 		}
-		// The leader has a stranger of the same name, or a standby with logical slots streams from here; or that is over.
+		// Rewrite the configuration if the stream name changes (the leader has an unknown standby with this member's
+		// name), or if a standby with logical slots starts or stops streaming from this server.
 		if f.Upstream.CallMe != server.StreamName(f.Config, &c, f.Upstream.Name) || feedback != f.GivesFeedback() {
 			f.InvalidateConfig()
 		}
 		if copied != len(f.SlotsToCopy()) {
-			a.m.LookSoon() // this server may lack it
+			a.m.LookSoon() // the local server may lack a new slot
 		}
 		return is.Settings && f.ApplyDynamic(s, a.Tracker)
 	})
@@ -79,13 +80,13 @@ func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
 	a.SetInvalidKeys(dcs.FindGarbled(s))
 }
 
-// Paused says that the cluster is paused as far as this agent knows. Before it has heard of the store it goes by what the
-// agent before told the fencer.
+// Paused reports whether the cluster is paused. Until the store has been read, it uses the policy that the previous
+// agent process set in the fencer.
 func (a *Agent) Paused() bool {
 	seen := false
 	a.facts.With(func(f *server.Facts) { seen = f.Known.Seen })
 	if !seen {
-		select { // an early stop waits for the fencer's word
+		select { // an early stop must wait for the fencer's state
 		case <-a.server.FencerReached:
 		case <-time.After(server.FencerConnectTimeout):
 		}
@@ -95,14 +96,15 @@ func (a *Agent) Paused() bool {
 	return a.facts.CurrentSettings().Dynamic.Pause
 }
 
-// lostWords say for people what the leader writes back after the store went back in time. It had before what is given. Callers hold the facts.
+// rolledBackItems describes the state that the leader rewrites after a rollback of the store. before is the cluster
+// state prior to the rollback. The caller must hold the lock of f.
 func lostWords(f *server.Facts, before *election.Cluster) (lost []string) {
 	c := &f.Known.Cluster
 	for _, l := range []struct {
 		what string
 		is   bool
 	}{
-		{"who leads (" + before.Leader.Name + ", and " + c.Leader.Name + " in the snapshot)", before.Leader.Name != c.Leader.Name},
+		{"the leader key (" + before.Leader.Name + ", but " + c.Leader.Name + " in the snapshot)", before.Leader.Name != c.Leader.Name},
 		{"the dynamic configuration", f.Known.OldConfig},
 		{"the synchronous standbys", before.Sync.Active() != c.Sync.Active() || strings.Join(before.Sync.Standbys, ",") != strings.Join(c.Sync.Standbys, ",")},
 	} {
@@ -113,7 +115,8 @@ func lostWords(f *server.Facts, before *election.Cluster) (lost []string) {
 	return lost
 }
 
-// tellBack is for people: the leader says it in `list`, every member in its log.
+// reportRollback reports a rollback of the store: as a problem in `pghactl list` on the leader, and in the log on every
+// member.
 func (a *Agent) tellBack(lost []string, leads bool) {
 	what := "etcd was restored from an older snapshot"
 	if !leads {
@@ -121,7 +124,7 @@ func (a *Agent) tellBack(lost []string, leads bool) {
 		return
 	}
 	if len(lost) > 0 {
-		what += "; the leader writes back " + strings.Join(lost, ", ")
+		what += "; the leader is rewriting " + strings.Join(lost, ", ")
 	}
 	a.ReportEvent("etcd.went_back",
 		problem.New(problem.EtcdRolledBack, "%s; other changes since the snapshot are lost", what).

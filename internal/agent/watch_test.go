@@ -10,9 +10,10 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// A leader whose store was restored from an older copy writes its configuration back. If another one leads before it has, that
-// one's counts: two members would go by different ones, one of which may be paused.
-func TestAnOldConfigurationCountsOnceAnotherLeads(t *testing.T) {
+// After a rollback of the store, the leader rewrites its configuration. If another member becomes the leader first,
+// that member's configuration applies. Otherwise the two would use different configurations, and only one might be
+// paused.
+func TestApplySnapshot_RestoredConfigAppliesUnderNewLeader(t *testing.T) {
 	a := idle(t, Options{})
 	a.facts.Own = election.Own{Revision: 90, Lease: 9}
 	news := func(revision int64, leader string, since int64, ttl string) time.Duration {
@@ -24,19 +25,19 @@ func TestAnOldConfigurationCountsOnceAnotherLeads(t *testing.T) {
 	}
 	news(100, "a", 90, "25")
 	if got := news(50, "a", 40, "40"); got != 25*time.Second {
-		t.Errorf("the leader took over an old ttl: %s", got)
+		t.Errorf("leader applied the restored ttl %s", got)
 	}
 	if got := news(51, "a", 51, "40"); got != 25*time.Second {
-		t.Errorf("with its key put back it took over an old ttl: %s", got)
+		t.Errorf("leader applied the restored ttl %s after rewriting its key", got)
 	}
 	if got := news(60, "b", 60, "40"); got != 40*time.Second {
-		t.Errorf("another one leads, and this member goes by a ttl of its own: %s", got)
+		t.Errorf("member kept ttl %s under a new leader, want 40s", got)
 	}
 }
 
-// A standby that shares its name with a stranger streams under one of its own, for as long as it streams: the files of the primary
-// that it becomes are not written anew with each news of the store.
-func TestFilesAreWrittenAnewForAnotherNameOnly(t *testing.T) {
+// A standby that shares its name with an unknown standby uses a unique name while it streams. After its promotion, the
+// configuration files must not be rewritten on every store update.
+func TestApplySnapshot_RewritesConfigOnlyWhenStreamNameChanges(t *testing.T) {
 	a := idle(t, Options{})
 	a.facts.Config.PostgreSQL.ConnectAddress = "10.0.0.1:5432"
 	own := postgres.OwnName("a", "10.0.0.1:5432")
@@ -45,9 +46,9 @@ func TestFilesAreWrittenAnewForAnotherNameOnly(t *testing.T) {
 		upstream member.Upstream
 		again    bool
 	}{
-		{"it streams under its own name", member.Upstream{Name: "b", CallMe: own}, false},
-		{"it streams under the name that a stranger has, too", member.Upstream{Name: "b"}, true},
-		{"it streams no more", member.Upstream{}, false},
+		{"streaming under its unique name", member.Upstream{Name: "b", CallMe: own}, false},
+		{"streaming under the ambiguous name", member.Upstream{Name: "b"}, true},
+		{"no longer streaming", member.Upstream{}, false},
 	} {
 		a.facts.AppliedConfig, a.facts.Upstream = 1, tc.upstream
 		a.takeSnapshot(dcs.Snapshot{Revision: a.facts.Snapshot.Revision + 1, KVs: []dcs.KV{
@@ -55,7 +56,7 @@ func TestFilesAreWrittenAnewForAnotherNameOnly(t *testing.T) {
 			{Key: dcs.MemberKey("b"), Value: []byte(`{"conn_url":"postgres://10.0.0.2:5432/postgres","pgha":{"apart":"a"}}`), ModRevision: 1},
 		}}, nil)
 		if again := a.facts.AppliedConfig == 0; again != tc.again {
-			t.Errorf("%s: the files are to be written again: %t", tc.name, again)
+			t.Errorf("%s: unexpected configuration invalidated = %t", tc.name, again)
 		}
 	}
 }

@@ -11,8 +11,9 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// watchdogOf is the device that a leader lease comes with (rows C-125 to C-128). Like Patroni, pgha takes one unasked only where the
-// PostgreSQL user was given it: a machine that resets itself is to surprise nobody.
+// watchdogOf returns the watchdog settings for a leader lease with the given TTL (rows C-125 to C-128). As in Patroni,
+// automatic mode uses the device only if the PostgreSQL user can write to it, so that a host is never reset
+// unexpectedly.
 func watchdogOf(c config.Watchdog, ttl time.Duration) fencer.Watchdog {
 	if c.Mode == config.WatchdogOff || c.Mode == config.WatchdogAutomatic && unix.Access(c.Device, unix.W_OK) != nil {
 		return fencer.Watchdog{}
@@ -23,13 +24,14 @@ func watchdogOf(c config.Watchdog, ttl time.Duration) fencer.Watchdog {
 		timeout = ttl / 2
 	}
 	return fencer.Watchdog{
-		// Half the margin is left to clocks that run apart.
+		// Half of the margin is reserved for clock drift.
 		Device: c.Device, Timeout: max(2*time.Second, timeout.Truncate(time.Second)), After: margin / 2, Testing: c.Driver == "testing",
 	}
 }
 
-// fencerLacks says what this configuration insists on and a fencer does not have; armed: it holds a token, with all that belongs to one.
-// Nil: it insists on nothing.
+// fencerRequirements returns a function that describes the first requirement of c that the fencer does not meet, or
+// returns "" if it meets all. armed means that the fencer holds a token, so the watchdog should be armed too. The
+// result is nil if c requires nothing.
 func fencerLacks(c *config.Config) func(st fencer.State, armed bool) string {
 	wire, device := c.Pgha.WireFence == config.WireFenceRequired, ""
 	if c.Watchdog.Mode == config.WatchdogRequired {
@@ -40,16 +42,16 @@ func fencerLacks(c *config.Config) func(st fencer.State, armed bool) string {
 	}
 	return func(st fencer.State, armed bool) string {
 		if wire && !st.Wire.Works() {
-			return "its fencer cannot close the wire (pgha.network_fence: required)"
+			return "its fencer cannot set up the network fence (pgha.network_fence: required)"
 		}
 		if device == "" || st.Policy == fencer.PolicyObserve {
 			return ""
 		}
 		if err := unix.Access(device, unix.W_OK); err != nil {
-			return fmt.Sprintf("its user may not write to %s: %v (watchdog.mode: required)", device, err)
+			return fmt.Sprintf("its operating system user cannot write to %s: %v (watchdog.mode: required)", device, err)
 		}
 		if armed && !st.Watchdog {
-			return fmt.Sprintf("its fencer could not arm %s, and says why in its log (watchdog.mode: required)", device)
+			return fmt.Sprintf("its fencer could not arm %s; see the fencer's log (watchdog.mode: required)", device)
 		}
 		return ""
 	}

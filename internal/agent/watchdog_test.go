@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-func TestTheWatchdogFitsTheLease(t *testing.T) {
+func TestWatchdogOf_TimeoutFitsLease(t *testing.T) {
 	device := filepath.Join(t.TempDir(), "watchdog")
 	if err := os.WriteFile(device, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -25,19 +25,20 @@ func TestTheWatchdogFitsTheLease(t *testing.T) {
 		ttl := test.ttl * time.Second
 		got := watchdogOf(config.Watchdog{Mode: config.WatchdogAutomatic, Device: device, SafetyMargin: test.margin * time.Second}, ttl)
 		if got.Timeout != test.want*time.Second || got.Device != device {
-			t.Errorf("ttl %s, margin %d: %+v, want a timeout of %d s", ttl, test.margin, got, test.want)
+			t.Errorf("ttl %s, margin %d: got %+v, want a timeout of %d s", ttl, test.margin, got, test.want)
 		}
-		// Else no write after a renewal could come early enough, and the machine would be reset under a lease that is kept.
+		// Otherwise no keepalive after a renewal could arrive in time, and the host would be reset despite a valid
+		// lease.
 		margin := election.MarginFloor(ttl)
 		if late := ttl - margin + got.After - got.Timeout; late < 100*time.Millisecond {
-			t.Errorf("ttl %s, margin %d: a renewal that takes longer than %s keeps no machine running", ttl, test.margin, late)
+			t.Errorf("ttl %s, margin %d: a renewal slower than %s would reset the host", ttl, test.margin, late)
 		}
 		if got.After >= margin {
-			t.Errorf("ttl %s: reset %s after the deadline, when another member may lead", ttl, got.After)
+			t.Errorf("ttl %s: host is reset %s after the deadline, when another member may already be the leader", ttl, got.After)
 		}
 	}
 	for name, c := range map[string]config.Watchdog{
-		"off": {Mode: config.WatchdogOff, Device: device}, "not given": {Mode: config.WatchdogAutomatic, Device: device + "1"},
+		"off": {Mode: config.WatchdogOff, Device: device}, "inaccessible device": {Mode: config.WatchdogAutomatic, Device: device + "1"},
 	} {
 		if got := watchdogOf(c, 10*time.Second); got != (fencer.Watchdog{}) {
 			t.Errorf("%s: %+v", name, got)
@@ -45,7 +46,7 @@ func TestTheWatchdogFitsTheLease(t *testing.T) {
 	}
 }
 
-func TestWhatIsRequiredAndMissingKeepsAMemberFromLeading(t *testing.T) {
+func TestFencerRequirements_ReportsUnmetRequirement(t *testing.T) {
 	device := filepath.Join(t.TempDir(), "watchdog")
 	if err := os.WriteFile(device, nil, 0o600); err != nil {
 		t.Fatal(err)
@@ -60,19 +61,19 @@ func TestWhatIsRequiredAndMissingKeepsAMemberFromLeading(t *testing.T) {
 		armed bool
 		want  string
 	}{
-		{"the device is there", dog, fencer.State{}, false, ""},
-		{"it was armed", dog, fencer.State{Watchdog: true}, true, ""},
-		{"it was not", dog, fencer.State{}, true, "could not arm"},
-		{"none is armed in a pause", dog, fencer.State{Policy: fencer.PolicyObserve}, true, ""},
-		{"the device is missing", gone, fencer.State{}, false, "no such file"},
-		{"the wire cannot be closed", wire, fencer.State{Wire: fencer.WireFailed}, false, "network_fence"},
-		{"it can", wire, fencer.State{Wire: fencer.WireReady}, true, ""},
+		{"device exists", dog, fencer.State{}, false, ""},
+		{"watchdog armed", dog, fencer.State{Watchdog: true}, true, ""},
+		{"watchdog not armed", dog, fencer.State{}, true, "could not arm"},
+		{"watchdog not armed while paused", dog, fencer.State{Policy: fencer.PolicyObserve}, true, ""},
+		{"device missing", gone, fencer.State{}, false, "no such file"},
+		{"network fence failed", wire, fencer.State{Wire: fencer.WireFailed}, false, "network_fence"},
+		{"network fence ready", wire, fencer.State{Wire: fencer.WireReady}, true, ""},
 	} {
 		if got := fencerLacks(test.c)(test.st, test.armed); !strings.Contains(got, test.want) || got != "" && test.want == "" {
-			t.Errorf("%s: %q, want %q", test.name, got, test.want)
+			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
 	}
 	if fencerLacks(&config.Config{}) != nil {
-		t.Error("nothing is required, and the fencer is asked")
+		t.Error("got a check although the configuration requires nothing")
 	}
 }

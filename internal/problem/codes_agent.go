@@ -112,7 +112,7 @@ func agentCatalog() Catalog {
 			Code: JobStalled, Severity: Warning, Title: "job shows no progress",
 			Explanation: "A clone, rewind, bootstrap or other job has shown no progress for over a minute. It is not " +
 				"canceled for that.",
-			Action: "Check what the summary says that the job is waiting for.",
+			Action: "Follow the remedy shown with the problem, which depends on the kind of job.",
 		},
 		{
 			Code: StartupSlow, Severity: Warning, Title: "PostgreSQL takes long to start",

@@ -104,7 +104,7 @@ func settingsCatalog() Catalog {
 			Code: ParameterRejected, Severity: Warning, Title: "PostgreSQL rejected a parameter",
 			Explanation: "A parameter is invalid, or the server did not start with it. The server runs with an earlier " +
 				"value or the default.",
-			Action: "Correct the value where the summary says that it is set.",
+			Action: "Correct the value in the location named in the summary.",
 		},
 		{
 			Code: CertificateInvalid, Severity: Warning, Title: "renewed certificate is not usable",

@@ -9,21 +9,21 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// journalSize is how many decisions are remembered for `pghactl why`.
+// journalSize is the number of entries kept for `pghactl why`.
 const journalSize = 100
 
-// Journal remembers the last decisions that differed from the one before.
+// Journal records recent decision changes and events. It is safe for concurrent use.
 type Journal struct {
 	mu   sync.Mutex
 	list []restapi.Decision
-	// lastRefusal is why the last switchover was refused, for the operator who waits for it.
+	// lastRefusal is the reason the last switchover was refused, for the request that waits for the outcome.
 	lastRefusal   string
 	lastRefusalAt time.Time
 	last          election.Plan
 	loop          restapi.LoopState
 }
 
-// Add remembers what was decided of a View if it is news, and says whether it was.
+// Add records the plan decided for v, and reports whether it created a new entry.
 func (j *Journal) Add(v *election.View, p election.Plan) bool {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -32,8 +32,8 @@ func (j *Journal) Add(v *election.View, p election.Plan) bool {
 	if rule := string(p.Rule); j.loop.Rule != rule {
 		j.loop.Rule, j.loop.Since = rule, v.Now
 	}
-	// A wait that counts down, a position that is published, a question asked again: the same rule
-	// with no new job is no news.
+	// The same rule without a new job (a countdown, a position update, a repeated probe) only updates the reason of the
+	// last entry.
 	quiet := p.Rule == j.last.Rule && jobOf(p) == jobOf(j.last) && len(j.list) > 0
 	j.last = p
 	if quiet {
@@ -48,15 +48,14 @@ func (j *Journal) Add(v *election.View, p election.Plan) bool {
 	return true
 }
 
-// Alive notes that the loop lives although it decides nothing at the moment.
+// Alive records that the decision loop is alive while it is not making decisions.
 func (j *Journal) Alive(now election.Instant) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.loop.LastAt = now
 }
 
-// Event remembers something that happened and was no decision. It stands before the decision in force, which
-// stays the last.
+// Event records an event. It is inserted before the current decision, which remains the last entry.
 func (j *Journal) Event(id, what string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -64,13 +63,13 @@ func (j *Journal) Event(id, what string) {
 	j.insert(max(0, len(j.list)-1), d)
 }
 
-// insert keeps the list within its bounds. Callers hold mu.
+// insert adds d at the given index and drops the oldest entries beyond journalSize. The caller must hold mu.
 func (j *Journal) insert(at int, d restapi.Decision) {
 	j.list = slices.Insert(j.list, at, d)
 	j.list = j.list[max(0, len(j.list)-journalSize):]
 }
 
-// jobOf is the long piece of work that a plan starts, empty if none.
+// jobOf describes the job that p starts, or returns "" if it starts none.
 func jobOf(p election.Plan) string {
 	for _, a := range p.Actions {
 		if election.IsJob(a) {
@@ -80,7 +79,7 @@ func jobOf(p election.Plan) string {
 	return ""
 }
 
-// Result notes what came of the last decision.
+// Result records the result of the last decision.
 func (j *Journal) Result(s string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -89,13 +88,14 @@ func (j *Journal) Result(s string) {
 	}
 }
 
-// Refused notes why a request for a switchover was turned down.
+// Refused records the reason a switchover request was refused.
 func (j *Journal) Refused(why string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	j.lastRefusal, j.lastRefusalAt = why, time.Now()
 }
 
+// RefusalSince returns the reason for the last switchover refusal if it occurred after t, and "" otherwise.
 func (j *Journal) RefusalSince(t time.Time) string {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -105,6 +105,7 @@ func (j *Journal) RefusalSince(t time.Time) string {
 	return ""
 }
 
+// View returns a copy of the entries, the last plan and the state of the decision loop.
 func (j *Journal) View() (list []restapi.Decision, last election.Plan, loop restapi.LoopState) {
 	j.mu.Lock()
 	defer j.mu.Unlock()

@@ -48,7 +48,7 @@ type source struct {
 	while    Condition // nil: until the check replaces them
 }
 
-// event is a problem that is over, and is listed until it expires.
+// event is a past problem that is listed until it expires.
 type event struct {
 	problem.Problem
 	expires election.Instant
@@ -160,7 +160,7 @@ func (t *Tracker) ReportSlow(name string, delay time.Duration, p problem.Problem
 	}
 }
 
-// ReportEvent logs something that is already over, adds it to the journal under id, and lists it for ten minutes.
+// ReportEvent logs a one-time event, adds it to the journal under id, and lists it as a problem for ten minutes.
 func (t *Tracker) ReportEvent(id string, p problem.Problem) {
 	t.log(p, zap.String("event", id))
 	t.Journal.Event(id, p.String())

@@ -37,7 +37,7 @@ import (
 )
 
 // storeTimeout limits one short write to the store. It does not affect any lease deadline.
-const storeCall = member.StoreCall
+const storeTimeout = member.StoreCall
 
 // Options holds the dependencies of an Agent.
 type Options struct {
@@ -60,12 +60,12 @@ type Options struct {
 
 // Agent runs one cluster member.
 type Agent struct {
-	opt   Options
-	world host.Runtime
+	opt     Options
+	runtime host.Runtime
 	// cancelRuntime cancels the context of runtime.
-	endLife context.CancelFunc
-	store   dcs.Store
-	pg      *postgres.Server
+	cancelRuntime context.CancelFunc
+	store         dcs.Store
+	pg            *postgres.Server
 
 	// m executes everything that concerns leadership. The rest of this package supports it.
 	m     *member.Member
@@ -79,12 +79,12 @@ type Agent struct {
 	metrics  *metrics
 	outcomes outcomes
 
-	restarts  *restarts
-	namesakes *namesakes
-	beat      heartbeat
-	wall      wallClock
-	declared  *declared
-	tasks     task.Runner
+	restarts       *restarts
+	duplicateNames *duplicateNames
+	heartbeatLog   heartbeatLog
+	wall           wallClock
+	declared       *declared
+	tasks          task.Runner
 
 	published atomic.Pointer[publication]
 
@@ -112,47 +112,47 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a := &Agent{
 		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}),
 	}
-	life, end := context.WithCancel(ctx)
-	a.world, a.endLife = host.New(life, o.Clock), end
-	a.Tracker = agentproblem.NewTracker(o.Log, o.Clock, a.poke)
+	runtimeCtx, cancel := context.WithCancel(ctx)
+	a.runtime, a.cancelRuntime = host.New(runtimeCtx, o.Clock), cancel
+	a.Tracker = agentproblem.NewTracker(o.Log, o.Clock, a.wake)
 	a.progress = &server.Progress{Clock: o.Clock}
 	a.scripts = &callback.Runner{
-		Runtime: a.world, Tracker: a.Tracker, Run: o.Postgres.RunCommand, Scope: o.Config.Scope, Role: a.publishedRole,
+		Runtime: a.runtime, Tracker: a.Tracker, Run: o.Postgres.RunCommand, Scope: o.Config.Scope, Role: a.publishedRole,
 		Commands: func() config.Callbacks { return a.facts.CurrentSettings().Effective.Callbacks },
 	}
 	a.peers = &peer.Peers{
 		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name, o.Clock), Scope: o.Config.Scope,
-		View: a.view, FailsafeCall: a.failsafeCall, Promised: func(answers []client.FailsafeAnswer) { hearMembers(&a.facts, answers) },
+		View: a.view, FailsafeCall: a.failsafeCall, Promised: func(responses []client.FailsafeAnswer) { recordMemberPositions(&a.facts, responses) },
 		ShutDown: func() { a.scripts.Notify(a.scripts.ShutDown()...) },
 	}
 	a.server = server.New(server.Options{
-		Runtime: a.world, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts, Progress: a.progress,
-		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view, Describe: a.describe,
+		Runtime: a.runtime, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts, Progress: a.progress,
+		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view, Describe: a.encodeMemberKey,
 	})
 	a.restarts = &restarts{Tracker: a.Tracker, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
-	a.namesakes = &namesakes{
+	a.duplicateNames = &duplicateNames{
 		Tracker: a.Tracker, client: o.Peers, name: o.Config.Name, incarnation: o.Incarnation,
-		written: a.facts.MemberKeyRevision, giveWay: a.facts.StopUnlessPaused,
+		written: a.facts.MemberKeyRevision, stop: a.facts.StopUnlessPaused,
 		// the lease may have expired while the host was suspended
-		leads: func() bool { own, _ := a.m.LeaderLease(); return own.Held() && a.Now() < own.ExpiresAt() },
+		isLeader: func() bool { lease, _ := a.m.LeaderLease(); return lease.Held() && a.Now() < lease.ExpiresAt() },
 	}
 	a.declared = &declared{Tracker: a.Tracker, settings: a.facts.CurrentSettings, snapshot: a.facts.StoreSnapshot, store: a.storeConfig}
-	people := &people{Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish}
+	reporter := &reporter{Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish}
 	a.m = member.New(member.Options{
-		Name: o.Config.Name, Incarnation: o.Incarnation, World: a.world, Store: store{o.Store}, Server: a.server, Peers: a.peers,
-		People: people, Upkeep: a, Log: o.Log,
+		Name: o.Config.Name, Incarnation: o.Incarnation, World: a.runtime, Store: store{o.Store}, Server: a.server, Peers: a.peers,
+		People: reporter, Upkeep: a, Log: o.Log,
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
-	people.metrics = a.metrics
+	reporter.metrics = a.metrics
 	if o.Registry != nil {
 		_ = o.Registry.Register(newProblemCollector(a.exportedProblems)) // newMetrics explains why the error is ignored
 	}
 	a.server.Attach(a.m, a.metrics)
 	a.peers.SilentLeader, a.peers.Heartbeat.Heard = a.m.SilentLeader, a.m.Heard
-	a.m.Fencer.Lacks = fencerLacks(o.Config)
+	a.m.Fencer.Lacks = fencerRequirements(o.Config)
 	a.m.Fencer.Watchdog = func(ttl time.Duration) fencer.Watchdog { return watchdogOf(o.Config.Watchdog, ttl) }
 	a.facts.Facts, a.facts.Clock = &a.m.Facts, o.Clock
-	a.tasks = task.Runner{Runtime: a.world, Tracker: a.Tracker, Steps: a.m, Tasks: a.allTasks()}
+	a.tasks = task.Runner{Runtime: a.runtime, Tracker: a.Tracker, Steps: a.m, Tasks: a.allTasks()}
 	return a
 }
 
@@ -162,8 +162,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g, ctx := errgroup.WithContext(ctx)
-	defer context.AfterFunc(ctx, a.endLife)()
-	a.tellConfig(a.opt.Config)
+	defer context.AfterFunc(ctx, a.cancelRuntime)()
+	a.reportConfig(a.opt.Config)
 	a.scripts.CheckPrivileges(a.facts.CurrentSettings().Effective)
 	g.Go(func() error { return a.server.KeepFencerConnected(ctx) })
 	g.Go(func() error { return a.watchStore(ctx) })
@@ -172,8 +172,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return a.m.KeepHeartbeat(ctx) })
 	g.Go(func() error { return a.m.Decide(ctx) })
 	err := g.Wait()
-	a.endLife()
-	a.world.Wait()
+	a.cancelRuntime()
+	a.runtime.Wait()
 	if errors.Is(err, errStopped) || errors.Is(err, context.Canceled) {
 		return nil
 	}
@@ -200,7 +200,7 @@ var errStopped = errors.New("stopped")
 // Stop requests a graceful stop: the agent shuts down the server and releases the leader key, and then Run returns.
 func (a *Agent) Stop() {
 	a.facts.With(func(f *server.Facts) { f.RequestStop(f.Clock()) })
-	a.poke()
+	a.wake()
 }
 
 // ReloadNow rereads and applies the local configuration file. On error the previous configuration remains in effect.
@@ -217,22 +217,22 @@ func (a *Agent) ReloadNow() error {
 		return fmt.Errorf("could not reload the configuration file, so the previous settings remain in effect: %w", err)
 	}
 	a.facts.Reload(c)
-	a.tellConfig(c)
-	a.poke()
+	a.reportConfig(c)
+	a.wake()
 	return nil
 }
 
 // wake triggers the decision loop. It never blocks.
-func (a *Agent) poke() { a.m.News() }
+func (a *Agent) wake() { a.m.News() }
 
 // The member calls the agent's hooks in every iteration of the decision loop.
 var _ member.Upkeep = (*Agent)(nil)
 
 // Decided reports a plan in the log, the journal and the callbacks before the member executes it.
 func (a *Agent) Decided(v *election.View, p *election.Plan) {
-	a.watchClock()
-	a.note(v, *p)
-	a.sayHeartbeat(v, p)
+	a.detectClockStep()
+	a.recordDecision(v, *p)
+	a.logHeartbeat(v, p)
 	a.scripts.Notify(a.scripts.WithoutJob(v, p)...)
 	a.tasks.Begin(v, true)
 }
@@ -240,13 +240,13 @@ func (a *Agent) Decided(v *election.View, p *election.Plan) {
 // Started runs after the member has started a plan. It reconciles background state and returns the time until the next
 // scheduled restart (0 if none). A non-nil error makes the agent exit.
 func (a *Agent) Begun(ctx context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
-	a.tend(v)
+	a.reconcile(v)
 	a.metrics.loop(a.Now()-v.Now, p.Actions)
-	return a.restarts.until(time.Now()), a.ends(ctx, v, *p)
+	return a.restarts.until(time.Now()), a.exitReason(ctx, v, *p)
 }
 
 // reconcile updates the problems and callbacks that depend on v, and starts the tasks that are due.
-func (a *Agent) tend(v *election.View) {
+func (a *Agent) reconcile(v *election.View) {
 	a.server.ReportSlots(v)
 	a.scripts.Notify(a.scripts.FoundRunning(v)...)
 	a.server.ReportBlockedCommits(v)
@@ -255,13 +255,13 @@ func (a *Agent) tend(v *election.View) {
 }
 
 // publishStopped publishes the stopped state. The member key remains until its lease expires (row H-233).
-func (a *Agent) lastWord(ctx context.Context, v *election.View) {
-	silent := false
-	a.facts.With(func(f *server.Facts) { silent = f.StoreErr != "" })
-	if v.Lease == 0 || silent {
+func (a *Agent) publishStopped(ctx context.Context, v *election.View) {
+	storeDown := false
+	a.facts.With(func(f *server.Facts) { storeDown = f.StoreErr != "" })
+	if v.Lease == 0 || storeDown {
 		return
 	}
-	wctx, cancel := context.WithTimeout(ctx, storeCall)
+	wctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	value := dcs.EncodeMember(a.memberData(a.State(), v))
 	if _, err := a.store.Apply(wctx, dcs.PutMember(v.Self.Name, v.Lease, value)); err != nil {
@@ -270,10 +270,10 @@ func (a *Agent) lastWord(ctx context.Context, v *election.View) {
 }
 
 // etcdLeaderCheckInterval is how often the leader checks whether the etcd leader is on the same node.
-const etcdEvery = 30 * time.Second
+const etcdLeaderCheckInterval = 30 * time.Second
 
 // recordDecision adds a decision to the journal and the log, unless it repeats the previous one.
-func (a *Agent) note(v *election.View, p election.Plan) {
+func (a *Agent) recordDecision(v *election.View, p election.Plan) {
 	if !a.Journal.Add(v, p) {
 		return
 	}

@@ -22,7 +22,7 @@ import (
 
 // newIdleAgent returns an agent named "a" that is not running. It has no store, server, fencer or peers unless o
 // provides them.
-func idle(t *testing.T, o Options) *Agent {
+func newIdleAgent(t *testing.T, o Options) *Agent {
 	t.Helper()
 	if o.Config == nil {
 		o.Config = &config.Config{Name: "a"}
@@ -44,23 +44,23 @@ func idle(t *testing.T, o Options) *Agent {
 // The supervisor kills an agent whose loop appears to hang: within 8 s if ttl is 3 s.
 func TestLiveness_ReportedWhileWaitingForCallbacks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := idle(t, Options{})
+		a := newIdleAgent(t, Options{})
 		a.scripts.Commands = func() config.Callbacks { return config.Callbacks{OnStop: "hang"} }
 		a.scripts.Run = func(ctx context.Context, _, _ string, _ ...string) error { <-ctx.Done(); return ctx.Err() }
 		a.scripts.Notify(a.scripts.ShutDown()...)
 		a.Journal.Alive(a.Now() - time.Hour)
-		begun := time.Now()
-		a.scripts.Await(t.Context(), a.alive)
-		if took := time.Since(begun); took != callback.ShutdownTimeout || a.State().NextLoop < a.Now() {
+		start := time.Now()
+		a.scripts.Await(t.Context(), a.markAlive)
+		if took := time.Since(start); took != callback.ShutdownTimeout || a.State().NextLoop < a.Now() {
 			t.Errorf("waited for %s, want %s; loop reported as alive: %t, want true", took, callback.ShutdownTimeout, a.State().NextLoop >= a.Now())
 		}
 	})
 }
 
 // unresponsiveFencer fails every state request.
-type silentFencer struct{ member.FencerClient }
+type unresponsiveFencer struct{ member.FencerClient }
 
-func (silentFencer) State(context.Context) (fencer.State, error) {
+func (unresponsiveFencer) State(context.Context) (fencer.State, error) {
 	return fencer.State{}, errors.New("no response")
 }
 
@@ -72,15 +72,15 @@ func TestObserve_ExitingServerKeepsDataID(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	a := idle(t, Options{Postgres: pg})
-	a.m.Fencer.Connected(silentFencer{}, fencer.State{Postmaster: 7})
+	a := newIdleAgent(t, Options{Postgres: pg})
+	a.m.Fencer.Connected(unresponsiveFencer{}, fencer.State{Postmaster: 7})
 	a.m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: 7})
-	look := func() election.Local {
+	observe := func() election.Local {
 		a.facts.Local.DataID = "copy"
 		a.m.LookAgain(t.Context())
 		return a.facts.Local
 	}
-	if l := look(); l.Server != election.ServerDying || l.DataID != "" {
+	if l := observe(); l.Server != election.ServerDying || l.DataID != "" {
 		t.Errorf("empty data directory: got state %v and data ID %q, want a dying server without a data ID", l.Server, l.DataID)
 	}
 	for _, name := range []string{"PG_VERSION", "global/pg_control", "base/1", "pg_wal/1"} {
@@ -92,7 +92,7 @@ func TestObserve_ExitingServerKeepsDataID(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if l := look(); l.DataID != "copy" {
+	if l := observe(); l.DataID != "copy" {
 		t.Errorf("got data ID %q, want it unchanged", l.DataID)
 	}
 }

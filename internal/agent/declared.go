@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-const declaredTopic = "declared settings"
+const declaredSource = "declared settings"
 
 // declared applies the settings in pgha.declared of the configuration files to /config. It runs on the leader.
 type declared struct {
@@ -35,25 +35,25 @@ type declared struct {
 // work returns the write that applies the declared settings, or nil if none is due. It waits until all running members
 // declare the same settings. Otherwise a later leader with an older file would revert them.
 func (d *declared) work(v *election.View) task.Work {
-	mine, snapshot := &d.settings().Config.Pgha, d.snapshot()
-	own := mine.DeclaredID
+	local, snapshot := &d.settings().Config.Pgha, d.snapshot()
+	localID := local.DeclaredID
 	kv, _ := snapshot.Get(dcs.KeyConfig)
-	if own == "" || kv.ModRevision == 0 {
-		d.SetProblems(declaredTopic)
+	if localID == "" || kv.ModRevision == 0 {
+		d.SetProblems(declaredSource)
 		return nil
 	}
-	if d.done.declaration == own && d.done.config == kv.ModRevision {
+	if d.done.declaration == localID && d.done.config == kv.ModRevision {
 		return nil
 	}
-	next, changed, err := config.Declare(kv.Value, mine.Declared)
+	next, changed, err := config.Declare(kv.Value, local.Declared)
 	if err != nil || !changed {
-		d.SetProblems(declaredTopic) // a parse error has already been reported elsewhere
-		d.done.declaration, d.done.config = own, kv.ModRevision
+		d.SetProblems(declaredSource) // a parse error has already been reported elsewhere
+		d.done.declaration, d.done.config = localID, kv.ModRevision
 		return nil
 	}
 	for _, m := range v.Store.Cluster.Members {
 		raw, _ := snapshot.Get(dcs.PrefixMembers + m.Name)
-		if id, ok := dcs.DecodeMemberData(raw).PghaExtra[dcs.ExtraDeclared].(string); ok && id != own {
+		if id, ok := dcs.DecodeMemberData(raw).PghaExtra[dcs.ExtraDeclared].(string); ok && id != localID {
 			d.report(problem.New(problem.DeclaredConfigNotApplied,
 				"pgha.declared: the configuration files of %s and %s declare different settings, so neither is applied",
 				v.Self.Name, m.Name).
@@ -64,13 +64,13 @@ func (d *declared) work(v *election.View) task.Work {
 	return func(ctx context.Context) error {
 		reply := d.store(ctx, kv.Value, next, dcs.ReplaceConfig(kv.ModRevision, next))
 		if !reply.OK() {
-			why := strings.TrimSpace(reply.Text)
+			reason := strings.TrimSpace(reply.Text)
 			d.report(problem.New(problem.DeclaredConfigNotApplied,
-				"pgha.declared: could not apply the declared settings: %s", why).
+				"pgha.declared: could not apply the declared settings: %s", reason).
 				WithRemedy("correct the settings on all members, then run pghactl reload"))
-			return errors.New(why)
+			return errors.New(reason)
 		}
-		d.SetProblems(declaredTopic)
+		d.SetProblems(declaredSource)
 		d.Log.Info("applied pgha.declared to the dynamic configuration")
 		return nil
 	}
@@ -78,5 +78,5 @@ func (d *declared) work(v *election.View) task.Work {
 
 // report sets a problem that lasts at most as long as this member is the leader.
 func (d *declared) report(p problem.Problem) {
-	d.SetProblemsWhile(declaredTopic, func(v *election.View) bool { return v.Own.Held() }, p)
+	d.SetProblemsWhile(declaredSource, func(v *election.View) bool { return v.Own.Held() }, p)
 }

@@ -30,22 +30,22 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 		},
 	}
 	v := &election.View{Self: election.Self{Name: "a"}}
-	due := func(when string, want, trouble bool) task.Work {
+	due := func(when string, want, wantProblem bool) task.Work {
 		t.Helper()
 		do := d.work(v)
-		if (do != nil) != want || d.Has(declaredTopic) != trouble {
-			t.Errorf("%s: unexpected result: due = %t, problem reported = %t", when, do != nil, d.Has(declaredTopic))
+		if (do != nil) != want || d.Has(declaredSource) != wantProblem {
+			t.Errorf("%s: unexpected result: due = %t, problem reported = %t", when, do != nil, d.Has(declaredSource))
 		}
 		return do
 	}
 	v.Own = election.Own{Revision: 1, Lease: 1}
 	v.Store.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
-	says := func(id string) {
+	declare := func(id string) {
 		snapshot.KVs = append(snapshot.KVs[:1:1], dcs.KV{Key: dcs.MemberKey("b"), Value: dcs.EncodeMember(dcs.MemberData{Member: election.Member{PghaVersion: "1"}, PghaExtra: map[string]any{dcs.ExtraDeclared: id}})})
 	}
-	says("another")
+	declare("another")
 	due("declarations differ", false, true)
-	says("one")
+	declare("one")
 	do := due("declarations match", true, true)
 	if do == nil {
 		return
@@ -61,13 +61,13 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 }
 
 func TestDeclared_OnlyLeaderAppliesAndReports(t *testing.T) {
-	a := idle(t, Options{})
+	a := newIdleAgent(t, Options{})
 	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks, func(u *task.Task) bool { return u.Name == "apply declared settings" })]
 	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
 		a.declared.report(problem.New(problem.DeclaredConfigNotApplied, "the files differ"))
 		a.Expire(v)
-		if leads := v.Own.Held(); u.While.Active(v) != leads || a.Has(declaredTopic) != leads {
-			t.Errorf("leader = %t, task active = %t, problem reported = %t; want all equal", leads, u.While.Active(v), a.Has(declaredTopic))
+		if isLeader := v.Own.Held(); u.While.Active(v) != isLeader || a.Has(declaredSource) != isLeader {
+			t.Errorf("leader = %t, task active = %t, problem reported = %t; want all equal", isLeader, u.While.Active(v), a.Has(declaredSource))
 		}
 	}
 }

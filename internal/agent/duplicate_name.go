@@ -24,83 +24,83 @@ import (
 // replaced it.
 
 // ErrDuplicateName indicates that another agent with the same member name is running.
-var ErrNamesake = errors.New("another member with this name is already running")
+var ErrDuplicateName = errors.New("another member with this name is already running")
 
 // duplicateProbeTimeout limits the probe of the agent that wrote this member's key.
-const namesakeTime = 3 * time.Second
+const duplicateProbeTimeout = 3 * time.Second
 
 var _ restapi.NamesakeObserver = (*Agent)(nil)
 
 // DuplicateName records a probe by another agent with the same name, from the given address. It reports whether this
 // agent keeps running, in which case the other agent exits.
-func (a *Agent) Namesake(from, incarnation string) (stays bool) {
-	return a.namesakes.askedBy(from, incarnation)
+func (a *Agent) Namesake(from, incarnation string) (keepsRunning bool) {
+	return a.duplicateNames.probedBy(from, incarnation)
 }
 
 // duplicateNames detects other agents with this member's name and decides which agent exits.
-type namesakes struct {
+type duplicateNames struct {
 	*agentproblem.Tracker
 	client            peer.Requester
 	name, incarnation string
 	// written returns the revision of this agent's last write to its member key. isLeader reports whether it holds an
 	// unexpired leader lease.
-	written func() int64
-	leads   func() bool
+	written  func() int64
+	isLeader func() bool
 	// stop makes the agent exit.
-	giveWay func()
+	stop func()
 
-	mu    sync.Mutex
-	lives error            // non-nil once a live duplicate requires this agent to exit
-	asked int64            // revision of the member key whose writer was last probed
-	asker string           // incarnation that last probed this agent; cleared after the reverse probe
-	told  election.Instant // when a rejected duplicate was last reported
+	mu             sync.Mutex
+	conflict       error            // non-nil once a live duplicate requires this agent to exit
+	probedRevision int64            // revision of the member key whose writer was last probed
+	prober         string           // incarnation that last probed this agent; cleared after the reverse probe
+	reportedAt     election.Instant // when a rejected duplicate was last reported
 }
 
 // checkAtStartup probes the API address in this member's key. It returns ErrDuplicateName if another agent with this
 // name responds, and nil if this process responds or the probe fails.
-func (n *namesakes) refuse(ctx context.Context, s dcs.Snapshot) error {
+func (n *duplicateNames) checkAtStartup(ctx context.Context, s dcs.Snapshot) error {
 	seen := dcs.Decode(s)
 	m, ok := seen.Member(n.name)
 	if !ok || m.Incarnation == n.incarnation {
 		return nil
 	}
-	return n.at(ctx, m.APIURL)
+	return n.probe(ctx, m.APIURL)
 }
 
 // probe returns ErrDuplicateName if another agent with this name responds at apiURL. That agent reports the probe as a
 // problem.
-func (n *namesakes) at(ctx context.Context, apiURL string) error {
+func (n *duplicateNames) probe(ctx context.Context, apiURL string) error {
 	u, err := url.Parse(apiURL)
 	if err != nil || u.Host == "" {
 		return nil
 	}
 	u.RawQuery = restapi.NamesakeQuery + n.incarnation
-	ctx, cancel := context.WithTimeout(ctx, namesakeTime)
+	ctx, cancel := context.WithTimeout(ctx, duplicateProbeTimeout)
 	defer cancel()
 	st, err := n.client.Peer(ctx, u.String())
 	if err != nil || st.Pgha.Incarnation == n.incarnation || st.Name != "" && st.Name != n.name {
 		return nil // the writer of the key no longer runs at this address
 	}
-	return fmt.Errorf("%w: %s responds at %s; change the name of this member or stop the other agent", ErrNamesake, n.name, apiURL)
+	return fmt.Errorf("%w: %s responds at %s; change the name of this member or stop the other agent", ErrDuplicateName, n.name, apiURL)
 }
 
 // probedBy handles a probe and reports whether this agent keeps running. If so, it reports the prober as a rejected
 // duplicate. An agent that finds the key of its previous incarnation probes itself, which is not reported.
-func (n *namesakes) askedBy(from, incarnation string) (stays bool) {
+func (n *duplicateNames) probedBy(from, incarnation string) (keepsRunning bool) {
 	n.mu.Lock()
-	if stays = n.lives == nil; !stays || incarnation == n.incarnation {
+	if keepsRunning = n.conflict == nil; !keepsRunning || incarnation == n.incarnation {
 		n.mu.Unlock()
-		return stays
+		return keepsRunning
 	}
-	n.asker = incarnation
+	n.prober = incarnation
 	now := n.Clock()
-	known := n.told != 0 && now-n.told < time.Minute // a service manager may restart the duplicate repeatedly
+	known := n.reportedAt != 0 && now-n.reportedAt < time.Minute // a service manager may restart the duplicate repeatedly
 	if !known {
-		n.told = now
+		n.reportedAt = now
 	}
 	n.mu.Unlock()
 	if !known {
-		n.ReportEvent("member.namesake", problem.New(problem.DuplicateMemberName,
+		n.ReportEvent("member.duplicate_name", problem.New(problem.DuplicateMemberName,
 			"another agent at %s also uses the member name %s and was refused; it may run on a copy of this host or volume",
 			from, n.name).
 			WithRemedy("give it its own name and addresses, or stop it"))
@@ -112,68 +112,68 @@ func (n *namesakes) askedBy(from, incarnation string) (stays bool) {
 // first. A key that another incarnation has written since is not overwritten before the probe, because both agents
 // would then find the other's key and exit. The key is also left unchanged while another agent is the leader under this
 // name, so that the leader has only one address.
-func (n *namesakes) ownKey(v *election.View) (may bool, ask election.Member) {
+func (n *duplicateNames) checkMemberKey(v *election.View) (mayWrite bool, probe election.Member) {
 	m, _ := v.Store.Cluster.Member(n.name)
 	written, l := n.written(), v.Store.Cluster.Leader
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
-	case n.lives != nil, l.Present && l.Name == n.name && l.Lease != v.Lease && !v.Own.Held():
-		return false, ask
-	case written == 0 || m.ModRevision <= written || m.Incarnation == n.incarnation || n.asked == m.ModRevision:
-		return true, ask
+	case n.conflict != nil, l.Present && l.Name == n.name && l.Lease != v.Lease && !v.Own.Held():
+		return false, probe
+	case written == 0 || m.ModRevision <= written || m.Incarnation == n.incarnation || n.probedRevision == m.ModRevision:
+		return true, probe
 	}
 	return false, m
 }
 
 // work returns a probe of the agent that overwrote this member's key, or nil if none is needed.
-func (n *namesakes) work(v *election.View) task.Work {
-	_, m := n.ownKey(v)
+func (n *duplicateNames) work(v *election.View) task.Work {
+	_, m := n.checkMemberKey(v)
 	if m.Name == "" {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		n.decide(m, n.at(ctx, m.APIURL))
+		n.resolve(m, n.probe(ctx, m.APIURL))
 		return nil
 	}
 }
 
 // resolve stops this agent if the probe of m's writer found a live duplicate. If both agents probed each other before
 // either resolved the conflict, the one with the greater incarnation keeps running.
-func (n *namesakes) decide(m election.Member, lives error) {
-	leads := n.leads() // the duplicate will see the leader key and exit
+func (n *duplicateNames) resolve(m election.Member, conflict error) {
+	isLeader := n.isLeader() // the duplicate will see the leader key and exit
 	n.mu.Lock()
-	if leads || n.asker != "" && n.asker == m.Incarnation && n.incarnation > m.Incarnation {
-		lives = nil
+	if isLeader || n.prober != "" && n.prober == m.Incarnation && n.incarnation > m.Incarnation {
+		conflict = nil
 	}
-	n.asked, n.asker, n.lives = m.ModRevision, "", lives
+	n.probedRevision, n.prober, n.conflict = m.ModRevision, "", conflict
 	n.mu.Unlock()
-	if lives != nil {
-		n.giveWay()
+	if conflict != nil {
+		n.stop()
 	}
 }
 
 // err returns ErrDuplicateName once this agent must exit, and nil otherwise.
-func (n *namesakes) found() error {
+func (n *duplicateNames) err() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.lives
+	return n.conflict
 }
 
 // exitReason returns errStopped after a requested stop has completed, ErrDuplicateName if the agent exits because of a
 // duplicate, and nil if it keeps running.
-func (a *Agent) ends(ctx context.Context, v *election.View, p election.Plan) error {
-	namesake := a.namesakes.found()
-	if namesake != nil && v.Policy.Pause {
+func (a *Agent) exitReason(ctx context.Context, v *election.View, p election.Plan) error {
+	duplicate := a.duplicateNames.err()
+	if duplicate != nil && v.Policy.Pause {
 		a.HandsOff(ctx)
-		return namesake
+		return duplicate
 	}
 	if p.Rule != "stop.done" || a.view().Job.Kind != election.JobNone {
 		return nil
 	}
-	if namesake == nil {
-		a.lastWord(ctx, v)
+	if duplicate == nil {
+		a.publishStopped(ctx, v)
 	}
-	a.scripts.Await(ctx, a.alive)
-	return cmp.Or(namesake, errStopped)
+	a.scripts.Await(ctx, a.markAlive)
+	return cmp.Or(duplicate, errStopped)
 }

@@ -37,12 +37,12 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 
 // recordMemberPositions records the WAL positions in failsafe responses, because the member keys are not updated while
 // the store is unreachable.
-func hearMembers(f *server.Facts, answers []client.FailsafeAnswer) {
+func recordMemberPositions(f *server.Facts, responses []client.FailsafeAnswer) {
 	f.Lock()
 	defer f.Unlock()
 	members := slices.Clone(f.Known.Cluster.Members) // earlier views still refer to the old slice
 	for i := range members {
-		for _, got := range answers {
+		for _, got := range responses {
 			if got.Name == members[i].Name {
 				members[i].XlogLocation = max(members[i].XlogLocation, got.LSN)
 			}
@@ -58,32 +58,32 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 		// The caller used a stale address and would attribute the response to a different member.
 		return restapi.Refused(http.StatusServiceUnavailable, fmt.Sprintf("request reached the wrong member: this is member %s of cluster %s", name, scope)), 0
 	}
-	v, why := a.m.Promise(ctx, req.Name, req.ReceivedAt, req.TTL)
+	v, reason := a.m.Promise(ctx, req.Name, req.ReceivedAt, req.TTL)
 	switch {
 	case v.Own.Held() && v.Local.Role == election.RolePrimary:
 		return restapi.FailsafeIAmLeader(), 0
 	case !v.Policy.FailsafeMode && len(v.Store.Cluster.Failsafe) == 0:
 		return restapi.FailsafeOff(), 0
-	case why != "":
-		a.Log.Warn("refused the primary's failsafe request", zap.String("to", req.Name), zap.String("why", why))
-		return restapi.Refused(http.StatusServiceUnavailable, why), 0
+	case reason != "":
+		a.Log.Warn("refused the primary's failsafe request", zap.String("to", req.Name), zap.String("why", reason))
+		return restapi.Refused(http.StatusServiceUnavailable, reason), 0
 	}
 	if v.Local.Role == election.RoleStandby {
 		lsn = v.Local.LSN
-		a.facts.With(func(f *server.Facts) { hearSlots(f, req.Slots) })
+		a.facts.With(func(f *server.Facts) { recordSlotPositions(f, req.Slots) })
 	}
 	return restapi.FailsafeAccepted(), lsn
 }
 
 // recordSlotPositions records the leader's slot positions while the store is unreachable (row R-110). The next update
 // from the store replaces them. The caller must hold the lock of f.
-func hearSlots(f *server.Facts, said map[string]election.LSN) {
-	if len(said) == 0 {
+func recordSlotPositions(f *server.Facts, positions map[string]election.LSN) {
+	if len(positions) == 0 {
 		return
 	}
-	heard := make([]election.SlotPosition, 0, len(said))
-	for _, name := range slices.Sorted(maps.Keys(said)) {
-		heard = append(heard, election.SlotPosition{Name: name, LSN: said[name]})
+	slots := make([]election.SlotPosition, 0, len(positions))
+	for _, name := range slices.Sorted(maps.Keys(positions)) {
+		slots = append(slots, election.SlotPosition{Name: name, LSN: positions[name]})
 	}
-	f.Known.Cluster.Status.Slots = heard
+	f.Known.Cluster.Status.Slots = slots
 }

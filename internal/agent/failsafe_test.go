@@ -13,7 +13,7 @@ import (
 
 func TestFailsafe_RejectsRequestForAnotherMember(t *testing.T) {
 	t.Parallel()
-	a := idle(t, Options{Config: &config.Config{Name: "d", Scope: "demo"}})
+	a := newIdleAgent(t, Options{Config: &config.Config{Name: "d", Scope: "demo"}})
 	for _, req := range []restapi.FailsafeRequest{{Name: "a", To: "c", Scope: "demo"}, {Name: "a", To: "d", Scope: "other"}} {
 		if got, _ := a.Failsafe(t.Context(), req); got.OK() || got.Text != "request reached the wrong member: this is member d of cluster demo" {
 			t.Errorf("%+v: %+v", req, got)
@@ -23,10 +23,10 @@ func TestFailsafe_RejectsRequestForAnotherMember(t *testing.T) {
 
 func TestFailsafe_ResponsesUpdateMemberPositions(t *testing.T) {
 	t.Parallel()
-	a := idle(t, Options{})
+	a := newIdleAgent(t, Options{})
 	before := []election.Member{{Name: "b", XlogLocation: 5}, {Name: "c", XlogLocation: 5}}
 	a.facts.Known.Cluster.Members = before
-	hearMembers(&a.facts, []client.FailsafeAnswer{{Target: client.Target{Name: "b"}, LSN: 9}, {Target: client.Target{Name: "c"}}})
+	recordMemberPositions(&a.facts, []client.FailsafeAnswer{{Target: client.Target{Name: "b"}, LSN: 9}, {Target: client.Target{Name: "c"}}})
 	if now := a.facts.Known.Cluster.Members; now[0].XlogLocation != 9 || now[1].XlogLocation != 5 || before[0].XlogLocation != 5 {
 		t.Errorf("got members %v and earlier view %v, want only b advanced and the earlier view unchanged", now, before)
 	}
@@ -35,10 +35,10 @@ func TestFailsafe_ResponsesUpdateMemberPositions(t *testing.T) {
 // While the store is unreachable, a standby receives slot positions in the primary's failsafe requests.
 func TestFailsafe_RequestUpdatesSlotPositions(t *testing.T) {
 	t.Parallel()
-	a := idle(t, Options{})
+	a := newIdleAgent(t, Options{})
 	a.facts.With(func(f *server.Facts) {
-		hearSlots(f, map[string]election.LSN{"z": 3, "cdc": 7})
-		hearSlots(f, nil) // a request without slots keeps the previous positions
+		recordSlotPositions(f, map[string]election.LSN{"z": 3, "cdc": 7})
+		recordSlotPositions(f, nil) // a request without slots keeps the previous positions
 		want := []election.SlotPosition{{Name: "cdc", LSN: 7}, {Name: "z", LSN: 3}}
 		if got := f.Known.Cluster.Status.Slots; !slices.Equal(got, want) {
 			t.Errorf("got slots %v, want cdc at 7 and z at 3", got)

@@ -18,7 +18,7 @@ import (
 
 func TestAddTask_FaultyFeaturesDoNotBlockScheduler(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a, release := idle(t, Options{}), make(chan struct{})
+		a, release := newIdleAgent(t, Options{}), make(chan struct{})
 		defer close(release)
 		a.tasks.Tasks = nil
 		host := feature.NewHost(feature.Env{Log: zap.NewNop(), Problems: a.Reporter()}, nil)
@@ -37,7 +37,7 @@ func TestAddTask_FaultyFeaturesDoNotBlockScheduler(t *testing.T) {
 			time.Sleep(time.Second)
 			a.tasks.Begin(&election.View{}, false)
 		}
-		a.world.Wait() // shutdown does not wait for the hanging task
+		a.runtime.Wait() // shutdown does not wait for the hanging task
 		var failed []string
 		for _, s := range a.tasks.State() {
 			if s.Failure != "" {
@@ -54,7 +54,7 @@ func TestAddTask_FaultyFeaturesDoNotBlockScheduler(t *testing.T) {
 func TestWatchStore_SkipsOperationRecords(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := memory.NewServer(func() time.Duration { return 0 }).Store("/service/demo")
-		a := idle(t, Options{Store: store})
+		a := newIdleAgent(t, Options{Store: store})
 		close(a.settled)
 		go func() { _ = a.watchStore(t.Context()) }()
 		synctest.Wait()

@@ -17,22 +17,22 @@ func TestHeartbeatMessage_MatchesPatroni(t *testing.T) {
 	leader.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
 	standby := leader
 	standby.Self.Name, standby.Own, standby.Local.Role = "b", election.Own{}, election.RoleStandby
-	paused, copies, remote, busy := leader, leader, standby, standby
+	paused, standbyLeader, remote, busy := leader, leader, standby, standby
 	paused.Policy.Pause = true
-	copies.Policy.StandbyCluster, copies.Local.Role, remote.Policy.StandbyCluster = true, election.RoleStandby, true
+	standbyLeader.Policy.StandbyCluster, standbyLeader.Local.Role, remote.Policy.StandbyCluster = true, election.RoleStandby, true
 	busy.Job.Kind = election.JobPromote
 	reason := election.Plan{Reason: "probing the other members"}
 	alone := standby
 	alone.Store.Cluster.Leader.Name = ""
 	for _, test := range []struct {
-		view election.View
-		act  election.Action
-		away bool
-		want string
+		view      election.View
+		act       election.Action
+		storeDown bool
+		want      string
 	}{
 		{leader, nil, false, "no action. I am (a), the leader with the lock"},
 		{paused, nil, false, "PAUSE: no action. I am (a), the leader with the lock"},
-		{copies, nil, false, "no action. I am (a), the standby leader with the lock"},
+		{standbyLeader, nil, false, "no action. I am (a), the standby leader with the lock"},
 		{standby, nil, false, "no action. I am (b), a secondary, and following a leader (a)"},
 		{remote, nil, false, "no action. I am (b), a secondary, and following a standby leader (a)"},
 		{standby, election.Promote{}, false, "promoted self to leader by acquiring session lock"},
@@ -44,7 +44,7 @@ func TestHeartbeatMessage_MatchesPatroni(t *testing.T) {
 	} {
 		plan := reason
 		plan.Actions = []election.Action{test.act}
-		if got := heartbeatWords(&test.view, &plan, test.away); got != test.want {
+		if got := heartbeatMessage(&test.view, &plan, test.storeDown); got != test.want {
 			t.Errorf("got %q, want %q", got, test.want)
 		}
 	}
@@ -52,16 +52,16 @@ func TestHeartbeatMessage_MatchesPatroni(t *testing.T) {
 
 func TestLogHeartbeat_OncePerLoopWait(t *testing.T) {
 	for _, test := range []struct {
-		say, once bool
-		want      int
+		enabled, deduplicate bool
+		want                 int
 	}{{false, false, 0}, {true, false, 3}, {true, true, 1}} {
 		core, logs := observer.New(zapcore.InfoLevel)
-		a := idle(t, Options{Log: zap.New(core)})
-		a.facts.Config.Pgha.HeartbeatLog, a.facts.Config.Log.DeduplicateHeartbeatLogs = test.say, test.once
+		a := newIdleAgent(t, Options{Log: zap.New(core)})
+		a.facts.Config.Pgha.HeartbeatLog, a.facts.Config.Log.DeduplicateHeartbeatLogs = test.enabled, test.deduplicate
 		v := election.View{Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, Own: election.Own{Revision: 1, Lease: 1}}
 		v.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
 		for range 9 { // one decision per second
-			a.sayHeartbeat(&v, &election.Plan{})
+			a.logHeartbeat(&v, &election.Plan{})
 			v.Now += time.Second
 		}
 		if got := logs.FilterMessageSnippet("the leader with the lock").Len(); got != test.want || logs.Len() != got {

@@ -31,8 +31,8 @@ func (a *Agent) LeaderUntil() election.Instant { return a.m.ServeUntil() }
 
 // Heartbeat records a voter's heartbeat. The voter sent its last heartbeat that this leader responded to at or after
 // sentAt.
-func (a *Agent) Heartbeat(from string, revision int64, heard election.Instant) {
-	a.m.HeardBy(from, revision, heard)
+func (a *Agent) Heartbeat(from string, revision int64, sentAt election.Instant) {
+	a.m.HeardBy(from, revision, sentAt)
 }
 
 // Detach leaves the server running for the next agent process. It does nothing unless the cluster is paused.
@@ -43,11 +43,11 @@ func (a *Agent) HandsOff(ctx context.Context) {
 }
 
 // Now returns the current time on the lease clock.
-func (a *Agent) Now() election.Instant { return a.world.Now() }
+func (a *Agent) Now() election.Instant { return a.runtime.Now() }
 
 // observeTimeout is how long Fresh waits for a new observation. A candidate waits at most peer.ProbeTimeout for a
 // response, and observing a server that is starting can take longer than that.
-const freshTime = peer.ProbeTimeout / 2
+const observeTimeout = peer.ProbeTimeout / 2
 
 // Fresh requests a new observation of the server, waits up to observeTimeout for it, and returns the state.
 func (a *Agent) Fresh(ctx context.Context) *restapi.State {
@@ -57,7 +57,7 @@ func (a *Agent) Fresh(ctx context.Context) *restapi.State {
 	case <-ch:
 		a.publish()
 	case <-ctx.Done():
-	case <-time.After(freshTime):
+	case <-time.After(observeTimeout):
 		a.publish()
 	}
 	return a.State()
@@ -132,7 +132,7 @@ func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn
 	case !res.Done:
 		return restapi.Conflict()
 	}
-	a.poke()
+	a.wake()
 	return restapi.ConfigDocument(doc)
 }
 
@@ -149,7 +149,7 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 	if leader, _ := c.Find(c.Leader.Name); req.IsSwitchover() && !c.Failover.IsZero() && c.Failover.ScheduledAt.IsZero() && leader.State == election.StateStopping {
 		return restapi.InProgress("switchover")
 	}
-	adopted, err := a.adoptLost(ctx, c.Cluster, req)
+	adopted, err := a.initializeLostStore(ctx, c.Cluster, req)
 	if err != nil {
 		return restapi.Failed(err)
 	}
@@ -159,11 +159,11 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 		}
 	}
 	request := election.FailoverRequest{Leader: req.Leader, Candidate: req.Candidate, ScheduledAt: req.ScheduledAt}
-	begun := time.Now()
+	start := time.Now()
 	res, err := a.store.Apply(ctx, dcs.WriteFailover(request))
 	switch {
 	case errors.Is(err, dcs.ErrUnknownOutcome) && !req.ScheduledAt.IsZero():
-		return req.StatusUnknown(time.Since(begun))
+		return req.StatusUnknown(time.Since(start))
 	case errors.Is(err, dcs.ErrUnknownOutcome): // the write may have succeeded, so wait for the outcome
 	case err != nil:
 		return req.WriteFailed()
@@ -171,12 +171,12 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 	if !req.ScheduledAt.IsZero() {
 		return req.Scheduled()
 	}
-	return a.awaitSwitchover(ctx, c.Leader, req, begun, res.Revision)
+	return a.awaitSwitchover(ctx, c.Leader, req, start, res.Revision)
 }
 
 // initializeLostStore writes this member's system identifier to a store that has lost its data, if req is a manual
 // failover to this member. A standby never does so automatically, because the primary may merely be slow to start.
-func (a *Agent) adoptLost(ctx context.Context, c election.Cluster, req restapi.SwitchoverRequest) (adopted bool, err error) {
+func (a *Agent) initializeLostStore(ctx context.Context, c election.Cluster, req restapi.SwitchoverRequest) (adopted bool, err error) {
 	v := a.view()
 	v.Store.Cluster = c
 	if req.IsSwitchover() || req.Candidate != v.Self.Name || !election.MayNameSystem(*v) {
@@ -191,9 +191,9 @@ const promotionWait = 3 * time.Second
 
 // awaitSwitchover polls the cached cluster state until the leader changes or the request is removed. written is the
 // revision at which the request was stored, or 0 if unknown.
-func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, begun time.Time, written int64) restapi.Reply {
-	patience := 2 * max(10*time.Second, a.facts.CurrentSettings().Dynamic.LoopWait)
-	wctx, cancel := context.WithTimeout(ctx, patience)
+func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, start time.Time, written int64) restapi.Reply {
+	timeout := 2 * max(10*time.Second, a.facts.CurrentSettings().Dynamic.LoopWait)
+	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	var changed time.Time
 	for {
@@ -208,15 +208,15 @@ func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req re
 				return req.Succeeded(l.Name)
 			}
 		}
-		why := a.Journal.RefusalSince(begun)
-		if why == "" && written != 0 && seen >= written && now.Leader.Present {
-			why = now.Leader.Name + " refused the request; see its log for the reason"
+		reason := a.Journal.RefusalSince(start)
+		if reason == "" && written != 0 && seen >= written && now.Leader.Present {
+			reason = now.Leader.Name + " refused the request; see its log for the reason"
 		}
-		if why != "" && now.Leader.Name == old.Name && now.Failover.IsZero() {
-			return req.Failed().Because(why)
+		if reason != "" && now.Leader.Name == old.Name && now.Failover.IsZero() {
+			return req.Failed().Because(reason)
 		}
 		if !host.Sleep(wctx, 20*time.Millisecond) {
-			return req.StatusUnknown(time.Since(begun))
+			return req.StatusUnknown(time.Since(start))
 		}
 	}
 }
@@ -242,10 +242,10 @@ func (a *Agent) CancelSwitchover(ctx context.Context) restapi.Reply {
 }
 
 // runCommand submits a command to the decision loop and waits for its outcome.
-func (a *Agent) ask(ctx context.Context, c election.Command) (string, error) {
-	id, answer := a.command(c)
+func (a *Agent) runCommand(ctx context.Context, c election.Command) (string, error) {
+	id, outcome := a.submitCommand(c)
 	select {
-	case out := <-answer:
+	case out := <-outcome:
 		return out, nil
 	case <-ctx.Done():
 		a.m.FinishCommand(id, "request was canceled or timed out")
@@ -254,12 +254,12 @@ func (a *Agent) ask(ctx context.Context, c election.Command) (string, error) {
 }
 
 // submitCommand queues a command for the decision loop and returns a channel that receives its outcome.
-func (a *Agent) command(c election.Command) (id uint64, answer <-chan string) {
-	c.ID, answer = a.outcomes.expect()
+func (a *Agent) submitCommand(c election.Command) (id uint64, outcome <-chan string) {
+	c.ID, outcome = a.outcomes.register()
 	c.Asked = a.Now()
 	a.facts.With(func(f *server.Facts) { f.AddCommand(c) })
-	a.poke()
-	return c.ID, answer
+	a.wake()
+	return c.ID, outcome
 }
 
 // Reload handles POST /reload by calling ReloadNow.
@@ -271,7 +271,7 @@ func (a *Agent) Reload(context.Context) restapi.Reply {
 }
 
 // reinitResponseTimeout is how long Reinitialize waits for the initial checks. Clients time out after ten seconds.
-const reinitPatience = 8 * time.Second
+const reinitResponseTimeout = 8 * time.Second
 
 // Reinitialize requests a new clone of the data. It returns when the clone has started or was refused, or after
 // reinitResponseTimeout.
@@ -287,14 +287,14 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 	case v.Job.Kind != election.JobNone:
 		a.m.CancelJob("canceled by a forced reinitialize request")
 	}
-	_, answer := a.command(election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader})
+	_, outcome := a.submitCommand(election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader})
 	select {
-	case why := <-answer:
-		if why != "" {
-			return restapi.NotPossible("reinitialize refused, the data directory is unchanged: " + why)
+	case reason := <-outcome:
+		if reason != "" {
+			return restapi.NotPossible("reinitialize refused, the data directory is unchanged: " + reason)
 		}
 	case <-ctx.Done():
-	case <-time.After(reinitPatience): // the checks continue, and `pghactl list` shows their result
+	case <-time.After(reinitResponseTimeout): // the checks continue, and `pghactl list` shows their result
 	}
 	return restapi.ReinitializeStarted()
 }

@@ -16,7 +16,7 @@ import (
 // The leader refuses the request, and this agent sees only that it was removed (row R-108).
 func TestAwaitSwitchover_DetectsRefusalByLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		a := idle(t, Options{})
+		a := newIdleAgent(t, Options{})
 		leader := election.Leader{Present: true, Name: "b", ModRevision: 5}
 		a.facts.With(func(f *server.Facts) { f.Known.Revision, f.Known.Cluster.Leader = 11, leader })
 		req := restapi.SwitchoverRequest{Leader: "b", Candidate: "c"}
@@ -35,16 +35,16 @@ func TestIsEligible_LocalMemberRespectsTags(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
 		tags config.Tags
-		may  bool
+		eligible  bool
 	}{
 		{nil, true},
 		{config.Tags{"nofailover": true}, false},
 		{config.Tags{"failover_priority": 0}, false},
 		{config.Tags{"failover_priority": 0, "nofailover": false}, true}, // nofailover takes precedence
 	} {
-		a := idle(t, Options{Config: &config.Config{Name: "a", Tags: tc.tags}})
+		a := newIdleAgent(t, Options{Config: &config.Config{Name: "a", Tags: tc.tags}})
 		a.facts.With(func(f *server.Facts) { f.Answering = true })
-		if got := a.wouldLead(t.Context(), election.Member{Name: "a"}, true); got != tc.may {
+		if got := a.isEligible(t.Context(), election.Member{Name: "a"}, true); got != tc.eligible {
 			t.Errorf("tags %v: unexpected eligible = %t", tc.tags, got)
 		}
 	}

@@ -12,11 +12,11 @@ import (
 // is changed. It returns the refusal, or nil if the request may proceed.
 func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.SwitchoverRequest) *restapi.Reply {
 	move := cluster.Move{Leader: req.Leader, Candidate: req.Candidate, At: req.ScheduledAt, Failover: !req.IsSwitchover()}
-	switch why, now := c.Refusal(move, func(m cluster.Member) bool { return a.wouldLead(ctx, m.Member, move.Failover) }); {
+	switch reason, now := c.Refusal(move, func(m cluster.Member) bool { return a.isEligible(ctx, m.Member, move.Failover) }); {
 	case now:
-		return new(restapi.Invalid(why))
-	case why != "":
-		return new(restapi.PreconditionFailed(why))
+		return new(restapi.Invalid(reason))
+	case reason != "":
+		return new(restapi.PreconditionFailed(reason))
 	case !move.At.IsZero():
 		return nil // the cluster may change before the scheduled time
 	}
@@ -30,11 +30,11 @@ func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.Swit
 }
 
 // isEligible reports whether m, which may be this member, is able to become the leader.
-func (a *Agent) wouldLead(ctx context.Context, m election.Member, byHand bool) bool {
+func (a *Agent) isEligible(ctx context.Context, m election.Member, manual bool) bool {
 	if m.Name != a.name() {
-		return a.peers.Candidate(ctx, m, byHand) == nil
+		return a.peers.Candidate(ctx, m, manual) == nil
 	}
-	own := election.OwnAnswer(*a.view(), a.facts.Alive())
-	own.Primary = false // a request may name a local primary that lacks the leader key; the rules handle that case
-	return election.JudgeCandidate(m.Name, own, byHand) == nil
+	status := election.OwnAnswer(*a.view(), a.facts.Alive())
+	status.Primary = false // a request may name a local primary that lacks the leader key; the rules handle that case
+	return election.JudgeCandidate(m.Name, status, manual) == nil
 }

@@ -15,7 +15,7 @@ import (
 
 func TestProblemMetric_FollowsCurrentProblems(t *testing.T) {
 	registry := prometheus.NewRegistry()
-	a := idle(t, Options{Registry: registry})
+	a := newIdleAgent(t, Options{Registry: registry})
 	expect := func(want string) {
 		t.Helper()
 		a.publish()
@@ -38,12 +38,12 @@ func TestProblemMetric_FollowsCurrentProblems(t *testing.T) {
 	}
 	expect("")
 
-	a.tellConfig(&config.Config{Mistakes: config.Problems{{Path: "nmae"}, {Path: "scpoe"}}})
+	a.reportConfig(&config.Config{Mistakes: config.Problems{{Path: "nmae"}, {Path: "scpoe"}}})
 	a.SetProblems(server.SourceWrites, problem.New(problem.DiskReadOnly, "read-only"))
 	expect("code=config_file_invalid_key,severity=warning 2; code=disk_read_only,severity=critical 1")
 
-	a.tellConfig(new(config.Config))
+	a.reportConfig(new(config.Config))
 	a.SetProblems(server.SourceWrites)
-	a.takeSnapshot(dcs.Snapshot{Revision: 1, KVs: []dcs.KV{{Key: dcs.KeyInitialize, Value: []byte("7321456789012345678"), ModRevision: 1}}}, nil)
+	a.applySnapshot(dcs.Snapshot{Revision: 1, KVs: []dcs.KV{{Key: dcs.KeyInitialize, Value: []byte("7321456789012345678"), ModRevision: 1}}}, nil)
 	expect("code=no_leader,severity=critical 1")
 }

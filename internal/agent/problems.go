@@ -81,5 +81,5 @@ func (a *Agent) NoteRest(now config.RestAPI, err error) {
 		f.InvalidateMemberKey()
 	})
 	a.SetProblems("restapi")
-	a.poke()
+	a.wake()
 }

@@ -13,7 +13,7 @@ import (
 // API requests also publish the state. That must not count as liveness, because an agent whose loop hangs must be
 // killed.
 func TestLiveness_NotRefreshedByPublish(t *testing.T) {
-	a := idle(t, Options{})
+	a := newIdleAgent(t, Options{})
 	a.Journal.Add(a.view(), election.Plan{Rule: "leader.steady"})
 	a.Journal.Alive(a.Now() - time.Hour)
 	a.publish()
@@ -24,7 +24,7 @@ func TestLiveness_NotRefreshedByPublish(t *testing.T) {
 
 // A new address must not be published if the API cannot listen on it.
 func TestReportRESTReload_PublishesOnlyWorkingAddress(t *testing.T) {
-	a := idle(t, Options{})
+	a := newIdleAgent(t, Options{})
 	a.facts.SetConfig(&config.Config{RestAPI: config.RestAPI{ConnectAddress: "10.0.0.1:8008"}}, config.DefaultDynamic())
 	a.opt.Reload = func() (*config.Config, error) {
 		return &config.Config{RestAPI: config.RestAPI{ConnectAddress: "10.0.0.1:9009"}}, nil
@@ -40,8 +40,8 @@ func TestReportRESTReload_PublishesOnlyWorkingAddress(t *testing.T) {
 		if got := server.APIURL(a.facts.Config); got != tc.want {
 			t.Errorf("%v: got %s, want %s", tc.fails, got, tc.want)
 		}
-		if told := a.Has("restapi"); told != (tc.fails != nil) {
-			t.Errorf("error %v: unexpected problem reported = %t", tc.fails, told)
+		if reported := a.Has("restapi"); reported != (tc.fails != nil) {
+			t.Errorf("error %v: unexpected problem reported = %t", tc.fails, reported)
 		}
 	}
 }

@@ -25,13 +25,13 @@ func (a *Agent) publish() {
 		Version: buildinfo.PatroniVersion, PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation,
 		Fencer: a.fencerState(), Counters: counters(&a.m.Count, &a.server.CancelledWaits),
 	}
-	v, spared := a.view(), a.m.Fencer.Spares()
+	v, observing := a.view(), a.m.Fencer.Spares()
 	st.LeaderRevision, st.LostLeader = v.Own.Revision, election.LostLeader(*v)
 	// Use the current view, because a standby may have caught up since the last decision.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
 	st.Soon = election.CouldLeadSoon(*v)
-	own := election.OwnAnswer(*v, a.facts.Alive())
-	st.RefusesSwitchover, st.RefusesFailover = own.RefusesSwitchover, own.RefusesFailover
+	candidate := election.OwnAnswer(*v, a.facts.Alive())
+	st.RefusesSwitchover, st.RefusesFailover = candidate.RefusesSwitchover, candidate.RefusesFailover
 	a.facts.With(func(f *server.Facts) {
 		st.Name, st.Scope = f.Config.Name, f.Config.Scope
 		st.Epoch = f.Known.Cluster.LeaderEpoch.Epoch
@@ -50,7 +50,7 @@ func (a *Agent) publish() {
 		st.Sync = syncState(f, v)
 		st.ScheduledRestart = a.restarts.next.Load().state()
 		st.FailsafeUntil = failsafeUntil(f, v)
-		st.Pause = f.Dynamic.Pause && spared // reported only after the fencer has switched to observing
+		st.Pause = f.Dynamic.Pause && observing // reported only after the fencer has switched to observing
 		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation)
 		st.TTL = f.Dynamic.TTL
 	})
@@ -62,12 +62,12 @@ func (a *Agent) publish() {
 	var last election.Plan
 	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
-	st.Loop.Problems, st.Loop.NoWrites, st.Upkeeps = a.currentProblems(last), a.takesNoWrites(v), a.tasks.State()
+	st.Loop.Problems, st.Loop.NoWrites, st.Upkeeps = a.currentProblems(last), a.writesUnavailable(v), a.tasks.State()
 	a.published.Store(&publication{state: st})
 }
 
 // markAlive records that the decision loop is alive while it is not making decisions.
-func (a *Agent) alive() {
+func (a *Agent) markAlive() {
 	a.Journal.Alive(a.Now())
 	a.publish()
 }
@@ -111,9 +111,9 @@ func (a *Agent) fencerState() restapi.FencerState {
 func serverState(f *server.Facts) restapi.ServerState {
 	o, l := f.Observation, f.Local
 	// otherwise another site may see a standby and start accepting writes
-	leads := f.Leader().Held() && f.Job.Kind != election.JobPromote
+	isLeader := f.Leader().Held() && f.Job.Kind != election.JobPromote
 	s := restapi.ServerState{
-		ObservedAt: l.At, State: stateWord(f), Role: f.Policy.PublishedRole(&f.Local, leads), Answering: f.Lives(), SystemID: l.SystemID,
+		ObservedAt: l.At, State: publishedState(f), Role: f.Policy.PublishedRole(&f.Local, isLeader), Answering: f.Lives(), SystemID: l.SystemID,
 		DataIncarnation: l.DataID, Frozen: frozenState(f),
 	}
 	switch {
@@ -211,8 +211,8 @@ func pendingReasons(o postgres.Observation) (bool, map[string]restapi.ChangedVal
 
 // encodeMemberKey returns the value of members/<name>. If positions is true, it includes WAL positions and returns nil
 // while the key must not be written.
-func (a *Agent) describe(v *election.View, positions bool) []byte {
-	if may, _ := a.namesakes.ownKey(v); positions && !may {
+func (a *Agent) encodeMemberKey(v *election.View, positions bool) []byte {
+	if may, _ := a.duplicateNames.checkMemberKey(v); positions && !may {
 		return nil
 	}
 	m := a.memberData(a.State(), v)
@@ -270,7 +270,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 
 // reportConfig logs the settings of a configuration file that have no effect, or probably not the intended one. Invalid
 // settings are reported as problems until they are fixed.
-func (a *Agent) tellConfig(c *config.Config) {
+func (a *Agent) reportConfig(c *config.Config) {
 	for _, w := range c.Warnings {
 		a.Log.Warn("configuration file has a questionable setting", zap.String("warning", w.String()))
 	}
@@ -323,10 +323,10 @@ func failsafeUntil(f *server.Facts, v *election.View) election.Instant {
 }
 
 // publishedState returns the member state to publish (row D-28). The caller must hold the lock of f.
-func stateWord(f *server.Facts) election.MemberState {
-	word := f.Policy.StateWord(f.Doing, &f.Local, f.Results)
+func publishedState(f *server.Facts) election.MemberState {
+	state := f.Policy.StateWord(f.Doing, &f.Local, f.Results)
 	if b := f.Config.Bootstrap; b != nil && b.Method != server.InitdbMethod && !f.Policy.StandbyCluster {
-		return word.ByMethod(&f.Local)
+		return state.ByMethod(&f.Local)
 	}
-	return word
+	return state
 }

@@ -48,10 +48,10 @@ func TestPublishedState_CustomBootstrap(t *testing.T) {
 		{"pgbackrest", "", election.ServerDown, failed, "custom bootstrap failed"},
 		{"pgbackrest", "", election.ServerRunning, nil, "running"},
 	} {
-		f := &idle(t, Options{}).facts
+		f := &newIdleAgent(t, Options{}).facts
 		f.Config = &config.Config{Bootstrap: &config.Bootstrap{Method: c.method}}
 		f.Doing, f.Local.Server, f.Results = c.doing, c.server, c.results
-		if got := stateWord(f); got != c.want {
+		if got := publishedState(f); got != c.want {
 			t.Errorf("%+v: got %q", c, got)
 		}
 	}

@@ -15,7 +15,7 @@ import (
 )
 
 // reporter forwards the member's activity to the log, `pghactl why`, the metrics and the callbacks.
-type people struct {
+type reporter struct {
 	*agentproblem.Tracker
 	scripts  *callback.Runner
 	progress *server.Progress
@@ -24,28 +24,28 @@ type people struct {
 	publish  func()
 }
 
-var _ member.People = (*people)(nil)
+var _ member.People = (*reporter)(nil)
 
-func (p *people) Result(what string)               { p.Journal.Result(what) }
-func (p *people) Refused(why string)               { p.Journal.Refused(why) }
-func (p *people) Publish()                         { p.publish() }
-func (p *people) Answer(id uint64, outcome string) { p.outcomes.give(id, outcome) }
+func (p *reporter) Result(message string)            { p.Journal.Result(message) }
+func (p *reporter) Refused(reason string)            { p.Journal.Refused(reason) }
+func (p *reporter) Publish()                         { p.publish() }
+func (p *reporter) Answer(id uint64, outcome string) { p.outcomes.deliver(id, outcome) }
 
 // Happened reports an event of the member as a problem.
-func (p *people) Happened(id, what string) {
+func (p *reporter) Happened(id, message string) {
 	if id == "etcd.stray_leader" {
-		p.ReportEvent(id, problem.New(problem.EtcdKeyInvalid, "%s", what).WithRemedy("find out what wrote this key"))
+		p.ReportEvent(id, problem.New(problem.EtcdKeyInvalid, "%s", message).WithRemedy("find out what wrote this key"))
 		return
 	}
-	p.ReportEvent(id, problem.New(problem.RequestFailed, "%s", what).WithRemedy("fix the cause and repeat the request"))
+	p.ReportEvent(id, problem.New(problem.RequestFailed, "%s", message).WithRemedy("fix the cause and repeat the request"))
 }
 
-func (p *people) JobStarts(job election.Job) {
+func (p *reporter) JobStarts(job election.Job) {
 	p.progress.Begin()
 	p.Log.Info("job started", zap.String("job", string(job.Kind)), zap.String("detail", job.Detail))
 }
 
-func (p *people) JobEnds(job election.Job, before election.Role, took time.Duration, err error) {
+func (p *reporter) JobEnds(job election.Job, before election.Role, took time.Duration, err error) {
 	p.scripts.AfterJob(job, before, err)
 	p.metrics.job(job.Kind, err, took)
 	if err != nil {
@@ -58,30 +58,30 @@ func (p *people) JobEnds(job election.Job, before election.Role, took time.Durat
 
 // outcomes delivers the results of commands to the requests that wait for them.
 type outcomes struct {
-	mu   sync.Mutex
-	last uint64
-	open map[uint64]chan string // by command ID
+	mu      sync.Mutex
+	last    uint64
+	pending map[uint64]chan string // by command ID
 }
 
 // register allocates a command ID and a channel for its outcome.
-func (o *outcomes) expect() (command uint64, outcome <-chan string) {
+func (o *outcomes) register() (command uint64, outcome <-chan string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if o.open == nil {
-		o.open = make(map[uint64]chan string)
+	if o.pending == nil {
+		o.pending = make(map[uint64]chan string)
 	}
 	o.last++
 	ch := make(chan string, 1)
-	o.open[o.last] = ch
+	o.pending[o.last] = ch
 	return o.last, ch
 }
 
 // deliver sends the outcome of a command. Later outcomes for the same command are ignored.
-func (o *outcomes) give(command uint64, outcome string) {
+func (o *outcomes) deliver(command uint64, outcome string) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if ch, ok := o.open[command]; ok {
-		delete(o.open, command)
+	if ch, ok := o.pending[command]; ok {
+		delete(o.pending, command)
 		ch <- outcome // never blocks: the channel has capacity 1
 	}
 }

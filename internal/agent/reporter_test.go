@@ -21,11 +21,11 @@ import (
 // A failed job runs no callback, and its log line includes the error class.
 func TestReporter_JobOutcome(t *testing.T) {
 	core, logs := observer.New(zap.InfoLevel)
-	told := agenttest.Tracker()
-	told.Log = zap.New(core)
+	tracker := agenttest.Tracker()
+	tracker.Log = zap.New(core)
 	role := ""
-	p := &people{Tracker: told, progress: &server.Progress{Clock: told.Clock}, metrics: newMetrics(nil, "", new(member.Counters)), scripts: &callback.Runner{
-		Runtime: agenttest.Runtime(t), Tracker: told,
+	p := &reporter{Tracker: tracker, progress: &server.Progress{Clock: tracker.Clock}, metrics: newMetrics(nil, "", new(member.Counters)), scripts: &callback.Runner{
+		Runtime: agenttest.Runtime(t), Tracker: tracker,
 		Commands: func() config.Callbacks { return config.Callbacks{OnRoleChange: "x"} },
 		Run:      func(_ context.Context, _, _ string, args ...string) error { role = args[1]; return nil },
 		Role:     func(l *election.Local) string { return l.Role.String() },
@@ -46,13 +46,13 @@ func TestReporter_JobOutcome(t *testing.T) {
 
 func TestOutcomes_DeliversFirstOutcomeOnly(t *testing.T) {
 	var o outcomes
-	first, of := o.expect()
-	second, _ := o.expect()
-	p := &people{outcomes: &o}
+	first, of := o.register()
+	second, _ := o.register()
+	p := &reporter{outcomes: &o}
 	p.Answer(second, "outcome of another command")
 	p.Answer(first, "refused")
 	p.Answer(first, "") // must not block
-	if got := <-of; got != "refused" || len(o.open) != 0 {
-		t.Errorf("got outcome %q and %d pending commands, want refused and 0", got, len(o.open))
+	if got := <-of; got != "refused" || len(o.pending) != 0 {
+		t.Errorf("got outcome %q and %d pending commands, want refused and 0", got, len(o.pending))
 	}
 }

@@ -27,7 +27,7 @@ import (
 )
 
 // defaultRestartTimeout applies to a restart request without a timeout.
-const restartPatience = 5 * election.Minute
+const defaultRestartTimeout = 5 * election.Minute
 
 // Restart restarts the local server and waits until it responds, or schedules the restart if req has a schedule.
 func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi.Reply {
@@ -42,14 +42,14 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 		return restapi.InProgress(st.Job.Kind)
 	case st.Server.State == election.StateStarting:
 		return restapi.StillStarting()
-	case a.facts.CurrentSettings().Dynamic.Pause && a.m.Fencer.IsDown() && a.nobodyElseLeads():
+	case a.facts.CurrentSettings().Dynamic.Pause && a.m.Fencer.IsDown() && a.noOtherLeader():
 		return restapi.NotPossible("could not restart PostgreSQL: it is stopped and the paused cluster has no " +
 			"leader to follow; run pghactl resume first")
 	}
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(req.Timeout, 0), restartPatience))
+	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(req.Timeout, 0), defaultRestartTimeout))
 	defer cancel()
-	if why := a.restartNow(ctx, req.Timeout); why != "" {
-		return restapi.RestartFailed().Because(why)
+	if reason := a.restartNow(ctx, req.Timeout); reason != "" {
+		return restapi.RestartFailed().Because(reason)
 	}
 	// Wait for the server, so that a rolling restart does not leave all members in recovery at the same time (row
 	// H-200).
@@ -65,7 +65,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 }
 
 // noOtherLeader reports whether there is no leader that a local standby could follow.
-func (a *Agent) nobodyElseLeads() bool {
+func (a *Agent) noOtherLeader() bool {
 	l := a.view().Store.Cluster.Leader
 	return !l.Present || l.Name == a.name()
 }
@@ -80,11 +80,11 @@ func restartWanted(st *restapi.State, req restapi.RestartRequest) bool {
 // restartNow restarts the server through the decision loop. It returns the reason for a failure, or "" on success.
 func (a *Agent) restartNow(ctx context.Context, timeout time.Duration) string {
 	if timeout <= 0 {
-		timeout = restartPatience
+		timeout = defaultRestartTimeout
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	out, err := a.ask(ctx, election.Command{Kind: election.CommandRestart})
+	out, err := a.runCommand(ctx, election.Command{Kind: election.CommandRestart})
 	if err != nil {
 		return err.Error()
 	}
@@ -95,7 +95,7 @@ func (a *Agent) restartNow(ctx context.Context, timeout time.Duration) string {
 // postmaster process, so any earlier restart of the server makes it obsolete.
 type schedule struct {
 	Request restapi.RestartRequest `json:"request"`
-	Life    time.Time              `json:"postmaster_start_time"`
+	PostmasterStart time.Time              `json:"postmaster_start_time"`
 }
 
 const scheduleFile = "restart.json"
@@ -163,7 +163,7 @@ func (a *Agent) scheduleRestart(req restapi.RestartRequest) restapi.Reply {
 	case !st.Server.Answering:
 		return restapi.NotPossible("could not schedule a restart: PostgreSQL is not running")
 	}
-	done, err := a.restarts.replace(nil, &schedule{Request: req, Life: st.Server.StartTime})
+	done, err := a.restarts.replace(nil, &schedule{Request: req, PostmasterStart: st.Server.StartTime})
 	switch {
 	case err != nil:
 		return restapi.Failed(err)
@@ -194,7 +194,7 @@ func (a *Agent) CancelRestart(context.Context) restapi.Reply {
 func (s *schedule) due(st *restapi.State, wall time.Time, loopWait time.Duration) (now bool, drop string) {
 	late := wall.Sub(s.Request.Schedule)
 	switch {
-	case st.Server.Answering && !st.Server.StartTime.Equal(s.Life):
+	case st.Server.Answering && !st.Server.StartTime.Equal(s.PostmasterStart):
 		return false, "PostgreSQL has been restarted since it was scheduled"
 	case late > max(loopWait*3/2, 10*time.Second):
 		return false, "the scheduled time was missed"
@@ -207,7 +207,7 @@ func (s *schedule) due(st *restapi.State, wall time.Time, loopWait time.Duration
 }
 
 // restartTaskTimeout is deliberately long, because each restart has a separate timeout.
-const restartMost = 24 * time.Hour
+const restartTaskTimeout = 24 * time.Hour
 
 // work returns the task that runs or discards the scheduled restart, or nil if it is not due. The schedule is deleted
 // first, because skipping a restart is safer than running it twice.
@@ -232,9 +232,9 @@ func (r *restarts) work(v *election.View) task.Work {
 			return nil
 		}
 		r.Log.Info("starting scheduled restart of PostgreSQL", zap.String("schedule", at))
-		if why := r.restart(ctx, s.Request.Timeout); why != "" {
+		if reason := r.restart(ctx, s.Request.Timeout); reason != "" {
 			r.ReportEvent("restart.failed",
-				problem.New(problem.RequestFailed, "the restart scheduled for %s failed: %s", at, why).
+				problem.New(problem.RequestFailed, "the restart scheduled for %s failed: %s", at, reason).
 					WithRemedy("fix the cause and run pghactl restart"))
 		}
 		return nil
@@ -266,7 +266,7 @@ func (s *schedule) member() *dcs.ScheduledRestart {
 	}
 	r := s.Request
 	m := &dcs.ScheduledRestart{
-		Schedule: restapi.ISOTime(r.Schedule), PostmasterStartTime: restapi.Stamp(s.Life),
+		Schedule: restapi.ISOTime(r.Schedule), PostmasterStartTime: restapi.Stamp(s.PostmasterStart),
 		Role: r.Role, PostgresVersion: r.PostgresVersion, RestartPending: r.RestartPending,
 	}
 	if r.Timeout > 0 {

@@ -17,7 +17,7 @@ import (
 // A scheduled restart runs at the scheduled time, and only for the postmaster it was scheduled for.
 func TestScheduledRestart_Due(t *testing.T) {
 	at := time.Date(2031, 5, 4, 3, 0, 0, 0, time.UTC)
-	life := at.Add(-time.Hour)
+	startTime := at.Add(-time.Hour)
 	rows := []struct {
 		name   string
 		wall   time.Duration // relative to the scheduled time
@@ -30,7 +30,7 @@ func TestScheduledRestart_Due(t *testing.T) {
 		{name: "slightly late", wall: 9 * time.Second, now: true},
 		{name: "too late", wall: 11 * time.Second, drop: "the scheduled time was missed"},
 		{name: "already restarted", wall: -time.Minute, drop: "has been restarted", change: func(st *restapi.State, _ *restapi.RestartRequest) {
-			st.Server.StartTime = life.Add(time.Minute)
+			st.Server.StartTime = startTime.Add(time.Minute)
 		}},
 		{name: "paused", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Pause = true }},
 		{name: "job in progress", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Job = &restapi.Job{Kind: "clone"} }},
@@ -47,9 +47,9 @@ func TestScheduledRestart_Due(t *testing.T) {
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
 			st := &restapi.State{Server: restapi.ServerState{
-				Answering: true, State: election.StateRunning, Role: restapi.RoleReplica, StartTime: life, Version: 150004,
+				Answering: true, State: election.StateRunning, Role: restapi.RoleReplica, StartTime: startTime, Version: 150004,
 			}}
-			s := schedule{Request: restapi.RestartRequest{Schedule: at}, Life: life}
+			s := schedule{Request: restapi.RestartRequest{Schedule: at}, PostmasterStart: startTime}
 			if r.change != nil {
 				r.change(st, &s.Request)
 			}
@@ -63,10 +63,10 @@ func TestScheduledRestart_Due(t *testing.T) {
 
 // The schedule is deleted from memory and disk before the restart starts, so that it cannot run twice.
 func TestScheduledRestart_RunsOnce(t *testing.T) {
-	life, wall := time.Unix(1000, 0).UTC(), time.Unix(9000, 0).UTC()
+	startTime, wall := time.Unix(1000, 0).UTC(), time.Unix(9000, 0).UTC()
 	for name, r := range map[string]struct {
-		at   time.Time
-		told string // empty if the restart remains scheduled
+		at        time.Time
+		wantEvent string // empty if the restart remains scheduled
 	}{
 		"due now":                       {wall, "restart.failed"},
 		"the scheduled time was missed": {wall.Add(-time.Hour), "restart.dropped"},
@@ -74,30 +74,30 @@ func TestScheduledRestart_RunsOnce(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			pg, dir := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
-			said := agenttest.Tracker()
+			tracker := agenttest.Tracker()
 			all := &restarts{
-				Tracker: said, pg: pg, publish: func() {}, restart: func(context.Context, time.Duration) string { return "decision loop is not running" },
+				Tracker: tracker, pg: pg, publish: func() {}, restart: func(context.Context, time.Duration) string { return "decision loop is not running" },
 				state: func() *restapi.State {
-					return &restapi.State{Server: restapi.ServerState{Answering: true, StartTime: life}}
+					return &restapi.State{Server: restapi.ServerState{Answering: true, StartTime: startTime}}
 				},
 			}
-			kept := func() *schedule { return loadSchedule(filepath.Join(dir, "data.pgha"), zap.NewNop()) }
-			s := &schedule{Request: restapi.RestartRequest{Schedule: r.at, Timeout: time.Millisecond}, Life: life}
-			if done, err := all.replace(nil, s); err != nil || !done || kept() == nil {
+			saved := func() *schedule { return loadSchedule(filepath.Join(dir, "data.pgha"), zap.NewNop()) }
+			s := &schedule{Request: restapi.RestartRequest{Schedule: r.at, Timeout: time.Millisecond}, PostmasterStart: startTime}
+			if done, err := all.replace(nil, s); err != nil || !done || saved() == nil {
 				t.Fatalf("could not schedule the restart: done = %t, error %v", done, err)
 			}
 			if done, _ := all.replace(nil, s); done {
 				t.Error("second schedule replaced the first")
 			}
 			do := all.work(&election.View{Wall: wall, Policy: election.Policy{LoopWait: 3 * time.Second}})
-			if (do != nil) != (r.told != "") {
+			if (do != nil) != (r.wantEvent != "") {
 				t.Fatalf("unexpected due = %t", do != nil)
 			}
 			if do == nil {
 				return
 			}
-			if err := do(t.Context()); err != nil || all.next.Load() != nil || kept() != nil || agenttest.FirstRule(said) != r.told {
-				t.Errorf("got error %v, schedule %v in memory and %v on disk, event %s", err, all.next.Load(), kept(), agenttest.FirstRule(said))
+			if err := do(t.Context()); err != nil || all.next.Load() != nil || saved() != nil || agenttest.FirstRule(tracker) != r.wantEvent {
+				t.Errorf("got error %v, schedule %v in memory and %v on disk, event %s", err, all.next.Load(), saved(), agenttest.FirstRule(tracker))
 			}
 		})
 	}

@@ -8,7 +8,7 @@ import (
 )
 
 // writesUnavailable reports whether this member is the leader and its running primary cannot accept writes.
-func (a *Agent) takesNoWrites(v *election.View) bool {
+func (a *Agent) writesUnavailable(v *election.View) bool {
 	known := a.Has(server.SourceWrites)
 	st, _ := a.m.Fencer.State()
 	a.facts.With(func(f *server.Facts) {
@@ -23,24 +23,24 @@ func (a *Agent) stalled() []problem.Problem {
 	var out []problem.Problem
 	job, p := a.view().Job, a.progress.View()
 	// a promotion times out when its replay stalls
-	endless := job.Kind != election.JobNone && job.Kind != election.JobPromote
-	if now := a.Now(); endless && now-max(job.Since, p.Moved) > agentproblem.StalledAfter {
-		what, idle := string(job.Kind), now-max(job.Since, p.Moved)
+	unbounded := job.Kind != election.JobNone && job.Kind != election.JobPromote
+	if now := a.Now(); unbounded && now-max(job.Since, p.Moved) > agentproblem.StalledAfter {
+		description, idle := string(job.Kind), now-max(job.Since, p.Moved)
 		if job.Detail != "" {
-			what += " (" + job.Detail + ")"
+			description += " (" + job.Detail + ")"
 		}
 		out = append(out, problem.New(problem.JobStalled, "the %s has been running for %s, and has shown no progress for %s",
-			what, agentproblem.Minutes(now-job.Since), agentproblem.Minutes(idle)).
+			description, agentproblem.Minutes(now-job.Since), agentproblem.Minutes(idle)).
 			WithRemedy("%s", stalledRemedy(job.Kind)).
 			WithField("running_seconds", (now-job.Since).Seconds()).WithField("stalled_seconds", idle.Seconds()))
 	}
 	var since election.Instant
 	a.facts.With(func(f *server.Facts) {
-		if still := a.Now() - f.Restored.Since; f.RestoreSince != 0 && still > agentproblem.StalledAfter {
+		if elapsed := a.Now() - f.Restored.Since; f.RestoreSince != 0 && elapsed > agentproblem.StalledAfter {
 			out = append(out, problem.New(problem.RestoreCommandSlow,
-				"restore_command has been running for %s, and no WAL is replayed meanwhile", agentproblem.Minutes(still)).
+				"restore_command has been running for %s, and no WAL is replayed meanwhile", agentproblem.Minutes(elapsed)).
 				WithRemedy("check whether the command hangs or the archive is slow").WithField("stalled_seconds",
-				still.Seconds()))
+				elapsed.Seconds()))
 		}
 		if f.Local.Server == election.ServerStarting {
 			since = f.Local.Since
@@ -49,8 +49,8 @@ func (a *Agent) stalled() []problem.Problem {
 	if since != 0 && a.Now()-since > agentproblem.StalledAfter {
 		st, _ := a.m.Fencer.State()
 		doing := ""
-		if words := a.pg.Recovering(st.Postmaster); words != "" {
-			doing = "; it is " + words
+		if activity := a.pg.Recovering(st.Postmaster); activity != "" {
+			doing = "; it is " + activity
 		}
 		out = append(out, problem.New(problem.StartupSlow,
 			"PostgreSQL has been starting for %s%s", agentproblem.Minutes(a.Now()-since), doing).

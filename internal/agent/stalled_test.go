@@ -13,22 +13,22 @@ import (
 )
 
 func TestStalled_ReportsSlowRestoreCommand(t *testing.T) {
-	a := idle(t, Options{})
-	for since, says := range map[time.Duration]string{30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min"} {
+	a := newIdleAgent(t, Options{})
+	for since, want := range map[time.Duration]string{30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min"} {
 		a.facts.With(func(f *server.Facts) { f.RestoreSince, f.Restored.Since = a.Now()-time.Hour, a.Now()-since })
-		if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, says) || says == "" && got != "" {
-			t.Errorf("after %s: got %q, want %q", since, got, says)
+		if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, want) || want == "" && got != "" {
+			t.Errorf("after %s: got %q, want %q", since, got, want)
 		}
 	}
 }
 
 // A job may run for hours and is not canceled, but a lack of progress is reported.
 func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
-	a := idle(t, Options{})
+	a := newIdleAgent(t, Options{})
 	for name, c := range map[string]struct {
 		job   election.Job
 		moved time.Duration // time since the last progress; 0 means never
-		says  string
+		want  string
 	}{
 		"no job":           {},
 		"recently started": {job: election.Job{Kind: election.JobClone, Since: a.Now() - 30*time.Second}},
@@ -37,12 +37,12 @@ func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
 		},
 		"no progress": {
 			job: election.Job{Kind: election.JobClone, Detail: "b", Since: a.Now() - time.Hour - time.Second}, moved: 5*time.Minute + time.Second,
-			says: "the clone (b) has been running for 60 min, and has shown no progress for 5 min; ",
+			want: "the clone (b) has been running for 60 min, and has shown no progress for 5 min; ",
 		},
 		"promotion replaying WAL": {job: election.Job{Kind: election.JobPromote, Since: a.Now() - time.Hour}},
 		"custom bootstrap script": {
 			job: election.Job{Kind: election.JobBootstrap, Detail: "roles", Since: a.Now() - 3*time.Minute - time.Second},
-			says: "the bootstrap (roles) has been running for 3 min, and has shown no progress for 3 " +
+			want: "the bootstrap (roles) has been running for 3 min, and has shown no progress for 3 " +
 				"min; check initdb and bootstrap.post_bootstrap",
 		},
 	} {
@@ -51,8 +51,8 @@ func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
 			if c.moved != 0 {
 				a.progress.Moved = a.Now() - c.moved
 			}
-			if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, c.says) || c.says == "" && got != "" {
-				t.Errorf("got %q, want %q", got, c.says)
+			if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
+				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
 	}
@@ -61,14 +61,14 @@ func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
 // A slow checkpoint sync can delay the agent's observation without affecting clients. The health check also keeps
 // passing.
 func TestWritesUnavailable_ToleratesMissedObservation(t *testing.T) {
-	a := idle(t, Options{})
+	a := newIdleAgent(t, Options{})
 	a.m.Fencer.Connected(&fencer.Client{}, fencer.State{Postmaster: 7})
 	v := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerSilent, Role: election.RolePrimary}}
 	f := &a.facts
 	f.Local, f.Accepts, f.AnsweredBy = v.Local, true, 7
 	for ago, want := range map[time.Duration]bool{member.StallPatience / 2: false, 2 * member.StallPatience: true} {
 		f.AnsweredAt = a.Now() - ago
-		if got := a.takesNoWrites(&v); got != want {
+		if got := a.writesUnavailable(&v); got != want {
 			t.Errorf("%s after the last response: writesUnavailable = %t, want %t", ago, got, want)
 		}
 	}

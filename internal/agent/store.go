@@ -28,7 +28,7 @@ func (s store) Load(ctx context.Context) (election.Cluster, error) {
 }
 
 func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
-	ctx, cancel := context.WithTimeout(ctx, storeCall)
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	now, err := s.Store.Load(ctx)
 	if err != nil {

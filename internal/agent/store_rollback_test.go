@@ -28,7 +28,7 @@ func TestRolledBackItems_ListsRewrittenState(t *testing.T) {
 		"standby accepts the restored configuration": {was: led("b"), is: led("b"), config: `{"ttl":20}`, follows: true},
 		"synchronous standbys":                       {was: led("a", "b"), is: led("a", "c"), config: `{"ttl":30}`, lost: "the synchronous standbys"},
 	} {
-		a := idle(t, Options{})
+		a := newIdleAgent(t, Options{})
 		f, lost := &a.facts, ""
 		if !c.follows {
 			f.Own = election.Own{Revision: 90, Lease: 9}
@@ -36,7 +36,7 @@ func TestRolledBackItems_ListsRewrittenState(t *testing.T) {
 		c.was.Revision, c.is.Revision = 100, 50
 		a.m.Snapshot(&c.was, []byte(`{"ttl":30}`), nil, func(member.Stored) bool { return false })
 		a.m.Snapshot(&c.is, []byte(c.config), nil, func(is member.Stored) bool {
-			lost = strings.Join(lostWords(f, &is.Before), "; ")
+			lost = strings.Join(rolledBackItems(f, &is.Before), "; ")
 			return false
 		})
 		if !strings.HasPrefix(lost, c.lost) || (lost == "") != (c.lost == "") || strings.Contains(lost, ";") || f.Known.OldConfig != c.old {

@@ -14,17 +14,17 @@ func (a *Agent) allTasks() []*task.Task {
 		Active: func(v *election.View) bool { return v.Own.Held() },
 	}
 	all := append(a.server.Tasks(), []*task.Task{
-		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartMost, Due: a.restarts.work},
-		{Step: task.Named("apply declared settings"), While: leading, Timeout: storeCall, Due: a.declared.work},
+		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartTaskTimeout, Due: a.restarts.work},
+		{Step: task.Named("apply declared settings"), While: leading, Timeout: storeTimeout, Due: a.declared.work},
 		{
 			Step:  task.Named("check for a duplicate member name"),
-			While: always, Timeout: 2 * namesakeTime, Due: a.namesakes.work,
+			While: always, Timeout: 2 * duplicateProbeTimeout, Due: a.duplicateNames.work,
 		},
 	}...)
 	if a.opt.MoveEtcd != nil { // the etcd leader must not stay on the primary's node (docs/safety.md, hazard 20)
 		all = append(all, &task.Task{
 			Step:  task.Named("move the etcd leader off this node"),
-			While: leading, Interval: etcdEvery, Timeout: 3 * storeCall, Due: task.Whenever(a.opt.MoveEtcd),
+			While: leading, Interval: etcdLeaderCheckInterval, Timeout: 3 * storeTimeout, Due: task.Whenever(a.opt.MoveEtcd),
 		})
 	}
 	return all

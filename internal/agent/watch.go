@@ -35,33 +35,33 @@ func (a *Agent) watchStore(ctx context.Context) error {
 			continue
 		}
 		if !checked {
-			if err := a.namesakes.refuse(ctx, u.Snapshot); err != nil {
+			if err := a.duplicateNames.checkAtStartup(ctx, u.Snapshot); err != nil {
 				return err
 			}
 			checked = true
 		}
-		a.takeSnapshot(u.Snapshot, vanished)
+		a.applySnapshot(u.Snapshot, vanished)
 		vanished = nil
 	}
 	return ctx.Err()
 }
 
 // applySnapshot makes s the current snapshot.
-func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
+func (a *Agent) applySnapshot(s dcs.Snapshot, vanished []election.Leader) {
 	c := dcs.Decode(s)
-	var back, leads bool
+	var rolledBack, isLeader bool
 	var lost []string
-	conf, there := s.Get(dcs.KeyConfig)
+	conf, hasConfig := s.Get(dcs.KeyConfig)
 	feedback, copied := false, 0
 	a.facts.With(func(f *server.Facts) { feedback, copied = f.GivesFeedback(), len(f.SlotsToCopy()) })
 	a.m.Snapshot(&c, conf.Value, vanished, func(is member.Stored) (dynamicChanged bool) {
 		f := &a.facts
-		if back, leads = is.Back, f.Leader().Held(); back {
-			lost = lostWords(f, &is.Before)
+		if rolledBack, isLeader = is.Back, f.Leader().Held(); rolledBack {
+			lost = rolledBackItems(f, &is.Before)
 		}
 		first := f.Snapshot.Revision == 0
 		f.Snapshot = s
-		if first && !there && !c.Leader.Present {
+		if first && !hasConfig && !c.Leader.Present {
 			f.ForgetPause()
 		}
 		// Rewrite the configuration if the stream name changes (the leader has an unknown standby with this member's
@@ -74,8 +74,8 @@ func (a *Agent) takeSnapshot(s dcs.Snapshot, vanished []election.Leader) {
 		}
 		return is.Settings && f.ApplyDynamic(s, a.Tracker)
 	})
-	if back {
-		a.tellBack(lost, leads)
+	if rolledBack {
+		a.reportRollback(lost, isLeader)
 	}
 	a.SetInvalidKeys(dcs.FindGarbled(s))
 }
@@ -98,18 +98,18 @@ func (a *Agent) Paused() bool {
 
 // rolledBackItems describes the state that the leader rewrites after a rollback of the store. before is the cluster
 // state prior to the rollback. The caller must hold the lock of f.
-func lostWords(f *server.Facts, before *election.Cluster) (lost []string) {
+func rolledBackItems(f *server.Facts, before *election.Cluster) (lost []string) {
 	c := &f.Known.Cluster
 	for _, l := range []struct {
-		what string
-		is   bool
+		description string
+		is          bool
 	}{
 		{"the leader key (" + before.Leader.Name + ", but " + c.Leader.Name + " in the snapshot)", before.Leader.Name != c.Leader.Name},
 		{"the dynamic configuration", f.Known.OldConfig},
 		{"the synchronous standbys", before.Sync.Active() != c.Sync.Active() || strings.Join(before.Sync.Standbys, ",") != strings.Join(c.Sync.Standbys, ",")},
 	} {
 		if l.is {
-			lost = append(lost, l.what)
+			lost = append(lost, l.description)
 		}
 	}
 	return lost
@@ -117,16 +117,16 @@ func lostWords(f *server.Facts, before *election.Cluster) (lost []string) {
 
 // reportRollback reports a rollback of the store: as a problem in `pghactl list` on the leader, and in the log on every
 // member.
-func (a *Agent) tellBack(lost []string, leads bool) {
-	what := "etcd was restored from an older snapshot"
-	if !leads {
-		a.Log.Error(what)
+func (a *Agent) reportRollback(lost []string, isLeader bool) {
+	description := "etcd was restored from an older snapshot"
+	if !isLeader {
+		a.Log.Error(description)
 		return
 	}
 	if len(lost) > 0 {
-		what += "; the leader is rewriting " + strings.Join(lost, ", ")
+		description += "; the leader is rewriting " + strings.Join(lost, ", ")
 	}
-	a.ReportEvent("etcd.went_back",
-		problem.New(problem.EtcdRolledBack, "%s; other changes since the snapshot are lost", what).
+	a.ReportEvent("etcd.rolled_back",
+		problem.New(problem.EtcdRolledBack, "%s; other changes since the snapshot are lost", description).
 			WithRemedy("check pghactl show-config, and repeat any scheduled switchover"))
 }

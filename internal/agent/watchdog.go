@@ -32,16 +32,16 @@ func watchdogOf(c config.Watchdog, ttl time.Duration) fencer.Watchdog {
 // fencerRequirements returns a function that describes the first requirement of c that the fencer does not meet, or
 // returns "" if it meets all. armed means that the fencer holds a token, so the watchdog should be armed too. The
 // result is nil if c requires nothing.
-func fencerLacks(c *config.Config) func(st fencer.State, armed bool) string {
-	wire, device := c.Pgha.WireFence == config.WireFenceRequired, ""
+func fencerRequirements(c *config.Config) func(st fencer.State, armed bool) string {
+	netFence, device := c.Pgha.WireFence == config.WireFenceRequired, ""
 	if c.Watchdog.Mode == config.WatchdogRequired {
 		device = c.Watchdog.Device
 	}
-	if !wire && device == "" {
+	if !netFence && device == "" {
 		return nil
 	}
 	return func(st fencer.State, armed bool) string {
-		if wire && !st.Wire.Works() {
+		if netFence && !st.Wire.Works() {
 			return "its fencer cannot set up the network fence (pgha.network_fence: required)"
 		}
 		if device == "" || st.Policy == fencer.PolicyObserve {

@@ -51,9 +51,9 @@ func TestFencerRequirements_ReportsUnmetRequirement(t *testing.T) {
 	if err := os.WriteFile(device, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	dog := &config.Config{Watchdog: config.Watchdog{Mode: config.WatchdogRequired, Device: device}}
-	gone := &config.Config{Watchdog: config.Watchdog{Mode: config.WatchdogRequired, Device: device + "1"}}
-	wire := &config.Config{Pgha: config.Pgha{WireFence: config.WireFenceRequired}}
+	required := &config.Config{Watchdog: config.Watchdog{Mode: config.WatchdogRequired, Device: device}}
+	missing := &config.Config{Watchdog: config.Watchdog{Mode: config.WatchdogRequired, Device: device + "1"}}
+	netFence := &config.Config{Pgha: config.Pgha{WireFence: config.WireFenceRequired}}
 	for _, test := range []struct {
 		name  string
 		c     *config.Config
@@ -61,19 +61,19 @@ func TestFencerRequirements_ReportsUnmetRequirement(t *testing.T) {
 		armed bool
 		want  string
 	}{
-		{"device exists", dog, fencer.State{}, false, ""},
-		{"watchdog armed", dog, fencer.State{Watchdog: true}, true, ""},
-		{"watchdog not armed", dog, fencer.State{}, true, "could not arm"},
-		{"watchdog not armed while paused", dog, fencer.State{Policy: fencer.PolicyObserve}, true, ""},
-		{"device missing", gone, fencer.State{}, false, "no such file"},
-		{"network fence failed", wire, fencer.State{Wire: fencer.WireFailed}, false, "network_fence"},
-		{"network fence ready", wire, fencer.State{Wire: fencer.WireReady}, true, ""},
+		{"device exists", required, fencer.State{}, false, ""},
+		{"watchdog armed", required, fencer.State{Watchdog: true}, true, ""},
+		{"watchdog not armed", required, fencer.State{}, true, "could not arm"},
+		{"watchdog not armed while paused", required, fencer.State{Policy: fencer.PolicyObserve}, true, ""},
+		{"device missing", missing, fencer.State{}, false, "no such file"},
+		{"network fence failed", netFence, fencer.State{Wire: fencer.WireFailed}, false, "network_fence"},
+		{"network fence ready", netFence, fencer.State{Wire: fencer.WireReady}, true, ""},
 	} {
-		if got := fencerLacks(test.c)(test.st, test.armed); !strings.Contains(got, test.want) || got != "" && test.want == "" {
+		if got := fencerRequirements(test.c)(test.st, test.armed); !strings.Contains(got, test.want) || got != "" && test.want == "" {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
 	}
-	if fencerLacks(&config.Config{}) != nil {
+	if fencerRequirements(&config.Config{}) != nil {
 		t.Error("got a check although the configuration requires nothing")
 	}
 }

@@ -186,7 +186,7 @@ func (t *Tracker) SetInvalidKeys(keys []dcs.Garbled) {
 	t.mu.Unlock()
 	for _, g := range keys {
 		if !slices.Contains(before, g) {
-			t.ReportEvent("etcd.garbled", invalidKey(g))
+			t.ReportEvent("etcd.invalid_key", invalidKey(g))
 		}
 	}
 }

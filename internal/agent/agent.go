@@ -121,13 +121,17 @@ func assemble(ctx context.Context, o Options) *Agent {
 		Commands: func() config.Callbacks { return a.facts.CurrentSettings().Effective.Callbacks },
 	}
 	a.peers = &peer.Peers{
-		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name, o.Clock), Scope: o.Config.Scope,
-		View: a.view, FailsafeCall: a.failsafeCall, Promised: func(responses []client.FailsafeAnswer) { recordMemberPositions(&a.facts, responses) },
+		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name, o.Clock),
+		Scope: o.Config.Scope,
+		View:  a.view, FailsafeCall: a.failsafeCall,
+		Promised: func(responses []client.FailsafeAnswer) { recordMemberPositions(&a.facts, responses) },
 		ShutDown: func() { a.scripts.Notify(a.scripts.ShutDown()...) },
 	}
 	a.server = server.New(server.Options{
-		Runtime: a.runtime, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts, Progress: a.progress,
-		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view, Describe: a.encodeMemberKey,
+		Runtime: a.runtime, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts,
+		Progress: a.progress,
+		Fencer:   o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view,
+		Describe: a.encodeMemberKey,
 	})
 	a.restarts = &restarts{Tracker: a.Tracker, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
 	a.duplicateNames = &duplicateNames{
@@ -136,10 +140,15 @@ func assemble(ctx context.Context, o Options) *Agent {
 		// the lease may have expired while the host was suspended
 		isLeader: func() bool { lease, _ := a.m.LeaderLease(); return lease.Held() && a.Now() < lease.ExpiresAt() },
 	}
-	a.declared = &declared{Tracker: a.Tracker, settings: a.facts.CurrentSettings, snapshot: a.facts.StoreSnapshot, store: a.storeConfig}
-	reporter := &reporter{Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish}
+	a.declared = &declared{
+		Tracker: a.Tracker, settings: a.facts.CurrentSettings, snapshot: a.facts.StoreSnapshot, store: a.storeConfig,
+	}
+	reporter := &reporter{
+		Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish,
+	}
 	a.m = member.New(member.Options{
-		Name: o.Config.Name, Incarnation: o.Incarnation, World: a.runtime, Store: store{o.Store}, Server: a.server, Peers: a.peers,
+		Name: o.Config.Name, Incarnation: o.Incarnation, World: a.runtime, Store: store{o.Store}, Server: a.server,
+		Peers:  a.peers,
 		People: reporter, Upkeep: a, Log: o.Log,
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)

@@ -52,7 +52,8 @@ func TestLiveness_ReportedWhileWaitingForCallbacks(t *testing.T) {
 		start := time.Now()
 		a.scripts.Await(t.Context(), a.markAlive)
 		if took := time.Since(start); took != callback.ShutdownTimeout || a.State().NextLoop < a.Now() {
-			t.Errorf("waited for %s, want %s; loop reported as alive: %t, want true", took, callback.ShutdownTimeout, a.State().NextLoop >= a.Now())
+			t.Errorf("waited for %s, want %s; loop reported as alive: %t, want true", took, callback.ShutdownTimeout,
+				a.State().NextLoop >= a.Now())
 		}
 	})
 }
@@ -81,7 +82,8 @@ func TestObserve_ExitingServerKeepsDataID(t *testing.T) {
 		return a.facts.Local
 	}
 	if l := observe(); l.Server != election.ServerDying || l.DataID != "" {
-		t.Errorf("empty data directory: got state %v and data ID %q, want a dying server without a data ID", l.Server, l.DataID)
+		t.Errorf("empty data directory: got state %v and data ID %q, want a dying server without a data ID", l.Server,
+			l.DataID)
 	}
 	for _, name := range []string{"PG_VERSION", "global/pg_control", "base/1", "pg_wal/1"} {
 		path := filepath.Join(dir, "data", name)

@@ -23,7 +23,8 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	var stored []byte
 	snapshot := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyConfig, Value: []byte(`{"ttl":30}`), ModRevision: 5}}}
 	d := &declared{
-		Tracker: agenttest.Tracker(), settings: func() *server.Settings { return set }, snapshot: func() dcs.Snapshot { return snapshot },
+		Tracker: agenttest.Tracker(), settings: func() *server.Settings { return set },
+		snapshot: func() dcs.Snapshot { return snapshot },
 		store: func(_ context.Context, _, next []byte, _ dcs.Txn) restapi.Reply {
 			stored = next
 			return restapi.ConfigDocument(next)
@@ -41,7 +42,12 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	v.Own = election.Own{Revision: 1, Lease: 1}
 	v.Store.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
 	declare := func(id string) {
-		snapshot.KVs = append(snapshot.KVs[:1:1], dcs.KV{Key: dcs.MemberKey("b"), Value: dcs.EncodeMember(dcs.MemberData{Member: election.Member{PghaVersion: "1"}, PghaExtra: map[string]any{dcs.ExtraDeclared: id}})})
+		snapshot.KVs = append(snapshot.KVs[:1:1],
+			dcs.KV{
+				Key: dcs.MemberKey("b"), Value: dcs.EncodeMember(dcs.MemberData{
+					Member: election.Member{PghaVersion: "1"}, PghaExtra: map[string]any{dcs.ExtraDeclared: id},
+				}),
+			})
 	}
 	declare("another")
 	due("declarations differ", false, true)
@@ -62,12 +68,14 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 
 func TestDeclared_OnlyLeaderAppliesAndReports(t *testing.T) {
 	a := newIdleAgent(t, Options{})
-	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks, func(u *task.Task) bool { return u.Name == "apply declared settings" })]
+	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks,
+		func(u *task.Task) bool { return u.Name == "apply declared settings" })]
 	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
 		a.declared.report(problem.New(problem.DeclaredConfigNotApplied, "the files differ"))
 		a.Expire(v)
 		if isLeader := v.Own.Held(); u.While.Active(v) != isLeader || a.Has(declaredSource) != isLeader {
-			t.Errorf("leader = %t, task active = %t, problem reported = %t; want all equal", isLeader, u.While.Active(v), a.Has(declaredSource))
+			t.Errorf("leader = %t, task active = %t, problem reported = %t; want all equal", isLeader,
+				u.While.Active(v), a.Has(declaredSource))
 		}
 	}
 }

@@ -81,7 +81,8 @@ func (n *duplicateNames) probe(ctx context.Context, apiURL string) error {
 	if err != nil || st.Pgha.Incarnation == n.incarnation || st.Name != "" && st.Name != n.name {
 		return nil // the writer of the key no longer runs at this address
 	}
-	return fmt.Errorf("%w: %s responds at %s; change the name of this member or stop the other agent", ErrDuplicateName, n.name, apiURL)
+	return fmt.Errorf("%w: %s responds at %s; change the name of this member or stop the other agent", ErrDuplicateName,
+		n.name, apiURL)
 }
 
 // probedBy handles a probe and reports whether this agent keeps running. If so, it reports the prober as a rejected

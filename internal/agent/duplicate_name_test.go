@@ -56,7 +56,8 @@ func TestDuplicateName_OneAgentExits(t *testing.T) {
 			stopped := false
 			n := &duplicateNames{
 				Tracker: agenttest.Tracker(), client: peers, name: "a", incarnation: "own",
-				written: func() int64 { return 7 }, isLeader: func() bool { return tc.isLeader }, stop: func() { stopped = true },
+				written: func() int64 { return 7 }, isLeader: func() bool { return tc.isLeader },
+				stop: func() { stopped = true },
 			}
 			v := election.View{Self: election.Self{Name: "a"}, Lease: 1}
 			v.Store.Cluster.Leader = tc.leader
@@ -82,7 +83,18 @@ func TestDuplicateName_OneAgentExits(t *testing.T) {
 				return
 			}
 			// Repeat the check at startup, when this agent cannot be the leader yet.
-			s := dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.MemberKey("a"), Value: dcs.EncodeMember(dcs.MemberData{Member: election.Member{APIURL: tc.key.APIURL, PghaVersion: "1", Incarnation: tc.key.Incarnation}})}}}
+			s := dcs.Snapshot{
+				KVs: []dcs.KV{
+					{
+						Key: dcs.MemberKey("a"),
+						Value: dcs.EncodeMember(dcs.MemberData{
+							Member: election.Member{
+								APIURL: tc.key.APIURL, PghaVersion: "1", Incarnation: tc.key.Incarnation,
+							},
+						}),
+					},
+				},
+			}
 			if err := n.checkAtStartup(t.Context(), s); errors.Is(err, ErrDuplicateName) != (tc.exits || tc.isLeader) {
 				t.Errorf("at startup: unexpected result %v", err)
 			}
@@ -113,7 +125,10 @@ func TestDuplicateName_MutualProbesLeaveOneAgent(t *testing.T) {
 		agents := map[rune]*duplicateNames{}
 		conflicts, ended := map[rune]error{}, 0
 		for _, id := range "ab" {
-			agents[id] = &duplicateNames{Tracker: agenttest.Tracker(), name: "n", incarnation: string(id), isLeader: func() bool { return false }, stop: func() { ended++ }}
+			agents[id] = &duplicateNames{
+				Tracker: agenttest.Tracker(), name: "n", incarnation: string(id),
+				isLeader: func() bool { return false }, stop: func() { ended++ },
+			}
 		}
 		for _, step := range order {
 			id := unicode.ToLower(step)

@@ -22,7 +22,8 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 			Name: f.Config.Name, ConnURL: f.ServerURL(),
 			APIURL: server.APIURL(f.Config),
 			Extra: restapi.FailsafeExtra{
-				TTLMillis: max(v.Own.TTL, v.Policy.TTL).Milliseconds(), Epoch: f.Known.Cluster.LeaderEpoch.Epoch, Round: round,
+				TTLMillis: max(v.Own.TTL, v.Policy.TTL).Milliseconds(), Epoch: f.Known.Cluster.LeaderEpoch.Epoch,
+				Round: round,
 				Scope: f.Config.Scope, LeaderRevision: v.Own.Revision,
 			},
 			Slots: map[string]election.LSN{},
@@ -54,9 +55,11 @@ func recordMemberPositions(f *server.Facts, responses []client.FailsafeAnswer) {
 // Failsafe handles a request from a primary that cannot reach the store. The primary may keep running if this member
 // promises not to enter the leader race for as long as the primary relies on the promise.
 func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (reply restapi.Reply, lsn election.LSN) {
-	if name, scope := a.name(), a.facts.CurrentSettings().Config.Scope; req.To != "" && req.To != name || req.Scope != "" && req.Scope != scope {
+	if name, scope := a.name(), a.facts.CurrentSettings().Config.Scope; req.To != "" && req.To != name ||
+		req.Scope != "" && req.Scope != scope {
 		// The caller used a stale address and would attribute the response to a different member.
-		return restapi.Refused(http.StatusServiceUnavailable, fmt.Sprintf("request reached the wrong member: this is member %s of cluster %s", name, scope)), 0
+		return restapi.Refused(http.StatusServiceUnavailable,
+			fmt.Sprintf("request reached the wrong member: this is member %s of cluster %s", name, scope)), 0
 	}
 	v, reason := a.m.Promise(ctx, req.Name, req.ReceivedAt, req.TTL)
 	switch {

@@ -14,8 +14,11 @@ import (
 func TestFailsafe_RejectsRequestForAnotherMember(t *testing.T) {
 	t.Parallel()
 	a := newIdleAgent(t, Options{Config: &config.Config{Name: "d", Scope: "demo"}})
-	for _, req := range []restapi.FailsafeRequest{{Name: "a", To: "c", Scope: "demo"}, {Name: "a", To: "d", Scope: "other"}} {
-		if got, _ := a.Failsafe(t.Context(), req); got.OK() || got.Text != "request reached the wrong member: this is member d of cluster demo" {
+	for _, req := range []restapi.FailsafeRequest{
+		{Name: "a", To: "c", Scope: "demo"}, {Name: "a", To: "d", Scope: "other"},
+	} {
+		if got, _ := a.Failsafe(t.Context(), req); got.OK() ||
+			got.Text != "request reached the wrong member: this is member d of cluster demo" {
 			t.Errorf("%+v: %+v", req, got)
 		}
 	}
@@ -26,8 +29,11 @@ func TestFailsafe_ResponsesUpdateMemberPositions(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	before := []election.Member{{Name: "b", XlogLocation: 5}, {Name: "c", XlogLocation: 5}}
 	a.facts.Known.Cluster.Members = before
-	recordMemberPositions(&a.facts, []client.FailsafeAnswer{{Target: client.Target{Name: "b"}, LSN: 9}, {Target: client.Target{Name: "c"}}})
-	if now := a.facts.Known.Cluster.Members; now[0].XlogLocation != 9 || now[1].XlogLocation != 5 || before[0].XlogLocation != 5 {
+	recordMemberPositions(&a.facts, []client.FailsafeAnswer{
+		{Target: client.Target{Name: "b"}, LSN: 9}, {Target: client.Target{Name: "c"}},
+	})
+	if now := a.facts.Known.Cluster.Members; now[0].XlogLocation != 9 || now[1].XlogLocation != 5 ||
+		before[0].XlogLocation != 5 {
 		t.Errorf("got members %v and earlier view %v, want only b advanced and the earlier view unchanged", now, before)
 	}
 }

@@ -45,7 +45,8 @@ func TestAddTask_FaultyFeaturesDoNotBlockScheduler(t *testing.T) {
 			}
 		}
 		slices.Sort(failed)
-		if problems := a.Problems(); healthyRuns.Load() != 3 || len(problems) != 2 || !slices.Equal(failed, []string{"hangs", "panics"}) {
+		if problems := a.Problems(); healthyRuns.Load() != 3 || len(problems) != 2 ||
+			!slices.Equal(failed, []string{"hangs", "panics"}) {
 			t.Errorf("got %d healthy runs, failed tasks %q and problems %v", healthyRuns.Load(), failed, problems)
 		}
 	})

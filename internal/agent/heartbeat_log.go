@@ -26,7 +26,8 @@ func (a *Agent) logHeartbeat(v *election.View, p *election.Plan) {
 	})
 	line := heartbeatMessage(v, p, storeDown)
 	last := &a.heartbeatLog
-	if !enabled || line == last.line && (deduplicate || v.Now-last.at < v.Policy.LoopWait-member.StepSlack(v.Policy.LoopWait)) {
+	if !enabled || line == last.line &&
+		(deduplicate || v.Now-last.at < v.Policy.LoopWait-member.StepSlack(v.Policy.LoopWait)) {
 		return
 	}
 	last.line, last.at = line, v.Now

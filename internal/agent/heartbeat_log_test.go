@@ -58,7 +58,9 @@ func TestLogHeartbeat_OncePerLoopWait(t *testing.T) {
 		core, logs := observer.New(zapcore.InfoLevel)
 		a := newIdleAgent(t, Options{Log: zap.New(core)})
 		a.facts.Config.Pgha.HeartbeatLog, a.facts.Config.Log.DeduplicateHeartbeatLogs = test.enabled, test.deduplicate
-		v := election.View{Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, Own: election.Own{Revision: 1, Lease: 1}}
+		v := election.View{
+			Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, Own: election.Own{Revision: 1, Lease: 1},
+		}
 		v.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
 		for range 9 { // one decision per second
 			a.logHeartbeat(&v, &election.Plan{})

@@ -29,9 +29,15 @@ func newMetrics(reg prometheus.Registerer, version string, done *member.Counters
 		reg = prometheus.NewRegistry()
 	}
 	m := &metrics{
-		decisions: prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_decisions_total", Help: "Number of decision changes, by rule."}, []string{"rule"}),
-		actions:   prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_actions_total", Help: "Number of planned actions, by kind."}, []string{"action"}),
-		jobs:      prometheus.NewCounterVec(prometheus.CounterOpts{Name: "pgha_jobs_total", Help: "Number of finished local jobs, by kind and result."}, []string{"job", "result"}),
+		decisions: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "pgha_decisions_total", Help: "Number of decision changes, by rule.",
+		}, []string{"rule"}),
+		actions: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "pgha_actions_total", Help: "Number of planned actions, by kind.",
+		}, []string{"action"}),
+		jobs: prometheus.NewCounterVec(prometheus.CounterOpts{
+			Name: "pgha_jobs_total", Help: "Number of finished local jobs, by kind and result.",
+		}, []string{"job", "result"}),
 		jobTime: prometheus.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "pgha_job_duration_seconds", Help: "Duration of local jobs.",
 			Buckets: []float64{.05, .1, .25, .5, 1, 2.5, 5, 10, 30, 60, 300, 1800},
@@ -40,20 +46,34 @@ func newMetrics(reg prometheus.Registerer, version string, done *member.Counters
 			Name: "pgha_loop_duration_seconds", Help: "Duration of one iteration of the decision loop.",
 			Buckets: []float64{.0005, .001, .005, .025, .1, .5, 2},
 		}),
-		guarded:   prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_guard_violations_total", Help: "Number of plans rejected by the safety guard. A nonzero value indicates a bug."}),
-		lostBytes: prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_rejoin_lost_bytes_total", Help: "Bytes of diverged WAL that this member discarded to rejoin the cluster."}),
-		lostTxns:  prometheus.NewCounter(prometheus.CounterOpts{Name: "pgha_rejoin_lost_transactions_total", Help: "Number of transactions in diverged WAL that this member discarded to rejoin the cluster."}),
+		guarded: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pgha_guard_violations_total",
+			Help: "Number of plans rejected by the safety guard. A nonzero value indicates a bug.",
+		}),
+		lostBytes: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pgha_rejoin_lost_bytes_total",
+			Help: "Bytes of diverged WAL that this member discarded to rejoin the cluster.",
+		}),
+		lostTxns: prometheus.NewCounter(prometheus.CounterOpts{
+			Name: "pgha_rejoin_lost_transactions_total",
+			Help: "Number of transactions in diverged WAL that this member discarded to rejoin the cluster.",
+		}),
 	}
-	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "pgha_build_info", Help: "Version of the agent."}, []string{"version"})
+	info := prometheus.NewGaugeVec(prometheus.GaugeOpts{Name: "pgha_build_info", Help: "Version of the agent."},
+		[]string{"version"})
 	info.WithLabelValues(version).Set(1)
 	renewals := func(result string, n *atomic.Uint64) prometheus.Collector {
 		return prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "pgha_lease_renewals_total", Help: "Number of attempts to renew the lease and verify ownership of the leader key, by result.", ConstLabels: prometheus.Labels{"result": result},
+			Name:        "pgha_lease_renewals_total",
+			Help:        "Number of attempts to renew the lease and verify ownership of the leader key, by result.",
+			ConstLabels: prometheus.Labels{"result": result},
 		}, func() float64 { return float64(n.Load()) })
 	}
 	for _, c := range []prometheus.Collector{
 		renewals(result(true), &done.RenewalsOK), renewals(result(false), &done.RenewalsFailed),
-		prometheus.NewCounterFunc(prometheus.CounterOpts{Name: "pgha_dcs_writes_total", Help: "Number of writes to the DCS, excluding lease renewals."},
+		prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "pgha_dcs_writes_total", Help: "Number of writes to the DCS, excluding lease renewals.",
+		},
 			func() float64 { return float64(done.Writes.Load()) }),
 		m.decisions, m.actions, m.jobs, m.jobTime, m.loopTime, m.guarded, m.lostBytes, m.lostTxns, info,
 	} {
@@ -97,6 +117,7 @@ func counters(c *member.Counters, cancelled *atomic.Uint64) restapi.Counters {
 	return restapi.Counters{
 		VotesCast: c.Votes.Load(), Freezes: c.Freezes.Load(), FruitlessFreezes: c.FruitlessFreezes.Load(),
 		VoteTakeovers: c.Takeovers.Load(), FailsafeRoundsOK: c.FailsafeRoundsOK.Load(),
-		FailsafeRoundsFailed: c.FailsafeRoundsFailed.Load(), PromisesGiven: c.Promises.Load(), SyncWaitsCancelled: cancelled.Load(),
+		FailsafeRoundsFailed: c.FailsafeRoundsFailed.Load(), PromisesGiven: c.Promises.Load(),
+		SyncWaitsCancelled: cancelled.Load(),
 	}
 }

@@ -146,7 +146,8 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 		return restapi.Failed(err)
 	}
 	c := cluster.Decode(s, a.facts.CurrentSettings().Config.Scope)
-	if leader, _ := c.Find(c.Leader.Name); req.IsSwitchover() && !c.Failover.IsZero() && c.Failover.ScheduledAt.IsZero() && leader.State == election.StateStopping {
+	if leader, _ := c.Find(c.Leader.Name); req.IsSwitchover() && !c.Failover.IsZero() &&
+		c.Failover.ScheduledAt.IsZero() && leader.State == election.StateStopping {
 		return restapi.InProgress("switchover")
 	}
 	adopted, err := a.initializeLostStore(ctx, c.Cluster, req)
@@ -176,7 +177,9 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 
 // initializeLostStore writes this member's system identifier to a store that has lost its data, if req is a manual
 // failover to this member. A standby never does so automatically, because the primary may merely be slow to start.
-func (a *Agent) initializeLostStore(ctx context.Context, c election.Cluster, req restapi.SwitchoverRequest) (adopted bool, err error) {
+func (a *Agent) initializeLostStore(
+	ctx context.Context, c election.Cluster, req restapi.SwitchoverRequest,
+) (adopted bool, err error) {
 	v := a.view()
 	v.Store.Cluster = c
 	if req.IsSwitchover() || req.Candidate != v.Self.Name || !election.MayNameSystem(*v) {
@@ -191,7 +194,9 @@ const promotionWait = 3 * time.Second
 
 // awaitSwitchover polls the cached cluster state until the leader changes or the request is removed. written is the
 // revision at which the request was stored, or 0 if unknown.
-func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, start time.Time, written int64) restapi.Reply {
+func (a *Agent) awaitSwitchover(
+	ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, start time.Time, written int64,
+) restapi.Reply {
 	timeout := 2 * max(10*time.Second, a.facts.CurrentSettings().Dynamic.LoopWait)
 	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -204,7 +209,8 @@ func (a *Agent) awaitSwitchover(ctx context.Context, old election.Leader, req re
 			if changed.IsZero() {
 				changed = time.Now()
 			}
-			if m, _ := now.Member(l.Name); m.Role == "primary" || m.Role == restapi.RoleStandbyLeader || time.Since(changed) > promotionWait {
+			if m, _ := now.Member(l.Name); m.Role == "primary" || m.Role == restapi.RoleStandbyLeader ||
+				time.Since(changed) > promotionWait {
 				return req.Succeeded(l.Name)
 			}
 		}

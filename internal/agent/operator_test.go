@@ -20,7 +20,8 @@ func TestAwaitSwitchover_DetectsRefusalByLeader(t *testing.T) {
 		leader := election.Leader{Present: true, Name: "b", ModRevision: 5}
 		a.facts.With(func(f *server.Facts) { f.Known.Revision, f.Known.Cluster.Leader = 11, leader })
 		req := restapi.SwitchoverRequest{Leader: "b", Candidate: "c"}
-		if r := a.awaitSwitchover(t.Context(), leader, req, time.Now(), 10); r.Outcome() != restapi.OutcomeFailed || !strings.HasPrefix(r.Text, "Switchover failed: b refused") {
+		if r := a.awaitSwitchover(t.Context(), leader, req, time.Now(), 10); r.Outcome() != restapi.OutcomeFailed ||
+			!strings.HasPrefix(r.Text, "Switchover failed: b refused") {
 			t.Errorf("refused request: got %+v, want a failure that names the leader", r)
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -34,8 +35,8 @@ func TestAwaitSwitchover_DetectsRefusalByLeader(t *testing.T) {
 func TestIsEligible_LocalMemberRespectsTags(t *testing.T) {
 	t.Parallel()
 	for _, tc := range []struct {
-		tags config.Tags
-		eligible  bool
+		tags     config.Tags
+		eligible bool
 	}{
 		{nil, true},
 		{config.Tags{"nofailover": true}, false},

@@ -12,7 +12,9 @@ import (
 // is changed. It returns the refusal, or nil if the request may proceed.
 func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.SwitchoverRequest) *restapi.Reply {
 	move := cluster.Move{Leader: req.Leader, Candidate: req.Candidate, At: req.ScheduledAt, Failover: !req.IsSwitchover()}
-	switch reason, now := c.Refusal(move, func(m cluster.Member) bool { return a.isEligible(ctx, m.Member, move.Failover) }); {
+	switch reason, now := c.Refusal(move, func(m cluster.Member) bool {
+		return a.isEligible(ctx, m.Member, move.Failover)
+	}); {
 	case now:
 		return new(restapi.Invalid(reason))
 	case reason != "":

@@ -44,6 +44,8 @@ func TestProblemMetric_FollowsCurrentProblems(t *testing.T) {
 
 	a.reportConfig(new(config.Config))
 	a.SetProblems(server.SourceWrites)
-	a.applySnapshot(dcs.Snapshot{Revision: 1, KVs: []dcs.KV{{Key: dcs.KeyInitialize, Value: []byte("7321456789012345678"), ModRevision: 1}}}, nil)
+	a.applySnapshot(dcs.Snapshot{
+		Revision: 1, KVs: []dcs.KV{{Key: dcs.KeyInitialize, Value: []byte("7321456789012345678"), ModRevision: 1}},
+	}, nil)
 	expect("code=no_leader,severity=critical 1")
 }

@@ -113,7 +113,8 @@ func serverState(f *server.Facts) restapi.ServerState {
 	// otherwise another site may see a standby and start accepting writes
 	isLeader := f.Leader().Held() && f.Job.Kind != election.JobPromote
 	s := restapi.ServerState{
-		ObservedAt: l.At, State: publishedState(f), Role: f.Policy.PublishedRole(&f.Local, isLeader), Answering: f.Lives(), SystemID: l.SystemID,
+		ObservedAt: l.At, State: publishedState(f), Role: f.Policy.PublishedRole(&f.Local, isLeader),
+		Answering: f.Lives(), SystemID: l.SystemID,
 		DataIncarnation: l.DataID, Frozen: frozenState(f),
 	}
 	switch {

@@ -24,23 +24,27 @@ func TestReporter_JobOutcome(t *testing.T) {
 	tracker := agenttest.Tracker()
 	tracker.Log = zap.New(core)
 	role := ""
-	p := &reporter{Tracker: tracker, progress: &server.Progress{Clock: tracker.Clock}, metrics: newMetrics(nil, "", new(member.Counters)), scripts: &callback.Runner{
-		Runtime: agenttest.Runtime(t), Tracker: tracker,
-		Commands: func() config.Callbacks { return config.Callbacks{OnRoleChange: "x"} },
-		Run:      func(_ context.Context, _, _ string, args ...string) error { role = args[1]; return nil },
-		Role:     func(l *election.Local) string { return l.Role.String() },
-	}}
+	p := &reporter{Tracker: tracker, progress: &server.Progress{Clock: tracker.Clock},
+		metrics: newMetrics(nil, "", new(member.Counters)), scripts: &callback.Runner{
+			Runtime: agenttest.Runtime(t), Tracker: tracker,
+			Commands: func() config.Callbacks { return config.Callbacks{OnRoleChange: "x"} },
+			Run:      func(_ context.Context, _, _ string, args ...string) error { role = args[1]; return nil },
+			Role:     func(l *election.Local) string { return l.Role.String() },
+		}}
 	job := election.Job{Kind: election.JobPromote, Writable: true}
 	p.JobStarts(job)
 	p.JobEnds(job, election.RoleStandby, time.Second, fmt.Errorf("promote: %w", dcs.ErrUnavailable))
 	p.scripts.Wait()
-	if line := logs.FilterMessage("job failed").All(); len(line) != 1 || line[0].ContextMap()["class"] != string(election.ClassStore) || role != "" {
-		t.Errorf("failed job: got log %v and callback role %q, want one line with the error class and no callback", line, role)
+	if line := logs.FilterMessage("job failed").All(); len(line) != 1 ||
+		line[0].ContextMap()["class"] != string(election.ClassStore) || role != "" {
+		t.Errorf("failed job: got log %v and callback role %q, want one line with the error class and no callback",
+			line, role)
 	}
 	p.JobEnds(job, election.RoleStandby, time.Second, nil)
 	p.scripts.Wait()
 	if logs.FilterMessage("job completed").Len() != 1 || role != "primary" {
-		t.Errorf("completed job: got log %v and callback role %q, want one completion line and role primary", logs.All(), role)
+		t.Errorf("completed job: got log %v and callback role %q, want one completion line and role primary",
+			logs.All(), role)
 	}
 }
 

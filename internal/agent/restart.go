@@ -94,7 +94,7 @@ func (a *Agent) restartNow(ctx context.Context, timeout time.Duration) string {
 // schedule is a scheduled restart. It is saved in the state directory to survive an agent restart. It applies to one
 // postmaster process, so any earlier restart of the server makes it obsolete.
 type schedule struct {
-	Request restapi.RestartRequest `json:"request"`
+	Request         restapi.RestartRequest `json:"request"`
 	PostmasterStart time.Time              `json:"postmaster_start_time"`
 }
 
@@ -125,7 +125,8 @@ func loadSchedule(stateDir string, log *zap.Logger) *schedule {
 		err = json.Unmarshal(b, s)
 	}
 	if err != nil || s.Request.Schedule.IsZero() {
-		log.Warn("could not read the scheduled restart, so it will not run; schedule it again with pghactl restart", zap.Error(err))
+		log.Warn("could not read the scheduled restart, so it will not run; schedule it again with pghactl restart",
+			zap.Error(err))
 		return nil
 	}
 	return s
@@ -256,7 +257,8 @@ func (s *schedule) state() *restapi.ScheduledRestart {
 	}
 	r := s.Request
 	return &restapi.ScheduledRestart{
-		Schedule: r.Schedule, Role: r.Role, PostgresVersion: r.PostgresVersion, Timeout: r.Timeout, RestartPending: r.RestartPending,
+		Schedule: r.Schedule, Role: r.Role, PostgresVersion: r.PostgresVersion, Timeout: r.Timeout,
+		RestartPending: r.RestartPending,
 	}
 }
 

@@ -29,17 +29,42 @@ func TestScheduledRestart_Due(t *testing.T) {
 		{name: "on time", now: true},
 		{name: "slightly late", wall: 9 * time.Second, now: true},
 		{name: "too late", wall: 11 * time.Second, drop: "the scheduled time was missed"},
-		{name: "already restarted", wall: -time.Minute, drop: "has been restarted", change: func(st *restapi.State, _ *restapi.RestartRequest) {
-			st.Server.StartTime = startTime.Add(time.Minute)
-		}},
+		{name: "already restarted", wall: -time.Minute, drop: "has been restarted",
+			change: func(st *restapi.State, _ *restapi.RestartRequest) {
+				st.Server.StartTime = startTime.Add(time.Minute)
+			}},
 		{name: "paused", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Pause = true }},
-		{name: "job in progress", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Job = &restapi.Job{Kind: "clone"} }},
-		{name: "server is down", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Server = restapi.ServerState{} }},
-		{name: "role differs", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RolePrimary }},
-		{name: "role matches", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RoleReplica }},
-		{name: "version is not older", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.4" }},
-		{name: "version is older", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.5" }},
-		{name: "no pending restart", drop: "conditions", change: func(_ *restapi.State, r *restapi.RestartRequest) { r.RestartPending = true }},
+		{
+			name: "job in progress", change: func(st *restapi.State, _ *restapi.RestartRequest) {
+				st.Job = &restapi.Job{Kind: "clone"}
+			},
+		},
+		{
+			name: "server is down", change: func(st *restapi.State, _ *restapi.RestartRequest) {
+				st.Server = restapi.ServerState{}
+			},
+		},
+		{
+			name: "role differs", drop: "conditions",
+			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.Role = restapi.RolePrimary },
+		},
+		{
+			name: "role matches", now: true, change: func(_ *restapi.State, r *restapi.RestartRequest) {
+				r.Role = restapi.RoleReplica
+			},
+		},
+		{
+			name: "version is not older", drop: "conditions",
+			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.4" },
+		},
+		{
+			name: "version is older", now: true,
+			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.PostgresVersion = "15.5" },
+		},
+		{
+			name: "no pending restart", drop: "conditions",
+			change: func(_ *restapi.State, r *restapi.RestartRequest) { r.RestartPending = true },
+		},
 		{name: "pending restart", now: true, change: func(st *restapi.State, r *restapi.RestartRequest) {
 			st.PendingRestart, r.RestartPending = true, true
 		}},
@@ -47,7 +72,8 @@ func TestScheduledRestart_Due(t *testing.T) {
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
 			st := &restapi.State{Server: restapi.ServerState{
-				Answering: true, State: election.StateRunning, Role: restapi.RoleReplica, StartTime: startTime, Version: 150004,
+				Answering: true, State: election.StateRunning, Role: restapi.RoleReplica, StartTime: startTime,
+				Version: 150004,
 			}}
 			s := schedule{Request: restapi.RestartRequest{Schedule: at}, PostmasterStart: startTime}
 			if r.change != nil {
@@ -76,13 +102,16 @@ func TestScheduledRestart_RunsOnce(t *testing.T) {
 			pg, dir := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
 			tracker := agenttest.Tracker()
 			all := &restarts{
-				Tracker: tracker, pg: pg, publish: func() {}, restart: func(context.Context, time.Duration) string { return "decision loop is not running" },
+				Tracker: tracker, pg: pg, publish: func() {},
+				restart: func(context.Context, time.Duration) string { return "decision loop is not running" },
 				state: func() *restapi.State {
 					return &restapi.State{Server: restapi.ServerState{Answering: true, StartTime: startTime}}
 				},
 			}
 			saved := func() *schedule { return loadSchedule(filepath.Join(dir, "data.pgha"), zap.NewNop()) }
-			s := &schedule{Request: restapi.RestartRequest{Schedule: r.at, Timeout: time.Millisecond}, PostmasterStart: startTime}
+			s := &schedule{
+				Request: restapi.RestartRequest{Schedule: r.at, Timeout: time.Millisecond}, PostmasterStart: startTime,
+			}
 			if done, err := all.replace(nil, s); err != nil || !done || saved() == nil {
 				t.Fatalf("could not schedule the restart: done = %t, error %v", done, err)
 			}
@@ -96,8 +125,10 @@ func TestScheduledRestart_RunsOnce(t *testing.T) {
 			if do == nil {
 				return
 			}
-			if err := do(t.Context()); err != nil || all.next.Load() != nil || saved() != nil || agenttest.FirstRule(tracker) != r.wantEvent {
-				t.Errorf("got error %v, schedule %v in memory and %v on disk, event %s", err, all.next.Load(), saved(), agenttest.FirstRule(tracker))
+			if err := do(t.Context()); err != nil || all.next.Load() != nil || saved() != nil ||
+				agenttest.FirstRule(tracker) != r.wantEvent {
+				t.Errorf("got error %v, schedule %v in memory and %v on disk, event %s", err, all.next.Load(), saved(),
+					agenttest.FirstRule(tracker))
 			}
 		})
 	}
@@ -108,7 +139,10 @@ func TestOlderThan(t *testing.T) {
 		have  int
 		want  string
 		older bool
-	}{{150004, "15.5", true}, {150004, "15.4", false}, {150004, "16.0", true}, {90605, "9.6.10", false}, {140010, "14.2.1", false}} {
+	}{
+		{150004, "15.5", true}, {150004, "15.4", false}, {150004, "16.0", true}, {90605, "9.6.10", false},
+		{140010, "14.2.1", false},
+	} {
 		if got := olderThan(r.have, r.want); got != r.older {
 			t.Errorf("olderThan(%d, %q) = %v, want %v", r.have, r.want, got, r.older)
 		}

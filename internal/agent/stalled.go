@@ -29,7 +29,8 @@ func (a *Agent) stalled() []problem.Problem {
 		if job.Detail != "" {
 			description += " (" + job.Detail + ")"
 		}
-		out = append(out, problem.New(problem.JobStalled, "the %s has been running for %s, and has shown no progress for %s",
+		out = append(out, problem.New(problem.JobStalled,
+			"the %s has been running for %s, and has shown no progress for %s",
 			description, agentproblem.Minutes(now-job.Since), agentproblem.Minutes(idle)).
 			WithRemedy("%s", stalledRemedy(job.Kind)).
 			WithField("running_seconds", (now-job.Since).Seconds()).WithField("stalled_seconds", idle.Seconds()))

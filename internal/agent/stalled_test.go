@@ -14,9 +14,12 @@ import (
 
 func TestStalled_ReportsSlowRestoreCommand(t *testing.T) {
 	a := newIdleAgent(t, Options{})
-	for since, want := range map[time.Duration]string{30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min"} {
+	for since, want := range map[time.Duration]string{
+		30 * time.Second: "", 150 * time.Second: "restore_command has been running for 2 min",
+	} {
 		a.facts.With(func(f *server.Facts) { f.RestoreSince, f.Restored.Since = a.Now()-time.Hour, a.Now()-since })
-		if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, want) || want == "" && got != "" {
+		if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, want) ||
+			want == "" && got != "" {
 			t.Errorf("after %s: got %q, want %q", since, got, want)
 		}
 	}
@@ -36,8 +39,9 @@ func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
 			job: election.Job{Kind: election.JobClone, Since: a.Now() - time.Hour}, moved: time.Second,
 		},
 		"no progress": {
-			job: election.Job{Kind: election.JobClone, Detail: "b", Since: a.Now() - time.Hour - time.Second}, moved: 5*time.Minute + time.Second,
-			want: "the clone (b) has been running for 60 min, and has shown no progress for 5 min; ",
+			job:   election.Job{Kind: election.JobClone, Detail: "b", Since: a.Now() - time.Hour - time.Second},
+			moved: 5*time.Minute + time.Second,
+			want:  "the clone (b) has been running for 60 min, and has shown no progress for 5 min; ",
 		},
 		"promotion replaying WAL": {job: election.Job{Kind: election.JobPromote, Since: a.Now() - time.Hour}},
 		"custom bootstrap script": {
@@ -51,7 +55,8 @@ func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
 			if c.moved != 0 {
 				a.progress.Moved = a.Now() - c.moved
 			}
-			if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, c.want) || c.want == "" && got != "" {
+			if got := strings.Join(problem.Strings(a.stalled()), "\n"); !strings.HasPrefix(got, c.want) ||
+				c.want == "" && got != "" {
 				t.Errorf("got %q, want %q", got, c.want)
 			}
 		})
@@ -63,7 +68,10 @@ func TestStalled_ReportsJobWithoutProgress(t *testing.T) {
 func TestWritesUnavailable_ToleratesMissedObservation(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	a.m.Fencer.Connected(&fencer.Client{}, fencer.State{Postmaster: 7})
-	v := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerSilent, Role: election.RolePrimary}}
+	v := election.View{
+		Own:   election.Own{Revision: 1, Lease: 1},
+		Local: election.Local{Server: election.ServerSilent, Role: election.RolePrimary},
+	}
 	f := &a.facts
 	f.Local, f.Accepts, f.AnsweredBy = v.Local, true, 7
 	for ago, want := range map[time.Duration]bool{member.StallPatience / 2: false, 2 * member.StallPatience: true} {

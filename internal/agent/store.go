@@ -44,7 +44,8 @@ func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
 			changed = append(changed, fmt.Sprintf("%s (lease)", c.Key))
 		}
 	}
-	return errors.New("keys in etcd changed concurrently: " + cmp.Or(strings.Join(changed, ", "), "the change is no longer visible"))
+	return errors.New("keys in etcd changed concurrently: " +
+		cmp.Or(strings.Join(changed, ", "), "the change is no longer visible"))
 }
 
 var _ member.FencerClient = (*fencer.Client)(nil)

@@ -12,7 +12,9 @@ import (
 // rewritten items.
 func TestRolledBackItems_ListsRewrittenState(t *testing.T) {
 	led := func(by string, standbys ...string) election.Cluster {
-		return election.Cluster{Leader: election.Leader{Present: true, Name: by}, Sync: election.SyncState{Leader: by, Standbys: standbys}}
+		return election.Cluster{
+			Leader: election.Leader{Present: true, Name: by}, Sync: election.SyncState{Leader: by, Standbys: standbys},
+		}
 	}
 	for name, c := range map[string]struct {
 		was, is election.Cluster
@@ -21,12 +23,16 @@ func TestRolledBackItems_ListsRewrittenState(t *testing.T) {
 		lost    string // expected prefix
 		old     bool
 	}{
-		"nothing":                          {was: led("a", "b"), is: led("a", "b"), config: `{"ttl":30}`},
-		"the leader key":                   {was: led("a"), is: led("b"), config: `{"ttl":30}`, lost: "the leader key"},
-		"configuration":                    {was: led("a"), is: led("a"), config: `{"ttl":20}`, lost: "the dynamic configuration", old: true},
-		"no configuration in the snapshot": {was: led("a"), is: led("a")},
+		"nothing":        {was: led("a", "b"), is: led("a", "b"), config: `{"ttl":30}`},
+		"the leader key": {was: led("a"), is: led("b"), config: `{"ttl":30}`, lost: "the leader key"},
+		"configuration": {
+			was: led("a"), is: led("a"), config: `{"ttl":20}`, lost: "the dynamic configuration", old: true,
+		},
+		"no configuration in the snapshot":           {was: led("a"), is: led("a")},
 		"standby accepts the restored configuration": {was: led("b"), is: led("b"), config: `{"ttl":20}`, follows: true},
-		"synchronous standbys":                       {was: led("a", "b"), is: led("a", "c"), config: `{"ttl":30}`, lost: "the synchronous standbys"},
+		"synchronous standbys": {
+			was: led("a", "b"), is: led("a", "c"), config: `{"ttl":30}`, lost: "the synchronous standbys",
+		},
 	} {
 		a := newIdleAgent(t, Options{})
 		f, lost := &a.facts, ""
@@ -39,7 +45,8 @@ func TestRolledBackItems_ListsRewrittenState(t *testing.T) {
 			lost = strings.Join(rolledBackItems(f, &is.Before), "; ")
 			return false
 		})
-		if !strings.HasPrefix(lost, c.lost) || (lost == "") != (c.lost == "") || strings.Contains(lost, ";") || f.Known.OldConfig != c.old {
+		if !strings.HasPrefix(lost, c.lost) || (lost == "") != (c.lost == "") || strings.Contains(lost, ";") ||
+			f.Known.OldConfig != c.old {
 			t.Errorf("%s: got rewritten items %q and OldConfig = %t", name, lost, f.Known.OldConfig)
 		}
 	}

@@ -24,7 +24,8 @@ func (a *Agent) allTasks() []*task.Task {
 	if a.opt.MoveEtcd != nil { // the etcd leader must not stay on the primary's node (docs/safety.md, hazard 20)
 		all = append(all, &task.Task{
 			Step:  task.Named("move the etcd leader off this node"),
-			While: leading, Interval: etcdLeaderCheckInterval, Timeout: 3 * storeTimeout, Due: task.Whenever(a.opt.MoveEtcd),
+			While: leading, Interval: etcdLeaderCheckInterval, Timeout: 3 * storeTimeout,
+			Due: task.Whenever(a.opt.MoveEtcd),
 		})
 	}
 	return all

@@ -104,9 +104,15 @@ func rolledBackItems(f *server.Facts, before *election.Cluster) (lost []string) 
 		description string
 		is          bool
 	}{
-		{"the leader key (" + before.Leader.Name + ", but " + c.Leader.Name + " in the snapshot)", before.Leader.Name != c.Leader.Name},
+		{
+			"the leader key (" + before.Leader.Name + ", but " + c.Leader.Name + " in the snapshot)",
+			before.Leader.Name != c.Leader.Name,
+		},
 		{"the dynamic configuration", f.Known.OldConfig},
-		{"the synchronous standbys", before.Sync.Active() != c.Sync.Active() || strings.Join(before.Sync.Standbys, ",") != strings.Join(c.Sync.Standbys, ",")},
+		{
+			"the synchronous standbys", before.Sync.Active() != c.Sync.Active() ||
+				strings.Join(before.Sync.Standbys, ",") != strings.Join(c.Sync.Standbys, ","),
+		},
 	} {
 		if l.is {
 			lost = append(lost, l.description)

@@ -53,7 +53,9 @@ func TestApplySnapshot_RewritesConfigOnlyWhenStreamNameChanges(t *testing.T) {
 		a.facts.AppliedConfig, a.facts.Upstream = 1, tc.upstream
 		a.applySnapshot(dcs.Snapshot{Revision: a.facts.Snapshot.Revision + 1, KVs: []dcs.KV{
 			{Key: dcs.KeyLeader, Value: []byte("b"), ModRevision: 1, Lease: 1},
-			{Key: dcs.MemberKey("b"), Value: []byte(`{"conn_url":"postgres://10.0.0.2:5432/postgres","pgha":{"apart":"a"}}`), ModRevision: 1},
+			{
+				Key: dcs.MemberKey("b"), Value: []byte(`{"conn_url":"postgres://10.0.0.2:5432/postgres","pgha":{"apart":"a"}}`), ModRevision: 1,
+			},
 		}}, nil)
 		if again := a.facts.AppliedConfig == 0; again != tc.again {
 			t.Errorf("%s: unexpected configuration invalidated = %t", tc.name, again)

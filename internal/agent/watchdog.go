@@ -25,7 +25,8 @@ func watchdogOf(c config.Watchdog, ttl time.Duration) fencer.Watchdog {
 	}
 	return fencer.Watchdog{
 		// Half of the margin is reserved for clock drift.
-		Device: c.Device, Timeout: max(2*time.Second, timeout.Truncate(time.Second)), After: margin / 2, Testing: c.Driver == "testing",
+		Device: c.Device, Timeout: max(2*time.Second, timeout.Truncate(time.Second)), After: margin / 2,
+		Testing: c.Driver == "testing",
 	}
 }
 

@@ -23,7 +23,9 @@ func TestWatchdogOf_TimeoutFitsLease(t *testing.T) {
 		{30, 5, 25}, {20, 5, 15}, {30, -1, 15}, {10, 5, 5}, {10, 0, 8}, {5, 5, 2}, {3, 5, 2},
 	} {
 		ttl := test.ttl * time.Second
-		got := watchdogOf(config.Watchdog{Mode: config.WatchdogAutomatic, Device: device, SafetyMargin: test.margin * time.Second}, ttl)
+		got := watchdogOf(config.Watchdog{
+			Mode: config.WatchdogAutomatic, Device: device, SafetyMargin: test.margin * time.Second,
+		}, ttl)
 		if got.Timeout != test.want*time.Second || got.Device != device {
 			t.Errorf("ttl %s, margin %d: got %+v, want a timeout of %d s", ttl, test.margin, got, test.want)
 		}
@@ -34,11 +36,13 @@ func TestWatchdogOf_TimeoutFitsLease(t *testing.T) {
 			t.Errorf("ttl %s, margin %d: a renewal slower than %s would reset the host", ttl, test.margin, late)
 		}
 		if got.After >= margin {
-			t.Errorf("ttl %s: host is reset %s after the deadline, when another member may already be the leader", ttl, got.After)
+			t.Errorf("ttl %s: host is reset %s after the deadline, when another member may already be the leader", ttl,
+				got.After)
 		}
 	}
 	for name, c := range map[string]config.Watchdog{
-		"off": {Mode: config.WatchdogOff, Device: device}, "inaccessible device": {Mode: config.WatchdogAutomatic, Device: device + "1"},
+		"off":                 {Mode: config.WatchdogOff, Device: device},
+		"inaccessible device": {Mode: config.WatchdogAutomatic, Device: device + "1"},
 	} {
 		if got := watchdogOf(c, 10*time.Second); got != (fencer.Watchdog{}) {
 			t.Errorf("%s: %+v", name, got)
@@ -69,7 +73,8 @@ func TestFencerRequirements_ReportsUnmetRequirement(t *testing.T) {
 		{"network fence failed", netFence, fencer.State{Wire: fencer.WireFailed}, false, "network_fence"},
 		{"network fence ready", netFence, fencer.State{Wire: fencer.WireReady}, true, ""},
 	} {
-		if got := fencerRequirements(test.c)(test.st, test.armed); !strings.Contains(got, test.want) || got != "" && test.want == "" {
+		if got := fencerRequirements(test.c)(test.st, test.armed); !strings.Contains(got, test.want) ||
+			got != "" && test.want == "" {
 			t.Errorf("%s: got %q, want %q", test.name, got, test.want)
 		}
 	}

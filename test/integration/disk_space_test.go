@@ -95,7 +95,7 @@ func (s *scenario) reinit(m *cluster.Member) {
 	out, err := s.Pghactl("reinit", s.Options.Scope, m.Name, "--force")
 	s.Logf("%s", out)
 	s.must(err)
-	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job done", `"clone"`))
+	s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "job completed", `"clone"`))
 	s.waitStable()
 	after, err := os.Stat(filepath.Join(m.DataDir(), "PG_VERSION"))
 	s.must(err)

@@ -118,5 +118,5 @@ func (s *scenario) waitOneSurvivor(a, b *cluster.Member) {
 	if a.Running() {
 		exited = b
 	}
-	s.must(s.WaitLog(s.ctx, exited, shortTimeout, "another member of this name is running"))
+	s.must(s.WaitLog(s.ctx, exited, shortTimeout, "another member with this name is already running"))
 }

@@ -35,7 +35,7 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 		s.must(l.old.Start())
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job done", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
+		if !l.old.Logged("job completed", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
 			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 		s.checkDivergedWAL(l)
@@ -48,7 +48,7 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 		s.must(l.old.Start())
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job failed", `"rewind"`) || !l.old.Logged("job done", `"clone"`) {
+		if !l.old.Logged("job failed", `"rewind"`) || !l.old.Logged("job completed", `"clone"`) {
 			s.Errorf("%s was not cloned after pg_rewind failed", l.old.Name)
 		}
 	})
@@ -97,7 +97,7 @@ func TestRejoin_RequiredWALRemoved(t *testing.T) {
 		}))
 		s.must(absent.PowerOn(s.ctx))
 		s.waitStable()
-		if !absent.Logged("compared timelines", "has already removed the WAL") || !absent.Logged("job done", `"clone"`) {
+		if !absent.Logged("compared timelines", "has already removed the WAL") || !absent.Logged("job completed", `"clone"`) {
 			s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
 		}
 	})

@@ -46,7 +46,7 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 		}
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job done", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
+		if !l.old.Logged("job completed", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
 			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
@@ -57,7 +57,7 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 		s.must(l.old.Start())
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job failed", `"rewind"`, "permission denied") || !l.old.Logged("job done", `"clone"`) {
+		if !l.old.Logged("job failed", `"rewind"`, "permission denied") || !l.old.Logged("job completed", `"clone"`) {
 			s.Errorf("%s was not cloned after pg_rewind was denied permission", l.old.Name)
 		}
 	})

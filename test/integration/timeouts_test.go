@@ -104,7 +104,7 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		s.waitOutput("wait for the checkpoint on the source", "list")
 		h.waitKilled(s, "pg_basebackup")
 		s.waitStable()
-		if !standby.Logged("job failed", `"clone"`, "no progress for") || !standby.Logged("job done", `"clone"`) {
+		if !standby.Logged("job failed", `"clone"`, "no progress for") || !standby.Logged("job completed", `"clone"`) {
 			s.Errorf("%s did not retry the base backup\n%s", standby.Name, s.Dump(s.ctx))
 		}
 	})
@@ -112,10 +112,10 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		standby := s.Others(s.waitStable())[0]
 		h.hang(s, "before_stop")
 		out, err := s.Pghactl("restart", s.Options.Scope, standby.Name, "--timeout", "2", "--force")
-		if standby.Logged("job done", `"restart"`) {
+		if standby.Logged("job completed", `"restart"`) {
 			s.Errorf("the command waited for the restart: %v\n%s", err, out)
 		}
-		s.must(s.WaitLog(s.ctx, standby, recoveryTimeout, "job done", `"restart"`))
+		s.must(s.WaitLog(s.ctx, standby, recoveryTimeout, "job completed", `"restart"`))
 	})
 	s.step("checkpoint before a switchover", func(s *scenario) {
 		leader := s.waitStable()

@@ -56,7 +56,7 @@ func runLifecycle(t *testing.T, bin string) {
 		s.must(l.old.Start())
 		s.waitStable()
 		s.checkRejoined(l)
-		if !l.old.Logged("job done", `"rewind"`) {
+		if !l.old.Logged("job completed", `"rewind"`) {
 			s.Errorf("%s did not rejoin with pg_rewind\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})

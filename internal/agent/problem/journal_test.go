@@ -8,7 +8,9 @@ import (
 
 func TestJournal_RecordsOnlyChanges(t *testing.T) {
 	var j Journal
-	steady := election.Plan{Rule: "leader.steady", Reason: "leads", Actions: []election.Action{election.WriteStatus{Optime: 1}}}
+	steady := election.Plan{
+		Rule: "leader.steady", Reason: "leads", Actions: []election.Action{election.WriteStatus{Optime: 1}},
+	}
 	if !j.Add(&election.View{}, steady) {
 		t.Error("first decision was not recorded")
 	}
@@ -54,6 +56,7 @@ func TestJournal_DropsOldestEntries(t *testing.T) {
 		j.Event("callback.failed", "again")
 	}
 	if list, _, _ := j.View(); len(list) != journalSize || list[journalSize-1].Rule != "leader.steady" {
-		t.Errorf("got %d entries ending with %+v, want journalSize entries ending with the decision", len(list), list[len(list)-1])
+		t.Errorf("got %d entries ending with %+v, want journalSize entries ending with the decision", len(list),
+			list[len(list)-1])
 	}
 }

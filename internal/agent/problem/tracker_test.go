@@ -25,7 +25,8 @@ func TestSetProblems_NewMeasurementIsNotLoggedAgain(t *testing.T) {
 		t.Errorf("got %+v, want the latest measurement", got)
 	}
 	lines := logs.All()
-	if len(lines) != 1 || *changes != 1 || lines[0].Message != "disk is full" || lines[0].ContextMap()["code"] != "disk_full" {
+	if len(lines) != 1 || *changes != 1 || lines[0].Message != "disk is full" ||
+		lines[0].ContextMap()["code"] != "disk_full" {
 		t.Errorf("got %d changes and the log %v, want one of each", *changes, lines)
 	}
 }

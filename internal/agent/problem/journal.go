@@ -56,10 +56,10 @@ func (j *Journal) Alive(now election.Instant) {
 }
 
 // Event records an event. It is inserted before the current decision, which remains the last entry.
-func (j *Journal) Event(id, what string) {
+func (j *Journal) Event(id, message string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	d := restapi.Decision{At: time.Now().UTC(), Rule: id, Reason: what}
+	d := restapi.Decision{At: time.Now().UTC(), Rule: id, Reason: message}
 	j.insert(max(0, len(j.list)-1), d)
 }
 
@@ -89,10 +89,10 @@ func (j *Journal) Result(s string) {
 }
 
 // Refused records the reason a switchover request was refused.
-func (j *Journal) Refused(why string) {
+func (j *Journal) Refused(reason string) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
-	j.lastRefusal, j.lastRefusalAt = why, time.Now()
+	j.lastRefusal, j.lastRefusalAt = reason, time.Now()
 }
 
 // RefusalSince returns the reason for the last switchover refusal if it occurred after t, and "" otherwise.

@@ -109,7 +109,7 @@ func TestRestart_Scheduled(t *testing.T) {
 		s.requestRestart(m, http.MethodPost, map[string]any{
 			"schedule": time.Now().Add(2 * time.Second).Format(time.RFC3339Nano), "role": "primary",
 		}, http.StatusAccepted)
-		s.waitReported(m, "is not done: its conditions")
+		s.waitReported(m, "its conditions (role, version, pending restart) are not met")
 		if now := m.PostmasterPID(); now != server {
 			s.Errorf("PostgreSQL was restarted: postmaster PID is %d, was %d", now, server)
 		}

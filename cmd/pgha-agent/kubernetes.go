@@ -58,7 +58,7 @@ func (p *parts) fileVersions(path string) string {
 }
 
 // addKubernetes registers the Kubernetes integration if pgha.kubernetes enables it. Its services run on every member,
-// because a standby labels its own pod and reports its own problems.
+// because a standby also probes the proxies and reports its own problems.
 func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string, log *zap.Logger) {
 	k := c.Pgha.Kubernetes
 	if k.RoleLabel == "" {
@@ -88,7 +88,7 @@ func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string,
 		})
 	}
 	add("kubernetes events", func(ctx context.Context, _ feature.Env) {
-		api.TellProblems(ctx, c.Name, func() []string { return problem.Strings(p.agent.State().Loop.Problems) }, log)
+		api.TellProblems(ctx, c.Name, func() []problem.Problem { return p.agent.State().Loop.Problems }, log)
 	})
 }
 

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // problemState tracks one active problem.
@@ -19,33 +21,45 @@ const (
 	eventPollInterval = time.Second
 	// eventDelay is how long a problem must last before it is published.
 	eventDelay = 5 * time.Second
+	// configMapDelay covers the time that kubelets need to deliver a changed ConfigMap to all pods.
+	configMapDelay = 2 * time.Minute
 	// eventRepeatInterval is shorter than the hour for which Kubernetes retains an Event.
 	eventRepeatInterval = 45 * time.Minute
 )
 
+// delayFor returns how long a problem must last before it is published. After every upgrade of the settings, the members'
+// files differ until all kubelets have delivered the new ConfigMap.
+func delayFor(code problem.Code) time.Duration {
+	if code == problem.DeclaredConfigNotApplied {
+		return configMapDelay
+	}
+	return eventDelay
+}
+
 // PublishProblems publishes each persistent problem as an Event of the pod, until ctx is canceled. It calls problems once
 // per second.
-func (c *Client) TellProblems(ctx context.Context, podName string, problems func() []string, log *zap.Logger) {
+func (c *Client) TellProblems(ctx context.Context, podName string, problems func() []problem.Problem, log *zap.Logger) {
 	tick := time.NewTicker(eventPollInterval)
 	defer tick.Stop()
 	known := map[string]problemState{}
 	lastError := ""
 	for {
 		now, active := time.Now(), problems()
-		maps.DeleteFunc(known, func(p string, _ problemState) bool { return !slices.Contains(active, p) })
-		for _, p := range active {
+		messages := problem.Strings(active)
+		maps.DeleteFunc(known, func(p string, _ problemState) bool { return !slices.Contains(messages, p) })
+		for i, p := range messages {
 			s, ok := known[p]
 			if !ok {
 				s.since = now
 			}
-			if now.Sub(s.since) >= eventDelay && now.Sub(s.published) >= eventRepeatInterval {
+			if now.Sub(s.since) >= delayFor(active[i].Code) && now.Sub(s.published) >= eventRepeatInterval {
 				s.published = now
 				if err := c.Tell(ctx, podName, p); err != nil {
 					if err.Error() != lastError {
 						lastError = err.Error()
 						log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p), zap.Error(err))
 					}
-					s = problemState{since: now} // retry after eventDelay
+					s = problemState{since: now} // retry after the delay
 				}
 			}
 			known[p] = s
@@ -62,19 +76,19 @@ func (c *Client) TellProblems(ctx context.Context, podName string, problems func
 const maxMessageBytes = 1024
 
 // CreateEvent creates a warning Event for a pod. A message that exceeds the size limit is truncated.
-func (c *Client) Tell(ctx context.Context, podName, problem string) error {
+func (c *Client) Tell(ctx context.Context, podName, message string) error {
 	var p pod // `kubectl describe` shows only Events that carry the pod's UID
 	if err := c.call(ctx, http.MethodGet, podsPath, podName, "", nil, &p); err != nil {
 		return fmt.Errorf("could not read pod %s: %w", podName, err)
 	}
-	if len(problem) > maxMessageBytes {
+	if len(message) > maxMessageBytes {
 		// Drop an incomplete character, which JSON encoding would expand to three bytes per byte.
-		problem = strings.ToValidUTF8(problem[:maxMessageBytes-3], "") + "..."
+		message = strings.ToValidUTF8(message[:maxMessageBytes-3], "") + "..."
 	}
 	event := map[string]any{
 		"metadata":  map[string]any{"generateName": podName + "-"},
 		"eventTime": time.Now().UTC().Format("2006-01-02T15:04:05.000000Z07:00"),
-		"type":      "Warning", "reason": "Problem", "action": "Report", "message": problem,
+		"type":      "Warning", "reason": "Problem", "action": "Report", "message": message,
 		"reportingComponent": "pgha-agent", "reportingInstance": podName,
 		"involvedObject": map[string]any{
 			"apiVersion": "v1", "kind": "Pod", "namespace": c.namespace, "name": podName, "uid": p.Metadata.UID,

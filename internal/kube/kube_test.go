@@ -467,12 +467,12 @@ func TestEvent_PublishedOnlyForPersistentProblems(t *testing.T) {
 		s, api := newServer(t)
 		s.addPod("pg-1", "", "r1")
 		var mu sync.Mutex
-		problems := []string{"the disk is full"}
+		problems := []problem.Problem{{Summary: "the disk is full"}}
 		ctx, cancel := context.WithCancel(t.Context())
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			api.TellProblems(ctx, "pg-1", func() []string { mu.Lock(); defer mu.Unlock(); return slices.Clone(problems) }, zap.NewNop())
+			api.TellProblems(ctx, "pg-1", func() []problem.Problem { mu.Lock(); defer mu.Unlock(); return slices.Clone(problems) }, zap.NewNop())
 		}()
 		published := func() string { s.mu.Lock(); defer s.mu.Unlock(); return strings.Join(s.events, ", ") }
 		time.Sleep(eventDelay / 2)
@@ -480,9 +480,13 @@ func TestEvent_PublishedOnlyForPersistentProblems(t *testing.T) {
 			t.Errorf("published immediately: %s", got)
 		}
 		mu.Lock()
-		problems = append(problems, "a brief problem")
+		problems = append(problems, problem.Problem{Summary: "a brief problem"})
 		mu.Unlock()
 		time.Sleep(2 * time.Second)
+		mu.Lock()
+		problems = append(problems[:1], problem.New(problem.DeclaredConfigNotApplied, "a ConfigMap is on its way"))
+		mu.Unlock()
+		time.Sleep(90 * time.Second)
 		mu.Lock()
 		problems = problems[:1]
 		mu.Unlock()

@@ -196,9 +196,10 @@ kube-image:
 	@tools/deps.sh kube
 	@$(STAGE) image tools/image.sh
 
+# More than two releases at a time saturate two cores, and HAProxy's health checks then time out.
 .PHONY: kube
 kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernetes with NetworkPolicies enforced (as root)
-	@$(STAGE) --last kube $(KUBE_TEST) -parallel 3 -timeout 40m -run '^TestKube' $(TEST_ARGS) .
+	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 40m -run '^TestKube' $(TEST_ARGS) .
 
 .PHONY: kube-smoke
 kube-smoke: kube-image ## Install the Helm chart on a real Kubernetes and fail over once, without NetworkPolicies (as root)

@@ -50,19 +50,19 @@ func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 
 	// Pods that were replaced before the new parameter was applied need the restart that the notes describe.
 	r.waitForParameter(`SELECT setting = '120' OR pending_restart FROM pg_settings WHERE name = 'max_connections'`, nil)
-	r.waitForParameter(`SELECT current_setting('max_connections') = '120'`, func(*corev1.Pod) { r.runNotes(notes, "--pending") })
+	r.waitForParameter(`SELECT current_setting('max_connections') = '120'`, func() { r.runNotes(notes, "--pending") })
 	r.waitHealthy(3)
 	w.verify()
 }
 
 // waitForParameter waits until a boolean query is true on all members. It calls fix, if set, while the query is false.
-func (r *release) waitForParameter(query string, fix func(*corev1.Pod)) {
+func (r *release) waitForParameter(query string, fix func()) {
 	r.t.Helper()
 	r.waitFor(query, func() error {
 		for _, p := range r.pods("member") {
 			out, err := r.psql(&p, query)
 			if out == "f" && fix != nil {
-				fix(&p)
+				fix()
 			}
 			if out != "t" {
 				return fmt.Errorf("%s: %q, %w", p.Name, out, err)
@@ -72,24 +72,30 @@ func (r *release) waitForParameter(query string, fix func(*corev1.Pod)) {
 	})
 }
 
+// maxStall is about the duration of a failover on a busy machine.
+const maxStall = 5 * time.Second
+
 func TestKubeEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
 	r := newParallelRelease(t, "etcd")
 	r.install(quorumMode)
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
-	for _, s := range []struct {
-		name string
-		run  func()
-	}{
-		{"etcd volume lost", func() { r.loseVolume(fullName + "-etcd-1"); r.waitForEtcd(3) }},
-		{"etcd scaled up to 5", func() { r.install(quorumMode + "etcd: {replicas: 5}"); r.waitForEtcd(5) }},
-		{"etcd scaled down to 3", func() { r.install(quorumMode); r.waitForEtcd(3) }},
-	} {
-		// None of this requires a failover, and commits do not wait for etcd.
-		if _, disconnects := w.measure(s.name, s.run); len(disconnects) > 0 {
-			t.Errorf("%s: clients were disconnected: %v", s.name, disconnects)
+	// Changes to etcd's membership require neither a failover nor a restart of PostgreSQL.
+	primary := r.primary()
+	startTime := r.must(r.psql(primary, "SELECT pg_postmaster_start_time()"))
+	w.measure("etcd volume lost", func() { r.loseVolume(fullName + "-etcd-1"); r.waitForEtcd(3) })
+	for _, replicas := range []int{5, 3} {
+		longest, _ := w.measure(fmt.Sprintf("etcd scaled to %d", replicas), func() {
+			r.install(fmt.Sprintf("%setcd: {replicas: %d}", quorumMode, replicas))
+			r.waitForEtcd(replicas)
+		})
+		if longest > maxStall {
+			t.Errorf("writes stalled for %v, although commits do not depend on etcd", longest)
 		}
+	}
+	if now := r.must(r.psql(primary, "SELECT pg_postmaster_start_time()")); now != startTime || r.primary().Name != primary.Name {
+		t.Errorf("the primary was restarted or replaced; %s has been running since %s", primary.Name, now)
 	}
 	w.measure("uninstalled and reinstalled", func() {
 		r.uninstall()

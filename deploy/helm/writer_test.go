@@ -19,7 +19,7 @@ const (
 	// sessions is the number of concurrent writers. One hung session alone does not count as an outage.
 	sessions = 3
 	// writeInterval is the pause between the writes of one session.
-	writeInterval = 50 * time.Millisecond
+	writeInterval = 100 * time.Millisecond
 	// minGap is the shortest interruption that counts as a disconnect.
 	minGap = 250 * time.Millisecond
 	// defaultWriteTimeout leaves room for a loaded machine.

@@ -39,9 +39,9 @@ const restStopTimeout = 2 * time.Second
 
 // Intervals for querying the status of each etcd server. Nothing blocks on the result.
 const (
-	serversFirst = 3 * time.Second
-	serversLook  = time.Minute
-	serversAgain = 20 * time.Second // while a server has a problem
+	etcdFirstCheck      = 3 * time.Second
+	etcdCheckInterval   = time.Minute
+	etcdRecheckInterval = 20 * time.Second // while a server has a problem
 )
 
 // runAgent runs the agent. As PID 1 of a container it runs the fencer instead, with the agent as a child process.

@@ -308,11 +308,11 @@ func waitForRestart(old, c *config.Config) []string {
 	return names
 }
 
-// watchEtcd looks after the single servers of etcd now and then. As long as enough of them answer nothing
-// else would tell that one does not, until the next one fails.
+// watchEtcd periodically checks each etcd server. While a majority responds, a failed server would otherwise go
+// unnoticed until the next failure.
 func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
-	accused := map[string]bool{}
-	for pause := serversFirst; ; {
+	warned := map[string]bool{}
+	for pause := etcdFirstCheck; ; {
 		select {
 		case <-ctx.Done():
 			return
@@ -325,23 +325,24 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 			return
 		}
 		for _, v := range servers {
-			if bad, why := etcd.KnownStaleLessor(v.Version); v.Err == nil && bad && !accused[v.Endpoint+why] {
-				accused[v.Endpoint+why] = true
-				log.Warn("etcd version", zap.String("endpoint", v.Endpoint), zap.String("fault", why))
+			if bad, why := etcd.KnownStaleLessor(v.Version); v.Err == nil && bad && !warned[v.Endpoint+why] {
+				warned[v.Endpoint+why] = true
+				log.Warn("this etcd version can revoke a valid lease, which risks two primaries; upgrade etcd",
+					zap.String("endpoint", v.Endpoint), zap.String("fault", why))
 			}
 		}
-		troubles := etcdTroubles(servers)
-		p.agent.NoteEtcd(troubles)
-		pause = serversLook
-		if len(troubles) > 0 {
-			pause = serversAgain
+		problems := etcdProblems(servers)
+		p.agent.NoteEtcd(problems)
+		pause = etcdCheckInterval
+		if len(problems) > 0 {
+			pause = etcdRecheckInterval
 		}
 	}
 }
 
-// etcdTroubles returns the errors that etcd servers report, and the servers that are unreachable while others respond.
+// etcdProblems returns the errors that etcd servers report, and the servers that are unreachable while others respond.
 // If all are unreachable, the agent reports that itself.
-func etcdTroubles(servers []etcd.EndpointStatus) []problem.Problem {
+func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
 	const remedy = "check that etcd server's log and its network"
 	var unreachable, out []problem.Problem
 	for _, v := range servers {

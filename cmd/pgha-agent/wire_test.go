@@ -28,7 +28,7 @@ func TestRestOptions_VerifyClientWithoutTLS(t *testing.T) {
 	}
 }
 
-func TestWhatEtcdReportsIsTold(t *testing.T) {
+func TestEtcdProblems_ReportsFailedServers(t *testing.T) {
 	full := []string{"memberID:5535005798533173728 alarm:NOSPACE "}
 	gone := errors.New("connection refused")
 	for _, c := range []struct {
@@ -36,13 +36,13 @@ func TestWhatEtcdReportsIsTold(t *testing.T) {
 		servers []etcd.EndpointStatus
 		want    []string
 	}{
-		{"all is well", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b"}}, nil},
-		{"full, as each of them says", []etcd.EndpointStatus{{Endpoint: "a", Problems: full}, {Endpoint: "b", Problems: full}}, []string{"alarm disarm"}},
-		{"another trouble", []etcd.EndpointStatus{{Endpoint: "a", Problems: []string{"etcdserver: no leader"}}}, []string{"etcd at a reports: etcdserver: no leader"}},
-		{"one is silent", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b", Err: gone}}, []string{"etcd at b does not respond"}},
-		{"all are, which the agent says itself", []etcd.EndpointStatus{{Endpoint: "a", Err: gone}, {Endpoint: "b", Err: gone}}, nil},
+		{"healthy", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b"}}, nil},
+		{"all report NOSPACE", []etcd.EndpointStatus{{Endpoint: "a", Problems: full}, {Endpoint: "b", Problems: full}}, []string{"alarm disarm"}},
+		{"other error", []etcd.EndpointStatus{{Endpoint: "a", Problems: []string{"etcdserver: no leader"}}}, []string{"etcd at a reports: etcdserver: no leader"}},
+		{"one is unreachable", []etcd.EndpointStatus{{Endpoint: "a"}, {Endpoint: "b", Err: gone}}, []string{"etcd at b does not respond"}},
+		{"all are unreachable, which the agent reports separately", []etcd.EndpointStatus{{Endpoint: "a", Err: gone}, {Endpoint: "b", Err: gone}}, nil},
 	} {
-		got := problem.Strings(etcdTroubles(c.servers))
+		got := problem.Strings(etcdProblems(c.servers))
 		if len(got) != len(c.want) {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
 			continue

@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"testing"
 	"time"
-
-	corev1 "k8s.io/api/core/v1"
 )
 
 func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {

@@ -62,7 +62,7 @@ func runEtcd(ctx context.Context, path string) error {
 	if err := prepareDirs(user, byRoot, c.Pgha.Etcd.DataDir); err != nil {
 		return err
 	}
-	if err := errors.Join(user.dropPrivileges(), fencer.DropWireRight()); err != nil {
+	if err := errors.Join(user.dropPrivileges(), fencer.DropNetAdmin()); err != nil {
 		return err
 	}
 	lock, ok, err := lockFile(etcdLock(c))
@@ -80,7 +80,7 @@ func runEtcd(ctx context.Context, path string) error {
 	var serving atomic.Pointer[etcdserver.Member]
 	settings := etcdSettings(c)
 	settings.Ready = serving.Store
-	settings.Tell = func(status string) { notify(log, "STATUS="+status) }
+	settings.Status = func(status string) { notify(log, "STATUS="+status) }
 	settings.Join = joinListLoader(c, path)
 	go stopOnSignal(ctx, cancel, &serving, log)
 	return etcdserver.Run(ctx, settings, log)

@@ -47,6 +47,6 @@ func (m memberView) State() feature.State {
 	s := m.agent.State()
 	return feature.State{
 		Name: s.Name, Scope: s.Scope, Joined: s.ViewUntil != 0, Leader: s.View.Leader, Paused: s.Pause,
-		Running: s.Server.Answering, Writable: s.Server.Writable == election.Yes,
+		Running: s.Server.Responding, Writable: s.Server.Writable == election.Yes,
 	}
 }

@@ -80,15 +80,15 @@ func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string,
 	labels := kube.Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	cluster := clusterAdapter{p.agent}
 	add("kubernetes labels", func(ctx context.Context, _ feature.Env) {
-		kube.NewKeeper(api, c.Name, labels, cluster, log).Run(ctx)
+		kube.NewController(api, c.Name, labels, cluster, log).Run(ctx)
 	})
 	if k.Proxy != "" {
 		add("kubernetes proxies", func(ctx context.Context, env feature.Env) {
-			api.Proxies(ctx, k.Proxy, cluster.Leads, env.Problems, log)
+			api.MonitorProxies(ctx, k.Proxy, cluster.Leads, env.Problems, log)
 		})
 	}
 	add("kubernetes events", func(ctx context.Context, _ feature.Env) {
-		api.TellProblems(ctx, c.Name, func() []problem.Problem { return p.agent.State().Loop.Problems }, log)
+		api.PublishProblems(ctx, c.Name, func() []problem.Problem { return p.agent.State().Loop.Problems }, log)
 	})
 }
 
@@ -108,8 +108,8 @@ func (s clusterAdapter) Members(ctx context.Context) ([]kube.Member, bool, error
 	for _, m := range view.Cluster.Members {
 		leads := view.Cluster.Leader.Present && view.Cluster.Leader.Name == m.Name
 		out = append(out, kube.Member{
-			Name: m.Name, Leads: leads, Serves: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
-			Copying: m.State == election.StateCreating,
+			Name: m.Name, IsLeader: leads, IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
+			IsCloning: m.State == election.StateCreating,
 		})
 	}
 	return out, view.Pause, nil

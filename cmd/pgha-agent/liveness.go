@@ -26,7 +26,7 @@ func sendHeartbeats(ctx context.Context, node restapi.Observer, pipe *os.File, l
 	if pipe == nil && (err != nil || watched == 0) {
 		return
 	}
-	tick := time.NewTicker(fencerd.BeatEvery)
+	tick := time.NewTicker(fencerd.HeartbeatInterval)
 	defer tick.Stop()
 	for {
 		if st := node.State(); node.Now() < st.NextLoop+st.TTL {
@@ -73,7 +73,7 @@ to kill the container. The fencer itself restarts an agent that hangs.`,
 			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), aliveTimeout)
 			defer cancel()
-			if err := fencer.Alive(ctx, c.Pgha.StateDir); err != nil {
+			if err := fencer.Ping(ctx, c.Pgha.StateDir); err != nil {
 				return fmt.Errorf("could not reach the fencer: %w", err)
 			}
 			return nil

@@ -133,7 +133,7 @@ func checkConfig(cmd *cobra.Command, path string, show bool) error {
 	if err != nil {
 		return err
 	}
-	if err := fencer.KernelSuffices(); err != nil {
+	if err := fencer.CheckKernel(); err != nil {
 		return err
 	}
 	if err := findPrograms(cmd.Context(), c); errors.Is(err, errTooOld) {

@@ -51,7 +51,7 @@ func prepareDirs(o owner, byRoot bool, dirs ...string) error {
 		if dir == "" {
 			continue
 		}
-		err := fencer.As(o.uid, o.gid, func() error { return makeDir(dir) })
+		err := fencer.AsUser(o.uid, o.gid, func() error { return makeDir(dir) })
 		switch {
 		case err != nil && !(byRoot && os.Geteuid() == 0 && errors.Is(err, os.ErrPermission)):
 			return fmt.Errorf("could not create directory %s: %w (create it manually, owned by the user that runs PostgreSQL)", dir, err)
@@ -98,7 +98,7 @@ func prepareSockets(o owner, byRoot bool, c *config.Config) {
 		if _, err := os.Stat(dir); !filepath.IsAbs(dir) || !errors.Is(err, os.ErrNotExist) || prepareDirs(o, byRoot, dir) != nil {
 			continue
 		}
-		_ = fencer.As(o.uid, o.gid, func() error { return os.Chmod(dir, 0o755) }) //nolint:gosec // clients go there
+		_ = fencer.AsUser(o.uid, o.gid, func() error { return os.Chmod(dir, 0o755) }) //nolint:gosec // clients go there
 	}
 }
 

@@ -67,7 +67,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	}
 	prepareSockets(who, byRoot, c)
 	if os.Getpid() == 1 && !f.underInit {
-		if err := retryStartup(ctx, c, func() error { return fencer.Free(fencerOptions(c, who)) }); err != nil {
+		if err := retryStartup(ctx, c, func() error { return fencer.CheckUnlocked(fencerOptions(c, who)) }); err != nil {
 			return err
 		}
 		return runAsInit(ctx, c, who, path, f)
@@ -81,7 +81,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
 	// the agent's user must own the file
-	logFileErr := fencer.As(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) })
+	logFileErr := fencer.AsUser(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) })
 	log := logging.New(c.Log)
 	defer logging.Flush(log.Logger)
 	if logFileErr != nil {
@@ -107,7 +107,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	}); err != nil {
 		return err
 	}
-	if err := errors.Join(who.dropPrivileges(), fencer.DropWireRight()); err != nil {
+	if err := errors.Join(who.dropPrivileges(), fencer.DropNetAdmin()); err != nil {
 		return err
 	}
 	return serve(ctx, c, path, f, log, held, sigs, func() (*parts, error) { return wire(c, who, path, f, scriptEnv, log.Logger) })
@@ -210,10 +210,10 @@ func launchFencer(ctx context.Context, c *config.Config, who owner) (*fencer.Cli
 			return nil, err
 		}
 	}
-	if os.Geteuid() == 0 && st.Wire == fencer.WireFailed && !runsAsRoot(st.PID) {
+	if os.Geteuid() == 0 && st.NetFence == fencer.NetFenceFailed && !runsAsRoot(st.PID) {
 		// The running fencer was started by an agent that had already dropped root privileges. Its replacement takes
 		// over the token and the server almost immediately.
-		for _, pid := range []int{st.SecondPID, st.PID} {
+		for _, pid := range []int{st.BackupPID, st.PID} {
 			if pid > 1 && runsAs(pid, who.uid) { // the socket's peer is untrusted and could report any PID
 				_ = syscall.Kill(pid, syscall.SIGKILL)
 			}
@@ -243,9 +243,9 @@ func runsAsRoot(pid int) bool {
 
 func fencerOptions(c *config.Config, who owner) fencer.Options {
 	o := fencer.Options{Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir}
-	if c.Pgha.WireFence != config.WireFenceOff {
+	if c.Pgha.NetworkFence != config.NetworkFenceOff {
 		addrs, port := c.PostgreSQL.ListenAddresses()
-		o.Wire = fencer.ListensAt(addrs, port)
+		o.NetFence = fencer.ListenEndpoint(addrs, port)
 	}
 	if os.Geteuid() == 0 {
 		o.UID, o.GID = who.uid, who.gid
@@ -315,7 +315,7 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 				// Leave the server, the fencer and the leader key for the next agent. SIGUSR1 is for service managers
 				// that can use different signals for restart and stop.
 				notify(log, daemon.SdNotifyStopping)
-				parts.agent.HandsOff(ctx)
+				parts.agent.Detach(ctx)
 				acancel()
 			default:
 				stopping = true

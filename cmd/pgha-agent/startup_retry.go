@@ -91,7 +91,7 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 	if h.c.Pgha.Kubernetes.RoleLabel != "" && reason != h.event {
 		api, err := kube.InCluster()
 		if err == nil {
-			err = api.Tell(ctx, h.c.Name, "could not start the agent: "+reason)
+			err = api.CreateEvent(ctx, h.c.Name, "could not start the agent: "+reason)
 		}
 		var refused *kube.StatusError
 		if errors.As(err, &refused) {
@@ -160,7 +160,7 @@ func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
 		return err
 	}
 	defer peers.Close()
-	_, err = peers.Peer(ctx, m.APIURL+"?"+restapi.NamesakeQuery+h.id)
+	_, err = peers.Peer(ctx, m.APIURL+"?"+restapi.DuplicateNameQuery+h.id)
 	return err
 }
 

@@ -90,10 +90,10 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	if err != nil {
 		return nil, err
 	}
-	p.agent.NoteRestart(waitForRestart(c, wanted))
+	p.agent.ReportRestartRequired(waitForRestart(c, wanted))
 	rest := restOptions(c)
 	if f.underInit {
-		rest.Listeners, rest.FirstAnswer = inheritedListener(c), time.Second
+		rest.Listeners, rest.StartupWait = inheritedListener(c), time.Second
 	}
 	if p.rest, err = restapi.New(rest, p.agent, reg, log.Named("restapi")); err != nil {
 		return nil, fmt.Errorf("restapi: %w", err)
@@ -244,7 +244,7 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 		log.Warn("could not find the PostgreSQL programs; check postgresql.bin_dir", zap.Error(missing))
 	}
 	now, unusable := reloadedOptions(p.pg.Options(), postgresOptions(c, owner{}, nil), missing)
-	p.agent.NoteReloaded("postgresql.bin_name", unusable)
+	p.agent.ReportReload("postgresql.bin_name", unusable)
 	p.pg.Reconfigure(now) // before the agent writes the server's files
 	p.newest.Store(c)
 	go func() {
@@ -269,12 +269,12 @@ func reloadedOptions(old, now postgres.Options, missing error) (postgres.Options
 }
 
 func (p *parts) takeOver(c *config.Config) {
-	p.agent.NoteReloaded("log", p.log.Reload(c.Log))
-	p.agent.NoteReloaded("ctl", p.peers.Authenticate(peerOptions(c)))
+	p.agent.ReportReload("log", p.log.Reload(c.Log))
+	p.agent.ReportReload("ctl", p.peers.Authenticate(peerOptions(c)))
 	ctx, cancel := context.WithTimeout(context.Background(), restStopTimeout)
 	defer cancel()
-	p.agent.NoteRest(c.RestAPI, p.rest.Reload(ctx, restOptions(c)))
-	p.agent.NoteRestart(waitForRestart(p.started, c))
+	p.agent.ReportRESTReload(c.RestAPI, p.rest.Reload(ctx, restOptions(c)))
+	p.agent.ReportRestartRequired(waitForRestart(p.started, c))
 }
 
 // waitForRestart returns the names of changed settings that take effect only when the agent restarts.
@@ -332,7 +332,7 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 			}
 		}
 		problems := etcdProblems(servers)
-		p.agent.NoteEtcd(problems)
+		p.agent.SetEtcdProblems(problems)
 		pause = etcdCheckInterval
 		if len(problems) > 0 {
 			pause = etcdRecheckInterval

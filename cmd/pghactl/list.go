@@ -167,7 +167,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 		printDetails(w, v)
 	}
 	if v.QuorumConfig != nil {
-		paragraph(w, "Synchronous: ", v.QuorumConfig.Sentence())
+		paragraph(w, "Synchronous: ", v.QuorumConfig.Describe())
 	}
 	if v.Switchover != nil {
 		paragraph(w, "", "Switchover scheduled at "+v.Switchover.At.Format(time.RFC3339)+

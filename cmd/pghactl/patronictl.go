@@ -63,7 +63,7 @@ func patronictlSwitchoverFailure(move cluster.Move, resp *admin.ResponseError) s
 	if resp.Outcome == restapi.OutcomeUnknown {
 		result = "result unknown"
 	}
-	return fmt.Sprintf("%s %s, details: %d, %s", capitalize(move.Word()), result, resp.Status, resp.Text)
+	return fmt.Sprintf("%s %s, details: %d, %s", capitalize(move.Kind()), result, resp.Status, resp.Text)
 }
 
 // patronictlMembersPrompt returns patronictl's confirmation prompt for an action on members.
@@ -76,7 +76,7 @@ func (a *app) inAnHour() string { return a.env.now().Add(time.Hour).Format("2006
 
 // patronictlSwitchoverPrompt returns patronictl's confirmation prompt for a switchover or failover.
 func patronictlSwitchoverPrompt(c *cluster.State, opt switchoverOptions) string {
-	action := opt.Word() + " cluster " + c.Scope
+	action := opt.Kind() + " cluster " + c.Scope
 	if !opt.At.IsZero() {
 		action = "schedule switchover of cluster " + c.Scope + " at " + opt.At.Format("2006-01-02T15:04:05-07:00")
 	}

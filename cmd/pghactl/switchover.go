@@ -159,7 +159,7 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 	}
 	candidates := c.Candidates()
 	if len(candidates) == 0 {
-		return admin.WithHint(fmt.Errorf("no candidates found to %s to", opt.Word()),
+		return admin.WithHint(fmt.Errorf("no candidates found to %s to", opt.Kind()),
 			"check the members and their tags: pghactl list %s -e", c.Scope)
 	}
 	if opt.Candidate == "" && prompt.interactive() {

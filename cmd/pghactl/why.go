@@ -136,7 +136,7 @@ func printExplanation(w io.Writer, e admin.Explanation) {
 		}
 	}
 	if e.Now != nil {
-		printTasks(w, e.Now.Upkeep)
+		printTasks(w, e.Now.Tasks)
 	}
 }
 
@@ -166,8 +166,8 @@ func printFailoverState(w io.Writer, state admin.FailoverState) {
 	}
 	if s := state.Sync; s != nil {
 		set := cluster.VoterSet{Voters: s.Voters, Wait: s.Wait, Quorum: s.Quorum}
-		text := cluster.QuorumConfig{Sets: []cluster.VoterSet{set}}.Sentence()
-		if s.InForce != "yes" {
+		text := cluster.QuorumConfig{Sets: []cluster.VoterSet{set}}.Describe()
+		if s.Applied != "yes" {
 			text += "; not yet verified that PostgreSQL has applied this"
 		}
 		paragraph(w, "  synchronous  ", text)
@@ -175,7 +175,7 @@ func printFailoverState(w io.Writer, state admin.FailoverState) {
 }
 
 // printTasks lists an agent's background tasks, grouped by when they run, with the age of their last run.
-func printTasks(w io.Writer, tasks []restapi.UpkeepStatus) {
+func printTasks(w io.Writer, tasks []restapi.TaskStatus) {
 	var scopes []string
 	byScope := map[string][]string{}
 	for _, task := range tasks {

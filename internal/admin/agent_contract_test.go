@@ -42,7 +42,7 @@ func (busyNode) State() *restapi.State {
 			},
 		},
 		LostLeader: 50, Fencer: restapi.FencerState{PromiseUntil: time.Hour + 3*time.Second},
-		Sync: restapi.SyncState{Voters: []string{"b"}, Wait: 1, Quorum: 1, InForce: election.No},
+		Sync: restapi.SyncState{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: election.No},
 		Job: &restapi.Job{
 			Kind: "clone", Detail: "from a", Started: time.Hour - time.Minute, Done: 1 << 30, Total: 4 << 30,
 			Rate: 100 << 20,
@@ -55,7 +55,7 @@ func (busyNode) State() *restapi.State {
 			Rule: "newer", Reason: "second", LastAt: time.Hour, Since: time.Hour - time.Second,
 			Problems: []problem.Problem{diskFull()},
 		},
-		Upkeeps: []restapi.Upkeep{{Name: "compare settings", Scope: "always", Begun: time.Hour - time.Minute, Failure: "timed out"}, {Name: "check logins"}},
+		Tasks: []restapi.Task{{Name: "compare settings", Scope: "always", StartedAt: time.Hour - time.Minute, Failure: "timed out"}, {Name: "check logins"}},
 	}
 }
 
@@ -95,14 +95,14 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 		Member: "c", Role: "replica", State: "creating replica", Reachable: true,
 		Now: &restapi.CurrentRule{
 			Rule: "newer", Reason: "second", AgeMS: 1000, Problems: []problem.Problem{diskFull()},
-			Upkeep: []restapi.UpkeepStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "timed out"}, {Name: "check logins"}},
+			Tasks: []restapi.TaskStatus{{Name: "compare settings", Scope: "always", AgeMS: 60000, Failure: "timed out"}, {Name: "check logins"}},
 		},
 		FailoverState: FailoverState{
 			Frozen: &Freeze{
 				Epoch: 7, LeaderRevision: 50, AgeMS: 2000, Proven: true, Voted: true, Timeline: 2, LSN: 0x4000000,
 			},
 			LostLeader: 50, PromiseMS: 3000,
-			Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, InForce: "no"},
+			Sync: &restapi.SyncStatus{Voters: []string{"b"}, Wait: 1, Quorum: 1, Applied: "no"},
 		},
 		Decisions: []cluster.Decision{
 			{At: at.Add(time.Second), Rule: "newer", Reason: "second", Change: "a leader", Actions: []string{"clone"}, Result: "running"},

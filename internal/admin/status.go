@@ -23,7 +23,7 @@ const (
 func (c *Client) Status(state *cluster.State) *cluster.View {
 	v := cluster.ViewOf(state, c.opts.Namespace)
 	v.Problems = append(v.Problems, cluster.Problems(state)...)
-	v.Problems = append(v.Problems, cluster.GarbledKeys(state, BasePath(c.opts.Namespace, c.opts.Scope))...)
+	v.Problems = append(v.Problems, cluster.InvalidKeyProblems(state, BasePath(c.opts.Namespace, c.opts.Scope))...)
 	return v
 }
 

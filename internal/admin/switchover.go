@@ -49,7 +49,7 @@ type SwitchoverResult struct {
 // Outcome distinguishes a refusal, a failure and an unknown result.
 func (c *Client) Switchover(ctx context.Context, state *cluster.State, move cluster.Move) (SwitchoverResult, error) {
 	result := SwitchoverResult{
-		Cluster: state.Scope, Action: move.Word(), From: state.Leader.Name, Requested: move.Candidate,
+		Cluster: state.Scope, Action: move.Kind(), From: state.Leader.Name, Requested: move.Candidate,
 	}
 	if move.Failover { // a switchover request names the leader, so the agent checks it
 		if _, err := c.loadWithSameLeader(ctx, state, move); err != nil {
@@ -70,7 +70,7 @@ func (c *Client) Switchover(ctx context.Context, state *cluster.State, move clus
 	if notDelivered(err) {
 		c.noticef("could not reach the agent: %s", err)
 		c.noticef("writing the request to the consensus store instead")
-		result.Message = move.Word() + " request written to the consensus store; the agents will carry it out"
+		result.Message = move.Kind() + " request written to the consensus store; the agents will carry it out"
 		return result, c.writeSwitchover(ctx, state, move)
 	}
 	if resp.ambiguous {
@@ -99,12 +99,12 @@ func switchoverError(scope string, move cluster.Move, resp Response, err error) 
 	case restapi.OutcomeDone, restapi.OutcomeScheduled:
 		return nil
 	case restapi.OutcomeUnknown:
-		return WithHint(fmt.Errorf("the outcome of the %s is unknown: %w", move.Word(), err),
+		return WithHint(fmt.Errorf("the outcome of the %s is unknown: %w", move.Kind(), err),
 			"it may still be in progress; check before you retry: pghactl list %s", scope)
 	case restapi.OutcomeFailed:
-		return withWhyHint(fmt.Errorf("%s failed: %w", move.Word(), err), scope)
+		return withWhyHint(fmt.Errorf("%s failed: %w", move.Kind(), err), scope)
 	default:
-		return withWhyHint(fmt.Errorf("%s refused: %w", move.Word(), err), scope)
+		return withWhyHint(fmt.Errorf("%s refused: %w", move.Kind(), err), scope)
 	}
 }
 
@@ -149,8 +149,8 @@ func (c *Client) sendSwitchover(ctx context.Context, state *cluster.State, move 
 	if !move.At.IsZero() {
 		body["scheduled_at"] = move.At.Format(time.RFC3339)
 	}
-	defer c.startStep(move.Word())()
-	resp, err := c.sendWithin(ctx, switchoverTimeout, target, http.MethodPost, "/"+move.Word(), body)
+	defer c.startStep(move.Kind())()
+	resp, err := c.sendWithin(ctx, switchoverTimeout, target, http.MethodPost, "/"+move.Kind(), body)
 	if resp.Status == http.StatusNotImplemented && !move.Failover { // old versions of Patroni
 		return c.sendWithin(ctx, switchoverTimeout, target, http.MethodPost, "/failover", body)
 	}
@@ -174,7 +174,7 @@ func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, mov
 		err = withRecheckHint(errors.New("another client wrote a request at the same time"), now.Scope)
 	}
 	if err != nil {
-		return fmt.Errorf("could not write the %s request: %w", move.Word(), err)
+		return fmt.Errorf("could not write the %s request: %w", move.Kind(), err)
 	}
 	return nil
 }

@@ -151,7 +151,7 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 	// A standby leader counts too: its section may have lost its source.
 	hasPrimary := v.cluster.Leader.Present &&
 		(cluster.IsPrimaryRole(leader.Role) || leader.Role == restapi.RoleStandbyLeader)
-	if next == nil || current != nil || next.GivesUp != 0 || hasPrimary {
+	if next == nil || current != nil || next.DiscardTimeline != 0 || hasPrimary {
 		return
 	}
 	v.add(SeverityError, "standby_cluster: there is no primary to verify that the remote cluster has all commits",

@@ -37,7 +37,7 @@ import (
 )
 
 // storeTimeout limits one short write to the store. It does not affect any lease deadline.
-const storeTimeout = member.StoreCall
+const storeTimeout = member.StoreTimeout
 
 // Options holds the dependencies of an Agent.
 type Options struct {
@@ -124,7 +124,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name, o.Clock),
 		Scope: o.Config.Scope,
 		View:  a.view, FailsafeCall: a.failsafeCall,
-		Promised: func(responses []client.FailsafeAnswer) { recordMemberPositions(&a.facts, responses) },
+		Promised: func(responses []client.FailsafeResult) { recordMemberPositions(&a.facts, responses) },
 		ShutDown: func() { a.scripts.Notify(a.scripts.ShutDown()...) },
 	}
 	a.server = server.New(server.Options{
@@ -147,9 +147,9 @@ func assemble(ctx context.Context, o Options) *Agent {
 		Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish,
 	}
 	a.m = member.New(member.Options{
-		Name: o.Config.Name, Incarnation: o.Incarnation, World: a.runtime, Store: store{o.Store}, Server: a.server,
-		Peers:  a.peers,
-		People: reporter, Upkeep: a, Log: o.Log,
+		Name: o.Config.Name, Incarnation: o.Incarnation, Runtime: a.runtime, Store: store{o.Store}, Server: a.server,
+		Peers:    a.peers,
+		Reporter: reporter, Hooks: a, Log: o.Log,
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
 	reporter.metrics = a.metrics
@@ -157,7 +157,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		_ = o.Registry.Register(newProblemCollector(a.exportedProblems)) // newMetrics explains why the error is ignored
 	}
 	a.server.Attach(a.m, a.metrics)
-	a.peers.SilentLeader, a.peers.Heartbeat.Heard = a.m.SilentLeader, a.m.Heard
+	a.peers.SilentLeader, a.peers.Heartbeat.OnResponse = a.m.UnresponsiveLeader, a.m.RecordHeartbeat
 	a.m.Fencer.Lacks = fencerRequirements(o.Config)
 	a.m.Fencer.Watchdog = func(ttl time.Duration) fencer.Watchdog { return watchdogOf(o.Config.Watchdog, ttl) }
 	a.facts.Facts, a.facts.Clock = &a.m.Facts, o.Clock
@@ -177,7 +177,7 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return a.server.KeepFencerConnected(ctx) })
 	g.Go(func() error { return a.watchStore(ctx) })
 	g.Go(func() error { return a.afterFencer(ctx, a.keepLease) })
-	g.Go(func() error { return a.afterFencer(ctx, a.m.KeepLooking) })
+	g.Go(func() error { return a.afterFencer(ctx, a.m.KeepObserving) })
 	g.Go(func() error { return a.m.KeepHeartbeat(ctx) })
 	g.Go(func() error { return a.m.Decide(ctx) })
 	err := g.Wait()
@@ -232,10 +232,10 @@ func (a *Agent) ReloadNow() error {
 }
 
 // wake triggers the decision loop. It never blocks.
-func (a *Agent) wake() { a.m.News() }
+func (a *Agent) wake() { a.m.Wake() }
 
 // The member calls the agent's hooks in every iteration of the decision loop.
-var _ member.Upkeep = (*Agent)(nil)
+var _ member.Hooks = (*Agent)(nil)
 
 // Decided reports a plan in the log, the journal and the callbacks before the member executes it.
 func (a *Agent) Decided(v *election.View, p *election.Plan) {
@@ -292,8 +292,8 @@ func (a *Agent) recordDecision(v *election.View, p election.Plan) {
 		zap.String("role", v.Local.Role.String()), zap.Uint32("timeline", uint32(v.Local.Timeline)),
 		zap.Stringer("lsn", v.Local.LSN),
 	}
-	if v.Own.Held() {
-		fields = append(fields, zap.Duration("lease_remaining", v.Own.ExpiresAt()-v.Now))
+	if v.LeaderLease.Held() {
+		fields = append(fields, zap.Duration("lease_remaining", v.LeaderLease.ExpiresAt()-v.Now))
 	}
 	if p.Change != "" {
 		fields = append(fields, zap.String("change", p.Change))
@@ -302,7 +302,7 @@ func (a *Agent) recordDecision(v *election.View, p election.Plan) {
 	case p.Rule == "guard.refused":
 		a.metrics.GuardRefused()
 		a.Log.Error("safety guard rejected the agent's plan; this is a bug in pgha, please report it", fields...)
-	case p.Trouble:
+	case p.Problem:
 		a.Log.Warn("decision changed", fields...)
 	default:
 		a.Log.Info("decision changed", fields...)

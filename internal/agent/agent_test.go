@@ -78,7 +78,7 @@ func TestObserve_ExitingServerKeepsDataID(t *testing.T) {
 	a.m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: 7})
 	observe := func() election.Local {
 		a.facts.Local.DataID = "copy"
-		a.m.LookAgain(t.Context())
+		a.m.ObserveNow(t.Context())
 		return a.facts.Local
 	}
 	if l := observe(); l.Server != election.ServerDying || l.DataID != "" {

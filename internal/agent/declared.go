@@ -78,5 +78,5 @@ func (d *declared) work(v *election.View) task.Work {
 
 // report sets a problem that lasts at most as long as this member is the leader.
 func (d *declared) report(p problem.Problem) {
-	d.SetProblemsWhile(declaredSource, func(v *election.View) bool { return v.Own.Held() }, p)
+	d.SetProblemsWhile(declaredSource, func(v *election.View) bool { return v.LeaderLease.Held() }, p)
 }

@@ -39,7 +39,7 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 		}
 		return do
 	}
-	v.Own = election.Own{Revision: 1, Lease: 1}
+	v.LeaderLease = election.LeaderLease{Revision: 1, Lease: 1}
 	v.Store.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
 	declare := func(id string) {
 		snapshot.KVs = append(snapshot.KVs[:1:1],
@@ -70,10 +70,10 @@ func TestDeclared_OnlyLeaderAppliesAndReports(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	u := a.tasks.Tasks[slices.IndexFunc(a.tasks.Tasks,
 		func(u *task.Task) bool { return u.Name == "apply declared settings" })]
-	for _, v := range []*election.View{{Own: election.Own{Revision: 1, Lease: 1}}, {}} {
+	for _, v := range []*election.View{{LeaderLease: election.LeaderLease{Revision: 1, Lease: 1}}, {}} {
 		a.declared.report(problem.New(problem.DeclaredConfigNotApplied, "the files differ"))
 		a.Expire(v)
-		if isLeader := v.Own.Held(); u.While.Active(v) != isLeader || a.Has(declaredSource) != isLeader {
+		if isLeader := v.LeaderLease.Held(); u.While.Active(v) != isLeader || a.Has(declaredSource) != isLeader {
 			t.Errorf("leader = %t, task active = %t, problem reported = %t; want all equal", isLeader,
 				u.While.Active(v), a.Has(declaredSource))
 		}

@@ -29,11 +29,11 @@ var ErrDuplicateName = errors.New("another member with this name is already runn
 // duplicateProbeTimeout limits the probe of the agent that wrote this member's key.
 const duplicateProbeTimeout = 3 * time.Second
 
-var _ restapi.NamesakeObserver = (*Agent)(nil)
+var _ restapi.DuplicateNameObserver = (*Agent)(nil)
 
 // DuplicateName records a probe by another agent with the same name, from the given address. It reports whether this
 // agent keeps running, in which case the other agent exits.
-func (a *Agent) Namesake(from, incarnation string) (keepsRunning bool) {
+func (a *Agent) DuplicateName(from, incarnation string) (keepsRunning bool) {
 	return a.duplicateNames.probedBy(from, incarnation)
 }
 
@@ -74,7 +74,7 @@ func (n *duplicateNames) probe(ctx context.Context, apiURL string) error {
 	if err != nil || u.Host == "" {
 		return nil
 	}
-	u.RawQuery = restapi.NamesakeQuery + n.incarnation
+	u.RawQuery = restapi.DuplicateNameQuery + n.incarnation
 	ctx, cancel := context.WithTimeout(ctx, duplicateProbeTimeout)
 	defer cancel()
 	st, err := n.client.Peer(ctx, u.String())
@@ -119,7 +119,7 @@ func (n *duplicateNames) checkMemberKey(v *election.View) (mayWrite bool, probe 
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	switch {
-	case n.conflict != nil, l.Present && l.Name == n.name && l.Lease != v.Lease && !v.Own.Held():
+	case n.conflict != nil, l.Present && l.Name == n.name && l.Lease != v.Lease && !v.LeaderLease.Held():
 		return false, probe
 	case written == 0 || m.ModRevision <= written || m.Incarnation == n.incarnation || n.probedRevision == m.ModRevision:
 		return true, probe
@@ -166,7 +166,7 @@ func (n *duplicateNames) err() error {
 func (a *Agent) exitReason(ctx context.Context, v *election.View, p election.Plan) error {
 	duplicate := a.duplicateNames.err()
 	if duplicate != nil && v.Policy.Pause {
-		a.HandsOff(ctx)
+		a.Detach(ctx)
 		return duplicate
 	}
 	if p.Rule != "stop.done" || a.view().Job.Kind != election.JobNone {

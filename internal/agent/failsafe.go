@@ -22,9 +22,9 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 			Name: f.Config.Name, ConnURL: f.ServerURL(),
 			APIURL: server.APIURL(f.Config),
 			Extra: restapi.FailsafeExtra{
-				TTLMillis: max(v.Own.TTL, v.Policy.TTL).Milliseconds(), Epoch: f.Known.Cluster.LeaderEpoch.Epoch,
+				TTLMillis: max(v.LeaderLease.TTL, v.Policy.TTL).Milliseconds(), Epoch: f.Known.Cluster.LeaderEpoch.Epoch,
 				Round: round,
-				Scope: f.Config.Scope, LeaderRevision: v.Own.Revision,
+				Scope: f.Config.Scope, LeaderRevision: v.LeaderLease.Revision,
 			},
 			Slots: map[string]election.LSN{},
 		}
@@ -38,7 +38,7 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 
 // recordMemberPositions records the WAL positions in failsafe responses, because the member keys are not updated while
 // the store is unreachable.
-func recordMemberPositions(f *server.Facts, responses []client.FailsafeAnswer) {
+func recordMemberPositions(f *server.Facts, responses []client.FailsafeResult) {
 	f.Lock()
 	defer f.Unlock()
 	members := slices.Clone(f.Known.Cluster.Members) // earlier views still refer to the old slice
@@ -63,7 +63,7 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 	}
 	v, reason := a.m.Promise(ctx, req.Name, req.ReceivedAt, req.TTL)
 	switch {
-	case v.Own.Held() && v.Local.Role == election.RolePrimary:
+	case v.LeaderLease.Held() && v.Local.Role == election.RolePrimary:
 		return restapi.FailsafeIAmLeader(), 0
 	case !v.Policy.FailsafeMode && len(v.Store.Cluster.Failsafe) == 0:
 		return restapi.FailsafeOff(), 0

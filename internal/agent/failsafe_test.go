@@ -29,7 +29,7 @@ func TestFailsafe_ResponsesUpdateMemberPositions(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	before := []election.Member{{Name: "b", XlogLocation: 5}, {Name: "c", XlogLocation: 5}}
 	a.facts.Known.Cluster.Members = before
-	recordMemberPositions(&a.facts, []client.FailsafeAnswer{
+	recordMemberPositions(&a.facts, []client.FailsafeResult{
 		{Target: client.Target{Name: "b"}, LSN: 9}, {Target: client.Target{Name: "c"}},
 	})
 	if now := a.facts.Known.Cluster.Members; now[0].XlogLocation != 9 || now[1].XlogLocation != 5 ||

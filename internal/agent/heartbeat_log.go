@@ -27,7 +27,7 @@ func (a *Agent) logHeartbeat(v *election.View, p *election.Plan) {
 	line := heartbeatMessage(v, p, storeDown)
 	last := &a.heartbeatLog
 	if !enabled || line == last.line &&
-		(deduplicate || v.Now-last.at < v.Policy.LoopWait-member.StepSlack(v.Policy.LoopWait)) {
+		(deduplicate || v.Now-last.at < v.Policy.LoopWait-member.TickSlack(v.Policy.LoopWait)) {
 		return
 	}
 	last.line, last.at = line, v.Now
@@ -55,7 +55,7 @@ func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) string
 		message = string(v.Job.Kind) + " in progress"
 	case storeDown:
 		message = "DCS is not accessible"
-	case runs && v.Own.Held() && (v.Local.Role == election.RolePrimary) != v.Policy.StandbyCluster:
+	case runs && v.LeaderLease.Held() && (v.Local.Role == election.RolePrimary) != v.Policy.StandbyCluster:
 		message = fmt.Sprintf("no action. I am (%s), the %s with the lock", v.Self.Name, leaderRole)
 	case runs && v.Local.Role == election.RoleStandby && leader != "" && leader != v.Self.Name:
 		message = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)", v.Self.Name, leaderRole, leader)

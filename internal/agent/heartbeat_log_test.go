@@ -12,11 +12,11 @@ import (
 )
 
 func TestHeartbeatMessage_MatchesPatroni(t *testing.T) {
-	leader := election.View{Self: election.Self{Name: "a"}, Own: election.Own{Revision: 1, Lease: 1}}
+	leader := election.View{Self: election.Self{Name: "a"}, LeaderLease: election.LeaderLease{Revision: 1, Lease: 1}}
 	leader.Store.Cluster.Leader.Name = "a"
 	leader.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
 	standby := leader
-	standby.Self.Name, standby.Own, standby.Local.Role = "b", election.Own{}, election.RoleStandby
+	standby.Self.Name, standby.LeaderLease, standby.Local.Role = "b", election.LeaderLease{}, election.RoleStandby
 	paused, standbyLeader, remote, busy := leader, leader, standby, standby
 	paused.Policy.Pause = true
 	standbyLeader.Policy.StandbyCluster, standbyLeader.Local.Role, remote.Policy.StandbyCluster = true, election.RoleStandby, true
@@ -59,7 +59,7 @@ func TestLogHeartbeat_OncePerLoopWait(t *testing.T) {
 		a := newIdleAgent(t, Options{Log: zap.New(core)})
 		a.facts.Config.Pgha.HeartbeatLog, a.facts.Config.Log.DeduplicateHeartbeatLogs = test.enabled, test.deduplicate
 		v := election.View{
-			Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, Own: election.Own{Revision: 1, Lease: 1},
+			Now: time.Hour, Policy: election.Policy{LoopWait: 4 * time.Second}, LeaderLease: election.LeaderLease{Revision: 1, Lease: 1},
 		}
 		v.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
 		for range 9 { // one decision per second

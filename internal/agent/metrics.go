@@ -115,8 +115,8 @@ func result(ok bool) string {
 // for a synchronous standby was canceled.
 func counters(c *member.Counters, cancelled *atomic.Uint64) restapi.Counters {
 	return restapi.Counters{
-		VotesCast: c.Votes.Load(), Freezes: c.Freezes.Load(), FruitlessFreezes: c.FruitlessFreezes.Load(),
-		VoteTakeovers: c.Takeovers.Load(), FailsafeRoundsOK: c.FailsafeRoundsOK.Load(),
+		VotesCast: c.Votes.Load(), Freezes: c.Freezes.Load(), AbandonedFreezes: c.AbandonedFreezes.Load(),
+		QuorumFailovers: c.QuorumFailovers.Load(), FailsafeRoundsOK: c.FailsafeRoundsOK.Load(),
 		FailsafeRoundsFailed: c.FailsafeRoundsFailed.Load(), PromisesGiven: c.Promises.Load(),
 		SyncWaitsCancelled: cancelled.Load(),
 	}

@@ -32,13 +32,13 @@ func (a *Agent) LeaderUntil() election.Instant { return a.m.ServeUntil() }
 // Heartbeat records a voter's heartbeat. The voter sent its last heartbeat that this leader responded to at or after
 // sentAt.
 func (a *Agent) Heartbeat(from string, revision int64, sentAt election.Instant) {
-	a.m.HeardBy(from, revision, sentAt)
+	a.m.RecordVoterHeartbeat(from, revision, sentAt)
 }
 
 // Detach leaves the server running for the next agent process. It does nothing unless the cluster is paused.
-func (a *Agent) HandsOff(ctx context.Context) {
+func (a *Agent) Detach(ctx context.Context) {
 	if a.Paused() {
-		a.m.HandsOff(ctx)
+		a.m.Detach(ctx)
 	}
 }
 
@@ -52,7 +52,7 @@ const observeTimeout = peer.ProbeTimeout / 2
 // Fresh requests a new observation of the server, waits up to observeTimeout for it, and returns the state.
 func (a *Agent) Fresh(ctx context.Context) *restapi.State {
 	ch := a.server.NextObservation()
-	a.m.LookSoon()
+	a.m.ObserveSoon()
 	select {
 	case <-ch:
 		a.publish()
@@ -182,7 +182,7 @@ func (a *Agent) initializeLostStore(
 ) (adopted bool, err error) {
 	v := a.view()
 	v.Store.Cluster = c
-	if req.IsSwitchover() || req.Candidate != v.Self.Name || !election.MayNameSystem(*v) {
+	if req.IsSwitchover() || req.Candidate != v.Self.Name || !election.MayInitializeFromData(*v) {
 		return false, nil
 	}
 	res, err := a.store.Apply(ctx, a.m.Adopt(v))
@@ -262,7 +262,7 @@ func (a *Agent) runCommand(ctx context.Context, c election.Command) (string, err
 // submitCommand queues a command for the decision loop and returns a channel that receives its outcome.
 func (a *Agent) submitCommand(c election.Command) (id uint64, outcome <-chan string) {
 	c.ID, outcome = a.outcomes.register()
-	c.Asked = a.Now()
+	c.RequestedAt = a.Now()
 	a.facts.With(func(f *server.Facts) { f.AddCommand(c) })
 	a.wake()
 	return c.ID, outcome
@@ -284,7 +284,7 @@ const reinitResponseTimeout = 8 * time.Second
 func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeRequest) restapi.Reply {
 	v := a.view()
 	switch {
-	case v.Own.Held() || v.Store.Cluster.Leader.Name == v.Self.Name:
+	case v.LeaderLease.Held() || v.Store.Cluster.Leader.Name == v.Self.Name:
 		return restapi.ReinitializeLeader()
 	case !v.Store.Cluster.Leader.Present:
 		return restapi.ReinitializeNoLeader()
@@ -313,7 +313,7 @@ func (a *Agent) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, b
 		if err == nil && got >= lsn {
 			return got, true
 		}
-		if errors.Is(ctx.Err(), context.Canceled) || !host.Sleep(ctx, member.PollEvery) {
+		if errors.Is(ctx.Err(), context.Canceled) || !host.Sleep(ctx, member.PollInterval) {
 			return got, false
 		}
 	}

@@ -44,7 +44,7 @@ func TestIsEligible_LocalMemberRespectsTags(t *testing.T) {
 		{config.Tags{"failover_priority": 0, "nofailover": false}, true}, // nofailover takes precedence
 	} {
 		a := newIdleAgent(t, Options{Config: &config.Config{Name: "a", Tags: tc.tags}})
-		a.facts.With(func(f *server.Facts) { f.Answering = true })
+		a.facts.With(func(f *server.Facts) { f.Responding = true })
 		if got := a.isEligible(t.Context(), election.Member{Name: "a"}, true); got != tc.eligible {
 			t.Errorf("tags %v: unexpected eligible = %t", tc.tags, got)
 		}

@@ -36,7 +36,7 @@ func (a *Agent) isEligible(ctx context.Context, m election.Member, manual bool) 
 	if m.Name != a.name() {
 		return a.peers.Candidate(ctx, m, manual) == nil
 	}
-	status := election.OwnAnswer(*a.view(), a.facts.Alive())
+	status := election.LocalCandidateStatus(*a.view(), a.facts.Alive())
 	status.Primary = false // a request may name a local primary that lacks the leader key; the rules handle that case
-	return election.JudgeCandidate(m.Name, status, manual) == nil
+	return election.CheckCandidate(m.Name, status, manual) == nil
 }

@@ -13,7 +13,7 @@ import (
 // currentProblems returns all problems of this member, starting with the problem of the last plan, if any.
 func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	var out []problem.Problem
-	if last.Trouble {
+	if last.Problem {
 		out = append(out, problem.New(problem.DecisionBlocked, "%s", last.Reason).
 			WithRemedy("run pghactl why to see what would change this decision"))
 	}
@@ -26,7 +26,7 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 			out = append(out, problem.New(problem.EtcdUnreachable, "could not reach etcd: %s", f.StoreErr).
 				WithRemedy("check etcd's health and this host's connection to it"))
 		}
-		standby := f.Answering && f.Local.Role == election.RoleStandby
+		standby := f.Responding && f.Local.Role == election.RoleStandby
 		starved = standby && dcs.DecodeTags(f.Config.Tags).NoStream && f.Observation.RestoreCommand == ""
 	})
 	var noSource []problem.Problem
@@ -40,11 +40,11 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 }
 
 // SetEtcdProblems replaces the problems of individual etcd servers.
-func (a *Agent) NoteEtcd(problems []problem.Problem) { a.SetProblems("etcd", problems...) }
+func (a *Agent) SetEtcdProblems(problems []problem.Problem) { a.SetProblems("etcd", problems...) }
 
 // ReportRestartRequired reports the reloaded settings that take effect only after an agent restart. An empty list
 // clears the problem.
-func (a *Agent) NoteRestart(settings []string) {
+func (a *Agent) ReportRestartRequired(settings []string) {
 	if len(settings) == 0 {
 		a.SetProblems("reload")
 		return
@@ -55,7 +55,7 @@ func (a *Agent) NoteRestart(settings []string) {
 }
 
 // ReportReload reports that a section of the reloaded file could not be applied. A nil err clears the problem.
-func (a *Agent) NoteReloaded(section string, err error) {
+func (a *Agent) ReportReload(section string, err error) {
 	if err == nil {
 		a.SetProblems("reload " + section)
 		return
@@ -67,7 +67,7 @@ func (a *Agent) NoteReloaded(section string, err error) {
 
 // ReportRESTReload records the result of reloading the restapi section. If err is not nil, the old address remains
 // published, so that the member key never contains an address on which the API does not listen.
-func (a *Agent) NoteRest(now config.RestAPI, err error) {
+func (a *Agent) ReportRESTReload(now config.RestAPI, err error) {
 	if err != nil {
 		a.SetProblems("restapi", problem.New(problem.ConfigReloadFailed,
 			"restapi: could not apply the changes from the configuration file, so the API keeps its old settings: %v", err).

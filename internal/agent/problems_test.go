@@ -36,7 +36,7 @@ func TestReportRESTReload_PublishesOnlyWorkingAddress(t *testing.T) {
 		if err := a.ReloadNow(); err != nil {
 			t.Fatal(err)
 		}
-		a.NoteRest(config.RestAPI{ConnectAddress: "10.0.0.1:9009"}, tc.fails)
+		a.ReportRESTReload(config.RestAPI{ConnectAddress: "10.0.0.1:9009"}, tc.fails)
 		if got := server.APIURL(a.facts.Config); got != tc.want {
 			t.Errorf("%v: got %s, want %s", tc.fails, got, tc.want)
 		}

@@ -25,12 +25,12 @@ func (a *Agent) publish() {
 		Version: buildinfo.PatroniVersion, PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation,
 		Fencer: a.fencerState(), Counters: counters(&a.m.Count, &a.server.CancelledWaits),
 	}
-	v, observing := a.view(), a.m.Fencer.Spares()
-	st.LeaderRevision, st.LostLeader = v.Own.Revision, election.LostLeader(*v)
+	v, observing := a.view(), a.m.Fencer.Observing()
+	st.LeaderRevision, st.LostLeader = v.LeaderLease.Revision, election.LostLeader(*v)
 	// Use the current view, because a standby may have caught up since the last decision.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
-	st.Soon = election.CouldLeadSoon(*v)
-	candidate := election.OwnAnswer(*v, a.facts.Alive())
+	st.Pending = election.PendingCandidacy(*v)
+	candidate := election.LocalCandidateStatus(*v, a.facts.Alive())
 	st.RefusesSwitchover, st.RefusesFailover = candidate.RefusesSwitchover, candidate.RefusesFailover
 	a.facts.With(func(f *server.Facts) {
 		st.Name, st.Scope = f.Config.Name, f.Config.Scope
@@ -62,7 +62,7 @@ func (a *Agent) publish() {
 	var last election.Plan
 	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
-	st.Loop.Problems, st.Loop.NoWrites, st.Upkeeps = a.currentProblems(last), a.writesUnavailable(v), a.tasks.State()
+	st.Loop.Problems, st.Loop.NoWrites, st.Tasks = a.currentProblems(last), a.writesUnavailable(v), a.tasks.State()
 	a.published.Store(&publication{state: st})
 }
 
@@ -104,7 +104,7 @@ func (a *Agent) fencerState() restapi.FencerState {
 	return restapi.FencerState{
 		Connected: alive, PID: st.PID, Armed: st.Armed, Epoch: st.Token.Arm, Until: st.Token.Until,
 		Postmaster: st.Postmaster, Priority: st.Priority, KillMethod: st.KillMethod, FencedAt: st.FencedAt,
-		PromiseUntil: st.PromiseUntil, Problems: st.Problems, Wire: string(st.Wire), Version: st.Version,
+		PromiseUntil: st.PromiseUntil, Problems: st.Problems, NetFence: string(st.NetFence), Version: st.Version,
 	}
 }
 
@@ -114,16 +114,16 @@ func serverState(f *server.Facts) restapi.ServerState {
 	isLeader := f.Leader().Held() && f.Job.Kind != election.JobPromote
 	s := restapi.ServerState{
 		ObservedAt: l.At, State: publishedState(f), Role: f.Policy.PublishedRole(&f.Local, isLeader),
-		Answering: f.Lives(), SystemID: l.SystemID,
+		Responding: f.Responsive(), SystemID: l.SystemID,
 		DataIncarnation: l.DataID, Frozen: frozenState(f),
 	}
 	switch {
-	case f.Answering && l.Role == election.RolePrimary && f.Doing == "":
+	case f.Responding && l.Role == election.RolePrimary && f.Doing == "":
 		s.Writable = election.Yes
-	case f.Answering && l.Role == election.RoleStandby, l.Server == election.ServerDown, l.Server == election.ServerDying:
+	case f.Responding && l.Role == election.RoleStandby, l.Server == election.ServerDown, l.Server == election.ServerDying:
 		s.Writable = election.No
 	}
-	if !s.Answering {
+	if !s.Responding {
 		return s
 	}
 	s.StartTime, s.Version, s.Timeline = o.StartTime, o.Version, l.Timeline
@@ -135,7 +135,7 @@ func serverState(f *server.Facts) restapi.ServerState {
 		}
 		s.ReplayedTimestamp, s.ReplayPaused = o.ReplayTime, o.ReplayPaused == "paused"
 		s.ReplicationState = replicationState(o)
-		s.ReadingLog = l.LSN == 0
+		s.ReplayingWAL = l.LSN == 0
 		if o.WalReceiver != nil {
 			s.LatestEnd = o.WalReceiver.LatestEndLSN
 			s.UpstreamSeen = l.At
@@ -238,8 +238,8 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 		m.PghaExtra = map[string]any{dcs.ExtraDeclared: id}
 	}
 	m.ScheduledRestart = a.restarts.next.Load().member()
-	if election.LeavingOn(v) {
-		m.Tags = c.Tags.SignedOff()
+	if election.Leaving(v) {
+		m.Tags = c.Tags.Leaving()
 	}
 	if c.PostgreSQL.ProxyAddress != "" {
 		m.ProxyURL = "postgres://" + c.PostgreSQL.ProxyAddress + "/" + c.PostgreSQL.Database
@@ -250,7 +250,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 			m.PendingRestartReason[k] = dcs.ParameterChange{OldValue: r.Old, NewValue: r.New}
 		}
 	}
-	if !s.Answering {
+	if !s.Responding {
 		if v.Local.Data == election.DataCluster {
 			m.DownTimeline = v.Local.Timeline
 		}
@@ -259,7 +259,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	m.Timeline = s.Timeline
 	if s.IsPrimary() {
 		m.XlogLocation = s.Location
-		if v.Own.Held() && v.Local.PromotedCheckpoint == election.No {
+		if v.LeaderLease.Held() && v.Local.PromotedCheckpoint == election.No {
 			m.CheckpointAfterPromote = election.No
 		}
 		return m
@@ -302,13 +302,13 @@ func frozenState(f *server.Facts) *restapi.Frozen {
 // cluster.
 func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 	e := f.Known.Cluster.Sync.QuorumConfig
-	if !v.Own.Held() || f.Known.Cluster.Sync.Leader != v.Self.Name || e == nil || len(e.Sets) == 0 {
+	if !v.LeaderLease.Held() || f.Known.Cluster.Sync.Leader != v.Self.Name || e == nil || len(e.Sets) == 0 {
 		return restapi.SyncState{}
 	}
 	set := e.Sets[len(e.Sets)-1]
 	s := restapi.SyncState{Voters: set.Names(), Wait: set.Wait, Quorum: set.Quorum, Lowered: f.Observation.Lowered}
 	if v.Local.Sync.Known {
-		s.InForce = election.KnownBool(v.Local.Sync.InForce)
+		s.Applied = election.KnownBool(v.Local.Sync.Applied)
 	}
 	return s
 }
@@ -317,15 +317,15 @@ func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 // the primary after a round in which every member promised.
 func failsafeUntil(f *server.Facts, v *election.View) election.Instant {
 	until := f.Promises.Given
-	if f.Promises.OkAt != 0 && v.Own.Held() && f.Promises.OkAt >= v.Own.Sent {
-		until = max(until, f.Promises.OkAt+v.Own.TTL)
+	if f.Promises.OkAt != 0 && v.LeaderLease.Held() && f.Promises.OkAt >= v.LeaderLease.Sent {
+		until = max(until, f.Promises.OkAt+v.LeaderLease.TTL)
 	}
 	return until
 }
 
 // publishedState returns the member state to publish (row D-28). The caller must hold the lock of f.
 func publishedState(f *server.Facts) election.MemberState {
-	state := f.Policy.StateWord(f.Doing, &f.Local, f.Results)
+	state := f.Policy.PublishedState(f.Doing, &f.Local, f.Results)
 	if b := f.Config.Bootstrap; b != nil && b.Method != server.InitdbMethod && !f.Policy.StandbyCluster {
 		return state.ByMethod(&f.Local)
 	}

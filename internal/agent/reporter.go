@@ -24,12 +24,12 @@ type reporter struct {
 	publish  func()
 }
 
-var _ member.People = (*reporter)(nil)
+var _ member.Reporter = (*reporter)(nil)
 
-func (p *reporter) Result(message string)            { p.Journal.Result(message) }
-func (p *reporter) Refused(reason string)            { p.Journal.Refused(reason) }
-func (p *reporter) Publish()                         { p.publish() }
-func (p *reporter) Answer(id uint64, outcome string) { p.outcomes.deliver(id, outcome) }
+func (p *reporter) Result(message string)           { p.Journal.Result(message) }
+func (p *reporter) Refused(reason string)           { p.Journal.Refused(reason) }
+func (p *reporter) Publish()                        { p.publish() }
+func (p *reporter) Reply(id uint64, outcome string) { p.outcomes.deliver(id, outcome) }
 
 // Happened reports an event of the member as a problem.
 func (p *reporter) Happened(id, message string) {

@@ -53,9 +53,9 @@ func TestOutcomes_DeliversFirstOutcomeOnly(t *testing.T) {
 	first, of := o.register()
 	second, _ := o.register()
 	p := &reporter{outcomes: &o}
-	p.Answer(second, "outcome of another command")
-	p.Answer(first, "refused")
-	p.Answer(first, "") // must not block
+	p.Reply(second, "outcome of another command")
+	p.Reply(first, "refused")
+	p.Reply(first, "") // must not block
 	if got := <-of; got != "refused" || len(o.pending) != 0 {
 		t.Errorf("got outcome %q and %d pending commands, want refused and 0", got, len(o.pending))
 	}

@@ -55,10 +55,10 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	// H-200).
 	for {
 		now := a.State().Server
-		if now.Answering && !now.StartTime.Equal(st.Server.StartTime) {
+		if now.Responding && !now.StartTime.Equal(st.Server.StartTime) {
 			return restapi.Restarted()
 		}
-		if !host.Sleep(ctx, 10*member.PollEvery) {
+		if !host.Sleep(ctx, 10*member.PollInterval) {
 			return restapi.RestartTimedOut()
 		}
 	}
@@ -161,7 +161,7 @@ func (a *Agent) scheduleRestart(req restapi.RestartRequest) restapi.Reply {
 		return restapi.RestartWhilePaused()
 	case a.restarts.next.Load() != nil:
 		return restapi.RestartAlreadyScheduled()
-	case !st.Server.Answering:
+	case !st.Server.Responding:
 		return restapi.NotPossible("could not schedule a restart: PostgreSQL is not running")
 	}
 	done, err := a.restarts.replace(nil, &schedule{Request: req, PostmasterStart: st.Server.StartTime})
@@ -195,11 +195,11 @@ func (a *Agent) CancelRestart(context.Context) restapi.Reply {
 func (s *schedule) due(st *restapi.State, wall time.Time, loopWait time.Duration) (now bool, drop string) {
 	late := wall.Sub(s.Request.Schedule)
 	switch {
-	case st.Server.Answering && !st.Server.StartTime.Equal(s.PostmasterStart):
+	case st.Server.Responding && !st.Server.StartTime.Equal(s.PostmasterStart):
 		return false, "PostgreSQL has been restarted since it was scheduled"
 	case late > max(loopWait*3/2, 10*time.Second):
 		return false, "the scheduled time was missed"
-	case late < 0 || st.Pause || st.Job != nil || !st.Server.Answering:
+	case late < 0 || st.Pause || st.Job != nil || !st.Server.Responding:
 		return false, ""
 	case !restartWanted(st, s.Request):
 		return false, "its conditions (role, version, pending restart) are not met"

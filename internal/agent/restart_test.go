@@ -72,7 +72,7 @@ func TestScheduledRestart_Due(t *testing.T) {
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
 			st := &restapi.State{Server: restapi.ServerState{
-				Answering: true, State: election.StateRunning, Role: restapi.RoleReplica, StartTime: startTime,
+				Responding: true, State: election.StateRunning, Role: restapi.RoleReplica, StartTime: startTime,
 				Version: 150004,
 			}}
 			s := schedule{Request: restapi.RestartRequest{Schedule: at}, PostmasterStart: startTime}
@@ -105,7 +105,7 @@ func TestScheduledRestart_RunsOnce(t *testing.T) {
 				Tracker: tracker, pg: pg, publish: func() {},
 				restart: func(context.Context, time.Duration) string { return "decision loop is not running" },
 				state: func() *restapi.State {
-					return &restapi.State{Server: restapi.ServerState{Answering: true, StartTime: startTime}}
+					return &restapi.State{Server: restapi.ServerState{Responding: true, StartTime: startTime}}
 				},
 			}
 			saved := func() *schedule { return loadSchedule(filepath.Join(dir, "data.pgha"), zap.NewNop()) }

@@ -12,9 +12,9 @@ func (a *Agent) writesUnavailable(v *election.View) bool {
 	known := a.Has(server.SourceWrites)
 	st, _ := a.m.Fencer.State()
 	a.facts.With(func(f *server.Facts) {
-		known = known || f.Local.Server == election.ServerSilent && !f.Serves(st.Postmaster, f.Clock())
+		known = known || f.Local.Server == election.ServerUnresponsive && !f.Serves(st.Postmaster, f.Clock())
 	})
-	return known && v.Own.Held() && v.Local.Role == election.RolePrimary
+	return known && v.LeaderLease.Held() && v.Local.Role == election.RolePrimary
 }
 
 // stalled returns a problem for each activity that has shown no progress for a long time. It does not cancel any of
@@ -50,7 +50,7 @@ func (a *Agent) stalled() []problem.Problem {
 	if since != 0 && a.Now()-since > agentproblem.StalledAfter {
 		st, _ := a.m.Fencer.State()
 		doing := ""
-		if activity := a.pg.Recovering(st.Postmaster); activity != "" {
+		if activity := a.pg.RecoveryActivity(st.Postmaster); activity != "" {
 			doing = "; it is " + activity
 		}
 		out = append(out, problem.New(problem.StartupSlow,

@@ -69,13 +69,13 @@ func TestWritesUnavailable_ToleratesMissedObservation(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	a.m.Fencer.Connected(&fencer.Client{}, fencer.State{Postmaster: 7})
 	v := election.View{
-		Own:   election.Own{Revision: 1, Lease: 1},
-		Local: election.Local{Server: election.ServerSilent, Role: election.RolePrimary},
+		LeaderLease: election.LeaderLease{Revision: 1, Lease: 1},
+		Local:       election.Local{Server: election.ServerUnresponsive, Role: election.RolePrimary},
 	}
 	f := &a.facts
-	f.Local, f.Accepts, f.AnsweredBy = v.Local, true, 7
-	for ago, want := range map[time.Duration]bool{member.StallPatience / 2: false, 2 * member.StallPatience: true} {
-		f.AnsweredAt = a.Now() - ago
+	f.Local, f.Accepts, f.RespondedBy = v.Local, true, 7
+	for ago, want := range map[time.Duration]bool{member.StallTimeout / 2: false, 2 * member.StallTimeout: true} {
+		f.RespondedAt = a.Now() - ago
 		if got := a.writesUnavailable(&v); got != want {
 			t.Errorf("%s after the last response: writesUnavailable = %t, want %t", ago, got, want)
 		}

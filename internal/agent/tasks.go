@@ -11,7 +11,7 @@ func (a *Agent) allTasks() []*task.Task {
 	always := task.Always()
 	leading := task.Scope{
 		Name:   "while this member is the leader",
-		Active: func(v *election.View) bool { return v.Own.Held() },
+		Active: func(v *election.View) bool { return v.LeaderLease.Held() },
 	}
 	all := append(a.server.Tasks(), []*task.Task{
 		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartTaskTimeout, Due: a.restarts.work},

@@ -31,7 +31,7 @@ func (a *Agent) watchStore(ctx context.Context) error {
 		}
 		vanished = append(vanished, dcs.VanishedLeaders(u.Vanished)...)
 		if u.Err != nil {
-			a.m.StoreTrouble(u.Err)
+			a.m.StoreFailed(u.Err)
 			continue
 		}
 		if !checked {
@@ -66,18 +66,18 @@ func (a *Agent) applySnapshot(s dcs.Snapshot, vanished []election.Leader) {
 		}
 		// Rewrite the configuration if the stream name changes (the leader has an unknown standby with this member's
 		// name), or if a standby with logical slots starts or stops streaming from this server.
-		if f.Upstream.CallMe != server.StreamName(f.Config, &c, f.Upstream.Name) || feedback != f.GivesFeedback() {
+		if f.Upstream.StreamName != server.StreamName(f.Config, &c, f.Upstream.Name) || feedback != f.GivesFeedback() {
 			f.InvalidateConfig()
 		}
 		if copied != len(f.SlotsToCopy()) {
-			a.m.LookSoon() // the local server may lack a new slot
+			a.m.ObserveSoon() // the local server may lack a new slot
 		}
 		return is.Settings && f.ApplyDynamic(s, a.Tracker)
 	})
 	if rolledBack {
 		a.reportRollback(lost, isLeader)
 	}
-	a.SetInvalidKeys(dcs.FindGarbled(s))
+	a.SetInvalidKeys(dcs.FindInvalidKeys(s))
 }
 
 // Paused reports whether the cluster is paused. Until the store has been read, it uses the policy that the previous

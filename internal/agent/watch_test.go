@@ -15,7 +15,7 @@ import (
 // paused.
 func TestApplySnapshot_RestoredConfigAppliesUnderNewLeader(t *testing.T) {
 	a := newIdleAgent(t, Options{})
-	a.facts.Own = election.Own{Revision: 90, Lease: 9}
+	a.facts.Own = election.LeaderLease{Revision: 90, Lease: 9}
 	apply := func(revision int64, leader string, since int64, ttl string) time.Duration {
 		a.applySnapshot(dcs.Snapshot{Revision: revision, KVs: []dcs.KV{
 			{Key: dcs.KeyLeader, Value: []byte(leader), ModRevision: since, Lease: 9},
@@ -40,13 +40,13 @@ func TestApplySnapshot_RestoredConfigAppliesUnderNewLeader(t *testing.T) {
 func TestApplySnapshot_RewritesConfigOnlyWhenStreamNameChanges(t *testing.T) {
 	a := newIdleAgent(t, Options{})
 	a.facts.Config.PostgreSQL.ConnectAddress = "10.0.0.1:5432"
-	uniqueName := postgres.OwnName("a", "10.0.0.1:5432")
+	uniqueName := postgres.UniqueName("a", "10.0.0.1:5432")
 	for _, tc := range []struct {
 		name     string
 		upstream member.Upstream
 		again    bool
 	}{
-		{"streaming under its unique name", member.Upstream{Name: "b", CallMe: uniqueName}, false},
+		{"streaming under its unique name", member.Upstream{Name: "b", StreamName: uniqueName}, false},
 		{"streaming under the ambiguous name", member.Upstream{Name: "b"}, true},
 		{"no longer streaming", member.Upstream{}, false},
 	} {

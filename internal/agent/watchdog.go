@@ -34,7 +34,7 @@ func watchdogOf(c config.Watchdog, ttl time.Duration) fencer.Watchdog {
 // returns "" if it meets all. armed means that the fencer holds a token, so the watchdog should be armed too. The
 // result is nil if c requires nothing.
 func fencerRequirements(c *config.Config) func(st fencer.State, armed bool) string {
-	netFence, device := c.Pgha.WireFence == config.WireFenceRequired, ""
+	netFence, device := c.Pgha.NetworkFence == config.NetworkFenceRequired, ""
 	if c.Watchdog.Mode == config.WatchdogRequired {
 		device = c.Watchdog.Device
 	}
@@ -42,7 +42,7 @@ func fencerRequirements(c *config.Config) func(st fencer.State, armed bool) stri
 		return nil
 	}
 	return func(st fencer.State, armed bool) string {
-		if netFence && !st.Wire.Works() {
+		if netFence && !st.NetFence.Available() {
 			return "its fencer cannot set up the network fence (pgha.network_fence: required)"
 		}
 		if device == "" || st.Policy == fencer.PolicyObserve {

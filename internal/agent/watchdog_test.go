@@ -57,7 +57,7 @@ func TestFencerRequirements_ReportsUnmetRequirement(t *testing.T) {
 	}
 	required := &config.Config{Watchdog: config.Watchdog{Mode: config.WatchdogRequired, Device: device}}
 	missing := &config.Config{Watchdog: config.Watchdog{Mode: config.WatchdogRequired, Device: device + "1"}}
-	netFence := &config.Config{Pgha: config.Pgha{WireFence: config.WireFenceRequired}}
+	netFence := &config.Config{Pgha: config.Pgha{NetworkFence: config.NetworkFenceRequired}}
 	for _, test := range []struct {
 		name  string
 		c     *config.Config
@@ -70,8 +70,8 @@ func TestFencerRequirements_ReportsUnmetRequirement(t *testing.T) {
 		{"watchdog not armed", required, fencer.State{}, true, "could not arm"},
 		{"watchdog not armed while paused", required, fencer.State{Policy: fencer.PolicyObserve}, true, ""},
 		{"device missing", missing, fencer.State{}, false, "no such file"},
-		{"network fence failed", netFence, fencer.State{Wire: fencer.WireFailed}, false, "network_fence"},
-		{"network fence ready", netFence, fencer.State{Wire: fencer.WireReady}, true, ""},
+		{"network fence failed", netFence, fencer.State{NetFence: fencer.NetFenceFailed}, false, "network_fence"},
+		{"network fence ready", netFence, fencer.State{NetFence: fencer.NetFenceReady}, true, ""},
 	} {
 		if got := fencerRequirements(test.c)(test.st, test.armed); !strings.Contains(got, test.want) ||
 			got != "" && test.want == "" {

@@ -21,7 +21,7 @@ type Move struct {
 }
 
 // Kind returns "switchover" or "failover".
-func (m Move) Word() string {
+func (m Move) Kind() string {
 	if m.Failover {
 		return "failover"
 	}
@@ -29,7 +29,7 @@ func (m Move) Word() string {
 }
 
 // NotPossible returns the REST API's response for a move that is refused for the given reason.
-func (m Move) NotPossible(why string) string { return m.Word() + " is not possible: " + why }
+func (m Move) NotPossible(why string) string { return m.Kind() + " is not possible: " + why }
 
 // noGoodCandidates is Patroni's text for a move without a usable candidate. Clients match it (row R-107).
 const noGoodCandidates = "no good candidates have been found"
@@ -185,7 +185,7 @@ func (c *State) checkCandidate(move Move) []Check {
 			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover", m.Name)}
 	}
 	var checks []Check
-	switch excluded := election.SyncBars(c.Sync, m.Name); {
+	switch excluded := election.SyncExcludes(c.Sync, m.Name); {
 	case excluded && !move.Failover:
 		return []Check{refused("candidate name does not match with sync_standby",
 			"choose one of: "+cmp.Or(strings.Join(c.syncStandbys(), ", "), "(there is none)")+"; only pghactl failover may lose commits", "member %s is not a synchronous standby", m.Name)}
@@ -231,7 +231,7 @@ func (c *State) Candidates() []Member {
 // synchronous standbys; a manual failover is not (row H-193).
 func (c *State) Eligible(m Move) []Member {
 	return slices.DeleteFunc(c.Candidates(), func(s Member) bool {
-		return m.Candidate != "" && s.Name != m.Candidate || !m.Failover && election.SyncBars(c.Sync, s.Name)
+		return m.Candidate != "" && s.Name != m.Candidate || !m.Failover && election.SyncExcludes(c.Sync, s.Name)
 	})
 }
 

@@ -58,7 +58,7 @@ func (f *finder) add(member string, p problem.Problem) {
 
 func (f *finder) inCluster() {
 	switch init := f.Initialize; {
-	case init.State == election.BootstrapNever && len(election.HoldersOfData(f.Cluster, "")) > 0:
+	case init.State == election.BootstrapNever && len(election.MembersWithData(f.Cluster, "")) > 0:
 		f.add("", problem.New(problem.EtcdDataLost,
 			"etcd has lost the cluster's keys: members have data, but no cluster is recorded").
 			WithRemedy("start the member that was the leader last; if it is lost, run pghactl failover %s --candidate NAME",
@@ -93,9 +93,9 @@ func (f *finder) inCluster() {
 
 // InvalidKeyProblems returns a problem for each key that cannot be decoded. base is the path of the cluster's keys. Only an
 // invalid leader key is critical, because no member can become the leader while it exists.
-func GarbledKeys(c *State, base string) []Problem {
+func InvalidKeyProblems(c *State, base string) []Problem {
 	var out []Problem
-	for _, g := range dcs.FindGarbled(c.Snapshot) {
+	for _, g := range dcs.FindInvalidKeys(c.Snapshot) {
 		p := problem.New(problem.EtcdKeyInvalid, "invalid key in etcd: %s", g).
 			WithRemedy("agents treat it as empty, and the leader rewrites it; if it remains, run etcdctl del %s", base+g.Key)
 		switch g.Key {

@@ -62,7 +62,7 @@ func activeVotes(c *State) []Vote {
 }
 
 // Describe returns a sentence that states what a commit waits for and how many votes a failover needs.
-func (e QuorumConfig) Sentence() string {
+func (e QuorumConfig) Describe() string {
 	switch len(e.Sets) {
 	case 0:
 		return "no standby can be promoted: none is known to have every commit"

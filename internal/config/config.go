@@ -169,13 +169,13 @@ type Watchdog struct {
 }
 
 // NetworkFence selects how the network fence is used.
-type WireFence string
+type NetworkFence string
 
 // Network fence modes.
 const (
-	WireFenceOff      WireFence = "off"
-	NetworkFenceAuto  WireFence = "auto"     // used if the kernel allows it
-	WireFenceRequired WireFence = "required" // required to become the leader
+	NetworkFenceOff      NetworkFence = "off"
+	NetworkFenceAuto     NetworkFence = "auto"     // used if the kernel allows it
+	NetworkFenceRequired NetworkFence = "required" // required to become the leader
 )
 
 // Pgha is the pgha section, with the settings that Patroni does not have.
@@ -187,7 +187,7 @@ type Pgha struct {
 	// applies the limits.
 	SafetyMargin time.Duration `yaml:"safety_margin"`
 	// NetworkFence selects whether the kernel blocks PostgreSQL's port when the leader lease expires.
-	WireFence WireFence `yaml:"network_fence"`
+	NetworkFence NetworkFence `yaml:"network_fence"`
 	// HeartbeatLog makes the agent log its state every loop_wait, with Patroni's messages.
 	HeartbeatLog bool         `yaml:"heartbeat_log"`
 	Etcd         EmbeddedEtcd `yaml:"etcd"`

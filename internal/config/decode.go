@@ -227,7 +227,7 @@ func (d *decoder) scalar(path string, n *node, v reflect.Value) {
 		if size, err = pgoptions.ParseBytes(n.text, 1); err == nil {
 			v.SetInt(size)
 		}
-	case WatchdogMode, WireFence:
+	case WatchdogMode, NetworkFence:
 		v.SetString(n.text)
 	default:
 		switch v.Kind() {

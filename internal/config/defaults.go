@@ -33,7 +33,7 @@ func Default() *Config {
 		Watchdog: Watchdog{
 			Mode: WatchdogAutomatic, Device: "/dev/watchdog", SafetyMargin: 5 * time.Second, Driver: "default",
 		},
-		Pgha: Pgha{WireFence: NetworkFenceAuto, Etcd: EmbeddedEtcd{
+		Pgha: Pgha{NetworkFence: NetworkFenceAuto, Etcd: EmbeddedEtcd{
 			ManagedBy: ManagedByAgent, InitialClusterState: "new", InitialClusterToken: "pgha",
 			HeartbeatInterval: 100 * time.Millisecond, ElectionTimeout: 500 * time.Millisecond,
 		}, Kubernetes: Kubernetes{LeaderLabelValue: "primary", FollowerLabelValue: "replica"}},
@@ -63,7 +63,7 @@ func (c *Config) complete() {
 	}
 	c.Ctl.CACert = cmp.Or(c.Ctl.CACert, c.RestAPI.CAFile)
 	c.Watchdog.Mode = watchdogMode(c.Watchdog.Mode)
-	c.Pgha.WireFence = networkFence(c.Pgha.WireFence)
+	c.Pgha.NetworkFence = networkFence(c.Pgha.NetworkFence)
 	if b := c.Bootstrap; b != nil {
 		b.Method = cmp.Or(b.Method, "initdb")
 	}
@@ -236,12 +236,12 @@ func logLevel(s string) string {
 }
 
 // networkFence normalizes the mode. YAML parses an unquoted off as a boolean.
-func networkFence(w WireFence) WireFence {
+func networkFence(w NetworkFence) NetworkFence {
 	switch strings.ToLower(string(w)) {
 	case "off", "false", "no":
-		return WireFenceOff
+		return NetworkFenceOff
 	default:
-		return WireFence(strings.ToLower(string(w)))
+		return NetworkFence(strings.ToLower(string(w)))
 	}
 }
 

@@ -67,10 +67,10 @@ type Dynamic struct {
 	WrittenFailsafe bool
 	// FailoverTimeout is how long the primary of a synchronous cluster must be unresponsive before its voters freeze
 	// and vote (pgha.failover_timeout). It ranges from 300 ms to less than half of TTL.
-	TakeoverSilence time.Duration
+	FailoverTimeout time.Duration
 	// FailoverByTimeOnly disables quorum failover (pgha.failover_method: time). A successor then waits for the lease to
 	// expire in every mode.
-	TakeoverTimeOnly bool
+	FailoverByTimeOnly bool
 	// PostgreSQL holds the settings that Effective merges with the local file.
 	PostgreSQL PostgresOptions
 	// Raw is the original JSON. Patch modifies it directly, so that unknown keys are preserved.
@@ -98,7 +98,7 @@ type StandbyCluster struct {
 	CreateReplicaMethods  []string
 	// DiscardTimeline is the timeline of a primary that may discard WAL that the remote cluster lacks, or zero. Because
 	// it names a timeline, an outdated copy of the configuration cannot cause a loss.
-	GivesUp int
+	DiscardTimeline int
 }
 
 // NamesStandbyCluster reports whether the JSON has a standby_cluster section, even if ParseDynamic rejects it or it

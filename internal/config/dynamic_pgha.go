@@ -27,7 +27,7 @@ func maxFailoverTimeout(ttl time.Duration) time.Duration { return ttl/2 - 100*ti
 
 // failover reads pgha.failover_timeout and pgha.failover_method. d.TTL must already be set.
 func (r *dynamicReader) failover(d *Dynamic) {
-	d.TakeoverSilence, d.TakeoverTimeOnly = defaultFailoverTimeout, false
+	d.FailoverTimeout, d.FailoverByTimeOnly = defaultFailoverTimeout, false
 	v := r.values[pghaSection]
 	if v == nil {
 		return
@@ -37,8 +37,8 @@ func (r *dynamicReader) failover(d *Dynamic) {
 		r.fatal = append(r.fatal, Problem{Path: pghaSection, Value: describeAny(v), Want: "expected a mapping"})
 		return
 	}
-	d.TakeoverSilence = r.failoverTimeout(section[keyFailoverTimeout], d.TTL)
-	d.TakeoverTimeOnly = r.timeOnly(section[keyFailoverMethod])
+	d.FailoverTimeout = r.failoverTimeout(section[keyFailoverTimeout], d.TTL)
+	d.FailoverByTimeOnly = r.timeOnly(section[keyFailoverMethod])
 	known := []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared}
 	for _, key := range sortedKeys(section) {
 		if slices.Contains(known, key) {

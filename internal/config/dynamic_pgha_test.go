@@ -41,8 +41,8 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			d, warnings := parseOK(t, tt.text)
-			if d.TakeoverSilence != tt.failoverTimeout || d.TakeoverTimeOnly != tt.timeOnly {
-				t.Errorf("got %s, time only %v, want %s, %v", d.TakeoverSilence, d.TakeoverTimeOnly, tt.failoverTimeout, tt.timeOnly)
+			if d.FailoverTimeout != tt.failoverTimeout || d.FailoverByTimeOnly != tt.timeOnly {
+				t.Errorf("got %s, time only %v, want %s, %v", d.FailoverTimeout, d.FailoverByTimeOnly, tt.failoverTimeout, tt.timeOnly)
 			}
 			switch {
 			case tt.warning == "" && len(warnings) > 0, tt.warning != "" && len(warnings) != 1:
@@ -50,8 +50,8 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 			case tt.warning != "" && !strings.HasPrefix(warnings[0].String(), tt.warning):
 				t.Errorf("got warning %q, want %q", warnings[0], tt.warning)
 			}
-			if d.TakeoverSilence < minFailoverTimeout || d.TakeoverSilence >= d.TTL/2 {
-				t.Errorf("failover timeout %s is not below half of the ttl %s", d.TakeoverSilence, d.TTL)
+			if d.FailoverTimeout < minFailoverTimeout || d.FailoverTimeout >= d.TTL/2 {
+				t.Errorf("failover timeout %s is not below half of the ttl %s", d.FailoverTimeout, d.TTL)
 			}
 		})
 	}
@@ -74,8 +74,8 @@ func TestParseDynamic_InvalidFailoverMethodIsRejected(t *testing.T) {
 // section.
 func TestForPatroniPeers_FailoverSettings(t *testing.T) {
 	d, _ := parseOK(t, `{"ttl":5,"pgha":{"failover_timeout":4}}`)
-	if got := d.ForPatroniPeers(); d.TakeoverSilence != 2400*time.Millisecond || got.TakeoverSilence != 4*time.Second {
-		t.Errorf("ttl 5: got %s; with a Patroni, ttl 20: got %s", d.TakeoverSilence, got.TakeoverSilence)
+	if got := d.ForPatroniPeers(); d.FailoverTimeout != 2400*time.Millisecond || got.FailoverTimeout != 4*time.Second {
+		t.Errorf("ttl 5: got %s; with a Patroni, ttl 20: got %s", d.FailoverTimeout, got.FailoverTimeout)
 	}
 	changed, different, err := Patch([]byte(`{"pgha":{"failover_method":"time","failover_timeout":"1s"},"ttl":10}`), map[string]any{
 		"ttl": 20, "pgha": map[string]any{"failover_method": nil},

@@ -146,7 +146,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 		StandbyCluster:  &StandbyCluster{Host: "a,b", Port: 5433, RestoreCommand: "cp", ArchiveCleanupCommand: "rm"},
 		Slots:           []Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}, {Name: "phys"}},
 		IgnoreSlots:     []SlotPattern{{Name: "x", Type: "logical"}, {}},
-		TakeoverSilence: time.Second, TakeoverTimeOnly: true,
+		FailoverTimeout: time.Second, FailoverByTimeOnly: true,
 	}
 	if diff := cmp.Diff(want, d); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

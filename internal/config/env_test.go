@@ -104,7 +104,7 @@ func TestEnv_ValueTypes(t *testing.T) {
 	checks := map[string]bool{
 		"state_dir":       c.Pgha.StateDir == "/state",
 		"safety_margin":   c.Pgha.SafetyMargin == 2500*time.Millisecond,
-		"network_fence":   c.Pgha.WireFence == WireFenceRequired,
+		"network_fence":   c.Pgha.NetworkFence == NetworkFenceRequired,
 		"declared":        reflect.DeepEqual(c.Pgha.Declared, declared),
 		"static_fields":   c.Log.StaticFields["a"] == "b" && c.Log.StaticFields["c"] == "1",
 		"level":           c.Log.Level == "debug",

@@ -39,7 +39,7 @@ func (r *dynamicReader) standbyCluster() *StandbyCluster {
 			s.CreateReplicaMethods = strings.FieldsFunc(textOf(methods), func(r rune) bool { return r == ',' || r == ' ' })
 		}
 	}
-	s.GivesUp, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // an invalid number allows no loss
+	s.DiscardTimeline, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // an invalid number allows no loss
 	if port := m["port"]; !isFalsy(port) {
 		n, err := strconv.Atoi(textOf(port))
 		if err != nil || n < 1 || n > 65535 {

@@ -40,7 +40,7 @@ func (t Tags) Published() map[string]any {
 }
 
 // Leaving returns the tags of a member whose server is about to stop: Published plus nosync (row H-137).
-func (t Tags) SignedOff() map[string]any {
+func (t Tags) Leaving() map[string]any {
 	out := t.Published()
 	if out == nil {
 		out = make(map[string]any, 2)

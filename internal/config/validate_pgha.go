@@ -86,8 +86,8 @@ func (v *validator) directories() {
 		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members", quoteValue(p.Pgpass))
 	}
 	v.outside("pgha.state_dir", g.StateDir, data, "postgresql.data_dir")
-	if !slices.Contains([]WireFence{WireFenceOff, NetworkFenceAuto, WireFenceRequired}, g.WireFence) {
-		v.bad("pgha.network_fence", string(g.WireFence), "expected auto, off or required")
+	if !slices.Contains([]NetworkFence{NetworkFenceOff, NetworkFenceAuto, NetworkFenceRequired}, g.NetworkFence) {
+		v.bad("pgha.network_fence", string(g.NetworkFence), "expected auto, off or required")
 	}
 	if g.SafetyMargin != 0 {
 		// 3 s is the minimum ttl.

@@ -256,7 +256,7 @@ func DecodeStatus(kv KV) election.Status {
 	}
 	slices.SortFunc(s.Slots, func(a, b election.SlotPosition) int { return strings.Compare(a.Name, b.Name) })
 	s.RetainSlots = asNames(m["retain_slots"])
-	s.GuestSlots = asNames(asObject(m["pgha"])["unmanaged_slots"])
+	s.UnmanagedSlots = asNames(asObject(m["pgha"])["unmanaged_slots"])
 	return s
 }
 
@@ -360,17 +360,17 @@ func DecodeOffer(kv KV) election.Offer {
 }
 
 // InvalidKey is a key whose value no agent could have written or can read.
-type Garbled struct {
+type InvalidKey struct {
 	Key string
 	Why string // includes the truncated value
 }
 
-func (g Garbled) String() string { return g.Key + ": " + g.Why }
+func (g InvalidKey) String() string { return g.Key + ": " + g.Why }
 
 // FindInvalidKeys returns the invalid keys of a snapshot, so that they can be reported. Decode silently treats their
 // values as empty, which is safe.
-func FindGarbled(s Snapshot) []Garbled {
-	var out []Garbled
+func FindInvalidKeys(s Snapshot) []InvalidKey {
+	var out []InvalidKey
 	for _, kv := range s.KVs {
 		want := ""
 		switch {
@@ -397,7 +397,7 @@ func FindGarbled(s Snapshot) []Garbled {
 			}
 		}
 		if want != "" {
-			out = append(out, Garbled{Key: kv.Key, Why: fmt.Sprintf("the value %.40q is not %s", kv.Value, want)})
+			out = append(out, InvalidKey{Key: kv.Key, Why: fmt.Sprintf("the value %.40q is not %s", kv.Value, want)})
 		}
 	}
 	return out

@@ -69,9 +69,9 @@ func EncodeStatus(s election.Status) []byte {
 		slices.Sort(retain)
 		o.put("retain_slots", slices.Compact(retain))
 	}
-	if len(s.GuestSlots) > 0 {
+	if len(s.UnmanagedSlots) > 0 {
 		var own object
-		own.put("unmanaged_slots", s.GuestSlots)
+		own.put("unmanaged_slots", s.UnmanagedSlots)
 		o.put("pgha", rawJSON(own.bytes()))
 	}
 	return o.bytes()

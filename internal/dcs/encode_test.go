@@ -59,7 +59,7 @@ func TestEncode_MatchesPatroni(t *testing.T) {
 		"vote":                    {EncodeVote(election.Vote{Name: "b", Data: "db", Epoch: 3, LeaderRevision: 9, Timeline: 2, LSN: 77}), `{"data":"db","epoch":3,"leader_revision":9,"timeline":2,"lsn":77}`},
 		"vote, withdrawn":         {EncodeVote(election.Vote{Name: "b", Data: "db"}), `{}`},
 		"status":                  {EncodeStatus(election.Status{Optime: 1 << 60, Slots: []election.SlotPosition{{Name: "b", LSN: 2}, {Name: "a", LSN: 1}}, RetainSlots: []string{"z", "y"}}), `{"optime":1152921504606846976,"slots":{"a":1,"b":2},"retain_slots":["y","z"]}`},
-		"status, unmanaged slots": {EncodeStatus(election.Status{Optime: 5, GuestSlots: []string{"x"}}), `{"optime":5,"pgha":{"unmanaged_slots":["x"]}}`},
+		"status, unmanaged slots": {EncodeStatus(election.Status{Optime: 5, UnmanagedSlots: []string{"x"}}), `{"optime":5,"pgha":{"unmanaged_slots":["x"]}}`},
 		"status, position":        {EncodeStatus(election.Status{Optime: 5}), `{"optime":5}`},
 		"history": {
 			EncodeHistory([]election.TimelineRecord{{Timeline: 1, Switch: 2, Reason: "r", Timestamp: "t", NewLeader: "a"}, {Timeline: 2, Switch: 3, Reason: "r"}}),
@@ -149,7 +149,7 @@ func TestEncode_RoundTrip(t *testing.T) {
 		for _, s := range sync.Standbys {
 			status.Slots = append(status.Slots, election.SlotPosition{Name: s, LSN: lsn(t, "slot")})
 			status.RetainSlots = append(status.RetainSlots, s)
-			status.GuestSlots = append(status.GuestSlots, s)
+			status.UnmanagedSlots = append(status.UnmanagedSlots, s)
 		}
 		same("status", status, DecodeStatus(kv("x", string(EncodeStatus(status)))))
 		var rows []election.TimelineRecord

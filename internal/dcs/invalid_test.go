@@ -18,7 +18,7 @@ func TestFindInvalidKeys(t *testing.T) {
 		bad.KVs = append(bad.KVs, KV{Key: key, Value: []byte("{garbage \xff\x00")})
 	}
 	var named []string
-	for _, g := range FindGarbled(bad) {
+	for _, g := range FindInvalidKeys(bad) {
 		named = append(named, g.Key)
 	}
 	if !slices.Equal(named, keys) {
@@ -31,13 +31,13 @@ func TestFindInvalidKeys(t *testing.T) {
 		"pgha/of/the/future": {"x"},
 	} {
 		for _, value := range values {
-			if got := FindGarbled(Snapshot{KVs: []KV{{Key: key, Value: []byte(value)}}}); len(got) > 0 {
+			if got := FindInvalidKeys(Snapshot{KVs: []KV{{Key: key, Value: []byte(value)}}}); len(got) > 0 {
 				t.Errorf("valid value reported: %s", got)
 			}
 		}
 	}
 	for lease, want := range map[election.LeaseID]int{5: 0, 0: 1} { // a key without a lease never expires
-		if got := FindGarbled(Snapshot{KVs: []KV{{Key: KeyLeader, Value: []byte("a"), Lease: lease}}}); len(got) != want {
+		if got := FindInvalidKeys(Snapshot{KVs: []KV{{Key: KeyLeader, Value: []byte("a"), Lease: lease}}}); len(got) != want {
 			t.Errorf("lease %d: got %v", lease, got)
 		}
 	}

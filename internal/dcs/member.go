@@ -106,10 +106,10 @@ func encodePgha(m MemberData) []byte {
 	o.putSome("incarnation", m.Incarnation)
 	o.putSome("data", m.DataID)
 	o.putSome("timeline", uint32(m.DownTimeline))
-	o.putSome("stream_name", m.Stream.OwnName)
+	o.putSome("stream_name", m.Stream.UniqueName)
 	o.putSome("receiver", m.Stream.Receiver)
 	o.putSome("uses_slot", m.Stream.Slot)
-	o.putSome("apart", m.Stream.Apart)
+	o.putSome("apart", m.Stream.UniquelyNamed)
 	for _, key := range slices.Sorted(maps.Keys(m.PghaExtra)) {
 		if !ownPghaField(key) {
 			o.put(key, m.PghaExtra[key])
@@ -186,7 +186,7 @@ func DecodeMember(kv KV) election.Member {
 		m.DataID = asString(own["data"])
 		m.DownTimeline = asTimeline(own["timeline"])
 		m.Stream = election.Stream{
-			OwnName: asString(own["stream_name"]), Receiver: asString(own["receiver"]), Slot: pgoptions.Truthy(own["uses_slot"]), Apart: asString(own["apart"]),
+			UniqueName: asString(own["stream_name"]), Receiver: asString(own["receiver"]), Slot: pgoptions.Truthy(own["uses_slot"]), UniquelyNamed: asString(own["apart"]),
 		}
 	}
 	return m

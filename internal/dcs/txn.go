@@ -62,7 +62,7 @@ func AcquireLeader(
 // ReattachLeader moves the leader key to another lease of the same holder, for example after a change of ttl. The old
 // lease must be renewed until the outcome is known. The leader epoch names the new lease, for members that first read
 // the store after the key has been deleted.
-func RehangLeader(self string, lease election.LeaseID, leaderRevision int64, leaderEpoch election.LeaderEpoch) Txn {
+func ReattachLeader(self string, lease election.LeaseID, leaderRevision int64, leaderEpoch election.LeaderEpoch) Txn {
 	leaderEpoch.Lease = lease
 	return Txn{
 		If:   []Cmp{at(KeyLeader, leaderRevision), at(KeyEpoch, leaderEpoch.ModRevision)},
@@ -97,7 +97,7 @@ func DropStrayLeader(revision int64) Txn {
 //
 // If the key has another name, this agent wrote it before it was renamed. All references to the old name are updated in
 // the same transaction, so that no observer sees a leader that is not a member, or a member that no longer exists.
-func RewriteLeader(c election.Cluster, own election.Own, name string) Txn {
+func RewriteLeader(c election.Cluster, own election.LeaderLease, name string) Txn {
 	t := Txn{
 		If:   []Cmp{at(KeyLeader, own.Revision), at(KeyEpoch, c.LeaderEpoch.ModRevision)},
 		Then: []Op{{Key: KeyLeader, Value: []byte(name), Lease: own.Lease}},
@@ -128,7 +128,7 @@ func RewriteLeader(c election.Cluster, own election.Own, name string) Txn {
 // RestoreLeader writes a running primary's leader key, leader epoch and sync key to a store that was rolled back,
 // replacing the observed older key if there is one. It also clears a stored switchover request, which predates the
 // rollback and has been executed.
-func PutBack(self string, lease election.LeaseID, seen election.Cluster, p election.PutBack) Txn {
+func RestoreLeader(self string, lease election.LeaseID, seen election.Cluster, p election.RestoreLeaderKey) Txn {
 	t := Txn{
 		If: []Cmp{at(KeyLeader, seen.Leader.ModRevision), at(KeyEpoch, seen.LeaderEpoch.ModRevision), at(KeySync, seen.Sync.ModRevision)},
 		Then: []Op{
@@ -329,14 +329,14 @@ func HandOverTo(v *election.View, act election.HandOver, checkpoint, end electio
 	status := WithOptime(c.Status, checkpoint)
 	rec := election.Release{Name: v.Self.Name, Checkpoint: end, Timeline: tl, Reason: "switchover to " + act.Candidate}
 	if act.OfferRevision == 0 {
-		return ReleaseLeader(v.Own.Revision, rec, &status), nil
+		return ReleaseLeader(v.LeaderLease.Revision, rec, &status), nil
 	}
 	offer, ok := c.Offer(act.Candidate)
 	if !ok || offer.ModRevision != act.OfferRevision {
 		return Txn{}, errors.New("the candidate's offer has changed since the decision")
 	}
 	return HandOver(HandOverSpec{
-		LeaderRevision: v.Own.Revision, Offer: offer, Seen: *c, Release: rec, Status: &status, ClearFailover: true, Sync: act.Sync,
+		LeaderRevision: v.LeaderLease.Revision, Offer: offer, Seen: *c, Release: rec, Status: &status, ClearFailover: true, Sync: act.Sync,
 		LeaderEpoch: election.LeaderEpoch{
 			Epoch: c.LeaderEpoch.Epoch + 1, Holder: act.Candidate, ParentTimeline: tl,
 			NextTimeline: max(c.LeaderEpoch.NextTimeline, tl) + 1, LSN: end, Lease: offer.Lease,
@@ -351,13 +351,13 @@ func ForAction(v *election.View, act election.Action) (txn Txn, ok bool) {
 	c := &v.Store.Cluster
 	switch act := act.(type) {
 	case election.WriteInitialize:
-		if v.Own.Held() {
-			return WriteInitialize(v.Own.Revision, c.Initialize, v.Local.SystemID), true
+		if v.LeaderLease.Held() {
+			return WriteInitialize(v.LeaderLease.Revision, c.Initialize, v.Local.SystemID), true
 		}
 		return AdoptInitialize(c.Initialize, v.Local.SystemID), true
 	case election.WithdrawOffer:
 		return WithdrawOffer(v.Self.Name, act.Revision), true
-	case election.NameCandidate:
+	case election.SetCandidate:
 		return ReplaceFailover(act.Revision, act.Over(c.Failover)), true
 	case election.ClearFailover:
 		return ClearFailover(act.Revision), true

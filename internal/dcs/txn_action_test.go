@@ -12,7 +12,7 @@ import (
 
 // The recipient of the leader key and the reserved timeline follow from the decision.
 func TestHandOverTo_UsesDecidedOffer(t *testing.T) {
-	v := election.View{Self: election.Self{Name: "a"}, Own: election.Own{Revision: 7}, Policy: election.Policy{TTL: 10 * time.Second}}
+	v := election.View{Self: election.Self{Name: "a"}, LeaderLease: election.LeaderLease{Revision: 7}, Policy: election.Policy{TTL: 10 * time.Second}}
 	v.Store.Cluster.LeaderEpoch = election.LeaderEpoch{Epoch: 3, NextTimeline: 4, TTL: 20 * time.Second}
 	v.Store.Cluster.Offers = []election.Offer{{Name: "b", Lease: 70, ModRevision: 9, TTL: 15 * time.Second}}
 	act := election.HandOver{Candidate: "b", OfferRevision: 9}
@@ -42,7 +42,7 @@ func TestHandOverTo_UsesDecidedOffer(t *testing.T) {
 func TestForAction_WriteInitialize(t *testing.T) {
 	v := election.View{Local: election.Local{SystemID: "42"}}
 	for own, want := range map[int64]dcs.Txn{0: dcs.AdoptInitialize(election.Initialize{}, "42"), 7: dcs.WriteInitialize(7, election.Initialize{}, "42")} {
-		v.Own.Revision = own
+		v.LeaderLease.Revision = own
 		if got, ok := dcs.ForAction(&v, election.WriteInitialize{}); !ok || cmp.Diff(want, got) != "" {
 			t.Errorf("with the leader key of revision %d: %v", own, got)
 		}

@@ -111,13 +111,13 @@ func TestLeaderTxns_RequireLeaderRevision(t *testing.T) {
 	w := newFixture(t)
 	old := w.lead("a", w.a)
 	// The key is rewritten with the same name and lease, which therefore prove nothing.
-	rev := w.done(dcs.RehangLeader("a", w.a, old, w.seen().LeaderEpoch))
+	rev := w.done(dcs.ReattachLeader("a", w.a, old, w.seen().LeaderEpoch))
 	status := election.Status{Optime: 5}
 	for why, txn := range map[string]dcs.Txn{
-		"quorum failover": dcs.TakeOver("b", w.b, w.seen(), election.TakeOver{Over: old}),
+		"quorum failover": dcs.QuorumFailover("b", w.b, w.seen(), election.QuorumFailover{Over: old}),
 		"vote":            dcs.CastVote(election.Cluster{Leader: election.Leader{ModRevision: old}, LeaderEpoch: w.seen().LeaderEpoch}, election.Vote{Name: "b"}),
 		"withdraw":        dcs.WithdrawVote("b", 0, old),
-		"rehang":          dcs.RehangLeader("a", w.b, old, w.seen().LeaderEpoch),
+		"rehang":          dcs.ReattachLeader("a", w.b, old, w.seen().LeaderEpoch),
 		"release":         dcs.ReleaseLeader(old, election.Release{Name: "a"}, &status),
 		"hand over":       dcs.HandOver(dcs.HandOverSpec{LeaderRevision: old, Seen: w.seen()}),
 		"status":          dcs.WriteStatus(old, status),
@@ -169,7 +169,7 @@ func TestHandOver_RefusedAfterAnyChange(t *testing.T) {
 			w.done(dcs.WriteSync(h.LeaderRevision, h.Seen.Sync.ModRevision, election.SyncState{Leader: "a"}))
 		},
 		"the leader key moved": func(w *fixture, h dcs.HandOverSpec) {
-			w.done(dcs.RehangLeader("a", w.a, h.LeaderRevision, w.seen().LeaderEpoch))
+			w.done(dcs.ReattachLeader("a", w.a, h.LeaderRevision, w.seen().LeaderEpoch))
 		},
 	} {
 		w, spec := setup(t)
@@ -287,14 +287,14 @@ func TestOnce(t *testing.T) {
 	}{
 		{"acquire after a leader epoch", dcs.AcquireLeader("a", 1, seen, election.LeaderEpoch{}, nil), true},
 		{"the very first acquire", dcs.AcquireLeader("a", 1, election.Cluster{}, election.LeaderEpoch{}, nil), false},
-		{"rehang", dcs.RehangLeader("a", 1, 5, election.LeaderEpoch{}), true},
+		{"rehang", dcs.ReattachLeader("a", 1, 5, election.LeaderEpoch{}), true},
 		{"release", dcs.ReleaseLeader(5, election.Release{}, nil), true},
 		{"hand over", dcs.HandOver(dcs.HandOverSpec{LeaderRevision: 5}), true},
 		{"status compares, but writes another key", dcs.WriteStatus(5, election.Status{}), false},
 		{"unconditional", dcs.PutConfig(nil), false},
 		{"finish", dcs.BootstrapFinish(dcs.FinishSpec{Claim: 5}), true},
 		{"claim", dcs.BootstrapClaim("a", "i", 1), false},
-		{"quorum failover", dcs.TakeOver("b", 1, seen, election.TakeOver{Over: 5}), true},
+		{"quorum failover", dcs.QuorumFailover("b", 1, seen, election.QuorumFailover{Over: 5}), true},
 		{"a vote over one that was withdrawn", dcs.CastVote(election.Cluster{Votes: []election.Vote{{Name: "b", ModRevision: 3}}}, election.Vote{Name: "b"}), true},
 		{"withdrawal", dcs.WithdrawVote("b", 3, 5), true},
 	} {
@@ -305,7 +305,7 @@ func TestOnce(t *testing.T) {
 }
 
 func TestRewriteLeader_RewritesLeaderEpoch(t *testing.T) {
-	own := election.Own{Revision: 7, Lease: 3}
+	own := election.LeaderLease{Revision: 7, Lease: 3}
 	for _, tc := range []struct {
 		leaderEpoch int64
 		puts        int
@@ -329,7 +329,7 @@ func TestRewriteLeader_RenamedLeader(t *testing.T) {
 	w.done(dcs.PutMember("old", w.a, []byte(`{}`)))
 	w.done(dcs.PutMember("b", w.b, []byte(`{}`)))
 	c := w.seen()
-	w.done(dcs.RewriteLeader(c, election.Own{Revision: c.Leader.ModRevision, Lease: w.a}, "new"))
+	w.done(dcs.RewriteLeader(c, election.LeaderLease{Revision: c.Leader.ModRevision, Lease: w.a}, "new"))
 	c = w.seen()
 	if c.Leader.Name != "new" || c.Leader.Lease != w.a || c.LeaderEpoch.Holder != "new" || c.LeaderEpoch.ModRevision != c.Leader.ModRevision || c.Sync.Leader != "new" {
 		t.Errorf("leader %+v, leader epoch %+v, sync %+v", c.Leader, c.LeaderEpoch, c.Sync)

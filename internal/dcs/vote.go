@@ -154,7 +154,7 @@ func WithdrawVote(name string, voteRevision, leaderRevision int64) Txn {
 // depends on: the leader key or its absence, the leader epoch, the quorum configuration, the failsafe set, and the
 // revision of each vote (hazard 1 in docs/concepts/safety.md). It starts the next leader epoch and publishes a quorum
 // configuration that inherits the old one. It deletes nothing.
-func TakeOver(self string, lease election.LeaseID, seen election.Cluster, t election.TakeOver) Txn {
+func QuorumFailover(self string, lease election.LeaseID, seen election.Cluster, t election.QuorumFailover) Txn {
 	txn := Txn{
 		If: []Cmp{
 			at(KeyLeader, t.Over),

@@ -11,7 +11,7 @@ import (
 
 // voting returns a fixture in which a leads b and c synchronously, both have voted against it, and b is about to take
 // over.
-func voting(t *testing.T) (*fixture, election.TakeOver) {
+func voting(t *testing.T) (*fixture, election.QuorumFailover) {
 	t.Helper()
 	w := newFixture(t)
 	rev := w.lead("a", w.a)
@@ -20,7 +20,7 @@ func voting(t *testing.T) (*fixture, election.TakeOver) {
 		w.done(dcs.CastVote(w.seen(), vote(w, name)))
 	}
 	seen := w.seen()
-	return w, election.TakeOver{
+	return w, election.QuorumFailover{
 		Over: rev, Votes: seen.Votes, LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "b", NextTimeline: 2},
 		Sync: election.SyncState{Leader: "b", QuorumConfig: quorumConfig("b", 2, "b", "c")},
 	}
@@ -40,36 +40,36 @@ func vote(w *fixture, name string) election.Vote {
 }
 
 func TestQuorumFailover_RefusedAfterAnyChange(t *testing.T) {
-	for why, disturb := range map[string]func(*fixture, election.TakeOver){
-		"a counted vote was withdrawn (hazard 1)": func(w *fixture, to election.TakeOver) {
+	for why, disturb := range map[string]func(*fixture, election.QuorumFailover){
+		"a counted vote was withdrawn (hazard 1)": func(w *fixture, to election.QuorumFailover) {
 			w.done(dcs.WithdrawVote("c", to.Votes[1].ModRevision, to.Over))
 		},
-		"a counted vote was withdrawn and cast again": func(w *fixture, to election.TakeOver) {
+		"a counted vote was withdrawn and cast again": func(w *fixture, to election.QuorumFailover) {
 			w.done(dcs.WithdrawVote("c", to.Votes[1].ModRevision, to.Over))
 			w.done(dcs.CastVote(w.seen(), vote(w, "c")))
 		},
-		"the candidate's vote was cast again": func(w *fixture, _ election.TakeOver) { w.done(dcs.CastVote(w.seen(), vote(w, "b"))) },
-		"the leader changed the quorum configuration": func(w *fixture, to election.TakeOver) {
+		"the candidate's vote was cast again": func(w *fixture, _ election.QuorumFailover) { w.done(dcs.CastVote(w.seen(), vote(w, "b"))) },
+		"the leader changed the quorum configuration": func(w *fixture, to election.QuorumFailover) {
 			w.done(dcs.WriteSync(to.Over, w.seen().Sync.ModRevision, election.SyncState{Leader: "a"}))
 		},
-		"the leader reattached its key": func(w *fixture, to election.TakeOver) {
-			w.done(dcs.RehangLeader("a", w.a, to.Over, w.seen().LeaderEpoch))
+		"the leader reattached its key": func(w *fixture, to election.QuorumFailover) {
+			w.done(dcs.ReattachLeader("a", w.a, to.Over, w.seen().LeaderEpoch))
 		},
-		"the leader released its key": func(w *fixture, to election.TakeOver) {
+		"the leader released its key": func(w *fixture, to election.QuorumFailover) {
 			w.done(dcs.ReleaseLeader(to.Over, election.Release{Name: "a"}, nil))
 		},
-		"a failsafe set was published": func(w *fixture, to election.TakeOver) {
+		"a failsafe set was published": func(w *fixture, to election.QuorumFailover) {
 			w.done(dcs.WriteFailsafe(to.Over, 0, []election.FailsafeMember{{Name: "a", APIURL: "u"}}))
 		},
-		"another candidate was faster": func(w *fixture, to election.TakeOver) { w.done(dcs.TakeOver("c", w.grant(), w.seen(), to)) },
+		"another candidate was faster": func(w *fixture, to election.QuorumFailover) { w.done(dcs.QuorumFailover("c", w.grant(), w.seen(), to)) },
 	} {
 		w, to := voting(t)
 		seen := w.seen()
 		disturb(w, to)
-		w.refused(why, dcs.TakeOver("b", w.b, seen, to))
+		w.refused(why, dcs.QuorumFailover("b", w.b, seen, to))
 	}
 	w, to := voting(t)
-	w.done(dcs.TakeOver("b", w.b, w.seen(), to))
+	w.done(dcs.QuorumFailover("b", w.b, w.seen(), to))
 	c := w.seen()
 	if c.Leader.Name != "b" || c.Leader.Lease != w.b || c.LeaderEpoch.Epoch != 2 || c.LeaderEpoch.ModRevision != c.Leader.ModRevision || c.Sync.Leader != "b" || len(c.Votes) != 2 {
 		t.Errorf("got %+v, want b with its own leader epoch and sync key, and unchanged votes", c)
@@ -81,8 +81,8 @@ func TestQuorumFailover_AbsentKey(t *testing.T) {
 	seen := w.seen()
 	w.done(dcs.ReleaseLeader(to.Over, election.Release{Name: "a"}, nil))
 	to.Over = 0
-	w.done(dcs.TakeOver("b", w.b, seen, to))
-	w.refused("the key exists", dcs.TakeOver("c", w.grant(), seen, to))
+	w.done(dcs.QuorumFailover("b", w.b, seen, to))
+	w.refused("the key exists", dcs.QuorumFailover("c", w.grant(), seen, to))
 }
 
 func TestWithdrawVote_BlocksLateVote(t *testing.T) {
@@ -91,14 +91,14 @@ func TestWithdrawVote_BlocksLateVote(t *testing.T) {
 	late := dcs.CastVote(w.seen(), vote(w, "b")) // sent without a response
 	w.done(dcs.WithdrawVote("b", 0, rev))
 	w.refused("a vote cast before it was withdrawn", late)
-	if got, _ := w.vote("b"); got.Standing() || got.ModRevision == 0 {
+	if got, _ := w.vote("b"); got.Active() || got.ModRevision == 0 {
 		t.Errorf("got %+v, want an empty vote key", got)
 	}
 	w.done(dcs.CastVote(w.seen(), vote(w, "b")))
 	w.refused("the same, after another vote", late)
 	w.refused("a withdrawal of another vote", dcs.WithdrawVote("b", 0, rev))
 	current, _ := w.vote("b")
-	w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch))
+	w.done(dcs.ReattachLeader("a", w.a, rev, w.seen().LeaderEpoch))
 	w.refused("a withdrawal for a leader that was replaced", dcs.WithdrawVote("b", current.ModRevision, rev))
 	w.done(dcs.WithdrawVote("b", current.ModRevision, 0))
 }
@@ -106,7 +106,7 @@ func TestWithdrawVote_BlocksLateVote(t *testing.T) {
 func TestCastVote_RequiresObservedState(t *testing.T) {
 	for why, disturb := range map[string]func(*fixture, int64){
 		"the leader changed the quorum configuration": func(w *fixture, rev int64) { w.done(dcs.WriteSync(rev, 0, election.SyncState{Leader: "a"})) },
-		"the leader reattached its key":               func(w *fixture, rev int64) { w.done(dcs.RehangLeader("a", w.a, rev, w.seen().LeaderEpoch)) },
+		"the leader reattached its key":               func(w *fixture, rev int64) { w.done(dcs.ReattachLeader("a", w.a, rev, w.seen().LeaderEpoch)) },
 		"the key was deleted":                         func(w *fixture, rev int64) { w.done(dcs.ReleaseLeader(rev, election.Release{}, nil)) },
 	} {
 		w := newFixture(t)

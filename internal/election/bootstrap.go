@@ -35,7 +35,7 @@ func origin(v *View) Source {
 
 // mayBootstrap reports whether this member is allowed and ready to bootstrap the cluster.
 func mayBootstrap(v *View) bool {
-	return fillable(v) && hasOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Lacks == "" &&
+	return fillable(v) && hasOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Unmet == "" &&
 		v.Lease != 0 && v.down()
 }
 
@@ -56,8 +56,8 @@ func waitForClaim(v *View) Plan {
 	case v.Local.OfCluster && !v.Policy.StandbyCluster:
 		return problem("the cluster is missing from etcd, but an unfinished clone in the data directory shows that "+
 			"it exists; not bootstrapping a new one", "starting a member that has the data")
-	case v.Fencer.Lacks != "":
-		return problem("this member cannot bootstrap the cluster: "+v.Fencer.Lacks,
+	case v.Fencer.Unmet != "":
+		return problem("this member cannot bootstrap the cluster: "+v.Fencer.Unmet,
 			"another member that can bootstrap it")
 	case v.Local.Data == DataForeign:
 		return problem("this member cannot bootstrap the cluster: "+v.Local.DataDetail,
@@ -65,7 +65,7 @@ func waitForClaim(v *View) Plan {
 	}
 	p := waits("waiting for another member to bootstrap the cluster",
 		"a member with a bootstrap section and an empty data directory")
-	p.Trouble = v.Local.Data != DataEmpty
+	p.Problem = v.Local.Data != DataEmpty
 	return p
 }
 
@@ -88,8 +88,8 @@ func waitForBootstrap(v *View) Plan {
 
 // MemberWithData returns the name of another member that has data, or "" if none is known. While one exists, no new
 // cluster is bootstrapped, because clients would be routed to an empty database.
-func HolderOfData(c Cluster, self string) string {
-	if names := HoldersOfData(c, self); len(names) > 0 {
+func MemberWithData(c Cluster, self string) string {
+	if names := MembersWithData(c, self); len(names) > 0 {
 		return names[0]
 	}
 	return ""
@@ -121,7 +121,7 @@ func onLaterTimeline(v *View) string {
 }
 
 // MembersWithData returns the sorted names of the other members that have data.
-func HoldersOfData(c Cluster, self string) []string {
+func MembersWithData(c Cluster, self string) []string {
 	names := []string{}
 	for _, m := range c.Members {
 		if m.Name != self && hasData(m) {
@@ -139,7 +139,7 @@ func hasData(m Member) bool {
 // MayInitializeFromData reports whether this member's data may become the cluster's data if an operator names it as the
 // candidate: there is no leader, and the store has no system identifier. A standby never does this automatically,
 // because its primary may only be slow to start.
-func MayNameSystem(v View) bool {
+func MayInitializeFromData(v View) bool {
 	c := &v.Store.Cluster
 	return !c.Leader.Present && c.Initialize.State == BootstrapNever && v.Local.SystemID != "" &&
 		v.Local.Data == DataCluster

@@ -14,7 +14,7 @@ func TestMemberWithData_AfterStoreLoss(t *testing.T) {
 		{"a primary that is down", Member{Name: "b", Role: "demoted"}, "b"},
 		{"member with a data ID but no role", Member{Name: "b", DataID: "x"}, "b"},
 	} {
-		if got := HolderOfData(Cluster{Members: []Member{tc.member}}, "a"); got != tc.want {
+		if got := MemberWithData(Cluster{Members: []Member{tc.member}}, "a"); got != tc.want {
 			t.Errorf("%s: got %q, want %q", tc.name, got, tc.want)
 		}
 	}
@@ -35,7 +35,7 @@ func TestMayInitializeFromData_RequiresEmptyStore(t *testing.T) {
 		v := emptyStore()
 		v.Local = Local{Data: DataCluster, SystemID: "7"}
 		tc.with(&v)
-		if got := MayNameSystem(v); got != tc.want {
+		if got := MayInitializeFromData(v); got != tc.want {
 			t.Errorf("%s: got %t", tc.name, got)
 		}
 	}

@@ -49,7 +49,7 @@ func publish(v *View, s SyncState) {
 }
 
 func synchronous(v View) View {
-	v.Policy.Sync = SyncPolicy{Mode: SyncQuorum, Nodes: 1, Silence: testFailoverTimeout}
+	v.Policy.Sync = SyncPolicy{Mode: SyncQuorum, Nodes: 1, FailoverTimeout: testFailoverTimeout}
 	v.Local.DataID = dataOf(v.Self.Name)
 	v.Store.Cluster.Members = slices.Clone(v.Store.Cluster.Members)
 	for i := range v.Store.Cluster.Members {
@@ -62,7 +62,7 @@ func synchronous(v View) View {
 // syncLeader returns the View of member a, the healthy leader of b and c in quorum mode.
 func syncLeader() View {
 	v := synchronous(healthyLeader())
-	v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "b", "c"), InForce: true, Barrier: 90}
+	v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "b", "c"), Applied: true, Barrier: 90}
 	v.Local.Streamed = []Streamed{{Name: "b", At: testNow}, {Name: "c", At: testNow}}
 	return v
 }
@@ -70,14 +70,14 @@ func syncLeader() View {
 // syncVoter returns the View of member b, which streams from a in quorum mode.
 func syncVoter() View {
 	v := synchronous(healthyStandby())
-	v.LeaderHeartbeat = LeaderHeartbeat{Revision: leaderRev, HeardAt: testNow - 100*time.Millisecond}
+	v.LeaderHeartbeat = LeaderHeartbeat{Revision: leaderRev, LastResponseAt: testNow - 100*time.Millisecond}
 	return v
 }
 
 // lostVoter returns the View of member b after a has exceeded the failover timeout.
 func lostVoter() View {
 	v := syncVoter()
-	v.LeaderHeartbeat = LeaderHeartbeat{Revision: leaderRev, HeardAt: testNow - time.Second, Silent: lostAfter}
+	v.LeaderHeartbeat = LeaderHeartbeat{Revision: leaderRev, LastResponseAt: testNow - time.Second, Missed: lostAfter}
 	return v
 }
 
@@ -88,11 +88,11 @@ func probeLost(v *View, lost ...string) {
 		if m.Name == v.Self.Name || m.Name == "a" {
 			continue
 		}
-		p := Probe{Name: m.Name, Answered: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
+		p := Probe{Name: m.Name, Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
 		if slices.Contains(lost, m.Name) {
 			p.Lost = leaderRev
 		}
-		v.Probes.Answers = append(v.Probes.Answers, p)
+		v.Probes.Responses = append(v.Probes.Responses, p)
 	}
 }
 
@@ -130,5 +130,5 @@ func winner() View {
 // expireLeader deletes the leader key and proves the vacancy.
 func expireLeader(v *View) {
 	v.Store.Cluster.Leader = Leader{}
-	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseGone: Yes}
+	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: Yes}
 }

@@ -61,12 +61,12 @@ func testView(self string) View {
 // healthyLeader returns the View of member a, the healthy leader.
 func healthyLeader() View {
 	v := testView("a")
-	v.Own = Own{Revision: leaderRev, Lease: leaseOf("a"), Sent: testNow - time.Second, TTL: testTTL}
+	v.LeaderLease = LeaderLease{Revision: leaderRev, Lease: leaseOf("a"), Sent: testNow - time.Second, TTL: testTTL}
 	v.Local.Role = RolePrimary
 	v.Local.PromotedCheckpoint = Yes
 	v.Local.Walsenders = []Walsender{{Name: "b", State: "streaming", LSN: 100}, {Name: "c", State: "streaming", LSN: 100}}
 	v.Local.Slots, v.Local.SlotsKnown = []Slot{physical("b"), physical("c")}, true
-	v.Fencer = Fencer{Alive: true, Armed: true, Arm: 1, Until: v.Own.FenceAt(testMargin)}
+	v.Fencer = Fencer{Alive: true, Armed: true, Arm: 1, Until: v.LeaderLease.FenceAt(testMargin)}
 	return v
 }
 
@@ -93,12 +93,12 @@ func vacant() View {
 	v.Local.Streaming, v.Local.StreamingLostAt = false, testNow-2*time.Second
 	v.Store.Cluster.Leader = Leader{}
 	v.Store.Cluster.Members = v.Store.Cluster.Members[1:] // the member key of a expired with its lease
-	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseGone: Yes}
+	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: Yes}
 	v.Probes = Probes{
 		StartedAt: testNow - 300*time.Millisecond, DoneAt: testNow - 100*time.Millisecond,
-		Answers: []Probe{
+		Responses: []Probe{
 			{Name: "a"},
-			{Name: "c", Answered: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
+			{Name: "c", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
 		},
 	}
 	return v
@@ -123,15 +123,15 @@ func requestSwitchover(candidate string) View {
 
 // setProbe modifies a member's probe response.
 func setProbe(v *View, name string, f func(*Probe)) {
-	for i := range v.Probes.Answers {
-		if v.Probes.Answers[i].Name == name {
-			f(&v.Probes.Answers[i])
+	for i := range v.Probes.Responses {
+		if v.Probes.Responses[i].Name == name {
+			f(&v.Probes.Responses[i])
 			return
 		}
 	}
-	p := Probe{Name: name, Answered: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
+	p := Probe{Name: name, Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1}
 	f(&p)
-	v.Probes.Answers = append(v.Probes.Answers, p)
+	v.Probes.Responses = append(v.Probes.Responses, p)
 }
 
 // setMember modifies a member's published state.

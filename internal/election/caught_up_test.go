@@ -6,22 +6,22 @@ import (
 )
 
 func TestMayBeAhead_ExcludesCaughtUpMembers(t *testing.T) {
-	level := Level{Epoch: 4, Names: []string{"b"}}
+	level := CaughtUp{Epoch: 4, Names: []string{"b"}}
 	for _, tc := range []struct {
 		name  string
-		level Level
+		level CaughtUp
 		with  func(*View)
 		want  []string
 	}{
 		{"counted voters", level, func(*View) {}, []string{"c"}},
-		{"clean shutdown with all WAL received", Level{Epoch: 4, All: true}, func(*View) {}, nil},
-		{"earlier leader epoch", Level{Epoch: 3, All: true, Names: []string{"b"}}, func(*View) {}, []string{"b", "c"}},
+		{"clean shutdown with all WAL received", CaughtUp{Epoch: 4, All: true}, func(*View) {}, nil},
+		{"earlier leader epoch", CaughtUp{Epoch: 3, All: true, Names: []string{"b"}}, func(*View) {}, []string{"b", "c"}},
 		{"epoch of another member", level, func(v *View) { v.Store.Cluster.LeaderEpoch.Holder = "c" }, []string{"b", "c"}},
-		{"handover from the previous leader", Level{}, func(v *View) {
-			v.Store.Cluster.Release = Release{ModRevision: v.Own.Revision, Checkpoint: 100}
+		{"handover from the previous leader", CaughtUp{}, func(v *View) {
+			v.Store.Cluster.Release = Release{ModRevision: v.LeaderLease.Revision, Checkpoint: 100}
 		}, nil},
-		{"released by a leader that crashed", Level{}, func(v *View) {
-			v.Store.Cluster.Release = Release{ModRevision: v.Own.Revision}
+		{"released by a leader that crashed", CaughtUp{}, func(v *View) {
+			v.Store.Cluster.Release = Release{ModRevision: v.LeaderLease.Revision}
 		}, []string{"b", "c"}},
 	} {
 		v := healthyLeader()
@@ -51,11 +51,11 @@ func TestCaughtUp_AtStartOfEpoch(t *testing.T) {
 		rel := Release{LeaderRevision: 50, Checkpoint: v.Local.LSN, Timeline: v.Local.Timeline}
 		tc.with(&v, &rel)
 		v.Store.Cluster.Release = rel
-		if got := LevelOfAcquisition(v, 7); got.All != tc.want || got.Epoch != 7 || got.Names != nil {
+		if got := CaughtUpAtAcquisition(v, 7); got.All != tc.want || got.Epoch != 7 || got.Names != nil {
 			t.Errorf("%s: %+v", tc.name, got)
 		}
 	}
-	took := LevelOfTakeover(TakeOver{LeaderEpoch: LeaderEpoch{Epoch: 8}, Votes: []Vote{{Name: "b"}, {Name: "c"}}})
+	took := CaughtUpAtQuorumFailover(QuorumFailover{LeaderEpoch: LeaderEpoch{Epoch: 8}, Votes: []Vote{{Name: "b"}, {Name: "c"}}})
 	if took.Epoch != 8 || took.All || !slices.Equal(took.Names, []string{"b", "c"}) {
 		t.Errorf("quorum failover: %+v", took)
 	}

@@ -42,7 +42,7 @@ func progresses(p Plan) bool {
 
 // safeLeaderLease reports whether the member holds the key by revision with more than two safe margins left.
 func safeLeaderLease(v View) bool {
-	o, c := v.Own, v.Store.Cluster
+	o, c := v.LeaderLease, v.Store.Cluster
 	left := max(o.Sent, o.Promised) + o.TTL - v.Now
 	newer := c.Revision > o.Revision && c.Leader.Present && c.Leader.ModRevision != o.Revision
 	return o.Revision != 0 && !newer && left > 2*MarginFloor(o.TTL) && left > 2*v.Policy.Margin
@@ -69,7 +69,7 @@ func fault(v View, a Action) string {
 	c := &v.Store.Cluster
 	copied, isCopy := a.(Clone)
 	switch {
-	case isCopy && copied.Source == "" && !c.Leader.Present && v.Own.Revision == 0 &&
+	case isCopy && copied.Source == "" && !c.Leader.Present && v.LeaderLease.Revision == 0 &&
 		(v.Local.Data == DataEmpty || v.Local.Data == DataPartial):
 		return "" // restoring a backup into an empty directory
 	case makesWritable(v, a) && !safeLeaderLease(v):
@@ -80,7 +80,7 @@ func fault(v View, a Action) string {
 		(a == Action(Rewind{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL}) ||
 			a == Action(Clone{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})):
 		return "" // the standby leader rejoins the remote cluster, which has the writes
-	case isDestructive(a) && v.Own.Revision != 0:
+	case isDestructive(a) && v.LeaderLease.Revision != 0:
 		return "the key holder's data is destroyed"
 	case isDestructive(a) && (!c.Leader.Present || c.Leader.Name == v.Self.Name):
 		return "data is destroyed while no other member is the leader"
@@ -104,7 +104,7 @@ func fault(v View, a Action) string {
 		if v.Lease == 0 || c.Leader.Present {
 			return "the key is acquired without a lease or while it exists"
 		}
-		if v.Store.Vacancy.LeaseGone != Yes && c.Release == (Release{}) &&
+		if v.Store.Vacancy.LeaseExpired != Yes && c.Release == (Release{}) &&
 			v.Now-v.Store.Vacancy.Since < v.Policy.TTL &&
 			(c.LeaderEpoch.Epoch != 0 || c.Status.ModRevision != 0) && !safeLeaderLease(v) &&
 			!armedForTheLastLeaderEpoch(v) &&
@@ -148,20 +148,20 @@ func syncFault(v View, a Action) string {
 	case Rewind:
 		return towards(a.Source)
 	case AcquireLeader:
-		if v.Fencer.PromiseUntil > v.Now && !v.Own.Held() && c.Release.ModRevision <= c.LeaderEpoch.ModRevision {
+		if v.Fencer.PromiseUntil > v.Now && !v.LeaderLease.Held() && c.Release.ModRevision <= c.LeaderEpoch.ModRevision {
 			return "a promise is broken"
 		}
-	case TakeOver:
-		if !f.Proven || v.Own.Held() || len(a.Votes) == 0 ||
+	case QuorumFailover:
+		if !f.Proven || v.LeaderLease.Held() || len(a.Votes) == 0 ||
 			len(a.Sync.QuorumConfig.Sets) <= len(c.Sync.QuorumConfig.Sets) || v.Policy.Pause || v.Policy.Sync.TimeOnly {
 			return "a quorum failover without its preconditions"
 		}
 	case CastVote:
-		if !f.Recorded || !f.Proven || v.Own.Held() {
+		if !f.Recorded || !f.Proven || v.LeaderLease.Held() {
 			return "a vote from a server that may still acknowledge commits"
 		}
 	case Thaw:
-		if vote, _ := c.Vote(v.Self.Name); vote.Standing() || f.VoteSent {
+		if vote, _ := c.Vote(v.Self.Name); vote.Active() || f.VoteSent {
 			return "the member thaws with an outstanding vote"
 		}
 	case SetSync:
@@ -170,7 +170,7 @@ func syncFault(v View, a Action) string {
 			return "commits wait for no standby while a failover is allowed"
 		}
 	case FreezeServer:
-		if v.Own.Held() || v.Local.Role != RoleStandby {
+		if v.LeaderLease.Held() || v.Local.Role != RoleStandby {
 			return "a freeze of a server that is not a standby"
 		}
 	}

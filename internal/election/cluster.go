@@ -108,15 +108,15 @@ type Vote struct {
 }
 
 // Active reports whether the key contains a vote, as opposed to the empty value that a withdrawal leaves.
-func (v Vote) Standing() bool { return v.LeaderRevision != 0 }
+func (v Vote) Active() bool { return v.LeaderRevision != 0 }
 
 // Status is the decoded status key (rows D-62 to D-68).
 type Status struct {
-	Optime      LSN
-	Slots       []SlotPosition // sorted by name
-	RetainSlots []string
-	GuestSlots  []string // the leader's slots that belong to no member, sorted
-	ModRevision int64
+	Optime         LSN
+	Slots          []SlotPosition // sorted by name
+	RetainSlots    []string
+	UnmanagedSlots []string // the leader's slots that belong to no member, sorted
+	ModRevision    int64
 }
 
 // HasSlot reports whether the leader has published a position for the named slot.

@@ -39,7 +39,7 @@ func DecideOn(v *View) Plan {
 		return guarded(v, p)
 	}
 	// The exhaustive test shows that some rule applies to every View, so reaching this point is a bug.
-	return Plan{Rule: ruleNone, Reason: "no rule applies", Trouble: true}
+	return Plan{Rule: ruleNone, Reason: "no rule applies", Problem: true}
 }
 
 // Plan constructors: do is for normal operation, waits names the awaited event, and problem marks the plan for the
@@ -52,7 +52,7 @@ func waits(reason, change string, actions ...Action) Plan {
 }
 
 func problem(reason, change string, actions ...Action) Plan {
-	return Plan{Reason: reason, Change: change, Trouble: true, Actions: actions}
+	return Plan{Reason: reason, Change: change, Problem: true, Actions: actions}
 }
 
 // wake sets the maximum time until the next decision.
@@ -70,11 +70,11 @@ func refuseSystem(v *View) Plan {
 			"run pghactl remove. Empty the data directory only if its data is obsolete")
 	switch {
 	case v.Policy.Pause:
-	case v.Own.Held() && v.down():
+	case v.LeaderLease.Held() && v.down():
 		p.Actions = []Action{ReleaseLeader{Why: "system identifier mismatch"}}
 	case !v.down() && v.Local.Server != ServerUnknown && v.Local.Role == RolePrimary:
 		p.Actions = []Action{Demote{Why: "system identifier mismatch"}}
-	case v.Own.Held() && v.standby():
+	case v.LeaderLease.Held() && v.standby():
 		p.Actions = []Action{stopAndRelease()} // release the key to another member
 	}
 	return p

@@ -83,8 +83,8 @@ func TestDecide(t *testing.T) {
 			if r.wake != 0 && got.Wake != r.wake {
 				t.Errorf("got wake %s, want %s", got.Wake, r.wake)
 			}
-			if got.Trouble != r.problem {
-				t.Errorf("got problem %t, want %t (%s)", got.Trouble, r.problem, got)
+			if got.Problem != r.problem {
+				t.Errorf("got problem %t, want %t (%s)", got.Problem, r.problem, got)
 			}
 			if got.Reason == "" {
 				t.Error("the plan has no reason")
@@ -115,7 +115,7 @@ func TestRows_CoverEveryRule(t *testing.T) {
 		}
 	}
 	for _, r := range spaceRows() {
-		hit[MakeSpace(r.space).Rule] = true
+		hit[PlanSpace(r.space).Rule] = true
 	}
 	for _, r := range preservedRows() {
 		hit[SurplusOf(pieces(r.data), r.tight).Rule] = true
@@ -137,7 +137,7 @@ func TestDecide_HealthyViewsNeedNoAction(t *testing.T) {
 	}{
 		"a leader": {healthyLeader(), "leader.steady"}, "a standby": {healthyStandby(), "member.steady"},
 	} {
-		if p := Decide(tc.view); p.Rule != tc.rule || len(p.Actions) != 0 || p.Trouble || p.Change != "" {
+		if p := Decide(tc.view); p.Rule != tc.rule || len(p.Actions) != 0 || p.Problem || p.Change != "" {
 			t.Errorf("%s is healthy but got %s", name, p)
 		}
 	}

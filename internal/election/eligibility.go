@@ -18,8 +18,8 @@ func cannotLead(v *View) string {
 		return "it is tagged nofailover"
 	case !v.Fencer.Alive:
 		return "its fencer is not responding"
-	case v.Fencer.Lacks != "":
-		return v.Fencer.Lacks
+	case v.Fencer.Unmet != "":
+		return v.Fencer.Unmet
 	case v.Lease == 0:
 		return "it has no etcd lease"
 	case v.Store.ConfigUnread:
@@ -44,7 +44,7 @@ func ineligible(v *View) string {
 	c := &v.Store.Cluster
 	lagMatters := !manualFailover(v) && !ledByStandby(v) && !lastOfStandbyCluster(v)
 	switch {
-	case v.promised() && !c.Leader.Present && !EndedWhole(v):
+	case v.promised() && !c.Leader.Present && !LeaderEndedCleanly(v):
 		// A promise covers only a vacant key. A handover by the holder is still allowed.
 		return "its failsafe promise to a primary that cannot reach etcd keeps it from acquiring the leader key for " +
 			"another " + ago(v.Fencer.PromiseUntil-v.Now)
@@ -55,9 +55,9 @@ func ineligible(v *View) string {
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,
 		// but it still has everything that it had when it won.
 		return fmt.Sprintf("its timeline %d is not in the leader's history", v.Local.Timeline)
-	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(EndedWhole(v) && manualFailover(v)) &&
+	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(LeaderEndedCleanly(v) && manualFailover(v)) &&
 		!(onlyPghaMembers(v) && (c.LeaderEpoch.Holder == v.Self.Name || noLeaderReliesOnPromises(v))):
-		if EndedWhole(v) {
+		if LeaderEndedCleanly(v) {
 			return fmt.Sprintf("this member is not in the failsafe list (%s), so it was absent when the last leader "+
 				"shut down and may lack its data; start that leader, or promote this member with pghactl failover "+
 				"--candidate", failsafeNames(c.Failsafe))
@@ -176,9 +176,9 @@ func noLeaderReliesOnPromises(v *View) bool {
 
 // LeaderEndedCleanly reports whether the last leader released its key in the store with its server down, so that no
 // leader relies on promises. It is false after a rollback of the store, whose record may describe an earlier leader.
-func EndedWhole(v *View) bool {
+func LeaderEndedCleanly(v *View) bool {
 	s := &v.Store
-	return released(&s.Cluster, s.Vacancy) && !s.Vacancy.Replaced && s.Back.At == 0
+	return released(&s.Cluster, s.Vacancy) && !s.Vacancy.Replaced && s.Rollback.At == 0
 }
 
 func failsafeNames(list []FailsafeMember) string {
@@ -208,7 +208,7 @@ func vacancyUnproven(v *View) string {
 	switch {
 	case vacancy.Since == 0:
 		return "the agent has not yet observed the deletion of the leader key"
-	case v.Store.Back.At != 0 && v.Now-v.Store.Back.At < v.vacancyWait() && (v.outdated() || !ownServerLed(v)):
+	case v.Store.Rollback.At != 0 && v.Now-v.Store.Rollback.At < v.vacancyWait() && (v.outdated() || !ownServerLed(v)):
 		// Neither the old key nor its lease describes the last leader, whose leader lease may last as long as the TTL
 		// of the newest epoch; the key may also have moved to another lease. After that wait the old key is treated
 		// like any other, because a member that found it on its own lease may have continued to lead with it.
@@ -217,7 +217,7 @@ func vacancyUnproven(v *View) string {
 		return "the etcd cluster was replaced; waiting until the last leader's lease must have expired"
 	case released(c, vacancy), ownServerLed(v), patroniLed(v):
 		return ""
-	case vacancy.Lease != 0 && vacancy.LeaseGone == Yes, patronisFollow(v):
+	case vacancy.Lease != 0 && vacancy.LeaseExpired == Yes, patronisFollow(v):
 		return ""
 	case vacancy.Lease == 0 && vacancy.Revision == 0 && neverHadLeader(c) && onlyPghaMembers(v):
 		// This store has never had a leader, so there is no former holder to wait for.
@@ -233,8 +233,8 @@ func vacancyUnproven(v *View) string {
 // the key.
 func patronisFollow(v *View) bool {
 	follows := func(name string) bool {
-		a, _ := v.Probes.Answer(name)
-		return a.Role == RoleStandby && (a.Answered || patroniSteppedDown(v))
+		a, _ := v.Probes.Response(name)
+		return a.Role == RoleStandby && (a.Responded || patroniSteppedDown(v))
 	}
 	holder := v.Store.Vacancy.Patroni
 	if holder == "" || !probesUsable(v) || !follows(holder) {
@@ -292,12 +292,12 @@ const assumedLostTTL = 30 * time.Second
 // vacancyWait returns how long it takes to prove a vacancy by waiting. It uses the TTL granted in the last leader epoch
 // if that exceeds the configured TTL. Patroni does not record its TTL, but never uses less than PatroniTTL.
 func (v *View) vacancyWait() time.Duration {
-	ttl := max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL, v.Store.Cluster.LeaderEpoch.TTL) // two epochs after a rollback
+	ttl := max(v.Policy.TTL, v.Store.Rollback.LeaderEpoch.TTL, v.Store.Cluster.LeaderEpoch.TTL) // two epochs after a rollback
 	if !onlyPghaMembers(v) {
 		ttl = max(ttl, PatroniTTL)
 	}
 	if assumed := max(ttl, assumedLostTTL); v.Store.Vacancy.Replaced ||
-		v.Store.Back.At != 0 && v.Now-v.Store.Back.At < VacancyWait(assumed, v.Policy.Margin) {
+		v.Store.Rollback.At != 0 && v.Now-v.Store.Rollback.At < VacancyWait(assumed, v.Policy.Margin) {
 		ttl = assumed // the store may have lost a TTL change that this member never observed
 	}
 	return VacancyWait(ttl, v.Policy.Margin)
@@ -336,8 +336,8 @@ func onlyPghaMembers(v *View) bool {
 // responded count, so an unresponsive member delays a failover by at most one probe.
 func betterCandidate(v *View) string {
 	c := &v.Store.Cluster
-	for _, p := range v.Probes.Answers {
-		if !p.Answered || p.Name == v.Self.Name {
+	for _, p := range v.Probes.Responses {
+		if !p.Responded || p.Name == v.Self.Name {
 			continue
 		}
 		if p.Role == RolePrimary {
@@ -370,14 +370,14 @@ func betterCandidate(v *View) string {
 // yield to it.
 func outrunByPatroni(v *View) bool {
 	f := v.Store.Cluster.Failover
-	p, _ := v.Probes.Answer(f.Leader)
+	p, _ := v.Probes.Response(f.Leader)
 	if f.Leader == "" || f.Leader != v.Store.Vacancy.Patroni || f.Candidate != "" || v.untilScheduled() > 0 ||
-		!p.Answered || p.Role != RoleStandby || p.NoFailover || p.Timeline != v.Local.Timeline ||
+		!p.Responded || p.Role != RoleStandby || p.NoFailover || p.Timeline != v.Local.Timeline ||
 		p.LSN <= v.Local.LSN {
 		return false
 	}
-	return !slices.ContainsFunc(v.Probes.Answers, func(a Probe) bool {
-		return a.Answered && a.Name != p.Name && !a.NoFailover && a.LSN >= p.LSN
+	return !slices.ContainsFunc(v.Probes.Responses, func(a Probe) bool {
+		return a.Responded && a.Name != p.Name && !a.NoFailover && a.LSN >= p.LSN
 	})
 }
 
@@ -390,7 +390,7 @@ const ForeignTimelines = 16
 func nextLeaderEpoch(v *View) LeaderEpoch {
 	prev := v.newestLeaderEpoch()
 	if v.Local.Timeline == 0 ||
-		v.Own.Held() && prev.Holder == v.Self.Name && v.Local.Timeline == prev.ParentTimeline {
+		v.LeaderLease.Held() && prev.Holder == v.Self.Name && v.Local.Timeline == prev.ParentTimeline {
 		// The holder is recreating a deleted key while its server is starting or not yet promoted. The server's
 		// timeline is, or will be, one that its epoch already names.
 		prev.Epoch++
@@ -401,7 +401,7 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 	known := max(v.Local.Timeline, clusterTimeline(&v.Store.Cluster), newestMemberTimeline(v))
 	used := max(prev.NextTimeline, known)
 	if v.Policy.StandbyCluster ||
-		known > prev.NextTimeline && prev.Epoch > 0 && v.Store.Back.At == 0 && !patroniLedLast(&v.Store) {
+		known > prev.NextTimeline && prev.Epoch > 0 && v.Store.Rollback.At == 0 && !patroniLedLast(&v.Store) {
 		// A timeline ID that no epoch reserved comes from a remote cluster. IDs are not skipped again for every leader
 		// of a standby cluster, because a promotion probes the archive for each ID.
 		used = max(used, known+ForeignTimelines)
@@ -429,8 +429,8 @@ func newestMemberTimeline(v *View) (newest Timeline) {
 	for i := range v.Store.Cluster.Members {
 		newest = max(newest, v.Store.Cluster.Members[i].Timeline, v.Store.Cluster.Members[i].DownTimeline)
 	}
-	for i := range v.Probes.Answers {
-		newest = max(newest, v.Probes.Answers[i].Timeline)
+	for i := range v.Probes.Responses {
+		newest = max(newest, v.Probes.Responses[i].Timeline)
 	}
 	return newest
 }

@@ -67,7 +67,7 @@ func failsafeStale(v *View) bool {
 func (v *View) failsafeReady() bool {
 	c := &v.Store.Cluster
 	return v.Policy.FailsafeMode && c.FailsafeRev != 0 && c.Leader.Present &&
-		c.Leader.ModRevision == v.Own.Revision &&
+		c.Leader.ModRevision == v.LeaderLease.Revision &&
 		v.failsafeExcludes()
 }
 
@@ -94,7 +94,7 @@ func (v *View) promiseTargets() []FailsafeMember {
 
 // RoundInvalid returns the reason why a round in which all contacted members promised does not extend the leader lease,
 // or "" if it does. The check uses the set as it is, or may be, at the end of the round.
-func RoundMisses(v View, requested []FailsafeMember) string {
+func RoundInvalid(v View, requested []FailsafeMember) string {
 	if !v.failsafeExcludes() {
 		return "the failsafe list was removed while promises were being requested"
 	}
@@ -109,19 +109,19 @@ func RoundMisses(v View, requested []FailsafeMember) string {
 // reliesOnPromises reports whether promises extend the leader lease beyond its last proof, or may do so at any time.
 // The failsafe set must not change until the next proof, because members outside it have promised nothing.
 func (v *View) reliesOnPromises() bool {
-	return v.Failsafe.Asking || v.Failsafe.Unanswered ||
-		v.Own.Held() && v.Own.Promised > v.Own.Sent
+	return v.Failsafe.InFlight || v.Failsafe.FencerUnconfirmed ||
+		v.LeaderLease.Held() && v.LeaderLease.Promised > v.LeaderLease.Sent
 }
 
 // failsafeDue reports whether a failsafe round is due: the store has been unresponsive for longer than a renewal may
 // take, and the last round succeeded a third of the TTL ago or failed long enough ago to retry.
 func (v *View) failsafeDue() bool {
-	if !v.leads() || !v.failsafeReady() || v.Failsafe.Asking || v.Stopping {
+	if !v.leads() || !v.failsafeReady() || v.Failsafe.InFlight || v.Stopping {
 		return false
 	}
-	late := v.Own.TTL/3 + v.Own.TTL/12
-	return v.Now-v.Own.Sent > late && v.Now-v.Own.since() >= min(late, v.Own.TTL/3) &&
-		(v.Failsafe.DoneAt == 0 || v.Now-v.Failsafe.DoneAt >= v.Own.TTL/12)
+	late := v.LeaderLease.TTL/3 + v.LeaderLease.TTL/12
+	return v.Now-v.LeaderLease.Sent > late && v.Now-v.LeaderLease.since() >= min(late, v.LeaderLease.TTL/3) &&
+		(v.Failsafe.DoneAt == 0 || v.Now-v.Failsafe.DoneAt >= v.LeaderLease.TTL/12)
 }
 
 // MayPromise returns the reason why this member must refuse a failsafe promise to the named primary, or "" if it may
@@ -133,7 +133,7 @@ func MayPromise(v View, requester string) string {
 	switch {
 	case requester == v.Self.Name:
 		return "the request came from a member with the same name"
-	case v.Own.Held():
+	case v.LeaderLease.Held():
 		return "it holds the leader key"
 	case v.Racing:
 		return "its attempt to acquire the leader key has an unknown outcome"
@@ -141,7 +141,7 @@ func MayPromise(v View, requester string) string {
 		return "its fencer, which must persist the promise, is not responding"
 	case v.writable():
 		return "its server is a primary"
-	case v.Local.Freeze.Recorded || v.Local.Freeze.VoteSent || vote.Standing() && v.bound():
+	case v.Local.Freeze.Recorded || v.Local.Freeze.VoteSent || vote.Active() && v.bound():
 		return "it has frozen WAL reception or voted for a failover"
 	case v.Fresh() && c.Leader.Present && c.Leader.Name != requester:
 		return fmt.Sprintf("%s holds the leader key", c.Leader.Name)
@@ -177,8 +177,8 @@ func (v *View) promised() bool { return v.Fencer.PromiseUntil > v.Now }
 func requestPromises(v *View) Plan {
 	targets := v.promiseTargets()
 	p := problem(fmt.Sprintf("etcd has not responded for %s; failsafe mode is requesting promises from %d members "+
-		"not to acquire the leader key", ago(v.Now-v.Own.Sent), len(targets)),
-		"a response from a majority of etcd members", AskPromises{Members: targets}).wake(freezeWake)
+		"not to acquire the leader key", ago(v.Now-v.LeaderLease.Sent), len(targets)),
+		"a response from a majority of etcd members", RequestPromises{Members: targets}).wake(freezeWake)
 	if v.Failsafe.Refused != "" {
 		p.Reason += "; the last attempt failed: " + v.Failsafe.Refused
 	}

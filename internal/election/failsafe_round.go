@@ -11,7 +11,7 @@ type FailsafeRound struct {
 	// confirmed in the current epoch. InFlight is true while a round runs.
 	Members     []FailsafeMember
 	FailsafeRev int64
-	Asking      bool
+	InFlight    bool
 	// Unsettled lists the members of failsafe sets whose write has an unknown outcome. They must be contacted too,
 	// because a candidate may have read such a set.
 	Unsettled []FailsafeMember
@@ -24,7 +24,7 @@ type FailsafeRound struct {
 	Refused string
 	// FencerUnconfirmed is true if all members promised but the fencer did not acknowledge the resulting deadline. It
 	// may apply the deadline at any time, so the leader lease is treated as relying on those promises.
-	Unanswered bool
+	FencerUnconfirmed bool
 }
 
 // FailsafeRounds tracks a leader's failsafe rounds and its writes of the failsafe set. Last is incomplete; use Snapshot
@@ -41,10 +41,10 @@ type FailsafeRounds struct {
 
 // Snapshot returns the last round for use in a decision. The set is known only if this leader wrote or observed it in
 // its own epoch, during which no other member changes it.
-func (f *FailsafeRounds) Seen(own Own, c *Cluster) FailsafeRound {
+func (f *FailsafeRounds) Snapshot(own LeaderLease, c *Cluster) FailsafeRound {
 	r := FailsafeRound{
-		Asking: f.Last.Asking, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused,
-		Unanswered: own.Held() && f.unconfirmedAt > own.Sent,
+		InFlight: f.Last.InFlight, DoneAt: f.Last.DoneAt, Refused: f.Last.Refused,
+		FencerUnconfirmed: own.Held() && f.unconfirmedAt > own.Sent,
 	}
 	if !own.Held() || c.Revision < own.Revision {
 		return r
@@ -60,10 +60,10 @@ func (f *FailsafeRounds) Seen(own Own, c *Cluster) FailsafeRound {
 // false if promises have been requested since v was built, so either a round sees the write when it ends or the write
 // sees the round here. first is true if no other write with the same comparison can still arrive.
 func (f *FailsafeRounds) Write(v *View, members []FailsafeMember) (first, ok bool) {
-	if f.Last.Asking || f.Last.DoneAt != v.Failsafe.DoneAt {
+	if f.Last.InFlight || f.Last.DoneAt != v.Failsafe.DoneAt {
 		return false, false
 	}
-	own, over := v.Own.Revision, v.Store.Cluster.FailsafeRev
+	own, over := v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev
 	first = !f.written || f.own != own || f.over != over
 	if first {
 		f.Last.Unsettled, f.Last.Opening = nil, false
@@ -78,7 +78,7 @@ func (f *FailsafeRounds) Write(v *View, members []FailsafeMember) (first, ok boo
 func (f *FailsafeRounds) Unwritten() { f.written = false }
 
 // Begin notes the start of a round.
-func (f *FailsafeRounds) Begin() { f.Last.Asking = true }
+func (f *FailsafeRounds) Begin() { f.Last.InFlight = true }
 
 // Unconfirmed notes that all members promised in the round with the given start time, but the fencer did not
 // acknowledge the deadline.
@@ -86,12 +86,12 @@ func (f *FailsafeRounds) Unconfirmed(started Instant) { f.unconfirmedAt = starte
 
 // End records the result of the round. refused is empty if the round extends the leader lease.
 func (f *FailsafeRounds) End(refused string, now Instant) {
-	f.Last.Asking, f.Last.DoneAt, f.Last.Refused = false, now, refused
+	f.Last.InFlight, f.Last.DoneAt, f.Last.Refused = false, now, refused
 }
 
 // RoundTimeout returns the timeout of one round. Rounds repeat every third of the TTL, and must leave time for the
 // fencer to acknowledge the deadline.
-func RoundPatience(ttl time.Duration) time.Duration {
+func RoundTimeout(ttl time.Duration) time.Duration {
 	return max(min(ttl/6, 2*time.Second), 300*time.Millisecond)
 }
 
@@ -108,7 +108,7 @@ func PromisedUntil(c *Cluster, ttl time.Duration, given, lostAt Instant) Instant
 
 // promisesDue returns when the next failsafe round is due, unless the store responds first.
 func (v *View) promisesDue() Instant {
-	own := &v.Own
+	own := &v.LeaderLease
 	due := max(own.Sent+own.TTL*5/12+time.Millisecond, v.Failsafe.DoneAt+own.TTL/12)
 	if own.Promised > own.Sent {
 		due = max(due, own.Promised+own.TTL/3)

@@ -32,28 +32,28 @@ func TestPromisedUntil(t *testing.T) {
 func TestFailsafeRounds_UnsettledSetIsContacted(t *testing.T) {
 	var f FailsafeRounds
 	c := Cluster{Revision: 20, FailsafeRev: 5, Failsafe: []FailsafeMember{{Name: "a"}}}
-	v := View{Own: Own{Revision: 10, Sent: time.Second}, Store: Store{Cluster: c}}
+	v := View{LeaderLease: LeaderLease{Revision: 10, Sent: time.Second}, Store: Store{Cluster: c}}
 	if first, ok := f.Write(&v, []FailsafeMember{{Name: "a"}, {Name: "b"}}); !first || !ok {
 		t.Fatal("the first write is refused")
 	}
 	if first, ok := f.Write(&v, nil); first || !ok {
 		t.Fatal("a second write counts as the first, or is refused")
 	}
-	if r := f.Seen(v.Own, &c); len(r.Unsettled) != 2 || !r.Opening || len(r.Members) != 1 {
+	if r := f.Snapshot(v.LeaderLease, &c); len(r.Unsettled) != 2 || !r.Opening || len(r.Members) != 1 {
 		t.Errorf("with two writes in flight: %+v", r)
 	}
 	c.FailsafeRev = 6
-	if r := f.Seen(v.Own, &c); len(r.Unsettled) != 0 || r.Opening {
+	if r := f.Snapshot(v.LeaderLease, &c); len(r.Unsettled) != 0 || r.Opening {
 		t.Errorf("writes are still unsettled after the set changed: %+v", r)
 	}
-	if r := f.Seen(Own{}, &c); len(r.Members) != 0 {
+	if r := f.Snapshot(LeaderLease{}, &c); len(r.Members) != 0 {
 		t.Errorf("a member without the leader lease has a set: %+v", r)
 	}
 }
 
 func TestFailsafeRounds_NoWriteDuringRound(t *testing.T) {
 	var f FailsafeRounds
-	v := View{Own: Own{Revision: 10, Sent: 50}}
+	v := View{LeaderLease: LeaderLease{Revision: 10, Sent: 50}}
 	f.Begin()
 	if _, ok := f.Write(&v, nil); ok {
 		t.Error("a set is written while promises are being requested")
@@ -63,10 +63,10 @@ func TestFailsafeRounds_NoWriteDuringRound(t *testing.T) {
 	if _, ok := f.Write(&v, nil); ok {
 		t.Error("a set decided before the end of the round is written")
 	}
-	if r := f.Seen(v.Own, &Cluster{}); !r.Unanswered || r.DoneAt != 70 || r.Refused == "" {
+	if r := f.Snapshot(v.LeaderLease, &Cluster{}); !r.FencerUnconfirmed || r.DoneAt != 70 || r.Refused == "" {
 		t.Errorf("after the round: %+v", r)
 	}
-	if v.Own.Sent = 65; f.Seen(v.Own, &Cluster{}).Unanswered {
+	if v.LeaderLease.Sent = 65; f.Snapshot(v.LeaderLease, &Cluster{}).FencerUnconfirmed {
 		t.Error("the round is still unconfirmed after a later proof of ownership")
 	}
 	v.Failsafe.DoneAt = 70

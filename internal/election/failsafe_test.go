@@ -18,7 +18,7 @@ func TestMayPromise(t *testing.T) {
 		{"no leader", "a", expireLeader, ""},
 		{"another member is the leader", "c", func(*View) {}, "a holds the leader key"},
 		{"itself", "b", func(*View) {}, "same name"},
-		{"it is the leader", "a", func(v *View) { v.Own = Own{Revision: 95} }, "holds the leader key"},
+		{"it is the leader", "a", func(v *View) { v.LeaderLease = LeaderLease{Revision: 95} }, "holds the leader key"},
 		{"it has a race in progress (hazard 15)", "a", func(v *View) { v.Racing = true }, "outcome"},
 		{"its fencer is unresponsive", "a", func(v *View) { v.Fencer.Alive = false }, "fencer"},
 		{"its server is a primary", "a", func(v *View) { v.Local.Role = RolePrimary }, "primary"},
@@ -101,7 +101,7 @@ func TestRoundInvalid_UsesSetAtEndOfRound(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			v := cutOff()
 			tc.with(&v)
-			got := RoundMisses(v, contacted)
+			got := RoundInvalid(v, contacted)
 			if (got == "") != (tc.want == "") || !strings.Contains(got, tc.want) {
 				t.Errorf("got %q, want %q", got, tc.want)
 			}

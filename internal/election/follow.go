@@ -19,9 +19,9 @@ func (v *View) uncompared(m *Member) bool {
 // last ran as a primary, and its history has not been compared with the leader's. before is true if it already refused
 // them; only leading or following the leader ends that. Otherwise other standbys and external WAL receivers would have
 // to be rewound with it, or could not continue with the next leader's WAL.
-func KeepsOwnLog(v View, before bool) bool {
+func WithholdsWAL(v View, before bool) bool {
 	return v.Local.Data == DataCluster && (before || !v.Local.Signal) && v.diverged() == DivergenceUnknown &&
-		!v.Own.Held() && !v.Self.Tags.NoStream
+		!v.LeaderLease.Held() && !v.Self.Tags.NoStream
 }
 
 // source returns the upstream to stream from: the replicatefrom member if it is running and not on an older timeline
@@ -29,7 +29,7 @@ func KeepsOwnLog(v View, before bool) bool {
 // cluster (row H-183).
 func (v *View) source() (Source, bool) {
 	c := &v.Store.Cluster
-	if v.Policy.StandbyCluster && v.Own.Held() {
+	if v.Policy.StandbyCluster && v.LeaderLease.Held() {
 		return v.Policy.Remote, v.Policy.Remote.ConnURL != ""
 	}
 	if from := v.Self.Tags.ReplicateFrom; from != "" && from != v.Self.Name {
@@ -48,7 +48,7 @@ func (v *View) source() (Source, bool) {
 // MustUnfollowFirst reports whether a standby must disconnect from its old upstream before it checks that it can follow
 // the new one. The new leader may take seconds to promote. A former leader that restarts as a standby in that time
 // would send WAL that the new leader lacks, and this standby would have to be rewound too.
-func LetsGoFirst(v View, upstream string) bool {
+func MustUnfollowFirst(v View, upstream string) bool {
 	c, now := &v.Store.Cluster, v.Local.Upstream
 	return now != "" && now != upstream && c.Leader.Present && now != c.Leader.Name
 }
@@ -63,7 +63,7 @@ func TooEarlyToFollow(v View, upstream string, inRecovery Tristate, own, theirs 
 // then this member's upstream, provided that they follow the leader; otherwise it returns the leader (row H-100). It
 // also returns the leader after a failed or unusable clone.
 func (v *View) cloneSource() (*Member, bool) {
-	if v.Result(JobClone).Failures == 0 && !v.CopyWasUseless() {
+	if v.Result(JobClone).Failures == 0 && !v.CloneWasUnusable() {
 		if m := v.taggedSource(); m != nil {
 			return m, true
 		}
@@ -79,7 +79,7 @@ func (v *View) cloneSource() (*Member, bool) {
 
 // CloneWasUnusable reports whether a clone for the current leader succeeded and another one is needed without an
 // operator's request.
-func (v *View) CopyWasUseless() bool {
+func (v *View) CloneWasUnusable() bool {
 	last := v.Result(JobClone)
 	_, requested := v.command(CommandReinit)
 	return last.At != 0 && last.Err == "" && last.For == v.Store.Cluster.Leader.ModRevision && !requested

@@ -25,14 +25,14 @@ func TestWithholdsWAL_UntilHistoryIsCompared(t *testing.T) {
 			v.Store.Cluster, v.Local.Divergence, v.Local.DivergenceFor = led, DivergenceRewind, 9
 		}},
 		{name: "first clone", change: func(v *View) { v.Local.Data = DataEmpty }},
-		{name: "leader awaiting promotion", change: func(v *View) { v.Own = Own{Revision: 9} }, before: true},
+		{name: "leader awaiting promotion", change: func(v *View) { v.LeaderLease = LeaderLease{Revision: 9} }, before: true},
 		{name: "restores from the archive only", change: func(v *View) { v.Self.Tags.NoStream = true }},
 	} {
 		v := View{Local: Local{Data: DataCluster}}
 		if tc.change != nil {
 			tc.change(&v)
 		}
-		if got := KeepsOwnLog(v, tc.before); got != tc.want {
+		if got := WithholdsWAL(v, tc.before); got != tc.want {
 			t.Errorf("%s: %t, want %t", tc.name, got, tc.want)
 		}
 	}

@@ -63,7 +63,7 @@ func (v *View) free() bool { return !v.bound() && !v.boundToLeader() }
 // voteOutstanding reports whether this member has an active vote or a vote in flight.
 func (v *View) voteOutstanding() bool {
 	vote, ok := v.Store.Cluster.Vote(v.Self.Name)
-	return ok && vote.Standing() || v.Local.Freeze.VoteSent
+	return ok && vote.Active() || v.Local.Freeze.VoteSent
 }
 
 // frozen reports whether the freeze record is against the current leader epoch.
@@ -76,11 +76,13 @@ func (v *View) frozen() bool {
 func (v *View) frozenVoter() bool { return v.frozen() && v.mayVote() && v.standby() }
 
 // mayNotFollow reports whether this member is bound against the leader and its server is not a primary.
-func (v *View) mayNotFollow() bool { return !v.Own.Held() && v.boundToLeader() && !v.writable() }
+func (v *View) mayNotFollow() bool {
+	return !v.LeaderLease.Held() && v.boundToLeader() && !v.writable()
+}
 
 // mayVote reports whether a quorum failover may end the current leader epoch and the local data ID is a voter.
 func (v *View) mayVote() bool {
-	if v.Policy.Pause || v.Policy.Sync.TimeOnly || v.Local.Data != DataCluster || v.Own.Held() {
+	if v.Policy.Pause || v.Policy.Sync.TimeOnly || v.Local.Data != DataCluster || v.LeaderLease.Held() {
 		return false
 	}
 	e, ok := v.votingQuorumConfig()
@@ -108,10 +110,10 @@ func thawReason(v *View) string {
 // backOff returns how long this member must wait before it freezes again.
 func backOff(v *View) time.Duration {
 	f := v.Local.Freeze
-	if f.Fruitless == 0 {
+	if f.Abandoned == 0 {
 		return 0
 	}
-	wait := max(v.Policy.Sync.Silence, 100*time.Millisecond) << min(f.Fruitless, 9)
+	wait := max(v.Policy.Sync.FailoverTimeout, 100*time.Millisecond) << min(f.Abandoned, 9)
 	return max(0, f.LastThaw+min(wait, maxBackOff)-v.Now)
 }
 
@@ -129,9 +131,9 @@ func quorumLostLeader(v *View) bool {
 	}
 	others := false
 	leader := v.Store.Cluster.LeaderEpoch.Holder
-	for _, p := range v.Probes.Answers {
+	for _, p := range v.Probes.Responses {
 		m, _ := v.Store.Cluster.Member(p.Name)
-		if !p.Answered || p.Name == v.Self.Name || p.Name == leader || !m.IsPgha() {
+		if !p.Responded || p.Name == v.Self.Name || p.Name == leader || !m.IsPgha() {
 			continue
 		}
 		if p.Lost == v.Store.Cluster.LeaderEpoch.ModRevision {
@@ -239,11 +241,11 @@ func betterVoter(v *View) string {
 }
 
 // quorumFailover returns the transaction that ends the current leader epoch by votes.
-func quorumFailover(v *View, votes []Vote) TakeOver {
+func quorumFailover(v *View, votes []Vote) QuorumFailover {
 	leaderEpoch := nextLeaderEpoch(v)
 	// The new timeline branches off at the position in this member's vote.
 	leaderEpoch.ParentTimeline, leaderEpoch.LSN = v.Local.Freeze.Timeline, v.Local.Freeze.LSN
-	return TakeOver{LeaderEpoch: leaderEpoch, Over: v.Store.Cluster.Leader.ModRevision, Votes: votes, Sync: *inheritedSync(v, votes)}
+	return QuorumFailover{LeaderEpoch: leaderEpoch, Over: v.Store.Cluster.Leader.ModRevision, Votes: votes, Sync: *inheritedSync(v, votes)}
 }
 
 // ownVoteRevision returns the revision of this member's vote key, or zero if it is absent.

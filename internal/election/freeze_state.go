@@ -19,7 +19,7 @@ type Freeze struct {
 	// Since is the start of the freeze. Abandoned counts consecutive freezes that did not lead to a failover, and
 	// LastThaw is when the last of them ended.
 	Since     Instant
-	Fruitless int
+	Abandoned int
 	LastThaw  Instant
 	// RestoreOff keeps archive recovery off until this member streams from the new leader (hazard 17).
 	RestoreOff bool
@@ -27,10 +27,10 @@ type Freeze struct {
 
 // RecoveredFreeze returns the state of a freeze recorded by an earlier agent process. That process may have voted, so
 // the vote is assumed to have been sent.
-func FoundFrozen(epoch uint64, leaderRevision int64, since Instant, abandoned int) Freeze {
+func RecoveredFreeze(epoch uint64, leaderRevision int64, since Instant, abandoned int) Freeze {
 	return Freeze{
 		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, VoteSent: true, RestoreOff: true, Since: since,
-		Fruitless: abandoned,
+		Abandoned: abandoned,
 	}
 }
 
@@ -39,7 +39,7 @@ func FoundFrozen(epoch uint64, leaderRevision int64, since Instant, abandoned in
 func (f *Freeze) Record(epoch uint64, leaderRevision int64, now Instant) {
 	next := Freeze{
 		Recorded: true, Epoch: epoch, LeaderRevision: leaderRevision, RestoreOff: true, Since: now,
-		Fruitless: f.Fruitless, LastThaw: f.LastThaw, Votes: f.Votes,
+		Abandoned: f.Abandoned, LastThaw: f.LastThaw, Votes: f.Votes,
 	}
 	if f.Recorded && f.LeaderRevision == leaderRevision {
 		next.Since, next.VoteSent = f.Since, f.VoteSent
@@ -72,7 +72,7 @@ func (f *Freeze) Thaw(now Instant) bool {
 	if !f.Recorded || f.VoteSent {
 		return false
 	}
-	*f = Freeze{Fruitless: f.Fruitless + 1, LastThaw: now, Votes: f.Votes}
+	*f = Freeze{Abandoned: f.Abandoned + 1, LastThaw: now, Votes: f.Votes}
 	return true
 }
 
@@ -96,5 +96,5 @@ func MayRestore(v *View) bool {
 
 // LeadsRunning reports whether this member holds the leader lease and its server is running as the primary.
 func LeadsRunning(v *View) bool {
-	return v.Own.Held() && v.Local.Server == ServerRunning && v.Local.Role == RolePrimary
+	return v.LeaderLease.Held() && v.Local.Server == ServerRunning && v.Local.Role == RolePrimary
 }

@@ -23,13 +23,13 @@ func TestFreeze_EndsOnlyWithoutVoteInFlight(t *testing.T) {
 	if f.VotesEnded(first); !f.VoteSent {
 		t.Error("withdrawing one vote also cleared the next")
 	}
-	if f.VotesEnded(f.Votes); !f.Thaw(13) || f.Recorded || f.Fruitless != 1 || f.LastThaw != 13 {
+	if f.VotesEnded(f.Votes); !f.Thaw(13) || f.Recorded || f.Abandoned != 1 || f.LastThaw != 13 {
 		t.Errorf("the member does not thaw although no vote is left: %+v", f)
 	}
 }
 
 func TestFreeze_ReleasedByNewLeaderKey(t *testing.T) {
-	f := FoundFrozen(3, 7, 10, 2)
+	f := RecoveredFreeze(3, 7, 10, 2)
 	if !f.VoteSent || f.Thaw(11) {
 		t.Error("a recovered freeze must assume that a vote was sent")
 	}

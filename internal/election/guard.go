@@ -12,7 +12,7 @@ import (
 // the fencer's deadline still applies.
 func guarded(v *View, p Plan) Plan {
 	if why := violation(v, p); why != "" {
-		return Plan{Rule: ruleRefused, Trouble: true, Reason: fmt.Sprintf("safety check rejected the plan of rule %s (please report this bug): %s", p.Rule, why)}
+		return Plan{Rule: ruleRefused, Problem: true, Reason: fmt.Sprintf("safety check rejected the plan of rule %s (please report this bug): %s", p.Rule, why)}
 	}
 	return p
 }
@@ -59,7 +59,7 @@ func actionViolation(v *View, a Action) string {
 		if a.Candidate == "" || a.Candidate == v.Self.Name {
 			return "refusing to hand over: the candidate is empty or is this member"
 		}
-	case StepDown, LeadOn:
+	case StepDown, StayPrimary:
 		return stepDownViolation(v, a)
 	case StopServer:
 		return stopViolation(v, a)
@@ -67,20 +67,20 @@ func actionViolation(v *View, a Action) string {
 		return releaseViolation(v, a)
 	case AcquireLeader:
 		return acquireViolation(v)
-	case PutBack:
+	case RestoreLeaderKey:
 		return restoreKeyViolation(v, a)
 	case AdoptHandOver:
 		if l := v.Store.Cluster.Leader; !l.Present || v.Lease == 0 || l.Lease != v.Lease || l.ModRevision != a.Revision {
 			return "refusing to adopt the leader key: it is not attached to this agent's lease"
 		}
-	case DeleteStrayKey:
+	case DeleteUnleasedKey:
 		if l := v.Store.Cluster.Leader; l.Lease != 0 || l.ModRevision != a.Revision {
 			return "refusing to delete the leader key: a member may hold it"
 		}
 	case WriteInitialize:
 		return adoptionViolation(v)
 	case WriteFailsafe:
-		if v.Own.Promised > v.Own.Sent || v.Failsafe.Asking || v.Failsafe.Unanswered {
+		if v.LeaderLease.Promised > v.LeaderLease.Sent || v.Failsafe.InFlight || v.Failsafe.FencerUnconfirmed {
 			return "refusing to change the failsafe set: the leader lease relies on the promises of its members"
 		}
 	case Clone:
@@ -125,7 +125,7 @@ func bootstrapViolation(v *View) string {
 }
 
 // ReadOnlyStandby reports whether the server is a running standby in a standby cluster and is not being promoted.
-func OnlyReads(v View) bool { return readOnlyStandby(&v) }
+func ReadOnlyStandby(v View) bool { return readOnlyStandby(&v) }
 
 func readOnlyStandby(v *View) bool {
 	return v.Policy.StandbyCluster && v.Local.Server == ServerRunning && v.Local.Role == RoleStandby && !v.Fencer.Promoted
@@ -133,11 +133,11 @@ func readOnlyStandby(v *View) bool {
 
 // adoptionViolation checks the creation of a cluster from existing data.
 func adoptionViolation(v *View) string {
-	if r := &v.Local.Remote; v.Policy.StandbyCluster && v.Own.Revision == 0 &&
-		(r.At == 0 || r.Parted || r.Behind != 0 || v.Now-r.At > time.Minute) {
+	if r := &v.Local.Remote; v.Policy.StandbyCluster && v.LeaderLease.Revision == 0 &&
+		(r.At == 0 || r.Diverged || r.Behind != 0 || v.Now-r.At > time.Minute) {
 		return "refusing to form a standby cluster: the data has not been compared with the remote cluster"
 	}
-	if v.Policy.StandbyCluster && v.Own.Revision == 0 &&
+	if v.Policy.StandbyCluster && v.LeaderLease.Revision == 0 &&
 		slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool {
 			return m.Name != v.Self.Name && slices.Contains([]string{"primary", "promoted", "demoted"}, m.Role)
 		}) {
@@ -163,10 +163,10 @@ func syncViolation(v *View, a Action) string {
 	case SetSync:
 		return settingViolation(v, a.Setting)
 	case DeleteSync:
-		if v.Own.Revision == 0 || v.Policy.Sync.Mode != SyncOff {
+		if v.LeaderLease.Revision == 0 || v.Policy.Sync.Mode != SyncOff {
 			return "refusing to delete the sync key: synchronous mode is on, or this member is not the leader"
 		}
-	case TakeOver:
+	case QuorumFailover:
 		return quorumFailoverViolation(v, a)
 	case AcquireLeader:
 		return acquireSyncViolation(v, a)
@@ -179,7 +179,7 @@ func syncViolation(v *View, a Action) string {
 	case HandOver:
 		return handOverSyncViolation(v, a)
 	case FreezeServer:
-		if v.Own.Revision != 0 || v.Local.Role == RolePrimary {
+		if v.LeaderLease.Revision != 0 || v.Local.Role == RolePrimary {
 			return "refusing to freeze a leader or a primary"
 		}
 	case CastVote:
@@ -207,12 +207,12 @@ func syncViolation(v *View, a Action) string {
 // margin and a live fencer.
 func writableViolation(v *View) string {
 	switch {
-	case v.Own.Revision == 0:
+	case v.LeaderLease.Revision == 0:
 		return "refusing to make the server writable: this member has no leader lease"
-	case v.Store.Cluster.Leader.Present && v.Store.Cluster.Revision > v.Own.Revision &&
-		v.Store.Cluster.Leader.ModRevision != v.Own.Revision:
+	case v.Store.Cluster.Leader.Present && v.Store.Cluster.Revision > v.LeaderLease.Revision &&
+		v.Store.Cluster.Leader.ModRevision != v.LeaderLease.Revision:
 		return "refusing to make the server writable: another member holds the leader key"
-	case max(v.Own.Sent, v.Own.Promised)+v.Own.TTL-v.Now <= 2*guardMargin(v):
+	case max(v.LeaderLease.Sent, v.LeaderLease.Promised)+v.LeaderLease.TTL-v.Now <= 2*guardMargin(v):
 		return "refusing to make the server writable: the lease is within its safety margin"
 	case !v.Fencer.Alive:
 		return "refusing to make the server writable: the fencer is not responding"
@@ -228,7 +228,7 @@ func writableViolation(v *View) string {
 func stopViolation(v *View, a StopServer) string {
 	f := v.Store.Cluster.Failover
 	switch {
-	case v.Own.Revision == 0 || v.Stopping || v.Local.Server != ServerSilent ||
+	case v.LeaderLease.Revision == 0 || v.Stopping || v.Local.Server != ServerUnresponsive ||
 		v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
 		return ""
 	case f.Candidate == "" || f.Candidate == v.Self.Name:
@@ -243,7 +243,7 @@ func stopViolation(v *View, a StopServer) string {
 
 // guardMargin returns the configured margin, raised to the floor for the granted TTL.
 func guardMargin(v *View) time.Duration {
-	return max(v.Policy.Margin, v.Own.TTL/8+300*time.Millisecond)
+	return max(v.Policy.Margin, v.LeaderLease.TTL/8+300*time.Millisecond)
 }
 
 func acquireViolation(v *View) string {
@@ -251,14 +251,14 @@ func acquireViolation(v *View) string {
 	switch {
 	case v.Store.Cluster.Leader.Present:
 		return "refusing to acquire the leader key: it still exists"
-	case v.Own.Revision != 0 && v.Store.Cluster.LeaderEpoch.ModRevision > v.Own.Revision &&
+	case v.LeaderLease.Revision != 0 && v.Store.Cluster.LeaderEpoch.ModRevision > v.LeaderLease.Revision &&
 		v.Store.Cluster.LeaderEpoch.Holder != v.Self.Name:
 		return "refusing to recreate the leader key: another member has held it since"
-	case v.Own.Held() &&
-		v.Now < max(v.Own.Sent, v.Own.Promised)+v.Own.TTL-2*guardMargin(v):
+	case v.LeaderLease.Held() &&
+		v.Now < max(v.LeaderLease.Sent, v.LeaderLease.Promised)+v.LeaderLease.TTL-2*guardMargin(v):
 		return "" // this member's key was deleted while its lease is valid
-	case v.Store.Back.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) &&
-		v.Now-v.Store.Back.At < max(v.Policy.TTL, v.Store.Back.LeaderEpoch.TTL)+v.Policy.Margin:
+	case v.Store.Rollback.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) &&
+		v.Now-v.Store.Rollback.At < max(v.Policy.TTL, v.Store.Rollback.LeaderEpoch.TTL)+v.Policy.Margin:
 		return "refusing to acquire the leader key: etcd was rolled back and its lease information is unreliable"
 	case vacancy.Since != 0 && v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
 		return ""
@@ -267,7 +267,7 @@ func acquireViolation(v *View) string {
 	case v.Store.Cluster.Release.LeaderRevision != 0 && v.Store.Cluster.Release.LeaderRevision >= vacancy.Revision &&
 		v.Store.Cluster.Release.ModRevision > v.Store.Cluster.LeaderEpoch.ModRevision:
 		return ""
-	case vacancy.Lease != 0 && vacancy.LeaseGone == Yes:
+	case vacancy.Lease != 0 && vacancy.LeaseExpired == Yes:
 		return ""
 	case vacancy.Patroni != "" && vacancy.Revision > v.Store.Cluster.LeaderEpoch.ModRevision &&
 		v.Probes.StartedAt >= vacancy.Since && unconfirmedPatronis(v) == 0:
@@ -318,10 +318,10 @@ func unconfirmedPatronis(v *View) (n int) {
 		}
 	}
 	for _, name := range names {
-		a, ok := v.Probes.Answer(name)
+		a, ok := v.Probes.Response(name)
 		requested := v.Store.Cluster.Failover.Leader == v.Store.Vacancy.Patroni &&
 			v.Store.Cluster.Status.Optime <= v.Local.LSN
-		if !ok || a.Role != RoleStandby || !a.Answered && !requested {
+		if !ok || a.Role != RoleStandby || !a.Responded && !requested {
 			n++
 		}
 	}
@@ -334,7 +334,7 @@ func destroyViolation(v *View, source string) string {
 	c := &v.Store.Cluster
 	leader, ok := c.Member(c.Leader.Name)
 	switch {
-	case v.Own.Held():
+	case v.LeaderLease.Held():
 		return "refusing to overwrite data: this member holds the leader key"
 	case !c.Leader.Present || c.Leader.Name == v.Self.Name || !ok:
 		return "refusing to overwrite data: no other member is known to be the leader"
@@ -342,7 +342,7 @@ func destroyViolation(v *View, source string) string {
 		return "refusing to overwrite data: the leader is not running"
 	case source == "" || source == v.Self.Name:
 		return "refusing to overwrite data: the source is not another member"
-	case v.Local.Data == DataCluster && v.Local.Divergence == DivergenceWrongOwner &&
+	case v.Local.Data == DataCluster && v.Local.Divergence == DivergenceOtherSystem &&
 		v.Local.DivergenceFor == c.Leader.ModRevision:
 		return "refusing to overwrite data: the source has a different system identifier"
 	case v.Local.Role == RolePrimary && v.Local.Server == ServerRunning:
@@ -356,7 +356,7 @@ func destroyViolation(v *View, source string) string {
 }
 
 func rewindViolation(v *View, a Rewind) string {
-	if a.Source == RemoteCluster && v.Own.Revision != 0 {
+	if a.Source == RemoteCluster && v.LeaderLease.Revision != 0 {
 		return remoteViolation(v, a.ConnURL, DivergenceRewind)
 	}
 	if w := destroyViolation(v, a.Source); w != "" {
@@ -370,7 +370,7 @@ func rewindViolation(v *View, a Rewind) string {
 
 func cloneViolation(v *View, a Clone) string {
 	if a.Source == "" {
-		if v.Own.Held() || v.Store.Cluster.Leader.Present || v.Local.Server != ServerDown ||
+		if v.LeaderLease.Held() || v.Store.Cluster.Leader.Present || v.Local.Server != ServerDown ||
 			v.Local.Data != DataEmpty && v.Local.Data != DataPartial {
 			return "refusing to restore a backup: there is a leader, or the data directory is in use"
 		}

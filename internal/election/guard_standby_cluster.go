@@ -10,11 +10,11 @@ func stepDownViolation(v *View, a Action) string {
 	l := &v.Local
 	switch a := a.(type) {
 	case StepDown:
-		if !v.Policy.StandbyCluster || a.To != v.Policy.Remote || v.Own.Revision == 0 {
+		if !v.Policy.StandbyCluster || a.To != v.Policy.Remote || v.LeaderLease.Revision == 0 {
 			return "refusing to step down: the target is not the configured remote cluster, or this member is not " +
 				"the leader"
 		}
-	case LeadOn:
+	case StayPrimary:
 		if l.Server == ServerDown && l.Signal || l.Server != ServerDown && l.Role != RolePrimary {
 			return "refusing to remove standby_cluster: the server is not a primary"
 		}
@@ -30,8 +30,8 @@ func formerPrimaryViolation(v *View, a Action) string {
 	_, requested := v.command(CommandReinit)
 	switch a.(type) {
 	case StartStandby, Rewind, Clone:
-		confirmed := l.Remote.At != 0 && !l.Remote.Parted
-		if v.Policy.StandbyCluster && v.Own.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown &&
+		confirmed := l.Remote.At != 0 && !l.Remote.Diverged
+		if v.Policy.StandbyCluster && v.LeaderLease.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown &&
 			!l.Signal && !requested && !confirmed && !v.lossAccepted() {
 			return "refusing to discard a former primary's data: the remote cluster may lack some of it"
 		}
@@ -48,7 +48,7 @@ func remoteViolation(v *View, connURL string, found ...Divergence) string {
 	switch {
 	case !v.Policy.StandbyCluster || connURL == "" || connURL != v.Policy.Remote.ConnURL:
 		return "refusing to overwrite data: this member holds the leader key"
-	case l.Data != DataCluster || !slices.Contains(found, l.Divergence) || l.DivergenceFor != v.Own.Revision:
+	case l.Data != DataCluster || !slices.Contains(found, l.Divergence) || l.DivergenceFor != v.LeaderLease.Revision:
 		return "refusing to overwrite data: it is not known to have diverged from the remote cluster"
 	case len(others) > 0 && !slices.ContainsFunc(others, func(m Member) bool { return m.State == StateRunning }):
 		return "refusing to overwrite data: no other member is running with data"

@@ -108,7 +108,7 @@ func sameKey(s, have SyncState) bool {
 func writeSyncViolation(v *View, s SyncState) string {
 	next, have := openSets(s), v.Store.Cluster.Sync
 	switch {
-	case v.Own.Revision == 0:
+	case v.LeaderLease.Revision == 0:
 		return "refusing to write the sync key: this member is not the leader"
 	case s.Leader != v.Self.Name:
 		return "refusing to write the sync key: it names another member as the leader"
@@ -128,7 +128,7 @@ func writeSyncViolation(v *View, s SyncState) string {
 	if before := openSets(have); own && !fewer && len(before) > 0 && includes(before, next) {
 		return "" // only adds requirements
 	}
-	if !now.Known || now.Foreign || !now.InForce || now.Barrier == 0 {
+	if !now.Known || now.Foreign || !now.Applied || now.Barrier == 0 {
 		return "refusing to publish a single set: its setting is not proven to be in effect"
 	}
 	for _, set := range next {
@@ -145,7 +145,7 @@ func missesBarrier(v *View, set VoterSet) bool {
 	for _, voter := range set.Voters {
 		have := false
 		for _, w := range v.Local.Walsenders {
-			other := v.Local.Sync.Copies != nil && voter.Data != "" && !slices.Contains(v.Local.Sync.Copies, voter)
+			other := v.Local.Sync.DataIDs != nil && voter.Data != "" && !slices.Contains(v.Local.Sync.DataIDs, voter)
 			have = have || !other && w.Name == voter.Name && w.State == "streaming" && w.LSN >= v.Local.Sync.Barrier
 		}
 		if !have {
@@ -160,7 +160,7 @@ func missesBarrier(v *View, set VoterSet) bool {
 func settingViolation(v *View, s SyncSetting) string {
 	have := v.Store.Cluster.Sync
 	switch {
-	case v.Own.Revision == 0 && v.Local.Role == RoleStandby && s.Wait > 0:
+	case v.LeaderLease.Revision == 0 && v.Local.Role == RoleStandby && s.Wait > 0:
 		// The setting has no effect on a standby. It is checked again at promotion.
 	case have.Active() && have.Leader != v.Self.Name:
 		return "refusing to change synchronous_standby_names: the quorum configuration belongs to another leader"
@@ -175,11 +175,11 @@ func settingViolation(v *View, s SyncSetting) string {
 	return ""
 }
 
-func quorumFailoverViolation(v *View, t TakeOver) string {
+func quorumFailoverViolation(v *View, t QuorumFailover) string {
 	c := &v.Store.Cluster
 	old := c.Sync.QuorumConfig
 	switch {
-	case v.Own.Revision != 0:
+	case v.LeaderLease.Revision != 0:
 		return "refusing quorum failover: this member already has a leader lease"
 	case v.Lease == 0:
 		return "refusing quorum failover: this member has no lease"
@@ -291,11 +291,11 @@ func inheritedBy(next []VoterSet, old VoterSet, v *View, votes []Vote) bool {
 func acquireSyncViolation(v *View, a AcquireLeader) string {
 	c := &v.Store.Cluster
 	s, rel := c.Sync, c.Release
-	down := rel.LeaderRevision != 0 && rel.ModRevision > c.LeaderEpoch.ModRevision && v.Store.Back.At == 0 // the leader that received the promise released its key
-	if v.Fencer.PromiseUntil > v.Now && v.Own.Revision == 0 && !down {
+	down := rel.LeaderRevision != 0 && rel.ModRevision > c.LeaderEpoch.ModRevision && v.Store.Rollback.At == 0 // the leader that received the promise released its key
+	if v.Fencer.PromiseUntil > v.Now && v.LeaderLease.Revision == 0 && !down {
 		return "refusing to acquire the leader key: a failsafe promise is still in effect"
 	}
-	if s.Leader == "" || v.Own.Revision != 0 {
+	if s.Leader == "" || v.LeaderLease.Revision != 0 {
 		return ""
 	}
 	ledLast := s.Leader == v.Self.Name &&
@@ -373,7 +373,7 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 	if v.Local.Freeze.Recorded {
 		against = max(against, v.Local.Freeze.LeaderRevision)
 	}
-	free := v.Own.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows no upstream in either case
+	free := v.LeaderLease.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows no upstream in either case
 	if w.LeaderRevision == 0 && !free && against >= c.LeaderEpoch.ModRevision &&
 		(!c.Leader.Present || c.Leader.ModRevision == against) {
 		return "refusing to withdraw the vote without checking that its leader still leads"
@@ -384,11 +384,11 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 func promoteViolation(v *View, s SyncSetting) string {
 	have, leaderEpoch := v.Store.Cluster.Sync, v.Store.Cluster.LeaderEpoch
 	if v.Local.Server == ServerRunning && leaderEpoch.Holder == v.Self.Name &&
-		leaderEpoch.ModRevision == v.Own.Revision && leaderEpoch.NextTimeline <= v.Local.Timeline &&
+		leaderEpoch.ModRevision == v.LeaderLease.Revision && leaderEpoch.NextTimeline <= v.Local.Timeline &&
 		v.Local.Timeline > 0 {
 		return "refusing to promote: the new timeline is not reserved"
 	}
-	if v.Store.Cluster.Revision < v.Own.Revision && (v.Policy.Sync.Mode != SyncOff || have.Active()) &&
+	if v.Store.Cluster.Revision < v.LeaderLease.Revision && (v.Policy.Sync.Mode != SyncOff || have.Active()) &&
 		v.Local.Server == ServerRunning && v.Local.Role == RoleStandby {
 		return "refusing to promote: the quorum configuration of this leader lease has not been read yet"
 	}

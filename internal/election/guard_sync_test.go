@@ -37,16 +37,16 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"a set before its barrier (B3)", syncLeader, one(setOf(1, "b", "c")), func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }, nil, "miss"},
 		{"a set whose barrier was read with other data IDs (hazard 9)", syncLeader, one(setOf(1, "b", "c")), func(v *View) {
 			publish(v, syncOf())
-			v.Local.Sync.Copies = []Voter{{"b", "old"}, {"c", "old"}}
+			v.Local.Sync.DataIDs = []Voter{{"b", "old"}, {"c", "old"}}
 		}, nil, "miss"},
-		{"a set whose setting is not proven", syncLeader, one(setOf(1, "b", "c")), func(v *View) { publish(v, syncOf()); v.Local.Sync.InForce = false }, nil, "not proven"},
+		{"a set whose setting is not proven", syncLeader, one(setOf(1, "b", "c")), func(v *View) { publish(v, syncOf()); v.Local.Sync.Applied = false }, nil, "not proven"},
 		{"a set replaced in one step (B14)", syncLeader, one(setOf(1, "b", "c"), setOf(1, "b")), same, one(setOf(1, "b")), "miss"},
 		{"fewer votes than the setting needs (B20)", syncLeader, one(setOf(1, "b", "c")), same, one(inheriting(1, "b", "c")), "miss"},
 		{"fewer votes than Patroni required, before the barrier", syncLeader, WriteSync{State: SyncState{Leader: "a", Quorum: 1, Standbys: []string{"b", "c"}}}, func(v *View) {
 			publish(v, SyncState{Leader: "a", Quorum: 2, Standbys: []string{"b", "c"}})
 			v.Local.Sync.Barrier = 101
 		}, nil, "miss"},
-		{"a set written by a non-leader", syncLeader, one(), func(v *View) { v.Own = Own{} }, nil, "not the leader"},
+		{"a set written by a non-leader", syncLeader, one(), func(v *View) { v.LeaderLease = LeaderLease{} }, nil, "not the leader"},
 		{"a set that names another leader", syncLeader, one(), func(v *View) { v.Self.Name = "b" }, nil, "names another member"},
 		{"a set for another data ID", syncLeader, one(), func(v *View) { v.Local.DataID = "fresh" }, nil, "data ID"},
 		{"Patroni's fields describe one of two sets", syncLeader, one(setOf(1, "b", "c"), setOf(1, "b")), same, WriteSync{State: SyncState{
@@ -73,23 +73,23 @@ func TestGuard_RejectsLossOfCommits(t *testing.T) {
 		{"failover against a Patroni leader", winner, over, func(v *View) { v.Store.Cluster.LeaderEpoch.ModRevision = 20 }, nil, "has succeeded"},
 		{"failover after Patroni wrote the sync key (hazard 18)", winner, over, func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil }, nil, "no quorum configuration"},
 		{"failover by a member that is not proven frozen", winner, over, func(v *View) { v.Local.Freeze.Proven = false }, nil, "is not frozen"},
-		{"failover by the leader", winner, over, func(v *View) { v.Own = Own{Revision: 95} }, nil, "already has a leader lease"},
+		{"failover by the leader", winner, over, func(v *View) { v.LeaderLease = LeaderLease{Revision: 95} }, nil, "already has a leader lease"},
 		{"failover without a lease", winner, over, func(v *View) { v.Lease = 0 }, nil, "has no lease"},
 		{"failover with a vote from an abandoned timeline", winner, over, func(v *View) {
 			v.Store.Cluster.LeaderEpoch.ParentTimeline, v.Store.Cluster.LeaderEpoch.NextTimeline = 0, 2
 		}, nil, "abandoned timeline"},
 		{"failover that drops the old quorums (B3)", winner, over, same, func() Action {
-			o := over.(TakeOver)
+			o := over.(QuorumFailover)
 			o.Sync = SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{setOf(1, "a", "c")}}}
 			return o
 		}(), "drops the old quorums"},
 		{"failover whose inherited quorum can miss the winner's WAL", winner, over, same, func() Action {
-			o := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90))[0].(TakeOver)
+			o := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90))[0].(QuorumFailover)
 			o.Sync.QuorumConfig.Sets[0].Quorum = 1
 			return o
 		}(), "drops the old quorums"},
 		{"failover that lists standbys in Patroni's fields", winner, over, same, func() Action {
-			o := over.(TakeOver)
+			o := over.(QuorumFailover)
 			o.Sync.Standbys = []string{"c"}
 			return o
 		}(), "lists standbys"},

@@ -38,7 +38,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 	slotted := func() View {
 		v := healthyLeader()
 		setMember(&v, "c", func(m *Member) { m.Tags.NoStream = true })
-		v.Local.Slots, v.Local.SlotsMade = append(v.Local.Slots, physical("backup")), []string{"backup"}
+		v.Local.Slots, v.Local.SlotsCreated = append(v.Local.Slots, physical("backup")), []string{"backup"}
 		return v
 	}
 	drop := SetSlots{SlotChanges{Drop: []string{"backup", "c"}}}
@@ -50,12 +50,12 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		mutate func(*View)
 		want   string
 	}{
-		{"promotion without a leader lease", promotable, Promote{}, func(v *View) { v.Own = Own{} }, "no leader lease"},
+		{"promotion without a leader lease", promotable, Promote{}, func(v *View) { v.LeaderLease = LeaderLease{} }, "no leader lease"},
 		{"promotion while another holds the key", promotable, Promote{}, otherLeader, "another member holds"},
-		{"promotion within the margin", promotable, Promote{}, func(v *View) { v.Now = v.Own.DemoteAt(testMargin) }, "safety margin"},
+		{"promotion within the margin", promotable, Promote{}, func(v *View) { v.Now = v.LeaderLease.DemoteAt(testMargin) }, "safety margin"},
 		{"promotion with a zero margin", promotable, Promote{}, func(v *View) {
 			v.Policy.Margin = 0
-			v.Now = v.Own.Sent + v.Own.TTL - time.Second
+			v.Now = v.LeaderLease.Sent + v.LeaderLease.TTL - time.Second
 		}, "safety margin"},
 		{"promotion without a fencer", promotable, Promote{}, func(v *View) { v.Fencer.Alive = false }, "fencer"},
 		{"promotion to an unreserved timeline", promotable, Promote{}, func(v *View) { v.Local.Timeline = 2 }, "not reserved"},
@@ -66,8 +66,8 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"step-down without a remote cluster", func() View { v := healthyLeader(); standbyCluster(&v); return v }, StepDown{To: remoteSource}, func(v *View) {
 			v.Policy.StandbyCluster = false
 		}, "not the configured remote cluster"},
-		{"start of a former primary's data as a standby", returningCompared, StartStandby{}, func(v *View) { v.Local.Remote.Parted = true }, "former primary"},
-		{"removal of standby_cluster by a standby", steppingDown, LeadOn{}, func(v *View) { v.Local.Signal = true }, "remove standby_cluster"},
+		{"start of a former primary's data as a standby", returningCompared, StartStandby{}, func(v *View) { v.Local.Remote.Diverged = true }, "former primary"},
+		{"removal of standby_cluster by a standby", steppingDown, StayPrimary{}, func(v *View) { v.Local.Signal = true }, "remove standby_cluster"},
 		{
 			"rewind of a standby leader that has not diverged", func() View { v := standbyLeader(); divergeFromRemote(&v, DivergenceRewind); return v },
 			Rewind{Source: remoteSource.Name, ConnURL: remoteSource.ConnURL},
@@ -91,14 +91,14 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"an empty cluster instead of a standby cluster", emptyStore, Bootstrap{}, standbyCluster, "does not match"},
 		{"dropping the leader lease of a standby that is being promoted", standbyLeader, ForgetLeader{}, func(v *View) { v.Fencer.Promoted = true }, "not proven down"},
 		{"promotion with a different system identifier", promotable, Promote{}, func(v *View) { v.Local.SystemID = "7999" }, "system identifier"},
-		{"start of a primary without a leader lease", downLeader, StartPrimary{}, func(v *View) { v.Own = Own{} }, "no leader lease"},
-		{"start of a primary within the margin", downLeader, StartPrimary{}, func(v *View) { v.Own.Sent = 0 }, "safety margin"},
-		{"restart of a primary without a leader lease", healthyLeader, RestartServer{}, func(v *View) { v.Own = Own{} }, "no leader lease"},
-		{"handover without a leader lease", healthyLeader, HandOver{Candidate: "b"}, func(v *View) { v.Own = Own{} }, "no leader lease"},
+		{"start of a primary without a leader lease", downLeader, StartPrimary{}, func(v *View) { v.LeaderLease = LeaderLease{} }, "no leader lease"},
+		{"start of a primary within the margin", downLeader, StartPrimary{}, func(v *View) { v.LeaderLease.Sent = 0 }, "safety margin"},
+		{"restart of a primary without a leader lease", healthyLeader, RestartServer{}, func(v *View) { v.LeaderLease = LeaderLease{} }, "no leader lease"},
+		{"handover without a leader lease", healthyLeader, HandOver{Candidate: "b"}, func(v *View) { v.LeaderLease = LeaderLease{} }, "no leader lease"},
 		{"handover to itself", healthyLeader, HandOver{Candidate: "b"}, func(v *View) { v.Self.Name = "b" }, "is this member"},
-		{"failsafe set change while the leader lease relies on promises", healthyLeader, WriteFailsafe{}, func(v *View) { v.Own.Promised = v.Own.Sent + 1 }, "promises"},
-		{"failsafe set change while the fencer may apply a promised deadline", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.Unanswered = true }, "promises"},
-		{"failsafe set change while promises are being requested", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.Asking = true }, "promises"},
+		{"failsafe set change while the leader lease relies on promises", healthyLeader, WriteFailsafe{}, func(v *View) { v.LeaderLease.Promised = v.LeaderLease.Sent + 1 }, "promises"},
+		{"failsafe set change while the fencer may apply a promised deadline", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.FencerUnconfirmed = true }, "promises"},
+		{"failsafe set change while promises are being requested", healthyLeader, WriteFailsafe{}, func(v *View) { v.Failsafe.InFlight = true }, "promises"},
 		{"stop of an unresponsive leader without a request", func() View { return hung("") }, StopServer{Fast: true, ReleaseAfter: true}, func(v *View) {
 			v.Store.Cluster.Failover = FailoverRequest{}
 		}, "no other candidate"},
@@ -110,10 +110,10 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"release of the key under an unknown server", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerUnknown }, "not proven down"},
 		{"dropping the leader lease under a running server", downLeader, ForgetLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
 		{"acquiring an existing key", vacant, AcquireLeader{}, otherLeader, "still exists"},
-		{"acquiring a deleted key with a live lease (hazard 5)", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.LeaseGone = No }, "may not have expired"},
+		{"acquiring a deleted key with a live lease (hazard 5)", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.LeaseExpired = No }, "may not have expired"},
 		{"acquiring a key whose lease is unknown", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Lease = 0 }, "may not have expired"},
 		{"acquiring a key with a stale release record", vacant, AcquireLeader{}, func(v *View) {
-			v.Store.Vacancy.LeaseGone = No
+			v.Store.Vacancy.LeaseExpired = No
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev - 20, ModRevision: leaderRev - 10}
 		}, "may not have expired"},
 		{"acquiring a key in a replaced store", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "etcd was replaced"},
@@ -127,7 +127,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"adopting a key that has since been rewritten", handedOverKey, AdoptHandOver{Revision: 95}, func(v *View) {
 			v.Store.Cluster.Leader.ModRevision = 96
 		}, "this agent's lease"},
-		{"rewind by the holder of the key", diverged, rewind, func(v *View) { v.Own = Own{Revision: 1} }, "this member holds the leader key"},
+		{"rewind by the holder of the key", diverged, rewind, func(v *View) { v.LeaderLease = LeaderLease{Revision: 1} }, "this member holds the leader key"},
 		{"rewind without a leader", diverged, rewind, func(v *View) { v.Store.Cluster.Leader = Leader{} }, "no other member"},
 		{"rewind while the key contains this member's name", diverged, rewind, func(v *View) { v.Store.Cluster.Leader.Name = "b" }, "no other member"},
 		{"rewind under a leader that is not a member", diverged, rewind, func(v *View) { v.Store.Cluster.Leader.Name = "x" }, "no other member"},
@@ -136,7 +136,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		}, "leader is not running"},
 		{"rewind against itself", diverged, Rewind{Source: "a"}, func(v *View) { v.Self.Name = "a"; v.Store.Cluster.Leader.Name = "c" }, "source is not another member"},
 		{"rewind of a running primary", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Role = ServerRunning, RolePrimary }, "running primary"},
-		{"rewind of a server of unknown role", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Signal = ServerSilent, false }, "role is unknown"},
+		{"rewind of a server of unknown role", diverged, rewind, func(v *View) { v.Local.Server, v.Local.Signal = ServerUnresponsive, false }, "role is unknown"},
 		{"rewind of an unknown directory", diverged, rewind, func(v *View) { v.Local.Data = DataUnknown }, "is unknown"},
 		{"rewind of a directory that has not diverged", diverged, rewind, func(v *View) { v.Local.Divergence = DivergenceNone }, "not known to have diverged"},
 		{"rewind without a comparison", diverged, rewind, func(v *View) { v.Local.Divergence = DivergenceUnknown }, "not known to have diverged"},
@@ -147,16 +147,16 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		}, "not known to be unusable"},
 		{"clone that treats a complete directory as unfinished", emptied, Clone{Source: "a", Partial: true}, func(v *View) { v.Local.Data = DataCluster }, "unfinished clone"},
 		{"clone over a directory of another system", diverged, clone, func(v *View) { v.Local.SystemID = "7999" }, "different system identifier"},
-		{"clone from another system", diverged, clone, func(v *View) { v.Local.Divergence = DivergenceWrongOwner }, "different system identifier"},
+		{"clone from another system", diverged, clone, func(v *View) { v.Local.Divergence = DivergenceOtherSystem }, "different system identifier"},
 		{"drop of the slot of a downstream member", slotted, drop, func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.NoStream = false }) }, "streams from this server"},
-		{"drop of an unmanaged slot", slotted, drop, func(v *View) { v.Local.SlotsMade = nil }, "unmanaged"},
+		{"drop of an unmanaged slot", slotted, drop, func(v *View) { v.Local.SlotsCreated = nil }, "unmanaged"},
 		{"drop of a slot that is in use", slotted, drop, func(v *View) { v.Local.Slots[1].Active = true }, "in use"},
 		{"drop of an unobserved slot", slotted, drop, func(v *View) { v.Local.Slots = v.Local.Slots[:2] }, "not been observed"},
 		{"drop of a slot while paused", slotted, drop, func(v *View) { v.Policy.Pause = true }, "pause"},
-		{"deletion of a leader key on a lease", stray, DeleteStrayKey{Revision: leaderRev}, func(v *View) { v.Store.Cluster.Leader.Lease = leaseOf("a") }, "may hold"},
+		{"deletion of a leader key on a lease", stray, DeleteUnleasedKey{Revision: leaderRev}, func(v *View) { v.Store.Cluster.Leader.Lease = leaseOf("a") }, "may hold"},
 		{"clone over foreign files", emptied, clone, func(v *View) { v.Local.Data = DataForeign }, "is unknown"},
 		{"clone over an unreadable directory", emptied, clone, func(v *View) { v.Local.Data = DataUnreadable }, "is unknown"},
-		{"clone by the holder of the key", emptied, clone, func(v *View) { v.Own = Own{Revision: 1} }, "this member holds the leader key"},
+		{"clone by the holder of the key", emptied, clone, func(v *View) { v.LeaderLease = LeaderLease{Revision: 1} }, "this member holds the leader key"},
 		{"clone from a replica on another timeline than the leader", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.Timeline = 2 }) }, "does not follow"},
 		{"clone from a stopped replica", emptied, cloneOf("c"), func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateStopped }) }, "does not follow"},
 		{"clone from a non-member", emptied, cloneOf("c"), func(v *View) { v.Store.Cluster.Members = v.Store.Cluster.Members[:2] }, "does not follow"},
@@ -181,7 +181,7 @@ func TestGuard_RejectsViolations(t *testing.T) {
 				t.Fatalf("got %q, want a refusal that contains %q", why, tc.want)
 			}
 			got := guarded(&v, p)
-			if got.Rule != ruleRefused || len(got.Actions) != 0 || !got.Trouble ||
+			if got.Rule != ruleRefused || len(got.Actions) != 0 || !got.Problem ||
 				!strings.Contains(got.Reason, "some.rule") || !strings.Contains(got.Reason, why) {
 				t.Errorf("the refused plan became %s", got)
 			}
@@ -212,7 +212,7 @@ func TestGuard_AllowsHolderToRecreateKey(t *testing.T) {
 	if why := Violation(v, p); why != "" {
 		t.Errorf("refused: %s", why)
 	}
-	v.Now = v.Own.DemoteAt(testMargin)
+	v.Now = v.LeaderLease.DemoteAt(testMargin)
 	if why := Violation(v, p); why == "" {
 		t.Error("not refused at the margin")
 	}

@@ -13,42 +13,42 @@ type LeaderHeartbeat struct {
 	Revision int64
 	// LastResponseAt is the send time of the last heartbeat that the leader's agent or server responded to. Before the
 	// first response it is the start of monitoring.
-	HeardAt Instant
+	LastResponseAt Instant
 	// Missed counts the consecutive heartbeats that neither the agent nor the server responded to.
-	Silent int
+	Missed int
 }
 
 // Lost reports whether the leader has been unresponsive long enough to vote against it: for the failover timeout, and
 // for several heartbeats, because one lost packet does not indicate a failed node.
 func (c LeaderHeartbeat) Lost(now Instant, timeout time.Duration) bool {
-	return c.Revision != 0 && c.Silent >= lostAfter && now-c.HeardAt >= timeout
+	return c.Revision != 0 && c.Missed >= lostAfter && now-c.LastResponseAt >= timeout
 }
 
 // Track resets the state when the monitored leader key changes. A zero revision stops monitoring.
-func (c *LeaderHeartbeat) Ask(revision int64, now Instant) {
+func (c *LeaderHeartbeat) Track(revision int64, now Instant) {
 	if c.Revision == revision {
 		return
 	}
 	*c = LeaderHeartbeat{}
 	if revision != 0 {
-		*c = LeaderHeartbeat{Revision: revision, HeardAt: now}
+		*c = LeaderHeartbeat{Revision: revision, LastResponseAt: now}
 	}
 }
 
 // RecordResponse records a response, however late, to the heartbeat sent at the given time.
-func (c *LeaderHeartbeat) Answered(sent Instant) {
-	if sent >= c.HeardAt {
-		c.HeardAt, c.Silent = sent, 0
+func (c *LeaderHeartbeat) RecordResponse(sent Instant) {
+	if sent >= c.LastResponseAt {
+		c.LastResponseAt, c.Missed = sent, 0
 	}
 }
 
 // RecordMiss records a heartbeat that neither the agent nor the server responded to in time.
-func (c *LeaderHeartbeat) Unanswered() { c.Silent++ }
+func (c *LeaderHeartbeat) RecordMiss() { c.Missed++ }
 
 // HeartbeatTarget returns the revision of the leader key whose holder this member monitors: the current key or, during
 // a vacancy, the deleted key that it monitored last. It returns zero if a quorum failover is impossible (votes is false
 // or replication is asynchronous) or does not involve this member.
-func WhomToAsk(self string, votes bool, s *Store, last int64) int64 {
+func HeartbeatTarget(self string, votes bool, s *Store, last int64) int64 {
 	c := &s.Cluster
 	switch {
 	case !s.Seen || !votes || !c.Sync.Active() || !c.Sync.QuorumConfig.involves(self) ||

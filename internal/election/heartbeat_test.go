@@ -35,7 +35,7 @@ func TestHeartbeatTarget(t *testing.T) {
 		{name: "an earlier leader is not monitored", self: "b", store: led(2, gone), last: 5},
 		{name: "key deleted before the agent started", self: "b", store: led(2, gone)},
 	} {
-		if got := WhomToAsk(r.self, !r.byTime, &r.store, r.last); got != r.want {
+		if got := HeartbeatTarget(r.self, !r.byTime, &r.store, r.last); got != r.want {
 			t.Errorf("%s: got %d, want %d", r.name, got, r.want)
 		}
 	}
@@ -44,31 +44,31 @@ func TestHeartbeatTarget(t *testing.T) {
 // A leader is lost only after both the failover timeout and several missed heartbeats. One response resets that.
 func TestLeaderHeartbeat_LostAfterSeveralMisses(t *testing.T) {
 	var c LeaderHeartbeat
-	c.Unanswered()
+	c.RecordMiss()
 	if c.Lost(time.Hour, time.Second) {
 		t.Error("a leader is lost although none is monitored")
 	}
-	c.Ask(7, 10*time.Second)
-	c.Unanswered()
-	c.Unanswered()
+	c.Track(7, 10*time.Second)
+	c.RecordMiss()
+	c.RecordMiss()
 	if c.Lost(time.Minute, time.Second) {
 		t.Error("lost after two missed heartbeats")
 	}
-	c.Unanswered()
+	c.RecordMiss()
 	if c.Lost(10*time.Second+900*time.Millisecond, time.Second) || !c.Lost(11*time.Second, time.Second) {
 		t.Errorf("lost too early, or not at all: %+v", c)
 	}
-	if c.Ask(7, time.Minute); c.Silent != 3 {
+	if c.Track(7, time.Minute); c.Missed != 3 {
 		t.Error("tracking the same leader again resets the count")
 	}
-	if c.Answered(9 * time.Second); c.Silent != 3 {
+	if c.RecordResponse(9 * time.Second); c.Missed != 3 {
 		t.Error("a response to an outdated heartbeat counts")
 	}
-	if c.Answered(11 * time.Second); c.Lost(time.Hour, time.Second) {
+	if c.RecordResponse(11 * time.Second); c.Lost(time.Hour, time.Second) {
 		t.Error("still lost after a response")
 	}
-	c.Unanswered()
-	if c.Ask(9, time.Minute); c != (LeaderHeartbeat{Revision: 9, HeardAt: time.Minute}) {
+	c.RecordMiss()
+	if c.Track(9, time.Minute); c != (LeaderHeartbeat{Revision: 9, LastResponseAt: time.Minute}) {
 		t.Errorf("state for a new leader: %+v", c)
 	}
 }

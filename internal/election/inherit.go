@@ -124,7 +124,7 @@ func settingOnceLeader(v *View) SyncSetting {
 
 // mustPrepare reports whether a voter's server does not have settingOnceLeader yet.
 func mustPrepare(v *View) bool {
-	if !v.standby() || v.Own.Held() || !v.Local.Sync.Known {
+	if !v.standby() || v.LeaderLease.Held() || !v.Local.Sync.Known {
 		return false
 	}
 	want := settingOnceLeader(v)
@@ -221,7 +221,7 @@ func (v *View) syncForPromotion() SyncSetting {
 // StartupSyncSetting returns the setting with which a primary must start if its files lack one: commits must wait for
 // standbys whenever the published quorum configuration assumes that they do. The zero value means that the current
 // setting stays.
-func MustStartWith(v *View, has SyncSetting) SyncSetting {
+func StartupSyncSetting(v *View, has SyncSetting) SyncSetting {
 	if has.Wait > 0 || v.Store.Cluster.Sync.Leader != v.Self.Name {
 		return SyncSetting{}
 	}

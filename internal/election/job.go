@@ -117,7 +117,7 @@ func JobFor(v *View, act Action) Job {
 	case StartPrimary:
 		job.Kind, job.Writable = JobStart, true
 	case Promote:
-		job.Kind, job.Writable, job.For = JobPromote, true, v.Own.Revision
+		job.Kind, job.Writable, job.For = JobPromote, true, v.LeaderLease.Revision
 	case Demote:
 		job.Kind, job.Detail = JobDemote, act.Why
 	case StopServer:

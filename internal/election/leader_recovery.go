@@ -21,7 +21,7 @@ func stopAndRelease() StopServer { return StopServer{ReleaseAfter: true} }
 
 // promote promotes the standby, or releases the key if promotion has failed.
 func promote(v *View) Plan {
-	if r := v.Result(JobPromote); r.Err != "" && r.For == v.Own.Revision &&
+	if r := v.Result(JobPromote); r.Err != "" && r.For == v.LeaderLease.Revision &&
 		(r.Failures >= startAttempts || r.Class == ClassRefused) {
 		return problem("promotion failed: "+r.Err, "", stopAndRelease())
 	}
@@ -33,7 +33,7 @@ func promote(v *View) Plan {
 // crashed while archiving it. The server has already restored the rest of the archive by then.
 func WithoutArchive(v *View) bool {
 	r := v.Result(JobPromote)
-	return v.Own.Held() && r.Err != "" && r.For == v.Own.Revision
+	return v.LeaderLease.Held() && r.Err != "" && r.For == v.LeaderLease.Revision
 }
 
 // votersRun reports whether the members that appear healthy reach the quorum of every published set, and at least one
@@ -64,7 +64,7 @@ func votersRun(v *View) bool {
 // a newer one. Another promotion would create an unreserved timeline ID.
 func reservationUsed(v *View) bool {
 	r := v.Store.Cluster.LeaderEpoch
-	return r.Holder == v.Self.Name && r.ModRevision == v.Own.Revision && v.Local.Timeline != 0 &&
+	return r.Holder == v.Self.Name && r.ModRevision == v.LeaderLease.Revision && v.Local.Timeline != 0 &&
 		v.Local.Timeline >= r.NextTimeline
 }
 
@@ -100,7 +100,7 @@ func (v *View) anotherCouldLead(settled bool) bool {
 
 // unready reports whether the server is neither available nor down, that is, unresponsive or in recovery.
 func (v *View) unready() bool {
-	return v.Local.Server == ServerSilent || v.Local.Server == ServerStarting
+	return v.Local.Server == ServerUnresponsive || v.Local.Server == ServerStarting
 }
 
 // failoverDue reports whether a due request calls for replacing this leader, whose server is not ready, without further
@@ -112,13 +112,13 @@ func (v *View) failoverDue() bool {
 		return false
 	}
 	return !f.IsSwitchover() || votersDecide(v) ||
-		v.Local.Server == ServerSilent && v.pendingFor() > switchoverTimeout
+		v.Local.Server == ServerUnresponsive && v.pendingFor() > switchoverTimeout
 }
 
 // operatorOverride reports whether an operator's request applies even though the server is not ready.
 func (v *View) operatorOverride() bool {
 	_, restart := v.command(CommandRestart)
-	return v.failoverDue() || restart && v.Local.Server == ServerSilent && v.Local.Role == RolePrimary
+	return v.failoverDue() || restart && v.Local.Server == ServerUnresponsive && v.Local.Role == RolePrimary
 }
 
 // votersDecide reports whether this leader's voters will elect a member that has every commit once its server is down.
@@ -180,8 +180,8 @@ func candidateProbed(v *View) bool {
 // candidateUnfit returns the reason why the candidate would not take over, according to its response, or "".
 func candidateUnfit(v *View) string {
 	name := v.Store.Cluster.Failover.Candidate
-	switch a, ok := v.Probes.Answer(name); {
-	case !ok || !a.Answered:
+	switch a, ok := v.Probes.Response(name); {
+	case !ok || !a.Responded:
 		return name + " is not responding"
 	case a.Role == RolePrimary || a.LSN == 0:
 		return name + " is not a running standby"

@@ -10,7 +10,7 @@ const shortRetry = 50 * time.Millisecond
 // leads reports whether this member is the leader: it holds the key at its own revision, no newer observation
 // contradicts that, and the lease has not entered its margin.
 func (v *View) leads() bool {
-	return v.Own.Held() && !v.keyTaken() && v.Now < v.Own.DemoteAt(v.Policy.Margin)
+	return v.LeaderLease.Held() && !v.keyTaken() && v.Now < v.LeaderLease.DemoteAt(v.Policy.Margin)
 }
 
 // leadsRunning reports whether this member leads and its server is a running primary.
@@ -29,7 +29,7 @@ func (v *View) leadsReady() bool { return v.leadsRunning() || v.followsRemote() 
 func (v *View) toBePromoted() bool { return v.leads() && v.standby() && !v.Policy.StandbyCluster }
 
 // otherLeads reports whether another member, or an earlier incarnation of this one, holds the leader key.
-func (v *View) otherLeads() bool { return v.Store.Cluster.Leader.Present && !v.Own.Held() }
+func (v *View) otherLeads() bool { return v.Store.Cluster.Leader.Present && !v.LeaderLease.Held() }
 
 // noLeader reports whether the leader key is absent. Its last holder may still be writing.
 func (v *View) noLeader() bool { return !v.Store.Cluster.Leader.Present }
@@ -37,14 +37,14 @@ func (v *View) noLeader() bool { return !v.Store.Cluster.Leader.Present }
 // snapshotOld reports whether the snapshot predates this member's leader lease, and therefore shows the previous
 // leader's quorum configuration.
 func (v *View) snapshotOld() bool {
-	return v.Own.Held() && v.Store.Cluster.Revision < v.Own.Revision
+	return v.LeaderLease.Held() && v.Store.Cluster.Revision < v.LeaderLease.Revision
 }
 
 // keyMoved reports whether a snapshot newer than the leader lease shows the key at another revision.
 func (v *View) keyMoved() bool {
 	c := &v.Store.Cluster
-	newer := c.Revision > v.Own.Revision || v.Own.Revision == v.Store.Back.LeaderEpoch.ModRevision // or the store has lost the lease's epoch in a rollback
-	return v.Own.Held() && newer && c.Leader.Present && c.Leader.ModRevision != v.Own.Revision
+	newer := c.Revision > v.LeaderLease.Revision || v.LeaderLease.Revision == v.Store.Rollback.LeaderEpoch.ModRevision // or the store has lost the lease's epoch in a rollback
+	return v.LeaderLease.Held() && newer && c.Leader.Present && c.Leader.ModRevision != v.LeaderLease.Revision
 }
 
 // keyOnOwnLease reports whether the leader key is attached to this agent's lease. Only this agent or a leader that
@@ -58,20 +58,20 @@ func (v *View) keyOnOwnLease() bool {
 // recreation of a deleted key, before the response arrives; that is no reason to demote.
 func (v *View) keyTaken() bool {
 	return v.keyMoved() && !v.keyOnOwnLease() ||
-		v.Own.Held() && v.otherLeaderEpoch() && !v.Store.Cluster.Leader.Present
+		v.LeaderLease.Held() && v.otherLeaderEpoch() && !v.Store.Cluster.Leader.Present
 }
 
 // otherLeaderEpoch reports whether another member started an epoch after this member won its leader lease. If the key
 // is absent now, it was that member's key that was deleted.
 func (v *View) otherLeaderEpoch() bool {
 	r := v.Store.Cluster.LeaderEpoch
-	return r.ModRevision > v.Own.Revision && r.Holder != v.Self.Name
+	return r.ModRevision > v.LeaderLease.Revision && r.Holder != v.Self.Name
 }
 
 // keyVanished reports whether a snapshot newer than the leader lease shows no leader key.
 func (v *View) keyVanished() bool {
 	c := &v.Store.Cluster
-	return v.Own.Held() && c.Revision > v.Own.Revision && !c.Leader.Present && !v.otherLeaderEpoch()
+	return v.LeaderLease.Held() && c.Revision > v.LeaderLease.Revision && !c.Leader.Present && !v.otherLeaderEpoch()
 }
 
 // unleasedKey reports whether the leader key has no lease. Agents never write such a key.

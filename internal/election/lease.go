@@ -18,7 +18,7 @@ func MarginFloor(ttl time.Duration) time.Duration {
 }
 
 // LeaderLease is this agent's right to lead. The zero value means that it has none.
-type Own struct {
+type LeaderLease struct {
 	// Revision is the mod revision of the leader key that this agent wrote, or received in a transaction that
 	// referenced its offer. A key that merely contains the member's name proves nothing.
 	Revision int64
@@ -31,11 +31,11 @@ type Own struct {
 }
 
 // since returns the time from which the leader lease is counted: the later of Sent and Promised.
-func (o Own) since() Instant { return max(o.Sent, o.Promised) }
+func (o LeaderLease) since() Instant { return max(o.Sent, o.Promised) }
 
 // Reattached returns the leader lease after the key has moved to another lease, requested at sent. Promises were given
 // for the old TTL, so under a longer TTL they are backdated to end at the same time.
-func (o Own) Rehung(revision int64, lease LeaseID, ttl time.Duration, sent Instant) Own {
+func (o LeaderLease) Reattached(revision int64, lease LeaseID, ttl time.Duration, sent Instant) LeaderLease {
 	if o.Promised != 0 {
 		o.Promised -= max(0, ttl-o.TTL)
 	}
@@ -44,28 +44,30 @@ func (o Own) Rehung(revision int64, lease LeaseID, ttl time.Duration, sent Insta
 }
 
 // Held reports whether there is a leader lease. It does not check for expiry.
-func (o Own) Held() bool { return o.Revision != 0 }
+func (o LeaderLease) Held() bool { return o.Revision != 0 }
 
 // DemoteAt returns the time at which the agent demotes the server.
-func (o Own) DemoteAt(margin time.Duration) Instant {
+func (o LeaderLease) DemoteAt(margin time.Duration) Instant {
 	return o.since() + o.TTL - 2*o.safeMargin(margin)
 }
 
 // FenceAt returns the time at which the fencer kills the server.
-func (o Own) FenceAt(margin time.Duration) Instant { return o.since() + o.TTL - o.safeMargin(margin) }
+func (o LeaderLease) FenceAt(margin time.Duration) Instant {
+	return o.since() + o.TTL - o.safeMargin(margin)
+}
 
 // safeMargin returns margin, raised to the floor for the granted TTL. The granted TTL can exceed the configured one
 // that the margin was chosen for: ttl may have just been lowered, or the store may enforce a minimum.
-func (o Own) safeMargin(margin time.Duration) time.Duration {
+func (o LeaderLease) safeMargin(margin time.Duration) time.Duration {
 	// A margin chosen for a longer TTL must not consume a shorter lease that is still in use.
 	return max(min(margin, o.TTL/4), MarginFloor(o.TTL))
 }
 
 // ExpiresAt returns the earliest time at which the store may give the key to another member.
-func (o Own) ExpiresAt() Instant { return o.Sent + o.TTL }
+func (o LeaderLease) ExpiresAt() Instant { return o.Sent + o.TTL }
 
 // RenewInterval returns the interval between proofs of ownership.
-func RenewEvery(ttl time.Duration) time.Duration { return ttl / 3 }
+func RenewInterval(ttl time.Duration) time.Duration { return ttl / 3 }
 
 // VacancyWait returns how long a candidate waits before it acquires a leader key that disappeared without a release
 // record or confirmation that its lease expired. Deleting the key does not end the holder's lease (docs/safety.md,

@@ -109,11 +109,11 @@ func countNotAhead(v *View, names []string) int {
 			n++
 			continue
 		}
-		p, ok := v.Probes.Answer(name)
+		p, ok := v.Probes.Response(name)
 		behind := p.Timeline == 0 || p.Timeline < v.Local.Timeline ||
 			p.Timeline == v.Local.Timeline && p.LSN <= v.Local.LSN
 		dead := p.Timeline != 0 && v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead
-		if ok && !dead && p.Answered && (!p.NoFailover || v.Store.Cluster.Sync.QuorumConfig != nil) &&
+		if ok && !dead && p.Responded && (!p.NoFailover || v.Store.Cluster.Sync.QuorumConfig != nil) &&
 			p.Role != RolePrimary && p.LSN != 0 && behind {
 			n++
 		}

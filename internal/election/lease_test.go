@@ -31,7 +31,7 @@ func TestLeaderLease_Deadlines(t *testing.T) {
 		{"a margin below the floor of the granted ttl is raised", 30 * time.Second, time.Second, 21900 * time.Millisecond, 25950 * time.Millisecond, 30 * time.Second, 10 * time.Second},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
-			o := Own{Revision: 1, Sent: s, TTL: tc.ttl}
+			o := LeaderLease{Revision: 1, Sent: s, TTL: tc.ttl}
 			for _, line := range []struct {
 				name      string
 				got, want time.Duration
@@ -39,7 +39,7 @@ func TestLeaderLease_Deadlines(t *testing.T) {
 				{"demote", o.DemoteAt(tc.margin) - s, tc.demote},
 				{"fence", o.FenceAt(tc.margin) - s, tc.fence},
 				{"expire", o.ExpiresAt() - s, tc.expire},
-				{"renew", RenewEvery(tc.ttl), tc.renewal},
+				{"renew", RenewInterval(tc.ttl), tc.renewal},
 			} {
 				if line.got != line.want {
 					t.Errorf("%s: got %s, want %s", line.name, line.got, line.want)
@@ -52,13 +52,13 @@ func TestLeaderLease_Deadlines(t *testing.T) {
 func TestLeaderLease_DeadlinesAreOrdered(t *testing.T) {
 	for ttl := 3 * time.Second; ttl <= 300*time.Second; ttl += 500 * time.Millisecond {
 		for _, margin := range []time.Duration{0, MarginFloor(ttl)} {
-			o := Own{Revision: 1, Sent: 7 * time.Second, TTL: ttl}
+			o := LeaderLease{Revision: 1, Sent: 7 * time.Second, TTL: ttl}
 			demote, fence, expire := o.DemoteAt(margin), o.FenceAt(margin), o.ExpiresAt()
 			if o.Sent >= demote || demote >= fence || fence >= expire {
 				t.Errorf("ttl %s, margin %s: sent %s, demote %s, fence %s, expire %s are out of order", ttl, margin,
 					o.Sent, demote, fence, expire)
 			}
-			if o.Sent+RenewEvery(ttl) >= demote {
+			if o.Sent+RenewInterval(ttl) >= demote {
 				t.Errorf("ttl %s, margin %s: the first renewal comes after the demotion", ttl, margin)
 			}
 			if fence-demote < MarginFloor(ttl) || expire-fence < MarginFloor(ttl) {
@@ -79,9 +79,9 @@ func TestLeads_UntilMargin(t *testing.T) {
 		good bool
 	}{
 		{"proven a second ago", func(*View) {}, true},
-		{"no leader lease", func(v *View) { v.Own = Own{} }, false},
-		{"one nanosecond before the margin", func(v *View) { v.Now = v.Own.DemoteAt(testMargin) - 1 }, true},
-		{"at the margin", func(v *View) { v.Now = v.Own.DemoteAt(testMargin) }, false},
+		{"no leader lease", func(v *View) { v.LeaderLease = LeaderLease{} }, false},
+		{"one nanosecond before the margin", func(v *View) { v.Now = v.LeaderLease.DemoteAt(testMargin) - 1 }, true},
+		{"at the margin", func(v *View) { v.Now = v.LeaderLease.DemoteAt(testMargin) }, false},
 		{"a newer key of another member", func(v *View) { v.Store.Cluster.Leader = another }, false},
 		{"a snapshot from before the local write, with another member's key", func(v *View) {
 			v.Store.Cluster.Leader, v.Store.Cluster.Revision = another, leaderRev-1
@@ -151,8 +151,8 @@ func TestHistory_SameBranch(t *testing.T) {
 
 // Regression test for seed 9902002342, in which promises that had already ended moved the deadline past the lease.
 func TestReattached_DoesNotExtendPromises(t *testing.T) {
-	own := Own{Revision: 1, Lease: 2, Sent: 100 * time.Second, TTL: 5 * time.Second, Promised: 103 * time.Second}
-	longer, shorter := own.Rehung(3, 4, 10*time.Second, 101*time.Second), own.Rehung(3, 4, 3*time.Second,
+	own := LeaderLease{Revision: 1, Lease: 2, Sent: 100 * time.Second, TTL: 5 * time.Second, Promised: 103 * time.Second}
+	longer, shorter := own.Reattached(3, 4, 10*time.Second, 101*time.Second), own.Reattached(3, 4, 3*time.Second,
 		101*time.Second)
 	if end := longer.Promised + longer.TTL; end != own.Promised+own.TTL || longer.Sent != 101*time.Second ||
 		longer.Revision != 3 || longer.Lease != 4 {

@@ -21,12 +21,12 @@ type ServerState uint8
 // Server states. ServerDown means that no server process is left, which is more than the exit of the postmaster
 // (docs/safety.md, hazard 7).
 const (
-	ServerUnknown  ServerState = iota
-	ServerDown                 // proven to have no process left
-	ServerDying                // the postmaster has exited or is exiting; other processes may remain
-	ServerStarting             // does not accept connections yet
-	ServerRunning              // responds to queries
-	ServerSilent               // the postmaster exists but does not respond
+	ServerUnknown      ServerState = iota
+	ServerDown                     // proven to have no process left
+	ServerDying                    // the postmaster has exited or is exiting; other processes may remain
+	ServerStarting                 // does not accept connections yet
+	ServerRunning                  // responds to queries
+	ServerUnresponsive             // the postmaster exists but does not respond
 )
 
 // Divergence is the relation of the local timeline history to the leader's.
@@ -34,11 +34,11 @@ type Divergence uint8
 
 // Results of a history comparison.
 const (
-	DivergenceUnknown    Divergence = iota
-	DivergenceNone                  // can stream without changes
-	DivergenceRewind                // diverged; pg_rewind can repair it
-	DivergenceClone                 // needs a clone: same timeline ID with another history, or WAL was removed
-	DivergenceWrongOwner            // different system identifier
+	DivergenceUnknown     Divergence = iota
+	DivergenceNone                   // can stream without changes
+	DivergenceRewind                 // diverged; pg_rewind can repair it
+	DivergenceClone                  // needs a clone: same timeline ID with another history, or WAL was removed
+	DivergenceOtherSystem            // different system identifier
 )
 
 // Local is the observed state of the local server and its data directory.
@@ -71,7 +71,7 @@ type Local struct {
 	PromotedWithoutLeader bool
 	// WALEnd is the end of the WAL on disk while the server is down, starting, or replaying local WAL as a standby. It
 	// is zero if unknown.
-	LogEnd LSN
+	WALEnd LSN
 	// Upstream is the member that the configuration files point to, or empty.
 	Upstream        string
 	UpstreamConnURL string
@@ -87,12 +87,12 @@ type Local struct {
 	DivergenceDetail string
 	LostBytes        uint64
 	// Remote is the result of the comparison with the remote cluster, if one was made.
-	Remote Asked
+	Remote RemoteComparison
 	// Walsenders lists the standbys connected to this primary, by application name.
 	Walsenders []Walsender
 	// AmbiguousNames lists members whose name is also used by an unknown standby that PostgreSQL cannot distinguish
 	// from them. That standby could acknowledge commits in their place.
-	Strangers []string
+	AmbiguousNames []string
 	// Streamed records when each standby was last observed streaming from this primary, sorted by name. Disconnected
 	// standbys stay in the list.
 	Streamed []Streamed
@@ -100,7 +100,7 @@ type Local struct {
 	PendingRestart bool
 	// InsufficientSettings names the parameters for which PostgreSQL has paused recovery on this standby. Their values
 	// are higher on the primary, and raising them requires a restart.
-	Outgrown string
+	InsufficientSettings string
 	// ConfigRev is the revision of the dynamic configuration that was last written to the files.
 	ConfigRev int64
 	// Slots lists the replication slots, sorted by name. The slice is immutable.
@@ -108,18 +108,18 @@ type Local struct {
 	SlotsKnown bool
 	// SlotsCreated names the local slots that exist because the configuration requested them, regardless of which
 	// program created them (see SlotsToAdopt).
-	SlotsMade []string
+	SlotsCreated []string
 	// SlotsMissed names the slots that the previous leader had and this one lacks.
 	SlotsMissed []string
 	// SlotsAdvancedAt is when slots were last advanced.
-	SlotsMovedAt Instant
+	SlotsAdvancedAt Instant
 	// Redo is the redo point of the last checkpoint. The server always retains WAL from there on.
 	Redo LSN
 	// SlotsMoved is true if the leader's slots differ from their published state.
 	SlotsMoved bool
 	// SlotsMissingSince is when this standby was first observed to lack a logical slot that a restart would create. It
 	// is zero if none is missing.
-	SlotsLackSince Instant
+	SlotsMissingSince Instant
 	// RestoringSince is the time of the first of the consecutive observations that found restore_command running. It is
 	// zero if the last observation found none.
 	RestoringSince Instant
@@ -160,11 +160,11 @@ type LocalSync struct {
 	Foreign bool
 	// Applied is true once backends and walsenders are proven to use Setting (docs/safety.md, hazard 13). Barrier is
 	// the end of WAL read after that proof: every commit that did not wait under Setting precedes it.
-	InForce bool
+	Applied bool
 	Barrier LSN
 	// DataIDs lists the members named in Setting with the data ID that each had published when Barrier was read.
 	// Earlier acknowledgments under the same name may have come from other data. It is nil if unknown.
-	Copies []Voter
+	DataIDs []Voter
 }
 
 // SyncSetting is a parsed value of synchronous_standby_names. The zero value waits for no standby.
@@ -205,7 +205,7 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 // follow soon. fromArchive is true if this member never streams.
 func (l *Local) Settling(led, fromArchive bool) bool {
 	switch l.Server {
-	case ServerStarting, ServerDying, ServerSilent:
+	case ServerStarting, ServerDying, ServerUnresponsive:
 		return true
 	case ServerRunning:
 		return !led || l.Role == RoleStandby && !l.Streaming && !fromArchive
@@ -218,7 +218,7 @@ func (l *Local) Settling(led, fromArchive bool) bool {
 // have not flushed up to the barrier yet.
 func (l *Local) SyncSettling() bool {
 	s := &l.Sync
-	return !s.Known || s.InForce && l.confirmed(1) >= s.Setting.Wait && l.confirmed(s.Barrier) < s.Setting.Wait
+	return !s.Known || s.Applied && l.confirmed(1) >= s.Setting.Wait && l.confirmed(s.Barrier) < s.Setting.Wait
 }
 
 // confirmed counts the standbys in the applied setting that have flushed WAL up to lsn.
@@ -226,7 +226,7 @@ func (l *Local) confirmed(lsn LSN) int {
 	n := 0
 	for i := range l.Walsenders {
 		w := &l.Walsenders[i]
-		if l.Sync.InForce && w.State == "streaming" && w.LSN >= lsn && slices.Contains(l.Sync.Setting.Names, w.Name) {
+		if l.Sync.Applied && w.State == "streaming" && w.LSN >= lsn && slices.Contains(l.Sync.Setting.Names, w.Name) {
 			n++
 		}
 	}
@@ -252,9 +252,9 @@ func (l *Local) Differs(b *Local) bool {
 		l.PromotedCheckpoint != b.PromotedCheckpoint || l.Signal != b.Signal || l.DataID != b.DataID ||
 		l.Freeze != b.Freeze ||
 		(l.LSN == 0) != (b.LSN == 0) || !slices.EqualFunc(l.Slots, b.Slots,
-		func(x, y Slot) bool { return x.Name == y.Name }) || !slices.Equal(l.Strangers, b.Strangers) ||
+		func(x, y Slot) bool { return x.Name == y.Name }) || !slices.Equal(l.AmbiguousNames, b.AmbiguousNames) ||
 		len(l.Walsenders) != len(b.Walsenders) || l.streams() != b.streams() ||
-		s.Known != t.Known || s.InForce != t.InForce || s.Foreign != t.Foreign || s.Barrier != t.Barrier ||
+		s.Known != t.Known || s.Applied != t.Applied || s.Foreign != t.Foreign || s.Barrier != t.Barrier ||
 		!s.Setting.Equal(t.Setting) ||
 		l.confirmed(s.Barrier) != b.confirmed(t.Barrier)
 }
@@ -273,7 +273,7 @@ func (v *View) standby() bool { return v.Local.Server == ServerRunning && v.Loca
 // member.
 func (v *View) writable() bool {
 	return v.Fencer.Promoted && v.standby() ||
-		v.Local.Role == RolePrimary && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent ||
+		v.Local.Role == RolePrimary && (v.Local.Server == ServerRunning || v.Local.Server == ServerUnresponsive ||
 			v.Local.Server == ServerStarting && !v.Local.Signal)
 }
 

@@ -74,7 +74,7 @@ func TestLocalDiffers(t *testing.T) {
 		l := Local{
 			Server: ServerRunning, Role: RolePrimary, LSN: 100,
 			Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
-			Sync:       LocalSync{Known: true, InForce: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
+			Sync:       LocalSync{Known: true, Applied: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
 		}
 		if change != nil {
 			change(&l)
@@ -91,7 +91,7 @@ func TestLocalDiffers(t *testing.T) {
 		{"a standby's position", func(l *Local) { l.Walsenders[0].LSN = 60 }, false},
 		{"a standby beyond the barrier", func(l *Local) { l.Walsenders[0].LSN = 80 }, true},
 		{"a standby that stopped streaming", func(l *Local) { l.Walsenders[0].State = "catchup" }, true},
-		{"a setting that is not applied", func(l *Local) { l.Sync.InForce = false }, true},
+		{"a setting that is not applied", func(l *Local) { l.Sync.Applied = false }, true},
 		{"a freeze", func(l *Local) { l.Freeze.Recorded = true }, true},
 		{"a role", func(l *Local) { l.Role = RoleStandby }, true},
 	} {
@@ -114,7 +114,7 @@ func TestLocalSettling(t *testing.T) {
 		{name: "a standby that streams", local: Local{Server: ServerRunning, Role: RoleStandby, Streaming: true}, led: true},
 		{name: "a standby that is not streaming yet", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, want: true},
 		{name: "a standby that never streams", local: Local{Server: ServerRunning, Role: RoleStandby}, led: true, fromArchive: true},
-		{name: "an unresponsive server", local: Local{Server: ServerSilent}, led: true, want: true},
+		{name: "an unresponsive server", local: Local{Server: ServerUnresponsive}, led: true, want: true},
 		{name: "a stopped server", local: Local{Server: ServerDown}, led: true},
 	} {
 		if got := r.local.Settling(r.led, r.fromArchive); got != r.want {
@@ -123,7 +123,7 @@ func TestLocalSettling(t *testing.T) {
 	}
 	l := Local{
 		Walsenders: []Walsender{{Name: "b", State: "streaming", LSN: 50}},
-		Sync:       LocalSync{Known: true, InForce: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
+		Sync:       LocalSync{Known: true, Applied: true, Barrier: 80, Setting: SyncSetting{Wait: 1, Names: []string{"b"}}},
 	}
 	if !l.SyncSettling() {
 		t.Error("not settling although a standby is approaching the barrier")

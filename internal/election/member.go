@@ -83,14 +83,14 @@ const (
 
 // PublishedState returns the state to publish. doing is the state set by the running job; if it is empty, the state is
 // derived from the observation.
-func (p *Policy) StateWord(doing MemberState, l *Local, results Results) MemberState {
+func (p *Policy) PublishedState(doing MemberState, l *Local, results Results) MemberState {
 	if doing != "" {
 		return doing
 	}
 	switch l.Server {
 	case ServerRunning:
 		return StateRunning
-	case ServerSilent, ServerDying:
+	case ServerUnresponsive, ServerDying:
 		switch {
 		case results.failed(JobStop, l.Since), results.failed(JobDemote, l.Since), results.failed(JobRestart, l.Since):
 			return StateStopFailed
@@ -150,7 +150,7 @@ func (p *Policy) PublishedRole(l *Local, leads bool) string {
 // RoleName returns the role of the server, regardless of the leader key.
 func (l *Local) RoleName() string {
 	switch {
-	case l.Server == ServerRunning || l.Server == ServerSilent:
+	case l.Server == ServerRunning || l.Server == ServerUnresponsive:
 		return l.Role.String()
 	case l.Data != DataCluster:
 		return "uninitialized"
@@ -200,13 +200,13 @@ type Member struct {
 type Stream struct {
 	// UniqueName is an application name that only this member uses. It is empty if the member can use only its plain
 	// name.
-	OwnName string
+	UniqueName string
 	// Receiver distinguishes the member's current connection from the previous one. It is empty if there is none or it
 	// is not reported. Slot is true if the connection uses the member's slot.
 	Receiver string
 	Slot     bool
 	// UniquelyNamed lists, one per line, the members that this leader identifies by their unique names.
-	Apart string
+	UniquelyNamed string
 }
 
 // IsPgha reports whether the member is run by pgha rather than by Patroni.

@@ -23,7 +23,7 @@ func TestVacancyProven_PatroniSteppedDown(t *testing.T) {
 		t.Run(tc.name, func(t *testing.T) {
 			v := vacant()
 			setMember(&v, "c", func(m *Member) { m.PghaVersion = "" })
-			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: v.Store.Cluster.LeaderEpoch.ModRevision + 1, Lease: 11, LeaseGone: No, Patroni: "c"}
+			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: v.Store.Cluster.LeaderEpoch.ModRevision + 1, Lease: 11, LeaseExpired: No, Patroni: "c"}
 			v.Store.Cluster.Failover = FailoverRequest{Leader: tc.leader}
 			v.Store.Cluster.Status.Optime = v.Local.LSN + tc.ahead
 			v.Probes.StartedAt = max(v.Probes.StartedAt, v.Store.Vacancy.Since)

@@ -5,7 +5,7 @@ import "fmt"
 // This file evaluates responses from other members. The agent, pghactl and the simulator fetch them.
 
 // CandidateStatus is the status that a member reports when it is proposed as the leader.
-type CandidateAnswer struct {
+type CandidateStatus struct {
 	Running    bool // its server responds
 	Primary    bool
 	NoFailover bool
@@ -17,12 +17,12 @@ type CandidateAnswer struct {
 
 // LocalCandidateStatus returns the status that this member reports. running is true if its server responds. A request
 // that names a member imposes fewer conditions than the leader race (row H-192).
-func OwnAnswer(v View, running bool) CandidateAnswer {
+func LocalCandidateStatus(v View, running bool) CandidateStatus {
 	refuses := func(leader string) string {
 		v.Store.Cluster.Failover = FailoverRequest{Leader: leader, Candidate: v.Self.Name}
 		return CannotLead(v)
 	}
-	return CandidateAnswer{
+	return CandidateStatus{
 		Running: running, Primary: v.Local.Role == RolePrimary, NoFailover: v.Self.Tags.NoFailover,
 		RefusesSwitchover: refuses(v.Store.Cluster.Leader.Name), RefusesFailover: refuses(""),
 	}
@@ -30,7 +30,7 @@ func OwnAnswer(v View, running bool) CandidateAnswer {
 
 // Refusal returns the reason why the member would not acquire the leader key, or "". manual selects a manual failover,
 // which may lose commits.
-func (a CandidateAnswer) Refusal(manual bool) string {
+func (a CandidateStatus) Refusal(manual bool) string {
 	switch {
 	case a.NoFailover:
 		return "it is tagged nofailover"
@@ -44,7 +44,7 @@ func (a CandidateAnswer) Refusal(manual bool) string {
 
 // CheckCandidate returns an error if, according to its own status, the member is not a running standby or refuses to
 // lead.
-func JudgeCandidate(name string, a CandidateAnswer, manual bool) error {
+func CheckCandidate(name string, a CandidateStatus, manual bool) error {
 	if !a.Running || a.Primary {
 		return fmt.Errorf("candidate %s is not a running standby", name)
 	}
@@ -55,15 +55,15 @@ func JudgeCandidate(name string, a CandidateAnswer, manual bool) error {
 }
 
 // PromiseResponse is the result of requesting a promise from one member.
-type PromiseAnswer struct {
+type PromiseResponse struct {
 	Promised bool
-	Words    string // why the member refused
+	Reason   string // why the member refused
 	Err      error  // why the request failed
 }
 
 // MissingPromise describes the first member of a failsafe set that did not promise, or returns "" if all did. The
 // requesting member, self, is skipped.
-func MissingPromise(self string, set []FailsafeMember, responses map[string]PromiseAnswer) string {
+func MissingPromise(self string, set []FailsafeMember, responses map[string]PromiseResponse) string {
 	for _, m := range set {
 		switch got, ok := responses[m.Name]; {
 		case m.Name == self:
@@ -72,7 +72,7 @@ func MissingPromise(self string, set []FailsafeMember, responses map[string]Prom
 		case got.Err != nil:
 			return m.Name + " is not responding: " + got.Err.Error()
 		case !got.Promised:
-			return m.Name + " refused: " + got.Words
+			return m.Name + " refused: " + got.Reason
 		}
 	}
 	return ""

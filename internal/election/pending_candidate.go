@@ -8,7 +8,7 @@ import (
 // PendingCandidate is reported by a member that cannot lead now but probably can soon: its server is starting or
 // replaying WAL, or it cannot reach the store. After an outage of the whole cluster the last leader is usually in this
 // state, and has rows that no other member has. The zero value means that this does not apply.
-type Soon struct {
+type PendingCandidate struct {
 	Expected bool
 	Timeline Timeline
 	// LSN is the actual end of its WAL, not the position in pg_control. It is zero if not yet known.
@@ -21,27 +21,27 @@ type Soon struct {
 const noStoreTimeout = 5 * time.Second
 
 // PendingCandidacy returns the status that this member reports so that peers with less WAL wait for it.
-func CouldLeadSoon(v View) Soon {
+func PendingCandidacy(v View) PendingCandidate {
 	l := &v.Local
 	switch {
 	case v.Self.Tags.NoFailover, v.Policy.StandbyCluster, v.Policy.Pause, v.Stopping, !v.Fencer.Alive,
-		v.Fencer.Lacks != "",
+		v.Fencer.Unmet != "",
 		l.Data != DataCluster, recentFailure(&v, JobPromote), recentFailure(&v, JobStart):
-		return Soon{}
+		return PendingCandidate{}
 	}
-	s := Soon{Expected: true, Timeline: l.Timeline, LSN: l.LogEnd, NoStore: v.Lease == 0 || !v.Fresh()}
+	s := PendingCandidate{Expected: true, Timeline: l.Timeline, LSN: l.WALEnd, NoStore: v.Lease == 0 || !v.Fresh()}
 	switch {
 	case l.Server == ServerDown, l.Server == ServerDying, l.Server == ServerStarting:
 		return s
 	case l.Server != ServerRunning || l.Role != RoleStandby:
-		return Soon{}
+		return PendingCandidate{}
 	case l.LSN == 0:
 		return s // still replaying the WAL that it had received
 	case s.NoStore:
 		s.LSN = l.LSN
 		return s
 	}
-	return Soon{}
+	return PendingCandidate{}
 }
 
 // awaitedCandidate returns the reason to wait for a member that has, or may have, more WAL and could lead soon, and the
@@ -59,14 +59,14 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		return "", 0
 	}
 	begin := max(vacancy.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
-	if p, _ := v.Probes.Answer(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Answered &&
-		!p.Soon.Expected && begin+v.Policy.TTL > v.Now {
+	if p, _ := v.Probes.Response(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Responded &&
+		!p.Pending.Expected && begin+v.Policy.TTL > v.Now {
 		// This agent has just started. The other agents may be starting too, and the last leader may be the slowest.
 		why, left = fmt.Sprintf("%s shut down as the leader with more WAL and is not responding yet",
 			c.Release.Name), begin+v.Policy.TTL-v.Now
 	}
-	for _, p := range v.Probes.Answers {
-		s := p.Soon
+	for _, p := range v.Probes.Responses {
+		s := p.Pending
 		timeout := v.Policy.TTL
 		if s.NoStore {
 			timeout = min(timeout, noStoreTimeout)
@@ -98,8 +98,8 @@ func lacksReleased(v *View) bool {
 func preferred(v *View) string {
 	for i := range v.Store.Cluster.Members {
 		m := &v.Store.Cluster.Members[i]
-		p, _ := v.Probes.Answer(m.Name)
-		late := !p.Answered || p.WatchdogFailed
+		p, _ := v.Probes.Response(m.Name)
+		late := !p.Responded || p.WatchdogFailed
 		if late && m.Tags.FailoverPriority > v.Self.Tags.FailoverPriority && !m.Tags.NoFailover &&
 			m.Name != v.Self.Name &&
 			m.Name != v.Store.Cluster.LeaderEpoch.Holder && m.Name != v.Store.Vacancy.Patroni {

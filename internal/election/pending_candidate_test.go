@@ -8,22 +8,22 @@ import (
 // pendingRows covers races against a member that could lead soon. In the basic case all processes were suspended for
 // longer than the TTL, and the fencer has just killed the last leader's server, which has more WAL than the others.
 func pendingRows() []row {
-	with := func(s Soon, more func(*View)) func(*View) {
+	with := func(s PendingCandidate, more func(*View)) func(*View) {
 		return func(v *View) {
-			setProbe(v, "a", func(p *Probe) { *p = Probe{Name: "a", Soon: s} })
+			setProbe(v, "a", func(p *Probe) { *p = Probe{Name: "a", Pending: s} })
 			if more != nil {
 				more(v)
 			}
 		}
 	}
-	waits := func(name, contains string, s Soon, more func(*View)) row {
+	waits := func(name, contains string, s PendingCandidate, more func(*View)) row {
 		return row{name: name, view: vacant(), rule: "race.wait_better", contains: contains, with: with(s, more), wake: raceRetry}
 	}
-	leads := func(name string, s Soon, more func(*View)) row {
+	leads := func(name string, s PendingCandidate, more func(*View)) row {
 		return row{name: name, view: vacant(), rule: "race.acquire", want: acquiredByB(), with: with(s, more)}
 	}
-	ahead := Soon{Expected: true, Timeline: 1, LSN: 170}
-	cut := Soon{Expected: true, Timeline: 1, LSN: 170, NoStore: true}
+	ahead := PendingCandidate{Expected: true, Timeline: 1, LSN: 170}
+	cut := PendingCandidate{Expected: true, Timeline: 1, LSN: 170, NoStore: true}
 	since := func(d time.Duration) func(*View) { return func(v *View) { v.Store.Vacancy.Since = testNow - d } }
 	shutDown := func(end LSN) func(*View) {
 		return func(v *View) {
@@ -38,41 +38,41 @@ func pendingRows() []row {
 			v.Store.Vacancy.Since = testNow - vacantFor
 		}
 	}
-	late := Probe{Answered: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
+	late := Probe{Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
 	return []row{
 		waits("a member with a higher priority has not responded yet", "c has a higher failover_priority",
-			Soon{}, preferred(Probe{}, yieldTimeout/2)),
+			PendingCandidate{}, preferred(Probe{}, yieldTimeout/2)),
 		waits("a member with a higher priority has not yet established that it has all WAL",
-			"c has a higher failover_priority", Soon{}, preferred(late, yieldTimeout/2)),
-		leads("a member with a higher priority is unresponsive for a second", Soon{},
+			"c has a higher failover_priority", PendingCandidate{}, preferred(late, yieldTimeout/2)),
+		leads("a member with a higher priority is unresponsive for a second", PendingCandidate{},
 			preferred(Probe{}, yieldTimeout)),
 		waits("the last leader has more WAL and is starting", "a has 70 more bytes", ahead, nil),
 		waits("the last leader's WAL position is not known yet", "not known yet",
-			Soon{Expected: true, Timeline: 1}, nil),
+			PendingCandidate{Expected: true, Timeline: 1}, nil),
 		waits("a member on a later timeline is starting", "timeline 2",
-			Soon{Expected: true, Timeline: 2, LSN: 90}, nil),
+			PendingCandidate{Expected: true, Timeline: 2, LSN: 90}, nil),
 		waits("a member with more WAL cannot reach the store yet", "a has 70 more bytes", cut,
 			since(noStoreTimeout-time.Second)),
 		leads("the wait for a member with more WAL ends after the ttl", ahead, since(testTTL)),
 		leads("the wait for a member without the store ends after five seconds", cut, since(noStoreTimeout)),
 		leads("a starting member has no more WAL than this one",
-			Soon{Expected: true, Timeline: 1, LSN: 100}, nil),
-		leads("a starting member is on an older timeline", Soon{Expected: true, LSN: 170}, nil),
-		leads("no wait for a member that cannot lead soon", Soon{}, nil),
+			PendingCandidate{Expected: true, Timeline: 1, LSN: 100}, nil),
+		leads("a starting member is on an older timeline", PendingCandidate{Expected: true, LSN: 170}, nil),
+		leads("no wait for a member that cannot lead soon", PendingCandidate{}, nil),
 		leads("no wait for a leader that released the key", ahead, func(v *View) {
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: leaderRev + 5}
 		}),
 		waits("a leader that shut down with more WAL is back after cluster-wide maintenance", "a has 70 more bytes",
 			ahead, shutDown(170)),
-		waits("a leader that shut down with more WAL is not back yet", "not responding yet", Soon{},
+		waits("a leader that shut down with more WAL is not back yet", "not responding yet", PendingCandidate{},
 			shutDown(170)),
-		leads("the wait for a leader that shut down with more WAL ends after the ttl", Soon{},
+		leads("the wait for a leader that shut down with more WAL ends after the ttl", PendingCandidate{},
 			func(v *View) { shutDown(170)(v); since(testTTL)(v) }),
-		leads("no wait for a leader whose shutdown this member observed", Soon{}, func(v *View) {
+		leads("no wait for a leader whose shutdown this member observed", PendingCandidate{}, func(v *View) {
 			shutDown(170)(v)
 			v.Store.Vacancy.Revision = leaderRev
 		}),
-		leads("no wait for a leader that shut down with no more WAL", Soon{}, shutDown(100)),
+		leads("no wait for a leader that shut down with no more WAL", PendingCandidate{}, shutDown(100)),
 		waits("a long store outage does not count toward the wait", "a has 70 more bytes", ahead, func(v *View) {
 			since(10 * testTTL)(v)
 			v.Local.Since = testNow - time.Second
@@ -87,29 +87,29 @@ func pendingRows() []row {
 }
 
 func TestPendingCandidacy_ReportsEndOfWAL(t *testing.T) {
-	down := func(v *View) { v.Local.Server, v.Local.LogEnd = ServerDown, 170 }
-	want := Soon{Expected: true, Timeline: 1, LSN: 170}
+	down := func(v *View) { v.Local.Server, v.Local.WALEnd = ServerDown, 170 }
+	want := PendingCandidate{Expected: true, Timeline: 1, LSN: 170}
 	for _, tc := range []struct {
 		name string
 		with func(*View)
-		want Soon
+		want PendingCandidate
 	}{
 		{"a stopped server", down, want},
 		{"a starting server", func(v *View) { down(v); v.Local.Server = ServerStarting }, want},
-		{"a standby that is replaying WAL", func(v *View) { v.Local.LSN, v.Local.LogEnd = 0, 170 }, want},
-		{"without the store", func(v *View) { down(v); v.Store.FreshAt = testNow - testTTL }, Soon{true, 1, 170, true}},
-		{"a standby without a lease", func(v *View) { v.Lease = 0 }, Soon{true, 1, 100, true}},
-		{"a standby that could lead now", func(*View) {}, Soon{}},
-		{"an unresponsive server", func(v *View) { down(v); v.Local.Server = ServerSilent }, Soon{}},
-		{"a server that fails to start", func(v *View) { down(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 1, time.Second)} }, Soon{}},
-		{"tagged nofailover", func(v *View) { down(v); v.Self.Tags.NoFailover = true }, Soon{}},
-		{"a paused cluster", func(v *View) { down(v); v.Policy.Pause = true }, Soon{}},
-		{"a stopping agent", func(v *View) { down(v); v.Stopping = true }, Soon{}},
-		{"a directory without a cluster", func(v *View) { down(v); v.Local.Data = DataPartial }, Soon{}},
+		{"a standby that is replaying WAL", func(v *View) { v.Local.LSN, v.Local.WALEnd = 0, 170 }, want},
+		{"without the store", func(v *View) { down(v); v.Store.FreshAt = testNow - testTTL }, PendingCandidate{true, 1, 170, true}},
+		{"a standby without a lease", func(v *View) { v.Lease = 0 }, PendingCandidate{true, 1, 100, true}},
+		{"a standby that could lead now", func(*View) {}, PendingCandidate{}},
+		{"an unresponsive server", func(v *View) { down(v); v.Local.Server = ServerUnresponsive }, PendingCandidate{}},
+		{"a server that fails to start", func(v *View) { down(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 1, time.Second)} }, PendingCandidate{}},
+		{"tagged nofailover", func(v *View) { down(v); v.Self.Tags.NoFailover = true }, PendingCandidate{}},
+		{"a paused cluster", func(v *View) { down(v); v.Policy.Pause = true }, PendingCandidate{}},
+		{"a stopping agent", func(v *View) { down(v); v.Stopping = true }, PendingCandidate{}},
+		{"a directory without a cluster", func(v *View) { down(v); v.Local.Data = DataPartial }, PendingCandidate{}},
 	} {
 		v := vacant()
 		tc.with(&v)
-		if got := CouldLeadSoon(v); got != tc.want {
+		if got := PendingCandidacy(v); got != tc.want {
 			t.Errorf("%s: got %+v, want %+v", tc.name, got, tc.want)
 		}
 	}

@@ -17,7 +17,7 @@ type Plan struct {
 	// Change describes the event or action that would change the decision. It is empty in normal operation.
 	Change string
 	// Problem marks a plan that should be reported to the operator.
-	Trouble bool
+	Problem bool
 	Actions []Action
 	// Wake is the maximum time until the next decision if no event occurs. Zero selects the default interval.
 	Wake time.Duration
@@ -60,7 +60,7 @@ type WriteInitialize struct{}
 type ProbePeers struct{}
 
 // CheckLease queries the store for whether the lease of the deleted leader key has expired.
-type AskLease struct{ Lease LeaseID }
+type CheckLease struct{ Lease LeaseID }
 
 // AcquireLeader tries to create the leader key under the agent's lease. Sync is written to the sync key in the same
 // transaction; nil leaves the key unchanged.
@@ -71,7 +71,7 @@ type AcquireLeader struct {
 
 // RestoreLeaderKey overwrites the outdated leader key in a rolled-back store with that of the running primary, and
 // restores the sync key.
-type PutBack struct {
+type RestoreLeaderKey struct {
 	LeaderEpoch LeaderEpoch
 	Sync        SyncState
 }
@@ -79,7 +79,7 @@ type PutBack struct {
 // QuorumFailover replaces or creates the leader key on the basis of Votes. A single transaction compares the leader
 // key, the sync key, the epoch key and each counted vote, and publishes a quorum configuration that inherits the old
 // one.
-type TakeOver struct {
+type QuorumFailover struct {
 	LeaderEpoch LeaderEpoch
 	// Over is the revision of the leader key to replace, or zero if the key is absent.
 	Over  int64
@@ -117,7 +117,7 @@ type WithdrawVote struct{ Revision, LeaderRevision int64 }
 type Thaw struct{ Why string }
 
 // RequestPromises requests a promise not to compete for the leader key from every member of the failsafe set.
-type AskPromises struct{ Members []FailsafeMember }
+type RequestPromises struct{ Members []FailsafeMember }
 
 // AdoptHandOver adopts a leader key that was handed over to this member's offered lease.
 type AdoptHandOver struct{ Revision int64 }
@@ -144,7 +144,7 @@ type Demote struct{ Why string }
 // Stalled allows a short time for a clean shutdown and then kills the server.
 type StopServer struct {
 	Fast, ReleaseAfter bool
-	Hangs              bool
+	Stalled            bool
 	Successor          string
 }
 
@@ -169,7 +169,7 @@ type HandOver struct {
 type StepDown struct{ To Source }
 
 // StayPrimary removes standby_cluster from the configuration because the primary cannot step down.
-type LeadOn struct{ Why string }
+type StayPrimary struct{ Why string }
 
 // OfferLease publishes this member's lease as the handover target for the given leader key revision.
 type OfferLease struct{ For int64 }
@@ -178,20 +178,20 @@ type OfferLease struct{ For int64 }
 type WithdrawOffer struct{ Revision int64 }
 
 // DeleteUnleasedKey deletes a leader key that has no lease.
-type DeleteStrayKey struct {
+type DeleteUnleasedKey struct {
 	Name     string
 	Revision int64
 }
 
 // SetCandidate writes the selected candidate to the failover request. A non-empty Leader is written too, which turns a
 // manual failover into a switchover.
-type NameCandidate struct {
+type SetCandidate struct {
 	Leader, Candidate string
 	Revision          int64
 }
 
 // Over returns f with the action applied.
-func (a NameCandidate) Over(f FailoverRequest) FailoverRequest {
+func (a SetCandidate) Over(f FailoverRequest) FailoverRequest {
 	f.Leader, f.Candidate = cmp.Or(a.Leader, f.Leader), a.Candidate
 	return f
 }
@@ -255,53 +255,53 @@ type RestoreConfig struct{}
 // source.
 type CheckpointNow struct{}
 
-func (ClaimBootstrap) name() string   { return "claim bootstrap" }
-func (Bootstrap) name() string        { return "bootstrap" }
-func (WriteInitialize) name() string  { return "write initialize" }
-func (ProbePeers) name() string       { return "probe peers" }
-func (AskLease) name() string         { return "check lease" }
-func (AcquireLeader) name() string    { return "acquire leader" }
-func (PutBack) name() string          { return "restore leader key" }
-func (AdoptHandOver) name() string    { return "adopt handover" }
-func (TakeOver) name() string         { return "quorum failover" }
-func (a SetSync) name() string        { return "set synchronous standbys " + a.Setting.String() }
-func (WriteSync) name() string        { return "write sync" }
-func (DeleteSync) name() string       { return "delete sync" }
-func (FreezeServer) name() string     { return "freeze" }
-func (CastVote) name() string         { return "cast vote" }
-func (WithdrawVote) name() string     { return "withdraw vote" }
-func (Thaw) name() string             { return "thaw" }
-func (AskPromises) name() string      { return "request promises" }
-func (Promote) name() string          { return "promote" }
-func (StartPrimary) name() string     { return "start primary" }
-func (a StartStandby) name() string   { return "start standby following " + orNone(a.Upstream) }
-func (a Follow) name() string         { return "follow " + orNone(a.Upstream) }
-func (Demote) name() string           { return "demote" }
-func (StopServer) name() string       { return "stop server" }
-func (ReleaseLeader) name() string    { return "release leader" }
-func (ForgetLeader) name() string     { return "forget leader" }
-func (a HandOver) name() string       { return "hand over to " + a.Candidate }
-func (a StepDown) name() string       { return "step down for " + orNone(a.To.Name) }
-func (LeadOn) name() string           { return "remove standby_cluster from the configuration" }
-func (OfferLease) name() string       { return "offer lease" }
-func (WithdrawOffer) name() string    { return "withdraw offer" }
-func (DeleteStrayKey) name() string   { return "delete leader key without lease" }
-func (a NameCandidate) name() string  { return "set candidate " + a.Candidate }
-func (ClearFailover) name() string    { return "clear failover request" }
-func (a CompareHistory) name() string { return "compare history with " + a.Leader }
-func (a Rewind) name() string         { return "rewind to " + a.Source }
-func (a Clone) name() string          { return "clone from " + a.Source }
-func (RestartServer) name() string    { return "restart server" }
-func (RefuseCommand) name() string    { return "refuse command" }
-func (CancelJob) name() string        { return "cancel job" }
-func (ApplyConfig) name() string      { return "apply configuration" }
-func (a SetSlots) name() string       { return "slots: " + a.SlotChanges.String() }
-func (AddLogicalSlots) name() string  { return "create logical slots" }
-func (WriteStatus) name() string      { return "write status" }
-func (WriteHistory) name() string     { return "write history" }
-func (WriteFailsafe) name() string    { return "write failsafe" }
-func (RestoreConfig) name() string    { return "restore configuration" }
-func (CheckpointNow) name() string    { return "checkpoint" }
+func (ClaimBootstrap) name() string    { return "claim bootstrap" }
+func (Bootstrap) name() string         { return "bootstrap" }
+func (WriteInitialize) name() string   { return "write initialize" }
+func (ProbePeers) name() string        { return "probe peers" }
+func (CheckLease) name() string        { return "check lease" }
+func (AcquireLeader) name() string     { return "acquire leader" }
+func (RestoreLeaderKey) name() string  { return "restore leader key" }
+func (AdoptHandOver) name() string     { return "adopt handover" }
+func (QuorumFailover) name() string    { return "quorum failover" }
+func (a SetSync) name() string         { return "set synchronous standbys " + a.Setting.String() }
+func (WriteSync) name() string         { return "write sync" }
+func (DeleteSync) name() string        { return "delete sync" }
+func (FreezeServer) name() string      { return "freeze" }
+func (CastVote) name() string          { return "cast vote" }
+func (WithdrawVote) name() string      { return "withdraw vote" }
+func (Thaw) name() string              { return "thaw" }
+func (RequestPromises) name() string   { return "request promises" }
+func (Promote) name() string           { return "promote" }
+func (StartPrimary) name() string      { return "start primary" }
+func (a StartStandby) name() string    { return "start standby following " + orNone(a.Upstream) }
+func (a Follow) name() string          { return "follow " + orNone(a.Upstream) }
+func (Demote) name() string            { return "demote" }
+func (StopServer) name() string        { return "stop server" }
+func (ReleaseLeader) name() string     { return "release leader" }
+func (ForgetLeader) name() string      { return "forget leader" }
+func (a HandOver) name() string        { return "hand over to " + a.Candidate }
+func (a StepDown) name() string        { return "step down for " + orNone(a.To.Name) }
+func (StayPrimary) name() string       { return "remove standby_cluster from the configuration" }
+func (OfferLease) name() string        { return "offer lease" }
+func (WithdrawOffer) name() string     { return "withdraw offer" }
+func (DeleteUnleasedKey) name() string { return "delete leader key without lease" }
+func (a SetCandidate) name() string    { return "set candidate " + a.Candidate }
+func (ClearFailover) name() string     { return "clear failover request" }
+func (a CompareHistory) name() string  { return "compare history with " + a.Leader }
+func (a Rewind) name() string          { return "rewind to " + a.Source }
+func (a Clone) name() string           { return "clone from " + a.Source }
+func (RestartServer) name() string     { return "restart server" }
+func (RefuseCommand) name() string     { return "refuse command" }
+func (CancelJob) name() string         { return "cancel job" }
+func (ApplyConfig) name() string       { return "apply configuration" }
+func (a SetSlots) name() string        { return "slots: " + a.SlotChanges.String() }
+func (AddLogicalSlots) name() string   { return "create logical slots" }
+func (WriteStatus) name() string       { return "write status" }
+func (WriteHistory) name() string      { return "write history" }
+func (WriteFailsafe) name() string     { return "write failsafe" }
+func (RestoreConfig) name() string     { return "restore configuration" }
+func (CheckpointNow) name() string     { return "checkpoint" }
 
 func (s SyncSetting) String() string {
 	switch {
@@ -336,11 +336,11 @@ func NextDecision(v *View, p *Plan, limit time.Duration) time.Duration {
 	if p.Wake > 0 {
 		limit = min(limit, p.Wake)
 	}
-	if left := v.Own.DemoteAt(v.Policy.Margin) - v.Now; v.Own.Held() && left > 0 {
+	if left := v.LeaderLease.DemoteAt(v.Policy.Margin) - v.Now; v.LeaderLease.Held() && left > 0 {
 		limit = min(limit, left+time.Millisecond)
 	}
-	if v.Own.Held() && v.Policy.FailsafeMode {
-		limit = min(limit, max(v.promisesDue()-v.Now, v.Own.TTL/24))
+	if v.LeaderLease.Held() && v.Policy.FailsafeMode {
+		limit = min(limit, max(v.promisesDue()-v.Now, v.LeaderLease.TTL/24))
 	}
 	return max(limit, 2*time.Millisecond)
 }

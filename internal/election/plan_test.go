@@ -6,8 +6,8 @@ import (
 )
 
 func TestNextDecision(t *testing.T) {
-	led := View{Now: 100 * time.Second, Own: Own{Revision: 1, Sent: 95 * time.Second, TTL: 10 * time.Second}, Policy: Policy{Margin: MarginFloor(10 * time.Second)}}
-	line := led.Own.DemoteAt(led.Policy.Margin) - led.Now + time.Millisecond
+	led := View{Now: 100 * time.Second, LeaderLease: LeaderLease{Revision: 1, Sent: 95 * time.Second, TTL: 10 * time.Second}, Policy: Policy{Margin: MarginFloor(10 * time.Second)}}
+	line := led.LeaderLease.DemoteAt(led.Policy.Margin) - led.Now + time.Millisecond
 	for _, r := range []struct {
 		name string
 		v    View

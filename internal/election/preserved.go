@@ -9,10 +9,10 @@ import (
 // also needs.
 
 // Preserved is one item of preserved data.
-type Retired struct {
+type Preserved struct {
 	Path string
 	// Redundant is true if the leader had all of its transactions.
-	Spare bool
+	Redundant bool
 	// Torn is true for a WAL file that was moved away because an older timeline contains all of its records. Age is the
 	// time since the move.
 	Torn bool
@@ -58,7 +58,7 @@ func preservedRules() []preservedRule {
 }
 
 // TornSurplusOf selects the torn WAL files that no longer need to be kept.
-func TornSurplusOf(data []Retired) Removal {
+func TornSurplusOf(data []Preserved) Removal {
 	rules := preservedRules()
 	rule := rules[slices.IndexFunc(rules, func(r preservedRule) bool { return r.torn })]
 	removal := Removal{Rule: rule.id, Reason: rule.reason}
@@ -72,7 +72,7 @@ func TornSurplusOf(data []Retired) Removal {
 
 // SurplusOf selects the other preserved data that no longer needs to be kept. data is sorted newest first. tight is
 // true if the volume is nearly full or a clone needs the space.
-func SurplusOf(data []Retired, tight bool) Removal {
+func SurplusOf(data []Preserved, tight bool) Removal {
 	rules := preservedRules()
 	rule := rules[slices.IndexFunc(rules, func(r preservedRule) bool { return r.tight == tight })]
 	removal := Removal{Rule: rule.id, Reason: rule.reason}
@@ -81,7 +81,7 @@ func SurplusOf(data []Retired, tight bool) Removal {
 	for _, d := range data {
 		switch {
 		case d.Torn: // does not count toward the limit
-		case d.Spare:
+		case d.Redundant:
 			redundant = append(redundant, d.Path)
 		case kept < rule.keep:
 			kept++
@@ -95,14 +95,14 @@ func SurplusOf(data []Retired, tight bool) Removal {
 
 // SurplusViolation independently checks a removal of preserved data, and returns "" if it is safe. data is sorted
 // newest first.
-func SurplusViolation(data []Retired, removal []string) string {
+func SurplusViolation(data []Preserved, removal []string) string {
 	newer := false // a newer item that may contain lost transactions is kept
 	for _, d := range data {
 		removed := slices.Contains(removal, d.Path)
 		if removed && d.Torn && d.Age <= tornRetention {
 			return d.Path + " has been preserved for less than a week"
 		}
-		unique := !d.Spare && !d.Torn
+		unique := !d.Redundant && !d.Torn
 		if removed && unique && !newer {
 			return d.Path + " is the newest item that may contain lost transactions"
 		}

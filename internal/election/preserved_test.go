@@ -8,9 +8,9 @@ import (
 
 // pieces builds preserved items from one character each, newest first. A capital letter may contain lost transactions.
 // A digit is torn WAL of that age in days.
-func pieces(letters string) (all []Retired) {
+func pieces(letters string) (all []Preserved) {
 	for _, c := range letters {
-		piece := Retired{Path: string(c), Spare: c >= 'a', Age: 100 * 24 * time.Hour}
+		piece := Preserved{Path: string(c), Redundant: c >= 'a', Age: 100 * 24 * time.Hour}
 		if c <= '9' {
 			piece.Torn, piece.Age = true, time.Duration(c-'0')*24*time.Hour
 		}

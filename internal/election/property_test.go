@@ -60,7 +60,7 @@ func TestDecide_IndependentOfSliceOrder(t *testing.T) {
 		w.Store.Cluster.Members = rapid.Permutation(v.Store.Cluster.Members).Draw(t, "members")
 		w.Store.Cluster.Offers = rapid.Permutation(v.Store.Cluster.Offers).Draw(t, "offers")
 		w.Store.Cluster.Failsafe = rapid.Permutation(v.Store.Cluster.Failsafe).Draw(t, "failsafe")
-		w.Probes.Answers = rapid.Permutation(v.Probes.Answers).Draw(t, "answers")
+		w.Probes.Responses = rapid.Permutation(v.Probes.Responses).Draw(t, "answers")
 		w.Local.Walsenders = rapid.Permutation(v.Local.Walsenders).Draw(t, "walsenders")
 		w.Store.Cluster.Votes = rapid.Permutation(v.Store.Cluster.Votes).Draw(t, "votes")
 		w.Local.Streamed = rapid.Permutation(v.Local.Streamed).Draw(t, "streamed")
@@ -76,7 +76,7 @@ func TestDecide_IndependentOfSliceOrder(t *testing.T) {
 // drastic reports whether an action must never result from missing information.
 func drastic(v View, a Action) bool {
 	switch a.(type) {
-	case Demote, ReleaseLeader, StopServer, Rewind, Clone, AcquireLeader, Bootstrap, ClaimBootstrap, TakeOver,
+	case Demote, ReleaseLeader, StopServer, Rewind, Clone, AcquireLeader, Bootstrap, ClaimBootstrap, QuorumFailover,
 		FreezeServer, CastVote, SetSync:
 		return true
 	}
@@ -95,14 +95,14 @@ func TestDecide_UnknownFactsCauseNoDrasticAction(t *testing.T) {
 			rapid.Check(t, func(t *rapid.T) {
 				v := anyView(t)
 				v.Stopping = false // a stop is an explicit request
-				if v.Own.Held() && !v.leads() {
-					v.Own = Own{} // an expired leader lease is a known fact
+				if v.LeaderLease.Held() && !v.leads() {
+					v.LeaderLease = LeaderLease{} // an expired leader lease is a known fact
 				}
 				forget(&v)
 				p := Decide(v)
 				for _, a := range p.Actions {
 					// A holder may recreate its own deleted key.
-					if _, ok := a.(AcquireLeader); ok && v.Own.Held() {
+					if _, ok := a.(AcquireLeader); ok && v.LeaderLease.Held() {
 						continue
 					}
 					if drastic(v, a) {
@@ -118,11 +118,11 @@ func TestDecide_UnknownRoleCausesNoDrasticAction(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		v := anyView(t)
 		v.Local.Role, v.Local.Signal = RoleUnknown, false
-		v.Local.Server = chance(t, "up", ServerRunning, ServerSilent, ServerStarting)
+		v.Local.Server = chance(t, "up", ServerRunning, ServerUnresponsive, ServerStarting)
 		// an operator may request that an unresponsive leader is stopped
 		v.Stopping, v.Store.Cluster.Failover = false, FailoverRequest{}
-		if v.Own.Held() && (!v.leads() || v.Local.Data != DataCluster || v.Policy.PrimaryStartTimeout != 0) {
-			v.Own = Own{}
+		if v.LeaderLease.Held() && (!v.leads() || v.Local.Data != DataCluster || v.Policy.PrimaryStartTimeout != 0) {
+			v.LeaderLease = LeaderLease{}
 		}
 		p := Decide(v)
 		for _, a := range p.Actions {
@@ -141,7 +141,7 @@ func TestDecide_NoLeaderWithoutFencer(t *testing.T) {
 		for _, a := range p.Actions {
 			_, offers := a.(OfferLease)
 			_, takes := a.(AcquireLeader)
-			if makesWritable(v, a) || offers || takes && !v.Own.Held() && !v.Policy.Pause {
+			if makesWritable(v, a) || offers || takes && !v.LeaderLease.Held() && !v.Policy.Pause {
 				t.Fatalf("%s", p)
 			}
 		}
@@ -153,8 +153,8 @@ func TestDecide_PausedServerIsLeftUnchanged(t *testing.T) {
 		v := anyView(t)
 		v.Policy.Pause, v.Stopping, v.Commands = true, false, nil
 		v.Store.Cluster.Failover, v.Local.Data, v.Store.Cluster.Initialize.SystemID = FailoverRequest{}, DataCluster, testSystem
-		if v.Own.Held() && v.Local.Role != RolePrimary {
-			v.Own = Own{}
+		if v.LeaderLease.Held() && v.Local.Role != RolePrimary {
+			v.LeaderLease = LeaderLease{}
 		}
 		p := Decide(v)
 		for _, a := range p.Actions {
@@ -198,11 +198,11 @@ func TestRace_MostAdvancedEligibleMemberWins(t *testing.T) {
 			v.Self = Self{Name: n, Tags: Tags{NoFailover: barred[n], FailoverPriority: ranks[n].priority}}
 			v.Lease, v.Store.Cluster.Members = leaseOf(n), members
 			v.Local.Timeline, v.Local.LSN = ranks[n].timeline, ranks[n].lsn
-			v.Probes.Answers = []Probe{{Name: "a"}}
+			v.Probes.Responses = []Probe{{Name: "a"}}
 			for _, o := range names {
 				if o != n {
-					v.Probes.Answers = append(v.Probes.Answers, Probe{
-						Name: o, Answered: true, Role: RoleStandby, Timeline: ranks[o].timeline, LSN: ranks[o].lsn,
+					v.Probes.Responses = append(v.Probes.Responses, Probe{
+						Name: o, Responded: true, Role: RoleStandby, Timeline: ranks[o].timeline, LSN: ranks[o].lsn,
 						Priority: ranks[o].priority, NoFailover: barred[o],
 					})
 				}
@@ -227,7 +227,7 @@ func TestLeads_AtMostOneMemberPerSnapshot(t *testing.T) {
 		v, w := anyView(t), anyView(t)
 		w.Self.Name, w.Lease = "c", leaseOf("c")
 		v.Store.Cluster, w.Store.Cluster = c, c
-		v.Own.Revision, w.Own.Revision = leaderRev, 95
+		v.LeaderLease.Revision, w.LeaderLease.Revision = leaderRev, 95
 		if c.Leader.Present && v.leads() && w.leads() {
 			t.Fatalf("both: %+v", c.Leader)
 		}

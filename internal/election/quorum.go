@@ -150,7 +150,7 @@ func (v *View) countVotes() []Vote {
 
 func (v *View) againstThisLeaderEpoch(vote Vote) bool {
 	r := v.Store.Cluster.LeaderEpoch
-	return vote.Standing() && vote.Epoch == r.Epoch && vote.LeaderRevision == r.ModRevision
+	return vote.Active() && vote.Epoch == r.Epoch && vote.LeaderRevision == r.ModRevision
 }
 
 // compareVotes orders votes that are not on a dead branch by how many of the epoch's acknowledged commits they contain.
@@ -185,6 +185,6 @@ func (v *View) lost() bool {
 		return true
 	}
 	heartbeat := v.LeaderHeartbeat
-	heartbeat.HeardAt = max(heartbeat.HeardAt, v.Store.SeenAt)
-	return heartbeat.Revision == c.LeaderEpoch.ModRevision && heartbeat.Lost(v.Now, v.Policy.Sync.Silence)
+	heartbeat.LastResponseAt = max(heartbeat.LastResponseAt, v.Store.SeenAt)
+	return heartbeat.Revision == c.LeaderEpoch.ModRevision && heartbeat.Lost(v.Now, v.Policy.Sync.FailoverTimeout)
 }

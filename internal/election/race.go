@@ -50,16 +50,16 @@ func candidateAwaited(v *View) bool {
 		since != 0 && v.Now-since > v.vacancyWait()+failureHoldoff {
 		return false
 	}
-	a, ok := v.Probes.Answer(f.Candidate)
-	return ok && a.Answered && !a.NoFailover && !a.WatchdogFailed && a.LSN != 0
+	a, ok := v.Probes.Response(f.Candidate)
+	return ok && a.Responded && !a.NoFailover && !a.WatchdogFailed && a.LSN != 0
 }
 
 // waitForLease returns the plan that determines whether the last leader may still write.
 func waitForLease(v *View) Plan {
 	p := waits(vacancyUnproven(v),
 		"confirmation that the last leader's server is down, expiry of its lease, or "+ago(v.vacancyWait())+" of waiting").wake(leaseCheckInterval)
-	if l := v.Store.Vacancy.Lease; l != 0 && v.Store.Vacancy.LeaseGone != Yes {
-		p.Actions = append(p.Actions, AskLease{Lease: l})
+	if l := v.Store.Vacancy.Lease; l != 0 && v.Store.Vacancy.LeaseExpired != Yes {
+		p.Actions = append(p.Actions, CheckLease{Lease: l})
 	}
 	p.Actions = append(p.Actions, probeUnlessFresh(v)...)
 	return p

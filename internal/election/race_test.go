@@ -101,14 +101,14 @@ func raceRows() []row {
 		{
 			name: "queries the store while the lease may be valid", view: vacant(), rule: "race.wait_lease",
 			wake: leaseCheckInterval,
-			with: func(v *View) { v.Store.Vacancy.LeaseGone = Unknown },
-			want: []Action{AskLease{Lease: leaseOf("a")}},
+			with: func(v *View) { v.Store.Vacancy.LeaseExpired = Unknown },
+			want: []Action{CheckLease{Lease: leaseOf("a")}},
 		},
 		{
 			name: "probes the peers while the lease may be valid", view: vacant(), rule: "race.wait_lease",
 			wake: leaseCheckInterval,
-			with: func(v *View) { v.Store.Vacancy.LeaseGone = No; v.Probes = Probes{} },
-			want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
+			with: func(v *View) { v.Store.Vacancy.LeaseExpired = No; v.Probes = Probes{} },
+			want: []Action{CheckLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
 		{
 			name: "an unknown lease cannot be queried", view: vacant(), rule: "race.wait_lease", wake: leaseCheckInterval,
@@ -208,7 +208,7 @@ func patroniReleased(lsn LSN, with func(*View)) func(*View) {
 		v.Store.Vacancy.Patroni = "a"
 		v.Store.Cluster.Failover = FailoverRequest{Leader: "a", ModRevision: 90}
 		setProbe(v, "a", func(p *Probe) {
-			*p = Probe{Name: "a", Answered: true, Role: RoleStandby, Timeline: 1, LSN: lsn, Priority: 1}
+			*p = Probe{Name: "a", Responded: true, Role: RoleStandby, Timeline: 1, LSN: lsn, Priority: 1}
 		})
 		if with != nil {
 			with(v)
@@ -222,7 +222,7 @@ func TestRace_PatroniVectors(t *testing.T) {
 	answers := func(name string, lsn LSN, f func(*Probe)) func(*View) {
 		return func(v *View) {
 			setProbe(v, name, func(p *Probe) {
-				p.Answered, p.Role, p.Timeline, p.LSN, p.Priority = true, RoleStandby, 1, lsn, 1
+				p.Responded, p.Role, p.Timeline, p.LSN, p.Priority = true, RoleStandby, 1, lsn, 1
 				if f != nil {
 					f(p)
 				}
@@ -230,7 +230,7 @@ func TestRace_PatroniVectors(t *testing.T) {
 		}
 	}
 	lag := func(own LSN) func(*View) {
-		return func(v *View) { v.Policy.MaximumLag, v.Local.LSN = 50, own; v.Probes.Answers = nil }
+		return func(v *View) { v.Policy.MaximumLag, v.Local.LSN = 50, own; v.Probes.Responses = nil }
 	}
 	alone := func(own LSN, f func(*View)) func(*View) {
 		return func(v *View) {
@@ -279,7 +279,7 @@ func TestRace_PatroniVectors(t *testing.T) {
 		with func(*View)
 		may  bool
 	}{
-		{"H-031 no other member", func(v *View) { v.Probes.Answers = nil }, true},
+		{"H-031 no other member", func(v *View) { v.Probes.Responses = nil }, true},
 		{"H-031 c is down", func(v *View) { setProbe(v, "c", func(p *Probe) { *p = Probe{Name: "c"} }) }, true},
 		{"H-031 c has the same LSN", answers("c", 100, nil), true},
 		{"H-032 c is ahead", answers("c", 101, nil), false},
@@ -316,16 +316,16 @@ func TestRace_PatroniVectors(t *testing.T) {
 		}, false},
 		{"H-042 synchronous, c of the set is ahead", sync(0, "b,c", answers("c", 101, nil)), false},
 		{"H-043 synchronous, the former leader is ahead as a standby", sync(0, "b", answers("a", 101, nil)), true},
-		{"H-044 quorum 0, only voter, no responses", sync(0, "b", func(v *View) { v.Probes.Answers = nil }), true},
-		{"H-045 quorum 1, c is down", sync(1, "b,c", func(v *View) { v.Probes.Answers = nil }), false},
+		{"H-044 quorum 0, only voter, no responses", sync(0, "b", func(v *View) { v.Probes.Responses = nil }), true},
+		{"H-045 quorum 1, c is down", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil }), false},
 		{"H-045 quorum 1, c's server is not up", sync(1, "b,c", answers("c", 0, nil)), false},
 		{"H-045 quorum 1, c is ahead", sync(1, "b,c", answers("c", 101, nil)), false},
 		{"H-046 quorum 1, c has the same LSN", sync(1, "b,c", answers("c", 100, nil)), true},
 		{"H-046 quorum 1, c is behind", sync(1, "b,c", answers("c", 90, nil)), true},
-		{"H-047 quorum 1, c is down, the former leader has the same LSN", sync(1, "b,c", func(v *View) { v.Probes.Answers = nil; answers("a", 100, nil)(v) }), true},
-		{"H-048 quorum 1, c is down, the former leader is ahead", sync(1, "b,c", func(v *View) { v.Probes.Answers = nil; answers("a", 101, nil)(v) }), false},
+		{"H-047 quorum 1, c is down, the former leader has the same LSN", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil; answers("a", 100, nil)(v) }), true},
+		{"H-048 quorum 1, c is down, the former leader is ahead", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil; answers("a", 101, nil)(v) }), false},
 		{"H-049, stricter than Patroni: not a voter, and all voters are behind", sync(1, "c,d", func(v *View) { answers("c", 90, nil)(v); answers("d", 90, nil)(v) }), false},
-		{"H-050 quorum 1, the former leader itself, no responses", sync(1, "a,c", func(v *View) { v.Store.Cluster.Sync.Leader = "b"; v.Probes.Answers = nil }), true},
+		{"H-050 quorum 1, the former leader itself, no responses", sync(1, "a,c", func(v *View) { v.Store.Cluster.Sync.Leader = "b"; v.Probes.Responses = nil }), true},
 		{"H-050 quorum 1, the former leader itself, a voter is ahead", sync(1, "a,c", func(v *View) { v.Store.Cluster.Sync.Leader = "b"; answers("c", 101, nil)(v) }), false},
 		{"H-051 quorum 1, c has the same LSN and nofailover", sync(1, "b,c", answers("c", 100, func(p *Probe) { p.NoFailover = true })), false},
 		{"H-051 quorum 1, c has the same LSN and a higher priority", sync(1, "b,c", answers("c", 100, func(p *Probe) { p.Priority = 2 })), false},
@@ -354,7 +354,7 @@ func TestVacancyProven(t *testing.T) {
 	wait := VacancyWait(testTTL, testMargin)
 	release := func(of, at int64) func(*View) {
 		return func(v *View) {
-			v.Store.Vacancy.LeaseGone = No
+			v.Store.Vacancy.LeaseExpired = No
 			v.Store.Cluster.Release = Release{LeaderRevision: of, Name: "a", ModRevision: at}
 		}
 	}
@@ -368,11 +368,11 @@ func TestVacancyProven(t *testing.T) {
 	// patroni makes c a Patroni member whose key at this revision was deleted while its lease is valid.
 	patroni := func(gone int64, answers Role) func(*View) {
 		return func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: gone, Lease: 11, LeaseGone: No, Patroni: "c"}
+			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: gone, Lease: 11, LeaseExpired: No, Patroni: "c"}
 			setMember(v, "c", func(m *Member) { m.PghaVersion = "" })
-			for i := range v.Probes.Answers {
-				if p := &v.Probes.Answers[i]; p.Name == "c" {
-					p.Role, p.Answered = answers, answers != RoleUnknown
+			for i := range v.Probes.Responses {
+				if p := &v.Probes.Responses[i]; p.Name == "c" {
+					p.Role, p.Responded = answers, answers != RoleUnknown
 				}
 			}
 		}
@@ -387,8 +387,8 @@ func TestVacancyProven(t *testing.T) {
 		proven bool
 	}{
 		{"the lease has expired", func(*View) {}, true},
-		{"a deleted key with a live lease", func(v *View) { v.Store.Vacancy.LeaseGone = No }, false},
-		{"a deleted key whose lease was not queried", func(v *View) { v.Store.Vacancy.LeaseGone = Unknown }, false},
+		{"a deleted key with a live lease", func(v *View) { v.Store.Vacancy.LeaseExpired = No }, false},
+		{"a deleted key whose lease was not queried", func(v *View) { v.Store.Vacancy.LeaseExpired = Unknown }, false},
 		{"the key exists", func(v *View) { v.Store.Vacancy = Vacancy{} }, false},
 		{"a release record for this key", release(leaderRev, 90), true},
 		{"a release record of an older key", release(leaderRev-1, 90), false},
@@ -401,17 +401,17 @@ func TestVacancyProven(t *testing.T) {
 			startedLate(func(v *View) { release(leaderRev, 90)(v); v.Store.Cluster.Status.ModRevision = 95 }), false,
 		},
 		{"waited for ttl and margin", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseGone: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseExpired: No}
 		}, true},
 		{"waited a nanosecond less", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - wait + 1, Revision: leaderRev, Lease: 11, LeaseGone: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - wait + 1, Revision: leaderRev, Lease: 11, LeaseExpired: No}
 		}, false},
 		{"waited less than Patroni's minimum ttl, with a Patroni member", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseGone: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - wait, Revision: leaderRev, Lease: 11, LeaseExpired: No}
 			setMember(v, "c", func(m *Member) { m.PghaVersion = "" })
 		}, false},
 		{"waited for Patroni's minimum ttl, with a Patroni member", func(v *View) {
-			v.Store.Vacancy = Vacancy{Since: testNow - VacancyWait(PatroniTTL, testMargin), Revision: leaderRev, Lease: 11, LeaseGone: No}
+			v.Store.Vacancy = Vacancy{Since: testNow - VacancyWait(PatroniTTL, testMargin), Revision: leaderRev, Lease: 11, LeaseExpired: No}
 			setMember(v, "c", func(m *Member) { m.PghaVersion = "" })
 		}, true},
 		{"a Patroni member deleted its key and responds as a standby", patroni(leaderRev+1, RoleStandby), true},
@@ -454,7 +454,7 @@ func TestVacancyProven(t *testing.T) {
 			if got := acquires(Decide(v)); got != tc.proven {
 				t.Errorf("acquires: got %t, want %t", got, tc.proven)
 			}
-			v.Own = Own{}
+			v.LeaderLease = LeaderLease{}
 			refused := Violation(v, Plan{Actions: []Action{AcquireLeader{}}})
 			if tc.proven && refused != "" {
 				t.Errorf("the guard refuses a proven vacancy: %s", refused)
@@ -490,7 +490,7 @@ func TestCannotLead_ReportedToPeers(t *testing.T) {
 	if why := CannotLead(whole); strings.Contains(why, "failsafe promise") {
 		t.Errorf("the leader that received the promise has released its key: %s", why)
 	}
-	whole.Store.Back.At = v.Now - time.Second
+	whole.Store.Rollback.At = v.Now - time.Second
 	if why := CannotLead(whole); !strings.Contains(why, "failsafe promise") {
 		t.Errorf("a release record in a rolled-back store is trusted: %q", why)
 	}
@@ -498,11 +498,11 @@ func TestCannotLead_ReportedToPeers(t *testing.T) {
 	if CannotLead(v) == "" {
 		t.Error("the vacant key of a synchronous cluster can be acquired on lease expiry")
 	}
-	v.Fencer.Lacks = "its fencer lacks something"
-	if why := CannotLead(v); why != v.Fencer.Lacks {
+	v.Fencer.Unmet = "its fencer lacks something"
+	if why := CannotLead(v); why != v.Fencer.Unmet {
 		t.Errorf("with an unmet fencer requirement: %q", why)
 	}
-	v.Fencer.Lacks = ""
+	v.Fencer.Unmet = ""
 	v.Self.Tags.NoFailover = true
 	if CannotLead(v) == "" {
 		t.Error("a member tagged nofailover can lead")

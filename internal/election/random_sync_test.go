@@ -90,14 +90,14 @@ func anySynchronous(t *rapid.T, v *View) {
 	v.Policy.Sync = SyncPolicy{
 		Mode: chance(t, "mode", SyncOff, SyncOn, SyncQuorum), Strict: chance(t, "strict", false, true),
 		Nodes:      chance(t, "nodes", 0, 1, 2),
-		MaximumLag: chance(t, "sync lag", uint64(0), 10), Silence: testFailoverTimeout,
+		MaximumLag: chance(t, "sync lag", uint64(0), 10), FailoverTimeout: testFailoverTimeout,
 		TimeOnly: chance(t, "time only", false, false, false, true),
 	}
 	v.Local.DataID = chance(t, "own data", dataOf("b"), dataOf("b"), dataOf("b"), "fresh", "")
 	v.Local.Sync = LocalSync{
 		Known: chance(t, "sync known", true, true, false), Setting: anySetting(t),
 		Foreign: chance(t, "foreign", false, false, true),
-		InForce: chance(t, "applied", true, false), Barrier: chance(t, "barrier", LSN(0), 90, 101),
+		Applied: chance(t, "applied", true, false), Barrier: chance(t, "barrier", LSN(0), 90, 101),
 	}
 	v.Local.Streamed = []Streamed{{Name: "a", At: anyInstant(t, "a streamed")}, {Name: "c", At: anyInstant(t, "c streamed")}}
 	if chance(t, "frozen", true, false) {
@@ -107,20 +107,20 @@ func anySynchronous(t *rapid.T, v *View) {
 			Proven:         chance(t, "proven", true, false),
 			Timeline:       chance(t, "frozen timeline", Timeline(1), 1, 2, 0),
 			LSN:            chance(t, "frozen lsn", LSN(100), 100, 0), Since: anyInstant(t, "frozen since"),
-			VoteSent: chance(t, "vote sent", true, false), Fruitless: chance(t, "abandoned", 0, 1, 9),
+			VoteSent: chance(t, "vote sent", true, false), Abandoned: chance(t, "abandoned", 0, 1, 9),
 			LastThaw: anyInstant(t, "thawed"),
 		}
 	}
-	v.LeaderHeartbeat = LeaderHeartbeat{Revision: chance(t, "asked", int64(leaderRev), leaderRev, 95), HeardAt: anyInstant(t, "heard"), Silent: chance(t, "silent", 0, 3, 9)}
-	for i := range v.Probes.Answers {
-		v.Probes.Answers[i].Lost = chance(t, "lost", int64(0), leaderRev)
+	v.LeaderHeartbeat = LeaderHeartbeat{Revision: chance(t, "asked", int64(leaderRev), leaderRev, 95), LastResponseAt: anyInstant(t, "heard"), Missed: chance(t, "silent", 0, 3, 9)}
+	for i := range v.Probes.Responses {
+		v.Probes.Responses[i].Lost = chance(t, "lost", int64(0), leaderRev)
 	}
 	v.Store.SyncWrite = SyncWrite{Sent: chance(t, "sync sent", false, true), Over: chance(t, "sync sent over", int64(0), syncRev)}
 	v.Racing = chance(t, "racing", false, true)
 	v.Fencer.PromiseUntil = testNow + chance(t, "promise", -time.Second, -time.Second, time.Second)
-	v.Own.Promised = chance(t, "promised at", 0, 0, v.Own.Sent+time.Second)
-	if !v.Own.Held() {
-		v.Own.Promised = 0
+	v.LeaderLease.Promised = chance(t, "promised at", 0, 0, v.LeaderLease.Sent+time.Second)
+	if !v.LeaderLease.Held() {
+		v.LeaderLease.Promised = 0
 	}
-	v.Failsafe = FailsafeRound{DoneAt: anyInstant(t, "round"), Asking: chance(t, "asking", false, true)}
+	v.Failsafe = FailsafeRound{DoneAt: anyInstant(t, "round"), InFlight: chance(t, "asking", false, true)}
 }

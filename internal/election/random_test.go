@@ -93,7 +93,7 @@ func anyLocal(t *rapid.T) Local {
 		SystemID: chance(t, "own system", testSystem, testSystem, ""), At: anyInstant(t, "at"),
 		Since: anyInstant(t, "since"),
 		Server: chance(t, "server", ServerRunning, ServerRunning, ServerDown, ServerDown, ServerUnknown, ServerDying,
-			ServerStarting, ServerSilent),
+			ServerStarting, ServerUnresponsive),
 		Role:     chance(t, "own role", RolePrimary, RoleStandby, RoleUnknown),
 		Signal:   chance(t, "signal", true, false),
 		Timeline: chance(t, "timeline", Timeline(1), 1, 2, 0), LSN: chance(t, "lsn", LSN(100), 101, 99, 0),
@@ -101,13 +101,13 @@ func anyLocal(t *rapid.T) Local {
 		UpstreamConnURL: chance(t, "upstream url", urlOf("a"), urlOf("c"), ""),
 		Streaming:       chance(t, "streaming", true, false), StreamingLostAt: anyInstant(t, "lost"),
 		Divergence: chance(t, "divergence", DivergenceUnknown, DivergenceNone, DivergenceRewind, DivergenceClone,
-			DivergenceWrongOwner),
+			DivergenceOtherSystem),
 
 		DivergenceFor: chance(t, "divergence for", int64(leaderRev), 95), ConfigRev: 8,
 		Walsenders: []Walsender{{Name: "c", State: chance(t, "sender", "streaming", "catchup"), LSN: chance(t, "sent", LSN(100), 50)}, {Name: "a", State: "streaming", LSN: 100}},
 		SlotsKnown: chance(t, "slots known", true, false), Slots: anySlots(t),
-		SlotsMade:   chance(t, "slots made", nil, []string{"backup", "cdc"}),
-		SlotsMissed: chance(t, "slots missed", nil, []string{"cdc"}), SlotsMovedAt: anyInstant(t, "slots moved"),
+		SlotsCreated: chance(t, "slots made", nil, []string{"backup", "cdc"}),
+		SlotsMissed:  chance(t, "slots missed", nil, []string{"cdc"}), SlotsAdvancedAt: anyInstant(t, "slots moved"),
 		Redo: chance(t, "redo", LSN(0), 60, 100),
 
 		PromotedCheckpoint: chance(t, "checkpoint", Yes, No, Unknown),
@@ -159,8 +159,8 @@ func anyProbes(t *rapid.T) Probes {
 	p := Probes{StartedAt: anyInstant(t, "probe started"), DoneAt: anyInstant(t, "probe done")}
 	for _, name := range []string{"a", "c", "d"} {
 		if chance(t, "probed", true, false) {
-			p.Answers = append(p.Answers, Probe{
-				Name: name, Answered: chance(t, "answered", true, false),
+			p.Responses = append(p.Responses, Probe{
+				Name: name, Responded: chance(t, "answered", true, false),
 				Role:     chance(t, "its role", RoleStandby, RoleStandby, RoleUnknown, RolePrimary),
 				Timeline: chance(t, "its timeline", Timeline(1), 2, 0), LSN: chance(t, "its lsn", LSN(100), 101, 0),
 				NoFailover: chance(t, "its nofailover", false, false, true), Priority: chance(t, "its priority", 1, 2),
@@ -190,18 +190,18 @@ func anyView(t *rapid.T) View {
 			testNow-2*testTTL), StatusAt: anyInstant(t, "status at"),
 	}
 	if chance(t, "left", false, true) {
-		v.Store.Gone = []Gone{{anyMember(t, "left"), anyInstant(t, "left at")}}
+		v.Store.Departed = []DepartedMember{{anyMember(t, "left"), anyInstant(t, "left at")}}
 	}
 	if !v.Store.Cluster.Leader.Present {
 		v.Store.Vacancy = Vacancy{
 			Since: anyInstant(t, "vacant since"), Revision: chance(t, "vacated", int64(0), leaderRev, 95),
-			Lease:     chance(t, "vacated lease", 0, leaseOf("a")),
-			LeaseGone: chance(t, "lease expired", Unknown, No, Yes),
-			Replaced:  chance(t, "replaced", false, false, false, true),
+			Lease:        chance(t, "vacated lease", 0, leaseOf("a")),
+			LeaseExpired: chance(t, "lease expired", Unknown, No, Yes),
+			Replaced:     chance(t, "replaced", false, false, false, true),
 		}
 	}
 	if chance(t, "leader lease", true, false) {
-		v.Own = Own{Revision: leaderRev, Lease: leaseOf("b"), Sent: anyInstant(t, "sent"), TTL: chance(t, "granted", testTTL, testTTL, 30*time.Second)}
+		v.LeaderLease = LeaderLease{Revision: leaderRev, Lease: leaseOf("b"), Sent: anyInstant(t, "sent"), TTL: chance(t, "granted", testTTL, testTTL, 30*time.Second)}
 	}
 	v.Lease = chance(t, "lease", leaseOf("b"), leaseOf("b"), 0)
 	v.Local = anyLocal(t)

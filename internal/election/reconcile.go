@@ -39,7 +39,7 @@ func reconcile(v *View, p *Plan) {
 // reloadable reports whether there is a server to reload and the role to write its files for is known.
 func (v *View) reloadable() bool {
 	switch v.Local.Server {
-	case ServerStarting, ServerRunning, ServerSilent:
+	case ServerStarting, ServerRunning, ServerUnresponsive:
 		return v.Local.Role != RoleUnknown || v.Local.Signal
 	default:
 		return false

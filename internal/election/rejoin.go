@@ -57,7 +57,7 @@ func (v *View) retryIn(kind JobKind) time.Duration {
 func waitFor(v *View, kind JobKind, operation string) Plan {
 	r := v.Result(kind)
 	return Plan{
-		Reason: fmt.Sprintf("%s failed %d times; last error: %s", operation, r.Failures, r.Err), Trouble: true,
+		Reason: fmt.Sprintf("%s failed %d times; last error: %s", operation, r.Failures, r.Err), Problem: true,
 		Change: "the next attempt in " + ago(v.retryIn(kind)), Wake: max(v.retryIn(kind), 50*time.Millisecond),
 	}
 }
@@ -93,7 +93,7 @@ func clone(v *View) Plan {
 	src, ok := v.cloneSource()
 	leader := v.Store.Cluster.Leader.Name
 	switch {
-	case v.Self.Pods != "" && strings.TrimRight(leader, "0123456789") != v.Self.Pods:
+	case v.Self.PodPrefix != "" && strings.TrimRight(leader, "0123456789") != v.Self.PodPrefix:
 		return problem("the leader "+leader+" is a pod of a different StatefulSet: two clusters use the same scope",
 			"setting a different scope for the new cluster")
 	case v.Store.Cluster.Initialize.State != BootstrapDone:
@@ -122,7 +122,7 @@ func waitForData(v *View) Plan {
 	if v.Local.DataDetail != "" {
 		reason += ": " + v.Local.DataDetail
 	}
-	if HolderOfData(v.Store.Cluster, v.Self.Name) == "" {
+	if MemberWithData(v.Store.Cluster, v.Self.Name) == "" {
 		reason += "; no other running member has data either"
 		change = "starting a member that has the data. If the data is permanently lost, run pghactl remove CLUSTER " +
 			"to bootstrap a new, empty cluster"
@@ -140,13 +140,13 @@ func reinit(v *View) Plan {
 	switch {
 	case !ok || !v.leaderServes():
 		why = "the leader is not ready"
-	case v.diverged() == DivergenceWrongOwner:
+	case v.diverged() == DivergenceOtherSystem:
 		why = "the leader has a different system identifier"
 	}
 	if why != "" {
 		c, _ := v.command(CommandReinit)
 		return Plan{
-			Reason: "reinitialize refused: " + why, Trouble: true,
+			Reason: "reinitialize refused: " + why, Problem: true,
 			Actions: []Action{RefuseCommand{Command: c.ID, Why: why}},
 		}
 	}
@@ -166,21 +166,21 @@ func handedOver(v *View) bool {
 // dataDoesNotStart reports whether the server fails to start because of its data and pg_rewind cannot help.
 func dataDoesNotStart(v *View) bool {
 	r, d := v.Result(JobStart), v.diverged()
-	return r.Class == ClassData && r.Failures >= 2 && d != DivergenceWrongOwner && d != DivergenceRewind &&
+	return r.Class == ClassData && r.Failures >= 2 && d != DivergenceOtherSystem && d != DivergenceRewind &&
 		(d != DivergenceUnknown || v.Result(JobCompare).Failures >= startAttempts)
 }
 
 // mustRejoin reports whether the local history has diverged from the leader's.
 func mustRejoin(v *View) bool {
 	d := v.diverged()
-	return (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner) && !v.Policy.Pause &&
+	return (d == DivergenceRewind || d == DivergenceClone || d == DivergenceOtherSystem) && !v.Policy.Pause &&
 		v.Local.Data == DataCluster
 }
 
 // rejoin returns the plan for a diverged history.
 func rejoin(v *View) Plan {
 	switch {
-	case v.diverged() == DivergenceWrongOwner:
+	case v.diverged() == DivergenceOtherSystem:
 		p := problem("the leader has a different system identifier: "+v.Local.DivergenceDetail,
 			"the correct leader, or the correct data_dir")
 		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareInterval { // the address may have briefly belonged to another server
@@ -196,7 +196,7 @@ func rejoin(v *View) Plan {
 			return Plan{
 				Reason: "the local timeline has diverged from the leader's, and " + m.Name +
 					" has not finished its first checkpoint after promotion, which pg_rewind needs",
-				Change: "completion of that checkpoint, or a timeout of " + checkpointTimeout.String(), Trouble: true,
+				Change: "completion of that checkpoint, or a timeout of " + checkpointTimeout.String(), Problem: true,
 				Wake: left,
 			}
 		}
@@ -204,7 +204,7 @@ func rejoin(v *View) Plan {
 			return waitFor(v, JobRewind, "pg_rewind")
 		}
 		return Plan{
-			Reason: "the local timeline has diverged from the leader's: " + v.Local.DivergenceDetail, Trouble: true,
+			Reason: "the local timeline has diverged from the leader's: " + v.Local.DivergenceDetail, Problem: true,
 			Actions: []Action{Rewind{Source: m.Name, ConnURL: m.ConnURL}},
 		}
 	}
@@ -305,7 +305,7 @@ func notStreaming(v *View) Plan {
 	if r := v.Result(JobCompare); r.Err != "" {
 		p.Reason += ": " + r.Err
 	}
-	p.Trouble = streamOverdue(v)
+	p.Problem = streamOverdue(v)
 	return p
 }
 
@@ -319,7 +319,7 @@ func restartStandby(v *View) Plan {
 	if v.restartRequested() {
 		return restartForOperator(v)
 	}
-	return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.Outgrown,
+	return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.InsufficientSettings,
 		RestartServer{})
 }
 

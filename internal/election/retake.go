@@ -27,7 +27,7 @@ func retakeRefusal(v *View) string {
 // retakesSoon reports whether this server was the last leader and its agent has not yet had time to gather the facts
 // needed to acquire the key again.
 func retakesSoon(v *View) bool {
-	unresponsive := v.Local.Server == ServerSilent // the agent may have been suspended, rather than the server
+	unresponsive := v.Local.Server == ServerUnresponsive // the agent may have been suspended, rather than the server
 	return (serverLed(v) || patroniLed(v)) && (unresponsive || v.Local.Server == ServerRunning) &&
 		v.Now-max(v.Store.SeenAt, v.Store.ResumedAt) < retakeTimeout &&
 		(unresponsive || v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0)
@@ -51,8 +51,8 @@ func leavePrimaryWithoutKey(v *View) Plan {
 		}
 	}
 	p := problem(reason, change)
-	if vacancy := v.Store.Vacancy; vacancy.Lease != 0 && vacancy.LeaseGone != Yes && v.noLeader() {
-		p.Actions, p.Wake = []Action{AskLease{Lease: vacancy.Lease}}, leaseCheckInterval // acquire the key as soon as the lease expires
+	if vacancy := v.Store.Vacancy; vacancy.Lease != 0 && vacancy.LeaseExpired != Yes && v.noLeader() {
+		p.Actions, p.Wake = []Action{CheckLease{Lease: vacancy.Lease}}, leaseCheckInterval // acquire the key as soon as the lease expires
 	}
 	return p
 }
@@ -64,7 +64,7 @@ func leftByPatroni(v *View) bool {
 	c := &v.Store.Cluster
 	m := c.member(v.Self.Name)
 	return m != nil && !m.IsPgha() && m.APIURL == v.Self.APIURL && m.APIURL != "" &&
-		!v.Own.Held() && c.Leader.Present && c.Leader.Name == v.Self.Name &&
+		!v.LeaderLease.Held() && c.Leader.Present && c.Leader.Name == v.Self.Name &&
 		c.Leader.ModRevision > c.LeaderEpoch.ModRevision &&
 		v.Local.Server == ServerRunning && v.Local.Role == RolePrimary && c.Initialize.State == BootstrapDone &&
 		c.Initialize.SystemID == v.Local.SystemID && v.Lease != c.Leader.Lease
@@ -90,5 +90,5 @@ func adoptPatroniKey(v *View) Plan {
 	if v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0 {
 		return waits(reason, "obtaining an etcd lease and the local WAL position").wake(shortRetry)
 	}
-	return do(reason, PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Cluster.Sync}).wake(shortRetry)
+	return do(reason, RestoreLeaderKey{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Cluster.Sync}).wake(shortRetry)
 }

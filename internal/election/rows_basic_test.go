@@ -62,7 +62,7 @@ func jobRows() []row {
 			problem: true,
 			with: func(v *View) {
 				v.Job = Job{Kind: JobStart, Writable: true}
-				v.Own.Sent = testNow - testTTL + 2*testMargin
+				v.LeaderLease.Sent = testNow - testTTL + 2*testMargin
 			},
 			want: []Action{CancelJob{Why: "leader lease lost"}},
 		},
@@ -77,7 +77,7 @@ func jobRows() []row {
 		},
 		{
 			name: "a job is not canceled twice", view: healthyLeader(), rule: "job.running",
-			with: func(v *View) { v.Job = Job{Kind: JobStart, Writable: true, Cancelling: true}; v.Own.Sent = 0 },
+			with: func(v *View) { v.Job = Job{Kind: JobStart, Writable: true, Cancelling: true}; v.LeaderLease.Sent = 0 },
 		},
 		{
 			name: "a promotion continues under a valid leader lease", view: healthyLeader(), rule: "job.running",
@@ -124,7 +124,7 @@ func jobRows() []row {
 }
 
 func stopRows() []row {
-	stop := func(v *View) { v.Stopping, v.StopAsked = true, testNow }
+	stop := func(v *View) { v.Stopping, v.StopRequestedAt = true, testNow }
 	down := func(v *View) { stop(v); v.Local.Server = ServerDown }
 	return []row{
 		{
@@ -171,7 +171,7 @@ func stopRows() []row {
 		},
 		{
 			name: "the primary does not remove the standby in time", view: syncVoter(), rule: "stop.server",
-			with: func(v *View) { stop(v); v.StopAsked -= 2 * v.Policy.LoopWait },
+			with: func(v *View) { stop(v); v.StopRequestedAt -= 2 * v.Policy.LoopWait },
 			want: []Action{StopServer{Fast: true}},
 		},
 		{
@@ -206,23 +206,23 @@ func stopRows() []row {
 		{
 			name: "the key is released even within the margin, because the server is down", view: healthyLeader(),
 			rule: "stop.release",
-			with: func(v *View) { down(v); v.Own.Sent = testNow - testTTL + testMargin/2 },
+			with: func(v *View) { down(v); v.LeaderLease.Sent = testNow - testTTL + testMargin/2 },
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
 			name: "an expired lease needs no release, so an unresponsive store causes no delay", view: healthyLeader(),
 			rule: "stop.leave_lease",
-			with: func(v *View) { down(v); v.Own.Sent = testNow - testTTL }, want: []Action{ForgetLeader{}},
+			with: func(v *View) { down(v); v.LeaderLease.Sent = testNow - testTTL }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "a store that does not accept the release does not delay the exit", view: healthyLeader(),
 			rule: "stop.leave_lease",
-			with: func(v *View) { down(v); v.StopAsked, v.Local.Since = testNow-time.Minute, testNow-ReleasePatience }, want: []Action{ForgetLeader{}},
+			with: func(v *View) { down(v); v.StopRequestedAt, v.Local.Since = testNow-time.Minute, testNow-ReleaseTimeout }, want: []Action{ForgetLeader{}},
 		},
 		{
 			name: "the key is released even if the server stopped long before", view: healthyLeader(),
 			rule: "stop.release",
-			with: func(v *View) { down(v); v.StopAsked, v.Local.Since = testNow, testNow-time.Minute },
+			with: func(v *View) { down(v); v.StopRequestedAt, v.Local.Since = testNow, testNow-time.Minute },
 			want: []Action{ReleaseLeader{Why: "agent stopped"}},
 		},
 		{
@@ -245,7 +245,7 @@ func leaderLeaseRows() []row {
 		v.Store.Cluster.Leader = Leader{Present: true, Name: "c", ModRevision: 95, Lease: leaseOf("c")}
 	}
 	vanished := func(v *View) { v.Store.Cluster.Leader = Leader{} }
-	late := func(v *View) { v.Own.Sent = testNow - testTTL + 2*testMargin }
+	late := func(v *View) { v.LeaderLease.Sent = testNow - testTTL + 2*testMargin }
 	const why = "lease margin reached"
 	return []row{
 		{
@@ -294,20 +294,20 @@ func leaderLeaseRows() []row {
 		},
 		{
 			name: "one nanosecond before the margin nothing happens", view: healthyLeader(), rule: "leader.steady",
-			with: func(v *View) { late(v); v.Own.Sent++ },
+			with: func(v *View) { late(v); v.LeaderLease.Sent++ },
 		},
 		{
 			name: "the floor for the granted TTL overrides a lower configured margin", view: healthyLeader(),
 			rule: "lease.expiring", problem: true, want: []Action{Demote{Why: why}},
 			with: func(v *View) {
-				v.Own.TTL = 30 * time.Second
-				v.Own.Sent = testNow - 30*time.Second + 2*MarginFloor(30*time.Second)
+				v.LeaderLease.TTL = 30 * time.Second
+				v.LeaderLease.Sent = testNow - 30*time.Second + 2*MarginFloor(30*time.Second)
 			},
 		},
 		{
 			name: "a running server of unknown role is also demoted", view: healthyLeader(), rule: "lease.expiring",
 			problem: true,
-			with:    func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerSilent, RoleUnknown },
+			with:    func(v *View) { late(v); v.Local.Server, v.Local.Role = ServerUnresponsive, RoleUnknown },
 			want:    []Action{Demote{Why: why}},
 		},
 		{
@@ -335,7 +335,7 @@ func leaderLeaseRows() []row {
 			problem: true,
 			with: func(v *View) {
 				vanished(v)
-				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ModRevision = "c", v.Own.Revision+1
+				v.Store.Cluster.LeaderEpoch.Holder, v.Store.Cluster.LeaderEpoch.ModRevision = "c", v.LeaderLease.Revision+1
 			},
 			want: []Action{Demote{Why: "leader key taken"}},
 		},
@@ -394,7 +394,7 @@ func pauseRows() []row {
 		m := v.Store.Cluster.member("a")
 		m.PghaVersion, m.APIURL = "", v.Self.APIURL
 	}
-	taken := PutBack{LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}
+	taken := RestoreLeaderKey{LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}
 	return []row{
 		{
 			name: "a primary left running by a Patroni of the same name stays the leader", view: testView("a"),
@@ -456,8 +456,8 @@ func pauseRows() []row {
 		},
 		{
 			name: "a vacant key is not acquired before the vacancy is proven", view: vacant(),
-			rule: "pause.primary_without_key", want: []Action{AskLease{Lease: leaseOf("a")}}, problem: true,
-			with: pause(func(v *View) { primary(v); v.Store.Vacancy.LeaseGone = No }),
+			rule: "pause.primary_without_key", want: []Action{CheckLease{Lease: leaseOf("a")}}, problem: true,
+			with: pause(func(v *View) { primary(v); v.Store.Vacancy.LeaseExpired = No }),
 		},
 		{
 			name: "a vacant key is not acquired for an unknown system", view: vacant(),
@@ -496,7 +496,7 @@ func pauseRows() []row {
 		{
 			name: "an unresponsive primary without the key keeps running", view: healthyStandby(),
 			rule: "pause.primary_without_key", problem: true,
-			with: pause(func(v *View) { primary(v); v.Local.Server = ServerSilent }),
+			with: pause(func(v *View) { primary(v); v.Local.Server = ServerUnresponsive }),
 		},
 		{
 			name: "a starting primary without the key keeps running", view: healthyStandby(),

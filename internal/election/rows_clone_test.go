@@ -57,7 +57,7 @@ func cloneRows() []row {
 	}
 	pods := func(leader string) func(*View) {
 		return tagged(func(v *View) {
-			v.Self.Pods, v.Store.Cluster.Leader.Name = "pg-", leader
+			v.Self.PodPrefix, v.Store.Cluster.Leader.Name = "pg-", leader
 			v.Store.Cluster.Members = append(v.Store.Cluster.Members, testMember(leader, "primary"))
 		})
 	}

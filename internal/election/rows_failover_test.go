@@ -6,12 +6,12 @@ import "time"
 func hung(leader string) View {
 	v := requestSwitchover("b")
 	v.Store.Cluster.Failover.Leader = leader
-	v.Local.Server, v.Local.Since, v.Local.Walsenders = ServerSilent, testNow-20*time.Second, nil
+	v.Local.Server, v.Local.Since, v.Local.Walsenders = ServerUnresponsive, testNow-20*time.Second, nil
 	v.Probes = Probes{
 		StartedAt: testNow - 400*time.Millisecond, DoneAt: testNow - 100*time.Millisecond,
-		Answers: []Probe{
-			{Name: "b", Answered: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
-			{Name: "c", Answered: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
+		Responses: []Probe{
+			{Name: "b", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
+			{Name: "c", Responded: true, Role: RoleStandby, Timeline: 1, LSN: 100, Priority: 1},
 		},
 	}
 	return v
@@ -22,7 +22,7 @@ func hungSync(leader string) View {
 	v := syncLeader()
 	h := hung(leader)
 	v.Store.Cluster.Failover, v.Store.FailoverAt, v.Probes = h.Store.Cluster.Failover, h.Store.FailoverAt, h.Probes
-	v.Local.Server, v.Local.Since, v.Local.Walsenders = ServerSilent, testNow-20*time.Second, nil
+	v.Local.Server, v.Local.Since, v.Local.Walsenders = ServerUnresponsive, testNow-20*time.Second, nil
 	return v
 }
 
@@ -69,7 +69,7 @@ func failoverRows() []row {
 		{
 			name: "the voters decide in a synchronous cluster", view: hungSync(""), rule: "failover.keep_commits",
 			problem: true,
-			want:    []Action{NameCandidate{Leader: "a", Candidate: "b", Revision: 90}},
+			want:    []Action{SetCandidate{Leader: "a", Candidate: "b", Revision: 90}},
 		},
 		{name: "the voters complete a switchover in a synchronous cluster", view: hungSync("a"), rule: "failover.stop_server", problem: true, want: clean},
 		{name: "a switchover waits for a server that may respond again", view: hung("a"), rule: "leader.unresponsive", problem: true},
@@ -87,7 +87,7 @@ func failoverRows() []row {
 		{
 			name: "an unresponsive standby is restarted on request", view: healthyStandby(),
 			rule: "member.restart_command",
-			with: func(v *View) { restart(v); v.Local.Server = ServerSilent },
+			with: func(v *View) { restart(v); v.Local.Server = ServerUnresponsive },
 			want: []Action{RestartServer{Command: 7}},
 		},
 	}

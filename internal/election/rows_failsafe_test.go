@@ -16,12 +16,12 @@ func cutOff() View {
 	v := healthyLeader()
 	v.Policy.FailsafeMode = true
 	v.Store.Cluster.Failsafe, v.Store.Cluster.FailsafeRev = failsafeSet(), 60
-	v.Own.Sent = testNow - 4500*time.Millisecond
+	v.LeaderLease.Sent = testNow - 4500*time.Millisecond
 	return v
 }
 
 func failsafeRows() []row {
-	ask := []Action{AskPromises{Members: failsafeSet()[1:]}}
+	ask := []Action{RequestPromises{Members: failsafeSet()[1:]}}
 	no := func(name string, with func(*View)) row {
 		return row{name: name, view: cutOff(), rule: "leader.steady", with: with}
 	}
@@ -34,7 +34,7 @@ func failsafeRows() []row {
 		{
 			name: "a set of unknown outcome is contacted too", view: cutOff(), rule: "leader.failsafe", problem: true,
 			with: func(v *View) { v.Failsafe.Unsettled = []FailsafeMember{{"a", "x"}, {"d", "http://d"}} },
-			want: []Action{AskPromises{Members: append(failsafeSet()[1:], FailsafeMember{"d", "http://d"})}},
+			want: []Action{RequestPromises{Members: append(failsafeSet()[1:], FailsafeMember{"d", "http://d"})}},
 		},
 		{
 			name: "a refused round is retried", view: cutOff(), rule: "leader.failsafe", problem: true,
@@ -43,35 +43,35 @@ func failsafeRows() []row {
 		},
 		{
 			name: "the only member of the set needs no promise", view: cutOff(), rule: "leader.failsafe", problem: true,
-			with: func(v *View) { v.Store.Cluster.Failsafe = failsafeSet()[:1] }, want: []Action{AskPromises{}},
+			with: func(v *View) { v.Store.Cluster.Failsafe = failsafeSet()[:1] }, want: []Action{RequestPromises{}},
 		},
 		{
 			name: "the promises are about to expire", view: cutOff(), rule: "leader.failsafe", problem: true, want: ask,
 			with: func(v *View) {
-				v.Own.Sent, v.Own.Promised = testNow-testTTL, testNow-4*time.Second
-				v.Failsafe.DoneAt = v.Own.Promised
+				v.LeaderLease.Sent, v.LeaderLease.Promised = testNow-testTTL, testNow-4*time.Second
+				v.Failsafe.DoneAt = v.LeaderLease.Promised
 			},
 		},
 		no("the promises are fresh", func(v *View) {
-			v.Own.Sent, v.Own.Promised = testNow-testTTL, testNow-time.Second
-			v.Failsafe.DoneAt = v.Own.Promised
+			v.LeaderLease.Sent, v.LeaderLease.Promised = testNow-testTTL, testNow-time.Second
+			v.Failsafe.DoneAt = v.LeaderLease.Promised
 		}),
-		no("a round is in progress", func(v *View) { v.Failsafe.Asking = true }),
+		no("a round is in progress", func(v *View) { v.Failsafe.InFlight = true }),
 		no("a round failed recently",
 			func(v *View) { v.Failsafe.DoneAt, v.Failsafe.Refused = testNow-500*time.Millisecond, "c" }),
-		no("a renewal is only slightly late", func(v *View) { v.Own.Sent = testNow - 4*time.Second }),
+		no("a renewal is only slightly late", func(v *View) { v.LeaderLease.Sent = testNow - 4*time.Second }),
 		no("a write that removes the set is in flight", func(v *View) { v.Failsafe.Opening = true }),
 		no("the set is kept with failsafe mode off while the lease relies on promises", func(v *View) {
 			v.Policy.FailsafeMode = false
-			v.Own.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second
+			v.LeaderLease.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second
 		}),
 		no("the set is kept when a member joins during a round", func(v *View) {
 			v.Store.Cluster.Failsafe = failsafeSet()[:2]
-			v.Own.Sent, v.Failsafe.Asking = testNow-time.Second, true
+			v.LeaderLease.Sent, v.Failsafe.InFlight = testNow-time.Second, true
 		}),
 		no("the set is kept when a member joins while the lease relies on promises", func(v *View) {
 			v.Store.Cluster.Failsafe = failsafeSet()[:2]
-			v.Own.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second
+			v.LeaderLease.Promised, v.Failsafe.DoneAt = testNow-time.Second, testNow-time.Second
 		}),
 		{
 			name: "the set is removed when failsafe mode is off", view: cutOff(), rule: "leader.steady",
@@ -103,14 +103,14 @@ func failsafeRows() []row {
 		},
 		{
 			name: "the lease ends at the margin without promises", view: cutOff(), rule: "lease.expiring", problem: true,
-			with: func(v *View) { v.Own.Sent = testNow - 7*time.Second },
+			with: func(v *View) { v.LeaderLease.Sent = testNow - 7*time.Second },
 			want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{
 			name: "the store returns without the key while the promises hold", view: cutOff(),
 			rule: "lease.key_deleted", problem: true,
 			with: func(v *View) {
-				v.Own.Sent, v.Own.Promised = testNow-2*testTTL, testNow-time.Second
+				v.LeaderLease.Sent, v.LeaderLease.Promised = testNow-2*testTTL, testNow-time.Second
 				v.Store.Cluster.Leader = Leader{}
 			},
 			want: []Action{AcquireLeader{LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "a", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("a"), StatusRevision: statusRev}}},
@@ -201,13 +201,13 @@ func syncLeaderLeaseRows() []row {
 		return func(v *View) {
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", Checkpoint: at, Timeline: 1, ModRevision: 96}
 			if at > v.Local.LSN {
-				v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow} // backing off from voting
+				v.Local.Freeze = Freeze{Abandoned: 1, LastThaw: testNow} // backing off from voting
 			}
 		}
 	}
 	patroni := func(v *View) { publish(v, SyncState{Leader: "a", Quorum: 1, Standbys: []string{"b", "c"}}) }
 	took := func(v *View) {
-		v.Own = Own{Revision: 95, Lease: leaseOf("b"), Sent: testNow - time.Second, TTL: testTTL}
+		v.LeaderLease = LeaderLease{Revision: 95, Lease: leaseOf("b"), Sent: testNow - time.Second, TTL: testTTL}
 		v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: leaseOf("b")}
 		v.Store.Cluster.LeaderEpoch = LeaderEpoch{Epoch: 2, Holder: "b", ModRevision: 95, Lease: leaseOf("b"), NextTimeline: 2}
 		v.Store.Cluster.Revision = storeRev
@@ -215,10 +215,10 @@ func syncLeaderLeaseRows() []row {
 	}
 	return []row{
 		{name: "a voter does not acquire the key on lease expiry", view: syncVoter(), rule: "race.wait_votes", problem: true, with: voter(func(v *View) {
-			v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow}
+			v.Local.Freeze = Freeze{Abandoned: 1, LastThaw: testNow}
 		}), wake: raceRetry},
 		{name: "a voter does not acquire the key on lease expiry and probes again", view: syncVoter(), rule: "race.wait_votes", problem: true, with: voter(func(v *View) {
-			v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow}
+			v.Local.Freeze = Freeze{Abandoned: 1, LastThaw: testNow}
 			v.Probes.DoneAt = testNow - 300*time.Millisecond
 		}), want: []Action{ProbePeers{}}},
 		{

@@ -34,7 +34,7 @@ func ownerRows() []row {
 		},
 		{
 			name: "the postmaster is unresponsive", view: healthyLeader(), rule: "leader.unresponsive", problem: true,
-			with: func(v *View) { v.Local.Server = ServerSilent },
+			with: func(v *View) { v.Local.Server = ServerUnresponsive },
 		},
 		{
 			name: "an operator's restart", view: healthyLeader(), rule: "leader.restart_command",
@@ -164,7 +164,7 @@ func startRows() []row {
 }
 
 func offer(v *View, name string) {
-	v.Store.Cluster.Offers = []Offer{{Name: name, Lease: leaseOf(name), For: v.Own.Revision, ModRevision: 92}}
+	v.Store.Cluster.Offers = []Offer{{Name: name, Lease: leaseOf(name), For: v.LeaderLease.Revision, ModRevision: 92}}
 }
 
 func refused(why string) []Action { return []Action{ClearFailover{Revision: 90, Why: why}} }
@@ -192,19 +192,19 @@ func switchoverRows() []row {
 			name: "without a candidate the most advanced standby is named", view: requestSwitchover(""),
 			rule: "switchover.choose_candidate",
 			with: func(v *View) { v.Local.Walsenders[0].LSN = 90 },
-			want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
+			want: []Action{SetCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
 			name: "without a candidate the higher priority is named among equals", view: requestSwitchover(""),
 			rule: "switchover.choose_candidate",
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.FailoverPriority = 2 }) },
-			want: []Action{NameCandidate{Candidate: "c", Revision: 90}},
+			want: []Action{SetCandidate{Candidate: "c", Revision: 90}},
 		},
 		{
 			name: "without a candidate the first by name is named among equals", view: requestSwitchover(""),
 			rule: "switchover.choose_candidate",
 			with: func(v *View) { c := v.Store.Cluster.Members; c[1], c[2] = c[2], c[1] },
-			want: []Action{NameCandidate{Candidate: "b", Revision: 90}},
+			want: []Action{SetCandidate{Candidate: "b", Revision: 90}},
 		},
 		{
 			name: "the candidate has offered its lease", view: requestSwitchover("b"), rule: "switchover.hand_over",
@@ -325,13 +325,13 @@ func reconcileRows() []row {
 			name: "a standby retains WAL for the other members", view: healthyStandby(), rule: "member.steady",
 			also: []RuleID{"reconcile.slots"},
 			with: func(v *View) { v.Local.SlotsKnown, v.Policy.Slots.KeepFor = true, time.Minute },
-			want: []Action{SetSlots{SlotChanges{Make: []WantedSlot{{Name: "a", Reached: 100}, {Name: "c", Reached: 100}}}}},
+			want: []Action{SetSlots{SlotChanges{Create: []WantedSlot{{Name: "a", Reached: 100}, {Name: "c", Reached: 100}}}}},
 		},
 		{
 			name: "slots are advanced once per loop_wait", view: healthyStandby(), rule: "member.steady",
 			with: func(v *View) {
 				v.Local.SlotsKnown, v.Policy.Slots.KeepFor, v.Local.Slots = true, time.Minute, []Slot{physical("a"), physical("c")}
-				v.Local.SlotsMovedAt = testNow - time.Second
+				v.Local.SlotsAdvancedAt = testNow - time.Second
 			},
 		},
 		leads("reconcile.status", "a position that moved is published", func(v *View) { v.Local.LSN = 200 },

@@ -23,7 +23,7 @@ func memberDataRows() []row {
 		{
 			name: "an unresponsive primary while another member leads", view: healthyStandby(), rule: "member.demote",
 			problem: true, want: demote,
-			with: func(v *View) { primary(v); v.Local.Server = ServerSilent },
+			with: func(v *View) { primary(v); v.Local.Server = ServerUnresponsive },
 		},
 		{
 			name: "a starting primary while another member leads", view: healthyStandby(), rule: "member.demote",
@@ -179,7 +179,7 @@ func memberDownRows() []row {
 		{
 			name: "reinit from another system is refused", view: downStandby(), rule: "member.reinit_command",
 			problem: true,
-			with:    func(v *View) { reinit(v); diverged(DivergenceWrongOwner)(v) },
+			with:    func(v *View) { reinit(v); diverged(DivergenceOtherSystem)(v) },
 			want:    []Action{RefuseCommand{Command: 4, Why: "the leader has a different system identifier"}},
 		},
 		{
@@ -207,14 +207,14 @@ func memberDownRows() []row {
 			problem: true,
 			with: func(v *View) {
 				badData(v)
-				diverged(DivergenceWrongOwner)(v)
+				diverged(DivergenceOtherSystem)(v)
 				v.Results = append([]JobResult{{Kind: JobCompare, At: testNow - time.Second}}, v.Results...)
 			}, contains: "different system identifier", wake: compareInterval,
 		},
 		{
 			name: "a system identifier mismatch is checked again", view: downStandby(), rule: "member.down_diverged",
 			problem: true,
-			with:    diverged(DivergenceWrongOwner), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,
+			with:    diverged(DivergenceOtherSystem), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,
 		},
 		{
 			name: "a directory is not replaced because a port is taken", view: downStandby(), rule: "member.start",
@@ -377,7 +377,7 @@ func memberRunningRows() []row {
 			name: "a manually written leader key is deleted", view: healthyStandby(), rule: "store.key_without_lease",
 			problem: true,
 			with:    func(v *View) { v.Store.Cluster.Leader.Lease = 0 },
-			want:    []Action{DeleteStrayKey{Name: "a", Revision: leaderRev}},
+			want:    []Action{DeleteUnleasedKey{Name: "a", Revision: leaderRev}},
 		},
 		{
 			name: "a manually written leader key is kept while paused", view: healthyStandby(), rule: "member.steady",
@@ -418,7 +418,7 @@ func memberRunningRows() []row {
 		{
 			name: "a new configuration is applied to an unresponsive server", view: healthyStandby(),
 			rule: "member.wait_server",
-			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerSilent, 7 },
+			with: func(v *View) { v.Local.Server, v.Local.ConfigRev = ServerUnresponsive, 7 },
 			want: []Action{ApplyConfig{}}, also: []RuleID{"reconcile.config"},
 		},
 		{
@@ -467,13 +467,13 @@ func memberRunningRows() []row {
 		},
 		{
 			name: "an operator's restart of a synchronous standby", view: syncVoter(), rule: "member.announce_restart",
-			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 3, Asked: testNow}} },
+			with: func(v *View) { v.Commands = []Command{{Kind: CommandRestart, ID: 3, RequestedAt: testNow}} },
 		},
 		{
 			name: "a synchronous standby restarts when its removal times out", view: syncVoter(),
 			rule: "member.restart_command",
 			with: func(v *View) {
-				v.Commands = []Command{{Kind: CommandRestart, ID: 3, Asked: testNow - 2*v.Policy.LoopWait}}
+				v.Commands = []Command{{Kind: CommandRestart, ID: 3, RequestedAt: testNow - 2*v.Policy.LoopWait}}
 			},
 			want: []Action{RestartServer{Command: 3}},
 		},
@@ -484,33 +484,33 @@ func memberRunningRows() []row {
 		},
 		{
 			name: "a logical slot is copied by a restart", view: healthyStandby(), rule: "member.copy_slots",
-			with: func(v *View) { v.Local.SlotsLackSince = v.Now - 2*slotTurn }, want: []Action{RestartServer{}},
+			with: func(v *View) { v.Local.SlotsMissingSince = v.Now - 2*slotTurn }, want: []Action{RestartServer{}},
 		},
 		{
 			name: "a slot restart waits for the end of a pause", view: healthyStandby(), rule: "member.steady",
-			with: func(v *View) { v.Local.SlotsLackSince, v.Policy.Pause = v.Now-2*slotTurn, true },
+			with: func(v *View) { v.Local.SlotsMissingSince, v.Policy.Pause = v.Now-2*slotTurn, true },
 		},
 		{
 			name: "a slot restart waits for the previous standby", view: healthyStandby(), rule: "member.steady",
-			with: func(v *View) { v.Self.Name, v.Local.SlotsLackSince = "c", v.Now },
+			with: func(v *View) { v.Self.Name, v.Local.SlotsMissingSince = "c", v.Now },
 		},
 		{
 			name: "a slot restart does not wait for a standby that gets no slots", view: healthyStandby(),
 			rule: "member.copy_slots", want: []Action{RestartServer{}},
 			with: func(v *View) {
-				v.Self.Name, v.Local.SlotsLackSince = "c", v.Now
+				v.Self.Name, v.Local.SlotsMissingSince = "c", v.Now
 				setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true })
 			},
 		},
 		{
 			name: "replay is paused for insufficient settings", view: healthyStandby(),
 			rule: "member.restart_for_settings",
-			with: func(v *View) { v.Local.Outgrown = "max_connections" }, want: []Action{RestartServer{}},
+			with: func(v *View) { v.Local.InsufficientSettings = "max_connections" }, want: []Action{RestartServer{}},
 		},
 		{
 			name: "replay is paused for insufficient settings while the cluster is paused", view: healthyStandby(),
 			rule: "member.steady",
-			with: func(v *View) { v.Local.Outgrown, v.Policy.Pause = "max_connections", true },
+			with: func(v *View) { v.Local.InsufficientSettings, v.Policy.Pause = "max_connections", true },
 		},
 		{
 			name: "a new leader is followed", view: healthyStandby(), rule: "member.follow",
@@ -644,7 +644,7 @@ func TestLeaving_StandbyAboutToStop(t *testing.T) {
 		{"a leader that is to be restarted", healthyLeader(), func(v *View) { v.Commands = restart }, false},
 	} {
 		tc.with(&tc.view)
-		if got := LeavingOn(&tc.view); got != tc.want {
+		if got := Leaving(&tc.view); got != tc.want {
 			t.Errorf("%s: %t", tc.name, got)
 		}
 	}

@@ -35,7 +35,7 @@ func returning() View {
 // returningCompared is like returning, but the remote cluster is known to have all of the member's WAL.
 func returningCompared() View {
 	v := returning()
-	v.Local.Remote = Asked{At: testNow}
+	v.Local.Remote = RemoteComparison{At: testNow}
 	return v
 }
 
@@ -46,7 +46,7 @@ func switchoverToB(v *View) {
 
 func divergeFromRemote(v *View, d Divergence) {
 	v.Local.Streaming, v.Local.StreamingLostAt = false, testNow-time.Minute
-	v.Local.Divergence, v.Local.DivergenceFor, v.Local.DivergedAt, v.Local.DivergenceDetail = d, v.Own.Revision, testNow, "12 bytes beyond the fork"
+	v.Local.Divergence, v.Local.DivergenceFor, v.Local.DivergedAt, v.Local.DivergenceDetail = d, v.LeaderLease.Revision, testNow, "12 bytes beyond the fork"
 }
 
 // othersCreate leaves no other member with usable data.
@@ -151,7 +151,7 @@ func remoteRows() []row {
 		{
 			name: "the remote address belongs to another system", view: standbyLeader(), rule: "remote.diverged",
 			problem: true,
-			with:    func(v *View) { divergeFromRemote(v, DivergenceWrongOwner) },
+			with:    func(v *View) { divergeFromRemote(v, DivergenceOtherSystem) },
 		},
 		{name: "its server is down", view: standbyLeader(), rule: "remote.start", with: func(v *View) { v.Local.Server = ServerDown }, want: []Action{from}},
 		{
@@ -169,12 +169,12 @@ func remoteRows() []row {
 		},
 		{
 			name: "the remote cluster lacks WAL", view: steppingDown(), rule: "remote.stay_primary", problem: true,
-			want: []Action{LeadOn{Why: "it lacks 7 bytes"}},
+			want: []Action{StayPrimary{Why: "it lacks 7 bytes"}},
 			with: func(v *View) { v.Results = Results{stepFailed(v, "it lacks 7 bytes")} },
 		},
 		{
 			name: "the remote cluster cannot be followed", view: healthyLeader(), rule: "remote.stay_primary",
-			problem: true, want: []Action{LeadOn{Why: "no response"}},
+			problem: true, want: []Action{StayPrimary{Why: "no response"}},
 			with: func(v *View) { standbyCluster(v); v.Results = Results{stepFailed(v, "no response")} },
 		},
 		{name: "a former primary returns", view: returning(), rule: "remote.keep_data", want: []Action{CompareHistory{Leader: RemoteCluster}}},
@@ -208,7 +208,7 @@ func remoteRows() []row {
 		{
 			name: "an operator discarded the former primary's timeline", view: returning(), rule: "member.compare",
 			want: []Action{CompareHistory{Leader: "a"}},
-			with: func(v *View) { v.Policy.GivesUp = v.Local.Timeline },
+			with: func(v *View) { v.Policy.DiscardUpTo = v.Local.Timeline },
 		},
 		{
 			name: "an operator reinitializes the former primary", view: returning(), rule: "member.reinit_command",
@@ -230,7 +230,7 @@ func remoteRows() []row {
 			name: "standby_cluster points to this cluster", view: healthyLeader(), rule: "remote.stay_primary",
 			problem: true, contains: "points to b,",
 			with: func(v *View) { standbyCluster(v); v.Policy.Remote.ConnURL = "postgres://10.9.0.1,b:5432" },
-			want: []Action{LeadOn{Why: "standby_cluster points to b, which is a member of this cluster"}},
+			want: []Action{StayPrimary{Why: "standby_cluster points to b, which is a member of this cluster"}},
 		},
 		{
 			name: "a configuration change allows another attempt", view: healthyLeader(), rule: "remote.step_down",
@@ -274,7 +274,7 @@ func remoteRows() []row {
 		{
 			name: "the remote primary has higher settings", view: standbyLeader(), rule: "remote.restart",
 			want: []Action{RestartServer{}},
-			with: func(v *View) { v.Local.Outgrown = "max_connections" }, contains: "max_connections",
+			with: func(v *View) { v.Local.InsufficientSettings = "max_connections" }, contains: "max_connections",
 		},
 		{
 			name: "a switchover", view: standbyLeader(), rule: "remote.hand_over", want: []Action{Follow{}},
@@ -291,12 +291,12 @@ func remoteRows() []row {
 		{
 			name: "the lease ends and the standby keeps running", view: standbyLeader(), rule: "lease.lost_as_standby",
 			problem: true, want: []Action{ForgetLeader{}},
-			with: func(v *View) { v.Now = v.Own.DemoteAt(testMargin) },
+			with: func(v *View) { v.Now = v.LeaderLease.DemoteAt(testMargin) },
 		},
 		{
 			name: "the lease ends after the fencer has signaled the promotion", view: standbyLeader(),
 			rule: "lease.expiring", problem: true,
-			with: func(v *View) { v.Now, v.Fencer.Promoted = v.Own.DemoteAt(testMargin), true },
+			with: func(v *View) { v.Now, v.Fencer.Promoted = v.LeaderLease.DemoteAt(testMargin), true },
 			want: []Action{Demote{Why: "lease margin reached"}},
 		},
 		{

@@ -16,7 +16,7 @@ func wonSync() SyncState {
 }
 
 func wonFailover(over int64, votes ...Vote) []Action {
-	return []Action{TakeOver{
+	return []Action{QuorumFailover{
 		LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev},
 		Over:        over, Votes: votes, Sync: wonSync(),
 	}}
@@ -81,10 +81,10 @@ func syncRows() []row {
 		}),
 		step("both sets are published when a voter is lost", "sync.announce", dropped("c"), WriteSync{State: both}),
 		step("an unknown standby uses a voter's name and cannot be distinguished", "sync.announce",
-			func(v *View) { v.Local.Strangers = []string{"c"} }, WriteSync{State: both}),
+			func(v *View) { v.Local.AmbiguousNames = []string{"c"} }, WriteSync{State: both}),
 		step("an unknown standby uses the name of a voter whose agent is down", "sync.announce", func(v *View) {
 			v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
-			v.Local.Strangers = []string{"c"}
+			v.Local.AmbiguousNames = []string{"c"}
 		}, WriteSync{State: both}),
 		step("the setting is applied once both sets are published", "sync.apply",
 			func(v *View) { dropped("c")(v); publish(v, both) },
@@ -113,7 +113,7 @@ func syncRows() []row {
 		}, WriteSync{State: syncOf(setOf(1, "b", "c"), setOf(2, "b", "c"))}),
 		step("a set that may be in effect is not omitted", "sync.announce", func(v *View) {
 			publish(v, both)
-			v.Policy.Sync.Nodes, v.Local.Sync.InForce = 2, false
+			v.Policy.Sync.Nodes, v.Local.Sync.Applied = 2, false
 		}, WriteSync{State: syncOf(setOf(1, "b", "c"), setOf(1, "b"), setOf(2, "b", "c"))}),
 		step("mode on selects the configured number", "sync.announce", func(v *View) { v.Policy.Sync.Mode = SyncOn },
 			WriteSync{State: both}),
@@ -128,11 +128,11 @@ func syncRows() []row {
 			SetSync{Setting: SyncSetting{Wait: 2, Names: []string{"b", "c"}}}),
 		step("the barrier is read again after a voter was recloned", "sync.apply", func(v *View) {
 			publish(v, syncOf())
-			v.Local.Sync.Copies = []Voter{{"b", "old"}, {"c", dataOf("c")}}
+			v.Local.Sync.DataIDs = []Voter{{"b", "old"}, {"c", dataOf("c")}}
 		}, SetSync{Setting: anyOf(1, "b", "c")}),
 		rest("a voter whose agent is down is not proven repeatedly", func(v *View) {
 			v.Store.Cluster.Members = v.Store.Cluster.Members[:2]
-			v.Local.Sync.Copies = CopiesNamed(v.Local.Sync.Setting, v.Store.Cluster)
+			v.Local.Sync.DataIDs = VotersOfSetting(v.Local.Sync.Setting, v.Store.Cluster)
 		}),
 		step("no wait for a voter that never connected once others have", "sync.announce", func(v *View) {
 			dropped("c")(v)
@@ -164,7 +164,7 @@ func syncRows() []row {
 			v.Results[0].At = testNow - 3*time.Second
 		}, WriteSync{State: syncOf()}),
 		step("the setting is proven again after an agent restart", "sync.apply",
-			func(v *View) { v.Local.Sync.InForce, v.Local.Sync.Barrier = false, 0 },
+			func(v *View) { v.Local.Sync.Applied, v.Local.Sync.Barrier = false, 0 },
 			SetSync{Setting: anyOf(1, "b", "c")}),
 		step("the setting was changed externally", "sync.apply", func(v *View) { v.Local.Sync.Foreign = true },
 			SetSync{Setting: anyOf(1, "b", "c")}),
@@ -218,7 +218,7 @@ func syncRows() []row {
 			s := syncOf()
 			s.Leader = "b"
 			publish(v, s)
-			v.Store.Cluster.Revision = v.Own.Revision - 1
+			v.Store.Cluster.Revision = v.LeaderLease.Revision - 1
 			v.Store.SyncWrite = SyncWrite{Sent: true, Over: syncRev}
 		}),
 		rest("the key is not rewritten while the local data ID is unknown", func(v *View) {
@@ -226,7 +226,7 @@ func syncRows() []row {
 			v.Store.SyncWrite = SyncWrite{Sent: true, Over: syncRev}
 		}),
 		step("the setting is proven again while a write of the key is in flight", "sync.apply", func(v *View) {
-			v.Local.Sync.InForce = false
+			v.Local.Sync.Applied = false
 			v.Store.SyncWrite = SyncWrite{Sent: true, Over: syncRev}
 		}, SetSync{Setting: anyOf(1, "b", "c")}),
 		step("the mode was disabled", "sync.turn_off", func(v *View) { v.Policy.Sync.Mode = SyncOff }, DeleteSync{}),
@@ -237,10 +237,10 @@ func syncRows() []row {
 			v.Policy.Sync.Mode, v.Store.Cluster.Sync, v.Local.Sync = SyncOff, SyncState{}, LocalSync{Known: true, Foreign: true, Setting: anyOf(1, "x")}
 		}),
 		rest("the mode is off and the user's setting has a form that pgha also writes", func(v *View) {
-			v.Policy.Sync.Mode, v.Policy.Sync.Own, v.Store.Cluster.Sync = SyncOff, anyOf(1, "b", "c"), SyncState{}
+			v.Policy.Sync.Mode, v.Policy.Sync.UserSetting, v.Store.Cluster.Sync = SyncOff, anyOf(1, "b", "c"), SyncState{}
 		}),
 		step("the mode was disabled and the user's setting differs", "sync.relax", func(v *View) {
-			v.Policy.Sync.Mode, v.Policy.Sync.Own, v.Store.Cluster.Sync = SyncOff, anyOf(2, "b", "c"), SyncState{}
+			v.Policy.Sync.Mode, v.Policy.Sync.UserSetting, v.Store.Cluster.Sync = SyncOff, anyOf(2, "b", "c"), SyncState{}
 		}, SetSync{}),
 		rest("the server's setting is unknown",
 			func(v *View) { v.Local.Sync = LocalSync{}; v.Store.Cluster.Sync = SyncState{} }),
@@ -278,7 +278,7 @@ func patroniRows() []row {
 			func(v *View) { publish(v, syncOf()); v.Local.Sync.Barrier = 101 }),
 		rest("a set with Patroni members is steady", func(v *View) { publish(v, goal) }),
 		step("a set with Patroni members is proven again", "sync.apply",
-			func(v *View) { publish(v, goal); v.Local.Sync.InForce = false }, SetSync{Setting: anyOf(1, "b", "c")}),
+			func(v *View) { publish(v, goal); v.Local.Sync.Applied = false }, SetSync{Setting: anyOf(1, "b", "c")}),
 		step("a set with Patroni members changes through the empty set", "sync.activate",
 			func(v *View) { publish(v, goal); v.Policy.Sync.Nodes = 2 }, WriteSync{State: syncOf()}),
 		rest("commits block in strict mode when all Patroni members are disconnected", func(v *View) {
@@ -296,7 +296,7 @@ func patroniRows() []row {
 func freezeRows() []row {
 	freeze := []Action{FreezeServer{Epoch: 1, LeaderRevision: leaderRev, Leader: "a"}}
 	alone := func(v *View) { publish(v, syncOf(setOf(1, "b"))) }
-	again := func(v *View) { v.LeaderHeartbeat.HeardAt, v.LeaderHeartbeat.Silent = testNow, 0 }
+	again := func(v *View) { v.LeaderHeartbeat.LastResponseAt, v.LeaderHeartbeat.Missed = testNow, 0 }
 	noFreeze := func(name string, with func(*View)) row {
 		return row{name: name, view: lostVoter(), rule: "member.steady", with: with}
 	}
@@ -309,13 +309,13 @@ func freezeRows() []row {
 			with: func(v *View) { probeLost(v); v.Commands = []Command{{Kind: CommandRestart, ID: 7}} },
 			want: []Action{RestartServer{Command: 7}},
 		},
-		noFreeze("two missed heartbeats are tolerated", func(v *View) { v.LeaderHeartbeat.Silent = 2 }),
+		noFreeze("two missed heartbeats are tolerated", func(v *View) { v.LeaderHeartbeat.Missed = 2 }),
 		noFreeze("an outage shorter than the failover timeout is tolerated",
-			func(v *View) { v.LeaderHeartbeat.HeardAt = testNow - 600*time.Millisecond }),
+			func(v *View) { v.LeaderHeartbeat.LastResponseAt = testNow - 600*time.Millisecond }),
 		noFreeze("missed heartbeats of an earlier leader are ignored",
 			func(v *View) { v.LeaderHeartbeat.Revision = leaderRev - 1 }),
 		noFreeze("a newly started agent has not monitored the leader long enough",
-			func(v *View) { v.LeaderHeartbeat.HeardAt, v.Store.SeenAt = 0, testNow-100*time.Millisecond }),
+			func(v *View) { v.LeaderHeartbeat.LastResponseAt, v.Store.SeenAt = 0, testNow-100*time.Millisecond }),
 		noFreeze("no vote with failover by time", func(v *View) { v.Policy.Sync.TimeOnly = true }),
 		noFreeze("no vote while paused", func(v *View) { v.Policy.Pause = true }),
 		noFreeze("no vote in a set that a Patroni wrote", func(v *View) { v.Store.Cluster.Sync.QuorumConfig = nil }),
@@ -324,7 +324,7 @@ func freezeRows() []row {
 		noFreeze("no vote against a later Patroni leader",
 			func(v *View) { v.Store.Cluster.Leader.ModRevision = 95; v.LeaderHeartbeat.Revision = 95 }),
 		noFreeze("no freeze right after an abandoned one",
-			func(v *View) { v.Local.Freeze = Freeze{Fruitless: 1, LastThaw: testNow - time.Second} }),
+			func(v *View) { v.Local.Freeze = Freeze{Abandoned: 1, LastThaw: testNow - time.Second} }),
 		{name: "the other members have lost the leader too", view: lostVoter(), rule: "freeze.freeze", problem: true, with: func(v *View) { probeLost(v, "c") }, want: freeze},
 		{
 			name: "a vote shows that its member has lost the leader", view: lostVoter(), rule: "freeze.freeze",
@@ -375,14 +375,14 @@ func freezeRows() []row {
 			problem: true, want: freeze,
 			with: func(v *View) {
 				expireLeader(v)
-				v.Store.Vacancy.LeaseGone = No
+				v.Store.Vacancy.LeaseExpired = No
 				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", ModRevision: 96}
 			},
 		},
 		{
 			name: "the key was deleted, and its holder responds", view: syncVoter(), rule: "race.wait_lease",
-			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseGone = No },
-			want: []Action{AskLease{Lease: leaseOf("a")}, ProbePeers{}},
+			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseExpired = No },
+			want: []Action{CheckLease{Lease: leaseOf("a")}, ProbePeers{}},
 		},
 		{name: "recorded, not proven", view: frozenVoter(), rule: "freeze.prove", with: func(v *View) { v.Local.Freeze.Proven = false }, want: freeze},
 		{
@@ -391,7 +391,7 @@ func freezeRows() []row {
 		},
 		{
 			name: "not proven: the archive is stuck", view: frozenVoter(), rule: "freeze.restore_hangs", problem: true,
-			want: []Action{StopServer{Hangs: true}},
+			want: []Action{StopServer{Stalled: true}},
 			with: func(v *View) { v.Local.Freeze.Proven, v.Local.RestoringSince = false, testNow-restoreTimeout-1 },
 		},
 		{
@@ -410,7 +410,7 @@ func freezeRows() []row {
 			rule: "freeze.acquire",
 			with: func(v *View) { cast(v, voteOf("b", 100), voteOf("c", 100)) },
 			want: []Action{func() Action {
-				t := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 100))[0].(TakeOver)
+				t := wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 100))[0].(QuorumFailover)
 				t.Sync.QuorumConfig.Sets[0].Quorum = 1
 				return t
 			}()},
@@ -435,7 +435,7 @@ func freezeRows() []row {
 		},
 		{
 			name: "the other voter has more WAL, is inactive, and is not needed", view: frozenVoter(),
-			rule: "freeze.acquire", want: []Action{TakeOver{
+			rule: "freeze.acquire", want: []Action{QuorumFailover{
 				LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}, Over: leaderRev,
 				Votes: []Vote{voteOf("b", 100), voteOf("d", 90)},
 				Sync:  SyncState{Leader: "b", QuorumConfig: &QuorumConfig{Epoch: 2, LeaderData: dataOf("b"), Sets: []VoterSet{inheriting(2, "b", "c", "d"), setOf(2, "c", "d")}}},
@@ -500,7 +500,7 @@ func freezeRows() []row {
 			want: []Action{func() Action {
 				own := voteOf("b", 100)
 				own.Timeline = 2
-				t := wonFailover(leaderRev, own, voteOf("c", 300))[0].(TakeOver)
+				t := wonFailover(leaderRev, own, voteOf("c", 300))[0].(QuorumFailover)
 				t.LeaderEpoch.ParentTimeline, t.LeaderEpoch.NextTimeline = 2, 4
 				return t
 			}()},
@@ -614,16 +614,16 @@ func epoch2(v *View) {
 func TestCommitsBlocked_StrictModeWithoutStandbys(t *testing.T) {
 	v := syncLeader()
 	v.Policy.Sync.Strict = true
-	if CommitsWait(v) {
+	if CommitsBlocked(v) {
 		t.Error("commits are blocked although there are standbys")
 	}
 	for _, name := range []string{"b", "c"} {
 		setMember(&v, name, func(m *Member) { m.Tags.NoSync = true })
 	}
-	if !CommitsWait(v) {
+	if !CommitsBlocked(v) {
 		t.Error("commits are not blocked although no synchronous standby is left")
 	}
-	if v.Policy.Sync.Strict = false; CommitsWait(v) {
+	if v.Policy.Sync.Strict = false; CommitsBlocked(v) {
 		t.Error("commits are blocked without strict mode")
 	}
 }
@@ -662,7 +662,7 @@ func TestQuorumSet_ConvergesLikePatroni(t *testing.T) {
 			v.Local.Slots = append(v.Local.Slots, physical(name))
 		}
 		publish(&v, syncOf())
-		v.Local.Sync = LocalSync{Known: true, InForce: true}
+		v.Local.Sync = LocalSync{Known: true, Applied: true}
 		if before := strings.Split(c.names, ""); c.wait > 0 {
 			publish(&v, syncOf(setOf(c.wait, before...)))
 			v.Local.Sync.Setting, v.Local.Sync.Barrier = anyOf(c.wait, before...), 90
@@ -673,7 +673,7 @@ func TestQuorumSet_ConvergesLikePatroni(t *testing.T) {
 			case WriteSync:
 				publish(&v, a.State)
 			case SetSync:
-				v.Local.Sync = LocalSync{Known: true, InForce: true, Setting: a.Setting, Barrier: 95}
+				v.Local.Sync = LocalSync{Known: true, Applied: true, Setting: a.Setting, Barrier: 95}
 			}
 			steps = append(steps, step.move)
 		}

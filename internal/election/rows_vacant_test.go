@@ -19,7 +19,7 @@ func acquiredByA() []Action {
 // server remained the primary.
 func pausedAway() View {
 	v := healthyLeader()
-	v.Own, v.Store.Cluster.Leader = Own{}, Leader{}
+	v.LeaderLease, v.Store.Cluster.Leader = LeaderLease{}, Leader{}
 	v.Fencer = Fencer{Alive: true, Arm: 1, Revision: leaderRev}
 	v.Store.Vacancy = Vacancy{Since: testNow - 100*time.Millisecond, Lease: 99}
 	v.Store.SeenAt = testNow - 100*time.Millisecond
@@ -38,7 +38,7 @@ func leftForRemote(v *View) {
 }
 
 func comparedWithRemote(v *View, d Divergence) {
-	v.Local.Remote = Asked{At: testNow - time.Second, Parted: d != DivergenceNone, Detail: "12 bytes beyond the fork"}
+	v.Local.Remote = RemoteComparison{At: testNow - time.Second, Diverged: d != DivergenceNone, Detail: "12 bytes beyond the fork"}
 }
 
 func bootstrapRows() []row {
@@ -188,7 +188,7 @@ func bootstrapRows() []row {
 		{
 			name: "an ineligible member does not bootstrap", view: emptyStore(), rule: "bootstrap.wait_claim",
 			problem: true,
-			with:    func(v *View) { v.Fencer.Lacks = "no watchdog" }, contains: "no watchdog",
+			with:    func(v *View) { v.Fencer.Unmet = "no watchdog" }, contains: "no watchdog",
 		},
 		{name: "the winner of the claim bootstraps", view: emptyStore(), rule: "bootstrap.run", with: running("b", true), want: []Action{Bootstrap{}}},
 		{
@@ -258,7 +258,7 @@ func vacantRows() []row {
 		{
 			name: "a running primary is demoted while the vacancy is not proven", view: vacant(), rule: "vacant.demote",
 			problem: true, want: demote,
-			with: primary(func(v *View) { v.Store.Vacancy.LeaseGone = No }),
+			with: primary(func(v *View) { v.Store.Vacancy.LeaseExpired = No }),
 		},
 		{
 			name: "a running primary on an older timeline is demoted (row H-064)", view: vacant(),
@@ -279,12 +279,12 @@ func vacantRows() []row {
 		{
 			name: "waits for the last leader's briefly unresponsive server", view: pausedAway(),
 			rule: "vacant.retake_soon", wake: shortRetry,
-			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerSilent, testNow-999*time.Millisecond },
+			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerUnresponsive, testNow-999*time.Millisecond },
 		},
 		{
 			name: "the last leader's server is demoted if it stays unresponsive", view: pausedAway(),
 			rule: "vacant.demote", problem: true, want: demote,
-			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerSilent, testNow-time.Second },
+			with: func(v *View) { v.Local.Server, v.Store.SeenAt = ServerUnresponsive, testNow-time.Second },
 		},
 		{
 			name: "an agent that lost its lease during a pause waits for another", view: pausedAway(),
@@ -354,7 +354,7 @@ func vacantRows() []row {
 		{
 			name: "an unresponsive primary is demoted", view: vacant(), rule: "vacant.demote", problem: true,
 			want: demote,
-			with: primary(func(v *View) { v.Local.Server = ServerSilent }),
+			with: primary(func(v *View) { v.Local.Server = ServerUnresponsive }),
 		},
 		{
 			name: "a member without data cannot lead", view: vacant(), rule: "vacant.no_data", problem: true,

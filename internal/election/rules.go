@@ -25,7 +25,7 @@ var roleRules = []rule{
 		id:  "local.unobserved",
 		doc: "The agent has not inspected the data directory and PostgreSQL yet, so it takes no action.",
 		when: func(v *View) bool {
-			return !v.Own.Held() && (v.Local.Data == DataUnknown || v.Local.Server == ServerUnknown)
+			return !v.LeaderLease.Held() && (v.Local.Data == DataUnknown || v.Local.Server == ServerUnknown)
 		},
 		then: func(v *View) Plan { return do("the state of PostgreSQL is not known yet").wake(time.Second) },
 	},
@@ -114,7 +114,7 @@ var roleRules = []rule{
 			"vote is valid only while the server receives no WAL, which cannot be ensured if the server is later " +
 			"started without pgha.",
 		when: func(v *View) bool {
-			return v.Stopping && v.down() && !v.Own.Held() && v.voteOutstanding() && v.bound() && v.Fresh()
+			return v.Stopping && v.down() && !v.LeaderLease.Held() && v.voteOutstanding() && v.bound() && v.Fresh()
 		},
 		then: withdrawVoteToStop,
 	},
@@ -123,8 +123,8 @@ var roleRules = []rule{
 		doc: "The agent is shutting down and PostgreSQL has stopped. The agent releases the leader key so that the " +
 			"successor need not wait for the lease to expire. It tries for three seconds.",
 		when: func(v *View) bool {
-			return v.Stopping && v.down() && v.Own.Held() && v.Now < v.Own.ExpiresAt() && !v.keyTaken() &&
-				v.Now < max(v.StopAsked, v.Local.Since)+ReleasePatience
+			return v.Stopping && v.down() && v.LeaderLease.Held() && v.Now < v.LeaderLease.ExpiresAt() && !v.keyTaken() &&
+				v.Now < max(v.StopRequestedAt, v.Local.Since)+ReleaseTimeout
 		},
 		then: func(v *View) Plan {
 			return do("the agent is shutting down; PostgreSQL has stopped", ReleaseLeader{Why: "agent stopped"})
@@ -134,7 +134,7 @@ var roleRules = []rule{
 		id: "stop.leave_lease",
 		doc: "The agent is shutting down without releasing the leader key, because it has already lost the key or " +
 			"etcd is not responding. The key expires with its lease.",
-		when: func(v *View) bool { return v.Stopping && v.down() && v.Own.Held() },
+		when: func(v *View) bool { return v.Stopping && v.down() && v.LeaderLease.Held() },
 		then: func(v *View) Plan {
 			return do("the agent is shutting down; PostgreSQL has stopped, and the leader key is already lost or "+
 				"will expire", ForgetLeader{})
@@ -151,8 +151,8 @@ var roleRules = []rule{
 		doc: "The agent is shutting down, and commits may be waiting for this standby. It first announces the " +
 			"shutdown in its member key, then waits up to two `loop_wait` periods for the primary to remove it from " +
 			"the synchronous set (row H-137).",
-		when: func(v *View) bool { return v.Stopping && v.awaitsSyncRemoval(v.StopAsked) },
-		then: func(v *View) Plan { return v.waitForSyncRemoval("the agent is shutting down", v.StopAsked) },
+		when: func(v *View) bool { return v.Stopping && v.awaitsSyncRemoval(v.StopRequestedAt) },
+		then: func(v *View) Plan { return v.waitForSyncRemoval("the agent is shutting down", v.StopRequestedAt) },
 	},
 	{
 		id: "stop.server",
@@ -161,7 +161,7 @@ var roleRules = []rule{
 			"process is left.",
 		when: func(v *View) bool { return v.Stopping },
 		then: func(v *View) Plan {
-			if !v.Own.Held() {
+			if !v.LeaderLease.Held() {
 				return do("the agent is shutting down; stopping PostgreSQL", StopServer{Fast: true})
 			}
 			return do("the agent is shutting down; stopping PostgreSQL",
@@ -186,7 +186,7 @@ var roleRules = []rule{
 		when: func(v *View) bool {
 			// A key that outlasts the old one may be a newer key, written before this agent first read the store.
 			c := &v.Store.Cluster
-			return v.outdated() && !v.Own.Held() && v.Now-v.Store.Back.At < staleKeyTTLs*v.Policy.TTL &&
+			return v.outdated() && !v.LeaderLease.Held() && v.Now-v.Store.Rollback.At < staleKeyTTLs*v.Policy.TTL &&
 				(c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone)
 		},
 		then: waitAfterRollback,
@@ -198,7 +198,7 @@ var roleRules = []rule{
 		id: "lease.lost_in_pause",
 		doc: "The cluster is paused, and the leader lease is about to expire or another member has acquired the " +
 			"leader key. The agent drops its leader lease and leaves PostgreSQL running.",
-		when: func(v *View) bool { return v.Policy.Pause && v.Own.Held() && !v.leads() },
+		when: func(v *View) bool { return v.Policy.Pause && v.LeaderLease.Held() && !v.leads() },
 		then: func(v *View) Plan {
 			return problem("cluster is paused: the leader lease is lost or about to expire, and PostgreSQL is left as it is", "pghactl resume", ForgetLeader{})
 		},
@@ -207,14 +207,14 @@ var roleRules = []rule{
 		id: "lease.lost_server_down",
 		doc: "The leader lease is about to expire or another member has acquired the leader key, and PostgreSQL is " +
 			"already down. The agent drops its leader lease.",
-		when: func(v *View) bool { return v.Own.Held() && !v.leads() && v.down() },
+		when: func(v *View) bool { return v.LeaderLease.Held() && !v.leads() && v.down() },
 		then: func(v *View) Plan { return do("the leader key is lost, and PostgreSQL is not running", ForgetLeader{}) },
 	},
 	{
 		id: "lease.lost_as_standby",
 		doc: "The leader lease of a standby cluster is about to expire, or another member has acquired the leader " +
 			"key. The agent drops its leader lease, and PostgreSQL keeps running as a standby.",
-		when: func(v *View) bool { return v.Own.Held() && !v.leads() && readOnlyStandby(v) },
+		when: func(v *View) bool { return v.LeaderLease.Held() && !v.leads() && readOnlyStandby(v) },
 		then: func(v *View) Plan {
 			return problem("the leader lease is lost or about to expire; PostgreSQL keeps running as a read-only standby", "a response from a majority of etcd members", ForgetLeader{})
 		},
@@ -232,9 +232,9 @@ var roleRules = []rule{
 		id: "lease.expiring",
 		doc: "The leader lease was not renewed in time, and another member may take over when it expires. The " +
 			"agent stops PostgreSQL immediately.",
-		when: func(v *View) bool { return v.Own.Held() && v.Now >= v.Own.DemoteAt(v.Policy.Margin) },
+		when: func(v *View) bool { return v.LeaderLease.Held() && v.Now >= v.LeaderLease.DemoteAt(v.Policy.Margin) },
 		then: func(v *View) Plan {
-			return problem("demoting PostgreSQL: the leader lease was last renewed in etcd "+ago(v.Now-v.Own.Sent)+" ago and is about to expire", "a response from a majority of etcd members", Demote{Why: "lease margin reached"})
+			return problem("demoting PostgreSQL: the leader lease was last renewed in etcd "+ago(v.Now-v.LeaderLease.Sent)+" ago and is about to expire", "a response from a majority of etcd members", Demote{Why: "lease margin reached"})
 		},
 	},
 	{
@@ -254,7 +254,7 @@ var roleRules = []rule{
 		id: "lease.adopt",
 		doc: "The leader key is attached to this member's lease, so this member becomes the leader. Either the " +
 			"previous leader handed the key over, or this agent wrote it and the response was lost.",
-		when: func(v *View) bool { return (!v.Own.Held() || v.keyMoved()) && v.keyOnOwnLease() },
+		when: func(v *View) bool { return (!v.LeaderLease.Held() || v.keyMoved()) && v.keyOnOwnLease() },
 		then: func(v *View) Plan {
 			return do("the leader key was handed over to this member",
 				AdoptHandOver{Revision: v.Store.Cluster.Leader.ModRevision})
@@ -265,11 +265,11 @@ var roleRules = []rule{
 		doc: "The leader key has no lease, so it was written manually, has no holder and would never expire. This " +
 			"member deletes it, and a leader is elected as after any deletion. The key is left in place while the " +
 			"cluster is paused.",
-		when: func(v *View) bool { return v.unleasedKey() && !v.Own.Held() && !v.Policy.Pause },
+		when: func(v *View) bool { return v.unleasedKey() && !v.LeaderLease.Held() && !v.Policy.Pause },
 		then: func(v *View) Plan {
 			l := &v.Store.Cluster.Leader
 			return problem("the leader key names "+l.Name+" but has no lease, so it was written manually; deleting it",
-				"", DeleteStrayKey{Name: l.Name, Revision: l.ModRevision})
+				"", DeleteUnleasedKey{Name: l.Name, Revision: l.ModRevision})
 		},
 	},
 	{
@@ -289,7 +289,7 @@ var roleRules = []rule{
 			"member has been the leader since, because that member's commits would be lost.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return v.Policy.Pause && v.noLeader() && !v.Own.Held() && v.primary() &&
+			return v.Policy.Pause && v.noLeader() && !v.LeaderLease.Held() && v.primary() &&
 				in.State == BootstrapDone && in.SystemID == v.Local.SystemID &&
 				vacancyProven(v) && retakeRefusal(v) == ""
 		},
@@ -302,7 +302,7 @@ var roleRules = []rule{
 		doc: "The cluster is paused and the leader's server is down, so the leader releases the leader key. No " +
 			"server is started or promoted.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.Own.Held() && v.down() && v.Local.Data == DataCluster
+			return v.Policy.Pause && v.LeaderLease.Held() && v.down() && v.Local.Data == DataCluster
 		},
 		then: func(v *View) Plan {
 			return problem("cluster is paused: PostgreSQL is not running on the leader; releasing the leader key", "",
@@ -313,7 +313,7 @@ var roleRules = []rule{
 		id: "pause.primary_without_key",
 		doc: "The cluster is paused, so this primary keeps running without the leader key. The agent reports a " +
 			"problem.",
-		when: func(v *View) bool { return v.Policy.Pause && !v.Own.Held() && v.writable() },
+		when: func(v *View) bool { return v.Policy.Pause && !v.LeaderLease.Held() && v.writable() },
 		then: leavePrimaryWithoutKey,
 	},
 	{
@@ -321,7 +321,7 @@ var roleRules = []rule{
 		doc: "The cluster is paused and has no leader. Only a candidate named by an operator may acquire the leader " +
 			"key.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.noLeader() && !v.Own.Held() &&
+			return v.Policy.Pause && v.noLeader() && !v.LeaderLease.Held() &&
 				v.Store.Cluster.Failover.Candidate != v.Self.Name
 		},
 		then: func(v *View) Plan {
@@ -334,7 +334,7 @@ var roleRules = []rule{
 		doc: "The cluster is paused, so the leader takes no action on its server, which is unresponsive, starting " +
 			"or stopping. An operator can request a failover or a restart.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.Own.Held() && v.Local.Server != ServerRunning && !v.operatorOverride()
+			return v.Policy.Pause && v.LeaderLease.Held() && v.Local.Server != ServerRunning && !v.operatorOverride()
 		},
 		then: func(v *View) Plan {
 			return waits("cluster is paused: PostgreSQL on the leader is not accepting connections",
@@ -402,7 +402,7 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.mustStepDown() && !v.steppedDown() && stepDownRefusal(v) != "" },
 		then: func(v *View) Plan {
 			why := stepDownRefusal(v)
-			return problem("could not convert this cluster to a standby cluster: "+why, "", LeadOn{Why: why})
+			return problem("could not convert this cluster to a standby cluster: "+why, "", StayPrimary{Why: why})
 		},
 	},
 	{
@@ -524,7 +524,7 @@ var roleRules = []rule{
 		then: func(v *View) Plan {
 			f := v.Store.Cluster.Failover
 			return problem("converting the failover to a switchover: the synchronous standbys must confirm that "+f.Candidate+" has every acknowledged commit", "",
-				NameCandidate{Leader: v.Self.Name, Candidate: f.Candidate, Revision: f.ModRevision})
+				SetCandidate{Leader: v.Self.Name, Candidate: f.Candidate, Revision: f.ModRevision})
 		},
 	},
 	{
@@ -535,7 +535,7 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.leads() && v.failoverDue() },
 		then: func(v *View) Plan {
 			return problem("stopping PostgreSQL: an operator requested a failover to "+v.Store.Cluster.Failover.Candidate+", and the local server "+unreadyState(v), "",
-				StopServer{Fast: v.Local.Server == ServerSilent, ReleaseAfter: true})
+				StopServer{Fast: v.Local.Server == ServerUnresponsive, ReleaseAfter: true})
 		},
 	},
 
@@ -564,7 +564,7 @@ var roleRules = []rule{
 			"has paused WAL replay because the remote primary has a higher value for a parameter that requires a " +
 			"restart.",
 		when: func(v *View) bool {
-			needsRestart := v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause &&
+			needsRestart := v.standby() && v.Local.InsufficientSettings != "" && !v.Policy.Pause &&
 				v.retryIn(JobRestart) == 0
 			return v.leadsStandbyCluster() && v.Local.Role == RoleStandby && (v.restartRequested() || needsRestart)
 		},
@@ -592,7 +592,7 @@ var roleRules = []rule{
 		id: "leader.unresponsive",
 		doc: "The leader's server is not responding. The leader keeps the leader key and reports a problem, because " +
 			"an overloaded server behaves the same way and killing it could do more harm than good.",
-		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerSilent },
+		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerUnresponsive },
 		then: func(v *View) Plan {
 			return problem("PostgreSQL on the leader has not responded for "+ago(v.Now-v.Local.Since),
 				"a response from PostgreSQL, its exit, or a manual failover or restart")
@@ -669,7 +669,7 @@ var roleRules = []rule{
 		then: func(v *View) Plan {
 			best := bestStandby(v)
 			return do("selected "+best+" as the switchover candidate",
-				NameCandidate{Candidate: best, Revision: v.Store.Cluster.Failover.ModRevision})
+				SetCandidate{Candidate: best, Revision: v.Store.Cluster.Failover.ModRevision})
 		},
 	},
 	{
@@ -726,7 +726,7 @@ var roleRules = []rule{
 			r := v.Policy.Remote
 			p := do("changing the upstream to "+orNone(r.Name),
 				Follow{Upstream: r.Name, ConnURL: r.ConnURL}).wake(time.Second)
-			p.Trouble = r.ConnURL != "" && streamOverdue(v)
+			p.Problem = r.ConnURL != "" && streamOverdue(v)
 			return p
 		},
 		steady: true,
@@ -741,7 +741,7 @@ var roleRules = []rule{
 		},
 		then: func(v *View) Plan {
 			p := notStreaming(v)
-			if p.Trouble && v.free() {
+			if p.Problem && v.free() {
 				p.Actions = []Action{Follow{Upstream: v.Local.Upstream, ConnURL: v.Local.UpstreamConnURL}}
 			}
 			return p
@@ -840,7 +840,7 @@ var roleRules = []rule{
 		},
 		then: func(v *View) Plan {
 			return problem("restore_command is stuck and blocks the failover vote; restarting PostgreSQL without it",
-				"", StopServer{Hangs: true}).wake(freezeWake)
+				"", StopServer{Stalled: true}).wake(freezeWake)
 		},
 	},
 	{
@@ -1051,11 +1051,11 @@ var roleRules = []rule{
 			"the synchronous set (row H-137).",
 		when: func(v *View) bool {
 			c, requested := v.command(CommandRestart)
-			return v.otherLeads() && v.standby() && requested && v.awaitsSyncRemoval(c.Asked)
+			return v.otherLeads() && v.standby() && requested && v.awaitsSyncRemoval(c.RequestedAt)
 		},
 		then: func(v *View) Plan {
 			c, _ := v.command(CommandRestart)
-			return v.waitForSyncRemoval("an operator requested a restart", c.Asked)
+			return v.waitForSyncRemoval("an operator requested a restart", c.RequestedAt)
 		},
 	},
 	{
@@ -1069,11 +1069,11 @@ var roleRules = []rule{
 		doc: "PostgreSQL has paused WAL replay because the primary has a higher value for a parameter that requires " +
 			"a restart. The agent restarts the standby.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.standby() && v.Local.Outgrown != "" && !v.Policy.Pause &&
+			return v.otherLeads() && v.standby() && v.Local.InsufficientSettings != "" && !v.Policy.Pause &&
 				v.retryIn(JobRestart) == 0
 		},
 		then: func(v *View) Plan {
-			return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.Outgrown, RestartServer{})
+			return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.InsufficientSettings, RestartServer{})
 		},
 	},
 	{
@@ -1118,7 +1118,7 @@ var roleRules = []rule{
 			"It has no upstream until the new leader's address is known (hazard 23).",
 		when: func(v *View) bool {
 			_, known := v.source()
-			return v.otherLeads() && v.standby() && !known && LetsGoFirst(*v, "")
+			return v.otherLeads() && v.standby() && !known && MustUnfollowFirst(*v, "")
 		},
 		then: func(v *View) Plan {
 			return waits(v.Local.Upstream+" is no longer the leader", "the address of "+v.Store.Cluster.Leader.Name,
@@ -1577,7 +1577,7 @@ var reconcileRules = []reconcileRule{
 		doc: "This member withdraws a vote that it cast against an earlier leader.",
 		when: func(v *View) bool {
 			vote, ok := v.Store.Cluster.Vote(v.Self.Name)
-			return ok && vote.Standing() && vote.LeaderRevision < v.Store.Cluster.LeaderEpoch.ModRevision &&
+			return ok && vote.Active() && vote.LeaderRevision < v.Store.Cluster.LeaderEpoch.ModRevision &&
 				(v.Store.Cluster.Leader.Present || !v.Local.Freeze.Recorded) // if it is frozen, it may have voted again
 		},
 		then: func(v *View) Action { return WithdrawVote{Revision: ownVoteRevision(v)} },

@@ -32,7 +32,7 @@ func (s VoterSet) Reached(heartbeats map[string]Instant) Instant {
 // ServeUntil returns the time until which the voters allow a leader to report itself as primary. Voters freeze no
 // earlier than the failover timeout after their last heartbeat response; a quarter of the timeout is reserved for clock
 // drift and late heartbeats. A proof of ownership is valid for slightly less than half of the timeout.
-func ServeUntil(own Own, reached Instant, timeout time.Duration) Instant {
+func ServeUntil(own LeaderLease, reached Instant, timeout time.Duration) Instant {
 	return max(own.Sent+timeout*7/16, reached+timeout*3/4)
 }
 

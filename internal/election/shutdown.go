@@ -9,7 +9,7 @@ import (
 // ReleaseTimeout is how long a stopping member tries to release the leader key while the store is unresponsive. After
 // that the key expires with its lease. Waiting longer would not speed up the failover, and the machine may be shutting
 // down.
-const ReleasePatience = 3 * time.Second
+const ReleaseTimeout = 3 * time.Second
 
 // syncRemovalLoops is the number of loop_wait periods that a member waits, before it stops its server, for the primary to
 // remove it from the synchronous set (row H-137).
@@ -18,8 +18,8 @@ const syncRemovalLoops = 2
 // Leaving reports whether this standby's server is about to be stopped deliberately. Its member key then carries the
 // nosync tag, so that the primary, whether pgha or Patroni, removes it from the synchronous set before commits block on
 // it (row H-137).
-func LeavingOn(v *View) bool {
-	if v.Own.Held() || v.Local.Role != RoleStandby {
+func Leaving(v *View) bool {
+	if v.LeaderLease.Held() || v.Local.Role != RoleStandby {
 		return false
 	}
 	_, restart := v.command(CommandRestart)
@@ -31,7 +31,7 @@ func LeavingOn(v *View) bool {
 // be alive, or has no other standby and must keep the set.
 func (v *View) awaitsSyncRemoval(requestedAt Instant) bool {
 	c := &v.Store.Cluster
-	return LeavingOn(v) && !v.Policy.Pause && v.Store.Cluster.Sync.Active() && !v.Self.Tags.NoSync &&
+	return Leaving(v) && !v.Policy.Pause && v.Store.Cluster.Sync.Active() && !v.Self.Tags.NoSync &&
 		v.Local.Server == ServerRunning && v.Local.Streaming && !v.Local.Freeze.Recorded && !v.frozen() &&
 		v.Fresh() && c.Leader.Present && strings.EqualFold(c.Leader.Name, c.Sync.Leader) &&
 		c.Sync.canRemove(v.Self.Name, v.Policy.Sync.Strict) && v.Now < requestedAt+v.syncRemovalTimeout()

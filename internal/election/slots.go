@@ -83,7 +83,7 @@ type SlotPolicy struct {
 }
 
 // DepartedMember is the last state of a member whose key has been deleted.
-type Gone struct {
+type DepartedMember struct {
 	Member
 	Since Instant
 }
@@ -92,8 +92,8 @@ type Gone struct {
 // count as one member, because members that left before this agent started are known only by their slots, from the
 // previous agent process or from the leader. Slots that the leader had already published are not added again, because
 // their retention may have ended.
-func departedAfter(departed []Gone, before, after *Cluster, now Instant) []Gone {
-	returned := func(g Gone) bool {
+func departedAfter(departed []DepartedMember, before, after *Cluster, now Instant) []DepartedMember {
+	returned := func(g DepartedMember) bool {
 		return slices.ContainsFunc(after.Members, func(m Member) bool { return SlotName(m.Name) == SlotName(g.Name) })
 	}
 	if slices.ContainsFunc(departed, returned) {
@@ -101,13 +101,13 @@ func departedAfter(departed []Gone, before, after *Cluster, now Instant) []Gone 
 	}
 	for i := range before.Members {
 		if m := &before.Members[i]; after.member(m.Name) == nil {
-			departed = append(slices.Clip(departed), Gone{*m, now})
+			departed = append(slices.Clip(departed), DepartedMember{*m, now})
 		}
 	}
 	for _, slot := range after.Status.RetainSlots {
-		s := Store{Cluster: *after, Gone: departed}
+		s := Store{Cluster: *after, Departed: departed}
 		if m, _ := s.SlotUser(slot); m == nil && !slices.Contains(before.Status.RetainSlots, slot) {
-			departed = append(slices.Clip(departed), Gone{Member{Name: slot}, now})
+			departed = append(slices.Clip(departed), DepartedMember{Member{Name: slot}, now})
 		}
 	}
 	return departed
@@ -121,8 +121,8 @@ func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 			return m, 0
 		}
 	}
-	for i := range s.Gone {
-		if g := &s.Gone[i]; SlotName(g.Name) == name {
+	for i := range s.Departed {
+		if g := &s.Departed[i]; SlotName(g.Name) == name {
 			return &g.Member, g.Since
 		}
 	}
@@ -134,7 +134,7 @@ func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 func (v *View) feeds(m *Member) bool {
 	from := m.Tags.ReplicateFrom
 	return from == v.Self.Name ||
-		v.Own.Held() && (from == "" || from == m.Name || v.Store.Cluster.member(from) == nil)
+		v.LeaderLease.Held() && (from == "" || from == m.Name || v.Store.Cluster.member(from) == nil)
 }
 
 // memberSlot returns the slot that another member needs on this server. A member has a slot on its upstream and on
@@ -148,7 +148,7 @@ func (v *View) memberSlot(m *Member, departed Instant) (w WantedSlot, wanted boo
 		return w, true
 	default:
 		w.Reached = max(m.XlogLocation, v.Store.Cluster.Status.position(w.Name)) // without its member key, only the leader reports its position
-		return w, keep > 0 && (v.Own.Held() || !v.Self.Tags.NoFailover)
+		return w, keep > 0 && (v.LeaderLease.Held() || !v.Self.Tags.NoFailover)
 	}
 }
 
@@ -164,10 +164,10 @@ func (v *View) wantedSlot(name string) (w WantedSlot, wanted bool) {
 		}
 	}
 	for _, w := range v.Policy.Slots.Permanent {
-		if w.Name != name || v.Self.Tags.NoFailover && !v.Own.Held() {
+		if w.Name != name || v.Self.Tags.NoFailover && !v.LeaderLease.Held() {
 			continue
 		}
-		if w.Permanent = true; !v.Own.Held() {
+		if w.Permanent = true; !v.LeaderLease.Held() {
 			w.Reached = v.Store.Cluster.Status.position(name)
 		}
 		return w, true
@@ -207,11 +207,11 @@ func (v *View) advanceTarget(w *WantedSlot) LSN {
 type SlotChanges struct {
 	Drop    []string
 	Advance []WantedSlot
-	Make    []WantedSlot
+	Create  []WantedSlot
 }
 
 // Empty reports whether there are no changes.
-func (c *SlotChanges) Nothing() bool { return len(c.Drop)+len(c.Make)+len(c.Advance) == 0 }
+func (c *SlotChanges) Empty() bool { return len(c.Drop)+len(c.Create)+len(c.Advance) == 0 }
 
 func (c SlotChanges) String() string {
 	var parts []string
@@ -224,7 +224,7 @@ func (c SlotChanges) String() string {
 		}
 		parts = append(parts, w.Name, "to", w.Reached.String())
 	}
-	for i, w := range c.Make {
+	for i, w := range c.Create {
 		if i == 0 {
 			parts = append(parts, "create")
 		}
@@ -238,7 +238,7 @@ func (c SlotChanges) String() string {
 // epoch; otherwise the local slot may be the only one.
 func (v *View) superseded(s *Slot) bool {
 	st, since := &v.Store.Cluster.Status, v.Store.Cluster.LeaderEpoch.ModRevision
-	return v.Policy.Slots.Synced && !v.Own.Held() && s.Failover && !s.Synced && !s.Active && !s.Temporary &&
+	return v.Policy.Slots.Synced && !v.LeaderLease.Held() && s.Failover && !s.Synced && !s.Active && !s.Temporary &&
 		st.position(s.Name) != 0 && since != 0 && st.ModRevision > since
 }
 
@@ -259,11 +259,11 @@ func (v *View) SlotChanges() (c SlotChanges) {
 			}
 		case v.Policy.Pause: // no slot is dropped while paused (row H-174)
 		case wanted:
-			if c.add(v, &w) || slices.Contains(v.Local.SlotsMade, s.Name) { // otherwise no slot would remain
+			if c.add(v, &w) || slices.Contains(v.Local.SlotsCreated, s.Name) { // otherwise no slot would remain
 				c.Drop = append(c.Drop, s.Name)
 			}
 		default:
-			if m, _ := v.Store.SlotUser(s.Name); m != nil || slices.Contains(v.Local.SlotsMade, s.Name) {
+			if m, _ := v.Store.SlotUser(s.Name); m != nil || slices.Contains(v.Local.SlotsCreated, s.Name) {
 				c.Drop = append(c.Drop, s.Name)
 			}
 		}
@@ -271,13 +271,13 @@ func (v *View) SlotChanges() (c SlotChanges) {
 	for i := range v.Store.Cluster.Members {
 		c.addMissing(v, SlotName(v.Store.Cluster.Members[i].Name))
 	}
-	for i := range v.Store.Gone {
-		c.addMissing(v, SlotName(v.Store.Gone[i].Name))
+	for i := range v.Store.Departed {
+		c.addMissing(v, SlotName(v.Store.Departed[i].Name))
 	}
 	for i := range v.Policy.Slots.Permanent {
 		c.addMissing(v, v.Policy.Slots.Permanent[i].Name)
 	}
-	slices.SortFunc(c.Make, func(a, b WantedSlot) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(c.Create, func(a, b WantedSlot) int { return strings.Compare(a.Name, b.Name) })
 	return c
 }
 
@@ -294,11 +294,11 @@ func (c *SlotChanges) addMissing(v *View, name string) {
 // add schedules the creation of a physical slot and reports whether it did. A permanent slot is created on a standby
 // only when its consumer's position is known; otherwise it would retain WAL indefinitely.
 func (c *SlotChanges) add(v *View, w *WantedSlot) bool {
-	if w.Logical() || w.Permanent && !v.Own.Held() && w.Reached == 0 {
+	if w.Logical() || w.Permanent && !v.LeaderLease.Held() && w.Reached == 0 {
 		return false
 	}
-	if !slices.ContainsFunc(c.Make, func(x WantedSlot) bool { return x.Name == w.Name }) {
-		c.Make = append(c.Make, *w)
+	if !slices.ContainsFunc(c.Create, func(x WantedSlot) bool { return x.Name == w.Name }) {
+		c.Create = append(c.Create, *w)
 	}
 	return true
 }
@@ -313,18 +313,18 @@ func (v *View) ignored(s *Slot) bool {
 
 // conflicts reports whether an unmanaged slot of another kind has the name of a configured slot.
 func (v *View) conflicts(s *Slot, w *WantedSlot) bool {
-	return w.Permanent && !w.fits(s) && !slices.Contains(v.Local.SlotsMade, s.Name)
+	return w.Permanent && !w.fits(s) && !slices.Contains(v.Local.SlotsCreated, s.Name)
 }
 
 // SlotsToAdopt returns the configured slots that another program, such as Patroni, created on this server. They are
 // managed from now on; otherwise they would retain WAL indefinitely after their removal from the configuration.
 // Failover slots are excluded, because PostgreSQL maintains them without the configuration.
-func (v *View) SlotsFound() (names []string) {
+func (v *View) SlotsToAdopt() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		w, wanted := v.wantedSlot(s.Name)
 		if wanted && w.Permanent && w.fits(s) && !s.Temporary && !s.Failover && !v.ignored(s) &&
-			!slices.Contains(v.Local.SlotsMade, s.Name) {
+			!slices.Contains(v.Local.SlotsCreated, s.Name) {
 			names = append(names, s.Name)
 		}
 	}
@@ -332,7 +332,7 @@ func (v *View) SlotsFound() (names []string) {
 }
 
 // SlotConflicts returns the names of configured slots that conflict with unmanaged ones.
-func (v *View) SlotsTaken() (names []string) {
+func (v *View) SlotConflicts() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		if w, wanted := v.wantedSlot(s.Name); wanted && v.conflicts(s, &w) && !v.ignored(s) {
@@ -354,7 +354,7 @@ func slotsNeedChange(v *View) bool {
 		return false
 	}
 	c := v.SlotChanges()
-	return len(c.Drop)+len(c.Make) > 0 || len(c.Advance) > 0 && v.Now-v.Local.SlotsMovedAt >= v.Policy.LoopWait
+	return len(c.Drop)+len(c.Create) > 0 || len(c.Advance) > 0 && v.Now-v.Local.SlotsAdvancedAt >= v.Policy.LoopWait
 }
 
 // logicalMissing returns the logical slots that a primary must create. A slot that the previous primary had is not
@@ -385,7 +385,7 @@ func slotsDue(v *View) bool {
 			turn += slotTurn
 		}
 	}
-	since := v.Local.SlotsLackSince
+	since := v.Local.SlotsMissingSince
 	return since != 0 && !v.Policy.Pause && v.Now-since >= turn && v.retryIn(JobRestart) == 0
 }
 

@@ -28,7 +28,7 @@ func logical(name string, change ...func(*Slot)) Slot {
 func makeSlots(names ...string) SetSlots {
 	var c SlotChanges
 	for _, name := range names {
-		c.Make = append(c.Make, WantedSlot{Name: name})
+		c.Create = append(c.Create, WantedSlot{Name: name})
 	}
 	return SetSlots{c}
 }
@@ -51,10 +51,10 @@ func slotView(leads bool) View {
 		tagged("archiver", func(t *Tags) { t.NoStream = true }), tagged("fed",
 			func(t *Tags) { t.ReplicateFrom = "a" }), tagged("cascaded", func(t *Tags) { t.ReplicateFrom = "b" }),
 	}
-	v.Store.Gone = []Gone{{testMember("gone", "replica"), testNow - time.Hour}, {testMember("left", "replica"), testNow - time.Second}}
+	v.Store.Departed = []DepartedMember{{testMember("gone", "replica"), testNow - time.Hour}, {testMember("left", "replica"), testNow - time.Second}}
 	v.Store.Cluster.Status.Slots = []SlotPosition{{"backup", 70}, {"cdc", 60}}
 	v.Policy.Slots = SlotPolicy{KeepFor: time.Minute, Permanent: []WantedSlot{{Name: "a"}, {Name: "backup"}, cdc}}
-	v.Local.Slots, v.Local.SlotsMade, v.Local.Redo = nil, []string{"backup", "once"}, 60
+	v.Local.Slots, v.Local.SlotsCreated, v.Local.Redo = nil, []string{"backup", "once"}, 60
 	return v
 }
 
@@ -104,8 +104,8 @@ func TestSlotChanges(t *testing.T) {
 		{"ignored, with the name of a member", leader, []Slot{logical("b")}, func(v *View) { v.Policy.Slots.Ignore = []SlotPattern{{Name: "b", Type: "logical"}} }, ""},
 		{"unmanaged slots are kept", standby, []Slot{physical("stranger"), logical("subscriber")}, nil, ""},
 		{"broken slots are recreated", leader, []Slot{physical("b", lost), physical("backup", unreserved), logical("new_1")}, nil, "drop b backup new_1 create b backup new_1"},
-		{"a broken slot that predates the configuration", leader, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsMade = nil }, "drop backup create backup"},
-		{"a broken slot whose consumer's position is unknown", standby, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsMade, v.Store.Cluster.Status = nil, Status{} }, ""},
+		{"a broken slot that predates the configuration", leader, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsCreated = nil }, "drop backup create backup"},
+		{"a broken slot whose consumer's position is unknown", standby, []Slot{physical("backup", lost)}, func(v *View) { v.Local.SlotsCreated, v.Store.Cluster.Status = nil, Status{} }, ""},
 		{"an active slot that reserves no WAL yet", leader, []Slot{physical("b", unreserved, active)}, nil, ""},
 		{"a broken logical slot is never recreated", leader, []Slot{logical("cdc", lost)}, nil, ""},
 		{"a managed slot of the wrong kind", leader, []Slot{logical("backup")}, nil, "drop backup create backup"},
@@ -140,13 +140,13 @@ func TestSlotChanges(t *testing.T) {
 // The slot of a member that leaves and returns is never treated as unmanaged, regardless of its name.
 func TestSlotUser_TracksDepartedMembers(t *testing.T) {
 	// as recorded by the previous agent process
-	s := Store{Gone: []Gone{{Member{Name: "pg_1"}, 1}, {Member{Name: "pg_2"}, 1}}}
+	s := Store{Departed: []DepartedMember{{Member{Name: "pg_1"}, 1}, {Member{Name: "pg_2"}, 1}}}
 	snapshot := func(now Instant, names ...string) {
 		c := Cluster{}
 		for _, name := range names {
 			c.Members = append(c.Members, Member{Name: name})
 		}
-		s.Take(&c, nil, now)
+		s.ApplySnapshot(&c, nil, now)
 	}
 	user := func(slot, want string, departedAt Instant) {
 		t.Helper()
@@ -170,7 +170,7 @@ func TestSlotUser_TracksDepartedMembers(t *testing.T) {
 func TestSlotUser_LearnsRetainedSlots(t *testing.T) {
 	var s Store
 	snapshot := func(now Instant, retained ...string) {
-		s.Take(&Cluster{Members: []Member{{Name: "pg-1"}, {Name: "new"}}, Status: Status{RetainSlots: retained}}, nil, now)
+		s.ApplySnapshot(&Cluster{Members: []Member{{Name: "pg-1"}, {Name: "new"}}, Status: Status{RetainSlots: retained}}, nil, now)
 	}
 	since := func(want Instant) {
 		t.Helper()
@@ -180,12 +180,12 @@ func TestSlotUser_LearnsRetainedSlots(t *testing.T) {
 	}
 	snapshot(5, "pg_1", "pg_2")
 	since(5)
-	if len(s.Gone) != 1 {
-		t.Errorf("departed members: %v", s.Gone)
+	if len(s.Departed) != 1 {
+		t.Errorf("departed members: %v", s.Departed)
 	}
 	snapshot(6, "pg_1", "pg_2")
 	since(5)
-	s.Gone = nil // its retention has ended, but the leader still publishes it
+	s.Departed = nil // its retention has ended, but the leader still publishes it
 	snapshot(7, "pg_1", "pg_2")
 	since(0)
 	snapshot(8, "pg_1")
@@ -242,8 +242,8 @@ func TestSlotsToAdopt(t *testing.T) {
 		{"a failover slot", logical("cdc", func(s *Slot) { s.Failover = true }), false},
 	} {
 		v := slotView(true)
-		v.Local.Slots, v.Local.SlotsMade = []Slot{c.slot}, nil
-		if got := v.SlotsFound(); (len(got) == 1) != c.found {
+		v.Local.Slots, v.Local.SlotsCreated = []Slot{c.slot}, nil
+		if got := v.SlotsToAdopt(); (len(got) == 1) != c.found {
 			t.Errorf("%s: got %q", c.name, got)
 		}
 	}

@@ -10,10 +10,10 @@ import (
 
 // Volume is a file system on which the clone needs space. Sizes are in bytes.
 type Volume struct {
-	Path string // a directory on the volume, for messages
-	Free int64
-	Need int64 // size of the clone; zero if none or unknown
-	Own  int64 // size of the current data
+	Path    string // a directory on the volume, for messages
+	Free    int64
+	Need    int64 // size of the clone; zero if none or unknown
+	Current int64 // size of the current data
 	// Old is the size of the preserved data that is already surplus. Superseded is the additional size that becomes
 	// surplus when the current data is preserved too.
 	Old, Superseded int64
@@ -25,7 +25,7 @@ type Space struct {
 	DataDir string
 	Volumes []Volume
 	// MoveError is the reason why the data cannot be moved to the preserved directory, or "" if it can.
-	Stuck string
+	MoveError string
 	// Unique indicates whether the data contains transactions that the leader lacks. No means proven; it applies to an
 	// empty directory and to an unfinished clone by pgha.
 	Unique Tristate
@@ -44,18 +44,18 @@ type DataDisposition uint8
 
 // Dispositions. The zero value changes nothing.
 const (
-	DataStays DataDisposition = iota
+	DataUnchanged DataDisposition = iota
 	DataPreserved
 	DataRemoved
 )
 
 // SpacePlan describes how to free disk space for a clone.
 type SpacePlan struct {
-	Rule   RuleID
-	Reason string
-	Fate   DataDisposition
+	Rule        RuleID
+	Reason      string
+	Disposition DataDisposition
 	// Prune also removes surplus preserved data before the clone starts.
-	DropOld bool
+	Prune bool
 }
 
 type spaceRule struct {
@@ -73,23 +73,23 @@ func spaceRules() []spaceRule {
 				"removal by pgha.",
 			when: func(r *Space) bool { return r.Unfinished },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "the data directory contains only the remains of an interrupted operation", Fate: DataRemoved}
+				return SpacePlan{Reason: "the data directory contains only the remains of an interrupted operation", Disposition: DataRemoved}
 			},
 		},
 		{
 			id:   "space.preserve",
 			doc:  "The old data is preserved, because the clone fits next to it.",
-			when: func(r *Space) bool { return r.Stuck == "" && r.fits(freeNothing) },
+			when: func(r *Space) bool { return r.MoveError == "" && r.fits(freeNothing) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "there is enough disk space for both the clone and the old data", Fate: DataPreserved}
+				return SpacePlan{Reason: "there is enough disk space for both the clone and the old data", Disposition: DataPreserved}
 			},
 		},
 		{
 			id:   "space.prune",
 			doc:  "The old data is preserved, and surplus preserved data is removed so that the clone fits.",
-			when: func(r *Space) bool { return r.Stuck == "" && r.fits(freeSurplus) },
+			when: func(r *Space) bool { return r.MoveError == "" && r.fits(freeSurplus) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "removing older preserved data frees enough disk space for the clone", Fate: DataPreserved, DropOld: true}
+				return SpacePlan{Reason: "removing older preserved data frees enough disk space for the clone", Disposition: DataPreserved, Prune: true}
 			},
 		},
 		{
@@ -141,7 +141,7 @@ func spaceRules() []spaceRule {
 }
 
 // PlanSpace decides whether the old data is preserved, removed or left in place.
-func MakeSpace(r Space) SpacePlan {
+func PlanSpace(r Space) SpacePlan {
 	for _, rule := range spaceRules() {
 		if rule.when(&r) {
 			p := rule.then(&r)
@@ -165,7 +165,7 @@ func RemovalViolation(r Space) string {
 			"allowed that"
 	}
 	for _, v := range r.Volumes {
-		if v.Need > v.Free+v.Own+v.Old {
+		if v.Need > v.Free+v.Current+v.Old {
 			return "refusing to remove the old data: the clone would still not fit on " + v.Path
 		}
 	}
@@ -188,8 +188,8 @@ func (r *Space) Consent(v View, onDiverged, onRewindFailure bool) {
 
 func freeNothing(Volume) int64   { return 0 }
 func freeSurplus(v Volume) int64 { return v.Old + v.Superseded }
-func freeCurrent(v Volume) int64 { return v.Own }
-func freeInPlace(v Volume) int64 { return v.Old + v.Own }
+func freeCurrent(v Volume) int64 { return v.Current }
+func freeInPlace(v Volume) int64 { return v.Old + v.Current }
 
 // fits reports whether the clone fits on every volume once the space returned by more has been freed.
 func (r *Space) fits(more func(Volume) int64) bool {
@@ -198,15 +198,15 @@ func (r *Space) fits(more func(Volume) int64) bool {
 
 func (r *Space) remove(why string) SpacePlan {
 	return SpacePlan{
-		Reason: "the old data cannot be preserved during a clone (" + r.preserveRefusal() + "), and " + why,
-		Fate:   DataRemoved, DropOld: !r.fits(freeCurrent),
+		Reason:      "the old data cannot be preserved during a clone (" + r.preserveRefusal() + "), and " + why,
+		Disposition: DataRemoved, Prune: !r.fits(freeCurrent),
 	}
 }
 
 // preserveRefusal returns the reason why the old data cannot be kept next to the clone.
 func (r *Space) preserveRefusal() string {
 	if r.fits(freeSurplus) {
-		return r.Stuck
+		return r.MoveError
 	}
 	return r.shortfall(freeSurplus)
 }

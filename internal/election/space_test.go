@@ -17,7 +17,7 @@ type spaceRow struct {
 // volume returns a single volume with the given sizes in GB.
 func volume(free, need, own, old, superseded int64) []Volume {
 	const gb = 1 << 30
-	return []Volume{{Path: "/pg", Free: free * gb, Need: need * gb, Own: own * gb, Old: old * gb, Superseded: superseded * gb}}
+	return []Volume{{Path: "/pg", Free: free * gb, Need: need * gb, Current: own * gb, Old: old * gb, Superseded: superseded * gb}}
 }
 
 func spaceRows() []spaceRow {
@@ -47,12 +47,12 @@ func spaceRows() []spaceRow {
 		{name: "more than half full, nothing lost", space: Space{Volumes: half, Unique: No}, rule: "space.nothing_lost", fate: DataRemoved},
 		{
 			name:  "nothing lost, and preserved data must be pruned",
-			space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, Stuck: mount},
+			space: Space{Volumes: volume(5, 50, 35, 35, 0), Unique: No, MoveError: mount},
 			rule:  "space.nothing_lost", fate: DataRemoved, drop: true,
 		},
 		{
 			name:  "a mount point with enough space",
-			space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, Stuck: mount},
+			space: Space{Volumes: volume(70, 32, 30, 0, 0), Unique: No, MoveError: mount},
 			rule:  "space.nothing_lost", fate: DataRemoved, contains: mount,
 		},
 		{name: "more than half full, requested by an operator", space: Space{Volumes: half, Unique: Yes, Operator: true}, rule: "space.operator", fate: DataRemoved},
@@ -66,7 +66,7 @@ func spaceRows() []spaceRow {
 		},
 		{
 			name:  "a mount point, and nothing is proven",
-			space: Space{Volumes: volume(70, 32, 30, 0, 0), Stuck: mount},
+			space: Space{Volumes: volume(70, 32, 30, 0, 0), MoveError: mount},
 			rule:  "space.would_lose", contains: mount,
 		},
 		{
@@ -79,12 +79,12 @@ func spaceRows() []spaceRow {
 func TestPlanSpace(t *testing.T) {
 	for _, r := range spaceRows() {
 		t.Run(r.name, func(t *testing.T) {
-			got := MakeSpace(r.space)
-			if got.Rule != r.rule || got.Fate != r.fate || got.DropOld != r.drop ||
+			got := PlanSpace(r.space)
+			if got.Rule != r.rule || got.Disposition != r.fate || got.Prune != r.drop ||
 				!strings.Contains(got.Reason, r.contains) || got.Reason == "" {
 				t.Errorf("got %+v\nwant %s, disposition %d, prune %t, %q", got, r.rule, r.fate, r.drop, r.contains)
 			}
-			if why := RemovalViolation(r.space); got.Fate == DataRemoved && why != "" {
+			if why := RemovalViolation(r.space); got.Disposition == DataRemoved && why != "" {
 				t.Errorf("the guard refuses: %s", why)
 			}
 		})
@@ -101,14 +101,14 @@ func TestPlanSpace_NeverRemovesWithoutConsent(t *testing.T) {
 			r.Setting = "s"
 		}
 		if pick(2) == 1 {
-			r.Stuck = "stuck"
+			r.MoveError = "stuck"
 		}
 		free, need, own, old := int64(pick(5)), int64(pick(5)), int64(pick(5)), int64(pick(3))
 		r.Volumes = volume(free, need, own, old, 0)
-		p := MakeSpace(r)
+		p := PlanSpace(r)
 		allowed := r.Unique == No || r.Operator || r.Setting != ""
 		fits := need <= free+own+old
-		if p.Fate == DataRemoved {
+		if p.Disposition == DataRemoved {
 			removed++
 			if !allowed || !fits {
 				t.Fatalf("%+v: %+v", r, p)

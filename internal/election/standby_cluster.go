@@ -56,8 +56,8 @@ func (v *View) remoteAdvanced() bool {
 // divergedFromRemote reports whether the history of a standby cluster's leader has diverged from the remote cluster's.
 func (v *View) divergedFromRemote() bool {
 	d := v.diverged()
-	return v.Local.DivergenceFor == v.Own.Revision && !v.Local.Streaming && !v.Policy.Pause &&
-		v.Policy.Remote.ConnURL != "" && (d == DivergenceRewind || d == DivergenceClone || d == DivergenceWrongOwner)
+	return v.Local.DivergenceFor == v.LeaderLease.Revision && !v.Local.Streaming && !v.Policy.Pause &&
+		v.Policy.Remote.ConnURL != "" && (d == DivergenceRewind || d == DivergenceClone || d == DivergenceOtherSystem)
 }
 
 // ledByStandby reports whether the last leader led a standby cluster, as this member will, so that any leader gets
@@ -71,7 +71,7 @@ func ledByStandby(v *View) bool {
 // Waiting for them cannot recover any WAL, and the remote cluster has the rest.
 func lastOfStandbyCluster(v *View) bool {
 	c := &v.Store.Cluster
-	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && HolderOfData(*c, v.Self.Name) == "" &&
+	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && MemberWithData(*c, v.Self.Name) == "" &&
 		v.Local.Members != nil &&
 		!slices.ContainsFunc(v.Local.Members, func(name string) bool { return c.member(name) == nil })
 }
@@ -81,7 +81,7 @@ func lastOfStandbyCluster(v *View) bool {
 func lostByAll(v *View) bool {
 	c := &v.Store.Cluster
 	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" &&
-		!slices.ContainsFunc(HoldersOfData(*c, v.Self.Name),
+		!slices.ContainsFunc(MembersWithData(*c, v.Self.Name),
 			func(name string) bool { return !c.member(name).Tags.NoFailover })
 }
 
@@ -95,7 +95,7 @@ func (v *View) onlyMember() bool {
 func rejoinRemote(v *View) Plan {
 	r, reason := v.Policy.Remote, "the local timeline has diverged from the remote cluster's: "+v.Local.DivergenceDetail
 	switch {
-	case v.diverged() == DivergenceWrongOwner:
+	case v.diverged() == DivergenceOtherSystem:
 		p := problem(reason, "a different remote cluster, or a new standby cluster with empty data directories")
 		if v.Now-v.Local.DivergedAt > compareInterval { // the address may have briefly belonged to another server
 			p.Actions = []Action{Follow{Upstream: r.Name, ConnURL: r.ConnURL}}

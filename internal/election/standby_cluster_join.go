@@ -25,12 +25,12 @@ func mayHaveMore(v *View) string {
 }
 
 // RemoteComparison is the result of checking whether the remote cluster has all of the local WAL.
-type Asked struct {
+type RemoteComparison struct {
 	At Instant // time of the check; zero if none was made
 	Of string  // the ConnURL that was checked
 	// Diverged is true if the remote cluster continued without some of the local WAL, which would be lost by following
 	// it.
-	Parted bool
+	Diverged bool
 	// Behind is the number of WAL bytes that the remote cluster, as a standby, lacks but may still receive.
 	Behind uint64
 	Detail string // human-readable
@@ -43,28 +43,28 @@ const divergedRecheckInterval = 5 * Minute
 // remoteCheckFresh reports whether the comparison with the remote cluster is recent.
 func remoteCheckFresh(v *View) bool {
 	r := &v.Local.Remote
-	return r.At != 0 && (v.Now-r.At < compareInterval || r.Parted && v.Now-r.At < divergedRecheckInterval)
+	return r.At != 0 && (v.Now-r.At < compareInterval || r.Diverged && v.Now-r.At < divergedRecheckInterval)
 }
 
 // remoteHasAllWAL reports whether a recent comparison showed that the remote cluster has all of the local WAL.
 func remoteHasAllWAL(v *View) bool {
 	r := &v.Local.Remote
-	return mayJoinRemote(v) && remoteCheckFresh(v) && !r.Parted && r.Behind == 0
+	return mayJoinRemote(v) && remoteCheckFresh(v) && !r.Diverged && r.Behind == 0
 }
 
 // remoteMayLack reports whether the local data is a former primary's and the remote cluster of this standby cluster may
 // have continued without some of its WAL.
 func remoteMayLack(v *View) bool {
 	l := &v.Local
-	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.Own.Held() &&
-		!(remoteCheckFresh(v) && !l.Remote.Parted) && !v.lossAccepted()
+	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.LeaderLease.Held() &&
+		!(remoteCheckFresh(v) && !l.Remote.Diverged) && !v.lossAccepted()
 }
 
 // lossAccepted reports whether WAL that exists only in the local data has been abandoned, either by an operator who
 // specified its timeline or by a failover within this cluster.
 func (v *View) lossAccepted() bool {
 	tl := v.Local.Timeline
-	return tl != 0 && (tl <= v.Policy.GivesUp || tl < clusterTimeline(&v.Store.Cluster))
+	return tl != 0 && (tl <= v.Policy.DiscardUpTo || tl < clusterTimeline(&v.Store.Cluster))
 }
 
 // keepForRemote leaves a former primary's data untouched and compares it with the remote cluster.

@@ -12,7 +12,7 @@ type Store struct {
 	// Revision is the revision of the last snapshot. Cluster.Revision may be newer after a read of the leader key.
 	Revision int64
 	Vacancy  Vacancy
-	Back     Back
+	Rollback Rollback
 	// OldConfig is true if the dynamic configuration in the store is older than the one that this agent uses.
 	OldConfig bool
 	// ConfigUnread is true if the configuration in the store cannot be parsed. It might define a standby cluster.
@@ -29,7 +29,7 @@ type Store struct {
 	LastLeader, PreviousLeader string
 	// LastMembers lists the members at the last time that a leader was observed.
 	LastMembers []Member
-	Gone        []Gone
+	Departed    []DepartedMember
 }
 
 // SyncWrite is a write or deletion of the sync key that this agent sent and that the snapshot does not reflect yet,
@@ -56,14 +56,14 @@ func (v *View) Fresh() bool {
 // ApplySnapshot replaces the current snapshot with a newer one. vanished lists the leader keys deleted since the
 // previous snapshot; an entry without a revision means that the store no longer has the key's final value. The result
 // is true if the store was rolled back.
-func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (rollback bool) {
+func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollback bool) {
 	before := &s.Cluster
 	rollback = rolledBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision)
 	if rollback = rollback || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; rollback { // a restore may bump etcd's revision
-		if before.LeaderEpoch.Epoch >= s.Back.LeaderEpoch.Epoch {
-			s.Back.LeaderEpoch, s.Back.Sync = before.LeaderEpoch, before.Sync
+		if before.LeaderEpoch.Epoch >= s.Rollback.LeaderEpoch.Epoch {
+			s.Rollback.LeaderEpoch, s.Rollback.Sync = before.LeaderEpoch, before.Sync
 		}
-		s.Back.At, s.Back.Revision = now, c.Revision
+		s.Rollback.At, s.Rollback.Revision = now, c.Revision
 	}
 	s.Vacancy = vacancyAfter(s.Vacancy, before, c, rollback, vanished, now)
 	if before.Failover.ModRevision != c.Failover.ModRevision {
@@ -78,7 +78,7 @@ func (s *Store) Take(c *Cluster, vanished []Leader, now Instant) (rollback bool)
 			s.LastLeader, s.PreviousLeader = c.Leader.Name, s.LastLeader
 		}
 	}
-	s.Gone = departedAfter(s.Gone, before, c, now)
+	s.Departed = departedAfter(s.Departed, before, c, now)
 	s.Cluster, s.Revision, s.FreshAt = *c, c.Revision, now
 	if s.patroniLedSinceSync() {
 		// Patroni rewrites the sync key only when its set changes. It maintains its own fields but not ours.
@@ -97,7 +97,7 @@ func (s *Store) patroniLedSinceSync() bool {
 
 // ApplyLeaderRead records the leader key as read at the given revision, and reports whether that is newer than the
 // current state.
-func (s *Store) TakeProof(l Leader, revision int64, now Instant) (newer bool) {
+func (s *Store) ApplyLeaderRead(l Leader, revision int64, now Instant) (newer bool) {
 	if revision <= s.Cluster.Revision {
 		return false
 	}
@@ -109,9 +109,9 @@ func (s *Store) TakeProof(l Leader, revision int64, now Instant) (newer bool) {
 }
 
 // ApplyLeaseStatus records whether the store reported a lease as expired.
-func (s *Store) TakeLease(lease LeaseID, gone bool) {
+func (s *Store) ApplyLeaseStatus(lease LeaseID, gone bool) {
 	if s.Vacancy.Since != 0 && s.Vacancy.Lease == lease {
-		s.Vacancy.LeaseGone = KnownBool(gone)
+		s.Vacancy.LeaseExpired = KnownBool(gone)
 	}
 }
 
@@ -123,7 +123,7 @@ type Vacancy struct {
 	Revision int64
 	Lease    LeaseID
 	// LeaseExpired is the status of Lease as reported by the store.
-	LeaseGone Tristate
+	LeaseExpired Tristate
 	// Patroni is the name of the last holder, if it is known to be a Patroni member.
 	Patroni string
 	// Replaced is true if this store is not the one that held the key. Its leases and release records are then

@@ -10,7 +10,7 @@ package election
 const staleKeyTTLs = 5
 
 // Rollback records a rollback of the store. The zero value means that none was detected.
-type Back struct {
+type Rollback struct {
 	At Instant // when it was detected
 	// Revision is the store's revision at that time. Keys at or below it may be outdated.
 	Revision int64
@@ -29,7 +29,7 @@ func rolledBack(before LeaderEpoch, seen int64, now LeaderEpoch, revision int64)
 // outdated reports whether the epoch in the store is older than one that this agent has observed. That ends with the
 // next epoch or with the expiry of the old key, which no agent renews because none holds it.
 func (v *View) outdated() bool {
-	b, c := &v.Store.Back, &v.Store.Cluster
+	b, c := &v.Store.Rollback, &v.Store.Cluster
 	return b.LeaderEpoch.Epoch != 0 && max(c.Leader.ModRevision, c.LeaderEpoch.ModRevision) <= b.Revision &&
 		c.LeaderEpoch.ModRevision != b.LeaderEpoch.ModRevision && c.LeaderEpoch.Epoch <= b.LeaderEpoch.Epoch
 }
@@ -38,12 +38,12 @@ func (v *View) outdated() bool {
 // restart.
 func LeaderEpochToKeep(v *View) (LeaderEpoch, bool) {
 	return v.Store.Cluster.LeaderEpoch, v.Store.Seen &&
-		(!v.outdated() || v.Now-v.Store.Back.At > staleKeyTTLs*v.Policy.TTL)
+		(!v.outdated() || v.Now-v.Store.Rollback.At > staleKeyTTLs*v.Policy.TTL)
 }
 
 // ledLast reports whether the newest epoch belongs to this server, which is still the primary.
 func (v *View) ledLast() bool {
-	r := &v.Store.Back.LeaderEpoch
+	r := &v.Store.Rollback.LeaderEpoch
 	return r.Holder == v.Self.Name && v.Fencer.Revision == r.ModRevision && v.Local.Server == ServerRunning &&
 		v.Local.Role == RolePrimary
 }
@@ -51,7 +51,7 @@ func (v *View) ledLast() bool {
 // newestLeaderEpoch returns the epoch in the store, or the later one that was lost in a rollback.
 func (v *View) newestLeaderEpoch() LeaderEpoch {
 	if v.outdated() {
-		return v.Store.Back.LeaderEpoch
+		return v.Store.Rollback.LeaderEpoch
 	}
 	return v.Store.Cluster.LeaderEpoch
 }
@@ -61,7 +61,7 @@ func mayRestoreKey(v *View) bool {
 	// An agent that has just started has no leader lease yet, but its fencer is still armed.
 	return v.ledLast() && (v.Policy.Pause ||
 		v.Fencer.Armed && v.Now < v.Fencer.Until &&
-			(!v.Own.Held() || v.Now < v.Own.DemoteAt(v.Policy.Margin)))
+			(!v.LeaderLease.Held() || v.Now < v.LeaderLease.DemoteAt(v.Policy.Margin)))
 }
 
 func restoreLeaderKey(v *View) Plan {
@@ -70,7 +70,7 @@ func restoreLeaderKey(v *View) Plan {
 			"a new lease").wake(shortRetry)
 	}
 	return problem("etcd was restored from an older backup and has lost this leader's key; restoring it", "",
-		PutBack{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Back.Sync}).wake(shortRetry)
+		RestoreLeaderKey{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Rollback.Sync}).wake(shortRetry)
 }
 
 func waitAfterRollback(v *View) Plan {
@@ -78,15 +78,15 @@ func waitAfterRollback(v *View) Plan {
 	if l := v.Store.Cluster.Leader; l.Present {
 		before = l.Name + " was the leader"
 	}
-	last := v.Store.Back.LeaderEpoch.Holder
+	last := v.Store.Rollback.LeaderEpoch.Holder
 	return problem("etcd was restored from an older backup, taken when "+before+": "+last+" has become the leader since", "restoration of the leader key by "+last+", or expiry of the old key")
 }
 
 // restoreKeyViolation checks that a leader key is replaced only by the primary of a later epoch, while no other member
 // can have a leader lease.
-func restoreKeyViolation(v *View, a PutBack) string {
-	b, c := v.Store.Back, &v.Store.Cluster
-	if m := c.member(v.Self.Name); m != nil && !m.IsPgha() && b.LeaderEpoch.Epoch == 0 && v.Own.Revision == 0 &&
+func restoreKeyViolation(v *View, a RestoreLeaderKey) string {
+	b, c := v.Store.Rollback, &v.Store.Cluster
+	if m := c.member(v.Self.Name); m != nil && !m.IsPgha() && b.LeaderEpoch.Epoch == 0 && v.LeaderLease.Revision == 0 &&
 		c.Leader.Name == v.Self.Name && c.LeaderEpoch.ModRevision < c.Leader.ModRevision &&
 		v.Local.Role == RolePrimary && v.Local.SystemID == c.Initialize.SystemID {
 		return "" // written by the Patroni that previously ran on this node

@@ -11,7 +11,7 @@ func restored(v View) View {
 	for i, role := range []string{"replica", "primary", "replica"} {
 		v.Store.Cluster.Members[i].Role = role
 	}
-	v.Store.Back = Back{
+	v.Store.Rollback = Rollback{
 		At: testNow - 100*time.Millisecond, Revision: storeRev - 1,
 		LeaderEpoch: LeaderEpoch{Epoch: 2, Holder: "b", ParentTimeline: 1, NextTimeline: 2, Lease: leaseOf("b"), ModRevision: 140},
 	}
@@ -23,7 +23,7 @@ func restored(v View) View {
 func deposed() View {
 	v := healthyLeader()
 	v.Self.Name, v.Lease = "b", leaseOf("b")
-	v.Own.Revision, v.Own.Lease = 140, leaseOf("b")
+	v.LeaderLease.Revision, v.LeaderLease.Lease = 140, leaseOf("b")
 	v.Fencer.Revision = 140
 	return restored(v)
 }
@@ -39,24 +39,24 @@ func formerLeader() View {
 func rollbackRows() []row {
 	sync := SyncState{Leader: "b", Quorum: 1, Standbys: []string{"a", "c"}}
 	again := func(s SyncState) []Action {
-		return []Action{PutBack{Sync: s, LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}}
+		return []Action{RestoreLeaderKey{Sync: s, LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b"), StatusRevision: statusRev}}}
 	}
 	return []row{
 		{name: "the primary restores its key", view: deposed(), rule: "store.restore_leader_key", problem: true, want: again(SyncState{}), wake: shortRetry},
 		{
 			name: "the sync key is restored too", view: deposed(), rule: "store.restore_leader_key", problem: true,
 			want: again(sync),
-			with: func(v *View) { v.Store.Back.Sync = sync },
+			with: func(v *View) { v.Store.Rollback.Sync = sync },
 		},
 		{
 			name: "while paused, even after the leader lease has expired", view: deposed(),
 			rule: "store.restore_leader_key", problem: true, want: again(SyncState{}),
-			with: func(v *View) { v.Policy.Pause, v.Own = true, Own{} },
+			with: func(v *View) { v.Policy.Pause, v.LeaderLease = true, LeaderLease{} },
 		},
 		{
 			name: "by an agent that has just started", view: deposed(), rule: "store.restore_leader_key", problem: true,
 			want: again(SyncState{}),
-			with: func(v *View) { v.Own = Own{} },
+			with: func(v *View) { v.LeaderLease = LeaderLease{} },
 		},
 		{
 			name: "after the old key has expired", view: deposed(), rule: "store.restore_leader_key", problem: true,
@@ -71,7 +71,7 @@ func rollbackRows() []row {
 		{
 			name: "not after the leader lease has expired", view: deposed(), rule: "lease.taken", problem: true,
 			want: []Action{Demote{Why: "leader key taken"}},
-			with: func(v *View) { v.Own.Sent = testNow - testTTL },
+			with: func(v *View) { v.LeaderLease.Sent = testNow - testTTL },
 		},
 		{
 			// Seed 1152930652406195828: the fencer was suspended and its deadline had passed.
@@ -116,12 +116,12 @@ func rollbackRows() []row {
 			with: func(v *View) {
 				v.Store.Cluster = Cluster{Revision: 3, ClusterID: 1, Initialize: Initialize{State: BootstrapNever}}
 			},
-			want: []Action{PutBack{LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b")}}},
+			want: []Action{RestoreLeaderKey{LeaderEpoch: LeaderEpoch{Epoch: 3, Holder: "b", ParentTimeline: 2, NextTimeline: 3, LSN: 100, Lease: leaseOf("b")}}},
 		},
 		{
 			name: "the wait after a rollback is bounded", view: formerLeader(), rule: "member.follow",
 			with: func(v *View) {
-				v.Self.Name, v.Lease, v.Store.Back.At = "c", leaseOf("c"), testNow-staleKeyTTLs*testTTL
+				v.Self.Name, v.Lease, v.Store.Rollback.At = "c", leaseOf("c"), testNow-staleKeyTTLs*testTTL
 			},
 			want: []Action{Follow{Upstream: "a", ConnURL: urlOf("a")}},
 		},
@@ -130,19 +130,19 @@ func rollbackRows() []row {
 			rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
 				w := vacant()
-				v.Store.Back.At = testNow - 2*testTTL
+				v.Store.Rollback.At = testNow - 2*testTTL
 				v.Self.Name, v.Lease = "b", leaseOf("b")
 				v.Store.Cluster.Leader, v.Store.Cluster.Members = Leader{}, w.Store.Cluster.Members
 				v.Store.Vacancy, v.Probes = w.Store.Vacancy, w.Probes
-				v.Store.Vacancy.LeaseGone = No
+				v.Store.Vacancy.LeaseExpired = No
 			},
-			want: []Action{AskLease{Lease: leaseOf("a")}},
+			want: []Action{CheckLease{Lease: leaseOf("a")}},
 		},
 		{
 			name: "the key was on another lease at the rollback (sim seed 1152921505506851546)", view: vacant(),
 			rule: "race.wait_lease", wake: leaseCheckInterval,
 			with: func(v *View) {
-				v.Store.Back = Back{At: testNow - time.Second, Revision: storeRev - 1, LeaderEpoch: v.Store.Cluster.LeaderEpoch}
+				v.Store.Rollback = Rollback{At: testNow - time.Second, Revision: storeRev - 1, LeaderEpoch: v.Store.Cluster.LeaderEpoch}
 			},
 		},
 		{
@@ -150,7 +150,7 @@ func rollbackRows() []row {
 			wake: raceRetry,
 			with: func(v *View) {
 				w := vacant()
-				v.Store.Back.At = testNow - VacancyWait(assumedLostTTL, v.Policy.Margin)
+				v.Store.Rollback.At = testNow - VacancyWait(assumedLostTTL, v.Policy.Margin)
 				v.Self.Name, v.Lease = "b", leaseOf("b")
 				v.Store.Cluster.Leader, v.Store.Cluster.Members = Leader{}, w.Store.Cluster.Members
 				v.Store.Vacancy, v.Probes = w.Store.Vacancy, w.Probes
@@ -161,20 +161,20 @@ func rollbackRows() []row {
 }
 
 func TestGuard_RejectsRestoringForeignKey(t *testing.T) {
-	for name, mutate := range map[string]func(*View, *PutBack){
-		"another member led last": func(v *View, _ *PutBack) { v.Store.Back.LeaderEpoch.Holder = "c" },
-		"another server led last": func(v *View, _ *PutBack) { v.Fencer.Revision = 139 },
-		"it is a standby":         func(v *View, _ *PutBack) { v.Local.Role = RoleStandby },
+	for name, mutate := range map[string]func(*View, *RestoreLeaderKey){
+		"another member led last": func(v *View, _ *RestoreLeaderKey) { v.Store.Rollback.LeaderEpoch.Holder = "c" },
+		"another server led last": func(v *View, _ *RestoreLeaderKey) { v.Fencer.Revision = 139 },
+		"it is a standby":         func(v *View, _ *RestoreLeaderKey) { v.Local.Role = RoleStandby },
 		"the key is newer": func(v *View,
-			_ *PutBack) {
+			_ *RestoreLeaderKey) {
 			v.Store.Cluster.Leader.ModRevision = storeRev
 		},
-		"its deadline has passed":      func(v *View, _ *PutBack) { v.Fencer.Until = testNow },
-		"the leader epoch is no newer": func(_ *View, a *PutBack) { a.LeaderEpoch.Epoch = 2 },
+		"its deadline has passed":      func(v *View, _ *RestoreLeaderKey) { v.Fencer.Until = testNow },
+		"the leader epoch is no newer": func(_ *View, a *RestoreLeaderKey) { a.LeaderEpoch.Epoch = 2 },
 	} {
 		v := deposed()
 		p := Decide(v)
-		act, ok := p.Actions[0].(PutBack)
+		act, ok := p.Actions[0].(RestoreLeaderKey)
 		if !ok || Violation(v, p) != "" {
 			t.Fatalf("plan %s: %s", p, Violation(v, p))
 		}
@@ -210,7 +210,7 @@ func TestRolledBack(t *testing.T) {
 // Members retain facts that a rolled-back store has lost: the timelines in use and the TTL of the last leader lease.
 func TestRollback_UsesFactsFromMembers(t *testing.T) {
 	v := formerLeader()
-	v.Store.Back.LeaderEpoch.TTL = 5 * testTTL
+	v.Store.Rollback.LeaderEpoch.TTL = 5 * testTTL
 	if got := v.vacancyWait(); got < 5*testTTL {
 		t.Errorf("the wait for the last leader is %s, but its TTL was %s", got, 5*testTTL)
 	}
@@ -225,7 +225,7 @@ func TestRollback_UsesFactsFromMembers(t *testing.T) {
 	if _, keep := LeaderEpochToKeep(&v); keep {
 		t.Error("the outdated leader epoch would be persisted")
 	}
-	v.Now = v.Store.Back.At + (staleKeyTTLs+1)*testTTL
+	v.Now = v.Store.Rollback.At + (staleKeyTTLs+1)*testTTL
 	if _, keep := LeaderEpochToKeep(&v); !keep {
 		t.Error("a leader epoch that was never corrected is never persisted")
 	}

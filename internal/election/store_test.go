@@ -64,8 +64,8 @@ func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 		},
 		{
 			name:   "a vacancy persists across snapshots",
-			before: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseGone: No},
-			from:   gone, to: gone, want: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseGone: No},
+			before: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseExpired: No},
+			from:   gone, to: gone, want: Vacancy{Since: 5, Revision: 7, Lease: 70, LeaseExpired: No},
 		},
 		{
 			name: "the first snapshot takes the lease from the leader epoch", to: gone,
@@ -86,7 +86,7 @@ func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
 			s := Store{Cluster: r.from, Vacancy: r.before}
-			if s.Take(&r.to, r.vanished, now); s.Vacancy != r.want {
+			if s.ApplySnapshot(&r.to, r.vanished, now); s.Vacancy != r.want {
 				t.Errorf("got %+v, want %+v", s.Vacancy, r.want)
 			}
 		})
@@ -97,15 +97,15 @@ func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 func TestApplyLeaderRead_OnlyIfNewer(t *testing.T) {
 	led := Leader{Present: true, Name: "a", ModRevision: 7, Lease: 70}
 	s := Store{}
-	s.Take(&Cluster{Revision: 10, Leader: led}, nil, 1)
-	if s.TakeProof(Leader{}, 10, 2) || s.Cluster.Leader != led {
+	s.ApplySnapshot(&Cluster{Revision: 10, Leader: led}, nil, 1)
+	if s.ApplyLeaderRead(Leader{}, 10, 2) || s.Cluster.Leader != led {
 		t.Errorf("an older proof counts: %+v", s.Cluster.Leader)
 	}
-	if !s.TakeProof(Leader{}, 12, 3) || s.Cluster.Leader.Present || s.Vacancy != (Vacancy{Since: 3}) {
+	if !s.ApplyLeaderRead(Leader{}, 12, 3) || s.Cluster.Leader.Present || s.Vacancy != (Vacancy{Since: 3}) {
 		t.Errorf("a newer proof does not count: %+v, vacant %+v", s.Cluster.Leader, s.Vacancy)
 	}
 	// A watch that lags behind the read is not a rollback.
-	if s.Take(&Cluster{Revision: 11, Leader: led}, nil, 4) {
+	if s.ApplySnapshot(&Cluster{Revision: 11, Leader: led}, nil, 4) {
 		t.Error("a lagging watch counts as a rollback")
 	}
 }
@@ -114,7 +114,7 @@ func TestApplyLeaderRead_OnlyIfNewer(t *testing.T) {
 func TestApplySnapshot_RemembersLastLeader(t *testing.T) {
 	s := Store{}
 	for i, name := range []string{"a", "b", "b", ""} {
-		s.Take(&Cluster{Revision: int64(i), Leader: Leader{Present: name != "", Name: name}, Members: make([]Member, len(name))}, nil, 1)
+		s.ApplySnapshot(&Cluster{Revision: int64(i), Leader: Leader{Present: name != "", Name: name}, Members: make([]Member, len(name))}, nil, 1)
 	}
 	if s.LastLeader != "b" || s.PreviousLeader != "a" || len(s.LastMembers) != 1 {
 		t.Errorf("got %s after %s, with %d members", s.LastLeader, s.PreviousLeader, len(s.LastMembers))
@@ -135,7 +135,7 @@ func TestQuorumConfig_EndsWhenPatroniLeads(t *testing.T) {
 	} {
 		var s Store
 		for _, leader := range []Leader{c.leader, {}} {
-			s.Take(&Cluster{
+			s.ApplySnapshot(&Cluster{
 				Revision: s.Revision + 20, Leader: leader,
 				LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
 				Sync:        SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
@@ -149,7 +149,7 @@ func TestQuorumConfig_EndsWhenPatroniLeads(t *testing.T) {
 
 func TestQuorumConfig_SurvivesDeletedEpoch(t *testing.T) {
 	var s Store
-	s.Take(&Cluster{
+	s.ApplySnapshot(&Cluster{
 		Revision: 30, Leader: Leader{Present: true, Name: "a", ModRevision: 20, Lease: 1},
 		Sync: SyncState{Leader: "a", ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},
 	}, nil, 1)
@@ -163,7 +163,7 @@ func TestQuorumConfig_SurvivesDeletedEpoch(t *testing.T) {
 func TestVotingQuorumConfig_AfterManualLeaderKey(t *testing.T) {
 	var v View
 	for _, leader := range []Leader{{Present: true, Name: "b", ModRevision: 20}, {}} {
-		v.Store.Take(&Cluster{
+		v.Store.ApplySnapshot(&Cluster{
 			Revision: v.Store.Revision + 20, Leader: leader,
 			LeaderEpoch: LeaderEpoch{Epoch: 1, Holder: "a", ModRevision: 10, Lease: 1},
 			Sync:        SyncState{Leader: "a", Standbys: []string{"b"}, ModRevision: 15, QuorumConfig: &QuorumConfig{Epoch: 1}},

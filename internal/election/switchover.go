@@ -64,7 +64,7 @@ func mayConnectSoon(v *View, name string) bool {
 // and it names this member or, as left by a Patroni leader that stepped down, no candidate.
 func (v *View) requestDone() bool {
 	f := v.Store.Cluster.Failover
-	if f.Leader == v.Self.Name || f.ModRevision >= v.Own.Revision {
+	if f.Leader == v.Self.Name || f.ModRevision >= v.LeaderLease.Revision {
 		return false
 	}
 	return f.Candidate == v.Self.Name || f.Candidate == "" && f.Leader != "" && v.untilScheduled() <= 0
@@ -84,7 +84,7 @@ func (v *View) untilScheduled() time.Duration {
 // candidate's member key is attached to.
 func usableOffer(v *View, name string) (Offer, bool) {
 	o, ok := v.Store.Cluster.Offer(name)
-	if !ok || o.For != v.Own.Revision || o.Lease == 0 {
+	if !ok || o.For != v.LeaderLease.Revision || o.Lease == 0 {
 		return Offer{}, false
 	}
 	if m, ok := v.Store.Cluster.Member(name); !ok || m.Lease != o.Lease {
@@ -232,6 +232,6 @@ func bestStandby(v *View) string {
 
 // SyncExcludes reports whether the sync key rules out a switchover to candidate, so that a client can be informed
 // before the request is written. The rule switchover.refused applies the same check.
-func SyncBars(s SyncState, candidate string) bool {
+func SyncExcludes(s SyncState, candidate string) bool {
 	return listsStandbys(s) && !inSyncSet(s, candidate)
 }

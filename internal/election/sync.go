@@ -13,7 +13,7 @@ const syncGraceFloor = 2 * time.Second
 // syncGrace returns how long a voter may be disconnected before it is removed from the set. A voter that has voted
 // against this leader is deliberately frozen and gets more time.
 func (v *View) syncGrace(name string) Instant {
-	grace := max(2*v.Policy.Sync.Silence, syncGraceFloor)
+	grace := max(2*v.Policy.Sync.FailoverTimeout, syncGraceFloor)
 	if vote, ok := v.Store.Cluster.Vote(name); ok && v.againstThisLeaderEpoch(vote) {
 		grace *= 4
 	}
@@ -118,7 +118,7 @@ func trueFirst(a, b bool) int {
 }
 
 func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
-	if m.Name == v.Self.Name || m.Tags.NoSync || m.Tags.NoStream || slices.Contains(v.Local.Strangers, m.Name) ||
+	if m.Name == v.Self.Name || m.Tags.NoSync || m.Tags.NoStream || slices.Contains(v.Local.AmbiguousNames, m.Name) ||
 		m.IsPgha() && m.DataID == "" {
 		return syncCandidate{}, false
 	}
@@ -173,7 +173,7 @@ func keepMissing(v *View, chosen []Voter, nodes int) []Voter {
 			break
 		}
 		if _, present := v.Store.Cluster.Member(voter.Name); present || voter.Name == v.Self.Name ||
-			slices.Contains(v.Local.Strangers, voter.Name) {
+			slices.Contains(v.Local.AmbiguousNames, voter.Name) {
 			continue
 		}
 		if slices.Contains(v.Local.Sync.Setting.Names, voter.Name) && v.streamedRecently(voter.Name) {
@@ -280,7 +280,7 @@ func wantedSyncStep(v *View) syncStep {
 		switch {
 		case v.Store.Cluster.Sync.ModRevision != 0:
 			return syncStep{move: syncTurnOff}
-		case now.Known && !now.Foreign && now.Setting.Wait != 0 && !now.Setting.Equal(v.Policy.Sync.Own):
+		case now.Known && !now.Foreign && now.Setting.Wait != 0 && !now.Setting.Equal(v.Policy.Sync.UserSetting):
 			return syncStep{move: syncRelax}
 		}
 		return syncStep{}
@@ -314,13 +314,13 @@ func namesVoters(v *View) bool {
 // settled reports whether s is proven to be in effect on the server.
 func settled(v *View, s SyncSetting) bool {
 	now := v.Local.Sync
-	return !now.Foreign && now.InForce && now.Setting.Equal(s)
+	return !now.Foreign && now.Applied && now.Setting.Equal(s)
 }
 
 // sameDataIDs reports whether the barrier was read with the voters' current data IDs. A member that was cloned again
 // has the same name but lacks the commits that its previous data acknowledged after an older barrier.
 func sameDataIDs(v *View, set VoterSet) bool {
-	ids := v.Local.Sync.Copies
+	ids := v.Local.Sync.DataIDs
 	return ids == nil ||
 		!slices.ContainsFunc(set.Voters, func(o Voter) bool { return o.Data != "" && !slices.Contains(ids, o) })
 }
@@ -328,7 +328,7 @@ func sameDataIDs(v *View, set VoterSet) bool {
 // VotersOfSetting returns the standbys of a setting with their current data IDs, for LocalSync.DataIDs. For a member
 // whose key has expired because its agent is down, it uses the data ID in the newest published set. Any other data that
 // returns under that name is published before it can become a voter.
-func CopiesNamed(s SyncSetting, c Cluster) []Voter {
+func VotersOfSetting(s SyncSetting, c Cluster) []Voter {
 	out := make([]Voter, 0, len(s.Names))
 	for _, name := range s.Names {
 		m, present := c.Member(name)
@@ -419,7 +419,7 @@ func syncWithoutStandbys(v *View, sets []VoterSet) syncStep {
 }
 
 // CommitsBlocked reports whether strict mode blocks all commits because no synchronous standby is available.
-func CommitsWait(v View) bool {
+func CommitsBlocked(v View) bool {
 	return v.leadsRunning() && v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict && v.Local.Sync.Known &&
 		len(wantedSet(&v).Voters) == 0
 }

@@ -111,7 +111,7 @@ func (w *syncModel) elect(n *modelNode, votes []Vote) string {
 	w.seen = w.store
 	w.late = nil // these writes also compare the leader key
 	v := w.view(n)
-	v.Own, v.Local.Role = Own{}, RoleStandby
+	v.LeaderLease, v.Local.Role = LeaderLease{}, RoleStandby
 	sync := *acquired(&v, votes)
 	if w.bug == bugNoInherit && sync.QuorumConfig != nil && len(sync.QuorumConfig.Sets) > 0 {
 		sync.QuorumConfig.Sets = sync.QuorumConfig.Sets[len(sync.QuorumConfig.Sets)-1:]

@@ -75,7 +75,7 @@ const (
 func newSyncModel(seed uint64, bug modelBug) *syncModel {
 	w := &syncModel{
 		r: rand.New(rand.NewPCG(seed, 1)), bug: bug, now: testNow, epoch: 1, acked: map[int]bool{}, revision: syncRev,
-		policy: SyncPolicy{Mode: SyncQuorum, Nodes: 1, Silence: testFailoverTimeout},
+		policy: SyncPolicy{Mode: SyncQuorum, Nodes: 1, FailoverTimeout: testFailoverTimeout},
 	}
 	for _, n := range []string{"a", "b", "c", "d"}[:3+w.r.IntN(2)] {
 		w.nodes = append(w.nodes, &modelNode{name: n, data: n + "0", streams: true, streamed: w.now})
@@ -120,7 +120,7 @@ func (n *modelNode) contains(acked map[int]bool) bool {
 func (w *syncModel) view(n *modelNode) View {
 	v := healthyLeader()
 	v.Now, v.Self.Name, v.Policy.Sync = w.now, n.name, w.policy
-	v.Own.Sent = w.now
+	v.LeaderLease.Sent = w.now
 	c := &v.Store.Cluster
 	c.Leader = Leader{Present: true, Name: w.leader.name, ModRevision: leaderRev, Lease: leaseOf(w.leader.name)}
 	c.LeaderEpoch = LeaderEpoch{Epoch: w.epoch, Holder: w.leader.name, ModRevision: leaderRev, Lease: leaseOf(w.leader.name), ParentTimeline: w.parent, NextTimeline: Timeline(w.epoch)}
@@ -130,7 +130,7 @@ func (w *syncModel) view(n *modelNode) View {
 	}
 	v.Store.FreshAt, v.Store.SeenAt, v.Local.Since = w.now, 0, 0
 	v.Local.DataID, v.Local.LSN, v.Local.Timeline, v.Local.SlotsKnown = n.data, n.end(), n.timeline(), false
-	v.Local.Sync = LocalSync{Known: true, Setting: w.setting, InForce: w.applied, Barrier: w.barrier, Copies: w.copies}
+	v.Local.Sync = LocalSync{Known: true, Setting: w.setting, Applied: w.applied, Barrier: w.barrier, DataIDs: w.copies}
 	v.Local.Walsenders, v.Local.Streamed = nil, nil
 	for _, o := range w.nodes {
 		m := testMember(o.name, "replica")

@@ -8,10 +8,10 @@ type View struct {
 	Now  Instant
 	Wall time.Time // used only for scheduled switchovers
 
-	Self   Self
-	Policy Policy
-	Store  Store
-	Own    Own
+	Self        Self
+	Policy      Policy
+	Store       Store
+	LeaderLease LeaderLease
 	// Lease is the agent's lease, to which members/<self> is attached. It is zero until one is granted.
 	Lease  LeaseID
 	Local  Local
@@ -30,8 +30,8 @@ type View struct {
 	// Racing is true while a transaction to acquire the leader key has been sent and its outcome is unknown.
 	Racing bool
 	// Stopping is true once the agent has been requested, at StopRequestedAt, to stop together with PostgreSQL.
-	Stopping  bool
-	StopAsked Instant
+	Stopping        bool
+	StopRequestedAt Instant
 }
 
 // Self describes the local member.
@@ -41,7 +41,7 @@ type Self struct {
 	APIURL string
 	Tags   Tags
 	// PodPrefix is the common prefix of all member names if the members are pods of one StatefulSet.
-	Pods string
+	PodPrefix string
 	// MayBootstrap is true if the local configuration has a bootstrap section that describes the cluster to create.
 	MayBootstrap bool
 }
@@ -62,7 +62,7 @@ type Policy struct {
 	StandbyCluster bool
 	// DiscardUpTo is the newest timeline on which a former primary may discard WAL that the remote cluster lacks. Zero
 	// allows none.
-	GivesUp      Timeline
+	DiscardUpTo  Timeline
 	Remote       Source
 	UseSlots     bool
 	Slots        SlotPolicy
@@ -87,13 +87,13 @@ type SyncPolicy struct {
 	Strict bool
 	// UserSetting is the user's synchronous_standby_names, which applies when Mode is SyncOff. It is zero if the
 	// parameter is unset or has a form that pgha never writes.
-	Own SyncSetting
+	UserSetting SyncSetting
 	// Nodes is synchronous_node_count, the number of standbys that a commit waits for. It is at least 1.
 	Nodes int
 	// MaximumLag is maximum_lag_on_syncnode in bytes. Zero means no limit (row H-130).
 	MaximumLag uint64
 	// FailoverTimeout is how long the leader must be unreachable before its voters freeze.
-	Silence time.Duration
+	FailoverTimeout time.Duration
 	// TimeOnly disables quorum failover (pgha.failover_method: time).
 	TimeOnly bool
 }
@@ -115,7 +115,7 @@ type Fencer struct {
 	// hazard 15). It is zero if there is no promise.
 	PromiseUntil Instant
 	// Unmet describes a configured requirement that the fencer cannot meet. It is empty if there is none.
-	Lacks string
+	Unmet string
 }
 
 // Probes is one round of status requests to the other members.
@@ -124,12 +124,12 @@ type Probes struct {
 	// or it times out.
 	StartedAt Instant
 	DoneAt    Instant
-	Answers   []Probe
+	Responses []Probe
 }
 
 // Response returns the named member's response in this round.
-func (p Probes) Answer(name string) (Probe, bool) {
-	for _, a := range p.Answers {
+func (p Probes) Response(name string) (Probe, bool) {
+	for _, a := range p.Responses {
 		if a.Name == name {
 			return a, true
 		}
@@ -139,8 +139,8 @@ func (p Probes) Answer(name string) (Probe, bool) {
 
 // Probe is one member's response. Responded is false if there was none.
 type Probe struct {
-	Name     string
-	Answered bool
+	Name      string
+	Responded bool
 	// Role may be set for a Patroni member even if Responded is false: it is RoleStandby if the server was demoted and
 	// is down.
 	Role           Role
@@ -153,7 +153,7 @@ type Probe struct {
 	// Lost is the revision of the leader key whose holder the member cannot reach, or zero.
 	Lost int64
 	// Pending may be set even if Responded is false: the member's agent is up but its server is not ready yet.
-	Soon Soon
+	Pending PendingCandidate
 }
 
 // CommandKind identifies an operation that an operator can request from one member.
@@ -167,10 +167,10 @@ const (
 
 // Command is an operator's request to this member.
 type Command struct {
-	Kind       CommandKind
-	ID         uint64
-	Asked      Instant
-	FromLeader bool
+	Kind        CommandKind
+	ID          uint64
+	RequestedAt Instant
+	FromLeader  bool
 }
 
 func (v *View) command(kind CommandKind) (Command, bool) {
@@ -185,7 +185,7 @@ func (v *View) command(kind CommandKind) (Command, bool) {
 // restartRequested reports whether an operator requested a restart and the server is running or unresponsive.
 func (v *View) restartRequested() bool {
 	_, requested := v.command(CommandRestart)
-	return requested && (v.Local.Server == ServerRunning || v.Local.Server == ServerSilent)
+	return requested && (v.Local.Server == ServerRunning || v.Local.Server == ServerUnresponsive)
 }
 
 func restartForOperator(v *View) Plan {

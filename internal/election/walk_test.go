@@ -38,9 +38,9 @@ func walkKey(v *View, k keyState) {
 	switch k {
 	case keyAbsentProven, keyAbsentUnproven, keyNeverThere:
 		c.Leader = Leader{}
-		v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseGone: No}
+		v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: No}
 		if k == keyAbsentProven {
-			v.Store.Vacancy.LeaseGone = Yes
+			v.Store.Vacancy.LeaseExpired = Yes
 		}
 		if k == keyNeverThere {
 			v.Store.Vacancy = Vacancy{Since: testNow - time.Second}
@@ -64,19 +64,19 @@ func walkLeaderLease(v *View, s leaderLeaseState) {
 	if s == leaderLeaseNone {
 		return
 	}
-	v.Own = Own{Revision: leaderRev, Lease: leaseOf("b"), Sent: testNow - time.Second, TTL: testTTL}
+	v.LeaderLease = LeaderLease{Revision: leaderRev, Lease: leaseOf("b"), Sent: testNow - time.Second, TTL: testTTL}
 	switch s {
 	case leaderLeaseAtMargin:
-		v.Own.Sent = testNow - testTTL + 2*testMargin
+		v.LeaderLease.Sent = testNow - testTTL + 2*testMargin
 	case leaderLeaseExpired:
-		v.Own.Sent = testNow - 2*testTTL
+		v.LeaderLease.Sent = testNow - 2*testTTL
 	}
 }
 
 // walk calls f with every combination of local server states for the given directory and signal file states.
 func walk(datas []DataState, signals []bool, f func(Local)) {
 	for _, data := range datas {
-		for server := ServerUnknown; server <= ServerSilent; server++ {
+		for server := ServerUnknown; server <= ServerUnresponsive; server++ {
 			for role := RoleUnknown; role <= RoleStandby; role++ {
 				for _, signal := range signals {
 					l := vacant().Local
@@ -152,7 +152,7 @@ func TestDecide_ExhaustiveDataDirectory(t *testing.T) {
 		pasts = append(pasts, past{results: []JobResult{r}}, past{results: []JobResult{r}, commands: reinit})
 	}
 	walk([]DataState{DataEmpty, DataCluster, DataPartial}, []bool{false, true}, func(l Local) {
-		for divergence := DivergenceUnknown; divergence <= DivergenceWrongOwner; divergence++ {
+		for divergence := DivergenceUnknown; divergence <= DivergenceOtherSystem; divergence++ {
 			for _, key := range []keyState{keyOther, keyOtherStarting, keyOwnNameOtherLease} {
 				for _, w := range pasts {
 					v := healthyStandby()

@@ -46,7 +46,7 @@ func Connect(ctx context.Context, opts Options, hello Hello) (*Client, State, er
 		}
 		hello.Started = ticks
 	}
-	hello.DataDir, hello.Wire = sys.Absolute(opts.DataDir), opts.Wire
+	hello.DataDir, hello.NetFence = sys.Absolute(opts.DataDir), opts.NetFence
 	for start := Now(); ; {
 		c, st, err := connectOnce(ctx, opts, hello)
 		// A fencer that is being killed still accepts connections and then resets them.
@@ -92,7 +92,7 @@ func connectOnce(ctx context.Context, opts Options, hello Hello) (*Client, State
 
 // Ping checks that the fencer of a run directory responds. It neither displaces the connected agent nor starts a
 // fencer.
-func Alive(ctx context.Context, dir string) error {
+func Ping(ctx context.Context, dir string) error {
 	conn, err := sys.Dial(ctx, dir)
 	if err != nil {
 		return err

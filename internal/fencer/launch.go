@@ -27,7 +27,7 @@ const (
 
 // CheckKernel returns an error if pidfd_open(2) is unavailable. The fencer tracks processes by pidfd and would
 // otherwise mistake a running server for a stopped one.
-func KernelSuffices() error {
+func CheckKernel() error {
 	fd, err := unix.PidfdOpen(os.Getpid(), 0)
 	if err != nil {
 		return fmt.Errorf("could not call pidfd_open: %w: pgha needs Linux 5.3 or later and, in a container, a "+
@@ -39,7 +39,7 @@ func KernelSuffices() error {
 // dialOrLaunch connects to the fencer of the run directory and starts one if none is listening. If two agents do this
 // concurrently, the later fencer fails to take the lock and exits.
 func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
-	if err := KernelSuffices(); err != nil {
+	if err := CheckKernel(); err != nil {
 		return nil, err
 	}
 	if (sys.Owner{UID: opts.UID, GID: opts.GID}).Foreign() && !sys.CanKill() {
@@ -61,14 +61,14 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, LaunchTimeout)
 	defer cancel()
-	timeout := Now() + opts.Patience
+	timeout := Now() + opts.LaunchDelay
 	tick := time.NewTicker(dialInterval)
 	defer tick.Stop()
 	for launched := time.Duration(0); ; {
 		// Launch again after a while: the new fencer may have lost the lock to a fencer that was about to exit.
 		if Now() >= timeout && (launched == 0 || Now()-launched > relaunchAfter) {
 			if launched == 0 && !opts.runDirLocked() && opts.dataDirLocked(10*sys.LockRetryInterval) {
-				return nil, fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed) // the fencer would only log this
+				return nil, fmt.Errorf("%s: %w", opts.DataDir, ErrDataDirLocked) // the fencer would only log this
 			}
 			if err := launch(ctx, opts); err != nil {
 				return nil, err
@@ -148,8 +148,8 @@ func CommandLine(opts Options) []string {
 
 // AsUser runs fn with the file system identity of the given user if this process is root. Use it for paths that the
 // user controls.
-func As(uid, gid int, fn func() error) error { return sys.Owner{UID: uid, GID: gid}.Do(fn) }
+func AsUser(uid, gid int, fn func() error) error { return sys.Owner{UID: uid, GID: gid}.Do(fn) }
 
 // DropNetAdmin drops CAP_NET_ADMIN, which only the fencer needs, from this process and its future children. An agent
 // calls it once its fencer is running.
-func DropWireRight() error { return sys.DropNetAdmin() }
+func DropNetAdmin() error { return sys.DropNetAdmin() }

@@ -18,15 +18,15 @@ import (
 // The lock is on pg_control, which is only ever replaced together with the rest of the data.
 
 // ErrDataDirLocked is returned when another fencer holds the lock on the data directory.
-var ErrClaimed = errors.New("data directory is locked by another agent (in another container, on another machine, " +
+var ErrDataDirLocked = errors.New("data directory is locked by another agent (in another container, on another machine, " +
 	"or with a different pgha.state_dir): give each member a separate volume and data_dir, or stop the other agent. " +
 	"If you changed pgha.state_dir, the lock belongs to this member's fencer: restore the old value until " +
 	"PostgreSQL is stopped")
 
 // CheckUnlocked returns ErrDataDirLocked if another process holds the lock on the run directory or the data directory.
-func Free(opts Options) error {
+func CheckUnlocked(opts Options) error {
 	if opts.runDirLocked() || opts.dataDirLocked(0) {
-		return fmt.Errorf("%s: %w", opts.DataDir, ErrClaimed)
+		return fmt.Errorf("%s: %w", opts.DataDir, ErrDataDirLocked)
 	}
 	return nil
 }

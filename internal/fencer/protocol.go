@@ -127,8 +127,8 @@ func errorCodes() []struct {
 		code string
 		err  error
 	}{
-		{"epoch", ErrArm},
-		{"past", ErrPast},
+		{"epoch", ErrArmMismatch},
+		{"past", ErrDeadlinePassed},
 		{"running", ErrRunning},
 		{"not_running", ErrNotRunning},
 		{"orphans", ErrOrphans},

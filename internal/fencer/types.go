@@ -13,10 +13,10 @@ import (
 var (
 	// ErrArmMismatch means that the request's arm number is not the current one or has ended. The caller is acting for
 	// a past leader epoch and must query State before it continues.
-	ErrArm = errors.New("arm number is not the current one")
+	ErrArmMismatch = errors.New("arm number is not the current one")
 	// ErrDeadlinePassed means that the requested or the armed deadline has passed. The server has been or will be
 	// killed, and the arm cannot be revived.
-	ErrPast = errors.New("lease deadline has passed")
+	ErrDeadlinePassed = errors.New("lease deadline has passed")
 	// ErrRunning means that a server is already running on the data directory.
 	ErrRunning = errors.New("server is running")
 	// ErrNotRunning means that no server is running.
@@ -33,7 +33,7 @@ var (
 	// ErrUnsupported means that the fencer predates the operation. The request had no effect and the connection remains
 	// usable.
 	ErrUnsupported = errors.New("not supported by the running fencer, which is older than the agent")
-	// ErrClosed means that the connection was lost. The fencer may still be running; call Connect again.
+	// ErrExpired means that the connection was lost. The fencer may still be running; call Connect again.
 	ErrClosed = errors.New("connection to the fencer closed")
 )
 
@@ -67,10 +67,10 @@ type Options struct {
 	UID, GID int
 	// NetFence is the server's listen endpoint, which the network fence blocks shortly after T. The zero value disables
 	// the network fence. A running server keeps the endpoint it was started with.
-	Wire netfence.Endpoint
+	NetFence netfence.Endpoint
 	// LaunchDelay is how long to wait for a fencer to listen before starting one. It gives a backup fencer that runs as
 	// root time to start a replacement that also runs as root.
-	Patience time.Duration
+	LaunchDelay time.Duration
 	// ExtraArgs are appended to the fencer's command line.
 	ExtraArgs []string
 	// Log may be nil.
@@ -78,7 +78,7 @@ type Options struct {
 }
 
 // ListenEndpoint returns Options.NetFence for a server with the given listen_addresses and port.
-func ListensAt(addresses []string, port int) netfence.Endpoint {
+func ListenEndpoint(addresses []string, port int) netfence.Endpoint {
 	return netfence.NewEndpoint(addresses, port)
 }
 
@@ -100,7 +100,7 @@ type Hello struct {
 	// that is older than the connected one is rejected.
 	Started int64 `json:"started"`
 	// NetFence is set by Connect from Options.NetFence.
-	Wire netfence.Endpoint `json:"network_fence"`
+	NetFence netfence.Endpoint `json:"network_fence"`
 	// DataDir is set by Connect. The fencer checks that it manages the same directory.
 	DataDir string `json:"data_dir"`
 }
@@ -132,7 +132,7 @@ type State struct {
 	// KillMethod is "cgroup" or "scan".
 	KillMethod string `json:"kill_method"`
 	// NetFence is the state of the network fence.
-	Wire WireState `json:"network_fence,omitempty"`
+	NetFence NetFenceState `json:"network_fence,omitempty"`
 	// Watchdog is true if the token's watchdog device will reset the machine unless the server is down shortly after T.
 	Watchdog bool `json:"watchdog,omitempty"`
 	// FencedAt is the CLOCK_BOOTTIME of the last kill at a deadline, or 0 if there was none in this boot.
@@ -153,7 +153,7 @@ type State struct {
 	Program string `json:"program,omitempty"`
 	// PID is the fencer's PID. BackupPID is the PID of the backup fencer, or 0.
 	PID       int `json:"pid"`
-	SecondPID int `json:"backup_pid"`
+	BackupPID int `json:"backup_pid"`
 	// LastExit is the exit status of the previous postmaster. It is valid if LastExitPid is not 0.
 	LastExitPid int        `json:"last_exit_pid"`
 	LastExit    ExitStatus `json:"last_exit"`
@@ -162,18 +162,18 @@ type State struct {
 }
 
 // NetFenceState is the state of the network fence.
-type WireState string
+type NetFenceState string
 
 // States of the network fence.
 const (
-	WireOff    WireState = "off"    // disabled
-	WireReady  WireState = "ready"  // will be installed with the next token
-	WireUp     WireState = "up"     // blocks the port shortly after T
-	WireFailed WireState = "failed" // enabled but unavailable; see State.Problems
+	NetFenceOff    NetFenceState = "off"    // disabled
+	NetFenceReady  NetFenceState = "ready"  // will be installed with the next token
+	NetFenceUp     NetFenceState = "up"     // blocks the port shortly after T
+	NetFenceFailed NetFenceState = "failed" // enabled but unavailable; see State.Problems
 )
 
 // Available reports whether a server that is armed now is also protected by the network fence.
-func (w WireState) Works() bool { return w == WireReady || w == WireUp }
+func (w NetFenceState) Available() bool { return w == NetFenceReady || w == NetFenceUp }
 
 // StartSpec describes a postmaster to start.
 type StartSpec struct {
@@ -191,7 +191,7 @@ type StartSpec struct {
 	// Recover makes a primary that was restored from a backup run archive recovery first, as configured by Args.
 	Recover bool `json:"recover,omitempty"`
 	// NetFence is the endpoint on which the server will listen. See Options.NetFence.
-	Wire netfence.Endpoint `json:"network_fence"`
+	NetFence netfence.Endpoint `json:"network_fence"`
 }
 
 // StopMode is a PostgreSQL shutdown mode.
@@ -224,7 +224,7 @@ const (
 	// EventFenced means that the armed deadline passed and the first kill signals have been sent.
 	EventFenced EventKind = "fenced"
 	// EventExpired means that the armed deadline passed under PolicyObserve. The server keeps running without a token.
-	EventLapsed EventKind = "expired"
+	EventExpired EventKind = "expired"
 	// EventKilled means that a writable server without a token is being killed.
 	EventKilled EventKind = "killed"
 	// EventObserved means that a writable server without a token was detected, but the policy or a grace period

@@ -34,7 +34,7 @@ type Labels struct{ Key, Primary, Replica string }
 
 // Controller maintains the role labels of the members' pods and performs rolling updates. It modifies pods only while its
 // member is the leader.
-type Keeper struct {
+type Controller struct {
 	api     *Client
 	self    string
 	labels  Labels
@@ -47,15 +47,15 @@ type Keeper struct {
 }
 
 // NewController returns a Controller. self is the name of the local member and its pod, in the form STATEFULSET-ORDINAL.
-func NewKeeper(api *Client, self string, labels Labels, cluster Cluster, log *zap.Logger) *Keeper {
-	return &Keeper{
+func NewController(api *Client, self string, labels Labels, cluster Cluster, log *zap.Logger) *Controller {
+	return &Controller{
 		api: api, self: self, labels: labels, cluster: cluster, log: log,
 		set: podSet{api: api, name: self[:max(0, strings.LastIndexByte(self, '-'))]},
 	}
 }
 
 // Run reconciles the pods until ctx is canceled.
-func (k *Keeper) Run(ctx context.Context) {
+func (k *Controller) Run(ctx context.Context) {
 	tick := time.NewTicker(rolePollInterval)
 	defer tick.Stop()
 	var next time.Time
@@ -85,7 +85,7 @@ func (k *Keeper) Run(ctx context.Context) {
 }
 
 // logError logs err unless it repeats the previous error.
-func (k *Keeper) logError(err error) {
+func (k *Controller) logError(err error) {
 	text := ""
 	if err != nil {
 		text = err.Error()
@@ -98,7 +98,7 @@ func (k *Keeper) logError(err error) {
 
 // reconcile refreshes the pods and, on the leader, updates them. A leader that was just promoted writes the labels
 // without reading them first, so that the former primary loses its label as early as possible.
-func (k *Keeper) reconcile(ctx context.Context, isLeader, promoted bool) error {
+func (k *Controller) reconcile(ctx context.Context, isLeader, promoted bool) error {
 	if promoted {
 		for i := range k.set.pods {
 			k.set.pods[i].observed = false
@@ -116,7 +116,7 @@ func (k *Keeper) reconcile(ctx context.Context, isLeader, promoted bool) error {
 	if err != nil && !promoted {
 		return err
 	} else if err != nil {
-		members = []Member{{Name: k.self, Leads: true}} // known even without the store
+		members = []Member{{Name: k.self, IsLeader: true}} // known even without the store
 	}
 	if err := errors.Join(err, k.updateRoleLabels(ctx, members)); err != nil || promoted || paused {
 		return err
@@ -126,13 +126,13 @@ func (k *Keeper) reconcile(ctx context.Context, isLeader, promoted bool) error {
 
 // updateRoleLabels labels the leader and the running standbys. It removes the label from all other pods, because the
 // role Services ignore readiness.
-func (k *Keeper) updateRoleLabels(ctx context.Context, members []Member) error {
+func (k *Controller) updateRoleLabels(ctx context.Context, members []Member) error {
 	roles := map[string]string{}
 	for _, m := range members {
 		switch {
-		case m.Leads:
+		case m.IsLeader:
 			roles[m.Name] = k.labels.Primary
-		case m.Serves:
+		case m.IsRunningStandby:
 			roles[m.Name] = k.labels.Replica
 		}
 	}
@@ -147,7 +147,7 @@ func (k *Keeper) updateRoleLabels(ctx context.Context, members []Member) error {
 }
 
 // rollOut deletes at most one outdated pod, which Kubernetes then recreates from the current template.
-func (k *Keeper) rollOut(ctx context.Context, members []Member) error {
+func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 	name := ""
 	if k.set.revision != "" {
 		name = nextToReplace(k.set.revision, k.set.pods, members)
@@ -170,7 +170,7 @@ func (k *Keeper) rollOut(ctx context.Context, members []Member) error {
 
 // etcdRolledOut reports whether the bundled etcd, if there is one, is up to date and fully available. An upgrade
 // usually replaces the etcd pods as well, and a handover during an etcd election would prolong the write outage.
-func (k *Keeper) etcdRolledOut(ctx context.Context) (bool, error) {
+func (k *Controller) etcdRolledOut(ctx context.Context) (bool, error) {
 	if k.set.etcd == "" {
 		return true, nil
 	}

@@ -38,7 +38,7 @@ func delayFor(code problem.Code) time.Duration {
 
 // PublishProblems publishes each persistent problem as an Event of the pod, until ctx is canceled. It calls problems once
 // per second.
-func (c *Client) TellProblems(ctx context.Context, podName string, problems func() []problem.Problem, log *zap.Logger) {
+func (c *Client) PublishProblems(ctx context.Context, podName string, problems func() []problem.Problem, log *zap.Logger) {
 	tick := time.NewTicker(eventPollInterval)
 	defer tick.Stop()
 	known := map[string]problemState{}
@@ -54,7 +54,7 @@ func (c *Client) TellProblems(ctx context.Context, podName string, problems func
 			}
 			if now.Sub(s.since) >= delayFor(active[i].Code) && now.Sub(s.published) >= eventRepeatInterval {
 				s.published = now
-				if err := c.Tell(ctx, podName, p); err != nil {
+				if err := c.CreateEvent(ctx, podName, p); err != nil {
 					if err.Error() != lastError {
 						lastError = err.Error()
 						log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p), zap.Error(err))
@@ -76,7 +76,7 @@ func (c *Client) TellProblems(ctx context.Context, podName string, problems func
 const maxMessageBytes = 1024
 
 // CreateEvent creates a warning Event for a pod. A message that exceeds the size limit is truncated.
-func (c *Client) Tell(ctx context.Context, podName, message string) error {
+func (c *Client) CreateEvent(ctx context.Context, podName, message string) error {
 	var p pod // `kubectl describe` shows only Events that carry the pod's UID
 	if err := c.call(ctx, http.MethodGet, podsPath, podName, "", nil, &p); err != nil {
 		return fmt.Errorf("could not read pod %s: %w", podName, err)

@@ -185,9 +185,9 @@ func (f *fakeCluster) Members(context.Context) ([]Member, bool, error) {
 func (f *fakeCluster) setLeader(name string, serving ...string) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.leader, f.members = name, []Member{{Name: name, Leads: true}}
+	f.leader, f.members = name, []Member{{Name: name, IsLeader: true}}
 	for _, s := range serving {
-		f.members = append(f.members, Member{Name: s, Serves: true})
+		f.members = append(f.members, Member{Name: s, IsRunningStandby: true})
 	}
 }
 
@@ -198,7 +198,7 @@ func run(t *testing.T, api *Client, c *fakeCluster) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		NewKeeper(api, "pg-1", Labels{"role", "primary", "replica"}, c, zap.NewNop()).Run(ctx)
+		NewController(api, "pg-1", Labels{"role", "primary", "replica"}, c, zap.NewNop()).Run(ctx)
 	}()
 	t.Cleanup(func() { cancel(); <-done })
 }
@@ -395,7 +395,7 @@ func TestNextToReplace(t *testing.T) {
 	}
 	terminating := newPod("b", "old")
 	terminating.Metadata.DeletionTimestamp = "now"
-	lead, b, c := Member{Name: "a", Leads: true}, Member{Name: "b", Serves: true}, Member{Name: "c", Serves: true}
+	lead, b, c := Member{Name: "a", IsLeader: true}, Member{Name: "b", IsRunningStandby: true}, Member{Name: "c", IsRunningStandby: true}
 	for _, tt := range []struct {
 		name    string
 		pods    []pod
@@ -410,7 +410,7 @@ func TestNextToReplace(t *testing.T) {
 		{"one is missing", []pod{newPod("a", "old"), {}, newPod("c", "old")}, []Member{lead, c}, ""},
 		{"an updated member is starting", []pod{newPod("a", "old"), newPod("b", "new"), newPod("c", "old")}, []Member{lead, c}, ""},
 		{"an outdated member is down", []pod{newPod("a", "old"), newPod("b", "old"), newPod("c", "old")}, []Member{lead, c}, "b"},
-		{"an outdated member is cloning", []pod{newPod("a", "old"), newPod("b", "old"), newPod("c", "old")}, []Member{lead, {Name: "b", Copying: true}, c}, ""},
+		{"an outdated member is cloning", []pod{newPod("a", "old"), newPod("b", "old"), newPod("c", "old")}, []Member{lead, {Name: "b", IsCloning: true}, c}, ""},
 	} {
 		if got := nextToReplace("new", tt.pods, tt.members); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
@@ -451,7 +451,7 @@ func TestEvent_TruncatesAtCharacterBoundary(t *testing.T) {
 	s, api := newServer(t)
 	s.addPod("pg-1", "", "r1")
 	for _, prefix := range []string{"", "a", "ab"} {
-		if err := api.Tell(t.Context(), "pg-1", prefix+strings.Repeat("€", maxMessageBytes)); err != nil {
+		if err := api.CreateEvent(t.Context(), "pg-1", prefix+strings.Repeat("€", maxMessageBytes)); err != nil {
 			t.Error(err)
 		}
 	}
@@ -472,7 +472,7 @@ func TestEvent_PublishedOnlyForPersistentProblems(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			api.TellProblems(ctx, "pg-1", func() []problem.Problem { mu.Lock(); defer mu.Unlock(); return slices.Clone(problems) }, zap.NewNop())
+			api.PublishProblems(ctx, "pg-1", func() []problem.Problem { mu.Lock(); defer mu.Unlock(); return slices.Clone(problems) }, zap.NewNop())
 		}()
 		published := func() string { s.mu.Lock(); defer s.mu.Unlock(); return strings.Join(s.events, ", ") }
 		time.Sleep(eventDelay / 2)

@@ -33,7 +33,7 @@ const (
 
 // MonitorProxies maintains the Service membership of the proxies in StatefulSet name until ctx is canceled. The leader
 // reports a problem if it cannot reach any proxy.
-func (c *Client) Proxies(ctx context.Context, name string, isLeader func() bool, problems problem.Reporter, log *zap.Logger) {
+func (c *Client) MonitorProxies(ctx context.Context, name string, isLeader func() bool, problems problem.Reporter, log *zap.Logger) {
 	m := proxyMonitor{
 		set: podSet{api: c, name: name}, failures: map[string]int{}, probe: probeProxy, problems: problems, log: log,
 	}

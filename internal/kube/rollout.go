@@ -6,9 +6,9 @@ import "slices"
 type Member struct {
 	Name string
 	// IsLeader is set for the holder of the leader key, and IsRunningStandby for a running standby.
-	Leads, Serves bool
+	IsLeader, IsRunningStandby bool
 	// IsCloning is set while the member takes a base backup, which a restart would discard.
-	Copying bool
+	IsCloning bool
 }
 
 // nextToReplace returns the pod to delete next in a rolling update to revision. Failed members go first, then the
@@ -27,13 +27,13 @@ func nextToReplace(revision string, pods []pod, members []Member) string {
 		switch {
 		case p.missingOrTerminating():
 			return ""
-		case m.Leads && outdated:
+		case m.IsLeader && outdated:
 			leader = p.Metadata.Name
-		case m.Leads:
-		case m.Serves && outdated:
+		case m.IsLeader:
+		case m.IsRunningStandby && outdated:
 			standby = p.Metadata.Name
-		case m.Serves:
-		case outdated && !m.Copying:
+		case m.IsRunningStandby:
+		case outdated && !m.IsCloning:
 			failed = p.Metadata.Name // the new template may fix it
 		default:
 			mustWait = true

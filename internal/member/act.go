@@ -47,28 +47,28 @@ func (m *Member) executeLeadership(v *election.View, act election.Action) bool {
 			m.drop(ctx)
 			return nil
 		})
-	case election.AskLease:
-		m.Once(&s.checkLease, StoreCall, func(ctx context.Context) error { return m.checkLease(ctx, act.Lease) })
+	case election.CheckLease:
+		m.Once(&s.checkLease, StoreTimeout, func(ctx context.Context) error { return m.checkLease(ctx, act.Lease) })
 	case election.ClaimBootstrap:
-		m.Once(&s.win, initCheckTimeout+StoreCall, func(ctx context.Context) error {
+		m.Once(&s.win, initCheckTimeout+StoreTimeout, func(ctx context.Context) error {
 			return m.claimBootstrap(ctx, act.Reclaim, v.Store.Cluster.Initialize)
 		})
 	case election.AcquireLeader:
-		m.Once(&s.win, StoreCall, func(ctx context.Context) error { return m.acquire(ctx, v, act) })
-	case election.PutBack:
-		m.Once(&s.win, 2*StoreCall, func(ctx context.Context) error { return m.restoreLeaderKey(ctx, v, act) })
-	case election.TakeOver:
-		m.Once(&s.win, StoreCall, func(ctx context.Context) error { return m.takeOver(ctx, v, act) })
+		m.Once(&s.win, StoreTimeout, func(ctx context.Context) error { return m.acquire(ctx, v, act) })
+	case election.RestoreLeaderKey:
+		m.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error { return m.restoreLeaderKey(ctx, v, act) })
+	case election.QuorumFailover:
+		m.Once(&s.win, StoreTimeout, func(ctx context.Context) error { return m.takeOver(ctx, v, act) })
 	case election.AdoptHandOver:
-		m.Once(&s.win, 2*StoreCall, func(ctx context.Context) error { return m.adopt(ctx, act.Revision) })
+		m.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error { return m.adopt(ctx, act.Revision) })
 	case election.ReleaseLeader:
-		m.Once(&s.release, StoreCall, func(ctx context.Context) error { return m.release(ctx, act.Why) })
-	case election.DeleteStrayKey:
-		m.Once(&s.strayKey, StoreCall, func(ctx context.Context) error { return m.deleteStray(ctx, act) })
+		m.Once(&s.release, StoreTimeout, func(ctx context.Context) error { return m.release(ctx, act.Why) })
+	case election.DeleteUnleasedKey:
+		m.Once(&s.strayKey, StoreTimeout, func(ctx context.Context) error { return m.deleteStray(ctx, act) })
 	case election.FreezeServer:
 		m.Once(&s.freeze, freezeTimeout, func(ctx context.Context) error { return m.freeze(ctx, act) })
 	case election.Thaw:
-		m.Once(&s.freeze, StoreCall, func(ctx context.Context) error { return m.thaw(ctx, act.Why) })
+		m.Once(&s.freeze, StoreTimeout, func(ctx context.Context) error { return m.thaw(ctx, act.Why) })
 	case election.CastVote:
 		m.castVote(v, act.Vote)
 	case election.WithdrawVote:
@@ -79,11 +79,11 @@ func (m *Member) executeLeadership(v *election.View, act election.Action) bool {
 		m.writeSync(v, &act.State)
 	case election.DeleteSync:
 		m.writeSync(v, nil)
-	case election.AskPromises:
-		m.Once(&s.requestPromises, StoreCall+FencerTimeout, func(ctx context.Context) error { return m.requestPromises(ctx, v, act.Members) })
+	case election.RequestPromises:
+		m.Once(&s.requestPromises, StoreTimeout+FencerTimeout, func(ctx context.Context) error { return m.requestPromises(ctx, v, act.Members) })
 	case election.WriteFailsafe:
 		if !m.written(&s.writeFailsafe, "", v.Store.Cluster.Revision) {
-			m.Once(&s.writeFailsafe, StoreCall, func(ctx context.Context) error { return m.writePromisers(ctx, v, act.Members) })
+			m.Once(&s.writeFailsafe, StoreTimeout, func(ctx context.Context) error { return m.writePromisers(ctx, v, act.Members) })
 		}
 	default:
 		return false
@@ -105,18 +105,18 @@ func (m *Member) executeLocal(v *election.View, act election.Action) bool {
 	case election.Follow:
 		m.Once(&s.follow, followTimeout, func(ctx context.Context) error { return m.follow(ctx, v, act) })
 	case election.ApplyConfig:
-		m.Once(&s.apply, StoreCall, func(ctx context.Context) error { return m.applyConfig(ctx, v) })
+		m.Once(&s.apply, StoreTimeout, func(ctx context.Context) error { return m.applyConfig(ctx, v) })
 	case election.SetSlots:
 		if len(act.Advance) > 0 {
-			m.With(func() { m.SlotsMovedAt = v.Now - StepSlack(v.Policy.LoopWait) })
+			m.With(func() { m.SlotsMovedAt = v.Now - TickSlack(v.Policy.LoopWait) })
 		}
-		m.Once(&s.slots, StoreCall, func(ctx context.Context) error { return m.setSlots(ctx, act.SlotChanges) })
+		m.Once(&s.slots, StoreTimeout, func(ctx context.Context) error { return m.setSlots(ctx, act.SlotChanges) })
 	case election.AddLogicalSlots:
-		m.Once(&s.logicalSlots, logicalSlotTimeout, func(ctx context.Context) error { return m.setSlots(ctx, election.SlotChanges{Make: act.Slots}) })
+		m.Once(&s.logicalSlots, logicalSlotTimeout, func(ctx context.Context) error { return m.setSlots(ctx, election.SlotChanges{Create: act.Slots}) })
 	case election.CheckpointNow:
 		m.Once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
 			err := m.server.Checkpoint(ctx)
-			m.LookAgain(ctx) // observe the result, or the next plan would request it again
+			m.ObserveNow(ctx) // observe the result, or the next plan would request it again
 			return err
 		})
 	default:
@@ -127,14 +127,14 @@ func (m *Member) executeLocal(v *election.View, act election.Action) bool {
 
 func (m *Member) setSlots(ctx context.Context, c election.SlotChanges) error {
 	err := m.server.SetSlots(ctx, c)
-	m.LookAgain(ctx) // observe the result, or the next plan would repeat the changes
+	m.ObserveNow(ctx) // observe the result, or the next plan would repeat the changes
 	return err
 }
 
 // OtherMembers returns every other member that may respond to a probe: the registered members, those that were
 // registered when a leader was last seen, and the failsafe set. The last two matter after a store outage, when the
 // first member to reconnect sees no other member key. The caller must hold the lock.
-func (f *Facts) Everybody() (all []election.Member) {
+func (f *Facts) OtherMembers() (all []election.Member) {
 	add := func(m election.Member) {
 		if m.Name != f.Self.Name && !slices.ContainsFunc(all, func(o election.Member) bool { return o.Name == m.Name }) {
 			all = append(all, m)
@@ -153,11 +153,11 @@ func (f *Facts) Everybody() (all []election.Member) {
 func (m *Member) probe(ctx context.Context) error {
 	started := m.rt.Now()
 	var others []election.Member
-	m.With(func() { m.Probes.StartedAt, others = started, m.Everybody() })
-	m.LookSoon() // the local WAL position is compared with theirs, so it must be equally recent
+	m.With(func() { m.Probes.StartedAt, others = started, m.OtherMembers() })
+	m.ObserveSoon() // the local WAL position is compared with theirs, so it must be equally recent
 	replies := m.peers.Probe(ctx, others)
 	m.With(func() {
-		m.Probes = election.Probes{StartedAt: started, DoneAt: max(m.rt.Now(), started+1), Answers: replies}
+		m.Probes = election.Probes{StartedAt: started, DoneAt: max(m.rt.Now(), started+1), Responses: replies}
 	})
 	return nil
 }
@@ -173,22 +173,22 @@ func (m *Member) Adopt(v *election.View) dcs.Txn {
 
 // plainWrite executes an action that is a single write to the store.
 func (m *Member) plainWrite(v *election.View, act election.Action) {
-	s, own := &m.steps, v.Own.Revision
+	s, own := &m.steps, v.LeaderLease.Revision
 	txn, plain := dcs.ForAction(v, act)
 	var step *Step
 	switch act := act.(type) {
 	case election.WriteInitialize:
 		step = &s.initialize
-		if !v.Own.Held() {
+		if !v.LeaderLease.Held() {
 			txn = m.Adopt(v)
 		}
 	case election.WriteStatus:
 		step, txn = &s.status, dcs.WriteStatus(own, m.server.Status(v, act.Optime))
-		m.With(func() { m.Known.StatusAt = v.Now - StepSlack(v.Policy.LoopWait) })
+		m.With(func() { m.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait) })
 	case election.WriteHistory:
 		done := false
 		if m.With(func() { done = m.historyDone == v.Local.Timeline }); !done {
-			m.Once(&s.history, StoreCall, func(ctx context.Context) error { return m.writeHistory(ctx, v) })
+			m.Once(&s.history, StoreTimeout, func(ctx context.Context) error { return m.writeHistory(ctx, v) })
 		}
 		return
 	case election.OfferLease:
@@ -197,7 +197,7 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 		step, txn = &s.offer, dcs.PutOffer(offer)
 	case election.WithdrawOffer:
 		step = &s.withdrawOffer
-	case election.NameCandidate:
+	case election.SetCandidate:
 		step = &s.nameCandidate
 	case election.ClearFailover:
 		m.clearFailover(v, act, txn)
@@ -208,7 +208,7 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 			return
 		}
 		step, txn = &s.config, dcs.RestoreConfig(own, over, config)
-	case election.LeadOn:
+	case election.StayPrimary:
 		config, err := m.server.OwnConfig()
 		if err != nil {
 			m.log.Error("could not remove standby_cluster from the configuration", zap.Error(err))
@@ -225,7 +225,7 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 	}
 	what := election.ActionText(act)
 	if !m.written(step, what, v.Store.Cluster.Revision) {
-		m.Once(step, StoreCall, func(ctx context.Context) error { return m.write(ctx, step, what, txn) })
+		m.Once(step, StoreTimeout, func(ctx context.Context) error { return m.write(ctx, step, what, txn) })
 	}
 }
 
@@ -237,7 +237,7 @@ func (m *Member) clearFailover(v *election.View, act election.ClearFailover, txn
 	}
 	m.log.Info("failover request cleared", zap.String("why", act.Why))
 	m.reporter.Refused(act.Why)
-	m.run(s, StoreCall, func(ctx context.Context) error { return m.write(ctx, s, what, txn) })
+	m.run(s, StoreTimeout, func(ctx context.Context) error { return m.write(ctx, s, what, txn) })
 }
 
 // writeHistory publishes the timeline history.
@@ -251,19 +251,19 @@ func (m *Member) writeHistory(ctx context.Context, v *election.View) error {
 		m.With(func() { m.historyDone = v.Local.Timeline })
 		return nil
 	}
-	return m.write(ctx, &m.steps.history, "", dcs.WriteHistory(v.Own.Revision, rows))
+	return m.write(ctx, &m.steps.history, "", dcs.WriteHistory(v.LeaderLease.Revision, rows))
 }
 
 // Task is a background step that a member runs independently of the plan. While describes when it runs.
-type Tended struct {
+type Task struct {
 	*Step
 	While string
 }
 
 // Tasks lists the member's background steps for `pghactl why`.
-func (m *Member) Tended() []Tended {
+func (m *Member) Tasks() []Task {
 	s := &m.steps
-	return []Tended{
+	return []Task{
 		{&s.admit.Step, "while PostgreSQL is a primary"},
 		{&s.preload.Step, "while PostgreSQL is a standby and no job is running"},
 		{&s.publish, "always"},
@@ -278,7 +278,7 @@ func (m *Member) Tended() []Tended {
 func (m *Member) RunTasks(v *election.View) {
 	m.endFreeze(v)
 	for _, c := range v.Commands {
-		if v.Own.Held() && c.Kind == election.CommandReinit {
+		if v.LeaderLease.Held() && c.Kind == election.CommandReinit {
 			// A reinit cannot apply to a leader, and must not run later when this member is a standby again.
 			m.FinishCommand(c.ID, "this member has become the leader")
 		}

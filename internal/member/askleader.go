@@ -13,7 +13,7 @@ import (
 // only to the synchronous modes; otherwise no heartbeats are sent.
 
 // HeartbeatsPerTimeout is the number of heartbeats that a voter sends within one failover timeout.
-const PaceOfSilence = 4
+const HeartbeatsPerTimeout = 4
 
 // idleHeartbeatWait is how long the heartbeat loop sleeps without a target, unless a change in the store wakes it.
 const idleHeartbeatWait = time.Hour
@@ -29,7 +29,7 @@ type leader struct {
 // may expire before the leader key. The caller must hold the lock.
 func (f *Facts) heartbeatTarget() leader {
 	c, last := &f.Known.Cluster, f.target
-	switch revision := election.WhomToAsk(f.Self.Name, !f.Policy.Sync.TimeOnly && !f.Policy.Pause, &f.Known, last.revision); {
+	switch revision := election.HeartbeatTarget(f.Self.Name, !f.Policy.Sync.TimeOnly && !f.Policy.Pause, &f.Known, last.revision); {
 	case revision == 0:
 		return leader{}
 	case !c.Leader.Present:
@@ -55,8 +55,8 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 		m.With(func() {
 			to = m.heartbeatTarget()
 			m.target = to
-			m.LeaderHeartbeat.Ask(to.revision, m.rt.Now())
-			pace = m.Policy.Sync.Silence / PaceOfSilence
+			m.LeaderHeartbeat.Track(to.revision, m.rt.Now())
+			pace = m.Policy.Sync.FailoverTimeout / HeartbeatsPerTimeout
 			mute = m.Freeze.Recorded || m.Freeze.VoteSent
 		})
 		if to.revision == 0 {
@@ -75,10 +75,10 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 
 // RecordHeartbeat records a response of the leader, even a late one. sent is the time of the request. A resulting
 // change of state is reported after the next heartbeat.
-func (m *Member) Heard(revision int64, sent election.Instant) {
+func (m *Member) RecordHeartbeat(revision int64, sent election.Instant) {
 	m.With(func() {
 		if m.LeaderHeartbeat.Revision == revision {
-			m.LeaderHeartbeat.Answered(sent)
+			m.LeaderHeartbeat.RecordResponse(sent)
 		}
 	})
 }
@@ -90,12 +90,12 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, responded
 	lost := to.lost
 	m.With(func() {
 		if responded {
-			m.LeaderHeartbeat.Answered(sent)
+			m.LeaderHeartbeat.RecordResponse(sent)
 		} else {
-			m.LeaderHeartbeat.Unanswered()
+			m.LeaderHeartbeat.RecordMiss()
 		}
 		state = m.LeaderHeartbeat
-		lost = state.Lost(m.rt.Now(), m.Policy.Sync.Silence)
+		lost = state.Lost(m.rt.Now(), m.Policy.Sync.FailoverTimeout)
 		m.target.lost = lost
 	})
 	if lost == to.lost {
@@ -103,16 +103,16 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, responded
 	}
 	if lost {
 		m.log.Warn("leader is not responding to heartbeats", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
-			zap.Duration("silent_for", m.rt.Now()-state.HeardAt), zap.Int("questions", state.Silent))
+			zap.Duration("silent_for", m.rt.Now()-state.LastResponseAt), zap.Int("questions", state.Missed))
 	} else {
 		m.log.Info("leader is responding to heartbeats again", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision))
 	}
 	m.reporter.Publish()
-	m.News()
+	m.Wake()
 }
 
 // UnresponsiveLeader returns the name of the leader if it has stopped responding to heartbeats, and "" otherwise.
-func (m *Member) SilentLeader() string {
+func (m *Member) UnresponsiveLeader() string {
 	m.Lock()
 	defer m.Unlock()
 	if !m.target.lost {

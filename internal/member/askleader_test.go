@@ -52,7 +52,7 @@ func TestHeartbeat_UnresponsiveLeaderIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		m.peers = &silentLeader{replies: 8}
-		m.Self.Name, m.Policy.Sync.Silence = "b", time.Second
+		m.Self.Name, m.Policy.Sync.FailoverTimeout = "b", time.Second
 		m.Known.Seen = true
 		m.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}
 		m.Known.Cluster.Members = []election.Member{{Name: "a", APIURL: "http://a/patroni"}}
@@ -60,14 +60,14 @@ func TestHeartbeat_UnresponsiveLeaderIsLost(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go func() { _ = m.KeepHeartbeat(ctx) }()
-		if time.Sleep(1500 * time.Millisecond); m.SilentLeader() != "" {
+		if time.Sleep(1500 * time.Millisecond); m.UnresponsiveLeader() != "" {
 			t.Error("leader considered lost while it responded")
 		}
-		if time.Sleep(time.Hour); m.SilentLeader() != "a" {
+		if time.Sleep(time.Hour); m.UnresponsiveLeader() != "a" {
 			t.Errorf("not lost: %+v", m.now().LeaderHeartbeat)
 		}
 		m.With(func() { m.Known.Cluster.Leader.ModRevision = 9 })
-		if time.Sleep(600 * time.Millisecond); m.SilentLeader() != "" || m.now().LeaderHeartbeat.Revision != 9 {
+		if time.Sleep(600 * time.Millisecond); m.UnresponsiveLeader() != "" || m.now().LeaderHeartbeat.Revision != 9 {
 			t.Errorf("a new leader key did not reset the heartbeat state: %+v", m.now().LeaderHeartbeat)
 		}
 	})

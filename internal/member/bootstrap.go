@@ -21,7 +21,7 @@ func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election
 	if err := m.server.CanInit(ctx); err != nil {
 		return err // leave the bootstrap to a member on which initdb works
 	}
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	if err := m.checkNoMemberHasData(ctx); err != nil {
 		return err
@@ -49,13 +49,13 @@ func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election
 // checkNoMemberHasData returns an error if the store shows that another member has data. In that case the cluster is
 // not new but has lost its store, and clients must not be routed to an empty database.
 func (m *Member) checkNoMemberHasData(ctx context.Context) error {
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	c, err := m.store.Load(ctx)
 	if err != nil {
 		return fmt.Errorf("could not bootstrap a new cluster: %w", err)
 	}
-	if name := election.HolderOfData(c, m.name); name != "" {
+	if name := election.MemberWithData(c, m.name); name != "" {
 		return fmt.Errorf("refusing to bootstrap a new cluster: member %s already has data; if no leader is "+
 			"elected, run: pghactl failover --candidate %s", name, name)
 	}
@@ -68,7 +68,7 @@ func (m *Member) awaitClaim(ctx context.Context) (claim int64) {
 	for {
 		running := false
 		m.With(func() { claim, running = m.Own.Revision-m.Leader().Revision, m.steps.win.busy })
-		if claim != 0 || !running || !m.rt.Sleep(ctx, PollEvery) {
+		if claim != 0 || !running || !m.rt.Sleep(ctx, PollInterval) {
 			return claim
 		}
 	}
@@ -131,7 +131,7 @@ func (m *Member) populate(ctx context.Context, v *election.View) error {
 // while. A fencer that is being replaced returns soon. And if the response to the publication was lost, only a
 // successful cancellation prevents the delayed request from taking effect.
 func (m *Member) undoBootstrap(ctx context.Context, claim int64) {
-	ctx, cancel := m.rt.Within(ctx, killTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	for err := m.shutdown(ctx, false); err != nil; err = m.shutdown(ctx, false) {
 		if !m.rt.Sleep(ctx, retryPause) {
@@ -191,7 +191,7 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 	m.Count.Writes.Add(1)
 	own, sure := l.LeaderLease(res.Revision, res.RaftTerm)
 	if !sure {
-		m.With(func() { m.Won(election.Own{}, false) })
+		m.With(func() { m.Won(election.LeaderLease{}, false) })
 		return nil // the leader key is attached to this member's lease, so it will be adopted after a proof of ownership
 	}
 	return m.take(ctx, own, false)

@@ -26,7 +26,7 @@ func TestBootstrap_Outcomes(t *testing.T) {
 			faults: memory.Faults{Writes: memory.UnknownDone}, did: "init start populate clean", system: systemID, failed: true,
 		},
 		"the publication is lost":                 {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "init start populate clean", failed: true},
-		"a previous agent process made the claim": {before: func(m *Member) { m.Own, m.Claim = election.Own{}, false }, failed: true},
+		"a previous agent process made the claim": {before: func(m *Member) { m.Own, m.Claim = election.LeaderLease{}, false }, failed: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)

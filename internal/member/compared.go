@@ -9,10 +9,10 @@ import (
 )
 
 // NewComparison converts the result of comparing two timeline histories to the form that the rules use.
-func Compared(d postgres.Divergence) Comparison {
+func NewComparison(d postgres.Divergence) Comparison {
 	found := Comparison{Why: describeLoss(d), LostBytes: uint64(max(0, d.LostBytes)), Verdict: map[postgres.Verdict]election.Divergence{
 		postgres.VerdictStreamable: election.DivergenceNone, postgres.VerdictNeedsRewind: election.DivergenceRewind,
-		postgres.VerdictNeedsClone: election.DivergenceClone, postgres.VerdictDifferentSystem: election.DivergenceWrongOwner,
+		postgres.VerdictNeedsClone: election.DivergenceClone, postgres.VerdictDifferentSystem: election.DivergenceOtherSystem,
 	}[d.Verdict]}
 	found.NoCommits = d.LostTransactions == 0 && !d.LostAtLeast
 	if found.Verdict == election.DivergenceNone && d.LocalTimeline == d.SourceTimeline && d.LocalLSN > d.SourceLSN {
@@ -47,5 +47,5 @@ func MayFollow(v *election.View, source string, d postgres.Divergence) (Comparis
 	case source != v.Store.Cluster.Leader.Name && source != election.RemoteCluster:
 		return Comparison{}, errors.New(d.Why) // never discard WAL in favor of a member that is not the leader
 	}
-	return Compared(d), errors.New(d.Why)
+	return NewComparison(d), errors.New(d.Why)
 }

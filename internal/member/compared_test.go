@@ -20,7 +20,7 @@ func TestMayFollow_VerdictOnlyFromLeader(t *testing.T) {
 		"compatible with the leader":               {source: "b", found: postgres.VerdictStreamable, follows: true},
 		"diverged from the leader":                 {source: "b", found: postgres.VerdictNeedsRewind, want: election.DivergenceRewind},
 		"cannot be rewound to the leader":          {source: "b", found: postgres.VerdictNeedsClone, want: election.DivergenceClone},
-		"the leader has another system identifier": {source: "b", found: postgres.VerdictDifferentSystem, want: election.DivergenceWrongOwner},
+		"the leader has another system identifier": {source: "b", found: postgres.VerdictDifferentSystem, want: election.DivergenceOtherSystem},
 		"diverged from a standby":                  {source: "c", found: postgres.VerdictNeedsRewind},
 	} {
 		if got, err := MayFollow(v, c.source, postgres.Divergence{Verdict: c.found}); got.Verdict != c.want || (err == nil) != c.follows {

@@ -7,24 +7,24 @@ import (
 )
 
 // EligibilityCache holds, by member name, the last report of whether the member will soon be eligible to lead.
-type SoonSaid map[string]cachedEligibility
+type EligibilityCache map[string]cachedEligibility
 
 type cachedEligibility struct {
 	at     election.Instant
-	report election.Soon
+	report election.PendingCandidate
 }
 
 // eligibilityTTL is how long a cached report is used. A host that is busy with recovery may miss some probes.
 const eligibilityTTL = 2 * time.Second
 
 // Update caches new responses, and fills in recent cached reports for the members that did not respond.
-func (s SoonSaid) Keep(now election.Instant, replies []election.Probe, responded func(i int) bool) {
+func (s EligibilityCache) Update(now election.Instant, replies []election.Probe, responded func(i int) bool) {
 	for i := range replies {
 		a := &replies[i]
 		if responded(i) {
-			s[a.Name] = cachedEligibility{now, a.Soon}
+			s[a.Name] = cachedEligibility{now, a.Pending}
 		} else if last := s[a.Name]; now-last.at < eligibilityTTL {
-			a.Soon = last.report
+			a.Pending = last.report
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // Hooks lets the agent run background work around each decision. That work never changes which server may write.
-type Upkeep interface {
+type Hooks interface {
 	// Decided is called when a plan has been made, before it is executed.
 	Decided(v *election.View, p *election.Plan)
 	// Started is called when all actions of the plan have been started. An error stops the member. soon is the longest
@@ -21,7 +21,7 @@ type Upkeep interface {
 const defaultLoopWait = 3 * time.Second
 
 // Wake triggers a new decision, because a fact may have changed. It does not block.
-func (m *Member) News() { m.wakeup.Raise() }
+func (m *Member) Wake() { m.wakeup.Raise() }
 
 // Decide runs the decision loop. It decides and acts after each Wake and at least every loop_wait, until ctx ends or a
 // hook returns an error.
@@ -55,7 +55,7 @@ func (m *Member) untilNext(v *election.View, p *election.Plan, soon time.Duratio
 	}
 	if own, _ := m.LeaderLease(); own.Held() { // a renewal since the decision postpones the lease deadlines
 		later := *v
-		later.Now, later.Own = m.rt.Now(), own
+		later.Now, later.LeaderLease = m.rt.Now(), own
 		v = &later
 	}
 	return election.NextDecision(v, p, wake)

@@ -40,7 +40,7 @@ func decideFor(t *testing.T, m *Member, u *decisionLog, d time.Duration) error {
 	defer cancel()
 	m.wakeup, m.hooks, u.started = m.rt.NewSignal(), u, m.rt.Now()
 	if u.wakeup > 0 {
-		time.AfterFunc(u.wakeup, m.News)
+		time.AfterFunc(u.wakeup, m.Wake)
 	}
 	err := m.Decide(ctx)
 	synctest.Wait()
@@ -127,8 +127,8 @@ func TestUntilNext_RenewalPostponesDecision(t *testing.T) {
 		m.round(t.Context())
 		pass(2 * time.Second)
 		want := m.Own.DemoteAt(v.Policy.Margin) - m.rt.Now() + time.Millisecond
-		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.Own == m.Own {
-			t.Errorf("the next decision is due in %s, want %s; the view has %+v", got, want, v.Own)
+		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.LeaderLease == m.Own {
+			t.Errorf("the next decision is due in %s, want %s; the view has %+v", got, want, v.LeaderLease)
 		}
 	})
 }

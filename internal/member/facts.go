@@ -20,7 +20,7 @@ type Facts struct {
 	Self       election.Self
 	Policy     election.Policy
 	configured election.Policy
-	kept       Kept
+	kept       PrimaryPolicy
 	config     []byte // the dynamic configuration in the store
 	// SafetyMargin returns the safety margin for a lease TTL.
 	SafetyMargin func(ttl time.Duration) time.Duration
@@ -41,7 +41,7 @@ type Facts struct {
 	FollowedAt   election.Instant // when Upstream last changed
 	SlotsMovedAt election.Instant // when replication slots were last advanced
 	SlotMemory   SlotMemory
-	Answers
+	Responses
 	observer observerState
 	// AppliedConfig is the revision of the dynamic configuration in the server's files. Zero forces a rewrite.
 	AppliedConfig int64
@@ -67,10 +67,10 @@ type Facts struct {
 	Doing   election.MemberState
 	Results election.Results
 	// Commands are the pending requests of an operator.
-	Commands  []election.Command
-	Probes    election.Probes
-	Stopping  bool
-	StopAsked election.Instant
+	Commands      []election.Command
+	Probes        election.Probes
+	Stopping      bool
+	StopRequested election.Instant
 
 	historyDone election.Timeline // the timeline for which the published history is already as complete as possible
 }
@@ -78,20 +78,20 @@ type Facts struct {
 // Upstream is the member that a server is configured to follow. The zero value means none. It is persisted in the state
 // directory.
 type Upstream struct {
-	Name    string `json:"name"`
-	ConnURL string `json:"conn_url"`
-	CallMe  string `json:"stream_name,omitempty"` // application_name for streaming; empty for the member name
+	Name       string `json:"name"`
+	ConnURL    string `json:"conn_url"`
+	StreamName string `json:"stream_name,omitempty"` // application_name for streaming; empty for the member name
 }
 
 // Options holds the dependencies of a Member.
 type Options struct {
 	Name, Incarnation string
-	World             World
+	Runtime           Runtime
 	Store             Store
 	Server            Server
 	Peers             Peers
-	People            People
-	Upkeep            Upkeep
+	Reporter          Reporter
+	Hooks             Hooks
 	Log               *zap.Logger
 }
 
@@ -102,12 +102,12 @@ type Member struct {
 	Count  Counters
 
 	name, incarnation string
-	rt                World
+	rt                Runtime
 	store             Store
 	server            Server
 	peers             Peers
-	reporter          People
-	hooks             Upkeep
+	reporter          Reporter
+	hooks             Hooks
 	log               *zap.Logger
 
 	// These signals wake the decision loop, the server observer and the heartbeat loop.
@@ -129,7 +129,7 @@ type Member struct {
 }
 
 // Reporter receives the events that operators see in `pghactl why` and `pghactl list`.
-type People interface {
+type Reporter interface {
 	// Result reports the outcome of the last decision.
 	Result(what string)
 	// Happened reports a past event. Events of the same kind have the same id.
@@ -137,7 +137,7 @@ type People interface {
 	// Refused reports why a requested switchover was refused.
 	Refused(why string)
 	// Reply reports the outcome of a command; empty means success. Only the first reply to a command counts.
-	Answer(command uint64, outcome string)
+	Reply(command uint64, outcome string)
 	// JobStarts and JobEnds report the job. before is the server's role when the job began, and err is its failure.
 	JobStarts(job election.Job)
 	JobEnds(job election.Job, before election.Role, took time.Duration, err error)
@@ -147,9 +147,9 @@ type People interface {
 
 // New returns a member that has not observed anything yet.
 func New(o Options) *Member {
-	w := o.World
+	w := o.Runtime
 	m := &Member{
-		name: o.Name, incarnation: o.Incarnation, rt: w, store: o.Store, server: o.Server, peers: o.Peers, reporter: o.People, hooks: o.Upkeep, log: o.Log,
+		name: o.Name, incarnation: o.Incarnation, rt: w, store: o.Store, server: o.Server, peers: o.Peers, reporter: o.Reporter, hooks: o.Hooks, log: o.Log,
 		wakeup: w.NewSignal(), observeSignal: w.NewSignal(), heartbeatSignal: w.NewSignal(), prove: w.NewSignal(),
 		arming: w.NewLock(), racing: w.NewLock(), files: w.NewLock(), steps: newSteps(),
 	}
@@ -165,7 +165,7 @@ func (m *Member) With(fn func()) {
 }
 
 // LeaderLease returns the leader lease, if any, and the ID of the member's lease.
-func (m *Member) LeaderLease() (election.Own, election.LeaseID) {
+func (m *Member) LeaderLease() (election.LeaderLease, election.LeaseID) {
 	m.Lock()
 	defer m.Unlock()
 	return m.Leader(), m.Lease.ID
@@ -177,16 +177,16 @@ func (m *Member) View(v *election.View) {
 	defer m.Unlock()
 	own := m.Leader()
 	v.Now, v.Wall = m.rt.Now(), m.rt.Wall()
-	v.Self, v.Policy, v.Store, v.Own, v.Lease, v.Local = m.Self, m.Policy, m.Known, own, m.Lease.ID, m.Local
-	v.LeaderHeartbeat, v.Failsafe, v.Racing = m.LeaderHeartbeat, m.Promises.Seen(own, &m.Known.Cluster), m.Race.Open()
+	v.Self, v.Policy, v.Store, v.LeaderLease, v.Lease, v.Local = m.Self, m.Policy, m.Known, own, m.Lease.ID, m.Local
+	v.LeaderHeartbeat, v.Failsafe, v.Racing = m.LeaderHeartbeat, m.Promises.Snapshot(own, &m.Known.Cluster), m.Race.Open()
 	v.Job, v.Results, v.Probes, v.Commands = m.Job, m.Results, m.Probes, slices.Clip(m.Commands)
-	v.Stopping, v.StopAsked = m.Stopping, m.StopAsked
+	v.Stopping, v.StopRequestedAt = m.Stopping, m.StopRequested
 	v.Policy.Margin = m.MarginOf(own)
 	if v.Local.Remote.Of != v.Policy.Remote.ConnURL { // the response came from a previously configured remote cluster
-		v.Local.Remote = election.Asked{}
+		v.Local.Remote = election.RemoteComparison{}
 	}
 	v.Local.Upstream, v.Local.UpstreamConnURL = m.Upstream.Name, m.Upstream.ConnURL
-	v.Local.ConfigRev, v.Local.Freeze, v.Local.SlotsMovedAt = m.AppliedConfig, m.Freeze, m.SlotsMovedAt
+	v.Local.ConfigRev, v.Local.Freeze, v.Local.SlotsAdvancedAt = m.AppliedConfig, m.Freeze, m.SlotsMovedAt
 	v.Local.SlotsMissed = m.MissingSlots(v.Now)
 	m.Sync.overlay(&v.Local.Sync)
 	v.Fencer = m.Fencer.View()
@@ -202,7 +202,7 @@ func (m *Member) now() *election.View {
 
 // MarginOf returns the safety margin of a leader lease, based on the TTL of that lease even if the configured TTL has
 // changed since. Without a leader lease it uses the configured TTL. The caller must hold the lock.
-func (f *Facts) MarginOf(own election.Own) time.Duration {
+func (f *Facts) MarginOf(own election.LeaderLease) time.Duration {
 	ttl := f.Policy.TTL
 	if own.Held() && own.TTL > 0 {
 		ttl = own.TTL
@@ -220,19 +220,19 @@ func (f *Facts) offering() bool {
 // doing sets the member state that the running job publishes.
 func (m *Member) doing(s election.MemberState) {
 	m.With(func() { m.Doing = s })
-	m.News()
+	m.Wake()
 }
 
 // PrimaryPolicy is the part of the policy that a primary retains while its cluster is being converted to a standby
 // cluster, so that its commits keep their durability guarantees.
-type Kept struct {
+type PrimaryPolicy struct {
 	Sync         election.SyncPolicy
 	FailsafeMode bool
 	Slots        election.SlotPolicy
 }
 
 // Configure puts a policy into effect at now. kept applies only to a standby cluster. The caller must hold the lock.
-func (f *Facts) Configure(p election.Policy, kept Kept, now election.Instant) {
+func (f *Facts) Configure(p election.Policy, kept PrimaryPolicy, now election.Instant) {
 	if f.configured.Pause && !p.Pause {
 		f.Known.ResumedAt = now
 	}

@@ -35,7 +35,7 @@ var ErrMayNotLead = errors.New("this member is not allowed to become the leader"
 
 // Fencer is the connection to the fencer process and the state that it last reported.
 type Fencer struct {
-	rt                    World
+	rt                    Runtime
 	log                   *zap.Logger
 	wakeup, observeSignal Signal // shared with the Member
 	// Lacks describes a capability that the configuration requires and the fencer lacks, or returns "". armed is true
@@ -99,7 +99,7 @@ func (g *Fencer) View() election.Fencer {
 	t := &st.Token
 	return election.Fencer{
 		Alive: alive, Armed: st.Armed, Arm: t.Arm, Until: t.Until, Revision: t.LeaderRevision,
-		Lease: election.LeaseID(t.Lease), Lacks: g.lacks(st, false), Promoted: st.Promoted,
+		Lease: election.LeaseID(t.Lease), Unmet: g.lacks(st, false), Promoted: st.Promoted,
 	}
 }
 
@@ -139,7 +139,7 @@ func (g *Fencer) Server() (pid int, dying, known bool) {
 }
 
 // Starting reports whether a start request is in flight.
-func (g *Fencer) Asking() bool {
+func (g *Fencer) Starting() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.starting
@@ -155,7 +155,7 @@ func (g *Fencer) Event(ev fencer.Event) {
 		log.Info("PostgreSQL is stopped")
 	case fencer.EventFenced:
 		log.Error("fencer killed PostgreSQL: the leader lease deadline passed")
-	case fencer.EventLapsed:
+	case fencer.EventExpired:
 		log.Warn("leader lease deadline passed while the cluster is paused: PostgreSQL keeps running without fencing")
 	case fencer.EventKilled:
 		log.Error("fencer killed PostgreSQL: it was writable although this member does not hold the leader lease")
@@ -193,7 +193,7 @@ func (g *Fencer) note(ev fencer.Event) {
 		g.dying = true
 		g.state.FencedAt = ev.At
 		g.ended(ev.Arm)
-	case fencer.EventLapsed:
+	case fencer.EventExpired:
 		g.ended(ev.Arm)
 	case fencer.EventKilled:
 		g.dying = true
@@ -210,7 +210,7 @@ func (g *Fencer) ended(arm uint64) {
 }
 
 // Observing reports whether the fencer is disconnected or has the policy not to kill the server.
-func (g *Fencer) Spares() bool {
+func (g *Fencer) Observing() bool {
 	st, alive := g.State()
 	return !alive || st.Policy == fencer.PolicyObserve
 }

@@ -22,7 +22,7 @@ func (g *Fencer) callWithin(ctx context.Context, timeout time.Duration, fn func(
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	ctx, cancel := g.rt.Insist(ctx, timeout)
+	ctx, cancel := g.rt.Uninterruptible(ctx, timeout)
 	defer cancel()
 	return g.on(ctx, fn)
 }
@@ -44,7 +44,7 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 		t.Arm = g.nextArm()
 	}
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Arm(ctx, t) })
-	if errors.Is(err, fencer.ErrArm) || errors.Is(err, fencer.ErrPast) {
+	if errors.Is(err, fencer.ErrArmMismatch) || errors.Is(err, fencer.ErrDeadlinePassed) {
 		// The recorded arm has expired in the meantime. Use the number after the fencer's last one.
 		_ = g.Refresh(ctx)
 		t.Arm = g.nextArm()
@@ -125,7 +125,7 @@ func (g *Fencer) unresponsive(err error) {
 	if !errors.Is(err, context.DeadlineExceeded) || st.PID <= 1 {
 		return
 	}
-	if kerr := g.rt.EndFencer(st.PID); kerr != nil {
+	if kerr := g.rt.KillFencer(st.PID); kerr != nil {
 		g.log.Error("fencer process is not responding, and could not be killed to replace it", zap.Int("fencer_pid", st.PID), zap.Error(kerr))
 		return
 	}

@@ -26,7 +26,7 @@ func (m *Member) release(ctx context.Context, why string) error {
 	// deadline is seen and removed below.
 	before := false
 	m.With(func() {
-		before = m.MayGo(own.Revision)
+		before = m.ReleasePending(own.Revision)
 		m.Release(own.Revision)
 	})
 	undo := func() {
@@ -34,7 +34,7 @@ func (m *Member) release(ctx context.Context, why string) error {
 			m.With(m.NotSent)
 		}
 	}
-	if !m.Fencer.IsDown() && !election.OnlyReads(*m.now()) {
+	if !m.Fencer.IsDown() && !election.ReadOnlyStandby(*m.now()) {
 		undo()
 		return errors.New("could not release the leader key: PostgreSQL is not confirmed to be stopped")
 	}
@@ -73,13 +73,13 @@ func (m *Member) release(ctx context.Context, why string) error {
 
 // settleRelease resolves a release with an unknown outcome, retrying for as long as the agent runs. A stopping agent
 // waits at most releaseTimeout: the key expires with its lease in any case, and rule stop.leave_lease takes over.
-func (m *Member) settleRelease(own election.Own) (kept bool, err error) {
-	ctx := m.rt.Life()
+func (m *Member) settleRelease(own election.LeaderLease) (kept bool, err error) {
+	ctx := m.rt.Context()
 	stopping := false
 	m.With(func() { stopping = m.Stopping })
 	if stopping {
 		var cancel context.CancelFunc
-		ctx, cancel = m.rt.Within(ctx, m.releaseTimeout(own))
+		ctx, cancel = m.rt.WithTimeout(ctx, m.releaseTimeout(own))
 		defer cancel()
 	}
 	return m.rewrite(ctx, own)
@@ -87,15 +87,15 @@ func (m *Member) settleRelease(own election.Own) (kept bool, err error) {
 
 // releaseTimeout returns how long a stopping member waits for the store. It is capped by the leader lease, because the
 // key expires with the lease.
-func (m *Member) releaseTimeout(own election.Own) election.Instant {
-	return max(0, min(own.ExpiresAt()-m.rt.Now(), election.ReleasePatience))
+func (m *Member) releaseTimeout(own election.LeaderLease) election.Instant {
+	return max(0, min(own.ExpiresAt()-m.rt.Now(), election.ReleaseTimeout))
 }
 
 // giveKey applies a transaction that releases or hands over the leader key. If the outcome is unknown, the server stays
 // down until the store has resolved it.
 func (m *Member) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) error {
 	own, _ := m.LeaderLease()
-	if !own.Held() || own.Revision != v.Own.Revision {
+	if !own.Held() || own.Revision != v.LeaderLease.Revision {
 		return errors.New("this member no longer holds the leader key")
 	}
 	m.With(func() { m.Release(own.Revision) })
@@ -124,7 +124,7 @@ func (m *Member) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) err
 
 // apply applies a transaction with the default timeout.
 func (m *Member) apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	return m.store.Apply(ctx, txn)
 }
@@ -133,7 +133,7 @@ func (m *Member) apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) 
 // be in flight. Rewriting the key under the same lease changes its revision, so the old request can no longer succeed;
 // if the rewrite fails, the old request has already succeeded. The leader epoch is rewritten too, because votes refer
 // to the revision that both keys share.
-func (m *Member) rewrite(ctx context.Context, own election.Own) (kept bool, err error) {
+func (m *Member) rewrite(ctx context.Context, own election.LeaderLease) (kept bool, err error) {
 	for {
 		revision, known := m.tryRewrite(ctx, own)
 		if known {
@@ -151,14 +151,14 @@ func (m *Member) rewrite(ctx context.Context, own election.Own) (kept bool, err 
 
 // tryRewrite returns the revision at which this member still holds the key, or zero if it does not. known is false if
 // the outcome is still unknown.
-func (m *Member) tryRewrite(ctx context.Context, own election.Own) (revision int64, known bool) {
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+func (m *Member) tryRewrite(ctx context.Context, own election.LeaderLease) (revision int64, known bool) {
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	c, err := m.store.Load(ctx)
 	if err != nil {
 		return 0, false
 	}
-	if revision, known = lease.Fate(own, &c, m.name); known {
+	if revision, known = lease.ResolveRelease(own, &c, m.name); known {
 		return revision, true
 	}
 	own.Revision = revision
@@ -170,7 +170,7 @@ func (m *Member) tryRewrite(ctx context.Context, own election.Own) (revision int
 }
 
 // deleteStray deletes a leader key that is not attached to a lease.
-func (m *Member) deleteStray(ctx context.Context, act election.DeleteStrayKey) error {
+func (m *Member) deleteStray(ctx context.Context, act election.DeleteUnleasedKey) error {
 	err := m.write(ctx, &m.steps.strayKey, "", dcs.DropStrayLeader(act.Revision))
 	if errors.Is(err, errChanged) {
 		return nil // another member deleted it first
@@ -195,11 +195,11 @@ func (m *Member) drop(ctx context.Context) {
 
 // Detach prepares for the agent to exit while the server of a paused cluster keeps running (row H-180). It removes the
 // fencer's deadline, which would not be renewed. The fencer keeps the token for the next agent process.
-func (m *Member) HandsOff(ctx context.Context) {
+func (m *Member) Detach(ctx context.Context) {
 	if m.Fencer.IsDown() {
 		return
 	}
-	ctx, cancel := m.rt.Within(ctx, 2*FencerTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, 2*FencerTimeout)
 	defer cancel()
 	armed := uint64(0)
 	m.With(func() { armed = m.Armed })

@@ -53,7 +53,7 @@ func TestRelease_StoppingAgentLeavesOutcomeUnknown(t *testing.T) {
 		m.Stopping = true
 		m.faults(memory.Faults{Writes: memory.UnknownNotDone})
 		started := m.rt.Now()
-		if err := m.release(t.Context(), "a test"); err == nil || m.rt.Now()-started > election.ReleasePatience {
+		if err := m.release(t.Context(), "a test"); err == nil || m.rt.Now()-started > election.ReleaseTimeout {
 			t.Errorf("after %s: %v", m.rt.Now()-started, err)
 		}
 		m.faults(memory.Faults{Partition: true})
@@ -95,7 +95,7 @@ func TestRestoreLeaderKey_OnlyOverObservedRevision(t *testing.T) {
 			if m.see(t); changed {
 				passKey(t, m, "c")
 			}
-			execute(m, election.PutBack{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
+			execute(m, election.RestoreLeaderKey{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
 			key, token := leaderKey(t, m), h.fence().Token
 			if (key.Name == "c") != changed || (m.Own.Revision == key.ModRevision) == changed || token.LeaderRevision != m.Own.Revision {
 				t.Errorf("changed: %t: key %+v, leader lease %+v, token %+v", changed, key, m.Own, token)
@@ -112,7 +112,7 @@ func TestDeleteStrayKey_OnlyObservedRevision(t *testing.T) {
 			if changed {
 				passKey(t, m, "c")
 			}
-			execute(m, election.DeleteStrayKey{Name: seen.Name, Revision: seen.ModRevision})
+			execute(m, election.DeleteUnleasedKey{Name: seen.Name, Revision: seen.ModRevision})
 			if _, failure := m.Last(&m.steps.strayKey); leaderKey(t, m).Present != changed || failure != "" {
 				t.Errorf("changed: %t: key %+v, failure %q", changed, leaderKey(t, m), failure)
 			}
@@ -129,8 +129,8 @@ func TestAcquire_LoserReadsWinner(t *testing.T) {
 			t.Fatal(err)
 		}
 		execute(m, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: "a"}})
-		if v := m.now(); v.Store.Cluster.Leader.Name != "b" || v.Own.Held() || h.fence().Armed {
-			t.Errorf("known leader %+v, leader lease %+v, armed: %t", v.Store.Cluster.Leader, v.Own, h.fence().Armed)
+		if v := m.now(); v.Store.Cluster.Leader.Name != "b" || v.LeaderLease.Held() || h.fence().Armed {
+			t.Errorf("known leader %+v, leader lease %+v, armed: %t", v.Store.Cluster.Leader, v.LeaderLease, h.fence().Armed)
 		}
 	})
 }

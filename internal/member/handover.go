@@ -48,11 +48,11 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	if err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	timeout, checkpoint := FastPatience, FastPatience
+	timeout, checkpoint := FastTimeout, FastTimeout
 	if !planned {
 		// The server may respond although its disk hangs, which can be the reason for the failover. A server that is
 		// only busy keeps serving clients during the checkpoint.
-		timeout, checkpoint = forcedTimeout, FastPatience/2
+		timeout, checkpoint = forcedTimeout, FastTimeout/2
 	}
 	if running := m.checkpointFirst(ctx, checkpoint); running && planned {
 		return fmt.Errorf("could not hand over leadership: the preceding checkpoint takes longer than %s, and "+
@@ -83,7 +83,7 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 		}
 	}
 	if err != nil {
-		return m.settleDown(ctx, FastPatience, fmt.Errorf("could not hand over leadership: %w", err))
+		return m.settleDown(ctx, FastTimeout, fmt.Errorf("could not hand over leadership: %w", err))
 	}
 	m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
 		zap.Duration("caught_up", caught), zap.Duration("handed_over", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
@@ -107,7 +107,7 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 	if err := m.server.StopCleanly(ctx); err != nil {
 		return err
 	}
-	end, control, err := m.waitShutDown(ctx, before, m.server.StopPatience())
+	end, control, err := m.waitShutDown(ctx, before, m.server.StopTimeout())
 	if err != nil {
 		return err
 	}
@@ -117,9 +117,9 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 	status := dcs.WithOptime(v.Store.Cluster.Status, control.Checkpoint)
 	rec := election.Release{Name: m.name, Checkpoint: end, Timeline: control.Timeline, Reason: "server stopped"}
 	own, _ := m.LeaderLease()
-	kctx, cancel := m.rt.Within(ctx, m.releaseTimeout(own))
+	kctx, cancel := m.rt.WithTimeout(ctx, m.releaseTimeout(own))
 	defer cancel()
-	if err := m.giveKey(kctx, v, dcs.ReleaseLeader(v.Own.Revision, rec, &status)); err != nil {
+	if err := m.giveKey(kctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
 		return err
 	}
 	m.log.Info("leader key released", zap.String("successor", successor), zap.Duration("after", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
@@ -129,7 +129,7 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 // drain lets the archiver run until shortly before the fencer's deadline, which is no longer extended. The remaining
 // WAL is archived before the next start.
 func (m *Member) drain(ctx context.Context) error {
-	timeout := FastPatience
+	timeout := FastTimeout
 	if f := m.Fencer.View(); f.Armed {
 		timeout = max(0, min(timeout, f.Until-m.rt.Now()-drainReserve))
 	}
@@ -153,19 +153,19 @@ func (m *Member) settleDown(ctx context.Context, timeout time.Duration, cause er
 // recheckHandOver validates the handover again right before the shutdown, because the checkpoint may have taken long.
 // It waits for a change of the synchronous set that is in progress, and returns the View and action to use.
 func (m *Member) recheckHandOver(ctx context.Context, before *election.View, act election.HandOver) (*election.View, election.HandOver, error) {
-	wctx, cancel := m.rt.Within(ctx, syncChangeTimeout)
+	wctx, cancel := m.rt.WithTimeout(ctx, syncChangeTimeout)
 	defer cancel()
 	for {
 		now := m.now()
 		next, err := handOverNow(before, now, act)
 		switch {
-		case err == nil && !m.UnderWay(&m.steps.writeSync) && !m.written(&m.steps.writeSync, "", now.Store.Cluster.Revision):
+		case err == nil && !m.Running(&m.steps.writeSync) && !m.written(&m.steps.writeSync, "", now.Store.Cluster.Revision):
 			target, _ := now.Store.Cluster.Member(act.Candidate)
 			return now, next, m.peers.Candidate(ctx, target, !now.Store.Cluster.Failover.IsSwitchover())
 		case err != nil && !errors.Is(err, errTransient):
 			return now, next, err
 		}
-		if !m.rt.Sleep(wctx, PollEvery) {
+		if !m.rt.Sleep(wctx, PollInterval) {
 			return now, next, cmp.Or(err, errors.New("a change of the synchronous standbys is in progress"))
 		}
 	}
@@ -184,7 +184,7 @@ func handOverNow(before, now *election.View, act election.HandOver) (election.Ha
 		return act, errors.New("the request was changed or cancelled")
 	case act.OfferRevision != 0 && offer.ModRevision != act.OfferRevision:
 		return act, fmt.Errorf("%s has withdrawn or replaced its offer to become the leader", act.Candidate)
-	case now.Own.Revision != before.Own.Revision || is.LeaderEpoch.ModRevision != was.LeaderEpoch.ModRevision:
+	case now.LeaderLease.Revision != before.LeaderLease.Revision || is.LeaderEpoch.ModRevision != was.LeaderEpoch.ModRevision:
 		return act, errors.New("the leader key has changed")
 	case is.Sync.ModRevision == was.Sync.ModRevision:
 		return act, nil
@@ -198,7 +198,7 @@ func handOverNow(before, now *election.View, act election.HandOver) (election.Ha
 
 // waitShutDown waits until pg_control reports a clean shutdown after the checkpoint in before.
 func (m *Member) waitShutDown(ctx context.Context, before Control, timeout time.Duration) (end election.LSN, c Control, err error) {
-	ctx, cancel := m.rt.Within(ctx, timeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
 	defer cancel()
 	for {
 		c, err = m.server.Control()
@@ -209,7 +209,7 @@ func (m *Member) waitShutDown(ctx context.Context, before Control, timeout time.
 		if m.Fencer.IsDown() && (err != nil || !c.ShutDown) {
 			return 0, c, errors.New("PostgreSQL exited without a clean shutdown")
 		}
-		if !m.rt.Sleep(ctx, PollEvery) {
+		if !m.rt.Sleep(ctx, PollInterval) {
 			return 0, c, fmt.Errorf("could not complete a clean shutdown: %w", ctx.Err())
 		}
 	}

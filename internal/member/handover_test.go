@@ -22,9 +22,9 @@ func switchingLeader() election.View {
 			TTL: 10 * time.Second, Margin: time.Second, LoopWait: 3 * time.Second, MaximumLag: 1 << 20,
 			Sync: election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1},
 		},
-		Own:    election.Own{Revision: 50, Lease: 10, Sent: now, TTL: 10 * time.Second},
-		Lease:  10,
-		Fencer: election.Fencer{Alive: true, Armed: true, Arm: 1, Until: now + 9*time.Second},
+		LeaderLease: election.LeaderLease{Revision: 50, Lease: 10, Sent: now, TTL: 10 * time.Second},
+		Lease:       10,
+		Fencer:      election.Fencer{Alive: true, Armed: true, Arm: 1, Until: now + 9*time.Second},
 		Local: election.Local{
 			Data: election.DataCluster, SystemID: "7", At: now, Server: election.ServerRunning, Role: election.RolePrimary,
 			PromotedCheckpoint: election.Yes, Timeline: 1, LSN: 100, DataID: "data-a",

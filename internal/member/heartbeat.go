@@ -19,7 +19,7 @@ type voterHeartbeats struct {
 
 // RecordVoterHeartbeat records that a voter received a response from this leader to a heartbeat sent at or after the
 // given time.
-func (m *Member) HeardBy(voter string, revision int64, responded election.Instant) {
+func (m *Member) RecordVoterHeartbeat(voter string, revision int64, responded election.Instant) {
 	m.Lock()
 	defer m.Unlock()
 	if own := m.Leader(); !own.Held() || own.Revision != revision {
@@ -102,11 +102,11 @@ func (m *Member) ServeUntil() election.Instant {
 	postmaster, _, _ := m.Fencer.Server()
 	now := m.rt.Now()
 	s := lease.Serving{
-		Now: now, Margin: m.MarginOf(own), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, Silence: m.Policy.Sync.Silence,
+		Now: now, Margin: m.MarginOf(own), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, FailoverTimeout: m.Policy.Sync.FailoverTimeout,
 		// An agent that has not read the store yet cannot determine which members may replace it.
 		Serves:  m.Known.Seen && m.Doing == "" && m.leads() && m.Serves(postmaster, now),
-		Refuted: m.Refuted == own.Revision || m.Succeeded(&m.Known.Cluster),
+		Refuted: m.Refuted == own.Revision || m.Superseded(&m.Known.Cluster),
 	}
-	s.Heard, s.Voters = m.lastQuorumHeartbeat()
+	s.HeartbeatAt, s.Voters = m.lastQuorumHeartbeat()
 	return m.Keeper.ServeUntil(s)
 }

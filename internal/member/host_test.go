@@ -138,7 +138,7 @@ func (h *host) Renew(_ context.Context, arm uint64, revision int64, until time.D
 	h.with(func() {
 		t := &h.state.Token
 		if err = h.fails["renew"]; !h.state.Armed || t.Arm != arm {
-			err = fencer.ErrArm
+			err = fencer.ErrArmMismatch
 		}
 		if err == nil {
 			t.LeaderRevision, t.Until = revision, max(t.Until, until)
@@ -169,7 +169,7 @@ func (h *host) Start(_ context.Context, spec fencer.StartSpec) (int, error) {
 		what = "primary"
 	}
 	if st := h.fence(); spec.Primary && (!st.Armed || st.Token.Arm != spec.Arm) {
-		return 0, fencer.ErrArm
+		return 0, fencer.ErrArmMismatch
 	}
 	if err := h.do(what); err != nil {
 		return 0, err
@@ -218,16 +218,16 @@ func (h *host) Rewind(context.Context, *election.View, election.Rewind) error {
 
 func (h *host) Clone(context.Context, *election.View, election.Clone) error { return h.work("clone") }
 
-func (h *host) CanRestart(context.Context, *election.View) error              { return h.failure("can") }
-func (h *host) BeforeStandby(context.Context, *election.View, Upstream) error { return nil }
-func (h *host) StartAnyhow(_ context.Context, start, _ func() error) error    { return start() }
-func (h *host) Accepts(context.Context) bool                                  { return h.failure("accept") == nil }
+func (h *host) CanRestart(context.Context, *election.View) error                 { return h.failure("can") }
+func (h *host) BeforeStandby(context.Context, *election.View, Upstream) error    { return nil }
+func (h *host) StartWithFallback(_ context.Context, start, _ func() error) error { return start() }
+func (h *host) Accepts(context.Context) bool                                     { return h.failure("accept") == nil }
 
-func (h *host) Answers(context.Context) bool { return h.failure("answer") == nil }
+func (h *host) Responds(context.Context) bool { return h.failure("answer") == nil }
 
 func (h *host) Unfreeze() error                                     { return h.do("unfreeze") }
 func (h *host) StartFailure() error                                 { return errBroken }
-func (h *host) CallMe(string) string                                { return "" }
+func (h *host) StreamName(string) string                            { return "" }
 func (h *host) Applied(Changed)                                     {}
 func (h *host) Status(*election.View, election.LSN) election.Status { return election.Status{} }
 
@@ -251,7 +251,7 @@ func (d *recorder) JobEnds(job election.Job, _ election.Role, _ time.Duration, _
 	d.note(string(job.Kind) + " ends")
 }
 
-func (d *recorder) Answer(id uint64, outcome string) {
+func (d *recorder) Reply(id uint64, outcome string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if _, given := d.replies[id]; !given {

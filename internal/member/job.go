@@ -94,10 +94,10 @@ func (m *Member) endJob(ctx context.Context, job election.Job, before election.R
 		m.Doing = ""
 	})
 	// Observe the server before the job counts as done, so that the next decision sees its effects.
-	m.LookAgain(ctx)
+	m.ObserveNow(ctx)
 	m.With(func() { m.Job = election.Job{} })
 	m.reporter.Publish()
-	m.News()
+	m.Wake()
 }
 
 // CancelJob cancels the running job. It does not wait for the job to end.
@@ -121,7 +121,7 @@ func (m *Member) FinishCommand(id uint64, outcome string) {
 	m.With(func() {
 		m.Commands = slices.DeleteFunc(slices.Clone(m.Commands), func(c election.Command) bool { return c.ID == id })
 	})
-	m.reporter.Answer(id, outcome)
+	m.reporter.Reply(id, outcome)
 }
 
 // replyToRestart completes pending restart commands: starting a stopped server satisfies them.
@@ -139,11 +139,11 @@ func (m *Member) replyToRestart(v *election.View, err error) {
 
 // ConfirmDestructive returns an error if the leader has changed since v, for example to this member. It is called right
 // before data is overwritten, and reads the store directly because the watch may lag.
-func (m *Member) StillDestructive(ctx context.Context, v *election.View) error {
-	if own, _ := m.LeaderLease(); own.Held() && !v.Own.Held() {
+func (m *Member) ConfirmDestructive(ctx context.Context, v *election.View) error {
+	if own, _ := m.LeaderLease(); own.Held() && !v.LeaderLease.Held() {
 		return errors.New("refusing to overwrite data: this member now holds the leader key")
 	}
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	p, err := m.store.Prove(ctx)
 	if err != nil {
@@ -166,10 +166,10 @@ var ErrStore = errors.New("the cluster state in etcd has changed")
 
 // WhileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
 // the agent is stopping.
-func (m *Member) WhileLed(ctx context.Context, v *election.View, timeout time.Duration) (context.Context, context.CancelFunc) {
+func (m *Member) WhileSameLeader(ctx context.Context, v *election.View, timeout time.Duration) (context.Context, context.CancelFunc) {
 	const every = 200 * time.Millisecond
 	then := v.Store.Cluster.Leader.ModRevision
-	ctx, cancel := m.rt.Within(ctx, timeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
 	done := m.rt.Go(func(observe context.Context) {
 		for over := false; !over && m.rt.Sleep(observe, every); {
 			m.With(func() { over = m.Stopping || m.Known.Cluster.Leader.ModRevision != then })
@@ -190,7 +190,7 @@ func (m *Member) compare(ctx context.Context, v *election.View, leader string) e
 	if !ok {
 		return fmt.Errorf("could not compare timeline histories: %s is not a member", leader)
 	}
-	ctx, cancel := m.rt.Within(ctx, walEndTimeout+compareTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, walEndTimeout+compareTimeout)
 	defer cancel()
 	started := m.rt.Now()
 	found, err := m.server.Compare(ctx, v, with)
@@ -209,10 +209,10 @@ func (m *Member) compare(ctx context.Context, v *election.View, leader string) e
 }
 
 // remoteResult converts a comparison with the remote cluster to the form that the rules use.
-func remoteResult(found Comparison, at election.Instant, of string) election.Asked {
-	a := election.Asked{At: at, Of: of, Behind: found.Lacks, Detail: found.Why}
+func remoteResult(found Comparison, at election.Instant, of string) election.RemoteComparison {
+	a := election.RemoteComparison{At: at, Of: of, Behind: found.Lacks, Detail: found.Why}
 	if found.Verdict != election.DivergenceNone {
-		a.Parted = found.Verdict == election.DivergenceWrongOwner || found.LostBytes > 0 && !found.NoCommits
+		a.Diverged = found.Verdict == election.DivergenceOtherSystem || found.LostBytes > 0 && !found.NoCommits
 	}
 	if a.Behind > 0 {
 		a.Detail = fmt.Sprintf("the remote cluster lacks %d bytes of WAL", a.Behind)
@@ -255,7 +255,7 @@ func (m *Member) rewind(ctx context.Context, v *election.View, act election.Rewi
 // prepareOverwrite runs the steps between stopping the server and overwriting its data.
 func (m *Member) prepareOverwrite(ctx context.Context, v *election.View) error {
 	report := m.server.ArchiveLeft(ctx, v)
-	if err := m.StillDestructive(ctx, v); err != nil {
+	if err := m.ConfirmDestructive(ctx, v); err != nil {
 		return err
 	}
 	report()
@@ -289,7 +289,7 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	if err := m.server.CanClone(ctx, v, act); err != nil {
 		return err
 	}
-	m.reporter.Answer(commandID, "") // the command is accepted
+	m.reporter.Reply(commandID, "") // the command is accepted
 	m.doing(election.StateCreating)
 	if err := m.takeDown(ctx, v, true); err != nil {
 		return fmt.Errorf("could not clone: %w", err)

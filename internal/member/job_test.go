@@ -18,12 +18,12 @@ func (full) CanClone(context.Context, *election.View, election.Clone) error {
 
 // replyRecorder records the replies to commands.
 type replyRecorder struct {
-	People
+	Reporter
 	replies map[uint64]string
 }
 
-func (a replyRecorder) Happened(string, string)          {}
-func (a replyRecorder) Answer(id uint64, outcome string) { a.replies[id] = outcome }
+func (a replyRecorder) Happened(string, string)         {}
+func (a replyRecorder) Reply(id uint64, outcome string) { a.replies[id] = outcome }
 
 // `pghactl reinit --force` cancels the running clone. The end of that clone must not complete the new request.
 func TestClone_CancelledCloneDoesNotCompleteLaterRequest(t *testing.T) {

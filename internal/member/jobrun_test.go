@@ -86,9 +86,9 @@ type watched struct {
 	observe func(context.Context)
 }
 
-func (w watched) See(ctx context.Context, s *Seen) func() {
+func (w watched) Observe(ctx context.Context, s *Observation) func() {
 	w.observe(ctx)
-	return w.host.See(ctx, s)
+	return w.host.Observe(ctx, s)
 }
 
 // The next decision must see the effects of a job, even of a cancelled one.

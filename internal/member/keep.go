@@ -58,7 +58,7 @@ func (m *Member) waitForRound(ctx context.Context, started, next election.Instan
 		due := next
 		m.With(func() {
 			if responded, voters := m.lastQuorumHeartbeat(); voters && m.Leader().Held() {
-				due = min(due, lease.ProofDue(responded, started, m.Policy.Sync.Silence))
+				due = min(due, lease.ProofDue(responded, started, m.Policy.Sync.FailoverTimeout))
 			}
 		})
 		left := due - m.rt.Now()
@@ -76,7 +76,7 @@ func (m *Member) env() lease.Env {
 	l := &m.Known.Cluster.Leader
 	return lease.Env{
 		Now: m.rt.Now(), TTL: m.Policy.TTL, Margin: m.MarginOf(m.Own), Paused: m.Policy.Pause, Bootstrapping: m.Job.Kind == election.JobBootstrap,
-		Bears: l.Present && l.Lease == m.Lease.ID, Winning: m.steps.win.busy,
+		HasLeaderKey: l.Present && l.Lease == m.Lease.ID, Winning: m.steps.win.busy,
 	}
 }
 
@@ -91,14 +91,14 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	switch r.Do {
 	case lease.Grant:
 		if err := m.grant(ctx, e.TTL); err != nil {
-			m.StoreTrouble(err)
+			m.StoreFailed(err)
 			return r.Retry
 		}
-		return r.Every
+		return r.Interval
 	case lease.DropClaim:
 		m.drop(ctx)
 		return 0
-	case lease.GiveUp:
+	case lease.Abandon:
 		m.log.Warn("abandoning the etcd lease: a leader key that this agent did not write is attached to it", zap.Int64("lease", int64(r.Lease)))
 		return 0
 	case lease.Wait:
@@ -107,7 +107,7 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	}
 	resp, err := m.sendRound(ctx, r)
 	if err != nil {
-		m.StoreTrouble(err)
+		m.StoreFailed(err)
 		m.Count.RenewalsFailed.Add(1)
 		return r.Retry
 	}
@@ -116,7 +116,7 @@ func (m *Member) round(ctx context.Context) time.Duration {
 		return r.Retry
 	}
 	m.Count.RenewalsOK.Add(1)
-	var own election.Own
+	var own election.LeaderLease
 	var same, exchange bool
 	m.With(func() { own, same = m.Proven(r, resp) })
 	switch {
@@ -127,20 +127,20 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	}
 	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
 	m.With(func() {
-		exchange = m.Known.Seen && m.WantsTTL(e.TTL) && m.Job.Kind == election.JobNone && !m.offering()
+		exchange = m.Known.Seen && m.NeedsNewTTL(e.TTL) && m.Job.Kind == election.JobNone && !m.offering()
 	})
 	if exchange {
 		m.changeTTL(ctx, e.TTL)
 	}
-	return max(r.Every-(m.rt.Now()-resp.Sent), 10*time.Millisecond)
+	return max(r.Interval-(m.rt.Now()-resp.Sent), 10*time.Millisecond)
 }
 
 // sendRound sends the requests of one round to the store.
-func (m *Member) sendRound(ctx context.Context, r lease.Round) (lease.Answer, error) {
-	ctx, cancel := m.rt.Within(ctx, r.Within)
+func (m *Member) sendRound(ctx context.Context, r lease.Round) (lease.Response, error) {
+	ctx, cancel := m.rt.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	if r.Do == lease.Prove {
-		return m.proof(ctx, r.Lease, r.Own.Revision)
+		return m.proof(ctx, r.Lease, r.LeaderLease.Revision)
 	}
 	resp, err := m.keepAlive(ctx, r.Lease)
 	if err != nil || !resp.Holds {
@@ -148,7 +148,7 @@ func (m *Member) sendRound(ctx context.Context, r lease.Round) (lease.Answer, er
 	}
 	if r.Do == lease.ProveClaim {
 		// This transaction writes nothing, and succeeds while the claim exists.
-		res, err := m.store.Apply(ctx, dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.Own.Revision}}})
+		res, err := m.store.Apply(ctx, dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.LeaderLease.Revision}}})
 		if err != nil {
 			return resp, err
 		}
@@ -160,7 +160,7 @@ func (m *Member) sendRound(ctx context.Context, r lease.Round) (lease.Answer, er
 
 // proof proves ownership of the leader key: a keep-alive followed by a read of the key, within one raft term. The
 // result does not hold if the key belongs to another member, the key is missing, or its lease has expired.
-func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Answer, error) {
+func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Response, error) {
 	resp, err := m.keepAlive(ctx, id)
 	if err != nil || !resp.Holds {
 		return resp, err
@@ -185,27 +185,27 @@ func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64)
 	return resp, nil
 }
 
-func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Answer, error) {
+func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Response, error) {
 	sent := m.rt.Now()
 	ka, err := m.store.KeepAlive(ctx, id)
 	if errors.Is(err, dcs.ErrLeaseNotFound) {
-		return lease.Answer{}, nil
+		return lease.Response{}, nil
 	}
 	if err != nil {
-		return lease.Answer{}, fmt.Errorf("could not renew the lease: %w", err)
+		return lease.Response{}, fmt.Errorf("could not renew the lease: %w", err)
 	}
-	return lease.Answer{Sent: sent, TTL: ka.TTL, Term: ka.RaftTerm, Holds: true}, nil
+	return lease.Response{Sent: sent, TTL: ka.TTL, Term: ka.RaftTerm, Holds: true}, nil
 }
 
 // extend passes the new deadline to the fencer. A renewal counts, for the leader lease and for /primary, only after the
 // fencer has acknowledged it (hazard 11 in docs/concepts/safety.md). If the fencer is stalled or dead, the leader lease
 // therefore runs out even though the store renews it.
-func (m *Member) extend(ctx context.Context, own election.Own) bool {
+func (m *Member) extend(ctx context.Context, own election.LeaderLease) bool {
 	m.arming.Lock()
 	defer m.arming.Unlock()
-	ctx, cancel := m.rt.Within(ctx, lease.Patience(own))
+	ctx, cancel := m.rt.WithTimeout(ctx, lease.FencerTimeout(own))
 	defer cancel()
-	var order lease.Order
+	var order lease.FencerAction
 	var armed uint64
 	m.With(func() { order, armed = m.Extend(own, m.Fencer.View(), m.Policy.Pause), m.Armed })
 	switch order {
@@ -235,21 +235,21 @@ func (m *Member) extend(ctx context.Context, own election.Own) bool {
 // notRenewed diagnoses a fencer that did not accept a deadline. The caller must hold arming.
 func (m *Member) notRenewed(ctx context.Context, err error) {
 	m.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues", zap.Error(err))
-	ctx, cancel := m.rt.Within(context.WithoutCancel(ctx), minFencerTimeout)
+	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), minFencerTimeout)
 	defer cancel()
 	switch {
 	case errors.Is(err, context.DeadlineExceeded): // a stalled disk blocks a renewal but not a state query
 		if m.Fencer.Refresh(ctx) != nil {
 			m.Fencer.unresponsive(err)
 		}
-	case errors.Is(err, fencer.ErrArm):
+	case errors.Is(err, fencer.ErrArmMismatch):
 		_ = m.Fencer.Refresh(ctx)
 		m.With(func() { m.FindArmed(m.Fencer.View()) })
 	}
 }
 
 // token returns the fencer token for a leader lease.
-func (m *Member) token(own election.Own) (t fencer.Token) {
+func (m *Member) token(own election.LeaderLease) (t fencer.Token) {
 	m.With(func() {
 		t = fencer.Token{Lease: int64(own.Lease), LeaderRevision: own.Revision, Until: own.FenceAt(m.MarginOf(own)), ServeFrom: m.Sync.ServeFrom}
 	})
@@ -281,13 +281,13 @@ func (m *Member) holdPaused(ctx context.Context) {
 // newLease requests a lease from the store.
 func (m *Member) newLease(ctx context.Context, ttl time.Duration) (lease.Lease, error) {
 	sent := m.rt.Now()
-	ctx, cancel := m.rt.Within(ctx, lease.GrantWithin(ttl))
+	ctx, cancel := m.rt.WithTimeout(ctx, lease.GrantTimeout(ttl))
 	defer cancel()
 	g, err := m.store.Grant(ctx, ttl)
 	if err != nil {
 		return lease.Lease{}, fmt.Errorf("could not create a lease: %w", err)
 	}
-	return lease.Lease{ID: g.ID, TTL: g.TTL, Asked: ttl, Sent: sent}, nil
+	return lease.Lease{ID: g.ID, TTL: g.TTL, RequestedTTL: ttl, Sent: sent}, nil
 }
 
 func (m *Member) grant(ctx context.Context, ttl time.Duration) error {
@@ -296,19 +296,19 @@ func (m *Member) grant(ctx context.Context, ttl time.Duration) error {
 		return err
 	}
 	m.With(func() { m.Lease = l })
-	m.News()
+	m.Wake()
 	return nil
 }
 
 // lost handles a response showing that the lease or the leader key has changed.
 func (m *Member) lost(ctx context.Context, id election.LeaseID) {
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	if gone, err := m.store.LeaseGone(ctx, id); err == nil && gone {
-		m.With(func() { m.Gone(id) })
+		m.With(func() { m.Expired(id) })
 		m.log.Warn("the member's etcd lease has expired or was revoked", zap.Int64("lease", int64(id)))
 	}
-	m.News()
+	m.Wake()
 }
 
 // fresh returns the member's lease, renewing it first unless that was done a moment ago. It is called before a key is
@@ -342,7 +342,7 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	if !m.hold(&m.steps.win) {
 		return // the leader key is being acquired; retry in the next round
 	}
-	defer m.News() // an acquisition that was blocked by this step is decided again
+	defer m.Wake() // an acquisition that was blocked by this step is decided again
 	defer m.unhold(&m.steps.win)
 	may := false
 	m.With(func() { may = m.MayExchange(m.Fencer.View()) })
@@ -356,7 +356,7 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	}
 	// Record the new lease now: the watch may show the key attached to it before the transaction's response arrives.
 	var before lease.Lease
-	var own election.Own
+	var own election.LeaderLease
 	m.With(func() { before, own = m.Exchange(l), m.Own })
 	if own.Held() {
 		revision, err := m.reattach(ctx, own, l)
@@ -368,13 +368,13 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 		m.With(func() { m.Moved(own.Revision, revision, l) })
 		m.refreshToken(ctx)
 	}
-	m.News()
+	m.Wake()
 	m.ProveNow()
 }
 
 // reattach attaches the leader key to a new lease. After a lost response it retries until the old leader lease ends,
 // because the key is attached to one of the two leases and only that one may be renewed.
-func (m *Member) reattach(ctx context.Context, own election.Own, l lease.Lease) (int64, error) {
+func (m *Member) reattach(ctx context.Context, own election.LeaderLease, l lease.Lease) (int64, error) {
 	var epoch election.LeaderEpoch
 	var end election.Instant
 	m.With(func() { epoch, end = m.Known.Cluster.LeaderEpoch, own.DemoteAt(m.MarginOf(own)) })
@@ -382,7 +382,7 @@ func (m *Member) reattach(ctx context.Context, own election.Own, l lease.Lease) 
 	if err := m.shorten(ctx, own, l); err != nil {
 		return 0, err
 	}
-	txn := dcs.RehangLeader(m.name, l.ID, own.Revision, epoch)
+	txn := dcs.ReattachLeader(m.name, l.ID, own.Revision, epoch)
 	for {
 		revision, done, err := m.tryReattach(ctx, txn, l.ID)
 		switch {
@@ -400,7 +400,7 @@ func (m *Member) reattach(ctx context.Context, own election.Own, l lease.Lease) 
 }
 
 func (m *Member) tryReattach(ctx context.Context, txn dcs.Txn, id election.LeaseID) (revision int64, done bool, err error) {
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	res, err := m.store.Apply(ctx, txn)
 	if err != nil || res.Done {
@@ -412,8 +412,8 @@ func (m *Member) tryReattach(ctx context.Context, txn dcs.Txn, id election.Lease
 }
 
 // shorten moves the fencer's deadline earlier before the key is attached to a shorter lease.
-func (m *Member) shorten(ctx context.Context, own election.Own, l lease.Lease) error {
-	next := m.token(election.Own{Revision: own.Revision, Lease: own.Lease, Sent: l.Sent, TTL: l.TTL})
+func (m *Member) shorten(ctx context.Context, own election.LeaderLease, l lease.Lease) error {
+	next := m.token(election.LeaderLease{Revision: own.Revision, Lease: own.Lease, Sent: l.Sent, TTL: l.TTL})
 	m.arming.Lock()
 	defer m.arming.Unlock()
 	var due bool
@@ -434,7 +434,7 @@ func (m *Member) shorten(ctx context.Context, own election.Own, l lease.Lease) e
 func (m *Member) refreshToken(ctx context.Context) {
 	m.arming.Lock()
 	defer m.arming.Unlock()
-	var own election.Own
+	var own election.LeaderLease
 	var armed uint64
 	m.With(func() { own, armed = m.Own, m.Armed })
 	if !own.Held() || armed == 0 {

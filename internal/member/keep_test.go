@@ -12,7 +12,7 @@ import (
 )
 
 // lead makes the member the leader with a direct transaction.
-func lead(t *testing.T, m *Member, as string) election.Own {
+func lead(t *testing.T, m *Member, as string) election.LeaderLease {
 	t.Helper()
 	m.round(t.Context())
 	id := m.Lease.ID
@@ -23,7 +23,7 @@ func lead(t *testing.T, m *Member, as string) election.Own {
 	if m.Known.Cluster, err = m.store.Load(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	m.Own = election.Own{Revision: res.Revision, Lease: id, Sent: m.rt.Now(), TTL: m.Lease.TTL}
+	m.Own = election.LeaderLease{Revision: res.Revision, Lease: id, Sent: m.rt.Now(), TTL: m.Lease.TTL}
 	return m.Own
 }
 
@@ -34,7 +34,7 @@ func TestKeepLease_NewLeaseAfterExpiredClaim(t *testing.T) {
 		m, _, _ := lone(t)
 		m.round(t.Context())
 		before := m.Lease.ID
-		m.Own, m.Claim = election.Own{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}, true
+		m.Own, m.Claim = election.LeaderLease{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}, true
 		time.Sleep(2 * ttl) // the store was unreachable until both expired
 		for range 5 {
 			m.round(t.Context())
@@ -66,7 +66,7 @@ func TestChangeTTL_WaitsForUnconfirmedArm(t *testing.T) {
 			if moved := p.Leader.Lease != own.Lease; err != nil || moved == mute || p.Leader.Lease != m.Lease.ID {
 				t.Errorf("fencer mute %t: key on lease %d, was on %d, own is %d, %v", mute, p.Leader.Lease, own.Lease, m.Lease.ID, err)
 			}
-			if mute && !m.WantsTTL(ttl/2) {
+			if mute && !m.NeedsNewTTL(ttl/2) {
 				t.Error("the change of the ttl was forgotten")
 			}
 		})
@@ -114,20 +114,20 @@ func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
 	}{
 		"voters":                        {func(*Member) {}, true},
 		"failover by lease expiry only": {func(m *Member) { m.Policy.Sync.TimeOnly = true }, false},
-		"no leader":                     {func(m *Member) { m.Own = election.Own{} }, false},
+		"no leader":                     {func(m *Member) { m.Own = election.LeaderLease{} }, false},
 		"no voters":                     {func(m *Member) { m.Known.Cluster.Sync = election.SyncState{} }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, _ := lone(t)
-			m.Own = election.Own{Revision: 7, Lease: 1, Sent: m.rt.Now(), TTL: time.Hour}
-			m.Policy.Sync.Silence = failoverTimeout
+			m.Own = election.LeaderLease{Revision: 7, Lease: 1, Sent: m.rt.Now(), TTL: time.Hour}
+			m.Policy.Sync.FailoverTimeout = failoverTimeout
 			m.Known.Cluster.Sync = election.SyncState{ModRevision: 1, Leader: "a", QuorumConfig: voters(1, "b", "c")}
 			c.change(m)
 			started := m.rt.Now()
 			go func() {
 				for range heardFor / (failoverTimeout / 4) {
-					m.HeardBy("b", 7, m.rt.Now())
-					m.HeardBy("C", 7, m.rt.Now())
+					m.RecordVoterHeartbeat("b", 7, m.rt.Now())
+					m.RecordVoterHeartbeat("C", 7, m.rt.Now())
 					time.Sleep(failoverTimeout / 4)
 				}
 			}()
@@ -193,11 +193,11 @@ func TestSetPolicy_UnknownAfterLostResponse(t *testing.T) {
 		t.Errorf("without a fencer: %v, policy %q", err, m.Fencer.state.Policy)
 	}
 	m.Fencer.state.Token.Arm, m.Fencer.state.Armed = 5, true
-	m.Fencer.Event(fencer.Event{Kind: fencer.EventLapsed, Arm: 4}) // late event of an earlier token
+	m.Fencer.Event(fencer.Event{Kind: fencer.EventExpired, Arm: 4}) // late event of an earlier token
 	if !m.Fencer.View().Armed {
 		t.Error("an event of an earlier token ended this one")
 	}
-	if m.Fencer.Event(fencer.Event{Kind: fencer.EventLapsed, Arm: 5}); m.Fencer.View().Armed {
+	if m.Fencer.Event(fencer.Event{Kind: fencer.EventExpired, Arm: 5}); m.Fencer.View().Armed {
 		t.Error("armed after the end")
 	}
 }

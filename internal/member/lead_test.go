@@ -18,14 +18,14 @@ func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
 	heardAt := map[string]election.Instant{"b": 10 * time.Second, "c": 11 * time.Second, "d": 12 * time.Second}
 	responded := func(revision int64, quorum int, at map[string]election.Instant, names ...string) election.Instant {
 		m, _, _ := lone(t)
-		m.Own = election.Own{Revision: 7}
+		m.Own = election.LeaderLease{Revision: 7}
 		m.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(quorum, names...)}
 		m.voterHeartbeats = voterHeartbeats{revision: revision, at: at}
 		reached, _ := m.lastQuorumHeartbeat()
 		return reached
 	}
 	for quorum := 1; quorum <= 3; quorum++ {
-		until := election.ServeUntil(election.Own{}, responded(7, quorum, heardAt, "b", "c", "d"), failoverTimeout)
+		until := election.ServeUntil(election.LeaderLease{}, responded(7, quorum, heardAt, "b", "c", "d"), failoverTimeout)
 		lost := 0
 		for _, at := range heardAt {
 			if until >= at+failoverTimeout {
@@ -54,16 +54,16 @@ func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	m, _, f := lone(t)
 	now := m.rt.Now()
 	m.Fencer.Connected(f, fencer.State{Armed: true, Postmaster: 7, Token: fencer.Token{Arm: 3, LeaderRevision: 50, Lease: 9, Until: now + 25*time.Second}})
-	m.Own, m.Lease.ID, m.Armed = election.Own{Revision: 50, Lease: 9, Sent: now, TTL: 30 * time.Second}, 9, 3
+	m.Own, m.Lease.ID, m.Armed = election.LeaderLease{Revision: 50, Lease: 9, Sent: now, TTL: 30 * time.Second}, 9, 3
 	m.Known.Seen = true
 	m.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
-	m.Answering, m.gate.passed = true, true
+	m.Responding, m.gate.passed = true, true
 	if m.ServeUntil() <= now {
 		t.Fatal("a serving leader fails its health check")
 	}
 	m.doing(election.StateStopping)
-	m.HeardBy("b", 50, now)
-	m.Prolong(election.Own{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})
+	m.RecordVoterHeartbeat("b", 50, now)
+	m.Prolong(election.LeaderLease{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s", until-now)
 	}

@@ -41,14 +41,14 @@ func (m *Member) searchWAL() {
 		return
 	}
 	m.Once(&m.steps.searchWAL, walEndTimeout, func(ctx context.Context) error {
-		end, err := m.server.LogEnd(ctx, s.known)
+		end, err := m.server.WALEnd(ctx, s.known)
 		m.With(func() {
 			if m.Local.Since == since || m.Local.Signal { // otherwise the server may have written more
 				// record even a failure, because other members are waiting
 				m.observer.walEnd = walEnd{s.data, max(end, s.least), err == nil}
 			}
 		})
-		m.LookSoon()
+		m.ObserveSoon()
 		return err
 	})
 }
@@ -62,16 +62,16 @@ func (m *Member) readPosition(o *postgres.Observation, l *election.Local) {
 	end := m.observer.walEnd
 	known := end.read && end.data == l.DataID && l.DataID != ""
 	if o.ReadAll() || known && o.ReplayLSN >= end.lsn {
-		m.observer.readAll = o.Life()
+		m.observer.readAll = o.Incarnation()
 	}
 	switch {
-	case m.observer.readAll == o.Life():
+	case m.observer.readAll == o.Incarnation():
 		l.LSN, m.observer.walEnd = max(o.ReceiveLSN, o.ReplayLSN), walEnd{}
 	case l.DataID != "" && !known:
 		m.observer.walEnd = walEnd{} // search again
 		m.findWALEnd(l.DataID, o.ReplayLSN, o.ReplayLSN)
 		fallthrough
 	default:
-		l.LogEnd = end.lsn
+		l.WALEnd = end.lsn
 	}
 }

@@ -10,10 +10,10 @@ import (
 )
 
 // ObserveSoon wakes the server observer. It does not block.
-func (m *Member) LookSoon() { m.observeSignal.Raise() }
+func (m *Member) ObserveSoon() { m.observeSignal.Raise() }
 
 // KeepObserving observes the server periodically and after each ObserveSoon, until ctx ends.
-func (m *Member) KeepLooking(ctx context.Context) error {
+func (m *Member) KeepObserving(ctx context.Context) error {
 	for ctx.Err() == nil {
 		m.observeSignal.Wait(ctx, m.untilObservation(m.observeOnce(ctx)))
 	}
@@ -25,8 +25,8 @@ const observeTimeout = 3 * time.Second
 
 // ObserveNow observes the server even if ctx has ended, because the previous observation would otherwise be taken as
 // current.
-func (m *Member) LookAgain(ctx context.Context) {
-	ctx, cancel := m.rt.Within(context.WithoutCancel(ctx), observeTimeout)
+func (m *Member) ObserveNow(ctx context.Context) {
+	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), observeTimeout)
 	defer cancel()
 	m.observeOnce(ctx)
 }
@@ -34,7 +34,7 @@ func (m *Member) LookAgain(ctx context.Context) {
 // observeOnce observes the server and updates the facts. It reports whether the server's state is still changing.
 func (m *Member) observeOnce(ctx context.Context) (settling bool) {
 	began := m.rt.Now()
-	var s Seen
+	var s Observation
 	var complete func()
 	pid, dying, known := m.Fencer.Server()
 	st, _ := m.Fencer.State()
@@ -42,8 +42,8 @@ func (m *Member) observeOnce(ctx context.Context) (settling bool) {
 		if pid == 0 && dying {
 			m.Fencer.Recheck(ctx)
 		}
-		complete = m.server.See(ctx, &s)
-		if s.UnknownServer && !m.Fencer.Asking() {
+		complete = m.server.Observe(ctx, &s)
+		if s.UnknownServer && !m.Fencer.Starting() {
 			if err := m.Fencer.adopt(ctx); errors.Is(err, fencer.ErrUnsupported) {
 				m.server.RenewFencer(ctx) // a new fencer adopts the server when it starts
 			}
@@ -68,7 +68,7 @@ func (m *Member) observeOnce(ctx context.Context) (settling bool) {
 	m.searchWAL()
 	m.noteLateStart(s.Server)
 	if changed {
-		m.News()
+		m.Wake()
 	}
 	return settling
 }
@@ -92,7 +92,7 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 		d = AlignWait(now, m.Policy.LoopWait, m.Policy.LoopWait)
 		primary := m.Managed() && m.Local.Role == election.RolePrimary
 		switch {
-		case primary && m.Answering && !m.gate.passed && now-m.Local.Since < confirmTimeout:
+		case primary && m.Responding && !m.gate.passed && now-m.Local.Since < confirmTimeout:
 			d = observeConfirmInterval
 		case settling:
 			d = observeSettlingInterval
@@ -106,11 +106,11 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 
 // recordObservation records an observation that began at the given time. changed reports that a decision could now
 // differ, and settling that the next observation should follow soon. The caller must hold the lock.
-func (f *Facts) recordObservation(s *Seen, at election.Instant) (changed, settling bool) {
+func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed, settling bool) {
 	next, led := &s.Local, f.Known.Cluster.Leader.Present
 	next.After(&f.Local, at, f.FollowedAt, led)
 	if f.Sync.Outdated(at) {
-		next.Sync.Known, next.Sync.InForce = false, false
+		next.Sync.Known, next.Sync.Applied = false, false
 	}
 	changed = next.Differs(&f.Local)
 	another := next.Role != f.Local.Role

@@ -50,7 +50,7 @@ func withServer(t *testing.T) (*Member, *machine) {
 }
 
 // Observe makes its own result outdated, so that the facts set by the test remain.
-func (p *machine) See(context.Context, *Seen) func() {
+func (p *machine) Observe(context.Context, *Observation) func() {
 	p.m.With(func() { p.m.Local.At = p.m.rt.Now() + 1 })
 	return nil
 }
@@ -117,7 +117,7 @@ func (p *machine) LoadSync(context.Context, election.SyncSetting, []string) (boo
 
 func (p *machine) SetSync(context.Context, election.SyncSetting) (SyncProof, error) {
 	time.Sleep(time.Second)
-	return SyncProof{InForce: true}, p.do("set")
+	return SyncProof{Applied: true}, p.do("set")
 }
 
 func (p *machine) ReserveTimeline(context.Context, election.Timeline, election.Timeline) error {
@@ -158,7 +158,7 @@ func (p *machine) CouldFollow(context.Context, *election.View, election.Member) 
 func (p *machine) Control() (Control, error)          { return p.control, nil }
 func (p *machine) ShutdownEnd() (election.LSN, error) { return 250, nil }
 func (p *machine) StopCleanly(context.Context) error  { return p.stop("clean") }
-func (p *machine) StopPatience() time.Duration        { return election.Minute }
+func (p *machine) StopTimeout() time.Duration         { return election.Minute }
 func (p *machine) StopHangs() bool                    { return p.hangs }
 func (p *machine) CanInit(context.Context) error      { return nil }
 func (p *machine) Init(context.Context) error         { return p.do("init") }

@@ -33,7 +33,7 @@ type Peers interface {
 	Ask(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (sent election.Instant, responded bool)
 	// RequestPromises requests a promise from each member. It describes the members that refused or did not respond,
 	// and returns "" if all promised.
-	AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) (refused string)
+	RequestPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) (refused string)
 	// Candidate returns an error if the candidate is unreachable or not eligible. manual is true for a manual failover,
 	// which may lose commits.
 	Candidate(ctx context.Context, m election.Member, manual bool) error
@@ -49,7 +49,7 @@ func (m *Member) writePromisers(ctx context.Context, v *election.View, members [
 	if !ok {
 		return errors.New("did not write the failsafe set: a failsafe round has started since the decision")
 	}
-	err := m.write(ctx, &m.steps.writeFailsafe, "", dcs.WriteFailsafe(v.Own.Revision, v.Store.Cluster.FailsafeRev, members))
+	err := m.write(ctx, &m.steps.writeFailsafe, "", dcs.WriteFailsafe(v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev, members))
 	if errors.Is(err, dcs.ErrUnavailable) && first {
 		m.With(m.Promises.Unwritten)
 	}
@@ -69,12 +69,12 @@ func (m *Member) requestPromises(ctx context.Context, v *election.View, members 
 		round = m.Promises.Round
 	})
 	sent := m.rt.Now()
-	refused := m.peers.AskPromises(ctx, v, round, members, election.RoundPatience(v.Own.TTL))
+	refused := m.peers.RequestPromises(ctx, v, round, members, election.RoundTimeout(v.LeaderLease.TTL))
 	if refused == "" {
-		refused = election.RoundMisses(*m.now(), members)
+		refused = election.RoundInvalid(*m.now(), members)
 	}
 	if refused == "" {
-		if err := m.extendByPromises(ctx, v.Own.Revision, sent); err != nil {
+		if err := m.extendByPromises(ctx, v.LeaderLease.Revision, sent); err != nil {
 			refused = err.Error()
 			m.With(func() { m.Promises.Unconfirmed(sent) })
 		}
@@ -103,7 +103,7 @@ func (m *Member) requestPromises(ctx context.Context, v *election.View, members 
 // extendByPromises extends the leader lease after a successful failsafe round, once the fencer has accepted the new
 // deadline.
 func (m *Member) extendByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
-	var own election.Own
+	var own election.LeaderLease
 	m.With(func() { own, err = m.Promised(revision, sent, m.env()) })
 	if err == nil && !m.extend(ctx, own) {
 		err = errors.New("could not extend the fencer's deadline")
@@ -138,7 +138,7 @@ func (m *Member) Promise(ctx context.Context, requester string, received electio
 	if first {
 		m.log.Warn("failsafe mode: the primary cannot reach etcd; this member will not start an election", zap.String("to", requester), zap.Duration("for", until-m.rt.Now()))
 	}
-	m.News()
+	m.Wake()
 	return v, ""
 }
 

@@ -58,7 +58,7 @@ type promisers struct {
 	response func() (refused string)
 }
 
-func (p promisers) AskPromises(context.Context, *election.View, uint64, []election.FailsafeMember, time.Duration) string {
+func (p promisers) RequestPromises(context.Context, *election.View, uint64, []election.FailsafeMember, time.Duration) string {
 	time.Sleep(100 * time.Millisecond)
 	return p.response()
 }
@@ -97,7 +97,7 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 			if r.counts {
 				want = sent
 			}
-			if m.Own.Promised != want || (m.Promises.Last.Refused == "") != r.counts || m.Promises.Last.Asking {
+			if m.Own.Promised != want || (m.Promises.Last.Refused == "") != r.counts || m.Promises.Last.InFlight {
 				t.Errorf("%s: the leader lease is %+v, was %+v; refused: %q", name, m.Own, own, m.Promises.Last.Refused)
 			}
 		})

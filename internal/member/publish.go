@@ -34,7 +34,7 @@ func (m *Member) due(v *election.View, quiet []byte) (must, may bool) {
 	// A write with an unknown outcome may be applied after a newer one.
 	missing := !present || stored.Lease != v.Lease || stored.ModRevision > m.KeyRevision
 	must = m.KeyStale || k.lease != v.Lease || !slices.Equal(k.quiet, quiet) || missing && ago > ownKeyPause
-	return must, ago >= v.Policy.LoopWait-StepSlack(v.Policy.LoopWait)
+	return must, ago >= v.Policy.LoopWait-TickSlack(v.Policy.LoopWait)
 }
 
 // publish writes members/<name> when its content has changed (row D-25). Changes of WAL positions alone are written
@@ -58,7 +58,7 @@ func (m *Member) publish(v *election.View) {
 	if value == nil || !must && slices.Equal(last, value) {
 		return
 	}
-	m.Once(&m.steps.publish, StoreCall, func(ctx context.Context) error {
+	m.Once(&m.steps.publish, StoreTimeout, func(ctx context.Context) error {
 		res, err := m.store.Apply(ctx, dcs.PutMember(v.Self.Name, v.Lease, value))
 		m.With(func() {
 			if m.key.at, m.key.failed = m.rt.Now(), err != nil; err == nil {

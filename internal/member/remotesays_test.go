@@ -18,9 +18,9 @@ func TestRemoteResult(t *testing.T) {
 		"it diverged and lacks commits":           {found: Comparison{Verdict: election.DivergenceRewind, LostBytes: 7}, parted: true},
 		"it diverged and lacks only a checkpoint": {found: Comparison{Verdict: election.DivergenceRewind, LostBytes: 7, NoCommits: true}},
 		"it has removed the required WAL":         {found: Comparison{Verdict: election.DivergenceClone}},
-		"it has another system identifier":        {found: Comparison{Verdict: election.DivergenceWrongOwner}, parted: true},
+		"it has another system identifier":        {found: Comparison{Verdict: election.DivergenceOtherSystem}, parted: true},
 	} {
-		if got := remoteResult(c.found, 5, "there"); got.At != 5 || got.Of != "there" || got.Parted != c.parted || got.Behind != c.behind {
+		if got := remoteResult(c.found, 5, "there"); got.At != 5 || got.Of != "there" || got.Diverged != c.parted || got.Behind != c.behind {
 			t.Errorf("%s: %+v", name, got)
 		}
 	}

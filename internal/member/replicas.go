@@ -41,7 +41,7 @@ func (r *replicas) observe(o *postgres.Observation, now election.Instant) (sende
 			last = r.replied[j]
 		}
 		replied = append(replied, last)
-		if w.State == postgres.StrangerStandby || primary && (w.State == postgres.UnprovenStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
+		if w.State == postgres.UnknownStandby || primary && (w.State == postgres.UnprovenStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
 			continue // treat it as not connected yet
 		}
 		senders = append(senders, election.Walsender{Name: name, State: w.State, LSN: w.FlushLSN, Applied: w.AppliedLSN, SyncState: w.SyncState})

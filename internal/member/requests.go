@@ -5,7 +5,7 @@ import "github.com/pgha/pgha/internal/election"
 // The methods in this file are the changes to Facts that the agent may request. The caller holds the lock.
 
 // RequestStop starts an orderly shutdown that was requested at now.
-func (f *Facts) RequestStop(now election.Instant) { f.Stopping, f.StopAsked = true, now }
+func (f *Facts) RequestStop(now election.Instant) { f.Stopping, f.StopRequested = true, now }
 
 // InvalidateConfig has the server's configuration files written again.
 func (f *Facts) InvalidateConfig() { f.AppliedConfig = 0 }

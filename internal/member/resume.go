@@ -21,7 +21,7 @@ func (m *Member) resume(ctx context.Context) {
 	var until election.Instant
 	m.With(func() { until = m.Resume(f, left, m.env()) })
 	for m.rt.Now() < until && ctx.Err() == nil {
-		resp, err := m.tryProof(ctx, min(StoreCall, until-m.rt.Now()), f)
+		resp, err := m.tryProof(ctx, min(StoreTimeout, until-m.rt.Now()), f)
 		switch {
 		case err != nil:
 			m.log.Warn("could not confirm the leader lease of the previous agent process in etcd; retrying", zap.Error(err))
@@ -41,15 +41,15 @@ func (m *Member) resume(ctx context.Context) {
 	}
 }
 
-func (m *Member) tryProof(ctx context.Context, within election.Instant, f election.Fencer) (lease.Answer, error) {
-	ctx, cancel := m.rt.Within(ctx, within)
+func (m *Member) tryProof(ctx context.Context, within election.Instant, f election.Fencer) (lease.Response, error) {
+	ctx, cancel := m.rt.WithTimeout(ctx, within)
 	defer cancel()
 	return m.proof(ctx, f.Lease, f.Revision)
 }
 
 // resumeLease continues the leader lease of the previous agent process.
-func (m *Member) resumeLease(ctx context.Context, f election.Fencer, resp lease.Answer, t fencer.Token) {
-	var own election.Own
+func (m *Member) resumeLease(ctx context.Context, f election.Fencer, resp lease.Response, t fencer.Token) {
+	var own election.LeaderLease
 	m.With(func() {
 		// the previous process may have just completed a quorum failover
 		m.Sync.ServeFrom = max(m.Sync.ServeFrom, t.ServeFrom)
@@ -84,10 +84,10 @@ func (m *Member) disarmExpired(ctx context.Context, armed uint64) {
 // reclaim rewrites the leader key of the previous agent process. A handover, release or change of the sync key by that
 // process may still be in flight, and is conditional on the old revision. reclaim returns the current leader lease, if
 // any.
-func (m *Member) reclaim(ctx context.Context, own election.Own) election.Own {
+func (m *Member) reclaim(ctx context.Context, own election.LeaderLease) election.LeaderLease {
 	m.With(func() { m.Release(own.Revision) })
 	done := m.rt.Go(func(ctx context.Context) {
-		for m.rt.Sleep(ctx, election.RenewEvery(own.TTL)) {
+		for m.rt.Sleep(ctx, election.RenewInterval(own.TTL)) {
 			m.renewUnclaimed(ctx, own)
 		}
 	})
@@ -104,12 +104,12 @@ func (m *Member) reclaim(ctx context.Context, own election.Own) election.Own {
 // renewUnclaimed renews a leader lease whose key cannot be rewritten yet because the store responds but rejects writes,
 // for example when it is full. That must not stop the running server. The server is writable, so the key has not been
 // given up: that happens only after a shutdown.
-func (m *Member) renewUnclaimed(ctx context.Context, own election.Own) {
+func (m *Member) renewUnclaimed(ctx context.Context, own election.LeaderLease) {
 	st, alive := m.Fencer.State()
 	if !alive || !st.Armed || !st.Primary && !st.Promoted || st.Postmaster == 0 {
 		return
 	}
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	if resp, err := m.proof(ctx, own.Lease, own.Revision); err == nil && resp.Holds {
 		own.Sent, own.TTL = resp.Sent, min(resp.TTL, own.TTL)

@@ -14,7 +14,7 @@ import (
 )
 
 // restarted returns a leader whose agent has restarted after one second. Its fencer still has the previous token.
-func restarted(t *testing.T) (m *Member, h *host, before election.Own) {
+func restarted(t *testing.T) (m *Member, h *host, before election.LeaderLease) {
 	t.Helper()
 	m, h = asPrimary(t)
 	before = m.Own
@@ -33,16 +33,16 @@ func keepLease(t *testing.T, m *Member) (settled func() bool) {
 
 // The fencer's token is a leader lease only if the store confirms it (hazard 8 in docs/concepts/safety.md).
 func TestResume_RewritesLeaderKey(t *testing.T) {
-	for name, change := range map[string]func(*testing.T, *Member, *host, election.Own){
-		"nothing happened": func(*testing.T, *Member, *host, election.Own) {},
-		"the previous agent rewrote the key and died": func(t *testing.T, m *Member, _ *host, own election.Own) {
+	for name, change := range map[string]func(*testing.T, *Member, *host, election.LeaderLease){
+		"nothing happened": func(*testing.T, *Member, *host, election.LeaderLease) {},
+		"the previous agent rewrote the key and died": func(t *testing.T, m *Member, _ *host, own election.LeaderLease) {
 			write(t, m, dcs.RewriteLeader(*m.see(t), own, "a"))
 		},
-		"the store is unreachable for a while": func(_ *testing.T, m *Member, _ *host, _ election.Own) {
+		"the store is unreachable for a while": func(_ *testing.T, m *Member, _ *host, _ election.LeaderLease) {
 			m.faults(memory.Faults{Partition: true})
 			time.AfterFunc(3*time.Second, func() { m.faults(memory.Faults{}) })
 		},
-		"the previous agent left a paused primary": func(_ *testing.T, _ *Member, h *host, _ election.Own) {
+		"the previous agent left a paused primary": func(_ *testing.T, _ *Member, h *host, _ election.LeaderLease) {
 			h.connect(func(st *fencer.State) { st.Armed, st.Policy, st.Token.Until = false, fencer.PolicyObserve, 1 })
 		},
 	} {
@@ -89,11 +89,11 @@ func TestResume_KeepsServeFrom(t *testing.T) {
 
 // A leftover deadline would kill the next standby. A running primary keeps its deadline, which is not extended.
 func TestResume_RefutedTokenIsDropped(t *testing.T) {
-	for name, change := range map[string]func(*testing.T, *Member, election.Own){
-		"another member leads":              func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "b") },
-		"a member with the same name leads": func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "a") },
-		"the key was deleted":               func(t *testing.T, m *Member, _ election.Own) { passKey(t, m, "") },
-		"the lease was revoked": func(t *testing.T, m *Member, own election.Own) {
+	for name, change := range map[string]func(*testing.T, *Member, election.LeaderLease){
+		"another member leads":              func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "b") },
+		"a member with the same name leads": func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "a") },
+		"the key was deleted":               func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "") },
+		"the lease was revoked": func(t *testing.T, m *Member, own election.LeaderLease) {
 			if err := m.store.(memoryStore).Revoke(t.Context(), own.Lease); err != nil {
 				t.Fatal(err)
 			}
@@ -125,7 +125,7 @@ func TestResume_KeyLostDuringResumeDisarms(t *testing.T) {
 		h.down()
 		f := m.Fencer.View()
 		m.With(func() { m.Resume(f, false, m.env()) })
-		proof, err := m.tryProof(t.Context(), StoreCall, f)
+		proof, err := m.tryProof(t.Context(), StoreTimeout, f)
 		if err != nil || !proof.Holds {
 			t.Fatalf("%+v, %v", proof, err)
 		}
@@ -311,8 +311,8 @@ func TestKeepLease_NeedsStoreAndFencer(t *testing.T) {
 			c.change(t, m, h)
 			pass(3 * ttl)
 			v := m.now()
-			if c.lasts && v.Own.DemoteAt(v.Policy.Margin) <= v.Now || !c.lasts && v.Own != before {
-				t.Errorf("%s: leader lease %+v at %s, was %+v", name, v.Own, v.Now, before)
+			if c.lasts && v.LeaderLease.DemoteAt(v.Policy.Margin) <= v.Now || !c.lasts && v.LeaderLease != before {
+				t.Errorf("%s: leader lease %+v at %s, was %+v", name, v.LeaderLease, v.Now, before)
 			}
 			if key := leaderKey(t, m); (key.Name == "a") != c.lasts {
 				t.Errorf("%s: key %+v", name, key)
@@ -327,8 +327,8 @@ func TestDetach_RemovesDeadline(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
 			h.fail(string(fencer.PolicyObserve), failure)
-			m.HandsOff(t.Context())
-			if lifted := failure == nil; h.fence().Armed == lifted || m.Fencer.Spares() != lifted {
+			m.Detach(t.Context())
+			if lifted := failure == nil; h.fence().Armed == lifted || m.Fencer.Observing() != lifted {
 				t.Errorf("failure %v: fencer %+v", failure, h.fence())
 			}
 		})

@@ -176,7 +176,7 @@ func TestWhileSameLeader(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asStandby(t)
-			ctx, done := m.WhileLed(t.Context(), m.now(), time.Minute)
+			ctx, done := m.WhileSameLeader(t.Context(), m.now(), time.Minute)
 			defer done()
 			pass(time.Second)
 			m.With(func() { c.change(m) })

@@ -11,7 +11,7 @@ import (
 
 // Observation is one observation of the server: its response to queries or, if it does not respond, the content of its
 // files.
-type Seen struct {
+type Observation struct {
 	// Local initially holds only what the files show: the data directory and its ID, whether the server would start as
 	// a standby, and synchronous_standby_names. The rest is derived from the fields below.
 	election.Local
@@ -23,8 +23,8 @@ type Seen struct {
 	UnknownServer, Adopted bool
 	// Response is the server's response, or nil. Refused is set when the server returned an error; Response then comes
 	// from its files.
-	Said    *postgres.Observation
-	Refused bool
+	Response *postgres.Observation
+	Refused  bool
 	// Ready is the result of a connection attempt when Response is nil.
 	Ready postgres.Readiness
 	// Control is the content of pg_control if the server does not respond. It is nil if the file was not or could not
@@ -42,7 +42,7 @@ type observerState struct {
 	receiver receiver
 	replicas replicas
 	// readAll identifies the server run that is known to have replayed all WAL on disk.
-	readAll postgres.Life
+	readAll postgres.Incarnation
 	walEnd  walEnd
 	// search is a pending request to find the end of the WAL.
 	search *walSearch
@@ -51,7 +51,7 @@ type observerState struct {
 }
 
 // read derives the local state from an observation that began at the given time. The caller must hold the lock.
-func (m *Member) read(s *Seen, at election.Instant) {
+func (m *Member) read(s *Observation, at election.Instant) {
 	l, prev := &s.Local, &m.Local
 	switch {
 	case s.Postmaster == 0 && s.Dying:
@@ -63,16 +63,16 @@ func (m *Member) read(s *Seen, at election.Instant) {
 	case s.Postmaster == 0:
 		l.Server = election.ServerDown
 	case s.Refused:
-		o := s.Said
+		o := s.Response
 		l.Server, l.Role, l.Timeline, l.LSN = election.ServerRunning, o.Role, o.Timeline, max(o.FlushLSN, o.ReceiveLSN)
 		l.SystemID, l.Signal = strconv.FormatUint(o.SystemID, 10), o.Role == election.RoleStandby
 		l.Streaming = prev.Streaming && l.Signal // assume no change
-	case s.Said != nil:
-		m.readResponse(s.Said, l, at)
+	case s.Response != nil:
+		m.readResponse(s.Response, l, at)
 	default:
 		m.readUnresponsive(s.Ready, l)
 	}
-	if s.Said == nil && l.Data == election.DataCluster {
+	if s.Response == nil && l.Data == election.DataCluster {
 		m.readFiles(s.Control, l)
 	}
 	if s.Relaxed {
@@ -123,7 +123,7 @@ func (m *Member) readUnresponsive(ready postgres.Readiness, l *election.Local) {
 	l.Role = prev.Role
 	switch {
 	case ready == postgres.Starting || ready == postgres.NotConsistent,
-		ready == postgres.NoAnswer && prev.Server != election.ServerRunning && prev.Server != election.ServerSilent:
+		ready == postgres.NoResponse && prev.Server != election.ServerRunning && prev.Server != election.ServerUnresponsive:
 		l.Server, l.PendingRestart = election.ServerStarting, m.RestartPending
 		if st, _ := m.Fencer.State(); st.Primary { // its role has not been observed yet, but it was started as a primary
 			l.Role = election.RolePrimary
@@ -131,7 +131,7 @@ func (m *Member) readUnresponsive(ready postgres.Readiness, l *election.Local) {
 	case ready == postgres.ShuttingDown:
 		l.Server = election.ServerDying
 	default:
-		l.Server = election.ServerSilent
+		l.Server = election.ServerUnresponsive
 		l.SystemID, l.Timeline, l.LSN = prev.SystemID, prev.Timeline, prev.LSN
 	}
 }
@@ -151,7 +151,7 @@ func (m *Member) readFiles(c *wal.ControlData, l *election.Local) {
 	l.Timeline = max(c.Timeline, c.MinRecoveryEndTimeline)
 	l.LSN = max(c.Checkpoint, c.MinRecoveryEnd)
 	if l.Server == election.ServerDown || l.Server == election.ServerStarting && l.Signal {
-		l.LogEnd = m.findWALEnd(l.DataID, prev.LSN, l.LSN)
+		l.WALEnd = m.findWALEnd(l.DataID, prev.LSN, l.LSN)
 	} else {
 		m.observer.walEnd = walEnd{} // the server may write before the next observation
 	}

@@ -25,63 +25,63 @@ func TestRead_DerivesLocalState(t *testing.T) {
 	promoting := wal.ControlData{SystemID: 7, State: wal.InArchiveRecovery, MinRecoveryEnd: 450, MinRecoveryEndTimeline: 4, Timeline: 3}
 	for name, c := range map[string]struct {
 		before    election.Local
-		seen      Seen
+		seen      Observation
 		asPrimary bool // what the fencer has started
 		want      election.Local
 	}{
 		"a primary that was just promoted": {
 			running,
-			Seen{Postmaster: 1, Said: &primary},
+			Observation{Postmaster: 1, Response: &primary},
 			false,
 			election.Local{Server: election.ServerRunning, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 500, DataID: "x", PromotedCheckpoint: election.No, SlotsKnown: true},
 		},
 		"a standby": {
 			running,
-			Seen{Postmaster: 1, Said: &standby},
+			Observation{Postmaster: 1, Response: &standby},
 			false,
 			election.Local{Server: election.ServerRunning, Role: election.RoleStandby, Signal: true, SystemID: "7", Timeline: 3, LSN: 500, PromotedCheckpoint: election.No, SlotsKnown: true},
 		},
 		"a server that returns an error": {
 			running,
-			Seen{Postmaster: 1, Said: &primary, Refused: true},
+			Observation{Postmaster: 1, Response: &primary, Refused: true},
 			false,
 			election.Local{Server: election.ServerRunning, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 500},
 		},
 		"a stalled server keeps its last state": {
 			running,
-			Seen{Postmaster: 1, Ready: postgres.NoAnswer},
+			Observation{Postmaster: 1, Ready: postgres.NoResponse},
 			false,
-			election.Local{Server: election.ServerSilent, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400},
+			election.Local{Server: election.ServerUnresponsive, Role: election.RolePrimary, SystemID: "7", Timeline: 3, LSN: 400},
 		},
 		"a server that has never responded is starting": {
 			election.Local{Server: election.ServerDown},
-			Seen{Postmaster: 1, Ready: postgres.NoAnswer},
+			Observation{Postmaster: 1, Ready: postgres.NoResponse},
 			true,
 			election.Local{Server: election.ServerStarting, Role: election.RolePrimary},
 		},
 		"a server that is shutting down": {
 			running,
-			Seen{Postmaster: 1, Ready: postgres.ShuttingDown},
+			Observation{Postmaster: 1, Ready: postgres.ShuttingDown},
 			false,
 			election.Local{Server: election.ServerDying, Role: election.RolePrimary, SystemID: "7"},
 		},
 		"an exiting server keeps its data directory ID": {
-			running, Seen{Dying: true}, false, election.Local{Server: election.ServerDying, Role: election.RolePrimary, SystemID: "7", DataID: "x"},
+			running, Observation{Dying: true}, false, election.Local{Server: election.ServerDying, Role: election.RolePrimary, SystemID: "7", DataID: "x"},
 		},
 		"a crashed server": {
 			running,
-			Seen{Control: &crashed},
+			Observation{Control: &crashed},
 			false,
 			election.Local{Server: election.ServerDown, SystemID: "7", Timeline: 3, LSN: 300, CleanShutdown: election.No},
 		},
 		"a server that died during promotion must start as a standby": {
 			running,
-			Seen{Control: &promoting},
+			Observation{Control: &promoting},
 			false,
 			election.Local{Server: election.ServerDown, Signal: true, SystemID: "7", Timeline: 4, LSN: 450, CleanShutdown: election.No},
 		},
 		"data that cannot be read": {
-			running, Seen{}, false, election.Local{Server: election.ServerDown, SystemID: "7"},
+			running, Observation{}, false, election.Local{Server: election.ServerDown, SystemID: "7"},
 		},
 	} {
 		m, _, f := lone(t)
@@ -101,29 +101,29 @@ type endOfWAL struct {
 	end election.LSN
 }
 
-func (endOfWAL) See(_ context.Context, s *Seen) func() {
+func (endOfWAL) Observe(_ context.Context, s *Observation) func() {
 	s.Data, s.DataID = election.DataCluster, "x"
 	s.Control = &wal.ControlData{State: wal.InProduction, Checkpoint: 300}
 	return nil
 }
 
-func (e endOfWAL) LogEnd(context.Context, election.LSN) (election.LSN, error) { return e.end, nil }
+func (e endOfWAL) WALEnd(context.Context, election.LSN) (election.LSN, error) { return e.end, nil }
 
 // Other members wait for one that may be ahead, so the end of the WAL is searched immediately, and only once.
 func TestFindWALEnd_CrashedServer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
 		m.server = endOfWAL{end: 480}
-		m.LookAgain(t.Context())
-		if m.Local.LogEnd != 0 {
-			t.Errorf("known before the search: %s", m.Local.LogEnd)
+		m.ObserveNow(t.Context())
+		if m.Local.WALEnd != 0 {
+			t.Errorf("known before the search: %s", m.Local.WALEnd)
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
 		m.server = endOfWAL{end: 990}
-		m.LookAgain(t.Context())
-		if m.Local.LogEnd != 480 {
-			t.Errorf("the WAL ends at %s, want 0/1E0", m.Local.LogEnd)
+		m.ObserveNow(t.Context())
+		if m.Local.WALEnd != 480 {
+			t.Errorf("the WAL ends at %s, want 0/1E0", m.Local.WALEnd)
 		}
 	})
 }
@@ -133,11 +133,11 @@ func TestConfigure_PrimaryKeepsPolicyUntilDemoted(t *testing.T) {
 	m, _, _ := lone(t)
 	quorum := election.SyncPolicy{Mode: election.SyncQuorum}
 	m.Local.Role = election.RolePrimary
-	m.Configure(election.Policy{StandbyCluster: true}, Kept{Sync: quorum, FailsafeMode: true}, 0)
+	m.Configure(election.Policy{StandbyCluster: true}, PrimaryPolicy{Sync: quorum, FailsafeMode: true}, 0)
 	if m.Policy.Sync.Mode != quorum.Mode || !m.Policy.FailsafeMode || !m.Policy.StandbyCluster {
 		t.Errorf("the primary uses %+v", m.Policy)
 	}
-	m.recordObservation(&Seen{Local: election.Local{Role: election.RoleStandby}}, time.Second)
+	m.recordObservation(&Observation{Local: election.Local{Role: election.RoleStandby}}, time.Second)
 	if m.Policy.Sync.Mode != election.SyncOff || m.Policy.FailsafeMode {
 		t.Errorf("the standby uses %+v", m.Policy)
 	}

@@ -25,9 +25,9 @@ type Server interface {
 	OwnConfig() ([]byte, error)
 	// Observe observes the server and fills in s. If complete is not nil, it is called with the Facts locked just
 	// before s is recorded, and may add to it.
-	See(ctx context.Context, s *Seen) (complete func())
+	Observe(ctx context.Context, s *Observation) (complete func())
 	// WALEnd returns the end of the WAL on disk, which is known to reach at least known.
-	LogEnd(ctx context.Context, known election.LSN) (election.LSN, error)
+	WALEnd(ctx context.Context, known election.LSN) (election.LSN, error)
 	// Describe returns the value of the member key, with or without WAL positions. Nil means that nothing should be
 	// published now.
 	Describe(v *election.View, positions bool) []byte
@@ -41,7 +41,7 @@ type ServerFiles interface {
 	// start.
 	Configure(v *election.View, standby bool, up Upstream) (Changed, error)
 	// StreamName returns the application_name for streaming from upstream, or "" for the member name.
-	CallMe(upstream string) string
+	StreamName(upstream string) string
 	// Applied is called when a changed dynamic configuration has reached the server.
 	Applied(changed Changed)
 	// KeepUpstream persists the configured upstream for the next agent process.
@@ -72,7 +72,7 @@ type Changed struct {
 
 // SyncProof reports whether a value of synchronous_standby_names is proven to be in effect, and if not, why.
 type SyncProof struct {
-	InForce bool
+	Applied bool
 	// Loaded is set when the checkpointer has loaded this value or an earlier one that is not empty.
 	Loaded bool
 	Why    string
@@ -86,7 +86,7 @@ type ServerRun interface {
 	StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSpec, error)
 	// StartWithFallback calls start. If the server fails to start with its new configuration, it may call write with a
 	// fallback configuration and start again.
-	StartAnyhow(ctx context.Context, start, write func() error) error
+	StartWithFallback(ctx context.Context, start, write func() error) error
 	// Accepts reports whether the server accepts connections.
 	Accepts(ctx context.Context) bool
 	// Started records a successful start. StartFailure records a failed one and returns its cause.
@@ -106,10 +106,10 @@ type ServerRun interface {
 	StopCleanly(ctx context.Context) error
 	// StopTimeout returns how long a clean shutdown may take. StopHangs reports that the current shutdown cannot
 	// complete.
-	StopPatience() time.Duration
+	StopTimeout() time.Duration
 	StopHangs() bool
 	// Responds checks once more whether the server responds at all.
-	Answers(ctx context.Context) bool
+	Responds(ctx context.Context) bool
 	// CanRestart returns an error if the running server would fail to start again.
 	CanRestart(ctx context.Context, v *election.View) error
 }
@@ -129,7 +129,7 @@ type ServerData interface {
 	// CanRewind and CanClone check the preconditions before any data is modified.
 	CanRewind(ctx context.Context, v *election.View, act election.Rewind) error
 	CanClone(ctx context.Context, v *election.View, act election.Clone) error
-	// ArchiveLeft archives the WAL that a former primary has not archived. The caller calls report once it is certain
+	// ArchiveRemaining archives the WAL that a former primary has not archived. The caller calls report once it is certain
 	// that the data will be overwritten.
 	ArchiveLeft(ctx context.Context, v *election.View) (report func())
 	// CanArchive returns an error if the running primary could not pass its WAL to another cluster through the archive,

@@ -11,23 +11,23 @@ import (
 
 // StallTimeout is how long a server may fail to respond to observations and still pass health checks. A failed check
 // makes the proxy end client sessions, but a slow checkpoint sync blocks only readers of the control file.
-const StallPatience = 10 * time.Second
+const StallTimeout = 10 * time.Second
 
 // Responses records how the server responded to recent observations.
-type Answers struct {
+type Responses struct {
 	// Responding is set if the last observation got a response. RespondedAt is the time of the last response, and
 	// RespondedBy the postmaster that gave it.
-	Answering  bool
-	AnsweredAt election.Instant
-	AnsweredBy int
+	Responding  bool
+	RespondedAt election.Instant
+	RespondedBy int
 	// Accepts is set if the server still accepted connections at the last observation.
 	Accepts bool
 	gate    gate
 }
 
 // Responsive reports whether the server responds, even if with an error. The caller must hold the lock.
-func (f *Facts) Lives() bool {
-	return f.Answering || f.Accepts && f.Local.Server == election.ServerRunning
+func (f *Facts) Responsive() bool {
+	return f.Responding || f.Accepts && f.Local.Server == election.ServerRunning
 }
 
 // Serves reports whether the server with the given postmaster serves clients or is only briefly stalled. The caller
@@ -38,9 +38,9 @@ func (f *Facts) Serves(postmaster int, now election.Instant) bool {
 	}
 	switch f.Local.Server {
 	case election.ServerRunning:
-		return f.Lives()
-	case election.ServerSilent:
-		return f.Accepts && f.AnsweredBy == postmaster && now-f.AnsweredAt < StallPatience
+		return f.Responsive()
+	case election.ServerUnresponsive:
+		return f.Accepts && f.RespondedBy == postmaster && now-f.RespondedAt < StallTimeout
 	default:
 		return false
 	}
@@ -48,19 +48,19 @@ func (f *Facts) Serves(postmaster int, now election.Instant) bool {
 
 // noteResponse records whether the server responded. It reports whether to observe again soon, because a change without
 // an event is expected.
-func (f *Facts) noteResponse(s *Seen) (unsure bool) {
+func (f *Facts) noteResponse(s *Observation) (unsure bool) {
 	l := &s.Local
 	free := f.Known.Seen && !f.Managed() // before the store is read, it is unknown which standbys commits wait for
-	f.Accepts = s.Said != nil || s.Ready == postgres.Accepting
-	if f.Answering = s.Said != nil && !s.Refused; !f.Answering {
+	f.Accepts = s.Response != nil || s.Ready == postgres.Accepting
+	if f.Responding = s.Response != nil && !s.Refused; !f.Responding {
 		f.gate.passed = f.gate.passed || l.Server == election.ServerRunning && free
 		return false
 	}
-	f.AnsweredAt, f.AnsweredBy = l.At, s.Postmaster
+	f.RespondedAt, f.RespondedBy = l.At, s.Postmaster
 	if l.Role != election.RolePrimary {
 		return false
 	}
-	open := f.gate.observe(s.Said, l, !free)
+	open := f.gate.observe(s.Response, l, !free)
 	return f.Managed() && (!open || s.Unsure || l.SyncSettling())
 }
 
@@ -68,15 +68,15 @@ func (f *Facts) noteResponse(s *Seen) (unsure bool) {
 // primary shows the rows of unconfirmed commits, and they must not be served as committed (section 5 of
 // docs/concepts/safety.md).
 type gate struct {
-	life   postgres.Life // the server run
-	end    election.LSN  // end of the WAL when the server was first observed as a primary
+	life   postgres.Incarnation // the server run
+	end    election.LSN         // end of the WAL when the server was first observed as a primary
 	passed bool
 }
 
 // observe processes an observation of the local primary and reports whether the gate is open.
 func (g *gate) observe(o *postgres.Observation, l *election.Local, managed bool) bool {
-	if g.life != o.Life() {
-		*g = gate{life: o.Life(), end: max(o.FlushLSN, o.WriteLSN)}
+	if g.life != o.Incarnation() {
+		*g = gate{life: o.Incarnation(), end: max(o.FlushLSN, o.WriteLSN)}
 	}
 	set := l.Sync.Setting
 	noWait := set.Wait == 0 && l.Sync.Known && !l.Sync.Foreign

@@ -67,7 +67,7 @@ func TestGate_WaitsForStandbys(t *testing.T) {
 // A new agent has not read the synchronous mode yet, so its first observation must not open the gate.
 func TestGate_WaitsForStore(t *testing.T) {
 	m, _, _ := lone(t)
-	seen := Seen{Postmaster: 7, Said: &postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
+	seen := Observation{Postmaster: 7, Response: &postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
 	seen.Server, seen.Role = election.ServerRunning, election.RolePrimary
 	if m.noteResponse(&seen); m.gate.passed {
 		t.Error("open before the store was read")

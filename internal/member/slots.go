@@ -31,22 +31,22 @@ type SlotMemory struct {
 }
 
 // ObserveSlots completes an observation with the facts derived from its slots.
-func (f *Facts) SeeSlots(l *Seen, now election.Instant) {
-	if l.Said == nil || l.Refused {
+func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
+	if l.Response == nil || l.Refused {
 		return
 	}
 	if missed := &f.SlotMemory.Missed; f.Own.Held() { // a slot that is dropped later was dropped on purpose
-		missed.Names = slices.DeleteFunc(missed.Names, func(name string) bool { return hasSlot(l.Said.Slots, name) })
+		missed.Names = slices.DeleteFunc(missed.Names, func(name string) bool { return hasSlot(l.Response.Slots, name) })
 	}
 	published := &f.Known.Cluster.Status
-	positions, _ := f.SlotPositions(l.Said.Slots, published.Optime)
+	positions, _ := f.SlotPositions(l.Response.Slots, published.Optime)
 	l.SlotsMoved = f.Own.Held() && !slices.Equal(positions, published.Slots)
 	before, _ := f.SlotPositions(f.Local.Slots, published.Optime)
 	if l.SlotsMoved && !slices.EqualFunc(positions, before, func(x, y election.SlotPosition) bool { return x.Name == y.Name }) {
 		f.Known.StatusAt = 0 // a slot was created or dropped; publish that immediately for a successor
 	}
-	if l.Said.Role == election.RoleStandby {
-		l.SlotsLackSince = f.lacksSlots(l.Said.Slots, now)
+	if l.Response.Role == election.RoleStandby {
+		l.SlotsMissingSince = f.lacksSlots(l.Response.Slots, now)
 	}
 }
 
@@ -63,7 +63,7 @@ func (f *Facts) Permanent(name string) bool {
 }
 
 // UnmanagedSlots returns the local slots that belong to no member, such as those of subscribers and backup tools.
-func (f *Facts) GuestSlots() (out []election.Slot) {
+func (f *Facts) UnmanagedSlots() (out []election.Slot) {
 	for _, s := range f.Local.Slots {
 		if m, _ := f.Known.SlotUser(s.Name); m == nil && !s.Temporary {
 			out = append(out, s)
@@ -76,13 +76,13 @@ func (f *Facts) GuestSlots() (out []election.Slot) {
 // or report as missing.
 func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 	status.Slots, status.RetainSlots = f.SlotPositions(f.Local.Slots, status.Optime)
-	status.GuestSlots = f.MissingSlots(now)
-	for _, s := range f.GuestSlots() {
+	status.UnmanagedSlots = f.MissingSlots(now)
+	for _, s := range f.UnmanagedSlots() {
 		if !slices.ContainsFunc(f.Policy.Slots.Ignore, func(p election.SlotPattern) bool { return p.Matches(&s) }) {
-			status.GuestSlots = append(status.GuestSlots, s.Name)
+			status.UnmanagedSlots = append(status.UnmanagedSlots, s.Name)
 		}
 	}
-	slices.Sort(status.GuestSlots)
+	slices.Sort(status.UnmanagedSlots)
 }
 
 // SlotPositions returns the positions of the leader itself and of its member slots, permanent slots and failover slots.
@@ -116,11 +116,11 @@ func (f *Facts) SlotPositions(slots []election.Slot, own election.LSN) (position
 // until it has published its own status, so that the list of missing slots survives an agent restart.
 func (f *Facts) noteMissedSlots(now election.Instant) {
 	st, missed := &f.Known.Cluster.Status, &f.SlotMemory.Missed
-	if back := &f.Known.Back; missed.At != 0 && (st.ModRevision == 0 || back.At != 0 && st.ModRevision <= back.Revision) {
+	if back := &f.Known.Rollback; missed.At != 0 && (st.ModRevision == 0 || back.At != 0 && st.ModRevision <= back.Revision) {
 		return // the store has lost the status that this member remembers
 	}
 	if !f.Own.Held() || missed.At == 0 || st.ModRevision < f.Own.Revision && st.ModRevision != f.SlotMemory.status {
-		names := slices.Clone(st.GuestSlots)
+		names := slices.Clone(st.UnmanagedSlots)
 		for _, w := range f.Policy.Slots.Permanent { // a Patroni leader publishes only permanent slots
 			if w.Logical() && st.HasSlot(w.Name) && !slices.Contains(names, w.Name) {
 				names = append(names, w.Name)
@@ -195,8 +195,8 @@ func (f *Facts) lacksSlots(slots []election.Slot, now election.Instant) election
 	switch {
 	case len(missing) == len(f.SlotMemory.tried):
 		return 0
-	case f.Local.SlotsLackSince != 0:
-		return f.Local.SlotsLackSince
+	case f.Local.SlotsMissingSince != 0:
+		return f.Local.SlotsMissingSince
 	default:
 		return now
 	}

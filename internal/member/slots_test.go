@@ -12,7 +12,7 @@ import (
 // The missing slot must be known before the first decision, which would otherwise recreate it (seed 72057594037928095).
 func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 	for name, status := range map[string]election.Status{
-		"from its own status before a restart": {ModRevision: 1, GuestSlots: []string{"cdc"}},
+		"from its own status before a restart": {ModRevision: 1, UnmanagedSlots: []string{"cdc"}},
 		"after a Patroni":                      {ModRevision: 1, Slots: []election.SlotPosition{{Name: "b", LSN: 5}, {Name: "cdc", LSN: 5}}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -31,7 +31,7 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 				t.Errorf("%s: without a status key: missed %q", name, got)
 			}
 			// An operator creates the slot and drops it later.
-			m.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.rt.Now())
+			m.ObserveSlots(&Observation{Response: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.rt.Now())
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
 			if got := m.now().Local.SlotsMissed; len(got) != 0 {
 				t.Errorf("%s: after it existed: missed %q", name, got)
@@ -58,7 +58,7 @@ func TestObserveSlots_CreatedOrDroppedSlotPublishedImmediately(t *testing.T) {
 		{"dropped", nil, false},
 	} {
 		f.Known.StatusAt = 1
-		f.SeeSlots(&Seen{Said: &postgres.Observation{Role: election.RolePrimary, Slots: step.slots}}, 2)
+		f.ObserveSlots(&Observation{Response: &postgres.Observation{Role: election.RolePrimary, Slots: step.slots}}, 2)
 		if waits := f.Known.StatusAt != 0; waits != step.waits {
 			t.Errorf("%s: waits: %t", step.what, waits)
 		}

@@ -29,7 +29,7 @@ func (m *Member) WriteFiles(v *election.View, standby bool, up Upstream) (Change
 		return Changed{}, err
 	}
 	if up.ConnURL != "" {
-		up.CallMe = m.server.CallMe(up.Name)
+		up.StreamName = m.server.StreamName(up.Name)
 	}
 	changed, err := m.server.Configure(v, standby, up)
 	if err == nil {
@@ -69,7 +69,7 @@ func (m *Member) outdated(v *election.View, standby bool, up Upstream) error {
 	case follows && m.Freeze.RestoreOff && m.Known.Cluster.Leader.ModRevision != v.Store.Cluster.Leader.ModRevision:
 		// v may name the leader that this member froze against.
 		return errors.New("the leader key has changed since the decision, and this member is or was frozen for a failover")
-	case follows && own.Held() && !v.Own.Held():
+	case follows && own.Held() && !v.LeaderLease.Held():
 		return errors.New("this member has acquired the leader key since the decision")
 	}
 	return nil
@@ -126,16 +126,16 @@ func (m *Member) applyConfig(ctx context.Context, v *election.View) error {
 	}
 	m.With(func() { m.AppliedConfig = v.Store.Cluster.ConfigRev })
 	m.server.Applied(changed)
-	m.LookSoon()
+	m.ObserveSoon()
 	return nil
 }
 
 // follow switches the running standby to another upstream. It compares their histories first, because equal timeline
 // numbers do not imply equal history (hazard 10 in docs/concepts/safety.md). The rules handle a divergence.
 func (m *Member) follow(ctx context.Context, v *election.View, act election.Follow) error {
-	ctx, done := m.WhileLed(ctx, v, followTimeout) // stop early if the leader changes
+	ctx, done := m.WhileSameLeader(ctx, v, followTimeout) // stop early if the leader changes
 	defer done()
-	if act.Upstream == "" || election.LetsGoFirst(*v, act.Upstream) {
+	if act.Upstream == "" || election.MustUnfollowFirst(*v, act.Upstream) {
 		if err := m.point(ctx, v, Upstream{}); err != nil {
 			return err
 		}
@@ -158,7 +158,7 @@ func (m *Member) follow(ctx context.Context, v *election.View, act election.Foll
 	if err := m.point(ctx, v, Upstream{Name: act.Upstream, ConnURL: act.ConnURL}); err != nil {
 		return err
 	}
-	m.LookSoon()
+	m.ObserveSoon()
 	return nil
 }
 
@@ -183,7 +183,7 @@ func (m *Member) startStandby(ctx context.Context, v *election.View, up Upstream
 		}
 	}
 	m.server.RenewFencer(ctx)
-	err := m.server.StartAnyhow(ctx, func() error { return m.launch(ctx, fencer.StartSpec{}) }, write)
+	err := m.server.StartWithFallback(ctx, func() error { return m.launch(ctx, fencer.StartSpec{}) }, write)
 	if errors.Is(err, fencer.ErrRunning) || errors.Is(err, fencer.ErrBusy) {
 		return errors.Join(err, m.forgetUpstream()) // a server was already running and has not read the files
 	}
@@ -204,7 +204,7 @@ func (m *Member) startPrimary(ctx context.Context, v *election.View) error {
 	if err != nil {
 		return fmt.Errorf("could not start PostgreSQL as the primary: %w", err)
 	}
-	return m.server.StartAnyhow(ctx, func() error { return m.launch(ctx, fencer.StartSpec{Primary: true, Arm: arm}) }, write)
+	return m.server.StartWithFallback(ctx, func() error { return m.launch(ctx, fencer.StartSpec{Primary: true, Arm: arm}) }, write)
 }
 
 // launch starts the postmaster and waits until it accepts connections or exits, for at most startTimeout.
@@ -236,7 +236,7 @@ func (m *Member) awaitAccepting(ctx context.Context, until election.Instant) (bo
 			return true, nil
 		case until != 0 && m.rt.Now() >= until:
 			return false, nil
-		case !m.rt.Sleep(ctx, PollEvery):
+		case !m.rt.Sleep(ctx, PollInterval):
 			return false, ctx.Err()
 		}
 	}
@@ -264,7 +264,7 @@ func (m *Member) noteLateStart(now election.ServerState) {
 		m.log.Warn("PostgreSQL exited during startup, before accepting connections", zap.Error(err))
 	}
 	m.With(func() { m.Results = m.Results.With(res) })
-	m.News()
+	m.Wake()
 }
 
 // promote arms the fencer, promotes the server, and returns when it is a primary.
@@ -288,7 +288,7 @@ func (m *Member) promote(ctx context.Context, v *election.View, act election.Pro
 		return fmt.Errorf("could not promote PostgreSQL: %w", err)
 	}
 	m.log.Info("promoted to primary", zap.Duration("prepared", ready-started), zap.Duration("recovery_ended", m.rt.Now()-ready))
-	m.LookAgain(ctx)
+	m.ObserveNow(ctx)
 	m.reporter.Publish()
 	// Clients do not wait for the primary's configuration to be written.
 	changed, err := m.WriteFiles(v, false, Upstream{})
@@ -319,7 +319,7 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 			return err
 		}
 		defer m.unhold(&m.steps.setSync)
-		var level election.Level
+		var level election.CaughtUp
 		m.With(func() { level = m.Sync.Level })
 		if err := m.loadSync(ctx, setting, level.MayBeAhead(*now, setting.Names)); err != nil {
 			return fmt.Errorf("could not set the synchronous standbys: %w", err)
@@ -347,13 +347,13 @@ func (m *Member) seenEpoch(ctx context.Context) (*election.View, error) {
 	for until := m.rt.Now() + watchLagTimeout; ; {
 		v := m.now()
 		// Do not use the cluster's revision: a read of only the leader key may have advanced it.
-		if v.Store.Revision >= v.Own.Revision {
+		if v.Store.Revision >= v.LeaderLease.Revision {
 			return v, nil
 		}
-		if m.rt.Now() < until && m.rt.Sleep(ctx, PollEvery) {
+		if m.rt.Now() < until && m.rt.Sleep(ctx, PollInterval) {
 			continue
 		}
-		ctx, cancel := m.rt.Within(ctx, StoreCall)
+		ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 		defer cancel()
 		c, err := m.store.Load(ctx)
 		if err != nil {
@@ -378,7 +378,7 @@ func (m *Member) restart(ctx context.Context, v *election.View, act election.Res
 	}
 	primary := v.Local.Role == election.RolePrimary
 	if primary && v.Local.Server == election.ServerRunning {
-		if running := m.checkpointFirst(ctx, FastPatience); running && act.Command != 0 {
+		if running := m.checkpointFirst(ctx, FastTimeout); running && act.Command != 0 {
 			return errors.New("could not restart PostgreSQL: the preceding checkpoint takes more than a minute, and " +
 				"writes would be blocked until it ends; retry in a few minutes")
 		}

@@ -22,8 +22,8 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 		if err := m.couldStepDown(ctx, v, act.To); err != nil {
 			return err
 		}
-		if running := m.checkpointFirst(ctx, FastPatience); running {
-			return fmt.Errorf("the checkpoint before the shutdown takes longer than %s; it continues, so retry in a few minutes", FastPatience)
+		if running := m.checkpointFirst(ctx, FastTimeout); running {
+			return fmt.Errorf("the checkpoint before the shutdown takes longer than %s; it continues, so retry in a few minutes", FastTimeout)
 		}
 		start := m.rt.Now()
 		if err := m.shutdown(ctx, true); err != nil {
@@ -37,7 +37,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 	if act.To.ConnURL == "" {
 		return m.leaveToArchive(ctx)
 	}
-	wctx, cancel := m.rt.Within(ctx, remoteTimeout)
+	wctx, cancel := m.rt.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
 	for {
 		found, err := m.compareRemote(wctx, v, act.To)
@@ -46,7 +46,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 			return fmt.Errorf("the remote cluster lacks the last %d bytes of WAL", found.Lacks)
 		case err == nil:
 			return nil
-		case found.Verdict != election.DivergenceUnknown || !m.rt.Sleep(wctx, PollEvery*20):
+		case found.Verdict != election.DivergenceUnknown || !m.rt.Sleep(wctx, PollInterval*20):
 			return err
 		}
 	}
@@ -55,7 +55,7 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 // couldStepDown runs the checks that are possible while the primary is running.
 func (m *Member) couldStepDown(ctx context.Context, v *election.View, to election.Source) error {
 	if to.ConnURL == "" {
-		ctx, cancel := m.rt.Within(ctx, compareTimeout)
+		ctx, cancel := m.rt.WithTimeout(ctx, compareTimeout)
 		defer cancel()
 		return m.server.CanArchive(ctx)
 	}
@@ -75,7 +75,7 @@ func (m *Member) couldStepDown(ctx context.Context, v *election.View, to electio
 // the server may still resume as the primary.
 func (m *Member) leaveToArchive(ctx context.Context) error {
 	archive := func(last bool) error {
-		ctx, cancel := m.rt.Within(ctx, FastPatience)
+		ctx, cancel := m.rt.WithTimeout(ctx, FastTimeout)
 		defer cancel()
 		return m.server.ArchiveAll(ctx, last)
 	}
@@ -89,7 +89,7 @@ func (m *Member) leaveToArchive(ctx context.Context) error {
 // be followed or did not respond. If it has diverged as a primary, this server follows it with pg_rewind after becoming
 // a standby (rule remote.diverged).
 func (m *Member) compareRemote(ctx context.Context, v *election.View, remote election.Source) (Comparison, error) {
-	ctx, cancel := m.rt.Within(ctx, compareTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, compareTimeout)
 	defer cancel()
 	found, err := m.server.Compare(ctx, v, election.Member{Name: remote.Name, ConnURL: remote.ConnURL})
 	switch {

@@ -21,14 +21,14 @@ const (
 	// pendingTimeout is how long a completed write may be missing from the watch before it is repeated.
 	pendingTimeout = 2 * time.Second
 	// PollInterval is the interval for polling conditions that have no event.
-	PollEvery = 5 * time.Millisecond
+	PollInterval = 5 * time.Millisecond
 )
 
 // Counters holds the counters that are exported as metrics.
 type Counters struct {
 	Writes, RenewalsOK, RenewalsFailed     atomic.Uint64
-	Votes, Freezes, FruitlessFreezes       atomic.Uint64
-	Takeovers, Promises                    atomic.Uint64
+	Votes, Freezes, AbandonedFreezes       atomic.Uint64
+	QuorumFailovers, Promises              atomic.Uint64
 	FailsafeRoundsOK, FailsafeRoundsFailed atomic.Uint64
 }
 
@@ -140,12 +140,12 @@ func (m *Member) run(s *Step, timeout time.Duration, do func(context.Context) er
 		if pause := m.ended(s, err); pause > 0 {
 			m.rt.Sleep(ctx, pause)
 		}
-		m.News()
+		m.Wake()
 	})
 }
 
 func (m *Member) bounded(ctx context.Context, timeout time.Duration, do func(context.Context) error) error {
-	ctx, cancel := m.rt.Within(ctx, timeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
 	defer cancel()
 	return do(ctx)
 }
@@ -194,7 +194,7 @@ func (m *Member) unhold(s *Step) { m.With(func() { s.busy = false }) }
 // await is like hold, but waits until the step is free or ctx ends.
 func (m *Member) await(ctx context.Context, s *Step) error {
 	for !m.hold(s) {
-		if !m.rt.Sleep(ctx, PollEvery) {
+		if !m.rt.Sleep(ctx, PollInterval) {
 			return errors.New(s.Name + ": still in progress")
 		}
 	}
@@ -202,7 +202,7 @@ func (m *Member) await(ctx context.Context, s *Step) error {
 }
 
 // Running reports whether a step is running.
-func (m *Member) UnderWay(s *Step) bool {
+func (m *Member) Running(s *Step) bool {
 	m.Lock()
 	defer m.Unlock()
 	return s.busy
@@ -271,4 +271,4 @@ func AlignWait(now election.Instant, d, heartbeat time.Duration) time.Duration {
 
 // TickSlack returns how much shorter than heartbeat the gap between two ticks may appear. Periodic work uses it so that
 // a slow previous run does not make it skip a tick.
-func StepSlack(heartbeat time.Duration) time.Duration { return heartbeat / 16 }
+func TickSlack(heartbeat time.Duration) time.Duration { return heartbeat / 16 }

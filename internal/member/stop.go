@@ -15,7 +15,7 @@ import (
 
 const (
 	// FastTimeout is the default limit for a clean shutdown and for the checkpoint before it.
-	FastPatience = election.Minute
+	FastTimeout = election.Minute
 	// hungTimeout is how long an unresponsive server gets to shut down cleanly.
 	hungTimeout = 3 * time.Second
 	// receiverTimeout is how long a shutdown waits for a WAL receiver that is not connected.
@@ -30,13 +30,13 @@ const (
 func (m *Member) demote(ctx context.Context, v *election.View) error {
 	m.doing(election.StateStopping)
 	// A demotion must not be cancelled halfway with the agent's context. It has its own timeout.
-	ctx, cancel := m.rt.Within(context.WithoutCancel(ctx), killTimeout)
+	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
 	if err := m.Fencer.Stop(ctx, fencer.Immediate); err != nil && !errors.Is(err, fencer.ErrNotRunning) {
 		m.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
 	}
 	wait := immediateWait
-	if v.Own.Held() {
+	if v.LeaderLease.Held() {
 		wait = max(0, min(wait, v.Policy.Margin/3))
 	}
 	if m.downWithin(ctx, wait) != nil {
@@ -49,14 +49,14 @@ func (m *Member) demote(ctx context.Context, v *election.View) error {
 }
 
 func (m *Member) downWithin(ctx context.Context, timeout time.Duration) error {
-	ctx, cancel := m.rt.Within(ctx, timeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
 	defer cancel()
 	return m.Fencer.WaitDown(ctx)
 }
 
 // Kill kills the server and returns when none of its processes is left.
 func (m *Member) Kill(ctx context.Context) error {
-	ctx, cancel := m.rt.Within(ctx, killTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	if err := m.Fencer.Kill(ctx); err != nil {
 		return err
@@ -93,7 +93,7 @@ func (m *Member) shutdown(ctx context.Context, fast bool) error {
 	timeout := time.Duration(0)
 	if fast {
 		m.server.BeforeStop(ctx)
-		timeout = m.server.StopPatience()
+		timeout = m.server.StopTimeout()
 	}
 	return m.bringDown(ctx, timeout)
 }
@@ -119,7 +119,7 @@ func (m *Member) bringDown(ctx context.Context, timeout time.Duration) error {
 // takeDown is like shutdown for a server that may be hung and would ignore an immediate shutdown too. When the agent
 // itself is stopping there is no urgency, so a slow server keeps its time to send the remaining WAL.
 func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) error {
-	if v.Stopping || v.Local.Server != election.ServerSilent || m.Fencer.IsDown() || m.server.Answers(ctx) {
+	if v.Stopping || v.Local.Server != election.ServerUnresponsive || m.Fencer.IsDown() || m.server.Responds(ctx) {
 		return m.shutdown(ctx, fast)
 	}
 	return m.stopOrKill(ctx)
@@ -129,7 +129,7 @@ func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) erro
 // prevent the shutdown. It reports whether the checkpoint is still running, in which case the shutdown would wait for
 // it.
 func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) (running bool) {
-	ctx, cancel := m.rt.Within(ctx, timeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
 	defer cancel()
 	err := m.server.Checkpoint(ctx)
 	if err != nil {
@@ -142,7 +142,7 @@ func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) (ru
 func (m *Member) stopServer(ctx context.Context, v *election.View, act election.StopServer) error {
 	inOrder := act.Fast && v.Local.Role == election.RolePrimary && v.Local.Server == election.ServerRunning
 	if inOrder {
-		m.checkpointFirst(ctx, FastPatience)
+		m.checkpointFirst(ctx, FastTimeout)
 	}
 	m.doing(election.StateStopping)
 	if inOrder && act.ReleaseAfter && act.Successor != "" {
@@ -152,16 +152,16 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 			return nil
 		}
 		m.log.Warn("could not release the leader key early; releasing it after PostgreSQL has stopped", zap.Error(err))
-		if err := m.bringDown(ctx, m.server.StopPatience()-(m.rt.Now()-started)); err != nil {
+		if err := m.bringDown(ctx, m.server.StopTimeout()-(m.rt.Now()-started)); err != nil {
 			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
 		}
 		if errors.Is(err, dcs.ErrUnavailable) || errors.Is(err, dcs.ErrUnknownOutcome) {
-			m.StoreTrouble(err)
+			m.StoreFailed(err)
 			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err) // rule stop.release decides whether to retry
 		}
 	}
 	down := m.stopOrKill
-	if !act.Hangs {
+	if !act.Stalled {
 		down = func(ctx context.Context) error { return m.takeDown(ctx, v, act.Fast) }
 	}
 	if err := down(ctx); err != nil {
@@ -170,7 +170,7 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 	if !act.ReleaseAfter {
 		return nil
 	}
-	ctx, cancel := m.rt.Within(ctx, StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	return m.release(ctx, "server stopped")
 }

@@ -30,7 +30,7 @@ func TestShutdown_Escalation(t *testing.T) {
 		"a demotion": {how: demote, did: "immediate"},
 		"a demotion of a server that ignores all signals": {how: demote, ignored: []string{"immediate"}, did: "immediate kill", took: s / 2},
 		"a server that hangs": {how: func(ctx context.Context, m *Member) error {
-			return m.stopServer(ctx, m.now(), election.StopServer{Hangs: true})
+			return m.stopServer(ctx, m.now(), election.StopServer{Stalled: true})
 		}, ignored: []string{"clean"}, did: "clean kill", took: 3 * s},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -51,7 +51,7 @@ func TestShutdown_Escalation(t *testing.T) {
 func TestDemote_FinishesBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
-		m.Own = election.Own{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
+		m.Own = election.LeaderLease{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
 		m.SafetyMargin = func(time.Duration) time.Duration { return time.Second / 2 }
 		p.ignored = []string{"immediate"}
 		started, v := m.rt.Now(), m.now()

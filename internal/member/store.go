@@ -16,7 +16,7 @@ func (m *Member) storeResponded() {
 }
 
 // StoreFailed records a failed request to the store, and logs it unless the error is unchanged.
-func (m *Member) StoreTrouble(err error) {
+func (m *Member) StoreFailed(err error) {
 	changed := false
 	m.With(func() {
 		changed = m.StoreErr != err.Error()
@@ -43,7 +43,7 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 	settings, another := false, false
 	m.With(func() {
 		before, leads := m.Known.Cluster, m.Leader().Held()
-		back := m.Known.Take(c, vanished, m.rt.Now())
+		back := m.Known.ApplySnapshot(c, vanished, m.rt.Now())
 		if m.StoreErr = ""; back {
 			m.KeyStale, m.AppliedConfig = true, 0 // the member key may be old too, and revision numbers will repeat
 		}
@@ -53,13 +53,13 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 		another = before.Leader != c.Leader || before.Failover != c.Failover
 	})
 	if another {
-		m.LookSoon()
+		m.ObserveSoon()
 	}
 	if another || settings {
 		m.ProveNow()
 	}
 	m.heartbeatSignal.Raise()
-	m.News()
+	m.Wake()
 }
 
 // takeConfig reports whether the dynamic configuration must be read. After a rollback of the store, revision numbers
@@ -74,7 +74,7 @@ func (m *Member) takeConfig(config []byte, before *election.Cluster, back, leads
 	}
 	m.config = config
 	old := k.OldConfig
-	k.OldConfig = old && c.ConfigRev <= k.Back.Revision && (c.Leader.Name == m.name || c.Leader.ModRevision <= k.Back.Revision)
+	k.OldConfig = old && c.ConfigRev <= k.Rollback.Revision && (c.Leader.Name == m.name || c.Leader.ModRevision <= k.Rollback.Revision)
 	if k.OldConfig || !old && !back && !another && c.ConfigRev == before.ConfigRev {
 		return false
 	}
@@ -87,7 +87,7 @@ func (m *Member) takeConfig(config []byte, before *election.Cluster, back, leads
 func (m *Member) contradicted(p dcs.Proof, revision int64) {
 	m.With(func() {
 		now := m.rt.Now()
-		if !m.Known.TakeProof(dcs.ProvenLeader(p), p.Revision, now) {
+		if !m.Known.ApplyLeaderRead(dcs.ProvenLeader(p), p.Revision, now) {
 			return
 		}
 		own := m.Leader()
@@ -95,7 +95,7 @@ func (m *Member) contradicted(p dcs.Proof, revision int64) {
 			m.Refuted = revision // a key that was only deleted is restored while failsafe promises hold
 		}
 	})
-	m.News()
+	m.Wake()
 }
 
 // checkLease queries whether the lease of the deleted leader key has ended.
@@ -104,7 +104,7 @@ func (m *Member) checkLease(ctx context.Context, id election.LeaseID) error {
 	if err != nil {
 		return err
 	}
-	m.With(func() { m.Known.TakeLease(id, gone) })
+	m.With(func() { m.Known.ApplyLeaseStatus(id, gone) })
 	if !gone {
 		m.rt.Sleep(ctx, retryPause)
 	}

@@ -15,7 +15,7 @@ import (
 // While a new setting is being written, nothing may be concluded from the current one.
 func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 	have := election.LocalSync{
-		Known: true, InForce: true, Barrier: 100, Setting: election.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
+		Known: true, Applied: true, Barrier: 100, Setting: election.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c"}},
 	}
 	other, same := election.SyncSetting{}, have.Setting
 	copies := []election.Voter{{Name: "b", Data: "db"}, {Name: "c", Data: "dc"}}
@@ -30,10 +30,10 @@ func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 	} {
 		s, l := SyncFacts{changing: r.changing, copies: copies}, have
 		s.overlay(&l)
-		if l.Known != r.known || l.InForce != r.applied {
-			t.Errorf("%s: known %t, applied %t, want %t and %t", r.name, l.Known, l.InForce, r.known, r.applied)
+		if l.Known != r.known || l.Applied != r.applied {
+			t.Errorf("%s: known %t, applied %t, want %t and %t", r.name, l.Known, l.Applied, r.known, r.applied)
 		}
-		if diff := cmp.Diff(copies, l.Copies); r.applied && diff != "" {
+		if diff := cmp.Diff(copies, l.DataIDs); r.applied && diff != "" {
 			t.Errorf("%s: %s", r.name, diff)
 		}
 	}
@@ -42,12 +42,12 @@ func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 // After a change, successful or not, the setting is unknown until the next observation. An earlier observation may show
 // the old setting, and the published state must cover the new one.
 func TestRecordObservation_DiscardsSettingSeenBeforeChange(t *testing.T) {
-	have := election.LocalSync{Known: true, InForce: true, Barrier: 100, Setting: election.SyncSetting{Any: true, Wait: 1, Names: []string{"b"}}}
+	have := election.LocalSync{Known: true, Applied: true, Barrier: 100, Setting: election.SyncSetting{Any: true, Wait: 1, Names: []string{"b"}}}
 	m, _, _ := lone(t)
 	m.Sync.endedAt = 2 * time.Second
 	for began, known := range map[election.Instant]bool{time.Second: false, 3 * time.Second: true} {
-		m.recordObservation(&Seen{Local: election.Local{Sync: have}}, began)
-		if l := m.Local; l.Sync.Known != known || l.Sync.InForce != known {
+		m.recordObservation(&Observation{Local: election.Local{Sync: have}}, began)
+		if l := m.Local; l.Sync.Known != known || l.Sync.Applied != known {
 			t.Errorf("an observation that began at %s: %+v", began, l.Sync)
 		}
 	}
@@ -69,15 +69,15 @@ func TestChangeSync_RequiresCurrentSyncKey(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			m.Own.Revision = 5
-			m.Local.Sync = election.LocalSync{Known: true, InForce: true, Setting: setting}
+			m.Local.Sync = election.LocalSync{Known: true, Applied: true, Setting: setting}
 			v := m.now()
 			c.change(m)
 			m.changeSync(v, setting)
-			if m.now().Local.Sync.InForce {
+			if m.now().Local.Sync.Applied {
 				t.Errorf("%s: in effect while it is being changed", name)
 			}
 			time.Sleep(2 * time.Second)
-			if p.calls() != c.did || m.now().Local.Sync.InForce == (c.did != "") {
+			if p.calls() != c.did || m.now().Local.Sync.Applied == (c.did != "") {
 				t.Errorf("%s: did %q, then %+v", name, p.calls(), m.now().Local.Sync)
 			}
 		})
@@ -126,15 +126,15 @@ func TestSyncTask_OneChangeAtATime(t *testing.T) {
 			return s
 		}
 		one, two := change("one"), change("two")
-		if m.changeSync(m.now(), election.SyncSetting{}); m.Sync.changing != nil || !m.UnderWay(one) || m.UnderWay(two) {
-			t.Errorf("first running: %t, second running: %t, planned change: %+v", m.UnderWay(one), m.UnderWay(two), m.Sync.changing)
+		if m.changeSync(m.now(), election.SyncSetting{}); m.Sync.changing != nil || !m.Running(one) || m.Running(two) {
+			t.Errorf("first running: %t, second running: %t, planned change: %+v", m.Running(one), m.Running(two), m.Sync.changing)
 		}
 		time.Sleep(2 * time.Second)
-		if change("two"); !m.UnderWay(&m.steps.setSync) {
+		if change("two"); !m.Running(&m.steps.setSync) {
 			t.Error("one failure blocks the other steps")
 		}
 		time.Sleep(2 * time.Second)
-		if changing := m.UnderWay(&m.steps.setSync); len(did) != 2 || changing {
+		if changing := m.Running(&m.steps.setSync); len(did) != 2 || changing {
 			t.Errorf("did %q, still running: %t", did, changing)
 		}
 	})

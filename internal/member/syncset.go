@@ -28,7 +28,7 @@ type SyncFacts struct {
 	// replaced leader has stopped passing it by then (hazard 12 in docs/concepts/safety.md).
 	ServeFrom election.Instant
 	// Level belongs to the leader epoch that this member last tried to begin.
-	Level election.Level
+	Level election.CaughtUp
 	// changing is the setting being applied, or nil.
 	changing *election.SyncSetting
 	// endedAt is when the last change ended, successfully or not. An observation that began earlier may show the old
@@ -49,14 +49,14 @@ func (s *SyncFacts) Outdated(began election.Instant) bool { return began < s.end
 // overlay marks as unknown whatever a change in progress makes uncertain. A setting that is being written may take
 // effect at any moment.
 func (s *SyncFacts) overlay(l *election.LocalSync) {
-	if l.InForce {
-		l.Copies = s.copies
+	if l.Applied {
+		l.DataIDs = s.copies
 	}
 	if s.changing == nil {
 		return
 	}
 	l.Known = l.Known && s.changing.Equal(l.Setting)
-	l.InForce = false
+	l.Applied = false
 }
 
 // Managed reports whether pgha controls synchronous_standby_names: a synchronous mode is configured, or the sync key of
@@ -75,26 +75,26 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 		return
 	}
 	m.With(func() { m.Sync.changing = &setting })
-	key, sent, own := v.Store.Cluster.Sync.ModRevision, v.Store.SyncWrite, v.Own.Revision
+	key, sent, own := v.Store.Cluster.Sync.ModRevision, v.Store.SyncWrite, v.LeaderLease.Revision
 	m.run(&m.steps.setSync, setSyncTimeout, func(ctx context.Context) error {
 		old := false
 		var copies []election.Voter
 		m.With(func() {
-			copies = election.CopiesNamed(setting, m.Known.Cluster)
+			copies = election.VotersOfSetting(setting, m.Known.Cluster)
 			// Skip a setting that was derived from another sync key, or while a previous agent process's change of the
 			// key may still be in flight.
-			old = m.Known.Cluster.Sync.ModRevision != key || m.Known.SyncWrite != sent || m.MayGo(own)
+			old = m.Known.Cluster.Sync.ModRevision != key || m.Known.SyncWrite != sent || m.ReleasePending(own)
 		})
 		defer m.With(func() { m.Sync.changing = nil })
 		if old {
-			m.rt.Sleep(ctx, PollEvery) // wait for the watch
+			m.rt.Sleep(ctx, PollInterval) // wait for the watch
 			return nil
 		}
 		proof, err := m.server.SetSync(ctx, setting)
 		m.With(func() {
 			m.Sync.endedAt = m.rt.Now()
-			m.Local.Sync.Known, m.Local.Sync.InForce = false, false // earlier observations of the setting are obsolete
-			if err == nil && proof.InForce {
+			m.Local.Sync.Known, m.Local.Sync.Applied = false, false // earlier observations of the setting are obsolete
+			if err == nil && proof.Applied {
 				m.Sync.copies = copies
 			}
 			if err == nil && setting.Wait == 0 && !m.Managed() {
@@ -104,10 +104,10 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 		if err != nil {
 			return fmt.Errorf("could not set the synchronous standbys: %w", err) // the next observation reads the setting from the files
 		}
-		if !proof.InForce && proof.Why != "" {
+		if !proof.Applied && proof.Why != "" {
 			m.reporter.Result("synchronous standbys are set but not confirmed to be in effect yet: " + proof.Why)
 		}
-		m.LookAgain(ctx)
+		m.ObserveNow(ctx)
 		return nil
 	})
 }
@@ -115,13 +115,13 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 // loadSync makes a standby load the setting before its promotion. Until the checkpointer has loaded it, the server
 // would acknowledge commits that no standby has.
 func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahead []string) error {
-	ctx, cancel := m.rt.Within(ctx, syncLoadTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, syncLoadTimeout)
 	defer cancel()
 	done, err := m.server.LoadSync(ctx, setting, ahead)
 	for err == nil && !done {
 		var proof SyncProof
 		proof, err = m.server.SetSync(ctx, setting)
-		if done = proof.Loaded || proof.InForce || setting.Wait == 0; err == nil && !done && !m.rt.Sleep(ctx, PollEvery) {
+		if done = proof.Loaded || proof.Applied || setting.Wait == 0; err == nil && !done && !m.rt.Sleep(ctx, PollInterval) {
 			return errors.New("PostgreSQL has not loaded the setting: " + proof.Why)
 		}
 	}
@@ -132,7 +132,7 @@ func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahe
 // any moment, so no setting is derived from the current value until the snapshot shows a new one. The record is cleared
 // if the write certainly failed and no earlier attempt may still succeed.
 func (m *Member) writeSync(v *election.View, state *election.SyncState) {
-	own, over := v.Own.Revision, v.Store.Cluster.Sync.ModRevision
+	own, over := v.LeaderLease.Revision, v.Store.Cluster.Sync.ModRevision
 	if m.written(&m.steps.writeSync, "", v.Store.Cluster.Revision) || !m.begin(&m.steps.writeSync) {
 		return
 	}
@@ -145,7 +145,7 @@ func (m *Member) writeSync(v *election.View, state *election.SyncState) {
 			m.Sync.sent = nil
 		}
 	})
-	m.run(&m.steps.writeSync, StoreCall, func(ctx context.Context) error {
+	m.run(&m.steps.writeSync, StoreTimeout, func(ctx context.Context) error {
 		txn := dcs.DeleteSync(own, over)
 		if state != nil {
 			txn = dcs.WriteSync(own, over, *state)
@@ -170,10 +170,10 @@ func (m *Member) boundBy(ctx context.Context, sent *election.SyncState) {
 	started, voters := m.rt.Now(), false
 	if m.With(func() { _, voters = m.lastQuorumHeartbeat() }); !voters {
 		m.ProveNow()
-		pctx, cancel := m.rt.Within(ctx, proofTimeout)
+		pctx, cancel := m.rt.WithTimeout(ctx, proofTimeout)
 		defer cancel()
 		for {
-			if own, _ := m.LeaderLease(); own.Sent >= started || !m.rt.Sleep(pctx, PollEvery) {
+			if own, _ := m.LeaderLease(); own.Sent >= started || !m.rt.Sleep(pctx, PollInterval) {
 				break
 			}
 		}

@@ -29,9 +29,9 @@ type ServerSync interface {
 	// Preload writes setting on a standby and waits for its checkpointer to load it.
 	Preload(ctx context.Context, setting election.SyncSetting) (SyncProof, error)
 	// SetPreloaded records that this run of the server has loaded a non-empty setting.
-	SetPreloaded(run postgres.Life)
+	SetPreloaded(run postgres.Incarnation)
 	// Preloaded reports whether SetPreloaded was called for run and the setting has been kept since.
-	Preloaded(run postgres.Life) bool
+	Preloaded(run postgres.Incarnation) bool
 }
 
 // syncTask is a step that is canceled when the server leaves the role that it needs. Only the decision loop uses it.
@@ -58,7 +58,7 @@ func (m *Member) syncTaskReady(t *syncTask, v *election.View, applies bool) bool
 // startSyncTask runs change, unless another change of synchronous_standby_names is in progress.
 func (m *Member) startSyncTask(t *syncTask, change func(context.Context) error) {
 	t.stop() // releases the context of the previous run, which has ended
-	ctx, cancel := m.rt.Within(m.rt.Life(), syncTaskTimeout)
+	ctx, cancel := m.rt.WithTimeout(m.rt.Context(), syncTaskTimeout)
 	t.cancel = cancel
 	m.onceHolding(&m.steps.setSync, &t.Step, syncTaskTimeout, func(context.Context) error { return change(ctx) })
 }
@@ -79,7 +79,7 @@ func (m *Member) admitStandbys(v *election.View) {
 		if len(names) > 0 {
 			m.log.Info("standbys follow the current timeline and may now confirm commits", zap.Strings("names", names))
 		}
-		m.LookAgain(ctx) // the old observation would trigger the same change again
+		m.ObserveNow(ctx) // the old observation would trigger the same change again
 		return err
 	})
 }
@@ -93,7 +93,7 @@ func (m *Member) preloadSync(v *election.View) {
 	if !m.syncTaskReady(&m.steps.preload, v, idleStandby) {
 		return
 	}
-	run := m.server.LastObservation().Life()
+	run := m.server.LastObservation().Incarnation()
 	if run.Checkpointer == 0 || m.server.Preloaded(run) {
 		return
 	}
@@ -109,7 +109,7 @@ func (m *Member) preloadSync(v *election.View) {
 		if err != nil {
 			return err
 		}
-		if !proof.Loaded && !proof.InForce {
+		if !proof.Loaded && !proof.Applied {
 			return errors.New(proof.Why)
 		}
 		m.server.SetPreloaded(run)

@@ -15,7 +15,7 @@ import (
 type syncServer struct {
 	*machine
 	observed  postgres.Observation
-	preloaded postgres.Life
+	preloaded postgres.Incarnation
 	canAdmit  bool
 	proof     SyncProof
 	err       error
@@ -30,14 +30,14 @@ func newSyncServer(t *testing.T, role election.Role) (*Member, *syncServer) {
 	return m, s
 }
 
-func (s *syncServer) LastObservation() *postgres.Observation { return &s.observed }
-func (s *syncServer) CanAdmit(postgres.Observation) bool     { return s.canAdmit }
-func (s *syncServer) SetPreloaded(run postgres.Life)         { s.preloaded = run }
-func (s *syncServer) Preloaded(run postgres.Life) bool       { return s.preloaded == run }
+func (s *syncServer) LastObservation() *postgres.Observation  { return &s.observed }
+func (s *syncServer) CanAdmit(postgres.Observation) bool      { return s.canAdmit }
+func (s *syncServer) SetPreloaded(run postgres.Incarnation)   { s.preloaded = run }
+func (s *syncServer) Preloaded(run postgres.Incarnation) bool { return s.preloaded == run }
 
-func (s *syncServer) See(ctx context.Context, seen *Seen) func() {
+func (s *syncServer) Observe(ctx context.Context, seen *Observation) func() {
 	_ = s.do("observe")
-	return s.machine.See(ctx, seen)
+	return s.machine.Observe(ctx, seen)
 }
 
 func (s *syncServer) change(ctx context.Context, name string) error {
@@ -68,15 +68,15 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 		"existing setting is kept": {calls: "set 2 of [b c]", preloaded: true, before: func(m *Member, _ *syncServer) {
 			m.Local.Sync.Setting = election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
 		}},
-		"already preloaded":    {before: func(_ *Member, s *syncServer) { s.preloaded = s.observed.Life() }, preloaded: true},
+		"already preloaded":    {before: func(_ *Member, s *syncServer) { s.preloaded = s.observed.Incarnation() }, preloaded: true},
 		"asynchronous cluster": {before: func(m *Member, _ *syncServer) { m.Policy.Sync.Mode = election.SyncOff }},
 		"primary":              {before: func(m *Member, _ *syncServer) { m.Local.Role = election.RolePrimary }},
 		"other change running": {before: func(m *Member, _ *syncServer) { m.hold(&m.steps.setSync) }},
 		"no checkpointer": {before: func(_ *Member, s *syncServer) {
-			s.preloaded, s.observed.CheckpointerPID = s.observed.Life(), 0
+			s.preloaded, s.observed.CheckpointerPID = s.observed.Incarnation(), 0
 		}},
 		"restarted since": {calls: placeholder, preloaded: true, before: func(_ *Member, s *syncServer) {
-			s.preloaded, s.observed.CheckpointerPID = s.observed.Life(), 8
+			s.preloaded, s.observed.CheckpointerPID = s.observed.Incarnation(), 8
 		}},
 		"checkpointer busy":   {before: func(_ *Member, s *syncServer) { s.proof = SyncProof{Why: "busy"} }, calls: placeholder, fails: true},
 		"change fails":        {before: func(_ *Member, s *syncServer) { s.err = errBroken }, calls: placeholder, fails: true},
@@ -97,7 +97,7 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 			}
 			pass(2 * time.Second)
 			_, failure := m.Last(&m.steps.preload.Step)
-			if preloaded := s.Preloaded(s.observed.Life()); s.calls() != c.calls || preloaded != c.preloaded || (failure != "") != c.fails {
+			if preloaded := s.Preloaded(s.observed.Incarnation()); s.calls() != c.calls || preloaded != c.preloaded || (failure != "") != c.fails {
 				t.Errorf("%s: got calls %q, preloaded %t, failure %q", name, s.calls(), preloaded, failure)
 			}
 		})
@@ -110,7 +110,7 @@ func TestPreloadSync_SkippedIfPromotionStartedAfterDecision(t *testing.T) {
 		v := m.now()
 		m.Job.Kind = election.JobPromote
 		m.preloadSync(v)
-		if pass(2 * time.Second); s.calls() != "" || s.Preloaded(s.observed.Life()) {
+		if pass(2 * time.Second); s.calls() != "" || s.Preloaded(s.observed.Incarnation()) {
 			t.Errorf("got calls %q", s.calls())
 		}
 	})

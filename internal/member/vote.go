@@ -29,7 +29,7 @@ type Freezing struct {
 	LeaderRevision int64
 	Leader         string
 	Since          election.Instant
-	Fruitless      int
+	Abandoned      int
 }
 
 // freeze persists that this member no longer follows the holder of a leader key, stops the WAL receiver and
@@ -43,7 +43,7 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 		again = m.Freeze.Recorded && m.Freeze.LeaderRevision == act.LeaderRevision
 		next := m.Freeze
 		next.Record(act.Epoch, act.LeaderRevision, m.rt.Now())
-		rec.Since, rec.Fruitless = next.Since, next.Fruitless
+		rec.Since, rec.Abandoned = next.Since, next.Abandoned
 		m.Upstream = Upstream{} // the files name no upstream from here on
 	})
 	frozen, recorded, err := m.server.Freeze(ctx, rec)
@@ -64,7 +64,7 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 	}
 	m.log.Warn("leader is unreachable: stopped receiving WAL (frozen) in order to vote for a failover", zap.String("leader", act.Leader), zap.Int64("leader_revision", act.LeaderRevision),
 		zap.Uint32("timeline", uint32(frozen.Timeline)), zap.Stringer("lsn", frozen.LSN))
-	m.LookAgain(ctx)
+	m.ObserveNow(ctx)
 	return nil
 }
 
@@ -76,7 +76,7 @@ func (m *Member) castVote(v *election.View, vote election.Vote) {
 		return
 	}
 	c := v.Store.Cluster
-	m.Once(&m.steps.vote, StoreCall, func(ctx context.Context) error {
+	m.Once(&m.steps.vote, StoreTimeout, func(ctx context.Context) error {
 		frozen, before, count := false, false, uint64(0)
 		m.With(func() {
 			before = m.Freeze.VoteSent
@@ -107,7 +107,7 @@ func (m *Member) withdrawVote(v *election.View, act election.WithdrawVote) {
 	if m.written(&m.steps.vote, what, v.Store.Cluster.Revision) {
 		return
 	}
-	m.Once(&m.steps.vote, StoreCall, func(ctx context.Context) error {
+	m.Once(&m.steps.vote, StoreTimeout, func(ctx context.Context) error {
 		count := uint64(0)
 		m.With(func() { count = m.Freeze.Votes })
 		if err := m.write(ctx, &m.steps.vote, what, dcs.WithdrawVote(m.name, act.Revision, act.LeaderRevision)); err != nil {
@@ -129,7 +129,7 @@ func (m *Member) voidVote(ctx context.Context, replaced bool) error {
 	if !needed {
 		return nil
 	}
-	ctx, cancel := m.rt.Within(ctx, 2*StoreCall)
+	ctx, cancel := m.rt.WithTimeout(ctx, 2*StoreTimeout)
 	defer cancel()
 	seen, err := m.store.Load(ctx)
 	if err != nil {
@@ -171,10 +171,10 @@ func (m *Member) thaw(ctx context.Context, why string) error {
 		m.With(func() { m.Freeze = before })
 		return fmt.Errorf("could not resume replication after the freeze: %w", err)
 	}
-	m.Count.FruitlessFreezes.Add(1)
+	m.Count.AbandonedFreezes.Add(1)
 	m.log.Warn("failover did not take place; resuming replication", zap.String("why", why), zap.Duration("frozen_for", m.rt.Now()-before.Since),
-		zap.Int("fruitless", before.Fruitless+1))
-	m.LookAgain(ctx)
+		zap.Int("fruitless", before.Abandoned+1))
+	m.ObserveNow(ctx)
 	return nil
 }
 
@@ -183,7 +183,7 @@ func (m *Member) thaw(ctx context.Context, why string) error {
 func (m *Member) endFreeze(v *election.View) {
 	if v.Local.Freeze.Recorded && election.LeadsRunning(v) {
 		// The record comes from a freeze that completed after this member became the leader.
-		m.With(func() { m.Freeze.Release(v.Own.Revision) })
+		m.With(func() { m.Freeze.Release(v.LeaderLease.Revision) })
 	}
 	if z := v.Local.Freeze; !z.RestoreOff || z.Recorded || !election.MayRestore(v) {
 		return

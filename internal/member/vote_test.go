@@ -47,7 +47,7 @@ func TestThaw_RefusedWhileVoteInFlight(t *testing.T) {
 			if err := m.thaw(t.Context(), "a test"); err != nil || m.Freeze.Recorded {
 				t.Errorf("%s: still frozen after the vote was withdrawn: %v", name, err)
 			}
-			if left, _ := m.see(t).Vote("a"); left.Standing() {
+			if left, _ := m.see(t).Vote("a"); left.Active() {
 				t.Errorf("%s: the vote is still present: %+v", name, left)
 			}
 		})
@@ -75,7 +75,7 @@ func TestCastVote_OnlyFrozenPosition(t *testing.T) {
 		vote.LSN = 101
 		m.castVote(m.now(), vote)
 		synctest.Wait()
-		if cast, _ := m.see(t).Vote("a"); cast.Standing() || m.Freeze.VoteSent {
+		if cast, _ := m.see(t).Vote("a"); cast.Active() || m.Freeze.VoteSent {
 			t.Errorf("voted: %+v", cast)
 		}
 	})

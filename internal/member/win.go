@@ -24,29 +24,31 @@ func (m *Member) acquire(ctx context.Context, v *election.View, act election.Acq
 	}
 	// The key may be missing because this member has just given it up. Return an error, so that the step backs off.
 	goes, over := false, false
-	m.With(func() { goes, over = m.MayGo(v.Own.Revision), v.Own.Held() && m.Leader().Revision != v.Own.Revision })
+	m.With(func() {
+		goes, over = m.ReleasePending(v.LeaderLease.Revision), v.LeaderLease.Held() && m.Leader().Revision != v.LeaderLease.Revision
+	})
 	if goes || over {
 		return errors.New("did not acquire the leader key: this member has released it, or may have")
 	}
 	epoch := act.LeaderEpoch
 	epoch.Lease, epoch.TTL = l.ID, l.TTL
-	if v.Own.Held() && v.Store.Cluster.LeaderEpoch.ModRevision > v.Own.Revision {
+	if v.LeaderLease.Held() && v.Store.Cluster.LeaderEpoch.ModRevision > v.LeaderLease.Revision {
 		return errors.New("did not acquire the leader key: a newer leader epoch has begun, so the deleted key was " +
 			"not this member's")
 	}
 	// Restoring one's own key is not a race, because the promises were given to this leader. A later promise belongs to
 	// a newer leader epoch, which this transaction cannot replace.
-	if why := m.beginRace(v.Store.Cluster.LeaderEpoch.ModRevision, v.Own.Held() || election.EndedWhole(v)); why != "" {
+	if why := m.beginRace(v.Store.Cluster.LeaderEpoch.ModRevision, v.LeaderLease.Held() || election.LeaderEndedCleanly(v)); why != "" {
 		return errors.New("did not acquire the leader key: " + why)
 	}
-	m.With(func() { m.Sync.Level = election.LevelOfAcquisition(*v, epoch.Epoch) })
+	m.With(func() { m.Sync.Level = election.CaughtUpAtAcquisition(*v, epoch.Epoch) })
 	res, err := m.store.Apply(ctx, dcs.AcquireLeader(m.name, l.ID, v.Store.Cluster, epoch, act.Sync))
 	m.With(func() { m.Race.End(res.MayBeDone(err)) })
 	if err != nil {
 		return fmt.Errorf("could not acquire the leader key: %w", err)
 	}
 	if !res.Done {
-		m.readKey(ctx, v.Own.Revision)
+		m.readKey(ctx, v.LeaderLease.Revision)
 		return fmt.Errorf("could not acquire the leader key: %w", errChanged)
 	}
 	m.log.Info("leader key acquired", zap.Int64("revision", res.Revision), zap.Uint64("epoch", epoch.Epoch))
@@ -54,7 +56,7 @@ func (m *Member) acquire(ctx context.Context, v *election.View, act election.Acq
 }
 
 // takeOver performs a quorum failover: it replaces the leader key, conditional on the votes that the plan counted.
-func (m *Member) takeOver(ctx context.Context, v *election.View, act election.TakeOver) error {
+func (m *Member) takeOver(ctx context.Context, v *election.View, act election.QuorumFailover) error {
 	l, err := m.fresh(ctx)
 	if err != nil {
 		return err
@@ -63,9 +65,9 @@ func (m *Member) takeOver(ctx context.Context, v *election.View, act election.Ta
 	if why := m.beginRace(v.Store.Cluster.LeaderEpoch.ModRevision, true); why != "" {
 		return errors.New("did not attempt the quorum failover: " + why)
 	}
-	m.With(func() { m.Sync.Level = election.LevelOfTakeover(act) })
+	m.With(func() { m.Sync.Level = election.CaughtUpAtQuorumFailover(act) })
 	c := &v.Store.Cluster
-	res, err := m.store.Apply(ctx, dcs.TakeOver(m.name, l.ID, *c, act))
+	res, err := m.store.Apply(ctx, dcs.QuorumFailover(m.name, l.ID, *c, act))
 	m.With(func() {
 		m.Race.End(res.MayBeDone(err))
 		if res.MayBeDone(err) && (act.Over != 0 || c.Release.LeaderRevision != c.LeaderEpoch.ModRevision) {
@@ -76,11 +78,11 @@ func (m *Member) takeOver(ctx context.Context, v *election.View, act election.Ta
 		return fmt.Errorf("could not complete the quorum failover: %w", err)
 	}
 	if !res.Done {
-		m.readKey(ctx, v.Own.Revision)
+		m.readKey(ctx, v.LeaderLease.Revision)
 		return fmt.Errorf("could not complete the quorum failover, because the leader key, the sync key or a vote "+
 			"has changed: %w", errChanged)
 	}
-	m.Count.Takeovers.Add(1)
+	m.Count.QuorumFailovers.Add(1)
 	m.log.Warn("quorum failover: this member is the new leader", zap.Int64("revision", res.Revision), zap.Uint64("epoch", act.LeaderEpoch.Epoch),
 		zap.Int64("over", act.Over), zap.Int("votes", len(act.Votes)))
 	return m.won(ctx, l, res)
@@ -106,7 +108,7 @@ func (m *Member) won(ctx context.Context, l lease.Lease, res dcs.TxnResult) erro
 }
 
 // take records a new leader lease or bootstrap claim, and arms the fencer with it.
-func (m *Member) take(ctx context.Context, own election.Own, claim bool) error {
+func (m *Member) take(ctx context.Context, own election.LeaderLease, claim bool) error {
 	voters := false
 	m.With(func() {
 		m.Won(own, claim)
@@ -118,12 +120,12 @@ func (m *Member) take(ctx context.Context, own election.Own, claim bool) error {
 	if voters {
 		m.ProveNow() // the health check needs a recent proof
 	}
-	m.News()
+	m.Wake()
 	return nil
 }
 
 // armWon arms the fencer with a new leader lease, unless a concurrent step already has.
-func (m *Member) armWon(ctx context.Context, own election.Own) error {
+func (m *Member) armWon(ctx context.Context, own election.LeaderLease) error {
 	m.arming.Lock()
 	defer m.arming.Unlock()
 	done := false
@@ -147,7 +149,7 @@ func (m *Member) armWon(ctx context.Context, own election.Own) error {
 func (m *Member) ensureArmed(ctx context.Context) (armed uint64, err error) {
 	m.arming.Lock()
 	defer m.arming.Unlock()
-	var own election.Own
+	var own election.LeaderLease
 	ready := false
 	m.With(func() {
 		ready, err = m.Ready(m.Fencer.View())
@@ -165,7 +167,7 @@ func (m *Member) ensureArmed(ctx context.Context) (armed uint64, err error) {
 	goes := false
 	m.With(func() {
 		m.Armed = armed
-		goes = m.MayGo(own.Revision)
+		goes = m.ReleasePending(own.Revision)
 	})
 	if goes { // a concurrent release may not have seen this arm
 		return 0, errors.Join(errors.New("the leader key is being released"), m.Fencer.disarm(ctx, armed))
@@ -187,7 +189,7 @@ func (m *Member) adopt(ctx context.Context, revision int64) error {
 	if !resp.Holds {
 		return errors.New("the leader key is no longer attached to this agent's lease")
 	}
-	own := election.Own{Revision: revision, Lease: l.ID, Sent: resp.Sent, TTL: resp.TTL}
+	own := election.LeaderLease{Revision: revision, Lease: l.ID, Sent: resp.Sent, TTL: resp.TTL}
 	given := false
 	m.With(func() { given = m.Released == revision })
 	if given {
@@ -208,14 +210,14 @@ func (m *Member) adopt(ctx context.Context, revision int64) error {
 
 // restoreLeaderKey overwrites the old leader key in a store that was rolled back. It then adopts the key with a proof
 // of ownership, as after a handover.
-func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act election.PutBack) error {
+func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act election.RestoreLeaderKey) error {
 	l, err := m.fresh(ctx)
 	if err != nil {
 		m.ProveNow() // the restored store may not have this lease
 		return fmt.Errorf("could not restore the leader key: %w", err)
 	}
 	act.LeaderEpoch.Lease, act.LeaderEpoch.TTL = l.ID, l.TTL
-	res, err := m.store.Apply(ctx, dcs.PutBack(m.name, l.ID, v.Store.Cluster, act))
+	res, err := m.store.Apply(ctx, dcs.RestoreLeader(m.name, l.ID, v.Store.Cluster, act))
 	if err == nil && !res.Done {
 		err = errors.New("the keys in etcd were changed concurrently")
 	}
@@ -233,7 +235,7 @@ func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act ele
 func (m *Member) takenFromLive(known, vacant bool) {
 	m.Sync.unsure = !known
 	if known {
-		m.Sync.ServeFrom = election.ServeFrom(m.rt.Now(), m.Policy.Sync.Silence, vacant)
+		m.Sync.ServeFrom = election.ServeFrom(m.rt.Now(), m.Policy.Sync.FailoverTimeout, vacant)
 	}
 }
 

@@ -19,7 +19,7 @@ func TestAcquire_Outcomes(t *testing.T) {
 		return m.acquire(ctx, m.now(), election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
 	}
 	takeOver := func(ctx context.Context, m *Member) error {
-		return m.takeOver(ctx, m.now(), election.TakeOver{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}, Over: m.Known.Cluster.Leader.ModRevision})
+		return m.takeOver(ctx, m.now(), election.QuorumFailover{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}, Over: m.Known.Cluster.Leader.ModRevision})
 	}
 	for name, c := range map[string]struct {
 		win         func(context.Context, *Member) error
@@ -36,7 +36,7 @@ func TestAcquire_Outcomes(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Policy.Sync.Silence = failoverTimeout
+			m.Policy.Sync.FailoverTimeout = failoverTimeout
 			if c.hidden != 0 {
 				write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))
 			}

@@ -17,25 +17,25 @@ import (
 )
 
 // Runtime provides the clock, goroutines and locks that a member runs on.
-type World interface {
+type Runtime interface {
 	// Now is the monotonic clock used for all lease arithmetic. Wall is the wall clock.
 	Now() election.Instant
 	Wall() time.Time
 	// Sleep waits for d. It returns false if ctx ends first.
 	Sleep(ctx context.Context, d time.Duration) bool
 	// WithTimeout is like context.WithTimeout on the runtime's clock.
-	Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
+	WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
 	// Uninterruptible is like WithTimeout, but inherits only the deadline of ctx and not its cancellation.
-	Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
+	Uninterruptible(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc)
 	// Context returns a context that ends when the member stops.
-	Life() context.Context
+	Context() context.Context
 	// Go runs work concurrently. Its context ends when the member stops or cancel is called.
 	Go(work func(context.Context)) (cancel context.CancelFunc)
 	NewSignal() Signal
 	NewLock() Lock
 
 	// KillFencer kills an unresponsive fencer, if this process has permission to.
-	EndFencer(pid int) error
+	KillFencer(pid int) error
 }
 
 // Signal wakes one waiter.
@@ -82,4 +82,4 @@ type FencerClient interface {
 }
 
 // StoreTimeout bounds one short request to the store. It does not affect any lease deadline.
-const StoreCall = 2 * time.Second
+const StoreTimeout = 2 * time.Second

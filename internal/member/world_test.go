@@ -22,12 +22,12 @@ type bubble struct {
 	wg      *sync.WaitGroup
 }
 
-func (b bubble) Now() election.Instant { return time.Hour + time.Since(b.started) }
-func (b bubble) Wall() time.Time       { return time.Now() }
-func (b bubble) Life() context.Context { return b.life }
-func (b bubble) EndFencer(int) error   { return errors.New("not mine") }
-func (b bubble) NewLock() Lock         { return new(sync.Mutex) }
-func (b bubble) NewSignal() Signal     { return make(chanSignal, 1) }
+func (b bubble) Now() election.Instant    { return time.Hour + time.Since(b.started) }
+func (b bubble) Wall() time.Time          { return time.Now() }
+func (b bubble) Context() context.Context { return b.life }
+func (b bubble) KillFencer(int) error     { return errors.New("not mine") }
+func (b bubble) NewLock() Lock            { return new(sync.Mutex) }
+func (b bubble) NewSignal() Signal        { return make(chanSignal, 1) }
 
 func (b bubble) Sleep(ctx context.Context, d time.Duration) bool {
 	select {
@@ -38,11 +38,11 @@ func (b bubble) Sleep(ctx context.Context, d time.Duration) bool {
 	}
 }
 
-func (b bubble) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (b bubble) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, d)
 }
 
-func (b bubble) Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (b bubble) Uninterruptible(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(ctx), d)
 }
 
@@ -114,7 +114,7 @@ func (f *quietFencer) State(ctx context.Context) (fencer.State, error) {
 	return fencer.State{PID: 1, Armed: true, Token: last, LastArm: last.Arm}, f.response(ctx)
 }
 
-type noReporter struct{ People }
+type noReporter struct{ Reporter }
 
 func (noReporter) Result(string)           {}
 func (noReporter) Happened(string, string) {}
@@ -130,7 +130,7 @@ func lone(t *testing.T) (*Member, *memory.Server, *quietFencer) {
 	t.Helper()
 	w := bubble{started: time.Now(), life: t.Context(), wg: new(sync.WaitGroup)}
 	server := memory.NewServer(w.Now)
-	m := New(Options{Name: "a", Incarnation: "1", World: w, Store: memoryStore{server.Store("/service/test")}, Server: serving{}, People: noReporter{}, Log: zap.NewNop()})
+	m := New(Options{Name: "a", Incarnation: "1", Runtime: w, Store: memoryStore{server.Store("/service/test")}, Server: serving{}, Reporter: noReporter{}, Log: zap.NewNop()})
 	m.Self.Name = "a"
 	m.Policy = election.Policy{TTL: ttl, LoopWait: 3 * time.Second}
 	m.SafetyMargin = election.MarginFloor

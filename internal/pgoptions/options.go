@@ -72,7 +72,7 @@ const (
 
 // Filter classifies the operator's options. major is the program's version; if it is zero, the options of all versions
 // are accepted.
-func (p Program) Judge(given []Option, major int) Outcome {
+func (p Program) Filter(given []Option, major int) Outcome {
 	var out Outcome
 	for _, g := range given {
 		g.Name = strings.TrimLeft(strings.TrimSpace(g.Name), "-")

@@ -109,7 +109,7 @@ func TestPrograms_TableMatchesPrograms(t *testing.T) {
 			if err := os.MkdirAll(filepath.Join(dir, "full", "something"), 0o700); err != nil {
 				t.Fatal(err)
 			}
-			pgtest.Own(t, filepath.Join(dir, "full"))
+			pgtest.Chown(t, filepath.Join(dir, "full"))
 			takes := func(o Option) (bool, string) {
 				out := run(t, tr.program.Name, append(tr.args(dir), o.String()))
 				return strings.Contains(out, tr.reached), out
@@ -121,7 +121,7 @@ func TestPrograms_TableMatchesPrograms(t *testing.T) {
 			for _, r := range tr.program.rows {
 				all.Go(func() {
 					for _, g := range given(r) {
-						outcome := tr.program.Judge([]Option{g}, major)
+						outcome := tr.program.Filter([]Option{g}, major)
 						for _, o := range outcome.Pass {
 							if ok, out := takes(o); !ok {
 								t.Errorf("%s passes, but the program prints: %s", o, out)
@@ -187,7 +187,7 @@ func TestFilter_DependentOptions(t *testing.T) {
 		{BaseBackup(), 17, []Option{{Name: "compress", Value: "0"}}, ""},
 	} {
 		got := ""
-		if out := c.program.Judge(c.given, c.major); len(out.Refused) > 0 {
+		if out := c.program.Filter(c.given, c.major); len(out.Refused) > 0 {
 			got = out.Refused[0].Name
 		}
 		if got != c.refused {
@@ -218,7 +218,7 @@ func TestFilter_Spellings(t *testing.T) {
 		{Option{Name: "compress", Value: "gzip"}, "dropped"},
 		{Option{Name: "label", Value: "a\nb"}, "expected a value without line breaks and other control characters"},
 	} {
-		out := BaseBackup().Judge([]Option{c.given}, 0)
+		out := BaseBackup().Filter([]Option{c.given}, 0)
 		got := "dropped"
 		switch {
 		case len(out.Pass) > 0:

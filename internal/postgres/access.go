@@ -22,7 +22,7 @@ func rewindFunctions() []string {
 // CheckAccess logs in the way a future base backup and pg_rewind would, and returns the problems that would make them
 // fail. src is the leader. If this server is the leader, itself is true and pg_hba.conf rejections are ignored, because
 // a host need not accept connections from itself. An unreachable source is not reported.
-func (s *Server) TryAccess(ctx context.Context, src Source, itself, rewind bool) (problems []problem.Problem) {
+func (s *Server) CheckAccess(ctx context.Context, src Source, itself, rewind bool) (problems []problem.Problem) {
 	refused := func(role, setting, purpose string, err error) {
 		var pg *pgconn.PgError
 		if !errors.As(err, &pg) {
@@ -111,7 +111,7 @@ const passwordNotice = "14 days"
 
 // FailoverRisks returns the conditions that would make a failover to or from this server harmful. rewinds is true if
 // use_pg_rewind is enabled.
-func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []problem.Problem, err error) {
+func (s *Server) FailoverRisks(ctx context.Context, rewinds bool) (problems []problem.Problem, err error) {
 	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		var torn bool
 		if err := conn.QueryRow(ctx, "SELECT NOT pg_catalog.current_setting('full_page_writes')::bool").Scan(&torn); err != nil {
@@ -142,7 +142,7 @@ func (s *Server) Doubts(ctx context.Context, rewinds bool) (problems []problem.P
 
 // ExpiringPasswords reports the agent's roles whose passwords expire soon. After expiry, no standby could reconnect at
 // the next failover.
-func (s *Server) RunningOut(ctx context.Context) (problems []problem.Problem, err error) {
+func (s *Server) ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error) {
 	err = s.withConn(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,

@@ -46,7 +46,7 @@ type archiverStatus struct {
 
 // ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns nil if archiving works.
 // log is the path of the server's stderr, which may contain the cause.
-func (s *Server) ArchiverTrouble(ctx context.Context, log string) ([]problem.Problem, error) {
+func (s *Server) ArchiverProblem(ctx context.Context, log string) ([]problem.Problem, error) {
 	var a archiverStatus
 	if err := s.queryRow(ctx, archiverQuery, &a); err != nil {
 		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
@@ -169,7 +169,7 @@ func (s *Server) Unarchived() ([]string, error) {
 
 // ArchiveRemaining runs archive_command for those files from Unarchived that precede the fork in d. Archiving diverged
 // WAL would mislead later recoveries. It returns the number of eligible files that could not be archived.
-func (s *Server) ArchiveLeft(ctx context.Context, names []string, d Divergence) (left int, err error) {
+func (s *Server) ArchiveRemaining(ctx context.Context, names []string, d Divergence) (left int, err error) {
 	c, err := s.Data.Control()
 	if err != nil {
 		return 0, fmt.Errorf("could not archive the former primary's WAL: %w", err)
@@ -235,7 +235,7 @@ func (s *Server) CanArchive(ctx context.Context, log string) error {
 	if !a.On {
 		return errors.New("archive_mode is not in effect until PostgreSQL is restarted")
 	}
-	found, err := s.ArchiverTrouble(ctx, log)
+	found, err := s.ArchiverProblem(ctx, log)
 	if len(found) > 0 {
 		return errors.New(found[0].String())
 	}

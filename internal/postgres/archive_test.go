@@ -43,7 +43,7 @@ func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
 	cancel()
 	run := func(ctx context.Context, want int, failed bool) {
 		t.Helper()
-		left, err := a.ArchiveLeft(ctx, names, d)
+		left, err := a.ArchiveRemaining(ctx, names, d)
 		if left != want || (err != nil) != failed {
 			t.Fatalf("%d left, %v; want %d, failed %t", left, err, want, failed)
 		}
@@ -78,7 +78,7 @@ func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
 		return err == nil, ""
 	})
 	a.pm.Stop()
-	if left, err := a.ArchiveLeft(t.Context(), nil, d); left != 0 || err != nil {
+	if left, err := a.ArchiveRemaining(t.Context(), nil, d); left != 0 || err != nil {
 		t.Errorf("%d, %v", left, err)
 	}
 }
@@ -124,7 +124,7 @@ func TestDivergedWALReason_RedundantOnlyWithoutCommits(t *testing.T) {
 			ForkTimeline: 1, ForkLSN: 0x3000000, LostTransactions: -1, LocalLSN: election.LSN(0x4000000),
 		}): false,
 	} {
-		if got := (datadir.Preserved{Reason: reason}).Spare(); got != want {
+		if got := (datadir.Preserved{Reason: reason}).Redundant(); got != want {
 			t.Errorf("%s: %t", reason, got)
 		}
 	}
@@ -222,7 +222,7 @@ func TestRepairWAL_CompletesInterruptedRestore(t *testing.T) {
 	c, err := a.Data.Control()
 	a.must(err)
 	whole, err := os.ReadFile(place)
-	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.MendWAL()))
+	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.RepairWAL()))
 	if _, err := os.Stat(place); err == nil {
 		t.Fatal("an incomplete segment was installed")
 	}
@@ -231,7 +231,7 @@ func TestRepairWAL_CompletesInterruptedRestore(t *testing.T) {
 	if _, err := os.Stat(place); err == nil {
 		t.Fatal("a segment that may belong to a newer timeline was installed")
 	}
-	a.must(errors.Join(os.Remove(a.historyPath(2)), a.MendWAL()))
+	a.must(errors.Join(os.Remove(a.historyPath(2)), a.RepairWAL()))
 	a.launch()
 	a.sql("TABLE left_to_the_archive")
 }

@@ -14,7 +14,7 @@ import (
 
 // TerminateBackend is pg_terminate_backend for a server that no longer accepts connections. It reports whether the
 // process existed. It never signals an unrelated process that has reused the PID.
-func (s *Server) EndBackend(postmaster, pid int) (bool, error) {
+func (s *Server) TerminateBackend(postmaster, pid int) (bool, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return false, ignoreGone(pid, err)
@@ -39,7 +39,7 @@ func ignoreGone(pid int, err error) error {
 
 // RecoveryActivity returns the activity in the title of the startup process, or "" if it is unknown. It works before
 // the server accepts connections.
-func (s *Server) Recovering(postmaster int) string {
+func (s *Server) RecoveryActivity(postmaster int) string {
 	for _, title := range childTitles(postmaster) {
 		if _, doing, ok := strings.Cut(title, "startup "); ok {
 			return doing // "recovering 000000010000000000000003"
@@ -50,7 +50,7 @@ func (s *Server) Recovering(postmaster int) string {
 
 // ReplayWriteCounter returns the number of bytes written by the startup process as an opaque string, or "" if it is
 // unknown.
-func (s *Server) ReplayWrote(postmaster int) string {
+func (s *Server) ReplayWriteCounter(postmaster int) string {
 	for pid, title := range childTitles(postmaster) {
 		if strings.Contains(title, "startup recovering ") {
 			counts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
@@ -62,7 +62,7 @@ func (s *Server) ReplayWrote(postmaster int) string {
 
 // ConnectingReceiver returns the PID of a WAL receiver that is still connecting, or zero. Once connected, its title
 // shows the streaming position.
-func (s *Server) ReceiverConnects(postmaster int) int {
+func (s *Server) ConnectingReceiver(postmaster int) int {
 	for pid, title := range childTitles(postmaster) {
 		if strings.HasSuffix(title, "walreceiver") {
 			return pid

@@ -26,7 +26,7 @@ type BackupOptions struct {
 	Options []Option
 	// KeepMarker leaves the directory marked as unfinished, like InitDB. It is used for a standby cluster that has not
 	// been published yet.
-	KeepMark bool
+	KeepMarker bool
 }
 
 // BaseBackup clones the source into the missing or empty data directory, streaming the WAL in parallel. The directory
@@ -89,7 +89,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	if err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := s.finishClone(o.KeepMark); err != nil {
+	if err := s.finishClone(o.KeepMarker); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	return nil
@@ -158,7 +158,7 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 // validOptions returns the user's options that the program supports, and logs the rest. Configuration validation
 // rejects most invalid options earlier, but not those from /config or those that only this version lacks.
 func (s *Server) validOptions(p pgoptions.Program, options []Option, major int) []Option {
-	out := p.Judge(options, major)
+	out := p.Filter(options, major)
 	for _, r := range append(out.Dropped, out.Refused...) {
 		s.log.Warn("ignoring unsupported program option", zap.String("program", p.Name), zap.String("option", r.Name),
 			zap.String("value", r.Value), zap.String("reason", r.Why))

@@ -14,7 +14,7 @@ import (
 )
 
 // ClonePlan describes the base backup that Volumes measures.
-type CopyPlan struct {
+type ClonePlan struct {
 	Source  Source
 	Options []Option
 	// AtLeast is a lower bound for the size in bytes, from an earlier attempt.
@@ -24,7 +24,7 @@ type CopyPlan struct {
 }
 
 // Volumes measures the file systems that a base backup of the source would use. See datadir.Dir.Volumes.
-func (s *Server) Volumes(ctx context.Context, p CopyPlan) ([]election.Volume, error) {
+func (s *Server) Volumes(ctx context.Context, p ClonePlan) ([]election.Volume, error) {
 	rctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
 	opts := s.withLocalLayout(rctx, p.Source, p.Options)

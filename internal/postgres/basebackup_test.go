@@ -25,7 +25,7 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 	if err := os.WriteFile(oldData, make([]byte, 3*mb), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	plan := CopyPlan{Source: a.source(), Old: []string{oldData}}
+	plan := ClonePlan{Source: a.source(), Old: []string{oldData}}
 	get := func() election.Volume {
 		t.Helper()
 		v, err := b.Volumes(t.Context(), plan)
@@ -35,7 +35,7 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 		return v[0]
 	}
 	v := get()
-	if v.Need < 40*mb+datadir.WALReserve || v.Need > 80*mb+datadir.WALReserve || v.Free != 297*mb || v.Own != 3*mb ||
+	if v.Need < 40*mb+datadir.WALReserve || v.Need > 80*mb+datadir.WALReserve || v.Free != 297*mb || v.Current != 3*mb ||
 		v.Old != 3*mb || v.Superseded != 0 {
 		t.Errorf("%+v", v)
 	}
@@ -73,7 +73,7 @@ func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	space, there := filepath.Join(filepath.Dir(a.opt.DataDir), "space"), filepath.Join(filepath.Dir(a.opt.DataDir), "there")
 	for _, dir := range []string{space, there} {
 		pgtest.MakeFiles(t, dir, "./")
-		pgtest.Own(t, dir)
+		pgtest.Chown(t, dir)
 	}
 	a.sql("CREATE TABLESPACE s LOCATION '" + space + "'")
 	a.sql("CREATE TABLE t TABLESPACE s AS SELECT i, repeat('y', 500) AS v FROM generate_series(1, 20000) i")

@@ -72,7 +72,7 @@ func TestClassify_IdleTimeoutIsPeerFailure(t *testing.T) {
 	_, err := s.runner.Run(t.Context(), proc.Cmd{
 		Name: "hangs", Path: "/bin/sh", Args: []string{"-c", "echo 1/6 kB; sleep 600"}, IdleTimeout: limit,
 	})
-	if Classify(err) != ProblemPeer || !strings.Contains(err.Error(), "no progress for 1s") {
+	if Classify(err) != ClassPeer || !strings.Contains(err.Error(), "no progress for 1s") {
 		t.Errorf("%v", err)
 	}
 }

@@ -175,7 +175,7 @@ func (w *configWriter) writePassFile() error {
 
 // EnsurePassFile restores pgha's lines in the password file. The file is often in /tmp, where cleanup jobs delete it,
 // and a standby cannot reconnect without it.
-func (s *Server) KeepPassFile(context.Context) error {
+func (s *Server) EnsurePassFile(context.Context) error {
 	s.files.Lock()
 	defer s.files.Unlock()
 	return s.ensurePassLines()
@@ -234,7 +234,7 @@ func (w *configWriter) writeLines() error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
-		if f.guc == "hba_file" && w.s.KeepsLog() {
+		if f.guc == "hba_file" && w.s.WithholdsWAL() {
 			text = prependWithholdLine(text)
 		}
 		if err := w.put(path, text, w.s.Data.FileMode()); err != nil {
@@ -421,7 +421,7 @@ func (s *Server) StartArgs() (bin string, args, env []string) {
 
 // ParseListenArgs returns the listen addresses and port in arguments from StartArgs. The port is 0 if it is not
 // specified.
-func ListensBy(args []string) (addresses []string, port int) {
+func ParseListenArgs(args []string) (addresses []string, port int) {
 	for _, a := range args {
 		if list, ok := strings.CutPrefix(a, "--listen_addresses="); ok {
 			addresses = strings.Split(strings.ReplaceAll(list, " ", ""), ",")

@@ -26,7 +26,7 @@ const startedFile = "started.json"
 
 // RecordStarted saves the parameters of the last WriteConfig and postgresql.auto.conf as the last known good
 // configuration.
-func (s *Server) NoteStarted() error {
+func (s *Server) RecordStarted() error {
 	s.mu.Lock()
 	b, err := json.Marshal(s.given)
 	s.mu.Unlock()
@@ -44,7 +44,7 @@ func (s *Server) NoteStarted() error {
 // returns false if none has changed, or if the failure has a different cause, such as corrupt data.
 func (s *Server) HoldBack(failure error) bool {
 	start, ok := errors.AsType[*StartError](failure)
-	if !ok || start.Problem == ProblemData {
+	if !ok || start.Class == ClassData {
 		return false
 	}
 	held := s.revertAutoConf()
@@ -71,7 +71,7 @@ func checkedAtStart(name string) bool {
 }
 
 // UndoHoldBack undoes HoldBack after a start that failed even with the old values.
-func (s *Server) HoldNothingBack() {
+func (s *Server) UndoHoldBack() {
 	s.restoreAutoConf()
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -219,9 +219,9 @@ func (s *Server) describeRevert() []problem.Problem {
 // ForceEnglish makes the next WriteConfig set lc_messages to C if a start failed with unrecognized, possibly localized,
 // output. Detecting unusable data depends on English messages. It returns false if the output was already in English.
 // Call RestoreLanguage after the retry.
-func (s *Server) InEnglish(failure error) bool {
+func (s *Server) ForceEnglish(failure error) bool {
 	start, ok := errors.AsType[*StartError](failure)
-	if !ok || start.Problem != ClassOther || strings.Contains(start.Output, "database system") {
+	if !ok || start.Class != ClassOther || strings.Contains(start.Output, "database system") {
 		return false
 	}
 	s.mu.Lock()
@@ -231,7 +231,7 @@ func (s *Server) InEnglish(failure error) bool {
 }
 
 // RestoreLanguage makes the next WriteConfig use the configured lc_messages again.
-func (s *Server) AsBefore() {
+func (s *Server) RestoreLanguage() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.inEnglish = false

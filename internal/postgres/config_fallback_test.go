@@ -14,7 +14,7 @@ import (
 func TestHoldBack_RevertsParametersThatPreventStartup(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
-	if err := a.NoteStarted(); err != nil {
+	if err := a.RecordStarted(); err != nil {
 		t.Fatal(err)
 	}
 	for name, value := range map[string]string{
@@ -66,7 +66,7 @@ func TestHoldBack_RevertsParametersThatPreventStartup(t *testing.T) {
 			t.Errorf("still held back after the cause was removed: %q", got)
 		}
 	}
-	if a.HoldBack(&StartError{Problem: ProblemData}) || a.HoldBack(nil) {
+	if a.HoldBack(&StartError{Class: ClassData}) || a.HoldBack(nil) {
 		t.Error("HoldBack returned true for a failure unrelated to parameters")
 	}
 }
@@ -76,7 +76,7 @@ func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("ALTER SYSTEM SET max_files_per_process = 900")
-	a.must(a.NoteStarted())
+	a.must(a.RecordStarted())
 	a.sql("ALTER SYSTEM SET max_files_per_process = 800")
 	a.sql("ALTER SYSTEM SET shared_buffers = '7TB'")
 	a.sql("ALTER SYSTEM SET work_mem = '7MB'")
@@ -90,7 +90,7 @@ func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 	if !a.HoldBack(failure) {
 		t.Fatalf("nothing is held back after %s", a.pm.Log())
 	}
-	a.HoldNothingBack()
+	a.UndoHoldBack()
 	if b, err := os.ReadFile(a.Data.Path(autoConf)); err != nil || string(b) != string(operators) ||
 		len(a.HeldBack()) != 0 {
 		t.Errorf("the operator's file was not restored: %s %v %q", b, err, a.HeldBack())
@@ -116,7 +116,7 @@ func TestHoldBack_KeepsOperatorsFix(t *testing.T) {
 	n := newNode(t, "n")
 	n.initDB()
 	n.configure(ConfigSpec{Parameters: n.parameters()})
-	n.must(n.NoteStarted())
+	n.must(n.RecordStarted())
 	altered := func(line string) { n.must(os.WriteFile(n.Data.Path(autoConf), []byte(line), 0o600)) }
 	altered("shared_buffers = '7TB'\n")
 	if !n.HoldBack(&StartError{Output: "FATAL:  no memory"}) || len(n.HeldBack()) != 1 {
@@ -127,7 +127,7 @@ func TestHoldBack_KeepsOperatorsFix(t *testing.T) {
 	if got := n.HeldBack(); len(got) != 0 {
 		t.Errorf("HeldBack() = %q after the fix", got)
 	}
-	n.HoldNothingBack()
+	n.UndoHoldBack()
 	if b, err := os.ReadFile(n.Data.Path(autoConf)); err != nil || string(b) != remedy {
 		t.Errorf("the fix was overwritten: %q %v", b, err)
 	}
@@ -151,7 +151,7 @@ func TestHoldBack_KeepsMinimumsRequiredByPrimary(t *testing.T) {
 			p["max_worker_processes"] = before
 		}
 		n.configure(ConfigSpec{Parameters: p})
-		n.must(n.NoteStarted())
+		n.must(n.RecordStarted())
 		p["huge_pages"], p["max_worker_processes"] = "on", given
 		n.configure(ConfigSpec{Standby: true, Parameters: p})
 		if !n.HoldBack(&StartError{Output: "FATAL:  no memory"}) {

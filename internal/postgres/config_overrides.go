@@ -17,14 +17,14 @@ import (
 // Overridden describes where the effective parameters differ from the configuration.
 type Overridden struct {
 	// Global holds the server-wide overrides and errors, and Names the parameters that are overridden.
-	Standing []problem.Problem
-	Names    []string
+	Global []problem.Problem
+	Names  []string
 	// Scoped holds the overrides for single databases and roles, by parameter. They may be intentional.
-	Elsewhere map[string][]problem.Problem
+	Scoped map[string][]problem.Problem
 }
 
 func (o *Overridden) add(name string, p problem.Problem) {
-	o.Standing, o.Names = append(o.Standing, p), append(o.Names, name)
+	o.Global, o.Names = append(o.Global, p), append(o.Names, name)
 }
 
 // settingsQuery reads all sources of parameter values. pg_settings alone is not enough, because pgha's session
@@ -83,7 +83,7 @@ func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
 // compare finds the overrides. isGenerated identifies pgha's file, and given lists the parameters that pgha passes on
 // the command line.
 func (a settingsResult) compare(isGenerated func(file string) bool, given []string) Overridden {
-	out := Overridden{Elsewhere: map[string][]problem.Problem{}}
+	out := Overridden{Scoped: map[string][]problem.Problem{}}
 	configured, others, altered, generated := map[string]settingLine{}, map[string]settingLine{}, map[string]settingLine{}, map[string]bool{}
 	for _, l := range a.Lines {
 		mine, known := generated[l.File]
@@ -93,7 +93,7 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 		}
 		switch {
 		case l.Error != "" && !a.Settings[l.Name].Pending:
-			out.Standing = append(out.Standing, problem.New(problem.ParameterRejected,
+			out.Global = append(out.Global, problem.New(problem.ParameterRejected,
 				"%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).
 				WithRemedy("fix this line: some errors make PostgreSQL ignore all configuration changes"))
 		case mine:
@@ -168,7 +168,7 @@ func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(
 				out.add(want.Name, p)
 				continue
 			}
-			out.Elsewhere[want.Name] = append(out.Elsewhere[want.Name], p)
+			out.Scoped[want.Name] = append(out.Scoped[want.Name], p)
 		}
 	}
 }

@@ -156,7 +156,7 @@ func (n *node) standbySteps(p map[string]string) {
 		t.Errorf("%v, %v", st.Mode(), err)
 	}
 	// simulate a cleanup of /tmp
-	if err := errors.Join(os.Remove(n.opt.PassFile), n.KeepPassFile(t.Context())); err != nil {
+	if err := errors.Join(os.Remove(n.opt.PassFile), n.EnsurePassFile(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	if again, err := os.ReadFile(n.opt.PassFile); err != nil || !strings.HasSuffix(string(pass), others) ||
@@ -338,7 +338,7 @@ func TestWriteConfig_RestrictsOpenPermissions(t *testing.T) {
 	n := newPrimary(t, "n")
 	n.pm.Stop()
 	pgtest.MakeFiles(t, n.opt.DataDir, "server.key")
-	pgtest.Own(t, n.Data.Path("server.key"))
+	pgtest.Chown(t, n.Data.Path("server.key"))
 	pgtest.Run(t, "chmod", "-R", "755", n.opt.DataDir)
 	n.configure(ConfigSpec{})
 	n.launch()
@@ -396,7 +396,7 @@ func TestChangedTLSFile_DetectsRenewal(t *testing.T) {
 	}
 	renewed := func(want bool) {
 		t.Helper()
-		if file, err := n.Renewed(t.Context()); err != nil || want != strings.HasPrefix(file, n.Data.Path("server.")) {
+		if file, err := n.ChangedTLSFile(t.Context()); err != nil || want != strings.HasPrefix(file, n.Data.Path("server.")) {
 			t.Errorf("renewed: %q, %v, want %t", file, err, want)
 		}
 	}

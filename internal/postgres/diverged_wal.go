@@ -39,7 +39,7 @@ var ErrNoSpace = errors.New("not enough disk space")
 //
 // It returns the directory and the commands that display its contents. It fails with ErrNoSpace unless reserve bytes
 // would remain free.
-func (s *Server) KeepWAL(d Divergence, reserve int64) (path string, commands []string, err error) {
+func (s *Server) SaveDivergedWAL(d Divergence, reserve int64) (path string, commands []string, err error) {
 	spans, files, size, err := s.divergedFiles(d)
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)

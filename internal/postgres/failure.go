@@ -19,22 +19,22 @@ import (
 )
 
 // FailureClass groups failures by their remedy. Only ClassData indicates that the data directory itself is unusable.
-type Problem uint8
+type FailureClass uint8
 
 // Failure classes.
 const (
-	ClassOther         Problem = iota
-	ProblemData                // corrupt data directory, or missing history or WAL
-	ProblemEnvironment         // port, disk, permission, setting, missing program
-	ProblemPeer                // the remote server is unreachable, busy or not ready
-	ProblemRefused             // missing login, privilege or option; a retry will not help
+	ClassOther       FailureClass = iota
+	ClassData                     // corrupt data directory, or missing history or WAL
+	ClassEnvironment              // port, disk, permission, setting, missing program
+	ClassPeer                     // the remote server is unreachable, busy or not ready
+	ClassRefused                  // missing login, privilege or option; a retry will not help
 )
 
 // StartError reports that the server exited during startup, with its log output.
 type StartError struct {
-	Problem Problem
-	Output  string
-	Hint    string
+	Class  FailureClass
+	Output string
+	Hint   string
 }
 
 func (e *StartError) Error() string {
@@ -43,15 +43,15 @@ func (e *StartError) Error() string {
 
 // startPatterns returns the patterns in matching order. Causes outside the data directory come first, so that data is
 // never removed because of a busy port or a full disk.
-func startPatterns() []proc.Pattern[Problem] {
-	return []proc.Pattern[Problem]{
+func startPatterns() []proc.Pattern[FailureClass] {
+	return []proc.Pattern[FailureClass]{
 		{
-			Value:      ProblemEnvironment,
+			Value:      ClassEnvironment,
 			Hint:       "the disk is full: free up space or enlarge the volume",
 			Substrings: []string{"no space left on device", "disk quota exceeded"},
 		},
 		{
-			Value: ProblemEnvironment,
+			Value: ClassEnvironment,
 			Hint:  "the port is in use or the address is unavailable: check postgresql.listen",
 			Substrings: []string{
 				"could not bind", "address already in use", "could not create any tcp/ip sockets",
@@ -59,7 +59,7 @@ func startPatterns() []proc.Pattern[Problem] {
 			},
 		},
 		{
-			Value: ProblemEnvironment,
+			Value: ClassEnvironment,
 			Hint: "invalid configuration: check postgresql.parameters and the ALTER SYSTEM settings in " +
 				"postgresql.auto.conf",
 			Substrings: []string{
@@ -70,23 +70,23 @@ func startPatterns() []proc.Pattern[Problem] {
 			},
 		},
 		{
-			Value: ProblemEnvironment,
+			Value: ClassEnvironment,
 			Hint: "the data directory belongs to a different major version: point postgresql.bin_dir at that " +
 				"version, or run pg_upgrade",
 			Substrings: []string{"database files are incompatible with server"},
 		},
 		{
-			Value:      ProblemEnvironment,
+			Value:      ClassEnvironment,
 			Hint:       "the primary has a tablespace at this path: create the directory, owned by the PostgreSQL user",
 			Substrings: []string{"create this directory for the tablespace"},
 		},
 		{
-			Value:      ProblemEnvironment,
+			Value:      ClassEnvironment,
 			Hint:       "another PostgreSQL server is using this data directory",
 			Substrings: []string{"lock file \"postmaster.pid\" already exists", "pre-existing shared memory block"},
 		},
 		{
-			Value: ProblemEnvironment,
+			Value: ClassEnvironment,
 			Hint:  "check the owner and permissions of the file, and that its file system is writable",
 			Substrings: []string{
 				"permission denied", "has group or world access", "has wrong ownership", "has invalid permissions",
@@ -94,7 +94,7 @@ func startPatterns() []proc.Pattern[Problem] {
 			},
 		},
 		{
-			Value: ProblemData,
+			Value: ClassData,
 			Hint:  "the data directory is corrupt or lacks required WAL and cannot be recovered",
 			Substrings: []string{
 				"could not locate a valid checkpoint record", "could not locate required checkpoint record",
@@ -109,7 +109,7 @@ func startPatterns() []proc.Pattern[Problem] {
 
 // CreateTablespaceDir creates a missing tablespace directory if the server's output shows that this is why it exited.
 // It reports whether another start is worthwhile.
-func (s *Server) MakeTablespace(words string) bool {
+func (s *Server) CreateTablespaceDir(words string) bool {
 	m := regexp.MustCompile(`FATAL:  directory "(/[^"]+)" does not exist`).FindStringSubmatch(words)
 	if m == nil {
 		return false
@@ -154,31 +154,31 @@ func fatalLines(out string) string {
 }
 
 // Classify returns the FailureClass of any error from this package.
-func Classify(err error) Problem {
+func Classify(err error) FailureClass {
 	if start, ok := errors.AsType[*StartError](err); ok {
-		return start.Problem
+		return start.Class
 	}
 	var h *proc.ExitError
 	if !errors.As(err, &h) {
 		_, unreachable := errors.AsType[*pgconn.ConnectError](err)
 		switch {
 		case errors.Is(err, os.ErrPermission), errors.Is(err, datadir.ErrWrongState):
-			return ProblemEnvironment
+			return ClassEnvironment
 		case unreachable || pgconn.Timeout(err):
-			return ProblemPeer
+			return ClassPeer
 		}
 		return ClassOther
 	}
 	switch h.Kind {
 	case proc.FailurePassword, proc.FailureNotAllowed, proc.FailureFilePermission:
-		return ProblemRefused
+		return ClassRefused
 	case proc.FailureUnreachable, proc.FailureNotReady, proc.FailureTooManyConnections, proc.FailureTooManySenders,
 		proc.FailureSlot, proc.FailureOtherSystem:
-		return ProblemPeer
+		return ClassPeer
 	case proc.FailureDiskFull, proc.FailureNotEmpty, proc.FailureLocale:
-		return ProblemEnvironment
+		return ClassEnvironment
 	case proc.FailureWALRemoved, proc.FailureDamaged, proc.FailureNoHints:
-		return ProblemData
+		return ClassData
 	default:
 		return ClassOther
 	}
@@ -248,7 +248,7 @@ func (l StartLog) Failure() error {
 
 // CrashReason returns the cause of the last unrequested exit or crash restart from the server log, or "" if there is
 // none. path is the server's stderr file. running is true if the server has since restarted automatically.
-func (s *Server) WhyEnded(path string, running bool) string {
+func (s *Server) CrashReason(path string, running bool) string {
 	files := StartLog{path: path, data: s.opt.DataDir}.collected()
 	if len(files) == 0 {
 		files = []string{path}
@@ -297,7 +297,7 @@ func lastCrash(log string, running bool) (why string) {
 // startFailure classifies the output of a server that exited during startup.
 func startFailure(out, hint string) error {
 	r := proc.Match(startPatterns(), out)
-	return &StartError{Problem: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
+	return &StartError{Class: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }
 
 // tailOf returns the tail of a file, starting no earlier than the offset from.

@@ -33,7 +33,7 @@ func TestClassify_SeparatesTransientFromPermanentFailures(t *testing.T) {
 	} {
 		kind, hint := proc.Diagnose(out)
 		got := Classify(&proc.ExitError{Program: "pg_rewind", Output: out, Kind: kind, Hint: hint})
-		if (got == ProblemPeer || got == ProblemEnvironment) != transient {
+		if (got == ClassPeer || got == ClassEnvironment) != transient {
 			t.Errorf("%s\nis classified as %d (%s); want transient: %v", out, got, kind, transient)
 		}
 	}

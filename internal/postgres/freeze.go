@@ -245,7 +245,7 @@ func (s *Server) frozenAt(row frozenRow) (Frozen, error) {
 
 // UnblockReplay cancels the sessions that block replay on a standby that is about to be promoted, such as a long query
 // or a lock holder. With max_standby_streaming_delay = -1, the promotion would otherwise wait for them to finish.
-func (s *Server) FreeReplay(ctx context.Context) {
+func (s *Server) UnblockReplay(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*observeTimeout) // do not block on an unresponsive server
 	defer cancel()
 	if row, err := s.readFrozenRow(ctx); err == nil && row.Recovery {
@@ -297,7 +297,7 @@ type FreezeRecord struct {
 	Leader         string `json:"leader"`
 	// Since is when the freeze began. It is zero if the host has rebooted since, because that resets the clock.
 	Since     election.Instant `json:"since"`
-	Fruitless int              `json:"abandoned"` // consecutive earlier freezes that were abandoned
+	Abandoned int              `json:"abandoned"` // consecutive earlier freezes that were abandoned
 }
 
 // ErrFrozen is returned when a freeze record forbids following the upstream.

@@ -20,7 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
-var againstA = FreezeRecord{Epoch: 3, LeaderRevision: 77, Leader: "a", Since: 5 * time.Second, Fruitless: 1}
+var againstA = FreezeRecord{Epoch: 3, LeaderRevision: 77, Leader: "a", Since: 5 * time.Second, Abandoned: 1}
 
 func (n *node) freeze(limit time.Duration) (Frozen, error) {
 	n.t.Helper()
@@ -403,7 +403,7 @@ func TestUnblockReplay_TimesOut(t *testing.T) {
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			s.FreeReplay(t.Context())
+			s.UnblockReplay(t.Context())
 		}()
 		select {
 		case <-ended:

@@ -46,7 +46,7 @@ func (n *node) overridden(t *testing.T) {
 	n.pm.Reload()
 	standing := func() ([]problem.Problem, error) {
 		o, err := n.Overridden(t.Context())
-		return o.Standing, err
+		return o.Global, err
 	}
 	wantFinding(t, standing)
 	for _, same := range []string{
@@ -72,9 +72,9 @@ func (n *node) overridden(t *testing.T) {
 	n.sql("ALTER ROLE ALL RESET ALL")
 	n.sql("ALTER DATABASE template1 SET work_mem = '6MB'")
 	wantFinding(t, standing)
-	if o, err := n.Overridden(t.Context()); err != nil || len(o.Elsewhere["work_mem"]) != 1 ||
-		!strings.Contains(o.Elsewhere["work_mem"][0].String(), `ALTER DATABASE "template1" RESET work_mem`) {
-		t.Errorf("per-database override: %v, %v", o.Elsewhere, err)
+	if o, err := n.Overridden(t.Context()); err != nil || len(o.Scoped["work_mem"]) != 1 ||
+		!strings.Contains(o.Scoped["work_mem"][0].String(), `ALTER DATABASE "template1" RESET work_mem`) {
+		t.Errorf("per-database override: %v, %v", o.Scoped, err)
 	}
 	original, err := os.OpenFile(n.Data.Path("postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
 	if err != nil {
@@ -109,7 +109,7 @@ func (n *node) archiverFails(t *testing.T) {
 	n.configure(ConfigSpec{Parameters: p})
 	n.launch()
 	archiver := func() ([]problem.Problem, error) {
-		return n.ArchiverTrouble(t.Context(), n.pm.LogFile())
+		return n.ArchiverProblem(t.Context(), n.pm.LogFile())
 	}
 	wantFinding(t, archiver)
 	n.sql("SELECT pg_switch_wal()")
@@ -161,7 +161,7 @@ func (n *node) loginsFail(t *testing.T) {
 		t.Fatal(err)
 	}
 	n.pm.Reload()
-	access := func() ([]problem.Problem, error) { return n.TryAccess(t.Context(), n.source(), true, true), nil }
+	access := func() ([]problem.Problem, error) { return n.CheckAccess(t.Context(), n.source(), true, true), nil }
 	wantFinding(t, access)
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) FROM rewinder")
 	wantFinding(t, access, "pg_rewind would fail",
@@ -183,8 +183,8 @@ func (n *node) loginsFail(t *testing.T) {
 			wantFinding(t, access, step.words...)
 		}
 	}
-	wantFinding(t, func() ([]problem.Problem, error) { return n.RunningOut(t.Context()) })
-	risks := func() ([]problem.Problem, error) { return n.Doubts(t.Context(), true) }
+	wantFinding(t, func() ([]problem.Problem, error) { return n.ExpiringPasswords(t.Context()) })
+	risks := func() ([]problem.Problem, error) { return n.FailoverRisks(t.Context(), true) }
 	wantFinding(t, risks)
 	if n.major() >= 15 {
 		n.sql("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE_PROVIDER icu ICU_LOCALE 'en' LOCALE 'C'")
@@ -193,7 +193,7 @@ func (n *node) loginsFail(t *testing.T) {
 		n.sql("DROP DATABASE sorted")
 	}
 	n.sql("ALTER ROLE repl VALID UNTIL '2001-02-03'")
-	wantFinding(t, func() ([]problem.Problem, error) { return n.RunningOut(t.Context()) },
+	wantFinding(t, func() ([]problem.Problem, error) { return n.ExpiringPasswords(t.Context()) },
 		"role repl,", "expires at 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
 	wantFinding(t, access, "password authentication failed for role repl ", "wrong or expired", "VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl VALID UNTIL 'infinity'")

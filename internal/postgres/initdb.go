@@ -128,7 +128,7 @@ func (s *Server) markUnpublished() error {
 // initArgs validates the user's options and adds pgha's (row C-042).
 func initArgs(options []Option, opt Options, major int) ([]string, error) {
 	args := []string{"--pgdata=" + opt.DataDir, "--username=" + opt.Superuser.Username, "--no-sync"}
-	out := pgoptions.InitDB().Judge(options, major)
+	out := pgoptions.InitDB().Filter(options, major)
 	for _, r := range out.Refused { // ignoring an option would permanently change the cluster
 		return nil, fmt.Errorf("invalid initdb option %s: %s", r.Name, r.Why)
 	}

@@ -38,8 +38,8 @@ func (n *node) mark() {
 		if err := f.Close(); err != nil {
 			n.t.Fatal(err)
 		}
-		pgtest.Own(n.t, path)
-		pgtest.Own(n.t, filepath.Dir(path))
+		pgtest.Chown(n.t, path)
+		pgtest.Chown(n.t, filepath.Dir(path))
 	}
 }
 
@@ -76,8 +76,8 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 	b.mark()
 	b.must(os.MkdirAll(a.Data.Path("extension_data"), 0o700))
 	b.must(os.WriteFile(a.Data.Path("extension_data", "1.tbl"), []byte("data"), 0o600))
-	pgtest.Own(t, a.Data.Path("extension_data"))
-	pgtest.Own(t, a.Data.Path("extension_data", "1.tbl"))
+	pgtest.Chown(t, a.Data.Path("extension_data"))
+	pgtest.Chown(t, a.Data.Path("extension_data", "1.tbl"))
 	wal, audit := b.relocate("pg_wal"), b.relocate("audit")
 	b.must(os.Chmod(b.opt.DataDir, 0o750))
 	b.must(unix.Setxattr(b.opt.DataDir, "user.label", []byte("b"), 0))

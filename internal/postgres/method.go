@@ -35,7 +35,7 @@ type Method struct {
 	// InPlace runs the command on the existing data, all of which the leader must also have.
 	InPlace bool
 	// KeepMarker leaves the directory marked as unfinished, as in BackupOptions.
-	KeepMark bool
+	KeepMarker bool
 	// Archive is true if the server has a restore_command for the WAL written since the backup.
 	Archive bool
 }
@@ -54,7 +54,7 @@ func (m Method) CanRun() error {
 
 // CloneWithMethod creates a standby with a user-defined command (row H-102). The result must be a complete cluster with
 // the given system identifier; zero accepts any. Without a source, the command receives an empty connection string.
-func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Method) error {
+func (s *Server) CloneWithMethod(ctx context.Context, src Source, system uint64, m Method) error {
 	dsn, env := "", []string(nil)
 	if src.Host != "" {
 		major, err := s.programMajor(ctx, "postgres")
@@ -92,7 +92,7 @@ func (s *Server) CloneBy(ctx context.Context, src Source, system uint64, m Metho
 			return s.canCatchUp(ctx, src)
 		})
 	if err == nil {
-		err = s.finishClone(m.KeepMark)
+		err = s.finishClone(m.KeepMarker)
 	}
 	if err != nil {
 		return fmt.Errorf("could not create a replica with method %s: %w", m.Name, err)
@@ -149,7 +149,7 @@ func (s *Server) runMethod(
 	if err != nil {
 		return err
 	}
-	mark.Spare, mark.Foreign = true, !m.InPlace
+	mark.Redundant, mark.Custom = true, !m.InPlace
 	if err := s.Data.Begin(mark); err != nil {
 		return err
 	}
@@ -256,12 +256,12 @@ type Recovery struct {
 	// Settings as in bootstrap.<method>.recovery_conf.
 	Settings map[string]string
 	// KeepExisting gives precedence to the recovery settings that the command wrote.
-	AsLeft bool
+	KeepExisting bool
 }
 
 // InitWithMethod bootstraps a cluster with a user-defined command (row H-017). Call TakeRecovery for the arguments of
 // the first start. As with InitDB, the directory remains marked as unfinished.
-func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
+func (s *Server) InitWithMethod(ctx context.Context, m Method, r Recovery) error {
 	s.recovery = nil
 	var made wal.ControlData
 	mark := datadir.Marker{Operation: "initdb"}
@@ -270,7 +270,7 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
 	}
 	settings := lowerKeys(r.Settings)
-	if r.AsLeft { // the command's settings override the configuration, as in Patroni
+	if r.KeepExisting { // the command's settings override the configuration, as in Patroni
 		left := s.existingRecovery()
 		if settings["recovery_target_timeline"] != "" && left["recovery_target_timeline"] == latest {
 			delete(left, "recovery_target_timeline") // usually just the default from existingRecovery
@@ -291,7 +291,7 @@ func (s *Server) InitBy(ctx context.Context, m Method, r Recovery) error {
 	if err != nil {
 		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
 	}
-	mark.SystemID, mark.Spare, mark.Foreign = made.SystemID, true, true
+	mark.SystemID, mark.Redundant, mark.Custom = made.SystemID, true, true
 	return s.Data.Begin(mark)
 }
 

@@ -40,7 +40,7 @@ func TestCloneWithMethod_CleanupDoesNotFollowLinks(t *testing.T) {
 			t.Errorf("%s: the data directory is %s, %v", what, st, err)
 		}
 	}
-	if err := b.CloneBy(t.Context(), a.source(), system.SystemID, m); err == nil {
+	if err := b.CloneWithMethod(t.Context(), a.source(), system.SystemID, m); err == nil {
 		t.Error("an incomplete cluster was accepted")
 	}
 	check("after the failure", nil)
@@ -48,7 +48,7 @@ func TestCloneWithMethod_CleanupDoesNotFollowLinks(t *testing.T) {
 		"removed": b.Data.Clear, "preserved": func() error { _, err := b.Data.Preserve("replaced"); return err },
 	} {
 		pgtest.Run(t, command) // simulate an agent crash at this point
-		if err := b.Data.Begin(datadir.Marker{Operation: "clone", Foreign: true}); err != nil {
+		if err := b.Data.Begin(datadir.Marker{Operation: "clone", Custom: true}); err != nil {
 			t.Fatal(err)
 		}
 		check(what, clear())
@@ -111,7 +111,7 @@ func TestCloneWithMethod_RemovesStalePIDFile(t *testing.T) {
 	if err := pgtest.WriteProgram(command, fmt.Appendf(nil, "#!/bin/sh\ntest ! -e %q\n", pid)); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.CloneBy(t.Context(), Source{}, 0, Method{Name: "delta", Command: command, InPlace: true}); err != nil {
+	if err := s.CloneWithMethod(t.Context(), Source{}, 0, Method{Name: "delta", Command: command, InPlace: true}); err != nil {
 		t.Error(err)
 	}
 }

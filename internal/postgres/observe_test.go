@@ -32,7 +32,7 @@ func TestObserve_ReconnectsAndRejectsOtherServer(t *testing.T) {
 	if o, err := a.Observe(t.Context()); !errors.Is(err, ErrNotRunning) {
 		t.Errorf("stopped server: %+v, %v", o, err)
 	}
-	if r, err := a.Ready(t.Context()); r != NoAnswer || err == nil {
+	if r, err := a.Ready(t.Context()); r != NoResponse || err == nil {
 		t.Errorf("stopped server: %s, %v", r, err)
 	}
 	if o := a.launch(); !o.StartTime.After(first.StartTime) {
@@ -173,7 +173,7 @@ func TestReadinessOf_UsesSQLState(t *testing.T) {
 func slots(wanted []string, gone ...string) election.SlotChanges {
 	c := election.SlotChanges{Drop: gone}
 	for _, name := range wanted {
-		c.Make = append(c.Make, election.WantedSlot{Name: name})
+		c.Create = append(c.Create, election.WantedSlot{Name: name})
 	}
 	return c
 }

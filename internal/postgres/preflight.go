@@ -35,7 +35,7 @@ const slotReleaseTimeout = 3 * time.Second
 // the local server streams from the source, so that its connection and slot will be free once it stops.
 //
 // Pass the returned Source to BaseBackup. If the source has no free slot, it names this member's existing slot.
-func (s *Server) CanCopy(ctx context.Context, src Source, options []Option, streams bool) (Source, error) {
+func (s *Server) CanClone(ctx context.Context, src Source, options []Option, streams bool) (Source, error) {
 	major, err := s.programMajor(ctx, "postgres")
 	if err != nil {
 		return src, err

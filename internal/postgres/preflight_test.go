@@ -99,7 +99,7 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 			if tc.before != nil {
 				tc.before(t, b)
 			}
-			src, err := b.CanCopy(t.Context(), a.source(), tc.options, tc.streams)
+			src, err := b.CanClone(t.Context(), a.source(), tc.options, tc.streams)
 			if (err == nil) != (tc.wantText == "") || err != nil && !strings.Contains(err.Error(), tc.wantText) ||
 				src.Slot != tc.slot {
 				t.Fatalf("slot %q, %v\nwant slot %q, %q", src.Slot, err, tc.slot, tc.wantText)
@@ -154,7 +154,7 @@ func TestBaseBackup_RepeatsBelowLinkedParent(t *testing.T) {
 		o.DataDir = filepath.Join(alias, "data")
 	})
 	for range 2 {
-		src, err := b.CanCopy(t.Context(), a.source(), nil, false)
+		src, err := b.CanClone(t.Context(), a.source(), nil, false)
 		b.must(err)
 		_, err = b.Data.Preserve("replaced")
 		b.must(err)
@@ -247,7 +247,7 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 	b.must(b.CanRewind(t.Context(), Source{Host: "127.0.0.1", Port: strconv.Itoa(n.Options().Port)}, true))
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
 	if err := b.CanRewind(t.Context(), n.source(), true); err == nil ||
-		!strings.Contains(err.Error(), "pg_read_binary_file(text)") || Classify(err) != ProblemRefused {
+		!strings.Contains(err.Error(), "pg_read_binary_file(text)") || Classify(err) != ClassRefused {
 		t.Errorf("rewind role without a privilege: %v", err)
 	}
 }

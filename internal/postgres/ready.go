@@ -21,7 +21,7 @@ const readyTimeout = 500 * time.Millisecond
 func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 	addrs, err := s.localAddresses()
 	if errors.Is(err, ErrNotRunning) {
-		return NoAnswer, err
+		return NoResponse, err
 	}
 	if err != nil {
 		return ReadyUnknown, err
@@ -32,7 +32,7 @@ func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 	network, addr := addrs[0].network()
 	conn, err := d.DialContext(ctx, network, addr)
 	if err != nil {
-		return NoAnswer, fmt.Errorf("%w: %w", ErrNotRunning, err)
+		return NoResponse, fmt.Errorf("%w: %w", ErrNotRunning, err)
 	}
 	defer func() { _ = conn.Close() }()
 	end, _ := ctx.Deadline()
@@ -50,7 +50,7 @@ func (s *Server) Ready(ctx context.Context) (Readiness, error) {
 		response, err = client.Receive()
 	}
 	if _, network := errors.AsType[net.Error](err); network || errors.Is(err, io.ErrUnexpectedEOF) {
-		return NoAnswer, fmt.Errorf("%w: %w", ErrNotRunning, err)
+		return NoResponse, fmt.Errorf("%w: %w", ErrNotRunning, err)
 	}
 	switch m := response.(type) {
 	case pgproto3.AuthenticationResponseMessage, *pgproto3.NegotiateProtocolVersion:
@@ -93,7 +93,7 @@ const (
 	// ReadyUnknown means that the response could not be classified.
 	ReadyUnknown Readiness = iota
 	// NoResponse means that the connection failed or timed out.
-	NoAnswer
+	NoResponse
 	// Starting means that the server is starting up or recovering and does not accept connections yet.
 	Starting
 	// NotConsistent means that a standby has not reached a consistent state yet.
@@ -113,7 +113,7 @@ func (r Readiness) String() string {
 // Ping sends an SSLRequest to the server at an address (see net.Dial). A live postmaster responds with one byte,
 // regardless of pg_hba.conf and max_connections. A stalled server does not, even though the kernel accepts the
 // connection. Ping returns nil on a response, and an error no later than when ctx is done.
-func Ask(ctx context.Context, network, addr string) error {
+func Ping(ctx context.Context, network, addr string) error {
 	dialer := net.Dialer{KeepAlive: -1}
 	conn, err := dialer.DialContext(ctx, network, addr)
 	if err != nil {

@@ -63,7 +63,7 @@ func TestPing_RecognizesPostgreSQL(t *testing.T) {
 			cancel()
 			ctx, cancel = context.WithTimeout(t.Context(), 100*time.Millisecond)
 		}
-		err := Ask(ctx, "tcp", tt.addr)
+		err := Ping(ctx, "tcp", tt.addr)
 		if tt.want == "" && err != nil || tt.want != "" && (err == nil || !strings.Contains(err.Error(), tt.want)) {
 			t.Errorf("%s: got %v, want %q", tt.name, err, tt.want)
 		}
@@ -71,7 +71,7 @@ func TestPing_RecognizesPostgreSQL(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan error)
-	go func() { done <- Ask(ctx, "tcp", silent.Addr().String()) }()
+	go func() { done <- Ping(ctx, "tcp", silent.Addr().String()) }()
 	cancel()
 	select {
 	case err := <-done:
@@ -105,7 +105,7 @@ func BenchmarkPing(b *testing.B) {
 	defer l.Close()
 	b.ReportAllocs()
 	for b.Loop() {
-		if err := Ask(context.Background(), "tcp", l.Addr().String()); err != nil {
+		if err := Ping(context.Background(), "tcp", l.Addr().String()); err != nil {
 			b.Fatal(err)
 		}
 	}

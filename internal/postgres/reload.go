@@ -155,7 +155,7 @@ func (s *Server) waitReloaded(ctx context.Context, query string) error {
 		}
 	}
 	network, addr := at.network()
-	if err := Ask(ctx, network, addr); err != nil {
+	if err := Ping(ctx, network, addr); err != nil {
 		return fmt.Errorf("the postmaster is not accepting connections: %w", err)
 	}
 	return nil
@@ -163,7 +163,7 @@ func (s *Server) waitReloaded(ctx context.Context, query string) error {
 
 // ChangedTLSFile returns a certificate, key or CRL file that changed after the server loaded it, or "". Renewal tools
 // do not notify PostgreSQL, which would keep serving the old certificate past its expiry.
-func (s *Server) Renewed(ctx context.Context) (string, error) {
+func (s *Server) ChangedTLSFile(ctx context.Context) (string, error) {
 	var loaded time.Time
 	var files []string
 	err := s.queryRow(ctx, `SELECT pg_catalog.pg_conf_load_time(), ARRAY(SELECT setting FROM pg_catalog.pg_settings WHERE setting <> ''
@@ -190,14 +190,14 @@ const withholdWALLine = "host replication all all reject # until this server's W
 	"becomes the leader"
 
 // WithholdsWAL reports whether pg_hba.conf rejects replication connections.
-func (s *Server) KeepsLog() bool {
+func (s *Server) WithholdsWAL() bool {
 	text, err := os.ReadFile(s.hbaFile())
 	return err == nil && strings.Contains(string(text), withholdWALLine+"\n")
 }
 
 // WithholdWAL rejects or allows replication connections from the next start or reload on, and reports whether
 // pg_hba.conf changed. It modifies only a file that pgha generated. WriteConfig preserves this setting.
-func (s *Server) KeepLog(keep bool) (changed bool, err error) {
+func (s *Server) WithholdWAL(keep bool) (changed bool, err error) {
 	s.files.Lock()
 	defer s.files.Unlock()
 	b, err := os.ReadFile(s.hbaFile())

@@ -13,10 +13,10 @@ import (
 func (n *node) checkWithholdWAL(spec ConfigSpec) {
 	n.t.Helper()
 	for _, keep := range []bool{true, false} {
-		if changed, err := n.KeepLog(keep); err != nil || !changed || n.KeepsLog() != keep {
+		if changed, err := n.WithholdWAL(keep); err != nil || !changed || n.WithholdsWAL() != keep {
 			n.t.Fatalf("withhold %t: changed %t, %v", keep, changed, err)
 		}
-		if ch := n.configure(spec); ch.Files || n.KeepsLog() != keep {
+		if ch := n.configure(spec); ch.Files || n.WithholdsWAL() != keep {
 			n.t.Errorf("withhold %t: the next WriteConfig changed %v", keep, ch.Written)
 		}
 		n.pm.Reload()
@@ -34,7 +34,7 @@ func (n *node) checkWithholdWAL(spec ConfigSpec) {
 	if err := os.WriteFile(n.hbaFile(), []byte(operators), 0o600); err != nil {
 		n.t.Fatal(err)
 	}
-	if changed, err := n.KeepLog(true); changed || err != nil {
+	if changed, err := n.WithholdWAL(true); changed || err != nil {
 		n.t.Errorf("a user-managed pg_hba.conf was changed: %v", err)
 	}
 	if err := os.WriteFile(n.hbaFile(), own, 0o600); err != nil {

@@ -27,7 +27,7 @@ type RewindOptions struct {
 	Options []Option
 	// Redundant is true if the directory has no unique data, or that data has been saved. It is recorded in the marker
 	// in case the rewind does not finish.
-	Spare bool
+	Redundant bool
 }
 
 // ErrCannotRewind means that the data directory cannot be rewound and a retry will not help. The wrapping error gives
@@ -64,7 +64,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	if err := s.Data.Begin(datadir.Marker{Operation: "rewind", Source: src.String(), Spare: o.Spare}); err != nil {
+	if err := s.Data.Begin(datadir.Marker{Operation: "rewind", Source: src.String(), Redundant: o.Redundant}); err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	// pg_rewind removes files that the source lacks, and fails on a symbolic link where the source has a directory.

@@ -248,7 +248,7 @@ func (s *Server) ListensOn() (hosts []string, port string) {
 		return nil, ""
 	}
 	started, _ := os.ReadFile(s.Data.Path("postmaster.opts")) // each argument is in double quotes
-	if hosts, _ = ListensBy(strings.Split(string(started), `"`)); len(hosts) == 0 {
+	if hosts, _ = ParseListenArgs(strings.Split(string(started), `"`)); len(hosts) == 0 {
 		hosts = []string{pm.Host}
 	}
 	return hosts, pm.Port

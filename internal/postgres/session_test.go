@@ -70,7 +70,7 @@ func queryWithSettings(a, b *node, some map[string]string) error {
 			return err
 		}
 		network, addr := addrs[0].network()
-		if err := Ask(ctx, network, addr); err != nil { // the postmaster responds once it has reloaded
+		if err := Ping(ctx, network, addr); err != nil { // the postmaster responds once it has reloaded
 			return err
 		}
 		if err := n.runAllQueries(ctx); err != nil {

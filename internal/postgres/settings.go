@@ -154,7 +154,7 @@ func (s *Server) Relaxed() bool {
 
 // InsufficientSettings returns the parameters of the running standby that are lower than its WAL requires, or "".
 // PostgreSQL pauses replay in that case.
-func (s *Server) Outgrown(ctx context.Context) (string, error) {
+func (s *Server) InsufficientSettings(ctx context.Context) (string, error) {
 	c, err := s.Data.Control()
 	if err != nil {
 		return "", err

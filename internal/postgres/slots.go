@@ -44,7 +44,7 @@ func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done Slo
 	for _, w := range c.Advance {
 		failed(w.Name, "advance", s.advanceSlot(ctx, conn, w))
 	}
-	for _, w := range c.Make {
+	for _, w := range c.Create {
 		made, err := s.createSlot(ctx, conn, w)
 		if !failed(w.Name, "create", err) && made {
 			done.Created = append(done.Created, w.Name)

@@ -34,7 +34,7 @@ type Source struct {
 	// Slot is the physical replication slot to use on the source, if any.
 	Slot string
 	// StreamName is the application_name to stream with. The default is the member name.
-	CallMe string
+	StreamName string
 }
 
 // ParseSource parses the conn_url that a member publishes (row D-26).

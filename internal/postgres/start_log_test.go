@@ -27,7 +27,7 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 			}
 			pgtest.MakeFiles(t, n.opt.DataDir, "pg_wal/archive_status/")
 			for _, dir := range []string{"pg_wal", "pg_wal/archive_status"} {
-				pgtest.Own(t, n.Data.Path(dir))
+				pgtest.Chown(t, n.Data.Path(dir))
 			}
 			stderr := filepath.Join(filepath.Dir(n.opt.DataDir), "stderr.log")
 			logs := n.MarkLogs(stderr)
@@ -41,11 +41,11 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 			// The collector briefly outlives the postmaster.
 			pgtest.Wait(t, "the failure is classified as ClassData", func() (bool, string) {
 				err := logs.Failure()
-				return errors.As(err, &failed) && failed.Problem == ProblemData, fmt.Sprint(err)
+				return errors.As(err, &failed) && failed.Class == ClassData, fmt.Sprint(err)
 			})
 			// The error must not be attributed to the next start.
 			err := n.MarkLogs(stderr).Failure()
-			if !errors.As(err, &failed) || failed.Problem != ClassOther || strings.Contains(err.Error(), "checkpoint") {
+			if !errors.As(err, &failed) || failed.Class != ClassOther || strings.Contains(err.Error(), "checkpoint") {
 				t.Errorf("output of an earlier start was used: %v", err)
 			}
 		})
@@ -89,16 +89,16 @@ func TestForceEnglish_OnlyForLocalizedOutput(t *testing.T) {
 		}
 	}
 	language("C.UTF-8")
-	if n.InEnglish(startFailure("FATAL:  directory is missing\nLOG:  database system is shut down", "")) ||
-		n.InEnglish(nil) {
+	if n.ForceEnglish(startFailure("FATAL:  directory is missing\nLOG:  database system is shut down", "")) ||
+		n.ForceEnglish(nil) {
 		t.Error("ForceEnglish returned true for English output")
 	}
-	if !n.InEnglish(startFailure("FATAL:  konnte keinen gültigen Checkpoint-Datensatz finden\nLOG: "+
+	if !n.ForceEnglish(startFailure("FATAL:  konnte keinen gültigen Checkpoint-Datensatz finden\nLOG: "+
 		" Datenbanksystem ist heruntergefahren", "")) {
 		t.Error("ForceEnglish returned false for German output")
 	}
 	language("C")
-	n.AsBefore()
+	n.RestoreLanguage()
 	language("C.UTF-8")
 }
 
@@ -158,10 +158,10 @@ func TestCreateTablespaceDir_LetsStandbyStart(t *testing.T) {
 	failed := pgtest.Launch(t, bin, args, env)
 	<-failed.Done()
 	err := startFailure(failed.Log(), "")
-	if Classify(err) != ProblemEnvironment || !strings.Contains(err.Error(), "create the directory") {
+	if Classify(err) != ClassEnvironment || !strings.Contains(err.Error(), "create the directory") {
 		t.Errorf("got %v", err)
 	}
-	if !b.MakeTablespace(err.Error()) {
+	if !b.CreateTablespaceDir(err.Error()) {
 		t.Fatalf("no directory was created for: %v", err)
 	}
 	if cred := pgtest.Credential(t); cred != nil { // in production the agent runs as that user

@@ -51,7 +51,7 @@ func (s *Server) markUnproven(o *Observation) {
 }
 
 // MarkUnprovenStandbys records which standbys may be ahead of this one, which is about to be promoted.
-func (s *Server) DoubtHistories(names []string) {
+func (s *Server) MarkUnprovenStandbys(names []string) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	s.sync.unproven = append([]string{}, names...)
@@ -187,7 +187,7 @@ const nameLength = 63
 
 // UniqueName returns the name that a member uses when an unknown standby has its plain name, or "" if no valid one can
 // be formed.
-func OwnName(member, address string) string {
+func UniqueName(member, address string) string {
 	name := member + " (" + address + ")"
 	if len(name) > nameLength || strings.ContainsFunc(name, func(r rune) bool { return r < ' ' || r > '~' }) ||
 		memberNamed(name) != member || memberNamed(member) != member {
@@ -202,7 +202,7 @@ func memberNamed(name string) string {
 }
 
 // UnknownStandby is the state of a WAL sender that uses a member's name but is not known to belong to that member.
-const StrangerStandby = "unknown"
+const UnknownStandby = "unknown"
 
 // UsesSlot reports whether a WAL sender uses the slot of the member whose name it has.
 func (o *Observation) UsesSlot(w WalSender) bool {
@@ -215,14 +215,14 @@ func (w WalSender) Member() string { return memberNamed(w.ApplicationName) }
 
 // SetUniqueNames makes the setting list these members by their unique names. The change takes effect with the next
 // SetSync; until then SyncNow reports that the setting is not applied.
-func (s *Server) TellApart(names map[string]string) {
+func (s *Server) SetUniqueNames(names map[string]string) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
 	s.sync.unique = maps.Clone(names)
 }
 
 // UniquelyNamed returns the members that the file lists by their unique names.
-func (s *Server) ToldApart() []string {
+func (s *Server) UniquelyNamed() []string {
 	text, _, err := s.fileSetting(SyncNamesSetting)
 	if err != nil {
 		return nil
@@ -231,7 +231,7 @@ func (s *Server) ToldApart() []string {
 }
 
 // UniqueNames returns the unique names that the setting should use, by member.
-func (s *Server) Apart() map[string]string {
+func (s *Server) UniqueNames() map[string]string {
 	text, _, err := s.fileSetting(SyncNamesSetting)
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()

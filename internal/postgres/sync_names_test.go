@@ -38,7 +38,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	src := b.source()
 	c.standby(ConfigSpec{Upstream: &src})
 	c.pm.Reload()
-	b.DoubtHistories([]string{"c"})
+	b.MarkUnprovenStandbys([]string{"c"})
 	pgtest.Wait(t, "b has the setting", func() (bool, string) {
 		res, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload)
 		return err == nil && res.Loaded, fmt.Sprintf("%+v %v", res, err)
@@ -68,12 +68,12 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 		}
 	}
 	// Without the protection, the hazard occurs.
-	b.DoubtHistories(nil)
+	b.MarkUnprovenStandbys(nil)
 	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
 	}
 	pgtest.Wait(t, "PostgreSQL accepts c's confirmation", func() (bool, string) { return b.commits(shortWait), "" })
-	b.DoubtHistories([]string{"c"})
+	b.MarkUnprovenStandbys([]string{"c"})
 	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 		t.Errorf("the setting is %s", text)
 	}
 	// A standby that was proven while it was not synchronous counts immediately.
-	b.DoubtHistories([]string{"c"})
+	b.MarkUnprovenStandbys([]string{"c"})
 	b.waitSync(election.SyncSetting{})
 	b.sql("INSERT INTO t VALUES (1)")
 	b.waitFor("c follows", func(o Observation) bool { return o.follows("c") })
@@ -128,7 +128,7 @@ func TestFollowsTimeline_RequiresFlushedWAL(t *testing.T) {
 
 func TestSettingText_UsesUniqueNames(t *testing.T) {
 	set := election.SyncSetting{Any: true, Wait: 1, Names: []string{"b", "c.d", "e"}}
-	unique := map[string]string{"b": OwnName("b", "10.0.0.2:5432"), "c.d": OwnName("c.d", "[::1]:5432")}
+	unique := map[string]string{"b": UniqueName("b", "10.0.0.2:5432"), "c.d": UniqueName("c.d", "[::1]:5432")}
 	text, err := settingText(set, []string{"e"}, unique)
 	if want := `ANY 1 ("b (10.0.0.2:5432)","c.d ([::1]:5432)","e (history not proven)")`; err != nil || text != want {
 		t.Fatalf("got %s (%v), want %s", text, err, want)
@@ -142,7 +142,7 @@ func TestSettingText_UsesUniqueNames(t *testing.T) {
 	for name, address := range map[string]string{
 		"é": "h:1", strings.Repeat("n", 60): "h:1", "b": "no port", "b (h:1)": "h:1",
 	} {
-		if own := OwnName(name, address); own != "" {
+		if own := UniqueName(name, address); own != "" {
 			t.Errorf("%q at %s: got %q, which would be truncated or could not be parsed", name, address, own)
 		}
 	}

@@ -40,7 +40,7 @@ type syncProof struct {
 	s           *Server
 	named       []string // names of the standbys that must reply
 	out         SyncResult
-	incarnation Life
+	incarnation Incarnation
 	loaded      time.Time
 
 	probe   *pgx.Conn
@@ -106,7 +106,7 @@ func (p *syncProof) connect(ctx context.Context) error {
 		closeConn(conn)
 		return errors.Join(errors.New("could not query the server's state"), err)
 	}
-	p.incarnation = Life{start.UTC(), *checkpointer}
+	p.incarnation = Incarnation{start.UTC(), *checkpointer}
 	return nil
 }
 
@@ -304,7 +304,7 @@ func (p *syncProof) readBarrier(ctx context.Context) error {
 		p.out.Why = "could not read the current WAL position"
 		return err
 	}
-	p.out.InForce = true
+	p.out.Applied = true
 	return nil
 }
 

@@ -65,7 +65,7 @@ type SyncResult struct {
 	Standby, Loaded bool
 	// Applied is true if the setting is proven to be in effect. Barrier is then an LSN after all commits that did not
 	// wait under this setting.
-	InForce bool
+	Applied bool
 	Barrier election.LSN
 	// Why explains why the setting is not applied.
 	Why string
@@ -76,7 +76,7 @@ type syncState struct {
 	mu          sync.Mutex
 	text        string
 	barrier     election.LSN
-	incarnation Life
+	incarnation Incarnation
 	loaded      time.Time // when the server loaded the configuration
 	proven      bool
 	// possiblyActive lists the standbys in earlier settings that have not been proven to be replaced.
@@ -90,7 +90,7 @@ type syncState struct {
 
 // Incarnation changes whenever the server's shared memory is initialized: at startup, and after a backend crash, which
 // does not change the start time.
-type Life struct {
+type Incarnation struct {
 	Start        time.Time
 	Checkpointer int // PID; zero if unknown
 }
@@ -115,7 +115,7 @@ func (s *Server) SetSync(ctx context.Context, want election.SyncSetting, reload 
 	}
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
-	if p.out.InForce && s.sync.text == text {
+	if p.out.Applied && s.sync.text == text {
 		s.sync.proven, s.sync.barrier, s.sync.incarnation, s.sync.loaded = true, p.out.Barrier, p.incarnation, p.loaded
 		s.sync.possiblyActive = slices.Clone(want.Names)
 		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text),
@@ -131,7 +131,7 @@ const loadTimeout = 500 * time.Millisecond
 // that commits will wait after promotion. It returns once the persistent session shows the new value. That session
 // reloads only after the postmaster has, and the promotion is a later signal to the same postmaster. LoadSync opens no
 // new session, which on a busy server would take longer than all the other steps.
-func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Life, error) {
+func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Incarnation, error) {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	text, _, err := s.writeSync(want)
@@ -141,13 +141,13 @@ func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload
 	for err == nil {
 		var o Observation
 		if o, err = s.Observe(ctx); err == nil && o.SyncNames == text {
-			return o.Life(), nil
+			return o.Incarnation(), nil
 		}
 		if err == nil {
 			err = pause(ctx, time.Millisecond)
 		}
 	}
-	return Life{}, fmt.Errorf("could not load synchronous_standby_names: %w", err)
+	return Incarnation{}, fmt.Errorf("could not load synchronous_standby_names: %w", err)
 }
 
 // writeSync updates the file and invalidates the proof. It returns the text and every name that a WAL sender may still
@@ -205,15 +205,17 @@ func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
 		return out, nil
 	}
 	wanted, err := settingText(set, s.sync.unprovenNames(text), s.sync.uniqueNames(text))
-	if known && !out.Foreign && o.Role == election.RolePrimary && s.sync.incarnation == o.Life() && err == nil &&
+	if known && !out.Foreign && o.Role == election.RolePrimary && s.sync.incarnation == o.Incarnation() && err == nil &&
 		wanted == text {
-		out.InForce, out.Barrier = true, s.sync.barrier
+		out.Applied, out.Barrier = true, s.sync.barrier
 	}
 	return out, nil
 }
 
 // Incarnation returns the incarnation of the observed server.
-func (o Observation) Life() Life { return Life{o.StartTime.UTC(), o.CheckpointerPID} }
+func (o Observation) Incarnation() Incarnation {
+	return Incarnation{o.StartTime.UTC(), o.CheckpointerPID}
+}
 
 // sameSync reports whether two values are equivalent.
 func sameSync(a, b string) bool {
@@ -255,7 +257,7 @@ type observedWait struct {
 // observations and gone in the third, while the confirmed position did not move. Waits between observations are missed,
 // so the count is a lower bound.
 type waitWatch struct {
-	incarnation Life
+	incarnation Incarnation
 	setting     string
 	confirmed   election.LSN
 	counts      map[observedWait]int
@@ -268,7 +270,7 @@ func (w *waitWatch) observe(o Observation, waits []observedWait) (ended []observ
 		*w = waitWatch{}
 		return nil
 	}
-	same := w.counts != nil && w.incarnation == o.Life() && w.setting == o.SyncNames && w.confirmed == confirmed
+	same := w.counts != nil && w.incarnation == o.Incarnation() && w.setting == o.SyncNames && w.confirmed == confirmed
 	counts := make(map[observedWait]int, len(waits))
 	for _, x := range waits {
 		counts[x] = 1
@@ -283,7 +285,7 @@ func (w *waitWatch) observe(o Observation, waits []observedWait) (ended []observ
 			}
 		}
 	}
-	*w = waitWatch{incarnation: o.Life(), setting: o.SyncNames, confirmed: confirmed, counts: counts}
+	*w = waitWatch{incarnation: o.Incarnation(), setting: o.SyncNames, confirmed: confirmed, counts: counts}
 	return ended
 }
 

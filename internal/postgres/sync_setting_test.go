@@ -81,7 +81,7 @@ func (n *node) wantNotApplied(set election.SyncSetting, why string) SyncResult {
 		ctx, cancel := context.WithTimeout(n.t.Context(), shortWait)
 		defer cancel()
 		var err error
-		if res, err = n.SetSync(ctx, set, n.reload); res.InForce || n.syncNow().InForce {
+		if res, err = n.SetSync(ctx, set, n.reload); res.Applied || n.syncNow().Applied {
 			n.t.Fatalf("the setting was applied, want %q: %+v", why, res)
 		}
 		return err == nil && strings.Contains(res.Why, why), fmt.Sprintf("%+v %v", res, err)
@@ -96,9 +96,9 @@ func (n *node) waitSync(set election.SyncSetting) SyncResult {
 	pgtest.Wait(n.t, set.String()+" is applied", func() (bool, string) {
 		var err error
 		res, err = n.SetSync(n.t.Context(), set, n.reload)
-		return err == nil && res.InForce, fmt.Sprintf("%+v %v", res, err)
+		return err == nil && res.Applied, fmt.Sprintf("%+v %v", res, err)
 	})
-	if now := n.syncNow(); !now.InForce || now.Barrier != res.Barrier || now.Setting.String() != set.String() ||
+	if now := n.syncNow(); !now.Applied || now.Barrier != res.Barrier || now.Setting.String() != set.String() ||
 		now.Foreign {
 		n.t.Fatalf("observed as %+v after %+v", now, res)
 	}
@@ -182,7 +182,7 @@ func (n *node) laggingObservations() {
 		o := now
 		o.SyncNames, o.ConfLoadTime = tc.text, now.ConfLoadTime.Add(-tc.ago)
 		l, err := n.SyncNow(o)
-		if err != nil || l.Known != tc.known || l.InForce != tc.applied || l.Foreign != tc.foreign {
+		if err != nil || l.Known != tc.known || l.Applied != tc.applied || l.Foreign != tc.foreign {
 			n.t.Errorf("%+v: %+v, %v", tc, l, err)
 		}
 	}
@@ -284,7 +284,7 @@ func (n *node) foreignSettings() {
 	n.sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
 	n.pm.Reload()
 	n.waitFor("the superuser's value", func(o Observation) bool { return o.SyncNames == "*" })
-	if now := n.syncNow(); !now.Foreign || now.InForce {
+	if now := n.syncNow(); !now.Foreign || now.Applied {
 		t.Errorf("observed as %+v", now)
 	}
 	n.wantNotApplied(anyOf(1, "b", "c"), "overridden outside pgha with *")
@@ -326,7 +326,7 @@ func (n *node) settingAfterACrashOfABackend() {
 	if !after.StartTime.Equal(before.StartTime) {
 		t.Errorf("the postmaster restarted: %s, %s", before.StartTime, after.StartTime)
 	}
-	if now := n.syncNow(); now.InForce {
+	if now := n.syncNow(); now.Applied {
 		t.Errorf("the proof from before the crash is still accepted: %+v", now)
 	}
 	n.waitSync(anyOf(1, "b"))

@@ -17,7 +17,7 @@ import (
 // WALEnd returns the end of the WAL on disk for a server that is stopped or replaying. pg_control records only the last
 // checkpoint, which gigabytes of WAL may follow. If known is nonzero, it is an LSN that the WAL has reached, and the
 // scan starts there.
-func (s *Server) LogEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
+func (s *Server) WALEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
 	c, err := s.Data.Control()
 	var r *wal.Reader
 	if err == nil {

@@ -33,18 +33,18 @@ func TestWALEnd_MatchesEndOfCrashRecovery(t *testing.T) {
 	}
 	var ends []election.LSN
 	for _, from := range []election.LSN{0, known, 1, known + 1<<30} { // the last hint is invalid for this data directory
-		end, err := s.LogEnd(t.Context(), from)
+		end, err := s.WALEnd(t.Context(), from)
 		if err != nil {
 			t.Fatal(err)
 		}
 		ends = append(ends, end)
 	}
-	if again, err := s.LogEnd(t.Context(), ends[0]); err != nil || again != ends[0] {
+	if again, err := s.WALEnd(t.Context(), ends[0]); err != nil || again != ends[0] {
 		t.Errorf("starting from the end, the WAL ends at %s (%v)", again, err)
 	}
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
-	if end, err := s.LogEnd(gone, 0); !errors.Is(err, context.Canceled) {
+	if end, err := s.WALEnd(gone, 0); !errors.Is(err, context.Canceled) {
 		t.Errorf("with a canceled context: %s, %v", end, err)
 	}
 	pg.Restart(t)

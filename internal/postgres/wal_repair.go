@@ -35,7 +35,7 @@ import (
 //
 // Call RepairWAL before a start as a standby, while the server is stopped: a running server has the files open and has
 // already chosen its target. The files are kept in torn_wal in the state directory for a week (rule preserved.torn).
-func (s *Server) MendWAL() error {
+func (s *Server) RepairWAL() error {
 	c, err := s.Data.Control()
 	if err != nil {
 		return fmt.Errorf("could not repair partially received WAL: %w", err)
@@ -157,7 +157,7 @@ func (s *Server) moveTorn(names []string) error {
 }
 
 // TornFiles lists the files that RepairWAL has moved. Use datadir.Dir.RemovePreserved to delete them.
-func (s *Server) Torn() (out []datadir.Preserved) {
+func (s *Server) TornFiles() (out []datadir.Preserved) {
 	moved, _ := filepath.Glob(s.Data.StatePath("torn_wal/*")) // the patterns are valid
 	beside, _ := filepath.Glob(s.Data.Path("pg_wal", "*.torn"))
 	for _, path := range append(moved, beside...) {

@@ -17,11 +17,11 @@ import (
 const minFreeSpace = 16 << 20
 
 // WriteProblems lists the reasons why clients cannot write to a primary that is running.
-type Obstacles struct {
+type WriteProblems struct {
 	// Writes holds the problems that make all writes fail or block.
 	Writes []problem.Problem
 	// Partial holds the problems that affect only some clients.
-	Else []problem.Problem
+	Partial []problem.Problem
 	// Waits lists the commits that are waiting for a synchronous standby. Pass it to the next call.
 	Waits []CommitWait
 }
@@ -34,8 +34,8 @@ type CommitWait struct {
 
 // WriteProblems checks whether clients can write. A commit counts as blocked if it is also in before, the result of the
 // previous call. Disk problems are returned even if the query fails.
-func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles, error) {
-	out := Obstacles{Writes: s.FullDisks()}
+func (s *Server) WriteProblems(ctx context.Context, before []CommitWait) (WriteProblems, error) {
+	out := WriteProblems{Writes: s.FullDisks()}
 	o := &s.obs
 	if err := o.lock(ctx); err != nil {
 		return out, err
@@ -67,7 +67,7 @@ func (s *Server) Obstacles(ctx context.Context, before []CommitWait) (Obstacles,
 				*old))
 	}
 	if databases != nil {
-		out.Else = append(out.Else, problem.New(problem.DatabaseReadOnly,
+		out.Partial = append(out.Partial, problem.New(problem.DatabaseReadOnly,
 			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",
 			*databases).
 			WithRemedy("ALTER DATABASE … RESET default_transaction_read_only"))

@@ -19,19 +19,19 @@ func TestWriteProblems_DetectsBlockedAndReadOnlyPrimary(t *testing.T) {
 	if _, err := n.Observe(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	var found Obstacles
+	var found WriteProblems
 	wantText := func(where func() []problem.Problem, words string) {
 		t.Helper()
 		pgtest.Wait(t, words, func() (bool, string) {
 			var err error
-			found, err = n.Obstacles(t.Context(), found.Waits)
+			found, err = n.WriteProblems(t.Context(), found.Waits)
 			return err == nil && strings.Contains(strings.Join(problem.Strings(where()),
 				"\n"), words), fmt.Sprintf("%+v, %v", found, err)
 		})
 	}
-	writes, others := func() []problem.Problem { return found.Writes }, func() []problem.Problem { return found.Else }
+	writes, others := func() []problem.Problem { return found.Writes }, func() []problem.Problem { return found.Partial }
 	var err error
-	if found, err = n.Obstacles(t.Context(), nil); err != nil || len(found.Writes)+len(found.Else) > 0 {
+	if found, err = n.WriteProblems(t.Context(), nil); err != nil || len(found.Writes)+len(found.Partial) > 0 {
 		t.Errorf("healthy primary: %+v, %v", found, err)
 	}
 
@@ -80,7 +80,7 @@ func TestWriteProblems_ConsistentUnderConcurrentCommits(t *testing.T) {
 	defer stop()
 	seen := 0
 	for range 1000 {
-		found, err := a.Obstacles(ctx, nil)
+		found, err := a.WriteProblems(ctx, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -97,10 +97,10 @@ func TestRecoveryActivity_NamesCurrentSegment(t *testing.T) {
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
 	pgtest.Wait(t, "the WAL file that is read", func() (bool, string) {
-		words := b.Recovering(b.pm.Pid())
+		words := b.RecoveryActivity(b.pm.Pid())
 		return strings.HasPrefix(words, "recovering 0000000"), words
 	})
-	if words := a.Recovering(a.pm.Pid()); words != "" {
+	if words := a.RecoveryActivity(a.pm.Pid()); words != "" {
 		t.Errorf("got %q for a primary, want no activity", words)
 	}
 }

@@ -41,9 +41,9 @@ type fakeNode struct {
 }
 
 var (
-	_ Node              = (*fakeNode)(nil)
-	_ HeartbeatObserver = (*fakeNode)(nil)
-	_ NamesakeObserver  = (*fakeNode)(nil)
+	_ Node                  = (*fakeNode)(nil)
+	_ HeartbeatObserver     = (*fakeNode)(nil)
+	_ DuplicateNameObserver = (*fakeNode)(nil)
 )
 
 // at is the current instant in all tests, unless they change it.
@@ -79,7 +79,7 @@ func (n *fakeNode) Heartbeat(from string, revision int64, sentAt election.Instan
 	}
 }
 
-func (n *fakeNode) Namesake(from, incarnation string) bool {
+func (n *fakeNode) DuplicateName(from, incarnation string) bool {
 	n.duplicateProbes = append(n.duplicateProbes, from+" "+incarnation)
 	return incarnation != "successor"
 }
@@ -182,7 +182,7 @@ func replicaState() *State {
 	return &State{
 		Name: "b", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0", Incarnation: "i1", Epoch: 7,
 		Server: ServerState{
-			ObservedAt: at, State: election.StateRunning, Role: RoleReplica, Answering: true,
+			ObservedAt: at, State: election.StateRunning, Role: RoleReplica, Responding: true,
 			Writable: election.No, StartTime: time.Date(2026, 5, 4, 3, 2, 1, 123456000, time.UTC),
 			Version: 150004, Timeline: 3, Received: 50331648, Replayed: 50331648,
 			ReplayedTimestamp: time.Date(2026, 5, 4, 4, 0, 0, 0, time.UTC), LatestEnd: 50331648,

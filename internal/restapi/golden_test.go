@@ -61,7 +61,7 @@ func formatResponse(t *testing.T, w *httptest.ResponseRecorder) []byte {
 }
 
 func busyState(st *State) {
-	st.Server.State, st.Server.Answering, st.Server.Role = election.StateCreating, false, "uninitialized"
+	st.Server.State, st.Server.Responding, st.Server.Role = election.StateCreating, false, "uninitialized"
 	st.Server.Version = 0
 	st.Pause, st.WatchdogFailed = true, true
 	st.FailsafeUntil = at + time.Second
@@ -90,7 +90,7 @@ func busyState(st *State) {
 func syncLeader(st *State) {
 	primaryState(st)
 	st.LeaderRevision = 50
-	st.Sync = SyncState{Voters: []string{"b", "c"}, Wait: 1, Quorum: 2, InForce: election.Yes, Lowered: 1}
+	st.Sync = SyncState{Voters: []string{"b", "c"}, Wait: 1, Quorum: 2, Applied: election.Yes, Lowered: 1}
 	st.Counters = Counters{FailsafeRoundsOK: 4, FailsafeRoundsFailed: 1, SyncWaitsCancelled: 3}
 }
 
@@ -102,7 +102,7 @@ func voter(st *State) {
 		Epoch: 7, LeaderRevision: 50, Since: at - 1500*time.Millisecond, Proven: true, Timeline: 3, LSN: 50331648, Voted: true,
 	}
 	st.Fencer = FencerState{Connected: true, PromiseUntil: at + 4*time.Second}
-	st.Counters = Counters{VotesCast: 2, Freezes: 3, FruitlessFreezes: 1, VoteTakeovers: 1, PromisesGiven: 5}
+	st.Counters = Counters{VotesCast: 2, Freezes: 3, AbandonedFreezes: 1, QuorumFailovers: 1, PromisesGiven: 5}
 }
 
 func testCluster() ClusterView {

@@ -66,7 +66,7 @@ func (m snapshot) leaderFor() time.Duration { return max(0, m.until-m.now) }
 // standby in a load balancer.
 func (m snapshot) serverState() election.MemberState {
 	s := m.Server
-	if s.State == "" || s.State == election.StateRunning && !s.Answering {
+	if s.State == "" || s.State == election.StateRunning && !s.Responding {
 		return election.StateUnknown
 	}
 	if s.State == election.StateRunning && m.TTL > 0 && m.now > s.ObservedAt+2*m.TTL {

@@ -57,7 +57,7 @@ func healthRows() []healthRow {
 	pause := func(st *State) { st.Pause = true }
 	standbyCluster := func(st *State) { st.View.StandbyCluster = true }
 	role := func(r string) func(*State) { return func(st *State) { st.Server.Role = r } }
-	down := func(st *State) { st.Server.State, st.Server.Answering = election.StateStopped, false }
+	down := func(st *State) { st.Server.State, st.Server.Responding = election.StateStopped, false }
 	return []healthRow{
 		{
 			name: "leader with a running primary", rows: "R-013 R-014 R-018 R-022 R-023 R-025", leader: true, state: primaryState,
@@ -70,7 +70,7 @@ func healthRows() []healthRow {
 		},
 		{
 			name: "leader whose server has not been observed yet", rows: "R-013", leader: true,
-			state: with(primaryState, func(st *State) { st.Server.Writable, st.Server.Answering = election.Unknown, false }),
+			state: with(primaryState, func(st *State) { st.Server.Writable, st.Server.Responding = election.Unknown, false }),
 			pass:  join(primary, readOnly, []string{"/leader"}),
 		},
 		{
@@ -170,7 +170,7 @@ func healthRows() []healthRow {
 			pass:  []string{"/leader"},
 		},
 		{
-			name: "unresponsive replica", rows: "R-025 R-041", state: func(st *State) { st.Server.Answering = false },
+			name: "unresponsive replica", rows: "R-025 R-041", state: func(st *State) { st.Server.Responding = false },
 		},
 		{
 			name: "replica with a stale observation", rows: "R-041", state: func(st *State) { st.Server.ObservedAt = at - 21*time.Second },
@@ -371,7 +371,7 @@ func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
 	starting := func(st *State) {
 		primaryState(st)
 		st.LeaderRevision, st.Server.State, st.Server.Role = 7, election.StateStarting, "demoted"
-		st.Server.Writable, st.Server.Answering = election.Unknown, false
+		st.Server.Writable, st.Server.Responding = election.Unknown, false
 	}
 	for name, c := range map[string]struct {
 		begin func(*State)
@@ -385,7 +385,7 @@ func TestHealthChecks_WaitForImminentLeader(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			node := newFakeNode(c.begin)
-			s := newTestServer(t, node, func(o *Options) { o.FirstAnswer = c.first })
+			s := newTestServer(t, node, func(o *Options) { o.StartupWait = c.first })
 			responses := make(chan *httptest.ResponseRecorder, 1)
 			go func() { responses <- doRequest(s, http.MethodGet, c.path, "") }()
 			select {

@@ -32,14 +32,14 @@ type HeartbeatQuery struct {
 	Revision int64
 	// Echo is the timestamp of the last response, or zero if there was none. RTT is the round-trip time of that
 	// exchange.
-	Echo, Trip election.Instant
+	Echo, RTT election.Instant
 }
 
 // Encode returns q as a URL query string.
 func (q HeartbeatQuery) Encode() string {
 	text := fmt.Sprintf("from=%s&for=%d", url.QueryEscape(q.From), q.Revision)
 	if q.Echo > 0 {
-		text += fmt.Sprintf("&echo=%d&rtt=%d", q.Echo, q.Trip)
+		text += fmt.Sprintf("&echo=%d&rtt=%d", q.Echo, q.RTT)
 	}
 	return text
 }
@@ -56,16 +56,16 @@ func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
 		err = errors.Join(err, nerr)
 		return n
 	}
-	q.Revision, q.Echo, q.Trip = number("for"), election.Instant(number("echo")), election.Instant(number("rtt"))
+	q.Revision, q.Echo, q.RTT = number("for"), election.Instant(number("echo")), election.Instant(number("rtt"))
 	return q, err == nil
 }
 
 // sentAt returns when the voter sent the last request that got a response. The endpoint is unauthenticated, so the
 // values are validated against the clock.
 func (q HeartbeatQuery) sentAt(now election.Instant) (election.Instant, bool) {
-	sentAt := q.Echo - q.Trip
+	sentAt := q.Echo - q.RTT
 	ok := q.From != "" && len(q.From) <= maxHeartbeatName && q.Revision > 0 &&
-		q.Echo > 0 && q.Echo <= now && q.Trip >= 0 && q.Trip <= maxHeartbeatRTT && sentAt > 0
+		q.Echo > 0 && q.Echo <= now && q.RTT >= 0 && q.RTT <= maxHeartbeatRTT && sentAt > 0
 	return sentAt, ok
 }
 

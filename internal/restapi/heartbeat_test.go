@@ -17,7 +17,7 @@ import (
 type heartbeatReport struct {
 	From     string
 	Revision int64
-	Heard    election.Instant
+	SentAt   election.Instant
 }
 
 func TestHeartbeat_ReportsToAgent(t *testing.T) {
@@ -97,7 +97,7 @@ func TestHeartbeatQuery_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q := HeartbeatQuery{
 			From: rapid.StringN(0, 40, 200).Draw(t, "from"), Revision: rapid.Int64().Draw(t, "revision"),
-			Echo: election.Instant(rapid.Int64Range(1, 1<<62).Draw(t, "echo")), Trip: election.Instant(rapid.Int64().Draw(t, "trip")),
+			Echo: election.Instant(rapid.Int64Range(1, 1<<62).Draw(t, "echo")), RTT: election.Instant(rapid.Int64().Draw(t, "trip")),
 		}
 		got, ok := parseHeartbeatQuery(q.Encode())
 		if !ok || got != q {

@@ -135,7 +135,7 @@ func (c *collector) addServer() {
 func (c *collector) addPositions() {
 	standby := func(value func(ServerState) float64) func(snapshot) float64 {
 		return func(m snapshot) float64 {
-			if s := m.responding(); s.Answering && !s.IsPrimary() {
+			if s := m.responding(); s.Responding && !s.IsPrimary() {
 				return value(s)
 			}
 			return 0
@@ -205,9 +205,9 @@ func (c *collector) addQuorum() {
 	count("pgha_freezes_total", "Number of times this member froze its WAL receiver in order to vote.",
 		func(n Counters) uint64 { return n.Freezes })
 	count("pgha_abandoned_freezes_total", "Freezes that ended without a leader change.",
-		func(n Counters) uint64 { return n.FruitlessFreezes })
+		func(n Counters) uint64 { return n.AbandonedFreezes })
 	count("pgha_quorum_failovers_total", "Quorum failovers in which this member became the leader.",
-		func(n Counters) uint64 { return n.VoteTakeovers })
+		func(n Counters) uint64 { return n.QuorumFailovers })
 	count("pgha_failsafe_promises_total", "Failsafe promises given by this member to a leader that could not reach the consensus store.",
 		func(n Counters) uint64 { return n.PromisesGiven })
 	count("pgha_sync_waits_cancelled_total", "Commits acknowledged before they were replicated, because the synchronous wait was canceled.",
@@ -228,7 +228,7 @@ func (c *collector) addQuorum() {
 	c.number("pgha_sync_lowered_settings", "Server, database and role settings that lower synchronous_commit below on.",
 		func(m snapshot) float64 { return float64(m.State.Sync.Lowered) })
 	c.flag("pgha_sync_applied", "1 if PostgreSQL is confirmed to have applied the current synchronous_standby_names.",
-		func(m snapshot) bool { return m.State.Sync.InForce == election.Yes })
+		func(m snapshot) bool { return m.State.Sync.Applied == election.Yes })
 }
 
 // labeled adds a counter with one additional label.
@@ -242,7 +242,7 @@ func (c *collector) labeled(name, help, label string, values map[string]func(sna
 
 // responding returns the server's state, or the zero value if the server did not respond.
 func (m snapshot) responding() ServerState {
-	if !m.Server.Answering {
+	if !m.Server.Responding {
 		return ServerState{}
 	}
 	return m.Server

@@ -69,14 +69,14 @@ type HeartbeatObserver interface {
 
 // DuplicateNameQuery is the query prefix, followed by its incarnation, that an agent adds to GET /patroni when it
 // probes for another agent with its name. Agents that do not recognize it respond normally.
-const NamesakeQuery = "duplicate_name="
+const DuplicateNameQuery = "duplicate_name="
 
 // DuplicateNameObserver is an optional extension of Node that is notified of such probes.
-type NamesakeObserver interface {
+type DuplicateNameObserver interface {
 	// DuplicateName reports that an agent with the same name, possibly this one, sent a probe from the given host. The
 	// endpoint is unauthenticated, and the method must not block. If it returns false, this agent yields: the response
 	// is 503 and the other agent may continue.
-	Namesake(from, incarnation string) (keepsRunning bool)
+	DuplicateName(from, incarnation string) (keepsRunning bool)
 }
 
 // Node is the HTTP server's view of the agent.
@@ -121,7 +121,7 @@ type State struct {
 	// failover that names it. Empty means that it would accept.
 	RefusesSwitchover, RefusesFailover string
 	// Pending describes why other members may have to wait for this one before they elect a leader.
-	Soon election.Soon
+	Pending election.PendingCandidate
 
 	PendingRestart       bool
 	PendingRestartReason map[string]ChangedValue
@@ -137,7 +137,7 @@ type State struct {
 	Job       *Job       // the running local job, or nil
 	Decisions []Decision // bounded history, newest last
 	Loop      LoopState
-	Upkeeps   []Upkeep
+	Tasks     []Task
 }
 
 // ServerState is the last observed state of the local PostgreSQL server.
@@ -148,7 +148,7 @@ type ServerState struct {
 	Role string
 	// Responding is true if the server responded to the last observation. The fields from here to ReplicationState are
 	// reported only in that case.
-	Answering bool
+	Responding bool
 	// Writable is Yes if the server was last observed out of recovery and accepting connections, and No if it was down
 	// or in recovery. /primary fails only on No.
 	Writable  election.Tristate
@@ -163,7 +163,7 @@ type ServerState struct {
 	ReplayPaused       bool
 	// ReplayingWAL is true while a newly started standby is still reading WAL that it received earlier. It may then be
 	// further ahead than its positions indicate.
-	ReadingLog bool
+	ReplayingWAL bool
 	// LatestEnd is the upstream's position as last reported to the WAL receiver, or zero.
 	LatestEnd        election.LSN
 	ReplicationState string // "streaming", "in archive recovery" or empty
@@ -198,7 +198,7 @@ type SyncState struct {
 	// Wait is the number of voters that a commit waits for. Quorum is the number of votes that a quorum failover needs.
 	Wait, Quorum int
 	// Applied is Yes once PostgreSQL is confirmed to use the setting.
-	InForce election.Tristate
+	Applied election.Tristate
 	// Lowered counts the server, database and role settings that weaken synchronous_commit.
 	Lowered int
 }
@@ -207,8 +207,8 @@ type SyncState struct {
 type Counters struct {
 	VotesCast        uint64
 	Freezes          uint64
-	FruitlessFreezes uint64 // ended without a leader change
-	VoteTakeovers    uint64 // won by this member
+	AbandonedFreezes uint64 // ended without a leader change
+	QuorumFailovers  uint64 // won by this member
 	// FailsafeRoundsOK and FailsafeRoundsFailed count the rounds of failsafe requests of a leader that cannot reach the
 	// store.
 	FailsafeRoundsOK, FailsafeRoundsFailed uint64
@@ -279,7 +279,7 @@ type FencerState struct {
 	Postmaster   int              // process ID, zero if none
 	Priority     string           // "fifo", "nice", "normal"
 	KillMethod   string           // "cgroup", "scan"
-	Wire         string           // "off", "ready", "up", "failed"
+	NetFence     string           // "off", "ready", "up", "failed"
 	FencedAt     election.Instant
 	PromiseUntil election.Instant
 	Problems     []string
@@ -321,11 +321,11 @@ type LoopState struct {
 }
 
 // Task describes a background task of the agent.
-type Upkeep struct {
-	Name    string
-	Scope   string           // human-readable condition under which it runs
-	Begun   election.Instant // start of the last run, or zero
-	Failure string           // error of the last run, or empty
+type Task struct {
+	Name      string
+	Scope     string           // human-readable condition under which it runs
+	StartedAt election.Instant // start of the last run, or zero
+	Failure   string           // error of the last run, or empty
 }
 
 // ClusterView holds the content of the consensus store for GET /cluster, both decoded and raw.

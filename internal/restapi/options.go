@@ -26,7 +26,7 @@ type Options struct {
 	Listeners []net.Listener
 	// StartupWait is how long after New a health check waits for an agent that has not yet determined whether it is the
 	// leader. With zero, the check fails immediately.
-	FirstAnswer time.Duration
+	StartupWait time.Duration
 
 	// Username and Password protect all changes. If both are empty, no credentials are required.
 	Username, Password string

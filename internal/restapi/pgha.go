@@ -72,14 +72,14 @@ type SyncStatus struct {
 	Voters  []string `json:"voters"`
 	Wait    int      `json:"wait"`
 	Quorum  int      `json:"quorum"`
-	InForce string   `json:"applied"` // yes, no, unknown
+	Applied string   `json:"applied"` // yes, no, unknown
 }
 
-func (m snapshot) tasks() (out []UpkeepStatus) {
-	for _, u := range m.Upkeeps {
-		status := UpkeepStatus{Name: u.Name, Scope: u.Scope, Failure: u.Failure}
-		if u.Begun != 0 {
-			status.AgeMS = max(1, (m.now - u.Begun).Milliseconds())
+func (m snapshot) tasks() (out []TaskStatus) {
+	for _, u := range m.Tasks {
+		status := TaskStatus{Name: u.Name, Scope: u.Scope, Failure: u.Failure}
+		if u.StartedAt != 0 {
+			status.AgeMS = max(1, (m.now - u.StartedAt).Milliseconds())
 		}
 		out = append(out, status)
 	}
@@ -95,7 +95,7 @@ func (m snapshot) sync() *SyncStatus {
 	if voters == nil {
 		voters = []string{}
 	}
-	return &SyncStatus{voters, s.Wait, s.Quorum, tristate(s.InForce)}
+	return &SyncStatus{voters, s.Wait, s.Quorum, tristate(s.Applied)}
 }
 
 // CurrentRule describes the current plan.
@@ -106,11 +106,11 @@ type CurrentRule struct {
 	Problems []problem.Problem `json:"problems,omitempty"`
 	NoWrites bool              `json:"no_writes,omitempty"`
 	// Tasks lists the background tasks.
-	Upkeep []UpkeepStatus `json:"tasks,omitempty"`
+	Tasks []TaskStatus `json:"tasks,omitempty"`
 }
 
 // TaskStatus reports when a background task last ran and its error, if any.
-type UpkeepStatus struct {
+type TaskStatus struct {
 	Name    string `json:"name"`
 	Scope   string `json:"scope,omitempty"`
 	AgeMS   int64  `json:"age_ms,omitempty"` // omitted before the first run
@@ -177,7 +177,7 @@ type fencerStatus struct {
 	Postmaster  int      `json:"postmaster_pid,omitempty"`
 	Priority    string   `json:"priority,omitempty"`
 	KillMethod  string   `json:"kill_method,omitempty"`
-	Wire        string   `json:"network_fence,omitempty"`
+	NetFence    string   `json:"network_fence,omitempty"`
 	FencedAgeMS *int64   `json:"fenced_age_ms,omitempty"`
 	PromiseMS   int64    `json:"promise_remaining_ms,omitempty"`
 	Problems    []string `json:"problems,omitempty"`
@@ -216,7 +216,7 @@ func (s *Server) getStatus(w http.ResponseWriter) {
 	doc.Fencer = fencerStatus{
 		Connected: f.Connected, PID: f.PID, Version: f.Version, Armed: f.Armed, Epoch: f.Epoch,
 		RemainingMS: remaining(f.Until),
-		Postmaster:  f.Postmaster, Priority: f.Priority, KillMethod: f.KillMethod, Wire: f.Wire,
+		Postmaster:  f.Postmaster, Priority: f.Priority, KillMethod: f.KillMethod, NetFence: f.NetFence,
 		PromiseMS: remaining(f.PromiseUntil), Problems: f.Problems,
 	}
 	if f.FencedAt > 0 {

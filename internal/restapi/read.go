@@ -14,10 +14,10 @@ import (
 // observes the server again unless the last observation is very recent, because stale positions could make the wrong
 // standby appear to be ahead.
 func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
-	if incarnation, isProbe := strings.CutPrefix(r.URL.RawQuery, NamesakeQuery); isProbe {
-		if n, ok := s.node.(NamesakeObserver); ok {
+	if incarnation, isProbe := strings.CutPrefix(r.URL.RawQuery, DuplicateNameQuery); isProbe {
+		if n, ok := s.node.(DuplicateNameObserver); ok {
 			host, _, _ := net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
-			if !n.Namesake(host, incarnation) {
+			if !n.DuplicateName(host, incarnation) {
 				w.WriteHeader(http.StatusServiceUnavailable)
 				return
 			}

@@ -56,7 +56,7 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		listeners:  map[string]net.Listener{},
 	}
 	s.heartbeats, _ = node.(HeartbeatObserver)
-	s.startupDeadline = time.Now().Add(o.FirstAnswer)
+	s.startupDeadline = time.Now().Add(o.StartupWait)
 	s.base, s.end = context.WithCancel(context.Background())
 	if err := s.apply(s.base, o); err != nil {
 		s.end()

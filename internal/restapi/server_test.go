@@ -361,13 +361,13 @@ func TestPatroni_DuplicateNameProbe(t *testing.T) {
 	if len(node.duplicateProbes) != 0 {
 		t.Errorf("a plain request counted as a duplicate name probe: %v", node.duplicateProbes)
 	}
-	if got := doRequest(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"other", "").Body.String(); got != plain {
+	if got := doRequest(srv, http.MethodGet, "/patroni?"+DuplicateNameQuery+"other", "").Body.String(); got != plain {
 		t.Errorf("got %s, want %s", got, plain)
 	}
 	if !slices.Equal(node.duplicateProbes, []string{"192.0.2.1 other"}) { // httptest's client
 		t.Errorf("got %v", node.duplicateProbes)
 	}
-	if got := doRequest(srv, http.MethodGet, "/patroni?"+NamesakeQuery+"successor", "").Code; got != http.StatusServiceUnavailable {
+	if got := doRequest(srv, http.MethodGet, "/patroni?"+DuplicateNameQuery+"successor", "").Code; got != http.StatusServiceUnavailable {
 		t.Errorf("an agent that yields responded with %d", got)
 	}
 }

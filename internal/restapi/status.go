@@ -70,7 +70,7 @@ type pghaStatus struct {
 	ObservedAge     int64         `json:"observed_age_ms"`
 	UpstreamAge     *int64        `json:"upstream_age_ms,omitempty"`
 	LatestEnd       election.LSN  `json:"latest_end,omitempty"`
-	ReadingLog      bool          `json:"replaying_wal,omitempty"`
+	ReplayingWAL    bool          `json:"replaying_wal,omitempty"`
 	LostLeader      int64         `json:"lost_leader,omitempty"`
 	Frozen          *frozenStatus `json:"frozen,omitempty"`
 	PromiseMS       int64         `json:"promise_remaining_ms,omitempty"`
@@ -80,7 +80,7 @@ type pghaStatus struct {
 	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
 	RefusesFailover   string            `json:"refuses_failover,omitempty"`
 	Timeline          election.Timeline `json:"timeline,omitempty"` // known even if the server does not respond
-	Soon              *pendingStatus    `json:"eligible_soon,omitempty"`
+	Pending           *pendingStatus    `json:"eligible_soon,omitempty"`
 }
 
 // pendingStatus is the end of the WAL of a member that cannot become the leader yet. Location is zero if unknown.
@@ -140,7 +140,7 @@ func (m snapshot) status() memberStatus {
 			Timeout: int64(r.Timeout.Seconds()), RestartPending: r.RestartPending,
 		}
 	}
-	if s.Answering {
+	if s.Responding {
 		m.serverStatus(&b)
 	}
 	return b
@@ -183,7 +183,7 @@ func (m snapshot) pgha() *pghaStatus {
 		Writable:        tristate(s.Writable),
 		ObservedAge:     (m.now - s.ObservedAt).Milliseconds(),
 		LatestEnd:       s.LatestEnd,
-		ReadingLog:      s.ReadingLog,
+		ReplayingWAL:    s.ReplayingWAL,
 		LostLeader:      m.LostLeader,
 		Frozen:          m.frozen(),
 		PromiseMS:       max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
@@ -196,8 +196,8 @@ func (m snapshot) pgha() *pghaStatus {
 	if m.view {
 		p.Leader = m.View.Leader
 	}
-	if n := m.Soon; n.Expected {
-		p.Soon = &pendingStatus{n.Timeline, n.LSN, n.NoStore}
+	if n := m.Pending; n.Expected {
+		p.Pending = &pendingStatus{n.Timeline, n.LSN, n.NoStore}
 	}
 	if s.UpstreamSeen > 0 {
 		age := (m.now - s.UpstreamSeen).Milliseconds()

@@ -60,7 +60,7 @@ func (b *bench) idleWithoutChecks(ctx context.Context) (idle, error) {
 	if err != nil {
 		return idle{}, err
 	}
-	resume, err := b.c.Proxy.Stand()
+	resume, err := b.c.Proxy.Suspend()
 	if err != nil {
 		return idle{}, err
 	}

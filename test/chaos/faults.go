@@ -28,7 +28,7 @@ func processKinds() []kind {
 		{name: "kill agent", weight: 4, begin: kill(agent)},
 		{name: "kill agent+server", weight: 3, begin: kill(agent | server)},
 		{name: "kill fencer", weight: 2, begin: kill(cluster.Fencer)},
-		{name: "kill backup fencer", weight: 1, begin: kill(cluster.Second)},
+		{name: "kill backup fencer", weight: 1, begin: kill(cluster.BackupFencer)},
 		{name: "kill fencers", weight: 2, begin: kill(fencers)},
 		{name: "kill agent+fencer", weight: 2, begin: kill(agent | cluster.Fencer)},
 		{name: "kill agent+fencers", weight: 2, begin: killSupervised},

@@ -97,7 +97,7 @@ func loss(ctx context.Context, sc *injection) error {
 	part := 0.1 + 0.6*sc.rng.Float64()
 	sc.moves = m == sc.primary
 	sc.what += fmt.Sprintf(", %.0f %%", 100*part)
-	return m.Lose(ctx, part)
+	return m.DropPackets(ctx, part)
 }
 
 // narrow throttles a member's link to between 64 and 256 kbit/s, which is less than the clients' WAL rate.
@@ -109,13 +109,13 @@ func narrow(_ context.Context, sc *injection) error {
 	rate := 64_000 + sc.rng.IntN(192_000)
 	sc.moves = m == sc.primary
 	sc.what += fmt.Sprintf(", %d kbit/s", rate/1000)
-	if err := m.Narrow(rate); err != nil {
+	if err := m.Throttle(rate); err != nil {
 		return err
 	}
 	sc.s.narrow[m] = true
 	sc.undoLater(func(context.Context) error {
 		delete(sc.s.narrow, m)
-		return m.Widen()
+		return m.Unthrottle()
 	})
 	return nil
 }

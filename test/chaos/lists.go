@@ -29,7 +29,7 @@ const (
 
 	listConnect = 300 * time.Millisecond
 	listTimeout = 2 * time.Second
-	listRetry   = cluster.SeekerRetry
+	listRetry   = cluster.MultiHostRetry
 )
 
 // lister runs the list clients and keeps their history.

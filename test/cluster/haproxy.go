@@ -112,7 +112,7 @@ func (p *Proxy) PrimaryAddress() string { return fmt.Sprintf("%s:%d", p.Address,
 func (p *Proxy) ReplicaAddress() string { return fmt.Sprintf("%s:%d", p.Address, p.ReplicaPort) }
 
 // Suspend stops the proxy, and with it all health checks, until resume is called.
-func (p *Proxy) Stand() (resume func() error, err error) {
+func (p *Proxy) Suspend() (resume func() error, err error) {
 	if err := p.proc.proc.Signal(unix.SIGSTOP); err != nil {
 		return nil, fmt.Errorf("stop the proxy: %w", err)
 	}

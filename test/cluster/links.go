@@ -63,7 +63,7 @@ func (m *Member) CutFrom(ctx context.Context, addresses ...string) error {
 
 // DropPackets drops packets in both directions with a probability between 0 and 1, and waits until the kernel has
 // dropped some. Heal reverts it.
-func (m *Member) Lose(ctx context.Context, probability float64) error {
+func (m *Member) DropPackets(ctx context.Context, probability float64) error {
 	p := strconv.FormatFloat(probability, 'f', 3, 64)
 	for _, d := range []Direction{Incoming, Outgoing} {
 		if err := m.filter(d, "-m", "statistic", "--mode", "random", "--probability", p); err != nil {
@@ -109,7 +109,7 @@ func (m *Member) verifyDropped(d Direction) error {
 
 // Throttle limits the member's outgoing bandwidth, with a queue of half a second, so that responses and WAL are delayed
 // but not lost. Unthrottle reverts it; Heal does not.
-func (m *Member) Narrow(bitsPerSecond int) error {
+func (m *Member) Throttle(bitsPerSecond int) error {
 	if m.host == nil {
 		return fmt.Errorf("throttle %s: the cluster is not in network namespaces", m.Name)
 	}
@@ -126,7 +126,7 @@ func (m *Member) Narrow(bitsPerSecond int) error {
 }
 
 // Unthrottle reverts Throttle.
-func (m *Member) Widen() error {
+func (m *Member) Unthrottle() error {
 	if err := m.host.ns.run("tc", "qdisc", "del", "dev", "eth0", "root"); err != nil {
 		return fmt.Errorf("unthrottle %s: %w", m.Name, err)
 	}

@@ -44,7 +44,7 @@ func TestLinkFaults_TakeEffectAndAreVerified(t *testing.T) {
 	}
 	must(t, a.Heal(ctx))
 	healthy()
-	must(t, a.Lose(ctx, 0.5))
+	must(t, a.DropPackets(ctx, 0.5))
 	must(t, a.Heal(ctx))
 	healthy()
 }
@@ -77,9 +77,9 @@ func TestThrottle_DelaysWithoutLoss(t *testing.T) {
 		return Mono() - begin
 	}
 	wide := send()
-	must(t, a.Narrow(160_000)) // two seconds for 40 kB
+	must(t, a.Throttle(160_000)) // two seconds for 40 kB
 	narrow := send()
-	must(t, a.Widen())
+	must(t, a.Unthrottle())
 	if again := send(); narrow < time.Second || wide > narrow/2 || again > narrow/2 {
 		t.Errorf("40 kB took %s, throttled %s, unthrottled %s", wide, narrow, again)
 	}

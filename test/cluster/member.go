@@ -121,7 +121,7 @@ func (m *Member) removeNetworkFence() error {
 	if err != nil {
 		return nil //nolint:nilerr // then there was no fence either
 	}
-	return errors.Join(conn.Lift(netfence.NewEndpoint([]string{m.Address}, m.PGPort)), conn.Close())
+	return errors.Join(conn.Remove(netfence.NewEndpoint([]string{m.Address}, m.PGPort)), conn.Close())
 }
 
 // Install replaces the member's agent binary with source, as a package manager would, even while the agent runs. The

@@ -12,16 +12,16 @@ type Kind uint8
 
 // Kinds of processes. They can be combined.
 const (
-	Agent       Kind = 1 << iota
-	Fencer           // the main fencer process
-	Second           // the backup fencer, which kills PostgreSQL if the fencer cannot
-	Postmaster       // the one named in postmaster.pid
-	Backend          // all other server processes, including orphans of a dead postmaster
-	EtcdProcess      // `pgha-agent etcd`
-	Helper           // pg_basebackup, initdb, scripts …
+	Agent        Kind = 1 << iota
+	Fencer            // the main fencer process
+	BackupFencer      // the backup fencer, which kills PostgreSQL if the fencer cannot
+	Postmaster        // the one named in postmaster.pid
+	Backend           // all other server processes, including orphans of a dead postmaster
+	EtcdProcess       // `pgha-agent etcd`
+	Helper            // pg_basebackup, initdb, scripts …
 
 	// Fencers is the fencer and the backup fencer.
-	Fencers = Fencer | Second
+	Fencers = Fencer | BackupFencer
 	// Server is all PostgreSQL processes.
 	Server = Postmaster | Backend
 	// Node is all processes of the member.
@@ -61,7 +61,7 @@ func (m *Member) kind(p Process, postmaster int) Kind {
 	case !p.isOneOf([]string{filepath.Base(m.c.Options.Agent)}):
 		return Helper
 	case len(p.Args) > 2 && p.Args[1] == "fencer" && p.Args[2] == "--backup":
-		return Second
+		return BackupFencer
 	case len(p.Args) > 1 && p.Args[1] == "fencer":
 		return Fencer
 	case len(p.Args) > 1 && p.Args[1] == "etcd":

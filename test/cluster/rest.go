@@ -15,36 +15,36 @@ import (
 )
 
 // Response is the response to a REST request.
-type Answer struct {
+type Response struct {
 	Code int
 	Body string
 }
 
 // HTTP sends a request to the member's REST API. A non-nil body is sent as JSON.
-func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Answer, error) {
+func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Response, error) {
 	var payload io.Reader
 	if body != nil {
 		data, err := json.Marshal(body)
 		if err != nil {
-			return Answer{}, fmt.Errorf("%s %s: %w", method, path, err)
+			return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 		}
 		payload = bytes.NewReader(data)
 	}
 	request, err := http.NewRequestWithContext(ctx, method, "http://"+m.API()+path, payload)
 	if err != nil {
-		return Answer{}, fmt.Errorf("%s %s: %w", method, path, err)
+		return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 	}
 	client := http.Client{Transport: &http.Transport{DialContext: m.c.Dial, DisableKeepAlives: true}}
 	response, err := client.Do(request)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	defer func() { _ = response.Body.Close() }() // the body is read below
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
-		return Answer{}, fmt.Errorf("%s %s: %w", method, path, err)
+		return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 	}
-	return Answer{response.StatusCode, string(text)}, nil
+	return Response{response.StatusCode, string(text)}, nil
 }
 
 // Code returns the status of a GET request, or 0 if there is no response within half a second.

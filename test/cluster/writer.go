@@ -37,7 +37,7 @@ type WriterOptions struct {
 
 // MultiHostRetry is the retry delay of a client that searches all servers for the primary. Without a primary each
 // attempt opens three sessions, so a shorter delay would take CPU time from the failover.
-const SeekerRetry = 50 * time.Millisecond
+const MultiHostRetry = 50 * time.Millisecond
 
 // Writer inserts IDs and records in its Ledger which server acknowledged them, and when.
 type Writer struct {
@@ -89,7 +89,7 @@ func (c *Cluster) StartWriter(ctx context.Context, o WriterOptions) (*Writer, er
 	setDuration(&o.ConnectTimeout, 250*time.Millisecond)
 	setDuration(&o.StatementTimeout, time.Second)
 	if o.DSN == c.DirectDSN() {
-		setDuration(&o.Retry, SeekerRetry)
+		setDuration(&o.Retry, MultiHostRetry)
 	}
 	setDuration(&o.Retry, 10*time.Millisecond)
 	if o.Ledger == nil {

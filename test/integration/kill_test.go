@@ -20,7 +20,7 @@ func TestKill_PrimaryProcesses(t *testing.T) {
 		cluster.Server,
 		cluster.Agent | cluster.Server,
 		cluster.Fencer,
-		cluster.Second,
+		cluster.BackupFencer,
 		cluster.Fencers,
 		cluster.Agent | cluster.Fencers,
 		cluster.Agent | cluster.Fencers | cluster.Server,

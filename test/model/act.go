@@ -84,7 +84,7 @@ func (w *world) compile(k *viewKey, v *election.View, a election.Action) effect 
 	switch a := a.(type) {
 	case election.ProbePeers:
 		return effect{kind: effProbe}
-	case election.AskLease:
+	case election.CheckLease:
 		return effect{kind: effCheckLease, lease: leaseID(a.Lease)}
 	case election.AdoptHandOver:
 		return effect{kind: effAdopt, rev: revision(a.Revision)}
@@ -100,7 +100,7 @@ func (w *world) compile(k *viewKey, v *election.View, a election.Action) effect 
 		return effect{kind: effThaw}
 	case election.SetSync:
 		return effect{kind: effSetSync, set: packSetting(a.Setting)}
-	case election.AskPromises:
+	case election.RequestPromises:
 		return effect{kind: effPromises}
 	case election.ReleaseLeader:
 		return effect{kind: effRelease}
@@ -124,7 +124,7 @@ func (w *world) compileJob(v *election.View, a election.Action) job {
 	case election.StartPrimary:
 		return job{kind: jobStart, forRev: rev}
 	case election.Promote:
-		return job{kind: jobPromote, forRev: revision(v.Own.Revision), set: packSetting(a.Sync)}
+		return job{kind: jobPromote, forRev: revision(v.LeaderLease.Revision), set: packSetting(a.Sync)}
 	case election.Demote:
 		return job{kind: jobDemote, forRev: rev}
 	case election.StopServer:
@@ -145,7 +145,7 @@ func (w *world) compileJob(v *election.View, a election.Action) job {
 
 // build creates the transaction for an action with the production builders.
 func (w *world) build(v *election.View, a election.Action) (transaction, bool) {
-	c, leaderLease := v.Store.Cluster, v.Own.Revision
+	c, leaderLease := v.Store.Cluster, v.LeaderLease.Revision
 	t := transaction{owner: indexOf(v.Self.Name), name: election.ActionText(a)}
 	switch a := a.(type) {
 	case election.AcquireLeader:
@@ -153,10 +153,10 @@ func (w *world) build(v *election.View, a election.Action) (transaction, bool) {
 		leaderEpoch := a.LeaderEpoch
 		leaderEpoch.Lease = v.Lease
 		t.txn = dcs.AcquireLeader(v.Self.Name, v.Lease, c, leaderEpoch, a.Sync)
-	case election.TakeOver:
+	case election.QuorumFailover:
 		t.kind, t.next, t.epoch = txnQuorumFailover, uint8(a.LeaderEpoch.NextTimeline), uint8(a.LeaderEpoch.Epoch)
 		a.LeaderEpoch.Lease = v.Lease
-		t.txn = dcs.TakeOver(v.Self.Name, v.Lease, c, a)
+		t.txn = dcs.QuorumFailover(v.Self.Name, v.Lease, c, a)
 	case election.CastVote:
 		t.kind, t.txn = txnVote, dcs.CastVote(c, a.Vote)
 	case election.WithdrawVote:

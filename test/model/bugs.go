@@ -130,12 +130,12 @@ func (w *world) injectView(v *election.View) {
 			}
 		}
 	case BugOldBarrier:
-		v.Local.Sync.Copies = nil
+		v.Local.Sync.DataIDs = nil
 	case BugStaleLease:
 		leasesByName(v)
 	case BugIgnoreHeartbeats:
-		if v.LeaderHeartbeat.Silent == 0 {
-			v.LeaderHeartbeat.HeardAt, v.LeaderHeartbeat.Silent = worldNow-10*time.Second, 10
+		if v.LeaderHeartbeat.Missed == 0 {
+			v.LeaderHeartbeat.LastResponseAt, v.LeaderHeartbeat.Missed = worldNow-10*time.Second, 10
 		}
 	case BugTimeOnly:
 		v.Policy.Sync.TimeOnly = true
@@ -160,7 +160,7 @@ func leasesByName(v *election.View) {
 func (w *world) injectPlan(v *election.View, p *election.Plan) {
 	for n, a := range p.Actions {
 		switch a := a.(type) {
-		case election.TakeOver:
+		case election.QuorumFailover:
 			if e := a.Sync.QuorumConfig; w.cfg.Bug == BugNoBarrier && e != nil {
 				a.Sync.QuorumConfig = &election.QuorumConfig{Epoch: e.Epoch, LeaderData: e.LeaderData,
 					Sets: []election.VoterSet{

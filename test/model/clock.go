@@ -314,7 +314,7 @@ func (w *world) startAgent(s *State, i int) bool {
 func (w *world) rewrite(s *State, i int, rev revision) {
 	m := &s.m[i]
 	c := w.content(s.store).cluster()
-	leaderLease := election.Own{Revision: int64(rev), Lease: c.Leader.Lease}
+	leaderLease := election.LeaderLease{Revision: int64(rev), Lease: c.Leader.Lease}
 	if !w.execute(s, dcs.RewriteLeader(c, leaderLease, nameOf(i))) || m.leaderLease.rev != rev {
 		return
 	}

@@ -209,7 +209,7 @@ func (w *world) handOverFailed(s *State, i int) {
 func (w *world) giveKey(s *State, i, candidate int) bool {
 	m := &s.m[i]
 	var v election.View
-	v.Self.Name, v.Own.Revision, v.Store.Cluster = nameOf(i), int64(m.leaderLease.rev), w.content(m.job.decided).cluster()
+	v.Self.Name, v.LeaderLease.Revision, v.Store.Cluster = nameOf(i), int64(m.leaderLease.rev), w.content(m.job.decided).cluster()
 	offer, ok := v.Store.Cluster.Offer(nameOf(candidate))
 	if !ok {
 		m.job.phase = phaseFailed

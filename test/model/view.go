@@ -118,7 +118,7 @@ func (w *world) view(k *viewKey) election.View {
 			TTL: worldTTL, Margin: w.margin, LoopWait: 10 * time.Second, MaximumLag: 1 << 40, UseRewind: true,
 			PrimaryStartTimeout: 300 * time.Second, FailsafeMode: w.cfg.Failsafe,
 			Sync: election.SyncPolicy{Mode: w.cfg.Mode, Strict: w.cfg.Strict, Nodes: w.cfg.Nodes,
-				Silence: failoverTimeout},
+				FailoverTimeout: failoverTimeout},
 		},
 		Fencer: election.Fencer{Alive: true, Armed: k.tok.armed != 0},
 	}
@@ -132,19 +132,19 @@ func (w *world) view(k *viewKey) election.View {
 	w.viewMembers(k, &v)
 	w.viewVacancy(k, &v)
 	if k.leaderLease.rev != 0 {
-		v.Own = election.Own{
+		v.LeaderLease = election.LeaderLease{
 			Revision: int64(k.leaderLease.rev), Lease: election.LeaseID(k.leaderLease.lease), TTL: worldTTL,
 			Sent: w.instant(k.leaderLease.age),
 		}
 		if k.leaderLease.promised < expired {
-			v.Own.Promised = w.instant(k.leaderLease.promised)
+			v.LeaderLease.Promised = w.instant(k.leaderLease.promised)
 		}
 	}
 	v.Racing = k.racing != 0
 	if k.writing != 0 && w.cfg.Bug != BugSetWhileWriting {
 		v.Store.SyncWrite = election.SyncWrite{Sent: true, Over: int64(k.syncRev)}
 	}
-	v.Failsafe.Asking = k.round.active != 0
+	v.Failsafe.InFlight = k.round.active != 0
 	w.viewLocal(k, &v)
 	w.viewJob(k, &v)
 	w.viewProbes(k, &v)
@@ -200,7 +200,7 @@ func (w *world) viewVacancy(k *viewKey, v *election.View) {
 	}
 	v.Store.Vacancy = election.Vacancy{
 		Since: worldNow - time.Second, Revision: int64(k.gap.rev), Lease: election.LeaseID(k.gap.lease),
-		LeaseGone: election.Tristate(k.gap.gone),
+		LeaseExpired: election.Tristate(k.gap.gone),
 	}
 	if k.gap.waited != 0 {
 		v.Store.Vacancy.Since = worldNow - election.VacancyWait(worldTTL, w.margin) - time.Second
@@ -288,13 +288,13 @@ func (w *world) viewProbes(k *viewKey, v *election.View) {
 		p := election.Probe{Name: nameOf(j)}
 		if a.ok != 0 {
 			p = election.Probe{
-				Name: nameOf(j), Answered: true, Role: election.RoleStandby, Timeline: election.Timeline(a.timeline),
+				Name: nameOf(j), Responded: true, Role: election.RoleStandby, Timeline: election.Timeline(a.timeline),
 				LSN: lsnOf(a.length), Priority: 1, WatchdogFailed: a.barred != 0, Lost: int64(a.lost),
 			}
 			if a.role != 0 {
 				p.Role = election.RolePrimary
 			}
 		}
-		v.Probes.Answers = append(v.Probes.Answers, p)
+		v.Probes.Responses = append(v.Probes.Responses, p)
 	}
 }

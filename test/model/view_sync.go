@@ -20,15 +20,15 @@ func packSetting(g election.SyncSetting) setting {
 
 // viewSync adds the state of the synchronous modes.
 func (w *world) viewSync(k *viewKey, l *election.Local) {
-	l.Sync = election.LocalSync{Known: true, Setting: k.now.election(), InForce: k.isApplied != 0,
+	l.Sync = election.LocalSync{Known: true, Setting: k.now.election(), Applied: k.isApplied != 0,
 		Barrier: lsnOf(k.barrier)}
 	if k.changing.phase != 0 && w.cfg.Bug != BugSettingsOverlap {
 		// While a change is pending the setting is unknown, because the new one may take effect at any time.
-		l.Sync.Known, l.Sync.InForce = k.changing.phase == 2 || k.changing.next == k.now, false
+		l.Sync.Known, l.Sync.Applied = k.changing.phase == 2 || k.changing.next == k.now, false
 	}
 	for j, data := range k.dataIDs {
 		if data != 0 {
-			l.Sync.Copies = append(l.Sync.Copies, election.Voter{Name: nameOf(j), Data: dataID(j, data)})
+			l.Sync.DataIDs = append(l.Sync.DataIDs, election.Voter{Name: nameOf(j), Data: dataID(j, data)})
 		}
 	}
 	f := k.frz
@@ -53,8 +53,8 @@ func (w *world) viewLeaderHeartbeat(k *viewKey, v *election.View) {
 		return
 	}
 	rev := v.Store.Cluster.LeaderEpoch.ModRevision
-	v.LeaderHeartbeat = election.LeaderHeartbeat{Revision: rev, HeardAt: worldNow - 50*time.Millisecond}
+	v.LeaderHeartbeat = election.LeaderHeartbeat{Revision: rev, LastResponseAt: worldNow - 50*time.Millisecond}
 	if k.lost != 0 && int64(k.lost) == rev {
-		v.LeaderHeartbeat.HeardAt, v.LeaderHeartbeat.Silent = worldNow-10*time.Second, 10
+		v.LeaderHeartbeat.LastResponseAt, v.LeaderHeartbeat.Missed = worldNow-10*time.Second, 10
 	}
 }

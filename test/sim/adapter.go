@@ -15,16 +15,16 @@ import (
 type adapter struct{ *agent }
 
 var _ interface {
-	member.World
+	member.Runtime
 	member.Server
 	member.Peers
-	member.People
-	member.Upkeep
+	member.Reporter
+	member.Hooks
 } = adapter{}
 
 func (s adapter) Now() election.Instant    { return s.now() }
 func (s adapter) Wall() time.Time          { return time.Unix(0, 0).Add(s.w.now) }
-func (s adapter) Life() context.Context    { return s.ctx() }
+func (s adapter) Context() context.Context { return s.ctx() }
 func (s adapter) NewSignal() member.Signal { return &memberSignal{agent: s.agent} }
 func (s adapter) NewLock() member.Lock     { return &latch{w: s.w} }
 
@@ -73,12 +73,12 @@ func endOf(ctx context.Context) election.Instant {
 	return math.MaxInt64
 }
 
-func (s adapter) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (s adapter) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	b := &bounded{n: s.n, parent: ctx, until: min(endOf(ctx), s.now()+d), owner: s.w.running}
 	return b, b.cancel
 }
 
-func (s adapter) Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (s adapter) Uninterruptible(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	b := &bounded{n: s.n, until: min(endOf(ctx), s.now()+d), owner: s.w.running}
 	return b, b.cancel
 }
@@ -99,7 +99,7 @@ func (s adapter) Go(work func(context.Context)) context.CancelFunc {
 	return b.cancel
 }
 
-func (s adapter) EndFencer(int) error {
+func (s adapter) KillFencer(int) error {
 	if s.w.cfg.KeepFencer {
 		return errors.New("the fencer runs as another user")
 	}

@@ -34,8 +34,8 @@ type agent struct {
 	era         int // the store's era in the last snapshot
 	proof       syncProof
 	observed    postgres.Observation // the latest response of the server
-	preloaded   postgres.Life        // the run of the server that has loaded a non-empty setting
-	soon        member.SoonSaid
+	preloaded   postgres.Incarnation // the run of the server that has loaded a non-empty setting
+	soon        member.EligibilityCache
 	command     uint64
 	isSettled   bool
 	connected   bool // to the fencer
@@ -53,7 +53,7 @@ type agent struct {
 	// and the last bootstrap claim for which the fencer was armed.
 	early       election.Instant
 	armTimeouts uint64
-	claim       election.Own
+	claim       election.LeaderLease
 	claimArmed  uint64
 }
 
@@ -65,12 +65,12 @@ type syncProof struct {
 }
 
 func newAgent(n *node) *agent {
-	a := &agent{proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.SoonSaid{},
+	a := &agent{proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.EligibilityCache{},
 		inc: n.name + "-" + strconv.Itoa(n.agentStarts)}
 	a.store = &storeClient{a: a}
 	s := adapter{a}
 	a.Member = member.New(member.Options{
-		Name: n.name, Incarnation: a.inc, World: s, Store: a.store, Server: s, Peers: s, People: s, Upkeep: s,
+		Name: n.name, Incarnation: a.inc, Runtime: s, Store: a.store, Server: s, Peers: s, Reporter: s, Hooks: s,
 		Log: a.logger(),
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
@@ -89,7 +89,7 @@ func newAgent(n *node) *agent {
 		if n.freezeBoot != n.boots {
 			since = a.now()
 		}
-		a.Freeze = election.FoundFrozen(rec.Epoch, rec.LeaderRevision, since, rec.Fruitless)
+		a.Freeze = election.RecoveredFreeze(rec.Epoch, rec.LeaderRevision, since, rec.Abandoned)
 	}
 	a.NoVote = true // the state directory survived the restart, so it would contain any freeze record
 	return a
@@ -117,7 +117,7 @@ func (a *agent) configure() {
 	if cfg.ByArchive {
 		p.Remote = election.Source{}
 	}
-	a.Configure(p, member.Kept{Sync: own.sync(), FailsafeMode: own.Failsafe, Slots: p.Slots}, a.now())
+	a.Configure(p, member.PrimaryPolicy{Sync: own.sync(), FailsafeMode: own.Failsafe, Slots: p.Slots}, a.now())
 }
 
 func (a *agent) begin() {
@@ -136,7 +136,7 @@ func (a *agent) startLoops() {
 			a.spawn(a.runWatch)
 		})
 	})
-	a.observer = a.spawn(func(*task) { _ = a.KeepLooking(a.ctx()) })
+	a.observer = a.spawn(func(*task) { _ = a.KeepObserving(a.ctx()) })
 }
 
 func (a *agent) note(format string, args ...any) { a.w.note(a.n.index, format, args...) }
@@ -234,7 +234,7 @@ func (a *agent) takeSnapshot(d delivery) {
 			a.leaderSince = a.now()
 		}
 		if a.w.bug(BugAcquireOnDelete) && a.Known.Vacancy.Since != 0 {
-			a.Known.Vacancy.LeaseGone = election.Yes
+			a.Known.Vacancy.LeaseExpired = election.Yes
 		}
 		set, readable := a.w.config.read(d.config)
 		if !is.Settings || !readable {

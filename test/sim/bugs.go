@@ -134,36 +134,36 @@ func (a *agent) injectView(v *election.View) {
 	switch a.w.cfg.Bug {
 	case BugAcquireOnDelete:
 		if gap := &v.Store.Vacancy; gap.Since != 0 {
-			gap.LeaseGone, gap.Lease = election.Yes, max(gap.Lease, 1)
+			gap.LeaseExpired, gap.Lease = election.Yes, max(gap.Lease, 1)
 		}
 	case BugFailsafeSetReplaced, BugFailsafeSetInUse:
-		v.Failsafe.Asking, v.Failsafe.Unanswered = false, false
-		v.Own.Sent = max(v.Own.Sent, v.Own.Promised)
+		v.Failsafe.InFlight, v.Failsafe.FencerUnconfirmed = false, false
+		v.LeaderLease.Sent = max(v.LeaderLease.Sent, v.LeaderLease.Promised)
 	case BugPromoteStandby:
 		v.Policy.StandbyCluster = v.Policy.StandbyCluster && c.Initialize.State != election.BootstrapDone
 	case BugSlotRecreated:
 		v.Local.SlotsMissed = nil
 	case BugOldKey:
-		v.Store.Back = election.Back{}
+		v.Store.Rollback = election.Rollback{}
 	case BugShortVacancy:
 		c.LeaderEpoch.TTL = 0
 	case BugOverlappingSet:
-		v.Local.Sync.Known, v.Local.Sync.InForce = a.Local.Sync.Known, a.Local.Sync.InForce
+		v.Local.Sync.Known, v.Local.Sync.Applied = a.Local.Sync.Known, a.Local.Sync.Applied
 	case BugNewerUnreadable:
 		a.w.dropNewer(c)
 	case BugIgnorePending, BugLingeringStream: // otherwise the awaited member would lead, and its WAL would be valid
-		v.Probes.Answers = slices.Clone(v.Probes.Answers)
-		for i := range v.Probes.Answers {
-			v.Probes.Answers[i].Soon = election.Soon{}
+		v.Probes.Responses = slices.Clone(v.Probes.Responses)
+		for i := range v.Probes.Responses {
+			v.Probes.Responses[i].Pending = election.PendingCandidate{}
 		}
 	case BugOutsider: // accept a token that was written on another node
-		if v.Local.Role == election.RoleStandby && !v.Own.Held() {
+		if v.Local.Role == election.RoleStandby && !v.LeaderLease.Held() {
 			v.Fencer.Revision, v.Fencer.Lease = c.LeaderEpoch.ModRevision, c.LeaderEpoch.Lease
 		}
 	case BugIgnoreOthers:
 		c.Status.Optime = 0
-		for i := range v.Probes.Answers {
-			v.Probes.Answers[i].Answered = false
+		for i := range v.Probes.Responses {
+			v.Probes.Responses[i].Responded = false
 		}
 	case BugForgetFreeze:
 		c.Votes = slices.DeleteFunc(slices.Clone(c.Votes), func(o election.Vote) bool {
@@ -196,15 +196,15 @@ func (a *agent) injectPlan(v *election.View, p *election.Plan) {
 	idle, leader := v.Job.Kind == election.JobNone, v.Store.Cluster.Leader
 	switch a.w.cfg.Bug {
 	case BugAdoptByValue:
-		if !v.Own.Held() && leader.Present && leader.Name == v.Self.Name && idle && a.Lease.ID != 0 {
-			a.Won(election.Own{Revision: leader.ModRevision, Lease: leader.Lease, Sent: a.now(), TTL: a.Policy.TTL},
+		if !v.LeaderLease.Held() && leader.Present && leader.Name == v.Self.Name && idle && a.Lease.ID != 0 {
+			a.Won(election.LeaderLease{Revision: leader.ModRevision, Lease: leader.Lease, Sent: a.now(), TTL: a.Policy.TTL},
 				false)
 		}
 	case BugCloneOnGuess:
-		i := slices.IndexFunc(v.Probes.Answers, func(o election.Probe) bool { return o.Answered })
-		if i >= 0 && !leader.Present && idle && v.Local.Data == election.DataCluster && !v.Own.Held() &&
+		i := slices.IndexFunc(v.Probes.Responses, func(o election.Probe) bool { return o.Responded })
+		if i >= 0 && !leader.Present && idle && v.Local.Data == election.DataCluster && !v.LeaderLease.Held() &&
 			v.Store.Cluster.Initialize.State == election.BootstrapDone {
-			a.spawn(func(*task) { _ = adapter{a}.Clone(a.ctx(), v, election.Clone{Source: v.Probes.Answers[i].Name}) })
+			a.spawn(func(*task) { _ = adapter{a}.Clone(a.ctx(), v, election.Clone{Source: v.Probes.Responses[i].Name}) })
 		}
 	case BugNeverStart:
 		p.Actions = slices.DeleteFunc(p.Actions, func(act election.Action) bool {
@@ -213,7 +213,7 @@ func (a *agent) injectPlan(v *election.View, p *election.Plan) {
 			return standby || primary
 		})
 	case BugWinnerBehind:
-		if v.Local.Freeze.Proven && !v.Own.Held() &&
+		if v.Local.Freeze.Proven && !v.LeaderLease.Held() &&
 			(p.Rule == "freeze.wait_votes" || p.Rule == "freeze.yield" || p.Rule == "race.wait_votes") {
 			if act, ok := anyWinner(v, a.Lease.ID); ok {
 				p.Actions = []election.Action{act}
@@ -222,7 +222,7 @@ func (a *agent) injectPlan(v *election.View, p *election.Plan) {
 	case BugFailsafeSetInUse, BugFailsafeSetReplaced:
 		for _, act := range p.Actions {
 			if write, ok := act.(election.WriteFailsafe); ok {
-				a.applyAsync(dcs.WriteFailsafe(v.Own.Revision, v.Store.Cluster.FailsafeRev, write.Members))
+				a.applyAsync(dcs.WriteFailsafe(v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev, write.Members))
 				p.Actions = nil
 			}
 		}
@@ -238,13 +238,13 @@ func (a *agent) injectAction(v *election.View, act election.Action) election.Act
 	w := a.w
 	switch act := act.(type) {
 	case election.Demote:
-		if armed := a.Armed; w.bug(BugDisarmBeforeDown) && v.Own.Held() {
+		if armed := a.Armed; w.bug(BugDisarmBeforeDown) && v.LeaderLease.Held() {
 			a.Drop(false)
 			a.spawn(func(*task) { _ = fencerClient{a}.Disarm(a.ctx(), armed) })
 		}
 	case election.StopServer:
 		if w.bug(BugReleaseRunning) && act.ReleaseAfter {
-			a.applyAsync(dcs.ReleaseLeader(v.Own.Revision, election.Release{Name: a.n.name}, nil))
+			a.applyAsync(dcs.ReleaseLeader(v.LeaderLease.Revision, election.Release{Name: a.n.name}, nil))
 		}
 	case election.WriteSync:
 		return w.injectWrite(v, act)
@@ -276,12 +276,12 @@ func (w *World) injectWrite(v *election.View, write election.WriteSync) election
 }
 
 // anyWinner returns a quorum failover for any member that has enough votes, regardless of their WAL positions.
-func anyWinner(v *election.View, lease election.LeaseID) (election.TakeOver, bool) {
+func anyWinner(v *election.View, lease election.LeaseID) (election.QuorumFailover, bool) {
 	votes := election.CountVotes(*v)
 	e, ok := election.VotingQuorumConfig(*v)
 	if !ok || lease == 0 || !e.Satisfied(votes) ||
 		!slices.ContainsFunc(votes, func(o election.Vote) bool { return o.Name == v.Self.Name }) {
-		return election.TakeOver{}, false
+		return election.QuorumFailover{}, false
 	}
 	c := &v.Store.Cluster
 	leaderEpoch := election.LeaderEpoch{
@@ -289,7 +289,7 @@ func anyWinner(v *election.View, lease election.LeaseID) (election.TakeOver, boo
 		NextTimeline: max(c.LeaderEpoch.NextTimeline, v.Local.Timeline) + 1, LSN: v.Local.LSN, Lease: lease,
 	}
 	next := election.QuorumConfig{Epoch: leaderEpoch.Epoch, LeaderData: v.Local.DataID}
-	return election.TakeOver{
+	return election.QuorumFailover{
 		LeaderEpoch: leaderEpoch, Over: c.Leader.ModRevision, Votes: votes,
 		Sync: election.SyncState{Leader: v.Self.Name, QuorumConfig: &next},
 	}, true

@@ -9,7 +9,7 @@ import (
 // quorum returns an option that configures a synchronous cluster.
 func quorum(mode election.SyncMode, nodes, members int) func(*Config) {
 	return func(c *Config) {
-		c.Sync = election.SyncPolicy{Mode: mode, Nodes: nodes, Silence: 300 * time.Millisecond}
+		c.Sync = election.SyncPolicy{Mode: mode, Nodes: nodes, FailoverTimeout: 300 * time.Millisecond}
 		c.Members, c.TTL, c.FaultEvery, c.Tags, c.Failsafe = members, 15*time.Second, 3*time.Second, nil, false
 		c.ReplicationLag, c.WalTimeout, c.UseRewind = 20*time.Millisecond, 5*time.Second, true
 	}

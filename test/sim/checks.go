@@ -272,8 +272,8 @@ func (c *checks) noteOffers(n *node, v *election.View) {
 		!v.Store.Cluster.Failover.IsZero() {
 		return
 	}
-	for _, p := range n.agent.Probes.Answers {
-		if p.Soon.Expected {
+	for _, p := range n.agent.Probes.Responses {
+		if p.Pending.Expected {
 			n.offers = append(n.offers, c.node(p.Name))
 		}
 	}
@@ -401,7 +401,7 @@ func (c *checks) reportedDown(n *node) {
 // seenDown checks a server that the agent considers down. The server may be running if the agent's start request is
 // still pending, or if a previous incarnation of the agent started it.
 func (c *checks) seenDown(a *agent) {
-	if pg := &a.n.pg; pg.running() && !a.Fencer.Asking() && a.n.fencer.agent == a &&
+	if pg := &a.n.pg; pg.running() && !a.Fencer.Starting() && a.n.fencer.agent == a &&
 		c.now-pg.since > 100*time.Millisecond {
 		c.fail(DownIsDown, a.n, "the agent considers a running server down")
 	}
@@ -434,8 +434,8 @@ func (c *checks) health(n *node) {
 
 // plan checks the result of a decision.
 func (c *checks) plan(n *node, v *election.View, p election.Plan) {
-	if age := v.Now - v.Own.Sent; p.Rule == "lease.expiring" && age < v.Own.TTL/3 {
-		c.fail(NoNeedlessDemotion, n, "demotes although the leader lease was renewed %s ago for %s", age, v.Own.TTL)
+	if age := v.Now - v.LeaderLease.Sent; p.Rule == "lease.expiring" && age < v.LeaderLease.TTL/3 {
+		c.fail(NoNeedlessDemotion, n, "demotes although the leader lease was renewed %s ago for %s", age, v.LeaderLease.TTL)
 	}
 	if p.Rule == "race.acquire" {
 		c.noteOffers(n, v)

@@ -88,7 +88,7 @@ func quorumConfig(e *election.QuorumConfig) string {
 func (c *checks) voteKey(name string) {
 	vote, ok := c.store.decoded().Vote(name)
 	n := c.node(name)
-	if !ok || n == nil || !vote.Standing() || vote.Data != n.disk.data {
+	if !ok || n == nil || !vote.Active() || vote.Data != n.disk.data {
 		return
 	}
 	if vote.LSN < n.disk.confirmed {
@@ -100,7 +100,7 @@ func (c *checks) voteKey(name string) {
 func (c *checks) replied(n, up *node) {
 	now := c.store.decoded()
 	vote, _ := now.Vote(n.name)
-	if vote.Standing() && vote.LeaderRevision == now.LeaderEpoch.ModRevision &&
+	if vote.Active() && vote.LeaderRevision == now.LeaderEpoch.ModRevision &&
 		c.sync.holders[vote.LeaderRevision] == up.name && vote.Data == n.disk.data {
 		c.fail(FrozenCounted, n, "confirms WAL to %s while its vote against that leader is active", up.name)
 	}

@@ -27,7 +27,7 @@ var _ member.Store = (*storeClient)(nil)
 // call sends a request. do runs in the store, and its error is the store's response.
 func call[T any](ctx context.Context, c *storeClient, write bool, do func(*store) (T, error)) (got T, err error) {
 	w, s := c.a.w, c.a.w.store
-	left, era := min(endOf(ctx)-c.a.now(), member.StoreCall), s.era
+	left, era := min(endOf(ctx)-c.a.now(), member.StoreTimeout), s.era
 	if ctx.Err() != nil || left <= 0 {
 		return got, dcs.ErrUnavailable
 	}

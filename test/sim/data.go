@@ -34,7 +34,7 @@ func (s adapter) Compare(ctx context.Context, _ *election.View, with election.Me
 		return member.Comparison{}, ctx.Err()
 	}
 	d, err := s.divergence(with.Name)
-	return member.Compared(d), err
+	return member.NewComparison(d), err
 }
 
 func (s adapter) MayFollow(ctx context.Context, v *election.View, act election.Follow) (member.Comparison, error) {

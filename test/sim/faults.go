@@ -176,8 +176,8 @@ func (w *World) injectMore(kind string, n, other *node) {
 					n.agent.leavePaused()
 					return
 				}
-				n.agent.Stopping, n.agent.StopAsked = true, n.now()
-				n.agent.News()
+				n.agent.Stopping, n.agent.StopRequested = true, n.now()
+				n.agent.Wake()
 			})
 		}
 	case "slow disk":
@@ -208,7 +208,7 @@ func (w *World) injectRare(kind string, n, other *node) {
 		w.change("ttl "+ttl.String(), func(s *settings) { s.TTL = ttl })
 	case "kill voter":
 		for _, o := range w.nodes {
-			if vote, ok := w.store.decoded().Vote(o.name); ok && vote.Standing() {
+			if vote, ok := w.store.decoded().Vote(o.name); ok && vote.Active() {
 				o.killAgent(50 * time.Millisecond)
 			}
 		}
@@ -302,8 +302,8 @@ func (n *node) command(kind election.CommandKind) {
 		}
 		n.w.note(n.index, "an operator requests %s", kind)
 		a.command++
-		a.Commands = append(a.Commands, election.Command{Kind: kind, ID: a.command, Asked: a.now()})
-		a.News()
+		a.Commands = append(a.Commands, election.Command{Kind: kind, ID: a.command, RequestedAt: a.now()})
+		a.Wake()
 	})
 }
 

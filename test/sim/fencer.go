@@ -55,14 +55,14 @@ func (f *fencer) saveSoon() {
 func (f *fencer) arm(t real.Token) error {
 	switch {
 	case t.Until <= f.now():
-		return real.ErrPast
+		return real.ErrDeadlinePassed
 	case f.busy && f.n.pg.state != srvDown:
 		return real.ErrBusy
 	case f.mem.Armed && t.Arm == f.mem.Token.Arm:
 		f.mem.Token.Lease = t.Lease
 		return f.extend(t.Until, t.LeaderRevision)
 	case t.Arm == 0 || t.Arm <= f.mem.ended || f.mem.Armed && t.Arm < f.mem.Token.Arm:
-		return real.ErrArm
+		return real.ErrArmMismatch
 	}
 	f.mem.Armed, f.mem.Token = true, t
 	f.mem.LastArm = max(f.mem.LastArm, t.Arm)
@@ -77,7 +77,7 @@ func (f *fencer) arm(t real.Token) error {
 
 func (f *fencer) extend(until election.Instant, rev int64) error {
 	if f.mem.Token.Until <= f.now() {
-		return real.ErrPast
+		return real.ErrDeadlinePassed
 	}
 	f.mem.Token.LeaderRevision = rev
 	if until > f.mem.Token.Until {
@@ -94,9 +94,9 @@ func (f *fencer) check(arm uint64) error {
 	case f.mem.Armed && f.mem.Token.Arm == arm:
 		return nil
 	case arm != 0 && arm == f.mem.ended:
-		return real.ErrPast
+		return real.ErrDeadlinePassed
 	}
-	return real.ErrArm
+	return real.ErrArmMismatch
 }
 
 func (f *fencer) renew(arm uint64, rev int64, until election.Instant) error {
@@ -104,7 +104,7 @@ func (f *fencer) renew(arm uint64, rev int64, until election.Instant) error {
 		return err
 	}
 	if until <= f.now() {
-		return real.ErrPast
+		return real.ErrDeadlinePassed
 	}
 	if err := f.extend(until, rev); err != nil {
 		return err
@@ -122,7 +122,7 @@ func (f *fencer) mayWrite(arm uint64) error {
 		return err
 	}
 	if f.mem.Token.Until <= f.now() && !f.w.bug(BugPromoteAfterDeadline) {
-		return real.ErrPast
+		return real.ErrDeadlinePassed
 	}
 	return nil
 }

@@ -240,7 +240,7 @@ func (a *agent) serveUntil() election.Instant {
 	own := a.Leader()
 	until := a.ServeUntil()
 	blind := a.w.bug(BugLate503) || a.w.bug(BugUnconfirmed) && a.now()-a.Local.Since < 5*time.Second
-	if f := a.Fencer.View(); blind && a.Answering && a.Local.Server == election.ServerRunning && own.Held() && f.Armed {
+	if f := a.Fencer.View(); blind && a.Responding && a.Local.Server == election.ServerRunning && own.Held() && f.Armed {
 		until = min(own.DemoteAt(a.MarginOf(own)), f.Until)
 	}
 	if until > 0 && a.w.bug(BugEarlyHealth) {

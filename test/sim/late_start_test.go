@@ -38,7 +38,7 @@ func TestFencer_DelayedStartIsNotSeenAsDown(t *testing.T) {
 				t.Fatal("no other member became the leader")
 			}
 			repair()
-			if !w.runUntil(time.Minute, func() bool { return *p.fencer.starting > 0 && !p.agent.Fencer.Asking() }) {
+			if !w.runUntil(time.Minute, func() bool { return *p.fencer.starting > 0 && !p.agent.Fencer.Starting() }) {
 				t.Fatalf("no start request timed out\n%s", strings.Join(w.trace, "\n"))
 			}
 			thaw()

@@ -17,11 +17,11 @@ type memberInfo struct {
 
 // Describe returns the value of this member's key. The value without WAL positions rarely changes and is cached.
 func (s adapter) Describe(v *election.View, positions bool) []byte {
-	l, held := &s.Local, v.Own.Held()
+	l, held := &s.Local, v.LeaderLease.Held()
 	is := memberInfo{
-		state: s.Policy.StateWord(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held),
-		data: v.Local.DataID, api: s.n.api, tl: l.Timeline, answering: s.Answering,
-		standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.LeavingOn(v),
+		state: s.Policy.PublishedState(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held),
+		data: v.Local.DataID, api: s.n.api, tl: l.Timeline, answering: s.Responding,
+		standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.Leaving(v),
 		hasData:   l.Data == election.DataCluster,
 		unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == election.No,
 	}

@@ -11,7 +11,7 @@ import (
 )
 
 // Observe inspects the data directory and the server.
-func (s adapter) See(_ context.Context, found *member.Seen) (complete func()) {
+func (s adapter) Observe(_ context.Context, found *member.Observation) (complete func()) {
 	w, n, d, pg := s.w, s.n, &s.n.disk, &s.n.pg
 	if found.Postmaster == 0 && !found.Dying { // check now, because the server may start during the observation
 		w.checks.seenDown(s.agent)
@@ -33,16 +33,16 @@ func (s adapter) See(_ context.Context, found *member.Seen) (complete func()) {
 	}
 	if c := &s.Known.Cluster; c.Leader.Present && found.Data == election.DataCluster &&
 		c.Initialize.SystemID == d.systemID() {
-		n.members = election.HoldersOfData(*c, n.name)
+		n.members = election.MembersWithData(*c, n.name)
 	}
 	found.Members = n.members
 	complete = func() {
 		s.observed = postgres.Observation{}
-		if found.Said != nil {
-			s.observed = *found.Said
+		if found.Response != nil {
+			s.observed = *found.Response
 		}
 		if w.cfg.Features {
-			s.SeeSlots(found, s.now())
+			s.ObserveSlots(found, s.now())
 		}
 	}
 	if found.Postmaster == 0 {
@@ -53,21 +53,21 @@ func (s adapter) See(_ context.Context, found *member.Seen) (complete func()) {
 	if found.Ready != postgres.Accepting || w.now < n.slowUntil && w.chance(0.2) {
 		return complete
 	}
-	found.Said = pg.observation()
+	found.Response = pg.observation()
 	if pg.settingsTooLow && pg.state == srvStandby {
-		found.Outgrown = "max_connections"
+		found.InsufficientSettings = "max_connections"
 	}
 	if pg.restoring() && pg.state == srvStandby {
 		found.RestoringSince = pg.restoringSince
 	}
 	found.Sync = election.LocalSync{Known: true, Setting: n.sync.setting}
 	if p := s.proof; pg.state == srvPrimary && p.pid == pg.pid && p.gen == n.sync.gen && p.barrier != 0 {
-		found.Sync.InForce, found.Sync.Barrier = true, p.barrier
+		found.Sync.Applied, found.Sync.Barrier = true, p.barrier
 	}
 	return complete
 }
 
-func (s adapter) LogEnd(ctx context.Context, _ election.LSN) (election.LSN, error) {
+func (s adapter) WALEnd(ctx context.Context, _ election.LSN) (election.LSN, error) {
 	if !s.Sleep(ctx, s.w.tail(time.Millisecond, 500*time.Millisecond)+s.n.slowDisk()) {
 		return 0, ctx.Err()
 	}
@@ -80,7 +80,7 @@ func (d *disk) systemID() string { return strconv.FormatUint(d.ctl.SystemID, 10)
 func (s *server) ready() postgres.Readiness {
 	switch {
 	case s.halted():
-		return postgres.NoAnswer
+		return postgres.NoResponse
 	case s.state == srvStarting:
 		return postgres.Starting
 	case s.state == srvStopping:
@@ -88,7 +88,7 @@ func (s *server) ready() postgres.Readiness {
 	case s.state == srvPrimary || s.state == srvStandby:
 		return postgres.Accepting
 	}
-	return postgres.NoAnswer
+	return postgres.NoResponse
 }
 
 // started returns a start time that is unique to this postmaster.

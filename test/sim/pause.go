@@ -44,7 +44,7 @@ func (f *fencer) lapse() {
 	f.mem.Armed = false
 	f.gen++
 	f.saveSoon()
-	f.notify(real.Event{Kind: real.EventLapsed, Arm: arm})
+	f.notify(real.Event{Kind: real.EventExpired, Arm: arm})
 }
 
 // suspendGrace is called when the fencer dies or freezes before it has killed a server that a pause left writable. The
@@ -82,7 +82,7 @@ func (f *fencer) mayBeWritable() bool {
 // leavePaused stops the agent of a paused cluster cleanly. Its server keeps running.
 func (a *agent) leavePaused() {
 	a.spawn(func(t *task) {
-		a.HandsOff(a.ctx())
+		a.Detach(a.ctx())
 		a.note("agent stopped, the cluster is paused")
 		a.w.after(0, func() {
 			a.kill()

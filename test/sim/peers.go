@@ -19,7 +19,7 @@ func (s adapter) Ask(_ context.Context, leader election.Member, revision int64, 
 		return 0, false
 	}
 	if b := n.agent; b != nil && !b.halted() && b.alive && (!mute || s.w.bug(BugLate503)) {
-		b.HeardBy(s.n.name, revision, b.now()) // the response is sent now
+		b.RecordVoterHeartbeat(s.n.name, revision, b.now()) // the response is sent now
 		s.w.checks.health(n)
 	}
 	return s.now(), true
@@ -84,7 +84,7 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (answers [
 	}
 	responses := requestAll(ctx, s, names, probeTime, func(t *task, b *agent, name string) election.Probe {
 		t.sleep(b.w.tail(time.Millisecond, 50*time.Millisecond))
-		b.LookAgain(b.ctx())
+		b.ObserveNow(b.ctx())
 		s.n.probedLSN[b.n] = b.n.disk.end()
 		return b.probed(name)
 	})
@@ -93,7 +93,7 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (answers [
 		pr.Name = m.Name
 		answers = append(answers, pr)
 	}
-	s.soon.Keep(s.now(), answers, func(i int) bool {
+	s.soon.Update(s.now(), answers, func(i int) bool {
 		_, answered := responses[answers[i].Name]
 		return answered
 	})
@@ -105,9 +105,9 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (answers [
 func (a *agent) probed(name string) election.Probe {
 	var v election.View
 	a.View(&v)
-	pr := election.Probe{Name: name, Answered: a.Answering, Lost: election.LostLeader(v),
-		WatchdogFailed: election.CannotLead(v) != "", Soon: election.CouldLeadSoon(v)}
-	if l := &v.Local; a.Answering {
+	pr := election.Probe{Name: name, Responded: a.Responding, Lost: election.LostLeader(v),
+		WatchdogFailed: election.CannotLead(v) != "", Pending: election.PendingCandidacy(v)}
+	if l := &v.Local; a.Responding {
 		pr.NoFailover, pr.Priority = a.n.tags.NoFailover, a.n.tags.FailoverPriority
 		pr.Role, pr.Timeline, pr.LSN, pr.Streaming = l.Role, l.Timeline, l.LSN, l.Streaming
 	}
@@ -115,18 +115,18 @@ func (a *agent) probed(name string) election.Probe {
 }
 
 // RequestPromises requests a promise from each member. A renamed member does not promise under its previous name.
-func (s adapter) AskPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember,
+func (s adapter) RequestPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember,
 	timeout time.Duration) string {
 	var names []string
 	for _, m := range members {
 		names = append(names, m.Name)
 	}
-	responses := requestAll(ctx, s, names, timeout, func(_ *task, b *agent, name string) election.PromiseAnswer {
+	responses := requestAll(ctx, s, names, timeout, func(_ *task, b *agent, name string) election.PromiseResponse {
 		why := "the member has a different name"
 		if b.n.name == name {
-			_, why = b.Promise(b.ctx(), s.n.name, b.now(), max(v.Own.TTL, v.Policy.TTL))
+			_, why = b.Promise(b.ctx(), s.n.name, b.now(), max(v.LeaderLease.TTL, v.Policy.TTL))
 		}
-		return election.PromiseAnswer{Promised: why == "", Words: why}
+		return election.PromiseResponse{Promised: why == "", Reason: why}
 	})
 	if why := election.MissingPromise(s.n.name, members, responses); why != "" {
 		return why
@@ -140,16 +140,16 @@ func (s adapter) AskPromises(ctx context.Context, v *election.View, _ uint64, me
 
 // Candidate checks a candidate against its agent's last observation.
 func (s adapter) Candidate(_ context.Context, m election.Member, manual bool) error {
-	var answer election.CandidateAnswer
+	var answer election.CandidateStatus
 	if n := s.w.node(m.Name); n == nil || !n.rpc(s.w.running, 4*probeTime, func(b *agent, reply func()) {
 		var v election.View
 		b.View(&v)
-		answer = election.OwnAnswer(v, b.Lives())
+		answer = election.LocalCandidateStatus(v, b.Responsive())
 		reply()
 	}) {
 		return errNot("the candidate does not respond")
 	}
-	return election.JudgeCandidate(m.Name, answer, manual)
+	return election.CheckCandidate(m.Name, answer, manual)
 }
 
 // CaughtUp waits until the candidate reports that it has received WAL up to end.
@@ -185,7 +185,7 @@ func (s adapter) CaughtUp(ctx context.Context, m election.Member, end election.L
 func (s adapter) Result(what string)         { s.tracef("%s", what) }
 func (s adapter) Happened(_, what string)    { s.tracef("%s", what) }
 func (s adapter) Refused(why string)         { s.tracef("refused: %s", why) }
-func (s adapter) Answer(uint64, string)      {}
+func (s adapter) Reply(uint64, string)       {}
 func (s adapter) Publish()                   {}
 func (s adapter) JobStarts(job election.Job) { s.tracef("job %s begins", job.Kind) }
 func (s adapter) JobEnds(job election.Job, _ election.Role, _ time.Duration, err error) {

@@ -14,7 +14,7 @@ func TestQuorumFailover_NewLeaderFailsImmediately(t *testing.T) {
 	t.Parallel()
 	for seed := range uint64(20) {
 		cfg := FaultFree(3)
-		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, Silence: 700 * time.Millisecond}
+		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, FailoverTimeout: 700 * time.Millisecond}
 		cfg.CommitEvery = time.Second
 		w := NewWorld(seed, cfg, true)
 		defer w.Close()

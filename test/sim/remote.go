@@ -96,7 +96,7 @@ func (w *World) discardDiverged() {
 	if !w.healed || !w.remoteHasWrites || len(holders) != 1 {
 		return
 	}
-	if n := holders[0]; n.keepsData() && n.agent.last.Local.Remote.Parted {
+	if n := holders[0]; n.keepsData() && n.agent.last.Local.Remote.Diverged {
 		w.note(n.index, "an operator empties the data directory")
 		n.disk = disk{kind: election.DataEmpty}
 	}

@@ -144,7 +144,7 @@ func (s *scenario) begin(args []string, options map[string]string) string {
 	cfg.TTL = time.Duration(s.number(options, "ttl", 10)) * time.Second
 	cfg.Failsafe = options["failsafe"] != ""
 	if options["sync"] != "" {
-		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, Silence: 700 * time.Millisecond}
+		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, FailoverTimeout: 700 * time.Millisecond}
 	}
 	cfg.ReplicationLag = time.Duration(s.number(options, "lag", 5)) * time.Millisecond
 	*s = scenario{t: s.t, w: NewWorld(54, cfg, true)}

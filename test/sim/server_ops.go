@@ -71,11 +71,11 @@ func (s adapter) Configure(v *election.View, standby bool, up member.Upstream) (
 		// pgha no longer manages the setting, so the rewritten files drop the preloaded value.
 		changed.Files = changed.Files || n.sync.setting.Wait > 0
 		n.writeSync(election.SyncSetting{})
-		s.preloaded = postgres.Life{}
+		s.preloaded = postgres.Incarnation{}
 	}
 	if !standby {
 		n.withholdsWAL = false
-		if want := election.MustStartWith(v, n.sync.setting); want.Wait > 0 {
+		if want := election.StartupSyncSetting(v, n.sync.setting); want.Wait > 0 {
 			n.writeSync(want)
 		}
 	}
@@ -118,7 +118,7 @@ func (s adapter) SetSync(ctx context.Context, setting election.SyncSetting) (mem
 			(pg.proven() || s.w.bug(BugShowMeansApplied) && pg.master.gen == gen):
 			s.proof = syncProof{pid, gen, s.n.disk.end()}
 			s.note("synchronous standbys applied: %s, barrier %s", setting, s.proof.barrier)
-			return member.SyncProof{InForce: true}, nil
+			return member.SyncProof{Applied: true}, nil
 		}
 		if s.now() > limit || !s.Sleep(ctx, 20*time.Millisecond) {
 			return member.SyncProof{Why: "timed out"}, nil
@@ -198,7 +198,7 @@ func (s adapter) BeforeStandby(_ context.Context, v *election.View, up member.Up
 		s.copySlots(v)
 	}
 	if !s.w.cfg.Instant || s.w.bug(BugServesUncheckedWAL) {
-		s.n.withholdsWAL = election.KeepsOwnLog(*v, s.n.withholdsWAL)
+		s.n.withholdsWAL = election.WithholdsWAL(*v, s.n.withholdsWAL)
 	}
 	return nil
 }
@@ -237,15 +237,15 @@ func (s adapter) Checkpoint(ctx context.Context) error {
 }
 
 func (s adapter) StopCleanly(ctx context.Context) error { return s.Fencer.Stop(ctx, real.Fast) }
-func (s adapter) StopPatience() time.Duration           { return time.Minute }
-func (s adapter) Answers(ctx context.Context) bool      { return s.Accepts(ctx) }
+func (s adapter) StopTimeout() time.Duration            { return time.Minute }
+func (s adapter) Responds(ctx context.Context) bool     { return s.Accepts(ctx) }
 
 // The remaining methods of the real agent have no effect on the simulation.
 
 func (s adapter) Applied(member.Changed)                                             {}
-func (s adapter) CallMe(string) string                                               { return "" }
+func (s adapter) StreamName(string) string                                           { return "" }
 func (s adapter) RenewFencer(context.Context)                                        {}
-func (s adapter) StartAnyhow(_ context.Context, start, _ func() error) error         { return start() }
+func (s adapter) StartWithFallback(_ context.Context, start, _ func() error) error   { return start() }
 func (s adapter) Started()                                                           {}
 func (s adapter) BeforeStop(context.Context)                                         {}
 func (s adapter) StopHangs() bool                                                    { return false }

@@ -27,7 +27,7 @@ func (s adapter) SetSlots(_ context.Context, c election.SlotChanges) error {
 			slots = append(slots, slot)
 		}
 	}
-	for _, w := range c.Make {
+	for _, w := range c.Create {
 		slot := election.Slot{Name: w.Name, Physical: !w.Logical(), Database: w.Database, Plugin: w.Plugin,
 			RestartLSN: max(s.n.disk.ctl.Checkpoint, 1), ConfirmedLSN: end}
 		if w.Logical() {

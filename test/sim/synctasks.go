@@ -73,9 +73,11 @@ func (s adapter) Preload(ctx context.Context, setting election.SyncSetting) (mem
 	return s.SetSync(ctx, setting)
 }
 
-func (s adapter) SetPreloaded(run postgres.Life) {
+func (s adapter) SetPreloaded(run postgres.Incarnation) {
 	s.preloaded = run
 	s.w.Rules[ranPreload]++
 }
 
-func (s adapter) Preloaded(run postgres.Life) bool { return !s.w.cfg.SyncTasks || s.preloaded == run }
+func (s adapter) Preloaded(run postgres.Incarnation) bool {
+	return !s.w.cfg.SyncTasks || s.preloaded == run
+}

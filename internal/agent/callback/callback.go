@@ -139,8 +139,8 @@ func (c *Runner) WithoutJob(v *election.View, p *election.Plan) []Event {
 		return nil
 	}
 	standbyRoles := []string{restapi.RoleStandbyLeader, restapi.RoleReplica}
-	switch now := v.Policy.PublishedRole(&v.Local, v.Own.Held()); {
-	case c.lastRole == restapi.RolePrimary && v.Local.Server == election.ServerDown && (!v.Own.Held() || releasesLeader(p)):
+	switch now := v.Policy.PublishedRole(&v.Local, v.LeaderLease.Held()); {
+	case c.lastRole == restapi.RolePrimary && v.Local.Server == election.ServerDown && (!v.LeaderLease.Held() || releasesLeader(p)):
 		c.lastRole = demotedRole
 	case v.Local.Server == election.ServerRunning && now != c.lastRole && slices.Contains(standbyRoles, now) && slices.Contains(standbyRoles, c.lastRole):
 		c.lastRole = now
@@ -160,10 +160,10 @@ func (c *Runner) FoundRunning(v *election.View) []Event {
 	defer c.mu.Unlock()
 	l := v.Local
 	if c.lastRole != "" || v.Job.Kind != election.JobNone || l.Server != election.ServerRunning || l.Role == election.RoleUnknown ||
-		l.Role == election.RolePrimary && !v.Own.Held() {
+		l.Role == election.RolePrimary && !v.LeaderLease.Held() {
 		return nil
 	}
-	c.lastRole = v.Policy.PublishedRole(&l, v.Own.Held())
+	c.lastRole = v.Policy.PublishedRole(&l, v.LeaderLease.Held())
 	return []Event{{"on_start", c.lastRole}}
 }
 
@@ -187,7 +187,7 @@ func (c *Runner) Notify(events ...Event) {
 	if len(events) == 0 {
 		return
 	}
-	ctx, cancel := context.WithCancel(c.Life())
+	ctx, cancel := context.WithCancel(c.Context())
 	ended := make(chan struct{})
 	var before chan struct{}
 	if events[0].Action != "on_reload" { // on_reload neither cancels nor is canceled

@@ -69,7 +69,7 @@ func TestAfter_RolesThroughLifecycle(t *testing.T) {
 func TestFoundRunning(t *testing.T) {
 	running := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
 	own := running
-	own.Own = election.Own{Revision: 1, Lease: 1}
+	own.LeaderLease = election.LeaderLease{Revision: 1, Lease: 1}
 	standby := running
 	standby.Local.Role = election.RoleStandby
 	busy := standby
@@ -119,9 +119,9 @@ func TestWithoutJob(t *testing.T) {
 	down := election.View{Local: election.Local{Server: election.ServerDown}}
 	standby := election.View{Local: election.Local{Server: election.ServerRunning, Role: election.RoleStandby}, Policy: election.Policy{StandbyCluster: true}}
 	copies := standby
-	copies.Own = election.Own{Revision: 1, Lease: 1}
+	copies.LeaderLease = election.LeaderLease{Revision: 1, Lease: 1}
 	leads := down
-	leads.Own = election.Own{Revision: 1, Lease: 1}
+	leads.LeaderLease = election.LeaderLease{Revision: 1, Lease: 1}
 	stopping := down
 	stopping.Stopping = true
 	for name, test := range map[string]struct {

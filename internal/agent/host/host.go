@@ -19,7 +19,7 @@ type Runtime struct {
 	wg    *sync.WaitGroup
 }
 
-var _ member.World = Runtime{}
+var _ member.Runtime = Runtime{}
 
 // New returns a Runtime whose goroutines are canceled when ctx ends.
 func New(life context.Context, clock func() election.Instant) Runtime {
@@ -39,10 +39,10 @@ func (w Runtime) Wall() time.Time { return time.Now() }
 func (w Runtime) Sleep(ctx context.Context, d time.Duration) bool { return Sleep(ctx, d) }
 
 // Context returns the context that ends when the agent exits.
-func (w Runtime) Life() context.Context { return w.ctx }
+func (w Runtime) Context() context.Context { return w.ctx }
 
 // KillFencer kills an unresponsive fencer.
-func (w Runtime) EndFencer(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) }
+func (w Runtime) KillFencer(pid int) error { return syscall.Kill(pid, syscall.SIGKILL) }
 
 // NewLock returns a mutex.
 func (w Runtime) NewLock() member.Lock { return new(sync.Mutex) }
@@ -51,12 +51,12 @@ func (w Runtime) NewLock() member.Lock { return new(sync.Mutex) }
 func (w Runtime) NewSignal() member.Signal { return make(wakeup, 1) }
 
 // WithTimeout returns a context that times out after d.
-func (w Runtime) Within(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (w Runtime) WithTimeout(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	return context.WithTimeout(ctx, d)
 }
 
 // Uninterruptible is like WithTimeout, but keeps only ctx's deadline and ignores its cancellation.
-func (w Runtime) Insist(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
+func (w Runtime) Uninterruptible(ctx context.Context, d time.Duration) (context.Context, context.CancelFunc) {
 	end := time.Now().Add(d)
 	if at, bounded := ctx.Deadline(); bounded && at.Before(end) {
 		end = at

@@ -25,7 +25,7 @@ func TestUninterruptible_KeepsDeadline(t *testing.T) {
 				ctx, cancel = context.WithTimeout(ctx, c.callers)
 				defer cancel()
 			}
-			detached, done := w.Insist(ctx, c.own)
+			detached, done := w.Uninterruptible(ctx, c.own)
 			defer done()
 			cancelCaller()
 			if err := detached.Err(); err != nil {

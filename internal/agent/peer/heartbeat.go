@@ -22,7 +22,7 @@ type LeaderHeartbeat struct {
 	// pingServer returns nil if the server at host:port sent any response.
 	pingServer func(ctx context.Context, addr string) error
 	// OnResponse is called for each response, however late, with the leader key's revision and the request's send time.
-	Heard func(revision int64, sent election.Instant)
+	OnResponse func(revision int64, sent election.Instant)
 }
 
 // NewLeaderHeartbeat returns a LeaderHeartbeat that sends its requests through others, under the name self.
@@ -32,9 +32,9 @@ func NewLeaderHeartbeat(others *client.Client, self string, now func() election.
 		return c
 	}
 	heartbeats := others.Heartbeats(client.HeartbeatOptions{Name: self, Now: now, Timeout: maxHeartbeatTime})
-	c.pingServer = func(ctx context.Context, addr string) error { return postgres.Ask(ctx, "tcp", addr) }
+	c.pingServer = func(ctx context.Context, addr string) error { return postgres.Ping(ctx, "tcp", addr) }
 	c.pingAgent = func(ctx context.Context, apiURL string, revision int64) (election.Instant, error) {
-		heartbeat, err := heartbeats.Ask(ctx, apiURL, revision)
+		heartbeat, err := heartbeats.Send(ctx, apiURL, revision)
 		return heartbeat.Sent, err
 	}
 	return c
@@ -63,11 +63,11 @@ func (c *LeaderHeartbeat) send(ctx context.Context, apiURL, addr string, revisio
 	put := func(request func(context.Context) (election.Instant, error)) {
 		open++
 		go func() {
-			lctx, cancel := context.WithTimeout(ctx, member.PaceOfSilence*within)
+			lctx, cancel := context.WithTimeout(ctx, member.HeartbeatsPerTimeout*within)
 			defer cancel()
 			sent, err := request(lctx)
 			if err == nil {
-				c.Heard(revision, sent)
+				c.OnResponse(revision, sent)
 			}
 			responses <- response{sent, err}
 		}()

@@ -22,7 +22,7 @@ type fakeLeader struct {
 }
 
 func (l fakeLeader) LeaderHeartbeat(received func(int64, election.Instant)) *LeaderHeartbeat {
-	c := &LeaderHeartbeat{now: agenttest.Clock(), Heard: received}
+	c := &LeaderHeartbeat{now: agenttest.Clock(), OnResponse: received}
 	c.pingAgent = func(ctx context.Context, _ string, _ int64) (election.Instant, error) {
 		sent := c.now()
 		return sent, l.agent(ctx)
@@ -97,15 +97,15 @@ func TestHeartbeat_DistantLeader(t *testing.T) {
 				fn()
 			}
 			c := fakeLeader{func(ctx context.Context) error { host.Sleep(ctx, r.away); return ctx.Err() }, hangs}.LeaderHeartbeat(func(_ int64, sent election.Instant) {
-				with(func() { state.Answered(sent) })
+				with(func() { state.RecordResponse(sent) })
 			})
-			state.Ask(7, c.now())
+			state.Track(7, c.now())
 			lost := false
 			for range 12 {
-				_, ok := c.send(t.Context(), "http://a/patroni", "a:5432", 7, false, timeout/member.PaceOfSilence)
+				_, ok := c.send(t.Context(), "http://a/patroni", "a:5432", 7, false, timeout/member.HeartbeatsPerTimeout)
 				with(func() {
 					if !ok {
-						state.Unanswered()
+						state.RecordMiss()
 					}
 					lost = lost || state.Lost(c.now(), timeout)
 				})

@@ -42,7 +42,7 @@ type Peers struct {
 	SilentLeader func() string
 	// FailsafeCall builds the request for promises. Promised receives the responses.
 	FailsafeCall func(v *election.View, round uint64) client.FailsafeCall
-	Promised     func([]client.FailsafeAnswer)
+	Promised     func([]client.FailsafeResult)
 	// ShutDown is called when the local server has shut down for a handover.
 	ShutDown func()
 
@@ -50,7 +50,7 @@ type Peers struct {
 	// unfencedAt is the start of the vacancy for which an unfenced Patroni primary was last reported.
 	unfencedAt election.Instant
 	// eligibility caches the last responses of members that will soon be eligible.
-	eligibility member.SoonSaid
+	eligibility member.EligibilityCache
 }
 
 var _ member.Peers = (*Peers)(nil)
@@ -59,7 +59,7 @@ var _ member.Peers = (*Peers)(nil)
 type Requester interface {
 	Peer(ctx context.Context, apiURL string) (client.PeerStatus, error)
 	ProbeAll(ctx context.Context, targets []client.Target, timeout time.Duration) []client.Probe
-	FailsafeAll(ctx context.Context, targets []client.Target, call client.FailsafeCall, timeout time.Duration) []client.FailsafeAnswer
+	FailsafeAll(ctx context.Context, targets []client.Target, call client.FailsafeCall, timeout time.Duration) []client.FailsafeResult
 	CaughtUp(ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration) (received election.LSN, ok bool, err error)
 }
 
@@ -68,7 +68,7 @@ type Requester interface {
 // server accepts writes.
 func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.Probe {
 	v := p.View()
-	limit, present, gap := max(ProbeTimeout, v.Policy.Sync.Silence/3), v.Store.Cluster.Members, v.Store.Vacancy
+	limit, present, gap := max(ProbeTimeout, v.Policy.Sync.FailoverTimeout/3), v.Store.Cluster.Members, v.Store.Vacancy
 	if gap.Patroni != "" {
 		limit = patroniProbeTimeout
 	}
@@ -96,11 +96,11 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	}
 	p.mu.Lock()
 	if p.eligibility == nil {
-		p.eligibility = member.SoonSaid{}
+		p.eligibility = member.EligibilityCache{}
 	}
-	p.eligibility.Keep(p.Clock(), responses, func(i int) bool { return probes[i].Err == nil })
-	led, _ := election.Probes{Answers: responses}.Answer(gone.Name)
-	report := led.Answered && led.Role == election.RolePrimary && p.unfencedAt != gap.Since
+	p.eligibility.Update(p.Clock(), responses, func(i int) bool { return probes[i].Err == nil })
+	led, _ := election.Probes{Responses: responses}.Response(gone.Name)
+	report := led.Responded && led.Role == election.RolePrimary && p.unfencedAt != gap.Since
 	if report {
 		p.unfencedAt = gap.Since
 	}
@@ -115,12 +115,12 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 }
 
 func probeOf(p client.Probe) election.Probe {
-	out := election.Probe{Name: p.Target.Name, Answered: p.Reachable()}
+	out := election.Probe{Name: p.Target.Name, Responded: p.Reachable()}
 	if p.Err == nil {
-		out.Soon = p.Status.Pgha.Soon
+		out.Pending = p.Status.Pgha.Pending
 	}
 	s := p.Status
-	if !out.Answered {
+	if !out.Responded {
 		if p.Err == nil && s.Pgha.Version == "" && s.State == election.StateStopped && (s.Role == "demoted" || s.Role == restapi.RoleReplica) {
 			out.Role = election.RoleStandby
 		}
@@ -133,7 +133,7 @@ func probeOf(p client.Probe) election.Probe {
 		out.Role, out.LSN = election.RolePrimary, s.Location
 	} else {
 		out.Role, out.LSN = election.RoleStandby, max(s.Received, s.Replayed)
-		if s.Pgha.ReadingLog {
+		if s.Pgha.ReplayingWAL {
 			out.LSN = 0 // not known yet
 		}
 	}
@@ -153,7 +153,7 @@ func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) e
 	if err != nil {
 		return fmt.Errorf("candidate %s does not respond: %w", m.Name, err)
 	}
-	return election.JudgeCandidate(m.Name, s.AsCandidate(), manual)
+	return election.CheckCandidate(m.Name, s.AsCandidate(), manual)
 }
 
 // CaughtUp waits until m has received the WAL up to end, after the local server has shut down. It polls a Patroni
@@ -184,7 +184,7 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 }
 
 // RequestPromises sends one round of requests to the failsafe members. It returns why a promise is missing, or "".
-func (p *Peers) AskPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) string {
+func (p *Peers) RequestPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) string {
 	var targets []client.Target
 	for _, m := range members {
 		if m.Name != v.Self.Name {
@@ -193,9 +193,9 @@ func (p *Peers) AskPromises(ctx context.Context, v *election.View, round uint64,
 	}
 	responses := p.Client.FailsafeAll(ctx, targets, p.FailsafeCall(v, round), timeout)
 	p.Promised(responses)
-	received := map[string]election.PromiseAnswer{}
+	received := map[string]election.PromiseResponse{}
 	for _, got := range responses {
-		received[got.Name] = election.PromiseAnswer{Promised: got.Accepted, Words: got.Text, Err: got.Err}
+		received[got.Name] = election.PromiseResponse{Promised: got.Accepted, Reason: got.Text, Err: got.Err}
 	}
 	return election.MissingPromise(v.Self.Name, members, received)
 }

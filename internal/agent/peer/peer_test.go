@@ -58,11 +58,11 @@ func TestProbe_WaitsForPatroniWithoutLease(t *testing.T) {
 		seen, logs := observer.New(zap.WarnLevel)
 		p, v := newPeers(t)
 		p.Log = zap.New(seen)
-		v.Store.Vacancy = election.Vacancy{Since: 1, Patroni: "p", LeaseGone: election.Unknown}
+		v.Store.Vacancy = election.Vacancy{Since: 1, Patroni: "p", LeaseExpired: election.Unknown}
 		for _, slow := range []time.Duration{2 * ProbeTimeout, 0} {
 			p.Client = &slowPatroni{takes: slow}
-			received := election.Probes{Answers: p.Probe(t.Context(), []election.Member{{Name: "p", APIURL: "http://p/patroni"}})}
-			if p, _ := received.Answer("p"); !p.Answered || p.Role != election.RolePrimary {
+			received := election.Probes{Responses: p.Probe(t.Context(), []election.Member{{Name: "p", APIURL: "http://p/patroni"}})}
+			if p, _ := received.Response("p"); !p.Responded || p.Role != election.RolePrimary {
 				t.Errorf("after %s: got %+v, want a primary", slow, p)
 			}
 		}
@@ -74,12 +74,12 @@ func TestProbe_WaitsForPatroniWithoutLease(t *testing.T) {
 
 // Simulation seed 2305843010613704469: such a position let another member win, and acknowledged rows were lost.
 func TestProbeOf_ReplayingStandbyHasNoPosition(t *testing.T) {
-	response := client.Probe{Status: client.PeerStatus{Answering: true, Role: "replica", Received: 100, Replayed: 100}}
+	response := client.Probe{Status: client.PeerStatus{Responding: true, Role: "replica", Received: 100, Replayed: 100}}
 	if got := probeOf(response); got.LSN != 100 {
 		t.Errorf("got %s", got.LSN)
 	}
-	response.Status.Pgha.ReadingLog = true
-	if got := probeOf(response); got.LSN != 0 || !got.Answered {
+	response.Status.Pgha.ReplayingWAL = true
+	if got := probeOf(response); got.LSN != 0 || !got.Responded {
 		t.Errorf("got %+v", got)
 	}
 }
@@ -95,7 +95,7 @@ func TestProbeOf_StoppedPatroni(t *testing.T) {
 		`{"state":"stopped","role":"replica","pgha":{"version":"1.0"}}`: election.RoleUnknown,
 	} {
 		status, _ := client.ParsePeer([]byte(body))
-		if got := probeOf(client.Probe{Status: status}); got.Role != want || got.Answered {
+		if got := probeOf(client.Probe{Status: status}); got.Role != want || got.Responded {
 			t.Errorf("%s: got %+v", body, got)
 		}
 	}
@@ -156,7 +156,7 @@ func TestTags_DecodeConsistently(t *testing.T) {
 
 func TestTags_SignedOffMemberIsNoSync(t *testing.T) {
 	for _, own := range []config.Tags{nil, {}, {"nosync": false, "sync_priority": 3}, {"nofailover": true}} {
-		got, before := dcs.DecodeTags(own.SignedOff()), dcs.DecodeTags(own)
+		got, before := dcs.DecodeTags(own.Leaving()), dcs.DecodeTags(own)
 		if !got.NoSync || got.NoFailover != before.NoFailover {
 			t.Errorf("%v: signed off as %+v", own, got)
 		}
@@ -182,10 +182,10 @@ func TestProbe_IncludesMembersWithoutKeys(t *testing.T) {
 	facts.Known.LastMembers = []election.Member{serve("main", "b"), foreign, {Name: "a", APIURL: "http://a"}}
 	c := serve("main", "c")
 	facts.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "c", APIURL: c.APIURL}, {Name: "b", APIURL: "http://elsewhere"}}
-	received := election.Probes{Answers: p.Probe(t.Context(), facts.Everybody())}
-	want := election.Soon{Expected: true, Timeline: 3, LSN: 200, NoStore: true}
-	for name, want := range map[string]election.Soon{"b": want, "c": want, "d": {}, "a": {}} {
-		if p, _ := received.Answer(name); p.Answered || p.Soon != want {
+	received := election.Probes{Responses: p.Probe(t.Context(), facts.OtherMembers())}
+	want := election.PendingCandidate{Expected: true, Timeline: 3, LSN: 200, NoStore: true}
+	for name, want := range map[string]election.PendingCandidate{"b": want, "c": want, "d": {}, "a": {}} {
+		if p, _ := received.Response(name); p.Responded || p.Pending != want {
 			t.Errorf("%s: got %+v, want %+v", name, p, want)
 		}
 	}

@@ -34,7 +34,7 @@ type Tracker struct {
 	Changed func()
 
 	mu          sync.Mutex
-	invalidKeys []dcs.Garbled
+	invalidKeys []dcs.InvalidKey
 	sources     map[string]source
 	events      []event
 }
@@ -172,14 +172,14 @@ func (t *Tracker) ReportEvent(id string, p problem.Problem) {
 	t.events = events[max(0, len(events)-maxEvents):]
 }
 
-func invalidKey(g dcs.Garbled) problem.Problem {
+func invalidKey(g dcs.InvalidKey) problem.Problem {
 	return problem.New(problem.EtcdKeyInvalid, "invalid key in etcd: %s", g).
 		WithRemedy("find out what writes this key; the leader normally repairs it")
 }
 
 // SetInvalidKeys records the keys in etcd that cannot be decoded. Each is also reported as an event, because the leader
 // repairs most of them before an operator could see them.
-func (t *Tracker) SetInvalidKeys(keys []dcs.Garbled) {
+func (t *Tracker) SetInvalidKeys(keys []dcs.InvalidKey) {
 	t.mu.Lock()
 	before := t.invalidKeys
 	t.invalidKeys = keys

@@ -16,7 +16,7 @@ import (
 // archiveTimeout limits how long archiving may delay this member's start.
 const archiveTimeout = 5 * election.Minute
 
-// ArchiveLeft archives the WAL that this stopped server had not archived when it was primary. The next step removes
+// ArchiveRemaining archives the WAL that this stopped server had not archived when it was primary. The next step removes
 // that WAL, and the leader assumes that it was archived. The work is canceled if the leader changes or the agent stops.
 // The returned function reports the missing files; call it once it is certain that they will be removed, because a job
 // that ends earlier retries.
@@ -30,7 +30,7 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report 
 	if len(names) == 0 || !ok {
 		return nothing
 	}
-	ctx, done := s.steps.WhileLed(ctx, v, archiveTimeout)
+	ctx, done := s.steps.WhileSameLeader(ctx, v, archiveTimeout)
 	defer done()
 	left, err := s.archiveCommon(ctx, names, leader)
 	if left == 0 && err == nil {
@@ -54,7 +54,7 @@ func (s *serverData) archiveCommon(ctx context.Context, names []string, leader e
 	if err != nil {
 		return len(names), err
 	}
-	return s.pg.ArchiveLeft(ctx, names, d)
+	return s.pg.ArchiveRemaining(ctx, names, d)
 }
 
 func (s *serverData) CanArchive(ctx context.Context) error {

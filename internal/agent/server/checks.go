@@ -54,15 +54,15 @@ type checks struct {
 // checkedServer is the part of postgres.Server that the checks use.
 type checkedServer interface {
 	Options() postgres.Options
-	ArchiverTrouble(ctx context.Context, log string) ([]problem.Problem, error)
+	ArchiverProblem(ctx context.Context, log string) ([]problem.Problem, error)
 	Overridden(ctx context.Context) (postgres.Overridden, error)
-	RunningOut(ctx context.Context) (problems []problem.Problem, err error)
-	Doubts(ctx context.Context, rewinds bool) (problems []problem.Problem, err error)
-	Renewed(ctx context.Context) (file string, err error)
+	ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error)
+	FailoverRisks(ctx context.Context, rewinds bool) (problems []problem.Problem, err error)
+	ChangedTLSFile(ctx context.Context) (file string, err error)
 	CanStart(ctx context.Context) error
-	TryAccess(ctx context.Context, src postgres.Source, itself, rewind bool) (problems []problem.Problem)
+	CheckAccess(ctx context.Context, src postgres.Source, itself, rewind bool) (problems []problem.Problem)
 	FullDisks() []problem.Problem
-	Obstacles(ctx context.Context, before []postgres.CommitWait) (postgres.Obstacles, error)
+	WriteProblems(ctx context.Context, before []postgres.CommitWait) (postgres.WriteProblems, error)
 }
 
 // recheck schedules a settings check and a login test.
@@ -77,7 +77,7 @@ func (c *checks) recheck(changed []string) {
 func (f *Facts) idle(v *election.View) bool {
 	f.Lock()
 	defer f.Unlock()
-	return f.Answering && !f.Unread && v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
+	return f.Responding && !f.Unread && v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
 }
 
 // settingsWork checks the settings after each reload and periodically.
@@ -95,7 +95,7 @@ func (c *checks) settingsWork(v *election.View) task.Work {
 // accessWork tests logins after a change of leader or configuration, and periodically.
 func (c *checks) accessWork(v *election.View) task.Work {
 	leader, known := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
-	if !known || leader.ConnURL == "" || leader.Name == v.Self.Name && !v.Own.Held() {
+	if !known || leader.ConnURL == "" || leader.Name == v.Self.Name && !v.LeaderLease.Held() {
 		return nil
 	}
 	c.mu.Lock()
@@ -111,7 +111,7 @@ func (c *checks) accessWork(v *election.View) task.Work {
 }
 
 func (c *checks) checkArchiver(ctx context.Context) error {
-	found, err := c.pg.ArchiverTrouble(ctx, logFile(c.pg.Options()))
+	found, err := c.pg.ArchiverProblem(ctx, logFile(c.pg.Options()))
 	if err != nil {
 		return err
 	}
@@ -125,14 +125,14 @@ func (c *checks) checkSettings(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	c.SetProblemsWhile("settings in effect", whileServerUp, o.Standing...)
-	if ending, err := c.pg.RunningOut(ctx); err == nil {
+	c.SetProblemsWhile("settings in effect", whileServerUp, o.Global...)
+	if ending, err := c.pg.ExpiringPasswords(ctx); err == nil {
 		c.SetProblems("passwords", ending...)
 	}
-	if risks, err := c.pg.Doubts(ctx, c.settings().Effective.UsePgRewind); err == nil {
+	if risks, err := c.pg.FailoverRisks(ctx, c.settings().Effective.UsePgRewind); err == nil {
 		c.SetProblems("database settings", risks...)
 	}
-	file, err := c.pg.Renewed(ctx)
+	file, err := c.pg.ChangedTLSFile(ctx)
 	if err == nil && file != "" {
 		c.Log.Info("reloading PostgreSQL to use a renewed certificate", zap.String("file", file))
 		if err := c.reload(ctx); err != nil {
@@ -159,7 +159,7 @@ func (c *checks) checkSettings(ctx context.Context) error {
 	slices.Sort(changed)
 	changed = slices.Compact(changed)
 	for _, name := range changed {
-		for _, own := range o.Elsewhere[name] {
+		for _, own := range o.Scoped[name] {
 			c.ReportEvent("setting.elsewhere", own)
 		}
 	}
@@ -197,7 +197,7 @@ func (c *checks) checkAccess(ctx context.Context, v *election.View, leader elect
 	if err != nil {
 		return err
 	}
-	problems := c.pg.TryAccess(ctx, src, leader.Name == v.Self.Name, v.Policy.UseRewind)
+	problems := c.pg.CheckAccess(ctx, src, leader.Name == v.Self.Name, v.Policy.UseRewind)
 	if ctx.Err() != nil {
 		return ctx.Err() // canceled; the result is meaningless
 	}
@@ -222,12 +222,12 @@ func (c *checks) findFullDisks(context.Context) error {
 
 // findObstacles checks whether clients can write to a leader whose server responds.
 func (c *checks) findObstacles(ctx context.Context) error {
-	found, err := c.pg.Obstacles(ctx, c.waits)
+	found, err := c.pg.WriteProblems(ctx, c.waits)
 	if err != nil && len(found.Writes) == 0 {
 		return err // keep the previous result
 	}
 	c.waits = found.Waits
 	c.SetProblemsWhile(SourceWrites, whileServingClients, found.Writes...)
-	c.SetProblemsWhile("clients", whileServingClients, found.Else...)
+	c.SetProblemsWhile("clients", whileServingClients, found.Partial...)
 	return err
 }

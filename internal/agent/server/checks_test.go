@@ -64,7 +64,7 @@ type checkedFake struct {
 	agenttest.Calls
 	seen               postgres.Observation
 	overridden         postgres.Overridden
-	obstacles          postgres.Obstacles
+	obstacles          postgres.WriteProblems
 	renewed            string
 	archiver, full     []problem.Problem
 	failure, wontStart error
@@ -79,21 +79,21 @@ func newChecks() (*checks, *checkedFake) {
 	}, p
 }
 
-func (*checkedFake) Options() postgres.Options                               { return postgres.Options{} }
-func (*checkedFake) RunningOut(context.Context) ([]problem.Problem, error)   { return nil, nil }
-func (*checkedFake) Doubts(context.Context, bool) ([]problem.Problem, error) { return nil, nil }
-func (p *checkedFake) FullDisks() []problem.Problem                          { return p.full }
-func (p *checkedFake) Renewed(context.Context) (string, error)               { return p.renewed, nil }
-func (p *checkedFake) CanStart(context.Context) error                        { return p.wontStart }
+func (*checkedFake) Options() postgres.Options                                      { return postgres.Options{} }
+func (*checkedFake) ExpiringPasswords(context.Context) ([]problem.Problem, error)   { return nil, nil }
+func (*checkedFake) FailoverRisks(context.Context, bool) ([]problem.Problem, error) { return nil, nil }
+func (p *checkedFake) FullDisks() []problem.Problem                                 { return p.full }
+func (p *checkedFake) ChangedTLSFile(context.Context) (string, error)               { return p.renewed, nil }
+func (p *checkedFake) CanStart(context.Context) error                               { return p.wontStart }
 func (p *checkedFake) Overridden(context.Context) (postgres.Overridden, error) {
 	return p.overridden, p.failure
 }
 
-func (p *checkedFake) ArchiverTrouble(context.Context, string) ([]problem.Problem, error) {
+func (p *checkedFake) ArchiverProblem(context.Context, string) ([]problem.Problem, error) {
 	return p.archiver, p.failure
 }
 
-func (p *checkedFake) Obstacles(_ context.Context, before []postgres.CommitWait) (postgres.Obstacles, error) {
+func (p *checkedFake) WriteProblems(_ context.Context, before []postgres.CommitWait) (postgres.WriteProblems, error) {
 	p.Record("%d waited", len(before))
 	return p.obstacles, p.failure
 }
@@ -107,8 +107,8 @@ func TestChecks_ProblemPersistsUntilFixed(t *testing.T) {
 	}{
 		"the archiver": {(*checks).checkArchiver, func(p *checkedFake) { p.archiver = found("wrong") }, true},
 		"all writes":   {(*checks).findObstacles, func(p *checkedFake) { p.obstacles.Writes = found("wrong") }, true},
-		"some clients": {(*checks).findObstacles, func(p *checkedFake) { p.obstacles.Else = found("wrong") }, true},
-		"a setting":    {(*checks).checkSettings, func(p *checkedFake) { p.overridden.Standing = found("wrong") }, true},
+		"some clients": {(*checks).findObstacles, func(p *checkedFake) { p.obstacles.Partial = found("wrong") }, true},
+		"a setting":    {(*checks).checkSettings, func(p *checkedFake) { p.overridden.Global = found("wrong") }, true},
 		"a disk":       {(*checks).findFullDisks, func(p *checkedFake) { p.full = found("wrong") }, false},
 	} {
 		c, p := newChecks()
@@ -131,7 +131,7 @@ func TestChecks_ProblemPersistsUntilFixed(t *testing.T) {
 // A server with a full disk may not respond.
 func TestFindObstacles_ReportsDespiteQueryFailure(t *testing.T) {
 	c, p := newChecks()
-	p.obstacles, p.failure = postgres.Obstacles{Writes: found("the disk is full")}, errBroken
+	p.obstacles, p.failure = postgres.WriteProblems{Writes: found("the disk is full")}, errBroken
 	if err := c.findObstacles(t.Context()); err == nil || !c.Has(SourceWrites) {
 		t.Errorf("error %v, problems %q", err, agenttest.Problems(c.Tracker))
 	}

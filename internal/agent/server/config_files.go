@@ -99,7 +99,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		case eff.UseSlots && v.Policy.UseSlots:
 			src.Slot = election.SlotName(v.Self.Name)
 		}
-		src.CallMe = up.CallMe
+		src.StreamName = up.StreamName
 		spec.Upstream = &src
 	}
 	changed, err := s.pg.WriteConfig(spec)
@@ -110,7 +110,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 }
 
 // StreamName returns the application_name for streaming from upstream, or "" for the member's plain name.
-func (s *serverFiles) CallMe(upstream string) string {
+func (s *serverFiles) StreamName(upstream string) string {
 	return StreamName(s.settings().Config, &s.known().Store.Cluster, upstream)
 }
 
@@ -132,7 +132,7 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 		return end, false, err
 	}
 	frozen, err := s.pg.Freeze(ctx, postgres.FreezeRecord{
-		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since, Fruitless: rec.Fruitless,
+		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since, Abandoned: rec.Abandoned,
 	}, s.reload)
 	if err == nil {
 		return member.Frozen{Timeline: frozen.Timeline, LSN: frozen.LSN, Since: frozen.StartTime}, true, nil

@@ -36,7 +36,7 @@ func TestConfigure_SpecByRole(t *testing.T) {
 	}
 	set, wrote := &Settings{Config: c, Dynamic: d, Effective: config.Effective(c, d)}, &writtenFiles{}
 	s := &serverFiles{Tracker: agenttest.Tracker(), pg: wrote, settings: func() *Settings { return set }, feedback: func() bool { return true }, sync: new(serverSync)}
-	source := member.Upstream{Name: "b", ConnURL: "postgres://10.0.0.2:5432/postgres", CallMe: "a (10.0.0.1:5432)"}
+	source := member.Upstream{Name: "b", ConnURL: "postgres://10.0.0.2:5432/postgres", StreamName: "a (10.0.0.1:5432)"}
 	for name, r := range map[string]struct {
 		standby, fromArchive bool
 		up                   member.Upstream
@@ -55,7 +55,7 @@ func TestConfigure_SpecByRole(t *testing.T) {
 		if wrote.Upstream != nil {
 			up = *wrote.Upstream
 		}
-		if up.Name != r.source || up.Slot != r.slot || r.source != "" && up.CallMe != source.CallMe {
+		if up.Name != r.source || up.Slot != r.slot || r.source != "" && up.StreamName != source.StreamName {
 			t.Errorf("%s: follows %+v", name, up)
 		}
 		if p := wrote.Parameters; p["synchronized_standby_slots"] != r.waits || (p["hot_standby_feedback"] == "on") != r.standby {

@@ -52,16 +52,16 @@ type serverData struct {
 type comparer interface {
 	IdentifySource(ctx context.Context, src postgres.Source) (postgres.SourceInfo, error)
 	Divergence(ctx context.Context, src postgres.Source) (postgres.Divergence, error)
-	Volumes(ctx context.Context, p postgres.CopyPlan) ([]election.Volume, error)
-	KeepWAL(d postgres.Divergence, reserve int64) (path string, howto []string, err error)
+	Volumes(ctx context.Context, p postgres.ClonePlan) ([]election.Volume, error)
+	SaveDivergedWAL(d postgres.Divergence, reserve int64) (path string, howto []string, err error)
 }
 
 // dataSteps is the part of member.Member that is needed to replace the data.
 type dataSteps interface {
 	// ConfirmDestructive checks again that the data may be replaced.
-	StillDestructive(ctx context.Context, v *election.View) error
+	ConfirmDestructive(ctx context.Context, v *election.View) error
 	// WhileSameLeader returns a context that ends when the leader changes.
-	WhileLed(ctx context.Context, v *election.View, limit time.Duration) (context.Context, context.CancelFunc)
+	WhileSameLeader(ctx context.Context, v *election.View, limit time.Duration) (context.Context, context.CancelFunc)
 }
 
 // detail sets the text that describes the current step of the running job.
@@ -104,7 +104,7 @@ func (s *serverData) Compare(ctx context.Context, v *election.View, with electio
 
 // compared logs and counts the result of a comparison.
 func (s *serverData) compared(with string, d postgres.Divergence) member.Comparison {
-	found := member.Compared(d)
+	found := member.NewComparison(d)
 	s.Log.Info("compared timelines", zap.String("with", with), zap.String("outcome", d.Why),
 		zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions),
 		zap.Uint32("own_timeline", uint32(d.LocalTimeline)), zap.Stringer("own_lsn", d.LocalLSN), zap.Stringer("fork", d.ForkLSN))
@@ -158,7 +158,7 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 
 // CanRewind checks that pg_rewind can run and that the server could then follow the source.
 func (s *serverData) CanRewind(ctx context.Context, v *election.View, act election.Rewind) error {
-	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby && (v.Local.Timeline == 0 || v.Policy.GivesUp != v.Local.Timeline) {
+	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby && (v.Local.Timeline == 0 || v.Policy.DiscardUpTo != v.Local.Timeline) {
 		return errors.New("the remote cluster lacks commits that were acknowledged here; to discard them, run " +
 			"pghactl demote-cluster --give-up-commits")
 	}
@@ -184,7 +184,7 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 	if err != nil {
 		return err
 	}
-	done, err := s.pg.Rewind(ctx, src, postgres.RewindOptions{Options: s.settings().Effective.Rewind, Spare: redundant}, s.progress.set)
+	done, err := s.pg.Rewind(ctx, src, postgres.RewindOptions{Options: s.settings().Effective.Rewind, Redundant: redundant}, s.progress.set)
 	if err != nil {
 		return err
 	}
@@ -236,7 +236,7 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 func (s *serverData) canClone(ctx context.Context, v *election.View, src postgres.Source, streams bool) (postgres.Source, error) {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	found, err := s.pg.CanCopy(ctx, src, s.settings().Effective.BaseBackup, streams)
+	found, err := s.pg.CanClone(ctx, src, s.settings().Effective.BaseBackup, streams)
 	if err != nil && v.Local.Data == election.DataCluster {
 		return src, fmt.Errorf("could not start a base backup from %s: %w", src, err)
 	}
@@ -292,7 +292,7 @@ func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postg
 // canceled one are removed by the next attempt. bootstrap means that the backup becomes a new cluster, which stays
 // unfinished until Finish.
 func (s *serverData) runBaseBackup(ctx context.Context, src postgres.Source, bootstrap bool) error {
-	err := s.pg.BaseBackup(ctx, src, postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMark: bootstrap}, s.progress.set)
+	err := s.pg.BaseBackup(ctx, src, postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMarker: bootstrap}, s.progress.set)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}

@@ -39,11 +39,11 @@ func (s *sources) Divergence(context.Context, postgres.Source) (postgres.Diverge
 	return s.lost, s.compareErr
 }
 
-func (s *sources) Volumes(context.Context, postgres.CopyPlan) ([]election.Volume, error) {
+func (s *sources) Volumes(context.Context, postgres.ClonePlan) ([]election.Volume, error) {
 	return []election.Volume{s.volume}, nil
 }
 
-func (s *sources) KeepWAL(_ postgres.Divergence, reserve int64) (path string, howto []string, err error) {
+func (s *sources) SaveDivergedWAL(_ postgres.Divergence, reserve int64) (path string, howto []string, err error) {
 	s.Record("keep the WAL and leave %d", reserve)
 	if s.afterKeeping != nil {
 		s.afterKeeping()
@@ -51,7 +51,7 @@ func (s *sources) KeepWAL(_ postgres.Divergence, reserve int64) (path string, ho
 	return "", nil, s.saveErr
 }
 
-func (s *sources) StillDestructive(context.Context, *election.View) error {
+func (s *sources) ConfirmDestructive(context.Context, *election.View) error {
 	if s.calls++; s.failAt != 0 && s.calls >= s.failAt {
 		return errBroken
 	}
@@ -132,7 +132,7 @@ func toBeReplaced(t *testing.T) *replaced {
 		"data/PG_VERSION": "17", "data/global/pg_control": "", "data/base/1": "", "data/pg_wal/00000001.history": "",
 		"data.pgha/preserved/20200101T000000.000Z-older/PG_VERSION": "17", "data.pgha/preserved/20200102T000000.000Z-old/PG_VERSION": "17",
 	})
-	r.dir, r.volume = dir, election.Volume{Path: dir, Need: 100, Own: 100}
+	r.dir, r.volume = dir, election.Volume{Path: dir, Need: 100, Current: 100}
 	r.lost = postgres.Divergence{Verdict: postgres.VerdictNeedsRewind, LocalLSN: 110, SourceLSN: 200, LostBytes: 10, SourceInRecovery: election.No}
 	r.serverData = &serverData{
 		Tracker: agenttest.Tracker(), pg: pg, against: r.sources, steps: r.sources, settings: func() *Settings { return &r.set },
@@ -208,7 +208,7 @@ func TestMakeSpace_FollowsRules(t *testing.T) {
 // A wrong plan must not remove anything, not even preserved data.
 func TestDiscardData_GuardProtectsUniqueData(t *testing.T) {
 	r := toBeReplaced(t)
-	wrong := election.SpacePlan{Fate: election.DataRemoved, DropOld: true}
+	wrong := election.SpacePlan{Disposition: election.DataRemoved, Prune: true}
 	err := r.discardData(t.Context(), r.view, postgres.Source{Name: "b"}, election.Space{Unique: election.Yes}, wrong, r.lost)
 	if err == nil || r.left() != untouched {
 		t.Errorf("%v, left %q", err, r.left())
@@ -230,7 +230,7 @@ func TestSpaceWork_RetriesCloneWhenSpaceAppears(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := toBeReplaced(t)
-			r.volume.Need, r.volume.Own = row.need, row.need
+			r.volume.Need, r.volume.Current = row.need, row.need
 			err := r.checkSpace(t.Context(), r.view, postgres.Source{Name: "b"})
 			if _, pause := new(Server).Classify(err); pause != spaceRetryDelay || len(r.CloneSpaceProblems()) == 0 {
 				t.Fatalf("not refused for lack of space: %v", err)

@@ -37,11 +37,11 @@ func (s *serverData) checkSpace(ctx context.Context, v *election.View, src postg
 	if err != nil {
 		return err
 	}
-	return s.refusedSpace(space, election.MakeSpace(space))
+	return s.refusedSpace(space, election.PlanSpace(space))
 }
 
 func (s *serverData) refusedSpace(space election.Space, plan election.SpacePlan) error {
-	if plan.Fate != election.DataStays {
+	if plan.Disposition != election.DataUnchanged {
 		s.with(func() { s.wanted = nil })
 		return nil
 	}
@@ -56,7 +56,7 @@ func (s *serverData) CloneSpaceProblems() []problem.Problem {
 	if space == nil {
 		return nil
 	}
-	p := problem.New(problem.CloneNoSpace, "%s", election.MakeSpace(*space).Reason).
+	p := problem.New(problem.CloneNoSpace, "%s", election.PlanSpace(*space).Reason).
 		WithRemedy("free some space or enlarge the volume; the clone then starts automatically")
 	if len(space.Volumes) > 0 {
 		tightest := slices.MaxFunc(space.Volumes, func(a,
@@ -88,28 +88,28 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 		return fmt.Errorf("could not clone: %w", err)
 	}
 	for {
-		plan := election.MakeSpace(space)
+		plan := election.PlanSpace(space)
 		if err := s.refusedSpace(space, plan); err != nil {
 			return err
 		}
-		if plan.Fate == election.DataRemoved {
+		if plan.Disposition == election.DataRemoved {
 			return s.discardData(ctx, v, src, space, plan, lost)
 		}
 		old, superseded := s.surplus(space.Unique)
-		if err = s.preserve(space.Unique); err == nil && plan.DropOld { // prune afterwards, because the rename needs no space
+		if err = s.preserve(space.Unique); err == nil && plan.Prune { // prune afterwards, because the rename needs no space
 			return s.removePreserved(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: append(old, superseded...)})
 		}
-		if err == nil || space.Stuck != "" {
+		if err == nil || space.MoveError != "" {
 			return err
 		}
 		// Some obstacles, such as a bind mount, show only on an attempt. Nothing was moved.
-		space.Stuck = err.Error()
+		space.MoveError = err.Error()
 	}
 }
 
 // confirmReplace repeats the checks immediately before the data is changed.
 func (s *serverData) confirmReplace(ctx context.Context, v *election.View, src postgres.Source) error {
-	if err := s.steps.StillDestructive(ctx, v); err != nil {
+	if err := s.steps.ConfirmDestructive(ctx, v); err != nil {
 		return err // regardless of the source; the next leader will be checked soon
 	}
 	return s.verifySources(ctx, v, src)
@@ -124,7 +124,7 @@ func (s *serverData) discardData(ctx context.Context, v *election.View, src post
 	if lost.LostBytes > 0 {
 		reserve := int64(0)
 		for _, vol := range space.Volumes {
-			reserve = max(reserve, vol.Need-vol.Own)
+			reserve = max(reserve, vol.Need-vol.Current)
 		}
 		s.saveDivergedWAL(lost, reserve)
 	}
@@ -132,7 +132,7 @@ func (s *serverData) discardData(ctx context.Context, v *election.View, src post
 	if err := s.confirmReplace(ctx, v, src); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
-	if plan.DropOld {
+	if plan.Prune {
 		old, _ := s.surplus(election.No)
 		if err := s.removePreserved(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: old}); err != nil {
 			return fmt.Errorf("could not clone: %w", err)
@@ -177,10 +177,10 @@ func (s *serverData) measureSpace(ctx context.Context, v *election.View, src pos
 			return space, d, err
 		}
 		if err := s.pg.Data.CanPreserve(); err != nil {
-			space.Stuck = err.Error()
+			space.MoveError = err.Error()
 		}
 	}
-	copied := postgres.CopyPlan{Source: src}
+	copied := postgres.ClonePlan{Source: src}
 	copied.Old, copied.Superseded = s.surplus(space.Unique)
 	allowed := s.settings().Effective
 	copied.Options = allowed.BaseBackup
@@ -201,7 +201,7 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 	if mark != nil {
 		// The directory is partly the leader's, so its timeline history is no longer reliable.
 		halfRewound = mark.Operation == "rewind"
-		if mark.Spare {
+		if mark.Redundant {
 			return election.No, halfRewound, d, nil
 		}
 		return election.Unknown, halfRewound, d, nil
@@ -225,7 +225,7 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 
 // saveDivergedWAL saves the WAL that is about to be discarded, and reports whether it succeeded.
 func (s *serverData) saveDivergedWAL(d postgres.Divergence, reserve int64) bool {
-	path, howto, err := s.against.KeepWAL(d, reserve)
+	path, howto, err := s.against.SaveDivergedWAL(d, reserve)
 	if err != nil {
 		s.Log.Warn("could not save diverged WAL; its transactions cannot be recovered after this member rejoins", zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions), zap.Error(err))
 		return false
@@ -257,7 +257,7 @@ func (s *serverData) spaceWork(v *election.View) task.Work {
 				return err
 			}
 		}
-		if election.MakeSpace(now).Fate == election.DataStays {
+		if election.PlanSpace(now).Disposition == election.DataUnchanged {
 			return nil
 		}
 		s.with(func() {
@@ -284,11 +284,11 @@ func (s *serverData) clearPartial() error {
 	space := election.Space{Unfinished: leftover}
 	if mark != nil {
 		space.HalfRewound = mark.Operation == "rewind"
-		if mark.Spare {
+		if mark.Redundant {
 			space.Unique = election.No // a failed restore must not displace preserved data that may be unique
 		}
 	}
-	if plan := election.MakeSpace(space); plan.Fate == election.DataRemoved {
+	if plan := election.PlanSpace(space); plan.Disposition == election.DataRemoved {
 		return s.removeData(space, plan)
 	}
 	return s.preserve(space.Unique)
@@ -312,14 +312,14 @@ func (s *serverData) preserve(unique election.Tristate) error {
 }
 
 // listPreserved returns the preserved data, newest first, followed by torn WAL segments.
-func (s *serverData) listPreserved() ([]election.Retired, error) {
+func (s *serverData) listPreserved() ([]election.Preserved, error) {
 	all, err := s.pg.Data.ListPreserved()
-	out := make([]election.Retired, len(all))
+	out := make([]election.Preserved, len(all))
 	for i, m := range all {
-		out[i] = election.Retired{Path: m.Path, Spare: m.Spare()}
+		out[i] = election.Preserved{Path: m.Path, Redundant: m.Redundant()}
 	}
-	for _, m := range s.pg.Torn() {
-		out = append(out, election.Retired{Path: m.Path, Torn: true, Age: time.Since(m.Moved)})
+	for _, m := range s.pg.TornFiles() {
+		out = append(out, election.Preserved{Path: m.Path, Torn: true, Age: time.Since(m.Moved)})
 	}
 	return out, err
 }
@@ -333,7 +333,7 @@ func (s *serverData) surplus(unique election.Tristate) (old, superseded []string
 		return nil, nil
 	}
 	old = election.SurplusOf(all, true).Paths
-	all = append([]election.Retired{{Spare: unique == election.No}}, all...)
+	all = append([]election.Preserved{{Redundant: unique == election.No}}, all...)
 	superseded = slices.DeleteFunc(election.SurplusOf(all, true).Paths, func(path string) bool { return path == "" || slices.Contains(old, path) })
 	return old, superseded
 }

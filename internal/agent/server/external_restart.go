@@ -25,16 +25,16 @@ type restartDetector struct {
 // restartedServer is the part of postgres.Server that restartDetector uses.
 type restartedServer interface {
 	Options() postgres.Options
-	WhyEnded(path string, runs bool) string
+	CrashReason(path string, runs bool) string
 }
 
 // detectRestart detects a crash restart under the same postmaster, and a start outside pgha. Both bypass RepairWAL, so
 // a standby may then report less WAL than it has acknowledged. Its data ID is reset, which invalidates its vote. A
 // standby can restart in this way during a pause.
 func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
-	var before postgres.Life
-	now := o.Life()
-	w.facts.With(func(f *Facts) { before, f.lastResponse = f.lastResponse.Life(), o })
+	var before postgres.Incarnation
+	now := o.Incarnation()
+	w.facts.With(func(f *Facts) { before, f.lastResponse = f.lastResponse.Incarnation(), o })
 	known := before.Checkpointer != 0 && now.Checkpointer != 0
 	external := adopted && (w.unknownServer.Load() || known && !before.Start.Equal(now.Start))
 	w.unknownServer.Store(false)
@@ -46,7 +46,7 @@ func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
 	case !known || before.Checkpointer == now.Checkpointer || !before.Start.Equal(now.Start):
 		return
 	default:
-		cause := cmp.Or(w.pg.WhyEnded(logFile(w.pg.Options()), true), "cause unknown")
+		cause := cmp.Or(w.pg.CrashReason(logFile(w.pg.Options()), true), "cause unknown")
 		w.ReportEvent("server.restarted", problem.New(problem.PostgresRestarted,
 			"PostgreSQL restarted after a crash, which ended all sessions: %s", cause).WithRemedy("check PostgreSQL's log"))
 	}

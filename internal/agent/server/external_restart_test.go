@@ -13,9 +13,9 @@ import (
 // resetRecorder records resets of the data ID.
 type resetRecorder struct{ agenttest.Calls }
 
-func (*resetRecorder) Options() postgres.Options    { return postgres.Options{} }
-func (*resetRecorder) WhyEnded(string, bool) string { return "out of memory" }
-func (d *resetRecorder) ResetID() error             { d.Record("reset ID"); return nil }
+func (*resetRecorder) Options() postgres.Options       { return postgres.Options{} }
+func (*resetRecorder) CrashReason(string, bool) string { return "out of memory" }
+func (d *resetRecorder) ResetID() error                { d.Record("reset ID"); return nil }
 
 // Its WAL was not repaired, so it may report less than it has acknowledged.
 func TestDetectRestart_InvalidatesStandbyVote(t *testing.T) {

@@ -72,14 +72,14 @@ func (f *Facts) lastObservation() *postgres.Observation {
 func (f *Facts) responds() bool {
 	f.Lock()
 	defer f.Unlock()
-	return f.Answering
+	return f.Responding
 }
 
 // Alive reports whether the server responds, even if only with an error.
 func (f *Facts) Alive() bool {
 	f.Lock()
 	defer f.Unlock()
-	return f.Lives()
+	return f.Responsive()
 }
 
 // StoreSnapshot returns the last snapshot of the store.
@@ -124,7 +124,7 @@ func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 	f.Self = selfOf(c)
 	own := d // a primary may have to continue as one, with its mode and slots
 	own.SynchronousMode, own.FailsafeMode, own.StandbyCluster = d.WrittenMode, d.WrittenFailsafe, nil
-	f.Configure(policyOf(c, d, f.Effective), member.Kept{
+	f.Configure(policyOf(c, d, f.Effective), member.PrimaryPolicy{
 		Sync: withUserSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode, Slots: slotPolicy(own, f.Effective.Parameters),
 	}, f.Clock())
 	if c.Bootstrap != nil && c.Bootstrap.StandbyCluster && !f.Policy.StandbyCluster {
@@ -136,7 +136,7 @@ func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 func selfOf(c *config.Config) election.Self {
 	s := election.Self{Name: c.Name, APIURL: APIURL(c), Tags: dcs.DecodeTags(c.Tags), MayBootstrap: c.Bootstrap != nil}
 	if c.Pgha.Kubernetes.RoleLabel != "" {
-		s.Pods = strings.TrimRight(c.Name, "0123456789")
+		s.PodPrefix = strings.TrimRight(c.Name, "0123456789")
 	}
 	return s
 }
@@ -159,7 +159,7 @@ func policyOf(c *config.Config, d config.Dynamic, e config.EffectivePostgres) el
 		Pause:               d.Pause,
 		StandbyCluster:      d.StandbyCluster != nil,
 		Remote:              remoteOf(d.StandbyCluster),
-		GivesUp:             discardTimeline(d.StandbyCluster),
+		DiscardUpTo:         discardTimeline(d.StandbyCluster),
 		UseSlots:            e.UseSlots,
 		Slots:               slotPolicy(d, e.Parameters),
 		FailsafeMode:        d.FailsafeMode,
@@ -171,7 +171,7 @@ func policyOf(c *config.Config, d config.Dynamic, e config.EffectivePostgres) el
 func withUserSync(p election.SyncPolicy, e config.EffectivePostgres) election.SyncPolicy {
 	if p.Mode == election.SyncOff {
 		// A value that cannot be parsed appears as a foreign setting in the server, and is therefore left unchanged.
-		p.Own, _ = postgres.ParseSyncText(e.Parameters[postgres.SyncNamesSetting])
+		p.UserSetting, _ = postgres.ParseSyncText(e.Parameters[postgres.SyncNamesSetting])
 	}
 	return p
 }
@@ -180,7 +180,7 @@ func withUserSync(p election.SyncPolicy, e config.EffectivePostgres) election.Sy
 func syncPolicyOf(d config.Dynamic) election.SyncPolicy {
 	p := election.SyncPolicy{
 		Strict: d.SynchronousModeStrict, Nodes: d.SynchronousNodeCount,
-		MaximumLag: uint64(max(0, d.MaximumLagOnSyncnode)), Silence: d.TakeoverSilence, TimeOnly: d.TakeoverTimeOnly,
+		MaximumLag: uint64(max(0, d.MaximumLagOnSyncnode)), FailoverTimeout: d.FailoverTimeout, TimeOnly: d.FailoverByTimeOnly,
 	}
 	switch d.SynchronousMode {
 	case config.SyncOn:

@@ -50,9 +50,9 @@ type fencerLink struct {
 // endpointOf returns the endpoint that the network fence must close for a server started with args. It does not use the
 // configuration, which a reload may have changed since.
 func (l *fencerLink) endpointOf(args []string) netfence.Endpoint {
-	e := fencer.ListensAt(postgres.ListensBy(args))
-	if l.opt.Wire.IsZero() || e.IsZero() {
-		return l.opt.Wire
+	e := fencer.ListenEndpoint(postgres.ParseListenArgs(args))
+	if l.opt.NetFence.IsZero() || e.IsZero() {
+		return l.opt.NetFence
 	}
 	l.started.Store(&e)
 	return e
@@ -95,7 +95,7 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 		}
 		l.Log.Info("connected to the fencer", zap.Int("fencer_pid", st.PID), zap.Bool("armed", st.Armed),
 			zap.Int("postmaster", st.Postmaster), zap.String("priority", st.Priority),
-			zap.String("kill_method", st.KillMethod), zap.String("network_fence", string(st.Wire)), zap.Strings("problems", st.Problems))
+			zap.String("kill_method", st.KillMethod), zap.String("network_fence", string(st.NetFence)), zap.Strings("problems", st.Problems))
 		l.reconnected(ctx)
 		// Events is closed with the connection.
 		unhook := context.AfterFunc(ctx, func() { _ = c.Close() })
@@ -116,15 +116,15 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 	defer cancel()
 	opts := l.opt
 	if e := l.started.Load(); e != nil {
-		opts.Wire = *e
+		opts.NetFence = *e
 	}
 	last, _ := l.fencer.State()
 	if replacing := int(l.replacing.Load()); replacing != 0 && replacing == last.PID {
-		opts.Patience = replacementTimeout
+		opts.LaunchDelay = replacementTimeout
 	}
 	// Prefer a replacement by the backup fencer, which may still be root.
-	if last.SecondPID > 0 && !errors.Is(syscall.Kill(last.SecondPID, 0), syscall.ESRCH) {
-		opts.Patience = max(opts.Patience, backupRelaunchTimeout)
+	if last.BackupPID > 0 && !errors.Is(syscall.Kill(last.BackupPID, 0), syscall.ESRCH) {
+		opts.LaunchDelay = max(opts.LaunchDelay, backupRelaunchTimeout)
 	}
 	return fencer.Connect(ctx, opts, l.hello)
 }
@@ -151,7 +151,7 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 				zap.Int("fencer_pid", now.PID), zap.Bool("outdated", now.Outdated()))
 			return
 		}
-		if !host.Sleep(ctx, member.PollEvery) {
+		if !host.Sleep(ctx, member.PollInterval) {
 			l.Log.Error("timed out waiting for the replacement fencer; see fencer.log in the state directory", zap.Int("old_pid", old.PID))
 			return
 		}
@@ -160,7 +160,7 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 
 // FencerProblems returns the problems that the fencer's state shows. connected is false if that state is out of date.
 func FencerProblems(st fencer.State, connected bool) (out []problem.Problem) {
-	if st.Wire == fencer.WireFailed {
+	if st.NetFence == fencer.NetFenceFailed {
 		out = append(out, problem.New(problem.NetworkFenceFailed, "could not set up the network fence (pgha.network_fence)").
 			WithRemedy("check the fencer's log; it needs CAP_NET_ADMIN and nftables"))
 	}

@@ -74,9 +74,9 @@ func TestFencerProblems_OutdatedFencer(t *testing.T) {
 }
 
 func TestEndpointOf_UsesStartArguments(t *testing.T) {
-	configured, moved := fencer.ListensAt([]string{"10.0.0.1"}, 5432), fencer.ListensAt([]string{"10.0.0.2", "localhost"}, 6432)
+	configured, moved := fencer.ListenEndpoint([]string{"10.0.0.1"}, 5432), fencer.ListenEndpoint([]string{"10.0.0.2", "localhost"}, 6432)
 	args := []string{"-D", "/data", "--listen_addresses=10.0.0.2,localhost", "--max_connections=100", "--port=6432"}
-	l := &fencerLink{opt: fencer.Options{Wire: configured}}
+	l := &fencerLink{opt: fencer.Options{NetFence: configured}}
 	if got := l.endpointOf(args); !got.Equal(moved) || !l.started.Load().Equal(moved) {
 		t.Errorf("got %v, and for the next fencer %v, want %v", got, l.started.Load(), moved)
 	}

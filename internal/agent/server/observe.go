@@ -45,7 +45,7 @@ func newServerObserver(t *agentproblem.Tracker, pg *postgres.Server, f *Facts) *
 }
 
 // Observe inspects the data directory and queries the server. The returned function must be called with the lock held.
-func (w *serverObserver) See(ctx context.Context, l *member.Seen) (complete func()) {
+func (w *serverObserver) Observe(ctx context.Context, l *member.Observation) (complete func()) {
 	var optime election.LSN
 	w.facts.With(func(f *Facts) { optime = f.Known.Cluster.Status.Optime })
 	l.Data, l.DataDetail = w.directory.dataState()
@@ -55,7 +55,7 @@ func (w *serverObserver) See(ctx context.Context, l *member.Seen) (complete func
 	if l.Postmaster != 0 {
 		w.queryServer(ctx, l)
 	}
-	responding := l.Said != nil && !l.Refused
+	responding := l.Response != nil && !l.Refused
 	if responding && l.Data == election.DataUnreadable {
 		l.Data, l.DataDetail = election.DataCluster, "" // for example EMFILE; a responding server has its data
 	}
@@ -65,7 +65,7 @@ func (w *serverObserver) See(ctx context.Context, l *member.Seen) (complete func
 	}
 	if l.Data == election.DataCluster && (l.Postmaster != 0 || !l.Dying) {
 		l.DataID = w.dataID(l.Postmaster)
-		if l.Said == nil {
+		if l.Response == nil {
 			w.readControl(l)
 		}
 	}
@@ -78,10 +78,10 @@ func (w *serverObserver) See(ctx context.Context, l *member.Seen) (complete func
 }
 
 // complete adds stored facts to an observation and saves the parts that are reported. The caller must hold the lock.
-func (f *Facts) complete(l *member.Seen, responding bool) {
+func (f *Facts) complete(l *member.Observation, responding bool) {
 	now, o := f.Clock(), postgres.Observation{}
-	if l.Said != nil {
-		o = *l.Said
+	if l.Response != nil {
+		o = *l.Response
 	}
 	if !responding || o.StartupWait != "RestoreCommand" {
 		f.RestoreSince = 0
@@ -94,9 +94,9 @@ func (f *Facts) complete(l *member.Seen, responding bool) {
 	l.RestoringSince = f.RestoreSince
 	l.Members = f.saved.members
 	if len(f.RawConfig) > 0 { // otherwise the configured slots are unknown
-		l.SlotsMade = f.slots.created
+		l.SlotsCreated = f.slots.created
 	}
-	f.SeeSlots(l, now)
+	f.ObserveSlots(l, now)
 	f.Observation = o
 }
 
@@ -125,7 +125,7 @@ func (w *serverObserver) dataID(postmaster int) string {
 }
 
 // queryServer queries a server whose postmaster is running.
-func (w *serverObserver) queryServer(ctx context.Context, l *member.Seen) {
+func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation) {
 	octx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
 	o, err := w.pg.Observe(octx)
@@ -134,8 +134,8 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Seen) {
 		w.diagnose(ctx, err, l)
 		return
 	}
-	l.Said = &o
-	l.Strangers, l.Unsure = w.observeSenders(&o)
+	l.Response = &o
+	l.AmbiguousNames, l.Unsure = w.observeSenders(&o)
 	if o.CancelledWaits > 0 {
 		w.CancelledWaits.Add(uint64(o.CancelledWaits))
 		w.Log.Warn("commits were acknowledged before they were replicated, because their synchronous wait was "+
@@ -156,8 +156,8 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Seen) {
 }
 
 // diagnose determines the state of a server whose query failed.
-func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Seen) {
-	if l.Said = w.observeRefusing(ctx, err); l.Said != nil {
+func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Observation) {
+	if l.Response = w.observeRefusing(ctx, err); l.Response != nil {
 		l.Refused = true
 		return
 	}
@@ -169,7 +169,7 @@ func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Seen
 }
 
 // readControl reads pg_control and the signal file of a server that does not respond.
-func (w *serverObserver) readControl(l *member.Seen) {
+func (w *serverObserver) readControl(l *member.Observation) {
 	l.Signal = w.pg.HasStandbySignal()
 	c, err := w.pg.Data.Control()
 	if err != nil {
@@ -194,10 +194,10 @@ func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observatio
 		return
 	}
 	var err error
-	switch l.Outgrown, err = w.pg.Outgrown(ctx); {
-	case l.Outgrown != "":
+	switch l.InsufficientSettings, err = w.pg.InsufficientSettings(ctx); {
+	case l.InsufficientSettings != "":
 		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
-			"PostgreSQL has paused WAL replay because the primary has a larger %s", l.Outgrown).
+			"PostgreSQL has paused WAL replay because the primary has a larger %s", l.InsufficientSettings).
 			WithRemedy("the agent restarts this standby; in maintenance mode, run pghactl restart"))
 	case err == nil:
 		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,

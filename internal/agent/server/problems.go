@@ -19,7 +19,7 @@ func whileStandbyUp(v *election.View) bool {
 
 // whileServingClients includes an unresponsive server, because a full disk may be the reason for that.
 func whileServingClients(v *election.View) bool {
-	return election.LeadsRunning(v) || v.Local.Server == election.ServerSilent
+	return election.LeadsRunning(v) || v.Local.Server == election.ServerUnresponsive
 }
 
 func untilBootstrapped(v *election.View) bool {

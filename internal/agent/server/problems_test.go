@@ -13,11 +13,11 @@ import (
 // A check that no longer runs cannot clear its own problems.
 func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 	const all = "archiver clients initdb postgresql replay settings in effect writes"
-	leader := election.View{Own: election.Own{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
+	leader := election.View{LeaderLease: election.LeaderLease{Revision: 1, Lease: 1}, Local: election.Local{Server: election.ServerRunning, Role: election.RolePrimary}}
 	unresponsive, down, standby, made := leader, leader, leader, leader
-	unresponsive.Local.Server = election.ServerSilent
+	unresponsive.Local.Server = election.ServerUnresponsive
 	down.Local.Server = election.ServerDown
-	standby.Own, standby.Local.Role = election.Own{}, election.RoleStandby
+	standby.LeaderLease, standby.Local.Role = election.LeaderLease{}, election.RoleStandby
 	made.Store.Cluster.Initialize.State = election.BootstrapDone
 	for _, tc := range []struct {
 		name string
@@ -31,8 +31,8 @@ func TestProblems_ExpireWithTheirSubject(t *testing.T) {
 		{"cluster is bootstrapped", made, strings.Replace(all, " initdb", "", 1)},
 	} {
 		c, p := newChecks()
-		p.archiver, p.full, p.overridden.Standing = found("x"), found("x"), found("x")
-		p.obstacles = postgres.Obstacles{Writes: found("x"), Else: found("x")}
+		p.archiver, p.full, p.overridden.Global = found("x"), found("x"), found("x")
+		p.obstacles = postgres.WriteProblems{Writes: found("x"), Partial: found("x")}
 		ctx := t.Context()
 		if err := errors.Join(c.checkArchiver(ctx), c.findFullDisks(ctx), c.checkSettings(ctx), c.findObstacles(ctx)); err != nil {
 			t.Fatal(err)

@@ -31,7 +31,7 @@ func (s *Settings) replicaMethods(v *election.View, source string) []config.Repl
 	}
 	// After point-in-time recovery, the latest backup may be newer than the recovery target, and no server can start
 	// from it.
-	if !v.CopyWasUseless() && v.Result(election.JobClone).Class != election.ClassData {
+	if !v.CloneWasUnusable() && v.Result(election.JobClone).Class != election.ClassData {
 		return methods
 	}
 	var first, rest []config.ReplicaMethod
@@ -105,7 +105,7 @@ func (s *serverData) cloneWith(ctx context.Context, v *election.View, src postgr
 func (s *serverData) runMethod(ctx context.Context, src postgres.Source, system uint64, method postgres.Method) error {
 	method.Archive = s.settings().Effective.RecoveryConf["restore_command"] != ""
 	s.detail("method " + method.Name)
-	return s.pg.CloneBy(ctx, src, system, method)
+	return s.pg.CloneWithMethod(ctx, src, system, method)
 }
 
 // restore clones the member while there is no leader, with a no_leader method or from the remote cluster.
@@ -152,7 +152,7 @@ func (s *serverData) mayReuseData(ctx context.Context, v *election.View, src pos
 			"preserved before the clone", zap.String("method", m.Name), zap.Error(err))
 		return false, err
 	}
-	return true, errors.Join(s.steps.StillDestructive(ctx, v), s.verifySources(ctx, v, src))
+	return true, errors.Join(s.steps.ConfirmDestructive(ctx, v), s.verifySources(ctx, v, src))
 }
 
 // initWithMethod bootstraps the cluster with bootstrap.method.
@@ -162,5 +162,5 @@ func (s *serverData) initWithMethod(ctx context.Context, b *config.Bootstrap) er
 	if err := s.prunePreserved(ctx); err != nil { // left by earlier attempts
 		s.Log.Warn("could not remove data preserved by earlier bootstrap attempts", zap.Error(err))
 	}
-	return s.pg.InitBy(ctx, methodOf(b.Method, m), postgres.Recovery{Settings: m.RecoveryConf, AsLeft: m.KeepExistingRecoveryConf})
+	return s.pg.InitWithMethod(ctx, methodOf(b.Method, m), postgres.Recovery{Settings: m.RecoveryConf, KeepExisting: m.KeepExistingRecoveryConf})
 }

@@ -92,7 +92,7 @@ func New(o Options) *Server {
 			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
 			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf,
 		},
-		lastStart:  &lastStart{Tracker: o.Tracker, write: pg.NoteStarted},
+		lastStart:  &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
 		serverStop: &serverStop{Tracker: o.Tracker, pg: pg, known: o.View, lastObservation: f.lastObservation, externalSenders: f.externalSenders},
 		serverData: &serverData{
 			Tracker: o.Tracker, pg: pg, against: pg, settings: f.CurrentSettings, known: o.View, progress: o.Progress, doing: f.detail, retry: f.retry,
@@ -107,7 +107,7 @@ func New(o Options) *Server {
 func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.serverFiles.reload, s.serverSync.reload, s.walAccess.reload = m.Fencer.Reload, m.Fencer.Reload, m.Fencer.Reload
 	s.walAccess.write = m.ChangeFiles
-	s.checks.reload, s.checks.observeNow = m.Fencer.Reload, m.LookAgain
+	s.checks.reload, s.checks.observeNow = m.Fencer.Reload, m.ObserveNow
 	s.steps, s.metrics = m, seen
 	s.serverRun.fencer, s.serverStop.fencer = m.Fencer, m.Fencer
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected
@@ -147,13 +147,13 @@ func Classify(err error) election.FailureClass {
 		return election.ClassStore
 	}
 	switch postgres.Classify(err) {
-	case postgres.ProblemData:
+	case postgres.ClassData:
 		return election.ClassData
-	case postgres.ProblemEnvironment:
+	case postgres.ClassEnvironment:
 		return election.ClassEnv
-	case postgres.ProblemPeer:
+	case postgres.ClassPeer:
 		return election.ClassPeer
-	case postgres.ProblemRefused:
+	case postgres.ClassRefused:
 		return election.ClassRefused
 	default:
 		return election.ClassOther
@@ -244,10 +244,10 @@ func (s *Server) Finish() error {
 }
 
 // WALEnd finds the end of the WAL. It recovers from panics, because a crash can leave the WAL in any state.
-func (s *Server) LogEnd(ctx context.Context, known election.LSN) (end election.LSN, err error) {
+func (s *Server) WALEnd(ctx context.Context, known election.LSN) (end election.LSN, err error) {
 	err = errors.New("could not find the end of the WAL") // returned after a panic
 	_ = task.Recovering(s.Tracker, "find the end of the WAL", func(ctx context.Context) error {
-		end, err = s.pg.LogEnd(ctx, known)
+		end, err = s.pg.WALEnd(ctx, known)
 		return err
 	})(ctx)
 	return end, err
@@ -259,7 +259,7 @@ func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "post
 // BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, archives
 // the remaining WAL, and repairs a torn last segment.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
-	if _, err := s.walAccess.withhold(election.KeepsOwnLog(*v, s.pg.KeepsLog())); err != nil { // this does not prevent the start
+	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.WithholdsWAL())); err != nil { // this does not prevent the start
 		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
 			"it anyway", zap.Error(err))
 	}
@@ -267,7 +267,7 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 		s.ArchiveLeft(ctx, v)()
 		s.serverSlots.copy(ctx, v)
 	}
-	if err := s.pg.MendWAL(); err != nil {
+	if err := s.pg.RepairWAL(); err != nil {
 		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.
 		s.Log.Warn("could not check for torn WAL segments; this standby cannot vote in a failover until it is a "+
 			"synchronous standby again", zap.Error(err))

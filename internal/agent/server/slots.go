@@ -84,7 +84,7 @@ func (f *Facts) loadSlotUsers(stateDir, self string) {
 		if use.Here {
 			m.Tags.ReplicateFrom = self
 		}
-		f.Known.Gone = append(f.Known.Gone, election.Gone{Member: m, Since: f.Clock()})
+		f.Known.Departed = append(f.Known.Departed, election.DepartedMember{Member: m, Since: f.Clock()})
 	}
 }
 
@@ -95,11 +95,11 @@ func (f *Facts) slotUsers(now election.Instant) map[string]slotUse {
 	note := func(m *election.Member) {
 		users[election.SlotName(m.Name)] = slotUse{m.Tags.ReplicateFrom == f.Self.Name, m.Tags.NoStream || m.Name == f.Self.Name}
 	}
-	f.Known.Gone = slices.DeleteFunc(slices.Clone(f.Known.Gone), func(g election.Gone) bool {
+	f.Known.Departed = slices.DeleteFunc(slices.Clone(f.Known.Departed), func(g election.DepartedMember) bool {
 		return now-g.Since >= f.Policy.Slots.KeepFor && !f.HasSlot(election.SlotName(g.Name))
 	})
-	for i := range f.Known.Gone {
-		note(&f.Known.Gone[i].Member)
+	for i := range f.Known.Departed {
+		note(&f.Known.Departed[i].Member)
 	}
 	for i := range f.Known.Cluster.Members {
 		note(&f.Known.Cluster.Members[i])
@@ -110,13 +110,13 @@ func (f *Facts) slotUsers(now election.Instant) map[string]slotUse {
 // unsaved saves the slot users and the created permanent slots if they have changed.
 func (k *serverSlots) unsaved(v *election.View) task.Work {
 	var users map[string]slotUse
-	found := v.SlotsFound()
+	found := v.SlotsToAdopt()
 	same := true
 	k.facts.With(func(f *Facts) {
 		if len(f.RawConfig) == 0 {
 			found = nil // bootstrap.dcs may be outdated
 		}
-		if f.Answering {
+		if f.Responding {
 			users = f.slotUsers(k.Clock())
 			same = maps.Equal(users, f.slots.uses) && len(f.slotsStillCreated()) == len(f.slots.created) &&
 				!slices.ContainsFunc(found, func(name string) bool { return !slices.Contains(f.slots.created, name) })
@@ -138,7 +138,7 @@ func (k *serverSlots) unsaved(v *election.View) task.Work {
 // for an unmanaged one.
 func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) error {
 	var permanent []string
-	for _, w := range c.Make {
+	for _, w := range c.Create {
 		if w.Permanent {
 			permanent = append(permanent, w.Name)
 		}
@@ -178,7 +178,7 @@ func (k *serverSlots) saveCreatedSlots(names []string) error {
 // slotsStillCreated returns the created slots that still exist or are still configured. A later slot with one of the
 // other names is unmanaged. The caller must hold the lock.
 func (f *Facts) slotsStillCreated() []string {
-	known := f.Answering && len(f.RawConfig) > 0
+	known := f.Responding && len(f.RawConfig) > 0
 	return slices.DeleteFunc(slices.Clone(f.slots.created), func(name string) bool { return known && !f.Permanent(name) && !f.HasSlot(name) })
 }
 
@@ -204,7 +204,7 @@ func (k *serverSlots) reportUpdate(err error) {
 
 // sharedSlots reports members whose names map to the same slot. Only one of them can stream at a time.
 func sharedSlots(v *election.View) (out []problem.Problem) {
-	if !v.Own.Held() {
+	if !v.LeaderLease.Held() {
 		return nil
 	}
 	users := map[string]string{}
@@ -228,7 +228,7 @@ func (k *serverSlots) ReportSlots(v *election.View) {
 		f.expireFresh(v)
 		if fresh = v.Policy.UseSlots && v.Local.SlotsKnown && f.slots.reportedAt != v.Local.At; fresh {
 			f.slots.reportedAt = v.Local.At
-			problems = f.slotProblems(v.Own.Held(), v.SlotsTaken(), v.Now)
+			problems = f.slotProblems(v.LeaderLease.Held(), v.SlotConflicts(), v.Now)
 		}
 	})
 	if !fresh {
@@ -236,7 +236,7 @@ func (k *serverSlots) ReportSlots(v *election.View) {
 	}
 	k.SetProblems("unmanaged slots", problems...)
 	k.SetProblems("slot names", sharedSlots(v)...)
-	if c := v.SlotChanges(); c.Nothing() {
+	if c := v.SlotChanges(); c.Empty() {
 		k.reportUpdate(nil)
 	}
 }

@@ -35,7 +35,7 @@ func TestSlotPositions(t *testing.T) {
 	}
 	f.Policy.Slots = slotPolicy(f.Dynamic, nil)
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "c"}}
-	f.Known.Gone = []election.Gone{{Member: election.Member{Name: "b-1"}}}
+	f.Known.Departed = []election.DepartedMember{{Member: election.Member{Name: "b-1"}}}
 	positions, names := f.SlotPositions(slots, 40)
 	want := []election.SlotPosition{{Name: "a", LSN: 40}, {Name: "archive", LSN: 5}, {Name: "b_1", LSN: 20}, {Name: "c", LSN: 30}, {Name: "cdc", LSN: 7}, {Name: "copied", LSN: 8}}
 	if !slices.Equal(positions, want) || !slices.Equal(names, []string{"a", "b_1"}) {
@@ -46,10 +46,10 @@ func TestSlotPositions(t *testing.T) {
 // A restarted agent recognizes the slots of departed members until they expire.
 func TestSlotUsers_SurviveRestart(t *testing.T) {
 	f := newFacts()
-	f.Self.Name, f.Answering = "a", true
+	f.Self.Name, f.Responding = "a", true
 	f.Known.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b-1"}, {Name: "fed", Tags: election.Tags{ReplicateFrom: "a"}}}
 	now := f.Policy.Slots.KeepFor + 5
-	f.Known.Gone = []election.Gone{{Member: election.Member{Name: "left"}, Since: 6}, {Member: election.Member{Name: "gone"}, Since: 5}, {Member: election.Member{Name: "still-here"}, Since: 5}}
+	f.Known.Departed = []election.DepartedMember{{Member: election.Member{Name: "left"}, Since: 6}, {Member: election.Member{Name: "gone"}, Since: 5}, {Member: election.Member{Name: "still-here"}, Since: 5}}
 	f.Local.Slots = []postgres.Slot{{Name: "still_here"}}
 	dir := t.TempDir()
 	b, err := json.Marshal(f.slotUsers(now))
@@ -94,7 +94,7 @@ func TestSharedSlots(t *testing.T) {
 	if got := problem.Strings(sharedSlots(&v)); len(got) != 0 {
 		t.Errorf("reported on a standby: %q", got)
 	}
-	v.Own.Revision = 7
+	v.LeaderLease.Revision = 7
 	if got := problem.Strings(sharedSlots(&v)); len(got) != 1 || !strings.Contains(got[0], "pg-1 and pg_1 share the replication slot pg_1") {
 		t.Errorf("got %q", got)
 	}
@@ -132,8 +132,8 @@ func TestSlotProblems_UnmanagedSlots(t *testing.T) {
 	}
 	f.Local.Slots = slots(postgres.Slot{Name: "b"}, postgres.Slot{Name: "sub"}, postgres.Slot{Name: "pg_basebackup_1", Temporary: true})
 	var status election.Status
-	if f.PublishSlots(&status, 1); !slices.Equal(status.GuestSlots, []string{"barman", "debezium", "sub"}) {
-		t.Errorf("published %q", status.GuestSlots)
+	if f.PublishSlots(&status, 1); !slices.Equal(status.UnmanagedSlots, []string{"barman", "debezium", "sub"}) {
+		t.Errorf("published %q", status.UnmanagedSlots)
 	}
 }
 
@@ -183,7 +183,7 @@ func TestSlotProblems_RecentlyCopiedSlots(t *testing.T) {
 		if got := problem.Strings(f.slotProblems(false, nil, 1+after)); len(got) != 0 {
 			t.Errorf("reported on a standby: %q", got)
 		}
-		v := election.View{Now: 1 + 2*slotFresh, Own: election.Own{Revision: 7}}
+		v := election.View{Now: 1 + 2*slotFresh, LeaderLease: election.LeaderLease{Revision: 7}}
 		f.expireFresh(&v)
 		if got := problem.Strings(f.slotProblems(true, nil, v.Now)); (len(got) == 1 && strings.Contains(got[0], "cdc")) != reported || !reported && len(got) != 0 {
 			t.Errorf("copied %s before the promotion: %q", after, got)
@@ -199,10 +199,10 @@ func TestObserveSlots_RestartsOnceForLogicalSlot(t *testing.T) {
 	cdc := []postgres.Slot{{Name: "cdc"}}
 	lacks := func(when string, slots []postgres.Slot, now, want election.Instant) {
 		t.Helper()
-		seen := member.Seen{Said: &postgres.Observation{Role: election.RoleStandby, Slots: slots}}
-		f.SeeSlots(&seen, now)
-		if f.Local.SlotsLackSince = seen.SlotsLackSince; f.Local.SlotsLackSince != want {
-			t.Errorf("%s: since %d, want %d", when, f.Local.SlotsLackSince, want)
+		seen := member.Observation{Response: &postgres.Observation{Role: election.RoleStandby, Slots: slots}}
+		f.ObserveSlots(&seen, now)
+		if f.Local.SlotsMissingSince = seen.SlotsMissingSince; f.Local.SlotsMissingSince != want {
+			t.Errorf("%s: since %d, want %d", when, f.Local.SlotsMissingSince, want)
 		}
 	}
 	lacks("the leader has none yet", nil, 1, 0)
@@ -238,7 +238,7 @@ func (s *slotServer) SetSlots(context.Context, election.SlotChanges) (postgres.S
 func TestSetSlots_SavesPermanentSlotBeforeCreating(t *testing.T) {
 	pg := new(slotServer)
 	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: &Facts{Facts: new(member.Facts)}}
-	changes := election.SlotChanges{Make: []election.WantedSlot{{Name: "b"}, {Name: "cdc", Permanent: true}}}
+	changes := election.SlotChanges{Create: []election.WantedSlot{{Name: "b"}, {Name: "cdc", Permanent: true}}}
 	for _, step := range []struct {
 		unwritten error
 		did       string
@@ -254,7 +254,7 @@ func TestSetSlots_SavesPermanentSlotBeforeCreating(t *testing.T) {
 func TestUnsaved_AdoptsPatronisPermanentSlot(t *testing.T) {
 	pg, f := new(slotServer), &Facts{Facts: new(member.Facts), Clock: func() election.Instant { return 1 }}
 	k := &serverSlots{Tracker: agenttest.Tracker(), pg: pg, facts: f}
-	f.Answering = true
+	f.Responding = true
 	v := &election.View{Local: election.Local{Slots: []election.Slot{{Name: "barman", Physical: true}, {Name: "other", Physical: true}}}}
 	v.Policy.Slots.Permanent = []election.WantedSlot{{Name: "barman", Permanent: true}}
 	if k.unsaved(v) != nil {

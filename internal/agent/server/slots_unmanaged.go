@@ -22,7 +22,7 @@ const (
 
 // expireFresh forgets copied slots once they are safe. The caller must hold the lock.
 func (f *Facts) expireFresh(v *election.View) {
-	if !v.Own.Held() && v.Now-f.slots.fresh.At >= slotFresh {
+	if !v.LeaderLease.Held() && v.Now-f.slots.fresh.At >= slotFresh {
 		f.slots.fresh.Names = nil
 	}
 }
@@ -60,7 +60,7 @@ func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instan
 				WithField("retained_bytes", float64(f.Local.LSN-s.RestartLSN)))
 		}
 	}
-	for _, s := range f.GuestSlots() {
+	for _, s := range f.UnmanagedSlots() {
 		switch {
 		case !leads && f.Permanent(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name): // it advances with the leader's slot
 		case s.WALStatus == "lost":

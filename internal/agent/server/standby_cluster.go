@@ -37,7 +37,7 @@ func discardTimeline(s *config.StandbyCluster) election.Timeline {
 	if s == nil {
 		return 0
 	}
-	return election.Timeline(max(0, s.GivesUp))
+	return election.Timeline(max(0, s.DiscardTimeline))
 }
 
 // slotAt returns the slot to use on a source, or "".
@@ -53,7 +53,7 @@ func fileRole(v *election.View, standby bool) config.ServerRole {
 	switch {
 	case !standby:
 		return config.RolePrimary
-	case v.Policy.StandbyCluster && v.Own.Held():
+	case v.Policy.StandbyCluster && v.LeaderLease.Held():
 		return config.RoleStandbyLeader
 	default:
 		return config.RoleReplica
@@ -83,7 +83,7 @@ func (s *Settings) sourceOf(name, connURL string) (postgres.Source, error) {
 // referenceSource returns the server whose history is authoritative: the leader, or the remote cluster for a standby
 // leader.
 func referenceSource(v *election.View) (src election.Source, ok bool) {
-	if v.Own.Held() && v.Policy.StandbyCluster {
+	if v.LeaderLease.Held() && v.Policy.StandbyCluster {
 		return v.Policy.Remote, v.Policy.Remote.ConnURL != ""
 	}
 	m, ok := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
@@ -173,7 +173,7 @@ func (s *serverData) fillFrom(ctx context.Context, src postgres.Source, system u
 			err = s.runBaseBackup(ctx, src, bootstrap)
 		} else if err == nil {
 			method := methodOf(m.Name, m.Method)
-			method.KeepMark = bootstrap
+			method.KeepMarker = bootstrap
 			err = s.runMethod(ctx, src, system, method)
 		}
 		if err == nil {

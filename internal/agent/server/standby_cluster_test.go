@@ -31,9 +31,9 @@ func TestRecoveryConf_OnlyStandbyLeaderIsDelayed(t *testing.T) {
 	}
 	s := Settings{Dynamic: d, Effective: config.Effective(config.Default(), d)}
 	for revision, want := range map[int64]string{0: "", 7: "1h"} {
-		v := &election.View{Policy: election.Policy{StandbyCluster: true}, Own: election.Own{Revision: revision}}
+		v := &election.View{Policy: election.Policy{StandbyCluster: true}, LeaderLease: election.LeaderLease{Revision: revision}}
 		if got := s.recoveryConf(v)["recovery_min_apply_delay"]; got != want {
-			t.Errorf("leads %t: got %q, want %q", v.Own.Held(), got, want)
+			t.Errorf("leads %t: got %q, want %q", v.LeaderLease.Held(), got, want)
 		}
 	}
 }

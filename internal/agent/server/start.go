@@ -59,7 +59,7 @@ type runFencer interface {
 
 func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSpec, error) {
 	bin, args, env := s.pg.StartArgs()
-	spec.Wire = s.endpoint(args)
+	spec.NetFence = s.endpoint(args)
 	if local {
 		var err error
 		if bin, args, env, err = s.pg.LocalStartArgs(); err != nil {
@@ -73,10 +73,10 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 	}
 	spec.Bin, spec.Args, spec.Env = bin, append([]string{bin}, args...), env
 	spec.LogFile = logFile(s.pg.Options())
-	if why := s.pg.WhyEnded(spec.LogFile, false); why != "" {
+	if why := s.pg.CrashReason(spec.LogFile, false); why != "" {
 		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
 			"PostgreSQL exited unexpectedly and is being restarted: %s", why).WithRemedy("check PostgreSQL's log"))
-		s.pg.MakeTablespace(why)
+		s.pg.CreateTablespaceDir(why)
 	}
 	logs := s.pg.MarkLogs(spec.LogFile)
 	s.starting.Store(&logs)
@@ -94,12 +94,12 @@ func (s *serverRun) appendHBA() error {
 
 // StartWithFallback starts the server. If it fails with new settings, it retries with those of the last successful
 // start.
-func (s *serverRun) StartAnyhow(ctx context.Context, start, write func() error) error {
+func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() error) error {
 	err := start()
-	if s.pg.InEnglish(err) {
+	if s.pg.ForceEnglish(err) {
 		err = s.startInEnglish(ctx, start, write, err)
 	}
-	for err != nil && s.pg.MakeTablespace(err.Error()) {
+	for err != nil && s.pg.CreateTablespaceDir(err.Error()) {
 		err = start()
 	}
 	if !s.pg.HoldBack(err) {
@@ -111,7 +111,7 @@ func (s *serverRun) StartAnyhow(ctx context.Context, start, write func() error) 
 		again = start()
 	}
 	if again != nil {
-		s.pg.HoldNothingBack() // the settings are not the cause
+		s.pg.UndoHoldBack() // the settings are not the cause
 		return err
 	}
 	return nil
@@ -123,7 +123,7 @@ func (s *serverRun) startInEnglish(ctx context.Context, start, write func() erro
 	if err == nil {
 		err = start()
 	}
-	s.pg.AsBefore()
+	s.pg.RestoreLanguage()
 	if werr := write(); werr != nil {
 		return errors.Join(failure, werr)
 	}
@@ -166,7 +166,7 @@ func (s *lastStart) startedWork(*election.View) task.Work {
 
 func (s *serverRun) StartFailure() error {
 	// Check the version first. Programs of another version may fail on a setting, which would hide the cause.
-	if _, err := s.pg.MatchingMajor(s.Life()); errors.Is(err, datadir.ErrWrongState) {
+	if _, err := s.pg.MatchingMajor(s.Context()); errors.Is(err, datadir.ErrWrongState) {
 		return err
 	}
 	logs := s.starting.Load()
@@ -203,7 +203,7 @@ func (s *serverRun) awaitScript(ctx context.Context, name, command, meanwhile st
 	if command == "" {
 		return nil
 	}
-	timeout, setting := s.StopPatience(), "postgresql.pg_ctl_timeout"
+	timeout, setting := s.StopTimeout(), "postgresql.pg_ctl_timeout"
 	if timeout == s.settings().Dynamic.PrimaryStopTimeout {
 		setting = "primary_stop_timeout"
 	}
@@ -254,19 +254,19 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 		case err == nil && o.ReplayLSN != replayed:
 			replayed, moved, written = o.ReplayLSN, s.Now(), ""
 		case s.Now()-moved > promoteTimeout:
-			now := s.pg.ReplayWrote(postmaster)
+			now := s.pg.ReplayWriteCounter(postmaster)
 			if now == written {
 				return fmt.Errorf("WAL replay is stalled at %s", replayed)
 			}
 			written, moved = now, s.Now() // replaying one record can copy a whole database
 		case s.Now()-max(moved, freed) > unblockReplayInterval:
 			if written == "" {
-				written = s.pg.ReplayWrote(postmaster)
+				written = s.pg.ReplayWriteCounter(postmaster)
 			}
-			s.pg.FreeReplay(ctx)
+			s.pg.UnblockReplay(ctx)
 			freed = s.Now()
 		}
-		if !host.Sleep(ctx, member.PollEvery) {
+		if !host.Sleep(ctx, member.PollInterval) {
 			return ctx.Err()
 		}
 	}
@@ -283,9 +283,9 @@ func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoi
 
 // StopTimeout returns pg_ctl_timeout, one minute by default. A synchronous cluster loses nothing when its primary is
 // killed, so a shorter primary_stop_timeout applies there.
-func (s *serverRun) StopPatience() time.Duration {
+func (s *serverRun) StopTimeout() time.Duration {
 	set := s.settings()
-	d := cmp.Or(set.Effective.PgCtlTimeout, member.FastPatience)
+	d := cmp.Or(set.Effective.PgCtlTimeout, member.FastTimeout)
 	if limit := set.Dynamic.PrimaryStopTimeout; limit > 0 && set.Dynamic.SynchronousMode != config.SyncOff && s.lastObservation().Role == election.RolePrimary {
 		d = min(d, limit)
 	}
@@ -293,7 +293,7 @@ func (s *serverRun) StopPatience() time.Duration {
 }
 
 // Responds queries a previously unresponsive server again.
-func (s *serverRun) Answers(ctx context.Context) bool {
+func (s *serverRun) Responds(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	_, err := s.pg.Observe(ctx)

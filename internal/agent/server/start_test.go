@@ -14,20 +14,20 @@ import (
 func TestStopTimeout(t *testing.T) {
 	set, o, seven := &Settings{}, &postgres.Observation{}, 7*time.Second
 	s := &serverRun{settings: func() *Settings { return set }, lastObservation: func() *postgres.Observation { return o }}
-	if got := s.StopPatience(); got != time.Minute {
+	if got := s.StopTimeout(); got != time.Minute {
 		t.Errorf("by default: got %s, want a minute", got)
 	}
 	c := new(config.Config)
 	c.PostgreSQL.PgCtlTimeout = &seven
 	set.Effective = config.Effective(c, config.DefaultDynamic())
-	if got := s.StopPatience(); got != seven {
+	if got := s.StopTimeout(); got != seven {
 		t.Errorf("got %s, want %s", got, seven)
 	}
 	set.Dynamic.PrimaryStopTimeout = time.Second
 	for mode, want := range map[config.SyncMode]time.Duration{config.SyncOff: seven, config.SyncOn: time.Second} {
 		for role, want := range map[election.Role]time.Duration{election.RolePrimary: want, election.RoleStandby: seven} {
 			set.Dynamic.SynchronousMode, o.Role = mode, role
-			if got := s.StopPatience(); got != want {
+			if got := s.StopTimeout(); got != want {
 				t.Errorf("%s in mode %s, with primary_stop_timeout: got %s, want %s", role, mode, got, want)
 			}
 		}

@@ -119,7 +119,7 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 		}
 	})
 	if c.Leader.Present && v.Local.SystemID != "" && c.Initialize.SystemID == v.Local.SystemID {
-		if names := election.HoldersOfData(*c, v.Self.Name); v.Local.Members == nil || !slices.Equal(names, v.Local.Members) {
+		if names := election.MembersWithData(*c, v.Self.Name); v.Local.Members == nil || !slices.Equal(names, v.Local.Members) {
 			files = append(files, file{membersFile, names, func(f *Facts) { f.saved.members, f.Local.Members = names, names }})
 		}
 	}
@@ -161,7 +161,7 @@ func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
 		if since == 0 {
 			since = f.Clock()
 		}
-		f.Freeze = election.FoundFrozen(rec.Epoch, rec.LeaderRevision, since, rec.Fruitless)
+		f.Freeze = election.RecoveredFreeze(rec.Epoch, rec.LeaderRevision, since, rec.Abandoned)
 	}
 }
 
@@ -180,7 +180,7 @@ func (s *Server) Restore(c *config.Config) {
 	f.Upstream = loadState[member.Upstream](stateDir, upstreamFile)
 	f.loadSlotUsers(stateDir, c.Name)
 	f.slots.created = loadState[[]string](stateDir, createdSlotsFile)
-	s.walAccess.withheld.Store(s.pg.KeepsLog())
+	s.walAccess.withheld.Store(s.pg.WithholdsWAL())
 	f.saved.store = KnownStore(stateDir)
 	f.loadLeaderEpoch(stateDir, c)
 	if len(f.RawConfig) > 0 || f.Dynamic.StandbyCluster == nil {

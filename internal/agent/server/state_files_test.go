@@ -56,7 +56,7 @@ func TestUnsavedState_WritesOnlyChanges(t *testing.T) {
 	if got := cachedDynamic(o); string(got) != `{"ttl":30}` {
 		t.Errorf("first agent after Patroni: cached configuration %s", got)
 	}
-	if got, want := loadState[[]string](state, membersFile), election.HoldersOfData(*c, "a"); !slices.Equal(got, want) || len(want) == 0 {
+	if got, want := loadState[[]string](state, membersFile), election.MembersWithData(*c, "a"); !slices.Equal(got, want) || len(want) == 0 {
 		t.Errorf("saved members %q, want %q", got, want)
 	}
 	c.ClusterID = 6

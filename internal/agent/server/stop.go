@@ -47,8 +47,8 @@ type serverStop struct {
 type processes interface {
 	Observe(ctx context.Context) (postgres.Observation, error)
 	Stopping() bool
-	ReceiverConnects(postmaster int) (pid int)
-	EndBackend(postmaster, pid int) (ended bool, err error)
+	ConnectingReceiver(postmaster int) (pid int)
+	TerminateBackend(postmaster, pid int) (ended bool, err error)
 }
 
 // StopCleanly requests a fast shutdown. PostgreSQL writes the shutdown checkpoint only after every WAL sender has
@@ -94,7 +94,7 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 		}
 		for host.Sleep(ctx, left.timeout) && shutsDown() {
 			for _, pid := range left.pids {
-				ended, err := s.pg.EndBackend(left.postmaster, pid)
+				ended, err := s.pg.TerminateBackend(left.postmaster, pid)
 				if err != nil {
 					return err
 				}
@@ -124,7 +124,7 @@ func (s *serverStop) endSmartStop(ctx context.Context) error {
 // take 30 seconds. That receiver has received nothing that could be lost.
 func (s *serverStop) StopHangs() bool {
 	pid, _, _ := s.fencer.Server()
-	return s.lastObservation().WalReceiver == nil && s.pg.ReceiverConnects(pid) != 0
+	return s.lastObservation().WalReceiver == nil && s.pg.ConnectingReceiver(pid) != 0
 }
 
 // receiverConnectTimeout limits a WAL receiver's connection attempt for each host. PostgreSQL has no limit, and waits
@@ -137,7 +137,7 @@ func (s *serverStop) endHungReceiver(context.Context) error {
 	postmaster, _, _ := s.fencer.Server()
 	pid := 0
 	if s.lastObservation().WalReceiver == nil {
-		pid = s.pg.ReceiverConnects(postmaster)
+		pid = s.pg.ConnectingReceiver(postmaster)
 	}
 	now := s.Clock()
 	if pid == 0 || pid != s.connecting.pid {
@@ -149,6 +149,6 @@ func (s *serverStop) endHungReceiver(context.Context) error {
 		return nil
 	}
 	s.Log.Warn("terminating a WAL receiver that timed out connecting to its upstream; PostgreSQL starts a new one", zap.Int("pid", pid))
-	_, err := s.pg.EndBackend(postmaster, pid)
+	_, err := s.pg.TerminateBackend(postmaster, pid)
 	return err
 }

@@ -57,7 +57,7 @@ func toBeStopped() *stopped {
 
 func (s *stopped) Server() (postmaster int, dying, known bool) { return s.postmaster, false, true }
 func (s *stopped) Stopping() bool                              { return s.stopping }
-func (s *stopped) ReceiverConnects(int) int                    { return s.receiver }
+func (s *stopped) ConnectingReceiver(int) int                  { return s.receiver }
 
 func (s *stopped) Stop(_ context.Context, mode fencer.StopMode) error {
 	if mode != fencer.Fast {
@@ -76,7 +76,7 @@ func (s *stopped) Observe(ctx context.Context) (postgres.Observation, error) {
 }
 
 // TerminateBackend terminates the last process that the shutdown waits for.
-func (s *stopped) EndBackend(postmaster, pid int) (bool, error) {
+func (s *stopped) TerminateBackend(postmaster, pid int) (bool, error) {
 	s.Record("end %d of %d at %s", pid, postmaster, time.Since(s.begun))
 	s.postmaster = 0
 	return true, nil

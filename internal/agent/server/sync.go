@@ -25,28 +25,28 @@ type serverSync struct {
 
 	mu sync.Mutex
 	// prepared is the incarnation of the standby that is known to have loaded a non-empty setting.
-	prepared postgres.Life
+	prepared postgres.Incarnation
 }
 
 // syncSetter is the part of postgres.Server that reads and changes the setting.
 type syncSetter interface {
 	SyncNow(o postgres.Observation) (election.LocalSync, error)
 	SetSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.SyncResult, error)
-	LoadSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.Life, error)
-	DoubtHistories(names []string)
+	LoadSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.Incarnation, error)
+	MarkUnprovenStandbys(names []string)
 	HasProven(o postgres.Observation) bool
 	AdmitProven(ctx context.Context, o postgres.Observation, reload postgres.Reload) (admitted []string, err error)
 }
 
 // SetPreloaded records that a run of the server has loaded a non-empty setting.
-func (s *serverSync) SetPreloaded(incarnation postgres.Life) {
+func (s *serverSync) SetPreloaded(incarnation postgres.Incarnation) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.prepared = incarnation
 }
 
 // Preloaded reports whether that was recorded for this run of the server.
-func (s *serverSync) Preloaded(incarnation postgres.Life) bool {
+func (s *serverSync) Preloaded(incarnation postgres.Incarnation) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.prepared == incarnation
@@ -55,17 +55,17 @@ func (s *serverSync) Preloaded(incarnation postgres.Life) bool {
 // commitsWait reports whether the current incarnation is preloaded. A change between two non-empty settings has no
 // moment in which commits do not wait.
 func (s *serverSync) commitsWait() bool {
-	incarnation := s.lastObservation().Life()
+	incarnation := s.lastObservation().Incarnation()
 	return incarnation.Checkpointer != 0 && s.responds() && s.Preloaded(incarnation)
 }
 
 func (s *serverSync) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
 	res, err := s.pg.SetSync(ctx, setting, s.reload)
-	return member.SyncProof{InForce: res.InForce, Loaded: res.Loaded || res.Standby && s.commitsWait(), Why: res.Why}, err
+	return member.SyncProof{Applied: res.Applied, Loaded: res.Loaded || res.Standby && s.commitsWait(), Why: res.Why}, err
 }
 
 func (s *serverSync) LoadSync(ctx context.Context, setting election.SyncSetting, ahead []string) (done bool, err error) {
-	s.pg.DoubtHistories(ahead)
+	s.pg.MarkUnprovenStandbys(ahead)
 	if setting.Wait == 0 || !s.commitsWait() {
 		return false, nil
 	}
@@ -82,7 +82,7 @@ func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigS
 	published := v.Store.Cluster.Sync
 	if !member.Managed(v.Policy.Sync.Mode, published) || v.Store.Cluster.Initialize.State != election.BootstrapDone {
 		// The rewrite may remove a preloaded setting.
-		s.SetPreloaded(postgres.Life{})
+		s.SetPreloaded(postgres.Incarnation{})
 		return nil // a new directory has no setting to keep
 	}
 	spec.KeepSync = true
@@ -90,7 +90,7 @@ func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigS
 		return nil
 	}
 	has, _ := s.pg.SyncNow(postgres.Observation{}) // an unreadable setting counts as lost
-	want := election.MustStartWith(v, has.Setting)
+	want := election.StartupSyncSetting(v, has.Setting)
 	if want.Wait == 0 {
 		return nil
 	}
@@ -106,7 +106,7 @@ func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigS
 
 // ReportBlockedCommits reports a problem while strict mode blocks all commits.
 func (s *serverSync) ReportBlockedCommits(v *election.View) {
-	if !election.CommitsWait(*v) {
+	if !election.CommitsBlocked(*v) {
 		s.SetProblems("strict mode")
 		return
 	}
@@ -134,7 +134,7 @@ func (s *serverSync) Preload(ctx context.Context, setting election.SyncSetting) 
 	proof := member.SyncProof{Why: "the task panicked"}
 	err := task.Recovering(s.Tracker, "preload synchronous_standby_names", func(ctx context.Context) error {
 		res, err := s.pg.SetSync(ctx, setting, s.reload)
-		proof = member.SyncProof{InForce: res.InForce, Loaded: res.Loaded, Why: res.Why}
+		proof = member.SyncProof{Applied: res.Applied, Loaded: res.Loaded, Why: res.Why}
 		return err
 	})(ctx)
 	return proof, err

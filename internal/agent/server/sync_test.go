@@ -20,7 +20,7 @@ func TestCommitsWait_OnlyInPreloadedRunThatResponds(t *testing.T) {
 		}
 	}
 	check("before the preload", false)
-	s.SetPreloaded(o.Life())
+	s.SetPreloaded(o.Incarnation())
 	check("after the preload", true)
 	responds = false
 	check("while the server does not respond", false)
@@ -35,7 +35,7 @@ type syncServer struct {
 	part *serverSync
 	seen postgres.Observation
 	// loadedBy, result, proven and failure are the values that the fake returns.
-	loadedBy postgres.Life
+	loadedBy postgres.Incarnation
 	result   postgres.SyncResult
 	proven   bool
 	failure  error
@@ -43,17 +43,17 @@ type syncServer struct {
 
 func synchronous() *syncServer {
 	s := &syncServer{seen: postgres.Observation{CheckpointerPID: 7}}
-	s.loadedBy = s.seen.Life()
+	s.loadedBy = s.seen.Incarnation()
 	s.part = &serverSync{
 		Tracker: agenttest.Tracker(), pg: s, lastObservation: func() *postgres.Observation { return &s.seen }, responds: func() bool { return true },
 	}
 	return s
 }
 
-func (s *syncServer) DoubtHistories(names []string)       { s.Record("doubt %v", names) }
+func (s *syncServer) MarkUnprovenStandbys(names []string) { s.Record("doubt %v", names) }
 func (s *syncServer) HasProven(postgres.Observation) bool { return s.proven }
 
-func (s *syncServer) LoadSync(_ context.Context, want election.SyncSetting, _ postgres.Reload) (postgres.Life, error) {
+func (s *syncServer) LoadSync(_ context.Context, want election.SyncSetting, _ postgres.Reload) (postgres.Incarnation, error) {
 	s.Record("load %v", want.Names)
 	return s.loadedBy, s.failure
 }
@@ -77,13 +77,13 @@ func TestLoadSync_SkipsProofOnlyIfPreloaded(t *testing.T) {
 		did    string
 	}{
 		"it was prepared":           {func(*syncServer, *election.SyncSetting) {}, true, loads},
-		"it was not":                {func(s *syncServer, _ *election.SyncSetting) { s.part.SetPreloaded(postgres.Life{}) }, false, "doubt [c]"},
+		"it was not":                {func(s *syncServer, _ *election.SyncSetting) { s.part.SetPreloaded(postgres.Incarnation{}) }, false, "doubt [c]"},
 		"commits are not to wait":   {func(_ *syncServer, set *election.SyncSetting) { set.Wait = 0 }, false, "doubt [c]"},
 		"it restarted a moment ago": {func(s *syncServer, _ *election.SyncSetting) { s.loadedBy.Checkpointer++ }, false, loads},
 		"the setting did not load":  {func(s *syncServer, _ *election.SyncSetting) { s.failure = errBroken }, false, loads},
 	} {
 		s, setting := synchronous(), election.SyncSetting{Wait: 1, Names: []string{"b"}}
-		s.part.SetPreloaded(s.seen.Life())
+		s.part.SetPreloaded(s.seen.Incarnation())
 		r.change(s, &setting)
 		done, err := s.part.LoadSync(t.Context(), setting, []string{"c"})
 		if did := s.Take(); err != nil || done != r.done || did != r.did {
@@ -94,7 +94,7 @@ func TestLoadSync_SkipsProofOnlyIfPreloaded(t *testing.T) {
 
 func TestPreload_ReportsOnlyWhatTheServerLoaded(t *testing.T) {
 	s, setting := synchronous(), election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
-	s.part.SetPreloaded(s.seen.Life())
+	s.part.SetPreloaded(s.seen.Incarnation())
 	for _, loaded := range []bool{true, false} {
 		for _, s.failure = range []error{nil, errBroken} {
 			s.result = postgres.SyncResult{Standby: true, Loaded: loaded}
@@ -125,7 +125,7 @@ func TestSyncTasks_RecoverFromPanic(t *testing.T) {
 	s.part.pg = nil
 	_, _ = s.part.Admit(t.Context(), s.seen)
 	proof, _ := s.part.Preload(t.Context(), election.SyncSetting{})
-	if problems := s.part.Problems(); proof.Loaded || proof.InForce || len(problems) != 2 {
+	if problems := s.part.Problems(); proof.Loaded || proof.Applied || len(problems) != 2 {
 		t.Errorf("got %+v and problems %v", proof, problems)
 	}
 }

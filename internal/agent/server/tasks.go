@@ -40,12 +40,12 @@ func (s *Server) Tasks() []*task.Task {
 		},
 		{
 			Step:  task.Named("terminate WAL senders of non-members"),
-			While: stopping, Timeout: member.FastPatience, Due: s.streamsWork,
+			While: stopping, Timeout: member.FastTimeout, Due: s.streamsWork,
 		},
 		{Step: task.Named("allow replication connections again"), While: always, Timeout: fencerTimeout, Due: s.walAccess.work},
 		{
 			Step:  task.Named("maintain the password file"),
-			While: standby, Interval: 10 * time.Second, Timeout: observeTimeout, Due: task.Whenever(s.pg.KeepPassFile),
+			While: standby, Interval: 10 * time.Second, Timeout: observeTimeout, Due: task.Whenever(s.pg.EnsurePassFile),
 		},
 		{
 			Step:  task.Named("archive the history files of skipped timelines"),

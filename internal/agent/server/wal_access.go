@@ -19,17 +19,17 @@ type walAccess struct {
 
 // walWithholder is the part of postgres.Server that blocks replication connections in pg_hba.conf.
 type walWithholder interface {
-	KeepLog(keep bool) (changed bool, err error)
-	KeepsLog() bool
+	WithholdWAL(keep bool) (changed bool, err error)
+	WithholdsWAL() bool
 }
 
 // withhold blocks or allows replication connections from the next start or reload.
 func (l *walAccess) withhold(keep bool) (changed bool, err error) {
 	err = l.write(func() (err error) {
-		changed, err = l.pg.KeepLog(keep)
+		changed, err = l.pg.WithholdWAL(keep)
 		return err
 	})
-	l.withheld.Store(l.pg.KeepsLog())
+	l.withheld.Store(l.pg.WithholdsWAL())
 	return changed, err
 }
 

@@ -53,7 +53,7 @@ func (s *senders) classify(o *postgres.Observation, members []election.Member, u
 			owner[w.PID] = m.Name
 			continue
 		}
-		w.State = postgres.StrangerStandby
+		w.State = postgres.UnknownStandby
 		seen[w.PID] = now
 		if since, known := s.seen[w.PID]; known {
 			seen[w.PID] = since
@@ -83,7 +83,7 @@ func namedMember(members []election.Member, setting, name string) (election.Memb
 }
 
 func (s *senders) proven(o *postgres.Observation, w postgres.WalSender, m election.Member, useSlots bool) bool {
-	if o.UsesSlot(w) || m.Stream.OwnName != "" && strings.EqualFold(w.ApplicationName, m.Stream.OwnName) {
+	if o.UsesSlot(w) || m.Stream.UniqueName != "" && strings.EqualFold(w.ApplicationName, m.Stream.UniqueName) {
 		return true
 	}
 	slotted := useSlots
@@ -126,7 +126,7 @@ func unknownStandbyProblems(unknown []unknownSender, uniqueNames map[string]stri
 func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []string, unsure bool) {
 	if o.Role != election.RolePrimary {
 		w.facts.With(func(f *Facts) { f.senders = senders{} })
-		w.pg.TellApart(map[string]string{})
+		w.pg.SetUniqueNames(map[string]string{})
 		w.SetProblems("senders")
 		return nil, false
 	}
@@ -138,11 +138,11 @@ func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []st
 		unknown, unsure = f.senders.classify(o, f.Known.Cluster.Members, f.Effective.UseSlots, w.Clock())
 		managed, uniqueNames = f.Managed(), maps.Clone(f.senders.uniqueNames)
 		for _, m := range f.Known.Cluster.Members {
-			own[m.Name] = m.Stream.OwnName
+			own[m.Name] = m.Stream.UniqueName
 		}
 	})
 	if uniqueNames == nil { // the previous agent may have detected unknown senders
-		uniqueNames = w.pg.Apart()
+		uniqueNames = w.pg.UniqueNames()
 	}
 	for m := range uniqueNames {
 		if own[m] != "" {
@@ -158,10 +158,10 @@ func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []st
 			ambiguous = append(ambiguous, s.member)
 		}
 	}
-	w.pg.TellApart(uniqueNames)
+	w.pg.SetUniqueNames(uniqueNames)
 	named := ""
 	if len(uniqueNames) > 0 {
-		named = strings.Join(w.pg.ToldApart(), "\n")
+		named = strings.Join(w.pg.UniquelyNamed(), "\n")
 	}
 	w.facts.With(func(f *Facts) { f.senders.uniqueNames, f.senders.named = uniqueNames, named })
 	w.SetProblemsWhile("senders", whileServerUp, unknownStandbyProblems(unknown, uniqueNames, managed)...)
@@ -173,16 +173,16 @@ func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []st
 // names.
 func (f *Facts) Stream() election.Stream {
 	address := f.Config.PostgreSQL.ConnectAddress
-	s := election.Stream{OwnName: postgres.OwnName(f.Config.Name, address), Slot: f.Effective.UseSlots}
-	if r := f.Observation.WalReceiver; r != nil && f.Answering {
+	s := election.Stream{UniqueName: postgres.UniqueName(f.Config.Name, address), Slot: f.Effective.UseSlots}
+	if r := f.Observation.WalReceiver; r != nil && f.Responding {
 		s.Receiver = strconv.Itoa(r.PID)
 	}
 	switch published, _ := f.Known.Cluster.Member(f.Config.Name); {
 	case f.Local.Role != election.RolePrimary:
-	case f.Answering && f.Local.Sync.InForce:
-		s.Apart = f.senders.named
+	case f.Responding && f.Local.Sync.Applied:
+		s.UniquelyNamed = f.senders.named
 	case f.Managed(): // the setting is briefly unconfirmed; a member that changed its name now could not confirm commits
-		s.Apart = published.Stream.Apart
+		s.UniquelyNamed = published.Stream.UniquelyNamed
 	}
 	return s
 }
@@ -193,13 +193,13 @@ func StreamName(c *config.Config, cluster *election.Cluster, upstream string) st
 		return c.Scope + "/" + c.Name // cannot collide with a member of the remote cluster
 	}
 	m, ok := cluster.Member(upstream)
-	if !ok || upstream != cluster.Leader.Name || !slices.Contains(strings.Split(m.Stream.Apart, "\n"), c.Name) {
+	if !ok || upstream != cluster.Leader.Name || !slices.Contains(strings.Split(m.Stream.UniquelyNamed, "\n"), c.Name) {
 		return ""
 	}
 	if _, _, err := net.SplitHostPort(c.PostgreSQL.ConnectAddress); err != nil {
 		return ""
 	}
-	return postgres.OwnName(c.Name, c.PostgreSQL.ConnectAddress)
+	return postgres.UniqueName(c.Name, c.PostgreSQL.ConnectAddress)
 }
 
 // externalSenders returns the PIDs of the WAL senders that serve non-members. If senders is empty, it uses the last

@@ -23,8 +23,8 @@ func slotOf(name string, pid int) postgres.Slot {
 // A sender is proven by its slot, the member's unique name, or the receiver that its agent published, but not by its
 // plain name.
 func TestSenders_Classify(t *testing.T) {
-	slotted := election.Member{Name: "b", ModRevision: 1, Stream: election.Stream{OwnName: ownB, Receiver: "7", Slot: true}}
-	plain := election.Member{Name: "b", ModRevision: 1, Stream: election.Stream{OwnName: ownB, Receiver: "7"}}
+	slotted := election.Member{Name: "b", ModRevision: 1, Stream: election.Stream{UniqueName: ownB, Receiver: "7", Slot: true}}
+	plain := election.Member{Name: "b", ModRevision: 1, Stream: election.Stream{UniqueName: ownB, Receiver: "7"}}
 	patroni := election.Member{Name: "b", ModRevision: 1}
 	again := plain
 	again.Stream.Receiver = "8"
@@ -81,7 +81,7 @@ func TestSenders_Classify(t *testing.T) {
 					t.Errorf("%s, observation %d: immediately %v, unsure %t", tc.name, n, got, unsure)
 				}
 				for _, w := range o.Replication {
-					if (w.State == postgres.StrangerStandby) != slices.Contains(l.want, w.PID) {
+					if (w.State == postgres.UnknownStandby) != slices.Contains(l.want, w.PID) {
 						t.Errorf("%s, observation %d: process %d is %s", tc.name, n, w.PID, w.State)
 					}
 				}
@@ -97,7 +97,7 @@ func TestSenders_Classify(t *testing.T) {
 func TestStream_KeepsNamesWhileSettingIsUnconfirmed(t *testing.T) {
 	f := newFacts()
 	f.Policy.Sync.Mode, f.senders.named = election.SyncOn, "b"
-	f.Known.Cluster.Members = []election.Member{{Name: "a", Stream: election.Stream{Apart: "c"}}}
+	f.Known.Cluster.Members = []election.Member{{Name: "a", Stream: election.Stream{UniquelyNamed: "c"}}}
 	for _, tc := range []struct {
 		name                        string
 		role                        election.Role
@@ -109,8 +109,8 @@ func TestStream_KeepsNamesWhileSettingIsUnconfirmed(t *testing.T) {
 		{"the server does not respond", election.RolePrimary, false, true, "c"},
 		{"standby", election.RoleStandby, true, false, ""},
 	} {
-		f.Local.Role, f.Answering, f.Local.Sync.InForce = tc.role, tc.responding, tc.appliedSettings
-		if got := f.Stream().Apart; got != tc.want {
+		f.Local.Role, f.Responding, f.Local.Sync.Applied = tc.role, tc.responding, tc.appliedSettings
+		if got := f.Stream().UniquelyNamed; got != tc.want {
 			t.Errorf("%s: members with unique names: %q, want %q", tc.name, got, tc.want)
 		}
 	}
@@ -132,7 +132,7 @@ func TestStreamName(t *testing.T) {
 	} {
 		c := &config.Config{Scope: "dr", Name: "a"}
 		c.PostgreSQL.ConnectAddress = tc.address
-		stream := election.Stream{Apart: tc.apart}
+		stream := election.Stream{UniquelyNamed: tc.apart}
 		cluster := &election.Cluster{Members: []election.Member{{Name: "a"}, {Name: "b", Stream: stream}, {Name: "c", Stream: stream}}}
 		cluster.Leader.Name = "b"
 		if got := StreamName(c, cluster, tc.upstream); got != tc.want {

@@ -50,7 +50,7 @@ type Stepper interface {
 	MayBegin(s *member.Step) bool
 	Last(s *member.Step) (begun election.Instant, failure string)
 	// Tasks returns the member's own tasks.
-	Tended() []member.Tended
+	Tasks() []member.Task
 }
 
 // Scope is the condition under which a task runs.
@@ -70,7 +70,7 @@ func Whenever(do Work) func(*election.View) Work {
 // Begin starts the due tasks whose First field equals first.
 func (r *Runner) Begin(v *election.View, first bool) {
 	for _, t := range r.Tasks {
-		if t.First != first || !t.inScope(r.Life(), v) {
+		if t.First != first || !t.inScope(r.Context(), v) {
 			continue
 		}
 		if begun, _ := r.Steps.Last(&t.Step); begun != 0 && r.Now()-begun < t.Interval || !r.Steps.MayBegin(&t.Step) {
@@ -127,14 +127,14 @@ func Recovering(t *agentproblem.Tracker, name string, do Work) Work {
 }
 
 // State returns the status of all tasks for `pghactl why`.
-func (r *Runner) State() (out []restapi.Upkeep) {
+func (r *Runner) State() (out []restapi.Task) {
 	for _, t := range r.Tasks {
 		begun, failure := r.Steps.Last(&t.Step)
-		out = append(out, restapi.Upkeep{Name: t.Name, Scope: t.While.Name, Begun: begun, Failure: failure})
+		out = append(out, restapi.Task{Name: t.Name, Scope: t.While.Name, StartedAt: begun, Failure: failure})
 	}
-	for _, t := range r.Steps.Tended() {
+	for _, t := range r.Steps.Tasks() {
 		begun, failure := r.Steps.Last(t.Step)
-		out = append(out, restapi.Upkeep{Name: t.Name, Scope: t.While, Begun: begun, Failure: failure})
+		out = append(out, restapi.Task{Name: t.Name, Scope: t.While, StartedAt: begun, Failure: failure})
 	}
 	return out
 }

@@ -42,19 +42,19 @@ func TestRunner_RecoversFromPanic(t *testing.T) {
 func TestRunner_CancelsTaskWhenScopeEnds(t *testing.T) {
 	a, m := newRunner(t)
 	ended := make(chan error)
-	u := &Task{Step: Named("wait"), While: Scope{"on the leader", func(v *election.View) bool { return v.Own.Held() }}, Interval: time.Hour, Timeout: time.Hour, Due: Whenever(func(ctx context.Context) error {
+	u := &Task{Step: Named("wait"), While: Scope{"on the leader", func(v *election.View) bool { return v.LeaderLease.Held() }}, Interval: time.Hour, Timeout: time.Hour, Due: Whenever(func(ctx context.Context) error {
 		<-ctx.Done()
 		ended <- ctx.Err()
 		return nil
 	})}
 	a.Tasks = []*Task{u}
-	leader := &election.View{Own: election.Own{Revision: 1, Lease: 1}}
+	leader := &election.View{LeaderLease: election.LeaderLease{Revision: 1, Lease: 1}}
 	a.Begin(&election.View{}, false)
-	if m.UnderWay(&u.Step) {
+	if m.Running(&u.Step) {
 		t.Fatal("the task ran on a standby")
 	}
 	a.Begin(leader, false)
-	if a.Begin(leader, false); !m.UnderWay(&u.Step) {
+	if a.Begin(leader, false); !m.Running(&u.Step) {
 		t.Fatal("the task did not run on the leader")
 	}
 	a.Begin(&election.View{}, false)
@@ -62,10 +62,10 @@ func TestRunner_CancelsTaskWhenScopeEnds(t *testing.T) {
 		t.Error("the task was not canceled")
 	}
 	a.Wait()
-	if a.Begin(leader, false); m.UnderWay(&u.Step) {
+	if a.Begin(leader, false); m.Running(&u.Step) {
 		t.Error("the task ran again before its interval had passed")
 	}
-	if status := a.State(); len(status) != 1+len(m.Tended()) || status[0].Name != "wait" || status[0].Scope != "on the leader" || status[0].Begun == 0 || status[0].Failure != "" {
+	if status := a.State(); len(status) != 1+len(m.Tasks()) || status[0].Name != "wait" || status[0].Scope != "on the leader" || status[0].StartedAt == 0 || status[0].Failure != "" {
 		t.Errorf("got status %+v", status)
 	}
 }
@@ -93,6 +93,6 @@ func TestRunner_StartsFirstTasksBeforePlan(t *testing.T) {
 func newRunner(t *testing.T) (*Runner, *member.Member) {
 	t.Helper()
 	rt := agenttest.Runtime(t)
-	m := member.New(member.Options{Name: "a", World: rt, Log: zap.NewNop()})
+	m := member.New(member.Options{Name: "a", Runtime: rt, Log: zap.NewNop()})
 	return &Runner{Runtime: rt, Tracker: agenttest.Tracker(), Steps: m}, m
 }

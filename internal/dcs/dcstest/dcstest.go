@@ -27,7 +27,7 @@ type Harness struct {
 	Interrupt func(t *testing.T, s dcs.Store) (restore func())
 	// LoseResponse drops the response to the handle's next write until restore is called. done selects whether the
 	// write is applied.
-	LoseAnswer func(t *testing.T, s dcs.Store, done bool) (restore func())
+	LoseResponse func(t *testing.T, s dcs.Store, done bool) (restore func())
 	// Restart stops and starts the store, keeping its content. It is nil if that does not apply.
 	Restart func(t *testing.T)
 }
@@ -366,7 +366,7 @@ func testUnknownOutcome(t *testing.T, h Harness) {
 		s, other := open(t, h), open(t, h)
 		key := fmt.Sprintf("pgha/test-%v", done)
 		load(t, s) // establish the connection
-		restore := h.LoseAnswer(t, s, done)
+		restore := h.LoseResponse(t, s, done)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		_, err := s.Apply(ctx, set(key, "x", 0))
 		cancel()

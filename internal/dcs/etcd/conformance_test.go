@@ -55,7 +55,7 @@ func conformance(server string, count *atomic.Int32, compact, restart func(*test
 		return dcstest.Harness{
 			TTL: 2 * time.Second, Open: h.open, Pass: pass, Compact: compact, Restart: restart,
 			Interrupt: func(_ *testing.T, s dcs.Store) func() { return h.disturb(s, refusing) },
-			LoseAnswer: func(_ *testing.T, s dcs.Store, done bool) func() {
+			LoseResponse: func(_ *testing.T, s dcs.Store, done bool) func() {
 				if done {
 					return h.disturb(s, droppingResponses)
 				}

@@ -58,7 +58,7 @@ type Config struct {
 	// Ready is called when the member starts serving clients, and with nil when it stops. It may be nil.
 	Ready func(*Member)
 	// Status is called with a description of the member's state whenever that changes. It may be nil.
-	Tell func(string)
+	Status func(string)
 
 	// noFsync and fast are for tests. fast skips the five seconds for which etcd requires all members to be connected
 	// before a membership change, and removes unlisted members immediately.
@@ -127,8 +127,8 @@ func (c *Config) validate() error {
 }
 
 func (c *Config) report(what string) {
-	if c.Tell != nil {
-		c.Tell(what)
+	if c.Status != nil {
+		c.Status(what)
 	}
 }
 

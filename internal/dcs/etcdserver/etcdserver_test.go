@@ -88,7 +88,7 @@ func start(t *testing.T, cfg Config) *running {
 			r.ready <- m
 		}
 	}
-	cfg.Tell = func(what string) { r.reported.Store(&what) }
+	cfg.Status = func(what string) { r.reported.Store(&what) }
 	go func() { r.done <- Run(ctx, cfg, zaptest.NewLogger(t, zaptest.Level(zap.WarnLevel))) }()
 	t.Cleanup(func() { _ = r.stop(t) })
 	return r

@@ -49,7 +49,7 @@ func TestConformance(t *testing.T) {
 				h.SetFaults(memory.Faults{Partition: true})
 				return func() { h.SetFaults(memory.Faults{}) }
 			},
-			LoseAnswer: func(_ *testing.T, s dcs.Store, done bool) func() {
+			LoseResponse: func(_ *testing.T, s dcs.Store, done bool) func() {
 				h := s.(*memory.Store)
 				fate := memory.UnknownNotDone
 				if done {

@@ -8,14 +8,14 @@ import (
 )
 
 // FencerAction is the fencer request that must succeed before a new proof takes effect.
-type Order uint8
+type FencerAction uint8
 
 // Fencer actions.
 const (
 	// Refused means that the proof does not count. A member whose fencer is missing or stalled cannot lead, so its
 	// leader lease must expire. A proof is also refused if the key has since been rewritten, possibly under another
 	// lease.
-	Refused Order = iota
+	Refused FencerAction = iota
 	// Nothing means that the fencer is not armed yet, so the server cannot be writable.
 	Nothing
 	// Renew sends the new deadline.
@@ -25,7 +25,7 @@ const (
 )
 
 // Extend returns the fencer request that must succeed before a new proof extends the leader lease.
-func (k Keeper) Extend(own election.Own, f election.Fencer, paused bool) Order {
+func (k Keeper) Extend(own election.LeaderLease, f election.Fencer, paused bool) FencerAction {
 	switch {
 	case k.Armed == 0 && f.Alive:
 		return Nothing
@@ -53,7 +53,7 @@ func (k Keeper) Ready(f election.Fencer) (bool, error) {
 	switch {
 	case !k.Own.Held():
 		return false, errors.New("no leader lease")
-	case k.MayGo(k.Own.Revision):
+	case k.ReleasePending(k.Own.Revision):
 		return false, errors.New("a request to release the leader key has an unknown outcome")
 	default:
 		return k.FencerHolds(f), nil
@@ -97,4 +97,4 @@ func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
 const minFencerTimeout = 300 * time.Millisecond
 
 // FencerTimeout returns how long a renewal waits for the fencer.
-func Patience(own election.Own) time.Duration { return max(own.TTL/6, minFencerTimeout) }
+func FencerTimeout(own election.LeaderLease) time.Duration { return max(own.TTL/6, minFencerTimeout) }

@@ -8,10 +8,10 @@ import (
 
 // Lease is a lease in the store.
 type Lease struct {
-	ID    election.LeaseID // zero if there is no lease
-	TTL   time.Duration    // as granted
-	Asked time.Duration    // as requested; the store may enforce a minimum
-	Sent  election.Instant // taken just before sending the grant or the last successful keep-alive
+	ID           election.LeaseID // zero if there is no lease
+	TTL          time.Duration    // as granted
+	RequestedTTL time.Duration    // as requested; the store may enforce a minimum
+	Sent         election.Instant // taken just before sending the grant or the last successful keep-alive
 	// Term is the Raft term of the last keep-alive, or zero after a grant. A grant goes through the Raft log, which a
 	// deposed etcd leader cannot write to.
 	Term uint64
@@ -20,8 +20,8 @@ type Lease struct {
 // LeaderLease returns the leader lease won by a transaction that attached the leader key to l. sure is false if the
 // last keep-alive was served in another Raft term, possibly by a deposed etcd leader. The key is attached to the lease
 // regardless, and is then adopted with a separate proof.
-func (l Lease) LeaderLease(revision int64, term uint64) (own election.Own, sure bool) {
-	return election.Own{Revision: revision, Lease: l.ID, Sent: l.Sent, TTL: l.TTL}, l.Term == 0 || l.Term == term
+func (l Lease) LeaderLease(revision int64, term uint64) (own election.LeaderLease, sure bool) {
+	return election.LeaderLease{Revision: revision, Lease: l.ID, Sent: l.Sent, TTL: l.TTL}, l.Term == 0 || l.Term == term
 }
 
 // Keeper tracks an agent's lease and the leader key that it holds. The zero value has neither.
@@ -29,7 +29,7 @@ type Keeper struct {
 	Lease Lease
 	// LeaderLease is the leader lease. While Claim is set it represents the bootstrap claim instead, for which the
 	// fencer is armed although there is no leader key.
-	Own   election.Own
+	Own   election.LeaderLease
 	Claim bool
 	// Armed is the number under which the fencer was armed for it, or zero.
 	Armed uint64
@@ -41,9 +41,9 @@ type Keeper struct {
 }
 
 // Leader returns the leader lease, or the zero value while the keeper holds only the bootstrap claim.
-func (k Keeper) Leader() election.Own {
+func (k Keeper) Leader() election.LeaderLease {
 	if k.Claim {
-		return election.Own{}
+		return election.LeaderLease{}
 	}
 	return k.Own
 }
@@ -57,14 +57,14 @@ func (k Keeper) TTLOf(id election.LeaseID) time.Duration {
 }
 
 // Expired records that the lease no longer exists in the store.
-func (k *Keeper) Gone(id election.LeaseID) {
+func (k *Keeper) Expired(id election.LeaseID) {
 	if k.Lease.ID == id {
 		k.Lease = Lease{}
 	}
 }
 
 // Won records a leader key or bootstrap claim that this agent has just won.
-func (k *Keeper) Won(own election.Own, claim bool) { k.Own, k.Claim = own, claim }
+func (k *Keeper) Won(own election.LeaderLease, claim bool) { k.Own, k.Claim = own, claim }
 
 // ArmedFor records that the fencer is armed for the given leader key revision.
 func (k *Keeper) ArmedFor(revision int64, armed uint64) {
@@ -81,7 +81,7 @@ func (k *Keeper) Disarmed(armed uint64) {
 }
 
 // Prolong extends the leader lease by a new proof or new promises. The fencer must have acknowledged the deadline.
-func (k *Keeper) Prolong(own election.Own) {
+func (k *Keeper) Prolong(own election.LeaderLease) {
 	if !k.Own.Held() || k.Own.Revision != own.Revision {
 		return
 	}
@@ -92,7 +92,7 @@ func (k *Keeper) Prolong(own election.Own) {
 // Drop clears the leader lease and returns the arm number to disarm, or zero. handsOff leaves the fencer, and with it
 // the server, of a paused cluster untouched.
 func (k *Keeper) Drop(handsOff bool) (disarm uint64) {
-	k.Own, k.Claim, k.Releasing = election.Own{}, false, 0
+	k.Own, k.Claim, k.Releasing = election.LeaderLease{}, false, 0
 	if handsOff {
 		return 0
 	}
@@ -115,13 +115,15 @@ func (k *Keeper) Settled(was, revision int64) {
 }
 
 // ReleasePending reports whether a request in flight may release the leader key at the given revision.
-func (k Keeper) MayGo(revision int64) bool { return k.Releasing != 0 && k.Releasing == revision }
+func (k Keeper) ReleasePending(revision int64) bool {
+	return k.Releasing != 0 && k.Releasing == revision
+}
 
 // Lose records that the leader key of an earlier incarnation disappeared before it could be rewritten. Any key now
 // attached to that lease does not belong to this agent.
-func (k *Keeper) Lose(own election.Own) {
-	k.Own, k.Releasing = election.Own{}, 0
-	k.Gone(own.Lease)
+func (k *Keeper) Lose(own election.LeaderLease) {
+	k.Own, k.Releasing = election.LeaderLease{}, 0
+	k.Expired(own.Lease)
 }
 
 // Exchange replaces the current lease with l. The key is about to move, so the shorter of the two TTLs applies. It
@@ -135,7 +137,7 @@ func (k *Keeper) Exchange(l Lease) (before Lease) {
 // Moved records that the leader key is attached to the new lease.
 func (k *Keeper) Moved(was, revision int64, l Lease) {
 	if k.Own.Revision == was {
-		k.Own = k.Own.Rehung(revision, l.ID, l.TTL, l.Sent)
+		k.Own = k.Own.Reattached(revision, l.ID, l.TTL, l.Sent)
 	}
 }
 
@@ -143,7 +145,7 @@ func (k *Keeper) Moved(was, revision int64, l Lease) {
 // known is true, the key is held at the returned revision, or released if that is zero. Otherwise the request may still
 // be in flight, and the caller must rewrite the key under the same lease, which changes the revision that the request
 // compares.
-func Fate(own election.Own, c *election.Cluster, name string) (revision int64, known bool) {
+func ResolveRelease(own election.LeaderLease, c *election.Cluster, name string) (revision int64, known bool) {
 	other, taken := c.Member(name)
 	l := c.Leader
 	switch {
@@ -177,9 +179,9 @@ func (k *Keeper) Resume(f election.Fencer, left bool, e Env) (until election.Ins
 }
 
 // Resumed adopts that leader lease after the store has confirmed it.
-func (k *Keeper) Resumed(f election.Fencer, a Answer) {
-	k.Lease = Lease{ID: f.Lease, TTL: a.TTL, Asked: a.TTL, Sent: a.Sent, Term: a.Term}
-	k.Own = election.Own{Revision: f.Revision, Lease: f.Lease, Sent: a.Sent, TTL: a.TTL}
+func (k *Keeper) Resumed(f election.Fencer, a Response) {
+	k.Lease = Lease{ID: f.Lease, TTL: a.TTL, RequestedTTL: a.TTL, Sent: a.Sent, Term: a.Term}
+	k.Own = election.LeaderLease{Revision: f.Revision, Lease: f.Lease, Sent: a.Sent, TTL: a.TTL}
 	if k.Armed = 0; f.Armed {
 		k.Armed = f.Arm
 	}

@@ -19,13 +19,13 @@ func at(now election.Instant) lease.Env { return lease.Env{Now: now, TTL: ttl, M
 
 // withLease returns a Keeper whose lease was granted at the start of the test.
 func withLease() lease.Keeper {
-	return lease.Keeper{Lease: lease.Lease{ID: 7, TTL: ttl, Asked: ttl, Sent: began}}
+	return lease.Keeper{Lease: lease.Lease{ID: 7, TTL: ttl, RequestedTTL: ttl, Sent: began}}
 }
 
 // leading returns a Keeper that has won the leader key at revision 50, with its fencer armed under number 3.
 func leading() lease.Keeper {
 	k := withLease()
-	k.Won(election.Own{Revision: 50, Lease: 7, Sent: began, TTL: ttl}, false)
+	k.Won(election.LeaderLease{Revision: 50, Lease: 7, Sent: began, TTL: ttl}, false)
 	k.ArmedFor(50, 3)
 	return k
 }
@@ -37,7 +37,7 @@ func armed() election.Fencer {
 func TestNext_SelectsRequest(t *testing.T) {
 	t.Parallel()
 	claimed := withLease()
-	claimed.Won(election.Own{Revision: 9, Lease: 7, Sent: began, TTL: ttl}, true)
+	claimed.Won(election.LeaderLease{Revision: 9, Lease: 7, Sent: began, TTL: ttl}, true)
 	late := began + ttl // past every deadline of the initial proof
 	for _, c := range []struct {
 		name string
@@ -68,7 +68,7 @@ func TestNext_AbandonsLeaseWithForeignKey(t *testing.T) {
 	for _, paused := range []bool{false, true} {
 		k := withLease()
 		e := at(began)
-		e.Bears, e.Paused = true, paused
+		e.HasLeaderKey, e.Paused = true, paused
 		if got := k.Next(e).Do; got != lease.KeepAlive {
 			t.Errorf("paused %t: request %d before the key could be adopted", paused, got)
 		}
@@ -78,7 +78,7 @@ func TestNext_AbandonsLeaseWithForeignKey(t *testing.T) {
 			t.Errorf("paused %t: request %d while the key is being won", paused, got)
 		}
 		e.Winning = false
-		if got := k.Next(e).Do; got != lease.GiveUp || k.Lease.ID != 0 {
+		if got := k.Next(e).Do; got != lease.Abandon || k.Lease.ID != 0 {
 			t.Errorf("paused %t: request %d, lease %d", paused, got, k.Lease.ID)
 		}
 		if got := k.Next(e).Do; got != lease.Grant {
@@ -92,9 +92,9 @@ func TestNext_AdoptedKeyResetsForeignTimer(t *testing.T) {
 	t.Parallel()
 	k := withLease()
 	e := at(began)
-	e.Bears = true
+	e.HasLeaderKey = true
 	k.Next(e)
-	k.Won(election.Own{Revision: 50, Lease: 7, Sent: e.Now, TTL: ttl}, false)
+	k.Won(election.LeaderLease{Revision: 50, Lease: 7, Sent: e.Now, TTL: ttl}, false)
 	k.Next(e)
 	k.Drop(false)
 	e.Now += ttl / 2
@@ -110,17 +110,17 @@ func TestNext_LeavesTimeForRetry(t *testing.T) {
 	end := k.Own.DemoteAt(margin)
 	for now := began; now < end-time.Second; now += time.Second {
 		r := k.Next(at(now))
-		if left := end - now - r.Within; left < (end-now)/4 || r.Within < (end-now)/2 {
-			t.Fatalf("%s before the end a round may take %s", end-now, r.Within)
+		if left := end - now - r.Timeout; left < (end-now)/4 || r.Timeout < (end-now)/2 {
+			t.Fatalf("%s before the end a round may take %s", end-now, r.Timeout)
 		}
-		if r.Retry >= r.Every {
-			t.Fatalf("after a failure the next round is due in %s, after a success in %s", r.Retry, r.Every)
+		if r.Retry >= r.Interval {
+			t.Fatalf("after a failure the next round is due in %s, after a success in %s", r.Retry, r.Interval)
 		}
 	}
 	e := at(began)
 	e.TTL = 10 * ttl // configured but not granted yet
-	if r := k.Next(e); r.Every > ttl/3 {
-		t.Errorf("a lease of %s is proven every %s", ttl, r.Every)
+	if r := k.Next(e); r.Interval > ttl/3 {
+		t.Errorf("a lease of %s is proven every %s", ttl, r.Interval)
 	}
 }
 
@@ -128,7 +128,7 @@ func TestProven_TakesEffectAfterFencerAcknowledges(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	r := k.Next(at(began + time.Second))
-	ans := lease.Answer{Sent: began + time.Second, TTL: ttl, Term: 4, Holds: true}
+	ans := lease.Response{Sent: began + time.Second, TTL: ttl, Term: 4, Holds: true}
 	own, ok := k.Proven(r, ans)
 	if !ok || own.Sent != ans.Sent || k.Own.Sent != began || k.Lease.Sent != ans.Sent || k.Lease.Term != 4 {
 		t.Fatalf("proven %t: next %+v, now %+v", ok, own, k)
@@ -149,11 +149,11 @@ func TestProlong_IgnoresOlderProof(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	old := k.Own
-	k.Prolong(election.Own{Revision: 50, Sent: began + 9, TTL: ttl / 2, Promised: began + 5})
+	k.Prolong(election.LeaderLease{Revision: 50, Sent: began + 9, TTL: ttl / 2, Promised: began + 5})
 	if k.Prolong(old); k.Own.Sent != began+9 || k.Own.TTL != ttl/2 || k.Own.Promised != began+5 {
 		t.Errorf("got %+v", k.Own)
 	}
-	if k.Prolong(election.Own{Revision: 49, Sent: began + ttl, TTL: ttl}); k.Own.Sent != began+9 {
+	if k.Prolong(election.LeaderLease{Revision: 49, Sent: began + ttl, TTL: ttl}); k.Own.Sent != began+9 {
 		t.Error("the proof of another key counts")
 	}
 }
@@ -170,7 +170,7 @@ func TestExtend_SelectsFencerAction(t *testing.T) {
 		k      lease.Keeper
 		f      election.Fencer
 		paused bool
-		want   lease.Order
+		want   lease.FencerAction
 	}{
 		{"armed", leading(), armed(), false, lease.Renew},
 		{"its deadline passed", leading(), lapsed, false, lease.Renew}, // the fencer refuses
@@ -232,7 +232,7 @@ func TestReady_RefusesWhileReleasePending(t *testing.T) {
 
 func TestResolveRelease(t *testing.T) {
 	t.Parallel()
-	own := election.Own{Revision: 50, Lease: 7}
+	own := election.LeaderLease{Revision: 50, Lease: 7}
 	key := func(name string, id election.LeaseID, revision int64) election.Leader {
 		return election.Leader{Present: true, Name: name, Lease: id, ModRevision: revision}
 	}
@@ -251,7 +251,7 @@ func TestResolveRelease(t *testing.T) {
 		{"under the former name", key("old", 7, 50), nil, 50, false},
 		{"under the former name, while another member has the new one", key("old", 7, 50), other, 0, true},
 	} {
-		revision, known := lease.Fate(own, &election.Cluster{Leader: c.leader, Members: c.members}, "a")
+		revision, known := lease.ResolveRelease(own, &election.Cluster{Leader: c.leader, Members: c.members}, "a")
 		if revision != c.revision || known != c.known {
 			t.Errorf("%s: got %d, %t, want %d, %t", c.name, revision, known, c.revision, c.known)
 		}
@@ -262,13 +262,13 @@ func TestResolveRelease(t *testing.T) {
 func TestExchange_ChangesTTL(t *testing.T) {
 	t.Parallel()
 	k := leading()
-	if k.WantsTTL(ttl) || !k.WantsTTL(ttl/2) {
+	if k.NeedsNewTTL(ttl) || !k.NeedsNewTTL(ttl/2) {
 		t.Fatal("wrong result from NeedsNewTTL")
 	}
 	if gone := (election.Fencer{}); k.MayExchange(gone) || !k.MayExchange(armed()) {
 		t.Error("MayExchange does not depend on whether the fencer is known to be armed")
 	}
-	next := lease.Lease{ID: 8, TTL: ttl / 2, Asked: ttl / 2, Sent: began + time.Second}
+	next := lease.Lease{ID: 8, TTL: ttl / 2, RequestedTTL: ttl / 2, Sent: began + time.Second}
 	before := k.Exchange(next)
 	if before.ID != 7 || k.Lease != next || k.Own.TTL != ttl/2 || k.Own.Lease != 7 {
 		t.Errorf("before the key moves: %+v, before that %+v", k, before)
@@ -308,7 +308,7 @@ func TestResume(t *testing.T) {
 	}
 	var k lease.Keeper
 	k.Resume(armed(), false, at(began))
-	k.Resumed(armed(), lease.Answer{Sent: began, TTL: ttl, Term: 4, Holds: true})
+	k.Resumed(armed(), lease.Response{Sent: began, TTL: ttl, Term: 4, Holds: true})
 	if ready, err := k.Ready(armed()); !ready || err != nil || k.Lease.ID != 7 {
 		t.Errorf("resumed: %+v, ready %t, %v", k, ready, err)
 	}
@@ -367,7 +367,7 @@ func TestLeaderLease_SureWithinOneRaftTerm(t *testing.T) {
 	if _, sure := k.Lease.LeaderLease(50, 9); !sure {
 		t.Error("a leader lease on a lease that was just granted is not sure")
 	}
-	k.KeptAlive(7, lease.Answer{Sent: began + 1, TTL: ttl, Term: 4})
+	k.KeptAlive(7, lease.Response{Sent: began + 1, TTL: ttl, Term: 4})
 	if !k.Fresh(began+ttl/20) || k.Fresh(began+ttl/5) {
 		t.Error("Fresh must be true only shortly after a keep-alive")
 	}
@@ -421,7 +421,7 @@ func TestServeUntil(t *testing.T) {
 		}
 	}
 	withVoters := green
-	withVoters.Voters, withVoters.Heard, withVoters.Silence = true, began, time.Second
+	withVoters.Voters, withVoters.HeartbeatAt, withVoters.FailoverTimeout = true, began, time.Second
 	if until := k.ServeUntil(withVoters); until <= began || until >= began+time.Second {
 		t.Errorf("with a recent heartbeat: serves until %s", until)
 	}
@@ -431,20 +431,20 @@ func TestSuperseded_IgnoresKeyOnOwnLease(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	c := election.Cluster{Revision: 60, Leader: election.Leader{Present: true, ModRevision: 60, Lease: 7}}
-	if k.Succeeded(&c) {
+	if k.Superseded(&c) {
 		t.Error("this member's rewritten key counts as a successor")
 	}
-	if c.Leader.Lease = 8; !k.Succeeded(&c) {
+	if c.Leader.Lease = 8; !k.Superseded(&c) {
 		t.Error("another member's key is not detected")
 	}
-	if c.Revision = 49; k.Succeeded(&c) {
+	if c.Revision = 49; k.Superseded(&c) {
 		t.Error("an older snapshot shows a successor")
 	}
 	c = election.Cluster{Revision: 60, LeaderEpoch: election.LeaderEpoch{ModRevision: 55, Lease: 8}}
-	if !k.Succeeded(&c) {
+	if !k.Superseded(&c) {
 		t.Error("another member's epoch is not detected after its key was deleted")
 	}
-	if c.LeaderEpoch.Lease = 7; k.Succeeded(&c) {
+	if c.LeaderEpoch.Lease = 7; k.Superseded(&c) {
 		t.Error("this member's epoch counts as a successor")
 	}
 }

@@ -16,7 +16,7 @@ type Env struct {
 	// Bootstrapping is true while the bootstrap job is running.
 	Bootstrapping bool
 	// HasLeaderKey is true if the store showed a leader key attached to the current lease.
-	Bears bool
+	HasLeaderKey bool
 	// Winning is true while a leader key is being acquired under the current lease.
 	Winning bool
 }
@@ -42,44 +42,44 @@ const (
 	DropClaim
 	// Abandon stops renewing a lease that carries a leader key that this agent does not own. The lease is left to
 	// expire rather than revoked, because a server may still be running under it.
-	GiveUp
+	Abandon
 )
 
 // Round describes one round: the request, its timeout and the delay until the next round.
 type Round struct {
-	Do     Request
-	Lease  election.LeaseID
-	Own    election.Own
-	Within time.Duration
+	Do          Request
+	Lease       election.LeaseID
+	LeaderLease election.LeaderLease
+	Timeout     time.Duration
 	// Interval is the delay after a success, and Retry the delay after a failure.
-	Every, Retry time.Duration
+	Interval, Retry time.Duration
 }
 
 // Next starts a round.
 func (k *Keeper) Next(e Env) Round {
-	r := Round{Lease: k.Lease.ID, Own: k.Own, Every: election.RenewEvery(e.TTL), Within: GrantWithin(e.TTL)}
+	r := Round{Lease: k.Lease.ID, LeaderLease: k.Own, Interval: election.RenewInterval(e.TTL), Timeout: GrantTimeout(e.TTL)}
 	for _, ttl := range []time.Duration{k.Lease.TTL, k.Own.TTL} {
 		if ttl > 0 { // use the granted TTL, which may differ from the configured one
-			r.Every = min(r.Every, election.RenewEvery(ttl))
+			r.Interval = min(r.Interval, election.RenewInterval(ttl))
 		}
 	}
-	r.Retry = max(r.Every/8, 50*time.Millisecond)
+	r.Retry = max(r.Interval/8, 50*time.Millisecond)
 	end := k.Own.DemoteAt(e.Margin)
 	if k.Own.Held() {
 		// Allow most of the remaining time, for a slow store. A single stalled endpoint does not use it up, because the
 		// other endpoints are tried concurrently.
-		r.Within = max((end-e.Now)*2/3, 100*time.Millisecond)
+		r.Timeout = max((end-e.Now)*2/3, 100*time.Millisecond)
 	}
 	over := k.Own.Held() && e.Now >= end
 	switch {
 	case r.Lease == 0:
-		r.Do, r.Within = Grant, GrantWithin(e.TTL)
+		r.Do, r.Timeout = Grant, GrantTimeout(e.TTL)
 	case over && k.Claim && !e.Bootstrapping:
 		r.Do = DropClaim
 	case over && !e.Paused:
 		r.Do = Wait
 	case k.holdsForeignKey(e):
-		r.Do = GiveUp
+		r.Do = Abandon
 		k.Lease = Lease{}
 	case k.Claim:
 		r.Do = ProveClaim
@@ -96,7 +96,7 @@ func (k *Keeper) Next(e Env) Round {
 // adopted almost immediately; one that is not adopted within half the TTL never will be.
 func (k *Keeper) holdsForeignKey(e Env) bool {
 	switch {
-	case k.Own.Held() || !e.Bears:
+	case k.Own.Held() || !e.HasLeaderKey:
 		k.foreign = 0
 		return false
 	case k.foreign == 0:
@@ -110,7 +110,7 @@ func (k *Keeper) holdsForeignKey(e Env) bool {
 }
 
 // Response is the store's response to a keep-alive and to the read that follows it.
-type Answer struct {
+type Response struct {
 	Sent election.Instant // taken just before the keep-alive was sent
 	TTL  time.Duration
 	Term uint64
@@ -123,12 +123,12 @@ type Answer struct {
 
 // Proven records the response to a successful round. It returns the leader lease that takes effect once the fencer has
 // acknowledged its deadline. ok is false if the lease has been replaced since the round started.
-func (k *Keeper) Proven(r Round, a Answer) (own election.Own, ok bool) {
+func (k *Keeper) Proven(r Round, a Response) (own election.LeaderLease, ok bool) {
 	if k.Lease.ID != r.Lease {
-		return election.Own{}, false
+		return election.LeaderLease{}, false
 	}
 	k.KeptAlive(r.Lease, a)
-	if own = r.Own; own.Held() {
+	if own = r.LeaderLease; own.Held() {
 		own.Sent, own.TTL = a.Sent, min(a.TTL, own.TTL)
 	}
 	return own, true
@@ -137,7 +137,7 @@ func (k *Keeper) Proven(r Round, a Answer) (own election.Own, ok bool) {
 // Promised returns the leader lease as extended by a failsafe round that started at sent and in which every member
 // promised. It takes effect once the fencer has acknowledged its deadline. A lease that has entered its margin is never
 // extended.
-func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election.Own, error) {
+func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election.LeaderLease, error) {
 	own := k.Leader()
 	switch {
 	case !own.Held() || own.Revision != revision:
@@ -150,20 +150,20 @@ func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election
 }
 
 // KeptAlive records the response to a keep-alive.
-func (k *Keeper) KeptAlive(id election.LeaseID, a Answer) {
+func (k *Keeper) KeptAlive(id election.LeaseID, a Response) {
 	if k.Lease.ID == id {
 		k.Lease.Sent, k.Lease.TTL, k.Lease.Term = a.Sent, a.TTL, a.Term
 	}
 }
 
 // GrantTimeout returns the timeout for a lease grant.
-func GrantWithin(ttl time.Duration) time.Duration { return max(ttl/3, time.Second) }
+func GrantTimeout(ttl time.Duration) time.Duration { return max(ttl/3, time.Second) }
 
 // Fresh reports whether the lease was granted or renewed recently enough to attach a leader key to it.
 func (k Keeper) Fresh(now election.Instant) bool { return now-k.Lease.Sent < k.Lease.TTL/10 }
 
 // NeedsNewTTL reports whether the lease was requested with a TTL other than the configured one. The granted TTL is not
 // compared, because the store may enforce a minimum.
-func (k Keeper) WantsTTL(ttl time.Duration) bool {
-	return k.Lease.Asked != 0 && k.Lease.Asked != ttl && !k.Claim
+func (k Keeper) NeedsNewTTL(ttl time.Duration) bool {
+	return k.Lease.RequestedTTL != 0 && k.Lease.RequestedTTL != ttl && !k.Claim
 }

@@ -20,9 +20,9 @@ type Serving struct {
 	From election.Instant
 	// Voters is true if a quorum failover can occur before the lease expires. HeartbeatAt is the last time at which
 	// enough voters had a heartbeat response to prevent one, and FailoverTimeout is how long they wait after that.
-	Voters  bool
-	Heard   election.Instant
-	Silence time.Duration
+	Voters          bool
+	HeartbeatAt     election.Instant
+	FailoverTimeout time.Duration
 }
 
 // ServeUntil returns the time until which this member may report itself as primary, or zero if it may not. It is
@@ -34,7 +34,7 @@ func (k Keeper) ServeUntil(s Serving) election.Instant {
 	}
 	until := min(own.DemoteAt(s.Margin), s.Fencer.Until-s.Margin)
 	if s.Voters {
-		until = min(until, election.ServeUntil(own, s.Heard, s.Silence))
+		until = min(until, election.ServeUntil(own, s.HeartbeatAt, s.FailoverTimeout))
 	}
 	return until
 }
@@ -48,7 +48,7 @@ func ProofDue(heartbeatAt, started election.Instant, timeout time.Duration) elec
 
 // Superseded reports whether a snapshot shows a leader key other than this member's, or a later epoch of another member
 // whose key has been deleted. A key attached to this member's lease has merely been rewritten.
-func (k Keeper) Succeeded(c *election.Cluster) bool {
+func (k Keeper) Superseded(c *election.Cluster) bool {
 	l, e, own := &c.Leader, &c.LeaderEpoch, k.Leader()
 	another := l.Present && l.ModRevision != own.Revision && l.Lease != k.Lease.ID
 	later := !l.Present && e.ModRevision > own.Revision && e.Lease != 0 && e.Lease != k.Lease.ID

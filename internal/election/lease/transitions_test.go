@@ -10,11 +10,11 @@ import (
 func TestExpired_IgnoresEarlierLease(t *testing.T) {
 	t.Parallel()
 	k := withLease()
-	if k.Gone(6); k != withLease() || k.TTLOf(6) != 0 || k.TTLOf(7) != ttl {
+	if k.Expired(6); k != withLease() || k.TTLOf(6) != 0 || k.TTLOf(7) != ttl {
 		t.Errorf("after the end of an earlier lease: %+v", k)
 	}
-	k.Gone(7)
-	if _, counts := k.Proven(lease.Round{Lease: 7}, lease.Answer{Sent: began, TTL: ttl, Holds: true}); counts {
+	k.Expired(7)
+	if _, counts := k.Proven(lease.Round{Lease: 7}, lease.Response{Sent: began, TTL: ttl, Holds: true}); counts {
 		t.Error("a late response counts for an expired lease")
 	}
 	if got := k.Next(at(began)).Do; got != lease.Grant {
@@ -26,7 +26,7 @@ func TestExpired_IgnoresEarlierLease(t *testing.T) {
 func TestExpired_KeepsLeaderLease(t *testing.T) {
 	t.Parallel()
 	k := leading()
-	if k.Gone(7); k.Leader() != leading().Own || k.Drop(false) != 3 {
+	if k.Expired(7); k.Leader() != leading().Own || k.Drop(false) != 3 {
 		t.Errorf("keeper %+v", k)
 	}
 }

@@ -114,7 +114,7 @@ func (s *server) findUnknownServer() (found bool) {
 func (s *server) followServer() {
 	pidFile, _ := os.ReadFile(filepath.Join(s.opts.DataDir, "postmaster.pid")) // if unreadable, the endpoint stays the same
 	s.mu.Lock()
-	last := s.d.Wire
+	last := s.d.NetFence
 	s.mu.Unlock()
 	if now := endpointFromPidFile(last, pidFile); !now.Equal(last) {
 		s.setEndpoint(now, true)

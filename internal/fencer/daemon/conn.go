@@ -182,7 +182,7 @@ func (s *server) handshake(a *agentConn, reader *bufio.Reader) error {
 	}
 	if old != nil && old.name != a.name { // after a rename, the agent with the old name would have disconnected
 		s.mu.Unlock()
-		err := fmt.Errorf("%w (held by member %s, process %d)", fencer.ErrClaimed, old.name, old.pid)
+		err := fmt.Errorf("%w (held by member %s, process %d)", fencer.ErrDataDirLocked, old.name, old.pid)
 		a.reply(fencer.ErrorResponse(req.ID, err))
 		return err
 	}
@@ -196,7 +196,7 @@ func (s *server) handshake(a *agentConn, reader *bufio.Reader) error {
 	if old != nil {
 		old.sendClosed(fencer.ErrSuperseded.Error())
 	}
-	s.setEndpoint(req.Hello.Wire, false)
+	s.setEndpoint(req.Hello.NetFence, false)
 	s.log.Info("agent connected", slog.String("name", a.name), slog.Int("pid", a.pid),
 		slog.String("incarnation", req.Hello.Incarnation))
 	state := s.state()

@@ -203,7 +203,7 @@ func TestBackup_FencesWhenAgentAndFencerDie(t *testing.T) {
 		st = b.state(c)
 		return !st.Armed && st.FencedAt != 0, fmt.Sprintf("%+v", st)
 	})
-	wantErr(t, c.Arm(b.ctx(), fencer.Token{Arm: 2, Until: fencer.Now() + time.Minute}), fencer.ErrArm)
+	wantErr(t, c.Arm(b.ctx(), fencer.Token{Arm: 2, Until: fencer.Now() + time.Minute}), fencer.ErrArmMismatch)
 }
 
 func TestBackup_FencesWhenFencerIsFrozen(t *testing.T) {
@@ -227,7 +227,7 @@ func (b *fixture) waitForBackup(c *fencer.Client) int {
 	b.t.Helper()
 	pid := 0
 	b.wait("backup fencer is ready", func() (bool, string) {
-		pid = b.state(c).SecondPID
+		pid = b.state(c).BackupPID
 		content, _ := os.ReadFile(filepath.Join(b.run, sys.LogName))
 		ready := slices.ContainsFunc(strings.Split(string(content), "\n"), func(l string) bool {
 			return strings.Contains(l, "backup fencer is ready") && strings.Contains(l, fmt.Sprintf(`"fencer_pid":%d,`, pid))
@@ -244,7 +244,7 @@ func TestBackup_RestartedAfterKill(t *testing.T) {
 	pid := b.waitForBackup(c)
 	signalPid(t, pid, syscall.SIGKILL)
 	b.wait("new backup fencer", func() (bool, string) {
-		now := b.state(c).SecondPID
+		now := b.state(c).BackupPID
 		return now != 0 && now != pid, fmt.Sprint(now)
 	})
 	b.waitForBackup(c)

@@ -72,9 +72,9 @@ func TestDeadline_KillsAllServerProcesses(t *testing.T) {
 			if fenced.At < until {
 				t.Errorf("fenced %s too early", until-fenced.At)
 			}
-			wantErr(t, c.Renew(b.ctx(), 2, 11, fencer.Now()+time.Minute), fencer.ErrPast)
-			wantErr(t, c.Promote(b.ctx(), 2), fencer.ErrPast)
-			wantErr(t, c.Arm(b.ctx(), fencer.Token{Arm: 2, Until: fencer.Now() + time.Minute}), fencer.ErrArm)
+			wantErr(t, c.Renew(b.ctx(), 2, 11, fencer.Now()+time.Minute), fencer.ErrDeadlinePassed)
+			wantErr(t, c.Promote(b.ctx(), 2), fencer.ErrDeadlinePassed)
+			wantErr(t, c.Arm(b.ctx(), fencer.Token{Arm: 2, Until: fencer.Now() + time.Minute}), fencer.ErrArmMismatch)
 			if st := b.state(c); st.Armed || st.FencedAt != fenced.At || st.Postmaster != 0 {
 				t.Errorf("unexpected state %+v", st)
 			}
@@ -93,7 +93,7 @@ func TestRenew_KeepsServerAndNeverShortens(t *testing.T) {
 		must(t, c.Renew(b.ctx(), 2, 12, last))
 		// An earlier deadline has no effect. It may have passed by the time the fencer reads it.
 		if err := c.Renew(b.ctx(), 2, 12, fencer.Now()+10*time.Millisecond); err != nil {
-			wantErr(t, err, fencer.ErrPast)
+			wantErr(t, err, fencer.ErrDeadlinePassed)
 		}
 	}
 	if !alive(pid) {
@@ -113,23 +113,23 @@ func TestArm_RejectsOtherArmNumbers(t *testing.T) {
 	b := newFixture(t)
 	c, _ := b.connect()
 	ctx := b.ctx()
-	wantErr(t, c.Renew(ctx, 3, 1, fencer.Now()+time.Minute), fencer.ErrArm)
-	wantErr(t, c.Promote(ctx, 3), fencer.ErrArm)
-	wantErr(t, c.Arm(ctx, fencer.Token{Arm: 3, Until: fencer.Now() - time.Millisecond}), fencer.ErrPast)
+	wantErr(t, c.Renew(ctx, 3, 1, fencer.Now()+time.Minute), fencer.ErrArmMismatch)
+	wantErr(t, c.Promote(ctx, 3), fencer.ErrArmMismatch)
+	wantErr(t, c.Arm(ctx, fencer.Token{Arm: 3, Until: fencer.Now() - time.Millisecond}), fencer.ErrDeadlinePassed)
 	b.arm(c, 3, time.Minute)
-	wantErr(t, c.Renew(ctx, 2, 1, fencer.Now()+time.Minute), fencer.ErrArm)
-	wantErr(t, c.Renew(ctx, 4, 1, fencer.Now()+time.Minute), fencer.ErrArm)
-	wantErr(t, c.Disarm(ctx, 2), fencer.ErrArm)
-	wantErr(t, c.Promote(ctx, 2), fencer.ErrArm)
-	wantErr(t, c.Arm(ctx, fencer.Token{Arm: 2, Until: fencer.Now() + time.Minute}), fencer.ErrArm)
+	wantErr(t, c.Renew(ctx, 2, 1, fencer.Now()+time.Minute), fencer.ErrArmMismatch)
+	wantErr(t, c.Renew(ctx, 4, 1, fencer.Now()+time.Minute), fencer.ErrArmMismatch)
+	wantErr(t, c.Disarm(ctx, 2), fencer.ErrArmMismatch)
+	wantErr(t, c.Promote(ctx, 2), fencer.ErrArmMismatch)
+	wantErr(t, c.Arm(ctx, fencer.Token{Arm: 2, Until: fencer.Now() + time.Minute}), fencer.ErrArmMismatch)
 	_, err := c.Start(ctx, fencer.StartSpec{Bin: "/bin/true", Args: []string{"true"}, Primary: true, Arm: 2})
-	wantErr(t, err, fencer.ErrArm)
-	wantErr(t, c.Renew(ctx, 3, 1, fencer.Now()-time.Second), fencer.ErrPast)
+	wantErr(t, err, fencer.ErrArmMismatch)
+	wantErr(t, c.Renew(ctx, 3, 1, fencer.Now()-time.Second), fencer.ErrDeadlinePassed)
 	if err := c.Renew(ctx, 3, 1, fencer.Now()+24*time.Hour); err == nil {
 		t.Error("a deadline a day away was accepted")
 	}
 	b.arm(c, 4, time.Minute) // a newer arm replaces it
-	wantErr(t, c.Disarm(ctx, 3), fencer.ErrArm)
+	wantErr(t, c.Disarm(ctx, 3), fencer.ErrArmMismatch)
 	must(t, c.Disarm(ctx, 4))
 	must(t, c.Disarm(ctx, 4))
 }
@@ -283,14 +283,14 @@ func TestPause_DeadlineOnlyEndsToken(t *testing.T) {
 	b.waitForBackup(c)
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, until := b.primary(c, 2, 500*time.Millisecond)
-	if expired := b.expect(c, fencer.EventLapsed); expired.At < until {
+	if expired := b.expect(c, fencer.EventExpired); expired.At < until {
 		t.Errorf("expired %s before the deadline", until-expired.At)
 	}
 	b.expect(c, fencer.EventObserved)
 	if st := b.state(c); st.Armed || st.FencedAt != 0 || !alive(pid) {
 		t.Fatalf("%+v", st)
 	}
-	wantErr(t, c.Renew(b.ctx(), 2, 1, fencer.Now()+time.Minute), fencer.ErrArm)
+	wantErr(t, c.Renew(b.ctx(), 2, 1, fencer.Now()+time.Minute), fencer.ErrArmMismatch)
 	// After the pause, the deadline of a new token is enforced again.
 	until = fencer.Now() + time.Second
 	must(t, c.Arm(b.ctx(), fencer.Token{Arm: 3, LeaderRevision: 8, Until: until}))
@@ -354,7 +354,7 @@ func TestPause_PromotionWithExpiredTokenIsKilled(t *testing.T) {
 	pid := b.startFake(c, 0, false, 0)
 	must(t, c.Promote(b.ctx(), 1))
 	b.arm(c, 2, 300*time.Millisecond)
-	b.expect(c, fencer.EventLapsed)
+	b.expect(c, fencer.EventExpired)
 	if !alive(pid) {
 		t.Fatal("killed during the pause")
 	}

@@ -22,7 +22,7 @@ func (s *server) lockDataDir() error {
 		return f.Close()
 	}
 	if err := sys.LockFile(f, sys.LockTimeout); errors.Is(err, unix.EWOULDBLOCK) {
-		return errors.Join(fencer.ErrClaimed, f.Close())
+		return errors.Join(fencer.ErrDataDirLocked, f.Close())
 	} else if err != nil {
 		s.log.Warn("could not lock the data directory; make sure that no other machine or container uses it", "error",
 			err.Error())

@@ -21,13 +21,13 @@ func TestDataDirLock_ExcludesOtherFencers(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(b.data, "global", "pg_control"), make([]byte, controlHead), 0o600))
 	other := b.opts
 	other.Dir = filepath.Join(b.root, "other")
-	if err := fencer.Free(other); err != nil {
+	if err := fencer.CheckUnlocked(other); err != nil {
 		t.Errorf("data directory created after the fencer started, before any server start: %v", err)
 	}
 	must(t, unix.Kill(st.PID, unix.SIGKILL))
 	b.wait("the new fencer locks the data directory",
-		func() (bool, string) { return errors.Is(fencer.Free(other), fencer.ErrClaimed), "" })
-	if _, _, err := fencer.Connect(b.ctx(), other, fencer.Hello{}); !errors.Is(err, fencer.ErrClaimed) {
+		func() (bool, string) { return errors.Is(fencer.CheckUnlocked(other), fencer.ErrDataDirLocked), "" })
+	if _, _, err := fencer.Connect(b.ctx(), other, fencer.Hello{}); !errors.Is(err, fencer.ErrDataDirLocked) {
 		t.Errorf("another fencer on the same data directory: %v", err)
 	}
 }
@@ -41,12 +41,12 @@ func TestStart_FailsOnLockedDataDir(t *testing.T) {
 	must(t, sys.LockFile(f, 0))
 	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.fakePostgres(),
 		Args: []string{"postgres", "fake-postmaster", b.data, "1"}}); err == nil ||
-		!strings.Contains(err.Error(), fencer.ErrClaimed.Error()) {
+		!strings.Contains(err.Error(), fencer.ErrDataDirLocked.Error()) {
 		t.Errorf("got %v", err)
 	}
 	must(t, f.Close())
 	b.startFake(c, 1, false, 0)
-	if err := fencer.Free(fencer.Options{Dir: b.root, DataDir: b.data}); !errors.Is(err, fencer.ErrClaimed) {
+	if err := fencer.CheckUnlocked(fencer.Options{Dir: b.root, DataDir: b.data}); !errors.Is(err, fencer.ErrDataDirLocked) {
 		t.Errorf("data directory of a running server: %v", err)
 	}
 }
@@ -56,7 +56,7 @@ func TestConnect_RejectsOtherMemberName(t *testing.T) {
 	b := newFixture(t)
 	c, st := b.connect()
 	_, _, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: "other"})
-	if err == nil || !strings.Contains(err.Error(), fencer.ErrClaimed.Error()+" (held by member test, process") {
+	if err == nil || !strings.Contains(err.Error(), fencer.ErrDataDirLocked.Error()+" (held by member test, process") {
 		t.Errorf("got %v", err)
 	}
 	if now := b.state(c); now.PID != st.PID {

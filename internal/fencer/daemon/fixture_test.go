@@ -147,7 +147,7 @@ func (b *fixture) arm(c *fencer.Client, arm uint64, d time.Duration) time.Durati
 	for {
 		until := fencer.Now() + d
 		err := c.Arm(b.ctx(), fencer.Token{Arm: arm, Lease: 7, LeaderRevision: 11, Until: until})
-		if errors.Is(err, fencer.ErrPast) && fencer.Now() > until {
+		if errors.Is(err, fencer.ErrDeadlinePassed) && fencer.Now() > until {
 			continue // this process stalled past the deadline, and nothing was armed
 		}
 		must(b.t, err)

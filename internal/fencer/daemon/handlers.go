@@ -81,7 +81,7 @@ func (s *server) state() fencer.State {
 		Priority: s.watch.priority, KillMethod: "scan",
 		FencedAt: s.d.FencedAt, PromiseUntil: s.d.PromiseUntil, StateLost: s.stateLost, LostAt: s.d.LostAt,
 		Policy: s.d.Policy, PID: os.Getpid(), Version: s.opts.Version, Program: s.program,
-		Wire: s.netFence.state(), Watchdog: s.watchdog.held.Load(), SecondPID: int(s.sh.spare[spareBackup].Load()),
+		NetFence: s.netFence.state(), Watchdog: s.watchdog.held.Load(), BackupPID: int(s.sh.spare[spareBackup].Load()),
 		LastExitPid: s.lastExitPid, LastExit: s.lastExit,
 		Problems: slices.Clone(s.problems),
 	}
@@ -110,7 +110,7 @@ func (s *server) state() fencer.State {
 func checkUntil(until time.Duration) error {
 	now := fencer.Now()
 	if until <= now {
-		return fmt.Errorf("%w (%s ago)", fencer.ErrPast, now-until)
+		return fmt.Errorf("%w (%s ago)", fencer.ErrDeadlinePassed, now-until)
 	}
 	if until > now+maxDeadline {
 		return fmt.Errorf("deadline is %s away, more than the maximum of %s", until-now, maxDeadline)
@@ -203,7 +203,7 @@ func (s *server) checkCanArm(t fencer.Token) error {
 		return s.checkCanExtend()
 	}
 	if t.Arm == 0 || t.Arm <= s.d.EndedArm || s.d.Armed && t.Arm < s.d.Token.Arm {
-		return fmt.Errorf("%w: got %d, current %d, last fenced %d", fencer.ErrArm, t.Arm, s.d.Token.Arm, s.d.EndedArm)
+		return fmt.Errorf("%w: got %d, current %d, last fenced %d", fencer.ErrArmMismatch, t.Arm, s.d.Token.Arm, s.d.EndedArm)
 	}
 	if s.srv != nil && s.srv.killPending {
 		return fmt.Errorf("%w: %s", fencer.ErrBusy, reasonUnarmed)
@@ -214,7 +214,7 @@ func (s *server) checkCanArm(t fencer.Token) error {
 // checkCanExtend returns an error if the armed T has passed. The caller must hold mu.
 func (s *server) checkCanExtend() error {
 	if s.sh.state() != stateArmed || s.sh.remaining() <= 0 {
-		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, s.d.Token.Arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrDeadlinePassed, s.d.Token.Arm)
 	}
 	return nil
 }
@@ -229,7 +229,7 @@ func (s *server) extend(until time.Duration) error {
 	}
 	raw := rawDeadline(until)
 	if !s.sh.renew(until, raw) {
-		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, s.d.Token.Arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrDeadlinePassed, s.d.Token.Arm)
 	}
 	s.d.Token.Until, s.d.UntilRaw = until, raw
 	return nil
@@ -241,12 +241,12 @@ func (s *server) checkArm(arm uint64) error {
 		return nil
 	}
 	if arm != 0 && arm == s.d.EndedArm {
-		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrDeadlinePassed, arm)
 	}
 	if !s.d.Armed {
-		return fmt.Errorf("%w: got %d, but the fencer is not armed", fencer.ErrArm, arm)
+		return fmt.Errorf("%w: got %d, but the fencer is not armed", fencer.ErrArmMismatch, arm)
 	}
-	return fmt.Errorf("%w: got %d, current %d", fencer.ErrArm, arm, s.d.Token.Arm)
+	return fmt.Errorf("%w: got %d, current %d", fencer.ErrArmMismatch, arm, s.d.Token.Arm)
 }
 
 // checkToken returns nil if the server may be made writable right now.
@@ -257,7 +257,7 @@ func (s *server) checkToken(arm uint64) error {
 		return err
 	}
 	if s.sh.state() != stateArmed || s.sh.remaining() <= 0 {
-		return fmt.Errorf("%w (epoch %d)", fencer.ErrPast, arm)
+		return fmt.Errorf("%w (epoch %d)", fencer.ErrDeadlinePassed, arm)
 	}
 	return nil
 }

@@ -15,7 +15,7 @@ import (
 // that is back before its deadline remains the leader.
 
 // HeartbeatInterval is how often an agent under PID 1 sends a heartbeat.
-const BeatEvery = time.Second
+const HeartbeatInterval = time.Second
 
 // maxMissedHeartbeats is the number of missed heartbeats after which the agent is killed. They are counted instead of
 // timed, so a container that was frozen as a whole has missed none.

@@ -147,7 +147,7 @@ func (k *agentSupervisor) start() (*child, error) {
 
 // waitAgent waits for the agent to exit, forwards signals to it and kills it if it hangs.
 func (k *agentSupervisor) waitAgent(ctx context.Context, c *child) {
-	ticker := time.NewTicker(BeatEvery)
+	ticker := time.NewTicker(HeartbeatInterval)
 	defer ticker.Stop()
 	defer func() {
 		k.heartbeats.close()

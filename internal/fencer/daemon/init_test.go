@@ -155,7 +155,7 @@ func runContainerAgent(args []string) error {
 		}
 	}
 	fmt.Printf("agent %d serves, adopted %d\n", os.Getpid(), st.Postmaster)
-	pipe, tick := os.NewFile(3, "beat"), time.NewTicker(BeatEvery)
+	pipe, tick := os.NewFile(3, "beat"), time.NewTicker(HeartbeatInterval)
 	defer tick.Stop()
 	for {
 		if _, err := pipe.Write([]byte{'.'}); err != nil {

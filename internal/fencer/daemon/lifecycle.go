@@ -35,7 +35,7 @@ func (s *server) start(spec fencer.StartSpec) (int, error) {
 	if err := s.prepareDataDir(spec); err != nil {
 		return 0, err
 	}
-	s.setEndpoint(spec.Wire, true)
+	s.setEndpoint(spec.NetFence, true)
 	r, err := s.newInstance(spec)
 	if err != nil {
 		return 0, err

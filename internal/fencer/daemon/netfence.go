@@ -59,7 +59,7 @@ func (w *networkFence) restore(s *server) {
 		w.failed(err)
 	}
 	w.conn = conn
-	w.endpoint, w.secret = s.d.Wire, s.d.NetFenceSecret
+	w.endpoint, w.secret = s.d.NetFence, s.d.NetFenceSecret
 	if w.secret == (netfence.Secret{}) {
 		_, _ = rand.Read(w.secret[:]) // never fails on Linux
 		s.d.NetFenceSecret = w.secret
@@ -80,16 +80,16 @@ func (w *networkFence) close() {
 	}
 }
 
-func (w *networkFence) state() fencer.WireState {
+func (w *networkFence) state() fencer.NetFenceState {
 	switch {
 	case !w.enabled.Load():
-		return fencer.WireOff
+		return fencer.NetFenceOff
 	case w.problem.Load() != nil:
-		return fencer.WireFailed
+		return fencer.NetFenceFailed
 	case w.installed.Load():
-		return fencer.WireUp
+		return fencer.NetFenceUp
 	default:
-		return fencer.WireReady
+		return fencer.NetFenceReady
 	}
 }
 
@@ -127,7 +127,7 @@ func (w *networkFence) setDeadline(t time.Duration, renewal bool) error {
 		began := left()
 		if began <= netFenceDelay {
 			w.block()
-			return fmt.Errorf("%w (%s ago)", fencer.ErrPast, netFenceDelay-began)
+			return fmt.Errorf("%w (%s ago)", fencer.ErrDeadlinePassed, netFenceDelay-began)
 		}
 		if err := w.apply(began, renewal); err != nil {
 			return w.disable(err)
@@ -153,19 +153,19 @@ func (w *networkFence) apply(left time.Duration, renewal bool) error {
 	}
 	if renewal && w.installed.Load() && w.problem.Load() == nil {
 		err := w.conn.Renew(w.endpoint, left)
-		if err == nil || !errors.Is(err, netfence.ErrClosed) {
+		if err == nil || !errors.Is(err, netfence.ErrExpired) {
 			return err
 		}
-		up, err := w.conn.Up(w.endpoint)
+		up, err := w.conn.Exists(w.endpoint)
 		// A fence that exists but blocks before the old deadline was flushed externally or bypassed by an unprivileged
 		// fencer. It is installed again too.
 		if err != nil || up && !w.beforeDeadline() {
-			return errors.Join(netfence.ErrClosed, err)
+			return errors.Join(netfence.ErrExpired, err)
 		}
 		w.log.Warn("network fence was removed or changed externally, for example by a firewall reload; reinstalling it",
 			slog.String("table", w.endpoint.Table()), slog.Bool("exists", up))
 	}
-	err := w.conn.PutUp(w.endpoint, w.secret, left)
+	err := w.conn.Install(w.endpoint, w.secret, left)
 	if err == nil {
 		w.installed.Store(true)
 	}
@@ -175,8 +175,8 @@ func (w *networkFence) apply(left time.Duration, renewal bool) error {
 // disable continues without a fence that cannot be installed. An existing fence that can be neither renewed nor removed
 // blocks the port on its old schedule. T must not be extended then, so disable returns an error.
 func (w *networkFence) disable(err error) error {
-	if errors.Is(err, netfence.ErrClosed) {
-		return fmt.Errorf("%w: %w", fencer.ErrPast, err)
+	if errors.Is(err, netfence.ErrExpired) {
+		return fmt.Errorf("%w: %w", fencer.ErrDeadlinePassed, err)
 	}
 	w.failed(err)
 	if !w.remove() {
@@ -187,7 +187,7 @@ func (w *networkFence) disable(err error) error {
 
 func (w *networkFence) block() {
 	if w.conn != nil && w.installed.Load() {
-		_ = w.conn.Shut(w.endpoint)
+		_ = w.conn.Block(w.endpoint)
 	}
 }
 
@@ -199,14 +199,14 @@ func (w *networkFence) remove() bool {
 	}
 	err := errNoNetlink
 	if w.conn != nil {
-		err = w.conn.Lift(w.endpoint)
+		err = w.conn.Remove(w.endpoint)
 	}
 	if err == nil {
 		w.installed.Store(false)
 		return true
 	}
 	w.failed(err)
-	switch kerr := netfence.Knock(w.endpoint, w.secret); {
+	switch kerr := netfence.Bypass(w.endpoint, w.secret); {
 	case kerr == nil:
 		w.log.Warn("could not delete the nftables table of the network fence; disabled it with its bypass secret "+
 			"instead", slog.String("table", w.endpoint.Table()))
@@ -256,7 +256,7 @@ func (s *server) setEndpoint(e netfence.Endpoint, starts bool) {
 		w.installed.Store(true) // an earlier fencer may have left one
 		w.enabled.Store(!e.IsZero())
 		s.mu.Lock()
-		s.d.Wire = e
+		s.d.NetFence = e
 		s.mu.Unlock()
 		s.saveSoon()
 	}

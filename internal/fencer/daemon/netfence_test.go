@@ -43,8 +43,8 @@ func newNetFixture(t *testing.T, extra ...string) *netFixture {
 	b.l, err = net.Listen("tcp", "127.0.0.1:0")
 	must(t, err)
 	t.Cleanup(func() { _ = b.l.Close() })
-	b.e = fencer.ListensAt([]string{"127.0.0.1"}, b.l.Addr().(*net.TCPAddr).Port)
-	b.opts.Wire = b.e
+	b.e = fencer.ListenEndpoint([]string{"127.0.0.1"}, b.l.Addr().(*net.TCPAddr).Port)
+	b.opts.NetFence = b.e
 	b.conn, err = netfence.Dial()
 	must(t, err)
 	t.Cleanup(func() { _ = b.conn.Close() })
@@ -75,7 +75,7 @@ func (b *netFixture) open() bool {
 
 func (b *netFixture) up() bool {
 	b.t.Helper()
-	up, err := b.conn.Up(b.e)
+	up, err := b.conn.Exists(b.e)
 	must(b.t, err)
 	return up
 }
@@ -87,7 +87,7 @@ func (b *netFixture) startServer(c *fencer.Client, primary bool, arm uint64) int
 	pid, err := c.Start(b.ctx(), fencer.StartSpec{
 		Bin: b.fakePostgres(), Args: []string{"postgres", "fake-postmaster", b.data, "1"},
 		Env:     append(os.Environ(), "PGHA_TEST_ROOT="+b.root),
-		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm, Wire: b.e,
+		LogFile: filepath.Join(b.run, "server.log"), Primary: primary, Arm: arm, NetFence: b.e,
 	})
 	must(b.t, err)
 	b.wait("fake postmaster is ready", func() (bool, string) {
@@ -97,37 +97,37 @@ func (b *netFixture) startServer(c *fencer.Client, primary bool, arm uint64) int
 	return pid
 }
 
-func (b *netFixture) want(c *fencer.Client, want fencer.WireState) {
+func (b *netFixture) want(c *fencer.Client, want fencer.NetFenceState) {
 	b.t.Helper()
-	if st := b.state(c); st.Wire != want {
-		b.t.Fatalf("network fence is %q, want %q; problems %q", st.Wire, want, st.Problems)
+	if st := b.state(c); st.NetFence != want {
+		b.t.Fatalf("network fence is %q, want %q; problems %q", st.NetFence, want, st.Problems)
 	}
 }
 
 func TestNetFence_FollowsToken(t *testing.T) {
 	b := newNetFixture(t)
 	c, st := b.connect()
-	if st.Wire != fencer.WireReady || b.up() {
-		t.Fatalf("before a token: %q, up %v, problems %q", st.Wire, b.up(), st.Problems)
+	if st.NetFence != fencer.NetFenceReady || b.up() {
+		t.Fatalf("before a token: %q, up %v, problems %q", st.NetFence, b.up(), st.Problems)
 	}
 	b.startServer(c, false, 0)
 	if b.up() || !b.open() {
 		t.Fatal("a standby is fenced")
 	}
 	b.arm(c, 1, time.Minute)
-	b.want(c, fencer.WireUp)
+	b.want(c, fencer.NetFenceUp)
 	if !b.up() || !b.open() {
 		t.Fatalf("armed: up %v, open %v", b.up(), b.open())
 	}
 	must(t, c.Disarm(b.ctx(), 1))
-	b.want(c, fencer.WireReady)
+	b.want(c, fencer.NetFenceReady)
 	if b.up() || !b.open() {
 		t.Fatalf("disarmed: up %v, open %v", b.up(), b.open())
 	}
 	b.arm(c, 2, time.Minute)
 	b.arm(c, 3, 300*time.Millisecond) // shortens the deadline
 	b.expect(c, fencer.EventDown)
-	b.want(c, fencer.WireReady)
+	b.want(c, fencer.NetFenceReady)
 	if b.up() || !b.open() {
 		t.Fatalf("proven down: up %v, open %v", b.up(), b.open())
 	}
@@ -158,18 +158,18 @@ func TestNetFence_BlocksAfterAllFencersDie(t *testing.T) {
 		t.Run(fmt.Sprintf("fenced %v", fenced), func(t *testing.T) {
 			b := newNetFixture(t)
 			if !fenced {
-				b.opts.Wire, b.e = netfence.Endpoint{}, netfence.Endpoint{}
+				b.opts.NetFence, b.e = netfence.Endpoint{}, netfence.Endpoint{}
 			}
 			c, _ := b.connect()
-			b.wait("backup fencer", func() (bool, string) { st := b.state(c); return st.SecondPID != 0, "none" })
+			b.wait("backup fencer", func() (bool, string) { st := b.state(c); return st.BackupPID != 0, "none" })
 			b.arm(c, 1, time.Minute)
 			pid := b.startServer(c, true, 1)
 			until := b.arm(c, 2, 2*time.Second)
 			st := b.state(c)
-			for _, p := range []int{st.PID, st.SecondPID} {
+			for _, p := range []int{st.PID, st.BackupPID} {
 				signalPid(t, p, syscall.SIGSTOP)
 			}
-			for _, p := range []int{st.SecondPID, st.PID} {
+			for _, p := range []int{st.BackupPID, st.PID} {
 				signalPid(t, p, syscall.SIGKILL)
 			}
 			closed := func() (bool, string) {
@@ -202,7 +202,10 @@ func TestNetFence_BlocksAfterAllFencersDie(t *testing.T) {
 			}
 			b.wait("the port to be open again", func() (bool, string) { return !b.up() && b.open(), "closed" })
 			b.wait("the fencer to report the fence as ready",
-				func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+				func() (bool, string) {
+					st := b.state(c)
+					return st.NetFence == fencer.NetFenceReady, string(st.NetFence)
+				})
 		})
 	}
 }
@@ -214,7 +217,7 @@ func TestNetFence_DisabledInPause(t *testing.T) {
 	c, _ := b.connect()
 	b.arm(c, 1, time.Minute)
 	b.startServer(c, true, 1)
-	b.want(c, fencer.WireUp)
+	b.want(c, fencer.NetFenceUp)
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	if b.up() {
 		t.Fatal("fenced during a pause")
@@ -233,7 +236,7 @@ func TestNetFence_DisabledInPause(t *testing.T) {
 	}
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	b.arm(c, 2, 300*time.Millisecond)
-	b.expect(c, fencer.EventLapsed)
+	b.expect(c, fencer.EventExpired)
 	if b.up() || !b.open() {
 		t.Fatalf("expired: up %v, open %v", b.up(), b.open())
 	}
@@ -248,13 +251,13 @@ func TestNetFence_RenewedByNextFencer(t *testing.T) {
 	signalPid(t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)
 	c, _ = b.connect()
-	b.want(c, fencer.WireUp)
+	b.want(c, fencer.NetFenceUp)
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
 	if !b.up() || !b.open() {
 		t.Fatalf("up %v, open %v", b.up(), b.open())
 	}
 	// Imitate a firewall reload.
-	must(t, b.conn.Lift(b.e))
+	must(t, b.conn.Remove(b.e))
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+3*time.Minute))
 	if !b.up() || !b.open() {
 		t.Fatalf("after external removal: up %v, open %v", b.up(), b.open())
@@ -274,7 +277,7 @@ func TestNetFence_KeptUntilServerRoleIsKnown(t *testing.T) {
 			signalPid(t, st.PID, syscall.SIGKILL)
 			b.expect(c, fencer.EventClosed)
 			must(t, os.Remove(filepath.Join(b.run, sys.StateName)))
-			must(t, b.conn.PutUp(b.e, netfence.Secret{}, 0))
+			must(t, b.conn.Install(b.e, netfence.Secret{}, 0))
 			c, st = b.connect()
 			if st.Postmaster != pid || !st.StateLost {
 				t.Fatalf("unexpected state %+v", st)
@@ -286,7 +289,10 @@ func TestNetFence_KeptUntilServerRoleIsKnown(t *testing.T) {
 				t.Fatalf("the port was opened with the server alive %v", alive(pid))
 			}
 			b.wait("the fencer to report the fence as ready",
-				func() (bool, string) { st := b.state(c); return st.Wire == fencer.WireReady, string(st.Wire) })
+				func() (bool, string) {
+					st := b.state(c)
+					return st.NetFence == fencer.NetFenceReady, string(st.NetFence)
+				})
 		})
 	}
 }
@@ -308,20 +314,20 @@ func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
 	}))
 	b.opts.UID, b.opts.GID = unprivilegedUID, unprivilegedUID
 	c, st := b.connect()
-	if st.Wire != fencer.WireReady {
-		t.Fatalf("network fence is %q: %q", st.Wire, st.Problems)
+	if st.NetFence != fencer.NetFenceReady {
+		t.Fatalf("network fence is %q: %q", st.NetFence, st.Problems)
 	}
-	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.BackupPID != 0, "none" })
 	b.arm(c, 1, time.Minute)
 	b.startServer(c, true, 1)
-	for _, p := range []int{st.SecondPID, st.PID} {
+	for _, p := range []int{st.BackupPID, st.PID} {
 		signalPid(t, p, syscall.SIGKILL)
 	}
 	b.expect(c, fencer.EventClosed)
 	b.startAs(unprivilegedUID)
 	c, st = b.connect()
-	if st.Wire != fencer.WireFailed || !strings.Contains(strings.Join(st.Problems, "\n"), "CAP_NET_ADMIN") {
-		t.Fatalf("network fence is %q: %q", st.Wire, st.Problems)
+	if st.NetFence != fencer.NetFenceFailed || !strings.Contains(strings.Join(st.Problems, "\n"), "CAP_NET_ADMIN") {
+		t.Fatalf("network fence is %q: %q", st.NetFence, st.Problems)
 	}
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+2*time.Minute))
 	// Expire the previous fencer's fence.
@@ -332,13 +338,13 @@ func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
 		t.Fatal("the port is blocked although the token is valid")
 	}
 	// An agent that is restarted as root replaces that fencer, and the bypassed fence is reinstalled.
-	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
-	for _, p := range []int{st.SecondPID, st.PID} {
+	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.BackupPID != 0, "none" })
+	for _, p := range []int{st.BackupPID, st.PID} {
 		signalPid(t, p, syscall.SIGKILL)
 	}
 	b.expect(c, fencer.EventClosed)
 	c, _ = b.connect()
-	b.want(c, fencer.WireUp)
+	b.want(c, fencer.NetFenceUp)
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+3*time.Minute))
 	if !b.up() || !b.open() {
 		t.Fatalf("root again: up %v, open %v", b.up(), b.open())
@@ -392,7 +398,7 @@ func (b *netFixture) startAs(uid int) {
 func TestBackup_RelaunchesFencerAsRoot(t *testing.T) {
 	b := newNetFixture(t)
 	c, st := b.connect()
-	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.SecondPID != 0, "none" })
+	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.BackupPID != 0, "none" })
 	b.arm(c, 1, time.Minute)
 	b.startServer(c, true, 1)
 	signalPid(t, st.PID, syscall.SIGKILL)
@@ -405,7 +411,7 @@ func TestBackup_RelaunchesFencerAsRoot(t *testing.T) {
 		return err == nil, fmt.Sprint(err)
 	})
 	c, again := b.connect()
-	if again.PID == st.PID || !again.Armed || again.Wire != fencer.WireUp {
+	if again.PID == st.PID || !again.Armed || again.NetFence != fencer.NetFenceUp {
 		t.Fatalf("unexpected state %+v", again)
 	}
 	if st, ok := statOf(again.PID); !ok || st.PPID == os.Getpid() {
@@ -416,7 +422,7 @@ func TestBackup_RelaunchesFencerAsRoot(t *testing.T) {
 
 // The configuration has changed since the last start, and the server is started manually.
 func TestEndpointFromPidFile(t *testing.T) {
-	last := fencer.ListensAt([]string{"10.0.0.1", "localhost"}, 5432)
+	last := fencer.ListenEndpoint([]string{"10.0.0.1", "localhost"}, 5432)
 	for where, want := range map[string]netfence.Endpoint{
 		"5432\n/tmp\n10.0.0.1":  last,
 		"5432\n/tmp\nlocalhost": last,

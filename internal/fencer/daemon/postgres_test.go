@@ -257,7 +257,7 @@ func TestPostgres_Promote(t *testing.T) {
 	b := newPGFixture(t, "")
 	c, _ := b.connect()
 	pid := b.start(c, false, 0)
-	wantErr(t, c.Promote(b.ctx(), 1), fencer.ErrArm)
+	wantErr(t, c.Promote(b.ctx(), 1), fencer.ErrArmMismatch)
 	b.arm(c, 1, time.Minute)
 	must(t, c.Promote(b.ctx(), 1))
 	b.wait("promotion", func() (bool, string) {

@@ -21,8 +21,8 @@ import (
 // killAndReconnect kills a fencer, and optionally its backup, and connects to the next one.
 func (b *fixture) killAndReconnect(c *fencer.Client, st fencer.State, backup bool) (*fencer.Client, fencer.State) {
 	b.t.Helper()
-	if backup && st.SecondPID != 0 {
-		signalPid(b.t, st.SecondPID, syscall.SIGKILL)
+	if backup && st.BackupPID != 0 {
+		signalPid(b.t, st.BackupPID, syscall.SIGKILL)
 	}
 	signalPid(b.t, st.PID, syscall.SIGKILL)
 	b.expect(c, fencer.EventClosed)

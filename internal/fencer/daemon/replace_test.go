@@ -53,15 +53,15 @@ func TestReplace_StartsNewBuild(t *testing.T) {
 		t.Fatal("an exiting fencer started a server")
 	}
 	b.expect(c, fencer.EventClosed)
-	b.opts.Patience = 10 * time.Second // wait for the successor instead of launching a fencer
+	b.opts.LaunchDelay = 10 * time.Second // wait for the successor instead of launching a fencer
 	c, st := b.connect()
 	if st.PID == old.PID || st.Program == old.Program || !st.Armed || st.Token.Arm != 1 || st.PromiseUntil != until {
 		t.Fatalf("the next fencer: %+v", st)
 	}
 	b.wait("both old processes have exited and both new ones are running", func() (bool, string) {
 		st := b.state(c)
-		return !alive(old.PID) && !alive(old.SecondPID) && st.SecondPID != 0 && alive(st.SecondPID),
-			fmt.Sprintf("old %d, %d; new %+v", old.PID, old.SecondPID, st)
+		return !alive(old.PID) && !alive(old.BackupPID) && st.BackupPID != 0 && alive(st.BackupPID),
+			fmt.Sprintf("old %d, %d; new %+v", old.PID, old.BackupPID, st)
 	})
 	b.startFake(c, 2, true, 1) // the token survives the replacement
 }
@@ -104,7 +104,7 @@ func TestReplace_SurvivesCrash(t *testing.T) {
 				must(t, <-result)
 				sys.Sleep(time.Duration(i/2) * 15 * time.Millisecond)
 				for _, pid := range b.processes() {
-					if pid != old.PID && pid != old.SecondPID && syscall.Kill(pid, syscall.SIGKILL) == nil {
+					if pid != old.PID && pid != old.BackupPID && syscall.Kill(pid, syscall.SIGKILL) == nil {
 						hits[victim]++
 					}
 				}

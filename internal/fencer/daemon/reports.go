@@ -46,7 +46,7 @@ func (s *server) expired(n report) {
 	s.removeFenceOfStandby()
 	s.log.Warn("leader lease expired; PostgreSQL is not fenced because the cluster is paused",
 		slog.Duration("until", n.until))
-	s.emit(fencer.Event{Kind: fencer.EventLapsed, At: n.at, Arm: arm,
+	s.emit(fencer.Event{Kind: fencer.EventExpired, At: n.at, Arm: arm,
 		Reason: "leader lease was not renewed before its deadline"})
 	s.saveSoon()
 	s.wakeMonitor() // after the event, so that the monitor's events follow it

@@ -165,7 +165,7 @@ func Run(ctx context.Context, opts ServerOptions) error {
 }
 
 func newServer(opts ServerOptions) (*server, error) {
-	if err := fencer.KernelSuffices(); err != nil {
+	if err := fencer.CheckKernel(); err != nil {
 		return nil, err
 	}
 	prepareRuntime()

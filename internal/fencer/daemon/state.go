@@ -42,7 +42,7 @@ type savedState struct {
 	Server *savedServer `json:"server,omitempty"`
 
 	// NetFence is the endpoint of the network fence. NetFenceSecret lets an unprivileged successor bypass the fence.
-	Wire           netfence.Endpoint `json:"network_fence"`
+	NetFence       netfence.Endpoint `json:"network_fence"`
 	NetFenceSecret netfence.Secret   `json:"network_fence_secret"`
 }
 

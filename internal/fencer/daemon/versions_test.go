@@ -23,13 +23,13 @@ func versionRequests() []fencer.Request {
 	endpoint := netfence.NewEndpoint([]string{"10.0.0.1"}, 5432)
 	until := 100 * time.Second
 	requests := []fencer.Request{
-		{Op: fencer.OpHello, Hello: &fencer.Hello{Name: "a", Incarnation: "i", Started: 5, Wire: endpoint, DataDir: "/data"}},
+		{Op: fencer.OpHello, Hello: &fencer.Hello{Name: "a", Incarnation: "i", Started: 5, NetFence: endpoint, DataDir: "/data"}},
 		{Op: fencer.OpState},
 		{Op: fencer.OpArm, Token: &fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: until}},
 		{Op: fencer.OpRenew, Arm: 4, LeaderRevision: 7, Until: until},
 		{Op: fencer.OpDisarm, Arm: 4},
 		{Op: fencer.OpStart, Start: &fencer.StartSpec{Bin: "/bin/postgres", Args: []string{"postgres"}, Env: []string{"A=b"},
-			LogFile: "/log", Primary: true, Arm: 4, Wire: endpoint}},
+			LogFile: "/log", Primary: true, Arm: 4, NetFence: endpoint}},
 		{Op: fencer.OpPromote, Arm: 4},
 		{Op: fencer.OpStop, Mode: fencer.Fast},
 		{Op: fencer.OpSignal, Signal: 1},
@@ -52,9 +52,9 @@ func versionResponses() []fencer.Response {
 			Armed: true, Token: fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second}, LastArm: 4,
 			Postmaster: 11,
 			Adopted:    true, Primary: true, Promoted: true, Busy: true, Starting: true, Lingering: []int{12}, Priority: "fifo",
-			KillMethod: "cgroup", Wire: fencer.WireUp, FencedAt: 1, PromiseUntil: 2, StateLost: true, LostAt: 3,
+			KillMethod: "cgroup", NetFence: fencer.NetFenceUp, FencedAt: 1, PromiseUntil: 2, StateLost: true, LostAt: 3,
 			Policy:  fencer.PolicyObserve,
-			Version: "0.1.0", Program: "1:2", PID: 13, SecondPID: 14, LastExitPid: 15, LastExit: exit,
+			Version: "0.1.0", Program: "1:2", PID: 13, BackupPID: 14, LastExitPid: 15, LastExit: exit,
 			Problems: []string{"p"},
 		}},
 		{ID: 6, Pid: 11},
@@ -62,7 +62,7 @@ func versionResponses() []fencer.Response {
 		{Event: &fencer.Event{Kind: fencer.EventExited, Pid: 11, Status: exit, At: 5}},
 		{Event: &fencer.Event{Kind: fencer.EventDown, Pid: 11, At: 5, Reason: "the postmaster exited", Lingering: []int{12}}},
 		{Event: &fencer.Event{Kind: fencer.EventFenced, At: 5, Arm: 4, Reason: "r"}},
-		{Event: &fencer.Event{Kind: fencer.EventLapsed, At: 5, Arm: 4, Reason: "r"}},
+		{Event: &fencer.Event{Kind: fencer.EventExpired, At: 5, Arm: 4, Reason: "r"}},
 		{Event: &fencer.Event{Kind: fencer.EventKilled, Pid: 11, At: 5, Reason: "r"}},
 		{Event: &fencer.Event{Kind: fencer.EventObserved, Pid: 11, At: 5, Reason: "r"}},
 		{Event: &fencer.Event{Kind: fencer.EventClosed, At: 5, Reason: fencer.ErrSuperseded.Error()}},
@@ -77,7 +77,7 @@ func versionState() savedState {
 		Policy: fencer.PolicyObserve,
 		Server: &savedServer{Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1,
 			ExeIno: 2},
-		Wire: netfence.NewEndpoint([]string{"10.0.0.1"}, 5432),
+		NetFence: netfence.NewEndpoint([]string{"10.0.0.1"}, 5432),
 	}
 }
 

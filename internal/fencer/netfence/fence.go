@@ -12,13 +12,13 @@ import (
 )
 
 // ErrExpired means that the fence has blocked the port since the last renewal or was removed externally.
-var ErrClosed = errors.New("the network fence has blocked the port")
+var ErrExpired = errors.New("the network fence has blocked the port")
 
 // Secret allows a fencer without CAP_NET_ADMIN to disable the fence. See Bypass.
 type Secret [16]byte
 
 // Install creates or atomically replaces the fence. The port stays open for the duration left.
-func (c *Conn) PutUp(e Endpoint, secret Secret, left time.Duration) error {
+func (c *Conn) Install(e Endpoint, secret Secret, left time.Duration) error {
 	err := c.commit(func(t *batch) {
 		r := rules{batch: t, e: e, table: e.Table()}
 		r.remove()
@@ -45,7 +45,7 @@ func (c *Conn) Renew(e Endpoint, left time.Duration) error {
 		}
 	})
 	if errors.Is(err, unix.ENOENT) {
-		return ErrClosed
+		return ErrExpired
 	}
 	if err != nil {
 		return fmt.Errorf("could not renew the timeout in nftables table %s: %w", e.Table(), err)
@@ -54,15 +54,15 @@ func (c *Conn) Renew(e Endpoint, left time.Duration) error {
 }
 
 // Block blocks the port immediately.
-func (c *Conn) Shut(e Endpoint) error {
-	if err := c.Renew(e, 0); err != nil && !errors.Is(err, ErrClosed) {
+func (c *Conn) Block(e Endpoint) error {
+	if err := c.Renew(e, 0); err != nil && !errors.Is(err, ErrExpired) {
 		return err
 	}
 	return nil
 }
 
 // Remove deletes the fence. A missing fence is not an error.
-func (c *Conn) Lift(e Endpoint) error {
+func (c *Conn) Remove(e Endpoint) error {
 	err := c.commit(func(t *batch) { (&rules{batch: t, e: e, table: e.Table()}).remove() })
 	if err != nil {
 		return fmt.Errorf("could not remove nftables table %s: %w", e.Table(), err)
@@ -85,7 +85,7 @@ func (c *Conn) Probe(e Endpoint) error {
 }
 
 // Exists reports whether the fence is installed.
-func (c *Conn) Up(e Endpoint) (bool, error) {
+func (c *Conn) Exists(e Endpoint) (bool, error) {
 	err := c.commit(func(t *batch) {
 		// Creating an existing table fails. Otherwise the same transaction deletes the new table again.
 		r := rules{batch: t, e: e, table: e.Table()}
@@ -106,7 +106,7 @@ func (c *Conn) Up(e Endpoint) (bool, error) {
 // renew nor remove the fence. It sends the secret in a datagram to the loopback address. A fence with that secret drops
 // the datagram, which the sender sees as EPERM. If the datagram is sent, there is no such fence and Bypass returns
 // ErrNoFence.
-func Knock(e Endpoint, secret Secret) error {
+func Bypass(e Endpoint, secret Secret) error {
 	to := netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), e.Port)
 	conn, err := net.DialUDP("udp4", nil, net.UDPAddrFromAddrPort(to))
 	if err != nil {

@@ -129,19 +129,19 @@ func TestFence_InstallBlockRemove(t *testing.T) {
 			if !delivers(t, client, server, "before") {
 				t.Fatal("no traffic without a fence")
 			}
-			ok(t, c.PutUp(s.e, Secret{1}, long))
+			ok(t, c.Install(s.e, Secret{1}, long))
 			if !delivers(t, client, server, "open") {
 				t.Fatal("no traffic while the fence is open")
 			}
-			ok(t, c.Shut(s.e))
+			ok(t, c.Block(s.e))
 			if delivers(t, client, server, "closed") {
 				t.Fatal("data passed through a blocking fence")
 			}
 			if !delivers(t, other, otherServer, "other port") {
 				t.Fatal("the fence blocked another port")
 			}
-			ok(t, c.Lift(s.e))
-			if up, err := c.Up(s.e); up || err != nil {
+			ok(t, c.Remove(s.e))
+			if up, err := c.Exists(s.e); up || err != nil {
 				t.Fatalf("after Remove: exists %v, %v", up, err)
 			}
 			// The socket was reset, so its pending data is not retransmitted.
@@ -177,7 +177,7 @@ func TestFence_ExpiresWithoutProcess(t *testing.T) {
 		if left > 10*time.Second {
 			t.Fatal("the fence never opens")
 		}
-		ok(t, dial(t).Lift(s.e))
+		ok(t, dial(t).Remove(s.e))
 		client, server = s.pair(t)
 	}
 	s.waitBlocked(t)
@@ -190,7 +190,7 @@ func TestRenew_ExtendsTimeout(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	client, server := s.pair(t)
-	ok(t, c.PutUp(s.e, Secret{}, 2*time.Second))
+	ok(t, c.Install(s.e, Secret{}, 2*time.Second))
 	first := time.Now()
 	ok(t, c.Renew(s.e, long))
 	for time.Since(first) < 3*time.Second {
@@ -207,16 +207,16 @@ func TestRenew_ExtendsTimeout(t *testing.T) {
 func TestRenew_DoesNotReopenExpiredFence(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
-	ok(t, c.PutUp(s.e, Secret{}, time.Millisecond))
+	ok(t, c.Install(s.e, Secret{}, time.Millisecond))
 	s.waitBlocked(t)
-	if err := c.Renew(s.e, long); !errors.Is(err, ErrClosed) {
+	if err := c.Renew(s.e, long); !errors.Is(err, ErrExpired) {
 		t.Fatalf("renewal of a blocked port: %v", err)
 	}
 	s.waitBlocked(t)
-	if err := c.Renew(Endpoint{Port: 1}, long); !errors.Is(err, ErrClosed) {
+	if err := c.Renew(Endpoint{Port: 1}, long); !errors.Is(err, ErrExpired) {
 		t.Fatalf("renewal without a fence: %v", err)
 	}
-	ok(t, c.PutUp(s.e, Secret{}, long))
+	ok(t, c.Install(s.e, Secret{}, long))
 	client, server := s.pair(t)
 	if !delivers(t, client, server, "new leader epoch") {
 		t.Fatal("a new fence does not open")
@@ -237,7 +237,7 @@ func TestFence_RestrictedToAddresses(t *testing.T) {
 	}()
 	narrow := NewEndpoint([]string{"127.0.0.1"}, int(s.e.Port))
 	nc, ns := neighbor.pair(t)
-	ok(t, c.PutUp(narrow, Secret{}, 0))
+	ok(t, c.Install(narrow, Secret{}, 0))
 	s.waitBlocked(t)
 	if !delivers(t, nc, ns, "neighbour") {
 		t.Fatal("the same port on another address was blocked")
@@ -249,9 +249,9 @@ func TestBypass_WorksWithoutPrivileges(t *testing.T) {
 	inNamespace(t)
 	s, c := newEcho(t, "127.0.0.1"), dial(t)
 	secret := Secret{7, 8, 9}
-	ok(t, c.PutUp(s.e, secret, 0))
+	ok(t, c.Install(s.e, secret, 0))
 	s.waitBlocked(t)
-	if err := Knock(s.e, Secret{7, 8}); !errors.Is(err, ErrNoFence) {
+	if err := Bypass(s.e, Secret{7, 8}); !errors.Is(err, ErrNoFence) {
 		t.Fatalf("bypass with a wrong secret: %v", err)
 	}
 	s.waitBlocked(t)
@@ -265,7 +265,7 @@ func TestBypass_WorksWithoutPrivileges(t *testing.T) {
 	if !delivers(t, client, server, "lifted") {
 		t.Fatal("the bypass had no effect")
 	}
-	ok(t, c.PutUp(s.e, secret, 0)) // a new fence cancels the bypass
+	ok(t, c.Install(s.e, secret, 0)) // a new fence cancels the bypass
 	s.waitBlocked(t)
 }
 
@@ -287,10 +287,10 @@ func TestProbe_LeavesNoTable(t *testing.T) {
 	c := dial(t)
 	e := Endpoint{Port: 5432, Addresses: []netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("fd00::1")}}
 	ok(t, c.Probe(e))
-	if up, err := c.Up(e); up || err != nil {
+	if up, err := c.Exists(e); up || err != nil {
 		t.Fatalf("exists %v, %v", up, err)
 	}
-	ok(t, c.Lift(e)) // a missing fence is not an error
+	ok(t, c.Remove(e)) // a missing fence is not an error
 }
 
 func TestNewEndpoint_TableName(t *testing.T) {
@@ -325,7 +325,7 @@ func BenchmarkRenew(b *testing.B) {
 		b.Fatal(err)
 	}
 	e := Endpoint{Port: 5432}
-	if err := c.PutUp(e, Secret{}, long); err != nil {
+	if err := c.Install(e, Secret{}, long); err != nil {
 		b.Fatal(err)
 	}
 	b.ReportAllocs()
@@ -360,7 +360,7 @@ func runHelper(mode, port, arg string) error {
 		if _, err := hex.Decode(s[:], []byte(arg)); err != nil {
 			return err
 		}
-		return Knock(e, s)
+		return Bypass(e, s)
 	}
 	c, err := Dial()
 	if err != nil {
@@ -373,5 +373,5 @@ func runHelper(mode, port, arg string) error {
 	if err != nil {
 		return err
 	}
-	return c.PutUp(e, Secret{}, left)
+	return c.Install(e, Secret{}, left)
 }

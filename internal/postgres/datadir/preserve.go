@@ -30,7 +30,7 @@ const ReasonRedundant = "nothing-lost"
 
 // Redundant reports whether the data can be deleted without loss: the leader had all of it, or the saved WAL contains
 // no committed transaction.
-func (a Preserved) Spare() bool {
+func (a Preserved) Redundant() bool {
 	if a.Reason == ReasonRedundant {
 		return true
 	}
@@ -366,7 +366,7 @@ type Link struct{ Path, Target string }
 // Links returns the symbolic links for pg_wal and the tablespaces. It fails on any link that it cannot validate,
 // because moving or deleting part of a cluster is worse than leaving it untouched.
 func (d *Dir) Links() ([]Link, error) {
-	if mark, err := d.Unfinished(); err != nil || mark != nil && mark.Foreign {
+	if mark, err := d.Unfinished(); err != nil || mark != nil && mark.Custom {
 		return nil, err
 	}
 	all, err := linkPaths(d.path)

@@ -57,13 +57,13 @@ func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) 
 		}
 		m.volumes[v].Need += size
 	}
-	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Own += n }, dirs...)
+	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Current += n }, dirs...)
 	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Old += n }, withLinked(p.Old)...)
 	m.addUsage(ctx, func(v *election.Volume, n int64) { v.Superseded += n }, withLinked(p.Superseded)...)
 	for i := range m.volumes {
 		v := &m.volumes[i]
 		if len(p.Sizes) == 0 {
-			v.Need = v.Own
+			v.Need = v.Current
 		}
 		v.Need += v.Need / 20
 	}

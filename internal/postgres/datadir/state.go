@@ -44,10 +44,10 @@ type Marker struct {
 	Started   time.Time `json:"started"`
 	DataDir   string    `json:"data_dir"`
 	// Redundant is true if the directory contained no unique data when the operation began.
-	Spare bool `json:"redundant,omitempty"`
+	Redundant bool `json:"redundant,omitempty"`
 	// Custom is true if a user-defined command populates the directory. The targets of its symbolic links may be shared
 	// with other servers.
-	Foreign bool `json:"foreign,omitempty"`
+	Custom bool `json:"foreign,omitempty"`
 	// Label is the unique label in the backup_label file of a clone.
 	Label string `json:"label,omitempty"`
 	// SystemID identifies the cluster that initdb created. It is zero if initdb did not get that far.
@@ -109,7 +109,7 @@ func (d *Dir) IsLeftover() (bool, error) {
 	case "initdb":
 		c, err := d.Control()
 		// The identifier proves nothing for a custom method, since all restores of a backup share it.
-		return err == nil && !mark.Foreign && (c.SystemID == mark.SystemID || mark.SystemID == 0 && mark.created(c)), nil
+		return err == nil && !mark.Custom && (c.SystemID == mark.SystemID || mark.SystemID == 0 && mark.created(c)), nil
 	}
 	return false, nil
 }

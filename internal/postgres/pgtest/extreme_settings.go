@@ -16,7 +16,7 @@ import (
 // Setting holds the columns of pg_settings that define the valid values of a parameter.
 type Setting struct {
 	Name, Context, Kind, Unit, Min, Max, Boot string
-	Words                                     []string
+	EnumValues                                []string
 }
 
 // Settings reads the parameters of the given contexts from a running server.
@@ -80,7 +80,7 @@ func (s Setting) ExtremeValues() []string {
 	case "bool":
 		return []string{"on", "off"}
 	case "enum":
-		return s.Words
+		return s.EnumValues
 	case "integer", "real":
 		out := []string{s.Max, s.Min}
 		if s.Min == "0" || s.Min == "-1" {

@@ -44,5 +44,5 @@ func MountTmpfs(t testing.TB, dir, size string) {
 			t.Error(err)
 		}
 	})
-	Own(t, dir)
+	Chown(t, dir)
 }

@@ -107,12 +107,12 @@ func Dir(t testing.TB) string {
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	Own(t, dir)
+	Chown(t, dir)
 	return dir
 }
 
 // Chown gives path to the PostgreSQL user.
-func Own(t testing.TB, path string) {
+func Chown(t testing.TB, path string) {
 	t.Helper()
 	if cred := Credential(t); cred != nil {
 		if err := os.Chown(path, int(cred.Uid), int(cred.Gid)); err != nil {

@@ -163,7 +163,7 @@ func (k *keyPair) get(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
 }
 
 // Response is an agent's response, with any status code.
-type Answer struct {
+type Response struct {
 	Code   int
 	Text   string // the body, without the markup of an error page
 	Body   []byte
@@ -172,10 +172,10 @@ type Answer struct {
 }
 
 // OK reports whether the status code is 2xx.
-func (a Answer) OK() bool { return a.Code >= 200 && a.Code < 300 }
+func (a Response) OK() bool { return a.Code >= 200 && a.Code < 300 }
 
 // Err returns nil on success, and otherwise an *Error with a hint if one applies.
-func (a Answer) Err() error {
+func (a Response) Err() error {
 	if a.OK() {
 		return nil
 	}
@@ -209,23 +209,23 @@ func Base(apiURL string) (string, error) {
 
 // Do sends a request to an agent. path must begin with a slash, and body may be nil. Do returns an *Error if there is
 // no response. A response with any status code is not an error.
-func (c *Client) Do(ctx context.Context, method, apiURL, path string, body any) (Answer, error) {
+func (c *Client) Do(ctx context.Context, method, apiURL, path string, body any) (Response, error) {
 	base, err := Base(apiURL)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	var reader io.Reader
 	if body != nil {
 		data, err := json.Marshal(body)
 		if err != nil {
-			return Answer{}, fmt.Errorf("could not encode the request: %w", err)
+			return Response{}, fmt.Errorf("could not encode the request: %w", err)
 		}
 		reader = bytes.NewReader(data)
 	}
 	return c.send(ctx, method, base+path, reader)
 }
 
-func (c *Client) send(ctx context.Context, method, address string, body io.Reader) (Answer, error) {
+func (c *Client) send(ctx context.Context, method, address string, body io.Reader) (Response, error) {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.opts.Timeout)
@@ -233,7 +233,7 @@ func (c *Client) send(ctx context.Context, method, address string, body io.Reade
 	}
 	req, err := http.NewRequestWithContext(ctx, method, address, body)
 	if err != nil {
-		return Answer{}, fmt.Errorf("could not create the request: %w", err)
+		return Response{}, fmt.Errorf("could not create the request: %w", err)
 	}
 	req.Header.Set("User-Agent", c.opts.UserAgent)
 	if body != nil {
@@ -245,17 +245,17 @@ func (c *Client) send(ctx context.Context, method, address string, body io.Reade
 	}
 	resp, err := c.http.Do(req)
 	if err != nil {
-		return Answer{}, classify(address, err)
+		return Response{}, classify(address, err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse+1))
 	if err != nil {
-		return Answer{}, classify(address, err)
+		return Response{}, classify(address, err)
 	}
 	if len(data) > maxResponse {
-		return Answer{}, &Error{URL: address, Kind: KindBadResponse, Text: "the response is too large"}
+		return Response{}, &Error{URL: address, Kind: KindBadResponse, Text: "the response is too large"}
 	}
-	return Answer{
+	return Response{
 		Code: resp.StatusCode, Text: plainText(data), Body: data, Header: resp.Header, URL: address,
 	}, nil
 }

@@ -72,7 +72,7 @@ func newAgent() *agent {
 	return &agent{state: &restapi.State{
 		Name: "b", Scope: "demo", Version: "4.1.4", PghaVersion: "0.1.0", Incarnation: "i1", Epoch: 7,
 		Server: restapi.ServerState{
-			ObservedAt: 99 * time.Second, State: election.StateRunning, Role: restapi.RoleReplica, Answering: true,
+			ObservedAt: 99 * time.Second, State: election.StateRunning, Role: restapi.RoleReplica, Responding: true,
 			Writable: election.No, Version: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
 			SystemID: "7300000000000000001", UpstreamSeen: 98 * time.Second, LatestEnd: 97, DataIncarnation: "d1",
 			Frozen: &restapi.Frozen{Epoch: 6, LeaderRevision: 41, Since: 99 * time.Second, Proven: true, Voted: true, Timeline: 3, LSN: 96},
@@ -126,7 +126,7 @@ func TestPeer_ParsesAllFields(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := PeerStatus{
-		Name: "b", Scope: "demo", Version: "4.1.4", State: election.StateRunning, Role: "replica", Answering: true,
+		Name: "b", Scope: "demo", Version: "4.1.4", State: election.StateRunning, Role: "replica", Responding: true,
 		ServerVersion: 150004, Timeline: 3, Received: 96, Replayed: 80, ReplicationState: "streaming",
 		Tags: map[string]any{"nofailover": true}, WatchdogFailed: true,
 		Pgha: PeerPgha{Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 41, Job: PeerJob{Kind: "clone"}},
@@ -144,7 +144,7 @@ func TestParsePeer_Patroni(t *testing.T) {
 		{
 			"primary of an old version with wal",
 			`{"state":"running","role":"master","server_version":90603,"wal":{"location":67395656},"timeline":2,"patroni":{"version":"1.6.0","scope":"s"}}`,
-			PeerStatus{State: "running", Role: "primary", ServerVersion: 90603, Answering: true, Location: 67395656, Timeline: 2, Version: "1.6.0", Scope: "s"},
+			PeerStatus{State: "running", Role: "primary", ServerVersion: 90603, Responding: true, Location: 67395656, Timeline: 2, Version: "1.6.0", Scope: "s"},
 		},
 		{
 			"unresponsive server", `{"state":"starting","role":"replica","patroni":{"version":"4.1.4","scope":"s","name":"x"}}`,
@@ -153,7 +153,7 @@ func TestParsePeer_Patroni(t *testing.T) {
 		{
 			"fields of unexpected types",
 			`{"state":7,"role":null,"xlog":{"received_location":"12","replayed_location":5},"timeline":-1,"tags":[],"patroni":"x","pgha":3,"watchdog_failed":"x"}`,
-			PeerStatus{Answering: true, Replayed: 5},
+			PeerStatus{Responding: true, Replayed: 5},
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -169,7 +169,7 @@ func FuzzParsePeer(f *testing.F) {
 	f.Add([]byte(`{"xlog":{"location":1},"pgha":{"job":{"kind":"x"}},"tags":{"nofailover":{}}}`))
 	f.Add([]byte(`null`))
 	f.Fuzz(func(t *testing.T, body []byte) {
-		if p, ok := ParsePeer(body); !ok && (p.Answering || p.Name != "") {
+		if p, ok := ParsePeer(body); !ok && (p.Responding || p.Name != "") {
 			t.Errorf("%q: not an object, yet %+v", body, p)
 		}
 	})

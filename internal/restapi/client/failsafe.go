@@ -22,7 +22,7 @@ type FailsafeCall struct {
 }
 
 // FailsafeResult is the result of one call. Anything other than Accepted is a refusal.
-type FailsafeAnswer struct {
+type FailsafeResult struct {
 	Target
 	Accepted bool
 	LSN      election.LSN // the member's WAL position, or zero
@@ -31,8 +31,8 @@ type FailsafeAnswer struct {
 }
 
 // Failsafe requests a promise from one member. A call without a response is retried once if time remains (row R-110).
-func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) FailsafeAnswer {
-	result := FailsafeAnswer{Target: t}
+func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) FailsafeResult {
+	result := FailsafeResult{Target: t}
 	if call.Slots == nil {
 		call.Slots = map[string]election.LSN{}
 	}
@@ -56,9 +56,9 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) Fail
 }
 
 // FailsafeAll calls all targets concurrently and waits at most timeout. The results are in the order of targets.
-func (c *Client) FailsafeAll(ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration) []FailsafeAnswer {
+func (c *Client) FailsafeAll(ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration) []FailsafeResult {
 	return queryAll(ctx, targets, timeout, func(ctx context.Context,
-		t Target) FailsafeAnswer {
+		t Target) FailsafeResult {
 		return c.Failsafe(ctx, t, call)
 	})
 }

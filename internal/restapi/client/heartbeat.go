@@ -84,7 +84,7 @@ func (p *Heartbeats) Close() { p.http.CloseIdleConnections() }
 // Send sends a heartbeat request to the agent at apiURL, which is expected to hold the leader key of the given
 // revision. If it does, the next request echoes its response. An *Error of KindStatus or KindBadResponse means that the
 // responder is not a pgha agent.
-func (p *Heartbeats) Ask(ctx context.Context, apiURL string, revision int64) (Heartbeat, error) {
+func (p *Heartbeats) Send(ctx context.Context, apiURL string, revision int64) (Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.o.Timeout)
 	defer cancel()
 	base, query, err := p.nextQuery(apiURL, revision)
@@ -107,7 +107,7 @@ func (p *Heartbeats) Ask(ctx context.Context, apiURL string, revision int64) (He
 	}
 	if result.Revision == revision {
 		p.remember(apiURL, sent, restapi.HeartbeatQuery{From: p.o.Name, Revision: revision, Echo: result.At,
-			Trip: received - sent})
+			RTT: received - sent})
 	}
 	return Heartbeat{Sent: sent, Received: received}, nil
 }

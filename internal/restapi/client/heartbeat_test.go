@@ -90,7 +90,7 @@ func TestHeartbeats_SendTimeIsNeverOverestimated(t *testing.T) {
 			t.Cleanup(p.Close)
 			var last Heartbeat
 			for i := range 4 {
-				heartbeat, err := p.Ask(t.Context(), "http://"+through, 50)
+				heartbeat, err := p.Send(t.Context(), "http://"+through, 50)
 				if err != nil {
 					t.Fatal(err)
 				}
@@ -128,7 +128,7 @@ func TestHeartbeats_EchoOnlyToKeyHolder(t *testing.T) {
 		revision int64
 		reported int64 // after this request
 	}{{49, 0}, {49, 0}, {50, 0}, {50, 1}, {51, 1}, {50, 1}, {50, 2}} {
-		if _, err := p.Ask(t.Context(), url, tt.revision); err != nil {
+		if _, err := p.Send(t.Context(), url, tt.revision); err != nil {
 			t.Fatal(err)
 		}
 		if got := reported.Load(); got != tt.reported {
@@ -159,7 +159,7 @@ func TestHeartbeats_ReuseConnection(t *testing.T) {
 		}
 		p := newClient(t, Options{Insecure: true, Username: "u", Password: "p"}).Heartbeats(HeartbeatOptions{Name: "c", Now: clock(), Timeout: 5 * time.Second})
 		for range 20 {
-			if _, err := p.Ask(t.Context(), s.URL, 50); err != nil {
+			if _, err := p.Send(t.Context(), s.URL, 50); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -200,15 +200,15 @@ func TestHeartbeats_Errors(t *testing.T) {
 		"oversized response": {responding(200, strings.Repeat(" ", 1<<20)), KindBadResponse},
 	} {
 		var e *Error
-		if _, err := p.Ask(t.Context(), tt.url, 50); !errors.As(err, &e) || e.Kind != tt.kind {
+		if _, err := p.Send(t.Context(), tt.url, 50); !errors.As(err, &e) || e.Kind != tt.kind {
 			t.Errorf("%s: got %v, want kind %d", name, err, tt.kind)
 		}
 	}
-	if _, err := p.Ask(t.Context(), "nonsense", 50); err == nil {
+	if _, err := p.Send(t.Context(), "nonsense", 50); err == nil {
 		t.Error("invalid address: no error")
 	}
 	for i := range 3 * maxHeartbeatTargets {
-		_, _ = p.Ask(t.Context(), fmt.Sprintf("http://127.0.0.1:1/%d", i), 50) // nothing listens on this port
+		_, _ = p.Send(t.Context(), fmt.Sprintf("http://127.0.0.1:1/%d", i), 50) // nothing listens on this port
 	}
 	if n := len(p.last); n > maxHeartbeatTargets {
 		t.Errorf("%d agents are remembered, want at most %d", n, maxHeartbeatTargets)
@@ -225,7 +225,7 @@ func TestHeartbeats_ConcurrentUse(t *testing.T) {
 	for i := range 8 {
 		wg.Go(func() {
 			for range 20 {
-				if _, err := p.Ask(t.Context(), url, 50+int64(i%2)); err != nil {
+				if _, err := p.Send(t.Context(), url, 50+int64(i%2)); err != nil {
 					t.Error(err)
 				}
 			}
@@ -255,7 +255,7 @@ func BenchmarkHeartbeat(b *testing.B) {
 	defer p.Close()
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := p.Ask(context.Background(), "http://"+s.Addrs()[0], 50); err != nil {
+		if _, err := p.Send(context.Background(), "http://"+s.Addrs()[0], 50); err != nil {
 			b.Fatal(err)
 		}
 	}

@@ -22,7 +22,7 @@ type PeerStatus struct {
 	Role    string // as sent, except that "master" becomes "primary"
 	// Responding is true if the member's PostgreSQL responded. Otherwise the agent is alive, but its positions are
 	// unknown and it is not a candidate.
-	Answering        bool
+	Responding       bool
 	ServerVersion    int
 	Timeline         election.Timeline
 	Location         election.LSN // of a primary
@@ -43,12 +43,12 @@ type PeerPgha struct {
 	// failover that names it. Empty means that it would accept.
 	RefusesSwitchover, RefusesFailover string
 	// ReplayingWAL is true if the member may be further ahead than its positions indicate.
-	ReadingLog bool
+	ReplayingWAL bool
 	// LostLeader is the revision of the leader key whose holder the peer cannot reach, or zero.
 	LostLeader int64
 	// Job is the peer's running job, or the zero value.
-	Job  PeerJob
-	Soon election.Soon
+	Job     PeerJob
+	Pending election.PendingCandidate
 }
 
 // PeerJob describes a member's long-running job, such as a clone. Unknown sizes are zero.
@@ -62,10 +62,10 @@ type PeerJob struct {
 
 // AsCandidate returns the fields that determine whether the member would become the leader. A pgha member sets
 // watchdog_failed whenever it is not eligible for an automatic failover, so the flag is honored only for Patroni.
-func (p PeerStatus) AsCandidate() election.CandidateAnswer {
+func (p PeerStatus) AsCandidate() election.CandidateStatus {
 	noFailover, _ := p.Tags["nofailover"].(bool)
-	return election.CandidateAnswer{
-		Running: p.Answering, Primary: p.Role == restapi.RolePrimary, NoFailover: noFailover,
+	return election.CandidateStatus{
+		Running: p.Responding, Primary: p.Role == restapi.RolePrimary, NoFailover: noFailover,
 		WatchdogFailed:    p.WatchdogFailed && p.Pgha.Version == "",
 		RefusesSwitchover: p.Pgha.RefusesSwitchover, RefusesFailover: p.Pgha.RefusesFailover,
 	}
@@ -108,7 +108,7 @@ type Probe struct {
 }
 
 // Reachable reports whether both the member and its PostgreSQL responded (row R-040).
-func (p Probe) Reachable() bool { return p.Err == nil && p.Status.Answering }
+func (p Probe) Reachable() bool { return p.Err == nil && p.Status.Responding }
 
 // ProbeAll queries all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) ProbeAll(ctx context.Context, targets []Target, timeout time.Duration) []Probe {
@@ -169,7 +169,7 @@ func ParsePeer(body []byte) (p PeerStatus, ok bool) {
 	if !has {
 		position, has = parseObject(o["wal"])
 	}
-	p.Answering = has
+	p.Responding = has
 	p.Location = get[election.LSN](position, "location")
 	p.Received = get[election.LSN](position, "received_location")
 	p.Replayed = get[election.LSN](position, "replayed_location")
@@ -183,11 +183,11 @@ func parsePgha(o object) PeerPgha {
 	p := PeerPgha{
 		Version: get[string](o, "version"), Incarnation: get[string](o, "incarnation"),
 		DataIncarnation: get[string](o, "data_incarnation"),
-		ReadingLog:      get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
+		ReplayingWAL:    get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
 		RefusesSwitchover: get[string](o, "refuses_switchover"), RefusesFailover: get[string](o, "refuses_failover"),
 	}
 	if s, ok := parseObject(o["eligible_soon"]); ok {
-		p.Soon = election.Soon{
+		p.Pending = election.PendingCandidate{
 			Expected: true, Timeline: get[election.Timeline](s, "timeline"), LSN: get[election.LSN](s, "location"),
 			NoStore: get[bool](s, "without_store"),
 		}

@@ -45,7 +45,7 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 	}
 	peer := PeerStatus{
 		Name: "b", Scope: "demo", Version: "4.1.4", State: election.StateRunning, Role: "replica", ServerVersion: 150004, Timeline: 3,
-		Answering: true, Received: 50331648, Replayed: 50331648,
+		Responding: true, Received: 50331648, Replayed: 50331648,
 		Tags: map[string]any{"az": "eu-1", "ssd": true, "weight": 10.0},
 		Pgha: PeerPgha{Version: "0.1.0", Incarnation: "i1", DataIncarnation: "d1", LostLeader: 50},
 	}
@@ -65,7 +65,7 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 				t.Fatal(err)
 			}
 			p := c.Heartbeats(HeartbeatOptions{Name: "b", Now: clock(), Timeout: 10 * time.Second})
-			_, err = p.Ask(t.Context(), agent.URL, 50)
+			_, err = p.Send(t.Context(), agent.URL, 50)
 			if sentAt := p.last[agent.URL].query.Echo; err != nil || sentAt == 0 {
 				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, sentAt, err)
 			}

@@ -7,7 +7,7 @@ import (
 
 // The decision record must give a reason for each direct dependency, and for no other module.
 func TestDependencies_AreDocumented(t *testing.T) {
-	reasons := readFile(t, "../docs/decisions/0007-direct-dependencies.md")
+	reasons := readFile(t, "../docs/development/decisions/0007-direct-dependencies.md")
 	direct := map[string]bool{}
 	inRequire := false
 	for line := range strings.Lines(readFile(t, "../go.mod")) {

@@ -151,7 +151,7 @@ func absolute(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// runAsInit runs this process as the fencer and init process of the container (docs/safety.md, hazard 7).
+// runAsInit runs this process as the fencer and init process of the container (docs/concepts/safety.md, hazard 7).
 func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f flags) error {
 	self, err := os.Executable()
 	if err != nil {

@@ -2,7 +2,7 @@
 // edits the dynamic configuration, and restarts, reloads or reinitializes members.
 //
 // The operations are implemented in internal/admin. This package parses the command line, prompts and prints. It also
-// works with members that run Patroni, within the limits of rows D and R of docs/patroni.md.
+// works with members that run Patroni, within the limits of rows D and R of docs/reference/patroni-compatibility.md.
 //
 // Results go to standard output and messages to standard error. The exit status is 0 on success, 1 if the operation
 // failed or was refused, and 2 if the command line is invalid.

@@ -21,7 +21,7 @@ func (a *Agent) allTasks() []*task.Task {
 			While: always, Timeout: 2 * duplicateProbeTimeout, Due: a.duplicateNames.work,
 		},
 	}...)
-	if a.opt.MoveEtcd != nil { // the etcd leader must not stay on the primary's node (docs/safety.md, hazard 20)
+	if a.opt.MoveEtcd != nil { // the etcd leader must not stay on the primary's node (docs/concepts/safety.md, hazard 20)
 		all = append(all, &task.Task{
 			Step:  task.Named("move the etcd leader off this node"),
 			While: leading, Interval: etcdLeaderCheckInterval, Timeout: 3 * storeTimeout,

@@ -3,7 +3,7 @@ package election
 import "slices"
 
 // CaughtUp identifies the members that are known to have no more WAL than the member that starts a leader epoch.
-// PostgreSQL lets a standby acknowledge any WAL that it has, from any history (docs/safety.md, hazard 21), so
+// PostgreSQL lets a standby acknowledge any WAL that it has, from any history (docs/concepts/safety.md, hazard 21), so
 // acknowledgments from all other members count only later.
 type CaughtUp struct {
 	Epoch uint64   // the leader epoch that this applies to

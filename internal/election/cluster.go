@@ -6,7 +6,7 @@ import (
 )
 
 // Leader is the leader key as stored (rows D-17 to D-24). The name does not prove ownership; only the mod revision that
-// this agent wrote does (docs/safety.md, hazards 4 and 8).
+// this agent wrote does (docs/concepts/safety.md, hazards 4 and 8).
 type Leader struct {
 	Present     bool
 	Name        string
@@ -60,7 +60,7 @@ type SyncState struct {
 	Standbys    []string // sorted
 	ModRevision int64
 	// QuorumConfig is pgha's extension of the key. It is nil if Patroni wrote the key last, because Patroni drops the
-	// field; a quorum failover is then impossible (docs/safety.md, hazard 18).
+	// field; a quorum failover is then impossible (docs/concepts/safety.md, hazard 18).
 	QuorumConfig *QuorumConfig
 }
 
@@ -76,7 +76,7 @@ type QuorumConfig struct {
 	// may lead again without votes.
 	LeaderData string
 	// Sets lists the voter sets; a failover needs a quorum of each. There is one in the steady state, and several while
-	// the set changes or until the set of a new leader epoch has all commits of the previous one (docs/safety.md,
+	// the set changes or until the set of a new leader epoch has all commits of the previous one (docs/concepts/safety.md,
 	// hazard 3). If Sets is empty, only the current leader may lead.
 	Sets []VoterSet
 }
@@ -89,7 +89,7 @@ type VoterSet struct {
 	Quorum int
 }
 
-// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/safety.md, hazard 9).
+// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/concepts/safety.md, hazard 9).
 type Voter struct{ Name, Data string }
 
 // Vote is the decoded pgha/vote/<name> key: the member is frozen and its WAL ends at LSN. The key has no lease and
@@ -131,7 +131,7 @@ type SlotPosition struct {
 }
 
 // LeaderEpoch is the decoded pgha/epoch key. Each new leader reserves the next timeline in it, so that two members
-// cannot create the same timeline ID undetected (docs/safety.md, hazard 10).
+// cannot create the same timeline ID undetected (docs/concepts/safety.md, hazard 10).
 type LeaderEpoch struct {
 	Epoch          uint64
 	Holder         string
@@ -148,7 +148,7 @@ type LeaderEpoch struct {
 }
 
 // Release is the decoded pgha/release key. It records that the leader key at LeaderRevision was released after the
-// server was proven down, so the successor need not wait (docs/safety.md, hazard 5).
+// server was proven down, so the successor need not wait (docs/concepts/safety.md, hazard 5).
 type Release struct {
 	LeaderRevision int64
 	Name           string

@@ -198,7 +198,7 @@ func clusterTimeline(c *Cluster) Timeline {
 }
 
 // vacancyProven reports whether the deleted leader key may be acquired: its holder released it with the server down,
-// its lease is known to have expired, or more time has passed than the lease could have lasted (docs/safety.md, hazard
+// its lease is known to have expired, or more time has passed than the lease could have lasted (docs/concepts/safety.md, hazard
 // 5).
 func vacancyProven(v *View) bool { return vacancyUnproven(v) == "" }
 
@@ -386,7 +386,7 @@ func outrunByPatroni(v *View) bool {
 const ForeignTimelines = 16
 
 // nextLeaderEpoch returns the epoch that starts when this member acquires the leader key. It reserves a timeline ID
-// above all earlier reservations (docs/safety.md, hazard 10).
+// above all earlier reservations (docs/concepts/safety.md, hazard 10).
 func nextLeaderEpoch(v *View) LeaderEpoch {
 	prev := v.newestLeaderEpoch()
 	if v.Local.Timeline == 0 ||

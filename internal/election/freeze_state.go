@@ -86,7 +86,7 @@ func (f *Freeze) Release(leaderRevision int64) {
 
 // MayRestore reports whether a member whose freeze has ended may use the archive again: it leads, or it streams from
 // the new leader on that leader's timeline. Until then the archive may contain WAL from the old leader beyond the point
-// of divergence (docs/safety.md, hazard 17).
+// of divergence (docs/concepts/safety.md, hazard 17).
 func MayRestore(v *View) bool {
 	leader := v.Store.Cluster.member(v.Store.Cluster.Leader.Name)
 	return LeadsRunning(v) ||

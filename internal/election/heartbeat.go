@@ -63,7 +63,7 @@ func HeartbeatTarget(self string, votes bool, s *Store, last int64) int64 {
 }
 
 // involves reports whether a failover may depend on the named member's heartbeats: it is a voter, or some set has a
-// quorum of one, which a second member must confirm (docs/safety.md, hazard 19).
+// quorum of one, which a second member must confirm (docs/concepts/safety.md, hazard 19).
 func (e *QuorumConfig) involves(name string) bool {
 	return e != nil && slices.ContainsFunc(e.Sets, func(s VoterSet) bool {
 		return s.Quorum == 1 && len(s.Voters) > 0 ||

@@ -70,6 +70,6 @@ func (o LeaderLease) ExpiresAt() Instant { return o.Sent + o.TTL }
 func RenewInterval(ttl time.Duration) time.Duration { return ttl / 3 }
 
 // VacancyWait returns how long a candidate waits before it acquires a leader key that disappeared without a release
-// record or confirmation that its lease expired. Deleting the key does not end the holder's lease (docs/safety.md,
+// record or confirmation that its lease expired. Deleting the key does not end the holder's lease (docs/concepts/safety.md,
 // hazard 5).
 func VacancyWait(ttl, margin time.Duration) time.Duration { return ttl + max(margin, MarginFloor(ttl)) }

@@ -19,7 +19,7 @@ const (
 type ServerState uint8
 
 // Server states. ServerDown means that no server process is left, which is more than the exit of the postmaster
-// (docs/safety.md, hazard 7).
+// (docs/concepts/safety.md, hazard 7).
 const (
 	ServerUnknown      ServerState = iota
 	ServerDown                     // proven to have no process left
@@ -158,7 +158,7 @@ type LocalSync struct {
 	Setting SyncSetting
 	// Foreign is true if the server's value was not written by pgha.
 	Foreign bool
-	// Applied is true once backends and walsenders are proven to use Setting (docs/safety.md, hazard 13). Barrier is
+	// Applied is true once backends and walsenders are proven to use Setting (docs/concepts/safety.md, hazard 13). Barrier is
 	// the end of WAL read after that proof: every commit that did not wait under Setting precedes it.
 	Applied bool
 	Barrier LSN

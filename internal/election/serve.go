@@ -7,7 +7,7 @@ import (
 )
 
 // A quorum failover does not wait for the lease to expire. In the synchronous modes a leader may therefore report
-// itself as primary only while its voters cannot have frozen, and its successor only after that period (docs/safety.md,
+// itself as primary only while its voters cannot have frozen, and its successor only after that period (docs/concepts/safety.md,
 // hazard 12). The fractions of the failover timeout in this file depend on each other: with each clock off by up to 6%,
 // ServeUntil of the old leader precedes ServeFrom of the new one.
 

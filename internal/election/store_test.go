@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// The vacancy determines whether a deleted key may be acquired (docs/safety.md, hazard 5), so each case is tested.
+// The vacancy determines whether a deleted key may be acquired (docs/concepts/safety.md, hazard 5), so each case is tested.
 func TestVacancy_TracksLastDeletedKey(t *testing.T) {
 	const now = 100 * time.Second
 	led := Cluster{ClusterID: 1, Leader: Leader{Present: true, Name: "a", ModRevision: 7, Lease: 70}}

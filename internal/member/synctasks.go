@@ -63,7 +63,7 @@ func (m *Member) startSyncTask(t *syncTask, change func(context.Context) error) 
 	m.onceHolding(&m.steps.setSync, &t.Step, syncTaskTimeout, func(context.Context) error { return change(ctx) })
 }
 
-// admitStandbys lets standbys confirm commits once they follow this primary's timeline (docs/safety.md, hazard 21).
+// admitStandbys lets standbys confirm commits once they follow this primary's timeline (docs/concepts/safety.md, hazard 21).
 // It runs before the plan, because a change of the synchronous set would wait in vain for an excluded standby.
 func (m *Member) admitStandbys(v *election.View) {
 	primary := v.Local.Server == election.ServerRunning && v.Local.Role == election.RolePrimary

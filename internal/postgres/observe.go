@@ -33,7 +33,7 @@ type Observation struct {
 	// FlushLSN is the end of WAL flushed by a primary; zero on a standby.
 	FlushLSN election.LSN `json:"flush"`
 	// ReceiveLSN is the end of WAL flushed by a WAL receiver of this postmaster. It is zero if none has run since the
-	// start, which does not mean that nothing was ever received (docs/safety.md, hazard 9).
+	// start, which does not mean that nothing was ever received (docs/concepts/safety.md, hazard 9).
 	ReceiveLSN election.LSN `json:"receive"`
 	// WrittenLSN is the end of WAL written, but not necessarily flushed, by the running WAL receiver.
 	WrittenLSN election.LSN `json:"-"`

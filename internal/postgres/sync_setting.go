@@ -96,7 +96,7 @@ type Incarnation struct {
 }
 
 // SetSync writes synchronous_standby_names, reloads the server and proves that commits and WAL senders obey the value
-// (docs/safety.md, hazard 13). It takes at most two seconds. If the proof is incomplete by then, Applied is false and
+// (docs/concepts/safety.md, hazard 13). It takes at most two seconds. If the proof is incomplete by then, Applied is false and
 // Why names the missing part; call SetSync again. For an unchanged setting it only repeats the proof. On a standby it
 // only writes and loads the setting.
 //

@@ -50,7 +50,7 @@ func (s *Server) TimelineBegan(tl election.Timeline) (at time.Time) {
 }
 
 // A promotion chooses the first higher timeline number for which the server finds no history file. A number that
-// another member reserved, and perhaps used before it failed, must not be reused (docs/safety.md, hazard 10), and no
+// another member reserved, and perhaps used before it failed, must not be reused (docs/concepts/safety.md, hazard 10), and no
 // parameter selects the number. The agent therefore writes a placeholder history file for each number to skip. It lists
 // no ancestors, so no standby ever treats it as its future timeline.
 //

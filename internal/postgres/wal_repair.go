@@ -24,7 +24,7 @@ import (
 // timeline. If that primary fails before the standby has caught up with its earlier position, the new file is shorter
 // than the old one. PostgreSQL reads only the file of the newest timeline, so it finds the end of the WAL too early and
 // cannot fall back to the old file. It then fails to start, fails to promote or, worst of all, reports less WAL than it
-// has acknowledged (docs/safety.md, hazard 9).
+// has acknowledged (docs/concepts/safety.md, hazard 9).
 //
 // The older file contains everything in such a torn file, because the two are identical up to the switch point.
 

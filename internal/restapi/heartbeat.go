@@ -14,7 +14,7 @@ import (
 // A voter sends its leader a heartbeat request several times per second. The response carries a timestamp, which the
 // voter echoes in its next request together with the round-trip time. From these the leader computes, on its own clock,
 // when the voter sent the last request that got a response. It reports itself as the leader only while its voters
-// cannot have timed out (docs/safety.md, hazard 12). A delayed request can only make that time earlier, never later.
+// cannot have timed out (docs/concepts/safety.md, hazard 12). A delayed request can only make that time earlier, never later.
 
 // Limits of a heartbeat. A request outside them gets a response but is not recorded.
 const (

@@ -372,7 +372,7 @@ type FailsafeRequest struct {
 	APIURL  string
 	Slots   map[string]election.LSN
 	// TTL is how long the caller will rely on the promise. It is zero in a request from Patroni, for which the agent
-	// assumes at least 20 s (docs/safety.md, hazard 15).
+	// assumes at least 20 s (docs/concepts/safety.md, hazard 15).
 	TTL time.Duration
 	// Epoch, LeaderRevision and Round identify the caller's leader epoch and its round of requests. They are zero in a
 	// request from Patroni.

@@ -67,7 +67,7 @@ func (k Keeper) FencerHolds(f election.Fencer) bool {
 
 // MayExchange reports whether the fencer's state allows replacing the lease. A fencer that is not known to be armed may
 // still process a delayed request with a deadline derived from the current lease, so the key must stay attached to that
-// lease (docs/safety.md, hazard 22).
+// lease (docs/concepts/safety.md, hazard 22).
 func (k Keeper) MayExchange(f election.Fencer) bool { return !k.Leader().Held() || k.FencerHolds(f) }
 
 // Shorten reports whether the fencer must be rearmed before the leader key moves to a lease with the given deadline. A

@@ -54,7 +54,7 @@ func TestApplySnapshot_RewritesConfigOnlyWhenStreamNameChanges(t *testing.T) {
 		a.applySnapshot(dcs.Snapshot{Revision: a.facts.Snapshot.Revision + 1, KVs: []dcs.KV{
 			{Key: dcs.KeyLeader, Value: []byte("b"), ModRevision: 1, Lease: 1},
 			{
-				Key: dcs.MemberKey("b"), Value: []byte(`{"conn_url":"postgres://10.0.0.2:5432/postgres","pgha":{"apart":"a"}}`), ModRevision: 1,
+				Key: dcs.MemberKey("b"), Value: []byte(`{"conn_url":"postgres://10.0.0.2:5432/postgres","pgha":{"uniquely_named":"a"}}`), ModRevision: 1,
 			},
 		}}, nil)
 		if again := a.facts.AppliedConfig == 0; again != tc.again {

@@ -109,7 +109,7 @@ func encodePgha(m MemberData) []byte {
 	o.putSome("stream_name", m.Stream.UniqueName)
 	o.putSome("receiver", m.Stream.Receiver)
 	o.putSome("uses_slot", m.Stream.Slot)
-	o.putSome("apart", m.Stream.UniquelyNamed)
+	o.putSome("uniquely_named", m.Stream.UniquelyNamed)
 	for _, key := range slices.Sorted(maps.Keys(m.PghaExtra)) {
 		if !ownPghaField(key) {
 			o.put(key, m.PghaExtra[key])
@@ -121,7 +121,7 @@ func encodePgha(m MemberData) []byte {
 // ownPghaField reports whether a field of the "pgha" object has its own field in MemberData.
 func ownPghaField(key string) bool {
 	switch key {
-	case "version", "incarnation", "data", "timeline", "stream_name", "receiver", "uses_slot", "apart":
+	case "version", "incarnation", "data", "timeline", "stream_name", "receiver", "uses_slot", "uniquely_named":
 		return true
 	}
 	return false
@@ -186,7 +186,7 @@ func DecodeMember(kv KV) election.Member {
 		m.DataID = asString(own["data"])
 		m.DownTimeline = asTimeline(own["timeline"])
 		m.Stream = election.Stream{
-			UniqueName: asString(own["stream_name"]), Receiver: asString(own["receiver"]), Slot: pgoptions.Truthy(own["uses_slot"]), UniquelyNamed: asString(own["apart"]),
+			UniqueName: asString(own["stream_name"]), Receiver: asString(own["receiver"]), Slot: pgoptions.Truthy(own["uses_slot"]), UniquelyNamed: asString(own["uniquely_named"]),
 		}
 	}
 	return m

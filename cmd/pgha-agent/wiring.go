@@ -327,7 +327,7 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 		for _, v := range servers {
 			if bad, why := etcd.KnownStaleLessor(v.Version); v.Err == nil && bad && !warned[v.Endpoint+why] {
 				warned[v.Endpoint+why] = true
-				log.Warn("this etcd version can revoke a valid lease, which risks two primaries; upgrade etcd",
+				log.Warn("this etcd version has a known lease bug that can allow two primaries; upgrade etcd",
 					zap.String("endpoint", v.Endpoint), zap.String("fault", why))
 			}
 		}

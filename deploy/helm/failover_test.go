@@ -199,7 +199,7 @@ func TestKubeSingleMember_RestartsAndRefusesToReplaceLostData(t *testing.T) {
 	r.loseVolume(fullName + "-0")
 	member := r.pod(fullName + "-0")
 	r.waitFor("the hint to remove the cluster", func() error {
-		if out, err := r.exec(member, "pghactl", "list"); err != nil || !strings.Contains(out, "pghactl remove") {
+		if out, err := r.exec(member, "pghactl", "list"); err != nil || !strings.Contains(strings.Join(strings.Fields(out), " "), "pghactl remove CLUSTER") {
 			return fmt.Errorf("pghactl list: %w\n%s", err, out)
 		}
 		return nil

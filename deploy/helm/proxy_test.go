@@ -43,7 +43,7 @@ func (a fakeAgent) LeaderUntil() election.Instant {
 
 func (a fakeAgent) State() *restapi.State {
 	const position = 64 << 20
-	server := restapi.ServerState{State: election.StateRunning, Answering: true, Role: restapi.RoleReplica, Received: position, Replayed: position}
+	server := restapi.ServerState{State: election.StateRunning, Responding: true, Role: restapi.RoleReplica, Received: position, Replayed: position}
 	switch a.role.Load() {
 	case asPrimary:
 		server.Role, server.Writable = restapi.RolePrimary, election.Yes

@@ -8,8 +8,10 @@ import (
 	"time"
 )
 
+// This test is not parallel, because it counts disconnects. When other releases saturate the CPU, HAProxy's health
+// checks time out and it closes the sessions of a healthy primary.
 func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
-	r := newParallelRelease(t, "upgrade")
+	r := newRelease(t, "upgrade")
 	r.install(quorumMode)
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)

@@ -32,7 +32,7 @@ func waits() []wait {
 		{row: "etcd at agent shutdown"},
 		{row: "Writing the agent's log"},
 		{row: "Checkpoint before", limits: "member.FastTimeout", test: hung},
-		{row: "`pghactl restart`", limits: "agent.restartTimeout", test: hung},
+		{row: "`pghactl restart`", limits: "agent.defaultRestartTimeout", test: hung},
 		{row: "Clean shutdown", limits: "daemon.defaultStopTimeout"},
 		{row: "DNS lookup"},
 		{row: "Archiver at", limits: "server.archiveTimeout postgres.archiveTimeout", programs: "archive_command", test: stalled},
@@ -43,7 +43,7 @@ func waits() []wait {
 		{row: "Promotion", limits: "server.promoteTimeout", test: stalled},
 		{row: "`initdb`", limits: "postgres.initTimeout", programs: "initdb", test: hung},
 		{row: "`pg_basebackup`", limits: "postgres.backupStallTimeout", programs: "pg_basebackup", test: hung},
-		{row: "`pg_rewind`", programs: "pg_rewind", test: "TestALongJobIsToldOf"},
+		{row: "`pg_rewind`", programs: "pg_rewind", test: "TestStalled_ReportsJobWithoutProgress"},
 		{row: "First checkpoint", limits: "election.checkpointTimeout member.checkpointTimeout", test: "TestRejoin_RewindRetriedOnlyWhenUseful"},
 		{row: "Timeline comparison"},
 		{row: "`--version`", programs: "postgres --version"},
@@ -56,7 +56,7 @@ func waits() []wait {
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},
 		{row: "`post_bootstrap`", programs: "post_bootstrap", test: hung},
 		{row: "`archive_command`", test: "TestWriteProblems_DetectsBlockedAndReadOnlyPrimary"},
-		{row: "`restore_command`", limits: "postgres.archiveMissingTimeout", programs: "restore_command", test: "TestAnArchiveThatHangsIsToldOf"},
+		{row: "`restore_command`", limits: "postgres.archiveMissingTimeout", programs: "restore_command", test: "TestStalled_ReportsSlowRestoreCommand"},
 	}
 }
 

@@ -28,6 +28,7 @@ RACE_PKGS ?= ./internal/election ./internal/agent/... ./internal/member ./intern
 # go test starts packages in the order given, so list the slowest first.
 LONGEST_PKGS := ./internal/postgres ./internal/fencer/daemon ./internal/dcs/etcd
 SIM_PKGS := ./test/sim/...
+UNIT_PKGS := ./cmd/... ./deploy/... ./internal/... $(filter-out ./test/sim ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go)))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
 	if [ "$${free:-0}" -gt 8000000 ]; then export TMPDIR=/dev/shm; fi;
@@ -118,8 +119,7 @@ lint: ## Run golangci-lint at the version pinned in tools/go.mod, including the 
 
 .PHONY: unit
 unit: ## Run the unit tests
-	@$(IN_MEMORY) all=$$(go list ./...); others=$$(go list $(SIM_PKGS)); \
-	$(STAGE) unit go test -p 4 -parallel 3 -timeout 8m $(TEST_ARGS) $(LONGEST_PKGS) $$(comm -23 <(sort <<<"$$all") <(sort <<<"$$others"))
+	@$(IN_MEMORY) $(STAGE) unit go test -p 4 -parallel 3 -timeout 8m $(TEST_ARGS) $(LONGEST_PKGS) $(UNIT_PKGS)
 
 # deploy/helm is a separate module, so that the Kubernetes API types do not become dependencies of pgha.
 .PHONY: chart

@@ -32,13 +32,13 @@ func TestExamples_AreValid(t *testing.T) {
 	}
 }
 
-func TestReadmeExample_IsValid(t *testing.T) {
-	_, text, _ := strings.Cut(readFile(t, "../README.md"), "```yaml\n")
+func TestReferenceExample_IsValid(t *testing.T) {
+	_, text, _ := strings.Cut(readFile(t, "../docs/reference/configuration.md"), "```yaml\n")
 	text, _, found := strings.Cut(text, "```")
 	if !found {
-		t.Fatal("no YAML in README.md")
+		t.Fatal("no YAML example in the configuration reference")
 	}
-	got, err := config.Parse("README.md", []byte(text), nil)
+	got, err := config.Parse("configuration.md", []byte(text), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -157,7 +157,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		_ = o.Registry.Register(newProblemCollector(a.exportedProblems)) // newMetrics explains why the error is ignored
 	}
 	a.server.Attach(a.m, a.metrics)
-	a.peers.SilentLeader, a.peers.Heartbeat.OnResponse = a.m.UnresponsiveLeader, a.m.RecordHeartbeat
+	a.peers.UnresponsiveLeader, a.peers.Heartbeat.OnResponse = a.m.UnresponsiveLeader, a.m.RecordHeartbeat
 	a.m.Fencer.Lacks = fencerRequirements(o.Config)
 	a.m.Fencer.Watchdog = func(ttl time.Duration) fencer.Watchdog { return watchdogOf(o.Config.Watchdog, ttl) }
 	a.facts.Facts, a.facts.Clock = &a.m.Facts, o.Clock
@@ -246,9 +246,9 @@ func (a *Agent) Decided(v *election.View, p *election.Plan) {
 	a.tasks.Begin(v, true)
 }
 
-// Started runs after the member has started a plan. It reconciles background state and returns the time until the next
+// AfterActions runs after the member has started a plan. It reconciles background state and returns the time until the next
 // scheduled restart (0 if none). A non-nil error makes the agent exit.
-func (a *Agent) Begun(ctx context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
+func (a *Agent) AfterActions(ctx context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
 	a.reconcile(v)
 	a.metrics.loop(a.Now()-v.Now, p.Actions)
 	return a.restarts.until(time.Now()), a.exitReason(ctx, v, *p)

@@ -37,7 +37,7 @@ func TestRolledBackItems_ListsRewrittenState(t *testing.T) {
 		a := newIdleAgent(t, Options{})
 		f, lost := &a.facts, ""
 		if !c.follows {
-			f.Own = election.LeaderLease{Revision: 90, Lease: 9}
+			f.Leadership = election.LeaderLease{Revision: 90, Lease: 9}
 		}
 		c.was.Revision, c.is.Revision = 100, 50
 		a.m.Snapshot(&c.was, []byte(`{"ttl":30}`), nil, func(member.Stored) bool { return false })

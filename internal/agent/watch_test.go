@@ -15,7 +15,7 @@ import (
 // paused.
 func TestApplySnapshot_RestoredConfigAppliesUnderNewLeader(t *testing.T) {
 	a := newIdleAgent(t, Options{})
-	a.facts.Own = election.LeaderLease{Revision: 90, Lease: 9}
+	a.facts.Leadership = election.LeaderLease{Revision: 90, Lease: 9}
 	apply := func(revision int64, leader string, since int64, ttl string) time.Duration {
 		a.applySnapshot(dcs.Snapshot{Revision: revision, KVs: []dcs.KV{
 			{Key: dcs.KeyLeader, Value: []byte(leader), ModRevision: since, Lease: 9},

@@ -219,7 +219,7 @@ func patroniReleased(lsn LSN, with func(*View)) func(*View) {
 // TestRace_PatroniVectors covers rows H-031 to H-043. This member is b at LSN 100, the last known position is 100, and
 // a is the former leader.
 func TestRace_PatroniVectors(t *testing.T) {
-	answers := func(name string, lsn LSN, f func(*Probe)) func(*View) {
+	responds := func(name string, lsn LSN, f func(*Probe)) func(*View) {
 		return func(v *View) {
 			setProbe(v, name, func(p *Probe) {
 				p.Responded, p.Role, p.Timeline, p.LSN, p.Priority = true, RoleStandby, 1, lsn, 1
@@ -281,16 +281,16 @@ func TestRace_PatroniVectors(t *testing.T) {
 	}{
 		{"H-031 no other member", func(v *View) { v.Probes.Responses = nil }, true},
 		{"H-031 c is down", func(v *View) { setProbe(v, "c", func(p *Probe) { *p = Probe{Name: "c"} }) }, true},
-		{"H-031 c has the same LSN", answers("c", 100, nil), true},
-		{"H-032 c is ahead", answers("c", 101, nil), false},
-		{"H-033 c is ahead but nofailover", answers("c", 101, func(p *Probe) { p.NoFailover = true }), true},
-		{"H-033 c is ahead but its watchdog failed", answers("c", 101, func(p *Probe) { p.WatchdogFailed = true }), true},
-		{"H-034 a responds as a primary", answers("a", 100, func(p *Probe) { p.Role = RolePrimary }), false},
-		{"H-035, stricter than Patroni: a is a primary tagged nofailover and thus a second writer", answers("a", 100, func(p *Probe) {
+		{"H-031 c has the same LSN", responds("c", 100, nil), true},
+		{"H-032 c is ahead", responds("c", 101, nil), false},
+		{"H-033 c is ahead but nofailover", responds("c", 101, func(p *Probe) { p.NoFailover = true }), true},
+		{"H-033 c is ahead but its watchdog failed", responds("c", 101, func(p *Probe) { p.WatchdogFailed = true }), true},
+		{"H-034 a responds as a primary", responds("a", 100, func(p *Probe) { p.Role = RolePrimary }), false},
+		{"H-035, stricter than Patroni: a is a primary tagged nofailover and thus a second writer", responds("a", 100, func(p *Probe) {
 			p.Role, p.NoFailover = RolePrimary, true
 		}), false},
-		{"H-036 c has the same LSN and a higher priority", answers("c", 100, func(p *Probe) { p.Priority = 2 }), false},
-		{"H-037 the former leader has the same LSN and a higher priority", answers("a", 100, func(p *Probe) { p.Priority = 2 }), true},
+		{"H-036 c has the same LSN and a higher priority", responds("c", 100, func(p *Probe) { p.Priority = 2 }), false},
+		{"H-037 the former leader has the same LSN and a higher priority", responds("a", 100, func(p *Probe) { p.Priority = 2 }), true},
 		{"H-038 LSN 50 with maximum_lag 50", lag(50), true},
 		{"H-038 LSN 49 with maximum_lag 50", lag(49), false},
 		{"LSN 1 with maximum_lag 50, on the timeline of a leader that published no position", unpublished(7), true},
@@ -307,32 +307,32 @@ func TestRace_PatroniVectors(t *testing.T) {
 		{"timeline 1, cluster on 3 after another leader", promoted(100, func(v *View) {
 			v.Store.Cluster.History = append(v.Store.Cluster.History, TimelineRecord{Timeline: 2})
 		}), false},
-		{"timeline 1, cluster and c on 2", promoted(100, answers("c", 100, func(p *Probe) { p.Timeline = 2 })), false},
+		{"timeline 1, cluster and c on 2", promoted(100, responds("c", 100, func(p *Probe) { p.Timeline = 2 })), false},
 		{"H-041 timeline 1, cluster on 2, manual failover", func(v *View) { timelineTwo(v); v.Store.Cluster.Failover = FailoverRequest{Candidate: "b"} }, true},
 		{"LSN 1 with maximum_lag 50, candidate of a due switchover", func(v *View) { lag(1)(v); v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: "b"} }, true},
 		{"LSN 1 with maximum_lag 50, candidate of a later switchover", func(v *View) {
 			lag(1)(v)
 			v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: "b", ScheduledAt: v.Wall.Add(time.Hour)}
 		}, false},
-		{"H-042 synchronous, c of the set is ahead", sync(0, "b,c", answers("c", 101, nil)), false},
-		{"H-043 synchronous, the former leader is ahead as a standby", sync(0, "b", answers("a", 101, nil)), true},
+		{"H-042 synchronous, c of the set is ahead", sync(0, "b,c", responds("c", 101, nil)), false},
+		{"H-043 synchronous, the former leader is ahead as a standby", sync(0, "b", responds("a", 101, nil)), true},
 		{"H-044 quorum 0, only voter, no responses", sync(0, "b", func(v *View) { v.Probes.Responses = nil }), true},
 		{"H-045 quorum 1, c is down", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil }), false},
-		{"H-045 quorum 1, c's server is not up", sync(1, "b,c", answers("c", 0, nil)), false},
-		{"H-045 quorum 1, c is ahead", sync(1, "b,c", answers("c", 101, nil)), false},
-		{"H-046 quorum 1, c has the same LSN", sync(1, "b,c", answers("c", 100, nil)), true},
-		{"H-046 quorum 1, c is behind", sync(1, "b,c", answers("c", 90, nil)), true},
-		{"H-047 quorum 1, c is down, the former leader has the same LSN", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil; answers("a", 100, nil)(v) }), true},
-		{"H-048 quorum 1, c is down, the former leader is ahead", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil; answers("a", 101, nil)(v) }), false},
-		{"H-049, stricter than Patroni: not a voter, and all voters are behind", sync(1, "c,d", func(v *View) { answers("c", 90, nil)(v); answers("d", 90, nil)(v) }), false},
+		{"H-045 quorum 1, c's server is not up", sync(1, "b,c", responds("c", 0, nil)), false},
+		{"H-045 quorum 1, c is ahead", sync(1, "b,c", responds("c", 101, nil)), false},
+		{"H-046 quorum 1, c has the same LSN", sync(1, "b,c", responds("c", 100, nil)), true},
+		{"H-046 quorum 1, c is behind", sync(1, "b,c", responds("c", 90, nil)), true},
+		{"H-047 quorum 1, c is down, the former leader has the same LSN", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil; responds("a", 100, nil)(v) }), true},
+		{"H-048 quorum 1, c is down, the former leader is ahead", sync(1, "b,c", func(v *View) { v.Probes.Responses = nil; responds("a", 101, nil)(v) }), false},
+		{"H-049, stricter than Patroni: not a voter, and all voters are behind", sync(1, "c,d", func(v *View) { responds("c", 90, nil)(v); responds("d", 90, nil)(v) }), false},
 		{"H-050 quorum 1, the former leader itself, no responses", sync(1, "a,c", func(v *View) { v.Store.Cluster.Sync.Leader = "b"; v.Probes.Responses = nil }), true},
-		{"H-050 quorum 1, the former leader itself, a voter is ahead", sync(1, "a,c", func(v *View) { v.Store.Cluster.Sync.Leader = "b"; answers("c", 101, nil)(v) }), false},
-		{"H-051 quorum 1, c has the same LSN and nofailover", sync(1, "b,c", answers("c", 100, func(p *Probe) { p.NoFailover = true })), false},
-		{"H-051 quorum 1, c has the same LSN and a higher priority", sync(1, "b,c", answers("c", 100, func(p *Probe) { p.Priority = 2 })), false},
-		{"a voter on an older timeline is behind", sync(1, "b,c", func(v *View) { v.Local.Timeline = 2; answers("c", 900, nil)(v) }), true},
+		{"H-050 quorum 1, the former leader itself, a voter is ahead", sync(1, "a,c", func(v *View) { v.Store.Cluster.Sync.Leader = "b"; responds("c", 101, nil)(v) }), false},
+		{"H-051 quorum 1, c has the same LSN and nofailover", sync(1, "b,c", responds("c", 100, func(p *Probe) { p.NoFailover = true })), false},
+		{"H-051 quorum 1, c has the same LSN and a higher priority", sync(1, "b,c", responds("c", 100, func(p *Probe) { p.Priority = 2 })), false},
+		{"a voter on an older timeline is behind", sync(1, "b,c", func(v *View) { v.Local.Timeline = 2; responds("c", 900, nil)(v) }), true},
 		{"manual failover to a member outside the set", sync(1, "c,d", func(v *View) { v.Store.Cluster.Failover = FailoverRequest{Candidate: "b"} }), true},
 		{"switchover to a member outside the set", sync(1, "c,d", func(v *View) { v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: "b"} }), false},
-		{"a member outside the set is ahead", sync(0, "b", answers("d", 101, nil)), true},
+		{"a member outside the set is ahead", sync(0, "b", responds("d", 101, nil)), true},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := vacant()
@@ -366,13 +366,13 @@ func TestVacancyProven(t *testing.T) {
 		}
 	}
 	// patroni makes c a Patroni member whose key at this revision was deleted while its lease is valid.
-	patroni := func(gone int64, answers Role) func(*View) {
+	patroni := func(gone int64, responds Role) func(*View) {
 		return func(v *View) {
 			v.Store.Vacancy = Vacancy{Since: testNow - time.Second, Revision: gone, Lease: 11, LeaseExpired: No, Patroni: "c"}
 			setMember(v, "c", func(m *Member) { m.PghaVersion = "" })
 			for i := range v.Probes.Responses {
 				if p := &v.Probes.Responses[i]; p.Name == "c" {
-					p.Role, p.Responded = answers, answers != RoleUnknown
+					p.Role, p.Responded = responds, responds != RoleUnknown
 				}
 			}
 		}

@@ -153,7 +153,7 @@ func (m *Member) ensureArmed(ctx context.Context) (armed uint64, err error) {
 	ready := false
 	m.With(func() {
 		ready, err = m.Ready(m.Fencer.View())
-		own, armed = m.Own, m.Armed
+		own, armed = m.Leadership, m.Armed
 	})
 	switch {
 	case err != nil:

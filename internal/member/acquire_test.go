@@ -44,8 +44,8 @@ func TestAcquire_Outcomes(t *testing.T) {
 			m.faults(c.faults)
 			err := c.win(t.Context(), m)
 			m.faults(memory.Faults{})
-			if m.Own.Held() != c.held || (err == nil) != c.held || m.Race.Open() == c.faults.Partition {
-				t.Errorf("%s: leader lease %+v, open: %t, %v", name, m.Own, m.Race.Open(), err)
+			if m.Leadership.Held() != c.held || (err == nil) != c.held || m.Race.Open() == c.faults.Partition {
+				t.Errorf("%s: leader lease %+v, open: %t, %v", name, m.Leadership, m.Race.Open(), err)
 			}
 			if key := m.see(t).Leader; key.Name == "a" && !c.held {
 				if err := m.adopt(t.Context(), key.ModRevision); err != nil {
@@ -75,13 +75,13 @@ func TestPromote_Preparation(t *testing.T) {
 		"synchronous":                 {before: func(m *Member, _ *machine) { m.Policy.Sync.Mode = election.SyncOn }, did: "load reserve promote"},
 		"the setting fails":           {before: func(m *Member, p *machine) { m.Policy.Sync.Mode, p.fails["load"] = election.SyncOn, errBroken }, did: "load", fails: true},
 		"the timeline is in use":      {before: func(m *Member, _ *machine) { m.Local.Timeline = 5 }, fails: true},
-		"the key is being released":   {before: func(m *Member, _ *machine) { m.Release(m.Own.Revision) }, fails: true},
+		"the key is being released":   {before: func(m *Member, _ *machine) { m.Release(m.Leadership.Revision) }, fails: true},
 		"the fencer does not respond": {before: func(_ *Member, p *machine) { p.mute = true }, fails: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			lead(t, m, "a")
-			m.Known.Revision, m.Known.Cluster.LeaderEpoch.NextTimeline, m.Local.Timeline = m.Own.Revision, 5, 3
+			m.Known.Revision, m.Known.Cluster.LeaderEpoch.NextTimeline, m.Local.Timeline = m.Leadership.Revision, 5, 3
 			if c.before != nil {
 				c.before(m, p)
 			}

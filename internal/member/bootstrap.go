@@ -67,7 +67,7 @@ func (m *Member) checkNoMemberHasData(ctx context.Context) error {
 func (m *Member) awaitClaim(ctx context.Context) (claim int64) {
 	for {
 		running := false
-		m.With(func() { claim, running = m.Own.Revision-m.Leader().Revision, m.steps.win.busy })
+		m.With(func() { claim, running = m.Leadership.Revision-m.Leader().Revision, m.steps.win.busy })
 		if claim != 0 || !running || !m.rt.Sleep(ctx, PollInterval) {
 			return claim
 		}

@@ -26,7 +26,7 @@ func TestBootstrap_Outcomes(t *testing.T) {
 			faults: memory.Faults{Writes: memory.UnknownDone}, did: "init start populate clean", system: systemID, failed: true,
 		},
 		"the publication is lost":                 {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "init start populate clean", failed: true},
-		"a previous agent process made the claim": {before: func(m *Member) { m.Own, m.Claim = election.LeaderLease{}, false }, failed: true},
+		"a previous agent process made the claim": {before: func(m *Member) { m.Leadership, m.Claim = election.LeaderLease{}, false }, failed: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
@@ -49,7 +49,7 @@ func TestBootstrap_Outcomes(t *testing.T) {
 				t.Errorf("%s: %v; did %q, published %+v", name, err, p.calls(), now.Initialize)
 			}
 			if led := now.Leader.Name == "a"; led != (c.system != "") || m.Leader().Held() != (err == nil) || !m.Fencer.IsDown() {
-				t.Errorf("%s: leader %+v, own lease %+v, down: %t", name, now.Leader, m.Own, m.Fencer.IsDown())
+				t.Errorf("%s: leader %+v, own lease %+v, down: %t", name, now.Leader, m.Leadership, m.Fencer.IsDown())
 			}
 		})
 	}

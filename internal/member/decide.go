@@ -12,9 +12,9 @@ import (
 type Hooks interface {
 	// Decided is called when a plan has been made, before it is executed.
 	Decided(v *election.View, p *election.Plan)
-	// Started is called when all actions of the plan have been started. An error stops the member. soon is the longest
+	// AfterActions is called when all actions of the plan have been started. An error stops the member. soon is the longest
 	// time until the next call, or zero for no preference.
-	Begun(ctx context.Context, v *election.View, p *election.Plan) (soon time.Duration, err error)
+	AfterActions(ctx context.Context, v *election.View, p *election.Plan) (soon time.Duration, err error)
 }
 
 // defaultLoopWait applies when loop_wait is not configured.
@@ -36,7 +36,7 @@ func (m *Member) Decide(ctx context.Context) error {
 		m.publish(v)
 		m.RunTasks(v)
 		m.preloadSync(v)
-		soon, err := m.hooks.Begun(ctx, v, &p)
+		soon, err := m.hooks.AfterActions(ctx, v, &p)
 		if err != nil {
 			return err
 		}

@@ -30,7 +30,7 @@ func (u *decisionLog) Decided(v *election.View, _ *election.Plan) {
 	u.at = append(u.at, v.Now-u.started)
 }
 
-func (u *decisionLog) Begun(context.Context, *election.View, *election.Plan) (time.Duration, error) {
+func (u *decisionLog) AfterActions(context.Context, *election.View, *election.Plan) (time.Duration, error) {
 	return u.soon, u.err
 }
 
@@ -101,10 +101,10 @@ func TestDecide_PublishesAndRunsTasks(t *testing.T) {
 func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		write(t, m, dcs.WriteInitialize(m.Own.Revision, m.Known.Cluster.Initialize, systemID), dcs.PutConfig([]byte("{}")))
+		write(t, m, dcs.WriteInitialize(m.Leadership.Revision, m.Known.Cluster.Initialize, systemID), dcs.PutConfig([]byte("{}")))
 		m.Policy.LoopWait, m.Local.PromotedCheckpoint = time.Hour, election.Yes
 		h.describe = func(bool) string { return "{}" }
-		left := m.Own.DemoteAt(m.MarginOf(m.Own)) - m.rt.Now()
+		left := m.Leadership.DemoteAt(m.MarginOf(m.Leadership)) - m.rt.Now()
 		time.AfterFunc(left-time.Millisecond, func() {
 			if m.Fencer.IsDown() {
 				t.Error("the server was stopped too early")
@@ -112,8 +112,8 @@ func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 		})
 		_ = decideFor(t, m, &decisionLog{}, left+5*time.Millisecond)
 		pass(retryPause)
-		if st := h.fence(); h.calls() != "immediate" || m.Own.Held() || st.Armed || st.Token.Until <= m.rt.Now() {
-			t.Errorf("did %q, leader lease %+v, fencer %+v at %s", h.calls(), m.Own, st, m.rt.Now())
+		if st := h.fence(); h.calls() != "immediate" || m.Leadership.Held() || st.Armed || st.Token.Until <= m.rt.Now() {
+			t.Errorf("did %q, leader lease %+v, fencer %+v at %s", h.calls(), m.Leadership, st, m.rt.Now())
 		}
 	})
 }
@@ -126,8 +126,8 @@ func TestUntilNext_RenewalPostponesDecision(t *testing.T) {
 		pass(time.Second)
 		m.round(t.Context())
 		pass(2 * time.Second)
-		want := m.Own.DemoteAt(v.Policy.Margin) - m.rt.Now() + time.Millisecond
-		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.LeaderLease == m.Own {
+		want := m.Leadership.DemoteAt(v.Policy.Margin) - m.rt.Now() + time.Millisecond
+		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.LeaderLease == m.Leadership {
 			t.Errorf("the next decision is due in %s, want %s; the view has %+v", got, want, v.LeaderLease)
 		}
 	})

@@ -149,7 +149,7 @@ func TestHandOver_Outcomes(t *testing.T) {
 				t.Fatal(err)
 			}
 			write(t, m, dcs.PutMember("b", its.ID, dcs.EncodeMember(dcs.MemberData{Member: election.Member{State: election.StateRunning, PghaVersion: "1"}})),
-				dcs.PutOffer(election.Offer{Name: "b", Lease: its.ID, For: m.Own.Revision}),
+				dcs.PutOffer(election.Offer{Name: "b", Lease: its.ID, For: m.Leadership.Revision}),
 				dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
 			offer, _ := m.Known.Cluster.Offer("b")
 			m.peers, p.ignored, p.fails[c.fails] = c.fakeCandidate, c.ignored, errBroken

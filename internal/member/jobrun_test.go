@@ -165,7 +165,7 @@ func TestExecute_LongActionsRunAsJobs(t *testing.T) {
 func TestStartPrimary_RefusedIfKeyMayBeReleased(t *testing.T) {
 	for name, change := range map[string]func(*Member){
 		"the leader lease was dropped":   func(m *Member) { m.Drop(true) },
-		"the key may have been released": func(m *Member) { m.Release(m.Own.Revision) },
+		"the key may have been released": func(m *Member) { m.Release(m.Leadership.Revision) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)

@@ -18,7 +18,7 @@ func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
 	heardAt := map[string]election.Instant{"b": 10 * time.Second, "c": 11 * time.Second, "d": 12 * time.Second}
 	responded := func(revision int64, quorum int, at map[string]election.Instant, names ...string) election.Instant {
 		m, _, _ := lone(t)
-		m.Own = election.LeaderLease{Revision: 7}
+		m.Leadership = election.LeaderLease{Revision: 7}
 		m.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(quorum, names...)}
 		m.voterHeartbeats = voterHeartbeats{revision: revision, at: at}
 		reached, _ := m.lastQuorumHeartbeat()
@@ -54,7 +54,7 @@ func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	m, _, f := lone(t)
 	now := m.rt.Now()
 	m.Fencer.Connected(f, fencer.State{Armed: true, Postmaster: 7, Token: fencer.Token{Arm: 3, LeaderRevision: 50, Lease: 9, Until: now + 25*time.Second}})
-	m.Own, m.Lease.ID, m.Armed = election.LeaderLease{Revision: 50, Lease: 9, Sent: now, TTL: 30 * time.Second}, 9, 3
+	m.Leadership, m.Lease.ID, m.Armed = election.LeaderLease{Revision: 50, Lease: 9, Sent: now, TTL: 30 * time.Second}, 9, 3
 	m.Known.Seen = true
 	m.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
 	m.Responding, m.gate.passed = true, true
@@ -87,8 +87,8 @@ func TestWriteFiles_OutdatedDecisionRefused(t *testing.T) {
 		"another leads":                         {func(m *Member) { m.Known.Cluster.Leader.ModRevision = 120 }, up, false},
 		"it froze, and another leads":           {func(m *Member) { m.Known.Cluster.Leader.ModRevision, m.Freeze.RestoreOff = 120, true }, up, true},
 		"it froze, and the same one leads":      {func(m *Member) { m.Freeze.RestoreOff = true }, up, false},
-		"it has become the leader":              {func(m *Member) { m.Own.Revision = 120 }, up, true},
-		"it has become the leader, no upstream": {func(m *Member) { m.Own.Revision = 120 }, Upstream{}, false},
+		"it has become the leader":              {func(m *Member) { m.Leadership.Revision = 120 }, up, true},
+		"it has become the leader, no upstream": {func(m *Member) { m.Leadership.Revision = 120 }, Upstream{}, false},
 		"it is being promoted":                  {func(m *Member) { m.Job.Kind = election.JobPromote }, Upstream{}, true},
 	} {
 		m, _, _ := lone(t)

@@ -75,7 +75,7 @@ func (m *Member) waitForRound(ctx context.Context, started, next election.Instan
 func (m *Member) env() lease.Env {
 	l := &m.Known.Cluster.Leader
 	return lease.Env{
-		Now: m.rt.Now(), TTL: m.Policy.TTL, Margin: m.MarginOf(m.Own), Paused: m.Policy.Pause, Bootstrapping: m.Job.Kind == election.JobBootstrap,
+		Now: m.rt.Now(), TTL: m.Policy.TTL, Margin: m.MarginOf(m.Leadership), Paused: m.Policy.Pause, Bootstrapping: m.Job.Kind == election.JobBootstrap,
 		HasLeaderKey: l.Present && l.Lease == m.Lease.ID, Winning: m.steps.win.busy,
 	}
 }
@@ -268,7 +268,7 @@ func (m *Member) holdPaused(ctx context.Context) {
 	m.With(func() {
 		f = m.Fencer.View()
 		until, armed = m.HoldOff(f, m.env()), m.Armed
-		revision = cmp.Or(m.Own.Revision, f.Revision) // keep the revision that the fencer was last armed for
+		revision = cmp.Or(m.Leadership.Revision, f.Revision) // keep the revision that the fencer was last armed for
 	})
 	if until == 0 {
 		return
@@ -357,7 +357,7 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	// Record the new lease now: the watch may show the key attached to it before the transaction's response arrives.
 	var before lease.Lease
 	var own election.LeaderLease
-	m.With(func() { before, own = m.Exchange(l), m.Own })
+	m.With(func() { before, own = m.Exchange(l), m.Leadership })
 	if own.Held() {
 		revision, err := m.reattach(ctx, own, l)
 		if err != nil {
@@ -436,7 +436,7 @@ func (m *Member) refreshToken(ctx context.Context) {
 	defer m.arming.Unlock()
 	var own election.LeaderLease
 	var armed uint64
-	m.With(func() { own, armed = m.Own, m.Armed })
+	m.With(func() { own, armed = m.Leadership, m.Armed })
 	if !own.Held() || armed == 0 {
 		return
 	}

@@ -23,8 +23,8 @@ func lead(t *testing.T, m *Member, as string) election.LeaderLease {
 	if m.Known.Cluster, err = m.store.Load(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	m.Own = election.LeaderLease{Revision: res.Revision, Lease: id, Sent: m.rt.Now(), TTL: m.Lease.TTL}
-	return m.Own
+	m.Leadership = election.LeaderLease{Revision: res.Revision, Lease: id, Sent: m.rt.Now(), TTL: m.Lease.TTL}
+	return m.Leadership
 }
 
 // No rule releases a bootstrap claim. An unused claim must not prevent the agent from getting a new lease and member
@@ -34,7 +34,7 @@ func TestKeepLease_NewLeaseAfterExpiredClaim(t *testing.T) {
 		m, _, _ := lone(t)
 		m.round(t.Context())
 		before := m.Lease.ID
-		m.Own, m.Claim = election.LeaderLease{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}, true
+		m.Leadership, m.Claim = election.LeaderLease{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}, true
 		time.Sleep(2 * ttl) // the store was unreachable until both expired
 		for range 5 {
 			m.round(t.Context())
@@ -114,12 +114,12 @@ func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
 	}{
 		"voters":                        {func(*Member) {}, true},
 		"failover by lease expiry only": {func(m *Member) { m.Policy.Sync.TimeOnly = true }, false},
-		"no leader":                     {func(m *Member) { m.Own = election.LeaderLease{} }, false},
+		"no leader":                     {func(m *Member) { m.Leadership = election.LeaderLease{} }, false},
 		"no voters":                     {func(m *Member) { m.Known.Cluster.Sync = election.SyncState{} }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, _ := lone(t)
-			m.Own = election.LeaderLease{Revision: 7, Lease: 1, Sent: m.rt.Now(), TTL: time.Hour}
+			m.Leadership = election.LeaderLease{Revision: 7, Lease: 1, Sent: m.rt.Now(), TTL: time.Hour}
 			m.Policy.Sync.FailoverTimeout = failoverTimeout
 			m.Known.Cluster.Sync = election.SyncState{ModRevision: 1, Leader: "a", QuorumConfig: voters(1, "b", "c")}
 			c.change(m)

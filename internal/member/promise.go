@@ -27,10 +27,10 @@ type Promises struct {
 type Peers interface {
 	// Probe queries the given members and returns their responses.
 	Probe(ctx context.Context, others []election.Member) []election.Probe
-	// Heartbeat sends a heartbeat to the leader whose key has the given revision, and waits at most within. It returns
+	// SendHeartbeat sends a heartbeat to the leader whose key has the given revision, and waits at most within. It returns
 	// the send time of the heartbeat that got a response; late responses go to RecordHeartbeat. mute is set when this
 	// member is frozen or has voted, so the leader must not count the heartbeat as coming from a follower.
-	Ask(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (sent election.Instant, responded bool)
+	SendHeartbeat(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (sent election.Instant, responded bool)
 	// RequestPromises requests a promise from each member. It describes the members that refused or did not respond,
 	// and returns "" if all promised.
 	RequestPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) (refused string)
@@ -89,7 +89,7 @@ func (m *Member) requestPromises(ctx context.Context, v *election.View, members 
 	})
 	if refused == "" {
 		m.Count.FailsafeRoundsOK.Add(1)
-		m.log.Info("failsafe mode: all members confirmed this leader", zap.Int("asked", len(members)), zap.Duration("took", m.rt.Now()-sent))
+		m.log.Info("failsafe mode: all members confirmed this leader", zap.Int("members", len(members)), zap.Duration("took", m.rt.Now()-sent))
 		return nil
 	}
 	m.Count.FailsafeRoundsFailed.Add(1)

@@ -78,7 +78,7 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 			return ""
 		}},
 		"the fencer is frozen":         {response: func(_ *Member, p *machine) string { p.mute = true; return "" }},
-		"another member holds the key": {response: func(m *Member, _ *machine) string { m.Own.Revision++; return "" }},
+		"another member holds the key": {response: func(m *Member, _ *machine) string { m.Leadership.Revision++; return "" }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
@@ -97,8 +97,8 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 			if r.counts {
 				want = sent
 			}
-			if m.Own.Promised != want || (m.Promises.Last.Refused == "") != r.counts || m.Promises.Last.InFlight {
-				t.Errorf("%s: the leader lease is %+v, was %+v; refused: %q", name, m.Own, own, m.Promises.Last.Refused)
+			if m.Leadership.Promised != want || (m.Promises.Last.Refused == "") != r.counts || m.Promises.Last.InFlight {
+				t.Errorf("%s: the leader lease is %+v, was %+v; refused: %q", name, m.Leadership, own, m.Promises.Last.Refused)
 			}
 		})
 	}

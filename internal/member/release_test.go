@@ -28,14 +28,14 @@ func TestRelease_Outcomes(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
-			before := m.Own.Revision
+			before := m.Leadership.Revision
 			c.before(h)
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
 			err := m.release(t.Context(), "a test")
 			pass(time.Second)
 			key := leaderKey(t, m)
-			if (err != nil) != c.kept || key.Present != c.kept || m.Own.Revision != key.ModRevision || m.Releasing != 0 {
+			if (err != nil) != c.kept || key.Present != c.kept || m.Leadership.Revision != key.ModRevision || m.Releasing != 0 {
 				t.Errorf("%s: %v, key %+v, keeper %+v", name, err, key, m.Keeper)
 			}
 			if c.kept && (key.ModRevision != before) != c.rewritten || !c.kept && h.fence().Armed {
@@ -79,7 +79,7 @@ func TestStop_LeaderReleasesKeyWithWALEnd(t *testing.T) {
 			m.peers = fakeCandidate{lacks: c.lags}
 			execute(m, election.StopServer{Fast: true, ReleaseAfter: true, Successor: c.successor})
 			res, ended := outcome(m, election.JobStop)
-			if now := m.see(t); !ended || res.Err != "" || now.Leader.Present || now.Release.Checkpoint != 250 || m.Own.Held() || h.fence().Armed {
+			if now := m.see(t); !ended || res.Err != "" || now.Leader.Present || now.Release.Checkpoint != 250 || m.Leadership.Held() || h.fence().Armed {
 				t.Errorf("%s: result %+v, key %+v, release %+v, armed: %t", name, res, now.Leader, now.Release, h.fence().Armed)
 			}
 		})
@@ -97,8 +97,8 @@ func TestRestoreLeaderKey_OnlyOverObservedRevision(t *testing.T) {
 			}
 			execute(m, election.RestoreLeaderKey{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
 			key, token := leaderKey(t, m), h.fence().Token
-			if (key.Name == "c") != changed || (m.Own.Revision == key.ModRevision) == changed || token.LeaderRevision != m.Own.Revision {
-				t.Errorf("changed: %t: key %+v, leader lease %+v, token %+v", changed, key, m.Own, token)
+			if (key.Name == "c") != changed || (m.Leadership.Revision == key.ModRevision) == changed || token.LeaderRevision != m.Leadership.Revision {
+				t.Errorf("changed: %t: key %+v, leader lease %+v, token %+v", changed, key, m.Leadership, token)
 			}
 		})
 	}

@@ -54,7 +54,7 @@ func (m *Member) resumeLease(ctx context.Context, f election.Fencer, resp lease.
 		// the previous process may have just completed a quorum failover
 		m.Sync.ServeFrom = max(m.Sync.ServeFrom, t.ServeFrom)
 		m.Resumed(f, resp)
-		own = m.Own
+		own = m.Leadership
 	})
 	if own = m.reclaim(ctx, own); !own.Held() {
 		m.disarmExpired(ctx, f.Arm)
@@ -121,7 +121,7 @@ func (m *Member) renewUnclaimed(ctx context.Context, own election.LeaderLease) {
 // Reconnected re-arms a new fencer that has no token. A restarted fencer normally reads the token from its state file.
 func (m *Member) Reconnected(ctx context.Context) {
 	held := false
-	m.With(func() { held = m.settled == nil && m.Own.Held() })
+	m.With(func() { held = m.settled == nil && m.Leadership.Held() })
 	if !held {
 		return
 	}

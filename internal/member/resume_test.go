@@ -17,7 +17,7 @@ import (
 func restarted(t *testing.T) (m *Member, h *host, before election.LeaderLease) {
 	t.Helper()
 	m, h = asPrimary(t)
-	before = m.Own
+	before = m.Leadership
 	m.Keeper, m.Known = lease.Keeper{}, election.Store{}
 	pass(time.Second)
 	return m, h, before
@@ -68,8 +68,8 @@ func TestResume_LateReleaseHasNoEffect(t *testing.T) {
 		m, _, before := restarted(t)
 		m.resume(t.Context())
 		res, err := m.store.Apply(t.Context(), dcs.ReleaseLeader(before.Revision, election.Release{Name: "a"}, nil))
-		if err != nil || res.Done || !m.Own.Held() {
-			t.Errorf("released: %t, %v, leader lease %+v", res.Done, err, m.Own)
+		if err != nil || res.Done || !m.Leadership.Held() {
+			t.Errorf("released: %t, %v, leader lease %+v", res.Done, err, m.Leadership)
 		}
 	})
 }
@@ -107,8 +107,8 @@ func TestResume_RefutedTokenIsDropped(t *testing.T) {
 				}
 				token, key := h.fence().Token, leaderKey(t, m)
 				m.resume(t.Context())
-				if now := leaderKey(t, m); m.Own.Held() || m.Lease.ID != 0 || now != key {
-					t.Errorf("%s: leader lease %+v, lease %d, key %+v", name, m.Own, m.Lease.ID, now)
+				if now := leaderKey(t, m); m.Leadership.Held() || m.Lease.ID != 0 || now != key {
+					t.Errorf("%s: leader lease %+v, lease %d, key %+v", name, m.Leadership, m.Lease.ID, now)
 				}
 				if st := h.fence(); st.Armed != runs || (m.Armed != 0) != runs || st.Token != token {
 					t.Errorf("%s, the primary runs: %t: armed: %t, remembered arm %d, token %+v", name, runs, st.Armed, m.Armed, st.Token)
@@ -130,8 +130,8 @@ func TestResume_KeyLostDuringResumeDisarms(t *testing.T) {
 			t.Fatalf("%+v, %v", proof, err)
 		}
 		passKey(t, m, "b")
-		if m.resumeLease(t.Context(), f, proof, h.fence().Token); m.Own.Held() || h.fence().Armed {
-			t.Errorf("leader lease %+v, armed: %t", m.Own, h.fence().Armed)
+		if m.resumeLease(t.Context(), f, proof, h.fence().Token); m.Leadership.Held() || h.fence().Armed {
+			t.Errorf("leader lease %+v, armed: %t", m.Leadership, h.fence().Armed)
 		}
 	})
 }
@@ -161,8 +161,8 @@ func TestResume_DisarmedFencerGivesNoLease(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, _ := restarted(t)
 			h.connect(func(st *fencer.State) { st.Armed = false; change(st) })
-			if m.resume(t.Context()); m.Own.Held() || h.fence().Armed {
-				t.Errorf("%s: leader lease %+v, armed: %t", name, m.Own, h.fence().Armed)
+			if m.resume(t.Context()); m.Leadership.Held() || h.fence().Armed {
+				t.Errorf("%s: leader lease %+v, armed: %t", name, m.Leadership, h.fence().Armed)
 			}
 		})
 	}
@@ -208,11 +208,11 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 func TestRenewUnclaimed_NotForAnotherLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		own, token := m.Own, h.fence().Token
+		own, token := m.Leadership, h.fence().Token
 		passKey(t, m, "b")
 		pass(time.Second)
-		if m.renewUnclaimed(t.Context(), own); h.fence().Token != token || m.Own != own {
-			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.Own)
+		if m.renewUnclaimed(t.Context(), own); h.fence().Token != token || m.Leadership != own {
+			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.Leadership)
 		}
 	})
 }
@@ -224,7 +224,7 @@ func TestReconnected_ArmsNewFencer(t *testing.T) {
 	}{
 		"a leader":                       {func(*Member, *host) {}, true},
 		"no leader":                      {func(m *Member, _ *host) { m.Drop(false) }, false},
-		"the key may have been released": {func(m *Member, _ *host) { m.Release(m.Own.Revision) }, false},
+		"the key may have been released": {func(m *Member, _ *host) { m.Release(m.Leadership.Revision) }, false},
 		"the previous leader lease is not settled": {func(m *Member, _ *host) { m.settled = func() {} }, false},
 		"the fencer refuses":                       {func(_ *Member, h *host) { h.fail("arm", errBroken) }, false},
 	} {
@@ -282,7 +282,7 @@ func TestHoldPaused_OnlyWhilePaused(t *testing.T) {
 func TestHoldPaused_KeepsRevisionOfDroppedLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		revision := m.Own.Revision
+		revision := m.Leadership.Revision
 		m.Policy.Pause = true
 		m.drop(t.Context())
 		pass(ttl / 2)

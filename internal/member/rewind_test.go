@@ -30,7 +30,7 @@ func TestOverwrite_RefusedAfterLeaderChange(t *testing.T) {
 		"the same member leads with a new key":     func(t *testing.T, m *Member) { passKey(t, m, "b") },
 		"no leader, and the watch lags":            func(t *testing.T, m *Member) { passKey(t, m, "") },
 		"only the watch shows another key":         func(_ *testing.T, m *Member) { m.Known.Cluster.Leader.ModRevision++ },
-		"this member leads":                        func(_ *testing.T, m *Member) { m.Own.Revision = 120 },
+		"this member leads":                        func(_ *testing.T, m *Member) { m.Leadership.Revision = 120 },
 		"the store is unreachable":                 func(_ *testing.T, m *Member) { m.faults(memory.Faults{Partition: true}) },
 	} {
 		for job, replace := range replacements() {

@@ -35,12 +35,12 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 	if l.Response == nil || l.Refused {
 		return
 	}
-	if missed := &f.SlotMemory.Missed; f.Own.Held() { // a slot that is dropped later was dropped on purpose
+	if missed := &f.SlotMemory.Missed; f.Leadership.Held() { // a slot that is dropped later was dropped on purpose
 		missed.Names = slices.DeleteFunc(missed.Names, func(name string) bool { return hasSlot(l.Response.Slots, name) })
 	}
 	published := &f.Known.Cluster.Status
 	positions, _ := f.SlotPositions(l.Response.Slots, published.Optime)
-	l.SlotsMoved = f.Own.Held() && !slices.Equal(positions, published.Slots)
+	l.SlotsMoved = f.Leadership.Held() && !slices.Equal(positions, published.Slots)
 	before, _ := f.SlotPositions(f.Local.Slots, published.Optime)
 	if l.SlotsMoved && !slices.EqualFunc(positions, before, func(x, y election.SlotPosition) bool { return x.Name == y.Name }) {
 		f.Known.StatusAt = 0 // a slot was created or dropped; publish that immediately for a successor
@@ -119,7 +119,7 @@ func (f *Facts) noteMissedSlots(now election.Instant) {
 	if back := &f.Known.Rollback; missed.At != 0 && (st.ModRevision == 0 || back.At != 0 && st.ModRevision <= back.Revision) {
 		return // the store has lost the status that this member remembers
 	}
-	if !f.Own.Held() || missed.At == 0 || st.ModRevision < f.Own.Revision && st.ModRevision != f.SlotMemory.status {
+	if !f.Leadership.Held() || missed.At == 0 || st.ModRevision < f.Leadership.Revision && st.ModRevision != f.SlotMemory.status {
 		names := slices.Clone(st.UnmanagedSlots)
 		for _, w := range f.Policy.Slots.Permanent { // a Patroni leader publishes only permanent slots
 			if w.Logical() && st.HasSlot(w.Name) && !slices.Contains(names, w.Name) {

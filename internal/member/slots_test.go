@@ -42,7 +42,7 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 
 func TestObserveSlots_CreatedOrDroppedSlotPublishedImmediately(t *testing.T) {
 	var f Facts
-	f.Own.Revision, f.Policy.UseSlots = 1, true
+	f.Leadership.Revision, f.Policy.UseSlots = 1, true
 	f.Known.Cluster.Members = []election.Member{{Name: "b"}}
 	at := func(lsn election.LSN) []election.Slot {
 		return []election.Slot{{Name: "b", Physical: true, RestartLSN: lsn}}

@@ -51,12 +51,12 @@ func TestShutdown_Escalation(t *testing.T) {
 func TestDemote_FinishesBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
-		m.Own = election.LeaderLease{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
+		m.Leadership = election.LeaderLease{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
 		m.SafetyMargin = func(time.Duration) time.Duration { return time.Second / 2 }
 		p.ignored = []string{"immediate"}
 		started, v := m.rt.Now(), m.now()
-		if err := m.demote(t.Context(), v); err != nil || m.Own.Held() {
-			t.Errorf("%v, leader lease %+v", err, m.Own)
+		if err := m.demote(t.Context(), v); err != nil || m.Leadership.Held() {
+			t.Errorf("%v, leader lease %+v", err, m.Leadership)
 		}
 		if took := m.rt.Now() - started; took > v.Policy.Margin/3 || p.calls() != "immediate kill" {
 			t.Errorf("did %q within %s, with a margin of %s", p.calls(), took, v.Policy.Margin)

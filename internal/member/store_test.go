@@ -28,7 +28,7 @@ func TestSnapshot_ConfigurationAfterRollback(t *testing.T) {
 		note := func(s Stored) bool { got = s; return false }
 		m.Snapshot(at(100, 90), []byte("new"), nil, note)
 		if m.AppliedConfig = 90; c.leads {
-			m.Own.Revision = 5
+			m.Leadership.Revision = 5
 		}
 		m.Snapshot(c.next, []byte(c.config), nil, note)
 		if got.Back != c.back || got.Settings != c.taken || m.KeyStale != c.back || (m.AppliedConfig == 0) != (c.back || c.taken) {

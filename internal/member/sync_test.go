@@ -64,11 +64,11 @@ func TestChangeSync_RequiresCurrentSyncKey(t *testing.T) {
 		"the same key":                     {func(*Member) {}, "set"},
 		"another key":                      {func(m *Member) { m.Known.Cluster.Sync.ModRevision++ }, ""},
 		"the key may change":               {func(m *Member) { m.Known.SyncWrite.Sent = true }, ""},
-		"the leader key is being released": {func(m *Member) { m.Own.Revision = 5; m.Release(5) }, ""},
+		"the leader key is being released": {func(m *Member) { m.Leadership.Revision = 5; m.Release(5) }, ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Own.Revision = 5
+			m.Leadership.Revision = 5
 			m.Local.Sync = election.LocalSync{Known: true, Applied: true, Setting: setting}
 			v := m.now()
 			c.change(m)

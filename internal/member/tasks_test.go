@@ -118,7 +118,7 @@ func TestEndFreeze_OldViewKeepsNewFreeze(t *testing.T) {
 func TestEndFreeze_PrimaryEndsEarlierFreeze(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		m.Freeze = election.Freeze{Recorded: true, RestoreOff: true, LeaderRevision: m.Own.Revision - 1}
+		m.Freeze = election.Freeze{Recorded: true, RestoreOff: true, LeaderRevision: m.Leadership.Revision - 1}
 		if runTasks(m); m.Freeze != (election.Freeze{}) || h.calls() != "unfreeze" {
 			t.Errorf("did %q, freeze %+v", h.calls(), m.Freeze)
 		}

@@ -64,7 +64,7 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 			continue
 		}
 		started := m.rt.Now()
-		sent, responded := m.peers.Ask(ctx, to.Member, to.revision, mute, pace)
+		sent, responded := m.peers.SendHeartbeat(ctx, to.Member, to.revision, mute, pace)
 		if ctx.Err() == nil {
 			m.noteLeaderHeartbeat(to, sent, responded)
 			m.rt.Sleep(ctx, started+pace-m.rt.Now())

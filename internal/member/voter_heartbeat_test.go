@@ -36,13 +36,13 @@ func TestHeartbeatTarget(t *testing.T) {
 	}
 }
 
-// silentLeader responds to a fixed number of heartbeats.
-type silentLeader struct {
+// failingLeader responds to a fixed number of heartbeats.
+type failingLeader struct {
 	Peers
 	replies int
 }
 
-func (l *silentLeader) Ask(context.Context, election.Member, int64, bool, time.Duration) (election.Instant, bool) {
+func (l *failingLeader) SendHeartbeat(context.Context, election.Member, int64, bool, time.Duration) (election.Instant, bool) {
 	l.replies--
 	return time.Hour + time.Minute, l.replies >= 0
 }
@@ -51,7 +51,7 @@ func (l *silentLeader) Ask(context.Context, election.Member, int64, bool, time.D
 func TestHeartbeat_UnresponsiveLeaderIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
-		m.peers = &silentLeader{replies: 8}
+		m.peers = &failingLeader{replies: 8}
 		m.Self.Name, m.Policy.Sync.FailoverTimeout = "b", time.Second
 		m.Known.Seen = true
 		m.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}

@@ -39,9 +39,9 @@ const settingsQuery = `SELECT json_build_object(
 )`
 
 type settingsResult struct {
-	Lines    []settingLine               `json:"lines"`
-	Settings map[string]effectiveSetting `json:"settings"`
-	Own      []struct {
+	Lines        []settingLine               `json:"lines"`
+	Settings     map[string]effectiveSetting `json:"settings"`
+	RoleSettings []struct {
 		Database string   `json:"database"`
 		Role     string   `json:"role"`
 		Set      []string `json:"set"`
@@ -145,7 +145,7 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 
 // findScoped finds the databases and roles that override a parameter.
 func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(string) bool) {
-	for _, o := range a.Own {
+	for _, o := range a.RoleSettings {
 		for _, set := range o.Set {
 			name, value, _ := strings.Cut(set, "=")
 			if !strings.EqualFold(name, want.Name) || same(value) {

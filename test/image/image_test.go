@@ -13,17 +13,17 @@ import (
 	"time"
 )
 
-// readmeCommand returns the arguments of the README's command that runs the named container, adapted for the test.
-func readmeCommand(t *testing.T, host string) []string {
+// quickStartCommand returns the arguments of the quick start's command that runs the named container, adapted for the test.
+func quickStartCommand(t *testing.T, host string) []string {
 	t.Helper()
-	text, err := os.ReadFile("../../README.md")
+	text, err := os.ReadFile("../../docs/getting-started/containers.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	start := "podman run -d --name " + host + " --hostname " + host + " "
 	_, rest, found := strings.Cut(string(text), start)
 	if !found {
-		t.Fatalf("README.md has no %q", start)
+		t.Fatalf("the quick start has no %q", start)
 	}
 	line, _, _ := strings.Cut(rest, "\n")
 	args := strings.Fields(line)
@@ -41,10 +41,10 @@ func readmeCommand(t *testing.T, host string) []string {
 // entry matches the start of every line in a container's log.
 var entry = regexp.MustCompile(`^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d,\d{3} (DEBUG|INFO|WARNING|ERROR): `)
 
-// The README's first command starts a server, and the log explains the next steps.
+// The quick start's first command starts a server, and the log explains the next steps.
 func TestImage_SingleCommandStartsServer(t *testing.T) {
 	t.Parallel()
-	a := start(t, "a", readmeCommand(t, "a")...)
+	a := start(t, "a", quickStartCommand(t, "a")...)
 	waitForWrites(t, a)
 	until(t, "the log explains how to connect and how to add a member", func() (bool, string) {
 		text := logs(t.Context(), a)
@@ -122,16 +122,16 @@ pg_ctl -w -D ` + mount + ` stop >/dev/null`
 	}
 }
 
-// With the README's three containers, the cluster fails over when the first is lost, and that member rejoins without
+// With the quick start's three containers, the cluster fails over when the first is lost, and that member rejoins without
 // data.
 func TestImage_FailoverAndRejoin(t *testing.T) {
 	t.Parallel()
 	net := network(t)
-	a := start(t, "a", readmeCommand(t, "a")...)
+	a := start(t, "a", quickStartCommand(t, "a")...)
 	podman(t, "network", "connect", "--alias", "a", net, a)
 	waitForWrites(t, a) // otherwise any of the three empty members could bootstrap the cluster
 	for _, host := range []string{"b", "c"} {
-		args := readmeCommand(t, host)
+		args := quickStartCommand(t, host)
 		for i := range args {
 			if args[i] == "pgha" && args[i-1] == "--network" {
 				args[i] = net + ":alias=" + host

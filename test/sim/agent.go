@@ -155,7 +155,7 @@ func (s adapter) Decided(v *election.View, p *election.Plan) {
 	s.w.checks.plan(s.n, v, *p)
 }
 
-func (s adapter) Begun(_ context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
+func (s adapter) AfterActions(_ context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
 	if epoch, current := election.LeaderEpochToKeep(v); current {
 		s.n.leaderEpoch = epoch // persists across agent restarts
 	}
@@ -184,14 +184,14 @@ func (a *agent) stall(t *task) {
 // recordDecision counts a decision, and traces it if it differs from the previous one.
 func (a *agent) recordDecision(p *election.Plan) {
 	a.w.Rules[string(p.Rule)]++
-	said := string(p.Rule)
+	summary := string(p.Rule)
 	if i := slices.IndexFunc(p.Actions, election.IsJob); i >= 0 {
-		said += reflect.TypeOf(p.Actions[i]).Name() // a plan has at most one job
+		summary += reflect.TypeOf(p.Actions[i]).Name() // a plan has at most one job
 	}
-	if said == a.lastDecision {
+	if summary == a.lastDecision {
 		return
 	}
-	a.lastDecision = said
+	a.lastDecision = summary
 	if a.w.recording {
 		a.tracef("decides %s", *p)
 	}

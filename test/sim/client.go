@@ -67,7 +67,7 @@ func (c *storeClient) Load(ctx context.Context) (election.Cluster, error) {
 }
 
 func (c *storeClient) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error) {
-	if st, connected := c.a.Fencer.State(); c.a.w.bug(BugShortLeaseKeepsDeadline) && connected && c.a.Own.Held() {
+	if st, connected := c.a.Fencer.State(); c.a.w.bug(BugShortLeaseKeepsDeadline) && connected && c.a.Leadership.Held() {
 		st.Token.Until = c.a.now() // pretend that the deadline needs no shortening
 		c.a.Fencer.Connected(fencerClient{c.a}, st)
 	}

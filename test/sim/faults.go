@@ -297,7 +297,7 @@ func (n *node) command(kind election.CommandKind) {
 	}
 	a.run(func() {
 		if kind == election.CommandReinit &&
-			(a.Own.Held() || !a.Known.Cluster.Leader.Present || a.Known.Cluster.Leader.Name == n.name) {
+			(a.Leadership.Held() || !a.Known.Cluster.Leader.Present || a.Known.Cluster.Leader.Name == n.name) {
 			return
 		}
 		n.w.note(n.index, "an operator requests %s", kind)

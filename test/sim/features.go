@@ -80,7 +80,7 @@ func (s adapter) restore(ctx context.Context) error {
 // and exits. The agent then restarts, before or after that lease expires.
 func (n *node) runPatroni() {
 	w, a := n.w, n.agent
-	if w.healed || !w.wanted.Pause || a == nil || !a.alive || a.halted() || !a.set.Pause || !a.Own.Held() {
+	if w.healed || !w.wanted.Pause || a == nil || !a.alive || a.halted() || !a.set.Pause || !a.Leadership.Held() {
 		return
 	}
 	a.leavePaused()

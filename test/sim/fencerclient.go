@@ -90,7 +90,7 @@ func (c fencerClient) State(ctx context.Context) (st real.State, err error) {
 
 // late returns the amount by which a seeded bug postpones the deadline.
 func (c fencerClient) late(lease int64) time.Duration {
-	own := c.a.Own
+	own := c.a.Leadership
 	switch {
 	case c.a.w.bug(BugNoMargin) && int64(own.Lease) == lease:
 		return own.Sent + own.TTL - own.FenceAt(c.a.MarginOf(own))
@@ -105,7 +105,7 @@ func (c fencerClient) Arm(ctx context.Context, t real.Token) error {
 		return nil
 	}
 	if c.a.Claim {
-		c.a.claim, c.a.claimArmed = c.a.Own, t.Arm
+		c.a.claim, c.a.claimArmed = c.a.Leadership, t.Arm
 	}
 	t.Until += c.late(t.Lease)
 	switch {

@@ -27,10 +27,10 @@ func TestFencer_DelayedArmKeepsLongerLease(t *testing.T) {
 			q := w.nodes[(p.index+1)%len(w.nodes)]
 			thaw := q.freezeFencer()
 			w.request(election.FailoverRequest{Leader: p.name, Candidate: q.name})
-			if !w.runUntil(time.Minute, func() bool { return q.agent.Own.Held() }) {
+			if !w.runUntil(time.Minute, func() bool { return q.agent.Leadership.Held() }) {
 				t.Fatalf("%s did not become the leader\n%s", q.name, strings.Join(w.trace, "\n"))
 			}
-			lease := q.agent.Own.Lease
+			lease := q.agent.Leadership.Lease
 			w.cfg.SlowAgent = 1 // lets the lease loop run between two promotion attempts
 			w.change("a shorter ttl", func(s *settings) { s.TTL = 5 * time.Second })
 			shorter := w.runUntil(30*time.Second, func() bool { return w.store.decoded().Leader.Lease != lease })

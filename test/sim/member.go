@@ -12,7 +12,7 @@ type memberInfo struct {
 	tl              election.Timeline
 	lsn             election.LSN
 	// unchecked is set between a promotion and the next checkpoint.
-	answering, standby, streaming, leaving, unchecked, hasData bool
+	responding, standby, streaming, leaving, unchecked, hasData bool
 }
 
 // Describe returns the value of this member's key. The value without WAL positions rarely changes and is cached.
@@ -20,7 +20,7 @@ func (s adapter) Describe(v *election.View, positions bool) []byte {
 	l, held := &s.Local, v.LeaderLease.Held()
 	is := memberInfo{
 		state: s.Policy.PublishedState(s.Doing, l, s.Results), role: s.Policy.PublishedRole(&v.Local, held),
-		data: v.Local.DataID, api: s.n.api, tl: l.Timeline, answering: s.Responding,
+		data: v.Local.DataID, api: s.n.api, tl: l.Timeline, responding: s.Responding,
 		standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.Leaving(v),
 		hasData:   l.Data == election.DataCluster,
 		unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == election.No,
@@ -40,7 +40,7 @@ func (is memberInfo) encode(a *agent) []byte {
 		ConnURL: "postgres://" + a.n.name + ":5432/postgres", APIURL: is.api, State: is.state, Role: is.role,
 		Version: "4.1.4", PghaVersion: "1", Incarnation: a.inc, DataID: is.data,
 	}}
-	if !is.answering {
+	if !is.responding {
 		if is.hasData {
 			m.DownTimeline = is.tl
 		}

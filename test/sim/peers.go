@@ -11,8 +11,8 @@ import (
 
 // This file implements member.Peers and member.Reporter.
 
-// Heartbeat probes the leader. Its agent or server responds immediately or not at all.
-func (s adapter) Ask(_ context.Context, leader election.Member, revision int64, mute bool,
+// SendHeartbeat probes the leader. Its agent or server responds immediately or not at all.
+func (s adapter) SendHeartbeat(_ context.Context, leader election.Member, revision int64, mute bool,
 	within time.Duration) (election.Instant, bool) {
 	n := s.w.node(leader.Name)
 	if n == nil || !s.w.respondsToHeartbeat(s.n, n, within) {
@@ -36,11 +36,11 @@ func (w *World) respondsToHeartbeat(from, to *node, bound time.Duration) bool {
 
 // rpc sends a request to the agent of n and reports whether it responded.
 func (n *node) rpc(t *task, timeout time.Duration, serve func(b *agent, reply func())) bool {
-	return responded == n.w.net.request(t, n.index, timeout, func(answer func(outcome)) {
+	return responded == n.w.net.request(t, n.index, timeout, func(reply func(outcome)) {
 		if b := n.agent; b != nil && b.alive {
-			b.run(func() { serve(b, func() { answer(responded) }) })
+			b.run(func() { serve(b, func() { reply(responded) }) })
 		} else if n.power {
-			answer(refused)
+			reply(refused)
 		}
 	})
 }
@@ -48,7 +48,7 @@ func (n *node) rpc(t *task, timeout time.Duration, serve func(b *agent, reply fu
 // requestAll queries the named members concurrently, until all have responded or the timeout expires. It returns the
 // responses by name.
 func requestAll[T any](ctx context.Context, s adapter, names []string, timeout time.Duration,
-	answer func(t *task, b *agent, name string) T) map[string]T {
+	reply func(t *task, b *agent, name string) T) map[string]T {
 	responses, open := map[string]T{}, 0
 	for _, name := range names {
 		n := s.w.node(name)
@@ -60,7 +60,7 @@ func requestAll[T any](ctx context.Context, s adapter, names []string, timeout t
 			var got T
 			if n.rpc(t, timeout, func(b *agent, reply func()) {
 				b.spawn(func(t *task) {
-					got = answer(t, b, name)
+					got = reply(t, b, name)
 					reply()
 				})
 			}) {
@@ -75,7 +75,7 @@ func requestAll[T any](ctx context.Context, s adapter, names []string, timeout t
 	return responses
 }
 
-func (s adapter) Probe(ctx context.Context, others []election.Member) (answers []election.Probe) {
+func (s adapter) Probe(ctx context.Context, others []election.Member) (probes []election.Probe) {
 	var names []string
 	for _, m := range others {
 		if m.APIURL != "" {
@@ -91,14 +91,14 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (answers [
 	for _, m := range others {
 		pr := responses[m.Name]
 		pr.Name = m.Name
-		answers = append(answers, pr)
+		probes = append(probes, pr)
 	}
-	s.soon.Update(s.now(), answers, func(i int) bool {
-		_, answered := responses[answers[i].Name]
-		return answered
+	s.soon.Update(s.now(), probes, func(i int) bool {
+		_, ok := responses[probes[i].Name]
+		return ok
 	})
-	slices.SortFunc(answers, func(x, y election.Probe) int { return cmp.Compare(x.Name, y.Name) })
-	return answers
+	slices.SortFunc(probes, func(x, y election.Probe) int { return cmp.Compare(x.Name, y.Name) })
+	return probes
 }
 
 // probed returns this agent's response to a probe for the member with the given name.
@@ -140,16 +140,16 @@ func (s adapter) RequestPromises(ctx context.Context, v *election.View, _ uint64
 
 // Candidate checks a candidate against its agent's last observation.
 func (s adapter) Candidate(_ context.Context, m election.Member, manual bool) error {
-	var answer election.CandidateStatus
+	var reply election.CandidateStatus
 	if n := s.w.node(m.Name); n == nil || !n.rpc(s.w.running, 4*probeTime, func(b *agent, reply func()) {
 		var v election.View
 		b.View(&v)
-		answer = election.LocalCandidateStatus(v, b.Responsive())
+		reply = election.LocalCandidateStatus(v, b.Responsive())
 		reply()
 	}) {
 		return errNot("the candidate does not respond")
 	}
-	return election.CheckCandidate(m.Name, answer, manual)
+	return election.CheckCandidate(m.Name, reply, manual)
 }
 
 // CaughtUp waits until the candidate reports that it has received WAL up to end.

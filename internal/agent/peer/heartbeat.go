@@ -40,9 +40,9 @@ func NewLeaderHeartbeat(others *client.Client, self string, now func() election.
 	return c
 }
 
-// Heartbeat sends one heartbeat to the leader. It returns the send time of the request that got a response, or false if
+// SendHeartbeat sends one heartbeat to the leader. It returns the send time of the request that got a response, or false if
 // none did.
-func (p *Peers) Ask(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
+func (p *Peers) SendHeartbeat(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
 	server := ""
 	if src, err := postgres.ParseSource(leader.Name, leader.ConnURL); err == nil {
 		server = net.JoinHostPort(src.Host, src.Port)

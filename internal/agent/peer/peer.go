@@ -38,8 +38,8 @@ type Peers struct {
 	Scope     string
 	// View returns the current view. UnresponsiveLeader returns the name of a leader that has missed its heartbeats, or
 	// "".
-	View         func() *election.View
-	SilentLeader func() string
+	View               func() *election.View
+	UnresponsiveLeader func() string
 	// FailsafeCall builds the request for promises. Promised receives the responses.
 	FailsafeCall func(v *election.View, round uint64) client.FailsafeCall
 	Promised     func([]client.FailsafeResult)
@@ -74,7 +74,7 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	}
 	var targets []client.Target
 	var gone election.Member // a Patroni whose keys are gone
-	unresponsive := p.SilentLeader()
+	unresponsive := p.UnresponsiveLeader()
 	for _, m := range others {
 		if m.Name != unresponsive && m.APIURL != "" {
 			targets = append(targets, client.Target{Name: m.Name, APIURL: m.APIURL})

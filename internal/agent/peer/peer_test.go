@@ -33,7 +33,7 @@ func newPeers(t *testing.T) (p *Peers, v *election.View) {
 	v = &election.View{Self: election.Self{Name: "a"}}
 	return &Peers{
 		Tracker: agenttest.Tracker(), Client: others, Scope: "main",
-		View: func() *election.View { return v }, SilentLeader: func() string { return "" }, ShutDown: func() {},
+		View: func() *election.View { return v }, UnresponsiveLeader: func() string { return "" }, ShutDown: func() {},
 	}, v
 }
 

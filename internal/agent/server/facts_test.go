@@ -38,7 +38,7 @@ func TestReloaded_Events(t *testing.T) {
 			t.Errorf("call %d after a reload: %s, want %s", i+1, got, want)
 		}
 	}
-	f.Policy.StandbyCluster, f.Own = true, election.LeaderLease{Revision: 1}
+	f.Policy.StandbyCluster, f.Leadership = true, election.LeaderLease{Revision: 1}
 	if got := fmt.Sprint(f.reloaded(true)); got != "[{on_reload standby_leader}]" {
 		t.Errorf("the leader of a standby cluster: %s", got)
 	}

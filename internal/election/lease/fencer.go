@@ -31,7 +31,7 @@ func (k Keeper) Extend(own election.LeaderLease, f election.Fencer, paused bool)
 		return Nothing
 	case k.Armed == 0:
 		return Refused
-	case k.Own.Held() && (k.Own.Revision != own.Revision || k.Own.TTL < own.TTL):
+	case k.Leadership.Held() && (k.Leadership.Revision != own.Revision || k.Leadership.TTL < own.TTL):
 		return Refused
 	case f.Alive && !f.Armed && paused:
 		return ArmAgain
@@ -42,7 +42,7 @@ func (k Keeper) Extend(own election.LeaderLease, f election.Fencer, paused bool)
 
 // FindArmed recovers the arm number if the fencer accepted an arm request for the leader lease but responded too late.
 func (k *Keeper) FindArmed(f election.Fencer) {
-	if f.Armed && f.Revision == k.Own.Revision && f.Lease == k.Own.Lease {
+	if f.Armed && f.Revision == k.Leadership.Revision && f.Lease == k.Leadership.Lease {
 		k.Armed = f.Arm
 	}
 }
@@ -51,9 +51,9 @@ func (k *Keeper) FindArmed(f election.Fencer) {
 // the caller must arm it. An error means that it must not be armed.
 func (k Keeper) Ready(f election.Fencer) (bool, error) {
 	switch {
-	case !k.Own.Held():
+	case !k.Leadership.Held():
 		return false, errors.New("no leader lease")
-	case k.ReleasePending(k.Own.Revision):
+	case k.ReleasePending(k.Leadership.Revision):
 		return false, errors.New("a request to release the leader key has an unknown outcome")
 	default:
 		return k.FencerHolds(f), nil
@@ -86,7 +86,7 @@ func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error)
 func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
 	switch {
 	case k.Armed == 0 || !e.Paused || f.Alive && !f.Armed,
-		k.Own.Held() && e.Now < k.Own.DemoteAt(e.Margin):
+		k.Leadership.Held() && e.Now < k.Leadership.DemoteAt(e.Margin):
 		return 0
 	default:
 		return e.Now + e.TTL

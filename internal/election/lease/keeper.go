@@ -27,10 +27,10 @@ func (l Lease) LeaderLease(revision int64, term uint64) (own election.LeaderLeas
 // Keeper tracks an agent's lease and the leader key that it holds. The zero value has neither.
 type Keeper struct {
 	Lease Lease
-	// LeaderLease is the leader lease. While Claim is set it represents the bootstrap claim instead, for which the
+	// Leadership is the leader lease. While Claim is set it represents the bootstrap claim instead, for which the
 	// fencer is armed although there is no leader key.
-	Own   election.LeaderLease
-	Claim bool
+	Leadership election.LeaderLease
+	Claim      bool
 	// Armed is the number under which the fencer was armed for it, or zero.
 	Armed uint64
 	// Releasing is the revision of a leader key that a request in flight may release at any time; no writable server is
@@ -45,7 +45,7 @@ func (k Keeper) Leader() election.LeaderLease {
 	if k.Claim {
 		return election.LeaderLease{}
 	}
-	return k.Own
+	return k.Leadership
 }
 
 // TTLOf returns the TTL of the given lease, or zero if it is not the current one.
@@ -64,11 +64,11 @@ func (k *Keeper) Expired(id election.LeaseID) {
 }
 
 // Won records a leader key or bootstrap claim that this agent has just won.
-func (k *Keeper) Won(own election.LeaderLease, claim bool) { k.Own, k.Claim = own, claim }
+func (k *Keeper) Won(own election.LeaderLease, claim bool) { k.Leadership, k.Claim = own, claim }
 
 // ArmedFor records that the fencer is armed for the given leader key revision.
 func (k *Keeper) ArmedFor(revision int64, armed uint64) {
-	if k.Own.Revision == revision {
+	if k.Leadership.Revision == revision {
 		k.Armed = armed
 	}
 }
@@ -82,17 +82,17 @@ func (k *Keeper) Disarmed(armed uint64) {
 
 // Prolong extends the leader lease by a new proof or new promises. The fencer must have acknowledged the deadline.
 func (k *Keeper) Prolong(own election.LeaderLease) {
-	if !k.Own.Held() || k.Own.Revision != own.Revision {
+	if !k.Leadership.Held() || k.Leadership.Revision != own.Revision {
 		return
 	}
-	k.Own.Sent, k.Own.TTL = max(k.Own.Sent, own.Sent), min(k.Own.TTL, own.TTL)
-	k.Own.Promised = max(k.Own.Promised, own.Promised)
+	k.Leadership.Sent, k.Leadership.TTL = max(k.Leadership.Sent, own.Sent), min(k.Leadership.TTL, own.TTL)
+	k.Leadership.Promised = max(k.Leadership.Promised, own.Promised)
 }
 
 // Drop clears the leader lease and returns the arm number to disarm, or zero. handsOff leaves the fencer, and with it
 // the server, of a paused cluster untouched.
 func (k *Keeper) Drop(handsOff bool) (disarm uint64) {
-	k.Own, k.Claim, k.Releasing = election.LeaderLease{}, false, 0
+	k.Leadership, k.Claim, k.Releasing = election.LeaderLease{}, false, 0
 	if handsOff {
 		return 0
 	}
@@ -109,8 +109,8 @@ func (k *Keeper) NotSent() { k.Releasing = 0 }
 // Settled ends Release once the outcome of the request is known. revision is the key's current revision, or zero if it
 // was released.
 func (k *Keeper) Settled(was, revision int64) {
-	if k.Releasing = 0; revision != 0 && k.Own.Revision == was {
-		k.Own.Revision = revision
+	if k.Releasing = 0; revision != 0 && k.Leadership.Revision == was {
+		k.Leadership.Revision = revision
 	}
 }
 
@@ -122,7 +122,7 @@ func (k Keeper) ReleasePending(revision int64) bool {
 // Lose records that the leader key of an earlier incarnation disappeared before it could be rewritten. Any key now
 // attached to that lease does not belong to this agent.
 func (k *Keeper) Lose(own election.LeaderLease) {
-	k.Own, k.Releasing = election.LeaderLease{}, 0
+	k.Leadership, k.Releasing = election.LeaderLease{}, 0
 	k.Expired(own.Lease)
 }
 
@@ -130,14 +130,14 @@ func (k *Keeper) Lose(own election.LeaderLease) {
 // returns the previous lease, which the caller restores if the key does not move.
 func (k *Keeper) Exchange(l Lease) (before Lease) {
 	before, k.Lease = k.Lease, l
-	k.Own.TTL = min(k.Own.TTL, l.TTL)
+	k.Leadership.TTL = min(k.Leadership.TTL, l.TTL)
 	return before
 }
 
 // Moved records that the leader key is attached to the new lease.
 func (k *Keeper) Moved(was, revision int64, l Lease) {
-	if k.Own.Revision == was {
-		k.Own = k.Own.Reattached(revision, l.ID, l.TTL, l.Sent)
+	if k.Leadership.Revision == was {
+		k.Leadership = k.Leadership.Reattached(revision, l.ID, l.TTL, l.Sent)
 	}
 }
 
@@ -181,7 +181,7 @@ func (k *Keeper) Resume(f election.Fencer, left bool, e Env) (until election.Ins
 // Resumed adopts that leader lease after the store has confirmed it.
 func (k *Keeper) Resumed(f election.Fencer, a Response) {
 	k.Lease = Lease{ID: f.Lease, TTL: a.TTL, RequestedTTL: a.TTL, Sent: a.Sent, Term: a.Term}
-	k.Own = election.LeaderLease{Revision: f.Revision, Lease: f.Lease, Sent: a.Sent, TTL: a.TTL}
+	k.Leadership = election.LeaderLease{Revision: f.Revision, Lease: f.Lease, Sent: a.Sent, TTL: a.TTL}
 	if k.Armed = 0; f.Armed {
 		k.Armed = f.Arm
 	}

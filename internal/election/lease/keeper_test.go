@@ -107,7 +107,7 @@ func TestNext_AdoptedKeyResetsForeignTimer(t *testing.T) {
 func TestNext_LeavesTimeForRetry(t *testing.T) {
 	t.Parallel()
 	k := leading()
-	end := k.Own.DemoteAt(margin)
+	end := k.Leadership.DemoteAt(margin)
 	for now := began; now < end-time.Second; now += time.Second {
 		r := k.Next(at(now))
 		if left := end - now - r.Timeout; left < (end-now)/4 || r.Timeout < (end-now)/2 {
@@ -130,14 +130,14 @@ func TestProven_TakesEffectAfterFencerAcknowledges(t *testing.T) {
 	r := k.Next(at(began + time.Second))
 	ans := lease.Response{Sent: began + time.Second, TTL: ttl, Term: 4, Holds: true}
 	own, ok := k.Proven(r, ans)
-	if !ok || own.Sent != ans.Sent || k.Own.Sent != began || k.Lease.Sent != ans.Sent || k.Lease.Term != 4 {
+	if !ok || own.Sent != ans.Sent || k.Leadership.Sent != began || k.Lease.Sent != ans.Sent || k.Lease.Term != 4 {
 		t.Fatalf("proven %t: next %+v, now %+v", ok, own, k)
 	}
 	if got := k.Extend(own, armed(), false); got != lease.Renew {
 		t.Fatalf("fencer action %d", got)
 	}
-	if k.Prolong(own); k.Own.Sent != ans.Sent {
-		t.Errorf("counts from %s, want %s", k.Own.Sent, ans.Sent)
+	if k.Prolong(own); k.Leadership.Sent != ans.Sent {
+		t.Errorf("counts from %s, want %s", k.Leadership.Sent, ans.Sent)
 	}
 	k.Lease.ID = 8
 	if _, ok := k.Proven(r, ans); ok {
@@ -148,12 +148,12 @@ func TestProven_TakesEffectAfterFencerAcknowledges(t *testing.T) {
 func TestProlong_IgnoresOlderProof(t *testing.T) {
 	t.Parallel()
 	k := leading()
-	old := k.Own
+	old := k.Leadership
 	k.Prolong(election.LeaderLease{Revision: 50, Sent: began + 9, TTL: ttl / 2, Promised: began + 5})
-	if k.Prolong(old); k.Own.Sent != began+9 || k.Own.TTL != ttl/2 || k.Own.Promised != began+5 {
-		t.Errorf("got %+v", k.Own)
+	if k.Prolong(old); k.Leadership.Sent != began+9 || k.Leadership.TTL != ttl/2 || k.Leadership.Promised != began+5 {
+		t.Errorf("got %+v", k.Leadership)
 	}
-	if k.Prolong(election.LeaderLease{Revision: 49, Sent: began + ttl, TTL: ttl}); k.Own.Sent != began+9 {
+	if k.Prolong(election.LeaderLease{Revision: 49, Sent: began + ttl, TTL: ttl}); k.Leadership.Sent != began+9 {
 		t.Error("the proof of another key counts")
 	}
 }
@@ -164,7 +164,7 @@ func TestExtend_SelectsFencerAction(t *testing.T) {
 	lapsed.Armed = false
 	unarmed, moved := leading(), leading()
 	unarmed.Armed = 0
-	moved.Own.TTL = ttl / 2 // the key is about to move to a shorter lease
+	moved.Leadership.TTL = ttl / 2 // the key is about to move to a shorter lease
 	for _, c := range []struct {
 		name   string
 		k      lease.Keeper
@@ -180,7 +180,7 @@ func TestExtend_SelectsFencerAction(t *testing.T) {
 		{"a proof from before the lease was shortened", moved, armed(), false, lease.Refused},
 		{"the same while paused", moved, lapsed, true, lease.Refused},
 	} {
-		if got := c.k.Extend(leading().Own, c.f, c.paused); got != c.want {
+		if got := c.k.Extend(leading().Leadership, c.f, c.paused); got != c.want {
 			t.Errorf("%s: got fencer action %d, want %d", c.name, got, c.want)
 		}
 	}
@@ -218,7 +218,7 @@ func TestReady_RefusesWhileReleasePending(t *testing.T) {
 	if _, err := k.Ready(armed()); err == nil {
 		t.Error("a start is allowed while a release is pending")
 	}
-	if k.Settled(50, 61); k.Own.Revision != 61 || k.Released != 50 {
+	if k.Settled(50, 61); k.Leadership.Revision != 61 || k.Released != 50 {
 		t.Errorf("after the rewrite: %+v", k)
 	}
 	if ready, err := k.Ready(armed()); !ready || err != nil {
@@ -270,7 +270,7 @@ func TestExchange_ChangesTTL(t *testing.T) {
 	}
 	next := lease.Lease{ID: 8, TTL: ttl / 2, RequestedTTL: ttl / 2, Sent: began + time.Second}
 	before := k.Exchange(next)
-	if before.ID != 7 || k.Lease != next || k.Own.TTL != ttl/2 || k.Own.Lease != 7 {
+	if before.ID != 7 || k.Lease != next || k.Leadership.TTL != ttl/2 || k.Leadership.Lease != 7 {
 		t.Errorf("before the key moves: %+v, before that %+v", k, before)
 	}
 	if due, err := k.Shorten(armed(), next.Sent+next.TTL-margin); !due || err != nil {
@@ -279,9 +279,9 @@ func TestExchange_ChangesTTL(t *testing.T) {
 	if _, err := k.Shorten(election.Fencer{Alive: true}, 0); err == nil {
 		t.Error("the key moves although the fencer's state is unknown")
 	}
-	if k.Moved(50, 60, next); k.Own.Revision != 60 || k.Own.Lease != 8 ||
-		k.Own.Sent != next.Sent {
-		t.Errorf("after the key has moved: %+v", k.Own)
+	if k.Moved(50, 60, next); k.Leadership.Revision != 60 || k.Leadership.Lease != 8 ||
+		k.Leadership.Sent != next.Sent {
+		t.Errorf("after the key has moved: %+v", k.Leadership)
 	}
 }
 
@@ -312,7 +312,7 @@ func TestResume(t *testing.T) {
 	if ready, err := k.Ready(armed()); !ready || err != nil || k.Lease.ID != 7 {
 		t.Errorf("resumed: %+v, ready %t, %v", k, ready, err)
 	}
-	if k.Lose(k.Own); k.Own.Held() || k.Lease.ID != 0 || k.Armed != 3 {
+	if k.Lose(k.Leadership); k.Leadership.Held() || k.Lease.ID != 0 || k.Armed != 3 {
 		t.Errorf("after the key was lost: %+v", k)
 	}
 }
@@ -320,11 +320,11 @@ func TestResume(t *testing.T) {
 func TestDrop(t *testing.T) {
 	t.Parallel()
 	k := leading()
-	if disarm := k.Drop(true); disarm != 0 || k.Armed != 3 || k.Own.Held() {
+	if disarm := k.Drop(true); disarm != 0 || k.Armed != 3 || k.Leadership.Held() {
 		t.Errorf("while paused: disarm %d, %+v", disarm, k)
 	}
 	k = leading()
-	if disarm := k.Drop(false); disarm != 3 || k.Armed != 0 || k.Own.Held() || k.Lease.ID != 7 {
+	if disarm := k.Drop(false); disarm != 3 || k.Armed != 0 || k.Leadership.Held() || k.Lease.ID != 7 {
 		t.Errorf("disarm %d, %+v", disarm, k)
 	}
 }
@@ -383,7 +383,7 @@ func TestServeUntil(t *testing.T) {
 	t.Parallel()
 	k := leading()
 	green := lease.Serving{Now: began, Margin: margin, Serves: true, Fencer: armed()}
-	if until := k.ServeUntil(green); until <= began || until > k.Own.DemoteAt(margin) ||
+	if until := k.ServeUntil(green); until <= began || until > k.Leadership.DemoteAt(margin) ||
 		until > armed().Until-margin {
 		t.Errorf("serves until %s", until)
 	}

@@ -57,20 +57,20 @@ type Round struct {
 
 // Next starts a round.
 func (k *Keeper) Next(e Env) Round {
-	r := Round{Lease: k.Lease.ID, LeaderLease: k.Own, Interval: election.RenewInterval(e.TTL), Timeout: GrantTimeout(e.TTL)}
-	for _, ttl := range []time.Duration{k.Lease.TTL, k.Own.TTL} {
+	r := Round{Lease: k.Lease.ID, LeaderLease: k.Leadership, Interval: election.RenewInterval(e.TTL), Timeout: GrantTimeout(e.TTL)}
+	for _, ttl := range []time.Duration{k.Lease.TTL, k.Leadership.TTL} {
 		if ttl > 0 { // use the granted TTL, which may differ from the configured one
 			r.Interval = min(r.Interval, election.RenewInterval(ttl))
 		}
 	}
 	r.Retry = max(r.Interval/8, 50*time.Millisecond)
-	end := k.Own.DemoteAt(e.Margin)
-	if k.Own.Held() {
+	end := k.Leadership.DemoteAt(e.Margin)
+	if k.Leadership.Held() {
 		// Allow most of the remaining time, for a slow store. A single stalled endpoint does not use it up, because the
 		// other endpoints are tried concurrently.
 		r.Timeout = max((end-e.Now)*2/3, 100*time.Millisecond)
 	}
-	over := k.Own.Held() && e.Now >= end
+	over := k.Leadership.Held() && e.Now >= end
 	switch {
 	case r.Lease == 0:
 		r.Do, r.Timeout = Grant, GrantTimeout(e.TTL)
@@ -83,7 +83,7 @@ func (k *Keeper) Next(e Env) Round {
 		k.Lease = Lease{}
 	case k.Claim:
 		r.Do = ProveClaim
-	case k.Own.Held():
+	case k.Leadership.Held():
 		r.Do = Prove
 	default:
 		r.Do = KeepAlive
@@ -96,7 +96,7 @@ func (k *Keeper) Next(e Env) Round {
 // adopted almost immediately; one that is not adopted within half the TTL never will be.
 func (k *Keeper) holdsForeignKey(e Env) bool {
 	switch {
-	case k.Own.Held() || !e.HasLeaderKey:
+	case k.Leadership.Held() || !e.HasLeaderKey:
 		k.foreign = 0
 		return false
 	case k.foreign == 0:

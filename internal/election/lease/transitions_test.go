@@ -26,7 +26,7 @@ func TestExpired_IgnoresEarlierLease(t *testing.T) {
 func TestExpired_KeepsLeaderLease(t *testing.T) {
 	t.Parallel()
 	k := leading()
-	if k.Expired(7); k.Leader() != leading().Own || k.Drop(false) != 3 {
+	if k.Expired(7); k.Leader() != leading().Leadership || k.Drop(false) != 3 {
 		t.Errorf("keeper %+v", k)
 	}
 }
@@ -56,7 +56,7 @@ func TestNotSent_KeepsKeyInUse(t *testing.T) {
 		t.Error("a server may start while a release is pending")
 	}
 	k.NotSent()
-	if ready, err := k.Ready(armed()); !ready || err != nil || k.Own != leading().Own ||
+	if ready, err := k.Ready(armed()); !ready || err != nil || k.Leadership != leading().Leadership ||
 		k.Released != 50 {
 		t.Errorf("ready: %t, %v, keeper %+v", ready, err, k)
 	}

@@ -94,7 +94,7 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 		return nil
 	}
 	if err := s.bypassArchive(ctx, reload); err != nil {
-		s.log.Warn("could not bypass the archive for skipped timeline numbers; the promotion will take longer",
+		s.log.Warn("could not disable restore_command before the promotion, which will be slower because it searches the WAL archive",
 			zap.Error(err))
 	}
 	for _, tl := range slices.Backward(missing) { // highest first, so that an upward search finds all or none

@@ -130,10 +130,10 @@ func testNames(t *testing.T) map[string]bool {
 }
 
 // isAgent reports whether a file belongs to the running agent, as opposed to test helpers, interactive commands and
-// the limits that the REST server puts on its clients.
+// the limits on REST clients and features.
 func isAgent(path string) bool {
 	return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/pgha-agent/")) &&
-		!regexp.MustCompile(`/(pgtest|dcstest|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$|/restapi/options\.go$`).MatchString(path)
+		!regexp.MustCompile(`/(pgtest|dcstest|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$|/restapi/options\.go$|/feature/`).MatchString(path)
 }
 
 // longTimeouts returns the constants of a minute or more whose names end in Timeout.

@@ -207,8 +207,8 @@ func (s *schedule) due(st *restapi.State, wall time.Time, loopWait time.Duration
 	return true, ""
 }
 
-// restartTaskTimeout is deliberately long, because each restart has a separate timeout.
-const restartTaskTimeout = 24 * time.Hour
+// restartTaskLimit is deliberately long, because each restart has a separate timeout.
+const restartTaskLimit = 24 * time.Hour
 
 // work returns the task that runs or discards the scheduled restart, or nil if it is not due. The schedule is deleted
 // first, because skipping a restart is safer than running it twice.

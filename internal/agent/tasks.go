@@ -14,7 +14,7 @@ func (a *Agent) allTasks() []*task.Task {
 		Active: func(v *election.View) bool { return v.LeaderLease.Held() },
 	}
 	all := append(a.server.Tasks(), []*task.Task{
-		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartTaskTimeout, Due: a.restarts.work},
+		{Step: task.Named("run the scheduled restart"), While: always, Timeout: restartTaskLimit, Due: a.restarts.work},
 		{Step: task.Named("apply declared settings"), While: leading, Timeout: storeTimeout, Due: a.declared.work},
 		{
 			Step:  task.Named("check for a duplicate member name"),

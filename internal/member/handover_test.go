@@ -85,7 +85,7 @@ func TestHandOver_SurvivesSyncSetChange(t *testing.T) {
 			set := &v.Store.Cluster.Sync.QuorumConfig.Sets[0]
 			set.Voters[0] = election.Voter{Name: "c", Data: "data-c"}
 			v.Store.Cluster.Sync.Standbys = set.Names()
-		}, refused: "b is not in its set", waits: true},
+		}, refused: "b is not a synchronous standby", waits: true},
 		"the request withdrawn": {with: func(v *election.View) { v.Store.Cluster.Failover = election.FailoverRequest{ModRevision: 101} }, refused: "cancelled"},
 		"another offer":         {with: func(v *election.View) { v.Store.Cluster.Offers = nil }, refused: "offer"},
 		"another leader epoch":  {with: func(v *election.View) { v.Store.Cluster.LeaderEpoch.ModRevision = 101 }, refused: "leader key"},

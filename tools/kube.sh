@@ -54,6 +54,7 @@ start_time() { sed 's/.*) //' "/proc/$1/stat" 2>/dev/null | cut -d' ' -f20; }
 start() { # NAME NETNS COMMAND...
     setsid env --default-signal nsenter --net="/run/netns/$NAME-$2" "${@:3}" </dev/null >>"$STATE/$1.log" 2>&1 9>&- &
     echo "$! $(start_time $!)" >"$STATE/$1.pid"
+    [ "$1" = images ] || disown # otherwise bash reports each process that `down` kills
 }
 
 signal() { # NAME SIGNAL

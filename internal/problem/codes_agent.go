@@ -8,6 +8,7 @@ const (
 	EtcdDataLost             Code = "etcd_data_lost"
 	EtcdRolledBack           Code = "etcd_rolled_back"
 	EtcdKeyInvalid           Code = "etcd_key_invalid"
+	EtcdLeaderKeyUnleased    Code = "etcd_leader_key_unleased"
 	DynamicConfigRejected    Code = "dynamic_config_rejected"
 	DynamicConfigInvalidKey  Code = "dynamic_config_invalid_key"
 	DeclaredConfigNotApplied Code = "declared_config_not_applied"
@@ -50,6 +51,12 @@ func storeCatalog() Catalog {
 			Explanation: "Something other than an agent wrote one of the cluster's keys. Agents treat it as empty. " +
 				"Critical for the leader key, which then blocks elections.",
 			Action: "The agents normally repair or delete the key. If it remains, delete it with `etcdctl del`.",
+		},
+		{
+			Code: EtcdLeaderKeyUnleased, Severity: Warning, Title: "deleted a leader key that had no lease",
+			Explanation: "Something other than an agent wrote the leader key. It would never have expired, so an agent " +
+				"deleted it. Writes stop for about one `ttl`.",
+			Action: "Find out what wrote the key. To move the primary, use `pghactl switchover`.",
 		},
 		{
 			Code: DynamicConfigRejected, Severity: Warning, Title: "dynamic configuration was rejected",

@@ -48,7 +48,7 @@ func (n *node) rpc(t *task, timeout time.Duration, serve func(b *agent, reply fu
 // requestAll queries the named members concurrently, until all have responded or the timeout expires. It returns the
 // responses by name.
 func requestAll[T any](ctx context.Context, s adapter, names []string, timeout time.Duration,
-	reply func(t *task, b *agent, name string) T) map[string]T {
+	query func(t *task, b *agent, name string) T) map[string]T {
 	responses, open := map[string]T{}, 0
 	for _, name := range names {
 		n := s.w.node(name)
@@ -60,7 +60,7 @@ func requestAll[T any](ctx context.Context, s adapter, names []string, timeout t
 			var got T
 			if n.rpc(t, timeout, func(b *agent, reply func()) {
 				b.spawn(func(t *task) {
-					got = reply(t, b, name)
+					got = query(t, b, name)
 					reply()
 				})
 			}) {
@@ -140,16 +140,16 @@ func (s adapter) RequestPromises(ctx context.Context, v *election.View, _ uint64
 
 // Candidate checks a candidate against its agent's last observation.
 func (s adapter) Candidate(_ context.Context, m election.Member, manual bool) error {
-	var reply election.CandidateStatus
+	var status election.CandidateStatus
 	if n := s.w.node(m.Name); n == nil || !n.rpc(s.w.running, 4*probeTime, func(b *agent, reply func()) {
 		var v election.View
 		b.View(&v)
-		reply = election.LocalCandidateStatus(v, b.Responsive())
+		status = election.LocalCandidateStatus(v, b.Responsive())
 		reply()
 	}) {
 		return errNot("the candidate does not respond")
 	}
-	return election.CheckCandidate(m.Name, reply, manual)
+	return election.CheckCandidate(m.Name, status, manual)
 }
 
 // CaughtUp waits until the candidate reports that it has received WAL up to end.

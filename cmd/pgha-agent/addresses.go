@@ -69,7 +69,10 @@ over two seconds. Route new clients elsewhere before you run it.`,
 		Args:          cobra.ExactArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return (&addressSyncer{socket: args[0]}).endSessions(cmd.Context(), func(total int) { time.Sleep(2 * time.Second / time.Duration(total)) })
+			return (&addressSyncer{socket: args[0]}).endSessions(
+				cmd.Context(),
+				func(total int) { time.Sleep(2 * time.Second / time.Duration(total)) },
+			)
 		},
 	}
 }
@@ -176,7 +179,8 @@ func (a *addressSyncer) reconcile(ctx context.Context) error {
 		}
 		backend, name := field("be_name"), field("srv_name")
 		at, known := a.members[name]
-		if !known || backend != "primary" && backend != "replicas" || field("srv_addr") == at.Addr().String() && field("srv_port") == fmt.Sprint(at.Port()) {
+		if !known || backend != "primary" && backend != "replicas" ||
+			field("srv_addr") == at.Addr().String() && field("srv_port") == fmt.Sprint(at.Port()) {
 			continue
 		}
 		server := backend + "/" + name

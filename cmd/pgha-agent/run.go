@@ -254,7 +254,16 @@ func fencerOptions(c *config.Config, who owner) fencer.Options {
 }
 
 // serve builds the components and runs them until a signal or an error stops the agent.
-func serve(ctx context.Context, c *config.Config, path string, f flags, logs logging.Logger, held *fencer.Client, sigs <-chan os.Signal, wired func() (*parts, error)) error {
+func serve(
+	ctx context.Context,
+	c *config.Config,
+	path string,
+	f flags,
+	logs logging.Logger,
+	held *fencer.Client,
+	sigs <-chan os.Signal,
+	wired func() (*parts, error),
+) error {
 	log := logs.Logger
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -284,8 +293,14 @@ func serve(ctx context.Context, c *config.Config, path string, f flags, logs log
 		defer scancel()
 		_ = parts.rest.Stop(sctx)
 	}()
-	log.Info("agent started", zap.String("version", buildinfo.Version()), zap.String("name", c.Name), zap.String("scope", c.Scope), zap.Int("pid", os.Getpid()),
-		zap.String("bin_dir", c.PostgreSQL.BinDir))
+	log.Info(
+		"agent started",
+		zap.String("version", buildinfo.Version()),
+		zap.String("name", c.Name),
+		zap.String("scope", c.Scope),
+		zap.Int("pid", os.Getpid()),
+		zap.String("bin_dir", c.PostgreSQL.BinDir),
+	)
 	etcdDone := parts.superviseEtcd(ctx, c, path, log)
 	defer func() {
 		cancel()

@@ -123,7 +123,12 @@ func (h *startupReporter) publish(ctx context.Context, reason string) (err error
 		return err
 	}
 	m := dcs.MemberData{
-		Member:    election.Member{State: election.StateStartFailed, Role: "uninitialized", Version: buildinfo.PatroniVersion, PghaVersion: buildinfo.Version()},
+		Member: election.Member{
+			State:       election.StateStartFailed,
+			Role:        "uninitialized",
+			Version:     buildinfo.PatroniVersion,
+			PghaVersion: buildinfo.Version(),
+		},
 		PghaExtra: map[string]any{dcs.ExtraCannotStart: reason},
 	}
 	if time.Since(h.since) > cannotStartSlotTTL {

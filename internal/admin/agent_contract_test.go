@@ -129,7 +129,8 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 	}{
 		{http.MethodPost, "/reload", nil, http.StatusAccepted, "reload scheduled", restapi.OutcomeScheduled},
 		{
-			http.MethodPost, "/reinitialize", map[string]any{},
+			http.MethodPost, "/reinitialize",
+			map[string]any{},
 			http.StatusServiceUnavailable, "reinitialize already in progress", restapi.OutcomeInProgress,
 		},
 		{http.MethodDelete, "/restart", nil, http.StatusNotFound, "no restarts are scheduled", restapi.OutcomeNotNeeded},

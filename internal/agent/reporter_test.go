@@ -24,13 +24,15 @@ func TestReporter_JobOutcome(t *testing.T) {
 	tracker := agenttest.Tracker()
 	tracker.Log = zap.New(core)
 	role := ""
-	p := &reporter{Tracker: tracker, progress: &server.Progress{Clock: tracker.Clock},
+	p := &reporter{
+		Tracker: tracker, progress: &server.Progress{Clock: tracker.Clock},
 		metrics: newMetrics(nil, "", new(member.Counters)), scripts: &callback.Runner{
 			Runtime: agenttest.Runtime(t), Tracker: tracker,
 			Commands: func() config.Callbacks { return config.Callbacks{OnRoleChange: "x"} },
 			Run:      func(_ context.Context, _, _ string, args ...string) error { role = args[1]; return nil },
 			Role:     func(l *election.Local) string { return l.Role.String() },
-		}}
+		},
+	}
 	job := election.Job{Kind: election.JobPromote, Writable: true}
 	p.JobStarts(job)
 	p.JobEnds(job, election.RoleStandby, time.Second, fmt.Errorf("promote: %w", dcs.ErrUnavailable))

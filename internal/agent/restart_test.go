@@ -29,10 +29,12 @@ func TestScheduledRestart_Due(t *testing.T) {
 		{name: "on time", now: true},
 		{name: "slightly late", wall: 9 * time.Second, now: true},
 		{name: "too late", wall: 11 * time.Second, drop: "the scheduled time was missed"},
-		{name: "already restarted", wall: -time.Minute, drop: "has been restarted",
+		{
+			name: "already restarted", wall: -time.Minute, drop: "has been restarted",
 			change: func(st *restapi.State, _ *restapi.RestartRequest) {
 				st.Server.StartTime = startTime.Add(time.Minute)
-			}},
+			},
+		},
 		{name: "paused", change: func(st *restapi.State, _ *restapi.RestartRequest) { st.Pause = true }},
 		{
 			name: "job in progress", change: func(st *restapi.State, _ *restapi.RestartRequest) {
@@ -140,7 +142,10 @@ func TestOlderThan(t *testing.T) {
 		want  string
 		older bool
 	}{
-		{150004, "15.5", true}, {150004, "15.4", false}, {150004, "16.0", true}, {90605, "9.6.10", false},
+		{150004, "15.5", true},
+		{150004, "15.4", false},
+		{150004, "16.0", true},
+		{90605, "9.6.10", false},
 		{140010, "14.2.1", false},
 	} {
 		if got := olderThan(r.have, r.want); got != r.older {

@@ -187,8 +187,17 @@ func (c *State) checkCandidate(move Move) []Check {
 	var checks []Check
 	switch excluded := election.SyncExcludes(c.Sync, m.Name); {
 	case excluded && !move.Failover:
-		return []Check{refused("candidate name does not match with sync_standby",
-			"choose one of: "+cmp.Or(strings.Join(c.syncStandbys(), ", "), "(there is none)")+"; only pghactl failover may lose commits", "member %s is not a synchronous standby", m.Name)}
+		return []Check{
+			refused(
+				"candidate name does not match with sync_standby",
+				"choose one of: "+cmp.Or(
+					strings.Join(c.syncStandbys(), ", "),
+					"(there is none)",
+				)+"; only pghactl failover may lose commits",
+				"member %s is not a synchronous standby",
+				m.Name,
+			),
+		}
 	case excluded || move.Failover && c.Config.SyncMode != "" && !c.InSync(m.Name):
 		checks = append(checks, warning("member %s is not a synchronous standby: ACKNOWLEDGED COMMITS MAY BE LOST", m.Name))
 	}

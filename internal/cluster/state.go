@@ -156,7 +156,10 @@ func (c *State) names(of func(Member) bool) (names []string) {
 
 // DisplayRole returns the role to display for m (row R-064).
 func (c *State) DisplayRole(m Member) string {
-	return restapi.ClusterRole(restapi.ClusterView{Cluster: c.Cluster, SynchronousMode: c.Config.SyncMode, StandbyCluster: c.Config.StandbyCluster}, m.Member)
+	return restapi.ClusterRole(
+		restapi.ClusterView{Cluster: c.Cluster, SynchronousMode: c.Config.SyncMode, StandbyCluster: c.Config.StandbyCluster},
+		m.Member,
+	)
 }
 
 // DisplayState returns the state to display for m (row R-065). For a running standby it is the replication state.

@@ -90,7 +90,10 @@ func (d *decoder) stringMap(path string, n *node, v reflect.Value, mode string) 
 			continue
 		}
 		if _, twice := out[name]; twice {
-			d.mistakes = append(d.mistakes, Problem{Path: here, Want: "given twice in different case, and the last one applies: remove one", Origin: item.origin})
+			d.mistakes = append(
+				d.mistakes,
+				Problem{Path: here, Want: "given twice in different case, and the last one applies: remove one", Origin: item.origin},
+			)
 		}
 		text, ok := flatText(item)
 		if !ok {

@@ -87,7 +87,8 @@ func (c *Config) completePostgreSQL() {
 	}
 	_, reported := c.Tags[tagNoSync]
 	_, prefers := c.Tags[tagSyncPriority]
-	if !reported && !prefers && pgoptions.Truthy(c.Tags[tagNoFailover]) && strings.ContainsAny(p.RecoveryConf["recovery_min_apply_delay"]+p.Parameters["recovery_min_apply_delay"], "123456789") {
+	if !reported && !prefers && pgoptions.Truthy(c.Tags[tagNoFailover]) &&
+		strings.ContainsAny(p.RecoveryConf["recovery_min_apply_delay"]+p.Parameters["recovery_min_apply_delay"], "123456789") {
 		// A delayed standby must not be a voter: voting would replay all WAL and defeat the delay.
 		c.Tags = maps.Clone(c.Tags)
 		c.Tags[tagNoSync] = true

@@ -70,7 +70,8 @@ func ParseDynamic(text []byte) (Dynamic, []Warning, error) {
 func Refusal(before, after []byte) string {
 	was, old, unread := ParseDynamic(before)
 	is, warnings, _ := ParseDynamic(after)
-	if is.StandbyCluster != nil && is.StandbyCluster.Host == "" && is.StandbyCluster.RestoreCommand == "" && was.StandbyCluster == nil && unread == nil {
+	if is.StandbyCluster != nil && is.StandbyCluster.Host == "" && is.StandbyCluster.RestoreCommand == "" && was.StandbyCluster == nil &&
+		unread == nil {
 		return whyNoHost
 	}
 	if was.StandbyCluster != nil && is.StandbyUnclear {

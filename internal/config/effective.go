@@ -90,8 +90,12 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 		UsePgRewind:  firstOf(true, l.UsePgRewind, g.UsePgRewind),
 		Rewind:       firstList(l.Rewind, g.Rewind),
 
-		RemoveDataDirectoryOnRewindFailure:     firstOf(false, l.RemoveDataDirectoryOnRewindFailure, g.RemoveDataDirectoryOnRewindFailure),
-		RemoveDataDirectoryOnDivergedTimelines: firstOf(false, l.RemoveDataDirectoryOnDivergedTimelines, g.RemoveDataDirectoryOnDivergedTimelines),
+		RemoveDataDirectoryOnRewindFailure: firstOf(false, l.RemoveDataDirectoryOnRewindFailure, g.RemoveDataDirectoryOnRewindFailure),
+		RemoveDataDirectoryOnDivergedTimelines: firstOf(
+			false,
+			l.RemoveDataDirectoryOnDivergedTimelines,
+			g.RemoveDataDirectoryOnDivergedTimelines,
+		),
 
 		PrePromote: cmp.Or(l.PrePromote, g.PrePromote),
 		BeforeStop: cmp.Or(l.BeforeStop, g.BeforeStop),

@@ -49,7 +49,17 @@ func variables() []variable {
 	}
 	add("POSTGRESQL_", "postgresql", "listen", "connect_address", "proxy_address", "data_dir", "config_dir", "bin_dir", "pgpass")
 	list = append(list, variable{"POSTGRESQL_BIN_IS_READY", "postgresql.bin_name.pg_isready"})
-	add("POSTGRESQL_BIN_", "postgresql.bin_name", "pg_ctl", "initdb", "pg_controldata", "pg_basebackup", "postgres", "pg_isready", "pg_rewind")
+	add(
+		"POSTGRESQL_BIN_",
+		"postgresql.bin_name",
+		"pg_ctl",
+		"initdb",
+		"pg_controldata",
+		"pg_basebackup",
+		"postgres",
+		"pg_isready",
+		"pg_rewind",
+	)
 	for _, user := range []string{"superuser", "replication", "rewind"} {
 		add(strings.ToUpper(user)+"_", "postgresql.authentication."+user, "username", "password", "sslmode", "sslcert", "sslkey",
 			"sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "gssencmode", "channel_binding", "sslnegotiation")

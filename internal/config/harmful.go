@@ -37,7 +37,11 @@ func harmfulGUCs() []harmful {
 	return []harmful{
 		{"db_user_namespace", on, "it prevents all roles, including pgha's, from logging in with their own name"},
 		{"pre_auth_delay", longer(0, time.Second), "it delays every login, so pgha's connections would time out"},
-		{"wal_retrieve_retry_interval", longer(time.Minute, time.Millisecond), "a standby would wait that long before reconnecting: expected at most 1min"},
+		{
+			"wal_retrieve_retry_interval",
+			longer(time.Minute, time.Millisecond),
+			"a standby would wait that long before reconnecting: expected at most 1min",
+		},
 		{"wal_receiver_timeout", tiny, whyTiny},
 		{"wal_sender_timeout", tiny, whyTiny},
 		{"transaction_timeout", tiny, "a login is a transaction, and would time out on a busy host: expected at least " +

@@ -103,7 +103,23 @@ func addressBits(text string) int {
 }
 
 func checkMethod(kind, method string, options []string) error {
-	known := []string{"trust", "reject", "scram-sha-256", "md5", "password", "gss", "sspi", "ident", "peer", "ldap", "radius", "cert", "pam", "bsd", "oauth"}
+	known := []string{
+		"trust",
+		"reject",
+		"scram-sha-256",
+		"md5",
+		"password",
+		"gss",
+		"sspi",
+		"ident",
+		"peer",
+		"ldap",
+		"radius",
+		"cert",
+		"pam",
+		"bsd",
+		"oauth",
+	}
 	switch {
 	case !slices.Contains(known, method):
 		return fmt.Errorf("%s is not an authentication method: expected e.g. scram-sha-256", quoteValue(method))

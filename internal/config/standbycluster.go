@@ -28,8 +28,14 @@ func (r *dynamicReader) standbyCluster() *StandbyCluster {
 		return nil
 	}
 	s := &StandbyCluster{
-		Host: textOf(m["host"]), Port: 5432, PrimarySlotName: textOf(m["primary_slot_name"]), RecoveryMinApplyDelay: textOf(m["recovery_min_apply_delay"]),
-		RestoreCommand: textOf(m["restore_command"]), ArchiveCleanupCommand: textOf(m["archive_cleanup_command"]),
+		Host: textOf(
+			m["host"],
+		),
+		Port:                  5432,
+		PrimarySlotName:       textOf(m["primary_slot_name"]),
+		RecoveryMinApplyDelay: textOf(m["recovery_min_apply_delay"]),
+		RestoreCommand:        textOf(m["restore_command"]),
+		ArchiveCleanupCommand: textOf(m["archive_cleanup_command"]),
 	}
 	if hosts := textsOf(m["host"]); hosts != nil {
 		s.Host = strings.Join(hosts, ",")

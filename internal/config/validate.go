@@ -60,7 +60,20 @@ func (v *validator) result() error {
 
 // sectionRank orders problems by the usual order of the sections.
 func sectionRank(path string) int {
-	order := []string{"scope", "name", "namespace", "log", "restapi", "ctl", "etcd3", "bootstrap", "postgresql", "watchdog", "tags", "pgha"}
+	order := []string{
+		"scope",
+		"name",
+		"namespace",
+		"log",
+		"restapi",
+		"ctl",
+		"etcd3",
+		"bootstrap",
+		"postgresql",
+		"watchdog",
+		"tags",
+		"pgha",
+	}
 	section, _, _ := strings.Cut(path, ".")
 	return slices.Index(order, section)
 }
@@ -155,7 +168,11 @@ func (v *validator) name() {
 	case name == reservedName:
 		v.bad("name", name, "expected another name, this one is reserved")
 	case strings.ContainsAny(name, "/,*\"") || hasControl(name) || strings.TrimSpace(name) != name:
-		v.bad("name", name, `expected a name without / , * " or surrounding spaces, because it is used in etcd keys and in synchronous_standby_names`)
+		v.bad(
+			"name",
+			name,
+			`expected a name without / , * " or surrounding spaces, because it is used in etcd keys and in synchronous_standby_names`,
+		)
 	case len(name) > 63 || strings.ContainsFunc(name, func(r rune) bool { return r > 126 }):
 		v.warn("name", "%s: PostgreSQL limits application_name to 63 ASCII characters, so this member cannot be a "+
 			"synchronous standby", quoteValue(name))
@@ -205,14 +222,19 @@ func (v *validator) restAPI() {
 		v.bad("restapi.listen", r.Listen, wantHostPort+"8008")
 	} else if host, _, _ := SplitHostPort(r.Listen, 0); r.ConnectAddress == r.Listen && isAnyHost(host) {
 		// The default equals listen, which works for clusters on a single host.
-		v.warn("restapi.connect_address", "%s: other members cannot connect to this address; set one that they can reach, e.g. 10.0.0.1:8008", quoteValue(r.Listen))
+		v.warn(
+			"restapi.connect_address",
+			"%s: other members cannot connect to this address; set one that they can reach, e.g. 10.0.0.1:8008",
+			quoteValue(r.Listen),
+		)
 	} else {
 		v.address("restapi.connect_address", r.ConnectAddress, portRestAPI)
 	}
 	v.oneOf("restapi.verify_client", r.VerifyClient, VerifyClientNone, VerifyClientOptional, VerifyClientRequired)
 	v.oneOf("restapi.server_tokens", r.ServerTokens, "original", "productonly", "minimal")
 	v.pair("restapi", "certfile", r.CertFile, "keyfile", r.KeyFile)
-	if r.VerifyClient != VerifyClientNone && r.CAFile == "" && r.TLS() && slices.Contains([]string{VerifyClientOptional, VerifyClientRequired}, r.VerifyClient) {
+	if r.VerifyClient != VerifyClientNone && r.CAFile == "" && r.TLS() &&
+		slices.Contains([]string{VerifyClientOptional, VerifyClientRequired}, r.VerifyClient) {
 		v.missing("restapi.cafile", "the authority that signed the client certificates, since restapi.verify_client is "+r.VerifyClient)
 	}
 	if r.VerifyClient != VerifyClientNone && r.CertFile == "" {

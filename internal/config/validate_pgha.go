@@ -92,7 +92,11 @@ func (v *validator) directories() {
 	if g.SafetyMargin != 0 {
 		// 3 s is the minimum ttl.
 		if least := marginFloor(3 * time.Second); g.SafetyMargin < least {
-			v.bad("pgha.safety_margin", g.SafetyMargin.String(), fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting", least))
+			v.bad(
+				"pgha.safety_margin",
+				g.SafetyMargin.String(),
+				fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting", least),
+			)
 		}
 	}
 	v.dynamic("pgha.declared", g.Declared)

@@ -186,7 +186,12 @@ func DecodeMember(kv KV) election.Member {
 		m.DataID = asString(own["data"])
 		m.DownTimeline = asTimeline(own["timeline"])
 		m.Stream = election.Stream{
-			UniqueName: asString(own["stream_name"]), Receiver: asString(own["receiver"]), Slot: pgoptions.Truthy(own["uses_slot"]), UniquelyNamed: asString(own["uniquely_named"]),
+			UniqueName: asString(
+				own["stream_name"],
+			),
+			Receiver:      asString(own["receiver"]),
+			Slot:          pgoptions.Truthy(own["uses_slot"]),
+			UniquelyNamed: asString(own["uniquely_named"]),
 		}
 	}
 	return m

@@ -245,7 +245,12 @@ func quorumFailover(v *View, votes []Vote) QuorumFailover {
 	leaderEpoch := nextLeaderEpoch(v)
 	// The new timeline branches off at the position in this member's vote.
 	leaderEpoch.ParentTimeline, leaderEpoch.LSN = v.Local.Freeze.Timeline, v.Local.Freeze.LSN
-	return QuorumFailover{LeaderEpoch: leaderEpoch, Over: v.Store.Cluster.Leader.ModRevision, Votes: votes, Sync: *inheritedSync(v, votes)}
+	return QuorumFailover{
+		LeaderEpoch: leaderEpoch,
+		Over:        v.Store.Cluster.Leader.ModRevision,
+		Votes:       votes,
+		Sync:        *inheritedSync(v, votes),
+	}
 }
 
 // ownVoteRevision returns the revision of this member's vote key, or zero if it is absent.

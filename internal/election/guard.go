@@ -12,7 +12,11 @@ import (
 // the fencer's deadline still applies.
 func guarded(v *View, p Plan) Plan {
 	if why := violation(v, p); why != "" {
-		return Plan{Rule: ruleRefused, Problem: true, Reason: fmt.Sprintf("safety check rejected the plan of rule %s (please report this bug): %s", p.Rule, why)}
+		return Plan{
+			Rule:    ruleRefused,
+			Problem: true,
+			Reason:  fmt.Sprintf("safety check rejected the plan of rule %s (please report this bug): %s", p.Rule, why),
+		}
 	}
 	return p
 }

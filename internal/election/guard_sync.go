@@ -124,7 +124,8 @@ func writeSyncViolation(v *View, s SyncState) string {
 	}
 	now := v.Local.Sync
 	own := have.Leader == v.Self.Name && (have.QuorumConfig == nil || have.QuorumConfig.LeaderData == v.Local.DataID)
-	fewer := s.QuorumConfig == nil && s.Quorum < have.Quorum // Patroni may require more votes than there are voters, which openSets treats as all voters
+	fewer := s.QuorumConfig == nil &&
+		s.Quorum < have.Quorum // Patroni may require more votes than there are voters, which openSets treats as all voters
 	if before := openSets(have); own && !fewer && len(before) > 0 && includes(before, next) {
 		return "" // only adds requirements
 	}
@@ -291,7 +292,8 @@ func inheritedBy(next []VoterSet, old VoterSet, v *View, votes []Vote) bool {
 func acquireSyncViolation(v *View, a AcquireLeader) string {
 	c := &v.Store.Cluster
 	s, rel := c.Sync, c.Release
-	down := rel.LeaderRevision != 0 && rel.ModRevision > c.LeaderEpoch.ModRevision && v.Store.Rollback.At == 0 // the leader that received the promise released its key
+	down := rel.LeaderRevision != 0 && rel.ModRevision > c.LeaderEpoch.ModRevision &&
+		v.Store.Rollback.At == 0 // the leader that received the promise released its key
 	if v.Fencer.PromiseUntil > v.Now && v.LeaderLease.Revision == 0 && !down {
 		return "refusing to acquire the leader key: a failsafe promise is still in effect"
 	}

@@ -145,7 +145,11 @@ func failoverRefusal(v *View) string {
 		return fmt.Sprintf("PostgreSQL on %s %s, so the best standby cannot be determined; specify a candidate",
 			v.Self.Name, unreadyState(v))
 	case !sync && f.IsSwitchover():
-		return fmt.Sprintf("PostgreSQL on %s %s, so a switchover without data loss is impossible; use a failover instead", v.Self.Name, unreadyState(v))
+		return fmt.Sprintf(
+			"PostgreSQL on %s %s, so a switchover without data loss is impossible; use a failover instead",
+			v.Self.Name,
+			unreadyState(v),
+		)
 	case sync && v.Policy.Pause:
 		return "the cluster is synchronous and paused, so the standbys cannot elect a member that has every commit; " +
 			"run pghactl resume first"
@@ -164,7 +168,10 @@ func failoverRefusal(v *View) string {
 
 // probeCandidate probes the members repeatedly until the candidate's status is known.
 func probeCandidate(v *View) Plan {
-	p := problem("PostgreSQL on the leader is not ready; checking whether "+v.Store.Cluster.Failover.Candidate+" can take over", "a response from the candidate").wake(raceRetry)
+	p := problem(
+		"PostgreSQL on the leader is not ready; checking whether "+v.Store.Cluster.Failover.Candidate+" can take over",
+		"a response from the candidate",
+	).wake(raceRetry)
 	if !probing(v) && (!candidateProbed(v) || v.Now-v.Probes.DoneAt > raceRetry/2) {
 		p.Actions = []Action{ProbePeers{}}
 	}

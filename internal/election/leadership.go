@@ -43,7 +43,8 @@ func (v *View) snapshotOld() bool {
 // keyMoved reports whether a snapshot newer than the leader lease shows the key at another revision.
 func (v *View) keyMoved() bool {
 	c := &v.Store.Cluster
-	newer := c.Revision > v.LeaderLease.Revision || v.LeaderLease.Revision == v.Store.Rollback.LeaderEpoch.ModRevision // or the store has lost the lease's epoch in a rollback
+	newer := c.Revision > v.LeaderLease.Revision ||
+		v.LeaderLease.Revision == v.Store.Rollback.LeaderEpoch.ModRevision // or the store has lost the lease's epoch in a rollback
 	return v.LeaderLease.Held() && newer && c.Leader.Present && c.Leader.ModRevision != v.LeaderLease.Revision
 }
 

@@ -78,7 +78,12 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		case s.LSN == 0:
 			why, left = p.Name+" is starting, and its WAL position is not known yet", rest
 		case s.Timeline > v.Local.Timeline:
-			why, left = fmt.Sprintf("%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon", p.Name, s.Timeline, v.Local.Timeline), rest
+			why, left = fmt.Sprintf(
+				"%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon",
+				p.Name,
+				s.Timeline,
+				v.Local.Timeline,
+			), rest
 		case s.Timeline == v.Local.Timeline && s.LSN > v.Local.LSN:
 			why, left = fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name,
 				uint64(s.LSN-v.Local.LSN)), rest

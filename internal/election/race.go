@@ -56,8 +56,12 @@ func candidateAwaited(v *View) bool {
 
 // waitForLease returns the plan that determines whether the last leader may still write.
 func waitForLease(v *View) Plan {
-	p := waits(vacancyUnproven(v),
-		"confirmation that the last leader's server is down, expiry of its lease, or "+ago(v.vacancyWait())+" of waiting").wake(leaseCheckInterval)
+	p := waits(
+		vacancyUnproven(v),
+		"confirmation that the last leader's server is down, expiry of its lease, or "+ago(
+			v.vacancyWait(),
+		)+" of waiting",
+	).wake(leaseCheckInterval)
 	if l := v.Store.Vacancy.Lease; l != 0 && v.Store.Vacancy.LeaseExpired != Yes {
 		p.Actions = append(p.Actions, CheckLease{Lease: l})
 	}

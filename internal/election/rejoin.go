@@ -189,7 +189,10 @@ func rejoin(v *View) Plan {
 		p.Wake = compareInterval
 		return p
 	case !v.leaderServes():
-		return Plan{Reason: "the local timeline has diverged from the leader's, and the leader is not ready yet", Change: "promotion of the leader"}
+		return Plan{
+			Reason: "the local timeline has diverged from the leader's, and the leader is not ready yet",
+			Change: "promotion of the leader",
+		}
 	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
 		m, _ := v.leaderMember()
 		if left := v.Local.DivergedAt + checkpointTimeout - v.Now; m.CheckpointAfterPromote == No && left > 0 {

@@ -147,7 +147,10 @@ func (v *View) memberSlot(m *Member, departed Instant) (w WantedSlot, wanted boo
 	case v.feeds(m):
 		return w, true
 	default:
-		w.Reached = max(m.XlogLocation, v.Store.Cluster.Status.position(w.Name)) // without its member key, only the leader reports its position
+		w.Reached = max(
+			m.XlogLocation,
+			v.Store.Cluster.Status.position(w.Name),
+		) // without its member key, only the leader reports its position
 		return w, keep > 0 && (v.LeaderLease.Held() || !v.Self.Tags.NoFailover)
 	}
 }

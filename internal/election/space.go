@@ -89,7 +89,11 @@ func spaceRules() []spaceRule {
 			doc:  "The old data is preserved, and surplus preserved data is removed so that the clone fits.",
 			when: func(r *Space) bool { return r.MoveError == "" && r.fits(freeSurplus) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "removing older preserved data frees enough disk space for the clone", Disposition: DataPreserved, Prune: true}
+				return SpacePlan{
+					Reason:      "removing older preserved data frees enough disk space for the clone",
+					Disposition: DataPreserved,
+					Prune:       true,
+				}
 			},
 		},
 		{
@@ -97,7 +101,11 @@ func spaceRules() []spaceRule {
 			doc:  "Nothing is changed, because the clone would not fit even if the old data were removed.",
 			when: func(r *Space) bool { return !r.fits(freeInPlace) },
 			then: func(r *Space) SpacePlan {
-				return SpacePlan{Reason: "not enough disk space for a clone, even without the old data: " + r.shortfall(freeInPlace) + "; enlarge the volume or free space on it"}
+				return SpacePlan{
+					Reason: "not enough disk space for a clone, even without the old data: " + r.shortfall(
+						freeInPlace,
+					) + "; enlarge the volume or free space on it",
+				}
 			},
 		},
 		{

@@ -80,8 +80,10 @@ func keepForRemote(v *View) Plan {
 	default:
 		why += "the check whether the remote cluster has all of its WAL failed: " + r.Err
 	}
-	p := problem(why,
-		"to discard the data that only this member has, run pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, back up the data directory before running that or pghactl promote-cluster")
+	p := problem(
+		why,
+		"to discard the data that only this member has, run pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, back up the data directory before running that or pghactl promote-cluster",
+	)
 	if v.noLeader() {
 		p = problem(why, "to accept writes here, run pghactl promote-cluster; to discard the data that only this "+
 			"member has, empty the data directory so that it is cloned")
@@ -104,8 +106,12 @@ func joinRefusal(v *View) Plan {
 	case v.Policy.Remote.ConnURL == "":
 		why += ", but without standby_cluster.host it cannot be compared with the remote cluster"
 	case mayHaveMore(v) != "":
-		return problem("cannot initialize the standby cluster in etcd: "+mayHaveMore(v)+" may have data that the remote cluster lacks",
-			"initializing the standby cluster from "+mayHaveMore(v)+"; or, to discard the data that only that member has, run pghactl failover --candidate "+v.Self.Name).wake(time.Second)
+		return problem(
+			"cannot initialize the standby cluster in etcd: "+mayHaveMore(v)+" may have data that the remote cluster lacks",
+			"initializing the standby cluster from "+mayHaveMore(
+				v,
+			)+"; or, to discard the data that only that member has, run pghactl failover --candidate "+v.Self.Name,
+		).wake(time.Second)
 	case remoteCheckFresh(v):
 		why += ", and the remote cluster lacks some of its WAL: " + v.Local.Remote.Detail
 	case r.Err != "":

@@ -79,7 +79,10 @@ func waitAfterRollback(v *View) Plan {
 		before = l.Name + " was the leader"
 	}
 	last := v.Store.Rollback.LeaderEpoch.Holder
-	return problem("etcd was restored from an older backup, taken when "+before+": "+last+" has become the leader since", "restoration of the leader key by "+last+", or expiry of the old key")
+	return problem(
+		"etcd was restored from an older backup, taken when "+before+": "+last+" has become the leader since",
+		"restoration of the leader key by "+last+", or expiry of the old key",
+	)
 }
 
 // restoreKeyViolation checks that a leader key is replaced only by the primary of a later epoch, while no other member

@@ -166,7 +166,8 @@ func TestGuard_RejectsRestoringForeignKey(t *testing.T) {
 		"another server led last": func(v *View, _ *RestoreLeaderKey) { v.Fencer.Revision = 139 },
 		"it is a standby":         func(v *View, _ *RestoreLeaderKey) { v.Local.Role = RoleStandby },
 		"the key is newer": func(v *View,
-			_ *RestoreLeaderKey) {
+			_ *RestoreLeaderKey,
+		) {
 			v.Store.Cluster.Leader.ModRevision = storeRev
 		},
 		"its deadline has passed":      func(v *View, _ *RestoreLeaderKey) { v.Fencer.Until = testNow },

@@ -57,8 +57,10 @@ type part struct {
 
 // New parses the options. The error describes the expected syntax of Format or DateFormat.
 func New(o Options) (*Format, error) {
-	f := &Format{json: o.JSON, began: time.Now(),
-		date: func(t time.Time) string { return t.Format("2006-01-02 15:04:05,000") }}
+	f := &Format{
+		json: o.JSON, began: time.Now(),
+		date: func(t time.Time) string { return t.Format("2006-01-02 15:04:05,000") },
+	}
 	if o.DateFormat != "" {
 		date, err := strftime.New(o.DateFormat, strftime.WithUnixSeconds('s'), strftime.WithMicroseconds('f'))
 		if err != nil {

@@ -91,8 +91,10 @@ func (s *logSection) set(c config.Log) {
 	case old != nil && sameFile(old.Log, c):
 		next.file = old.file
 	case c.Dir != "":
-		next.file = &logFile{&lumberjack.Logger{Filename: logPath(c), MaxSize: int(max(1, c.FileSize>>20)),
-			MaxBackups: c.FileNum}, c}
+		next.file = &logFile{&lumberjack.Logger{
+			Filename: logPath(c), MaxSize: int(max(1, c.FileSize>>20)),
+			MaxBackups: c.FileNum,
+		}, c}
 	}
 	s.current.Store(next)
 	if old != nil && old.file != nil && old.file != next.file {

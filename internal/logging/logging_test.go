@@ -45,8 +45,10 @@ func TestReload_AppliesToDerivedLoggers(t *testing.T) {
 	part := log.Named("etcd").With(zap.Int("n", 1)) // components derive their loggers at startup
 	part.Debug("no")
 	part.Info("one")
-	next := config.Log{Dir: second, Level: "debug", Type: "json", Format: "message: m",
-		StaticFields: map[string]string{"app": "db"}}
+	next := config.Log{
+		Dir: second, Level: "debug", Type: "json", Format: "message: m",
+		StaticFields: map[string]string{"app": "db"},
+	}
 	if err := log.Reload(next); err != nil {
 		t.Fatal(err)
 	}

@@ -47,7 +47,9 @@ func FollowServerLog(ctx context.Context, f *os.File, log *zap.Logger) {
 
 // serverLine matches a PostgreSQL log line: prefix, severity and text. The default log_line_prefix is parsed; any other
 // prefix is kept in front of the text.
-var serverLine = regexp.MustCompile(`^(?:\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d+ \S+ \[(\d+)\] )?(.*?)\b(DEBUG\d?|LOG|INFO|NOTICE|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT|QUERY|CONTEXT|LOCATION|BACKTRACE|STATEMENT):  (.*)$`)
+var serverLine = regexp.MustCompile(
+	`^(?:\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d+ \S+ \[(\d+)\] )?(.*?)\b(DEBUG\d?|LOG|INFO|NOTICE|WARNING|ERROR|FATAL|PANIC|DETAIL|HINT|QUERY|CONTEXT|LOCATION|BACKTRACE|STATEMENT):  (.*)$`,
+)
 
 // serverLogParser combines a message and its detail lines into one log entry.
 type serverLogParser struct {

@@ -83,8 +83,13 @@ func (m *Member) takeOver(ctx context.Context, v *election.View, act election.Qu
 			"has changed: %w", errChanged)
 	}
 	m.Count.QuorumFailovers.Add(1)
-	m.log.Warn("quorum failover: this member is the new leader", zap.Int64("revision", res.Revision), zap.Uint64("epoch", act.LeaderEpoch.Epoch),
-		zap.Int64("over", act.Over), zap.Int("votes", len(act.Votes)))
+	m.log.Warn(
+		"quorum failover: this member is the new leader",
+		zap.Int64("revision", res.Revision),
+		zap.Uint64("epoch", act.LeaderEpoch.Epoch),
+		zap.Int64("over", act.Over),
+		zap.Int("votes", len(act.Votes)),
+	)
 	return m.won(ctx, l, res)
 }
 
@@ -226,7 +231,11 @@ func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act ele
 		return fmt.Errorf("could not restore the leader key: %w", err)
 	}
 	m.Count.Writes.Add(1)
-	m.log.Warn("restored the leader key after etcd was rolled back to an older state", zap.Int64("revision", res.Revision), zap.Uint64("epoch", act.LeaderEpoch.Epoch))
+	m.log.Warn(
+		"restored the leader key after etcd was rolled back to an older state",
+		zap.Int64("revision", res.Revision),
+		zap.Uint64("epoch", act.LeaderEpoch.Epoch),
+	)
 	return m.adopt(ctx, res.Revision)
 }
 

@@ -171,12 +171,25 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 	}
 	var seen election.Cluster
 	m.With(func() { seen = m.Known.Cluster })
-	epoch := election.LeaderEpoch{Epoch: seen.LeaderEpoch.Epoch + 1, Holder: m.name, NextTimeline: max(1, made.Timeline), Lease: l.ID, TTL: l.TTL}
+	epoch := election.LeaderEpoch{
+		Epoch:        seen.LeaderEpoch.Epoch + 1,
+		Holder:       m.name,
+		NextTimeline: max(1, made.Timeline),
+		Lease:        l.ID,
+		TTL:          l.TTL,
+	}
 	if copied { // the server has not been promoted yet
 		epoch.ParentTimeline, epoch.NextTimeline = made.Timeline, made.Timeline+1+election.ForeignTimelines
 	}
 	res, err := m.apply(ctx, dcs.BootstrapFinish(dcs.FinishSpec{
-		Self: m.name, Lease: l.ID, Claim: claim, SystemID: made.SystemID, Config: made.Config, ConfigRevision: made.ConfigRevision, Seen: seen, LeaderEpoch: epoch,
+		Self:           m.name,
+		Lease:          l.ID,
+		Claim:          claim,
+		SystemID:       made.SystemID,
+		Config:         made.Config,
+		ConfigRevision: made.ConfigRevision,
+		Seen:           seen,
+		LeaderEpoch:    epoch,
 	}))
 	if err != nil {
 		return fmt.Errorf("could not publish the new cluster: %w", err)

@@ -41,7 +41,10 @@ func describeLoss(d postgres.Divergence) string {
 func MayFollow(v *election.View, source string, d postgres.Divergence) (Comparison, error) {
 	switch {
 	case election.TooEarlyToFollow(*v, source, d.SourceInRecovery, d.LocalLSN, d.SourceLSN):
-		return Comparison{}, fmt.Errorf("the source is not promoted yet, and this server is %d bytes of WAL ahead of it", d.LocalLSN-d.SourceLSN)
+		return Comparison{}, fmt.Errorf(
+			"the source is not promoted yet, and this server is %d bytes of WAL ahead of it",
+			d.LocalLSN-d.SourceLSN,
+		)
 	case d.Verdict == postgres.VerdictStreamable:
 		return Comparison{}, nil
 	case source != v.Store.Cluster.Leader.Name && source != election.RemoteCluster:

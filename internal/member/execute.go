@@ -80,7 +80,11 @@ func (m *Member) executeLeadership(v *election.View, act election.Action) bool {
 	case election.DeleteSync:
 		m.writeSync(v, nil)
 	case election.RequestPromises:
-		m.Once(&s.requestPromises, StoreTimeout+FencerTimeout, func(ctx context.Context) error { return m.requestPromises(ctx, v, act.Members) })
+		m.Once(
+			&s.requestPromises,
+			StoreTimeout+FencerTimeout,
+			func(ctx context.Context) error { return m.requestPromises(ctx, v, act.Members) },
+		)
 	case election.WriteFailsafe:
 		if !m.written(&s.writeFailsafe, "", v.Store.Cluster.Revision) {
 			m.Once(&s.writeFailsafe, StoreTimeout, func(ctx context.Context) error { return m.writePromisers(ctx, v, act.Members) })
@@ -112,7 +116,11 @@ func (m *Member) executeLocal(v *election.View, act election.Action) bool {
 		}
 		m.Once(&s.slots, StoreTimeout, func(ctx context.Context) error { return m.setSlots(ctx, act.SlotChanges) })
 	case election.AddLogicalSlots:
-		m.Once(&s.logicalSlots, logicalSlotTimeout, func(ctx context.Context) error { return m.setSlots(ctx, election.SlotChanges{Create: act.Slots}) })
+		m.Once(
+			&s.logicalSlots,
+			logicalSlotTimeout,
+			func(ctx context.Context) error { return m.setSlots(ctx, election.SlotChanges{Create: act.Slots}) },
+		)
 	case election.CheckpointNow:
 		m.Once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
 			err := m.server.Checkpoint(ctx)

@@ -149,9 +149,23 @@ type Reporter interface {
 func New(o Options) *Member {
 	w := o.Runtime
 	m := &Member{
-		name: o.Name, incarnation: o.Incarnation, rt: w, store: o.Store, server: o.Server, peers: o.Peers, reporter: o.Reporter, hooks: o.Hooks, log: o.Log,
-		wakeup: w.NewSignal(), observeSignal: w.NewSignal(), heartbeatSignal: w.NewSignal(), prove: w.NewSignal(),
-		arming: w.NewLock(), racing: w.NewLock(), files: w.NewLock(), steps: newSteps(),
+		name:            o.Name,
+		incarnation:     o.Incarnation,
+		rt:              w,
+		store:           o.Store,
+		server:          o.Server,
+		peers:           o.Peers,
+		reporter:        o.Reporter,
+		hooks:           o.Hooks,
+		log:             o.Log,
+		wakeup:          w.NewSignal(),
+		observeSignal:   w.NewSignal(),
+		heartbeatSignal: w.NewSignal(),
+		prove:           w.NewSignal(),
+		arming:          w.NewLock(),
+		racing:          w.NewLock(),
+		files:           w.NewLock(),
+		steps:           newSteps(),
 	}
 	m.Fencer = &Fencer{rt: w, log: o.Log, wakeup: m.wakeup, observeSignal: m.observeSignal, down: w.NewSignal()}
 	return m

@@ -150,7 +150,12 @@ func (g *Fencer) Event(ev fencer.Event) {
 	log := g.log.With(zap.Int("pid", ev.Pid), zap.String("fencer_reason", ev.Reason))
 	switch g.note(ev); ev.Kind { // log outside the lock: health checks need the lock, and logging can block
 	case fencer.EventExited:
-		log.Warn("postmaster exited", zap.Bool("status_known", ev.Status.Known), zap.Int("code", ev.Status.Code), zap.Int("signal", ev.Status.Signal))
+		log.Warn(
+			"postmaster exited",
+			zap.Bool("status_known", ev.Status.Known),
+			zap.Int("code", ev.Status.Code),
+			zap.Int("signal", ev.Status.Signal),
+		)
 	case fencer.EventDown:
 		log.Info("PostgreSQL is stopped")
 	case fencer.EventFenced:

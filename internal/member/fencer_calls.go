@@ -57,7 +57,8 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 			g.with(func() { g.stalled = true })
 			g.unresponsive(err)
 		}
-		if st, _ := g.State(); !st.Armed || st.Token.Arm != t.Arm || st.Token.LeaderRevision != t.LeaderRevision || st.Token.Lease != t.Lease {
+		if st, _ := g.State(); !st.Armed || st.Token.Arm != t.Arm || st.Token.LeaderRevision != t.LeaderRevision ||
+			st.Token.Lease != t.Lease {
 			return 0, err
 		}
 	}
@@ -126,7 +127,11 @@ func (g *Fencer) unresponsive(err error) {
 		return
 	}
 	if kerr := g.rt.KillFencer(st.PID); kerr != nil {
-		g.log.Error("fencer process is not responding, and could not be killed to replace it", zap.Int("fencer_pid", st.PID), zap.Error(kerr))
+		g.log.Error(
+			"fencer process is not responding, and could not be killed to replace it",
+			zap.Int("fencer_pid", st.PID),
+			zap.Error(kerr),
+		)
 		return
 	}
 	g.log.Warn("fencer process was not responding; killed it and starting a new one", zap.Int("fencer_pid", st.PID))

@@ -122,7 +122,12 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 	if err := m.giveKey(kctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
 		return err
 	}
-	m.log.Info("leader key released", zap.String("successor", successor), zap.Duration("after", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
+	m.log.Info(
+		"leader key released",
+		zap.String("successor", successor),
+		zap.Duration("after", m.rt.Now()-start),
+		zap.Stringer("checkpoint_end", end),
+	)
 	return m.drain(ctx)
 }
 
@@ -152,7 +157,11 @@ func (m *Member) settleDown(ctx context.Context, timeout time.Duration, cause er
 
 // recheckHandOver validates the handover again right before the shutdown, because the checkpoint may have taken long.
 // It waits for a change of the synchronous set that is in progress, and returns the View and action to use.
-func (m *Member) recheckHandOver(ctx context.Context, before *election.View, act election.HandOver) (*election.View, election.HandOver, error) {
+func (m *Member) recheckHandOver(
+	ctx context.Context,
+	before *election.View,
+	act election.HandOver,
+) (*election.View, election.HandOver, error) {
 	wctx, cancel := m.rt.WithTimeout(ctx, syncChangeTimeout)
 	defer cancel()
 	for {

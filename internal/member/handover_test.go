@@ -118,7 +118,8 @@ type fakeCandidate struct {
 	refuses, lacks error
 }
 
-func (h fakeCandidate) Candidate(context.Context, election.Member, bool) error        { return h.refuses }
+func (h fakeCandidate) Candidate(context.Context, election.Member, bool) error { return h.refuses }
+
 func (h fakeCandidate) CaughtUp(context.Context, election.Member, election.LSN) error { return h.lacks }
 
 // The leader key either moves to a candidate that has all WAL or stays in place. No server runs in between.

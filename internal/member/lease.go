@@ -75,8 +75,13 @@ func (m *Member) waitForRound(ctx context.Context, started, next election.Instan
 func (m *Member) env() lease.Env {
 	l := &m.Known.Cluster.Leader
 	return lease.Env{
-		Now: m.rt.Now(), TTL: m.Policy.TTL, Margin: m.MarginOf(m.Leadership), Paused: m.Policy.Pause, Bootstrapping: m.Job.Kind == election.JobBootstrap,
-		HasLeaderKey: l.Present && l.Lease == m.Lease.ID, Winning: m.steps.win.busy,
+		Now:           m.rt.Now(),
+		TTL:           m.Policy.TTL,
+		Margin:        m.MarginOf(m.Leadership),
+		Paused:        m.Policy.Pause,
+		Bootstrapping: m.Job.Kind == election.JobBootstrap,
+		HasLeaderKey:  l.Present && l.Lease == m.Lease.ID,
+		Winning:       m.steps.win.busy,
 	}
 }
 
@@ -99,7 +104,10 @@ func (m *Member) round(ctx context.Context) time.Duration {
 		m.drop(ctx)
 		return 0
 	case lease.Abandon:
-		m.log.Warn("abandoning the etcd lease: a leader key that this agent did not write is attached to it", zap.Int64("lease", int64(r.Lease)))
+		m.log.Warn(
+			"abandoning the etcd lease: a leader key that this agent did not write is attached to it",
+			zap.Int64("lease", int64(r.Lease)),
+		)
 		return 0
 	case lease.Wait:
 		return r.Retry
@@ -148,7 +156,10 @@ func (m *Member) sendRound(ctx context.Context, r lease.Round) (lease.Response, 
 	}
 	if r.Do == lease.ProveClaim {
 		// This transaction writes nothing, and succeeds while the claim exists.
-		res, err := m.store.Apply(ctx, dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.LeaderLease.Revision}}})
+		res, err := m.store.Apply(
+			ctx,
+			dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.LeaderLease.Revision}}},
+		)
 		if err != nil {
 			return resp, err
 		}
@@ -251,7 +262,12 @@ func (m *Member) notRenewed(ctx context.Context, err error) {
 // token returns the fencer token for a leader lease.
 func (m *Member) token(own election.LeaderLease) (t fencer.Token) {
 	m.With(func() {
-		t = fencer.Token{Lease: int64(own.Lease), LeaderRevision: own.Revision, Until: own.FenceAt(m.MarginOf(own)), ServeFrom: m.Sync.ServeFrom}
+		t = fencer.Token{
+			Lease:          int64(own.Lease),
+			LeaderRevision: own.Revision,
+			Until:          own.FenceAt(m.MarginOf(own)),
+			ServeFrom:      m.Sync.ServeFrom,
+		}
 	})
 	if m.Fencer.Watchdog != nil {
 		t.Watchdog = m.Fencer.Watchdog(own.TTL)

@@ -30,10 +30,22 @@ type Peers interface {
 	// SendHeartbeat sends a heartbeat to the leader whose key has the given revision, and waits at most within. It returns
 	// the send time of the heartbeat that got a response; late responses go to RecordHeartbeat. mute is set when this
 	// member is frozen or has voted, so the leader must not count the heartbeat as coming from a follower.
-	SendHeartbeat(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (sent election.Instant, responded bool)
+	SendHeartbeat(
+		ctx context.Context,
+		leader election.Member,
+		revision int64,
+		mute bool,
+		within time.Duration,
+	) (sent election.Instant, responded bool)
 	// RequestPromises requests a promise from each member. It describes the members that refused or did not respond,
 	// and returns "" if all promised.
-	RequestPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) (refused string)
+	RequestPromises(
+		ctx context.Context,
+		v *election.View,
+		round uint64,
+		members []election.FailsafeMember,
+		timeout time.Duration,
+	) (refused string)
 	// Candidate returns an error if the candidate is unreachable or not eligible. manual is true for a manual failover,
 	// which may lose commits.
 	Candidate(ctx context.Context, m election.Member, manual bool) error
@@ -89,7 +101,11 @@ func (m *Member) requestPromises(ctx context.Context, v *election.View, members 
 	})
 	if refused == "" {
 		m.Count.FailsafeRoundsOK.Add(1)
-		m.log.Info("failsafe mode: all members confirmed this leader", zap.Int("members", len(members)), zap.Duration("took", m.rt.Now()-sent))
+		m.log.Info(
+			"failsafe mode: all members confirmed this leader",
+			zap.Int("members", len(members)),
+			zap.Duration("took", m.rt.Now()-sent),
+		)
 		return nil
 	}
 	m.Count.FailsafeRoundsFailed.Add(1)
@@ -115,7 +131,12 @@ func (m *Member) extendByPromises(ctx context.Context, revision int64, sent elec
 // member promises not to race for as long as the primary relies on it. received is the arrival time of the request, and
 // ttl is the TTL that it names, or zero. The fencer persists the promise before it is given. Promise returns the View
 // that it evaluated, and the reason for a refusal.
-func (m *Member) Promise(ctx context.Context, requester string, received election.Instant, ttl time.Duration) (v *election.View, refused string) {
+func (m *Member) Promise(
+	ctx context.Context,
+	requester string,
+	received election.Instant,
+	ttl time.Duration,
+) (v *election.View, refused string) {
 	m.racing.Lock() // no race may begin between the check and the record
 	defer m.racing.Unlock()
 	v = m.now()
@@ -136,7 +157,11 @@ func (m *Member) Promise(ctx context.Context, requester string, received electio
 	})
 	m.Count.Promises.Add(1)
 	if first {
-		m.log.Warn("failsafe mode: the primary cannot reach etcd; this member will not start an election", zap.String("to", requester), zap.Duration("for", until-m.rt.Now()))
+		m.log.Warn(
+			"failsafe mode: the primary cannot reach etcd; this member will not start an election",
+			zap.String("to", requester),
+			zap.Duration("for", until-m.rt.Now()),
+		)
 	}
 	m.Wake()
 	return v, ""

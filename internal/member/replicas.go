@@ -30,7 +30,10 @@ type reply struct {
 
 // observe returns the standbys that count as connected, and when each last streamed. On a standby, stale and unproven
 // WAL senders are not filtered out.
-func (r *replicas) observe(o *postgres.Observation, now election.Instant) (senders []election.Walsender, streamed []election.Streamed) {
+func (r *replicas) observe(
+	o *postgres.Observation,
+	now election.Instant,
+) (senders []election.Walsender, streamed []election.Streamed) {
 	primary := o.Role == election.RolePrimary
 	replied := r.replied[:0:0]
 	streamed = slices.Clone(r.streamed) // earlier Views share the old slice
@@ -41,14 +44,22 @@ func (r *replicas) observe(o *postgres.Observation, now election.Instant) (sende
 			last = r.replied[j]
 		}
 		replied = append(replied, last)
-		if w.State == postgres.UnknownStandby || primary && (w.State == postgres.UnprovenStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
+		if w.State == postgres.UnknownStandby ||
+			primary && (w.State == postgres.UnprovenStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
 			continue // treat it as not connected yet
 		}
-		senders = append(senders, election.Walsender{Name: name, State: w.State, LSN: w.FlushLSN, Applied: w.AppliedLSN, SyncState: w.SyncState})
+		senders = append(
+			senders,
+			election.Walsender{Name: name, State: w.State, LSN: w.FlushLSN, Applied: w.AppliedLSN, SyncState: w.SyncState},
+		)
 		if w.State != "streaming" {
 			continue
 		}
-		j, known := slices.BinarySearchFunc(streamed, name, func(s election.Streamed, name string) int { return strings.Compare(s.Name, name) })
+		j, known := slices.BinarySearchFunc(
+			streamed,
+			name,
+			func(s election.Streamed, name string) int { return strings.Compare(s.Name, name) },
+		)
 		if !known {
 			streamed = slices.Insert(streamed, j, election.Streamed{Name: name})
 		}

@@ -169,7 +169,10 @@ func (f *Facts) belowArchive(t election.Tags) bool {
 
 // SlotsToCopy returns the logical slots that this member needs and the leader has.
 func (f *Facts) SlotsToCopy() []election.WantedSlot {
-	return slices.DeleteFunc(f.LogicalSlots(f.Self.Tags), func(w election.WantedSlot) bool { return !f.Known.Cluster.Status.HasSlot(w.Name) })
+	return slices.DeleteFunc(
+		f.LogicalSlots(f.Self.Tags),
+		func(w election.WantedSlot) bool { return !f.Known.Cluster.Status.HasSlot(w.Name) },
+	)
 }
 
 // TrySlots is SlotsToCopy for a standby that is about to start. A slot that this start fails to copy does not cause

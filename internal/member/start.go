@@ -311,7 +311,11 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 	}
 	if Managed(now.Policy.Sync.Mode, now.Store.Cluster.Sync) {
 		if published := election.SyncForPromotion(*now); !published.Equal(setting) {
-			m.log.Info("synchronous standbys for the promotion have changed since the decision", zap.Stringer("to", published), zap.Stringer("from", setting))
+			m.log.Info(
+				"synchronous standbys for the promotion have changed since the decision",
+				zap.Stringer("to", published),
+				zap.Stringer("from", setting),
+			)
 			setting = published
 		}
 		// A change that began before this leader epoch must not overwrite this setting.
@@ -328,7 +332,10 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 	epoch := now.Store.Cluster.LeaderEpoch
 	switch {
 	case epoch.Holder != v.Self.Name:
-		m.log.Warn("promoting without a reserved timeline number: the leader epoch in etcd belongs to another member", zap.String("epoch_of", epoch.Holder))
+		m.log.Warn(
+			"promoting without a reserved timeline number: the leader epoch in etcd belongs to another member",
+			zap.String("epoch_of", epoch.Holder),
+		)
 		return nil
 	case epoch.NextTimeline <= v.Local.Timeline:
 		return fmt.Errorf("timeline %d, which is reserved for this leader epoch, is already in use", epoch.NextTimeline)

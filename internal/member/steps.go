@@ -82,15 +82,49 @@ func newSteps() steps {
 		admit:   syncTask{Step: Step{Name: "admit synchronous standbys"}},
 		preload: syncTask{Step: Step{Name: "preload synchronous_standby_names"}},
 
-		forget: Step{Name: "drop the leader lease"}, probe: Step{Name: "probe other members"}, checkLease: Step{Name: "check the former leader's lease"},
-		win: Step{Name: "acquire the leader key"}, release: Step{Name: "release the leader key"}, strayKey: Step{Name: "delete a leader key without a lease"}, freeze: Step{Name: "freeze"}, vote: Step{Name: "vote"}, endFreeze: Step{Name: "re-enable restore_command"},
-		setSync: Step{Name: "set synchronous standbys"}, writeSync: Step{Name: "write the sync key"},
-		requestPromises: Step{Name: "request failsafe promises"}, writeFailsafe: Step{Name: "write the failsafe key"}, follow: Step{Name: "follow"},
-		apply: Step{Name: "apply configuration"}, slots: Step{Name: "update replication slots"}, logicalSlots: Step{Name: "create logical slots"}, checkpoint: Step{Name: "checkpoint"},
-		reload: Step{Name: "retry the configuration reload"}, policy: Step{Name: "set the fencer policy"},
-		status: Step{Name: "write the status key"}, history: Step{Name: "write the history key"}, config: Step{Name: "restore the configuration in etcd"},
-		initialize: Step{Name: "write the initialize key"}, offer: Step{Name: "offer to become the leader"}, withdrawOffer: Step{Name: "withdraw the offer to become the leader"},
-		nameCandidate: Step{Name: "choose a switchover candidate"}, failover: Step{Name: "clear the failover request"}, publish: Step{Name: "write the member key"},
+		forget: Step{
+			Name: "drop the leader lease",
+		},
+		probe:      Step{Name: "probe other members"},
+		checkLease: Step{Name: "check the former leader's lease"},
+		win: Step{
+			Name: "acquire the leader key",
+		},
+		release:   Step{Name: "release the leader key"},
+		strayKey:  Step{Name: "delete a leader key without a lease"},
+		freeze:    Step{Name: "freeze"},
+		vote:      Step{Name: "vote"},
+		endFreeze: Step{Name: "re-enable restore_command"},
+		setSync:   Step{Name: "set synchronous standbys"},
+		writeSync: Step{Name: "write the sync key"},
+		requestPromises: Step{
+			Name: "request failsafe promises",
+		},
+		writeFailsafe: Step{Name: "write the failsafe key"},
+		follow:        Step{Name: "follow"},
+		apply: Step{
+			Name: "apply configuration",
+		},
+		slots:        Step{Name: "update replication slots"},
+		logicalSlots: Step{Name: "create logical slots"},
+		checkpoint:   Step{Name: "checkpoint"},
+		reload:       Step{Name: "retry the configuration reload"},
+		policy:       Step{Name: "set the fencer policy"},
+		status: Step{
+			Name: "write the status key",
+		},
+		history: Step{Name: "write the history key"},
+		config:  Step{Name: "restore the configuration in etcd"},
+		initialize: Step{
+			Name: "write the initialize key",
+		},
+		offer:         Step{Name: "offer to become the leader"},
+		withdrawOffer: Step{Name: "withdraw the offer to become the leader"},
+		nameCandidate: Step{
+			Name: "choose a switchover candidate",
+		},
+		failover:  Step{Name: "clear the failover request"},
+		publish:   Step{Name: "write the member key"},
 		searchWAL: Step{Name: "find the end of the WAL"},
 	}
 }

@@ -62,8 +62,13 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 	if !again {
 		m.Count.Freezes.Add(1)
 	}
-	m.log.Warn("leader is unreachable: stopped receiving WAL (frozen) in order to vote for a failover", zap.String("leader", act.Leader), zap.Int64("leader_revision", act.LeaderRevision),
-		zap.Uint32("timeline", uint32(frozen.Timeline)), zap.Stringer("lsn", frozen.LSN))
+	m.log.Warn(
+		"leader is unreachable: stopped receiving WAL (frozen) in order to vote for a failover",
+		zap.String("leader", act.Leader),
+		zap.Int64("leader_revision", act.LeaderRevision),
+		zap.Uint32("timeline", uint32(frozen.Timeline)),
+		zap.Stringer("lsn", frozen.LSN),
+	)
 	m.ObserveNow(ctx)
 	return nil
 }
@@ -172,8 +177,12 @@ func (m *Member) thaw(ctx context.Context, why string) error {
 		return fmt.Errorf("could not resume replication after the freeze: %w", err)
 	}
 	m.Count.AbandonedFreezes.Add(1)
-	m.log.Warn("failover did not take place; resuming replication", zap.String("why", why), zap.Duration("frozen_for", m.rt.Now()-before.Since),
-		zap.Int("fruitless", before.Abandoned+1))
+	m.log.Warn(
+		"failover did not take place; resuming replication",
+		zap.String("why", why),
+		zap.Duration("frozen_for", m.rt.Now()-before.Since),
+		zap.Int("fruitless", before.Abandoned+1),
+	)
 	m.ObserveNow(ctx)
 	return nil
 }

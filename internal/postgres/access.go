@@ -127,7 +127,8 @@ func (s *Server) FailoverRisks(ctx context.Context, rewinds bool) (problems []pr
 		}
 		var names *string
 		err := conn.QueryRow(ctx, `SELECT pg_catalog.string_agg(pg_catalog.quote_ident(datname), ', ' ORDER BY datname) FROM pg_catalog.pg_database
-			WHERE datallowconn AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid)`).Scan(&names)
+			WHERE datallowconn AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid)`).
+			Scan(&names)
 		if err == nil && names != nil {
 			problems = append(problems, problem.New(problem.CollationMismatch,
 				"the C library or ICU on this host differs from the one that built the indexes, "+

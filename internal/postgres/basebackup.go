@@ -160,8 +160,13 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 func (s *Server) validOptions(p pgoptions.Program, options []Option, major int) []Option {
 	out := p.Filter(options, major)
 	for _, r := range append(out.Dropped, out.Refused...) {
-		s.log.Warn("ignoring an unsupported initdb, pg_basebackup or pg_rewind option; remove it from the configuration", zap.String("program", p.Name), zap.String("option", r.Name),
-			zap.String("value", r.Value), zap.String("reason", r.Why))
+		s.log.Warn(
+			"ignoring an unsupported initdb, pg_basebackup or pg_rewind option; remove it from the configuration",
+			zap.String("program", p.Name),
+			zap.String("option", r.Name),
+			zap.String("value", r.Value),
+			zap.String("reason", r.Why),
+		)
 	}
 	return out.Pass
 }

@@ -398,7 +398,10 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 		d.Why = "the end of the local WAL is identical to the source's"
 	}
 	if gone && d.Verdict == VerdictStreamable && s.nextWALUnavailable(ctx, src, local.LSN, d) {
-		d.Verdict, d.Why = VerdictNeedsClone, fmt.Sprintf("the source has already removed the WAL after %s, which this server needs", local.LSN)
+		d.Verdict, d.Why = VerdictNeedsClone, fmt.Sprintf(
+			"the source has already removed the WAL after %s, which this server needs",
+			local.LSN,
+		)
 	}
 }
 

@@ -319,7 +319,9 @@ func (w *configWriter) drop(name, why string) {
 }
 
 // outsideRange matches PostgreSQL's range error. All three numbers are in the parameter's base unit.
-var outsideRange = regexp.MustCompile(`^([-+.0-9e]+).* is outside the valid range for parameter "[^"]+" \(([-+.0-9e]+).* \.\. ([-+.0-9e]+)`)
+var outsideRange = regexp.MustCompile(
+	`^([-+.0-9e]+).* is outside the valid range for parameter "[^"]+" \(([-+.0-9e]+).* \.\. ([-+.0-9e]+)`,
+)
 
 // nearestLimit returns the limit that a number exceeds, or "" if the error is not a range error.
 func nearestLimit(logged string) string {

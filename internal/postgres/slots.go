@@ -145,7 +145,8 @@ func (s *Server) CopySlots(
 func slotState(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (state []byte, err error) {
 	err = conn.QueryRow(ctx, `SELECT pg_catalog.pg_read_binary_file('pg_replslot/' || s.slot_name || '/state') FROM pg_catalog.pg_replication_slots s
 		WHERE s.slot_type = 'logical' AND NOT s.temporary AND s.wal_status <> 'lost' AND s.slot_name::text = $1
-		AND s.database::text = $2 AND s.plugin::text = $3`, w.Name, w.Database, w.Plugin).Scan(&state)
+		AND s.database::text = $2 AND s.plugin::text = $3`, w.Name, w.Database, w.Plugin).
+		Scan(&state)
 	if errors.Is(err, pgx.ErrNoRows) {
 		err = errors.New("the slot does not exist on the leader or has lost its WAL")
 	}

@@ -206,8 +206,11 @@ func (p *syncProof) commitsObey(ctx context.Context) (bool, error) {
 // walsenders polls the WAL senders that existed when the probe session began; later ones started with the new value. It
 // returns the missing part of the proof, if any.
 func (p *syncProof) walsenders(ctx context.Context) (missing string, err error) {
-	rows, err := p.probe.Query(ctx, `SELECT w.pid, w.state, COALESCE(a.wait_event, ''), COALESCE(a.application_name, ''), w.reply_time, a.datid IS NOT NULL AND a.datid <> 0
-		FROM pg_stat_get_wal_senders() w JOIN LATERAL pg_stat_get_activity(w.pid) a ON true WHERE w.state <> 'backup'`)
+	rows, err := p.probe.Query(
+		ctx,
+		`SELECT w.pid, w.state, COALESCE(a.wait_event, ''), COALESCE(a.application_name, ''), w.reply_time, a.datid IS NOT NULL AND a.datid <> 0
+		FROM pg_stat_get_wal_senders() w JOIN LATERAL pg_stat_get_activity(w.pid) a ON true WHERE w.state <> 'backup'`,
+	)
 	if err != nil {
 		return "", err
 	}

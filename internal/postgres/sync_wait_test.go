@@ -35,7 +35,8 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 		ended   []observedWait // in the last observation
 	}{
 		{"still waiting", []sample{
-			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
 			{any1, at, false, []observedWait{x}, false},
 		}, nil},
 		{"seen twice, then ended", []sample{{any1, at, false, []observedWait{x, y}, false}, {
@@ -46,34 +47,41 @@ func TestWaitWatch_CountsOnlyWaitsEndedWithoutProgress(t *testing.T) {
 			any1, at, false, []observedWait{x}, false,
 		}, {any1, at, false, []observedWait{session(7, 2)}, false}}, []observedWait{x}},
 		{"confirmed meanwhile", []sample{
-			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
 			{any1, [2]election.LSN{101, 50}, false, nil, false},
 		}, nil},
 		{"one of the two that are needed moved", []sample{{both, at, false, []observedWait{x}, false}, {
 			both, at, false, []observedWait{x}, false,
 		}, {both, [2]election.LSN{101, 50}, false, nil, false}}, []observedWait{x}},
 		{"the other one moved", []sample{
-			{both, at, false, []observedWait{x}, false}, {both, at, false, []observedWait{x}, false},
+			{both, at, false, []observedWait{x}, false},
+			{both, at, false, []observedWait{x}, false},
 			{both, [2]election.LSN{100, 51}, false, nil, false},
 		}, nil},
 		{"priority-based selection is undetermined", []sample{
-			{first, at, false, []observedWait{x}, false}, {first, at, false, []observedWait{x}, false},
+			{first, at, false, []observedWait{x}, false},
+			{first, at, false, []observedWait{x}, false},
 			{first, at, false, nil, false},
 		}, nil},
 		{"setting changed", []sample{
-			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
 			{both, [2]election.LSN{100, 100}, false, nil, false},
 		}, nil},
 		{"no setting", []sample{
-			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
 			{"", at, false, nil, false},
 		}, nil},
 		{"the server crashed", []sample{
-			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
 			{any1, at, true, nil, false},
 		}, nil},
 		{"a standby left", []sample{
-			{any1, at, false, []observedWait{x}, false}, {any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
+			{any1, at, false, []observedWait{x}, false},
 			{any1, at, false, nil, true},
 		}, nil},
 	} {

@@ -210,8 +210,11 @@ func (c *collector) addQuorum() {
 		func(n Counters) uint64 { return n.QuorumFailovers })
 	count("pgha_failsafe_promises_total", "Failsafe promises given by this member to a leader that could not reach the consensus store.",
 		func(n Counters) uint64 { return n.PromisesGiven })
-	count("pgha_sync_waits_cancelled_total", "Commits acknowledged before they were replicated, because the synchronous wait was canceled.",
-		func(n Counters) uint64 { return n.SyncWaitsCancelled })
+	count(
+		"pgha_sync_waits_cancelled_total",
+		"Commits acknowledged before they were replicated, because the synchronous wait was canceled.",
+		func(n Counters) uint64 { return n.SyncWaitsCancelled },
+	)
 	c.labeled("pgha_failsafe_rounds_total", "Rounds in which this leader requested failsafe promises because it "+
 		"could not reach the consensus store.",
 		"result", map[string]func(snapshot) float64{
@@ -235,8 +238,10 @@ func (c *collector) addQuorum() {
 func (c *collector) labeled(name, help, label string, values map[string]func(snapshot) float64) {
 	for labelValue, value := range values {
 		desc := prometheus.NewDesc(name, help, []string{"scope", "name"}, prometheus.Labels{label: labelValue})
-		c.gauges = append(c.gauges, gauge{desc, prometheus.CounterValue,
-			func(m snapshot) (float64, bool) { return value(m), true }})
+		c.gauges = append(c.gauges, gauge{
+			desc, prometheus.CounterValue,
+			func(m snapshot) (float64, bool) { return value(m), true },
+		})
 	}
 }
 

@@ -132,8 +132,10 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 	m := observe(s.node)
 	doc := WhyDocument{
 		Scope: m.Scope, Name: m.Name, Decisions: []Decision{},
-		Now: CurrentRule{m.Loop.Rule, m.Loop.Reason, (m.now - m.Loop.Since).Milliseconds(), m.Loop.Problems,
-			m.Loop.NoWrites, m.tasks()},
+		Now: CurrentRule{
+			m.Loop.Rule, m.Loop.Reason, (m.now - m.Loop.Since).Milliseconds(), m.Loop.Problems,
+			m.Loop.NoWrites, m.tasks(),
+		},
 		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(),
 		PromiseMS: max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
 	}

@@ -60,7 +60,12 @@ func parse() (options, error) {
 	flag.StringVar(&o.json, "json", "", "also write the results as JSON to this `file`; - is standard output")
 	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on separate nodes")
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
-	flag.StringVar(&o.patroni, "patroni", "", "measure the Patroni `executable` at this path instead of pgha; requires -idle 0 and -ttl 20s or more")
+	flag.StringVar(
+		&o.patroni,
+		"patroni",
+		"",
+		"measure the Patroni `executable` at this path instead of pgha; requires -idle 0 and -ttl 20s or more",
+	)
 	flag.Parse()
 	o.modes, o.faults = strings.Split(*modes, ","), strings.Split(*faults, ",")
 	for text := range strings.SplitSeq(*ttls, ",") {

@@ -47,7 +47,14 @@ type lister struct {
 }
 
 // startLister creates the table and starts one client for each DSN, at hz transactions per second.
-func startLister(ctx context.Context, c *cluster.Cluster, primary *cluster.Member, seed uint64, hz int, dsns ...string) (*lister, error) {
+func startLister(
+	ctx context.Context,
+	c *cluster.Cluster,
+	primary *cluster.Member,
+	seed uint64,
+	hz int,
+	dsns ...string,
+) (*lister, error) {
 	if _, err := primary.SQL(ctx, createLists); err != nil {
 		return nil, fmt.Errorf("create the lists' table: %w", err)
 	}

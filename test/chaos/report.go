@@ -233,8 +233,20 @@ func (r *report) print(w io.Writer) {
 			heal = append(heal, one.Settled-one.Ended)
 			moved, interventions = moved+one.Moved, interventions+len(one.Interventions)
 		}
-		fmt.Fprintf(t, "%s\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%d\n", name, len(outage), moved, cluster.Median(outage).Milliseconds(),
-			slices.Max(outage).Milliseconds(), slices.Max(direct).Milliseconds(), cluster.Median(heal).Seconds(), slices.Max(heal).Seconds(), interventions)
+		fmt.Fprintf(
+			t,
+			"%s\t%d\t%d\t%d\t%d\t%d\t%.1f\t%.1f\t%d\n",
+			name,
+			len(outage),
+			moved,
+			cluster.Median(outage).Milliseconds(),
+			slices.Max(outage).
+				Milliseconds(),
+			slices.Max(direct).Milliseconds(),
+			cluster.Median(heal).Seconds(),
+			slices.Max(heal).Seconds(),
+			interventions,
+		)
 	}
 	_ = t.Flush() // a write error on standard output cannot be reported
 	line := func(name, format string, args ...any) {

@@ -109,7 +109,12 @@ func (e *Etcd) start(ctx context.Context) error {
 		Endpoints: e.Endpoints(), DialTimeout: 2 * time.Second, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			// Reconnect quickly to a member that was killed and restarted.
-			Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1, MaxDelay: 50 * time.Millisecond}, MinConnectTimeout: time.Second,
+			Backoff: backoff.Config{
+				BaseDelay:  50 * time.Millisecond,
+				Multiplier: 1,
+				MaxDelay:   50 * time.Millisecond,
+			},
+			MinConnectTimeout: time.Second,
 		}), grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
 			return e.c.Dial(ctx, "tcp", strings.TrimPrefix(address, "//"))
 		})},

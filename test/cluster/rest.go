@@ -138,7 +138,12 @@ func (m *Member) DSN() string {
 
 // ReplicationDSN returns a connection string for a WAL receiver with the given application_name.
 func (m *Member) ReplicationDSN(name string) string {
-	return fmt.Sprintf("postgres://replicator:%s@%s/postgres?sslmode=disable&application_name=%s", replicationPassword, m.PG(), url.QueryEscape(name))
+	return fmt.Sprintf(
+		"postgres://replicator:%s@%s/postgres?sslmode=disable&application_name=%s",
+		replicationPassword,
+		m.PG(),
+		url.QueryEscape(name),
+	)
 }
 
 // connect opens a client session; dsn may name several hosts.

@@ -68,7 +68,10 @@ func (c *Cluster) WaitHealthy(ctx context.Context, n int, timeout time.Duration)
 		if m == nil {
 			return false, "no primary"
 		}
-		streaming, err := m.SQL(ctx, "SELECT string_agg(application_name, ' ' ORDER BY application_name) FROM pg_stat_replication WHERE state = 'streaming'")
+		streaming, err := m.SQL(
+			ctx,
+			"SELECT string_agg(application_name, ' ' ORDER BY application_name) FROM pg_stat_replication WHERE state = 'streaming'",
+		)
 		if err != nil {
 			return false, err.Error()
 		}

@@ -85,7 +85,11 @@ func (s *demo) loseNode(ctx context.Context, primary *cluster.Member) (*cluster.
 	default:
 		s.line("The node might only be unreachable, so the standbys wait for its lease (%s) to expire.", s.o.ttl)
 	}
-	s.outage(fault, append([]event{{dead, "all processes of node " + primary.Name + " have exited"}}, events...), "Writes were interrupted for")
+	s.outage(
+		fault,
+		append([]event{{dead, "all processes of node " + primary.Name + " have exited"}}, events...),
+		"Writes were interrupted for",
+	)
 	return successor, nil
 }
 
@@ -170,7 +174,10 @@ func (s *demo) verify(ctx context.Context) error {
 	}
 	var violations []string
 	if len(lost) > 0 {
-		violations = append(violations, fmt.Sprintf("%d of %d acknowledged rows are missing on %s, the first is %d", len(lost), report.Acks, primary.Name, lost[0]))
+		violations = append(
+			violations,
+			fmt.Sprintf("%d of %d acknowledged rows are missing on %s, the first is %d", len(lost), report.Acks, primary.Name, lost[0]),
+		)
 	} else {
 		s.good("all %d acknowledged rows are on %s", report.Acks, primary.Name)
 	}

@@ -29,7 +29,12 @@ func main() {
 	flag.BoolVar(&o.keep, "keep", false, "leave the cluster running at the end")
 	flag.BoolVar(&o.stop, "stop", false, "stop the cluster at the end without prompting")
 	flag.StringVar(&o.down, "down", "", "only stop the cluster that was left running in this `directory`")
-	flag.StringVar(&o.mode, "mode", string(cluster.Quorum), "replication mode: quorum, sync, async, or any (synchronous_standby_names set to ANY 1)")
+	flag.StringVar(
+		&o.mode,
+		"mode",
+		string(cluster.Quorum),
+		"replication mode: quorum, sync, async, or any (synchronous_standby_names set to ANY 1)",
+	)
 	flag.DurationVar(&o.ttl, "ttl", 10*time.Second, "duration of the leader lease")
 	flag.IntVar(&o.rate, "rate", 100, "writes per second")
 	flag.Parse()

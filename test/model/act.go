@@ -130,8 +130,10 @@ func (w *world) compileJob(v *election.View, a election.Action) job {
 	case election.StopServer:
 		return job{kind: jobStop, forRev: rev, flag: flag(a.ReleaseAfter)}
 	case election.HandOver:
-		return job{kind: jobHandOver, forRev: revision(v.Store.Cluster.Failover.ModRevision), arg: plusOne(a.Candidate),
-			sync: w.keepSync(a.Sync)}
+		return job{
+			kind: jobHandOver, forRev: revision(v.Store.Cluster.Failover.ModRevision), arg: plusOne(a.Candidate),
+			sync: w.keepSync(a.Sync),
+		}
 	case election.CompareHistory:
 		return job{kind: jobCompare, forRev: rev, arg: plusOne(a.Leader)}
 	case election.Rewind:
@@ -348,8 +350,10 @@ func (w *world) startRelease(s *State, i int) {
 		st := dcs.WithOptime(w.content(m.snap).cluster().Status, lsnOf(m.wal.n))
 		status = &st
 	}
-	t := transaction{kind: txnRelease, owner: i, name: "release leader",
-		txn: dcs.ReleaseLeader(int64(m.leaderLease.rev), rec, status)}
+	t := transaction{
+		kind: txnRelease, owner: i, name: "release leader",
+		txn: dcs.ReleaseLeader(int64(m.leaderLease.rev), rec, status),
+	}
 	m.tok = token{}
 	m.giving, m.gave = 1, m.leaderLease.rev
 	w.send(s, i, w.internTxn(t))

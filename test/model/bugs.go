@@ -162,10 +162,12 @@ func (w *world) injectPlan(v *election.View, p *election.Plan) {
 		switch a := a.(type) {
 		case election.QuorumFailover:
 			if e := a.Sync.QuorumConfig; w.cfg.Bug == BugNoBarrier && e != nil {
-				a.Sync.QuorumConfig = &election.QuorumConfig{Epoch: e.Epoch, LeaderData: e.LeaderData,
+				a.Sync.QuorumConfig = &election.QuorumConfig{
+					Epoch: e.Epoch, LeaderData: e.LeaderData,
 					Sets: []election.VoterSet{
 						withoutLeader(e.Sets[len(e.Sets)-1], v.Store.Cluster.Sync.Leader),
-					}}
+					},
+				}
 				p.Actions[n] = a
 			}
 		case election.WriteSync:
@@ -190,8 +192,10 @@ func (w *world) injectWriteSync(p *election.Plan, n int, a election.WriteSync) {
 	case w.cfg.Bug == BugLoosenFirst && len(e.Sets) == 0:
 		p.Actions[n] = election.SetSync{}
 	case w.cfg.Bug == BugOneStep && len(e.Sets) > 1:
-		a.State.QuorumConfig = &election.QuorumConfig{Epoch: e.Epoch, LeaderData: e.LeaderData,
-			Sets: e.Sets[len(e.Sets)-1:]}
+		a.State.QuorumConfig = &election.QuorumConfig{
+			Epoch: e.Epoch, LeaderData: e.LeaderData,
+			Sets: e.Sets[len(e.Sets)-1:],
+		}
 		p.Actions[n] = a
 	}
 }

@@ -189,8 +189,10 @@ func stepText(k stepKind) string {
 }
 
 func jobName(k jobKind) string {
-	return [...]string{"nothing", "start as standby", "start as primary", "promote", "demote", "stop", "hand over",
-		"compare", "rewind", "clone"}[k]
+	return [...]string{
+		"nothing", "start as standby", "start as primary", "promote", "demote", "stop", "hand over",
+		"compare", "rewind", "clone",
+	}[k]
 }
 
 func (w *world) serverChange(m, n *member) string {
@@ -212,8 +214,10 @@ func (w *world) serverChange(m, n *member) string {
 }
 
 func serverName(k serverState) string {
-	return [...]string{"down", "a standby", "being promoted", "a primary", "shutting down",
-		"dead, with orphaned backends"}[k]
+	return [...]string{
+		"down", "a standby", "being promoted", "a primary", "shutting down",
+		"dead, with orphaned backends",
+	}[k]
 }
 
 // outcome describes the changes that a transaction made.

@@ -159,10 +159,21 @@ func (c Config) Key() string {
 	for _, x := range []struct {
 		on   bool
 		name string
-	}{{c.Clock, "time"}, {c.Split, "late responses"}, {c.Failsafe, "failsafe"}, {c.ClockStops, "clocks stop"},
-		{c.Strict, "strict"}, {c.Prompt, "prompt watches"}, {c.NoRenew, "no renewals"}, {c.Tail, "rejoining"},
-		{c.OldCopies, "old data directories"}, {c.Dead != 0, "dead agents"}, {c.OldRace, "stale acquisition"},
-		{c.Caused, "fault budget"}, {c.Stabilize, "until stable"}} {
+	}{
+		{c.Clock, "time"},
+		{c.Split, "late responses"},
+		{c.Failsafe, "failsafe"},
+		{c.ClockStops, "clocks stop"},
+		{c.Strict, "strict"},
+		{c.Prompt, "prompt watches"},
+		{c.NoRenew, "no renewals"},
+		{c.Tail, "rejoining"},
+		{c.OldCopies, "old data directories"},
+		{c.Dead != 0, "dead agents"},
+		{c.OldRace, "stale acquisition"},
+		{c.Caused, "fault budget"},
+		{c.Stabilize, "until stable"},
+	} {
 		if x.on {
 			extra.WriteString(", " + x.name)
 		}

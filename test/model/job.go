@@ -245,8 +245,10 @@ func (w *world) invalidate(s *State, i int) {
 	}
 	m.giving, m.gave = 0, 0
 	if w.cfg.Bug == BugTakesBack && !kept && m.job.kind == jobHandOver && s.leaseAlive(m.leaderLease.lease) {
-		w.execute(s, dcs.Txn{Then: []dcs.Op{{Key: dcs.KeyLeader, Value: []byte(nameOf(i)),
-			Lease: election.LeaseID(m.leaderLease.lease)}}})
+		w.execute(s, dcs.Txn{Then: []dcs.Op{{
+			Key: dcs.KeyLeader, Value: []byte(nameOf(i)),
+			Lease: election.LeaseID(m.leaderLease.lease),
+		}}})
 		m.leaderLease.rev, m.job.phase = w.content(s.store).leader.rev, phaseFailed
 		return
 	}

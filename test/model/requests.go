@@ -30,8 +30,10 @@ func (w *world) responded(s *State, i, r int) bool {
 	case txnAcquire, txnQuorumFailover:
 		m.racing = 0
 		if done {
-			m.leaderLease = leaderLease{rev: q.rev, lease: leaseOf(tx), epoch: tx.epoch, age: q.age, next: tx.next,
-				promised: expired}
+			m.leaderLease = leaderLease{
+				rev: q.rev, lease: leaseOf(tx), epoch: tx.epoch, age: q.age, next: tx.next,
+				promised: expired,
+			}
 			if w.cfg.Bug == BugSentAtReceive {
 				m.leaderLease.age = fresh
 			}

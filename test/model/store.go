@@ -306,8 +306,10 @@ func (c *content) put(op dcs.Op, rev revision) {
 		}
 	case dcs.KeyRelease:
 		r := dcs.DecodeRelease(kv)
-		c.release = releaseKey{of: revision(r.LeaderRevision), name: plusOne(r.Name), pos: posOf(r.Checkpoint),
-			tli: uint8(r.Timeline), rev: rev}
+		c.release = releaseKey{
+			of: revision(r.LeaderRevision), name: plusOne(r.Name), pos: posOf(r.Checkpoint),
+			tli: uint8(r.Timeline), rev: rev,
+		}
 	case dcs.KeyFailover:
 		f := dcs.DecodeFailover(kv)
 		c.failover = failoverKey{leader: plusOne(f.Leader), candidate: plusOne(f.Candidate), rev: rev}

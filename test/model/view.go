@@ -117,8 +117,10 @@ func (w *world) view(k *viewKey) election.View {
 		Policy: election.Policy{
 			TTL: worldTTL, Margin: w.margin, LoopWait: 10 * time.Second, MaximumLag: 1 << 40, UseRewind: true,
 			PrimaryStartTimeout: 300 * time.Second, FailsafeMode: w.cfg.Failsafe,
-			Sync: election.SyncPolicy{Mode: w.cfg.Mode, Strict: w.cfg.Strict, Nodes: w.cfg.Nodes,
-				FailoverTimeout: failoverTimeout},
+			Sync: election.SyncPolicy{
+				Mode: w.cfg.Mode, Strict: w.cfg.Strict, Nodes: w.cfg.Nodes,
+				FailoverTimeout: failoverTimeout,
+			},
 		},
 		Fencer: election.Fencer{Alive: true, Armed: k.tok.armed != 0},
 	}

@@ -20,8 +20,10 @@ func packSetting(g election.SyncSetting) setting {
 
 // viewSync adds the state of the synchronous modes.
 func (w *world) viewSync(k *viewKey, l *election.Local) {
-	l.Sync = election.LocalSync{Known: true, Setting: k.now.election(), Applied: k.isApplied != 0,
-		Barrier: lsnOf(k.barrier)}
+	l.Sync = election.LocalSync{
+		Known: true, Setting: k.now.election(), Applied: k.isApplied != 0,
+		Barrier: lsnOf(k.barrier),
+	}
 	if k.changing.phase != 0 && w.cfg.Bug != BugSettingsOverlap {
 		// While a change is pending the setting is unknown, because the new one may take effect at any time.
 		l.Sync.Known, l.Sync.Applied = k.changing.phase == 2 || k.changing.next == k.now, false

@@ -279,8 +279,10 @@ func (w *world) oldRace(s *State, c content) {
 		Self: election.Self{Name: nameOf(1)}, Lease: election.LeaseID(m.lease),
 		Store: election.Store{Cluster: c.cluster()},
 	}
-	t, _ := w.build(&v, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 1, Holder: nameOf(1),
-		ParentTimeline: 1, NextTimeline: 2}})
+	t, _ := w.build(&v, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{
+		Epoch: 1, Holder: nameOf(1),
+		ParentTimeline: 1, NextTimeline: 2,
+	}})
 	m.req[0], m.racing = request{txn: w.internTxn(t), status: reqSent}, 1
 }
 

@@ -65,8 +65,10 @@ type syncProof struct {
 }
 
 func newAgent(n *node) *agent {
-	a := &agent{proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.EligibilityCache{},
-		inc: n.name + "-" + strconv.Itoa(n.agentStarts)}
+	a := &agent{
+		proc: proc{w: n.w, n: n, name: "agent"}, set: n.w.cfg.settings(), soon: member.EligibilityCache{},
+		inc: n.name + "-" + strconv.Itoa(n.agentStarts),
+	}
 	a.store = &storeClient{a: a}
 	s := adapter{a}
 	a.Member = member.New(member.Options{
@@ -107,8 +109,10 @@ func (a *agent) configure() {
 	}
 	if cfg.Features {
 		p.Slots.Logical, p.Slots.Permanent = true,
-			[]election.WantedSlot{{Name: "archive", Permanent: true},
-				{Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true}}
+			[]election.WantedSlot{
+				{Name: "archive", Permanent: true},
+				{Name: feed, Database: "app", Plugin: "pgoutput", Permanent: true},
+			}
 	}
 	if a.set.Standby {
 		p.StandbyCluster, p.Remote = true,

@@ -269,8 +269,10 @@ func (w *World) injectWrite(v *election.View, write election.WriteSync) election
 		return election.SetSync{}
 	case w.bug(BugReplaceUnpublished) && len(e.Sets) > 1:
 		last := e.Sets[len(e.Sets)-1]
-		return election.SetSync{Setting: election.SyncSetting{Any: v.Policy.Sync.Mode == election.SyncQuorum,
-			Wait: last.Wait, Names: last.Names()}}
+		return election.SetSync{Setting: election.SyncSetting{
+			Any:  v.Policy.Sync.Mode == election.SyncQuorum,
+			Wait: last.Wait, Names: last.Names(),
+		}}
 	}
 	return write
 }

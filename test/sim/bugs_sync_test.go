@@ -35,65 +35,99 @@ func syncBugs() []seededBug {
 		c.Failsafe, c.TTL = true, 10*time.Second
 	}
 	return []seededBug{
-		{bug: BugForgetFreeze, check: lost,
+		{
+			bug: BugForgetFreeze, check: lost,
 			kinds: []string{"cut pair", "isolate from members", "kill voter", "kill voter", "kill voter"},
-			tune:  then(quorum(election.SyncQuorum, 1, 4), often)},
-		{bug: BugVoteReceiveLSN, from: 19, check: lost, kinds: append([]string{"restart", "kill postmaster"}, cuts...),
-			tune: quorum(election.SyncQuorum, 1, 3)},
-		{bug: BugKeepDataID, from: 11, check: lost,
+			tune:  then(quorum(election.SyncQuorum, 1, 4), often),
+		},
+		{
+			bug: BugVoteReceiveLSN, from: 19, check: lost, kinds: append([]string{"restart", "kill postmaster"}, cuts...),
+			tune: quorum(election.SyncQuorum, 1, 3),
+		},
+		{
+			bug: BugKeepDataID, from: 11, check: lost,
 			kinds: []string{"restore backup", "restore backup", "cut pair", "power off"},
-			tune:  quorum(election.SyncQuorum, 1, 4)},
-		{bug: BugThawUnknown, from: 390, check: lost,
+			tune:  quorum(election.SyncQuorum, 1, 4),
+		},
+		{
+			bug: BugThawUnknown, from: 390, check: lost,
 			kinds: []string{"cut pair", "cut from store one way", "cut pair", "isolate from members"},
-			tune:  then(quorum(election.SyncQuorum, 1, 3), func(c *Config) { c.Jitter = 0.2 })},
-		{bug: BugShowMeansApplied, check: lost,
+			tune:  then(quorum(election.SyncQuorum, 1, 3), func(c *Config) { c.Jitter = 0.2 }),
+		},
+		{
+			bug: BugShowMeansApplied, check: lost,
 			kinds: append([]string{"kill postmaster", "block replication"}, cuts...),
-			tune:  quorum(election.SyncQuorum, 1, 4)},
+			tune:  quorum(election.SyncQuorum, 1, 4),
+		},
 		{bug: BugPromoteAlone, from: 28, check: lost, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 3)},
-		{bug: BugOverlappingSet, from: 671, check: lost, kinds: []string{"block replication", "hang loop"},
+		{
+			bug: BugOverlappingSet, from: 671, check: lost, kinds: []string{"block replication", "hang loop"},
 			tune: then(quorum(election.SyncOn, 1, 2), func(c *Config) {
 				c.FaultEvery, c.LoopWait, c.SlowAgent, c.WatchLag = 1500*time.Millisecond, time.Second, 0.3, 0
-			})},
-		{bug: BugSyncUnknown, from: 121, check: lost,
+			}),
+		},
+		{
+			bug: BugSyncUnknown, from: 121, check: lost,
 			kinds: []string{"block replication", "cut from store one way", "change mode", "kill postmaster"},
 			tune: then(quorum(election.SyncQuorum, 1, 3), func(c *Config) {
 				c.Jitter, c.WatchLag = 0.2, 15*time.Second
-			})},
+			}),
+		},
 		{bug: BugPublishEarly, check: lost, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 4)},
-		{bug: BugLoosenFirst, check: lost, kinds: []string{"block replication", "kill postmaster", "cut pair"},
-			tune: quorum(election.SyncQuorum, 1, 3)},
-		{bug: BugReplaceUnpublished, check: lost, kinds: []string{"block replication", "kill postmaster", "power off"},
-			tune: quorum(election.SyncOn, 1, 4)},
+		{
+			bug: BugLoosenFirst, check: lost, kinds: []string{"block replication", "kill postmaster", "cut pair"},
+			tune: quorum(election.SyncQuorum, 1, 3),
+		},
+		{
+			bug: BugReplaceUnpublished, check: lost, kinds: []string{"block replication", "kill postmaster", "power off"},
+			tune: quorum(election.SyncOn, 1, 4),
+		},
 		{bug: BugWinnerBehind, check: lost, kinds: cuts, tune: then(quorum(election.SyncQuorum, 1, 4), func(c *Config) {
 			c.ReplicationLag = 500 * time.Millisecond
 		})},
-		{bug: BugQuorumByConfig, check: lost, kinds: append([]string{"change mode", "change mode"}, cuts...),
-			tune: quorum(election.SyncQuorum, 1, 4)},
-		{bug: BugForgetPromise, from: 10, check: []string{PromiseKept, ExpiryRelease, OneWriter, TimeFence},
+		{
+			bug: BugQuorumByConfig, check: lost, kinds: append([]string{"change mode", "change mode"}, cuts...),
+			tune: quorum(election.SyncQuorum, 1, 4),
+		},
+		{
+			bug: BugForgetPromise, from: 10, check: []string{PromiseKept, ExpiryRelease, OneWriter, TimeFence},
 			kinds: []string{"cut from store", "cut from store", "kill agent and fencer", "kill everything"},
-			tune:  failsafe},
-		{bug: BugFullFreeze, check: lost, kinds: []string{"voter with a full disk"},
+			tune:  failsafe,
+		},
+		{
+			bug: BugFullFreeze, check: lost, kinds: []string{"voter with a full disk"},
 			tune: then(quorum(election.SyncQuorum, 1, 3), func(c *Config) {
 				c.FaultEvery, c.FaultTime, c.Jitter = 5*time.Second, 300*time.Second, 0.4
-			})},
-		{bug: BugPreviousIncarnation, from: 328,
+			}),
+		},
+		{
+			bug: BugPreviousIncarnation, from: 328,
 			check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost, QuorumCross},
 			kinds: []string{"switchover, kill agent"}, tune: then(lateResponses, func(c *Config) {
 				c.Sync.Mode, c.Failsafe, c.FaultEvery = election.SyncOff, false, 10*time.Second
-			})},
-		{bug: BugFailsafeSetReplaced, from: 2560, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
+			}),
+		},
+		{
+			bug: BugFailsafeSetReplaced, from: 2560, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
 			kinds: []string{"cut from store", "cut from store one way", "change failsafe", "change failsafe"},
-			tune:  failsafe},
-		{bug: BugOutsider, check: []string{PromiseKept, ExpiryRelease, OneWriter},
-			kinds: []string{"cut from store", "kill everything", "power off"}, tune: failsafe},
-		{bug: BugFailsafeSetInUse, from: 10200, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
+			tune:  failsafe,
+		},
+		{
+			bug: BugOutsider, check: []string{PromiseKept, ExpiryRelease, OneWriter},
+			kinds: []string{"cut from store", "kill everything", "power off"}, tune: failsafe,
+		},
+		{
+			bug: BugFailsafeSetInUse, from: 10200, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
 			kinds: []string{"cut from store", "cut from store one way", "change failsafe", "change failsafe"},
 			tune: then(failsafe, func(c *Config) {
 				c.FaultEvery, c.FaultTime, c.Jitter, c.Loss = time.Second, 200*time.Second, 0.3, 0.05
-			})},
+			}),
+		},
 		{bug: BugUnknownStandby, from: 411, check: lost, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 4)},
-		{bug: BugUnconfirmed, check: []string{NoVisibleRowLost},
-			kinds: append([]string{"kill postmaster", "restart"}, cuts...), tune: quorum(election.SyncQuorum, 1, 3)},
+		{
+			bug: BugUnconfirmed, check: []string{NoVisibleRowLost},
+			kinds: append([]string{"kill postmaster", "restart"}, cuts...), tune: quorum(election.SyncQuorum, 1, 3),
+		},
 		{bug: BugLate503, check: []string{OneHealthy}, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 3)},
 	}
 }

@@ -25,103 +25,159 @@ type seededBug struct {
 func leaseBugs() []seededBug {
 	return []seededBug{
 		{bug: BugNoMargin, check: []string{TimeFence}},
-		{bug: BugFencerIgnoresDeadline, check: []string{TimeFence, OneWriter, ExpiryRelease},
-			kinds: []string{"kill agent", "freeze agent", "isolate"}},
-		{bug: BugSentAtReceive, from: 134, check: []string{TimeFence},
-			kinds: []string{"slow network", "slow network", "switchover"}},
-		{bug: BugKeepAliveAlone, check: []string{TimeFence, OneWriter, ExpiryRelease},
-			kinds: []string{"delete leader", "store leader"}},
+		{
+			bug: BugFencerIgnoresDeadline, check: []string{TimeFence, OneWriter, ExpiryRelease},
+			kinds: []string{"kill agent", "freeze agent", "isolate"},
+		},
+		{
+			bug: BugSentAtReceive, from: 134, check: []string{TimeFence},
+			kinds: []string{"slow network", "slow network", "switchover"},
+		},
+		{
+			bug: BugKeepAliveAlone, check: []string{TimeFence, OneWriter, ExpiryRelease},
+			kinds: []string{"delete leader", "store leader"},
+		},
 		{bug: BugIgnoreTerm, check: []string{TimeFence}, kinds: []string{"store leader", "store leader"}},
-		{bug: BugAdoptByValue, check: []string{TimeFence, ArmedFirst, OneWriter, ExpiryRelease},
-			kinds: []string{"kill agent", "power off"}},
-		{bug: BugAcquireOnDelete, check: []string{ExpiryRelease, OneWriter},
-			kinds: []string{"delete leader", "isolate", "cut from store"}},
+		{
+			bug: BugAdoptByValue, check: []string{TimeFence, ArmedFirst, OneWriter, ExpiryRelease},
+			kinds: []string{"kill agent", "power off"},
+		},
+		{
+			bug: BugAcquireOnDelete, check: []string{ExpiryRelease, OneWriter},
+			kinds: []string{"delete leader", "isolate", "cut from store"},
+		},
 		{bug: BugPromoteUnarmed, check: []string{ArmedFirst}, kinds: []string{"isolate", "power off", "kill everything"}},
-		{bug: BugPromoteAfterDeadline, check: []string{TimeFence, ArmedFirst, OneWriter, ExpiryRelease}, from: 137,
+		{
+			bug: BugPromoteAfterDeadline, check: []string{TimeFence, ArmedFirst, OneWriter, ExpiryRelease}, from: 137,
 			kinds: []string{"kill postmaster, freeze fencer", "freeze agent"}, tune: func(c *Config) {
 				c.KeepFencer, c.TTL, c.PrePromote, c.FaultEvery, c.UseRewind = true, 3*time.Second, 20*time.Second,
 					1500*time.Millisecond, true
-			}},
+			},
+		},
 		{bug: BugDisarmBeforeDown, check: []string{ArmedFirst}, kinds: []string{"cut from store", "store down"}},
-		{bug: BugReleaseRunning, check: []string{ExpiryRelease, OneWriter},
-			kinds: []string{"stop agent", "stop agent", "slow disk"}},
+		{
+			bug: BugReleaseRunning, check: []string{ExpiryRelease, OneWriter},
+			kinds: []string{"stop agent", "stop agent", "slow disk"},
+		},
 		{bug: BugDownAtExit, check: []string{DownIsDown}, kinds: []string{"kill postmaster"}},
-		{bug: BugHandOverEarly, check: []string{ExpiryRelease, NoCommitLost, OneWriter},
-			kinds: []string{"switchover", "switchover"}},
-		{bug: BugUnknownIsFailure, from: 104, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
+		{
+			bug: BugHandOverEarly, check: []string{ExpiryRelease, NoCommitLost, OneWriter},
+			kinds: []string{"switchover", "switchover"},
+		},
+		{
+			bug: BugUnknownIsFailure, from: 104, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
 			kinds: []string{"switchover", "switchover", "slow network", "cut from store one way"},
-			tune:  func(c *Config) { c.Loss = 0.1 }},
-		{bug: BugReadOutcome, from: 211, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
-			kinds: []string{"switchover", "restart"}, tune: lateResponses},
-		{bug: BugSameTimelineNumber, from: 45, check: []string{OneHistory},
-			kinds: []string{"isolate", "power off", "kill everything"}},
+			tune:  func(c *Config) { c.Loss = 0.1 },
+		},
+		{
+			bug: BugReadOutcome, from: 211, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
+			kinds: []string{"switchover", "restart"}, tune: lateResponses,
+		},
+		{
+			bug: BugSameTimelineNumber, from: 45, check: []string{OneHistory},
+			kinds: []string{"isolate", "power off", "kill everything"},
+		},
 		{bug: BugCloneOnGuess, check: []string{NoGuess}, kinds: []string{"power off", "kill postmaster", "isolate"}},
-		{bug: BugIgnoreOthers, check: []string{LagBound, NoCommitLost},
-			kinds: []string{"isolate", "block replication", "power off"}},
-		{bug: BugEarlyHealth, from: 40, check: []string{OneHealthy},
+		{
+			bug: BugIgnoreOthers, check: []string{LagBound, NoCommitLost},
+			kinds: []string{"isolate", "block replication", "power off"},
+		},
+		{
+			bug: BugEarlyHealth, from: 40, check: []string{OneHealthy},
 			kinds: []string{"hang loop", "hang loop", "isolate"}, tune: func(c *Config) {
 				c.Drift, c.TTL, c.Tags = 256, 15*time.Second, nil
-			}},
+			},
+		},
 	}
 }
 
 // recoveryBugs returns bugs that mainly concern restarts, rejoining, standby clusters and slots.
 func recoveryBugs() []seededBug {
 	return []seededBug{
-		{bug: BugIgnorePending, check: []string{PendingAwaited},
+		{
+			bug: BugIgnorePending, check: []string{PendingAwaited},
 			kinds: []string{"freeze node", "freeze node", "cut from store"}, tune: func(c *Config) {
 				c.TTL = 5 * time.Second
-			}},
-		{bug: BugLingeringStream, from: 2735, check: []string{NoUncheckedWAL},
+			},
+		},
+		{
+			bug: BugLingeringStream, from: 2735, check: []string{NoUncheckedWAL},
 			kinds: []string{"freeze node", "freeze node", "isolate", "kill everything"}, tune: func(c *Config) {
 				c.TTL, c.PromoteMax, c.Prompt = 5*time.Second, 10*time.Second, true
-			}},
+			},
+		},
 		{bug: BugReleaseEarly, check: []string{NoCommitLost}, kinds: []string{"stop agent"}},
-		{bug: BugServesUncheckedWAL, check: []string{NoUncheckedWAL},
+		{
+			bug: BugServesUncheckedWAL, check: []string{NoUncheckedWAL},
 			kinds: []string{"freeze node", "freeze node", "isolate", "kill everything"}, tune: func(c *Config) {
 				c.TTL = 5 * time.Second
-			}},
+			},
+		},
 		{bug: BugNeverStart, check: []string{Liveness}, kinds: []string{"kill postmaster"}},
-		{bug: BugShortLeaseKeepsDeadline, check: []string{TimeFence, ExpiryRelease, OneWriter},
-			kinds: []string{"change ttl", "kill agent", "isolate"}},
-		{bug: BugStaleEpoch, from: 5700, check: []string{Liveness},
+		{
+			bug: BugShortLeaseKeepsDeadline, check: []string{TimeFence, ExpiryRelease, OneWriter},
+			kinds: []string{"change ttl", "kill agent", "isolate"},
+		},
+		{
+			bug: BugStaleEpoch, from: 5700, check: []string{Liveness},
 			kinds: []string{"freeze fencer", "freeze fencer", "isolate", "cut from store"}, tune: func(c *Config) {
 				c.TTL, c.FaultEvery, c.KeepFencer = 3*time.Second, 2*time.Second, true
-			}},
-		{bug: BugStaleSource, from: 33, check: []string{NoGuess},
+			},
+		},
+		{
+			bug: BugStaleSource, from: 33, check: []string{NoGuess},
 			kinds: []string{"reinit", "reinit", "reinit", "isolate"}, tune: func(c *Config) {
 				c.TTL, c.FaultEvery, c.WatchLag = 3*time.Second, 2*time.Second, 40*time.Second
-			}},
-		{bug: BugShortVacancy, from: 31, check: []string{ExpiryRelease, OneWriter},
-			kinds: []string{"delete leader", "delete leader", "change ttl", "change ttl", "cut from store",
-				"cut from store", "kill agent"}, tune: func(c *Config) {
+			},
+		},
+		{
+			bug: BugShortVacancy, from: 31, check: []string{ExpiryRelease, OneWriter},
+			kinds: []string{
+				"delete leader", "delete leader", "change ttl", "change ttl", "cut from store",
+				"cut from store", "kill agent",
+			}, tune: func(c *Config) {
 				c.TTL, c.FaultEvery = 20*time.Second, 2*time.Second
-			}},
-		{bug: BugFreshWithoutTerm, check: []string{TimeFence},
-			kinds: []string{"store leader", "store leader", "power off"}},
+			},
+		},
+		{
+			bug: BugFreshWithoutTerm, check: []string{TimeFence},
+			kinds: []string{"store leader", "store leader", "power off"},
+		},
 		{bug: BugBootstrapUnknown, check: []string{Liveness}, tune: func(c *Config) { c.Loss, c.Early = 0.1, true }},
-		{bug: BugKeepClaim, from: 337, check: []string{Liveness},
+		{
+			bug: BugKeepClaim, from: 337, check: []string{Liveness},
 			kinds: []string{"hang loop", "cut from store", "slow network"}, tune: func(c *Config) {
 				c.Early, c.SlowAgent, c.FaultEvery, c.TTL = true, 0.5, time.Second, 3*time.Second
-			}},
-		{bug: BugStaleServer, from: 0, check: []string{DownIsDown, ExpiryRelease, OneWriter, NoCommitLost},
+			},
+		},
+		{
+			bug: BugStaleServer, from: 0, check: []string{DownIsDown, ExpiryRelease, OneWriter, NoCommitLost},
 			kinds: []string{"kill postmaster, freeze fencer"}, tune: func(c *Config) {
 				c.TTL, c.FaultEvery, c.StartFails, c.KeepFencer = 15*time.Second, 8*time.Second, 0, true
-			}},
-		{bug: BugNewerUnreadable, check: []string{OneLeaderEpoch, OneHistory},
-			kinds: []string{"kill agent", "power off"}, tune: func(c *Config) { c.Versions = true }},
+			},
+		},
+		{
+			bug: BugNewerUnreadable, check: []string{OneLeaderEpoch, OneHistory},
+			kinds: []string{"kill agent", "power off"}, tune: func(c *Config) { c.Versions = true },
+		},
 		{bug: BugPreviousName, check: []string{Liveness}, kinds: []string{"rename"}},
-		{bug: BugOldKey, check: []string{LagBound, NoCommitLost, OneHistory, ExpiryRelease, OneWriter, NoGuess,
-			Liveness}, kinds: []string{"switchover", "restore store"}},
+		{bug: BugOldKey, check: []string{
+			LagBound, NoCommitLost, OneHistory, ExpiryRelease, OneWriter, NoGuess,
+			Liveness,
+		}, kinds: []string{"switchover", "restore store"}},
 		{bug: BugPromoteStandby, check: []string{NoStandbyWrites}, tune: func(c *Config) { c.Standby = true }},
 		{bug: BugUncheckedDemotion, check: []string{NoCommitLost}, tune: func(c *Config) {
 			c.Sites, c.ReplicationLag = true, 3*time.Second
 		}},
-		{bug: BugSlotRecreated, check: []string{SlotSkipsNothing},
-			kinds: []string{"reinit", "power off", "block replication"}, tune: withSlots},
+		{
+			bug: BugSlotRecreated, check: []string{SlotSkipsNothing},
+			kinds: []string{"reinit", "power off", "block replication"}, tune: withSlots,
+		},
 		{bug: BugSlotAhead, check: []string{SlotSkipsNothing}, kinds: []string{"switchover"}, tune: withSlots},
-		{bug: BugDuplicateTimelines, from: 623, check: []string{OneHistory},
-			kinds: []string{"isolate", "power off", "kill everything"}},
+		{
+			bug: BugDuplicateTimelines, from: 623, check: []string{OneHistory},
+			kinds: []string{"isolate", "power off", "kill everything"},
+		},
 	}
 }
 

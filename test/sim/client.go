@@ -94,8 +94,10 @@ func (c *storeClient) Prove(ctx context.Context) (dcs.Proof, error) {
 		return dcs.Proof{Present: true, Leader: leader, RaftTerm: c.term}, nil
 	}
 	if l := c.a.Known.Cluster.Leader; c.a.w.bug(BugStaleSource) && !own.Held() && c.a.Job.Kind != election.JobNone {
-		return dcs.Proof{Present: l.Present,
-			Leader: dcs.KV{Key: dcs.KeyLeader, Value: []byte(l.Name), ModRevision: l.ModRevision, Lease: l.Lease}}, nil
+		return dcs.Proof{
+			Present: l.Present,
+			Leader:  dcs.KV{Key: dcs.KeyLeader, Value: []byte(l.Name), ModRevision: l.ModRevision, Lease: l.Lease},
+		}, nil
 	}
 	p, err := call(ctx, c, false, func(s *store) (dcs.Proof, error) { return s.prove(), nil })
 	if c.a.w.bug(BugIgnoreTerm) {
@@ -152,8 +154,10 @@ func rewrites(txn dcs.Txn, revision int64) bool {
 // readOutcome implements BugReadOutcome: it uses a read to decide the outcome of a request that may still be in flight.
 func (c *storeClient) readOutcome(ctx context.Context, revision int64) (dcs.TxnResult, error) {
 	p, err := c.Prove(ctx)
-	return dcs.TxnResult{Done: err == nil && p.Present && p.Leader.ModRevision == revision, Revision: revision,
-		RaftTerm: p.RaftTerm}, err
+	return dcs.TxnResult{
+		Done: err == nil && p.Present && p.Leader.ModRevision == revision, Revision: revision,
+		RaftTerm: p.RaftTerm,
+	}, err
 }
 
 // errNot returns the error for a step whose precondition is not met.

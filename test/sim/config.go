@@ -144,8 +144,10 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 	}
 	if seed&Features != 0 {
 		c.Features, c.KeepSlots = true, time.Minute
-		for _, kind := range []string{"take backup", "raise setting", "ambiguous configuration", "patroni",
-			"key without lease", "archive hangs", "reinit"} {
+		for _, kind := range []string{
+			"take backup", "raise setting", "ambiguous configuration", "patroni",
+			"key without lease", "archive hangs", "reinit",
+		} {
 			c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
 		}
 	}

@@ -18,8 +18,10 @@ func (s adapter) Control() (member.Control, error) {
 	if s.w.bug(BugHandOverEarly) && s.Doing == election.StateStopping {
 		return member.Control{ShutDown: true, Checkpoint: d.end() + 1, Timeline: d.tl}, nil
 	}
-	return member.Control{ShutDown: d.ctl.State == wal.ShutDown, Checkpoint: d.ctl.Checkpoint,
-		Timeline: d.ctl.Timeline}, nil
+	return member.Control{
+		ShutDown: d.ctl.State == wal.ShutDown, Checkpoint: d.ctl.Checkpoint,
+		Timeline: d.ctl.Timeline,
+	}, nil
 }
 
 func (s adapter) ShutdownEnd() (election.LSN, error) {
@@ -54,10 +56,14 @@ func (s adapter) divergence(with string) (d postgres.Divergence, err error) {
 	}
 	local, source := &s.n.disk, &src.disk
 	d = postgres.CompareHistories(
-		postgres.Position{SystemID: local.ctl.SystemID, Timeline: local.tl, LSN: local.end(), History: local.hist,
-			Clean: local.ctl.State == wal.ShutDown},
-		postgres.SourceInfo{SystemID: source.ctl.SystemID, Timeline: source.tl, LSN: source.end(), History: source.hist,
-			InRecovery: election.KnownBool(src.pg.state == srvStandby)},
+		postgres.Position{
+			SystemID: local.ctl.SystemID, Timeline: local.tl, LSN: local.end(), History: local.hist,
+			Clean: local.ctl.State == wal.ShutDown,
+		},
+		postgres.SourceInfo{
+			SystemID: source.ctl.SystemID, Timeline: source.tl, LSN: source.end(), History: source.hist,
+			InRecovery: election.KnownBool(src.pg.state == srvStandby),
+		},
 	)
 	same := local.prefixOf(source) || source.prefixOf(local)
 	switch {
@@ -226,8 +232,10 @@ func (s adapter) Init(ctx context.Context) error {
 func (s adapter) NewCluster() (member.NewCluster, error) {
 	d := &s.n.disk
 	d.made = true
-	return member.NewCluster{SystemID: d.systemID(), Timeline: d.tl, Config: s.set.encode(),
-		ConfigRevision: s.Known.Cluster.ConfigRev}, nil
+	return member.NewCluster{
+		SystemID: d.systemID(), Timeline: d.tl, Config: s.set.encode(),
+		ConfigRevision: s.Known.Cluster.ConfigRev,
+	}, nil
 }
 
 func (s adapter) Finish() error {

@@ -12,8 +12,10 @@ func (a *agent) logger() *zap.Logger {
 	if !a.w.recording {
 		return zap.NewNop()
 	}
-	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{MessageKey: "message",
-		EncodeDuration: zapcore.StringDurationEncoder})
+	encoder := zapcore.NewConsoleEncoder(zapcore.EncoderConfig{
+		MessageKey:     "message",
+		EncodeDuration: zapcore.StringDurationEncoder,
+	})
 	return zap.New(zapcore.NewCore(encoder, zapcore.AddSync(traceWriter{a}), zapcore.DebugLevel))
 }
 

@@ -134,8 +134,10 @@ func (s *server) replication() (out []postgres.WalSender) {
 		if st.over() {
 			continue
 		}
-		w := postgres.WalSender{PID: st.number, ApplicationName: st.to.n.name, State: "streaming", SentLSN: end,
-			FlushLSN: st.acked}
+		w := postgres.WalSender{
+			PID: st.number, ApplicationName: st.to.n.name, State: "streaming", SentLSN: end,
+			FlushLSN: st.acked,
+		}
 		if st.behind {
 			w.State = "catchup"
 		}

@@ -13,7 +13,8 @@ import (
 
 // SendHeartbeat probes the leader. Its agent or server responds immediately or not at all.
 func (s adapter) SendHeartbeat(_ context.Context, leader election.Member, revision int64, mute bool,
-	within time.Duration) (election.Instant, bool) {
+	within time.Duration,
+) (election.Instant, bool) {
 	n := s.w.node(leader.Name)
 	if n == nil || !s.w.respondsToHeartbeat(s.n, n, within) {
 		return 0, false
@@ -48,7 +49,8 @@ func (n *node) rpc(t *task, timeout time.Duration, serve func(b *agent, reply fu
 // requestAll queries the named members concurrently, until all have responded or the timeout expires. It returns the
 // responses by name.
 func requestAll[T any](ctx context.Context, s adapter, names []string, timeout time.Duration,
-	query func(t *task, b *agent, name string) T) map[string]T {
+	query func(t *task, b *agent, name string) T,
+) map[string]T {
 	responses, open := map[string]T{}, 0
 	for _, name := range names {
 		n := s.w.node(name)
@@ -105,8 +107,10 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (probes []
 func (a *agent) probed(name string) election.Probe {
 	var v election.View
 	a.View(&v)
-	pr := election.Probe{Name: name, Responded: a.Responding, Lost: election.LostLeader(v),
-		WatchdogFailed: election.CannotLead(v) != "", Pending: election.PendingCandidacy(v)}
+	pr := election.Probe{
+		Name: name, Responded: a.Responding, Lost: election.LostLeader(v),
+		WatchdogFailed: election.CannotLead(v) != "", Pending: election.PendingCandidacy(v),
+	}
 	if l := &v.Local; a.Responding {
 		pr.NoFailover, pr.Priority = a.n.tags.NoFailover, a.n.tags.FailoverPriority
 		pr.Role, pr.Timeline, pr.LSN, pr.Streaming = l.Role, l.Timeline, l.LSN, l.Streaming
@@ -116,7 +120,8 @@ func (a *agent) probed(name string) election.Probe {
 
 // RequestPromises requests a promise from each member. A renamed member does not promise under its previous name.
 func (s adapter) RequestPromises(ctx context.Context, v *election.View, _ uint64, members []election.FailsafeMember,
-	timeout time.Duration) string {
+	timeout time.Duration,
+) string {
 	var names []string
 	for _, m := range members {
 		names = append(names, m.Name)

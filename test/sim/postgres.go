@@ -262,8 +262,10 @@ func (s *server) stopFast() {
 			s.later(w.tail(5*time.Millisecond, 3*time.Second)+s.n.slowDisk(), func() {
 				d := s.disk()
 				d.append(w.newRecord(d.tl, d.end(), 120))
-				d.ctl = wal.ControlData{SystemID: d.ctl.SystemID, State: wal.ShutDown, Checkpoint: d.end() - 120,
-					Timeline: d.tl}
+				d.ctl = wal.ControlData{
+					SystemID: d.ctl.SystemID, State: wal.ShutDown, Checkpoint: d.end() - 120,
+					Timeline: d.tl,
+				}
 				d.shut = d.end()
 				w.note(s.n.index, "shutdown checkpoint ends at %s", d.end())
 				s.push()

@@ -67,8 +67,10 @@ func (s *server) connect() bool {
 	up := &n.pg
 	s.n.withholdsWAL = false // it now follows an upstream
 	up.served++
-	st := &stream{from: up, to: s, number: up.served, fromPid: up.pid, toPid: s.pid, sync: up.master,
-		behind: w.cfg.CatchUp > 0 && !w.cfg.Instant}
+	st := &stream{
+		from: up, to: s, number: up.served, fromPid: up.pid, toPid: s.pid, sync: up.master,
+		behind: w.cfg.CatchUp > 0 && !w.cfg.Instant,
+	}
 	s.stream, s.received = st, true
 	up.senders = append(up.senders, st)
 	w.note(s.n.index, "streams from %s at timeline %d, %s", n.name, s.disk().tl, s.disk().end())

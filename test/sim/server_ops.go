@@ -37,8 +37,10 @@ func (s adapter) Classify(err error) (election.FailureClass, time.Duration) {
 
 func (s adapter) History(*election.View) (rows []election.TimelineRecord, err error) {
 	for _, h := range s.n.disk.hist {
-		rows = append(rows, election.TimelineRecord{Timeline: h.Timeline, Switch: h.Switch,
-			Reason: "no recovery target specified"})
+		rows = append(rows, election.TimelineRecord{
+			Timeline: h.Timeline, Switch: h.Switch,
+			Reason: "no recovery target specified",
+		})
 	}
 	return rows, nil
 }
@@ -64,8 +66,10 @@ func (s adapter) Configure(v *election.View, standby bool, up member.Upstream) (
 	case s.w.bug(BugLingeringStream) && standby && up.Name == "" && n.pg.state == srvStandby:
 		return member.Changed{}, nil
 	}
-	changed := member.Changed{Files: n.upstream != up.Name || mode != n.written,
-		RestartNeeded: config%2 == 0 && config != n.config}
+	changed := member.Changed{
+		Files:         n.upstream != up.Name || mode != n.written,
+		RestartNeeded: config%2 == 0 && config != n.config,
+	}
 	n.upstream, n.written, n.config = up.Name, mode, config
 	if s.w.cfg.SyncTasks && standby && !member.Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync) {
 		// pgha no longer manages the setting, so the rewritten files drop the preloaded value.

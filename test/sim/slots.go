@@ -28,8 +28,10 @@ func (s adapter) SetSlots(_ context.Context, c election.SlotChanges) error {
 		}
 	}
 	for _, w := range c.Create {
-		slot := election.Slot{Name: w.Name, Physical: !w.Logical(), Database: w.Database, Plugin: w.Plugin,
-			RestartLSN: max(s.n.disk.ctl.Checkpoint, 1), ConfirmedLSN: end}
+		slot := election.Slot{
+			Name: w.Name, Physical: !w.Logical(), Database: w.Database, Plugin: w.Plugin,
+			RestartLSN: max(s.n.disk.ctl.Checkpoint, 1), ConfirmedLSN: end,
+		}
 		if w.Logical() {
 			s.w.Rules["reconcile.logical_slots"]++
 			s.note("creates the logical slot at %s", end)

@@ -56,8 +56,10 @@ type deletion struct {
 }
 
 func newStore(w *World, nodes int, rate int64) *store {
-	return &store{w: w, up: true, content: content{rev: 1}, term: 1, last: 1000, clock: clock{rate: rate},
-		staleUntil: make([]time.Duration, nodes)}
+	return &store{
+		w: w, up: true, content: content{rev: 1}, term: 1, last: 1000, clock: clock{rate: rate},
+		staleUntil: make([]time.Duration, nodes),
+	}
 }
 
 func (s *store) find(key string) (int, bool) {

@@ -64,8 +64,10 @@ func TestStore_MatchesMemoryStore(t *testing.T) {
 	for i := range 3000 {
 		txn := dcs.Txn{}
 		for range rng.IntN(3) {
-			c := dcs.Cmp{Key: keys[rng.IntN(4)], Kind: dcs.CmpKind(rng.IntN(3)), Value: []byte("1"),
-				Lease: leases[rng.IntN(3)]}
+			c := dcs.Cmp{
+				Key: keys[rng.IntN(4)], Kind: dcs.CmpKind(rng.IntN(3)), Value: []byte("1"),
+				Lease: leases[rng.IntN(3)],
+			}
 			if kv, ok := w.store.get(c.Key); ok && rng.IntN(2) == 0 {
 				c.Revision = kv.ModRevision
 			}
@@ -79,8 +81,10 @@ func TestStore_MatchesMemoryStore(t *testing.T) {
 			}
 			used[key] = true
 			txn.Then = append(txn.Then,
-				dcs.Op{Key: key, Value: fmt.Append(nil, rng.IntN(3)), Lease: leases[rng.IntN(5)],
-					Delete: rng.IntN(4) == 0})
+				dcs.Op{
+					Key: key, Value: fmt.Append(nil, rng.IntN(3)), Lease: leases[rng.IntN(5)],
+					Delete: rng.IntN(4) == 0,
+				})
 		}
 		for j := range txn.Then {
 			if txn.Then[j].Delete {

@@ -44,8 +44,10 @@ func NewWorld(seed uint64, cfg Config, record bool) *World {
 	if cfg.Versions {
 		w.versions = newEngine(seed ^ 0x3737373737373737)
 	}
-	w.checks = &checks{World: w,
-		sync: syncChecks{ended: map[uint64]*cut{}, holders: map[int64]string{}, leaderEpochs: map[string]uint64{}}}
+	w.checks = &checks{
+		World: w,
+		sync:  syncChecks{ended: map[uint64]*cut{}, holders: map[int64]string{}, leaderEpochs: map[string]uint64{}},
+	}
 	w.wanted = cfg.settings()
 	rate := func() int64 {
 		if cfg.Drift == 0 {
@@ -77,8 +79,10 @@ func NewWorld(seed uint64, cfg Config, record bool) *World {
 }
 
 func (w *World) newNode(index int, name string, c clock) *node {
-	n := &node{w: w, index: index, name: name, api: apiURL(name), power: true, clock: c,
-		disk: disk{kind: election.DataEmpty}, probedLSN: map[*node]election.LSN{}}
+	n := &node{
+		w: w, index: index, name: name, api: apiURL(name), power: true, clock: c,
+		disk: disk{kind: election.DataEmpty}, probedLSN: map[*node]election.LSN{},
+	}
 	n.pg.proc, n.fencer.proc = proc{w: w, n: n, name: "server"}, proc{w: w, n: n, name: "fencer"}
 	return n
 }
@@ -120,8 +124,10 @@ func (w *World) newData() string {
 // newDisk returns the data directory of a new cluster.
 func (w *World) newDisk() disk {
 	w.systems++
-	d := disk{kind: election.DataCluster, data: w.newData(), tl: 1,
-		ctl: wal.ControlData{SystemID: 7_000_000_000_000_010_000 + w.systems, Timeline: 1}}
+	d := disk{
+		kind: election.DataCluster, data: w.newData(), tl: 1,
+		ctl: wal.ControlData{SystemID: 7_000_000_000_000_010_000 + w.systems, Timeline: 1},
+	}
 	d.append(w.newRecord(1, 0, 20_000_000))
 	return d
 }

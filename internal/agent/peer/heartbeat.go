@@ -42,7 +42,13 @@ func NewLeaderHeartbeat(others *client.Client, self string, now func() election.
 
 // SendHeartbeat sends one heartbeat to the leader. It returns the send time of the request that got a response, or false if
 // none did.
-func (p *Peers) SendHeartbeat(ctx context.Context, leader election.Member, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
+func (p *Peers) SendHeartbeat(
+	ctx context.Context,
+	leader election.Member,
+	revision int64,
+	mute bool,
+	within time.Duration,
+) (election.Instant, bool) {
 	server := ""
 	if src, err := postgres.ParseSource(leader.Name, leader.ConnURL); err == nil {
 		server = net.JoinHostPort(src.Host, src.Port)
@@ -53,7 +59,13 @@ func (p *Peers) SendHeartbeat(ctx context.Context, leader election.Member, revis
 // send sends a request to the leader's agent. If that fails or takes half of the time, it also pings the leader's
 // server. It returns the send time of the first request that got a response. A distant leader may respond after send
 // has returned; OnResponse still records that.
-func (c *LeaderHeartbeat) send(ctx context.Context, apiURL, addr string, revision int64, mute bool, within time.Duration) (election.Instant, bool) {
+func (c *LeaderHeartbeat) send(
+	ctx context.Context,
+	apiURL, addr string,
+	revision int64,
+	mute bool,
+	within time.Duration,
+) (election.Instant, bool) {
 	type response struct {
 		sent election.Instant
 		err  error

@@ -121,7 +121,8 @@ func probeOf(p client.Probe) election.Probe {
 	}
 	s := p.Status
 	if !out.Responded {
-		if p.Err == nil && s.Pgha.Version == "" && s.State == election.StateStopped && (s.Role == "demoted" || s.Role == restapi.RoleReplica) {
+		if p.Err == nil && s.Pgha.Version == "" && s.State == election.StateStopped &&
+			(s.Role == "demoted" || s.Role == restapi.RoleReplica) {
 			out.Role = election.RoleStandby
 		}
 		return out
@@ -184,7 +185,13 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 }
 
 // RequestPromises sends one round of requests to the failsafe members. It returns why a promise is missing, or "".
-func (p *Peers) RequestPromises(ctx context.Context, v *election.View, round uint64, members []election.FailsafeMember, timeout time.Duration) string {
+func (p *Peers) RequestPromises(
+	ctx context.Context,
+	v *election.View,
+	round uint64,
+	members []election.FailsafeMember,
+	timeout time.Duration,
+) string {
 	var targets []client.Target
 	for _, m := range members {
 		if m.Name != v.Self.Name {

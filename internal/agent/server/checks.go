@@ -167,7 +167,8 @@ func (c *checks) checkSettings(ctx context.Context) error {
 	cfg := c.settings().Config
 	c.SetProblems("listen host",
 		loopbackOnly(cfg.PostgreSQL, cfg.RestAPI, func(host string) ([]string,
-			error) {
+			error,
+		) {
 			return net.DefaultResolver.LookupHost(ctx, host)
 		})...)
 	c.SetProblems("listen", missingListeners(cfg.PostgreSQL, func(address string) error {

@@ -79,12 +79,18 @@ func newChecks() (*checks, *checkedFake) {
 	}, p
 }
 
-func (*checkedFake) Options() postgres.Options                                      { return postgres.Options{} }
-func (*checkedFake) ExpiringPasswords(context.Context) ([]problem.Problem, error)   { return nil, nil }
+func (*checkedFake) Options() postgres.Options { return postgres.Options{} }
+
+func (*checkedFake) ExpiringPasswords(context.Context) ([]problem.Problem, error) { return nil, nil }
+
 func (*checkedFake) FailoverRisks(context.Context, bool) ([]problem.Problem, error) { return nil, nil }
-func (p *checkedFake) FullDisks() []problem.Problem                                 { return p.full }
-func (p *checkedFake) ChangedTLSFile(context.Context) (string, error)               { return p.renewed, nil }
-func (p *checkedFake) CanStart(context.Context) error                               { return p.wontStart }
+
+func (p *checkedFake) FullDisks() []problem.Problem { return p.full }
+
+func (p *checkedFake) ChangedTLSFile(context.Context) (string, error) { return p.renewed, nil }
+
+func (p *checkedFake) CanStart(context.Context) error { return p.wontStart }
+
 func (p *checkedFake) Overridden(context.Context) (postgres.Overridden, error) {
 	return p.overridden, p.failure
 }

@@ -122,7 +122,11 @@ func (s *serverFiles) Applied(changed member.Changed) {
 	s.scripts.CheckPrivileges(s.settings().Effective) // callbacks may come from /config
 	s.scripts.Notify(s.reloaded(changed.Files)...)
 	if changed.Files {
-		s.Log.Info("wrote the PostgreSQL configuration and requested a reload", zap.Strings("settings", changed.Settings), zap.Bool("restart_needed", changed.RestartNeeded))
+		s.Log.Info(
+			"wrote the PostgreSQL configuration and requested a reload",
+			zap.Strings("settings", changed.Settings),
+			zap.Bool("restart_needed", changed.RestartNeeded),
+		)
 	}
 	s.recheck(changed.Settings)
 }

@@ -158,7 +158,8 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 
 // CanRewind checks that pg_rewind can run and that the server could then follow the source.
 func (s *serverData) CanRewind(ctx context.Context, v *election.View, act election.Rewind) error {
-	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby && (v.Local.Timeline == 0 || v.Policy.DiscardUpTo != v.Local.Timeline) {
+	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby &&
+		(v.Local.Timeline == 0 || v.Policy.DiscardUpTo != v.Local.Timeline) {
 		return errors.New("the remote cluster lacks commits that were acknowledged here; to discard them, run " +
 			"pghactl demote-cluster --give-up-commits")
 	}
@@ -184,7 +185,12 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 	if err != nil {
 		return err
 	}
-	done, err := s.pg.Rewind(ctx, src, postgres.RewindOptions{Options: s.settings().Effective.Rewind, Redundant: redundant}, s.progress.set)
+	done, err := s.pg.Rewind(
+		ctx,
+		src,
+		postgres.RewindOptions{Options: s.settings().Effective.Rewind, Redundant: redundant},
+		s.progress.set,
+	)
 	if err != nil {
 		return err
 	}
@@ -292,7 +298,12 @@ func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postg
 // canceled one are removed by the next attempt. bootstrap means that the backup becomes a new cluster, which stays
 // unfinished until Finish.
 func (s *serverData) runBaseBackup(ctx context.Context, src postgres.Source, bootstrap bool) error {
-	err := s.pg.BaseBackup(ctx, src, postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMarker: bootstrap}, s.progress.set)
+	err := s.pg.BaseBackup(
+		ctx,
+		src,
+		postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMarker: bootstrap},
+		s.progress.set,
+	)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
@@ -327,7 +338,16 @@ func (s *serverData) verifySources(ctx context.Context, v *election.View, src po
 	case lead.InRecovery == election.Yes && !v.Policy.StandbyCluster:
 		return classified{election.ClassPeer, fmt.Errorf("could not clone from %s: the leader %s is not a primary", src, from)}
 	case info.Timeline != lead.Timeline || !info.History.SameBranch(lead.History):
-		return classified{election.ClassPeer, fmt.Errorf("could not clone from %s: it is on timeline %d and does not follow the leader %s on timeline %d", src, info.Timeline, from, lead.Timeline)}
+		return classified{
+			election.ClassPeer,
+			fmt.Errorf(
+				"could not clone from %s: it is on timeline %d and does not follow the leader %s on timeline %d",
+				src,
+				info.Timeline,
+				from,
+				lead.Timeline,
+			),
+		}
 	}
 	return nil
 }
@@ -340,7 +360,10 @@ func (s *serverData) verifySource(ctx context.Context, v *election.View, src pos
 		return info, classified{election.ClassPeer, fmt.Errorf("could not connect to the clone source: %w", proc.WithHint(err))}
 	}
 	if id := strconv.FormatUint(info.SystemID, 10); id != v.Store.Cluster.Initialize.SystemID {
-		return info, classified{election.ClassPeer, fmt.Errorf("could not clone: %s has system identifier %s, but the cluster has %s", src, id, v.Store.Cluster.Initialize.SystemID)}
+		return info, classified{
+			election.ClassPeer,
+			fmt.Errorf("could not clone: %s has system identifier %s, but the cluster has %s", src, id, v.Store.Cluster.Initialize.SystemID),
+		}
 	}
 	return info, nil
 }

@@ -60,7 +60,8 @@ func (s *serverData) CloneSpaceProblems() []problem.Problem {
 		WithRemedy("free some space or enlarge the volume; the clone then starts automatically")
 	if len(space.Volumes) > 0 {
 		tightest := slices.MaxFunc(space.Volumes, func(a,
-			b election.Volume) int {
+			b election.Volume,
+		) int {
 			return cmp.Compare(a.Need-a.Free, b.Need-b.Free)
 		})
 		p = p.WithField("needed_bytes", float64(tightest.Need)).WithField("free_bytes", float64(tightest.Free))
@@ -116,7 +117,14 @@ func (s *serverData) confirmReplace(ctx context.Context, v *election.View, src p
 }
 
 // discardData removes the data to make space for a base backup.
-func (s *serverData) discardData(ctx context.Context, v *election.View, src postgres.Source, space election.Space, plan election.SpacePlan, lost postgres.Divergence) error {
+func (s *serverData) discardData(
+	ctx context.Context,
+	v *election.View,
+	src postgres.Source,
+	space election.Space,
+	plan election.SpacePlan,
+	lost postgres.Divergence,
+) error {
 	if why := election.RemovalViolation(space); why != "" {
 		s.metrics.GuardRefused()
 		return fmt.Errorf("the guard refused to remove the old data: %s", why)
@@ -156,12 +164,22 @@ func (s *serverData) removeData(space election.Space, plan election.SpacePlan) e
 
 // logRemoval records a removal in the log and for `pghactl why`.
 func (s *serverData) logRemoval(what string, rule election.RuleID, reason string, paths ...string) {
-	s.Log.Warn("deleted data to free disk space or limit retention", zap.String("kind", what), zap.Strings("paths", paths), zap.String("rule", string(rule)), zap.String("reason", reason))
+	s.Log.Warn(
+		"deleted data to free disk space or limit retention",
+		zap.String("kind", what),
+		zap.Strings("paths", paths),
+		zap.String("rule", string(rule)),
+		zap.String("reason", reason),
+	)
 	s.Journal.Event(string(rule), fmt.Sprintf("removed %s: %s", strings.Join(paths, ", "), reason))
 }
 
 // measureSpace collects the inputs of election.PlanSpace. If there is local data, d is its divergence from the leader.
-func (s *serverData) measureSpace(ctx context.Context, v *election.View, src postgres.Source) (space election.Space, d postgres.Divergence, err error) {
+func (s *serverData) measureSpace(
+	ctx context.Context,
+	v *election.View,
+	src postgres.Source,
+) (space election.Space, d postgres.Divergence, err error) {
 	opt := s.pg.Options()
 	space = election.Space{Member: v.Self.Name, DataDir: opt.DataDir, Unique: election.No}
 	leftover, err := s.pg.Data.IsLeftover()
@@ -193,7 +211,10 @@ func (s *serverData) measureSpace(ctx context.Context, v *election.View, src pos
 }
 
 // unique reports whether the data contains anything that the leader lacks.
-func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.Tristate, halfRewound bool, d postgres.Divergence, err error) {
+func (s *serverData) unique(
+	ctx context.Context,
+	v *election.View,
+) (_ election.Tristate, halfRewound bool, d postgres.Divergence, err error) {
 	mark, err := s.pg.Data.Unfinished()
 	if err != nil {
 		return election.Unknown, false, d, err
@@ -227,11 +248,21 @@ func (s *serverData) unique(ctx context.Context, v *election.View) (_ election.T
 func (s *serverData) saveDivergedWAL(d postgres.Divergence, reserve int64) bool {
 	path, howto, err := s.against.SaveDivergedWAL(d, reserve)
 	if err != nil {
-		s.Log.Warn("could not save diverged WAL; its transactions cannot be recovered after this member rejoins", zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions), zap.Error(err))
+		s.Log.Warn(
+			"could not save diverged WAL; its transactions cannot be recovered after this member rejoins",
+			zap.Int64("lost_bytes", d.LostBytes),
+			zap.Int("lost_transactions", d.LostTransactions),
+			zap.Error(err),
+		)
 		return false
 	}
-	s.Log.Warn("saved diverged WAL: its transactions are not on the current leader", zap.String("path", path), zap.Int64("lost_bytes", d.LostBytes),
-		zap.Int("lost_transactions", d.LostTransactions), zap.Strings("read_with", howto))
+	s.Log.Warn(
+		"saved diverged WAL: its transactions are not on the current leader",
+		zap.String("path", path),
+		zap.Int64("lost_bytes", d.LostBytes),
+		zap.Int("lost_transactions", d.LostTransactions),
+		zap.Strings("read_with", howto),
+	)
 	return true
 }
 
@@ -334,7 +365,10 @@ func (s *serverData) surplus(unique election.Tristate) (old, superseded []string
 	}
 	old = election.SurplusOf(all, true).Paths
 	all = append([]election.Preserved{{Redundant: unique == election.No}}, all...)
-	superseded = slices.DeleteFunc(election.SurplusOf(all, true).Paths, func(path string) bool { return path == "" || slices.Contains(old, path) })
+	superseded = slices.DeleteFunc(
+		election.SurplusOf(all, true).Paths,
+		func(path string) bool { return path == "" || slices.Contains(old, path) },
+	)
 	return old, superseded
 }
 

@@ -70,7 +70,10 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *agentproblem.Tracker) bool
 	}
 	var standing []problem.Problem
 	for _, w := range warnings {
-		tracker.Log.Warn("dynamic configuration has an invalid or adjusted setting; review it with pghactl edit-config", zap.String("warning", w.String()))
+		tracker.Log.Warn(
+			"dynamic configuration has an invalid or adjusted setting; review it with pghactl edit-config",
+			zap.String("warning", w.String()),
+		)
 		if w.Refuse || w.Unknown {
 			standing = append(standing, problem.New(problem.DynamicConfigInvalidKey, "dynamic configuration: %s", w).
 				WithRemedy("correct it with pghactl edit-config"))

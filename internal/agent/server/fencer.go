@@ -140,7 +140,11 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 	l.replacing.Store(int64(old.PID))
 	if err := f.Replace(ctx); err != nil {
 		l.replacing.Store(0)
-		l.Log.Warn("could not replace the fencer after an upgrade; the old fencer keeps running", zap.String("version", old.Version), zap.Error(err))
+		l.Log.Warn(
+			"could not replace the fencer after an upgrade; the old fencer keeps running",
+			zap.String("version", old.Version),
+			zap.Error(err),
+		)
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, FencerConnectTimeout)

@@ -18,7 +18,11 @@ const (
 // rotateLog limits the size of the logs of PostgreSQL, the fencer and the embedded etcd.
 func (s *Server) rotateLog(context.Context) error {
 	state := s.pg.Options().StateDir
-	return errors.Join(rotate(logFile(s.pg.Options()), maxLogSize), rotate(filepath.Join(state, "fencer.log"), maxLogSize), rotate(filepath.Join(state, "etcd.log"), maxLogSize))
+	return errors.Join(
+		rotate(logFile(s.pg.Options()), maxLogSize),
+		rotate(filepath.Join(state, "fencer.log"), maxLogSize),
+		rotate(filepath.Join(state, "etcd.log"), maxLogSize),
+	)
 }
 
 // rotate saves the end of a file that is too large and truncates it, because the writer keeps it open. Lines written in

@@ -162,5 +162,9 @@ func (s *serverData) initWithMethod(ctx context.Context, b *config.Bootstrap) er
 	if err := s.prunePreserved(ctx); err != nil { // left by earlier attempts
 		s.Log.Warn("could not remove data preserved by earlier bootstrap attempts", zap.Error(err))
 	}
-	return s.pg.InitWithMethod(ctx, methodOf(b.Method, m), postgres.Recovery{Settings: m.RecoveryConf, KeepExisting: m.KeepExistingRecoveryConf})
+	return s.pg.InitWithMethod(
+		ctx,
+		methodOf(b.Method, m),
+		postgres.Recovery{Settings: m.RecoveryConf, KeepExisting: m.KeepExistingRecoveryConf},
+	)
 }

@@ -81,7 +81,10 @@ func New(o Options) *Server {
 		FencerReached: make(chan struct{}),
 	}
 	return &Server{
-		Tracker: o.Tracker, pg: pg, facts: f, describe: o.Describe,
+		Tracker:        o.Tracker,
+		pg:             pg,
+		facts:          f,
+		describe:       o.Describe,
 		serverObserver: newServerObserver(o.Tracker, pg, f),
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg, settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
@@ -92,10 +95,23 @@ func New(o Options) *Server {
 			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
 			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf,
 		},
-		lastStart:  &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
-		serverStop: &serverStop{Tracker: o.Tracker, pg: pg, known: o.View, lastObservation: f.lastObservation, externalSenders: f.externalSenders},
+		lastStart: &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
+		serverStop: &serverStop{
+			Tracker:         o.Tracker,
+			pg:              pg,
+			known:           o.View,
+			lastObservation: f.lastObservation,
+			externalSenders: f.externalSenders,
+		},
 		serverData: &serverData{
-			Tracker: o.Tracker, pg: pg, against: pg, settings: f.CurrentSettings, known: o.View, progress: o.Progress, doing: f.detail, retry: f.retry,
+			Tracker:  o.Tracker,
+			pg:       pg,
+			against:  pg,
+			settings: f.CurrentSettings,
+			known:    o.View,
+			progress: o.Progress,
+			doing:    f.detail,
+			retry:    f.retry,
 		},
 		serverSlots: &serverSlots{Tracker: o.Tracker, pg: pg, facts: f},
 		checks:      periodic,

@@ -42,7 +42,12 @@ type serverSlots struct {
 type slotManager interface {
 	StateKeeper
 	SetSlots(ctx context.Context, c election.SlotChanges) (postgres.SlotChanges, error)
-	CopySlots(ctx context.Context, src postgres.Source, want []election.WantedSlot, note func([]string) error) (copied []string, err error)
+	CopySlots(
+		ctx context.Context,
+		src postgres.Source,
+		want []election.WantedSlot,
+		note func([]string) error,
+	) (copied []string, err error)
 }
 
 // slotPolicy returns the configured slots. It omits permanent slots for the other cluster type, which would retain WAL
@@ -179,7 +184,10 @@ func (k *serverSlots) saveCreatedSlots(names []string) error {
 // other names is unmanaged. The caller must hold the lock.
 func (f *Facts) slotsStillCreated() []string {
 	known := f.Responding && len(f.RawConfig) > 0
-	return slices.DeleteFunc(slices.Clone(f.slots.created), func(name string) bool { return known && !f.Permanent(name) && !f.HasSlot(name) })
+	return slices.DeleteFunc(
+		slices.Clone(f.slots.created),
+		func(name string) bool { return known && !f.Permanent(name) && !f.HasSlot(name) },
+	)
 }
 
 // slotAtSource returns the slot that this member streams from, or "". The member creates it itself, because the

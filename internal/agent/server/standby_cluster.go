@@ -162,7 +162,13 @@ func (s *Settings) canRestore() error {
 
 // fillFrom clones into a directory without valuable data, using the first method that succeeds. bootstrap means that
 // the result is a new cluster, which stays unfinished until Finish. Without a source, only no_leader methods are used.
-func (s *serverData) fillFrom(ctx context.Context, src postgres.Source, system uint64, methods []config.ReplicaMethod, bootstrap bool) error {
+func (s *serverData) fillFrom(
+	ctx context.Context,
+	src postgres.Source,
+	system uint64,
+	methods []config.ReplicaMethod,
+	bootstrap bool,
+) error {
 	var errs []error
 	for _, m := range methods {
 		if src.Host == "" && !m.Sourceless() || ctx.Err() != nil {

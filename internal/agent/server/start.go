@@ -286,7 +286,8 @@ func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoi
 func (s *serverRun) StopTimeout() time.Duration {
 	set := s.settings()
 	d := cmp.Or(set.Effective.PgCtlTimeout, member.FastTimeout)
-	if limit := set.Dynamic.PrimaryStopTimeout; limit > 0 && set.Dynamic.SynchronousMode != config.SyncOff && s.lastObservation().Role == election.RolePrimary {
+	if limit := set.Dynamic.PrimaryStopTimeout; limit > 0 && set.Dynamic.SynchronousMode != config.SyncOff &&
+		s.lastObservation().Role == election.RolePrimary {
 		d = min(d, limit)
 	}
 	return d

@@ -115,7 +115,10 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 			files = append(files, file{storeFile, c.ClusterID, func(f *Facts) { f.saved.store = c.ClusterID }})
 		}
 		if current && leaderEpoch != f.saved.epoch {
-			files = append(files, file{epochFile, savedLeaderEpoch{epochPath(f.Config), leaderEpoch}, func(f *Facts) { f.saved.epoch = leaderEpoch }})
+			files = append(
+				files,
+				file{epochFile, savedLeaderEpoch{epochPath(f.Config), leaderEpoch}, func(f *Facts) { f.saved.epoch = leaderEpoch }},
+			)
 		}
 	})
 	if c.Leader.Present && v.Local.SystemID != "" && c.Initialize.SystemID == v.Local.SystemID {

@@ -41,7 +41,12 @@ type unknownSender struct {
 // unknownSenderAge. A sender is proven if it uses the member's slot or unique name. Without a slot, the member's agent
 // must have published a receiver that no earlier sender was matched to, because another client may connect after the
 // member has gone.
-func (s *senders) classify(o *postgres.Observation, members []election.Member, useSlots bool, now election.Instant) (unknown []unknownSender, unsure bool) {
+func (s *senders) classify(
+	o *postgres.Observation,
+	members []election.Member,
+	useSlots bool,
+	now election.Instant,
+) (unknown []unknownSender, unsure bool) {
 	owner, seen := map[int]string{}, map[int]election.Instant{}
 	for i := range o.Replication {
 		w := &o.Replication[i]
@@ -90,7 +95,9 @@ func (s *senders) proven(o *postgres.Observation, w postgres.WalSender, m electi
 	if m.Stream.Receiver != "" {
 		slotted = m.Stream.Slot
 	}
-	alone := len(slices.DeleteFunc(slices.Clone(o.Replication), func(x postgres.WalSender) bool { return !strings.EqualFold(x.Member(), m.Name) })) == 1
+	alone := len(
+		slices.DeleteFunc(slices.Clone(o.Replication), func(x postgres.WalSender) bool { return !strings.EqualFold(x.Member(), m.Name) }),
+	) == 1
 	if slotted || !alone || m.ModRevision == 0 || m.Stream.Receiver != "" && s.published[m.Name] == m.Stream.Receiver {
 		return false
 	}

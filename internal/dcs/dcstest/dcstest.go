@@ -182,7 +182,15 @@ func testOneOrder(t *testing.T, h Harness) {
 		written, _ := snap.Get(key)
 		sibling, _ := snap.Get(dcs.KeyStatus)
 		if now <= last || written.ModRevision != now || sibling.ModRevision != now || snap.Revision < now {
-			t.Errorf("after %d a write to %s got %d; the store has it at %d, the other key at %d, and is at %d", last, key, now, written.ModRevision, sibling.ModRevision, snap.Revision)
+			t.Errorf(
+				"after %d a write to %s got %d; the store has it at %d, the other key at %d, and is at %d",
+				last,
+				key,
+				now,
+				written.ModRevision,
+				sibling.ModRevision,
+				snap.Revision,
+			)
 		}
 		last = now
 	}
@@ -220,7 +228,8 @@ func testAcquireRace(t *testing.T, h Harness) {
 	}
 	c := dcs.Decode(load(t, open(t, h)))
 	name := fmt.Sprintf("member%d", winner)
-	if c.Leader.Name != name || c.LeaderEpoch.Holder != name || c.Leader.ModRevision != results[winner].Revision || c.LeaderEpoch.ModRevision != c.Leader.ModRevision {
+	if c.Leader.Name != name || c.LeaderEpoch.Holder != name || c.Leader.ModRevision != results[winner].Revision ||
+		c.LeaderEpoch.ModRevision != c.Leader.ModRevision {
 		t.Errorf("got %+v and %+v, want %s at %d", c.Leader, c.LeaderEpoch, name, results[winner].Revision)
 	}
 }
@@ -239,7 +248,11 @@ func testConditions(t *testing.T, h Harness) {
 		"no lease, but absent":        {Key: "leader", Kind: dcs.CmpLease},
 		"the revision of another key": {Key: "config", Revision: rev},
 	} {
-		res := apply(t, s, dcs.Txn{If: []dcs.Cmp{c}, Then: []dcs.Op{{Key: "sync", Value: []byte("z")}, {Key: "history", Value: []byte("z")}}})
+		res := apply(
+			t,
+			s,
+			dcs.Txn{If: []dcs.Cmp{c}, Then: []dcs.Op{{Key: "sync", Value: []byte("z")}, {Key: "history", Value: []byte("z")}}},
+		)
 		if res.Done {
 			t.Errorf("%s: the transaction was done", name)
 		}
@@ -270,8 +283,16 @@ func testHandOver(t *testing.T, h Harness) {
 	seen := dcs.Decode(load(t, a))
 	offer, _ := seen.Offer("b")
 	spec := dcs.HandOverSpec{
-		LeaderRevision: rev, Offer: offer, Seen: seen, ClearFailover: true,
-		LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "b"}, Release: election.Release{Name: "a", Checkpoint: 77}, Status: &election.Status{Optime: 77},
+		LeaderRevision: rev,
+		Offer:          offer,
+		Seen:           seen,
+		ClearFailover:  true,
+		LeaderEpoch: election.LeaderEpoch{
+			Epoch:  2,
+			Holder: "b",
+		},
+		Release: election.Release{Name: "a", Checkpoint: 77},
+		Status:  &election.Status{Optime: 77},
 	}
 	// The candidate has replaced its offer, so the transaction must fail.
 	must(t, b, dcs.PutOffer(election.Offer{Name: "b", Lease: lb, Incarnation: "i2", For: rev}))

@@ -99,7 +99,13 @@ type writer[T any] struct {
 
 // write sends a change to one endpoint, and to others only as the package comment allows. done reports whether a
 // response means that the change took effect. repeatable means that at most one attempt can take effect.
-func write[T any](ctx context.Context, s *Store, repeatable bool, call func(context.Context, *endpoint) (T, error), done func(T) bool) (T, error) {
+func write[T any](
+	ctx context.Context,
+	s *Store,
+	repeatable bool,
+	call func(context.Context, *endpoint) (T, error),
+	done func(T) bool,
+) (T, error) {
 	ctx, cancel := s.bound(ctx)
 	defer cancel()
 	var zero T

@@ -272,7 +272,13 @@ func (w *watcher) follow(ctx context.Context, e *endpoint) error {
 }
 
 // stream opens the watch and forwards its messages. It sends a progress request for each value on probes.
-func (w *watcher) stream(ctx context.Context, e *endpoint, start int64, messages chan<- *pb.WatchResponse, probes <-chan struct{}) error {
+func (w *watcher) stream(
+	ctx context.Context,
+	e *endpoint,
+	start int64,
+	messages chan<- *pb.WatchResponse,
+	probes <-chan struct{},
+) error {
 	ctx, cancel := context.WithCancel(ctx)
 	stream, err := e.watch.Watch(ctx)
 	if err != nil {

@@ -87,7 +87,13 @@ func (c *Config) setDefaults() {
 	c.AdvertiseClient, c.AdvertisePeer = cmp.Or(c.AdvertiseClient, c.ListenClient), cmp.Or(c.AdvertisePeer, c.ListenPeer)
 	c.InitialClusterState = cmp.Or(c.InitialClusterState, embed.ClusterStateFlagNew)
 	c.InitialClusterToken = cmp.Or(c.InitialClusterToken, "pgha")
-	c.HeartbeatInterval, c.ElectionTimeout = cmp.Or(c.HeartbeatInterval, 100*time.Millisecond), cmp.Or(c.ElectionTimeout, 500*time.Millisecond)
+	c.HeartbeatInterval, c.ElectionTimeout = cmp.Or(
+		c.HeartbeatInterval,
+		100*time.Millisecond,
+	), cmp.Or(
+		c.ElectionTimeout,
+		500*time.Millisecond,
+	)
 	c.QuotaBytes, c.CompactAfter = cmp.Or(c.QuotaBytes, 512<<20), cmp.Or(c.CompactAfter, time.Hour)
 	if len(c.InitialCluster) == 0 {
 		c.InitialCluster = map[string]string{c.Name: c.AdvertisePeer}

@@ -118,7 +118,11 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	if running := slices.DeleteFunc(slices.Clone(found), func(o peerStatus) bool { return o.state != runs }); len(running) > 0 {
 		for _, o := range running[1:] {
 			if o.cluster != running[0].cluster {
-				return fmt.Sprintf("%s and %s belong to two different etcd clusters; stop one of them or correct pgha.etcd.join", running[0].address, o.address), nil
+				return fmt.Sprintf(
+					"%s and %s belong to two different etcd clusters; stop one of them or correct pgha.etcd.join",
+					running[0].address,
+					o.address,
+				), nil
 			}
 		}
 		if err := c.join(ctx, running[0]); err != nil {

@@ -138,7 +138,10 @@ func (m *Member) updatePeerAddress(ctx context.Context) {
 	if known == nil || slices.Contains(known.PeerURLs, own) {
 		return
 	}
-	now := membership.Member{ID: s.MemberID(), RaftAttributes: membership.RaftAttributes{PeerURLs: []string{own}, IsLearner: known.IsLearner}}
+	now := membership.Member{
+		ID:             s.MemberID(),
+		RaftAttributes: membership.RaftAttributes{PeerURLs: []string{own}, IsLearner: known.IsLearner},
+	}
 	for reported := false; ; reported = true {
 		uctx, cancel := context.WithTimeout(ctx, changeTimeout)
 		_, err := s.UpdateMember(uctx, now)

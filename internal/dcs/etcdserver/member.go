@@ -96,7 +96,10 @@ func (c Config) run(ctx context.Context, log *zap.Logger) error {
 	defer endStreams()
 	settings := c.embedded(existing, quiet(streams, log))
 	var server atomic.Pointer[embed.Etcd]
-	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{grpc.ChainStreamInterceptor(endingWith(streams)), grpc.ChainUnaryInterceptor(recoverOnStop(&server))}
+	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{
+		grpc.ChainStreamInterceptor(endingWith(streams)),
+		grpc.ChainUnaryInterceptor(recoverOnStop(&server)),
+	}
 	e, err := embed.StartEtcd(settings)
 	if err != nil {
 		err = fmt.Errorf("could not start: %w", err)

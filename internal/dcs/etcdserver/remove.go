@@ -158,6 +158,9 @@ func (c *Config) preserveData(log *zap.Logger) error {
 	if err := os.Rename(c.DataDir, kept); err != nil {
 		return fmt.Errorf("could not move the data of the removed etcd member: %w", err)
 	}
-	log.Warn("this etcd member was removed from its cluster; preserved its old data and joining again as a new member", zap.String("kept", kept))
+	log.Warn(
+		"this etcd member was removed from its cluster; preserved its old data and joining again as a new member",
+		zap.String("kept", kept),
+	)
 	return nil
 }

@@ -389,29 +389,35 @@ func TestServeUntil(t *testing.T) {
 	}
 	for name, change := range map[string]func(*lease.Serving, *lease.Keeper){
 		"its server is stopped or not accepting clients": func(s *lease.Serving,
-			_ *lease.Keeper) {
+			_ *lease.Keeper,
+		) {
 			s.Serves = false
 		},
 		"the store has shown another leader": func(s *lease.Serving,
-			_ *lease.Keeper) {
+			_ *lease.Keeper,
+		) {
 			s.Refuted = true
 		},
 		"the fencer is not running": func(s *lease.Serving,
-			_ *lease.Keeper) {
+			_ *lease.Keeper,
+		) {
 			s.Fencer.Alive = false
 		},
 		"the fencer holds no deadline": func(s *lease.Serving,
-			_ *lease.Keeper) {
+			_ *lease.Keeper,
+		) {
 			s.Fencer.Armed = false
 		},
 		"the previous leader may still pass its health check": func(s *lease.Serving,
-			_ *lease.Keeper) {
+			_ *lease.Keeper,
+		) {
 			s.From = began + 1
 		},
 		"the leader key was released": func(_ *lease.Serving, k *lease.Keeper) { k.Drop(false) },
 		"there is only a claim":       func(_ *lease.Serving, k *lease.Keeper) { k.Claim = true },
 		"its voters may have replaced it": func(s *lease.Serving,
-			_ *lease.Keeper) {
+			_ *lease.Keeper,
+		) {
 			s.Voters, s.Now = true, began+1
 		},
 	} {

@@ -71,8 +71,10 @@ func (s *server) serveConn(conn *net.UnixConn) error {
 	if err != nil {
 		return err
 	}
-	a := &agentConn{conn: conn, pid: pid, out: make(chan []byte, outQueue), gone: make(chan struct{}),
-		done: make(chan struct{})}
+	a := &agentConn{
+		conn: conn, pid: pid, out: make(chan []byte, outQueue), gone: make(chan struct{}),
+		done: make(chan struct{}),
+	}
 	defer close(a.done)
 	var wg sync.WaitGroup
 	wg.Go(a.write)

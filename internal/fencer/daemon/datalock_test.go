@@ -39,8 +39,10 @@ func TestStart_FailsOnLockedDataDir(t *testing.T) {
 	f, err := sys.OpenControlFile(sys.Owner{}, b.data)
 	must(t, err)
 	must(t, sys.LockFile(f, 0))
-	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.fakePostgres(),
-		Args: []string{"postgres", "fake-postmaster", b.data, "1"}}); err == nil ||
+	if _, err := c.Start(b.ctx(), fencer.StartSpec{
+		Bin:  b.fakePostgres(),
+		Args: []string{"postgres", "fake-postmaster", b.data, "1"},
+	}); err == nil ||
 		!strings.Contains(err.Error(), fencer.ErrDataDirLocked.Error()) {
 		t.Errorf("got %v", err)
 	}

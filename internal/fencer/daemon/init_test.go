@@ -148,8 +148,10 @@ func runContainerAgent(args []string) error {
 		if err := c.Arm(ctx, fencer.Token{Arm: arm, Until: fencer.Now() + time.Minute}); err != nil {
 			return err
 		}
-		spec := fencer.StartSpec{Bin: args[2], Args: []string{"postgres", "fake-postmaster", args[1], "2"}, Primary: true,
-			Arm: arm}
+		spec := fencer.StartSpec{
+			Bin: args[2], Args: []string{"postgres", "fake-postmaster", args[1], "2"}, Primary: true,
+			Arm: arm,
+		}
 		if _, err := c.Start(ctx, spec); err != nil {
 			return err
 		}

@@ -267,7 +267,10 @@ func (s *server) setEndpoint(e netfence.Endpoint, starts bool) {
 		w.probe()
 	case armed && s.sh.state() == stateArmed:
 		if err := w.setDeadline(until, w.problem.Load() == nil); err != nil {
-			s.log.Warn("could not update the nftables rule that blocks PostgreSQL's port when the leader lease expires; check nftables and CAP_NET_ADMIN", slog.String("error", err.Error()))
+			s.log.Warn(
+				"could not update the nftables rule that blocks PostgreSQL's port when the leader lease expires; check nftables and CAP_NET_ADMIN",
+				slog.String("error", err.Error()),
+			)
 		}
 	case !armed && (starts || !runs || !lost):
 		w.remove()

@@ -48,8 +48,10 @@ func TestReplace_StartsNewBuild(t *testing.T) {
 	must(t, c.Kill(b.ctx()))
 	b.expect(c, fencer.EventDown)
 	must(t, c.Replace(b.ctx()))
-	if _, err := c.Start(b.ctx(), fencer.StartSpec{Bin: b.fakePostgres(),
-		Args: []string{"postgres", "fake-postmaster"}}); err == nil {
+	if _, err := c.Start(b.ctx(), fencer.StartSpec{
+		Bin:  b.fakePostgres(),
+		Args: []string{"postgres", "fake-postmaster"},
+	}); err == nil {
 		t.Fatal("an exiting fencer started a server")
 	}
 	b.expect(c, fencer.EventClosed)

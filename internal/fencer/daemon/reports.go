@@ -20,8 +20,10 @@ func (s *server) handle(n report) {
 		s.mu.Unlock()
 		s.log.Warn("fencing: killing PostgreSQL because the leader lease was not renewed before its deadline",
 			slog.Duration("late", n.at-n.until), slog.Duration("until", n.until))
-		s.emit(fencer.Event{Kind: fencer.EventFenced, At: n.at, Arm: arm,
-			Reason: "leader lease was not renewed before its deadline"})
+		s.emit(fencer.Event{
+			Kind: fencer.EventFenced, At: n.at, Arm: arm,
+			Reason: "leader lease was not renewed before its deadline",
+		})
 	case reportExpired:
 		s.expired(n)
 	case reportExited:
@@ -46,8 +48,10 @@ func (s *server) expired(n report) {
 	s.removeFenceOfStandby()
 	s.log.Warn("leader lease expired; PostgreSQL is not fenced because the cluster is paused",
 		slog.Duration("until", n.until))
-	s.emit(fencer.Event{Kind: fencer.EventExpired, At: n.at, Arm: arm,
-		Reason: "leader lease was not renewed before its deadline"})
+	s.emit(fencer.Event{
+		Kind: fencer.EventExpired, At: n.at, Arm: arm,
+		Reason: "leader lease was not renewed before its deadline",
+	})
 	s.saveSoon()
 	s.wakeMonitor() // after the event, so that the monitor's events follow it
 }

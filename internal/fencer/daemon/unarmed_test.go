@@ -20,8 +20,10 @@ func TestMonitorOnce_Intervals(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(data, "global", "pg_control"), head, 0o600))
 	w, err := newWatcher(sh)
 	must(t, err)
-	s := &server{sh: sh, watch: w, srv: &instance{since: time.Now()},
-		opts: ServerOptions{DataDir: data, UnarmedGrace: time.Second}}
+	s := &server{
+		sh: sh, watch: w, srv: &instance{since: time.Now()},
+		opts: ServerOptions{DataDir: data, UnarmedGrace: time.Second},
+	}
 	s.log = slog.New(slog.DiscardHandler)
 	check := func(state string, watched bool, want time.Duration) {
 		t.Helper()
@@ -84,8 +86,10 @@ func TestIdleFor_ResetsAfterUse(t *testing.T) {
 	sh := newTestShared(t)
 	w, err := newWatcher(sh)
 	must(t, err)
-	s := &server{sh: sh, watch: w, watchdog: &watchdog{}, opts: ServerOptions{IdleExit: time.Minute},
-		idleSince: fencer.Now() - time.Hour}
+	s := &server{
+		sh: sh, watch: w, watchdog: &watchdog{}, opts: ServerOptions{IdleExit: time.Minute},
+		idleSince: fencer.Now() - time.Hour,
+	}
 	if s.idleFor() < time.Hour || s.nextCheck() != time.Second {
 		t.Errorf("idle: for %s, checks every %s", s.idleFor(), s.nextCheck())
 	}

@@ -32,12 +32,18 @@ func TestParseStat_ParenthesesInName(t *testing.T) {
 func TestCgroupDir(t *testing.T) {
 	const v1 = "30 23 0:25 / /sys/fs/cgroup/cpu rw - cgroup cgroup rw,cpu\n"
 	for name, tt := range map[string]struct{ mounts, membership, want string }{
-		"unified": {"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/system.slice/x.service\n",
-			"/sys/fs/cgroup/system.slice/x.service"},
-		"hybrid": {v1 + "41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n",
-			"9:name=systemd:/\n0::/\n", "/sys/fs/cgroup/unified"},
-		"part of the tree": {"31 23 0:26 /pod/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/pod/c1/x\n",
-			"/sys/fs/cgroup/x"},
+		"unified": {
+			"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/system.slice/x.service\n",
+			"/sys/fs/cgroup/system.slice/x.service",
+		},
+		"hybrid": {
+			v1 + "41 31 0:38 / /sys/fs/cgroup/unified rw,relatime shared:9 - cgroup2 cgroup2 rw\n",
+			"9:name=systemd:/\n0::/\n", "/sys/fs/cgroup/unified",
+		},
+		"part of the tree": {
+			"31 23 0:26 /pod/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/pod/c1/x\n",
+			"/sys/fs/cgroup/x",
+		},
 		"no v2 mount":       {v1, "0::/\n", ""},
 		"no v2 path":        {"31 23 0:26 / /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "4:cpu:/\n", ""},
 		"another container": {"31 23 0:26 /pod/c1 /sys/fs/cgroup rw - cgroup2 cgroup2 rw\n", "0::/other\n", ""},
@@ -148,8 +154,10 @@ func TestLoadState_CopiedDirKeepsOnlyArms(t *testing.T) {
 	top := t.TempDir()
 	dir, twin, moved := filepath.Join(top, "a"), filepath.Join(top, "twin"), filepath.Join(top, "moved")
 	must(t, os.Mkdir(dir, 0o700))
-	must(t, saveState(sys.Owner{}, dir, savedState{Version: stateVersion, BootID: "a", Armed: true, LastArm: 5,
-		Server: &savedServer{Pid: 7}}))
+	must(t, saveState(sys.Owner{}, dir, savedState{
+		Version: stateVersion, BootID: "a", Armed: true, LastArm: 5,
+		Server: &savedServer{Pid: 7},
+	}))
 	must(t, os.CopyFS(twin, os.DirFS(dir)))
 	if got, found, err := loadState(twin, "a"); err != nil || found || got.Armed || got.Server != nil || got.LastArm != 5 {
 		t.Errorf("copy: %+v %v %v", got, found, err)

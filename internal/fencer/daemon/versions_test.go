@@ -28,8 +28,10 @@ func versionRequests() []fencer.Request {
 		{Op: fencer.OpArm, Token: &fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: until}},
 		{Op: fencer.OpRenew, Arm: 4, LeaderRevision: 7, Until: until},
 		{Op: fencer.OpDisarm, Arm: 4},
-		{Op: fencer.OpStart, Start: &fencer.StartSpec{Bin: "/bin/postgres", Args: []string{"postgres"}, Env: []string{"A=b"},
-			LogFile: "/log", Primary: true, Arm: 4, NetFence: endpoint}},
+		{Op: fencer.OpStart, Start: &fencer.StartSpec{
+			Bin: "/bin/postgres", Args: []string{"postgres"}, Env: []string{"A=b"},
+			LogFile: "/log", Primary: true, Arm: 4, NetFence: endpoint,
+		}},
 		{Op: fencer.OpPromote, Arm: 4},
 		{Op: fencer.OpStop, Mode: fencer.Fast},
 		{Op: fencer.OpSignal, Signal: 1},
@@ -75,8 +77,10 @@ func versionState() savedState {
 		Token:    fencer.Token{Arm: 4, Lease: 9, LeaderRevision: 7, Until: 100 * time.Second},
 		UntilRaw: 99 * time.Second, LastArm: 4, EndedArm: 3, FencedAt: 1, PromiseUntil: 2, LostAt: 3,
 		Policy: fencer.PolicyObserve,
-		Server: &savedServer{Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1,
-			ExeIno: 2},
+		Server: &savedServer{
+			Pid: 11, Start: 12, Primary: true, Promoted: true, Cgroup: "/c", Control: "d", ExeDev: 1,
+			ExeIno: 2,
+		},
 		NetFence: netfence.NewEndpoint([]string{"10.0.0.1"}, 5432),
 	}
 }

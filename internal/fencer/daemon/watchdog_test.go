@@ -30,8 +30,10 @@ func newFakeDevice(b *fixture) *fakeDevice {
 	must(b.t, unix.Mkfifo(path, 0o600))
 	pipe, err := os.OpenFile(path, os.O_RDWR, 0)
 	must(b.t, err)
-	d := &fakeDevice{b: b, Watchdog: fencer.Watchdog{Device: path, Timeout: time.Second, After: 400 * time.Millisecond,
-		Testing: true}}
+	d := &fakeDevice{b: b, Watchdog: fencer.Watchdog{
+		Device: path, Timeout: time.Second, After: 400 * time.Millisecond,
+		Testing: true,
+	}}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -129,8 +131,10 @@ func TestWatchdog_ReportsUnusableDevice(t *testing.T) {
 	b := newFixture(t)
 	c, _ := b.connect()
 	for i, test := range []struct{ device, why string }{{b.root + "/none", "no such file"}, {os.DevNull, "not a watchdog"}} {
-		must(t, c.Arm(b.ctx(), fencer.Token{Arm: uint64(i + 1), Until: fencer.Now() + time.Minute,
-			Watchdog: fencer.Watchdog{Device: test.device, Timeout: time.Second}}))
+		must(t, c.Arm(b.ctx(), fencer.Token{
+			Arm: uint64(i + 1), Until: fencer.Now() + time.Minute,
+			Watchdog: fencer.Watchdog{Device: test.device, Timeout: time.Second},
+		}))
 		if st := b.state(c); st.Watchdog || !strings.Contains(strings.Join(st.Problems, "\n"), test.why) {
 			t.Errorf("%s: held %t, problems %q, want %q", test.device, st.Watchdog, st.Problems, test.why)
 		}

@@ -105,7 +105,9 @@ func SettingsMap(settings []Setting) map[string]string {
 
 // settingLine matches a line as PostgreSQL's lexer does: a name, an optional "=", a quoted or bare value, and an
 // optional comment.
-var settingLine = regexp.MustCompile(`^[ \t\r]*([^ \t\r=#']+)([ \t\r]*=?[ \t\r]*)(?:'((?:[^'\\]|''|\\.)*)'|([-\w.:/+$\x{80}-\x{10FFFF}]+))[ \t\r]*(?:#.*)?$`)
+var settingLine = regexp.MustCompile(
+	`^[ \t\r]*([^ \t\r=#']+)([ \t\r]*=?[ \t\r]*)(?:'((?:[^'\\]|''|\\.)*)'|([-\w.:/+$\x{80}-\x{10FFFF}]+))[ \t\r]*(?:#.*)?$`,
+)
 
 func parseLine(line string) (s Setting, ok bool, err error) {
 	if rest := strings.TrimLeft(line, " \t\r"); rest == "" || rest[0] == '#' {

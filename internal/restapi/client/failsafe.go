@@ -58,14 +58,20 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) Fail
 // FailsafeAll calls all targets concurrently and waits at most timeout. The results are in the order of targets.
 func (c *Client) FailsafeAll(ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration) []FailsafeResult {
 	return queryAll(ctx, targets, timeout, func(ctx context.Context,
-		t Target) FailsafeResult {
+		t Target,
+	) FailsafeResult {
 		return c.Failsafe(ctx, t, call)
 	})
 }
 
 // CaughtUp waits at most wait for the member to receive WAL up to lsn, and returns its position. The member responds as
 // soon as it reaches lsn.
-func (c *Client) CaughtUp(ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration) (received election.LSN, ok bool, err error) {
+func (c *Client) CaughtUp(
+	ctx context.Context,
+	apiURL string,
+	lsn election.LSN,
+	wait time.Duration,
+) (received election.LSN, ok bool, err error) {
 	path := "/pgha/caught-up?lsn=" + strconv.FormatUint(uint64(lsn), 10) +
 		"&wait=" + strconv.FormatInt(max(0, wait.Milliseconds()), 10)
 	// Allow extra time for the response to arrive.

@@ -102,12 +102,16 @@ func (p *Heartbeats) Send(ctx context.Context, apiURL string, revision int64) (H
 		Revision int64            `json:"revision"` // of the leader key for which the agent holds a lease
 	}
 	if err := json.Unmarshal(body, &result); err != nil || result.At <= 0 {
-		return Heartbeat{}, &Error{URL: base + restapi.HeartbeatPath, Kind: KindBadResponse,
-			Text: "the response is not a heartbeat"}
+		return Heartbeat{}, &Error{
+			URL: base + restapi.HeartbeatPath, Kind: KindBadResponse,
+			Text: "the response is not a heartbeat",
+		}
 	}
 	if result.Revision == revision {
-		p.remember(apiURL, sent, restapi.HeartbeatQuery{From: p.o.Name, Revision: revision, Echo: result.At,
-			RTT: received - sent})
+		p.remember(apiURL, sent, restapi.HeartbeatQuery{
+			From: p.o.Name, Revision: revision, Echo: result.At,
+			RTT: received - sent,
+		})
 	}
 	return Heartbeat{Sent: sent, Received: received}, nil
 }

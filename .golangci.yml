@@ -222,14 +222,14 @@ linters:
       - {linters: [revive], text: unused-parameter}
       # A configuration problem is primarily a value, although it implements error.
       - {linters: [errname], path: '^internal/config/problem\.go$'}
-      - {linters: [forbidigo], text: wall clock, path-except: '^internal/(election|member)/'}
+      - {linters: [forbidigo], text: wall clock, path-except: '^(internal/(election|member)|test/(sim|model))/'}
       - {linters: [forbidigo], text: wall clock, path: '^internal/member/.*_test\.go$'} # synctest's fake clock
       - {linters: [forbidigo], text: exit only, path: '^(cmd|test)/([^/]+/)?main\.go$'}
       # These packages manage child processes directly, where noctx would require CommandContext.
       - {linters: [forbidigo, noctx], text: '(?i)(sigkills on cancel|os/exec)', path: '^(internal/postgres|internal/fencer|test)/'}
-      - {linters: [gochecknoglobals, gosec, noctx, gocognit, unparam, containedctx, gochecksumtype, durationcheck, exhaustive, usetesting], path: '(_test\.go$|^test/|/sim/|/dcstest/|/pgtest/)'}
+      - {linters: [gochecknoglobals, gosec, noctx, gocognit, unparam, containedctx, gochecksumtype, durationcheck, exhaustive, usetesting], path: '(_test\.go$|^test/|/dcstest/|/pgtest/)'}
       - {linters: [forbidigo], text: '(?i)(sigkills on cancel|exit only)', path: '(_test\.go$|/pgtest/)'}
-      - {linters: [errcheck], text: '\.Close. is not checked', path: '(_test\.go$|^test/|/sim/|/dcstest/|/pgtest/)'}
+      - {linters: [errcheck], text: '\.Close. is not checked', path: '(_test\.go$|^test/|/dcstest/|/pgtest/)'}
 
 formatters:
   enable: [gofumpt, goimports]

@@ -25,13 +25,14 @@ func invokedAsPatronictl(program string) bool { return filepath.Base(program) ==
 
 // patronictlError formats an error as patronictl does: "Error: " followed by a capitalized sentence.
 func patronictlError(err error, hint string) string {
-	text := "Error: " + capitalize(err.Error()) + "\n"
+	var text strings.Builder
+	text.WriteString("Error: " + capitalize(err.Error()) + "\n")
 	for line := range strings.SplitSeq(strings.ReplaceAll(hint, "pghactl ", "patronictl "), "\n") {
 		if line != "" {
-			text += "Hint: " + line + "\n"
+			text.WriteString("Hint: " + line + "\n")
 		}
 	}
-	return text
+	return text.String()
 }
 
 func capitalize(text string) string {

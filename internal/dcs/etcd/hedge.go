@@ -65,12 +65,12 @@ func hedgeRounds[T any](ctx context.Context, s *Store, call func(context.Context
 // The first request runs in the caller's goroutine, and no other goroutine starts if it responds in time, as it nearly
 // always does. An agent makes such a request every few seconds, and a new goroutine would have to grow its stack each
 // time.
-func hedgeRound[T any](
+func hedgeRound[T any]( //nolint:revive // the flag belongs last
 	ctx context.Context,
 	s *Store,
 	order []*endpoint,
 	call func(context.Context, *endpoint) (T, error),
-) (T, error, bool) { //nolint:revive // the flag belongs last
+) (T, error, bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	r := &round[T]{s: s, order: order, call: call, delay: s.hedgeDelay(ctx), responses: make(chan response[T], len(order))}

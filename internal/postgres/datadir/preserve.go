@@ -150,7 +150,6 @@ func (d *Dir) Clear() error {
 }
 
 // TimestampLayout is the time format in the names of preserved data.
-
 const TimestampLayout = "20060102T150405.000Z"
 
 // CanPreserve returns the error that Preserve would return once the server is stopped, or nil if Preserve is expected

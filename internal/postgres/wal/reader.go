@@ -24,8 +24,8 @@ var (
 	ErrNoSegment = errors.New("WAL segment not found in pg_wal")
 )
 
+// Sizes in bytes. The first page of a segment has the long header, and all other pages the short one.
 const (
-	// ShortHeaderSize and LongHeaderSize are the sizes of a page header. The first page of a segment has the long one.
 	ShortHeaderSize  = 24
 	LongHeaderSize   = 40
 	recordHeaderSize = 24

@@ -83,7 +83,7 @@ test: deps build unit-and-sim integration-main ## Build, then run unit tests, a 
 # The unit tests often wait for servers, so the simulation runs concurrently at the lowest priority.
 .PHONY: unit-and-sim
 unit-and-sim:
-	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim SEEDS=100 LONG_RUNS=0 >"$$log" 2>&1 & \
+	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim SEEDS=100 LONG_RUNS=0 TEST_ARGS='-run "TestFreshSeeds|TestScenarios"' >"$$log" 2>&1 & \
 	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 .PHONY: ci

@@ -132,7 +132,7 @@ func loadSchedule(stateDir string, log *zap.Logger) *schedule {
 	return s
 }
 
-// replace saves next if the current schedule is still seen, and reports whether it did.
+// replace saves next if the current schedule still equals seen, and reports whether it did.
 func (r *restarts) replace(seen, next *schedule) (done bool, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()

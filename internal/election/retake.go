@@ -70,8 +70,11 @@ func leftByPatroni(v *View) bool {
 		c.Initialize.SystemID == v.Local.SystemID && v.Lease != c.Leader.Lease
 }
 
-// patroniLed is like leftByPatroni for a key that has expired: this server was promoted last, or no server ever was, no
-// pgha agent has led since, and no other leader was observed.
+// patroniLed is like leftByPatroni for a key that has expired. It requires all of these:
+//
+//   - This server was promoted last, or no server was ever promoted.
+//   - No pgha agent has led since.
+//   - No other leader was observed.
 func patroniLed(v *View) bool {
 	c, tl := &v.Store.Cluster, v.Local.Timeline
 	if !v.primary() || cmp.Or(v.Store.LastLeader, v.Self.Name) != v.Self.Name ||

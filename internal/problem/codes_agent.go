@@ -49,7 +49,7 @@ func storeCatalog() Catalog {
 		{
 			Code: EtcdKeyInvalid, Severity: Warning, Title: "etcd key is invalid",
 			Explanation: "Something other than an agent wrote one of the cluster's keys. Agents treat it as empty. " +
-				"Critical for the leader key, which then blocks elections.",
+				"The severity is critical for the leader key, which then blocks elections.",
 			Action: "The agents normally repair or delete the key. If it remains, delete it with `etcdctl del`.",
 		},
 		{
@@ -119,7 +119,7 @@ func agentCatalog() Catalog {
 			Code: JobStalled, Severity: Warning, Title: "job shows no progress",
 			Explanation: "A clone, rewind, bootstrap or other job has shown no progress for over a minute. It is not " +
 				"canceled for that.",
-			Action: "Follow the remedy shown with the problem, which depends on the kind of job.",
+			Action: "Follow the remedy that `pghactl list` shows, which depends on the kind of job.",
 		},
 		{
 			Code: StartupSlow, Severity: Warning, Title: "PostgreSQL takes long to start",
@@ -146,7 +146,7 @@ func agentCatalog() Catalog {
 		{
 			Code: FencerOutdated, Severity: Info, Title: "fencer is from another version",
 			Explanation: "The agent was upgraded. The fencer is replaced only while PostgreSQL is down.",
-			Action:      "Restart as the remedy describes, at a convenient time.",
+			Action:      "Run `pghactl restart MEMBER` at a convenient time. In a container, restart the container.",
 		},
 		{
 			Code: DuplicateMemberName, Severity: Warning, Title: "another agent uses this member's name",

@@ -121,22 +121,22 @@ func memberCatalog() Catalog {
 		},
 		{
 			Code: PostgresStarting, Severity: Warning, Title: "PostgreSQL is starting",
-			Explanation: "The server does not accept connections yet. Critical on the leader.",
+			Explanation: "The server does not accept connections yet. The severity is critical on the leader.",
 			Action:      "Wait. Crash recovery can take several minutes.",
 		},
 		{
 			Code: PostgresStopping, Severity: Warning, Title: "PostgreSQL is stopping",
-			Explanation: "The server is shutting down. Critical on the leader.",
+			Explanation: "The server is shutting down. The severity is critical on the leader.",
 			Action:      "Wait. The shutdown checkpoint can take a while.",
 		},
 		{
 			Code: PostgresStopped, Severity: Warning, Title: "PostgreSQL is stopped",
-			Explanation: "The server is not running. Critical on the leader.",
+			Explanation: "The server is not running. The severity is critical on the leader.",
 			Action:      "The agent starts it, except in maintenance mode or after the agent itself was stopped.",
 		},
 		{
 			Code: PostgresCrashed, Severity: Warning, Title: "PostgreSQL crashed",
-			Explanation: "The server exited without a clean shutdown. Critical on the leader.",
+			Explanation: "The server exited without a clean shutdown. The severity is critical on the leader.",
 			Action:      "The agent restarts it, except in maintenance mode. PostgreSQL's log shows the cause.",
 		},
 		{

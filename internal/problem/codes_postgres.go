@@ -19,7 +19,7 @@ func storageCatalog() Catalog {
 		{
 			Code: DiskFull, Severity: Critical, Title: "disk is full",
 			Explanation: "A file system of the server has less than 16 MiB, or no inodes, left. PostgreSQL shuts down " +
-				"when it cannot create a WAL file. A warning on a standby.",
+				"when it cannot create a WAL file. On a standby, the severity is warning.",
 			Action: "Free some space or enlarge the volume. Never delete files in `pg_wal`.",
 		},
 		{

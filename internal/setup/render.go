@@ -60,7 +60,7 @@ bootstrap:
     - data-checksums
 
 pgha:
-  # The embedded etcd does not authenticate clients or peers. Only the members may be able to reach its ports.
+  # The embedded etcd does not authenticate clients or peers. Allow only the members to reach its ports.
   etcd:
     enabled: true
     data_dir: {etcd_dir}

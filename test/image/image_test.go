@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -79,9 +80,13 @@ func TestImage_RunsOtherPrograms(t *testing.T) {
 	if err := json.Unmarshal([]byte(podman(t, "history", "--format", "json", "--human=false", "pgha")), &layers); err != nil {
 		t.Fatal(err)
 	}
+	agentSize, err := strconv.ParseInt(podman(t, "run", "--rm", "pgha", "stat", "-Lc%s", "/usr/bin/pgha-agent"), 10, 64)
+	if err != nil {
+		t.Fatal(err)
+	}
 	large := 0
 	for _, l := range layers {
-		if l.Size > 20<<20 && l.Size < 80<<20 {
+		if l.Size >= agentSize && l.Size < 2*agentSize {
 			large++
 		}
 	}

@@ -1,7 +1,7 @@
 version: "2"
 
 run:
-  timeout: 10m
+  timeout: 20m
   concurrency: 2
   build-tags: [integration, interop, image]
 

@@ -178,6 +178,7 @@ func (s *scenario) waitSlot(m *cluster.Member, name, condition string) {
 func (s *scenario) startArchiver(from *cluster.Member, dir string) (stop func()) {
 	s.Helper()
 	cmd := exec.CommandContext(s.ctx, filepath.Join(postgresBin, "pg_receivewal"), "--no-loop", "--slot", "archive",
+		"--status-interval", "1", // the slot advances only with a status message, by default every 10 s
 		"-D", dir, "-d", from.ReplicationDSN("archive"))
 	s.must(cmd.Start())
 	stop = func() { _ = cmd.Process.Kill(); _ = cmd.Wait() } // the only expected error is the kill itself

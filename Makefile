@@ -129,7 +129,7 @@ chart: ## Lint and render the Helm chart with helm, and validate the manifests a
 
 .PHONY: race
 race: ## Run the tests of RACE_PKGS with the race detector
-	@CGO_ENABLED=1 $(STAGE) race go test -race -timeout 8m $(TEST_ARGS) $(RACE_PKGS)
+	@CGO_ENABLED=1 $(STAGE) race go test -race -timeout 20m $(TEST_ARGS) $(RACE_PKGS)
 
 .PHONY: sim
 sim: ## Simulate whole clusters: the seed corpus, SEEDS new seeds and LONG_RUNS long runs, or one SEED

@@ -3,7 +3,7 @@ version: "2"
 run:
   timeout: 20m
   concurrency: 2
-  build-tags: [integration, interop, image]
+  build-tags: [integration, interop, image, backups]
 
 linters:
   default: none
@@ -112,7 +112,7 @@ linters:
         config-imports:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat]
         logging-imports:
           list-mode: strict
           files: ["**/internal/logging/*.go", "!$test"]

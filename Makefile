@@ -111,7 +111,7 @@ fix: ## Apply the linter's automatic fixes
 
 .PHONY: vet
 vet: ## Run go vet on everything, integration tests included
-	@$(STAGE) vet go vet -tags 'integration interop image' ./...
+	@$(STAGE) vet go vet -tags 'integration interop image backups' ./...
 
 .PHONY: lint
 lint: ## Run golangci-lint at the version pinned in tools/go.mod, including the format check
@@ -168,6 +168,12 @@ PATRONI_REPO ?=
 interop: build ## Test mixed clusters and migration with Patroni, and backups with Barman and pgBackRest (as root)
 	@tools/deps.sh interop
 	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) --last interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
+
+.PHONY: backups
+backups: build ## Test backups, restores and dumps with real repositories (as root)
+	@tools/deps.sh
+	@$(IN_MEMORY) $(STAGE) --last backups \
+		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
 
 .PHONY: versions
 versions: build ## Test failover with each PostgreSQL version from 14 to 18 (as root)

@@ -13,6 +13,7 @@ postgresql-15|/usr/lib/postgresql/15/bin/postgres|the database server
 postgresql-client-15|/usr/lib/postgresql/15/bin/pg_basebackup|pg_basebackup, pg_rewind, psql
 etcd-server|etcd|the consensus store
 haproxy|haproxy|routing clients to the primary
+pgbackrest|pgbackrest|backups and WAL archiving
 iproute2|ip|network namespaces for members
 iptables|iptables|dropping and resetting connections
 strace|strace|injecting disk delays and errors
@@ -32,7 +33,6 @@ readonly BACKUPS='
 barman|barman|backup tests with Barman
 barman-cli|barman-wal-archive|WAL archiving to Barman
 rsync|rsync|restoring Barman backups
-pgbackrest|pgbackrest|backup tests with pgBackRest
 '
 # Additional packages for `tools/deps.sh acceptance`.
 readonly ACCEPTANCE='

@@ -40,6 +40,8 @@ type parts struct {
 	agent *agent.Agent
 	rest  *restapi.Server
 	log   logging.Logger
+	// registry holds the metrics that the REST API serves.
+	registry *prometheus.Registry
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration
@@ -81,6 +83,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 		return nil, fmt.Errorf("ctl: %w", err)
 	}
 	reg := prometheus.NewRegistry()
+	p.registry = reg
 	p.agent, err = agent.New(agent.Options{
 		Config: c, Store: p.store, Postgres: p.pg, Fencer: fencerOptions(c, who), Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
@@ -283,7 +286,7 @@ func waitForRestart(old, c *config.Config) []string {
 	store, newStore := old.Etcd3, c.Etcd3
 	newStore.Username, newStore.Password = store.Username, store.Password // reread for each login
 	pgha, newPgha := old.Pgha, c.Pgha
-	newPgha.Declared, newPgha.DeclaredID = pgha.Declared, pgha.DeclaredID
+	newPgha.Declared, newPgha.DeclaredID, newPgha.Backup = pgha.Declared, pgha.DeclaredID, pgha.Backup
 	for _, s := range []struct {
 		name     string
 		old, now any

@@ -140,7 +140,7 @@ func (v *validator) addParseError(err error) {
 		if key, _, _ := strings.Cut(p.Path, "."); reflect.DeepEqual(v.before[key], v.after[key]) {
 			hint += "; agents reject the whole configuration until this is fixed, so fix it in the same edit"
 		}
-		v.add(SeverityError, fmt.Sprintf("%s: invalid value %s", p.Path, p.Value), hint)
+		v.add(SeverityError, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
 	}
 }
 

@@ -1,7 +1,9 @@
 package agent
 
 import (
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -30,6 +32,12 @@ func (a *Agent) allTasks() []*task.Task {
 	}
 	return all
 }
+
+// Settings returns the local and the dynamic configuration in effect. The caller must not modify them.
+func (a *Agent) Settings() *server.Settings { return a.facts.CurrentSettings() }
+
+// StoreSnapshot returns the last known content of the store, in which the records of operations may be out of date.
+func (a *Agent) StoreSnapshot() dcs.Snapshot { return a.facts.StoreSnapshot() }
 
 // AddTask schedules the task of a feature. It must be called before Run, and before the REST API is served.
 func (a *Agent) AddTask(t feature.IsolatedTask) {

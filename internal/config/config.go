@@ -195,6 +195,8 @@ type Pgha struct {
 	// Declared holds the desired content of /config as written. The leader applies it whenever it has changed; see
 	// Declare.
 	Declared map[string]any `yaml:"declared"`
+	// Backup is a shorter way to write pgha.backup in Declared, which includes it.
+	Backup any `yaml:"backup"`
 	// DeclaredID is a fingerprint of Declared, or empty if there is none.
 	DeclaredID string `yaml:"-"`
 }

@@ -192,10 +192,16 @@ func (d *decoder) value(path string, n *node, v reflect.Value, mode string) {
 		d.list(path, n, v, mode)
 	case Tags, map[string]any:
 		d.freeMap(path, n, v)
+	case WALReserve:
+		d.walReserve(path, n, v)
 	default:
 		switch v.Kind() {
 		case reflect.Struct:
 			d.structure(path, n, v)
+		case reflect.Slice:
+			d.sections(path, n, v)
+		case reflect.Interface:
+			d.textOrMap(path, n, v)
 		default:
 			d.scalar(path, n, v)
 		}

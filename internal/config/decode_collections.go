@@ -198,6 +198,30 @@ func (d *decoder) freeMap(path string, n *node, v reflect.Value) {
 	v.Set(reflect.ValueOf(n.toAny()).Convert(v.Type()))
 }
 
+// textOrMap decodes a setting that is either a single value or a free-form mapping.
+func (d *decoder) textOrMap(path string, n *node, v reflect.Value) {
+	if n.kind == scalarNode && !strings.HasPrefix(n.text, "{") {
+		v.Set(reflect.ValueOf(n.text))
+		return
+	}
+	var m map[string]any
+	if d.freeMap(path, n, reflect.ValueOf(&m).Elem()); m != nil {
+		v.Set(reflect.ValueOf(m))
+	}
+}
+
+// sections decodes a list of mappings into a slice of structs.
+func (d *decoder) sections(path string, n *node, v reflect.Value) {
+	if n.kind != listNode {
+		d.bad(path, n, "expected a list")
+		return
+	}
+	v.Set(reflect.MakeSlice(v.Type(), len(n.items), len(n.items)))
+	for i, item := range n.items {
+		d.structure(fmt.Sprintf("%s[%d]", path, i), item, v.Index(i))
+	}
+}
+
 // trace records the origins of all keys in a free-form mapping, for later messages.
 func (d *decoder) trace(path string, n *node) {
 	for _, key := range n.keys {

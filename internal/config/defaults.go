@@ -67,6 +67,7 @@ func (c *Config) complete() {
 	if b := c.Bootstrap; b != nil {
 		b.Method = cmp.Or(b.Method, "initdb")
 	}
+	c.Pgha.declareBackup()
 	c.Pgha.DeclaredID = fingerprint(c.Pgha.Declared)
 	c.completePostgreSQL()
 	c.completeEmbeddedEtcd()

@@ -71,6 +71,8 @@ type Dynamic struct {
 	// FailoverByTimeOnly disables quorum failover (pgha.failover_method: time). A successor then waits for the lease to
 	// expire in every mode.
 	FailoverByTimeOnly bool
+	// Backup is the section pgha.backup.
+	Backup Backup
 	// PostgreSQL holds the settings that Effective merges with the local file.
 	PostgreSQL PostgresOptions
 	// Raw is the original JSON. Patch modifies it directly, so that unknown keys are preserved.

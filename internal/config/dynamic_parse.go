@@ -53,6 +53,7 @@ func ParseDynamic(text []byte) (Dynamic, []Warning, error) {
 	d.Slots, d.IgnoreSlots = r.slots(), append(r.ignoreSlots(), r.unclear...)
 	d.StandbyCluster = r.standbyCluster()
 	r.postgresql(&d.PostgreSQL)
+	r.backup(&d)
 	r.unknownKeys()
 	if err := r.fatal.err(); err != nil {
 		return Dynamic{}, r.warnings, fmt.Errorf("dynamic config: %w", err)

@@ -39,7 +39,7 @@ func (r *dynamicReader) failover(d *Dynamic) {
 	}
 	d.FailoverTimeout = r.failoverTimeout(section[keyFailoverTimeout], d.TTL)
 	d.FailoverByTimeOnly = r.timeOnly(section[keyFailoverMethod])
-	known := []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared}
+	known := []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared, keyBackup}
 	for _, key := range sortedKeys(section) {
 		if slices.Contains(known, key) {
 			continue

@@ -121,6 +121,7 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 	m.shared(&e)
 	m.derived(&e, local)
 	m.recovery(&e, dyn.StandbyCluster)
+	m.backup(&e, local, dyn.Backup)
 	e.ReplicaMethods = m.replicaMethods(firstList(m.local.CreateReplicaMethods, m.dyn.CreateReplicaMethods))
 	if s := dyn.StandbyCluster; s != nil {
 		e.RemoteMethods = m.replicaMethods(s.CreateReplicaMethods)

@@ -81,6 +81,7 @@ func ownVariables() []variable {
 		{"NETWORK_FENCE", "pgha.network_fence"},
 		{"HEARTBEAT_LOG", "pgha.heartbeat_log"},
 		{"DECLARED", "pgha.declared"},
+		{"BACKUP", "pgha.backup"},
 	}
 	for _, name := range []string{
 		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client", "advertise_peer", "client_hosts", "join",

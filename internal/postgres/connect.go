@@ -159,6 +159,31 @@ func (s *Server) connectLocal(
 	return nil, address{}, connectError(errors.Join(errs...))
 }
 
+// ClientEnv returns the libpq variables, as NAME=value, with which a program connects to the local server as the
+// superuser. It connects once to find an address that works. The result contains the password.
+func (s *Server) ClientEnv(ctx context.Context) ([]string, error) {
+	conn, a, err := s.connectLocal(ctx, s.opt.Database, nil, nil)
+	if err != nil {
+		return nil, err
+	}
+	closeConn(conn)
+	user := s.now.Load().Superuser
+	env := []string{"PGHOST=" + a.Host, "PGPORT=" + a.Port, "PGDATABASE=" + s.opt.Database}
+	for _, v := range [][2]string{
+		{"PGUSER", user.Username},
+		{"PGPASSWORD", user.Password},
+		{"PGSSLMODE", user.Extra["sslmode"]},
+		{"PGSSLCERT", user.Extra["sslcert"]},
+		{"PGSSLKEY", user.Extra["sslkey"]},
+		{"PGSSLROOTCERT", user.Extra["sslrootcert"]},
+	} {
+		if v[1] != "" {
+			env = append(env, v[0]+"="+v[1])
+		}
+	}
+	return env, nil
+}
+
 // connectError wraps errors that mean "down or not ready" in ErrNotRunning, so that callers do not depend on the
 // driver.
 func connectError(err error) error {

@@ -70,5 +70,6 @@ func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
+		backupCatalog(),
 	)
 }

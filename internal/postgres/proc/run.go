@@ -53,6 +53,9 @@ type Cmd struct {
 	Script bool
 	// OnLine is called for each line of output as it arrives, from a single goroutine.
 	OnLine func(line string)
+	// Stdout, if set, receives the standard output, which then counts as output for nothing else. Run returns only
+	// after the last write.
+	Stdout io.Writer
 	// IdleTimeout stops the program if it writes no output for this long. Zero means no limit.
 	IdleTimeout time.Duration
 }
@@ -76,6 +79,9 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	drained, writeEnd, err := tail.attach(cmd)
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
+	}
+	if h.Stdout != nil {
+		cmd.Stdout, cmd.WaitDelay = h.Stdout, drainTimeout
 	}
 	start := time.Now()
 	done := make(chan error, 1)

@@ -1,0 +1,66 @@
+package main
+
+import (
+	"os"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+// addBackups registers scheduled backups. config.Effective derives the archive settings of PostgreSQL.
+func (p *parts) addBackups(host *feature.Host, c *config.Config, log *zap.Logger) *backup.Manager {
+	local := p.backupLocal(c, log)
+	backups := backup.New(host, backup.Options{
+		Store:      p.store,
+		Settings:   func() config.Backup { return p.agent.Settings().Dynamic.Backup },
+		Server:     p.backupServer,
+		Snapshot:   p.agent.StoreSnapshot,
+		NewTool:    func(b config.Backup) repo.Tool { return repo.New(b, local) },
+		History:    p.pg.TimelineHistory,
+		WaitingWAL: p.waitingWAL,
+	})
+	p.registry.MustRegister(backups.Collector())
+	p.rest.Mount(backup.Path, backups.Handler())
+	return backups
+}
+
+// backupLocal describes this member to a backup tool.
+func (p *parts) backupLocal(c *config.Config, log *zap.Logger) repo.Local {
+	return repo.Local{
+		Scope: c.Scope, Dir: config.BackupDir(c.Pgha.StateDir), DataDir: c.PostgreSQL.DataDir,
+		Runner: proc.Runner{Log: log.Named("backup")}, ClientEnv: p.pg.ClientEnv,
+	}
+}
+
+func (p *parts) backupServer() backup.Server {
+	s := p.agent.State()
+	_, pending := s.PendingRestartReason["archive_mode"]
+	return backup.Server{
+		Timeline: election.Timeline(s.Server.Timeline), RestartPending: pending,
+		MayLead:        s.FailoverPriority > 0 || s.View.Leader == s.Name,
+		StandbyCluster: p.agent.Settings().Dynamic.StandbyCluster != nil,
+	}
+}
+
+// waitingWAL returns the size in bytes of the segments that are ready to be archived.
+func (p *parts) waitingWAL() (int64, error) {
+	files, err := os.ReadDir(p.pg.Data.Path("pg_wal/archive_status"))
+	if err != nil {
+		return 0, err
+	}
+	control, err := p.pg.Data.Control()
+	var size int64
+	for _, f := range files {
+		if name, ready := strings.CutSuffix(f.Name(), ".ready"); ready && !strings.Contains(name, ".") {
+			size += int64(control.WALSegmentSize)
+		}
+	}
+	return size, err
+}

@@ -1,0 +1,73 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+// StartOperation starts an operation on a member. params is encoded as JSON, and may be nil. If the agent rejects the
+// parameters, the error is an *InvalidRequestError.
+func (c *Client) StartOperation(ctx context.Context, m cluster.Member, kind string, params any) (feature.Record, error) {
+	request := map[string]any{"kind": kind}
+	if params != nil {
+		request["params"] = params
+	}
+	var record feature.Record
+	resp, err := c.sendWithin(ctx, storeTimeout+requestTimeout, m, http.MethodPost, feature.OperationsPath, request)
+	if err != nil {
+		return record, fmt.Errorf("could not start the %s on member %s: %w", kind, m.Name, err)
+	}
+	if resp.Status == http.StatusAccepted {
+		if err := json.Unmarshal(resp.body, &record); err != nil {
+			return record, fmt.Errorf("could not decode the response of member %s: %w", m.Name, err)
+		}
+		return record, nil
+	}
+	var body struct{ Error struct{ Message string } }
+	_ = json.Unmarshal(resp.body, &body) // other responses are reported with their status
+	switch message := body.Error.Message; {
+	case resp.Status == http.StatusBadRequest && message != "":
+		err = Invalidf("%s", strings.TrimPrefix(message, feature.ErrInvalid.Error()+": "))
+	case resp.Status == http.StatusConflict && message != "":
+		err = WithHint(errors.New(strings.TrimPrefix(message, feature.ErrConflict.Error()+": ")),
+			"to see the running operations, run: pghactl operations list %s", c.opts.Scope)
+	default:
+		err = resp.err()
+	}
+	return record, fmt.Errorf("could not start the %s on member %s: %w", kind, m.Name, err)
+}
+
+// WaitOperation waits without a time limit until an operation has finished, and calls progress with each state before
+// that. It returns an error unless the operation succeeded. Temporary failures of the store do not end the wait.
+func (c *Client) WaitOperation(ctx context.Context, id uint64, progress func(feature.Record)) (feature.Record, error) {
+	records := feature.NewRecords(c.opts.Store)
+	for {
+		r, err := records.Get(ctx, id)
+		switch {
+		case errors.Is(err, feature.ErrNotFound):
+			return r, err
+		case err != nil:
+		case r.Status == feature.Succeeded:
+			return r, nil
+		case r.MemberLost:
+			return r, fmt.Errorf("%s was interrupted: member %s left the cluster", r.Kind, r.Member)
+		case r.Status == feature.Failed:
+			return r, fmt.Errorf("%s failed on member %s: %s", r.Kind, r.Member, r.Error)
+		case r.Status.Finished():
+			return r, errors.New(strings.TrimSuffix(fmt.Sprintf("%s was %s: %s", r.Kind, r.Status, r.Error), ": "))
+		default:
+			progress(r)
+		}
+		if err := c.opts.Sleep(ctx, pollInterval); err != nil {
+			return r, WithHint(fmt.Errorf("stopped waiting: %w", err),
+				"the operation continues; to stop it, run: pghactl operations cancel %s %d", c.opts.Scope, id)
+		}
+	}
+}

@@ -1,0 +1,122 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+// Path is the REST endpoint that returns the Overview.
+const Path = "/pgha/backup"
+
+// ListTimeout limits the time for an Overview.
+const ListTimeout = 50 * time.Second
+
+// Overview describes the backups of a cluster. Reading it requires no authentication, so it has no secrets.
+type Overview struct {
+	Tool  string         `json:"tool,omitempty"`
+	Repos []RepoOverview `json:"repos"`
+	Jobs  []JobOverview  `json:"jobs"`
+	// Extra holds the results of the functions given to AddListing, and ExtraErrors their errors.
+	Extra       map[string]json.RawMessage `json:"extra,omitempty"`
+	ExtraErrors map[string]string          `json:"extra_errors,omitempty"`
+}
+
+// RepoOverview is the content of a repository according to its own listing.
+type RepoOverview struct {
+	Name string `json:"name"`
+	// Error is why the repository could not be listed. The other fields are then empty.
+	Error   string        `json:"error,omitempty"`
+	Backups []repo.Backup `json:"backups"` // oldest first
+	// Window is for the newest timeline in the repository.
+	Window repo.Window  `json:"window,omitzero"`
+	WAL    []repo.Range `json:"wal"`
+}
+
+// JobOverview is the schedule and the last outcome of a job.
+type JobOverview struct {
+	Name     string `json:"name"`
+	Schedule string `json:"schedule,omitempty"`
+	// Next is when the job is due. It may lie in the past.
+	Next time.Time `json:"next,omitzero"`
+	// Running is the unfinished operation, if there is one.
+	Running *feature.Record `json:"running,omitempty"`
+	JobStatus
+}
+
+// Overview lists the repositories and the jobs. A part that cannot be read carries its own error.
+func (m *Manager) Overview(ctx context.Context) Overview {
+	o := Overview{Repos: []RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{}}
+	o.Jobs = m.jobOverview(ctx)
+	for name, list := range m.listings {
+		value, err := list(ctx)
+		if err == nil && value != nil {
+			o.Extra[name], err = json.Marshal(value)
+		}
+		if err != nil {
+			delete(o.Extra, name)
+			o.ExtraErrors[name] = err.Error()
+		}
+	}
+	tool := m.Tool()
+	if tool == nil {
+		return o
+	}
+	o.Tool = tool.Name()
+	for _, name := range tool.Repos() {
+		r := RepoOverview{Name: name, Backups: []repo.Backup{}, WAL: []repo.Range{}}
+		switch c, err := tool.Catalog(ctx, name); {
+		case errors.Is(err, context.DeadlineExceeded):
+			r.Error = fmt.Sprintf("no complete listing within %s", ListTimeout)
+		case err != nil:
+			r.Error = err.Error()
+		default:
+			r.Backups, r.Window, r.WAL = append(r.Backups, c.Backups...), c.Window(0), append(r.WAL, c.Ranges()...)
+		}
+		o.Repos = append(o.Repos, r)
+	}
+	return o
+}
+
+func (m *Manager) jobOverview(ctx context.Context) []JobOverview {
+	records, _ := feature.NewRecords(m.opt.Store).List(ctx) // without the store, the last known state is still useful
+	s, _ := readState(m.opt.Snapshot())
+	list, needs := entries(m.opt.Settings(), m.jobs), m.repoStatus().needs
+	s.record(list, records, time.Now().UTC())
+	jobs := []JobOverview{}
+	for _, e := range list {
+		j := JobOverview{Name: e.name, Schedule: e.schedule.String(), Next: s.next(e, needs[e.params.Repo]).at, JobStatus: s.Jobs[e.name]}
+		for _, r := range records {
+			if !r.Status.Finished() && e.owns(r) {
+				j.Running = &r
+			}
+		}
+		if j.Running != nil || !j.Next.IsZero() || !j.LastSuccess.IsZero() {
+			jobs = append(jobs, j)
+		}
+	}
+	return jobs
+}
+
+func (m *Manager) serve(w http.ResponseWriter, r *http.Request) {
+	if r.Method != http.MethodGet || r.URL.Path != Path {
+		http.NotFound(w, r)
+		return
+	}
+	// The server's default is too short for a large repository. If it stays in effect, the client gets an error.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(ListTimeout + 10*time.Second))
+	// Concurrent requests share one listing, so that unauthenticated clients cannot start many processes.
+	overview, _, _ := m.listing.Do("", func() (any, error) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), ListTimeout)
+		defer cancel()
+		return m.Overview(ctx), nil
+	})
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(overview) // fails only if the client has disconnected
+}

@@ -1,0 +1,157 @@
+package repo
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+const defaultSegmentSize = 16 << 20
+
+// Type is the type of a backup.
+type Type string
+
+// The types of backups.
+const (
+	Full         Type = "full"
+	Differential Type = "differential" // the changes since the last full backup
+	Incremental  Type = "incremental"  // the changes since the last backup of any type
+)
+
+// Backup is a complete backup in a repository.
+type Backup struct {
+	Name     string            `json:"name"`
+	Repo     string            `json:"repo"`
+	Type     Type              `json:"type"`
+	Start    time.Time         `json:"start"`
+	Stop     time.Time         `json:"stop"`
+	Timeline election.Timeline `json:"timeline"`
+	StartLSN election.LSN      `json:"start_lsn"`
+	// StopLSN is where a restored server becomes consistent.
+	StopLSN election.LSN `json:"stop_lsn"`
+	// Size is the size of the restored files, and StoredSize what this backup added to the repository, in bytes.
+	Size        int64             `json:"size_bytes"`
+	StoredSize  int64             `json:"stored_bytes"`
+	SystemID    uint64            `json:"system_id,string"`
+	Major       int               `json:"major_version"`
+	Annotations map[string]string `json:"annotations,omitempty"`
+}
+
+// Matches returns a *TargetError if b belongs to another database system or major version. Zero matches any.
+func (b Backup) Matches(systemID uint64, major int) error {
+	switch {
+	case major != 0 && b.Major != major:
+		return targetErrorf("choose another backup, or restore it into a new cluster of that version",
+			"backup %s is from PostgreSQL %d, but this member runs version %d", b.Name, b.Major, major)
+	case systemID != 0 && b.SystemID != systemID:
+		return targetErrorf("choose another backup, or restore it into a new cluster",
+			"backup %s is from database system %d, but this cluster is %d", b.Name, b.SystemID, systemID)
+	}
+	return nil
+}
+
+// Segment is a complete WAL segment in the archive.
+type Segment struct {
+	Timeline election.Timeline
+	Start    election.LSN
+	// Archived is when it was stored, by the repository's clock. All its commits are older.
+	Archived time.Time
+}
+
+// History is a timeline history file in the archive.
+type History struct {
+	Ancestors election.History
+	Archived  time.Time
+}
+
+// Catalog is the content of one repository at one moment. Its methods perform no I/O.
+type Catalog struct {
+	Repo string
+	// SystemID and Major identify the database system whose WAL is listed. They are zero if unknown. Backups may also
+	// include backups from before a major upgrade.
+	SystemID    uint64
+	Major       int
+	SegmentSize uint64   // in bytes
+	Backups     []Backup // oldest first
+	// Segments is sorted by timeline and position.
+	Segments  []Segment
+	Histories map[election.Timeline]History
+}
+
+// sort establishes the documented order, and removes segments that are stored twice.
+func (c *Catalog) sort() {
+	slices.SortStableFunc(c.Backups, func(a, b Backup) int { return a.Stop.Compare(b.Stop) })
+	slices.SortFunc(c.Segments, compareSegments)
+	c.Segments = slices.CompactFunc(c.Segments, func(a, b Segment) bool { return compareSegments(a, b) == 0 })
+}
+
+func compareSegments(a, b Segment) int {
+	return cmp.Or(cmp.Compare(a.Timeline, b.Timeline), cmp.Compare(a.Start, b.Start))
+}
+
+func (c Catalog) segmentSize() election.LSN {
+	return election.LSN(cmp.Or(c.SegmentSize, defaultSegmentSize))
+}
+
+func (c Catalog) fileName(tl election.Timeline, at election.LSN) string {
+	return wal.FileName(tl, uint64(at), uint64(c.segmentSize()))
+}
+
+// addSegment adds the segment with the given file name, unless the name has another form.
+func (c *Catalog) addSegment(name string, archived time.Time) {
+	if tl, number, ok := wal.ParseFileName(name, c.segmentSize()); ok {
+		c.Segments = append(c.Segments, Segment{tl, number * c.segmentSize(), archived})
+	}
+}
+
+// segmentSizeFor returns the segment size at which the file with the given name contains at. No tool lists the size.
+func segmentSizeFor(name string, at election.LSN) uint64 {
+	for size := uint64(1 << 20); size <= 1<<30 && len(name) == 24; size *= 2 {
+		if wal.FileName(0, uint64(at), size)[8:] == name[8:] {
+			return size
+		}
+	}
+	return defaultSegmentSize
+}
+
+func historyFileName(tl election.Timeline) string { return fmt.Sprintf("%08X.history", uint32(tl)) }
+
+// Newest returns the highest timeline in the repository, or 1 if it is empty.
+func (c Catalog) Newest() election.Timeline {
+	newest := election.Timeline(1)
+	for tl := range c.Histories {
+		newest = max(newest, tl)
+	}
+	if n := len(c.Segments); n > 0 {
+		newest = max(newest, c.Segments[n-1].Timeline)
+	}
+	return newest
+}
+
+// Range is a sequence of consecutive segments of one timeline.
+type Range struct {
+	Timeline election.Timeline `json:"timeline"`
+	First    string            `json:"first"` // file name
+	Last     string            `json:"last"`
+	From     election.LSN      `json:"from_lsn"`
+	To       election.LSN      `json:"to_lsn"` // exclusive
+}
+
+// Ranges returns the archived WAL, sorted by timeline and position.
+func (c Catalog) Ranges() []Range {
+	var ranges []Range
+	for _, s := range c.Segments {
+		if n := len(ranges); n == 0 || ranges[n-1].Timeline != s.Timeline || ranges[n-1].To != s.Start {
+			ranges = append(ranges, Range{Timeline: s.Timeline, From: s.Start})
+		}
+		ranges[len(ranges)-1].To = s.Start + c.segmentSize()
+	}
+	for i, r := range ranges {
+		ranges[i].First, ranges[i].Last = c.fileName(r.Timeline, r.From), c.fileName(r.Timeline, r.To-1)
+	}
+	return ranges
+}

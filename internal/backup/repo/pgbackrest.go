@@ -1,0 +1,283 @@
+package repo
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+// pgBackRest reads its options from a generated file, so that PostgreSQL and operators can run it without the agent.
+type pgBackRest struct {
+	program
+
+	mu sync.Mutex
+	// histories caches the history files, which would otherwise cost one process each in every listing.
+	histories map[historyKey]election.History
+}
+
+func (p *pgBackRest) stanza() string { return p.settings.PgBackRest.StanzaFor(p.local.Scope) }
+
+func (p *pgBackRest) Repos() []string {
+	var names []string
+	for _, repo := range p.settings.PgBackRest.Repos {
+		names = append(names, repo.Name)
+	}
+	return names
+}
+
+func (p *pgBackRest) repoOption(repo string) string {
+	return "--repo=" + strings.TrimPrefix(cmp.Or(repo, p.Repos()[0]), "repo")
+}
+
+func (p *pgBackRest) Prepare() error {
+	dir, include := p.local.Dir, p.settings.PgBackRest.Include
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return fmt.Errorf("could not write the configuration of pgbackrest: %w", err)
+	}
+	// With --config-path, pgBackRest reads conf.d if it exists. --config-include-path would require the directory.
+	link := filepath.Join(dir, "conf.d")
+	if target, _ := os.Readlink(link); target != include {
+		_ = os.Remove(link) // Symlink reports any failure that matters
+		if err := os.Symlink(include, link); err != nil && !errors.Is(err, fs.ErrExist) {
+			return fmt.Errorf("could not write the configuration of pgbackrest: %w", err)
+		}
+	}
+	if err := replaceFile(filepath.Join(dir, "pgbackrest.conf"), p.configuration()); err != nil {
+		return fmt.Errorf("could not write the configuration of pgbackrest: %w", err)
+	}
+	return p.checkInstalled()
+}
+
+// configuration returns the content of pgbackrest.conf.
+func (p *pgBackRest) configuration() []byte {
+	options := map[string]string{
+		"lock-path": filepath.Join(p.local.Dir, "lock"), "spool-path": filepath.Join(p.local.Dir, "spool"),
+		"log-path": p.local.Dir, "log-level-file": "off", "start-fast": "y",
+	}
+	for _, repo := range p.settings.PgBackRest.Repos {
+		if repo.S3 != nil && os.Getenv("AWS_WEB_IDENTITY_TOKEN_FILE") != "" &&
+			os.Getenv("PGBACKREST_"+strings.ToUpper(repo.Name)+"_S3_KEY") == "" {
+			options[repo.Name+"-s3-key-type"] = "web-id"
+		}
+	}
+	// pgBackRest rejects an option that two files set, so a default must give way to an included file.
+	included, _ := filepath.Glob(filepath.Join(p.settings.PgBackRest.Include, "*.conf"))
+	for _, file := range included {
+		text, _ := os.ReadFile(file) // pgBackRest reports an unreadable file
+		for line := range strings.Lines(string(text)) {
+			name, _, _ := strings.Cut(line, "=")
+			delete(options, strings.TrimSpace(name))
+			delete(options, strings.TrimSpace(name)+"-type") // an explicit key overrides the workload identity
+		}
+	}
+	maps.Copy(options, p.settings.PgBackRest.Global)
+	var b bytes.Buffer
+	b.WriteString("# Generated from pgha.backup. Changes are overwritten.\n[global]\n")
+	for _, name := range slices.Sorted(maps.Keys(options)) {
+		fmt.Fprintf(&b, "%s=%s\n", name, options[name])
+	}
+	fmt.Fprintf(&b, "\n[%s]\npg1-path=%s\n", p.stanza(), p.local.DataDir)
+	return b.Bytes()
+}
+
+// replaceFile atomically replaces a file whose content differs. It does not sync, because the agent writes the file
+// again when it starts.
+func replaceFile(path string, content []byte) error {
+	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, content) {
+		return nil
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), ".new-*")
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(content)
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name()) // report the first error
+	}
+	return err
+}
+
+// run runs a command. cmd.Args begins with its name.
+func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) (output string, err error) {
+	if err := p.Prepare(); err != nil {
+		return "", err
+	}
+	command, level := cmd.Args[0], "warn"
+	if cmd.OnLine != nil {
+		level = "detail"
+	} else if cmd.Stdout != nil {
+		level = "off"
+	}
+	output, err = p.local.Runner.Run(ctx, proc.Cmd{
+		Name: "pgbackrest", Path: "pgbackrest", Env: cmd.Env, OnLine: cmd.OnLine, Stdout: cmd.Stdout,
+		Args: append([]string{
+			"--config-path=" + p.local.Dir, "--stanza=" + p.stanza(), "--log-level-console=" + level,
+			"--log-level-stderr=error", "--no-log-timestamp",
+		}, cmd.Args...),
+	})
+	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
+		code, text := lastError(output)
+		err = p.newError(command, code, cmp.Or(text, exit.Status), cmd.Env)
+	}
+	return output, err
+}
+
+// lastError returns the number and the text of the last error in pgBackRest's output.
+func lastError(output string) (code int, text string) {
+	all := regexp.MustCompile(`ERROR: \[(\d+)\]: (.*(?:\n +.*)*)`).FindAllStringSubmatch(output, -1)
+	if len(all) == 0 {
+		return 0, ""
+	}
+	last := all[len(all)-1]
+	code, _ = strconv.Atoi(last[1])
+	return code, withoutHeaders(last[2])
+}
+
+// withoutHeaders removes the headers of a failed HTTP request from an error, because they would hide the response.
+func withoutHeaders(text string) string {
+	return regexp.MustCompile(`(?s)\*\*\* Path/Query.*?(\*\*\* Response Content \*\*\*:|$)`).ReplaceAllString(text, "")
+}
+
+// connect returns the environment with which pgBackRest reaches the local server. It takes the host and the password
+// from libpq's variables, but overrides the others with its own options.
+func (p *pgBackRest) connect(ctx context.Context) ([]string, error) {
+	env, err := p.local.ClientEnv(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("could not connect to PostgreSQL: %w", err)
+	}
+	for _, variable := range slices.Clone(env) {
+		if name, _, _ := strings.Cut(variable, "="); name == "PGPORT" || name == "PGUSER" || name == "PGDATABASE" {
+			env = append(env, "PGBACKREST_PG1_"+strings.TrimPrefix(variable, "PG"))
+		}
+	}
+	return env, nil
+}
+
+func (p *pgBackRest) runConnected(ctx context.Context, cmd proc.Cmd) (err error) {
+	if cmd.Env, err = p.connect(ctx); err == nil {
+		_, err = p.run(ctx, cmd)
+	}
+	return err
+}
+
+func (p *pgBackRest) Probe(ctx context.Context) error {
+	name := "pgha-probe-" + rand.Text()
+	for _, repo := range p.Repos() {
+		if _, err := p.run(ctx, proc.Cmd{Args: []string{"repo-put", p.repoOption(repo), "--raw", name}}); err != nil {
+			return fmt.Errorf("%s: %w", repo, err)
+		}
+		// Archiving works without the permission to delete, and Expire reports its absence.
+		_, _ = p.run(ctx, proc.Cmd{Args: []string{"repo-rm", p.repoOption(repo), name}})
+	}
+	return nil
+}
+
+// codeMismatch is pgBackRest's error for a stanza that describes another database system or version.
+const codeMismatch = 28
+
+func (p *pgBackRest) Init(ctx context.Context) error {
+	err := p.runConnected(ctx, proc.Cmd{Args: []string{"stanza-create"}})
+	if failure, ok := errors.AsType[*Error](err); !ok || failure.Code != codeMismatch {
+		return err
+	}
+	// stanza-upgrade would hand the stanza to any database, so it is left to the operator.
+	return fmt.Errorf("%w: %w", ErrOtherSystem, err)
+}
+
+func (p *pgBackRest) Check(ctx context.Context) error {
+	return p.runConnected(ctx, proc.Cmd{Args: []string{"check"}})
+}
+
+func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
+	kind := map[Type]string{Full: "full", Differential: "diff", Incremental: "incr"}[o.Type]
+	args := []string{"backup", p.repoOption(o.Repo), "--type=" + kind, "--no-expire-auto"}
+	for _, key := range slices.Sorted(maps.Keys(o.Annotations)) {
+		args = append(args, "--annotation="+key+"="+o.Annotations[key])
+	}
+	return p.runConnected(ctx, proc.Cmd{Args: args, OnLine: progressParser(0, o.Progress)})
+}
+
+func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
+	// With the type preserve, pgBackRest writes no recovery settings and keeps existing ones.
+	args := []string{"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir, "--type=preserve"}
+	if o.Delta {
+		args = append(args, "--delta")
+	}
+	if o.TablespaceDir != "" {
+		args = append(args, "--tablespace-map-all="+o.TablespaceDir)
+	}
+	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
+		return fmt.Errorf("could not create the directory for the restore: %w", err)
+	}
+	if _, err := p.run(ctx, proc.Cmd{Args: args, OnLine: progressParser(o.Backup.Size, o.Progress)}); err != nil {
+		return err
+	}
+	return removeSignalFiles(o.Dir)
+}
+
+func removeSignalFiles(dir string) error {
+	for _, name := range []string{"standby.signal", "recovery.signal"} {
+		if err := os.Remove(filepath.Join(dir, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return fmt.Errorf("could not complete the restore: %w", err)
+		}
+	}
+	return nil
+}
+
+// progressParser returns a function that reads the line that pgBackRest logs for each file, with its size and the
+// percentage of all files so far. If total is zero, it is derived from these two.
+func progressParser(total int64, report func(Progress)) func(line string) {
+	if report == nil {
+		return nil
+	}
+	pattern := regexp.MustCompile(`DETAIL: .*[( ]([\d.]+)([KMGT]?)B, ([\d.]+)%\)`)
+	var done float64
+	return func(line string) {
+		m := pattern.FindStringSubmatch(line)
+		if m == nil {
+			return
+		}
+		size, _ := strconv.ParseFloat(m[1], 64)
+		percent, _ := strconv.ParseFloat(m[3], 64)
+		done += size * float64(int64(1)<<(10*strings.Index(" KMGT", m[2])))
+		switch {
+		case total > 0:
+			report(Progress{int64(float64(total) * percent / 100), total})
+		case percent > 0:
+			report(Progress{int64(done), int64(done * 100 / percent)})
+		}
+	}
+}
+
+func (p *pgBackRest) Expire(ctx context.Context, repo string) error {
+	_, err := p.run(ctx, proc.Cmd{Args: []string{"expire", p.repoOption(repo)}})
+	return err
+}
+
+func (p *pgBackRest) Verify(ctx context.Context, repo string) error {
+	var report bytes.Buffer
+	_, err := p.run(ctx, proc.Cmd{Args: []string{"verify", p.repoOption(repo), "--output=text"}, Stdout: &report})
+	// Damage is reported in the text, not in the exit status.
+	if _, details, damaged := strings.Cut(report.String(), "status: error"); err == nil && damaged {
+		return p.newError("verify", 0, "the repository is damaged: "+details, nil)
+	}
+	return err
+}

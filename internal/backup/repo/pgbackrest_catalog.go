@@ -1,0 +1,173 @@
+package repo
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+// stanzaInfo is an element of the output of pgbackrest info.
+type stanzaInfo struct {
+	DB []struct {
+		ID       int
+		SystemID uint64 `json:"system-id"`
+		Version  string
+	}
+	Backup []struct {
+		Label, Type string
+		Annotation  map[string]string
+		Archive     struct{ Start string }
+		Database    struct{ ID int }
+		LSN         struct{ Start, Stop string }
+		Timestamp   struct{ Start, Stop int64 }
+		Info        struct {
+			Size       int64
+			Repository struct{ Delta int64 }
+		}
+	}
+	Repo []struct {
+		Status struct {
+			Code    int
+			Message string
+		}
+	}
+}
+
+// statusOther is the status of a repository that pgbackrest info could not read. The exit status is zero nevertheless.
+const statusOther = 99
+
+// listedFile is an entry in the output of pgbackrest repo-ls.
+type listedFile struct{ Size, Time int64 }
+
+// historyKey identifies one version of a history file.
+type historyKey struct {
+	repo, name string
+	file       listedFile
+}
+
+func (p *pgBackRest) output(ctx context.Context, args ...string) ([]byte, error) {
+	var out bytes.Buffer
+	_, err := p.run(ctx, proc.Cmd{Args: args, Stdout: &out})
+	return out.Bytes(), err
+}
+
+func (p *pgBackRest) decode(ctx context.Context, into any, args ...string) error {
+	out, err := p.output(ctx, append(args, "--output=json")...)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(out, into); err != nil {
+		return fmt.Errorf("could not decode the output of pgbackrest %s: %w", args[0], err)
+	}
+	return nil
+}
+
+// Catalog lists the backups before the WAL, so that the WAL of every listed backup is included.
+func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) {
+	c := Catalog{Repo: cmp.Or(repo, p.Repos()[0]), Histories: map[election.Timeline]History{}}
+	var stanzas []stanzaInfo
+	if err := p.decode(ctx, &stanzas, "info", p.repoOption(repo)); err != nil || len(stanzas) == 0 {
+		return c, err
+	}
+	for _, r := range stanzas[0].Repo {
+		if r.Status.Code == statusOther {
+			return c, p.newError("info", 0, withoutHeaders(r.Status.Message), nil)
+		}
+	}
+	archiveID, err := c.addInfo(stanzas[0])
+	if err != nil || archiveID == "" {
+		return c, err
+	}
+	dir := path.Join("archive", p.stanza(), archiveID)
+	var files map[string]listedFile
+	if err := p.decode(ctx, &files, "repo-ls", p.repoOption(repo), "--recurse", dir); err != nil {
+		return c, err
+	}
+	for name, file := range files {
+		archived := time.Unix(file.Time, 0).UTC()
+		// A segment is named NAME-CHECKSUM.EXTENSION. Unfinished uploads end in .tmp.
+		if segment, _, ok := strings.Cut(path.Base(name), "-"); ok && !strings.HasSuffix(name, ".tmp") {
+			c.addSegment(segment, archived)
+		}
+		number, isHistory := strings.CutSuffix(name, ".history")
+		if tl, err := strconv.ParseUint(number, 16, 32); isHistory && err == nil {
+			ancestors, err := p.history(ctx, historyKey{c.Repo, path.Join(dir, name), file}, election.Timeline(tl))
+			if err != nil {
+				return c, err
+			}
+			c.Histories[election.Timeline(tl)] = History{ancestors, archived}
+		}
+	}
+	c.sort()
+	return c, nil
+}
+
+// addInfo adds the backups and the identity of the current database system. It returns the name of that system's WAL
+// directory, or "" if the stanza does not exist.
+func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
+	systems, current := map[int]Backup{}, 0
+	for _, db := range info.DB {
+		major, _ := strconv.Atoi(db.Version) // zero for 9.6 and older, which never match
+		systems[db.ID] = Backup{SystemID: db.SystemID, Major: major}
+		if db.ID > current {
+			current, c.SystemID, c.Major, archiveID = db.ID, db.SystemID, major, fmt.Sprintf("%s-%d", db.Version, db.ID)
+		}
+	}
+	c.SegmentSize = defaultSegmentSize
+	for _, listed := range info.Backup {
+		if listed.LSN.Start == "" { // an offline backup, or one of an old pgBackRest
+			continue
+		}
+		b := systems[listed.Database.ID]
+		b.Name, b.Repo, b.Annotations = listed.Label, c.Repo, listed.Annotation
+		b.Type = map[string]Type{"full": Full, "diff": Differential, "incr": Incremental}[listed.Type]
+		b.Start, b.Stop = time.Unix(listed.Timestamp.Start, 0).UTC(), time.Unix(listed.Timestamp.Stop, 0).UTC()
+		b.Size, b.StoredSize = listed.Info.Size, listed.Info.Repository.Delta
+		b.Timeline, _, _ = wal.ParseFileName(listed.Archive.Start, defaultSegmentSize)
+		var errStart, errStop error
+		b.StartLSN, errStart = election.ParseLSN(listed.LSN.Start)
+		b.StopLSN, errStop = election.ParseLSN(listed.LSN.Stop)
+		if err := errors.Join(errStart, errStop); err != nil {
+			return "", fmt.Errorf("could not decode backup %s: %w", b.Name, err)
+		}
+		if listed.Database.ID == current {
+			c.SegmentSize = segmentSizeFor(listed.Archive.Start, b.StartLSN)
+		}
+		c.Backups = append(c.Backups, b)
+	}
+	return archiveID, nil
+}
+
+func (p *pgBackRest) history(ctx context.Context, key historyKey, tl election.Timeline) (election.History, error) {
+	p.mu.Lock()
+	ancestors, cached := p.histories[key]
+	p.mu.Unlock()
+	if cached {
+		return ancestors, nil
+	}
+	text, err := p.output(ctx, "repo-get", p.repoOption(key.repo), key.name)
+	if err != nil {
+		return nil, err
+	}
+	if ancestors, err = wal.ParseHistory(tl, string(text)); err != nil {
+		return nil, fmt.Errorf("could not read %s in %s: %w", historyFileName(tl), key.repo, err)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.histories == nil {
+		p.histories = map[historyKey]election.History{}
+	}
+	p.histories[key] = ancestors
+	return ancestors, nil
+}

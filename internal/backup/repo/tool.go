@@ -1,0 +1,155 @@
+// Package repo runs the backup tools, pgBackRest and WAL-G, behind one interface, and derives the recovery window from
+// the listing of a repository. It does not decide when a backup runs or who may write to a repository.
+package repo
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+// ErrNotInstalled means that the tool's program is not in the agent's PATH.
+var ErrNotInstalled = errors.New("not installed")
+
+// ErrOtherSystem means that a repository holds the backups of another database system, or of this cluster before a
+// major upgrade.
+var ErrOtherSystem = errors.New("the repository belongs to another database system")
+
+// Tool copies backups and WAL to and from repositories. An empty repository name means the first one. A failure of the
+// program is an *Error. The methods have no time limit except their context, and are safe for concurrent use.
+type Tool interface {
+	// Name returns the name of the program.
+	Name() string
+	// Repos returns the names of the repositories. There is at least one.
+	Repos() []string
+	// Prepare checks that the program is installed and writes its configuration. The commands below need it; the other
+	// methods call it themselves.
+	Prepare() error
+	// ArchiveCommand returns the archive_command for the member's server.
+	ArchiveCommand() string
+	// RestoreCommand returns the restore_command for a server that runs in dataDir.
+	RestoreCommand(dataDir string) string
+	// Probe writes and removes a small file in each repository, outside the backups. It needs no server.
+	Probe(ctx context.Context) error
+	// Init creates the structure of new repositories. It returns ErrOtherSystem if one
+	// belongs to another database system. It requires a running primary.
+	Init(ctx context.Context) error
+	// Check proves that WAL reaches the repositories. It requires a running primary.
+	Check(ctx context.Context) error
+	// Backup backs up the running primary. The tool takes a full backup if the requested type has nothing to build on.
+	Backup(ctx context.Context, o BackupOptions) error
+	// Restore copies a backup into a directory. It leaves backup_label, but no signal file and no recovery settings.
+	Restore(ctx context.Context, o RestoreOptions) error
+	// Expire deletes the backups and WAL that the retention settings no longer require.
+	Expire(ctx context.Context, repo string) error
+	// Verify checks the stored files as far as the tool can without restoring them.
+	Verify(ctx context.Context, repo string) error
+	// Catalog lists a repository. One that has not been initialized is empty.
+	Catalog(ctx context.Context, repo string) (Catalog, error)
+}
+
+// Local describes the member on which a tool runs.
+type Local struct {
+	Scope string
+	// Dir holds the generated configuration, locks and spool files. Each configuration needs a directory of its own.
+	Dir     string
+	DataDir string
+	Runner  proc.Runner
+	// ClientEnv returns the libpq variables for a superuser connection to the local server.
+	ClientEnv func(ctx context.Context) ([]string, error)
+}
+
+// New returns the tool that b configures, or nil if there is none. It performs no I/O.
+func New(b config.Backup, l Local) Tool {
+	switch {
+	case b.PgBackRest != nil:
+		return &pgBackRest{program: program{"pgbackrest", b, l}}
+	default:
+		return nil
+	}
+}
+
+// Progress is the state of a copy, in bytes. Total is zero while it is unknown.
+type Progress struct{ Done, Total int64 }
+
+// BackupOptions describes one backup.
+type BackupOptions struct {
+	Repo string
+	Type Type
+	// Annotations are stored with the backup.
+	Annotations map[string]string
+	// Progress may be nil. It must not block.
+	Progress func(Progress)
+}
+
+// RestoreOptions describes one restore.
+type RestoreOptions struct {
+	// Backup comes from a Catalog.
+	Backup Backup
+	// Dir must be missing or empty, unless Delta is set.
+	Dir string
+	// Delta reuses the files in Dir that match the backup, and deletes all others.
+	Delta bool
+	// TablespaceDir, if set, receives all tablespaces. Otherwise they are restored to their original locations, which
+	// the member's own server may be using.
+	TablespaceDir string
+	// Progress may be nil. It must not block.
+	Progress func(Progress)
+}
+
+// Error is a failure that a tool reported.
+type Error struct {
+	Tool, Command string
+	Code          int    // the tool's error number, or zero
+	Text          string // the tool's message, on one line and without secrets
+}
+
+func (e *Error) Error() string { return fmt.Sprintf("%s %s failed: %s", e.Tool, e.Command, e.Text) }
+
+// program holds what the tools have in common.
+type program struct {
+	name     string
+	settings config.Backup
+	local    Local
+}
+
+func (p program) Name() string { return p.name }
+
+func (p program) ArchiveCommand() string {
+	return p.settings.ArchiveCommand(p.local.Dir, p.local.Scope)
+}
+
+func (p program) RestoreCommand(dataDir string) string {
+	return p.settings.RestoreCommand(p.local.Dir, p.local.Scope, dataDir)
+}
+
+func (p program) checkInstalled() error {
+	if _, err := exec.LookPath(p.name); err != nil {
+		return fmt.Errorf("%s is %w, or not in the agent's PATH", p.name, ErrNotInstalled)
+	}
+	return nil
+}
+
+// maxErrorText keeps an error within the limits of an operation's record and of a terminal.
+const maxErrorText = 400
+
+// newError returns an *Error. Tools may quote a rejected request, so it removes the secrets in the environment.
+func (p program) newError(command string, code int, text string, env []string) *Error {
+	for _, variable := range slices.Concat(os.Environ(), env) {
+		// A very short value would match ordinary words.
+		if name, value, _ := strings.Cut(variable, "="); len(value) >= 6 && strings.Contains(text, value) && config.IsSecretName(name) {
+			text = strings.ReplaceAll(text, value, "<secret>")
+		}
+	}
+	if text = strings.Join(strings.Fields(text), " "); len(text) > maxErrorText {
+		text = strings.ToValidUTF8(text[:maxErrorText], "") + "…"
+	}
+	return &Error{Tool: p.name, Command: command, Code: code, Text: text}
+}

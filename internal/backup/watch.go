@@ -1,0 +1,218 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+const (
+	// recheckInterval is the delay after a failed check, and between the checks that need no repository.
+	recheckInterval = 5 * time.Second
+	// The interval between listings doubles from recheckInterval to maxListInterval. It starts again after a promotion or
+	// a backup, when a gap is most likely to appear.
+	maxListInterval = 10 * time.Minute
+	// probeTimeout limits the test of write access, so that a repository that hangs is reported.
+	probeTimeout = 25 * time.Second
+	// repositoryTimeout limits the initialization and one listing of the repositories.
+	repositoryTimeout = 5 * time.Minute
+)
+
+// repoStatus is what the leader has found in the repositories.
+type repoStatus struct {
+	// ready means that backups can start.
+	ready bool
+	// needs maps a repository to the reason why it requires a full backup.
+	needs       map[string]string
+	windowStart map[string]time.Time
+}
+
+func (m *Manager) repoStatus() repoStatus {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.repos
+}
+
+func (m *Manager) locked(f func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	f()
+}
+
+func (m *Manager) canWrite(tool repo.Tool) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return tool != nil && m.writable == tool
+}
+
+// watchTool keeps the tool's configuration file current, and checks that this member could archive WAL. It runs on
+// every member, so that a missing program or credential shows before a failover.
+func (m *Manager) watchTool(ctx context.Context, env feature.Env) error {
+	var checked repo.Tool
+	var next time.Time
+	for {
+		if tool := m.Tool(); tool != checked || tool != nil && time.Now().After(next) {
+			env.Problems.Set("tool", m.checkTool(ctx, tool)...)
+			checked, next = tool, time.Now().Add(recheckInterval)
+		}
+		if !sleep(ctx, tick) {
+			return nil
+		}
+	}
+}
+
+func (m *Manager) checkTool(ctx context.Context, tool repo.Tool) []problem.Problem {
+	if tool == nil {
+		return nil
+	}
+	if waiting, err := m.opt.WaitingWAL(); err == nil {
+		m.locked(func() { m.waitingWAL = waiting })
+	}
+	err := tool.Prepare()
+	server := m.opt.Server()
+	if errors.Is(err, repo.ErrNotInstalled) && server.MayLead {
+		return []problem.Problem{problem.New(problem.BackupToolMissing,
+			"pgha.backup: %v, so this member cannot archive WAL or take backups as the leader", err).
+			WithRemedy("install %s on this member", tool.Name())}
+	}
+	// The repository of a standby cluster may be read-only.
+	if !server.MayLead || server.StandbyCluster || err == nil && m.canWrite(tool) {
+		return nil
+	}
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	if err = tool.Probe(probeCtx); ctx.Err() != nil {
+		return nil
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("no response within %s", probeTimeout)
+	}
+	if err != nil {
+		return []problem.Problem{problem.New(problem.BackupRepositoryUnwritable,
+			"this member cannot write to the backup repository: %v", err).
+			WithRemedy("check the location in pgha.backup, and this member's credentials and permissions")}
+	}
+	m.locked(func() { m.writable = tool })
+	return nil
+}
+
+// watchRepos initializes the repositories and lists them regularly. It runs on the leader.
+func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
+	const source = "repository"
+	set := func(status repoStatus, problems ...problem.Problem) {
+		m.locked(func() { m.repos = status })
+		env.Problems.Set(source, problems...)
+	}
+	defer set(repoStatus{})
+	var initialized repo.Tool
+	var next time.Time
+	interval := recheckInterval
+	for sleep(ctx, tick) {
+		tool, server := m.Tool(), m.opt.Server()
+		select {
+		case <-m.relist:
+			next, interval = time.Time{}, recheckInterval
+		default:
+		}
+		switch {
+		case tool != nil && server.RestartPending:
+			next = time.Time{}
+			set(repoStatus{}, problem.New(problem.BackupRestartRequired,
+				"WAL archiving and backups begin when PostgreSQL is restarted, because archive_mode has changed").
+				WithRemedy("run pghactl restart --pending"))
+		case !m.canWrite(tool) || !env.Member.State().Writable || server.Timeline == 0:
+			next = time.Time{}
+			set(repoStatus{})
+		case time.Now().After(next):
+			status, problems := m.inspect(ctx, tool, server.Timeline, tool != initialized)
+			if ctx.Err() != nil {
+				break
+			}
+			if interval = min(2*interval, maxListInterval); status.ready {
+				initialized = tool
+			} else {
+				initialized, interval = nil, recheckInterval
+			}
+			next = time.Now().Add(interval)
+			set(status, problems...)
+		case tool != initialized && initialized != nil:
+			next = time.Time{}
+		}
+	}
+	return nil
+}
+
+// inspect lists the repositories, after it has initialized them if that is requested.
+func (m *Manager) inspect(
+	ctx context.Context, tool repo.Tool, tl election.Timeline, initialize bool,
+) (repoStatus, []problem.Problem) {
+	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
+	defer cancel()
+	if m.passGates(ctx) != nil {
+		return repoStatus{}, nil
+	}
+	unusable := func(err error) (repoStatus, []problem.Problem) {
+		remedy := "check the repository and pgha.backup"
+		if errors.Is(err, repo.ErrOtherSystem) {
+			remedy = "choose another location or stanza in pgha.backup; after pg_upgrade, run pgbackrest stanza-upgrade"
+		}
+		return repoStatus{}, []problem.Problem{
+			problem.New(problem.BackupRepositoryUnusable, "no backup can be taken: %v", err).WithRemedy("%s", remedy),
+		}
+	}
+	if initialize {
+		if err := tool.Init(ctx); err != nil {
+			return unusable(err)
+		}
+	}
+	status := repoStatus{ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{}}
+	var problems []problem.Problem
+	for _, name := range tool.Repos() {
+		c, err := tool.Catalog(ctx, name)
+		if err != nil {
+			return unusable(err)
+		}
+		if !initialize && c.SystemID == 0 && len(c.Segments) == 0 { // the repository was emptied
+			if err := tool.Init(ctx); err != nil {
+				return unusable(err)
+			}
+		}
+		if _, archived := c.Histories[tl]; !archived { // as is usual just after a promotion
+			ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
+			c.Histories[tl] = repo.History{Ancestors: ancestors}
+		}
+		w := c.Window(tl)
+		if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {
+			status.windowStart[name] = w.Intervals[0].From
+		}
+		if len(w.Gaps) > 0 && w.NeedsBackup() {
+			problems = append(problems, problem.New(problem.BackupWindowBroken,
+				"%s lacks WAL segment %s, so nothing after it can be restored", name, w.Gaps[len(w.Gaps)-1].FirstMissing).
+				WithRemedy("wait for the full backup that the leader takes; see pghactl backup list"))
+		}
+	}
+	return status, problems
+}
+
+// fullBackupReason returns why a repository requires a full backup, or "". w is the window of the primary's timeline.
+func fullBackupReason(c repo.Catalog, w repo.Window) string {
+	if len(c.Backups) == 0 {
+		return "the repository has no backup"
+	}
+	if len(w.Gaps) > 0 && w.NeedsBackup() {
+		return "WAL segment " + w.Gaps[len(w.Gaps)-1].FirstMissing + " is missing"
+	}
+	// A restore without options, by the tool alone, would choose the newest backup.
+	newest := c.Backups[len(c.Backups)-1].Name
+	if !slices.ContainsFunc(w.Intervals, func(v repo.Interval) bool { return slices.Contains(v.Backups, newest) }) {
+		return "backup " + newest + " does not lead to the current timeline"
+	}
+	return ""
+}

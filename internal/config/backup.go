@@ -1,0 +1,163 @@
+package config
+
+import (
+	"time"
+
+	cron "github.com/netresearch/go-cron"
+)
+
+// Backup is the section pgha.backup of the dynamic configuration. At most one of PgBackRest and WALG is set. All
+// defaults are filled in, except those that depend on the member. The section never contains a secret.
+type Backup struct {
+	// To is a directory or bucket URL. It is already expanded into the first repository of PgBackRest.
+	To         string         `yaml:"to"`
+	PgBackRest *PgBackRest    `yaml:"pgbackrest"`
+	WALG       *WALG          `yaml:"wal-g"`
+	Logical    *LogicalBackup `yaml:"logical"`
+	Verify     *VerifyBackup  `yaml:"verify"`
+	// DropWALBelow is the free space of the WAL volume below which unarchived WAL is dropped.
+	DropWALBelow WALReserve     `yaml:"drop_wal_below"`
+	Replicas     BackupReplicas `yaml:"replicas"`
+}
+
+// Archives reports whether a tool for physical backups and WAL archiving is configured.
+func (b Backup) Archives() bool { return b.PgBackRest != nil || b.WALG != nil }
+
+// PgBackRest configures pgBackRest. Global and Repos have the form that Crunchy Data's operator (PGO) uses.
+type PgBackRest struct {
+	// Stanza is empty for the default, which StanzaFor derives from the scope.
+	Stanza string `yaml:"stanza"`
+	// Include is a directory on each member with further *.conf files, typically for secrets. It may be missing.
+	Include string `yaml:"include"`
+	// Global holds options of pgBackRest under their own names. It includes those that follow from Repos.
+	Global map[string]string `yaml:"global"`
+	Repos  []PgBackRestRepo  `yaml:"repos"`
+}
+
+// PgBackRestRepo is one repository. Exactly one kind of storage is set.
+type PgBackRestRepo struct {
+	Name      string          `yaml:"name"` // repo1 to repo4
+	Schedules BackupSchedules `yaml:"schedules"`
+	S3        *S3Storage      `yaml:"s3"`
+	GCS       *GCSStorage     `yaml:"gcs"`
+	Azure     *AzureStorage   `yaml:"azure"`
+	Volume    *VolumeStorage  `yaml:"volume"`
+}
+
+// BackupSchedules holds a cron line for each type of backup. An empty line disables that type.
+type BackupSchedules struct {
+	Full         string `yaml:"full"`
+	Differential string `yaml:"differential"`
+	Incremental  string `yaml:"incremental"`
+}
+
+// S3Storage is a bucket in S3 or a compatible store.
+type S3Storage struct {
+	Bucket   string `yaml:"bucket"`
+	Endpoint string `yaml:"endpoint"`
+	Region   string `yaml:"region"`
+}
+
+// GCSStorage is a bucket in Google Cloud Storage.
+type GCSStorage struct {
+	Bucket string `yaml:"bucket"`
+}
+
+// AzureStorage is a container in Azure Blob Storage.
+type AzureStorage struct {
+	Container string `yaml:"container"`
+}
+
+// VolumeStorage is a directory that all members share.
+type VolumeStorage struct {
+	Path string `yaml:"path"`
+}
+
+// WALG configures WAL-G.
+type WALG struct {
+	Schedule Schedule `yaml:",inline"`
+	// Keep is the number of full backups to retain.
+	Keep int `yaml:"keep"`
+	// Env holds WAL-G's variables, except secrets.
+	Env map[string]string `yaml:"env"`
+}
+
+// LogicalBackup configures dumps with pg_dump.
+type LogicalBackup struct {
+	Schedule Schedule `yaml:",inline"`
+	// To is an absolute path or a URL with the scheme file, s3, gs or azblob.
+	To string `yaml:"to"`
+	// Keep is the number of complete dumps to retain.
+	Keep int `yaml:"keep"`
+	// Databases is empty for all databases.
+	Databases []string `yaml:"databases"`
+	// Format is "plain" or "custom".
+	Format string `yaml:"format"`
+}
+
+// VerifyBackup configures test restores.
+type VerifyBackup struct {
+	Schedule Schedule `yaml:",inline"`
+	// Probe is a query that must return true on the restored server. It may be empty.
+	Probe string `yaml:"probe"`
+	// Database is where Probe runs. Empty means postgresql.database.
+	Database string `yaml:"database"`
+}
+
+// BackupReplicas selects between the newest backup and pg_basebackup for a new replica. The backup is used if the WAL
+// written since then is below both thresholds.
+type BackupReplicas struct {
+	FromBackup                    bool `yaml:"from_backup"`
+	ThresholdMegabytes            int  `yaml:"threshold_megabytes"`
+	ThresholdBackupSizePercentage int  `yaml:"threshold_backup_size_percentage"`
+}
+
+// WALReserve is an amount of free space on the WAL volume: a percentage of its size, or a number of bytes.
+type WALReserve struct {
+	Never   bool // keep all WAL, even if PostgreSQL then stops
+	Percent int
+	Bytes   Bytes
+}
+
+// Of returns the reserve in bytes for a volume of the given size, or zero for never.
+func (r WALReserve) Of(volumeBytes int64) int64 {
+	return max(int64(r.Bytes), volumeBytes/100*int64(r.Percent))
+}
+
+// Schedule determines when a job runs. At most one field is set, and the zero value means never.
+type Schedule struct {
+	// Cron is a line with five fields, in UTC unless it begins with CRON_TZ=ZONE.
+	Cron string `yaml:"schedule"`
+	// Interval is the time between the starts of two runs.
+	Interval time.Duration `yaml:"interval"`
+}
+
+// IsSet reports whether the schedule ever fires.
+func (s Schedule) IsSet() bool { return s != Schedule{} }
+
+// Next returns the first run after the given time. It returns the zero time if there is none.
+func (s Schedule) Next(after time.Time) time.Time {
+	if s.Interval > 0 {
+		return after.Add(s.Interval)
+	}
+	parsed, err := parseCron(s.Cron)
+	if err != nil {
+		return time.Time{}
+	}
+	return parsed.Next(after.UTC()).UTC()
+}
+
+// String returns the cron line, or "every" and the interval.
+func (s Schedule) String() string {
+	if s.Interval > 0 {
+		return "every " + s.Interval.String()
+	}
+	return s.Cron
+}
+
+// parseCron follows crontab(5) and Kubernetes: if both the day of the month and the day of the week are restricted,
+// either may match.
+func parseCron(line string) (cron.Schedule, error) {
+	const fields = cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom
+	return cron.NewParser(fields).Parse(line)
+}

@@ -1,0 +1,57 @@
+package problem
+
+// Codes of scheduled backups.
+const (
+	BackupFailed               Code = "backup_failed"
+	BackupToolMissing          Code = "backup_tool_missing"
+	BackupRestartRequired      Code = "backup_restart_required"
+	BackupRepositoryUnwritable Code = "backup_repository_unwritable"
+	BackupRepositoryUnusable   Code = "backup_repository_unusable"
+	BackupWindowBroken         Code = "backup_window_broken"
+	BackupExpiryFailed         Code = "backup_expiry_failed"
+)
+
+func backupCatalog() Catalog {
+	return Catalog{
+		{
+			Code: BackupFailed, Severity: Warning, Title: "backup job failed",
+			Explanation: "The last backup, dump or test restore failed. Earlier backups and WAL archiving are not affected.",
+			Action: "Fix the cause in the summary. `pghactl backup list` shows the next attempt, and `pghactl backup now` " +
+				"takes a backup immediately.",
+		},
+		{
+			Code: BackupToolMissing, Severity: Critical, Title: "backup tool is not installed",
+			Explanation: "`pgha.backup` names a tool that this member lacks. While the member is the leader, no WAL is " +
+				"archived and `pg_wal` grows.",
+			Action: "Install the tool in a directory in the agent's `PATH`. The problem clears within seconds.",
+		},
+		{
+			Code: BackupRestartRequired, Severity: Warning, Title: "backups wait for a restart of PostgreSQL",
+			Explanation: "`pgha.backup` was added to a running cluster, and `archive_mode` changes only at a restart.",
+			Action:      "Run `pghactl restart --pending`. The first backup then starts automatically.",
+		},
+		{
+			Code: BackupRepositoryUnwritable, Severity: Warning, Title: "backup repository is not writable",
+			Explanation: "Every member that may become the leader tests its write access when its agent starts and when " +
+				"`pgha.backup` changes. This member failed the test, and repeats it every few seconds.",
+			Action: "Check the location, the credentials in the agent's environment, and the permissions of the directory or bucket.",
+		},
+		{
+			Code: BackupRepositoryUnusable, Severity: Warning, Title: "backup repository cannot be used",
+			Explanation: "The leader could not initialize or list a repository, so it starts no backups.",
+			Action: "Fix the cause in the summary. If the repository belongs to another database system, choose another " +
+				"location or stanza.",
+		},
+		{
+			Code: BackupWindowBroken, Severity: Critical, Title: "WAL archive has a gap after the last backup",
+			Explanation: "A WAL segment is missing from the repository. Commits after it cannot be restored until a " +
+				"new backup is complete.",
+			Action: "The leader starts a full backup automatically. Find out what removed the segment.",
+		},
+		{
+			Code: BackupExpiryFailed, Severity: Warning, Title: "expired backups were not removed",
+			Explanation: "The last backup succeeded, but the retention could not be applied, so the repository keeps growing.",
+			Action:      "Allow the backup tool to delete files. The problem clears after this member's next backup.",
+		},
+	}
+}

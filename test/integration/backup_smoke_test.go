@@ -1,0 +1,42 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"net/http"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// One line in the member's file is enough for WAL archiving, a first backup and a schedule.
+func TestBackup_OneLineConfiguration(t *testing.T) {
+	t.Parallel()
+	dir := pgtest.Dir(t)
+	s := newScenario(t, cluster.Options{
+		Names:  []string{"a"},
+		Config: func(_ string, file map[string]any) { file["pgha"] = map[string]any{"backup": dir} },
+	})
+	first := s.waitBackups(1).Repos[0]
+	if len(first.Backups) != 1 || first.Backups[0].Type != repo.Full || first.Window.NeedsBackup() {
+		t.Errorf("want one full backup and a recovery window, got %+v", first)
+	}
+	out, err := s.Pghactl("backup", "list")
+	s.must(err)
+	t.Log("\n" + out)
+	for _, want := range []string{first.Backups[0].Name, "restorable", "0 2 * * 0"} {
+		if !strings.Contains(out, want) {
+			t.Errorf("pghactl backup list does not show %q", want)
+		}
+	}
+	metrics := regexp.MustCompile(`(?s)last_success_timestamp_seconds\{kind="backup"\} 1\..*window_start_timestamp_seconds\{repo="repo1"\} 1\.`)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the metrics of the backup", func(ctx context.Context) (bool, string) {
+		response, err := s.Members[0].HTTP(ctx, http.MethodGet, "/metrics", nil)
+		return err == nil && metrics.MatchString(response.Body), response.Body
+	}))
+}

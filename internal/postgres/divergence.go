@@ -52,6 +52,8 @@ type Divergence struct {
 	// Proven is Yes if the end of the local WAL matches the source byte for byte, No if it differs, and Unknown if the
 	// source no longer has that WAL or could not be queried.
 	Proven election.Tristate
+
+	misleading bool // equal WAL does not make the source safe to follow; see checkRecordedFork
 }
 
 // Unique reports whether the local WAL contains records that the source's history lacks. No is definitive: the source
@@ -166,7 +168,7 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		d.Why = fmt.Sprintf("the system identifiers differ: local %d, source %d", local.SystemID, source.SystemID)
 		return d
 	}
-	localSpans, sourceSide := wal.Spans(local.Timeline, local.History), wal.Spans(source.Timeline, source.History)
+	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History), wal.Spans(source.Timeline, source.History))
 	common := commonSpans(localSpans, sourceSide)
 	if common < 0 {
 		d.Verdict, d.Why = VerdictNeedsClone, "the histories have no timeline in common"
@@ -198,7 +200,44 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		d.ForkLSN = min(localSpans[common+1].Begin, sourceSide[common+1].Begin)
 		diverged(&d)
 	}
+	checkRecordedFork(&d, local, source)
 	return d
+}
+
+// checkRecordedFork requires a clone if the history files record a later fork than the real one (see wal.Effective).
+// pg_rewind would then keep the changes between the two, and a WAL sender would send the abandoned WAL.
+func checkRecordedFork(d *Divergence, local Position, source SourceInfo) {
+	a, b := alignSpans(wal.RecordedSpans(local.Timeline, local.History), wal.RecordedSpans(source.Timeline, source.History))
+	next := commonSpans(a, b) + 1
+	if d.Verdict != VerdictNeedsRewind && (d.Verdict != VerdictStreamable || next == len(b)) {
+		return
+	}
+	recorded := ^election.LSN(0)
+	for _, side := range [][]wal.Span{a, b} {
+		if next < len(side) {
+			recorded = min(recorded, side[next].Begin)
+		}
+	}
+	if recorded > d.ForkLSN {
+		d.Verdict, d.misleading = VerdictNeedsClone, true
+		d.Why = fmt.Sprintf("a point-in-time recovery left timeline %d at %s, but the history file records %s, which "+
+			"would mislead streaming replication and pg_rewind", d.ForkTimeline, d.ForkLSN, recorded)
+	}
+}
+
+// alignSpans drops the oldest timelines of one side if the other side's history begins later. PostgreSQL writes such a
+// history if the parent's history file is missing at a promotion.
+func alignSpans(a, b []wal.Span) (alignedA, alignedB []wal.Span) {
+	from := func(spans []wal.Span, tl election.Timeline) []wal.Span {
+		if i := slices.IndexFunc(spans, func(sp wal.Span) bool { return sp.Timeline == tl }); i > 0 {
+			return slices.Clone(spans[i:])
+		}
+		return slices.Clone(spans)
+	}
+	a, b = from(a, b[0].Timeline), from(b, a[0].Timeline)
+	a[0].Begin = max(a[0].Begin, b[0].Begin)
+	b[0].Begin = a[0].Begin
+	return a, b
 }
 
 func sameTimeline(d *Divergence) {
@@ -312,7 +351,9 @@ func (s *Server) positionOf(o Observation) (Position, error) {
 		p.Timeline = max(p.Timeline, tl)
 	}
 	var err error
-	p.History, err = s.TimelineHistory(p.Timeline)
+	if p.History, err = s.TimelineHistory(p.Timeline); errors.Is(err, ErrNoHistory) {
+		err = nil // PostgreSQL assumes no ancestors too, and fetches the file from its next upstream
+	}
 	return p, err
 }
 
@@ -363,7 +404,7 @@ func proofWindows(localSpans []wal.Span, common int, end election.LSN, segSize u
 
 // verifyWAL compares the local WAL with the source's and corrects the verdict.
 func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position, d *Divergence) {
-	localSpans, sourceSide := wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory)
+	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory))
 	common := commonSpans(localSpans, sourceSide)
 	r, err := s.readWAL(local.Timeline, local.History)
 	if err != nil || common < 0 || local.LSN == 0 || d.SourceLSN == 0 {
@@ -393,7 +434,7 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 			d.Proven = election.Yes
 		}
 	}
-	if d.Proven == election.Yes && d.Verdict == VerdictNeedsClone {
+	if d.Proven == election.Yes && d.Verdict == VerdictNeedsClone && !d.misleading {
 		d.Verdict, d.LostBytes = VerdictStreamable, 0
 		d.Why = "the end of the local WAL is identical to the source's"
 	}

@@ -29,6 +29,7 @@ func TestCompareHistories_UsesWholeHistory(t *testing.T) {
 		return SourceInfo{SystemID: 1, Timeline: tl, LSN: lsn, History: h, InRecovery: election.No}
 	}
 	standby := func(s SourceInfo) SourceInfo { s.InRecovery = election.Yes; return s }
+	recovered := hist(at(1, 100), at(2, 60)) // recovery with target timeline 2 stopped on timeline 1
 	for _, tc := range []struct {
 		name   string
 		local  Position
@@ -82,6 +83,20 @@ func TestCompareHistories_UsesWholeHistory(t *testing.T) {
 			"same number earlier in the history", local(3, 400, hist(at(1, 100), at(2, 300))),
 			source(4, 400, hist(at(1, 98), at(2, 200))), VerdictNeedsRewind, 98, 302,
 		},
+		{"after a recovery to before the last switch", local(3, 90, recovered), source(3, 95, recovered), VerdictStreamable, 90, 0},
+		{
+			"switchover after that recovery", local(3, 90, recovered), source(4, 95, append(recovered[:2:2], at(3, 90))),
+			VerdictStreamable, 90, 0,
+		},
+		{"on the timeline that the recovery canceled", local(2, 150, hist(at(1, 100))), source(3, 95, recovered), VerdictNeedsRewind, 60, 90},
+		{"between the real and the recorded fork", local(1, 80, nil), source(3, 95, recovered), VerdictNeedsClone, 60, 20},
+		{"beyond the recorded fork", local(1, 110, nil), source(3, 95, recovered), VerdictNeedsClone, 60, 50},
+		{"would be sent abandoned WAL", local(1, 50, nil), source(3, 95, recovered), VerdictNeedsClone, 60, 0},
+		{
+			"the source's history begins later", local(2, 200, hist(at(1, 100))), source(3, 300, hist(at(2, 200))),
+			VerdictStreamable, 200, 0,
+		},
+		{"the local history is empty", local(2, 150, nil), source(3, 300, hist(at(1, 100), at(2, 200))), VerdictStreamable, 200, 0},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			d := CompareHistories(tc.local, tc.source)

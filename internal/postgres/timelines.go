@@ -73,6 +73,9 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 	if current == 0 || next <= current {
 		return fmt.Errorf("%w: %d cannot follow %d", ErrTimelineTaken, next, current)
 	}
+	if err := s.freeTimeline(current, next); err != nil {
+		return fmt.Errorf("%w: %w", ErrTimelineTaken, err)
+	}
 	if _, err := os.Stat(s.historyPath(next)); !errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(fmt.Errorf("%w: timeline %d already has a history file", ErrTimelineTaken, next), err)
 	}

@@ -30,8 +30,8 @@ import (
 
 // RepairWAL moves away the segments of a timeline that end before those of its ancestor, which contain the same data.
 // If the local WAL does not reach the switch point, it also moves the timeline's history file, so that the server does
-// not target that timeline. The same applies to a history file that arrived before any of its WAL, which would block a
-// promotion (see ReserveTimeline). An upstream on that timeline sends both again.
+// not target that timeline. The same applies to a history file without any WAL, which may prevent the start or a
+// promotion. An upstream on that timeline sends both again.
 //
 // Call RepairWAL before a start as a standby, while the server is stopped: a running server has the files open and has
 // already chosen its target. The files are kept in torn_wal in the state directory for a week (rule preserved.torn).
@@ -70,7 +70,7 @@ func (s *Server) RepairWAL() error {
 		s.log.Warn("moved partially received WAL segments out of pg_wal; the previous timeline has the same data",
 			zap.Uint32("timeline", uint32(tl)), zap.Uint32("ancestor", uint32(by)), zap.Strings("files", names))
 	}
-	if err := s.repairHistories(m, c.Timeline); err != nil {
+	if err := s.repairHistories(m, c); err != nil {
 		return err
 	}
 	return s.ForgetReservations() // removing a history file may have left a placeholder as the newest
@@ -110,31 +110,6 @@ func (s *Server) placeRestored(c wal.ControlData) error {
 		func() error { return os.Rename(restored, s.Data.Path("pg_wal", name)) },
 		func() error { return fsutil.Sync(s.Data.Path("pg_wal")) },
 	)
-}
-
-// repairHistories moves away the history files of timelines that have no local WAL and begin beyond the local end.
-func (s *Server) repairHistories(m *wal.Segments, current election.Timeline) error {
-	for tl := current + 1; ; tl++ {
-		history, err := s.TimelineHistory(tl)
-		if errors.Is(err, ErrNoHistory) {
-			return nil
-		}
-		if err != nil || len(m.Files[tl]) > 0 {
-			continue
-		}
-		ahead, err := m.EndsBefore(history)
-		if err != nil {
-			return fmt.Errorf("could not check the history file of timeline %d: %w", tl, err)
-		}
-		if !ahead {
-			continue
-		}
-		if err := s.moveTorn([]string{filepath.Base(s.historyPath(tl))}); err != nil {
-			return fmt.Errorf("could not check the history file of timeline %d: %w", tl, err)
-		}
-		s.log.Warn("moved a timeline history file out of pg_wal; the timeline begins after the end of the local WAL",
-			zap.Uint32("timeline", uint32(tl)))
-	}
 }
 
 func (s *Server) moveTorn(names []string) error {

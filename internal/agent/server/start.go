@@ -173,26 +173,45 @@ func (s *serverRun) StartFailure() error {
 	if logs == nil {
 		return errors.New("PostgreSQL exited")
 	}
-	return s.foreignTimeline(logs.Failure())
+	err := logs.Failure()
+	if tl, _ := s.refusedTimeline(err); tl != 0 {
+		if _, err := s.pg.MoveRefusedTimeline(tl); err != nil {
+			s.Log.Warn("could not move a stray timeline out of pg_wal", zap.Error(err))
+		}
+	}
+	return s.foreignTimeline(err)
+}
+
+// refusedTimeline returns the timeline that made a start fail, if it is newer than the cluster's, and otherwise zero.
+func (s *serverRun) refusedTimeline(err error) (refused, cluster election.Timeline) {
+	c := &s.known().Store.Cluster
+	lead, _ := c.Member(c.Leader.Name)
+	requested := regexp.MustCompile(`requested timeline (\d+) `).FindStringSubmatch(fmt.Sprint(err))
+	if requested == nil || lead.Timeline == 0 {
+		return 0, 0
+	}
+	tl, bad := strconv.ParseUint(requested[1], 10, 32)
+	if bad != nil || election.Timeline(tl) <= lead.Timeline {
+		return 0, 0
+	}
+	return election.Timeline(tl), lead.Timeline
 }
 
 // foreignTimeline explains a start failure caused by a timeline in the archive that is newer than the cluster's. A
 // standby follows the newest archived timeline. Such a timeline comes from another cluster that was restored from this
 // one's backup and shares its archive, so cloning again would not help.
 func (s *serverRun) foreignTimeline(err error) error {
-	c := &s.known().Store.Cluster
-	lead, _ := c.Member(c.Leader.Name)
-	requested := regexp.MustCompile(`requested timeline (\d+) `).FindStringSubmatch(fmt.Sprint(err))
-	if requested == nil || lead.Timeline == 0 {
+	tl, cluster := s.refusedTimeline(err)
+	switch {
+	case tl == 0:
 		return err
+	case s.settings().recoveryConf(s.known())["restore_command"] == "":
+		return classified{election.ClassEnv, fmt.Errorf("the data directory had a stray pg_wal/%08X.history, but this "+
+			"cluster is on timeline %d; the next start is made without it: %w", uint32(tl), cluster, err)}
 	}
-	tl, bad := strconv.ParseUint(requested[1], 10, 32)
-	if bad != nil || election.Timeline(tl) <= lead.Timeline {
-		return err
-	}
-	return classified{election.ClassEnv, fmt.Errorf("the WAL archive has timeline %s, but this cluster is on "+
+	return classified{election.ClassEnv, fmt.Errorf("the WAL archive has timeline %d, but this cluster is on "+
 		"timeline %d: another cluster shares the archive, or a server was promoted manually. Give the other cluster "+
-		"its own archive, and remove %08[3]X.history and the files that begin with %08[3]X from this one: %[4]w", requested[1], lead.Timeline, tl, err)}
+		"its own archive, and remove %08[1]X.history and the files that begin with %08[1]X from this one: %[3]w", uint32(tl), cluster, err)}
 }
 
 // slowScriptThreshold is how long a blocking script may run before it is reported.

@@ -2,6 +2,7 @@ package server
 
 import (
 	"errors"
+	"strings"
 	"testing"
 	"time"
 
@@ -56,7 +57,13 @@ func TestForeignTimeline_IsEnvironmentFailure(t *testing.T) {
 	v := &election.View{}
 	v.Store.Cluster.Leader = election.Leader{Present: true, Name: "a"}
 	v.Store.Cluster.Members = []election.Member{{Name: "a", Timeline: 4}}
-	s := &serverRun{known: func() *election.View { return v }}
+	set := &Settings{}
+	s := &serverRun{known: func() *election.View { return v }, settings: func() *Settings { return set }}
+	err := s.foreignTimeline(errors.New("requested timeline 5 is not a child"))
+	if text := err.Error(); !strings.Contains(text, "pg_wal/00000005.history") || strings.Contains(text, "archive") {
+		t.Errorf("without an archive: %s", text)
+	}
+	set.Effective.RecoveryConf = map[string]string{"restore_command": "false"}
 	for text, want := range map[string]bool{
 		"FATAL:  requested timeline 5 is not a child of this server's history": true,
 		"FATAL:  requested timeline 4 is not a child of this server's history": false, // the local data has diverged

@@ -72,6 +72,10 @@ func (s *Server) Tasks() []*task.Task {
 			While: standby, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endHungReceiver),
 		},
 		{
+			Step:  task.Named("check for stray timeline history files"),
+			While: standby, Interval: 5 * time.Second, Timeout: checkTimeout, Due: s.strayHistoryWork,
+		},
+		{
 			Step:  task.Named("check for full file systems"),
 			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
 		},

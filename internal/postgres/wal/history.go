@@ -3,6 +3,8 @@ package wal
 import (
 	"errors"
 	"fmt"
+	"regexp"
+	"strconv"
 	"strings"
 
 	"github.com/pgha/pgha/internal/election"
@@ -14,8 +16,26 @@ type Span struct {
 	Begin    election.LSN
 }
 
-// Spans returns the ancestors of tl followed by tl itself, oldest first.
-func Spans(tl election.Timeline, h election.History) []Span {
+// Effective returns the ancestors that contribute WAL to a timeline, so that the switch points do not decrease.
+//
+// A point-in-time recovery records its target timeline as the parent, even if it stopped before that timeline began.
+// Such an entry cancels the timelines that begin after it, and shortens the one on which the recovery really stopped.
+func Effective(h election.History) election.History {
+	var out election.History
+	for _, e := range h {
+		for len(out) > 0 && out[len(out)-1].Switch > e.Switch {
+			e.Timeline, out = out[len(out)-1].Timeline, out[:len(out)-1]
+		}
+		out = append(out, e)
+	}
+	return out
+}
+
+// Spans returns the effective ancestors of tl followed by tl itself, oldest first.
+func Spans(tl election.Timeline, h election.History) []Span { return RecordedSpans(tl, Effective(h)) }
+
+// RecordedSpans is like Spans, but takes every entry literally, as pg_rewind and WAL senders do.
+func RecordedSpans(tl election.Timeline, h election.History) []Span {
 	var out []Span
 	begin := election.LSN(0)
 	for _, e := range h {
@@ -26,35 +46,41 @@ func Spans(tl election.Timeline, h election.History) []Span {
 }
 
 // ParseHistory parses a timeline history file, which has one line "parent<TAB>switch point<TAB>reason" per ancestor.
-// Timelines and switch points must be in ascending order, and each ancestor must be lower than tl.
+// It accepts what PostgreSQL accepts: timelines must be in ascending order and lower than tl, but switch points may be
+// in any order, any white space separates the fields, and the reason is optional.
 func ParseHistory(tl election.Timeline, text string) (election.History, error) {
+	entry := regexp.MustCompile(`^\+?(\d+)\s+(?:0[xX])?([[:xdigit:]]+)/\s*(?:0[xX])?([[:xdigit:]]+)(.*)`)
 	var h election.History
 	for n, line := range strings.Split(text, "\n") {
 		line = strings.TrimSpace(line)
 		if line == "" || strings.HasPrefix(line, "#") {
 			continue
 		}
-		var e election.HistoryEntry
-		var at string
-		_, err := fmt.Sscan(line, &e.Timeline, &at)
-		if err == nil {
-			e.Switch, err = election.ParseLSN(at)
-		}
+		e, err := parseHistoryEntry(entry.FindStringSubmatch(line))
 		switch {
 		case err != nil:
-			err = fmt.Errorf("expected a timeline and an LSN: %w", err)
-		case e.Timeline == 0 || e.Timeline >= tl:
+		case e.Timeline >= tl:
 			err = fmt.Errorf("timeline %d cannot be an ancestor", e.Timeline)
-		case len(h) > 0 && (e.Timeline <= h[len(h)-1].Timeline || e.Switch < h[len(h)-1].Switch):
-			err = errors.New("entries are out of order")
+		case len(h) > 0 && e.Timeline <= h[len(h)-1].Timeline:
+			err = errors.New("timelines are not in ascending order")
 		}
 		if err != nil {
 			return nil, fmt.Errorf("could not parse history file of timeline %d: line %d: %w", tl, n+1, err)
 		}
-		if fields := strings.SplitN(line, "\t", 3); len(fields) == 3 {
-			e.Reason = fields[2]
+		if e.Timeline != 0 { // no WAL can be on timeline 0
+			h = append(h, e)
 		}
-		h = append(h, e)
 	}
 	return h, nil
+}
+
+func parseHistoryEntry(fields []string) (election.HistoryEntry, error) {
+	if fields == nil {
+		return election.HistoryEntry{}, errors.New("expected a timeline and an LSN")
+	}
+	tl, err1 := strconv.ParseUint(fields[1], 10, 32)
+	at, err2 := election.ParseLSN(fields[2] + "/" + fields[3])
+	// The name of a restore point is in the encoding of its database, and the history key is JSON.
+	reason := strings.ToValidUTF8(strings.TrimSpace(fields[4]), "?")
+	return election.HistoryEntry{Timeline: election.Timeline(tl), Switch: at, Reason: reason}, errors.Join(err1, err2)
 }

@@ -64,27 +64,11 @@ func (m *Segments) Names(tl election.Timeline) []string {
 	return out
 }
 
-// EndsBefore reports whether the local WAL ends before the switch point of the newest timeline in h that has local
-// segments.
-func (m *Segments) EndsBefore(h election.History) (bool, error) {
-	for _, e := range slices.Backward(h) {
-		files := m.Files[e.Timeline]
-		if len(files) == 0 {
-			continue
-		}
-		known := max(m.control.Checkpoint, m.control.MinRecoveryEnd)
-		from := max(files[0], uint64(known)/uint64(m.control.WALSegmentSize))
-		end, err := m.end(e.Timeline, from, e.Switch)
-		return max(end, known) < e.Switch, err
-	}
-	return false, nil
-}
-
 // Torn returns an ancestor of tl that has all the segments of tl and more WAL in them, or zero if there is none.
 // reached reports whether the WAL of that ancestor extends to the switch point.
 func (m *Segments) Torn(tl election.Timeline, h election.History) (ancestor election.Timeline, reached bool, err error) {
 	first := m.Files[tl][0]
-	for _, e := range slices.Backward(h) {
+	for _, e := range slices.Backward(Effective(h)) {
 		covered := !slices.ContainsFunc(m.Files[tl],
 			func(n uint64) bool { return !slices.Contains(m.Files[e.Timeline], n) })
 		if !covered {

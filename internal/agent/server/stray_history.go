@@ -1,0 +1,39 @@
+package server
+
+import (
+	"context"
+
+	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// strayHistoryWork removes timeline history files that would keep a running standby from following the leader, now or
+// after the next failover.
+func (s *Server) strayHistoryWork(v *election.View) task.Work {
+	c, local := &v.Store.Cluster, v.Local
+	leader, ok := c.Member(c.Leader.Name)
+	if !ok || leader.Name == v.Self.Name || local.Timeline == 0 || v.Policy.Pause {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		if !s.pg.HasFutureHistories(local.Timeline) {
+			return nil
+		}
+		src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
+		if err != nil {
+			return err
+		}
+		info, err := s.pg.IdentifySource(ctx, src)
+		if err != nil || info.InRecovery != election.No {
+			return err // only a primary is known to have the newest timeline
+		}
+		targeted, err := s.pg.MoveStrayHistories(local.Timeline, s.facts.lastObservation().ReplayLSN, info)
+		if err != nil || !targeted || local.Streaming || ctx.Err() != nil {
+			return err
+		}
+		s.Log.Warn("restarting PostgreSQL because it may be waiting for WAL of the stray timeline")
+		return s.serverRun.fencer.Stop(ctx, fencer.Fast)
+	}
+}

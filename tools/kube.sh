@@ -35,13 +35,14 @@ fail() { echo "$0: $*" >&2 && exit 1; }
 address() { echo "10.180.0.$((10 + $1))"; }
 in_netns() { nsenter --net="/run/netns/$NAME-$1" "${@:2}"; } # `ip netns exec` would hide /sys/fs/cgroup
 kube() { in_netns control kubectl "$@"; }
+is_ready() { kube wait --for=condition=Ready "node/node$1" --timeout=20s; }
 on_node() { nsenter --all --target "$(pgrep -P "$(cut -d' ' -f1 "$STATE/node$1.pid")")" "${@:2}"; }
 
 wait_for() { # SECONDS COMMAND...
     local deadline=$((SECONDS + $1))
     until "${@:2}" >/dev/null 2>&1; do
         if [ $SECONDS -ge $deadline ]; then
-            tail -n 10 "$STATE"/*.log "$STATE"/node1/*.log >&2 || true
+            tail -n 8 "$STATE"/*.log "$STATE"/node?/*.log 2>&1 | cut -c1-300 >&2 || true
             fail "timed out after $1 s waiting for: ${*:2}"
         fi
         sleep 0.3
@@ -272,6 +273,15 @@ isolate() {
     exec unshare --mount --uts --ipc --cgroup --pid --fork --mount-proc --kill-child catatonit -- "$SELF" _boot "$1"
 }
 
+# Restarts a node's daemon when it exits, as systemd does on a real node. The kubelet relies on that: for example, it
+# exits if containerd accepts connections but has not initialized its CRI service yet.
+supervise() { # LOG COMMAND...
+    while :; do
+        env --default-signal "${@:2}" >>"$1" 2>&1 || echo "$2 exited with status $?: $(tail -n 1 "$1")"
+        sleep 1
+    done
+}
+
 boot() {
     local dir=$STATE/node$1 hierarchy setting file pid
     hostname "node$1"
@@ -297,16 +307,16 @@ boot() {
         echo "${setting#*=}" >"$file" && mount --bind "$file" "/proc/sys/${setting%=*}"
     done
     mount --make-rshared /
-    env --default-signal containerd --config "$dir/containerd.toml" >>"$dir/containerd.log" 2>&1 &
+    supervise "$dir/containerd.log" containerd --config "$dir/containerd.toml" &
     wait_for 120 ctr version
-    kubelet --config "$dir/kubelet.yaml" --kubeconfig "$KUBECONFIG" --node-ip "$(address "$1")" \
-        --node-labels "topology.kubernetes.io/zone=zone$1" >>"$dir/kubelet.log" 2>&1 &
+    supervise "$dir/kubelet.log" kubelet --config "$dir/kubelet.yaml" --kubeconfig "$KUBECONFIG" \
+        --node-ip "$(address "$1")" --node-labels "topology.kubernetes.io/zone=zone$1" &
     wait_for 120 kubectl get "node/node$1"
-    kube-proxy --config "$dir/proxy.yaml" >>"$dir/proxy.log" 2>&1 &
+    supervise "$dir/proxy.log" kube-proxy --config "$dir/proxy.yaml" &
     if [ -e "$STATE/bin/kube-router" ]; then
-        kube-router --run-firewall --run-router=false --run-service-proxy=false --enable-cni=false \
-            --kubeconfig "$KUBECONFIG" --hostname-override "node$1" --service-cluster-ip-range $SERVICES \
-            >>"$dir/router.log" 2>&1 &
+        supervise "$dir/router.log" kube-router --run-firewall --run-router=false --run-service-proxy=false \
+            --enable-cni=false --kubeconfig "$KUBECONFIG" --hostname-override "node$1" \
+            --service-cluster-ip-range $SERVICES &
     fi
     wait
 }
@@ -365,7 +375,13 @@ up() {
         power_on "$n"
     done
     volumes | kube create --validate=false -f - >/dev/null
-    for n in $NODES; do wait_for 180 kube wait --for=condition=Ready "node/node$n" --timeout=20s; done
+    for n in $NODES; do
+        (wait_for 120 is_ready "$n") && continue
+        echo "node$n did not become ready (see the logs above); rebooting it once" >&2
+        power_off "$n"
+        power_on "$n"
+        wait_for 180 is_ready "$n"
+    done
     wait_for 120 kube get serviceaccount default
     echo "Kubernetes is ready after $SECONDS s (NetworkPolicies enforced: $PGHA_KUBE_POLICIES)"
 }

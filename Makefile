@@ -170,9 +170,9 @@ interop: build ## Test mixed clusters and migration with Patroni, and backups wi
 	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) --last interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: backups
-backups: build ## Test backups, restores and dumps with real repositories (as root)
+backups: build ## Test backups, restores and dumps with real repositories; needs micromamba or weed (as root)
 	@tools/deps.sh
-	@$(IN_MEMORY) $(STAGE) --last backups \
+	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) --last backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
 
 .PHONY: versions

@@ -37,6 +37,7 @@ nav:
       - how-to/monitoring.md
       - how-to/backups.md
       - how-to/recover-lost-transactions.md
+      - how-to/backup-tools.md
       - how-to/upgrade.md
       - how-to/replication-slots.md
       - how-to/standby-cluster.md

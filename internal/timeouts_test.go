@@ -52,7 +52,7 @@ func waits() []wait {
 		{row: "Synchronous standby", test: "TestWriteProblems_ConsistentUnderConcurrentCommits"},
 		{row: "Creating a logical slot", limits: "member.logicalSlotTimeout"},
 		{row: "Dropping an unused slot", test: "TestReportUpdate_FailureIsProblem"},
-		{row: "Backup, restore", programs: "pgbackrest", test: "TestBackup_OneLineConfiguration"},
+		{row: "Backup, restore", programs: "pgbackrest wal-g", test: "TestBackup_OneLineConfiguration"},
 		{row: "Listing a backup repository", limits: "backup.repositoryTimeout", test: "TestBackup_OneLineConfiguration"},
 		{row: "`before_stop`, `pre_promote`", programs: "before_stop pre_promote", test: hung},
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},

@@ -19,6 +19,7 @@ jobs:
         target:
           - integration-all
           - interop
+          - backups
           - versions
           - image-test
           - package-test

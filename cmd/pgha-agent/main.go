@@ -151,6 +151,9 @@ func checkConfig(cmd *cobra.Command, path string, show bool) error {
 		return fmt.Errorf("%w\nthe agent can start with this configuration, but `pghactl list` reports these errors "+
 			"until they are fixed", c.Mistakes)
 	}
+	if err := checkBackupTool(c); err != nil {
+		return err
+	}
 	if show {
 		text, err := config.Print(path, os.Environ())
 		if err == nil {

@@ -13,6 +13,7 @@ description: |-
   fences a primary that loses its lease. It is compatible with the configuration,
   REST API and commands of Patroni.
 # PostgreSQL is not a dependency: any supported version from any source works.
+recommends: [pgbackrest]
 suggests: [haproxy]
 
 scripts:

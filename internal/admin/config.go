@@ -57,6 +57,9 @@ func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc ma
 	if err != nil {
 		return fmt.Errorf("could not encode the configuration: %w", err)
 	}
+	if err := c.checkBackupTool(ctx, state, raw); err != nil {
+		return err
+	}
 	written, err := c.apply(ctx, dcs.ReplaceConfig(state.Config.ModRevision, raw))
 	if err != nil {
 		return WithHint(fmt.Errorf("could not write the configuration: %w", err),

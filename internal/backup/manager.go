@@ -6,7 +6,6 @@ package backup
 
 import (
 	"context"
-	"net/http"
 	"reflect"
 	"sync"
 	"time"
@@ -105,9 +104,6 @@ func (m *Manager) AddGate(gate func(context.Context) error) { m.gates = append(m
 func (m *Manager) AddListing(name string, list func(context.Context) (any, error)) {
 	m.listings[name] = list
 }
-
-// Handler serves GET Path.
-func (m *Manager) Handler() http.Handler { return http.HandlerFunc(m.serve) }
 
 // Settings returns the section pgha.backup that is in effect.
 func (m *Manager) Settings() config.Backup { return m.opt.Settings() }

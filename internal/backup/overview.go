@@ -6,14 +6,23 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/pgha/pgha/internal/backup/repo"
 	"github.com/pgha/pgha/internal/feature"
 )
 
-// Path is the REST endpoint that returns the Overview.
-const Path = "/pgha/backup"
+// The REST endpoints.
+const (
+	Path      = "/pgha/backup"  // returns the Overview
+	ToolsPath = Path + "/tools" // returns Tools
+)
+
+// Tools lists the programs that a member has, whether or not they are configured.
+type Tools struct {
+	Installed []string `json:"installed"`
+}
 
 // ListTimeout limits the time for an Overview.
 const ListTimeout = 50 * time.Second
@@ -104,19 +113,27 @@ func (m *Manager) jobOverview(ctx context.Context) []JobOverview {
 	return jobs
 }
 
-func (m *Manager) serve(w http.ResponseWriter, r *http.Request) {
-	if r.Method != http.MethodGet || r.URL.Path != Path {
-		http.NotFound(w, r)
-		return
+// Handler serves Path and ToolsPath.
+func (m *Manager) Handler() http.Handler {
+	mux := http.NewServeMux()
+	reply := func(w http.ResponseWriter, body any) {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(body) // fails only if the client has disconnected
 	}
-	// The server's default is too short for a large repository. If it stays in effect, the client gets an error.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(ListTimeout + 10*time.Second))
-	// Concurrent requests share one listing, so that unauthenticated clients cannot start many processes.
-	overview, _, _ := m.listing.Do("", func() (any, error) {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), ListTimeout)
-		defer cancel()
-		return m.Overview(ctx), nil
+	mux.HandleFunc("GET "+ToolsPath, func(w http.ResponseWriter, _ *http.Request) {
+		missing := func(name string) bool { return repo.CheckInstalled(name) != nil }
+		reply(w, Tools{slices.DeleteFunc([]string{"pgbackrest", "wal-g"}, missing)})
 	})
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(overview) // fails only if the client has disconnected
+	mux.HandleFunc("GET "+Path, func(w http.ResponseWriter, r *http.Request) {
+		// The server's default is too short for a large repository. If it stays in effect, the client gets an error.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(ListTimeout + 10*time.Second))
+		// Concurrent requests share one listing, so that unauthenticated clients cannot start many processes.
+		overview, _, _ := m.listing.Do("", func() (any, error) {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), ListTimeout)
+			defer cancel()
+			return m.Overview(ctx), nil
+		})
+		reply(w, overview)
+	})
+	return mux
 }

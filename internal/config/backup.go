@@ -23,6 +23,17 @@ type Backup struct {
 // Archives reports whether a tool for physical backups and WAL archiving is configured.
 func (b Backup) Archives() bool { return b.PgBackRest != nil || b.WALG != nil }
 
+// Program returns the name of that tool's program, or "".
+func (b Backup) Program() string {
+	switch {
+	case b.PgBackRest != nil:
+		return "pgbackrest"
+	case b.WALG != nil:
+		return "wal-g"
+	}
+	return ""
+}
+
 // PgBackRest configures pgBackRest. Global and Repos have the form that Crunchy Data's operator (PGO) uses.
 type PgBackRest struct {
 	// Stanza is empty for the default, which StanzaFor derives from the scope.

@@ -58,6 +58,9 @@ func (r *dynamicReader) backup(d *Dynamic) {
 
 // backupSection makes every invalid value fatal, because ignoring the section would silently stop WAL archiving.
 func (r *dynamicReader) backupSection(path string, v any) Backup {
+	if v == nil {
+		return Backup{}
+	}
 	b := Backup{
 		DropWALBelow: WALReserve{Percent: 10},
 		Replicas:     BackupReplicas{FromBackup: true, ThresholdMegabytes: 10240, ThresholdBackupSizePercentage: 30},

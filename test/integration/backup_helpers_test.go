@@ -112,3 +112,13 @@ func (s *scenario) pgbackrest(m *cluster.Member, args ...string) string {
 	options := []string{"--config-path=" + config.BackupDir(m.StateDir()), "--stanza=" + s.Options.Scope}
 	return pgtest.Run(s.T, "pgbackrest", append(options, args...)...)
 }
+
+// mustPghactl runs pghactl, and fails the test unless it succeeds.
+func (s *scenario) mustPghactl(args ...string) string {
+	s.Helper()
+	out, err := s.Pghactl(args...)
+	if err != nil {
+		s.Fatalf("pghactl %v: %v: %s", args, err, out)
+	}
+	return out
+}

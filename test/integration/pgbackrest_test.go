@@ -26,7 +26,7 @@ func newBackRest(t *testing.T) backRest {
 	if err != nil {
 		t.Fatal(err)
 	}
-	document, err := os.ReadFile(filepath.Join(root, "docs", "how-to", "backups.md"))
+	document, err := os.ReadFile(filepath.Join(root, "docs", "how-to", "backup-tools.md"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -34,7 +34,7 @@ func newBackRest(t *testing.T) backRest {
 	nextBlock := func(language string) string {
 		_, rest, found := strings.Cut(text, "```"+language+"\n")
 		if !found {
-			t.Fatalf("docs/how-to/backups.md has no %s block for pgBackRest", language)
+			t.Fatalf("docs/how-to/backup-tools.md has no %s block for pgBackRest", language)
 		}
 		inside, rest, _ := strings.Cut(rest, "```")
 		text = rest

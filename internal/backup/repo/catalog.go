@@ -2,7 +2,6 @@ package repo
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"time"
 
@@ -117,8 +116,6 @@ func segmentSizeFor(name string, at election.LSN) uint64 {
 	}
 	return defaultSegmentSize
 }
-
-func historyFileName(tl election.Timeline) string { return fmt.Sprintf("%08X.history", uint32(tl)) }
 
 // Newest returns the highest timeline in the repository, or 1 if it is empty.
 func (c Catalog) Newest() election.Timeline {

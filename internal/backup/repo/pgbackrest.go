@@ -15,19 +15,14 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // pgBackRest reads its options from a generated file, so that PostgreSQL and operators can run it without the agent.
 type pgBackRest struct {
 	program
-
-	mu sync.Mutex
-	// histories caches the history files, which would otherwise cost one process each in every listing.
-	histories map[historyKey]election.History
+	histories historyCache
 }
 
 func (p *pgBackRest) stanza() string { return p.settings.PgBackRest.StanzaFor(p.local.Scope) }
@@ -60,7 +55,7 @@ func (p *pgBackRest) Prepare() error {
 	if err := replaceFile(filepath.Join(dir, "pgbackrest.conf"), p.configuration()); err != nil {
 		return fmt.Errorf("could not write the configuration of pgbackrest: %w", err)
 	}
-	return p.checkInstalled()
+	return CheckInstalled(p.name)
 }
 
 // configuration returns the content of pgbackrest.conf.

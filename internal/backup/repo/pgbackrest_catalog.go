@@ -47,15 +47,6 @@ type stanzaInfo struct {
 // statusOther is the status of a repository that pgbackrest info could not read. The exit status is zero nevertheless.
 const statusOther = 99
 
-// listedFile is an entry in the output of pgbackrest repo-ls.
-type listedFile struct{ Size, Time int64 }
-
-// historyKey identifies one version of a history file.
-type historyKey struct {
-	repo, name string
-	file       listedFile
-}
-
 func (p *pgBackRest) output(ctx context.Context, args ...string) ([]byte, error) {
 	var out bytes.Buffer
 	_, err := p.run(ctx, proc.Cmd{Args: args, Stdout: &out})
@@ -90,7 +81,7 @@ func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) 
 		return c, err
 	}
 	dir := path.Join("archive", p.stanza(), archiveID)
-	var files map[string]listedFile
+	var files map[string]struct{ Time int64 }
 	if err := p.decode(ctx, &files, "repo-ls", p.repoOption(repo), "--recurse", dir); err != nil {
 		return c, err
 	}
@@ -102,11 +93,10 @@ func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) 
 		}
 		number, isHistory := strings.CutSuffix(name, ".history")
 		if tl, err := strconv.ParseUint(number, 16, 32); isHistory && err == nil {
-			ancestors, err := p.history(ctx, historyKey{c.Repo, path.Join(dir, name), file}, election.Timeline(tl))
-			if err != nil {
+			read := func() ([]byte, error) { return p.output(ctx, "repo-get", p.repoOption(repo), path.Join(dir, name)) }
+			if err := p.histories.add(&c, historyKey{c.Repo, election.Timeline(tl), file.Time}, read); err != nil {
 				return c, err
 			}
-			c.Histories[election.Timeline(tl)] = History{ancestors, archived}
 		}
 	}
 	c.sort()
@@ -147,27 +137,4 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		c.Backups = append(c.Backups, b)
 	}
 	return archiveID, nil
-}
-
-func (p *pgBackRest) history(ctx context.Context, key historyKey, tl election.Timeline) (election.History, error) {
-	p.mu.Lock()
-	ancestors, cached := p.histories[key]
-	p.mu.Unlock()
-	if cached {
-		return ancestors, nil
-	}
-	text, err := p.output(ctx, "repo-get", p.repoOption(key.repo), key.name)
-	if err != nil {
-		return nil, err
-	}
-	if ancestors, err = wal.ParseHistory(tl, string(text)); err != nil {
-		return nil, fmt.Errorf("could not read %s in %s: %w", historyFileName(tl), key.repo, err)
-	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.histories == nil {
-		p.histories = map[historyKey]election.History{}
-	}
-	p.histories[key] = ancestors
-	return ancestors, nil
 }

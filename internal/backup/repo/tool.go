@@ -70,7 +70,9 @@ type Local struct {
 func New(b config.Backup, l Local) Tool {
 	switch {
 	case b.PgBackRest != nil:
-		return &pgBackRest{program: program{"pgbackrest", b, l}}
+		return &pgBackRest{program: program{b.Program(), b, l}}
+	case b.WALG != nil:
+		return &walG{program: program{b.Program(), b, l}}
 	default:
 		return nil
 	}
@@ -130,9 +132,10 @@ func (p program) RestoreCommand(dataDir string) string {
 	return p.settings.RestoreCommand(p.local.Dir, p.local.Scope, dataDir)
 }
 
-func (p program) checkInstalled() error {
-	if _, err := exec.LookPath(p.name); err != nil {
-		return fmt.Errorf("%s is %w, or not in the agent's PATH", p.name, ErrNotInstalled)
+// CheckInstalled returns ErrNotInstalled unless a program is in PATH.
+func CheckInstalled(name string) error {
+	if _, err := exec.LookPath(name); err != nil {
+		return fmt.Errorf("%s is %w, or not in the agent's PATH", name, ErrNotInstalled)
 	}
 	return nil
 }

@@ -1,0 +1,282 @@
+package repo
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+// walGRepo names WAL-G's only repository.
+const walGRepo = "repo1"
+
+// walG passes its settings in the environment. It reports no progress.
+type walG struct {
+	program
+	histories historyCache
+}
+
+func (w *walG) Repos() []string { return []string{walGRepo} }
+
+func (w *walG) Prepare() error {
+	if err := os.MkdirAll(w.local.Dir, 0o700); err != nil {
+		return fmt.Errorf("could not create the working directory of wal-g: %w", err)
+	}
+	return CheckInstalled(w.name)
+}
+
+// run runs a command and returns its standard output.
+func (w *walG) run(ctx context.Context, env []string, args ...string) ([]byte, error) {
+	if err := w.Prepare(); err != nil {
+		return nil, err
+	}
+	var out bytes.Buffer
+	log, err := w.local.Runner.Run(ctx, proc.Cmd{
+		Name: "wal-g", Path: "wal-g", Args: args, Env: append(w.settings.WALG.Variables(w.local.Dir), env...), Stdout: &out,
+	})
+	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
+		text := cmp.Or(log[max(0, len(log)-maxErrorText):], exit.Status)
+		if all := regexp.MustCompile(`(?m)^(?:ERROR|FATAL): [\d/]+ [\d:.]+ (.*)`).FindAllStringSubmatch(log, -1); len(all) > 0 {
+			text = all[len(all)-1][1]
+		}
+		err = w.newError(args[0], 0, text, env)
+	}
+	return out.Bytes(), err
+}
+
+func (w *walG) Probe(ctx context.Context) error {
+	if err := w.Prepare(); err != nil {
+		return err
+	}
+	name := "pgha-probe-" + rand.Text()
+	file := filepath.Join(w.local.Dir, "probe")
+	if err := os.WriteFile(file, nil, 0o644); err != nil { //nolint:gosec // the file is empty
+		return fmt.Errorf("could not create a file to upload: %w", err)
+	}
+	if _, err := w.run(ctx, nil, "st", "put", file, name, "--no-compress", "--no-encrypt"); err != nil {
+		return err
+	}
+	_, _ = w.run(ctx, nil, "st", "rm", name) // archiving works without the permission to delete
+	return nil
+}
+
+// Init only compares the newest backup with the local server, because WAL-G needs no structure and checks nothing.
+func (w *walG) Init(ctx context.Context) error {
+	c := Catalog{Repo: walGRepo}
+	if err := w.listBackups(ctx, &c); err != nil || c.SystemID == 0 {
+		return err
+	}
+	control, err := wal.ReadControl(w.local.DataDir)
+	if err == nil && control.SystemID != c.SystemID {
+		err = fmt.Errorf("%w: its newest backup is from system %d, but this cluster is %d", ErrOtherSystem, c.SystemID, control.SystemID)
+	}
+	return err
+}
+
+// checkTimeout is how long Check waits for a segment.
+const checkTimeout = 45 * time.Second
+
+func (w *walG) Check(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
+	defer cancel()
+	name, err := w.switchWAL(ctx)
+	if err != nil {
+		return fmt.Errorf("could not switch to a new WAL segment: %w", err)
+	}
+	for {
+		if out, err := w.run(ctx, nil, "st", "ls", "wal_005/"); err != nil || bytes.Contains(out, []byte(" "+name)) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("WAL segment %s was not archived: %w", name, ctx.Err())
+		case <-time.After(time.Second):
+		}
+	}
+}
+
+// switchWAL completes the current segment and returns its name.
+func (w *walG) switchWAL(ctx context.Context) (name string, err error) {
+	env, err := w.local.ClientEnv(ctx)
+	if err != nil {
+		return "", err
+	}
+	keywords := map[string]string{}
+	for _, variable := range env {
+		key, value, _ := strings.Cut(variable, "=")
+		keywords[strings.Replace(strings.ToLower(strings.TrimPrefix(key, "PG")), "database", "dbname", 1)] = value
+	}
+	dsn, err := conf.RenderConnInfo(keywords)
+	if err != nil {
+		return "", err
+	}
+	conn, err := pgx.Connect(ctx, dsn)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = conn.Close(ctx) }() // does not affect the result
+	// The restore point makes sure that the segment is not empty.
+	err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_switch_wal()) "+
+		"FROM pg_catalog.pg_create_restore_point('pgha archive check')").Scan(&name)
+	return name, err
+}
+
+func (w *walG) Backup(ctx context.Context, o BackupOptions) error {
+	env, err := w.local.ClientEnv(ctx)
+	if err != nil {
+		return fmt.Errorf("could not connect to PostgreSQL: %w", err)
+	}
+	if len(o.Annotations) > 0 {
+		data, _ := json.Marshal(o.Annotations) // strings always have a JSON form
+		env = append(env, "WALG_SENTINEL_USER_DATA="+string(data))
+	}
+	_, err = w.run(ctx, env, "backup-push", w.local.DataDir)
+	return err
+}
+
+// Restore empties the directory for a delta restore, because WAL-G cannot reuse files.
+func (w *walG) Restore(ctx context.Context, o RestoreOptions) error {
+	if spaces, _ := os.ReadDir(filepath.Join(w.local.DataDir, "pg_tblspc")); len(spaces) > 0 {
+		return errors.New("could not restore with wal-g: it would write to the tablespaces that this member uses; " +
+			"restore into a new cluster, or use pgBackRest")
+	}
+	if err := w.Prepare(); err != nil {
+		return err
+	}
+	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
+		return fmt.Errorf("could not create the directory for the restore: %w", err)
+	}
+	if o.Delta {
+		if err := emptyDataDir(o.Dir); err != nil {
+			return fmt.Errorf("could not empty the directory for the restore: %w", err)
+		}
+	}
+	if _, err := w.run(ctx, nil, "backup-fetch", o.Dir, o.Backup.Name); err != nil {
+		return err
+	}
+	return removeSignalFiles(o.Dir)
+}
+
+// emptyDataDir removes the content of dir. Like pgBackRest, it refuses to do so while a server may be running there.
+func emptyDataDir(dir string) error {
+	if _, err := os.Stat(filepath.Join(dir, "postmaster.pid")); err == nil {
+		return fmt.Errorf("%s contains postmaster.pid", dir)
+	}
+	if _, err := os.Readlink(filepath.Join(dir, "pg_wal")); err == nil {
+		return fmt.Errorf("pg_wal in %s is a symbolic link, which wal-g would not preserve", dir)
+	}
+	entries, err := os.ReadDir(dir)
+	for _, e := range entries {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(dir, e.Name())))
+	}
+	return err
+}
+
+func (w *walG) Expire(ctx context.Context, _ string) error {
+	_, err := w.run(ctx, nil, "delete", "retain", "FULL", strconv.Itoa(w.settings.WALG.Keep), "--confirm")
+	return err
+}
+
+// Verify does nothing, because WAL-G stores no checksums. Catalog reveals missing WAL.
+func (w *walG) Verify(context.Context, string) error { return nil }
+
+func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
+	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[election.Timeline]History{}}
+	if err := w.listBackups(ctx, &c); err != nil {
+		return c, err
+	}
+	out, err := w.run(ctx, nil, "st", "ls", "wal_005/")
+	if err != nil {
+		return c, err
+	}
+	// The columns are the type, the size, a time with four fields, and the name with the extension of its compression.
+	for line := range strings.Lines(string(out)) {
+		fields := strings.Fields(line)
+		if len(fields) < 7 || fields[0] != "obj" {
+			continue
+		}
+		archived, err := time.Parse("2006-01-02 15:04:05.999999999 -0700", strings.Join(fields[2:5], " "))
+		if err != nil {
+			return c, fmt.Errorf("could not decode the output of wal-g st ls: %w", err)
+		}
+		archived = archived.UTC().Truncate(clockResolution)
+		name := strings.Split(fields[6], ".")
+		if tl, err := strconv.ParseUint(name[0], 16, 32); err == nil && len(name) > 1 && name[1] == "history" {
+			key := historyKey{c.Repo, election.Timeline(tl), archived.Unix()}
+			if err := w.histories.add(&c, key, func() ([]byte, error) { return w.fetch(ctx, historyFileName(key.timeline)) }); err != nil {
+				return c, err
+			}
+		} else if len(name) == 1 || len(name) == 2 && name[1] != "partial" {
+			c.addSegment(name[0], archived)
+		}
+	}
+	c.sort()
+	return c, nil
+}
+
+// fetch returns the content of a small file in the WAL archive.
+func (w *walG) fetch(ctx context.Context, name string) ([]byte, error) {
+	file := filepath.Join(w.local.Dir, name+"."+rand.Text())
+	defer func() { _ = os.Remove(file) }() // a leftover file is harmless
+	if _, err := w.run(ctx, nil, "wal-fetch", name, file); err != nil {
+		return nil, err
+	}
+	return os.ReadFile(file)
+}
+
+// listBackups adds the backups to c, and takes the identity of the database system from the newest one.
+func (w *walG) listBackups(ctx context.Context, c *Catalog) error {
+	out, err := w.run(ctx, nil, "backup-list", "--detail", "--json")
+	if err != nil || !bytes.HasPrefix(bytes.TrimSpace(out), []byte("[")) { // an empty repository yields no JSON
+		return err
+	}
+	var list []struct {
+		Name     string          `json:"backup_name"`
+		WALFile  string          `json:"wal_file_name"`
+		Start    time.Time       `json:"start_time"`
+		Stop     time.Time       `json:"finish_time"`
+		Version  int             `json:"pg_version"`
+		StartLSN election.LSN    `json:"start_lsn"`
+		StopLSN  election.LSN    `json:"finish_lsn"`
+		SystemID uint64          `json:"system_identifier"`
+		Size     int64           `json:"uncompressed_size"`
+		Stored   int64           `json:"compressed_size"`
+		UserData json.RawMessage `json:"user_data"`
+	}
+	if err := json.Unmarshal(out, &list); err != nil {
+		return fmt.Errorf("could not decode the output of wal-g backup-list: %w", err)
+	}
+	for _, l := range list {
+		b := Backup{
+			Name: l.Name, Repo: c.Repo, Type: Full, Start: l.Start.UTC(), Stop: l.Stop.UTC().Truncate(clockResolution),
+			StartLSN: l.StartLSN, StopLSN: l.StopLSN, Size: l.Size, StoredSize: l.Stored, SystemID: l.SystemID, Major: l.Version / 10000,
+		}
+		if strings.Contains(l.Name, "_D_") {
+			b.Type = Incremental
+		}
+		b.Timeline, _, _ = wal.ParseFileName(l.WALFile, defaultSegmentSize)
+		_ = json.Unmarshal(l.UserData, &b.Annotations) // other programs may store any JSON value
+		c.Backups, c.SegmentSize = append(c.Backups, b), segmentSizeFor(l.WALFile, l.StartLSN)
+	}
+	if c.sort(); len(c.Backups) > 0 {
+		newest := c.Backups[len(c.Backups)-1]
+		c.SystemID, c.Major = newest.SystemID, newest.Major
+	}
+	return nil
+}

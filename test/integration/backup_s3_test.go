@@ -1,0 +1,209 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"log"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/johannesboyne/gofakes3"
+	"github.com/johannesboyne/gofakes3/backend/s3mem"
+
+	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+const s3Key, s3Secret = "test-access-key", "test-secret-8d1f"
+
+// faultyS3 is an S3 server with TLS and one bucket, whose uploads can be rejected or stalled.
+type faultyS3 struct {
+	*httptest.Server
+	// Uploads fail or stall if their path contains these strings. Nil injects no fault.
+	deny, stall atomic.Pointer[string]
+	stalled     atomic.Int32 // the number of uploads that are waiting
+}
+
+func newFaultyS3(t *testing.T) *faultyS3 {
+	t.Helper()
+	backend := s3mem.New()
+	if err := backend.CreateBucket("backups"); err != nil {
+		t.Fatal(err)
+	}
+	s, next := &faultyS3{}, gofakes3.New(backend).Server()
+	s.Server = httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		hit := func(part *string) bool {
+			return part != nil && r.Method == http.MethodPut && strings.Contains(r.URL.Path, *part)
+		}
+		switch {
+		case hit(s.deny.Load()), !strings.Contains(r.Header.Get("Authorization"), s3Key):
+			_, _ = io.Copy(io.Discard, r.Body)
+			http.Error(w, "<Error><Code>AccessDenied</Code><AWSAccessKeyId>"+s3Key+"</AWSAccessKeyId></Error>", http.StatusForbidden)
+		case hit(s.stall.Load()): // until the client disconnects
+			_, _ = io.Copy(io.Discard, r.Body)
+			s.stalled.Add(1)
+			defer s.stalled.Add(-1)
+			<-r.Context().Done()
+		default:
+			next.ServeHTTP(w, r)
+		}
+	}))
+	s.Config.ErrorLog = log.New(io.Discard, "", 0) // killed clients abort their handshakes
+	s.StartTLS()
+	t.Cleanup(func() {
+		s.CloseClientConnections()
+		s.Close()
+	})
+	return s
+}
+
+// options returns o with this server as the repository, and the credentials in the environment.
+func (f *faultyS3) options(o cluster.Options) cluster.Options {
+	o.Env = func(string) []string {
+		return []string{"PGBACKREST_REPO1_S3_KEY=" + s3Key, "PGBACKREST_REPO1_S3_KEY_SECRET=" + s3Secret}
+	}
+	return withBackup(o, map[string]any{
+		"to": "s3://backups/main?endpoint=" + f.Listener.Addr().String(),
+		"pgbackrest": map[string]any{"global": map[string]any{
+			"repo1-storage-verify-tls": "n", "compress-type": "lz4", "repo1-retention-full": 9,
+		}},
+	})
+}
+
+// backupOperations returns the operations that take a backup.
+func (s *scenario) backupOperations(m *cluster.Member) []feature.Record {
+	s.Helper()
+	var list struct{ Operations []feature.Record }
+	response, err := m.HTTP(s.ctx, http.MethodGet, feature.OperationsPath, nil)
+	s.must(err)
+	s.must(json.Unmarshal([]byte(response.Body), &list))
+	return slices.DeleteFunc(list.Operations, func(r feature.Record) bool { return r.Kind != backup.Kind })
+}
+
+// interruptBackup starts a backup and calls fault while its upload is stalled. fault returns the leader afterwards.
+// The result is the operations from that backup on, once exactly one more backup is in the repository.
+func (f *faultyS3) interruptBackup(s *scenario, fault func(primary *cluster.Member) *cluster.Member) []feature.Record {
+	s.Helper()
+	primary := s.waitStable()
+	backups, operations := len(s.waitBackups(1).Repos[0].Backups), len(s.backupOperations(primary))
+	f.stall.Store(new("/bundle/"))
+	s.mustPghactl("backup", "now", "--no-wait")
+	s.must(s.WaitFor(s.ctx, backupTimeout, "a stalled upload", func(context.Context) (bool, string) { return f.stalled.Load() > 0, "" }))
+	f.stall.Store(nil) // the upload that is stalled stays so
+	if out, err := s.Pghactl("backup", "now"); err == nil || !strings.Contains(out, "is still running") {
+		s.Errorf("a second backup was not refused: %v: %s", err, out)
+	}
+	primary = fault(primary)
+	o := s.waitBackups(backups + 1)
+	if r := o.Repos[0]; len(r.Backups) != backups+1 || r.Window.NeedsBackup() || f.stalled.Load() != 0 {
+		s.Errorf("want %d backups, a recovery window and no stalled upload; got %+v and %d", backups+1, r, f.stalled.Load())
+	}
+	return s.backupOperations(primary)[operations:]
+}
+
+func (s *scenario) checkRepeatedOnce(records []feature.Record) {
+	s.Helper()
+	if len(records) != 2 || records[0].Status == feature.Succeeded || records[1].Status != feature.Succeeded ||
+		records[0].Member == records[1].Member {
+		s.Errorf("want an interrupted backup and one new run on another member, got %+v", records)
+	}
+}
+
+// checkNoSecret searches the places where a secret must not appear.
+func (s *scenario) checkNoSecret(secrets ...string) {
+	s.Helper()
+	texts := map[string]string{}
+	for _, m := range s.Members {
+		for _, file := range []string{m.LogFile(), m.DataDir() + "/postgresql.conf", m.StateDir() + "/backup/pgbackrest.conf"} {
+			text, err := os.ReadFile(file)
+			s.must(err)
+			texts[file] = string(text)
+		}
+		for _, path := range []string{"/config", "/cluster", "/pgha/why", backup.Path, feature.OperationsPath} {
+			response, err := m.HTTP(s.ctx, http.MethodGet, path, nil)
+			s.must(err)
+			texts[m.Name+path] = response.Body
+		}
+	}
+	commands, _ := filepath.Glob("/proc/[0-9]*/cmdline")
+	for _, file := range commands {
+		if text, _ := os.ReadFile(file); strings.Contains(string(text), filepath.Dir(s.Members[0].Dir())) {
+			texts[file] = string(text)
+		}
+	}
+	for where, text := range texts {
+		for _, secret := range secrets {
+			if strings.Contains(text, secret) {
+				s.Errorf("%s contains the secret %s", where, secret)
+			}
+		}
+	}
+}
+
+func TestBackup_S3Faults(t *testing.T) {
+	t.Parallel()
+	s3 := newFaultyS3(t)
+	s3.deny.Store(new("/"))
+	s := newScenario(t, s3.options(cluster.Options{Names: []string{"a", "b"}, TTL: 10 * time.Second}))
+	s.step("every member reports an unwritable bucket", func(s *scenario) {
+		for _, m := range s.Members {
+			s.must(s.WaitFor(s.ctx, backupTimeout, m.Name+" to report the bucket", func(ctx context.Context) (bool, string) {
+				why := m.Why(ctx)
+				return strings.Contains(why, "cannot write to the backup repository") && strings.Contains(why, "AccessDenied"), why
+			}))
+		}
+		out, _ := s.Pghactl("list")
+		s.Log("\n" + out)
+		s3.deny.Store(nil)
+		s.waitBackups(1)
+	})
+	s.step("a failed backup is reported and retried", func(s *scenario) {
+		s3.deny.Store(new("/backup/"))
+		out, err := s.Pghactl("backup", "now", "--type", "incremental")
+		if s.Log(out); err == nil || !strings.Contains(out, "403") {
+			s.Errorf("want the tool's error and a non-zero exit status, got %v", err)
+		}
+		s.waitOutput("incremental backup to repo1 failed", "list")
+		s3.deny.Store(nil)
+		s.waitBackups(2)
+	})
+	s.step("a backup survives a restart of the agent", func(s *scenario) {
+		records := s3.interruptBackup(s, func(primary *cluster.Member) *cluster.Member {
+			s.checkNoSecret(s3Key, s3Secret)
+			s.restartAgent(primary)
+			return primary
+		})
+		if len(records) != 1 || records[0].Attempts != 2 || records[0].Status != feature.Succeeded {
+			s.Errorf("want one operation with two attempts, got %+v", records)
+		}
+	})
+	s.step("a switchover does not wait for a backup", func(s *scenario) {
+		s.checkRepeatedOnce(s3.interruptBackup(s, func(primary *cluster.Member) *cluster.Member {
+			s.mustPghactl("switchover", "--force")
+			next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
+			s.must(err)
+			return next
+		}))
+	})
+	s.step("the new leader repeats a backup after a failover", func(s *scenario) {
+		s.checkRepeatedOnce(s3.interruptBackup(s, func(primary *cluster.Member) *cluster.Member {
+			s.must(primary.PowerOff(s.ctx))
+			next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
+			s.must(err)
+			return next
+		}))
+		out, _ := s.Pghactl("backup", "list")
+		s.Log("\n" + out)
+	})
+}

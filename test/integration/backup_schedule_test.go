@@ -1,0 +1,173 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+func TestBackup_AddedToRunningCluster(t *testing.T) {
+	t.Parallel()
+	dir, bin := pgtest.Dir(t), pgtest.Dir(t)
+	s := newScenario(t, cluster.Options{Names: []string{"a"}, Env: func(string) []string { return []string{"PATH=" + bin} }})
+	m := s.Members[0]
+	enable := []string{"edit-config", "--force", "-s", "pgha.backup=" + dir}
+	s.step("a missing tool changes nothing", func(s *scenario) {
+		out, err := s.Pghactl(enable...)
+		if stored, _ := s.Get(s.ctx, "config"); err == nil || !strings.Contains(out, "not installed on a") || strings.Contains(stored, dir) {
+			s.Errorf("got %v, %s and the configuration %s", err, out, stored)
+		}
+	})
+	s.step("the first backup follows the restart", func(s *scenario) {
+		s.patch(map[string]any{"pgha": map[string]any{"backup": dir}})
+		s.waitProblem(m, "pgbackrest is not installed")
+		installed, err := exec.LookPath("pgbackrest")
+		s.must(err)
+		s.must(os.Symlink(installed, filepath.Join(bin, "pgbackrest")))
+		s.waitProblem(m, "pghactl restart --pending")
+		s.mustPghactl("restart", s.Options.Scope, "--pending", "--force")
+		s.waitBackups(1)
+	})
+	s.step("a gap is shown and closed by a full backup", func(s *scenario) {
+		s.archiveNow(m)
+		lost := s.archiveNow(m)
+		s.archiveNow(m)
+		files, _ := filepath.Glob(filepath.Join(dir, "archive/*/*/*", lost+"-*"))
+		s.must(os.Remove(files[0]))
+		r := s.waitBackups(2).Repos[0]
+		if gaps := r.Window.Gaps; len(gaps) != 1 || gaps[0].FirstMissing != lost || gaps[0].Open || r.Backups[1].Type != repo.Full {
+			s.Errorf("want a closed gap at %s, got %+v", lost, r)
+		}
+		s.Log("\n" + s.mustPghactl("backup", "list"))
+	})
+	s.step("a changed schedule applies", func(s *scenario) {
+		s.patch(map[string]any{"pgha": map[string]any{"backup": map[string]any{"pgbackrest": map[string]any{"repos": []any{
+			map[string]any{"name": "repo1", "volume": map[string]any{"path": dir}, "schedules": map[string]any{"incremental": "* * * * *"}},
+		}}}}})
+		s.waitOverview("an incremental backup", func(o backup.Overview) bool {
+			return slices.ContainsFunc(o.Repos[0].Backups, func(b repo.Backup) bool { return b.Type == repo.Incremental })
+		})
+	})
+}
+
+func TestBackup_WALGStandIn(t *testing.T) {
+	t.Parallel()
+	dir, bin := pgtest.Dir(t), pgtest.Dir(t)
+	script, err := os.ReadFile("../../internal/backup/repo/testdata/wal-g")
+	if err == nil {
+		err = pgtest.WriteProgram(filepath.Join(bin, "wal-g"), script)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	path := "PATH=" + bin + ":" + pgtest.Installed(t) + ":" + os.Getenv("PATH")
+	s := newScenario(t, withBackup(cluster.Options{
+		Names: []string{"a"}, Env: func(string) []string { return []string{path} },
+		Config: func(_ string, file map[string]any) { // the stand-in uses pg_basebackup
+			pg := file["postgresql"].(map[string]any)
+			pg["pg_hba"] = append(pg["pg_hba"].([]any), "local replication all scram-sha-256")
+		},
+	}, map[string]any{"wal-g": map[string]any{"interval": "6h", "keep": 1, "env": map[string]any{"WALG_FILE_PREFIX": dir}}}))
+	first := s.waitBackups(1).Repos[0].Backups[0]
+	s.Log(s.mustPghactl("backup", "now"))
+	if r := s.overview().Repos[0]; len(r.Backups) != 1 || r.Backups[0].Name == first.Name || r.Window.NeedsBackup() {
+		t.Errorf("want only the second backup, got %+v", r)
+	}
+}
+
+// startSeaweedFS starts a real S3 server with TLS that creates a bucket at its first upload. It returns its address
+// and its certificate.
+func startSeaweedFS(t *testing.T) (address, certificate string) {
+	t.Helper()
+	weed := os.Getenv("PGHA_WEED")
+	if weed == "" {
+		t.Fatal("PGHA_WEED is not set: run make backups, or set it to the output of tools/seaweedfs.sh")
+	}
+	dir := pgtest.Dir(t)
+	certificate = filepath.Join(dir, "cert.pem")
+	pgtest.Run(t, "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "1",
+		"-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost", "-keyout", dir+"/key.pem", "-out", certificate)
+	users := fmt.Sprintf(`{"identities": [{"name": "test", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`,
+		s3Key, s3Secret)
+	if err := os.WriteFile(dir+"/s3.json", []byte(users), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	args := []string{
+		"server", "-dir=" + dir, "-ip=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=32",
+		"-s3", "-s3.port.iceberg=0", "-s3.config=" + dir + "/s3.json", "-s3.cert.file=" + certificate, "-s3.key.file=" + dir + "/key.pem",
+	}
+	ports := map[string]int{}
+	for _, name := range []string{"master", "volume", "filer", "s3"} {
+		ports[name], ports[name+" grpc"] = pgtest.FreePort(t), pgtest.FreePort(t)
+		args = append(args, fmt.Sprintf("-%s.port=%d", name, ports[name]), fmt.Sprintf("-%s.port.grpc=%d", name, ports[name+" grpc"]))
+	}
+	output, err := os.Create(dir + "/log")
+	if err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.Command(weed, args...)
+	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		_ = cmd.Process.Kill()
+		_ = cmd.Wait()
+		if text, _ := os.ReadFile(output.Name()); t.Failed() {
+			t.Logf("SeaweedFS:\n%s", text[max(0, len(text)-3000):])
+		}
+		output.Close()
+	})
+	address = fmt.Sprintf("localhost:%d", ports["s3"])
+	return address, certificate
+}
+
+// An encrypted backup in a real S3 server, with secrets from a file, can be restored by pgBackRest alone.
+func TestBackup_SeaweedFS(t *testing.T) {
+	t.Parallel()
+	address, certificate := startSeaweedFS(t)
+	const passphrase = "test-passphrase-77c2"
+	include := pgtest.Dir(t)
+	secrets := "[global]\nrepo1-s3-key=" + s3Key + "\nrepo1-s3-key-secret=" + s3Secret + "\nrepo1-cipher-pass=" + passphrase + "\n"
+	if err := os.WriteFile(include+"/secrets.conf", []byte(secrets), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	s := newScenario(t, withBackup(cluster.Options{Names: []string{"a"}}, map[string]any{
+		"to": "s3://backups/main?endpoint=" + address,
+		"pgbackrest": map[string]any{"include": include, "global": map[string]any{
+			"repo1-storage-ca-file": certificate, "repo1-cipher-type": "aes-256-cbc", "compress-type": "lz4",
+		}},
+	}))
+	m := s.Members[0]
+	s.waitBackups(1)
+	s.sql(m, "CREATE TABLE t AS SELECT generate_series(1, 1000) AS n")
+	s.Log(s.mustPghactl("backup", "now", "--type", "differential"))
+	s.sql(m, "INSERT INTO t VALUES (0)")
+	s.archiveNow(m)
+	s.checkNoSecret(s3Key, s3Secret, passphrase)
+
+	dir, port := pgtest.Dir(t), fmt.Sprint(pgtest.FreePort(t))
+	s.must(os.Chmod(dir, 0o700))
+	s.pgbackrest(m, "restore", "--pg1-path="+dir, "--archive-mode=off")
+	hba := filepath.Join(include, "hba")
+	s.must(os.WriteFile(hba, []byte("local all all trust\n"), 0o644))
+	restored := pgtest.Launch(t, filepath.Join(postgresBin, "postgres"),
+		[]string{"-D", dir, "-p", port, "-k", dir, "-h", "", "-c", "hba_file=" + hba}, os.Environ())
+	s.must(s.WaitFor(s.ctx, backupTimeout, "all rows in the restored server", func(ctx context.Context) (bool, string) {
+		rows, _ := pgtest.Query(ctx, "user=postgres port="+port+" host="+dir, "SELECT count(*) FROM t WHERE NOT pg_is_in_recovery()")
+		return rows == "1001", restored.Log()
+	}))
+}

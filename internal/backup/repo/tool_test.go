@@ -19,8 +19,6 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-func TestMain(m *testing.M) { pgtest.Main(m) }
-
 // fixture is a running server that archives through a tool.
 type fixture struct {
 	Tool

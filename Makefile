@@ -229,6 +229,14 @@ bench: deps build ## Measure the outage of each kind of fault, in milliseconds
 demo: deps build ## Start a cluster, kill its primary, and show what a client sees
 	@go run ./test/demo $(DEMO_ARGS)
 
+.PHONY: demo-restore
+demo-restore: deps build ## Start a cluster, drop a table, and bring it back while a client keeps writing
+	@go run ./test/demo --restore $(DEMO_ARGS)
+
+.PHONY: bench-restore
+bench-restore: deps build ## Compare a restore with a switchover and with pgBackRest alone (as root)
+	@go test -tags 'integration backups bench' -count=1 -timeout 60m -run '^TestBench_Restore' -v $(TEST_ARGS) ./test/integration
+
 .PHONY: gen
 gen: ## Regenerate the generated references and man pages
 	@$(STAGE) gen go generate ./...

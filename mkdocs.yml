@@ -36,6 +36,7 @@ nav:
       - how-to/members.md
       - how-to/monitoring.md
       - how-to/backups.md
+      - how-to/restore.md
       - how-to/recover-lost-transactions.md
       - how-to/backup-tools.md
       - how-to/upgrade.md

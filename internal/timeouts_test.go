@@ -53,6 +53,8 @@ func waits() []wait {
 		{row: "Creating a logical slot", limits: "member.logicalSlotTimeout"},
 		{row: "Dropping an unused slot", test: "TestReportUpdate_FailureIsProblem"},
 		{row: "Backup, restore", programs: "pgbackrest wal-g", test: "TestBackup_OneLineConfiguration"},
+		{row: "Planning a restore", limits: "restore.planTimeout", test: "TestPlanner_HungRepositoryTimesOut"},
+		{row: "`pghactl restore accept`", limits: "restore.acceptTimeout", test: "TestWaitAccepted_WithdrawsAfterTimeout"},
 		{row: "Listing a backup repository", limits: "backup.repositoryTimeout", test: "TestBackup_OneLineConfiguration"},
 		{row: "`before_stop`, `pre_promote`", programs: "before_stop pre_promote", test: hung},
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},

@@ -19,7 +19,8 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	host.OnBusy = setMaxProcs
 
 	p.addKubernetes(host, c, path, log)
-	p.addBackups(host, c, log)
+	backups := p.addBackups(host, c, log)
+	p.addRestores(host, backups)
 
 	p.rest.Mount(feature.OperationsPath, host.Handler())
 	return host

@@ -22,6 +22,7 @@ import (
 
 	"github.com/pgha/pgha/cmd/internal/consensus"
 	"github.com/pgha/pgha/internal/agent"
+	"github.com/pgha/pgha/internal/backup/restore"
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
@@ -34,12 +35,13 @@ import (
 
 // parts holds the components of an agent process.
 type parts struct {
-	store *etcd.Store
-	pg    *postgres.Server
-	peers *client.Client
-	agent *agent.Agent
-	rest  *restapi.Server
-	log   logging.Logger
+	restorer *restore.Local
+	store    *etcd.Store
+	pg       *postgres.Server
+	peers    *client.Client
+	agent    *agent.Agent
+	rest     *restapi.Server
+	log      logging.Logger
 	// registry holds the metrics that the REST API serves.
 	registry *prometheus.Registry
 
@@ -84,11 +86,13 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	}
 	reg := prometheus.NewRegistry()
 	p.registry = reg
+	p.restorer = restore.NewLocal(p.pg, log.Named("restore"))
 	p.agent, err = agent.New(agent.Options{
 		Config: c, Store: p.store, Postgres: p.pg, Fencer: fencerOptions(c, who), Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
 		MoveEtcd: etcdMover(c, p.store, log),
+		Restorer: p.restorer,
 	})
 	if err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // session is a command's connection to one cluster.
@@ -17,6 +18,7 @@ type session struct {
 	*admin.Client
 	settings settings
 	store    store
+	agents   *client.Client
 }
 
 func (a *app) open(ctx context.Context, s settings) (*session, error) {
@@ -30,7 +32,7 @@ func (a *app) open(ctx context.Context, s settings) (*session, error) {
 		return nil, fmt.Errorf("could not set up the REST API client: %w", err)
 	}
 	events := &eventPrinter{app: a}
-	return &session{settings: s, store: st, Client: admin.New(admin.Options{
+	return &session{settings: s, store: st, agents: agents, Client: admin.New(admin.Options{
 		Scope: s.scope, Namespace: s.namespace, Store: st, Agents: agents,
 		Progress: events.print, Now: a.env.now, Sleep: a.env.sleep,
 	})}, nil

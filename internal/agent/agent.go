@@ -54,6 +54,11 @@ type Options struct {
 	Clock func() election.Instant
 	// Reload rereads the local configuration file.
 	Reload func() (*config.Config, error)
+	// Restorer, if set, performs point-in-time recovery.
+	Restorer interface {
+		member.Restorer
+		server.RestoreTarget
+	}
 	// MoveEtcd, if set, moves the leadership of an embedded etcd off this node.
 	MoveEtcd func(context.Context) error
 }
@@ -129,8 +134,8 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	a.server = server.New(server.Options{
 		Runtime: a.runtime, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts,
-		Progress: a.progress,
-		Fencer:   o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view,
+		Progress: a.progress, Restore: o.Restorer,
+		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view,
 		Describe: a.encodeMemberKey,
 	})
 	a.restarts = &restarts{Tracker: a.Tracker, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
@@ -148,7 +153,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	a.m = member.New(member.Options{
 		Name: o.Config.Name, Incarnation: o.Incarnation, Runtime: a.runtime, Store: store{o.Store}, Server: a.server,
-		Peers:    a.peers,
+		Peers: a.peers, Restorer: o.Restorer,
 		Reporter: reporter, Hooks: a, Log: o.Log,
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
@@ -229,6 +234,11 @@ func (a *Agent) ReloadNow() error {
 	a.reportConfig(c)
 	a.wake()
 	return nil
+}
+
+// ReportProgress describes the current step of the running job. done and total are in bytes.
+func (a *Agent) ReportProgress(step string, done, total int64) {
+	a.server.ReportProgress(step, done, total)
 }
 
 // wake triggers the decision loop. It never blocks.

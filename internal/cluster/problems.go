@@ -193,6 +193,12 @@ func stateProblem(c *State, m Member) problem.Problem {
 	case election.StateCreating:
 		return problem.New(problem.MemberCloning, "is being cloned from another member").
 			WithRemedy("follow the progress with pghactl reinit %s %s --wait-only", c.Scope, m.Name)
+	case election.StateRestoringToTarget:
+		return problem.New(problem.MemberRestoring, "is out of service for point-in-time recovery").
+			WithRemedy("follow the progress with pghactl restore status %s --wait", c.Scope)
+	case election.StateRestored:
+		return problem.New(problem.RestorePaused, "is paused at the recovery target and out of service").
+			WithRemedy("pghactl restore accept %s, or pghactl restore abandon %[1]s", c.Scope)
 	case election.StateStarting, election.StateRestarting:
 		return problem.New(problem.PostgresStarting, "PostgreSQL is %s", m.State).
 			WithRemedy("wait; crash recovery may take minutes")

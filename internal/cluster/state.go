@@ -107,6 +107,9 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	return out
 }
 
+// StrictSync reports whether commits block when no synchronous standby is available.
+func (c Config) StrictSync() bool { return c.SyncMode != "" && c.syncStrict }
+
 // syncStandbys returns the standbys in the sync key, without the placeholder that strict mode uses when there is none.
 func (c *State) syncStandbys() []string {
 	return slices.DeleteFunc(slices.Clone(c.Sync.Standbys), func(name string) bool { return name == election.StrictPlaceholder })

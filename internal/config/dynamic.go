@@ -73,6 +73,8 @@ type Dynamic struct {
 	FailoverByTimeOnly bool
 	// Backup is the section pgha.backup.
 	Backup Backup
+	// Restore is the section pgha.restore.
+	Restore Restore
 	// PostgreSQL holds the settings that Effective merges with the local file.
 	PostgreSQL PostgresOptions
 	// Raw is the original JSON. Patch modifies it directly, so that unknown keys are preserved.

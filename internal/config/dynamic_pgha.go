@@ -39,7 +39,8 @@ func (r *dynamicReader) failover(d *Dynamic) {
 	}
 	d.FailoverTimeout = r.failoverTimeout(section[keyFailoverTimeout], d.TTL)
 	d.FailoverByTimeOnly = r.timeOnly(section[keyFailoverMethod])
-	known := []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared, keyBackup}
+	d.Restore = r.restore(section[keyRestore])
+	known := []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared, keyBackup, keyRestore}
 	for _, key := range sortedKeys(section) {
 		if slices.Contains(known, key) {
 			continue

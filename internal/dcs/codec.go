@@ -51,6 +51,8 @@ func Decode(s Snapshot) election.Cluster {
 			c.FailsafeRev = kv.ModRevision
 		case KeyEpoch:
 			c.LeaderEpoch = DecodeLeaderEpoch(kv)
+		case KeyRestore:
+			c.Restore = DecodeRestore(kv)
 		case KeyRelease:
 			c.Release = DecodeRelease(kv)
 		default:
@@ -406,5 +408,5 @@ func FindInvalidKeys(s Snapshot) []InvalidKey {
 // isObjectKey reports whether a key holds a JSON object. A member key may also hold a URL (row D-43).
 func isObjectKey(key string) bool {
 	return key == KeyConfig || key == KeySync || key == KeyFailsafe || key == KeyEpoch || key == KeyRelease ||
-		strings.HasPrefix(key, PrefixMembers)
+		key == KeyRestore || strings.HasPrefix(key, PrefixMembers)
 }

@@ -359,6 +359,8 @@ func ForAction(v *election.View, act election.Action) (txn Txn, ok bool) {
 		return WithdrawOffer(v.Self.Name, act.Revision), true
 	case election.SetCandidate:
 		return ReplaceFailover(act.Revision, act.Over(c.Failover)), true
+	case election.UpdateRestore:
+		return WriteRestore(act.Restore), true
 	case election.ClearFailover:
 		return ClearFailover(act.Revision), true
 	default:

@@ -192,6 +192,7 @@ type Cluster struct {
 	Status      Status
 	LeaderEpoch LeaderEpoch
 	Release     Release
+	Restore     Restore
 	Offers      []Offer
 	Votes       []Vote
 	History     []TimelineRecord

@@ -41,6 +41,7 @@ func allRows() []row {
 		blockRows(), jobRows(), stopRows(), leaderLeaseRows(), pauseRows(), ownerRows(), startRows(), switchoverRows(),
 		memberDataRows(), memberDownRows(), memberRunningRows(), bootstrapRows(), vacantRows(), raceRows(), reconcileRows(),
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
+		restoreRows(),
 	} {
 		all = append(all, part...)
 	}

@@ -38,7 +38,7 @@ func cannotLead(v *View) string {
 // order of row H-023. A quorum failover requires less (see cannotLead) because it depends neither on time nor on
 // published positions.
 func ineligible(v *View) string {
-	if why := cannotLead(v); why != "" {
+	if why := cmp.Or(cannotLead(v), excludedByRestore(v)); why != "" {
 		return why
 	}
 	c := &v.Store.Cluster

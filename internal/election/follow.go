@@ -20,7 +20,7 @@ func (v *View) uncompared(m *Member) bool {
 // them; only leading or following the leader ends that. Otherwise other standbys and external WAL receivers would have
 // to be rewound with it, or could not continue with the next leader's WAL.
 func WithholdsWAL(v View, before bool) bool {
-	return v.Local.Data == DataCluster && (before || !v.Local.Signal) && v.diverged() == DivergenceUnknown &&
+	return v.restored() || v.Local.Data == DataCluster && (before || !v.Local.Signal) && v.diverged() == DivergenceUnknown &&
 		!v.LeaderLease.Held() && !v.Self.Tags.NoStream
 }
 

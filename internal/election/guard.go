@@ -46,7 +46,7 @@ func violation(v *View, p Plan) string {
 
 // actionViolation checks one action. It is a flat list so that the invariants can be reviewed together.
 func actionViolation(v *View, a Action) string {
-	if why := cmp.Or(syncViolation(v, a), formerPrimaryViolation(v, a)); why != "" {
+	if why := cmp.Or(restoreViolation(v, a), syncViolation(v, a), formerPrimaryViolation(v, a)); why != "" {
 		return why
 	}
 	switch a := a.(type) {

@@ -132,6 +132,10 @@ func JobFor(v *View, act Action) Job {
 		job.Kind, job.Detail = JobRewind, act.Source
 	case Clone:
 		job.Kind, job.Detail = JobClone, act.Source
+	case RestoreToTarget:
+		job.Kind, job.For = JobRestore, v.Store.Cluster.Restore.ID
+	case EndRestore:
+		job.Kind = JobEndRestore
 	case RestartServer:
 		job.Kind, job.Writable = JobRestart, v.Local.Role == RolePrimary
 	default:
@@ -144,7 +148,7 @@ func JobFor(v *View, act Action) Job {
 func (v *View) jobRuns() bool { return v.Job.Kind != JobNone && !v.Job.Cancelling }
 
 func cancelledByStop(k JobKind) bool {
-	return k == JobClone || k == JobRewind || k == JobCompare || k == JobBootstrap
+	return k == JobClone || k == JobRewind || k == JobCompare || k == JobBootstrap || k == JobRestore
 }
 
 // cloneSourceReplaced reports whether a clone from the leader is running and the leader has changed since it started.

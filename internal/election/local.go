@@ -129,6 +129,8 @@ type Local struct {
 	Sync LocalSync
 	// Freeze is the local state of this member's freeze and vote.
 	Freeze Freeze
+	// Restore is the record of a point-in-time recovery that the data directory belongs to.
+	Restore LocalRestore
 	// PromotedCheckpoint is Yes once pg_control shows the current timeline (row D-32). On a standby this requires a
 	// restartpoint.
 	PromotedCheckpoint Tristate
@@ -250,7 +252,7 @@ func (l *Local) Differs(b *Local) bool {
 	return l.Data != b.Data || l.Server != b.Server || l.Role != b.Role || l.Timeline != b.Timeline ||
 		l.Streaming != b.Streaming || l.SystemID != b.SystemID || l.PendingRestart != b.PendingRestart ||
 		l.PromotedCheckpoint != b.PromotedCheckpoint || l.Signal != b.Signal || l.DataID != b.DataID ||
-		l.Freeze != b.Freeze ||
+		l.Freeze != b.Freeze || l.Restore != b.Restore ||
 		(l.LSN == 0) != (b.LSN == 0) || !slices.EqualFunc(l.Slots, b.Slots,
 		func(x, y Slot) bool { return x.Name == y.Name }) || !slices.Equal(l.AmbiguousNames, b.AmbiguousNames) ||
 		len(l.Walsenders) != len(b.Walsenders) || l.streams() != b.streams() ||

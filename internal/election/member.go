@@ -84,6 +84,9 @@ const (
 // PublishedState returns the state to publish. doing is the state set by the running job; if it is empty, the state is
 // derived from the observation.
 func (p *Policy) PublishedState(doing MemberState, l *Local, results Results) MemberState {
+	if l.Restore.ID != 0 {
+		return l.Restore.state()
+	}
 	if doing != "" {
 		return doing
 	}

@@ -67,6 +67,8 @@ type CheckLease struct{ Lease LeaseID }
 type AcquireLeader struct {
 	LeaderEpoch LeaderEpoch
 	Sync        *SyncState
+	// Restore, if not nil, is the accepted restore to record in the same transaction.
+	Restore *Restore
 }
 
 // RestoreLeaderKey overwrites the outdated leader key in a rolled-back store with that of the running primary, and
@@ -322,7 +324,7 @@ func ActionName(a Action) string {
 func IsJob(a Action) bool {
 	switch a.(type) {
 	case Bootstrap, Promote, StartPrimary, StartStandby, Demote, StopServer, HandOver, StepDown, CompareHistory, Rewind,
-		Clone, RestartServer:
+		Clone, RestartServer, RestoreToTarget, EndRestore:
 		return true
 	default:
 		return false

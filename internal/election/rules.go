@@ -96,6 +96,14 @@ var roleRules = []rule{
 		},
 	},
 	{
+		id:   "job.restore_ended",
+		doc:  "The restore that this member is performing was abandoned or replaced, so the agent cancels it.",
+		when: (*View).restoreJobObsolete,
+		then: func(v *View) Plan {
+			return do("the restore has ended; canceling it", CancelJob{Why: "restore ended"})
+		},
+	},
+	{
 		id:   "job.running",
 		doc:  "The agent waits for the running job to finish, for example a start, a promotion or a clone.",
 		when: func(v *View) bool { return v.Job.Kind != JobNone },
@@ -279,6 +287,107 @@ var roleRules = []rule{
 			"after it.",
 		when: leftByPatroni,
 		then: adoptPatroniKey,
+	},
+
+	// Point-in-time recovery. No later rule applies to restored data before it is accepted.
+	{
+		id:   "restore.promoted",
+		doc:  "The restored server has been promoted, so the agent removes its restore record.",
+		when: (*View).restorePromoted,
+		then: func(v *View) Plan {
+			return do("the restore is complete", EndRestore{})
+		},
+	},
+	{
+		id: "restore.fence",
+		doc: "The restored server has left recovery, or this member holds the leader key, although the restore has " +
+			"not been accepted. The agent stops PostgreSQL and releases the key.",
+		when: func(v *View) bool { return v.outOfService() && (v.LeaderLease.Held() || v.writable()) },
+		then: fenceRestored,
+	},
+	{
+		id: "restore.failed",
+		doc: "The restore was refused or has failed three times. The agent records the error and gives the restore " +
+			"up.",
+		when: func(v *View) bool { return restoreFailure(v) != "" },
+		then: failRestore,
+	},
+	{
+		id: "restore.step_down",
+		doc: "An operator accepted a restore and the restored member is ready to lead, or the only member is to be " +
+			"restored in place. The leader shuts PostgreSQL down cleanly and releases the leader key.",
+		when: stepsDownForRestore,
+		then: func(v *View) Plan {
+			return do("stopping PostgreSQL for point-in-time recovery",
+				StopServer{Fast: true, ReleaseAfter: true, Successor: successor(v)})
+		},
+	},
+	{
+		id: "restore.begin",
+		doc: "An operator requested a restore of this member. It begins once this standby streams from the leader " +
+			"and has left the synchronous set, or once the only member has shut down cleanly.",
+		when: mayBeginRestore,
+		then: restoreToTarget,
+	},
+	{
+		id:   "restore.paused_cluster",
+		doc:  "The cluster is paused, so a restored member neither continues nor ends its restore.",
+		when: func(v *View) bool { return v.outOfService() && v.Policy.Pause },
+		then: func(v *View) Plan {
+			return waits("cluster is paused: the restore does not continue", "pghactl resume")
+		},
+	},
+	{
+		id: "restore.end",
+		doc: "The restore was abandoned or has failed. Once another member is the primary, this member stops " +
+			"PostgreSQL, removes its restore record and rejoins as a standby.",
+		when: func(v *View) bool { return v.outOfService() && !v.restoreCurrent() },
+		then: endRestore,
+	},
+	{
+		id: "restore.continue",
+		doc: "The restore was interrupted, or the restored server has stopped. The agent continues from the last " +
+			"completed step.",
+		when: func(v *View) bool { return v.outOfService() && !v.Local.Restore.Paused },
+		then: restoreToTarget,
+	},
+	{
+		id:  "restore.publish",
+		doc: "The restored server has paused at the recovery target, so the agent marks the restore as ready.",
+		when: func(v *View) bool {
+			r := &v.Store.Cluster.Restore
+			return v.outOfService() && r.Active() && r.Phase != RestoreReady
+		},
+		then: publishRestored,
+	},
+	{
+		id: "restore.accept",
+		doc: "An operator accepted the restore, which discards the commits after its target. Once the last leader " +
+			"cannot write, the restored member acquires the leader key. The same transaction removes all voters " +
+			"and reserves a timeline above every archived one.",
+		when: func(v *View) bool {
+			return v.outOfService() && (v.Store.Cluster.AcceptPending() || v.restoreAccepted())
+		},
+		then: acceptRestore,
+	},
+	{
+		id: "restore.ready",
+		doc: "The restored server is paused at the recovery target and serves reads. The agent waits for an " +
+			"operator's decision.",
+		when: (*View).outOfService,
+		then: func(v *View) Plan {
+			return waits("PostgreSQL is paused at the recovery target", "pghactl restore accept, or pghactl restore abandon")
+		},
+	},
+	{
+		id: "restore.yield",
+		doc: "An operator accepted a restore, so this member leaves the vacant leader key to the restored member " +
+			"for up to five seconds.",
+		when: restoredMemberAwaited,
+		then: func(v *View) Plan {
+			return waits("yielding the leader key to the restored member "+v.Store.Cluster.Restore.Member,
+				ago(acceptTimeout)+" of waiting").wake(raceRetry)
+		},
 	},
 
 	// The cluster is paused. These rules keep later rules from starting, stopping or promoting servers (rows H-174 to

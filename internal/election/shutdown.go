@@ -23,7 +23,7 @@ func Leaving(v *View) bool {
 		return false
 	}
 	_, restart := v.command(CommandRestart)
-	return v.Stopping || restart || v.Job.Kind == JobRestart
+	return v.Stopping || restart || v.Job.Kind == JobRestart || v.restoreRequested()
 }
 
 // awaitsSyncRemoval reports whether a stop requested at the given time must still wait for the primary to remove this

@@ -42,7 +42,11 @@ func (m *Member) acquire(ctx context.Context, v *election.View, act election.Acq
 		return errors.New("did not acquire the leader key: " + why)
 	}
 	m.With(func() { m.Sync.Level = election.CaughtUpAtAcquisition(*v, epoch.Epoch) })
-	res, err := m.store.Apply(ctx, dcs.AcquireLeader(m.name, l.ID, v.Store.Cluster, epoch, act.Sync))
+	txn := dcs.AcquireLeader(m.name, l.ID, v.Store.Cluster, epoch, act.Sync)
+	if act.Restore != nil {
+		txn = dcs.AcceptRestore(txn, *act.Restore)
+	}
+	res, err := m.store.Apply(ctx, txn)
 	m.With(func() { m.Race.End(res.MayBeDone(err)) })
 	if err != nil {
 		return fmt.Errorf("could not acquire the leader key: %w", err)

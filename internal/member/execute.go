@@ -205,6 +205,8 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 		step, txn = &s.offer, dcs.PutOffer(offer)
 	case election.WithdrawOffer:
 		step = &s.withdrawOffer
+	case election.UpdateRestore:
+		step = &s.restore
 	case election.SetCandidate:
 		step = &s.nameCandidate
 	case election.ClearFailover:

@@ -89,6 +89,7 @@ type Options struct {
 	Runtime           Runtime
 	Store             Store
 	Server            Server
+	Restorer          Restorer
 	Peers             Peers
 	Reporter          Reporter
 	Hooks             Hooks
@@ -105,6 +106,7 @@ type Member struct {
 	rt                Runtime
 	store             Store
 	server            Server
+	restorer          Restorer
 	peers             Peers
 	reporter          Reporter
 	hooks             Hooks
@@ -154,6 +156,7 @@ func New(o Options) *Member {
 		rt:              w,
 		store:           o.Store,
 		server:          o.Server,
+		restorer:        o.Restorer,
 		peers:           o.Peers,
 		reporter:        o.Reporter,
 		hooks:           o.Hooks,

@@ -44,6 +44,10 @@ func (m *Member) startJob(v *election.View, act election.Action) {
 		do = func(ctx context.Context) error { return m.rewind(ctx, v, act) }
 	case election.Clone:
 		do = func(ctx context.Context) error { return m.clone(ctx, v, act) }
+	case election.RestoreToTarget:
+		do = func(ctx context.Context) error { return m.restoreToTarget(ctx, v) }
+	case election.EndRestore:
+		do = func(ctx context.Context) error { return m.endRestore(ctx, v, act) }
 	case election.RestartServer:
 		do = func(ctx context.Context) error { return m.restart(ctx, v, act) }
 	default:

@@ -60,6 +60,7 @@ func (m *Member) observeOnce(ctx context.Context) (settling bool) {
 		} else { // The last known state remains valid: only the fencer can start a writable server.
 			s.Local, s.SlotsKnown = m.Local, false
 		}
+		m.readRestore(&s)
 		if complete != nil {
 			complete()
 		}

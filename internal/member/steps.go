@@ -73,6 +73,7 @@ type steps struct {
 	reload, policy                                 Step
 	status, history, config, initialize            Step
 	offer, withdrawOffer, nameCandidate, failover  Step
+	restore                                        Step
 	publish, searchWAL                             Step
 	admit, preload                                 syncTask
 }
@@ -125,6 +126,7 @@ func newSteps() steps {
 		},
 		failover:  Step{Name: "clear the failover request"},
 		publish:   Step{Name: "write the member key"},
+		restore:   Step{Name: "write the restore key"},
 		searchWAL: Step{Name: "find the end of the WAL"},
 	}
 }

@@ -37,6 +37,8 @@ type ConfigSpec struct {
 	LeaderRevision int64
 	// RecoveryConf are the user's recovery settings (row C-089).
 	RecoveryConf map[string]string
+	// Target holds the settings of a point-in-time recovery, which override all others on a standby.
+	Target map[string]string
 	// Frozen forces primary_conninfo and restore_command to be empty.
 	Frozen bool
 	// Unattended is true if the agent will not restart a server that exits, because the cluster is paused.

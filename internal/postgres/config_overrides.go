@@ -92,6 +92,8 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 			generated[l.File] = mine
 		}
 		switch {
+		case l.Error != "" && strings.Contains(l.Name+l.Error, "recovery_target"):
+			// A server that was promoted at a recovery target keeps these settings, without effect, until it restarts.
 		case l.Error != "" && !a.Settings[l.Name].Pending:
 			out.Global = append(out.Global, problem.New(problem.ParameterRejected,
 				"%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).

@@ -392,7 +392,7 @@ SELECT json_build_object(
      'name', g.name, 'current', current_setting(g.name),
      'new', COALESCE((SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = g.name
         ORDER BY f.seqno DESC LIMIT 1), '?')) ORDER BY g.name)
-     FROM pg_settings g WHERE g.pending_restart AND g.name <> 'data_directory'), '[]'::json) END
+     FROM pg_settings g WHERE g.pending_restart AND g.name !~ '^(data_directory$|recovery_target)'), '[]'::json) END
 )::text, s.replies::text
 FROM pg_control_checkpoint() k, (SELECT pg_is_in_recovery() AS rec,
   NOT pg_is_in_recovery() AND current_setting('synchronous_standby_names') <> '' AS waits OFFSET 0) r,

@@ -74,7 +74,14 @@ func (w *configWriter) compose() error {
 	if err := w.applyShared(); err != nil {
 		return err
 	}
-	return w.recoverySettings()
+	err := w.recoverySettings()
+	if w.spec.Standby && w.spec.Target != nil {
+		for _, name := range recoveryTargets() {
+			delete(w.settings, name) // PostgreSQL rejects even an empty target after another one
+		}
+		maps.Copy(w.settings, w.spec.Target)
+	}
+	return err
 }
 
 // applyShared sets the parameters that must agree between primary and standbys. Each is the user's value or the

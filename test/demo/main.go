@@ -19,6 +19,7 @@ import (
 
 type options struct {
 	keep, stop bool
+	restore    bool
 	down, mode string
 	ttl        time.Duration
 	rate       int
@@ -28,6 +29,7 @@ func main() {
 	var o options
 	flag.BoolVar(&o.keep, "keep", false, "leave the cluster running at the end")
 	flag.BoolVar(&o.stop, "stop", false, "stop the cluster at the end without prompting")
+	flag.BoolVar(&o.restore, "restore", false, "show point-in-time recovery instead of failover; needs pgBackRest")
 	flag.StringVar(&o.down, "down", "", "only stop the cluster that was left running in this `directory`")
 	flag.StringVar(
 		&o.mode,
@@ -62,7 +64,15 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	s := newScreen(os.Stdout)
-	s.title("pgha: automatic failover for PostgreSQL")
+	title, steps, repository := "pgha: automatic failover for PostgreSQL", (*demo).run, ""
+	if o.restore {
+		dir, err := withRepository(&options)
+		defer func() { _ = os.RemoveAll(repository) }() // a leftover temporary directory is harmless
+		if title, steps, repository = "pgha: point-in-time recovery without downtime", (*demo).runRestore, dir; err != nil {
+			return err
+		}
+	}
+	s.title(title)
 	s.line("Three nodes on loopback, each with PostgreSQL, an agent, a fencer and an etcd member.")
 	s.line("A client writes %d rows a second through HAProxy. %s", o.rate, modeText(options.Mode))
 	begin := time.Now()
@@ -71,7 +81,7 @@ func run(ctx context.Context, o options) error {
 		return err
 	}
 	demo := &demo{screen: s, c: c, o: o, begin: begin}
-	if err := demo.run(ctx); err != nil {
+	if err := steps(demo, ctx); err != nil {
 		c.Options.KeepDir = true
 		s.bad("%s", firstLine(err.Error()))
 		s.line("Logs and data are kept in %s", c.Dir)
@@ -85,6 +95,10 @@ func run(ctx context.Context, o options) error {
 		return nil
 	}
 	demo.instructions()
+	if repository != "" {
+		s.line("The backups are in %s; remove it after the cluster.", repository)
+		repository = ""
+	}
 	return c.Release()
 }
 

@@ -17,6 +17,7 @@ type adapter struct{ *agent }
 var _ interface {
 	member.Runtime
 	member.Server
+	member.Restorer
 	member.Peers
 	member.Reporter
 	member.Hooks

@@ -122,6 +122,10 @@ const (
 	BugSlotRecreated Bug = "slot recreated"
 	// A standby advances its copy of a logical slot to the end of its WAL.
 	BugSlotAhead Bug = "slot advanced too far"
+	// An accepted restore keeps the voters, which have the discarded history.
+	BugOldVotersSurvive Bug = "old voters survive a restore"
+	// Members on a timeline that a restore has discarded stay eligible.
+	BugNoTimelineFloor Bug = "no timeline floor"
 	// /primary returns 200 before the standbys have confirmed a new primary's WAL.
 	BugUnconfirmed Bug = "unconfirmed rows"
 )
@@ -143,6 +147,10 @@ func (a *agent) injectView(v *election.View) {
 		v.Policy.StandbyCluster = v.Policy.StandbyCluster && c.Initialize.State != election.BootstrapDone
 	case BugSlotRecreated:
 		v.Local.SlotsMissed = nil
+	case BugNoTimelineFloor:
+		if v.Local.Restore.ID == 0 {
+			c.Restore.Floor = 0
+		}
 	case BugOldKey:
 		v.Store.Rollback = election.Rollback{}
 	case BugShortVacancy:
@@ -245,6 +253,10 @@ func (a *agent) injectAction(v *election.View, act election.Action) election.Act
 	case election.StopServer:
 		if w.bug(BugReleaseRunning) && act.ReleaseAfter {
 			a.applyAsync(dcs.ReleaseLeader(v.LeaderLease.Revision, election.Release{Name: a.n.name}, nil))
+		}
+	case election.AcquireLeader:
+		if old := v.Store.Cluster.Sync.QuorumConfig; w.bug(BugOldVotersSurvive) && act.Restore != nil && old != nil {
+			act.Sync.QuorumConfig.Sets = old.Sets
 		}
 	case election.WriteSync:
 		return w.injectWrite(v, act)

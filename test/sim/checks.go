@@ -199,6 +199,7 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 			}
 		}
 	}
+	c.acceptedRestore(n, after.ModRevision)
 	c.leadsStandbys(n)
 	if c.kind == epochVotes {
 		c.quorumFailover(n, previousEpoch)
@@ -221,6 +222,7 @@ func (c *checks) primary(n *node, promoted bool) {
 	}
 	d := &n.disk
 	n.pg.leaderEpoch, n.pg.began = c.sync.leaderEpochs[n.name], d.wal[len(d.wal)-1]
+	c.leadsAfterRestore(n)
 	c.crossing(n)
 	before := d.end()
 	if promoted {
@@ -306,6 +308,7 @@ func (c *checks) forget(d *disk) (missing int, first ack, broken bool) {
 // acked records a commit that was acknowledged to a client.
 func (c *checks) acked(n *node, r record) {
 	c.Acked++
+	c.outOfService(n, "acknowledges a commit")
 	secondPrimary := n.name != c.holder && c.exempt(n) && (c.manual || c.byTime || n.pg.sync.setting.Wait == 0)
 	if !secondPrimary { // a second primary during a pause is the operator's responsibility
 		c.acks = append(c.acks, ack{r, n.index, c.now})

@@ -98,6 +98,8 @@ func (c *checks) voteKey(name string) {
 
 // replied checks a standby's status reply to its upstream.
 func (c *checks) replied(n, up *node) {
+	c.outOfService(n, "confirms WAL")
+	c.outOfService(up, "serves WAL")
 	now := c.store.decoded()
 	vote, _ := now.Vote(n.name)
 	if vote.Active() && vote.LeaderRevision == now.LeaderEpoch.ModRevision &&

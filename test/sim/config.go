@@ -61,6 +61,8 @@ type Config struct {
 	Instant   bool
 	SyncTasks bool // see the seed flag of the same name
 
+	Restores bool // see the seed flag of the same name
+
 	Bug Bug
 }
 
@@ -101,6 +103,7 @@ const (
 	Slots    = 1 << 58 // members retain WAL for each other
 	Sites    = 1 << 57 // the cluster is demoted to a standby cluster
 	Features = 1 << 56 // permanent slots with a consumer, backups, and an occasional Patroni leader
+	Restores = 1 << 48 // operators restore members to earlier points, and accept or abandon the restores
 	// SyncTasks enables the tasks in member/synctasks.go. All fresh seeds have this flag. The recorded seeds of past
 	// failures and of seeded bugs lack it, because additional steps would change the schedule that they replay.
 	SyncTasks = 1 << 55
@@ -133,6 +136,7 @@ func (c *Config) lengthen(e *engine) {
 // applyFlags applies the flags in the seed.
 func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.SyncTasks = seed&SyncTasks != 0
+	c.Restores = seed&Restores != 0
 	if seed&Rough != 0 {
 		c.roughen(e)
 	}

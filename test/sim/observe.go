@@ -107,6 +107,9 @@ func (s *server) observation() *postgres.Observation {
 		return o
 	}
 	o.Role, o.ReplayLSN = election.RoleStandby, s.replayed
+	if s.n.restore.ID != 0 && s.replayed >= d.end() {
+		o.ReplayPaused = "paused"
+	}
 	if s.received {
 		o.ReceiveLSN = d.end()
 	}

@@ -67,6 +67,9 @@ func RunConfig(seed uint64, cfg Config, record bool) Result {
 		if cfg.Standby && !cfg.Stays {
 			w.after(w.between(cfg.FaultTime/4, 2*cfg.FaultTime), w.promoteCluster)
 		}
+		if cfg.Restores {
+			w.operateRestores()
+		}
 		if cfg.Sites {
 			w.switchSites()
 		}

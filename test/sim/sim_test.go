@@ -155,6 +155,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with demotion to a standby cluster", first|Sites, seeds/16)
 	all += tryFresh(t, "seeds with pauses and demotion to a standby cluster", first|Sites|Paused, seeds/16)
 	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Features, seeds/8)
+	all += tryFresh(t, "seeds with point-in-time recovery", first|Restores, seeds/4)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
 	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(),
 		all.Hours()/(cpuTime(t)-used).Minutes())

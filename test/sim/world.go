@@ -32,7 +32,8 @@ type World struct {
 	wanted       settings // the configuration that the operators last wrote
 	config       settingsRead
 	copies       int
-	backup       disk         // the latest backup
+	backup       disk // the latest backup
+	restores     restores
 	archiveHangs int          // number of active archive faults
 	read         election.LSN // position of the logical slot's consumer; zero before it starts
 	versions     *engine      // picks agent versions; nil if all run the current version
@@ -199,6 +200,7 @@ func (w *World) heal() {
 	if !w.cfg.Stays {
 		w.promoteCluster()
 	}
+	w.abandonRestore()
 	for _, m := range w.repairs {
 		m()
 	}

@@ -29,6 +29,7 @@ type serverFiles struct {
 	feedback func() bool
 	reloaded func(changed bool) []callback.Event
 	recheck  func(changed []string)
+	restore  restoreTarget
 
 	// lastRestore is the restore_command that this server had as a standby. A standby cluster's setting is removed by
 	// its promotion.
@@ -62,6 +63,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		Standby: standby, Parameters: files.Parameters, RecoveryConf: set.recoveryConf(v), CustomConf: eff.CustomConf,
 		Unattended: v.Policy.Pause, KrbSrvName: eff.KrbSrvName, Frozen: standby && up.ConnURL == "" && election.WithoutArchive(v),
 	}
+	spec.Target, _ = s.restore.get()
 	if restore := spec.RecoveryConf["restore_command"]; standby && restore != "" {
 		s.lastRestore.Store(&restore)
 	}
@@ -149,7 +151,8 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 func (s *serverFiles) Unfreeze() error { return s.pg.RemoveFreezeRecord() }
 
 func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
-	return s.pg.ReserveTimeline(ctx, current, next, s.reload)
+	_, target := s.restore.get() // PostgreSQL continues from the target timeline, even if replay stopped before it
+	return s.pg.ReserveTimeline(ctx, max(current, target), next, s.reload)
 }
 
 // reservedWork archives history files for skipped timeline numbers, so that archive recovery does not stop at the gap.

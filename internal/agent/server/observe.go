@@ -199,6 +199,8 @@ func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observatio
 		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
 			"PostgreSQL has paused WAL replay because the primary has a larger %s", l.InsufficientSettings).
 			WithRemedy("the agent restarts this standby; in maintenance mode, run pghactl restart"))
+	case w.facts.restoring():
+		w.SetProblems("replay") // resuming would end recovery
 	case err == nil:
 		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
 			"WAL replay was paused by pg_wal_replay_pause(): this standby serves stale data and cannot follow a new leader").

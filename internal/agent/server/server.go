@@ -53,6 +53,8 @@ type Options struct {
 	Facts     *Facts
 	Callbacks *callback.Runner
 	Progress  *Progress
+	// Restore is nil if point-in-time recovery is not supported.
+	Restore RestoreTarget
 	// Fencer and Hello are used to connect to the fencer.
 	Fencer fencer.Options
 	Hello  fencer.Hello
@@ -88,12 +90,12 @@ func New(o Options) *Server {
 		serverObserver: newServerObserver(o.Tracker, pg, f),
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg, settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
-			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck,
+			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck, restore: restoreTarget{o.Restore},
 		},
 		serverSync: sync,
 		serverRun: &serverRun{
 			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
-			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf,
+			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, restoring: restoreTarget{o.Restore}.active,
 		},
 		lastStart: &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
 		serverStop: &serverStop{
@@ -152,7 +154,10 @@ func (c classified) Unwrap() error { return c.err }
 // Classify returns the class of err, which determines how the member recovers from it.
 func Classify(err error) election.FailureClass {
 	var c classified
+	var own interface{ FailureClass() election.FailureClass }
 	switch {
+	case errors.As(err, &own):
+		return own.FailureClass()
 	case errors.As(err, &c):
 		return c.class
 	case errors.Is(err, member.ErrMayNotLead):
@@ -282,6 +287,9 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	if up.ConnURL != "" && up.Name != election.RemoteCluster {
 		s.ArchiveLeft(ctx, v)()
 		s.serverSlots.copy(ctx, v)
+	}
+	if v.Local.Restore.ID != 0 {
+		return nil // its WAL comes only from the archive, and it needs the history file of a timeline that it may not reach
 	}
 	if err := s.pg.RepairWAL(); err != nil {
 		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.

@@ -45,6 +45,7 @@ type serverRun struct {
 	walAccess       *walAccess
 	fencer          runFencer
 	endpoint        func(args []string) netfence.Endpoint
+	restoring       func() bool
 
 	starting atomic.Pointer[postgres.StartLog] // log positions at the last start
 }
@@ -256,6 +257,9 @@ func (s *serverRun) BeforePromotion(ctx context.Context) error {
 func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	// lets a callback move an IP address meanwhile
 	s.scripts.AfterJob(election.Job{Kind: election.JobPromote, Writable: true}, election.RoleStandby, nil)
+	if s.restoring() {
+		s.pg.UnblockReplay(ctx) // a server that is paused at its target checks for the signal only once a second
+	}
 	var replayed election.LSN
 	postmaster, _, _ := s.fencer.Server()
 	written := "" // the replay's write counter when it first stalled

@@ -254,6 +254,7 @@ func (r *Reader) finishRecord(head []byte, start, end uint64) Record {
 // ScanResult is the result of Reader.Scan.
 type ScanResult struct {
 	End     election.LSN // end of the last valid record
+	Last    election.LSN // start of that record
 	Records int
 	Commits int  // among the records at or after countFrom
 	Stopped bool // the scan reached the limit before the end of the WAL
@@ -283,7 +284,7 @@ func (r *Reader) Scan(from, countFrom election.LSN, limit uint64) (ScanResult, e
 			return out, err
 		}
 		out.Records++
-		out.End = rec.End
+		out.Last, out.End = rec.Start, rec.End
 		if rec.Start >= countFrom && rec.isCommit() {
 			out.Commits++
 		}

@@ -1,0 +1,38 @@
+package server
+
+import "github.com/pgha/pgha/internal/election"
+
+// RestoreTarget provides the recovery target of a member whose data directory belongs to a point-in-time recovery.
+type RestoreTarget interface {
+	// RecoveryTarget returns the settings that the server needs as a standby and the timeline that they select. The
+	// settings are nil if there is no restore. It performs no I/O.
+	RecoveryTarget() (settings map[string]string, timeline election.Timeline)
+}
+
+// restoreTarget wraps a RestoreTarget that may be nil.
+type restoreTarget struct{ source RestoreTarget }
+
+func (t restoreTarget) get() (map[string]string, election.Timeline) {
+	if t.source == nil {
+		return nil, 0
+	}
+	return t.source.RecoveryTarget()
+}
+
+func (t restoreTarget) active() bool {
+	settings, _ := t.get()
+	return settings != nil
+}
+
+// restoring reports whether the data directory belongs to a point-in-time recovery.
+func (f *Facts) restoring() bool {
+	f.Lock()
+	defer f.Unlock()
+	return f.Local.Restore.ID != 0
+}
+
+// ReportProgress describes the current step of the running job. done and total are in bytes.
+func (s *Server) ReportProgress(step string, done, total int64) {
+	s.facts.detail(step)
+	s.serverData.progress.set(done, total)
+}

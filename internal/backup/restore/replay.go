@@ -1,0 +1,149 @@
+package restore
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+// The restored server runs as a standby. It therefore retries a failing restore_command forever, instead of taking the
+// failure for the end of the WAL. Only the plan, which comes from the repository's listing, says where the WAL ends.
+
+const (
+	replayPollInterval = 50 * time.Millisecond
+	replayQueryTimeout = 3 * time.Second
+)
+
+// AwaitTarget waits until the started server has paused at the target, or must be restarted in order to get there.
+// clean is false if the shutdown must not flush what has been replayed.
+func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error) {
+	plan := l.record.Load().Plan
+	l.Progress("replaying WAL", 0, plan.WALBytes)
+	for {
+		octx, cancel := context.WithTimeout(ctx, replayQueryTimeout)
+		o, err := l.pg.Observe(octx)
+		cancel()
+		switch {
+		case err != nil && !l.pg.Data.Running():
+			return false, false, errors.New("PostgreSQL exited during WAL replay; see its log")
+		case err != nil: // it accepts connections only once it is consistent
+		case o.Role != election.RoleStandby:
+			return false, false, errors.New("PostgreSQL has left recovery before the restore was accepted")
+		case o.ReplayPaused == "paused":
+			return l.paused(ctx, o)
+		case l.exhausted(o):
+			return true, true, l.endOfWAL(o)
+		default:
+			done := int64(election.Behind(o.ReplayLSN, plan.Backup.StartLSN))
+			l.Progress("replaying WAL", done, max(done, plan.WALBytes))
+		}
+		select {
+		case <-ctx.Done():
+			return false, false, ctx.Err()
+		case <-time.After(replayPollInterval):
+		}
+	}
+}
+
+// paused handles a server whose replay has paused.
+func (l *Local) paused(ctx context.Context, o postgres.Observation) (restart, clean bool, err error) {
+	if small, err := l.pg.InsufficientSettings(ctx); err != nil || small != "" {
+		return true, true, err // the next start raises them
+	}
+	rec := l.record.Load()
+	stop := rec.StopBefore
+	if t := rec.Plan.Target; stop == 0 && rec.StopAfter == 0 && (t.ToTime != "" || t.ToXID != "" && t.Exclusive) {
+		stop = l.trailingLock(o.ReplayLSN)
+	}
+	restart = stop != 0 && o.ReplayLSN > stop
+	if restart {
+		l.log.Info("replaying again to stop before a table lock that would block queries", zap.Stringer("lsn", stop))
+	}
+	return restart, false, l.update(func(r *record) {
+		r.StopBefore, r.Reached = stop, !restart
+		r.noteCommit(o)
+	})
+}
+
+func (r *record) noteCommit(o postgres.Observation) {
+	if !o.ReplayTime.IsZero() { // it is unknown if no commit follows the last restartpoint
+		r.LastCommit = o.ReplayTime.UTC().Format(time.RFC3339Nano)
+	}
+}
+
+// trailingLock returns the position of the first table lock after the last replayed commit, or zero.
+//
+// PostgreSQL stops just before the first commit after the target. If that is the commit of a DROP TABLE, the standby
+// has already taken its lock and holds it forever, so the table that the operator needs cannot be read. Stopping before
+// the lock gives the same data.
+func (l *Local) trailingLock(next election.LSN) election.LSN {
+	c, err := l.pg.Data.Control()
+	if err != nil {
+		return 0
+	}
+	r, err := l.reader(c)
+	if err != nil {
+		return 0
+	}
+	return r.FirstTrailingLock(next, l.record.Load().Plan.Backup.StopLSN)
+}
+
+func (l *Local) reader(c wal.ControlData) (*wal.Reader, error) {
+	timeline := l.record.Load().Plan.Timeline
+	history, err := l.pg.TimelineHistory(timeline)
+	if err != nil {
+		return nil, err
+	}
+	return wal.NewReader(l.pg.Data.Path("pg_wal"), c, timeline, history)
+}
+
+// exhausted reports whether the server has replayed all WAL of the plan without meeting its target. The last record may
+// continue in a segment that is not archived, so an idle server within the last segment counts too.
+func (l *Local) exhausted(o postgres.Observation) bool {
+	rec := l.record.Load()
+	if rec.StopAfter != 0 && o.ReplayLSN > rec.StopAfter || rec.Reached {
+		return false // it is about to pause
+	}
+	if o.ReplayLSN >= rec.Plan.End {
+		return true
+	}
+	c, err := l.pg.Data.Control()
+	return err == nil && o.ReadAll() && o.ReplayLSN+election.LSN(c.WALSegmentSize) > rec.Plan.End
+}
+
+// endOfWAL handles a target that the WAL does not contain. A time or position after the last record is reached by
+// replaying everything. A transaction or a restore point that was not found is a mistake.
+func (l *Local) endOfWAL(o postgres.Observation) error {
+	plan := l.record.Load().Plan
+	if t := plan.Target; t.ToXID != "" || t.ToName != "" {
+		return refusal{fmt.Errorf("could not find %s in the WAL of timeline %d between backup %s and %s: check the "+
+			"target, or name an older backup or another timeline", t, plan.Timeline, plan.Backup.Name, plan.End)}
+	}
+	return l.update(func(r *record) {
+		r.Exhausted = o.ReplayLSN
+		r.noteCommit(o)
+	})
+}
+
+// stopAtLastRecord makes the last replayed record the target, because PostgreSQL refuses a promotion before its target.
+// Replay may have continued until the shutdown, which pg_control shows.
+func (l *Local) stopAtLastRecord(ctx context.Context, c wal.ControlData) error {
+	end := max(l.record.Load().Exhausted, c.MinRecoveryEnd)
+	r, err := l.reader(c)
+	if err != nil {
+		return fmt.Errorf("could not find the last WAL record: %w", err)
+	}
+	r.Interrupt = ctx.Err
+	scan, err := r.Scan(c.Checkpoint, end, election.Behind(end-1, c.Checkpoint))
+	if err != nil {
+		return fmt.Errorf("could not find the last WAL record: %w", err)
+	}
+	return l.update(func(r *record) { r.Exhausted, r.StopAfter = 0, scan.Last })
+}

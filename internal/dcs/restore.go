@@ -1,0 +1,75 @@
+package dcs
+
+import (
+	"encoding/json"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// KeyRestore describes the current or last point-in-time recovery. It has no lease and is never deleted, because its
+// timeline floor outlives the restore.
+const KeyRestore = "pgha/restore"
+
+// DecodeRestore decodes the pgha/restore key.
+func DecodeRestore(kv KV) election.Restore {
+	m, _ := parseObject(kv.Value)
+	r := election.Restore{Floor: asTimeline(m["floor"]), ModRevision: kv.ModRevision}
+	if r.ID = asRevision(m["id"]); r.ID == 0 {
+		return r
+	}
+	r.Member, r.Phase = asString(m["member"]), election.RestorePhase(asString(m["phase"]))
+	r.InPlace, _ = m["in_place"].(bool)
+	r.AcceptEpoch, r.Accept = asUint(m["accept_epoch"])
+	r.ArchiveTimeline, r.LSN = asTimeline(m["archive_timeline"]), asLSN(m["lsn"])
+	r.LastCommit, r.Error = asString(m["last_commit"]), asString(m["error"])
+	if plan := asObject(m["plan"]); plan != nil {
+		r.Plan = string(encodeJSON(plan))
+	}
+	return r
+}
+
+// EncodeRestore encodes the pgha/restore key. A plan that is not JSON is omitted.
+func EncodeRestore(r election.Restore) []byte {
+	var o object
+	o.put("id", r.ID)
+	o.put("member", r.Member)
+	o.put("phase", string(r.Phase))
+	o.putSome("in_place", r.InPlace)
+	if r.Accept {
+		o.put("accept_epoch", r.AcceptEpoch)
+	}
+	o.putSome("archive_timeline", uint32(r.ArchiveTimeline))
+	o.putSome("floor", uint32(r.Floor))
+	o.putSome("lsn", uint64(r.LSN))
+	o.putSome("last_commit", r.LastCommit)
+	o.putSome("error", r.Error)
+	if json.Valid([]byte(r.Plan)) {
+		o.put("plan", rawJSON(r.Plan))
+	}
+	return o.bytes()
+}
+
+// WriteRestore replaces the restore key, provided that it still has r.ModRevision. Zero means that there was none.
+func WriteRestore(r election.Restore) Txn {
+	return Txn{If: []Cmp{at(KeyRestore, r.ModRevision)}, Then: []Op{put(KeyRestore, EncodeRestore(r))}}
+}
+
+// BeginRestore records that a member is about to overwrite its data. It requires that the leader has not changed since
+// seen, and deletes the member's offer, so that a handover in flight cannot make the restored data the leader's.
+func BeginRestore(seen election.Cluster) Txn {
+	r := seen.Restore
+	r.Phase = election.RestoreRunning
+	t := WriteRestore(r)
+	t.If = append(t.If, at(KeyLeader, seen.Leader.ModRevision), at(KeyEpoch, seen.LeaderEpoch.ModRevision))
+	t.Then = append(t.Then, del(OfferKey(r.Member)))
+	return t
+}
+
+// AcceptRestore extends the acquisition of the leader key so that it also records the accepted restore. It fails if the
+// operator has abandoned the restore or withdrawn the acceptance in the meantime.
+func AcceptRestore(acquire Txn, r election.Restore) Txn {
+	t := WriteRestore(r)
+	t.If = append(t.If, acquire.If...)
+	t.Then = append(append(t.Then, acquire.Then...), del(OfferKey(r.Member)))
+	return t
+}

@@ -1,0 +1,82 @@
+package election
+
+// This file checks the invariants of point-in-time recovery.
+
+// restoreViolation checks that restored data takes no part in the cluster before it is accepted, and that discarded
+// data takes none afterwards.
+func restoreViolation(v *View, a Action) string {
+	c, restored := &v.Store.Cluster, v.Local.Restore.ID != 0
+	accepted := c.Restore.ID == v.Local.Restore.ID && c.Restore.Phase == RestoreAccepted &&
+		c.LeaderEpoch.Holder == v.Self.Name
+	uses := false // the action lets the local data lead, vote or confirm commits
+	switch a := a.(type) {
+	case RestoreToTarget:
+		return overwriteForRestoreViolation(v)
+	case EndRestore:
+		if accepted && v.Local.Timeline >= c.Restore.Floor ||
+			a.Stop && !v.LeaderLease.Held() && c.Leader.Present && c.Leader.Name != v.Self.Name {
+			return ""
+		}
+		return "refusing to end the restore: its data has not been promoted, and no other member is the leader"
+	case AcquireLeader:
+		return acquireAfterRestoreViolation(v, a, accepted)
+	case Promote, StartPrimary:
+		uses = !accepted
+	case QuorumFailover, CastVote:
+		uses = true
+	case Follow:
+		uses = a.Upstream != ""
+	case StartStandby:
+		uses = a.Upstream != ""
+	default: // the other actions do not depend on a restore
+	}
+	if restored && uses {
+		return "refusing to " + a.name() + ": the data directory belongs to a restore"
+	}
+	return ""
+}
+
+// overwriteForRestoreViolation checks that a restore overwrites only data that the leader or the archive also has.
+func overwriteForRestoreViolation(v *View) string {
+	c, l := &v.Store.Cluster, &v.Local
+	switch {
+	case v.LeaderLease.Held():
+		return "refusing to restore a backup: this member holds the leader key"
+	case l.Restore.ID != 0:
+		return "" // the data has already been given up
+	case !c.Restore.Active() || c.Restore.Member != v.Self.Name:
+		return "refusing to restore a backup: no restore of this member was requested"
+	case !c.Restore.InPlace:
+		return destroyViolation(v, c.Leader.Name)
+	case c.Leader.Present || l.Server != ServerDown || l.Data != DataEmpty && (l.CleanShutdown != Yes || l.Signal):
+		return "refusing to restore in place: there is a leader, or the primary has not shut down cleanly"
+	}
+	return ""
+}
+
+// acquireAfterRestoreViolation checks the one acquisition that may discard acknowledged commits, and that no other
+// acquisition brings them back.
+func acquireAfterRestoreViolation(v *View, a AcquireLeader, accepted bool) string {
+	c, l := &v.Store.Cluster, &v.Local
+	r, manual := &c.Restore, c.Failover.Candidate == v.Self.Name && c.Failover.Leader == ""
+	switch {
+	case a.Restore == nil && v.LeaderLease.Held():
+		return "" // the holder recreates its deleted key
+	case a.Restore == nil && l.Restore.ID != 0:
+		return "refusing to acquire the leader key: the data directory belongs to a restore"
+	case a.Restore == nil && l.Timeline < r.Floor && !manual && !v.Policy.StandbyCluster:
+		return "refusing to acquire the leader key: the local timeline was discarded by a restore"
+	case a.Restore == nil:
+		return ""
+	case r.ID != l.Restore.ID || !l.Restore.Paused:
+		return "refusing to accept the restore: the server is not paused at its target"
+	case !accepted && (r.Phase != RestoreReady || !r.Accept || r.AcceptEpoch != c.LeaderEpoch.Epoch):
+		return "refusing to discard commits: no operator has accepted the restore in this leader epoch"
+	case a.Restore.Floor != a.LeaderEpoch.NextTimeline ||
+		a.Restore.Floor <= max(r.ArchiveTimeline, c.LeaderEpoch.NextTimeline):
+		return "refusing to accept the restore: its timeline is not above all earlier ones"
+	case c.Sync.Active() && (a.Sync == nil || a.Sync.Leader != v.Self.Name || len(openSets(*a.Sync)) > 0):
+		return "refusing to accept the restore: voters with the discarded history could still elect a leader"
+	}
+	return ""
+}

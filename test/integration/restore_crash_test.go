@@ -1,0 +1,146 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// gates holds scripts that block at a named step while a file of that name exists, so that a crash hits exactly there.
+type gates struct{ dir string }
+
+func (g gates) script(name string) string {
+	return fmt.Sprintf("while test -e %s/%s; do touch %[1]s/%[2]s.reached; sleep 0.05; done", g.dir, name)
+}
+
+// newGates returns options whose members can be held in before_stop, in pre_promote, and in pgBackRest: after a restore
+// has written all files, and before WAL is fetched.
+func newGates(t *testing.T, o cluster.Options) (gates, cluster.Options) {
+	t.Helper()
+	g := gates{pgtest.Dir(t)}
+	for name, text := range map[string]string{
+		"pgbackrest": fmt.Sprintf(`PATH=${PATH#*:}
+case " $* " in
+*" restore "*) pgbackrest "$@" || exit; %s ;;
+*" archive-get "*) %s; exec pgbackrest "$@" ;;
+*) exec pgbackrest "$@" ;;
+esac`, g.script("files"), g.script("replay")),
+		"before_stop": g.script("stop"),
+		"pre_promote": g.script("promote"),
+	} {
+		if err := pgtest.WriteProgram(filepath.Join(g.dir, name), []byte("#!/bin/sh\n"+text+"\n")); err != nil {
+			t.Fatal(err)
+		}
+	}
+	o.Env = func(string) []string { return []string{"PATH=" + g.dir + ":" + os.Getenv("PATH")} }
+	o.Config = func(_ string, config map[string]any) {
+		section := config["postgresql"].(map[string]any)
+		section["before_stop"], section["pre_promote"] = filepath.Join(g.dir, "before_stop"), filepath.Join(g.dir, "pre_promote")
+	}
+	return g, o
+}
+
+func (s *scenario) closeGates(g gates, names ...string) {
+	for _, name := range names {
+		s.must(os.RemoveAll(filepath.Join(g.dir, name+".reached")))
+		s.must(os.WriteFile(filepath.Join(g.dir, name), nil, 0o644))
+	}
+}
+
+// killAt kills all processes of m once a gate has been reached, and opens the gate.
+func (s *scenario) killAt(g gates, name string, m *cluster.Member) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, backupTimeout, "the step "+name, func(context.Context) (bool, string) {
+		_, err := os.Stat(filepath.Join(g.dir, name+".reached"))
+		return err == nil, fmt.Sprint(err)
+	}))
+	s.must(m.PowerOff(s.ctx))
+	s.must(os.Remove(filepath.Join(g.dir, name)))
+}
+
+// acceptInBackground runs pghactl restore accept, and returns a function that waits for its error.
+func (s *scenario) acceptInBackground() (wait func() error) {
+	done := make(chan error, 1)
+	go func() {
+		out, err := s.Pghactl("restore", "accept", "--force")
+		if err != nil {
+			err = fmt.Errorf("%w: %s", err, out)
+		}
+		done <- err
+	}()
+	return func() error { return <-done }
+}
+
+func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
+	t.Parallel()
+	g, o := newGates(t, cluster.Options{TTL: 10 * time.Second})
+	s := newRestoreScenario(t, o, cluster.Asynchronous)
+	primary := s.waitStable()
+	member, other := s.Others(primary)[0], s.Others(primary)[1]
+	s.sql(primary, "INSERT INTO orders VALUES (1)")
+	target := s.serverTime(primary)
+	s.sql(primary, "INSERT INTO orders VALUES (2)")
+
+	// Abandoned halfway, the partly restored data must be replaced and never started.
+	s.closeGates(g, "files")
+	s.restore("--to-time", target, "--member", member.Name, "--no-wait")
+	s.killAt(g, "files", member)
+	s.restore("abandon")
+	s.must(member.PowerOn(s.ctx))
+	s.waitOrders("1 2")
+
+	steps := []string{"stop", "files", "replay"}
+	s.closeGates(g, steps...)
+	s.restore("--to-time", target, "--member", member.Name, "--no-wait")
+	for _, step := range steps {
+		s.killAt(g, step, member)
+		s.closeGates(g, steps[slices.Index(steps, step)+1:]...)
+		s.must(member.PowerOn(s.ctx))
+	}
+	s.checkOrders(s.waitRestore(election.RestoreReady), "1")
+	s.must(member.PowerOff(s.ctx))
+	s.must(member.PowerOn(s.ctx))
+	s.waitValue(member, "SELECT pg_get_wal_replay_pause_state()", "paused")
+	s.checkOrders(s.waitRestore(election.RestoreReady), "1")
+	s.checkOrders(primary, "1 2")
+
+	// The old leader dies while it steps down. Either outcome is valid, and the command must report it.
+	s.closeGates(g, "stop", "promote")
+	wait := s.acceptInBackground()
+	s.killAt(g, "stop", primary)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new leader", func(context.Context) (bool, string) {
+		_, err := os.Stat(filepath.Join(g.dir, "promote.reached"))
+		return err == nil, fmt.Sprint(err)
+	}))
+	if s.restoreStatus().Phase != election.RestoreAccepted {
+		s.must(os.Remove(filepath.Join(g.dir, "promote")))
+		if err := wait(); err == nil || !strings.Contains(err.Error(), "nothing was discarded") {
+			t.Fatalf("got %v from an acceptance that a failover has voided", err)
+		}
+		s.must(s.WaitRole(s.ctx, other, "primary", promoteTimeout))
+		s.checkOrders(other, "1 2")
+		s.closeGates(g, "promote")
+		wait = s.acceptInBackground()
+	}
+
+	// The restored member dies with the leader key, before its promotion. The others must not bring the old data back.
+	s.killAt(g, "promote", member)
+	s.must(primary.PowerOn(s.ctx))
+	s.must(s.WaitLog(s.ctx, other, recoveryTimeout, "may have discarded commits"))
+	s.must(member.PowerOn(s.ctx))
+	s.must(wait())
+	if got := s.waitOrders("1"); got != member {
+		t.Errorf("got primary %s, want the restored member %s", got.Name, member.Name)
+	}
+}

@@ -56,6 +56,8 @@ func waits() []wait {
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},
 		{row: "`post_bootstrap`", programs: "post_bootstrap", test: hung},
 		{row: "`archive_command`", test: "TestWriteProblems_DetectsBlockedAndReadOnlyPrimary"},
+		{row: "`archive_cleanup_command`"},
+		{row: "`recovery_end_command`", test: "TestInterruptCommand_PromotionDoesNotWaitForArchive"},
 		{row: "`restore_command`", limits: "postgres.archiveMissingTimeout", programs: "restore_command", test: "TestStalled_ReportsSlowRestoreCommand"},
 	}
 }

@@ -399,11 +399,11 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 	}
 	// An operator may have named a member that is behind the cluster's timeline.
 	known := max(v.Local.Timeline, clusterTimeline(&v.Store.Cluster), newestMemberTimeline(v))
-	used := max(prev.NextTimeline, known)
+	used := max(prev.NextTimeline, known, v.Local.UsedTimeline)
 	if v.Policy.StandbyCluster ||
 		known > prev.NextTimeline && prev.Epoch > 0 && v.Store.Rollback.At == 0 && !patroniLedLast(&v.Store) {
 		// A timeline ID that no epoch reserved comes from a remote cluster. IDs are not skipped again for every leader
-		// of a standby cluster, because a promotion probes the archive for each ID.
+		// of a standby cluster, because each ID needs a history file in the archive.
 		used = max(used, known+ForeignTimelines)
 	}
 	return LeaderEpoch{

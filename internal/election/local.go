@@ -123,6 +123,9 @@ type Local struct {
 	// RestoringSince is the time of the first of the consecutive observations that found restore_command running. It is
 	// zero if the last observation found none.
 	RestoringSince Instant
+	// UsedTimeline is the highest timeline beyond the cluster's that has a history file in pg_wal or in the archive, or
+	// zero. It comes from a restored copy or a manual promotion.
+	UsedTimeline Timeline
 	// DataID identifies this instance of the data. It is random, and every clone and rewind replaces it.
 	DataID string
 	// Sync is the state of synchronous replication on the local server.

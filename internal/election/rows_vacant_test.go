@@ -473,3 +473,11 @@ func TestNextLeaderEpoch_MatchesRowExpectation(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 }
+
+func TestNextLeaderEpoch_SkipsTimelinesInArchive(t *testing.T) {
+	v := vacant()
+	v.Local.UsedTimeline = nextLeaderEpoch(&v).NextTimeline + 1
+	if got := nextLeaderEpoch(&v).NextTimeline; got != v.Local.UsedTimeline+1 {
+		t.Errorf("reserved timeline %d, although the archive has %d", got, v.Local.UsedTimeline)
+	}
+}

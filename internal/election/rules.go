@@ -832,7 +832,8 @@ var roleRules = []rule{
 	},
 	{
 		id: "freeze.restore_hangs",
-		doc: "A standby that must vote is stuck in `restore_command`. PostgreSQL does not reload its settings in " +
+		doc: "A standby that must vote is stuck in a `restore_command` that the agent cannot interrupt, because the " +
+			"server was configured by another program. PostgreSQL does not reload its settings in " +
 			"that state, so it cannot be frozen. The agent restarts it without archive recovery.",
 		when: func(v *View) bool {
 			since := v.Local.RestoringSince

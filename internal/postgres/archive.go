@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -368,6 +369,9 @@ func (s *Server) offlineSetting(ctx context.Context, name string) (string, error
 // outages are shorter.
 const archiveMissingTimeout = 10 * time.Minute
 
+// archiveProbeTimeout is shorter than the timeout of the comparison that probes the archive.
+const archiveProbeTimeout = 10 * time.Second
+
 // missingSegment records a segment that could not be restored, and since when.
 type missingSegment struct {
 	name  string
@@ -377,7 +381,9 @@ type missingSegment struct {
 // archiveLacks reports whether restore_command has failed for all of names for longer than archiveMissingTimeout. names
 // are the files of one segment, one per timeline.
 func (s *Server) archiveLacks(ctx context.Context, command string, names []string) bool {
-	if slices.ContainsFunc(names, func(name string) bool { return s.canRestore(ctx, command, name) }) ||
+	probe, cancel := context.WithTimeout(ctx, archiveProbeTimeout) // an archive that hangs does not help either
+	defer cancel()
+	if slices.ContainsFunc(names, func(name string) bool { return s.canRestore(probe, command, name) }) ||
 		ctx.Err() != nil || len(names) == 0 {
 		s.lacking = missingSegment{}
 		return false
@@ -391,11 +397,14 @@ func (s *Server) archiveLacks(ctx context.Context, command string, names []strin
 // canRestore reports whether restore_command can fetch a file. It runs the command as PostgreSQL would, then deletes
 // the file.
 func (s *Server) canRestore(ctx context.Context, command, name string) bool {
-	const to = "pg_wal/RECOVERYPGHA"
+	to := "pg_wal/RECOVERYPGHA" + rand.Text() // several tasks may probe at once
 	defer func() { _ = os.Remove(s.Data.Path(to)) }()
 	none := strings.Repeat("0", 24) // some commands delete archived files older than %r
 	line := strings.NewReplacer("%%", "%", "%p", to, "%f", name, "%r", none).Replace(command)
-	return s.runner.RunScript(ctx, proc.Cmd{
+	_, err := s.runner.Run(ctx, proc.Cmd{
 		Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir,
-	}) == nil
+		Script: true, // not RunScript, which would log the message about each missing file
+	})
+	_, missing := os.Lstat(s.Data.Path(to))
+	return err == nil && missing == nil
 }

@@ -15,19 +15,35 @@ import (
 // TerminateBackend is pg_terminate_backend for a server that no longer accepts connections. It reports whether the
 // process existed. It never signals an unrelated process that has reused the PID.
 func (s *Server) TerminateBackend(postmaster, pid int) (bool, error) {
+	return signalChild(postmaster, pid, unix.SIGTERM)
+}
+
+// signalChild signals a process if it is a child of parent, and reports whether it was.
+func signalChild(parent, pid int, sig unix.Signal) (bool, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
 		return false, ignoreGone(pid, err)
 	}
 	defer func() { _ = unix.Close(fd) }()
 	status, err := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/status")
-	if err != nil || !bytes.Contains(status, []byte("\nPPid:\t"+strconv.Itoa(postmaster)+"\n")) {
+	if err != nil || !bytes.Contains(status, []byte("\nPPid:\t"+strconv.Itoa(parent)+"\n")) {
 		return false, nil // already exited
 	}
-	if err := unix.PidfdSendSignal(fd, unix.SIGTERM, nil, 0); err != nil {
+	if err := unix.PidfdSendSignal(fd, sig, nil, 0); err != nil {
 		return false, ignoreGone(pid, err)
 	}
 	return true, nil
+}
+
+// killDescendants kills the processes below pid. Each is stopped first, so that it does not react to the death of its
+// children.
+func killDescendants(pid int) {
+	for _, child := range childPIDs(pid) {
+		if ok, _ := signalChild(pid, child, unix.SIGSTOP); ok {
+			killDescendants(child)
+			_, _ = signalChild(pid, child, unix.SIGKILL) // the caller checks the effect
+		}
+	}
 }
 
 func ignoreGone(pid int, err error) error {
@@ -71,23 +87,24 @@ func (s *Server) ConnectingReceiver(postmaster int) int {
 	return 0
 }
 
-// children returns the PIDs of the direct children of a process, or nil if they cannot be read.
-func children(pid int) []string {
-	b, err := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
-	if err != nil {
-		return nil
+// childPIDs returns the direct children of a process, or nil if they cannot be read.
+func childPIDs(pid int) (pids []int) {
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%d/children", pid, pid))
+	for field := range strings.FieldsSeq(string(b)) {
+		if n, err := strconv.Atoi(field); err == nil {
+			pids = append(pids, n)
+		}
 	}
-	return strings.Fields(string(b))
+	return pids
 }
 
 // childTitles returns the process titles of the postmaster's children by PID.
 func childTitles(postmaster int) map[int]string {
 	titles := map[int]string{}
-	for _, pid := range children(postmaster) {
-		line, err := os.ReadFile("/proc/" + pid + "/cmdline")
+	for _, pid := range childPIDs(postmaster) {
+		line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 		if title := strings.TrimRight(string(line), "\x00 "); err == nil && strings.HasPrefix(title, "postgres:") {
-			n, _ := strconv.Atoi(pid)
-			titles[n] = title
+			titles[pid] = title
 		}
 	}
 	return titles

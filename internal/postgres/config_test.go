@@ -136,7 +136,7 @@ func (n *node) standbySteps(p map[string]string) {
 		t.Errorf("command line %q", args)
 	}
 	got := readSettings(t, n.Data.Path("postgresql.conf"))
-	if got["restore_command"] != "cp x '%f'" || got["recovery_min_apply_delay"] != "1min" ||
+	if restore, _ := n.restoreCommand(); restore != "cp x '%f'" || got["recovery_min_apply_delay"] != "1min" ||
 		got["recovery_target_time"] != "" ||
 		got["recovery_target_timeline"] != "latest" || got["primary_slot_name"] != "node_one" {
 		t.Errorf("%v", got)

@@ -449,7 +449,7 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 // nextWALUnavailable reports whether the WAL after lsn has been removed from the source and cannot be restored from an
 // archive either.
 func (s *Server) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn election.LSN, d *Divergence) bool {
-	archive, _, err := s.fileSetting("restore_command")
+	archive, err := s.restoreCommand()
 	c, err2 := s.Data.Control()
 	if err != nil || err2 != nil || lsn >= d.SourceLSN {
 		return false

@@ -78,6 +78,12 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	s.log.Info("pg_rewind started", zap.String("source", src.String()))
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(),
 		querySettings())))
+	if err := s.BypassArchive(false); err != nil {
+		s.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go s.limitRewindRestores(ctx, rewindRestoreTimeout)
 	var writing atomic.Bool
 	out, err := s.runner.Run(ctx, proc.Cmd{
 		Name: "pg_rewind", Path: s.bin("pg_rewind"), Args: args, Env: env,

@@ -211,6 +211,7 @@ func (w *configWriter) recoverySettings() error {
 	if w.restoreOff {
 		w.settings["restore_command"], w.settings["recovery_min_apply_delay"] = "", "0" // as set by the freeze
 	}
+	w.wrapArchiveCommands()
 	if w.spec.Frozen || w.spec.Upstream == nil {
 		return nil
 	}

@@ -69,7 +69,7 @@ func (s *Server) historyPath(tl election.Timeline) string {
 // ReserveTimeline makes the next promotion of this standby, which is on timeline current, use the number next. Call it
 // just before the promotion, after the last WriteConfig. It returns ErrTimelineTaken if next is already in use here, or
 // if the server's recovery target is a timeline that begins beyond its WAL.
-func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Timeline, reload Reload) error {
+func (s *Server) ReserveTimeline(current, next election.Timeline) error {
 	if current == 0 || next <= current {
 		return fmt.Errorf("%w: %d cannot follow %d", ErrTimelineTaken, next, current)
 	}
@@ -93,13 +93,6 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 			}
 		}
 	}
-	if len(missing) == 0 {
-		return nil
-	}
-	if err := s.bypassArchive(ctx, reload); err != nil {
-		s.log.Warn("could not disable restore_command before the promotion, which will be slower because it searches the WAL archive",
-			zap.Error(err))
-	}
 	for _, tl := range slices.Backward(missing) { // highest first, so that an upward search finds all or none
 		if err := s.Data.WriteFile(s.historyPath(tl), []byte(reservedText), s.Data.FileMode()); err != nil {
 			return fmt.Errorf("could not reserve timeline %d: %w", next, err)
@@ -110,56 +103,26 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 	return nil
 }
 
-// skipLocalHistory is prepended to restore_command, so that history files in pg_wal are not looked up in the archive.
-const skipLocalHistory = "case %f in *.history) test -e pg_wal/%f && exit 1;; esac; "
+// maxTimelineProbes limits one search of the archive for history files.
+const maxTimelineProbes = 64
 
-// bypassTimeout limits the wait for a running restore_command. The promotion would have to wait for it as well.
-const bypassTimeout = 10 * time.Second
-
-// bypassArchive prevents a promotion from querying the archive twice for each reserved number. Promoting a standby
-// cluster skips many numbers, and each lookup may take a second. WAL segments are still restored. The next WriteConfig
-// undoes the change.
-func (s *Server) bypassArchive(ctx context.Context, reload Reload) error {
-	ctx, cancel := context.WithTimeout(ctx, bypassTimeout)
-	defer cancel()
-	command := ""
-	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('restore_command')", &command); err != nil {
-		return err
+// ArchivedTimeline returns the last of the consecutive timelines after tl for which restore fetches a history file, or
+// zero if there is none. A promotion does not search the archive, so these numbers must be known beforehand.
+func (s *Server) ArchivedTimeline(ctx context.Context, restore string, tl election.Timeline) (found election.Timeline) {
+	for next := tl + 1; next <= tl+maxTimelineProbes && s.canRestore(ctx, restore, filepath.Base(s.historyPath(next))); next++ {
+		found = next
 	}
-	if command == "" || strings.HasPrefix(command, skipLocalHistory) {
-		return nil
-	}
-	s.files.Lock()
-	_, err := s.patchConfig(map[string]string{"restore_command": skipLocalHistory + command})
-	s.files.Unlock()
-	if err == nil {
-		err = reload(ctx)
-	}
-	if err != nil {
-		return err
-	}
-	if err := s.waitReloaded(ctx, "SELECT pg_catalog.strpos(pg_catalog.current_setting('restore_command'), 'case %f in *.history)') = 1"); err != nil {
-		return err
-	}
-	return s.awaitRestoreCommand(ctx)
+	return found
 }
 
-// awaitRestoreCommand waits for the command that the startup process is running, because it reloads its settings only
-// afterward. If it is searching for a new timeline right now, it would find the first reserved number and look up all
-// the rest with the old setting.
-func (s *Server) awaitRestoreCommand(ctx context.Context) error {
-	startup := 0
-	if err := s.queryRow(ctx, "SELECT pid FROM pg_catalog.pg_stat_activity WHERE backend_type = 'startup'",
-		&startup); err != nil {
-		return err
-	}
-	runs := children(startup)
-	for slices.ContainsFunc(children(startup), func(pid string) bool { return slices.Contains(runs, pid) }) {
-		if err := pause(ctx, time.Millisecond); err != nil {
-			return err
+// LocalTimeline is like ArchivedTimeline for the history files in pg_wal.
+func (s *Server) LocalTimeline(tl election.Timeline) (found election.Timeline) {
+	for ; ; tl++ {
+		if _, err := os.Lstat(s.historyPath(tl + 1)); err != nil {
+			return found
 		}
+		found = tl + 1
 	}
-	return nil
 }
 
 // checkSkippedTimeline rejects a timeline that forked from the current one beyond the local WAL. It is the startup

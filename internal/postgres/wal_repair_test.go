@@ -124,7 +124,7 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 		return o.ReplayLSN >= end, fmt.Sprintf("%s of %s", o.ReplayLSN, end)
 	})
 	// It can also be promoted, skipping the timeline that was started.
-	if err := b.ReserveTimeline(t.Context(), 1, 3, b.reload); err != nil {
+	if err := b.ReserveTimeline(1, 3); err != nil {
 		t.Fatal(err)
 	}
 	b.promote()

@@ -60,26 +60,66 @@ func TestArchive_PartialSegmentDoesNotBlockPromotion(t *testing.T) {
 	}))
 }
 
+// hangArchive sets commands that never return, and waits until the standbys have loaded them.
+func (s *scenario) hangArchive() {
+	s.Helper()
+	const hang = "sleep 10000"
+	s.patch(map[string]any{"postgresql": map[string]any{"recovery_conf": map[string]any{
+		"restore_command": hang, "archive_cleanup_command": hang, "recovery_end_command": hang,
+	}}})
+	for _, m := range s.Others(s.waitStable()) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "restore_command to be applied on "+m.Name, func(ctx context.Context) (bool, string) {
+			command, err := m.SQL(ctx, "SHOW restore_command")
+			return strings.Contains(command, hang), fmt.Sprint(command, err)
+		}))
+	}
+}
+
 // TestArchive_HungRestoreDoesNotBlockVoting simulates an archive that fails together with the leader, so that
-// restore_command hangs on the standbys. PostgreSQL does not reload its configuration in that state, so the agent must
-// restart it without the archive. The failover must not wait for the leader lease to expire.
+// restore_command hangs on the standbys. The failover must need neither a restart nor the expiry of the leader lease.
 func TestArchive_HungRestoreDoesNotBlockVoting(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, syncOptions(t, cluster.Quorum, 2*promoteTimeout))
-	const hangingCommand = "sleep 10000"
-	s.patch(map[string]any{"postgresql": map[string]any{"recovery_conf": map[string]any{"restore_command": hangingCommand}}})
+	s.hangArchive()
 	old := s.waitStable()
-	for _, m := range s.Others(old) {
-		s.must(s.WaitFor(s.ctx, shortTimeout, "restore_command to be applied on "+m.Name, func(ctx context.Context) (bool, string) {
-			command, err := m.SQL(ctx, "SHOW restore_command")
-			return command == hangingCommand, fmt.Sprint(command, err)
-		}))
-	}
 	s.waitVoters(2)
+	started := map[*cluster.Member]int{}
+	for _, m := range s.Others(old) {
+		started[m] = m.PostmasterPID()
+	}
 	s.must(old.PowerOff(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)
-	if why := successor.Why(s.ctx); !strings.Contains(why, "freeze.restore_hangs") {
-		s.Errorf("%s did not report a hung restore_command: %s", successor.Name, why)
+	s.sql(successor, "CREATE TABLE confirmed_by_the_other_standby ()")
+	for m, pid := range started {
+		if m.PostmasterPID() != pid {
+			s.Errorf("%s was restarted: %s", m.Name, m.Why(s.ctx))
+		}
 	}
+}
+
+// TestArchive_HungCommandsDoNotBlockRoleChanges lets every command that accesses the archive hang. Each role change
+// must complete, and all members must stream again.
+func TestArchive_HungCommandsDoNotBlockRoleChanges(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{
+		TTL: 5 * time.Second, Parameters: map[string]any{"archive_mode": "on", "archive_command": "sleep 10000"},
+	})
+	s.hangArchive()
+	s.step("switchover", func(s *scenario) {
+		candidate := s.standby()
+		_, err := s.Pghactl("switchover", s.Options.Scope, "--force", "--candidate", candidate.Name)
+		s.must(err)
+		if p := s.waitStable(); p != candidate {
+			s.Errorf("%s is the primary instead of %s", p.Name, candidate.Name)
+		}
+	})
+	s.step("failover", func(s *scenario) {
+		old := s.waitStable()
+		s.must(old.PowerOff(s.ctx))
+		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
+		s.must(old.PowerOn(s.ctx))
+		s.waitStable()
+	})
 }

@@ -14,8 +14,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestStartup_HangingRestoreCommand checks recovery from a restore_command that never returns and therefore blocks the
-// next start of a standby. Reverting the setting must be sufficient, whether one member or the whole cluster is down. A
+// TestStartup_HangingRestoreCommand checks that a restore_command that never returns does not block the start of a
+// standby, whether one member or the whole cluster is down. A
 // standby that was started without a source of WAL must not wait forever either.
 func TestStartup_HangingRestoreCommand(t *testing.T) {
 	t.Parallel()
@@ -32,7 +32,7 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 				return st.State == "starting", fmt.Sprintf("%+v, %v", st, err)
 			}))
 		}
-		// Wait longer than the start job runs, so that only the configuration change can end the hang.
+		// Wait longer than the start job runs, so that only a later decision can end the hang.
 		s.must(s.Holds(s.ctx, 8*time.Second, "startup is still in progress", func(ctx context.Context) (bool, string) {
 			for _, m := range all {
 				if code := m.Code(ctx, "/replica"); code == http.StatusOK {
@@ -44,12 +44,11 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 	}
 	s.step("one standby", func(s *scenario) {
 		m := s.Others(s.waitStable())[0]
-		archive("sleep 10000")
+		s.hangArchive()
 		s.must(m.PowerOff(s.ctx))
 		s.must(m.PowerOn(s.ctx))
-		waitHanging(s, m)
-		archive(nil)
 		s.waitStable()
+		archive(nil)
 	})
 	s.step("a standby with missing WAL starts while there is no leader", func(s *scenario) {
 		primary := s.waitStable()
@@ -86,15 +85,13 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 		s.waitStable()
 	})
 	s.step("all members", func(s *scenario) {
-		archive("sleep 10000")
+		s.hangArchive()
 		for _, m := range s.Members {
 			s.must(m.PowerOff(s.ctx))
 		}
 		for _, m := range s.Members {
 			s.must(m.PowerOn(s.ctx))
 		}
-		waitHanging(s, s.Members...)
-		archive(nil)
 		s.waitStable()
 	})
 }

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -29,6 +30,8 @@ type serverFiles struct {
 	feedback func() bool
 	reloaded func(changed bool) []callback.Event
 	recheck  func(changed []string)
+	// bypassArchive makes the standby do without the WAL archive for a few seconds.
+	bypassArchive func()
 
 	// lastRestore is the restore_command that this server had as a standby. A standby cluster's setting is removed by
 	// its promotion.
@@ -46,7 +49,7 @@ type configFiles interface {
 	StateKeeper
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
 	HeldBack() []problem.Problem
-	ReserveTimeline(ctx context.Context, current, next election.Timeline, reload postgres.Reload) error
+	ReserveTimeline(current, next election.Timeline) error
 	ArchiveReserved(ctx context.Context, restore string) error
 	Freeze(ctx context.Context, rec postgres.FreezeRecord, reload postgres.Reload) (postgres.Frozen, error)
 	FreezeRecord() (*postgres.FreezeRecord, error)
@@ -106,6 +109,9 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	if err == nil {
 		s.SetProblems("settings", s.pg.HeldBack()...)
 	}
+	if spec.Upstream != nil && v.Local.Server == election.ServerRunning && slices.Contains(changed.Settings, "primary_conninfo") {
+		s.bypassArchive() // commits may be waiting for this standby, and each archive lookup delays the stream
+	}
 	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
 }
 
@@ -135,6 +141,7 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 	if err := s.KeepUpstream(member.Upstream{}); err != nil {
 		return end, false, err
 	}
+	s.bypassArchive() // the startup process must not be in restore_command when it is to reload
 	frozen, err := s.pg.Freeze(ctx, postgres.FreezeRecord{
 		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since, Abandoned: rec.Abandoned,
 	}, s.reload)
@@ -148,8 +155,8 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 
 func (s *serverFiles) Unfreeze() error { return s.pg.RemoveFreezeRecord() }
 
-func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
-	return s.pg.ReserveTimeline(ctx, current, next, s.reload)
+func (s *serverFiles) ReserveTimeline(_ context.Context, current, next election.Timeline) error {
+	return s.pg.ReserveTimeline(current, next)
 }
 
 // reservedWork archives history files for skipped timeline numbers, so that archive recovery does not stop at the gap.

@@ -27,6 +27,7 @@ type serverObserver struct {
 	*agentproblem.Tracker
 	pg    *postgres.Server
 	facts *Facts
+	gate  *archiveGate
 
 	directory directoryObserver
 	restarts  restartDetector
@@ -40,6 +41,7 @@ type serverObserver struct {
 func newServerObserver(t *agentproblem.Tracker, pg *postgres.Server, f *Facts) *serverObserver {
 	w := &serverObserver{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
 	w.directory, w.restarts = directoryObserver{pg, pg.Data, f}, restartDetector{Tracker: t, pg: pg, resetID: pg.Data.ResetID, facts: f}
+	w.gate = &archiveGate{Tracker: t, pg: pg, clock: func() election.Instant { return f.Clock() }}
 	w.observed.init()
 	return w
 }
@@ -70,6 +72,7 @@ func (w *serverObserver) Observe(ctx context.Context, l *member.Observation) (co
 		}
 	}
 	w.recordAddress(l.Postmaster, responding)
+	w.observeArchive(l)
 	return func() {
 		w.facts.complete(l, responding)
 		w.facts.Optime = optime

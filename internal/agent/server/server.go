@@ -80,20 +80,21 @@ func New(o Options) *Server {
 		Tracker: o.Tracker, opt: o.Fencer, hello: o.Hello,
 		FencerReached: make(chan struct{}),
 	}
+	observer := newServerObserver(o.Tracker, pg, f)
 	return &Server{
 		Tracker:        o.Tracker,
 		pg:             pg,
 		facts:          f,
 		describe:       o.Describe,
-		serverObserver: newServerObserver(o.Tracker, pg, f),
+		serverObserver: observer,
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg, settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
-			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck,
+			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck, bypassArchive: observer.gate.bypass,
 		},
 		serverSync: sync,
 		serverRun: &serverRun{
 			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
-			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf,
+			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate,
 		},
 		lastStart: &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
 		serverStop: &serverStop{
@@ -282,6 +283,9 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	if up.ConnURL != "" && up.Name != election.RemoteCluster {
 		s.ArchiveLeft(ctx, v)()
 		s.serverSlots.copy(ctx, v)
+	}
+	if up.ConnURL != "" && !v.Self.Tags.NoStream && !s.pg.NeedsBackupRecovery() {
+		s.gate.bypass() // try streaming first
 	}
 	if err := s.pg.RepairWAL(); err != nil {
 		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.

@@ -43,6 +43,7 @@ type serverRun struct {
 	lastObservation func() *postgres.Observation
 	scripts         *callback.Runner
 	walAccess       *walAccess
+	archive         *archiveGate
 	fencer          runFencer
 	endpoint        func(args []string) netfence.Endpoint
 
@@ -263,6 +264,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 		octx, cancel := context.WithTimeout(ctx, observeTimeout)
 		o, err := s.pg.ObserveOrRead(octx)
 		cancel()
+		s.archive.continuePromotion(o.ReplayLSN)
 		switch {
 		case s.known().Stopping:
 			return errors.New("the agent is stopping")

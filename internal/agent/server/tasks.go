@@ -52,6 +52,10 @@ func (s *Server) Tasks() []*task.Task {
 			While: writable, Interval: time.Second, Timeout: 5 * time.Minute, Due: s.reservedWork,
 		},
 		{
+			Step:  task.Named("check the archive for unknown timelines"),
+			While: responding, Interval: 30 * time.Second, Timeout: 30 * time.Second, Due: s.archivedTimelineWork,
+		},
+		{
 			Step:  task.Named("archive the remaining WAL of a former primary"),
 			While: responding, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.finalArchiveWork,
 		},

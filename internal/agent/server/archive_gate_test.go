@@ -1,0 +1,101 @@
+package server
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// slowArchive is a standby that restores one segment after another. Each call takes the same time.
+type slowArchive struct {
+	now, began  election.Instant
+	takes       time.Duration
+	shell       int
+	bypassed    bool
+	replayed    election.LSN
+	interrupted int
+}
+
+func (a *slowArchive) BypassArchive(on bool) error { a.bypassed = on; return nil }
+
+func (a *slowArchive) RunningCommand(int, postgres.ArchiveCommand) int { return a.shell }
+
+func (a *slowArchive) InterruptCommand(_ int, c postgres.ArchiveCommand) {
+	if c == postgres.RestoreCommand && a.shell != 0 {
+		a.shell, a.interrupted = 0, a.interrupted+1
+	}
+}
+
+func (a *slowArchive) run(d time.Duration, each func()) {
+	for end := a.now + d; a.now < end; a.now += 100 * time.Millisecond {
+		if a.shell != 0 && a.now-a.began >= a.takes {
+			a.shell, a.replayed = 0, a.replayed+1
+		}
+		if a.shell == 0 && !a.bypassed {
+			a.shell, a.began = int(a.now), a.now
+		}
+		each()
+	}
+}
+
+func newSlowArchive(takes time.Duration) (*slowArchive, *archiveGate) {
+	a := &slowArchive{now: time.Second, takes: takes, replayed: 1}
+	return a, &archiveGate{Tracker: agenttest.Tracker(), pg: a, clock: func() election.Instant { return a.now }}
+}
+
+func TestArchiveGate_InterruptsOnlyWhenItHelps(t *testing.T) {
+	for name, c := range map[string]struct {
+		takes       time.Duration
+		state       recoveryState
+		interrupted int
+		delivers    bool
+	}{
+		"fast archive":                  {time.Second, recoveryState{upstream: true}, 0, true},
+		"slow archive still delivers":   {12 * time.Second, recoveryState{upstream: true}, 3, true},
+		"hung archive, with a back-off": {time.Hour, recoveryState{upstream: true}, 5, false},
+		"hung archive during a start":   {time.Hour, recoveryState{unready: true}, 4, false},
+		"the only source of WAL":        {time.Hour, recoveryState{}, 0, false},
+	} {
+		a, g := newSlowArchive(c.takes)
+		a.run(2*time.Minute, func() {
+			s := c.state
+			s.postmaster, s.recovering, s.replayed = 1, true, a.replayed
+			g.observe(s)
+		})
+		if a.interrupted != c.interrupted || (a.replayed > 1) != c.delivers {
+			t.Errorf("%s: %d calls interrupted, replayed up to %d", name, a.interrupted, a.replayed)
+		}
+	}
+}
+
+func TestArchiveGate_PromotionUsesArchiveOnlyWhileItDelivers(t *testing.T) {
+	for name, c := range map[string]struct {
+		before, during    time.Duration // duration of a call
+		streamed          bool
+		atOnce, atLastOff bool
+	}{
+		"the standby has streamed": {time.Second, time.Second, true, true, true},
+		"a backlog is replayed":    {time.Second, time.Second, false, false, false},
+		"a slow backlog":           {9 * time.Second, 20 * time.Second, false, false, false},
+		"the archive hangs":        {time.Hour, time.Hour, false, true, true},
+		"it begins to hang":        {time.Second, time.Hour, false, false, true},
+	} {
+		a, g := newSlowArchive(c.before)
+		a.run(time.Minute, func() { g.observe(recoveryState{postmaster: 1, recovering: true, replayed: a.replayed}) })
+		o := &postgres.Observation{ReplayLSN: a.replayed, RestoreCommand: "fetch"}
+		if c.streamed {
+			o.ReceiveLSN = o.ReplayLSN
+		}
+		a.takes = c.during
+		g.beginPromotion(1, o)
+		g.continuePromotion(a.replayed)
+		atOnce := a.bypassed
+		a.run(time.Minute, func() { g.continuePromotion(a.replayed) })
+		if atOnce != c.atOnce || a.bypassed != c.atLastOff {
+			t.Errorf("%s: bypassed at once: %t, after a minute: %t", name, atOnce, a.bypassed)
+		}
+	}
+}

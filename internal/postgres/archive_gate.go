@@ -1,0 +1,215 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+)
+
+// While restore_command runs, the startup process neither reloads its settings, nor streams, nor promotes. Killing the
+// command does not help, because PostgreSQL shuts down if the command dies of a signal. pgha therefore wraps the command
+// in a few shell statements that make it fail in the way that a missing file does:
+//
+//   - immediately, while the gate file exists;
+//   - when its processes are killed;
+//   - for a history file that pg_wal already has. A promotion may skip many timeline numbers, and would look up each.
+//
+// archive_cleanup_command blocks the checkpointer in the same way and is wrapped too. recovery_end_command runs in the
+// background.
+
+// ArchiveCommand is the name of a setting whose command accesses the WAL archive during recovery.
+type ArchiveCommand string
+
+// The commands that can be interrupted.
+const (
+	RestoreCommand ArchiveCommand = "restore_command"
+	CleanupCommand ArchiveCommand = "archive_cleanup_command"
+)
+
+const (
+	gateFile         = "bypass_archive"
+	skipLocalHistory = "case %f in *.history) test -e pg_wal/%f && exit 1;; esac; "
+	// The outer subshell can be killed even if the command is in uninterruptible sleep.
+	wrapOpen  = "( ( "
+	wrapClose = " ); exit ); s=$?; test $s = 137 && exit 1; exit $s"
+	// interruptTimeout limits the wait for a killed command.
+	interruptTimeout = time.Second
+)
+
+// wrapMarker begins a wrapped command, and identifies its shell in the process list.
+func wrapMarker(c ArchiveCommand) string { return ": pgha " + string(c) + "; " }
+
+func shellQuote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+
+// embeddable returns a command in a form that other statements can follow on the same line.
+func embeddable(command string) string {
+	if strings.ContainsAny(command, "#\n") {
+		return "eval " + shellQuote(command)
+	}
+	return command
+}
+
+func (s *Server) gateTest() string { return "test -e " + shellQuote(s.Data.StatePath(gateFile)) }
+
+func (s *Server) wrapPrefix(c ArchiveCommand) string {
+	prefix := wrapMarker(c) + strings.ReplaceAll(s.gateTest(), "%", "%%") + " && exit 1; "
+	if c == RestoreCommand {
+		prefix += skipLocalHistory
+	}
+	return prefix + wrapOpen
+}
+
+// wrapArchiveCommands wraps the commands of a standby, including those that only the included file sets.
+func (w *configWriter) wrapArchiveCommands() {
+	included := map[string]string{}
+	file := w.baseFile()
+	if w.spec.CustomConf != "" {
+		file = w.spec.CustomConf
+	}
+	readIncluded(w.s.opt.ConfigDir, file, included, 0)
+	command := func(name string) string {
+		v, set := w.settings[name]
+		if !set {
+			v = included[name]
+		}
+		return strings.TrimSpace(v)
+	}
+	for _, c := range []ArchiveCommand{RestoreCommand, CleanupCommand} {
+		if v := command(string(c)); v != "" {
+			w.settings[string(c)] = w.s.wrapPrefix(c) + embeddable(v) + wrapClose
+		}
+	}
+	if v := command("recovery_end_command"); v != "" {
+		w.settings["recovery_end_command"] = "( " + embeddable(v) + " ) &"
+	}
+}
+
+// readIncluded adds the settings of a configuration file and of the files that it includes. Errors are left to
+// PostgreSQL.
+func readIncluded(dir, file string, into map[string]string, depth int) {
+	const maxDepth = 10 // as in PostgreSQL
+	if !filepath.IsAbs(file) {
+		file = filepath.Join(dir, file)
+	}
+	if depth > maxDepth {
+		return
+	}
+	names, _ := fs.Glob(os.DirFS(file), "[^.]*.conf") // empty unless file is a directory
+	for _, name := range names {
+		readIncluded(file, name, into, depth+1)
+	}
+	text, _ := fsutil.ReadSmall(file, fsutil.SmallFileMax)
+	for line := range strings.SplitSeq(string(text), "\n") {
+		set := conf.ParseLine(line)
+		switch name := strings.ToLower(set.Name); name {
+		case "include", "include_if_exists", "include_dir":
+			readIncluded(filepath.Dir(file), set.Value, into, depth+1)
+		default:
+			into[name] = set.Value
+		}
+	}
+}
+
+// restoreCommand returns the restore_command in the generated file without its wrapper, or "".
+func (s *Server) restoreCommand() (string, error) {
+	command, _, err := s.fileSetting(string(RestoreCommand))
+	if inner, wrapped := strings.CutPrefix(command, s.wrapPrefix(RestoreCommand)); wrapped {
+		command = strings.TrimSuffix(inner, wrapClose)
+	}
+	return command, err
+}
+
+// BypassArchive makes restore_command and archive_cleanup_command fail immediately from their next call on, or ends
+// that. It needs no reload, and lasts until it is called again.
+func (s *Server) BypassArchive(bypass bool) error {
+	var err error
+	if path := s.Data.StatePath(gateFile); bypass {
+		err = os.WriteFile(path, nil, 0o600) // not synced, because a promotion is waiting
+	} else if err = os.Remove(path); errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	if err != nil {
+		return fmt.Errorf("could not change access to the WAL archive: %w", err)
+	}
+	return nil
+}
+
+// RunningCommand returns the PID of the shell that runs a wrapped command for the server, or zero.
+func (s *Server) RunningCommand(postmaster int, c ArchiveCommand) int {
+	for _, child := range childPIDs(postmaster) {
+		if shell := s.wrapperBelow(child, c); shell != 0 {
+			return shell
+		}
+	}
+	return 0
+}
+
+func (s *Server) wrapperBelow(parent int, c ArchiveCommand) int {
+	for _, pid := range childPIDs(parent) {
+		if s.isWrapper(pid, c) {
+			return pid
+		}
+	}
+	return 0
+}
+
+func (s *Server) isWrapper(pid int, c ArchiveCommand) bool {
+	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // empty after the exit
+	return strings.Contains(string(line), wrapMarker(c)+s.gateTest())
+}
+
+// InterruptCommand makes a running command fail by killing its processes. It returns when the command has ended, or
+// after a second.
+func (s *Server) InterruptCommand(postmaster int, c ArchiveCommand) {
+	s.interrupt(s.RunningCommand(postmaster, c), c)
+}
+
+func (s *Server) interrupt(shell int, c ArchiveCommand) {
+	// Repeat, because the shell may have passed the gate and not started the command yet.
+	for until := time.Now().Add(interruptTimeout); s.isWrapper(shell, c) && time.Now().Before(until); {
+		killDescendants(shell)
+		time.Sleep(time.Millisecond)
+	}
+}
+
+// rewindRestoreTimeout is how long pg_rewind may wait for one file from the archive.
+const rewindRestoreTimeout = 30 * time.Second
+
+// limitRewindRestores interrupts each restore_command of pg_rewind that exceeds the timeout, until ctx ends. pg_rewind
+// then fails before it has changed anything, and the member is cloned.
+func (s *Server) limitRewindRestores(ctx context.Context, timeout time.Duration) {
+	last, since := 0, time.Now()
+	for pause(ctx, timeout/10) == nil {
+		shell := 0
+		names, _ := filepath.Glob("/proc/self/task/*/children") // the pattern is valid
+		for _, name := range names {
+			pids, _ := os.ReadFile(name)
+			for field := range strings.FieldsSeq(string(pids)) {
+				pid, _ := strconv.Atoi(field)
+				shell = max(shell, s.wrapperBelow(pid, RestoreCommand))
+			}
+		}
+		if shell != last {
+			last, since = shell, time.Now()
+		} else if shell != 0 && time.Since(since) > timeout {
+			s.log.Warn("restore_command timed out during pg_rewind")
+			s.interrupt(shell, RestoreCommand)
+		}
+	}
+}
+
+// NeedsBackupRecovery reports whether the data directory is a base backup that has not been started. It may need the
+// archive to start at all.
+func (s *Server) NeedsBackupRecovery() bool {
+	_, err := os.Lstat(s.Data.Path("backup_label"))
+	return err == nil
+}

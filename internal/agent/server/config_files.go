@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -30,6 +31,8 @@ type serverFiles struct {
 	reloaded func(changed bool) []callback.Event
 	recheck  func(changed []string)
 	restore  restoreTarget
+	// bypassArchive makes the standby do without the WAL archive for a few seconds.
+	bypassArchive func()
 
 	// lastRestore is the restore_command that this server had as a standby. A standby cluster's setting is removed by
 	// its promotion.
@@ -47,7 +50,7 @@ type configFiles interface {
 	StateKeeper
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
 	HeldBack() []problem.Problem
-	ReserveTimeline(ctx context.Context, current, next election.Timeline, reload postgres.Reload) error
+	ReserveTimeline(current, next election.Timeline) error
 	ArchiveReserved(ctx context.Context, restore string) error
 	Freeze(ctx context.Context, rec postgres.FreezeRecord, reload postgres.Reload) (postgres.Frozen, error)
 	FreezeRecord() (*postgres.FreezeRecord, error)
@@ -108,6 +111,9 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	if err == nil {
 		s.SetProblems("settings", s.pg.HeldBack()...)
 	}
+	if spec.Upstream != nil && v.Local.Server == election.ServerRunning && slices.Contains(changed.Settings, "primary_conninfo") {
+		s.bypassArchive() // commits may be waiting for this standby, and each archive lookup delays the stream
+	}
 	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
 }
 
@@ -137,6 +143,7 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 	if err := s.KeepUpstream(member.Upstream{}); err != nil {
 		return end, false, err
 	}
+	s.bypassArchive() // the startup process must not be in restore_command when it is to reload
 	frozen, err := s.pg.Freeze(ctx, postgres.FreezeRecord{
 		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since, Abandoned: rec.Abandoned,
 	}, s.reload)
@@ -150,9 +157,9 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 
 func (s *serverFiles) Unfreeze() error { return s.pg.RemoveFreezeRecord() }
 
-func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
+func (s *serverFiles) ReserveTimeline(_ context.Context, current, next election.Timeline) error {
 	_, target := s.restore.get() // PostgreSQL continues from the target timeline, even if replay stopped before it
-	return s.pg.ReserveTimeline(ctx, max(current, target), next, s.reload)
+	return s.pg.ReserveTimeline(max(current, target), next)
 }
 
 // reservedWork archives history files for skipped timeline numbers, so that archive recovery does not stop at the gap.

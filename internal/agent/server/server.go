@@ -82,20 +82,23 @@ func New(o Options) *Server {
 		Tracker: o.Tracker, opt: o.Fencer, hello: o.Hello,
 		FencerReached: make(chan struct{}),
 	}
+	observer := newServerObserver(o.Tracker, pg, f)
 	return &Server{
 		Tracker:        o.Tracker,
 		pg:             pg,
 		facts:          f,
 		describe:       o.Describe,
-		serverObserver: newServerObserver(o.Tracker, pg, f),
+		serverObserver: observer,
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg, settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
-			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck, restore: restoreTarget{o.Restore},
+			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck, bypassArchive: observer.gate.bypass,
+			restore: restoreTarget{o.Restore},
 		},
 		serverSync: sync,
 		serverRun: &serverRun{
 			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
-			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, restoring: restoreTarget{o.Restore}.active,
+			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate,
+			restoring: restoreTarget{o.Restore}.active,
 		},
 		lastStart: &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
 		serverStop: &serverStop{
@@ -290,6 +293,9 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	}
 	if v.Local.Restore.ID != 0 {
 		return nil // its WAL comes only from the archive, and it needs the history file of a timeline that it may not reach
+	}
+	if up.ConnURL != "" && !v.Self.Tags.NoStream && !s.pg.NeedsBackupRecovery() {
+		s.gate.bypass() // try streaming first
 	}
 	if err := s.pg.RepairWAL(); err != nil {
 		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.

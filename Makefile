@@ -48,7 +48,8 @@ STATES ?= 1000000
 test-list = $(shell grep -o '^Test[A-Za-z0-9_]*' test/integration/$(1).txt | paste -sd '|')
 MAIN := $(call test-list,main)
 LONG := $(call test-list,long)
-# PG=17 runs any target that starts servers with that version of PostgreSQL instead of the installed one.
+# PG=17 runs any target that starts servers with that version of PostgreSQL instead of the installed one. The backup
+# tests then need a pgBackRest that supports it.
 PG ?=
 ifneq ($(PG),)
 export PGHA_PG_BIN := $(or $(shell tools/postgres.sh $(PG)),$(error no PostgreSQL $(PG)))/$(PG)/bin

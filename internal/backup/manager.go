@@ -87,6 +87,7 @@ func New(host *feature.Host, opt Options) *Manager {
 		opt: opt, host: host, listings: map[string]func(context.Context) (any, error){}, relist: make(chan struct{}, 1),
 	}
 	host.AddService(feature.Service{Name: "backup tool", Run: m.watchTool})
+	host.AddService(feature.Service{Name: "backup storage", Run: m.watchSharing})
 	host.AddService(feature.Service{Name: "backup repository", LeaderOnly: true, Run: m.watchRepos})
 	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
 	host.AddOperation(feature.Operation{Kind: Kind, LeaderOnly: true, Resumable: true, Validate: m.validate, Run: m.backUp})

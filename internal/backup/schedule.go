@@ -153,7 +153,8 @@ func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 	defer env.Problems.Clear("jobs")
 	notStarted := map[string]error{} // by job name
 	for sleep(ctx, scheduleInterval) {
-		list := entries(m.opt.Settings(), m.jobs)
+		settings := m.opt.Settings()
+		list := entries(settings, m.jobs)
 		if known, _ := readState(m.opt.Snapshot()); len(list) == 0 && len(known.Jobs) == 0 {
 			continue
 		}
@@ -164,8 +165,9 @@ func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 		repos, now := m.repoStatus(), time.Now().UTC()
 		s, err := m.updateState(ctx, func(s *state) {
 			s.record(list, records, now)
-			if repos.ready || !m.opt.Settings().Archives() {
-				s.WindowStart = repos.windowStart
+			// The window is kept while a new leader has not listed the repositories yet.
+			if id := fingerprint(settings); repos.ready || id != s.Settings {
+				s.WindowStart, s.Settings = repos.windowStart, id
 			}
 		})
 		if err != nil {

@@ -293,6 +293,48 @@ func TestSchedule_FullBackupAfterGapOrRequest(t *testing.T) {
 	})
 }
 
+func TestSchedule_FullBackupWhenRepositoryIsEmptyAgain(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, nil)
+		w.start("a")
+		w.after(2*time.Minute, "full a 00:00")
+		w.with(func() { w.catalog = repo.Catalog{} })
+		w.after(5*time.Minute, "full a 00:02")
+	})
+}
+
+// Otherwise the retention would replace all good backups with useless ones.
+func TestSchedule_BackupThatDoesNotHelpIsNotRepeated(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, nil)
+		w.catalog.SystemID = 7 // no backup matches it
+		w.start("a")
+		w.after(20*time.Minute, "full a 00:00", "full a 00:01")
+	})
+}
+
+// localDirectory is a repository that the leader does not write to.
+type localDirectory struct{ *world }
+
+func (localDirectory) Catalog(context.Context, string) (repo.Catalog, error) {
+	return repo.Catalog{}, nil
+}
+
+func TestWatchSharing_ReportsLocalDirectory(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, nil)
+		w.start("a")
+		w.start("b")
+		w.start("c", func(_ *feature.Host, m *Manager) {
+			m.opt.NewTool = func(config.Backup) repo.Tool { return localDirectory{w} }
+		})
+		w.after(30*time.Second, "full a 00:00")
+		w.wantProblems("")
+		w.after(time.Minute)
+		w.wantProblems("backup_repository_not_shared")
+	})
+}
+
 func TestSchedule_CanceledBackupIsNotRepeated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)

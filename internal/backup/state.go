@@ -3,11 +3,13 @@ package backup
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"time"
 
 	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -25,8 +27,10 @@ type state struct {
 	// Request counts the calls of RequestFull, and RequestReason is the reason of the last one.
 	Request       uint64 `json:"request,omitempty"`
 	RequestReason string `json:"request_reason,omitempty"`
-	// WindowStart maps each repository to the oldest time that can be restored.
+	// WindowStart maps each repository to the oldest time that can be restored, as the leader found it with the tool
+	// settings that Settings identifies.
 	WindowStart map[string]time.Time `json:"window_start,omitempty"`
+	Settings    string               `json:"settings,omitempty"`
 }
 
 // JobStatus is the outcome of the runs of one job, whether they were scheduled or requested.
@@ -149,12 +153,21 @@ func (j *JobStatus) finish(r feature.Record, p Params, retry, own bool) {
 		return
 	case feature.Succeeded:
 		j.Failures, j.Error = 0, ""
+		if p.Reason == reasonEmpty { // a successful run has found its backup, so this would be a new occurrence
+			p.Reason = ""
+		}
 		if own {
 			j.LastSuccess, j.Seconds, j.Result = r.FinishedAt, r.FinishedAt.Sub(r.CreatedAt).Seconds(), r.Result
 		}
 	default:
 	}
 	j.Owed, j.Request, j.Reason = false, max(j.Request, p.Request), p.Reason
+}
+
+// fingerprint identifies the settings of the tool.
+func fingerprint(b config.Backup) string {
+	text, _ := json.Marshal([]any{b.PgBackRest, b.WALG}) // plain structs always have a JSON form
+	return fmt.Sprintf("%.6x", sha256.Sum256(text))
 }
 
 // backupTypes returns the types of backups. Each includes those after it.

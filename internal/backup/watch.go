@@ -27,6 +27,7 @@ const (
 
 // repoStatus is what the leader has found in the repositories.
 type repoStatus struct {
+	tool repo.Tool
 	// ready means that backups can start.
 	ready bool
 	// needs maps a repository to the reason why it requires a full backup.
@@ -34,9 +35,14 @@ type repoStatus struct {
 	windowStart map[string]time.Time
 }
 
+// repoStatus returns the zero value if the settings have changed since the last listing.
 func (m *Manager) repoStatus() repoStatus {
+	tool := m.Tool()
 	m.mu.Lock()
 	defer m.mu.Unlock()
+	if m.repos.tool != tool {
+		return repoStatus{}
+	}
 	return m.repos
 }
 
@@ -101,6 +107,53 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool) []problem.Probl
 	}
 	m.locked(func() { m.writable = tool })
 	return nil
+}
+
+// watchSharing reports a member that does not see the leader's backups, as when each host has a local directory of the
+// same name. It stops listing once the member has seen them.
+func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
+	var shared repo.Tool
+	misses := 0
+	for sleep(ctx, recheckInterval) {
+		tool := m.Tool()
+		s, _ := readState(m.opt.Snapshot())
+		lacking := ""
+		if tool != shared && m.canWrite(tool) && len(s.WindowStart) > 0 && s.Settings == fingerprint(m.opt.Settings()) &&
+			env.Member.LeaderFor() <= 0 {
+			var err error
+			if lacking, err = lacksOldestBackup(ctx, tool, s.WindowStart); err != nil {
+				continue
+			} else if lacking == "" {
+				shared = tool
+			}
+		}
+		if misses++; lacking == "" {
+			misses = 0
+			env.Problems.Clear("sharing")
+		} else if misses > 2 { // the oldest backup may just have expired
+			env.Problems.Set("sharing", problem.New(problem.BackupRepositoryNotShared,
+				"this member does not see the leader's backups in %s, so a failover would split the WAL archive", lacking).
+				WithRemedy("mount the same shared storage on all members, or use a bucket in pgha.backup"))
+		}
+	}
+	return nil
+}
+
+// lacksOldestBackup returns a repository without the backup at which its recovery window starts, or "".
+func lacksOldestBackup(ctx context.Context, tool repo.Tool, windowStart map[string]time.Time) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
+	defer cancel()
+	for _, name := range tool.Repos() {
+		start, hasWindow := windowStart[name]
+		if !hasWindow {
+			continue
+		}
+		c, err := tool.Catalog(ctx, name)
+		if err != nil || !slices.ContainsFunc(c.Backups, func(b repo.Backup) bool { return b.Stop.Equal(start) }) {
+			return name, err
+		}
+	}
+	return "", nil
 }
 
 // watchRepos initializes the repositories and lists them regularly. It runs on the leader.
@@ -172,7 +225,7 @@ func (m *Manager) inspect(
 			return unusable(err)
 		}
 	}
-	status := repoStatus{ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{}}
+	status := repoStatus{tool: tool, ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{}}
 	var problems []problem.Problem
 	for _, name := range tool.Repos() {
 		c, err := tool.Catalog(ctx, name)
@@ -201,10 +254,13 @@ func (m *Manager) inspect(
 	return status, problems
 }
 
+const reasonEmpty = "the repository has no backup"
+
 // fullBackupReason returns why a repository requires a full backup, or "". w is the window of the primary's timeline.
+// The text must stay the same if a new backup does not help, because the scheduler compares it with the last one.
 func fullBackupReason(c repo.Catalog, w repo.Window) string {
 	if len(c.Backups) == 0 {
-		return "the repository has no backup"
+		return reasonEmpty
 	}
 	if len(w.Gaps) > 0 && w.NeedsBackup() {
 		return "WAL segment " + w.Gaps[len(w.Gaps)-1].FirstMissing + " is missing"
@@ -212,7 +268,7 @@ func fullBackupReason(c repo.Catalog, w repo.Window) string {
 	// A restore without options, by the tool alone, would choose the newest backup.
 	newest := c.Backups[len(c.Backups)-1].Name
 	if !slices.ContainsFunc(w.Intervals, func(v repo.Interval) bool { return slices.Contains(v.Backups, newest) }) {
-		return "backup " + newest + " does not lead to the current timeline"
+		return fmt.Sprintf("the newest backup does not lead to timeline %d", w.Timeline)
 	}
 	return ""
 }

@@ -7,6 +7,7 @@ const (
 	BackupRestartRequired      Code = "backup_restart_required"
 	BackupRepositoryUnwritable Code = "backup_repository_unwritable"
 	BackupRepositoryUnusable   Code = "backup_repository_unusable"
+	BackupRepositoryNotShared  Code = "backup_repository_not_shared"
 	BackupWindowBroken         Code = "backup_window_broken"
 	BackupExpiryFailed         Code = "backup_expiry_failed"
 )
@@ -41,6 +42,12 @@ func backupCatalog() Catalog {
 			Explanation: "The leader could not initialize or list a repository, so it starts no backups.",
 			Action: "Fix the cause in the summary. If the repository belongs to another database system, choose another " +
 				"location or stanza.",
+		},
+		{
+			Code: BackupRepositoryNotShared, Severity: Warning, Title: "backup repository is not shared",
+			Explanation: "This member finds other files in the repository than the leader does, typically because each host " +
+				"has a local directory of that name. The backups are lost with the leader's host.",
+			Action: "Mount the same network storage at that path on every member, or name a bucket in `pgha.backup`.",
 		},
 		{
 			Code: BackupWindowBroken, Severity: Critical, Title: "WAL archive has a gap after the last backup",

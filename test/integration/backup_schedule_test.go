@@ -22,7 +22,9 @@ import (
 func TestBackup_AddedToRunningCluster(t *testing.T) {
 	t.Parallel()
 	dir, bin := pgtest.Dir(t), pgtest.Dir(t)
-	s := newScenario(t, cluster.Options{Names: []string{"a"}, Env: func(string) []string { return []string{"PATH=" + bin} }})
+	s := newScenario(t, cluster.Options{
+		Names: []string{"a"}, PostgresBin: pgtest.Installed(t), Env: func(string) []string { return []string{"PATH=" + bin} },
+	})
 	m := s.Members[0]
 	enable := []string{"edit-config", "--force", "-s", "pgha.backup=" + dir}
 	s.step("a missing tool changes nothing", func(s *scenario) {

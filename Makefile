@@ -176,6 +176,10 @@ backups: build ## Test backups, restores and dumps with real repositories; needs
 	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) --last backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
 
+.PHONY: bench-archive
+bench-archive: deps build ## Compare a failover with a hung backup repository to one without archiving (as root)
+	@go test -tags 'integration backups bench' -count=1 -timeout 60m -run '^TestBench_HungRepository' -v $(TEST_ARGS) ./test/integration
+
 .PHONY: versions
 versions: build ## Test failover with each PostgreSQL version from 14 to 18 (as root)
 	@tools/deps.sh

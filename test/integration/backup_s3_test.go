@@ -32,7 +32,8 @@ type faultyS3 struct {
 	*httptest.Server
 	// Uploads fail or stall if their path contains these strings. Nil injects no fault.
 	deny, stall atomic.Pointer[string]
-	stalled     atomic.Int32 // the number of uploads that are waiting
+	hang        atomic.Bool  // stalls every request
+	stalled     atomic.Int32 // the number of requests that are waiting
 }
 
 func newFaultyS3(t *testing.T) *faultyS3 {
@@ -50,7 +51,7 @@ func newFaultyS3(t *testing.T) *faultyS3 {
 		case hit(s.deny.Load()), !strings.Contains(r.Header.Get("Authorization"), s3Key):
 			_, _ = io.Copy(io.Discard, r.Body)
 			http.Error(w, "<Error><Code>AccessDenied</Code><AWSAccessKeyId>"+s3Key+"</AWSAccessKeyId></Error>", http.StatusForbidden)
-		case hit(s.stall.Load()): // until the client disconnects
+		case hit(s.stall.Load()), s.hang.Load(): // until the client disconnects
 			_, _ = io.Copy(io.Discard, r.Body)
 			s.stalled.Add(1)
 			defer s.stalled.Add(-1)
@@ -206,4 +207,39 @@ func TestBackup_S3Faults(t *testing.T) {
 		out, _ := s.Pghactl("backup", "list")
 		s.Log("\n" + out)
 	})
+}
+
+// failoverOutage powers off the primary of a new cluster in quorum mode, and returns how long writes were blocked. With
+// hungRepository, the cluster archives to a repository that stops responding before the fault.
+func failoverOutage(t *testing.T, hungRepository bool) time.Duration {
+	t.Helper()
+	o, s3 := syncOptions(t, cluster.Quorum, longTTL), newFaultyS3(t)
+	if hungRepository {
+		o = s3.options(o)
+	}
+	s := newScenario(t, o)
+	old := s.waitStable()
+	if hungRepository {
+		s.waitBackups(1)
+		s3.hang.Store(true)
+	}
+	s.waitVoters(2)
+	w := s.startWriter(cluster.WriterOptions{})
+	s.sql(old, "SELECT pg_switch_wal()")
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the archiver to hang", func(context.Context) (bool, string) {
+		return !hungRepository || s3.stalled.Load() > 0, ""
+	}))
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+	begin := cluster.Mono()
+	s.must(old.PowerOff(s.ctx))
+	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+	s.must(err)
+	s.waitWritesOn(w, successor)
+	return s.outage(w, begin)
+}
+
+// The restore_command that pgha.backup sets must not keep a standby from voting, streaming or being promoted.
+func TestBackup_FailoverWithHungRepository(t *testing.T) {
+	t.Parallel()
+	failoverOutage(t, true)
 }

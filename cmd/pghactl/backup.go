@@ -28,7 +28,8 @@ repositories and the schedule.`,
 			if len(args) == 0 {
 				return cmd.Help()
 			}
-			return admin.WithHint(usagef("unknown command %q", "backup "+args[0]), "for a list of commands, run: pghactl backup --help")
+			return admin.WithHint(usagef("unknown command %q", "backup "+args[0]),
+				"for a list of commands, run: pghactl backup --help")
 		},
 	}
 	cmd.AddCommand(

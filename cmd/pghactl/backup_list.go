@@ -152,7 +152,8 @@ func printJobs(w io.Writer, jobs []backup.JobOverview, now time.Time) {
 	for _, j := range jobs {
 		if j.Failures > 0 {
 			fmt.Fprintln(w)
-			for _, line := range wrapText(fmt.Sprintf("%s failed at %s: %s", j.Name, operationTime(j.LastFailure), j.Error), tableWidth) {
+			text := fmt.Sprintf("%s failed at %s: %s", j.Name, operationTime(j.LastFailure), j.Error)
+			for _, line := range wrapText(text, tableWidth) {
 				fmt.Fprintln(w, line)
 			}
 		}

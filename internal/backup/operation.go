@@ -128,7 +128,8 @@ func (m *Manager) reportExpiry(env feature.Env, name string, err error) {
 		env.Problems.Clear("expire " + name)
 		return
 	}
-	env.Problems.Set("expire "+name, problem.New(problem.BackupExpiryFailed, "could not remove expired backups from %s: %v", name, err).
+	env.Problems.Set("expire "+name, problem.New(problem.BackupExpiryFailed,
+		"could not remove expired backups from %s: %v", name, err).
 		WithRemedy("check the permission to delete files; the next backup tries again"))
 }
 
@@ -138,6 +139,10 @@ func (m *Manager) backedUp(name string) {
 		m.repos.needs = maps.Clone(m.repos.needs) // the scheduler may be reading the old map
 		delete(m.repos.needs, name)
 	})
+	m.requestListing()
+}
+
+func (m *Manager) requestListing() {
 	select {
 	case m.relist <- struct{}{}:
 	default:

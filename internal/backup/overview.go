@@ -87,6 +87,9 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 			r.Error = err.Error()
 		default:
 			r.Backups, r.Window, r.WAL = append(r.Backups, c.Backups...), c.Window(0), append(r.WAL, c.Ranges()...)
+			if known := m.repoStatus(); known.ready && known.needs[name] == "" && r.Window.NeedsBackup() {
+				m.requestListing() // the scheduler should not learn of a gap later than the operator
+			}
 		}
 		o.Repos = append(o.Repos, r)
 	}
@@ -100,7 +103,9 @@ func (m *Manager) jobOverview(ctx context.Context) []JobOverview {
 	s.record(list, records, time.Now().UTC())
 	jobs := []JobOverview{}
 	for _, e := range list {
-		j := JobOverview{Name: e.name, Schedule: e.schedule.String(), Next: s.next(e, needs[e.params.Repo]).at, JobStatus: s.Jobs[e.name]}
+		j := JobOverview{
+			Name: e.name, Schedule: e.schedule.String(), Next: s.next(e, needs[e.params.Repo]).at, JobStatus: s.Jobs[e.name],
+		}
 		for _, r := range records {
 			if !r.Status.Finished() && e.owns(r) {
 				j.Running = &r

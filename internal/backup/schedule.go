@@ -198,7 +198,7 @@ func (m *Manager) start(ctx context.Context, env feature.Env, r run) (err error)
 		defer cancel()
 		err = r.Start(startCtx)
 	}
-	if errors.Is(err, feature.ErrConflict) || ctx.Err() != nil {
+	if errors.Is(err, feature.ErrConflict) || errors.Is(err, context.Canceled) {
 		return nil
 	}
 	if err == nil {

@@ -1,7 +1,9 @@
 package config
 
 import (
+	"os"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -175,5 +177,21 @@ func TestParse_BackupInFileIsDeclared(t *testing.T) {
 	_, err := Parse("f.yml", []byte(file+"pgha:\n  backup:\n    to: b\n"), nil)
 	if err == nil || !strings.HasPrefix(err.Error(), `pgha.backup.to: "b": expected`) || !strings.HasSuffix(err.Error(), "(f.yml:8)") {
 		t.Errorf("got %v, want the path and the line as written", err)
+	}
+}
+
+func TestDocs_BackupExamplesAreValid(t *testing.T) {
+	guide, err := os.ReadFile("../../docs/how-to/backups.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	examples := regexp.MustCompile("(?s)```yaml\npgha:\n  backup:(.*?)```").FindAllSubmatch(guide, -1)
+	if len(examples) < 3 {
+		t.Errorf("found %d examples", len(examples))
+	}
+	for _, example := range examples {
+		if _, err := parseBackupText(t, string(example[1])); err != nil {
+			t.Errorf("%s\n%v", example[1], err)
+		}
 	}
 }

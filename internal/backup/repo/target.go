@@ -88,7 +88,8 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 		if t.Backup != "" {
 			return Selection{}, targetErrorf("choose an earlier backup, or omit it", "backup %s ended after the target", t.Backup)
 		}
-		return Selection{}, targetErrorf(listRemedy, "the target is before the end of backup %s (%s, LSN %s), and no earlier backup reaches it",
+		return Selection{}, targetErrorf(listRemedy,
+			"the target is before the end of backup %s (%s, LSN %s), and no earlier backup reaches it",
 			interval.Backups[0], formatTime(interval.From.Add(clockResolution)), interval.FromLSN)
 	}
 	s := Selection{Backup: usable[len(usable)-1], Timeline: tl, EndLSN: interval.ToLSN}
@@ -168,13 +169,14 @@ func (c Catalog) branches() []branch {
 // before the target.
 func (c Catalog) intervalFor(t Target, w Window) (Interval, error) {
 	if len(w.Intervals) == 0 {
-		return Interval{}, targetErrorf("take one with pghactl backup now", "%s has no usable backup for timeline %d", c.Repo, w.Timeline)
+		return Interval{}, targetErrorf("take one with pghactl backup now",
+			"%s has no usable backup for timeline %d", c.Repo, w.Timeline)
 	}
 	i := len(w.Intervals) - 1
 	if t.Backup != "" {
 		if i = slices.IndexFunc(w.Intervals, func(v Interval) bool { return slices.Contains(v.Backups, t.Backup) }); i < 0 {
-			return Interval{}, targetErrorf("choose another backup", "backup %s is not in the history of timeline %d, or its WAL is missing",
-				t.Backup, w.Timeline)
+			return Interval{}, targetErrorf("choose another backup",
+				"backup %s is not in the history of timeline %d, or its WAL is missing", t.Backup, w.Timeline)
 		}
 	}
 	before := func(v Interval) bool {

@@ -147,7 +147,8 @@ const maxErrorText = 400
 func (p program) newError(command string, code int, text string, env []string) *Error {
 	for _, variable := range slices.Concat(os.Environ(), env) {
 		// A very short value would match ordinary words.
-		if name, value, _ := strings.Cut(variable, "="); len(value) >= 6 && strings.Contains(text, value) && config.IsSecretName(name) {
+		name, value, _ := strings.Cut(variable, "=")
+		if len(value) >= 6 && strings.Contains(text, value) && config.IsSecretName(name) {
 			text = strings.ReplaceAll(text, value, "<secret>")
 		}
 	}

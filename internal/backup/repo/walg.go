@@ -84,7 +84,8 @@ func (w *walG) Init(ctx context.Context) error {
 	}
 	control, err := wal.ReadControl(w.local.DataDir)
 	if err == nil && control.SystemID != c.SystemID {
-		err = fmt.Errorf("%w: its newest backup is from system %d, but this cluster is %d", ErrOtherSystem, c.SystemID, control.SystemID)
+		err = fmt.Errorf("%w: its newest backup is from system %d, but this cluster is %d",
+			ErrOtherSystem, c.SystemID, control.SystemID)
 	}
 	return err
 }
@@ -219,7 +220,8 @@ func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
 		name := strings.Split(fields[6], ".")
 		if tl, err := strconv.ParseUint(name[0], 16, 32); err == nil && len(name) > 1 && name[1] == "history" {
 			key := historyKey{c.Repo, election.Timeline(tl), archived.Unix()}
-			if err := w.histories.add(&c, key, func() ([]byte, error) { return w.fetch(ctx, historyFileName(key.timeline)) }); err != nil {
+			read := func() ([]byte, error) { return w.fetch(ctx, historyFileName(key.timeline)) }
+			if err := w.histories.add(&c, key, read); err != nil {
 				return c, err
 			}
 		} else if len(name) == 1 || len(name) == 2 && name[1] != "partial" {
@@ -265,7 +267,8 @@ func (w *walG) listBackups(ctx context.Context, c *Catalog) error {
 	for _, l := range list {
 		b := Backup{
 			Name: l.Name, Repo: c.Repo, Type: Full, Start: l.Start.UTC(), Stop: l.Stop.UTC().Truncate(clockResolution),
-			StartLSN: l.StartLSN, StopLSN: l.StopLSN, Size: l.Size, StoredSize: l.Stored, SystemID: l.SystemID, Major: l.Version / 10000,
+			StartLSN: l.StartLSN, StopLSN: l.StopLSN, Size: l.Size, StoredSize: l.Stored,
+			SystemID: l.SystemID, Major: l.Version / 10000,
 		}
 		if strings.Contains(l.Name, "_D_") {
 			b.Type = Incremental

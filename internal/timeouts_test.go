@@ -51,6 +51,7 @@ func waits() []wait {
 		{row: "Unresponsive replication"},
 		{row: "Synchronous standby", test: "TestWriteProblems_ConsistentUnderConcurrentCommits"},
 		{row: "Creating a logical slot", limits: "member.logicalSlotTimeout"},
+		{row: "Releasing retained WAL", limits: "member.releaseSlotsTimeout", test: "TestRetention_WALOfFailedMemberIsReleased"},
 		{row: "Dropping an unused slot", test: "TestReportUpdate_FailureIsProblem"},
 		{row: "`before_stop`, `pre_promote`", programs: "before_stop pre_promote", test: hung},
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},

@@ -35,6 +35,8 @@ func DecideOn(v *View) Plan {
 		p.Rule = r.id
 		if r.steady {
 			reconcile(v, &p)
+		} else {
+			reconcileUrgent(v, &p)
 		}
 		return guarded(v, p)
 	}

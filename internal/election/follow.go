@@ -61,8 +61,11 @@ func TooEarlyToFollow(v View, upstream string, inRecovery Tristate, own, theirs 
 
 // cloneSource returns the member to clone from. It prefers a member tagged clonefrom, which offloads the leader, and
 // then this member's upstream, provided that they follow the leader; otherwise it returns the leader (row H-100). It
-// also returns the leader after a failed or unusable clone.
+// also returns the leader after a failed or unusable clone, until fallbackSource applies.
 func (v *View) cloneSource() (*Member, bool) {
+	if m := v.fallbackSource(); m != nil {
+		return m, true
+	}
 	if v.Result(JobClone).Failures == 0 && !v.CloneWasUnusable() {
 		if m := v.taggedSource(); m != nil {
 			return m, true
@@ -75,6 +78,26 @@ func (v *View) cloneSource() (*Member, bool) {
 	}
 	m, ok := v.leaderMember()
 	return m, ok && m.Name != v.Self.Name && m.ConnURL != ""
+}
+
+// leaderCloneAttempts is the number of failed clones after which other sources than the leader are tried.
+const leaderCloneAttempts = 3
+
+// fallbackSource returns the standby whose turn it is after repeated failures, or nil for the leader's turn. The cause
+// may be specific to the leader, such as an unreadable file, a damaged page or too few WAL senders.
+func (v *View) fallbackSource() *Member {
+	r := v.Result(JobClone)
+	if r.Failures < leaderCloneAttempts || r.Class == ClassEnv || r.Class == ClassStore {
+		return nil
+	}
+	var sources []*Member
+	for i := range v.Store.Cluster.Members {
+		if m := &v.Store.Cluster.Members[i]; v.followsLeader(m) {
+			sources = append(sources, m)
+		}
+	}
+	sources = append(sources, nil)
+	return sources[(r.Failures-leaderCloneAttempts)%len(sources)]
 }
 
 // CloneWasUnusable reports whether a clone for the current leader succeeded and another one is needed without an

@@ -100,6 +100,8 @@ func actionViolation(v *View, a Action) string {
 		return bootstrapViolation(v)
 	case SetSlots:
 		return slotsViolation(v, a)
+	case ReleaseSlots:
+		return retentionViolation(v, a)
 	default: // the other actions cannot enable writes, destroy data or release the leader lease
 	}
 	return ""

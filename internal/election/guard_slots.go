@@ -5,6 +5,9 @@ import "slices"
 // slotsViolation checks slot removals, which also release the WAL that the slot's consumer needs. A slot is dropped
 // only if pgha manages it, it is not in use, and no member that streams from this server needs it.
 func slotsViolation(v *View, a SetSlots) string {
+	if len(a.Release) > 0 {
+		return "refusing to release replication slots as part of a regular update"
+	}
 	for _, name := range a.Drop {
 		i := slices.IndexFunc(v.Local.Slots, func(s Slot) bool { return s.Name == name })
 		if i < 0 {
@@ -26,6 +29,25 @@ func slotsViolation(v *View, a SetSlots) string {
 		case m == nil || departedAt != 0 || m.Name == v.Self.Name || m.Tags.NoStream || recreated:
 		case m.Tags.ReplicateFrom == v.Self.Name || m.Tags.ReplicateFrom == "" && v.LeaderLease.Held():
 			return "refusing to drop the replication slot of a member that streams from this server"
+		}
+	}
+	return ""
+}
+
+// retentionViolation checks that WAL is released only to protect the volume, and only if its consumer can be cloned
+// again or has its slot on the leader.
+func retentionViolation(v *View, a ReleaseSlots) string {
+	l := &v.Local
+	for _, s := range a.Slots {
+		m, _ := v.Store.SlotUser(s.Name)
+		onLeader := l.Role == RoleStandby && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(s.Name) != 0
+		switch {
+		case !slices.Contains(l.Slots, s):
+			return "refusing to release a replication slot that has not been observed"
+		case l.WALSpace.FullAt == 0 || l.LSN+(l.LSN-min(s.RestartLSN, l.LSN)) <= l.WALSpace.FullAt:
+			return "refusing to release a replication slot: it is not known to endanger the volume"
+		case (m == nil || !s.Physical) && (!onLeader || s.Active || !slices.Contains(l.SlotsCreated, s.Name)):
+			return "refusing to release a replication slot that is neither a member's nor a copy of the leader's"
 		}
 	}
 	return ""

@@ -115,6 +115,8 @@ type Local struct {
 	SlotsAdvancedAt Instant
 	// Redo is the redo point of the last checkpoint. The server always retains WAL from there on.
 	Redo LSN
+	// WALSpace is measured only while a slot retains WAL.
+	WALSpace WALSpace
 	// SlotsMoved is true if the leader's slots differ from their published state.
 	SlotsMoved bool
 	// SlotsMissingSince is when this standby was first observed to lack a logical slot that a restart would create. It

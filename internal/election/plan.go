@@ -236,6 +236,9 @@ type ApplyConfig struct{}
 // SetSlots creates, advances and drops replication slots.
 type SetSlots struct{ SlotChanges }
 
+// ReleaseSlots removes the WAL that slots retain, even if they are in use. Physical slots are created again.
+type ReleaseSlots struct{ Slots []Slot }
+
 // AddLogicalSlots creates logical slots, which blocks until all running transactions have ended.
 type AddLogicalSlots struct{ Slots []WantedSlot }
 
@@ -296,6 +299,7 @@ func (RefuseCommand) name() string     { return "refuse command" }
 func (CancelJob) name() string         { return "cancel job" }
 func (ApplyConfig) name() string       { return "apply configuration" }
 func (a SetSlots) name() string        { return "slots: " + a.SlotChanges.String() }
+func (ReleaseSlots) name() string      { return "release retained WAL" }
 func (AddLogicalSlots) name() string   { return "create logical slots" }
 func (WriteStatus) name() string       { return "write status" }
 func (WriteHistory) name() string      { return "write history" }

@@ -1,5 +1,7 @@
 package election
 
+import "slices"
+
 // reconcileRule adds one action to a steady plan.
 type reconcileRule struct {
 	id  RuleID
@@ -10,6 +12,8 @@ type reconcileRule struct {
 	// step is the transition of the synchronous set for which the rule applies. Computing the next transition costs
 	// more than all other rules together, so it is done once per decision.
 	step syncMove
+	// urgent also adds the action to a plan that is not steady, unless that plan starts a job.
+	urgent bool
 }
 
 // applies reports whether the rule applies, given the next transition of the synchronous set.
@@ -32,6 +36,16 @@ func reconcile(v *View, p *Plan) {
 	for i := range reconcileRules {
 		if r := &reconcileRules[i]; r.applies(v, next) {
 			p.Actions = append(p.Actions, r.action(v, next))
+		}
+	}
+}
+
+// reconcileUrgent adds the actions that cannot wait for a steady plan. A standby has none for as long as the store is
+// unavailable, while a primary in failsafe mode keeps sending WAL.
+func reconcileUrgent(v *View, p *Plan) {
+	for i := range reconcileRules {
+		if r := &reconcileRules[i]; r.urgent && r.when(v) && !slices.ContainsFunc(p.Actions, IsJob) {
+			p.Actions = append(p.Actions, r.then(v))
 		}
 	}
 }

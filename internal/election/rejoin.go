@@ -17,6 +17,10 @@ const (
 	compareInterval = 30 * time.Second
 	// rewindAttempts is the number of pg_rewind failures after which the directory is preserved and cloned again.
 	rewindAttempts = 2
+	// transientAttempts replaces rewindAttempts for failures that may pass, such as a busy source.
+	transientAttempts = 5
+	// rewindFailureAge is how long a transient failure of pg_rewind shows that it is still impossible.
+	rewindFailureAge = 15 * time.Second
 	// checkpointTimeout is how long a rewind waits for the leader's first checkpoint. After that it proceeds, and falls
 	// back to a clone.
 	checkpointTimeout = 15 * Minute
@@ -218,11 +222,21 @@ func rejoin(v *View) Plan {
 	return cloneOver(v, why)
 }
 
-// shouldRetryRewind reports whether pg_rewind should be tried again: it has attempts left, or it failed for a transient
-// reason that would also affect a clone.
+// shouldRetryRewind reports whether pg_rewind should be tried again instead of a clone. Neither is retried forever
+// while the other may be possible.
 func shouldRetryRewind(v *View) bool {
-	r := v.Result(JobRewind)
-	return r.Failures < rewindAttempts || r.Class == ClassPeer || r.Class == ClassEnv || r.Class == ClassStore
+	r, cloneWaits := v.Result(JobRewind), v.retryIn(JobClone) > 0
+	switch {
+	case r.Failures < rewindAttempts || r.Class == ClassStore:
+		return true
+	case r.Class == ClassPeer || r.Class == ClassEnv:
+		// A clone is tried once, right after a failed rewind. If the cause affects both, the clone fails its checks and
+		// changes nothing, and the cheaper rewind comes first when the cause is gone.
+		return r.Failures < transientAttempts || cloneWaits || v.Result(JobClone).At >= r.At ||
+			v.Now-r.At > rewindFailureAge
+	}
+	// An operator may have granted the missing privilege while the clone keeps failing.
+	return r.Class == ClassRefused && cloneWaits && v.retryIn(JobRewind) == 0
 }
 
 // cloneOver returns the plan to clone over existing data, which is preserved first.

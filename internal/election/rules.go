@@ -1534,6 +1534,15 @@ var reconcileRules = []reconcileRule{
 		then: func(v *View) Action { return SetSlots{v.SlotChanges()} },
 	},
 	{
+		id: "reconcile.release_slots",
+		doc: "A slot retains more WAL than still fits on the volume, or twice as much if its consumer is connected. " +
+			"The agent releases that WAL if the slot belongs to a member, or is a standby's copy of a permanent slot. " +
+			"This rule also applies to plans that are not steady, and during a pause.",
+		when:   func(v *View) bool { return len(slotsToRelease(v)) > 0 },
+		then:   func(v *View) Action { return ReleaseSlots{slotsToRelease(v)} },
+		urgent: true,
+	},
+	{
 		id: "reconcile.logical_slots",
 		doc: "The leader creates a configured logical replication slot. PostgreSQL first waits for all running " +
 			"transactions to end.",

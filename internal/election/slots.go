@@ -211,6 +211,8 @@ type SlotChanges struct {
 	Drop    []string
 	Advance []WantedSlot
 	Create  []WantedSlot
+	// Release lists slots whose WAL is removed although their consumers need it. Only ReleaseSlots sets it.
+	Release []Slot
 }
 
 // Empty reports whether there are no changes.

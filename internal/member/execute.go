@@ -22,6 +22,8 @@ const (
 	checkpointTimeout = 10 * election.Minute
 	// logicalSlotTimeout bounds one attempt to create logical slots, which waits for all running transactions.
 	logicalSlotTimeout = time.Minute
+	// releaseSlotsTimeout bounds the release of retained WAL, which includes a checkpoint.
+	releaseSlotsTimeout = 10 * election.Minute
 	// probeTimeout bounds one round of probes of the other members, including the confirmation from a Patroni member.
 	probeTimeout = 2500 * time.Millisecond
 )
@@ -115,6 +117,11 @@ func (m *Member) executeLocal(v *election.View, act election.Action) bool {
 			m.With(func() { m.SlotsMovedAt = v.Now - TickSlack(v.Policy.LoopWait) })
 		}
 		m.Once(&s.slots, StoreTimeout, func(ctx context.Context) error { return m.setSlots(ctx, act.SlotChanges) })
+	case election.ReleaseSlots: // on the step of SetSlots, which would otherwise create the slots during the checkpoint
+		m.Once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
+			m.With(func() { m.noteReleased(act.Slots) })
+			return m.setSlots(ctx, election.SlotChanges{Release: act.Slots})
+		})
 	case election.AddLogicalSlots:
 		m.Once(
 			&s.logicalSlots,

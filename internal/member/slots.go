@@ -28,6 +28,9 @@ type SlotMemory struct {
 	status int64 // revision of the status key that they were read from
 	// tried lists the logical slots that the last start should have copied but did not.
 	tried []string
+	// Released lists the logical slots whose copies were released. They are not copied again while their consumers need
+	// WAL that this standby may have removed.
+	Released []string
 }
 
 // ObserveSlots completes an observation with the facts derived from its slots.
@@ -45,8 +48,21 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 	if l.SlotsMoved && !slices.EqualFunc(positions, before, func(x, y election.SlotPosition) bool { return x.Name == y.Name }) {
 		f.Known.StatusAt = 0 // a slot was created or dropped; publish that immediately for a successor
 	}
+	f.SlotMemory.Released = slices.DeleteFunc(f.SlotMemory.Released, func(name string) bool {
+		return !f.Permanent(name) || f.Leadership.Held() || slices.ContainsFunc(published.Slots,
+			func(p election.SlotPosition) bool { return p.Name == name && p.LSN >= l.Response.RedoLSN })
+	})
 	if l.Response.Role == election.RoleStandby {
 		l.SlotsMissingSince = f.lacksSlots(l.Response.Slots, now)
+	}
+}
+
+// noteReleased records the logical slots among those that are about to be released.
+func (f *Facts) noteReleased(slots []election.Slot) {
+	for _, s := range slots {
+		if !s.Physical && !slices.Contains(f.SlotMemory.Released, s.Name) {
+			f.SlotMemory.Released = append(f.SlotMemory.Released, s.Name)
+		}
 	}
 }
 
@@ -171,7 +187,9 @@ func (f *Facts) belowArchive(t election.Tags) bool {
 func (f *Facts) SlotsToCopy() []election.WantedSlot {
 	return slices.DeleteFunc(
 		f.LogicalSlots(f.Self.Tags),
-		func(w election.WantedSlot) bool { return !f.Known.Cluster.Status.HasSlot(w.Name) },
+		func(w election.WantedSlot) bool {
+			return !f.Known.Cluster.Status.HasSlot(w.Name) || slices.Contains(f.SlotMemory.Released, w.Name)
+		},
 	)
 }
 

@@ -50,12 +50,13 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	src.Database = s.openDatabase(ctx, src)
-	args, err := s.rewindArgs(src, o, major)
+	var cred Credentials
+	src.Database, cred = s.rewindLogin(ctx, src)
+	args, err := s.rewindArgs(src, cred, o, major)
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	env, cleanup, err := s.helperPassFile(src, s.now.Load().Rewind)
+	env, cleanup, err := s.helperPassFile(src, cred)
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
@@ -167,17 +168,24 @@ func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.Contr
 	return c, nil
 }
 
-// openDatabase returns a database on the source that pg_rewind can connect to.
-func (s *Server) openDatabase(ctx context.Context, src Source) string {
-	if conn, err := s.connectSource(ctx, src); err == nil {
-		defer closeConn(conn)
-		return conn.Config().Database
+// rewindLogin returns a database on the source and a role with which pg_rewind can connect.
+func (s *Server) rewindLogin(ctx context.Context, src Source) (database string, cred Credentials) {
+	now := s.now.Load()
+	conn, err := s.connectSource(ctx, src)
+	if err != nil {
+		return cmp.Or(src.Database, s.opt.Database), now.Rewind // pg_rewind reports the error
 	}
-	return cmp.Or(src.Database, s.opt.Database) // pg_rewind reports the error
+	defer closeConn(conn)
+	if conn.Config().User == now.Rewind.Username {
+		return conn.Config().Database, now.Rewind
+	}
+	s.log.Warn("the source has no free connection for the rewind role; running pg_rewind as the superuser",
+		zap.String("source", src.String()))
+	return conn.Config().Database, now.Superuser
 }
 
-func (s *Server) rewindArgs(src Source, o RewindOptions, major int) ([]string, error) {
-	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Rewind, cmp.Or(src.Database, s.opt.Database), major))
+func (s *Server) rewindArgs(src Source, cred Credentials, o RewindOptions, major int) ([]string, error) {
+	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, cred, cmp.Or(src.Database, s.opt.Database), major))
 	if err != nil {
 		return nil, err
 	}

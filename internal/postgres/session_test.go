@@ -145,7 +145,7 @@ func TestObserve_SurvivesDroppedMaintenanceDatabase(t *testing.T) {
 			t.Errorf("after %s: %v", q, err)
 		}
 	}
-	if db := a.openDatabase(t.Context(), a.source()); db != "app" {
+	if db, _ := a.rewindLogin(t.Context(), a.source()); db != "app" {
 		t.Errorf("pg_rewind would connect to %q", db)
 	}
 }

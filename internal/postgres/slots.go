@@ -15,13 +15,14 @@ import (
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
-// SlotChanges lists the slots that SetSlots created and dropped.
-type SlotChanges struct{ Created, Dropped []string }
+// SlotChanges lists the slots that SetSlots created, dropped and released.
+type SlotChanges struct{ Created, Dropped, Released []string }
 
 // Any reports whether a slot was created or dropped.
 func (c SlotChanges) Any() bool { return len(c.Created)+len(c.Dropped) > 0 }
 
-// SetSlots creates, advances and drops replication slots. A slot that has become active is not dropped.
+// SetSlots creates, advances, drops and releases replication slots. A slot that has become active is not dropped, but
+// it is released.
 func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done SlotChanges, err error) {
 	conn, err := s.adminConnect(ctx, s.opt.Database)
 	if err != nil {
@@ -50,7 +51,10 @@ func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done Slo
 			done.Created = append(done.Created, w.Name)
 		}
 	}
-	return done, errors.Join(errs...)
+	if len(c.Release) > 0 {
+		done.Released, err = s.releaseSlots(ctx, conn, c.Release)
+	}
+	return done, errors.Join(append(errs, err)...)
 }
 
 // inDatabase runs fn on a connection to the given database, as logical slots require. For an empty name it uses conn.

@@ -303,9 +303,21 @@ func (e lastTryError) Error() string {
 	return strings.TrimSpace(text[strings.LastIndexByte(text, '\n')+1:])
 }
 
-// connectSource opens an SQL connection to a source, as the rewind user.
+// connectSource opens an SQL connection to a source, as the rewind user. If no connection is left for that role, it
+// connects as the superuser, for whom PostgreSQL reserves some.
 func (s *Server) connectSource(ctx context.Context, src Source) (*pgx.Conn, error) {
-	cfg, err := s.remoteConfig(src, cmp.Or(src.Database, s.opt.Database), s.now.Load().Rewind)
+	now := s.now.Load()
+	conn, err := s.connectSourceAs(ctx, src, now.Rewind)
+	if sqlState(err) == codeTooManyConns && now.Rewind.Username != now.Superuser.Username {
+		if conn, again := s.connectSourceAs(ctx, src, now.Superuser); again == nil {
+			return conn, nil
+		}
+	}
+	return conn, err
+}
+
+func (s *Server) connectSourceAs(ctx context.Context, src Source, cred Credentials) (*pgx.Conn, error) {
+	cfg, err := s.remoteConfig(src, cmp.Or(src.Database, s.opt.Database), cred)
 	if err != nil {
 		return nil, err
 	}

@@ -163,7 +163,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	wantVerdict(t, a.divergence(n), VerdictNeedsRewind)
 	for archive, asked := range map[string]bool{"": false, "false": true} {
 		a.configure(ConfigSpec{Standby: true, RecoveryConf: map[string]string{"restore_command": archive}})
-		args, err := a.rewindArgs(n.source(), RewindOptions{}, 15)
+		args, err := a.rewindArgs(n.source(), a.now.Load().Rewind, RewindOptions{}, 15)
 		if err != nil || slices.Contains(args, "--restore-target-wal") != asked {
 			t.Errorf("restore_command %q: %q, %v", archive, args, err)
 		}

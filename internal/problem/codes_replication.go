@@ -80,7 +80,9 @@ func replicationCatalog() Catalog {
 const (
 	SlotUpdateFailed         Code = "slot_update_failed"
 	SlotNameConflict         Code = "slot_name_conflict"
-	SlotInactive             Code = "slot_inactive"
+	MemberRetainsWAL         Code = "member_retains_wal"
+	SlotRetainsWAL           Code = "slot_retains_wal"
+	SlotReleased             Code = "slot_released"
 	SlotInvalidated          Code = "slot_invalidated"
 	SlotMissingAfterFailover Code = "slot_missing_after_failover"
 	LogicalSlotCopyFailed    Code = "logical_slot_copy_failed"
@@ -102,9 +104,23 @@ func slotCatalog() Catalog {
 			Action: "Rename the member or the slot, or drop the existing slot.",
 		},
 		{
-			Code: SlotInactive, Severity: Warning, Title: "inactive replication slot retains WAL",
-			Explanation: "A slot without a consumer retains more than 1 GiB of WAL, and `pg_wal` keeps growing.",
-			Action:      "Start the consumer, or drop the slot with `pg_drop_replication_slot()`.",
+			Code: MemberRetainsWAL, Severity: Warning, Title: "WAL is retained for a member",
+			Explanation: "A member is down or far behind, and its slot retains more than 1 GiB of WAL or a quarter of " +
+				"its limit. The agent releases the WAL before the volume is full.",
+			Action: "Run `pghactl why NAME` and bring the member back. Otherwise it needs a new clone.",
+		},
+		{
+			Code: SlotRetainsWAL, Severity: Warning, Title: "replication slot retains WAL",
+			Explanation: "The slot of a subscriber or backup tool is inactive and retains more than 1 GiB of WAL, or it " +
+				"retains much WAL for the size of the volume. pgha releases only a standby's copy of such a slot. For " +
+				"other slots, the problem becomes critical when they retain more WAL than still fits on the volume.",
+			Action: "Start the consumer, set `max_slot_wal_keep_size`, or drop the slot with `pg_drop_replication_slot()`.",
+		},
+		{
+			Code: SlotReleased, Severity: Warning, Title: "released retained WAL to protect the volume",
+			Explanation: "The slot of a member, or a standby's copy of a permanent slot, retained more WAL than still " +
+				"fitted on the volume.",
+			Action: "Bring the member or the consumer back. A member is cloned again automatically if it needs that WAL.",
 		},
 		{
 			Code: SlotInvalidated, Severity: Warning, Title: "replication slot has lost its WAL",

@@ -22,6 +22,7 @@ type Config struct {
 	CommitEvery    time.Duration
 	ReplicationLag time.Duration
 	KeepWAL        election.LSN // bytes of WAL retained for standbys; zero means all
+	SmallDisks     bool
 	// KeepSlots is how long all members retain WAL for an absent member. If it is zero, only the leader has slots.
 	KeepSlots   time.Duration
 	CatchUp     int // records per batch while a standby catches up; zero means no limit
@@ -104,6 +105,8 @@ const (
 	// SyncTasks enables the tasks in member/synctasks.go. All fresh seeds have this flag. The recorded seeds of past
 	// failures and of seeded bugs lack it, because additional steps would change the schedule that they replay.
 	SyncTasks = 1 << 55
+	// SmallDisks leaves so little space for WAL that slots are released.
+	SmallDisks = 1 << 50
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -132,7 +135,7 @@ func (c *Config) lengthen(e *engine) {
 
 // applyFlags applies the flags in the seed.
 func (c *Config) applyFlags(e *engine, seed uint64) {
-	c.SyncTasks = seed&SyncTasks != 0
+	c.SyncTasks, c.SmallDisks = seed&SyncTasks != 0, seed&SmallDisks != 0
 	if seed&Rough != 0 {
 		c.roughen(e)
 	}

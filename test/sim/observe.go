@@ -54,6 +54,12 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 		return complete
 	}
 	found.Response = pg.observation()
+	if w.cfg.SmallDisks {
+		found.WALSpace = election.WALSpace{FullAt: d.end() + 4<<10, Segment: 256}
+	}
+	if w.cfg.SmallDisks && w.cfg.Features {
+		found.SlotsCreated = []string{feed}
+	}
 	if pg.settingsTooLow && pg.state == srvStandby {
 		found.InsufficientSettings = "max_connections"
 	}

@@ -68,6 +68,7 @@ func corpus() []uint64 {
 		seeds = append(seeds, s, Moved+s, Standby+s, Sites+s)
 	}
 	seeds = append(seeds, Slots+1, Slots+2, Slots+Moved+1, Slots+Standby+1, Slots+Paused+1)
+	seeds = append(seeds, SmallDisks+Slots+1, SmallDisks+Slots+Paused+2, SmallDisks+Features+1, SmallDisks+Features+8)
 	return seeds
 }
 
@@ -115,7 +116,7 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 		"remote.step_down", "remote.stay_primary", "remote.diverged", "remote.keep_data", "remote.restart",
 		"remote.not_streaming", "bootstrap.probe_remote", "bootstrap.join_remote",
 		"remote.not_demoted", "remote.refuse_restart", "member.take_over_patroni", "member.restart_for_settings",
-		"member.copy_slots", "reconcile.logical_slots",
+		"member.copy_slots", "reconcile.logical_slots", "reconcile.release_slots",
 		"vacant.restore", "leader.wait_config", "store.key_without_lease", "freeze.restore_hangs", "freeze.start",
 		"stop.announce",
 	} {
@@ -155,6 +156,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with demotion to a standby cluster", first|Sites, seeds/16)
 	all += tryFresh(t, "seeds with pauses and demotion to a standby cluster", first|Sites|Paused, seeds/16)
 	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Features, seeds/8)
+	all += tryFresh(t, "seeds with little space for WAL", first|Features|SmallDisks, seeds/16)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
 	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(),
 		all.Hours()/(cpuTime(t)-used).Minutes())

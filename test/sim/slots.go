@@ -38,8 +38,24 @@ func (s adapter) SetSlots(_ context.Context, c election.SlotChanges) error {
 		}
 		slots = append(slots, slot)
 	}
-	s.n.slots = slots
+	s.n.slots = s.release(slots, c.Release)
 	return nil
+}
+
+// release returns slots after some of them have been released.
+func (s adapter) release(slots, released []election.Slot) []election.Slot {
+	for _, r := range released {
+		s.w.Rules["reconcile.release_slots"]++
+		s.note("releases the slot %s", r.Name)
+		slots = slices.DeleteFunc(slots, func(slot election.Slot) bool { return slot.Name == r.Name })
+		switch {
+		case r.Physical:
+			slots = append(slots, election.Slot{Name: r.Name, Physical: true, RestartLSN: s.n.disk.end()})
+		case s.n.pg.state == srvPrimary:
+			s.w.fail(SlotSkipsNothing, s.n, "the primary released the logical slot")
+		}
+	}
+	return slots
 }
 
 func (s adapter) Status(v *election.View, optime election.LSN) election.Status {

@@ -96,6 +96,9 @@ func (f *Facts) complete(l *member.Observation, responding bool) {
 	}
 	l.RestoringSince = f.RestoreSince
 	l.Members = f.saved.members
+	if now-f.slots.spaceAt < walSpaceAge {
+		l.WALSpace = f.slots.space
+	}
 	if len(f.RawConfig) > 0 { // otherwise the configured slots are unknown
 		l.SlotsCreated = f.slots.created
 	}

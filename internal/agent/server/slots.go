@@ -27,6 +27,8 @@ type slotFacts struct {
 	created    []string           // permanent slots created here, as saved in the state directory
 	reportedAt election.Instant   // time of the last observation that was reported
 	fresh      member.SlotNames   // logical slots that were copied recently
+	space      election.WALSpace  // the last measurement, while a slot retains WAL
+	spaceAt    election.Instant
 }
 
 // serverSlots manages the replication slots of the local server.
@@ -154,6 +156,10 @@ func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) erro
 		done, err = k.pg.SetSlots(ctx, c)
 	}
 	k.reportUpdate(err)
+	if len(done.Released) > 0 {
+		k.facts.With(func(f *Facts) { f.slots.space = election.WALSpace{} }) // measured before the WAL was removed
+		k.reportReleased(done.Released)
+	}
 	if done.Any() {
 		k.Log.Info("updated replication slots", zap.Strings("created", done.Created), zap.Strings("dropped", done.Dropped))
 	}
@@ -230,6 +236,9 @@ func sharedSlots(v *election.View) (out []problem.Problem) {
 
 // ReportSlots reports the slot problems that need an operator, once for each observation.
 func (k *serverSlots) ReportSlots(v *election.View) {
+	if v.Local.SlotsKnown {
+		k.SetProblemsWhile("retained WAL", whileServerUp, retentionProblems(v)...)
+	}
 	var problems []problem.Problem
 	fresh := false
 	k.facts.With(func(f *Facts) {

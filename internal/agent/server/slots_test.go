@@ -118,10 +118,6 @@ func TestSlotProblems_UnmanagedSlots(t *testing.T) {
 		{"one was recreated", slots(postgres.Slot{Name: "debezium", RestartLSN: f.Local.LSN}), true, 1, []string{"missing here: barman;"}},
 		{"after a day", nil, true, member.MissedFor, nil},
 		{"a standby needs none", nil, false, 1, nil},
-		{"left behind", slots(postgres.Slot{Name: "barman", RestartLSN: 1}), false, 1, []string{"pg_drop_replication_slot('barman')"}},
-		{"in use", slots(postgres.Slot{Name: "barman", RestartLSN: 1, Active: true}), false, 1, nil},
-		{"a member's", slots(postgres.Slot{Name: "b", RestartLSN: 1}), false, 1, nil},
-		{"a member's that does not stream", slots(postgres.Slot{Name: "b", RestartLSN: 1}), true, member.MissedFor, []string{"pg_wal grows for b"}},
 		{"outrun", slots(postgres.Slot{Name: "barman", WALStatus: "lost"}), false, 1, []string{"barman has lost its WAL"}},
 	} {
 		f.Local.Slots = c.slots

@@ -84,6 +84,10 @@ func (s *Server) Tasks() []*task.Task {
 			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
 		},
 		{
+			Step:  task.Named("measure the space left for WAL"),
+			While: responding, Interval: walSpaceInterval, Timeout: 2 * walSpaceRun, Due: s.walSpaceWork,
+		},
+		{
 			Step:  task.Named("check the WAL archiver"),
 			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
 		},

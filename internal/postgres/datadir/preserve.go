@@ -64,13 +64,27 @@ func (d *Dir) ListPreserved() ([]Preserved, error) {
 	return out, nil
 }
 
-// LowOnSpace reports whether the volume that holds preserved data has less than 25% free space.
+// LowOnSpace reports whether a volume that holds preserved data has less than 25% free space. Preserved WAL and
+// tablespaces stay on their own volumes.
 func (d *Dir) LowOnSpace() (bool, error) {
-	var fs unix.Statfs_t
-	if err := unix.Statfs(d.stateDir, &fs); err != nil {
-		return false, fmt.Errorf("could not determine free space of %s: %w", d.stateDir, err)
+	all, err := d.ListPreserved()
+	if err != nil {
+		return false, err
 	}
-	return fs.Bavail < fs.Blocks/4, nil
+	dirs := []string{d.stateDir}
+	for _, p := range all {
+		dirs = append(dirs, preservedTargets(p.Path)...)
+	}
+	for i, dir := range dirs {
+		var fs unix.Statfs_t
+		switch err := unix.Statfs(dir, &fs); {
+		case err == nil && fs.Bavail < fs.Blocks/4:
+			return true, nil
+		case err != nil && i == 0: // an operator may have removed one of the others
+			return false, fmt.Errorf("could not determine free space of %s: %w", dir, err)
+		}
+	}
+	return false, nil
 }
 
 // RemovePreserved deletes preserved data, including WAL and tablespace directories that were preserved with it.

@@ -7,12 +7,14 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"syscall"
 
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // WALReserve is the minimum space, in bytes, reserved for WAL that arrives during and after a base backup.
@@ -158,6 +160,31 @@ func walkSizes(ctx context.Context, dir string, each func(*syscall.Stat_t)) {
 		}
 		return nil
 	})
+}
+
+// WALSpace measures the volume that holds pg_wal. free is its free space in bytes.
+func (d *Dir) WALSpace() (space election.WALSpace, free int64, err error) {
+	c, err := d.Control()
+	if err != nil {
+		return space, 0, err
+	}
+	entries, err := os.ReadDir(d.Path("pg_wal"))
+	if err != nil {
+		return space, 0, err
+	}
+	size := election.LSN(c.WALSegmentSize)
+	var segments []election.LSN
+	for _, e := range entries {
+		if _, n, ok := wal.ParseFileName(e.Name(), size); ok {
+			segments = append(segments, n)
+		}
+	}
+	if free, err = FreeSpace(d.Path("pg_wal")); err != nil || len(segments) == 0 {
+		return space, 0, err
+	}
+	return election.WALSpace{
+		Oldest: slices.Min(segments) * size, FullAt: (slices.Max(segments)+1)*size + election.LSN(free), Segment: int64(size),
+	}, free, nil
 }
 
 // FreeSpace returns the number of bytes available to unprivileged users on the file system that contains path.

@@ -1,0 +1,29 @@
+package election
+
+import "time"
+
+// fallbackRows covers the changes between pg_rewind and the clone sources after repeated failures.
+func fallbackRows() []row {
+	after := func(name string, want Action, results ...JobResult) row {
+		return row{
+			name: name, view: downStandby(), rule: "member.down_diverged", problem: true, want: []Action{want},
+			with: func(v *View) {
+				v.Local.Divergence, v.Local.DivergenceFor, v.Results = DivergenceRewind, leaderRev, results
+			},
+		}
+	}
+	rewind, damaged := Rewind{Source: "a", ConnURL: urlOf("a")}, failed(JobRewind, ClassData, 2, time.Hour)
+	fromC := Clone{Source: "c", ConnURL: urlOf("c"), Upstream: "a", UpstreamConnURL: urlOf("a")}
+	return []row{
+		after("a busy source is retried four times", rewind, failed(JobRewind, ClassPeer, 4, 8*time.Second)),
+		after("then a clone is tried", cloneOf("a"), failed(JobRewind, ClassPeer, 5, 0)),
+		after("also after a local cause", cloneOf("a"), failed(JobRewind, ClassEnv, 5, 0)),
+		after("and the rewind again if the clone fails too", rewind,
+			failed(JobClone, ClassPeer, 1, 15*time.Second), failed(JobRewind, ClassPeer, 5, 16*time.Second)),
+		after("a refused rewind is retried while the clone fails", rewind,
+			failed(JobClone, ClassEnv, 4, 0), failed(JobRewind, ClassRefused, 2, time.Minute)),
+		after("a standby is the source after three failed clones", fromC, failed(JobClone, ClassOther, 3, time.Hour), damaged),
+		after("the leader takes turns with it", cloneOf("a"), failed(JobClone, ClassOther, 4, time.Hour), damaged),
+		after("a local cause does not change the source", cloneOf("a"), failed(JobClone, ClassEnv, 3, time.Hour), damaged),
+	}
+}

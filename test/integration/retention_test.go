@@ -1,0 +1,121 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// smallVolumes returns the options of a cluster whose volumes have space for about 20 WAL segments.
+func smallVolumes() cluster.Options {
+	const size = 400 << 20
+	return cluster.Options{
+		Network: cluster.Namespaces, TTL: 15 * time.Second, Volumes: map[string]int64{"a": size, "b": size, "c": size},
+		Parameters: map[string]any{"max_wal_size": "64MB", "min_wal_size": "32MB", "wal_keep_size": "16MB"},
+	}
+}
+
+// writeSegments fills n WAL segments, two per second, and fails if a write does.
+func (s *scenario) writeSegments(primary *cluster.Member, n int) {
+	s.Helper()
+	for range n {
+		_, err := primary.SQL(s.ctx, "SELECT pg_logical_emit_message(false, 'x', 'y'), pg_switch_wal(), pg_sleep(0.5)")
+		s.must(err)
+	}
+}
+
+// TestRetention_WALOfFailedMemberIsReleased writes more WAL than the volumes hold while one standby takes none.
+func TestRetention_WALOfFailedMemberIsReleased(t *testing.T) {
+	t.Parallel()
+	o := smallVolumes()
+	o.Parameters["wal_sender_timeout"] = 0 // a frozen standby stays connected
+	s := newScenario(t, o)
+	outlive := func(s *scenario, fault func(*cluster.Member) (repair func())) {
+		primary := s.waitStable()
+		weak := s.Others(primary)[0]
+		repair := fault(weak)
+		s.writeSegments(primary, 30)
+		s.checkOthersHealthy(weak)
+		for _, m := range s.Others(weak) {
+			if !m.Logged("of WAL for member "+weak.Name) || !m.Logged("released the WAL held for member "+weak.Name) {
+				s.Errorf("%s did not report and release the WAL of %s", m.Name, weak.Name)
+			}
+		}
+		s.waitOutput("released the wal held for member "+weak.Name, "list")
+		repair()
+		s.must(s.WaitLog(s.ctx, weak, recoveryTimeout, "job completed", `"clone"`))
+		s.waitStable()
+	}
+	s.step("its volume is full", func(s *scenario) {
+		outlive(s, func(m *cluster.Member) func() {
+			free, err := m.FillVolume()
+			s.must(err)
+			return func() { s.must(free()) }
+		})
+	})
+	s.step("it is connected but frozen", func(s *scenario) {
+		outlive(s, func(m *cluster.Member) func() {
+			s.must(m.Freeze(s.ctx, cluster.Server|cluster.Postmaster))
+			return func() { s.must(m.Thaw(s.ctx)) }
+		})
+	})
+}
+
+// TestRetention_StandbysReleaseCopiesOfPermanentSlots checks that slots without a consumer cannot fill all volumes
+// together, and that the originals are kept.
+func TestRetention_StandbysReleaseCopiesOfPermanentSlots(t *testing.T) {
+	t.Parallel()
+	o := smallVolumes()
+	o.Names = []string{"a", "b"}
+	o.Parameters["wal_level"] = "logical"
+	s := newScenario(t, o)
+	s.patch(map[string]any{"slots": map[string]any{
+		"backup": map[string]any{"type": "physical"},
+		"feed":   map[string]any{"type": "logical", "database": "postgres", "plugin": "pgoutput"},
+	}})
+	primary, standby := s.waitStable(), s.standby()
+	waitSlots := func(m *cluster.Member, want string) {
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the slots of "+m.Name, func(ctx context.Context) (bool, string) {
+			got, err := m.SQL(ctx, "SELECT string_agg(slot_name, ' ' ORDER BY slot_name) FROM pg_replication_slots "+
+				"WHERE length(slot_name) > 1")
+			return got == want, fmt.Sprint(got, err)
+		}))
+	}
+	waitSlots(standby, "backup feed")
+	s.waitStable()
+	s.writeSegments(primary, 13)
+	s.must(s.WaitLog(s.ctx, standby, shortTimeout, "copy of replication slot feed, because it would have filled"))
+	waitSlots(standby, "backup")
+	s.waitOutput("for replication slot feed, which pgha never drops", "list")
+	s.must(unix.Mount("", primary.Volume(), "", unix.MS_REMOUNT, "size=1g"))
+	s.writeSegments(primary, 14)
+	s.waitStable()
+	waitSlots(primary, "backup feed")
+	waitSlots(standby, "backup")
+	if primary.Logged("released the WAL of") {
+		s.Errorf("the primary released a permanent slot")
+	}
+}
+
+// TestRejoin_RewindWithoutFreeConnection checks that a former primary is rewound while the rewind role cannot connect
+// for lack of connections.
+func TestRejoin_RewindWithoutFreeConnection(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second})
+	l := s.diverge()
+	_, err := l.successor.SQL(s.ctx, "ALTER ROLE rewinder CONNECTION LIMIT 0") // the same SQLSTATE as max_connections
+	s.must(err)
+	s.must(l.old.Start())
+	s.waitStable()
+	s.checkRejoined(l)
+	if !l.old.Logged("running pg_rewind as the superuser") || !l.old.Logged("job completed", `"rewind"`) {
+		s.Errorf("%s was not rewound as the superuser\n%s", l.old.Name, s.Dump(s.ctx))
+	}
+}

@@ -122,11 +122,16 @@ func (s *Server) FailoverRisks(ctx context.Context, rewinds bool) (problems []pr
 				"full_page_writes is off, so pg_rewind fails and a former primary needs a base backup after each failover").
 				WithRemedy("enable full_page_writes, or disable use_pg_rewind"))
 		}
+		capacity, err := cloneCapacity(ctx, conn)
+		if err != nil {
+			return err
+		}
+		problems = append(problems, capacity...)
 		if s.major() < 15 { // earlier versions do not record the collation version
 			return nil
 		}
 		var names *string
-		err := conn.QueryRow(ctx, `SELECT pg_catalog.string_agg(pg_catalog.quote_ident(datname), ', ' ORDER BY datname) FROM pg_catalog.pg_database
+		err = conn.QueryRow(ctx, `SELECT pg_catalog.string_agg(pg_catalog.quote_ident(datname), ', ' ORDER BY datname) FROM pg_catalog.pg_database
 			WHERE datallowconn AND datcollversion <> pg_catalog.pg_database_collation_actual_version(oid)`).
 			Scan(&names)
 		if err == nil && names != nil {
@@ -139,6 +144,31 @@ func (s *Server) FailoverRisks(ctx context.Context, rewinds bool) (problems []pr
 		return err
 	})
 	return problems, err
+}
+
+// cloneCapacity returns a problem if a primary has too few WAL senders or slots left for the base backup of a new
+// member. Those of running base backups and of the agents' checks count as free.
+func cloneCapacity(ctx context.Context, conn *pgx.Conn) (problems []problem.Problem, err error) {
+	var standby bool
+	var senders, slots int
+	err = conn.QueryRow(ctx, `SELECT pg_is_in_recovery(),
+		current_setting('max_wal_senders')::int -
+			(SELECT count(*) FROM pg_stat_replication WHERE application_name NOT IN ('pg_basebackup', $1)),
+		current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots WHERE NOT temporary)`,
+		applicationName).Scan(&standby, &senders, &slots)
+	if err != nil || standby {
+		return nil, err
+	}
+	if senders < 2 {
+		problems = append(problems, problem.New(problem.CloneBlocked,
+			"a new member could not be cloned: a base backup needs two free WAL senders").WithRemedy("raise max_wal_senders"))
+	}
+	if slots < 1 {
+		problems = append(problems, problem.New(problem.CloneBlocked,
+			"a new member could not be cloned: all replication slots are in use").
+			WithRemedy("raise max_replication_slots, or drop unused slots"))
+	}
+	return problems, nil
 }
 
 // ExpiringPasswords reports the agent's roles whose passwords expire soon. After expiry, no standby could reconnect at

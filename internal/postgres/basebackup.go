@@ -41,7 +41,9 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	}
 	label := fmt.Sprintf("pgha %s %d", s.opt.Name, time.Now().UnixNano())
 	o.Options = s.dropUnusableWALDir(s.withLocalLayout(ctx, src, o.Options), o.Options)
-	args, err := s.backupArgs(ctx, src, o, label)
+	spaces := s.tablespacesOf(ctx, src)
+	staged, place := s.stageTablespaces(spaces, o.Options)
+	args, err := s.backupArgs(ctx, src, BackupOptions{Options: staged}, label)
 	if err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
@@ -53,7 +55,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	if err := s.Data.PrepareEmpty(); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := s.prepareTablespaces(ctx, src, o.Options); err != nil {
+	if err := s.prepareTargets(ctx, src, s.targets(spaces, o.Options)); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	if err := s.Data.Begin(datadir.Marker{Operation: "clone", Source: src.String(), Label: label}); err != nil {
@@ -89,21 +91,36 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	if err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := s.finishClone(o.KeepMarker); err != nil {
+	if err := s.finishClone(o.KeepMarker, place...); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	return nil
 }
 
 // finishClone removes the source's role files, writes standby.signal, restores the local files, syncs the data and
-// removes the marker. Without standby.signal, the clone would start as a second primary.
-func (s *Server) finishClone(keepMarker bool) error {
+// removes the marker. Without standby.signal, the clone would start as a second primary. The steps in place run
+// before the sync.
+func (s *Server) finishClone(keepMarker bool, place ...func() error) error {
 	last := s.Data.Finish
 	if keepMarker {
 		last = s.markUnpublished
 	}
 	return fsutil.Sequence(s.removeRoleFiles, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles,
-		s.Data.SyncAll, s.commitTablespaces, last)
+		func() error { return fsutil.Sequence(place...) }, s.Data.SyncAll, s.commitTablespaces, last)
+}
+
+// stageTablespaces returns options that redirect the tablespaces inside the data directory to staging directories, and
+// the steps that move them into place after the base backup.
+func (s *Server) stageTablespaces(spaces []tablespace, options []Option) (staged []Option, place []func() error) {
+	escape := strings.NewReplacer("=", `\=`).Replace
+	for _, sp := range spaces {
+		if dir := mappedLocation(sp.Location, options); s.Data.Contains(dir) {
+			mapping := escape(sp.Location) + "=" + escape(s.Data.StagingDir(sp.ID))
+			staged = append(staged, Option{Name: "tablespace-mapping", Value: mapping})
+			place = append(place, func() error { return s.Data.PlaceTablespace(sp.ID, dir) })
+		}
+	}
+	return append(staged, options...), place // pg_basebackup uses the first mapping that matches
 }
 
 // removeRoleFiles removes the signal and PID files that were copied from another server.
@@ -210,19 +227,31 @@ func backupIdleTimeout(args []string) time.Duration {
 // no link pointing to them, and pg_basebackup would refuse them on the next attempt.
 const tablespacesFile = "tablespaces.json"
 
-// prepareTablespaces empties the tablespace directories left by an earlier failed clone, and records the ones that the
-// next clone will fill. It does not touch other content, which pg_basebackup will refuse.
-func (s *Server) prepareTablespaces(ctx context.Context, src Source, options []Option) error {
-	locations, err := s.sourceTablespaces(ctx, src)
+// tablespacesOf is like sourceTablespaces, but only logs a failure. The base backup uses a different role and may still
+// succeed.
+func (s *Server) tablespacesOf(ctx context.Context, src Source) []tablespace {
+	spaces, err := s.sourceTablespaces(ctx, src)
 	if err != nil {
-		// the base backup uses a different role and may still succeed
 		s.log.Warn("could not list the source's tablespaces; continuing with the base backup", zap.Error(err))
-		return nil
 	}
+	return spaces
+}
+
+// prepareTargets preserves what a former data directory left in the targets, empties the tablespace directories left by
+// an earlier failed clone, and records the ones that the next clone will fill. It does not touch other content, which
+// pg_basebackup will refuse.
+func (s *Server) prepareTargets(ctx context.Context, src Source, targets []target) error {
 	begun := s.partialTablespaces()
+	others := slices.DeleteFunc(slices.Clone(targets), func(t target) bool { return slices.Contains(begun, t.Path) })
+	if err := s.preserveOrphans(ctx, src, others); err != nil {
+		return err
+	}
 	var next []string
-	for _, sp := range locations {
-		dir := mappedLocation(sp.Location, options)
+	for _, t := range targets {
+		if t.WAL {
+			continue
+		}
+		dir := t.Path
 		entries, err := os.ReadDir(dir)
 		switch foreign := slices.ContainsFunc(entries,
 			func(e os.DirEntry) bool { return !strings.HasPrefix(e.Name(), "PG_") }); {
@@ -263,7 +292,8 @@ func (s *Server) sourceTablespaces(ctx context.Context, src Source) ([]tablespac
 		return nil, err
 	}
 	defer closeConn(conn)
-	const query = "SELECT t.oid::text, l FROM pg_catalog.pg_tablespace t, pg_catalog.pg_tablespace_location(t.oid) l WHERE l <> ''"
+	// In-place tablespaces have a relative location, and are copied like any other directory.
+	const query = "SELECT t.oid::text, l FROM pg_catalog.pg_tablespace t, pg_catalog.pg_tablespace_location(t.oid) l WHERE l LIKE '/%'"
 	rows, err := conn.Query(ctx, query)
 	if err != nil {
 		return nil, err

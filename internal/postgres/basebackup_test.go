@@ -107,7 +107,8 @@ func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	if err := os.RemoveAll(b.opt.DataDir); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, nil); err == nil {
-		t.Error("a tablespace that was complete was overwritten")
+	b.must(b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, nil))
+	if kept := b.Data.Orphans(); len(kept) != 1 || datadir.TreeSize(t.Context(), kept[0]) < 10<<20 {
+		t.Errorf("the tablespace that was complete was not preserved: %q", kept)
 	}
 }

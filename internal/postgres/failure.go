@@ -86,6 +86,11 @@ func startPatterns() []proc.Pattern[FailureClass] {
 			Substrings: []string{"lock file \"postmaster.pid\" already exists", "pre-existing shared memory block"},
 		},
 		{
+			Value:      ClassEnvironment,
+			Hint:       "if no other server uses this port and socket directory, remove the lock file",
+			Substrings: []string{".lock\" is empty", ".lock\" already exists", "bogus data in lock file"},
+		},
+		{
 			Value: ClassEnvironment,
 			Hint:  "check the owner and permissions of the file, and that its file system is writable",
 			Substrings: []string{

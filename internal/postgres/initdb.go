@@ -83,6 +83,9 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 	if err := s.Data.PrepareEmpty(); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
+	if err := s.preserveOrphans(ctx, Source{}, s.targets(nil, options)); err != nil {
+		return fmt.Errorf("could not initialize the data directory: %w", err)
+	}
 	if err := s.Data.Begin(datadir.Marker{Operation: "initdb"}); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}

@@ -74,7 +74,8 @@ func (s *Server) CloneWithMethod(ctx context.Context, src Source, system uint64,
 	m.Args = slices.Clone(m.Args)
 	if src.Host != "" && !m.InPlace {
 		// Tablespace files left by a failed restore would block every later attempt.
-		if err := s.prepareTablespaces(ctx, src, s.withLocalLayout(ctx, src, nil)); err != nil {
+		targets := s.targets(s.tablespacesOf(ctx, src), s.withLocalLayout(ctx, src, nil))
+		if err := s.prepareTargets(ctx, src, targets); err != nil {
 			return fmt.Errorf("could not create a replica with method %s: %w", m.Name, err)
 		}
 	}

@@ -183,6 +183,9 @@ func (s *Server) sourceSlots(ctx context.Context, src Source) ([]Slot, error) {
 // checkTargetDirs checks the directories that a base backup would fill. pg_basebackup refuses any content, and only
 // this server's files will be removed first.
 func (s *Server) checkTargetDirs(ctx context.Context, src Source, options []Option) error {
+	if err := s.Data.CheckReplaceable(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	ours, begun := []string{s.opt.DataDir}, s.partialTablespaces()
 	links, err := s.Data.Links()
 	if err != nil {
@@ -191,23 +194,15 @@ func (s *Server) checkTargetDirs(ctx context.Context, src Source, options []Opti
 	for _, l := range links {
 		ours = append(ours, l.Target)
 	}
-	places := []string{s.opt.DataDir}
-	for _, o := range options {
-		if o.Name == "waldir" {
-			places = append(places, o.Value)
-		}
+	if err := checkTargetDir(resolveLinks(s.opt.DataDir), true); err != nil {
+		return fmt.Errorf("the base backup cannot use directory %s: %w", s.opt.DataDir, err)
 	}
-	// A failure here is not fatal, because the base backup uses a different role.
-	if spaces, err := s.sourceTablespaces(ctx, src); err == nil {
-		for _, sp := range spaces {
-			places = append(places, mappedLocation(sp.Location, options))
-		}
-	}
-	for _, dir := range places {
+	spaces, _ := s.sourceTablespaces(ctx, src) // the base backup uses a different role and may still succeed
+	for _, t := range s.targets(spaces, options) {
 		// Compare inodes, because symbolic links give a directory several paths.
-		own := slices.ContainsFunc(ours, func(our string) bool { return sameFile(our, dir) })
-		if err := checkTargetDir(resolveLinks(dir), own || slices.Contains(begun, dir)); err != nil {
-			return fmt.Errorf("the base backup cannot use directory %s: %w", dir, err)
+		own := slices.ContainsFunc(ours, func(our string) bool { return sameFile(our, t.Path) })
+		if err := checkTargetDir(resolveLinks(t.Path), own || slices.Contains(begun, t.Path) || s.isOrphan(ctx, src, t)); err != nil {
+			return fmt.Errorf("the base backup cannot use directory %s: %w", t.Path, err)
 		}
 	}
 	return nil
@@ -256,6 +251,9 @@ func (s *Server) CanRewind(ctx context.Context, src Source, slots bool) error {
 	}
 	return s.CanStream(ctx, src, slots)
 }
+
+// Program returns the path of a PostgreSQL program, or its name if it is searched in PATH.
+func (s *Server) Program(name string) string { return s.bin(name) }
 
 // CanStart returns an error if the running server is known to be unable to restart with the current binaries and files.
 func (s *Server) CanStart(ctx context.Context) error {

@@ -9,6 +9,9 @@ const (
 	DatabaseReadOnly       Code = "database_read_only"
 	CloneNoSpace           Code = "clone_no_space"
 	CloneMethodUnavailable Code = "clone_method_unavailable"
+	CloneBlocked           Code = "clone_blocked"
+	TablespaceInDataDir    Code = "tablespace_in_data_dir"
+	OrphanedFiles          Code = "orphaned_files"
 	ArchivingFailed        Code = "archiving_failed"
 	ArchiveGap             Code = "archive_gap"
 	ArchiveIncomplete      Code = "archive_incomplete"
@@ -56,6 +59,24 @@ func storageCatalog() Catalog {
 			Code: CloneMethodUnavailable, Severity: Warning, Title: "no method can clone this member",
 			Explanation: "None of the programs in `create_replica_methods` can run, so a reinitialization would fail.",
 			Action:      "Install the missing program, or add `basebackup` to the list.",
+		},
+		{
+			Code: CloneBlocked, Severity: Warning, Title: "a clone would fail",
+			Explanation: "The member works, but it could not be cloned or serve as the source of a clone. The summary " +
+				"names the file, program or setting.",
+			Action: "Fix the cause now. Otherwise a failed member cannot be replaced.",
+		},
+		{
+			Code: TablespaceInDataDir, Severity: Warning, Title: "tablespace is inside the data directory",
+			Explanation: "pgha's own clones handle this. `pg_rewind` processes the tablespace twice and may fail, which " +
+				"leads to a clone. `pg_basebackup` in plain format and other backup tools refuse it.",
+			Action: "Create a tablespace outside the data directory, move the objects there, and drop the old one.",
+		},
+		{
+			Code: OrphanedFiles, Severity: Info, Title: "files of a former data directory are preserved",
+			Explanation: "A tablespace or WAL directory was not empty when this member was created, so its contents " +
+				"were moved. pgha cannot prove which cluster they belong to, and never deletes them.",
+			Action: "Delete the directory if no other cluster needs it.",
 		},
 		{
 			Code: ArchivingFailed, Severity: Warning, Title: "WAL archiving is failing",
@@ -142,9 +163,9 @@ func settingsCatalog() Catalog {
 		},
 		{
 			Code: RewindUnavailable, Severity: Warning, Title: "pg_rewind cannot be used",
-			Explanation: "`pg_rewind` requires `full_page_writes`. Without it, a former primary is cloned in full " +
-				"after every failover.",
-			Action: "Turn on `full_page_writes`, or turn off `use_pg_rewind`.",
+			Explanation: "`pg_rewind` must be installed, and requires `full_page_writes` and either data checksums or " +
+				"`wal_log_hints`. Otherwise a former primary is cloned in full after every failover.",
+			Action: "Fix the cause that the summary names, or turn off `use_pg_rewind`.",
 		},
 		{
 			Code: CollationMismatch, Severity: Warning, Title: "collation version mismatch",

@@ -100,7 +100,7 @@ func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() e
 	if s.pg.ForceEnglish(err) {
 		err = s.startInEnglish(ctx, start, write, err)
 	}
-	for err != nil && s.pg.CreateTablespaceDir(err.Error()) {
+	for err != nil && (s.pg.CreateTablespaceDir(err.Error()) || s.pg.RemoveStaleLock(ctx, err.Error())) {
 		err = start()
 	}
 	if !s.pg.HoldBack(err) {

@@ -91,6 +91,10 @@ func (s *Server) Tasks() []*task.Task {
 			Step:  task.Named("check the WAL archiver"),
 			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
 		},
+		{
+			Step:  task.Named("check that a clone or rewind would be possible"),
+			While: responding, Interval: readinessInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkCloneReadiness),
+		},
 		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
 		{

@@ -445,6 +445,9 @@ func (d *Dir) Layout() (wal string, tablespaces map[string]string) {
 	entries, _ := os.ReadDir(filepath.Join(from, "pg_tblspc"))
 	for _, e := range entries {
 		if target, err := os.Readlink(filepath.Join(from, "pg_tblspc", e.Name())); err == nil {
+			if fsutil.Inside(target, d.path) && !d.Contains(target) {
+				target = resolveExisting(target) // the link in between is missing during a clone
+			}
 			tablespaces[e.Name()] = filepath.Clean(target)
 		}
 	}

@@ -301,15 +301,20 @@ func (d *Dir) moveAll(links []Link, stamp, path string, before *Marker) error {
 			return undo(err)
 		}
 	}
+	inner := d.InnerTablespaces()
 	if err := d.moveData(path); err != nil {
 		return undo(err)
+	}
+	for oid, rel := range inner { // otherwise the preserved data would use the tablespace of the next clone
+		if err := replaceLink(filepath.Join(path, "pg_tblspc", oid), filepath.Join(path, rel)); err != nil {
+			return err
+		}
 	}
 	// Point the preserved links at the renamed targets. Relative links no longer resolve after the move, so use the
 	// targets recorded earlier.
 	for _, l := range links {
 		link := filepath.Join(path, strings.TrimPrefix(l.Path, d.path))
-		tmp := link + ".new"
-		if err := errors.Join(os.Symlink(preservedName(l), tmp), os.Rename(tmp, link)); err != nil {
+		if err := replaceLink(link, preservedName(l)); err != nil {
 			return err
 		}
 	}
@@ -376,7 +381,7 @@ func linkPaths(dataDir string) ([]string, error) {
 // Link is a symbolic link from the data directory to WAL or a tablespace stored outside it.
 type Link struct{ Path, Target string }
 
-// Links returns the symbolic links for pg_wal and the tablespaces. It fails on any link that it cannot validate,
+// Links returns the symbolic links for pg_wal and the external tablespaces. It fails on a link that it cannot validate,
 // because moving or deleting part of a cluster is worse than leaving it untouched.
 func (d *Dir) Links() ([]Link, error) {
 	if mark, err := d.Unfinished(); err != nil || mark != nil && mark.Custom {
@@ -394,6 +399,9 @@ func (d *Dir) Links() ([]Link, error) {
 		}
 		if err != nil {
 			return nil, err
+		}
+		if _, inside := d.innerTarget(link); inside {
+			continue // it is moved or deleted with the data directory
 		}
 		target, err := filepath.EvalSymlinks(link)
 		if err != nil {

@@ -1,0 +1,152 @@
+package datadir
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+)
+
+// A data directory that is deleted by hand, or lost with its volume, leaves its separate WAL directory and its
+// tablespaces behind. pg_basebackup and initdb refuse to use them until they are empty.
+
+// orphanPrefix starts the name of preserved files whose origin is unknown. ListPreserved ignores that name, so they are
+// never deleted.
+const orphanPrefix = "orphaned-"
+
+// Target is a directory outside the data directory that a clone or initdb fills.
+type Target struct {
+	Path string
+	WAL  bool // a WAL directory; otherwise a tablespace
+}
+
+// IsOrphan reports whether the target contains WAL or a tablespace of the given major version, nothing else, and is not
+// used by a running server on this host.
+func IsOrphan(t Target, major int) bool {
+	entries, err := os.ReadDir(t.Path)
+	return err == nil && len(entries) > 0 && !slices.ContainsFunc(entries, func(e os.DirEntry) bool {
+		if t.WAL {
+			return !isWALEntry(e.Name()) || e.Name() == "lost+found"
+		}
+		return !strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", major))
+	}) && !linkedByRunningServer(t.Path)
+}
+
+// linkedByRunningServer reports whether dir is the pg_wal or a tablespace of a running server. Every PostgreSQL process
+// has its data directory as its working directory. Servers of other users are not visible, but cannot use dir either.
+func linkedByRunningServer(dir string) bool {
+	want, err := os.Stat(dir)
+	processes, err2 := filepath.Glob("/proc/[0-9]*")
+	if err != nil || err2 != nil {
+		return true
+	}
+	for _, process := range processes {
+		links, _ := linkPaths(filepath.Join(process, "cwd")) // most processes have none
+		for _, link := range links {
+			if st, err := os.Stat(link); err == nil && os.SameFile(st, want) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// PreserveOrphan empties a target by moving its contents to the preserved data. WAL of the cluster with the given
+// system identifier may be the only copy of some commits, and is kept like diverged WAL. Anything else may belong to a
+// stopped server of another cluster, and is kept until an operator deletes it; see Orphans.
+func (d *Dir) PreserveOrphan(ctx context.Context, t Target, system uint64) error {
+	dir, err := d.EnsurePreservedDir()
+	if err != nil {
+		return err
+	}
+	from, err := filepath.EvalSymlinks(t.Path)
+	if err != nil {
+		return err
+	}
+	stamp := time.Now().UTC().Format(TimestampLayout)
+	to := filepath.Join(dir, orphanPrefix+stamp+"-"+SanitizeReason(filepath.Base(from)))
+	if t.WAL && system != 0 && walSystemID(from) == system {
+		item := filepath.Join(dir, stamp+"-old-wal")
+		if err := d.EnsureDir(item); err != nil {
+			return err
+		}
+		defer func() { _ = os.Remove(item) }() // succeeds only if it stayed empty
+		to = filepath.Join(item, "pg_wal")
+	}
+	if err := moveContents(ctx, from, to, from+".preserved-"+stamp); err != nil {
+		return fmt.Errorf("could not move the files of a former data directory out of %s: %w", t.Path, err)
+	}
+	d.log.Warn("preserved files that a former data directory left behind", zap.String("from", t.Path), zap.String("path", to))
+	return nil
+}
+
+// moveContents leaves from empty and makes its contents available at to. It renames from to sibling if possible, which
+// needs no space, and makes to a link. Otherwise it copies the contents.
+func moveContents(ctx context.Context, from, to, sibling string) error {
+	st, err := os.Stat(from)
+	if err != nil {
+		return err
+	}
+	if os.Rename(from, sibling) == nil {
+		return errors.Join(os.Symlink(sibling, to), mkdirLike(from, st), fsutil.Sync(filepath.Dir(from)),
+			fsutil.Sync(filepath.Dir(to)))
+	}
+	free, err := FreeSpace(filepath.Dir(to))
+	if size := TreeSize(ctx, from); err != nil || size > free/2 { // the clone needs space there too
+		return errors.Join(err, fmt.Errorf("it cannot be renamed, and a copy of %d MB would take more than half of the "+
+			"free space in %s: move or delete its contents", size>>20, filepath.Dir(to)))
+	}
+	err = copyTree(from, to)
+	if err == nil {
+		err = errors.Join(fsutil.Sync(filepath.Dir(to)), filepath.WalkDir(to, func(path string, e fs.DirEntry, err error) error {
+			if err != nil || !e.IsDir() {
+				return err
+			}
+			return fsutil.Sync(path)
+		}))
+	}
+	if err != nil {
+		return errors.Join(err, os.RemoveAll(to))
+	}
+	return fsutil.EmptyDir(from)
+}
+
+// walSystemID returns the system identifier in the first WAL segment of dir, or zero.
+func walSystemID(dir string) uint64 {
+	const offset = 24 // of xlp_sysid in XLogLongPageHeaderData
+	entries, _ := os.ReadDir(dir)
+	for _, e := range entries {
+		if len(e.Name()) != 24 {
+			continue
+		}
+		if b, err := fsutil.ReadSmall(filepath.Join(dir, e.Name()), offset+8); err == nil && len(b) == offset+8 {
+			return binary.NativeEndian.Uint64(b[offset:])
+		}
+	}
+	return 0
+}
+
+// Orphans returns the directories that PreserveOrphan has kept for an operator.
+func (d *Dir) Orphans() (paths []string) {
+	dir := filepath.Join(d.stateDir, "preserved")
+	entries, _ := os.ReadDir(dir) // there may be none
+	for _, e := range entries {
+		if !strings.HasPrefix(e.Name(), orphanPrefix) {
+			continue
+		}
+		if path, err := filepath.EvalSymlinks(filepath.Join(dir, e.Name())); err == nil {
+			paths = append(paths, path)
+		}
+	}
+	return paths
+}

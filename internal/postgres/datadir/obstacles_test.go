@@ -1,0 +1,58 @@
+package datadir
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+func TestCloneObstacles_AreFoundInAdvance(t *testing.T) {
+	for want, change := range map[string]func(n *fixture){
+		"<nil>":           func(n *fixture) { n.relocate("log") },
+		"too long":        func(n *fixture) { n.writeFile("log/"+strings.Repeat("x", 96), "") },
+		"base/5 is a sym": func(n *fixture) { n.writeFile("base/5/1", ""); n.relocate("base/5") },
+		"pg_xact is a sy": func(n *fixture) { n.writeFile("pg_xact/0000", ""); n.relocate("pg_xact") },
+		"not part of":     func(n *fixture) { n.relocate("pg_wal") },
+	} {
+		n := newFixture(t)
+		n.makeCluster()
+		change(n)
+		if err := errors.Join(n.CheckReplaceable(), n.CheckCopyable(t.Context())); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}
+
+// A directory whose parent is not writable, or that is a mount point, cannot be renamed.
+func TestMoveContents_CopiesIfRenameFails(t *testing.T) {
+	n := newFixture(t)
+	n.writeFile("space/PG_15_1/5/7", "rows")
+	n.must(moveContents(t.Context(), n.Path("space"), n.Path("kept"), filepath.Join(pgtest.Dir(t), "missing", "space")))
+	n.wantFile("kept/PG_15_1/5/7", "rows")
+	if left, err := os.ReadDir(n.Path("space")); err != nil || len(left) > 0 {
+		t.Errorf("left %v, %v", left, err)
+	}
+}
+
+func TestIsOrphan_OnlyFilesOfThisVersion(t *testing.T) {
+	for _, c := range []struct {
+		files     []string
+		wal, want bool
+	}{
+		{[]string{"PG_15_1/5/7"}, false, true},
+		{[]string{"PG_15_1/5/7", "PG_14_1/5/7"}, false, false},
+		{[]string{"archive_status/", "00000002.history"}, true, true},
+		{[]string{"archive_status/", "notes"}, true, false},
+	} {
+		dir := pgtest.Dir(t)
+		pgtest.MakeFiles(t, dir, c.files...)
+		if got := IsOrphan(Target{Path: dir, WAL: c.wal}, 15); got != c.want {
+			t.Errorf("%q: got %t", c.files, got)
+		}
+	}
+}

@@ -1,0 +1,143 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+)
+
+// This file clears what a crash or a deleted data directory leaves behind and PostgreSQL refuses to overwrite.
+
+// lockWriteTime is how long a starting server may take to fill a lock file that it has created.
+const lockWriteTime = 2 * time.Second
+
+// RemoveStaleLock removes a lock file if the server's output shows that this is why it exited, and no other server uses
+// the file. A power loss can leave it empty or filled with garbage, and after a reboot its PID can belong to another
+// process. It reports whether another start is worthwhile.
+func (s *Server) RemoveStaleLock(ctx context.Context, output string) bool {
+	m := regexp.MustCompile(`lock file "([^"]+)" (?:is empty|already exists)|bogus data in lock file "([^"]+)"`).
+		FindStringSubmatch(output)
+	if m == nil {
+		return false
+	}
+	path := m[1] + m[2]
+	if !filepath.IsAbs(path) {
+		path = s.Data.Path(path)
+	}
+	st, err := os.Lstat(path)
+	if err != nil || time.Since(st.ModTime()).Abs() < lockWriteTime || s.Data.RequireStopped() != nil ||
+		path != s.Data.Path("postmaster.pid") && !s.staleSocketLock(ctx, path) {
+		return false
+	}
+	if err := fsutil.Remove(path); err != nil {
+		s.log.Warn("could not remove a stale lock file; remove it manually", zap.String("path", path), zap.Error(err))
+		return false
+	}
+	s.log.Warn("removed a stale lock file that prevented the start of PostgreSQL", zap.String("path", path))
+	return true
+}
+
+// staleSocketLock reports whether path is the lock file of a Unix socket on which no server listens, and does not name
+// the data directory of another server, which may be starting.
+func (s *Server) staleSocketLock(ctx context.Context, path string) bool {
+	socket, isLock := strings.CutSuffix(path, ".lock")
+	content, err := fsutil.ReadSmall(path, fsutil.SmallFileMax)
+	if err != nil || !isLock || !strings.HasPrefix(filepath.Base(path), ".s.PGSQL.") {
+		return false
+	}
+	if lines := strings.Split(string(content), "\n"); len(lines) > 2 && !sameFile(lines[1], s.opt.DataDir) {
+		if _, err := os.Stat(filepath.Join(lines[1], "postmaster.pid")); !errors.Is(err, os.ErrNotExist) {
+			return false
+		}
+	}
+	conn, err := (&net.Dialer{Timeout: localConnectTimeout}).DialContext(ctx, "unix", socket)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist)
+}
+
+// target is a directory that a clone fills. link is the corresponding path in the source's data directory.
+type target struct {
+	datadir.Target
+	link string
+}
+
+// targets returns the WAL and tablespace directories outside the data directory that are filled with these options.
+func (s *Server) targets(spaces []tablespace, options []Option) (out []target) {
+	for _, o := range options {
+		if o.Name == "waldir" {
+			out = append(out, target{datadir.Target{Path: o.Value, WAL: true}, "pg_wal"})
+		}
+	}
+	for _, sp := range spaces {
+		if dir := mappedLocation(sp.Location, options); !s.Data.Contains(dir) {
+			out = append(out, target{datadir.Target{Path: dir}, "pg_tblspc/" + sp.ID})
+		}
+	}
+	return out
+}
+
+// isOrphan reports whether t holds only files of a former data directory, which preserveOrphans would move away. src is
+// the zero Source for initdb.
+func (s *Server) isOrphan(ctx context.Context, src Source, t target) bool {
+	major, err := s.programMajor(ctx, "postgres")
+	return err == nil && datadir.IsOrphan(t.Target, major) && (src.Host == "" || !s.mayShare(ctx, src, t))
+}
+
+// mayShare reports whether the source may use the same directory, on shared storage or from another container. It tests
+// whether a new file there is visible to the source. If the source cannot be queried, only a WAL directory counts as
+// this member's, because its configuration names it.
+func (s *Server) mayShare(ctx context.Context, src Source, t target) bool {
+	conn, err := s.connectSource(ctx, src)
+	if err != nil {
+		return !t.WAL
+	}
+	defer closeConn(conn)
+	// The name is one that IsOrphan accepts, in case a crash leaves the file behind.
+	pattern := "xlogtemp.pgha"
+	if entries, _ := os.ReadDir(t.Path); !t.WAL && len(entries) > 0 {
+		pattern = entries[0].Name() + ".pgha"
+	}
+	probe, err := os.CreateTemp(t.Path, pattern)
+	if err != nil {
+		return true
+	}
+	defer func() { _ = errors.Join(probe.Close(), os.Remove(probe.Name())) }()
+	visible := false
+	err = conn.QueryRow(ctx, "SELECT size IS NOT NULL FROM pg_catalog.pg_stat_file($1, true)",
+		t.link+"/"+filepath.Base(probe.Name())).Scan(&visible)
+	return visible || err != nil && !t.WAL
+}
+
+// preserveOrphans empties the targets that hold files of a former data directory. The data directory must be empty.
+func (s *Server) preserveOrphans(ctx context.Context, src Source, targets []target) error {
+	for _, t := range targets {
+		if entries, _ := os.ReadDir(t.Path); len(entries) == 0 || !s.isOrphan(ctx, src, t) {
+			continue // the program that fills it reports any other content
+		}
+		var source SourceInfo
+		if src.Host != "" {
+			var err error
+			if source, err = s.IdentifySource(ctx, src); err != nil {
+				return err
+			}
+		}
+		if err := s.Data.PreserveOrphan(ctx, t.Target, source.SystemID); err != nil {
+			return fmt.Errorf("%w: %w", datadir.ErrWrongState, err)
+		}
+	}
+	return nil
+}

@@ -100,7 +100,7 @@ func memberDataRows() []row {
 		},
 		{
 			name: "a failed clone is retried after the backoff", view: downStandby(), rule: "member.clone",
-			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 3, 4*time.Second)} }),
+			with: empty(func(v *View) { v.Results = []JobResult{failed(JobClone, ClassPeer, 2, 2*time.Second)} }),
 			want: []Action{cloneOf("a")},
 		},
 		{

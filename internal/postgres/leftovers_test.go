@@ -21,7 +21,7 @@ import (
 func (n *node) addTablespace(dir string) {
 	pgtest.MakeFiles(n.t, dir, "./")
 	pgtest.Chown(n.t, dir)
-	n.sql("CREATE TABLESPACE s LOCATION '" + dir + "'")
+	n.sql("CREATE TABLESPACE s LOCATION $$" + dir + "$$")
 	n.sql("CREATE TABLE t TABLESPACE s AS SELECT generate_series(1, 1000) i")
 }
 

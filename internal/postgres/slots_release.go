@@ -50,10 +50,17 @@ func (s *Server) releaseSlots(ctx context.Context, conn *pgx.Conn, slots []Slot)
 	return released, err
 }
 
-// evictSlot drops a slot if it exists. It terminates the WAL sender of a physical slot first.
-func evictSlot(ctx context.Context, conn *pgx.Conn, slot Slot) error {
-	_, err := conn.Exec(ctx, `SELECT CASE WHEN s.active AND $2 THEN pg_catalog.pg_terminate_backend(s.active_pid, 5000) END,
-		pg_catalog.pg_drop_replication_slot(s.slot_name)
-		FROM pg_catalog.pg_replication_slots s WHERE s.slot_name::text = $1`, slot.Name, slot.Physical)
+// evictSlot drops a slot if it exists. It terminates the WAL sender of a physical slot first. That takes two signals if
+// the consumer is frozen: after the first, the sender blocks while sending its error message.
+func evictSlot(ctx context.Context, conn *pgx.Conn, slot Slot) (err error) {
+	const attempts = 50 // of 100 ms each
+	for range attempts {
+		_, err = conn.Exec(ctx, `SELECT CASE WHEN s.active AND $2 THEN pg_catalog.pg_terminate_backend(s.active_pid, 100) END,
+			pg_catalog.pg_drop_replication_slot(s.slot_name)
+			FROM pg_catalog.pg_replication_slots s WHERE s.slot_name::text = $1`, slot.Name, slot.Physical)
+		if sqlState(err) != codeObjectInUse || !slot.Physical {
+			break
+		}
+	}
 	return err
 }

@@ -414,6 +414,7 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 	for _, w := range proofWindows(localSpans, common, min(local.LSN, d.SourceLSN), r.SegmentSize()) {
 		mine, err := r.Bytes(w.Start, w.End)
 		if err != nil {
+			gone = true // possibly; the source is queried below
 			continue
 		}
 		theirs, err := src.fetch(ctx, w)
@@ -458,7 +459,7 @@ func (s *Server) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn el
 	if err != nil {
 		return false
 	}
-	if _, err := here.Record(lsn); err == nil {
+	if here.Continues(lsn) {
 		return false // already received, but not yet replayed
 	}
 	sourceSide := wal.Spans(d.SourceTimeline, d.SourceHistory)

@@ -21,13 +21,14 @@ import (
 func (n *node) addTablespace(dir string) {
 	pgtest.MakeFiles(n.t, dir, "./")
 	pgtest.Chown(n.t, dir)
-	n.sql("CREATE TABLESPACE s LOCATION $$" + dir + "$$")
+	n.sql("CREATE TABLESPACE s LOCATION '" + dir + "'")
 	n.sql("CREATE TABLE t TABLESPACE s AS SELECT generate_series(1, 1000) i")
 }
 
 func TestBaseBackup_TablespaceInsideDataDirectory(t *testing.T) {
 	t.Parallel()
-	a, b := newPrimary(t, "a"), newNode(t, "b")
+	plain := func(o *Options) { o.DataDir = filepath.Join(filepath.Dir(o.DataDir), "data") } // a location allows no quote
+	a, b := newPrimary(t, "a", plain), newNode(t, "b", plain)
 	a.addTablespace(a.Data.Path("ts"))
 	// Both servers are on one host, so the same path cannot be used.
 	options := []Option{{Name: "tablespace-mapping", Value: a.Data.Path("ts") + "=" + b.Data.Path("ts")}}
@@ -161,5 +162,38 @@ func TestCloneCapacity_ReportsExhaustedSlots(t *testing.T) {
 		}))
 		n.sql("SELECT count(pg_create_physical_replication_slot('s' || i)) FROM generate_series(1, " +
 			"current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)) i")
+	}
+}
+
+// A standby that took such a record for new WAL would request the removed WAL forever instead of being cloned.
+func TestContinues_IgnoresOldRecordInRecycledFile(t *testing.T) {
+	t.Parallel()
+	n := newPrimary(t, "n")
+	n.sql("SELECT pg_switch_wal()") // keeps the next records within one page
+	n.pm.Stop()
+	c, err := n.Data.Control()
+	n.must(err)
+	end, err := n.ShutdownCheckpointEnd(c)
+	n.must(err)
+	r, err := n.readWAL(1, nil)
+	n.must(err)
+	last, err := r.Record(c.Checkpoint)
+	n.must(err)
+	before, err := r.Record(last.Prev)
+	n.must(err)
+	old, err := r.Bytes(last.Start, end)
+	n.must(err)
+	f, err := os.OpenFile(n.walFile(1, end), os.O_WRONLY, 0)
+	n.must(err)
+	defer f.Close()
+	_, err = f.WriteAt(old, int64(end)%int64(c.WALSegmentSize))
+	n.must(err)
+	r, err = n.readWAL(1, nil)
+	n.must(err)
+	if _, err := r.Record(end); err != nil {
+		t.Fatalf("the old record is not valid: %v", err)
+	}
+	if !r.Continues(before.End) || r.Continues(end) {
+		t.Errorf("continues before the checkpoint: %t, after it: %t", r.Continues(before.End), r.Continues(end))
 	}
 }

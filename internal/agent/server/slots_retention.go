@@ -90,6 +90,8 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 		}
 		var p problem.Problem
 		switch m, _ := v.Store.SlotUser(s.Name); {
+		case m != nil && !s.Active && m.XlogLocation >= l.Redo:
+			continue // the member reads from another server, and its slot is about to be advanced
 		case expendable && m != nil:
 			p = problem.New(problem.MemberRetainsWAL, "pg_wal holds %s of WAL for member %s", atLeast(retained), m.Name).
 				WithRemedy("run pghactl why %s; the WAL is released before the volume is full, and %[1]s may then "+

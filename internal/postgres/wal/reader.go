@@ -216,6 +216,17 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 	return r.finishRecord(head, start, pos), nil
 }
 
+// Continues reports whether a record follows the one that ends at an LSN. Record alone cannot show this: behind the end
+// of the WAL, a page of a recycled file can still hold an old record with a valid checksum.
+func (r *Reader) Continues(at election.LSN) bool {
+	next, err := r.Record(at)
+	if err != nil {
+		return false
+	}
+	prev, err := r.Record(next.Prev)
+	return err == nil && prev.End == at
+}
+
 // continued moves past the header of the next page of a record that has left bytes remaining.
 func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, err error) {
 	p, header, err := r.page(at)

@@ -12,7 +12,7 @@ import (
 )
 
 // readinessInterval is how often the data directory is checked for obstacles to a later clone or rewind.
-const readinessInterval = 30 * time.Second
+const readinessInterval = 10 * time.Second
 
 // checkCloneReadiness reports local conditions that would otherwise show only when a member has to be repaired. The
 // logins are tested by checkAccess.

@@ -26,6 +26,9 @@ func (s *serverData) checkCloneReadiness(ctx context.Context) error {
 		}
 	}
 	blocked("a clone could not replace this member's data", dir.CheckReplaceable())
+	if len(found) == 0 {
+		blocked("a clone would fail or stop using a volume", dir.CheckMounts())
+	}
 	blocked("a base backup of this member would fail", dir.CheckCopyable(ctx))
 	if m := eff.ReplicaMethods; len(m) == 1 && m[0].Name == config.BaseBackupMethod {
 		_, err := exec.LookPath(s.pg.Program("pg_basebackup"))

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -25,24 +26,32 @@ func (d *Dir) CheckReplaceable() error {
 	if _, err := d.Links(); err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(d.path)
-	if err != nil {
-		return err
+	for _, rel := range slices.Sorted(maps.Values(d.InnerTablespaces())) {
+		if err := d.checkSameVolume(rel); err != nil {
+			return err
+		}
 	}
-	var paths []string
+	return nil
+}
+
+// CheckMounts returns an error if a volume is mounted inside the data directory. It would move with the preserved data,
+// and prevents a clone into a directory that has to be emptied.
+func (d *Dir) CheckMounts() error {
+	entries, _ := os.ReadDir(d.path) // CheckCopyable reports the error
 	for _, e := range entries {
-		if e.IsDir() {
-			paths = append(paths, d.Path(e.Name()))
+		if !e.IsDir() {
+			continue
+		}
+		if err := d.checkSameVolume(e.Name()); err != nil {
+			return err
 		}
 	}
-	for _, rel := range d.InnerTablespaces() {
-		paths = append(paths, d.Path(rel))
-	}
-	slices.Sort(paths)
-	for _, path := range paths {
-		if same, err := sameVolume(d.path, path); err == nil && !same {
-			return fmt.Errorf("%s is a mount point inside the data directory: mount it elsewhere and link to it", path)
-		}
+	return nil
+}
+
+func (d *Dir) checkSameVolume(rel string) error {
+	if same, err := sameVolume(d.path, d.Path(rel)); err == nil && !same {
+		return fmt.Errorf("%s is a mount point inside the data directory: mount it elsewhere and link to it", d.Path(rel))
 	}
 	return nil
 }

@@ -183,7 +183,7 @@ func TestSetSlots_CreatesRecreatesAndDrops(t *testing.T) {
 	a := newPrimary(t, "a")
 	a.sql("SELECT pg_create_physical_replication_slot('old'), pg_create_physical_replication_slot('keep_me'), pg_create_physical_replication_slot('unreserved')")
 	done, err := a.SetSlots(t.Context(), slots([]string{"b", "unreserved"}, "old", "unreserved"))
-	if err != nil || fmt.Sprintf("%v", done) != "{[b unreserved] [old unreserved]}" {
+	if err != nil || fmt.Sprintf("%v", done) != "{[b unreserved] [old unreserved] []}" {
 		t.Fatalf("%v, %v", done, err)
 	}
 	done, err = a.SetSlots(t.Context(), slots([]string{"b", "unreserved", "Bad-Name"}))

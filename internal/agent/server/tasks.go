@@ -28,7 +28,7 @@ func (s *Server) Tasks() []*task.Task {
 		Name:   "while a shutdown waits for WAL senders",
 		Active: func(*election.View) bool { return s.left.Load() != nil },
 	}
-	return []*task.Task{
+	return append([]*task.Task{
 		{Step: task.Named("save the agent state"), While: always, Timeout: fencerTimeout, Due: s.unsavedState},
 		{
 			Step:  task.Named("save the replication slot state"),
@@ -84,19 +84,25 @@ func (s *Server) Tasks() []*task.Task {
 			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
 		},
 		{
-			Step:  task.Named("measure the space left for WAL"),
-			While: responding, Interval: walSpaceInterval, Timeout: 2 * walSpaceRun, Due: s.walSpaceWork,
-		},
-		{
 			Step:  task.Named("check the WAL archiver"),
 			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
+		},
+		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
+		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
+	}, s.diskTasks(responding, idle)...)
+}
+
+// diskTasks returns the tasks that watch disk space and the data directory.
+func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
+	return []*task.Task{
+		{
+			Step:  task.Named("measure the space left for WAL"),
+			While: responding, Interval: walSpaceInterval, Timeout: 2 * walSpaceRun, Due: s.walSpaceWork,
 		},
 		{
 			Step:  task.Named("check that a clone or rewind would be possible"),
 			While: responding, Interval: readinessInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkCloneReadiness),
 		},
-		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
-		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
 		{
 			Step:  task.Named("remove expired preserved data"),
 			While: idle, Interval: time.Minute, Timeout: time.Minute, Due: s.pruneWork,

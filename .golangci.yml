@@ -52,7 +52,7 @@ linters:
         lease-pure:
           list-mode: strict
           files: ["**/internal/election/lease/*.go", "!$test"]
-          allow: [cmp, errors, slices, time, github.com/pgha/pgha/internal/election$]
+          allow: [cmp, errors, slices, strings, time, github.com/pgha/pgha/internal/election$]
         # A member performs all I/O through interfaces, so that the simulator can run it.
         member-steps:
           list-mode: strict

@@ -33,7 +33,11 @@ func waits() []wait {
 		{row: "Writing the agent's log"},
 		{row: "Checkpoint before", limits: "member.FastTimeout", test: hung},
 		{row: "`pghactl restart`", limits: "agent.defaultRestartTimeout", test: hung},
-		{row: "Clean shutdown", limits: "daemon.defaultStopTimeout"},
+		{row: "Clean shutdown", limits: "daemon.defaultStopTimeout", test: "TestTimeouts_SlowShutdownCheckpoint"},
+		{row: "Candidate receiving", limits: "peer.catchUpTotalTimeout", test: "TestCaughtUp_FollowsProgress"},
+		{row: "`pghactl switchover`", test: "TestTimeouts_SlowShutdownCheckpoint"},
+		{row: "`systemctl stop`", test: "TestExtendStopTimeout_OnlyWhileAdvancing"},
+		{row: "Stopping a pod", test: "TestGracePeriod_CoversCleanShutdown"},
 		{row: "DNS lookup"},
 		{row: "Archiver at", limits: "server.archiveTimeout postgres.archiveTimeout", programs: "archive_command", test: stalled},
 		{row: "External WAL receivers"},
@@ -42,8 +46,8 @@ func waits() []wait {
 		{row: "Reading the end of WAL", limits: "member.walEndTimeout", test: "TestWALEnd_MatchesEndOfCrashRecovery"},
 		{row: "Promotion", limits: "server.promoteTimeout", test: stalled},
 		{row: "`initdb`", limits: "postgres.initTimeout", programs: "initdb", test: hung},
-		{row: "`pg_basebackup`", limits: "postgres.backupStallTimeout", programs: "pg_basebackup", test: hung},
-		{row: "`pg_rewind`", programs: "pg_rewind", test: "TestStalled_ReportsJobWithoutProgress"},
+		{row: "`pg_basebackup`", limits: "postgres.backupStallTimeout postgres.transferStallTimeout", programs: "pg_basebackup", test: hung},
+		{row: "`pg_rewind`", limits: "postgres.rewindStallTimeout", programs: "pg_rewind", test: "TestIdleTimeout_SparesSilentProgramThatWrites"},
 		{row: "First checkpoint", limits: "election.checkpointTimeout member.checkpointTimeout", test: "TestRejoin_RewindRetriedOnlyWhenUseful"},
 		{row: "Timeline comparison"},
 		{row: "`--version`", programs: "postgres --version"},
@@ -230,5 +234,8 @@ func startedPrograms(t *testing.T) map[string]bool {
 // starters returns the files that may start a program directly. The first two wait with a timeout, and the others start
 // processes that must outlive the agent.
 func starters() []string {
-	return []string{"internal/postgres/proc/run.go", "internal/postgres/proc/search.go", "internal/fencer/launch.go", "cmd/pgha-agent/etcd.go"}
+	return []string{
+		"internal/postgres/proc/run.go", "internal/postgres/proc/search.go", "internal/fencer/launch.go", "cmd/pgha-agent/etcd.go",
+		"internal/standin/keeper.go",
+	}
 }

@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/restapi"
@@ -54,7 +56,7 @@ func openInheritedFiles(ctx context.Context, c *config.Config) ([]*os.File, erro
 	}
 	port := null
 	if l, err := restapi.Listen(ctx, c.RestAPI.Listen); err == nil {
-		if port, err = l.(*net.TCPListener).File(); err != nil {
+		if port, err = nonblockingFile(l.(*net.TCPListener)); err != nil {
 			return nil, err
 		}
 		_ = l.Close() // the duplicated descriptor stays open
@@ -67,6 +69,22 @@ func openInheritedFiles(ctx context.Context, c *config.Config) ([]*os.File, erro
 		return nil, err
 	}
 	return []*os.File{port, log}, nil
+}
+
+// nonblockingFile is like l.File, but passing the result to a child does not switch the socket to blocking mode. That
+// would also affect a stand-in that is accepting connections on it.
+func nonblockingFile(l *net.TCPListener) (*os.File, error) {
+	raw, err := l.SyscallConn()
+	if err != nil {
+		return nil, err
+	}
+	var dup int
+	var dupErr error
+	err = raw.Control(func(fd uintptr) { dup, dupErr = unix.FcntlInt(fd, unix.F_DUPFD_CLOEXEC, 0) })
+	if err := errors.Join(err, dupErr); err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(dup), "restapi"), nil
 }
 
 // inheritedListener returns the listener from PID 1 if its port matches the configuration.

@@ -20,6 +20,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 
 	p.addKubernetes(host, c, path, log)
 
+	p.rest.MountParameterCheck(p.pg.CheckParameters)
 	p.rest.Mount(feature.OperationsPath, host.Handler())
 	return host
 }

@@ -80,3 +80,27 @@ to kill the container. The fencer itself restarts an agent that hangs.`,
 		},
 	}
 }
+
+// While a shutdown advances, systemd is notified at this interval to allow at least stopExtension more.
+const (
+	stopExtensionInterval = 5 * time.Second
+	stopExtension         = 3 * time.Minute
+)
+
+// extendStopTimeout keeps systemd from killing the agent at TimeoutStopSec= as long as progress changes. It returns
+// when ctx ends.
+func extendStopTimeout(ctx context.Context, progress func() time.Duration, notify func(state string)) {
+	tick := time.NewTicker(stopExtensionInterval)
+	defer tick.Stop()
+	for last := progress(); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		if now := progress(); now != last {
+			last = now
+			notify(fmt.Sprintf("EXTEND_TIMEOUT_USEC=%d", stopExtension.Microseconds()))
+		}
+	}
+}

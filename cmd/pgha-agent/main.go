@@ -3,6 +3,7 @@
 //	pgha-agent CONFIG.yml          run the agent
 //	pgha-agent init                write the configuration of this host
 //	pgha-agent fencer --dir DIR    run the fencer (started by the agent)
+//	pgha-agent stand-in DIR        respond to health checks between two agents (started by the agent)
 //	pgha-agent etcd CONFIG.yml     run a member of the embedded etcd
 //	pgha-agent addresses ...       update HAProxy's server addresses
 package main
@@ -21,11 +22,15 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/standin"
 )
 
 func main() {
 	if len(os.Args) > 1 && os.Args[1] == "fencer" {
 		os.Exit(report(runFencer(os.Args[2:])))
+	}
+	if len(os.Args) == 3 && os.Args[1] == standin.Command {
+		os.Exit(report(standin.Main(context.Background(), os.Args[2])))
 	}
 	os.Exit(report(newCommand().Execute()))
 }

@@ -26,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/standin"
 )
 
 // Values of --on-stop, which selects the effect of SIGTERM on PostgreSQL.
@@ -95,7 +96,8 @@ func runAgent(ctx context.Context, path string, f flags) error {
 		log.Info("some environment variables are not passed to PostgreSQL and its programs", zap.Strings("names", withheld))
 	}
 	runtime.MemProfileRate = 0 // the profile is not exposed, and sampling costs an idle agent CPU time and memory
-	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil && !f.underInit {
+	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil && !f.underInit &&
+		!standin.Serving(c.Pgha.StateDir) {
 		if err := checkPortFree(ctx, c.RestAPI.Listen); err != nil {
 			return err
 		}
@@ -285,10 +287,12 @@ func serve(
 	}
 	go sendHeartbeats(ctx, parts.agent, pipe, log)
 	features := parts.newFeatures(c, path, log)
-	if err := parts.rest.Start(); err != nil {
+	standIn, err := parts.serveREST(ctx, log)
+	if err != nil {
 		return err
 	}
 	defer func() {
+		standIn.Dismiss()
 		sctx, scancel := context.WithTimeout(context.Background(), restStopTimeout)
 		defer scancel()
 		_ = parts.rest.Stop(sctx)
@@ -316,26 +320,41 @@ func serve(
 	go parts.watchEtcd(ctx, log)
 	settled := time.AfterFunc(trimDelay, trimMemory)
 	defer settled.Stop()
+	return logExit(log, logs.ToStderr(), parts.handleSignals(ctx, f, sigs, standIn, acancel, done))
+}
+
+// handleSignals handles signals until done receives the result of the agent, which it returns. exit makes the agent
+// return without stopping the server.
+func (p *parts) handleSignals(
+	ctx context.Context, f flags, sigs <-chan os.Signal, standIn *standin.Keeper, exit func(), done <-chan error,
+) error {
+	log := p.log.Logger
 	for stopping := false; ; {
 		select {
 		case err := <-done:
 			notify(log, daemon.SdNotifyStopping)
-			return logExit(log, logs.ToStderr(), ignoreCanceled(err))
+			return ignoreCanceled(err)
 		case s := <-sigs:
 			log.Info("received signal", zap.Stringer("signal", s))
+			// SIGUSR1 is for service managers that can use different signals for restart and stop.
+			restart := s == syscall.SIGUSR1 || s == syscall.SIGTERM && f.onStop == keepServer
 			switch {
 			case s == syscall.SIGHUP:
-				parts.reloadNow(log)
-			case s == syscall.SIGUSR1, s == syscall.SIGTERM && (f.onStop == keepServer || parts.agent.Paused()), stopping:
-				// Leave the server, the fencer and the leader key for the next agent. SIGUSR1 is for service managers
-				// that can use different signals for restart and stop.
+				p.reloadNow(log)
+			case restart, s == syscall.SIGTERM && p.agent.Paused(), stopping:
+				// Leave the server, the fencer and the leader key for the next agent. After a stop in a pause, that may
+				// be Patroni, which needs the port.
 				notify(log, daemon.SdNotifyStopping)
-				parts.agent.Detach(ctx)
-				acancel()
+				if restart && !stopping {
+					standIn.Leave(ctx)
+				}
+				p.agent.Detach(ctx)
+				exit()
 			default:
 				stopping = true
 				notify(log, daemon.SdNotifyStopping)
-				parts.agent.Stop()
+				p.agent.Stop()
+				go extendStopTimeout(ctx, p.agent.JobProgress, func(state string) { notify(log, state) })
 			}
 		}
 	}

@@ -30,6 +30,7 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/standin"
 )
 
 // parts holds the components of an agent process.
@@ -40,6 +41,8 @@ type parts struct {
 	agent *agent.Agent
 	rest  *restapi.Server
 	log   logging.Logger
+	// predecessor is the previous agent's stand-in, or nil.
+	predecessor *standin.Predecessor
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration
@@ -47,6 +50,9 @@ type parts struct {
 }
 
 func (p *parts) close() {
+	if p.predecessor != nil {
+		p.predecessor.Close()
+	}
 	if p.pg != nil {
 		p.pg.Close()
 	}
@@ -92,10 +98,11 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	}
 	p.agent.ReportRestartRequired(waitForRestart(c, wanted))
 	rest := restOptions(c)
-	if f.underInit {
-		rest.Listeners, rest.StartupWait = inheritedListener(c), time.Second
+	if rest.Listeners = p.openListeners(c, f, log); f.underInit || p.predecessor != nil {
+		rest.StartupWait = time.Second
 	}
 	if p.rest, err = restapi.New(rest, p.agent, reg, log.Named("restapi")); err != nil {
+		closeListeners(rest.Listeners)
 		return nil, fmt.Errorf("restapi: %w", err)
 	}
 	return p, nil

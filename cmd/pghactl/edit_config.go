@@ -26,6 +26,8 @@ type editOptions struct {
 	apply   string
 	replace string
 	force   bool
+	// allowInvalid accepts settings that agents would ignore or adjust.
+	allowInvalid bool
 }
 
 func (o editOptions) interactive() bool {
@@ -43,8 +45,10 @@ Without -s, -p, --apply or --replace, the command opens $EDITOR (or editor, or v
 processes --replace, --apply, -s and -p, in that order. Values are YAML, and null deletes a setting.
 Dots in a name select nested sections, except within postgresql.parameters.
 
-The command shows a diff and prompts for confirmation. It writes nothing if the new configuration is
-invalid, or if another client has changed it in the meantime.`,
+The command shows a diff and prompts for confirmation. It writes nothing if the change adds an
+unknown key or an invalid value, or if another client has changed the configuration in the meantime.
+A member's PostgreSQL validates changed parameters. To write a setting that the agents would ignore
+or adjust, such as a key for another program, use --allow-invalid.`,
 		Example: `  pghactl edit-config
   pghactl edit-config -s ttl=15 -s synchronous_mode=true --force
   pghactl edit-config -p max_connections=200
@@ -61,6 +65,7 @@ invalid, or if another client has changed it in the meantime.`,
 	f.StringArrayVarP(&opt.pg, "pg", "p", nil, "set a PostgreSQL parameter, NAME=VALUE; may be repeated")
 	f.StringVar(&opt.apply, "apply", "", "merge a YAML file into the configuration (- for standard input)")
 	f.StringVar(&opt.replace, "replace", "", "replace the configuration with a YAML file (- for standard input)")
+	f.BoolVar(&opt.allowInvalid, "allow-invalid", false, "write unknown keys and invalid values, with a warning")
 	addForceFlag(cmd, &opt.force)
 	return cmd
 }
@@ -89,9 +94,12 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	if err != nil && opt.replace == "" {
 		return admin.WithHint(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
 	}
+	check := func(doc map[string]any) (admin.Findings, error) {
+		return s.CheckConfig(ctx, c, doc, a.rejectSeverity(opt))
+	}
 	var after map[string]any
 	if opt.interactive() {
-		after, err = a.editInEditor(ctx, c, before, opt.force)
+		after, err = a.editInEditor(ctx, check, before, opt.force)
 	} else {
 		after, err = a.editFromFlags(before, opt)
 	}
@@ -105,7 +113,7 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	if result.Changed = result.Diff != ""; !result.Changed {
 		return a.result(result, "Not changed")
 	}
-	if err := a.confirmConfig(c, after, result.Diff, opt); errors.Is(err, errAborted) && a.env.patronictl {
+	if err := a.confirmConfig(c, check, after, result.Diff, opt); errors.Is(err, errAborted) && a.env.patronictl {
 		return nil // patronictl exits with 0 when the user declines
 	} else if err != nil {
 		return err
@@ -116,12 +124,15 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	return a.result(result, "Configuration changed")
 }
 
+// configCheck validates a new configuration. See admin.Client.CheckConfig.
+type configCheck func(doc map[string]any) (warnings admin.Findings, err error)
+
 // confirmConfig shows and validates a change, and prompts for confirmation.
-func (a *app) confirmConfig(c *cluster.State, doc map[string]any, diff string, opt editOptions) error {
+func (a *app) confirmConfig(c *cluster.State, check configCheck, doc map[string]any, diff string, opt editOptions) error {
 	if !opt.quiet && !a.out.structured() {
 		fmt.Fprint(a.env.stdout, diff)
 	}
-	warnings, err := admin.CheckConfig(c, doc, a.rejectSeverity())
+	warnings, err := check(doc)
 	for _, w := range warnings {
 		a.env.infof("warning: %s", w)
 	}
@@ -133,8 +144,8 @@ func (a *app) confirmConfig(c *cluster.State, doc map[string]any, diff string, o
 }
 
 // rejectSeverity returns the lowest severity that blocks a change. patronictl mode is as lenient as the REST API.
-func (a *app) rejectSeverity() admin.Severity {
-	if a.env.patronictl {
+func (a *app) rejectSeverity(opt editOptions) admin.Severity {
+	if a.env.patronictl || opt.allowInvalid {
 		return admin.SeverityError
 	}
 	return admin.SeverityStrict
@@ -274,7 +285,7 @@ func deepCopy(doc map[string]any) map[string]any {
 
 // editInEditor opens the configuration in an editor, repeatedly, until it is valid or the user cancels.
 func (a *app) editInEditor(
-	ctx context.Context, c *cluster.State, before map[string]any, force bool,
+	ctx context.Context, check configCheck, before map[string]any, force bool,
 ) (map[string]any, error) {
 	if !a.env.stdinTTY {
 		return nil, admin.WithHint(usagef("cannot open an editor: standard input is not a terminal"),
@@ -303,7 +314,7 @@ func (a *app) editInEditor(
 		}
 		after, err := parseConfigObject(edited)
 		if err == nil {
-			_, err = admin.CheckConfig(c, after, a.rejectSeverity())
+			_, err = check(after)
 		}
 		if err == nil {
 			return after, nil

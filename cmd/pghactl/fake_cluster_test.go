@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -222,7 +223,7 @@ func (a *fakeAgent) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	if r.Method != http.MethodGet {
+	if r.Method != http.MethodGet && r.URL.Path != restapi.CheckParametersPath {
 		a.cluster.mu.Lock()
 		a.cluster.log = append(a.cluster.log,
 			strings.TrimRight(fmt.Sprintf("%s %s %s %s", a.name, r.Method, r.URL.Path, body), " ")+"\n")
@@ -262,6 +263,13 @@ func (a *fakeAgent) respond(r *http.Request, body []byte) fakeResponse {
 			return fakeResponse{502, err.Error()}
 		}
 		return fakeResponse{200, string(text)}
+	case "GET /primary", "GET /standby-leader":
+		if a.cluster.get("leader") != a.name {
+			return fakeResponse{503, `{"state":"running"}`}
+		}
+		return fakeResponse{200, `{"state":"running"}`}
+	case "POST " + restapi.CheckParametersPath:
+		return fakeResponse{200, "{}"}
 	case "PATCH /config":
 		return a.patch(body)
 	case "POST /switchover", "POST /failover":
@@ -309,9 +317,12 @@ func (a *fakeAgent) status() fakeResponse {
 	}
 	doc := map[string]any{
 		"state": m["state"], "role": m["role"], "timeline": m["timeline"], "server_version": 150004,
-		"patroni": map[string]any{"version": "4.1.4", "scope": fakeScope, "name": a.name},
+		"patroni":           map[string]any{"version": "4.1.4", "scope": fakeScope, "name": a.name},
+		"replication_state": m["replication_state"], "pending_restart": m["pending_restart"],
 	}
-	pghaSection := map[string]any{"version": "0.1.0", "data_incarnation": fmt.Sprint("clone ", clones)}
+	pghaSection := map[string]any{
+		"version": "0.1.0", "data_incarnation": fmt.Sprint("clone ", clones), "config_revision": math.MaxInt32,
+	}
 	if left > 0 {
 		doc["state"] = "creating replica"
 		const total = 4 << 30

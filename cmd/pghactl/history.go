@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"strings"
 
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -16,7 +19,8 @@ func newHistoryCmd(a *app) *cobra.Command {
 		Use:   "history [CLUSTER]",
 		Short: "Show the timeline history",
 		Long: `Show the past timelines of a cluster, oldest first: the WAL position and time at which each one
-ended, the reason, and the new leader.
+ended, the reason, and the new leader. Transactions that a failover lost are listed once the member
+that had them has rejoined.
 
 To see the decisions that led to a leader change, use pghactl why.`,
 		Example: `  pghactl history
@@ -61,6 +65,18 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 		t.rows = append(t.rows, []string{numberCell(uint64(r.Timeline)), r.LSN, when, r.NewLeader, r.Reason})
 	}
 	t.render(a.env.stdout)
+	for _, r := range rows {
+		for _, l := range r.Lost {
+			count := english.Plural(l.Transactions, "transaction", "")
+			if l.AtLeast {
+				count = "at least " + count
+			}
+			if l.Transactions > 0 || l.AtLeast {
+				fmt.Fprintf(a.env.stdout, "Lost after timeline %d: %s (%s of WAL) that %s discarded\n",
+					r.Timeline, count, humanize.IBytes(uint64(l.Bytes)), l.Member)
+			}
+		}
+	}
 	return nil
 }
 

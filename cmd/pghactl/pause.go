@@ -15,7 +15,7 @@ func newPauseCmd(a *app) *cobra.Command {
 		Short: "Disable automatic failover (maintenance mode)",
 		Long: `Enable maintenance mode. Until you run pghactl resume, the agents do not fail over, start, stop or
 restart PostgreSQL automatically, and you can stop an agent without stopping PostgreSQL.`,
-		Example: `  pghactl pause --wait`,
+		Example: `  pghactl pause`,
 	})
 }
 
@@ -24,7 +24,7 @@ func newResumeCmd(a *app) *cobra.Command {
 		Use:     "resume [CLUSTER]",
 		Short:   "Enable automatic failover again",
 		Long:    `Disable maintenance mode, so that the agents manage PostgreSQL and fail over again.`,
-		Example: `  pghactl resume --wait`,
+		Example: `  pghactl resume`,
 	})
 }
 
@@ -33,7 +33,9 @@ func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
 	req := admin.PauseRequest{Pause: pause}
 	cmd.Args = optionalCluster()
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.runPause(cmd.Context(), firstArg(args), req) }
-	addWaitFlags(cmd, &req.Wait, &req.WaitTimeout, "all members have applied the change", 0)
+	// A script that stops an agent after pghactl pause relies on that agent having applied it.
+	cmd.Flags().BoolVar(&req.Wait, "wait", !a.env.patronictl, "wait until all members have applied the change")
+	cmd.Flags().DurationVar(&req.WaitTimeout, "wait-timeout", 0, "maximum time to wait")
 	return cmd
 }
 

@@ -139,6 +139,9 @@ func (a *app) startReinit(
 	}
 	if result.OK && opt.wait && !a.env.patronictl {
 		a.env.infof("reinitialization of member %s started", m.Name) // success is reported when it has finished
+	} else if result.OK && !a.env.patronictl && !a.out.structured() {
+		fmt.Fprintln(a.env.stdout, "Started: "+result.Message)
+		a.env.infof("to wait for the result, run: pghactl reinit %s %s --wait-only", c.Scope, m.Name)
 	} else {
 		a.printResult(result)
 	}

@@ -15,7 +15,8 @@ func newReloadCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "reload [CLUSTER] [MEMBER…]",
 		Short: "Reload the agents' configuration files",
-		Long: `Make agents reread their configuration file and reload PostgreSQL.
+		Long: `Make agents reread their configuration file and reload PostgreSQL. The command waits for the
+result, and fails if a member could not apply a setting.
 
 Changes made with pghactl edit-config do not need a reload: agents apply them automatically.`,
 		Example: `  pghactl reload --force
@@ -44,5 +45,5 @@ func (a *app) runReload(ctx context.Context, args []string, role string, force b
 	if err := a.confirmAction(c, force, summary, patronictlMembersPrompt("reload", members)); err != nil {
 		return err
 	}
-	return a.finishResults("reload", s.Reload(ctx, c, members))
+	return a.finishResults("reload", s.Reload(ctx, c, members, !a.env.patronictl))
 }

@@ -29,8 +29,9 @@ last. The command stops at the first failure unless you use --keep-going.
 
 Restarting the leader interrupts writes, but causes a failover only if PostgreSQL does not start.
 
-Some settings, such as max_connections, must not be lower on a standby than on the primary. Restart
-the standbys first after raising them, and the leader first after lowering them.`,
+With --pending, the command first waits until the members have applied the current configuration.
+Some settings, such as max_connections, must not be lower on a standby than on the primary. After
+they were lowered, --pending therefore restarts the standbys after the leader.`,
 		Example: `  pghactl restart --pending
   pghactl restart node2 node3 --force --wait
   pghactl restart node2 --scheduled 2031-05-04T03:00Z`,
@@ -48,7 +49,7 @@ the standbys first after raising them, and the leader first after lowering them.
 	f.StringVar(&opt.StartTimeout, "timeout", "", "seconds that PostgreSQL may take to start")
 	f.BoolVar(&opt.KeepGoing, "keep-going", false, "continue with the remaining members after a failure")
 	addForceFlag(cmd, &opt.force)
-	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "each member is running and each standby is streaming",
+	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "the leader accepts writes and each standby is streaming",
 		5*time.Minute)
 	return cmd
 }
@@ -72,6 +73,9 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 		if opt.At, err = parseSchedule(input, a.env.now()); err != nil {
 			return err
 		}
+	}
+	if err := s.RefreshPending(ctx, c, opt.RestartRequest); err != nil {
+		return err
 	}
 	members, err := admin.CheckRestart(c, opt.RestartRequest)
 	if err != nil {

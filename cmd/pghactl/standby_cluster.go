@@ -29,7 +29,7 @@ reach this cluster.`,
 		},
 	}
 	addForceFlag(cmd, &force)
-	cmd.Flags().DurationVar(&timeout, "wait-timeout", time.Minute, "maximum time to wait for the promotion")
+	cmd.Flags().DurationVar(&timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
 	return cmd
 }
 
@@ -98,7 +98,7 @@ run it again to resume.`,
 	f.StringVar(&opt.promote, "promote", "", "also promote the cluster in this configuration file")
 	f.BoolVar(&opt.GiveUpCommits, "give-up-commits", false, "discard commits that the remote cluster does not have")
 	addForceFlag(cmd, &opt.force)
-	f.DurationVar(&opt.Timeout, "wait-timeout", 2*time.Minute, "maximum time to wait for each step")
+	f.DurationVar(&opt.Timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
 	return cmd
 }
 

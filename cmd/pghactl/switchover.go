@@ -20,6 +20,12 @@ type switchoverOptions struct {
 	cluster.Move
 	scheduled string
 	force     bool
+	timeout   time.Duration
+}
+
+// addSwitchoverTimeoutFlag adds --wait-timeout. Its default exceeds the time after which the agents abandon a stalled step.
+func addSwitchoverTimeoutFlag(cmd *cobra.Command, timeout *time.Duration) {
+	cmd.Flags().DurationVar(timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
 }
 
 func newSwitchoverCmd(a *app) *cobra.Command {
@@ -31,7 +37,9 @@ func newSwitchoverCmd(a *app) *cobra.Command {
 after it has received all WAL, so no committed transaction is lost.
 
 Preflight checks run first. If one fails, nothing is changed. Without --candidate, the agents
-choose the best standby.`,
+choose the best standby.
+
+The command succeeds when the new primary accepts writes. Until then it shows its progress.`,
 		Example: `  pghactl switchover
   pghactl switchover --leader node1 --candidate node2 --force
   pghactl switchover --candidate node2 --scheduled 2031-05-04T03:00Z`,
@@ -46,6 +54,7 @@ choose the best standby.`,
 	addLegacyLeaderFlags(cmd, &opt.Leader, "master")
 	f.StringVar(&opt.Candidate, "candidate", "", "member to promote")
 	f.StringVar(&opt.scheduled, "scheduled", "", "time to switch over: 2031-05-04T03:00Z, +30m or now")
+	addSwitchoverTimeoutFlag(cmd, &opt.timeout)
 	addForceFlag(cmd, &opt.force)
 	a.completeMembers(cmd, "leader")
 	a.completeMembers(cmd, "candidate")
@@ -61,6 +70,8 @@ func newFailoverCmd(a *app) *cobra.Command {
 Unlike switchover, failover can promote a standby that lacks committed transactions. The
 candidate's replication lag is shown before you confirm.
 
+The command succeeds when the candidate accepts writes.
+
 If the leader is healthy, use switchover instead.`,
 		Example: `  pghactl failover --candidate node2
   pghactl failover --candidate node2 --force`,
@@ -72,6 +83,7 @@ If the leader is healthy, use switchover instead.`,
 	}
 	cmd.Flags().StringVar(&opt.Candidate, "candidate", "", "member to promote")
 	addLegacyLeaderFlags(cmd, &opt.Leader, "leader", "primary", "master")
+	addSwitchoverTimeoutFlag(cmd, &opt.timeout)
 	addForceFlag(cmd, &opt.force)
 	a.completeMembers(cmd, "candidate")
 	return cmd
@@ -120,7 +132,10 @@ func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOpti
 	if err := prompt.confirm(prompt.choose(switchoverPrompt(c, opt), patronictlSwitchoverPrompt(c, opt))); err != nil {
 		return err
 	}
-	result, err := s.Switchover(ctx, c, opt.Move)
+	if a.env.patronictl {
+		opt.timeout = 0
+	}
+	result, err := s.Switchover(ctx, c, opt.Move, opt.timeout)
 	if resp, ok := errors.AsType[*admin.ResponseError](err); ok && a.env.patronictl {
 		_, err = fmt.Fprintln(a.env.stdout, patronictlSwitchoverFailure(opt.Move, resp))
 		return err

@@ -20,7 +20,7 @@ x-member: &member
   # Stop etcd last, because a member takes longer to stop without it.
   depends_on: [etcd1, etcd2, etcd3]
   # A clean shutdown writes a checkpoint and hands over to a standby.
-  stop_grace_period: 2m
+  stop_grace_period: 30m
   shm_size: 256m
   # These limits keep CPU load and swapping from delaying the fencer. Enable them only if the engine may raise limits
   # (usually when it runs as root); otherwise the containers do not start.

@@ -114,11 +114,24 @@ func (c *Client) apply(ctx context.Context, txn dcs.Txn) (bool, error) {
 func (c *Client) waitFor(
 	ctx context.Context, timeout time.Duration, check func() (status string, done bool, err error),
 ) error {
+	return c.waitAdvancing(ctx, timeout, func() (string, bool, bool, error) {
+		status, done, err := check()
+		return status, false, done, err
+	})
+}
+
+// waitAdvancing is like waitFor, but the timeout starts again whenever check reports that the work has advanced.
+func (c *Client) waitAdvancing(
+	ctx context.Context, timeout time.Duration, check func() (status string, advanced, done bool, err error),
+) error {
 	deadline := c.opts.Now().Add(timeout)
 	for {
-		status, done, err := check()
+		status, advanced, done, err := check()
 		if done {
 			return err
+		}
+		if advanced {
+			deadline = c.opts.Now().Add(timeout)
 		}
 		if err != nil {
 			status = err.Error()

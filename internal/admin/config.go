@@ -13,7 +13,9 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -32,30 +34,100 @@ func ParseConfig(raw []byte) (map[string]any, error) {
 	return doc, nil
 }
 
-// CheckConfig validates doc as the replacement for the cluster's dynamic configuration. It returns an error for the
-// first finding whose severity is at least reject, and all findings below that severity as warnings.
-func CheckConfig(state *cluster.State, doc map[string]any, reject Severity) (warnings Findings, err error) {
+// CheckConfig validates doc as the replacement for the cluster's dynamic configuration, and has a member's PostgreSQL
+// validate the changed parameters. It returns an error for the first finding whose severity is at least reject, and the
+// other findings as warnings.
+func (c *Client) CheckConfig(
+	ctx context.Context, state *cluster.State, doc map[string]any, reject Severity,
+) (warnings Findings, err error) {
 	raw, err := json.Marshal(doc)
 	if err != nil {
 		return nil, fmt.Errorf("could not encode the configuration: %w", err)
 	}
-	reject = min(reject, SeverityError)
 	findings := ValidateConfig(ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster})
-	if f, ok := findings.First(reject); ok {
-		err = WithHint(fmt.Errorf("%s; nothing was written", f.Message), "%s", f.Hint)
+	if _, found := findings.First(SeverityStrict); !found {
+		findings = append(findings, c.checkParameters(ctx, state, config.ChangedParameters(state.Config.Raw, raw))...)
 	}
-	return slices.DeleteFunc(findings, func(f Finding) bool { return f.Severity >= reject }), err
+	f, found := findings.First(min(reject, SeverityError))
+	if !found {
+		return findings, nil
+	}
+	_, final := findings.First(SeverityError)
+	return slices.DeleteFunc(findings, func(other Finding) bool { return other == f }), f.rejection(!final)
+}
+
+// rejection returns the error for a change that f blocks.
+func (f Finding) rejection(overridable bool) error {
+	hint := f.Hint
+	if overridable {
+		hint = strings.TrimSpace(hint + "\nto write it anyway, add --allow-invalid")
+	}
+	message, _, _ := strings.Cut(f.Message, "; using ") // the agents' substitute for a value that will not be written
+	return WithHint(fmt.Errorf("%s; nothing was written", strings.TrimSuffix(message, "; ignored")), "%s", hint)
+}
+
+// parameterCheckTimeout limits the validation of parameters by one member.
+const parameterCheckTimeout = 12 * time.Second
+
+// checkParameters returns a finding for each parameter that PostgreSQL rejects. If no member can check them, it checks
+// only their names, because the configuration must remain editable while all agents are down.
+func (c *Client) checkParameters(ctx context.Context, state *cluster.State, changed []config.Parameter) Findings {
+	var findings Findings
+	for len(changed) > 0 {
+		// A request holds one value per name, but the sections for the roles may repeat a name.
+		var batch, later []config.Parameter
+		values := map[string]string{}
+		for _, p := range changed {
+			if _, repeated := values[p.Name]; repeated {
+				later = append(later, p)
+			} else {
+				values[p.Name], batch = p.Value, append(batch, p)
+			}
+		}
+		rejected, checked := c.rejectedParameters(ctx, state, values)
+		for _, p := range batch {
+			switch {
+			case rejected[p.Name] != "":
+				findings = append(findings, Finding{Severity: SeverityStrict, Message: p.Path + ": " + rejected[p.Name]})
+			case !checked && !p.Known():
+				findings = append(findings, Finding{Severity: SeverityStrict, Message: p.Path + ": not a PostgreSQL parameter"})
+			case !checked:
+				findings = append(findings, Finding{Message: p.Path + ": no member could validate the value"})
+			}
+		}
+		changed = later
+	}
+	return findings
+}
+
+// rejectedParameters returns the result of the first member that can check the values.
+func (c *Client) rejectedParameters(
+	ctx context.Context, state *cluster.State, values map[string]string,
+) (rejected map[string]string, checked bool) {
+	for _, m := range leaderFirst(state) {
+		if !m.IsPgha() {
+			continue
+		}
+		resp, _ := c.sendWithin(ctx, parameterCheckTimeout, m, http.MethodPost, restapi.CheckParametersPath,
+			restapi.ParameterCheck{Parameters: values})
+		var result restapi.ParameterCheck
+		if resp.Status == http.StatusOK && json.Unmarshal(resp.body, &result) == nil {
+			return result.Rejected, true
+		}
+	}
+	return nil, false
 }
 
 // ReplaceConfig writes doc to the consensus store as the dynamic configuration, so it works even if no agent is
 // running. It fails if doc has a finding of SeverityError, or if the configuration has changed since state was loaded.
 func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc map[string]any) error {
-	if _, err := CheckConfig(state, doc, SeverityError); err != nil {
-		return err
-	}
 	raw, err := json.Marshal(doc)
 	if err != nil {
 		return fmt.Errorf("could not encode the configuration: %w", err)
+	}
+	change := ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster}
+	if f, found := ValidateConfig(change).First(SeverityError); found {
+		return f.rejection(false)
 	}
 	written, err := c.apply(ctx, dcs.ReplaceConfig(state.Config.ModRevision, raw))
 	if err != nil {
@@ -104,11 +176,14 @@ func patchArguments(patch map[string]any) string {
 	return strings.Join(args, " -s ")
 }
 
+// minPauseTimeout allows for the key of a failed member to expire under the default ttl.
+const minPauseTimeout = 15 * time.Second
+
 // PauseRequest enables or disables maintenance mode.
 type PauseRequest struct {
 	Pause bool
 	Wait  bool // wait until all members have applied the change
-	// WaitTimeout defaults to loop_wait plus one second (row L-29).
+	// WaitTimeout defaults to loop_wait plus one second (row L-29), but at least minPauseTimeout.
 	WaitTimeout time.Duration
 }
 
@@ -138,7 +213,7 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 		return result, err
 	}
 	if req.WaitTimeout == 0 {
-		req.WaitTimeout = state.Config.LoopWait + time.Second
+		req.WaitTimeout = max(state.Config.LoopWait+time.Second, minPauseTimeout)
 	}
 	err := c.waitForState(ctx, req.WaitTimeout, func(now *cluster.State) (string, bool, error) {
 		var missing []string
@@ -146,7 +221,7 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 		for _, m := range now.Members {
 			if m.Pause == req.Pause {
 				result.SeenBy = append(result.SeenBy, m.Name)
-			} else {
+			} else if m.CannotStart == "" && !stopped(m) {
 				missing = append(missing, m.Name)
 			}
 		}
@@ -158,3 +233,7 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 	}
 	return result, nil
 }
+
+// stopped reports whether m's server is stopped and its agent may have exited, leaving its member key to expire. An
+// agent that starts later reads the configuration before it acts.
+func stopped(m cluster.Member) bool { return m.State == election.StateStopped }

@@ -5,16 +5,21 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// restartTimeout limits the restart of one member. The shutdown checkpoint of a large server can take minutes.
-const restartTimeout = time.Hour
+// restartTimeout only matters if the agent hangs: it responds when the restart has ended or has stalled.
+const restartTimeout = 24 * time.Hour
 
 // RestartRequest describes a rolling restart of PostgreSQL.
 type RestartRequest struct {
@@ -61,16 +66,81 @@ func CheckRestart(state *cluster.State, req RestartRequest) ([]cluster.Member, e
 	return members, nil
 }
 
+// RefreshPending updates the pending restarts in state, after waiting for the members that req selects to apply the
+// configuration in state. Their member keys may not reflect a recent change yet. It does nothing unless req restarts
+// pending members now.
+func (c *Client) RefreshPending(ctx context.Context, state *cluster.State, req RestartRequest) error {
+	if !req.OnlyPending || !req.At.IsZero() {
+		return nil
+	}
+	selected, err := SelectMembers(state, req.Members, req.Role)
+	if err != nil {
+		return err
+	}
+	for _, m := range selected {
+		status, err := c.waitApplied(ctx, m.Name, state.Config.ModRevision, 0)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(state.Members, func(other cluster.Member) bool { return other.Name == m.Name })
+		state.Members[i].PendingRestart = status.PendingRestart
+	}
+	return nil
+}
+
 // Restart restarts members one at a time, or schedules their restart. It returns a result for each member that it
-// tried, and an error only if CheckRestart fails.
+// tried, and an error only if CheckRestart fails. With OnlyPending, it also restarts the selected standbys whose
+// restart becomes pending through that of the leader.
 func (c *Client) Restart(ctx context.Context, state *cluster.State, req RestartRequest) ([]MemberResult, error) {
 	members, err := CheckRestart(state, req)
 	if err != nil {
 		return nil, err
 	}
-	var results []MemberResult
+	leader, _ := state.LeadingMember()
+	again := req.OnlyPending && req.At.IsZero() && !req.AnyOne && slices.ContainsFunc(members, state.IsLeader) &&
+		c.lowersSharedSetting(ctx, leader)
+	results := c.restartEach(ctx, members, req, func(cluster.Member) (bool, error) { return true, nil })
+	if !again || !req.KeepGoing && slices.ContainsFunc(results, func(r MemberResult) bool { return !r.OK }) {
+		return results, nil
+	}
+	selected, _ := SelectMembers(state, req.Members, req.Role) // CheckRestart has validated the selection
+	standbys := slices.DeleteFunc(slices.Clone(selected), state.IsLeader)
+	restarted, unknown := c.MemberStatus(ctx, leader)
+	return append(results, c.restartEach(ctx, standbys, req, func(m cluster.Member) (bool, error) {
+		if unknown != nil {
+			return false, unknown
+		}
+		status, err := c.waitApplied(ctx, m.Name, state.Config.ModRevision, restarted.Location)
+		return status.PendingRestart || !m.IsPgha(), err
+	})...), nil
+}
+
+// lowersSharedSetting reports whether the leader's pending restart lowers a setting such as max_connections. A standby
+// has to keep the old value until it has replayed that restart.
+func (c *Client) lowersSharedSetting(ctx context.Context, leader cluster.Member) bool {
+	status, _ := c.MemberStatus(ctx, leader) // if this fails, so does the restart
+	return slices.ContainsFunc(pgoptions.SharedSettings(), func(s pgoptions.Shared) bool {
+		change := status.PendingReason[s.Name]
+		old, _ := strconv.Atoi(change.Old)
+		next, err := strconv.Atoi(change.New)
+		return err == nil && next < old
+	})
+}
+
+// restartEach restarts the members for which needed returns true.
+func (c *Client) restartEach(
+	ctx context.Context, members []cluster.Member, req RestartRequest, needed func(cluster.Member) (bool, error),
+) (results []MemberResult) {
 	for i, m := range members {
-		result := c.restartMember(ctx, m, req)
+		var result MemberResult
+		switch yes, err := needed(m); {
+		case err != nil:
+			result = newResult(m, ActionRestart, Response{Outcome: restapi.OutcomeFailed}, err, nil)
+		case !yes:
+			continue
+		default:
+			result = c.restartMember(ctx, m, req)
+		}
 		if result.OK && req.Wait && req.At.IsZero() {
 			if err := c.waitRunning(ctx, m.Name, req.WaitTimeout); err != nil {
 				result.OK, result.Outcome, result.Err = false, restapi.OutcomeUnknown, err
@@ -83,7 +153,7 @@ func (c *Client) Restart(ctx context.Context, state *cluster.State, req RestartR
 			break
 		}
 	}
-	return results, nil
+	return results
 }
 
 func (r RestartRequest) body() map[string]any {
@@ -119,9 +189,7 @@ func (c *Client) restartMember(ctx context.Context, m cluster.Member, req Restar
 	}
 	// A restart changes the facts that the conditions refer to, so they must be evaluated before the request.
 	notNeeded := !m.IsPgha() && req.At.IsZero() && c.restartConditionsFail(ctx, m, req)
-	finish := c.startStep("restart of " + m.Name)
-	resp, err := c.sendWithin(ctx, restartTimeout, m, http.MethodPost, "/restart", req.body())
-	finish()
+	resp, err := c.sendLong(ctx, restartTimeout, "restart of "+m.Name, m, "/restart", req.body())
 	if resp.ambiguous && notNeeded {
 		resp.Outcome = restapi.OutcomeNotNeeded
 	}
@@ -155,16 +223,21 @@ func (c *Client) restartConditionsFail(ctx context.Context, m cluster.Member, re
 	return req.OnlyPending && !status.PendingRestart || major > 0 && status.ServerVersion >= major*10000+minor
 }
 
-// waitRunning waits until a member is running and, if it is a standby, streaming.
+// waitRunning waits until a member accepts writes if it is the leader, or else is running and streaming. It queries the
+// agent, because the member key may predate the restart.
 func (c *Client) waitRunning(ctx context.Context, name string, timeout time.Duration) error {
 	return c.waitForState(ctx, timeout, func(state *cluster.State) (string, bool, error) {
 		m, ok := state.Find(name)
 		if !ok {
 			return "the member key is missing", false, nil
 		}
-		ready := m.State == election.StateRunning &&
-			(state.IsLeader(m) || m.ReplicationState == "streaming" || !m.IsPgha())
-		return strings.TrimSpace(string(m.State) + " " + m.ReplicationState), ready, nil
+		if state.IsLeader(m) {
+			return "it does not accept writes", AcceptsWrites(ctx, c.opts.Agents, m.Member, state.Config.StandbyCluster), nil
+		}
+		s, err := c.MemberStatus(ctx, m)
+		ready := s.State == election.StateRunning &&
+			(s.ReplicationState == "streaming" || dcs.DecodeTags(m.Tags).NoStream || !m.IsPgha())
+		return strings.TrimSpace(string(s.State) + " " + s.ReplicationState), ready, err
 	})
 }
 
@@ -185,17 +258,46 @@ func (c *Client) FlushRestarts(ctx context.Context, members []cluster.Member) []
 	return results
 }
 
-// Reload makes the agents of members reread their configuration file and reload PostgreSQL.
-func (c *Client) Reload(ctx context.Context, state *cluster.State, members []cluster.Member) []MemberResult {
+// Reload makes the agents of members reread their configuration file and reload PostgreSQL. With wait, the result for a
+// pgha member reports whether the file was applied, and otherwise only whether the request was accepted.
+func (c *Client) Reload(ctx context.Context, state *cluster.State, members []cluster.Member, wait bool) []MemberResult {
 	var results []MemberResult
 	for _, m := range members {
 		resp, err := c.send(ctx, m, http.MethodPost, "/reload", nil)
-		results = append(results, c.publish(newResult(m, ActionReload, resp, err, successMessages{
+		success := successMessages{
 			restapi.OutcomeDone: "no changes to apply on member " + m.Name,
 			restapi.OutcomeScheduled: fmt.Sprintf(
 				"reload request received for member %s and will be processed within %d seconds",
 				m.Name, int(state.Config.LoopWait.Seconds())),
-		})))
+		}
+		if wait && m.IsPgha() && resp.Outcome == restapi.OutcomeScheduled {
+			resp.Outcome, success[restapi.OutcomeDone] = restapi.OutcomeDone, "reload on member "+m.Name
+			if err = c.waitReloaded(ctx, state, m); err != nil {
+				resp.Outcome = restapi.OutcomeFailed
+			}
+		}
+		results = append(results, c.publish(newResult(m, ActionReload, resp, err, success)))
 	}
 	return results
+}
+
+// waitReloaded waits for the end of a reload, and returns an error if a setting could not be applied.
+func (c *Client) waitReloaded(ctx context.Context, state *cluster.State, m cluster.Member) error {
+	if _, err := c.waitApplied(ctx, m.Name, state.Config.ModRevision, 0); err != nil {
+		return err
+	}
+	var doc restapi.WhyDocument
+	if err := c.getJSON(ctx, m, "/pgha/why?last=1", &doc); err != nil {
+		return err
+	}
+	for _, p := range doc.Now.Problems {
+		switch p.Code {
+		case problem.ConfigReloadFailed, problem.ConfigFileInvalidKey, problem.ParameterRejected:
+			return WithHint(errors.New(p.Summary), "%s", p.Remedy)
+		case problem.AgentRestartRequired:
+			c.noticef("member %s: %s", m.Name, p.Summary)
+		default:
+		}
+	}
+	return nil
 }

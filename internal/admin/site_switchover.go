@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/election"
 )
 
 // Site is one of the two clusters in a site switchover.
@@ -118,11 +119,18 @@ func waitCaughtUp(ctx context.Context, from, to *Client, timeout time.Duration) 
 	}
 	source, _ := demoted.LeadingMember()
 	path := "/pgha/caught-up?wait=1000&lsn=" + source.Received().String()
-	err = to.waitForState(ctx, timeout, func(now *cluster.State) (string, bool, error) {
+	var received election.LSN
+	err = to.waitAdvancing(ctx, timeout, func() (string, bool, bool, error) {
+		now, err := to.Load(ctx)
+		if err != nil {
+			return "", false, false, err
+		}
 		leader, _ := now.LeadingMember()
 		resp, err := to.send(ctx, leader, http.MethodGet, path, nil)
 		caughtUp := resp.Status == http.StatusOK && leader.Timeline == source.Timeline
-		return fmt.Sprintf("%s has not received WAL up to %s", leader.Name, source.Received()), caughtUp, err
+		advanced := leader.Received() > received
+		received = max(received, leader.Received())
+		return fmt.Sprintf("%s has not received WAL up to %s", leader.Name, source.Received()), advanced, caughtUp, err
 	})
 	if err == nil {
 		return nil

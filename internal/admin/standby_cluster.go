@@ -49,13 +49,13 @@ func (c *Client) clearStandbySection(ctx context.Context, state *cluster.State) 
 	return c.patchConfig(ctx, state, map[string]any{"standby_cluster": nil})
 }
 
-// waitPrimary waits until the leader is a running primary, and returns its name.
+// waitPrimary waits until the leader accepts writes, and returns its name.
 func (c *Client) waitPrimary(ctx context.Context, timeout time.Duration) (name string, err error) {
-	err = c.waitForState(ctx, timeout, func(now *cluster.State) (string, bool, error) {
-		leader, ok := now.LeadingMember()
+	err = c.waitForLeader(ctx, timeout, func(now *cluster.State) (string, bool, error) {
+		leader, _ := now.LeadingMember()
 		name = leader.Name
-		promoted := ok && cluster.IsPrimaryRole(leader.Role) && leader.State == election.StateRunning
-		return "the leader's role is " + cmp.Or(leader.Role, "unknown"), promoted, nil
+		status := "the leader's role is " + cmp.Or(leader.Role, "unknown")
+		return status, AcceptsWrites(ctx, c.opts.Agents, leader.Member, false), nil
 	})
 	return name, err
 }
@@ -68,7 +68,7 @@ type DemoteRequest struct {
 	RestoreCommand string
 	// GiveUpCommits permits the loss of commits that the remote cluster does not have.
 	GiveUpCommits bool
-	Timeout       time.Duration // for each wait
+	Timeout       time.Duration // for each wait, while it makes no progress
 }
 
 // Validate returns an error if the request does not identify a remote cluster.
@@ -160,7 +160,7 @@ func (c *Client) writeStandbySection(ctx context.Context, state *cluster.State, 
 func (c *Client) waitDemoted(
 	ctx context.Context, before *cluster.State, timeout time.Duration,
 ) (name string, err error) {
-	err = c.waitForState(ctx, timeout, func(now *cluster.State) (string, bool, error) {
+	err = c.waitForLeader(ctx, timeout, func(now *cluster.State) (string, bool, error) {
 		if !now.Config.StandbyCluster {
 			return "", true, c.demotionCanceledError(ctx, before)
 		}

@@ -40,14 +40,19 @@ type SwitchoverResult struct {
 	Message   string     `json:"message"`
 	Seconds   float64    `json:"seconds"`
 	LagBefore *uint64    `json:"candidate_lag_bytes_before,omitempty"`
-	// After is nil if no agent was reachable and the request was written to the consensus store instead.
+	// After is nil if the request was written to the consensus store and its outcome was not awaited.
 	After *cluster.View `json:"after,omitempty"`
 }
 
 // Switchover performs or schedules a switchover, or a manual failover if move.Failover is set. It fails if the leader
 // is no longer the one in state. If the agent responds without success, the error wraps a *ResponseError, whose
 // Outcome distinguishes a refusal, a failure and an unknown result.
-func (c *Client) Switchover(ctx context.Context, state *cluster.State, move cluster.Move) (SwitchoverResult, error) {
+//
+// Unless the move is scheduled, Switchover waits until the new leader accepts writes, or until there has been no
+// progress for timeout. With a zero timeout it returns the agent's response, as patronictl does.
+func (c *Client) Switchover(
+	ctx context.Context, state *cluster.State, move cluster.Move, timeout time.Duration,
+) (SwitchoverResult, error) {
 	result := SwitchoverResult{
 		Cluster: state.Scope, Action: move.Kind(), From: state.Leader.Name, Requested: move.Candidate,
 	}
@@ -66,20 +71,28 @@ func (c *Client) Switchover(ctx context.Context, state *cluster.State, move clus
 	}
 	start := c.opts.Now()
 	resp, err := c.sendSwitchover(ctx, state, move)
-	result.Seconds = c.opts.Now().Sub(start).Seconds()
+	wait := timeout > 0 && move.At.IsZero()
 	if notDelivered(err) {
 		c.noticef("could not reach the agent: %s", err)
 		c.noticef("writing the request to the consensus store instead")
 		result.Message = move.Kind() + " request written to the consensus store; the agents will carry it out"
-		return result, c.writeSwitchover(ctx, state, move)
+		if err = c.writeSwitchover(ctx, state, move); err != nil || !wait {
+			return result, err
+		}
 	}
 	if resp.ambiguous {
 		resp.Outcome = c.inferSwitchoverOutcome(ctx, state)
 	}
-	if err := switchoverError(state.Scope, move, resp, err); err != nil {
+	accepted := result.Message != "" || resp.Outcome == restapi.OutcomeDone || resp.Outcome == restapi.OutcomeUnknown
+	if wait && accepted {
+		result.Message, err = c.waitSwitchover(ctx, state, move, timeout)
+	} else {
+		result.Message, err = resp.Text, switchoverError(state.Scope, move, resp, err)
+	}
+	result.Seconds = c.opts.Now().Sub(start).Seconds()
+	if err != nil {
 		return result, err
 	}
-	result.Message = resp.Text
 	after, err := c.Load(ctx)
 	if err != nil {
 		return result, fmt.Errorf("%s, but %w", result.Message, err)
@@ -88,6 +101,54 @@ func (c *Client) Switchover(ctx context.Context, state *cluster.State, move clus
 	result.After.Problems = append(result.After.Problems, cluster.Problems(after)...)
 	result.Leader = result.After.Leader
 	return result, nil
+}
+
+// waitSwitchover waits for the outcome of a request that may be in progress, and returns the success message.
+func (c *Client) waitSwitchover(
+	ctx context.Context, before *cluster.State, move cluster.Move, timeout time.Duration,
+) (message string, err error) {
+	var leader string
+	err = c.waitForLeader(ctx, timeout, func(now *cluster.State) (string, bool, error) {
+		m, _ := now.LeadingMember()
+		switch leader = now.Leader.Name; {
+		case !now.Leader.Present:
+			return "there is no leader", false, nil
+		case leader != before.Leader.Name:
+			writable := AcceptsWrites(ctx, c.opts.Agents, m.Member, now.Config.StandbyCluster)
+			return leader + " is the leader, but does not accept writes yet", writable, nil
+		case now.Failover.IsZero():
+			return "", true, fmt.Errorf("%s is still the leader: %s", leader, c.lastRefusal(ctx, m))
+		}
+		return leader + " is still the leader", false, nil
+	})
+	switch {
+	case errors.Is(err, ErrTimeout) || err != nil && ctx.Err() != nil:
+		return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeUnknown}, err)
+	case err == nil && move.Candidate != "" && leader != move.Candidate:
+		err = fmt.Errorf("%s became the leader instead of %s", leader, move.Candidate)
+		fallthrough
+	case err != nil:
+		return "", switchoverError(before.Scope, move, Response{Outcome: restapi.OutcomeFailed}, err)
+	}
+	req := restapi.SwitchoverRequest{Candidate: move.Candidate}
+	if !move.Failover {
+		req.Leader = before.Leader.Name
+	}
+	return req.Succeeded(leader).Text, nil
+}
+
+// lastRefusal returns the reason why the leader removed the most recent request.
+func (c *Client) lastRefusal(ctx context.Context, leader cluster.Member) string {
+	reason := "the request was removed"
+	var doc restapi.WhyDocument
+	if c.getJSON(ctx, leader, "/pgha/why?last=5", &doc) == nil {
+		for _, d := range doc.Decisions {
+			if d.Rule == "switchover.refused" || d.Rule == "failover.refused" {
+				reason = d.Reason
+			}
+		}
+	}
+	return reason
 }
 
 // switchoverError converts the return values of sendSwitchover into an error, which is nil on success.
@@ -149,16 +210,14 @@ func (c *Client) sendSwitchover(ctx context.Context, state *cluster.State, move 
 	if !move.At.IsZero() {
 		body["scheduled_at"] = move.At.Format(time.RFC3339)
 	}
-	defer c.startStep(move.Kind())()
-	resp, err := c.sendWithin(ctx, switchoverTimeout, target, http.MethodPost, "/"+move.Kind(), body)
+	resp, err := c.sendLong(ctx, switchoverTimeout, move.Kind(), target, "/"+move.Kind(), body)
 	if resp.Status == http.StatusNotImplemented && !move.Failover { // old versions of Patroni
-		return c.sendWithin(ctx, switchoverTimeout, target, http.MethodPost, "/failover", body)
+		return c.sendLong(ctx, switchoverTimeout, move.Kind(), target, "/failover", body)
 	}
 	return resp, err
 }
 
-// writeSwitchover writes the request to the consensus store, where the agents pick it up (row L-27). It does not wait
-// for the outcome, because the agent that would report it is unreachable.
+// writeSwitchover writes the request to the consensus store, where the agents pick it up (row L-27).
 func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, move cluster.Move) error {
 	now, err := c.loadWithSameLeader(ctx, before, move)
 	if err != nil {

@@ -26,8 +26,8 @@ const (
 	// SeverityWarning never blocks a change. It also applies to mistakes in settings that the change leaves as they
 	// are, so that an operator can change one setting during an incident without fixing all others first.
 	SeverityWarning Severity = iota
-	// SeverityStrict marks a value that agents would replace with a usable one. pghactl rejects it. The REST API and
-	// patronictl mode accept it, as Patroni does.
+	// SeverityStrict marks a new setting that agents would ignore or replace with a usable one. pghactl rejects it. The
+	// REST API and patronictl mode accept it, as Patroni does.
 	SeverityStrict
 	// SeverityError blocks the change on every interface.
 	SeverityError
@@ -80,7 +80,7 @@ func ValidateConfig(change ConfigChange) Findings {
 	} else if d, _, err := config.ParseDynamic(change.Before); err == nil {
 		current = d
 	}
-	next, warnings, err := config.ParseDynamic(change.After)
+	next, _, err := config.ParseDynamic(change.After)
 	if err == nil {
 		if reason := config.Refusal(change.Before, change.After); reason != "" {
 			v.add(SeverityError, reason, "")
@@ -95,11 +95,15 @@ func ValidateConfig(change ConfigChange) Findings {
 	}
 	v.checkPatroniTTL(current.TTL, next.TTL)
 	v.checkPatroniQuorum(current.SynchronousMode, next.SynchronousMode)
-	for _, w := range warnings {
+	old := config.Ineffective(change.Before)
+	for _, w := range config.Ineffective(change.After) {
 		key, _, _ := strings.Cut(w.Path, ".")
-		repeated := slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() })
-		if !repeated && !v.reported[key] && !slices.Contains(timingKeys(), key) {
+		switch {
+		case v.reported[key], slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() }):
+		case slices.Contains(old, w):
 			v.add(SeverityWarning, w.String(), "")
+		default:
+			v.add(SeverityStrict, w.String(), "")
 		}
 	}
 	return v.findings

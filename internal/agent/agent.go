@@ -86,7 +86,8 @@ type Agent struct {
 	declared       *declared
 	tasks          task.Runner
 
-	published atomic.Pointer[publication]
+	published       atomic.Pointer[publication]
+	publishedSignal chan struct{}
 
 	// settled is closed once the agent has determined whether the fencer's token is still a valid leader lease.
 	settled chan struct{}
@@ -110,7 +111,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		o.Clock = fencer.Now
 	}
 	a := &Agent{
-		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}),
+		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}), publishedSignal: make(chan struct{}, 1),
 	}
 	runtimeCtx, cancel := context.WithCancel(ctx)
 	a.runtime, a.cancelRuntime = host.New(runtimeCtx, o.Clock), cancel
@@ -129,8 +130,8 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	a.server = server.New(server.Options{
 		Runtime: a.runtime, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts,
-		Progress: a.progress,
-		Fencer:   o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view,
+		Progress: a.progress, Store: o.Store,
+		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view,
 		Describe: a.encodeMemberKey,
 	})
 	a.restarts = &restarts{Tracker: a.Tracker, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
@@ -227,6 +228,7 @@ func (a *Agent) ReloadNow() error {
 	}
 	a.facts.Reload(c)
 	a.reportConfig(c)
+	a.publish() // a client that waits for the reload must not see the state from before it
 	a.wake()
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/election/lease"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -28,6 +29,12 @@ func (a *Agent) State() *restapi.State { return a.published.Load().state }
 
 // LeaderUntil returns the time until which this member may report itself as the primary.
 func (a *Agent) LeaderUntil() election.Instant { return a.m.ServeUntil() }
+
+// ServePermit returns what determines LeaderUntil if the agent exits now.
+func (a *Agent) ServePermit() lease.Permit { return a.m.ServePermit() }
+
+// Published returns a channel that receives a value after State has changed. It supports one receiver.
+func (a *Agent) Published() <-chan struct{} { return a.publishedSignal }
 
 // Heartbeat records a voter's heartbeat. The voter sent its last heartbeat that this leader responded to at or after
 // sentAt.
@@ -189,28 +196,22 @@ func (a *Agent) initializeLostStore(
 	return res.Done, err
 }
 
-// promotionWait is how long a switchover response waits for the new leader to finish its promotion.
-const promotionWait = 3 * time.Second
-
-// awaitSwitchover polls the cached cluster state until the leader changes or the request is removed. written is the
-// revision at which the request was stored, or 0 if unknown.
+// awaitSwitchover polls the cached cluster state until a new leader accepts writes or the request is removed. written
+// is the revision at which the request was stored, or 0 if unknown. It responds as soon as Patroni does (row R-108),
+// even if the switchover is still in progress.
 func (a *Agent) awaitSwitchover(
 	ctx context.Context, old election.Leader, req restapi.SwitchoverRequest, start time.Time, written int64,
 ) restapi.Reply {
 	timeout := 2 * max(10*time.Second, a.facts.CurrentSettings().Dynamic.LoopWait)
 	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	var changed time.Time
 	for {
 		var now election.Cluster
 		var seen int64
 		a.facts.With(func(f *server.Facts) { now, seen = f.Known.Cluster, f.Known.Revision })
 		if l := now.Leader; l.Present && l.ModRevision > old.ModRevision && l.Name != old.Name {
-			if changed.IsZero() {
-				changed = time.Now()
-			}
-			if m, _ := now.Member(l.Name); m.Role == "primary" || m.Role == restapi.RoleStandbyLeader ||
-				time.Since(changed) > promotionWait {
+			m, _ := now.Member(l.Name)
+			if admin.AcceptsWrites(wctx, a.opt.Peers, m, a.facts.CurrentSettings().Dynamic.StandbyCluster != nil) {
 				return req.Succeeded(l.Name)
 			}
 		}

@@ -52,7 +52,7 @@ func (a *Agent) publish() {
 		st.FailsafeUntil = failsafeUntil(f, v)
 		st.Pause = f.Dynamic.Pause && observing // reported only after the fencer has switched to observing
 		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation)
-		st.TTL = f.Dynamic.TTL
+		st.ConfigRevision, st.TTL = a.server.LoadedConfig(f), f.Dynamic.TTL
 	})
 	st.DCSLastSeen = a.dcsLastSeen()
 	job, prog := v.Job, a.progress.View()
@@ -64,6 +64,10 @@ func (a *Agent) publish() {
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
 	st.Loop.Problems, st.Loop.NoWrites, st.Tasks = a.currentProblems(last), a.writesUnavailable(v), a.tasks.State()
 	a.published.Store(&publication{state: st})
+	select {
+	case a.publishedSignal <- struct{}{}:
+	default:
+	}
 }
 
 // markAlive records that the decision loop is alive while it is not making decisions.

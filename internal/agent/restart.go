@@ -1,13 +1,13 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -24,9 +24,10 @@ import (
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/stall"
 )
 
-// defaultRestartTimeout applies to a restart request without a timeout.
+// defaultRestartTimeout is how long a restart request without a timeout waits while the restart makes no progress.
 const defaultRestartTimeout = 5 * election.Minute
 
 // Restart restarts the local server and waits until it responds, or schedules the restart if req has a schedule.
@@ -34,7 +35,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	if !req.Schedule.IsZero() {
 		return a.scheduleRestart(req)
 	}
-	st := a.State()
+	st := a.awaitConfig(ctx)
 	switch {
 	case !restartWanted(st, req):
 		return restapi.RestartNotNeeded()
@@ -46,22 +47,63 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 		return restapi.NotPossible("could not restart PostgreSQL: it is stopped and the paused cluster has no " +
 			"leader to follow; run pghactl resume first")
 	}
-	ctx, cancel := context.WithTimeout(ctx, cmp.Or(max(req.Timeout, 0), defaultRestartTimeout))
+	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
 	defer cancel()
-	if reason := a.restartNow(ctx, req.Timeout); reason != "" {
+	heldBack := a.pg.HeldBack()
+	switch reason, err := a.runCommand(ctx, election.Command{Kind: election.CommandRestart}); {
+	case err != nil:
+		return restapi.RestartTimedOut()
+	case reason != "":
 		return restapi.RestartFailed().Because(reason)
 	}
 	// Wait for the server, so that a rolling restart does not leave all members in recovery at the same time (row
 	// H-200).
-	for {
-		now := a.State().Server
-		if now.Responding && !now.StartTime.Equal(st.Server.StartTime) {
-			return restapi.Restarted()
+	for now := a.State().Server; !now.Responding || now.StartTime.Equal(st.Server.StartTime); now = a.State().Server {
+		if now.State == election.StateStartFailed {
+			return restapi.RestartFailed().Because(a.view().Result(election.JobStart).Err)
 		}
 		if !host.Sleep(ctx, 10*member.PollInterval) {
 			return restapi.RestartTimedOut()
 		}
 	}
+	for _, p := range a.pg.HeldBack() {
+		if !slices.ContainsFunc(heldBack, p.Same) {
+			return restapi.RestartFailed().Because("PostgreSQL is running again, but without a new setting: " + p.Summary)
+		}
+	}
+	return restapi.Restarted()
+}
+
+// configWait is how long a restart request waits for a change of the configuration to reach the server.
+const configWait = 10 * time.Second
+
+// awaitConfig returns the state once the running server has loaded the configuration that is in the store now, or after
+// configWait. A restart that directly follows a change would otherwise find nothing pending.
+func (a *Agent) awaitConfig(ctx context.Context) *restapi.State {
+	ctx, cancel := context.WithTimeout(ctx, configWait)
+	defer cancel()
+	st := a.State()
+	if !st.Server.Responding {
+		return st
+	}
+	s, _ := a.store.Load(ctx) // without the store there is no change to wait for
+	kv, _ := s.Get(dcs.KeyConfig)
+	for st.ConfigRevision < kv.ModRevision && st.Server.Responding && st.Job == nil && host.Sleep(ctx, 10*member.PollInterval) {
+		st = a.Fresh(ctx)
+	}
+	return st
+}
+
+// whileRestarting returns a context that ends after timeout or, if that is not positive, when neither a checkpoint nor
+// recovery has advanced for defaultRestartTimeout.
+func (a *Agent) whileRestarting(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	if timeout > 0 {
+		return context.WithTimeout(ctx, timeout)
+	}
+	return stall.WithTimeout(ctx, defaultRestartTimeout, func() [2]int64 {
+		postmaster, _, _ := a.m.Fencer.Server()
+		return [2]int64{int64(a.JobProgress()), a.pg.ReplayActivity(postmaster).Written}
+	})
 }
 
 // noOtherLeader reports whether there is no leader that a local standby could follow.
@@ -79,10 +121,7 @@ func restartWanted(st *restapi.State, req restapi.RestartRequest) bool {
 
 // restartNow restarts the server through the decision loop. It returns the reason for a failure, or "" on success.
 func (a *Agent) restartNow(ctx context.Context, timeout time.Duration) string {
-	if timeout <= 0 {
-		timeout = defaultRestartTimeout
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := a.whileRestarting(ctx, timeout)
 	defer cancel()
 	out, err := a.runCommand(ctx, election.Command{Kind: election.CommandRestart})
 	if err != nil {

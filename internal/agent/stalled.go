@@ -17,6 +17,9 @@ func (a *Agent) writesUnavailable(v *election.View) bool {
 	return known && v.LeaderLease.Held() && v.Local.Role == election.RolePrimary
 }
 
+// JobProgress returns the time at which the current or last job made progress, or zero.
+func (a *Agent) JobProgress() election.Instant { return a.progress.View().Moved }
+
 // stalled returns a problem for each activity that has shown no progress for a long time. It does not cancel any of
 // them.
 func (a *Agent) stalled() []problem.Problem {

@@ -17,6 +17,9 @@ const (
 	keyFailoverMethod  = "failover_method"
 )
 
+// pghaKeys returns all keys of that section.
+func pghaKeys() []string { return []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared} }
+
 // minFailoverTimeout prevents a voter from mistaking a load spike for the loss of the primary: it has to miss several
 // heartbeats in a row.
 const minFailoverTimeout = 300 * time.Millisecond
@@ -39,7 +42,7 @@ func (r *dynamicReader) failover(d *Dynamic) {
 	}
 	d.FailoverTimeout = r.failoverTimeout(section[keyFailoverTimeout], d.TTL)
 	d.FailoverByTimeOnly = r.timeOnly(section[keyFailoverMethod])
-	known := []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared}
+	known := pghaKeys()
 	for _, key := range sortedKeys(section) {
 		if slices.Contains(known, key) {
 			continue

@@ -143,6 +143,9 @@ func (m *merger) warn(path, message string) {
 	m.warnings = append(m.warnings, Warning{Path: path, Message: message})
 }
 
+// whyNotDurable is the only warning of Effective about a setting that does take effect.
+const whyNotDurable = "off: a crash can lose or corrupt committed data"
+
 // parameters merges the parameters that may differ between members.
 func (m *merger) parameters() map[string]string {
 	out := map[string]string{}
@@ -172,7 +175,7 @@ func (m *merger) parameters() map[string]string {
 	dropHarmful("parameters", out, m.warn)
 	for _, name := range []string{"fsync", "full_page_writes"} {
 		if on, err := pgoptions.ParseBool(out[name]); err == nil && !on {
-			m.warn("postgresql.parameters."+name, "off: a crash can lose or corrupt committed data")
+			m.warn("postgresql.parameters."+name, whyNotDurable)
 		}
 	}
 	return out

@@ -16,9 +16,10 @@ import (
 // Timeouts of a handover. If one expires before the key is handed over, the server is restarted in place and no data is
 // lost.
 const (
+	// shutdownTimeout is how long the shutdown for a manual failover may make no progress.
 	shutdownTimeout = 30 * time.Second
-	// forcedTimeout bounds the checkpoint before a manual failover, and the wait for a server that did not shut down
-	// cleanly.
+	// forcedTimeout bounds the wait for the remaining processes after a handover has failed. No member accepts writes
+	// meanwhile.
 	forcedTimeout = 5 * time.Second
 	// syncChangeTimeout bounds the wait for a change of the synchronous set that was in progress when the handover
 	// began.
@@ -48,16 +49,16 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	if err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	timeout, checkpoint := FastTimeout, FastTimeout
-	if !planned {
+	budget := stopBudget{stall: shutdownTimeout}
+	if planned {
+		budget.stall = m.server.StopTimeout()
+		if err := m.awaitCheckpoint(ctx); err != nil {
+			return fmt.Errorf("could not hand over leadership: %w", err)
+		}
+	} else {
 		// The server may respond although its disk hangs, which can be the reason for the failover. A server that is
 		// only busy keeps serving clients during the checkpoint.
-		timeout, checkpoint = forcedTimeout, FastTimeout/2
-	}
-	if running := m.checkpointFirst(ctx, checkpoint); running && planned {
-		return fmt.Errorf("could not hand over leadership: the preceding checkpoint takes longer than %s, and "+
-			"writes would be blocked while the shutdown waits for it; the checkpoint continues, so retry in a few "+
-			"minutes", checkpoint)
+		m.checkpointFirst(ctx, FastTimeout/2)
 	}
 	if v, act, err = m.recheckHandOver(ctx, v, act); err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
@@ -69,9 +70,9 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	if err := m.server.StopCleanly(ctx); err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	end, control, err := m.waitShutDown(ctx, before, max(timeout, shutdownTimeout))
+	end, control, err := m.waitShutDown(ctx, before, budget)
 	if err != nil {
-		return m.settleDown(ctx, timeout, fmt.Errorf("could not hand over leadership: %w", err))
+		return m.settleDown(ctx, forcedTimeout, fmt.Errorf("could not hand over leadership: %w", err))
 	}
 	stopped := m.rt.Now() - start
 	err = m.peers.CaughtUp(ctx, target, end)
@@ -83,7 +84,7 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 		}
 	}
 	if err != nil {
-		return m.settleDown(ctx, FastTimeout, fmt.Errorf("could not hand over leadership: %w", err))
+		return m.settleDown(ctx, forcedTimeout, fmt.Errorf("could not hand over leadership: %w", err))
 	}
 	m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
 		zap.Duration("caught_up", caught), zap.Duration("handed_over", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
@@ -96,8 +97,7 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 // leave is the handover of a leader whose agent is stopping, for example for a reboot. There is no named candidate, so
 // the key is released once a successor has all WAL, with the same proof that this server cannot write. After an error
 // the key is still held, and the shutdown continues.
-func (m *Member) leave(ctx context.Context, v *election.View, successor string) error {
-	m.server.BeforeStop(ctx)
+func (m *Member) leave(ctx context.Context, v *election.View, successor string, budget stopBudget) error {
 	target, _ := v.Store.Cluster.Member(successor)
 	before, err := m.server.Control()
 	if err != nil {
@@ -107,7 +107,7 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string) 
 	if err := m.server.StopCleanly(ctx); err != nil {
 		return err
 	}
-	end, control, err := m.waitShutDown(ctx, before, m.server.StopTimeout())
+	end, control, err := m.waitShutDown(ctx, before, budget)
 	if err != nil {
 		return err
 	}
@@ -206,8 +206,8 @@ func handOverNow(before, now *election.View, act election.HandOver) (election.Ha
 }
 
 // waitShutDown waits until pg_control reports a clean shutdown after the checkpoint in before.
-func (m *Member) waitShutDown(ctx context.Context, before Control, timeout time.Duration) (end election.LSN, c Control, err error) {
-	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
+func (m *Member) waitShutDown(ctx context.Context, before Control, b stopBudget) (end election.LSN, c Control, err error) {
+	ctx, cancel := m.withinBudget(ctx, b)
 	defer cancel()
 	for {
 		c, err = m.server.Control()
@@ -219,7 +219,7 @@ func (m *Member) waitShutDown(ctx context.Context, before Control, timeout time.
 			return 0, c, errors.New("PostgreSQL exited without a clean shutdown")
 		}
 		if !m.rt.Sleep(ctx, PollInterval) {
-			return 0, c, fmt.Errorf("could not complete a clean shutdown: %w", ctx.Err())
+			return 0, c, fmt.Errorf("could not complete a clean shutdown: %w", context.Cause(ctx))
 		}
 	}
 }

@@ -129,10 +129,12 @@ func TestHandOver_Outcomes(t *testing.T) {
 		fails         string
 		ignored       []string
 		faults        memory.Faults // applies for one second
+		slow          time.Duration // duration of the checkpoint, and of the shutdown
 		did           string        // empty if the server keeps running
 		leader        string
 	}{
 		"success":                               {did: "checkpoint clean", leader: "b"},
+		"a slow checkpoint and a slow shutdown": {slow: 5 * time.Minute, did: "checkpoint clean", leader: "b"},
 		"the candidate refuses":                 {fakeCandidate: fakeCandidate{refuses: errBroken}, leader: "a"},
 		"this server could not follow it":       {fails: "follow", leader: "a"},
 		"the preceding checkpoint does not end": {ignored: []string{"checkpoint"}, did: "checkpoint", leader: "a"},
@@ -154,6 +156,7 @@ func TestHandOver_Outcomes(t *testing.T) {
 				dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
 			offer, _ := m.Known.Cluster.Offer("b")
 			m.peers, p.ignored, p.fails[c.fails] = c.fakeCandidate, c.ignored, errBroken
+			p.slow, p.busyUntil = c.slow, time.Now().Add(2*c.slow)
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
 			err = m.handOver(t.Context(), m.now(), election.HandOver{Candidate: "b", OfferRevision: offer.ModRevision})

@@ -95,18 +95,41 @@ func (m *Member) leads() bool {
 func (m *Member) ServeUntil() election.Instant {
 	m.Lock()
 	defer m.Unlock()
-	own := m.Leader()
-	if !own.Held() {
+	if !m.Leader().Held() {
 		return 0
 	}
+	s := m.serving()
+	s.HeartbeatAt, s.Voters = m.lastQuorumHeartbeat()
+	return m.Keeper.ServeUntil(s)
+}
+
+// ServePermit returns the inputs of ServeUntil for a process that responds to health checks after the agent has exited.
+func (m *Member) ServePermit() lease.Permit {
+	m.Lock()
+	defer m.Unlock()
+	own := m.Leader()
+	if !own.Held() {
+		return lease.Permit{}
+	}
+	p := lease.Permit{Lease: own, Until: m.Keeper.ServeUntil(m.serving()), FailoverTimeout: m.Policy.Sync.FailoverTimeout}
+	m.failoverSets(func(set *election.VoterSet) { p.Sets = append(p.Sets, *set) })
+	for _, set := range p.Sets {
+		for _, voter := range set.Voters {
+			p.RecordHeartbeat(voter.Name, m.voterHeartbeats.revision, m.voterHeartbeats.at[strings.ToLower(voter.Name)])
+		}
+	}
+	return p
+}
+
+// serving returns the inputs of ServeUntil other than the voters. The caller must hold the lock.
+func (m *Member) serving() lease.Serving {
+	own := m.Leader()
 	postmaster, _, _ := m.Fencer.Server()
 	now := m.rt.Now()
-	s := lease.Serving{
+	return lease.Serving{
 		Now: now, Margin: m.MarginOf(own), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, FailoverTimeout: m.Policy.Sync.FailoverTimeout,
 		// An agent that has not read the store yet cannot determine which members may replace it.
 		Serves:  m.Known.Seen && m.Doing == "" && m.leads() && m.Serves(postmaster, now),
 		Refuted: m.Refuted == own.Revision || m.Superseded(&m.Known.Cluster),
 	}
-	s.HeartbeatAt, s.Voters = m.lastQuorumHeartbeat()
-	return m.Keeper.ServeUntil(s)
 }

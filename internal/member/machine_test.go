@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/stall"
 )
 
 // machine is a fake PostgreSQL server with its fencer. Requests succeed unless a test configures otherwise.
@@ -28,9 +29,12 @@ type machine struct {
 	did, ignored []string
 	fails        map[string]error
 	hangs        bool // its shutdown cannot complete
-	control      Control
-	compare      func() (Comparison, error)
-	describe     func(positions bool) string
+	// slow is how long a checkpoint or a clean shutdown takes. The checkpointer makes progress until busyUntil.
+	slow, stopLimit time.Duration
+	busyUntil       time.Time
+	control         Control
+	compare         func() (Comparison, error)
+	describe        func(positions bool) string
 }
 
 const systemID = "7500000000000000007"
@@ -81,9 +85,24 @@ func (p *machine) stop(how string) error {
 	if err := p.do(how); err != nil || slices.Contains(p.ignored, how) {
 		return err
 	}
-	p.control = Control{ShutDown: how == "clean", Checkpoint: 200, Timeline: 1}
-	time.AfterFunc(10*time.Millisecond, p.down)
+	finish := func() {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.control = Control{ShutDown: how == "clean", Checkpoint: 200, Timeline: 1}
+		time.AfterFunc(10*time.Millisecond, p.down)
+	}
+	if how == "clean" && p.slow > 0 {
+		time.AfterFunc(p.slow, finish)
+	} else {
+		finish()
+	}
 	return nil
+}
+
+func (p *machine) StopLimit() time.Duration { return p.stopLimit }
+
+func (p *machine) WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	return stall.WithTimeout(ctx, timeout, func() time.Duration { return max(0, time.Until(p.busyUntil)) })
 }
 
 // Methods of FencerClient.
@@ -131,6 +150,9 @@ func (p *machine) Checkpoint(ctx context.Context) error {
 	if slices.Contains(p.ignored, "checkpoint") {
 		<-ctx.Done()
 	}
+	if p.slow > 0 {
+		p.m.rt.Sleep(ctx, p.slow)
+	}
 	return errors.Join(p.do("checkpoint"), ctx.Err())
 }
 
@@ -155,7 +177,7 @@ func (p *machine) StartSpec(s fencer.StartSpec, _ bool) (fencer.StartSpec, error
 func (p *machine) CouldFollow(context.Context, *election.View, election.Member) error {
 	return p.fails["follow"]
 }
-func (p *machine) Control() (Control, error)          { return p.control, nil }
+
 func (p *machine) ShutdownEnd() (election.LSN, error) { return 250, nil }
 func (p *machine) StopCleanly(context.Context) error  { return p.stop("clean") }
 func (p *machine) StopTimeout() time.Duration         { return election.Minute }
@@ -194,4 +216,10 @@ func (m *Member) see(t *testing.T) *election.Cluster {
 	}
 	m.With(func() { m.Known.Cluster, m.Known.Seen = c, true })
 	return &c
+}
+
+func (p *machine) Control() (Control, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.control, nil
 }

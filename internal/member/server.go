@@ -104,9 +104,13 @@ type ServerRun interface {
 	Checkpoint(ctx context.Context) error
 	// StopCleanly requests a clean shutdown that waits only for standbys that are members.
 	StopCleanly(ctx context.Context) error
-	// StopTimeout returns how long a clean shutdown may take. StopHangs reports that the current shutdown cannot
-	// complete.
+	// StopTimeout returns how long a clean shutdown may make no progress. StopLimit returns how long it may take in
+	// total, or zero for no limit.
 	StopTimeout() time.Duration
+	StopLimit() time.Duration
+	// WhileCheckpointing returns a context that ends when the server's checkpointer has made no progress for timeout.
+	WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc)
+	// StopHangs reports that the current shutdown cannot complete.
 	StopHangs() bool
 	// Responds checks once more whether the server responds at all.
 	Responds(ctx context.Context) bool

@@ -385,9 +385,8 @@ func (m *Member) restart(ctx context.Context, v *election.View, act election.Res
 	}
 	primary := v.Local.Role == election.RolePrimary
 	if primary && v.Local.Server == election.ServerRunning {
-		if running := m.checkpointFirst(ctx, FastTimeout); running && act.Command != 0 {
-			return errors.New("could not restart PostgreSQL: the preceding checkpoint takes more than a minute, and " +
-				"writes would be blocked until it ends; retry in a few minutes")
+		if err := m.awaitCheckpoint(ctx); err != nil && act.Command != 0 {
+			return fmt.Errorf("could not restart PostgreSQL: %w", err)
 		}
 	}
 	m.doing(election.StateRestarting)

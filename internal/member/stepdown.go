@@ -22,8 +22,8 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 		if err := m.couldStepDown(ctx, v, act.To); err != nil {
 			return err
 		}
-		if running := m.checkpointFirst(ctx, FastTimeout); running {
-			return fmt.Errorf("the checkpoint before the shutdown takes longer than %s; it continues, so retry in a few minutes", FastTimeout)
+		if err := m.awaitCheckpoint(ctx); err != nil {
+			return err
 		}
 		start := m.rt.Now()
 		if err := m.shutdown(ctx, true); err != nil {

@@ -14,7 +14,7 @@ import (
 )
 
 const (
-	// FastTimeout is the default limit for a clean shutdown and for the checkpoint before it.
+	// FastTimeout is how long a clean shutdown, by default, and the checkpoint before it may make no progress.
 	FastTimeout = election.Minute
 	// hungTimeout is how long an unresponsive server gets to shut down cleanly.
 	hungTimeout = 3 * time.Second
@@ -90,20 +90,50 @@ func (m *Member) shutdown(ctx context.Context, fast bool) error {
 	if m.Fencer.IsDown() {
 		return nil
 	}
-	timeout := time.Duration(0)
+	var budget stopBudget
 	if fast {
 		m.server.BeforeStop(ctx)
-		timeout = m.server.StopTimeout()
+		budget = m.newStopBudget()
 	}
-	return m.bringDown(ctx, timeout)
+	return m.bringDown(ctx, budget)
 }
 
-// bringDown is like shutdown but skips the before_stop script. timeout is the time left for a clean shutdown.
-func (m *Member) bringDown(ctx context.Context, timeout time.Duration) error {
-	if timeout > 0 {
-		err := m.stopAndWait(ctx, fencer.Fast, min(timeout, receiverTimeout))
-		if err != nil && ctx.Err() == nil && timeout > receiverTimeout && !m.server.StopHangs() {
-			err = m.downWithin(ctx, timeout-receiverTimeout)
+// stopBudget limits a clean shutdown. The zero value allows none.
+type stopBudget struct {
+	stall    time.Duration    // how long it may make no progress
+	deadline election.Instant // zero if there is none
+}
+
+// newStopBudget returns the limits of a clean shutdown that begins now.
+func (m *Member) newStopBudget() stopBudget {
+	b := stopBudget{stall: m.server.StopTimeout()}
+	if limit := m.server.StopLimit(); limit > 0 {
+		b.deadline = m.rt.Now() + limit
+	}
+	return b
+}
+
+// withinBudget returns a context that ends when a shutdown has used up b. A shutdown that is writing its checkpoint
+// continues: after an interruption, crash recovery would have to write the same pages.
+func (m *Member) withinBudget(ctx context.Context, b stopBudget) (context.Context, context.CancelFunc) {
+	ctx, cancel := m.server.WhileCheckpointing(ctx, b.stall)
+	if b.deadline == 0 {
+		return ctx, cancel
+	}
+	ctx, cancelLimit := m.rt.WithTimeout(ctx, b.deadline-m.rt.Now())
+	return ctx, func() { cancelLimit(); cancel() }
+}
+
+// bringDown is like shutdown but skips the before_stop script. b is what is left for a clean shutdown.
+func (m *Member) bringDown(ctx context.Context, b stopBudget) error {
+	if b.stall > 0 {
+		first := min(b.stall/2, receiverTimeout)
+		err := m.stopAndWait(ctx, fencer.Fast, first)
+		if err != nil && ctx.Err() == nil && !m.server.StopHangs() {
+			b.stall -= first
+			wctx, cancel := m.withinBudget(ctx, b)
+			err = m.Fencer.WaitDown(wctx)
+			cancel()
 		}
 		if err == nil || ctx.Err() != nil {
 			return err
@@ -125,17 +155,51 @@ func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) erro
 	return m.stopOrKill(ctx)
 }
 
-// checkpointFirst runs a checkpoint before clients are disconnected, which shortens the shutdown. A failure does not
-// prevent the shutdown. It reports whether the checkpoint is still running, in which case the shutdown would wait for
-// it.
-func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) (running bool) {
+// checkpointFirst runs a checkpoint before clients are disconnected, which shortens the shutdown. It waits for at most
+// timeout. Neither a timeout nor a failure prevents the shutdown.
+func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
 	defer cancel()
+	if err := m.server.Checkpoint(ctx); err != nil {
+		m.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
+	}
+}
+
+// awaitCheckpoint is like checkpointFirst for a planned shutdown. It waits as long as the checkpoint advances, because
+// clients are served meanwhile. It returns an error if the checkpoint is unfinished, because the shutdown would then
+// block writes until it ends.
+func (m *Member) awaitCheckpoint(ctx context.Context) error {
+	ctx, cancel := m.server.WhileCheckpointing(ctx, FastTimeout)
+	defer cancel()
+	defer m.cancelWhenSuperseded(cancel)()
 	err := m.server.Checkpoint(ctx)
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("the preceding checkpoint did not finish, and writes would be blocked while the shutdown "+
+			"waits for it: %w", context.Cause(ctx))
+	}
 	if err != nil {
 		m.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
 	}
-	return err != nil && ctx.Err() != nil
+	return nil
+}
+
+// supersededInterval is how often a long checkpoint checks whether other work is waiting.
+const supersededInterval = 10 * time.Second
+
+// cancelWhenSuperseded calls cancel when the agent is stopping, or a switchover or failover request is written or
+// canceled. Neither can proceed while a job is running.
+func (m *Member) cancelWhenSuperseded(cancel context.CancelFunc) (stop context.CancelFunc) {
+	var request int64
+	m.With(func() { request = m.Known.Cluster.Failover.ModRevision })
+	return m.rt.Go(func(ctx context.Context) {
+		for over := false; !over; {
+			if !m.rt.Sleep(ctx, supersededInterval) {
+				return
+			}
+			m.With(func() { over = m.Stopping || m.Known.Cluster.Failover.ModRevision != request })
+		}
+		cancel()
+	})
 }
 
 // stopServer shuts the server down and, if requested, releases the leader key.
@@ -146,13 +210,15 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 	}
 	m.doing(election.StateStopping)
 	if inOrder && act.ReleaseAfter && act.Successor != "" {
-		started := m.rt.Now()
-		err := m.leave(ctx, v, act.Successor)
+		m.server.BeforeStop(ctx)
+		started, budget := m.rt.Now(), m.newStopBudget()
+		err := m.leave(ctx, v, act.Successor, budget)
 		if err == nil {
 			return nil
 		}
 		m.log.Warn("could not release the leader key early; releasing it after PostgreSQL has stopped", zap.Error(err))
-		if err := m.bringDown(ctx, m.server.StopTimeout()-(m.rt.Now()-started)); err != nil {
+		budget.stall -= m.rt.Now() - started
+		if err := m.bringDown(ctx, budget); err != nil {
 			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
 		}
 		if errors.Is(err, dcs.ErrUnavailable) || errors.Is(err, dcs.ErrUnknownOutcome) {

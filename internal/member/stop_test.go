@@ -18,14 +18,23 @@ func TestShutdown_Escalation(t *testing.T) {
 		how     func(context.Context, *Member) error
 		ignored []string
 		hangs   bool
-		did     string
-		took    time.Duration
+		// slow and limit are fields of machine, and busy is how long the checkpointer makes progress.
+		slow, busy, limit time.Duration
+		did               string
+		took              time.Duration
 	}{
 		"a shutdown":                      {how: shutdown, did: "clean"},
 		"a shutdown that takes too long":  {how: shutdown, ignored: []string{"clean"}, did: "clean immediate", took: 60 * s},
 		"a shutdown that cannot complete": {how: shutdown, ignored: []string{"clean"}, hangs: true, did: "clean immediate", took: 2 * s},
 		"a shutdown of a server that ignores all signals": {
 			how: shutdown, ignored: []string{"clean", "immediate"}, did: "clean immediate kill", took: 65 * s,
+		},
+		"a slow shutdown that advances": {how: shutdown, slow: 600 * s, busy: 600 * s, did: "clean", took: 600 * s},
+		"a slow shutdown that stalls": {
+			how: shutdown, ignored: []string{"clean"}, busy: 200 * s, did: "clean immediate", took: 258 * s,
+		},
+		"a slow shutdown with primary_stop_timeout": {
+			how: shutdown, ignored: []string{"clean"}, busy: 600 * s, limit: 90 * s, did: "clean immediate", took: 90 * s,
 		},
 		"a demotion": {how: demote, did: "immediate"},
 		"a demotion of a server that ignores all signals": {how: demote, ignored: []string{"immediate"}, did: "immediate kill", took: s / 2},
@@ -36,6 +45,7 @@ func TestShutdown_Escalation(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			p.ignored, p.hangs = c.ignored, c.hangs
+			p.slow, p.busyUntil, p.stopLimit = c.slow, time.Now().Add(c.busy), c.limit
 			started := m.rt.Now()
 			if err := c.how(t.Context(), m); err != nil || !m.Fencer.IsDown() {
 				t.Errorf("%s: down: %t, %v", name, m.Fencer.IsDown(), err)
@@ -60,6 +70,19 @@ func TestDemote_FinishesBeforeFencerDeadline(t *testing.T) {
 		}
 		if took := m.rt.Now() - started; took > v.Policy.Margin/3 || p.calls() != "immediate kill" {
 			t.Errorf("did %q within %s, with a margin of %s", p.calls(), took, v.Policy.Margin)
+		}
+	})
+}
+
+func TestAwaitCheckpoint_YieldsToStop(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, p := withServer(t)
+		p.slow, p.busyUntil = time.Hour, time.Now().Add(time.Hour)
+		time.AfterFunc(5*time.Minute, func() { m.With(func() { m.Stopping = true }) })
+		started := m.rt.Now()
+		err := m.awaitCheckpoint(t.Context())
+		if took := m.rt.Now() - started; err == nil || took < 5*time.Minute || took > 5*time.Minute+supersededInterval {
+			t.Errorf("returned %v after %s, want an error soon after the stop request", err, took)
 		}
 	})
 }

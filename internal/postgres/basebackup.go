@@ -1,12 +1,14 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -18,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/stall"
 )
 
 // BackupOptions configures BaseBackup.
@@ -69,9 +72,13 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	}
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(s.major(), connectionSettings(), transactionSettings())))
 	var skipped string // pg_basebackup only warns about a symbolic link among the data files, and omits its target
-	_, err = s.runner.Run(ctx, proc.Cmd{
+	var transfer transferWatch
+	rctx, cancel := stall.WithTimeout(ctx, transferStallTimeout, transfer.progress)
+	defer cancel()
+	_, err = s.runner.Run(rctx, proc.Cmd{
 		Name: "pg_basebackup", Path: s.bin("pg_basebackup"), Args: args, Env: env,
 		OnLine: func(line string) {
+			transfer.read(line)
 			// This warning ends with the file name, unlike checksum warnings.
 			if l := strings.TrimSpace(line); strings.HasSuffix(l, `"`) &&
 				(strings.Contains(l, `"./base/`) || strings.Contains(l, `"./global/`)) {
@@ -211,8 +218,37 @@ func reportProgress(line string, progress Progress) {
 	}
 }
 
-// backupStallTimeout is how long a base backup may make no progress.
+// backupStallTimeout is how long pg_basebackup may be idle. Before the first data it waits for a checkpoint on the
+// source, whose progress it cannot observe.
 const backupStallTimeout = 15 * election.Minute
+
+// transferStallTimeout is how long the transfer of the data files may pause once it has begun.
+const transferStallTimeout = 2 * election.Minute
+
+// transferWatch tracks the transfer of the data files. The activity of the processes would not reveal that it has
+// stalled, because WAL keeps arriving over a second connection.
+type transferWatch struct {
+	done  atomic.Int64 // kB; zero before and after the transfer
+	polls int64
+}
+
+// read processes a line of output such as "1234/5678 kB (21%), 0/1 tablespace".
+func (w *transferWatch) read(line string) {
+	var done, total, percent, finished, tablespaces int64
+	if _, err := fmt.Sscanf(line, "%d/%d kB (%d%%), %d/%d", &done, &total, &percent, &finished, &tablespaces); err != nil {
+		return
+	}
+	if finished == tablespaces {
+		done = 0
+	}
+	w.done.Store(done)
+}
+
+// progress returns the same value repeatedly only while the transfer is stalled.
+func (w *transferWatch) progress() int64 {
+	w.polls++
+	return cmp.Or(w.done.Load(), -w.polls)
+}
 
 // backupIdleTimeout returns the idle timeout for pg_basebackup, or zero for none. No timeout applies without progress
 // reports, or with a spread checkpoint, which can delay the first byte for hours.

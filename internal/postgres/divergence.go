@@ -131,6 +131,9 @@ func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) 
 	if err != nil {
 		return d, fmt.Errorf("could not check whether this standby can follow the source: %w", err)
 	}
+	if d.LostBytes > 0 {
+		s.countLost(&d, local)
+	}
 	return d, nil
 }
 

@@ -27,8 +27,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// initTimeout limits initdb, which normally takes seconds, because the other members are waiting for it.
-const initTimeout = 10 * election.Minute
+// initTimeout is how long initdb may be idle. It is limited because the other members are waiting for it.
+const initTimeout = 5 * election.Minute
 
 // CheckInit has initdb validate its options and the agent's locale before the bootstrap begins. There is no fallback
 // locale, because the locale of a database cannot be changed later.
@@ -98,12 +98,10 @@ func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress
 		args = append(args, "--pwfile="+path)
 	}
 	stop := watchSize(s.opt.DataDir, progress)
-	ictx, cancel := context.WithTimeout(ctx, initTimeout)
-	output, err := s.runner.Run(ictx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: args})
-	if ictx.Err() != nil && ctx.Err() == nil {
-		err = fmt.Errorf("initdb timed out after %s", initTimeout) // let another member bootstrap the cluster
+	output, err := s.runner.Run(ctx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: args, IdleTimeout: initTimeout})
+	if failed, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(failed.Status, "no progress") {
+		err = fmt.Errorf("initdb timed out after %s without progress", initTimeout) // let another member bootstrap
 	}
-	cancel()
 	stop()
 	if err != nil {
 		if st, derr := s.Data.State(); derr == nil && (st == datadir.Empty || st == datadir.Missing) {

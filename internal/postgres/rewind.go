@@ -30,6 +30,9 @@ type RewindOptions struct {
 	Redundant bool
 }
 
+// rewindStallTimeout is how long pg_rewind may be idle. It allows for the source to list millions of files.
+const rewindStallTimeout = 5 * election.Minute
+
 // ErrCannotRewind means that the data directory cannot be rewound and a retry will not help. The wrapping error gives
 // the reason.
 var ErrCannotRewind = errors.New("rewind is not possible")
@@ -95,6 +98,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 			}
 			reportProgress(line, progress)
 		},
+		IdleTimeout: rewindStallTimeout,
 	})
 	if err != nil {
 		if !writing.Load() {

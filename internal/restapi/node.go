@@ -123,6 +123,9 @@ type State struct {
 	// Pending describes why other members may have to wait for this one before they elect a leader.
 	Pending election.PendingCandidate
 
+	// ConfigRevision is the revision of the dynamic configuration that PostgreSQL has loaded and that PendingRestart
+	// accounts for. It is zero while the files have to be rewritten or reloaded.
+	ConfigRevision       int64
 	PendingRestart       bool
 	PendingRestartReason map[string]ChangedValue
 	ScheduledRestart     *ScheduledRestart

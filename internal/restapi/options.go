@@ -24,7 +24,7 @@ type Options struct {
 	// Listeners are already bound and replace Listen, for ports that only root may bind. The server closes them when it
 	// stops. A Reload with the same Listen keeps them.
 	Listeners []net.Listener
-	// StartupWait is how long after New a health check waits for an agent that has not yet determined whether it is the
+	// StartupWait is how long after Start a health check waits for an agent that has not yet determined whether it is the
 	// leader. With zero, the check fails immediately.
 	StartupWait time.Duration
 
@@ -60,8 +60,9 @@ const (
 	writeTimeout      = 15 * time.Second
 	idleTimeout       = 60 * time.Second
 	maxHeaderBytes    = 16 << 10
-	// operationTimeout bounds one change, such as a switchover. A restart may have to wait for a long crash recovery.
-	operationTimeout = 30 * time.Minute
+	// operationTimeout is the last resort for one change. Each has a limit of its own, which for a restart follows its
+	// progress.
+	operationTimeout = 24 * time.Hour
 	// maxOperations limits concurrent changes. They wait for the agent, and a runaway script must not pile them up.
 	maxOperations = 16
 	// maxPolls limits concurrent long polls of /pgha/caught-up.

@@ -56,7 +56,7 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		listeners:  map[string]net.Listener{},
 	}
 	s.heartbeats, _ = node.(HeartbeatObserver)
-	s.startupDeadline = time.Now().Add(o.StartupWait)
+	s.startupDeadline = time.Now().Add(o.StartupWait) // Start renews it
 	s.base, s.end = context.WithCancel(context.Background())
 	if err := s.apply(s.base, o); err != nil {
 		s.end()
@@ -168,7 +168,7 @@ func (s *Server) Start() error {
 	if s.started {
 		return nil
 	}
-	s.started = true
+	s.started, s.startupDeadline = true, time.Now().Add(s.opts.StartupWait)
 	for _, l := range s.listeners {
 		s.serveOn(l)
 		s.log.Info("REST API is listening", zap.Stringer("address", l.Addr()), zap.Bool("tls", s.opts.tls()))

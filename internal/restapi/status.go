@@ -76,6 +76,7 @@ type pghaStatus struct {
 	PromiseMS       int64         `json:"promise_remaining_ms,omitempty"`
 	Job             *jobStatus    `json:"job,omitempty"`
 	Rule            string        `json:"rule,omitempty"`
+	ConfigRevision  int64         `json:"config_revision,omitempty"`
 	// The reasons why this member would reject a request to become the leader. Omitted if it would accept.
 	RefusesSwitchover string            `json:"refuses_switchover,omitempty"`
 	RefusesFailover   string            `json:"refuses_failover,omitempty"`
@@ -189,6 +190,7 @@ func (m snapshot) pgha() *pghaStatus {
 		PromiseMS:       max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
 		Job:             m.job(),
 		Rule:            m.Loop.Rule,
+		ConfigRevision:  m.ConfigRevision,
 		Timeline:        s.Timeline,
 
 		RefusesSwitchover: m.RefusesSwitchover, RefusesFailover: m.RefusesFailover,

@@ -25,7 +25,7 @@ type idle struct {
 type idleMember struct {
 	Name      string        `json:"name"`
 	Role      string        `json:"role"`
-	AgentCPU  time.Duration `json:"agent_cpu_ns"`
+	AgentCPU  time.Duration `json:"agent_cpu_ns"` // including its stand-in, like AgentRSS
 	FencerCPU time.Duration `json:"fencer_cpu_ns"`
 	AgentRSS  int64         `json:"agent_rss_bytes"`
 	FencerRSS int64         `json:"fencer_rss_bytes"`
@@ -101,7 +101,7 @@ func (b *bench) measureIdle(ctx context.Context, primary *cluster.Member) (idle,
 	}
 	start := make(map[string][2]time.Duration)
 	for _, m := range b.c.Members {
-		agent, _, err1 := usage(m, cluster.Agent)
+		agent, _, err1 := usage(m, cluster.Agent|cluster.StandIn)
 		fencer, _, err2 := usage(m, cluster.Fencers)
 		if err1 != nil || err2 != nil {
 			return out, fmt.Errorf("%w %w", err1, err2)
@@ -131,7 +131,7 @@ func (b *bench) measureIdle(ctx context.Context, primary *cluster.Member) (idle,
 			row.Role = "primary"
 		}
 		var err1, err2 error
-		row.AgentCPU, row.AgentRSS, err1 = usage(m, cluster.Agent)
+		row.AgentCPU, row.AgentRSS, err1 = usage(m, cluster.Agent|cluster.StandIn)
 		row.FencerCPU, row.FencerRSS, err2 = usage(m, cluster.Fencers)
 		if err1 != nil || err2 != nil {
 			return out, fmt.Errorf("%w %w", err1, err2)

@@ -19,13 +19,14 @@ const (
 	Backend           // all other server processes, including orphans of a dead postmaster
 	EtcdProcess       // `pgha-agent etcd`
 	Helper            // pg_basebackup, initdb, scripts …
+	StandIn           // responds to health checks between two agents
 
 	// Fencers is the fencer and the backup fencer.
 	Fencers = Fencer | BackupFencer
 	// Server is all PostgreSQL processes.
 	Server = Postmaster | Backend
 	// Node is all processes of the member.
-	Node = Agent | Fencers | Server | EtcdProcess | Helper
+	Node = Agent | Fencers | Server | EtcdProcess | Helper | StandIn
 )
 
 func (k Kind) String() string {
@@ -33,7 +34,7 @@ func (k Kind) String() string {
 		return "node"
 	}
 	var out []string
-	for i, name := range []string{"agent", "fencer", "backup fencer", "postmaster", "backends", "etcd", "helpers"} {
+	for i, name := range []string{"agent", "fencer", "backup fencer", "postmaster", "backends", "etcd", "helpers", "stand-in"} {
 		if k&(1<<i) != 0 {
 			out = append(out, name)
 		}
@@ -66,6 +67,8 @@ func (m *Member) kind(p Process, postmaster int) Kind {
 		return Fencer
 	case len(p.Args) > 1 && p.Args[1] == "etcd":
 		return EtcdProcess
+	case len(p.Args) > 1 && p.Args[1] == "stand-in":
+		return StandIn
 	case slices.Contains(p.Args, m.ConfigFile()), slices.Contains(p.Args, filepath.Base(m.ConfigFile())):
 		return Agent
 	}

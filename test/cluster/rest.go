@@ -20,7 +20,8 @@ type Response struct {
 	Body string
 }
 
-// HTTP sends a request to the member's REST API. A non-nil body is sent as JSON.
+// HTTP sends a request to the member's agent. A non-nil body is sent as JSON. A response from the stand-in is an error,
+// so that a test that waits for a restarted agent does not continue too early.
 func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Response, error) {
 	var payload io.Reader
 	if body != nil {
@@ -40,6 +41,9 @@ func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Respo
 		return Response{}, err
 	}
 	defer func() { _ = response.Body.Close() }() // the body is read below
+	if response.Header.Get("Pgha-Stand-In") != "" {
+		return Response{}, fmt.Errorf("%s %s: only the stand-in of %s responds", method, path, m.Name)
+	}
 	text, err := io.ReadAll(response.Body)
 	if err != nil {
 		return Response{}, fmt.Errorf("%s %s: %w", method, path, err)

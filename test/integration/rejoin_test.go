@@ -195,6 +195,7 @@ func (s *scenario) checkDivergedWAL(l divergence) {
 		s.Errorf("%d transactions were reported as lost; clients lost %d, and %d have an unknown outcome", n,
 			len(l.rows), l.unknown)
 	}
+	s.checkLossReported(l.old, n)
 	readme, err := filepath.Glob(filepath.Join(l.old.StateDir(), "preserved", "*-rewound-wal-*", "README"))
 	if err != nil || len(readme) != 1 {
 		s.Fatalf("want one README for the saved WAL, got %q, %v", readme, err)

@@ -45,8 +45,7 @@ func TestRestart_AgentOnly(t *testing.T) {
 			if now := s.waitStable(); now != primary {
 				s.Errorf("the primary moved from %s to %s", primary.Name, now.Name)
 			}
-			// The leader, the server and the client sessions all survive. HAProxy may drop sessions while the health
-			// check has no listener, but anything more would be an outage.
+			// The leader and the server survive. TestStandIn_RestartCutsNoSession checks the client sessions.
 			s.checkSameServer(w, fault)
 			s.Logf("failures before: %s, after: %v", failures, w.Ledger.Failures())
 			s.verify(noLoss, fault, w, nil)

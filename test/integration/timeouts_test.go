@@ -123,7 +123,7 @@ func TestTimeouts_HungPrograms(t *testing.T) {
 		s.must(writer.Signal(unix.SIGSTOP))
 		out, err := s.Pghactl("switchover", s.Options.Scope, "--leader", leader.Name, "--force")
 		s.must(writer.Signal(unix.SIGCONT))
-		if err == nil || !strings.Contains(out+err.Error(), "the preceding checkpoint takes longer than") {
+		if err == nil || !strings.Contains(out+err.Error(), "the preceding checkpoint did not finish") {
 			s.Errorf("the switchover was not rejected because of the slow checkpoint: %v\n%s", err, out)
 		}
 		if now := s.waitStable(); now != leader {

@@ -244,6 +244,13 @@ func (s adapter) StopCleanly(ctx context.Context) error { return s.Fencer.Stop(c
 func (s adapter) StopTimeout() time.Duration            { return time.Minute }
 func (s adapter) Responds(ctx context.Context) bool     { return s.Accepts(ctx) }
 
+func (s adapter) StopLimit() time.Duration { return 0 }
+
+// WhileCheckpointing treats every simulated checkpoint that is late as stalled.
+func (s adapter) WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	return s.WithTimeout(ctx, timeout)
+}
+
 // The remaining methods of the real agent have no effect on the simulation.
 
 func (s adapter) Applied(member.Changed)                                             {}

@@ -159,7 +159,7 @@ fence:
 # There is no liveness probe by default, because a slow PostgreSQL must not be killed.
 livenessProbe:
   enabled: false # add a probe that checks only the fencer, for clusters whose policy requires one
-# Time for the handover and a clean shutdown before Kubernetes kills the pod.
-terminationGracePeriodSeconds: 200
+# Time for the handover and a clean shutdown before Kubernetes kills the pod. The agent ends a stalled shutdown itself.
+terminationGracePeriodSeconds: 1800
 # Owner of the volumes. The default matches the image; Spilo uses uid 101 and gid 103.
 user: {uid: 999, gid: 999}

@@ -143,8 +143,12 @@ func probeOf(p client.Probe) election.Probe {
 	return out
 }
 
-// caughtUpTimeout is how long a stopped leader waits for its successor to receive all WAL.
-const caughtUpTimeout = 5 * time.Second
+// Limits of a stopped leader's wait for its successor to receive all WAL. caughtUpTimeout applies without progress.
+// catchUpTotalTimeout applies regardless, because a restart of the old primary ends the outage too.
+const (
+	caughtUpTimeout     = 5 * time.Second
+	catchUpTotalTimeout = election.Minute
+)
 
 // Candidate returns an error if m does not respond or is not eligible. It is called before anything is changed.
 func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) error {
@@ -157,29 +161,42 @@ func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) e
 	return election.CheckCandidate(m.Name, s.AsCandidate(), manual)
 }
 
-// CaughtUp waits until m has received the WAL up to end, after the local server has shut down. It polls a Patroni
-// member, and long-polls a pgha member.
+// CaughtUp waits until m has received the WAL up to end, after the local server has shut down.
 func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
 	p.ShutDown()
-	if m.IsPgha() {
-		got, ok, err := p.Client.CaughtUp(ctx, m.APIURL, end, caughtUpTimeout)
-		if err != nil {
-			return fmt.Errorf("candidate %s: %w", m.Name, err)
-		}
-		if !ok {
+	ctx, cancel := context.WithTimeout(ctx, catchUpTotalTimeout)
+	defer cancel()
+	var before election.LSN
+	for wait := caughtUpTimeout / 5; ; wait = caughtUpTimeout { // the first round only finds the position
+		got, ok, err := p.awaitWAL(ctx, m, end, wait)
+		switch {
+		case ok:
+			return nil
+		case err != nil:
+			return fmt.Errorf("candidate %s did not receive the shutdown checkpoint: %w", m.Name, err)
+		case got <= before && wait == caughtUpTimeout:
 			return fmt.Errorf("candidate %s received WAL only up to %s, but the shutdown checkpoint ends at %s", m.Name, got, end)
 		}
-		return nil
+		before = got
 	}
-	ctx, cancel := context.WithTimeout(ctx, caughtUpTimeout)
+}
+
+// awaitWAL waits for at most the given time until m has received the WAL up to end, and returns its position. It polls
+// a Patroni member, and long-polls a pgha member.
+func (p *Peers) awaitWAL(
+	ctx context.Context, m election.Member, end election.LSN, wait time.Duration,
+) (got election.LSN, ok bool, err error) {
+	if m.IsPgha() {
+		return p.Client.CaughtUp(ctx, m.APIURL, end, wait)
+	}
+	wctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
 	for {
-		s, err := p.Client.Peer(ctx, m.APIURL)
-		if err == nil && max(s.Received, s.Replayed) >= end {
-			return nil
+		if s, err := p.Client.Peer(wctx, m.APIURL); err == nil {
+			got = max(s.Received, s.Replayed)
 		}
-		if !host.Sleep(ctx, 50*time.Millisecond) {
-			return fmt.Errorf("candidate %s did not receive the shutdown checkpoint: %w", m.Name, errors.Join(err, ctx.Err()))
+		if got >= end || !host.Sleep(wctx, 50*time.Millisecond) {
+			return got, got >= end, ctx.Err()
 		}
 	}
 }

@@ -33,6 +33,8 @@ type serverFiles struct {
 	// bypassArchive makes the standby do without the WAL archive for a few seconds.
 	bypassArchive func()
 
+	// changedAt is when Configure last changed a file.
+	changedAt atomic.Pointer[time.Time]
 	// lastRestore is the restore_command that this server had as a standby. A standby cluster's setting is removed by
 	// its promotion.
 	lastRestore atomic.Pointer[string]
@@ -106,6 +108,9 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		spec.Upstream = &src
 	}
 	changed, err := s.pg.WriteConfig(spec)
+	if changed.Files {
+		s.changedAt.Store(new(time.Now()))
+	}
 	if err == nil {
 		s.SetProblems("settings", s.pg.HeldBack()...)
 	}
@@ -113,6 +118,17 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		s.bypassArchive() // commits may be waiting for this standby, and each archive lookup delays the stream
 	}
 	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
+}
+
+// LoadedConfig returns the revision of the dynamic configuration that the last observation reflects, or zero if the
+// server has not loaded the current files. The caller must hold the lock of f.
+func (s *serverFiles) LoadedConfig(f *Facts) int64 {
+	changed, loaded := s.changedAt.Load(), f.Observation.ConfLoadTime
+	// A change that lies in the future means that the clock was set back.
+	if changed != nil && !loaded.IsZero() && loaded.Before(*changed) && changed.Round(0).Before(time.Now()) {
+		return 0
+	}
+	return f.AppliedConfig
 }
 
 // StreamName returns the application_name for streaming from upstream, or "" for the member's plain name.

@@ -45,7 +45,8 @@ type serverData struct {
 
 	mu         sync.Mutex
 	wanted     *election.Space // measurements of a clone that was refused for lack of space, or nil
-	backupSize int64           // size of the base backup as reported by the source in a failed attempt
+	discarded  losses
+	backupSize int64 // size of the base backup as reported by the source in a failed attempt
 }
 
 // comparer is the part of postgres.Server that compares the local data with a source and saves diverged WAL.
@@ -102,16 +103,11 @@ func (s *serverData) Compare(ctx context.Context, v *election.View, with electio
 	return s.compared(with.Name, d), nil
 }
 
-// compared logs and counts the result of a comparison.
+// compared logs the result of a comparison.
 func (s *serverData) compared(with string, d postgres.Divergence) member.Comparison {
-	found := member.NewComparison(d)
-	s.Log.Info("compared timelines", zap.String("with", with), zap.String("outcome", d.Why),
-		zap.Int64("lost_bytes", d.LostBytes), zap.Int("lost_transactions", d.LostTransactions),
-		zap.Uint32("own_timeline", uint32(d.LocalTimeline)), zap.Stringer("own_lsn", d.LocalLSN), zap.Stringer("fork", d.ForkLSN))
-	if with != election.RemoteCluster && (found.Verdict == election.DivergenceRewind || found.Verdict == election.DivergenceClone) {
-		s.metrics.DivergedWAL(d.LostBytes, d.LostTransactions)
-	}
-	return found
+	s.Log.With(zap.String("with", with), zap.String("outcome", d.Why)).Info("compared timelines", lossFields(d,
+		zap.Uint32("own_timeline", uint32(d.LocalTimeline)), zap.Stringer("own_lsn", d.LocalLSN), zap.Stringer("fork", d.ForkLSN))...)
+	return member.NewComparison(d)
 }
 
 func (s *serverData) MayFollow(ctx context.Context, v *election.View, act election.Follow) (member.Comparison, error) {
@@ -213,6 +209,7 @@ func (s *serverData) saveBeforeRewind(ctx context.Context, leader postgres.Sourc
 	if d.LostBytes <= 0 {
 		return d.Unique() == election.No, nil
 	}
+	s.recordLoss(d)
 	return s.saveDivergedWAL(d, rewindSpace+d.LostBytes), nil
 }
 

@@ -135,7 +135,8 @@ func toBeReplaced(t *testing.T) *replaced {
 	r.dir, r.volume = dir, election.Volume{Path: dir, Need: 100, Current: 100}
 	r.lost = postgres.Divergence{Verdict: postgres.VerdictNeedsRewind, LocalLSN: 110, SourceLSN: 200, LostBytes: 10, SourceInRecovery: election.No}
 	r.serverData = &serverData{
-		Tracker: agenttest.Tracker(), pg: pg, against: r.sources, steps: r.sources, settings: func() *Settings { return &r.set },
+		Tracker: agenttest.Tracker(), pg: pg, against: r.sources, steps: r.sources, known: func() *election.View { return r.view },
+		settings: func() *Settings { return &r.set },
 		metrics: noMetrics{}, retry: func(kind election.JobKind) { r.Calls.Record("retry the %s", kind) },
 	}
 	return r

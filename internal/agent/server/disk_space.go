@@ -93,6 +93,7 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 		if err := s.refusedSpace(space, plan); err != nil {
 			return err
 		}
+		s.recordLoss(lost)
 		if plan.Disposition == election.DataRemoved {
 			return s.discardData(ctx, v, src, space, plan, lost)
 		}
@@ -248,21 +249,12 @@ func (s *serverData) unique(
 func (s *serverData) saveDivergedWAL(d postgres.Divergence, reserve int64) bool {
 	path, howto, err := s.against.SaveDivergedWAL(d, reserve)
 	if err != nil {
-		s.Log.Warn(
-			"could not save diverged WAL; its transactions cannot be recovered after this member rejoins",
-			zap.Int64("lost_bytes", d.LostBytes),
-			zap.Int("lost_transactions", d.LostTransactions),
-			zap.Error(err),
-		)
+		s.Log.Warn("could not save diverged WAL; its transactions cannot be recovered after this member rejoins",
+			lossFields(d, zap.Error(err))...)
 		return false
 	}
-	s.Log.Warn(
-		"saved diverged WAL: its transactions are not on the current leader",
-		zap.String("path", path),
-		zap.Int64("lost_bytes", d.LostBytes),
-		zap.Int("lost_transactions", d.LostTransactions),
-		zap.Strings("read_with", howto),
-	)
+	s.Log.Warn("saved diverged WAL: its transactions are not on the current leader",
+		lossFields(d, zap.String("path", path), zap.Strings("read_with", howto))...)
 	return true
 }
 

@@ -41,6 +41,7 @@ type Server struct {
 	pg       *postgres.Server
 	facts    *Facts
 	describe func(v *election.View, positions bool) []byte
+	store    dcs.Store
 }
 
 var _ member.Server = (*Server)(nil)
@@ -53,6 +54,7 @@ type Options struct {
 	Facts     *Facts
 	Callbacks *callback.Runner
 	Progress  *Progress
+	Store     dcs.Store
 	// Fencer and Hello are used to connect to the fencer.
 	Fencer fencer.Options
 	Hello  fencer.Hello
@@ -86,6 +88,7 @@ func New(o Options) *Server {
 		pg:             pg,
 		facts:          f,
 		describe:       o.Describe,
+		store:          o.Store,
 		serverObserver: observer,
 		serverFiles: &serverFiles{
 			Tracker: o.Tracker, sync: sync, pg: pg, settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
@@ -94,7 +97,7 @@ func New(o Options) *Server {
 		serverSync: sync,
 		serverRun: &serverRun{
 			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
-			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate,
+			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate, progress: o.Progress,
 		},
 		lastStart: &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
 		serverStop: &serverStop{

@@ -23,7 +23,9 @@ import (
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/stall"
 )
 
 const (
@@ -44,6 +46,7 @@ type serverRun struct {
 	scripts         *callback.Runner
 	walAccess       *walAccess
 	archive         *archiveGate
+	progress        *Progress
 	fencer          runFencer
 	endpoint        func(args []string) netfence.Endpoint
 
@@ -277,7 +280,8 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 		case s.Now()-moved > promoteTimeout:
 			now := s.pg.ReplayWriteCounter(postmaster)
 			if now == written {
-				return fmt.Errorf("WAL replay is stalled at %s", replayed)
+				// Another attempt would only wait for the same process again.
+				return classified{election.ClassRefused, fmt.Errorf("WAL replay is stalled at %s", replayed)}
 			}
 			written, moved = now, s.Now() // replaying one record can copy a whole database
 		case s.Now()-max(moved, freed) > unblockReplayInterval:
@@ -302,16 +306,34 @@ func (s *serverRun) BeforeStop(ctx context.Context) {
 
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
-// StopTimeout returns pg_ctl_timeout, one minute by default. A synchronous cluster loses nothing when its primary is
-// killed, so a shorter primary_stop_timeout applies there.
+// WhileCheckpointing returns a context that ends when the checkpointer has made no progress for timeout. Until then it
+// reports the bytes written as the progress of the running job.
+func (s *serverRun) WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	postmaster, _, _ := s.fencer.Server()
+	last := s.pg.CheckpointerActivity(postmaster)
+	return stall.WithTimeout(ctx, timeout, func() proc.Activity {
+		if now := s.pg.CheckpointerActivity(postmaster); now != last {
+			s.progress.add(max(0, now.Written-last.Written))
+			last = now
+		}
+		return last
+	})
+}
+
+// StopTimeout returns pg_ctl_timeout, one minute by default, or StopLimit if that is shorter.
 func (s *serverRun) StopTimeout() time.Duration {
-	set := s.settings()
-	d := cmp.Or(set.Effective.PgCtlTimeout, member.FastTimeout)
-	if limit := set.Dynamic.PrimaryStopTimeout; limit > 0 && set.Dynamic.SynchronousMode != config.SyncOff &&
-		s.lastObservation().Role == election.RolePrimary {
-		d = min(d, limit)
+	d := cmp.Or(s.settings().Effective.PgCtlTimeout, member.FastTimeout)
+	return min(d, cmp.Or(s.StopLimit(), d))
+}
+
+// StopLimit returns primary_stop_timeout on the primary of a synchronous cluster, which loses nothing when it is killed.
+// Otherwise it returns zero.
+func (s *serverRun) StopLimit() time.Duration {
+	d := s.settings().Dynamic
+	if d.SynchronousMode == config.SyncOff || s.lastObservation().Role != election.RolePrimary {
+		return 0
 	}
-	return d
+	return d.PrimaryStopTimeout
 }
 
 // Responds queries a previously unresponsive server again.

@@ -42,6 +42,10 @@ func (s *Server) Tasks() []*task.Task {
 			Step:  task.Named("terminate WAL senders of non-members"),
 			While: stopping, Timeout: member.FastTimeout, Due: s.streamsWork,
 		},
+		{
+			Step:  task.Named("publish the number of lost transactions"),
+			While: always, Interval: time.Second, Timeout: member.StoreTimeout, Due: s.publishLossWork,
+		},
 		{Step: task.Named("allow replication connections again"), While: always, Timeout: fencerTimeout, Due: s.walAccess.work},
 		{
 			Step:  task.Named("maintain the password file"),

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"os"
 	"os/signal"
+	"strings"
 	"syscall"
 	"time"
 
@@ -24,8 +25,8 @@ type InitOptions struct {
 	// Files are passed to every agent as descriptors 3 and up, and stay open across agent restarts. The next descriptor
 	// is the heartbeat pipe; see HeartbeatInterval.
 	Files []*os.File
-	// StopTimeout bounds the fast shutdown of a server that is still running when the container stops. After it, the
-	// server is killed. The default is 60 s.
+	// StopTimeout applies to the fast shutdown of a server that is still running when the container stops. The server
+	// is killed if its checkpointer writes nothing for this long. The default is 60 s.
 	StopTimeout time.Duration
 }
 
@@ -48,9 +49,9 @@ func agentSignals() []os.Signal {
 // RunInit is like Run, for PID 1. It also starts the agent as a child, restarts it after a crash, forwards signals to
 // it and reaps orphans. If the agent were PID 1, its crash would end the whole container (docs/concepts/safety.md, hazard 7).
 //
-// RunInit returns when the agent exits with status 0, or with any status after SIGTERM, SIGINT or SIGQUIT. A server
-// that is still running gets a fast shutdown first. The result is the container's exit status: the agent's status, or
-// 128 plus the number of the signal that killed it.
+// RunInit returns when the agent exits with status 0, unless SIGUSR1 requested its restart, or with any status after
+// SIGTERM, SIGINT or SIGQUIT. A server that is still running gets a fast shutdown first. The result is the container's
+// exit status: the agent's status, or 128 plus the number of the signal that killed it.
 func RunInit(ctx context.Context, opts InitOptions) (int, error) {
 	if len(opts.Command) == 0 {
 		return 0, errors.New("could not start the fencer as PID 1: no agent command")
@@ -84,6 +85,7 @@ type agentSupervisor struct {
 
 	backOff    time.Duration
 	stopping   bool
+	restarting bool // the current agent process has received SIGUSR1
 	code       int
 	err        error
 	heartbeats *heartbeats // of the current agent process
@@ -109,7 +111,7 @@ func (k *agentSupervisor) run(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if k.stopping || err == nil && k.code == 0 {
+		if k.stopping || err == nil && k.code == 0 && !k.restarting {
 			break
 		}
 		k.pause(ctx)
@@ -138,7 +140,7 @@ func (k *agentSupervisor) start() (*child, error) {
 		heartbeats.close()
 		return nil, err
 	}
-	k.heartbeats = heartbeats
+	k.heartbeats, k.restarting = heartbeats, false
 	warn(k.s.log, resetOOM(c.pid, k.s.oom))
 	k.s.sh.spare[spareChild].Store(int64(c.pid))
 	k.s.log.Info("agent started", slog.Int("pid", c.pid))
@@ -180,6 +182,8 @@ func (k *agentSupervisor) recordSignal(sig os.Signal) {
 	switch sig {
 	case syscall.SIGTERM, syscall.SIGINT, syscall.SIGQUIT:
 		k.stopping = true
+	case syscall.SIGUSR1:
+		k.restarting, k.backOff = true, firstBackOff
 	}
 }
 
@@ -209,9 +213,13 @@ func (k *agentSupervisor) stopServer(ctx context.Context) {
 	defer limit.Stop()
 	tick := time.NewTicker(stopPoll)
 	defer tick.Stop()
-	for !k.s.serverGone() {
+	for written := ""; !k.s.serverGone(); {
 		select {
 		case <-tick.C:
+			if now := k.s.checkpointerWrites(); now != written {
+				written = now
+				limit.Reset(k.opts.StopTimeout)
+			}
 		case <-limit.C:
 			k.s.log.Error("PostgreSQL did not shut down within the timeout; killing it")
 			warn(k.s.log, k.s.kill(ctx.Done()))
@@ -225,4 +233,24 @@ func (s *server) serverGone() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.srv == nil && !s.watch.busy()
+}
+
+// checkpointerWrites returns the number of bytes that the server's checkpointer has written, or "" if it is unknown.
+func (s *server) checkpointerWrites() string {
+	s.mu.Lock()
+	srv := s.srv
+	s.mu.Unlock()
+	if srv == nil {
+		return ""
+	}
+	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", srv.pid))
+	for pid := range strings.FieldsSeq(string(children)) {
+		if title, _ := os.ReadFile("/proc/" + pid + "/cmdline"); strings.Contains(string(title), ": checkpointer") {
+			counters, _ := os.ReadFile("/proc/" + pid + "/io")
+			_, rest, _ := strings.Cut(string(counters), "wchar: ")
+			written, _, _ := strings.Cut(rest, "\n")
+			return written
+		}
+	}
+	return ""
 }

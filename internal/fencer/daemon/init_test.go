@@ -97,6 +97,7 @@ func TestInit_SupervisesAgent(t *testing.T) {
 n=$(cat "$1" 2>/dev/null || echo 0); n=$((n+1)); echo $n >"$1"
 trap 'echo got hup' HUP
 trap 'exit 7' TERM
+trap 'exit 0' USR1
 echo run $n
 [ $n -lt 3 ] && exit 1
 while :; do sleep 0.02; done
@@ -117,6 +118,8 @@ while :; do sleep 0.02; done
 		}
 		return len(zombies) == 0, join(zombies)
 	})
+	must(t, c.cmd.Process.Signal(syscall.SIGUSR1))
+	c.wait("a run after the requested restart", func() (bool, string) { return c.lines("run 4") == 1, c.out.String() })
 	must(t, c.cmd.Process.Signal(syscall.SIGTERM))
 	if got := c.code(); got != 7 {
 		t.Errorf("exit status %d, want the agent's 7", got)

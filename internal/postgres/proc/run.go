@@ -14,11 +14,14 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/stall"
 )
 
 // stopGrace is the time between SIGTERM and SIGKILL when a program is canceled.
@@ -53,7 +56,8 @@ type Cmd struct {
 	Script bool
 	// OnLine is called for each line of output as it arrives, from a single goroutine.
 	OnLine func(line string)
-	// IdleTimeout stops the program if it writes no output for this long. Zero means no limit.
+	// IdleTimeout stops the program if neither it nor a descendant reads or writes anything for this long. Zero means
+	// no limit.
 	IdleTimeout time.Duration
 }
 
@@ -95,9 +99,9 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)
 	}
-	hctx, stopTimer := tail.withIdleTimeout(ctx, h.IdleTimeout)
+	hctx, cancel := tail.withIdleTimeout(ctx, h.IdleTimeout, cmd.Process.Pid)
 	err = awaitGroup(hctx, cmd.Process.Pid, done, h.Script)
-	timedOut := stopTimer()
+	cancel()
 	select {
 	case <-drained:
 	case <-time.After(drainTimeout): // a descendant still has the pipe open
@@ -107,14 +111,14 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	if err == nil {
 		return output, nil
 	}
-	if cause := ctx.Err(); cause != nil {
-		return output, fmt.Errorf("%s was canceled: %w", h.Name, cause)
-	}
-	if timedOut {
+	if stall.Expired(hctx) {
 		return output, &ExitError{
-			Program: h.Name, Status: "no progress for " + h.IdleTimeout.String(), Output: output, Kind: FailureUnreachable,
+			Program: h.Name, Status: context.Cause(hctx).Error(), Output: output, Kind: FailureUnreachable,
 			Hint: "the remote server or a disk is stalled; the operation will be retried",
 		}
+	}
+	if cause := ctx.Err(); cause != nil {
+		return output, fmt.Errorf("%s was canceled: %w", h.Name, cause)
 	}
 	failed := &ExitError{Program: h.Name, Status: err.Error(), Output: output}
 	failed.Kind, failed.Hint = Diagnose(output)
@@ -162,33 +166,25 @@ func scriptDir() string {
 // tailWriter keeps the last bytes of output and passes complete lines to a callback. A carriage return also ends a
 // line, because pg_basebackup and pg_rewind use it for progress reports.
 type tailWriter struct {
-	mu        sync.Mutex
-	tail      []byte
-	line      []byte
-	onLine    func(string)
-	idleTimer *time.Timer // fires when the idle timeout expires
-	timeout   time.Duration
+	mu      sync.Mutex
+	tail    []byte
+	line    []byte
+	onLine  func(string)
+	written atomic.Int64 // bytes
 }
 
-// withIdleTimeout returns a context that is canceled when nothing is written for the given time. The returned function
-// stops the timer and reports whether it had expired.
-func (w *tailWriter) withIdleTimeout(ctx context.Context, timeout time.Duration) (context.Context, func() bool) {
+// withIdleTimeout returns a context that ends when the program with the given PID has been idle for timeout.
+func (w *tailWriter) withIdleTimeout(
+	ctx context.Context, timeout time.Duration, pid int,
+) (context.Context, context.CancelFunc) {
 	if timeout <= 0 {
-		return ctx, func() bool { return false }
+		return context.WithCancel(ctx)
 	}
-	wctx, cancel := context.WithCancel(ctx)
-	w.mu.Lock()
-	w.timeout, w.idleTimer = timeout, time.AfterFunc(timeout, cancel)
-	w.mu.Unlock()
-	return wctx, func() bool {
-		w.mu.Lock()
-		w.timeout = 0
-		w.idleTimer.Stop()
-		w.mu.Unlock()
-		timedOut := wctx.Err() != nil && ctx.Err() == nil
-		cancel()
-		return timedOut
-	}
+	return stall.WithTimeout(ctx, timeout, func() Activity {
+		a := treeActivity(pid)
+		a.Written += w.written.Load() // for kernels without I/O accounting
+		return a
+	})
 }
 
 var _ io.Writer = (*tailWriter)(nil)
@@ -213,9 +209,7 @@ func (w *tailWriter) attach(cmd *exec.Cmd) (drained <-chan struct{}, writeEnd io
 func (w *tailWriter) Write(p []byte) (int, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.timeout > 0 {
-		w.idleTimer.Reset(w.timeout)
-	}
+	w.written.Add(int64(len(p)))
 	w.tail = append(w.tail, p...)
 	if over := len(w.tail) - OutputTail; over > 0 {
 		w.tail = append(w.tail[:0], w.tail[over:]...)

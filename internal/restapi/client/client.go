@@ -248,6 +248,12 @@ func (c *Client) send(ctx context.Context, method, address string, body io.Reade
 		return Response{}, classify(address, err)
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
+	if resp.Header.Get(restapi.StandInHeader) != "" {
+		return Response{}, &Error{
+			URL: address, Kind: KindRefused, Text: "the agent is not running",
+			Hint: "it may be restarting; if this persists, start pgha-agent",
+		}
+	}
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse+1))
 	if err != nil {
 		return Response{}, classify(address, err)

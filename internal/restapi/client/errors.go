@@ -19,7 +19,7 @@ type Kind uint8
 // Kinds of failure. The first five mean that there was no response.
 const (
 	KindUnreachable  Kind = iota // any other network failure
-	KindRefused                  // connection refused
+	KindRefused                  // connection refused, or only the agent's stand-in is running
 	KindTimeout                  // timed out
 	KindName                     // the host name does not resolve
 	KindTLS                      // the TLS handshake failed

@@ -31,6 +31,8 @@ type PeerStatus struct {
 	ReplicationState string
 	Tags             map[string]any // as published
 	WatchdogFailed   bool
+	PendingRestart   bool
+	PendingReason    map[string]restapi.ChangedValue
 	Pgha             PeerPgha
 }
 
@@ -46,6 +48,8 @@ type PeerPgha struct {
 	ReplayingWAL bool
 	// LostLeader is the revision of the leader key whose holder the peer cannot reach, or zero.
 	LostLeader int64
+	// ConfigRevision is the revision of the dynamic configuration that the peer's server has loaded, or zero.
+	ConfigRevision int64
 	// Job is the peer's running job, or the zero value.
 	Job     PeerJob
 	Pending election.PendingCandidate
@@ -158,7 +162,8 @@ func ParsePeer(body []byte) (p PeerStatus, ok bool) {
 		State: election.MemberState(get[string](o, "state")), Role: get[string](o, "role"),
 		ServerVersion: get[int](o, "server_version"), Timeline: get[election.Timeline](o, "timeline"),
 		ReplicationState: get[string](o, "replication_state"), Tags: get[map[string]any](o, "tags"),
-		WatchdogFailed: get[bool](o, "watchdog_failed"),
+		WatchdogFailed: get[bool](o, "watchdog_failed"), PendingRestart: get[bool](o, "pending_restart"),
+		PendingReason: get[map[string]restapi.ChangedValue](o, "pending_restart_reason"),
 	}
 	if p.Role == "master" {
 		p.Role = restapi.RolePrimary
@@ -182,8 +187,8 @@ func ParsePeer(body []byte) (p PeerStatus, ok bool) {
 func parsePgha(o object) PeerPgha {
 	p := PeerPgha{
 		Version: get[string](o, "version"), Incarnation: get[string](o, "incarnation"),
-		DataIncarnation: get[string](o, "data_incarnation"),
-		ReplayingWAL:    get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
+		DataIncarnation: get[string](o, "data_incarnation"), ConfigRevision: get[int64](o, "config_revision"),
+		ReplayingWAL: get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
 		RefusesSwitchover: get[string](o, "refuses_switchover"), RefusesFailover: get[string](o, "refuses_failover"),
 	}
 	if s, ok := parseObject(o["eligible_soon"]); ok {

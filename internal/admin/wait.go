@@ -1,0 +1,150 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+// probeTimeout limits one status request of a wait.
+const probeTimeout = 2 * time.Second
+
+// AcceptsWrites reports whether m, the holder of the leader key, has completed its promotion and passes the health
+// check of a load balancer. In a standby cluster it checks for a running standby leader. If the agent cannot be reached
+// from here, the member key decides.
+func AcceptsWrites(ctx context.Context, agents *client.Client, m election.Member, standbyCluster bool) bool {
+	path, promoted := "/primary", cluster.IsPrimaryRole(m.Role)
+	if standbyCluster {
+		path, promoted = "/standby-leader", m.Role == restapi.RoleStandbyLeader
+	}
+	if !promoted || m.State != election.StateRunning {
+		return false
+	}
+	pctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	resp, err := agents.Do(pctx, http.MethodGet, m.APIURL, path, nil)
+	return resp.OK() || notDelivered(err) && ctx.Err() == nil
+}
+
+// waitForLeader is like waitForState, but shows what the leader is working on, and timeout applies only while that work
+// makes no progress.
+func (c *Client) waitForLeader(
+	ctx context.Context, timeout time.Duration, check func(*cluster.State) (status string, done bool, err error),
+) error {
+	defer c.opts.Progress(Event{Kind: EventStepFinished})
+	var last activity
+	return c.waitAdvancing(ctx, timeout, func() (status string, advanced, done bool, err error) {
+		state, err := c.Load(ctx)
+		if err != nil {
+			return "", false, false, err
+		}
+		if status, done, err = check(state); done {
+			return status, false, done, err
+		}
+		leader, _ := state.LeadingMember()
+		now := c.showActivity(ctx, leader)
+		// Only new highs count, so that a job that fails and starts over does not prolong the wait forever.
+		if advanced = now.done > last.done || now.replayed > last.replayed; advanced {
+			last.done, last.replayed = max(last.done, now.done), max(last.replayed, now.replayed)
+		}
+		return cmp.Or(now.text, status), advanced, false, err
+	})
+}
+
+// activity describes the running job of a member. It is zero if there is none.
+type activity struct {
+	text     string
+	done     int64        // bytes
+	replayed election.LSN // during a promotion
+}
+
+// showActivity queries the running job of m and reports it as progress.
+func (c *Client) showActivity(ctx context.Context, m cluster.Member) activity {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	status, err := c.MemberStatus(ctx, m)
+	job := status.Pgha.Job
+	if err != nil || job.Kind == "" {
+		return activity{}
+	}
+	a := activity{text: cluster.JobLabel(m, job), done: job.Done}
+	switch kind := election.JobKind(job.Kind); {
+	case kind == election.JobPromote:
+		a.text, a.replayed = fmt.Sprintf("waiting for the promotion of %s", m.Name), status.Replayed
+	case kind != election.JobHandOver && kind != election.JobRestart && kind != election.JobStop:
+	case status.State == election.StateRunning:
+		a.text = fmt.Sprintf("waiting for a checkpoint on %s, which still serves clients", m.Name)
+	case status.State == election.StateStarting:
+		a.text = fmt.Sprintf("waiting for PostgreSQL on %s to start", m.Name)
+	default:
+		a.text = fmt.Sprintf("waiting for PostgreSQL on %s to shut down", m.Name)
+	}
+	c.opts.Progress(Event{Kind: EventProgress, Message: a.text, Done: job.Done, Total: job.Total})
+	return a
+}
+
+// slowRequest is the time after which, and the interval at which, sendLong shows the member's activity.
+const slowRequest = 2 * time.Second
+
+// sendLong sends a POST request to which the agent responds when its work is done. Meanwhile it shows the elapsed time
+// of step, and then the member's activity.
+func (c *Client) sendLong(
+	ctx context.Context, timeout time.Duration, step string, m cluster.Member, path string, body any,
+) (resp Response, err error) {
+	responded := make(chan struct{})
+	go func() {
+		defer close(responded)
+		resp, err = c.sendWithin(ctx, timeout, m, http.MethodPost, path, body)
+	}()
+	finish := c.startStep(step)
+	defer finish()
+	for slow := false; ; slow = true {
+		select {
+		case <-responded:
+			return resp, err
+		case <-time.After(slowRequest):
+		}
+		if !slow {
+			finish()
+		}
+		c.showActivity(ctx, m)
+	}
+}
+
+// applyTimeout is how long a running member may take to apply a change of its configuration.
+const applyTimeout = 30 * time.Second
+
+// waitApplied waits until the server of the named member has loaded the dynamic configuration of the given revision and
+// the member's configuration file, and has replayed the WAL up to replayed. It returns the member's status at that
+// time. It does not wait for a member that runs Patroni, has left the cluster, or whose server is not running.
+func (c *Client) waitApplied(
+	ctx context.Context, name string, revision int64, replayed election.LSN,
+) (status client.PeerStatus, err error) {
+	err = c.waitForState(ctx, applyTimeout, func(now *cluster.State) (string, bool, error) {
+		m, ok := now.Find(name)
+		if status = (client.PeerStatus{PendingRestart: m.PendingRestart}); !ok || !m.IsPgha() || m.CannotStart != "" {
+			return "", true, nil
+		}
+		var err error
+		switch status, err = c.MemberStatus(ctx, m); {
+		case err != nil:
+			return "", false, err
+		case status.State != election.StateRunning:
+			return "", true, nil
+		case !now.IsLeader(m) && status.Replayed < replayed:
+			return "it has not replayed the leader's restart yet", false, nil
+		}
+		return "PostgreSQL has not loaded it yet", status.Pgha.ConfigRevision >= revision, nil
+	})
+	if err != nil {
+		err = withWhyHint(fmt.Errorf("member %s has not applied the current configuration: %w", name, err), name)
+	}
+	return status, err
+}

@@ -1,0 +1,70 @@
+package server
+
+import (
+	"context"
+	"slices"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// losses tracks the diverged WAL that this member has discarded.
+type losses struct {
+	// last is the comparison that was recorded last. A rewind that fails, and the clone after it, find it again.
+	last        postgres.Divergence
+	unpublished []dcs.Loss
+}
+
+// lossFields returns the log fields for the diverged WAL in d. They omit a number of transactions that is unknown.
+func lossFields(d postgres.Divergence, more ...zap.Field) []zap.Field {
+	fields := []zap.Field{zap.Int64("lost_bytes", d.LostBytes)}
+	if d.LostBytes <= 0 || d.LostTransactions >= 0 {
+		fields = append(fields, zap.Int("lost_transactions", max(0, d.LostTransactions)))
+	}
+	return append(fields, more...)
+}
+
+// recordLoss reports the diverged WAL that a rewind or clone is about to discard. It is the only source of the numbers
+// in the metrics and in `pghactl history`.
+func (s *serverData) recordLoss(d postgres.Divergence) {
+	if d.LostBytes <= 0 {
+		return
+	}
+	loss := dcs.Loss{
+		Member: s.known().Self.Name, Timeline: d.ForkTimeline, Bytes: d.LostBytes,
+		Transactions: max(0, d.LostTransactions), AtLeast: d.LostAtLeast || d.LostTransactions < 0,
+	}
+	repeated := false
+	s.with(func() {
+		last := s.discarded.last
+		if repeated = last.LostBytes > 0 && last.ForkTimeline == d.ForkTimeline && last.ForkLSN == d.ForkLSN; !repeated {
+			s.discarded.last, s.discarded.unpublished = d, append(s.discarded.unpublished, loss)
+		}
+	})
+	if repeated {
+		return
+	}
+	s.Log.Warn("discarding diverged WAL to rejoin the cluster", lossFields(d, zap.Stringer("fork", d.ForkLSN))...)
+	s.metrics.DivergedWAL(loss.Bytes, loss.Transactions)
+	s.Changed()
+}
+
+// publishLossWork writes the oldest unpublished loss to the store.
+func (s *Server) publishLossWork(*election.View) task.Work {
+	var pending []dcs.Loss
+	s.serverData.with(func() { pending = slices.Clone(s.discarded.unpublished) })
+	if len(pending) == 0 {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		if _, err := s.store.Apply(ctx, dcs.RecordLoss(s.facts.StoreSnapshot(), pending[0])); err != nil {
+			return err
+		}
+		s.serverData.with(func() { s.discarded.unpublished = s.discarded.unpublished[1:] })
+		return nil
+	}
+}

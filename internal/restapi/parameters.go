@@ -1,0 +1,40 @@
+package restapi
+
+import (
+	"context"
+	"encoding/json"
+	"net/http"
+)
+
+// CheckParametersPath is the endpoint that validates PostgreSQL parameters without applying them.
+const CheckParametersPath = "/pgha/check-parameters"
+
+// ParameterCheck is the body of a request to CheckParametersPath, and of its response.
+type ParameterCheck struct {
+	Parameters map[string]string `json:"parameters,omitempty"` // in the request: values by name
+	Rejected   map[string]string `json:"rejected,omitempty"`   // in the response: PostgreSQL's messages by name
+}
+
+// MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters. It must be called
+// before Start.
+func (s *Server) MountParameterCheck(check func(context.Context, map[string]string) (map[string]string, error)) {
+	s.Mount(CheckParametersPath, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var req ParameterCheck
+		// Only POST is authenticated, and the check runs a program.
+		if r.Method != http.MethodPost || json.NewDecoder(r.Body).Decode(&req) != nil {
+			s.writeError(w, http.StatusBadRequest, apiError{
+				Code: "bad_request", Message: "expected a POST request with a JSON object",
+				Hint: `for example {"parameters": {"work_mem": "64MB"}}`,
+			})
+			return
+		}
+		ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
+		defer cancel()
+		rejected, err := check(ctx, req.Parameters)
+		if err != nil {
+			s.writeError(w, http.StatusServiceUnavailable, apiError{Code: "check_failed", Message: err.Error()})
+			return
+		}
+		s.writeJSON(w, http.StatusOK, ParameterCheck{Rejected: rejected})
+	}))
+}

@@ -1,0 +1,45 @@
+// Package stall provides timeouts that follow progress: they expire when work stops advancing, however long it has run.
+package stall
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+)
+
+// ErrStalled is wrapped by the context.Cause of a context from WithTimeout that has expired.
+var ErrStalled = errors.New("no progress")
+
+// maxPollInterval bounds the time between two calls of a progress function.
+const maxPollInterval = time.Second
+
+// WithTimeout returns a context that ends when progress has returned the same value for timeout. progress is called
+// about once a second, never concurrently. The caller must call cancel.
+func WithTimeout[T comparable](
+	ctx context.Context, timeout time.Duration, progress func() T,
+) (_ context.Context, cancel context.CancelFunc) {
+	ctx, end := context.WithCancelCause(ctx)
+	// The timer runs separately from the polling, so that it also expires while progress blocks.
+	expiry := time.AfterFunc(timeout, func() { end(fmt.Errorf("%w for %s", ErrStalled, timeout)) })
+	go func() {
+		defer expiry.Stop()
+		tick := time.NewTicker(max(time.Millisecond, min(maxPollInterval, timeout/10)))
+		defer tick.Stop()
+		for last := progress(); ; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-tick.C:
+			}
+			if now := progress(); now != last {
+				last = now
+				expiry.Reset(timeout)
+			}
+		}
+	}()
+	return ctx, func() { end(nil) }
+}
+
+// Expired reports whether ctx has ended because its work stalled.
+func Expired(ctx context.Context) bool { return errors.Is(context.Cause(ctx), ErrStalled) }

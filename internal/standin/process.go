@@ -1,0 +1,131 @@
+package standin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+const (
+	// heartbeatWait is how long after a crash of the agent a health check waits for the voters' next heartbeats. The
+	// last ones that the stand-in was informed of may be too old.
+	heartbeatWait = time.Second
+	// watchInterval is how often a serving stand-in checks whether it has become obsolete.
+	watchInterval = 20 * time.Millisecond
+	// yieldMargin is how long before the leader's health check would fail the stand-in yields to a new agent that is not
+	// ready yet. That agent rewrites the leader key, after which the voters' heartbeats no longer count here. It delays
+	// its responses until it is ready, which a load balancer tolerates better than a failure.
+	yieldMargin = 100 * time.Millisecond
+)
+
+// Main runs the stand-in process. Its standard input is the connection to the agent.
+func Main(ctx context.Context, stateDir string) error {
+	agent, err := unixConn(os.Stdin)
+	if err != nil {
+		return fmt.Errorf("could not connect to the agent, which starts this process itself: %w", err)
+	}
+	listener, address, err := receiveListener(agent)
+	if err != nil {
+		return err
+	}
+	var first update
+	updates := json.NewDecoder(agent)
+	updates.UseNumber() // keeps the text of numeric tags
+	if err := updates.Decode(&first); err != nil || first.Options == nil {
+		return errors.Join(errors.New("the agent sent no settings"), err)
+	}
+	last := first
+	for !last.Serve {
+		var next update
+		if updates.Decode(&next) != nil {
+			break // the agent has crashed
+		}
+		last = next
+	}
+	m := newMember(last, first.DataDir)
+	if !m.current() {
+		return nil
+	}
+	options := *first.Options
+	options.Listeners, options.StartupWait = []net.Listener{listener}, heartbeatWait
+	rest, err := restapi.NewStandIn(options, m, zap.NewNop())
+	if err != nil {
+		return err
+	}
+	return serve(ctx, m, rest, &claims{socket: listener, address: address}, agent, stateDir)
+}
+
+// serve serves until the stand-in is obsolete. It confirms the start to the exiting agent.
+func serve(ctx context.Context, m *member, rest *restapi.Server, next *claims, agent net.Conn, stateDir string) error {
+	address, err := claimAddress(stateDir)
+	if err != nil {
+		return err
+	}
+	listener, err := net.ListenUnix(address.Net, address)
+	if err != nil {
+		return err
+	}
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	go next.serve(serving, listener, stop)
+	if err := rest.Start(); err != nil {
+		return err
+	}
+	_, _ = agent.Write([]byte{'.'}) // fails after a crash
+	tick := time.NewTicker(watchInterval)
+	defer tick.Stop()
+	yields := func() bool {
+		return next.open.Load() > 0 && m.state.LeaderRevision != 0 && m.LeaderUntil() < m.Now()+yieldMargin
+	}
+	for serving.Err() == nil && m.current() && !yields() {
+		select {
+		case <-serving.Done():
+		case <-tick.C:
+		}
+	}
+	stop()
+	_ = listener.Close()
+	rest.Drain(ctx)
+	return nil
+}
+
+// claims handles the connections of new agents.
+type claims struct {
+	socket  *net.TCPListener
+	address string       // restapi.listen
+	open    atomic.Int64 // connected agents
+}
+
+// serve passes the socket to each agent that connects. Either side sends one byte when the agent is to take over: the
+// agent when it is ready, upon which release is called, and the stand-in when ctx ends.
+func (c *claims) serve(ctx context.Context, listener *net.UnixListener, release func()) {
+	for {
+		conn, err := listener.AcceptUnix()
+		if err != nil {
+			return
+		}
+		go func() {
+			defer func() { _ = conn.Close() }()
+			if checkPeer(conn) != nil || sendListener(conn, c.socket, c.address) != nil {
+				return
+			}
+			c.open.Add(1)
+			defer c.open.Add(-1)
+			defer context.AfterFunc(ctx, func() { _, _ = conn.Write([]byte{'.'}) })()
+			if _, err := conn.Read(make([]byte, 1)); err == nil {
+				release()
+				_, _ = io.Copy(io.Discard, conn) // the end of the connection shows the agent that this process has exited
+			}
+		}()
+	}
+}

@@ -1,0 +1,140 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// TestCommands_SucceedOnlyWhenAchieved checks the state of the cluster right after each command, as a script would.
+func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{TTL: 20 * time.Second, Names: []string{"a", "b"}})
+	s.step("edit-config rejects what PostgreSQL rejects", func(s *scenario) {
+		for setting, want := range map[string]string{
+			"work_mem=lots":     `invalid value for parameter "work_mem": "lots"`,
+			"make_it_fast=on":   "unrecognized configuration parameter",
+			"max_connections=5": "expected a number from 25",
+		} {
+			s.ctlFails(want, "edit-config", "--force", "-p", setting)
+		}
+	})
+	s.step("restart --pending directly after edit-config", func(s *scenario) {
+		s.ctlSucceeds("edit-config", "--force", "-p", "max_connections=40", "-p", "max_locks_per_transaction=70")
+		s.ctlSucceeds("restart", "--force", "--pending")
+		for _, m := range s.Members {
+			got, err := m.SQL(s.ctx, "SELECT current_setting('max_connections') || ' ' || current_setting('max_locks_per_transaction')")
+			if got != "40 70" {
+				s.Errorf("%s runs with %q, want 40 and 70: %v", m.Name, got, err)
+			}
+		}
+	})
+	s.step("reload reports a file that was not applied", func(s *scenario) {
+		m := s.standby()
+		set := func(value string) {
+			s.must(m.Reconfigure(func(config map[string]any) {
+				pg := config["postgresql"].(map[string]any)
+				local, _ := pg["parameters"].(map[string]any)
+				if local == nil {
+					local = map[string]any{}
+				}
+				local["work_mem"], pg["parameters"] = value, local
+			}))
+		}
+		set("lots")
+		s.ctlFails("PostgreSQL rejects lots", "reload", m.Name, "--force")
+		set("7MB")
+		s.ctlSucceeds("reload", m.Name, "--force")
+		if got, err := m.SQL(s.ctx, "SELECT reset_val FROM pg_settings WHERE name = 'work_mem'"); got != "7168" {
+			s.Errorf("work_mem is %q kB after the reload: %v", got, err)
+		}
+	})
+	s.step("switchover with a slow promotion", func(s *scenario) {
+		m := s.standby()
+		s.must(m.Reconfigure(func(config map[string]any) { config["postgresql"].(map[string]any)["pre_promote"] = "sleep 5" }))
+		s.ctlSucceeds("reload", m.Name, "--force")
+		s.ctlSucceeds("switchover", "--candidate", m.Name, "--force")
+		if _, err := m.SQL(s.ctx, "CREATE TABLE after_switchover ()"); err != nil || s.health(m, "/primary") != http.StatusOK {
+			s.Errorf("the new primary does not accept writes: %v", err)
+		}
+	})
+}
+
+// TestTimeouts_SlowShutdownCheckpoint makes a shutdown take longer than pg_ctl_timeout, and than the agent waits before
+// it responds to a switchover request. Only the shutdown checkpoint writes the pages of an unlogged table.
+func TestTimeouts_SlowShutdownCheckpoint(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{
+		TTL: 20 * time.Second, Names: []string{"a", "b"},
+		Parameters: map[string]any{"bgwriter_lru_maxpages": 0, "shared_buffers": "32MB"},
+		Config:     func(_ string, config map[string]any) { config["postgresql"].(map[string]any)["pg_ctl_timeout"] = 8 },
+	})
+	old, candidate := s.waitStable(), s.standby()
+	_, err := old.SQL(s.ctx, "CHECKPOINT")
+	s.must(err)
+	_, err = old.SQL(s.ctx, "CREATE UNLOGGED TABLE stage (t char(900)); INSERT INTO stage SELECT '' FROM generate_series(1, 4000)")
+	s.must(err)
+	pid := strconv.Itoa(s.serverProcess(old, "checkpointer").PID)
+	strace := exec.Command("strace", "-qq", "-o", os.DevNull, "-p", pid, "-e", "trace=pwrite64", "-e", "inject=pwrite64:delay_enter=50000")
+	s.must(strace.Start())
+	defer func() { _, _ = strace.Process.Kill(), strace.Wait() }()
+	s.must(s.WaitFor(s.ctx, shortTimeout, "strace to attach", func(context.Context) (bool, string) {
+		status, err := os.ReadFile(filepath.Join("/proc", pid, "status"))
+		return err == nil && !strings.Contains(string(status), "TracerPid:\t0\n"), fmt.Sprint(err)
+	}))
+	start := time.Now()
+	out := s.ctlSucceeds("switchover", "--candidate", candidate.Name, "--force", "--wait-timeout", "8s")
+	if took := time.Since(start); took < 20*time.Second {
+		s.Fatalf("the shutdown was not slow: the switchover took %s", took)
+	}
+	if s.health(candidate, "/primary") != http.StatusOK || !strings.Contains(out, "waiting for PostgreSQL on "+old.Name+" to shut down") {
+		s.Errorf("want %s to be the primary, and the wait to be shown:\n%s", candidate.Name, out)
+	}
+}
+
+// ctlOutput runs a pghactl command on the cluster and returns its standard output and standard error.
+func (s *scenario) ctlOutput(command string, args ...string) (string, error) {
+	out, err := exec.Command(s.Options.Ctl, append([]string{"-c", s.CtlConfig(), command, s.Options.Scope}, args...)...).CombinedOutput()
+	s.Logf("pghactl %s %s:\n%s", command, strings.Join(args, " "), out)
+	return string(out), err
+}
+
+func (s *scenario) ctlSucceeds(command string, args ...string) string {
+	s.Helper()
+	out, err := s.ctlOutput(command, args...)
+	s.must(err)
+	return out
+}
+
+func (s *scenario) ctlFails(want, command string, args ...string) {
+	s.Helper()
+	if out, err := s.ctlOutput(command, args...); err == nil || !strings.Contains(out, want) {
+		s.Errorf("pghactl %s: %v, want a failure with %q", command, err, want)
+	}
+}
+
+// checkLossReported checks that the log, the metric and the history of a member that has rejoined once all have the same
+// number of lost transactions.
+func (s *scenario) checkLossReported(m *cluster.Member, want int) {
+	s.Helper()
+	s.waitOutput(fmt.Sprintf(": %d transactions (", want), "history")
+	metrics, err := m.HTTP(s.ctx, http.MethodGet, "/metrics", nil)
+	s.must(err)
+	if line := fmt.Sprintf("\npgha_rejoin_lost_transactions_total %d\n", want); !strings.Contains(metrics.Body, line) {
+		s.Errorf("the metrics lack%s", line)
+	}
+	if m.Logged(`"lost_transactions": -1`) || !m.Logged("compared timelines", fmt.Sprintf(`"lost_transactions": %d,`, want)) {
+		s.Errorf("the comparison was not logged with %d lost transactions", want)
+	}
+}

@@ -31,6 +31,7 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/standin"
 )
 
 // parts holds the components of an agent process.
@@ -44,6 +45,8 @@ type parts struct {
 	log      logging.Logger
 	// registry holds the metrics that the REST API serves.
 	registry *prometheus.Registry
+	// predecessor is the previous agent's stand-in, or nil.
+	predecessor *standin.Predecessor
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration
@@ -51,6 +54,9 @@ type parts struct {
 }
 
 func (p *parts) close() {
+	if p.predecessor != nil {
+		p.predecessor.Close()
+	}
 	if p.pg != nil {
 		p.pg.Close()
 	}
@@ -99,10 +105,11 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	}
 	p.agent.ReportRestartRequired(waitForRestart(c, wanted))
 	rest := restOptions(c)
-	if f.underInit {
-		rest.Listeners, rest.StartupWait = inheritedListener(c), time.Second
+	if rest.Listeners = p.openListeners(c, f, log); f.underInit || p.predecessor != nil {
+		rest.StartupWait = time.Second
 	}
 	if p.rest, err = restapi.New(rest, p.agent, reg, log.Named("restapi")); err != nil {
+		closeListeners(rest.Listeners)
 		return nil, fmt.Errorf("restapi: %w", err)
 	}
 	return p, nil

@@ -91,7 +91,8 @@ type Agent struct {
 	declared       *declared
 	tasks          task.Runner
 
-	published atomic.Pointer[publication]
+	published       atomic.Pointer[publication]
+	publishedSignal chan struct{}
 
 	// settled is closed once the agent has determined whether the fencer's token is still a valid leader lease.
 	settled chan struct{}
@@ -115,7 +116,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		o.Clock = fencer.Now
 	}
 	a := &Agent{
-		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}),
+		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}), publishedSignal: make(chan struct{}, 1),
 	}
 	runtimeCtx, cancel := context.WithCancel(ctx)
 	a.runtime, a.cancelRuntime = host.New(runtimeCtx, o.Clock), cancel
@@ -134,7 +135,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	a.server = server.New(server.Options{
 		Runtime: a.runtime, Tracker: a.Tracker, Postgres: o.Postgres, Facts: &a.facts, Callbacks: a.scripts,
-		Progress: a.progress, Restore: o.Restorer,
+		Progress: a.progress, Store: o.Store, Restore: o.Restorer,
 		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view,
 		Describe: a.encodeMemberKey,
 	})
@@ -232,6 +233,7 @@ func (a *Agent) ReloadNow() error {
 	}
 	a.facts.Reload(c)
 	a.reportConfig(c)
+	a.publish() // a client that waits for the reload must not see the state from before it
 	a.wake()
 	return nil
 }

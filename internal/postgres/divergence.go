@@ -131,6 +131,9 @@ func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) 
 	if err != nil {
 		return d, fmt.Errorf("could not check whether this standby can follow the source: %w", err)
 	}
+	if d.LostBytes > 0 {
+		s.countLost(&d, local)
+	}
 	return d, nil
 }
 
@@ -414,6 +417,7 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 	for _, w := range proofWindows(localSpans, common, min(local.LSN, d.SourceLSN), r.SegmentSize()) {
 		mine, err := r.Bytes(w.Start, w.End)
 		if err != nil {
+			gone = true // possibly; the source is queried below
 			continue
 		}
 		theirs, err := src.fetch(ctx, w)
@@ -458,7 +462,7 @@ func (s *Server) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn el
 	if err != nil {
 		return false
 	}
-	if _, err := here.Record(lsn); err == nil {
+	if here.Continues(lsn) {
 		return false // already received, but not yet replayed
 	}
 	sourceSide := wal.Spans(d.SourceTimeline, d.SourceHistory)

@@ -78,6 +78,24 @@ build: ## Build bin/pgha-agent and bin/pghactl
 	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$(VERSION)' \
 		-o bin/ $(addprefix ./cmd/,$(COMMANDS))
 
+# pgha-dump is a separate module, and not part of `make build`, because its cloud SDKs take minutes to compile. The tag
+# leaves out the service mesh support of Google's SDK.
+DUMP_MODULE := -C cmd/pgha-dump -tags disable_grpc_modules
+
+.PHONY: build-dump
+build-dump: ## Build bin/pgha-dump, which logical dumps need
+	@$(STAGE) build-dump go build $(DUMP_MODULE) \
+		-ldflags '-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$(VERSION)' -o $(CURDIR)/bin/ .
+
+.PHONY: dumps
+dumps: deps build-dump ## Test logical dumps with emulators of S3, Google Cloud Storage and Azure (as root; needs npm)
+	@azurite=$$(tools/azurite.sh); PATH=$$azurite:$$PATH $(STAGE) dumps go test $(DUMP_MODULE) -count=1 -timeout 20m .
+
+# Run this on an idle machine.
+.PHONY: bench-dump
+bench-dump: deps build-dump ## Compare a logical dump with pg_dump | gzip, and measure its memory at two sizes
+	@$(STAGE) bench-dump go test $(DUMP_MODULE) -run '^$$' -bench . -benchtime 3x -timeout 30m .
+
 .PHONY: test
 test: deps build unit-and-sim integration-main ## Build, then run unit tests, a short simulation and the main scenarios (as root)
 
@@ -93,6 +111,7 @@ ci: tidy-check check-gen lint lint-workflows docs race sim chart kube-smoke inte
 .PHONY: tidy
 tidy: ## Update go.mod and go.sum
 	@go mod tidy
+	@go -C cmd/pgha-dump mod tidy
 
 .PHONY: tidy-check
 tidy-check: ## Fail if go.mod or go.sum is not tidy
@@ -171,7 +190,7 @@ interop: build ## Test mixed clusters and migration with Patroni, and backups wi
 	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) --last interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: backups
-backups: build ## Test backups, restores and dumps with real repositories; needs micromamba or weed (as root)
+backups: build dumps ## Test backups, restores and dumps with real repositories; needs npm, and micromamba or weed (as root)
 	@tools/deps.sh
 	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) --last backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
@@ -212,7 +231,9 @@ kube-image:
 kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernetes with NetworkPolicies enforced (as root)
 	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 40m -run '^TestKube' $(TEST_ARGS) .
 
+# The image is built without pgha-dump, which this test does not use.
 .PHONY: kube-smoke
+kube-smoke: export WITH_DUMP := no
 kube-smoke: kube-image ## Install the Helm chart on a real Kubernetes and fail over once, without NetworkPolicies (as root)
 	@PGHA_KUBE_POLICIES=no $(STAGE) --last kube-smoke $(KUBE_TEST) -timeout 20m -run '^TestSmoke$$' $(TEST_ARGS) .
 
@@ -289,3 +310,4 @@ lint-workflows: ## Check the GitHub workflows with actionlint
 .PHONY: vulncheck
 vulncheck: ## Check the programs against the Go vulnerability database (needs network access)
 	@$(STAGE) vulncheck $(call ci-tool,govulncheck) ./cmd/...
+	@$(STAGE) vulncheck-dump $(call ci-tool,govulncheck) $(DUMP_MODULE) .

@@ -37,6 +37,8 @@ nav:
       - how-to/monitoring.md
       - how-to/backups.md
       - how-to/restore.md
+      - how-to/logical-dumps.md
+      - how-to/disaster-recovery.md
       - how-to/recover-lost-transactions.md
       - how-to/backup-tools.md
       - how-to/upgrade.md
@@ -44,6 +46,7 @@ nav:
       - how-to/standby-cluster.md
       - how-to/etcd.md
       - how-to/kubernetes.md
+      - how-to/kubernetes-backups.md
       - how-to/callbacks.md
       - how-to/watchdog.md
   - Concepts:

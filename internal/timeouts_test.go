@@ -56,6 +56,7 @@ func waits() []wait {
 		{row: "Planning a restore", limits: "restore.planTimeout", test: "TestPlanner_HungRepositoryTimesOut"},
 		{row: "`pghactl restore accept`", limits: "restore.acceptTimeout", test: "TestWaitAccepted_WithdrawsAfterTimeout"},
 		{row: "Listing a backup repository", limits: "backup.repositoryTimeout", test: "TestBackup_OneLineConfiguration"},
+		{row: "Logical dump", limits: "dump.stallTimeout", programs: "pgha-dump", test: "TestDump_StallEndsTheDump"},
 		{row: "`before_stop`, `pre_promote`", programs: "before_stop pre_promote", test: hung},
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},
 		{row: "`post_bootstrap`", programs: "post_bootstrap", test: hung},
@@ -139,7 +140,7 @@ func testNames(t *testing.T) map[string]bool {
 // the limits on REST clients and features.
 func isAgent(path string) bool {
 	return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/pgha-agent/")) &&
-		!regexp.MustCompile(`/(pgtest|dcstest|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$|/restapi/options\.go$|/feature/`).MatchString(path)
+		!regexp.MustCompile(`/(pgtest|dcstest|dumptest|dump/worker|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$|/restapi/options\.go$|/feature/`).MatchString(path)
 }
 
 // longTimeouts returns the constants of a minute or more whose names end in Timeout.

@@ -20,15 +20,20 @@ rm -f "$out"/pgha*.{deb,rpm,tar.gz,cdx.json} "$out/SHA256SUMS"
 # tool NAME builds a tool that tools/release/go.mod pins, and prints its path.
 tool() { go -C "$ROOT/tools/release" tool -n "$1"; }
 
+# pgha-dump is a separate module. It has no man page and no completions.
+readonly DUMP_MODULE=(-C cmd/pgha-dump -tags disable_grpc_modules)
+
 build() { # ARCH
-    [ -d "$work/$1" ] || GOOS=linux GOARCH=$1 go build -trimpath -buildvcs=false -o "$work/$1/" \
-        -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION" "${PROGRAMS[@]/#/./cmd/}"
+    [ ! -d "$work/$1" ] || return 0
+    local flags=(-trimpath -buildvcs=false -o "$work/$1/" -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION")
+    GOOS=linux GOARCH=$1 go build "${flags[@]}" "${PROGRAMS[@]/#/./cmd/}"
+    GOOS=linux GOARCH=$1 go build "${DUMP_MODULE[@]}" "${flags[@]}" .
 }
 
 # The programs are linked statically, so the licenses of all linked modules must accompany them.
 third_party_licenses() {
-    local module dir file
-    go list -deps -f '{{with .Module}}{{if not .Main}}{{.Path}} {{.Dir}}{{end}}{{end}}' "${PROGRAMS[@]/#/./cmd/}" |
+    local module dir file format='{{with .Module}}{{if not (or .Main .Replace)}}{{.Path}} {{.Dir}}{{end}}{{end}}'
+    { go list -deps -f "$format" "${PROGRAMS[@]/#/./cmd/}" && go list "${DUMP_MODULE[@]}" -deps -f "$format" .; } |
         sort -u | cat - <(echo "Go $(go env GOROOT)") | while read -r module dir; do
         for file in "$dir"/{LICEN[CS]E,COPYING,NOTICE}*; do
             [ ! -f "$file" ] || printf '==> %s: %s <==\n\n%s\n\n' "$module" "${file##*/}" "$(cat "$file")"
@@ -82,7 +87,7 @@ for arch in $ARCHES; do
                     --transform "s,^pgha,$name," pgha | gzip -n >"$out/$name.tar.gz"
                 ;;
             sbom)
-                for program in "${PROGRAMS[@]}"; do
+                for program in "${PROGRAMS[@]}" pgha-dump; do
                     "$(tool cyclonedx-gomod)" bin -json -std -noserial -notimestamp -version "v$VERSION" \
                         -output "$out/${program}_${VERSION}_linux_$arch.cdx.json" "$work/$arch/$program"
                 done

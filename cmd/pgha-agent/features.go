@@ -21,6 +21,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addKubernetes(host, c, path, log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)
+	p.addDumps(host, backups, c, log)
 
 	p.rest.Mount(feature.OperationsPath, host.Handler())
 	return host

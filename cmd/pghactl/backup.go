@@ -41,20 +41,27 @@ repositories and the schedule.`,
 
 func newBackupNowCmd(a *app) *cobra.Command {
 	var kind, repository string
-	var noWait bool
+	var noWait, logical bool
 	types := []string{string(repo.Full), string(repo.Differential), string(repo.Incremental)}
 	cmd := &cobra.Command{
 		Use:   "now [CLUSTER]",
 		Short: "Take a backup and wait for it",
-		Long: `Take a physical backup on the leader, and remove the backups that have expired.
+		Long: `Take a physical backup on the leader, and remove the backups that have expired. With --logical,
+make a dump as configured in pgha.backup.logical instead.
 
 The backup continues if this command is interrupted. If a failover interrupts the backup, the new
 leader repeats it.`,
 		Example: `  pghactl backup now
   pghactl backup now --type differential --repo repo2
-  pghactl backup now --no-wait`,
+  pghactl backup now --logical --no-wait`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if logical {
+				if cmd.Flags().Changed("type") || cmd.Flags().Changed("repo") {
+					return admin.WithHint(usagef("--type and --repo do not apply to a dump"), "remove them, or remove --logical")
+				}
+				return a.dumpNow(cmd.Context(), firstArg(args), !noWait)
+			}
 			if !slices.Contains(types, kind) {
 				return admin.WithHint(usagef("unknown backup type %q", kind), "use --type full, differential or incremental")
 			}
@@ -63,6 +70,7 @@ leader repeats it.`,
 	}
 	cmd.Flags().StringVar(&kind, "type", types[0], "type of backup: full, differential or incremental")
 	cmd.Flags().StringVar(&repository, "repo", "", "repository (default: the first one)")
+	cmd.Flags().BoolVar(&logical, "logical", false, "make a logical dump with pg_dump")
 	cmd.Flags().BoolVar(&noWait, "no-wait", false, "return as soon as the backup has started")
 	completeWith(cmd, "type", types...)
 	return cmd

@@ -46,7 +46,7 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
-	if o.Tool == "" && len(o.Jobs) == 0 {
+	if o.Tool == "" && len(o.Jobs)+len(o.Extra)+len(o.ExtraErrors) == 0 {
 		return admin.WithHint(fmt.Errorf("cluster %s has no backups configured", c.Scope),
 			"to start with a shared directory, run: pghactl edit-config %s --set pgha.backup=/var/lib/pgbackrest", c.Scope)
 	}
@@ -75,6 +75,7 @@ func printBackups(w io.Writer, o backup.Overview, now time.Time) {
 			fmt.Fprintln(w)
 		}
 	}
+	printDumps(w, o)
 	printJobs(w, o.Jobs, now)
 }
 

@@ -5,6 +5,8 @@
 #     docker compose -f deploy/compose/compose.yml exec a pghactl list
 #     psql -h 127.0.0.1 -p 5000 -U postgres app        # 5001: replicas, 7000: HAProxy statistics
 #
+# For backups, also export BACKUP=/backups, which is a volume that the members share, or any other value of pgha.backup.
+#
 # For three separate machines, install the packages, or run one member service of this file on each.
 name: pgha
 
@@ -37,6 +39,7 @@ x-member: &member
     # Required for requests that change the cluster, such as a switchover. Health checks need no credentials.
     PATRONI_RESTAPI_USERNAME: ${RESTAPI_USER:-pgha}
     PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD:?set RESTAPI_PASSWORD}
+    PGHA_BACKUP: ${BACKUP:-}
 
 x-etcd: &etcd
   <<: *image
@@ -50,17 +53,17 @@ services:
     <<: *member
     hostname: a
     environment: {<<: *environment, PATRONI_NAME: a}
-    volumes: ["a:/var/lib/postgresql/data"]
+    volumes: ["a:/var/lib/postgresql/data", "backups:/backups"]
   b:
     <<: *member
     hostname: b
     environment: {<<: *environment, PATRONI_NAME: b}
-    volumes: ["b:/var/lib/postgresql/data"]
+    volumes: ["b:/var/lib/postgresql/data", "backups:/backups"]
   c:
     <<: *member
     hostname: c
     environment: {<<: *environment, PATRONI_NAME: c}
-    volumes: ["c:/var/lib/postgresql/data"]
+    volumes: ["c:/var/lib/postgresql/data", "backups:/backups"]
 
   etcd1:
     <<: *etcd
@@ -91,3 +94,4 @@ volumes:
   etcd1:
   etcd2:
   etcd3:
+  backups:

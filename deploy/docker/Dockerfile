@@ -1,4 +1,4 @@
-# PostgreSQL with pgha. The image also contains HAProxy, for use in separate containers.
+# PostgreSQL with pgha and pgBackRest. The image also contains HAProxy, for use in separate containers.
 # Build it from the root of the repository:
 #
 #     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) --build-arg PG_MAJOR=15 -t pgha .
@@ -21,12 +21,17 @@ ENV CGO_ENABLED=0 GOFLAGS="-trimpath -buildvcs=false"
 ARG VERSION
 RUN go build -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION" \
     -o /out/ ./cmd/pgha-agent ./cmd/pghactl
+# Only logical dumps need pgha-dump. Its cloud SDKs take longer to compile than everything else.
+ARG WITH_DUMP=yes
+RUN [ "$WITH_DUMP" = no ] || go build -C cmd/pgha-dump -tags disable_grpc_modules \
+    -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION" -o /out/ .
 
 FROM ${BASE_IMAGE} AS postgres
 ARG PG_MAJOR
 # The user and group IDs are those of the official image, so volumes stay readable when the base image changes.
 # postgresql-common is configured first, because the server package would otherwise create a cluster.
-# Each Debian release has one PostgreSQL version. Other versions come from the PostgreSQL project's APT repository.
+# Each Debian release has one PostgreSQL version. Other versions come from the PostgreSQL project's APT repository, and
+# then so does pgBackRest, because that repository has the newer version.
 RUN set -eux; \
     export DEBIAN_FRONTEND=noninteractive; \
     groupadd --system --gid 999 postgres; \
@@ -38,22 +43,25 @@ RUN set -eux; \
     sed -i 's/^# *\(en_US.UTF-8 UTF-8\)/\1/' /etc/locale.gen; \
     locale-gen; \
     apt-cache show "postgresql-$PG_MAJOR" 2>/dev/null | grep -q '^Version:' || sh /usr/share/postgresql-common/pgdg/apt.*.sh -y; \
-    apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" "postgresql-client-$PG_MAJOR" haproxy; \
+    apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" "postgresql-client-$PG_MAJOR" pgbackrest haproxy; \
     rm -rf /var/lib/apt/lists/*; \
-    install -d -o postgres -g postgres -m 0755 /etc/pgha /docker-entrypoint-initdb.d; \
+    install -d -o postgres -g postgres -m 0755 /etc/pgha /docker-entrypoint-initdb.d /etc/pgbackrest/conf.d; \
+    install -d -o postgres -g postgres -m 0750 /backups; \
     install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data; \
     install -d -o postgres -g postgres -m 3777 /run/postgresql
+COPY deploy/docker/check-pgbackrest /usr/lib/pgha/
+RUN setpriv --reuid postgres --regid postgres --clear-groups /usr/lib/pgha/check-pgbackrest "/usr/lib/postgresql/$PG_MAJOR/bin"
 
 # The network fence needs CAP_NET_ADMIN (cap_add: NET_ADMIN). The capability is permitted ("p") but not effective
 # ("ep"), so the program also starts in containers without it. Only the fencer uses it; the agent drops it.
 # This is a separate stage, because setcap in a layer after COPY would store the program twice.
 FROM postgres AS programs
-COPY --from=build /out/pgha-agent /usr/bin/
+COPY --from=build /out/pgha-* /usr/bin/
 RUN setcap cap_net_admin+p /usr/bin/pgha-agent
 
 FROM postgres
 ARG PG_MAJOR
-COPY --from=programs /usr/bin/pgha-agent /usr/bin/
+COPY --from=programs /usr/bin/pgha-* /usr/bin/
 COPY --from=build /out/pghactl /usr/lib/pgha/
 COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-bootstrap deploy/docker/pgha.yml /usr/lib/pgha/
 COPY deploy/docker/pghactl /usr/bin/

@@ -24,6 +24,7 @@ scripts:
 contents:
   - {src: bin/pgha-agent, dst: /usr/bin/pgha-agent}
   - {src: bin/pghactl, dst: /usr/bin/pghactl}
+  - {src: bin/pgha-dump, dst: /usr/bin/pgha-dump}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}
   # The package owns no file in /etc/pgha and nothing in /var/lib, so a purge cannot delete passwords or data.
   - {dst: /etc/pgha, type: dir}

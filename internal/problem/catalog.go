@@ -72,5 +72,6 @@ func Builtin() Catalog {
 		restoreCatalog(),
 		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
 		backupCatalog(),
+		dumpCatalog(),
 	)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"regexp"
 	"strconv"
 	"strings"
 	"syscall"
@@ -18,7 +19,8 @@ const project = prefix + "compose"
 
 func compose(ctx context.Context, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "podman-compose", append([]string{"-p", project, "-f", "../../deploy/compose/compose.yml"}, args...)...)
-	cmd.Env = append(os.Environ(), "POSTGRES_PASSWORD="+password, "REPLICATION_PASSWORD=replication", "RESTAPI_PASSWORD=rest")
+	cmd.Env = append(os.Environ(), "POSTGRES_PASSWORD="+password, "REPLICATION_PASSWORD=replication", "RESTAPI_PASSWORD=rest",
+		"BACKUP=/backups")
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
@@ -44,6 +46,11 @@ func TestCompose_Lifecycle(t *testing.T) {
 	until(t, "the configured database is reachable through the proxy", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", service("a"), "psql", "-XAtqc", "SELECT current_database()", "host=haproxy port=5000 dbname=app")
 		return out == "app", fmt.Sprint(out, err)
+	})
+
+	until(t, "the first backup is in the shared volume", func() (bool, string) {
+		out, err := try(t.Context(), "podman", "exec", service("c"), "pghactl", "backup", "list")
+		return err == nil && regexp.MustCompile(`\d{8}-\d{6}F`).MatchString(out), fmt.Sprint(out, err)
 	})
 
 	t.Run("sessions survive an agent crash", func(t *testing.T) { crashAgent(t, service(leader)) })

@@ -48,6 +48,7 @@ func (c *cluster) install() {
 	}
 	h := c.hosts[0]
 	h.expect("pgha-agent --version", "pgha-agent "+oldVersion)
+	h.run("pgha-dump --version")
 	h.run(`cd /usr/share && ls man/man1/{pgha-agent,pghactl}.1.gz bash-completion/completions/{pgha-agent,pghactl} \
 		zsh/vendor-completions/_pghactl fish/vendor_completions.d/pghactl.fish doc/pgha/{copyright,THIRD_PARTY_LICENSES}`)
 	h.run("pgha-agent --check-config /usr/share/doc/pgha/examples/a.yml")

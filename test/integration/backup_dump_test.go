@@ -1,0 +1,107 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/backup/dump"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// waitDumps waits until the dumps in pghactl backup list have exactly the given statuses, and none is running.
+func (s *scenario) waitDumps(statuses ...dump.Status) (dumps []dump.Summary) {
+	s.Helper()
+	s.waitOverview("the dumps", func(o backup.Overview) bool {
+		dumps = nil
+		s.must(json.Unmarshal(o.Extra[dump.Listing], &dumps))
+		return slices.EqualFunc(dumps, statuses, func(d dump.Summary, want dump.Status) bool { return d.Status == want }) &&
+			!slices.ContainsFunc(o.Jobs, func(j backup.JobOverview) bool { return j.Running != nil })
+	})
+	return dumps
+}
+
+func TestBackup_LogicalDumps(t *testing.T) {
+	mount := filepath.Join(pgtest.Dir(t), "mount")
+	to := mount + "/dumps"
+	s := newScenario(t, withBackup(cluster.Options{Names: []string{"a", "b"}, HAProxy: true},
+		map[string]any{"logical": map[string]any{"to": to, "keep": 2}}))
+	primary := s.waitStable()
+
+	// Both members report the missing mount point. The first dump follows once it exists.
+	for _, m := range s.Members {
+		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "cannot store dumps", "no such file or directory"))
+	}
+	s.must(os.Mkdir(mount, 0o700))
+	pgtest.Chown(t, mount)
+	first := s.waitDumps(dump.Complete)[0]
+
+	s.sql(primary, "CREATE DATABASE shop")
+	proxy := s.ProxyDSN()
+	psql := func(statement string) string {
+		out, err := s.Cluster.Run("psql", "-XAtqc", statement, strings.Replace(proxy, "/postgres?", "/shop?", 1))
+		s.must(err)
+		return strings.TrimSpace(out)
+	}
+	psql("CREATE ROLE clerk; CREATE TABLE orders AS SELECT generate_series(1, 1000); ALTER TABLE orders OWNER TO clerk")
+
+	// The primary is lost while pg_dump waits for a lock. The new leader makes a dump without another request.
+	s.sql(primary, "CREATE TABLE locked ()")
+	conn, err := s.Connect(s.ctx, primary.DSN(), nil)
+	s.must(err)
+	defer conn.Close(s.ctx)
+	_, err = conn.Exec(s.ctx, "BEGIN; LOCK locked")
+	s.must(err)
+	_, err = s.Pghactl("backup", "now", "--logical", "--no-wait")
+	s.must(err)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "pg_dump to wait", func(ctx context.Context) (bool, string) {
+		n, _ := primary.SQL(ctx, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgha-dump' AND wait_event_type = 'Lock'")
+		return n == "1", n
+	}))
+	s.waitOverview("an incomplete dump", func(o backup.Overview) bool {
+		return strings.Contains(string(o.Extra[dump.Listing]), string(dump.Incomplete))
+	})
+	s.must(primary.PowerOff(s.ctx))
+	primary, err = s.WaitPrimary(s.ctx, recoveryTimeout, primary)
+	s.must(err)
+	if dumps := s.waitDumps(dump.Complete, dump.Complete); dumps[0].Name != first.Name || dumps[1].Databases != 2 {
+		t.Fatalf("dumps after the failure: %+v", dumps)
+	}
+
+	out, err := s.Pghactl("backup", "now", "--logical")
+	s.must(err)
+	dumps := s.waitDumps(dump.Complete, dump.Complete)
+	list, err := s.Pghactl("backup", "list")
+	s.must(err)
+	if !strings.Contains(out, dumps[1].Name) || !strings.Contains(list, dumps[1].Name) || dumps[0].Name == first.Name {
+		t.Fatalf("the first dump was %s:\n%s\n%s", first.Name, out, list)
+	}
+	t.Logf("\n%s\n%s", out, list)
+
+	// The commands of the guide restore through the proxy.
+	s.sql(primary, "DROP DATABASE shop")
+	s.sql(primary, "DROP ROLE clerk")
+	bin, err := cluster.BinDir()
+	s.must(err)
+	viaProxy, err := s.Connect(s.ctx, proxy, nil)
+	s.must(err)
+	defer viaProxy.Close(s.ctx)
+	c := viaProxy.Config()
+	out, err = s.Cluster.Run("env", "PATH="+bin+":"+os.Getenv("PATH"), "URL="+to, "DUMP="+dumps[1].Name,
+		"PGHOST="+c.Host, fmt.Sprint("PGPORT=", c.Port), "PGUSER="+c.User, "PGPASSWORD="+c.Password,
+		"bash", "-ec", `pgha-dump list "$URL"; exec >/dev/null;`+codeBlocks(t, "how-to/logical-dumps.md", "Restore a dump", "sh")[0])
+	s.must(err)
+	t.Logf("\n%s", out)
+	if got := psql("SELECT count(*), tableowner FROM orders, pg_tables WHERE tablename = 'orders' GROUP BY 2"); got != "1000|clerk" {
+		t.Errorf("restored %q", got)
+	}
+}

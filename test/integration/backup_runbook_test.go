@@ -1,0 +1,199 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"regexp"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+const runbookPage = "how-to/disaster-recovery.md"
+
+// codeBlocks returns the code blocks of one language in a section of a page below docs.
+func codeBlocks(t *testing.T, page, section, language string) (blocks []string) {
+	t.Helper()
+	text, err := os.ReadFile("../../docs/" + page)
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, body, _ := strings.Cut(string(text), "\n## "+section+"\n")
+	body, _, _ = strings.Cut(body, "\n## ")
+	for _, m := range regexp.MustCompile("(?s)```"+language+"\n(.*?)```").FindAllStringSubmatch(body, -1) {
+		blocks = append(blocks, m[1])
+	}
+	if len(blocks) == 0 {
+		t.Fatalf("%s has no %s block in the section %q", page, language, section)
+	}
+	return blocks
+}
+
+// runbook runs the commands of one section in order. The test fails if it leaves any of them out.
+type runbook struct {
+	t      *testing.T
+	blocks []string
+}
+
+func newRunbook(t *testing.T, section string) *runbook {
+	r := &runbook{t, codeBlocks(t, runbookPage, section, "sh")}
+	t.Cleanup(func() {
+		if !t.Failed() && len(r.blocks) > 0 {
+			t.Errorf("%s: these commands were not run: %q", section, r.blocks)
+		}
+	})
+	return r
+}
+
+// next runs the next block. The harness takes the place of systemd, and starts the agents of hosts.
+func (r *runbook) next(s *scenario, hosts ...*cluster.Member) {
+	r.t.Helper()
+	if len(r.blocks) == 0 {
+		r.t.Fatal("the runbook has no more commands")
+	}
+	block := r.blocks[0]
+	r.blocks = r.blocks[1:]
+	for line := range strings.Lines(block) {
+		switch words := strings.Fields(line); {
+		case words[0] == "pghactl":
+			out, err := s.Pghactl(words[1:]...)
+			r.t.Logf("$ %s%s", line, out)
+			s.must(err)
+		case line == "systemctl enable --now pgha-agent\n" && len(hosts) > 0:
+			for _, m := range hosts {
+				s.must(m.Start())
+			}
+		default:
+			r.t.Fatalf("unexpected command in the runbook: %s", line)
+		}
+	}
+}
+
+// withRunbookConfig returns a function that adds the YAML of a section to a member's file.
+func withRunbookConfig(t *testing.T, section string) func(map[string]any) {
+	var patch map[string]any
+	if err := yaml.Unmarshal([]byte(codeBlocks(t, runbookPage, section, "yaml")[0]), &patch); err != nil {
+		t.Fatal(err)
+	}
+	return func(file map[string]any) { config.MergePatch(file, patch) }
+}
+
+// checkOrders waits for a healthy cluster whose primary has the given number of rows.
+func (s *scenario) checkOrders(rows int) *cluster.Member {
+	s.Helper()
+	primary, err := s.WaitHealthy(s.ctx, len(s.Members)-1, backupTimeout)
+	s.must(err)
+	if got := s.sql(primary, "SELECT count(*) FROM orders"); got != fmt.Sprint(rows) {
+		s.Fatalf("%s has %s rows, want %d", primary.Name, got, rows)
+	}
+	return primary
+}
+
+// addOrders adds 100 rows and waits until they are archived.
+func (s *scenario) addOrders(primary *cluster.Member) {
+	s.Helper()
+	s.sql(primary, "CREATE TABLE IF NOT EXISTS orders (id int)")
+	s.sql(primary, "INSERT INTO orders SELECT generate_series(1, 100)")
+	s.archiveNow(primary)
+}
+
+// newRunbookScenario starts the cluster of the runbook, with a leader a and a backup that is older than 100 rows.
+func newRunbookScenario(t *testing.T, names ...string) *backupScenario {
+	s := newBackupScenario(t, cluster.Options{Scope: "main", Names: names}, nil)
+	if a := s.Member("a"); s.waitStable() != a {
+		_, err := s.Pghactl("switchover", "--candidate", "a", "--force")
+		s.must(err)
+	}
+	s.waitBackups(1)
+	s.addOrders(s.waitStable())
+	return s
+}
+
+func TestBackup_RunbookMemberAndNode(t *testing.T) {
+	s := newRunbookScenario(t, "a", "b", "c")
+	a, b := s.Member("a"), s.Member("b")
+
+	s.sql(a, "CHECKPOINT")
+	file := b.DataDir() + "/" + s.sql(a, "SELECT pg_relation_filepath('pg_proc')")
+	s.must(os.Remove(file))
+	newRunbook(t, "A member is lost").next(s.scenario)
+	s.checkOrders(100)
+	if _, err := os.Stat(file); err != nil {
+		t.Fatal(err)
+	}
+
+	node := newRunbook(t, "A node is lost")
+	s.wipe(a)
+	primary, err := s.WaitPrimary(s.ctx, recoveryTimeout, a)
+	s.must(err)
+	node.next(s.scenario)
+	s.addOrders(primary)
+	node.next(s.scenario, a)
+	s.checkOrders(200)
+	node.next(s.scenario)
+	if primary := s.checkOrders(200); primary != a {
+		t.Errorf("the primary is %s", primary.Name)
+	}
+}
+
+func TestBackup_RunbookCluster(t *testing.T) {
+	const section = "The cluster is lost"
+	s := newRunbookScenario(t, "a", "b")
+	r := newRunbook(t, section)
+	for _, m := range []*cluster.Member{s.Member("b"), s.Member("a")} {
+		s.wipe(m)
+		s.must(m.Reconfigure(withRunbookConfig(t, section)))
+	}
+	s.waitNoLeader()
+	r.next(s.scenario)
+	r.next(s.scenario, s.Members...)
+	primary := s.checkOrders(100)
+	r.next(s.scenario)
+	s.waitBackups(2)
+	s.addOrders(primary)
+}
+
+func TestBackup_RunbookRegion(t *testing.T) {
+	const section = "A region is lost"
+	near := newRunbookScenario(t, "a")
+	r := newRunbook(t, section)
+	change := withRunbookConfig(t, section)
+	o := cluster.Options{
+		Scope: "main", Names: []string{"x", "y"}, DCS: near.Options.DCS, Idle: true,
+		Config: func(_ string, file map[string]any) { change(file) },
+	}
+	far := newScenario(t, o)
+	far.must(far.StartAll())
+	replayed := func(rows string) {
+		far.must(far.WaitFor(far.ctx, backupTimeout, rows+" rows in the other region", func(ctx context.Context) (bool, string) {
+			x, _ := far.Member("x").SQL(ctx, "SELECT count(*) FROM orders")
+			y, _ := far.Member("y").SQL(ctx, "SELECT count(*) FROM orders")
+			return x == rows && y == rows, x + " and " + y
+		}))
+	}
+	replayed("100")
+	near.addOrders(near.Member("a"))
+	replayed("200")
+	near.must(near.Member("a").PowerOff(near.ctx))
+
+	r.next(far)
+	primary := far.checkOrders(200)
+	far.waitBackups(2)
+	far.addOrders(primary)
+}
+
+// waitNoLeader waits until the lease of a lost leader has expired.
+func (s *scenario) waitNoLeader() {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
+		leader, err := s.Get(ctx, "leader")
+		return err == nil && leader == "", leader
+	}))
+}

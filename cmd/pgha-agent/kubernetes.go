@@ -96,7 +96,11 @@ func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string,
 type clusterAdapter struct{ node restapi.Node }
 
 func (s clusterAdapter) Leads() bool {
-	return s.node.Now() < s.node.LeaderUntil() && s.node.State().Server.Writable == election.Yes
+	if s.node.Now() >= s.node.LeaderUntil() {
+		return false
+	}
+	state := s.node.State()
+	return state.Server.Writable == election.Yes || state.View.StandbyCluster && state.Server.Responding
 }
 
 func (s clusterAdapter) Members(ctx context.Context) ([]kube.Member, bool, error) {

@@ -77,7 +77,7 @@ func TestPods_MeetRestrictedPodSecurity(t *testing.T) {
 				}
 			}
 			for _, v := range template.Spec.Volumes {
-				if v.ConfigMap == nil && v.Secret == nil && v.EmptyDir == nil {
+				if v.ConfigMap == nil && v.Secret == nil && v.EmptyDir == nil && v.PersistentVolumeClaim == nil {
 					t.Errorf("%s: pod %s: volume %s has a type that is not allowed", name, pod, v.Name)
 				}
 			}
@@ -89,7 +89,7 @@ func TestPods_MeetRestrictedPodSecurity(t *testing.T) {
 // cannot start because a Secret is missing.
 func TestReferences_Resolve(t *testing.T) {
 	t.Parallel()
-	preexisting := []string{"mine", "etcd-client", "orders-tls", "default"} // objects that the examples assume
+	preexisting := []string{"mine", "etcd-client", "orders-tls", "backup-keys", "default"} // objects that the examples assume
 	for name, values := range examples(t) {
 		t.Run(name, func(t *testing.T) {
 			all := objects(t, values)
@@ -123,6 +123,9 @@ func TestReferences_Resolve(t *testing.T) {
 					}
 					if v.Secret != nil {
 						exists("Secret", v.Secret.SecretName)
+					}
+					if v.PersistentVolumeClaim != nil {
+						exists("PersistentVolumeClaim", v.PersistentVolumeClaim.ClaimName)
 					}
 				}
 				for _, c := range slices.Concat(template.Spec.InitContainers, template.Spec.Containers) {
@@ -229,6 +232,7 @@ func TestUpgrade_KeepsImmutableFields(t *testing.T) {
 		"replicas: 5", "image: {tag: new}", "etcd: {replicas: 5}", "proxy: {replicas: 3}", "tls: {existingSecret: mine}", "fence: {network: true}",
 		"podAnnotations: {a: b}", "nodeSelector: {a: b}", "zones: {spread: required}", "roleLabel: {name: spilo-role}", "scope: other",
 		"credentials: {superuser: other}", "resources: {limits: {memory: 2Gi}}", "parameters: {work_mem: 8MB}", "access: {from: namespace}",
+		"{backup: /backups/main, backupStorage: {volume: {enabled: true}, envSecret: mine}, podLabels: {a: b}}",
 	} {
 		if after := immutable(values); !reflect.DeepEqual(before, after) {
 			t.Errorf("%s: %+v, before: %+v", values, after, before)

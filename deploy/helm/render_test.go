@@ -104,7 +104,8 @@ func objects(t *testing.T, values string) []runtime.Object {
 	return out
 }
 
-// examples returns sets of values by name: the defaults, the profiles, and the files in testdata.
+// examples returns sets of values by name: the defaults, the profiles without and with their backup examples, and the
+// files in testdata.
 func examples(t *testing.T) map[string]string {
 	t.Helper()
 	out := map[string]string{"default": ""}
@@ -118,6 +119,9 @@ func examples(t *testing.T) map[string]string {
 			out[name] = readFile(t, file)
 			if name == "k3s" {
 				out[name] = valuesOfHelmChart(t, out[name])
+			}
+			if before, commented, found := strings.Cut(out[name], "Uncomment:"); found {
+				out[name+" with backups"] = before + strings.ReplaceAll(commented, "\n# ", "\n")
 			}
 		}
 	}

@@ -10,7 +10,7 @@ var invalidValues = []struct{ values, message string }{
 	// Values of Patroni's chart.
 	{"replicaCount: 5", `replicaCount=5: use replicas`},
 	{"persistentVolume: {size: 2Gi}", `persistentVolume={"size":"2Gi"}: use persistence`},
-	{"walE: {enable: true}", `walE={"enable":true}: backups are not supported yet`},
+	{"walE: {enable: true}", `walE={"enable":true}: use backup`},
 	{"zookeeper: {enable: true}", `zookeeper={"enable":true}: ZooKeeper is not supported`},
 	{"kubernetes: {dcs: {enable: true}}", `the Kubernetes API is not supported as a DCS yet`},
 	{"etcd: {enable: true}", `etcd.enable=true: remove this value`},
@@ -22,7 +22,7 @@ var invalidValues = []struct{ values, message string }{
 	{"postgres: {username: u}", `use credentials.username`},
 	{"resources: {minCpu: 500m}", `resources.minCpu="500m": use resources.requests.cpu`},
 	{"proxy: {minReplicas: 2}", `proxy.minReplicas=2: use proxy.replicas`},
-	{"backup: {enabled: true}", `backups are not supported yet`},
+	{"backup: {enabled: true}", `backup.enabled=true: remove this value`},
 	// Values of the operators.
 	{"numberOfInstances: 2", `numberOfInstances=2: use replicas`},
 	{"enableMasterLoadBalancer: true", `use service.type=LoadBalancer`},

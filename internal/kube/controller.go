@@ -23,7 +23,7 @@ const (
 
 // Cluster provides the local agent's view of the cluster.
 type Cluster interface {
-	// Leads reports whether this member is the leader and accepts writes. It must not block.
+	// Leads reports whether this member is the leader and accepts writes, or leads a standby cluster. It must not block.
 	Leads() bool
 	// Members returns all members that are registered in the store, and whether the cluster is paused.
 	Members(ctx context.Context) (members []Member, paused bool, err error)

@@ -85,8 +85,8 @@ func withRunbookConfig(t *testing.T, section string) func(map[string]any) {
 	return func(file map[string]any) { config.MergePatch(file, patch) }
 }
 
-// checkOrders waits for a healthy cluster whose primary has the given number of rows.
-func (s *scenario) checkOrders(rows int) *cluster.Member {
+// waitRows waits for a healthy cluster whose primary has the given number of rows.
+func (s *scenario) waitRows(rows int) *cluster.Member {
 	s.Helper()
 	primary, err := s.WaitHealthy(s.ctx, len(s.Members)-1, backupTimeout)
 	s.must(err)
@@ -96,8 +96,8 @@ func (s *scenario) checkOrders(rows int) *cluster.Member {
 	return primary
 }
 
-// addOrders adds 100 rows and waits until they are archived.
-func (s *scenario) addOrders(primary *cluster.Member) {
+// addArchivedRows adds 100 rows and waits until they are archived.
+func (s *scenario) addArchivedRows(primary *cluster.Member) {
 	s.Helper()
 	s.sql(primary, "CREATE TABLE IF NOT EXISTS orders (id int)")
 	s.sql(primary, "INSERT INTO orders SELECT generate_series(1, 100)")
@@ -112,7 +112,7 @@ func newRunbookScenario(t *testing.T, names ...string) *backupScenario {
 		s.must(err)
 	}
 	s.waitBackups(1)
-	s.addOrders(s.waitStable())
+	s.addArchivedRows(s.waitStable())
 	return s
 }
 
@@ -124,7 +124,7 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 	file := b.DataDir() + "/" + s.sql(a, "SELECT pg_relation_filepath('pg_proc')")
 	s.must(os.Remove(file))
 	newRunbook(t, "A member is lost").next(s.scenario)
-	s.checkOrders(100)
+	s.waitRows(100)
 	if _, err := os.Stat(file); err != nil {
 		t.Fatal(err)
 	}
@@ -134,11 +134,11 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 	primary, err := s.WaitPrimary(s.ctx, recoveryTimeout, a)
 	s.must(err)
 	node.next(s.scenario)
-	s.addOrders(primary)
+	s.addArchivedRows(primary)
 	node.next(s.scenario, a)
-	s.checkOrders(200)
+	s.waitRows(200)
 	node.next(s.scenario)
-	if primary := s.checkOrders(200); primary != a {
+	if primary := s.waitRows(200); primary != a {
 		t.Errorf("the primary is %s", primary.Name)
 	}
 }
@@ -154,10 +154,10 @@ func TestBackup_RunbookCluster(t *testing.T) {
 	s.waitNoLeader()
 	r.next(s.scenario)
 	r.next(s.scenario, s.Members...)
-	primary := s.checkOrders(100)
+	primary := s.waitRows(100)
 	r.next(s.scenario)
 	s.waitBackups(2)
-	s.addOrders(primary)
+	s.addArchivedRows(primary)
 }
 
 func TestBackup_RunbookRegion(t *testing.T) {
@@ -179,14 +179,14 @@ func TestBackup_RunbookRegion(t *testing.T) {
 		}))
 	}
 	replayed("100")
-	near.addOrders(near.Member("a"))
+	near.addArchivedRows(near.Member("a"))
 	replayed("200")
 	near.must(near.Member("a").PowerOff(near.ctx))
 
 	r.next(far)
-	primary := far.checkOrders(200)
+	primary := far.waitRows(200)
 	far.waitBackups(2)
-	far.addOrders(primary)
+	far.addArchivedRows(primary)
 }
 
 // waitNoLeader waits until the lease of a lost leader has expired.

@@ -56,6 +56,29 @@ settings:
   failsafe_mode: true # during an etcd outage, keep the primary running as long as all members confirm it
   postgresql: {use_pg_rewind: true, use_slots: true} # rewind a former primary; retain WAL for standbys
 
+# Backups, in the syntax of pgha.backup (docs/how-to/backups.md). The shortest form is one location, such as
+# s3://BUCKET/PREFIX?region=eu-west-1, or /backups with backupStorage.volume. The profiles have examples.
+backup: null
+# What the members need to reach the locations in backup and dataSource. For workload identity, use
+# serviceAccount.annotations instead of a Secret.
+backupStorage:
+  envSecret: "" # Secret whose keys become variables, such as PGBACKREST_REPO1_S3_KEY or AWS_ACCESS_KEY_ID
+  filesSecret: "" # Secret that is mounted at /etc/pgbackrest/conf.d, for *.conf files, key files and CA certificates
+  mountPath: /backups # where the volume is mounted
+  # A volume that all members share. It is kept on uninstall. With existingClaim, the other keys have no effect.
+  volume: {enabled: false, existingClaim: "", size: 50Gi, storageClass: "", accessModes: [ReadWriteMany]}
+# Restore the running cluster, once for each id: {id: incident-42, to_time: "2026-05-04 12:00:00+00"}. This discards all
+# later transactions, unless you add accept: false.
+restore: {}
+# Create the cluster from the backups of another: {cluster: ITS_SCOPE, backup: ITS_BACKUP_VALUE}, optionally with a
+# target such as to_time. It has no effect on a cluster that exists.
+dataSource: {}
+# Run as a read-only standby of another cluster. The credentials must be those of that cluster.
+standby:
+  enabled: false # changing this to false promotes the cluster
+  host: "" # stream from this address, in addition to replaying the WAL archive in backup
+  port: 5432 # port of host
+
 # TLS for PostgreSQL and, optionally, for internal traffic.
 tls:
   existingSecret: "" # Secret with tls.crt and tls.key, for example from cert-manager
@@ -81,6 +104,8 @@ zones:
 priorityClassName: ""
 # Annotations of the member, etcd and proxy pods. A change triggers a rolling update of all of them.
 podAnnotations: {}
+# Extra labels of the members, for example for Azure workload identity.
+podLabels: {}
 # Extra environment variables of the members, for example [{name: TZ, value: Europe/Berlin}].
 env: []
 

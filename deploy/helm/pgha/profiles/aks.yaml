@@ -10,5 +10,12 @@ persistence: {size: 128Gi, storageClass: managed-csi-premium} # disk performance
 walPersistence: {enabled: true, size: 32Gi, storageClass: managed-csi-premium}
 etcd:
   persistence: {size: 4Gi, storageClass: managed-csi-premium}
-# Azure permissions for a custom archive_command:
+# Backups to Blob Storage. Dumps use the workload identity, which needs the role Storage Blob Data Contributor. The
+# image's pgBackRest cannot use it, so store a SAS token in the Secret backup-keys as PGBACKREST_REPO1_AZURE_KEY. Uncomment:
 # serviceAccount: {annotations: {azure.workload.identity/client-id: 00000000-0000-0000-0000-000000000000}}
+# podLabels: {azure.workload.identity/use: "true"}
+# backupStorage: {envSecret: backup-keys}
+# backup:
+#   to: azblob://backups/pgbackrest
+#   pgbackrest: {global: {repo1-azure-account: example, repo1-azure-key-type: sas}}
+#   logical: {to: "azblob://backups/dumps?storage_account=example"}

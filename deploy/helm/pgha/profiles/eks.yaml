@@ -12,5 +12,10 @@ persistence: {size: 100Gi, storageClass: gp3}
 walPersistence: {enabled: true, size: 20Gi, storageClass: gp3}
 etcd:
   persistence: {storageClass: gp3}
-# AWS permissions for a custom archive_command:
+# Backups to S3 with an IAM role for the service account (IRSA). The role needs s3:ListBucket, s3:GetObject,
+# s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload. Uncomment:
 # serviceAccount: {annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/database"}}
+# backup:
+#   to: s3://example-backups/pgbackrest?region=eu-west-1
+#   pgbackrest: {global: {repo1-s3-key-type: web-id}}
+#   logical: {to: "s3://example-backups/dumps?region=eu-west-1"}

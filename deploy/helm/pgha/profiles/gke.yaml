@@ -10,5 +10,10 @@ persistence: {size: 100Gi, storageClass: premium-rwo}
 walPersistence: {enabled: true, size: 20Gi, storageClass: premium-rwo}
 etcd:
   persistence: {storageClass: premium-rwo}
-# Google Cloud permissions for a custom archive_command:
+# Backups to Cloud Storage with Workload Identity. The Google service account needs roles/storage.objectUser on the
+# bucket. Uncomment:
 # serviceAccount: {annotations: {iam.gke.io/gcp-service-account: database@PROJECT.iam.gserviceaccount.com}}
+# backup:
+#   to: gs://example-backups/pgbackrest
+#   pgbackrest: {global: {repo1-gcs-key-type: auto}}
+#   logical: {to: "gs://example-backups/dumps"}

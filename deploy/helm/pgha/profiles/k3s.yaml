@@ -14,3 +14,8 @@ spec:
     persistence: {size: 20Gi, storageClass: local-path}
     etcd: {persistence: {storageClass: local-path}}
     service: {type: LoadBalancer}
+    # Backups to a volume. local-path cannot be shared between nodes, so use NFS or Longhorn. Uncomment:
+    # backupStorage: {volume: {enabled: true, size: 100Gi, storageClass: nfs}}
+    # backup:
+    #   to: /backups/pgbackrest
+    #   logical: {to: /backups/dumps}

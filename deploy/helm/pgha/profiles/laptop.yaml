@@ -11,3 +11,6 @@ etcd:
   persistence: {size: 1Gi}
 proxy:
   resources: {requests: {cpu: 50m}, limits: {memory: 128Mi}}
+# Backups to a volume. On a single node, all members can share an ordinary one. Uncomment:
+# backupStorage: {volume: {enabled: true, size: 5Gi, accessModes: [ReadWriteOnce]}}
+# backup: /backups/pgbackrest

@@ -8,7 +8,7 @@ kubernetes: the Kubernetes API is not supported as a DCS yet; the chart deploys 
 consul: Consul is not supported; remove this value to use the bundled etcd, or set etcd.hosts
 affinityTemplate: use affinity, antiAffinity or zones
 zookeeper: ZooKeeper is not supported; remove this value to use the bundled etcd, or set etcd.hosts
-walE: &backup backups are not supported yet; set archive_command in parameters and add your backup tool to the image
+walE: use backup; the image contains pgBackRest, and backup.replicas has the two thresholds
 etcd.enable: &etcd remove this value; the chart deploys etcd unless etcd.hosts or etcd.srv is set
 etcd.deployChart: *etcd
 etcd.host: use etcd.hosts, a list of HOST:PORT
@@ -32,7 +32,15 @@ proxy.minReplicas: use proxy.replicas
 proxy.maxReplicas: use proxy.replicas
 proxy.resources.cpu: use proxy.resources.requests.cpu
 proxy.resources.memory: use proxy.resources.limits.memory
-backup: *backup
+backup.enabled: remove this value; backups are enabled when backup has a location
+backup.mode: use backup.logical for dumps, or backup.to for WAL archiving and base backups
+backup.provider: &bucket use a URL such as s3://BUCKET/PREFIX in backup.to or backup.logical.to
+backup.aws: *bucket
+backup.gcp: *bucket
+backup.walg: use backup.to, or backup.wal-g with an image that contains WAL-G
+backup.schedule: use backup.logical.schedule, or the schedules in backup.pgbackrest.repos
+backup.image: &members remove this value; backups run in the members' containers
+backup.resources: *members
 # The Zalando and Crunchy operators
 numberOfInstances: use replicas
 instances: use replicas, resources, persistence and walPersistence
@@ -46,8 +54,11 @@ users: &sql the chart does not manage roles and databases yet; create them with 
 databases: *sql
 databaseInitSQL: *sql
 customTLSSecret: use tls.existingSecret
-backups: *backup
-standby: the chart does not support standby clusters yet
+backups: rename it to backup; the keys below pgbackrest are the same
+standby.repoName: &archive remove this value, and name the repository of the other cluster in backup
+standby.s3_wal_path: *archive
+standby.gs_wal_path: *archive
+standby.standby_host: use standby.host
 teamId: remove this value; objects are named after the release
 nodeAffinity: use affinity or nodeSelector
 dockerImage: use image.repository and image.tag, with an image built from deploy/docker/Dockerfile
@@ -56,7 +67,9 @@ enableShmVolume: remove this value; use dynamic_shared_memory_type in parameters
 maintenanceWindows: remove this value; pgha does not schedule maintenance automatically
 sidecars: sidecar containers are not supported yet
 config: use parameters and settings
-dataSource: *backup
+dataSource.pgbackrest: &source use dataSource.cluster (the scope of the source) and dataSource.backup (its backup value)
+dataSource.postgresCluster: *source
+dataSource.volumes: use persistence.name and fullnameOverride to match the names of the existing claims
 imagePullSecrets: use image.pullSecrets
 connectionPooler: &pooling connection pooling is not supported yet; run PgBouncer next to your application and point it at the Service
 enableConnectionPooler: *pooling
@@ -70,6 +83,9 @@ settings.synchronous_mode: use synchronousMode
 settings.synchronous_mode_strict: use strict
 settings.postgresql.parameters: use parameters
 settings.postgresql.pg_hba: use pgHba
+settings.pgha.backup: use backup
+settings.pgha.restore: use restore
+settings.standby_cluster: use standby
 store: use etcd
 shareProcessNamespace: remove this value; the fencer must be PID 1 of its container
 {{- end }}
@@ -110,7 +126,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if and $v.strict (has (toString $v.synchronousMode) (list "off" "false")) }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
-{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) }}
 {{- if $errors }}
 {{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}

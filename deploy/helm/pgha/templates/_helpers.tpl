@@ -197,5 +197,14 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256su
 {{- define "pgha.settings" -}}
 {{- $v := .Values -}}
 {{- $named := dict "synchronous_mode" $v.synchronousMode "synchronous_mode_strict" $v.strict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}
-{{- toYaml (mustMergeOverwrite (deepCopy $v.settings) $named) -}}
+{{- if $v.standby.enabled }}
+{{- $source := ternary (dict "host" $v.standby.host "port" $v.standby.port) dict (ne $v.standby.host "") }}
+{{- if include "pgha.archives" $v.backup }}{{ $_ := set $source "restore_command" "pgha.backup" }}{{ end }}
+{{- $_ := set $named "standby_cluster" $source }}
+{{- end }}
+{{- $settings := mustMergeOverwrite (deepCopy $v.settings) $named }}
+{{- range $key := list "backup" "restore" }}
+{{- with get $v $key }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) $key .) }}{{ end }}
+{{- end }}
+{{- toYaml $settings -}}
 {{- end }}

@@ -40,6 +40,9 @@ data:
     bootstrap:
       initdb: {{ toJson (ternary (append .Values.initdb (dict "waldir" "/var/lib/postgresql/wal/pg_wal")) .Values.initdb .Values.walPersistence.enabled) }}
       post_bootstrap: /usr/lib/pgha/post-bootstrap
+{{- with .Values.dataSource }}
+      data_source: {{- toYaml . | nindent 8 }}
+{{- end }}
       dcs: {{- include "pgha.settings" . | nindent 8 }}
     pgha:
       kubernetes:

@@ -17,6 +17,9 @@ spec:
   template:
     metadata:
       labels: {{- include "pgha.labels" (list $ "member") | nindent 8 }}
+{{- with .Values.podLabels }}
+        {{- toYaml . | nindent 8 }}
+{{- end }}
       annotations: {{- include "pgha.annotations" (list $ .Values.roleLabel) | nindent 8 }}
     spec:
       {{- include "pgha.pod" (list $ "member") | nindent 6 }}
@@ -47,6 +50,9 @@ spec:
 {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
 {{- end }}
+{{- with .Values.backupStorage.envSecret }}
+          envFrom: [{secretRef: {name: {{ quote . }}}}]
+{{- end }}
           ports:
             - {name: postgres, containerPort: 5432}
             - {name: agent, containerPort: 8008}
@@ -68,10 +74,22 @@ spec:
 {{- if .Values.walPersistence.enabled }}
             - {name: wal, mountPath: /var/lib/postgresql/wal}
 {{- end }}
+{{- if include "pgha.backupClaim" . }}
+            - {name: backups, mountPath: {{ quote .Values.backupStorage.mountPath }}}
+{{- end }}
+{{- if .Values.backupStorage.filesSecret }}
+            - {name: backup-files, mountPath: /etc/pgbackrest/conf.d}
+{{- end }}
             - {name: shm, mountPath: /dev/shm}
             - {name: config, mountPath: /docker-entrypoint-initdb.d/admin.sh, subPath: admin.sh}
             {{- include "pgha.mounts" . | nindent 12 }}
       volumes:
+{{- with include "pgha.backupClaim" . }}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
+{{- end }}
+{{- with .Values.backupStorage.filesSecret }}
+        - {name: backup-files, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+{{- end }}
         - {name: shm, emptyDir: {medium: Memory}}
         {{- include "pgha.volumes" . | nindent 8 }}
   volumeClaimTemplates:

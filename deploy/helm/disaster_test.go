@@ -1,0 +1,62 @@
+//go:build kube
+
+package helm_test
+
+import (
+	"fmt"
+	"regexp"
+	"testing"
+)
+
+// The test cluster has only local volumes, so all members run on the node that has the backups.
+const backupValues = `replicas: 2
+etcd: {replicas: 1}
+proxy: {replicas: 1}
+backupStorage: {volume: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce]}}
+`
+
+// waitForBackupList waits until the output of pghactl backup list matches pattern.
+func (r *release) waitForBackupList(pattern string) {
+	r.t.Helper()
+	r.waitFor(pattern+" in the list of backups", func() error {
+		out, err := r.exec(r.primary(), "pghactl", "backup", "list")
+		if err == nil && !regexp.MustCompile(pattern).MatchString(out) {
+			err = fmt.Errorf("the list is:\n%s", out)
+		}
+		return err
+	})
+}
+
+// archiveWAL waits until everything that is committed is in the repository.
+func (r *release) archiveWAL() {
+	r.t.Helper()
+	segment := r.must(r.psql(r.primary(), "SELECT pg_walfile_name(pg_switch_wal())"))
+	r.waitFor("the archiving of "+segment, func() error {
+		_, err := r.exec(r.primary(), "sh", "-c", "ls /backups/pgbackrest/archive/*/*/*/"+segment+"-*")
+		return err
+	})
+}
+
+// Everything except the backup volume is deleted, and the release is installed again with dataSource.
+func TestKube_NewClusterFromBackups(t *testing.T) {
+	const backup = "backup: {to: /backups/pgbackrest, logical: {to: /backups/dumps}}\n"
+	r := newParallelRelease(t, "backups")
+	r.install(backupValues + backup)
+	r.waitHealthy(2)
+	r.waitForBackupList(`\d{8}-\d{6}F`)
+	r.waitForBackupList(`\d{8}T\d{6}Z-[0-9a-f]{8}.*complete`)
+	r.must(r.psql(r.primary(), "CREATE TABLE orders AS SELECT generate_series(1, 1000)"))
+	r.archiveWAL()
+
+	r.uninstall()
+	r.kubectl("delete", "pvc,secret", "--selector", "app.kubernetes.io/instance=pg")
+	r.install(backupValues + backup + "dataSource: {backup: /backups/pgbackrest}")
+	r.waitHealthy(2)
+	if got := r.must(r.psql(r.primary(), "SELECT count(*) FROM orders")); got != "1000" {
+		t.Fatalf("the new cluster has %s of 1000 rows", got)
+	}
+	r.helmTest()
+	r.must(r.exec(r.primary(), "pghactl", "backup", "adopt", "--force"))
+	r.must(r.psql(r.primary(), "INSERT INTO orders VALUES (0)"))
+	r.archiveWAL()
+}

@@ -3,6 +3,7 @@ package deploy_test
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -375,6 +376,27 @@ func TestPostBootstrap_CreatesDatabaseAndRunsScripts(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestPostBootstrap_SkipsRestoredCluster(t *testing.T) {
+	server, scripts := pgtest.Start(t), t.TempDir()
+	server.SQL(t, "CREATE TABLE runs ()")
+	if err := os.WriteFile(filepath.Join(scripts, "seed.sql"), []byte("INSERT INTO runs DEFAULT VALUES"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	run := func() {
+		cmd := exec.CommandContext(t.Context(), "docker/post-bootstrap", fmt.Sprint("host=127.0.0.1 user=postgres port=", server.Port))
+		cmd.Env = []string{"PATH=" + pgtest.BinDir(t) + ":/usr/bin:/bin", "INITDB_DIR=" + scripts}
+		if out, err := cmd.CombinedOutput(); err != nil || server.SQL(t, "SELECT count(*) FROM runs") != "1" {
+			t.Fatalf("the script must have run exactly once: %v\n%s", err, out)
+		}
+	}
+	run()
+	server.Stop()
+	pgtest.MakeFiles(t, server.DataDir, "standby.signal")
+	server.Restart(t)
+	server.SQL(t, "SELECT pg_promote()")
+	run()
 }
 
 // Kubernetes makes a new volume group-writable (fsGroup), which PostgreSQL rejects.

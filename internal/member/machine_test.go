@@ -101,8 +101,10 @@ func (p *machine) stop(how string) error {
 
 func (p *machine) StopLimit() time.Duration { return p.stopLimit }
 
-func (p *machine) WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	return stall.WithTimeout(ctx, timeout, func() time.Duration { return max(0, time.Until(p.busyUntil)) })
+func (p *machine) WhileCheckpointing(
+	ctx context.Context, timeout time.Duration, abort func() bool,
+) (context.Context, context.CancelFunc) {
+	return stall.WithAbort(ctx, timeout, abort, func() time.Duration { return max(0, time.Until(p.busyUntil)) })
 }
 
 // Methods of FencerClient.

@@ -108,8 +108,11 @@ type ServerRun interface {
 	// total, or zero for no limit.
 	StopTimeout() time.Duration
 	StopLimit() time.Duration
-	// WhileCheckpointing returns a context that ends when the server's checkpointer has made no progress for timeout.
-	WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc)
+	// WhileCheckpointing returns a context that ends when the server's checkpointer has made no progress for timeout,
+	// or when abort, which is polled, returns true.
+	WhileCheckpointing(
+		ctx context.Context, timeout time.Duration, abort func() bool,
+	) (context.Context, context.CancelFunc)
 	// StopHangs reports that the current shutdown cannot complete.
 	StopHangs() bool
 	// Responds checks once more whether the server responds at all.

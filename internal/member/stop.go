@@ -116,7 +116,7 @@ func (m *Member) newStopBudget() stopBudget {
 // withinBudget returns a context that ends when a shutdown has used up b. A shutdown that is writing its checkpoint
 // continues: after an interruption, crash recovery would have to write the same pages.
 func (m *Member) withinBudget(ctx context.Context, b stopBudget) (context.Context, context.CancelFunc) {
-	ctx, cancel := m.server.WhileCheckpointing(ctx, b.stall)
+	ctx, cancel := m.server.WhileCheckpointing(ctx, b.stall, func() bool { return false })
 	if b.deadline == 0 {
 		return ctx, cancel
 	}
@@ -169,9 +169,14 @@ func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) {
 // clients are served meanwhile. It returns an error if the checkpoint is unfinished, because the shutdown would then
 // block writes until it ends.
 func (m *Member) awaitCheckpoint(ctx context.Context) error {
-	ctx, cancel := m.server.WhileCheckpointing(ctx, FastTimeout)
+	var request int64
+	m.With(func() { request = m.Known.Cluster.Failover.ModRevision })
+	// Neither a stop of the agent nor another switchover or failover request can proceed while this job is running.
+	ctx, cancel := m.server.WhileCheckpointing(ctx, FastTimeout, func() (superseded bool) {
+		m.With(func() { superseded = m.Stopping || m.Known.Cluster.Failover.ModRevision != request })
+		return superseded
+	})
 	defer cancel()
-	defer m.cancelWhenSuperseded(cancel)()
 	err := m.server.Checkpoint(ctx)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("the preceding checkpoint did not finish, and writes would be blocked while the shutdown "+
@@ -181,25 +186,6 @@ func (m *Member) awaitCheckpoint(ctx context.Context) error {
 		m.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
 	}
 	return nil
-}
-
-// supersededInterval is how often a long checkpoint checks whether other work is waiting.
-const supersededInterval = 10 * time.Second
-
-// cancelWhenSuperseded calls cancel when the agent is stopping, or a switchover or failover request is written or
-// canceled. Neither can proceed while a job is running.
-func (m *Member) cancelWhenSuperseded(cancel context.CancelFunc) (stop context.CancelFunc) {
-	var request int64
-	m.With(func() { request = m.Known.Cluster.Failover.ModRevision })
-	return m.rt.Go(func(ctx context.Context) {
-		for over := false; !over; {
-			if !m.rt.Sleep(ctx, supersededInterval) {
-				return
-			}
-			m.With(func() { over = m.Stopping || m.Known.Cluster.Failover.ModRevision != request })
-		}
-		cancel()
-	})
 }
 
 // stopServer shuts the server down and, if requested, releases the leader key.

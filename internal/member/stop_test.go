@@ -81,7 +81,7 @@ func TestAwaitCheckpoint_YieldsToStop(t *testing.T) {
 		time.AfterFunc(5*time.Minute, func() { m.With(func() { m.Stopping = true }) })
 		started := m.rt.Now()
 		err := m.awaitCheckpoint(t.Context())
-		if took := m.rt.Now() - started; err == nil || took < 5*time.Minute || took > 5*time.Minute+supersededInterval {
+		if took := m.rt.Now() - started; err == nil || took < 5*time.Minute || took > 5*time.Minute+time.Second {
 			t.Errorf("returned %v after %s, want an error soon after the stop request", err, took)
 		}
 	})

@@ -19,6 +19,13 @@ const maxPollInterval = time.Second
 func WithTimeout[T comparable](
 	ctx context.Context, timeout time.Duration, progress func() T,
 ) (_ context.Context, cancel context.CancelFunc) {
+	return WithAbort(ctx, timeout, func() bool { return false }, progress)
+}
+
+// WithAbort is like WithTimeout, but also cancels the context when abort, which is polled with progress, returns true.
+func WithAbort[T comparable](
+	ctx context.Context, timeout time.Duration, abort func() bool, progress func() T,
+) (_ context.Context, cancel context.CancelFunc) {
 	ctx, end := context.WithCancelCause(ctx)
 	// The timer runs separately from the polling, so that it also expires while progress blocks.
 	expiry := time.AfterFunc(timeout, func() { end(fmt.Errorf("%w for %s", ErrStalled, timeout)) })
@@ -32,7 +39,9 @@ func WithTimeout[T comparable](
 				return
 			case <-tick.C:
 			}
-			if now := progress(); now != last {
+			if abort() {
+				end(nil)
+			} else if now := progress(); now != last {
 				last = now
 				expiry.Reset(timeout)
 			}

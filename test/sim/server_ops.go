@@ -247,7 +247,9 @@ func (s adapter) Responds(ctx context.Context) bool     { return s.Accepts(ctx) 
 func (s adapter) StopLimit() time.Duration { return 0 }
 
 // WhileCheckpointing treats every simulated checkpoint that is late as stalled.
-func (s adapter) WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+func (s adapter) WhileCheckpointing(
+	ctx context.Context, timeout time.Duration, _ func() bool,
+) (context.Context, context.CancelFunc) {
 	return s.WithTimeout(ctx, timeout)
 }
 

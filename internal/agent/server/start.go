@@ -306,12 +306,14 @@ func (s *serverRun) BeforeStop(ctx context.Context) {
 
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
-// WhileCheckpointing returns a context that ends when the checkpointer has made no progress for timeout. Until then it
-// reports the bytes written as the progress of the running job.
-func (s *serverRun) WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+// WhileCheckpointing returns a context that ends when the checkpointer has made no progress for timeout, or when
+// abort returns true. Until then it reports the bytes written as the progress of the running job.
+func (s *serverRun) WhileCheckpointing(
+	ctx context.Context, timeout time.Duration, abort func() bool,
+) (context.Context, context.CancelFunc) {
 	postmaster, _, _ := s.fencer.Server()
 	last := s.pg.CheckpointerActivity(postmaster)
-	return stall.WithTimeout(ctx, timeout, func() proc.Activity {
+	return stall.WithAbort(ctx, timeout, abort, func() proc.Activity {
 		if now := s.pg.CheckpointerActivity(postmaster); now != last {
 			s.progress.add(max(0, now.Written-last.Written))
 			last = now

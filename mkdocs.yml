@@ -48,6 +48,7 @@ nav:
       - concepts/architecture.md
       - concepts/replication-modes.md
       - concepts/rejoining.md
+      - concepts/health.md
       - concepts/safety.md
       - concepts/limitations.md
       - concepts/glossary.md

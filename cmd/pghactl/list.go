@@ -57,7 +57,7 @@ func newTopologyCmd(a *app) *cobra.Command {
 		Use:   "topology [CLUSTER…]",
 		Short: "Show the replication topology as a tree",
 		Long: `Show the members of a cluster as a tree, with the leader at the root. A member with a replicatefrom
-tag appears below the member that the tag names. All other members appear below the leader.`,
+tag appears below the member that it streams from. All other members appear below the leader.`,
 		Example: `  pghactl topology`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runList(cmd.Context(), args, opt)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -42,13 +43,14 @@ func orderMembers(v *cluster.View, tree bool) []memberRow {
 	return rows
 }
 
-// treeParents returns the parent of each member in the topology tree, or "" for a root. If the replicatefrom tag is
-// missing, unknown or part of a cycle, the parent is the leader, if there is one.
+// treeParents returns the parent of each member in the topology tree, or "" for a root. That is its published
+// upstream, or else its replicatefrom tag. If the tag is missing, unknown or part of a cycle, the parent is the
+// leader, if there is one.
 func treeParents(v *cluster.View) map[string]string {
 	known := map[string]string{}
 	for _, m := range v.Members {
 		from, _ := m.Tags["replicatefrom"].(string)
-		known[m.Name] = from
+		known[m.Name] = cmp.Or(m.Upstream, from)
 	}
 	parents := map[string]string{}
 	for _, m := range v.Members {

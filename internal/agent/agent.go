@@ -261,6 +261,7 @@ func (a *Agent) reconcile(v *election.View) {
 	a.server.ReportSlots(v)
 	a.scripts.Notify(a.scripts.FoundRunning(v)...)
 	a.server.ReportBlockedCommits(v)
+	a.server.ReportHealth(v)
 	a.Expire(v)
 	a.tasks.Begin(v, false)
 }

@@ -61,10 +61,32 @@ type duplicateNames struct {
 func (n *duplicateNames) checkAtStartup(ctx context.Context, s dcs.Snapshot) error {
 	seen := dcs.Decode(s)
 	m, ok := seen.Member(n.name)
-	if !ok || m.Incarnation == n.incarnation {
+	switch {
+	case !ok && seen.LeaderEpoch.Holder != n.name:
+		return n.checkSlotName(ctx, seen.Members)
+	case !ok || m.Incarnation == n.incarnation:
 		return nil
 	}
 	return n.probe(ctx, m.APIURL)
+}
+
+// checkSlotName returns ErrDuplicateName if a running member would share its replication slot with this one. That
+// includes names that differ only in case, which PostgreSQL cannot tell apart as synchronous standbys either. A member
+// that does not respond may be this one under its former name.
+func (n *duplicateNames) checkSlotName(ctx context.Context, members []election.Member) error {
+	ctx, cancel := context.WithTimeout(ctx, duplicateProbeTimeout)
+	defer cancel()
+	slot := election.SlotName(n.name)
+	for _, m := range members {
+		if election.SlotName(m.Name) != slot || m.APIURL == "" {
+			continue
+		}
+		if st, err := n.client.Peer(ctx, m.APIURL); err == nil && st.Name == m.Name {
+			return fmt.Errorf("%w: %s and %s would share the replication slot %s; choose a name that differs within "+
+				"the first 63 characters, and not only in case, \"-\", \".\" or \"_\"", ErrDuplicateName, n.name, m.Name, slot)
+		}
+	}
+	return nil
 }
 
 // probe returns ErrDuplicateName if another agent with this name responds at apiURL. That agent reports the probe as a

@@ -145,3 +145,30 @@ func TestDuplicateName_MutualProbesLeaveOneAgent(t *testing.T) {
 		}
 	}
 }
+
+func TestCheckSlotName_RefusesRunningMemberWithSameSlot(t *testing.T) {
+	peers, err := client.New(client.Options{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	long := strings.Repeat("n", 63)
+	for _, tc := range []struct {
+		own, other, responds string
+		refused              bool
+	}{
+		{long + "1", long + "2", long + "2", true},
+		{"node-1", "node.1", "node.1", true},
+		{"Node", "node", "node", true},
+		{"Node", "node", "Node", false}, // this member was renamed
+		{"1" + long, "2" + long, "2" + long, false},
+	} {
+		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
+			_, _ = io.WriteString(w, `{"patroni":{"name":"`+tc.responds+`"}}`)
+		}))
+		n := &duplicateNames{client: peers, name: tc.own}
+		err := n.checkSlotName(t.Context(), []election.Member{{Name: tc.other, APIURL: srv.URL + "/patroni"}})
+		if srv.Close(); errors.Is(err, ErrDuplicateName) != tc.refused {
+			t.Errorf("%s beside %s: %v", tc.own, tc.other, err)
+		}
+	}
+}

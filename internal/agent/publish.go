@@ -119,7 +119,7 @@ func serverState(f *server.Facts) restapi.ServerState {
 	s := restapi.ServerState{
 		ObservedAt: l.At, State: publishedState(f), Role: f.Policy.PublishedRole(&f.Local, isLeader),
 		Responding: f.Responsive(), SystemID: l.SystemID,
-		DataIncarnation: l.DataID, Frozen: frozenState(f),
+		DataIncarnation: l.DataID, Frozen: frozenState(f), RefusesSessions: f.RefusesSessions(),
 	}
 	switch {
 	case f.Responding && l.Role == election.RolePrimary && f.Doing == "":
@@ -237,7 +237,12 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 		ConnURL: serverURL, APIURL: server.APIURL(c), State: s.State, Role: s.Role, Version: buildinfo.PatroniVersion,
 		Pause: st.Pause, PendingRestart: st.PendingRestart,
 		PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation, DataID: v.Local.DataID, Stream: stream,
+		Degraded: server.Degraded(st.Loop.Problems), RefusesSessions: s.RefusesSessions,
+		CrashLoop: v.Local.Crashes.LedInCrashLoop(v.Now),
 	}}
+	if v.Self.Tags.ReplicateFrom != "" {
+		m.Upstream = v.Local.Upstream
+	}
 	if id := c.Pgha.DeclaredID; id != "" {
 		m.PghaExtra = map[string]any{dcs.ExtraDeclared: id}
 	}

@@ -204,6 +204,9 @@ func (c *State) checkCandidate(move Move) []Check {
 	if m.State != election.StateRunning {
 		checks = append(checks, warning("the candidate's server is not running: %s", m.State))
 	}
+	if m.Degraded != "" {
+		checks = append(checks, warning("the candidate is degraded (%s); see pghactl list %s", m.Degraded, c.Scope))
+	}
 	if lead, ok := c.LeadingMember(); ok && m.Timeline != 0 && lead.Timeline != 0 && m.Timeline != lead.Timeline {
 		checks = append(checks, warning("the candidate is on timeline %d, the leader on %d", m.Timeline, lead.Timeline))
 	}

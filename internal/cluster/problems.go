@@ -137,6 +137,13 @@ func (f *finder) inMember(m Member) {
 			WithRemedy("fix that on its host; the agent retries automatically"))
 		return
 	}
+	for _, other := range f.Members {
+		if other.Name != m.Name && strings.EqualFold(other.Name, m.Name) {
+			f.add(m.Name, problem.New(problem.MemberNameConflict,
+				"its name differs from %s only in case, so neither can be a synchronous standby", other.Name).
+				WithRemedy("rename one of the members"))
+		}
+	}
 	isLeader := f.IsLeader(m)
 	if !isLeader && IsPrimaryRole(m.Role) && m.State == election.StateRunning {
 		p := problem.New(problem.PrimaryWithoutLeaderKey, "is running as a primary without holding the leader key").

@@ -1,7 +1,9 @@
 package cluster
 
 import (
+	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/dcs"
@@ -49,6 +51,8 @@ type MemberView struct {
 	PendingReason    map[string]dcs.ParameterChange `json:"pending_restart_reason,omitempty"`
 	ScheduledRestart *ScheduledRestart              `json:"scheduled_restart,omitempty"`
 	Tags             map[string]any                 `json:"tags,omitempty"`
+	Upstream         string                         `json:"upstream,omitempty"`
+	Degraded         []string                       `json:"degraded,omitempty"`
 	APIURL           string                         `json:"api_url,omitempty"`
 	Version          string                         `json:"version,omitempty"`
 	PghaVersion      string                         `json:"pgha_version,omitempty"`
@@ -103,7 +107,10 @@ func viewOfMember(c *State, m Member) MemberView {
 	v := MemberView{
 		Name: m.Name, Host: host, Role: c.DisplayRole(m), State: c.DisplayState(m), Timeline: m.Timeline,
 		PendingRestart: m.PendingRestart, PendingReason: m.PendingReason, ScheduledRestart: m.ScheduledRestart,
-		Tags: m.Tags, APIURL: m.APIURL, Version: m.Version, PghaVersion: m.PghaVersion,
+		Tags: m.Tags, APIURL: m.APIURL, Version: m.Version, PghaVersion: m.PghaVersion, Upstream: m.Upstream,
+	}
+	if m.Degraded != "" {
+		v.Degraded = slices.Compact(strings.Split(m.Degraded, ","))
 	}
 	if n, err := strconv.Atoi(port); err == nil {
 		v.Port = n

@@ -173,9 +173,6 @@ func (v *validator) name() {
 			name,
 			`expected a name without / , * " or surrounding spaces, because it is used in etcd keys and in synchronous_standby_names`,
 		)
-	case len(name) > 63 || strings.ContainsFunc(name, func(r rune) bool { return r > 126 }):
-		v.warn("name", "%s: PostgreSQL limits application_name to 63 ASCII characters, so this member cannot be a "+
-			"synchronous standby", quoteValue(name))
 	}
 }
 

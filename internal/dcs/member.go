@@ -110,6 +110,10 @@ func encodePgha(m MemberData) []byte {
 	o.putSome("receiver", m.Stream.Receiver)
 	o.putSome("uses_slot", m.Stream.Slot)
 	o.putSome("uniquely_named", m.Stream.UniquelyNamed)
+	o.putSome("upstream", m.Upstream)
+	o.putSome("degraded", m.Degraded)
+	o.putSome("refuses_sessions", m.RefusesSessions)
+	o.putSome("crash_loop", m.CrashLoop)
 	for _, key := range slices.Sorted(maps.Keys(m.PghaExtra)) {
 		if !ownPghaField(key) {
 			o.put(key, m.PghaExtra[key])
@@ -121,7 +125,8 @@ func encodePgha(m MemberData) []byte {
 // ownPghaField reports whether a field of the "pgha" object has its own field in MemberData.
 func ownPghaField(key string) bool {
 	switch key {
-	case "version", "incarnation", "data", "timeline", "stream_name", "receiver", "uses_slot", "uniquely_named":
+	case "version", "incarnation", "data", "timeline", "stream_name", "receiver", "uses_slot", "uniquely_named",
+		"upstream", "degraded", "refuses_sessions", "crash_loop":
 		return true
 	}
 	return false
@@ -185,6 +190,8 @@ func DecodeMember(kv KV) election.Member {
 		m.Incarnation = asString(own["incarnation"])
 		m.DataID = asString(own["data"])
 		m.DownTimeline = asTimeline(own["timeline"])
+		m.Upstream, m.Degraded = asString(own["upstream"]), asString(own["degraded"])
+		m.RefusesSessions, m.CrashLoop = pgoptions.Truthy(own["refuses_sessions"]), pgoptions.Truthy(own["crash_loop"])
 		m.Stream = election.Stream{
 			UniqueName: asString(
 				own["stream_name"],

@@ -38,7 +38,7 @@ func cannotLead(v *View) string {
 // order of row H-023. A quorum failover requires less (see cannotLead) because it depends neither on time nor on
 // published positions.
 func ineligible(v *View) string {
-	if why := cannotLead(v); why != "" {
+	if why := cmp.Or(cannotLead(v), unhealthy(v)); why != "" {
 		return why
 	}
 	c := &v.Store.Cluster
@@ -355,11 +355,9 @@ func betterCandidate(v *View) string {
 			continue
 		case p.LSN > v.Local.LSN:
 			return fmt.Sprintf("%s is %d bytes ahead", p.Name, uint64(p.LSN-v.Local.LSN))
-		case p.LSN == v.Local.LSN && p.Priority > v.Self.Tags.FailoverPriority && p.Name != c.LeaderEpoch.Holder &&
-			p.Name != v.Store.Vacancy.Patroni:
-			// The former leader's priority is ignored, because it has just failed or was requested to step down (row
-			// H-037).
-			return fmt.Sprintf("%s has the same WAL position and a higher failover_priority", p.Name)
+		case p.LSN == v.Local.LSN && v.outranks(p.Name, p.Priority, v.Self.Name, v.Self.Tags.FailoverPriority) &&
+			!v.ignoresRankOf(p.Name):
+			return p.Name + " has the same WAL position and " + v.advantage(p.Name)
 		}
 	}
 	return ""

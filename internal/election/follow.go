@@ -24,19 +24,16 @@ func WithholdsWAL(v View, before bool) bool {
 		!v.LeaderLease.Held() && !v.Self.Tags.NoStream
 }
 
-// source returns the upstream to stream from: the replicatefrom member if it is running and not on an older timeline
-// than this member, and otherwise the leader (row H-089). The leader of a standby cluster streams from the remote
+// source returns the upstream to stream from: the replicatefrom member if the leader's WAL arrives that way (see
+// cascadeSource), and otherwise the leader (row H-089). The leader of a standby cluster streams from the remote
 // cluster (row H-183).
 func (v *View) source() (Source, bool) {
 	c := &v.Store.Cluster
 	if v.Policy.StandbyCluster && v.LeaderLease.Held() {
 		return v.Policy.Remote, v.Policy.Remote.ConnURL != ""
 	}
-	if from := v.Self.Tags.ReplicateFrom; from != "" && from != v.Self.Name {
-		if m := c.member(from); m != nil && m.State == StateRunning && m.ConnURL != "" &&
-			(m.Timeline == 0 || m.Timeline >= v.Local.Timeline) && !v.uncompared(m) {
-			return Source{m.Name, m.ConnURL}, true
-		}
+	if m, _ := v.cascadeSource(); m != nil {
+		return Source{m.Name, m.ConnURL}, true
 	}
 	if c.Leader.Name == v.Self.Name {
 		return Source{}, false

@@ -3,7 +3,6 @@ package election
 import (
 	"cmp"
 	"fmt"
-	"math"
 	"slices"
 	"time"
 )
@@ -214,10 +213,8 @@ func betterVoter(v *View) string {
 	if v.Now-v.Local.Freeze.Since >= yieldTimeout {
 		return ""
 	}
+	requested := v.Store.Cluster.Failover.Candidate // the operator's choice wins a tie
 	priority := func(name string) int {
-		if name == v.Store.Cluster.Failover.Candidate {
-			return math.MaxInt // the operator's choice wins a tie
-		}
 		if name == v.Self.Name {
 			return v.Self.Tags.FailoverPriority
 		}
@@ -230,7 +227,9 @@ func betterVoter(v *View) string {
 		if vote.Name == v.Self.Name || !present || m.Tags.NoFailover {
 			continue
 		}
-		if cmp.Or(compareVotes(vote, best), cmp.Compare(priority(vote.Name), priority(best.Name)), cmp.Compare(best.Name, vote.Name)) > 0 {
+		if cmp.Or(compareVotes(vote, best), trueFirst(best.Name == requested, vote.Name == requested),
+			cmp.Compare(v.handicap(best.Name), v.handicap(vote.Name)),
+			cmp.Compare(priority(vote.Name), priority(best.Name)), cmp.Compare(best.Name, vote.Name)) > 0 {
 			best = vote
 		}
 	}

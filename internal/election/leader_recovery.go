@@ -91,7 +91,7 @@ func (v *View) anotherCouldLead(settled bool) bool {
 		barred := c.Sync.Active() && !inSyncSet(c.Sync, m.Name) ||
 			!c.Sync.Active() && at != 0 && Behind(c.Status.Optime, at) > v.Policy.MaximumLag
 		if m.Name != v.Self.Name && m.State == StateRunning && !m.Tags.NoFailover && m.APIURL != "" &&
-			!(settled && barred) {
+			!m.RefusesSessions && !(settled && barred) {
 			return true
 		}
 	}

@@ -76,6 +76,11 @@ type Local struct {
 	Upstream        string
 	UpstreamConnURL string
 	Streaming       bool
+	// FailedUpstream is the last standby from which this one could not stream, and the time of that failure.
+	FailedUpstream MemberSince
+	// Sessions and Crashes record whether the server refuses new sessions or crashes repeatedly.
+	Sessions Sessions
+	Crashes  Crashes
 	// StreamingLostAt is when streaming was last observed to stop. It is zero while streaming and if streaming never
 	// started.
 	StreamingLostAt Instant

@@ -189,6 +189,14 @@ type Member struct {
 	PendingRestart         bool
 	Pause                  bool
 	Stream                 Stream
+	// Upstream is the member that a standby with a replicatefrom tag actually follows. It is empty without that tag.
+	Upstream string
+	// Degraded lists, separated by commas, the code of each problem that would make this member a worse primary.
+	Degraded string
+	// RefusesSessions is true if a fault of the running server prevents new sessions.
+	RefusesSessions bool
+	// CrashLoop is true if the server recently crashed repeatedly while this member was the leader.
+	CrashLoop bool
 	// Lease is the lease that members/<name> is attached to, or zero.
 	Lease LeaseID
 	// ModRevision is the revision of the last write of the key.

@@ -25,7 +25,7 @@ func PendingCandidacy(v View) PendingCandidate {
 	l := &v.Local
 	switch {
 	case v.Self.Tags.NoFailover, v.Policy.StandbyCluster, v.Policy.Pause, v.Stopping, !v.Fencer.Alive,
-		v.Fencer.Unmet != "",
+		v.Fencer.Unmet != "", justAbdicated(&v), l.Sessions.State == SessionsUnusable,
 		l.Data != DataCluster, recentFailure(&v, JobPromote), recentFailure(&v, JobStart):
 		return PendingCandidate{}
 	}
@@ -37,7 +37,7 @@ func PendingCandidacy(v View) PendingCandidate {
 		return PendingCandidate{}
 	case l.LSN == 0:
 		return s // still replaying the WAL that it had received
-	case s.NoStore:
+	case s.NoStore, l.Sessions.State != SessionsAccepted: // in the second case it is being restarted
 		s.LSN = l.LSN
 		return s
 	}
@@ -53,7 +53,8 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		return "", 0
 	}
 	if name := preferred(v); name != "" && v.Now-vacancy.Since < yieldTimeout {
-		return name + " has a higher failover_priority and has not yet reported whether it can lead", yieldTimeout - (v.Now - vacancy.Since)
+		return name + " " + v.advantage(name) + " and has not yet reported whether it can lead",
+			yieldTimeout - (v.Now - vacancy.Since)
 	}
 	if released(c, *vacancy) && !lacksReleased(v) {
 		return "", 0
@@ -98,15 +99,15 @@ func lacksReleased(v *View) bool {
 	return r.Checkpoint != 0 && (l.Timeline < r.Timeline || l.Timeline == r.Timeline && l.LSN < r.Checkpoint)
 }
 
-// preferred returns a member with a higher failover_priority that has not responded, or has not yet established that it
+// preferred returns a member that outranks this one and has not responded, or has not yet established that it
 // has all WAL. Members that responded as eligible are compared by betterCandidate.
 func preferred(v *View) string {
 	for i := range v.Store.Cluster.Members {
 		m := &v.Store.Cluster.Members[i]
 		p, _ := v.Probes.Response(m.Name)
 		late := !p.Responded || p.WatchdogFailed
-		if late && m.Tags.FailoverPriority > v.Self.Tags.FailoverPriority && !m.Tags.NoFailover &&
-			m.Name != v.Self.Name &&
+		if late && v.outranks(m.Name, m.Tags.FailoverPriority, v.Self.Name, v.Self.Tags.FailoverPriority) &&
+			!m.Tags.NoFailover && m.Name != v.Self.Name &&
 			m.Name != v.Store.Cluster.LeaderEpoch.Holder && m.Name != v.Store.Vacancy.Patroni {
 			return m.Name
 		}

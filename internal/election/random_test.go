@@ -26,6 +26,7 @@ func anyMember(t *rapid.T, name string) Member {
 	m := testMember(name, chance(t, "role", "primary", "replica", "promoted", "demoted"))
 	m.State = chance(t, "state", StateRunning, StateRunning, StateStarting, StateStopped)
 	m.Tags = anyTags(t)
+	m.Degraded, m.RefusesSessions = chance(t, "degraded", "", "", "disk_full"), chance(t, "refuses", false, false, false, true)
 	m.ConnURL = chance(t, "conn_url", m.ConnURL, m.ConnURL, "")
 	m.APIURL = chance(t, "api_url", m.APIURL, m.APIURL, "")
 	m.PghaVersion = chance(t, "pgha", "test", "test", "")
@@ -205,6 +206,8 @@ func anyView(t *rapid.T) View {
 	}
 	v.Lease = chance(t, "lease", leaseOf("b"), leaseOf("b"), 0)
 	v.Local = anyLocal(t)
+	refusing(chance(t, "sessions", SessionsAccepted, SessionsAccepted, SessionsRefused, SessionsUnusable), time.Minute)(&v)
+	crashed(chance(t, "crashes", 0, 0, 0, CrashLoopCount, crashLoopFailover))(&v)
 	v.Fencer = Fencer{Alive: chance(t, "fencer", true, true, true, false), Revision: chance(t, "armed for", 0, 0, int64(leaderRev))}
 	if chance(t, "job", false, false, false, true) {
 		v.Job = Job{

@@ -458,6 +458,14 @@ var roleRules = []rule{
 		},
 	},
 	{
+		id: "leader.abdicate",
+		doc: "PostgreSQL keeps crashing or refuses new sessions, and a switchover is not possible: it has not succeeded " +
+			"after ten crashes, or no standby is connected. Another member is eligible, so the leader stops PostgreSQL " +
+			"and releases the leader key.",
+		when: mustAbdicate,
+		then: abdicate,
+	},
+	{
 		id: "leader.crash_release",
 		doc: "The leader's server is down, the cluster is synchronous, and enough standbys are running to elect a " +
 			"new leader. The leader releases the leader key instead of restarting PostgreSQL, because the failover " +
@@ -628,7 +636,41 @@ var roleRules = []rule{
 		then: promote,
 	},
 
-	// This member is the leader, its server is running, and an operator requested a switchover.
+	// This member is the leader, and its server is running but does not serve its clients.
+	{
+		id: "leader.restart_for_sessions",
+		doc: "A fault of the leader's server prevents all new sessions. The leader restarts it, which loses no data. " +
+			"If that does not help, it waits a minute before the next restart.",
+		when: func(v *View) bool {
+			return v.leads() && mustRestartForSessions(v) && !(v.switchoverRequested() && v.untilScheduled() <= 0)
+		},
+		then: func(v *View) Plan { return restartForSessions(v, RestartServer{}) },
+	},
+	{
+		id: "leader.request_switchover",
+		doc: "PostgreSQL crashed five times within ten minutes, or refuses new sessions for a reason that a restart " +
+			"does not fix. The leader requests a switchover to the best standby. Crashes cause no switchover if an " +
+			"earlier leader was in a crash loop too.",
+		when: mustRequestSwitchover,
+		then: func(v *View) Plan {
+			to := successor(v)
+			return problem("requesting a switchover to "+to+" because "+unfitToLead(v), "",
+				SetCandidate{Leader: v.Self.Name, Candidate: to, Revision: v.Store.Cluster.Failover.ModRevision})
+		},
+		steady: true,
+	},
+
+	// This member is the leader, its server is running, and a switchover was requested.
+	{
+		id: "switchover.wait_cascading",
+		doc: "The switchover candidate is a cascading standby. The leader continues normally for up to ten seconds " +
+			"while the candidate connects to it directly.",
+		when: func(v *View) bool { return v.switchoverRequested() && cascadingCandidateAwaited(v) },
+		then: func(v *View) Plan {
+			return waits("waiting for the candidate to stream from the leader", "the candidate's connection").wake(time.Second)
+		},
+		steady: true,
+	},
 	{
 		id: "switchover.observe",
 		doc: "The leader checks its replication connections before it evaluates a switchover, because the request " +
@@ -664,10 +706,10 @@ var roleRules = []rule{
 	{
 		id: "switchover.choose_candidate",
 		doc: "The switchover request names no candidate, so the leader selects the most advanced standby that " +
-			"streams from it.",
+			"streams from it, preferring one that is not degraded. If there is none, it selects a cascading standby.",
 		when: func(v *View) bool { return v.switchoverRequested() && v.Store.Cluster.Failover.Candidate == "" },
 		then: func(v *View) Plan {
-			best := bestStandby(v)
+			best := chooseCandidate(v)
 			return do("selected "+best+" as the switchover candidate",
 				SetCandidate{Candidate: best, Revision: v.Store.Cluster.Failover.ModRevision})
 		},
@@ -1078,6 +1120,13 @@ var roleRules = []rule{
 		},
 	},
 	{
+		id: "member.restart_for_sessions",
+		doc: "A fault of the standby's server prevents all new sessions, so the agent restarts it. If that does not " +
+			"help, it waits a minute before the next restart.",
+		when: func(v *View) bool { return v.otherLeads() && v.standby() && mustRestartForSessions(v) },
+		then: func(v *View) Plan { return restartForSessions(v, RestartServer{}) },
+	},
+	{
 		id: "member.copy_slots",
 		doc: "The standby lacks a configured logical replication slot that the leader has. PostgreSQL loads such a " +
 			"slot only at startup, so the agent restarts it once. Members restart one after another.",
@@ -1366,6 +1415,15 @@ var roleRules = []rule{
 		then: stopUnready,
 	},
 	{
+		id: "vacant.restart_for_sessions",
+		doc: "There is no leader, and a fault of the standby's server prevents all new sessions. The agent restarts it " +
+			"so that it can take part in the election.",
+		when: func(v *View) bool {
+			return v.noLeader() && v.standby() && mustRestartForSessions(v) && v.retryIn(JobStop) == 0
+		},
+		then: func(v *View) Plan { return restartForSessions(v, StopServer{Fast: true}) },
+	},
+	{
 		id:   "vacant.wait_server",
 		doc:  "There is no leader. The agent waits for PostgreSQL to finish starting or stopping.",
 		when: func(v *View) bool { return v.noLeader() && !v.standby() },
@@ -1463,7 +1521,8 @@ var roleRules = []rule{
 		id: "race.wait_better",
 		doc: "This member waits for a better candidate that may be ready soon: up to one `ttl` for a member with " +
 			"more WAL whose server is starting, up to five seconds for a member with more WAL that cannot reach " +
-			"etcd yet, and one second for a member with a higher `failover_priority` that has not responded yet. It " +
+			"etcd yet, and one second for a less degraded member, or one with a higher `failover_priority`, that " +
+			"has not responded yet. It " +
 			"does not wait for a member whose agent is unresponsive, unless this agent has just started and that " +
 			"member shut down as the leader with more WAL.",
 		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },

@@ -130,11 +130,11 @@ func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 }
 
 // feeds reports whether m streams from this server, or will when it returns. A member whose upstream is absent follows
-// the leader (row H-096).
+// the leader (row H-096), and so does a switchover candidate.
 func (v *View) feeds(m *Member) bool {
-	from := m.Tags.ReplicateFrom
-	return from == v.Self.Name ||
-		v.LeaderLease.Held() && (from == "" || from == m.Name || v.Store.Cluster.member(from) == nil)
+	c, from := &v.Store.Cluster, m.Tags.ReplicateFrom
+	return cmp.Or(m.Upstream, from) == v.Self.Name || v.LeaderLease.Held() && (from == "" || from == m.Name ||
+		from == v.Self.Name || c.member(from) == nil || c.Failover.Candidate == m.Name && v.untilScheduled() <= 0)
 }
 
 // memberSlot returns the slot that another member needs on this server. A member has a slot on its upstream and on
@@ -151,7 +151,7 @@ func (v *View) memberSlot(m *Member, departed Instant) (w WantedSlot, wanted boo
 			m.XlogLocation,
 			v.Store.Cluster.Status.position(w.Name),
 		) // without its member key, only the leader reports its position
-		return w, keep > 0 && (v.LeaderLease.Held() || !v.Self.Tags.NoFailover)
+		return w, keep > 0 && (v.LeaderLease.Held() || !v.Self.Tags.NoFailover) || m.Tags.ReplicateFrom == v.Self.Name
 	}
 }
 

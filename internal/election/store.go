@@ -30,6 +30,8 @@ type Store struct {
 	// LastMembers lists the members at the last time that a leader was observed.
 	LastMembers []Member
 	Departed    []DepartedMember
+	// Starved lists the members that are named by a replicatefrom tag and receive no WAL from the current leader.
+	Starved []MemberSince
 }
 
 // SyncWrite is a write or deletion of the sync key that this agent sent and that the snapshot does not reflect yet,
@@ -79,6 +81,7 @@ func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollb
 		}
 	}
 	s.Departed = departedAfter(s.Departed, before, c, now)
+	s.Starved = starvedAfter(s.Starved, before, c, now)
 	s.Cluster, s.Revision, s.FreshAt = *c, c.Revision, now
 	if s.patroniLedSinceSync() {
 		// Patroni rewrites the sync key only when its set changes. It maintains its own fields but not ours.

@@ -1,6 +1,7 @@
 package election
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
@@ -122,7 +123,7 @@ func switchoverRefusal(v *View) string {
 		return ""
 	case f.Candidate == "" && v.Policy.Pause:
 		return "a candidate must be specified while the cluster is paused"
-	case f.Candidate == "" && bestStandby(v) == "":
+	case f.Candidate == "" && chooseCandidate(v) == "":
 		return "no eligible standby is streaming from the leader within maximum_lag_on_failover"
 	case f.Candidate == "":
 		return ""
@@ -163,6 +164,9 @@ func memberRefusal(v *View, name string) string {
 	}
 	if m.State != StateRunning {
 		return fmt.Sprintf("%s is not running (%s)", name, m.State)
+	}
+	if m.RefusesSessions {
+		return fmt.Sprintf("PostgreSQL on %s refuses new sessions", name)
 	}
 	return ""
 }
@@ -212,8 +216,12 @@ func successor(v *View) string {
 	return bestStandby(&w)
 }
 
-// bestStandby selects the candidate if the operator named none: the most advanced standby, then the highest priority,
-// then the first by name. It returns "" if none is eligible.
+// chooseCandidate selects the candidate if the operator named none. It returns "" if no standby is eligible.
+func chooseCandidate(v *View) string { return cmp.Or(bestStandby(v), bestCascading(v)) }
+
+// bestStandby selects one of the standbys that stream from this leader: the least degraded, then the most advanced,
+// then the highest priority, then the first by name. A handover waits for all WAL, so no choice loses commits. It
+// returns "" if none is eligible.
 func bestStandby(v *View) string {
 	best, bestLSN, bestPriority := "", LSN(0), 0
 	for _, m := range v.Store.Cluster.Members {
@@ -221,9 +229,8 @@ func bestStandby(v *View) string {
 			continue
 		}
 		w, _ := walsender(v, m.Name)
-		equal := w.LSN == bestLSN && m.Tags.FailoverPriority == bestPriority
-		if best == "" || w.LSN > bestLSN || w.LSN == bestLSN && m.Tags.FailoverPriority > bestPriority ||
-			equal && m.Name < best {
+		if best == "" || cmp.Or(cmp.Compare(v.handicap(best), v.handicap(m.Name)), cmp.Compare(w.LSN, bestLSN),
+			cmp.Compare(m.Tags.FailoverPriority, bestPriority), cmp.Compare(best, m.Name)) > 0 {
 			best, bestLSN, bestPriority = m.Name, w.LSN, m.Tags.FailoverPriority
 		}
 	}

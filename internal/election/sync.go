@@ -77,8 +77,8 @@ type syncCandidate struct {
 	failover bool
 }
 
-// syncCandidates returns the eligible standbys, best first. They are ordered by eligibility for failover,
-// sync_priority, current membership in the set, WAL position and name.
+// syncCandidates returns the eligible standbys, best first. They are ordered by eligibility for failover, not being
+// degraded, sync_priority, current membership in the set, WAL position and name.
 func syncCandidates(v *View) []syncCandidate {
 	var all []syncCandidate
 	best := v.Local.LSN
@@ -100,7 +100,8 @@ func syncCandidates(v *View) []syncCandidate {
 	})
 	slices.SortFunc(all, func(a, b syncCandidate) int {
 		return cmp.Or(
-			trueFirst(a.failover, b.failover), cmp.Compare(b.member.Tags.SyncPriority, a.member.Tags.SyncPriority),
+			trueFirst(a.failover, b.failover), trueFirst(a.member.Degraded == "", b.member.Degraded == ""),
+			cmp.Compare(b.member.Tags.SyncPriority, a.member.Tags.SyncPriority),
 			trueFirst(a.current, b.current), cmp.Compare(b.lsn, a.lsn), strings.Compare(a.voter.Name, b.voter.Name),
 		)
 	})

@@ -42,7 +42,10 @@ type Facts struct {
 	SlotsMovedAt election.Instant // when replication slots were last advanced
 	SlotMemory   SlotMemory
 	Responses
-	observer observerState
+	observer  observerState
+	unhealthy serverFaults
+	// failedUpstream is the last standby from which this one could not stream.
+	failedUpstream election.MemberSince
 	// AppliedConfig is the revision of the dynamic configuration in the server's files. Zero forces a rewrite.
 	AppliedConfig int64
 	// Unread is set while the server has not reloaded the written files. RestartPending is set if some of the changes
@@ -201,6 +204,7 @@ func (m *Member) View(v *election.View) {
 	}
 	v.Local.Upstream, v.Local.UpstreamConnURL = m.Upstream.Name, m.Upstream.ConnURL
 	v.Local.ConfigRev, v.Local.Freeze, v.Local.SlotsAdvancedAt = m.AppliedConfig, m.Freeze, m.SlotsMovedAt
+	v.Local.FailedUpstream, v.Local.Sessions, v.Local.Crashes = m.failedUpstream, m.sessions(), m.unhealthy.crashes
 	v.Local.SlotsMissed = m.MissingSlots(v.Now)
 	m.Sync.overlay(&v.Local.Sync)
 	v.Fencer = m.Fencer.View()

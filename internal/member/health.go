@@ -33,8 +33,8 @@ func (f *Facts) Responsive() bool {
 // Serves reports whether the server with the given postmaster serves clients or is only briefly stalled. The caller
 // must hold the lock.
 func (f *Facts) Serves(postmaster int, now election.Instant) bool {
-	if postmaster == 0 {
-		return false // it has exited since the last observation
+	if postmaster == 0 || f.RefusesSessions() {
+		return false // in the first case it has exited since the last observation
 	}
 	switch f.Local.Server {
 	case election.ServerRunning:

@@ -94,14 +94,24 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 		switch {
 		case primary && m.Responding && !m.gate.passed && now-m.Local.Since < confirmTimeout:
 			d = observeConfirmInterval
-		case settling:
+		case settling, m.awaitsCascadingCandidate():
 			d = observeSettlingInterval
 		// the server may be started manually
-		case primary && m.Local.Server == election.ServerRunning, m.Policy.Pause && m.Local.Server == election.ServerDown:
+		case primary && m.Local.Server == election.ServerRunning, m.Policy.Pause && m.Local.Server == election.ServerDown,
+			m.mayCrashAgain(now):
 			d = min(d, observeSyncInterval)
 		}
 	})
 	return d
+}
+
+// awaitsCascadingCandidate reports whether this leader expects a cascading standby to connect for a switchover. The
+// caller must hold the lock.
+func (m *Member) awaitsCascadingCandidate() bool {
+	c := &m.Known.Cluster
+	candidate, ok := c.Member(c.Failover.Candidate)
+	return ok && candidate.Tags.ReplicateFrom != "" && m.Leader().Held() &&
+		c.Failover.ScheduledAt.Sub(m.rt.Wall()) < m.Policy.LoopWait
 }
 
 // recordObservation records an observation that began at the given time. changed reports that a decision could now
@@ -112,7 +122,10 @@ func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed,
 	if f.Sync.Outdated(at) {
 		next.Sync.Known, next.Sync.Applied = false, false
 	}
-	changed = next.Differs(&f.Local)
+	if next.CascadeFailed(f.Upstream.Name, f.Known.Cluster.Leader) && !f.Self.Tags.NoStream {
+		f.failedUpstream = election.MemberSince{Name: f.Upstream.Name, Since: at}
+	}
+	changed = f.detectCrash(s, at) || next.Differs(&f.Local)
 	another := next.Role != f.Local.Role
 	f.Local = *next
 	if another {

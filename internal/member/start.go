@@ -149,6 +149,9 @@ func (m *Member) follow(ctx context.Context, v *election.View, act election.Foll
 			if found.Verdict != election.DivergenceUnknown { // a problem of the upstream is no verdict on the local data
 				m.takeComparison(v, found)
 			}
+			if act.Upstream == v.Self.Tags.ReplicateFrom {
+				m.With(func() { m.failedUpstream = election.MemberSince{Name: act.Upstream, Since: m.rt.Now()} })
+			}
 			return fmt.Errorf("could not follow %s: %w", act.Upstream, err)
 		}
 	}

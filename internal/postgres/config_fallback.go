@@ -11,15 +11,14 @@ import (
 	"slices"
 	"strings"
 
-	"go.uber.org/zap"
-
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/problem"
 )
 
 // PostgreSQL validates some parameters only at startup: memory for shared_buffers, a certificate for ssl, a directory
 // for its sockets. Such a mistake reaches all members and breaks each of them at its next restart. The agent therefore
-// saves the parameters of the last successful start and falls back to them until the new values are changed.
+// saves the parameters of the last successful start and falls back to the old value of the one at fault
+// (config_holdback.go), until the new value is changed.
 
 // startedFile holds the user's parameters from the last successful start.
 const startedFile = "started.json"
@@ -40,42 +39,9 @@ func (s *Server) RecordStarted() error {
 	return errors.Join(s.Data.SaveState(startedFile, b), s.Data.SaveState(startedAutoConf, altered))
 }
 
-// HoldBack makes the next WriteConfig revert changed parameters to their values at the last successful start. It
-// returns false if none has changed, or if the failure has a different cause, such as corrupt data.
-func (s *Server) HoldBack(failure error) bool {
-	start, ok := errors.AsType[*StartError](failure)
-	if !ok || start.Class == ClassData {
-		return false
-	}
-	held := s.revertAutoConf()
-	var good map[string]string
-	if b, err := os.ReadFile(s.Data.StatePath(startedFile)); err != nil || json.Unmarshal(b, &good) != nil {
-		return held
-	}
-	atStart := s.restartSettings()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for name, value := range s.given {
-		before, had := good[name]
-		if before == value && had || !atStart[name] && !checkedAtStart(name) {
-			continue
-		}
-		s.refused[name], held = refusal{value: value, why: fatalLines(start.Output), instead: before, held: true}, true
-	}
-	return held
-}
-
 // checkedAtStart reports whether a reloadable parameter can nevertheless prevent startup.
 func checkedAtStart(name string) bool {
 	return strings.HasPrefix(name, "ssl") || strings.HasPrefix(name, "log_") || strings.HasSuffix(name, "_wal_size")
-}
-
-// UndoHoldBack undoes HoldBack after a start that failed even with the old values.
-func (s *Server) UndoHoldBack() {
-	s.restoreAutoConf()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	maps.DeleteFunc(s.refused, func(_ string, r refusal) bool { return r.held })
 }
 
 // release retries all held-back parameters once any of them has changed, because that one may have been the cause.
@@ -119,36 +85,10 @@ const (
 	refusedAutoConf = "refused.auto.conf"
 )
 
-// revertedAutoConf records a revert of postgresql.auto.conf: the operator's content, its replacement, and the lines
-// that differ.
+// revertedAutoConf records a revert of postgresql.auto.conf: its new content, and the lines that were replaced.
 type revertedAutoConf struct {
-	refused, instead []byte
-	changed          []string
-}
-
-// revertAutoConf reverts the ALTER SYSTEM changes since the last successful start that can affect startup. It saves the
-// original file in the state directory.
-func (s *Server) revertAutoConf() bool {
-	then, err := os.ReadFile(s.Data.StatePath(startedAutoConf))
-	now, err2 := os.ReadFile(s.Data.Path(autoConf))
-	if err != nil || err2 != nil {
-		return false
-	}
-	atStart := s.restartSettings()
-	next, changed := revertSettings(string(now), string(then),
-		func(name string) bool { return atStart[name] || checkedAtStart(name) })
-	if len(changed) == 0 {
-		return false
-	}
-	if err := s.Data.SaveState(refusedAutoConf, now); err != nil {
-		return false
-	}
-	if err := s.Data.WriteFile(s.Data.Path(autoConf), []byte(next), s.Data.FileMode()); err != nil {
-		s.log.Warn("could not revert the ALTER SYSTEM settings that may prevent PostgreSQL from starting", zap.Error(err))
-		return false
-	}
-	s.altered.Store(&revertedAutoConf{now, []byte(next), changed})
-	return true
+	instead []byte
+	changed []string
 }
 
 // activeRevert returns the current revert. It returns nil if there is none, or if the operator has changed the file
@@ -188,19 +128,6 @@ func revertSettings(now, then string, matters func(name string) bool) (next stri
 		}
 	}
 	return strings.Join(lines, "\n"), changed
-}
-
-// restoreAutoConf restores the operator's file, which turned out not to be the cause of the failed start.
-func (s *Server) restoreAutoConf() {
-	held := s.activeRevert()
-	if held == nil {
-		return
-	}
-	if err := s.Data.WriteFile(s.Data.Path(autoConf), held.refused, s.Data.FileMode()); err != nil {
-		s.log.Warn("could not restore the reverted ALTER SYSTEM settings; copy the saved file to postgresql.auto.conf",
-			zap.String("kept", s.Data.StatePath(refusedAutoConf)), zap.Error(err))
-	}
-	s.altered.Store(nil)
 }
 
 // describeRevert describes the reverted ALTER SYSTEM settings.

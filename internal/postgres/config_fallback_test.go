@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -10,64 +11,83 @@ import (
 	"github.com/pgha/pgha/internal/problem"
 )
 
+// restartWith writes the configuration and restarts the server. It returns a *StartError if the server exits.
+func (n *node) restartWith(p map[string]string) (failure error) {
+	n.configure(ConfigSpec{Parameters: p})
+	n.pm.Stop()
+	bin, args, env := n.StartArgs()
+	n.pm = pgtest.Launch(n.t, bin, args, env)
+	pgtest.Wait(n.t, "the server has exited or accepts connections", func() (bool, string) {
+		select {
+		case <-n.pm.Done():
+			failure = &StartError{Output: n.pm.Log()}
+			return true, ""
+		default:
+			r, err := n.Ready(n.t.Context())
+			return r == Accepting, r.String() + n.pm.Log() + errorText(err)
+		}
+	})
+	return failure
+}
+
+// failTimes returns a retry function that fails n times with failure and then succeeds.
+func failTimes(n int, failure error) func() error {
+	return func() error {
+		if n--; n >= 0 {
+			return failure
+		}
+		return nil
+	}
+}
+
 // PostgreSQL accepts these values when parsing the configuration, but fails to start with them.
-func TestHoldBack_RevertsParametersThatPreventStartup(t *testing.T) {
+func TestHoldBack_RevertsOnlyParametersThatPreventStartup(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
-	if err := a.RecordStarted(); err != nil {
-		t.Fatal(err)
-	}
-	for name, value := range map[string]string{
-		"ssl": "on", "huge_pages": "on", "shared_buffers": "7TB", "unix_socket_directories": "/nowhere",
-		"shared_preload_libraries": "no_such_library", "log_timezone": "UTC",
+	a.must(a.RecordStarted())
+	for _, bad := range []map[string]string{
+		{"ssl": "on"},
+		{"huge_pages": "on"},
+		{"shared_buffers": "7TB"},
+		{"unix_socket_directories": "/nowhere"},
+		{"shared_preload_libraries": "missing, auto_explain, $libdir/missing_too"},
+		{"shared_preload_libraries": "missing", "shared_buffers": "7TB", "ssl": "on"},
 	} {
 		p := a.parameters()
-		p[name], p["work_mem"] = value, "7MB"
-		p["max_files_per_process"] = "900" // harmless, but held back together with the bad value
-		a.configure(ConfigSpec{Parameters: p})
-		a.pm.Stop()
-		bin, args, env := a.StartArgs()
-		a.pm = pgtest.Launch(t, bin, args, env)
-		started := false
-		pgtest.Wait(t, "the server has exited or accepts connections", func() (bool, string) {
-			select {
-			case <-a.pm.Done():
-				return true, ""
-			default:
-				r, err := a.Ready(t.Context())
-				started = r == Accepting
-				return started, r.String() + a.pm.Log() + errorText(err)
-			}
-		})
-		if started {
-			if name != "log_timezone" && name != "huge_pages" { // the host may have huge pages
-				t.Errorf("the server starts with %s = %s", name, value)
+		maps.Copy(p, bad)
+		p["work_mem"], p["max_files_per_process"] = "7MB", "900" // harmless
+		failure := a.restartWith(p)
+		if failure == nil {
+			if bad["huge_pages"] == "" { // the host may have huge pages
+				t.Errorf("the server starts with %v", bad)
 			}
 			continue
 		}
-		if !a.HoldBack(&StartError{Output: a.pm.Log()}) {
-			t.Errorf("%s = %s is not held back", name, value)
+		if err := a.HoldBack(failure, func() error { return a.restartWith(p) }); err != nil {
+			t.Fatalf("%v is not held back: %v", bad, err)
 		}
-		a.configure(ConfigSpec{Parameters: p})
-		a.launch()
-		if got := a.HeldBack(); len(got) != 2 || !strings.Contains(strings.Join(problem.Strings(got), " "),
-			name+": PostgreSQL failed to start with "+value) {
-			t.Errorf("%s = %s: %q", name, value, got)
+		got := problem.Strings(a.HeldBack())
+		for name, value := range bad {
+			if len(got) != len(bad) || !strings.Contains(strings.Join(got, " "), name+": PostgreSQL failed to start with "+value) {
+				t.Errorf("%s = %s: %q", name, value, got)
+			}
 		}
-		if got := a.sql("SHOW work_mem"); got != "7MB" {
-			t.Errorf("work_mem = %s, want the new value", got)
+		if got := a.sql("SELECT current_setting('max_files_per_process') || current_setting('work_mem')"); got != "9007MB" {
+			t.Errorf("%v: the server has %s, want the new values", bad, got)
 		}
-		delete(p, name)
-		if own, ok := a.parameters()[name]; ok {
-			p[name] = own
+		if got := a.sql("SHOW shared_preload_libraries"); strings.Contains(p[preloadSetting], "auto_explain") && got != "auto_explain" {
+			t.Errorf("shared_preload_libraries = %q, want the library that exists", got)
 		}
-		a.configure(ConfigSpec{Parameters: p})
+		a.configure(ConfigSpec{Parameters: a.parameters()})
 		if got := a.HeldBack(); len(got) != 0 {
 			t.Errorf("still held back after the cause was removed: %q", got)
 		}
 	}
-	if a.HoldBack(&StartError{Class: ClassData}) || a.HoldBack(nil) {
-		t.Error("HoldBack returned true for a failure unrelated to parameters")
+	p := a.parameters()
+	p["ssl"] = "on"
+	a.configure(ConfigSpec{Parameters: p})
+	if a.HoldBack(&StartError{Class: ClassData}, failTimes(0, nil)) == nil || a.HoldBack(nil, nil) != nil {
+		t.Error("HoldBack retried a start that had not failed because of parameters")
 	}
 }
 
@@ -80,28 +100,22 @@ func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 	a.sql("ALTER SYSTEM SET max_files_per_process = 800")
 	a.sql("ALTER SYSTEM SET shared_buffers = '7TB'")
 	a.sql("ALTER SYSTEM SET work_mem = '7MB'")
-	a.pm.Stop()
-	bin, args, env := a.StartArgs()
-	a.pm = pgtest.Launch(t, bin, args, env)
-	<-a.pm.Done()
-	failure := &StartError{Output: a.pm.Log()}
+	failure := a.restartWith(a.parameters())
 	operators, err := os.ReadFile(a.Data.Path(autoConf))
 	a.must(err)
-	if !a.HoldBack(failure) {
-		t.Fatalf("nothing is held back after %s", a.pm.Log())
+	if a.HoldBack(failure, failTimes(99, failure)) == nil {
+		t.Fatal("HoldBack succeeded although every start failed")
 	}
-	a.UndoHoldBack()
 	if b, err := os.ReadFile(a.Data.Path(autoConf)); err != nil || string(b) != string(operators) ||
 		len(a.HeldBack()) != 0 {
 		t.Errorf("the operator's file was not restored: %s %v %q", b, err, a.HeldBack())
 	}
-	a.HoldBack(failure)
-	a.launch()
-	if got := a.sql("SELECT current_setting('max_files_per_process') || current_setting('work_mem')"); got != "9007MB" {
+	a.must(a.HoldBack(failure, func() error { return a.restartWith(a.parameters()) }))
+	if got := a.sql("SELECT current_setting('max_files_per_process') || current_setting('work_mem')"); got != "8007MB" {
 		t.Errorf("the server has %s", got)
 	}
 	if got := strings.Join(problem.Strings(a.HeldBack()), " "); !strings.Contains(got, "shared_buffers = '7TB'") ||
-		strings.Contains(got, "work_mem") {
+		strings.Contains(got, "work_mem") || strings.Contains(got, "max_files_per_process") {
 		t.Errorf("HeldBack() = %q", got)
 	}
 	a.sql("ALTER SYSTEM SET max_files_per_process = 700")
@@ -119,15 +133,18 @@ func TestHoldBack_KeepsOperatorsFix(t *testing.T) {
 	n.must(n.RecordStarted())
 	altered := func(line string) { n.must(os.WriteFile(n.Data.Path(autoConf), []byte(line), 0o600)) }
 	altered("shared_buffers = '7TB'\n")
-	if !n.HoldBack(&StartError{Output: "FATAL:  no memory"}) || len(n.HeldBack()) != 1 {
-		t.Fatalf("not held back: %q", n.HeldBack())
-	}
 	const remedy = "shared_buffers = '64MB'\n"
-	altered(remedy)
-	if got := n.HeldBack(); len(got) != 0 {
-		t.Errorf("HeldBack() = %q after the fix", got)
-	}
-	n.UndoHoldBack()
+	failure := &StartError{Output: "FATAL:  no memory"}
+	_ = n.HoldBack(failure, func() error {
+		if len(n.HeldBack()) != 1 {
+			t.Errorf("not held back: %q", n.HeldBack())
+		}
+		altered(remedy)
+		if got := n.HeldBack(); len(got) != 0 {
+			t.Errorf("HeldBack() = %q after the fix", got)
+		}
+		return failure
+	})
 	if b, err := os.ReadFile(n.Data.Path(autoConf)); err != nil || string(b) != remedy {
 		t.Errorf("the fix was overwritten: %q %v", b, err)
 	}
@@ -154,9 +171,8 @@ func TestHoldBack_KeepsMinimumsRequiredByPrimary(t *testing.T) {
 		n.must(n.RecordStarted())
 		p["huge_pages"], p["max_worker_processes"] = "on", given
 		n.configure(ConfigSpec{Standby: true, Parameters: p})
-		if !n.HoldBack(&StartError{Output: "FATAL:  no memory"}) {
-			t.Fatal("nothing is held back")
-		}
+		failure := &StartError{Output: "FATAL:  no memory"}
+		n.must(n.HoldBack(failure, failTimes(2, failure))) // resetting one of them alone does not help
 		n.configure(ConfigSpec{Standby: true, Parameters: p})
 		_, args, _ := n.StartArgs()
 		text, err := os.ReadFile(n.mainFile())

@@ -92,7 +92,7 @@ func (s *Server) primaryConnInfo(src Source, major int, userTimeout bool) (strin
 	if s.now.Load().Replication.Password != "" {
 		kv["passfile"] = s.opt.PassFile
 	}
-	kv["application_name"], kv["krbsrvname"] = cmp.Or(src.StreamName, s.opt.Name), s.krbSrvName()
+	kv["application_name"], kv["krbsrvname"] = ApplicationName(cmp.Or(src.StreamName, s.opt.Name)), s.krbSrvName()
 	options := sessionSettings(major, connectionSettings())
 	if !userTimeout {
 		options["wal_sender_timeout"] = streamTimeout

@@ -112,6 +112,8 @@ type WalSender struct {
 	// AppliedLSN is the standby's replay position if synchronous_commit is remote_apply, and zero otherwise.
 	AppliedLSN election.LSN `json:"applied"`
 	ReplyTime  time.Time    `json:"-"`
+
+	member string // set by MemberNames.ResolveSenders if the member's name differs from its application name
 }
 
 // Slot is a row of pg_replication_slots.

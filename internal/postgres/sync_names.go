@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -54,7 +55,7 @@ func (s *Server) markUnproven(o *Observation) {
 func (s *Server) MarkUnprovenStandbys(names []string) {
 	s.sync.mu.Lock()
 	defer s.sync.mu.Unlock()
-	s.sync.unproven = append([]string{}, names...)
+	s.sync.unproven = append([]string{}, applicationNames(names)...)
 }
 
 // unprovenNames returns the standbys that do not count yet. After an agent restart, they are recovered from the text of
@@ -95,7 +96,7 @@ func (k *syncState) clearProven(o Observation, text string) {
 // follows reports whether a standby of this name is streaming, as verified by markUnproven.
 func (o Observation) follows(name string) bool {
 	return slices.ContainsFunc(o.Replication, func(w WalSender) bool {
-		return w.State == "streaming" && strings.EqualFold(w.Member(), name)
+		return w.State == "streaming" && SameStandby(w.Member(), name)
 	})
 }
 
@@ -211,7 +212,7 @@ func (o *Observation) UsesSlot(w WalSender) bool {
 }
 
 // Member returns the member name in the standby's application_name, without any suffix.
-func (w WalSender) Member() string { return memberNamed(w.ApplicationName) }
+func (w WalSender) Member() string { return cmp.Or(w.member, memberNamed(w.ApplicationName)) }
 
 // SetUniqueNames makes the setting list these members by their unique names. The change takes effect with the next
 // SetSync; until then SyncNow reports that the setting is not applied.
@@ -269,7 +270,7 @@ func settingText(set election.SyncSetting, unproven []string, unique map[string]
 	if err != nil || text == "" || len(unproven)+len(unique) == 0 {
 		return text, err
 	}
-	set.Names = slices.Clone(set.Names)
+	set.Names = applicationNames(set.Names)
 	for i, n := range set.Names {
 		if slices.Contains(unproven, n) {
 			set.Names[i] = n + unprovenSuffix

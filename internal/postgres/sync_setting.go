@@ -31,6 +31,7 @@ func SyncText(set election.SyncSetting) (string, error) {
 	if set.Wait < 1 || set.Wait > len(set.Names) {
 		return "", fmt.Errorf("%w: cannot wait for %d of %d standbys", ErrForeignSync, set.Wait, len(set.Names))
 	}
+	set.Names = applicationNames(set.Names)
 	seen := map[string]bool{}
 	for _, n := range set.Names {
 		// PostgreSQL compares names case-insensitively.
@@ -42,7 +43,8 @@ func SyncText(set election.SyncSetting) (string, error) {
 	return conf.RenderSyncNames(set)
 }
 
-// ParseSyncText is the inverse of SyncText. It returns ErrForeignSync for a value that SyncText would not produce.
+// ParseSyncText is the inverse of SyncText, except that it returns application names (see MemberNames). It returns
+// ErrForeignSync for a value that SyncText would not produce.
 func ParseSyncText(text string) (election.SyncSetting, error) {
 	set, err := conf.ParseSyncNames(text)
 	if err != nil {
@@ -117,7 +119,7 @@ func (s *Server) SetSync(ctx context.Context, want election.SyncSetting, reload 
 	defer s.sync.mu.Unlock()
 	if p.out.Applied && s.sync.text == text {
 		s.sync.proven, s.sync.barrier, s.sync.incarnation, s.sync.loaded = true, p.out.Barrier, p.incarnation, p.loaded
-		s.sync.possiblyActive = slices.Clone(want.Names)
+		s.sync.possiblyActive = applicationNames(want.Names)
 		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text),
 			zap.Stringer("barrier", p.out.Barrier))
 	}
@@ -299,7 +301,7 @@ func confirmedBySet(o Observation) (election.LSN, bool) {
 	flushed := make([]election.LSN, len(set.Names))
 	for i, name := range set.Names {
 		for _, s := range o.Replication {
-			if strings.EqualFold(s.Member(), name) {
+			if SameStandby(s.Member(), name) {
 				flushed[i] = max(flushed[i], s.FlushLSN)
 			}
 		}

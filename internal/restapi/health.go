@@ -77,6 +77,9 @@ func (m snapshot) serverState() election.MemberState {
 
 func (m snapshot) running() bool { return m.serverState() == election.StateRunning }
 
+// serves reports whether the server is running and accepts new sessions.
+func (m snapshot) serves() bool { return m.running() && !m.Server.RefusesSessions }
+
 func (m snapshot) clusterUnlocked() bool { return !m.view || m.View.Leader == "" }
 
 func (m snapshot) failsafeActive() bool { return m.now < m.FailsafeUntil }
@@ -93,7 +96,7 @@ func (m snapshot) becomingLeader() bool {
 }
 
 func (m snapshot) primary() bool {
-	if m.Server.Writable == election.No || m.Server.State == election.StateStarting {
+	if m.Server.Writable == election.No || m.Server.State == election.StateStarting || m.Server.RefusesSessions {
 		return false
 	}
 	if m.roleDecides() {
@@ -127,7 +130,7 @@ func (m snapshot) leaderPosition() election.LSN {
 }
 
 func (m snapshot) replica(q query) bool {
-	if !m.running() || m.Server.Role != RoleReplica || m.NoLoadBalance {
+	if !m.serves() || m.Server.Role != RoleReplica || m.NoLoadBalance {
 		return false
 	}
 	if m.leader && m.View.StandbyCluster {
@@ -176,7 +179,7 @@ func (m snapshot) healthyTagged(path string, q query) bool {
 	case has("read-only") && !has("sync") && !has("quorum"):
 		return writer() || m.replica(q)
 	case has("health"):
-		return m.running()
+		return m.serves()
 	case !m.view:
 		return false // row R-024: the synchronous standbys are unknown
 	}
@@ -227,7 +230,7 @@ func (m snapshot) ready(q query) bool {
 	if m.leader {
 		return true
 	}
-	if !m.running() || m.Server.ReplicationState != "streaming" {
+	if !m.serves() || m.Server.ReplicationState != "streaming" {
 		return false
 	}
 	if !m.view && m.Server.LatestEnd == 0 {

@@ -176,6 +176,8 @@ type ServerState struct {
 	// UpstreamSeen is the time of this standby's last contact with the primary (a WAL receiver message or a probe), or
 	// zero.
 	UpstreamSeen election.Instant
+	// RefusesSessions is true if a fault of the running server prevents new sessions.
+	RefusesSessions bool
 	// Frozen describes the freeze of a member that has stopped receiving WAL in order to vote, or is nil.
 	Frozen *Frozen
 }

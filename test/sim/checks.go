@@ -470,8 +470,16 @@ func (c *checks) unconverged() string {
 		if n.pg.state != srvStandby || n.pg.stream == nil || n.pg.stream.closed {
 			return n.name + " is not streaming"
 		}
+		if !c.streamsFrom(n, primary) {
+			return "the primary's WAL does not reach " + n.name
+		}
 		if end := primary.disk.end(); n.disk.end()+1_000_000 < end {
 			return n.name + " has not caught up"
+		}
+	}
+	for _, n := range c.nodes {
+		if n.refusesSessions() {
+			return n.name + " refuses new sessions"
 		}
 	}
 	if why := c.settled(primary); why != "" {

@@ -61,6 +61,7 @@ type Config struct {
 	// recorded seeds of rare bugs were found with this setting.
 	Instant   bool
 	SyncTasks bool // see the seed flag of the same name
+	Health    bool // see the seed flag of the same name
 
 	Bug Bug
 }
@@ -107,6 +108,8 @@ const (
 	SyncTasks = 1 << 55
 	// SmallDisks leaves so little space for WAL that slots are released.
 	SmallDisks = 1 << 50
+	// Health adds cascading standbys, degraded members, crash loops and servers that refuse sessions.
+	Health = 1 << 49
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -153,6 +156,9 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 		} {
 			c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
 		}
+	}
+	if seed&Health != 0 {
+		c.addHealth(e)
 	}
 	if seed&Paused != 0 {
 		c.Kinds = append(c.Kinds, weighted{"pause", 3 + e.rng.IntN(6)})

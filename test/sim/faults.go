@@ -235,6 +235,8 @@ func (w *World) injectRare(kind string, n, other *node) {
 		})
 	case "take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs":
 		w.injectFeature(kind)
+	case "crash loop", "refuse sessions", "misconfigure", "degrade":
+		w.injectHealth(kind, n)
 	case "pause":
 		w.pause()
 	case "rename":

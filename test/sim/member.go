@@ -13,6 +13,9 @@ type memberInfo struct {
 	lsn             election.LSN
 	// unchecked is set between a promotion and the next checkpoint.
 	responding, standby, streaming, leaving, unchecked, hasData bool
+	// These are set only with Config.Health.
+	upstream, degraded string
+	refuses, crashLoop bool
 }
 
 // Describe returns the value of this member's key. The value without WAL positions rarely changes and is cached.
@@ -24,6 +27,9 @@ func (s adapter) Describe(v *election.View, positions bool) []byte {
 		standby: l.Role == election.RoleStandby, streaming: l.Streaming, leaving: election.Leaving(v),
 		hasData:   l.Data == election.DataCluster,
 		unchecked: !s.w.cfg.Instant && held && v.Local.PromotedCheckpoint == election.No,
+	}
+	if s.w.cfg.Health {
+		s.describeHealth(v, &is)
 	}
 	if positions {
 		is.lsn = l.LSN
@@ -39,6 +45,7 @@ func (is memberInfo) encode(a *agent) []byte {
 	m := dcs.MemberData{Tags: publishedTags(a.n.tags, is.leaving), Member: election.Member{
 		ConnURL: "postgres://" + a.n.name + ":5432/postgres", APIURL: is.api, State: is.state, Role: is.role,
 		Version: "4.1.4", PghaVersion: "1", Incarnation: a.inc, DataID: is.data,
+		Upstream: is.upstream, Degraded: is.degraded, RefusesSessions: is.refuses, CrashLoop: is.crashLoop,
 	}}
 	if !is.responding {
 		if is.hasData {
@@ -49,7 +56,7 @@ func (is memberInfo) encode(a *agent) []byte {
 	m.Timeline, m.XlogLocation = is.tl, is.lsn
 	if is.standby {
 		m.ReceiveLSN, m.ReplayLSN = is.lsn, is.lsn
-		if is.streaming && a.n.tags.CloneFrom { // other members may clone from it
+		if is.streaming && (a.n.tags.CloneFrom || a.w.cfg.Health) { // other members may clone or stream from it
 			m.ReplicationState = "streaming"
 		}
 	} else if is.unchecked {
@@ -65,6 +72,9 @@ func publishedTags(t election.Tags, leaving bool) map[string]any {
 	}
 	if t.CloneFrom {
 		m["clonefrom"] = true
+	}
+	if t.ReplicateFrom != "" {
+		m["replicatefrom"] = t.ReplicateFrom
 	}
 	if t.NoFailover {
 		m["nofailover"] = true

@@ -54,6 +54,8 @@ type node struct {
 	api         string  // the agent's REST API URL
 	version     version // the installed version
 
+	health health
+
 	slowUntil, mutedUntil, fullUntil time.Duration
 
 	checkpointAfter time.Duration // earliest completion of a checkpoint that the agent requests

@@ -60,6 +60,9 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 	if w.cfg.SmallDisks && w.cfg.Features {
 		found.SlotsCreated = []string{feed}
 	}
+	if w.cfg.Health {
+		s.trySession(found.Postmaster)
+	}
 	if pg.settingsTooLow && pg.state == srvStandby {
 		found.InsufficientSettings = "max_connections"
 	}

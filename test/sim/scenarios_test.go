@@ -27,6 +27,8 @@ import (
 //	store down for=5s, store leader, store delete-leader
 //	switchover p q, failover q, restart p, reinit q, stop p
 //	fail rewind|clone q            (clone: the disk is full for 10 s)
+//	replicatefrom q r              set the tag of q (needs new … health=1, like the next command)
+//	fault p crash-loop|refuse-sessions|misconfigure|degrade for=1m
 //	run 60s                        print the writable node and the longest write outage
 //	settle 120s                    wait until the cluster has converged
 //	status
@@ -142,7 +144,7 @@ func (s *scenario) begin(args []string, options map[string]string) string {
 	s.close()
 	cfg := FaultFree(s.number(options, "members", 3))
 	cfg.TTL = time.Duration(s.number(options, "ttl", 10)) * time.Second
-	cfg.Failsafe = options["failsafe"] != ""
+	cfg.Failsafe, cfg.Health = options["failsafe"] != "", options["health"] != ""
 	if options["sync"] != "" {
 		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, FailoverTimeout: 700 * time.Millisecond}
 	}
@@ -208,6 +210,12 @@ func (s *scenario) do(cmd string, args []string, lasts time.Duration) string {
 			"agent": n.freezeAgent, "fencer": n.freezeFencer, "server": n.pg.freeze, "node": n.freeze,
 		}[args[1]]()
 		w.after(lasts, thaw)
+	case "replicatefrom":
+		n := s.node(args[0])
+		n.tags.ReplicateFrom = s.node(args[1]).name
+		n.agent.Self.Tags, n.agent.cachedKey = n.tags, nil
+	case "fault":
+		s.node(args[0]).impair(strings.ReplaceAll(args[1], "-", " "), lasts)
 	case "hold-checkpoint":
 		s.node(args[0]).checkpointAfter = w.now + lasts
 	case "partition":

@@ -67,6 +67,9 @@ func corpus() []uint64 {
 	for s := range uint64(20) {
 		seeds = append(seeds, s, Moved+s, Standby+s, Sites+s)
 	}
+	for _, s := range []uint64{6, 8, 17, 25, 29, 39} {
+		seeds = append(seeds, Health+SyncTasks+s)
+	}
 	seeds = append(seeds, Slots+1, Slots+2, Slots+Moved+1, Slots+Standby+1, Slots+Paused+1)
 	seeds = append(seeds, SmallDisks+Slots+1, SmallDisks+Slots+Paused+2, SmallDisks+Features+1, SmallDisks+Features+8)
 	return seeds
@@ -119,6 +122,8 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 		"member.copy_slots", "reconcile.logical_slots", "reconcile.release_slots",
 		"vacant.restore", "leader.wait_config", "store.key_without_lease", "freeze.restore_hangs", "freeze.start",
 		"stop.announce",
+		"leader.restart_for_sessions", "member.restart_for_sessions", "vacant.restart_for_sessions",
+		"leader.request_switchover", "leader.abdicate",
 	} {
 		if reached[id] == 0 {
 			t.Errorf("rule %s was never reached", id)
@@ -157,6 +162,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with pauses and demotion to a standby cluster", first|Sites|Paused, seeds/16)
 	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Features, seeds/8)
 	all += tryFresh(t, "seeds with little space for WAL", first|Features|SmallDisks, seeds/16)
+	all += tryFresh(t, "seeds with cascades and unhealthy servers", first|Health, seeds/8)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
 	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(),
 		all.Hours()/(cpuTime(t)-used).Minutes())

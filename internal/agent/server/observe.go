@@ -141,6 +141,10 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 		return
 	}
 	l.Response = &o
+	var names postgres.MemberNames
+	managed := false
+	w.facts.With(func(f *Facts) { names, managed = postgres.MemberNamesOf(&f.Known.Cluster), f.Managed() })
+	names.ResolveSenders(&o)
 	l.AmbiguousNames, l.Unsure = w.observeSenders(&o)
 	if o.CancelledWaits > 0 {
 		w.CancelledWaits.Add(uint64(o.CancelledWaits))
@@ -158,6 +162,9 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 	}
 	// An error leaves the setting unknown, and no decision depends on an unknown setting.
 	l.Sync, _ = w.pg.SyncNow(o)
+	if managed { // otherwise it is compared with the user's own setting
+		l.Sync.Setting = names.ResolveSetting(l.Sync.Setting)
+	}
 	w.examinePause(octx, o, &l.Local)
 }
 

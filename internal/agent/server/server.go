@@ -35,6 +35,7 @@ type Server struct {
 	*serverData
 	*serverSlots
 	*checks
+	*sessionCheck
 	*fencerLink
 
 	*agentproblem.Tracker
@@ -117,9 +118,10 @@ func New(o Options) *Server {
 			doing:    f.detail,
 			retry:    f.retry,
 		},
-		serverSlots: &serverSlots{Tracker: o.Tracker, pg: pg, facts: f},
-		checks:      periodic,
-		fencerLink:  link,
+		serverSlots:  &serverSlots{Tracker: o.Tracker, pg: pg, facts: f},
+		checks:       periodic,
+		sessionCheck: &sessionCheck{Tracker: o.Tracker, try: postgres.NewSessionProbe(pg).Try, retryDelay: sessionRetryDelay},
+		fencerLink:   link,
 	}
 }
 
@@ -129,6 +131,8 @@ func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.walAccess.write = m.ChangeFiles
 	s.checks.reload, s.checks.observeNow = m.Fencer.Reload, m.ObserveNow
 	s.steps, s.metrics = m, seen
+	s.sessionCheck.results = m
+	s.sessionCheck.postmaster = func() int { pid, _, _ := m.Fencer.Server(); return pid }
 	s.serverRun.fencer, s.serverStop.fencer = m.Fencer, m.Fencer
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected
 }

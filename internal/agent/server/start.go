@@ -96,8 +96,7 @@ func (s *serverRun) appendHBA() error {
 	return s.pg.AppendHBA(lines)
 }
 
-// StartWithFallback starts the server. If it fails with new settings, it retries with those of the last successful
-// start.
+// StartWithFallback starts the server. If it fails with new settings, it retries without the ones at fault.
 func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() error) error {
 	err := start()
 	if s.pg.ForceEnglish(err) {
@@ -106,19 +105,12 @@ func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() e
 	for err != nil && (s.pg.CreateTablespaceDir(err.Error()) || s.pg.RemoveStaleLock(ctx, err.Error())) {
 		err = start()
 	}
-	if !s.pg.HoldBack(err) {
-		return err
-	}
-	s.Log.Warn("PostgreSQL failed to start with the new settings; retrying with those of the last successful start", zap.Error(err))
-	again := write()
-	if again == nil {
-		again = start()
-	}
-	if again != nil {
-		s.pg.UndoHoldBack() // the settings are not the cause
-		return err
-	}
-	return nil
+	return s.pg.HoldBack(err, func() error {
+		if err := write(); err != nil {
+			return err
+		}
+		return start()
+	})
 }
 
 // startInEnglish retries a start with English messages, so that the failure can be classified.

@@ -24,6 +24,9 @@ func (s *Server) Tasks() []*task.Task {
 	standby := task.Scope{Name: "while PostgreSQL is a standby and no job is running", Active: func(v *election.View) bool {
 		return v.Local.Server == election.ServerRunning && v.Local.Role == election.RoleStandby && v.Job.Kind == election.JobNone
 	}}
+	running := task.Scope{Name: "while PostgreSQL is running and no job is running", Active: func(v *election.View) bool {
+		return v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
+	}}
 	stopping := task.Scope{
 		Name:   "while a shutdown waits for WAL senders",
 		Active: func(*election.View) bool { return s.left.Load() != nil },
@@ -92,6 +95,7 @@ func (s *Server) Tasks() []*task.Task {
 			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
 		},
 		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
+		{Step: task.Named("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork},
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
 	}, s.diskTasks(responding, idle)...)
 }

@@ -76,13 +76,19 @@ func (s *senders) classify(
 // namedMember returns the member with a name, ignoring case as PostgreSQL does. A member whose agent is gone is found
 // in the setting.
 func namedMember(members []election.Member, setting, name string) (election.Member, bool) {
-	same := func(n string) bool { return strings.EqualFold(n, name) }
+	same := func(n string) bool { return postgres.SameStandby(n, name) }
+	if i := slices.IndexFunc(members, func(m election.Member) bool { return m.Name == name }); i >= 0 {
+		return members[i], true
+	}
 	if i := slices.IndexFunc(members, func(m election.Member) bool { return same(m.Name) }); i >= 0 {
 		return members[i], true
 	}
 	set, err := postgres.ParseSyncText(setting)
 	if i := slices.IndexFunc(set.Names, same); err == nil && i >= 0 {
-		return election.Member{Name: set.Names[i]}, true
+		if postgres.ApplicationName(name) == name {
+			name = set.Names[i] // the setting has the member's spelling
+		}
+		return election.Member{Name: name}, true
 	}
 	return election.Member{}, false
 }
@@ -106,6 +112,25 @@ func (s *senders) proven(o *postgres.Observation, w postgres.WalSender, m electi
 	}
 	s.published[m.Name] = m.Stream.Receiver
 	return true
+}
+
+// indistinguishable returns the members, and the names in the setting, under which PostgreSQL would also accept the
+// confirmations of another member, because the two names differ only in case.
+func indistinguishable(members []election.Member, setting []string) (names []string) {
+	check := func(name string) {
+		if !slices.Contains(names, name) && slices.ContainsFunc(members, func(m election.Member) bool {
+			return m.Name != name && postgres.SameStandby(m.Name, name)
+		}) {
+			names = append(names, name)
+		}
+	}
+	for i := range members {
+		check(members[i].Name)
+	}
+	for _, name := range setting {
+		check(name)
+	}
+	return names
 }
 
 // unknownStandbyProblems returns a problem for each WAL sender that uses a member's name without being that member.
@@ -144,6 +169,7 @@ func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []st
 	w.facts.With(func(f *Facts) {
 		unknown, unsure = f.senders.classify(o, f.Known.Cluster.Members, f.Effective.UseSlots, w.Clock())
 		managed, uniqueNames = f.Managed(), maps.Clone(f.senders.uniqueNames)
+		ambiguous = indistinguishable(f.Known.Cluster.Members, f.Local.Sync.Setting.Names)
 		for _, m := range f.Known.Cluster.Members {
 			own[m.Name] = m.Stream.UniqueName
 		}

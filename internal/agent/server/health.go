@@ -1,0 +1,192 @@
+package server
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pgha/pgha/internal/agent/host"
+	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+const (
+	// sessionInterval is the minimum time between two test sessions. rejectedSessionInterval applies after a rejected
+	// login, because the server logs each one.
+	sessionInterval         = 5 * time.Second
+	rejectedSessionInterval = 20 * time.Second
+	// A failure counts only if sessionAttempts consecutive attempts, sessionRetryDelay apart, have the same result.
+	sessionAttempts   = 3
+	sessionRetryDelay = time.Second
+	sessionTaskLimit  = 45 * time.Second
+)
+
+// sessionCheck tests whether the server accepts new sessions. The observer keeps its session, so it cannot detect that.
+type sessionCheck struct {
+	*agentproblem.Tracker
+	try        func(context.Context) (postgres.SessionResult, error)
+	postmaster func() int
+	results    sessionRecorder
+	retryDelay time.Duration
+	// reported is the start of the last refusal that was reported as an event. Only the decision loop uses it.
+	reported election.Instant
+
+	mu   sync.Mutex
+	next election.Instant
+}
+
+// sessionRecorder is the part of member.Member that passes the results to the rules.
+type sessionRecorder interface {
+	SessionAccepted()
+	SessionRefused(postmaster int, cause string, restartable bool)
+}
+
+// sessionWork tests a session periodically, and immediately after a restart that was meant to end a refusal.
+func (c *sessionCheck) sessionWork(v *election.View) task.Work {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if v.Now < c.next && v.Local.Sessions.State != election.SessionsRestarted {
+		return nil
+	}
+	c.next = v.Now + sessionInterval
+	return c.checkSessions
+}
+
+func (c *sessionCheck) checkSessions(ctx context.Context) error {
+	postmaster := c.postmaster()
+	result, err := c.try(ctx)
+	for i := 1; i < sessionAttempts && result != postgres.SessionOpened; i++ {
+		if !host.Sleep(ctx, c.retryDelay) {
+			return ctx.Err()
+		}
+		first := result
+		if result, err = c.try(ctx); result != first && result != postgres.SessionOpened {
+			return nil
+		}
+	}
+	if ctx.Err() != nil || c.postmaster() != postmaster {
+		return ctx.Err()
+	}
+	switch result {
+	case postgres.SessionServerFault, postgres.SessionMisconfigured:
+		c.results.SessionRefused(postmaster, err.Error(), result == postgres.SessionServerFault)
+	case postgres.SessionUnknown:
+	default:
+		c.results.SessionAccepted()
+	}
+	if result == postgres.SessionLoginRejected {
+		c.mu.Lock()
+		c.next = c.Clock() + rejectedSessionInterval
+		c.mu.Unlock()
+	}
+	c.SetProblemsWhile("test session", whileServerUp, sessionProblems(result, err)...)
+	return nil
+}
+
+// sessionProblems describes the failures that cause no action. ReportHealth describes the others.
+func sessionProblems(result postgres.SessionResult, err error) []problem.Problem {
+	switch result {
+	case postgres.SessionNoConnections:
+		return []problem.Problem{problem.New(problem.ConnectionsExhausted, "new clients cannot connect: %v", err).
+			WithRemedy("close idle sessions, shrink the connection pools, or raise max_connections")}
+	case postgres.SessionLoginRejected:
+		return []problem.Problem{problem.New(problem.AgentLoginFailed, "the agent cannot open a new session: %v", err).
+			WithRemedy("make sure that postgresql.authentication.superuser has the role's password and may log in")}
+	case postgres.SessionFailed:
+		return []problem.Problem{problem.New(problem.SessionCheckFailed, "could not open a test session: %v", err).
+			WithRemedy("check PostgreSQL's log")}
+	case postgres.SessionUnknown:
+		return []problem.Problem{problem.New(problem.SessionCheckFailed,
+			"could not open a test session: PostgreSQL does not complete new connections").
+			WithRemedy("check the host's load and PostgreSQL's log; if the server hangs, run pghactl restart")}
+	default:
+		return nil
+	}
+}
+
+// ReportHealth reports a server that refuses sessions or crashes repeatedly, and an ignored replicatefrom tag.
+func (c *sessionCheck) ReportHealth(v *election.View) {
+	c.SetProblems("sessions", refusedSessionProblems(v)...)
+	c.SetProblems("crashes", crashProblems(v)...)
+	if s := v.Local.Sessions; s.State == election.SessionsRefused && v.Job.Kind == election.JobNone && !v.Policy.Pause &&
+		c.reported != s.Since {
+		c.reported = s.Since // the problem ends with the restart, before an operator could see it
+		c.ReportEvent("server.sessions_refused", problem.New(problem.PostgresRestarted,
+			"PostgreSQL refused new sessions, so the agent restarts it: %s", s.Error).WithRemedy("%s", faultRemedy(s)))
+	}
+	var ignored []problem.Problem
+	if why := election.ReplicateFromIgnored(v); why != "" {
+		ignored = append(ignored, problem.New(problem.ReplicateFromIgnored,
+			"streams from the leader instead of %s (tags.replicatefrom): %s", v.Self.Tags.ReplicateFrom, why).
+			WithRemedy("correct the tag or repair that member; the standby then returns to it automatically"))
+	}
+	c.SetProblems("replicatefrom", ignored...)
+}
+
+func refusedSessionProblems(v *election.View) []problem.Problem {
+	s := v.Local.Sessions
+	if s.State == election.SessionsAccepted {
+		return nil
+	}
+	p := problem.New(problem.SessionsRefused, "PostgreSQL refuses new sessions: %s", s.Error).
+		WithRemedy("%s", faultRemedy(s))
+	if v.Policy.Pause {
+		p.Remedy += "; in maintenance mode, run pghactl restart or pghactl switchover"
+	}
+	if !v.LeaderLease.Held() {
+		p.Severity = problem.Warning
+	}
+	return []problem.Problem{p}
+}
+
+func faultRemedy(s election.Sessions) string {
+	if strings.Contains(s.Error, `"/PostgreSQL.`) {
+		return "find out what deletes files in /dev/shm; usually, set RemoveIPC=no in /etc/systemd/logind.conf"
+	}
+	return "check PostgreSQL's log, and fix the cause on this host"
+}
+
+func crashProblems(v *election.View) []problem.Problem {
+	crashes := v.Local.Crashes
+	n := crashes.Recent(v.Now, &v.Store.Cluster)
+	const remedy = "find the cause in PostgreSQL's log and the kernel log"
+	if n < election.CrashLoopCount {
+		if !crashes.LedInCrashLoop(v.Now) {
+			return nil
+		}
+		return []problem.Problem{problem.New(problem.CrashLoop, "PostgreSQL recently crashed repeatedly as the primary").
+			WithSeverity(problem.Warning).WithRemedy(remedy)}
+	}
+	p := problem.New(problem.CrashLoop, "PostgreSQL crashed at least %d times within %s", election.CrashLoopCount,
+		agentproblem.Minutes(election.CrashLoopWindow)).WithRemedy(remedy).WithField("crashes", float64(n))
+	switch {
+	case !v.LeaderLease.Held():
+		p.Severity = problem.Warning
+	case crashes.Inherited:
+		p.Summary += "; it stays the leader, because an earlier leader crashed repeatedly too"
+		p.Remedy = "the workload is the likely cause: look for the statement of the failed process in PostgreSQL's log"
+	}
+	return []problem.Problem{p}
+}
+
+// Degraded returns election.Member.Degraded for a member with these problems. It selects those that would make this
+// member a worse primary than one without them.
+func Degraded(problems []problem.Problem) string {
+	var codes []string
+	for _, p := range problems {
+		switch p.Code {
+		case problem.ParameterRejected, problem.CertificateInvalid, problem.AddressNotListening, problem.CollationMismatch,
+			problem.DiskFull, problem.DiskReadOnly, problem.ReplayPaused, problem.LogicalSlotCopyFailed,
+			problem.SessionsRefused, problem.CrashLoop:
+			codes = append(codes, string(p.Code))
+		default:
+		}
+	}
+	slices.Sort(codes)
+	return strings.Join(codes, ",")
+}

@@ -1,0 +1,129 @@
+package member
+
+import (
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// This file records what the rules need to know about a server that refuses new sessions or crashes repeatedly.
+
+// serverFaults is the record of those faults.
+type serverFaults struct {
+	sessions election.Sessions
+	// refusedBy is the postmaster that last refused a session, and restartAt the earliest time to restart it.
+	refusedBy int
+	restartAt election.Instant
+
+	crashes election.Crashes
+	// run is the run of the server that last responded. It is zero after the server was observed down.
+	run postgres.Incarnation
+	// reinitializedAt is when the postmaster was last found to have restarted its processes after a crash, or zero.
+	reinitializedAt election.Instant
+}
+
+// sessionRestartDelay is the time after which a restart that has not helped is repeated. The cause may have been removed
+// in a way that only a restart reveals.
+const sessionRestartDelay = time.Minute
+
+// SessionRefused records that the server with the given postmaster refuses new sessions because of its own fault.
+// restartable is false if a restart cannot remove the cause.
+func (m *Member) SessionRefused(postmaster int, cause string, restartable bool) {
+	changed := false
+	m.With(func() {
+		f, before := &m.unhealthy, m.unhealthy.sessions
+		now := m.rt.Now()
+		switch {
+		case before.State == election.SessionsAccepted:
+			f.sessions.Since, f.restartAt = now, now
+			if restartable { // a fault that returns after every restart is as disruptive as a crash
+				m.noteCrash(now)
+			}
+		case f.refusedBy != postmaster:
+			f.restartAt = now + sessionRestartDelay
+		}
+		f.sessions.State = election.SessionsUnusable
+		if restartable && now >= f.restartAt {
+			f.sessions.State = election.SessionsRefused
+		}
+		changed = f.sessions.State != before.State || f.refusedBy != postmaster
+		f.sessions.Error, f.refusedBy = cause, postmaster
+	})
+	if changed {
+		m.Wake()
+	}
+}
+
+// SessionAccepted records that no fault of the server prevents new sessions.
+func (m *Member) SessionAccepted() {
+	changed := false
+	m.With(func() {
+		changed, m.unhealthy.sessions = m.unhealthy.sessions.State != election.SessionsAccepted, election.Sessions{}
+	})
+	if changed {
+		m.Wake()
+	}
+}
+
+// RefusesSessions reports whether the server is known to refuse new sessions. The caller must hold the lock.
+func (f *Facts) RefusesSessions() bool {
+	return f.unhealthy.sessions.State != election.SessionsAccepted
+}
+
+// sessions returns the state of new sessions. A refusal by an earlier postmaster causes no further action, but counts
+// until the next test. The caller must hold the lock.
+func (m *Member) sessions() election.Sessions {
+	s := m.unhealthy.sessions
+	if s.State == election.SessionsAccepted {
+		return s
+	}
+	if postmaster, _, _ := m.Fencer.Server(); postmaster != m.unhealthy.refusedBy {
+		s.State = election.SessionsRestarted
+	}
+	return s
+}
+
+// detectCrash counts a crash that an observation reveals: the postmaster has restarted its processes, or has exited
+// without a clean shutdown and without a request. The caller must hold the lock.
+func (f *Facts) detectCrash(s *Observation, at election.Instant) (crashed bool) {
+	before := f.unhealthy.run
+	switch {
+	case s.Response != nil && s.Response.CheckpointerPID != 0:
+		now := s.Response.Incarnation()
+		f.unhealthy.run = now
+		if crashed = now.Start.Equal(before.Start) && now.Checkpointer != before.Checkpointer; crashed {
+			f.unhealthy.reinitializedAt = at
+		}
+	case s.Server == election.ServerDown:
+		f.unhealthy.run = postgres.Incarnation{}
+		crashed = before.Checkpointer != 0 && s.CleanShutdown == election.No && !f.stoppedOnPurpose()
+	}
+	if crashed {
+		f.noteCrash(at)
+	}
+	return crashed
+}
+
+// stoppedOnPurpose reports whether the running job may have killed the server.
+func (f *Facts) stoppedOnPurpose() bool {
+	switch f.Job.Kind {
+	case election.JobStop, election.JobDemote, election.JobRestart, election.JobRewind, election.JobClone:
+		return true
+	default:
+		return false
+	}
+}
+
+func (f *Facts) noteCrash(at election.Instant) {
+	f.unhealthy.crashes = f.unhealthy.crashes.With(at, &f.Known.Cluster, f.Self.Name, f.Leader().Held())
+}
+
+// crashWatch is how long the server is observed more often after a backend crash. No event announces the next one, and
+// all crashes between two observations count as one.
+const crashWatch = 30 * time.Second
+
+// mayCrashAgain reports whether a backend has crashed within crashWatch. The caller must hold the lock.
+func (f *Facts) mayCrashAgain(now election.Instant) bool {
+	return f.unhealthy.reinitializedAt != 0 && now-f.unhealthy.reinitializedAt < crashWatch
+}

@@ -1,0 +1,39 @@
+package member
+
+import (
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+func TestDetectCrash_CountsOnlyCrashes(t *testing.T) {
+	running := func(start int64, checkpointer int) Observation {
+		return Observation{Response: &postgres.Observation{StartTime: time.Unix(start, 0), CheckpointerPID: checkpointer}}
+	}
+	down := func(clean election.Tristate) Observation {
+		return Observation{Local: election.Local{Server: election.ServerDown, CleanShutdown: clean}}
+	}
+	for name, tc := range map[string]struct {
+		seen []Observation
+		job  election.JobKind
+		want int
+	}{
+		"steady":                    {seen: []Observation{running(1, 10), running(1, 10)}},
+		"backend crashes":           {seen: []Observation{running(1, 10), running(1, 11), {}, running(1, 12)}, want: 2},
+		"postmaster deaths":         {seen: []Observation{running(1, 10), down(election.No), down(election.No), running(2, 20), down(election.No)}, want: 2},
+		"clean shutdown":            {seen: []Observation{running(1, 10), down(election.Yes), running(2, 20)}},
+		"restart between two polls": {seen: []Observation{running(1, 10), running(2, 20)}},
+		"killed by the agent":       {seen: []Observation{running(1, 10), down(election.No)}, job: election.JobRestart},
+		"down at the agent's start": {seen: []Observation{down(election.No)}},
+	} {
+		f := &Facts{Job: election.Job{Kind: tc.job}}
+		for i := range tc.seen {
+			f.detectCrash(&tc.seen[i], time.Minute)
+		}
+		if got := f.unhealthy.crashes.Recent(time.Minute, &f.Known.Cluster); got != tc.want {
+			t.Errorf("%s: got %d crashes, want %d", name, got, tc.want)
+		}
+	}
+}

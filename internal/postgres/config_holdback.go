@@ -1,0 +1,223 @@
+package postgres
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"maps"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/postgres/conf"
+)
+
+// holdBackSearchTimeout limits the search for the parameters at fault. After it, all changed ones are held back.
+const holdBackSearchTimeout = 10 * time.Second
+
+const preloadSetting = "shared_preload_libraries"
+
+// HoldBack recovers from a start that failed with failure. It resets parameters to their values at the last successful
+// start and calls retry, which must write the configuration and start the server. It resets one parameter at a time,
+// and keeps the reset only if the error changes. If that does not help, it resets all changed parameters.
+//
+// It returns nil once retry succeeds. Otherwise it holds nothing back and returns failure, as it does immediately if no
+// parameter has changed or the data is at fault.
+func (s *Server) HoldBack(failure error, retry func() error) error {
+	last, ok := errors.AsType[*StartError](failure)
+	if !ok || last.Class == ClassData {
+		return failure
+	}
+	h := s.newHoldBack()
+	if len(h.changed) == 0 {
+		return failure
+	}
+	held := map[string]refusal{}
+	deadline := time.Now().Add(holdBackSearchTimeout)
+	for suspects := h.suspects(last, held); len(suspects) > 0 && time.Now().Before(deadline); {
+		next := maps.Clone(held)
+		next[suspects[0]] = h.reset(suspects[0], last, held)
+		err := h.try(next, retry)
+		now, exited := errors.AsType[*StartError](err)
+		switch {
+		case err == nil:
+			return nil
+		case !exited:
+			h.apply(nil)
+			return failure
+		case failureCause(now) == failureCause(last):
+			suspects = suspects[1:]
+		default: // another parameter is at fault too
+			held, last = next, now
+			suspects = h.suspects(last, held)
+		}
+	}
+	if _, partial := h.changed[preloadSetting]; len(h.changed) > 1 || partial { // otherwise the loop has tried this
+		for name, r := range h.changed {
+			r.why = fatalLines(last.Output)
+			if earlier, ok := held[name]; ok {
+				r.why = earlier.why
+			}
+			held[name] = r
+		}
+		if h.try(held, retry) == nil {
+			return nil
+		}
+	}
+	h.apply(nil)
+	return failure
+}
+
+// holdBack is the state of one call of HoldBack.
+type holdBack struct {
+	s *Server
+	// changed holds the parameters that have changed since the last successful start and can prevent one. The entry of
+	// a parameter that only ALTER SYSTEM has changed is zero.
+	changed map[string]refusal
+	// altered is the operator's postgresql.auto.conf, started its content at the last successful start, and written its
+	// content as last written here. They are nil if the file has no relevant change.
+	altered, started, written []byte
+}
+
+func (s *Server) newHoldBack() *holdBack {
+	h := &holdBack{s: s, changed: map[string]refusal{}}
+	atStart := s.restartSettings()
+	matters := func(name string) bool { return atStart[name] || checkedAtStart(name) }
+	then, err := os.ReadFile(s.Data.StatePath(startedAutoConf))
+	if now, err2 := os.ReadFile(s.Data.Path(autoConf)); err == nil && err2 == nil {
+		_, lines := revertSettings(string(now), string(then), matters)
+		for _, line := range lines {
+			h.changed[strings.ToLower(conf.ParseLine(line).Name)] = refusal{}
+			h.altered, h.started, h.written = now, then, now
+		}
+	}
+	var good map[string]string
+	if b, err := os.ReadFile(s.Data.StatePath(startedFile)); err != nil || json.Unmarshal(b, &good) != nil {
+		return h
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for name, value := range s.given {
+		if before, had := good[name]; (before != value || !had) && matters(name) {
+			h.changed[name] = refusal{value: value, instead: before, held: true}
+		}
+	}
+	return h
+}
+
+// suspects returns the changed parameters that are not completely reset yet. Those that the error mentions come first.
+func (h *holdBack) suspects(failure *StartError, held map[string]refusal) []string {
+	var likely, other []string
+	for _, name := range slices.Sorted(maps.Keys(h.changed)) {
+		if r, ok := held[name]; ok && r.instead == h.changed[name].instead {
+			continue
+		}
+		if strings.Contains(failure.Output, name) || name == preloadSetting && missingLibrary(failure) != "" {
+			likely = append(likely, name)
+		} else {
+			other = append(other, name)
+		}
+	}
+	return append(likely, other...)
+}
+
+// reset returns the refusal that resets a parameter. For the list of libraries it removes only the one that failed to
+// load, provided that the last successful start did not have it.
+func (h *holdBack) reset(name string, failure *StartError, held map[string]refusal) refusal {
+	r := h.changed[name]
+	r.why = fatalLines(failure.Output)
+	if name != preloadSetting {
+		return r
+	}
+	list := r.value
+	if earlier, ok := held[name]; ok {
+		list, r.why = earlier.instead, earlier.why+"; "+r.why
+	}
+	missing := missingLibrary(failure)
+	isMissing := func(library string) bool { return missing != "" && libraryName(library) == missing }
+	libraries := strings.Split(list, ",")
+	if slices.ContainsFunc(libraries, isMissing) && !slices.ContainsFunc(strings.Split(r.instead, ","), isMissing) {
+		r.instead = strings.TrimSpace(strings.Join(slices.DeleteFunc(libraries, isMissing), ","))
+	}
+	return r
+}
+
+// missingLibrary returns the name of the library that a start could not load, or "".
+func missingLibrary(failure *StartError) string {
+	m := regexp.MustCompile(`(?:could not access file|could not load library|incompatible library) "([^"]+)"`).
+		FindStringSubmatch(failure.Output)
+	if m == nil {
+		return ""
+	}
+	return libraryName(m[1])
+}
+
+func libraryName(file string) string {
+	return strings.TrimSuffix(path.Base(strings.Trim(file, ` "`)), ".so")
+}
+
+// failureCause returns the error of a failed start without its numbers, which depend on unrelated parameters.
+func failureCause(failure *StartError) string {
+	return regexp.MustCompile(`\b[0-9]+\b`).ReplaceAllString(fatalLines(failure.Output), "")
+}
+
+func (h *holdBack) try(held map[string]refusal, retry func() error) error {
+	h.s.log.Warn("PostgreSQL failed to start with the new settings; retrying with earlier values",
+		zap.Strings("settings", slices.Sorted(maps.Keys(held))))
+	h.apply(held)
+	return retry()
+}
+
+// apply makes the next WriteConfig reset exactly the given parameters, and resets them in postgresql.auto.conf.
+func (h *holdBack) apply(held map[string]refusal) {
+	s := h.s
+	s.mu.Lock()
+	for name, r := range h.changed {
+		if reset, ok := held[name]; ok && r.held {
+			s.refused[name] = reset
+		} else if s.refused[name].held && r.held {
+			delete(s.refused, name)
+		}
+	}
+	s.mu.Unlock()
+	if err := h.applyAutoConf(held); err != nil {
+		s.log.Warn("could not update the ALTER SYSTEM settings that may prevent PostgreSQL from starting",
+			zap.String("original", s.Data.StatePath(refusedAutoConf)), zap.Error(err))
+	}
+}
+
+// applyAutoConf saves the operator's file in the state directory before it changes it. It leaves the file alone once
+// the operator has changed it again.
+func (h *holdBack) applyAutoConf(held map[string]refusal) error {
+	s := h.s
+	if h.altered == nil {
+		return nil
+	}
+	if now, err := os.ReadFile(s.Data.Path(autoConf)); err != nil || !bytes.Equal(now, h.written) {
+		return err
+	}
+	next, lines := revertSettings(string(h.altered), string(h.started), func(name string) bool {
+		_, ok := held[name]
+		return ok
+	})
+	if next == string(h.written) {
+		return nil
+	}
+	if err := s.Data.SaveState(refusedAutoConf, h.altered); err != nil {
+		return err
+	}
+	if err := s.Data.WriteFile(s.Data.Path(autoConf), []byte(next), s.Data.FileMode()); err != nil {
+		return err
+	}
+	h.written = []byte(next)
+	s.altered.Store(nil)
+	if len(lines) > 0 {
+		s.altered.Store(&revertedAutoConf{h.written, lines})
+	}
+	return nil
+}

@@ -1,0 +1,53 @@
+package problem
+
+// Codes of problems with a server that runs but does not serve its clients, or not as configured.
+const (
+	SessionsRefused      Code = "sessions_refused"
+	SessionCheckFailed   Code = "session_check_failed"
+	ConnectionsExhausted Code = "connections_exhausted"
+	CrashLoop            Code = "crash_loop"
+	ReplicateFromIgnored Code = "replicatefrom_ignored"
+	MemberNameConflict   Code = "member_name_conflict"
+)
+
+func healthCatalog() Catalog {
+	return Catalog{
+		{
+			Code: SessionsRefused, Severity: Critical, Title: "PostgreSQL refuses new sessions",
+			Explanation: "A fault of the server prevents all new sessions, and its health checks fail. The agent " +
+				"restarts it. If that does not help, a leader hands over. On a standby, the severity is warning.",
+			Action: "Fix the cause that the summary names. For a missing shared memory segment, set `RemoveIPC=no` in " +
+				"`/etc/systemd/logind.conf`.",
+		},
+		{
+			Code: SessionCheckFailed, Severity: Warning, Title: "could not open a test session",
+			Explanation: "New sessions time out, lack resources, or fail only in the agent's database. Overload can " +
+				"cause this, so the agent takes no action.",
+			Action: "Check the host's load and PostgreSQL's log.",
+		},
+		{
+			Code: ConnectionsExhausted, Severity: Warning, Title: "all connection slots are in use",
+			Explanation: "PostgreSQL rejects new clients. This causes no failover, because the clients would exhaust " +
+				"the next primary too.",
+			Action: "Close idle sessions, shrink the connection pools, or raise `max_connections`.",
+		},
+		{
+			Code: CrashLoop, Severity: Critical, Title: "PostgreSQL crashes repeatedly",
+			Explanation: "The server crashed five times within ten minutes. A leader hands over, unless an earlier " +
+				"leader did the same. On a standby or a former leader, the severity is warning.",
+			Action: "Find the cause in PostgreSQL's log and the kernel log. If the next primary crashes too, look for a " +
+				"statement or an extension that causes it.",
+		},
+		{
+			Code: ReplicateFromIgnored, Severity: Warning, Title: "standby ignores its replicatefrom tag",
+			Explanation: "The leader's WAL would not reach the standby through the named member, so it streams from " +
+				"the leader.",
+			Action: "Repair the named member, or remove a cycle from the tags. The standby returns automatically.",
+		},
+		{
+			Code: MemberNameConflict, Severity: Warning, Title: "member names differ only in case",
+			Explanation: "PostgreSQL cannot tell these members apart, so neither is used as a synchronous standby.",
+			Action:      "Rename one of the members.",
+		},
+	}
+}

@@ -43,6 +43,7 @@ func allRows() []row {
 		retentionRows(), fallbackRows(),
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
 		restoreRows(),
+		cascadeRows(), unhealthyRows(),
 	} {
 		all = append(all, part...)
 	}

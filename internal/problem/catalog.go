@@ -70,6 +70,7 @@ func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		restoreCatalog(),
+		healthCatalog(),
 		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
 		backupCatalog(),
 		dumpCatalog(),

@@ -97,8 +97,7 @@ func (s *serverRun) appendHBA() error {
 	return s.pg.AppendHBA(lines)
 }
 
-// StartWithFallback starts the server. If it fails with new settings, it retries with those of the last successful
-// start.
+// StartWithFallback starts the server. If it fails with new settings, it retries without the ones at fault.
 func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() error) error {
 	err := start()
 	if s.pg.ForceEnglish(err) {
@@ -107,19 +106,12 @@ func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() e
 	for err != nil && (s.pg.CreateTablespaceDir(err.Error()) || s.pg.RemoveStaleLock(ctx, err.Error())) {
 		err = start()
 	}
-	if !s.pg.HoldBack(err) {
-		return err
-	}
-	s.Log.Warn("PostgreSQL failed to start with the new settings; retrying with those of the last successful start", zap.Error(err))
-	again := write()
-	if again == nil {
-		again = start()
-	}
-	if again != nil {
-		s.pg.UndoHoldBack() // the settings are not the cause
-		return err
-	}
-	return nil
+	return s.pg.HoldBack(err, func() error {
+		if err := write(); err != nil {
+			return err
+		}
+		return start()
+	})
 }
 
 // startInEnglish retries a start with English messages, so that the failure can be classified.
@@ -310,12 +302,14 @@ func (s *serverRun) BeforeStop(ctx context.Context) {
 
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
-// WhileCheckpointing returns a context that ends when the checkpointer has made no progress for timeout. Until then it
-// reports the bytes written as the progress of the running job.
-func (s *serverRun) WhileCheckpointing(ctx context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+// WhileCheckpointing returns a context that ends when the checkpointer has made no progress for timeout, or when
+// abort returns true. Until then it reports the bytes written as the progress of the running job.
+func (s *serverRun) WhileCheckpointing(
+	ctx context.Context, timeout time.Duration, abort func() bool,
+) (context.Context, context.CancelFunc) {
 	postmaster, _, _ := s.fencer.Server()
 	last := s.pg.CheckpointerActivity(postmaster)
-	return stall.WithTimeout(ctx, timeout, func() proc.Activity {
+	return stall.WithAbort(ctx, timeout, abort, func() proc.Activity {
 		if now := s.pg.CheckpointerActivity(postmaster); now != last {
 			s.progress.add(max(0, now.Written-last.Written))
 			last = now

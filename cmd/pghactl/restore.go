@@ -204,8 +204,8 @@ func (r *restoreRun) accept(ctx context.Context, force bool) error {
 	if err != nil {
 		return err
 	}
-	r.env.infof("cluster %s: make member %s the primary, and discard every commit after %s", r.state.Scope,
-		current.Member, strings.TrimPrefix(plan.Target.String(), "just before "))
+	r.env.infof("cluster %s: make member %s the primary, and discard every commit after the target\ntarget: %s",
+		r.state.Scope, current.Member, plan.Target)
 	if r.state.Config.StrictSync() {
 		r.env.infof("warning: synchronous_mode_strict is on, so commits will block until a standby has been rewound")
 	}

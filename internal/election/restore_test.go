@@ -107,6 +107,11 @@ func restorePrepareRows() []row {
 			with: func(v *View) { v.Store.Cluster.Restore.Phase = RestoreRunning },
 			want: with(RestoreReady, func(r *Restore) { r.LSN = 40 }),
 		},
+		{
+			name: "reinitialization", rule: "restore.refuse_command", view: paused(healthyStandby()),
+			with: func(v *View) { v.Commands = []Command{{Kind: CommandReinit, ID: 3}} },
+			want: []Action{RefuseCommand{3, "this member is out of service for a restore; run pghactl restore abandon first"}},
+		},
 		{name: "does not follow the leader", rule: "restore.ready", view: paused(healthyStandby())},
 		{name: "does not join the leader race", rule: "restore.ready", view: paused(vacant())},
 		{

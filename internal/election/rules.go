@@ -306,6 +306,16 @@ var roleRules = []rule{
 		then: fenceRestored,
 	},
 	{
+		id: "restore.refuse_command",
+		doc: "The data directory belongs to a restore, so the agent refuses an operator's restart or reinitialization " +
+			"instead of performing it later.",
+		when: func(v *View) bool { return v.outOfService() && len(v.Commands) > 0 },
+		then: func(v *View) Plan {
+			const why = "this member is out of service for a restore; run pghactl restore abandon first"
+			return do("command refused: "+why, RefuseCommand{Command: v.Commands[0].ID, Why: why}).wake(shortRetry)
+		},
+	},
+	{
 		id: "restore.failed",
 		doc: "The restore was refused or has failed three times. The agent records the error and gives the restore " +
 			"up.",

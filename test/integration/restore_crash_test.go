@@ -69,11 +69,12 @@ func (s *scenario) killAt(g gates, name string, m *cluster.Member) {
 	s.must(os.Remove(filepath.Join(g.dir, name)))
 }
 
-// acceptInBackground runs pghactl restore accept, and returns a function that waits for its error.
-func (s *scenario) acceptInBackground() (wait func() error) {
+// acceptInBackground runs pghactl restore accept, and returns a function that waits for its error. It uses the
+// configuration file of a member that is not killed, because a process with that file counts as the member's.
+func (s *scenario) acceptInBackground(survivor *cluster.Member) (wait func() error) {
 	done := make(chan error, 1)
 	go func() {
-		out, err := s.Pghactl("restore", "accept", "--force")
+		out, err := s.Cluster.Run(s.Options.Ctl, "-c", survivor.ConfigFile(), "restore", "accept", "--force")
 		if err != nil {
 			err = fmt.Errorf("%w: %s", err, out)
 		}
@@ -117,7 +118,7 @@ func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
 
 	// The old leader dies while it steps down. Either outcome is valid, and the command must report it.
 	s.closeGates(g, "stop", "promote")
-	wait := s.acceptInBackground()
+	wait := s.acceptInBackground(other)
 	s.killAt(g, "stop", primary)
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new leader", func(context.Context) (bool, string) {
 		_, err := os.Stat(filepath.Join(g.dir, "promote.reached"))
@@ -131,7 +132,7 @@ func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
 		s.must(s.WaitRole(s.ctx, other, "primary", promoteTimeout))
 		s.checkOrders(other, "1 2")
 		s.closeGates(g, "promote")
-		wait = s.acceptInBackground()
+		wait = s.acceptInBackground(other)
 	}
 
 	// The restored member dies with the leader key, before its promotion. The others must not bring the old data back.

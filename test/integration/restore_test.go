@@ -4,8 +4,11 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -73,6 +76,11 @@ func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 	s.restore("accept")
 	if primary = s.waitOrders("1 2 3"); primary != restored {
 		t.Fatalf("got primary %s, want the restored member %s", primary.Name, restored.Name)
+	}
+	for _, m := range s.Others(primary) {
+		if !m.Logged("job completed", "rewind") {
+			t.Errorf("%s was not rewound:\n%s", m.Name, s.Dump(s.ctx))
+		}
 	}
 	if out, err := s.Pghactl("list"); err != nil || strings.Contains(out, "restart") {
 		t.Errorf("the recovery target has left a pending restart: %v\n%s", err, out)
@@ -153,6 +161,17 @@ func TestBackup_RestoreInPlace(t *testing.T) {
 
 	s.restore("--to-time", target, "--accept")
 	s.sql(s.waitOrders("1"), "INSERT INTO orders VALUES (3)")
+
+	// The member loses its volume, including the state directory.
+	s.archiveNow(only)
+	s.must(only.PowerOff(s.ctx))
+	s.must(errors.Join(os.RemoveAll(only.DataDir()), os.RemoveAll(only.StateDir()), only.PowerOn(s.ctx)))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a plan for the empty member", func(context.Context) (bool, string) {
+		out, err := s.Pghactl("restore", "--to-latest", "--dry-run")
+		return err == nil, out
+	}))
+	s.restore("--to-latest", "--accept")
+	s.waitOrders("1 3")
 }
 
 func TestBackup_RestoreDeclaredOncePerID(t *testing.T) {
@@ -205,6 +224,10 @@ func TestBackup_RestoreRejectsBadTargets(t *testing.T) {
 	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 20 * time.Second}, cluster.Asynchronous)
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
+	link, elsewhere := filepath.Join(standby.DataDir(), "pg_wal"), filepath.Join(standby.Volume(), "wal")
+	s.must(standby.Stop(s.ctx))
+	s.must(errors.Join(os.Rename(link, elsewhere), os.Symlink(elsewhere, link), standby.Start()))
+	s.waitStable()
 	postmaster := standby.PostmasterPID()
 	s.sql(primary, "INSERT INTO orders VALUES (1)")
 	s.archiveNow(primary)
@@ -227,6 +250,9 @@ func TestBackup_RestoreRejectsBadTargets(t *testing.T) {
 	// Whether a transaction exists is known only after replay. The member then returns to service.
 	s.checkRestoreFails("could not find the commit of transaction", "--to-xid", "999999")
 	s.waitOrders("1 2")
+	if target, err := os.Readlink(link); target != elsewhere {
+		t.Errorf("pg_wal no longer links to its own directory: got %q, error %v", target, err)
+	}
 
 	s.removeArchived(removed)
 	s.checkRestoreFails(removed+" is missing", "--to-lsn", inGap)

@@ -216,6 +216,11 @@ func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	if o.Delta {
 		args = append(args, "--delta")
 	}
+	if target, err := filepath.EvalSymlinks(filepath.Join(o.Dir, "pg_wal")); err == nil && o.Delta {
+		if _, err := os.Readlink(filepath.Join(o.Dir, "pg_wal")); err == nil { // it would be replaced by a directory
+			args = append(args, "--link-map=pg_wal="+target)
+		}
+	}
 	if o.TablespaceDir != "" {
 		args = append(args, "--tablespace-map-all="+o.TablespaceDir)
 	}

@@ -159,7 +159,11 @@ func (l *Local) check(ctx context.Context, v *election.View) error {
 		return err
 	}
 	dir := l.pg.Options().DataDir
-	if free, err := datadir.FreeSpace(dir); err == nil && free < plan.Backup.Size {
+	free, err := datadir.FreeSpace(dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		free, err = datadir.FreeSpace(filepath.Dir(dir))
+	}
+	if err == nil && free < plan.Backup.Size {
 		if available := free + l.replacedBytes(ctx); available < plan.Backup.Size {
 			return fmt.Errorf("backup %s needs %s, but %s has room for %s: enlarge the volume, or restore another member",
 				plan.Backup.Name, humanize.IBytes(uint64(plan.Backup.Size)), dir, humanize.IBytes(uint64(available)))

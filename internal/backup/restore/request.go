@@ -86,7 +86,7 @@ func hasRestoredData(m cluster.Member) bool {
 func chooseInPlace(c *cluster.State) (Choice, error) {
 	m := c.Members[0]
 	if c.IsLeader(m) && m.State == election.StateRunning || hasRestoredData(m) ||
-		!c.Leader.Present && m.Role == "uninitialized" {
+		!c.Leader.Present && m.Role == "uninitialized" && m.State == election.StateStopped {
 		return Choice{Member: m.Name, InPlace: true}, nil
 	}
 	return Choice{}, admin.WithHint(

@@ -26,7 +26,22 @@ const (
 func (c *Client) Preflight(ctx context.Context, state *cluster.State, move cluster.Move) []cluster.Check {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	return state.Preflight(move, func(m cluster.Member) (client.PeerStatus, error) { return c.MemberStatus(ctx, m) })
+	archive := make(chan []cluster.Check, 1)
+	go func() { archive <- c.checkArchive(ctx, state) }()
+	checks := state.Preflight(move, func(m cluster.Member) (client.PeerStatus, error) { return c.MemberStatus(ctx, m) })
+	return append(checks, <-archive...)
+}
+
+// checkArchive returns a warning if the leader reports that it cannot archive its WAL.
+func (c *Client) checkArchive(ctx context.Context, state *cluster.State) []cluster.Check {
+	if leader, ok := state.LeadingMember(); ok && leader.IsPgha() {
+		for _, e := range c.Explain(ctx, state, []cluster.Member{leader}, 1) {
+			if e.Now != nil {
+				return cluster.CheckArchive(e.Member, e.Now.Problems)
+			}
+		}
+	}
+	return nil
 }
 
 // SwitchoverResult is the result of a switchover or failover. Its JSON form is documented output of pghactl.

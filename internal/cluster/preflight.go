@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -52,6 +53,17 @@ func (c *State) checkResponse(move Move, m Member, status client.PeerStatus, err
 		return warning("member %s is busy: %s", m.Name, JobLabel(m, status.Pgha.Job))
 	}
 	return passed("the agent of %s responds: %s, %s", m.Name, status.Role, status.State)
+}
+
+// CheckArchive returns a warning if the problems that the leader reports include a failing WAL archive.
+func CheckArchive(leader string, reported []problem.Problem) []Check {
+	for _, p := range reported {
+		if p.Code == problem.ArchivingFailed {
+			return []Check{warning("WAL archiving is failing on %s; the new primary takes over the waiting WAL, which "+
+				"no backup has until archiving works again", leader)}
+		}
+	}
+	return nil
 }
 
 // JobLabel returns a label for a member's running job, such as "member b: clone from a".

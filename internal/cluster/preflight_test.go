@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -50,5 +51,14 @@ func TestPreflight_ReportsMemberResponses(t *testing.T) {
 		if got := checks[len(checks)-1]; got != r.want {
 			t.Errorf("%s: got %+v, want %+v", r.name, got, r.want)
 		}
+	}
+}
+
+func TestCheckArchive_WarnsAboutFailingArchive(t *testing.T) {
+	if got := CheckArchive("a", []problem.Problem{{Code: problem.ScriptSlow}}); len(got) != 0 {
+		t.Errorf("got %+v", got)
+	}
+	if got := CheckArchive("a", []problem.Problem{{Code: problem.ArchivingFailed}}); len(got) != 1 || got[0].Level == Stop {
+		t.Errorf("got %+v", got)
 	}
 }

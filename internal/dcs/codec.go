@@ -256,7 +256,9 @@ func DecodeStatus(kv KV) election.Status {
 	}
 	slices.SortFunc(s.Slots, func(a, b election.SlotPosition) int { return strings.Compare(a.Name, b.Name) })
 	s.RetainSlots = asNames(m["retain_slots"])
-	s.UnmanagedSlots = asNames(asObject(m["pgha"])["unmanaged_slots"])
+	own := asObject(m["pgha"])
+	s.UnmanagedSlots = asNames(own["unmanaged_slots"])
+	s.Unarchived, s.Inherited = asLSN(own["unarchived"]), asLSN(own["inherited"])
 	return s
 }
 

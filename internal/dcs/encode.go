@@ -69,9 +69,17 @@ func EncodeStatus(s election.Status) []byte {
 		slices.Sort(retain)
 		o.put("retain_slots", slices.Compact(retain))
 	}
+	var own object
 	if len(s.UnmanagedSlots) > 0 {
-		var own object
 		own.put("unmanaged_slots", s.UnmanagedSlots)
+	}
+	if s.Unarchived != 0 {
+		own.put("unarchived", uint64(s.Unarchived))
+	}
+	if s.Inherited != 0 {
+		own.put("inherited", uint64(s.Inherited))
+	}
+	if len(s.UnmanagedSlots) > 0 || s.Unarchived != 0 || s.Inherited != 0 {
 		o.put("pgha", rawJSON(own.bytes()))
 	}
 	return o.bytes()

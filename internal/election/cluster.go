@@ -116,7 +116,10 @@ type Status struct {
 	Slots          []SlotPosition // sorted by name
 	RetainSlots    []string
 	UnmanagedSlots []string // the leader's slots that belong to no member, sorted
-	ModRevision    int64
+	// Unarchived is the start of the oldest WAL segment that the leader has not archived. Inherited is the position
+	// from which it archives the WAL of its predecessors. Both are zero if they are unknown.
+	Unarchived, Inherited LSN
+	ModRevision           int64
 }
 
 // HasSlot reports whether the leader has published a position for the named slot.

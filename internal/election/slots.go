@@ -199,11 +199,18 @@ func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
 // advanceTarget returns the position to which a slot is advanced when its consumer reads elsewhere (row H-109). The
 // leader's slot stays at the last checkpoint, from which WAL is retained anyway: after a failover the current leader is
 // rewound and needs WAL from there.
+//
+// On a standby, member slots also retain the WAL that the leader has not archived, because its successor must archive
+// it. All of them do, so that one still does after the leader has changed.
 func (v *View) advanceTarget(w *WantedSlot) LSN {
-	if w.Name == SlotName(v.Store.Cluster.Leader.Name) {
-		return min(w.Reached, v.Local.Redo)
+	target := w.Reached
+	if at := v.Store.Cluster.Status.Unarchived; at != 0 && !w.Permanent && !v.LeaderLease.Held() {
+		target = min(target, at)
 	}
-	return w.Reached
+	if w.Name == SlotName(v.Store.Cluster.Leader.Name) {
+		return min(target, v.Local.Redo)
+	}
+	return target
 }
 
 // SlotChanges lists the changes to a server's slots, in the order of execution.

@@ -118,9 +118,9 @@ func lastArchiveFailure(log string) string {
 	return ""
 }
 
-// A primary that stops before its archiver has finished leaves WAL that no member will archive: the successor received
-// it as a standby and assumes that it was archived. A rewind, a clone or running as a standby would then remove it
-// here, and point-in-time recovery could not cross the gap. The agent therefore archives it first (row H-085).
+// A primary that stops before its archiver has finished may leave WAL that its successor no longer has (see
+// InheritArchiving). A rewind or a clone would remove it here too, and point-in-time recovery could not cross the gap.
+// The agent therefore archives it first (row H-085).
 
 // Retry limits per file, modeled on PostgreSQL's archiver.
 const (
@@ -177,6 +177,11 @@ func (s *Server) ArchiveRemaining(ctx context.Context, names []string, d Diverge
 	}
 	names = slices.DeleteFunc(slices.Clone(names),
 		func(name string) bool { return !commonWAL(name, d, election.LSN(c.WALSegmentSize)) })
+	return s.archiveFiles(ctx, names)
+}
+
+// archiveFiles runs the configured archive_command for the files, and returns how many could not be archived.
+func (s *Server) archiveFiles(ctx context.Context, names []string) (left int, err error) {
 	if len(names) == 0 {
 		return 0, nil
 	}
@@ -316,25 +321,31 @@ func (s *Server) archiveFile(ctx context.Context, command, name string) error {
 	return err
 }
 
-// archive runs an archive_command for one file.
+// archive runs an archive_command for one file, with retries.
 func (s *Server) archive(ctx context.Context, command, name string, env ...string) (err error) {
-	line := strings.NewReplacer("%%", "%", "%p", "pg_wal/"+name, "%f", name).Replace(command)
 	for try := range archiveTries {
 		if try > 0 {
 			if err := pause(ctx, archivePause); err != nil {
 				return err
 			}
 		}
-		actx, cancel := context.WithTimeout(ctx, archiveTimeout)
-		err = s.runner.RunScript(actx, proc.Cmd{
-			Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env,
-		})
-		cancel()
-		if err == nil {
+		if err = s.archiveOnce(ctx, command, name, env...); err == nil {
 			return nil
 		}
 	}
 	return fmt.Errorf("%s: %w", name, err)
+}
+
+// archiveSynchronously turns off pgBackRest's asynchronous mode, which archives only the oldest files marked as ready.
+const archiveSynchronously = "PGBACKREST_ARCHIVE_ASYNC=n"
+
+func (s *Server) archiveOnce(ctx context.Context, command, name string, env ...string) error {
+	line := strings.NewReplacer("%%", "%", "%p", "pg_wal/"+name, "%f", name).Replace(command)
+	ctx, cancel := context.WithTimeout(ctx, archiveTimeout)
+	defer cancel()
+	return s.runner.RunScript(ctx, proc.Cmd{
+		Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env,
+	})
 }
 
 // commonWAL reports whether a WAL file lies entirely before the fork.
@@ -394,9 +405,14 @@ func (s *Server) archiveLacks(ctx context.Context, command string, names []strin
 	return time.Since(s.lacking.since) > archiveMissingTimeout
 }
 
-// canRestore reports whether restore_command can fetch a file. It runs the command as PostgreSQL would, then deletes
-// the file.
+// canRestore reports whether restore_command can fetch a file.
 func (s *Server) canRestore(ctx context.Context, command, name string) bool {
+	return s.restoreTemporarily(ctx, command, name, func(string) {})
+}
+
+// restoreTemporarily runs restore_command as PostgreSQL would, and reports whether it fetched the file. The file is
+// passed to use and then deleted.
+func (s *Server) restoreTemporarily(ctx context.Context, command, name string, use func(path string)) bool {
 	to := "pg_wal/RECOVERYPGHA" + rand.Text() // several tasks may probe at once
 	defer func() { _ = os.Remove(s.Data.Path(to)) }()
 	none := strings.Repeat("0", 24) // some commands delete archived files older than %r
@@ -405,6 +421,9 @@ func (s *Server) canRestore(ctx context.Context, command, name string) bool {
 		Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir,
 		Script: true, // not RunScript, which would log the message about each missing file
 	})
-	_, missing := os.Lstat(s.Data.Path(to))
-	return err == nil && missing == nil
+	if _, missing := os.Lstat(s.Data.Path(to)); err != nil || missing != nil {
+		return false
+	}
+	use(s.Data.Path(to))
+	return true
 }

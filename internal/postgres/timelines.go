@@ -172,59 +172,57 @@ func (s *Server) ForgetReservations() error {
 	return nil
 }
 
-// ArchiveReserved archives the placeholders directly below this server's timeline, using its archive_command. Recovery
-// to the latest timeline looks up each number and stops at the first gap, which would omit all later WAL.
+// ArchiveReserved archives the placeholders below this server's timeline, using its archive_command. Recovery to the
+// latest timeline looks up each number and stops at the first gap, which would omit all later WAL.
 //
 // The server's history file must be archived first, and the lowest placeholder is archived last, so that no recovery is
 // led to a timeline without WAL. A number that was used after all already has a history file in the archive, which
-// restore_command reveals; without a restore_command, nothing is done. The files bypass PostgreSQL's archiver, because
-// one rejected file would block all archiving.
+// restore reveals. If restore is empty, the placeholder may replace that file, whose timeline the cluster has abandoned.
+// The files bypass PostgreSQL's archiver, because one rejected file would block all archiving.
 func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
 	c, err := s.Data.Control()
 	if err != nil {
 		return fmt.Errorf("could not archive reserved timelines: %w", err)
 	}
-	status := func(tl election.Timeline) string {
-		return s.Data.Path("pg_wal", "archive_status", filepath.Base(s.historyPath(tl))) + doneSuffix
-	}
-	has := func(path string) bool { _, err := os.Lstat(path); return err == nil }
-	var reserved []election.Timeline
-	for tl := c.Timeline - 1; tl > 1 && has(status(c.Timeline)); tl-- {
-		if b, err := os.ReadFile(s.historyPath(tl)); err != nil || !strings.HasPrefix(string(b), reservedText) {
-			break
-		}
-		reserved = append(reserved, tl)
-	}
-	reserved = slices.DeleteFunc(reserved, func(tl election.Timeline) bool { return has(status(tl)) })
-	command := ""
-	if len(reserved) == 0 || restore == "" {
+	status := func(tl election.Timeline) string { return s.statusPath(filepath.Base(s.historyPath(tl))) + doneSuffix }
+	done := func(tl election.Timeline) bool { _, err := os.Lstat(status(tl)); return err == nil }
+	if !done(c.Timeline) {
 		return nil
 	}
+	reserved := slices.DeleteFunc(s.historiesAbove(1),
+		func(tl election.Timeline) bool { return tl >= c.Timeline || done(tl) || !s.isPlaceholder(tl) })
+	if len(reserved) == 0 {
+		return nil
+	}
+	command := ""
 	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil ||
 		command == "" || command == "(disabled)" {
 		return err
 	}
-	if !s.canRestore(ctx, restore, filepath.Base(s.historyPath(c.Timeline))) {
+	if restore != "" && !s.canRestore(ctx, restore, filepath.Base(s.historyPath(c.Timeline))) {
 		return nil // restore_command fails even for an archived file, so a real history file might be overwritten
 	}
-	for _, tl := range reserved {
-		name := filepath.Base(s.historyPath(tl))
-		if !s.canRestore(ctx, restore, name) {
+	var failed error
+	for _, tl := range slices.Backward(reserved) {
+		var err error
+		if name := filepath.Base(s.historyPath(tl)); restore == "" || !s.canRestore(ctx, restore, name) {
 			// Barman requires an entry in each history file. No server can follow a timeline that forked at 0/1.
 			text := fmt.Sprintf("%s%d\t0/1\treserved\n", reservedText, tl-1)
 			if err = s.Data.WriteFile(s.historyPath(tl), []byte(text), s.Data.FileMode()); err == nil {
-				// asynchronous mode needs a .ready file from PostgreSQL
-				err = s.archive(ctx, command, name, "PGBACKREST_ARCHIVE_ASYNC=n")
+				err = s.archive(ctx, command, name, archiveSynchronously)
 			}
 		}
 		if err == nil {
 			err = s.Data.WriteFile(status(tl), nil, s.Data.FileMode())
 		}
 		if err != nil {
-			return fmt.Errorf("could not archive reserved timeline %d: %w", tl, err)
+			failed = fmt.Errorf("could not archive reserved timeline %d: %w", tl, err)
+		}
+		if err != nil && restore != "" { // otherwise the archive may have refused to replace a file
+			break
 		}
 	}
-	return nil
+	return failed
 }
 
 // forgetReservations removes unused placeholders before every start as a standby.

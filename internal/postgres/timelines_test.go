@@ -100,7 +100,6 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(archive, "00000003.history"), []byte("of 3"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	c.must(c.ArchiveReserved(t.Context(), ""))
 	c.must(c.ArchiveReserved(t.Context(), "false")) // the archive is unavailable
 	if _, err := os.Stat(filepath.Join(archive, "00000002.history")); err == nil {
 		t.Error("a placeholder was archived although the archive could not be checked")
@@ -112,6 +111,12 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 		if b, err := os.ReadFile(filepath.Join(archive, name)); err != nil || string(b) != want {
 			t.Errorf("%s in the archive: %q, %v", name, b, err)
 		}
+	}
+	// Without a restore_command the archive cannot be checked.
+	c.must(errors.Join(os.Remove(filepath.Join(archive, "00000002.history")), os.Remove(c.statusPath("00000002.history.done"))))
+	c.must(c.ArchiveReserved(t.Context(), ""))
+	if _, err := os.Stat(filepath.Join(archive, "00000002.history")); err != nil {
+		t.Errorf("without a restore_command: %v", err)
 	}
 	c.pm.Crash()
 	if o := c.launch(); o.Timeline != 4 || o.Role != election.RolePrimary {

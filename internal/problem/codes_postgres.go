@@ -14,6 +14,8 @@ const (
 	OrphanedFiles          Code = "orphaned_files"
 	ArchivingFailed        Code = "archiving_failed"
 	ArchiveGap             Code = "archive_gap"
+	ArchiveGapPossible     Code = "archive_gap_possible"
+	ArchiveRefusedFile     Code = "archive_refused_file"
 	ArchiveIncomplete      Code = "archive_incomplete"
 )
 
@@ -89,6 +91,19 @@ func storageCatalog() Catalog {
 			Explanation: "WAL of a former primary could not be archived before it was discarded. Recovery from an " +
 				"older base backup stops at the gap.",
 			Action: "Take a new base backup. The problem is shown until the agent restarts.",
+		},
+		{
+			Code: ArchiveGapPossible, Severity: Warning, Title: "the WAL archive may have a gap",
+			Explanation: "A standby was promoted that no longer had all the WAL that the former primary had last " +
+				"reported as unarchived.",
+			Action: "Start the former primary, which archives that WAL, or take a new base backup.",
+		},
+		{
+			Code: ArchiveRefusedFile, Severity: Warning, Title: "the archive refused WAL of a former primary",
+			Explanation: "The archive has a different copy of an inherited WAL file, or `archive_command` keeps failing " +
+				"for it while it succeeds for others. The file was skipped so that archiving continues.",
+			Action: "Check that the archive has the file with its full size. If not, archive the copy from `torn_wal` in " +
+				"the state directory.",
 		},
 		{
 			Code: ArchiveIncomplete, Severity: Warning, Title: "could not archive the shutdown checkpoint",

@@ -190,8 +190,17 @@ func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 	leader := s.waitStable()
 	hold := filepath.Join(leader.Volume(), "hold")
 	s.must(os.WriteFile(hold, nil, 0o600))
-	_, err := leader.SQL(s.ctx, "CREATE TABLE to_archive AS SELECT pg_switch_wal()")
-	s.must(err)
+	segment := s.sql(leader, "SELECT pg_walfile_name(pg_switch_wal()) FROM pg_create_restore_point('to archive')")
+	s.sql(leader, "CHECKPOINT")
+	end := s.sql(leader, "SELECT pg_current_wal_flush_lsn()")
+	for _, m := range s.Others(leader) { // no successor can archive the segment
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the checkpoint to reach "+m.Name, func(ctx context.Context) (bool, string) {
+			reached, err := m.SQL(ctx, "SELECT count(*) WHERE pg_last_wal_replay_lsn() >= '"+end+"'")
+			return reached == "1", fmt.Sprint(reached, err)
+		}))
+		s.sql(m, "CHECKPOINT")
+		s.must(os.RemoveAll(filepath.Join(m.DataDir(), "pg_wal", segment)))
+	}
 	stalled := map[*cluster.Member]cluster.Process{}
 	for _, m := range s.Others(leader) {
 		stalled[m] = s.serverProcess(m, "startup")
@@ -211,8 +220,10 @@ func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 		s.must(p.Signal(unix.SIGCONT))
 		s.must(s.WaitRole(s.ctx, m, "primary", promoteTimeout))
 	}
+	// Crash recovery writes a checkpoint, so the former primary has diverged and its WAL will be removed.
+	pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "postgres"), "--single", "-D", leader.DataDir(), "postgres")
 	s.must(leader.Start())
-	s.waitOutput("the start has been running for", "list")
+	s.waitOutput("has been running for", "list")
 	s.waitOutput("[archive_gap]", "list")
 	s.must(os.Remove(hold))
 	s.waitStable()

@@ -16,8 +16,8 @@ import (
 // archiveTimeout limits how long archiving may delay this member's start.
 const archiveTimeout = 5 * election.Minute
 
-// ArchiveRemaining archives the WAL that this stopped server had not archived when it was primary. The next step removes
-// that WAL, and the leader assumes that it was archived. The work is canceled if the leader changes or the agent stops.
+// ArchiveLeft archives the WAL that this stopped server had not archived when it was primary, and that the leader has
+// not taken over. The next step removes that WAL. The work is canceled if the leader changes or the agent stops.
 // The returned function reports the missing files; call it once it is certain that they will be removed, because a job
 // that ends earlier retries.
 func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report func()) {
@@ -32,6 +32,12 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report 
 	}
 	ctx, done := s.steps.WhileSameLeader(ctx, v, archiveTimeout)
 	defer done()
+	if !v.Policy.StandbyCluster {
+		names = s.pg.WithoutInherited(names, s.awaitInherited(ctx))
+	}
+	if len(names) == 0 {
+		return nothing
+	}
 	left, err := s.archiveCommon(ctx, names, leader)
 	if left == 0 && err == nil {
 		return nothing

@@ -187,9 +187,15 @@ func (s *serverFiles) reservedWork(v *election.View) task.Work {
 		return nil
 	}
 	r.last = v.Now
+	restore := s.restoreCommand(v)
+	return func(ctx context.Context) error { return s.pg.ArchiveReserved(ctx, restore) }
+}
+
+// restoreCommand returns the command with which a primary can read its archive, or "".
+func (s *serverFiles) restoreCommand(v *election.View) string {
 	restore := s.settings().recoveryConf(v)["restore_command"]
 	if last := s.lastRestore.Load(); restore == "" && last != nil {
-		restore = *last
+		return *last
 	}
-	return func(ctx context.Context) error { return s.pg.ArchiveReserved(ctx, restore) }
+	return restore
 }

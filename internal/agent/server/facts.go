@@ -36,6 +36,7 @@ type Facts struct {
 	reloadRequested bool
 	senders         senders
 	slots           slotFacts
+	archive         archivePosition
 }
 
 // Settings holds the local configuration, the dynamic configuration, and the PostgreSQL settings that result from both.

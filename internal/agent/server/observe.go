@@ -103,6 +103,7 @@ func (f *Facts) complete(l *member.Observation, responding bool) {
 		l.SlotsCreated = f.slots.created
 	}
 	f.ObserveSlots(l, now)
+	l.SlotsMoved = l.SlotsMoved || f.archiveMoved() // standbys advance their slots up to that position
 	f.Observation = o
 }
 

@@ -187,7 +187,10 @@ func Classify(err error) election.FailureClass {
 // Status returns the value of the status key that the leader publishes.
 func (s *Server) Status(v *election.View, optime election.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
-	s.facts.With(func(f *Facts) { f.PublishSlots(&status, v.Now) })
+	s.facts.With(func(f *Facts) {
+		f.PublishSlots(&status, v.Now)
+		f.publishArchive(&status)
+	})
 	return status
 }
 
@@ -280,15 +283,14 @@ func (s *Server) WALEnd(ctx context.Context, known election.LSN) (end election.L
 // logFile returns the path of the file that receives the server's standard error.
 func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "postgres.log") }
 
-// BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, archives
-// the remaining WAL, and repairs a torn last segment.
+// BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, and
+// repairs a torn last segment.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
 	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.WithholdsWAL())); err != nil { // this does not prevent the start
 		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
 			"it anyway", zap.Error(err))
 	}
 	if up.ConnURL != "" && up.Name != election.RemoteCluster {
-		s.ArchiveLeft(ctx, v)()
 		s.serverSlots.copy(ctx, v)
 	}
 	if up.ConnURL != "" && !v.Self.Tags.NoStream && !s.pg.NeedsBackupRecovery() {

@@ -63,6 +63,18 @@ func (s *Server) Tasks() []*task.Task {
 			While: responding, Interval: 30 * time.Second, Timeout: 30 * time.Second, Due: s.archivedTimelineWork,
 		},
 		{
+			Step:  task.Named("find the oldest unarchived WAL"),
+			While: writable, Interval: 2 * time.Second, Timeout: checkTimeout, Due: s.archivePositionWork,
+		},
+		{
+			Step:  task.Named("skip inherited WAL that the archive already has"),
+			While: writable, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.unblockArchiverWork,
+		},
+		{
+			Step:  task.Named("archive the WAL that this standby left as a primary"),
+			While: standby, Interval: 15 * time.Second, Timeout: archiveTimeout, Due: s.leftoverWork,
+		},
+		{
 			Step:  task.Named("archive the remaining WAL of a former primary"),
 			While: responding, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.finalArchiveWork,
 		},

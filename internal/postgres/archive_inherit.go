@@ -1,0 +1,324 @@
+package postgres
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+// With archive_mode = on, a standby marks the WAL that it receives as archived. What the primary had not archived when
+// it was lost would never reach the archive. A standby therefore marks those files as ready before its promotion, and
+// its own archiver inherits them. Some of them may be in the archive already, which must not block the archiver.
+
+// blindInheritance is the number of segments that a standby inherits if the primary published no archive position.
+const blindInheritance = 64
+
+func (s *Server) statusPath(name string) string { return s.Data.Path("pg_wal", "archive_status", name) }
+
+func (s *Server) isReady(name string) bool {
+	_, err := os.Lstat(s.statusPath(name) + readySuffix)
+	return err == nil
+}
+
+func (s *Server) markDone(name string) error {
+	err := os.Rename(s.statusPath(name)+readySuffix, s.statusPath(name)+doneSuffix)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil // the archiver was faster
+	}
+	return err
+}
+
+// archivesAsPrimaryOnly reports whether the running server has archive_mode = on.
+func (s *Server) archivesAsPrimaryOnly(ctx context.Context) (on bool, err error) {
+	err = s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_mode') = 'on'", &on)
+	return on, err
+}
+
+// OldestUnarchived returns the start of the oldest segment that a primary has not archived. flushed is a WAL position
+// that was observed before the call. The result is zero unless archive_mode is on.
+func (s *Server) OldestUnarchived(ctx context.Context, flushed election.LSN) (election.LSN, error) {
+	if on, err := s.archivesAsPrimaryOnly(ctx); err != nil || !on {
+		return 0, err
+	}
+	c, err1 := s.Data.Control()
+	names, err2 := s.readyToArchive()
+	if err := errors.Join(err1, err2); err != nil {
+		return 0, fmt.Errorf("could not list unarchived WAL: %w", err)
+	}
+	size := election.LSN(c.WALSegmentSize)
+	oldest := flushed / size
+	for _, name := range names {
+		if _, n, ok := wal.ParseFileName(name, size); ok {
+			oldest = min(oldest, n)
+		}
+	}
+	return oldest * size, nil
+}
+
+// Inherited is the range of WAL whose archiving a server has taken over. From is later than requested if pg_wal no
+// longer has the older segments. Both positions are zero if the server does not archive.
+type Inherited struct{ From, To election.LSN }
+
+// InheritArchiving marks the complete segments of a running server from the given position on as ready, together with
+// the history files of the timelines that begin in them. from is zero if it is unknown. On a server that has just been
+// promoted, it stops at the new timeline.
+func (s *Server) InheritArchiving(ctx context.Context, from election.LSN) (Inherited, error) {
+	if on, err := s.archivesAsPrimaryOnly(ctx); err != nil || !on {
+		return Inherited{}, err
+	}
+	o, err := s.Observe(ctx)
+	if err != nil {
+		return Inherited{}, err
+	}
+	p, err := s.positionOf(o)
+	if err != nil {
+		return Inherited{}, err
+	}
+	if h := wal.Effective(p.History); o.Role == election.RolePrimary && len(h) > 0 {
+		last := len(h) - 1
+		p = Position{Timeline: h[last].Timeline, LSN: h[last].Switch, History: h[:last]}
+	}
+	r, err := s.readWAL(p.Timeline, p.History)
+	if err != nil {
+		return Inherited{}, err
+	}
+	size := election.LSN(r.SegmentSize())
+	end := p.LSN / size * size
+	if from == 0 {
+		from = end - min(end, blindInheritance*size)
+	}
+	got := Inherited{From: end, To: end}
+	var names []string
+	for ; got.From > from; got.From -= size {
+		name := r.Files(uint64(got.From - size))[0] // an older timeline has only a part of the segment, or other WAL
+		if _, err := os.Lstat(s.Data.Path("pg_wal", name)); err != nil {
+			break
+		}
+		names = append(names, name)
+	}
+	if o.Role == election.RoleStandby {
+		names = append(names, s.inheritHistories(wal.RecordedSpans(p.Timeline, p.History), from)...)
+	}
+	return got, s.markReady(names)
+}
+
+// inheritHistories returns the history files of the timelines that begin at or after from. It also makes
+// ArchiveReserved check the numbers that those timelines skipped.
+func (s *Server) inheritHistories(spans []wal.Span, from election.LSN) (names []string) {
+	for _, span := range spans[1:] {
+		if _, err := os.Lstat(s.historyPath(span.Timeline)); err != nil || span.Begin < from {
+			continue
+		}
+		names = append(names, filepath.Base(s.historyPath(span.Timeline)))
+		for tl := span.Timeline - 1; s.isPlaceholder(tl); tl-- {
+			_ = os.Remove(s.statusPath(filepath.Base(s.historyPath(tl))) + doneSuffix) // it may not exist
+		}
+	}
+	return names
+}
+
+func (s *Server) markReady(names []string) error {
+	if len(names) == 0 {
+		return nil
+	}
+	for _, name := range names {
+		status := s.statusPath(name)
+		err := os.Rename(status+doneSuffix, status+readySuffix)
+		if errors.Is(err, fs.ErrNotExist) && !s.isReady(name) {
+			err = s.Data.WriteFile(status+readySuffix, nil, s.Data.FileMode())
+		}
+		if err != nil && !s.isReady(name) {
+			return fmt.Errorf("could not mark %s as ready to archive: %w", name, err)
+		}
+	}
+	s.log.Info("archiving WAL that the former primary may not have archived", zap.Int("files", len(names)))
+	return fsutil.Sync(s.statusPath(""))
+}
+
+// Unblocked is the result of UnblockArchiver.
+type Unblocked struct {
+	// Progress reports that the archiver can continue. It sleeps for up to a minute unless the server is reloaded.
+	Progress bool
+	// Refused lists the skipped files that are not known to be identical in the archive. Copies are kept in Kept.
+	Refused []string
+	Kept    string
+}
+
+// UnblockArchiver skips the files of timelines before current that the archive refuses because it already has them.
+// Many commands refuse any existing file, and a standby's copy of a segment can differ in its unused bytes.
+//
+// A file is skipped if restore, which may be empty, can fetch it. Otherwise it is skipped only if archive_command keeps
+// failing for it while it succeeds for other files.
+func (s *Server) UnblockArchiver(ctx context.Context, current election.Timeline, restore string) (Unblocked, error) {
+	out := Unblocked{Kept: s.Data.StatePath("torn_wal")}
+	own := fmt.Sprintf("%08X", uint32(current))
+	var a archiverStatus
+	if err := s.queryRow(ctx, archiverQuery, &a); err != nil || !a.Failing || a.File >= own || !s.isReady(a.File) {
+		return out, err
+	}
+	inherited, err := s.readyToArchive()
+	inherited = slices.DeleteFunc(inherited, func(name string) bool { return name >= own })
+	if err != nil {
+		return out, err
+	}
+	for _, name := range slices.Concat([]string{a.File}, inherited) { // the archiver takes history files first
+		if restore == "" || !s.isReady(name) {
+			continue
+		}
+		found, identical := s.compareArchived(ctx, restore, name)
+		if !found {
+			break
+		}
+		if err := s.skipArchiving(name, identical, &out); err != nil {
+			return out, err
+		}
+	}
+	if out.Progress {
+		return out, nil
+	}
+	return out, s.skipRefused(ctx, inherited, restore, &out)
+}
+
+// skipRefused archives the files, and skips those that fail before and after a success for another file.
+func (s *Server) skipRefused(ctx context.Context, names []string, restore string, out *Unblocked) error {
+	command := ""
+	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil || command == "" {
+		return err
+	}
+	push := func(name string) bool {
+		return !s.isReady(name) || s.archiveOnce(ctx, command, name, archiveSynchronously) == nil && s.markDone(name) == nil
+	}
+	probe, err := s.probeSegment(ctx, names)
+	if err != nil || !push(probe) {
+		return err // the archive is unavailable, which ArchiverProblem reports
+	}
+	failed := slices.DeleteFunc(slices.Clone(names), push)
+	if out.Progress = len(failed) < len(names); len(failed) == 0 {
+		return nil
+	}
+	if restore != "" && s.canRestore(ctx, restore, probe) {
+		return nil // restore_command works, and will show whether the archive has the files
+	}
+	if probe, err = s.probeSegment(ctx, names); err != nil || !push(probe) {
+		return err
+	}
+	for _, name := range slices.DeleteFunc(failed, push) {
+		if err := ctx.Err(); err != nil {
+			return err
+		}
+		if err := s.skipArchiving(name, false, out); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// probeSegment returns a segment of the primary's own that waits for the archiver, and completes one if there is none.
+func (s *Server) probeSegment(ctx context.Context, inherited []string) (name string, err error) {
+	ready, err := s.readyToArchive()
+	if err != nil {
+		return "", err
+	}
+	for _, name := range slices.Backward(ready) {
+		if !strings.Contains(name, ".") && !slices.Contains(inherited, name) {
+			return name, nil
+		}
+	}
+	// A switch does nothing unless the segment has a record. A restore point needs no commit.
+	err = s.queryRow(ctx, `SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_switch_wal())
+		FROM pg_catalog.pg_create_restore_point('pgha archive check')`, &name)
+	if err == nil && !s.isReady(name) {
+		err = fmt.Errorf("could not check the archive: %s is not waiting to be archived", name)
+	}
+	return name, err
+}
+
+// compareArchived reports whether restore can fetch a file, and whether it equals the one in pg_wal.
+func (s *Server) compareArchived(ctx context.Context, restore, name string) (found, identical bool) {
+	found = s.restoreTemporarily(ctx, restore, name, func(path string) {
+		theirs, err1 := os.ReadFile(path)
+		ours, err2 := os.ReadFile(s.Data.Path("pg_wal", name))
+		identical = err1 == nil && err2 == nil && bytes.Equal(ours, theirs)
+	})
+	return found, identical
+}
+
+func (s *Server) skipArchiving(name string, identical bool, out *Unblocked) error {
+	if !identical {
+		err := s.Data.EnsureDir(out.Kept)
+		if kept := filepath.Join(out.Kept, name); err == nil {
+			err = errors.Join(fsutil.Remove(kept), fsutil.CopyFile(s.Data.Path("pg_wal", name), kept, s.Data.Chown))
+		}
+		if err != nil {
+			return fmt.Errorf("could not keep a copy of %s: %w", name, err)
+		}
+		out.Refused = append(out.Refused, name)
+	}
+	s.log.Info("skipped a WAL file that the archive refuses", zap.String("file", name), zap.Bool("identical", identical))
+	out.Progress = true
+	return s.markDone(name)
+}
+
+// WithoutInherited removes the files from names that begin at or after from, if it is not zero.
+func (s *Server) WithoutInherited(names []string, from election.LSN) []string {
+	c, err := s.Data.Control()
+	if err != nil || from == 0 {
+		return names
+	}
+	size := election.LSN(c.WALSegmentSize)
+	return slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+		_, n, ok := wal.ParseFileName(name, size)
+		return ok && n*size >= from
+	})
+}
+
+// ArchiveLeftovers archives the files that a standby still had waiting when it was the primary. The standby must be
+// streaming, which proves that its WAL has not diverged. Segments within archived need no work.
+func (s *Server) ArchiveLeftovers(ctx context.Context, archived Inherited) error {
+	names, err := s.readyToArchive()
+	if err != nil || len(names) == 0 {
+		return err
+	}
+	if on, err := s.archivesAsPrimaryOnly(ctx); err != nil || !on {
+		return err
+	}
+	o, err := s.Observe(ctx)
+	if err != nil || o.Role != election.RoleStandby {
+		return err
+	}
+	p, err := s.positionOf(o)
+	if err != nil {
+		return err
+	}
+	r, err := s.readWAL(p.Timeline, p.History)
+	if err != nil {
+		return err
+	}
+	size := election.LSN(r.SegmentSize())
+	var left []string
+	for _, name := range names {
+		_, n, segment := wal.ParseFileName(name, size)
+		_, missing := os.Lstat(s.Data.Path("pg_wal", name))
+		switch at := n * size; {
+		case missing != nil, segment && (at+size > p.LSN || r.Files(uint64(at))[0] != name): // copied by pg_rewind
+		case segment && archived.From != 0 && archived.From <= at && at < archived.To:
+			err = errors.Join(err, s.markDone(name))
+		default:
+			left = append(left, name)
+		}
+	}
+	_, failed := s.archiveFiles(ctx, left)
+	return errors.Join(err, failed)
+}

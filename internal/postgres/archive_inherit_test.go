@@ -1,0 +1,127 @@
+package postgres
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+// unarchivedPair returns a primary and its standby. Three segments wait for an archive that is unavailable while the
+// file "down" exists in it, and that never replaces a file.
+func unarchivedPair(t *testing.T) (a, b *node, archive string, waiting []string) {
+	t.Helper()
+	a, archive = newPrimary(t, "a"), pgtest.Dir(t)
+	pgtest.Run(t, "touch", archive+"/down")
+	b = newStandby(t, "b", a)
+	b.waitStreaming(a)
+	src := a.source()
+	for _, n := range []*node{a, b} {
+		n.pm.Stop()
+		p := n.parameters()
+		p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("test ! -e %s/down -a ! -e %[1]s/%%f && cp %%p %[1]s/%%f", archive)
+		p["wal_keep_size"] = "64MB"
+		n.configure(ConfigSpec{Parameters: p, Standby: n == b, Upstream: &src})
+		n.launch()
+	}
+	for range 3 {
+		a.sql("CREATE TABLE IF NOT EXISTS t (i int); INSERT INTO t VALUES (1)")
+		waiting = append(waiting, a.sql("SELECT pg_walfile_name(pg_switch_wal())"))
+	}
+	a.sql("INSERT INTO t VALUES (2)")
+	b.waitStreaming(a)
+	return a, b, archive, waiting
+}
+
+func (n *node) waitArchived(archive string, names []string, each func()) {
+	n.t.Helper()
+	pgtest.Wait(n.t, "the archive has all files", func() (bool, string) {
+		each()
+		ready, err := n.readyToArchive()
+		missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
+			_, err := os.Stat(filepath.Join(archive, name))
+			return err == nil
+		})
+		return len(ready)+len(missing) == 0 && err == nil, fmt.Sprint(ready, missing, err)
+	})
+}
+
+func TestInheritArchiving_SkipsFileThatArchiveHas(t *testing.T) {
+	t.Parallel()
+	for name, readable := range map[string]bool{"with restore_command": true, "without restore_command": false} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			a, b, archive, waiting := unarchivedPair(t)
+			from, err := a.OldestUnarchived(t.Context(), a.observe().FlushLSN)
+			a.must(err)
+			a.pm.Crash()
+			if got, err := b.InheritArchiving(t.Context(), from); err != nil || got.From != from || got.To != from+3<<20 {
+				t.Fatalf("inherited %+v from %s: %v", got, from, err)
+			}
+			b.promote()
+			restore := pick(readable, "cp "+archive+"/%f %p", "")
+			var refused []string
+			unblock := func() {
+				result, err := b.UnblockArchiver(t.Context(), 2, restore)
+				b.must(err)
+				refused = append(refused, result.Refused...)
+				b.pm.Reload()
+			}
+			pgtest.Run(t, "sh", "-c", "echo other bytes >"+filepath.Join(archive, waiting[0]))
+			b.must(os.Remove(archive + "/down"))
+			b.waitArchived(archive, waiting, unblock)
+			if _, err := os.Stat(b.Data.StatePath("torn_wal/" + waiting[0])); err != nil || !slices.Equal(refused, waiting[:1]) {
+				t.Errorf("skipped %v; copy: %v", refused, err)
+			}
+		})
+	}
+}
+
+func TestUnblockArchiver_SkipsNothingWhileArchiveIsDown(t *testing.T) {
+	t.Parallel()
+	a, b, archive, waiting := unarchivedPair(t)
+	a.pm.Crash()
+	if got, err := b.InheritArchiving(t.Context(), 1<<20); err != nil || got.From <= 1<<20 {
+		t.Fatalf("inherited %+v, although the standby never had the first segment: %v", got, err)
+	}
+	b.promote()
+	b.must(b.markDone("00000002.history")) // the archiver would fail on it first
+	pgtest.Wait(t, "the archiver fails on an inherited file", func() (bool, string) {
+		b.pm.Reload()
+		file := b.sql("SELECT coalesce(last_failed_wal, '') FROM pg_stat_archiver")
+		return file != "" && file < "00000002", file
+	})
+	for _, restore := range []string{"", "cp " + archive + "/%f %p"} {
+		if result, err := b.UnblockArchiver(t.Context(), 2, restore); err != nil || result.Progress || !b.isReady(waiting[0]) {
+			t.Errorf("restore_command %q: %+v, %v", restore, result, err)
+		}
+	}
+}
+
+func TestArchiveLeftovers_RetriesOnStandby(t *testing.T) {
+	t.Parallel()
+	a, b, archive, waiting := unarchivedPair(t)
+	from, err := a.OldestUnarchived(t.Context(), a.observe().FlushLSN)
+	a.must(err)
+	a.pm.Stop()
+	b.promote()
+	src, p := b.source(), a.parameters()
+	p["archive_mode"], p["archive_command"] = "on", fmt.Sprintf("test ! -e %s/down && cp %%p %[1]s/%%f", archive)
+	a.standby(ConfigSpec{Parameters: p, Upstream: &src})
+	a.launch()
+	a.waitStreaming(b)
+	if err := a.ArchiveLeftovers(t.Context(), Inherited{}); err == nil {
+		t.Fatal("no error while the archive is down")
+	}
+	a.must(os.Remove(archive + "/down"))
+	second := from + election.LSN(1<<20)
+	a.must(a.ArchiveLeftovers(t.Context(), Inherited{From: second, To: second + 1<<20}))
+	a.waitArchived(archive, []string{waiting[0], waiting[2]}, func() {})
+	if _, err := os.Stat(filepath.Join(archive, waiting[1])); err == nil {
+		t.Error("a segment that the leader has archived was archived again")
+	}
+}

@@ -1,0 +1,117 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// laggingRepository is a pgBackRest repository with a hand-written archive_command, which can be held up per member.
+type laggingRepository struct{ dir string }
+
+func (r laggingRepository) config(member string) string { return filepath.Join(r.dir, member+".conf") }
+
+func (r laggingRepository) hold(m *cluster.Member) string { return r.config(m.Name) + ".hold" }
+
+func (r laggingRepository) options(t *testing.T) cluster.Options {
+	o := syncOptions(t, cluster.Quorum, 10*time.Second)
+	o.Parameters = map[string]any{
+		"archive_mode": "on", "wal_keep_size": "16MB",
+		"archive_command": `test ! -e "$PGBACKREST_CONFIG.hold" && pgbackrest --stanza=main archive-push %p`,
+	}
+	o.Env = func(member string) []string { return []string{"PGBACKREST_CONFIG=" + r.config(member)} }
+	o.Config = func(member string, file map[string]any) {
+		pg := file["postgresql"].(map[string]any)
+		pg["pg_hba"] = append([]any{"local all postgres peer"}, pg["pg_hba"].([]any)...)
+		_, port, _ := strings.Cut(pg["listen"].(string), ":")
+		text := fmt.Sprintf("[global]\nrepo1-path=%s/repo\nlock-path=%[1]s/lock\nlog-path=%[1]s\nstart-fast=y\n"+
+			"compress-type=lz4\nrepo1-retention-full=1\n[main]\npg1-path=%s\npg1-port=%s\npg1-socket-path=%s\n",
+			r.dir, pg["data_dir"], port, pg["parameters"].(map[string]any)["unix_socket_directories"])
+		if err := os.WriteFile(r.config(member), []byte(text), 0o644); err != nil {
+			t.Error(err)
+		}
+	}
+	return o
+}
+
+func (r laggingRepository) run(s *scenario, m *cluster.Member, args ...string) {
+	s.Helper()
+	pgtest.Run(s.T, "pgbackrest", append([]string{"--config=" + r.config(m.Name), "--stanza=main"}, args...)...)
+}
+
+// restoredRows restores the latest state with pgBackRest alone, and returns the result of the query.
+func (r laggingRepository) restoredRows(s *scenario, m *cluster.Member, query string) string {
+	s.Helper()
+	data, port := filepath.Join(r.dir, "restored"), strconv.Itoa(pgtest.FreePort(s.T))
+	r.run(s, m, "restore", "--pg1-path="+data, "--archive-mode=off")
+	server := pgtest.Launch(s.T, filepath.Join(pgtest.BinDir(s.T), "postgres"), []string{
+		"-D", data, "--port=" + port, "--listen_addresses=", "--unix_socket_directories=" + r.dir, "--fsync=off",
+		"--hba_file=" + filepath.Join(r.dir, "pg_hba.conf"), "--synchronous_standby_names=",
+	}, []string{"PATH=" + os.Getenv("PATH")})
+	dsn := "user=postgres dbname=postgres host=" + r.dir + " port=" + port
+	s.must(s.WaitFor(s.ctx, 2*recoveryTimeout, "the recovery to end", func(ctx context.Context) (bool, string) {
+		done, err := pgtest.Query(ctx, dsn, "SELECT 1 WHERE NOT pg_is_in_recovery()")
+		return done == "1", fmt.Sprint(err, server.Log())
+	}))
+	rows, err := pgtest.Query(s.ctx, dsn, query)
+	s.must(err)
+	server.Stop()
+	s.must(os.RemoveAll(data))
+	return rows
+}
+
+// TestBackup_LostPrimariesLeaveNoGap destroys ten primaries while their archiver is several segments behind and the
+// standbys have made restartpoints. No restore_command is configured.
+func TestBackup_LostPrimariesLeaveNoGap(t *testing.T) {
+	r := laggingRepository{pgtest.Dir(t)}
+	if err := os.WriteFile(filepath.Join(r.dir, "pg_hba.conf"), []byte("local all all trust\n"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	s := newScenario(t, r.options(t))
+	p := s.waitStable()
+	r.run(s, p, "stanza-create")
+	s.sql(p, "CREATE TABLE acknowledged (id serial)")
+	r.run(s, p, "backup")
+	const waiting = "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready'"
+	const rounds, segments = 10, 3
+	for round := 1; round <= rounds; round++ {
+		old := s.waitStable()
+		s.waitVoters(2)
+		s.must(os.WriteFile(r.hold(old), nil, 0o644))
+		for range segments {
+			s.sql(old, "INSERT INTO acknowledged DEFAULT VALUES")
+			s.sql(old, "SELECT pg_switch_wal()")
+			for _, m := range append([]*cluster.Member{old}, s.Others(old)...) {
+				s.sql(m, "CHECKPOINT")
+			}
+		}
+		s.sql(old, "INSERT INTO acknowledged DEFAULT VALUES")
+		if n, _ := strconv.Atoi(s.sql(old, waiting)); n < segments {
+			t.Fatalf("round %d: only %d files wait for the archiver", round, n)
+		}
+		s.must(old.PowerOff(s.ctx))
+		s.must(os.RemoveAll(old.DataDir()))
+		s.must(os.Remove(r.hold(old)))
+		p, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		s.must(err)
+		s.sql(p, "SELECT pg_switch_wal()")
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the archiver of "+p.Name, func(ctx context.Context) (bool, string) {
+			n, err := p.SQL(ctx, waiting)
+			return n == "0", fmt.Sprint(n, err)
+		}))
+		s.must(old.PowerOn(s.ctx))
+		if got, want := r.restoredRows(s, p, "SELECT count(*) FROM acknowledged"), round*(segments+1); got != strconv.Itoa(want) {
+			t.Fatalf("round %d: the restore has %s of %d acknowledged rows", round, got, want)
+		}
+	}
+}

@@ -10,6 +10,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // TerminateBackend is pg_terminate_backend for a server that no longer accepts connections. It reports whether the
@@ -85,6 +87,25 @@ func (s *Server) ConnectingReceiver(postmaster int) int {
 		}
 	}
 	return 0
+}
+
+// FinalArchiverCall returns the PID of the archive_command that keeps a primary from exiting although it has written
+// its shutdown checkpoint and sent all WAL, or zero.
+func (s *Server) FinalArchiverCall(postmaster int) (call int) {
+	if c, err := s.Data.Control(); err != nil || c.State != wal.ShutDown {
+		return 0
+	}
+	for pid, title := range childTitles(postmaster) {
+		switch {
+		case strings.Contains(title, " walsender "):
+			return 0
+		case strings.Contains(title, " archiver"):
+			if commands := childPIDs(pid); len(commands) > 0 {
+				call = commands[0]
+			}
+		}
+	}
+	return call
 }
 
 // childPIDs returns the direct children of a process, or nil if they cannot be read.

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
 )
@@ -96,6 +99,31 @@ func (s *serverData) finalArchiveWork(v *election.View) task.Work {
 					"follow it through the archive"))
 		} else {
 			s.SetProblems(topic)
+		}
+		return nil
+	}
+}
+
+// finalArchiverTimeout is how long one call of archive_command may keep a primary that has shut down from exiting.
+const finalArchiverTimeout = 5 * time.Second
+
+// hungArchiverWork ends a shutdown that only waits for a hung archive_command. Otherwise the server could neither
+// restart nor become a standby, for which commits may be waiting. The files stay marked as ready.
+func (s *Server) hungArchiverWork(v *election.View) task.Work {
+	postmaster, _, _ := s.serverRun.fencer.Server()
+	if postmaster == 0 || v.Job.Detail == election.RemoteCluster { // the remote cluster may depend on the archive
+		return nil
+	}
+	return func(ctx context.Context) error {
+		last, since := 0, s.Clock()
+		for host.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Stopping() {
+			call := s.pg.FinalArchiverCall(postmaster)
+			if call == 0 || call != last {
+				last, since = call, s.Clock()
+			} else if s.Clock()-since > finalArchiverTimeout {
+				s.Log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
+				return s.serverRun.fencer.Stop(ctx, fencer.Immediate)
+			}
 		}
 		return nil
 	}

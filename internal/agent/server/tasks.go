@@ -1,6 +1,7 @@
 package server
 
 import (
+	"slices"
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/task"
@@ -31,7 +32,7 @@ func (s *Server) Tasks() []*task.Task {
 		Name:   "while a shutdown waits for WAL senders",
 		Active: func(*election.View) bool { return s.left.Load() != nil },
 	}
-	return append([]*task.Task{
+	return slices.Concat([]*task.Task{
 		{Step: task.Named("save the agent state"), While: always, Timeout: fencerTimeout, Due: s.unsavedState},
 		{
 			Step:  task.Named("save the replication slot state"),
@@ -53,6 +54,64 @@ func (s *Server) Tasks() []*task.Task {
 		{
 			Step:  task.Named("maintain the password file"),
 			While: standby, Interval: 10 * time.Second, Timeout: observeTimeout, Due: task.Whenever(s.pg.EnsurePassFile),
+		},
+		{
+			Step:  task.Named("rotate the PostgreSQL log"),
+			While: always, Interval: time.Minute, Timeout: time.Minute, Due: task.Whenever(s.rotateLog),
+		},
+		{
+			Step:  task.Named("check for blocked writes"),
+			While: writable, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findObstacles),
+		},
+		{
+			Step:  task.Named("complete a smart shutdown that waits for clients"),
+			While: unpaused, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endSmartStop),
+		},
+		{
+			Step:  task.Named("terminate a hung WAL receiver"),
+			While: standby, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endHungReceiver),
+		},
+		{
+			Step:  task.Named("check for full file systems"),
+			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
+		},
+		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
+		{Step: task.Named("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork},
+		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
+	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle))
+}
+
+// diskTasks returns the tasks that watch disk space and the data directory.
+func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
+	return []*task.Task{
+		{
+			Step:  task.Named("measure the space left for WAL"),
+			While: responding, Interval: walSpaceInterval, Timeout: 2 * walSpaceRun, Due: s.walSpaceWork,
+		},
+		{
+			Step:  task.Named("check that a clone or rewind would be possible"),
+			While: responding, Interval: readinessInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkCloneReadiness),
+		},
+		{
+			Step:  task.Named("remove expired preserved data"),
+			While: idle, Interval: time.Minute, Timeout: time.Minute, Due: s.pruneWork,
+		},
+		{
+			Step:  task.Named("check disk space for a base backup"),
+			While: idle, Interval: time.Second, Timeout: time.Minute, Due: s.spaceWork,
+		},
+	}
+}
+
+// archiveTasks returns the tasks that concern the WAL archive and timeline history files.
+func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.Task {
+	exiting := task.Scope{Name: "while a job shuts PostgreSQL down", Active: func(v *election.View) bool {
+		return v.Local.Server == election.ServerDying && v.Job.Kind != election.JobNone
+	}}
+	return []*task.Task{
+		{
+			Step:  task.Named("stop a hung archiver"),
+			While: exiting, Interval: time.Second, Timeout: time.Hour, Due: s.hungArchiverWork,
 		},
 		{
 			Step:  task.Named("archive the history files of skipped timelines"),
@@ -79,57 +138,12 @@ func (s *Server) Tasks() []*task.Task {
 			While: responding, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.finalArchiveWork,
 		},
 		{
-			Step:  task.Named("rotate the PostgreSQL log"),
-			While: always, Interval: time.Minute, Timeout: time.Minute, Due: task.Whenever(s.rotateLog),
-		},
-		{
-			Step:  task.Named("check for blocked writes"),
-			While: writable, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findObstacles),
-		},
-		{
-			Step:  task.Named("complete a smart shutdown that waits for clients"),
-			While: unpaused, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endSmartStop),
-		},
-		{
-			Step:  task.Named("terminate a hung WAL receiver"),
-			While: standby, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endHungReceiver),
-		},
-		{
 			Step:  task.Named("check for stray timeline history files"),
 			While: standby, Interval: 5 * time.Second, Timeout: checkTimeout, Due: s.strayHistoryWork,
 		},
 		{
-			Step:  task.Named("check for full file systems"),
-			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
-		},
-		{
 			Step:  task.Named("check the WAL archiver"),
 			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
-		},
-		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
-		{Step: task.Named("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork},
-		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
-	}, s.diskTasks(responding, idle)...)
-}
-
-// diskTasks returns the tasks that watch disk space and the data directory.
-func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
-	return []*task.Task{
-		{
-			Step:  task.Named("measure the space left for WAL"),
-			While: responding, Interval: walSpaceInterval, Timeout: 2 * walSpaceRun, Due: s.walSpaceWork,
-		},
-		{
-			Step:  task.Named("check that a clone or rewind would be possible"),
-			While: responding, Interval: readinessInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkCloneReadiness),
-		},
-		{
-			Step:  task.Named("remove expired preserved data"),
-			While: idle, Interval: time.Minute, Timeout: time.Minute, Due: s.pruneWork,
-		},
-		{
-			Step:  task.Named("check disk space for a base backup"),
-			While: idle, Interval: time.Second, Timeout: time.Minute, Due: s.spaceWork,
 		},
 	}
 }

@@ -130,7 +130,7 @@ func agentCatalog() Catalog {
 			Code: RestoreCommandSlow, Severity: Warning, Title: "restore_command is not returning",
 			Explanation: "Replay has waited for `restore_command` for over a minute, or the agent interrupted the command " +
 				"so that the standby could stream or be promoted.",
-			Action:      "Check the command and the WAL archive.",
+			Action: "Check the command and the WAL archive.",
 		},
 		{
 			Code: ScriptSlow, Severity: Warning, Title: "script is not returning",

@@ -80,6 +80,11 @@ func storageCatalog() Catalog {
 				"were moved. pgha cannot prove which cluster they belong to, and never deletes them.",
 			Action: "Delete the directory if no other cluster needs it.",
 		},
+	}
+}
+
+func archiveCatalog() Catalog {
+	return Catalog{
 		{
 			Code: ArchivingFailed, Severity: Warning, Title: "WAL archiving is failing",
 			Explanation: "`archive_command` fails, hangs or is not set. WAL accumulates in `pg_wal`, and point-in-time " +

@@ -4,11 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"time"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
 )
@@ -16,8 +19,8 @@ import (
 // archiveTimeout limits how long archiving may delay this member's start.
 const archiveTimeout = 5 * election.Minute
 
-// ArchiveRemaining archives the WAL that this stopped server had not archived when it was primary. The next step removes
-// that WAL, and the leader assumes that it was archived. The work is canceled if the leader changes or the agent stops.
+// ArchiveLeft archives the WAL that this stopped server had not archived when it was primary, and that the leader has
+// not taken over. The next step removes that WAL. The work is canceled if the leader changes or the agent stops.
 // The returned function reports the missing files; call it once it is certain that they will be removed, because a job
 // that ends earlier retries.
 func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report func()) {
@@ -32,6 +35,12 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report 
 	}
 	ctx, done := s.steps.WhileSameLeader(ctx, v, archiveTimeout)
 	defer done()
+	if !v.Policy.StandbyCluster {
+		names = s.pg.WithoutInherited(names, s.awaitInherited(ctx))
+	}
+	if len(names) == 0 {
+		return nothing
+	}
 	left, err := s.archiveCommon(ctx, names, leader)
 	if left == 0 && err == nil {
 		return nothing
@@ -90,6 +99,31 @@ func (s *serverData) finalArchiveWork(v *election.View) task.Work {
 					"follow it through the archive"))
 		} else {
 			s.SetProblems(topic)
+		}
+		return nil
+	}
+}
+
+// finalArchiverTimeout is how long one call of archive_command may keep a primary that has shut down from exiting.
+const finalArchiverTimeout = 5 * time.Second
+
+// hungArchiverWork ends a shutdown that only waits for a hung archive_command. Otherwise the server could neither
+// restart nor become a standby, for which commits may be waiting. The files stay marked as ready.
+func (s *Server) hungArchiverWork(v *election.View) task.Work {
+	postmaster, _, _ := s.serverRun.fencer.Server()
+	if postmaster == 0 || v.Job.Detail == election.RemoteCluster { // the remote cluster may depend on the archive
+		return nil
+	}
+	return func(ctx context.Context) error {
+		last, since := 0, s.Clock()
+		for host.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Stopping() {
+			call := s.pg.FinalArchiverCall(postmaster)
+			if call == 0 || call != last {
+				last, since = call, s.Clock()
+			} else if s.Clock()-since > finalArchiverTimeout {
+				s.Log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
+				return s.serverRun.fencer.Stop(ctx, fencer.Immediate)
+			}
 		}
 		return nil
 	}

@@ -39,6 +39,9 @@ nav:
       - how-to/restore.md
       - how-to/logical-dumps.md
       - how-to/disaster-recovery.md
+      - how-to/verify-backups.md
+      - how-to/backup-sources.md
+      - how-to/backup-repository.md
       - how-to/recover-lost-transactions.md
       - how-to/backup-tools.md
       - how-to/upgrade.md

@@ -22,6 +22,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)
 	p.addDumps(host, backups, c, log)
+	p.addRepository(host, backups, c, log)
 
 	p.rest.MountParameterCheck(p.pg.CheckParameters)
 	p.rest.Mount(feature.OperationsPath, host.Handler())

@@ -35,6 +35,8 @@ repositories and the schedule.`,
 	cmd.AddCommand(
 		newBackupListCmd(a),
 		newBackupNowCmd(a),
+		newBackupVerifyCmd(a),
+		newBackupAdoptCmd(a),
 	)
 	return cmd
 }

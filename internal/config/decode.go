@@ -42,7 +42,8 @@ func newDecoder() *decoder {
 			want = "unknown key: remove it"
 		}
 		problem := Problem{Path: path, Want: want, Origin: n.origin}
-		if strings.HasPrefix(path, "pgha.") { // no other program reads this section, so it must be a typo
+		// No other program reads these sections, so it must be a typo.
+		if strings.HasPrefix(path, "pgha.") || section == dataSourcePath {
 			d.problems = append(d.problems, problem)
 			return
 		}

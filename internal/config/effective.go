@@ -129,6 +129,7 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 			e.RemoteMethods = e.ReplicaMethods
 		}
 	}
+	m.repositoryMethods(&e, local, dyn)
 	e.Warnings = m.warnings
 	return e
 }

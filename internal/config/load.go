@@ -166,6 +166,9 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	if root.get("bootstrap") != nil && c.Bootstrap == nil {
 		c.Bootstrap = &Bootstrap{} // an empty section still allows the member to bootstrap
 	}
+	if b := root.get("bootstrap"); b != nil && b.get("data_source") != nil && c.Bootstrap.DataSource == nil {
+		c.Bootstrap.DataSource = &DataSource{} // a section without keys must not lead to an empty database
+	}
 	c.Mistakes = append(root.mistakes, d.mistakes...)
 	problems = append(problems, c.without(d.problems)...)
 	c.Ignored = append(ignored, d.ignored...)

@@ -131,6 +131,8 @@ type Bootstrap struct {
 	// Method is "initdb", or the name of one of Methods.
 	Method  string            `yaml:"method"`
 	Methods map[string]Method `yaml:"-"`
+	// DataSource, if set, makes Method RepositoryMethod.
+	DataSource *DataSource `yaml:"data_source"`
 	// InitDB holds options of initdb.
 	InitDB CommandOptions `yaml:"initdb"`
 	// PgHBA is appended to initdb's pg_hba.conf if neither postgresql.pg_hba nor hba_file is set.

@@ -165,12 +165,15 @@ func (v *validator) bootstrap() {
 		}
 		return err != nil
 	})
-	if b.Method != "initdb" && b.Methods[b.Method].Command == "" {
+	if v.dataSource(b); b.DataSource == nil && b.Method != "initdb" && b.Methods[b.Method].Command == "" {
 		v.warn("bootstrap.method", "%s: this member can join a cluster but cannot bootstrap one, because "+
 			"bootstrap.%s.command is not set", quoteValue(b.Method), b.Method)
 	}
 	if dyn, ok := v.dynamic("bootstrap.dcs", b.DCS); ok {
 		b.StandbyCluster = dyn.StandbyCluster != nil
+		if b.StandbyCluster && b.DataSource != nil {
+			v.bad(dataSourcePath, "", "given together with bootstrap.dcs.standby_cluster: keep one")
+		}
 		v.margin(b, dyn)
 	}
 }

@@ -126,6 +126,7 @@ func TestRows_CoverEveryRule(t *testing.T) {
 	for _, r := range tornRows() {
 		hit[TornSurplusOf(pieces(r.data)).Rule] = true
 	}
+	hit[WALToDrop(fullVolume()).Rule] = true
 	for _, r := range Rules() {
 		if r.Stage != StageGuard && !hit[r.ID] {
 			t.Errorf("no row covers rule %s; add one", r.ID)

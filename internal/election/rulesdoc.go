@@ -20,6 +20,8 @@ const (
 	StageSpace Stage = "space"
 	// StagePreserved rules are evaluated every minute; the one that matches the state of the volume decides.
 	StagePreserved Stage = "preserved"
+	// StageArchive rules are evaluated every second while WAL is waiting to be archived.
+	StageArchive Stage = "archive"
 	// StageGuard rules are reported when the guard rejects a plan or no rule applies.
 	StageGuard Stage = "guard"
 )
@@ -48,6 +50,7 @@ func Rules() []RuleDoc {
 	for _, r := range preservedRules() {
 		all = append(all, RuleDoc{ID: r.id, Doc: r.doc, Stage: StagePreserved})
 	}
+	all = append(all, RuleDoc{ID: ruleDropWAL, Doc: ruleDropWALDoc, Stage: StageArchive})
 	return append(all, RuleDoc{
 		ID: ruleRefused, Stage: StageGuard,
 		Doc: "The guard, an independent check of every plan, rejected a plan that would have endangered data. The " +
@@ -74,6 +77,7 @@ func RulesMarkdown() string {
 			"replaces the old data. The first rule that applies decides."},
 		{StagePreserved, "Preserved data", "Preserved data is a data directory that a clone replaced, or diverged WAL " +
 			"saved before a rewind. The agent checks it every minute and removes the surplus."},
+		{StageArchive, "Unarchived WAL", "The agent evaluates this rule every second while WAL is waiting to be archived."},
 		{StageGuard, "Bugs", "These rules should never appear."},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| # | rule | meaning |\n|---|---|---|\n", s.title, s.text)

@@ -42,7 +42,7 @@ type archiverStatus struct {
 	File    string     `json:"file"`
 	Segment int64      `json:"segment"`
 	Waiting int64      `json:"-"`
-	Late    bool       `json:"-"` // the oldest pending file is older than archiveLate
+	Late    bool       `json:"-"` // the oldest pending file is older than archiveLate, or the archiver is stalled
 }
 
 // ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns nil if archiving works.
@@ -60,8 +60,8 @@ func (s *Server) ArchiverProblem(ctx context.Context, log string) ([]problem.Pro
 		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if a.Waiting = int64(len(names)); a.Waiting > 0 {
-		first, err := os.Stat(s.Data.Path("pg_wal", "archive_status", names[0]+readySuffix))
-		a.Late = err == nil && time.Since(first.ModTime()) > archiveLate
+		age := s.readyFor(names[0])
+		a.Late = age > archiveLate || age > archiveStalled && (a.Last == nil || time.Since(*a.Last) > archiveStalled)
 	}
 	if a.Waiting == 0 || a.Command && !a.Failing && !a.Late || !a.Command && a.Waiting < 2 {
 		return nil, nil
@@ -71,7 +71,7 @@ func (s *Server) ArchiverProblem(ctx context.Context, log string) ([]problem.Pro
 	for _, path := range files.collected() {
 		logged = append(logged, tailOf(path, 0))
 	}
-	return []problem.Problem{a.describe(lastArchiveFailure(strings.Join(logged, "\n")))}, nil
+	return []problem.Problem{a.describe(archiveFailure(strings.Join(logged, "\n")))}, nil
 }
 
 // describe returns the problem of an archiver that makes no progress. The summary rounds the backlog down to a power of

@@ -51,6 +51,9 @@ type ConfigSpec struct {
 	CustomConf string
 	// KrbSrvName applies to connections to other servers (row C-100). If empty, Options.KrbSrvName is used.
 	KrbSrvName string
+	// MayArchive, if set, is called with the configured archive_command, or "" if archive_mode is off. If it returns
+	// false, the server gets no command.
+	MayArchive func(command string) bool
 }
 
 // Changed is the result of WriteConfig.
@@ -98,7 +101,7 @@ func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
 	}
 	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.commitTablespaces,
 		s.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
-		w.writeLines, w.cleanAutoConf, w.compose, w.restrictModes, w.writeMain); err != nil {
+		w.writeLines, w.cleanAutoConf, w.compose, w.withholdArchive, w.restrictModes, w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
 	s.mu.Lock()

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
@@ -38,10 +39,22 @@ type Method struct {
 	KeepMarker bool
 	// Archive is true if the server has a restore_command for the WAL written since the backup.
 	Archive bool
+	// Builtin is true if Fill replaces the command.
+	Builtin bool
+	Fill    Fill
 }
+
+// Fill populates the empty data directory.
+type Fill func(ctx context.Context) error
+
+// Report receives the current step of a Fill and its progress in bytes. It must not block.
+type Report func(step string, done, total int64)
 
 // CanRun returns an error if the command is invalid or not executable.
 func (m Method) CanRun() error {
+	if m.Builtin {
+		return nil
+	}
 	words, err := proc.SplitCommand(m.Command)
 	if err == nil {
 		_, err = exec.LookPath(words[0])
@@ -130,15 +143,9 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 func (s *Server) runMethod(
 	ctx context.Context, m Method, env []string, mark datadir.Marker, validate func(wal.ControlData) error,
 ) error {
-	words, err := proc.SplitCommand(m.Command)
+	script, err := s.methodScript(m, env)
 	if err != nil {
 		return err
-	}
-	if !m.NoParams {
-		words = append(words, "--scope="+s.opt.Scope, "--datadir="+s.opt.DataDir)
-	}
-	for _, o := range m.Args {
-		words = append(words, "--"+o.Name+"="+o.Value)
 	}
 	before, err := s.Data.Unfinished()
 	if err == nil {
@@ -165,15 +172,10 @@ func (s *Server) runMethod(
 	}
 	s.log.Info("populating the data directory with a custom method", zap.String("method", m.Name),
 		zap.Bool("in_place", m.InPlace))
-	script := func() error {
-		return s.runner.RunScript(ctx, proc.Cmd{
-			Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env),
-		})
-	}
-	if m.InPlace {
-		err = script()
+	if m.InPlace || m.Builtin {
+		err = script(ctx)
 	} else {
-		err = s.runOnMissingDir(ctx, script)
+		err = s.runOnMissingDir(ctx, func() error { return script(ctx) })
 	}
 	if err == nil {
 		err = s.checkMethodResult(ctx, validate)
@@ -189,6 +191,28 @@ func (s *Server) runMethod(
 		err = errors.Join(err, fsutil.EmptyDir(s.opt.DataDir), s.Data.Finish())
 	}
 	return err
+}
+
+// methodScript returns the function that runs a method.
+func (s *Server) methodScript(m Method, env []string) (Fill, error) {
+	if m.Builtin {
+		return m.Fill, nil
+	}
+	words, err := proc.SplitCommand(m.Command)
+	if err != nil {
+		return nil, err
+	}
+	if !m.NoParams {
+		words = append(words, "--scope="+s.opt.Scope, "--datadir="+s.opt.DataDir)
+	}
+	for _, o := range m.Args {
+		words = append(words, "--"+o.Name+"="+o.Value)
+	}
+	return func(ctx context.Context) error {
+		return s.runner.RunScript(ctx, proc.Cmd{
+			Name: m.Name, Path: words[0], Args: words[1:], Env: slices.Concat(s.opt.ScriptEnv, env),
+		})
+	}, nil
 }
 
 // runOnMissingDir removes the empty data directory and then runs the script, as Patroni does, because `cp -r` would
@@ -265,6 +289,7 @@ type Recovery struct {
 func (s *Server) InitWithMethod(ctx context.Context, m Method, r Recovery) error {
 	s.recovery = nil
 	var made wal.ControlData
+	started := time.Now()
 	mark := datadir.Marker{Operation: "initdb"}
 	err := s.runMethod(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
 	if err != nil {
@@ -285,6 +310,10 @@ func (s *Server) InitWithMethod(ctx context.Context, m Method, r Recovery) error
 	err = s.removeRoleFiles()
 	if len(settings) > 0 {
 		s.recovery = recoveryArgs(settings)
+	}
+	// The upper half of a system identifier is its creation time, so an older one was not created by the command.
+	if err == nil && int64(made.SystemID>>32) < started.Unix() && s.Data.Origin() == "" {
+		err = s.Data.SetOrigin(datadir.UnknownOrigin)
 	}
 	if err == nil {
 		err = fsutil.Sequence(s.Data.AlignModes, s.Data.RestoreLocalFiles, s.Data.SyncAll)

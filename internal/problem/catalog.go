@@ -75,5 +75,6 @@ func Builtin() Catalog {
 		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
 		backupCatalog(),
 		dumpCatalog(),
+		repositoryCatalog(),
 	)
 }

@@ -6,6 +6,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -20,7 +21,7 @@ import (
 // Periodic checks detect faults that would otherwise go unnoticed: settings that did not take effect, a failing
 // archiver, and logins that a rewind or clone would need. Each is reported as a problem until it is fixed.
 const (
-	archiverInterval = 10 * time.Second
+	archiverInterval = 5 * time.Second
 	obstacleInterval = 10 * time.Second // check for blocked writes
 	settingsInterval = 5 * time.Minute
 	// Logins are tested rarely, because failed ones, and often successful ones, are logged by the server.
@@ -40,6 +41,9 @@ type checks struct {
 	// reload makes the server reload its configuration. observeNow observes it again.
 	reload     func(context.Context) error
 	observeNow func(context.Context)
+
+	// archiveWithheld is set while MayArchive withholds archive_command, which has a problem of its own.
+	archiveWithheld atomic.Bool
 
 	waits []postgres.CommitWait // from the last check for blocked writes; such checks do not overlap
 
@@ -114,6 +118,9 @@ func (c *checks) checkArchiver(ctx context.Context) error {
 	found, err := c.pg.ArchiverProblem(ctx, logFile(c.pg.Options()))
 	if err != nil {
 		return err
+	}
+	if c.archiveWithheld.Load() {
+		found = nil
 	}
 	c.SetProblemsWhile("archiver", whileServerUp, found...)
 	return nil

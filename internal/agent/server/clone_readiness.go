@@ -30,7 +30,8 @@ func (s *serverData) checkCloneReadiness(ctx context.Context) error {
 		blocked("a clone would fail or stop using a volume", dir.CheckMounts())
 	}
 	blocked("a base backup of this member would fail", dir.CheckCopyable(ctx))
-	if m := eff.ReplicaMethods; len(m) == 1 && m[0].Name == config.BaseBackupMethod {
+	// The repository does not always have a suitable backup, so it is no substitute for pg_basebackup.
+	if m := eff.ReplicaMethods; m[len(m)-1].Name == config.BaseBackupMethod && (len(m) == 1 || m[0].Name == config.RepositoryMethod) {
 		_, err := exec.LookPath(s.pg.Program("pg_basebackup"))
 		blocked("this member could not be cloned", err)
 	}

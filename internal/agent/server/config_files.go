@@ -33,6 +33,8 @@ type serverFiles struct {
 	restore  restoreTarget
 	// bypassArchive makes the standby do without the WAL archive for a few seconds.
 	bypassArchive func()
+	// mayArchive is postgres.ConfigSpec.MayArchive.
+	mayArchive func(command string) bool
 
 	// changedAt is when Configure last changed a file.
 	changedAt atomic.Pointer[time.Time]
@@ -67,6 +69,7 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	spec := postgres.ConfigSpec{
 		Standby: standby, Parameters: files.Parameters, RecoveryConf: set.recoveryConf(v), CustomConf: eff.CustomConf,
 		Unattended: v.Policy.Pause, KrbSrvName: eff.KrbSrvName, Frozen: standby && up.ConnURL == "" && election.WithoutArchive(v),
+		MayArchive: s.mayArchive,
 	}
 	spec.Target, _ = s.restore.get()
 	if restore := spec.RecoveryConf["restore_command"]; standby && restore != "" {

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -40,6 +41,7 @@ type serverData struct {
 	steps    dataSteps
 	metrics  Metrics
 	progress *Progress
+	backups  BackupSource           // may be nil
 	doing    func(string)           // sets the detail text of the running job
 	retry    func(election.JobKind) // lets the next job of a kind start without waiting after a failure
 
@@ -267,6 +269,10 @@ func (s *serverData) Clone(ctx context.Context, v *election.View, act election.C
 		if ctx.Err() != nil {
 			break
 		}
+		if errors.Is(err, errBackupSkipped) {
+			s.Log.Info("not cloning this member from a backup", zap.Error(err))
+			continue
+		}
 		s.Log.Warn("could not clone this member with this replica method", zap.String("method", m.Name), zap.Error(err))
 	}
 	return errors.Join(errs...)
@@ -374,11 +380,13 @@ func (s *serverData) CanInit(ctx context.Context) error {
 	if policy := s.known().Policy; policy.StandbyCluster {
 		return s.canCloneRemote(ctx, policy.Remote)
 	}
-	ctx, cancel := context.WithTimeout(ctx, initCheck)
-	defer cancel()
 	var err error
 	if name := cfg.Bootstrap.Method; name == InitdbMethod {
+		ctx, cancel := context.WithTimeout(ctx, initCheck)
+		defer cancel()
 		err = s.pg.CheckInit(ctx, cfg.Bootstrap.InitDB)
+	} else if name == config.RepositoryMethod {
+		_, err = s.dataSourceMethod(ctx)
 	} else if m := cfg.Bootstrap.Methods[name]; m.Command == "" { // never fall back to an empty database
 		err = fmt.Errorf("bootstrap.method is %q, but bootstrap.%s.command is not set", name, name)
 	} else {

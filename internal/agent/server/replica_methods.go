@@ -19,7 +19,9 @@ import (
 // This file runs the user's commands for cloning and bootstrap, such as a restore with pgBackRest, WAL-G or Barman.
 
 func methodOf(name string, m config.Method) postgres.Method {
-	return postgres.Method{Name: name, Command: m.Command, NoParams: m.NoParams, Args: m.Args}
+	return postgres.Method{
+		Name: name, Command: m.Command, NoParams: m.NoParams, Args: m.Args, Builtin: name == config.RepositoryMethod,
+	}
 }
 
 // replicaMethods returns the clone methods for a source in the order to try (row H-101). If the last clone was
@@ -64,7 +66,11 @@ func (s *Settings) cloneMethodProblems() []problem.Problem {
 // canRunAnyMethod returns an error if no replica method could clone from src.
 func (s *serverData) canRunAnyMethod(ctx context.Context, v *election.View, src postgres.Source) error {
 	var errs []error
-	for _, m := range s.settings().replicaMethods(v, src.Name) {
+	methods := s.settings().replicaMethods(v, src.Name)
+	for _, m := range methods {
+		if m.Name == config.RepositoryMethod && len(methods) > 1 {
+			continue // it may find no backup, so the data is given up only if another method would work
+		}
 		err := methodOf(m.Name, m.Method).CanRun()
 		if m.Name == config.BaseBackupMethod {
 			_, err = s.canClone(ctx, v, src, v.Local.Streaming && v.Local.Upstream == src.Name)
@@ -102,7 +108,12 @@ func (s *serverData) cloneWith(ctx context.Context, v *election.View, src postgr
 	return s.runMethod(ctx, src, system, method)
 }
 
-func (s *serverData) runMethod(ctx context.Context, src postgres.Source, system uint64, method postgres.Method) error {
+func (s *serverData) runMethod(ctx context.Context, src postgres.Source, system uint64, method postgres.Method) (err error) {
+	if method.Builtin {
+		if method.Fill, err = s.replicaFromBackup(ctx, src); err != nil {
+			return err
+		}
+	}
 	method.Archive = s.settings().Effective.RecoveryConf["restore_command"] != ""
 	s.detail("method " + method.Name)
 	return s.pg.CloneWithMethod(ctx, src, system, method)
@@ -143,7 +154,7 @@ func systemOf(v *election.View) (uint64, error) {
 // overwrites the data, so data that may be unique is preserved instead.
 func (s *serverData) mayReuseData(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) (bool, error) {
 	st, err := s.pg.Data.State()
-	if err != nil || !m.KeepData || st != datadir.Cluster && st != datadir.Partial {
+	if err != nil || !m.KeepData || m.Name == config.RepositoryMethod || st != datadir.Cluster && st != datadir.Partial {
 		return false, err
 	}
 	unique, _, _, err := s.unique(ctx, v)
@@ -162,9 +173,16 @@ func (s *serverData) initWithMethod(ctx context.Context, b *config.Bootstrap) er
 	if err := s.prunePreserved(ctx); err != nil { // left by earlier attempts
 		s.Log.Warn("could not remove data preserved by earlier bootstrap attempts", zap.Error(err))
 	}
+	method := methodOf(b.Method, m)
+	if method.Builtin {
+		var err error
+		if method, err = s.dataSourceMethod(ctx); err != nil {
+			return err
+		}
+	}
 	return s.pg.InitWithMethod(
 		ctx,
-		methodOf(b.Method, m),
+		method,
 		postgres.Recovery{Settings: m.RecoveryConf, KeepExisting: m.KeepExistingRecoveryConf},
 	)
 }

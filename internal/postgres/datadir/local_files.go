@@ -46,7 +46,8 @@ func isClusterEntry(dir string, e os.DirEntry) bool {
 		switch name {
 		case "PG_VERSION", "backup_label", "backup_label.old", "tablespace_map", "tablespace_map.old",
 			"backup_manifest", "recovery.signal",
-			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate", "current_logfiles", IDFile:
+			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate", "current_logfiles", IDFile,
+			OriginFile:
 			return true
 		}
 		return strings.HasSuffix(name, ".tmp") || strings.HasSuffix(name, ".check")

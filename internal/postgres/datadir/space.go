@@ -189,9 +189,15 @@ func (d *Dir) WALSpace() (space election.WALSpace, free int64, err error) {
 
 // FreeSpace returns the number of bytes available to unprivileged users on the file system that contains path.
 func FreeSpace(path string) (int64, error) {
+	_, free, err := VolumeSpace(path)
+	return free, err
+}
+
+// VolumeSpace returns the size of the file system that contains path, and its FreeSpace, in bytes.
+func VolumeSpace(path string) (size, free int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
-		return 0, &os.PathError{Op: "statfs", Path: path, Err: err}
+		return 0, 0, &os.PathError{Op: "statfs", Path: path, Err: err}
 	}
-	return int64(st.Bavail) * st.Bsize, nil
+	return int64(st.Blocks) * st.Bsize, int64(st.Bavail) * st.Bsize, nil
 }

@@ -1,5 +1,5 @@
 // Package proc finds and runs PostgreSQL's programs and the operator's scripts, and classifies their failures.
-// It never starts the postmaster; only the fencer does that.
+// It never starts the member's postmaster; only the fencer does that.
 package proc
 
 import (

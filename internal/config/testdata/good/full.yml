@@ -54,6 +54,7 @@ etcd3:
 
 bootstrap:                        # used once, by the member that initializes the cluster
   method: initdb                  # or the name of a section below
+  # data_source: {cluster: prod, backup: "s3://bucket/prod", to_time: "2026-05-04 12:00:00+02"}   # instead of a method
   dcs:                            # the first /config of the cluster
     ttl: 10
     loop_wait: 3

@@ -1,0 +1,64 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// BackupSource implements config.RepositoryMethod. Its methods only read the repository. They return a function that
+// fills the empty data directory, or an error if no backup is suitable.
+type BackupSource interface {
+	// Replica selects a backup for a standby of upstream, which is zero if there is no server to clone.
+	Replica(ctx context.Context, upstream postgres.SourceInfo, report postgres.Report) (postgres.Fill, error)
+	// NewCluster selects a backup for bootstrap.data_source.
+	NewCluster(ctx context.Context, report postgres.Report) (postgres.Fill, error)
+}
+
+// SetBackupSource must be called before the member runs.
+func (s *Server) SetBackupSource(b BackupSource) { s.backups = b }
+
+var (
+	errNoBackupSource = errors.New("this agent cannot restore backups")
+	// errBackupSkipped means that the repository method was not tried, which is normal for a new or busy cluster.
+	errBackupSkipped = errors.New("no suitable backup")
+)
+
+func (s *serverData) report(step string, done, total int64) {
+	s.doing(step)
+	s.progress.set(done, total)
+}
+
+// replicaFromBackup returns the method that restores a backup for a standby of src.
+func (s *serverData) replicaFromBackup(ctx context.Context, src postgres.Source) (postgres.Fill, error) {
+	if s.backups == nil {
+		return nil, errNoBackupSource
+	}
+	var upstream postgres.SourceInfo
+	if src.Host != "" {
+		if wal, spaces := s.pg.Data.Layout(); wal != "" || len(spaces) > 0 {
+			return nil, fmt.Errorf("%w: only pg_basebackup keeps this member's locations of WAL and tablespaces", errBackupSkipped)
+		}
+		var err error
+		if upstream, err = s.against.IdentifySource(ctx, src); err != nil {
+			return nil, err
+		}
+	}
+	fill, err := s.backups.Replica(ctx, upstream, s.report)
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", errBackupSkipped, err)
+	}
+	return fill, nil
+}
+
+// dataSourceMethod returns the method that restores bootstrap.data_source.
+func (s *serverData) dataSourceMethod(ctx context.Context) (postgres.Method, error) {
+	if s.backups == nil {
+		return postgres.Method{}, errNoBackupSource
+	}
+	fill, err := s.backups.NewCluster(ctx, s.report)
+	return postgres.Method{Name: config.RepositoryMethod, Builtin: true, Fill: fill}, err
+}

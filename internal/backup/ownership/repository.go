@@ -1,0 +1,196 @@
+package ownership
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"strconv"
+	"strings"
+
+	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+// ErrOpaque means that archive_command is a script whose repository pgha cannot determine.
+var ErrOpaque = errors.New("archive_command does not call pgbackrest or wal-g directly")
+
+// Contents summarizes all repositories that a cluster archives to.
+type Contents struct {
+	// Initialized is false if an empty result might only mean that the repository is not mounted.
+	Initialized bool
+	// Used is true if there is any WAL or backup.
+	Used bool
+	// SystemID and Major identify the database system of the repository. They are zero if unknown.
+	SystemID uint64
+	Major    int
+	// Timeline is the highest timeline in the archive.
+	Timeline election.Timeline
+	// Newest is the name of the newest backup. OwnerBackup is the newest one with a cluster ID, and Owner is that ID.
+	Newest, OwnerBackup, Owner string
+	// Busy is true while a backup is running.
+	Busy bool
+}
+
+var (
+	toolName = regexp.MustCompile(`(?i)pgbackrest|wal[-_]?g\b`)
+	// pushCall matches a single command, without shell operators, that archives one file.
+	pushCall = regexp.MustCompile("^([^;&|<>`\n]*(?:pgbackrest|wal-g)[^;&|<>`\n]*?)\\s(archive-push|wal-push)" +
+		`(\s[^;&|<>]*?)??\s+["']?\S*%p["']?(\s[^;&|<>]*)?$`)
+	// pushOption matches the options of archive-push that pgBackRest's other commands reject.
+	pushOption = regexp.MustCompile(`\s--(no-)?(archive-|compress|process-max|spool-path|pg\d*-|db-)\S*`)
+)
+
+// Protected reports whether an archive_command uses pgBackRest or WAL-G, judging by its text.
+func Protected(command string) bool { return toolName.MatchString(command) }
+
+// commandRepository reaches a repository by replacing the subcommand in an archive_command.
+type commandRepository struct {
+	runner  proc.Runner
+	command string
+}
+
+// split returns the command without its subcommand and file, and whether it is pgBackRest's.
+func (r commandRepository) split() (base string, pgBackRest bool, err error) {
+	m := pushCall.FindStringSubmatch(strings.TrimSpace(r.command))
+	if m == nil {
+		return "", false, ErrOpaque
+	}
+	base = strings.ReplaceAll(m[1]+m[3]+m[4], "%%", "%")
+	return pushOption.ReplaceAllString(base, ""), m[2] == "archive-push", nil
+}
+
+func (r commandRepository) run(ctx context.Context, line string) ([]byte, error) {
+	var out bytes.Buffer
+	_, err := r.runner.Run(ctx, proc.Cmd{Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Stdout: &out})
+	return out.Bytes(), err
+}
+
+func (r commandRepository) inspect(ctx context.Context) (Contents, error) {
+	base, pgBackRest, err := r.split()
+	if err != nil {
+		return Contents{}, err
+	}
+	subcommand, parse := " wal-show --detailed-json", parseWALShow
+	if pgBackRest {
+		subcommand, parse = " info --output=json", parseInfo
+	}
+	out, err := r.run(ctx, base+subcommand)
+	if err != nil {
+		return Contents{}, err
+	}
+	return parse(out)
+}
+
+// claim records id as the owner of a backup. Only pgBackRest can annotate an existing backup.
+func (r commandRepository) claim(ctx context.Context, backup, id string) error {
+	base, pgBackRest, err := r.split()
+	if err != nil || !pgBackRest || backup == "" {
+		return err
+	}
+	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+	_, err = r.run(ctx, base+" annotate --set="+quote(backup)+" --annotation="+quote(Annotation+"="+id))
+	return err
+}
+
+// parseInfo parses the output of pgbackrest info.
+func parseInfo(out []byte) (Contents, error) {
+	var stanzas []struct {
+		Archive []struct{ Max string }
+		Backup  []struct {
+			Label      string
+			Annotation map[string]string
+		}
+		DB []struct {
+			SystemID uint64 `json:"system-id"`
+			Version  string
+		}
+		Repo []struct {
+			Status struct {
+				Code    int
+				Message string
+			}
+		}
+		Status struct {
+			Lock struct{ Backup struct{ Held bool } }
+		}
+	}
+	if err := json.Unmarshal(out, &stanzas); err != nil || len(stanzas) != 1 {
+		return Contents{}, errors.New("could not parse the output of pgbackrest info: expected one stanza")
+	}
+	const ok, missingStanza, noBackups = 0, 1, 2
+	s := stanzas[0]
+	c := Contents{Initialized: true, Used: len(s.Backup) > 0, Busy: s.Status.Lock.Backup.Held}
+	for _, r := range s.Repo {
+		switch r.Status.Code {
+		case ok, noBackups:
+		case missingStanza:
+			c.Initialized = false
+		default:
+			message, _, _ := strings.Cut(r.Status.Message, "\nHINT")
+			return Contents{}, fmt.Errorf("pgbackrest info: %s", strings.Join(strings.Fields(message), " "))
+		}
+	}
+	for _, a := range s.Archive {
+		c.Used = c.Used || a.Max != ""
+		if tl, err := strconv.ParseUint(a.Max[:min(8, len(a.Max))], 16, 32); err == nil {
+			c.Timeline = election.Timeline(tl) // the last entry belongs to the current system
+		}
+	}
+	for _, db := range s.DB {
+		c.SystemID = db.SystemID
+		c.Major, _ = strconv.Atoi(db.Version) // zero before PostgreSQL 10
+	}
+	for _, b := range s.Backup {
+		c.addBackup(b.Label, b.Annotation)
+	}
+	return c, nil
+}
+
+// parseWALShow parses the output of wal-g wal-show, which lists the timelines in the archive.
+func parseWALShow(out []byte) (Contents, error) {
+	var timelines []struct{ ID election.Timeline }
+	if err := json.Unmarshal(out, &timelines); err != nil {
+		return Contents{}, fmt.Errorf("could not parse the output of wal-g wal-show: %w", err)
+	}
+	c := Contents{Initialized: true, Used: len(timelines) > 0}
+	for _, t := range timelines {
+		c.Timeline = max(c.Timeline, t.ID)
+	}
+	return c, nil
+}
+
+// addBackup records a backup that is newer than those added before.
+func (c *Contents) addBackup(name string, annotations map[string]string) {
+	c.Newest = name
+	if id := annotations[Annotation]; id != "" {
+		c.OwnerBackup, c.Owner = name, id
+	}
+}
+
+// inspectTool inspects the repositories of pgha.backup. pgha initializes them, so a missing one counts as unused.
+func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
+	c := Contents{Initialized: true}
+	var newest repo.Backup
+	for _, name := range tool.Repos() {
+		catalog, err := tool.Catalog(ctx, name)
+		if err != nil {
+			return Contents{}, err
+		}
+		if len(catalog.Backups) == 0 && len(catalog.Segments) == 0 {
+			continue
+		}
+		c.Used, c.SystemID, c.Major = true, catalog.SystemID, catalog.Major
+		c.Timeline = max(c.Timeline, catalog.Newest())
+		for _, b := range catalog.Backups {
+			if !b.Stop.Before(newest.Stop) {
+				newest = b
+				c.addBackup(b.Name, b.Annotations)
+			}
+		}
+	}
+	return c, nil
+}

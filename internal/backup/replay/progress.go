@@ -1,0 +1,215 @@
+package replay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+// Prefixes of the lines in the server's output.
+const (
+	serverPrefix  = "postgres: "
+	failedPrefix  = "pgha: could not fetch "
+	fetchedPrefix = "pgha: fetched "
+)
+
+const (
+	// maxFailures is the number of failed fetches in a row after which Options.FetchFailed is called.
+	maxFailures = 5
+	// maxRefetches is how often the server may fetch one segment. It fetches a segment again after an invalid record.
+	maxRefetches = 12
+)
+
+// errParameters means that the WAL raised a parameter such as max_connections. pg_control then has the new value.
+var errParameters = errors.New("the server must be restarted with higher parameters")
+
+// output follows the output of the server and of its restore_command.
+type output struct {
+	mu sync.Mutex
+	outputState
+}
+
+type outputState struct {
+	file      string // last file that the server requested
+	failures  int
+	fetches   map[string]int
+	refetched string // a file that was fetched maxRefetches times
+	// toolOutput collects the error of the current attempt, and toolError is that of the last failed one.
+	toolOutput, toolError string
+	invalid               string // PostgreSQL's last message about invalid WAL
+	lastFatal             string
+	raised                bool
+	exited                bool
+	exitError             error
+}
+
+func (o *output) add(line string) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	message, fromServer := strings.CutPrefix(line, serverPrefix)
+	switch {
+	case strings.HasPrefix(line, failedPrefix):
+		o.file, o.failures = strings.TrimPrefix(line, failedPrefix), o.failures+1
+		o.toolError, o.toolOutput = postgres.SummarizeOutput(o.toolOutput), ""
+	case strings.HasPrefix(line, fetchedPrefix):
+		o.file, o.failures, o.toolOutput = strings.TrimPrefix(line, fetchedPrefix), 0, ""
+		if o.fetches[o.file]++; o.fetches[o.file] >= maxRefetches && !strings.HasSuffix(o.file, ".history") {
+			o.refetched = o.file
+		}
+	case !fromServer:
+		if (o.toolOutput != "" || strings.Contains(line, "ERROR")) && len(o.toolOutput) < proc.OutputTail {
+			o.toolOutput += " " + line
+		}
+	case strings.Contains(message, "insufficient parameter settings"):
+		o.raised = true
+	case strings.HasPrefix(message, "FATAL:  the database system is"): // a connection attempt
+	case strings.HasPrefix(message, "FATAL:"), strings.HasPrefix(message, "PANIC:"):
+		o.lastFatal = message
+	case strings.Contains(message, "invalid"), strings.Contains(message, "incorrect"), strings.Contains(message, "unexpected"):
+		o.invalid = strings.TrimPrefix(message, "LOG:  ")
+	}
+}
+
+func (o *output) exit(err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.exited, o.exitError = true, err
+}
+
+func (o *output) state() outputState {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.outputState
+}
+
+// fatal returns the server's last fatal error, or nil.
+func (o *output) fatal() error {
+	if text := o.state().lastFatal; text != "" {
+		return errors.New(text)
+	}
+	return nil
+}
+
+// awaitEnd waits until the server has reached the target or the end of the listed WAL.
+func (s *Server) awaitEnd(ctx context.Context) error {
+	for {
+		replayed, paused, err := s.position(ctx)
+		if err != nil {
+			return err
+		}
+		if start := s.opt.Selection.Backup.StartLSN; replayed > start && s.opt.Progress != nil {
+			s.opt.Progress(min(int64(replayed-start), s.opt.Selection.WALBytes), s.opt.Selection.WALBytes)
+		}
+		// The server logs its reason before it pauses, but the line may still be in the pipe.
+		if paused {
+			time.Sleep(pollInterval)
+		}
+		out := s.output.state()
+		switch {
+		case out.raised:
+			return errParameters
+		case paused:
+			return nil
+		case replayed != 0 && s.atEnd(replayed):
+			return s.checkTargetOptional(ctx)
+		}
+		if err := s.failure(out); err != nil {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pollInterval):
+		}
+	}
+}
+
+// failure returns the error that the output shows, if any.
+func (s *Server) failure(out outputState) error {
+	switch {
+	case out.exited && out.lastFatal != "":
+		return fmt.Errorf("recovery failed: %s", out.lastFatal)
+	case out.exited:
+		return errors.Join(errors.New("the private server exited during recovery"), out.exitError)
+	case out.refetched != "":
+		return fmt.Errorf("could not replay WAL segment %s: %s", out.refetched, out.invalid)
+	case out.failures >= maxFailures:
+		return s.opt.FetchFailed(fmt.Errorf("could not fetch %s from the repository: %s", out.file, out.toolError))
+	}
+	return nil
+}
+
+// position returns the end of the replayed WAL, or zero until the server accepts connections.
+func (s *Server) position(ctx context.Context) (replayed election.LSN, paused bool, err error) {
+	if s.conn == nil {
+		conn, err := s.Connect(ctx, s.opt.Database)
+		const cannotConnectNow = "57P03"
+		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code != cannotConnectNow {
+			return 0, false, fmt.Errorf("could not connect to the restored server: %w", refused)
+		}
+		if s.conn = conn; conn == nil {
+			return 0, false, nil
+		}
+	}
+	const query = "SELECT (pg_catalog.pg_last_wal_replay_lsn() - '0/0')::bigint, " +
+		"pg_catalog.pg_get_wal_replay_pause_state() = 'paused'"
+	var at int64
+	if s.conn.QueryRow(ctx, query).Scan(&at, &paused) != nil { // a recovery conflict, or an exit that the output shows
+		_ = s.conn.Close(ctx)
+		s.conn, at, paused = nil, 0, false
+	}
+	return election.LSN(at), paused, nil
+}
+
+// atEnd reports whether the listed WAL has no complete record after replayed.
+func (s *Server) atEnd(replayed election.LSN) bool {
+	end, tl := s.opt.Selection.EndLSN, s.opt.Selection.Timeline
+	if replayed >= end {
+		return true
+	}
+	control, err := wal.ReadControl(s.opt.DataDir)
+	if err != nil {
+		return false
+	}
+	r, err := wal.NewReader(s.data("pg_wal"), control, tl, s.opt.Catalog.Histories[tl].Ancestors)
+	if err != nil {
+		return false
+	}
+	exists := func(name string) bool { _, err := os.Stat(filepath.Join(s.data("pg_wal"), name)); return err == nil }
+	if !slices.ContainsFunc(r.Files(uint64(end-1)), exists) {
+		return false
+	}
+	_, err = r.Record(replayed)
+	// The server may have advanced and removed this segment meanwhile, which would give the same error.
+	return errors.Is(err, wal.ErrNoSegment) && slices.ContainsFunc(r.Files(uint64(replayed)), exists)
+}
+
+// checkTargetOptional returns an error if the end of the WAL does not satisfy the target. It does satisfy a time or an
+// LSN, which the listing has shown to be archived, because no later commit exists.
+func (s *Server) checkTargetOptional(ctx context.Context) error {
+	t := s.opt.Target
+	if t.XID == "" && t.Name == "" {
+		return nil
+	}
+	for range 10 { // the target may be the last record, after which the server is about to pause
+		time.Sleep(pollInterval)
+		if _, paused, err := s.position(ctx); paused || err != nil {
+			return err
+		}
+	}
+	return fmt.Errorf("the archived WAL after backup %s does not contain the recovery target %q",
+		s.opt.Selection.Backup.Name, t.XID+t.Name)
+}

@@ -1,0 +1,110 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+// retainedQuery returns the oldest WAL position that a checkpoint would keep even if all WAL were archived.
+const retainedQuery = `SELECT greatest(0, least(
+ (SELECT min(restart_lsn) FROM pg_catalog.pg_replication_slots) - '0/0',
+ CASE WHEN pg_catalog.pg_is_in_recovery() THEN (pg_catalog.pg_control_checkpoint()).redo_lsn ELSE pg_catalog.pg_current_wal_lsn() END
+  - '0/0' - pg_catalog.pg_size_bytes(current_setting('wal_keep_size'))))::bigint`
+
+// Backlog inspects and discards the WAL that a running server has not archived.
+type Backlog struct{ Server *Server }
+
+// Volume returns the size and the free space of the file system of pg_wal, in bytes.
+func (b Backlog) Volume() (size, free int64, err error) {
+	return datadir.VolumeSpace(b.Server.Data.Path("pg_wal"))
+}
+
+// Pending returns the number of files that wait for the archiver. It does not query the server.
+func (b Backlog) Pending() (int, error) {
+	names, err := b.Server.readyToArchive()
+	return len(names), err
+}
+
+// Observe returns the state of the archiver. The fields that describe the volume and the cluster are left zero.
+func (b Backlog) Observe(ctx context.Context) (election.ArchiveBacklog, error) {
+	var a archiverStatus
+	var retained int64
+	var names []string
+	err := fsutil.Sequence(
+		func() error { return b.Server.queryRow(ctx, archiverQuery, &a) },
+		func() error { return b.Server.queryRow(ctx, retainedQuery, &retained) },
+		func() (err error) { names, err = b.Server.readyToArchive(); return err },
+	)
+	if err != nil {
+		return election.ArchiveBacklog{}, fmt.Errorf("could not check the WAL archiver: %w", err)
+	}
+	if !a.On {
+		return election.ArchiveBacklog{}, nil
+	}
+	out := election.ArchiveBacklog{SegmentSize: a.Segment, RetainedFrom: election.LSN(retained)}
+	size := election.LSN(a.Segment)
+	for _, name := range names { // history files are small and essential, so only segments count
+		if _, n, ok := wal.ParseFileName(name, size); ok {
+			out.Waiting = append(out.Waiting, election.WaitingSegment{Name: name, End: (n + 1) * size})
+		}
+	}
+	out.Stalled = !a.Command || len(names) > 0 && (a.Failing || b.Server.readyFor(names[0]) > archiveStalled)
+	return out, nil
+}
+
+// Drop marks segments as archived, so that the next checkpoint removes them. It returns those that were still waiting.
+func (b Backlog) Drop(names []string) (dropped []string, err error) {
+	for _, name := range names {
+		status := b.Server.Data.Path("pg_wal", "archive_status", name)
+		switch err := os.Rename(status+readySuffix, status+doneSuffix); {
+		case err == nil:
+			dropped = append(dropped, name)
+		case !errors.Is(err, fs.ErrNotExist):
+			return dropped, fmt.Errorf("could not drop unarchived WAL: %w", err)
+		}
+	}
+	return dropped, nil
+}
+
+// Checkpoint requests an immediate checkpoint, which removes the dropped segments.
+func (b Backlog) Checkpoint(ctx context.Context) error { return b.Server.Checkpoint(ctx) }
+
+// BackupAfter reports whether a base backup of this primary began after the WAL position and its backup history file has
+// been archived. Clones of other members do not count.
+func (b Backlog) BackupAfter(position election.LSN) bool {
+	entries, _ := os.ReadDir(b.Server.Data.Path("pg_wal", "archive_status")) // an unreadable directory proves no backup
+	for _, e := range entries {
+		name, archived := strings.CutSuffix(e.Name(), doneSuffix)
+		if !archived || !strings.HasSuffix(name, ".backup") {
+			continue
+		}
+		text, _ := fsutil.ReadSmall(b.Server.Data.Path("pg_wal", name), fsutil.SmallFileMax)
+		var hi, lo uint64
+		if _, err := fmt.Sscanf(string(text), "START WAL LOCATION: %X/%X", &hi, &lo); err != nil {
+			continue
+		}
+		if election.LSN(hi<<32|lo) >= position && !cloneLabel.Match(text) {
+			return true
+		}
+	}
+	return false
+}
+
+// readyFor returns how long a file has been waiting for the archiver, or zero if it no longer is.
+func (s *Server) readyFor(name string) time.Duration {
+	st, err := os.Stat(s.Data.Path("pg_wal", "archive_status", name+readySuffix))
+	if err != nil {
+		return 0
+	}
+	return time.Since(st.ModTime())
+}

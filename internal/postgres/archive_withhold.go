@@ -1,0 +1,99 @@
+package postgres
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/pgha/pgha/internal/postgres/conf"
+)
+
+// withheldPrefix comments out an archive_command in postgresql.auto.conf, which would override the generated file.
+const withheldPrefix = "# withheld by pgha: "
+
+// withholdArchive empties archive_command if ConfigSpec.MayArchive rejects it. PostgreSQL then keeps the WAL, and the agent's
+// own calls of the command stop too, because they read it from the server's configuration.
+func (w *configWriter) withholdArchive() error {
+	if w.spec.MayArchive == nil {
+		return nil
+	}
+	path := w.s.Data.Path(autoConf)
+	old, err := os.ReadFile(path)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	auto := strings.ReplaceAll(string(old), withheldPrefix, "")
+	if !w.spec.MayArchive(w.archiveCommand(auto)) {
+		w.settings["archive_command"] = ""
+		// The other cluster's timelines have the same numbers as this one's, so a standby must not replay them.
+		if w.settings["restore_command"] != "" && w.spec.Target == nil {
+			w.settings["restore_command"] = ""
+		}
+		lines := strings.Split(auto, "\n")
+		for i, line := range lines {
+			if strings.EqualFold(conf.ParseLine(line).Name, "archive_command") {
+				lines[i] = withheldPrefix + line
+			}
+		}
+		auto = strings.Join(lines, "\n")
+	}
+	if auto == string(old) {
+		return nil
+	}
+	return w.put(path, auto, w.s.Data.FileMode())
+}
+
+// archiveCommand returns the command that the server would run if it were not withheld, or "" if archiving is off. auto is the
+// content of postgresql.auto.conf.
+func (w *configWriter) archiveCommand(auto string) string {
+	base := w.baseFile()
+	if custom := w.spec.CustomConf; filepath.IsAbs(custom) {
+		base = custom
+	} else if custom != "" {
+		base = w.inConfig(custom)
+	}
+	values := map[string]string{}
+	readArchiveFile(values, base, 0)
+	for _, name := range []string{"archive_mode", "archive_command"} {
+		if value, ok := w.settings[name]; ok {
+			values[name] = value
+		}
+	}
+	readArchiveSettings(values, auto, w.s.opt.DataDir, 0)
+	if mode := values["archive_mode"]; mode == "" || conf.SameValue(mode, "off", "bool", "") {
+		return ""
+	}
+	return values["archive_command"]
+}
+
+// readArchiveFile is like readArchiveSettings for a file. An unreadable file is left for PostgreSQL to report.
+func readArchiveFile(values map[string]string, path string, depth int) {
+	const maxDepth = 10 // PostgreSQL's limit for nested includes
+	if text, err := os.ReadFile(path); err == nil && depth <= maxDepth {
+		readArchiveSettings(values, string(text), filepath.Dir(path), depth)
+	}
+}
+
+// readArchiveSettings adds the archive settings of a configuration file in dir to values, following its includes.
+func readArchiveSettings(values map[string]string, text, dir string, depth int) {
+	for line := range strings.SplitSeq(text, "\n") {
+		set := conf.ParseLine(line)
+		path := set.Value
+		if set.Name != "" && !filepath.IsAbs(path) {
+			path = filepath.Join(dir, path)
+		}
+		switch name := strings.ToLower(set.Name); name {
+		case "archive_mode", "archive_command":
+			values[name] = set.Value
+		case "include", "include_if_exists":
+			readArchiveFile(values, path, depth+1)
+		case "include_dir":
+			files, _ := filepath.Glob(filepath.Join(path, "[^.]*.conf"))
+			for _, file := range files {
+				readArchiveFile(values, file, depth+1)
+			}
+		}
+	}
+}

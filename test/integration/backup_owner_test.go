@@ -1,0 +1,232 @@
+//go:build integration && backups
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// filesBelow returns the names of the files below dir.
+func filesBelow(t *testing.T, dir string) (names []string) {
+	t.Helper()
+	err := filepath.WalkDir(dir, func(path string, e fs.DirEntry, err error) error {
+		if err == nil && !e.IsDir() {
+			names = append(names, path)
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return names
+}
+
+// switchWAL runs a statement, completes its WAL segment and returns the segment's name.
+func (s *scenario) switchWAL(m *cluster.Member, statement string) string {
+	s.Helper()
+	s.sql(m, statement)
+	return s.sql(m, "SELECT pg_walfile_name(pg_switch_wal())")
+}
+
+// waitStored waits until a pgBackRest stanza in the directory repo has a segment, and returns its path.
+func (s *scenario) waitStored(repo, stanza, segment string) (path string) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, backupTimeout, segment+" in stanza "+stanza, func(context.Context) (bool, string) {
+		found, _ := filepath.Glob(filepath.Join(repo, "archive", stanza, "*", "*", segment+"-*"))
+		if found = slices.DeleteFunc(found, func(p string) bool { return strings.HasSuffix(p, ".tmp") }); len(found) > 0 {
+			path = found[0]
+		}
+		return path != "", "not stored"
+	}))
+	return path
+}
+
+// waitCode waits until a member's metrics have a problem with the code, or no longer have one.
+func (s *scenario) waitCode(m *cluster.Member, code string, present bool) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, backupTimeout, fmt.Sprintf("problem %s to be present: %t", code, present),
+		func(ctx context.Context) (bool, string) {
+			r, err := m.HTTP(ctx, "GET", "/metrics", nil)
+			return err == nil && strings.Contains(string(r.Body), `pgha_problem{code="`+code+`"`) == present, fmt.Sprint(err)
+		}))
+}
+
+// pghactl runs a command that must succeed, and logs its output.
+func (s *scenario) pghactl(args ...string) string {
+	s.Helper()
+	out, err := s.Pghactl(args...)
+	s.Logf("pghactl %s\n%s", strings.Join(args, " "), out)
+	s.must(err)
+	return out
+}
+
+// checkRefused checks that a command fails with an error that contains want.
+func (s *scenario) checkRefused(want string, args ...string) {
+	s.Helper()
+	out, err := s.Pghactl(args...)
+	s.Logf("pghactl %s\n%s", strings.Join(args, " "), out)
+	if err == nil || !strings.Contains(strings.Join(strings.Fields(out), " "), want) {
+		s.Errorf("got error %v, want a failure with %q", err, want)
+	}
+}
+
+// handWritten returns the options of a one-member cluster that calls pgBackRest without pgha.backup.
+func handWritten(t *testing.T, dir, scope, command string, bootstrap map[string]any) cluster.Options {
+	conf := filepath.Join(dir, scope+".conf")
+	return cluster.Options{
+		Scope: scope, Names: []string{"a"}, Parameters: map[string]any{"archive_mode": "on", "archive_command": command},
+		Env: func(string) []string { return []string{"PGBACKREST_CONFIG=" + conf} },
+		Config: func(_ string, file map[string]any) {
+			pg := file["postgresql"].(map[string]any)
+			_, port, _ := strings.Cut(pg["listen"].(string), ":")
+			stanza := fmt.Sprintf("pg1-path=%s\npg1-port=%s\npg1-socket-path=%s\n", pg["data_dir"], port,
+				pg["parameters"].(map[string]any)["unix_socket_directories"])
+			text := fmt.Sprintf("[global]\nrepo1-path=%[1]s/repo\nlock-path=%[1]s/%[2]s\nlog-path=%[1]s\nstart-fast=y\n"+
+				"compress-type=lz4\n[main]\n%[3]s[own]\n%[3]s", dir, scope, stanza)
+			if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
+				t.Error(err)
+			}
+			pg["pg_hba"] = append([]any{"local all postgres peer"}, pg["pg_hba"].([]any)...)
+			for key, value := range bootstrap {
+				file["bootstrap"].(map[string]any)[key] = value
+			}
+		},
+	}
+}
+
+// A copy that inherits a hand-written archive_command must not write to the original's stanza, even if the backup is from
+// before pgha and the command is a script.
+func TestBackup_CopyWithHandWrittenCommand(t *testing.T) {
+	t.Parallel()
+	dir := pgtest.Dir(t)
+	repo, script := filepath.Join(dir, "repo"), filepath.Join(dir, "pgbackrest-push")
+	if err := pgtest.WriteProgram(script, []byte("#!/bin/sh\nexec pgbackrest --stanza=main archive-push \"$1\"\n")); err != nil {
+		t.Fatal(err)
+	}
+	run := func(scope string, args ...string) string {
+		return pgtest.Run(t, "pgbackrest", append([]string{"--config=" + filepath.Join(dir, scope+".conf")}, args...)...)
+	}
+	s := newScenario(t, handWritten(t, dir, "prod", "pgbackrest --stanza=main archive-push %p", nil))
+	primary := s.Members[0]
+	run("prod", "--stanza=main", "stanza-create")
+	run("prod", "--stanza=main", "backup", "--exclude=pgha.cluster_id")
+	s.waitStored(repo, "main", s.switchWAL(primary, "CREATE TABLE t AS SELECT 1 AS i"))
+
+	t.Log("the original keeps its stanza when its keys are removed, and records its ID there")
+	s.must(primary.Stop(s.ctx))
+	s.pghactl("remove", "prod", "--force")
+	s.must(primary.Start())
+	s.waitStable()
+	s.waitStored(repo, "main", s.switchWAL(primary, "INSERT INTO t VALUES (2)"))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the cluster ID in the repository", func(context.Context) (bool, string) {
+		id, _ := os.ReadFile(filepath.Join(primary.DataDir(), "pgha.cluster_id"))
+		info, _ := os.ReadFile(filepath.Join(repo, "backup", "main", "backup.info"))
+		return len(id) > 0 && strings.Contains(string(info), strings.TrimSpace(string(id))), string(id)
+	}))
+	s.must(primary.PowerOff(s.ctx))
+
+	before := filesBelow(t, filepath.Join(repo, "archive", "main"))
+	c := newScenario(t, handWritten(t, dir, "staging", script+" %p", map[string]any{
+		"method": "copy",
+		"copy": map[string]any{
+			"command": "pgbackrest --stanza=main restore", "no_params": true, "keep_existing_recovery_conf": true,
+		},
+	}))
+	clone := c.Members[0]
+	segment := c.switchWAL(clone, "INSERT INTO t VALUES (666)")
+	c.waitOutput("does not call pgbackrest or wal-g directly", "list")
+	c.pghactl("list")
+
+	t.Log("a direct call of the same stanza stays suspended")
+	c.pghactl("edit-config", "--force", "-p", "archive_command=pgbackrest --stanza=main archive-push %p")
+	c.waitOutput("belongs to another cluster", "list")
+
+	t.Log("a stanza of its own receives the WAL that was withheld")
+	run("staging", "--stanza=own", "stanza-create")
+	c.pghactl("edit-config", "--force", "-p", "archive_command=pgbackrest --stanza=own archive-push %p")
+	c.waitStored(repo, "own", segment)
+	c.waitCode(clone, "archiving_withheld", false)
+	if after := filesBelow(t, filepath.Join(repo, "archive", "main")); !slices.Equal(before, after) {
+		t.Errorf("the copy changed the original's archive from %v to %v", before, after)
+	}
+}
+
+// restoredFrom returns the options of a cluster that is created from a repository.
+func restoredFrom(o cluster.Options, source map[string]any) cluster.Options {
+	o.Names, o.Idle = []string{"d"}, true
+	o.Config = func(_ string, file map[string]any) { file["bootstrap"].(map[string]any)["data_source"] = source }
+	return o
+}
+
+// After a disaster, a cluster with the same settings is restored from the repository and adopts it. The original stops
+// archiving if it is still alive.
+func TestBackup_DisasterRecovery(t *testing.T) {
+	t.Parallel()
+	s := newBackupScenario(t, cluster.Options{Names: []string{"a"}}, nil)
+	old := s.Members[0]
+	s.waitBackups(1)
+	unreadable := s.waitStored(s.repo, s.Options.Scope, s.switchWAL(old, "CREATE TABLE t AS SELECT 1 AS i"))
+	s.waitStored(s.repo, s.Options.Scope, s.switchWAL(old, "INSERT INTO t VALUES (2)"))
+
+	t.Log("an error of the repository does not end the recovery")
+	s.must(os.Chmod(unreadable, 0))
+	r := newScenario(t, restoredFrom(cluster.Options{DCS: s.Options.DCS}, map[string]any{}))
+	restored := r.Members[0]
+	r.must(r.StartAll())
+	r.must(r.WaitLog(r.ctx, restored, backupTimeout, "recovery waits for the repository", "Permission denied"))
+	s.must(os.Chmod(unreadable, 0o640))
+	r.waitStable()
+	if got := r.sql(restored, "SELECT sum(i) FROM t"); got != "3" {
+		t.Errorf("the restored rows add up to %s, want 3", got)
+	}
+
+	segment := r.switchWAL(restored, "INSERT INTO t VALUES (3)")
+	r.waitCode(restored, "archiving_withheld", true)
+	r.checkRefused("pghactl backup adopt", "backup", "now")
+	for _, path := range filesBelow(t, s.repo) {
+		if strings.HasPrefix(filepath.Base(path), segment[:8]) {
+			t.Errorf("the restored cluster archived %s before it adopted the repository", path)
+		}
+	}
+	r.checkRefused("--force", "backup", "adopt")
+	r.pghactl("backup", "adopt", "--force")
+	r.waitStored(s.repo, s.Options.Scope, segment)
+	r.waitBackups(2)
+
+	t.Log("the original was still running; it stops archiving and cannot take the repository back")
+	s.checkRefused("belongs to another cluster", "backup", "now")
+	s.waitCode(old, "archiving_withheld", true)
+	s.waitSetting(old, "archive_command", "")
+	s.checkRefused("a restore would follow the other cluster", "backup", "adopt", "--force")
+}
+
+// A standby cluster is created and fed from the other site's repository, and continues it after its promotion.
+func TestBackup_StandbyClusterSharesRepository(t *testing.T) {
+	t.Parallel()
+	far := newBackupScenario(t, cluster.Options{Names: []string{"a"}}, nil)
+	primary := far.Members[0]
+	far.waitBackups(1)
+	far.switchWAL(primary, "CREATE TABLE copied AS SELECT 1 AS n")
+	s := newScenario(t, cluster.Options{Names: []string{"d", "e"}, Idle: true, DCS: map[string]any{
+		"pgha": far.Options.DCS["pgha"], "standby_cluster": map[string]any{"restore_command": "pgha.backup"},
+	}})
+	s.must(s.StartAll())
+	s.waitStandbyLeader(2, 1)
+	far.switchWAL(primary, "INSERT INTO copied VALUES (2)")
+	s.waitStandbyLeader(2, 2)
+	far.must(primary.PowerOff(s.ctx))
+	s.pghactl("promote-cluster", "--force")
+	s.waitStored(far.repo, s.Options.Scope, s.switchWAL(s.waitStable(), "INSERT INTO copied VALUES (3)"))
+	s.waitOutput("success", "backup", "now", "--no-wait")
+	s.waitBackups(2)
+}

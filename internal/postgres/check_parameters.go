@@ -5,13 +5,15 @@ import (
 	"crypto/rand"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 
 	"github.com/pgha/pgha/internal/postgres/conf"
 )
 
 // CheckParameters has the server binary parse each parameter, without affecting a running server. It returns
-// PostgreSQL's message for each one that it rejects, and an error if the check itself fails.
+// PostgreSQL's message for each one that it rejects, and an error if the check itself fails. Include directives
+// are not checked.
 func (s *Server) CheckParameters(ctx context.Context, parameters map[string]string) (map[string]string, error) {
 	path := s.Data.StatePath("check-" + rand.Text() + ".conf")
 	defer func() { _ = os.Remove(path) }()
@@ -20,6 +22,10 @@ func (s *Server) CheckParameters(ctx context.Context, parameters map[string]stri
 	for name, value := range parameters {
 		if err := ctx.Err(); err != nil {
 			return nil, err
+		}
+		// A directive would be resolved relative to the temporary file, and the errors would quote any file it names.
+		if slices.Contains([]string{"include", "include_if_exists", "include_dir"}, strings.ToLower(name)) {
+			continue
 		}
 		text, err := conf.RenderFile(nil, []conf.Setting{{Name: name, Value: value}})
 		if err != nil {

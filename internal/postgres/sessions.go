@@ -99,7 +99,8 @@ const (
 // the agent's other sessions skip.
 //
 // Like most clients, it connects over TCP with a password if it can. After a failure it also tries the Unix socket,
-// because a rejected login may hide a fault.
+// because a rejected login may hide a fault. An internal error over TCP alone is no fault of the server: an extension
+// that restricts the superuser's logins reports one unless it sets a SQLSTATE.
 func (p *SessionProbe) query(ctx context.Context, database string, preload bool, query string, into ...any) error {
 	s := p.server
 	addrs, err := s.localAddresses()
@@ -123,7 +124,7 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 			delete(cfg.RuntimeParams, "local_preload_libraries")
 		}
 		switch err = queryOnce(ctx, cfg, query, into); {
-		case isServerFault(err):
+		case isServerFault(err) && (!overTCP || i > 0):
 			return err
 		case err == nil && overTCP && i > 0 && sqlState(failure) == codeWrongPassword:
 			return failure

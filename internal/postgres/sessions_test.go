@@ -2,11 +2,14 @@ package postgres
 
 import (
 	"fmt"
+	"net"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgproto3"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -72,5 +75,40 @@ func TestSessionProbe_ClassifiesFailures(t *testing.T) {
 			}
 			return false, fmt.Sprint(len(clients), got, err)
 		})
+	}
+}
+
+// PostgreSQL ships no extension that rejects logins by their address, so a listener sends the error of one.
+func TestSessionProbe_InternalErrorOnlyOverTCP(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	pm, err := a.Data.ReadPIDFile()
+	a.must(err)
+	const host = "127.0.0.2"
+	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", net.JoinHostPort(host, pm.Port))
+	a.must(err)
+	defer func() { _ = listener.Close() }()
+	var rejected atomic.Int64
+	go func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			backend := pgproto3.NewBackend(conn, conn)
+			switch m, _ := backend.ReceiveStartupMessage(); m.(type) {
+			case *pgproto3.SSLRequest:
+				_, _ = conn.Write([]byte{'N'})
+			case *pgproto3.StartupMessage:
+				rejected.Add(1)
+				backend.Send(&pgproto3.ErrorResponse{Severity: "FATAL", Code: "XX000", Message: "login not allowed"})
+				_ = backend.Flush()
+			}
+			_ = conn.Close()
+		}
+	}()
+	text, err := os.ReadFile(a.Data.Path("postmaster.pid"))
+	a.must(err)
+	redirected := strings.Replace(string(text), "\n"+pm.Host+"\n", "\n"+host+"\n", 1)
+	a.must(os.WriteFile(a.Data.Path("postmaster.pid"), []byte(redirected), 0o600))
+
+	if got, err := NewSessionProbe(a.Server).Try(t.Context()); got != SessionOpened || rejected.Load() == 0 {
+		t.Errorf("Try = %v, %v after %d rejections; want SessionOpened after at least one", got, err, rejected.Load())
 	}
 }

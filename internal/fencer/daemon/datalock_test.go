@@ -17,7 +17,8 @@ import (
 // Two containers may share a volume without seeing each other's processes or run directory.
 func TestDataDirLock_ExcludesOtherFencers(t *testing.T) {
 	b := newFixture(t)
-	_, st := b.connect()
+	c, st := b.connect()
+	b.waitForBackup(c) // it starts the new fencer
 	must(t, os.WriteFile(filepath.Join(b.data, "global", "pg_control"), make([]byte, controlHead), 0o600))
 	other := b.opts
 	other.Dir = filepath.Join(b.root, "other")

@@ -118,7 +118,7 @@ func (s *Server) freeTimeline(current, next election.Timeline) error {
 	above := s.historiesAbove(next - 1)
 	c, err := s.Data.Control()
 	if len(above) == 0 || err != nil {
-		return nil //nolint:nilerr // the caller rejects the files that remain
+		return nil // the caller rejects the files that remain
 	}
 	m, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
 	if err != nil {

@@ -137,7 +137,7 @@ func toBeReplaced(t *testing.T) *replaced {
 	r.serverData = &serverData{
 		Tracker: agenttest.Tracker(), pg: pg, against: r.sources, steps: r.sources, known: func() *election.View { return r.view },
 		settings: func() *Settings { return &r.set },
-		metrics: noMetrics{}, retry: func(kind election.JobKind) { r.Calls.Record("retry the %s", kind) },
+		metrics:  noMetrics{}, retry: func(kind election.JobKind) { r.Calls.Record("retry the %s", kind) },
 	}
 	return r
 }

@@ -39,7 +39,8 @@ x-member: &member
     # Required for requests that change the cluster, such as a switchover. Health checks need no credentials.
     PATRONI_RESTAPI_USERNAME: ${RESTAPI_USER:-pgha}
     PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD:?set RESTAPI_PASSWORD}
-    PGHA_BACKUP: ${BACKUP:-}
+    # Unset means no backups. podman-compose 1.0 does not accept an empty default.
+    PGHA_BACKUP: ${BACKUP}
 
 x-etcd: &etcd
   <<: *image

@@ -171,7 +171,8 @@ func restoreFailure(v *View) string {
 	switch {
 	case !r.Active() || r.Member != v.Self.Name:
 		return ""
-	case v.restoreRequested() && !r.InPlace && v.leadsRunning():
+	case v.restoreRequested() && v.leadsRunning() && (!r.InPlace || r.Phase != RestoreRequested):
+		// In place, a later phase without a record comes from an etcd that was rolled back.
 		return v.Self.Name + " became the leader before the restore began"
 	case last.For != r.ID || last.Class == ClassCanceled || last.Class == ClassStore:
 		return ""

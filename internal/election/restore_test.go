@@ -99,6 +99,14 @@ func restorePrepareRows() []row {
 			want: with(RestoreFailed, func(r *Restore) { r.Error = "no space" }),
 		},
 		{
+			name: "in place, shown again by a rolled-back etcd", rule: "restore.failed", view: healthyLeader(), problem: true,
+			with: func(v *View) { inPlace(v); v.Store.Cluster.Restore.Phase = RestoreReady },
+			want: []Action{UpdateRestore{Restore{
+				ID: restoreID, Member: "a", InPlace: true, Phase: RestoreFailed,
+				Error: "a became the leader before the restore began",
+			}}},
+		},
+		{
 			name: "server stopped", rule: "restore.continue", view: paused(downStandby()), want: begin,
 			with: func(v *View) { v.Local.Restore.Paused = false },
 		},

@@ -108,17 +108,20 @@ func TestBench_RestoreDuration(t *testing.T) {
 		return took
 	}
 	alone() // creates the copy
-	var plain, managed []time.Duration
+	var plain, managed, planning []time.Duration
 	for range benchSetting("PGHA_BENCH_RUNS", 3) {
 		s.waitOrders("1 2")
 		plain = append(plain, alone())
 		begin := time.Now()
+		s.restore("--to-lsn", target, "--backup", newest.Name, "--dry-run")
+		planning, begin = append(planning, time.Since(begin)), time.Now()
 		s.restore("--to-lsn", target, "--backup", newest.Name)
 		managed = append(managed, time.Since(begin))
 		s.restore("abandon")
 	}
-	fmt.Printf("restore of %d MB: pgBackRest and pg_ctl %s, pghactl restore %s; ratio %.2f (target: at most 1.1)\n",
-		newest.Size>>20, medianDuration(plain), medianDuration(managed),
+	fmt.Printf("restore of %d MB: pgBackRest and pg_ctl %s, pghactl restore %s, of which planning %s; "+
+		"ratio %.2f (target: at most 1.1)\n",
+		newest.Size>>20, medianDuration(plain), medianDuration(managed), medianDuration(planning),
 		float64(medianDuration(managed))/float64(medianDuration(plain)))
 }
 

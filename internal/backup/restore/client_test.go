@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
 )
 
@@ -56,11 +57,12 @@ func (primary) LeaderFor() time.Duration { return time.Second }
 // listingTool is a backup tool that only lists a repository.
 type listingTool struct {
 	repo.Tool
-	list func(context.Context) (repo.Catalog, error)
+	list      func(context.Context) (repo.Catalog, error)
+	archiving error
 }
 
-func (listingTool) Repos() []string             { return []string{"repo1"} }
-func (listingTool) Check(context.Context) error { return nil }
+func (listingTool) Repos() []string               { return []string{"repo1"} }
+func (t listingTool) Check(context.Context) error { return t.archiving }
 func (t listingTool) Catalog(ctx context.Context, _ string) (repo.Catalog, error) {
 	return t.list(ctx)
 }
@@ -92,6 +94,23 @@ func TestPlanner_RejectsForeignBackups(t *testing.T) {
 	} {
 		if _, err := p.Plan(t.Context(), latest); err == nil || !strings.Contains(err.Error(), want) || !permanent(err) {
 			t.Errorf("got error %v, want a permanent one with %q", err, want)
+		}
+	}
+}
+
+// A segment that a lagging archiver stored after the target time need not hold all commits before that time.
+func TestPlanner_EndOfIncompleteArchiveIsNotTheTarget(t *testing.T) {
+	target := config.RecoveryTarget{ToTime: time.Now().Add(-time.Minute).Format(time.RFC3339)}
+	for _, archiving := range []error{nil, errors.New("timed out")} {
+		p := plannerOf(&snapshotStore{stateOf(nil).Snapshot}, nil)
+		p.Tool = func() repo.Tool { return listingTool{list: oneBackup(15), archiving: archiving} }
+		plan, err := p.Plan(t.Context(), PlanRequest{Target: target})
+		l := localIn(t, t.TempDir())
+		if err = errors.Join(err, l.BeginRestore(restoreOf(t, plan))); err != nil {
+			t.Fatal(err)
+		}
+		if err := l.endOfWAL(postgres.Observation{ReplayLSN: plan.End}); (err != nil) != (archiving != nil) {
+			t.Errorf("archiving error %v: got %v at the end of the WAL", archiving, err)
 		}
 	}
 }

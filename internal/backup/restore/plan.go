@@ -10,6 +10,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"strconv"
 	"time"
 
@@ -27,6 +28,9 @@ type Plan struct {
 	// Timeline is the timeline whose history is replayed, and End the end of its archived WAL at the time of planning.
 	Timeline election.Timeline `json:"timeline"`
 	End      election.LSN      `json:"end_lsn"`
+	// Truncated is true if WAL after End exists but is not in the archive. A time target must then be confirmed by a
+	// later commit, because the time at which a segment was archived does not show which commits it holds.
+	Truncated bool `json:"truncated,omitempty"`
 	// WALBytes is the estimated amount of WAL to replay.
 	WALBytes int64 `json:"wal_bytes"`
 	// ArchiveTimeline is the highest timeline in the archive.
@@ -92,6 +96,7 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
 	for _, name := range tool.Repos() {
 		plan, err := p.planFrom(ctx, tool, name, req)
 		if err == nil {
+			plan.Truncated = plan.Truncated || archiving != nil && plan.Timeline == plan.ArchiveTimeline
 			return plan, nil
 		}
 		first = cmp.Or(first, err)
@@ -126,9 +131,12 @@ func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req 
 		}
 	}
 	found.Backup.Annotations = nil
+	w := catalog.Window(found.Timeline) // interval i is followed by gap i
+	i := slices.IndexFunc(w.Intervals, func(v repo.Interval) bool { return v.ToLSN == found.EndLSN })
 	return Plan{
 		Target: t, Backup: found.Backup, Timeline: found.Timeline, End: found.EndLSN, WALBytes: found.WALBytes,
 		ArchiveTimeline: catalog.Newest(), Seconds: estimate(catalog.Backups, found), Created: now.UTC(),
+		Truncated: i < len(w.Gaps),
 	}, nil
 }
 

@@ -126,6 +126,10 @@ func (l *Local) endOfWAL(o postgres.Observation) error {
 		return refusal{fmt.Errorf("could not find %s in the WAL of timeline %d between backup %s and %s: check the "+
 			"target, or name an older backup or another timeline", t, plan.Timeline, plan.Backup.Name, plan.End)}
 	}
+	if plan.Truncated && plan.Target.ToTime != "" {
+		return refusal{fmt.Errorf("the archived WAL ends at %s, and commits before the target may be missing from it: "+
+			"fix WAL archiving, or choose an earlier time", plan.End)}
+	}
 	return l.update(func(r *record) {
 		r.Exhausted = o.ReplayLSN
 		r.noteCommit(o)

@@ -84,6 +84,9 @@ func (s *Server) AwaitPromotion(ctx context.Context) error {
 }
 
 func (s *Server) inherit(ctx context.Context, from election.LSN) postgres.Inherited {
+	if s.facts.restoring() { // its WAL came from the archive, and only the former primary has the rest
+		return postgres.Inherited{}
+	}
 	ctx, cancel := context.WithTimeout(ctx, inheritTimeout)
 	defer cancel()
 	got, err := s.pg.InheritArchiving(ctx, from)

@@ -17,6 +17,9 @@ func (s *Server) strayHistoryWork(v *election.View) task.Work {
 	if !ok || leader.Name == v.Self.Name || local.Timeline == 0 || v.Policy.Pause {
 		return nil
 	}
+	if local.Restore.ID != 0 { // its target may be on a timeline that the leader has left
+		return nil
+	}
 	return func(ctx context.Context) error {
 		if !s.pg.HasFutureHistories(local.Timeline) {
 			return nil

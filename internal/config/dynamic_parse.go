@@ -378,12 +378,21 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 			one.set(name, list)
 		}
 	}
+	remote := value.kind == mapNode && slices.Contains(r.remoteMethods(), key) && !strings.HasPrefix(key, "create_replica_method")
+	if remote {
+		one = newMap("")
+		one.set(key, value)
+		one.set("create_replica_methods", fromAny([]any{key}))
+	}
 	d := newDecoder()
 	d.unknownKey = func(section, key string, _ *node, siblings []string) {
 		r.unknown(join(section, key), cmp.Or(unknownKey(section, key, inDynamic, siblings), "unknown key: it has no effect"))
 	}
 	next := *into
 	d.structure("postgresql", one, reflect.ValueOf(&next).Elem())
+	if remote {
+		next.CreateReplicaMethods = into.CreateReplicaMethods // the list only identified the section
+	}
 	for _, p := range d.problems {
 		r.warn(p.Path, "%s: %s; ignored", p.Value, p.Want)
 	}

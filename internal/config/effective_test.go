@@ -258,6 +258,17 @@ func TestEffective_ReplicaMethods(t *testing.T) {
 	}
 }
 
+func TestIneffective_MethodListedOnlyInStandbyCluster(t *testing.T) {
+	const text = `{"standby_cluster":{"host":"far","create_replica_methods":["tool"]},"postgresql":{"tool":{"level":3},"other":{"level":3}}}`
+	if got := Ineffective([]byte(text)); len(got) != 1 || got[0].Path != "postgresql.other" {
+		t.Errorf("got %v, want only postgresql.other", got)
+	}
+	e := effectiveOf(t, "", text)
+	if len(e.ReplicaMethods) != 1 || e.ReplicaMethods[0].Name != BaseBackupMethod {
+		t.Errorf("the method is also used for members: %v", e.ReplicaMethods)
+	}
+}
+
 // A method's section is recognized by a method key, or by the list that names it.
 func TestLoad_MethodSections(t *testing.T) {
 	for _, lines := range []string{

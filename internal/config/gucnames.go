@@ -12,7 +12,8 @@ func isGUC(name string) bool {
 	return strings.Contains(name, ".") || slices.Contains(strings.Fields(gucNames), name)
 }
 
-// gucNames distinguishes a misplaced parameter from a misspelled key. A missing name only affects a hint.
+// gucNames distinguishes a misplaced parameter from a misspelled key. A configuration change with a name that is
+// missing here is refused if no member can validate it.
 const gucNames = `
 allow_alter_system allow_in_place_tablespaces allow_system_table_mods application_name archive_cleanup_command
 archive_command archive_library archive_mode archive_timeout array_nulls authentication_timeout autovacuum

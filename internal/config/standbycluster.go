@@ -40,11 +40,7 @@ func (r *dynamicReader) standbyCluster() *StandbyCluster {
 	if hosts := textsOf(m["host"]); hosts != nil {
 		s.Host = strings.Join(hosts, ",")
 	}
-	if methods := m["create_replica_methods"]; !isFalsy(methods) {
-		if s.CreateReplicaMethods = textsOf(methods); s.CreateReplicaMethods == nil {
-			s.CreateReplicaMethods = strings.FieldsFunc(textOf(methods), func(r rune) bool { return r == ',' || r == ' ' })
-		}
-	}
+	s.CreateReplicaMethods = r.remoteMethods()
 	s.DiscardTimeline, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // an invalid number allows no loss
 	if port := m["port"]; !isFalsy(port) {
 		n, err := strconv.Atoi(textOf(port))
@@ -55,6 +51,16 @@ func (r *dynamicReader) standbyCluster() *StandbyCluster {
 		}
 	}
 	return s
+}
+
+// remoteMethods returns standby_cluster.create_replica_methods, which is a list or a comma-separated string.
+func (r *dynamicReader) remoteMethods() []string {
+	section, _ := r.values["standby_cluster"].(map[string]any)
+	methods := section["create_replica_methods"]
+	if list := textsOf(methods); list != nil || isFalsy(methods) {
+		return list
+	}
+	return strings.FieldsFunc(textOf(methods), func(r rune) bool { return r == ',' || r == ' ' })
 }
 
 // textsOf returns the items of a list as strings, or nil if v is not a list.

@@ -129,11 +129,11 @@ func (s *Server) restoreCommand() (string, error) {
 }
 
 // BypassArchive makes restore_command and archive_cleanup_command fail immediately from their next call on, or ends
-// that. It needs no reload, and lasts until it is called again.
+// that. It needs no reload, and lasts until it is called again or this process exits.
 func (s *Server) BypassArchive(bypass bool) error {
 	var err error
 	if path := s.Data.StatePath(gateFile); bypass {
-		err = os.WriteFile(path, nil, 0o600) // not synced, because a promotion is waiting
+		err = createGate(path) // not synced, because a promotion is waiting
 	} else if err = os.Remove(path); errors.Is(err, fs.ErrNotExist) {
 		err = nil
 	}
@@ -141,6 +141,22 @@ func (s *Server) BypassArchive(bypass bool) error {
 		return fmt.Errorf("could not change access to the WAL archive: %w", err)
 	}
 	return nil
+}
+
+// createGate creates the gate file as a link to this process in /proc, so that it ceases to exist for test -e however
+// the agent exits. If /proc may hide this process from the server, it creates a regular file.
+func createGate(path string) error {
+	self := "/proc/" + strconv.Itoa(os.Getpid())
+	if to, _ := os.Readlink(path); to == self {
+		return nil
+	}
+	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if mounts, _ := os.ReadFile("/proc/self/mounts"); strings.Contains(string(mounts), "hidepid=") {
+		return os.WriteFile(path, nil, 0o600)
+	}
+	return os.Symlink(self, path)
 }
 
 // RunningCommand returns the PID of the shell that runs a wrapped command for the server, or zero.

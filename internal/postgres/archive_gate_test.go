@@ -74,6 +74,32 @@ func TestWrapArchiveCommands_KeepsExitStatus(t *testing.T) {
 	}
 }
 
+func TestBypassArchive_EndsWhenAgentExits(t *testing.T) {
+	const variable = "PGHA_TEST_GATE"
+	if path := os.Getenv(variable); path != "" { // the agent, which exits during a bypass
+		if err := createGate(path); err != nil {
+			t.Fatal(err)
+		}
+		return
+	}
+	n := newNode(t, "n")
+	n.must(n.Data.EnsureDir(n.opt.StateDir))
+	restores := func() bool {
+		return exec.CommandContext(t.Context(), "/bin/sh", "-c", n.wrapPrefix(RestoreCommand)+"true"+wrapClose).Run() == nil
+	}
+	agent := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")
+	agent.Env = append(os.Environ(), variable+"="+n.Data.StatePath(gateFile))
+	n.must(agent.Run())
+	if _, err := os.Lstat(n.Data.StatePath(gateFile)); err != nil || !restores() {
+		t.Errorf("the bypass did not begin, or outlived its agent: %v", err)
+	}
+	for _, bypass := range []bool{true, true, false} {
+		if n.must(n.BypassArchive(bypass)); restores() == bypass {
+			t.Errorf("BypassArchive(%t) had no effect", bypass)
+		}
+	}
+}
+
 // pg_rewind needs a segment that was removed from pg_wal.
 func TestRewind_FailsIfRestoreCommandHangs(t *testing.T) {
 	t.Parallel()

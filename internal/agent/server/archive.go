@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/problem"
 )
 
@@ -104,8 +105,32 @@ func (s *serverData) finalArchiveWork(v *election.View) task.Work {
 	}
 }
 
-// finalArchiverTimeout is how long one call of archive_command may keep a primary that has shut down from exiting.
-const finalArchiverTimeout = 5 * time.Second
+const (
+	// finalArchiverTimeout is how long one call of archive_command may keep a primary that has shut down from exiting.
+	finalArchiverTimeout = 5 * time.Second
+	// finalArchiverStall applies instead when the agent stops, because there may be no successor to archive the rest.
+	// It counts from the last I/O of the command.
+	finalArchiverStall = 15 * time.Second
+)
+
+// archiverWatch times the calls of archive_command after the shutdown checkpoint.
+type archiverWatch struct {
+	stopping bool // the agent is stopping
+	call     int
+	io       proc.Activity
+	since    election.Instant
+}
+
+// hung records the PID of the running call, or zero, and its I/O. It reports whether the call has timed out.
+func (w *archiverWatch) hung(now election.Instant, call int, io proc.Activity) bool {
+	if call == 0 || call != w.call || w.stopping && io != w.io {
+		w.call, w.io, w.since = call, io, now
+	}
+	if w.stopping {
+		return now-w.since > finalArchiverStall
+	}
+	return now-w.since > finalArchiverTimeout
+}
 
 // hungArchiverWork ends a shutdown that only waits for a hung archive_command. Otherwise the server could neither
 // restart nor become a standby, for which commits may be waiting. The files stay marked as ready.
@@ -115,12 +140,9 @@ func (s *Server) hungArchiverWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		last, since := 0, s.Clock()
+		watch := archiverWatch{stopping: v.Stopping}
 		for host.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Stopping() {
-			call := s.pg.FinalArchiverCall(postmaster)
-			if call == 0 || call != last {
-				last, since = call, s.Clock()
-			} else if s.Clock()-since > finalArchiverTimeout {
+			if call := s.pg.FinalArchiverCall(postmaster); watch.hung(s.Clock(), call, proc.TreeActivity(call)) {
 				s.Log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
 				return s.serverRun.fencer.Stop(ctx, fencer.Immediate)
 			}

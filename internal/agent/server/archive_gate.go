@@ -18,6 +18,7 @@ import (
 )
 
 // Timeouts of one call of restore_command. Each is raised to three times the duration of a call that delivered WAL.
+// Outside a promotion it also doubles after each timeout, so that a command that is only slow eventually finishes.
 const (
 	// upstreamRestoreTimeout applies to a standby that could try to stream instead.
 	upstreamRestoreTimeout = 2 * time.Second
@@ -25,11 +26,12 @@ const (
 	restoreTimeout = 5 * time.Second
 	// backlogRestoreTimeout applies once the archive has delivered WAL during a promotion, so that more is likely.
 	backlogRestoreTimeout = 30 * time.Second
-	// maxRestoreBackoff limits how often a timeout doubles. It doubles because the archive may only be slow.
-	maxRestoreBackoff = 4
 	// bypassDuration is how long a standby does without the archive, counted from its last progress.
 	bypassDuration = 5 * time.Second
 )
+
+// upstreamProbeInterval is the interval and the timeout of the test connections of upstreamProbeWork.
+const upstreamProbeInterval = 5 * time.Second
 
 // archiveGate keeps a hung or slow WAL archive from delaying a promotion, a vote or streaming replication. PostgreSQL
 // prefers the archive to every other source of WAL, and waits for it without a limit.
@@ -39,6 +41,9 @@ type archiveGate struct {
 	clock func() election.Instant
 	// archived is the highest timeline that the archive is known to have beyond the cluster's, or zero.
 	archived atomic.Uint32
+	// backedOff is set while a standby that has an upstream waits longer than usual for restore_command. The decision
+	// loop reads it, and must not wait for mu.
+	backedOff atomic.Bool
 
 	mu       sync.Mutex
 	bypassed election.Tristate // unknown until this agent has set it
@@ -49,7 +54,8 @@ type archiveGate struct {
 	call           restoreCall
 	slowest        time.Duration // longest call that delivered WAL
 	hung           time.Duration // duration of the last call if it was interrupted, otherwise zero
-	timeouts       int           // since the standby last streamed or the leader changed
+	timeouts       int           // since the standby last streamed, the leader changed or the upstream returned
+	unreachable    bool          // the last test connection to the upstream failed
 	promotion      election.LSN  // replay position at the start of a promotion that uses the archive
 }
 
@@ -117,6 +123,7 @@ func (g *archiveGate) observe(s recoveryState) {
 	if s.leader != g.last.leader {
 		g.timeouts = 0
 	}
+	g.backedOff.Store(s.recovering && s.upstream && g.timeouts > 0)
 	if !g.track(s) || !s.upstream && !s.unready {
 		return
 	}
@@ -124,7 +131,7 @@ func (g *archiveGate) observe(s recoveryState) {
 	if s.upstream {
 		timeout = upstreamRestoreTimeout
 	}
-	if g.call.duration > max(timeout<<min(g.timeouts, maxRestoreBackoff), 3*g.slowest) {
+	if g.call.duration > max(timeout<<g.timeouts, 3*g.slowest) {
 		g.timeouts++
 		g.SetProblemsWhile("restore_command", whileServerUp, problem.New(problem.RestoreCommandSlow,
 			"restore_command timed out and was interrupted; the standby alternates between the archive and other WAL sources").
@@ -132,6 +139,16 @@ func (g *archiveGate) observe(s recoveryState) {
 		g.hung = g.call.duration
 		g.close()
 	}
+}
+
+// probed records the result of a test connection. When the upstream returns, the timeout starts again at its minimum.
+func (g *archiveGate) probed(reachable bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if reachable && g.unreachable && g.last.upstream && g.promotion == 0 {
+		g.slowest, g.timeouts = 0, 0
+	}
+	g.unreachable = !reachable
 }
 
 // track records the progress of the recovery, and reports whether restore_command is running outside a bypass.
@@ -148,7 +165,7 @@ func (g *archiveGate) track(s recoveryState) bool {
 	case g.streamingSince == 0:
 		g.streamingSince = now
 	case now-g.streamingSince > bypassDuration: // a stream that fails at once does not count
-		g.slowest, g.hung, g.timeouts = 0, 0, 0
+		g.slowest, g.hung, g.timeouts, g.unreachable = 0, 0, 0, false
 		g.SetProblems("restore_command")
 	}
 	if now < g.until {
@@ -261,6 +278,25 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 	l.UsedTimeline = election.Timeline(w.gate.archived.Load())
 	if s.recovering {
 		l.UsedTimeline = max(l.UsedTimeline, w.pg.LocalTimeline(reserved))
+	}
+}
+
+// upstreamProbeWork tests a replication connection to the upstream, which PostgreSQL does not try while restore_command
+// runs. A timeout that has grown during a partition would otherwise delay streaming after it.
+func (s *Server) upstreamProbeWork(*election.View) task.Work {
+	var up member.Upstream
+	s.facts.With(func(f *Facts) { up = f.Upstream })
+	src, err := postgres.ParseSource(up.Name, up.ConnURL)
+	if err != nil {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		probe, cancel := context.WithTimeout(ctx, upstreamProbeInterval)
+		defer cancel()
+		if _, err := s.pg.IdentifySource(probe, src); ctx.Err() == nil {
+			s.gate.probed(err == nil)
+		}
+		return nil
 	}
 }
 

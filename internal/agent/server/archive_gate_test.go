@@ -7,6 +7,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // slowArchive is a standby that restores one segment after another. Each call takes the same time.
@@ -67,6 +68,62 @@ func TestArchiveGate_InterruptsOnlyWhenItHelps(t *testing.T) {
 		})
 		if a.interrupted != c.interrupted || (a.replayed > 1) != c.delivers {
 			t.Errorf("%s: %d calls interrupted, replayed up to %d", name, a.interrupted, a.replayed)
+		}
+	}
+}
+
+func TestArchiveGate_VerySlowCommandFinishes(t *testing.T) {
+	for _, s := range []recoveryState{{upstream: true}, {unready: true}} {
+		a, g := newSlowArchive(100 * time.Second)
+		a.run(10*time.Minute, func() {
+			s.postmaster, s.recovering, s.replayed = 1, true, a.replayed
+			g.probed(true) // the upstream has removed the WAL
+			g.observe(s)
+		})
+		if a.replayed < 3 {
+			t.Errorf("%+v: %d calls interrupted, replayed up to %d", s, a.interrupted, a.replayed)
+		}
+	}
+}
+
+func TestArchiveGate_EndOfPartitionInterruptsHungCommand(t *testing.T) {
+	a, g := newSlowArchive(24 * time.Hour)
+	reachable := false
+	step := func() {
+		if g.backedOff.Load() {
+			g.probed(reachable)
+		}
+		g.observe(recoveryState{postmaster: 1, recovering: true, upstream: true})
+	}
+	a.run(time.Hour, step)
+	before := a.interrupted
+	reachable = true
+	if a.run(time.Second, step); a.interrupted != before+1 || !a.bypassed {
+		t.Errorf("%d calls interrupted after the partition, bypassed: %t", a.interrupted-before, a.bypassed)
+	}
+}
+
+func TestArchiverWatch_FollowsProgressOnlyWhenAgentStops(t *testing.T) {
+	for name, c := range map[string]struct {
+		stopping, advancing bool
+		want                time.Duration // zero if the call is never given up
+	}{
+		"handover":                {false, true, 6 * time.Second},
+		"stop, advancing command": {true, true, 0},
+		"stop, hung command":      {true, false, 16 * time.Second},
+	} {
+		w, got := archiverWatch{stopping: c.stopping}, time.Duration(0)
+		for now := time.Duration(0); now < time.Minute && got == 0; now += time.Second {
+			var io proc.Activity
+			if c.advancing {
+				io.Read = int64(now)
+			}
+			if w.hung(now, 7, io) {
+				got = now
+			}
+		}
+		if got != c.want {
+			t.Errorf("%s: given up after %s, want %s", name, got, c.want)
 		}
 	}
 }

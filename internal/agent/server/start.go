@@ -299,18 +299,27 @@ func (s *serverRun) BeforeStop(ctx context.Context) {
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
 // WhileCheckpointing returns a context that ends when the checkpointer has made no progress for timeout, or when
-// abort returns true. Until then it reports the bytes written as the progress of the running job.
+// abort returns true. Until then it reports the bytes written as the progress of the running job. When the agent stops,
+// each call of archive_command after the shutdown checkpoint also counts as progress.
 func (s *serverRun) WhileCheckpointing(
 	ctx context.Context, timeout time.Duration, abort func() bool,
 ) (context.Context, context.CancelFunc) {
 	postmaster, _, _ := s.fencer.Server()
 	last := s.pg.CheckpointerActivity(postmaster)
-	return stall.WithAbort(ctx, timeout, abort, func() proc.Activity {
+	type advance struct {
+		checkpointer proc.Activity
+		archiverCall int
+	}
+	stopping, call := s.known().Stopping, 0
+	return stall.WithAbort(ctx, timeout, abort, func() advance {
+		if stopping {
+			call = cmp.Or(s.pg.FinalArchiverCall(postmaster), call)
+		}
 		if now := s.pg.CheckpointerActivity(postmaster); now != last {
 			s.progress.add(max(0, now.Written-last.Written))
 			last = now
 		}
-		return last
+		return advance{last, call}
 	})
 }
 

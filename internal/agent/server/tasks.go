@@ -108,7 +108,14 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 	exiting := task.Scope{Name: "while a job shuts PostgreSQL down", Active: func(v *election.View) bool {
 		return v.Local.Server == election.ServerDying && v.Job.Kind != election.JobNone
 	}}
+	backedOff := task.Scope{Name: "while a standby waits for a slow archive", Active: func(v *election.View) bool {
+		return v.Job.Kind != election.JobPromote && s.gate.backedOff.Load()
+	}}
 	return []*task.Task{
+		{
+			Step:  task.Named("test the connection to the upstream"),
+			While: backedOff, Interval: upstreamProbeInterval, Timeout: 2 * upstreamProbeInterval, Due: s.upstreamProbeWork,
+		},
 		{
 			Step:  task.Named("stop a hung archiver"),
 			While: exiting, Interval: time.Second, Timeout: time.Hour, Due: s.hungArchiverWork,

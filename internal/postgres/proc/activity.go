@@ -27,13 +27,13 @@ func ActivityOf(pid int) Activity {
 	return a
 }
 
-// treeActivity returns the sum of the counters of a process and its descendants.
-func treeActivity(pid int) Activity {
+// TreeActivity returns the sum of the counters of a process and its descendants.
+func TreeActivity(pid int) Activity {
 	sum := ActivityOf(pid)
 	children, _ := os.ReadFile(fmt.Sprintf("/proc/%d/task/%[1]d/children", pid))
 	for field := range strings.FieldsSeq(string(children)) {
 		if child, err := strconv.Atoi(field); err == nil {
-			a := treeActivity(child)
+			a := TreeActivity(child)
 			sum.Read, sum.Written, sum.DiskWaits = sum.Read+a.Read, sum.Written+a.Written, sum.DiskWaits+a.DiskWaits
 		}
 	}

@@ -181,7 +181,7 @@ func (w *tailWriter) withIdleTimeout(
 		return context.WithCancel(ctx)
 	}
 	return stall.WithTimeout(ctx, timeout, func() Activity {
-		a := treeActivity(pid)
+		a := TreeActivity(pid)
 		a.Written += w.written.Load() // for kernels without I/O accounting
 		return a
 	})

@@ -91,19 +91,28 @@ func (s *Server) targets(spaces []tablespace, options []Option) (out []target) {
 }
 
 // isOrphan reports whether t holds only files of a former data directory, which preserveOrphans would move away. src is
-// the zero Source for initdb.
-func (s *Server) isOrphan(ctx context.Context, src Source, t target) bool {
+// the zero Source for initdb. It returns an error if it cannot determine whether src uses t.
+func (s *Server) isOrphan(ctx context.Context, src Source, t target) (bool, error) {
 	major, err := s.programMajor(ctx, "postgres")
-	return err == nil && datadir.IsOrphan(t.Target, major) && (src.Host == "" || !s.mayShare(ctx, src, t))
+	entries, _ := os.ReadDir(t.Path)
+	orphan := err == nil && len(entries) > 0 && datadir.IsOrphan(t.Target, major)
+	if !orphan || src.Host == "" {
+		return orphan, nil
+	}
+	shared, err := s.sharesWith(ctx, src, t)
+	if err != nil {
+		return false, fmt.Errorf("could not check whether the source uses the files in %s (move them away if it does not): %w",
+			t.Path, err)
+	}
+	return !shared, nil
 }
 
-// mayShare reports whether the source may use the same directory, on shared storage or from another container. It tests
-// whether a new file there is visible to the source. If the source cannot be queried, only a WAL directory counts as
-// this member's, because its configuration names it.
-func (s *Server) mayShare(ctx context.Context, src Source, t target) bool {
+// sharesWith reports whether the source uses the same directory, on shared storage or from another container. It tests
+// whether a new file there is visible to the source.
+func (s *Server) sharesWith(ctx context.Context, src Source, t target) (bool, error) {
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
-		return !t.WAL
+		return false, err
 	}
 	defer closeConn(conn)
 	// The name is one that IsOrphan accepts, in case a crash leaves the file behind.
@@ -113,24 +122,27 @@ func (s *Server) mayShare(ctx context.Context, src Source, t target) bool {
 	}
 	probe, err := os.CreateTemp(t.Path, pattern)
 	if err != nil {
-		return true
+		return false, err
 	}
 	defer func() { _ = errors.Join(probe.Close(), os.Remove(probe.Name())) }()
 	visible := false
 	err = conn.QueryRow(ctx, "SELECT size IS NOT NULL FROM pg_catalog.pg_stat_file($1, true)",
 		t.link+"/"+filepath.Base(probe.Name())).Scan(&visible)
-	return visible || err != nil && !t.WAL
+	return visible, err
 }
 
 // preserveOrphans empties the targets that hold files of a former data directory. The data directory must be empty.
 func (s *Server) preserveOrphans(ctx context.Context, src Source, targets []target) error {
 	for _, t := range targets {
-		if entries, _ := os.ReadDir(t.Path); len(entries) == 0 || !s.isOrphan(ctx, src, t) {
+		orphan, err := s.isOrphan(ctx, src, t)
+		if err != nil {
+			return err
+		}
+		if !orphan {
 			continue // the program that fills it reports any other content
 		}
 		var source SourceInfo
 		if src.Host != "" {
-			var err error
 			if source, err = s.IdentifySource(ctx, src); err != nil {
 				return err
 			}

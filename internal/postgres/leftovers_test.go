@@ -88,6 +88,20 @@ func TestInitDB_PreservesOldWALDirectory(t *testing.T) {
 	}
 }
 
+// The source accepts replication connections, but the query fails.
+func TestPreserveOrphans_MovesNothingIfSourceCannotBeQueried(t *testing.T) {
+	t.Parallel()
+	a, b := newPrimary(t, "a"), newNode(t, "b")
+	dir := filepath.Join(filepath.Dir(b.opt.DataDir), "wal")
+	pgtest.MakeFiles(t, dir, "000000010000000000000001", "archive_status/")
+	pgtest.Chown(t, dir)
+	a.sql("ALTER FUNCTION pg_stat_file(text, boolean) RENAME TO hidden")
+	err := b.preserveOrphans(t.Context(), a.source(), b.targets(nil, []Option{{Name: "waldir", Value: dir}}))
+	if left, _ := os.ReadDir(dir); err == nil || !strings.Contains(err.Error(), "could not check whether") || len(left) != 2 {
+		t.Errorf("got %v, and %d files are left", err, len(left))
+	}
+}
+
 // The source's own directories look like leftovers to a member on the same host or storage.
 func TestIsOrphan_SparesDirectoriesInUse(t *testing.T) {
 	t.Parallel()
@@ -99,8 +113,8 @@ func TestIsOrphan_SparesDirectoriesInUse(t *testing.T) {
 		t.Fatalf("targets: %v", targets)
 	}
 	for _, target := range targets {
-		if datadir.IsOrphan(target.Target, a.major()) || !b.mayShare(t.Context(), a.source(), target) {
-			t.Errorf("%s is not recognized as in use", target.Path)
+		if shared, err := b.sharesWith(t.Context(), a.source(), target); datadir.IsOrphan(target.Target, a.major()) || !shared {
+			t.Errorf("%s is not recognized as in use: %v", target.Path, err)
 		}
 	}
 	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil || a.sql("SELECT count(*) FROM t") != "1000" {

@@ -201,7 +201,12 @@ func (s *Server) checkTargetDirs(ctx context.Context, src Source, options []Opti
 	for _, t := range s.targets(spaces, options) {
 		// Compare inodes, because symbolic links give a directory several paths.
 		own := slices.ContainsFunc(ours, func(our string) bool { return sameFile(our, t.Path) })
-		if err := checkTargetDir(resolveLinks(t.Path), own || slices.Contains(begun, t.Path) || s.isOrphan(ctx, src, t)); err != nil {
+		if own = own || slices.Contains(begun, t.Path); !own {
+			if own, err = s.isOrphan(ctx, src, t); err != nil {
+				return err
+			}
+		}
+		if err := checkTargetDir(resolveLinks(t.Path), own); err != nil {
 			return fmt.Errorf("the base backup cannot use directory %s: %w", t.Path, err)
 		}
 	}

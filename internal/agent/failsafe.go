@@ -24,7 +24,7 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 			Extra: restapi.FailsafeExtra{
 				TTLMillis: max(v.LeaderLease.TTL, v.Policy.TTL).Milliseconds(), Epoch: f.Known.Cluster.LeaderEpoch.Epoch,
 				Round: round,
-				Scope: f.Config.Scope, LeaderRevision: v.LeaderLease.Revision,
+				Scope: f.Config.Scope, LeaderRevision: v.LeaderLease.Revision, Unarchived: f.Unarchived(),
 			},
 			Slots: map[string]election.LSN{},
 		}
@@ -73,7 +73,12 @@ func (a *Agent) Failsafe(ctx context.Context, req restapi.FailsafeRequest) (repl
 	}
 	if v.Local.Role == election.RoleStandby {
 		lsn = v.Local.LSN
-		a.facts.With(func(f *server.Facts) { recordSlotPositions(f, req.Slots) })
+		a.facts.With(func(f *server.Facts) {
+			recordSlotPositions(f, req.Slots)
+			if req.Unarchived != 0 { // member slots are not advanced beyond that segment
+				f.Known.Cluster.Status.Unarchived = req.Unarchived
+			}
+		})
 	}
 	return restapi.FailsafeAccepted(), lsn
 }

@@ -120,7 +120,7 @@ type Local struct {
 	SlotsAdvancedAt Instant
 	// Redo is the redo point of the last checkpoint. The server always retains WAL from there on.
 	Redo LSN
-	// WALSpace is measured only while a slot retains WAL.
+	// WALSpace is measured only while a slot retains WAL. Its Segment remains known afterwards.
 	WALSpace WALSpace
 	// SlotsMoved is true if the leader's slots differ from their published state.
 	SlotsMoved bool

@@ -204,8 +204,10 @@ func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
 // it. All of them do, so that one still does after the leader has changed.
 func (v *View) advanceTarget(w *WantedSlot) LSN {
 	target := w.Reached
-	if at := v.Store.Cluster.Status.Unarchived; at != 0 && !w.Permanent && !v.LeaderLease.Held() {
-		target = min(target, at)
+	at, segment := v.Store.Cluster.Status.Unarchived, LSN(max(v.Local.WALSpace.Segment, 0))
+	// A position within the oldest unarchived segment retains all of that segment.
+	if at != 0 && !w.Permanent && !v.LeaderLease.Held() && target >= at+segment {
+		target = at
 	}
 	if w.Name == SlotName(v.Store.Cluster.Leader.Name) {
 		return min(target, v.Local.Redo)

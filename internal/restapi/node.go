@@ -376,6 +376,8 @@ type FailsafeRequest struct {
 	ConnURL string
 	APIURL  string
 	Slots   map[string]election.LSN
+	// Unarchived is the start of the oldest WAL segment that the caller has not archived, or zero.
+	Unarchived election.LSN
 	// TTL is how long the caller will rely on the promise. It is zero in a request from Patroni, for which the agent
 	// assumes at least 20 s (docs/concepts/safety.md, hazard 15).
 	TTL time.Duration

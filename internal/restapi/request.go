@@ -183,6 +183,7 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 	}
 	req.TTL = time.Duration(extra.TTLMillis) * time.Millisecond
 	req.Epoch, req.LeaderRevision, req.Round, req.To, req.Scope = extra.Epoch, extra.LeaderRevision, extra.Round, extra.To, extra.Scope
+	req.Unarchived = extra.Unarchived
 	return req, nil
 }
 
@@ -198,6 +199,8 @@ type FailsafeExtra struct {
 	// To and Scope identify the intended recipient, because its address may have been reassigned. Empty matches any.
 	To    string `json:"to,omitempty"`
 	Scope string `json:"scope,omitempty"`
+	// Unarchived is the start of the oldest WAL segment that the caller has not archived, or zero.
+	Unarchived election.LSN `json:"unarchived,omitempty"`
 }
 
 // TimeLayouts returns the accepted timestamp layouts for the given zone formats, or for all zone formats if none is

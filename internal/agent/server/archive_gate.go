@@ -56,6 +56,7 @@ type archiveGate struct {
 	hung           time.Duration // duration of the last call if it was interrupted, otherwise zero
 	timeouts       int           // since the standby last streamed, the leader changed or the upstream returned
 	unreachable    bool          // the last test connection to the upstream failed
+	remoteArchive  bool          // the standby has not streamed since it belonged to a standby cluster
 	promotion      election.LSN  // replay position at the start of a promotion that uses the archive
 }
 
@@ -81,6 +82,8 @@ type recoveryState struct {
 	recovering bool
 	// upstream is set if the standby could stream, and unready if it cannot take part in an election yet.
 	upstream, unready bool
+	// remote is set in a standby cluster.
+	remote bool
 	// promoted is set between a promotion and the next checkpoint.
 	promoted bool
 	// replayed is the replay position. Until the server accepts connections, only its WAL segment is known.
@@ -123,6 +126,7 @@ func (g *archiveGate) observe(s recoveryState) {
 	if s.leader != g.last.leader {
 		g.timeouts = 0
 	}
+	g.remoteArchive = s.recovering && (g.remoteArchive || s.remote)
 	g.backedOff.Store(s.recovering && s.upstream && g.timeouts > 0)
 	if !g.track(s) || !s.upstream && !s.unready {
 		return
@@ -196,13 +200,14 @@ func (g *archiveGate) track(s recoveryState) bool {
 }
 
 // beginPromotion bypasses the archive if the standby's last WAL came from streaming. Otherwise the archive may have
-// more, and is used until it hangs.
+// more, and is used until it hangs. The same applies to a standby cluster that has stopped streaming, because the
+// archive is then its only way to get the remote cluster's last WAL.
 func (g *archiveGate) beginPromotion(postmaster int, o *postgres.Observation) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.last.postmaster, g.promotion = postmaster, 0
 	switch {
-	case o.ReplayLSN <= o.ReceiveLSN || o.RestoreCommand == "":
+	case o.ReplayLSN <= o.ReceiveLSN && !g.remoteArchive || o.RestoreCommand == "":
 		g.close()
 	case g.hung >= max(restoreTimeout, 3*g.slowest):
 		g.abandon(o.ReplayLSN)
@@ -261,6 +266,7 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 		s.upstream = f.Upstream.ConnURL != "" && !f.Self.Tags.NoStream &&
 			(f.Upstream.Name == c.Leader.Name || c.Leader.Present && f.Upstream.Name != f.Known.PreviousLeader)
 		s.unready = l.Response == nil || f.Local.LSN == 0
+		s.remote = f.Policy.StandbyCluster
 		promoting = f.Job.Kind == election.JobPromote
 	})
 	if o := l.Response; o != nil && !l.Refused {

@@ -156,3 +156,15 @@ func TestArchiveGate_PromotionUsesArchiveOnlyWhileItDelivers(t *testing.T) {
 		}
 	}
 }
+
+func TestArchiveGate_StandbyClusterUsesArchiveAfterItsStreamHasEnded(t *testing.T) {
+	for _, streaming := range []bool{false, true} {
+		a, g := newSlowArchive(time.Second)
+		g.observe(recoveryState{postmaster: 1, recovering: true, remote: true})
+		g.observe(recoveryState{postmaster: 1, recovering: !streaming}) // standby_cluster has been removed
+		g.beginPromotion(1, &postgres.Observation{ReplayLSN: 5, ReceiveLSN: 5, RestoreCommand: "fetch"})
+		if a.bypassed != streaming {
+			t.Errorf("streaming: %t, bypassed: %t", streaming, a.bypassed)
+		}
+	}
+}

@@ -47,6 +47,14 @@ func (f *Facts) publishArchive(status *election.Status) {
 	}
 }
 
+// Unarchived returns the start of the oldest WAL segment that this leader has not archived, or zero if that is unknown.
+// The caller must hold the lock.
+func (f *Facts) Unarchived() election.LSN {
+	status := f.Known.Cluster.Status
+	f.publishArchive(&status)
+	return status.Unarchived
+}
+
 // archiveMoved reports whether the leader's archive position differs from the published one. The caller must hold the
 // lock.
 func (f *Facts) archiveMoved() bool {

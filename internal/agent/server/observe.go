@@ -99,6 +99,7 @@ func (f *Facts) complete(l *member.Observation, responding bool) {
 	if now-f.slots.spaceAt < walSpaceAge {
 		l.WALSpace = f.slots.space
 	}
+	l.WALSpace.Segment = f.slots.segment
 	if len(f.RawConfig) > 0 { // otherwise the configured slots are unknown
 		l.SlotsCreated = f.slots.created
 	}

@@ -27,6 +27,7 @@ type slotFacts struct {
 	created    []string           // permanent slots created here, as saved in the state directory
 	reportedAt election.Instant   // time of the last observation that was reported
 	fresh      member.SlotNames   // logical slots that were copied recently
+	segment    int64              // size of a WAL file in bytes; zero until the first measurement
 	space      election.WALSpace  // the last measurement, while a slot retains WAL
 	spaceAt    election.Instant
 }

@@ -39,7 +39,8 @@ func retainsWAL(l *election.Local) bool {
 // walSpaceWork measures the WAL volume while a slot retains WAL. It is a task so that a hung disk does not block the
 // observer. A small volume can fill up within loop_wait, so a drop in free space triggers an observation.
 func (s *Server) walSpaceWork(v *election.View) task.Work {
-	if !retainsWAL(&v.Local) {
+	// One measurement is also needed for the segment size, without which slots stop at the oldest unarchived segment.
+	if !retainsWAL(&v.Local) && (v.Local.WALSpace.Segment != 0 || v.Store.Cluster.Status.Unarchived == 0) {
 		return nil
 	}
 	return func(ctx context.Context) error {
@@ -50,7 +51,10 @@ func (s *Server) walSpaceWork(v *election.View) task.Work {
 				return err
 			}
 			needed := false
-			s.facts.With(func(f *Facts) { f.slots.space, f.slots.spaceAt, needed = space, f.Clock(), retainsWAL(&f.Local) })
+			s.facts.With(func(f *Facts) {
+				f.slots.space, f.slots.spaceAt, f.slots.segment = space, f.Clock(), space.Segment
+				needed = retainsWAL(&f.Local)
+			})
 			if !needed {
 				return nil
 			}

@@ -40,6 +40,7 @@ func waits() []wait {
 		{row: "Stopping a pod", test: "TestGracePeriod_CoversCleanShutdown"},
 		{row: "DNS lookup"},
 		{row: "Archiver at", limits: "server.archiveTimeout postgres.archiveTimeout", programs: "archive_command", test: stalled},
+		{row: "Archiver when", test: "TestArchiverWatch_FollowsProgressOnlyWhenAgentStops"},
 		{row: "External WAL receivers"},
 		{row: "Crash recovery of a primary", test: "TestDecide"},
 		{row: "Crash recovery of a standby", test: "TestRecoveryActivity_NamesCurrentSegment"},

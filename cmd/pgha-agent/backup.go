@@ -11,7 +11,6 @@ import (
 	"github.com/pgha/pgha/internal/backup/repo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -45,7 +44,7 @@ func (p *parts) backupServer() backup.Server {
 	s := p.agent.State()
 	_, pending := s.PendingRestartReason["archive_mode"]
 	return backup.Server{
-		Timeline: election.Timeline(s.Server.Timeline), RestartPending: pending,
+		Timeline: s.Server.Timeline, RestartPending: pending,
 		MayLead:        s.FailoverPriority > 0 || s.View.Leader == s.Name,
 		StandbyCluster: p.agent.Settings().Dynamic.StandbyCluster != nil,
 	}

@@ -170,5 +170,5 @@ func (s Schedule) String() string {
 // either may match.
 func parseCron(line string) (cron.Schedule, error) {
 	const fields = cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor | cron.DowOrDom
-	return cron.NewParser(fields).Parse(line)
+	return cron.MustNewParser(fields).Parse(line)
 }

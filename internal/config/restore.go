@@ -44,8 +44,8 @@ const maxRestorePoint = 63
 // Time returns ToTime, which must have a UTC offset. It returns the zero time if ToTime is empty or invalid.
 func (t RecoveryTarget) Time() time.Time {
 	text := strings.Replace(strings.TrimSpace(t.ToTime), "T", " ", 1)
-	if strings.HasSuffix(t.ToTime, " UTC") {
-		text = strings.Replace(strings.TrimSuffix(t.ToTime, " UTC"), "T", " ", 1) + "Z"
+	if utc, ok := strings.CutSuffix(t.ToTime, " UTC"); ok {
+		text = strings.Replace(utc, "T", " ", 1) + "Z"
 	}
 	for _, clock := range []string{"2006-01-02 15:04:05", "2006-01-02 15:04"} {
 		for _, zone := range []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " Z07"} {

@@ -49,7 +49,7 @@ func (m *Member) restoreToTarget(ctx context.Context, v *election.View) error {
 				return err
 			}
 		}
-		err := m.startRestored(ctx, v, damaged)
+		err := m.startRestored(ctx, damaged)
 		if err == nil {
 			restart, clean, err = m.restorer.AwaitTarget(ctx)
 		}
@@ -63,7 +63,7 @@ func (m *Member) restoreToTarget(ctx context.Context, v *election.View) error {
 }
 
 // startRestored starts the server on the restored data, unless it is running.
-func (m *Member) startRestored(ctx context.Context, v *election.View, damaged bool) error {
+func (m *Member) startRestored(ctx context.Context, damaged bool) error {
 	if !m.Fencer.IsDown() {
 		return nil
 	}

@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -57,7 +58,7 @@ func (s *scenario) waitCode(m *cluster.Member, code string, present bool) {
 	s.must(s.WaitFor(s.ctx, backupTimeout, fmt.Sprintf("problem %s to be present: %t", code, present),
 		func(ctx context.Context) (bool, string) {
 			r, err := m.HTTP(ctx, "GET", "/metrics", nil)
-			return err == nil && strings.Contains(string(r.Body), `pgha_problem{code="`+code+`"`) == present, fmt.Sprint(err)
+			return err == nil && strings.Contains(r.Body, `pgha_problem{code="`+code+`"`) == present, fmt.Sprint(err)
 		}))
 }
 
@@ -97,9 +98,7 @@ func handWritten(t *testing.T, dir, scope, command string, bootstrap map[string]
 				t.Error(err)
 			}
 			pg["pg_hba"] = append([]any{"local all postgres peer"}, pg["pg_hba"].([]any)...)
-			for key, value := range bootstrap {
-				file["bootstrap"].(map[string]any)[key] = value
-			}
+			maps.Copy(file["bootstrap"].(map[string]any), bootstrap)
 		},
 	}
 }

@@ -58,8 +58,8 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 		}
 		s.must(s.WaitFor(s.ctx, shortTimeout, "the metrics", func(ctx context.Context) (bool, string) {
 			r, err := primary.HTTP(ctx, "GET", "/metrics", nil)
-			return strings.Contains(string(r.Body), `last_success_timestamp_seconds{kind="verify"} 1.`) &&
-				strings.Contains(string(r.Body), `last_duration_seconds{kind="verify"}`), fmt.Sprint(err)
+			return strings.Contains(r.Body, `last_success_timestamp_seconds{kind="verify"} 1.`) &&
+				strings.Contains(r.Body, `last_duration_seconds{kind="verify"}`), fmt.Sprint(err)
 		}))
 	})
 	s.step("a flipped byte in the backup", func(s *scenario) {

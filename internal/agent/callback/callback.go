@@ -104,7 +104,8 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 		}
 	case election.JobRestart:
 		events = []Event{{"on_restart", role}}
-	case election.JobNone, election.JobBootstrap, election.JobRewind, election.JobCompare:
+	case election.JobNone, election.JobBootstrap, election.JobRewind, election.JobCompare, election.JobRestore,
+		election.JobEndRestore:
 		return nil
 	}
 	c.lastRole = role

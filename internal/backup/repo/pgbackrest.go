@@ -111,9 +111,9 @@ func replaceFile(path string, content []byte) error {
 }
 
 // run runs a command. cmd.Args begins with its name.
-func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) (output string, err error) {
+func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) error {
 	if err := p.Prepare(); err != nil {
-		return "", err
+		return err
 	}
 	command, level := cmd.Args[0], "warn"
 	if cmd.OnLine != nil {
@@ -121,7 +121,7 @@ func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) (output string, err 
 	} else if cmd.Stdout != nil {
 		level = "off"
 	}
-	output, err = p.local.Runner.Run(ctx, proc.Cmd{
+	output, err := p.local.Runner.Run(ctx, proc.Cmd{
 		Name: "pgbackrest", Path: "pgbackrest", Env: cmd.Env, OnLine: cmd.OnLine, Stdout: cmd.Stdout,
 		Args: append([]string{
 			"--config-path=" + p.local.Dir, "--stanza=" + p.stanza(), "--log-level-console=" + level,
@@ -132,7 +132,7 @@ func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) (output string, err 
 		code, text := lastError(output)
 		err = p.newError(command, code, cmp.Or(text, exit.Status), cmd.Env)
 	}
-	return output, err
+	return err
 }
 
 // lastError returns the number and the text of the last error in pgBackRest's output.
@@ -168,7 +168,7 @@ func (p *pgBackRest) connect(ctx context.Context) ([]string, error) {
 
 func (p *pgBackRest) runConnected(ctx context.Context, cmd proc.Cmd) (err error) {
 	if cmd.Env, err = p.connect(ctx); err == nil {
-		_, err = p.run(ctx, cmd)
+		err = p.run(ctx, cmd)
 	}
 	return err
 }
@@ -176,11 +176,11 @@ func (p *pgBackRest) runConnected(ctx context.Context, cmd proc.Cmd) (err error)
 func (p *pgBackRest) Probe(ctx context.Context) error {
 	name := "pgha-probe-" + rand.Text()
 	for _, repo := range p.Repos() {
-		if _, err := p.run(ctx, proc.Cmd{Args: []string{"repo-put", p.repoOption(repo), "--raw", name}}); err != nil {
+		if err := p.run(ctx, proc.Cmd{Args: []string{"repo-put", p.repoOption(repo), "--raw", name}}); err != nil {
 			return fmt.Errorf("%s: %w", repo, err)
 		}
 		// Archiving works without the permission to delete, and Expire reports its absence.
-		_, _ = p.run(ctx, proc.Cmd{Args: []string{"repo-rm", p.repoOption(repo), name}})
+		_ = p.run(ctx, proc.Cmd{Args: []string{"repo-rm", p.repoOption(repo), name}})
 	}
 	return nil
 }
@@ -227,7 +227,7 @@ func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return fmt.Errorf("could not create the directory for the restore: %w", err)
 	}
-	if _, err := p.run(ctx, proc.Cmd{Args: args, OnLine: progressParser(o.Backup.Size, o.Progress)}); err != nil {
+	if err := p.run(ctx, proc.Cmd{Args: args, OnLine: progressParser(o.Backup.Size, o.Progress)}); err != nil {
 		return err
 	}
 	return removeSignalFiles(o.Dir)
@@ -268,13 +268,12 @@ func progressParser(total int64, report func(Progress)) func(line string) {
 }
 
 func (p *pgBackRest) Expire(ctx context.Context, repo string) error {
-	_, err := p.run(ctx, proc.Cmd{Args: []string{"expire", p.repoOption(repo)}})
-	return err
+	return p.run(ctx, proc.Cmd{Args: []string{"expire", p.repoOption(repo)}})
 }
 
 func (p *pgBackRest) Verify(ctx context.Context, repo string) error {
 	var report bytes.Buffer
-	_, err := p.run(ctx, proc.Cmd{Args: []string{"verify", p.repoOption(repo), "--output=text"}, Stdout: &report})
+	err := p.run(ctx, proc.Cmd{Args: []string{"verify", p.repoOption(repo), "--output=text"}, Stdout: &report})
 	// Damage is reported in the text, not in the exit status.
 	if _, details, damaged := strings.Cut(report.String(), "status: error"); err == nil && damaged {
 		return p.newError("verify", 0, "the repository is damaged: "+details, nil)

@@ -49,7 +49,7 @@ const statusOther = 99
 
 func (p *pgBackRest) output(ctx context.Context, args ...string) ([]byte, error) {
 	var out bytes.Buffer
-	_, err := p.run(ctx, proc.Cmd{Args: args, Stdout: &out})
+	err := p.run(ctx, proc.Cmd{Args: args, Stdout: &out})
 	return out.Bytes(), err
 }
 

@@ -35,6 +35,7 @@ func (p *parts) addRepository(host *feature.Host, backups *backup.Manager, c *co
 		Scope: c.Scope, Data: p.pg.Data, Runner: runner, Store: p.store, Snapshot: p.agent.StoreSnapshot,
 		Standby: func() bool { return p.agent.Settings().Dynamic.StandbyCluster != nil },
 		Tool:    backups.Tool, Reconfigure: p.agent.Reconfigure, Adopted: requestFull("the repository was adopted"),
+		Settings: backups.Settings,
 	})
 	guard.Register(host)
 	p.agent.SetMayArchive(guard.MayArchive)

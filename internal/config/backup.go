@@ -15,7 +15,8 @@ type Backup struct {
 	WALG       *WALG          `yaml:"wal-g"`
 	Logical    *LogicalBackup `yaml:"logical"`
 	Verify     *VerifyBackup  `yaml:"verify"`
-	// DropWALBelow is the free space of the WAL volume below which unarchived WAL is dropped.
+	// DropWALBelow is the free space of the WAL volume below which unarchived WAL is dropped. Its default is zero,
+	// which means never, unless Archives is true.
 	DropWALBelow WALReserve     `yaml:"drop_wal_below"`
 	Replicas     BackupReplicas `yaml:"replicas"`
 }

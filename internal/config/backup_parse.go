@@ -62,8 +62,7 @@ func (r *dynamicReader) backupSection(path string, v any) Backup {
 		return Backup{}
 	}
 	b := Backup{
-		DropWALBelow: WALReserve{Percent: 10},
-		Replicas:     BackupReplicas{FromBackup: true, ThresholdMegabytes: 10240, ThresholdBackupSizePercentage: 30},
+		Replicas: BackupReplicas{FromBackup: true, ThresholdMegabytes: 10240, ThresholdBackupSizePercentage: 30},
 	}
 	p := backupParser{path: path}
 	if text, ok := v.(string); ok {
@@ -157,6 +156,10 @@ func (p *backupParser) complete(b *Backup) {
 			return
 		}
 	}
+	// A hand-written archive_command loses WAL only if the operator has set a limit.
+	if b.Archives() && b.DropWALBelow == (WALReserve{}) {
+		b.DropWALBelow.Percent = 10
+	}
 	if b.PgBackRest != nil {
 		p.pgBackRest(b.PgBackRest)
 	}
@@ -235,7 +238,8 @@ func (p *backupParser) location(key, text string) *url.URL {
 func IsSecretName(name string) bool {
 	name = strings.ToLower(strings.ReplaceAll(name, "_", "-"))
 	return regexp.MustCompile(`(^|-)(secret|pass|password|pgpassword|passphrase|token|access-key|access-key-id|` +
-		`s3-key|azure-key|storage-key|pgp-key|libsodium-key|sse-customer-key|sse-c)$`).MatchString(name)
+		`(secret|encryption|api|private|account|shared|customer|url|s3|azure|storage|pgp|libsodium)-key|` +
+		`apikey|connection-string|credential|signature|sas|sse-c)$`).MatchString(name)
 }
 
 func (p *backupParser) walG(w *WALG) {

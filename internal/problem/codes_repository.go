@@ -13,7 +13,7 @@ func repositoryCatalog() Catalog {
 			Explanation: "The cluster was restored or copied from another one, or another cluster took the newest " +
 				"backup in its repository. Two clusters in one repository corrupt each other's restores, so pgha " +
 				"empties `archive_command` and takes no backups. WAL accumulates until `pgha.backup.drop_wal_below` " +
-				"is reached.",
+				"is reached. With a hand-written command, there is no such limit by default.",
 			Action: "Give a copy its own stanza or prefix, or turn archiving off. If this cluster replaces the other " +
 				"one, run `pghactl backup adopt`.",
 		},

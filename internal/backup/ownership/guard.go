@@ -13,8 +13,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -42,6 +44,8 @@ type Options struct {
 	Snapshot func() dcs.Snapshot
 	// Standby reports whether the cluster is a standby cluster.
 	Standby func() bool
+	// Settings returns pgha.backup.
+	Settings func() config.Backup
 	// Tool returns the tool of pgha.backup, or nil.
 	Tool func() repo.Tool
 	// Reconfigure makes the agent write PostgreSQL's configuration again, which calls MayArchive.
@@ -184,7 +188,7 @@ func (g *Guard) synchronize(ctx context.Context, env feature.Env) error {
 		}
 		g.written = now
 	}
-	return g.opt.Data.SetOrigin(id.ID)
+	return errors.Join(g.opt.Data.SetOrigin(id.ID), g.recordVolumes(id))
 }
 
 // update changes the identity in the store, creating it first if necessary.
@@ -222,12 +226,23 @@ func (g *Guard) watchRepository(ctx context.Context, env feature.Env) error {
 	}
 }
 
-// contents inspects the repository that the cluster archives to.
-func (g *Guard) contents(ctx context.Context) (Contents, error) {
+// contents inspects the repository that the cluster archives to. The error is fit for the agent's public status.
+func (g *Guard) contents(ctx context.Context) (c Contents, err error) {
 	if tool := g.opt.Tool(); tool != nil {
-		return inspectTool(ctx, tool)
+		c, err = inspectTool(ctx, tool)
+		c.Initialized = c.Initialized && (c.Used || !g.volumeWasUsed())
+	} else {
+		c, err = g.commandRepository().inspect(ctx)
 	}
-	return g.commandRepository().inspect(ctx)
+	if errors.Is(err, ErrOpaque) {
+		return c, err
+	} else if err != nil {
+		return c, errors.New(postgres.SummarizeOutput(err.Error()))
+	}
+	if control, err := g.opt.Data.Control(); err == nil {
+		c.ignoreOtherSystem(control.SystemID)
+	}
+	return c, nil
 }
 
 func (g *Guard) commandRepository() commandRepository {

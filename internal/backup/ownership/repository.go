@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// ErrOpaque means that archive_command is a script whose repository pgha cannot determine.
+// ErrOpaque means that archive_command is a script, or has a form, whose repository pgha cannot determine.
 var ErrOpaque = errors.New("archive_command does not call pgbackrest or wal-g directly")
 
 // Contents summarizes all repositories that a cluster archives to.
@@ -27,6 +27,8 @@ type Contents struct {
 	// SystemID and Major identify the database system of the repository. They are zero if unknown.
 	SystemID uint64
 	Major    int
+	// ChecksSystem is true if the tool itself rejects the WAL and the backups of any other database system.
+	ChecksSystem bool
 	// Timeline is the highest timeline in the archive.
 	Timeline election.Timeline
 	// Newest is the name of the newest backup. OwnerBackup is the newest one with a cluster ID, and Owner is that ID.
@@ -35,13 +37,19 @@ type Contents struct {
 	Busy bool
 }
 
+const pushOptionName = `\s--(no-)?(archive-|compress|process-max|spool-path|pg\d*-|db-)`
+
 var (
 	toolName = regexp.MustCompile(`(?i)pgbackrest|wal[-_]?g\b`)
 	// pushCall matches a single command, without shell operators, that archives one file.
 	pushCall = regexp.MustCompile("^([^;&|<>`\n]*(?:pgbackrest|wal-g)[^;&|<>`\n]*?)\\s(archive-push|wal-push)" +
 		`(\s[^;&|<>]*?)??\s+["']?\S*%p["']?(\s[^;&|<>]*)?$`)
 	// pushOption matches the options of archive-push that pgBackRest's other commands reject.
-	pushOption = regexp.MustCompile(`\s--(no-)?(archive-|compress|process-max|spool-path|pg\d*-|db-)\S*`)
+	pushOption = regexp.MustCompile(pushOptionName + `\S*`)
+	// detachedValue matches such an option if the next word is its value, which would remain when it is removed.
+	detachedValue = regexp.MustCompile(pushOptionName + `[^\s=]*\s+[^\s-]`)
+	// closedText matches shell text that does not end inside quotes or a comment, so that arguments can be appended.
+	closedText = regexp.MustCompile(`^(?:[^'"\\#]|\\.|\b#|'[^']*'|"(?:[^"\\]|\\.)*")*$`)
 )
 
 // Protected reports whether an archive_command uses pgBackRest or WAL-G, judging by its text.
@@ -60,7 +68,14 @@ func (r commandRepository) split() (base string, pgBackRest bool, err error) {
 		return "", false, ErrOpaque
 	}
 	base = strings.ReplaceAll(m[1]+m[3]+m[4], "%%", "%")
-	return pushOption.ReplaceAllString(base, ""), m[2] == "archive-push", nil
+	if detachedValue.MatchString(base) {
+		return "", false, ErrOpaque
+	}
+	base = pushOption.ReplaceAllString(base, "")
+	if !closedText.MatchString(m[1]) || !closedText.MatchString(base) { // as in sh -c '...'
+		return "", false, ErrOpaque
+	}
+	return base, m[2] == "archive-push", nil
 }
 
 func (r commandRepository) run(ctx context.Context, line string) ([]byte, error) {
@@ -96,15 +111,26 @@ func (r commandRepository) claim(ctx context.Context, backup, id string) error {
 	return err
 }
 
-// parseInfo parses the output of pgbackrest info.
+// database identifies a database system in the history of a stanza. Each repository numbers them separately.
+type database struct {
+	ID   int
+	Repo int `json:"repo-key"`
+}
+
+// parseInfo parses the output of pgbackrest info. It ignores the backups and the WAL from before a stanza-upgrade.
 func parseInfo(out []byte) (Contents, error) {
 	var stanzas []struct {
-		Archive []struct{ Max string }
-		Backup  []struct {
+		Archive []struct {
+			Database database
+			Max      string
+		}
+		Backup []struct {
+			Database   database
 			Label      string
 			Annotation map[string]string
 		}
 		DB []struct {
+			database
 			SystemID uint64 `json:"system-id"`
 			Version  string
 		}
@@ -123,7 +149,7 @@ func parseInfo(out []byte) (Contents, error) {
 	}
 	const ok, missingStanza, noBackups = 0, 1, 2
 	s := stanzas[0]
-	c := Contents{Initialized: true, Used: len(s.Backup) > 0, Busy: s.Status.Lock.Backup.Held}
+	c := Contents{Initialized: true, ChecksSystem: true, Busy: s.Status.Lock.Backup.Held}
 	for _, r := range s.Repo {
 		switch r.Status.Code {
 		case ok, noBackups:
@@ -134,18 +160,27 @@ func parseInfo(out []byte) (Contents, error) {
 			return Contents{}, fmt.Errorf("pgbackrest info: %s", strings.Join(strings.Fields(message), " "))
 		}
 	}
-	for _, a := range s.Archive {
-		c.Used = c.Used || a.Max != ""
-		if tl, err := strconv.ParseUint(a.Max[:min(8, len(a.Max))], 16, 32); err == nil {
-			c.Timeline = election.Timeline(tl) // the last entry belongs to the current system
+	current := map[int]int{} // the ID of the current system in each repository
+	for _, db := range s.DB {
+		if db.ID > current[db.Repo] {
+			current[db.Repo], c.SystemID = db.ID, db.SystemID
+			c.Major, _ = strconv.Atoi(db.Version) // zero before PostgreSQL 10
 		}
 	}
-	for _, db := range s.DB {
-		c.SystemID = db.SystemID
-		c.Major, _ = strconv.Atoi(db.Version) // zero before PostgreSQL 10
+	for _, a := range s.Archive {
+		if a.Database.ID != current[a.Database.Repo] {
+			continue
+		}
+		c.Used = c.Used || a.Max != ""
+		if tl, err := strconv.ParseUint(a.Max[:min(8, len(a.Max))], 16, 32); err == nil {
+			c.Timeline = max(c.Timeline, election.Timeline(tl))
+		}
 	}
 	for _, b := range s.Backup {
-		c.addBackup(b.Label, b.Annotation)
+		if b.Database.ID == current[b.Database.Repo] {
+			c.Used = true
+			c.addBackup(b.Label, b.Annotation)
+		}
 	}
 	return c, nil
 }
@@ -171,9 +206,17 @@ func (c *Contents) addBackup(name string, annotations map[string]string) {
 	}
 }
 
+// ignoreOtherSystem removes the owner if it is another database system, such as this cluster before pg_upgrade.
+// The tool then protects the repository, and reports the mismatch until stanza-upgrade has run.
+func (c *Contents) ignoreOtherSystem(systemID uint64) {
+	if c.ChecksSystem && c.SystemID != 0 && c.SystemID != systemID {
+		c.Owner, c.OwnerBackup = "", ""
+	}
+}
+
 // inspectTool inspects the repositories of pgha.backup. pgha initializes them, so a missing one counts as unused.
 func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
-	c := Contents{Initialized: true}
+	c := Contents{Initialized: true, ChecksSystem: tool.Name() == "pgbackrest"}
 	var newest repo.Backup
 	for _, name := range tool.Repos() {
 		catalog, err := tool.Catalog(ctx, name)
@@ -186,7 +229,7 @@ func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
 		c.Used, c.SystemID, c.Major = true, catalog.SystemID, catalog.Major
 		c.Timeline = max(c.Timeline, catalog.Newest())
 		for _, b := range catalog.Backups {
-			if !b.Stop.Before(newest.Stop) {
+			if b.SystemID == catalog.SystemID && !b.Stop.Before(newest.Stop) {
 				newest = b
 				c.addBackup(b.Name, b.Annotations)
 			}

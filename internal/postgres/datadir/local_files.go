@@ -47,7 +47,7 @@ func isClusterEntry(dir string, e os.DirEntry) bool {
 		case "PG_VERSION", "backup_label", "backup_label.old", "tablespace_map", "tablespace_map.old",
 			"backup_manifest", "recovery.signal",
 			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate", "current_logfiles", IDFile,
-			OriginFile:
+			OriginFile, VolumesFile:
 			return true
 		}
 		return strings.HasSuffix(name, ".tmp") || strings.HasSuffix(name, ".check")

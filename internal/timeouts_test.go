@@ -64,6 +64,7 @@ func waits() []wait {
 		{row: "Dropping an unused slot", test: "TestReportUpdate_FailureIsProblem"},
 		{row: "Backup, restore", programs: "pgbackrest wal-g", test: "TestBackup_OneLineConfiguration"},
 		{row: "Planning a restore", limits: "restore.planTimeout", test: "TestPlanner_HungRepositoryTimesOut"},
+		{row: "Start of a restore", limits: "restore.startTimeout", test: "TestDeclared_AcceptanceExpiresUnlessRestoreHasBegun"},
 		{row: "`pghactl restore accept`", limits: "restore.acceptTimeout", test: "TestWaitAccepted_WithdrawsAfterTimeout"},
 		{row: "Listing a backup repository", limits: "backup.repositoryTimeout", test: "TestBackup_OneLineConfiguration"},
 		{row: "Logical dump", limits: "dump.stallTimeout", programs: "pgha-dump", test: "TestDump_StallEndsTheDump"},

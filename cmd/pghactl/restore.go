@@ -186,9 +186,11 @@ func (r *restoreRun) start(ctx context.Context, opt restoreOptions) error {
 
 // follow shows progress until the member has reached the target or, if accepted is true, has become the primary.
 func (r *restoreRun) follow(ctx context.Context, id int64, accepted bool) (err error) {
-	if r.state, err = r.client.WaitReady(ctx, id); err == nil && accepted {
-		r.state, err = r.client.WaitAccepted(ctx, id)
+	wait := r.client.WaitReady
+	if accepted {
+		wait = r.client.WaitPrimary
 	}
+	r.state, err = wait(ctx, id)
 	if r.line.end(); err != nil {
 		return err
 	}

@@ -83,8 +83,8 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{backup: 's3://b/p', failover_timeout: 2s}"},
 		{"backup: {logical: {to: 's3://b'}}", "pgha", "{backup: {logical: {to: 's3://b'}}}"},
 		{
-			bucket + "restore: {id: a, to_xid: '4000000000', accept: false}",
-			"pgha", "{backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false}}",
+			bucket + "restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}",
+			"pgha", "{backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}}",
 		},
 	} {
 		var want any

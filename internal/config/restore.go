@@ -36,6 +36,8 @@ type Restore struct {
 	Member string
 	// Accept makes the restored member the leader as soon as it reaches the target.
 	Accept bool
+	// InPlace allows the primary to be overwritten if it is the only registered member.
+	InPlace bool
 }
 
 // maxRestorePoint is the maximum length in bytes of a restore point's name (MAXFNAMELEN - 1).
@@ -134,7 +136,9 @@ func (r *dynamicReader) restore(v any) Restore {
 		"id": &out.ID, "member": &out.Member, "backup": &out.Backup,
 		"to_time": &out.ToTime, "to_xid": &out.ToXID, "to_lsn": &out.ToLSN, "to_name": &out.ToName,
 	}
-	flags := map[string]*bool{"to_latest": &out.ToLatest, "exclusive": &out.Exclusive, "accept": &out.Accept}
+	flags := map[string]*bool{
+		"to_latest": &out.ToLatest, "exclusive": &out.Exclusive, "accept": &out.Accept, "in_place": &out.InPlace,
+	}
 	for _, key := range sortedKeys(section) {
 		value, want := section[key], ""
 		switch text := textOf(value); {
@@ -153,7 +157,7 @@ func (r *dynamicReader) restore(v any) Restore {
 			}
 		default:
 			want = "unknown key: expected id, to_time, to_xid, to_lsn, to_name, to_latest, exclusive, backup, timeline, " +
-				"member or accept"
+				"member, in_place or accept"
 		}
 		if want != "" {
 			r.fatal = append(r.fatal, Problem{Path: join(path, key), Value: describeAny(value), Want: want})

@@ -24,8 +24,9 @@ func TestRecoveryTarget_TimeNeedsOffset(t *testing.T) {
 }
 
 func TestParseDynamic_Restore(t *testing.T) {
-	d, _, err := ParseDynamic([]byte(`{"pgha": {"restore": {"id": 7, "to_xid": 123456789, "exclusive": true, "timeline": 2}}}`))
-	want := Restore{ID: "7", Accept: true, RecoveryTarget: RecoveryTarget{ToXID: "123456789", Exclusive: true, Timeline: 2}}
+	d, _, err := ParseDynamic([]byte(`{"pgha": {"restore": {"id": 7, "to_xid": 123456789, "exclusive": true, "timeline": 2,
+		"in_place": true}}}`))
+	want := Restore{ID: "7", Accept: true, InPlace: true, RecoveryTarget: RecoveryTarget{ToXID: "123456789", Exclusive: true, Timeline: 2}}
 	if err != nil || d.Restore != want {
 		t.Errorf("got %#v, error %v; want %#v", d.Restore, err, want)
 	}

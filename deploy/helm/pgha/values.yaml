@@ -68,7 +68,7 @@ backupStorage:
   # A volume that all members share. It is kept on uninstall. With existingClaim, the other keys have no effect.
   volume: {enabled: false, existingClaim: "", size: 50Gi, storageClass: "", accessModes: [ReadWriteMany]}
 # Restore the running cluster, once for each id: {id: incident-42, to_time: "2026-05-04 12:00:00+00"}. This discards all
-# later transactions, unless you add accept: false.
+# later transactions, unless you add accept: false. A cluster with one member also needs in_place: true.
 restore: {}
 # Create the cluster from the backups of another: {cluster: ITS_SCOPE, backup: ITS_BACKUP_VALUE}, optionally with a
 # target such as to_time. It has no effect on a cluster that exists.

@@ -280,3 +280,6 @@ func (p *pgBackRest) Verify(ctx context.Context, repo string) error {
 	}
 	return err
 }
+
+// CanRestore returns nil, because pgha refuses no layout for pgBackRest.
+func (p *pgBackRest) CanRestore(RestoreOptions) error { return nil }

@@ -151,11 +151,22 @@ func (w *walG) Backup(ctx context.Context, o BackupOptions) error {
 	return err
 }
 
-// Restore empties the directory for a delta restore, because WAL-G cannot reuse files.
-func (w *walG) Restore(ctx context.Context, o RestoreOptions) error {
+func (w *walG) CanRestore(o RestoreOptions) error {
 	if spaces, _ := os.ReadDir(filepath.Join(w.local.DataDir, "pg_tblspc")); len(spaces) > 0 {
 		return errors.New("could not restore with wal-g: it would write to the tablespaces that this member uses; " +
 			"restore into a new cluster, or use pgBackRest")
+	}
+	if _, err := os.Readlink(filepath.Join(o.Dir, "pg_wal")); err == nil && o.Delta {
+		return fmt.Errorf("could not restore with wal-g: it would not preserve the symbolic link pg_wal in %s; "+
+			"restore into a new cluster, or use pgBackRest", o.Dir)
+	}
+	return nil
+}
+
+// Restore empties the directory for a delta restore, because WAL-G cannot reuse files.
+func (w *walG) Restore(ctx context.Context, o RestoreOptions) error {
+	if err := w.CanRestore(o); err != nil {
+		return err
 	}
 	if err := w.Prepare(); err != nil {
 		return err
@@ -178,9 +189,6 @@ func (w *walG) Restore(ctx context.Context, o RestoreOptions) error {
 func emptyDataDir(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, "postmaster.pid")); err == nil {
 		return fmt.Errorf("%s contains postmaster.pid", dir)
-	}
-	if _, err := os.Readlink(filepath.Join(dir, "pg_wal")); err == nil {
-		return fmt.Errorf("pg_wal in %s is a symbolic link, which wal-g would not preserve", dir)
 	}
 	entries, err := os.ReadDir(dir)
 	for _, e := range entries {

@@ -161,8 +161,11 @@ func (c Client) WaitAccepted(ctx context.Context, id int64) (*cluster.State, err
 	state, err := c.wait(wctx, id, func(state *cluster.State) (bool, error) {
 		r := state.Restore
 		if r.Active() && !state.AcceptPending() {
-			return true, admin.WithHint(errors.New("the leader changed before the restored member could take over"),
-				"nothing was discarded; to retry, run: pghactl restore accept")
+			reason := "the leader changed before the restored member could take over"
+			if !r.Accept {
+				reason = "the acceptance has expired or was withdrawn"
+			}
+			return true, admin.WithHint(errors.New(reason), "nothing was discarded; to retry, run: pghactl restore accept")
 		}
 		c.Progress("waiting for member "+r.Member+" to become the primary", 0, 0)
 		m, _ := state.Find(state.Leader.Name)
@@ -172,15 +175,45 @@ func (c Client) WaitAccepted(ctx context.Context, id int64) (*cluster.State, err
 	if err == nil || wctx.Err() == nil {
 		return state, err
 	}
-	ctx = context.WithoutCancel(ctx)
-	if now, lerr := c.Admin.Load(ctx); lerr == nil && now.Restore.ID == id && now.AcceptPending() {
-		r := now.Restore
-		if r.Accept = false; c.write(ctx, r) == nil {
-			return now, admin.WithHint(fmt.Errorf("member %s did not take over, so the acceptance was withdrawn", r.Member),
-				"nothing was discarded; for the reason, run: pghactl why %s", r.Member)
-		}
+	return state, cmp.Or(c.withdraw(ctx, id), err)
+}
+
+// WaitPrimary combines WaitReady and WaitAccepted for a restore that has been accepted. If ctx ends first, the
+// acceptance is withdrawn.
+func (c Client) WaitPrimary(ctx context.Context, id int64) (*cluster.State, error) {
+	state, err := c.WaitReady(ctx, id)
+	switch {
+	case err == nil:
+		return c.WaitAccepted(ctx, id)
+	case ctx.Err() != nil:
+		return state, cmp.Or(c.withdraw(ctx, id), err)
 	}
 	return state, err
+}
+
+// withdraw removes a pending acceptance, even if ctx has ended. It returns the outcome as an error for the operator,
+// or nil if no acceptance was pending.
+func (c Client) withdraw(ctx context.Context, id int64) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
+	defer cancel()
+	for {
+		state, err := c.Admin.Load(ctx)
+		if err == nil {
+			r := state.Restore
+			if r.ID != id || !state.AcceptPending() {
+				return nil
+			}
+			r.Accept = false
+			if err = c.write(ctx, r); err == nil {
+				return admin.WithHint(fmt.Errorf("member %s did not take over, so the acceptance was withdrawn", r.Member),
+					"nothing was discarded, and the restore continues; see pghactl restore status and pghactl why %s", r.Member)
+			}
+		}
+		if !errors.Is(err, errChanged) { // otherwise the member has advanced the phase
+			return admin.WithHint(fmt.Errorf("could not withdraw the acceptance: %w", err),
+				"the restore may still discard commits; to prevent that, run: pghactl restore abandon")
+		}
+	}
 }
 
 // OverwrittenInPlace reports whether a restore in place has overwritten the only member's data, and was not accepted.

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/backup/ownership"
 	"github.com/pgha/pgha/internal/backup/repo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -61,6 +62,8 @@ type listingTool struct {
 	archiving error
 }
 
+func (listingTool) CanRestore(repo.RestoreOptions) error { return nil }
+
 func (listingTool) Repos() []string               { return []string{"repo1"} }
 func (t listingTool) Check(context.Context) error { return t.archiving }
 func (t listingTool) Catalog(ctx context.Context, _ string) (repo.Catalog, error) {
@@ -94,6 +97,16 @@ func TestPlanner_RejectsForeignBackups(t *testing.T) {
 	} {
 		if _, err := p.Plan(t.Context(), latest); err == nil || !strings.Contains(err.Error(), want) || !permanent(err) {
 			t.Errorf("got error %v, want a permanent one with %q", err, want)
+		}
+	}
+}
+
+func TestPlanner_RefusesRepositoryOfAnotherCluster(t *testing.T) {
+	for identity, refused := range map[string]bool{`{"id":"x"}`: false, `{"id":"x","copy_of":"y"}`: true, `{"id":"x","owner":"y"}`: true} {
+		store := &snapshotStore{stateOf(map[string]string{string(ownership.Key): identity}).Snapshot}
+		_, err := plannerOf(store, oneBackup(15)).Plan(t.Context(), PlanRequest{Target: config.RecoveryTarget{ToLatest: true}})
+		if (err != nil) != refused || permanent(err) != refused {
+			t.Errorf("%s: got error %v, want a permanent refusal: %t", identity, err, refused)
 		}
 	}
 }
@@ -140,6 +153,22 @@ func TestWaitAccepted_WithdrawsAfterTimeout(t *testing.T) {
 			t.Errorf("got error %v and %+v, want an error and a ready restore without an acceptance", err, r)
 		}
 	})
+}
+
+func TestClient_InterruptWithdrawsOnlyOwnAcceptance(t *testing.T) {
+	store := &snapshotStore{stateOf(map[string]string{
+		dcs.KeyRestore: `{"id":1,"member":"absent","phase":"requested","accept_epoch":0}`,
+	}).Snapshot}
+	c := Client{Admin: admin.New(admin.Options{Store: store}), Store: store, Progress: func(string, int64, int64) {}}
+	ctx, interrupt := context.WithCancel(t.Context())
+	interrupt()
+	if _, err := c.WaitReady(ctx, 1); err == nil || !dcs.Decode(store.Snapshot).Restore.Accept {
+		t.Fatalf("got error %v, want an interrupted observer to leave the acceptance", err)
+	}
+	_, err := c.WaitPrimary(ctx, 1)
+	if r := dcs.Decode(store.Snapshot).Restore; err == nil || !strings.Contains(err.Error(), "withdrawn") || r.Accept || !r.Active() {
+		t.Errorf("got error %v and %+v, want an active restore without an acceptance", err, r)
+	}
 }
 
 type memoryFiles map[string][]byte

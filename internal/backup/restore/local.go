@@ -133,8 +133,8 @@ func (r refusal) Unwrap() error { return r.error }
 // FailureClass makes the member give the restore up at once.
 func (refusal) FailureClass() election.FailureClass { return election.ClassRefused }
 
-// CanRestore checks that this member can read the backup and has the disk space for it. Before a restore in place, it
-// also archives the remaining WAL, because the archive then holds the only copy of the data.
+// CanRestore checks that this member can restore the backup and has the disk space for it. Before a restore in place,
+// it also archives the remaining WAL, because the archive then holds the only copy of the data.
 func (l *Local) CanRestore(ctx context.Context, v *election.View) error {
 	err := l.check(ctx, v)
 	if err != nil && ctx.Err() == nil {
@@ -159,6 +159,9 @@ func (l *Local) check(ctx context.Context, v *election.View) error {
 		return err
 	}
 	dir := l.pg.Options().DataDir
+	if err := tool.CanRestore(repo.RestoreOptions{Backup: plan.Backup, Dir: dir, Delta: true}); err != nil {
+		return err
+	}
 	free, err := datadir.FreeSpace(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		free, err = datadir.FreeSpace(filepath.Dir(dir))

@@ -81,3 +81,31 @@ func TestLocal_RecordSurvivesRestart(t *testing.T) {
 		t.Errorf("the record was not removed: %v", err)
 	}
 }
+
+func TestCanRestore_RefusesLayoutThatWALGCannotRestore(t *testing.T) {
+	settings, err := config.ParseBackup("pgha.backup", map[string]any{"wal-g": map[string]any{}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	for link, want := range map[string]string{"pg_tblspc/16384": "tablespaces", "pg_wal": "symbolic link"} {
+		l, v := localIn(t, t.TempDir()), new(election.View)
+		dir := l.pg.Options().DataDir
+		err := errors.Join(os.MkdirAll(filepath.Join(dir, "pg_tblspc"), 0o700), os.Symlink(t.TempDir(), filepath.Join(dir, link)))
+		if err != nil {
+			t.Fatal(err)
+		}
+		l.Tool = func() repo.Tool { return listedTool{repo.New(settings, repo.Local{DataDir: dir})} }
+		v.Store.Cluster.Restore = restoreOf(t, Plan{})
+		err = l.CanRestore(t.Context(), v)
+		if _, refused := errors.AsType[refusal](err); !refused || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got error %v, want a refusal with %q", link, err, want)
+		}
+	}
+}
+
+// listedTool is a real tool whose repository can be listed without its program.
+type listedTool struct{ repo.Tool }
+
+func (listedTool) Catalog(ctx context.Context, _ string) (repo.Catalog, error) {
+	return oneBackup(15)(ctx)
+}

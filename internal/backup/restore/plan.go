@@ -14,6 +14,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/backup/ownership"
 	"github.com/pgha/pgha/internal/backup/repo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -84,6 +85,14 @@ func (p Planner) Plan(ctx context.Context, req PlanRequest) (Plan, error) {
 	tool := p.Tool()
 	if tool == nil {
 		return Plan{}, errNoTool
+	}
+	// A copy has the system identifier of the original, so the backups would match.
+	if id, _ := ownership.Key.In(p.Snapshot()); id.Withheld() {
+		return Plan{}, &repo.TargetError{
+			Reason: "WAL archiving is suspended, so the repository may hold the history of another cluster",
+			Remedy: "give this cluster its own stanza or prefix; if no other cluster writes to the repository, run " +
+				"pghactl backup adopt",
+		}
 	}
 	var archiving error
 	if p.Member.State().Writable {

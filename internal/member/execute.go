@@ -119,7 +119,7 @@ func (m *Member) executeLocal(v *election.View, act election.Action) bool {
 		m.Once(&s.slots, StoreTimeout, func(ctx context.Context) error { return m.setSlots(ctx, act.SlotChanges) })
 	case election.ReleaseSlots: // on the step of SetSlots, which would otherwise create the slots during the checkpoint
 		m.Once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
-			m.With(func() { m.noteReleased(act.Slots) })
+			m.With(func() { m.noteReleased(act.Slots, v.Now) })
 			return m.setSlots(ctx, election.SlotChanges{Release: act.Slots})
 		})
 	case election.AddLogicalSlots:

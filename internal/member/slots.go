@@ -30,8 +30,13 @@ type SlotMemory struct {
 	tried []string
 	// Released lists the logical slots whose copies were released. They are not copied again while their consumers need
 	// WAL that this standby may have removed.
-	Released []string
+	Released   []string
+	releasedAt election.Instant
 }
+
+// recopyDelay is the minimum time between the release of a logical slot and its next copy. The leader publishes only the
+// confirmed position, so a new copy can retain as much WAL as the released one, and each copy costs a restart.
+const recopyDelay = 10 * time.Minute
 
 // ObserveSlots completes an observation with the facts derived from its slots.
 func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
@@ -49,8 +54,9 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 		f.Known.StatusAt = 0 // a slot was created or dropped; publish that immediately for a successor
 	}
 	f.SlotMemory.Released = slices.DeleteFunc(f.SlotMemory.Released, func(name string) bool {
-		return !f.Permanent(name) || f.Leadership.Held() || slices.ContainsFunc(published.Slots,
-			func(p election.SlotPosition) bool { return p.Name == name && p.LSN >= l.Response.RedoLSN })
+		return !f.Permanent(name) || f.Leadership.Held() ||
+			now-f.SlotMemory.releasedAt >= recopyDelay && slices.ContainsFunc(published.Slots,
+				func(p election.SlotPosition) bool { return p.Name == name && p.LSN >= l.Response.RedoLSN })
 	})
 	if l.Response.Role == election.RoleStandby {
 		l.SlotsMissingSince = f.lacksSlots(l.Response.Slots, now)
@@ -58,10 +64,10 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 }
 
 // noteReleased records the logical slots among those that are about to be released.
-func (f *Facts) noteReleased(slots []election.Slot) {
+func (f *Facts) noteReleased(slots []election.Slot, now election.Instant) {
 	for _, s := range slots {
 		if !s.Physical && !slices.Contains(f.SlotMemory.Released, s.Name) {
-			f.SlotMemory.Released = append(f.SlotMemory.Released, s.Name)
+			f.SlotMemory.Released, f.SlotMemory.releasedAt = append(f.SlotMemory.Released, s.Name), now
 		}
 	}
 }

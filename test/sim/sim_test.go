@@ -72,6 +72,7 @@ func corpus() []uint64 {
 	}
 	seeds = append(seeds, Slots+1, Slots+2, Slots+Moved+1, Slots+Standby+1, Slots+Paused+1)
 	seeds = append(seeds, SmallDisks+Slots+1, SmallDisks+Slots+Paused+2, SmallDisks+Features+1, SmallDisks+Features+8)
+	seeds = append(seeds, 109212624720500272) // a standby restarted endlessly to copy a slot that it then released
 	return seeds
 }
 

@@ -19,13 +19,12 @@ import (
 func (p *parts) addBackups(host *feature.Host, c *config.Config, log *zap.Logger) *backup.Manager {
 	local := p.backupLocal(c, log)
 	backups := backup.New(host, backup.Options{
-		Store:      p.store,
-		Settings:   func() config.Backup { return p.agent.Settings().Dynamic.Backup },
-		Server:     p.backupServer,
-		Snapshot:   p.agent.StoreSnapshot,
-		NewTool:    func(b config.Backup) repo.Tool { return repo.New(b, local) },
-		History:    p.pg.TimelineHistory,
-		WaitingWAL: p.waitingWAL,
+		Store:    p.store,
+		Settings: func() config.Backup { return p.agent.Settings().Dynamic.Backup },
+		Server:   p.backupServer,
+		Snapshot: p.agent.StoreSnapshot,
+		NewTool:  func(b config.Backup) repo.Tool { return repo.New(b, local) },
+		History:  p.pg.TimelineHistory,
 	})
 	p.registry.MustRegister(backups.Collector())
 	p.rest.Mount(backup.Path, backups.Handler())

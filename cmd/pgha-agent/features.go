@@ -18,6 +18,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	host := feature.NewHost(feature.Env{Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter()}, p.store)
 	host.OnBusy = setMaxProcs
 
+	p.addUsage(host, c)
 	p.addKubernetes(host, c, path, log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)

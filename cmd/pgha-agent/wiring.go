@@ -94,7 +94,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	p.registry = reg
 	p.restorer = restore.NewLocal(p.pg, log.Named("restore"))
 	p.agent, err = agent.New(agent.Options{
-		Config: c, Store: p.store, Postgres: p.pg, Fencer: fencerOptions(c, who), Peers: p.peers,
+		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fencerOptions(c, who), Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
 		MoveEtcd: etcdMover(c, p.store, log),

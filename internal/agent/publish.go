@@ -131,7 +131,7 @@ func serverState(f *server.Facts) restapi.ServerState {
 		return s
 	}
 	s.StartTime, s.Version, s.Timeline = o.StartTime, o.Version, l.Timeline
-	s.Location = o.FlushLSN
+	s.Location, s.Slots = o.FlushLSN, o.Slots
 	if l.Role == election.RoleStandby {
 		s.Received, s.Replayed = max(o.ReceiveLSN, o.WrittenLSN), o.ReplayLSN
 		if s.Received == 0 {

@@ -40,8 +40,6 @@ type Options struct {
 	NewTool func(config.Backup) repo.Tool
 	// History returns the ancestors of a timeline of the local server.
 	History func(election.Timeline) (election.History, error)
-	// WaitingWAL returns the size in bytes of the WAL that the local server has not archived yet.
-	WaitingWAL func() (int64, error)
 }
 
 // Job is scheduled work other than a physical backup. Each run is an operation.
@@ -76,9 +74,8 @@ type Manager struct {
 	settings config.Backup // from which tool was built
 	tool     repo.Tool
 	// writable is the last tool whose repositories this member could write to.
-	writable   repo.Tool
-	repos      repoStatus
-	waitingWAL int64
+	writable repo.Tool
+	repos    repoStatus
 }
 
 // New returns a Manager and registers its services and the operation "backup" with host.

@@ -9,8 +9,8 @@ import (
 // collector exports the state of the schedule. Every member reports the same values, so that a failover leaves no hole
 // in a graph or an alert.
 type collector struct {
-	m                                           *Manager
-	success, failure, duration, window, waiting *prometheus.Desc
+	m                                  *Manager
+	success, failure, duration, window *prometheus.Desc
 }
 
 // Collector returns the metrics of backups and scheduled jobs. Collecting them performs no I/O.
@@ -26,13 +26,12 @@ func (m *Manager) Collector() prometheus.Collector {
 			"End of the last failed run, by kind of job. 0 if there was none.", "kind"),
 		duration: desc("pgha_backup_last_duration_seconds", "Duration of the last successful run, by kind of job.", "kind"),
 		window:   desc("pgha_backup_window_start_timestamp_seconds", "Oldest time that can be restored, by repository.", "repo"),
-		waiting:  desc("pgha_backup_waiting_wal_bytes", "Size of the WAL segments on this member that wait to be archived."),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (c collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.success, c.failure, c.duration, c.window, c.waiting} {
+	for _, d := range []*prometheus.Desc{c.success, c.failure, c.duration, c.window} {
 		ch <- d
 	}
 }
@@ -62,10 +61,5 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	for name, start := range s.WindowStart {
 		gauge(c.window, seconds(start), name)
-	}
-	if c.m.opt.Settings().Archives() {
-		var waiting int64
-		c.m.locked(func() { waiting = c.m.waitingWAL })
-		gauge(c.waiting, float64(waiting))
 	}
 }

@@ -152,11 +152,10 @@ func (w *world) start(name string, setup ...func(*feature.Host, *Manager)) *agen
 	host := feature.NewHost(feature.Env{Member: a, Log: zap.NewNop(), Problems: a}, w.store)
 	a.Manager = New(host, Options{
 		Store: w.store, Settings: func() config.Backup { return w.settings },
-		Server:     func() Server { return Server{Timeline: 1, MayLead: true} },
-		Snapshot:   func() dcs.Snapshot { s, _ := w.store.Load(context.Background()); return s },
-		NewTool:    func(config.Backup) repo.Tool { return w },
-		History:    func(election.Timeline) (election.History, error) { return nil, nil },
-		WaitingWAL: func() (int64, error) { return 0, nil },
+		Server:   func() Server { return Server{Timeline: 1, MayLead: true} },
+		Snapshot: func() dcs.Snapshot { s, _ := w.store.Load(context.Background()); return s },
+		NewTool:  func(config.Backup) repo.Tool { return w },
+		History:  func(election.Timeline) (election.History, error) { return nil, nil },
 	})
 	a.Annotations = func() map[string]string { return map[string]string{"member": name} }
 	a.AddGate(func(context.Context) (err error) { w.with(func() { err = w.gate }); return err })

@@ -78,9 +78,6 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool) []problem.Probl
 	if tool == nil {
 		return nil
 	}
-	if waiting, err := m.opt.WaitingWAL(); err == nil {
-		m.locked(func() { m.waitingWAL = waiting })
-	}
 	err := tool.Prepare()
 	server := m.opt.Server()
 	if errors.Is(err, repo.ErrNotInstalled) && server.MayLead {

@@ -180,6 +180,8 @@ type ServerState struct {
 	RefusesSessions bool
 	// Frozen describes the freeze of a member that has stopped receiving WAL in order to vote, or is nil.
 	Frozen *Frozen
+	// Slots are the replication slots of a responding server.
+	Slots []election.Slot
 }
 
 // Frozen describes a freeze and the leader that it is directed against.

@@ -161,6 +161,7 @@ type statusDocument struct {
 	Cluster  viewStatus   `json:"cluster"`
 	Sync     *SyncStatus  `json:"sync,omitempty"`
 	Decision *Decision    `json:"last_decision,omitempty"`
+	Usage    *Usage       `json:"usage,omitempty"`
 }
 
 type leaseStatus struct {
@@ -208,7 +209,7 @@ type viewStatus struct {
 
 func (s *Server) getStatus(w http.ResponseWriter) {
 	m := observe(s.node)
-	doc := statusDocument{memberStatus: m.status()}
+	doc := statusDocument{memberStatus: m.status(), Usage: s.Usage()}
 	doc.Tags = encodableTags(m.Tags)
 	doc.Pgha = m.pgha()
 	doc.Sync = m.sync()

@@ -24,6 +24,7 @@ type Server struct {
 	mounts     []mount
 	http       *http.Server
 	settings   atomic.Pointer[settings]
+	usage      atomic.Pointer[Usage]
 
 	// base is canceled when the server stops, which ends all waiting requests.
 	base context.Context //nolint:containedctx // the server's lifetime, which bounds all requests

@@ -1,0 +1,146 @@
+package usage
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+func standby(second int, leader, replayed election.LSN) *restapi.State {
+	return &restapi.State{
+		View: restapi.ViewState{LeaderOptime: leader},
+		Server: restapi.ServerState{
+			Role: restapi.RoleReplica, Responding: true, ObservedAt: time.Duration(second) * time.Second,
+			Received: replayed, Replayed: replayed,
+		},
+	}
+}
+
+func TestLag_FollowsTheOldestUnreplayedWAL(t *testing.T) {
+	var clock lagClock
+	for _, step := range []struct {
+		what  string
+		state *restapi.State
+		want  *restapi.Lag
+	}{
+		{"caught up", standby(0, 100, 100), &restapi.Lag{}},
+		{"idle for an hour", standby(3600, 100, 100), &restapi.Lag{}},
+		{"first write after that", standby(3610, 200, 100), &restapi.Lag{Bytes: 100}},
+		{"replay is stuck", standby(3620, 300, 100), &restapi.Lag{Bytes: 200, Seconds: 10}},
+		{"the server is down", &restapi.State{}, nil},
+		{"stuck while the leader is idle", standby(3700, 300, 100), &restapi.Lag{Bytes: 200, Seconds: 90}},
+		{"partly replayed", standby(3710, 300, 250), &restapi.Lag{Bytes: 50, Seconds: 90}},
+		{"a new leader has less WAL", standby(3720, 280, 250), &restapi.Lag{Bytes: 30}},
+		{"ahead of the published position", standby(3730, 280, 400), &restapi.Lag{}},
+		{"promoted", &restapi.State{Server: restapi.ServerState{Role: restapi.RolePrimary, Responding: true}}, nil},
+	} {
+		if got := clock.observe(step.state); !reflect.DeepEqual(got, step.want) {
+			t.Errorf("%s: lag = %+v, want %+v", step.what, got, step.want)
+		}
+	}
+}
+
+func TestLag_CountsReceivedWALWithoutTheStore(t *testing.T) {
+	state := standby(1, 0, 100)
+	state.Server.Received = 500
+	if got := new(lagClock).observe(state); got.Bytes != 400 {
+		t.Errorf("lag = %+v, want 400 bytes", got)
+	}
+}
+
+func TestLag_LongDelayNeedsBoundedMemory(t *testing.T) {
+	const delay = 4 * maxMarks
+	var clock lagClock
+	for second := 1; second <= 3*delay; second++ {
+		lag := clock.observe(standby(second, election.LSN(second), election.LSN(max(1, second-delay))))
+		if second > delay && (lag.Seconds > delay || lag.Seconds < 0.99*delay) || len(clock.marks) > maxMarks {
+			t.Fatalf("second %d: lag = %+v with %d marks, want about %d s", second, lag, len(clock.marks), delay)
+		}
+	}
+}
+
+func TestSlots_RetainedWAL(t *testing.T) {
+	state := &restapi.State{Server: restapi.ServerState{Responding: true, Location: 1000, Slots: []election.Slot{
+		{Name: "b", Physical: true, Active: true, RestartLSN: 900},
+		{Name: "cdc", RestartLSN: 100},
+		{Name: "lost", Physical: true, RestartLSN: 1, WALStatus: "lost"},
+		{Name: "unused", Physical: true},
+	}}}
+	want := []restapi.SlotUsage{
+		{Name: "b", Active: true, RetainedBytes: 100},
+		{Name: "cdc", Logical: true, RetainedBytes: 900},
+		{Name: "lost", Lost: true},
+		{Name: "unused"},
+	}
+	if got := slots(state); !slices.Equal(got, want) {
+		t.Errorf("slots = %+v, want %+v", got, want)
+	}
+}
+
+func TestVolumes_WALOnlyIfSeparate(t *testing.T) {
+	data, wal := t.TempDir(), t.TempDir()
+	pgtest.MountTmpfs(t, data, "4m")
+	pgtest.MountTmpfs(t, wal, "2m")
+	dir := filepath.Join(data, "pg", "data")
+	check := func(what string, err error, want ...restapi.Volume) {
+		t.Helper()
+		if got := volumes(dir); err != nil || !slices.Equal(got, want) {
+			t.Errorf("%s: volumes = %+v, want %+v (%v)", what, got, want, err)
+		}
+	}
+	first := restapi.Volume{Name: "data", SizeBytes: 4 << 20, FreeBytes: 4 << 20}
+	check("no data directory", nil, first)
+	check("one file system", os.MkdirAll(filepath.Join(dir, "pg_wal"), 0o700), first)
+	check("no pg_wal", os.Remove(filepath.Join(dir, "pg_wal")), first)
+	second := restapi.Volume{Name: "wal", SizeBytes: 2 << 20, FreeBytes: 2 << 20}
+	check("two file systems", os.Symlink(wal, filepath.Join(dir, "pg_wal")), first, second)
+	second.FreeBytes = 1 << 20
+	check("half full", os.WriteFile(filepath.Join(wal, "segment"), make([]byte, 1<<20), 0o600), first, second)
+	if v, _ := (&restapi.Usage{Volumes: volumes(dir)}).Fullest(); v.Name != "wal" || v.UsedRatio() != 0.5 {
+		t.Errorf("fullest volume = %+v", v)
+	}
+}
+
+func TestCollector_ExportsOnlyRecentSamples(t *testing.T) {
+	var last *restapi.Usage
+	registry := prometheus.NewPedanticRegistry()
+	registry.MustRegister(Collector(func() *restapi.Usage { return last }))
+	gather := func() (out []string) {
+		families, err := registry.Gather()
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, f := range families {
+			out = append(out, fmt.Sprint(f.GetName(), " ", f.GetMetric()[0].GetGauge().GetValue()))
+		}
+		return out
+	}
+	if got := gather(); got != nil {
+		t.Errorf("before the first sample: %q", got)
+	}
+	last = &restapi.Usage{
+		SampledAt: time.Now(), Volumes: []restapi.Volume{{Name: "data", SizeBytes: 9, FreeBytes: 2}}, ArchiveWaitingBytes: 1,
+		Slots: []restapi.SlotUsage{{Name: "b", RetainedBytes: 5}}, Lag: &restapi.Lag{Bytes: 3, Seconds: 4},
+	}
+	want := []string{
+		"pgha_archive_waiting_wal_bytes 1", "pgha_disk_free_bytes 2", "pgha_disk_size_bytes 9",
+		"pgha_replication_lag_bytes 3", "pgha_replication_lag_seconds 4", "pgha_slot_retained_wal_bytes 5",
+	}
+	if got := gather(); !slices.Equal(got, want) {
+		t.Errorf("metrics = %q, want %q", got, want)
+	}
+	last.SampledAt = last.SampledAt.Add(-2 * maxSampleAge)
+	if got := gather(); got != nil {
+		t.Errorf("old sample: %q", got)
+	}
+}

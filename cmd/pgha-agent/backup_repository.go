@@ -3,6 +3,7 @@ package main
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"go.uber.org/zap"
 
@@ -10,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/backup"
 	"github.com/pgha/pgha/internal/backup/backlog"
 	"github.com/pgha/pgha/internal/backup/ownership"
+	"github.com/pgha/pgha/internal/backup/reminder"
 	"github.com/pgha/pgha/internal/backup/replay"
 	"github.com/pgha/pgha/internal/backup/source"
 	"github.com/pgha/pgha/internal/backup/verify"
@@ -50,6 +52,8 @@ func (p *parts) addRepository(host *feature.Host, backups *backup.Manager, c *co
 	host.AddService(feature.Service{Name: "unarchived WAL", Run: limiter.Run})
 	p.registry.MustRegister(limiter.Collector())
 
+	p.addBackupReminder(host, backups)
+
 	replayHost := func() replay.Host {
 		bin, _, _ := p.pg.StartArgs()
 		o := p.pg.Options()
@@ -64,6 +68,18 @@ func (p *parts) addRepository(host *feature.Host, backups *backup.Manager, c *co
 		DataSource: func() *config.DataSource { return p.agent.Settings().Config.Bootstrap.DataSource },
 		Unusable:   p.repositoryUnusable,
 	})
+}
+
+func (p *parts) addBackupReminder(host *feature.Host, backups *backup.Manager) {
+	host.AddService(feature.Service{Name: "backup after recovery", LeaderOnly: true, Run: reminder.Reminder{
+		Store: p.store, Snapshot: p.agent.StoreSnapshot, BackupAfter: postgres.Backlog{Server: p.pg}.BackupAfter,
+		History: func() (election.History, error) { return p.pg.TimelineHistory(p.agent.State().Server.Timeline) },
+		Applies: func() bool {
+			id, _ := ownership.Key.In(p.agent.StoreSnapshot())
+			command := p.agent.Settings().Effective.Parameters["archive_command"]
+			return backups.Tool() == nil && !id.Withheld() && strings.Contains(command, "pgbackrest")
+		},
+	}.Run})
 }
 
 // repositoryUnusable returns an error if the repository's WAL does not lead to the cluster's current state.

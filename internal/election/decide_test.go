@@ -127,6 +127,7 @@ func TestRows_CoverEveryRule(t *testing.T) {
 		hit[TornSurplusOf(pieces(r.data)).Rule] = true
 	}
 	hit[WALToDrop(fullVolume()).Rule] = true
+	hit[DumpsToExpire(storedDumps(), "6", 1).Rule] = true
 	for _, r := range Rules() {
 		if r.Stage != StageGuard && !hit[r.ID] {
 			t.Errorf("no row covers rule %s; add one", r.ID)

@@ -22,6 +22,8 @@ const (
 	StagePreserved Stage = "preserved"
 	// StageArchive rules are evaluated every second while WAL is waiting to be archived.
 	StageArchive Stage = "archive"
+	// StageDumps rules are evaluated after each logical dump.
+	StageDumps Stage = "dumps"
 	// StageGuard rules are reported when the guard rejects a plan or no rule applies.
 	StageGuard Stage = "guard"
 )
@@ -50,7 +52,8 @@ func Rules() []RuleDoc {
 	for _, r := range preservedRules() {
 		all = append(all, RuleDoc{ID: r.id, Doc: r.doc, Stage: StagePreserved})
 	}
-	all = append(all, RuleDoc{ID: ruleDropWAL, Doc: ruleDropWALDoc, Stage: StageArchive})
+	all = append(all, RuleDoc{ID: ruleDropWAL, Doc: ruleDropWALDoc, Stage: StageArchive},
+		RuleDoc{ID: ruleExpireDumps, Doc: ruleExpireDumpsDoc, Stage: StageDumps})
 	return append(all, RuleDoc{
 		ID: ruleRefused, Stage: StageGuard,
 		Doc: "The guard, an independent check of every plan, rejected a plan that would have endangered data. The " +
@@ -78,6 +81,7 @@ func RulesMarkdown() string {
 		{StagePreserved, "Preserved data", "Preserved data is a data directory that a clone replaced, or diverged WAL " +
 			"saved before a rewind. The agent checks it every minute and removes the surplus."},
 		{StageArchive, "Unarchived WAL", "The agent evaluates this rule every second while WAL is waiting to be archived."},
+		{StageDumps, "Logical dumps", "`pgha-dump` evaluates this rule after each dump."},
 		{StageGuard, "Bugs", "These rules should never appear."},
 	} {
 		fmt.Fprintf(&b, "\n## %s\n\n%s\n\n| # | rule | meaning |\n|---|---|---|\n", s.title, s.text)

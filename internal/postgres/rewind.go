@@ -28,6 +28,8 @@ type RewindOptions struct {
 	// Redundant is true if the directory has no unique data, or that data has been saved. It is recorded in the marker
 	// in case the rewind does not finish.
 	Redundant bool
+	// RestoreCommand fetches missing WAL from the archive if the server's configuration has no such command.
+	RestoreCommand string
 }
 
 // rewindStallTimeout is how long pg_rewind may be idle. It allows for the source to list millions of files.
@@ -52,6 +54,9 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	major, err := s.Data.MajorVersion()
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
+	}
+	if err := s.enableArchiveForRewind(o.RestoreCommand); err != nil {
+		s.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
 	}
 	var cred Credentials
 	src.Database, cred = s.rewindLogin(ctx, src)

@@ -4,6 +4,7 @@ package problem
 const (
 	ArchivingWithheld Code = "archiving_withheld"
 	WALDropped        Code = "wal_dropped"
+	BackupNeeded      Code = "backup_needed"
 )
 
 func repositoryCatalog() Catalog {
@@ -24,6 +25,13 @@ func repositoryCatalog() Catalog {
 				"at the gap.",
 			Action: "Fix archiving. With `pgha.backup`, a full backup then starts automatically; otherwise take one " +
 				"from the primary. The problem clears when that backup has finished.",
+		},
+		{
+			Code: BackupNeeded, Severity: Warning, Title: "no backup since a point-in-time recovery",
+			Explanation: "The cluster was recovered to an earlier point and archives with a hand-written command. " +
+				"pgBackRest restores its newest backup by default, which may belong to the discarded history. " +
+				"PostgreSQL does not start from such a backup.",
+			Action: "Take a full backup. With `pgha.backup`, pgha does that automatically.",
 		},
 	}
 }

@@ -80,12 +80,18 @@ func TestBench_RestoreDuration(t *testing.T) {
 	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second}, cluster.Asynchronous)
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
-	s.sql(primary, "CREATE TABLE filler (id int, pad text)")
-	for range max(1, megabytes/32) { // about 32 MB each
-		s.sql(primary, "INSERT INTO filler SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, 32768) g")
+	conn, err := s.Connect(s.ctx, primary.DSN(), nil) // s.sql allows a statement only a few seconds
+	s.must(err)
+	defer conn.Close(context.Background())
+	for _, statement := range []string{
+		fmt.Sprintf("CREATE TABLE filler AS SELECT g, repeat(md5(g::text), 30) FROM generate_series(1, %d) g", megabytes*1024),
+		"VACUUM FREEZE filler", "CHECKPOINT",
+	} {
+		_, err := conn.Exec(s.ctx, statement)
+		s.must(err)
 	}
-	s.sql(primary, "VACUUM FREEZE filler")
-	_, err := s.Pghactl("backup", "now", "--type", "full")
+	s.archiveNow(primary)
+	_, err = s.Pghactl("backup", "now", "--type", "full")
 	s.must(err)
 	newest := s.waitBackups(2).Repos[0].Backups[1]
 	s.sql(primary, "INSERT INTO orders VALUES (1)")

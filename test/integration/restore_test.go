@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -226,7 +227,10 @@ func TestBackup_RestoreRejectsBadTargets(t *testing.T) {
 	standby := s.Others(primary)[0]
 	link, elsewhere := filepath.Join(standby.DataDir(), "pg_wal"), filepath.Join(standby.Volume(), "wal")
 	s.must(standby.Stop(s.ctx))
-	s.must(errors.Join(os.Rename(link, elsewhere), os.Symlink(elsewhere, link), standby.Start()))
+	s.must(errors.Join(os.Rename(link, elsewhere), os.Symlink(elsewhere, link)))
+	owner, err := os.Stat(elsewhere) // pgBackRest, run as postgres, cannot take over a link of root's
+	s.must(err)
+	s.must(errors.Join(os.Lchown(link, int(owner.Sys().(*syscall.Stat_t).Uid), int(owner.Sys().(*syscall.Stat_t).Gid)), standby.Start()))
 	s.waitStable()
 	postmaster := standby.PostmasterPID()
 	s.sql(primary, "INSERT INTO orders VALUES (1)")

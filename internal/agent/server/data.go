@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -183,12 +184,10 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 	if err != nil {
 		return err
 	}
-	done, err := s.pg.Rewind(
-		ctx,
-		src,
-		postgres.RewindOptions{Options: s.settings().Effective.Rewind, Redundant: redundant},
-		s.progress.set,
-	)
+	eff := s.settings().Effective
+	done, err := s.pg.Rewind(ctx, src, postgres.RewindOptions{
+		Options: eff.Rewind, Redundant: redundant, RestoreCommand: strings.TrimSpace(eff.RecoveryConf["restore_command"]),
+	}, s.progress.set)
 	if err != nil {
 		return err
 	}

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -33,7 +34,7 @@ func Choose(c *cluster.State, name string) (Choice, error) {
 			cluster.JoinNames(c.Members))
 	}
 	if len(c.Members) == 1 {
-		return chooseInPlace(c)
+		return chooseInPlace(c, name != "")
 	}
 	if !c.Leader.Present {
 		return Choice{}, admin.WithHint(errors.New("the cluster has no leader"),
@@ -83,8 +84,16 @@ func hasRestoredData(m cluster.Member) bool {
 	return m.State == election.StateRestoringToTarget || m.State == election.StateRestored
 }
 
-func chooseInPlace(c *cluster.State) (Choice, error) {
+// chooseInPlace selects the only registered member. named is true if the operator has named it.
+func chooseInPlace(c *cluster.State, named bool) (Choice, error) {
 	m := c.Members[0]
+	// A standby that is merely restarting must not turn a harmless restore into an outage of the primary.
+	absent := slices.DeleteFunc(slices.Clone(c.Status.RetainSlots), func(s string) bool { return s == election.SlotName(m.Name) })
+	if len(absent) > 0 && c.IsLeader(m) && !named {
+		return Choice{}, admin.WithHint(
+			fmt.Errorf("no standby is registered, but the cluster recently had %s", strings.Join(absent, ", ")),
+			"wait for a standby; to stop the primary and restore it in place, name it with --member %s", m.Name)
+	}
 	if c.IsLeader(m) && m.State == election.StateRunning || hasRestoredData(m) ||
 		!c.Leader.Present && m.Role == "uninitialized" && m.State == election.StateStopped {
 		return Choice{Member: m.Name, InPlace: true}, nil

@@ -54,6 +54,14 @@ func TestChoose(t *testing.T) {
 		},
 		{name: "only member", keys: keys{"members/b": "", "members/c": ""}, want: Choice{Member: "a", InPlace: true}},
 		{
+			name: "standby is restarting", refusal: "recently had b",
+			keys: keys{"members/b": "", "members/c": "", "status": `{"retain_slots":["a","b"]}`},
+		},
+		{
+			name: "primary is named while a standby is absent", member: "a", want: Choice{Member: "a", InPlace: true},
+			keys: keys{"members/b": "", "members/c": "", "status": `{"retain_slots":["a","b"]}`},
+		},
+		{
 			name: "only member without data", want: Choice{Member: "a", InPlace: true},
 			keys: keys{"leader": "", "members/a": memberKey("stopped", "uninitialized", "", "{}"), "members/b": "", "members/c": ""},
 		},

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/backup/dump"
+	"github.com/pgha/pgha/internal/election"
 )
 
 const (
@@ -123,29 +124,20 @@ func (e *entry) applyManifest(text []byte) {
 }
 
 // expired returns the dumps that retention removes after the dump named fresh was written. all is sorted oldest first.
-//
-// Nothing expires unless fresh is complete. fresh is retained even if a wrong clock made it the oldest. The dumps of
-// other clusters never expire: after a disaster, a new and empty cluster must not displace the dumps of the lost one.
-func expired(all []entry, fresh string, keep int) []entry {
-	if !slices.ContainsFunc(all, func(e entry) bool { return e.Name == fresh && e.Status == dump.Complete }) {
-		return nil
-	}
-	var out []entry
-	kept := 1
-	for _, e := range slices.Backward(all) {
-		switch {
-		case e.Name == fresh || !strings.HasSuffix(e.Name, fresh[len(timeLayout):]):
-		case e.Status == dump.Incomplete:
-			if e.Name < fresh { // a later one may be running on a new leader
-				out = append(out, e)
-			}
-		case kept >= keep:
-			out = append(out, e)
-		case e.Status == dump.Complete:
-			kept++
+// It fails if the guard rejects the removal.
+func expired(all []entry, fresh string, keep int) ([]entry, error) {
+	stored := make([]election.StoredDump, len(all))
+	for i, e := range all {
+		stored[i] = election.StoredDump{
+			Name: e.Name, Own: strings.HasSuffix(e.Name, fresh[len(timeLayout):]),
+			Finished: e.Status != dump.Incomplete, Intact: e.Status == dump.Complete,
 		}
 	}
-	return out
+	removal := election.DumpsToExpire(stored, fresh, keep)
+	if why := election.ExpiryViolation(stored, fresh, keep, removal.Paths); why != "" {
+		return nil, fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s", removal.Rule, why)
+	}
+	return slices.DeleteFunc(slices.Clone(all), func(e entry) bool { return !slices.Contains(removal.Paths, e.Name) }), nil
 }
 
 // remove deletes a dump. The manifest goes first, so that an interruption leaves an incomplete dump.

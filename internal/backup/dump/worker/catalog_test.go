@@ -23,7 +23,11 @@ func TestExpired_KeepsTheNewestCompleteDumpsAndThoseOfOthers(t *testing.T) {
 		}
 		fresh, keep := rapid.SampledFrom(all).Draw(t, "fresh"), rapid.IntRange(0, 5).Draw(t, "keep")
 		removed := map[string]bool{}
-		for _, e := range expired(all, fresh.Name, keep) {
+		surplus, err := expired(all, fresh.Name, keep)
+		if err != nil {
+			t.Fatal(err)
+		}
+		for _, e := range surplus {
 			removed[e.Name] = true
 			if fresh.Status != dump.Complete || e.Name == fresh.Name || !strings.HasSuffix(e.Name, fresh.Name[16:]) {
 				t.Fatalf("%s expired after %s, which is %s", e.Name, fresh.Name, fresh.Status)

@@ -89,7 +89,11 @@ func (j *job) run(ctx context.Context, keep int) (dump.Result, error) {
 		return dump.Result{}, fmt.Errorf("%s was written, but the destination does not list it as complete", j.name)
 	}
 	result := dump.Result{Summary: after[i].Summary}
-	for _, e := range expired(after, j.name, keep) {
+	surplus, err := expired(after, j.name, keep)
+	if err != nil {
+		result.RetentionError = err.Error()
+	}
+	for _, e := range surplus {
 		j.step("removing " + e.Name)
 		if err := remove(ctx, j.store, e.Name, slices.Collect(maps.Keys(e.objects))); err != nil {
 			result.RetentionError = err.Error()

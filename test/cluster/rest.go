@@ -75,6 +75,9 @@ type Status struct {
 	SyncStandby      bool   `json:"sync_standby"`
 	QuorumStandby    bool   `json:"quorum_standby"`
 	DCSLastSeen      int64  `json:"dcs_last_seen"` // by the agent's clock
+	WAL              struct {
+		Replayed uint64 `json:"replayed_location"`
+	} `json:"xlog"`
 }
 
 // Status requests GET /patroni.

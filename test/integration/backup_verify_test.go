@@ -37,6 +37,18 @@ func flipByte(s *scenario, path string) {
 	s.must(os.WriteFile(path, content, 0))
 }
 
+// waitReplayObserved waits until the agent of standby reports the position that primary has now.
+func (s *scenario) waitReplayObserved(standby, primary *cluster.Member) {
+	s.Helper()
+	var want uint64
+	_, err := fmt.Sscan(s.sql(primary, "SELECT (pg_current_wal_lsn() - '0/0')::text"), &want)
+	s.must(err)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, standby.Name+" to replay", func(ctx context.Context) (bool, string) {
+		status, err := standby.Status(ctx)
+		return err == nil && status.WAL.Replayed >= want, fmt.Sprint(status.WAL, err)
+	}))
+}
+
 func TestBackup_VerifyFindsDamage(t *testing.T) {
 	t.Parallel()
 	// Without compression, only the checksums of pgBackRest and of the WAL can reveal a flipped byte.
@@ -50,6 +62,7 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 	segment := s.switchWAL(primary, "INSERT INTO orders SELECT generate_series(1, 2000)")
 	stored := s.waitStored(repo, s.Options.Scope, segment)
 	s.archiveNow(primary)
+	s.waitReplayObserved(standby, primary)
 	refused := func(s *scenario, want string) { s.Helper(); s.checkRefused(want, "backup", "verify") }
 
 	s.step("an intact backup", func(s *scenario) {
@@ -76,6 +89,7 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 	s.step("a probe that returns false", func(s *scenario) {
 		s.waitStored(repo, s.Options.Scope, s.switchWAL(primary, "DELETE FROM orders"))
 		s.archiveNow(primary)
+		s.waitReplayObserved(standby, primary) // a test restore stops where its member is
 		refused(s, "verify.probe did not return true")
 	})
 	s.step("a missing segment", func(s *scenario) {

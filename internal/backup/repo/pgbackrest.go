@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -111,7 +112,35 @@ func replaceFile(path string, content []byte) error {
 }
 
 // run runs a command. cmd.Args begins with its name.
+const (
+	// codeLocked is pgBackRest's error for a lock that another of its processes holds. It has then done no work.
+	codeLocked = 50
+	// lockTimeout covers the short commands: stanza-create, an asynchronous archive-push, or the workers of a killed agent.
+	lockTimeout = 15 * time.Second
+	lockRetry   = 250 * time.Millisecond
+)
+
+func hasCode(err error, code int) bool {
+	failure, ok := errors.AsType[*Error](err)
+	return ok && failure.Code == code
+}
+
+// run runs a command, and waits up to lockTimeout for its lock. pgBackRest itself does not wait.
 func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) error {
+	for deadline := time.Now().Add(lockTimeout); ; {
+		err := p.runOnce(ctx, cmd)
+		if !hasCode(err, codeLocked) || time.Now().After(deadline) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return err
+		case <-time.After(lockRetry):
+		}
+	}
+}
+
+func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 	if err := p.Prepare(); err != nil {
 		return err
 	}
@@ -190,11 +219,22 @@ const codeMismatch = 28
 
 func (p *pgBackRest) Init(ctx context.Context) error {
 	err := p.runConnected(ctx, proc.Cmd{Args: []string{"stanza-create"}})
-	if failure, ok := errors.AsType[*Error](err); !ok || failure.Code != codeMismatch {
+	if hasCode(err, codeLocked) && p.initialized(ctx) { // a long backup is running, and verifies the stanza itself
+		return nil
+	}
+	if !hasCode(err, codeMismatch) {
 		return err
 	}
 	// stanza-upgrade would hand the stanza to any database, so it is left to the operator.
 	return fmt.Errorf("%w: %w", ErrOtherSystem, err)
+}
+
+// initialized reports whether every repository has the stanza.
+func (p *pgBackRest) initialized(ctx context.Context) bool {
+	return !slices.ContainsFunc(p.Repos(), func(name string) bool {
+		c, err := p.Catalog(ctx, name)
+		return err != nil || c.SystemID == 0
+	})
 }
 
 func (p *pgBackRest) Check(ctx context.Context) error {

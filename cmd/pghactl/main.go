@@ -13,6 +13,8 @@ import (
 	"os"
 	"os/signal"
 	"syscall"
+
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 func main() {
@@ -26,6 +28,8 @@ func main() {
 
 // run executes one command line, prints its error if there is one, and returns the exit status.
 func run(ctx context.Context, e *env, args []string) int {
+	// Names and messages come from the store, the members and the databases, and must not control the terminal.
+	e.stdout, e.stderr = safetext.NewWriter(e.stdout, e.stdoutTTY), safetext.NewWriter(e.stderr, e.stderrTTY)
 	root := newRootCmd(e)
 	root.SetArgs(renameShorthands(root, args))
 	root.SetIn(e.stdin)

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // progressLine displays the progress of a long operation. On a terminal it redraws one line. Otherwise it prints a new
@@ -42,7 +44,7 @@ func (p *progressLine) update(label string, done, total int64, rate float64) {
 	}
 	text := progressText(label, done, total, rate)
 	if p.tty {
-		fmt.Fprintf(p.w, "\r\x1b[K%s", text)
+		fmt.Fprint(safetext.Unfiltered(p.w), "\r\x1b[K"+safetext.Line(text))
 		p.drawn = true
 		return
 	}
@@ -55,7 +57,7 @@ func (p *progressLine) update(label string, done, total int64, rate float64) {
 // end erases the line, so that later output starts in the first column.
 func (p *progressLine) end() {
 	if p.drawn {
-		fmt.Fprint(p.w, "\r\x1b[K")
+		fmt.Fprint(safetext.Unfiltered(p.w), "\r\x1b[K")
 		p.drawn = false
 	}
 }

@@ -14,6 +14,8 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 type queryOptions struct {
@@ -117,6 +119,9 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 			drawBox(w, "", cols, rows)
 			return nil
 		case formatTSV:
+			if !a.env.stdoutTTY {
+				w = safetext.Unfiltered(w) // an export must keep the values unchanged
+			}
 			return printDelimited(w, opt.delimiter, cols, rows)
 		}
 		objects := make([]keyedRow, len(rows))

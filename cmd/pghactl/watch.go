@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // watchOptions holds the flags -W and -w (row L-11).
@@ -52,7 +54,7 @@ func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Co
 			a.env.printError(&screen, err)
 		}
 		if a.env.stdoutTTY {
-			if _, err := io.WriteString(a.env.stdout, clearScreen); err != nil {
+			if _, err := io.WriteString(safetext.Unfiltered(a.env.stdout), clearScreen); err != nil {
 				return err
 			}
 		}

@@ -96,7 +96,7 @@ func (s *Server) checkSuperuser(ctx context.Context, refused func(role, setting,
 	if err != nil {
 		return
 	}
-	conn, err := pgx.ConnectConfig(ctx, cfg)
+	conn, err := Connect(ctx, cfg)
 	if err == nil {
 		closeConn(conn)
 		return

@@ -274,7 +274,7 @@ func transactionSettings() []sessionSetting {
 // querySettings returns the parameters that affect the meaning, output format or execution of a statement.
 func querySettings() []sessionSetting {
 	return []sessionSetting{
-		{"search_path", "pg_catalog", 0},
+		{"search_path", searchPath, 0},
 		{"role", "none", 0},
 		{"row_security", "on", 0},
 		{"default_tablespace", "", 0},
@@ -341,7 +341,7 @@ func (s *Server) major() int {
 // openSession connects to the database in cfg. If that database was dropped or does not allow connections, it uses a
 // different one.
 func openSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-	conn, err := beginSession(ctx, cfg)
+	conn, err := Connect(ctx, cfg)
 	if !databaseGone(err) {
 		return conn, err
 	}
@@ -349,7 +349,7 @@ func openSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	if other.Database = fallbackDatabase(ctx, cfg); other.Database == "" {
 		return nil, err
 	}
-	return beginSession(ctx, other)
+	return Connect(ctx, other)
 }
 
 // databaseGone reports whether a login failed only because of its database.
@@ -362,7 +362,7 @@ func databaseGone(err error) bool {
 func fallbackDatabase(ctx context.Context, cfg *pgx.ConnConfig) string {
 	templateCfg := cfg.Copy()
 	templateCfg.Database = "template1"
-	conn, err := beginSession(ctx, templateCfg)
+	conn, err := Connect(ctx, templateCfg)
 	if err != nil {
 		return ""
 	}
@@ -374,30 +374,6 @@ func fallbackDatabase(ctx context.Context, cfg *pgx.ConnConfig) string {
 		return ""
 	}
 	return name
-}
-
-// beginSession connects with the settings of cfg in the startup packet. If the role lacks the privilege for one of
-// them, or a connection pooler rejects them, it reconnects without them and applies as many as it can.
-func beginSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-	conn, err := pgx.ConnectConfig(ctx, cfg)
-	if err == nil || !settingsRefused(err) {
-		return conn, err
-	}
-	wanted := cfg.RuntimeParams
-	cfg.RuntimeParams = plainParams(wanted)
-	conn, again := pgx.ConnectConfig(ctx, cfg)
-	if again != nil {
-		return nil, err
-	}
-	for _, name := range slices.Sorted(maps.Keys(wanted)) {
-		_, err := conn.Exec(ctx, "SELECT pg_catalog.set_config($1, $2, false)", pgx.QueryExecModeSimpleProtocol, name,
-			wanted[name])
-		if err != nil && ctx.Err() != nil {
-			closeConn(conn)
-			return nil, err
-		}
-	}
-	return conn, nil
 }
 
 // plainParams returns the startup parameters that every server and pooler accepts.

@@ -37,7 +37,8 @@ func FindRunning(ctx context.Context, dsn string) (*Running, error) {
 		// the driver's error may contain the password
 		return nil, errors.New("invalid --dsn: expected host=… port=… user=…, or postgres://user@host:port/database")
 	}
-	conn, err := pgx.ConnectConfig(ctx, cfg)
+	cfg.RuntimeParams["role"] = "none" // the owner of the database can set a default
+	conn, err := Connect(ctx, cfg)
 	if err != nil {
 		return nil, fmt.Errorf("%w\nrun this command as the user postgres, or specify a superuser connection with "+
 			"--dsn 'host=… user=…'", err)

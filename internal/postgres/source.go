@@ -280,16 +280,12 @@ func (s *Server) connectReplication(ctx context.Context, src Source) (*pgconn.Pg
 		return nil, err
 	}
 	cfg.RuntimeParams["replication"] = "true"
-	conn, err := pgconn.ConnectConfig(ctx, &cfg.Config)
+	conn, err := Connect(ctx, cfg)
 	s.remote.record(err)
-	if err != nil && settingsRefused(err) {
-		cfg.RuntimeParams = plainParams(cfg.RuntimeParams)
-		conn, err = pgconn.ConnectConfig(ctx, &cfg.Config)
-	}
 	if err != nil {
 		return nil, fmt.Errorf("could not query source %s: %w", src, lastTryError{err})
 	}
-	return conn, nil
+	return conn.PgConn(), nil
 }
 
 // lastTryError shows only the last connection attempt. The driver reports each attempt, with and without TLS, on a

@@ -28,7 +28,7 @@ func (c debianCluster) startConf() string {
 
 // usageQuery returns an empty string for an instance that is unchanged since initdb, and otherwise the evidence that
 // it is in use. Objects that users create have OIDs from 16384 (FirstNormalObjectId).
-const usageQuery = `SELECT concat_ws(', ',
+const usageQuery = `SET search_path = pg_catalog; SELECT concat_ws(', ',
 	(SELECT 'contains databases' FROM pg_database WHERE oid >= 16384 LIMIT 1),
 	(SELECT 'contains roles' FROM pg_roles WHERE oid >= 16384 LIMIT 1),
 	(SELECT 'contains tables' FROM pg_class WHERE oid >= 16384 LIMIT 1),
@@ -51,7 +51,7 @@ func unusedDebianClusters(ctx context.Context, port int) ([]debianCluster, error
 		}
 		reason := "is stopped but starts at boot"
 		if c.running {
-			reason, err = run(ctx, "runuser", "-u", c.owner, "--", "psql", "--cluster", c.String(), "-XAtw", "-d", "postgres",
+			reason, err = run(ctx, "runuser", "-u", c.owner, "--", "psql", "--cluster", c.String(), "-XAtqw", "-d", "postgres",
 				"-c", usageQuery)
 			if err != nil {
 				reason = "could not be inspected (" + err.Error() + ")"

@@ -54,7 +54,7 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 	// Without compression, only the checksums of pgBackRest and of the WAL can reveal a flipped byte.
 	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}}, map[string]any{
 		"pgbackrest": map[string]any{"global": map[string]any{"compress-type": "none"}},
-		"verify":     map[string]any{"probe": "SELECT count(*) = 2000 FROM orders"},
+		"verify":     map[string]any{"probe": "SELECT count(*) = 2000 FROM public.orders"},
 	})
 	s.waitBackups(1)
 	primary, standby, repo := s.waitStable(), s.standby(), s.repo
@@ -126,7 +126,7 @@ func TestBackup_VerifyOnSchedule(t *testing.T) {
 	s.sql(m, "INSERT INTO orders VALUES (4)")
 	s.MarkLogs()
 	s.pghactl("edit-config", "--force", "-s", "pgha.backup.verify.interval=3s",
-		"-s", "pgha.backup.verify.probe=SELECT sum(i) >= 3 FROM orders")
+		"-s", "pgha.backup.verify.probe=SELECT sum(i) >= 3 FROM public.orders")
 	s.must(s.WaitLog(s.ctx, m, backupTimeout, "operation finished", `"verify"`, "succeeded"))
 	if got := s.sql(m, "SELECT sum(i) FROM orders"); got != "7" {
 		t.Errorf("the live table adds up to %s, want 7", got)

@@ -36,6 +36,6 @@ backup:
       - {name: repo1, s3: {bucket: b, endpoint: s3.example.com, region: r}, schedules: {full: "0 2 * * 0", incremental: "0 */4 * * *"}}
       - {name: repo2, volume: {}}
   logical: {interval: 6h, to: "file:///pgbackrest/dumps", keep: 3}
-  verify: {schedule: "CRON_TZ=Europe/Berlin 0 5 * * 6", probe: "SELECT count(*) > 0 FROM orders"}
+  verify: {schedule: "CRON_TZ=Europe/Berlin 0 5 * * 6", probe: "SELECT count(*) > 0 FROM public.orders"}
   replicas: {threshold_megabytes: 10240000}
 backupStorage: {envSecret: backup-keys, filesSecret: backup-keys, mountPath: /pgbackrest, volume: {enabled: true}}

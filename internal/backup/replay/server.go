@@ -20,6 +20,7 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -185,7 +186,7 @@ func (s *Server) launch(ctx context.Context) error {
 	return nil
 }
 
-// Connect opens a session as the superuser.
+// Connect opens a session as the superuser. Statements must qualify names outside pg_catalog with their schema.
 func (s *Server) Connect(ctx context.Context, database string) (*pgx.Conn, error) {
 	config, err := pgx.ParseConfig("sslmode=disable")
 	if err != nil {
@@ -193,7 +194,7 @@ func (s *Server) Connect(ctx context.Context, database string) (*pgx.Conn, error
 	}
 	config.Host, config.Port, config.User, config.Database = s.opt.RunDir, 5432, s.opt.User, database
 	config.RuntimeParams["statement_timeout"], config.RuntimeParams["idle_session_timeout"] = "0", "0"
-	return pgx.ConnectConfig(ctx, config)
+	return postgres.Connect(ctx, config)
 }
 
 // Promote ends the recovery and shuts the server down cleanly. DataDir then holds a primary on a new timeline.

@@ -258,7 +258,8 @@ func probe(ctx context.Context, server *replay.Server, database, query string) e
 	defer func() { _ = conn.Close(ctx) }()
 	var ok *bool
 	if err := conn.QueryRow(ctx, query).Scan(&ok); err != nil {
-		return fmt.Errorf("could not run verify.probe, which must return one boolean: %w", err)
+		return fmt.Errorf("could not run verify.probe, which must return one boolean and name the schema of "+
+			"each table: %w", err)
 	}
 	if ok == nil || !*ok {
 		return errors.New("verify.probe did not return true")

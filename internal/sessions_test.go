@@ -1,0 +1,40 @@
+package internal_test
+
+import (
+	"go/ast"
+	"go/types"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// postgres.Connect pins search_path. Without that, a user's function could run with the superuser's privileges.
+func TestSource_OneFunctionOpensSessions(t *testing.T) {
+	opens := regexp.MustCompile(`^(pgx|pgconn)\.Connect(Config|WithOptions)?$|^pgxpool\.New|^(sql|stdlib)\.Open`)
+	allowed := map[string]bool{
+		"internal/postgres/session.go": false,
+		"cmd/pghactl/query.go":         false, // runs only the operator's SQL, as psql does
+	}
+	for _, path := range files(t, func(path string) bool {
+		return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/")) &&
+			!strings.Contains(path, "test/")
+	}) {
+		set, f := parse(t, path)
+		for n := range ast.Preorder(f) {
+			name, ok := n.(*ast.SelectorExpr)
+			if !ok || !opens.MatchString(types.ExprString(name)) {
+				continue
+			}
+			if _, ok := allowed[path]; !ok {
+				t.Errorf("%s: use postgres.Connect", set.Position(name.Pos()))
+				continue
+			}
+			allowed[path] = true
+		}
+	}
+	for path, found := range allowed {
+		if !found {
+			t.Errorf("%s opens no session: update this test", path)
+		}
+	}
+}

@@ -112,7 +112,7 @@ linters:
         config-imports:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat, github.com/pgha/pgha/internal/safetext]
         logging-imports:
           list-mode: strict
           files: ["**/internal/logging/*.go", "!$test"]

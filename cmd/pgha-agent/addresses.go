@@ -147,7 +147,8 @@ func (a *addressSyncer) record(s dcs.Snapshot) {
 			address = data.ProxyURL
 		}
 		if u, err := url.Parse(address); err == nil {
-			if at, err := netip.ParseAddrPort(u.Host); err == nil {
+			// The zone of an IPv6 address is free text, which would become part of a command for HAProxy.
+			if at, err := netip.ParseAddrPort(u.Host); err == nil && at.Addr().Zone() == "" {
 				a.members[name] = at
 			}
 		}

@@ -80,7 +80,7 @@ func runEtcd(ctx context.Context, path string) error {
 	var serving atomic.Pointer[etcdserver.Member]
 	settings := etcdSettings(c)
 	settings.Ready = serving.Store
-	settings.Status = func(status string) { notify(log, "STATUS="+status) }
+	settings.Status = func(status string) { notify(log, statusLine(status)) }
 	settings.Join = joinListLoader(c, path)
 	go stopOnSignal(ctx, cancel, &serving, log)
 	return etcdserver.Run(ctx, settings, log)
@@ -132,7 +132,7 @@ func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomi
 		if again == nil {
 			log.Error("delaying etcd shutdown to preserve the quorum; start the other etcd members, or send SIGINT "+
 				"to force it", zap.Error(err))
-			notify(log, "STATUS=delaying shutdown: "+err.Error())
+			notify(log, statusLine("delaying shutdown: "+err.Error()))
 		}
 		again = time.After(stopRetryInterval)
 	}

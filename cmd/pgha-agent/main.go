@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/safetext"
 	"github.com/pgha/pgha/internal/standin"
 )
 
@@ -61,7 +62,7 @@ func report(err error) int {
 		if i > 0 {
 			prefix = "pgha-agent:        "
 		}
-		fmt.Fprintln(os.Stderr, prefix+line)
+		fmt.Fprintln(os.Stderr, prefix+safetext.Escape(line))
 	}
 	return 1
 }
@@ -127,6 +128,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	cmd.Flags().StringVar(&f.onStop, "on-stop", stopServer, "effect of SIGTERM on PostgreSQL: stop or keep")
 	cmd.Flags().BoolVar(&f.underInit, "under-init", false, "the parent process is the fencer, running as PID 1 (internal)")
 	_ = cmd.Flags().MarkHidden("under-init")
+	cmd.SetErr(safetext.NewWriter(os.Stderr, false))
 	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
 	return cmd

@@ -26,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/safetext"
 	"github.com/pgha/pgha/internal/standin"
 )
 
@@ -392,6 +393,10 @@ func (p *parts) reloadNow(log *zap.Logger) {
 	}
 	notify(log, daemon.SdNotifyReady)
 }
+
+// statusLine returns the notification that sets the text in `systemctl status`. Each line of a notification is a
+// command for systemd, and the text may quote other members.
+func statusLine(text string) string { return "STATUS=" + safetext.Truncate(safetext.Line(text), 2048) }
 
 func notify(log *zap.Logger, state string) {
 	if _, err := daemon.SdNotify(false, state); err != nil {

@@ -54,7 +54,7 @@ func retryStartup(ctx context.Context, c *config.Config, step func() error) erro
 			last = err.Error()
 			log.Error("could not start the agent; retrying until the error is fixed", zap.Error(err))
 			// Report the service as ready, because a restart by systemd would not help.
-			notify(log, daemon.SdNotifyReady+"\nSTATUS=cannot start: "+last)
+			notify(log, daemon.SdNotifyReady+"\n"+statusLine("cannot start: "+last))
 		}
 		notify(log, daemon.SdNotifyWatchdog)
 		if pause == startRetry {

@@ -2,6 +2,7 @@ package config
 
 import (
 	"errors"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/pgoptions"
@@ -34,7 +35,13 @@ func harmfulGUCs() []harmful {
 		return err == nil && d > 0 && d < time.Second
 	}
 	const whyTiny = "replication would time out before any WAL arrives: expected at least 1s, or 0"
+	always := func(string) bool { return true }
+	const whyInclude = "this is a directive, and PostgreSQL could neither start nor reload on a member where the file is " +
+		"missing or invalid: set postgresql.custom_conf in each member's file instead"
 	return []harmful{
+		{"include", always, whyInclude},
+		{"include_dir", always, whyInclude},
+		{"include_if_exists", always, whyInclude},
 		{"db_user_namespace", on, "it prevents all roles, including pgha's, from logging in with their own name"},
 		{"pre_auth_delay", longer(0, time.Second), "it delays every login, so pgha's connections would time out"},
 		{
@@ -52,7 +59,7 @@ func harmfulGUCs() []harmful {
 // whyHarmful returns why a value must not be applied, or "" if it may.
 func whyHarmful(name, value string) string {
 	for _, h := range harmfulGUCs() {
-		if h.name == name && h.bad(value) {
+		if strings.EqualFold(h.name, name) && h.bad(value) {
 			return h.why
 		}
 	}

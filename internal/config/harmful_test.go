@@ -13,6 +13,9 @@ func TestHarmfulParameters_AreRefused(t *testing.T) {
 	}{
 		{"db_user_namespace", "on", true},
 		{"db_user_namespace", "off", false},
+		{"include", "/etc/other.conf", true},
+		{"include_dir", "conf.d", true},
+		{"include_if_exists", "x.conf", true},
 		{"pre_auth_delay", "1", true},
 		{"pre_auth_delay", "0", false},
 		{"wal_retrieve_retry_interval", "2147483647", true},

@@ -7,10 +7,15 @@ import (
 	"fmt"
 	"io"
 	"strings"
+
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // decodeObject reads exactly one JSON object. Numbers keep their text.
 func decodeObject(data []byte) (map[string]any, error) {
+	if safetext.TooDeep(data, maxDepth) {
+		return nil, fmt.Errorf("nested more than %d levels deep", maxDepth)
+	}
 	dec := json.NewDecoder(bytes.NewReader(data))
 	dec.UseNumber()
 	var v any

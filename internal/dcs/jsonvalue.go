@@ -13,11 +13,15 @@ import (
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // parseJSON parses exactly one JSON value and keeps numbers as text. It returns false for other input, since any value
 // in the store may have been edited manually (row D-75).
 func parseJSON(value []byte) (any, bool) {
+	if safetext.TooDeep(value, safetext.MaxStoredDepth) { // the store has not checked JSON within a string
+		return nil, false
+	}
 	dec := json.NewDecoder(bytes.NewReader(value))
 	dec.UseNumber()
 	var v any

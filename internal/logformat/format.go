@@ -19,6 +19,8 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 	yaml "go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // Default is Patroni's default format.
@@ -167,6 +169,7 @@ func (f *Format) Line(e zapcore.Entry, fields []zap.Field) []byte {
 	if more := f.encode(fields); more != "" {
 		r.Message += " " + more
 	}
+	r.Message = safetext.Escape(r.Message) // it may quote PostgreSQL's log, and the log may be read on a terminal
 	var line []byte
 	for _, p := range f.parts {
 		if p.name == "" {

@@ -2,7 +2,6 @@ package postgres
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -163,44 +162,6 @@ func (w *configWriter) keepOriginal() error {
 		return err
 	}
 	return fsutil.Sync(w.s.opt.ConfigDir)
-}
-
-// writePassFile writes the WAL receiver's password (row H-227).
-func (w *configWriter) writePassFile() error {
-	if w.spec.Upstream == nil || w.s.now.Load().Replication.Password == "" {
-		return nil
-	}
-	text, err := passText(*w.spec.Upstream, w.s.now.Load().Replication)
-	if err != nil {
-		return err
-	}
-	w.s.passLines = text
-	return w.s.ensurePassLines()
-}
-
-// EnsurePassFile restores pgha's lines in the password file. The file is often in /tmp, where cleanup jobs delete it,
-// and a standby cannot reconnect without it.
-func (s *Server) EnsurePassFile(context.Context) error {
-	s.files.Lock()
-	defer s.files.Unlock()
-	return s.ensurePassLines()
-}
-
-func (s *Server) ensurePassLines() error {
-	if s.passLines == "" {
-		return nil
-	}
-	path := resolveLinks(s.opt.PassFile)
-	if err := s.Data.EnsureDir(filepath.Dir(path)); err != nil {
-		return err
-	}
-	old, err := fsutil.ReadSmall(path, fsutil.SmallFileMax)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	// The WAL receiver reads this file on each connection, so no reload is needed.
-	_, err = s.Data.WriteIfChanged(path, []byte(conf.MergePassFile(string(old), s.passLines)), 0o600)
-	return err
 }
 
 // restrictModes removes permissions that PostgreSQL rejects at startup. Otherwise a stray "chmod -R 755" would keep

@@ -33,19 +33,13 @@ const settingsQuery = `SELECT json_build_object(
  'lines', (SELECT json_agg(json_build_object('file', f.sourcefile, 'line', f.sourceline, 'name', lower(f.name), 'value', f.setting, 'error', f.error)
    ORDER BY f.seqno) FROM pg_catalog.pg_file_settings f),
  'settings', (SELECT json_object_agg(lower(g.name), json_build_object('value', g.setting, 'unit', g.unit, 'type', g.vartype, 'source', g.source,
-   'pending', g.pending_restart)) FROM pg_catalog.pg_settings g),
- 'own', CASE WHEN NOT pg_catalog.pg_is_in_recovery() THEN (SELECT json_agg(json_build_object('database', d.datname, 'role', r.rolname, 'set', s.setconfig))
-   FROM pg_catalog.pg_db_role_setting s LEFT JOIN pg_catalog.pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_catalog.pg_roles r ON r.oid = s.setrole) END
+   'pending', g.pending_restart)) FROM pg_catalog.pg_settings g)
 )`
 
 type settingsResult struct {
 	Lines        []settingLine               `json:"lines"`
 	Settings     map[string]effectiveSetting `json:"settings"`
-	RoleSettings []struct {
-		Database string   `json:"database"`
-		Role     string   `json:"role"`
-		Set      []string `json:"set"`
-	} `json:"own"`
+	RoleSettings []roleSetting               `json:"-"`
 }
 
 // settingLine is a line of a configuration file.
@@ -74,6 +68,7 @@ func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
 	if err := s.queryRow(ctx, settingsQuery, &a); err != nil {
 		return Overridden{}, fmt.Errorf("could not read the effective parameters: %w", err)
 	}
+	a.RoleSettings = s.readRoleSettings(ctx)
 	s.mu.Lock()
 	given := slices.Collect(maps.Keys(s.cmdline))
 	s.mu.Unlock()

@@ -90,7 +90,7 @@ func (s *Server) primaryConnInfo(src Source, major int, userTimeout bool) (strin
 	kv["user"], kv["host"], kv["port"] = s.now.Load().Replication.Username, src.Host, src.Port
 	kv["dbname"] = cmp.Or(src.Database, s.opt.Database)
 	if s.now.Load().Replication.Password != "" {
-		kv["passfile"] = s.opt.PassFile
+		kv["passfile"] = s.passFile()
 	}
 	kv["application_name"], kv["krbsrvname"] = ApplicationName(cmp.Or(src.StreamName, s.opt.Name)), s.krbSrvName()
 	options := sessionSettings(major, connectionSettings())

@@ -11,11 +11,11 @@ import (
 	"strings"
 
 	"github.com/jackc/pgx/v5/pgconn"
-	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // FailureClass groups failures by their remedy. Only ClassData indicates that the data directory itself is unusable.
@@ -41,7 +41,7 @@ func (e *StartError) Error() string {
 	return proc.FormatFailure("PostgreSQL exited during startup", fatalLines(e.Output), e.Hint)
 }
 
-// startPatterns returns the patterns in matching order. Causes outside the data directory come first, so that data is
+// startPatterns returns the causes outside the data directory, in matching order. They take precedence, so that data is
 // never removed because of a busy port or a full disk.
 func startPatterns() []proc.Pattern[FailureClass] {
 	return []proc.Pattern[FailureClass]{
@@ -98,33 +98,7 @@ func startPatterns() []proc.Pattern[FailureClass] {
 				"read-only file system",
 			},
 		},
-		{
-			Value: ClassData,
-			Hint:  "the data directory is corrupt or lacks required WAL and cannot be recovered",
-			Substrings: []string{
-				"could not locate a valid checkpoint record", "could not locate required checkpoint record",
-				"invalid checkpoint record", "requested timeline", "not a child of server's history",
-				"incorrect checksum in control file", "wal ends before end of online backup",
-				"invalid page in block", "hot standby is not possible because", "could not find redo location",
-				"pg_control", "is not a valid data directory", "backup_label",
-			},
-		},
 	}
-}
-
-// CreateTablespaceDir creates a missing tablespace directory if the server's output shows that this is why it exited.
-// It reports whether another start is worthwhile.
-func (s *Server) CreateTablespaceDir(words string) bool {
-	m := regexp.MustCompile(`FATAL:  directory "(/[^"]+)" does not exist`).FindStringSubmatch(words)
-	if m == nil {
-		return false
-	}
-	if err := os.MkdirAll(m[1], 0o700); err != nil {
-		s.log.Warn("could not create the directory for a tablespace that was added on the primary", zap.Error(err))
-		return false
-	}
-	s.log.Warn("created the directory for a tablespace that was added on the primary", zap.String("path", m[1]))
-	return true
 }
 
 // connectionRejected starts the messages that clients receive during startup and shutdown. They are never the cause of
@@ -155,7 +129,7 @@ func fatalLines(out string) string {
 	if len(picked) == 0 {
 		return proc.LastLines(out, 2)
 	}
-	return strings.Join(picked[max(0, len(picked)-2):], "; ")
+	return safetext.Truncate(strings.Join(picked[max(0, len(picked)-2):], "; "), maxLogExcerpt)
 }
 
 // Classify returns the FailureClass of any error from this package.
@@ -268,13 +242,13 @@ func (s *Server) CrashReason(path string, running bool) string {
 
 // lastCrash returns the process that caused the last crash and its last error message.
 func lastCrash(log string, running bool) (why string) {
-	end := regexp.MustCompile(`([a-z][a-z "]*) \(PID (\d+)\) (was terminated by.*|exited with.*)`)
+	end := regexp.MustCompile(`^([a-z ]+(?:\\?"+[^"]*"+)?) \(PID (\d+)\) (was terminated by.*|exited with.*)`)
 	words := regexp.MustCompile(`(?:FATAL|PANIC)[:,].*`)
 	var fatal []string
 	served := true // failed starts are handled by StartLog.Failure
 	for line := range strings.Lines(log) {
-		line = strings.TrimSpace(line)
-		switch m := end.FindStringSubmatch(line); {
+		line = strings.TrimRight(line, " \r\n")
+		switch m := end.FindStringSubmatch(loggedMessage(line)); {
 		case strings.Contains(line, "starting PostgreSQL"):
 			why, served = "", false
 		case strings.Contains(line, "database system is ready to accept"):
@@ -296,12 +270,18 @@ func lastCrash(log string, running bool) (why string) {
 			fatal = append(fatal, line)
 		}
 	}
-	return why
+	return safetext.Truncate(why, maxLogExcerpt)
 }
+
+// maxLogExcerpt limits the log text in a problem, in bytes.
+const maxLogExcerpt = 1024
 
 // startFailure classifies the output of a server that exited during startup.
 func startFailure(out, hint string) error {
 	r := proc.Match(startPatterns(), out)
+	if r.Value == ClassOther && reportsBadData(out) {
+		r.Value, r.Hint = ClassData, "the data directory is corrupt or lacks required WAL and cannot be recovered"
+	}
 	return &StartError{Class: r.Value, Output: out, Hint: cmp.Or(r.Hint, hint)}
 }
 

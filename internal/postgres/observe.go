@@ -62,7 +62,8 @@ type Observation struct {
 
 	// CancelledWaits is the number of commits, newly detected by this observation, that were acknowledged without their
 	// synchronous standbys. Lowered is the number of server, database and role settings that make commits wait for less
-	// than a standby's flush. It is counted only while synchronous_standby_names is set.
+	// than a standby's flush. It is counted only while synchronous_standby_names is set, and those of databases and
+	// roles are as of the last call of WriteProblems.
 	CancelledWaits int `json:"-"`
 	Lowered        int `json:"lowered"`
 
@@ -262,6 +263,9 @@ func (s *Server) observeOnce(ctx context.Context) (Observation, error) {
 	o.loaded = row.ConfLoadTime
 	obs, err := row.observation()
 	obs.Version, obs.PendingRestart = o.version, o.pending
+	if obs.Role == election.RolePrimary && obs.SyncNames != "" {
+		obs.Lowered += int(s.loweredByRoles.Load())
+	}
 	s.markUnproven(&obs)
 	if err == nil {
 		obs.CancelledWaits, err = s.cancelledWaits(ctx, obs, row.Waits)
@@ -346,6 +350,8 @@ func pick(cond bool, a, b string) string {
 	return b
 }
 
+// observeText decides about the server's health, so it must not read anything whose size a user controls.
+//
 // Subtracting '0/0' turns an LSN into a number, which JSON can represent.
 const observeText = `
 SELECT json_build_object(
@@ -371,10 +377,7 @@ SELECT json_build_object(
  'waits', CASE WHEN r.waits THEN (SELECT json_agg(json_build_object(
    'pid', a.pid, 'backend', a.backend_start, 'query', a.query_start))
    FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '@self') END,
- 'lowered', CASE WHEN r.waits THEN
-   (SELECT count(*) FROM pg_db_role_setting d, unnest(d.setconfig) c
-     WHERE c ~* '^synchronous_commit=(local|remote_write|off|no|false|0)$') +
-   (current_setting('synchronous_commit') NOT IN ('on', 'remote_apply'))::int ELSE 0 END,
+ 'lowered', (r.waits AND current_setting('synchronous_commit') NOT IN ('on', 'remote_apply'))::int,
  'loaded', pg_conf_load_time(),
  'receiver', CASE WHEN r.rec THEN (SELECT json_build_object(
    'pid', w.pid, 'status', w.status, 'tli', w.received_tli,

@@ -107,13 +107,19 @@ type Server struct {
 	// files serializes changes to the configuration files, from the first read to the last write.
 	files     sync.Mutex
 	passLines string // pgha's lines in the password file; guarded by files
-	sync      syncState
-	parsed    parsedFile
-	walEnd    walEnd
-	lacking   missingSegment         // used by one comparison at a time
-	krbSrv    atomic.Pointer[string] // from the last ConfigSpec
-	remote    adaptiveTimeout
-	altered   atomic.Pointer[revertedAutoConf]
+
+	passFileUnsafe atomic.Bool // another user controls the configured password file
+	// roleSettings is the last result of readRoleSettings. loweredByRoles counts those that weaken synchronous_commit.
+	roleSettings   atomic.Pointer[[]roleSetting]
+	loweredByRoles atomic.Int64
+
+	sync    syncState
+	parsed  parsedFile
+	walEnd  walEnd
+	lacking missingSegment         // used by one comparison at a time
+	krbSrv  atomic.Pointer[string] // from the last ConfigSpec
+	remote  adaptiveTimeout
+	altered atomic.Pointer[revertedAutoConf]
 
 	mu      sync.Mutex
 	cmdline map[string]string // command line settings of the last WriteConfig (row C-190)

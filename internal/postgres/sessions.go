@@ -92,7 +92,7 @@ const (
 	scopedPreloadQuery = `SELECT EXISTS (SELECT FROM pg_db_role_setting d, unnest(d.setconfig) c
  WHERE c ~* '^(session|local)_preload_libraries=' AND d.setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
   AND d.setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
-  AND (d.setrole, d.setdatabase) <> (0, 0))`
+  AND (d.setrole, d.setdatabase) <> (0, 0) AND pg_column_size(d.setconfig) <= 8192)`
 )
 
 // query runs a single-row query in a new session. If preload is true, the session loads the configured libraries, which

@@ -161,7 +161,7 @@ func TestCreateTablespaceDir_LetsStandbyStart(t *testing.T) {
 	if Classify(err) != ClassEnvironment || !strings.Contains(err.Error(), "create the directory") {
 		t.Errorf("got %v", err)
 	}
-	if !b.CreateTablespaceDir(err.Error()) {
+	if !b.CreateTablespaceDir(t.Context(), err.Error()) {
 		t.Fatalf("no directory was created for: %v", err)
 	}
 	if cred := pgtest.Credential(t); cred != nil { // in production the agent runs as that user

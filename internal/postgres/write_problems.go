@@ -35,6 +35,21 @@ type CommitWait struct {
 // WriteProblems checks whether clients can write. A commit counts as blocked if it is also in before, the result of the
 // previous call. Disk problems are returned even if the query fails.
 func (s *Server) WriteProblems(ctx context.Context, before []CommitWait) (WriteProblems, error) {
+	out, err := s.serverWriteProblems(ctx, before)
+	if err != nil {
+		return out, err
+	}
+	if databases := readOnlyDatabases(s.readRoleSettings(ctx)); databases != "" {
+		out.Partial = append(out.Partial, problem.New(problem.DatabaseReadOnly,
+			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",
+			databases).
+			WithRemedy("ALTER DATABASE … RESET default_transaction_read_only"))
+	}
+	return out, nil
+}
+
+// serverWriteProblems finds the problems that affect all databases.
+func (s *Server) serverWriteProblems(ctx context.Context, before []CommitWait) (WriteProblems, error) {
 	out := WriteProblems{Writes: s.FullDisks()}
 	o := &s.obs
 	if err := o.lock(ctx); err != nil {
@@ -44,12 +59,11 @@ func (s *Server) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 	if o.conn == nil {
 		return out, ErrNotRunning
 	}
-	var everywhere, databases, old *string
+	var everywhere, old *string
 	var names string
 	var pids []int32
 	var begun []time.Time
-	err := o.conn.QueryRow(ctx, writeProblemsQuery, applicationName).Scan(&everywhere, &databases, &old, &names, &pids,
-		&begun)
+	err := o.conn.QueryRow(ctx, writeProblemsQuery, applicationName).Scan(&everywhere, &old, &names, &pids, &begun)
 	if err != nil {
 		o.drop()
 		return out, fmt.Errorf("could not check whether clients can write: %w", err)
@@ -65,12 +79,6 @@ func (s *Server) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 			"no write succeeds: PostgreSQL assigns no more transaction IDs, to prevent wraparound").
 			WithRemedy("run VACUUM in the database %s, and check for old prepared transactions and replication slots",
 				*old))
-	}
-	if databases != nil {
-		out.Partial = append(out.Partial, problem.New(problem.DatabaseReadOnly,
-			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",
-			*databases).
-			WithRemedy("ALTER DATABASE … RESET default_transaction_read_only"))
 	}
 	n := 0
 	for i := range pids {
@@ -89,12 +97,10 @@ func (s *Server) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 	return out, nil
 }
 
-// writeProblemsQuery reads settings from the files and catalogs, because the agent's session overrides them. It scans
+// writeProblemsQuery reads settings from the files, because the agent's session overrides them. It scans
 // pg_stat_activity only once, so that the PIDs and the start times describe the same commits.
 const writeProblemsQuery = `SELECT
  (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = 'default_transaction_read_only' ORDER BY f.seqno DESC LIMIT 1),
- (SELECT string_agg(b.datname, ', ') FROM pg_db_role_setting d JOIN pg_database b ON b.oid = d.setdatabase, unnest(d.setconfig) c
-   WHERE d.setrole = 0 AND c ~* '^default_transaction_read_only=(on|true|yes|1)$'),
  (SELECT b.datname FROM pg_database b WHERE greatest(age(b.datfrozenxid), mxid_age(b.datminmxid)) > 2144483000 LIMIT 1),
  current_setting('synchronous_standby_names'), w.pids, w.begun
  FROM (SELECT coalesce(array_agg(a.pid), '{}') AS pids, coalesce(array_agg(a.query_start), '{}') AS begun

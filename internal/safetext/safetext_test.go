@@ -12,7 +12,7 @@ import (
 
 func TestEscape_ControlCharacters(t *testing.T) {
 	for in, want := range map[string]string{
-		"größe\t日本\n":         "größe\t日本\n",
+		"größe\t日本\n":        "größe\t日本\n",
 		"x\x1b[2J\x1b]0;t\a": `x\u001b[2J\u001b]0;t\u0007`,
 		"a\rb\x00\x7f":       `a\u000db\u0000\u007f`,
 		"\u009b2J \u202eabc": `\u009b2J \u202eabc`,

@@ -81,7 +81,7 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 	if why := s.pg.CrashReason(spec.LogFile, false); why != "" {
 		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
 			"PostgreSQL exited unexpectedly and is being restarted: %s", why).WithRemedy("check PostgreSQL's log"))
-		s.pg.CreateTablespaceDir(why)
+		s.pg.CreateTablespaceDir(s.Context(), why)
 	}
 	logs := s.pg.MarkLogs(spec.LogFile)
 	s.starting.Store(&logs)
@@ -103,7 +103,7 @@ func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() e
 	if s.pg.ForceEnglish(err) {
 		err = s.startInEnglish(ctx, start, write, err)
 	}
-	for err != nil && (s.pg.CreateTablespaceDir(err.Error()) || s.pg.RemoveStaleLock(ctx, err.Error())) {
+	for err != nil && (s.pg.CreateTablespaceDir(ctx, err.Error()) || s.pg.RemoveStaleLock(ctx, err.Error())) {
 		err = start()
 	}
 	return s.pg.HoldBack(err, func() error {

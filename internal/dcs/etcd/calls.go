@@ -17,6 +17,7 @@ import (
 
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // Load implements dcs.Store.
@@ -41,13 +42,28 @@ func (s *Store) load(ctx context.Context, e *endpoint) (dcs.Snapshot, error) {
 
 // keyValue converts a stored key to one relative to the base path.
 func (s *Store) keyValue(kv *mvccpb.KeyValue) dcs.KV {
+	key := strings.TrimPrefix(string(kv.Key), s.prefix)
 	return dcs.KV{
-		Key:            strings.TrimPrefix(string(kv.Key), s.prefix),
-		Value:          kv.Value,
+		Key:            key,
+		Value:          boundedValue(key, kv.Value),
 		CreateRevision: kv.CreateRevision,
 		ModRevision:    kv.ModRevision,
 		Lease:          election.LeaseID(kv.Lease),
 	}
+}
+
+// maxMemberValue is the size limit of a member key in bytes. Its content is copied into every status and listing. Other
+// keys are limited by etcd, to 1.5 MiB by default.
+const maxMemberValue = 256 << 10
+
+// boundedValue replaces a value that would be too expensive to decode or display by one that is invalid for every key,
+// so that no reader of the store needs limits of its own.
+func boundedValue(key string, value []byte) []byte {
+	if safetext.TooDeep(value, safetext.MaxStoredDepth) ||
+		len(value) > maxMemberValue && strings.HasPrefix(key, dcs.PrefixMembers) {
+		return []byte("(ignored: too large or too deeply nested)")
+	}
+	return value
 }
 
 // prefixEnd returns the first key after all keys with the prefix.

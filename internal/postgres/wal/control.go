@@ -44,6 +44,8 @@ type ControlData struct {
 	State    ControlState
 	// Checkpoint is the start of the last checkpoint record. See ShutdownCheckpointEnd.
 	Checkpoint election.LSN
+	// Redo is the LSN at which recovery from that checkpoint begins.
+	Redo election.LSN
 	// Timeline is the timeline of the last checkpoint. Just after a promotion it is still the old timeline.
 	Timeline election.Timeline
 	// MinRecoveryEnd is the LSN that a standby must replay to become consistent. It is zero if the server last ran as a
@@ -72,6 +74,7 @@ const (
 	ctlVersion       = 8
 	ctlState         = 16
 	ctlCheckpoint    = 32
+	ctlRedo          = 40
 	ctlTimeline      = 48
 	ctlMinRecovery   = 136
 	ctlMinRecoveryTL = 144
@@ -149,6 +152,7 @@ func parseControl(b []byte) (ControlData, error) {
 		SystemID:               le.Uint64(b[ctlSystemID:]),
 		State:                  ControlState(le.Uint32(b[ctlState:])),
 		Checkpoint:             lsn(ctlCheckpoint),
+		Redo:                   lsn(ctlRedo),
 		Timeline:               election.Timeline(le.Uint32(b[ctlTimeline:])),
 		MinRecoveryEnd:         lsn(ctlMinRecovery),
 		MinRecoveryEndTimeline: election.Timeline(le.Uint32(b[ctlMinRecoveryTL:])),

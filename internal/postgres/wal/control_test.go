@@ -42,6 +42,7 @@ func TestReadControl_MatchesPgControldata(t *testing.T) {
 			"Database system identifier":         fmt.Sprint(c.SystemID),
 			"Database cluster state":             c.State.String(),
 			"Latest checkpoint location":         c.Checkpoint.String(),
+			"Latest checkpoint's REDO location":  c.Redo.String(),
 			"Latest checkpoint's TimeLineID":     fmt.Sprint(c.Timeline),
 			"Minimum recovery ending location":   c.MinRecoveryEnd.String(),
 			"Min recovery ending loc's timeline": fmt.Sprint(c.MinRecoveryEndTimeline),
@@ -97,7 +98,7 @@ func TestReadControl_ReturnsSettingsOfLastRun(t *testing.T) {
 		t.Errorf("shutdown checkpoint at %s ends at %s: %v", c.Checkpoint, end, err)
 	}
 	want := ControlData{
-		SystemID: c.SystemID, State: ShutDown, Checkpoint: c.Checkpoint, Timeline: 1, WALLogHints: true,
+		SystemID: c.SystemID, State: ShutDown, Checkpoint: c.Checkpoint, Redo: c.Checkpoint, Timeline: 1, WALLogHints: true,
 		MaxConnections: 41, MaxWorkerProcesses: 11, MaxWALSenders: 6, MaxPreparedXacts: 4, MaxLocksPerXact: 73,
 		WALBlockSize: 8192, WALSegmentSize: 16 << 20, DataChecksums: true,
 	}

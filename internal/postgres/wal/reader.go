@@ -52,6 +52,8 @@ type Record struct {
 	Start, End, Prev election.LSN
 	Rmgr, Info       uint8
 	XID              uint32
+	// Tablespace is the location of the tablespace that the record creates, if any.
+	Tablespace string
 }
 
 // isCommit reports whether the record commits a transaction or prepares it for two-phase commit.
@@ -194,6 +196,7 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 	head := make([]byte, 0, recordHeaderSize)
 	table := crc32.MakeTable(crc32.Castagnoli)
 	crc := uint32(0)
+	var body []byte // kept only for a tablespace
 	for left := length; ; {
 		part := p[pos-pageAt:]
 		part = part[:min(left, uint64(len(part)))]
@@ -202,6 +205,9 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 		n := min(len(part), recordHeaderSize-len(head))
 		head = append(head, part[:n]...)
 		crc = crc32.Update(crc, table, part[n:])
+		if len(head) == recordHeaderSize && head[17] == rmgrTablespace && length <= maxTablespaceRecord {
+			body = append(body, part[n:]...)
+		}
 		if left == 0 {
 			break
 		}
@@ -213,7 +219,7 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 	if crc != binary.LittleEndian.Uint32(head[20:]) {
 		return Record{}, fmt.Errorf("%w: incorrect checksum in record at %s", ErrNoRecord, at)
 	}
-	return r.finishRecord(head, start, pos), nil
+	return r.finishRecord(head, body, start, pos), nil
 }
 
 // Continues reports whether a record follows the one that ends at an LSN. Record alone cannot show this: behind the end
@@ -244,7 +250,7 @@ func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, er
 	return at, at + header, p, nil
 }
 
-func (r *Reader) finishRecord(head []byte, start, end uint64) Record {
+func (r *Reader) finishRecord(head, body []byte, start, end uint64) Record {
 	le := binary.LittleEndian
 	rec := Record{
 		Start: election.LSN(start),
@@ -252,6 +258,9 @@ func (r *Reader) finishRecord(head []byte, start, end uint64) Record {
 		XID:   le.Uint32(head[4:]),
 		Info:  head[16],
 		Rmgr:  head[17],
+	}
+	if rec.Info&0xF0 == tablespaceCreate {
+		rec.Tablespace = tablespaceLocation(body)
 	}
 	end = (end + 7) &^ 7
 	if rec.Rmgr == rmgrXLOG && rec.Info&0xF0 == xlogSwitch {
@@ -269,6 +278,8 @@ type ScanResult struct {
 	Records int
 	Commits int  // among the records at or after countFrom
 	Stopped bool // the scan reached the limit before the end of the WAL
+	// Tablespaces lists the locations of the tablespaces that the records create.
+	Tablespaces []string
 }
 
 // Scan reads records starting at from until the WAL ends or limit bytes have been read, and counts the commits at or
@@ -298,6 +309,9 @@ func (r *Reader) Scan(from, countFrom election.LSN, limit uint64) (ScanResult, e
 		out.Last, out.End = rec.Start, rec.End
 		if rec.Start >= countFrom && rec.isCommit() {
 			out.Commits++
+		}
+		if rec.Tablespace != "" {
+			out.Tablespaces = append(out.Tablespaces, rec.Tablespace)
 		}
 		if uint64(rec.End-from) > limit {
 			out.Stopped = true

@@ -47,13 +47,26 @@ func TestAgentUnit_LeavesPostgresRunning(t *testing.T) {
 			t.Errorf("%s = %q, want %q", key, got, want)
 		}
 	}
-	// A private /tmp or PID namespace would hide files and processes from the fencer, and only root can give the fencer
-	// its scheduling priority.
+	// A private /tmp or PID namespace would hide files and processes from the fencer.
 	for _, forbidden := range []string{
-		"Service.PrivateTmp", "Service.PrivatePIDs", "Service.KillSignal", "Service.User",
+		"Service.PrivateTmp", "Service.PrivatePIDs", "Service.KillSignal",
 	} {
 		if got, set := settings[forbidden]; set {
 			t.Errorf("%s = %q must not be set", forbidden, got)
+		}
+	}
+}
+
+func TestUnits_RunAsPostgres(t *testing.T) {
+	for unit, capabilities := range map[string]string{
+		"pgha-agent.service": "CAP_NET_ADMIN CAP_SYS_NICE CAP_IPC_LOCK CAP_SYS_RESOURCE",
+		"pgha-etcd.service":  "",
+	} {
+		settings := unitSettings(t, "systemd/"+unit)
+		for key, want := range map[string]string{"Service.User": "postgres", "Service.AmbientCapabilities": capabilities} {
+			if got := strings.Join(settings[key], " "); got != want {
+				t.Errorf("%s: %s = %q, want %q", unit, key, got, want)
+			}
 		}
 	}
 }

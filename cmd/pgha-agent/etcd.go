@@ -19,12 +19,12 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
-	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/logging"
 )
 
 func newEtcdCommand() *cobra.Command {
-	return &cobra.Command{
+	var user string
+	cmd := &cobra.Command{
 		Use:   "etcd CONFIG.yml",
 		Short: "Run this host's member of the embedded etcd",
 		Long: `Runs the etcd member that the section pgha.etcd configures, in a separate process that survives
@@ -36,8 +36,15 @@ immediately.`,
 		Example:       "  pgha-agent etcd /etc/pgha/pgha.yml",
 		Args:          cobra.ExactArgs(1),
 		SilenceErrors: true, SilenceUsage: true,
-		RunE: func(cmd *cobra.Command, args []string) error { return runEtcd(cmd.Context(), args[0]) },
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := dropPrivileges(user); err != nil {
+				return err
+			}
+			return runEtcd(cmd.Context(), args[0])
+		},
 	}
+	addUserFlag(cmd, &user)
+	return cmd
 }
 
 // runEtcd runs the embedded etcd member until a signal or an error stops it.
@@ -46,23 +53,15 @@ func runEtcd(ctx context.Context, path string) error {
 	if err != nil {
 		return err
 	}
-	byRoot := writtenByRoot(path) // checked before the file is read, so no other user can replace it in between
 	c, err := config.LoadClient(path, os.Environ())
 	if err != nil {
-		return err
+		return withAccessHint(err)
 	}
 	if !c.Pgha.Etcd.Enabled {
 		return errors.New("the embedded etcd is disabled: set pgha.etcd.enabled to true, or do not run this command " +
 			"if you use an external etcd")
 	}
-	user, err := findOwner(c)
-	if err != nil {
-		return err
-	}
-	if err := prepareDirs(user, byRoot, c.Pgha.Etcd.DataDir); err != nil {
-		return err
-	}
-	if err := errors.Join(user.dropPrivileges(), fencer.DropNetAdmin()); err != nil {
+	if err := prepareDirs(c.Pgha.Etcd.DataDir); err != nil {
 		return err
 	}
 	lock, ok, err := lockFile(etcdLock(c))

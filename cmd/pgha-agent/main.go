@@ -38,6 +38,9 @@ func main() {
 
 // runFencer runs the fencer. In a container it inherits the agent's log format from PID 1.
 func runFencer(args []string) error {
+	if os.Geteuid() == 0 {
+		return errors.New("the fencer does not run as root: start the agent, which starts the fencer")
+	}
 	log := logging.NewStderr(inheritedLogConfig())
 	defer logging.Flush(log)
 	return fencerd.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
@@ -76,6 +79,7 @@ type flags struct {
 	version     bool
 	onStop      string
 	underInit   bool
+	user        string
 }
 
 func newCommand() *cobra.Command {
@@ -111,7 +115,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 			case f.generate, f.sample:
 				return generateConfig(cmd, path, f)
 			case f.checkConfig:
-				return checkConfig(cmd, path, f.print)
+				return checkConfig(cmd, path, f)
 			}
 			return runAgent(cmd.Context(), path, f)
 		},
@@ -126,8 +130,10 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	_ = cmd.Flags().MarkHidden("ignore-listen-port")
 	cmd.Flags().BoolVar(&f.version, "version", false, "print the version and exit")
 	cmd.Flags().StringVar(&f.onStop, "on-stop", stopServer, "effect of SIGTERM on PostgreSQL: stop or keep")
+	addUserFlag(cmd, &f.user)
 	cmd.Flags().BoolVar(&f.underInit, "under-init", false, "the parent process is the fencer, running as PID 1 (internal)")
 	_ = cmd.Flags().MarkHidden("under-init")
+	cmd.SetOut(safetext.NewWriter(os.Stdout, false))
 	cmd.SetErr(safetext.NewWriter(os.Stderr, false))
 	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
@@ -135,7 +141,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 }
 
 // checkConfig loads and validates the configuration and prints the result.
-func checkConfig(cmd *cobra.Command, path string, show bool) error {
+func checkConfig(cmd *cobra.Command, path string, f flags) error {
 	c, err := config.Load(path, os.Environ())
 	if err != nil {
 		return err
@@ -143,7 +149,17 @@ func checkConfig(cmd *cobra.Command, path string, show bool) error {
 	if err := fencer.CheckKernel(); err != nil {
 		return err
 	}
-	if err := findPrograms(cmd.Context(), c); errors.Is(err, errTooOld) {
+	var text []byte
+	if f.print {
+		if text, err = config.Print(path, os.Environ()); err != nil {
+			return err
+		}
+	}
+	// Root may validate a file that only it can read, but does not run the programs that the file names.
+	if err = dropPrivileges(f.user); err == nil {
+		err = findPrograms(cmd.Context(), c)
+	}
+	if errors.Is(err, errTooOld) {
 		return err
 	} else if err != nil {
 		cmd.PrintErrln("warning: could not find the PostgreSQL programs: " + err.Error())
@@ -161,11 +177,8 @@ func checkConfig(cmd *cobra.Command, path string, show bool) error {
 	if err := checkBackupTool(c); err != nil {
 		return err
 	}
-	if show {
-		text, err := config.Print(path, os.Environ())
-		if err == nil {
-			_, err = cmd.OutOrStdout().Write(text)
-		}
+	if f.print {
+		_, err = cmd.OutOrStdout().Write(text)
 		return err
 	}
 	_, err = fmt.Fprintf(cmd.OutOrStdout(), "configuration of member %s in cluster %s is valid\n", c.Name, c.Scope)

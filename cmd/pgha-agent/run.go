@@ -9,7 +9,6 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -48,31 +47,29 @@ const (
 
 // runAgent runs the agent. As PID 1 of a container it runs the fencer instead, with the agent as a child process.
 func runAgent(ctx context.Context, path string, f flags) error {
+	if err := restrictPrivileges(f.user); err != nil {
+		return err
+	}
 	// The path must be absolute, because reloads and child processes use it from other working directories.
 	path, err := absolute(path)
 	if err != nil {
 		return err
 	}
-	byRoot := writtenByRoot(path) // checked before the file is read, so no other user can replace it in between
 	c, err := config.Load(path, os.Environ())
 	if err != nil && path == "" {
 		return fmt.Errorf("%w\nhint: pass a configuration file, or run \"pgha-agent init\" to create one; see pgha-agent --help", err)
 	} else if err != nil {
+		return withAccessHint(err)
+	}
+	if err := retryStartup(ctx, c, func() error { return prepareDirs(directories(c)...) }); err != nil {
 		return err
 	}
-	who, err := findOwner(c)
-	if err != nil {
-		return err
-	}
-	if err := retryStartup(ctx, c, func() error { return prepareDirs(who, byRoot, directories(c)...) }); err != nil {
-		return err
-	}
-	prepareSockets(who, byRoot, c)
+	prepareSockets(c)
 	if os.Getpid() == 1 && !f.underInit {
-		if err := retryStartup(ctx, c, func() error { return fencer.CheckUnlocked(fencerOptions(c, who)) }); err != nil {
+		if err := retryStartup(ctx, c, func() error { return fencer.CheckUnlocked(fencerOptions(c)) }); err != nil {
 			return err
 		}
-		return runAsInit(ctx, c, who, path, f)
+		return runAsInit(ctx, c, path, f)
 	}
 	if c.Pgha.Kubernetes.RoleLabel != "" && !f.underInit {
 		return fmt.Errorf("pgha-agent runs as PID %d but must be PID 1, so that the fencer outlives the agent: "+
@@ -82,8 +79,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	sigs := make(chan os.Signal, 4)
 	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer signal.Stop(sigs)
-	// the agent's user must own the file
-	logFileErr := fencer.AsUser(who.uid, who.gid, func() error { return logging.CreateFile(c.Log) })
+	logFileErr := logging.CreateFile(c.Log)
 	log := logging.New(c.Log)
 	defer logging.Flush(log.Logger)
 	if logFileErr != nil {
@@ -105,15 +101,15 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	}
 	var held *fencer.Client
 	if err := retryStartup(ctx, c, func() (err error) {
-		held, err = launchFencer(ctx, c, who)
+		held, err = launchFencer(ctx, c)
 		return err
 	}); err != nil {
 		return err
 	}
-	if err := errors.Join(who.dropPrivileges(), fencer.DropNetAdmin()); err != nil {
+	if err := fencer.DropCapabilities(); err != nil {
 		return err
 	}
-	return serve(ctx, c, path, f, log, held, sigs, func() (*parts, error) { return wire(c, who, path, f, scriptEnv, log.Logger) })
+	return serve(ctx, c, path, f, log, held, sigs, func() (*parts, error) { return wire(c, path, f, scriptEnv, log.Logger) })
 }
 
 // checkPortFree prevents an operator from starting a second agent in a shell while the service is running, which would
@@ -155,7 +151,7 @@ func absolute(path string) (string, error) {
 }
 
 // runAsInit runs this process as the fencer and init process of the container (docs/concepts/safety.md, hazard 7).
-func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f flags) error {
+func runAsInit(ctx context.Context, c *config.Config, path string, f flags) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -175,7 +171,7 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	}
 	code, err := fencerd.RunInit(ctx, fencerd.InitOptions{
 		ServerOptions: fencerd.ServerOptions{
-			Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir, UID: who.uid, GID: who.gid,
+			Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir,
 			Version: buildinfo.Version(), Log: slog.New(slogHandler{log.Named("fencer")}),
 		},
 		Command: command, Files: held,
@@ -189,13 +185,12 @@ func runAsInit(ctx context.Context, c *config.Config, who owner, path string, f 
 	return nil
 }
 
-// launchFencer starts the fencer before this process drops root privileges, so that the fencer can use real-time
-// priority and locked memory. The caller must keep the connection open until the agent has connected: an unused fencer
-// exits, and its replacement would lack these privileges.
-func launchFencer(ctx context.Context, c *config.Config, who owner) (*fencer.Client, error) {
+// launchFencer starts the fencer before this process drops the capabilities that the fencer needs. The caller must keep
+// the connection open until the agent has connected: an unused fencer exits, and its replacement would lack them.
+func launchFencer(ctx context.Context, c *config.Config) (*fencer.Client, error) {
 	cctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	opts := fencerOptions(c, who)
+	opts := fencerOptions(c)
 	if agent.KnownStore(c.Pgha.StateDir) == 0 {
 		// Leave a running server that pgha has never managed alone until the agent has reached etcd, which the operator
 		// may have to fix first.
@@ -207,17 +202,19 @@ func launchFencer(ctx context.Context, c *config.Config, who owner) (*fencer.Cli
 	}
 	// Replace a fencer from another build if its replacement can have the same privileges. The fencer refuses while a
 	// server is running; it is then replaced at the next restart of PostgreSQL.
-	if st.Outdated() && (os.Geteuid() == 0 || !runsAsRoot(st.PID)) && client.Shutdown(cctx) == nil {
+	own := fencer.CapabilitiesOf(os.Getpid())
+	if st.Outdated() && own.Includes(fencer.CapabilitiesOf(st.PID)) && client.Shutdown(cctx) == nil {
 		_ = client.Close()
 		if client, st, err = fencer.Connect(cctx, opts, fencer.Hello{Name: c.Name}); err != nil {
 			return nil, err
 		}
 	}
-	if os.Geteuid() == 0 && st.NetFence == fencer.NetFenceFailed && !runsAsRoot(st.PID) {
-		// The running fencer was started by an agent that had already dropped root privileges. Its replacement takes
+	if st.NetFence == fencer.NetFenceFailed && own.Includes(fencer.NetAdmin) &&
+		!fencer.CapabilitiesOf(st.PID).Includes(fencer.NetAdmin) {
+		// The running fencer was started by an agent that had already dropped its capabilities. Its replacement takes
 		// over the token and the server almost immediately.
 		for _, pid := range []int{st.BackupPID, st.PID} {
-			if pid > 1 && runsAs(pid, who.uid) { // the socket's peer is untrusted and could report any PID
+			if pid > 1 {
 				_ = syscall.Kill(pid, syscall.SIGKILL)
 			}
 		}
@@ -233,25 +230,11 @@ func launchFencer(ctx context.Context, c *config.Config, who owner) (*fencer.Cli
 	return client, nil
 }
 
-func runsAs(pid, uid int) bool {
-	var st syscall.Stat_t
-	return syscall.Stat("/proc/"+strconv.Itoa(pid), &st) == nil && int(st.Uid) == uid
-}
-
-// runsAsRoot reports whether a process runs as root. It also returns true if the process cannot be inspected.
-func runsAsRoot(pid int) bool {
-	var st syscall.Stat_t
-	return syscall.Stat("/proc/"+strconv.Itoa(pid), &st) != nil || st.Uid == 0
-}
-
-func fencerOptions(c *config.Config, who owner) fencer.Options {
+func fencerOptions(c *config.Config) fencer.Options {
 	o := fencer.Options{Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir}
 	if c.Pgha.NetworkFence != config.NetworkFenceOff {
 		addrs, port := c.PostgreSQL.ListenAddresses()
 		o.NetFence = fencer.ListenEndpoint(addrs, port)
-	}
-	if os.Geteuid() == 0 {
-		o.UID, o.GID = who.uid, who.gid
 	}
 	return o
 }

@@ -43,7 +43,7 @@ func retryStartup(ctx context.Context, c *config.Config, step func() error) erro
 	if err == nil {
 		return nil
 	}
-	// Always log to standard error: if root created the log file here, the agent could not write to it later.
+	// Always log to standard error, because the log directory may be part of the problem.
 	log := logging.NewStderr(c.Log)
 	defer logging.Flush(log)
 	h := &startupReporter{c: c, log: log, since: time.Now(), id: incarnation()}

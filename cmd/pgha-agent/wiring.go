@@ -69,7 +69,7 @@ func (p *parts) close() {
 }
 
 // wire builds all components without starting them. On an error it closes those that it has built.
-func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string, log *zap.Logger) (_ *parts, err error) {
+func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.Logger) (_ *parts, err error) {
 	wanted := c
 	c = withEffectiveName(c)
 	p := &parts{started: c}
@@ -84,7 +84,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	if p.store, err = openStore(c, log, etcdLogin(func() (*config.Config, error) { return config.Load(path, os.Environ()) })); err != nil {
 		return nil, err
 	}
-	if p.pg, err = postgres.New(postgresOptions(c, who, scriptEnv), log.Named("postgres")); err != nil {
+	if p.pg, err = postgres.New(postgresOptions(c, scriptEnv), log.Named("postgres")); err != nil {
 		return nil, err
 	}
 	if p.peers, err = client.New(peerOptions(c)); err != nil {
@@ -94,7 +94,7 @@ func wire(c *config.Config, who owner, path string, f flags, scriptEnv []string,
 	p.registry = reg
 	p.restorer = restore.NewLocal(p.pg, log.Named("restore"))
 	p.agent, err = agent.New(agent.Options{
-		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fencerOptions(c, who), Peers: p.peers,
+		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fencerOptions(c), Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
 		MoveEtcd: etcdMover(c, p.store, log),
@@ -172,7 +172,7 @@ func openStore(c *config.Config, log *zap.Logger, login etcd.Login) (*etcd.Store
 	return s, nil
 }
 
-func postgresOptions(c *config.Config, who owner, scriptEnv []string) postgres.Options {
+func postgresOptions(c *config.Config, scriptEnv []string) postgres.Options {
 	p := c.PostgreSQL
 	addrs, port := p.ListenAddresses()
 	return postgres.Options{
@@ -180,7 +180,7 @@ func postgresOptions(c *config.Config, who owner, scriptEnv []string) postgres.O
 		BinDir: p.BinDir, BinNames: binNames(p.BinName), ConfigBaseName: p.ConfigBaseName,
 		ListenAddresses: strings.Join(addrs, ","), Port: port, Database: p.Database,
 		Roles: roles(p.Authentication), PassFile: p.Pgpass, KrbSrvName: p.KrbSrvName,
-		UID: who.uid, GID: who.gid, ScriptEnv: scriptEnv,
+		ScriptEnv: scriptEnv,
 	}
 }
 

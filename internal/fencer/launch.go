@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -42,12 +41,8 @@ func dialOrLaunch(ctx context.Context, opts Options) (*net.UnixConn, error) {
 	if err := CheckKernel(); err != nil {
 		return nil, err
 	}
-	if (sys.Owner{UID: opts.UID, GID: opts.GID}).Foreign() && !sys.CanKill() {
-		return nil, errors.New("the agent runs as root without CAP_KILL and cannot kill PostgreSQL, which runs as another user: " +
-			"add CAP_KILL to CapabilityBoundingSet=, or run the agent as the PostgreSQL user")
-	}
-	if err := makeRunDir(opts); err != nil {
-		return nil, err
+	if err := os.Mkdir(opts.Dir, 0o700); err != nil && !errors.Is(err, os.ErrExist) {
+		return nil, fmt.Errorf("could not create the run directory: %w", err)
 	}
 	conn, err := sys.Dial(ctx, opts.Dir)
 	if err == nil {
@@ -92,33 +87,17 @@ func notListening(err error) bool {
 	return errors.Is(err, unix.ECONNREFUSED) || errors.Is(err, unix.ENOENT)
 }
 
-func makeRunDir(opts Options) error {
-	err := os.Mkdir(opts.Dir, 0o700)
-	if errors.Is(err, os.ErrExist) {
-		return nil
-	}
-	if err != nil {
-		return fmt.Errorf("could not create the run directory: %w", err)
-	}
-	if os.Geteuid() == 0 && opts.UID > 0 {
-		if err := os.Lchown(opts.Dir, opts.UID, opts.GID); err != nil {
-			return fmt.Errorf("could not create the run directory: %w", err)
-		}
-	}
-	return nil
-}
-
 // launch starts a fencer that is not a child of the agent. An intermediate process starts it in a new session and
 // exits, so the agent has nothing to reap later.
 func launch(ctx context.Context, opts Options) error { return Launch(ctx, opts, CommandLine(opts)) }
 
-// Launch starts a detached fencer with the given arguments.
+// Launch starts a detached fencer with the given arguments and the capabilities of this process.
 func Launch(ctx context.Context, opts Options, args []string) error {
 	binary := opts.Binary
 	if binary == "" {
 		binary = sys.SelfExe // the same build, even if the file has been replaced
 	}
-	logFile, err := sys.Owner{UID: opts.UID, GID: opts.GID}.OpenLog(filepath.Join(opts.Dir, sys.LogName))
+	logFile, err := sys.OpenLog(filepath.Join(opts.Dir, sys.LogName))
 	if err != nil {
 		return fmt.Errorf("could not launch the fencer: %w", err)
 	}
@@ -130,7 +109,7 @@ func Launch(ctx context.Context, opts Options, args []string) error {
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.Dir = "/"
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientCapabilities()}
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("could not launch the fencer from %s (see %s): %w", binary, logFile.Name(), err)
 	}
@@ -139,17 +118,6 @@ func Launch(ctx context.Context, opts Options, args []string) error {
 
 // CommandLine returns the fencer's arguments, without the program name.
 func CommandLine(opts Options) []string {
-	args := []string{
-		"fencer", "--dir", sys.Absolute(opts.Dir), "--data-dir", sys.Absolute(opts.DataDir),
-		"--uid", strconv.Itoa(opts.UID), "--gid", strconv.Itoa(opts.GID),
-	}
+	args := []string{"fencer", "--dir", sys.Absolute(opts.Dir), "--data-dir", sys.Absolute(opts.DataDir)}
 	return append(args, opts.ExtraArgs...)
 }
-
-// AsUser runs fn with the file system identity of the given user if this process is root. Use it for paths that the
-// user controls.
-func AsUser(uid, gid int, fn func() error) error { return sys.Owner{UID: uid, GID: gid}.Do(fn) }
-
-// DropNetAdmin drops CAP_NET_ADMIN, which only the fencer needs, from this process and its future children. An agent
-// calls it once its fencer is running.
-func DropNetAdmin() error { return sys.DropNetAdmin() }

@@ -32,16 +32,12 @@ func CheckUnlocked(opts Options) error {
 }
 
 func (o Options) runDirLocked() bool {
-	var f *os.File
-	err := sys.Owner{UID: o.UID, GID: o.GID}.Do(func() (err error) {
-		f, err = os.OpenFile(filepath.Join(o.Dir, sys.LockName), os.O_RDWR|unix.O_NOFOLLOW, 0)
-		return err
-	})
+	f, err := os.OpenFile(filepath.Join(o.Dir, sys.LockName), os.O_RDWR|unix.O_NOFOLLOW, 0)
 	return err == nil && isLocked(f, 0)
 }
 
 func (o Options) dataDirLocked(timeout time.Duration) bool {
-	f, err := sys.OpenControlFile(sys.Owner{UID: o.UID, GID: o.GID}, o.DataDir)
+	f, err := sys.OpenControlFile(o.DataDir)
 	return err == nil && isLocked(f, timeout)
 }
 

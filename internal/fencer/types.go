@@ -63,8 +63,6 @@ type Options struct {
 	// Binary is the program that runs daemon.Main when its first argument is "fencer". The default is the running
 	// executable.
 	Binary string
-	// UID and GID identify the PostgreSQL user. Zero means the user of the calling process.
-	UID, GID int
 	// NetFence is the server's listen endpoint, which the network fence blocks shortly after T. The zero value disables
 	// the network fence. A running server keeps the endpoint it was started with.
 	NetFence netfence.Endpoint

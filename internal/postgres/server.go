@@ -6,14 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 
 	"go.uber.org/zap"
 
@@ -80,9 +77,6 @@ type Options struct {
 	// ScriptEnv holds the agent's original PGPORT, PGDATA and similar variables as NAME=value. As in Patroni,
 	// callbacks, pre_promote, before_stop and custom methods receive them. PostgreSQL and its programs do not.
 	ScriptEnv []string
-	// UID and GID own the files and run the programs when the agent runs as root. Zero means the owner of the data
-	// directory, or the user "postgres" if there is none.
-	UID, GID int
 }
 
 // Progress receives the progress of a long operation in bytes. total is 0 while unknown. It is called from one
@@ -154,7 +148,7 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	s := &Server{opt: opt, log: log, refused: map[string]refusal{}}
 	s.opt.Roles, s.opt.ListenAddresses, s.opt.Port, s.opt.BinNames = Roles{}, "", 0, nil
 	s.Reconfigure(opt)
-	cred, err := helperCredential(opt)
+	cred, err := proc.Unprivileged()
 	if err != nil {
 		return nil, err
 	}
@@ -200,39 +194,6 @@ func (s *Server) Reconfigure(opt Options) {
 	now.Roles, now.BinNames = opt.complete(), opt.BinNames
 	now.ListenAddresses, now.Port = opt.ListenAddresses, cmp.Or(opt.Port, 5432)
 	s.now.Store(&now)
-}
-
-// helperCredential returns the user that owns the data if the agent runs as root, and nil otherwise.
-func helperCredential(opt Options) (*syscall.Credential, error) {
-	if os.Geteuid() != 0 {
-		return nil, nil //nolint:nilnil // keeping the current user is the normal case
-	}
-	uid, gid := opt.UID, opt.GID
-	if uid == 0 {
-		var err error
-		if uid, gid, err = ownerOf(opt.DataDir); err != nil {
-			return nil, err
-		}
-	}
-	if uid == 0 {
-		return nil, errors.New("PostgreSQL cannot run as root: make an unprivileged user the owner of the data directory")
-	}
-	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, nil
-}
-
-func ownerOf(dataDir string) (uid, gid int, err error) {
-	if st, err := os.Stat(dataDir); err == nil {
-		if sys, ok := st.Sys().(*syscall.Stat_t); ok && sys.Uid != 0 {
-			return int(sys.Uid), int(sys.Gid), nil
-		}
-	}
-	u, err := user.Lookup("postgres")
-	if err != nil {
-		return 0, 0, fmt.Errorf("the agent runs as root and could not find the user to run PostgreSQL as: %w", err)
-	}
-	uid, err1 := strconv.Atoi(u.Uid)
-	gid, err2 := strconv.Atoi(u.Gid)
-	return uid, gid, errors.Join(err1, err2)
 }
 
 // bin returns the path of a PostgreSQL program, given its standard name.

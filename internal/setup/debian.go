@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // debianCluster is a PostgreSQL instance that postgresql-common manages. On Debian and Ubuntu, installing the server
@@ -50,8 +52,10 @@ func unusedDebianClusters(ctx context.Context, port int) ([]debianCluster, error
 			continue
 		}
 		reason := "is stopped but starts at boot"
-		if c.running {
-			reason, err = run(ctx, "runuser", "-u", c.owner, "--", "psql", "--cluster", c.String(), "-XAtqw", "-d", "postgres",
+		if c.owner != "postgres" { // the owner is that of a directory, which postgres can replace by a link
+			reason = "belongs to the user " + c.owner
+		} else if c.running {
+			reason, err = run(ctx, "runuser", "-u", "postgres", "--", "psql", "--cluster", c.String(), "-XAtqw", "-d", "postgres",
 				"-c", usageQuery)
 			if err != nil {
 				reason = "could not be inspected (" + err.Error() + ")"
@@ -84,7 +88,7 @@ func parseClusters(listing string, port int) []debianCluster {
 }
 
 func (c debianCluster) startsAtBoot() bool {
-	text, _ := os.ReadFile(c.startConf()) // a missing file means "auto"
+	text, _ := fsutil.ReadSmall(c.startConf(), fsutil.SmallFileMax) // a missing file means "auto"
 	for line := range strings.Lines(string(text)) {
 		line, _, _ = strings.Cut(line, "#")
 		if mode := strings.TrimSpace(line); mode != "" {
@@ -97,7 +101,7 @@ func (c debianCluster) startsAtBoot() bool {
 // disable stops the instance and prevents it from starting at boot. Its data and settings are kept.
 func (c debianCluster) disable(ctx context.Context) error {
 	// The directory belongs to the instance's owner, so root must not follow a link that it finds there.
-	_, err := run(ctx, "runuser", "-u", c.owner, "--", "sh", "-c",
+	_, err := run(ctx, "runuser", "-u", "postgres", "--", "sh", "-c",
 		`printf '%s\n' '# Changed from "auto" by pgha-agent init, because pgha uses the same port.' manual >"$1"`,
 		"sh", c.startConf())
 	if err == nil {
@@ -120,6 +124,7 @@ func run(ctx context.Context, name string, args ...string) (string, error) {
 	defer cancel()
 	cmd := exec.CommandContext(ctx, name, args...) //nolint:forbidigo // Cancel is set below
 	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) }
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a process of postgres must not get root's terminal
 	cmd.WaitDelay = time.Second
 	cmd.Dir = "/" // the user postgres may not be able to enter the current directory
 	// PGHOST and similar variables would redirect the inspection to another server.

@@ -162,7 +162,7 @@ func locate(ctx context.Context, o Options, m machine) (address, listen string, 
 func findPostgres(ctx context.Context, o Options, m machine) (dir string, major int, _ error) {
 	installed := map[int]string{}
 	if o.BinDir != "" {
-		major, err := proc.MajorVersion(ctx, filepath.Join(o.BinDir, "postgres"))
+		major, err := proc.MajorVersionAs(ctx, m.postgres, filepath.Join(o.BinDir, "postgres"))
 		if err != nil {
 			return "", 0, flagError("bin-dir", o.BinDir, err.Error(), "use the directory that contains postgres and initdb")
 		}
@@ -171,7 +171,7 @@ func findPostgres(ctx context.Context, o Options, m machine) (dir string, major 
 		for _, pattern := range m.binPatterns {
 			servers, _ := filepath.Glob(filepath.Join(pattern, "postgres")) // fails only for a malformed pattern
 			for _, server := range servers {
-				if major, err := proc.MajorVersion(ctx, server); err == nil && installed[major] == "" {
+				if major, err := proc.MajorVersionAs(ctx, m.postgres, server); err == nil && installed[major] == "" {
 					installed[major] = filepath.Dir(server)
 				}
 			}

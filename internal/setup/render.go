@@ -3,8 +3,11 @@ package setup
 import (
 	"fmt"
 	"net"
+	"path/filepath"
 	"strconv"
 	"strings"
+
+	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // configurationFormat is the configuration file, with {placeholders} for the values.
@@ -107,6 +110,10 @@ func (p *plan) nextSteps() string {
 	}
 	if !p.Joining && len(p.Hosts) > 1 {
 		step("Run this on each of the other hosts. Keep the token secret: all passwords are derived from it.", p.joinCommand())
+	}
+	if !fsutil.Inside(p.DataDir, baseDir) {
+		step("Create the directories for the data and the agent's state. The agent runs as postgres.",
+			fmt.Sprintf("install -d -o postgres -g postgres -m 700 %q %q", p.DataDir, filepath.Clean(p.DataDir)+".pgha"))
 	}
 	step("Start pgha. A new cluster comes up when it has been started on all hosts.",
 		"systemctl enable --now pgha-etcd pgha-agent")

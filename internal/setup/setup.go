@@ -17,8 +17,10 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // Default values of Options.
@@ -87,6 +89,8 @@ type machine struct {
 	addresses   []netip.Addr // of the network interfaces
 	lookup      func(ctx context.Context, host string) ([]netip.Addr, error)
 	binPatterns []string // directories in which PostgreSQL may be installed
+	// postgres runs the programs in place of root, because they may belong to that user. It is nil for other users.
+	postgres *syscall.Credential
 }
 
 func inspectMachine() (machine, error) {
@@ -95,6 +99,10 @@ func inspectMachine() (machine, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip", host)
 		},
 		binPatterns: []string{"/usr/lib/postgresql/*/bin", "/usr/pgsql-*/bin", "/usr/local/pgsql/bin", "/usr/bin"},
+	}
+	var err error
+	if m.postgres, err = proc.Unprivileged(); err != nil {
+		return m, fmt.Errorf("%w\nhint: install the PostgreSQL server package", err)
 	}
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {

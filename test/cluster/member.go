@@ -164,6 +164,8 @@ func (m *Member) Start() error {
 	}
 	if m.c.Options.AsPostgres {
 		s.user = m.c.user
+	} else if name := m.c.Options.PostgresUser; name != "postgres" {
+		s.args = append(s.args, "--user", name)
 	}
 	if m.c.Options.Env != nil {
 		s.env = m.c.Options.Env(m.Name)

@@ -20,7 +20,7 @@ const (
 	dataDir       = "/var/lib/pgha/15/main"
 	debianDataDir = "/var/lib/postgresql/15/main"
 
-	countProcesses = "pgrep -cf '^/usr/(bin/pgha-agent|lib/postgresql)'" // includes the fencer, which runs as root
+	countProcesses = "pgrep -cf '^/usr/(bin/pgha-agent|lib/postgresql)'" // includes the fencer
 )
 
 // cluster is the result of the quick start.
@@ -119,6 +119,10 @@ func (c *cluster) start() {
 	h := c.hosts[0]
 	c.waitForStandbys(h, 2)
 	h.waitFor("pghactl list | grep -c etcd", "0") // problems from before the other hosts were started
+	h.expect("ps -eo user=,args= | awk '$2 == \"/usr/bin/pgha-agent\" { print $1 }' | sort -u", "postgres")
+	h.expect("grep -c '^Cap\\(Prm\\|Amb\\):.0*$' /proc/$(head -1 "+dataDir+"/postmaster.pid)/status", "2")
+	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+dataDir+"/postmaster.pid)/cgroup", "1")
+	h.expect("pghactl list | grep -c 'network fence'", "0")
 	h.show(documented(c.t, "pghactl list"))
 	h.show(c.psql + ` -c "CREATE TABLE t AS SELECT 1 AS n" -c "SELECT inet_server_addr()"`)
 }

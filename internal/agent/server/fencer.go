@@ -122,7 +122,7 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 	if replacing := int(l.replacing.Load()); replacing != 0 && replacing == last.PID {
 		opts.LaunchDelay = replacementTimeout
 	}
-	// Prefer a replacement by the backup fencer, which may still be root.
+	// Prefer a replacement by the backup fencer, which has kept its capabilities.
 	if last.BackupPID > 0 && !errors.Is(syscall.Kill(last.BackupPID, 0), syscall.ESRCH) {
 		opts.LaunchDelay = max(opts.LaunchDelay, backupRelaunchTimeout)
 	}

@@ -71,7 +71,7 @@ func (s *server) adoptPostmaster(r *instance, last *savedServer) {
 	s.restoreInstance(r, last)
 	if s.sh.state() == stateIdle && !r.promoted {
 		// Remove a pending promotion request, which the server could otherwise pick up by accident.
-		warn(s.log, s.owner.RemoveDurably(filepath.Join(s.opts.DataDir, promoteFile)))
+		warn(s.log, sys.RemoveDurably(filepath.Join(s.opts.DataDir, promoteFile)))
 	}
 	s.log.Info("adopted a running postmaster", slog.Int("pid", r.pid), slog.Bool("known", r.known),
 		slog.Bool("primary", r.primary), slog.Bool("promoted", r.promoted))
@@ -90,7 +90,7 @@ func (s *server) findUnknownServer() (found bool) {
 		return false
 	}
 	stuck := false
-	if _ = s.withScanner(func() { stuck = s.scan.stuck(r.pid) }); stuck {
+	if s.withScanner(func() { stuck = s.scan.stuck(r.pid) }); stuck {
 		_ = unix.Close(r.pidfd)
 		return false
 	}
@@ -112,7 +112,8 @@ func (s *server) findUnknownServer() (found bool) {
 // followServer moves the network fence to the endpoint of an externally started server, whose configuration may have
 // changed since the last start.
 func (s *server) followServer() {
-	pidFile, _ := os.ReadFile(filepath.Join(s.opts.DataDir, "postmaster.pid")) // if unreadable, the endpoint stays the same
+	// If the file is unreadable, the endpoint stays the same.
+	pidFile, _ := sys.ReadSmallFile(filepath.Join(s.opts.DataDir, "postmaster.pid"))
 	s.mu.Lock()
 	last := s.d.NetFence
 	s.mu.Unlock()
@@ -193,10 +194,7 @@ func (s *server) openPostmaster(pid int) *instance {
 		return nil
 	}
 	ours := false
-	err = s.withScanner(func() { ours = s.scan.cwdMatches(pid) && s.scan.runsServerProgram(pid) })
-	if err != nil {
-		s.log.Error("could not inspect the postmaster process", slog.String("error", err.Error()))
-	}
+	s.withScanner(func() { ours = s.scan.cwdMatches(pid) && s.scan.runsServerProgram(pid) })
 	began, err := startTime(pid)
 	if !ours || err != nil || exited(pidfd, 0) {
 		_ = unix.Close(pidfd)
@@ -211,7 +209,7 @@ func (s *server) openPostmaster(pid int) *instance {
 // the parent. If starting is true, the previous fencer died during a start, and its child may not have executed the
 // server yet.
 func (s *server) killOrphans(postmaster int, starting bool) {
-	err := s.withScanner(func() {
+	s.withScanner(func() {
 		found, err := s.scan.scan()
 		if err != nil {
 			s.problems = append(s.problems, err.Error())
@@ -227,21 +225,18 @@ func (s *server) killOrphans(postmaster int, starting bool) {
 			}
 		}
 	})
-	if err != nil {
-		s.problems = append(s.problems, err.Error())
-	}
 }
 
-// withScanner runs fn as the PostgreSQL user, because root cannot inspect that user's processes without CAP_SYS_PTRACE.
-func (s *server) withScanner(fn func()) error {
+// withScanner runs fn with exclusive use of the scanner.
+func (s *server) withScanner(fn func()) {
 	s.scanMu.Lock()
 	defer s.scanMu.Unlock()
-	return s.owner.Do(func() error { fn(); return nil })
+	fn()
 }
 
 // readPidFile returns the PID in postmaster.pid.
 func readPidFile(path string) (pid int, err error) {
-	content, err := os.ReadFile(path)
+	content, err := sys.ReadSmallFile(path)
 	if err != nil {
 		return 0, fmt.Errorf("could not read postmaster.pid: %w", err)
 	}

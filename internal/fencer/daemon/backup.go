@@ -109,7 +109,7 @@ func (t *backupSupervisor) start() (*child, error) {
 	c, err := t.s.reap.start(sys.SelfExe, args, &syscall.ProcAttr{
 		Dir: "/", Env: os.Environ(),
 		Files: []uintptr{null.Fd(), err2, err2, uintptr(t.s.shFD), uintptr(t.kick), uintptr(self)},
-		Sys:   &syscall.SysProcAttr{Setsid: true},
+		Sys:   &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientCapabilities()},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("could not start the backup fencer: %w", err)
@@ -158,9 +158,6 @@ func runBackup(opts ServerOptions) error {
 	problems := harden()
 	runtime.LockOSThread()
 	priority, more := takePriority()
-	if err := (sys.Owner{UID: opts.UID, GID: opts.GID}).Assume(); err != nil {
-		return fmt.Errorf("could not start the backup fencer: %w", err)
-	}
 	_, _ = kill.scan.scan() // warm up; see watcher.run
 	l := &backupFencer{sh: sh, kill: kill, timer: timer, ready: ready, opts: opts, log: opts.Log}
 	l.log.Info("backup fencer is ready", slog.String("priority", priority), slog.Any("problems", append(problems, more...)))
@@ -211,16 +208,16 @@ func (l *backupFencer) step(fds []unix.PollFd) bool {
 	return true
 }
 
-// relaunch replaces a killed fencer if this process is root and an agent is running. The agent has dropped root, so a
-// fencer that it starts would have neither the priority nor the network fence. relaunch does not wait, because T may be
-// near.
+// relaunch replaces a killed fencer if this process has capabilities and an agent is running. The agent has dropped
+// them, so a fencer that it starts would have neither the priority nor the network fence. relaunch does not wait,
+// because T may be near.
 func (l *backupFencer) relaunch() {
-	if l.relaunched || l.sh.leaving.Load() || os.Geteuid() != 0 {
+	if l.relaunched || l.sh.leaving.Load() || sys.Capabilities(0) == 0 {
 		return
 	}
 	l.relaunched = true
 	agent := int(l.sh.spare[spareAgent].Load())
-	opts := fencer.Options{Dir: l.opts.Dir, DataDir: l.opts.DataDir, UID: l.opts.UID, GID: l.opts.GID, Binary: sys.SelfExe}
+	opts := fencer.Options{Dir: l.opts.Dir, DataDir: l.opts.DataDir, Binary: sys.SelfExe}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
@@ -289,14 +286,7 @@ func (l *backupFencer) fence() {
 	}
 	l.kill.group = noGroup()
 	if path := l.sh.cgroupPath(); path != "" {
-		// On failure, the scan still finds the processes.
-		_ = sys.Owner{UID: l.opts.UID, GID: l.opts.GID}.AsRoot(func() error {
-			group, err := openGroupFDs(path)
-			if err == nil {
-				l.kill.group = group
-			}
-			return err
-		})
+		l.kill.group, _ = openGroupFDs(path) // on failure, the scan still finds the processes
 	}
 	l.kill.killAll(pidfd, nil)
 	l.kill.group.close()

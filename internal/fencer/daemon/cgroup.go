@@ -67,17 +67,9 @@ func (g groupFDs) populated(buf []byte) bool {
 // findCgroups finds a cgroup v2 in which this process may create children. If it returns an error, the server is killed
 // by scanning /proc instead.
 func findCgroups() (*cgroups, error) {
-	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	base, err := ownCgroup()
 	if err != nil {
-		return &cgroups{}, fmt.Errorf("cgroup: %w", err)
-	}
-	membership, err := os.ReadFile("/proc/self/cgroup")
-	if err != nil {
-		return &cgroups{}, fmt.Errorf("cgroup: %w", err)
-	}
-	base := cgroupDir(string(mounts), string(membership))
-	if base == "" {
-		return &cgroups{}, errors.New("cgroup: cgroup v2 is not mounted")
+		return &cgroups{}, err
 	}
 	g := &cgroups{base: base}
 	probe, err := g.next()
@@ -87,6 +79,39 @@ func findCgroups() (*cgroups, error) {
 	probe.close()
 	g.removeAbandoned()
 	return g, removeCgroup(probe.path)
+}
+
+// ownCgroup returns the directory of this process's cgroup v2.
+func ownCgroup() (string, error) {
+	mounts, err := os.ReadFile("/proc/self/mountinfo")
+	if err != nil {
+		return "", fmt.Errorf("cgroup: %w", err)
+	}
+	membership, err := os.ReadFile("/proc/self/cgroup")
+	if err != nil {
+		return "", fmt.Errorf("cgroup: %w", err)
+	}
+	dir := cgroupDir(string(mounts), string(membership))
+	if dir == "" {
+		return "", errors.New("cgroup: cgroup v2 is not mounted")
+	}
+	return dir, nil
+}
+
+// DelegateCgroup moves this process of root into a child cgroup in which the user can create cgroups, so that a fencer
+// that runs as that user has them. The limits of the parent still apply. All members of the user share the cgroup, and
+// it is never removed.
+func DelegateCgroup(uid, gid int) error {
+	parent, err := ownCgroup()
+	if err != nil {
+		return err
+	}
+	dir := filepath.Join(parent, "pgha."+strconv.Itoa(uid))
+	procs := filepath.Join(dir, "cgroup.procs")
+	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, os.ErrExist) {
+		return err
+	}
+	return errors.Join(os.Chown(dir, uid, gid), os.Chown(procs, uid, gid), os.WriteFile(procs, []byte("0"), 0))
 }
 
 // removeAbandoned removes the empty cgroups of killed fencers. The kernel refuses to remove a populated one.
@@ -173,8 +198,14 @@ func (c *serverCgroup) close() {
 	c.fds.close()
 }
 
-// removeCgroup fails with EBUSY while the cgroup contains a process, even a stuck one.
+// removeCgroup fails with EBUSY while the cgroup contains a process, even a stuck one. It ignores a path that is not a
+// server's cgroup, which only a modified state file can contain.
 func removeCgroup(path string) error {
+	var fs unix.Statfs_t
+	if unix.Statfs(path, &fs) != nil || fs.Type != unix.CGROUP2_SUPER_MAGIC ||
+		!strings.HasPrefix(filepath.Base(path), "pgha-") {
+		return nil //nolint:nilerr // the cgroup is already gone
+	}
 	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return fmt.Errorf("cgroup: %w", err)
 	}

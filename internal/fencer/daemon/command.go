@@ -45,8 +45,6 @@ func parseCommand(args []string) (command, error) {
 	flags.SetOutput(io.Discard)
 	flags.StringVar(&c.opts.Dir, "dir", "", "run directory of the member")
 	flags.StringVar(&c.opts.DataDir, "data-dir", "", "PostgreSQL data directory")
-	flags.IntVar(&c.opts.UID, "uid", 0, "UID of the PostgreSQL user (0: current user)")
-	flags.IntVar(&c.opts.GID, "gid", 0, "GID of the PostgreSQL user")
 	flags.DurationVar(&c.opts.UnarmedGrace, "unarmed-grace", 0, "how long a server may be writable without a token")
 	flags.DurationVar(&c.opts.AdoptGrace, "adopt-grace", 0,
 		"like --unarmed-grace, for a server that was already writable when adopted")
@@ -71,7 +69,7 @@ func parseCommand(args []string) (command, error) {
 // commandLine returns the arguments that reproduce o, without the program name.
 func (o ServerOptions) commandLine() []string {
 	return []string{
-		"fencer", "--dir", o.Dir, "--data-dir", o.DataDir, "--uid", strconv.Itoa(o.UID), "--gid", strconv.Itoa(o.GID),
+		"fencer", "--dir", o.Dir, "--data-dir", o.DataDir,
 		"--unarmed-grace", o.UnarmedGrace.String(), "--adopt-grace", o.AdoptGrace.String(),
 		"--idle-exit", o.IdleExit.String(), "--scan-only=" + strconv.FormatBool(o.ScanOnly),
 		"--oom-score", o.OOMScore,

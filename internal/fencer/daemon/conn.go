@@ -8,8 +8,8 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -22,6 +22,8 @@ const (
 	writeTimeout = 5 * time.Second
 	outQueue     = 256
 	maxParallel  = 64
+	// maxConnections bounds the memory that clients can occupy in a process that the OOM killer spares.
+	maxConnections = 64
 )
 
 // agentConn is a client connection. A slow or frozen reader never blocks the fencer: output is queued, and the
@@ -40,6 +42,7 @@ type agentConn struct {
 func (s *server) accept(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
+	var open atomic.Int32
 	for {
 		conn, err := s.listener.AcceptUnix()
 		if err != nil {
@@ -54,7 +57,13 @@ func (s *server) accept(ctx context.Context) {
 			}
 			continue
 		}
+		if open.Load() >= maxConnections {
+			_ = conn.Close()
+			continue
+		}
+		open.Add(1)
 		wg.Go(func() {
+			defer open.Add(-1)
 			stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 			defer stop()
 			if err := s.serveConn(conn); err != nil {
@@ -120,7 +129,7 @@ func (s *server) countStart(req fencer.Request, by int) {
 	s.starting += by
 }
 
-// checkPeer accepts only root, the user of this process and the PostgreSQL user.
+// checkPeer accepts only root and the user of this process.
 func (s *server) checkPeer(conn *net.UnixConn) (int, error) {
 	raw, err := conn.SyscallConn()
 	if err != nil {
@@ -134,7 +143,7 @@ func (s *server) checkPeer(conn *net.UnixConn) (int, error) {
 	if err := errors.Join(err, credErr); err != nil {
 		return 0, fmt.Errorf("could not read peer credentials: %w", err)
 	}
-	if !slices.Contains([]int{0, os.Geteuid(), s.serverUID()}, int(cred.Uid)) {
+	if cred.Uid != 0 && int(cred.Uid) != os.Geteuid() {
 		return 0, fmt.Errorf("uid %d is not allowed to connect to this fencer", cred.Uid)
 	}
 	return int(cred.Pid), nil

@@ -14,7 +14,7 @@ import (
 // lockDataDir locks the current data directory. If the file system does not support locks, it logs a warning and
 // continues.
 func (s *server) lockDataDir() error {
-	f, err := sys.OpenControlFile(s.owner, s.opts.DataDir)
+	f, err := sys.OpenControlFile(s.opts.DataDir)
 	if err != nil {
 		return nil //nolint:nilerr // there is no usable data directory to protect
 	}

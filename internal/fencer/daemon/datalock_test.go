@@ -37,7 +37,7 @@ func TestStart_FailsOnLockedDataDir(t *testing.T) {
 	b := newFixture(t)
 	c, _ := b.connect()
 	must(t, os.WriteFile(filepath.Join(b.data, "global", "pg_control"), make([]byte, controlHead), 0o600))
-	f, err := sys.OpenControlFile(sys.Owner{}, b.data)
+	f, err := sys.OpenControlFile(b.data)
 	must(t, err)
 	must(t, sys.LockFile(f, 0))
 	if _, err := c.Start(b.ctx(), fencer.StartSpec{

@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -31,6 +32,8 @@ type fixture struct {
 	clients []*fencer.Client
 	fencers []int    // PIDs
 	under   []string // command prefix for a container's PID 1
+	// cgroupBase is the cgroup of the fencers if it differs from that of the test.
+	cgroupBase string
 }
 
 func newFixture(t *testing.T, extra ...string) *fixture {
@@ -82,7 +85,7 @@ func (b *fixture) removeCgroups() {
 		return
 	}
 	for _, pid := range b.fencers {
-		names, _ := filepath.Glob(filepath.Join(groups.base, fmt.Sprintf("pgha-%d-*", pid)))
+		names, _ := filepath.Glob(filepath.Join(cmp.Or(b.cgroupBase, groups.base), fmt.Sprintf("pgha-%d-*", pid)))
 		for _, name := range names {
 			waitFor(b.t, 10*time.Second, "cgroup is empty", func() (bool, string) {
 				err := removeCgroup(name)

@@ -455,7 +455,7 @@ func (s *server) save() error {
 	}
 	s.mu.Unlock()
 	d.Version, d.BootID = stateVersion, s.boot
-	err := saveState(s.owner, s.opts.Dir, d)
+	err := saveState(s.opts.Dir, d)
 	s.mu.Lock()
 	s.saveProblem = ""
 	if err != nil {

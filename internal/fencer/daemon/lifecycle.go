@@ -80,7 +80,7 @@ func (s *server) checkCanStart(spec fencer.StartSpec) error {
 // dataDirProcesses returns the processes that use the data directory, including those in uninterruptible sleep.
 func (s *server) dataDirProcesses() []int {
 	var pids []int
-	err := s.withScanner(func() {
+	s.withScanner(func() {
 		found, err := s.scan.scan()
 		if err != nil {
 			pids = []int{-1}
@@ -89,9 +89,6 @@ func (s *server) dataDirProcesses() []int {
 			pids = append(pids, p.pid)
 		}
 	})
-	if err != nil {
-		return []int{-1}
-	}
 	return pids
 }
 
@@ -99,10 +96,10 @@ func (s *server) dataDirProcesses() []int {
 func (s *server) prepareDataDir(spec fencer.StartSpec) error {
 	signal := filepath.Join(s.opts.DataDir, standbySignal)
 	if spec.Primary {
-		if err := s.owner.RemoveDurably(signal); err != nil {
+		if err := sys.RemoveDurably(signal); err != nil {
 			return fmt.Errorf("could not remove %s: %w", standbySignal, err)
 		}
-	} else if err := s.owner.CreateDurably(signal); err != nil {
+	} else if err := sys.CreateDurably(signal); err != nil {
 		return fmt.Errorf("could not write %s: %w", standbySignal, err)
 	}
 	// PostgreSQL also removes a stale promotion request, but doing it here covers every version. An unrequested
@@ -110,12 +107,12 @@ func (s *server) prepareDataDir(spec fencer.StartSpec) error {
 	gone := []string{promoteFile, recoverySignal}
 	if spec.Primary && spec.Recover {
 		gone = gone[:1]
-		if err := s.owner.CreateDurably(filepath.Join(s.opts.DataDir, recoverySignal)); err != nil {
+		if err := sys.CreateDurably(filepath.Join(s.opts.DataDir, recoverySignal)); err != nil {
 			return fmt.Errorf("could not write %s: %w", recoverySignal, err)
 		}
 	}
 	for _, name := range gone {
-		if err := s.owner.RemoveDurably(filepath.Join(s.opts.DataDir, name)); err != nil {
+		if err := sys.RemoveDurably(filepath.Join(s.opts.DataDir, name)); err != nil {
 			return fmt.Errorf("could not remove %s: %w", name, err)
 		}
 	}
@@ -131,7 +128,7 @@ func (s *server) removeStalePidFile() error {
 	pid, err := readPidFile(path)
 	if errors.Is(err, errNoPid) && s.oldFile(path) {
 		s.log.Info("removing postmaster.pid because it contains no process ID")
-		if err := s.owner.RemoveDurably(path); err != nil {
+		if err := sys.RemoveDurably(path); err != nil {
 			return fmt.Errorf("could not remove empty postmaster.pid: %w", err)
 		}
 		return nil
@@ -143,7 +140,7 @@ func (s *server) removeStalePidFile() error {
 		return nil // PostgreSQL handles this case
 	}
 	s.log.Info("removing stale postmaster.pid: its PID belongs to another process", slog.Int("pid", pid))
-	if err := s.owner.RemoveDurably(path); err != nil {
+	if err := sys.RemoveDurably(path); err != nil {
 		return fmt.Errorf("could not remove stale postmaster.pid: %w", err)
 	}
 	return nil
@@ -204,7 +201,7 @@ func (s *server) abandon(r *instance) {
 	s.saveSoon()
 }
 
-// fork starts the process with a new session, the PostgreSQL user and a new cgroup. Its working directory is the data
+// fork starts the process with a new session, a new cgroup and no capabilities. Its working directory is the data
 // directory from the beginning, so a scan finds it.
 func (s *server) fork(spec fencer.StartSpec, r *instance) error {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
@@ -214,7 +211,7 @@ func (s *server) fork(spec fencer.StartSpec, r *instance) error {
 	defer func() { _ = null.Close() }()
 	out := os.Stderr.Fd()
 	if spec.LogFile != "" {
-		log, err := s.owner.OpenLog(spec.LogFile)
+		log, err := sys.OpenLog(spec.LogFile)
 		if err != nil {
 			return fmt.Errorf("could not prepare the server process: %w", err)
 		}
@@ -228,7 +225,7 @@ func (s *server) fork(spec fencer.StartSpec, r *instance) error {
 	attr := func() *syscall.ProcAttr {
 		return &syscall.ProcAttr{
 			Dir: s.opts.DataDir, Env: env, Files: []uintptr{null.Fd(), out, out},
-			Sys: &syscall.SysProcAttr{Setsid: true, Credential: s.owner.Credential()},
+			Sys: &syscall.SysProcAttr{Setsid: true},
 		}
 	}
 	if r.cgroup != nil {
@@ -272,7 +269,7 @@ func (s *server) identify(r *instance) {
 		r.start = start
 	}
 	var st unix.Stat_t
-	if s.owner.Do(func() error { return unix.Stat("/proc/"+strconv.Itoa(r.pid)+"/exe", &st) }) == nil {
+	if unix.Stat("/proc/"+strconv.Itoa(r.pid)+"/exe", &st) == nil {
 		r.exeDev, r.exeIno = st.Dev, st.Ino
 	}
 }
@@ -338,18 +335,15 @@ func (s *server) promote(arm uint64) error {
 	if err := s.checkToken(arm); err != nil {
 		return err
 	}
-	err := s.owner.Do(func() error {
-		f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
-		if err != nil {
-			return err
-		}
-		return f.Close()
-	})
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	if err == nil {
+		err = f.Close()
+	}
 	if err != nil {
 		return fmt.Errorf("could not request promotion: %w", err)
 	}
 	if err := s.checkToken(arm); err != nil {
-		return errors.Join(err, s.owner.RemoveDurably(path))
+		return errors.Join(err, sys.RemoveDurably(path))
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

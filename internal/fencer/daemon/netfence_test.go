@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -49,6 +50,16 @@ func newNetFixture(t *testing.T, extra ...string) *netFixture {
 	must(t, err)
 	t.Cleanup(func() { _ = b.conn.Close() })
 	return b
+}
+
+// listenAs replaces the listener by one that belongs to the user.
+func (b *netFixture) listenAs(uid int) {
+	b.t.Helper()
+	must(b.t, b.l.Close())
+	must(b.t, unix.Setfsuid(uid))
+	l, err := net.Listen("tcp", b.l.Addr().String())
+	must(b.t, errors.Join(err, unix.Setfsuid(0)))
+	b.l = l
 }
 
 func raiseLoopback(t *testing.T) {
@@ -297,22 +308,13 @@ func TestNetFence_KeptUntilServerRoleIsKnown(t *testing.T) {
 	}
 }
 
-// An agent that has dropped root starts an unprivileged fencer. That fencer cannot renew the existing fence, so it
+// An agent that has dropped its capabilities starts an unprivileged fencer. That fencer cannot renew the existing fence, so it
 // bypasses the fence and reports a problem.
 func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
 	b := newNetFixture(t)
-	for dir := b.root; dir != "/" && dir != os.TempDir(); dir = filepath.Dir(dir) {
-		must(t, os.Chmod(dir, 0o755))
-	}
-	must(t, os.Mkdir(b.run, 0o700))
 	const unprivilegedUID = 65534
-	must(t, filepath.Walk(b.root, func(path string, _ os.FileInfo, err error) error {
-		if err != nil {
-			return err
-		}
-		return os.Chown(path, unprivilegedUID, unprivilegedUID)
-	}))
-	b.opts.UID, b.opts.GID = unprivilegedUID, unprivilegedUID
+	b.runAs(unprivilegedUID, unprivilegedUID)
+	b.listenAs(unprivilegedUID)
 	c, st := b.connect()
 	if st.NetFence != fencer.NetFenceReady {
 		t.Fatalf("network fence is %q: %q", st.NetFence, st.Problems)
@@ -337,7 +339,7 @@ func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
 	if !b.open() {
 		t.Fatal("the port is blocked although the token is valid")
 	}
-	// An agent that is restarted as root replaces that fencer, and the bypassed fence is reinstalled.
+	// A restarted agent replaces that fencer, and the bypassed fence is reinstalled.
 	b.wait("backup fencer", func() (bool, string) { st = b.state(c); return st.BackupPID != 0, "none" })
 	for _, p := range []int{st.BackupPID, st.PID} {
 		signalPid(t, p, syscall.SIGKILL)
@@ -347,7 +349,7 @@ func TestNetFence_UnprivilegedSuccessor(t *testing.T) {
 	b.want(c, fencer.NetFenceUp)
 	must(t, c.Renew(b.ctx(), 1, 12, fencer.Now()+3*time.Minute))
 	if !b.up() || !b.open() {
-		t.Fatalf("root again: up %v, open %v", b.up(), b.open())
+		t.Fatalf("privileged again: up %v, open %v", b.up(), b.open())
 	}
 	must(t, c.Kill(b.ctx()))
 }

@@ -36,10 +36,8 @@ func newPGFixture(t *testing.T, conf string, extra ...string) *pgFixture {
 	gid, err := strconv.Atoi(u.Gid)
 	must(t, err)
 	b := &pgFixture{fixture: newFixture(t, extra...), cred: &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}}
-	b.opts.UID, b.opts.GID = uid, gid
-	must(t, os.Chmod(filepath.Dir(b.root), 0o755))
 	must(t, os.RemoveAll(b.data))
-	must(t, os.Chown(b.root, uid, gid))
+	b.runAs(uid, gid)
 	b.asPostgres("initdb", "-D", b.data, "-A", "trust", "-N", "--wal-segsize=1")
 	settings := fmt.Sprintf("listen_addresses=''\nunix_socket_directories='%s'\nshared_buffers=16MB\n%s\n", b.root, conf)
 	f, err := os.OpenFile(filepath.Join(b.data, "postgresql.conf"), os.O_APPEND|os.O_WRONLY, 0)
@@ -380,7 +378,7 @@ func TestPostgres_CrashedPrimaryAsStandby(t *testing.T) {
 		t.Fatal("invalid test: pg_control is not \"in production\" after the crash")
 	}
 	must(t, os.WriteFile(filepath.Join(b.data, promoteFile), nil, 0o600))
-	must(t, os.Chown(filepath.Join(b.data, promoteFile), b.opts.UID, b.opts.GID))
+	must(t, os.Chown(filepath.Join(b.data, promoteFile), int(b.cred.Uid), int(b.cred.Gid)))
 	pid := b.start(c, false, 0)
 	sys.Sleep(time.Second)
 	if !alive(pid) || b.exec("select pg_is_in_recovery()") != "t" {
@@ -423,7 +421,7 @@ func TestPostgres_StalePidFile(t *testing.T) {
 	t.Cleanup(func() { _ = other.Process.Kill(); _ = other.Wait() })
 	path := filepath.Join(b.data, "postmaster.pid")
 	must(t, os.WriteFile(path, fmt.Appendf(nil, "%d\n%s\n%d\n5432\n", other.Process.Pid, b.data, time.Now().Unix()), 0o600))
-	must(t, os.Chown(path, b.opts.UID, b.opts.GID))
+	must(t, os.Chown(path, int(b.cred.Uid), int(b.cred.Gid)))
 	c, st := b.connect()
 	if st.Postmaster != 0 {
 		t.Fatalf("a foreign process was adopted: %+v", st)
@@ -441,7 +439,7 @@ func TestPostgres_EmptyPidFile(t *testing.T) {
 	b := newPGFixture(t, "")
 	path := filepath.Join(b.data, "postmaster.pid")
 	must(t, os.WriteFile(path, nil, 0o600))
-	must(t, os.Chown(path, b.opts.UID, b.opts.GID))
+	must(t, os.Chown(path, int(b.cred.Uid), int(b.cred.Gid)))
 	long := time.Now().Add(-time.Minute)
 	must(t, os.Chtimes(path, long, long))
 	c, _ := b.connect()
@@ -476,7 +474,7 @@ func TestPostgres_AdoptedFromOtherManager(t *testing.T) {
 	t.Parallel()
 	b := newPGFixture(t, "")
 	must(t, os.WriteFile(filepath.Join(b.data, standbySignal), nil, 0o600))
-	must(t, os.Chown(filepath.Join(b.data, standbySignal), b.opts.UID, b.opts.GID))
+	must(t, os.Chown(filepath.Join(b.data, standbySignal), int(b.cred.Uid), int(b.cred.Gid)))
 	b.asPostgres("pg_ctl", "start", "-D", b.data, "-w", "-l", filepath.Join(b.root, "manual.log"))
 	c, st := b.connect()
 	if st.Postmaster == 0 || !st.Adopted || st.KillMethod != "scan" {
@@ -497,8 +495,6 @@ func TestPostgres_UnprivilegedFencer(t *testing.T) {
 	t.Parallel()
 	b := newPGFixture(t, "")
 	must(t, os.Chmod(b.root, 0o755))
-	must(t, os.Mkdir(b.run, 0o700))
-	must(t, os.Chown(b.run, b.opts.UID, b.opts.GID))
 	copied := filepath.Join(b.root, "pgha-agent")
 	self, err := os.Executable()
 	must(t, err)
@@ -531,7 +527,7 @@ func TestPostgres_UnprivilegedFencer(t *testing.T) {
 	}
 }
 
-// In a container root lacks CAP_SYS_PTRACE, which it needs to read the working directory of another user's process.
+// In a container no process has CAP_SYS_PTRACE.
 func TestScan_WorksWithoutPtrace(t *testing.T) {
 	t.Parallel()
 	cmd := exec.CommandContext(t.Context(), "setpriv", "--bounding-set=-sys_ptrace", "--inh-caps=-sys_ptrace",

@@ -134,8 +134,8 @@ func TestSaveState_FullDisk(t *testing.T) {
 	dir := t.TempDir()
 	must(t, unix.Mount("tmpfs", dir, "tmpfs", 0, "size=64k,mode=0700"))
 	t.Cleanup(func() { must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
-	path, o := filepath.Join(dir, sys.StateName), sys.Owner{}
-	must(t, saveState(o, dir, savedState{LastArm: 1}))
+	path := filepath.Join(dir, sys.StateName)
+	must(t, saveState(dir, savedState{LastArm: 1}))
 	filler, err := os.Create(filepath.Join(dir, "filler"))
 	must(t, err)
 	for err == nil {
@@ -146,7 +146,7 @@ func TestSaveState_FullDisk(t *testing.T) {
 		t.Fatalf("the disk is not full: %v", err)
 	}
 	for arm := uint64(2); arm < 5; arm++ {
-		must(t, saveState(o, dir, savedState{Version: stateVersion, LastArm: arm}))
+		must(t, saveState(dir, savedState{Version: stateVersion, LastArm: arm}))
 		content, err := os.ReadFile(path)
 		must(t, err)
 		if d, err := decodeState(content); err != nil || d.LastArm != arm {
@@ -183,7 +183,7 @@ func TestLostAt_SurvivesRestarts(t *testing.T) {
 	b.expect(c, fencer.EventClosed)
 	b.wait("the fencer has exited", func() (bool, string) { return !alive(st.PID), "alive" })
 	d.BootID, d.PromiseUntil = "another", fencer.Now()+time.Hour
-	must(t, saveState(sys.Owner{}, b.run, d))
+	must(t, saveState(b.run, d))
 	_, st = b.connect()
 	if !st.StateLost || st.LostAt <= lost || st.PromiseUntil != 0 {
 		t.Errorf("with a file of another boot: %+v", st)

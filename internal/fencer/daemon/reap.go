@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"fmt"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -9,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
 // reaper reaps all children: those that the fencer started and orphans that it inherits as a subreaper or PID 1. It is
@@ -32,7 +34,8 @@ type child struct {
 func newReaper() *reaper { return &reaper{children: make(map[int]*child)} }
 
 // start forks and registers the child atomically, so an immediate exit is not missed. The lock also keeps reap from
-// racing with the wait that ForkExec uses to collect a child whose exec failed.
+// racing with the wait that ForkExec uses to collect a child whose exec failed. The child has only the
+// capabilities in attr.Sys.AmbientCaps.
 func (r *reaper) start(argv0 string, argv []string, attr *syscall.ProcAttr) (*child, error) {
 	r.mu.Lock()
 	defer func() {
@@ -46,6 +49,11 @@ func (r *reaper) start(argv0 string, argv []string, attr *syscall.ProcAttr) (*ch
 		attr.Sys = &syscall.SysProcAttr{}
 	}
 	attr.Sys.PidFD = &pidfd
+	runtime.LockOSThread() // capabilities belong to a thread
+	defer runtime.UnlockOSThread()
+	if err := sys.WithholdOnThread(); err != nil {
+		return nil, fmt.Errorf("could not start %s: %w", argv0, err)
+	}
 	pid, err := syscall.ForkExec(argv0, argv, attr)
 	if err != nil {
 		return nil, fmt.Errorf("could not execute %s: %w", argv0, err)

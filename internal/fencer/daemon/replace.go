@@ -65,7 +65,7 @@ func (s *server) checkNoServer() error {
 }
 
 // startSuccessor starts the fencer that replaces this one. It executes this process's original path, so a client cannot
-// choose what runs as root.
+// choose what runs with the fencer's capabilities.
 func (s *server) startSuccessor() error {
 	path, err := os.Executable()
 	if err != nil {
@@ -79,8 +79,7 @@ func (s *server) startSuccessor() error {
 	out := os.Stderr.Fd()
 	c, err := s.reap.start(path, append([]string{os.Args[0]}, s.opts.commandLine()...), &syscall.ProcAttr{
 		Dir: "/", Env: os.Environ(), Files: []uintptr{null.Fd(), out, out},
-		// this process has cleared its ambient capability
-		Sys: &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientNetAdmin()},
+		Sys: &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientCapabilities()},
 	})
 	if err != nil {
 		return fmt.Errorf("could not start the replacement fencer: %w", err)

@@ -30,8 +30,6 @@ import (
 type ServerOptions struct {
 	// Dir and DataDir are the same as in fencer.Options.
 	Dir, DataDir string
-	// UID and GID identify the PostgreSQL user. Zero means the user of this process.
-	UID, GID int
 	// UnarmedGrace is how long a server may be writable without a token before it is killed. The default is 1 s.
 	UnarmedGrace time.Duration
 	// AdoptGrace replaces UnarmedGrace for a server that was already writable when it was adopted. The default is 10 s.
@@ -98,11 +96,10 @@ type instance struct {
 // disk. netFence.mu is held while the network fence and the token change together. mu guards the fields below it and is
 // never held across a blocking call. The deadline thread takes no lock.
 type server struct {
-	opts  ServerOptions
-	owner sys.Owner
-	log   *slog.Logger
-	boot  string
-	oom   []byte // oom_score_adj before harden
+	opts ServerOptions
+	log  *slog.Logger
+	boot string
+	oom  []byte // oom_score_adj before harden
 	// program is reported as State.Program.
 	program string
 
@@ -177,7 +174,7 @@ func newServer(opts ServerOptions) (*server, error) {
 		opts.Log = slog.New(slog.NewTextHandler(io.Discard, nil))
 	}
 	s := &server{
-		opts: opts, owner: sys.Owner{UID: opts.UID, GID: opts.GID}, log: opts.Log,
+		opts: opts, log: opts.Log,
 		reap: newReaper(), groups: &cgroups{}, idleSince: fencer.Now(),
 		dirty: make(chan struct{}, 1), wake: make(chan struct{}, 1),
 		quit: make(chan struct{}), downCh: make(chan struct{}),
@@ -194,9 +191,6 @@ func newServer(opts ServerOptions) (*server, error) {
 	}
 	var err error
 	if s.lock, err = s.takeLock(sys.LockName); err != nil {
-		return nil, err
-	}
-	if err := sys.ClearAmbientNetAdmin(); err != nil {
 		return nil, err
 	}
 	if s.opts.OOMScore == "" {
@@ -230,12 +224,7 @@ func closeOnExec(first int) error {
 // takeLock opens and locks a file in the run directory. It retries briefly, because the previous holder may be exiting
 // and a backup fencer tests the ready lock by taking it for an instant.
 func (s *server) takeLock(name string) (*os.File, error) {
-	var f *os.File
-	err := s.owner.Do(func() error {
-		var err error
-		f, err = os.OpenFile(filepath.Join(s.opts.Dir, name), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
-		return err
-	})
+	f, err := os.OpenFile(filepath.Join(s.opts.Dir, name), os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return nil, fmt.Errorf("could not lock the run directory: %w", err)
 	}
@@ -260,14 +249,13 @@ func (s *server) prepare() error {
 		return err
 	}
 	s.sh.spare[spareFencer].Store(int64(os.Getpid()))
-	s.sh.uid.Store(int64(s.serverUID()))
+	s.sh.uid.Store(int64(os.Geteuid()))
 	if s.scan, err = newScanner(s.sh); err != nil {
 		return err
 	}
 	if s.watch, err = newWatcher(s.sh); err != nil {
 		return err
 	}
-	s.watch.owner = s.owner
 	if s.watchdog, err = newWatchdog(s); err != nil {
 		return err
 	}
@@ -287,14 +275,10 @@ func (s *server) prepare() error {
 	if s.ready, err = s.takeLock(sys.ReadyName); err != nil {
 		return err
 	}
-	return s.listen()
-}
-
-func (s *server) serverUID() int {
-	if s.owner.Foreign() {
-		return s.owner.UID
+	if err := s.listen(); err != nil {
+		return fmt.Errorf("could not listen on the fencer socket: %w", err)
 	}
-	return os.Geteuid()
+	return nil
 }
 
 func (s *server) findGroups() {
@@ -308,28 +292,21 @@ func (s *server) findGroups() {
 	s.groups = groups
 }
 
-func (s *server) listen() error {
-	err := s.owner.Do(func() error {
-		var err error
-		if s.dir, err = os.Open(s.opts.Dir); err != nil {
-			return err
-		}
-		path := sys.SocketPath(s.dir)
-		if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
-			return err
-		}
-		s.listener, err = net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
-		if err != nil {
-			return err
-		}
-		s.listener.SetUnlinkOnClose(false)
-		// The run directory has mode 0700, so no other user can connect before this.
-		return os.Chmod(path, 0o600)
-	})
-	if err != nil {
-		return fmt.Errorf("could not listen on the fencer socket: %w", err)
+func (s *server) listen() (err error) {
+	if s.dir, err = os.Open(s.opts.Dir); err != nil {
+		return err
 	}
-	return nil
+	path := sys.SocketPath(s.dir)
+	if err := os.Remove(path); err != nil && !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	s.listener, err = net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
+	if err != nil {
+		return err
+	}
+	s.listener.SetUnlinkOnClose(false)
+	// The run directory has mode 0700, so no other user can connect before this.
+	return os.Chmod(path, 0o600)
 }
 
 // serve runs until quit is closed or ctx is canceled.
@@ -356,7 +333,7 @@ func (s *server) serve(ctx context.Context) error {
 	s.watch.halt()
 	s.removeStaleGroups()
 	s.netFence.close()
-	err := s.owner.Do(func() error { return os.Remove(sys.SocketPath(s.dir)) })
+	err := os.Remove(sys.SocketPath(s.dir))
 	if s.dataLock != nil {
 		err = errors.Join(err, s.dataLock.Close())
 	}

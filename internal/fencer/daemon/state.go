@@ -72,7 +72,7 @@ func bootID() (string, error) {
 // loadState reads the state file. If there is none from this boot, found is false and only the arm numbers are
 // returned.
 func loadState(dir, boot string) (d savedState, found bool, err error) {
-	content, err := os.ReadFile(filepath.Join(dir, sys.StateName))
+	content, err := sys.ReadSmallFile(filepath.Join(dir, sys.StateName))
 	if errors.Is(err, os.ErrNotExist) {
 		return savedState{}, false, nil
 	}
@@ -111,13 +111,13 @@ func dirID(dir string) string {
 	return fmt.Sprintf("%d:%d", dev, ino)
 }
 
-func saveState(o sys.Owner, dir string, d savedState) error {
+func saveState(dir string, d savedState) error {
 	d.DirID = dirID(dir)
 	content, err := json.Marshal(d)
 	if err != nil {
 		return fmt.Errorf("could not encode fencer state: %w", err)
 	}
-	if err := o.ReplaceFile(filepath.Join(dir, sys.StateName), append(content, '\n')); err != nil {
+	if err := sys.ReplaceFile(filepath.Join(dir, sys.StateName), append(content, '\n')); err != nil {
 		return fmt.Errorf("could not write fencer state: %w", err)
 	}
 	return nil

@@ -133,7 +133,7 @@ func TestWritableSince_IgnoresPreviousServer(t *testing.T) {
 func TestLoadState_OtherBootKeepsOnlyArms(t *testing.T) {
 	dir := t.TempDir()
 	d := savedState{Version: stateVersion, BootID: "a", Armed: true, LastArm: 5, EndedArm: 4, PromiseUntil: 99}
-	must(t, saveState(sys.Owner{}, dir, d))
+	must(t, saveState(dir, d))
 	got, found, err := loadState(dir, "a")
 	if err != nil || !found || !got.Armed || got.PromiseUntil != 99 {
 		t.Errorf("same boot: %+v %v %v", got, found, err)
@@ -154,7 +154,7 @@ func TestLoadState_CopiedDirKeepsOnlyArms(t *testing.T) {
 	top := t.TempDir()
 	dir, twin, moved := filepath.Join(top, "a"), filepath.Join(top, "twin"), filepath.Join(top, "moved")
 	must(t, os.Mkdir(dir, 0o700))
-	must(t, saveState(sys.Owner{}, dir, savedState{
+	must(t, saveState(dir, savedState{
 		Version: stateVersion, BootID: "a", Armed: true, LastArm: 5,
 		Server: &savedServer{Pid: 7},
 	}))
@@ -218,10 +218,10 @@ func TestWatcher_DoesNotAllocate(t *testing.T) {
 }
 
 func TestParseCommand_AcceptsCommandLine(t *testing.T) {
-	args := fencer.CommandLine(fencer.Options{Dir: "/r", DataDir: "/d", UID: 1, GID: 2, ExtraArgs: []string{"--scan-only"}})
+	args := fencer.CommandLine(fencer.Options{Dir: "/r", DataDir: "/d", ExtraArgs: []string{"--scan-only"}})
 	got, err := parseCommand(args[1:])
 	must(t, err)
-	if got.opts.Dir != "/r" || got.opts.DataDir != "/d" || got.opts.UID != 1 || got.opts.GID != 2 || !got.opts.ScanOnly {
+	if got.opts.Dir != "/r" || got.opts.DataDir != "/d" || !got.opts.ScanOnly {
 		t.Errorf("got %+v", got)
 	}
 	for _, bad := range [][]string{nil, {"--dir", "x"}, {"--dir", "x", "--data-dir", "y", "z"}, {"--what"}} {

@@ -87,7 +87,7 @@ func versionState() savedState {
 
 func versionOptions() ServerOptions {
 	return ServerOptions{
-		Dir: "/run", DataDir: "/data", UID: 5, GID: 6, UnarmedGrace: time.Second, AdoptGrace: 10 * time.Second,
+		Dir: "/run", DataDir: "/data", UnarmedGrace: time.Second, AdoptGrace: 10 * time.Second,
 		IdleExit: time.Minute, ScanOnly: true, OOMScore: "0",
 	}
 }

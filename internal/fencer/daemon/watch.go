@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/fencer"
-	"github.com/pgha/pgha/internal/fencer/internal/sys"
 )
 
 type reportKind uint8
@@ -46,7 +45,6 @@ type report struct {
 // for the deadline, the exit of the postmaster or a kick. It takes no lock that other goroutines hold while they work,
 // and it does not read the disk.
 type watcher struct {
-	owner   sys.Owner
 	sh      *shared
 	kill    *killer
 	timer   int // timerfd on CLOCK_BOOTTIME
@@ -131,9 +129,6 @@ func (w *watcher) busy() bool { return w.want.Load() != 0 || w.active.Load() != 
 func (w *watcher) run() {
 	runtime.LockOSThread() // never unlocked, so the boosted thread exits with the goroutine
 	w.priority, w.problems = takePriority()
-	if err := w.owner.Assume(); err != nil {
-		w.problems = append(w.problems, fmt.Sprintf("could not switch to the PostgreSQL user: %v", err))
-	}
 	// A warm-up scan pages in the code and the buffers that a kill needs.
 	_, _ = w.kill.scan.scan()
 	close(w.ready)

@@ -131,16 +131,14 @@ func (w *watchdog) step(device fencer.Watchdog) time.Duration {
 	return min(wait, left)
 }
 
-// open opens the device with the permissions of the PostgreSQL user, who controls the path.
+// open opens the device, which the PostgreSQL user must be allowed to write.
 func (w *watchdog) open(device fencer.Watchdog) error {
 	if w.fd >= 0 && w.set == device {
 		return nil
 	}
 	if w.fd < 0 {
-		err := w.s.owner.Do(func() (err error) {
-			w.fd, err = unix.Open(device.Device, unix.O_WRONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
-			return err
-		})
+		var err error
+		w.fd, err = unix.Open(device.Device, unix.O_WRONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
 		if err != nil {
 			w.fd = -1
 			return fmt.Errorf("could not open %s: %w", device.Device, err)

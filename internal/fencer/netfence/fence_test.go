@@ -375,3 +375,34 @@ func runHelper(mode, port, arg string) error {
 	}
 	return c.Install(e, Secret{}, left)
 }
+
+// Any process of the PostgreSQL user can name a port to the fencer.
+func TestFence_SparesSocketsOfOtherUsers(t *testing.T) {
+	inNamespace(t)
+	ok(t, unix.Setfsuid(65534))
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	ok(t, errors.Join(err, unix.Setfsuid(0)))
+	defer l.Close()
+	conn, err := Dial()
+	ok(t, err)
+	defer conn.Close()
+	ok(t, conn.Install(Endpoint{Port: uint16(l.Addr().(*net.TCPAddr).Port)}, Secret{1}, 0))
+
+	// The server's socket has no owner while it acknowledges the request, and again when it sends the last data.
+	client, err := net.DialTimeout("tcp", l.Addr().String(), 5*time.Second)
+	ok(t, err)
+	defer client.Close()
+	_, err = client.Write([]byte("?"))
+	ok(t, errors.Join(err, client.SetDeadline(time.Now().Add(20*time.Second)), unix.Setfsuid(65534)))
+	server, err := l.Accept()
+	ok(t, errors.Join(err, unix.Setfsuid(0)))
+	response := make([]byte, 1<<20)
+	go func() {
+		_, _ = server.Read(make([]byte, 1))
+		_, _ = server.Write(response)
+		_ = server.Close()
+	}()
+	if got, err := io.ReadAll(client); err != nil || len(got) != len(response) {
+		t.Errorf("received %d bytes, %v", len(got), err)
+	}
+}

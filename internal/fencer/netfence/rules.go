@@ -3,6 +3,7 @@ package netfence
 import (
 	"encoding/binary"
 	"net/netip"
+	"os"
 
 	"golang.org/x/sys/unix"
 )
@@ -13,6 +14,7 @@ const (
 	chainServer = "server"
 	setAlive    = "alive"
 	setLifted   = "lifted"
+	setForeign  = "foreign"
 )
 
 const (
@@ -40,11 +42,15 @@ const (
 //	table inet pgha_5432 {
 //	  set alive  { type inet_service; flags timeout; elements = { 5432 timeout … } }
 //	  set lifted { type inet_service; flags dynamic }
+//	  set foreign { type inet_service; flags dynamic }
 //	  chain server {
 //	    tcp flags & rst != 0 accept          # carries no data
 //	    tcp sport @alive accept
 //	    tcp sport @lifted accept
-//	    reject with tcp reset                # the socket that sent it ends here
+//	    meta skuid <user> reject with tcp reset   # the socket that sent it ends here
+//	    meta skuid != <user> add @foreign { tcp dport } accept
+//	    tcp dport @foreign accept
+//	    reject with tcp reset
 //	  }
 //	  chain output {
 //	    type filter hook output priority -350
@@ -81,6 +87,7 @@ func (r *rules) create(secret Secret) {
 	r.newTable()
 	r.set(setAlive, 1, unix.NFT_SET_TIMEOUT)
 	r.set(setLifted, 2, unix.NFT_SET_EVAL)
+	r.set(setForeign, 3, unix.NFT_SET_EVAL)
 	r.chains()
 	r.rule(chainServer, func() {
 		r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, tcpFlags, 1)
@@ -95,6 +102,7 @@ func (r *rules) create(secret Secret) {
 			r.accept()
 		})
 	}
+	r.spareOtherUsers()
 	r.rule(chainServer, r.reject)
 	r.rule(chainOutput, func() {
 		r.protocol(unix.IPPROTO_UDP)
@@ -111,6 +119,30 @@ func (r *rules) create(secret Secret) {
 	for _, a := range r.e.Addresses {
 		r.rule(chainOutput, func() { r.jump(a) })
 	}
+}
+
+// spareOtherUsers lets the packets of other users' sockets pass, so that whoever can reach the fencer cannot block the
+// port of another service. A socket has no owner before accept(2) and after close(2). Its packets are rejected unless
+// a socket of another user has sent to the same client port, which its listener does first.
+func (r *rules) spareOtherUsers() {
+	user := binary.NativeEndian.AppendUint32(nil, uint32(os.Geteuid()))
+	r.rule(chainServer, func() {
+		r.meta(unix.NFT_META_SKUID)
+		r.compare(unix.NFT_CMP_EQ, user)
+		r.reject()
+	})
+	r.rule(chainServer, func() {
+		r.meta(unix.NFT_META_SKUID)
+		r.compare(unix.NFT_CMP_NEQ, user)
+		r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, targetPort, 2)
+		r.add(setForeign)
+		r.accept()
+	})
+	r.rule(chainServer, func() {
+		r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, targetPort, 2)
+		r.lookup(setForeign)
+		r.accept()
+	})
 }
 
 func (r *rules) set(name string, id, flags uint32) {

@@ -5,12 +5,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
+	"os/user"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/pgha/pgha/internal/postgres/datadir"
@@ -96,9 +99,17 @@ const VersionTimeout = 10 * time.Second
 
 // MajorVersion runs a PostgreSQL program with --version and returns its major version.
 func MajorVersion(ctx context.Context, path string) (int, error) {
+	return MajorVersionAs(ctx, nil, path)
+}
+
+// MajorVersionAs is like MajorVersion but runs the program as the given user, unless that is nil.
+func MajorVersionAs(ctx context.Context, as *syscall.Credential, path string) (int, error) {
 	ctx, cancel := context.WithTimeout(ctx, VersionTimeout)
 	defer cancel()
-	out, err := exec.CommandContext(ctx, path, "--version").Output()
+	cmd := exec.CommandContext(ctx, path, "--version")
+	// In a new session, the program cannot type into the terminal of an administrator.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: as}
+	out, err := cmd.Output()
 	if e, ok := errors.AsType[*exec.ExitError](err); ok {
 		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(e.Stderr))) // for example a missing library
 	}
@@ -106,6 +117,21 @@ func MajorVersion(ctx context.Context, path string) (int, error) {
 		return 0, fmt.Errorf("could not run %s --version: %w", path, err)
 	}
 	return ParseVersion(string(out))
+}
+
+// Unprivileged returns the user postgres if this process is root, and otherwise nil. It never derives the user from the
+// owner of a file, which that user could replace by a link.
+func Unprivileged() (*syscall.Credential, error) {
+	if os.Geteuid() != 0 {
+		return nil, nil //nolint:nilnil // keeping the current user is the normal case
+	}
+	u, err := user.Lookup("postgres")
+	if err != nil {
+		return nil, fmt.Errorf("could not find the user postgres: %w", err)
+	}
+	uid, uidErr := strconv.ParseUint(u.Uid, 10, 32)
+	gid, gidErr := strconv.ParseUint(u.Gid, 10, 32)
+	return &syscall.Credential{Uid: uint32(uid), Gid: uint32(gid)}, errors.Join(uidErr, gidErr)
 }
 
 // ParseVersion extracts the major version from the output of --version.

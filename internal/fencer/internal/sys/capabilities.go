@@ -10,64 +10,103 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// netAdmin is the capability that the network fence needs. Only the fencer should have it, not the agent or PostgreSQL.
-const netAdmin = uint32(1) << unix.CAP_NET_ADMIN
+// FencerCapabilities is the set of capabilities that the fencer uses if it has them: for the network fence, real-time
+// priority, locked memory and the exemption from the OOM killer. No other process should have them.
+const FencerCapabilities uint32 = 1<<unix.CAP_NET_ADMIN | 1<<unix.CAP_SYS_NICE | 1<<unix.CAP_IPC_LOCK |
+	1<<unix.CAP_SYS_RESOURCE
 
-// CanKill reports whether this process may kill processes of other users.
-func CanKill() bool {
-	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var sets [2]unix.CapUserData
-	return unix.Capget(&header, &sets[0]) != nil || sets[0].Effective&(1<<unix.CAP_KILL) != 0
+type capabilitySets [2]unix.CapUserData
+
+// readCapabilities returns the sets of a process, or of the calling thread if pid is 0.
+func readCapabilities(pid int) (sets capabilitySets, err error) {
+	err = unix.Capget(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3, Pid: int32(pid)}, &sets[0])
+	return sets, err
 }
 
-// DropNetAdmin drops CAP_NET_ADMIN in all threads of this process and for its future children. A process that has
-// switched from root to another user has already lost it.
-func DropNetAdmin() error {
+func (s *capabilitySets) applyToAllThreads() error {
 	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var sets [2]unix.CapUserData
-	if err := unix.Capget(&header, &sets[0]); err != nil {
-		return fmt.Errorf("could not drop CAP_NET_ADMIN: %w", err)
-	}
-	if (sets[0].Permitted|sets[0].Inheritable)&netAdmin == 0 {
-		return nil
-	}
-	sets[0].Effective &^= netAdmin
-	sets[0].Permitted &^= netAdmin
-	sets[0].Inheritable &^= netAdmin // this also clears the ambient bit
 	_, _, errno := syscall.AllThreadsSyscall(unix.SYS_CAPSET,
-		uintptr(unsafe.Pointer(&header)), uintptr(unsafe.Pointer(&sets[0])), 0)
-	return dropError(errno)
+		uintptr(unsafe.Pointer(&header)), uintptr(unsafe.Pointer(&s[0])), 0)
+	return allThreadsError(errno)
 }
 
-// AmbientNetAdmin returns the ambient capabilities that a child needs to manage the network fence as this process does.
-// It returns nil if this process is root or lacks CAP_NET_ADMIN.
-func AmbientNetAdmin() []uintptr {
-	header := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}
-	var sets [2]unix.CapUserData
-	if os.Geteuid() == 0 || unix.Capget(&header, &sets[0]) != nil || sets[0].Permitted&netAdmin == 0 {
-		return nil
-	}
-	return []uintptr{unix.CAP_NET_ADMIN}
-}
-
-// ClearAmbientNetAdmin prevents children from inheriting CAP_NET_ADMIN. If the executable has the file capability, as
-// in the container image, the backup fencer still gets it.
-func ClearAmbientNetAdmin() error {
-	set, err := unix.PrctlRetInt(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_IS_SET, unix.CAP_NET_ADMIN, 0, 0)
-	if err != nil || set == 0 {
-		return nil //nolint:nilerr // the kernel has no ambient capabilities
-	}
-	_, _, errno := syscall.AllThreadsSyscall6(unix.SYS_PRCTL, unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_LOWER,
-		unix.CAP_NET_ADMIN, 0, 0, 0)
-	return dropError(errno)
-}
-
-func dropError(errno syscall.Errno) error {
+func allThreadsError(errno syscall.Errno) error {
 	switch {
 	case errno == 0:
 		return nil
 	case errors.Is(errno, unix.ENOTSUP):
-		return errors.New("could not drop CAP_NET_ADMIN: not supported in a binary built with cgo")
+		return errors.New("could not drop capabilities in a binary built with cgo: build it with CGO_ENABLED=0")
 	}
-	return fmt.Errorf("could not drop CAP_NET_ADMIN: %w", errno)
+	return fmt.Errorf("could not drop capabilities: %w", errno)
+}
+
+// Capabilities returns the FencerCapabilities that a process has or can enable. pid 0 is this process. The result is
+// empty if the process does not exist.
+func Capabilities(pid int) uint32 {
+	sets, _ := readCapabilities(pid)
+	return sets[0].Permitted & FencerCapabilities
+}
+
+// AmbientCapabilities returns the ambient set with which a child has the same FencerCapabilities as this process.
+func AmbientCapabilities() (list []uintptr) {
+	if os.Geteuid() == 0 {
+		return nil
+	}
+	for held, n := Capabilities(0), uintptr(0); held != 0; held, n = held>>1, n+1 {
+		if held&1 != 0 {
+			list = append(list, n)
+		}
+	}
+	return list
+}
+
+// WithholdOnThread keeps the children of the calling thread from inheriting FencerCapabilities, unless they are started
+// with AmbientCapabilities. The thread must be locked to its goroutine.
+func WithholdOnThread() error {
+	sets, err := readCapabilities(0)
+	if err == nil && sets[0].Inheritable&FencerCapabilities != 0 {
+		sets[0].Inheritable &^= FencerCapabilities // this also clears the ambient set
+		err = unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
+	}
+	if err != nil {
+		return fmt.Errorf("could not drop capabilities: %w", err)
+	}
+	return nil
+}
+
+// DropCapabilities is like WithholdOnThread for all threads. Unless keep is true, this process loses the capabilities
+// too.
+func DropCapabilities(keep bool) error {
+	sets, err := readCapabilities(0)
+	if err != nil {
+		return fmt.Errorf("could not drop capabilities: %w", err)
+	}
+	before := sets
+	sets[0].Inheritable &^= FencerCapabilities
+	if !keep {
+		sets[0].Effective &^= FencerCapabilities
+		sets[0].Permitted &^= FencerCapabilities
+	}
+	if sets == before {
+		return nil
+	}
+	return sets.applyToAllThreads()
+}
+
+// SwitchUser permanently changes a process of root to another user. It keeps only FencerCapabilities, which children do
+// not inherit.
+func SwitchUser(uid, gid int, groups []int) error {
+	keepCapabilities := func(on uintptr) error {
+		_, _, errno := syscall.AllThreadsSyscall(unix.SYS_PRCTL, unix.PR_SET_KEEPCAPS, on, 0)
+		return allThreadsError(errno)
+	}
+	held := Capabilities(0)
+	if err := keepCapabilities(1); err != nil {
+		return err
+	}
+	if err := errors.Join(syscall.Setgroups(groups), syscall.Setgid(gid), syscall.Setuid(uid)); err != nil {
+		return err
+	}
+	sets := capabilitySets{{Permitted: held, Effective: held}}
+	return errors.Join(sets.applyToAllThreads(), keepCapabilities(0))
 }

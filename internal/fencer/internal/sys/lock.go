@@ -17,13 +17,9 @@ const (
 )
 
 // OpenControlFile opens pg_control, on which the lock of a data directory is taken.
-func OpenControlFile(o Owner, dataDir string) (f *os.File, err error) {
-	err = o.Do(func() error {
-		// NFS grants an exclusive lock only on a file that is open for writing.
-		f, err = os.OpenFile(filepath.Join(dataDir, "global", "pg_control"), os.O_RDWR|unix.O_NOFOLLOW, 0)
-		return err
-	})
-	return f, err
+func OpenControlFile(dataDir string) (*os.File, error) {
+	// NFS grants an exclusive lock only on a file that is open for writing.
+	return os.OpenFile(filepath.Join(dataDir, "global", "pg_control"), os.O_RDWR|unix.O_NOFOLLOW, 0)
 }
 
 // LockFile takes an exclusive lock on f. It retries until the timeout, because the previous holder may be exiting, and

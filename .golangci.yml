@@ -194,6 +194,7 @@ linters:
       min-complexity: 25
     gosec:
       excludes:
+        # The next three are harmless because no process stays root: see cmd/pgha-agent/privileges.go.
         - G204 # pgha runs programs named in the configuration
         - G304 # pgha opens files named in the configuration
         - G703 # pgha builds paths from the configuration
@@ -201,7 +202,6 @@ linters:
         - G301 # directories inherit the mode of the data directory
         - G702 # re-executing the current binary is not command injection
         - G115 # conversions of WAL positions and PIDs are intentional, and their types document the range
-        - G705 # REST responses are JSON, or text with headers that stop browsers from rendering it as HTML
     govet:
       enable: [nilness, unusedwrite]
     nolintlint:
@@ -220,6 +220,8 @@ linters:
     rules:
       # A rule may ignore its View, and callbacks keep their parameter names for readability.
       - {linters: [revive], text: unused-parameter}
+      # Cross-site scripting: outside the web UI, responses are JSON, or text that browsers do not render as HTML.
+      - {linters: [gosec], text: G705, path-except: '^internal/ui/'}
       # A configuration problem is primarily a value, although it implements error.
       - {linters: [errname], path: '^internal/config/problem\.go$'}
       - {linters: [forbidigo], text: wall clock, path-except: '^(internal/(election|member)|test/(sim|model))/'}

@@ -36,6 +36,8 @@ func runEntrypointWith(t *testing.T, args []string, environment ...string) (stdo
 	bin := t.TempDir()
 	stub(t, bin, "pg_isready", "exit 0\n")
 	stub(t, bin, "pgha-agent", `echo "args=$*"; env`+"\n")
+	stub(t, bin, "id", `echo "${ID:-999}"`+"\n")
+	stub(t, bin, "setpriv", `echo "setpriv $*"`+"\n")
 	stub(t, bin, "hostname", `echo "${HOST:-box}"`+"\n")
 	stub(t, bin, "mountpoint", `[ "$2" = "$MOUNT" ]`+"\n")
 	cmd := exec.CommandContext(t.Context(), "docker/entrypoint", args...)
@@ -55,6 +57,14 @@ func runEntrypointWith(t *testing.T, args []string, environment ...string) (stdo
 		t.Fatal(err)
 	}
 	return out.String(), errOut.String(), 0
+}
+
+func TestEntrypoint_LeavesRootBeforeWriting(t *testing.T) {
+	data := filepath.Join(t.TempDir(), "pgdata")
+	out, _, _ := runEntrypoint(t, "ID=0", "POSTGRES_PASSWORD=x", "PGHA_NAME=a", "PGDATA="+data)
+	if _, err := os.Stat(data + ".pgha"); err == nil || !strings.HasPrefix(out, "setpriv --reuid postgres") {
+		t.Errorf("state directory: %v; output: %s", err, out)
+	}
 }
 
 func secretFile(t *testing.T, secret string) string {

@@ -1,0 +1,97 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// TestRoot_NoProcessStaysRoot starts the agent as root.
+func TestRoot_NoProcessStaysRoot(t *testing.T) {
+	t.Parallel()
+	o := netFenceOptions("required")
+	o.Names, o.HAProxy = []string{"a"}, false
+	s := newScenario(t, o)
+	m := s.waitStable()
+	uid := fmt.Sprint(pgtest.Credential(t).Uid)
+	for _, kind := range []cluster.Kind{cluster.Agent, cluster.Fencers, cluster.Postmaster} {
+		s.checkNetAdmin(m, kind, kind == cluster.Fencers)
+		found, err := m.Processes(kind)
+		s.must(err)
+		for _, p := range found {
+			status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID))
+			s.must(err)
+			if !strings.Contains(string(status), "Uid:"+strings.Repeat("\t"+uid, 4)) ||
+				kind != cluster.Fencers && !strings.Contains(string(status), "CapPrm:\t0000000000000000") {
+				s.Errorf("%s is privileged:\n%s", kind, status)
+			}
+		}
+	}
+	if group, err := os.ReadFile(fmt.Sprintf("/proc/%d/cgroup", m.PostmasterPID())); !strings.Contains(string(group), "/pgha-") {
+		s.Errorf("PostgreSQL has no cgroup of its own: %s, %v", group, err)
+	}
+}
+
+// TestRoot_IgnoresLinksOfPostgres points the data directory at a directory of another user, and its parent at one of
+// root. The agent must neither become that user nor create anything there.
+func TestRoot_IgnoresLinksOfPostgres(t *testing.T) {
+	t.Parallel()
+	for name, owner := range map[string]int{"data directory": 1, "parent": 0} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newScenario(t, cluster.Options{Names: []string{"a"}, Idle: true})
+			m := s.Members[0]
+			target, link := filepath.Join(s.Dir, "foreign"), m.DataDir()
+			if name == "parent" {
+				link = m.Volume()
+			}
+			s.must(errors.Join(os.Mkdir(target, 0o755), os.Chown(target, owner, owner), os.RemoveAll(link), os.Symlink(target, link)))
+			s.must(m.Start())
+			s.must(s.WaitFor(s.ctx, shortTimeout, "the agent to refuse the directory", func(context.Context) (bool, string) {
+				log, _ := os.ReadFile(m.LogFile())
+				return strings.Contains(string(log), "as user postgres"), string(log)
+			}))
+			if created, err := os.ReadDir(target); err != nil || len(created) > 0 {
+				s.Errorf("the target of the link contains %v, %v", created, err)
+			}
+		})
+	}
+}
+
+// TestRoot_DoesNotRunProgramsOfPostgres checks the commands that an administrator runs as root.
+func TestRoot_DoesNotRunProgramsOfPostgres(t *testing.T) {
+	t.Parallel()
+	bin, err := cluster.BinDir()
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir := pgtest.Dir(t)
+	file, record := filepath.Join(t.TempDir(), "a.yml"), filepath.Join(dir, "user")
+	text := "{scope: s, name: a, etcd3: {host: '127.0.0.1:1'}, restapi: {listen: '127.0.0.1:2', connect_address: '10.0.0.1:2'}, " +
+		"postgresql: {listen: '127.0.0.1:3', connect_address: '10.0.0.1:3', data_dir: " + dir + "/data, bin_dir: " + dir + ", " +
+		"authentication: {superuser: {username: postgres, password: x}, replication: {username: r, password: y}}}}"
+	script := "#!/bin/sh\nid -un >" + record + "\necho 'postgres (PostgreSQL) 15.1'\n"
+	if err := errors.Join(os.WriteFile(file, []byte(text), 0o600), pgtest.WriteProgram(dir+"/postgres", []byte(script))); err != nil {
+		t.Fatal(err)
+	}
+	for _, args := range [][]string{
+		{"--validate-config", file},
+		{"init", "--dry-run", "--hosts", "192.0.2.1", "--address", "192.0.2.1", "--name", "a", "--bin-dir", dir},
+	} {
+		out, _ := exec.CommandContext(t.Context(), filepath.Join(bin, "pgha-agent"), args...).CombinedOutput()
+		if user, err := os.ReadFile(record); string(user) != "postgres\n" {
+			t.Errorf("%s ran the program as %q (%v):\n%s", args[0], user, err, out)
+		}
+		_ = os.Remove(record)
+	}
+}

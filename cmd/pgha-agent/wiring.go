@@ -257,7 +257,7 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 	if missing != nil {
 		log.Warn("could not find the PostgreSQL programs; check postgresql.bin_dir", zap.Error(missing))
 	}
-	now, unusable := reloadedOptions(p.pg.Options(), postgresOptions(c, owner{}, nil), missing)
+	now, unusable := reloadedOptions(p.pg.Options(), postgresOptions(c, nil), missing)
 	p.agent.ReportReload("postgresql.bin_name", unusable)
 	p.pg.Reconfigure(now) // before the agent writes the server's files
 	p.newest.Store(c)

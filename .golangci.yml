@@ -80,6 +80,10 @@ linters:
           list-mode: strict
           files: ["**/internal/fencer/**", "!$test"]
           allow: [$gostd, golang.org/x/sys, github.com/pgha/pgha/internal/fencer]
+        pki-imports:
+          list-mode: strict
+          files: ["**/internal/pki/*.go", "!$test"]
+          allow: [$gostd]
         problem-imports:
           list-mode: strict
           files: ["**/internal/problem/*.go", "!$test"]
@@ -112,7 +116,7 @@ linters:
         config-imports:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat, github.com/pgha/pgha/internal/safetext]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat, github.com/pgha/pgha/internal/safetext, github.com/pgha/pgha/internal/pki$]
         logging-imports:
           list-mode: strict
           files: ["**/internal/logging/*.go", "!$test"]

@@ -77,7 +77,10 @@ func runEtcd(ctx context.Context, path string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var serving atomic.Pointer[etcdserver.Member]
-	settings := etcdSettings(c)
+	settings, err := etcdSettings(c)
+	if err != nil {
+		return err
+	}
 	settings.Ready = serving.Store
 	settings.Status = func(status string) { notify(log, statusLine(status)) }
 	settings.Join = joinListLoader(c, path)
@@ -137,17 +140,17 @@ func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomi
 	}
 }
 
-func etcdSettings(c *config.Config) etcdserver.Config {
+func etcdSettings(c *config.Config) (etcdserver.Config, error) {
 	e := c.Pgha.Etcd
+	identity, err := c.Identity()
 	return etcdserver.Config{
 		// etcd gets a subdirectory, so that pgha can keep its files in the configured directory.
 		Name: e.Name, DataDir: filepath.Join(e.DataDir, "etcd"), ListenClient: e.ListenClient, ListenPeer: e.ListenPeer,
 		AdvertiseClient: e.AdvertiseClient, AdvertisePeer: e.AdvertisePeer, InitialCluster: e.InitialCluster,
 		InitialClusterState: e.InitialClusterState, InitialClusterToken: e.InitialClusterToken,
 		HeartbeatInterval: e.HeartbeatInterval, ElectionTimeout: e.ElectionTimeout,
-		ClientTLS: etcdserver.TLS{CertFile: e.CertFile, KeyFile: e.KeyFile, CAFile: e.CAFile},
-		PeerTLS:   etcdserver.TLS{CertFile: e.PeerCertFile, KeyFile: e.PeerKeyFile, CAFile: e.PeerCAFile},
-	}
+		Identity: identity,
+	}, err
 }
 
 // etcdLock returns the path of the lock file. It is in etcd's directory, so a host that runs only etcd needs no other.

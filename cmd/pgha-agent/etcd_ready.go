@@ -28,9 +28,13 @@ Use it as a readiness probe when etcd requires client certificates.`,
 			if err != nil {
 				return err
 			}
+			settings, err := etcdSettings(c)
+			if err != nil {
+				return err
+			}
 			ctx, cancel := context.WithTimeout(cmd.Context(), etcdReadyTimeout)
 			defer cancel()
-			return etcdserver.Probe(ctx, etcdSettings(c))
+			return etcdserver.Probe(ctx, settings)
 		},
 	}
 }

@@ -19,6 +19,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	host.OnBusy = setMaxProcs
 
 	p.addUsage(host, c)
+	p.addTLS(host, c)
 	p.addKubernetes(host, c, path, log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)

@@ -135,7 +135,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	_ = cmd.Flags().MarkHidden("under-init")
 	cmd.SetOut(safetext.NewWriter(os.Stdout, false))
 	cmd.SetErr(safetext.NewWriter(os.Stderr, false))
-	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand())
+	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand(), newTLSCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
 	return cmd
 }
@@ -144,6 +144,9 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 func checkConfig(cmd *cobra.Command, path string, f flags) error {
 	c, err := config.Load(path, os.Environ())
 	if err != nil {
+		return err
+	}
+	if _, err := c.Identity(); err != nil {
 		return err
 	}
 	if err := fencer.CheckKernel(); err != nil {

@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/kube"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -77,6 +78,7 @@ type startupReporter struct {
 	log       *zap.Logger
 	since     time.Time
 	store     *etcd.Store
+	identity  *pki.Identity
 	lease     election.LeaseID
 	revision  int64 // of the member key; zero if there is none
 	published string
@@ -109,7 +111,10 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 
 func (h *startupReporter) publish(ctx context.Context, reason string) (err error) {
 	if h.store == nil {
-		if h.store, err = openStore(h.c, zap.NewNop(), nil); err != nil {
+		if h.identity, err = h.c.Identity(); err != nil && h.c.StoreUsesTLS() {
+			return err
+		}
+		if h.store, err = openStore(h.c, h.identity, zap.NewNop(), nil); err != nil {
 			return err
 		}
 	}
@@ -160,7 +165,7 @@ func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
 	}
 	seen := dcs.Decode(s)
 	m, _ := seen.Member(h.c.Name)
-	peers, err := client.New(peerOptions(h.c))
+	peers, err := client.New(peerOptions(h.c, h.identity))
 	if err != nil {
 		return err
 	}

@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
@@ -36,6 +37,7 @@ import (
 
 // parts holds the components of an agent process.
 type parts struct {
+	identity *pki.Identity // nil without pgha.tls
 	restorer *restore.Local
 	store    *etcd.Store
 	pg       *postgres.Server
@@ -81,13 +83,17 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	if err := requirePrograms(c); err != nil {
 		return nil, err
 	}
-	if p.store, err = openStore(c, log, etcdLogin(func() (*config.Config, error) { return config.Load(path, os.Environ()) })); err != nil {
+	if p.identity, err = loadIdentity(c); err != nil {
+		return nil, err
+	}
+	login := etcdLogin(func() (*config.Config, error) { return config.Load(path, os.Environ()) })
+	if p.store, err = openStore(c, p.identity, log, login); err != nil {
 		return nil, err
 	}
 	if p.pg, err = postgres.New(postgresOptions(c, scriptEnv), log.Named("postgres")); err != nil {
 		return nil, err
 	}
-	if p.peers, err = client.New(peerOptions(c)); err != nil {
+	if p.peers, err = client.New(peerOptions(c, p.identity)); err != nil {
 		return nil, fmt.Errorf("ctl: %w", err)
 	}
 	reg := prometheus.NewRegistry()
@@ -104,7 +110,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 		return nil, err
 	}
 	p.agent.ReportRestartRequired(waitForRestart(c, wanted))
-	rest := restOptions(c)
+	rest := restOptions(c, p.identity)
 	if rest.Listeners = p.openListeners(c, f, log); f.underInit || p.predecessor != nil {
 		rest.StartupWait = time.Second
 	}
@@ -162,9 +168,12 @@ func incarnation() string {
 }
 
 // openStore opens the store for a long-running process. login may be nil.
-func openStore(c *config.Config, log *zap.Logger, login etcd.Login) (*etcd.Store, error) {
+func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login etcd.Login) (*etcd.Store, error) {
+	if !c.StoreUsesTLS() {
+		identity = nil
+	}
 	s, err := consensus.Open(c.Etcd3, c.Namespace+"/"+c.Scope, consensus.Options{
-		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Log: log,
+		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Identity: identity, Log: log,
 	})
 	if err != nil {
 		return nil, fmt.Errorf("etcd3: %w", err)
@@ -180,7 +189,7 @@ func postgresOptions(c *config.Config, scriptEnv []string) postgres.Options {
 		BinDir: p.BinDir, BinNames: binNames(p.BinName), ConfigBaseName: p.ConfigBaseName,
 		ListenAddresses: strings.Join(addrs, ","), Port: port, Database: p.Database,
 		Roles: roles(p.Authentication), PassFile: p.Pgpass, KrbSrvName: p.KrbSrvName,
-		ScriptEnv: scriptEnv,
+		MemberCAFile: memberCAFile(c.Pgha.TLS), ScriptEnv: scriptEnv,
 	}
 }
 
@@ -209,9 +218,9 @@ func credentials(u config.User) postgres.Credentials {
 	return postgres.Credentials{Username: u.Username, Password: u.Password.Reveal(), Extra: extra}
 }
 
-// peerOptions returns the client options for requests to other agents, which do not verify server certificates (row
-// C-120).
-func peerOptions(c *config.Config) client.Options {
+// peerOptions returns the client options for requests to other agents, which verify server certificates only with
+// pgha.tls (row C-120).
+func peerOptions(c *config.Config, identity *pki.Identity) client.Options {
 	auth := c.Ctl.Authentication
 	if !auth.IsSet() {
 		auth = c.RestAPI.Authentication
@@ -222,16 +231,16 @@ func peerOptions(c *config.Config) client.Options {
 	}
 	return client.Options{
 		Username: auth.Username, Password: auth.Password.Reveal(), CertFile: certificate, KeyFile: key,
-		KeyFilePassword: password.Reveal(), Insecure: true, UserAgent: "pgha-agent",
+		KeyFilePassword: password.Reveal(), Insecure: true, UserAgent: "pgha-agent", Identity: identity,
 	}
 }
 
-func restOptions(c *config.Config) restapi.Options {
+func restOptions(c *config.Config, identity *pki.Identity) restapi.Options {
 	r := c.RestAPI
 	return restapi.Options{
 		Listen: []string{r.Listen}, Username: r.Authentication.Username, Password: r.Authentication.Password.Reveal(),
 		CertFile: r.CertFile, KeyFile: r.KeyFile, KeyFilePassword: r.KeyFilePassword.Reveal(), CAFile: r.CAFile,
-		VerifyClient: verifyClient(r), Allowlist: r.Allowlist,
+		VerifyClient: verifyClient(r), Identity: identity, Allowlist: r.Allowlist,
 		AllowlistIncludeMembers: r.AllowlistIncludeMembers, ExtraHeaders: r.HTTPExtraHeaders,
 		ExtraTLSHeaders: r.HTTPSExtraHeaders, ServerTokens: r.ServerTokens,
 	}
@@ -266,7 +275,7 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 		defer p.renew.Unlock()
 		p.takeOver(p.newest.Load())
 	}()
-	return c, nil
+	return p.withStartedTLS(c), nil
 }
 
 // reloadedOptions keeps the current program names unless the new ones were found in the current bin_dir. The error
@@ -284,10 +293,10 @@ func reloadedOptions(old, now postgres.Options, missing error) (postgres.Options
 
 func (p *parts) takeOver(c *config.Config) {
 	p.agent.ReportReload("log", p.log.Reload(c.Log))
-	p.agent.ReportReload("ctl", p.peers.Authenticate(peerOptions(c)))
+	p.agent.ReportReload("ctl", p.peers.Authenticate(peerOptions(c, p.identity)))
 	ctx, cancel := context.WithTimeout(context.Background(), restStopTimeout)
 	defer cancel()
-	p.agent.ReportRESTReload(c.RestAPI, p.rest.Reload(ctx, restOptions(c)))
+	p.agent.ReportRESTReload(c.RestAPI, p.rest.Reload(ctx, restOptions(c, p.identity)))
 	p.agent.ReportRestartRequired(waitForRestart(p.started, c))
 }
 

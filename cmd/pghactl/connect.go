@@ -25,17 +25,19 @@ func loadSettings(e *env, path string) (settings, error) {
 	s.scope, s.namespace = cfg.Scope, cfg.Namespace
 	s.etcd = cfg.Etcd3
 	if address := cfg.RestAPI.ConnectAddress; address != "" {
-		scheme := "http://"
-		if cfg.RestAPI.TLS() {
-			scheme = "https://"
-		}
-		s.localAPI = scheme + address + "/patroni"
+		s.localAPI = cfg.APIScheme() + "://" + address + "/patroni"
 	}
 	ctl := cfg.Ctl
 	s.rest = client.Options{
 		Username: ctl.Authentication.Username, Password: ctl.Authentication.Password.Reveal(), CertFile: ctl.CertFile,
 		KeyFile:         ctl.KeyFile,
 		KeyFilePassword: ctl.KeyFilePassword.Reveal(), CAFile: ctl.CACert, Insecure: ctl.Insecure,
+	}
+	if s.rest.Identity, err = cfg.Identity(); err != nil {
+		return s, fmt.Errorf("could not load the cluster certificate: %w", err)
+	}
+	if cfg.StoreUsesTLS() {
+		s.etcdIdentity = s.rest.Identity
 	}
 	return s, nil
 }
@@ -57,5 +59,5 @@ func newAgentClient(s settings) (*client.Client, error) {
 
 // openEtcd creates the etcd client. It connects lazily, so an error indicates invalid settings.
 func openEtcd(_ context.Context, s settings) (store, error) {
-	return consensus.Open(s.etcd, strings.TrimSuffix(s.basePath(), "/"), consensus.Options{})
+	return consensus.Open(s.etcd, strings.TrimSuffix(s.basePath(), "/"), consensus.Options{Identity: s.etcdIdentity})
 }

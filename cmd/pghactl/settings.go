@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -20,8 +21,9 @@ type settings struct {
 	file      string // path of the configuration file; empty if none was read
 	localAPI  string // REST API URL, if the file belongs to an agent
 
-	etcd config.Etcd3
-	rest client.Options // rows C-119 to C-124
+	etcd         config.Etcd3
+	etcdIdentity *pki.Identity  // nil unless etcd uses pgha.tls
+	rest         client.Options // rows C-119 to C-124
 }
 
 // basePath returns the prefix of the cluster's keys.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -92,8 +93,9 @@ func notDelivered(err error) bool {
 	}
 	op, isOp := errors.AsType[*net.OpError](failure.Err)
 	_, badCertificate := errors.AsType[*tls.CertificateVerificationError](failure.Err)
+	_, noHandshake := errors.AsType[*pki.HandshakeError](failure.Err)
 	return failure.Kind == client.KindRefused || failure.Kind == client.KindName ||
-		isOp && op.Op == "dial" || badCertificate
+		isOp && op.Op == "dial" || badCertificate || noHandshake
 }
 
 // getJSON sends a GET request and decodes the response into v.

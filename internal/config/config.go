@@ -191,6 +191,7 @@ type Pgha struct {
 	// HeartbeatLog makes the agent log its state every loop_wait, with Patroni's messages.
 	HeartbeatLog bool         `yaml:"heartbeat_log"`
 	Etcd         EmbeddedEtcd `yaml:"etcd"`
+	TLS          TLS          `yaml:"tls"`
 	Kubernetes   Kubernetes   `yaml:"kubernetes"`
 	// Declared holds the desired content of /config as written. The leader applies it whenever it has changed; see
 	// Declare.
@@ -250,14 +251,6 @@ type EmbeddedEtcd struct {
 	// HeartbeatInterval and ElectionTimeout are passed to etcd.
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
 	ElectionTimeout   time.Duration `yaml:"election_timeout"`
-	// Client TLS.
-	CertFile string `yaml:"certfile"`
-	KeyFile  string `yaml:"keyfile"`
-	CAFile   string `yaml:"cafile"`
-	// Peer TLS.
-	PeerCertFile string `yaml:"peer_certfile"`
-	PeerKeyFile  string `yaml:"peer_keyfile"`
-	PeerCAFile   string `yaml:"peer_cafile"`
 }
 
 // Bytes is a size in bytes.

@@ -70,6 +70,7 @@ func (c *Config) complete() {
 	c.Pgha.declareBackup()
 	c.Pgha.DeclaredID = fingerprint(c.Pgha.Declared)
 	c.completePostgreSQL()
+	c.completeTLS()
 	c.completeEmbeddedEtcd()
 	c.completeEtcd()
 }
@@ -138,12 +139,6 @@ func (c *Config) completeEmbeddedEtcd() {
 		return
 	}
 	c.Etcd3.Hosts = slices.Concat([]string{e.AdvertiseClient}, e.ClientHosts, e.Join)
-	if e.CertFile != "" {
-		c.Etcd3.Protocol = "https"
-		c.Etcd3.CACert = cmp.Or(c.Etcd3.CACert, e.CAFile)
-		c.Etcd3.Cert = cmp.Or(c.Etcd3.Cert, e.CertFile)
-		c.Etcd3.Key = cmp.Or(c.Etcd3.Key, e.KeyFile)
-	}
 }
 
 func (c *Config) completeEtcd() {

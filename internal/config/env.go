@@ -82,11 +82,15 @@ func ownVariables() []variable {
 		{"HEARTBEAT_LOG", "pgha.heartbeat_log"},
 		{"DECLARED", "pgha.declared"},
 		{"BACKUP", "pgha.backup"},
+		{"CLUSTER_SECRET", "pgha.tls.secret"},
+		{"CLUSTER_SECRET_FILE", "pgha.tls.secret_file"},
+	}
+	for _, name := range []string{"hosts", "ca_file", "cert_file", "key_file", "member_name", "mode", "etcd", "postgresql"} {
+		list = append(list, variable{"TLS_" + strings.ToUpper(name), "pgha.tls." + name})
 	}
 	for _, name := range []string{
 		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client", "advertise_peer", "client_hosts", "join",
 		"initial_cluster", "initial_cluster_state", "initial_cluster_token", "heartbeat_interval", "election_timeout",
-		"certfile", "keyfile", "cafile", "peer_certfile", "peer_keyfile", "peer_cafile",
 	} {
 		list = append(list, variable{embeddedPrefix + strings.ToUpper(name), "pgha.etcd." + name})
 	}

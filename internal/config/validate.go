@@ -32,6 +32,7 @@ func (c *Config) Validate() error {
 	v.tags()
 	v.directories()
 	v.embeddedEtcd()
+	v.tls()
 	v.ports()
 	return v.result()
 }
@@ -41,6 +42,7 @@ func (c *Config) Validate() error {
 func (c *Config) ValidateClient() error {
 	v := &validator{c: c}
 	v.ctl()
+	v.tls()
 	if c.Etcd3.named() {
 		v.etcd()
 	}

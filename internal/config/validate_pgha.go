@@ -165,8 +165,6 @@ func (v *validator) embeddedEtcd() {
 		v.bad(section+"election_timeout", e.ElectionTimeout.String(),
 			fmt.Sprintf("expected from 5 times heartbeat_interval (%s) to 50s", 5*e.HeartbeatInterval))
 	}
-	v.pair("pgha.etcd", "certfile", e.CertFile, "keyfile", e.KeyFile)
-	v.pair("pgha.etcd", "peer_certfile", e.PeerCertFile, "peer_keyfile", e.PeerKeyFile)
 }
 
 func (v *validator) initialCluster(e EmbeddedEtcd) {

@@ -72,6 +72,8 @@ type Options struct {
 	Roles
 	// PassFile is the libpq password file for the WAL receiver. The default is StateDir/pgpass.
 	PassFile string
+	// MemberCAFile, if set, verifies the servers of other members (withMemberCA).
+	MemberCAFile string
 	// KrbSrvName applies unless ConfigSpec.KrbSrvName is set.
 	KrbSrvName string
 	// ScriptEnv holds the agent's original PGPORT, PGDATA and similar variables as NAME=value. As in Patroni,

@@ -71,6 +71,7 @@ func Builtin() Catalog {
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		restoreCatalog(),
 		archiveCatalog(),
+		tlsCatalog(),
 		healthCatalog(),
 		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
 		backupCatalog(),

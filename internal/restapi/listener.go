@@ -38,14 +38,10 @@ func (l *countingListener) Accept() (net.Conn, error) {
 			continue
 		}
 		conn := &countedConn{Conn: c, release: sync.OnceFunc(func() { s.conns.Add(-1) })}
-		if src := s.settings.Load().tls; src != nil {
-			return tls.Server(conn, &tls.Config{
-				MinVersion: tls.VersionTLS12,
-				GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
-					return src.current(), nil
-				},
-			}), nil
+		if set := s.settings.Load(); set.tls != nil {
+			return tls.Server(conn, &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: set.serverTLS}), nil
 		}
+		conn.Conn = s.settings.Load().acceptClusterTLS(c)
 		return conn, nil
 	}
 }

@@ -5,6 +5,8 @@ import (
 	"net"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/pki"
 )
 
 // VerifyClient specifies whether client certificates are required (row R-008).
@@ -36,6 +38,8 @@ type Options struct {
 	KeyFilePassword   string
 	CAFile            string // verifies client certificates
 	VerifyClient      VerifyClient
+	// Identity is the certificate of pgha.tls, or nil (cluster_tls.go).
+	Identity *pki.Identity `json:"-"`
 
 	// Allowlist holds the hosts, addresses and networks that may make changes. Empty allows all. New and Reload resolve
 	// the names.

@@ -169,10 +169,11 @@ func (s *Server) Start() error {
 	if s.started {
 		return nil
 	}
+	s.http.Handler = withClusterTLS(s.http.Handler)
 	s.started, s.startupDeadline = true, time.Now().Add(s.opts.StartupWait)
 	for _, l := range s.listeners {
 		s.serveOn(l)
-		s.log.Info("REST API is listening", zap.Stringer("address", l.Addr()), zap.Bool("tls", s.opts.tls()))
+		s.log.Info("REST API is listening", zap.Stringer("address", l.Addr()), zap.Bool("tls", s.opts.tls() || s.opts.Identity != nil))
 	}
 	return nil
 }

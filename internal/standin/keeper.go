@@ -95,7 +95,7 @@ func (k *Keeper) send(serve bool) (err error) {
 		if err := k.start(socket); err != nil {
 			return fmt.Errorf("could not start the stand-in: %w", err)
 		}
-		u.Options, u.DataDir = &socket.Options, k.DataDir
+		u.Options, u.TLS, u.DataDir = &socket.Options, socket.Options.Identity.Options(), k.DataDir
 	}
 	if err := k.conn.SetDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err

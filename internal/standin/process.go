@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -58,6 +59,10 @@ func Main(ctx context.Context, stateDir string) error {
 	}
 	options := *first.Options
 	options.Listeners, options.StartupWait = []net.Listener{listener}, heartbeatWait
+	if first.TLS != nil {
+		// Without a usable certificate, the health checks over plain HTTP still work.
+		options.Identity, _ = pki.Load(*first.TLS)
+	}
 	rest, err := restapi.NewStandIn(options, m, zap.NewNop())
 	if err != nil {
 		return err

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/election/lease"
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -28,8 +29,9 @@ const Command = "stand-in"
 
 // update is a message from an agent to its own stand-in. Both run the same build.
 type update struct {
-	// Options and DataDir are set only in the first message.
+	// Options, TLS and DataDir are set only in the first message.
 	Options *restapi.Options `json:",omitempty"`
+	TLS     *pki.Options     `json:",omitempty"`
 	DataDir string           `json:",omitempty"`
 
 	State  restapi.State

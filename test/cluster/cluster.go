@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/pki"
 )
 
 // TB is the part of testing.TB that this package uses.
@@ -34,13 +36,16 @@ type Cluster struct {
 	Etcd    *Etcd
 	// Proxy is nil without Options.HAProxy.
 	Proxy *Proxy
+	// Secret is the initial cluster secret, with Options.TLS.
+	Secret string
 
-	ports   *ports
-	fabric  *fabric
-	client  *host // the namespace of this process's clients and the proxy; nil on loopback
-	user    *credential
-	janitor *janitor
-	closed  bool
+	identity atomic.Pointer[pki.Identity]
+	ports    *ports
+	fabric   *fabric
+	client   *host // the namespace of this process's clients and the proxy; nil on loopback
+	user     *credential
+	janitor  *janitor
+	closed   bool
 	// writers counts the writers of the run. Each has its own range of IDs.
 	writers atomic.Int64
 }
@@ -85,7 +90,7 @@ func (c *Cluster) build(ctx context.Context) error {
 	if err := c.makeDir(); err != nil {
 		return err
 	}
-	if err := c.makeAddresses(); err != nil {
+	if err := errors.Join(c.makeSecret(), c.makeAddresses()); err != nil {
 		return err
 	}
 	if err := c.layoutEtcd(); err != nil {

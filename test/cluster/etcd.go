@@ -116,7 +116,7 @@ func (e *Etcd) start(ctx context.Context) error {
 			},
 			MinConnectTimeout: time.Second,
 		}), grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
-			return e.c.Dial(ctx, "tcp", strings.TrimPrefix(address, "//"))
+			return e.c.dialEtcd(ctx, strings.TrimPrefix(address, "//"))
 		})},
 	})
 	if err != nil {
@@ -184,10 +184,14 @@ func (e *EtcdMember) spawn() error {
 
 // writeConfig writes the configuration for `pgha-agent etcd` on a node that runs nothing else.
 func (e *EtcdMember) writeConfig() error {
+	section := map[string]any{"state_dir": e.dir + ".state", "etcd": e.section()}
+	if e.etcd.c.Options.TLS {
+		section["tls"] = map[string]any{"secret": e.etcd.c.Secret}
+	}
 	data, err := yaml.Marshal(map[string]any{
 		"scope": e.etcd.c.Options.Scope, "name": e.Name, "log": map[string]any{"level": "WARNING"},
 		"postgresql": map[string]any{"data_dir": e.dir + ".none"},
-		"pgha":       map[string]any{"state_dir": e.dir + ".state", "etcd": e.section()},
+		"pgha":       section,
 	})
 	if err != nil {
 		return fmt.Errorf("configuration of etcd member %s: %w", e.Name, err)

@@ -97,6 +97,11 @@ func (m *Member) prepare() error {
 			return err
 		}
 	}
+	if m.c.Options.TLS {
+		if err := m.WriteSecrets(m.c.Secret); err != nil {
+			return err
+		}
+	}
 	return m.WriteConfig()
 }
 

@@ -41,6 +41,8 @@ type Options struct {
 	// embedded.
 	Etcd        EtcdKind
 	EtcdMembers int
+	// TLS gives all members a cluster secret (pgha.tls). An external etcd and the SQL clients still use no TLS.
+	TLS bool
 	// HAProxy starts a proxy with a primary and a replica port.
 	HAProxy bool
 	// ProxyAddress and the ports are preferences. Other ports are used if these are busy.

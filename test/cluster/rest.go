@@ -35,7 +35,7 @@ func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Respo
 	if err != nil {
 		return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 	}
-	client := http.Client{Transport: &http.Transport{DialContext: m.c.Dial, DisableKeepAlives: true}}
+	client := http.Client{Transport: &http.Transport{DialContext: m.c.restDialer(method), DisableKeepAlives: true}}
 	response, err := client.Do(request)
 	if err != nil {
 		return Response{}, err

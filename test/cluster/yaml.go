@@ -78,6 +78,7 @@ func (m *Member) config() map[string]any {
 	if m.etcd != nil {
 		config["pgha"] = map[string]any{"etcd": m.etcd.section()}
 	}
+	m.addTLS(config)
 	return config
 }
 

@@ -57,7 +57,7 @@ func run(ctx context.Context, o options) error {
 		return errors.New("--keep and --stop are mutually exclusive")
 	}
 	options := cluster.Options{
-		Scope: "demo", Etcd: cluster.EtcdEmbedded, HAProxy: true, Block: "127.0.10",
+		Scope: "demo", Etcd: cluster.EtcdEmbedded, TLS: true, HAProxy: true, Block: "127.0.10",
 		ProxyPrimaryPort: 5000, ProxyReplicaPort: 5001, TTL: o.ttl, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
 	}
 	if err := options.SetMode(cluster.Mode(o.mode)); err != nil {

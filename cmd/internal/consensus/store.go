@@ -7,6 +7,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/pki"
 )
 
 // Options holds the settings that do not come from the configuration file. The zero value suits a short-lived program.
@@ -17,7 +18,9 @@ type Options struct {
 	ClusterID uint64
 	// Login may be nil.
 	Login etcd.Login
-	Log   *zap.Logger
+	// Identity secures the connections to the embedded etcd. It is nil unless config.Config.StoreUsesTLS.
+	Identity *pki.Identity
+	Log      *zap.Logger
 }
 
 // Open returns a client for the keys under base. The client connects on first use.
@@ -25,7 +28,7 @@ func Open(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
 	return etcd.New(etcd.Options{
 		Endpoints: e.Endpoints(), Protocol: e.Protocol, DefaultPort: e.Port, SRV: e.SRV, SRVSuffix: e.SRVSuffix,
 		Discover: o.Discover && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(),
-		Login:    o.Login,
+		Login: o.Login, Identity: o.Identity,
 		TLS:      etcd.TLS{CAFile: e.CACert, CertFile: e.Cert, KeyFile: e.Key},
 		BasePath: base, Logger: o.Log, ClusterID: o.ClusterID,
 	})

@@ -213,11 +213,7 @@ type ReplayStall struct {
 
 // APIURL returns the URL of the member's REST API for the member key.
 func APIURL(c *config.Config) string {
-	scheme := "http"
-	if c.RestAPI.TLS() {
-		scheme = "https"
-	}
-	return scheme + "://" + c.RestAPI.ConnectAddress + "/patroni"
+	return c.APIScheme() + "://" + c.RestAPI.ConnectAddress + "/patroni"
 }
 
 // keepIdentity returns next with the identity settings of old. The lease, the keys and the server depend on them, so

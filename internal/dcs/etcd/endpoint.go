@@ -61,7 +61,7 @@ const (
 
 func newEndpoint(t target, o *Options) (*endpoint, error) {
 	creds := insecure.NewCredentials()
-	if t.secure {
+	if t.secure && o.Identity == nil { // the dialer of an identity adds TLS itself
 		creds = newFreshTLS(o.TLS)
 	}
 	client, err := clientv3.New(clientv3.Config{
@@ -85,6 +85,11 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 
 func dialOptions(o *Options, creds credentials.TransportCredentials) []grpc.DialOption {
 	dial := o.Dial
+	if identity, tcp := o.Identity, o.Dial; identity != nil {
+		dial = func(ctx context.Context, address string) (net.Conn, error) {
+			return identity.Dial(ctx, address, "h2", tcp, tcp)
+		}
+	}
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
 		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, address) }),

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/pki"
 )
 
 // Options configures the connection to etcd. A zero duration selects the default.
@@ -33,6 +35,8 @@ type Options struct {
 	// Login, if set, is called whenever etcd rejects a request because of a missing or invalid token.
 	Login Login
 	TLS   TLS
+	// Identity, if set, secures all connections. TLS and the schemes of the endpoints are then ignored.
+	Identity *pki.Identity
 
 	// BasePath is "/" + namespace + "/" + scope (row D-01).
 	BasePath string

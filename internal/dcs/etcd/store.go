@@ -70,6 +70,9 @@ func New(o Options) (*Store, error) {
 
 // addEndpoint appends an endpoint unless it is known.
 func (s *Store) addEndpoint(t target, discovered bool) error {
+	if s.opts.Identity != nil {
+		t.secure = s.opts.Identity.Required()
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if slices.ContainsFunc(s.order, func(e *endpoint) bool { return e.target == t }) {

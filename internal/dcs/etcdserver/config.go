@@ -17,12 +17,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
+
+	"github.com/pgha/pgha/internal/pki"
 )
 
 // Config is one member's settings. Addresses are host:port.
@@ -48,7 +50,8 @@ type Config struct {
 	// before the leader lease expires.
 	HeartbeatInterval, ElectionTimeout time.Duration
 
-	ClientTLS, PeerTLS TLS
+	// Identity secures both ports (tls.go). If it is nil, anybody can connect to them.
+	Identity *pki.Identity
 
 	// QuotaBytes limits the database size. The default is 512 MiB; a cluster's keys need less than 1 MiB.
 	QuotaBytes int64
@@ -63,27 +66,12 @@ type Config struct {
 	// noFsync and fast are for tests. fast skips the five seconds for which etcd requires all members to be connected
 	// before a membership change, and removes unlisted members immediately.
 	noFsync, fast bool
-}
-
-// TLS secures one of the two listeners. With a CAFile the other side must present a certificate too.
-type TLS struct {
-	CertFile, KeyFile, CAFile string
-}
-
-func (t TLS) scheme() string {
-	if t.CertFile != "" {
-		return "https"
-	}
-	return "http"
-}
-
-func (t TLS) info() transport.TLSInfo {
-	return transport.TLSInfo{
-		CertFile: t.CertFile, KeyFile: t.KeyFile, TrustedCAFile: t.CAFile, ClientCertAuth: t.CAFile != "" && t.CertFile != "",
-	}
+	// writtenCA holds the CAs in etcd's file. Copies of the Config share it.
+	writtenCA *atomic.Pointer[[]byte]
 }
 
 func (c *Config) setDefaults() {
+	c.writtenCA = new(atomic.Pointer[[]byte])
 	c.AdvertiseClient, c.AdvertisePeer = cmp.Or(c.AdvertiseClient, c.ListenClient), cmp.Or(c.AdvertisePeer, c.ListenPeer)
 	c.InitialClusterState = cmp.Or(c.InitialClusterState, embed.ClusterStateFlagNew)
 	c.InitialClusterToken = cmp.Or(c.InitialClusterToken, "pgha")
@@ -155,18 +143,19 @@ func (c *Config) hasData() (bool, error) {
 func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	e := embed.NewConfig()
 	e.Name, e.Dir = c.Name, c.DataDir
-	client, peer := c.ClientTLS.scheme(), c.PeerTLS.scheme()
-	e.ListenClientUrls = []url.URL{{Scheme: client, Host: c.ListenClient}}
-	e.ListenPeerUrls = []url.URL{{Scheme: peer, Host: c.ListenPeer}}
-	e.AdvertiseClientUrls = []url.URL{{Scheme: client, Host: c.AdvertiseClient}}
-	e.AdvertisePeerUrls = []url.URL{{Scheme: peer, Host: c.AdvertisePeer}}
+	e.ListenClientUrls = c.listenClientURLs()
+	e.ListenPeerUrls = []url.URL{{Scheme: c.scheme(), Host: c.ListenPeer}}
+	e.AdvertiseClientUrls = []url.URL{{Scheme: c.scheme(), Host: c.AdvertiseClient}}
+	e.AdvertisePeerUrls = []url.URL{{Scheme: c.scheme(), Host: c.AdvertisePeer}}
+	// The gateway would let a web page or a forged request write keys.
+	e.EnableGRPCGateway = false
 	e.InitialCluster = c.initialCluster()
 	e.InitialClusterToken = c.InitialClusterToken
 	e.ClusterState = c.InitialClusterState
 	if existing {
 		e.ClusterState = embed.ClusterStateFlagExisting
 	}
-	e.ClientTLSInfo, e.PeerTLSInfo = c.ClientTLS.info(), c.PeerTLS.info()
+	e.ClientTLSInfo, e.PeerTLSInfo = c.tlsInfo(), c.tlsInfo()
 	e.TickMs = uint(c.HeartbeatInterval.Milliseconds())
 	e.ElectionMs = uint(c.ElectionTimeout.Milliseconds())
 	e.PreVote, e.StrictReconfigCheck = true, !c.fast
@@ -190,7 +179,10 @@ func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 func (c *Config) initialCluster() string {
 	parts := make([]string, 0, len(c.InitialCluster))
 	for name, addr := range c.InitialCluster {
-		parts = append(parts, name+"="+c.PeerTLS.scheme()+"://"+addr)
+		if !strings.Contains(addr, "://") { // join keeps the schemes, which differ during a migration to TLS
+			addr = c.scheme() + "://" + addr
+		}
+		parts = append(parts, name+"="+addr)
 	}
 	slices.Sort(parts)
 	return strings.Join(parts, ",")

@@ -3,6 +3,7 @@ package etcdserver
 import (
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"net"
@@ -19,6 +20,8 @@ import (
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
 	"google.golang.org/grpc/status"
+
+	"github.com/pgha/pgha/internal/pki"
 )
 
 // A member without data joins the cluster of the other members in the Join list. A second cluster must never be
@@ -59,7 +62,14 @@ type peerStatus struct {
 	err     error
 }
 
-func (o peerStatus) String() string { return o.address + " " + o.state.String() }
+func (o peerStatus) String() string {
+	if o.state == unresponsive && o.err != nil {
+		if _, cause, ok := strings.Cut(o.err.Error(), pki.HandshakeFailed); ok { // gRPC keeps only the text
+			return o.address + " cannot be verified: " + strings.TrimSuffix(cause, `"`)
+		}
+	}
+	return o.address + " " + o.state.String()
+}
 
 // others returns the Join list without this member.
 func (c *Config) others() []string {
@@ -184,7 +194,7 @@ func concurrently[A, B any](all []A, fn func(A) B) []B {
 
 func (c *Config) queryMember(ctx context.Context, address string) peerStatus {
 	o := peerStatus{address: address}
-	conn, err := c.dial(c.ClientTLS.scheme(), address)
+	conn, err := c.dial(address)
 	if err != nil {
 		o.err = err
 		return o
@@ -226,13 +236,11 @@ func (c *Config) serveEmpty() (*grpc.Server, error) {
 		stream.SetTrailer(metadata.Pairs(emptyKey, c.AdvertiseClient, founderKey, list[0]))
 		return status.Error(codes.Unavailable, "etcd member "+c.Name+" has no data yet and is waiting to join the cluster")
 	})}
-	if c.ClientTLS.CertFile != "" {
-		tls, err := c.ClientTLS.info().ServerConfig()
-		if err != nil {
-			_ = l.Close()
-			return nil, err
-		}
-		options = append(options, grpc.Creds(credentials.NewTLS(tls)))
+	if c.Identity.Required() {
+		options = append(options, grpc.Creds(credentials.NewTLS(&tls.Config{
+			MinVersion:         tls.VersionTLS12,
+			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.Identity.ServerConfig(), nil },
+		})))
 	}
 	s := grpc.NewServer(options...)
 	go func() { _ = s.Serve(l) }() // until it is stopped

@@ -2,7 +2,6 @@ package etcdserver
 
 import (
 	"context"
-	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -47,8 +46,8 @@ func (c *Config) markerPath() string { return filepath.Clean(c.DataDir) + ".join
 // mayStartEmpty refuses a start without data under an identity that was used before.
 func (c *Config) mayStartEmpty(ctx context.Context) error {
 	members, queried := c.queryPeers(ctx)
-	own := c.PeerTLS.scheme() + "://" + c.AdvertisePeer
-	i := slices.IndexFunc(members, func(m peerMember) bool { return slices.Contains(m.PeerURLs, own) })
+	own := c.peerURL()
+	i := slices.IndexFunc(members, func(m peerMember) bool { return c.hasPeerAddress(m.PeerURLs) })
 	switch {
 	case i >= 0 && len(members[i].ClientURLs) > 0: // only the member itself publishes client URLs
 		return c.lost(fmt.Sprintf("%x", members[i].ID))
@@ -82,17 +81,14 @@ func (c *Config) lost(id string) error {
 		"Remove it (etcdctl --endpoints=<a running member> member remove %s), add it as a learner (etcdctl member "+
 		"add %s --learner --peer-urls=%s://%s), set initial_cluster_state to existing, and start it again. It then "+
 		"becomes a voter automatically",
-		ErrDataLost, c.DataDir, c.Name, id, c.Name, c.PeerTLS.scheme(), c.AdvertisePeer)
+		ErrDataLost, c.DataDir, c.Name, id, c.Name, c.scheme(), c.AdvertisePeer)
 }
 
 // queryPeers returns the member list of the first other member that responds, or false if none does.
 func (c *Config) queryPeers(ctx context.Context) ([]peerMember, bool) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	rt, err := c.peerTransport()
-	if err != nil {
-		return nil, false // starting will fail on the same files, with a better message
-	}
+	rt := c.peerTransport()
 	lists := make(chan []peerMember, len(c.InitialCluster))
 	queried := 0
 	for name, addr := range c.InitialCluster {
@@ -100,7 +96,7 @@ func (c *Config) queryPeers(ctx context.Context) ([]peerMember, bool) {
 			continue
 		}
 		queried++
-		go func() { lists <- queryPeer(ctx, rt, c.PeerTLS.scheme()+"://"+addr) }()
+		go func() { lists <- queryPeer(ctx, rt, c.scheme()+"://"+addr) }()
 	}
 	for range queried {
 		if members := <-lists; len(members) > 0 {
@@ -110,15 +106,12 @@ func (c *Config) queryPeers(ctx context.Context) ([]peerMember, bool) {
 	return nil, false
 }
 
-func (c *Config) peerTransport() (*http.Transport, error) {
-	var cfg *tls.Config
-	if c.PeerTLS.CertFile != "" {
-		var err error
-		if cfg, err = c.PeerTLS.info().ClientConfig(); err != nil {
-			return nil, err
-		}
+func (c *Config) peerTransport() *http.Transport {
+	rt := &http.Transport{DisableKeepAlives: true}
+	if c.Identity != nil {
+		rt.TLSClientConfig = c.Identity.ClientConfig()
 	}
-	return &http.Transport{TLSClientConfig: cfg, DisableKeepAlives: true}, nil
+	return rt
 }
 
 // queryPeer returns nil if the member does not respond.

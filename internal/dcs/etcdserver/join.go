@@ -6,7 +6,6 @@ import (
 	"net"
 	"net/url"
 	"slices"
-	"strings"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -33,15 +32,15 @@ const (
 func (c *Config) join(ctx context.Context, by peerStatus) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
-	conn, err := c.dial(c.ClientTLS.scheme(), by.address)
+	conn, err := c.dial(by.address)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = conn.Close() }()
 	cluster := pb.NewClusterClient(conn)
-	own := c.PeerTLS.scheme() + "://" + c.AdvertisePeer
+	own := c.peerURL()
 	members := by.members
-	i := slices.IndexFunc(members, func(m *pb.Member) bool { return slices.Contains(m.PeerURLs, own) })
+	i := slices.IndexFunc(members, func(m *pb.Member) bool { return c.hasPeerAddress(m.PeerURLs) })
 	if i >= 0 && len(members[i].ClientURLs) > 0 {
 		// This member has run before and lost its data and votes, so it must not return under the same ID.
 		if st := c.status(ctx, members[i].ClientURLs); st != nil && st.Header.MemberId == members[i].ID {
@@ -71,13 +70,13 @@ func (c *Config) join(ctx context.Context, by peerStatus) error {
 	c.InitialCluster = map[string]string{}
 	for _, m := range members {
 		name := m.Name
-		if slices.Contains(m.PeerURLs, own) {
+		if c.hasPeerAddress(m.PeerURLs) {
 			name = c.Name
 		} else if name == "" || name == c.Name { // not started yet, or a duplicate name; only the address matters
 			name = fmt.Sprintf("%x", m.ID)
 		}
 		for _, u := range m.PeerURLs {
-			c.InitialCluster[name] = strings.TrimPrefix(u, c.PeerTLS.scheme()+"://")
+			c.InitialCluster[name] = u
 		}
 	}
 	return nil
@@ -133,7 +132,7 @@ func (m *Member) voteHelps(ctx context.Context) bool {
 // updatePeerAddress publishes this member's peer address if it has changed since the member joined.
 func (m *Member) updatePeerAddress(ctx context.Context) {
 	s := m.etcd.Server
-	own := m.cfg.PeerTLS.scheme() + "://" + m.cfg.AdvertisePeer
+	own := m.cfg.peerURL()
 	known := s.Cluster().Member(s.MemberID())
 	if known == nil || slices.Contains(known.PeerURLs, own) {
 		return

@@ -7,6 +7,7 @@ import (
 	"net/url"
 	"os"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -15,8 +16,6 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
-	"google.golang.org/grpc/credentials"
-	"google.golang.org/grpc/credentials/insecure"
 	"google.golang.org/grpc/status"
 )
 
@@ -29,6 +28,9 @@ type Member struct {
 	endStreams context.CancelFunc
 	// stopRequested is the time of the stop request.
 	stopRequested atomic.Pointer[time.Time]
+	// peerScheme and trustedCA are the TLS settings that etcd was started with.
+	peerScheme string
+	trustedCA  []byte
 }
 
 // errRemoved means that the cluster has removed this member and will never accept its old ID again.
@@ -48,13 +50,27 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	if err := cfg.validate(); err != nil {
 		return fmt.Errorf("embedded etcd: invalid configuration: %w", err)
 	}
+	if cfg.Identity != nil {
+		if err := cfg.writeCertificates(); err != nil {
+			return fmt.Errorf("embedded etcd: %w", err)
+		}
+		var refreshing sync.WaitGroup
+		refresh, stop := context.WithCancel(ctx)
+		defer func() { stop(); refreshing.Wait() }()
+		refreshing.Go(func() { cfg.refreshCertificates(refresh, log) })
+	}
+	peerScheme := cfg.scheme()
 	for reported := ""; ; {
-		err := cfg.run(ctx, log)
+		err := cfg.run(ctx, &peerScheme, log)
 		if ctx.Err() != nil {
 			return nil //nolint:nilerr // it was to end
 		}
 		switch {
+		case errors.Is(err, errRestart):
+			log.Info("restarting the etcd member to apply new TLS settings", zap.String("peer_scheme", peerScheme))
+			continue
 		case errors.Is(err, errRemoved):
+			peerScheme = cfg.scheme()
 			if err := cfg.preserveData(log); err != nil {
 				return fmt.Errorf("embedded etcd: %w", err)
 			}
@@ -78,8 +94,9 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	}
 }
 
-// run runs the member under one ID. It modifies a copy of the settings while joining.
-func (c Config) run(ctx context.Context, log *zap.Logger) error {
+// run runs the member under one ID. It modifies a copy of the settings while joining. The peer port uses
+// peerScheme, which run updates for the next start.
+func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) error {
 	existing, err := c.hasData()
 	if err != nil {
 		return err
@@ -95,6 +112,8 @@ func (c Config) run(ctx context.Context, log *zap.Logger) error {
 	streams, endStreams := context.WithCancel(context.Background())
 	defer endStreams()
 	settings := c.embedded(existing, quiet(streams, log))
+	settings.ListenPeerUrls[0].Scheme = *peerScheme
+	trustedCA := c.currentCA()
 	var server atomic.Pointer[embed.Etcd]
 	settings.GRPCAdditionalServerOptions = []grpc.ServerOption{
 		grpc.ChainStreamInterceptor(endingWith(streams)),
@@ -109,9 +128,12 @@ func (c Config) run(ctx context.Context, log *zap.Logger) error {
 		return err
 	}
 	server.Store(e)
-	m := &Member{cfg: &c, etcd: e, log: log.Named("etcd"), endStreams: endStreams}
+	m := &Member{cfg: &c, etcd: e, log: log.Named("etcd"), endStreams: endStreams, peerScheme: *peerScheme, trustedCA: trustedCA}
 	defer m.close()
-	return m.serve(ctx)
+	if err = m.serve(ctx); errors.Is(err, errRestart) {
+		*peerScheme = m.recordedPeerScheme()
+	}
+	return err
 }
 
 // close stops the member. It ends open watches first, because a graceful stop would wait seconds for them. A server
@@ -181,17 +203,25 @@ func (m *Member) serve(ctx context.Context) error {
 		m.cfg.Ready(m)
 		defer m.cfg.Ready(nil)
 	}
-	maintenance := make(chan struct{})
+	var maintenance sync.WaitGroup
 	maintenanceCtx, cancel := context.WithCancel(ctx)
-	go func() {
-		defer close(maintenance)
+	restart := make(chan struct{})
+	maintenance.Go(func() {
+		if m.awaitRestart(maintenanceCtx) {
+			close(restart)
+		}
+	})
+	maintenance.Go(func() {
 		m.withdrawStop(maintenanceCtx)
 		m.updatePeerAddress(maintenanceCtx)
 		m.becomeVoter(maintenanceCtx)
 		m.removeUnlisted(maintenanceCtx)
-	}()
-	defer func() { cancel(); <-maintenance }()
+	})
+	defer func() { cancel(); maintenance.Wait() }()
 	select {
+	case <-restart:
+		m.moveLeadership()
+		return errRestart
 	case <-ctx.Done():
 		m.moveLeadership()
 		return nil
@@ -206,7 +236,7 @@ func (m *Member) serve(ctx context.Context) error {
 func (m *Member) untilReady(ctx context.Context) error {
 	tick := time.NewTicker(stepPause)
 	defer tick.Stop()
-	for reported := ""; ; {
+	for reported, since := "", time.Now(); ; {
 		select {
 		case <-m.etcd.Server.ReadyNotify():
 			return nil
@@ -217,6 +247,9 @@ func (m *Member) untilReady(ctx context.Context) error {
 		case <-m.etcd.Server.StopNotify():
 			return m.ended(ctx, errStopped)
 		case <-tick.C:
+			if m.restartWithoutQuorum(time.Since(since)) {
+				return errRestart
+			}
 			found := m.cfg.queryOthers(ctx)
 			if m.removedAccordingTo(found) {
 				return errRemoved
@@ -289,7 +322,7 @@ func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
 		if err != nil {
 			continue
 		}
-		conn, err := c.dial(u.Scheme, u.Host)
+		conn, err := c.dial(u.Host)
 		if err != nil {
 			continue
 		}
@@ -300,18 +333,4 @@ func (c *Config) status(ctx context.Context, urls []string) *pb.StatusResponse {
 		}
 	}
 	return nil
-}
-
-// dial connects to a client port, with the member's own certificate where TLS is on.
-func (c *Config) dial(scheme, address string, options ...grpc.DialOption) (*grpc.ClientConn, error) {
-	creds := insecure.NewCredentials()
-	if scheme == "https" {
-		cfg, err := c.ClientTLS.info().ClientConfig()
-		if err != nil {
-			return nil, err
-		}
-		creds = credentials.NewTLS(cfg)
-	}
-	options = append(options, grpc.WithTransportCredentials(creds), grpc.WithNoProxy())
-	return grpc.NewClient("passthrough:///"+address, options...)
 }

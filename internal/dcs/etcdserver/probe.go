@@ -4,20 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"google.golang.org/grpc"
 )
 
 // dialLocal connects to this member's client listener without resolving the advertised address. DNS may be stale after
-// a restart, or the name may already be deleted during a shutdown. TLS still verifies the advertised name.
-func (c *Config) dialLocal() (*grpc.ClientConn, error) {
-	local := grpc.WithContextDialer(func(ctx context.Context, _ string) (net.Conn, error) {
-		return (&net.Dialer{}).DialContext(ctx, "tcp", c.ListenClient)
-	})
-	return c.dial(c.ClientTLS.scheme(), c.AdvertiseClient, local)
-}
+// a restart, or the name may already be deleted during a shutdown.
+func (c *Config) dialLocal() (*grpc.ClientConn, error) { return c.dial(c.ListenClient) }
 
 // Probe returns nil if the local member with configuration cfg has joined its cluster, serves clients and has a leader.
 // An open port does not prove this, because etcd opens its listeners before it joins. ctx must have a deadline.

@@ -135,8 +135,8 @@ func (c *Config) responds(ctx context.Context, m *membership.Member) bool {
 	}
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
-	rt, err := c.peerTransport()
-	return err != nil || slices.ContainsFunc(m.PeerURLs, func(base string) bool { return len(queryPeer(ctx, rt, base)) > 0 })
+	rt := c.peerTransport()
+	return slices.ContainsFunc(m.PeerURLs, func(base string) bool { return len(queryPeer(ctx, rt, base)) > 0 })
 }
 
 // removedAccordingTo reports whether a majority of this member's cluster no longer lists it. Unlike a timeout this is

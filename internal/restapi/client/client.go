@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -30,6 +31,8 @@ type Options struct {
 	CAFile             string // default: the system's CAs
 	// Insecure accepts any server certificate. Agents use it for their peers (row C-120).
 	Insecure bool
+	// Identity is the certificate of pgha.tls, or nil. It takes precedence over the other TLS options.
+	Identity *pki.Identity
 	// Timeout bounds a request whose context has no deadline. The default is 10 s.
 	Timeout time.Duration
 	// UserAgent is the User-Agent header. The default is "pgha".
@@ -111,6 +114,7 @@ func New(o Options) (*Client, error) {
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 	}}
 	t.GetClientCertificate = c.certificate
+	c.useClusterTLS(c.http, dialTimeout)
 	if err := c.Authenticate(o); err != nil {
 		return nil, err
 	}

@@ -11,6 +11,8 @@ import (
 	"net/http"
 	"net/url"
 	"syscall"
+
+	"github.com/pgha/pgha/internal/pki"
 )
 
 // Kind classifies a failed request.
@@ -67,6 +69,7 @@ func classify(address string, err error) error {
 		authority x509.UnknownAuthorityError
 		alert     tls.AlertError
 		timeout   net.Error
+		member    *pki.HandshakeError
 	)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &timeout) && timeout.Timeout():
@@ -79,6 +82,8 @@ func classify(address string, err error) error {
 	case errors.As(err, &dns):
 		e.Kind, e.Text = KindName, "unknown host "+dns.Name
 		e.Hint = "the name in restapi.connect_address does not resolve on this host"
+	case errors.As(err, &member):
+		e.Kind = KindTLS // the text contains the remedy
 	case errors.As(err, &verify), errors.As(err, &authority):
 		e.Kind = KindTLS
 		e.Hint = "set ctl.cacert to the CA that signed the agent's certificate, or use --insecure"

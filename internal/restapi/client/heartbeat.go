@@ -60,7 +60,7 @@ func (c *Client) Heartbeats(o HeartbeatOptions) *Heartbeats {
 	if o.Timeout <= 0 {
 		o.Timeout = heartbeatTimeout
 	}
-	return &Heartbeats{o: o, last: map[string]*lastHeartbeat{}, http: &http.Client{
+	return &Heartbeats{o: o, last: map[string]*lastHeartbeat{}, http: c.useClusterTLS(&http.Client{
 		Transport: &http.Transport{
 			Proxy: nil,
 			// A connection attempt can outlive its request. The dialer's timeout keeps attempts to an unreachable host
@@ -75,7 +75,7 @@ func (c *Client) Heartbeats(o HeartbeatOptions) *Heartbeats {
 			ReadBufferSize:      1 << 10,
 		},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}}
+	}, dialTimeout)}
 }
 
 // Close closes idle connections.

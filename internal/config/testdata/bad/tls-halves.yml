@@ -15,4 +15,5 @@ postgresql:
     replication: {username: replicator, password: rep-pass}
 ctl: {keyfile: /etc/k.key}
 pgha:
-  etcd: {enabled: true, data_dir: /data/etcd, certfile: /etc/e.crt, peer_keyfile: /etc/p.key}
+  etcd: {enabled: true, data_dir: /data/etcd}
+  tls: {cert_file: /etc/e.crt, key_file: e.key, etcd: false}

@@ -245,9 +245,9 @@ pgha:
     initial_cluster_token: pgha
     heartbeat_interval: 0.1
     election_timeout: 0.5
-    certfile: /etc/pgha/etcd.crt
-    keyfile: /etc/pgha/etcd.key
-    cafile: /etc/pgha/etcd-ca.crt
-    peer_certfile: /etc/pgha/etcd-peer.crt
-    peer_keyfile: /etc/pgha/etcd-peer.key
-    peer_cafile: /etc/pgha/etcd-ca.crt
+  tls:
+    secret_file: /etc/pgha/cluster.secret
+    hosts: [db.example.com, 10.0.0.100]
+    mode: required                # required or permissive
+    etcd: true
+    postgresql: false

@@ -1,0 +1,177 @@
+package etcdserver
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"net"
+	"net/url"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"go.etcd.io/etcd/client/pkg/v3/transport"
+	"go.uber.org/zap"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+
+	"github.com/pgha/pgha/internal/pki"
+)
+
+// With an identity that is required, both ports accept only members. In permissive mode the client port accepts TLS and
+// plain connections, and the peer port only plain ones, but the member can connect to peers that use TLS.
+//
+// etcd rereads its certificate for each connection, but its CAs only when it starts. A member therefore restarts when
+// the CAs change, as soon as the others have a majority without it.
+
+// errRestart means that the member has stopped to apply new TLS settings.
+var errRestart = errors.New("the TLS settings have changed")
+
+// peerSchemeWait is how long a member without quorum listens with another scheme than the cluster has recorded for it.
+const peerSchemeWait = 3 * time.Second
+
+// scheme returns the scheme of the URLs that this member advertises.
+func (c *Config) scheme() string {
+	if c.Identity.Required() {
+		return "https"
+	}
+	return "http"
+}
+
+func (c *Config) peerURL() string { return c.scheme() + "://" + c.AdvertisePeer }
+
+// hasPeerAddress reports whether urls contains this member's peer address, with any scheme.
+func (c *Config) hasPeerAddress(urls []string) bool {
+	return slices.ContainsFunc(urls, func(u string) bool { return strings.HasSuffix(u, "://"+c.AdvertisePeer) })
+}
+
+func (c *Config) listenClientURLs() []url.URL {
+	urls := []url.URL{{Scheme: c.scheme(), Host: c.ListenClient}}
+	if c.Identity != nil && !c.Identity.Required() {
+		urls = append(urls, url.URL{Scheme: "https", Host: c.ListenClient})
+	}
+	return urls
+}
+
+func (c *Config) tlsDir() string {
+	return filepath.Join(filepath.Dir(filepath.Clean(c.DataDir)), "tls")
+}
+
+// tlsInfo returns the settings for both ports and for connections to peers.
+func (c *Config) tlsInfo() transport.TLSInfo {
+	if c.Identity == nil {
+		return transport.TLSInfo{}
+	}
+	member, name := filepath.Join(c.tlsDir(), pki.MemberFileName), c.Identity.MemberName()
+	return transport.TLSInfo{
+		CertFile: member, KeyFile: member, TrustedCAFile: filepath.Join(c.tlsDir(), pki.CAFileName), ClientCertAuth: true,
+		ServerName: name, AllowedHostnames: []string{name}, SkipClientSANVerify: true,
+	}
+}
+
+// dial connects to the client port of a member.
+func (c *Config) dial(address string) (*grpc.ClientConn, error) {
+	tcp := func(ctx context.Context, address string) (net.Conn, error) {
+		return new(net.Dialer).DialContext(ctx, "tcp", address)
+	}
+	dial := tcp
+	if c.Identity != nil {
+		dial = func(ctx context.Context, address string) (net.Conn, error) {
+			return c.Identity.Dial(ctx, address, "h2", tcp, tcp)
+		}
+	}
+	// The dialer adds TLS, so gRPC must not.
+	return grpc.NewClient("passthrough:///"+address,
+		grpc.WithContextDialer(dial), grpc.WithTransportCredentials(insecure.NewCredentials()), grpc.WithNoProxy())
+}
+
+// refreshCertificates keeps etcd's files up to date until ctx ends.
+func (c *Config) refreshCertificates(ctx context.Context, log *zap.Logger) {
+	tick := time.NewTicker(pki.RefreshInterval)
+	defer tick.Stop()
+	for reported, unwritten := "", false; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+		changed, err := c.Identity.Refresh()
+		if changed {
+			log.Info("loaded a new TLS certificate or CA", zap.Time("expires", c.Identity.Status().NotAfter))
+		}
+		if changed || unwritten {
+			writeErr := c.writeCertificates()
+			unwritten, err = writeErr != nil, errors.Join(err, writeErr)
+		}
+		if err == nil {
+			reported = ""
+		} else if err.Error() != reported {
+			reported = err.Error()
+			log.Warn("could not reload the TLS certificate; still using the previous one", zap.Error(err))
+		}
+	}
+}
+
+// writeCertificates writes etcd's files and records which CAs they contain.
+func (c *Config) writeCertificates() error {
+	ca := c.Identity.CAPEM()
+	if err := c.Identity.WriteFiles(c.tlsDir()); err != nil {
+		return err
+	}
+	c.writtenCA.Store(&ca)
+	return nil
+}
+
+// currentCA returns the CAs that etcd would trust if it started now, or nil without TLS.
+func (c *Config) currentCA() []byte {
+	if ca := c.writtenCA.Load(); ca != nil {
+		return *ca
+	}
+	return nil
+}
+
+// recordedPeerScheme returns the scheme with which the other members connect to this one.
+func (m *Member) recordedPeerScheme() string {
+	self := m.etcd.Server.Cluster().Member(m.etcd.Server.MemberID())
+	if self == nil || len(self.PeerURLs) == 0 {
+		return m.peerScheme
+	}
+	scheme, _, _ := strings.Cut(self.PeerURLs[0], "://")
+	return scheme
+}
+
+// restartWithoutQuorum reports whether a member that has had no quorum for the given time should restart. If all members
+// were switched to TLS while they were down, none can reach another, and none can record its new URL. Each then first
+// listens as recorded.
+func (m *Member) restartWithoutQuorum(waited time.Duration) bool {
+	if m.cfg.Identity == nil {
+		return false
+	}
+	return !bytes.Equal(m.trustedCA, m.cfg.currentCA()) || waited > peerSchemeWait && m.recordedPeerScheme() != m.peerScheme
+}
+
+// awaitRestart returns true when the member needs a restart for its TLS settings and the cluster can tolerate it, and
+// false when ctx ends.
+func (m *Member) awaitRestart(ctx context.Context) bool {
+	if m.cfg.Identity == nil {
+		return false
+	}
+	tick := time.NewTicker(time.Second)
+	defer tick.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return false
+		case <-tick.C:
+		}
+		newScheme := m.peerScheme != m.cfg.scheme() && m.recordedPeerScheme() == m.cfg.scheme()
+		if !newScheme && bytes.Equal(m.trustedCA, m.cfg.currentCA()) {
+			continue
+		}
+		// A member that rejects even its own certificate cannot announce its stop, and is of no use to the others.
+		if !m.cfg.Identity.TrustedBy(m.trustedCA) || m.CanStop(ctx) == nil {
+			return true
+		}
+	}
+}

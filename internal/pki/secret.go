@@ -1,0 +1,149 @@
+package pki
+
+import (
+	"crypto"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/hkdf"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/hex"
+	"fmt"
+	"io"
+	"math/big"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// The labels and parameters in this file must never change: members of different versions must derive the same keys.
+
+const (
+	// MinSecretLength is the length of the shortest accepted secret. Anybody who can connect to a member can test
+	// guesses offline against its certificate, so a secret must not be a password.
+	MinSecretLength = 24
+	// passwordRounds is the number of PBKDF2-HMAC-SHA256 iterations that OWASP recommends.
+	passwordRounds = 600_000
+	// derivedMemberName is the DNS name in every certificate that is issued from a secret.
+	derivedMemberName = "member.pgha.internal"
+
+	// A certificate is renewed well before ExpiryWarning, which also leaves room for clocks that differ by days.
+	lifetime    = 30 * 24 * time.Hour
+	renewBefore = 20 * 24 * time.Hour
+)
+
+// NewSecret returns a random cluster secret of at least 128 bits.
+func NewSecret() string { return rand.Text() }
+
+// SecretFromPassword derives a cluster secret from a password, salted with the name of the cluster. It takes a few
+// tenths of a second, to slow down guessing. The result is only as strong as the password.
+func SecretFromPassword(password, cluster string) string {
+	return hex.EncodeToString(must(pbkdf2.Key(sha256.New, password, []byte("pgha cluster secret "+cluster), passwordRounds, 32)))
+}
+
+// Password derives the password of an account from a secret. It reveals neither the secret nor any other password.
+func Password(secret, account string) string {
+	return hex.EncodeToString(expand(secret, "password "+account, 16))
+}
+
+func expand(secret, label string, length int) []byte {
+	return must(hkdf.Key(sha256.New, []byte(secret), []byte("pgha"), label, length))
+}
+
+// must is for key derivations, which fail only for parameters that are constant here.
+func must(key []byte, err error) []byte {
+	if err != nil {
+		panic(err)
+	}
+	return key
+}
+
+// parseSecrets splits text at white space. Its errors do not contain a secret.
+func parseSecrets(setting, text string) ([]string, error) {
+	const hint = "use the secret of the other members; for a new cluster, create one with \"pgha-agent tls secret\""
+	secrets := strings.Fields(text)
+	if len(secrets) == 0 {
+		return nil, &Error{setting, "contains no secret", hint}
+	}
+	for i, secret := range secrets {
+		if len(secret) < MinSecretLength {
+			return nil, &Error{setting, fmt.Sprintf("secret %d has %d characters, but needs at least %d",
+				i+1, len(secret), MinSecretLength), hint}
+		}
+	}
+	return secrets, nil
+}
+
+// authority is the CA of one secret.
+type authority struct {
+	key  *ecdsa.PrivateKey
+	cert *x509.Certificate
+}
+
+// deriveAuthority returns the same key and the same certificate, byte for byte, for the same secret.
+func deriveAuthority(secret string) (authority, error) {
+	var key *ecdsa.PrivateKey
+	for i := 0; key == nil; i++ { // rejection sampling: one value in 2^32 is not a valid scalar
+		key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), expand(secret, "certificate authority "+strconv.Itoa(i), 32))
+	}
+	id := expand(secret, "certificate authority identifier", 20)
+	template := &x509.Certificate{
+		SerialNumber: big.NewInt(1), SubjectKeyId: id,
+		// OpenSSL looks up a CA by its subject, so the CAs in a bundle need different ones.
+		Subject:   pkix.Name{CommonName: "pgha cluster CA " + hex.EncodeToString(id[:4])},
+		NotBefore: time.Unix(0, 0),
+		NotAfter:  time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // "no expiry" in RFC 5280
+		KeyUsage:  x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), deterministicSigner{key})
+	if err != nil {
+		return authority{}, fmt.Errorf("could not create the CA certificate: %w", err)
+	}
+	cert, err := x509.ParseCertificate(der)
+	return authority{key, cert}, err
+}
+
+// deterministicSigner signs according to RFC 6979, which crypto/ecdsa selects if it gets no source of randomness.
+type deterministicSigner struct{ *ecdsa.PrivateKey }
+
+func (s deterministicSigner) Sign(_ io.Reader, digest []byte, o crypto.SignerOpts) ([]byte, error) {
+	return s.PrivateKey.Sign(nil, digest, o)
+}
+
+// issue returns a member certificate for key.
+func (a authority) issue(key *ecdsa.PrivateKey, name string, hosts []string) (tls.Certificate, error) {
+	template := &x509.Certificate{
+		Subject: pkix.Name{CommonName: name}, DNSNames: []string{derivedMemberName},
+		// The certificate is also valid for members whose clock is behind.
+		NotBefore: a.cert.NotBefore, NotAfter: time.Now().Add(lifetime),
+		KeyUsage:    x509.KeyUsageDigitalSignature,
+		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
+	}
+	for _, host := range slices.Compact(slices.Sorted(slices.Values(hosts))) {
+		if ip, err := netip.ParseAddr(host); err == nil {
+			template.IPAddresses = append(template.IPAddresses, ip.AsSlice())
+		} else if host = strings.TrimSuffix(host, "."); ValidName(host) {
+			template.DNSNames = append(template.DNSNames, host)
+		}
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, a.cert, key.Public(), a.key)
+	if err != nil {
+		return tls.Certificate{}, fmt.Errorf("could not issue a certificate: %w", err)
+	}
+	leaf, err := x509.ParseCertificate(der)
+	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key, Leaf: leaf}, err
+}
+
+// ValidName reports whether a certificate can list name as a DNS name. The first label may be a wildcard.
+func ValidName(name string) bool {
+	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-_"
+	return !slices.ContainsFunc(strings.Split(strings.TrimPrefix(name, "*."), "."), func(label string) bool {
+		return label == "" || strings.Trim(strings.ToLower(label), allowed) != ""
+	})
+}

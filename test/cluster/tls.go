@@ -1,0 +1,89 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/pgha/pgha/internal/pki"
+)
+
+// SecretFile returns the path of the member's cluster secret.
+func (m *Member) SecretFile() string { return filepath.Join(m.dir, "cluster.secret") }
+
+// WriteSecrets replaces the member's secret file.
+func (m *Member) WriteSecrets(secrets ...string) error {
+	return m.WritePrivate(m.SecretFile(), []byte(strings.Join(secrets, "\n")+"\n"))
+}
+
+// WritePrivate atomically replaces a file that only the PostgreSQL user may read.
+func (m *Member) WritePrivate(path string, data []byte) error {
+	if err := os.WriteFile(path+".new", data, 0o600); err != nil {
+		return fmt.Errorf("could not write a file of %s: %w", m.Name, err)
+	}
+	if err := m.c.chown(path + ".new"); err != nil {
+		return err
+	}
+	return os.Rename(path+".new", path)
+}
+
+// UseIdentity sets the certificate of this process's later connections to the agents and the embedded etcd.
+func (c *Cluster) UseIdentity(o pki.Options) error {
+	identity, err := pki.Load(o)
+	if err == nil {
+		c.identity.Store(identity)
+	}
+	return err
+}
+
+// makeSecret creates the cluster secret if Options.TLS is set.
+func (c *Cluster) makeSecret() error {
+	if !c.Options.TLS {
+		return nil
+	}
+	c.Secret = pki.NewSecret()
+	return c.UseIdentity(pki.Options{Secret: c.Secret})
+}
+
+// addTLS adds pgha.tls to a member's configuration if Options.TLS is set.
+func (m *Member) addTLS(config map[string]any) {
+	if !m.c.Options.TLS {
+		return
+	}
+	section, ok := config["pgha"].(map[string]any)
+	if !ok {
+		section = map[string]any{}
+		config["pgha"] = section
+	}
+	section["tls"] = map[string]any{"secret_file": m.SecretFile(), "etcd": m.c.Options.Etcd != EtcdExternal}
+}
+
+// dialMember is like Dial, with TLS if this process has an identity.
+func (c *Cluster) dialMember(ctx context.Context, address, protocol string) (net.Conn, error) {
+	tcp := func(ctx context.Context, address string) (net.Conn, error) { return c.Dial(ctx, "tcp", address) }
+	if identity := c.identity.Load(); identity != nil {
+		return identity.Dial(ctx, address, protocol, tcp, tcp)
+	}
+	return tcp(ctx, address)
+}
+
+func (c *Cluster) dialEtcd(ctx context.Context, address string) (net.Conn, error) {
+	if c.Options.Etcd == EtcdExternal {
+		return c.Dial(ctx, "tcp", address)
+	}
+	return c.dialMember(ctx, address, "h2")
+}
+
+// restDialer returns the dialer for a REST request. Reads use plain HTTP, as a load balancer does.
+func (c *Cluster) restDialer(method string) func(ctx context.Context, network, address string) (net.Conn, error) {
+	if method == http.MethodGet {
+		return c.Dial
+	}
+	return func(ctx context.Context, _, address string) (net.Conn, error) {
+		return c.dialMember(ctx, address, "http/1.1")
+	}
+}

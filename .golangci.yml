@@ -112,7 +112,7 @@ linters:
         setup:
           list-mode: strict
           files: ["**/internal/setup/*.go", "!$test"]
-          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres]
+          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres, github.com/pgha/pgha/internal/pki$]
         config-imports:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]

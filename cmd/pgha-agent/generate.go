@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"crypto/rand"
 	"fmt"
 	"net"
 	"os"
@@ -14,6 +15,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -96,6 +98,20 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 			shared[name] = value
 		}
 	}
+	// A server that already has a certificate keeps it, because its clients may verify it.
+	tls, ownCertificate := entries{{"secret", pki.NewSecret()}}, r.Settings["ssl"] == "on"
+	if ownCertificate {
+		tls = append(tls, entry{"postgresql", false})
+	} else {
+		for _, name := range []string{"ssl", "ssl_cert_file", "ssl_key_file"} {
+			delete(shared, name)
+			delete(local, name)
+		}
+	}
+	superuserPassword, replicationPassword, hbaType := cmp.Or(r.Password, changeMe), changeMe, "host"
+	if fresh {
+		superuserPassword, replicationPassword, hbaType = rand.Text(), rand.Text(), "hostssl"
+	}
 	bootstrap := entries{{"dcs", entries{
 		{"ttl", 20},
 		{"loop_wait", 5},
@@ -114,7 +130,11 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 		{"scope", cmp.Or(r.ClusterName, "main")},
 		{"name", cmp.Or(name, "a")},
 		{"etcd3", entries{{"hosts", []string{host + ":2379"}}}},
-		{"restapi", entries{{"listen", host + ":8008"}, {"connect_address", host + ":8008"}}},
+		{"restapi", entries{
+			{"listen", host + ":8008"},
+			{"connect_address", host + ":8008"},
+			{"authentication", entries{{"username", "pgha"}, {"password", rand.Text()}}},
+		}},
 		{"bootstrap", bootstrap},
 		{"postgresql", entries{
 			{"listen", listen + ":" + r.Port},
@@ -123,15 +143,16 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 			{"config_dir", configDir},
 			{"bin_dir", r.BinDir},
 			{"authentication", entries{
-				{"superuser", entries{{"username", r.Superuser}, {"password", cmp.Or(r.Password, changeMe)}}},
-				{"replication", entries{{"username", replicator}, {"password", changeMe}}},
+				{"superuser", entries{{"username", r.Superuser}, {"password", superuserPassword}}},
+				{"replication", entries{{"username", replicator}, {"password", replicationPassword}}},
 			}},
 			{"parameters", local},
 			{"pg_hba", append(r.HBA,
-				fmt.Sprintf("host replication %s %s %s", replicator, subnet, r.HBAMethod),
-				fmt.Sprintf("host all %s %s %s", r.Superuser, subnet, r.HBAMethod))},
+				fmt.Sprintf("%s replication %s %s %s", hbaType, replicator, subnet, r.HBAMethod),
+				fmt.Sprintf("%s all %s %s %s", hbaType, r.Superuser, subnet, r.HBAMethod))},
 			{"pg_ident", r.Ident},
 		}},
+		{"pgha", entries{{"tls", tls}}},
 	}
 	var b bytes.Buffer
 	for _, line := range headerLines(r, replicator, fresh) {
@@ -149,15 +170,21 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 func headerLines(r *postgres.Running, replicator string, fresh bool) []string {
 	lines := []string{
 		"This is a sample configuration. Before you start the agent:",
-		"- replace " + changeMe + " and set the addresses of your etcd servers",
+		"- make this file readable only by root and postgres: it contains passwords and the cluster secret",
+		"- set the addresses of your etcd servers, and their credentials: whoever can write to etcd controls the cluster",
 	}
 	if !fresh {
 		lines[0] = "This configuration was generated from the server on port " + r.Port + ". Before you start the agent:"
+		lines = append(lines, "- replace "+changeMe)
 		if r.ReplicationRole == "" {
 			lines = append(lines, "- create the replication role: CREATE ROLE "+replicator+" LOGIN REPLICATION PASSWORD '…'")
 		}
 		lines = append(lines, "- disable the service that starts PostgreSQL; the server can keep running, and the "+
 			"agent takes it over")
+		if r.Settings["ssl"] == "on" {
+			lines = append(lines, "- PostgreSQL keeps its certificate, which the members do not verify; to use the cluster's, "+
+				"remove pgha.tls.postgresql, ssl_cert_file and ssl_key_file")
+		}
 	}
 	return append(lines, "For the other members, copy this file, change the name and addresses, and start with an "+
 		"empty data directory.")

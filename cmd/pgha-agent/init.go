@@ -15,14 +15,15 @@ func newInitCommand() *cobra.Command {
 		Use:   "init",
 		Short: "Write the configuration of this host for a new cluster",
 		Long: `Writes the configuration of one member of a new cluster that uses the embedded etcd. Run it as
-root on the first host in --hosts. It generates a token, derives all passwords from the token, and
-prints the command to run on the other hosts. On a terminal it prompts for the hosts and the token
-if they are missing.
+root on the first host in --hosts. It generates a token, derives all passwords and TLS certificates
+from the token, and prints the command to run on the other hosts. On a terminal it prompts for the
+hosts and the token if they are missing.
 
 An existing configuration is never overwritten, and no data is deleted. If the PostgreSQL cluster
 that Debian's package created uses the same port and is still empty, it is stopped and disabled.
 
-The embedded etcd (ports 2379 and 2380) has no authentication and needs a trusted network.`,
+Next to the configuration it writes the token to cluster.secret, and the CA certificate for
+PostgreSQL's clients to ca.crt.`,
 		Example: `  pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3
   pgha-agent init --hosts db1,db2,db3 --synchronous-mode quorum --data-dir /srv/pg/main
   pgha-agent init --hosts db1,db2,db3 --token - < token.txt`,
@@ -36,7 +37,7 @@ The embedded etcd (ports 2379 and 2380) has no authentication and needs a truste
 	}
 	f := cmd.Flags()
 	f.StringSliceVar(&o.Hosts, "hosts", nil, "addresses of all members, in the same order on every host")
-	f.StringVar(&o.Token, "token", "", "token printed by the first host, or - to read it from standard input")
+	f.StringVar(&o.Token, "token", "", "- to read the first host's token from standard input, or the token itself")
 	f.StringVar(&o.Address, "address", "", "this host's entry in --hosts (default: detected)")
 	f.StringVar(&o.Name, "name", "", "name of this member (default: the short host name)")
 	f.StringVar(&o.Cluster, "cluster", setup.DefaultCluster, "name of the cluster")

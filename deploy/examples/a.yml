@@ -32,8 +32,8 @@ postgresql:
   pg_hba:
     - local all all peer
     - local replication all peer
-    - host all all 10.0.0.0/24 scram-sha-256
-    - host replication replicator 10.0.0.0/24 scram-sha-256
+    - hostssl all all 10.0.0.0/24 scram-sha-256
+    - hostssl replication replicator 10.0.0.0/24 scram-sha-256
 
 # This section is used only to bootstrap the cluster. Make later changes with `pghactl edit-config`.
 bootstrap:
@@ -52,7 +52,10 @@ bootstrap:
     - data-checksums
 
 pgha:
-  # To use an external etcd, remove this section and set `etcd3.hosts` at the top level.
+  # The same secret on all members, with mode 0640 and group postgres. Create it with "pgha-agent tls secret".
+  tls:
+    secret_file: /etc/pgha/cluster.secret
+  # To use an external etcd, remove the section etcd and set `etcd3.hosts` at the top level.
   etcd:
     enabled: true
     data_dir: /var/lib/pgha/etcd

@@ -27,8 +27,8 @@ postgresql:
   pg_hba:
     - local all all peer
     - local replication all peer
-    - host all all 10.0.0.0/24 scram-sha-256
-    - host replication replicator 10.0.0.0/24 scram-sha-256
+    - hostssl all all 10.0.0.0/24 scram-sha-256
+    - hostssl replication replicator 10.0.0.0/24 scram-sha-256
 
 bootstrap:
   dcs:
@@ -46,6 +46,8 @@ bootstrap:
     - data-checksums
 
 pgha:
+  tls:
+    secret_file: /etc/pgha/cluster.secret
   etcd:
     enabled: true
     data_dir: /var/lib/pgha/etcd

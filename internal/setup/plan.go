@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -21,8 +22,10 @@ type plan struct {
 	Options
 	EtcdListen string // the local IP address that etcd binds to
 	EtcdDir    string
-	Joining    bool // the token came from another host
-	token      token
+	// SecretFile holds the token and CAFile the certificate for clients. Both are next to Output.
+	SecretFile, CAFile string
+	Joining            bool // the token came from another host
+	token              token
 }
 
 const hostsHint = "list the addresses of all members, in the same order on each: --hosts 10.0.0.1,10.0.0.2,10.0.0.3"
@@ -34,7 +37,11 @@ func isName(s string) bool {
 
 func newPlan(ctx context.Context, o Options, m machine) (*plan, error) {
 	p := &plan{Options: o, Joining: o.Token != "", EtcdDir: filepath.Join(baseDir, "etcd")}
-	var err error
+	dir, err := filepath.Abs(filepath.Dir(o.Output))
+	if err != nil {
+		return nil, flagError("output", o.Output, err.Error(), "use an absolute path")
+	}
+	p.SecretFile, p.CAFile = filepath.Join(dir, secretFileName), filepath.Join(dir, pki.CAFileName)
 	if p.Address, p.EtcdListen, err = locate(ctx, o, m); err != nil {
 		return nil, err
 	}

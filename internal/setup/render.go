@@ -42,8 +42,8 @@ postgresql:
   pg_hba:
     - local all all peer
     - local replication all peer
-    - host all all all scram-sha-256
-    - host replication replicator all scram-sha-256
+    - hostssl all all all scram-sha-256
+    - hostssl replication replicator all scram-sha-256
 
 # This section is used only to bootstrap the cluster. Make later changes with "pghactl edit-config".
 bootstrap:
@@ -63,7 +63,9 @@ bootstrap:
     - data-checksums
 
 pgha:
-  # The embedded etcd does not authenticate clients or peers. Allow only the members to reach its ports.
+  # The members derive their certificates from this secret, and accept only each other on etcd's ports.
+  tls:
+    secret_file: {secret_file}
   etcd:
     enabled: true
     data_dir: {etcd_dir}
@@ -91,6 +93,7 @@ func (p *plan) configuration() []byte {
 		"{superuser_password}", q(p.token.password("superuser")),
 		"{replication_password}", q(p.token.password("replication")),
 		"{synchronous_mode}", mode,
+		"{secret_file}", q(p.SecretFile),
 		"{etcd_dir}", q(p.EtcdDir),
 		"{etcd_listen_client}", q(hostPort(p.EtcdListen, etcdClientPort)),
 		"{etcd_listen_peer}", q(hostPort(p.EtcdListen, etcdPeerPort)),
@@ -109,7 +112,7 @@ func (p *plan) nextSteps() string {
 		fmt.Fprintf(&b, "The systemd units read %s; copy the file there before you start them.\n", DefaultOutput)
 	}
 	if !p.Joining && len(p.Hosts) > 1 {
-		step("Run this on each of the other hosts. Keep the token secret: all passwords are derived from it.", p.joinCommand())
+		step("Run this on each of the other hosts. Keep the token secret: all passwords and keys derive from it.", p.joinCommand())
 	}
 	if !fsutil.Inside(p.DataDir, baseDir) {
 		step("Create the directories for the data and the agent's state. The agent runs as postgres.",
@@ -119,18 +122,18 @@ func (p *plan) nextSteps() string {
 		"systemctl enable --now pgha-etcd pgha-agent")
 	if !p.Joining {
 		step("Check the cluster with \"pghactl list\", then connect to the primary:", fmt.Sprintf(
-			"PGPASSWORD=%s psql 'postgresql://postgres@%s/postgres?target_session_attrs=read-write&connect_timeout=2'",
-			p.token.password("superuser"), strings.Join(p.endpoints(p.Port), ",")))
+			"PGPASSWORD=%s psql 'postgresql://postgres@%s/postgres?target_session_attrs=read-write&connect_timeout=2"+
+				"&sslmode=verify-full&sslrootcert=%s'",
+			p.token.password("superuser"), strings.Join(p.endpoints(p.Port), ","), p.CAFile))
 	}
 	if len(p.Hosts) < 3 {
 		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")
 	}
-	b.WriteString("\nWarning: etcd (ports 2379 and 2380) has no authentication, and anyone who can connect to it controls\n" +
-		"the cluster. Use a trusted network, or allow only the members to reach these ports.\n")
 	return b.String()
 }
 
-// joinCommand returns the command for the other hosts. It carries every option that must be equal on all members.
+// joinCommand returns the command for the other hosts. It carries every option that must be equal on all members. The
+// token goes through echo, a builtin of the shell, so that it does not appear in the process list.
 func (p *plan) joinCommand() string {
 	command := fmt.Sprintf("pgha-agent init --hosts %s --pg-version %d", strings.Join(p.Hosts, ","), p.PGVersion)
 	if p.Cluster != DefaultCluster {
@@ -142,7 +145,7 @@ func (p *plan) joinCommand() string {
 	if p.SynchronousMode != DefaultSynchronousMode {
 		command += " --synchronous-mode " + p.SynchronousMode
 	}
-	return command + " --token " + p.token.String()
+	return "echo " + p.token.String() + " | " + command + " --token -"
 }
 
 func (p *plan) endpoints(port int) []string {

@@ -20,6 +20,7 @@ import (
 	"syscall"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -36,6 +37,7 @@ const (
 	etcdClientPort = 2379
 	etcdPeerPort   = 2380
 	baseDir        = "/var/lib/pgha"
+	secretFileName = "cluster.secret"
 )
 
 // Options holds the flags of "pgha-agent init". Empty strings and a zero PGVersion are detected or generated.
@@ -154,11 +156,43 @@ func Run(ctx context.Context, o Options, console Console) error {
 }
 
 func checkOutput(path string) error {
-	if _, err := os.Lstat(path); err == nil {
-		return flagError("output", path, "the file already exists and is never overwritten",
-			"move it away to start again, or use --dry-run to print a new configuration")
+	dir := filepath.Dir(path)
+	for _, file := range []string{path, filepath.Join(dir, secretFileName), filepath.Join(dir, pki.CAFileName)} {
+		if _, err := os.Lstat(file); err == nil {
+			return flagError("output", path, file+" already exists and is never overwritten",
+				"move it away to start again, or use --dry-run to print a new configuration")
+		}
 	}
 	return nil
+}
+
+// writeFiles creates the secret, the CA certificate and the configuration. It returns a function that removes them.
+// After an error none of them is left.
+func writeFiles(p *plan, text []byte, group int) (remove func() error, _ error) {
+	identity, err := pki.Load(pki.Options{Secret: p.token.String()})
+	if err != nil {
+		return nil, err
+	}
+	var written []string
+	remove = func() (err error) {
+		for _, path := range written {
+			err = errors.Join(err, os.Remove(path))
+		}
+		return err
+	}
+	for _, f := range []struct {
+		path string
+		text []byte
+		mode os.FileMode
+	}{
+		{p.SecretFile, []byte(p.token.String() + "\n"), 0o640}, {p.CAFile, identity.CAPEM(), 0o644}, {p.Output, text, 0o640},
+	} {
+		if err := createFile(f.path, f.text, f.mode, group); err != nil {
+			return nil, errors.Join(err, remove())
+		}
+		written = append(written, f.path)
+	}
+	return remove, nil
 }
 
 func apply(ctx context.Context, p *plan, text []byte, out io.Writer) error {
@@ -176,12 +210,13 @@ func apply(ctx context.Context, p *plan, text []byte, out io.Writer) error {
 	if err := checkPorts(ctx, p, len(unused) > 0); err != nil {
 		return err
 	}
-	if err := writeConfiguration(p.Output, text, group); err != nil {
+	remove, err := writeFiles(p, text, group)
+	if err != nil {
 		return fmt.Errorf("could not write the configuration: %w\nhint: run this command as root, or set --output", err)
 	}
 	for _, c := range unused {
 		if err := c.disable(ctx); err != nil {
-			return errors.Join(err, os.Remove(p.Output)) // so that the command can be repeated
+			return errors.Join(err, remove()) // so that the command can be repeated
 		}
 		fmt.Fprintf(out, "Stopped and disabled the empty PostgreSQL cluster %s, which used port %d.\n"+
 			"Its files remain in %s.\n\n", c, p.Port, c.dataDir)
@@ -248,8 +283,8 @@ func checkPorts(ctx context.Context, p *plan, freed bool) error {
 	return nil
 }
 
-// writeConfiguration creates the file with mode 0640. It fails if the file exists.
-func writeConfiguration(path string, text []byte, group int) error {
+// createFile fails if the file exists.
+func createFile(path string, text []byte, mode os.FileMode, group int) error {
 	dir := filepath.Dir(path)
 	if _, err := os.Stat(dir); errors.Is(err, fs.ErrNotExist) {
 		// Chmod overrides a strict umask, which would lock the user postgres out.
@@ -262,7 +297,7 @@ func writeConfiguration(path string, text []byte, group int) error {
 		return err
 	}
 	_, err = f.Write(text)
-	if err = errors.Join(err, f.Chown(-1, group), f.Chmod(0o640), f.Sync(), f.Close()); err != nil {
+	if err = errors.Join(err, f.Chown(-1, group), f.Chmod(mode), f.Sync(), f.Close()); err != nil {
 		return errors.Join(err, os.Remove(path))
 	}
 	return nil

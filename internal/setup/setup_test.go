@@ -96,8 +96,8 @@ func TestPlan_JoinCommandCarriesClusterWideOptions(t *testing.T) {
 		o := defaults()
 		o.Cluster, o.Port, o.SynchronousMode, o.PGVersion, o.DataDir = "orders", 5433, mode, 17, `/srv/a "b" #c`
 		p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15", "17"))
-		want := "pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --pg-version 17 --cluster orders --port 5433 " +
-			"--synchronous-mode " + mode + " --token " + p.token.String() + "\n"
+		want := "echo " + p.token.String() + " | pgha-agent init --hosts 10.0.0.1,10.0.0.2,10.0.0.3 --pg-version 17 --cluster orders --port 5433 " +
+			"--synchronous-mode " + mode + " --token -\n"
 		if !strings.Contains(p.nextSteps(), want) {
 			t.Errorf("output does not contain %q:\n%s", want, p.nextSteps())
 		}
@@ -204,17 +204,38 @@ func TestComplete_ReadsTokenFromPipe(t *testing.T) {
 func TestRun_NeverOverwritesConfiguration(t *testing.T) {
 	o := defaults()
 	o.Output = filepath.Join(t.TempDir(), "pgha", "pgha.yml")
-	if err := writeConfiguration(o.Output, []byte("old"), -1); err != nil {
+	if err := createFile(o.Output, []byte("old"), 0o640, -1); err != nil {
 		t.Fatal(err)
 	}
 	if err := Run(t.Context(), o, Console{}); err == nil || !strings.Contains(err.Error(), "already exists") {
 		t.Errorf("Run returned %v", err)
 	}
-	if err := writeConfiguration(o.Output, []byte("new"), -1); !errors.Is(err, os.ErrExist) {
-		t.Errorf("writeConfiguration returned %v", err)
+	if err := createFile(o.Output, []byte("new"), 0o640, -1); !errors.Is(err, os.ErrExist) {
+		t.Errorf("createFile returned %v", err)
 	}
 	if text, _ := os.ReadFile(o.Output); string(text) != "old" {
 		t.Errorf("the file now contains %q", text)
+	}
+}
+
+func TestWriteFiles_ClosedConfiguration(t *testing.T) {
+	o := defaults()
+	o.Output = filepath.Join(t.TempDir(), "pgha.yml")
+	p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
+	remove, err := writeFiles(p, p.configuration(), -1)
+	if err != nil {
+		t.Fatal(err)
+	}
+	identity, err := c.Identity()
+	ca, _ := os.ReadFile(p.CAFile)
+	if err != nil || !identity.Required() || !c.StoreUsesTLS() || !identity.TrustedBy(ca) {
+		t.Errorf("the configuration does not require TLS with the CA in %s: %v", p.CAFile, err)
+	}
+	if slices.ContainsFunc(c.PostgreSQL.PgHBA, func(line string) bool { return strings.HasPrefix(line, "host ") }) {
+		t.Errorf("pg_hba allows connections without TLS: %q", c.PostgreSQL.PgHBA)
+	}
+	if err := errors.Join(remove(), checkOutput(o.Output)); err != nil {
+		t.Errorf("files are left: %v", err)
 	}
 }
 

@@ -16,8 +16,9 @@ const (
 	passwordLen    = 32 // hexadecimal digits, that is 128 bits
 )
 
-// token is the secret that all members of a cluster share. Every password is derived from it, so a joining host needs
-// no other secret. Its text form is "pgha1-SECRET-CHECKSUM"; the checksum detects copy and paste errors.
+// token is the secret that all members of a cluster share. It is the cluster secret of pgha.tls, and every password
+// is derived from it, so a joining host needs no other secret. Its text form is "pgha1-SECRET-CHECKSUM"; the
+// checksum detects copy and paste errors.
 type token struct{ secret string }
 
 func newToken() token { return token{secret: rand.Text()[:tokenSecretLen]} }

@@ -51,7 +51,8 @@ func (c *cluster) install() {
 	h.run("pgha-dump --version")
 	h.run(`cd /usr/share && ls man/man1/{pgha-agent,pghactl}.1.gz bash-completion/completions/{pgha-agent,pghactl} \
 		zsh/vendor-completions/_pghactl fish/vendor_completions.d/pghactl.fish doc/pgha/{copyright,THIRD_PARTY_LICENSES}`)
-	h.run("pgha-agent --check-config /usr/share/doc/pgha/examples/a.yml")
+	h.run(`(umask 077; pgha-agent tls secret > /root/secret) &&
+		PGHA_CLUSTER_SECRET_FILE=/root/secret pgha-agent --check-config /usr/share/doc/pgha/examples/a.yml`)
 }
 
 // printedCommand returns the indented line of init's output that starts with prefix.
@@ -68,7 +69,7 @@ func (c *cluster) initialize() {
 	first, second, third := c.hosts[0], c.hosts[1], c.hosts[2]
 	command := documented(c.t, fmt.Sprintf("pgha-agent init --hosts %s,%s,%s", first.address, second.address, third.address))
 	output := first.show(command)
-	join := c.printedCommand(output, "pgha-agent init")
+	join := c.printedCommand(output, "echo pgha1-")
 	c.psql = c.printedCommand(output, "PGPASSWORD=")
 	first.expectFailure(command, "already exists")
 
@@ -83,10 +84,11 @@ func (c *cluster) initialize() {
 
 	// On a terminal, which script(1) provides, init prompts for the hosts and the token.
 	fields := strings.Fields(join)
-	third.show(fmt.Sprintf(`printf '%s\n%s\n' | script -qec 'pgha-agent init' /dev/null`, fields[3], fields[len(fields)-1]))
+	third.show(fmt.Sprintf(`printf '%s\n%s\n' | script -qec 'pgha-agent init' /dev/null`, fields[6], fields[1]))
 
 	for _, h := range c.hosts {
 		h.expect("stat -c '%U:%G %a' /etc/pgha/pgha.yml", "root:postgres 640")
+		h.expect("stat -c '%U:%G %a' /etc/pgha/cluster.secret", "root:postgres 640")
 		h.expect("cat "+debianDataDir+"/PG_VERSION", "15")
 	}
 }

@@ -1,0 +1,34 @@
+package renewal
+
+import (
+	"errors"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+func TestProblems_AnnounceExpiryFourteenDaysAhead(t *testing.T) {
+	const day = 24 * time.Hour
+	now := time.Now()
+	for _, c := range []struct {
+		left          time.Duration
+		load, written error
+		want          []problem.Code
+	}{
+		{left: 14*day + time.Minute},
+		{left: 14*day - time.Minute, want: []problem.Code{problem.CertificateExpiring}},
+		{left: -time.Second, load: &pki.Error{}, want: []problem.Code{problem.CertificateExpired, problem.TLSReloadFailed}},
+		{left: 20 * day, written: errors.New("disk full"), want: []problem.Code{problem.TLSReloadFailed}},
+	} {
+		var got []problem.Code
+		for _, p := range problems(pki.Status{NotAfter: now.Add(c.left), Err: c.load}, c.written, now) {
+			got = append(got, p.Code)
+		}
+		if !slices.Equal(got, c.want) {
+			t.Errorf("%s left: got %v, want %v", c.left, got, c.want)
+		}
+	}
+}

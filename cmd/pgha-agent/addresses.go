@@ -44,13 +44,18 @@ etcd is unavailable, the last known addresses remain in use.`,
 			}
 			log := logging.NewStderr(c.Log)
 			defer logging.Flush(log)
-			store, err := openStore(c, log, nil)
+			identity, err := c.Identity()
+			if err != nil {
+				return err
+			}
+			store, err := openStore(c, identity, log, nil)
 			if err != nil {
 				return err
 			}
 			defer func() { _ = store.Close() }()
 			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGTERM, syscall.SIGINT)
 			defer stop()
+			go refreshIdentity(ctx, identity, log)
 			(&addressSyncer{socket: args[1], log: log.Named("addresses"), members: map[string]netip.AddrPort{}}).follow(ctx, store)
 			return nil
 		},

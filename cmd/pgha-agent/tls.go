@@ -1,14 +1,17 @@
 package main
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
+	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -56,6 +59,22 @@ func (p *parts) addTLS(host *feature.Host, c *config.Config) {
 	host.AddService(feature.Service{Name: "certificate renewal", Run: r.Run})
 	p.registry.MustRegister(r.Collector())
 	p.rest.Mount(restapi.CAPath, restapi.CAHandler(p.identity))
+}
+
+// refreshIdentity renews the certificate of a long-running helper process until ctx ends. identity may be nil.
+func refreshIdentity(ctx context.Context, identity *pki.Identity, log *zap.Logger) {
+	for failed := false; identity != nil; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pki.RefreshInterval):
+		}
+		_, err := identity.Refresh()
+		if err != nil && !failed {
+			log.Warn("could not reload the TLS certificate; still using the previous one", zap.Error(err))
+		}
+		failed = err != nil
+	}
 }
 
 func newTLSCommand() *cobra.Command {

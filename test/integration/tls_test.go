@@ -264,7 +264,10 @@ func (s *scenario) checkClosed(secret string) {
 				s.Errorf("%s admits a stranger: without certificate %t, foreign certificate %t, without TLS %t", target, a, f, p)
 			}
 		}
-		s.checkHealth(m, "/health", http.StatusOK)
+		s.must(s.WaitFor(s.ctx, shortTimeout, "a health check without TLS", func(ctx context.Context) (bool, string) {
+			code := m.Code(ctx, "/health")
+			return code == http.StatusOK, fmt.Sprint(code)
+		}))
 		if m != primary {
 			s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to verify the primary", func(ctx context.Context) (bool, string) {
 				info, err := m.SQL(ctx, "SELECT conninfo FROM pg_stat_wal_receiver WHERE status = 'streaming'")
@@ -293,7 +296,7 @@ func (s *scenario) serverCertificate(m *cluster.Member, caPEM []byte, name strin
 // ctlFailsWith checks that pghactl cannot pause the cluster with the configuration of m.
 func (s *scenario) ctlFailsWith(m *cluster.Member, want string) {
 	s.Helper()
-	out, err := s.Run(s.Options.Ctl, "-c", m.ConfigFile(), "pause")
+	out, err := s.Cluster.Run(s.Options.Ctl, "-c", m.ConfigFile(), "pause")
 	if text := strings.Join(strings.Fields(fmt.Sprint(out, err)), " "); err == nil || !strings.Contains(text, want) {
 		s.Errorf("pghactl pause must fail with %q, got: %s", want, text)
 	}

@@ -28,8 +28,13 @@ import (
 // errRestart means that the member has stopped to apply new TLS settings.
 var errRestart = errors.New("the TLS settings have changed")
 
-// peerSchemeWait is how long a member without quorum listens with another scheme than the cluster has recorded for it.
-const peerSchemeWait = 3 * time.Second
+const (
+	// peerSchemeWait is how long a member without quorum listens with another scheme than the cluster has recorded.
+	peerSchemeWait = 3 * time.Second
+	// restartWarnAttempts is how many times, one second apart, a restart is refused before that is logged. Members
+	// normally wait a few seconds for each other.
+	restartWarnAttempts = 30
+)
 
 // scheme returns the scheme of the URLs that this member advertises.
 func (c *Config) scheme() string {
@@ -159,19 +164,27 @@ func (m *Member) awaitRestart(ctx context.Context) bool {
 	}
 	tick := time.NewTicker(time.Second)
 	defer tick.Stop()
-	for {
+	for waited := 0; ; {
 		select {
 		case <-ctx.Done():
 			return false
 		case <-tick.C:
 		}
-		newScheme := m.peerScheme != m.cfg.scheme() && m.recordedPeerScheme() == m.cfg.scheme()
-		if !newScheme && bytes.Equal(m.trustedCA, m.cfg.currentCA()) {
+		switch {
+		case m.peerScheme != m.cfg.scheme() && m.recordedPeerScheme() == m.cfg.scheme():
+			return true // the others can no longer connect to this member
+		case bytes.Equal(m.trustedCA, m.cfg.currentCA()):
 			continue
+		case !m.cfg.Identity.TrustedBy(m.trustedCA):
+			return true // it rejects even its own certificate, so it cannot announce its stop either
 		}
-		// A member that rejects even its own certificate cannot announce its stop, and is of no use to the others.
-		if !m.cfg.Identity.TrustedBy(m.trustedCA) || m.CanStop(ctx) == nil {
+		err := m.CanStop(ctx)
+		if err == nil {
 			return true
+		}
+		if waited++; waited == restartWarnAttempts {
+			m.log.Warn("etcd still uses the previous CAs, because a restart would lose the quorum; start the other "+
+				"etcd members", zap.Error(err))
 		}
 	}
 }

@@ -247,6 +247,8 @@ pgha:
     election_timeout: 0.5
   tls:
     secret_file: /etc/pgha/cluster.secret
+    # or secret: TEXT
+    # or ca_file: PATH, cert_file: PATH, key_file: PATH and member_name: NAME
     hosts: [db.example.com, 10.0.0.100]
     mode: required                # required or permissive
     etcd: true

@@ -122,7 +122,9 @@ func wrapText(s string, width int) []string {
 		for len(runes) > width && width > 0 {
 			at := breakPoint(runes, width)
 			lines = append(lines, strings.TrimRight(string(runes[:at]), " "))
-			runes = []rune(strings.TrimLeft(string(runes[at:]), " "))
+			for runes = runes[at:]; len(runes) > 0 && runes[0] == ' '; {
+				runes = runes[1:]
+			}
 		}
 		lines = append(lines, string(runes))
 	}

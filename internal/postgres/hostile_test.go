@@ -96,6 +96,21 @@ func TestObserve_DoesNotReadRoleSettings(t *testing.T) {
 	n.must(err)
 }
 
+// The names of databases and roles are part of the result, like the setting here.
+func TestObserve_ToleratesInvalidUTF8(t *testing.T) {
+	t.Parallel()
+	n := newPrimary(t, "a")
+	n.sql("CREATE DATABASE bytes ENCODING SQL_ASCII TEMPLATE template0")
+	n.obs.close()
+	n.opt.Database = "bytes"
+	n.must(n.Data.WriteFile(n.Data.Path(autoConf), []byte(`restore_command = 'caf\351'`+"\n"), 0o600))
+	n.pm.Reload()
+	pgtest.Wait(t, "the value is observed", func() (bool, string) {
+		o, err := n.Observe(t.Context())
+		return err == nil && o.RestoreCommand == "caf\ufffd", fmt.Sprint(o.RestoreCommand, err)
+	})
+}
+
 func TestPassFile_AvoidsPathsOfOtherUsers(t *testing.T) {
 	t.Parallel()
 	const other = 65534

@@ -53,8 +53,11 @@ func (s *Server) RemoveStaleLock(ctx context.Context, output string) bool {
 // the data directory of another server, which may be starting.
 func (s *Server) staleSocketLock(ctx context.Context, path string) bool {
 	socket, isLock := strings.CutSuffix(path, ".lock")
+	if !isLock || !strings.HasPrefix(filepath.Base(path), ".s.PGSQL.") { // the path comes from the log
+		return false
+	}
 	content, err := fsutil.ReadSmall(path, fsutil.SmallFileMax)
-	if err != nil || !isLock || !strings.HasPrefix(filepath.Base(path), ".s.PGSQL.") {
+	if err != nil {
 		return false
 	}
 	if lines := strings.Split(string(content), "\n"); len(lines) > 2 && !sameFile(lines[1], s.opt.DataDir) {

@@ -313,6 +313,10 @@ func (s *Server) observerConnect(ctx context.Context) error {
 	}
 	o.conn, o.addr = conn, &addr
 	o.query = observeQuery(o.version)
+	if conn.PgConn().ParameterStatus("server_encoding") == "SQL_ASCII" {
+		// Names can contain any bytes. As text, one that is not UTF-8 would make the statement fail.
+		o.query = "SELECT convert_to(q.status, 'SQL_ASCII'), q.replies FROM (" + o.query + ") q (status, replies)"
+	}
 	o.pending, o.loaded = nil, time.Time{}
 	return nil
 }

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // bodyRule specifies the body that a request must have (row R-010).
@@ -140,6 +142,9 @@ func readObject(w http.ResponseWriter, r *http.Request, rule bodyRule, limit int
 	}
 	if len(body) == 0 && rule == optionalObject {
 		return json.RawMessage("{}"), nil
+	}
+	if safetext.TooDeep(body, safetext.MaxRequestDepth) {
+		return nil, page(http.StatusBadRequest, "the request body is nested too deeply")
 	}
 	var object map[string]json.RawMessage
 	if err := json.Unmarshal(body, &object); err != nil || object == nil {

@@ -224,6 +224,14 @@ func TestChanges_RejectLargeBody(t *testing.T) {
 	}
 }
 
+func TestChanges_RejectDeepBody(t *testing.T) {
+	s := newTestServer(t, newFakeNode(nil), func(*Options) {})
+	w := doRequest(s, http.MethodPatch, "/config", strings.Repeat(`{"a":`, 100)+"1"+strings.Repeat("}", 100))
+	if w.Code != http.StatusBadRequest {
+		t.Errorf("got %d, want 400", w.Code)
+	}
+}
+
 func TestServe_RecoversFromPanic(t *testing.T) {
 	node := newFakeNode(nil)
 	node.RestartFunc = func(context.Context, RestartRequest) Reply { panic("no") }

@@ -21,6 +21,7 @@ import (
 
 	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/safetext"
 )
 
 // Options configure the connection to agents (rows C-119 to C-124).
@@ -265,10 +266,16 @@ func (c *Client) send(ctx context.Context, method, address string, body io.Reade
 	if len(data) > maxResponse {
 		return Response{}, &Error{URL: address, Kind: KindBadResponse, Text: "the response is too large"}
 	}
+	if safetext.TooDeep(data, safetext.MaxResponseDepth) {
+		return Response{}, &Error{URL: address, Kind: KindBadResponse, Text: "the response is nested too deeply"}
+	}
 	return Response{
-		Code: resp.StatusCode, Text: plainText(data), Body: data, Header: resp.Header, URL: address,
+		Code: resp.StatusCode, Text: safetext.Truncate(plainText(data), maxText), Body: data, Header: resp.Header, URL: address,
 	}, nil
 }
+
+// maxText limits Response.Text, in bytes, because errors and logs quote it.
+const maxText = 64 << 10
 
 // plainText extracts the message from an HTML error page and returns other bodies unchanged.
 func plainText(body []byte) string {

@@ -101,7 +101,8 @@ func readObject(ctx context.Context, store Store, key string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	text, err := io.ReadAll(r)
+	const limit = 16 << 20 // far above the size of a manifest
+	text, err := io.ReadAll(io.LimitReader(r, limit))
 	return text, errors.Join(err, r.Close())
 }
 

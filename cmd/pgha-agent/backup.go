@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // addBackups registers scheduled backups. config.Effective derives the archive settings of PostgreSQL.
@@ -27,7 +28,9 @@ func (p *parts) addBackups(host *feature.Host, c *config.Config, log *zap.Logger
 		History:  p.pg.TimelineHistory,
 	})
 	p.registry.MustRegister(backups.Collector())
-	p.rest.Mount(backup.Path, backups.Handler())
+	// A listing runs the backup tool.
+	p.rest.Mount(restapi.Route{Path: backup.Path, Get: restapi.Admin, Handler: backups.Handler()})
+	p.rest.Mount(restapi.Route{Path: backup.ToolsPath, Get: restapi.Public, Handler: backups.Handler()})
 	return backups
 }
 

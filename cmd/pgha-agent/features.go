@@ -20,6 +20,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 
 	p.addUsage(host, c)
 	p.addTLS(host, c)
+	p.addExposure(host)
 	p.addKubernetes(host, c, path, log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)
@@ -27,7 +28,9 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addRepository(host, backups, c, log)
 
 	p.rest.MountParameterCheck(p.pg.CheckParameters)
-	p.rest.Mount(feature.OperationsPath, host.Handler())
+	p.rest.Mount(restapi.Route{
+		Path: feature.OperationsPath, Get: restapi.Public, Change: restapi.Admin, Handler: host.Handler(),
+	})
 	return host
 }
 

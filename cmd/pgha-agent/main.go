@@ -19,6 +19,7 @@ import (
 
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/exposure"
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
@@ -169,6 +170,9 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 	}
 	for _, w := range c.Warnings {
 		cmd.PrintErrln("warning: " + w.String())
+	}
+	for _, p := range exposure.Problems(c) {
+		cmd.PrintErrln("warning: " + p.String())
 	}
 	for _, s := range c.Ignored {
 		cmd.PrintErrln("ignored setting: " + s)

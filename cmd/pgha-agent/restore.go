@@ -5,6 +5,7 @@ import (
 	"github.com/pgha/pgha/internal/backup/restore"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // addRestores connects point-in-time recovery to the backup tool, the REST API and pgha.restore.
@@ -13,7 +14,7 @@ func (p *parts) addRestores(host *feature.Host, backups *backup.Manager) {
 	planner := restore.Planner{
 		Tool: backups.Tool, Member: memberView{p.agent}, Snapshot: p.agent.StoreSnapshot, Major: p.pg.Data.MajorVersion,
 	}
-	p.rest.Mount(restore.PlanPath, planner)
+	p.rest.Mount(restapi.Route{Path: restore.PlanPath, Change: restapi.Admin, Handler: planner})
 	declared := &restore.Declared{
 		Planner: planner, Store: p.store, State: p.pg.Data,
 		Settings: func() config.Restore { return p.agent.Settings().Dynamic.Restore },

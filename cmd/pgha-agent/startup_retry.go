@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/kube"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -165,7 +166,7 @@ func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
 	}
 	seen := dcs.Decode(s)
 	m, _ := seen.Member(h.c.Name)
-	peers, err := client.New(peerOptions(h.c, h.identity))
+	peers, err := client.New(peerOptions(h.c, h.identity, memberkey.New(h.c.MemberPassword(), h.c.Scope)))
 	if err != nil {
 		return err
 	}

@@ -58,7 +58,7 @@ func (p *parts) addTLS(host *feature.Host, c *config.Config) {
 	r := &renewal.Renewer{Identity: p.identity, Dir: c.Pgha.TLS.Dir, Reload: p.pg.ReloadCertificate}
 	host.AddService(feature.Service{Name: "certificate renewal", Run: r.Run})
 	p.registry.MustRegister(r.Collector())
-	p.rest.Mount(restapi.CAPath, restapi.CAHandler(p.identity))
+	p.rest.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Public, Handler: restapi.CAHandler(p.identity)})
 }
 
 // refreshIdentity renews the certificate of a long-running helper process until ctx ends. identity may be nil.

@@ -27,6 +27,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
@@ -49,6 +50,8 @@ type parts struct {
 	registry *prometheus.Registry
 	// predecessor is the previous agent's stand-in, or nil.
 	predecessor *standin.Predecessor
+
+	memberKeys memberKeys
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration
@@ -93,7 +96,9 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	if p.pg, err = postgres.New(postgresOptions(c, scriptEnv), log.Named("postgres")); err != nil {
 		return nil, err
 	}
-	if p.peers, err = client.New(peerOptions(c, p.identity)); err != nil {
+	keys := p.memberKeys.open(c, log)
+	go keys.Prepare()
+	if p.peers, err = client.New(peerOptions(c, p.identity, keys)); err != nil {
 		return nil, fmt.Errorf("ctl: %w", err)
 	}
 	reg := prometheus.NewRegistry()
@@ -110,7 +115,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 		return nil, err
 	}
 	p.agent.ReportRestartRequired(waitForRestart(c, wanted))
-	rest := restOptions(c, p.identity)
+	rest := restOptions(c, p.identity, keys)
 	if rest.Listeners = p.openListeners(c, f, log); f.underInit || p.predecessor != nil {
 		rest.StartupWait = time.Second
 	}
@@ -189,7 +194,7 @@ func postgresOptions(c *config.Config, scriptEnv []string) postgres.Options {
 		BinDir: p.BinDir, BinNames: binNames(p.BinName), ConfigBaseName: p.ConfigBaseName,
 		ListenAddresses: strings.Join(addrs, ","), Port: port, Database: p.Database,
 		Roles: roles(p.Authentication), PassFile: p.Pgpass, KrbSrvName: p.KrbSrvName,
-		MemberCAFile: memberCAFile(c.Pgha.TLS), ScriptEnv: scriptEnv,
+		MemberCAFile: memberCAFile(c.Pgha.TLS), ScriptEnv: scriptEnv, ConfiguredHBA: c.HBALines(),
 	}
 }
 
@@ -209,7 +214,7 @@ func credentials(u config.User) postgres.Credentials {
 	for k, v := range map[string]string{
 		"sslmode": u.SSLMode, "sslcert": u.SSLCert, "sslkey": u.SSLKey, "sslpassword": u.SSLPassword.Reveal(),
 		"sslrootcert": u.SSLRootCert, "sslcrl": u.SSLCRL, "sslcrldir": u.SSLCRLDir, "gssencmode": u.GSSEncMode,
-		"channel_binding": u.ChannelBinding, "sslnegotiation": u.SSLNegotiation,
+		"channel_binding": u.ChannelBinding, "sslnegotiation": u.SSLNegotiation, "require_auth": u.RequireAuth,
 	} {
 		if v != "" {
 			extra[k] = v
@@ -220,7 +225,7 @@ func credentials(u config.User) postgres.Credentials {
 
 // peerOptions returns the client options for requests to other agents, which verify server certificates only with
 // pgha.tls (row C-120).
-func peerOptions(c *config.Config, identity *pki.Identity) client.Options {
+func peerOptions(c *config.Config, identity *pki.Identity, keys *memberkey.Ring) client.Options {
 	auth := c.Ctl.Authentication
 	if !auth.IsSet() {
 		auth = c.RestAPI.Authentication
@@ -231,11 +236,11 @@ func peerOptions(c *config.Config, identity *pki.Identity) client.Options {
 	}
 	return client.Options{
 		Username: auth.Username, Password: auth.Password.Reveal(), CertFile: certificate, KeyFile: key,
-		KeyFilePassword: password.Reveal(), Insecure: true, UserAgent: "pgha-agent", Identity: identity,
+		KeyFilePassword: password.Reveal(), Insecure: true, UserAgent: "pgha-agent", Identity: identity, MemberKeys: keys,
 	}
 }
 
-func restOptions(c *config.Config, identity *pki.Identity) restapi.Options {
+func restOptions(c *config.Config, identity *pki.Identity, keys *memberkey.Ring) restapi.Options {
 	r := c.RestAPI
 	return restapi.Options{
 		Listen: []string{r.Listen}, Username: r.Authentication.Username, Password: r.Authentication.Password.Reveal(),
@@ -243,6 +248,7 @@ func restOptions(c *config.Config, identity *pki.Identity) restapi.Options {
 		VerifyClient: verifyClient(r), Identity: identity, Allowlist: r.Allowlist,
 		AllowlistIncludeMembers: r.AllowlistIncludeMembers, ExtraHeaders: r.HTTPExtraHeaders,
 		ExtraTLSHeaders: r.HTTPSExtraHeaders, ServerTokens: r.ServerTokens,
+		MemberKeys: keys, Locked: c.BrokenProtection(),
 	}
 }
 
@@ -293,10 +299,11 @@ func reloadedOptions(old, now postgres.Options, missing error) (postgres.Options
 
 func (p *parts) takeOver(c *config.Config) {
 	p.agent.ReportReload("log", p.log.Reload(c.Log))
-	p.agent.ReportReload("ctl", p.peers.Authenticate(peerOptions(c, p.identity)))
+	keys := p.memberKeys.reload(p.inEffect(c))
+	p.agent.ReportReload("ctl", p.peers.Authenticate(peerOptions(c, p.identity, keys)))
 	ctx, cancel := context.WithTimeout(context.Background(), restStopTimeout)
 	defer cancel()
-	p.agent.ReportRESTReload(c.RestAPI, p.rest.Reload(ctx, restOptions(c, p.identity)))
+	p.agent.ReportRESTReload(c.RestAPI, p.rest.Reload(ctx, restOptions(c, p.identity, keys)))
 	p.agent.ReportRestartRequired(waitForRestart(p.started, c))
 }
 

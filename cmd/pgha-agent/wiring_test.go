@@ -23,7 +23,7 @@ import (
 func TestRestOptions_VerifyClientWithoutTLS(t *testing.T) {
 	c := config.Default()
 	c.RestAPI.Listen, c.RestAPI.VerifyClient = "127.0.0.1:0", config.VerifyClientRequired
-	if _, err := restapi.New(restOptions(c, nil), nil, prometheus.NewRegistry(), zap.NewNop()); err != nil {
+	if _, err := restapi.New(restOptions(c, nil, nil), nil, prometheus.NewRegistry(), zap.NewNop()); err != nil {
 		t.Error(err)
 	}
 }

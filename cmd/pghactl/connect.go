@@ -8,6 +8,7 @@ import (
 	"github.com/pgha/pgha/cmd/internal/consensus"
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -32,6 +33,9 @@ func loadSettings(e *env, path string) (settings, error) {
 		Username: ctl.Authentication.Username, Password: ctl.Authentication.Password.Reveal(), CertFile: ctl.CertFile,
 		KeyFile:         ctl.KeyFile,
 		KeyFilePassword: ctl.KeyFilePassword.Reveal(), CAFile: ctl.CACert, Insecure: ctl.Insecure,
+	}
+	if !ctl.Authentication.IsSet() { // pgha's own routes then need member credentials
+		s.rest.MemberKeys = memberkey.New(cfg.MemberPassword(), cfg.Scope)
 	}
 	if s.rest.Identity, err = cfg.Identity(); err != nil {
 		return s, fmt.Errorf("could not load the cluster certificate: %w", err)

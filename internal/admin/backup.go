@@ -28,7 +28,7 @@ func (c *Client) Backups(ctx context.Context, state *cluster.State) (backup.Over
 		"start an agent, or list the repository with its own tool")
 	for _, m := range leaderFirst(state) {
 		var o backup.Overview
-		resp, err := c.sendWithin(ctx, backup.ListTimeout+storeTimeout, m, http.MethodGet, backup.Path, nil)
+		resp, err := c.getAuthorized(ctx, backup.ListTimeout+storeTimeout, m, backup.Path)
 		if err == nil && resp.Status != http.StatusOK {
 			err = resp.err()
 		}

@@ -41,16 +41,10 @@ func (e *ResponseError) Error() string { return fmt.Sprintf("status %d: %s", e.S
 // err returns the response as an error, with a hint if access was denied.
 func (r Response) err() error {
 	err := &ResponseError{r}
-	switch r.Status {
-	case http.StatusUnauthorized:
-		return WithHint(err, "the REST API credentials are missing or wrong: "+
-			"check ctl.authentication (or restapi.authentication)")
-	case http.StatusForbidden:
-		return WithHint(err, "the agent does not accept this host or client certificate: "+
-			"check restapi.allowlist and ctl.certfile")
-	default:
-		return err
+	if hint := restapi.RefusalHint(r.Status, r.Text); hint != "" {
+		return WithHint(err, "%s", hint)
 	}
+	return err
 }
 
 // send is like sendWithin, with the default timeout.
@@ -63,12 +57,25 @@ func (c *Client) send(ctx context.Context, m cluster.Member, method, path string
 func (c *Client) sendWithin(
 	ctx context.Context, timeout time.Duration, m cluster.Member, method, path string, body any,
 ) (Response, error) {
+	return sendWith(ctx, c.opts.Agents.Do, timeout, m, method, path, body)
+}
+
+// getAuthorized is like sendWithin for a GET request that needs credentials.
+func (c *Client) getAuthorized(ctx context.Context, timeout time.Duration, m cluster.Member, path string) (Response, error) {
+	return sendWith(ctx, c.opts.Agents.DoAuthorized, timeout, m, http.MethodGet, path, nil)
+}
+
+type doFunc func(ctx context.Context, method, apiURL, path string, body any) (client.Response, error)
+
+func sendWith(
+	ctx context.Context, do doFunc, timeout time.Duration, m cluster.Member, method, path string, body any,
+) (Response, error) {
 	if m.APIURL == "" {
 		return Response{Outcome: restapi.OutcomeFailed}, errNoAddress
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	reply, err := c.opts.Agents.Do(ctx, method, m.APIURL, path, body)
+	reply, err := do(ctx, method, m.APIURL, path, body)
 	if failure, ok := errors.AsType[*client.Error](err); ok && failure.Hint != "" {
 		err = WithHint(err, "%s", failure.Hint)
 	}

@@ -132,7 +132,7 @@ func (m *Manager) Handler() http.Handler {
 	mux.HandleFunc("GET "+Path, func(w http.ResponseWriter, r *http.Request) {
 		// The server's default is too short for a large repository. If it stays in effect, the client gets an error.
 		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(ListTimeout + 10*time.Second))
-		// Concurrent requests share one listing, so that unauthenticated clients cannot start many processes.
+		// Concurrent requests share one listing, so that they do not start many processes.
 		overview, _, _ := m.listing.Do("", func() (any, error) {
 			ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), ListTimeout)
 			defer cancel()

@@ -37,6 +37,8 @@ type Config struct {
 	// Warnings lists settings that are valid but probably unintended.
 	Warnings []Warning `yaml:"-"`
 
+	// brokenProtection is the result of BrokenProtection.
+	brokenProtection string
 	// origins maps each given setting to its file and line, or its environment variable.
 	origins map[string]string
 }

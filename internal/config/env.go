@@ -62,7 +62,8 @@ func variables() []variable {
 	)
 	for _, user := range []string{"superuser", "replication", "rewind"} {
 		add(strings.ToUpper(user)+"_", "postgresql.authentication."+user, "username", "password", "sslmode", "sslcert", "sslkey",
-			"sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "gssencmode", "channel_binding", "sslnegotiation")
+			"sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "gssencmode", "channel_binding", "sslnegotiation",
+			"require_auth")
 	}
 	add("RESTAPI_", "restapi", "listen", "connect_address", "certfile", "keyfile", "keyfile_password", "cafile", "ciphers",
 		"verify_client", "allowlist", "allowlist_include_members", "http_extra_headers", "https_extra_headers",

@@ -128,10 +128,17 @@ func modernize(root *node) {
 
 // modernizeInterface splits "auth: user:password".
 func modernizeInterface(root *node) {
-	for _, section := range []*node{root.get("restapi"), root.get("ctl")} {
+	for _, name := range []string{"restapi", "ctl"} {
+		section := root.get(name)
 		if old := section.get("auth"); old != nil && old.kind == scalarNode {
 			auth := section.at([]string{"authentication"}, old.origin)
-			if username, password, ok := strings.Cut(old.text, ":"); ok && len(auth.keys) == 0 {
+			username, password, ok := strings.Cut(old.text, ":")
+			if !ok && len(auth.keys) == 0 && !old.blank() {
+				root.mistakes = append(root.mistakes, Problem{
+					Path: name + ".auth", Want: "expected username:password", Origin: old.origin,
+				})
+			}
+			if ok && len(auth.keys) == 0 {
 				auth.set("username", newText(username, old.origin))
 				auth.set("password", newText(password, old.origin))
 			}

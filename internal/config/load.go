@@ -182,6 +182,7 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	c.Warnings = append(warnings, c.Warnings...)
 	c.origins = d.origins
 	c.complete()
+	c.checkProtections()
 
 	if err := validate(c); err != nil {
 		var more Problems

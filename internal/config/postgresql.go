@@ -65,6 +65,8 @@ type User struct {
 	GSSEncMode     string `yaml:"gssencmode"`
 	ChannelBinding string `yaml:"channel_binding"`
 	SSLNegotiation string `yaml:"sslnegotiation"`
+	// RequireAuth lists the authentication methods that another member may request, in the format of libpq.
+	RequireAuth string `yaml:"require_auth"`
 }
 
 // BaseBackupMethod is the name of the built-in replica method, pg_basebackup.

@@ -21,10 +21,10 @@ type Problem struct {
 func (p Problem) Error() string {
 	var b strings.Builder
 	if p.Path != "" {
-		b.WriteString(p.Path + ": ")
+		b.WriteString(redact(p.Path) + ": ")
 	}
 	if p.Value != "" {
-		b.WriteString(p.Value + ": ")
+		b.WriteString(redact(p.Value) + ": ")
 	}
 	b.WriteString(p.Want)
 	if p.Origin != "" {

@@ -168,15 +168,21 @@ func (n *node) scalarToAny() any {
 	return n.text
 }
 
-// hideSecrets masks passwords in the tree, including those in URLs.
+// hideSecrets masks passwords in the tree, including those in URLs, connection strings and pg_hba lines.
 func (n *node) hideSecrets() {
+	if u, err := url.Parse(n.text); err == nil && u.User != nil {
+		n.text = u.Redacted()
+	}
+	n.text = redact(n.text)
 	for _, item := range n.items {
 		item.hideSecrets()
 	}
-	for key, value := range n.values {
-		if u, err := url.Parse(value.text); err == nil && u.User != nil {
-			n.values[key] = newText(u.Redacted(), value.origin)
-		} else if strings.HasSuffix(key, "password") && value.kind == scalarNode {
+	for _, key := range slices.Clone(n.keys) {
+		value := n.values[key]
+		if safe := redact(key); safe != key { // "password:secret" without a space
+			n.remove(key)
+			n.set(safe, value)
+		} else if isSecretKey(key) && value.kind == scalarNode {
 			n.values[key] = newText(hidden, value.origin)
 		}
 		value.hideSecrets()
@@ -215,7 +221,11 @@ func parseYAML(file string, data []byte) (*node, error) {
 		if errors.Is(err, io.EOF) {
 			return &node{kind: nullNode, origin: file}, nil
 		}
-		return nil, fmt.Errorf("%s: not valid YAML: %s", file, strings.TrimPrefix(err.Error(), "yaml: "))
+		reason := strings.TrimPrefix(err.Error(), "yaml: ")
+		if before, _, ok := strings.Cut(reason, "unknown anchor"); ok { // its name may be a password
+			reason = before + "unknown anchor; quote a value that starts with *"
+		}
+		return nil, fmt.Errorf("%s: not valid YAML: %s", file, reason)
 	}
 	var second yaml.Node
 	if err := dec.Decode(&second); err == nil {

@@ -70,6 +70,7 @@ func (v *validator) users(a Authentication) {
 		v.enum(path+".sslmode", user.u.SSLMode, "disable", "allow", "prefer", "require", "verify-ca", "verify-full")
 		v.enum(path+".gssencmode", user.u.GSSEncMode, "disable", "prefer", "require")
 		v.enum(path+".channel_binding", user.u.ChannelBinding, "disable", "prefer", "require")
+		v.userProtections(path, user.u)
 		v.enum(path+".sslnegotiation", user.u.SSLNegotiation, "postgres", "direct")
 		if strings.ContainsAny(user.u.Password.Reveal(), "\x00\n") {
 			v.wrong(path+".password", "expected a password without line breaks or NUL bytes; quote it if it ends with a newline")

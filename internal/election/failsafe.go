@@ -158,6 +158,15 @@ func PromiseLength(v View, requested time.Duration) time.Duration {
 	return max(requested, LongestPromise(v.Store.Cluster, v.Policy.TTL))
 }
 
+// PromiseTooLong returns the reason why a promise of the requested duration must be refused, or "". A shorter promise
+// than requested would be unsafe. The limit leaves room for a change of the TTL that this member has not seen.
+func PromiseTooLong(v View, requested time.Duration) string {
+	if limit := 2 * max(PatroniTTL, LongestPromise(v.Store.Cluster, v.Policy.TTL)); requested > limit {
+		return fmt.Sprintf("the requested promise of %s exceeds the limit of %s that follows from ttl", requested, limit)
+	}
+	return ""
+}
+
 // LongestPromise returns the duration that a member of this cluster promises to a primary that specifies no TTL. A
 // member that has lost its record of promises must wait this long.
 func LongestPromise(c Cluster, ttl time.Duration) time.Duration {

@@ -52,3 +52,23 @@ func TestHandler_Requests(t *testing.T) {
 		}
 	})
 }
+
+// Every request must get a JSON response, and only a known kind may be started.
+func FuzzHandler(f *testing.F) {
+	f.Add("", `{"kind":"work","params":{"a":[1e999]}}`)
+	f.Add("/18446744073709551616/cancel", "")
+	f.Fuzz(func(t *testing.T, path, body string) {
+		a := newAgent(t, newStore(), "a")
+		a.AddOperation(Operation{Kind: "work", Run: untilCanceled})
+		for _, method := range []string{"POST", "GET"} {
+			w, r := httptest.NewRecorder(), httptest.NewRequest(method, OperationsPath, strings.NewReader(body))
+			r.URL.Path += path
+			a.Handler().ServeHTTP(w, r)
+			isRedirect := w.Code/100 == 3 // to the cleaned path
+			if w.Code >= 500 || !isRedirect && !json.Valid(w.Body.Bytes()) ||
+				w.Code == 202 && !strings.Contains(w.Body.String(), `"kind":"work"`) {
+				t.Errorf("%s: got %d %s", method, w.Code, w.Body)
+			}
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -140,7 +141,7 @@ func (m *Member) Promise(
 	m.racing.Lock() // no race may begin between the check and the record
 	defer m.racing.Unlock()
 	v = m.now()
-	if why := election.MayPromise(*v, requester); why != "" {
+	if why := cmp.Or(election.MayPromise(*v, requester), election.PromiseTooLong(*v, ttl)); why != "" {
 		return v, why
 	}
 	if !v.Policy.FailsafeMode && len(v.Store.Cluster.Failsafe) == 0 {

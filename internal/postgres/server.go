@@ -76,6 +76,8 @@ type Options struct {
 	MemberCAFile string
 	// KrbSrvName applies unless ConfigSpec.KrbSrvName is set.
 	KrbSrvName string
+	// ConfiguredHBA holds the pg_hba.conf lines of the local configuration, which are known before there is any data.
+	ConfiguredHBA []string
 	// ScriptEnv holds the agent's original PGPORT, PGDATA and similar variables as NAME=value. As in Patroni,
 	// callbacks, pre_promote, before_stop and custom methods receive them. PostgreSQL and its programs do not.
 	ScriptEnv []string
@@ -194,6 +196,7 @@ func (s *Server) Options() Options { return *s.now.Load() }
 func (s *Server) Reconfigure(opt Options) {
 	now := s.opt
 	now.Roles, now.BinNames = opt.complete(), opt.BinNames
+	now.ConfiguredHBA = opt.ConfiguredHBA
 	now.ListenAddresses, now.Port = opt.ListenAddresses, cmp.Or(opt.Port, 5432)
 	s.now.Store(&now)
 }

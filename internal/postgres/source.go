@@ -265,8 +265,12 @@ func (p *adaptiveTimeout) record(err error) {
 // remoteConfig is driverConfig for another member's server. The TCP connect timeout does not grow, so an unreachable
 // host is retried soon.
 func (s *Server) remoteConfig(src Source, database string, cred Credentials) (*pgx.ConnConfig, error) {
-	cfg, err := s.driverConfig(address{src.Host, src.Port}, database, s.withMemberCA(cred), s.remote.current())
+	cred = s.withAuthPolicy(withoutGSS(s.withMemberCA(cred)))
+	cfg, err := s.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.current())
 	if err != nil {
+		return nil, err
+	}
+	if err := protect(&cfg.Config, cred); err != nil {
 		return nil, err
 	}
 	cfg.DialFunc = (&net.Dialer{Timeout: remoteConnectTimeout}).DialContext

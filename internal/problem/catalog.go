@@ -70,6 +70,7 @@ func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		restoreCatalog(),
+		exposureCatalog(),
 		archiveCatalog(),
 		tlsCatalog(),
 		healthCatalog(),

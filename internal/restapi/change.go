@@ -45,39 +45,23 @@ func changes() map[string]change {
 		return n.Restart(ctx, req)
 	}
 	return map[string]change{
-		"PATCH config":      {requiredObject, Node.PatchConfig},
-		"PUT config":        {requiredObject, Node.PutConfig},
-		"POST switchover":   {requiredObject, switchoverHandler(false)},
-		"POST failover":     {requiredObject, switchoverHandler(true)},
-		"DELETE switchover": plain(Node.CancelSwitchover),
-		"POST restart":      {optionalObject, restart},
-		"DELETE restart":    plain(Node.CancelRestart),
-		"POST reload":       plain(Node.Reload),
-		"POST reinitialize": {optionalObject, func(n Node, ctx context.Context, body json.RawMessage) Reply {
+		"PATCH /config":      {requiredObject, Node.PatchConfig},
+		"PUT /config":        {requiredObject, Node.PutConfig},
+		"POST /switchover":   {requiredObject, switchoverHandler(false)},
+		"POST /failover":     {requiredObject, switchoverHandler(true)},
+		"DELETE /switchover": plain(Node.CancelSwitchover),
+		"POST /restart":      {optionalObject, restart},
+		"DELETE /restart":    plain(Node.CancelRestart),
+		"POST /reload":       plain(Node.Reload),
+		"POST /reinitialize": {optionalObject, func(n Node, ctx context.Context, body json.RawMessage) Reply {
 			return n.Reinitialize(ctx, parseReinitialize(body))
 		}},
 	}
 }
 
-// change handles all modifying methods. It authorizes the request, reads the body, calls the agent and logs the result.
-func (s *Server) change(w http.ResponseWriter, r *http.Request) {
-	seg := segment(r.URL.Path)
-	failsafe := r.Method == http.MethodPost && seg == "failsafe"
-	c, known := changes()[r.Method+" "+seg]
-	if !known && !failsafe {
-		s.writePage(w, http.StatusNotImplemented, "Server does not support this operation")
-		return
-	}
-	set := s.settings.Load()
-	if err := set.admit(r, s.node.State(), failsafe); err != nil {
-		s.refuse(w, r, err)
-		return
-	}
-	if failsafe {
-		s.failsafe(w, r, set)
-		return
-	}
-	body, failure := readObject(w, r, c.body, set.MaxBody)
+// change reads the body of a change, calls the agent and logs the result.
+func (s *Server) change(w http.ResponseWriter, r *http.Request, c change) {
+	body, failure := readObject(w, r, c.body, s.settings.Load().MaxBody)
 	if failure != nil {
 		s.writeReply(w, *failure)
 		return
@@ -100,25 +84,16 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(operationTimeout + writeTimeout))
 	ctx, cancel := context.WithTimeout(s.base, operationTimeout)
 	defer cancel()
+	connOf(r).pin(true)
+	defer connOf(r).pin(false)
 	start := time.Now()
 	reply := c.run(s.node, ctx, body)
 	user, _, _ := r.BasicAuth()
-	s.log.Info("REST API change request completed", zap.String("method", r.Method), zap.String("path", r.URL.Path),
-		zap.String("remote", r.RemoteAddr), zap.String("user", user), zap.Int("code", reply.Code),
-		zap.String("response", reply.Text), zap.Duration("duration", time.Since(start)))
+	s.log.Info("REST API change request completed", zap.String("method", r.Method),
+		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
+		zap.Int("code", reply.Code), zap.String("response", clip(reply.Text)), zap.Duration("duration", time.Since(start)))
 	w.Header().Set(OutcomeHeader, string(reply.Outcome()))
 	s.writeReply(w, reply)
-}
-
-func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
-	s.log.Warn("rejected an unauthorized REST API request", zap.String("method", r.Method), zap.String("path", r.URL.Path),
-		zap.String("remote", r.RemoteAddr), zap.Error(reason))
-	code := http.StatusForbidden
-	if errors.Is(reason, errNoAuth) || errors.Is(reason, errUnauthorized) {
-		code = http.StatusUnauthorized
-		w.Header().Set("WWW-Authenticate", `Basic realm="Patroni"`)
-	}
-	s.writeText(w, code, reason.Error())
 }
 
 // readObject reads a JSON object from the body. On failure it returns the reply to send.

@@ -66,6 +66,7 @@ func changeRows() []changeRow {
 		{name: "switchover without zone", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"2099-01-01 00:00"}`, code: 400},
 		{name: "switchover at an invalid time", method: "POST", path: "/switchover", body: `{"leader":"a","scheduled_at":"x"}`, code: 422},
 		{name: "delete switchover", method: "DELETE", path: "/switchover", code: 200, text: "scheduled switchover deleted", reaches: true},
+		{name: "restart with a timeout over the maximum", method: "POST", path: "/restart", body: `{"timeout":90000}`, code: 400},
 		{name: "failsafe", method: "POST", path: "/failsafe", body: `{"name":"a"}`, code: 200, text: "Accepted", reaches: true},
 		{name: "failsafe with an empty object", method: "POST", path: "/failsafe", body: `{}`, code: 400},
 		{name: "failsafe with a negative ttl", method: "POST", path: "/failsafe", body: `{"name":"a","pgha":{"ttl_ms":-1}}`, code: 400},

@@ -1,7 +1,6 @@
 package restapi
 
 import (
-	"encoding/json"
 	"html"
 	"maps"
 	"net/http"
@@ -11,52 +10,6 @@ import (
 
 	"go.uber.org/zap"
 )
-
-// serve dispatches on the method and the first path segment (row R-002). The rest of the path matters only for health
-// checks and under /pgha.
-func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
-	defer s.recovered(w, r)
-	if s.serveMounted(w, r) {
-		return
-	}
-	switch r.Method {
-	case http.MethodGet:
-		s.get(w, r)
-	case http.MethodHead, http.MethodOptions:
-		// Always a health check, without a body (row R-003).
-		_, ok := s.check(r)
-		w.WriteHeader(healthCode(ok))
-	default:
-		s.change(w, r)
-	}
-}
-
-func (s *Server) get(w http.ResponseWriter, r *http.Request) {
-	switch segment(r.URL.Path) {
-	case "patroni":
-		s.getPatroni(w, r)
-	case "cluster":
-		s.getCluster(w, r)
-	case "history":
-		s.getHistory(w)
-	case "config":
-		s.getStored(w, "config", false, func(v ViewState) json.RawMessage { return v.Config })
-	case "failsafe":
-		// The member list is needed precisely when the store is unavailable.
-		s.getStored(w, "failsafe", true, func(v ViewState) json.RawMessage { return v.Failsafe })
-	case "metrics":
-		s.setHeaders(w)
-		s.metrics.ServeHTTP(w, r)
-	case "liveness":
-		w.WriteHeader(healthCode(observe(s.node).live()))
-	case "readiness":
-		w.WriteHeader(healthCode(observe(s.node).ready(parseQuery(r))))
-	case "pgha":
-		s.getPgha(w, r)
-	default:
-		s.getHealth(w, r)
-	}
-}
 
 // segment returns the first element of a path.
 func segment(path string) string {
@@ -159,7 +112,7 @@ func (s *Server) recovered(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	s.log.Error("REST API handler panicked; this is a bug in pgha", zap.String("method", r.Method),
-		zap.String("path", r.URL.Path),
+		zap.String("path", clip(r.URL.Path)),
 		zap.Any("panic", p), zap.ByteString("stack", debug.Stack()))
 	s.writePage(w, http.StatusInternalServerError, "internal error")
 }

@@ -21,5 +21,6 @@
 //     separate comment.
 //   - A cross-site change request from a browser is rejected with 403, and a body over 1 MiB with 413. POST
 //     /reinitialize also accepts the documented spelling from-leader.
+//   - Failed logins are limited per address (429), and old connections are closed to make room for new ones.
 //   - POST /sigterm, /citus and /mpp are not supported (501).
 package restapi

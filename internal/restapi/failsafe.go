@@ -14,9 +14,9 @@ const failsafeTimeout = 1500 * time.Millisecond
 // failsafe handles POST /failsafe (row R-110). It is separate from other changes because the response has an extra
 // header and because it must not count against maxOperations: a slow restart must not make this member reject its
 // primary.
-func (s *Server) failsafe(w http.ResponseWriter, r *http.Request, set *settings) {
+func (s *Server) failsafe(w http.ResponseWriter, r *http.Request) {
 	received := s.node.Now()
-	body, failure := readObject(w, r, requiredObject, set.MaxBody)
+	body, failure := readObject(w, r, requiredObject, s.settings.Load().MaxBody)
 	if failure != nil {
 		s.writeReply(w, *failure)
 		return

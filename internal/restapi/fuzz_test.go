@@ -32,7 +32,7 @@ func FuzzChangeBodies(f *testing.F) {
 	})
 }
 
-// Every path and query of a read request must yield 200, 202, 400, 404, 502 or 503.
+// Every path and query of a read request must yield 200, 202, 204, 400, 404, 502 or 503.
 func FuzzReadingPaths(f *testing.F) {
 	for _, r := range readingRoutes() {
 		f.Add(r.path, "lag=1MB&tag_az=eu")
@@ -47,7 +47,7 @@ func FuzzReadingPaths(f *testing.F) {
 			r.URL.Path, r.URL.RawQuery = path, rawQuery
 			w := httptest.NewRecorder()
 			s.serve(w, r)
-			if !slices.Contains([]int{200, 202, 400, 404, 502, 503}, w.Code) {
+			if !slices.Contains([]int{200, 202, 204, 400, 404, 502, 503}, w.Code) {
 				t.Errorf("%s %q?%q: got %d %q", method, path, rawQuery, w.Code, w.Body)
 			}
 		}

@@ -60,8 +60,8 @@ func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
 	return q, err == nil
 }
 
-// sentAt returns when the voter sent the last request that got a response. The endpoint is unauthenticated, so the
-// values are validated against the clock.
+// sentAt returns when the voter sent the last request that got a response. The values are validated
+// against the clock.
 func (q HeartbeatQuery) sentAt(now election.Instant) (election.Instant, bool) {
 	sentAt := q.Echo - q.RTT
 	ok := q.From != "" && len(q.From) <= maxHeartbeatName && q.Revision > 0 &&
@@ -69,8 +69,8 @@ func (q HeartbeatQuery) sentAt(now election.Instant) (election.Instant, bool) {
 	return sentAt, ok
 }
 
-// getHeartbeat responds to a voter. Like a health check, it does not block, call the agent's operations or require
-// credentials, and it is called more often.
+// getHeartbeat responds to a voter. Like a health check, it does not block or call the agent's operations, and
+// it is called more often.
 func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
 	until := s.node.LeaderUntil()
 	now := s.node.Now()

@@ -23,8 +23,7 @@ func (l *countingListener) Close() error {
 	return err
 }
 
-// Accept closes connections over the limit immediately. A load balancer can act on a refused connection, but not on one
-// that hangs.
+// Accept makes room for a connection over the limit by closing another; see connPool.
 func (l *countingListener) Accept() (net.Conn, error) {
 	for {
 		c, err := l.Listener.Accept()
@@ -32,12 +31,13 @@ func (l *countingListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		s := l.server
-		if s.conns.Add(1) > s.maxConns.Load() {
-			s.conns.Add(-1)
-			_ = c.Close() // the peer sees a reset
-			continue
+		if excess := s.conns.add(c); excess != nil {
+			_ = excess.Close() // its client sees a reset
+			if excess == c {
+				continue
+			}
 		}
-		conn := &countedConn{Conn: c, release: sync.OnceFunc(func() { s.conns.Add(-1) })}
+		conn := &countedConn{Conn: c, release: func() { s.conns.remove(c) }}
 		if set := s.settings.Load(); set.tls != nil {
 			return tls.Server(conn, &tls.Config{MinVersion: tls.VersionTLS12, GetConfigForClient: set.serverTLS}), nil
 		}

@@ -2,53 +2,91 @@ package restapi
 
 import (
 	"net/http"
+	"slices"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 )
 
-// Mount serves path and everything below it with handler. Methods other than GET are authenticated, limited in size
-// and logged like every other change; HEAD and OPTIONS remain health checks. Mount must be called before Start.
-func (s *Server) Mount(path string, handler http.Handler) {
-	s.mounts = append(s.mounts, mount{path, handler})
+// Route describes the handler of a feature.
+type Route struct {
+	// Path is served with everything below it, unless another route has a longer path that matches.
+	Path string
+	// Get is the access level of GET. Change is that of all other methods except HEAD and OPTIONS, which remain health
+	// checks. Methods without a level are refused with 405.
+	Get, Change Access
+	Handler     http.Handler
 }
 
+// mount is a Route whose handlers have the server's limits.
 type mount struct {
-	path    string
-	handler http.Handler
+	path        string
+	get, change endpoint
 }
 
-// serveMounted reports whether r belongs to a mounted handler, and serves it if so.
-func (s *Server) serveMounted(w http.ResponseWriter, r *http.Request) bool {
-	if r.Method == http.MethodHead || r.Method == http.MethodOptions {
-		return false
+// Mount adds a route. Its reads are limited in number, and its changes are limited in size and logged. Mount must be
+// called before Start. It panics if the route has no access level, or if anybody could make changes through it.
+func (s *Server) Mount(route Route) {
+	if route.Get == 0 && route.Change == 0 || route.Change == Public || route.Change == Patroni || route.Get == Patroni {
+		panic("restapi: route " + route.Path + " needs an access level, and its changes need Admin, Session or Member")
 	}
+	s.mounts = append(s.mounts, mount{
+		path: route.Path,
+		get:  endpoint{route.Get, s.limitReads(route.Handler.ServeHTTP)},
+		change: endpoint{route.Change, func(w http.ResponseWriter, r *http.Request) {
+			s.changeMounted(w, r, route)
+		}},
+	})
+	slices.SortStableFunc(s.mounts, func(a, b mount) int { return len(b.path) - len(a.path) })
+}
+
+// mounted returns the endpoint of r if it belongs to a mounted handler.
+func (s *Server) mounted(r *http.Request) (endpoint, bool) {
 	for _, m := range s.mounts {
 		if rest, ok := strings.CutPrefix(r.URL.Path, m.path); !ok || rest != "" && rest[0] != '/' {
 			continue
 		}
-		s.setHeaders(w)
+		e := m.change
 		if r.Method == http.MethodGet {
-			m.handler.ServeHTTP(w, r)
-		} else {
-			s.changeMounted(w, r, m.handler)
+			e = m.get
 		}
-		return true
+		if e.access == 0 {
+			return endpoint{Public, s.refuseMethod}, true
+		}
+		return endpoint{e.access, func(w http.ResponseWriter, r *http.Request) {
+			s.setHeaders(w)
+			e.serve(w, r)
+		}}, true
 	}
-	return false
+	return endpoint{}, false
 }
 
-func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, handler http.Handler) {
-	set := s.settings.Load()
-	if err := set.admit(r, s.node.State(), false); err != nil {
-		s.refuse(w, r, err)
-		return
+func (s *Server) refuseMethod(w http.ResponseWriter, r *http.Request) {
+	s.writeError(w, http.StatusMethodNotAllowed, apiError{
+		Code: "method_not_allowed", Message: "this endpoint does not support " + clip(r.Method),
+	})
+}
+
+func (s *Server) changeMounted(w http.ResponseWriter, r *http.Request, route Route) {
+	authenticated := route.Change != Session
+	if authenticated {
+		// The handler has its own limit, which may exceed the usual write deadline; as in runChange.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(operationTimeout))
+		connOf(r).pin(true)
+		defer connOf(r).pin(false)
 	}
 	recorder := &statusRecorder{ResponseWriter: w, code: http.StatusOK}
-	http.MaxBytesHandler(handler, set.MaxBody).ServeHTTP(recorder, r)
+	http.MaxBytesHandler(route.Handler, s.settings.Load().MaxBody).ServeHTTP(recorder, r)
+	if !authenticated && recorder.code >= http.StatusMultipleChoices && recorder.code != http.StatusSeeOther {
+		if _, ok := s.refusals.allow(time.Now()); !ok {
+			return // any client can cause this
+		}
+	}
 	user, _, _ := r.BasicAuth()
-	s.log.Info("REST API change request completed", zap.String("method", r.Method), zap.String("path", r.URL.Path),
-		zap.String("remote", r.RemoteAddr), zap.String("user", user), zap.Int("code", recorder.code))
+	s.log.Info("REST API change request completed", zap.String("method", clip(r.Method)),
+		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
+		zap.Int("code", recorder.code))
 }
 
 // statusRecorder records the status code of a response.
@@ -61,3 +99,6 @@ func (r *statusRecorder) WriteHeader(code int) {
 	r.code = code
 	r.ResponseWriter.WriteHeader(code)
 }
+
+// Unwrap lets http.ResponseController flush the response and extend its deadline.
+func (r *statusRecorder) Unwrap() http.ResponseWriter { return r.ResponseWriter }

@@ -9,13 +9,13 @@ import (
 
 func TestMount_AuthenticatesAndLimitsChanges(t *testing.T) {
 	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.Username, o.Password, o.MaxBody = "admin", "secret", 10 })
-	s.Mount("/pgha/things", http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s.Mount(Route{Path: "/pgha/things", Get: Public, Change: Admin, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if _, err := io.ReadAll(r.Body); err != nil {
 			w.WriteHeader(http.StatusRequestEntityTooLarge)
 			return
 		}
 		w.WriteHeader(http.StatusTeapot)
-	}))
+	})})
 	for _, c := range []struct {
 		method, path, body, password string
 		want                         int

@@ -62,8 +62,8 @@ type Operator interface {
 // getHeartbeat). Only the leader of a synchronous cluster needs it.
 type HeartbeatObserver interface {
 	// Heartbeat records that the member from regards the leader key of the given revision as current, and that its last
-	// successful request was sent no earlier than sentAt (local CLOCK_BOOTTIME). The endpoint is unauthenticated, so
-	// unknown names must be ignored. Heartbeat must not block.
+	// successful request was sent no earlier than sentAt (local CLOCK_BOOTTIME). Unknown names must be
+	// ignored. Heartbeat must not block.
 	Heartbeat(from string, revision int64, sentAt election.Instant)
 }
 
@@ -74,7 +74,7 @@ const DuplicateNameQuery = "duplicate_name="
 // DuplicateNameObserver is an optional extension of Node that is notified of such probes.
 type DuplicateNameObserver interface {
 	// DuplicateName reports that an agent with the same name, possibly this one, sent a probe from the given host. The
-	// endpoint is unauthenticated, and the method must not block. If it returns false, this agent yields: the response
+	// method must not block. If it returns false, this agent yields: the response
 	// is 503 and the other agent may continue.
 	DuplicateName(from, incarnation string) (keepsRunning bool)
 }

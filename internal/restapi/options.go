@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/pki"
 )
 
@@ -32,6 +33,10 @@ type Options struct {
 
 	// Username and Password protect all changes. If both are empty, no credentials are required.
 	Username, Password string
+	// MemberKeys verifies the proofs of members. If it is nil, the routes for members need none.
+	MemberKeys *memberkey.Ring
+	// Locked names a mistake in a setting that should protect changes. While it is set, changes are refused.
+	Locked string
 
 	// CertFile and KeyFile enable TLS. The files are reloaded when they change.
 	CertFile, KeyFile string
@@ -52,7 +57,7 @@ type Options struct {
 
 	// MaxBody limits a request body, in bytes. The default is 1 MiB, which is below etcd's limit.
 	MaxBody int64
-	// MaxConnections limits the number of open connections. Excess connections are closed immediately. The default is
+	// MaxConnections limits the number of open connections. One address may have a quarter of them. The default is
 	// 1000.
 	MaxConnections int
 }

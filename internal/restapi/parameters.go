@@ -18,9 +18,8 @@ type ParameterCheck struct {
 // MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters. It must be called
 // before Start.
 func (s *Server) MountParameterCheck(check func(context.Context, map[string]string) (map[string]string, error)) {
-	s.Mount(CheckParametersPath, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	s.Mount(Route{Path: CheckParametersPath, Change: Admin, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		var req ParameterCheck
-		// Only POST is authenticated, and the check runs a program.
 		if r.Method != http.MethodPost || json.NewDecoder(r.Body).Decode(&req) != nil {
 			s.writeError(w, http.StatusBadRequest, apiError{
 				Code: "bad_request", Message: "expected a POST request with a JSON object",
@@ -36,5 +35,5 @@ func (s *Server) MountParameterCheck(check func(context.Context, map[string]stri
 			return
 		}
 		s.writeJSON(w, http.StatusOK, ParameterCheck{Rejected: rejected})
-	}))
+	})})
 }

@@ -6,7 +6,6 @@ import (
 	"math"
 	"net/http"
 	"strconv"
-	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -33,25 +32,6 @@ func (s *Server) writeJSON(w http.ResponseWriter, code int, v any) {
 		body = []byte(`{"error":{"code":"internal","message":"could not encode the response"}}`)
 	}
 	s.write(w, code, typeJSON, body)
-}
-
-// getPgha serves the read-only endpoints under /pgha/.
-func (s *Server) getPgha(w http.ResponseWriter, r *http.Request) {
-	switch strings.TrimSuffix(r.URL.Path, "/") {
-	case "/pgha/why":
-		s.getWhy(w, r)
-	case "/pgha/status":
-		s.getStatus(w)
-	case "/pgha/caught-up":
-		s.getCaughtUp(w, r)
-	case "/pgha/heartbeat":
-		s.getHeartbeat(w, r)
-	default:
-		s.writeError(w, http.StatusNotFound, apiError{
-			Code: "not_found", Message: "no such endpoint",
-			Hint: "use /pgha/why, /pgha/status, /pgha/caught-up or /pgha/heartbeat",
-		})
-	}
 }
 
 // WhyDocument is the body of GET /pgha/why.
@@ -251,7 +231,8 @@ type caughtUp struct {
 const maxWait = 30 * time.Second
 
 // getCaughtUp returns 200 as soon as this server has received WAL up to lsn, or 202 with the current position if the
-// wait times out. A primary calls it during a handover.
+// wait times out. A primary calls it during a handover. Waiting runs SQL, so other clients than members, and members
+// over the limit, get the observed position immediately.
 func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 	q := parseQuery(r)
 	lsn, wait, ok := parseCaughtUp(q)
@@ -262,24 +243,32 @@ func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 		})
 		return
 	}
-	select {
-	case s.polls <- struct{}{}:
-		defer func() { <-s.polls }()
-	default:
-		s.writeError(w, http.StatusServiceUnavailable, apiError{
-			Code: "busy", Message: "too many requests are already waiting", Hint: "try again in a moment",
-		})
-		return
-	}
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + writeTimeout)) // as in runChange
-	ctx, cancel := context.WithTimeout(r.Context(), wait)
-	defer cancel()
-	received, done := s.node.CaughtUp(ctx, lsn)
+	received, done := s.awaitWAL(w, r, lsn, wait)
 	code := http.StatusAccepted
 	if done {
 		code = http.StatusOK
 	}
 	s.writeJSON(w, code, caughtUp{done, received})
+}
+
+func (s *Server) awaitWAL(w http.ResponseWriter, r *http.Request, lsn election.LSN, wait time.Duration) (election.LSN, bool) {
+	if s.Authorize(r, Member) == nil {
+		select {
+		case s.polls <- struct{}{}:
+			defer func() { <-s.polls }()
+			_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(wait + writeTimeout)) // as in runChange
+			ctx, cancel := context.WithTimeout(r.Context(), wait)
+			defer cancel()
+			return s.node.CaughtUp(ctx, lsn)
+		default:
+		}
+	}
+	server := s.recentState(r.Context()).Server
+	if !server.Responding {
+		return 0, false
+	}
+	received := max(server.Received, server.Replayed)
+	return received, received >= lsn
 }
 
 func parseCaughtUp(q query) (election.LSN, time.Duration, bool) {

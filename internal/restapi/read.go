@@ -2,6 +2,7 @@ package restapi
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"net"
@@ -15,26 +16,29 @@ import (
 // standby appear to be ahead.
 func (s *Server) getPatroni(w http.ResponseWriter, r *http.Request) {
 	if incarnation, isProbe := strings.CutPrefix(r.URL.RawQuery, DuplicateNameQuery); isProbe {
-		if n, ok := s.node.(DuplicateNameObserver); ok {
+		if n, ok := s.node.(DuplicateNameObserver); ok && s.Authorize(r, Member) == nil {
 			host, _, _ := net.SplitHostPort(r.RemoteAddr) // RemoteAddr always has this form
-			if !n.DuplicateName(host, incarnation) {
+			if !n.DuplicateName(host, clip(incarnation)) {
 				w.WriteHeader(http.StatusServiceUnavailable)
 				return
 			}
 		}
 	}
-	st := s.node.State()
-	if s.node.Now()-st.Server.ObservedAt > maxObservationAge {
-		ctx, cancel := context.WithTimeout(r.Context(), freshTimeout)
-		defer cancel()
-		if fresh := s.node.Fresh(ctx); fresh != nil {
-			st = fresh
-		}
-	}
-	m := observeAs(s.node, st)
+	m := observeAs(s.node, s.recentState(r.Context()))
 	b := m.status()
 	b.Pgha = m.pgha()
 	s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(b)))
+}
+
+// recentState returns the state, after a new observation unless the last one is very recent.
+func (s *Server) recentState(ctx context.Context) *State {
+	st := s.node.State()
+	if s.node.Now()-st.Server.ObservedAt <= maxObservationAge {
+		return st
+	}
+	ctx, cancel := context.WithTimeout(ctx, freshTimeout)
+	defer cancel()
+	return cmp.Or(s.node.Fresh(ctx), st)
 }
 
 // maxObservationAge is the age up to which an observation is reused. It limits the SQL that many pollers can cause.

@@ -136,6 +136,9 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 			if err != nil || d <= 0 {
 				return req, bad("timeout must be a number of seconds greater than zero")
 			}
+			if d > operationTimeout {
+				return req, bad("timeout: %s: must not exceed 24 hours", clip(value))
+			}
 			req.Timeout = d
 		case "restart_pending":
 			req.RestartPending = true // any value counts (row H-197)
@@ -159,6 +162,9 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 	f := parseFields(body)
 	req := FailsafeRequest{
 		Name: f.text("name"), ConnURL: f.text("conn_url"), APIURL: f.text("api_url"), ReceivedAt: received,
+	}
+	if len(req.Name) > maxHeartbeatName {
+		return req, bad("name must not be longer than %d bytes", maxHeartbeatName)
 	}
 	for name, raw := range parseFields(f["slots"]) {
 		var lsn uint64
@@ -187,7 +193,7 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 	return req, nil
 }
 
-// maxPromise is the longest promise that a caller may request. The fencer rejects longer ones.
+// maxPromise is the longest promise that the fencer accepts. The agent applies a limit that follows the ttl.
 const maxPromise = time.Hour
 
 // FailsafeExtra is the "pgha" field in the body of POST /failsafe.

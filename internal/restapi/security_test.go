@@ -54,6 +54,7 @@ func TestChanges_RequireCredentials(t *testing.T) {
 	s := newTestServer(t, node, func(o *Options) { o.Username, o.Password = "admin", "secret" })
 	for name, c := range credentials {
 		for _, r := range mutatingRoutes() {
+			clear(s.logins.fullAt) // the limit has its own test
 			before := node.calls.Load()
 			w := doRequest(s, r.method, r.path, r.body, c.set)
 			reached := node.calls.Load() > before
@@ -83,27 +84,27 @@ func TestReads_NeedNoCredentials(t *testing.T) {
 func TestAllowlist(t *testing.T) {
 	from := func(addr string) func(*http.Request) { return func(r *http.Request) { r.RemoteAddr = addr } }
 	for _, tt := range []struct {
-		name           string
-		list           []string
-		members        bool
-		peer           string
-		in, inFailsafe bool
+		name    string
+		list    []string
+		members bool
+		peer    string
+		in      bool
 	}{
-		{"no list", nil, false, "10.0.0.9:1", true, true},
-		{"address in the list", []string{"10.0.0.9"}, false, "10.0.0.9:1", true, true},
-		{"address not in the list", []string{"10.0.0.9"}, false, "10.0.0.8:1", false, false},
-		{"network", []string{"10.0.0.0/24"}, false, "10.0.0.8:1", true, true},
-		{"network with host bits", []string{"10.0.0.77/24"}, false, "10.0.0.8:1", true, true},
-		{"outside the network", []string{"10.0.0.0/24"}, false, "10.0.1.8:1", false, false},
-		{"mapped address", []string{"10.0.0.9"}, false, "[::ffff:10.0.0.9]:1", true, true},
-		{"IPv6 address", []string{"fd00::/8"}, false, "[fd00::1]:1", true, true},
-		{"name", []string{"localhost"}, false, "127.0.0.1:1", true, true},
-		{"name that does not resolve", []string{"nobody.invalid"}, false, "127.0.0.1:1", false, false},
-		{"member with members only", nil, true, "127.0.0.2:1", true, true},
-		{"unknown host with members only", nil, true, "10.0.0.9:1", false, true},
-		{"member and a list", []string{"10.0.0.9"}, true, "127.0.0.2:1", true, true},
-		{"unknown host with members and a list", []string{"10.0.0.9"}, true, "10.0.0.8:1", false, false},
-		{"no address", []string{"10.0.0.9"}, false, "@", false, false},
+		{"no list", nil, false, "10.0.0.9:1", true},
+		{"address in the list", []string{"10.0.0.9"}, false, "10.0.0.9:1", true},
+		{"address not in the list", []string{"10.0.0.9"}, false, "10.0.0.8:1", false},
+		{"network", []string{"10.0.0.0/24"}, false, "10.0.0.8:1", true},
+		{"network with host bits", []string{"10.0.0.77/24"}, false, "10.0.0.8:1", true},
+		{"outside the network", []string{"10.0.0.0/24"}, false, "10.0.1.8:1", false},
+		{"mapped address", []string{"10.0.0.9"}, false, "[::ffff:10.0.0.9]:1", true},
+		{"IPv6 address", []string{"fd00::/8"}, false, "[fd00::1]:1", true},
+		{"name", []string{"localhost"}, false, "127.0.0.1:1", true},
+		{"name that does not resolve", []string{"nobody.invalid"}, false, "127.0.0.1:1", false},
+		{"member with members only", nil, true, "127.0.0.2:1", true},
+		{"unknown host with members only", nil, true, "10.0.0.9:1", false},
+		{"member and a list", []string{"10.0.0.9"}, true, "127.0.0.2:1", true},
+		{"unknown host with members and a list", []string{"10.0.0.9"}, true, "10.0.0.8:1", false},
+		{"no address", []string{"10.0.0.9"}, false, "@", false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newTestServer(t, newFakeNode(nil), func(o *Options) {
@@ -111,9 +112,6 @@ func TestAllowlist(t *testing.T) {
 			})
 			for _, r := range mutatingRoutes() {
 				want := tt.in
-				if r.path == "/failsafe" {
-					want = tt.inFailsafe // row R-007
-				}
 				w := doRequest(s, r.method, r.path, r.body, from(tt.peer))
 				if want && w.Code >= 300 || !want && (w.Code != 403 || w.Body.String() != "Access is denied") {
 					t.Errorf("%s %s: got %d %q, want allowed: %v", r.method, r.path, w.Code, w.Body, want)

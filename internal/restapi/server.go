@@ -21,6 +21,7 @@ type Server struct {
 	heartbeats HeartbeatObserver // node, if it implements the interface
 	log        *zap.Logger
 	metrics    http.Handler
+	routes     map[string]endpoint
 	mounts     []mount
 	http       *http.Server
 	settings   atomic.Pointer[settings]
@@ -32,8 +33,10 @@ type Server struct {
 
 	operations      chan struct{} // semaphore for changes
 	polls           chan struct{} // semaphore for long polls
-	conns           atomic.Int64
-	maxConns        atomic.Int64
+	conns           connPool
+	streams         streamQuota
+	logins          loginLimiter
+	refusals        logLimiter
 	startupDeadline time.Time // health checks wait until then; see check
 
 	mu        sync.Mutex // guards the fields below; never taken by a request
@@ -64,6 +67,7 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		return nil, err
 	}
 	s.metrics = metricsHandler(node, extra)
+	s.routes = s.builtinRoutes()
 	s.http = &http.Server{
 		Handler:                      http.HandlerFunc(s.serve),
 		DisableGeneralOptionsHandler: true, // OPTIONS is a health check here
@@ -75,6 +79,7 @@ func New(o Options, node Node, extra prometheus.Gatherer, log *zap.Logger) (*Ser
 		// Client errors such as failed handshakes would flood the log.
 		ErrorLog:    zap.NewStdLog(log.WithOptions(zap.IncreaseLevel(zap.ErrorLevel))),
 		BaseContext: func(net.Listener) context.Context { return s.base },
+		ConnContext: s.conns.attach,
 	}
 	return s, nil
 }
@@ -95,8 +100,13 @@ func (s *Server) apply(ctx context.Context, o Options) error {
 		s.log.Warn("could not resolve a restapi.allowlist entry; change requests from that host will be rejected",
 			zap.String("entry", name))
 	}
+	if old := s.settings.Load(); old != nil {
+		if set.generation = old.generation; old.credentials != set.credentials {
+			set.generation++
+		}
+	}
 	s.settings.Store(set)
-	s.maxConns.Store(int64(o.MaxConnections))
+	s.conns.setLimit(o.MaxConnections)
 	o.Listeners = nil // the server owns them now
 	s.opts = o
 	s.replaceListeners(keep)

@@ -308,32 +308,6 @@ func TestHealthChecks_RawLoadBalancerRequests(t *testing.T) {
 	}
 }
 
-func TestConnections_AreLimited(t *testing.T) {
-	s := started(t, newFakeNode(nil), func(o *Options) { o.MaxConnections = 2 })
-	var held []net.Conn
-	for range 2 {
-		conn, err := net.Dial("tcp", s.Addrs()[0])
-		if err != nil {
-			t.Fatal(err)
-		}
-		held = append(held, conn)
-	}
-	eventually(t, "two connections", func() (string, bool) {
-		n := s.conns.Load()
-		return fmt.Sprint(n), n == 2
-	})
-	if code := fetch(t, s, nil, "GET", "/health"); code != 0 {
-		t.Errorf("a third connection: got %d, want none", code)
-	}
-	for _, c := range held {
-		_ = c.Close()
-	}
-	eventually(t, "a response after the other connections closed", func() (string, bool) {
-		code := fetch(t, s, nil, "GET", "/health")
-		return fmt.Sprint(code), code == 200
-	})
-}
-
 func TestConnections_KeepAlive(t *testing.T) {
 	s := started(t, newFakeNode(nil), nil)
 	conn, err := net.Dial("tcp", s.Addrs()[0])

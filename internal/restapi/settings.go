@@ -3,8 +3,6 @@ package restapi
 import (
 	"context"
 	"crypto/sha256"
-	"crypto/subtle"
-	"errors"
 	"net"
 	"net/http"
 	"net/netip"
@@ -19,6 +17,7 @@ import (
 type settings struct {
 	Options
 	credentials  [sha256.Size]byte
+	generation   uint64         // counts the changes of credentials
 	tls          *tlsSource     // nil for plain HTTP
 	allow        []netip.Prefix // the Allowlist entries that could be resolved
 	headers      http.Header
@@ -91,48 +90,10 @@ func single(a netip.Addr) netip.Prefix {
 	return netip.PrefixFrom(a, a.BitLen())
 }
 
-// Reasons for rejecting a change, with the texts of row R-006.
-var (
-	errDenied       = errors.New("Access is denied") //nolint:staticcheck // Patroni's text
-	errCrossSite    = errors.New("cross-site browser requests are not allowed")
-	errNoCert       = errors.New("client certificate required")
-	errNoAuth       = errors.New("no auth header received")
-	errUnauthorized = errors.New("not authenticated")
-)
-
-// admit authorizes a change by checking the address, the certificate and the credentials, in that order (row R-006).
-// Read requests are not checked.
-func (s *settings) admit(r *http.Request, st *State, failsafe bool) error {
-	if !s.addressAllowed(r, st, failsafe) {
-		return errDenied
-	}
-	// Prevent CSRF through a browser that has cached the credentials. Other clients do not send the headers that this
-	// checks.
-	if http.NewCrossOriginProtection().Check(r) != nil {
-		return errCrossSite
-	}
-	if s.tls != nil && s.VerifyClient != VerifyNone && (r.TLS == nil || len(r.TLS.VerifiedChains) == 0) {
-		return errNoCert
-	}
-	if s.Username+s.Password == "" {
-		return nil
-	}
-	if r.Header.Get("Authorization") == "" {
-		return errNoAuth
-	}
-	username, password, ok := r.BasicAuth()
-	got := digest(username, password)
-	if !ok || subtle.ConstantTimeCompare(got[:], s.credentials[:]) != 1 {
-		return errUnauthorized
-	}
-	return nil
-}
-
-// addressAllowed checks the peer's address. POST /failsafe comes from a primary that cannot reach etcd, so without an
-// explicit allowlist it is accepted from any address (row R-007).
-func (s *settings) addressAllowed(r *http.Request, st *State, failsafe bool) bool {
+// addressAllowed checks the peer's address against the allowlist. memberURLs are the members' API addresses.
+func (s *settings) addressAllowed(r *http.Request, memberURLs []string) bool {
 	members := s.AllowlistIncludeMembers
-	if len(s.Allowlist) == 0 && (!members || failsafe) {
+	if len(s.Allowlist) == 0 && !members {
 		return true
 	}
 	host, _, err := net.SplitHostPort(r.RemoteAddr)
@@ -147,7 +108,7 @@ func (s *settings) addressAllowed(r *http.Request, st *State, failsafe bool) boo
 	if contains(s.allow, peer) {
 		return true
 	}
-	return members && memberAddress(r.Context(), st.View.MemberAPIURLs, peer)
+	return members && memberAddress(r.Context(), memberURLs, peer)
 }
 
 func contains(prefixes []netip.Prefix, a netip.Addr) bool {

@@ -45,8 +45,9 @@ func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member Sta
 		status.Xlog = nil // other members must not compare their WAL with an old position
 		s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(status)))
 	// Without an agent, the voters replace a server that does not respond. The stand-in must not prevent that.
-	case get && r.URL.Path == HeartbeatPath && member.Ping(r.Context()) == nil:
-		s.getHeartbeat(w, r)
+	// Only members can cause the ping.
+	case get && r.URL.Path == HeartbeatPath && (s.Authorize(r, Member) != nil || member.Ping(r.Context()) == nil):
+		s.serve(w, r)
 	default:
 		w.Header().Set(OutcomeHeader, string(OutcomeRefused))
 		w.Header().Set("Retry-After", "1")
@@ -110,7 +111,7 @@ func (s *Server) Drain(ctx context.Context) {
 	}
 	s.mu.Unlock()
 	s.serving.Wait()
-	for s.conns.Load() > 0 && ctx.Err() == nil {
+	for s.conns.len() > 0 && ctx.Err() == nil {
 		s.http.SetKeepAlivesEnabled(false) // closes idle connections, whose clients reconnect
 		time.Sleep(checkPollInterval)
 	}

@@ -9,9 +9,12 @@ import (
 	"net"
 	"net/http"
 	"net/url"
+	"strings"
 	"time"
 
 	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/memberkey"
 )
 
 // Response is the response to a REST request.
@@ -23,19 +26,24 @@ type Response struct {
 // HTTP sends a request to the member's agent. A non-nil body is sent as JSON. A response from the stand-in is an error,
 // so that a test that waits for a restarted agent does not continue too early.
 func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Response, error) {
-	var payload io.Reader
+	var data []byte
 	if body != nil {
-		data, err := json.Marshal(body)
-		if err != nil {
+		var err error
+		if data, err = json.Marshal(body); err != nil {
 			return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 		}
-		payload = bytes.NewReader(data)
 	}
-	request, err := http.NewRequestWithContext(ctx, method, "http://"+m.API()+path, payload)
+	request, err := http.NewRequestWithContext(ctx, method, "http://"+m.API()+path, bytes.NewReader(data))
 	if err != nil {
 		return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 	}
-	client := http.Client{Transport: &http.Transport{DialContext: m.c.restDialer(method), DisableKeepAlives: true}}
+	dial := m.c.restDialer(method)
+	if strings.HasPrefix(path, "/pgha/") && (method != http.MethodGet || path == "/pgha/backup") {
+		proof := memberkey.New(replicationPassword, m.c.Options.Scope).Sign(method, request.URL.RequestURI(), data)
+		request.Header.Set(memberkey.Header, proof)
+		dial = m.c.restDialer(http.MethodPost) // with the member's certificate
+	}
+	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true}}
 	response, err := client.Do(request)
 	if err != nil {
 		return Response{}, err

@@ -182,17 +182,19 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 }
 
 // awaitWAL waits for at most the given time until m has received the WAL up to end, and returns its position. It polls
-// a Patroni member, and long-polls a pgha member.
+// a Patroni member, and long-polls a pgha member, which responds early if it rejects the member credentials.
 func (p *Peers) awaitWAL(
 	ctx context.Context, m election.Member, end election.LSN, wait time.Duration,
 ) (got election.LSN, ok bool, err error) {
-	if m.IsPgha() {
-		return p.Client.CaughtUp(ctx, m.APIURL, end, wait)
-	}
 	wctx, cancel := context.WithTimeout(ctx, wait)
 	defer cancel()
+	deadline, _ := wctx.Deadline()
 	for {
-		if s, err := p.Client.Peer(wctx, m.APIURL); err == nil {
+		if m.IsPgha() {
+			if got, ok, err = p.Client.CaughtUp(ctx, m.APIURL, end, time.Until(deadline)); ok || err != nil {
+				return got, ok, err
+			}
+		} else if s, err := p.Client.Peer(wctx, m.APIURL); err == nil {
 			got = max(s.Received, s.Replayed)
 		}
 		if got >= end || !host.Sleep(wctx, 50*time.Millisecond) {

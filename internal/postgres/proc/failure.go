@@ -62,6 +62,12 @@ func resourcePatterns() []Pattern[FailureKind] {
 			Substrings: []string{"no space left on device", "disk quota exceeded", "file too large"},
 		},
 		{
+			Value: FailureNotAllowed,
+			Hint: "the server requested an authentication method that this role does not allow: check that it is the " +
+				"intended server, then see require_auth in postgresql.authentication",
+			Substrings: []string{"require_auth check failed", "authentication method requirement"},
+		},
+		{
 			Value: FailurePassword,
 			Hint:  "wrong password or unknown role: compare postgresql.authentication with the roles on the source",
 			Substrings: []string{

@@ -288,12 +288,16 @@ func SplitCommand(s string) ([]string, error) {
 	return args, nil
 }
 
-// RunScript runs an operator's script and logs each line of its output.
+// RunScript runs an operator's script and logs each line of its output. The error does not contain the output, which
+// may include secrets, because errors become problems that clients can read without credentials.
 func (r Runner) RunScript(ctx context.Context, h Cmd) error {
 	h.Script = true
 	h.OnLine = func(line string) {
 		r.Log.Info("script output", zap.String("script", h.Name), zap.String("output", line))
 	}
-	_, err := r.Run(ctx, h)
+	output, err := r.Run(ctx, h)
+	if failed, ok := errors.AsType[*ExitError](err); ok && output != "" {
+		failed.Output, failed.Hint = "", strings.TrimPrefix(failed.Hint+"; its output is in the agent's log", "; ")
+	}
 	return err
 }

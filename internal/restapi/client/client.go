@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/safetext"
@@ -26,8 +27,9 @@ import (
 
 // Options configure the connection to agents (rows C-119 to C-124).
 type Options struct {
-	Username, Password string // sent with every request if Username is set
-	CertFile, KeyFile  string // client certificate
+	Username, Password string          // sent with requests that need authorization, if Username is set
+	MemberKeys         *memberkey.Ring // proves membership to pgha's own routes; may be nil
+	CertFile, KeyFile  string          // client certificate
 	KeyFilePassword    string
 	CAFile             string // default: the system's CAs
 	// Insecure accepts any server certificate. Agents use it for their peers (row C-120).
@@ -45,6 +47,7 @@ type Client struct {
 	opts Options
 	user atomic.Pointer[url.Userinfo]
 	keys atomic.Pointer[keyPair] // nil without a certificate
+	ring atomic.Pointer[memberkey.Ring]
 	tls  *tls.Config
 	http *http.Client
 }
@@ -53,6 +56,7 @@ type Client struct {
 // authentication. If the certificate cannot be loaded, the previous one is kept.
 func (c *Client) Authenticate(o Options) error {
 	c.user.Store(url.UserPassword(o.Username, o.Password))
+	c.ring.Store(o.MemberKeys)
 	var keys *keyPair
 	if o.CertFile != "" {
 		keys = &keyPair{opts: o}
@@ -195,7 +199,11 @@ func (a Response) Err() error {
 			"the list"
 		if strings.Contains(a.Text, "certificate") {
 			e.Hint = "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
+		} else if !strings.Contains(a.Text, "Access is denied") {
+			e.Hint = restapi.RefusalHint(a.Code, a.Text)
 		}
+	default:
+		e.Hint = restapi.RefusalHint(a.Code, a.Text)
 	}
 	return e
 }
@@ -212,39 +220,77 @@ func Base(apiURL string) (string, error) {
 	return u.Scheme + "://" + u.Host, nil
 }
 
-// Do sends a request to an agent. path must begin with a slash, and body may be nil. Do returns an *Error if there is
-// no response. A response with any status code is not an error.
+// credentials selects what a request reveals to its recipient, whose address comes from the consensus store.
+type credentials uint8
+
+const (
+	withProof credentials = 1 << iota
+	withPassword
+)
+
+// Do sends a request to an agent. path must begin with a slash, and body may be nil. A GET request carries no
+// credentials. Do returns an *Error if there is no response. A response with any status code is not an error.
 func (c *Client) Do(ctx context.Context, method, apiURL, path string, body any) (Response, error) {
+	if method == http.MethodGet {
+		return c.do(ctx, 0, method, apiURL, path, body)
+	}
+	return c.DoAuthorized(ctx, method, apiURL, path, body)
+}
+
+// DoAuthorized is like Do, but sends credentials with GET too.
+func (c *Client) DoAuthorized(ctx context.Context, method, apiURL, path string, body any) (Response, error) {
+	if strings.HasPrefix(path, "/pgha/") || path == "/failsafe" {
+		return c.do(ctx, withPassword|withProof, method, apiURL, path, body)
+	}
+	return c.do(ctx, withPassword, method, apiURL, path, body)
+}
+
+// RejectsMember reports whether the agent at apiURL rejects this client's member credentials. It returns an *Error if
+// there is no response.
+func (c *Client) RejectsMember(ctx context.Context, apiURL string) (bool, error) {
+	a, err := c.do(ctx, withProof, http.MethodGet, apiURL, restapi.MemberPath, nil)
+	return a.Code == http.StatusForbidden, err
+}
+
+func (c *Client) do(ctx context.Context, with credentials, method, apiURL, path string, body any) (Response, error) {
 	base, err := Base(apiURL)
 	if err != nil {
 		return Response{}, err
 	}
-	var reader io.Reader
+	var data []byte
 	if body != nil {
-		data, err := json.Marshal(body)
-		if err != nil {
+		if data, err = json.Marshal(body); err != nil {
 			return Response{}, fmt.Errorf("could not encode the request: %w", err)
 		}
-		reader = bytes.NewReader(data)
 	}
-	return c.send(ctx, method, base+path, reader)
+	return c.send(ctx, with, method, base+path, data)
 }
 
-func (c *Client) send(ctx context.Context, method, address string, body io.Reader) (Response, error) {
+// sign adds the member proof to a request, if the client has a key.
+func (c *Client) sign(req *http.Request, body []byte) {
+	if proof := c.ring.Load().Sign(req.Method, req.URL.RequestURI(), body); proof != "" {
+		req.Header.Set(memberkey.Header, proof)
+	}
+}
+
+func (c *Client) send(ctx context.Context, with credentials, method, address string, body []byte) (Response, error) {
 	if _, ok := ctx.Deadline(); !ok {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeout(ctx, c.opts.Timeout)
 		defer cancel()
 	}
-	req, err := http.NewRequestWithContext(ctx, method, address, body)
+	req, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body))
 	if err != nil {
 		return Response{}, fmt.Errorf("could not create the request: %w", err)
+	}
+	if with&withProof != 0 {
+		c.sign(req, body)
 	}
 	req.Header.Set("User-Agent", c.opts.UserAgent)
 	if body != nil {
 		req.Header.Set("Content-Type", "application/json")
 	}
-	if u := c.user.Load(); u.Username() != "" {
+	if u := c.user.Load(); with&withPassword != 0 && u.Username() != "" {
 		password, _ := u.Password()
 		req.SetBasicAuth(u.Username(), password)
 	}

@@ -65,7 +65,7 @@ func (c *Client) FailsafeAll(ctx context.Context, targets []Target, call Failsaf
 }
 
 // CaughtUp waits at most wait for the member to receive WAL up to lsn, and returns its position. The member responds as
-// soon as it reaches lsn.
+// soon as it reaches lsn, or immediately if it does not accept the member credentials.
 func (c *Client) CaughtUp(
 	ctx context.Context,
 	apiURL string,
@@ -77,7 +77,7 @@ func (c *Client) CaughtUp(
 	// Allow extra time for the response to arrive.
 	ctx, cancel := context.WithTimeout(ctx, wait+c.opts.Timeout)
 	defer cancel()
-	a, err := c.Do(ctx, http.MethodGet, apiURL, path, nil)
+	a, err := c.do(ctx, withProof, http.MethodGet, apiURL, path, nil)
 	if err != nil {
 		return 0, false, err
 	}

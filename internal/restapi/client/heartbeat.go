@@ -28,6 +28,7 @@ type HeartbeatOptions struct {
 type Heartbeats struct {
 	o    HeartbeatOptions
 	http *http.Client
+	sign func(*http.Request, []byte)
 
 	mu   sync.Mutex
 	last map[string]*lastHeartbeat // by api_url
@@ -54,13 +55,13 @@ const (
 	heartbeatTimeout     = 300 * time.Millisecond
 )
 
-// Heartbeats returns a heartbeat sender with the TLS settings of c. It sends no credentials, because the endpoint needs
-// none and is called too often to expose them.
+// Heartbeats returns a heartbeat sender with the TLS settings of c. It sends the member proof, but never
+// the password.
 func (c *Client) Heartbeats(o HeartbeatOptions) *Heartbeats {
 	if o.Timeout <= 0 {
 		o.Timeout = heartbeatTimeout
 	}
-	return &Heartbeats{o: o, last: map[string]*lastHeartbeat{}, http: c.useClusterTLS(&http.Client{
+	return &Heartbeats{o: o, sign: c.sign, last: map[string]*lastHeartbeat{}, http: c.useClusterTLS(&http.Client{
 		Transport: &http.Transport{
 			Proxy: nil,
 			// A connection attempt can outlive its request. The dialer's timeout keeps attempts to an unreachable host
@@ -83,7 +84,7 @@ func (p *Heartbeats) Close() { p.http.CloseIdleConnections() }
 
 // Send sends a heartbeat request to the agent at apiURL, which is expected to hold the leader key of the given
 // revision. If it does, the next request echoes its response. An *Error of KindStatus or KindBadResponse means that the
-// responder is not a pgha agent.
+// responder is not a pgha agent, or does not accept the member credentials.
 func (p *Heartbeats) Send(ctx context.Context, apiURL string, revision int64) (Heartbeat, error) {
 	ctx, cancel := context.WithTimeout(ctx, p.o.Timeout)
 	defer cancel()
@@ -153,6 +154,7 @@ func (p *Heartbeats) get(ctx context.Context, address string) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("could not create the heartbeat request: %w", err)
 	}
+	p.sign(req, nil)
 	resp, err := p.http.Do(req)
 	if err != nil {
 		return nil, classify(address, err)

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/url"
+	"strings"
 	"sync"
 	"time"
 
@@ -84,7 +85,11 @@ func (c *Client) Peer(ctx context.Context, apiURL string) (PeerStatus, error) {
 		u.Path = "/patroni"
 		apiURL = u.String()
 	}
-	a, err := c.send(ctx, http.MethodGet, apiURL, nil)
+	var with credentials
+	if strings.Contains(apiURL, "?"+restapi.DuplicateNameQuery) {
+		with = withProof
+	}
+	a, err := c.send(ctx, with, http.MethodGet, apiURL, nil)
 	if err != nil {
 		return PeerStatus{}, err
 	}

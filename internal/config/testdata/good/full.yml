@@ -147,6 +147,7 @@ postgresql:
       gssencmode: prefer
       channel_binding: prefer
       sslnegotiation: direct
+      require_auth: scram-sha-256
     replication:
       username: replicator
       password: replication-password

@@ -1,0 +1,136 @@
+package config
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// MemberPassword returns the password from which members derive their credentials for each other, or "" if the
+// configuration has none. The replication password is preferred, because every member needs the same one.
+// Members that require pgha.tls use their certificates instead.
+func (c *Config) MemberPassword() string {
+	if c.Pgha.TLS.Required() {
+		return ""
+	}
+	users := c.PostgreSQL.Authentication
+	return cmp.Or(users.Replication.Password.Reveal(), users.Superuser.Password.Reveal(),
+		c.RestAPI.Authentication.Password.Reveal())
+}
+
+// HBALines returns the pg_hba.conf lines in the local configuration, for all roles.
+func (c *Config) HBALines() []string {
+	p := c.PostgreSQL
+	lines := slices.Concat(p.PgHBA, p.PgHBAPrimary, p.PgHBAReplica, p.PgHBAStandbyLeader)
+	if c.Bootstrap != nil {
+		lines = append(lines, c.Bootstrap.PgHBA...)
+	}
+	return lines
+}
+
+// BrokenProtection returns the name of a setting that should protect the REST API but cannot, because it is misspelled,
+// misplaced or a placeholder. It returns "" if there is none. The REST API must refuse changes until it is corrected.
+func (c *Config) BrokenProtection() string { return c.brokenProtection }
+
+// checkProtections records placeholder passwords as mistakes, and determines BrokenProtection.
+func (c *Config) checkProtections() {
+	users := c.PostgreSQL.Authentication
+	for _, s := range []struct {
+		path     string
+		password Secret
+	}{
+		{"restapi.authentication.password", c.RestAPI.Authentication.Password},
+		{"postgresql.authentication.superuser.password", users.Superuser.Password},
+		{"postgresql.authentication.replication.password", users.Replication.Password},
+		{"postgresql.authentication.rewind.password", users.Rewind.Password},
+		{"etcd3.password", c.Etcd3.Password},
+	} {
+		if origin, given := c.origins[s.path]; given && isPlaceholder(s.password.Reveal()) {
+			c.Mistakes = append(c.Mistakes, Problem{
+				Path: s.path, Want: "is a placeholder: set a random password, e.g. from openssl rand -hex 16", Origin: origin,
+			})
+		}
+	}
+	for _, w := range c.Warnings {
+		name, isVariable := strings.CutPrefix(strings.Replace(w.Path, prefixPatroni, prefixPgha, 1), prefixPgha+"RESTAPI_")
+		if isVariable && resemblesProtection(name) {
+			c.Mistakes = append(c.Mistakes, Problem{Path: w.Path, Want: w.Message + lockNotice})
+			c.brokenProtection = cmp.Or(c.brokenProtection, w.Path)
+		}
+	}
+	for i, m := range c.Mistakes {
+		if c.breaksProtection(m) {
+			c.Mistakes[i].Want += lockNotice
+			c.brokenProtection = cmp.Or(c.brokenProtection, redact(m.Path))
+		}
+	}
+}
+
+const lockNotice = " (the REST API refuses changes until this is corrected)"
+
+// breaksProtection reports whether a mistake may leave the REST API less protected than intended.
+func (c *Config) breaksProtection(m Problem) bool {
+	if strings.HasPrefix(m.Want, "given twice") {
+		// The last value applies, as in Patroni, but a second section replaces all of the first.
+		return m.Path == "restapi" && !c.RestAPI.Authentication.IsSet()
+	}
+	section, key, nested := strings.Cut(m.Path, ".")
+	if nested && section == "restapi" {
+		return !nonessential(m.Path) && resemblesProtection(key)
+	}
+	if !strings.HasPrefix(m.Want, "unknown") {
+		return false
+	}
+	// Wrong indentation moves a key to the top level, or below a neighbor.
+	switch m.Path[strings.LastIndex(m.Path, ".")+1:] {
+	case "allowlist", "allowlist_include_members", "verify_client":
+		return true
+	case "authentication":
+		return !nested && !c.RestAPI.Authentication.IsSet()
+	}
+	return !nested && nearest(section, []string{"restapi"}) != "" // the address may come from the environment
+}
+
+// resemblesProtection reports whether an unknown key of the restapi section was probably meant to restrict access.
+func resemblesProtection(key string) bool {
+	known := []string{
+		"authentication", "username", "password", "allowlist", "allowlist_include_members", "verify_client", "certfile",
+		"keyfile", "cafile",
+	}
+	return nearest(strings.ToLower(key), known) != "" ||
+		regexp.MustCompile(`(?i)auth|user|pass|allow|whitelist|verify|cert|tls|ssl`).MatchString(key)
+}
+
+// isPlaceholder reports whether a password is a placeholder from a sample file, or an unexpanded template.
+func isPlaceholder(password string) bool {
+	return regexp.MustCompile(`(?i)^(change[-_ ]?me([-_ ].*)?|#?fixme|<secret>|\$\{\w+\}|\{\{.*\}\})$`).MatchString(password)
+}
+
+// userProtections validates the protections of a database user that the agent's own sessions cannot take literally.
+func (v *validator) userProtections(path string, u User) {
+	methods := `(password|md5|gss|sspi|scram-sha-256|oauth|none)`
+	list := regexp.MustCompile(`^(` + methods + `(,` + methods + `)*|!` + methods + `(,!` + methods + `)*)?$`)
+	if !list.MatchString(u.RequireAuth) {
+		v.bad(path+".require_auth", u.RequireAuth,
+			"expected methods such as scram-sha-256,md5,password,none, or excluded methods such as !password")
+	}
+	if u.GSSEncMode == "require" {
+		v.warn(path+".gssencmode", "the agent's own sessions do not support GSSAPI encryption, and require TLS instead")
+	}
+}
+
+// isSecretKey reports whether the value of a key is a secret, going by its name.
+func isSecretKey(key string) bool {
+	return regexp.MustCompile(`(?i)(passw(or)?d|passphrase|secret|[-_]pass|_key[-_]secret|access_key|_token)$|^auth(entication)?$`).
+		MatchString(key) && key != "initial_cluster_token"
+}
+
+// redact hides the values in text such as "ldapbindpasswd=x", "--password=x" or "password:x".
+func redact(text string) string {
+	if !strings.ContainsAny(text, ":=") {
+		return text
+	}
+	secret := regexp.MustCompile(`(?i)((?:passw(?:or)?d|passphrase|secrets?|access_key|token)[:=]\s*)("[^"]*"|'[^']*'|[^\s"]+)`)
+	return secret.ReplaceAllString(text, "${1}"+hidden)
+}

@@ -1,0 +1,134 @@
+// Package exposure reports which interfaces of a member accept clients without credentials, and whether the other
+// members accept this member's credentials.
+package exposure
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"net"
+	"net/netip"
+	"net/url"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// Problems returns the interfaces that a configuration leaves open. The texts do not name the member, so that pghactl
+// list prints each problem once for the whole cluster.
+func Problems(c *config.Config) (problems []problem.Problem) {
+	add := func(p problem.Problem, addresses ...string) {
+		if len(addresses) > 0 && !slices.ContainsFunc(addresses, func(a string) bool { return !isLoopback(a) }) {
+			p.Severity = problem.Info
+		}
+		problems = append(problems, p)
+	}
+	r := c.RestAPI
+	certificates := r.TLS() && r.VerifyClient != config.VerifyClientNone
+	switch {
+	case c.BrokenProtection() != "": // reported as a mistake in the file
+	case c.Pgha.TLS.Required():
+	case !r.Authentication.IsSet() && !certificates && len(r.Allowlist) == 0 && !r.AllowlistIncludeMembers:
+		add(problem.New(problem.RESTAPIOpen, "the REST API accepts changes without credentials").
+			WithRemedy("set restapi.authentication"), r.Listen)
+	case c.MemberPassword() == "" && !certificates:
+		add(problem.New(problem.MemberCredentialsMissing, "the members share no secret, so heartbeats can be forged").
+			WithRemedy("set restapi.authentication, or enable pgha.tls"), r.Listen)
+	}
+	open := problem.New(problem.EtcdOpen, "etcd accepts clients without credentials")
+	switch e := c.Pgha.Etcd; {
+	case c.Pgha.TLS.Required() && (e.Enabled || c.StoreUsesTLS()):
+	case e.Enabled:
+		add(open.WithRemedy("enable pgha.tls, in the mode required"), e.ListenClient, e.ListenPeer)
+	case c.Etcd3.Username == "" && c.Etcd3.Cert == "":
+		add(open.WithRemedy("enable authentication in etcd, and set etcd3.username or etcd3.cert"),
+			c.Etcd3.Endpoints()...)
+	}
+	return append(problems, missingRevocationLists(c.PostgreSQL.Authentication)...)
+}
+
+// missingRevocationLists reports the lists that libpq would ignore silently.
+func missingRevocationLists(users config.Authentication) (problems []problem.Problem) {
+	var paths []string
+	for _, u := range []config.User{users.Superuser, users.Replication, users.Rewind} {
+		paths = append(paths, u.SSLCRL, u.SSLCRLDir)
+	}
+	slices.Sort(paths)
+	for _, path := range slices.Compact(paths) {
+		if _, err := os.Stat(path); path != "" && errors.Is(err, fs.ErrNotExist) {
+			problems = append(problems, problem.New(problem.RevocationListMissing,
+				"the certificate revocation list %s does not exist, so revoked certificates are accepted", path).
+				WithRemedy("correct sslcrl or sslcrldir in postgresql.authentication"))
+		}
+	}
+	return problems
+}
+
+// isLoopback reports whether host:port or a URL names a loopback address.
+func isLoopback(address string) bool {
+	host, _, _ := net.SplitHostPort(address) // a malformed address has no host
+	if u, err := url.Parse(address); err == nil && u.Host != "" {
+		host = u.Hostname()
+	}
+	ip, err := netip.ParseAddr(host)
+	return host == "localhost" || err == nil && ip.IsLoopback()
+}
+
+// Checker reports the problems of this package.
+type Checker struct {
+	// Config returns the current configuration.
+	Config func() *config.Config
+	// Members returns the API addresses of the members.
+	Members func() []string
+	// Rejects reports whether the agent at apiURL rejects this member's credentials.
+	Rejects func(ctx context.Context, apiURL string) (bool, error)
+}
+
+// Tasks returns the periodic checks.
+func (c Checker) Tasks() []feature.Task {
+	return []feature.Task{
+		{Name: "open interfaces", Interval: 5 * time.Second, Run: func(_ context.Context, env feature.Env) error {
+			env.Problems.Set("configuration", Problems(c.Config())...)
+			return nil
+		}},
+		{Name: "member credentials", Interval: 15 * time.Second, Run: func(ctx context.Context, env feature.Env) error {
+			env.Problems.Set("peers", c.rejections(ctx)...)
+			return nil
+		}},
+	}
+}
+
+const probeTimeout = 3 * time.Second
+
+// rejections queries the members. The sender reports a mismatch, because a report by the recipient could be caused by
+// any client. Members that do not respond are reported elsewhere.
+func (c Checker) rejections(ctx context.Context) []problem.Problem {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	members := c.Members()
+	hosts := make([]string, len(members))
+	var wg sync.WaitGroup
+	for i, apiURL := range members {
+		wg.Go(func() {
+			u, invalid := url.Parse(apiURL)
+			if rejects, err := c.Rejects(ctx, apiURL); invalid == nil && err == nil && rejects {
+				hosts[i] = u.Host
+			}
+		})
+	}
+	wg.Wait()
+	if hosts = slices.DeleteFunc(hosts, func(host string) bool { return host == "" }); len(hosts) == 0 {
+		return nil
+	}
+	slices.Sort(hosts)
+	return []problem.Problem{
+		problem.New(problem.MemberCredentialsRejected, "its member credentials are rejected at %s", strings.Join(hosts, ", ")).
+			WithRemedy("give all members the same replication password, or the same pgha.tls settings"),
+	}
+}

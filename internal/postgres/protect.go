@@ -1,0 +1,172 @@
+package postgres
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/asn1"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// The address of another member comes from the consensus store, and a different server may respond there. This file
+// limits what such a server can learn.
+
+// withAuthPolicy returns cred with the default of require_auth: the password is never sent in clear text, unless the
+// server's certificate is verified or pg_hba.conf has a method for this role that needs it.
+func (s *Server) withAuthPolicy(cred Credentials) Credentials {
+	if cred.Extra["require_auth"] != "" || strings.HasPrefix(cred.Extra["sslmode"], "verify-") {
+		return cred
+	}
+	file, _ := os.ReadFile(s.hbaFile()) // a member without data has none
+	if usesClearText(append(strings.Split(string(file), "\n"), s.now.Load().ConfiguredHBA...), cred.Username) {
+		return cred
+	}
+	return withKeyword(cred, "require_auth", "!password")
+}
+
+func withKeyword(cred Credentials, keyword, value string) Credentials {
+	extra := map[string]string{}
+	maps.Copy(extra, cred.Extra)
+	extra[keyword] = value
+	cred.Extra = extra
+	return cred
+}
+
+// usesClearText reports whether a line of pg_hba.conf may make a server request the role's password in clear text.
+// Groups, patterns and included files are not resolved, and count as a match.
+func usesClearText(lines []string, role string) bool {
+	clearText := func(field string) bool {
+		return slices.Contains([]string{"password", "ldap", "pam", "radius", "bsd"}, field)
+	}
+	matches := func(user string) bool {
+		return user == "all" || user == role || strings.IndexAny(user, "+@/") == 0
+	}
+	for _, line := range lines {
+		line, _, _ = strings.Cut(line, "#")
+		fields := strings.Fields(strings.NewReplacer(`"`, "", ", ", ",").Replace(line))
+		if len(fields) > 1 && strings.HasPrefix(fields[0], "include") ||
+			len(fields) > 4 && strings.HasPrefix(fields[0], "host") && slices.ContainsFunc(fields[4:], clearText) &&
+				slices.ContainsFunc(strings.Split(fields[2], ","), matches) {
+			return true
+		}
+	}
+	return false
+}
+
+// withoutGSS replaces required GSSAPI encryption, which the driver does not support, by required TLS.
+func withoutGSS(cred Credentials) Credentials {
+	mode := cred.Extra["sslmode"]
+	if cred.Extra["gssencmode"] != "require" || strings.HasPrefix(mode, "verify-") {
+		return cred
+	}
+	return withKeyword(cred, "sslmode", "require")
+}
+
+// protect applies the role's protections to a connection to another member. They do not apply to the local server,
+// whose Unix socket cannot provide them.
+func protect(cfg *pgconn.Config, cred Credentials) error {
+	cfg.ChannelBinding = cmp.Or(cred.Extra["channel_binding"], "prefer")
+	cfg.RequireAuth = cred.Extra["require_auth"]
+	lists, err := readRevocationLists(cred.Extra["sslcrl"], cred.Extra["sslcrldir"])
+	if err != nil || len(lists) == 0 {
+		return err
+	}
+	configs := []*tls.Config{cfg.TLSConfig}
+	for _, fallback := range cfg.Fallbacks {
+		configs = append(configs, fallback.TLSConfig)
+	}
+	for _, c := range configs {
+		if c != nil {
+			c.VerifyConnection = func(state tls.ConnectionState) error { return checkRevoked(state.PeerCertificates, lists) }
+		}
+	}
+	return nil
+}
+
+// readRevocationLists reads the PEM files that sslcrl and sslcrldir name. Like libpq, it ignores a missing file.
+func readRevocationLists(file, dir string) (lists []*x509.RevocationList, err error) {
+	var paths []string
+	if file != "" {
+		paths = append(paths, file)
+	}
+	if dir != "" {
+		entries, err := os.ReadDir(dir)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("could not read sslcrldir: %w", err)
+		}
+		hashed := regexp.MustCompile(`\.r\d+$`) // the names that openssl rehash creates
+		for _, e := range entries {
+			if hashed.MatchString(e.Name()) {
+				paths = append(paths, filepath.Join(dir, e.Name()))
+			}
+		}
+	}
+	for _, path := range paths {
+		data, err := os.ReadFile(path)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, fmt.Errorf("could not read the certificate revocation list: %w", err)
+		}
+		for block, rest := pem.Decode(data); block != nil; block, rest = pem.Decode(rest) {
+			if block.Type != "X509 CRL" {
+				continue
+			}
+			list, err := parseRevocationList(block.Bytes)
+			if err != nil {
+				return nil, fmt.Errorf("could not parse the certificate revocation list %s: %w", path, err)
+			}
+			lists = append(lists, list)
+		}
+	}
+	return lists, nil
+}
+
+// parseRevocationList also accepts version 1, which openssl ca writes unless it has a crlnumber file.
+func parseRevocationList(der []byte) (*x509.RevocationList, error) {
+	var signed struct {
+		List struct {
+			Version    int `asn1:"optional,default:0"`
+			Algorithm  pkix.AlgorithmIdentifier
+			Issuer     asn1.RawValue
+			ThisUpdate time.Time
+			NextUpdate time.Time                 `asn1:"optional"`
+			Revoked    []pkix.RevokedCertificate `asn1:"optional"`
+		}
+	}
+	if _, err := asn1.Unmarshal(der, &signed); err != nil {
+		return nil, err
+	}
+	list := &x509.RevocationList{RawIssuer: signed.List.Issuer.FullBytes}
+	for _, r := range signed.List.Revoked {
+		list.RevokedCertificateEntries = append(list.RevokedCertificateEntries,
+			x509.RevocationListEntry{SerialNumber: r.SerialNumber})
+	}
+	return list, nil
+}
+
+// checkRevoked returns an error if a list revokes a certificate of the chain. The lists are local files, so their
+// signatures are not verified.
+func checkRevoked(chain []*x509.Certificate, lists []*x509.RevocationList) error {
+	for _, cert := range chain {
+		revokes := func(e x509.RevocationListEntry) bool { return e.SerialNumber.Cmp(cert.SerialNumber) == 0 }
+		for _, list := range lists {
+			if bytes.Equal(list.RawIssuer, cert.RawIssuer) && slices.ContainsFunc(list.RevokedCertificateEntries, revokes) {
+				return fmt.Errorf("the server's certificate %q has been revoked", cert.Subject)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,252 @@
+package restapi
+
+import (
+	"bytes"
+	"crypto/subtle"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/memberkey"
+)
+
+// Access specifies who may use a route. The zero value admits no client.
+type Access uint8
+
+// The access levels. Member credentials are a cluster certificate or a proof (package memberkey).
+const (
+	// Public admits every client. The route must have no effect, start no program and show no secrets.
+	Public Access = iota + 1
+	// Patroni applies the checks that the restapi section configures (row R-006). Without any, it admits every client,
+	// unless pgha.tls is required. A cluster certificate replaces the password. The level is only
+	// for the changes that Patroni has too.
+	Patroni
+	// Admin is like Patroni, but requires member credentials if no check is configured.
+	Admin
+	// Session is like Admin without the password. The handler must authenticate the user; see CheckPassword.
+	Session
+	// Member requires member credentials.
+	Member
+	// failsafeCaller admits members, and Patroni primaries by the checks of Patroni.
+	failsafeCaller
+)
+
+// Reasons for rejecting a request. Those that Patroni has too use its texts (row R-006).
+var (
+	ErrWrongPassword  = errors.New("not authenticated")
+	ErrTooManyLogins  = errors.New("too many failed logins from this address; try again in a few seconds")
+	ErrNoPassword     = errors.New("logins are disabled because restapi.authentication is not set")
+	ErrTooManyStreams = errors.New("too many event streams are open")
+
+	errDenied    = errors.New("Access is denied") //nolint:staticcheck // Patroni's text
+	errCrossSite = errors.New("cross-site browser requests are not allowed")
+	errNoCert    = errors.New("client certificate required")
+	errNoAuth    = errors.New("no auth header received")
+	errPlainHTTP = errors.New("this request needs TLS: use https")
+	errNotMember = errors.New("member credentials required")
+	errLocked    = errors.New("changes are disabled")
+)
+
+// Authorize returns nil if r meets an access level. Otherwise the error is the text for the client. It does not log.
+func (s *Server) Authorize(r *http.Request, level Access) error {
+	set := s.settings.Load()
+	switch level {
+	case Public:
+		return nil
+	case Member:
+		return set.admitMember(r)
+	case failsafeCaller:
+		return s.admitFailsafe(set, r)
+	case Patroni, Admin, Session:
+	default:
+		return errDenied
+	}
+	if set.Locked != "" {
+		return fmt.Errorf("%w until %s is corrected in the agent's configuration", errLocked, set.Locked)
+	}
+	if !set.addressAllowed(r, s.node.State().View.MemberAPIURLs) {
+		return errDenied
+	}
+	if err := s.admitOperator(set, r, level != Session); err != nil {
+		return err
+	}
+	if level == Admin && !set.protected() || level != Session && set.Identity.Required() && !set.authenticates() {
+		return set.admitMember(r)
+	}
+	return nil
+}
+
+// admitOperator checks the origin, the certificate and, if withPassword is true, the password.
+func (s *Server) admitOperator(set *settings, r *http.Request, withPassword bool) error {
+	// Prevent CSRF through a browser that has cached the credentials. Other clients do not send the headers that this
+	// checks.
+	if http.NewCrossOriginProtection().Check(r) != nil {
+		return errCrossSite
+	}
+	if set.Identity.Required() && r.TLS == nil {
+		return errPlainHTTP
+	}
+	if set.requiresCertificate() && !hasCertificate(r) {
+		return errNoCert
+	}
+	if !withPassword || !set.hasPassword() || set.Identity.IsMember(r.TLS) {
+		return nil
+	}
+	if r.Header.Get("Authorization") == "" {
+		return errNoAuth
+	}
+	username, password, _ := r.BasicAuth()
+	return s.login(set, r, username, password)
+}
+
+// admitFailsafe authorizes POST /failsafe. A refusal can cost the primary during an outage of the store, so a
+// configuration mistake does not lock this route.
+func (s *Server) admitFailsafe(set *settings, r *http.Request) error {
+	view := s.node.State().View
+	// The caller's member key may have expired, because it cannot reach the store.
+	var listed map[string]string
+	_ = json.Unmarshal(view.Failsafe, &listed) // an invalid list names no address
+	members := slices.AppendSeq(slices.Clone(view.MemberAPIURLs), maps.Values(listed))
+	isMember := set.isMember(r)
+	// An explicit allowlist always applies (row R-007).
+	if (len(set.Allowlist) > 0 || !isMember && len(members) > 0) && !set.addressAllowed(r, members) {
+		return errDenied
+	}
+	if !isMember && set.Identity.Required() { // there is no Patroni in such a cluster
+		return errNotMember
+	}
+	return s.admitOperator(set, r, !isMember)
+}
+
+// admitMember requires member credentials. Members that share no secret cannot have any, so only the configured client
+// certificate is then required.
+func (s *settings) admitMember(r *http.Request) error {
+	switch {
+	case s.isMember(r):
+		return nil
+	case s.MemberKeys != nil, s.Identity.Required():
+		return errNotMember
+	case s.requiresCertificate() && !hasCertificate(r):
+		return errNoCert
+	}
+	return nil
+}
+
+// isMember reports whether r has member credentials, and if so protects its connection from eviction.
+func (s *settings) isMember(r *http.Request) bool {
+	if !s.Identity.IsMember(r.TLS) && (s.Identity.Required() || !s.hasProof(r)) {
+		return false
+	}
+	connOf(r).markMember()
+	return true
+}
+
+// hasProof verifies the proof of r. The body remains readable.
+func (s *settings) hasProof(r *http.Request) bool {
+	proof := r.Header.Get(memberkey.Header)
+	if proof == "" || s.MemberKeys == nil {
+		return false
+	}
+	var body []byte
+	if r.ContentLength != 0 {
+		// An incomplete or oversized body does not match its proof.
+		body, _ = io.ReadAll(io.LimitReader(r.Body, s.MaxBody))
+		r.Body = io.NopCloser(io.MultiReader(bytes.NewReader(body), r.Body))
+	}
+	return s.MemberKeys.Verify(proof, r.Method, r.URL.RequestURI(), body)
+}
+
+func (s *settings) hasPassword() bool         { return s.Username+s.Password != "" }
+func (s *settings) requiresCertificate() bool { return s.tls != nil && s.VerifyClient != VerifyNone }
+func hasCertificate(r *http.Request) bool     { return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 }
+
+// authenticates reports whether the restapi section requires credentials for changes.
+func (s *settings) authenticates() bool { return s.hasPassword() || s.requiresCertificate() }
+
+// protected reports whether the restapi section restricts changes.
+func (s *settings) protected() bool {
+	return s.authenticates() || len(s.Allowlist) > 0 || s.AllowlistIncludeMembers
+}
+
+func (s *Server) login(set *settings, r *http.Request, username, password string) error {
+	got := digest(username, password)
+	correct := subtle.ConstantTimeCompare(got[:], set.credentials[:]) == 1
+	return s.logins.attempt(sourceOf(r.RemoteAddr), correct, time.Now())
+}
+
+// CheckPassword verifies a login through a form. It applies the checks of Session, and shares the limit on failed
+// logins with Basic authentication. It logs a refusal, and returns ErrWrongPassword, ErrTooManyLogins, ErrNoPassword,
+// or another error whose text is meant for the client.
+func (s *Server) CheckPassword(r *http.Request, username, password string) error {
+	set := s.settings.Load()
+	if !set.hasPassword() {
+		return ErrNoPassword
+	}
+	err := s.Authorize(r, Session)
+	if err == nil {
+		err = s.login(set, r, username, password)
+	}
+	if err != nil {
+		s.logRefusal(r, err)
+	}
+	return err
+}
+
+// HasPassword reports whether restapi.authentication is set.
+func (s *Server) HasPassword() bool { return s.settings.Load().hasPassword() }
+
+// PasswordGeneration returns a number that changes whenever a reload changes the user name or the password.
+func (s *Server) PasswordGeneration() uint64 { return s.settings.Load().generation }
+
+func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
+	s.logRefusal(r, reason)
+	code := http.StatusForbidden
+	switch {
+	case errors.Is(reason, errNoAuth), errors.Is(reason, ErrWrongPassword):
+		code = http.StatusUnauthorized
+		w.Header().Set("WWW-Authenticate", `Basic realm="Patroni"`)
+	case errors.Is(reason, ErrTooManyLogins):
+		code = http.StatusTooManyRequests
+		w.Header().Set("Retry-After", strconv.Itoa(int(loginInterval.Seconds())))
+	}
+	s.writeText(w, code, reason.Error())
+}
+
+func (s *Server) logRefusal(r *http.Request, reason error) {
+	omitted, ok := s.refusals.allow(time.Now())
+	if !ok {
+		return
+	}
+	s.log.Warn("rejected an unauthorized REST API request", zap.String("method", clip(r.Method)),
+		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.Error(reason),
+		zap.Int("earlier_refusals_not_logged", omitted))
+}
+
+// RefusalHint returns the remedy for a response that denies access, or "" for any other response.
+func RefusalHint(code int, text string) string {
+	switch {
+	case code == http.StatusUnauthorized:
+		return "the REST API credentials are missing or wrong: check ctl.authentication (or restapi.authentication)"
+	case code == http.StatusTooManyRequests:
+		return "a client on this host uses a wrong password: check ctl.authentication (or restapi.authentication)"
+	case code != http.StatusForbidden:
+		return ""
+	case text == errPlainHTTP.Error():
+		return "the agent has pgha.tls: use the same pgha.tls section here"
+	case text == errNotMember.Error():
+		return "use a member's configuration file, or set restapi.authentication on the members and " +
+			"ctl.authentication here"
+	case strings.HasPrefix(text, errLocked.Error()):
+		return "run pgha-agent --validate-config on that member, correct the file, and send the agent SIGHUP"
+	}
+	return "the agent does not accept this host or client certificate: check restapi.allowlist and ctl.certfile"
+}

@@ -1,0 +1,160 @@
+package restapi
+
+import (
+	"context"
+	"maps"
+	"net/http"
+	"net/netip"
+	"strings"
+	"sync"
+	"time"
+)
+
+// Limits on what clients without credentials can cause.
+const (
+	loginBurst    = 10              // failed logins of one source that meet no delay
+	loginInterval = 3 * time.Second // between further attempts
+	// maxLoginSources bounds the memory of the login limit.
+	maxLoginSources = 4096
+
+	refusalsPerMinute = 10  // that are logged
+	maxLoggedText     = 200 // bytes of a path or a user name
+
+	maxReadsPerRoute    = 8 // that run concurrently; further ones wait
+	maxStreams          = 64
+	maxStreamsPerSource = 16
+)
+
+// loginLimiter limits failed logins per source, with a token bucket that is stored as the time when it is full again.
+type loginLimiter struct {
+	mu     sync.Mutex
+	fullAt map[netip.Addr]time.Time
+}
+
+// attempt returns ErrTooManyLogins if source is over its limit, even for the correct password, which a guess could
+// otherwise be told from. It counts an incorrect password and returns ErrWrongPassword.
+func (l *loginLimiter) attempt(source netip.Addr, correct bool, now time.Time) error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	debt := max(0, l.fullAt[source].Sub(now))
+	switch {
+	case debt > (loginBurst-1)*loginInterval:
+		return ErrTooManyLogins
+	case correct:
+		return nil
+	case l.fullAt == nil:
+		l.fullAt = map[netip.Addr]time.Time{}
+	case len(l.fullAt) >= maxLoginSources:
+		maps.DeleteFunc(l.fullAt, func(_ netip.Addr, full time.Time) bool {
+			return !full.After(now) || len(l.fullAt) > maxLoginSources*3/4
+		})
+	}
+	l.fullAt[source] = now.Add(debt + loginInterval)
+	return ErrWrongPassword
+}
+
+// logLimiter limits the log entries about refused requests.
+type logLimiter struct {
+	mu              sync.Mutex
+	since           time.Time
+	logged, omitted int
+}
+
+// allow reports whether to log a refusal, and how many were omitted since the last one that was logged.
+func (l *logLimiter) allow(now time.Time) (omitted int, ok bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if now.Sub(l.since) >= time.Minute {
+		l.since, l.logged = now, 0
+	}
+	if l.logged == refusalsPerMinute {
+		l.omitted++
+		return 0, false
+	}
+	l.logged++
+	omitted, l.omitted = l.omitted, 0
+	return omitted, true
+}
+
+// clip shortens a client's text for the log.
+func clip(text string) string {
+	if len(text) <= maxLoggedText {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxLoggedText], "") + "…"
+}
+
+type readSlotKey struct{}
+
+// limitReads returns a handler that runs at most maxReadsPerRoute requests at a time. It is for reads that query the
+// consensus store or do other work, which must not compete with the lease or with other routes.
+func (s *Server) limitReads(next http.HandlerFunc) http.HandlerFunc {
+	slots := make(chan struct{}, maxReadsPerRoute)
+	return func(w http.ResponseWriter, r *http.Request) {
+		waiting, cancel := context.WithTimeout(r.Context(), queryTimeout)
+		defer cancel()
+		select {
+		case slots <- struct{}{}:
+		case <-waiting.Done():
+			s.writeBusy(w, "too many requests are in progress")
+			return
+		}
+		release := sync.OnceFunc(func() { <-slots })
+		defer release()
+		next(w, r.WithContext(context.WithValue(r.Context(), readSlotKey{}, release)))
+	}
+}
+
+func (s *Server) writeBusy(w http.ResponseWriter, message string) {
+	w.Header().Set("Retry-After", "5")
+	s.writeError(w, http.StatusServiceUnavailable, apiError{Code: "busy", Message: message, Hint: "try again in a moment"})
+}
+
+// streamQuota counts the open streams.
+type streamQuota struct {
+	mu       sync.Mutex
+	total    int
+	bySource map[netip.Addr]int
+}
+
+func (q *streamQuota) acquire(source netip.Addr) bool {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if q.total == maxStreams || q.bySource[source] == maxStreamsPerSource {
+		return false
+	}
+	if q.bySource == nil {
+		q.bySource = map[netip.Addr]int{}
+	}
+	q.total++
+	q.bySource[source]++
+	return true
+}
+
+func (q *streamQuota) release(source netip.Addr) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	q.total--
+	if q.bySource[source]--; q.bySource[source] == 0 {
+		delete(q.bySource, source)
+	}
+}
+
+// Stream turns a GET request of a mounted handler into a long-lived response, such as server-sent events. It clears the
+// connection's deadlines, so the handler must set a write deadline for each event. The handler must return when the
+// request's context ends, and then call done. If there are too many streams, Stream responds with 503 and returns
+// ErrTooManyStreams.
+func (s *Server) Stream(w http.ResponseWriter, r *http.Request) (done func(), err error) {
+	source := sourceOf(r.RemoteAddr)
+	if !s.streams.acquire(source) {
+		s.writeBusy(w, ErrTooManyStreams.Error())
+		return nil, ErrTooManyStreams
+	}
+	if release, ok := r.Context().Value(readSlotKey{}).(func()); ok {
+		release()
+	}
+	control := http.NewResponseController(w)
+	_ = control.SetReadDeadline(time.Time{}) // as in runChange
+	_ = control.SetWriteDeadline(time.Time{})
+	return sync.OnceFunc(func() { s.streams.release(source) }), nil
+}

@@ -1,0 +1,71 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// TestCredentials_OpenPatroniFile runs a cluster whose file protects nothing, and changes the replication password
+// of its only voter.
+func TestCredentials_OpenPatroniFile(t *testing.T) {
+	t.Parallel()
+	o := cluster.Options{Names: []string{"a", "b"}}
+	if err := o.SetMode(cluster.Quorum); err != nil {
+		t.Fatal(err)
+	}
+	s := newScenario(t, o)
+	primary := s.waitStable()
+	standby := s.Others(primary)[0]
+	s.waitOutput("the rest api accepts changes without credentials", "list")
+	s.waitOutput("etcd accepts clients without credentials", "list")
+
+	stranger := http.Client{Transport: &http.Transport{DialContext: s.Dial, DisableKeepAlives: true}}
+	for _, request := range []string{
+		"GET /pgha/heartbeat", "GET /pgha/backup", "POST /pgha/operations", "POST /pgha/operations/1/cancel",
+		"POST /pgha/restore/plan", "POST /pgha/check-parameters",
+	} {
+		method, path, _ := strings.Cut(request, " ")
+		r, err := http.NewRequestWithContext(s.ctx, method, "http://"+primary.API()+path, nil)
+		s.must(err)
+		response, err := stranger.Do(r)
+		s.must(err)
+		if response.Body.Close(); response.StatusCode != http.StatusForbidden {
+			t.Errorf("%s without credentials: got status %d, want 403", request, response.StatusCode)
+		}
+	}
+
+	restartAgent := func(prepare func() error) {
+		s.must(standby.Kill9(s.ctx, cluster.Agent))
+		s.must(prepare())
+		s.must(standby.Start())
+	}
+	// The previous key is still accepted. Only the role's password is wrong, because it was not changed in PostgreSQL.
+	restartAgent(func() error {
+		return standby.Reconfigure(func(config map[string]any) {
+			users := config["postgresql"].(map[string]any)["authentication"].(map[string]any)
+			users["replication"].(map[string]any)["password"] = "another password"
+		})
+	})
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the new agent has checked its credentials", func(ctx context.Context) (bool, string) {
+		why, err := standby.HTTP(ctx, http.MethodGet, "/pgha/why", nil)
+		return strings.Contains(why.Body, `"name":"member credentials","age_ms"`), fmt.Sprint(why, err)
+	}))
+	if out, err := s.Pghactl("list"); strings.Contains(out, "member credentials") {
+		t.Errorf("the previous key was rejected: %v\n%s", err, out)
+	}
+
+	restartAgent(func() error { return os.Remove(filepath.Join(standby.StateDir(), "member-keys.json")) })
+	s.waitOutput("its member credentials are rejected at "+primary.API(), "list")
+	if code := standby.Code(s.ctx, "/primary"); code == http.StatusOK {
+		t.Error("the standby was promoted because of the mismatch")
+	}
+}

@@ -128,11 +128,11 @@ func (i *Identity) WriteFiles(dir string) error {
 	if err != nil {
 		return fmt.Errorf("could not encode the key: %w", err)
 	}
-	var member []byte
+	// The key comes first, because pgx takes the first block of sslkey whatever its type.
+	member := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})
 	for _, der := range cert.Certificate {
 		member = append(member, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
 	}
-	member = append(member, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: key})...)
 	if err = os.MkdirAll(dir, 0o700); err == nil {
 		err = errors.Join(writeFile(dir, CAFileName, i.CAPEM()), writeFile(dir, MemberFileName, member))
 	}

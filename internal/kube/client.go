@@ -33,13 +33,18 @@ const requestTimeout = 3 * time.Second
 type Client struct {
 	base      string // https://host:port
 	namespace string
-	tokenFile string // read for each request, because Kubernetes rotates the token
+	tokenFile string // read for each request, because Kubernetes rotates the token; empty with a gateway
 	http      *http.Client
 }
 
-// InCluster returns a client for the current pod. It fails outside Kubernetes and in a pod without a service account
-// token.
-func InCluster() (*Client, error) { return WithAccount(accountDir) }
+// InCluster returns a client for the current pod, which uses the gateway if the container's environment names one. It
+// fails outside Kubernetes, and in a container that has neither a gateway nor a service account token.
+func InCluster() (*Client, error) {
+	if socket := os.Getenv(gatewayVariable); socket != "" {
+		return ThroughGateway(socket, os.Getenv(namespaceVariable)), nil
+	}
+	return WithAccount(accountDir)
+}
 
 // WithAccount is like InCluster but reads the credentials from the directory account.
 func WithAccount(account string) (*Client, error) {
@@ -116,11 +121,13 @@ func (c *Client) call(ctx context.Context, method, path, name, contentType strin
 	if err != nil {
 		return err
 	}
-	token, err := os.ReadFile(c.tokenFile)
-	if err != nil {
-		return err
+	if c.tokenFile != "" {
+		token, err := os.ReadFile(c.tokenFile)
+		if err != nil {
+			return err
+		}
+		req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
 	}
-	req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
 	req.Header.Set("Accept", contentJSON)
 	if contentType != "" {
 		req.Header.Set("Content-Type", contentType)

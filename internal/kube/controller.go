@@ -162,10 +162,13 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 	}
 	i := slices.IndexFunc(k.set.pods, func(p pod) bool { return p.Metadata.Name == name })
 	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name), zap.String("revision", k.set.revision))
-	options := map[string]any{
-		"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": map[string]any{"uid": k.set.pods[i].Metadata.UID},
-	}
-	return k.api.call(ctx, http.MethodDelete, podsPath, name, contentJSON, options, nil)
+	return k.api.deletePod(ctx, name, k.set.pods[i].Metadata.UID)
+}
+
+// deletePod deletes a pod gracefully, unless it has been replaced by one with another UID.
+func (c *Client) deletePod(ctx context.Context, name, uid string) error {
+	options := map[string]any{"kind": "DeleteOptions", "apiVersion": "v1", "preconditions": map[string]any{"uid": uid}}
+	return c.call(ctx, http.MethodDelete, podsPath, name, contentJSON, options, nil)
 }
 
 // etcdRolledOut reports whether the bundled etcd, if there is one, is up to date and fully available. An upgrade

@@ -114,10 +114,10 @@ func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats st
 	dir := t.TempDir()
 	replace("/tmp/haproxy.sock", filepath.Join(dir, "sock"), 1)
 	addresses := make([]string, 0, 3)
-	for _, bind := range []string{":5000", ":5001", ":7000"} {
+	for _, bind := range []string{":5000", ":5001", "127.0.0.1:7000"} { // statistics must stay on loopback
 		listener := listen(t)
 		addresses = append(addresses, listener.Addr().String())
-		replace("bind "+bind+"\n", "bind "+listener.Addr().String()+"\n", 1)
+		replace(" "+bind+"\n", " "+listener.Addr().String()+"\n", 1)
 		_ = listener.Close()
 	}
 	for _, m := range members {

@@ -24,20 +24,38 @@ import (
 )
 
 func newAddressesCommand() *cobra.Command {
-	return &cobra.Command{
-		Use:   "addresses CONFIG.yml SOCKET",
+	var scope, caFile, memberName string
+	cmd := &cobra.Command{
+		Use:   "addresses URL|CONFIG.yml SOCKET",
 		Short: "Keep HAProxy's server addresses in sync with the members",
-		Long: `Runs next to HAProxy and updates its server addresses from those that the members publish in etcd,
-so that a member with a new address is found without DNS. It uses HAProxy's runtime socket
+		Long: `Runs next to HAProxy and updates its server addresses from those that the members publish, so that
+a member with a new address is found without DNS. It uses HAProxy's runtime socket
 ("stats socket PATH level admin") and updates the servers in the backends "primary" and "replicas"
 whose names match a member.
 
+With the URL of an agent, it polls GET /cluster there and on the members that it has found. This
+needs no credentials, so the proxy's host cannot change the cluster. With a configuration file, it
+watches etcd instead; use that only with an etcd user that cannot write.
+
 A server that is disabled in HAProxy's configuration is enabled once its member is known. While
 etcd is unavailable, the last known addresses remain in use.`,
-		Example:       "  pgha-agent addresses /etc/pgha/pgha.yml /run/haproxy/admin.sock",
+		Example: `  pgha-agent addresses https://db1:8008 /run/haproxy/admin.sock --scope main --ca-file ca.crt
+  pgha-agent addresses /etc/pgha/read-only.yml /run/haproxy/admin.sock`,
 		Args:          cobra.ExactArgs(2),
 		SilenceErrors: true, SilenceUsage: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGTERM, syscall.SIGINT)
+			defer stop()
+			if strings.Contains(args[0], "://") {
+				poller, err := newClusterPoller(args[0], scope, caFile, memberName)
+				if err != nil {
+					return err
+				}
+				log := logging.NewStderr(config.Default().Log)
+				defer logging.Flush(log)
+				newAddressSyncer(args[1], log).poll(ctx, poller)
+				return nil
+			}
 			c, err := config.LoadClient(args[0], os.Environ())
 			if err != nil {
 				return err
@@ -53,13 +71,15 @@ etcd is unavailable, the last known addresses remain in use.`,
 				return err
 			}
 			defer func() { _ = store.Close() }()
-			ctx, stop := signal.NotifyContext(cmd.Context(), syscall.SIGTERM, syscall.SIGINT)
-			defer stop()
 			go refreshIdentity(ctx, identity, log)
-			(&addressSyncer{socket: args[1], log: log.Named("addresses"), members: map[string]netip.AddrPort{}}).follow(ctx, store)
+			newAddressSyncer(args[1], log).follow(ctx, store)
 			return nil
 		},
 	}
+	cmd.Flags().StringVar(&scope, "scope", "", "with a URL: name of the cluster (required)")
+	cmd.Flags().StringVar(&caFile, "ca-file", "", "with an https URL: certificate of the cluster's CA (required)")
+	cmd.Flags().StringVar(&memberName, "member-name", "", "with your own certificates: pgha.tls.member_name")
+	return cmd
 }
 
 // newEndSessionsCommand returns the command that the preStop hook of a proxy pod runs.
@@ -115,6 +135,11 @@ type addressSyncer struct {
 	lastError string                    // the error that was logged last
 }
 
+func newAddressSyncer(socket string, log *zap.Logger) *addressSyncer {
+	return &addressSyncer{socket: socket, log: log.Named("addresses"), members: map[string]netip.AddrPort{}}
+}
+
+// follow takes the addresses from the store until ctx ends.
 func (a *addressSyncer) follow(ctx context.Context, store dcs.Store) {
 	updates := store.Watch(ctx)
 	tick := time.NewTicker(proxyCheckInterval)
@@ -127,15 +152,20 @@ func (a *addressSyncer) follow(ctx context.Context, store dcs.Store) {
 			a.record(u.Snapshot)
 		case <-tick.C:
 		}
-		message := ""
-		if err := a.reconcile(ctx); err != nil {
-			message = err.Error()
-		}
-		if message != a.lastError && message != "" {
-			a.log.Error("could not update HAProxy's server addresses; clients may be routed to an old address", zap.String("error", message))
-		}
-		a.lastError = message
+		a.report(a.reconcile(ctx))
 	}
+}
+
+// report logs an error unless it repeats the previous one.
+func (a *addressSyncer) report(err error) {
+	message := ""
+	if err != nil {
+		message = err.Error()
+	}
+	if message != a.lastError && message != "" {
+		a.log.Error("could not update HAProxy's server addresses; clients may be routed to an old address", zap.String("error", message))
+	}
+	a.lastError = message
 }
 
 // record saves the members' IP addresses. It skips members that publish no address, or a host name, which HAProxy
@@ -152,11 +182,16 @@ func (a *addressSyncer) record(s dcs.Snapshot) {
 			address = data.ProxyURL
 		}
 		if u, err := url.Parse(address); err == nil {
-			// The zone of an IPv6 address is free text, which would become part of a command for HAProxy.
-			if at, err := netip.ParseAddrPort(u.Host); err == nil && at.Addr().Zone() == "" {
-				a.members[name] = at
-			}
+			a.set(name, u.Host)
 		}
+	}
+}
+
+// set saves a member's address if it is an IP address with a port. An IPv6 zone is refused, because it is arbitrary
+// text that would become part of a command to HAProxy.
+func (a *addressSyncer) set(name, address string) {
+	if at, err := netip.ParseAddrPort(address); err == nil && at.Addr().Zone() == "" {
+		a.members[name] = at
 	}
 }
 

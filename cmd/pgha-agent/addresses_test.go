@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"net"
 	"net/http"
-	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -76,7 +75,7 @@ func haproxy(t *testing.T, socket, listen string, agentPort int) (stop func()) {
 	}
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
 	text = []byte(strings.NewReplacer(
-		"/tmp/haproxy.sock", socket, "bind :5000", "bind "+listen, "bind :5001", "bind unix@"+file+".5001", "bind :7000", "bind unix@"+file+".7000",
+		"/tmp/haproxy.sock", socket, "bind :5000", "bind "+listen, "bind :5001", "bind unix@"+file+".5001", "127.0.0.1:7000", "unix@"+file+".7000",
 		"port 8008", fmt.Sprint("port ", agentPort),
 		"server a a:5432", "server a 192.0.2.1:5432 disabled", "server b b:5432", "server b 192.0.2.1:5432 disabled", "server c c:5432", "",
 	).Replace(string(text)))
@@ -127,7 +126,7 @@ func TestAddresses_FollowMember(t *testing.T) {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		(&addressSyncer{socket: socket, log: zaptest.NewLogger(t), members: map[string]netip.AddrPort{}}).follow(ctx, store)
+		newAddressSyncer(socket, zaptest.NewLogger(t)).follow(ctx, store)
 	}()
 	defer func() { cancel(); <-done }()
 	waitForRoute := func(want string) time.Duration {

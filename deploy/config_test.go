@@ -52,7 +52,7 @@ func TestReferenceExample_IsValid(t *testing.T) {
 
 // The configuration file in the image is complete only together with the variables that the entrypoint sets.
 func TestImageConfig_IsCompletedByEntrypoint(t *testing.T) {
-	stdout, stderr, status := runEntrypoint(t,
+	stdout, stderr, status := runEntrypointWith(t, []string{"docker/pgha.yml"},
 		"PATRONI_NAME=a", "POSTGRES_USER=admin", "POSTGRES_PASSWORD=x", "PATRONI_REPLICATION_PASSWORD=y",
 		"PATRONI_RESTAPI_USERNAME=pgha", "PATRONI_RESTAPI_PASSWORD_FILE="+secretFile(t, "z"))
 	if status != 0 || strings.Contains(stderr, " WARNING: ") {
@@ -64,6 +64,14 @@ func TestImageConfig_IsCompletedByEntrypoint(t *testing.T) {
 	}
 	if warns := warnings(got); len(warns) > 0 {
 		t.Errorf("unexpected warnings: %q", warns)
+	}
+	if !got.Pgha.TLS.Required() {
+		t.Error("TLS is not required")
+	}
+	for _, line := range got.PostgreSQL.PgHBA {
+		if !strings.HasPrefix(line, "local ") && !strings.HasPrefix(line, "hostssl ") {
+			t.Errorf("pg_hba.conf allows connections without TLS: %s", line)
+		}
 	}
 	if got.PostgreSQL.ConnectAddress != "a:5432" || got.RestAPI.ConnectAddress != "a:8008" {
 		t.Errorf("addresses %q, %q", got.PostgreSQL.ConnectAddress, got.RestAPI.ConnectAddress)
@@ -78,13 +86,14 @@ func TestImageConfig_IsCompletedByEntrypoint(t *testing.T) {
 
 func TestComposeEtcdConfig_IsValid(t *testing.T) {
 	for _, name := range []string{"etcd1", "etcd2", "etcd3"} {
-		got, err := config.LoadClient("compose/"+name+".yml", nil)
+		stdout, _, _ := runEntrypointWith(t, []string{"etcd", "compose/" + name + ".yml"}, "POSTGRES_PASSWORD=x")
+		got, err := config.LoadClient("compose/"+name+".yml", strings.Split(stdout, "\n"))
 		if err != nil {
 			t.Errorf("%s.yml: %v", name, err)
 			continue
 		}
 		etcd := got.Pgha.Etcd
-		if !etcd.Enabled || etcd.AdvertiseClient != name+":2379" || etcd.DataDir != "/var/lib/postgresql/data/etcd" {
+		if !etcd.Enabled || !got.Pgha.TLS.Required() || etcd.AdvertiseClient != name+":2379" || etcd.DataDir != "/var/lib/postgresql/data/etcd" {
 			t.Errorf("%s.yml: %+v", name, etcd)
 		}
 	}

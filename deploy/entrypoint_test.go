@@ -35,7 +35,7 @@ func runEntrypointWith(t *testing.T, args []string, environment ...string) (stdo
 	t.Helper()
 	bin := t.TempDir()
 	stub(t, bin, "pg_isready", "exit 0\n")
-	stub(t, bin, "pgha-agent", `echo "args=$*"; env`+"\n")
+	stub(t, bin, "pgha-agent", `if [ "$1" = tls ]; then echo "slow-hash-of-$(cat)-in-$5-with-enough-characters"; else echo "args=$*"; env; fi`+"\n")
 	stub(t, bin, "id", `echo "${ID:-999}"`+"\n")
 	stub(t, bin, "setpriv", `echo "setpriv $*"`+"\n")
 	stub(t, bin, "hostname", `echo "${HOST:-box}"`+"\n")
@@ -111,10 +111,10 @@ func TestEntrypoint_SetsDefaults(t *testing.T) {
 				"args=/etc/pgha/pgha.yml", "PATRONI_NAME=box",
 				"PATRONI_POSTGRESQL_CONNECT_ADDRESS=box:5432", "PATRONI_RESTAPI_CONNECT_ADDRESS=box:8008",
 				"PATRONI_SUPERUSER_USERNAME=postgres", "PATRONI_SUPERUSER_PASSWORD=x",
-				"PATRONI_REPLICATION_USERNAME=postgres", "PATRONI_REPLICATION_PASSWORD=x", "PATRONI_RESTAPI_USERNAME=pgha",
+				"PATRONI_REPLICATION_USERNAME=replicator", "PATRONI_RESTAPI_USERNAME=pgha",
 				"PGHA_EMBEDDED_ETCD_ADVERTISE_PEER=box:2380",
 			},
-			absent: []string{"PATRONI_RESTAPI_PASSWORD=x", "PGHA_EMBEDDED_ETCD_ENABLED"},
+			absent: []string{"PATRONI_RESTAPI_PASSWORD=x", "PATRONI_REPLICATION_PASSWORD=x", "PGHA_EMBEDDED_ETCD_ENABLED"},
 		},
 		{
 			name:        "PGHA_ADDRESS overrides the host name",

@@ -24,7 +24,6 @@ type composeService struct {
 	} `yaml:"build"`
 	Environment map[string]string `yaml:"environment"`
 	Volumes     []string          `yaml:"volumes"`
-	Entrypoint  []string          `yaml:"entrypoint"`
 	CapAdd      []string          `yaml:"cap_add"`
 	StopSignal  string            `yaml:"stop_signal"`
 	Ports       []string          `yaml:"ports"`
@@ -101,9 +100,12 @@ func TestCompose_MemberSettings(t *testing.T) {
 		if got := environment["PATRONI_NAME"]; got != name {
 			t.Errorf("service %s: PATRONI_NAME is %q", name, got)
 		}
-		for _, password := range []string{"POSTGRES_PASSWORD", "PATRONI_REPLICATION_PASSWORD", "PATRONI_RESTAPI_PASSWORD"} {
-			if got := environment[password]; !strings.Contains(got, ":?") {
-				t.Errorf("service %s: %s is not a required variable: %q", name, password, got)
+		if got := environment["POSTGRES_PASSWORD"]; !strings.Contains(got, ":?") {
+			t.Errorf("service %s: POSTGRES_PASSWORD is not a required variable: %q", name, got)
+		}
+		for _, variable := range []string{"POSTGRES_PASSWORD", "PGHA_CLUSTER_SECRET"} {
+			if got := file.Services["etcd1"].Environment[variable]; got == "" || got != environment[variable] {
+				t.Errorf("service %s and etcd would have different cluster secrets: %s is %q", name, variable, got)
 			}
 		}
 	}

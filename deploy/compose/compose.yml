@@ -1,9 +1,12 @@
 # Three PostgreSQL members, three etcd members and HAProxy on one machine, for evaluation and as a template.
 #
-#     export POSTGRES_PASSWORD=… REPLICATION_PASSWORD=… RESTAPI_PASSWORD=…
+#     export POSTGRES_PASSWORD=…
 #     docker compose -f deploy/compose/compose.yml up --build --detach
 #     docker compose -f deploy/compose/compose.yml exec a pghactl list
 #     psql -h 127.0.0.1 -p 5000 -U postgres app        # 5001: replicas, 7000: HAProxy statistics
+#
+# The cluster secret for TLS and the other passwords are derived from this password, so make it long and random. To choose
+# them yourself, also export CLUSTER_SECRET, REPLICATION_PASSWORD or RESTAPI_PASSWORD.
 #
 # For backups, also export BACKUP=/backups, which is a volume that the members share, or any other value of pgha.backup.
 #
@@ -32,20 +35,26 @@ x-member: &member
   cap_add: [NET_ADMIN]
   environment: &environment
     PATRONI_ETCD3_HOSTS: etcd1:2379,etcd2:2379,etcd3:2379
+    PGHA_TLS_ETCD: "true"
+    # The name under which clients with sslmode=verify-full reach the members, in addition to localhost.
+    PGHA_TLS_HOSTS: haproxy
+    PGHA_CLUSTER_SECRET: ${CLUSTER_SECRET}
     POSTGRES_USER: ${POSTGRES_USER:-postgres}
     POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD}
     POSTGRES_DB: ${POSTGRES_DB:-app}
-    PATRONI_REPLICATION_PASSWORD: ${REPLICATION_PASSWORD:?set REPLICATION_PASSWORD}
+    PATRONI_REPLICATION_PASSWORD: ${REPLICATION_PASSWORD}
     # Required for requests that change the cluster, such as a switchover. Health checks need no credentials.
     PATRONI_RESTAPI_USERNAME: ${RESTAPI_USER:-pgha}
-    PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD:?set RESTAPI_PASSWORD}
+    PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD}
     # Unset means no backups. podman-compose 1.0 does not accept an empty default.
     PGHA_BACKUP: ${BACKUP}
 
 x-etcd: &etcd
   <<: *image
-  entrypoint: ["pgha-agent", "etcd", "/etc/pgha/etcd.yml"]
-  command: []
+  command: ["etcd", "/etc/pgha/etcd.yml"]
+  environment:
+    POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD}
+    PGHA_CLUSTER_SECRET: ${CLUSTER_SECRET}
   # On SIGTERM a member waits until the others have a majority without it, which never happens during `down`.
   stop_signal: SIGINT
 
@@ -82,6 +91,8 @@ services:
   haproxy:
     image: haproxy:2.6
     restart: unless-stopped
+    # A published port does not reach the container's loopback interface.
+    environment: {STATS_BIND: ":7000"}
     volumes: ["../haproxy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
     ports:
       - "127.0.0.1:5000:5000"

@@ -2,6 +2,8 @@
 scope: main
 name: etcd2
 pgha:
+  tls:
+    mode: required # the entrypoint provides the cluster secret
   etcd:
     enabled: true
     name: etcd2

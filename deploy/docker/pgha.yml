@@ -6,9 +6,12 @@ namespace: /service
 restapi:
   listen: 0.0.0.0:8008
 
-# The embedded etcd runs unless PATRONI_ETCD3_HOSTS is set. It has no authentication, so do not publish its ports
-# outside the containers' network.
 pgha:
+  # Members authenticate each other with certificates from the cluster secret. Unless PGHA_CLUSTER_SECRET is set, the
+  # entrypoint derives that secret from the superuser password.
+  tls:
+    mode: required
+  # The embedded etcd runs unless PATRONI_ETCD3_HOSTS is set.
   etcd:
     enabled: true
     listen_client: 0.0.0.0:2379
@@ -23,8 +26,8 @@ postgresql:
   pg_hba:
     - local all all trust
     - local replication all trust
-    - host all all all scram-sha-256
-    - host replication all all scram-sha-256
+    - hostssl all all all scram-sha-256
+    - hostssl replication all all scram-sha-256
 
 bootstrap:
   dcs:

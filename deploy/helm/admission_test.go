@@ -98,6 +98,7 @@ func TestKubeInstall_ReportsMissingSecretKeys(t *testing.T) {
 		{"credentials: {existingSecret: complete}", ""},
 		{"credentials: {existingSecret: created-later}", ""},
 		{"tls: {existingSecret: cert}", ""},
+		{"tls: {clusterSecret: empty}", `tls.clusterSecret="empty"` + missing + "secret, ca.crt\n"},
 		{"tls: {existingSecret: cert, internal: true}", `tls.existingSecret="cert"` + missing + "ca.crt\n"},
 		{"etcd: {hosts: ['a:2379'], tlsSecret: empty}", `etcd.tlsSecret="empty"` + missing + "ca.crt, tls.crt, tls.key\n"},
 	} {

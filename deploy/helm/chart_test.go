@@ -45,7 +45,7 @@ func TestRender_IsDeterministic(t *testing.T) {
 // The documentation states these totals.
 func TestResources_TotalRequests(t *testing.T) {
 	t.Parallel()
-	for name, want := range map[string]string{"default": "2020m CPU, 4480Mi", "laptop": "570m CPU, 2496Mi"} {
+	for name, want := range map[string]string{"default": "2050m CPU, 4672Mi", "laptop": "600m CPU, 2688Mi"} {
 		var cpu, memory int64
 		for _, o := range objects(t, examples(t)[name]) {
 			if set, ok := o.(*appsv1.StatefulSet); ok {
@@ -77,7 +77,7 @@ func TestPods_MeetRestrictedPodSecurity(t *testing.T) {
 				}
 			}
 			for _, v := range template.Spec.Volumes {
-				if v.ConfigMap == nil && v.Secret == nil && v.EmptyDir == nil && v.PersistentVolumeClaim == nil {
+				if v.ConfigMap == nil && v.Secret == nil && v.EmptyDir == nil && v.Projected == nil && v.PersistentVolumeClaim == nil {
 					t.Errorf("%s: pod %s: volume %s has a type that is not allowed", name, pod, v.Name)
 				}
 			}

@@ -24,7 +24,7 @@ func environment(c corev1.Container) []string {
 		if e.ValueFrom != nil && e.ValueFrom.FieldRef != nil {
 			value = known[e.ValueFrom.FieldRef.FieldPath]
 		} else if e.ValueFrom != nil {
-			value = "secret-" + e.ValueFrom.SecretKeyRef.Key
+			value = "a-long-enough-value-of-" + e.ValueFrom.SecretKeyRef.Key
 		}
 		out = append(out, e.Name+"="+strings.ReplaceAll(value, "$(PGHA_NAME)", "pg-pgha-0"))
 	}
@@ -65,7 +65,7 @@ func TestAgentConfig_LoadsWithoutWarnings(t *testing.T) {
 				}
 				if c.Name == "etcd" {
 					got, err := config.LoadClient(filepath.Join(dir, "etcd.yml"), environment(c))
-					if err != nil || !got.Pgha.Etcd.Enabled || got.Pgha.Etcd.AdvertisePeer != "pg-pgha-0."+set.Name+":2380" {
+					if err != nil || !got.Pgha.Etcd.Enabled || !got.Pgha.TLS.Required() || got.Pgha.Etcd.AdvertisePeer != "pg-pgha-0."+set.Name+":2380" {
 						t.Errorf("etcd: %v, %+v", err, got)
 					}
 					continue
@@ -82,6 +82,9 @@ func TestAgentConfig_LoadsWithoutWarnings(t *testing.T) {
 				for _, w := range got.Warnings {
 					t.Error(w)
 				}
+				if !got.Pgha.TLS.Required() || !got.RestAPI.Authentication.IsSet() {
+					t.Error("the member does not require TLS and a password")
+				}
 				if got.PostgreSQL.ConnectAddress != "[fd00::7]:5432" || got.RestAPI.ConnectAddress != "[fd00::7]:8008" || got.Name != "pg-pgha-0" {
 					t.Errorf("member %s at %s and %s", got.Name, got.PostgreSQL.ConnectAddress, got.RestAPI.ConnectAddress)
 				}
@@ -94,13 +97,13 @@ func TestAgentConfig_LoadsWithoutWarnings(t *testing.T) {
 func entrypoint(t *testing.T, dir string, variables []string) []string {
 	t.Helper()
 	bin := t.TempDir()
-	for name, script := range map[string]string{"pgha-agent": "env", "pg_isready": "exit 0"} {
+	for name, script := range map[string]string{"pgha-agent": "env", "pg_isready": "exit 0", "id": "echo 999"} {
 		if err := pgtest.WriteProgram(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n")); err != nil {
 			t.Fatal(err)
 		}
 	}
 	cmd := exec.CommandContext(t.Context(), "../docker/entrypoint", filepath.Join(dir, "pgha.yml"))
-	cmd.Env = append([]string{"PATH=" + bin + ":/usr/bin:/bin"}, variables...)
+	cmd.Env = append([]string{"PATH=" + bin + ":/usr/bin:/bin", "PGHA_STATE_DIR=" + t.TempDir()}, variables...)
 	var stderr strings.Builder
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
@@ -131,6 +134,6 @@ func TestHAProxyConfig_IsValid(t *testing.T) {
 		}
 	}
 	if len(seen) < 2 {
-		t.Errorf("checked %d files, want one with TLS and one without", len(seen))
+		t.Errorf("checked %d files, want at least two", len(seen))
 	}
 }

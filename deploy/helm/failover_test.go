@@ -26,6 +26,7 @@ func TestSmoke(t *testing.T) {
 	r.waitForEtcd(3)
 	r.waitForQuorumMode()
 	r.helmTest()
+	r.checkClosedToStrangers()
 	w.measure("primary frozen", r.freezePrimary)
 	w.verify()
 }

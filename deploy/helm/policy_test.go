@@ -83,7 +83,7 @@ func TestNetworkPolicy_AllowedPorts(t *testing.T) {
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", releasePod("member"), "member", []int32{5432, 8008}},
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}]}", releasePod("proxy"), "member", []int32{5432, 8008}},
 		{"", releasePod("member"), "etcd", []int32{2379}},
-		{"", releasePod("proxy"), "etcd", []int32{2379}},
+		{"", releasePod("proxy"), "etcd", nil},
 		{"", releasePod("etcd"), "etcd", []int32{2379, 2380}},
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}], monitoring: [{podSelector: {matchLabels: {app: prometheus}}}]}", prometheus, "member", []int32{8008}},
 		{"access: {from: [{podSelector: {matchLabels: {app: shop}}}], monitoring: [{podSelector: {matchLabels: {app: prometheus}}}]}", prometheus, "proxy", []int32{7000}},

@@ -3,6 +3,7 @@
 package helm_test
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -206,24 +207,34 @@ func (r *release) waitForNewPrimary(old *corev1.Pod) {
 	})
 }
 
-// waitForEtcd waits until etcd has the given number of pods and each of them lists that many voters.
+// waitForEtcd waits until etcd has the given number of pods and as many voters, all of which respond.
 func (r *release) waitForEtcd(members int) {
 	r.t.Helper()
 	r.waitFor(fmt.Sprintf("%d etcd voters", members), func() error {
-		pods := r.pods("etcd")
-		if len(pods) != members {
+		if pods := r.pods("etcd"); len(pods) != members {
 			return fmt.Errorf("found %d pods", len(pods))
 		}
-		for _, p := range pods {
-			type member struct{ IsLearner bool }
-			var list struct{ Members []member }
-			err := localRequest(&p, http.MethodPost, "http://127.0.0.1:2379/v3/cluster/member/list", `{"linearizable": true}`, &list)
-			if err != nil {
-				return err
+		out, err := r.exec(r.primary(), "pghactl", "member", "list", "-o", "json")
+		if err != nil {
+			return err
+		}
+		var list struct {
+			Members []struct {
+				Etcd       string
+				Responding bool `json:"etcd_responding"`
 			}
-			if voters := len(slices.DeleteFunc(list.Members, func(m member) bool { return m.IsLearner })); voters != members {
-				return fmt.Errorf("%s lists %d voters", p.Name, voters)
+		}
+		if err := json.Unmarshal([]byte(out), &list); err != nil {
+			return err
+		}
+		var voters []bool
+		for _, m := range list.Members {
+			if m.Etcd == "voter" || m.Etcd == "leader" {
+				voters = append(voters, m.Responding)
 			}
+		}
+		if len(voters) != members || slices.Contains(voters, false) {
+			return errors.New(out)
 		}
 		return nil
 	})

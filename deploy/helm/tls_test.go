@@ -29,26 +29,14 @@ func TestKubeTLS_FormsEtcdAndReloadsCertificates(t *testing.T) {
 	r := newParallelRelease(t, "tls")
 	ca := &authority{t: t}
 	ca.key, ca.cert = ca.sign(&x509.Certificate{IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign})
-	// These are the names in docs/how-to/kubernetes.md. etcd checks its peers against the last one.
-	names := []string{fullName, fullName + "." + r.name + ".svc", "*." + fullName + "-etcd", "*." + fullName + "-etcd." + r.name + ".svc.cluster.local"}
-	r.issueCertificate(ca, 100, names[:3])
-	r.install("replicas: 1\nproxy: {replicas: 1}\ntls: {existingSecret: pg-tls, internal: true}")
+	// These are the names in docs/how-to/kubernetes.md.
+	names := []string{fullName + "-members", fullName, fullName + "." + r.name + ".svc"}
+	r.issueCertificate(ca, 100, names)
+	r.install("replicas: 2\nproxy: {replicas: 1}\ntls: {existingSecret: pg-tls, internal: true}")
 	w := r.startWriter(fullName, defaultWriteTimeout)
+	r.waitHealthy(2)
 	startTime := r.must(r.psql(r.primary(), "SELECT pg_postmaster_start_time()"))
 	r.waitForSerial(100)
-
-	// Without the last name two etcd members cannot join, and their pods must not become ready.
-	r.waitFor("etcd to reject a peer", func() error {
-		log, err := r.tryKubectl("logs", fullName+"-etcd-0")
-		if !strings.Contains(log, "does not match any of DNSNames") {
-			return fmt.Errorf("not in the log: %w", err)
-		}
-		return nil
-	})
-	r.waitForEvent(fullName+"-etcd-1", "Readiness probe failed")
-	if ready := r.readyEtcdPods(); ready > 1 {
-		t.Errorf("%d etcd pods are ready, but only one is a member", ready)
-	}
 
 	r.issueCertificate(ca, 101, names)
 	r.waitForSerial(101)
@@ -61,6 +49,20 @@ func TestKubeTLS_FormsEtcdAndReloadsCertificates(t *testing.T) {
 		t.Errorf("PostgreSQL was restarted at %s", now)
 	}
 	w.verify()
+}
+
+// Only PostgreSQL presents the certificate, and the members replicate although they do not know its issuer.
+func TestKubeTLS_PresentsOwnCertificateToClients(t *testing.T) {
+	r := newParallelRelease(t, "server-tls")
+	ca := &authority{t: t}
+	ca.key, ca.cert = ca.sign(&x509.Certificate{IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign})
+	r.issueCertificate(ca, 100, []string{fullName})
+	r.install("replicas: 2\netcd: {replicas: 1}\nproxy: {replicas: 1}\ntls: {existingSecret: pg-tls}")
+	r.startWriter(fullName, defaultWriteTimeout)
+	r.waitHealthy(2)
+	if got, err := presentedSerial(r.primary(), "5432"); got != 100 {
+		t.Errorf("PostgreSQL presents certificate %d, %v", got, err)
+	}
 }
 
 func (r *release) readyEtcdPods() (ready int) {
@@ -111,7 +113,8 @@ func (a *authority) sign(c *x509.Certificate) (*ecdsa.PrivateKey, *x509.Certific
 	if c.SerialNumber == nil {
 		c.SerialNumber = big.NewInt(1)
 	}
-	c.NotBefore, c.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(time.Hour)
+	c.Subject.CommonName = c.SerialNumber.String() // OpenSSL treats equal subject and issuer as self-signed
+	c.NotBefore, c.NotAfter = time.Now().Add(-time.Hour), time.Now().AddDate(0, 3, 0)
 	parent, signer := a.cert, a.key
 	if parent == nil {
 		parent, signer = c, key

@@ -38,6 +38,7 @@ var invalidValues = []struct{ values, message string }{
 	{"replicas: 0", `replicas=0: must be at least 1`},
 	{"etcd: {replicas: 4}", `etcd.replicas=4: must be 1, 3, 5 or 7`},
 	{"tls: {internal: true}", `tls.internal=true: requires a certificate`},
+	{"tls: {internal: true, existingSecret: a, clusterSecret: b}", `remove tls.clusterSecret`},
 	{"strict: true", `strict=true: requires synchronousMode`},
 	{"replicas: three", `at '/replicas': got string, want integer`},
 	{"replica: 3", `additional properties 'replica' not allowed`},

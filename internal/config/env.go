@@ -83,6 +83,7 @@ func ownVariables() []variable {
 		{"HEARTBEAT_LOG", "pgha.heartbeat_log"},
 		{"DECLARED", "pgha.declared"},
 		{"BACKUP", "pgha.backup"},
+		{"POSTGRESQL_PG_HBA", "postgresql.pg_hba"},
 		{"CLUSTER_SECRET", "pgha.tls.secret"},
 		{"CLUSTER_SECRET_FILE", "pgha.tls.secret_file"},
 	}

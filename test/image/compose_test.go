@@ -19,8 +19,7 @@ const project = prefix + "compose"
 
 func compose(ctx context.Context, args ...string) (string, error) {
 	cmd := exec.CommandContext(ctx, "podman-compose", append([]string{"-p", project, "-f", "../../deploy/compose/compose.yml"}, args...)...)
-	cmd.Env = append(os.Environ(), "POSTGRES_PASSWORD="+password, "REPLICATION_PASSWORD=replication", "RESTAPI_PASSWORD=rest",
-		"BACKUP=/backups")
+	cmd.Env = append(os.Environ(), "POSTGRES_PASSWORD="+password, "BACKUP=/backups")
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }

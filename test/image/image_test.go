@@ -125,6 +125,10 @@ pg_ctl -w -D ` + mount + ` stop >/dev/null`
 	if out, err := sql(t, a, "SELECT n FROM kept"); out != "7" || err != nil {
 		t.Errorf("the table: %s %v", out, err)
 	}
+	until(t, "the replication role exists", func() (bool, string) {
+		out, err := sql(t, a, "SELECT rolreplication AND NOT rolsuper FROM pg_roles WHERE rolname = 'replicator'")
+		return out == "t", fmt.Sprint(out, err)
+	})
 }
 
 // With the quick start's three containers, the cluster fails over when the first is lost, and that member rejoins without
@@ -152,6 +156,7 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 		out, err := try(t.Context(), "podman", "exec", b, "sh", "-c", "cat /var/lib/postgresql/data/pgdata.pgha/etcd.log")
 		return strings.Contains(out, "promoted to a voter"), fmt.Sprint(tail(out, 3), err)
 	})
+	checkClosedToStrangers(t, net, a)
 	if _, err := write(t, a, "a", "CREATE TABLE t AS SELECT 1 AS n"); err != nil {
 		t.Fatal(err)
 	}

@@ -21,7 +21,7 @@ image:
 credentials:
   username: "" # superuser name (default: postgres)
   superuser: "" # superuser password
-  admin: "" # password of the application role "admin", which owns the database and has CREATEDB and CREATEROLE
+  admin: "" # password of the application role "admin", which owns the database and has CREATEDB
   standby: "" # password of the replication role
   restapi: "" # password for REST API requests that change state
   # Use an existing Secret instead. Required key: superuser. Optional keys: username, admin, standby, restapi.
@@ -41,12 +41,15 @@ synchronousMode: "off"
 strict: false
 # PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.
 parameters: {}
-# The complete pg_hba.conf. Members connect to each other through the last two rules. Use hostssl to require TLS.
+# The complete pg_hba.conf. member-roles lists the superuser and the replication role, which need a member's
+# certificate in addition to their password. To allow applications without TLS, add `host` rules, after one that
+# rejects member-roles.
 pgHba:
   - local all all trust
   - local replication all trust
-  - host replication all all scram-sha-256
-  - host all all all scram-sha-256
+  - hostssl replication all all scram-sha-256 clientcert=verify-ca
+  - hostssl all @/run/postgresql/member-roles all scram-sha-256 clientcert=verify-ca
+  - hostssl all all all scram-sha-256
 # Any other dynamic setting, under its name in the configuration reference.
 settings:
   ttl: 10 # leader lease duration, in seconds
@@ -79,14 +82,17 @@ standby:
   host: "" # stream from this address, in addition to replaying the WAL archive in backup
   port: 5432 # port of host
 
-# TLS for PostgreSQL and, optionally, for internal traffic.
+# All traffic uses TLS. By default the certificates come from a generated cluster secret, which is stored with the
+# certificate of its CA in the Secret RELEASE-pgha-cluster-secret and kept on uninstall.
 tls:
-  existingSecret: "" # Secret with tls.crt and tls.key, for example from cert-manager
-  # Also use the certificate for the REST API and etcd. Requires ca.crt and the DNS names that are listed in
-  # docs/how-to/kubernetes.md. Set this at install time: changing it later requires downtime.
+  hosts: [] # names of PostgreSQL's certificate besides those of the Services, for example of a load balancer
+  clusterSecret: "" # use this Secret with the keys secret and ca.crt, for example a copy from another release
+  existingSecret: "" # Secret with tls.crt and tls.key that PostgreSQL presents instead, for example from cert-manager
+  # Use existingSecret for the REST API, etcd and replication too, in place of a cluster secret. Requires ca.crt and the
+  # names that are listed in docs/how-to/kubernetes.md. Set this at install time: changing it later requires downtime.
   internal: false
 
-# Resources of each member. With all defaults the release requests 2020m CPU; see profiles/laptop.yaml for less.
+# Resources of each member. With all defaults the release requests 2050m CPU; see profiles/laptop.yaml for less.
 resources:
   requests: {cpu: 500m} # the memory request defaults to the limit, which protects the pod under memory pressure
   limits: {memory: 1Gi} # no CPU limit, because throttling would also delay the fencer
@@ -167,7 +173,7 @@ access:
   from: cluster
   monitoring: [] # NetworkPolicy peers that may scrape metrics on ports 8008 (agents) and 7000 (proxy)
 
-# The agents need permission to label and delete the release's pods, to create Events and to store generated passwords.
+# The agents need permission to label and delete the release's pods, to create Events and to store generated secrets.
 rbac:
   create: true # if false, grant these permissions yourself; `helm template` with the default prints the Role
 # The ServiceAccount of the members.

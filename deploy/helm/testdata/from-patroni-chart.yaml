@@ -7,6 +7,13 @@ persistence: {size: 2Gi, mountPath: /home/postgres/pgdata, dataDirectory: pgroot
 # The data directory has Spilo's archive_mode setting, but its archive_command is not in this image.
 parameters: {archive_command: /bin/true}
 # Passwords set before PostgreSQL 14 are MD5 hashes. The md5 method also accepts SCRAM passwords.
-pgHba: [local all all trust, local replication all trust, host replication all all md5, host all all all md5]
+# Applications may connect without TLS, as before.
+pgHba:
+  - local all all trust
+  - local replication all trust
+  - hostssl replication all all md5 clientcert=verify-ca
+  - hostssl all @/run/postgresql/member-roles all md5 clientcert=verify-ca
+  - host all @/run/postgresql/member-roles all reject
+  - host all all all md5
 roleLabel: {name: spilo-role, primary: master, replica: replica}
 user: {uid: 101, gid: 103}

@@ -24,7 +24,7 @@ resources.maxCpu: remove this value, because throttling delays the fencer; if yo
 resources.maxMemory: use resources.limits.memory
 etcd.multiZone: use zones.spread, which applies to PostgreSQL and etcd
 etcd.volumeset: use etcd.persistence.size
-etcd.internal_access: remove this value; only the members and the proxy can connect to etcd
+etcd.internal_access: remove this value; only the members can connect to etcd
 etcd.resources.cpu: use etcd.resources.requests.cpu
 etcd.resources.memory: use etcd.resources.limits.memory
 proxy.image: remove this value; HAProxy is included in the pgha image
@@ -123,6 +123,9 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if and $v.tls.internal (not $v.tls.existingSecret) }}
 {{- $errors = append $errors (list "tls.internal" true "requires a certificate; set tls.existingSecret") }}
 {{- end }}
+{{- if and $v.tls.internal (or $v.tls.clusterSecret $v.tls.hosts) }}
+{{- $errors = append $errors (list "tls.internal" true "uses only the certificate in tls.existingSecret; remove tls.clusterSecret and tls.hosts") }}
+{{- end }}
 {{- if and $v.strict (has (toString $v.synchronousMode) (list "off" "false")) }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
@@ -166,7 +169,8 @@ is accepted, since it may be created later. */}}
 {{- define "pgha.checkSecrets" -}}
 {{- $v := .Values }}{{ $errors := list }}
 {{- range list
-  (list "credentials.existingSecret" $v.credentials.existingSecret (list "superuser"))
+  (list "credentials.existingSecret" $v.credentials.existingSecret (ternary (list "superuser" "standby") (list "superuser") $v.standby.enabled))
+  (list "tls.clusterSecret" $v.tls.clusterSecret (list "secret" "ca.crt"))
   (list "tls.existingSecret" $v.tls.existingSecret (concat (list "tls.crt" "tls.key") (ternary (list "ca.crt") list $v.tls.internal)))
   (list "etcd.tlsSecret" $v.etcd.tlsSecret (list "ca.crt" "tls.crt" "tls.key")) }}
 {{- $secret := dict }}{{ if index . 1 }}{{ $secret = lookup "v1" "Secret" $.Release.Namespace (index . 1) }}{{ end }}

@@ -24,14 +24,47 @@
 {{ if not (or .Values.etcd.hosts .Values.etcd.srv) }}true{{ end }}
 {{- end }}
 
-{{/* The TLS Secret for the REST API and the bundled etcd, or empty. */}}
+{{/* The Secret with the certificate of the members and the bundled etcd, or empty if they use a cluster secret. */}}
 {{- define "pgha.internalTLS" -}}
 {{ if .Values.tls.internal }}{{ .Values.tls.existingSecret }}{{ end }}
 {{- end }}
 
-{{/* The TLS Secret for connections to etcd, bundled or external, or empty. */}}
+{{/* The Secret with the cluster secret and the certificate of its CA, or empty with tls.internal. */}}
+{{- define "pgha.clusterSecret" -}}
+{{ if not .Values.tls.internal }}{{ .Values.tls.clusterSecret | default (printf "%s-cluster-secret" (include "pgha.name" .)) }}{{ end }}
+{{- end }}
+
+{{/* The same Secret if the members generate it, or empty. */}}
+{{- define "pgha.generatedClusterSecret" -}}
+{{ if not .Values.tls.clusterSecret }}{{ include "pgha.clusterSecret" . }}{{ end }}
+{{- end }}
+
+{{/* The TLS Secret for connections to an external etcd, or empty. */}}
 {{- define "pgha.etcdTLS" -}}
-{{ if include "pgha.deploysEtcd" . }}{{ include "pgha.internalTLS" . }}{{ else }}{{ .Values.etcd.tlsSecret }}{{ end }}
+{{ if not (include "pgha.deploysEtcd" .) }}{{ .Values.etcd.tlsSecret }}{{ end }}
+{{- end }}
+
+{{/* The section pgha.tls of the members and the bundled etcd. */}}
+{{- define "pgha.tlsSettings" -}}
+mode: required
+{{- if .Values.tls.internal }}
+ca_file: /etc/pgha-tls/ca.crt
+cert_file: /etc/pgha-tls/tls.crt
+key_file: /etc/pgha-tls/tls.key
+member_name: {{ include "pgha.name" . }}-members
+{{- end }}
+{{- end }}
+
+{{/* The directory to which the agent writes its certificate and that of the CA. */}}
+{{- define "pgha.tlsDirectory" -}}
+{{ .Values.persistence.mountPath }}/{{ .Values.persistence.dataDirectory }}.pgha/tls
+{{- end }}
+
+{{- define "pgha.clusterSecretVariable" -}}
+{{- with include "pgha.clusterSecret" . -}}
+- name: PGHA_CLUSTER_SECRET
+  valueFrom: {secretKeyRef: {name: {{ quote . }}, key: secret}}
+{{- end }}
 {{- end }}
 
 {{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy or test. */}}
@@ -133,7 +166,7 @@ resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- end }}
 {{- end }}
 
-{{/* Common mounts: configuration, certificates, and scratch space for the read-only root file system. */}}
+{{/* Common mounts: configuration, and scratch space for the read-only root file system. */}}
 {{- define "pgha.mounts" -}}
 - {name: config, mountPath: /etc/pgha}
 - {name: scratch, mountPath: /tmp, subPath: tmp}
@@ -141,23 +174,11 @@ resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- if ne (int .Values.user.uid) 999 }}
 - {name: config, mountPath: /etc/passwd, subPath: passwd}
 {{- end }}
-{{- if .Values.tls.existingSecret }}
-- {name: tls, mountPath: /etc/pgha-tls}
-{{- end }}
-{{- if include "pgha.etcdTLS" . }}
-- {name: etcd-tls, mountPath: /etc/pgha-etcd-tls}
-{{- end }}
 {{- end }}
 
 {{- define "pgha.volumes" -}}
 - {name: config, configMap: {name: {{ include "pgha.name" . }}}}
 - {name: scratch, emptyDir: {}}
-{{- with .Values.tls.existingSecret }}
-- {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
-{{- end }}
-{{- with include "pgha.etcdTLS" . }}
-- {name: etcd-tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
-{{- end }}
 {{- end }}
 
 {{/* Pod annotations: (list $ SETTINGS). The hash triggers a rolling update for settings that are read only at startup. */}}
@@ -186,7 +207,7 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256su
   valueFrom: {fieldRef: {fieldPath: {{ index . 1 }}}}
 {{- end }}
 
-{{/* The etcd endpoints for the agents and the proxy. */}}
+{{/* The etcd endpoints for the agents. */}}
 {{- define "pgha.etcdHosts" -}}
 {{- $name := printf "%s-etcd" (include "pgha.name" .) }}{{ $hosts := list -}}
 {{- range until (int .Values.etcd.replicas) }}{{ $hosts = append $hosts (printf "%s-%d.%s:2379" $name . $name) }}{{ end -}}

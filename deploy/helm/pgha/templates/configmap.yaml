@@ -1,4 +1,5 @@
-{{- $tls := include "pgha.internalTLS" . -}}
+{{- $name := include "pgha.name" . }}{{ $tls := .Values.tls }}
+{{- $serverOnly := and $tls.existingSecret (not $tls.internal) -}}
 apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
@@ -7,12 +8,6 @@ data:
     scope: {{ include "pgha.scope" . | quote }}
     restapi:
       listen: 0.0.0.0:8008
-{{- if $tls }}
-      certfile: /etc/pgha-tls/tls.crt
-      keyfile: /etc/pgha-tls/tls.key
-    ctl:
-      insecure: true # the certificate cannot list pod IP addresses
-{{- end }}
     etcd3:
 {{- with .Values.etcd.srv }}
       srv: {{ quote . }}
@@ -29,7 +24,8 @@ data:
       listen: "*:5432"
       parameters:
         unix_socket_directories: /run/postgresql
-{{- if .Values.tls.existingSecret }}
+        ssl_ca_file: {{ print (include "pgha.tlsDirectory" .) "/ca.crt" | quote }}
+{{- if $serverOnly }}
         ssl: "on"
         ssl_cert_file: /etc/pgha-tls/tls.crt
         ssl_key_file: /etc/pgha-tls/tls.key
@@ -45,6 +41,17 @@ data:
 {{- end }}
       dcs: {{- include "pgha.settings" . | nindent 8 }}
     pgha:
+      tls:
+        {{- include "pgha.tlsSettings" . | nindent 8 }}
+        etcd: {{ ne (include "pgha.deploysEtcd" .) "" }}
+        postgresql: {{ not $serverOnly }}
+{{- if not $tls.internal }}
+{{- $hosts := $tls.hosts }}
+{{- range $suffix := list "" "-primary" "-replica" }}{{ range list "" ".%s" ".%s.svc" ".%s.svc.cluster.local" }}
+{{- $hosts = append $hosts (print $name $suffix (replace "%s" $.Release.Namespace .)) }}
+{{- end }}{{ end }}
+        hosts: {{ toJson $hosts }}
+{{- end }}
       kubernetes:
         role_label: {{ quote .Values.roleLabel.name }}
         leader_label_value: {{ quote .Values.roleLabel.primary }}
@@ -53,14 +60,15 @@ data:
         proxy: {{ include "pgha.name" . }}-proxy
 {{- end }}
       declared: {{- include "pgha.settings" . | nindent 8 }}
-  # Runs once at bootstrap and creates an application role without superuser privileges.
+  # Runs once at bootstrap and creates the application role. It must not have CREATEROLE, with which it could grant
+  # itself pg_execute_server_program before PostgreSQL 16.
   admin.sh: |
     psql --no-psqlrc --quiet --set ON_ERROR_STOP=1 --set "database=$POSTGRES_DB" "$1" <<'SQL'
-    \set password ''
-    \getenv password ADMIN_PASSWORD
+    SET log_statement = none;
+    \set password `cat /run/postgresql/admin-password 2>/dev/null`
     SELECT :'password' <> '' AND to_regrole('admin') IS NULL AS wanted \gset
     \if :wanted
-    CREATE ROLE admin LOGIN CREATEDB CREATEROLE PASSWORD :'password';
+    CREATE ROLE admin LOGIN CREATEDB PASSWORD :'password';
     ALTER DATABASE :"database" OWNER TO admin;
     \endif
     SQL
@@ -72,20 +80,14 @@ data:
   etcd.yml: |
     scope: {{ include "pgha.scope" . | quote }}
     pgha:
+      tls:
+        {{- include "pgha.tlsSettings" . | nindent 8 }}
       etcd:
         enabled: true
         data_dir: /var/lib/pgha/etcd
         listen_client: 0.0.0.0:2379
         listen_peer: 0.0.0.0:2380
         join: {{ include "pgha.etcdHosts" . }}
-{{- if $tls }}
-        certfile: /etc/pgha-etcd-tls/tls.crt
-        keyfile: /etc/pgha-etcd-tls/tls.key
-        cafile: /etc/pgha-etcd-tls/ca.crt
-        peer_certfile: /etc/pgha-etcd-tls/tls.crt
-        peer_keyfile: /etc/pgha-etcd-tls/tls.key
-        peer_cafile: /etc/pgha-etcd-tls/ca.crt
-{{- end }}
 {{- end }}
 {{- if .Values.proxy.enabled }}
   haproxy.cfg: |

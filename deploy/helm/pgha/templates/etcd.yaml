@@ -28,17 +28,14 @@ spec:
             {{- include "pgha.field" (list "PGHA_NAME" "metadata.name") | nindent 12 }}
             - {name: PGHA_EMBEDDED_ETCD_ADVERTISE_CLIENT, value: $(PGHA_NAME).{{ $name }}:2379}
             - {name: PGHA_EMBEDDED_ETCD_ADVERTISE_PEER, value: $(PGHA_NAME).{{ $name }}:2380}
+            {{- include "pgha.clusterSecretVariable" . | nindent 12 }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
           readinessProbe:
-{{- if include "pgha.internalTLS" . }}
             # The kubelet has no client certificate, so it cannot request /health.
             exec: {command: [pgha-agent, etcd-ready, /etc/pgha/etcd.yml]}
             timeoutSeconds: 5
-{{- else }}
-            httpGet: {path: /health, port: client}
-{{- end }}
             periodSeconds: 5
           lifecycle:
             # A drain can evict this pod together with the primary. Let the handover finish on a complete etcd cluster.
@@ -46,7 +43,13 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/pgha}
             {{- include "pgha.mounts" . | nindent 12 }}
+{{- if .Values.tls.internal }}
+            - {name: tls, mountPath: /etc/pgha-tls}
+{{- end }}
       volumes:
+{{- with include "pgha.internalTLS" . }}
+        - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+{{- end }}
         {{- include "pgha.volumes" . | nindent 8 }}
   volumeClaimTemplates:
     {{- include "pgha.claim" (list $ .Values.etcd.persistence "data" "etcd") | nindent 4 }}

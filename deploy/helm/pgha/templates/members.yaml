@@ -20,17 +20,31 @@ spec:
 {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
 {{- end }}
-      annotations: {{- include "pgha.annotations" (list $ .Values.roleLabel) | nindent 8 }}
+      annotations:
+        kubectl.kubernetes.io/default-container: postgres
+        {{- include "pgha.annotations" (list $ (list .Values.roleLabel .Values.tls)) | nindent 8 }}
     spec:
       {{- include "pgha.pod" (list $ "member") | nindent 6 }}
       serviceAccountName: {{ include "pgha.account" . }}
-      automountServiceAccountToken: true
+      # The database's container has no token. See the container "gateway".
+      automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
-{{- if not .Values.credentials.existingSecret }}
+{{- $token := "{name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}" }}
+{{- if or (not .Values.credentials.existingSecret) (include "pgha.generatedClusterSecret" .) }}
       initContainers:
         - name: credentials
           {{- include "pgha.container" (list $ .Values.resources false) | nindent 10 }}
-          command: [pgha-agent, credentials, {{ include "pgha.credentials" . }}, username, superuser, admin, standby, restapi]
+          command: [pgha-agent, credentials]
+          args:
+{{- with include "pgha.generatedClusterSecret" . }}
+            - --cluster-secret={{ . }}
+{{- end }}
+{{- if not .Values.credentials.existingSecret }}
+{{- range list (include "pgha.credentials" .) "username" "superuser" "admin" "standby" "restapi" }}
+            - {{ . }}
+{{- end }}
+{{- end }}
+          volumeMounts: [{{ $token }}]
 {{- end }}
       containers:
         - name: postgres
@@ -44,9 +58,22 @@ spec:
             - {name: POSTGRES_DB, value: {{ .Values.database | quote }}}
             {{- include "pgha.secret" (list $ "POSTGRES_USER" "username") | nindent 12 }}
             {{- include "pgha.secret" (list $ "POSTGRES_PASSWORD" "superuser") | nindent 12 }}
-            {{- include "pgha.secret" (list $ "ADMIN_PASSWORD" "admin") | nindent 12 }}
+            {{- include "pgha.secret" (list $ "POSTGRES_ADMIN_PASSWORD" "admin") | nindent 12 }}
             {{- include "pgha.secret" (list $ "PATRONI_REPLICATION_PASSWORD" "standby") | nindent 12 }}
             {{- include "pgha.secret" (list $ "PATRONI_RESTAPI_PASSWORD" "restapi") | nindent 12 }}
+            {{- include "pgha.clusterSecretVariable" . | nindent 12 }}
+{{- range $role := list "SUPERUSER" "REPLICATION" }}
+{{- range list "SSLCERT" "SSLKEY" }}
+            - {name: PATRONI_{{ $role }}_{{ . }}, value: {{ print (include "pgha.tlsDirectory" $) "/member.pem" | quote }}}
+{{- end }}
+{{- if and $.Values.tls.existingSecret (not $.Values.tls.internal) }}
+            # The issuer of the server's certificate is unknown, so the password authenticates the server instead.
+            - {name: PATRONI_{{ $role }}_SSLMODE, value: require}
+            - {name: PATRONI_{{ $role }}_CHANNEL_BINDING, value: require}
+{{- end }}
+{{- end }}
+            {{- include "pgha.field" (list "POD_NAMESPACE" "metadata.namespace") | nindent 12 }}
+            - {name: KUBERNETES_GATEWAY_SOCKET, value: /run/pgha-gateway/socket}
 {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
 {{- end }}
@@ -58,7 +85,7 @@ spec:
             - {name: agent, containerPort: 8008}
           # Readiness depends neither on etcd nor on the role, so standbys are ready too.
           readinessProbe:
-            httpGet: {path: /readiness, port: agent, scheme: {{ ternary "HTTPS" "HTTP" (ne (include "pgha.internalTLS" .) "") }}}
+            httpGet: {path: /readiness, port: agent}
             periodSeconds: 5
 {{- if .Values.livenessProbe.enabled }}
           livenessProbe:
@@ -82,8 +109,33 @@ spec:
 {{- end }}
             - {name: shm, mountPath: /dev/shm}
             - {name: config, mountPath: /docker-entrypoint-initdb.d/admin.sh, subPath: admin.sh}
+            - {name: gateway, mountPath: /run/pgha-gateway, readOnly: true}
+{{- if .Values.tls.existingSecret }}
+            - {name: tls, mountPath: /etc/pgha-tls}
+{{- end }}
+{{- if include "pgha.etcdTLS" . }}
+            - {name: etcd-tls, mountPath: /etc/pgha-etcd-tls}
+{{- end }}
             {{- include "pgha.mounts" . | nindent 12 }}
+        # RBAC cannot limit a patch to labels, so this container holds the token and refuses all other changes.
+        - name: gateway
+          {{- include "pgha.container" (list $ (dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "64Mi")) false) | nindent 10 }}
+          command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
+          volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $token }}]
       volumes:
+        - {name: gateway, emptyDir: {}}
+        - name: token
+          projected:
+            sources:
+              - serviceAccountToken: {path: token, expirationSeconds: 3607} # as in the default mount
+              - configMap: {name: kube-root-ca.crt, items: [{key: ca.crt, path: ca.crt}]}
+              - downwardAPI: {items: [{path: namespace, fieldRef: {fieldPath: metadata.namespace}}]}
+{{- with .Values.tls.existingSecret }}
+        - {name: tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+{{- end }}
+{{- with include "pgha.etcdTLS" . }}
+        - {name: etcd-tls, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+{{- end }}
 {{- with include "pgha.backupClaim" . }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ quote . }}}}
 {{- end }}

@@ -11,7 +11,7 @@
 {{- $rules := dict
   "member" (list (list $clients 5432) (list (list $peers.member $peers.proxy) 5432 8008) (list $v.access.monitoring 8008))
   "proxy" (list (list $clients 5432 5433) (list (list $peers.member) 7000) (list $v.access.monitoring 7000))
-  "etcd" (list (list (list $peers.member $peers.proxy $peers.etcd) 2379) (list (list $peers.etcd) 2380)) }}
+  "etcd" (list (list (list $peers.member $peers.etcd) 2379) (list (list $peers.etcd) 2380)) }}
 {{- if not $v.proxy.enabled }}{{ $_ := unset $rules "proxy" }}{{ end }}
 {{- if not (include "pgha.deploysEtcd" .) }}{{ $_ := unset $rules "etcd" }}{{ end }}
 {{- $replicas := dict "member" $v.replicas "proxy" $v.proxy.replicas "etcd" $v.etcd.replicas }}

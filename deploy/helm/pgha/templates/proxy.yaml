@@ -39,13 +39,24 @@ spec:
             {{- include "pgha.mounts" . | nindent 12 }}
         - name: addresses
           {{- include "pgha.container" (list $ (dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "64Mi")) false) | nindent 10 }}
-          command: [pgha-agent, addresses, /etc/pgha/pgha.yml, /tmp/haproxy.sock]
-          env:
-{{- range .Values.env }}{{ if hasPrefix "PATRONI_ETCD3_" .name }}
-            - {{ toJson . }}
-{{- end }}{{ end }}
+          # The proxies face the clients, so they have no credentials. They read the addresses from the agents.
+          command:
+            - pgha-agent
+            - addresses
+            - https://{{ include "pgha.name" . }}-agents:8008
+            - /tmp/haproxy.sock
+            - {{ print "--scope=" (include "pgha.scope" .) | quote }}
+            - --ca-file=/etc/pgha-ca/ca.crt
+{{- if .Values.tls.internal }}
+            - --member-name={{ include "pgha.name" . }}-members
+{{- end }}
           volumeMounts:
+            - {name: ca, mountPath: /etc/pgha-ca}
             {{- include "pgha.mounts" . | nindent 12 }}
       volumes:
+        - name: ca
+          secret:
+            secretName: {{ include "pgha.internalTLS" . | default (include "pgha.clusterSecret" .) | quote }}
+            items: [{key: ca.crt, path: ca.crt}]
         {{- include "pgha.volumes" . | nindent 8 }}
 {{- end }}

@@ -47,10 +47,11 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-{{- if not $v.credentials.existingSecret }}
+{{- with compact (list (ternary (include "pgha.credentials" .) "" (not $v.credentials.existingSecret)) (include "pgha.generatedClusterSecret" .)) }}
+  # For the init container. The gateway refuses requests for Secrets.
   - apiGroups: [""]
     resources: [secrets]
-    resourceNames: [{{ include "pgha.credentials" . }}]
+    resourceNames: {{ toJson . }}
     verbs: [get, patch]
 {{- end }}
 ---
@@ -78,4 +79,15 @@ data:
   initial-{{ $key }}: {{ b64enc . }}
 {{- end }}
 {{- end }}
+{{- end }}
+{{- if include "pgha.generatedClusterSecret" . }}
+---
+# On first start the members generate the keys "secret" and "ca.crt".
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "pgha.metadata" (list $ "member" "-cluster-secret") | nindent 2 }}
+  annotations:
+    helm.sh/resource-policy: keep # clients have the certificate of this CA
+    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 {{- end }}

@@ -42,6 +42,18 @@ spec:
   ports:
     - {name: postgres, port: 5432, targetPort: postgres}
 {{- end }}
+{{- if $v.proxy.enabled }}
+---
+# The proxies' first contact with the agents. Unlike the name of a pod, it follows a new address without a DNS delay.
+apiVersion: v1
+kind: Service
+metadata: {{- include "pgha.metadata" (list $ "member" "-agents") | nindent 2 }}
+spec:
+  publishNotReadyAddresses: true
+  selector: {{- include "pgha.selector" (list $ "member") | nindent 4 }}
+  ports:
+    - {name: rest, port: 8008, targetPort: agent}
+{{- end }}
 ---
 # Headless Services provide DNS names for the pods.
 apiVersion: v1

@@ -14,14 +14,17 @@ spec:
     - name: client
       {{- include "pgha.container" (list $ .Values.proxy.resources false) | nindent 6 }}
       env:
-        {{- include "pgha.secret" (list $ "PGUSER" "username") | nindent 8 }}
-        {{- include "pgha.secret" (list $ "PGPASSWORD" "superuser") | nindent 8 }}
-        - {name: PGDATABASE, value: postgres}
+        {{- include "pgha.secret" (list $ "SUPERUSER" "username") | nindent 8 }}
+        {{- include "pgha.secret" (list $ "PGPASSWORD" "admin") | nindent 8 }}
+        - {name: PGUSER, value: admin}
+        - {name: PGDATABASE, value: {{ quote .Values.database }}}
+        - {name: PGSSLMODE, value: require}
         - {name: PGCONNECT_TIMEOUT, value: "5"}
       command: [sh, -ec]
       args:
         - |
-          export PGUSER="${PGUSER:-postgres}"
+          [ -n "$PGPASSWORD" ] || { echo "the test logs in as admin, but the Secret has no key admin"; exit 1; }
+          export PGDATABASE="${PGDATABASE:-${SUPERUSER:-postgres}}"
           # A NetworkPolicy controller needs a moment to admit a new pod, so the first connections can be refused.
           for try in $(seq 60); do
             ! pg_isready -q -h {{ include "pgha.name" . }} -p 5432 || break

@@ -252,6 +252,10 @@ chaos: deps build ## Inject random faults into a real cluster for MINUTES, in MO
 bench: deps build ## Measure the outage of each kind of fault, in milliseconds
 	@$(STAGE) --last bench go run ./test/bench $(BENCH_ARGS)
 
+.PHONY: bench-tls
+bench-tls: deps build ## Compare switchover and quorum failover with and without TLS (as root)
+	@$(STAGE) --last bench-tls go run ./test/bench -compare-tls $(BENCH_ARGS)
+
 .PHONY: demo
 demo: deps build ## Start a cluster, kill its primary, and show what a client sees
 	@go run ./test/demo $(DEMO_ARGS)

@@ -26,6 +26,7 @@ type options struct {
 	json   string
 	etcd   int
 	hz     int
+	tls    bool
 	// patroni is the path of a Patroni executable to measure instead of pgha, or empty.
 	patroni string
 }
@@ -60,6 +61,7 @@ func parse() (options, error) {
 	flag.StringVar(&o.json, "json", "", "also write the results as JSON to this `file`; - is standard output")
 	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on separate nodes")
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
+	flag.BoolVar(&o.tls, "compare-tls", false, "only compare switchover and quorum failover with and without pgha.tls")
 	flag.StringVar(
 		&o.patroni,
 		"patroni",
@@ -90,6 +92,9 @@ func parse() (options, error) {
 }
 
 func run(ctx context.Context, o options) error {
+	if o.tls {
+		return compareTLS(ctx, o)
+	}
 	r := result{Started: time.Now().UTC()}
 	for _, mode := range o.modes {
 		for _, ttl := range o.ttls {

@@ -168,10 +168,17 @@ func TestTLS_OwnCertificatesExpire(t *testing.T) {
 		s.waitProblem(m, "the TLS certificate expired at")
 	}
 
-	_, err := s.Etcd.KillMajority(s.ctx) // the members cannot start again with an expired certificate
-	if err != nil {
-		s.Logf("kill etcd: %v", err)
+	// etcd cannot start again with an expired certificate, and the standbys cannot reconnect.
+	for _, e := range s.Etcd.Members {
+		if e.Name != primary.Name {
+			s.must(e.Kill(s.ctx))
+		}
 	}
+	s.sql(primary, "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_replication")
+	s.must(s.WaitFor(s.ctx, shortTimeout, "a standby to refuse the primary's certificate", func(context.Context) (bool, string) {
+		log, err := os.ReadFile(filepath.Join(s.Others(primary)[0].StateDir(), "postgres.log"))
+		return strings.Contains(string(log), "certificate verify failed"), fmt.Sprint(err)
+	}))
 	for _, m := range s.Members {
 		s.must(s.WaitFor(s.ctx, promoteTimeout, m.Name+" not to be the primary", func(ctx context.Context) (bool, string) {
 			code := m.Code(ctx, "/primary")

@@ -12,7 +12,6 @@ import (
 	"github.com/pgha/pgha/internal/pki"
 )
 
-// withSecret returns cfg with its own directory for the certificates.
 func withSecret(t *testing.T, cfg Config, secret string) Config {
 	t.Helper()
 	var err error
@@ -84,6 +83,7 @@ func TestTLS_EnabledWhileAllMembersAreDown(t *testing.T) {
 	}
 	for i := range cfgs {
 		cfgs[i] = withSecret(t, cfgs[i], secret)
+		cfgs[i].setDefaults()
 		r := start(t, cfgs[i])
 		go func() {
 			for {

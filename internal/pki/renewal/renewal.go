@@ -6,7 +6,6 @@ import (
 	"errors"
 	"time"
 
-	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/feature"
@@ -77,12 +76,4 @@ func problems(s pki.Status, writeErr error, now time.Time) (found []problem.Prob
 			WithRemedy("check the free space and the permissions of pgha.state_dir"))
 	}
 	return found
-}
-
-// Collector returns the metric of the certificate's expiry.
-func (r *Renewer) Collector() prometheus.Collector {
-	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "pgha_tls_certificate_expiry_timestamp_seconds",
-		Help: "Time at which the member's TLS certificate or one of its issuers expires.",
-	}, func() float64 { return float64(r.Identity.Status().NotAfter.Unix()) })
 }

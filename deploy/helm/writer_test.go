@@ -91,7 +91,7 @@ func (w *writer) resolve() {
 	var secret corev1.Secret
 	w.r.get("secrets/"+fullName+"-credentials", &secret)
 	user := url.UserPassword("admin", string(secret.Data["admin"]))
-	w.dsn.Store(new(fmt.Sprintf("postgres://%s@%s/postgres?sslmode=require", user, w.r.serviceAddress(w.service))))
+	w.dsn.Store(new(fmt.Sprintf("postgres://%s@%s/app?sslmode=require", user, w.r.serviceAddress(w.service))))
 }
 
 // serviceAddress returns the cluster IP and PostgreSQL port of a Service.

@@ -26,8 +26,8 @@ credentials:
   restapi: "" # password for REST API requests that change state
   # Use an existing Secret instead. Required key: superuser. Optional keys: username, admin, standby, restapi.
   existingSecret: ""
-# Database to create at bootstrap (default: the superuser name).
-database: ""
+# Database to create at bootstrap, owned by admin. Avoid "postgres": its owner can delay the agent's logins.
+database: app
 # Options for initdb.
 initdb: [{encoding: UTF8}, {locale: en_US.UTF-8}, data-checksums]
 

@@ -1,6 +1,7 @@
 # The default values of Patroni's chart, translated to this chart. The claim names match the old release.
 replicas: 5
 fullnameOverride: my-release-patroni
+database: postgres
 credentials: {superuser: tea, admin: cola, standby: pinacolada}
 env: [{name: PATRONI_REPLICATION_USERNAME, value: standby}]
 persistence: {size: 2Gi, mountPath: /home/postgres/pgdata, dataDirectory: pgroot/data, name: storage-volume}

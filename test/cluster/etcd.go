@@ -184,6 +184,10 @@ func (e *EtcdMember) spawn() error {
 
 // writeConfig writes the configuration for `pgha-agent etcd` on a node that runs nothing else.
 func (e *EtcdMember) writeConfig() error {
+	// The process leaves root before it could create a directory here.
+	if err := errors.Join(os.MkdirAll(e.dir, 0o700), e.etcd.c.chown(e.dir)); err != nil {
+		return fmt.Errorf("directory of etcd member %s: %w", e.Name, err)
+	}
 	section := map[string]any{"state_dir": e.dir + ".state", "etcd": e.section()}
 	if e.etcd.c.Options.TLS {
 		section["tls"] = map[string]any{"secret": e.etcd.c.Secret}

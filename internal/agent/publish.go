@@ -32,6 +32,9 @@ func (a *Agent) publish() {
 	st.Pending = election.PendingCandidacy(*v)
 	candidate := election.LocalCandidateStatus(*v, a.facts.Alive())
 	st.RefusesSwitchover, st.RefusesFailover = candidate.RefusesSwitchover, candidate.RefusesFailover
+	if st.RefusesSwitchover == "" && a.server.Has(server.SourceUnloadable) { // a promotion needs a reload
+		st.RefusesSwitchover = "PostgreSQL cannot load its configuration files; pghactl list shows the line"
+	}
 	a.facts.With(func(f *server.Facts) {
 		st.Name, st.Scope = f.Config.Name, f.Config.Scope
 		st.Epoch = f.Known.Cluster.LeaderEpoch.Epoch

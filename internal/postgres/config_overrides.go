@@ -19,6 +19,8 @@ type Overridden struct {
 	// Global holds the server-wide overrides and errors, and Names the parameters that are overridden.
 	Global []problem.Problem
 	Names  []string
+	// Unloadable holds the errors that make PostgreSQL ignore every reload, such as a syntax error.
+	Unloadable []problem.Problem
 	// Scoped holds the overrides for single databases and roles, by parameter. They may be intentional.
 	Scoped map[string][]problem.Problem
 }
@@ -89,6 +91,10 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 		switch {
 		case l.Error != "" && strings.Contains(l.Name+l.Error, "recovery_target"):
 			// A server that was promoted at a recovery target keeps these settings, without effect, until it restarts.
+		case l.Error != "" && (l.Name == "" || strings.HasPrefix(l.Error, "unrecognized")):
+			out.Unloadable = append(out.Unloadable, problem.New(problem.ParameterRejected,
+				"%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).
+				WithRemedy("fix this line: some errors make PostgreSQL ignore all configuration changes"))
 		case l.Error != "" && !a.Settings[l.Name].Pending:
 			out.Global = append(out.Global, problem.New(problem.ParameterRejected,
 				"%s: %s", l, strings.TrimPrefix(l.Name+": "+l.Error, ": ")).

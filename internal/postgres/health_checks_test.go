@@ -46,7 +46,7 @@ func (n *node) overridden(t *testing.T) {
 	n.pm.Reload()
 	standing := func() ([]problem.Problem, error) {
 		o, err := n.Overridden(t.Context())
-		return o.Global, err
+		return append(o.Global, o.Unloadable...), err
 	}
 	wantFinding(t, standing)
 	for _, same := range []string{

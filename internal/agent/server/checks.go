@@ -55,6 +55,9 @@ type checks struct {
 	accessAt  election.Instant
 }
 
+// SourceUnloadable is the source of the problems that make PostgreSQL ignore every reload.
+const SourceUnloadable = "unloadable configuration"
+
 // checkedServer is the part of postgres.Server that the checks use.
 type checkedServer interface {
 	Options() postgres.Options
@@ -133,6 +136,7 @@ func (c *checks) checkSettings(ctx context.Context) error {
 		return err
 	}
 	c.SetProblemsWhile("settings in effect", whileServerUp, o.Global...)
+	c.SetProblemsWhile(SourceUnloadable, whileServerUp, o.Unloadable...)
 	if ending, err := c.pg.ExpiringPasswords(ctx); err == nil {
 		c.SetProblems("passwords", ending...)
 	}

@@ -118,6 +118,9 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 			case f.checkConfig:
 				return checkConfig(cmd, path, f)
 			}
+			if err := restrictPrivileges(f.user); err != nil {
+				return err
+			}
 			return runAgent(cmd.Context(), path, f)
 		},
 	}

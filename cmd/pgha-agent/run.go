@@ -47,9 +47,6 @@ const (
 
 // runAgent runs the agent. As PID 1 of a container it runs the fencer instead, with the agent as a child process.
 func runAgent(ctx context.Context, path string, f flags) error {
-	if err := restrictPrivileges(f.user); err != nil {
-		return err
-	}
 	// The path must be absolute, because reloads and child processes use it from other working directories.
 	path, err := absolute(path)
 	if err != nil {

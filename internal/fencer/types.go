@@ -66,8 +66,8 @@ type Options struct {
 	// NetFence is the server's listen endpoint, which the network fence blocks shortly after T. The zero value disables
 	// the network fence. A running server keeps the endpoint it was started with.
 	NetFence netfence.Endpoint
-	// LaunchDelay is how long to wait for a fencer to listen before starting one. It gives a backup fencer that runs as
-	// root time to start a replacement that also runs as root.
+	// LaunchDelay is how long to wait for a fencer to listen before starting one. It gives a backup fencer time to
+	// start a replacement with the same capabilities.
 	LaunchDelay time.Duration
 	// ExtraArgs are appended to the fencer's command line.
 	ExtraArgs []string

@@ -57,7 +57,7 @@ func TestCredentials_OpenPatroniFile(t *testing.T) {
 	})
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the new agent has checked its credentials", func(ctx context.Context) (bool, string) {
 		why, err := standby.HTTP(ctx, http.MethodGet, "/pgha/why", nil)
-		return strings.Contains(why.Body, `"name":"member credentials","age_ms"`), fmt.Sprint(why, err)
+		return strings.Contains(why.Body, `"name":"member credentials","scope":"always","age_ms"`), fmt.Sprint(why, err)
 	}))
 	if out, err := s.Pghactl("list"); strings.Contains(out, "member credentials") {
 		t.Errorf("the previous key was rejected: %v\n%s", err, out)

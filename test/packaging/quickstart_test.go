@@ -52,6 +52,7 @@ func (c *cluster) install() {
 	h.run(`cd /usr/share && ls man/man1/{pgha-agent,pghactl}.1.gz bash-completion/completions/{pgha-agent,pghactl} \
 		zsh/vendor-completions/_pghactl fish/vendor_completions.d/pghactl.fish doc/pgha/{copyright,THIRD_PARTY_LICENSES}`)
 	h.run(`(umask 077; pgha-agent tls secret > /root/secret) &&
+		PGHA_RESTAPI_PASSWORD=a PGHA_SUPERUSER_PASSWORD=b PGHA_REPLICATION_PASSWORD=c \
 		PGHA_CLUSTER_SECRET_FILE=/root/secret pgha-agent --check-config /usr/share/doc/pgha/examples/a.yml`)
 }
 

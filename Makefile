@@ -106,12 +106,13 @@ unit-and-sim:
 	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 .PHONY: ci
-ci: tidy-check check-gen lint lint-workflows docs race sim chart kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
+ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
 
 .PHONY: tidy
 tidy: ## Update go.mod and go.sum
 	@go mod tidy
 	@go -C cmd/pgha-dump mod tidy
+	@go -C deploy/grafana mod tidy
 
 .PHONY: tidy-check
 tidy-check: ## Fail if go.mod or go.sum is not tidy
@@ -132,7 +133,7 @@ fix: ## Apply the linter's automatic fixes
 
 .PHONY: vet
 vet: ## Run go vet on everything, integration tests included
-	@$(STAGE) vet go vet -tags 'integration interop image backups' ./...
+	@$(STAGE) vet go vet -tags 'integration interop image backups monitoring' ./...
 
 .PHONY: lint
 lint: ## Run golangci-lint at the version pinned in tools/go.mod, including the format check
@@ -195,6 +196,13 @@ backups: build dumps ## Test backups, restores and dumps with real repositories;
 	@tools/deps.sh
 	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) --last backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
+
+.PHONY: monitoring
+monitoring: build ## Test the alerts and dashboards with promtool, and with a real Prometheus and Alertmanager (as root)
+	@tools/deps.sh monitoring >/dev/null
+	@$(STAGE) alerts promtool test rules deploy/prometheus/*_test.yml
+	@$(STAGE) dashboards go test -C deploy/grafana .
+	@$(IN_MEMORY) $(STAGE) monitoring go test -tags 'integration monitoring' -count=1 -timeout 15m -run '^TestMonitoring_' $(TEST_ARGS) ./test/integration
 
 .PHONY: bench-archive
 bench-archive: deps build ## Compare a failover with a hung backup repository to one without archiving (as root)
@@ -271,6 +279,8 @@ bench-restore: deps build ## Compare a restore with a switchover and with pgBack
 .PHONY: gen
 gen: ## Regenerate the generated references and man pages
 	@$(STAGE) gen go generate ./...
+	@$(STAGE) gen-dashboards go run -C deploy/grafana .
+	@cp deploy/prometheus/alerts.yml deploy/grafana/dashboards/*.json deploy/helm/pgha/monitoring
 
 .PHONY: check-gen
 check-gen: ## Fail if a generated file differs from what the code generates

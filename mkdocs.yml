@@ -36,6 +36,7 @@ nav:
       - how-to/change-settings.md
       - how-to/members.md
       - how-to/monitoring.md
+      - how-to/alerts.md
       - how-to/backups.md
       - how-to/restore.md
       - how-to/logical-dumps.md

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of the tests and the demo.
 #
-#     tools/deps.sh [interop|acceptance|image|kube]
+#     tools/deps.sh [interop|acceptance|image|kube|monitoring]
 #
 # The script installs packages only as root on Debian 12. Elsewhere it lists the requirements. It starts no daemon and
 # changes no existing service, because the tests start PostgreSQL and etcd themselves.
@@ -56,6 +56,14 @@ catatonit|catatonit|PID 1 of nodes and pod sandboxes
 ipset|ipset|NetworkPolicy enforcement
 openssl|openssl|certificates for the API server
 procps|pgrep|finding the processes of a node
+'
+# Additional packages for `tools/deps.sh monitoring`.
+readonly MONITORING='
+prometheus|prometheus|evaluating alerts and dashboard queries
+prometheus-alertmanager|prometheus-alertmanager|delivering alerts
+prometheus-postgres-exporter|prometheus-postgres-exporter|metrics of PostgreSQL
+pgbouncer|pgbouncer|the pooler dashboard
+prometheus-pgbouncer-exporter|prometheus-pgbouncer-exporter|metrics of PgBouncer
 '
 # Packages for `tools/deps.sh docs`, which needs no others.
 readonly DOCS='
@@ -136,7 +144,7 @@ install_packages() { # package...
                 ! command -v systemctl >/dev/null || systemctl disable containerd
                 continue
                 ;;
-            patroni) service=patroni ;;
+            patroni | pgbouncer | prometheus*) service=$package ;;
             *) continue ;;
         esac
         update-rc.d "$service" disable # also disables the systemd unit if systemctl is installed
@@ -149,6 +157,7 @@ main() {
         interop) needed+=$INTEROP$BACKUPS ;;
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
         image) needed+=$IMAGE ;;
+        monitoring) needed+=$MONITORING ;;
         docs) needed=$DOCS ;;
         kube) needed+=$IMAGE$KUBE ;;
     esac

@@ -50,6 +50,9 @@ stage() {
     cp LICENSE README.md CHANGELOG.md "$1"
     cp deploy/systemd/*.service "$1/systemd"
     cp deploy/examples/*.yml deploy/haproxy/haproxy.cfg "$1/examples"
+    mkdir "$1"/{prometheus,grafana}
+    cp deploy/prometheus/{alerts.yml,prometheus.yml,exporter-queries.yml,monitor-role.sql,postgres-exporter.env} "$1/prometheus"
+    cp -r deploy/grafana/{dashboards,provider.yml} "$1/grafana"
     third_party_licenses >"$1/THIRD_PARTY_LICENSES"
     for program in "${PROGRAMS[@]}"; do
         gzip -9n <"deploy/package/man/$program.1" >"$1/man/$program.1.gz"

@@ -32,6 +32,9 @@ contents:
   - {dst: /usr/share/doc/pgha, type: dir}
   - {dst: /usr/share/doc/pgha/examples, type: dir}
   - {src: examples/*, dst: /usr/share/doc/pgha/examples/}
+  - {dst: /usr/share/pgha, type: dir}
+  - {src: prometheus, dst: /usr/share/pgha/prometheus, type: tree}
+  - {src: grafana, dst: /usr/share/pgha/grafana, type: tree}
   - {src: "*.md", dst: /usr/share/doc/pgha/}
   - {src: THIRD_PARTY_LICENSES, dst: /usr/share/doc/pgha/THIRD_PARTY_LICENSES}
   - {src: LICENSE, dst: /usr/share/doc/pgha/copyright}

@@ -54,6 +54,7 @@ func (c *cluster) install() {
 	h.run(`(umask 077; pgha-agent tls secret > /root/secret) &&
 		PGHA_RESTAPI_PASSWORD=a PGHA_SUPERUSER_PASSWORD=b PGHA_REPLICATION_PASSWORD=c \
 		PGHA_CLUSTER_SECRET_FILE=/root/secret pgha-agent --check-config /usr/share/doc/pgha/examples/a.yml`)
+	h.run("cd /usr/share/pgha && ls prometheus/{alerts.yml,exporter-queries.yml,monitor-role.sql} grafana/dashboards/pgha-cluster.json")
 }
 
 // printedCommand returns the indented line of init's output that starts with prefix.

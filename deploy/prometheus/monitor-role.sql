@@ -1,0 +1,10 @@
+-- Creates the role that postgres_exporter logs in as. Run this on the primary as a superuser, then set a password with
+-- \password pgha_monitor. It can be run again.
+SELECT 'CREATE ROLE pgha_monitor' WHERE to_regrole('pgha_monitor') IS NULL \gexec
+ALTER ROLE pgha_monitor LOGIN;
+
+-- The role reads statistics, including the text of running queries, but no tables or files. pg_monitor would also
+-- reveal settings such as archive_command, which can contain credentials.
+GRANT pg_read_all_stats TO pgha_monitor;
+ALTER ROLE pgha_monitor SET search_path = pg_catalog;
+ALTER ROLE pgha_monitor SET statement_timeout = '5s';

@@ -1,4 +1,4 @@
-# PostgreSQL with pgha and pgBackRest. The image also contains HAProxy, for use in separate containers.
+# PostgreSQL with pgha and pgBackRest. The image also contains HAProxy and postgres_exporter, for use in separate containers.
 # Build it from the root of the repository:
 #
 #     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) --build-arg PG_MAJOR=15 -t pgha .
@@ -43,7 +43,8 @@ RUN set -eux; \
     sed -i 's/^# *\(en_US.UTF-8 UTF-8\)/\1/' /etc/locale.gen; \
     locale-gen; \
     apt-cache show "postgresql-$PG_MAJOR" 2>/dev/null | grep -q '^Version:' || sh /usr/share/postgresql-common/pgdg/apt.*.sh -y; \
-    apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" "postgresql-client-$PG_MAJOR" pgbackrest haproxy; \
+    apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" "postgresql-client-$PG_MAJOR" pgbackrest haproxy \
+        prometheus-postgres-exporter; \
     rm -rf /var/lib/apt/lists/*; \
     install -d -o postgres -g postgres -m 0755 /etc/pgha /docker-entrypoint-initdb.d /etc/pgbackrest/conf.d; \
     install -d -o postgres -g postgres -m 0750 /backups; \
@@ -64,7 +65,8 @@ ARG PG_MAJOR
 COPY --from=programs /usr/bin/pgha-* /usr/bin/
 COPY --from=build /out/pghactl /usr/lib/pgha/
 COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-bootstrap deploy/docker/pgha.yml /usr/lib/pgha/
-COPY deploy/docker/pghactl /usr/bin/
+COPY deploy/docker/monitor-role deploy/prometheus/monitor-role.sql deploy/prometheus/exporter-queries.yml /usr/lib/pgha/
+COPY deploy/docker/pghactl deploy/docker/postgres-exporter /usr/bin/
 COPY deploy/docker/pgha-initdb /usr/lib/postgresql/${PG_MAJOR}/bin/
 RUN set -eux; \
     ln -s pghactl /usr/lib/pgha/patronictl; \

@@ -20,12 +20,13 @@ import (
 // TestSmoke is the short installation that `make kube-smoke` runs.
 func TestSmoke(t *testing.T) {
 	r := newRelease(t, "smoke")
-	r.install(quorumMode)
+	r.install(quorumMode + exporterOnly)
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
 	r.waitForQuorumMode()
 	r.helmTest()
+	r.waitForExporters()
 	r.checkClosedToStrangers()
 	w.measure("primary frozen", r.freezePrimary)
 	w.verify()

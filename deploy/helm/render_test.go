@@ -92,7 +92,7 @@ func objects(t *testing.T, values string) []runtime.Object {
 		if err := yaml.Unmarshal([]byte(text), &document); err != nil {
 			t.Fatalf("%v\n%s", err, text)
 		}
-		if document == nil {
+		if document == nil || strings.Contains(text, "\napiVersion: monitoring.coreos.com/") { // see operatorResources
 			continue
 		}
 		object, _, err := strict.Decode([]byte(text), nil, nil)

@@ -27,7 +27,8 @@ var invalidValues = []struct{ values, message string }{
 	{"numberOfInstances: 2", `numberOfInstances=2: use replicas`},
 	{"enableMasterLoadBalancer: true", `use service.type=LoadBalancer`},
 	{"pooling: {enabled: true}", `pooling is not supported yet`},
-	{"monitoring: {pgmonitor: {}}", `scrape /metrics`},
+	{"monitoring: {pgmonitor: {}}", `use monitoring.enabled`},
+	{"monitoring: {enabled: true}", `set access.monitoring`},
 	{"shareProcessNamespace: true", `the fencer must be PID 1`},
 	// Conflicting values.
 	{"settings: {synchronous_mode: quorum}", `settings.synchronous_mode="quorum": use synchronousMode`},

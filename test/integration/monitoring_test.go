@@ -21,7 +21,8 @@ import (
 func TestMonitoring_PrometheusWithRealCluster(t *testing.T) {
 	// Separate volumes keep the disk alerts independent of this machine.
 	volumes := map[string]int64{"a": 4 << 30, "b": 4 << 30, "c": 4 << 30}
-	c := newBackupScenario(t, cluster.Options{TLS: true, Volumes: volumes}, nil)
+	c := newBackupScenario(t, cluster.Options{TLS: true, Volumes: volumes},
+		map[string]any{"verify": map[string]any{"interval": "24h"}})
 	primary := c.Primary(c.ctx)
 	c.waitBackups(1)
 	c.mustPghactl("backup", "verify", "--member", primary.Name)
@@ -37,6 +38,7 @@ func TestMonitoring_PrometheusWithRealCluster(t *testing.T) {
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
 	s.must(err)
 	s.waitNotification("PghaFailover", fmt.Sprintf("Cluster it failed over to %s (leader_lost)", successor.Name))
+	s.mustPghactl("pause") // a problem for the queries to find
 	s.waitSeries(s.panelQueries()...)
 	s.waitSeries(s.ruleSelectors()...)
 	s.waitNotification("PghaMemberMissing", fmt.Sprintf("Member %s is missing from cluster it", primary.Name))

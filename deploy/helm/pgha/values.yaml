@@ -171,7 +171,18 @@ access:
   # Clients of PostgreSQL: "cluster" (any pod, plus external clients unless service.type is ClusterIP), "namespace",
   # or a list of NetworkPolicy peers such as [{podSelector: {matchLabels: {app: shop}}}, {ipBlock: {cidr: 10.0.0.0/8}}].
   from: cluster
-  monitoring: [] # NetworkPolicy peers that may scrape metrics on ports 8008 (agents) and 7000 (proxy)
+  monitoring: [] # NetworkPolicy peers that may scrape metrics on ports 8008 (agents), 9187 (exporters) and 7000 (proxy)
+
+# Metrics, alerts and dashboards (docs/how-to/monitoring.md). Also set access.monitoring.
+monitoring:
+  enabled: false # add postgres_exporter to each member, and create the objects below
+  databases: [] # databases whose tables the vacuum alert covers (default: the value of database)
+  resources: {requests: {cpu: 20m}, limits: {memory: 128Mi}} # per exporter
+  podMonitor: true # create PodMonitors; requires the Prometheus Operator
+  interval: 15s # scrape interval
+  rules: true # create a PrometheusRule with the alerts for this release; requires the Prometheus Operator
+  dashboards: true # create a ConfigMap for Grafana's dashboard sidecar; one release is enough for all clusters
+  labels: {} # labels of these objects, for example {release: kube-prometheus-stack}
 
 # The agents need permission to label and delete the release's pods, to create Events and to store generated secrets.
 rbac:

@@ -39,3 +39,4 @@ backup:
   verify: {schedule: "CRON_TZ=Europe/Berlin 0 5 * * 6", probe: "SELECT count(*) > 0 FROM public.orders"}
   replicas: {threshold_megabytes: 10240000}
 backupStorage: {envSecret: backup-keys, filesSecret: backup-keys, mountPath: /pgbackrest, volume: {enabled: true}}
+monitoring: {enabled: true, databases: [orders, archive], podMonitor: false, rules: false} # no operator in the tests

@@ -76,7 +76,7 @@ enableConnectionPooler: *pooling
 pgbouncer: *pooling
 proxy.pgBouncer: *pooling
 pooling: *pooling
-monitoring: &metrics dashboards and exporters are not included yet; scrape /metrics on ports 8008 (agents) and 7000 (proxy), and allow Prometheus in access.monitoring
+monitoring.pgmonitor: &metrics use monitoring.enabled
 metrics: *metrics
 # Settings that have a dedicated value
 settings.synchronous_mode: use synchronousMode
@@ -129,7 +129,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if and $v.strict (has (toString $v.synchronousMode) (list "off" "false")) }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
-{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
 {{- if $errors }}
 {{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}

@@ -20,7 +20,7 @@ because its failure must not make a member unready. */}}
   env:
     {{- include "pgha.monitorPassword" . | nindent 4 }}
     - name: MONITOR_DATABASES
-      value: {{ .Values.monitoring.databases | join "," | default .Values.database | default .Values.credentials.username | quote }}
+      value: {{ .Values.monitoring.databases | join "," | default .Values.database | quote }}
   ports:
     - {name: exporter, containerPort: 9187}
 {{- end }}

@@ -43,6 +43,9 @@ spec:
 {{- range list (include "pgha.credentials" .) "username" "superuser" "admin" "standby" "restapi" }}
             - {{ . }}
 {{- end }}
+{{- if .Values.monitoring.enabled }}
+            - monitor
+{{- end }}
 {{- end }}
           volumeMounts: [{{ $token }}]
 {{- end }}
@@ -74,6 +77,9 @@ spec:
 {{- end }}
             {{- include "pgha.field" (list "POD_NAMESPACE" "metadata.namespace") | nindent 12 }}
             - {name: KUBERNETES_GATEWAY_SOCKET, value: /run/pgha-gateway/socket}
+{{- if .Values.monitoring.enabled }}
+            {{- include "pgha.monitorPassword" . | nindent 12 }}
+{{- end }}
 {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
 {{- end }}
@@ -122,6 +128,9 @@ spec:
           {{- include "pgha.container" (list $ (dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "64Mi")) false) | nindent 10 }}
           command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
           volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $token }}]
+{{- if .Values.monitoring.enabled }}
+        {{- include "pgha.exporter" . | nindent 8 }}
+{{- end }}
       volumes:
         - {name: gateway, emptyDir: {}}
         - name: token

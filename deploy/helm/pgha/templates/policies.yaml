@@ -9,7 +9,7 @@
 {{- $clients := append $from $peers.test }}
 {{- /* Each rule is (list PEERS PORT...). The agents probe port 7000 before they add a proxy to the Service. */}}
 {{- $rules := dict
-  "member" (list (list $clients 5432) (list (list $peers.member $peers.proxy) 5432 8008) (list $v.access.monitoring 8008))
+  "member" (list (list $clients 5432) (list (list $peers.member $peers.proxy) 5432 8008) (concat (list $v.access.monitoring 8008) (ternary (list 9187) list $v.monitoring.enabled)))
   "proxy" (list (list $clients 5432 5433) (list (list $peers.member) 7000) (list $v.access.monitoring 7000))
   "etcd" (list (list (list $peers.member $peers.etcd) 2379) (list (list $peers.etcd) 2380)) }}
 {{- if not $v.proxy.enabled }}{{ $_ := unset $rules "proxy" }}{{ end }}

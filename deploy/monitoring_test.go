@@ -51,10 +51,14 @@ func TestAlerts_HaveRunbookAndTest(t *testing.T) {
 
 // A misspelled code would silence an alert, or make two alerts fire for one problem.
 func TestAlerts_NameExistingProblems(t *testing.T) {
-	reference := readFile(t, "../docs/reference/problems.md")
+	var codes strings.Builder
+	files, _ := filepath.Glob("../internal/problem/codes*.go")
+	for _, file := range files {
+		codes.WriteString(readFile(t, file))
+	}
 	for _, m := range regexp.MustCompile(`code[!=~]+"([^"]+)"`).FindAllStringSubmatch(readFile(t, "prometheus/alerts.yml"), -1) {
 		for code := range strings.SplitSeq(m[1], "|") {
-			if !strings.Contains(reference, "\n## "+code+"\n") {
+			if !strings.Contains(codes.String(), `Code = "`+code+`"`) {
 				t.Errorf("the problem %s does not exist", code)
 			}
 		}

@@ -272,6 +272,10 @@ demo: deps build ## Start a cluster, kill its primary, and show what a client se
 demo-restore: deps build ## Start a cluster, drop a table, and bring it back while a client keeps writing
 	@go run ./test/demo --restore $(DEMO_ARGS)
 
+.PHONY: bench-role-change
+bench-role-change: deps build ## Compare the recorded phases of role changes with the outage that a client sees (as root)
+	@go test -tags 'integration bench' -count=1 -timeout 10m -run '^TestBench_RoleChange' -v $(TEST_ARGS) ./test/integration
+
 .PHONY: bench-restore
 bench-restore: deps build ## Compare a restore with a switchover and with pgBackRest alone (as root)
 	@go test -tags 'integration backups bench' -count=1 -timeout 60m -run '^TestBench_Restore' -v $(TEST_ARGS) ./test/integration

@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/rolechange"
 )
 
 // newFeatures registers all features (docs/development/features.md). It must be called before the agent runs and
@@ -21,6 +22,11 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addUsage(host, c)
 	p.addTLS(host, c)
 	p.addExposure(host)
+
+	roleChanges := rolechange.NewRecorder(p.agent.RoleChanges(), p.agent, p.store)
+	host.AddService(roleChanges.Service())
+	p.registry.MustRegister(roleChanges.Collector())
+
 	p.addKubernetes(host, c, path, log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)

@@ -23,7 +23,7 @@ func loadSettings(e *env, path string) (settings, error) {
 	if err != nil {
 		return s, fmt.Errorf("could not load the configuration: %w", err)
 	}
-	s.scope, s.namespace = cfg.Scope, cfg.Namespace
+	s.scope, s.configuredScope, s.namespace = cfg.Scope, cfg.Scope, cfg.Namespace
 	s.etcd = cfg.Etcd3
 	if address := cfg.RestAPI.ConnectAddress; address != "" {
 		s.localAPI = cfg.APIScheme() + "://" + address + "/patroni"

@@ -401,6 +401,12 @@ func (a *fakeAgent) switchover(path string, body []byte) fakeResponse {
 				"replay_lsn": 67108864,
 			})
 	}
+	for _, name := range a.cluster.members() {
+		key := a.cluster.get(dcs.MemberKey(name))
+		if err == nil && strings.Contains(key, `"streaming"`) && !strings.Contains(key, `"slow_to_follow"`) {
+			err = a.cluster.changeMember(name, map[string]any{"timeline": 3})
+		}
+	}
 	if err == nil {
 		err = a.cluster.put("leader", to)
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ type listOptions struct {
 	tree      bool
 	format    string // value of -f
 	watch     watchOptions
+	agents    []string // value of --agent
 }
 
 func newListCmd(a *app) *cobra.Command {
@@ -35,17 +37,23 @@ func newListCmd(a *app) *cobra.Command {
 		Long: `Show the role, state, timeline and replication lag of each member of one or more clusters. Lag is
 measured in bytes from the leader's last published WAL position.
 
-Problems are listed below the table with their cause and a suggested action. They are marked by
-severity, in descending order: "!", "*" (warning) and "-" (notice).`,
+The first lines state whether the cluster accepts writes. A member whose agent does not respond is
+shown as "not responding", and one that has left etcd as "missing". etcd's members and all problems,
+with their cause and a suggested action, are listed below the table.
+
+If etcd is unavailable, the status comes from the agents and the exit status is 1. This needs an
+agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a terminal.`,
 		Example: `  pghactl list
   pghactl list mycluster -o json
-  pghactl list --watch 1`,
+  pghactl list --watch 1
+  pghactl list mycluster --agent 10.0.0.1:8008`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
 	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show agent versions, tags and scheduled restarts")
 	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
+	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if etcd is unavailable (HOST:PORT)")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
@@ -81,22 +89,28 @@ func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) e
 		clusters = []string{""}
 	}
 	return a.repeat(ctx, opt.watch, func(ctx context.Context, w io.Writer) error {
-		views, err := a.loadViews(ctx, clusters, opt.format == "")
+		views, err := a.loadViews(ctx, clusters, opt)
 		if err != nil {
 			return err
 		}
 		if opt.timestamp && !a.out.structured() {
 			fmt.Fprintln(w, a.env.now().UTC().Format("2006-01-02 15:04:05"))
 		}
-		return a.printViews(w, views, opt)
+		if err := a.printViews(a.env.colored(w), views, opt); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(views, func(v *cluster.View) bool { return v.FromAgents }) {
+			return errors.New("could not read the cluster from etcd; the status above comes from the agents")
+		}
+		return nil
 	})
 }
 
-// loadViews loads the status of clusters. If explain is set, it also collects the problems that the agents report.
-func (a *app) loadViews(ctx context.Context, clusters []string, explain bool) ([]*cluster.View, error) {
+// loadViews loads the status of clusters. Except for patronictl's formats, it also queries the agents.
+func (a *app) loadViews(ctx context.Context, clusters []string, opt listOptions) ([]*cluster.View, error) {
 	var views []*cluster.View
 	for _, name := range clusters {
-		v, err := a.loadView(ctx, name, explain)
+		v, err := a.loadView(ctx, name, opt)
 		if err != nil {
 			return nil, err
 		}
@@ -105,24 +119,36 @@ func (a *app) loadViews(ctx context.Context, clusters []string, explain bool) ([
 	return views, nil
 }
 
-func (a *app) loadView(ctx context.Context, name string, explain bool) (*cluster.View, error) {
+func (a *app) loadView(ctx context.Context, name string, opt listOptions) (*cluster.View, error) {
 	s, err := a.connect(ctx, name)
 	if err != nil {
 		return nil, err
 	}
 	defer s.close()
-	c, err := s.Load(ctx)
-	if errors.Is(err, admin.ErrNoCluster) && a.env.patronictl { // patronictl shows an empty cluster
-		c, err = cluster.Decode(dcs.Snapshot{}, s.settings.scope), nil
+	var v *cluster.View
+	if opt.format == "" {
+		v, err = s.Observe(ctx, a.fallbackAgents(s.settings, opt.agents)...)
+	} else if c, loadErr := s.Load(ctx); loadErr == nil {
+		v = s.Status(c)
+	} else {
+		err = loadErr
 	}
-	if err != nil {
-		return nil, withStoreHint(err, s.settings)
-	}
-	v := s.Status(c)
-	if explain {
-		s.AddReports(ctx, v)
+	switch {
+	case errors.Is(err, admin.ErrNoCluster) && a.env.patronictl: // patronictl shows an empty cluster
+		return s.Status(cluster.Decode(dcs.Snapshot{}, s.settings.scope)), nil
+	case err != nil:
+		return nil, a.withLoadHint(ctx, err, s.settings)
 	}
 	return v, nil
+}
+
+// fallbackAgents returns the agents to query if the store is unavailable. The agent of the configuration file counts
+// only for its own cluster.
+func (a *app) fallbackAgents(s settings, given []string) []string {
+	if len(given) > 0 || s.localAPI == "" || s.scope != s.configuredScope {
+		return given
+	}
+	return []string{s.localAPI}
 }
 
 func (a *app) printViews(w io.Writer, views []*cluster.View, opt listOptions) error {
@@ -146,6 +172,7 @@ func (a *app) printViews(w io.Writer, views []*cluster.View, opt listOptions) er
 // printCluster prints a cluster as a table, followed by its problems.
 func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	paragraph(w, "Cluster: ", fmt.Sprintf("%s (%s)", v.Cluster, v.Identity()))
+	printHeadline(w, v.Headline)
 	t := table{cols: []column{
 		{title: "Member", wrap: true},
 		{title: "Host", wrap: true},
@@ -155,14 +182,32 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 		{title: "Receive lag", right: true},
 		{title: "Replay lag", right: true},
 	}}
+	var colors []color
 	for _, row := range orderMembers(v, opt.tree) {
 		m := row.MemberView
-		t.rows = append(t.rows, []string{
+		cells := []string{
 			row.indent + m.Name, hostCell(v, m), titleRole(m.Role), m.State,
 			numberCell(uint64(m.Timeline)), lagCell(v, m, m.ReceiveLag), lagCell(v, m, m.ReplayLag),
-		})
+		}
+		if m.NotResponding { // its last published lag says nothing about the present
+			cells[5], cells[6] = "", ""
+		}
+		t.rows, colors = append(t.rows, cells), append(colors, stateColor(v, m))
+	}
+	for _, m := range v.Missing {
+		host := hostCell(v, cluster.MemberView{Host: m.Host, Port: m.Port})
+		t.rows, colors = append(t.rows, []string{m.Name, host, "", m.State(), "", "", ""}), append(colors, red)
+	}
+	t.color = func(row, col int) color {
+		if t.cols[col].title != "State" {
+			return noColor
+		}
+		return colors[row]
 	}
 	t.render(w)
+	if summary := v.EtcdSummary(); summary != "" {
+		paragraph(w, "etcd: ", summary)
+	}
 	if opt.extended {
 		printDetails(w, v)
 	}
@@ -181,6 +226,19 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 	printProblems(w, v.Problems)
 }
 
+func printHeadline(w io.Writer, h cluster.Headline) {
+	if h.Text == "" {
+		return
+	}
+	for i, line := range wrapText(h.Text, tableWidth-len("Status:  ")) {
+		prefix := "Status:  "
+		if i > 0 {
+			prefix = strings.Repeat(" ", len(prefix))
+		}
+		fmt.Fprintln(w, prefix+paint(w, cmp.Or(severityColor(h.Severity), green), line))
+	}
+}
+
 // printProblems prints problems. A problem that several members share is printed once, with all their names.
 func printProblems(w io.Writer, problems []cluster.Problem) {
 	for i, p := range problems {
@@ -196,7 +254,7 @@ func printProblems(w io.Writer, problems []cluster.Problem) {
 			}
 		}
 		text := fmt.Sprintf("%s%s [%s]", suffixed(p.Member, ": "), p.Summary, p.Code)
-		paragraph(w, strings.ToUpper(string(p.Severity))+": ", text)
+		paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ", text)
 		if p.Decision != nil {
 			paragraph(w, "    why: ", fmt.Sprintf("%s (%s)", p.Decision.Reason, p.Decision.Rule))
 			if p.Decision.Change != "" {
@@ -256,6 +314,9 @@ func printDetails(w io.Writer, v *cluster.View) {
 			parts = append(parts, "restart scheduled at "+scheduledCell(m))
 		}
 		paragraph(w, "  "+m.Name+": ", strings.Join(parts, "; "))
+	}
+	for _, m := range v.Etcd {
+		paragraph(w, "  etcd"+prefixed(" ", m.Name)+": ", suffixed(m.Endpoint, "; ")+cmp.Or(m.Error, "version "+m.Version))
 	}
 }
 

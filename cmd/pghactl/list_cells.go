@@ -112,3 +112,14 @@ func titleRole(role string) string {
 	}
 	return strings.Join(words, " ")
 }
+
+// stateColor returns the color of a member's state.
+func stateColor(v *cluster.View, m cluster.MemberView) color {
+	switch leader := m.Name == v.Leader; {
+	case m.State == "streaming", leader && m.State == "running":
+		return green
+	case leader, m.NotResponding:
+		return red
+	}
+	return yellow
+}

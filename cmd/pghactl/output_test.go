@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/rolechange"
 )
 
 // jsonNames collects the field names of a documented type.
@@ -44,6 +45,7 @@ func TestOutput_AllFieldsDocumented(t *testing.T) {
 		cluster.View{},
 		admin.Explanation{},
 		admin.HistoryEntry{},
+		rolechange.Record{},
 		admin.SwitchoverResult{},
 		admin.MemberResult{},
 		admin.PauseResult{},

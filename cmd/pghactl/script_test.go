@@ -27,6 +27,7 @@ type scriptState struct {
 	exit       int
 	stdin      string
 	tty        bool
+	stdoutTTY  bool
 	patronictl bool // invoked under the name patronictl
 }
 
@@ -56,6 +57,7 @@ func TestScripts(t *testing.T) {
 			"piped": func(ts *testscript.TestScript, _ bool, args []string) {
 				state(ts).stdin = strings.Join(args, "\n") + "\n"
 			},
+			"terminal": func(ts *testscript.TestScript, _ bool, _ []string) { state(ts).stdoutTTY = true },
 			"exits":    cmdExits,
 			"healthy":  cmdHealthy,
 			"put":      cmdPut,
@@ -77,7 +79,7 @@ func cmdPghactl(ts *testscript.TestScript, neg bool, args []string) {
 	var stdout, stderr bytes.Buffer
 	e := scriptEnv(ts, st, &stdout, &stderr)
 	st.exit = run(context.Background(), e, args)
-	st.stdin, st.tty = "", false
+	st.stdin, st.tty, st.stdoutTTY = "", false, false
 	fmt.Fprint(ts.Stdout(), st.cluster.hideAddresses(strings.ReplaceAll(stdout.String(), ts.Getenv("WORK"), "$WORK")))
 	fmt.Fprint(ts.Stderr(), st.cluster.hideAddresses(strings.ReplaceAll(stderr.String(), ts.Getenv("WORK"), "$WORK")))
 	if neg != (st.exit != 0) {
@@ -89,7 +91,7 @@ func scriptEnv(ts *testscript.TestScript, st *scriptState, stdout, stderr *bytes
 	work := ts.Getenv("WORK")
 	e := &env{
 		stdin: strings.NewReader(st.stdin), stdout: stdout, stderr: stderr,
-		stdinTTY: st.tty, patronictl: st.patronictl,
+		stdinTTY: st.tty, stdoutTTY: st.stdoutTTY, patronictl: st.patronictl,
 		version:   "1.2.3",
 		now:       st.cluster.clock.Now,
 		configDir: filepath.Join(work, "config"),
@@ -113,7 +115,7 @@ func scriptEnv(ts *testscript.TestScript, st *scriptState, stdout, stderr *bytes
 			return os.WriteFile(path, text, 0o600)
 		},
 	}
-	for _, name := range []string{"PGHACTL_CONFIG_FILE", "PATRONICTL_CONFIG_FILE", "DCS_URL", "PGHA_SCOPE", "PATRONI_SCOPE", "PATRONI_ETCD3_HOSTS", "PGHA_RESTAPI_CONNECT_ADDRESS"} {
+	for _, name := range []string{"PGHACTL_CONFIG_FILE", "PATRONICTL_CONFIG_FILE", "DCS_URL", "NO_COLOR", "PGHA_SCOPE", "PATRONI_SCOPE", "PATRONI_ETCD3_HOSTS", "PGHA_RESTAPI_CONNECT_ADDRESS"} {
 		if v := ts.Getenv(name); v != "" {
 			e.environ = append(e.environ, name+"="+v)
 		}

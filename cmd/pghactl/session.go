@@ -60,7 +60,7 @@ func (a *app) openCluster(ctx context.Context, name string) (*session, *cluster.
 	c, err := s.Load(ctx)
 	if err != nil {
 		s.close()
-		return nil, nil, withStoreHint(err, s.settings)
+		return nil, nil, a.withLoadHint(ctx, err, s.settings)
 	}
 	return s, c, nil
 }
@@ -72,6 +72,29 @@ func (a *app) load(ctx context.Context, name string) (*cluster.State, error) {
 		s.close()
 	}
 	return c, err
+}
+
+// withLoadHint is like withStoreHint, but also recognizes a member's name that was given in place of the cluster's, and
+// a configured cluster that has not been bootstrapped yet.
+func (a *app) withLoadHint(ctx context.Context, err error, s settings) error {
+	if !errors.Is(err, admin.ErrNoCluster) || s.configuredScope == "" || a.env.patronictl {
+		return withStoreHint(err, s)
+	}
+	if s.scope == s.configuredScope {
+		return admin.WithHint(err, "if the agents were just started, wait a few seconds; if not, check that they run, "+
+			"and check the cluster name and the namespace (%s)", s.origin())
+	}
+	c, loadErr := a.load(ctx, s.configuredScope)
+	switch {
+	case loadErr != nil:
+		return withStoreHint(err, s)
+	case hasMember(c, s.scope):
+		return admin.WithHint(err, "%s is a member of cluster %s, but this argument is the name of a cluster\n"+
+			"to promote the member, run: pghactl switchover --candidate %[1]s\n"+
+			"to retire it, stop its agent; pghactl remove deletes a whole cluster", s.scope, c.Scope)
+	}
+	return admin.WithHint(err, "the configured cluster is %s, and it has no member %s either; its members are: %s",
+		c.Scope, s.scope, cluster.JoinNames(c.Members))
 }
 
 // withStoreHint attaches a hint that names the settings to check after a failure to read the consensus store.

@@ -16,6 +16,9 @@ import (
 // settings identifies a cluster and how to connect to it. In order of precedence, the values come from flags, the
 // environment, the configuration file and defaults.
 type settings struct {
+	// configuredScope is the cluster of the configuration file. A flag or argument may select another.
+	configuredScope string
+
 	scope     string
 	namespace string
 	file      string // path of the configuration file; empty if none was read

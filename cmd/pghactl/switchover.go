@@ -135,6 +135,7 @@ func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOpti
 	if a.env.patronictl {
 		opt.timeout = 0
 	}
+	opt.Requester = cmp.Or(a.env.getenv("SUDO_USER"), a.env.getenv("USER"), a.env.getenv("LOGNAME"))
 	result, err := s.Switchover(ctx, c, opt.Move, opt.timeout)
 	if resp, ok := errors.AsType[*admin.ResponseError](err); ok && a.env.patronictl {
 		_, err = fmt.Fprintln(a.env.stdout, patronictlSwitchoverFailure(opt.Move, resp))
@@ -260,5 +261,12 @@ func (a *app) printSwitchover(r admin.SwitchoverResult) error {
 		a.env.infof("%s was %s (%d bytes) behind the old leader's last reported position; that WAL may be lost",
 			r.Requested, humanize.IBytes(*r.LagBefore), *r.LagBefore)
 	}
-	return a.printTopology(a.env.stdout, r.After)
+	if err := a.printTopology(a.env.colored(a.env.stdout), r.After); err != nil {
+		return err
+	}
+	if len(r.Rejoining) > 0 {
+		a.env.infof("not streaming from %s yet: %s; to follow the progress, run: pghactl list %s --watch 1",
+			r.Leader, strings.Join(r.Rejoining, ", "), r.Cluster)
+	}
+	return nil
 }

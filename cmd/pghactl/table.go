@@ -26,16 +26,30 @@ type column struct {
 type table struct {
 	cols []column
 	rows [][]string
+	// color, if set, returns the color of a cell. note, if set, returns text to print below a row.
+	color func(row, col int) color
+	note  func(row int) string
 }
 
 func (t table) render(w io.Writer) {
 	widths := t.widths()
-	for _, row := range append([][]string{titles(t.cols)}, t.rows...) {
+	for n, row := range append([][]string{titles(t.cols)}, t.rows...) {
 		cells := make([][]string, len(row))
 		for i, cell := range row {
-			cells[i] = wrapText(cell, widths[i])
+			c := noColor
+			if n == 0 {
+				c = bold
+			} else if t.color != nil {
+				c = t.color(n-1, i)
+			}
+			for _, line := range wrapText(cell, widths[i]) {
+				cells[i] = append(cells[i], paint(w, c, line))
+			}
 		}
 		printRow(w, t.cols, widths, cells, "", columnGap, "")
+		if n > 0 && t.note != nil {
+			paragraph(w, "    ", t.note(n-1))
+		}
 	}
 }
 
@@ -108,7 +122,7 @@ func printRow(w io.Writer, cols []column, widths []int, cells [][]string, before
 func textWidth(s string) int {
 	width := 0
 	for line := range strings.SplitSeq(s, "\n") {
-		width = max(width, utf8.RuneCountInString(line))
+		width = max(width, utf8.RuneCountInString(withoutColor(line)))
 	}
 	return width
 }

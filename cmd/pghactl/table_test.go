@@ -66,7 +66,7 @@ func TestList_FitsWidthWithLongNames(t *testing.T) {
 		printCluster(&b, v, opt)
 		assertFits(t, b.String())
 		squeezed := strings.Join(strings.Fields(strings.ReplaceAll(b.String(), "\n", "")), "")
-		if !strings.Contains(squeezed, "customer-orders-database-9:isaknownmember") {
+		if !strings.Contains(squeezed, "customer-orders-database-9:ismissing") {
 			t.Errorf("a problem is missing in\n%s", b.String())
 		}
 	}
@@ -75,12 +75,12 @@ func TestList_FitsWidthWithLongNames(t *testing.T) {
 func TestWhy_FitsWidth(t *testing.T) {
 	var b bytes.Buffer
 	long := strings.Repeat("a very long reason that needs wrapping, ", 10)
-	printExplanation(&b, admin.Explanation{
+	printExplanations(&b, []admin.Explanation{{
 		Member: "a", Role: "leader", State: "running", Reachable: true,
 		Now: &restapi.CurrentRule{Rule: "r", Reason: long, Problems: []problem.Problem{{Summary: long}}},
 		Decisions: []cluster.Decision{{At: time.Unix(0,
 			0).UTC(), Rule: "r", Reason: long, Change: long, Actions: []string{long}, Result: long}},
-	})
+	}}, whyOptions{})
 	assertFits(t, b.String())
 }
 

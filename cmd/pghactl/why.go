@@ -15,39 +15,50 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
+type whyOptions struct {
+	last      int
+	verbose   bool
+	decisions bool // show the decisions of healthy members too
+	agents    []string
+}
+
 func newWhyCmd(a *app) *cobra.Command {
-	var last int
-	var addresses []string
+	var opt whyOptions
 	cmd := &cobra.Command{
 		Use:   "why [CLUSTER] [MEMBER…]",
-		Short: "Explain each member's recent decisions",
-		Long: `Show each member's most recent decisions: the rule that applied, the reason, and the event that
-would change the decision. Members that do not respond are reported as such.
+		Short: "Explain what each member is doing, and why",
+		Long: `Show the rule that currently applies on each member, and its reason. A healthy member takes one
+line. For any other, its problems and most recent decisions follow, with the event that would change
+them. --last shows the decisions of all members, and -v also their background tasks.
 
 This also works while the consensus store is down: use --agent, or an agent's configuration file
 (-c). The rule reference in the documentation describes every rule.`,
 		Example: `  pghactl why
+  pghactl why -v
   pghactl why node2 --last 10
   pghactl why -o json
   pghactl why --agent 10.0.0.1:8008`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if last < 1 {
+			if opt.last < 1 {
 				return usagef("--last needs a positive number")
 			}
-			return a.runWhy(cmd.Context(), args, last, addresses)
+			opt.decisions = opt.verbose || cmd.Flags().Changed("last")
+			return a.runWhy(cmd.Context(), args, opt)
 		},
 		ValidArgsFunction: a.memberArgs,
 	}
-	cmd.Flags().IntVarP(&last, "last", "n", 3, "number of decisions to show for each member")
-	cmd.Flags().StringSliceVar(&addresses, "agent", nil, "query these agents (HOST:PORT) without the consensus store")
+	cmd.Flags().IntVarP(&opt.last, "last", "n", 3, "number of decisions to show for each member")
+	cmd.Flags().BoolVarP(&opt.verbose, "verbose", "v", false, "show the decisions and background tasks of all members")
+	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "query these agents (HOST:PORT) without the consensus store")
 	return cmd
 }
 
-func (a *app) runWhy(ctx context.Context, args []string, last int, addresses []string) error {
-	s, c, names, err := a.connectOrDiscover(ctx, args, addresses)
+func (a *app) runWhy(ctx context.Context, args []string, opt whyOptions) error {
+	s, c, names, err := a.connectOrDiscover(ctx, args, opt.agents)
 	if err != nil {
 		return err
 	}
@@ -56,19 +67,14 @@ func (a *app) runWhy(ctx context.Context, args []string, last int, addresses []s
 	if err != nil {
 		return err
 	}
-	explanations := s.Explain(ctx, c, members, last)
+	explanations := s.Explain(ctx, c, members, opt.last)
 	if a.out.structured() {
 		doc := map[string]any{"cluster": c.Scope, "members": explanations}
 		if err := encode(a.env.stdout, a.out.format, doc); err != nil {
 			return err
 		}
 	} else {
-		for i, e := range explanations {
-			if i > 0 {
-				fmt.Fprintln(a.env.stdout)
-			}
-			printExplanation(a.env.stdout, e)
-		}
+		printExplanations(a.env.colored(a.env.stdout), explanations, opt)
 	}
 	if slices.ContainsFunc(explanations, func(e admin.Explanation) bool { return e.Reachable }) {
 		return nil
@@ -105,24 +111,73 @@ func (a *app) connectOrDiscover(
 	return s, s.Discover(ctx, addresses), nil, nil
 }
 
-func printExplanation(w io.Writer, e admin.Explanation) {
-	fmt.Fprintf(w, "%s (%s, %s)\n", e.Member, titleRole(e.Role), e.State)
-	if e.Error != "" {
-		paragraph(w, "  unavailable: ", e.Error)
-		return
+// printExplanations prints one line for each member, followed by the details that opt or its condition calls for.
+func printExplanations(w io.Writer, explanations []admin.Explanation, opt whyOptions) {
+	label := func(e admin.Explanation) string {
+		return fmt.Sprintf("%s (%s, %s)", e.Member, titleRole(e.Role), e.State)
 	}
-	if now := e.Now; now != nil {
-		paragraph(w, "  now  ", fmt.Sprintf("%s (for %s)", now.Rule, roundMillis(now.AgeMS)))
-		paragraph(w, "    ", now.Reason)
-		for _, p := range now.Problems {
-			paragraph(w, "    problem: ", fmt.Sprintf("%s [%s, %s]", p, p.Severity, p.Code))
+	width := 0
+	for _, e := range explanations {
+		width = max(width, min(textWidth(label(e)), maxLabelWidth))
+	}
+	detailed := false
+	for _, e := range explanations {
+		if detailed {
+			fmt.Fprintln(w)
 		}
+		c, text := yellow, "no decision yet"
+		switch {
+		case e.Error != "":
+			c, text = red, "unavailable: "+e.Error
+		case e.Now != nil:
+			text = fmt.Sprintf("%s [%s, %s]", e.Now.Reason, e.Now.Rule, roundMillis(e.Now.AgeMS))
+			if e.Steady() && len(e.Now.Problems) == 0 {
+				c = green
+			}
+		}
+		if n := textWidth(label(e)); n > width {
+			fmt.Fprintln(w, paint(w, c, label(e)))
+			paragraph(w, "    ", text)
+		} else {
+			paragraph(w, paint(w, c, label(e))+strings.Repeat(" ", width-n)+columnGap, text)
+		}
+		detailed = e.Error == "" && printExplanation(w, e, opt)
+	}
+}
+
+// maxLabelWidth is the width of a member's name, role and state beyond which the reason starts on a new line.
+const maxLabelWidth = 40
+
+// printExplanation prints the details of a member, and reports whether they included its decisions.
+func printExplanation(w io.Writer, e admin.Explanation, opt whyOptions) bool {
+	var tasks []restapi.TaskStatus
+	if now := e.Now; now != nil {
+		for _, p := range now.Problems {
+			text := p.String()
+			if p.Summary == now.Reason {
+				text = p.Remedy
+			}
+			if p.Code != problem.DecisionBlocked {
+				paragraph(w, "  "+paint(w, severityColor(p.Severity), string(p.Severity)+":")+" ", text+" ["+string(p.Code)+"]")
+			}
+		}
+		tasks = slices.DeleteFunc(slices.Clone(now.Tasks),
+			func(t restapi.TaskStatus) bool { return !opt.verbose && t.Failure == "" })
+	}
+	if !opt.verbose && e.Sync != nil && e.Sync.Applied == "yes" {
+		e.Sync = nil
 	}
 	printFailoverState(w, e.FailoverState)
-	if len(e.Decisions) == 0 {
-		fmt.Fprintln(w, "  no decision yet")
+	decisions := opt.decisions || !e.Steady()
+	if decisions {
+		printDecisions(w, e.Decisions)
 	}
-	for _, d := range e.Decisions {
+	printTasks(w, tasks)
+	return decisions
+}
+
+func printDecisions(w io.Writer, decisions []cluster.Decision) {
+	for _, d := range decisions {
 		paragraph(w, "  "+d.At.Format("2006-01-02 15:04:05.000")+"  ", d.Rule)
 		paragraph(w, "    ", d.Reason)
 		for _, action := range d.Actions {
@@ -134,9 +189,6 @@ func printExplanation(w io.Writer, e admin.Explanation) {
 		if d.Change != "" {
 			paragraph(w, "    would change: ", d.Change)
 		}
-	}
-	if e.Now != nil {
-		printTasks(w, e.Now.Tasks)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 	"go.uber.org/zap/zaptest"
 
 	"github.com/pgha/pgha/internal/cluster"
@@ -109,7 +110,7 @@ func TestClient_DecodesRealServerResponses(t *testing.T) {
 			{At: at, Rule: "older", Reason: "first", Actions: []string{}},
 		},
 	}
-	if diff := cmp.Diff(wantWhy, why); diff != "" {
+	if diff := cmp.Diff(wantWhy, why, cmpopts.IgnoreUnexported(why)); diff != "" {
 		t.Errorf("why (-want +got):\n%s", diff)
 	}
 	st, err := s.MemberStatus(t.Context(), m)

@@ -1,6 +1,7 @@
 package admin
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Explanation holds a member's recent decisions, or the reason why they are unavailable. Its JSON form is documented
@@ -26,6 +28,24 @@ type Explanation struct {
 	Error     string               `json:"error,omitempty"`
 	FailoverState
 	Decisions []cluster.Decision `json:"decisions"` // newest first
+
+	noResponse bool
+	known      *restapi.KnownCluster
+	status     client.PeerStatus // only without the store
+}
+
+// Steady reports whether the member is in the settled state of its role, with nothing to wait for.
+func (e Explanation) Steady() bool { return e.Now != nil && strings.HasSuffix(e.Now.Rule, ".steady") }
+
+// report returns e for cluster.View.AddLive.
+func (e Explanation) report() cluster.Report {
+	r := cluster.Report{
+		Member: e.Member, NoResponse: e.noResponse, Now: e.Now, Decisions: e.Decisions, Cluster: e.known, Status: e.status,
+	}
+	if !e.Reachable {
+		r.Error = e.Error
+	}
+	return r
 }
 
 // FailoverState is a member's freeze, vote, failsafe promise and synchronous standby set.
@@ -87,23 +107,27 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 	if state.WithoutStore() {
 		e.Role = "unknown"
 		if status, err := c.MemberStatus(ctx, m); err == nil {
-			e.Role, e.State = status.Role, string(status.State)
+			e.Role, e.State, e.status = status.Role, string(status.State), status
 		}
 	}
 	var doc struct {
 		Name string              `json:"name"`
 		Now  restapi.CurrentRule `json:"now"`
 		FailoverState
-		Decisions []cluster.Decision `json:"decisions"` // oldest first
+		Decisions []cluster.Decision    `json:"decisions"` // oldest first
+		Cluster   *restapi.KnownCluster `json:"cluster"`
 	}
 	if err := c.getJSON(ctx, m, "/pgha/why", &doc); err != nil {
 		e.Error = err.Error()
+		if failure, ok := errors.AsType[*client.Error](err); ok && failure.Kind <= client.KindName {
+			e.noResponse, e.State = true, "not responding"
+		}
 		if _, responded := errors.AsType[*ResponseError](err); responded && !m.IsPgha() {
 			e.Reachable, e.Error = true, "this member runs Patroni, which does not report its decisions"
 		}
 		return e
 	}
-	e.Reachable, e.FailoverState = true, doc.FailoverState
+	e.Reachable, e.FailoverState, e.known = true, doc.FailoverState, doc.Cluster
 	if doc.Name != "" {
 		e.Member = doc.Name
 	}
@@ -118,30 +142,55 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 }
 
 // Discover builds a member list without the consensus store, for use with Explain. It contains the agents at the
-// given addresses (URLs or HOST:PORT) and the peers in their failsafe lists (row D-72).
+// given addresses (URLs or HOST:PORT), and the members that they last observed or have in their failsafe lists (row
+// D-72). The list is sorted by name; an agent that does not respond is named by its address.
 func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.State {
-	byURL := map[string]cluster.Member{}
-	add := func(name, url string) cluster.Member {
-		var m cluster.Member
-		m.Name, m.APIURL, m.PghaVersion, m.State = name, url, "unknown", election.StateUnknown
-		byURL[strings.TrimSuffix(url, "/patroni")] = m
-		return m
-	}
-	for _, address := range addresses {
+	ctx, cancel := context.WithTimeout(ctx, reportTimeout)
+	defer cancel()
+	found := make([][]restapi.KnownMember, len(addresses))
+	var wg sync.WaitGroup
+	for i, address := range addresses {
 		if !strings.Contains(address, "://") {
 			address = "http://" + address
 		}
-		var peers map[string]string
-		if c.getJSON(ctx, add(address, address), "/failsafe", &peers) != nil {
-			continue // the agent has no failsafe list, or is unreachable, which Explain will report
-		}
-		for name, url := range peers {
-			add(name, url)
+		wg.Go(func() { found[i] = c.peersOf(ctx, address) })
+	}
+	wg.Wait()
+	byName := map[string]cluster.Member{}
+	for _, known := range slices.Concat(found...) {
+		m := byName[known.Name]
+		m.Name, m.PghaVersion, m.State = known.Name, "unknown", election.StateUnknown
+		m.APIURL, m.ConnURL = cmp.Or(m.APIURL, known.APIURL), cmp.Or(m.ConnURL, known.ConnURL)
+		byName[m.Name] = m
+	}
+	for name, m := range byName { // another agent may have supplied the name of an address that does not respond
+		if name != m.APIURL {
+			delete(byName, m.APIURL)
+			delete(byName, strings.TrimSuffix(m.APIURL, "/patroni"))
 		}
 	}
 	state := &cluster.State{Scope: c.opts.Scope}
-	for _, url := range slices.Sorted(maps.Keys(byURL)) {
-		state.Members = append(state.Members, byURL[url])
+	for _, name := range slices.Sorted(maps.Keys(byName)) {
+		state.Members = append(state.Members, byName[name])
 	}
 	return state
+}
+
+// peersOf returns the agent at url, followed by the members that it reports.
+func (c *Client) peersOf(ctx context.Context, url string) []restapi.KnownMember {
+	var agent cluster.Member
+	agent.Name, agent.APIURL = url, url
+	var why restapi.WhyDocument
+	_ = c.getJSON(ctx, agent, "/pgha/why?last=1", &why) // Explain reports an agent that does not respond
+	peers := []restapi.KnownMember{{Name: cmp.Or(why.Name, url), APIURL: url}}
+	if why.Cluster != nil {
+		return append(peers, slices.DeleteFunc(why.Cluster.Members, func(m restapi.KnownMember) bool { return m.Missing })...)
+	}
+	var failsafe map[string]string
+	if c.getJSON(ctx, agent, "/failsafe", &failsafe) == nil {
+		for name, url := range failsafe {
+			peers = append(peers, restapi.KnownMember{Name: name, APIURL: url})
+		}
+	}
+	return peers
 }

@@ -10,15 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
-)
-
-// These limit how long AddReports waits for agents, because a prompt status matters more than a complete one. The
-// shorter timeout applies if the consensus store shows no problem.
-const (
-	reportTimeout        = 1500 * time.Millisecond
-	healthyReportTimeout = time.Second
 )
 
 // Status returns the members of the cluster and the problems that are visible in the consensus store.
@@ -26,30 +18,8 @@ func (c *Client) Status(state *cluster.State) *cluster.View {
 	v := cluster.ViewOf(state, c.opts.Namespace)
 	v.Problems = append(v.Problems, cluster.Problems(state)...)
 	v.Problems = append(v.Problems, cluster.InvalidKeyProblems(state, BasePath(c.opts.Namespace, c.opts.Scope))...)
+	v.Summarize()
 	return v
-}
-
-// AddReports queries the pgha agents and adds the problems that they report to v, a result of Status.
-func (c *Client) AddReports(ctx context.Context, v *cluster.View) {
-	timeout := healthyReportTimeout
-	for _, p := range v.Problems {
-		if p.Severity != problem.Info {
-			timeout = reportTimeout
-		}
-	}
-	var members []cluster.Member
-	for _, m := range v.Source.Members {
-		if m.IsPgha() && m.APIURL != "" {
-			members = append(members, m)
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	var reports []cluster.Report
-	for _, e := range c.Explain(ctx, v.Source, members, 1) {
-		reports = append(reports, cluster.Report{Member: e.Member, Error: e.Error, Now: e.Now, Decisions: e.Decisions})
-	}
-	v.AddReports(reports)
 }
 
 // MemberStatus returns a member's response to GET /patroni, which has a body in every state (row R-034).

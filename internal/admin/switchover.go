@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
+	"slices"
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -19,6 +21,8 @@ const (
 	// switchoverTimeout only matters if the agent hangs: it normally responds within 2 * max(10 s, loop_wait)
 	// (row R-108).
 	switchoverTimeout = 5 * time.Minute
+	// rejoinTimeout is how long a successful move waits for the standbys, so that its result shows a settled cluster.
+	rejoinTimeout = 10 * time.Second
 )
 
 // Preflight checks whether a switchover or failover is possible, and whether it would be slow or lose data. It changes
@@ -55,6 +59,8 @@ type SwitchoverResult struct {
 	Message   string     `json:"message"`
 	Seconds   float64    `json:"seconds"`
 	LagBefore *uint64    `json:"candidate_lag_bytes_before,omitempty"`
+	// Rejoining names the members that did not stream from the new leader yet when the wait for them ended.
+	Rejoining []string `json:"rejoining,omitempty"`
 	// After is nil if the request was written to the consensus store and its outcome was not awaited.
 	After *cluster.View `json:"after,omitempty"`
 }
@@ -108,14 +114,43 @@ func (c *Client) Switchover(
 	if err != nil {
 		return result, err
 	}
+	if wait {
+		result.Rejoining = c.waitStandbys(ctx, state, move)
+	}
 	after, err := c.Load(ctx)
 	if err != nil {
 		return result, fmt.Errorf("%s, but %w", result.Message, err)
 	}
 	result.After = cluster.ViewOf(after, c.opts.Namespace)
-	result.After.Problems = append(result.After.Problems, cluster.Problems(after)...)
+	for _, p := range cluster.Problems(after) {
+		if !slices.Contains(result.Rejoining, p.Member) || p.Code == problem.PostgresStartFailed {
+			result.After.Problems = append(result.After.Problems, p)
+		}
+	}
 	result.Leader = result.After.Leader
 	return result, nil
+}
+
+// waitStandbys waits briefly until the members that were healthy before a move stream from the new leader. It returns
+// those that do not. The old leader of a failover is not awaited, because it has usually failed.
+func (c *Client) waitStandbys(ctx context.Context, before *cluster.State, move cluster.Move) (rejoining []string) {
+	defer c.startStep("waiting for the standbys to follow the new leader")()
+	// The move has succeeded, so a timeout is not an error.
+	_ = c.waitForState(ctx, rejoinTimeout, func(now *cluster.State) (string, bool, error) {
+		leader, _ := now.LeadingMember()
+		rejoining = nil
+		awaited := false
+		for _, old := range before.Members {
+			m, registered := now.Find(old.Name)
+			healthy := before.IsLeader(old) || old.ReplicationState == "streaming"
+			following := m.ReplicationState == "streaming" && m.Timeline >= leader.Timeline
+			if registered && healthy && !now.IsLeader(m) && !following {
+				rejoining, awaited = append(rejoining, m.Name), awaited || !move.Failover || !before.IsLeader(old)
+			}
+		}
+		return "", !awaited, nil
+	})
+	return rejoining
 }
 
 // waitSwitchover waits for the outcome of a request that may be in progress, and returns the success message.
@@ -222,6 +257,9 @@ func (c *Client) sendSwitchover(ctx context.Context, state *cluster.State, move 
 	if move.Candidate != "" {
 		body["candidate"] = move.Candidate
 	}
+	if move.Requester != "" {
+		body["requester"] = move.Requester
+	}
 	if !move.At.IsZero() {
 		body["scheduled_at"] = move.At.Format(time.RFC3339)
 	}
@@ -240,6 +278,7 @@ func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, mov
 	}
 	kv, _ := now.Snapshot.Get(dcs.KeyFailover)
 	request := election.FailoverRequest{Leader: move.Leader, Candidate: move.Candidate, ScheduledAt: move.At}
+	request.Requester = restapi.CleanRequester(move.Requester)
 	if move.Failover {
 		request.Leader = ""
 	}

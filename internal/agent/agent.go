@@ -34,6 +34,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/rolechange"
 )
 
 // storeTimeout limits one short write to the store. It does not affect any lease deadline.
@@ -90,6 +91,8 @@ type Agent struct {
 	wall           wallClock
 	declared       *declared
 	tasks          task.Runner
+	roleChanges    *rolechange.Tracker
+	wasPaused      bool // at the previous decision
 
 	published       atomic.Pointer[publication]
 	publishedSignal chan struct{}
@@ -117,6 +120,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	a := &Agent{
 		opt: o, store: o.Store, pg: o.Postgres, settled: make(chan struct{}), publishedSignal: make(chan struct{}, 1),
+		roleChanges: rolechange.NewTracker(),
 	}
 	runtimeCtx, cancel := context.WithCancel(ctx)
 	a.runtime, a.cancelRuntime = host.New(runtimeCtx, o.Clock), cancel
@@ -232,6 +236,7 @@ func (a *Agent) ReloadNow() error {
 		return fmt.Errorf("could not reload the configuration file, so the previous settings remain in effect: %w", err)
 	}
 	a.facts.Reload(c)
+	a.Log.Info("reloaded the configuration file")
 	a.reportConfig(c)
 	a.publish() // a client that waits for the reload must not see the state from before it
 	a.wake()
@@ -252,7 +257,8 @@ var _ member.Hooks = (*Agent)(nil)
 // Decided reports a plan in the log, the journal and the callbacks before the member executes it.
 func (a *Agent) Decided(v *election.View, p *election.Plan) {
 	a.detectClockStep()
-	a.recordDecision(v, *p)
+	a.recordDecision(v, explainFailsafe(v, *p))
+	a.observeEvents(v, p)
 	a.logHeartbeat(v, p)
 	a.scripts.Notify(a.scripts.WithoutJob(v, p)...)
 	a.tasks.Begin(v, true)
@@ -305,8 +311,8 @@ func (a *Agent) recordDecision(v *election.View, p election.Plan) {
 		zap.String("role", v.Local.Role.String()), zap.Uint32("timeline", uint32(v.Local.Timeline)),
 		zap.Stringer("lsn", v.Local.LSN),
 	}
-	if v.LeaderLease.Held() {
-		fields = append(fields, zap.Duration("lease_remaining", v.LeaderLease.ExpiresAt()-v.Now))
+	if own := v.LeaderLease; own.Held() { // failsafe promises extend the lease
+		fields = append(fields, zap.Duration("lease_remaining", max(own.Sent, own.Promised)+own.TTL-v.Now))
 	}
 	if p.Change != "" {
 		fields = append(fields, zap.String("change", p.Change))
@@ -315,6 +321,8 @@ func (a *Agent) recordDecision(v *election.View, p election.Plan) {
 	case p.Rule == "guard.refused":
 		a.metrics.GuardRefused()
 		a.Log.Error("safety guard rejected the agent's plan; this is a bug in pgha, please report it", fields...)
+	case p.Rule == ruleFailsafe:
+		a.Log.Warn("failsafe mode: etcd is unreachable; the primary keeps running while all members respond", fields...)
 	case p.Problem:
 		a.Log.Warn("decision changed", fields...)
 	default:

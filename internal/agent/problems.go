@@ -13,7 +13,10 @@ import (
 // currentProblems returns all problems of this member, starting with the problem of the last plan, if any.
 func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	var out []problem.Problem
-	if last.Problem {
+	if last.Rule == ruleFailsafe {
+		out = append(out, problem.New(problem.FailsafeActive, "%s", last.Reason).
+			WithRemedy("restore etcd; until then, do not stop or restart any member"))
+	} else if last.Problem {
 		out = append(out, problem.New(problem.DecisionBlocked, "%s", last.Reason).
 			WithRemedy("run pghactl why to see what would change this decision"))
 	}

@@ -57,7 +57,7 @@ func (a *Agent) publish() {
 		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation)
 		st.ConfigRevision, st.TTL = a.server.LoadedConfig(f), f.Dynamic.TTL
 	})
-	st.DCSLastSeen = a.dcsLastSeen()
+	st.DCSLastSeen, st.OutageSince = a.dcsLastSeen(), a.roleChanges.OutageSince()
 	job, prog := v.Job, a.progress.View()
 	if job.Kind != election.JobNone {
 		st.Job = restJob(job, prog, v.Now)
@@ -168,6 +168,7 @@ func viewState(f *server.Facts) restapi.ViewState {
 		// lag.
 		Leader: c.Leader.Name, LeaderOptime: f.Optime, StandbyCluster: d.StandbyCluster != nil,
 		MaximumLag: int64(d.MaximumLagOnFailover), FailsafeMode: d.FailsafeMode, Config: f.RawConfig,
+		Members: c.Members, Departed: f.Known.Departed,
 	}
 	if d.SynchronousMode != config.SyncOff {
 		v.SynchronousMode = d.SynchronousMode.String()

@@ -18,6 +18,8 @@ type Move struct {
 	Candidate string // the next leader; empty selects the best standby
 	At        time.Time
 	Failover  bool // a manual failover, which may promote a member that lacks commits
+	// Requester names the person or tool, for the record of the role change. It is optional.
+	Requester string
 }
 
 // Kind returns "switchover" or "failover".

@@ -39,7 +39,9 @@ func Problems(c *State) []Problem {
 	f.inCluster()
 	f.inSync()
 	f.inVotes()
-	f.absent()
+	for _, name := range c.MissingMembers() {
+		f.found = append(f.found, missingProblem(MissingMember{Name: name}))
+	}
 	for _, m := range c.Members {
 		f.inMember(m)
 	}
@@ -172,25 +174,6 @@ func (f *finder) inMember(m Member) {
 	}
 }
 
-// absent finds members that the failsafe set or the sync key names, but that have no member key.
-func (f *finder) absent() {
-	expected := map[string]string{}
-	for _, m := range f.Failsafe {
-		expected[m.Name] = "is a known member"
-	}
-	if f.Config.SyncMode != "" {
-		for _, name := range f.syncStandbys() {
-			expected[name] = "is a synchronous standby"
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(expected)) {
-		if _, ok := f.Find(name); !ok && name != f.Leader.Name {
-			f.add(name, problem.New(problem.MemberMissing, "%s, but is not registered in etcd", expected[name]).
-				WithRemedy("check that its agent is running and can reach etcd"))
-		}
-	}
-}
-
 // IsPrimaryRole reports whether a published role is that of a primary. Patroni before version 4 publishes "master".
 func IsPrimaryRole(role string) bool { return role == "primary" || role == "master" }
 
@@ -246,7 +229,8 @@ func replicationProblem(c *State, m Member) (p problem.Problem, found bool) {
 	case m.Timeline != 0 && lead.Timeline != 0 && m.Timeline < lead.Timeline && m.ReplicationState != "streaming":
 		return problem.New(problem.TimelineBehind,
 			"is on timeline %d while the leader is on %d, and is not streaming", m.Timeline, lead.Timeline).
-			WithRemedy("if it does not recover automatically, run pghactl reinit %s %s", c.Scope, m.Name).
+			WithRemedy("wait; this is normal right after a leader change. If it persists, run pghactl why %s %s",
+				c.Scope, m.Name).
 			WithField("timeline", float64(m.Timeline)).WithField("leader_timeline", float64(lead.Timeline)), true
 	case m.ReplicationState == "" && m.IsPgha():
 		return problem.New(problem.NotStreaming, "is not streaming from the leader").

@@ -5,6 +5,7 @@ import (
 
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Report is a member's response to GET /pgha/why.
@@ -13,6 +14,11 @@ type Report struct {
 	Error     string               // why the request failed; empty on success
 	Now       *restapi.CurrentRule // the plan in effect; nil if there is none
 	Decisions []Decision           // newest first
+	// NoResponse is true if Error is a timeout or a failure to connect, as opposed to a refusal or a TLS error.
+	NoResponse bool
+	Cluster    *restapi.KnownCluster // nil for a Patroni member
+	// Status is the response to GET /patroni. It is requested only if the store is unavailable.
+	Status client.PeerStatus
 }
 
 // AddReports merges the members' reports into v.Problems. It attaches each member's latest decision to its first

@@ -50,6 +50,7 @@ type Config struct {
 	refused error
 
 	LoopWait       time.Duration
+	ttl            time.Duration
 	maximumLag     uint64
 	Pause          bool
 	SyncMode       string // "", "on" or "quorum"
@@ -96,7 +97,7 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	if patroniMembers {
 		d = d.ForPatroniPeers()
 	}
-	out.LoopWait = d.LoopWait
+	out.LoopWait, out.ttl = d.LoopWait, d.TTL
 	out.maximumLag = uint64(max(0, d.MaximumLagOnFailover))
 	out.Pause = d.Pause
 	out.syncStrict = d.SynchronousModeStrict

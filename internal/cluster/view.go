@@ -17,6 +17,7 @@ import (
 type View struct {
 	Cluster       string               `json:"cluster"`
 	Namespace     string               `json:"namespace"`
+	Headline      Headline             `json:"headline,omitzero"`
 	SystemID      string               `json:"system_id,omitempty"`
 	Bootstrap     string               `json:"bootstrap"`
 	Leader        string               `json:"leader,omitempty"`
@@ -27,11 +28,15 @@ type View struct {
 	QuorumConfig  *QuorumConfig        `json:"quorum_config,omitempty"`
 	Votes         []Vote               `json:"votes,omitempty"`
 	Members       []MemberView         `json:"members"`
+	Missing       []MissingMember      `json:"missing_members,omitempty"`
+	Etcd          []dcs.StoreMember    `json:"etcd_members,omitempty"`
 	Switchover    *ScheduledSwitchover `json:"scheduled_switchover,omitempty"`
 	Problems      []Problem            `json:"problems"`
 	StandbyOf     bool                 `json:"standby_cluster,omitempty"`
 	StoreRevision int64                `json:"store_revision"`
-	Source        *State               `json:"-"`
+	// FromAgents is true if the store was unavailable. The fields that only the store provides are then empty.
+	FromAgents bool   `json:"from_agents,omitempty"`
+	Source     *State `json:"-"`
 }
 
 // MemberView is one member in a View.
@@ -56,6 +61,11 @@ type MemberView struct {
 	APIURL           string                         `json:"api_url,omitempty"`
 	Version          string                         `json:"version,omitempty"`
 	PghaVersion      string                         `json:"pgha_version,omitempty"`
+	// NotResponding is true if the agent did not respond. The other fields are then what it published last.
+	NotResponding bool `json:"not_responding,omitempty"`
+	// FailoverInSeconds is the longest time until a leader that does not respond loses its key, or zero if no failover
+	// would follow.
+	FailoverInSeconds int `json:"failover_in_seconds,omitempty"`
 }
 
 // ScheduledSwitchover is a switchover that is scheduled for a later time.
@@ -165,6 +175,8 @@ func (v *View) Identity() string {
 		return v.SystemID
 	case "running":
 		return "initializing"
+	case "unknown":
+		return "etcd unavailable"
 	default:
 		return "uninitialized"
 	}

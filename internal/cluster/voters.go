@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"strings"
 
+	"github.com/dustin/go-humanize/english"
+
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
@@ -73,9 +75,15 @@ func (e QuorumConfig) Describe() string {
 	}
 	var needs []string
 	for _, s := range e.Sets {
-		needs = append(needs, fmt.Sprintf("%d of %s", s.Quorum, strings.Join(s.Voters, ", ")))
+		if s.Quorum == len(s.Voters) {
+			needs = append(needs, english.WordSeries(s.Voters, "and"))
+		} else {
+			needs = append(needs, fmt.Sprintf("any %d of %s", s.Quorum, strings.Join(s.Voters, ", ")))
+		}
 	}
-	return "the set of voters is changing: a quorum failover needs the votes of " + strings.Join(needs, " and of ")
+	last := len(needs) - 1
+	return fmt.Sprintf("the synchronous standbys are changing; meanwhile a quorum failover needs votes from both the "+
+		"old set (%s) and the new set (%s)", strings.Join(needs[:last], "; "), needs[last])
 }
 
 func plural(n int, word string) string {

@@ -189,6 +189,9 @@ func DecodeFailover(kv KV) election.FailoverRequest {
 	}
 	m, _ := v.(map[string]any)
 	f.Leader, f.Candidate = asString(m["leader"]), asString(m["member"])
+	if !f.IsZero() {
+		f.Requester = asString(m["pgha_requester"])
+	}
 	if !pgoptions.Truthy(m["scheduled_at"]) || f.IsZero() {
 		return f
 	}

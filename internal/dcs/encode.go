@@ -23,6 +23,7 @@ func EncodeFailover(f election.FailoverRequest) []byte {
 	if !f.ScheduledAt.IsZero() {
 		o.put("scheduled_at", f.ScheduledAt.Round(time.Microsecond).Format(isoTime))
 	}
+	o.putSome("pgha_requester", f.Requester)
 	return o.bytes()
 }
 

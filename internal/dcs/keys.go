@@ -33,6 +33,8 @@ const (
 	// KeyClaim names the member that started the bootstrap and has no lease. It is written in the same transaction as
 	// the initialize key, so both have the same mod revision. If KeyBootstrap is then missing, that member has died.
 	KeyClaim = "pgha/claim"
+	// KeyRoleChanges holds the most recent changes of the leader (package rolechange). No decision depends on it.
+	KeyRoleChanges = "pgha/role_changes"
 )
 
 // MemberKey returns the key of a member.

@@ -62,6 +62,8 @@ func waitForClaim(v *View) Plan {
 	case v.Local.Data == DataForeign:
 		return problem("this member cannot bootstrap the cluster: "+v.Local.DataDetail,
 			"emptying the data directory, or setting a different data_dir")
+	case v.Self.MayBootstrap && v.Lease == 0 && v.Local.Data == DataEmpty:
+		return waits("waiting for a lease from etcd, which is needed to claim the bootstrap", "a lease from etcd")
 	}
 	p := waits("waiting for another member to bootstrap the cluster",
 		"a member with a bootstrap section and an empty data directory")

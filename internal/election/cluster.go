@@ -43,6 +43,7 @@ type FailoverRequest struct {
 	Leader      string
 	Candidate   string
 	ScheduledAt time.Time // zero means immediately
+	Requester   string    // who made the request; no rule depends on it
 	ModRevision int64
 }
 

@@ -80,3 +80,23 @@ func (v *View) unleasedKey() bool {
 	l := &v.Store.Cluster.Leader
 	return l.Present && l.Lease == 0
 }
+
+// adoptKey returns the plan for a leader key that is attached to this member's lease. A handover writes the release
+// record in the same transaction as the key.
+func adoptKey(v *View) Plan {
+	c := &v.Store.Cluster
+	reason := "the leader key is attached to this member's lease; verifying ownership with etcd"
+	if c.Release.ModRevision == c.Leader.ModRevision && c.Release.Name != v.Self.Name && v.Fencer.Revision != c.Leader.ModRevision {
+		reason = c.Release.Name + " handed the leader key over to this member"
+	}
+	return do(reason, AdoptHandOver{Revision: c.Leader.ModRevision})
+}
+
+// waitForOwnName returns the plan for a leader key that has this member's name, but is not backed by a leader lease.
+func waitForOwnName(v *View) Plan {
+	reason := "the leader key contains this member's name but was not written by this agent"
+	if v.Fencer.Revision == v.Store.Cluster.Leader.ModRevision {
+		reason = "this member's leader lease has ended, but the last known state of etcd still has its leader key"
+	}
+	return problem(reason, "expiry of the leader key", startForReads(v)...)
+}

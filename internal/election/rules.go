@@ -263,10 +263,7 @@ var roleRules = []rule{
 		doc: "The leader key is attached to this member's lease, so this member becomes the leader. Either the " +
 			"previous leader handed the key over, or this agent wrote it and the response was lost.",
 		when: func(v *View) bool { return (!v.LeaderLease.Held() || v.keyMoved()) && v.keyOnOwnLease() },
-		then: func(v *View) Plan {
-			return do("the leader key was handed over to this member",
-				AdoptHandOver{Revision: v.Store.Cluster.Leader.ModRevision})
-		},
+		then: adoptKey,
 	},
 	{
 		id: "store.key_without_lease",
@@ -1094,14 +1091,11 @@ var roleRules = []rule{
 	},
 	{
 		id: "member.unowned_leader_key",
-		doc: "The leader key contains this member's name, but this agent did not write it; another agent with the " +
-			"same name may have. This member neither renews nor adopts the key, and waits for it to expire (hazard " +
-			"8).",
+		doc: "The leader key contains this member's name, but this agent has no leader lease for it. Either " +
+			"this member's lease has ended, or another agent with the same name wrote the key. This member neither " +
+			"renews nor adopts the key, and waits for it to expire (hazard 8).",
 		when: func(v *View) bool { return v.otherLeads() && v.Store.Cluster.Leader.Name == v.Self.Name },
-		then: func(v *View) Plan {
-			return problem("the leader key contains this member's name but was not written by this agent",
-				"expiry of the leader key", startForReads(v)...)
-		},
+		then: waitForOwnName,
 	},
 	{
 		id:   "member.data_unreadable",

@@ -87,8 +87,8 @@ func (m *Member) takeOver(ctx context.Context, v *election.View, act election.Qu
 			"has changed: %w", errChanged)
 	}
 	m.Count.QuorumFailovers.Add(1)
-	m.log.Warn(
-		"quorum failover: this member is the new leader",
+	m.log.Info(
+		"leader key acquired by quorum failover",
 		zap.Int64("revision", res.Revision),
 		zap.Uint64("epoch", act.LeaderEpoch.Epoch),
 		zap.Int64("over", act.Over),

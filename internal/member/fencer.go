@@ -150,8 +150,12 @@ func (g *Fencer) Event(ev fencer.Event) {
 	log := g.log.With(zap.Int("pid", ev.Pid), zap.String("fencer_reason", ev.Reason))
 	switch g.note(ev); ev.Kind { // log outside the lock: health checks need the lock, and logging can block
 	case fencer.EventExited:
+		if ev.Status.Known && ev.Status.Code == 0 && ev.Status.Signal == 0 {
+			log.Debug("postmaster exited normally") // EventDown follows
+			break
+		}
 		log.Warn(
-			"postmaster exited",
+			"postmaster exited abnormally or with an unknown status",
 			zap.Bool("status_known", ev.Status.Known),
 			zap.Int("code", ev.Status.Code),
 			zap.Int("signal", ev.Status.Signal),

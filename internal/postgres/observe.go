@@ -38,7 +38,7 @@ type Observation struct {
 	// WrittenLSN is the end of WAL written, but not necessarily flushed, by the running WAL receiver.
 	WrittenLSN election.LSN `json:"-"`
 	ReplayLSN  election.LSN `json:"replay"`
-	// ReplayTime is the commit time of the last replayed transaction; zero if none.
+	// ReplayTime is the commit time of the last replayed transaction; zero if none. A promoted server keeps it.
 	ReplayTime time.Time `json:"replay_time"`
 	// ReplayPaused is PostgreSQL's pause state: "not paused", "pause requested" or "paused".
 	ReplayPaused string `json:"paused"`
@@ -368,7 +368,7 @@ SELECT json_build_object(
  'flush', CASE WHEN NOT r.rec THEN pg_current_wal_flush_lsn() - '0/0' END,
  'receive', CASE WHEN r.rec THEN pg_last_wal_receive_lsn() - '0/0' END,
  'replay', CASE WHEN r.rec THEN pg_last_wal_replay_lsn() - '0/0' END,
- 'replay_time', CASE WHEN r.rec THEN pg_last_xact_replay_timestamp() END,
+ 'replay_time', pg_last_xact_replay_timestamp(),
  'paused', CASE WHEN r.rec THEN pg_get_wal_replay_pause_state() END,
  'startup', CASE WHEN r.rec THEN
    (SELECT a.wait_event FROM pg_stat_activity a WHERE a.backend_type = 'startup' LIMIT 1) END,

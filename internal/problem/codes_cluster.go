@@ -4,6 +4,8 @@ package problem
 const (
 	NoLeader                Code = "no_leader"
 	NotPromoting            Code = "not_promoting"
+	LeaderNotResponding     Code = "leader_not_responding"
+	FailsafeActive          Code = "failsafe_active"
 	LeaderNotRegistered     Code = "leader_not_registered"
 	PrimaryWithoutLeaderKey Code = "primary_without_leader_key"
 	PatroniPrimaryNotFenced Code = "patroni_primary_not_fenced"
@@ -29,6 +31,19 @@ func leadershipCatalog() Catalog {
 				"decision gives the reason.",
 			Action: "Fix what the decision names. To choose a leader manually, run `pghactl failover --candidate " +
 				"NAME`; this can lose commits.",
+		},
+		{
+			Code: LeaderNotResponding, Severity: Critical, Title: "the leader does not respond",
+			Explanation: "The leader's agent did not respond to this client. If its host has failed, its lease expires " +
+				"within the time shown, and a standby is promoted. An election in etcd restarts that time.",
+			Action: "Wait for the failover, then check the host. If the leader keeps its lease, check the network " +
+				"between the client and its REST API.",
+		},
+		{
+			Code: FailsafeActive, Severity: Warning, Title: "failsafe mode keeps the primary running",
+			Explanation: "The leader cannot renew its lease in etcd. It remains the primary only while every other " +
+				"member responds and promises not to replace it.",
+			Action: "Restore etcd. Until then, do not stop or restart any member: the primary would be demoted.",
 		},
 		{
 			Code: LeaderNotRegistered, Severity: Critical, Title: "the leader has no member key",
@@ -90,6 +105,8 @@ func leadershipCatalog() Catalog {
 // Codes of problems with the state of a member.
 const (
 	MemberMissing        Code = "member_missing"
+	MemberNotResponding  Code = "member_not_responding"
+	AgentsUnreachable    Code = "agents_unreachable"
 	AgentCannotStart     Code = "agent_cannot_start"
 	MemberCloning        Code = "member_cloning"
 	PostgresStarting     Code = "postgres_starting"
@@ -105,8 +122,21 @@ func memberCatalog() Catalog {
 	return Catalog{
 		{
 			Code: MemberMissing, Severity: Warning, Title: "member is missing",
-			Explanation: "The failsafe set or the list of synchronous standbys names a member that has no member key.",
-			Action:      "Check that its agent is running and can reach etcd.",
+			Explanation: "A former member has no key in etcd: its agent is stopped or cannot reach etcd. It is listed " +
+				"until `member_slots_ttl` has passed.",
+			Action: "Check its host, its agent and its connection to etcd. Nothing is needed if it was removed on purpose.",
+		},
+		{
+			Code: MemberNotResponding, Severity: Warning, Title: "member does not respond",
+			Explanation: "The member is still registered in etcd, but its agent did not respond to this client. The " +
+				"timeline and lag shown are the last that it published.",
+			Action: "Check its host, its agent and the network.",
+		},
+		{
+			Code: AgentsUnreachable, Severity: Warning, Title: "could not reach any agent",
+			Explanation: "The leader's lease is current, but no agent responded to this client. Problems that only the " +
+				"agents report are not shown.",
+			Action: "Allow this host to connect to the members' REST API, or run the command on a member.",
 		},
 		{
 			Code: AgentCannotStart, Severity: Warning, Title: "agent cannot start",

@@ -87,7 +87,7 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	connOf(r).pin(true)
 	defer connOf(r).pin(false)
 	start := time.Now()
-	reply := c.run(s.node, ctx, body)
+	reply := c.run(s.node, withSender(ctx, r), body)
 	user, _, _ := r.BasicAuth()
 	s.log.Info("REST API change request completed", zap.String("method", r.Method),
 		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
@@ -138,6 +138,7 @@ func switchoverHandler(failover bool) func(Node, context.Context, json.RawMessag
 		if refusal != nil {
 			return *refusal
 		}
+		req.Requester = requester(ctx, parseFields(body).text("requester"))
 		return n.Switchover(ctx, req)
 	}
 }

@@ -104,6 +104,7 @@ func TestChanges_Responses(t *testing.T) {
 }
 
 func TestChanges_DecodeRequests(t *testing.T) {
+	const anonymous = "REST API client from 192.0.2.1"
 	node := newFakeNode(nil)
 	var got any
 	node.SwitchoverFunc = func(ctx context.Context, r SwitchoverRequest) Reply {
@@ -122,9 +123,10 @@ func TestChanges_DecodeRequests(t *testing.T) {
 		path, body string
 		want       any
 	}{
-		{"/switchover", `{"leader":"a","candidate":"b","scheduled_at":"2099-01-02T03:04:05+02:00"}`, SwitchoverRequest{Leader: "a", Candidate: "b", ScheduledAt: when}},
-		{"/switchover", `{"leader":"a","member":"b","candidate":""}`, SwitchoverRequest{Leader: "a", Candidate: "b"}},
-		{"/failover", `{"candidate":"b","leader":null}`, SwitchoverRequest{Candidate: "b"}},
+		{"/switchover", `{"leader":"a","candidate":"b","scheduled_at":"2099-01-02T03:04:05+02:00"}`, SwitchoverRequest{Leader: "a", Candidate: "b", ScheduledAt: when, Requester: anonymous}},
+		{"/switchover", `{"leader":"a","member":"b","candidate":""}`, SwitchoverRequest{Leader: "a", Candidate: "b", Requester: anonymous}},
+		{"/failover", `{"candidate":"b","leader":null}`, SwitchoverRequest{Candidate: "b", Requester: anonymous}},
+		{"/failover", `{"candidate":"b","requester":"al\nice"}`, SwitchoverRequest{Candidate: "b", Requester: "alice from 192.0.2.1"}},
 		{
 			"/restart", `{"schedule":"2099-01-02 03:04:05 +0200","role":"primary","postgres_version":"9.6.1","timeout":90,"restart_pending":false}`,
 			RestartRequest{Schedule: when, Role: "primary", PostgresVersion: "9.6.1", Timeout: 90 * time.Second, RestartPending: true},

@@ -110,6 +110,8 @@ type State struct {
 	// ViewUntil is when the last loaded cluster view expires: its load time plus ttl (row D-14).
 	ViewUntil election.Instant
 	View      ViewState
+	// OutageSince is the estimated time since which the cluster has had no running leader, or zero if it has one.
+	OutageSince election.Instant
 
 	Pause       bool // last known pause mode
 	DCSLastSeen time.Time
@@ -249,6 +251,9 @@ type ViewState struct {
 	History         json.RawMessage // as stored, nil if missing
 	Failsafe        json.RawMessage // as stored, nil if missing
 	SynchronousMode string          // "", "on" or "quorum"
+	// Members are the registered members. Departed are those whose keys disappeared within member_slots_ttl.
+	Members  []election.Member
+	Departed []election.DepartedMember
 }
 
 // ReplicationRow describes one WAL sender (row R-050).
@@ -352,6 +357,7 @@ type SwitchoverRequest struct {
 	Leader      string // empty for a manual failover
 	Candidate   string // empty means any
 	ScheduledAt time.Time
+	Requester   string // who sent the request, for the record of the role change
 }
 
 // IsSwitchover reports whether r is a switchover, which names the leader, rather than a manual failover.

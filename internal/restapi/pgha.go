@@ -45,6 +45,7 @@ type WhyDocument struct {
 	LostLeader int64         `json:"lost_leader,omitempty"`
 	PromiseMS  int64         `json:"promise_remaining_ms,omitempty"`
 	Sync       *SyncStatus   `json:"sync,omitempty"`
+	Cluster    *KnownCluster `json:"cluster,omitempty"`
 }
 
 // SyncStatus describes synchronous replication on the leader.
@@ -116,7 +117,7 @@ func (s *Server) getWhy(w http.ResponseWriter, r *http.Request) {
 			m.Loop.Rule, m.Loop.Reason, (m.now - m.Loop.Since).Milliseconds(), m.Loop.Problems,
 			m.Loop.NoWrites, m.tasks(),
 		},
-		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(),
+		Frozen: m.frozen(), LostLeader: m.LostLeader, Sync: m.sync(), Cluster: m.knownCluster(),
 		PromiseMS: max(0, (m.State.Fencer.PromiseUntil - m.now).Milliseconds()),
 	}
 	kept := m.Decisions

@@ -69,6 +69,7 @@ func (st *State) ForHealthChecks() State {
 	c := *st
 	c.Tags, c.Decisions, c.Tasks, c.Loop = encodableTags(st.Tags), nil, nil, LoopState{}
 	c.View.Config, c.View.History, c.View.Failsafe = nil, nil, nil
+	c.View.Members, c.View.Departed = nil, nil
 	return c
 }
 

@@ -173,7 +173,7 @@ func (d *Dir) createID(c wal.ControlData, reason string) (string, error) {
 	if err != nil {
 		return "", fmt.Errorf("could not update data ID: %w", err)
 	}
-	d.log.Info("assigned a new data ID", zap.String("data_id", id.ID), zap.String("reason", reason))
+	d.log.Debug("assigned a new data ID", zap.String("data_id", id.ID), zap.String("reason", reason))
 	return id.ID, nil
 }
 

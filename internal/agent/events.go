@@ -1,0 +1,57 @@
+package agent
+
+import (
+	"fmt"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/rolechange"
+)
+
+var _ rolechange.Server = (*Agent)(nil)
+
+// RoleChanges returns the tracker that observes this member's decisions.
+func (a *Agent) RoleChanges() *rolechange.Tracker { return a.roleChanges }
+
+// Promotion implements rolechange.Server.
+func (a *Agent) Promotion() (timeline election.Timeline, lastCommit time.Time, held bool) {
+	a.facts.With(func(f *server.Facts) {
+		timeline, lastCommit, held = f.Local.Timeline, f.Observation.ReplayTime, f.Leader().Held()
+	})
+	return timeline, lastCommit, held
+}
+
+// observeEvents logs the changes of the cluster that concern every member.
+func (a *Agent) observeEvents(v *election.View, p *election.Plan) {
+	if lost := a.roleChanges.Observe(v, p); lost != "" {
+		a.Log.Warn("leader lost: its key in etcd has expired or was deleted", zap.String("leader", lost))
+	}
+	switch paused := v.Policy.Pause; {
+	case paused && !a.wasPaused:
+		a.Log.Info("cluster paused: automatic failover is off")
+	case !paused && a.wasPaused:
+		a.Log.Info("cluster resumed: automatic failover is on")
+	}
+	a.wasPaused = v.Policy.Pause
+}
+
+const ruleFailsafe election.RuleID = "leader.failsafe"
+
+// explainFailsafe returns the plan to report. The failsafe rule applies only when a round of promises is due, but the
+// primary also depends on failsafe mode between the rounds.
+func explainFailsafe(v *election.View, p election.Plan) election.Plan {
+	round, own := v.Failsafe, v.LeaderLease
+	if p.Rule != "leader.steady" || !round.InFlight && round.DoneAt <= own.Sent {
+		return p
+	}
+	p.Rule, p.Problem, p.Change = ruleFailsafe, true, "a response from a majority of etcd members"
+	p.Reason = fmt.Sprintf("etcd has not responded for %s; failsafe mode keeps this member the primary while all other "+
+		"members respond", (v.Now - own.Sent).Round(time.Second))
+	if round.Refused != "" {
+		p.Reason += "; the last attempt failed, so a demotion is imminent: " + round.Refused
+	}
+	return p
+}

@@ -1,0 +1,102 @@
+package cluster
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+func TestAddLive_HeadlineAndLeaderState(t *testing.T) {
+	silent := func(name string) Report { return Report{Member: name, Error: "timeout", NoResponse: true} }
+	serving := Report{Member: "a", Cluster: &restapi.KnownCluster{Serving: true}}
+	standby := Report{Member: "b", Cluster: &restapi.KnownCluster{}}
+	failsafe := serving
+	failsafe.Now = &restapi.CurrentRule{Problems: []problem.Problem{problem.New(problem.FailsafeActive, "no etcd")}}
+	for name, c := range map[string]struct {
+		change          func(*State)
+		reports         []Report
+		remaining       time.Duration
+		headline, state string
+		severity        problem.Severity
+	}{
+		"healthy":  {nil, []Report{serving, standby}, 9, "a accepts writes", "running", problem.Info},
+		"failsafe": {nil, []Report{failsafe, standby}, 9, "a accepts writes in failsafe mode", "running", problem.Warning},
+		"leader is dead": {
+			nil, []Report{silent("a"), standby}, 5,
+			"leader a is not responding", "not responding, failover in at most 7 s", problem.Critical,
+		},
+		"leader is dead while paused": {
+			func(c *State) { c.Config.Pause = true }, []Report{silent("a"), standby}, 5,
+			"leader a is not responding", "not responding", problem.Critical,
+		},
+		"all members are dead": {
+			nil, []Report{silent("a"), silent("b"), silent("c")}, 3,
+			"leader a is not responding", "not responding", problem.Critical,
+		},
+		"client is behind a firewall": {
+			nil, []Report{silent("a"), silent("b"), silent("c")}, 6,
+			"a is the leader according to etcd", "running", problem.Warning,
+		},
+		"leader fails its health check": {
+			nil, []Report{{Member: "a", Cluster: &restapi.KnownCluster{}}}, 9,
+			"no member accepts writes", "running", problem.Critical,
+		},
+		"no leader": {
+			func(c *State) { c.Leader = election.Leader{} },
+			[]Report{standby, {Member: "c", Cluster: &restapi.KnownCluster{OutageMS: 12_300}}}, 0,
+			"no member has accepted writes for 12s", "running", problem.Critical,
+		},
+	} {
+		state := ledByA()
+		state.Members[0].Role = restapi.RolePrimary
+		if state.Config.ttl = 10 * time.Second; c.change != nil {
+			c.change(state)
+		}
+		v := ViewOf(state, "")
+		v.AddLive(Live{Reports: c.reports, LeaseRemaining: new(c.remaining * time.Second)})
+		if h := v.Headline; h.Text != c.headline || h.Severity != c.severity || h.Writable == (h.Severity == problem.Critical) {
+			t.Errorf("%s: got headline %+v", name, h)
+		}
+		if got := v.Members[0].State; got != c.state {
+			t.Errorf("%s: got state %q, want %q", name, got, c.state)
+		}
+	}
+}
+
+func TestAddLive_MergesMissingMembers(t *testing.T) {
+	state := ledByA()
+	state.Status.RetainSlots = []string{"a", "b", "db_4", "db_5"}
+	remembers := func(name string, ms int64) Report {
+		return Report{Cluster: &restapi.KnownCluster{Members: []restapi.KnownMember{{Name: name, Missing: true, MissingMS: ms}}}}
+	}
+	v := ViewOf(state, "")
+	v.Problems = Problems(state)
+	v.AddLive(Live{
+		Now:     time.Date(2031, 5, 4, 2, 0, 0, 0, time.UTC),
+		Reports: []Report{remembers("db-4", 5000), remembers("db-4", 60_000), remembers("b", 1000)},
+	})
+	var got []string
+	for _, p := range v.Problems {
+		if p.Code == problem.MemberMissing {
+			summary, _, _ := strings.Cut(p.Summary, ": ")
+			got = append(got, p.Member+" "+summary)
+		}
+	}
+	if want := "db-4 is missing since 01:59:00 UTC, db_5 is missing"; strings.Join(got, ", ") != want || len(v.Missing) != 2 {
+		t.Errorf("got %q and %+v, want %q", got, v.Missing, want)
+	}
+}
+
+func TestEtcdSummary_LearnerDoesNotCountForQuorum(t *testing.T) {
+	v := View{FromAgents: true, Etcd: []dcs.StoreMember{
+		{Name: "a", Healthy: true}, {Name: "b"}, {Name: "c"}, {Name: "d", Healthy: true, Learner: true},
+	}}
+	if got, want := v.EtcdSummary(), "2 of 4 members up, 2 voters needed for a quorum: a, d (learner); unreachable: b, c"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

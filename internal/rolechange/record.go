@@ -1,0 +1,204 @@
+// Package rolechange records each change of the leader: its cause, how long each phase took, and what data was lost.
+//
+// A Tracker follows the decisions of the local member in memory. When that member has become the leader and accepts
+// writes, a Recorder logs the change, exports it as a metric and stores it. No decision depends on a record, and no
+// failover waits for one.
+package rolechange
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/pgha/pgha/internal/dcs"
+)
+
+// MaxRecords is the number of records that are kept.
+const MaxRecords = 100
+
+// Cause is the reason for a role change.
+type Cause string
+
+// The causes of a role change.
+const (
+	Switchover     Cause = "switchover"      // requested, with a clean shutdown of the old leader
+	ManualFailover Cause = "manual_failover" // forced by an operator
+	LeaderLost     Cause = "leader_lost"     // the old leader stopped responding, or its key disappeared
+	LeaderStopped  Cause = "leader_stopped"  // the old leader's agent was stopped
+	LeaderResigned Cause = "leader_resigned" // the old leader released its key because of a fault
+	Restore        Cause = "restore"         // a point-in-time recovery was accepted
+)
+
+// Causes returns all causes.
+func Causes() []Cause {
+	return []Cause{Switchover, ManualFailover, LeaderLost, LeaderStopped, LeaderResigned, Restore}
+}
+
+// Planned reports whether the change was routine, as opposed to an incident.
+func (c Cause) Planned() bool { return c == Switchover || c == LeaderStopped || c == Restore }
+
+// Record describes one change of the leader. Its JSON form is stored in etcd, and is documented output of pghactl.
+type Record struct {
+	// Epoch is the leader epoch that began with this change.
+	Epoch uint64 `json:"epoch"`
+	// Time is when the new leader began to accept writes, in UTC.
+	Time         time.Time `json:"time"`
+	From         string    `json:"from"`
+	To           string    `json:"to"`
+	FromTimeline uint32    `json:"from_timeline"`
+	Timeline     uint32    `json:"timeline"`
+	Cause        Cause     `json:"cause"`
+	// Detail adds to Cause, for example why the old leader resigned.
+	Detail string `json:"detail,omitempty"`
+	// Rule is the ID of the rule by which To became the leader.
+	Rule string `json:"rule"`
+	// Requester identifies who requested a switchover or manual failover. The client supplies part of it.
+	Requester string `json:"requester,omitempty"`
+	Phases    Phases `json:"phases"`
+	// Lossless is true if the new leader is proven to have every acknowledged commit.
+	Lossless bool `json:"lossless"`
+	// LagBytes is the amount of WAL that the old leader had published and the new one lacked.
+	LagBytes uint64 `json:"lag_bytes,omitempty"`
+	// Lost lists the WAL that members discarded when they rejoined. It is stored separately, and added by Decode.
+	Lost []dcs.Loss `json:"lost,omitempty"`
+}
+
+// Phases divides the time without writes. Each phase begins when the previous one ends.
+type Phases struct {
+	// DetectMS lasts from the old leader's last commit until its failure was noticed.
+	DetectMS int64 `json:"detect_ms"`
+	// FenceMS lasts until the old leader was proven unable to commit.
+	FenceMS int64 `json:"fence_ms"`
+	// ElectMS lasts until the new leader held the leader key.
+	ElectMS int64 `json:"elect_ms"`
+	// PromoteMS lasts until the new leader passed its health check.
+	PromoteMS int64 `json:"promote_ms"`
+}
+
+// Phase is the name and duration of one phase.
+type Phase struct {
+	Name     string
+	Duration time.Duration
+}
+
+// List returns the phases in order.
+func (p Phases) List() []Phase {
+	ms := func(n int64) time.Duration { return time.Duration(n) * time.Millisecond }
+	return []Phase{
+		{"detect", ms(p.DetectMS)}, {"fence", ms(p.FenceMS)}, {"elect", ms(p.ElectMS)}, {"promote", ms(p.PromoteMS)},
+	}
+}
+
+// Total returns the time without writes.
+func (p Phases) Total() time.Duration {
+	return time.Duration(p.DetectMS+p.FenceMS+p.ElectMS+p.PromoteMS) * time.Millisecond
+}
+
+// Kind returns "switchover" for a planned change, and otherwise "failover".
+func (r Record) Kind() string {
+	if r.Cause.Planned() {
+		return "switchover"
+	}
+	return "failover"
+}
+
+// Summary describes the change in one line, such as "failover: leader b lost, a promoted, timeline 2 -> 3".
+func (r Record) Summary() string {
+	kind, what := r.Kind(), "replaced"
+	switch r.Cause {
+	case Switchover:
+		what = "stepped down"
+	case ManualFailover:
+		what = "replaced on request"
+	case LeaderLost:
+		what = "lost"
+	case LeaderStopped:
+		what = "shut down"
+	case LeaderResigned:
+		what = "resigned"
+	case Restore:
+		kind = "restore"
+	}
+	if r.Timeline == r.FromTimeline { // the leader of a standby cluster is not promoted
+		return fmt.Sprintf("%s: leader %s %s, %s took over, timeline %d", kind, r.From, what, r.To, r.Timeline)
+	}
+	return fmt.Sprintf("%s: leader %s %s, %s promoted, timeline %d -> %d",
+		kind, r.From, what, r.To, r.FromTimeline, r.Timeline)
+}
+
+// LossText describes the known data loss. After an asynchronous failover it is "unknown" until the old leader rejoins.
+func (r Record) LossText() string {
+	var most dcs.Loss // several members may have held the same transactions
+	rejoined := false
+	for _, l := range r.Lost {
+		if rejoined = rejoined || l.Member == r.From && !l.AtLeast; l.Transactions > most.Transactions {
+			most = l
+		}
+	}
+	count := english.Plural(most.Transactions, "transaction", "")
+	switch {
+	case r.Lossless && most.Transactions > 0:
+		return "none acknowledged"
+	case r.Lossless, rejoined && most.Transactions == 0:
+		return "none"
+	case rejoined:
+		return count
+	case most.Transactions > 0:
+		return "at least " + count
+	case r.LagBytes > 0:
+		return "at least " + humanize.IBytes(r.LagBytes)
+	}
+	return "unknown"
+}
+
+// Decode returns the valid records in s, oldest first.
+func Decode(s dcs.Snapshot) []Record {
+	losses := dcs.DecodeLosses(s)
+	records := []Record{}
+	for _, raw := range stored(s) {
+		var r Record
+		if json.Unmarshal(raw, &r) != nil || r.To == "" {
+			continue
+		}
+		for _, l := range losses {
+			if uint32(l.Timeline) == r.FromTimeline && r.Timeline != r.FromTimeline {
+				r.Lost = append(r.Lost, l)
+			}
+		}
+		records = append(records, r)
+	}
+	return records
+}
+
+// stored returns the records undecoded, so that a rewrite keeps the fields of newer versions.
+func stored(s dcs.Snapshot) []json.RawMessage {
+	kv, _ := s.Get(dcs.KeyRoleChanges)
+	var list []json.RawMessage
+	if json.Unmarshal(kv.Value, &list) != nil {
+		return nil
+	}
+	return list
+}
+
+// appendTxn returns the transaction that adds r to the records in s and drops the oldest beyond MaxRecords. ok is false
+// if s already has r, for example after a write whose response was lost.
+func appendTxn(s dcs.Snapshot, r Record) (txn dcs.Txn, ok bool, err error) {
+	if slices.ContainsFunc(Decode(s), func(o Record) bool { return o.Epoch == r.Epoch && o.Time.Equal(r.Time) }) {
+		return txn, false, nil
+	}
+	raw, err := json.Marshal(r)
+	if err != nil {
+		return txn, false, err
+	}
+	list := append(stored(s), raw)
+	value, err := json.Marshal(list[max(0, len(list)-MaxRecords):])
+	kv, _ := s.Get(dcs.KeyRoleChanges)
+	return dcs.Txn{
+		If:   []dcs.Cmp{{Key: dcs.KeyRoleChanges, Kind: dcs.CmpModRevision, Revision: kv.ModRevision}},
+		Then: []dcs.Op{{Key: dcs.KeyRoleChanges, Value: value}},
+	}, err == nil, err
+}

@@ -1,0 +1,224 @@
+package rolechange
+
+import (
+	"cmp"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// The start of an outage is the old leader's last commit, provided that it precedes the tracker's own estimate by no
+// more than a tolerance. An earlier commit only shows that the cluster was idle.
+const (
+	observedTolerance = 500 * time.Millisecond
+	// expiryTolerance is larger because etcd restarts all leases when it elects a leader of its own.
+	expiryTolerance = 5 * time.Second
+)
+
+// Tracker derives role changes from the decisions of the local member. Its methods perform no I/O, do not block and are
+// safe for concurrent use.
+type Tracker struct {
+	mu sync.Mutex
+	// leader and revision identify the last observed leader key. They are kept while the key is absent.
+	leader   string
+	revision int64
+	outage   outage
+	changes  chan change
+}
+
+// outage holds what the tracker has observed since the leader last appeared healthy.
+type outage struct {
+	// estimate is the presumed start. The other instants end a phase. All are zero until they are observed.
+	estimate, detected, fenced, elected election.Instant
+	expired                             bool // the estimate is derived from the expiry of the lease
+	late                                bool // the agent started during the outage
+	fencing                             bool // the last decision waited for proof that the old leader cannot commit
+	patroni                             bool // the old leader ran Patroni
+	request                             election.FailoverRequest
+	optime                              election.LSN
+	rule                                election.RuleID
+}
+
+// change is a role change whose new leader, the local member, may not accept writes yet.
+type change struct {
+	Record
+	outage
+	clean bool // the old leader shut down on purpose, so there was nothing to detect
+}
+
+// NewTracker returns a Tracker that has observed nothing.
+func NewTracker() *Tracker { return &Tracker{changes: make(chan change, 8)} }
+
+// OutageSince returns the estimated time since which the cluster has had no running leader, or zero if it has one.
+func (t *Tracker) OutageSince() election.Instant {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.outage.estimate
+}
+
+// Observe processes one decision, before it is executed. It returns the name of the leader if this decision is the
+// first to find that its key has disappeared without a release.
+func (t *Tracker) Observe(v *election.View, p *election.Plan) (lost string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c, self := &v.Store.Cluster, v.Self.Name
+	if t.leader == "" && !c.Leader.Present && c.LeaderEpoch.Holder != "" {
+		t.leader, t.revision, t.outage.late = c.LeaderEpoch.Holder, c.LeaderEpoch.ModRevision, true
+	}
+	replacing := t.leader != "" && t.leader != self
+	switch {
+	case replacing && (v.LeaderLease.Held() || c.Leader.Name == self):
+		t.observeTakeover(v, p)
+	case c.Leader.Present:
+		t.observeLeader(v, p)
+	case t.leader != "":
+		first := t.outage.detected == 0
+		if t.observeVacancy(v, p); first && replacing && !t.released(c) && !t.outage.late && !t.outage.patroni {
+			return t.leader
+		}
+	}
+	return ""
+}
+
+// observeLeader handles a view in which the leader key exists and the local member has not just acquired it.
+func (t *Tracker) observeLeader(v *election.View, p *election.Plan) {
+	c, o := &v.Store.Cluster, &t.outage
+	m, registered := c.Member(c.Leader.Name)
+	running := m.State == election.StateRunning && !m.RefusesSessions
+	unreachable := election.LostLeader(*v) != 0 || v.Local.Freeze.Recorded && v.Local.Freeze.LeaderRevision == c.Leader.ModRevision
+	if c.Leader.Name != t.leader || running && !unreachable {
+		*o = outage{}
+	}
+	t.leader, t.revision, o.patroni = c.Leader.Name, c.Leader.ModRevision, registered && !m.IsPgha()
+	if !running {
+		o.estimate = cmp.Or(o.estimate, v.Now)
+	}
+	if unreachable {
+		o.estimate, o.detected = cmp.Or(o.estimate, v.LeaderHeartbeat.LastResponseAt, v.Now), cmp.Or(o.detected, v.Now)
+	}
+	o.observeElection(v, p)
+}
+
+// observeVacancy handles a view without a leader key.
+func (t *Tracker) observeVacancy(v *election.View, p *election.Plan) {
+	c, o := &v.Store.Cluster, &t.outage
+	if o.detected == 0 {
+		o.detected = cmp.Or(v.Store.Vacancy.Since, v.Now)
+		_, registered := c.Member(t.leader) // the member key expires with the same lease
+		switch {
+		case t.released(c):
+			o.fenced = o.detected
+			o.detected = cmp.Or(o.estimate, o.detected)
+		case o.estimate == 0 && !registered && !o.late:
+			o.estimate, o.expired = max(1, o.detected-cmp.Or(c.LeaderEpoch.TTL, v.Policy.TTL)), true
+		}
+		o.estimate = cmp.Or(o.estimate, o.detected)
+	}
+	o.observeElection(v, p)
+}
+
+// observeElection notes the request, the end of the fencing phase and the rule that tries to acquire the leader key.
+func (o *outage) observeElection(v *election.View, p *election.Plan) {
+	c := &v.Store.Cluster
+	if o.optime = c.Status.Optime; !c.Failover.ScheduledAt.After(v.Wall) && (c.Leader.Present || !c.Failover.IsZero()) {
+		o.request = c.Failover
+	}
+	if o.fencing {
+		o.fenced = v.Now
+	}
+	switch p.Rule {
+	case "race.wait_lease", "freeze.probe", "freeze.freeze", "freeze.wait_server", "freeze.prove", "freeze.vote":
+		o.fencing = true
+	default:
+		o.fencing = false
+	}
+	for _, action := range p.Actions {
+		switch action.(type) {
+		case election.AcquireLeader, election.QuorumFailover:
+			o.rule = p.Rule
+		default:
+		}
+	}
+}
+
+// observeTakeover handles a view in which the local member has received the key of another member. It emits the change
+// once the member has a leader lease and the snapshot shows its epoch.
+func (t *Tracker) observeTakeover(v *election.View, p *election.Plan) {
+	c, o := &v.Store.Cluster, &t.outage
+	if o.rule == "" { // a handover
+		o.rule, o.fenced = p.Rule, v.Now
+		o.estimate = cmp.Or(o.estimate, v.Now)
+	}
+	if !v.LeaderLease.Held() {
+		return
+	}
+	if o.elected = cmp.Or(o.elected, v.Now); c.LeaderEpoch.Holder != v.Self.Name || c.Revision < v.LeaderLease.Revision {
+		return
+	}
+	select {
+	case t.changes <- t.describe(c):
+	default: // the recorder is stuck, which must not affect the decision loop
+	}
+	t.leader, t.revision, t.outage = v.Self.Name, v.LeaderLease.Revision, outage{}
+}
+
+// released reports whether the last observed leader gave up its key with its server down.
+func (t *Tracker) released(c *election.Cluster) bool {
+	return c.Release.Name == t.leader && c.Release.LeaderRevision >= t.revision
+}
+
+func (t *Tracker) describe(c *election.Cluster) change {
+	o, epoch, released := t.outage, c.LeaderEpoch, t.released(c)
+	r := Record{
+		Epoch: epoch.Epoch, From: t.leader, To: epoch.Holder, FromTimeline: uint32(epoch.ParentTimeline),
+		Cause: LeaderLost, Rule: string(o.rule), LagBytes: election.Behind(o.optime, epoch.LSN),
+	}
+	shutDown := released && c.Release.Checkpoint != 0
+	r.Lossless = o.rule == "freeze.acquire" || shutDown && epoch.LSN >= c.Release.Checkpoint
+	switch reason := c.Release.Reason; {
+	case strings.HasPrefix(r.Rule, "restore."):
+		r.Cause, r.Lossless = Restore, false
+	case !o.request.IsSwitchover() && o.request.Candidate == r.To:
+		r.Cause, r.Requester = ManualFailover, o.request.Requester
+	case o.request.IsSwitchover() && (shutDown || o.patroni && !o.expired):
+		r.Cause, r.Requester = Switchover, o.request.Requester
+	case released && (reason == "agent stopped" || reason == "server stopped"):
+		r.Cause = LeaderStopped
+	case released:
+		r.Cause, r.Detail = LeaderResigned, reason
+	}
+	if o.late && r.Detail == "" {
+		r.Detail = "the outage began before the agent of " + r.To + " started"
+	}
+	return change{Record: r, outage: o, clean: r.Cause.Planned() || r.Cause == ManualFailover && shutDown}
+}
+
+// phases divides the outage that ended at end. lastCommit is the old leader's last replicated commit, or zero.
+func (c change) phases(lastCommit, end election.Instant) Phases {
+	tolerance := observedTolerance
+	if c.expired {
+		tolerance = expiryTolerance
+	}
+	start := c.estimate
+	// The commit time is from the old leader's clock. If it follows the election, that clock is wrong.
+	if lastCommit != 0 && lastCommit >= start-tolerance && lastCommit < c.elected {
+		start = lastCommit
+	}
+	// Rounding the boundaries, not the durations, keeps the sum exact.
+	at := start.Milliseconds()
+	until := func(boundary election.Instant) int64 {
+		from := at
+		at = max(at, min(boundary, end).Milliseconds())
+		return at - from
+	}
+	var p Phases
+	if !c.clean {
+		p.DetectMS = until(cmp.Or(c.detected, c.estimate))
+	}
+	p.FenceMS = until(c.fenced)
+	p.ElectMS = until(c.elected)
+	p.PromoteMS = until(end)
+	return p
+}

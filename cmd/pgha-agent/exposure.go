@@ -18,7 +18,8 @@ type memberKeys struct {
 	openRing func(password string) *memberkey.Ring
 }
 
-// open returns the keys at startup, without waiting for their derivation.
+// open returns the keys at startup. It derives a new key first, because the timeouts of the first requests, such as
+// the probe for a duplicate name, must not include that.
 func (k *memberKeys) open(c *config.Config, log *zap.Logger) *memberkey.Ring {
 	k.openRing = func(password string) *memberkey.Ring {
 		return memberkey.Open(c.Pgha.StateDir, password, c.Scope, func(err error) {
@@ -27,13 +28,13 @@ func (k *memberKeys) open(c *config.Config, log *zap.Logger) *memberkey.Ring {
 	}
 	k.password = c.MemberPassword()
 	k.ring = k.openRing(k.password)
+	k.ring.Prepare()
 	return k.ring
 }
 
 // reload returns the keys for a reloaded configuration. It derives a new key first, so that no request waits for that.
 func (k *memberKeys) reload(c *config.Config) *memberkey.Ring {
 	if password := c.MemberPassword(); password != k.password {
-		k.ring.Prepare() // saves the previous key
 		k.password, k.ring = password, k.openRing(password)
 		k.ring.Prepare()
 	}

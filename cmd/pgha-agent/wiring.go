@@ -97,7 +97,6 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 		return nil, err
 	}
 	keys := p.memberKeys.open(c, log)
-	go keys.Prepare()
 	if p.peers, err = client.New(peerOptions(c, p.identity, keys)); err != nil {
 		return nil, fmt.Errorf("ctl: %w", err)
 	}

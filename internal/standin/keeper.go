@@ -95,7 +95,6 @@ func (k *Keeper) send(serve bool) (err error) {
 		if err := k.start(socket); err != nil {
 			return fmt.Errorf("could not start the stand-in: %w", err)
 		}
-		socket.Options.MemberKeys.Prepare() // the derivation must not count against sendTimeout
 		u.Options, u.TLS, u.DataDir = &socket.Options, socket.Options.Identity.Options(), k.DataDir
 	}
 	if err := k.conn.SetDeadline(time.Now().Add(sendTimeout)); err != nil {

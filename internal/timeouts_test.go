@@ -66,7 +66,7 @@ func waits() []wait {
 		{row: "Planning a restore", limits: "restore.planTimeout", test: "TestPlanner_HungRepositoryTimesOut"},
 		{row: "Start of a restore", limits: "restore.startTimeout", test: "TestDeclared_AcceptanceExpiresUnlessRestoreHasBegun"},
 		{row: "`pghactl restore accept`", limits: "restore.acceptTimeout", test: "TestWaitAccepted_WithdrawsAfterTimeout"},
-		{row: "Waiting for a lock of pgBackRest", limits: "repo.lockTimeout", test: "TestPgBackRest_WaitsForLock"},
+		{row: "Waiting for a lock of pgBackRest", test: "TestPgBackRest_WaitsForLock"},
 		{row: "Listing a backup repository", limits: "backup.repositoryTimeout", test: "TestBackup_OneLineConfiguration"},
 		{row: "Logical dump", limits: "dump.stallTimeout", programs: "pgha-dump", test: "TestDump_StallEndsTheDump"},
 		{row: "Checking the owner", limits: "ownership.inspectTimeout", test: "TestBackup_DisasterRecovery"},

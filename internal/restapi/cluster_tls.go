@@ -34,6 +34,13 @@ func (s *settings) serverTLS(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	if s.VerifyClient == VerifyRequired {
 		config.ClientAuth = tls.RequireAndVerifyClientCert
 	}
+	// Any verified certificate satisfies verify_client, but the cluster's CA may also issue certificates to others.
+	config.VerifyConnection = func(state tls.ConnectionState) error {
+		if len(state.PeerCertificates) > 0 && !s.Identity.IsMember(&state) {
+			return errNotMember
+		}
+		return nil
+	}
 	return config, nil
 }
 

@@ -123,6 +123,7 @@ func TestTLS_MigrateAndRotateWithoutRoleChange(t *testing.T) {
 	s.checkClosed(next)
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 	s.checkSameServer(w, begin)
+	s.checkNoFailedWrites(w)
 	s.verify(noLoss, begin, w, nil)
 }
 

@@ -220,7 +220,6 @@ func (m *Member) serve(ctx context.Context) error {
 	defer func() { cancel(); maintenance.Wait() }()
 	select {
 	case <-restart:
-		m.moveLeadership()
 		return errRestart
 	case <-ctx.Done():
 		m.moveLeadership()

@@ -43,6 +43,7 @@ func statusCode(ctx context.Context, rt http.RoundTripper, method, url, body str
 }
 
 func TestGateway_IsOff(t *testing.T) {
+	t.Parallel()
 	cfg := configs(t, "a")[0]
 	start(t, cfg).wait(t)
 	code := statusCode(t.Context(), cfg.peerTransport(), http.MethodPost, "http://"+cfg.ListenClient+"/v3/kv/put", `{"key":"aw==","value":"dg=="}`)
@@ -52,6 +53,7 @@ func TestGateway_IsOff(t *testing.T) {
 }
 
 func TestTLS_OnlyMembersJoinAndConnect(t *testing.T) {
+	t.Parallel()
 	cfgs, setList := joinConfigs(t, "a", "b", "stranger")
 	separate(cfgs)
 	secret := pki.NewSecret()
@@ -77,6 +79,7 @@ func TestTLS_OnlyMembersJoinAndConnect(t *testing.T) {
 
 // Each member has recorded the others' http URLs, so none could reach another if all listened with TLS.
 func TestTLS_EnabledWhileAllMembersAreDown(t *testing.T) {
+	t.Parallel()
 	cfgs, secret := separate(configs(t, "a", "b")), pki.NewSecret()
 	for _, r := range startAll(t, cfgs) {
 		_ = r.stop(t)

@@ -1,0 +1,75 @@
+package client
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/pki/pkitest"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+func loadIdentity(t *testing.T, o pki.Options) *pki.Identity {
+	t.Helper()
+	identity, err := pki.Load(o)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return identity
+}
+
+// An http URL or Insecure must not weaken a client that requires the cluster's TLS.
+func TestClusterTLS_VerifiesAgent(t *testing.T) {
+	secret := pki.NewSecret()
+	member, foreign := loadIdentity(t, pki.Options{Secret: secret}), loadIdentity(t, pki.Options{Secret: pki.NewSecret()})
+	permissive, own := loadIdentity(t, pki.Options{Secret: secret, Permissive: true}), selfSigned(t, "agent")
+	for name, c := range map[string]struct {
+		client, server *pki.Identity
+		certFile       string
+		ok             bool
+	}{
+		"member":                         {member, member, "", true},
+		"member with restapi.certfile":   {member, member, own, true},
+		"permissive member":              {member, permissive, "", true},
+		"other cluster":                  {member, foreign, "", false},
+		"no TLS":                         {member, nil, "", false},
+		"only restapi.certfile":          {member, nil, own, false},
+		"migration from plain HTTP":      {permissive, nil, "", true},
+		"migration from own certificate": {permissive, nil, own, true},
+	} {
+		url := serve(t, newAgent(), func(o *restapi.Options) { o.Identity, o.CertFile = c.server, c.certFile })
+		_, err := newClient(t, Options{Identity: c.client, Insecure: true}).Peer(t.Context(), url)
+		if e, isError := errors.AsType[*Error](err); c.ok && err != nil || !c.ok && (!isError || e.Kind != KindTLS) {
+			t.Errorf("%s: got %v, want success: %t", name, err, c.ok)
+		}
+	}
+}
+
+// restapi.verify_client names its own CA. Of the cluster CA's certificates, only those of members may pass it.
+func TestClusterTLS_VerifyClientAdmitsOnlyMembers(t *testing.T) {
+	ca, dir := pkitest.NewCA(t), t.TempDir()
+	identity := func(name string) *pki.Identity {
+		caFile, file := filepath.Join(dir, "ca"), filepath.Join(dir, name)
+		member := ca.Issue(t, name, time.Now().Add(time.Hour))
+		if err := errors.Join(os.WriteFile(caFile, ca.PEM, 0o600), os.WriteFile(file, member, 0o600)); err != nil {
+			t.Fatal(err)
+		}
+		return loadIdentity(t, pki.Options{CAFile: caFile, CertFile: file, KeyFile: file, MemberName: name})
+	}
+	member, own := identity("pg"), selfSigned(t, "agent")
+	url := serve(t, newAgent(), func(o *restapi.Options) {
+		o.Identity, o.CertFile, o.CAFile, o.VerifyClient = member, own, own, restapi.VerifyRequired
+	})
+	if _, err := newClient(t, Options{Identity: member}).Peer(t.Context(), url); err != nil {
+		t.Errorf("a member was refused: %v", err)
+	}
+	other := newClient(t, Options{})
+	other.tls.RootCAs, other.tls.ServerName = member.ClientConfig().RootCAs, member.MemberName()
+	other.tls.GetClientCertificate, other.tls.Certificates = nil, identity("web").ClientConfig().Certificates
+	if _, err := other.Peer(t.Context(), url); err == nil {
+		t.Error("another certificate of the cluster's CA passed restapi.verify_client")
+	}
+}

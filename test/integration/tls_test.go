@@ -79,13 +79,13 @@ func TestTLS_RoleChangesAndStrangers(t *testing.T) {
 func TestTLS_MigrateAndRotateWithoutRoleChange(t *testing.T) {
 	t.Parallel()
 	o, modes, old, next := tlsOptions(t), map[string]string{}, pki.NewSecret(), pki.NewSecret()
-	o.TLS = false
+	o.TLS, o.HAProxy = false, false
 	s := newScenario(t, o)
 	s.must(s.UseIdentity(pki.Options{Secret: old, Permissive: true}))
 	s.Options.Config = func(name string, config map[string]any) {
 		config["pgha"].(map[string]any)["tls"] = map[string]any{"secret_file": s.Member(name).SecretFile(), "mode": modes[name]}
 	}
-	w := s.startWriter(cluster.WriterOptions{StatementTimeout: shortTimeout})
+	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), StatementTimeout: shortTimeout})
 	begin := cluster.Mono()
 	for _, mode := range []string{"permissive", "required"} {
 		for i, m := range s.Members {
@@ -97,6 +97,11 @@ func TestTLS_MigrateAndRotateWithoutRoleChange(t *testing.T) {
 			s.waitProblem(m, m.Name) // the new agent responds
 			s.waitStable()
 			s.ctlSucceeds("reload", "--force")
+		}
+	}
+	for _, m := range s.Members {
+		if m.Logged("rejected an unauthorized REST API request") {
+			s.Errorf("%s rejected a request of a member during the migration", m.Name)
 		}
 	}
 	s.checkClosed(old)

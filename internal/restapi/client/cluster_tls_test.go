@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"net/http"
 	"os"
 	"path/filepath"
 	"testing"
@@ -45,6 +46,17 @@ func TestClusterTLS_VerifiesAgent(t *testing.T) {
 		if e, isError := errors.AsType[*Error](err); c.ok && err != nil || !c.ok && (!isError || e.Kind != KindTLS) {
 			t.Errorf("%s: got %v, want success: %t", name, err, c.ok)
 		}
+	}
+}
+
+// The member key of an agent that has just begun to require TLS still has an http URL.
+func TestClusterTLS_PermissiveClientPrefersTLS(t *testing.T) {
+	secret := pki.NewSecret()
+	url := serve(t, newAgent(), func(o *restapi.Options) { o.Identity = loadIdentity(t, pki.Options{Secret: secret}) })
+	c := newClient(t, Options{Identity: loadIdentity(t, pki.Options{Secret: secret, Permissive: true})})
+	// An invalid body is rejected only after the authorization.
+	if response, err := c.Do(t.Context(), http.MethodPost, url, "/switchover", "invalid"); response.Code != http.StatusBadRequest {
+		t.Errorf("got %d %s, %v", response.Code, response.Text, err)
 	}
 }
 

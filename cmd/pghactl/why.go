@@ -33,7 +33,8 @@ func newWhyCmd(a *app) *cobra.Command {
 		Short: "Explain what each member is doing, and why",
 		Long: `Show the rule that currently applies on each member, and its reason. A healthy member takes one
 line. For any other, its problems and most recent decisions follow, with the event that would change
-them. --last shows the decisions of all members, and -v also their background tasks.
+them. If you name members or use --last, decisions, notices and failed tasks are always shown. -v
+adds all background tasks.
 
 This also works while the consensus store is down: use --agent, or an agent's configuration file
 (-c). The rule reference in the documentation describes every rule.`,
@@ -67,6 +68,7 @@ func (a *app) runWhy(ctx context.Context, args []string, opt whyOptions) error {
 	if err != nil {
 		return err
 	}
+	opt.decisions = opt.decisions || len(names) > 0
 	explanations := s.Explain(ctx, c, members, opt.last)
 	if a.out.structured() {
 		doc := map[string]any{"cluster": c.Scope, "members": explanations}
@@ -131,7 +133,7 @@ func printExplanations(w io.Writer, explanations []admin.Explanation, opt whyOpt
 			c, text = red, "unavailable: "+e.Error
 		case e.Now != nil:
 			text = fmt.Sprintf("%s [%s, %s]", e.Now.Reason, e.Now.Rule, roundMillis(e.Now.AgeMS))
-			if e.Steady() && len(e.Now.Problems) == 0 {
+			if e.Steady() && !slices.ContainsFunc(e.Now.Problems, needsAttention) {
 				c = green
 			}
 		}
@@ -145,6 +147,8 @@ func printExplanations(w io.Writer, explanations []admin.Explanation, opt whyOpt
 	}
 }
 
+func needsAttention(p problem.Problem) bool { return p.Severity != problem.Info }
+
 // maxLabelWidth is the width of a member's name, role and state beyond which the reason starts on a new line.
 const maxLabelWidth = 40
 
@@ -157,12 +161,12 @@ func printExplanation(w io.Writer, e admin.Explanation, opt whyOptions) bool {
 			if p.Summary == now.Reason {
 				text = p.Remedy
 			}
-			if p.Code != problem.DecisionBlocked {
+			if p.Code != problem.DecisionBlocked && (opt.decisions || needsAttention(p)) {
 				paragraph(w, "  "+paint(w, severityColor(p.Severity), string(p.Severity)+":")+" ", text+" ["+string(p.Code)+"]")
 			}
 		}
 		tasks = slices.DeleteFunc(slices.Clone(now.Tasks),
-			func(t restapi.TaskStatus) bool { return !opt.verbose && t.Failure == "" })
+			func(t restapi.TaskStatus) bool { return !opt.verbose && (t.Failure == "" || !opt.decisions) })
 	}
 	if !opt.verbose && e.Sync != nil && e.Sync.Applied == "yes" {
 		e.Sync = nil

@@ -47,19 +47,7 @@ type Recorder struct {
 
 // NewRecorder returns a Recorder. Register its Service and its Collector.
 func NewRecorder(tracker *Tracker, server Server, store Store) *Recorder {
-	r := &Recorder{tracker: tracker, server: server, store: store}
-	r.durations = prometheus.NewHistogramVec(prometheus.HistogramOpts{
-		Name:    "pgha_role_change_duration_seconds",
-		Help:    "Time without writes in the role changes that made this member the leader, by cause and phase.",
-		Buckets: []float64{.1, .25, .5, 1, 2.5, 5, 15, 60},
-	}, []string{"cause", "phase"})
-	for _, cause := range Causes() { // increase() misses the first observation of a new series
-		r.durations.WithLabelValues(string(cause), "total")
-		for _, phase := range (Phases{}).List() {
-			r.durations.WithLabelValues(string(cause), phase.Name)
-		}
-	}
-	return r
+	return &Recorder{tracker: tracker, server: server, store: store, durations: newDurations()}
 }
 
 // Collector returns the histogram of the durations.

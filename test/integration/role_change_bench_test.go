@@ -12,10 +12,12 @@ import (
 // TestBench_RoleChange compares the recorded phases with the outage that a client sees through HAProxy. The target is a
 // difference of at most 100 ms.
 func TestBench_RoleChange(t *testing.T) {
-	for name, options := range map[string]cluster.Options{
-		"async": {HAProxy: true, TTL: 8 * time.Second}, "quorum": durableOptions(t),
-	} {
+	for name, mode := range map[string]cluster.Mode{"async": cluster.Asynchronous, "quorum": cluster.Quorum} {
 		t.Run(name, func(t *testing.T) {
+			options := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
+			if err := options.SetMode(mode); err != nil {
+				t.Fatal(err)
+			}
 			s := newScenario(t, options)
 			w := s.startWriter(cluster.WriterOptions{Hz: 200, Retry: 5 * time.Millisecond, StatementTimeout: 250 * time.Millisecond})
 			for i, fault := range []string{"switchover", "power loss", "switchover", "power loss"} {

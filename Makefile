@@ -28,7 +28,7 @@ RACE_PKGS ?= ./internal/election ./internal/agent/... ./internal/member ./intern
 # go test starts packages in the order given, so list the slowest first.
 LONGEST_PKGS := ./internal/postgres ./internal/fencer/daemon ./internal/dcs/etcd
 SIM_PKGS := ./test/sim/...
-UNIT_PKGS := ./cmd/... ./deploy/... ./internal/... $(filter-out ./test/sim ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go)))))
+UNIT_PKGS := ./cmd/... ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go)))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
 	if [ "$${free:-0}" -gt 8000000 ]; then export TMPDIR=/dev/shm; fi;
@@ -106,13 +106,14 @@ unit-and-sim:
 	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 .PHONY: ci
-ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
+ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring ui-test kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
 
 .PHONY: tidy
 tidy: ## Update go.mod and go.sum
 	@go mod tidy
 	@go -C cmd/pgha-dump mod tidy
 	@go -C deploy/grafana mod tidy
+	@go -C test/browser mod tidy
 
 .PHONY: tidy-check
 tidy-check: ## Fail if go.mod or go.sum is not tidy
@@ -251,6 +252,25 @@ RUNS ?= 5
 .PHONY: kube-figures
 kube-figures: kube-image ## Measure the outage that clients see for each fault on Kubernetes, RUNS times (as root)
 	@PGHA_RUNS='$(RUNS)' $(STAGE) --last kube-figures $(KUBE_TEST) -timeout 4h -run 'Figures|CPULimit' $(TEST_ARGS) .
+
+# test/browser is a separate module, so that chromedp does not become a dependency of pgha.
+BROWSER_TEST = go test -C test/browser -count=1 -timeout 15m
+
+.PHONY: ui-test
+ui-test: build ## Test the web UI in Chromium against a real cluster, and check its accessibility (as root)
+	@tools/deps.sh ui
+	@axe=$$(tools/axe.sh); $(IN_MEMORY) PGHA_AXE=$$axe PGHA_BIN=$(CURDIR)/bin $(STAGE) --last ui-test $(BROWSER_TEST) $(TEST_ARGS) .
+
+# Run this on an idle machine.
+.PHONY: bench-ui
+bench-ui: build ## Measure the web UI: page size, delay of a role change, effect on health checks and on etcd
+	@tools/deps.sh ui >/dev/null
+	@PGHA_BIN=$(CURDIR)/bin $(BROWSER_TEST) -tags bench -run '^TestBench' -v . $(BENCH_ARGS)
+
+.PHONY: screenshots
+screenshots: build ## Take the screenshots of the web UI in docs/images from a real cluster
+	@tools/deps.sh ui >/dev/null
+	@PGHA_BIN=$(CURDIR)/bin $(BROWSER_TEST) -tags screenshots -run '^TestScreenshots$$' .
 
 .PHONY: chaos
 chaos: deps build ## Inject random faults into a real cluster for MINUTES, in MODE async, sync or quorum

@@ -35,6 +35,7 @@ nav:
       - how-to/switchover.md
       - how-to/change-settings.md
       - how-to/members.md
+      - how-to/web-ui.md
       - how-to/monitoring.md
       - how-to/alerts.md
       - how-to/backups.md

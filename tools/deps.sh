@@ -65,6 +65,12 @@ prometheus-postgres-exporter|prometheus-postgres-exporter|metrics of PostgreSQL
 pgbouncer|pgbouncer|the pooler dashboard
 prometheus-pgbouncer-exporter|prometheus-pgbouncer-exporter|metrics of PgBouncer
 '
+# Additional packages for `tools/deps.sh ui`.
+readonly UI='
+chromium|chromium|the browser tests
+fonts-inter|/usr/share/fonts/*/inter|the font of the screenshots
+npm|npm|downloading axe-core
+'
 # Packages for `tools/deps.sh docs`, which needs no others.
 readonly DOCS='
 mkdocs|mkdocs|building the documentation site
@@ -158,6 +164,7 @@ main() {
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
         image) needed+=$IMAGE ;;
         monitoring) needed+=$MONITORING ;;
+        ui) needed+=$UI ;;
         docs) needed=$DOCS ;;
         kube) needed+=$IMAGE$KUBE ;;
     esac

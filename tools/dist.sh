@@ -39,6 +39,9 @@ third_party_licenses() {
             [ ! -f "$file" ] || printf '==> %s: %s <==\n\n%s\n\n' "$module" "${file##*/}" "$(cat "$file")"
         done
     done
+    for file in internal/ui/third_party/*.LICENSE; do # scripts that the web UI embeds
+        printf '==> %s <==\n\n%s\n\n' "${file##*/}" "$(cat "$file")"
+    done
 }
 
 # stage DIRECTORY collects the files that do not depend on the architecture.

@@ -32,6 +32,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addRestores(host, backups)
 	p.addDumps(host, backups, c, log)
 	p.addRepository(host, backups, c, log)
+	p.addUI(host, c, log)
 
 	p.rest.MountParameterCheck(p.pg.CheckParameters)
 	p.rest.Mount(restapi.Route{

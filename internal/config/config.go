@@ -195,6 +195,8 @@ type Pgha struct {
 	Etcd         EmbeddedEtcd `yaml:"etcd"`
 	TLS          TLS          `yaml:"tls"`
 	Kubernetes   Kubernetes   `yaml:"kubernetes"`
+	// UI selects what the web UI allows.
+	UI UIMode `yaml:"ui"`
 	// Declared holds the desired content of /config as written. The leader applies it whenever it has changed; see
 	// Declare.
 	Declared map[string]any `yaml:"declared"`

@@ -33,7 +33,7 @@ func Default() *Config {
 		Watchdog: Watchdog{
 			Mode: WatchdogAutomatic, Device: "/dev/watchdog", SafetyMargin: 5 * time.Second, Driver: "default",
 		},
-		Pgha: Pgha{NetworkFence: NetworkFenceAuto, Etcd: EmbeddedEtcd{
+		Pgha: Pgha{NetworkFence: NetworkFenceAuto, UI: UIFull, Etcd: EmbeddedEtcd{
 			ManagedBy: ManagedByAgent, InitialClusterState: "new", InitialClusterToken: "pgha",
 			HeartbeatInterval: 100 * time.Millisecond, ElectionTimeout: 500 * time.Millisecond,
 		}, Kubernetes: Kubernetes{LeaderLabelValue: "primary", FollowerLabelValue: "replica"}},
@@ -64,6 +64,7 @@ func (c *Config) complete() {
 	c.Ctl.CACert = cmp.Or(c.Ctl.CACert, c.RestAPI.CAFile)
 	c.Watchdog.Mode = watchdogMode(c.Watchdog.Mode)
 	c.Pgha.NetworkFence = networkFence(c.Pgha.NetworkFence)
+	c.Pgha.UI = c.Pgha.UI.normalized()
 	if b := c.Bootstrap; b != nil {
 		b.Method = cmp.Or(b.Method, "initdb")
 	}

@@ -81,6 +81,7 @@ func ownVariables() []variable {
 		{"SAFETY_MARGIN", "pgha.safety_margin"},
 		{"NETWORK_FENCE", "pgha.network_fence"},
 		{"HEARTBEAT_LOG", "pgha.heartbeat_log"},
+		{"UI", "pgha.ui"},
 		{"DECLARED", "pgha.declared"},
 		{"BACKUP", "pgha.backup"},
 		{"POSTGRESQL_PG_HBA", "postgresql.pg_hba"},

@@ -89,6 +89,7 @@ func (v *validator) directories() {
 	if !slices.Contains([]NetworkFence{NetworkFenceOff, NetworkFenceAuto, NetworkFenceRequired}, g.NetworkFence) {
 		v.bad("pgha.network_fence", string(g.NetworkFence), "expected auto, off or required")
 	}
+	v.oneOf("pgha.ui", string(g.UI), string(UIOff), string(UIRead), string(UIFull))
 	if g.SafetyMargin != 0 {
 		// 3 s is the minimum ttl.
 		if least := marginFloor(3 * time.Second); g.SafetyMargin < least {

@@ -86,6 +86,8 @@ func (s *Server) route(r *http.Request) endpoint {
 		return endpoint{Public, func(w http.ResponseWriter, _ *http.Request) {
 			s.writePage(w, http.StatusNotImplemented, "Server does not support this operation")
 		}}
+	case s.browserTarget != "" && opensRoot(r):
+		return endpoint{Public, s.redirectBrowser}
 	case first == "pgha":
 		return endpoint{Public, func(w http.ResponseWriter, _ *http.Request) {
 			s.writeError(w, http.StatusNotFound, apiError{

@@ -27,6 +27,8 @@ type Server struct {
 	settings   atomic.Pointer[settings]
 	usage      atomic.Pointer[Usage]
 
+	browserTarget string // see RedirectBrowsers
+
 	// base is canceled when the server stops, which ends all waiting requests.
 	base context.Context //nolint:containedctx // the server's lifetime, which bounds all requests
 	end  context.CancelFunc

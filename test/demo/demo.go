@@ -51,6 +51,7 @@ func (s *demo) start(ctx context.Context) (*cluster.Member, error) {
 	}
 	s.good("%s ran initdb and the others cloned it: ready in %s", primary.Name, seconds(time.Since(s.begin)))
 	s.table()
+	s.line("Watch it in a browser: %s", uiAddress(s.c.Others(primary)[0])) // the primary is about to be killed
 	return primary, nil
 }
 
@@ -208,6 +209,7 @@ func (s *demo) table() {
 func (s *demo) instructions() {
 	ctl, dir := s.c.Options.Ctl+" -c "+s.c.CtlConfig(), s.c.Dir
 	s.title("The cluster is still running")
+	s.command(uiAddress(s.c.Members[0]), "open the web UI; to make changes, sign in as "+apiUser+" with the password "+apiPassword)
 	s.command(ctl+" list", "show roles, states and lag")
 	s.command(ctl+" why", "show each agent's current decision and its reason")
 	s.command(ctl+" switchover", "move the primary")
@@ -216,6 +218,8 @@ func (s *demo) instructions() {
 	s.command("tail -f "+dir+"/*/agent.log", "follow the agents' logs")
 	s.command("make demo DEMO_ARGS='--down "+dir+"'", "stop and remove the cluster")
 }
+
+func uiAddress(m *cluster.Member) string { return "http://" + m.API() + "/ui/" }
 
 func (s *demo) nameOf(server string) string {
 	for _, m := range s.c.Members {

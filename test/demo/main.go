@@ -17,6 +17,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
+// The credentials of the REST API, and so of the web UI. The cluster listens only on loopback.
+const apiUser, apiPassword = "admin", "pgha-demo"
+
 type options struct {
 	keep, stop bool
 	restore    bool
@@ -59,6 +62,11 @@ func run(ctx context.Context, o options) error {
 	options := cluster.Options{
 		Scope: "demo", Etcd: cluster.EtcdEmbedded, TLS: true, HAProxy: true, Block: "127.0.10",
 		ProxyPrimaryPort: 5000, ProxyReplicaPort: 5001, TTL: o.ttl, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
+		Config: func(_ string, config map[string]any) {
+			if api, ok := config["restapi"].(map[string]any); ok {
+				api["authentication"] = map[string]any{"username": apiUser, "password": apiPassword}
+			}
+		},
 	}
 	if err := options.SetMode(cluster.Mode(o.mode)); err != nil {
 		return err

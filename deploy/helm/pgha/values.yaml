@@ -166,6 +166,9 @@ roleLabel:
   primary: primary # value on the primary
   replica: replica # value on running standbys
 
+# The web UI on port 8008 of each member: full, read or "off".
+ui: full
+
 # NetworkPolicy rules.
 access:
   # Clients of PostgreSQL: "cluster" (any pod, plus external clients unless service.type is ClusterIP), "namespace",

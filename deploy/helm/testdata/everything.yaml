@@ -40,3 +40,4 @@ backup:
   replicas: {threshold_megabytes: 10240000}
 backupStorage: {envSecret: backup-keys, filesSecret: backup-keys, mountPath: /pgbackrest, volume: {enabled: true}}
 monitoring: {enabled: true, databases: [orders, archive], podMonitor: false, rules: false} # no operator in the tests
+ui: read

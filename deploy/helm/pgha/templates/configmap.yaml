@@ -41,6 +41,7 @@ data:
 {{- end }}
       dcs: {{- include "pgha.settings" . | nindent 8 }}
     pgha:
+      ui: {{ .Values.ui | default "off" | quote }}
       tls:
         {{- include "pgha.tlsSettings" . | nindent 8 }}
         etcd: {{ ne (include "pgha.deploysEtcd" .) "" }}

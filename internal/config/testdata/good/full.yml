@@ -225,6 +225,7 @@ pgha:
   state_dir: /var/lib/postgresql/17/main.pgha
   safety_margin: 1.6              # seconds; at least ttl/8 + 0.3
   network_fence: auto                # off, auto or required
+  ui: read                        # off, read or full
   heartbeat_log: false            # a line for each loop_wait, with Patroni's messages
   # Cluster-wide settings, applied to /config whenever they change in this file.
   # declared: {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}

@@ -1,0 +1,202 @@
+package ui
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// The overview shows a finished job for this long.
+const (
+	showSucceeded = 20 * time.Second
+	showFailed    = 5 * time.Minute
+)
+
+type overview struct {
+	Stale    *notice
+	Headline headline
+	Facts    []fact
+	Jobs     []job
+	Diagrams []diagram
+	Problems []problemRow
+}
+
+type headline struct {
+	Tone                 tone
+	Text, Reason, Remedy string
+}
+
+// fact is a labeled value. Note and Href may be empty.
+type fact struct{ Label, Value, Note, Href string }
+
+type problemRow struct {
+	cluster.Problem
+	Tone  tone
+	Known bool // this version of pgha has a description of the code
+}
+
+func newOverview(f *frame) overview {
+	o := overview{
+		Stale: staleNotice(f), Headline: newHeadline(f),
+		Facts:    []fact{membersFact(f.View), replicationFact(f.View), timelineFact(f.View), roleChangeFact(f)},
+		Diagrams: []diagram{wideDiagram(f), tallDiagram(f)},
+	}
+	for _, j := range f.Jobs {
+		age := f.Now.Sub(j.Finished)
+		if j.Finished.IsZero() || age < showSucceeded || j.Tone == toneCritical && age < showFailed {
+			o.Jobs = append(o.Jobs, j)
+		}
+	}
+	catalog := problem.Builtin()
+	for _, p := range f.View.Problems {
+		if p.Member == "" {
+			p.Summary = unlessNamed(f.View, p.Summary)
+		}
+		_, known := catalog.Lookup(p.Code)
+		o.Problems = append(o.Problems, problemRow{p, toneOf(p.Severity), known})
+	}
+	slices.SortStableFunc(o.Problems, func(a, b problemRow) int { return a.Severity.Rank() - b.Severity.Rank() })
+	return o
+}
+
+// staleNotice returns the warning for an agent that cannot reach the store, or nil.
+func staleNotice(f *frame) *notice {
+	if !f.Stale {
+		return nil
+	}
+	text := fmt.Sprintf("This page is stale: agent %s has not reached etcd since it started.", f.Agent)
+	if !f.StoreSeen.IsZero() {
+		text = fmt.Sprintf("This page is stale: agent %s last reached etcd %s.", f.Agent, ago(f.StoreSeen, f.Now))
+	}
+	return &notice{toneWarning, text, "roles may have changed since then; open the UI of another member"}
+}
+
+func newHeadline(f *frame) headline {
+	h := f.View.Headline
+	if _, reached := f.Details[h.Member]; f.Stale && (!h.Writable || !reached) {
+		// The rest of the cluster may have elected a leader that this agent cannot see.
+		return headline{
+			Tone: toneCritical, Text: "No writable member is known",
+			Reason: fmt.Sprintf("Agent %s can reach neither etcd nor a primary.", f.Agent),
+			Remedy: "check etcd and the network of this host",
+		}
+	}
+	out := headline{Tone: toneOf(h.Severity), Text: h.Text, Reason: unlessNamed(f.View, h.Reason), Remedy: h.Remedy}
+	out.Text = unlessNamed(f.View, out.Text)
+	for _, m := range f.View.Members {
+		if m.FailoverInSeconds > 0 {
+			out.Text += fmt.Sprintf(", failover in at most %d s", m.FailoverInSeconds)
+		}
+	}
+	if h.Severity == problem.Info {
+		out.Tone = toneOK
+		out.Reason = cmp.Or(out.Reason, healthSummary(f.View))
+	}
+	return out
+}
+
+// unlessNamed capitalizes a text unless it begins with the name of a member.
+func unlessNamed(v *cluster.View, text string) string {
+	first, _, _ := strings.Cut(text, " ")
+	first = strings.TrimRight(first, ":,")
+	if _, named := v.Source.Find(first); named || first == v.Leader || strings.ContainsAny(first, "_.") {
+		return text
+	}
+	return sentence(text)
+}
+
+func healthSummary(v *cluster.View) string {
+	urgent := 0
+	for _, p := range v.Problems {
+		if p.Severity != problem.Info {
+			urgent++
+		}
+	}
+	switch {
+	case v.Pause:
+		return "Maintenance mode is on, so there is no automatic failover."
+	case v.Switchover != nil:
+		return "A switchover is scheduled for " + formatTime(v.Switchover.At) + "."
+	case urgent == 1:
+		return "1 problem needs attention."
+	case urgent > 1:
+		return fmt.Sprintf("%d problems need attention.", urgent)
+	case len(v.Members) == 1:
+		return "There is no standby to fail over to."
+	}
+	return "Automatic failover is on, and nothing needs attention."
+}
+
+func membersFact(v *cluster.View) fact {
+	up, streaming := 0, 0
+	for _, m := range v.Members {
+		if running(m) {
+			up++
+		}
+		if m.State == stateStreaming {
+			streaming++
+		}
+	}
+	return fact{
+		Label: "Members", Value: fmt.Sprintf("%d of %d running", up, len(v.Members)+len(v.Missing)),
+		Note: fmt.Sprintf("%d streaming", streaming),
+	}
+}
+
+func replicationFact(v *cluster.View) fact {
+	f := fact{Label: "Replication", Value: "Synchronous", Note: syncSummary(v)}
+	switch v.Synchronous {
+	case "off":
+		f.Value, f.Note = "Asynchronous", "a failover may lose commits"
+	case "quorum":
+		f.Value = "Quorum commit"
+	}
+	return f
+}
+
+// syncSummary describes the standbys that a commit waits for.
+func syncSummary(v *cluster.View) string {
+	count := len(v.SyncStandbys)
+	wait := count
+	if q := v.QuorumConfig; q != nil && len(q.Sets) > 0 {
+		set := q.Sets[len(q.Sets)-1]
+		wait, count = set.Wait, len(set.Voters)
+	} else if v.Synchronous == "quorum" {
+		wait = count - v.Source.Sync.Quorum
+	}
+	if count == 0 {
+		return "no synchronous standby"
+	}
+	return fmt.Sprintf("commits wait for %d of %d", wait, count)
+}
+
+func timelineFact(v *cluster.View) fact {
+	f := fact{Label: "Timeline", Value: "Unknown"}
+	if m, ok := v.Source.LeadingMember(); ok && m.Timeline != 0 {
+		f.Value = strconv.Itoa(int(m.Timeline))
+	}
+	if v.LeaderLSN != "" {
+		f.Note = "WAL at " + v.LeaderLSN
+	}
+	return f
+}
+
+func roleChangeFact(f *frame) fact {
+	records := admin.RoleChanges(f.View.Source)
+	if len(records) == 0 {
+		return fact{Label: "Last role change", Value: "None recorded"}
+	}
+	r := records[len(records)-1]
+	why, _, _ := strings.Cut(causeText(r), " (") // the history has the requester's address
+	return fact{
+		Label: "Last role change", Value: sentence(r.Kind()) + " " + ago(r.Time, f.Now), Href: Path + "/history",
+		Note: r.From + " → " + r.To + ", " + why,
+	}
+}

@@ -1,0 +1,166 @@
+// Package ui serves the web UI: HTML that the agent renders, kept up to date with server-sent events. It reads and
+// changes the cluster through package admin, as pghactl does.
+//
+// While no page is open, the package sends no requests to the consensus store or to other agents.
+package ui
+
+import (
+	"context"
+	"html/template"
+	"net/http"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+// Path is the URL path below which the UI is served.
+const Path = "/ui"
+
+// Gate is the part of the REST API's server that checks passwords and limits connections. See restapi.Server.
+type Gate interface {
+	HasPassword() bool
+	CheckPassword(r *http.Request, user, password string) error
+	Stream(w http.ResponseWriter, r *http.Request) (done func(), err error)
+}
+
+// Options configures a Handler. All fields are required. Functions without a context must not block.
+type Options struct {
+	Name, Scope, Namespace string // of this member
+	Version                string
+	// ReadOnly disables sign-in, and with it all changes.
+	ReadOnly bool
+	// TLS is true if the port offers TLS. Passwords and sessions are then accepted only over TLS.
+	TLS bool
+
+	Gate   Gate
+	Store  admin.Store
+	Agents *client.Client
+	Log    *zap.Logger
+
+	// Config returns the member's current configuration.
+	Config func() *config.Config
+	// Snapshot returns the agent's copy of the store, and when the store last responded to the agent.
+	Snapshot func() (dcs.Snapshot, time.Time)
+	// Clusters reads the keys of all clusters in the namespace, by cluster name.
+	Clusters func(context.Context) (map[string]dcs.Snapshot, error)
+}
+
+// Handler serves the UI. It authenticates requests itself. Pages show the cluster only while Run is running.
+type Handler struct {
+	opts      Options
+	admin     *admin.Client
+	templates *template.Template
+	assets    map[string]asset
+	mux       *http.ServeMux
+	monitor   *monitor
+	jobs      *jobs
+	// localSecret signs sessions if the members share no secret.
+	localSecret string
+
+	backups  cache[backupListing]
+	clusters cache[clustersView]
+}
+
+// New returns a Handler.
+func New(opts Options) *Handler {
+	h := &Handler{opts: opts, assets: loadAssets(), mux: http.NewServeMux(), localSecret: newSecret()}
+	h.admin = h.newAdmin(nil)
+	h.templates = parseTemplates(h.assets)
+	h.jobs = &jobs{log: opts.Log, queue: make(chan func(context.Context), maxRunningJobs)}
+	h.monitor = newMonitor(opts, h.admin, h.jobs)
+	for _, r := range h.routes() {
+		h.mux.HandleFunc(r.method+" "+Path+r.path, r.serve)
+	}
+	return h
+}
+
+func (h *Handler) newAdmin(progress func(admin.Event)) *admin.Client {
+	o := h.opts
+	return admin.New(admin.Options{
+		Scope: o.Scope, Namespace: o.Namespace, Store: o.Store, Agents: o.Agents, Progress: progress,
+	})
+}
+
+// Run observes the cluster while a page is open, and carries out the actions of users. It returns when ctx ends.
+func (h *Handler) Run(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	spawn(h.opts.Log, func() { h.jobs.run(ctx) })
+	h.monitor.run(ctx)
+	return nil
+}
+
+type route struct {
+	method, path string
+	serve        http.HandlerFunc
+}
+
+// routes returns all routes. No GET changes anything, and every POST except sign-in requires a session.
+func (h *Handler) routes() []route {
+	const get, post = http.MethodGet, http.MethodPost
+	return []route{
+		{get, "/{$}", h.livePage("overview")},
+		{get, "/members", h.livePage("members")},
+		{get, "/history", h.livePage("history")},
+		{get, "/events/{view}", h.getEvents},
+		{get, "/backups", h.getBackups},
+		{get, "/backups/listing", h.getBackupListing},
+		{get, "/settings", h.getSettings},
+		{get, "/settings/{name}", h.signedIn(h.getSetting)},
+		{post, "/settings/{name}", h.signedIn(h.postSetting)},
+		{get, "/actions", h.getActions},
+		{get, "/actions/{action}", h.signedIn(h.getAction)},
+		{post, "/actions/{action}", h.signedIn(h.postAction)},
+		{get, "/clusters", h.getClusters},
+		{get, "/rules/{id}", h.getRule},
+		{get, "/problems/{code}", h.getProblem},
+		{get, "/sign-in", h.getSignIn},
+		{post, "/sign-in", h.postSignIn},
+		{post, "/sign-out", h.signedIn(h.postSignOut)},
+		{get, "/static/{file}", h.getAsset},
+		{get, "/", h.notFound},
+	}
+}
+
+const (
+	contentSecurityPolicy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; " +
+		"connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
+	maxFormBytes = 16 << 10
+)
+
+// ServeHTTP serves a request for a path below Path.
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	header := w.Header()
+	header.Set("Content-Security-Policy", contentSecurityPolicy)
+	header.Set("X-Content-Type-Options", "nosniff")
+	header.Set("Referrer-Policy", "same-origin")
+	header.Set("Cross-Origin-Resource-Policy", "same-origin")
+	header.Set("Cache-Control", "no-store")
+	if err := http.NewCrossOriginProtection().Check(r); err != nil {
+		h.fail(w, r, http.StatusForbidden, "The request came from another site", "Nothing was changed.")
+		return
+	}
+	r.Body = http.MaxBytesReader(w, r.Body, maxFormBytes)
+	h.mux.ServeHTTP(w, r)
+}
+
+func (h *Handler) notFound(w http.ResponseWriter, r *http.Request) {
+	h.fail(w, r, http.StatusNotFound, "Page not found", "There is no page at "+r.URL.Path+".")
+}
+
+// spawn runs f in a goroutine. A panic is logged instead of ending the agent.
+func spawn(log *zap.Logger, f func()) {
+	go func() {
+		defer func() {
+			if p := recover(); p != nil {
+				log.Error("web UI panicked; this is a bug in pgha", zap.Any("panic", p), zap.Stack("stack"))
+			}
+		}()
+		f()
+	}()
+}

@@ -1,0 +1,146 @@
+package ui
+
+import (
+	"flag"
+	"io/fs"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/cluster"
+)
+
+var gallery = flag.String("gallery", "", "write the pages of all fixtures to this `directory`, to view them in a browser")
+
+// pages renders every view of every fixture.
+func pages(t *testing.T) map[string]string {
+	s := newSite(t)
+	v := s.signIn()
+	pages := map[string]string{}
+	render := func(name string, data any) string {
+		w := httptest.NewRecorder()
+		s.render(w, http.StatusOK, name, data)
+		s.want(response{code: w.Code}, http.StatusOK)
+		return w.Body.String()
+	}
+	for name, f := range frames() {
+		for _, view := range []string{"overview", "members", "history"} {
+			p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), sentence(view), view, liveView(view)(f))
+			pages[view+"-"+name] = render(view+"-page", p)
+		}
+	}
+	for name, path := range map[string]string{
+		"settings": "/settings", "actions": "/actions", "reinit": "/actions/reinit?member=b", "clusters": "/clusters",
+		"problem": "/problems/no_leader", "backups": "/backups", "sign-in": "/sign-in", "missing": "/" + url.PathEscape(markup),
+	} {
+		pages[name] = s.do(v, Path+path, nil).body
+	}
+	pages["review"] = s.do(v, workMem, url.Values{"value": {"16MB"}}).body
+	pages["invalid"] = s.do(v, Path+"/settings/ttl", url.Values{"value": {"5"}}).body
+	pages["backups"] = regexp.MustCompile(`<div class="card empty idle">.*`).
+		ReplaceAllLiteralString(pages["backups"], render("backups", newBackupsView(fixtureBackups(), scope, now, false)))
+	return pages
+}
+
+func TestViews_Fixtures(t *testing.T) {
+	t.Parallel()
+	all := pages(t)
+	forbidden := regexp.MustCompile(`<img src=x| style=|<style|<script>|ZgotmplZ|NaN|hunter2|(src|href)="(https?:)?//`)
+	for name, html := range all {
+		if found := forbidden.FindString(html); found != "" {
+			t.Errorf("%s contains %q", name, found)
+		}
+	}
+	for name, texts := range map[string][]string{
+		"overview-one":              {"<h1>pg-1 accepts writes", "no standby to fail over to"},
+		"overview-three":            {"hero ok", "Commits wait for 1 of 2", "lag 4.0 KiB", "3 of 3 healthy", "Switchover 31 h ago"},
+		"overview-three-silent":     {"hero critical", "Leader pg-1 is not responding", "2 of 3 running"},
+		"overview-three-leaderless": {"hero critical", "No member accepts writes", "pghactl why orders"},
+		"overview-three-stale":      {"agent pg-1 last reached etcd 12 s ago"},
+		"overview-hostile":          {"<h1>&lt;img src=x"},
+		"members-nine-degraded":     {"Clone from pg-1", "70 GiB of 180 GiB, 200 MiB/s, 9 min left", "max_connections: 100-&gt;200", "16 MiB"},
+		"history-three":             {"Failover from pg-2 to pg-3", "950 ms", "detect 700 ms", `href="/ui/rules/race.acquire"`},
+		"backups":                   {"Gap from 2031-04-29 08:08:00 UTC", "restored in 13 min", "Running on pg-1", "for the cause, sign in"},
+		"clusters":                  {"billing", "no leader", "this cluster"},
+	} {
+		for _, text := range texts {
+			if !strings.Contains(all[name], text) {
+				t.Errorf("%s lacks %q", name, text)
+			}
+		}
+	}
+	if *gallery != "" {
+		writeGallery(t, all)
+	}
+}
+
+func writeGallery(t *testing.T, pages map[string]string) {
+	static, err := fs.Sub(files, "static")
+	must(t, err)
+	must(t, os.RemoveAll(filepath.Join(*gallery, "static")))
+	must(t, os.CopyFS(filepath.Join(*gallery, "static"), static))
+	for name, html := range pages {
+		html = regexp.MustCompile(`<script.*`).ReplaceAllString(strings.ReplaceAll(html, Path+"/static/", "static/"), "")
+		must(t, os.WriteFile(filepath.Join(*gallery, name+".html"), []byte(html), 0o600))
+	}
+}
+
+func TestMarkCommands(t *testing.T) {
+	for _, want := range []string{
+		"`pghactl resume c`", "run `pghactl why c` to see the reason", "check its log",
+		"`pghactl restore accept c`, or `pghactl restore abandon c`", "check `pghactl why c a` and the log",
+	} {
+		if got := markCommands(strings.ReplaceAll(want, "`", "")); got != want {
+			t.Errorf("got %s, want %s", got, want)
+		}
+	}
+}
+
+func TestEvent_LineBreaksCannotEndIt(t *testing.T) {
+	t.Parallel()
+	f := frames()["hostile"]
+	f.rendered = map[string][]byte{}
+	event, err := newSite(t).event(f, "members")
+	must(t, err)
+	lines := regexp.MustCompile(`\r\n|\r|\n`).Split(strings.TrimSuffix(string(event), "\n\n"), -1)
+	for _, line := range lines[1:] {
+		if !strings.HasPrefix(line, "data: ") {
+			t.Errorf("line %q is not data", line)
+		}
+	}
+}
+
+func TestDiagram_EveryMemberOnceWithoutOverlap(t *testing.T) {
+	all := frames()
+	cycle := newFixture("a", "b", "c", "d", "e").frame()
+	cycle.View.Members[3].Upstream, cycle.View.Members[4].Upstream = "e", "d"
+	all["cycle"], all["empty"] = cycle, &frame{View: &cluster.View{}}
+	for name, f := range all {
+		for _, d := range []diagram{wideDiagram(f), tallDiagram(f)} {
+			boxes, shown := []box{d.Store.box}, 0
+			for _, n := range d.Nodes {
+				if boxes = append(boxes, n.box); n.FullName != "" {
+					shown++
+				}
+			}
+			if want := len(f.View.Members) + len(f.View.Missing); shown != want {
+				t.Errorf("%s, %s: %d members, want %d", name, d.Class, shown, want)
+			}
+			for i, a := range boxes {
+				if a.X < 0 || a.Y < 0 || a.X+a.W > d.Width || a.Y+a.H > d.Height {
+					t.Errorf("%s, %s: %v is outside the diagram", name, d.Class, a)
+				}
+				for _, b := range boxes[:i] {
+					if a.X < b.X+b.W && b.X < a.X+a.W && a.Y < b.Y+b.H && b.Y < a.Y+a.H {
+						t.Errorf("%s, %s: %v overlaps %v", name, d.Class, a, b)
+					}
+				}
+			}
+		}
+	}
+}

@@ -76,6 +76,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a), newRestoreCmd(a),
 		newShowConfigCmd(a), newEditConfigCmd(a),
 		newBackupCmd(a),
+		newMemberCmd(a),
 		newDSNCmd(a), newQueryCmd(a), newRemoveCmd(a), newVersionCmd(a),
 	}
 	for _, cmd := range commands {

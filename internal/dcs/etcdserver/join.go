@@ -48,7 +48,7 @@ func (c *Config) join(ctx context.Context, by peerStatus) error {
 		}
 		if members[i].Name != c.Name { // that member may return later at another address
 			return fmt.Errorf("%s is the address of member %q, which is not running: start that member, or remove "+
-				"it (etcdctl member remove %x)", own, members[i].Name, members[i].ID)
+				"it (pghactl member remove %x)", own, members[i].Name, members[i].ID)
 		}
 		if _, err := cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: members[i].ID}); err != nil {
 			return fmt.Errorf("could not remove member %x, whose data is lost: %w", members[i].ID, err)

@@ -1,0 +1,158 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+)
+
+// membershipStore is a Store whose servers can be listed and removed.
+type membershipStore interface {
+	Members(ctx context.Context) []dcs.StoreMember
+	RemoveMember(ctx context.Context, id uint64) error
+}
+
+// Membership lists the members of a cluster and of its etcd. Its JSON form is documented output of pghactl.
+type Membership struct {
+	Cluster string       `json:"cluster"`
+	Members []MemberInfo `json:"members"`
+	// Error is set if the cluster's keys could not be read, for example because etcd has no quorum.
+	Error string `json:"error,omitempty"`
+}
+
+// MemberInfo describes a PostgreSQL member, an etcd member, or one of each with the same name.
+type MemberInfo struct {
+	Name string `json:"name"` // the ID of an etcd member that never started
+	// Role is empty unless an agent is registered. State is then "missing" if the cluster still waits for one.
+	Role  string `json:"role,omitempty"`
+	State string `json:"state,omitempty"`
+	// Etcd is "leader", "voter" or "learner", or empty if etcd has no such member.
+	Etcd           string `json:"etcd,omitempty"`
+	EtcdID         string `json:"etcd_id,omitempty"` // hexadecimal, as etcdctl prints it
+	EtcdEndpoint   string `json:"etcd_endpoint,omitempty"`
+	EtcdResponding bool   `json:"etcd_responding"`
+}
+
+const etcdLearner = "learner"
+
+// Membership returns the members, sorted by name. It fails only if neither the keys nor etcd's members can be read.
+func (c *Client) Membership(ctx context.Context) (Membership, error) {
+	out := Membership{Cluster: c.opts.Scope}
+	if store, ok := c.opts.Store.(membershipStore); ok {
+		for _, m := range store.Members(ctx) {
+			if m.ID != 0 {
+				out.Members = append(out.Members, describeEtcdMember(m))
+			}
+		}
+	}
+	state, err := c.Load(ctx)
+	switch {
+	case err == nil:
+		out.addAgents(state)
+	case len(out.Members) == 0:
+		return out, err
+	default:
+		out.Error = err.Error()
+	}
+	slices.SortStableFunc(out.Members, func(a, b MemberInfo) int { return cmp.Compare(a.Name, b.Name) })
+	return out, nil
+}
+
+func describeEtcdMember(m dcs.StoreMember) MemberInfo {
+	id := strconv.FormatUint(m.ID, 16)
+	info := MemberInfo{Name: cmp.Or(m.Name, id), Etcd: "voter", EtcdID: id, EtcdEndpoint: m.Endpoint, EtcdResponding: m.Healthy}
+	switch {
+	case m.Learner:
+		info.Etcd = etcdLearner
+	case m.Leader:
+		info.Etcd = "leader"
+	}
+	return info
+}
+
+func (ms *Membership) addAgents(state *cluster.State) {
+	set := func(name, role, status string) {
+		i := slices.IndexFunc(ms.Members, func(m MemberInfo) bool { return m.Name == name })
+		if i < 0 {
+			i, ms.Members = len(ms.Members), append(ms.Members, MemberInfo{Name: name})
+		}
+		ms.Members[i].Role, ms.Members[i].State = role, status
+	}
+	for _, name := range state.MissingMembers() {
+		set(name, "", "missing")
+	}
+	if state.Leader.Present {
+		set(state.Leader.Name, "leader", "unregistered")
+	}
+	for _, m := range state.Members {
+		set(m.Name, state.DisplayRole(m), state.DisplayState(m))
+	}
+}
+
+// CheckRemoval returns the member with the given name or etcd ID. It returns an error if that member is running, or if
+// etcd has no majority that could remove it and continue.
+func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
+	found := slices.DeleteFunc(slices.Clone(ms.Members), func(m MemberInfo) bool { return m.Name != name && m.EtcdID != name })
+	if len(found) != 1 || name == "" {
+		return MemberInfo{}, WithHint(fmt.Errorf("cluster %s has %d members named %q", ms.Cluster, len(found), name),
+			"use a name or an etcd ID from: pghactl member list")
+	}
+	m := found[0]
+	switch {
+	case m.Role != "":
+		return m, WithHint(fmt.Errorf("the agent of member %s is running", m.Name),
+			"stop it first: systemctl disable --now pgha-agent\nif it has just stopped or failed, wait for its key to expire after ttl")
+	case m.EtcdResponding:
+		return m, WithHint(fmt.Errorf("etcd member %s is running", m.Name), "stop it first: systemctl disable --now pgha-etcd")
+	}
+	voters, down := 0, []string{}
+	for _, other := range ms.Members {
+		if other.Etcd == "" || other.Etcd == etcdLearner {
+			continue
+		}
+		if voters++; !other.EtcdResponding {
+			down = append(down, other.Name)
+		}
+	}
+	// The member does not respond, so a majority of the current voters is also a majority of the remaining ones.
+	if m.Etcd != "" && voters-len(down) <= voters/2 {
+		return m, WithHint(
+			fmt.Errorf("etcd has no majority: %d of %d voters do not respond (%s)", len(down), voters, strings.Join(down, ", ")),
+			"start another etcd member, or see \"Recover from the permanent loss of quorum\" in docs/how-to/etcd.md")
+	}
+	if ms.Error != "" {
+		return m, errors.New(ms.Error) // its agent may be running
+	}
+	return m, nil
+}
+
+// RemoveMember checks again that a member may be removed, and removes it from etcd's membership. It changes none of the
+// cluster's keys: the leader updates the synchronous standbys, the failsafe list and the replication slots itself.
+func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, error) {
+	membership, err := c.Membership(ctx)
+	if err != nil {
+		return MemberInfo{}, err
+	}
+	m, err := membership.CheckRemoval(name)
+	store, ok := c.opts.Store.(membershipStore)
+	if err != nil || !ok || m.Etcd == "" {
+		return m, err
+	}
+	id, err := strconv.ParseUint(m.EtcdID, 16, 64)
+	if err != nil {
+		return m, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	if err := store.RemoveMember(ctx, id); err != nil {
+		return m, WithHint(err, "check the members before you retry: pghactl member list")
+	}
+	return m, nil
+}

@@ -61,6 +61,7 @@ nav:
       - concepts/rejoining.md
       - concepts/health.md
       - concepts/safety.md
+      - security.md
       - concepts/limitations.md
       - concepts/glossary.md
   - Reference:

@@ -80,6 +80,7 @@ type startupReporter struct {
 	since     time.Time
 	store     *etcd.Store
 	identity  *pki.Identity
+	keys      *memberkey.Ring
 	lease     election.LeaseID
 	revision  int64 // of the member key; zero if there is none
 	published string
@@ -166,7 +167,10 @@ func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
 	}
 	seen := dcs.Decode(s)
 	m, _ := seen.Member(h.c.Name)
-	peers, err := client.New(peerOptions(h.c, h.identity, memberkey.New(h.c.MemberPassword(), h.c.Scope)))
+	if h.keys == nil { // deriving the key is slow
+		h.keys = memberkey.New(h.c.MemberPassword(), h.c.Scope)
+	}
+	peers, err := client.New(peerOptions(h.c, h.identity, h.keys))
 	if err != nil {
 		return err
 	}

@@ -93,7 +93,12 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	if p.store, err = openStore(c, p.identity, log, login); err != nil {
 		return nil, err
 	}
-	if p.pg, err = postgres.New(postgresOptions(c, scriptEnv), log.Named("postgres")); err != nil {
+	options := postgresOptions(c, scriptEnv)
+	options.ClusterHBA = p.clusterHBA
+	if p.pg, err = postgres.New(options, log.Named("postgres")); err != nil {
+		return nil, err
+	}
+	if err := p.pg.Data.CheckInspectable(); err != nil {
 		return nil, err
 	}
 	keys := p.memberKeys.open(c, log)
@@ -195,6 +200,14 @@ func postgresOptions(c *config.Config, scriptEnv []string) postgres.Options {
 		Roles: roles(p.Authentication), PassFile: p.Pgpass, KrbSrvName: p.KrbSrvName,
 		MemberCAFile: memberCAFile(c.Pgha.TLS), ScriptEnv: scriptEnv, ConfiguredHBA: c.HBALines(),
 	}
+}
+
+// clusterHBA returns the pg_hba.conf lines that are in effect for a primary, including those from /config.
+func (p *parts) clusterHBA() []string {
+	if p.agent == nil {
+		return nil
+	}
+	return p.agent.Settings().Effective.For(config.RolePrimary).PgHBA
 }
 
 func binNames(b config.BinName) map[string]string {

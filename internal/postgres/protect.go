@@ -32,7 +32,11 @@ func (s *Server) withAuthPolicy(cred Credentials) Credentials {
 		return cred
 	}
 	file, _ := os.ReadFile(s.hbaFile()) // a member without data has none
-	if usesClearText(append(strings.Split(string(file), "\n"), s.now.Load().ConfiguredHBA...), cred.Username) {
+	lines := append(strings.Split(string(file), "\n"), s.now.Load().ConfiguredHBA...)
+	if s.opt.ClusterHBA != nil {
+		lines = append(lines, s.opt.ClusterHBA()...)
+	}
+	if usesClearText(lines, cred.Username) {
 		return cred
 	}
 	return withKeyword(cred, "require_auth", "!password")

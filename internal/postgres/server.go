@@ -78,6 +78,8 @@ type Options struct {
 	KrbSrvName string
 	// ConfiguredHBA holds the pg_hba.conf lines of the local configuration, which are known before there is any data.
 	ConfiguredHBA []string
+	// ClusterHBA, if set, returns the lines that the cluster settings give a primary. It must not block.
+	ClusterHBA func() []string
 	// ScriptEnv holds the agent's original PGPORT, PGDATA and similar variables as NAME=value. As in Patroni,
 	// callbacks, pre_promote, before_stop and custom methods receive them. PostgreSQL and its programs do not.
 	ScriptEnv []string

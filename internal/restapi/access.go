@@ -117,8 +117,8 @@ func (s *Server) admitFailsafe(set *settings, r *http.Request) error {
 	_ = json.Unmarshal(view.Failsafe, &listed) // an invalid list names no address
 	members := slices.AppendSeq(slices.Clone(view.MemberAPIURLs), maps.Values(listed))
 	isMember := set.isMember(r)
-	// An explicit allowlist always applies (row R-007).
-	if (len(set.Allowlist) > 0 || !isMember && len(members) > 0) && !set.addressAllowed(r, members) {
+	// An explicit allowlist always applies (row R-007). The members' addresses stand in for missing credentials.
+	if (len(set.Allowlist) > 0 || !isMember && !set.authenticates() && len(members) > 0) && !set.addressAllowed(r, members) {
 		return errDenied
 	}
 	if !isMember && set.Identity.Required() { // there is no Patroni in such a cluster
@@ -127,11 +127,11 @@ func (s *Server) admitFailsafe(set *settings, r *http.Request) error {
 	return s.admitOperator(set, r, !isMember)
 }
 
-// admitMember requires member credentials. Members that share no secret cannot have any, so only the configured client
-// certificate is then required.
+// admitMember requires member credentials, or the client certificate that restapi.verify_client requires. Members that
+// have neither a secret nor such a certificate cannot present anything.
 func (s *settings) admitMember(r *http.Request) error {
 	switch {
-	case s.isMember(r):
+	case s.isMember(r), !s.Identity.Required() && s.requiresCertificate() && hasCertificate(r):
 		return nil
 	case s.MemberKeys != nil, s.Identity.Required():
 		return errNotMember
@@ -180,7 +180,11 @@ func (s *settings) protected() bool {
 func (s *Server) login(set *settings, r *http.Request, username, password string) error {
 	got := digest(username, password)
 	correct := subtle.ConstantTimeCompare(got[:], set.credentials[:]) == 1
-	return s.logins.attempt(sourceOf(r.RemoteAddr), correct, time.Now())
+	limiter := &s.logins
+	if r.URL.Path == "/failsafe" { // a script with an old password on the primary's host must not cost the primary
+		limiter = &s.failsafeLogins
+	}
+	return limiter.attempt(sourceOf(r.RemoteAddr), correct, time.Now())
 }
 
 // CheckPassword verifies a login through a form. It applies the checks of Session, and shares the limit on failed

@@ -203,6 +203,9 @@ func TestLogins_AreLimitedPerAddress(t *testing.T) {
 	if w := doRequest(s, "POST", "/failsafe", `{"name":"a"}`, signedBy(ring), withPassword("secret")); w.Code != http.StatusOK {
 		t.Errorf("a member at the same address: got status %d", w.Code)
 	}
+	if w := doRequest(s, "POST", "/failsafe", `{"name":"a"}`, withPassword("secret")); w.Code != http.StatusOK {
+		t.Errorf("a Patroni primary at the same address: got status %d", w.Code)
+	}
 }
 
 func TestLoginLimiter_RecoversAndStaysBounded(t *testing.T) {

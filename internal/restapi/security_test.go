@@ -55,6 +55,7 @@ func TestChanges_RequireCredentials(t *testing.T) {
 	for name, c := range credentials {
 		for _, r := range mutatingRoutes() {
 			clear(s.logins.fullAt) // the limit has its own test
+			clear(s.failsafeLogins.fullAt)
 			before := node.calls.Load()
 			w := doRequest(s, r.method, r.path, r.body, c.set)
 			reached := node.calls.Load() > before

@@ -38,6 +38,7 @@ type Server struct {
 	conns           connPool
 	streams         streamQuota
 	logins          loginLimiter
+	failsafeLogins  loginLimiter
 	refusals        logLimiter
 	startupDeadline time.Time // health checks wait until then; see check
 

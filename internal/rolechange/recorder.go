@@ -72,8 +72,10 @@ func (r *Recorder) Service() feature.Service {
 
 // complete waits until the member passes the leader's health check. ok is false if it loses the leader lease first.
 func (r *Recorder) complete(ctx context.Context, member feature.Member, c change) (_ Record, ok bool) {
-	for member.LeaderFor() <= 0 {
-		if _, _, held := r.server.Promotion(); !held || !sleep(ctx, pollInterval) {
+	for begin := time.Now(); member.LeaderFor() <= 0; {
+		// A promotion that takes long needs no resolution of milliseconds.
+		interval := min(max(pollInterval, time.Since(begin)/200), time.Second)
+		if _, _, held := r.server.Promotion(); !held || !sleep(ctx, interval) {
 			return Record{}, false
 		}
 	}

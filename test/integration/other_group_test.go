@@ -1,0 +1,36 @@
+//go:build integration
+
+package integration
+
+import (
+	"os/exec"
+	"path/filepath"
+	"syscall"
+	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// An unprivileged fencer cannot find the processes of a server that another manager started with another group.
+func TestAdoption_RefusesServerThatCannotBeFenced(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Names: []string{"a"}})
+	m := s.Members[0]
+	s.must(m.Stop(s.ctx))
+	pgCtl := func(args ...string) error {
+		cmd := exec.Command(filepath.Join(s.Options.PostgresBin, "pg_ctl"), append(args, "-D", m.DataDir())...)
+		const nogroup = 65534
+		cmd.Dir, cmd.SysProcAttr = "/", &syscall.SysProcAttr{
+			Credential: &syscall.Credential{Uid: pgtest.Credential(t).Uid, Gid: nogroup},
+		}
+		return cmd.Run()
+	}
+	s.must(pgCtl("start", "-l", filepath.Join(m.StateDir(), "manual.log")))
+	t.Cleanup(func() { _ = pgCtl("stop", "-m", "immediate") }) // it fails if the server has been stopped below
+
+	s.MarkLogs()
+	s.must(m.Start())
+	s.must(s.WaitLog(s.ctx, m, shortTimeout, "could not inspect the running PostgreSQL"))
+	s.must(pgCtl("stop"))
+}

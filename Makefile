@@ -106,7 +106,7 @@ unit-and-sim:
 	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 .PHONY: ci
-ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring ui-test kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
+ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring notifications ui-test kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
 
 .PHONY: tidy
 tidy: ## Update go.mod and go.sum
@@ -134,7 +134,7 @@ fix: ## Apply the linter's automatic fixes
 
 .PHONY: vet
 vet: ## Run go vet on everything, integration tests included
-	@$(STAGE) vet go vet -tags 'integration interop image backups monitoring' ./...
+	@$(STAGE) vet go vet -tags 'integration interop image backups monitoring notifications' ./...
 
 .PHONY: lint
 lint: ## Run golangci-lint at the version pinned in tools/go.mod, including the format check
@@ -299,6 +299,16 @@ bench-role-change: deps build ## Compare the recorded phases of role changes wit
 .PHONY: bench-restore
 bench-restore: deps build ## Compare a restore with a switchover and with pgBackRest alone (as root)
 	@go test -tags 'integration backups bench' -count=1 -timeout 60m -run '^TestBench_Restore' -v $(TEST_ARGS) ./test/integration
+
+.PHONY: notifications
+notifications: build ## Test pgha.notify with a real ntfy server and Alertmanager; needs micromamba or ntfy (as root)
+	@tools/deps.sh notifications >/dev/null
+	@ntfy=$$(tools/ntfy.sh); $(IN_MEMORY) PGHA_NTFY=$$ntfy $(STAGE) notifications \
+		go test -tags 'integration notifications' -count=1 -timeout 15m -run '^TestNotifications_' $(TEST_ARGS) ./test/integration
+
+.PHONY: bench-doctor
+bench-doctor: deps build ## Measure pghactl doctor, on a healthy cluster and with a frozen member (as root)
+	@go test -tags 'integration bench' -count=1 -timeout 10m -run '^TestBench_Doctor' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: gen
 gen: ## Regenerate the generated references and man pages

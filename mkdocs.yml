@@ -38,6 +38,8 @@ nav:
       - how-to/web-ui.md
       - how-to/monitoring.md
       - how-to/alerts.md
+      - how-to/doctor.md
+      - how-to/notifications.md
       - how-to/backups.md
       - how-to/restore.md
       - how-to/logical-dumps.md

@@ -31,6 +31,8 @@ func waits() []wait {
 		{row: "etcd request"},
 		{row: "etcd at agent shutdown"},
 		{row: "Writing the agent's log"},
+		{row: "Checks of `pghactl doctor`"},
+		{row: "Sending a notification"},
 		{row: "Checkpoint before", limits: "member.FastTimeout", test: hung},
 		{row: "`pghactl restart`", limits: "agent.defaultRestartTimeout", test: hung},
 		{row: "Clean shutdown", limits: "daemon.defaultStopTimeout", test: "TestTimeouts_SlowShutdownCheckpoint"},

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of the tests and the demo.
 #
-#     tools/deps.sh [interop|acceptance|image|kube|monitoring]
+#     tools/deps.sh [interop|acceptance|image|kube|monitoring|notifications]
 #
 # The script installs packages only as root on Debian 12. Elsewhere it lists the requirements. It starts no daemon and
 # changes no existing service, because the tests start PostgreSQL and etcd themselves.
@@ -28,6 +28,10 @@ libc6-dev|/usr/include/stdio.h|the race detector
 readonly INTEROP='
 patroni|patroni|mixed clusters of Patroni and pgha
 python3-etcd|/usr/lib/python3/dist-packages/etcd/__init__.py|the etcd client of Patroni
+'
+# Additional packages for `tools/deps.sh notifications`.
+readonly NOTIFICATIONS='
+prometheus-alertmanager|prometheus-alertmanager|a target of notifications
 '
 readonly BACKUPS='
 barman|barman|backup tests with Barman
@@ -162,6 +166,7 @@ main() {
     case ${1:-} in
         interop) needed+=$INTEROP$BACKUPS ;;
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
+        notifications) needed+=$NOTIFICATIONS ;;
         image) needed+=$IMAGE ;;
         monitoring) needed+=$MONITORING ;;
         ui) needed+=$UI ;;

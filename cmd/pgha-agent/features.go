@@ -30,6 +30,8 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addKubernetes(host, c, path, log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)
+	p.addDoctor(backups, c)
+	p.addNotifications(host, c)
 	p.addDumps(host, backups, c, log)
 	p.addRepository(host, backups, c, log)
 	p.addUI(host, c, log)

@@ -11,6 +11,8 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/doctor"
+	"github.com/pgha/pgha/internal/notify"
 	"github.com/pgha/pgha/internal/rolechange"
 )
 
@@ -53,6 +55,8 @@ func TestOutput_AllFieldsDocumented(t *testing.T) {
 		admin.DemoteResult{},
 		admin.SiteSwitchoverResult{},
 		admin.RemoveResult{},
+		doctor.Report{},
+		notify.TestResult{},
 		editResult{},
 		versionResult{},
 		endpoint{},

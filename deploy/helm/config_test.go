@@ -25,6 +25,9 @@ func environment(c corev1.Container) []string {
 			value = known[e.ValueFrom.FieldRef.FieldPath]
 		} else if e.ValueFrom != nil {
 			value = "a-long-enough-value-of-" + e.ValueFrom.SecretKeyRef.Key
+			if strings.HasSuffix(value, "-url") {
+				value = "https://example.com/" + value
+			}
 		}
 		out = append(out, e.Name+"="+strings.ReplaceAll(value, "$(PGHA_NAME)", "pg-pgha-0"))
 	}

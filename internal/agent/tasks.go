@@ -1,6 +1,8 @@
 package agent
 
 import (
+	"context"
+
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/dcs"
@@ -35,6 +37,13 @@ func (a *Agent) allTasks() []*task.Task {
 
 // Settings returns the local and the dynamic configuration in effect. The caller must not modify them.
 func (a *Agent) Settings() *server.Settings { return a.facts.CurrentSettings() }
+
+// View returns the current input of the decision rules. The caller must not modify its slices.
+func (a *Agent) View() *election.View { return a.view() }
+
+// QueryFencer returns an error if the fencer does not respond. A standby sends it no requests, so the agent does not
+// otherwise notice that.
+func (a *Agent) QueryFencer(ctx context.Context) error { return a.m.Fencer.Refresh(ctx) }
 
 // StoreSnapshot returns the last known content of the store, in which the records of operations may be out of date.
 func (a *Agent) StoreSnapshot() dcs.Snapshot { return a.facts.StoreSnapshot() }

@@ -62,7 +62,7 @@ type JobOverview struct {
 // Overview lists the repositories and the jobs. A part that cannot be read carries its own error.
 func (m *Manager) Overview(ctx context.Context) Overview {
 	o := Overview{Repos: []RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{}}
-	o.Jobs = m.jobOverview(ctx)
+	o.Jobs = m.Jobs(ctx)
 	for name, list := range m.listings {
 		value, err := list(ctx)
 		if err == nil && value != nil {
@@ -96,7 +96,8 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 	return o
 }
 
-func (m *Manager) jobOverview(ctx context.Context) []JobOverview {
+// Jobs returns the schedule and the last outcome of each job. It lists no repository.
+func (m *Manager) Jobs(ctx context.Context) []JobOverview {
 	records, _ := feature.NewRecords(m.opt.Store).List(ctx) // without the store, the last known state is still useful
 	s, _ := readState(m.opt.Snapshot())
 	list, needs := entries(m.opt.Settings(), m.jobs), m.repoStatus().needs

@@ -195,6 +195,7 @@ type Pgha struct {
 	Etcd         EmbeddedEtcd `yaml:"etcd"`
 	TLS          TLS          `yaml:"tls"`
 	Kubernetes   Kubernetes   `yaml:"kubernetes"`
+	Notify       Notify       `yaml:"notify"`
 	// UI selects what the web UI allows.
 	UI UIMode `yaml:"ui"`
 	// Declared holds the desired content of /config as written. The leader applies it whenever it has changed; see

@@ -132,6 +132,7 @@ func fromEnvironment(env map[string]string) (*node, []Warning) {
 	apply(prefixPatroni, variables())
 	apply(prefixPgha, variables())
 	apply(prefixPgha, ownVariables())
+	apply(prefixPgha, notifyVariables())
 	markOtherStores(root, env, read)
 	return root, unknownVariables(env, read)
 }

@@ -52,6 +52,7 @@ func Print(path string, environ []string) ([]byte, error) {
 	}
 	mergeEnvironment(root, environ)
 	root.hideSecrets()
+	hideNotifySecrets(root)
 	return yaml.Marshal(root.toAny())
 }
 

@@ -30,6 +30,7 @@ func (c *Config) Validate() error {
 	v.bootstrap()
 	v.watchdog()
 	v.tags()
+	v.notify()
 	v.directories()
 	v.embeddedEtcd()
 	v.tls()

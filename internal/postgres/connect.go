@@ -396,6 +396,11 @@ func (s *Server) adminConnect(ctx context.Context, database string) (*pgx.Conn, 
 	return conn, err
 }
 
+// Connect opens a superuser session in a local database, by default the agent's. The caller must close it.
+func (s *Server) Connect(ctx context.Context, database string) (*pgx.Conn, error) {
+	return s.adminConnect(ctx, cmp.Or(database, s.opt.Database))
+}
+
 // Checkpoint runs CHECKPOINT on the local server, which performs a restartpoint on a standby. It can take minutes under
 // load and is limited only by ctx.
 func (s *Server) Checkpoint(ctx context.Context) error {

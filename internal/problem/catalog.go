@@ -76,6 +76,7 @@ func Builtin() Catalog {
 		healthCatalog(),
 		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
 		backupCatalog(),
+		doctorCatalog(), notifyCatalog(),
 		dumpCatalog(),
 		repositoryCatalog(),
 	)

@@ -5,7 +5,7 @@ const (
 	RESTAPIOpen               Code = "rest_api_open"
 	EtcdOpen                  Code = "etcd_open"
 	MemberCredentialsMissing  Code = "member_credentials_missing"
-	RevocationListMissing Code = "revocation_list_missing"
+	RevocationListMissing     Code = "revocation_list_missing"
 	MemberCredentialsRejected Code = "member_credentials_rejected"
 )
 

@@ -128,7 +128,7 @@ func TestProblems_LatentMisconfiguration(t *testing.T) {
 		s.must(s.WaitFor(s.ctx, shortTimeout, "no pending agent restart to be reported", func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list")
 			return err == nil && !strings.Contains(out, "password") && !strings.Contains(out, "postgresql.authentication") &&
-				!strings.Contains(out, "[agent_restart_required]"),
+					!strings.Contains(out, "[agent_restart_required]"),
 				fmt.Sprint(out, err)
 		}))
 	})

@@ -114,6 +114,10 @@ podAnnotations: {}
 podLabels: {}
 # Extra environment variables of the members, for example [{name: TZ, value: Europe/Berlin}].
 env: []
+# Notifications about failovers and problems (docs/how-to/notifications.md).
+notify:
+  existingSecret: "" # Secret with ntfy-url, webhook-url or alertmanager-url, and optionally ntfy-token and so on
+  minSeverity: warning # info, warning or critical
 
 # The data volume of each member. It is kept on uninstall. See docs/how-to/kubernetes.md for resizing.
 persistence:

@@ -41,3 +41,4 @@ backup:
 backupStorage: {envSecret: backup-keys, filesSecret: backup-keys, mountPath: /pgbackrest, volume: {enabled: true}}
 monitoring: {enabled: true, databases: [orders, archive], podMonitor: false, rules: false} # no operator in the tests
 ui: read
+notify: {existingSecret: mine, minSeverity: info}

@@ -80,6 +80,13 @@ spec:
 {{- if .Values.monitoring.enabled }}
             {{- include "pgha.monitorPassword" . | nindent 12 }}
 {{- end }}
+{{- with $secret := .Values.notify.existingSecret }}
+            - {name: PGHA_NOTIFY_MIN_SEVERITY, value: {{ quote $.Values.notify.minSeverity }}}
+{{- range $target := list "ntfy" "webhook" "alertmanager" }}{{ range $key := list "url" "token" }}
+            - name: PGHA_NOTIFY_{{ upper $target }}_{{ upper $key }}
+              valueFrom: {secretKeyRef: {name: {{ quote $secret }}, key: {{ $target }}-{{ $key }}, optional: true}}
+{{- end }}{{ end }}
+{{- end }}
 {{- with .Values.env }}
             {{- toYaml . | nindent 12 }}
 {{- end }}

@@ -227,6 +227,11 @@ pgha:
   network_fence: auto                # off, auto or required
   ui: read                        # off, read or full
   heartbeat_log: false            # a line for each loop_wait, with Patroni's messages
+  notify:                         # the same on all members
+    min_severity: warning         # info, warning or critical
+    ntfy: {url: "https://ntfy.example.com/databases", token_file: /etc/pgha/ntfy.token, min_severity: critical}
+    webhook: {url_file: /etc/pgha/webhook.url}
+    alertmanager: {url: "http://10.0.0.9:9093", token: alertmanager-token}
   # Cluster-wide settings, applied to /config whenever they change in this file.
   # declared: {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}
   # For pods of a StatefulSet, whose names are those of the members:

@@ -1,0 +1,250 @@
+package doctor
+
+import (
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// Thresholds of the findings. docs/how-to/doctor.md lists them.
+const (
+	maxClockOffset = time.Second
+	// The fractions of a volume in use are those of the Prometheus alerts.
+	diskWarning, diskCritical = 0.70, 0.85
+	certificateNotice         = pki.ExpiryWarning
+	maxBackupAge              = 8 * day // a weekly schedule, and a day for the backup to finish
+	day                       = 24 * time.Hour
+)
+
+// checkClocks compares each member's clock with the median of all clocks, including the caller's. As in NTP, half of
+// the time that a request spent in transit is the uncertainty of its measurement.
+func (e *examination) checkClocks(responses []Response) {
+	type reading struct {
+		member              string
+		offset, uncertainty time.Duration
+	}
+	readings := []reading{{}}
+	for _, r := range responses {
+		if f := r.Facts; f != nil {
+			there, back := f.StartedAt.Sub(r.SentAt), f.FinishedAt.Sub(r.ReceivedAt)
+			readings = append(readings, reading{r.Member, (there + back) / 2, (there - back).Abs() / 2})
+		}
+	}
+	slices.SortFunc(readings, func(a, b reading) int { return int(a.offset - b.offset) })
+	median := readings[len(readings)/2]
+	if other := readings[(len(readings)-1)/2]; other.offset.Abs() < median.offset.Abs() {
+		median = other // of two candidates, the caller's clock decides
+	}
+	for _, r := range readings {
+		offset, direction := r.offset-median.offset, "ahead of"
+		if r.member == "" || offset.Abs() <= maxClockOffset+r.uncertainty+median.uncertainty {
+			continue
+		}
+		if offset < 0 {
+			direction = "behind"
+		}
+		e.add(r.member, problem.New(problem.ClockOffset, "its clock is %s %s the other hosts", offset.Abs().Round(100*time.Millisecond), direction).
+			WithRemedy("on its host, run timedatectl set-ntp true").WithField("offset_seconds", offset.Seconds()))
+	}
+}
+
+// Problem returns a problem if the volume is filling up.
+func (v Volume) Problem() (p problem.Problem, found bool) {
+	used := 1 - float64(v.FreeBytes)/float64(v.SizeBytes)
+	if v.SizeBytes <= 0 || used < diskWarning {
+		return p, false
+	}
+	p = problem.New(problem.DiskSpaceLow, "the volume of %s is %.0f%% full: %s of %s are free",
+		v.Path, 100*used, humanize.IBytes(uint64(v.FreeBytes)), humanize.IBytes(uint64(v.SizeBytes))).
+		WithRemedy("enlarge the volume, or find what uses it with du -xh --max-depth=2 %s; never delete files in pg_wal", v.Path).
+		WithField("free_bytes", float64(v.FreeBytes)).WithField("size_bytes", float64(v.SizeBytes))
+	if used >= diskCritical {
+		p.Severity = problem.Critical
+	}
+	return p, true
+}
+
+func (e *examination) checkHost(f *Facts) {
+	for _, v := range f.Volumes {
+		if p, found := v.Problem(); found {
+			e.add(f.Member, p)
+		}
+	}
+	for _, c := range f.Certificates {
+		left, date := c.NotAfter.Sub(f.FinishedAt), c.NotAfter.UTC().Format("2006-01-02 15:04 UTC")
+		p := problem.New(problem.CertificateExpiring, "the certificate %s (%s) expires on %s", c.Path, c.Setting, date)
+		if left <= 0 {
+			p = problem.New(problem.CertificateExpired, "the certificate %s (%s) expired on %s", c.Path, c.Setting, date)
+		}
+		if left < certificateNotice {
+			e.add(f.Member, p.WithRemedy("replace the file, and run pghactl reload %s %s", e.scope, f.Member).
+				WithField("remaining_seconds", left.Round(time.Second).Seconds()))
+		}
+	}
+	if f.RemovesIPC {
+		e.add(f.Member, problem.New(problem.RemoveIPCEnabled,
+			"systemd-logind deletes PostgreSQL's shared memory when a login session of its user ends").
+			WithRemedy("set RemoveIPC=no in /etc/systemd/logind.conf, and run systemctl restart systemd-logind"))
+	}
+}
+
+// checkFencer leaves a network fence that failed to the agent, which reports it.
+func (e *examination) checkFencer(f *Facts) {
+	switch {
+	case f.View == nil:
+		return
+	case !f.View.Fencer.Alive:
+		e.add(f.Member, problem.New(problem.FencerUnavailable, "its fencer is not responding, so it cannot lead").
+			WithRemedy("check fencer.log in its state directory; if the process hangs, kill it, and the agent starts another"))
+		return
+	case f.View.Fencer.Unmet != "":
+		e.add(f.Member, problem.New(problem.FencerUnavailable, "it cannot lead: %s", f.View.Fencer.Unmet).
+			WithRemedy("meet that requirement or relax the setting, and run systemctl restart pgha-agent"))
+	}
+	if f.Fencer.Priority == "normal" {
+		e.add(f.Member, problem.New(problem.FencerLowPriority, "its fencer runs at normal priority, so an overloaded host can delay fencing").
+			WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does with AmbientCapabilities"))
+	}
+	if f.Fencer.NetworkFence == "off" {
+		e.add(f.Member, problem.New(problem.NetworkFenceOff, "the network fence is off, so a primary whose fencers are frozen stays reachable").
+			WithRemedy("set pgha.network_fence: auto in its file; run systemctl restart pgha-agent, then pghactl restart %s %s", e.scope, f.Member))
+	}
+}
+
+// checkSlots reports slots without a consumer. It skips those that pgha keeps for members and on behalf of the leader.
+func (e *examination) checkSlots(f *Facts) {
+	v := f.View
+	if v == nil {
+		return
+	}
+	for i := range v.Local.Slots {
+		s := &v.Local.Slots[i]
+		mirrored := !f.leads() && (s.Synced || v.Store.Cluster.Status.HasSlot(s.Name))
+		if m, _ := v.Store.SlotUser(s.Name); m != nil || s.Active || s.Temporary || mirrored ||
+			slices.Contains(v.Store.Cluster.Status.RetainSlots, s.Name) {
+			continue
+		}
+		var retained uint64
+		if s.RestartLSN != 0 {
+			retained = election.Behind(v.Local.LSN, s.RestartLSN)
+		}
+		p := problem.New(problem.SlotUnused, "replication slot %s has no consumer and retains %s of WAL", s.Name, humanize.IBytes(retained)).
+			WithRemedy("start its consumer, or run on that member: SELECT pg_drop_replication_slot('%s')", s.Name)
+		if slices.Contains(v.Local.SlotsCreated, s.Name) {
+			p = p.WithRemedy("start its consumer, or run pghactl edit-config %s -s slots.%s=null", e.scope, s.Name)
+		}
+		e.add(f.Member, p.WithField("retained_bytes", float64(retained)))
+	}
+}
+
+func (e *examination) checkPostgres(member string, p *Postgres) {
+	for _, setting := range []struct {
+		name string
+		on   bool
+	}{{"fsync", p.Fsync}, {"full_page_writes", p.FullPageWrites}} {
+		if setting.on {
+			continue
+		}
+		found := problem.New(problem.DurabilityOff, "%s is off, so a crash of the host can corrupt the data", setting.name).
+			WithRemedy("pghactl edit-config %s -p %s=on, and remove the setting from the member's own file", e.scope, setting.name)
+		if setting.name != "fsync" {
+			found.Severity = problem.Warning // safe on file systems without partial writes, such as ZFS
+		}
+		e.add(member, found)
+	}
+	if !p.Checksums {
+		e.add(member, problem.New(problem.ChecksumsOff, "data checksums are off, so damaged pages go unnoticed").
+			WithRemedy("on one standby at a time, stop the member and run pg_checksums --enable -D DATA_DIR; then switch over"))
+	}
+	if len(p.Trusted) > 0 {
+		e.add(member, problem.New(problem.PostgresTrustsNetwork, "pg_hba.conf admits other hosts without a password: %s", strings.Join(p.Trusted, "; ")).
+			WithRemedy("replace trust with scram-sha-256 in postgresql.pg_hba (pghactl edit-config %s, or the member's file)", e.scope))
+	}
+	if len(p.MissingExtensions) > 0 {
+		e.add(member, problem.New(problem.ExtensionMissing, "extensions are in use, but not installed on this host: %s", summarize(p.MissingExtensions)).
+			WithRemedy("install their packages on this host, or run DROP EXTENSION on the primary"))
+	}
+	if len(p.MissingLibraries) > 0 {
+		e.add(member, problem.New(problem.LibraryMissing, "libraries are in use, but not installed on this host: %s", summarize(p.MissingLibraries)).
+			WithRemedy("install their packages on this host; on a member that has them, dpkg -S or rpm -qf names the package"))
+	}
+}
+
+// checkCollations compares the collation versions of a host with those in the catalog or, where it has none, with
+// those of the leader's host.
+func (e *examination) checkCollations(member string, p *Postgres) {
+	var differing []string
+	for _, c := range p.Collations {
+		want := c.Recorded
+		if reference := e.members[0].Postgres; want == "" && reference != nil {
+			if i := slices.IndexFunc(reference.Collations, func(r Collation) bool { return r.Database == c.Database && r.Name == c.Name }); i >= 0 {
+				want = reference.Collations[i].Actual
+			}
+		}
+		if want != "" && c.Actual != "" && want != c.Actual {
+			name := strings.TrimPrefix(c.Name+" in database ", " in ") + c.Database
+			differing = append(differing, name+" ("+c.Actual+" instead of "+want+")")
+		}
+	}
+	if len(differing) == 0 {
+		return
+	}
+	// This finding is newer and more complete than the agent's own.
+	e.findings = slices.DeleteFunc(e.findings, func(f cluster.Problem) bool { return f.Member == member && f.Code == problem.CollationMismatch })
+	e.add(member, problem.New(problem.CollationMismatch,
+		"this host has other collation versions than the indexes were built with, so queries may miss rows: %s", summarize(differing)).
+		WithRemedy("install the same C library and ICU on all members; then run REINDEX DATABASE in each database, "+
+			"and ALTER DATABASE … REFRESH COLLATION VERSION or ALTER COLLATION … REFRESH VERSION"))
+}
+
+// checkBackups uses the leader's facts, because only the leader archives WAL.
+func (e *examination) checkBackups() {
+	if len(e.members) == 0 {
+		return
+	}
+	f := e.members[0]
+	b := f.Backups
+	if !f.leads() || b == nil || f.Postgres == nil || f.View.Policy.StandbyCluster {
+		return
+	}
+	if !b.Configured {
+		p := problem.New(problem.BackupNotConfigured, "there are no physical backups and no WAL archive, and standbys replicate mistakes too")
+		if f.Postgres.Archives {
+			p = problem.New(problem.BackupNotConfigured, "WAL is archived by your own tool, whose backups pgha cannot check").
+				WithSeverity(problem.Info)
+		}
+		e.add("", p.WithRemedy("pghactl edit-config %s -s pgha.backup.to=DIRECTORY_OR_BUCKET", e.scope))
+		return
+	}
+	if age := f.FinishedAt.Sub(b.LastBackup); age > maxBackupAge {
+		p := problem.New(problem.BackupStale, "pgha has no record of a completed backup")
+		if !b.LastBackup.IsZero() {
+			p = problem.New(problem.BackupStale, "the newest backup is %d days old", age/day).WithField("age_seconds", age.Round(time.Second).Seconds())
+		}
+		e.add("", p.WithRemedy("pghactl backup now %s", e.scope))
+	}
+	if b.LastVerify.IsZero() {
+		remedy := "pghactl backup verify " + e.scope
+		if !b.VerifyScheduled {
+			remedy += ", and schedule it with pgha.backup.verify"
+		}
+		e.add("", problem.New(problem.BackupUnverified, "pgha has no record of a successful test restore").WithRemedy("%s", remedy))
+	}
+}
+
+// summarize joins the first few items, in order.
+func summarize(items []string) string {
+	const shown = 5
+	items = slices.Sorted(slices.Values(items))
+	if len(items) > shown+1 {
+		return strings.Join(items[:shown], ", ") + " and " + humanize.Comma(int64(len(items)-shown)) + " more"
+	}
+	return strings.Join(items, ", ")
+}

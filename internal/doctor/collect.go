@@ -1,0 +1,147 @@
+package doctor
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/http"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/singleflight"
+
+	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/election"
+)
+
+// Limits for the duration of an examination.
+const (
+	DefaultTimeout = 2500 * time.Millisecond
+	MaxTimeout     = 50 * time.Second
+)
+
+// Collector gathers the Facts of the local member. All fields are required, except EmbeddedEtcd.
+type Collector struct {
+	Member, EmbeddedEtcd string
+	// Observe returns the input of the failover rules after a new observation of the server.
+	Observe func(context.Context) (*election.View, Fencer)
+	Etcd    func(context.Context) ([]etcd.Diagnosis, error)
+	// Connect opens a superuser session in a local database. An empty name selects the agent's database.
+	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	Backups func(context.Context) Backups
+	// Volumes measures the file systems; see MeasureVolumes.
+	Volumes func() ([]Volume, error)
+	// CertificateFiles maps the agent's settings to the files that they name.
+	CertificateFiles func() map[string]string
+	// RenewedDir holds certificates that the agent renews itself, which are not examined.
+	RenewedDir string
+	// Root is the host's file system, and UID the user that PostgreSQL runs as.
+	Root fs.FS
+	UID  int
+
+	running singleflight.Group
+}
+
+// A check returns a function that stores its result, so that a check that finishes too late changes nothing. It may
+// return a partial result together with an error.
+type check func(context.Context) (store func(*Facts), err error)
+
+func (c *Collector) checks() map[string]check {
+	return map[string]check{
+		"the agent": func(ctx context.Context) (func(*Facts), error) {
+			view, fencer := c.Observe(ctx)
+			return func(f *Facts) { f.View, f.Fencer = view, fencer }, nil
+		},
+		"etcd": func(ctx context.Context) (func(*Facts), error) {
+			members, err := c.Etcd(ctx)
+			return func(f *Facts) { f.Etcd = members }, err
+		},
+		"backups": func(ctx context.Context) (func(*Facts), error) {
+			backups := c.Backups(ctx)
+			return func(f *Facts) { f.Backups = &backups }, nil
+		},
+		"disk space": func(context.Context) (func(*Facts), error) {
+			volumes, err := c.Volumes()
+			return func(f *Facts) { f.Volumes = volumes }, err
+		},
+		"certificates": func(context.Context) (func(*Facts), error) {
+			found, err := readCertificates(c.CertificateFiles(), c.RenewedDir)
+			return func(f *Facts) { f.Certificates = append(f.Certificates, found...) }, err
+		},
+		"RemoveIPC": func(context.Context) (func(*Facts), error) {
+			removes, err := RemovesIPC(c.Root, c.UID)
+			return func(f *Facts) { f.RemovesIPC = removes }, err
+		},
+		"PostgreSQL": c.checkPostgres,
+	}
+}
+
+// Collect runs all checks concurrently and returns within timeout. Concurrent calls share a running check, so a check
+// that hangs on a failed disk occupies only one goroutine.
+func (c *Collector) Collect(ctx context.Context, timeout time.Duration) Facts {
+	facts := Facts{Member: c.Member, EmbeddedEtcd: c.EmbeddedEtcd, StartedAt: time.Now(), Errors: map[string]string{}}
+	results := map[string]<-chan singleflight.Result{}
+	for subject, run := range c.checks() {
+		results[subject] = c.running.DoChan(subject, func() (store any, err error) {
+			defer func() {
+				if r := recover(); r != nil {
+					err = fmt.Errorf("the check panicked, which is a bug in pgha: %v", r)
+				}
+			}()
+			// The shorter limit leaves time to deliver a partial result.
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), timeout*4/5)
+			defer cancel()
+			return run(ctx)
+		})
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for subject, pending := range results {
+		result := await(ctx, pending)
+		if store, _ := result.Val.(func(*Facts)); store != nil {
+			store(&facts)
+		}
+		if result.Err != nil {
+			facts.Errors[subject] = result.Err.Error()
+		}
+	}
+	facts.FinishedAt = time.Now()
+	return facts
+}
+
+// await prefers a result that is ready to the end of ctx.
+func await(ctx context.Context, pending <-chan singleflight.Result) singleflight.Result {
+	select {
+	case result := <-pending:
+		return result
+	case <-ctx.Done():
+	}
+	select {
+	case result := <-pending:
+		return result
+	default:
+		return singleflight.Result{Err: errors.New("timed out")}
+	}
+}
+
+// ServeHTTP responds with the Facts. The caller must authenticate the request.
+func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	timeout := DefaultTimeout
+	if text := r.URL.Query().Get("timeout"); text != "" {
+		var err error
+		if timeout, err = time.ParseDuration(text); err != nil || timeout <= 0 || timeout > MaxTimeout {
+			w.WriteHeader(http.StatusBadRequest)
+			_ = json.NewEncoder(w).Encode(map[string]any{"error": map[string]string{
+				"code": "bad_request", "message": fmt.Sprintf("invalid timeout %q", text),
+				"hint": "use a duration of at most " + MaxTimeout.String(),
+			}})
+			return
+		}
+	}
+	// If the server's default deadline stays in effect, the client gets an error.
+	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout + 5*time.Second))
+	_ = json.NewEncoder(w).Encode(c.Collect(r.Context(), timeout)) // fails only if the client has disconnected
+}

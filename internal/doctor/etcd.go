@@ -1,0 +1,140 @@
+package doctor
+
+import (
+	"net"
+	"net/netip"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+const (
+	// slowFsyncSeconds is a bound of etcd's histogram. etcd's manual recommends a 99th percentile below 10 ms, but only
+	// a multiple of that endangers its heartbeats.
+	slowFsyncSeconds = 0.032
+	// minFsyncs keeps a few slow flushes during the start from deciding the percentile.
+	minFsyncs    = 50
+	quotaWarning = 0.8
+)
+
+// etcdMember is a member of the etcd cluster and the pgha member on the same host, if there is one.
+type etcdMember struct {
+	etcd.Diagnosis
+	hostOf string
+}
+
+// etcdMembers returns the members of etcd as the leader sees them, or else as another member does.
+func (e *examination) etcdMembers() []etcdMember {
+	i := slices.IndexFunc(e.members, func(f *Facts) bool { return len(f.Etcd) > 0 })
+	if i < 0 {
+		return nil
+	}
+	var all []etcdMember
+	for _, d := range e.members[i].Etcd {
+		m := etcdMember{Diagnosis: d}
+		var neighbors []string
+		for _, f := range e.members {
+			if d.Name != "" && f.EmbeddedEtcd == d.Name {
+				neighbors = []string{f.Member}
+				break
+			}
+			if host := f.host(); host != "" && host == hostOf(d.Address) {
+				neighbors = append(neighbors, f.Member)
+			}
+		}
+		if len(neighbors) == 1 { // several members on one host do not fail separately
+			m.hostOf = neighbors[0]
+		}
+		all = append(all, m)
+	}
+	return all
+}
+
+// host returns the host of the member's REST API, or "".
+func (f *Facts) host() string {
+	if f.View == nil {
+		return ""
+	}
+	u, err := url.Parse(f.View.Self.APIURL)
+	if err != nil {
+		return ""
+	}
+	return u.Hostname()
+}
+
+func hostOf(address string) string {
+	host, _, _ := net.SplitHostPort(address) // empty for an invalid address
+	return host
+}
+
+// etcdVotes counts the voting members of etcd, and those that would respond without the host of the named member.
+func etcdVotes(members []etcdMember, without string) (healthy, voters int) {
+	for _, m := range members {
+		if m.Learner {
+			continue
+		}
+		voters++
+		if m.Error == "" && (without == "" || m.hostOf != without) {
+			healthy++
+		}
+	}
+	return healthy, voters
+}
+
+func (e *examination) checkEtcd() {
+	members := e.etcdMembers()
+	if healthy, voters := etcdVotes(members, ""); voters > 0 && healthy-1 <= voters/2 {
+		p := problem.New(problem.EtcdNotRedundant, "etcd has %s, so it cannot tolerate a failure", english.Plural(voters, "voting member", "")).
+			WithRemedy("run etcd on three hosts; add members with pgha.etcd.join or etcdctl member add")
+		if healthy < voters {
+			p = problem.New(problem.EtcdNotRedundant, "only %d of etcd's %d voting members respond, so it cannot tolerate another failure", healthy, voters).
+				WithRemedy("find them with etcdctl endpoint health --cluster, and start or replace them")
+		}
+		e.add("", p.WithField("voters", float64(voters)).WithField("healthy", float64(healthy)))
+	}
+	var versions []string
+	for _, m := range members {
+		if stale, why := etcd.KnownStaleLessor(m.Version); stale && !slices.Contains(versions, m.Version) {
+			versions = append(versions, m.Version)
+			e.add("", problem.New(problem.EtcdVersionUnsafe, "%s", why).
+				WithRemedy("upgrade one etcd member at a time; etcdctl endpoint status --cluster lists the versions"))
+		}
+		e.checkEtcdMember(m)
+	}
+}
+
+func (e *examination) checkEtcdMember(m etcdMember) {
+	if m.MetricsError != "" {
+		e.checkFailed("", "the disk latency and quota of etcd member "+m.Name, m.MetricsError)
+	}
+	if m.Fsyncs >= minFsyncs && m.FsyncP99Seconds >= slowFsyncSeconds {
+		e.add("", problem.New(problem.EtcdFsyncSlow, "etcd member %s has a slow disk: at least 1%% of its flushes took more than %s",
+			m.Name, time.Duration(m.FsyncP99Seconds*float64(time.Second)).Round(time.Millisecond)).
+			WithRemedy("move its data directory to a faster disk that PostgreSQL does not use").
+			WithField("fsync_p99_seconds", m.FsyncP99Seconds))
+	}
+	if m.QuotaBytes > 0 && float64(m.SizeBytes) >= quotaWarning*float64(m.QuotaBytes) {
+		e.add("", problem.New(problem.EtcdQuotaLow, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
+			m.Name, humanize.IBytes(uint64(m.SizeBytes)), humanize.IBytes(uint64(m.QuotaBytes))).
+			WithRemedy("run etcdctl compact REVISION and etcdctl defrag --cluster, and set etcd's --auto-compaction-retention").
+			WithField("size_bytes", float64(m.SizeBytes)).WithField("quota_bytes", float64(m.QuotaBytes)))
+	}
+	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.
+	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool { return f.Code == problem.EtcdOpen })
+	if m.Anonymous && !reported && !isLoopback(hostOf(m.Address)) {
+		e.add("", problem.New(problem.EtcdAnonymousAccess, "etcd at %s accepts clients without a password or certificate", m.Address).
+			WithRemedy("run etcdctl auth enable, or start etcd with --client-cert-auth"))
+	}
+}
+
+func isLoopback(host string) bool {
+	address, err := netip.ParseAddr(host)
+	return host == "localhost" || err == nil && address.IsLoopback()
+}

@@ -1,0 +1,128 @@
+package doctor
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// Response is the result of requesting the facts of one member.
+type Response struct {
+	Member string
+	// Facts is nil if the request failed. Error then gives the cause, and Hint may give a remedy.
+	Facts       *Facts
+	Error, Hint string
+	// SentAt and ReceivedAt bound the request, on the caller's clock.
+	SentAt, ReceivedAt time.Time
+}
+
+// Report is the result of an examination. Its JSON form is documented output of pghactl.
+type Report struct {
+	Cluster string `json:"cluster"`
+	// Checked lists the members that returned their facts.
+	Checked []string `json:"checked"`
+	// Findings has the current problems and the doctor's own findings, most urgent first.
+	Findings []cluster.Problem `json:"findings"`
+	// Failures has one forecast for each member. It is empty while there is no leader.
+	Failures []Failure `json:"failures"`
+}
+
+// Count returns the number of findings with a severity.
+func (r Report) Count(severity problem.Severity) (n int) {
+	for _, f := range r.Findings {
+		if f.Severity == severity {
+			n++
+		}
+	}
+	return n
+}
+
+// examination collects the findings for one cluster.
+type examination struct {
+	scope string
+	// members holds the available facts, those of the leader first.
+	members  []*Facts
+	findings []cluster.Problem
+}
+
+func (e *examination) add(member string, p problem.Problem) {
+	e.findings = append(e.findings, cluster.Problem{Member: member, Problem: p})
+}
+
+// Examine compares the members' responses. current holds the problems that pghactl list shows, which the report
+// includes.
+func Examine(scope string, current []cluster.Problem, responses []Response) Report {
+	e := &examination{scope: scope, findings: append([]cluster.Problem{}, current...)}
+	report := Report{Cluster: scope, Checked: []string{}}
+	for _, r := range responses {
+		switch {
+		case r.Facts == nil:
+			continue
+		case r.Facts.leads():
+			e.members = slices.Insert(e.members, 0, r.Facts)
+		default:
+			e.members = append(e.members, r.Facts)
+		}
+		report.Checked = append(report.Checked, r.Member)
+	}
+	e.checkResponses(responses)
+	e.checkEtcd()
+	e.checkClocks(responses)
+	for _, f := range e.members {
+		e.checkHost(f)
+		e.checkFencer(f)
+		e.checkSlots(f)
+		if f.Postgres != nil {
+			e.checkPostgres(f.Member, f.Postgres)
+			e.checkCollations(f.Member, f.Postgres)
+		}
+	}
+	e.checkBackups()
+	report.Failures = forecast(responses, e.etcdMembers())
+	e.checkFailures(report.Failures)
+	slices.SortStableFunc(e.findings, func(a, b cluster.Problem) int {
+		return cmp.Or(cmp.Compare(a.Severity.Rank(), b.Severity.Rank()), cmp.Compare(a.Code, b.Code), cmp.Compare(a.Member, b.Member))
+	})
+	report.Findings = e.findings
+	return report
+}
+
+func (f *Facts) leads() bool { return f.View != nil && f.View.LeaderLease.Held() }
+
+// checkResponses reports what could not be examined, so that a short report is not mistaken for a healthy cluster.
+func (e *examination) checkResponses(responses []Response) {
+	for _, r := range responses {
+		if r.Facts == nil {
+			p := problem.New(problem.MemberNotChecked, "could not check this member: %s", r.Error).
+				WithRemedy("%s", cmp.Or(r.Hint, "check its agent with pghactl why "+e.scope+" "+r.Member))
+			if len(e.members) == 0 {
+				p.Severity = problem.Critical
+			}
+			e.add(r.Member, p)
+			continue
+		}
+		for _, subject := range slices.Sorted(maps.Keys(r.Facts.Errors)) {
+			e.checkFailed(r.Member, subject, r.Facts.Errors[subject])
+		}
+	}
+}
+
+func (e *examination) checkFailed(member, subject, cause string) {
+	e.add(member, problem.New(problem.CheckFailed, "could not check %s: %s", subject, strings.ReplaceAll(cause, "\n", "; ")).
+		WithRemedy("fix the cause; after a timeout, run pghactl doctor %s --timeout 30s", e.scope))
+}
+
+// checkFailures reports the members whose failure would stop all writes until an operator acts.
+func (e *examination) checkFailures(failures []Failure) {
+	for _, f := range failures {
+		if f.Outcome == Outage {
+			e.add(f.Member, problem.New(problem.SinglePointOfFailure, "if this member failed, writes would stop until an operator acts").
+				WithRemedy("%s", f.remedy))
+		}
+	}
+}

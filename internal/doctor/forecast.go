@@ -1,0 +1,126 @@
+package doctor
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// Outcome classifies the effect of a member's failure.
+type Outcome string
+
+// The outcomes.
+const (
+	Unaffected   Outcome = "unaffected"    // the leader continues
+	CommitsPause Outcome = "commits_pause" // commits wait until the leader has replaced a synchronous standby
+	Failover     Outcome = "failover"      // another member becomes the leader
+	Outage       Outcome = "outage"        // writes stop until an operator acts
+	Unknown      Outcome = "unknown"       // the state of some member is unavailable
+)
+
+// Failure is the forecast for the sudden loss of one member's host. Its JSON form is documented output of pghactl.
+type Failure struct {
+	Member  string  `json:"member"`
+	Outcome Outcome `json:"outcome"`
+	// Leaders lists the members that may lead afterwards. There are several if they are equally good candidates.
+	Leaders []string `json:"leaders"`
+	// AfterSeconds is the longest time until the next leader is elected. Its promotion adds to that.
+	AfterSeconds float64 `json:"after_seconds"`
+	// Lossless is true for a failover that cannot lose an acknowledged commit. For any other failover, LostBytes is the
+	// WAL that the next leader lacks at this moment.
+	Lossless  bool   `json:"lossless"`
+	LostBytes uint64 `json:"lost_bytes"`
+	Reason    string `json:"reason,omitempty"`
+
+	remedy string // set for an Outage
+}
+
+// forecast returns the effect of each member's failure, or nothing if there is no leader to begin with.
+func forecast(responses []Response, etcd []etcdMember) []Failure {
+	failures := []Failure{}
+	var leader *election.View
+	var standbys []*election.View
+	var unchecked []string
+	for _, r := range responses {
+		switch {
+		case r.Facts == nil || r.Facts.View == nil:
+			unchecked = append(unchecked, r.Member)
+		case r.Facts.leads() && leader == nil:
+			leader = r.Facts.View
+		default:
+			standbys = append(standbys, r.Facts.View)
+		}
+	}
+	if leader == nil && len(unchecked) == 0 {
+		return failures
+	}
+	for _, r := range responses {
+		var f Failure
+		switch healthy, voters := etcdVotes(etcd, r.Member); {
+		case len(unchecked) > 0:
+			f = Failure{Outcome: Unknown, Reason: "could not check " + strings.Join(unchecked, ", ")}
+		case voters == 0:
+			f = Failure{Outcome: Unknown, Reason: "could not check etcd"}
+		case healthy <= voters/2:
+			// Failsafe mode does not help, because it needs a response from every member.
+			f = Failure{
+				Outcome: Outage, Reason: fmt.Sprintf("etcd loses its quorum: %d of %d members remain", healthy, voters),
+				remedy: "run etcd on three hosts; add members with pgha.etcd.join or etcdctl member add",
+			}
+		case r.Member == leader.Self.Name:
+			f = leaderFailure(leader, standbys)
+		default:
+			f = standbyFailure(*leader, r.Member)
+		}
+		if f.Member = r.Member; f.Leaders == nil {
+			f.Leaders = []string{}
+		}
+		failures = append(failures, f)
+	}
+	return failures
+}
+
+// standbyFailure returns the effect of losing a standby on the leader's commits.
+func standbyFailure(leader election.View, standby string) Failure {
+	f := Failure{Outcome: Unaffected, Leaders: []string{leader.Self.Name}}
+	failed := func(w election.Walsender) bool { return w.Name == standby }
+	state, remaining := "", 0
+	for _, w := range leader.Local.Walsenders {
+		switch {
+		case failed(w):
+			state = w.SyncState
+		case w.SyncState != "async" && w.State == "streaming":
+			remaining++
+		}
+	}
+	managed, setting := leader.Policy.Sync.Mode != election.SyncOff, leader.Policy.Sync.UserSetting
+	if managed {
+		setting = leader.Local.Sync.Setting
+	}
+	enough := remaining >= max(setting.Wait, 1)
+	if state != "sync" && (state != "quorum" || enough) {
+		return f
+	}
+	// This is the leader's view once the standby's connection and member key are gone.
+	leader.Local.Walsenders = slices.DeleteFunc(slices.Clone(leader.Local.Walsenders), failed)
+	leader.Store.Cluster.Members = withoutMember(leader.Store.Cluster.Members, standby)
+	leader.Now += horizon(&leader)
+	leader.LeaderLease.Sent = leader.Now
+	switch {
+	case election.CommitsBlocked(leader):
+		f.Outcome, f.Reason = Outage, "commits block: synchronous_mode_strict is on, and no other standby can confirm them"
+		f.remedy = "add a standby, or run pghactl edit-config -s synchronous_mode_strict=false"
+	case !managed && !enough:
+		f.Outcome, f.Reason = Outage, "commits block: too few standbys remain for your synchronous_standby_names"
+		f.remedy = "add a standby, or run pghactl edit-config -s synchronous_mode=quorum"
+	default:
+		f.Outcome, f.Reason = CommitsPause, "it is a synchronous standby"
+	}
+	return f
+}
+
+func withoutMember(members []election.Member, name string) []election.Member {
+	return slices.DeleteFunc(slices.Clone(members), func(m election.Member) bool { return m.Name == name })
+}

@@ -1,0 +1,267 @@
+// Package notify sends messages about a cluster to ntfy, a webhook or Alertmanager.
+//
+// One member is the sender. It is chosen through the REST API and not through the consensus store, so that messages are
+// also sent when there is no leader or no store. The sender polls the other members, turns their problems and the
+// recorded role changes into entries of a ledger, and delivers those. The other members poll the sender and copy its
+// ledger, so that the next sender repeats nothing.
+package notify
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// The REST endpoints.
+const (
+	ReportPath = "/pgha/notify"       // GET, for members
+	TestPath   = ReportPath + "/test" // POST; responds with a list of TestResult
+)
+
+const (
+	pollInterval = 2 * time.Second
+	pollTimeout  = 1500 * time.Millisecond
+	// takeoverPolls is how many consecutive polls must find no sender before another member claims that role.
+	takeoverPolls = 2
+	// claimLifetime keeps a sender that was suspended from delivering before it has polled again.
+	claimLifetime = 3 * pollInterval
+)
+
+// Local is the state of the local member.
+type Local struct {
+	// Leading is true if the member is the leader and its server is running.
+	Leading bool
+	// Decision is the reason for its current decision.
+	Decision string
+	Problems []problem.Problem
+	// Store is the content of the consensus store, or nil while that is unreachable.
+	Store *dcs.Snapshot
+}
+
+// Options holds the dependencies of a Notifier. Settings and Local must not block.
+type Options struct {
+	Scope, Member string
+	Settings      func() config.Notify
+	Local         func() Local
+	// Get returns the body of a successful response to an authenticated GET request to another agent.
+	Get func(ctx context.Context, apiURL, path string) ([]byte, error)
+	// Transport sends the messages. If it is nil, Go's default is used.
+	Transport http.RoundTripper
+}
+
+// Notifier is one member's part in sending notifications.
+type Notifier struct {
+	opt Options
+	// wake has a channel for each target, which prompts its delivery service.
+	wake map[string]chan struct{}
+
+	// Only the polling service uses these.
+	peers    map[string]peer
+	follows  string // the sender, if it is another member
+	vacant   int    // consecutive polls without a sender
+	timers   timers
+	polledAt time.Time
+
+	mu               sync.Mutex
+	ledger           ledger
+	eligible, sender bool
+	// mayDeliver selects the keys that this member may deliver until deliverUntil. It may be nil.
+	mayDeliver   func(key string) bool
+	deliverUntil time.Time
+}
+
+// peer is a current or recent member.
+type peer struct {
+	url    string
+	seenAt time.Time
+}
+
+// New returns a Notifier. It does nothing while no target is configured, except for responding to other members.
+func New(o Options) *Notifier {
+	n := &Notifier{
+		opt: o, wake: map[string]chan struct{}{}, peers: map[string]peer{},
+		ledger: ledger{Started: time.Now(), Entries: map[string]entry{}},
+	}
+	for name := range (config.Notify{}).Targets() {
+		n.wake[name] = make(chan struct{}, 1)
+	}
+	return n
+}
+
+// Services returns the polling service, and a delivery service for each target so that none can delay another.
+func (n *Notifier) Services() []feature.Service {
+	services := []feature.Service{{Name: "notifications", Run: n.run}}
+	for _, name := range slices.Sorted(maps.Keys(n.wake)) {
+		services = append(services, feature.Service{Name: "notifications to " + name, Run: func(ctx context.Context, env feature.Env) error {
+			return n.deliver(ctx, env, name)
+		}})
+	}
+	return services
+}
+
+// ServeReport serves ReportPath. The caller must authenticate the request.
+func (n *Notifier) ServeReport(w http.ResponseWriter, _ *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(n.report()) // fails only if the client has disconnected
+}
+
+func (n *Notifier) report() report {
+	local := n.opt.Local()
+	r := report{Cluster: n.opt.Scope, Member: n.opt.Member, Leading: local.Leading, Decision: local.Decision, Problems: local.Problems}
+	if local.Store != nil {
+		r.Store = newStoreReport(*local.Store, n.opt.Scope)
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	r.Eligible, r.Sender, r.Ledger = n.eligible, n.sender, n.ledger.clone()
+	return r
+}
+
+func (n *Notifier) run(ctx context.Context, env feature.Env) error {
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	for {
+		if len(enabledTargets(n.opt.Settings())) > 0 {
+			n.poll(ctx, env.Log)
+		} else {
+			n.mu.Lock()
+			n.eligible, n.sender, n.mayDeliver, n.ledger.Started = false, false, nil, time.Now()
+			n.mu.Unlock()
+		}
+		for _, wake := range n.wake {
+			select {
+			case wake <- struct{}{}:
+			default:
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-ticker.C:
+		}
+	}
+}
+
+// poll queries the other members, determines the sender, and updates the ledger.
+func (n *Notifier) poll(ctx context.Context, log *zap.Logger) {
+	own := n.report()
+	n.remember(own.Store)
+	reports := n.query(ctx, func(name string) bool { return name == n.follows })
+	if !reports[n.follows].Sender {
+		maps.Copy(reports, n.query(ctx, func(name string) bool { return name != n.follows }))
+	}
+	reports[n.opt.Member] = own
+	n.remember(newSurvey(n.opt.Scope, reports, nil).store)
+	known := map[string]string{}
+	for name, p := range n.peers {
+		known[name] = p.url
+	}
+	s, now := newSurvey(n.opt.Scope, reports, known), time.Now()
+	if now.Sub(n.polledAt) > claimLifetime {
+		n.timers = timers{} // the conditions were not observed in between
+	}
+	n.polledAt = now
+
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for _, r := range reports {
+		n.ledger.merge(r.Ledger)
+	}
+	wasSender := n.sender
+	sole := n.elect(s)
+	if n.sender && !wasSender {
+		log.Info("this member now sends the cluster's notifications")
+	}
+	n.mayDeliver, n.deliverUntil = nil, now.Add(claimLifetime)
+	switch key := isolationKey(n.opt.Member); {
+	case sole && wasSender: // the other members have had one poll to object
+		n.ledger.addRoleChanges(s, now)
+		n.ledger.update(&n.timers, s.conditions(), s.ended, now)
+		n.mayDeliver = func(string) bool { return true }
+	case !n.eligible:
+		n.ledger.update(&n.timers, map[string]Message{key: s.isolation(n.opt.Member)}, func(entry) bool { return false }, now)
+		n.mayDeliver = func(k string) bool { return k == key }
+	default:
+		n.timers = timers{}
+		n.ledger.forget(nil, nil, now)
+	}
+}
+
+// elect determines the sender, and reports whether it is this member and no other claims to be. A sender stays as long
+// as it is eligible. Otherwise the first name wins. The caller must hold the lock.
+func (n *Notifier) elect(s survey) (sole bool) {
+	self, first := n.opt.Member, true
+	n.follows = ""
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(s.reports))) {
+		if r := s.reports[name]; name != self && r.Sender {
+			n.follows = name
+		} else if name < self && r.Eligible {
+			first = false
+		}
+	}
+	majority := len(s.known) > 0 && 2*len(s.reports) > len(s.known)
+	n.eligible = s.store != nil || majority || n.follows != ""
+	if n.vacant++; n.follows != "" {
+		n.vacant = 0
+	}
+	switch {
+	case !n.eligible, n.follows != "" && n.follows < self:
+		n.sender = false
+	case first && n.vacant >= takeoverPolls:
+		n.sender = true
+	}
+	sole = n.sender && n.follows == ""
+	if n.sender {
+		n.follows = "" // a sender polls all members
+	}
+	return sole
+}
+
+// remember notes the registered members, and forgets those that have been absent for a long time.
+func (n *Notifier) remember(store *storeReport) {
+	if store == nil {
+		return
+	}
+	now := time.Now()
+	for name, url := range store.Members {
+		n.peers[name] = peer{url, now}
+	}
+	maps.DeleteFunc(n.peers, func(_ string, p peer) bool { return now.Sub(p.seenAt) > memory })
+}
+
+// query returns the reports of the selected members that respond.
+func (n *Notifier) query(ctx context.Context, selected func(name string) bool) map[string]report {
+	ctx, cancel := context.WithTimeout(ctx, pollTimeout)
+	defer cancel()
+	reports := map[string]report{}
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	for name, p := range n.peers {
+		if name == n.opt.Member || p.url == "" || !selected(name) {
+			continue
+		}
+		wg.Go(func() {
+			var r report
+			body, err := n.opt.Get(ctx, p.url, ReportPath)
+			// The address of a former member may belong to another agent by now.
+			if err == nil && json.Unmarshal(body, &r) == nil && r.Member == name && r.Cluster == n.opt.Scope {
+				mu.Lock()
+				defer mu.Unlock()
+				reports[name] = r
+			}
+		})
+	}
+	wg.Wait()
+	return reports
+}

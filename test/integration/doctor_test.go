@@ -1,0 +1,362 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/json"
+	"encoding/pem"
+	"fmt"
+	"maps"
+	"math/big"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"time"
+
+	status "github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/doctor"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// doctor runs pghactl doctor, and checks that its exit status matches the findings.
+func (s *scenario) doctor(timeout string) (r doctor.Report) {
+	s.Helper()
+	out, err := s.Pghactl("doctor", "-o", "json", "--timeout", timeout)
+	if decodeErr := json.NewDecoder(strings.NewReader(out)).Decode(&r); decodeErr != nil {
+		s.Fatalf("%v, %v: %s", err, decodeErr, out)
+	}
+	if critical := r.Count(problem.Critical); critical > 0 != (err != nil && strings.Contains(err.Error(), "exit status 1")) {
+		s.Errorf("%d critical findings, but the result is %v", critical, err)
+	}
+	return r
+}
+
+// waitReport runs pghactl doctor until its report satisfies a condition.
+func (s *scenario) waitReport(what string, condition func(doctor.Report) bool) (r doctor.Report) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, what, func(context.Context) (bool, string) {
+		r = s.doctor("5s")
+		return condition(r), fmt.Sprintf("%+v", r)
+	}))
+	return r
+}
+
+// checkDoctorText logs the output for people, and checks its width.
+func (s *scenario) checkDoctorText() {
+	s.Helper()
+	out, _ := s.Pghactl("doctor", "--timeout", "10s") // fails if a finding is critical
+	s.Log("\n" + out)
+	for line := range strings.SplitSeq(out, "\n") {
+		if len([]rune(line)) > 100 {
+			s.Errorf("line is wider than 100 columns: %s", line)
+		}
+	}
+}
+
+func failureOf(r doctor.Report, m *cluster.Member) doctor.Failure {
+	for _, f := range r.Failures {
+		if f.Member == m.Name {
+			return f
+		}
+	}
+	return doctor.Failure{}
+}
+
+// finding selects the findings with a code, for a member or the cluster, whose summary contains a text.
+type finding struct {
+	code         problem.Code
+	member, text string
+}
+
+func (want finding) in(r doctor.Report) bool {
+	return slices.ContainsFunc(r.Findings, func(p status.Problem) bool {
+		return p.Code == want.code && p.Member == want.member && strings.Contains(p.Summary, want.text) && p.Remedy != ""
+	})
+}
+
+// checkForecast fails the primary's host, and checks that the failover matches the forecast.
+func (s *scenario) checkForecast(primary *cluster.Member, f doctor.Failure) *cluster.Member {
+	s.Helper()
+	s.must(primary.PowerOff(s.ctx))
+	next, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
+	s.must(err)
+	if !slices.Equal(f.Leaders, []string{next.Name}) {
+		s.Errorf("%s was promoted, but the forecast was %+v", next.Name, f)
+	}
+	return next
+}
+
+func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
+	t.Parallel()
+	o := cluster.Options{Etcd: cluster.EtcdEmbedded, TLS: true, TTL: 15 * time.Second, Config: func(name string, c map[string]any) {
+		c["tags"] = map[string]any{"failover_priority": int(name[0])}
+	}}
+	if err := o.SetMode(cluster.Quorum); err != nil {
+		t.Fatal(err)
+	}
+	s := newScenario(t, o)
+	primary := s.waitStable()
+	r := s.waitReport("a complete examination", func(r doctor.Report) bool {
+		return failureOf(r, primary).Outcome == doctor.Failover &&
+			!slices.ContainsFunc(r.Findings, func(p status.Problem) bool { return p.Code == problem.CheckFailed })
+	})
+	// These depend on the machine that runs the test, or on the harness.
+	expected := []problem.Code{
+		problem.BackupNotConfigured, problem.DiskSpaceLow, problem.EtcdFsyncSlow, problem.FencerLowPriority, problem.RemoveIPCEnabled,
+	}
+	for _, p := range r.Findings {
+		if slices.Contains(doctorCodes(t), p.Code) && !slices.Contains(expected, p.Code) {
+			t.Errorf("finding in a healthy cluster: %+v", p)
+		}
+	}
+	f := failureOf(r, primary)
+	if !f.Lossless || f.AfterSeconds > 2 {
+		t.Errorf("got %+v, want a lossless failover well before the lease expires", f)
+	}
+	for _, m := range s.Others(primary) {
+		if f := failureOf(r, m); f.Outcome != doctor.Unaffected {
+			t.Errorf("got %+v, want no effect", f)
+		}
+	}
+	s.checkDoctorText()
+	survivor := s.checkForecast(primary, f)
+	s.waitReport("the loss of redundancy in etcd", func(r doctor.Report) bool {
+		return finding{problem.EtcdNotRedundant, "", "only 2 of etcd's 3"}.in(r) &&
+			strings.Contains(failureOf(r, survivor).Reason, "etcd loses its quorum")
+	})
+
+	// Without a quorum in etcd, pghactl finds the members through the agent of its configuration file.
+	s.must(s.Others(primary, survivor)[0].Kill9(s.ctx, cluster.Node))
+	out, err := s.Cluster.Run(s.Options.Ctl, "-c", survivor.ConfigFile(), "doctor", "--timeout", "10s")
+	if err == nil || !strings.Contains(out, "Checked 1 member") || !strings.Contains(out, "etcd_unreachable") {
+		t.Errorf("without etcd: %v: %s", err, out)
+	}
+}
+
+func TestDoctor_ForecastsDataLoss(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 8 * time.Second})
+	primary := s.waitStable()
+	standby := s.Others(primary)[0]
+	s.sql(primary, "ALTER ROLE replicator NOLOGIN")
+	s.sql(primary, "SELECT pg_terminate_backend(pid) FROM pg_stat_replication")
+	s.must(s.WaitFor(s.ctx, shortTimeout, "streaming to stop", func(context.Context) (bool, string) {
+		senders := s.sql(primary, "SELECT count(*) FROM pg_stat_replication")
+		return senders == "0", senders
+	}))
+	s.sql(primary, "CREATE TABLE lost AS SELECT generate_series(1, 2000)")
+	r := s.waitReport("a failover with data loss", func(r doctor.Report) bool { return failureOf(r, primary).LostBytes > 100_000 })
+	f := failureOf(r, primary)
+	if f.Lossless || f.AfterSeconds != 8 {
+		t.Errorf("got %+v, want a failover at the end of the lease", f)
+	}
+	s.checkDoctorText()
+	s.checkForecast(primary, f)
+	if s.sql(standby, "SELECT count(*) FROM pg_class WHERE relname = 'lost'") != "0" {
+		t.Error("no data was lost")
+	}
+}
+
+// doctorCodes returns the codes that the source of package doctor reports.
+func doctorCodes(t *testing.T) (codes []problem.Code) {
+	t.Helper()
+	source := func(pattern string) (all string) {
+		paths, _ := filepath.Glob("../../internal/" + pattern)
+		for _, path := range paths {
+			if text, err := os.ReadFile(path); err == nil && !strings.HasSuffix(path, "_test.go") {
+				all += string(text)
+			}
+		}
+		return all
+	}
+	declarations := source("problem/*.go")
+	for _, use := range regexp.MustCompile(`problem\.New\(\s*problem\.(\w+)`).FindAllStringSubmatch(source("doctor/*.go"), -1) {
+		codes = append(codes, problem.Code(regexp.MustCompile(`\b` + use[1] + `\s+Code = "(.+)"`).FindStringSubmatch(declarations)[1]))
+	}
+	if len(codes) == 0 {
+		t.Fatal("found no codes in the source")
+	}
+	slices.Sort(codes)
+	return slices.Compact(codes)
+}
+
+func writeCertificate(t *testing.T, path string, notAfter time.Time) {
+	t.Helper()
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		t.Fatal(err)
+	}
+	template := &x509.Certificate{SerialNumber: big.NewInt(1), NotAfter: notAfter}
+	der, err := x509.CreateCertificate(rand.Reader, template, template, key.Public(), key)
+	if err == nil {
+		err = os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// neglectedCluster starts a primary a and a standby b, with every weakness that exists from the start. Debian 12's etcd
+// has the lease bug.
+func neglectedCluster(t *testing.T, dir string) *scenario {
+	t.Helper()
+	slowEtcd := filepath.Join(dir, "etcd")
+	if err := pgtest.WriteProgram(slowEtcd, []byte("#!/bin/sh\nexec strace -D -f --seccomp-bpf -o /dev/null -e trace=fdatasync "+
+		"-e inject=fdatasync:delay_exit=40000:when=1+5 etcd --quota-backend-bytes 16777216 \"$@\"\n")); err != nil {
+		t.Fatal(err)
+	}
+	writeCertificate(t, filepath.Join(dir, "a.crt"), time.Now().Add(72*time.Hour))
+	writeCertificate(t, filepath.Join(dir, "b.crt"), time.Now().Add(-time.Hour))
+	s := newScenario(t, cluster.Options{
+		Names: []string{"a", "b"}, TTL: longTTL, Network: cluster.Namespaces, Etcdd: slowEtcd, AsPostgres: true, Idle: true,
+		Volumes: map[string]int64{"b": 512 << 20}, Parameters: map[string]any{"fsync": "off"},
+		Config: func(name string, c map[string]any) {
+			c["ctl"] = map[string]any{"cacert": filepath.Join(dir, name+".crt")}
+			c["pgha"] = map[string]any{"network_fence": "off"}
+			maps.Copy(c["etcd3"].(map[string]any), map[string]any{"username": "pgha", "password": "never-checked"})
+			c["tags"] = map[string]any{"nofailover": name == "b"}
+			server := c["postgresql"].(map[string]any)
+			server["pg_hba"] = append(server["pg_hba"].([]any), "host all all 192.0.2.0/24 trust")
+		},
+	})
+	s.must(s.Member("a").Start())
+	s.must(s.WaitRole(s.ctx, s.Member("a"), "primary", recoveryTimeout))
+	b := s.Member("b")
+	s.must(b.Start())
+	s.waitStable()
+	s.must(b.Stop(s.ctx))
+	pgtest.Run(t, filepath.Join(s.Options.PostgresBin, "pg_checksums"), "--disable", "--no-sync", b.DataDir())
+	s.must(b.Start())
+	s.waitStable()
+	return s
+}
+
+// fillThreeQuarters fills the volume of m to 75%.
+func (s *scenario) fillThreeQuarters(m *cluster.Member) {
+	s.Helper()
+	size, free, err := datadir.VolumeSpace(m.Volume())
+	s.must(err)
+	s.must(os.WriteFile(filepath.Join(m.Volume(), "ballast"), make([]byte, free-size/4), 0o600))
+}
+
+// damageCatalog makes the databases depend on things that a host lacks. All members of a test share one installation,
+// so the catalog is edited where that would need other packages.
+func (s *scenario) damageCatalog(primary *cluster.Member) {
+	s.Helper()
+	library, err := os.ReadFile(s.sql(primary, "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'") + "/tcn.so")
+	s.must(err)
+	s.must(os.Mkdir(filepath.Join(primary.DataDir(), "lib"), 0o755)) // a relative path is resolved in the data directory
+	s.must(os.WriteFile(filepath.Join(primary.DataDir(), "lib", "own.so"), library, 0o644))
+	for _, statement := range []string{
+		"CREATE FUNCTION triggered_change_notification() RETURNS trigger AS 'lib/own' LANGUAGE c",
+		"CREATE EXTENSION citext",
+		"UPDATE pg_extension SET extname = 'uninstalled' WHERE extname = 'citext'",
+		"CREATE COLLATION outdated (provider = icu, locale = 'en', version = '1.0')",
+		"CREATE TABLE names (name text COLLATE outdated PRIMARY KEY)",
+		"SELECT pg_create_physical_replication_slot('forgotten', true)",
+	} {
+		s.sql(primary, statement)
+	}
+}
+
+func TestDoctor_ProvokesEveryFinding(t *testing.T) {
+	t.Parallel()
+	dir := pgtest.Dir(t)
+	s := neglectedCluster(t, dir)
+	a, b := s.Member("a"), s.Member("b")
+	var provoked []problem.Code
+	expect := func(findings ...finding) doctor.Report {
+		t.Helper()
+		for _, f := range findings {
+			provoked = append(provoked, f.code)
+		}
+		return s.waitReport(fmt.Sprint(findings), func(r doctor.Report) bool {
+			return !slices.ContainsFunc(findings, func(f finding) bool { return !f.in(r) })
+		})
+	}
+
+	s.damageCatalog(a)
+	s.must(b.SetClock(s.ctx, time.Minute))
+	s.fillThreeQuarters(b)
+	for size := int64(0); size < 16<<20*81/100; {
+		_, err := s.Etcd.Client().Put(s.ctx, "/ballast", strings.Repeat("x", 100<<10))
+		s.must(err)
+		server, err := s.Etcd.Client().Status(s.ctx, s.Etcd.Endpoints()[0])
+		s.must(err)
+		size = server.DbSize
+	}
+	r := expect(
+		finding{problem.EtcdNotRedundant, "", "1 voting member"},
+		finding{problem.EtcdVersionUnsafe, "", "etcd 3.4"},
+		finding{problem.EtcdFsyncSlow, "", "e1"},
+		finding{problem.EtcdQuotaLow, "", "of its quota of 16 MiB"},
+		finding{problem.EtcdAnonymousAccess, "", s.Etcd.Endpoints()[0]},
+		finding{problem.RESTAPIOpen, "a", ""},
+		finding{problem.ClockOffset, "b", "ahead"},
+		finding{problem.DiskSpaceLow, "b", "of 512 MiB"},
+		finding{problem.FencerLowPriority, "a", ""},
+		finding{problem.NetworkFenceOff, "a", ""},
+		finding{problem.PostgresTrustsNetwork, "a", "192.0.2.0"},
+		finding{problem.CertificateExpiring, "a", "ctl.cacert"},
+		finding{problem.CertificateExpired, "b", "ctl.cacert"},
+		finding{problem.SlotUnused, "a", "forgotten"},
+		finding{problem.ChecksumsOff, "b", ""},
+		finding{problem.DurabilityOff, "b", "fsync"},
+		finding{problem.CollationMismatch, "b", "public.outdated in database postgres"},
+		finding{problem.ExtensionMissing, "b", "uninstalled"},
+		finding{problem.LibraryMissing, "b", "lib/own"},
+		finding{problem.BackupNotConfigured, "", ""},
+		finding{problem.SinglePointOfFailure, "a", ""},
+	)
+	for _, wrong := range []finding{
+		{problem.LibraryMissing, "a", ""}, {problem.ClockOffset, "a", ""}, {problem.SlotUnused, "b", ""},
+		{problem.ChecksumsOff, "a", ""},
+	} {
+		if wrong.in(r) {
+			t.Errorf("unexpected finding %v", wrong)
+		}
+	}
+	s.checkDoctorText()
+
+	s.patch(map[string]any{"pgha": map[string]any{"backup": map[string]any{"to": filepath.Join(dir, "backups")}}})
+	s.must(os.Remove(filepath.Join(dir, "b.crt")))
+	s.must(b.Freeze(s.ctx, cluster.Fencer))
+	expect(
+		finding{problem.PendingRestart, "a", "archive_mode"}, // a current problem, which also keeps backups from starting
+		finding{problem.BackupStale, "", ""},
+		finding{problem.BackupUnverified, "", ""},
+		finding{problem.CheckFailed, "b", "certificates"},
+		finding{problem.FencerUnavailable, "b", ""},
+	)
+	s.must(b.Thaw(s.ctx))
+	s.must(b.Freeze(s.ctx, cluster.Agent))
+	if r := expect(finding{problem.MemberNotChecked, "b", "timed out"}); failureOf(r, a).Outcome != doctor.Unknown {
+		t.Errorf("forecast without the state of b: %+v", r.Failures)
+	}
+
+	// The tests run without systemd, so these are the files of a host on which logind runs.
+	removes, err := doctor.RemovesIPC(fstest.MapFS{"run/systemd/seats/seat0": {}}, 1000)
+	s.must(err)
+	if (finding{problem.RemoveIPCEnabled, "a", ""}).in(doctor.Examine("it", nil, []doctor.Response{
+		{Member: "a", Facts: &doctor.Facts{Member: "a", RemovesIPC: removes}},
+	})) {
+		provoked = append(provoked, problem.RemoveIPCEnabled)
+	}
+	for _, code := range doctorCodes(t) {
+		if !slices.Contains(provoked, code) {
+			t.Errorf("the finding %s was not provoked", code)
+		}
+	}
+}

@@ -195,6 +195,7 @@ func roleChangeFact(f *frame) fact {
 	}
 	r := records[len(records)-1]
 	why, _, _ := strings.Cut(causeText(r), " (") // the history has the requester's address
+	why, _, _ = strings.Cut(why, " from ")
 	return fact{
 		Label: "Last role change", Value: sentence(r.Kind()) + " " + ago(r.Time, f.Now), Href: Path + "/history",
 		Note: r.From + " → " + r.To + ", " + why,

@@ -19,7 +19,7 @@ import (
 
 var (
 	rounds = flag.Int("rounds", 5, "role changes, and pairs of latency measurements")
-	period = flag.Duration("period", 3*time.Second, "length of one latency measurement; store requests are counted 4 times as long")
+	period = flag.Duration("period", 3*time.Second, "length of one latency measurement")
 )
 
 // TestBench_UI reports the cost of the UI and how fast it shows a role change. It asserts no figure.
@@ -31,7 +31,6 @@ func TestBench_UI(t *testing.T) {
 	})
 	c, primary := startCluster(t, cluster.Options{}, nil)
 	benchHealthChecks(t, primary)
-	<-time.After(5 * time.Second) // the agent keeps observing briefly after the last page has closed
 	with := storeRequestRate(t, c)
 	t.Logf("store requests per second after all pages were closed: %.1f; with pgha.ui off: %.1f (goal: equal)", with, without)
 
@@ -57,7 +56,9 @@ func storeRequestRate(t *testing.T, c *cluster.Cluster) float64 {
 		}
 		return sum
 	}
-	length, before := 4**period, count()
+	<-time.After(8 * time.Second) // for the work that follows a bootstrap, and for the UI to stop observing
+	// An idle agent does little but renew its lease, so a shorter time could miss all of its requests.
+	length, before := c.Options.TTL, count()
 	<-time.After(length)
 	return (count() - before) / length.Seconds()
 }

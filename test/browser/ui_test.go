@@ -126,7 +126,9 @@ func (s *session) switchOver() {
 func (s *session) changeSetting() {
 	s.visit("/ui/settings")
 	s.audit("settings")
-	s.fill("input[type=search]", "work_mem")
+	// Each keystroke could replace the results again, under the click that follows.
+	evaluate[bool](s.tab, `Object.assign(document.querySelector("input[type=search]"), {value: "work_mem"})
+		.dispatchEvent(new Event("input"))`)
 	s.waitFor(`!document.querySelector("#settings").innerText.includes("loop_wait")`)
 	s.waitText("#settings", "maintenance_work_mem")
 	s.follow(`a[href$=".work_mem"]`)

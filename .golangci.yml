@@ -95,7 +95,7 @@ linters:
           files: ["**/internal/**", "!**/internal/agent/**", "!**/internal/member/**"]
           deny:
             - {pkg: github.com/pgha/pgha/internal/agent, desc: "use internal/feature, and register the feature in cmd/pgha-agent"}
-            - {pkg: github.com/pgha/pgha/internal/member, desc: "features read the member's state through feature.Member"}
+            - {pkg: github.com/pgha/pgha/internal/member$, desc: "features read the member's state through feature.Member"}
         # Every front end uses internal/admin, and the agent uses its validator.
         admin-no-frontend:
           list-mode: lax
@@ -104,7 +104,7 @@ linters:
             - {pkg: os, desc: "admin neither prints nor prompts"}
             - {pkg: github.com/spf13/cobra, desc: "command-line parsing belongs in cmd/pghactl"}
             - {pkg: github.com/pgha/pgha/internal/agent, desc: "the agent imports admin"}
-            - {pkg: github.com/pgha/pgha/internal/member, desc: "admin reaches members only through the REST API"}
+            - {pkg: github.com/pgha/pgha/internal/member$, desc: "admin reaches members only through the REST API"}
         kube-imports:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]
@@ -131,7 +131,7 @@ linters:
           files: ["**/internal/dcs/**", "**/internal/postgres/**", "**/internal/restapi/**", "**/internal/fencer/**"]
           deny:
             - {pkg: github.com/pgha/pgha/internal/agent, desc: "adapters must not import the agent"}
-            - {pkg: github.com/pgha/pgha/internal/member, desc: "member depends on the adapters, not the reverse"}
+            - {pkg: github.com/pgha/pgha/internal/member$, desc: "member depends on the adapters, not the reverse"}
             - {pkg: github.com/pgha/pgha/internal/config, desc: "cmd maps the configuration to options"}
         agent-any-store:
           list-mode: lax

@@ -119,9 +119,7 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 			drawBox(w, "", cols, rows)
 			return nil
 		case formatTSV:
-			if !a.env.stdoutTTY {
-				w = safetext.Unfiltered(w) // an export must keep the values unchanged
-			}
+			w = a.exportWriter(w)
 			return printDelimited(w, opt.delimiter, cols, rows)
 		}
 		objects := make([]keyedRow, len(rows))
@@ -132,6 +130,14 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 		}
 		return encodeRows(w, opt.format, objects)
 	})
+}
+
+// exportWriter removes the filter for control characters unless w is a terminal, because an export must keep the values.
+func (a *app) exportWriter(w io.Writer) io.Writer {
+	if a.env.stdoutTTY {
+		return w
+	}
+	return safetext.Unfiltered(w)
 }
 
 func (a *app) readPassword() (string, error) {

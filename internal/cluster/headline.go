@@ -30,7 +30,7 @@ func (v *View) Summarize() { v.Headline = v.headline(Live{}) }
 func (v *View) headline(live Live) Headline {
 	c := v.Source
 	leader, registered := c.LeadingMember()
-	report, _ := reportOf(live.Reports, v.Leader)
+	report := reportOf(live.Reports, v.Leader)
 	h := Headline{Member: v.Leader, Writable: !v.StandbyOf, Severity: problem.Info, Text: v.Leader + " accepts writes"}
 	if v.StandbyOf {
 		h.Text = v.Leader + " leads this standby cluster, which is read-only"
@@ -88,7 +88,7 @@ func (v *View) outage(live Live) Headline {
 			return h.because(p)
 		}
 	}
-	if r, _ := reportOf(live.Reports, v.Leader); r.Now != nil {
+	if r := reportOf(live.Reports, v.Leader); r.Now != nil {
 		h.Reason, h.Remedy = v.Leader+": "+r.Now.Reason, "run pghactl why "+v.Cluster
 	} else if len(v.Problems) > 0 {
 		return h.because(v.Problems[0])

@@ -113,7 +113,7 @@ const expirySlack = 2 * time.Second
 func (v *View) markNotResponding(live Live) {
 	for i := range v.Members {
 		m := &v.Members[i]
-		r, _ := reportOf(live.Reports, m.Name)
+		r := reportOf(live.Reports, m.Name)
 		if !r.NoResponse {
 			continue
 		}
@@ -132,7 +132,7 @@ func (v *View) markNotResponding(live Live) {
 func (v *View) leaderNotResponding(m *MemberView, r Report, live Live) problem.Problem {
 	p := problem.New(problem.LeaderNotResponding, "the leader's agent does not respond: %s", r.Error)
 	available := slices.ContainsFunc(v.Source.Candidates(), func(candidate Member) bool {
-		r, _ := reportOf(live.Reports, candidate.Name)
+		r := reportOf(live.Reports, candidate.Name)
 		return candidate.State == election.StateRunning && !r.NoResponse
 	})
 	switch {
@@ -152,12 +152,12 @@ func (v *View) leaderNotResponding(m *MemberView, r Report, live Live) problem.P
 			"network between this host and its REST API")
 }
 
-func reportOf(reports []Report, member string) (Report, bool) {
+func reportOf(reports []Report, member string) Report {
 	i := slices.IndexFunc(reports, func(r Report) bool { return r.Member == member })
 	if i < 0 {
-		return Report{}, false
+		return Report{}
 	}
-	return reports[i], true
+	return reports[i]
 }
 
 // addMissing merges the missing members that the store shows with those that the agents remember.

@@ -23,8 +23,10 @@ func TestProblems_ReportOpenInterfaces(t *testing.T) {
 		{"10.0.0.1", password, user, secret, "[]"},
 		{"10.0.0.1", password, user, "", "[]"},
 		{"10.0.0.1", "", "pgha: {tls: {secret_file: /s}, " + embedded + "}", secret, "[]"},
-		{"10.0.0.1", "", "pgha: {tls: {secret_file: /s, mode: permissive}, " + embedded + "}", secret,
-			"[rest_api_open warning etcd_open warning]"},
+		{
+			"10.0.0.1", "", "pgha: {tls: {secret_file: /s, mode: permissive}, " + embedded + "}", secret,
+			"[rest_api_open warning etcd_open warning]",
+		},
 		{"10.0.0.1", password, user, "sslcrl: /missing.crl", "[revocation_list_missing warning]"},
 		{"10.0.0.1", "verify_client: required", user, secret, "[rest_api_open warning]"}, // no effect without TLS
 		{"10.0.0.1", "allowlist_include_members: true", user, secret, "[]"},

@@ -117,7 +117,7 @@ func (c *Client) call(ctx context.Context, method, path, name, contentType strin
 		}
 		payload = bytes.NewReader(b)
 	}
-	req, err := http.NewRequestWithContext(ctx, method, c.base+fmt.Sprintf(path, c.namespace)+name, payload)
+	req, err := http.NewRequestWithContext(ctx, method, c.base+fmt.Sprintf(path, c.namespace)+name, payload) //nolint:gosec // the host is fixed
 	if err != nil {
 		return err
 	}
@@ -132,7 +132,7 @@ func (c *Client) call(ctx context.Context, method, path, name, contentType strin
 	if contentType != "" {
 		req.Header.Set("Content-Type", contentType)
 	}
-	resp, err := c.http.Do(req)
+	resp, err := c.http.Do(req) //nolint:gosec // the host is fixed
 	if err != nil {
 		return err
 	}

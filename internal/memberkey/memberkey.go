@@ -118,7 +118,7 @@ func update(path string, now time.Time, choose func(stored []key) key) ([]key, e
 			keys = append(keys, k)
 		}
 	}
-	after, err := json.Marshal(keys)
+	after, err := json.Marshal(keys) //nolint:gosec // the file is private to the agent
 	if err == nil && !bytes.Equal(before, after) {
 		err = replaceFile(path, after)
 	}

@@ -33,8 +33,10 @@ func (i *Identity) read() ([][]byte, error) {
 		key, path string
 		private   bool
 	}{
-		{"secret_file", o.SecretFile, true}, {"ca_file", o.CAFile, false},
-		{"cert_file", o.CertFile, false}, {"key_file", o.KeyFile, true},
+		{"secret_file", o.SecretFile, true},
+		{"ca_file", o.CAFile, false},
+		{"cert_file", o.CertFile, false},
+		{"key_file", o.KeyFile, true},
 	} {
 		if f.path == "" {
 			continue
@@ -53,10 +55,12 @@ func readFile(setting, path string, private bool) ([]byte, error) {
 		if e, ok := errors.AsType[*fs.PathError](err); ok {
 			err = e.Err
 		}
-		return &Error{setting, "could not read the file: " + err.Error(),
-			"the file must exist and be readable by the user that runs PostgreSQL"}
+		return &Error{
+			setting, "could not read the file: " + err.Error(),
+			"the file must exist and be readable by the user that runs PostgreSQL",
+		}
 	}
-	f, err := os.Open(path) //nolint:gosec // the operator names the file
+	f, err := os.Open(path)
 	if err != nil {
 		return nil, unreadable(err)
 	}
@@ -66,8 +70,10 @@ func readFile(setting, path string, private bool) ([]byte, error) {
 		return nil, unreadable(err)
 	}
 	if mode := info.Mode().Perm(); private && mode&0o007 != 0 {
-		return nil, &Error{setting, fmt.Sprintf("other users can access the file (mode %04o)", mode),
-			"run chmod o-rwx " + path + ", and replace its content if somebody may have read it"}
+		return nil, &Error{
+			setting, fmt.Sprintf("other users can access the file (mode %04o)", mode),
+			"run chmod o-rwx " + path + ", and replace its content if somebody may have read it",
+		}
 	}
 	data, err := io.ReadAll(io.LimitReader(f, maxFileSize))
 	if err != nil {
@@ -94,16 +100,20 @@ func (i *Identity) loadFiles(m *material) (err error) {
 		return badCA("contains no certificate")
 	}
 	if m.cert, err = tls.X509KeyPair(m.source[1], m.source[2]); err != nil {
-		return &Error{"pgha.tls.cert_file " + i.opts.CertFile, "could not load the certificate and its key: " + err.Error(),
-			"pgha.tls.key_file must contain the unencrypted key of this certificate, and both must be in PEM format"}
+		return &Error{
+			"pgha.tls.cert_file " + i.opts.CertFile, "could not load the certificate and its key: " + err.Error(),
+			"pgha.tls.key_file must contain the unencrypted key of this certificate, and both must be in PEM format",
+		}
 	}
 	return nil
 }
 
 // unusable explains why the operator's certificate failed verification.
 func (i *Identity) unusable(leaf *x509.Certificate, err error) error {
-	e := &Error{"pgha.tls.cert_file " + i.opts.CertFile, err.Error(),
-		"use a certificate of a CA in pgha.tls.ca_file, followed by its intermediate certificates"}
+	e := &Error{
+		"pgha.tls.cert_file " + i.opts.CertFile, err.Error(),
+		"use a certificate of a CA in pgha.tls.ca_file, followed by its intermediate certificates",
+	}
 	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
 	_, wrongName := errors.AsType[x509.HostnameError](err)
 	switch {
@@ -144,10 +154,10 @@ func (i *Identity) WriteFiles(dir string) error {
 
 func writeFile(dir, name string, data []byte) error {
 	path := filepath.Join(dir, name)
-	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, data) { //nolint:gosec // a constant name
+	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, data) {
 		return nil
 	}
-	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600) //nolint:gosec // as above
+	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
 	if err != nil {
 		return err
 	}

@@ -127,9 +127,11 @@ func (i *Identity) replace(old *material, source [][]byte) error {
 			return &Error{i.secretSetting(), "the new first secret was not in the file before, so the other members " +
 				"may not accept it", "add it as the second line on all members first, or restart this member to use it now"}
 		}
-		return &Error{"pgha.tls.cert_file " + i.opts.CertFile, "the new certificate is from a CA that was not trusted " +
-			"before, so the other members may not accept it",
-			"add that CA to pgha.tls.ca_file on all members first, or restart this member to use it now"}
+		return &Error{
+			"pgha.tls.cert_file " + i.opts.CertFile, "the new certificate is from a CA that was not trusted " +
+				"before, so the other members may not accept it",
+			"add that CA to pgha.tls.ca_file on all members first, or restart this member to use it now",
+		}
 	}
 	i.current.Store(m)
 	return nil

@@ -47,7 +47,7 @@ var (
 	ErrNoPassword     = errors.New("logins are disabled because restapi.authentication is not set")
 	ErrTooManyStreams = errors.New("too many event streams are open")
 
-	errDenied    = errors.New("Access is denied") //nolint:staticcheck // Patroni's text
+	errDenied    = errors.New("Access is denied") // Patroni's text
 	errCrossSite = errors.New("cross-site browser requests are not allowed")
 	errNoCert    = errors.New("client certificate required")
 	errNoAuth    = errors.New("no auth header received")
@@ -167,7 +167,8 @@ func (s *settings) hasProof(r *http.Request) bool {
 
 func (s *settings) hasPassword() bool         { return s.Username+s.Password != "" }
 func (s *settings) requiresCertificate() bool { return s.tls != nil && s.VerifyClient != VerifyNone }
-func hasCertificate(r *http.Request) bool     { return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 }
+
+func hasCertificate(r *http.Request) bool { return r.TLS != nil && len(r.TLS.VerifiedChains) > 0 }
 
 // authenticates reports whether the restapi section requires credentials for changes.
 func (s *settings) authenticates() bool { return s.hasPassword() || s.requiresCertificate() }

@@ -107,35 +107,43 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 	}{
 		"lease expires under load": {
 			(*scene).expireAndWin, 101_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}}, 1,
+			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
+			1,
 		},
 		"lease expires while idle": {
 			(*scene).expireAndWin, 3000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}}, 1,
+			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}},
+			1,
 		},
 		"clock of the old leader is ahead": {
 			(*scene).expireAndWin, 500_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}}, 1,
+			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}},
+			1,
 		},
 		"switchover": {
 			func(s *scene) { s.handOver(request) }, 100_000 * ms, 100_300 * ms,
-			Record{Cause: Switchover, Rule: "lease.adopt", Requester: "alice", Lossless: true, Phases: Phases{0, 200, 10, 90}}, 0,
+			Record{Cause: Switchover, Rule: "lease.adopt", Requester: "alice", Lossless: true, Phases: Phases{0, 200, 10, 90}},
+			0,
 		},
 		"manual failover from a live leader": {
 			func(s *scene) { s.handOver(election.FailoverRequest{Candidate: "a", Requester: "bob"}) }, 0, 100_300 * ms,
-			Record{Cause: ManualFailover, Rule: "lease.adopt", Requester: "bob", Lossless: true, Phases: Phases{0, 190, 10, 90}}, 0,
+			Record{Cause: ManualFailover, Rule: "lease.adopt", Requester: "bob", Lossless: true, Phases: Phases{0, 190, 10, 90}},
+			0,
 		},
 		"leader is lost during a switchover": {
 			func(s *scene) { s.v.Store.Cluster.Failover = request; s.expireAndWin() }, 101_000 * ms, 110_200 * ms,
-			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}}, 1,
+			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
+			1,
 		},
 		"agent is stopped": {
 			func(s *scene) { s.releaseAndWin(2000, "agent stopped") }, 100_000 * ms, 100_300 * ms,
-			Record{Cause: LeaderStopped, Rule: "race.acquire", Lossless: true, Phases: Phases{0, 200, 10, 90}}, 0,
+			Record{Cause: LeaderStopped, Rule: "race.acquire", Lossless: true, Phases: Phases{0, 200, 10, 90}},
+			0,
 		},
 		"server crashes": {
 			func(s *scene) { s.releaseAndWin(0, "server down") }, 100_000 * ms, 100_300 * ms,
-			Record{Cause: LeaderResigned, Detail: "server down", Rule: "race.acquire", Phases: Phases{10, 190, 10, 90}}, 0,
+			Record{Cause: LeaderResigned, Detail: "server down", Rule: "race.acquire", Phases: Phases{10, 190, 10, 90}},
+			0,
 		},
 		"quorum failover": {
 			func(s *scene) {
@@ -146,7 +154,8 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 				s.decide(100_550*ms, "freeze.acquire", election.QuorumFailover{})
 				s.lead(100_560*ms, 1000)
 			}, 100_000 * ms, 100_900 * ms,
-			Record{Cause: LeaderLost, Rule: "freeze.acquire", Lossless: true, Phases: Phases{500, 50, 10, 340}}, 0,
+			Record{Cause: LeaderLost, Rule: "freeze.acquire", Lossless: true, Phases: Phases{500, 50, 10, 340}},
+			0,
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 
 // follow opens an event stream. The result reads it until a line contains a text.
 func (s *site) follow(view string) (until func(text string), stop func()) {
-	resp := s.open(visitor{}, Path+"/events/"+view, nil)
+	resp := s.open(visitor{}, Path+"/events/"+view, nil) //nolint:bodyclose // stop closes it
 	lines := bufio.NewScanner(resp.Body)
 	return func(text string) {
 		s.t.Helper()

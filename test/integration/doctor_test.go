@@ -321,7 +321,9 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{problem.SinglePointOfFailure, "a", ""},
 	)
 	for _, wrong := range []finding{
-		{problem.LibraryMissing, "a", ""}, {problem.ClockOffset, "a", ""}, {problem.SlotUnused, "b", ""},
+		{problem.LibraryMissing, "a", ""},
+		{problem.ClockOffset, "a", ""},
+		{problem.SlotUnused, "b", ""},
 		{problem.ChecksumsOff, "a", ""},
 	} {
 		if wrong.in(r) {

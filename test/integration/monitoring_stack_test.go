@@ -5,6 +5,7 @@ package integration
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
@@ -200,7 +201,7 @@ func (s *monitoringStack) api(path string, data any) error {
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err != nil || response.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s (%v)", response.Status, body, err)
+		return errors.Join(fmt.Errorf("%s: %s", response.Status, body), err)
 	}
 	return json.Unmarshal(body, &struct{ Data any }{data})
 }

@@ -41,6 +41,10 @@ func (s *Store) Members(ctx context.Context) []dcs.StoreMember {
 	if err != nil {
 		return nil
 	}
+	return s.probeMembers(ctx, order)
+}
+
+func (s *Store) probeMembers(ctx context.Context, order []*endpoint) []dcs.StoreMember {
 	results := make(chan probe)
 	done := make(chan struct{})
 	defer close(done)
@@ -74,11 +78,13 @@ func (s *Store) Members(ctx context.Context) []dcs.StoreMember {
 			if _, responded := responseOf(probes, m); responded || !known {
 				continue
 			}
+			waiting = true
 			// Credentials for a TLS endpoint must not be sent to a plain one.
-			if waiting = true; !slices.Contains(started, t.address) && t.secure == order[0].target.secure {
-				if e, err := newEndpoint(t, &s.opts); err == nil {
-					start(e, true)
-				}
+			if slices.Contains(started, t.address) || t.secure != order[0].target.secure {
+				continue
+			}
+			if e, err := newEndpoint(t, &s.opts); err == nil {
+				start(e, true)
 			}
 		}
 		if !waiting {

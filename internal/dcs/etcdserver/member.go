@@ -63,7 +63,7 @@ func Run(ctx context.Context, cfg Config, log *zap.Logger) error {
 	for reported := ""; ; {
 		err := cfg.run(ctx, &peerScheme, log)
 		if ctx.Err() != nil {
-			return nil //nolint:nilerr // it was to end
+			return nil // it was to end
 		}
 		switch {
 		case errors.Is(err, errRestart):

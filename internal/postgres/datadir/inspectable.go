@@ -18,7 +18,7 @@ func (d *Dir) CheckInspectable() error {
 	}
 	proc := fmt.Sprintf("/proc/%d/", pm.PID)
 	if _, err := os.Stat(proc + "cwd"); !errors.Is(err, fs.ErrPermission) {
-		return nil //nolint:nilerr // it can be inspected, or has exited
+		return nil // it can be inspected, or has exited
 	}
 	// After a reboot, the file may name any process.
 	name, _ := os.ReadFile(proc + "comm")

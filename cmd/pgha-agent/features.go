@@ -22,6 +22,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addUsage(host, c)
 	p.addTLS(host, c)
 	p.addExposure(host)
+	p.addUpgradeWatcher(host, c)
 
 	roleChanges := rolechange.NewRecorder(p.agent.RoleChanges(), p.agent, p.store)
 	host.AddService(roleChanges.Service())

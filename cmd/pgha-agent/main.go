@@ -95,7 +95,7 @@ responds to the health checks of a load balancer.
 CONFIG.yml is a Patroni configuration file, or a directory of such files. Settings that only pgha
 has are in the section "pgha". To create the file for a new cluster, run "pgha-agent init".`,
 		Example: `  pgha-agent /etc/pgha/pgha.yml
-  pgha-agent --check-config /etc/pgha/pgha.yml
+  pgha-agent --validate-config /etc/pgha/pgha.yml
   pgha-agent --generate-config pgha.yml          # describe the server that is running here
   pgha-agent --on-stop=keep /etc/pgha/pgha.yml   # leave PostgreSQL running when the agent stops`,
 		Args:          cobra.MaximumNArgs(1),
@@ -124,13 +124,13 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 			return runAgent(cmd.Context(), path, f)
 		},
 	}
-	cmd.Flags().BoolVar(&f.checkConfig, "check-config", false, "validate the configuration and exit")
-	cmd.Flags().BoolVar(&f.checkConfig, "validate-config", false, "same as --check-config (Patroni's name)")
-	cmd.Flags().BoolVarP(&f.print, "print", "p", false, "with --check-config: print the merged configuration")
+	cmd.Flags().BoolVar(&f.checkConfig, "validate-config", false, "validate the configuration and exit")
+	cmd.Flags().BoolVar(&f.checkConfig, "check-config", false, "same as --validate-config")
+	cmd.Flags().BoolVarP(&f.print, "print", "p", false, "with --validate-config: print the merged configuration")
 	cmd.Flags().BoolVar(&f.generate, "generate-config", false, "write a configuration for a running server and exit")
 	cmd.Flags().BoolVar(&f.sample, "generate-sample-config", false, "write a sample configuration and exit")
 	cmd.Flags().StringVar(&f.dsn, "dsn", "", "with --generate-config: connection string of a superuser")
-	cmd.Flags().BoolP("ignore-listen-port", "i", false, "ignored, because --check-config does not test ports")
+	cmd.Flags().BoolP("ignore-listen-port", "i", false, "ignored, because --validate-config does not test ports")
 	_ = cmd.Flags().MarkHidden("ignore-listen-port")
 	cmd.Flags().BoolVar(&f.version, "version", false, "print the version and exit")
 	cmd.Flags().StringVar(&f.onStop, "on-stop", stopServer, "effect of SIGTERM on PostgreSQL: stop or keep")
@@ -155,6 +155,10 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 		return err
 	}
 	if err := fencer.CheckKernel(); err != nil {
+		return err
+	}
+	// --print also serves to inspect a file on a host without PostgreSQL.
+	if err := checkBinDir(c); err != nil && !f.print {
 		return err
 	}
 	var text []byte

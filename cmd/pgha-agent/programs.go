@@ -21,11 +21,7 @@ import (
 func findPrograms(ctx context.Context, c *config.Config) error {
 	p := &c.PostgreSQL
 	if p.BinDir != "" {
-		server := p.BinName.Postgres
-		if !filepath.IsAbs(server) {
-			server = filepath.Join(p.BinDir, server)
-		}
-		major, err := proc.MajorVersion(ctx, server)
+		major, err := proc.MajorVersion(ctx, serverBinary(c))
 		if err != nil {
 			return err
 		}
@@ -49,8 +45,27 @@ func findPrograms(ctx context.Context, c *config.Config) error {
 	return tooOld(major)
 }
 
-// errTooOld means that the PostgreSQL version is unsupported. --check-config reports it, so that the operator finds out
-// before stopping the current cluster manager.
+// serverBinary returns the path of the program postgres.
+func serverBinary(c *config.Config) string {
+	server := c.PostgreSQL.BinName.Postgres
+	if filepath.IsAbs(server) {
+		return server
+	}
+	return filepath.Join(c.PostgreSQL.BinDir, server)
+}
+
+// checkBinDir returns an error if postgresql.bin_dir is set and does not exist.
+func checkBinDir(c *config.Config) error {
+	dir := c.PostgreSQL.BinDir
+	if _, err := os.Stat(dir); dir != "" && errors.Is(err, os.ErrNotExist) {
+		return fmt.Errorf("postgresql.bin_dir: %q does not exist: install PostgreSQL, correct the path, or remove the "+
+			"setting to have the agent search for the programs", dir)
+	}
+	return nil
+}
+
+// errTooOld means that the PostgreSQL version is unsupported. --validate-config reports it, so that the operator finds
+// out before stopping the current cluster manager.
 var errTooOld = errors.New("too old for pgha")
 
 func tooOld(major int) error {

@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -48,7 +50,10 @@ Dots in a name select nested sections, except within postgresql.parameters.
 The command shows a diff and prompts for confirmation. It writes nothing if the change adds an
 unknown key or an invalid value, or if another client has changed the configuration in the meantime.
 A member's PostgreSQL validates changed parameters. To write a setting that the agents would ignore
-or adjust, such as a key for another program, use --allow-invalid.`,
+or adjust, such as a key for another program, use --allow-invalid.
+
+After a change in the section "postgresql", the command waits up to 5 seconds for the members to
+apply it, and reports those that need a restart.`,
 		Example: `  pghactl edit-config
   pghactl edit-config -s ttl=15 -s synchronous_mode=true --force
   pghactl edit-config -p max_connections=200
@@ -76,6 +81,7 @@ type editResult struct {
 	Changed bool           `json:"changed"`
 	Diff    string         `json:"diff,omitempty"`
 	Config  map[string]any `json:"config"`
+	admin.PendingRestarts
 }
 
 func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
@@ -121,7 +127,29 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	if err := s.ReplaceConfig(ctx, c, after); err != nil {
 		return err
 	}
-	return a.result(result, "Configuration changed")
+	if !a.env.patronictl && !reflect.DeepEqual(before["postgresql"], after["postgresql"]) {
+		if result.PendingRestarts, err = s.PendingRestarts(ctx); err != nil {
+			a.env.infof("warning: could not determine whether a restart is needed: %s", err)
+		}
+	}
+	if err := a.result(result, "Configuration changed"); err != nil {
+		return err
+	}
+	a.printPendingRestarts(c.Scope, result.PendingRestarts)
+	return nil
+}
+
+func (a *app) printPendingRestarts(scope string, pending admin.PendingRestarts) {
+	for _, name := range slices.Sorted(maps.Keys(pending.Members)) {
+		a.env.infof("%s needs a restart%s", name, prefixed(" for ", cluster.PendingReasons(pending.Members[name], 0, ", ")))
+	}
+	if len(pending.Members) > 0 {
+		a.env.infof("hint: to apply the change, run: pghactl restart %s --pending", scope)
+	}
+	if len(pending.Unconfirmed) > 0 {
+		a.env.infof("warning: could not determine whether a restart is needed on %s; check with pghactl list",
+			strings.Join(pending.Unconfirmed, ", "))
+	}
 }
 
 // configCheck validates a new configuration. See admin.Client.CheckConfig.

@@ -51,7 +51,7 @@ agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show agent versions, tags and scheduled restarts")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags and scheduled restarts")
 	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
 	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if etcd is unavailable (HOST:PORT)")
 	addFormatFlag(cmd, &opt.format)
@@ -71,7 +71,7 @@ tag appears below the member that it streams from. All other members appear belo
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show agent versions, tags and scheduled restarts")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags and scheduled restarts")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
@@ -138,6 +138,8 @@ func (a *app) loadView(ctx context.Context, name string, opt listOptions) (*clus
 		return s.Status(cluster.Decode(dcs.Snapshot{}, s.settings.scope)), nil
 	case err != nil:
 		return nil, a.withLoadHint(ctx, err, s.settings)
+	case opt.extended && opt.format == "":
+		s.AddVersions(ctx, v)
 	}
 	return v, nil
 }
@@ -299,7 +301,7 @@ func lagCell(v *cluster.View, m cluster.MemberView, lag *uint64) string {
 	}
 }
 
-// printDetails prints the agent version, tags and scheduled restart of each member.
+// printDetails prints the versions, tags and scheduled restart of each member.
 func printDetails(w io.Writer, v *cluster.View) {
 	for _, m := range v.Members {
 		agent := "Patroni " + m.Version
@@ -307,6 +309,9 @@ func printDetails(w io.Writer, v *cluster.View) {
 			agent = "pgha " + m.PghaVersion
 		}
 		parts := []string{agent}
+		if m.PostgreSQLVersion != "" {
+			parts = append(parts, "PostgreSQL "+m.PostgreSQLVersion)
+		}
 		if len(m.Tags) > 0 {
 			parts = append(parts, "tags "+tagsFlow(m.Tags))
 		}

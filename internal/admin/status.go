@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
@@ -35,6 +36,8 @@ func (c *Client) MemberStatus(ctx context.Context, m cluster.Member) (client.Pee
 	return status, nil
 }
 
+const unknownVersion = "unknown"
+
 // MemberVersion lists the software versions of a member. Its JSON form is documented output of pghactl.
 type MemberVersion struct {
 	Member     string `json:"member"`
@@ -59,9 +62,28 @@ func (c *Client) Version(ctx context.Context, m cluster.Member) MemberVersion {
 	case n > 0:
 		v.PostgreSQL = fmt.Sprintf("%d.%d.%d", n/10000, n/100%100, n%100)
 	default:
-		v.PostgreSQL = "unknown"
+		v.PostgreSQL = unknownVersion
 	}
 	return v
+}
+
+// AddVersions queries the members in parallel and sets their PostgreSQLVersion in v. It stays empty for a member whose
+// server is down, or whose agent does not respond within a second.
+func (c *Client) AddVersions(ctx context.Context, v *cluster.View) {
+	ctx, cancel := context.WithTimeout(ctx, healthyReportTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for i := range v.Members {
+		view := &v.Members[i]
+		if m, ok := v.Source.Find(view.Name); ok && !view.NotResponding {
+			wg.Go(func() {
+				if version := c.Version(ctx, m).PostgreSQL; version != unknownVersion {
+					view.PostgreSQLVersion = version
+				}
+			})
+		}
+	}
+	wg.Wait()
 }
 
 // HistoryEntry describes the end of one timeline. Its JSON form is documented output of pghactl.

@@ -61,6 +61,8 @@ type MemberView struct {
 	APIURL           string                         `json:"api_url,omitempty"`
 	Version          string                         `json:"version,omitempty"`
 	PghaVersion      string                         `json:"pgha_version,omitempty"`
+	// PostgreSQLVersion, such as "15.4", is set only by admin.Client.AddVersions.
+	PostgreSQLVersion string `json:"postgresql_version,omitempty"`
 	// NotResponding is true if the agent did not respond. The other fields are then what it published last.
 	NotResponding bool `json:"not_responding,omitempty"`
 	// FailoverInSeconds is the longest time until a leader that does not respond loses its key, or zero if no failover

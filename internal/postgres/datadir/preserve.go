@@ -78,7 +78,7 @@ func (d *Dir) LowOnSpace() (bool, error) {
 	for i, dir := range dirs {
 		var fs unix.Statfs_t
 		switch err := unix.Statfs(dir, &fs); {
-		case err == nil && fs.Bavail < fs.Blocks/4:
+		case err == nil && nearlyFull(fs):
 			return true, nil
 		case err != nil && i == 0: // an operator may have removed one of the others
 			return false, fmt.Errorf("could not determine free space of %s: %w", dir, err)
@@ -86,6 +86,9 @@ func (d *Dir) LowOnSpace() (bool, error) {
 	}
 	return false, nil
 }
+
+// nearlyFull reports whether df would show more than 75% used. Reserved blocks count as neither used nor available.
+func nearlyFull(fs unix.Statfs_t) bool { return 3*fs.Bavail < fs.Blocks-fs.Bfree }
 
 // RemovePreserved deletes preserved data, including WAL and tablespace directories that were preserved with it.
 func (d *Dir) RemovePreserved(paths ...string) error {

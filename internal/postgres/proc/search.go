@@ -104,6 +104,29 @@ func MajorVersion(ctx context.Context, path string) (int, error) {
 
 // MajorVersionAs is like MajorVersion but runs the program as the given user, unless that is nil.
 func MajorVersionAs(ctx context.Context, as *syscall.Credential, path string) (int, error) {
+	out, err := versionOutput(ctx, as, path)
+	if err != nil {
+		return 0, err
+	}
+	return ParseVersion(out)
+}
+
+// VersionNumber runs a PostgreSQL program with --version and returns its version in the form of server_version_num,
+// such as 150004. A beta or development version has the minor version 0.
+func VersionNumber(ctx context.Context, path string) (int, error) {
+	out, err := versionOutput(ctx, nil, path)
+	if err != nil {
+		return 0, err
+	}
+	major, err := ParseVersion(out)
+	minor := 0
+	if m := regexp.MustCompile(`\(PostgreSQL\) \d+\.(\d+)`).FindStringSubmatch(out); m != nil && err == nil {
+		minor, err = strconv.Atoi(m[1])
+	}
+	return major*10000 + minor, err
+}
+
+func versionOutput(ctx context.Context, as *syscall.Credential, path string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, VersionTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, path, "--version")
@@ -114,9 +137,9 @@ func MajorVersionAs(ctx context.Context, as *syscall.Credential, path string) (i
 		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(e.Stderr))) // for example a missing library
 	}
 	if err != nil {
-		return 0, fmt.Errorf("could not run %s --version: %w", path, err)
+		return "", fmt.Errorf("could not run %s --version: %w", path, err)
 	}
-	return ParseVersion(string(out))
+	return string(out), nil
 }
 
 // Unprivileged returns the user postgres if this process is root, and otherwise nil. It never derives the user from the

@@ -192,7 +192,8 @@ func (a Response) Err() error {
 	switch a.Code {
 	case http.StatusUnauthorized:
 		e.Kind = KindUnauthorized
-		e.Hint = "set ctl.authentication (or restapi.authentication) to the agent's username and password"
+		e.Hint = "the username or password is wrong or missing: check that ctl.authentication (or " +
+			"restapi.authentication) matches what the agent has loaded"
 	case http.StatusForbidden:
 		e.Kind = KindForbidden
 		e.Hint = "the agent accepts changes only from restapi.allowlist; run this on a member, or add this host to " +

@@ -1,0 +1,17 @@
+package main
+
+import (
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/upgrade"
+)
+
+func (p *parts) addUpgradeWatcher(host *feature.Host, c *config.Config) {
+	watcher := &upgrade.Watcher{Binary: serverBinary(c), Running: func() int {
+		if server := p.agent.State().Server; server.Responding {
+			return server.Version
+		}
+		return 0
+	}}
+	host.AddService(feature.Service{Name: "installed PostgreSQL version", Run: watcher.Run})
+}

@@ -1,0 +1,73 @@
+// Package upgrade reports a pending minor upgrade: the installed PostgreSQL binary is newer than the running server.
+package upgrade
+
+import (
+	"context"
+	"os"
+	"time"
+
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+const checkInterval = 5 * time.Second
+
+// Watcher compares the version of the server binary with that of the running server.
+type Watcher struct {
+	Binary string // path of the program postgres
+	// Running returns the server_version_num of the running server, or zero if it does not respond.
+	Running func() int
+
+	file      os.FileInfo // the binary when its version was read
+	installed int
+}
+
+// Run reports problem.PendingUpgrade while it applies, until ctx ends. It is the body of a feature.Service.
+func (w *Watcher) Run(ctx context.Context, env feature.Env) error {
+	ticker := time.NewTicker(checkInterval)
+	defer ticker.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-ticker.C:
+			env.Problems.Set("version", w.check(ctx, env.Member.State())...)
+		}
+	}
+}
+
+// check ignores another major version, which a restart cannot apply, and an older binary.
+func (w *Watcher) check(ctx context.Context, member feature.State) []problem.Problem {
+	running := w.Running()
+	if running == 0 {
+		return nil
+	}
+	installed := w.installedVersion(ctx)
+	if installed <= running || installed/10000 != running/10000 {
+		return nil
+	}
+	p := problem.New(problem.PendingUpgrade, "PostgreSQL %d.%d is installed, but %d.%d is still running",
+		installed/10000, installed%10000, running/10000, running%10000)
+	if member.Leader == member.Name {
+		return []problem.Problem{p.WithRemedy("upgrade the standbys first, then run pghactl switchover %s", member.Scope)}
+	}
+	return []problem.Problem{p.WithRemedy("pghactl restart %s %s", member.Scope, member.Name)}
+}
+
+// installedVersion runs the binary only if it has changed. It returns zero if the binary is missing or fails, which is
+// normal while a package is being installed.
+func (w *Watcher) installedVersion(ctx context.Context) int {
+	file, err := os.Stat(w.Binary)
+	if err != nil {
+		return 0
+	}
+	if w.file == nil || !os.SameFile(w.file, file) || !w.file.ModTime().Equal(file.ModTime()) {
+		version, err := proc.VersionNumber(ctx, w.Binary)
+		if err != nil {
+			return 0
+		}
+		w.file, w.installed = file, version
+	}
+	return w.installed
+}

@@ -1,0 +1,51 @@
+package upgrade
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/feature"
+)
+
+func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
+	running := 0
+	w := Watcher{Binary: filepath.Join(t.TempDir(), "postgres"), Running: func() int { return running }}
+	const pending = "PostgreSQL 15.20 is installed, but 15.18 is still running: "
+	for _, step := range []struct {
+		name, install string
+		running       int
+		leader, want  string
+	}{
+		{name: "no binary", running: 150018},
+		{name: "same version", install: "15.18 (Debian 15.18-0+deb12u1)", running: 150018},
+		{name: "upgraded", install: "15.20 (Debian 15.20-1)", running: 150018, want: pending + "pghactl restart main b"},
+		{
+			name: "on the leader", running: 150018, leader: "b",
+			want: pending + "upgrade the standbys first, then run pghactl switchover main",
+		},
+		{name: "stopped"},
+		{name: "restarted", running: 150020},
+		{name: "older binary", install: "15.4", running: 150020},
+		{name: "other major version", install: "16.1", running: 150020},
+		{name: "no minor version", install: "18beta1", running: 180000},
+	} {
+		if step.install != "" { // by renaming, as a package manager does
+			script := "#!/bin/sh\necho 'postgres (PostgreSQL) " + step.install + "'\n"
+			err := errors.Join(os.WriteFile(w.Binary+".new", []byte(script), 0o700), os.Rename(w.Binary+".new", w.Binary))
+			if err != nil {
+				t.Fatal(err)
+			}
+		}
+		running = step.running
+		var got []string
+		for _, p := range w.check(t.Context(), feature.State{Name: "b", Scope: "main", Leader: step.leader}) {
+			got = append(got, p.Summary+": "+p.Remedy)
+		}
+		if strings.Join(got, "\n") != step.want {
+			t.Errorf("%s: got %q, want %q", step.name, got, step.want)
+		}
+	}
+}

@@ -119,7 +119,7 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 		grpc.ChainStreamInterceptor(endingWith(streams)),
 		grpc.ChainUnaryInterceptor(recoverOnStop(&server)),
 	}
-	e, err := embed.StartEtcd(settings)
+	e, closePeerPort, err := startEtcd(settings, log.Named("etcd"))
 	if err != nil {
 		err = fmt.Errorf("could not start: %w", err)
 		if !existing && len(c.others()) > 0 { // a concurrent join may have changed the member list
@@ -127,6 +127,7 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 		}
 		return err
 	}
+	defer closePeerPort()
 	server.Store(e)
 	m := &Member{cfg: &c, etcd: e, log: log.Named("etcd"), endStreams: endStreams, peerScheme: *peerScheme, trustedCA: trustedCA}
 	defer m.close()

@@ -138,9 +138,7 @@ func (w *watchdog) open(device fencer.Watchdog) error {
 	}
 	if w.fd < 0 {
 		var err error
-		w.fd, err = unix.Open(device.Device, unix.O_WRONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
-		if err != nil {
-			w.fd = -1
+		if w.fd, err = openWatchdog(device.Device); err != nil {
 			return fmt.Errorf("could not open %s: %w", device.Device, err)
 		}
 	}
@@ -154,6 +152,21 @@ func (w *watchdog) open(device fencer.Watchdog) error {
 	w.held.Store(true)
 	w.s.log.Info("watchdog device armed", slog.String("device", device.Device), slog.Duration("timeout", w.timeout))
 	return nil
+}
+
+// openWatchdog returns a descriptor, or -1 and an error. The path comes from a client, and may be a symbolic link.
+func openWatchdog(path string) (int, error) {
+	fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return -1, err
+	}
+	// This excludes the files of /proc and /sys, and the fencer's shared memory, which /proc/self/fd leads to.
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR && st.Mode&unix.S_IFMT != unix.S_IFIFO {
+		_ = unix.Close(fd)
+		return -1, errors.Join(errors.New("not a watchdog device"), err)
+	}
+	return fd, nil
 }
 
 func (w *watchdog) setTimeout(device fencer.Watchdog) error {

@@ -140,3 +140,15 @@ func TestWatchdog_ReportsUnusableDevice(t *testing.T) {
 		}
 	}
 }
+
+func TestOpenWatchdog_RefusesFencersOwnMemory(t *testing.T) {
+	t.Parallel()
+	shared, err := unix.MemfdCreate("shared", unix.MFD_CLOEXEC)
+	must(t, err)
+	defer func() { _ = unix.Close(shared) }()
+	for _, path := range []string{"/proc/self/mem", fmt.Sprint("/proc/self/fd/", shared)} {
+		if fd, err := openWatchdog(path); fd != -1 || err == nil || !strings.Contains(err.Error(), "not a watchdog") {
+			t.Errorf("%s: got descriptor %d and error %v, want a refusal", path, fd, err)
+		}
+	}
+}

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// OpenLog opens a log file for appending.
+// OpenLog opens a log file for appending. It returns ErrKernelFile for a file of /proc or /sys.
 func OpenLog(path string) (*os.File, error) {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	f, err := openOrdinary(path, os.O_WRONLY|os.O_APPEND|os.O_CREATE|unix.O_NOFOLLOW)
 	if err != nil {
 		return nil, fmt.Errorf("could not open log file: %w", err)
 	}
@@ -28,7 +28,7 @@ const maxFileSize = 64 << 10
 // ReadSmallFile reads a file that other processes can replace. It limits the size, because the OOM killer spares the
 // fencer, and does not wait for a FIFO.
 func ReadSmallFile(path string) ([]byte, error) {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0)
+	f, err := openOrdinary(path, os.O_RDONLY|unix.O_NONBLOCK)
 	if err != nil {
 		return nil, err
 	}

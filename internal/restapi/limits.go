@@ -2,6 +2,7 @@ package restapi
 
 import (
 	"context"
+	"io"
 	"maps"
 	"net/http"
 	"net/netip"
@@ -21,6 +22,7 @@ const (
 	maxLoggedText     = 200 // bytes of a path or a user name
 
 	maxReadsPerRoute    = 8 // that run concurrently; further ones wait
+	maxReadsPerSource   = maxReadsPerRoute / 2
 	maxStreams          = 64
 	maxStreamsPerSource = 16
 )
@@ -89,20 +91,72 @@ type readSlotKey struct{}
 // limitReads returns a handler that runs at most maxReadsPerRoute requests at a time. It is for reads that query the
 // consensus store or do other work, which must not compete with the lease or with other routes.
 func (s *Server) limitReads(next http.HandlerFunc) http.HandlerFunc {
-	slots := make(chan struct{}, maxReadsPerRoute)
+	slots := &readSlots{all: make(chan struct{}, maxReadsPerRoute), bySource: map[netip.Addr]*sourceSlots{}}
 	return func(w http.ResponseWriter, r *http.Request) {
+		// Reads need no body. Discard it now, because net/http would otherwise wait for it while the slot is held.
+		if _, err := io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, s.settings.Load().MaxBody)); err != nil {
+			s.writeError(w, http.StatusBadRequest, apiError{
+				Code: "bad_request", Message: "the request body is incomplete or too large", Hint: "send GET without a body",
+			})
+			return
+		}
 		waiting, cancel := context.WithTimeout(r.Context(), queryTimeout)
 		defer cancel()
-		select {
-		case slots <- struct{}{}:
-		case <-waiting.Done():
+		release, ok := slots.acquire(waiting, sourceOf(r.RemoteAddr))
+		if !ok {
 			s.writeBusy(w, "too many requests are in progress")
 			return
 		}
-		release := sync.OnceFunc(func() { <-slots })
 		defer release()
 		next(w, r.WithContext(context.WithValue(r.Context(), readSlotKey{}, release)))
 	}
+}
+
+// readSlots limits the running reads of one route. A client that does not read its response holds a slot until the
+// write timeout, so one source gets only a share of them.
+type readSlots struct {
+	all      chan struct{}
+	mu       sync.Mutex
+	bySource map[netip.Addr]*sourceSlots
+}
+
+type sourceSlots struct {
+	slots    chan struct{}
+	requests int // running or waiting; guarded by readSlots.mu
+}
+
+// acquire waits for a slot until ctx ends. release is idempotent.
+func (l *readSlots) acquire(ctx context.Context, source netip.Addr) (release func(), ok bool) {
+	l.mu.Lock()
+	own := l.bySource[source]
+	if own == nil {
+		own = &sourceSlots{slots: make(chan struct{}, maxReadsPerSource)}
+		l.bySource[source] = own
+	}
+	own.requests++
+	l.mu.Unlock()
+
+	var held []chan struct{}
+	release = sync.OnceFunc(func() {
+		for _, slots := range held {
+			<-slots
+		}
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if own.requests--; own.requests == 0 {
+			delete(l.bySource, source)
+		}
+	})
+	for _, slots := range []chan struct{}{own.slots, l.all} {
+		select {
+		case slots <- struct{}{}:
+			held = append(held, slots)
+		case <-ctx.Done():
+			release()
+			return nil, false
+		}
+	}
+	return release, true
 }
 
 func (s *Server) writeBusy(w http.ResponseWriter, message string) {

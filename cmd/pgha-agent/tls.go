@@ -106,6 +106,9 @@ the same on all members. The default configuration is ` + setup.DefaultOutput + 
 	return cmd
 }
 
+// minPasswordLength is the length below which --from-password prints a warning.
+const minPasswordLength = 16
+
 func newTLSSecretCommand() *cobra.Command {
 	var fromPassword bool
 	var cluster string
@@ -129,6 +132,11 @@ cluster, so every member gets the same result. It is only as strong as the passw
 				password := strings.TrimRight(string(text), "\r\n")
 				if password == "" {
 					return errors.New("--from-password: standard input is empty\nhint: pipe the password into this command")
+				}
+				if len(password) < minPasswordLength {
+					cmd.PrintErrf("warning: the cluster secret is derived from a password of fewer than %d characters, "+
+						"which anybody who can connect can guess offline; use a random one (openssl rand -hex 24)\n",
+						minPasswordLength)
 				}
 				secret = pki.SecretFromPassword(password, cluster)
 			}

@@ -32,7 +32,7 @@ func quickStartCommand(t *testing.T, host string) []string {
 		switch arg {
 		case "5432:5432": // the host port may be in use
 			args[i] = "5432"
-		case "POSTGRES_PASSWORD=secret":
+		case "POSTGRES_PASSWORD":
 			args[i] = "POSTGRES_PASSWORD=" + password
 		}
 	}
@@ -54,6 +54,9 @@ func TestImage_SingleCommandStartsServer(t *testing.T) {
 	text := logs(t.Context(), a)
 	if !strings.Contains(text, " postgresql: database system is ready to accept connections") {
 		t.Error("PostgreSQL's messages are not in the log")
+	}
+	if !strings.Contains(text, "WARNING: entrypoint: the cluster secret is derived from a password of fewer than") {
+		t.Error("the log has no warning about the short password")
 	}
 	for line := range strings.Lines(text) {
 		if !entry.MatchString(line) {

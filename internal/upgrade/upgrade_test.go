@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
@@ -34,7 +35,7 @@ func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 	} {
 		if step.install != "" { // by renaming, as a package manager does
 			script := "#!/bin/sh\necho 'postgres (PostgreSQL) " + step.install + "'\n"
-			err := errors.Join(os.WriteFile(w.Binary+".new", []byte(script), 0o700), os.Rename(w.Binary+".new", w.Binary))
+			err := errors.Join(pgtest.WriteProgram(w.Binary+".new", []byte(script)), os.Rename(w.Binary+".new", w.Binary))
 			if err != nil {
 				t.Fatal(err)
 			}

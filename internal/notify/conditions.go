@@ -148,6 +148,9 @@ func (s survey) conditions() map[string]Message {
 func (s survey) problems() map[string]Message {
 	var all []cluster.Problem
 	if s.store != nil {
+		if !s.store.Bootstrapped { // members wait for each other, and the operator is watching
+			return map[string]Message{}
+		}
 		all = slices.Clone(s.store.Problems)
 	}
 	for name, r := range s.reports {

@@ -107,7 +107,9 @@ func (w *world) local(name string) Local {
 		return l
 	}
 	changes, _ := json.Marshal(w.changes)
-	l.Store = &dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyInitialize, Value: []byte("1")}, {Key: dcs.KeyRoleChanges, Value: changes}}}
+	l.Store = &dcs.Snapshot{KVs: []dcs.KV{
+		{Key: dcs.KeyInitialize, Value: []byte("7723516424209175262")}, {Key: dcs.KeyRoleChanges, Value: changes},
+	}}
 	if w.leader != "" {
 		l.Store.KVs = append(l.Store.KVs, dcs.KV{Key: dcs.KeyLeader, Value: []byte(w.leader), Lease: 1, ModRevision: 1})
 	}

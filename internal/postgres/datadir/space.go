@@ -193,11 +193,12 @@ func FreeSpace(path string) (int64, error) {
 	return free, err
 }
 
-// VolumeSpace returns the size of the file system that contains path, and its FreeSpace, in bytes.
+// VolumeSpace returns the size of the file system that contains path, and its FreeSpace, in bytes. The size leaves out
+// the blocks that are reserved for root, so that percentages agree with df.
 func VolumeSpace(path string) (size, free int64, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs(path, &st); err != nil {
 		return 0, 0, &os.PathError{Op: "statfs", Path: path, Err: err}
 	}
-	return int64(st.Blocks) * st.Bsize, int64(st.Bavail) * st.Bsize, nil
+	return int64(st.Blocks-st.Bfree+st.Bavail) * st.Bsize, int64(st.Bavail) * st.Bsize, nil
 }

@@ -122,7 +122,8 @@ func (c *cluster) start() {
 	}
 	h := c.hosts[0]
 	c.waitForStandbys(h, 2)
-	h.waitFor("pghactl list | grep -c etcd", "0") // problems from before the other hosts were started
+	// Problems from before the other hosts were started must clear.
+	h.waitFor("pghactl list | grep -v '^etcd: 3 of 3' | grep -c etcd", "0")
 	h.expect("ps -eo user=,args= | awk '$2 == \"/usr/bin/pgha-agent\" { print $1 }' | sort -u", "postgres")
 	h.expect("grep -c '^Cap\\(Prm\\|Amb\\):.0*$' /proc/$(head -1 "+dataDir+"/postmaster.pid)/status", "2")
 	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+dataDir+"/postmaster.pid)/cgroup", "1")

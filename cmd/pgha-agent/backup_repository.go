@@ -105,7 +105,7 @@ func (p *parts) addVerification(host *feature.Host, backups *backup.Manager, c *
 	verifier.Register(host)
 	client := admin.New(admin.Options{Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers})
 	backups.AddJob(backup.Job{
-		Kind: verify.Kind,
+		Kind: verify.Kind, OnRequest: true,
 		Schedule: func(b config.Backup) config.Schedule {
 			if b.Verify == nil {
 				return config.Schedule{}

@@ -243,18 +243,7 @@ func printHeadline(w io.Writer, h cluster.Headline) {
 
 // printProblems prints problems. A problem that several members share is printed once, with all their names.
 func printProblems(w io.Writer, problems []cluster.Problem) {
-	for i, p := range problems {
-		same := func(other cluster.Problem) bool {
-			return p.Member != "" && other.Member != "" && other.Decision == p.Decision && other.Same(p.Problem)
-		}
-		if slices.ContainsFunc(problems[:i], same) {
-			continue
-		}
-		for _, other := range problems[i+1:] {
-			if same(other) {
-				p.Member += ", " + other.Member
-			}
-		}
+	for _, p := range mergeProblems(problems) {
 		text := fmt.Sprintf("%s%s [%s]", suffixed(p.Member, ": "), p.Summary, p.Code)
 		paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ", text)
 		if p.Decision != nil {
@@ -267,6 +256,26 @@ func printProblems(w io.Writer, problems []cluster.Problem) {
 			paragraph(w, "    do: ", p.Remedy)
 		}
 	}
+}
+
+// mergeProblems combines the problems that differ only in their member.
+func mergeProblems(problems []cluster.Problem) []cluster.Problem {
+	var merged []cluster.Problem
+	for i, p := range problems {
+		same := func(other cluster.Problem) bool {
+			return p.Member != "" && other.Member != "" && other.Decision == p.Decision && other.Same(p.Problem)
+		}
+		if slices.ContainsFunc(problems[:i], same) {
+			continue
+		}
+		for _, other := range problems[i+1:] {
+			if same(other) {
+				p.Member += ", " + other.Member
+			}
+		}
+		merged = append(merged, p)
+	}
+	return merged
 }
 
 func prefixed(prefix, text string) string {

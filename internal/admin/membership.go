@@ -55,7 +55,7 @@ func (c *Client) Membership(ctx context.Context) (Membership, error) {
 	state, err := c.Load(ctx)
 	switch {
 	case err == nil:
-		out.addAgents(state)
+		out.addAgents(state, c.queryLive(ctx, reportTimeout, state, state.Members).Reports)
 	case len(out.Members) == 0:
 		return out, err
 	default:
@@ -77,7 +77,8 @@ func describeEtcdMember(m dcs.StoreMember) MemberInfo {
 	return info
 }
 
-func (ms *Membership) addAgents(state *cluster.State) {
+// addAgents adds the PostgreSQL members. reports has one element for each of state.Members.
+func (ms *Membership) addAgents(state *cluster.State, reports []cluster.Report) {
 	set := func(name, role, status string) {
 		i := slices.IndexFunc(ms.Members, func(m MemberInfo) bool { return m.Name == name })
 		if i < 0 {
@@ -91,8 +92,12 @@ func (ms *Membership) addAgents(state *cluster.State) {
 	if state.Leader.Present {
 		set(state.Leader.Name, "leader", "unregistered")
 	}
-	for _, m := range state.Members {
-		set(m.Name, state.DisplayRole(m), state.DisplayState(m))
+	for i, m := range state.Members {
+		status := state.DisplayState(m)
+		if reports[i].NoResponse {
+			status = "not responding"
+		}
+		set(m.Name, state.DisplayRole(m), status)
 	}
 }
 

@@ -52,6 +52,8 @@ type Job struct {
 	Retry bool
 	// Immediately starts the first run as soon as the job is configured.
 	Immediately bool
+	// OnRequest records the runs that operators request while there is a repository but no schedule for the job.
+	OnRequest bool
 	// Start, if set, starts the operation, possibly on another member. By default the leader runs it, without parameters.
 	Start func(ctx context.Context) error
 }

@@ -35,6 +35,8 @@ type entry struct {
 	// params is set for a physical backup. firstRepo marks the repository of a backup that names none.
 	params    Params
 	firstRepo bool
+	// recordOnly marks a Job without a schedule. The leader never starts it, and only the operator sees its failure.
+	recordOnly bool
 }
 
 // match reports whether an operation of the entry's kind is a run of this entry, or includes its work.
@@ -71,8 +73,8 @@ func entries(b config.Backup, jobs []Job) []entry {
 		}
 	}
 	for _, j := range jobs {
-		if s := j.Schedule(b); s.IsSet() {
-			list = append(list, entry{Job: j, name: j.Kind, schedule: s})
+		if s := j.Schedule(b); s.IsSet() || j.OnRequest && (b.PgBackRest != nil || b.WALG != nil) {
+			list = append(list, entry{Job: j, name: j.Kind, schedule: s, recordOnly: !s.IsSet()})
 		}
 	}
 	return list
@@ -88,6 +90,9 @@ type run struct {
 // need is why the repository requires a full backup, or "".
 func (s *state) next(e entry, need string) run {
 	status, r := s.Jobs[e.name], run{entry: e}
+	if e.recordOnly {
+		return r
+	}
 	if e.schedule.IsSet() {
 		r.at = e.schedule.Next(status.Since)
 	}
@@ -132,7 +137,7 @@ func (s *state) due(list []entry, records []feature.Record, repos repoStatus, no
 		r := s.next(e, repos.needs[e.params.Repo])
 		// Starting an operation marks the one of a lost member as interrupted.
 		lost := slices.ContainsFunc(records, func(record feature.Record) bool { return record.MemberLost && e.owns(record) })
-		if !busy[e.Kind] && (lost || !r.at.IsZero() && !r.at.After(now)) {
+		if !busy[e.Kind] && !e.recordOnly && (lost || !r.at.IsZero() && !r.at.After(now)) {
 			busy[e.Kind] = true
 			runs = append(runs, r)
 		}
@@ -220,7 +225,7 @@ func jobProblems(list []entry, s state, notStarted map[string]error) []problem.P
 		if err := notStarted[e.name]; err != nil {
 			problems = append(problems, problem.New(problem.BackupFailed, "could not start %s: %v", what, err).
 				WithRemedy("fix the cause; the leader keeps trying"))
-		} else if status := s.Jobs[e.name]; status.Failures > 0 {
+		} else if status := s.Jobs[e.name]; status.Failures > 0 && !e.recordOnly {
 			problems = append(problems, problem.New(problem.BackupFailed, "%s failed: %s", what, status.Error).
 				WithRemedy("fix the cause; pghactl backup list shows the next attempt").
 				WithField("failures", float64(status.Failures)))

@@ -380,3 +380,20 @@ func TestSchedule_OtherJob(t *testing.T) {
 		}
 	})
 }
+
+func TestSchedule_RecordsRequestedRunWithoutSchedule(t *testing.T) {
+	job := Job{Kind: "verify", OnRequest: true, Schedule: func(config.Backup) config.Schedule { return config.Schedule{} }}
+	list, now := entries(newWorld(t, map[string]any{"full": "0 2 * * 0"}).settings, []Job{job}), time.Now()
+	s, _ := readState(dcs.Snapshot{})
+	records := []feature.Record{
+		{ID: 1, Kind: job.Kind, Status: feature.Succeeded, FinishedAt: now},
+		{ID: 2, Kind: job.Kind, Status: feature.Interrupted},
+	}
+	s.record(list, records, now)
+	if got := s.Jobs[job.Kind].LastSuccess; !got.Equal(now) {
+		t.Errorf("last success = %v, want %v", got, now)
+	}
+	if runs := s.due(list, records, repoStatus{}, now); len(runs) > 0 {
+		t.Errorf("a job without a schedule is due: %+v", runs)
+	}
+}

@@ -230,6 +230,8 @@ func (c *State) checkLag(m Member, move Move) Check {
 	case move.Failover && lag > 0:
 		return warning("%s is %s (%d bytes) behind the last published position: this WAL may be lost",
 			m.Name, humanize.IBytes(lag), lag)
+	case lag > c.Config.maximumLag && m.State != election.StateRunning:
+		return warning("%s is %s behind, and does not catch up in its current state", m.Name, humanize.IBytes(lag))
 	case lag > c.Config.maximumLag:
 		return warning("%s is %s behind: the switchover waits until it has caught up", m.Name, humanize.IBytes(lag))
 	}

@@ -32,6 +32,8 @@ func rightPlace(section, key string, dynamic bool) string {
 	name := strings.ToLower(key)
 	parameters := section == "" || section == "postgresql" || section == "bootstrap"
 	switch {
+	case section == "pgha.etcd" && isTLSFileKey(name):
+		return "configure the embedded etcd's certificates under pgha.tls"
 	case parameters && slices.Contains(derivedGUCs(), name):
 		return "remove it: it is derived from postgresql.listen and scope"
 	case parameters && slices.Contains(forbiddenGUCs(), name):
@@ -56,6 +58,12 @@ func rightPlace(section, key string, dynamic bool) string {
 		return "it belongs under postgresql.parameters"
 	}
 	return ""
+}
+
+// isTLSFileKey reports whether name is a usual key for a certificate or key file, such as certfile or peer_ca_file.
+func isTLSFileKey(name string) bool {
+	name = strings.TrimPrefix(strings.NewReplacer("_", "", "-", "").Replace(name), "peer")
+	return slices.Contains([]string{"certfile", "keyfile", "cafile", "trustedcafile", "cacert", "cert", "key"}, name)
 }
 
 func belongs(section string) string {

@@ -47,9 +47,11 @@ func (c *Config) checkProtections() {
 		{"etcd3.password", c.Etcd3.Password},
 	} {
 		if origin, given := c.origins[s.path]; given && isPlaceholder(s.password.Reveal()) {
-			c.Mistakes = append(c.Mistakes, Problem{
-				Path: s.path, Want: "is a placeholder: set a random password, e.g. from openssl rand -hex 16", Origin: origin,
-			})
+			want := "is a placeholder: set a random password, e.g. from openssl rand -hex 16"
+			if strings.HasPrefix(s.path, "postgresql.") {
+				want += "; if the role exists, change its password with ALTER ROLE first"
+			}
+			c.Mistakes = append(c.Mistakes, Problem{Path: s.path, Want: want, Origin: origin})
 		}
 	}
 	for _, w := range c.Warnings {

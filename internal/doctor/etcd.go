@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"net/url"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/dustin/go-humanize"
@@ -88,14 +89,28 @@ func etcdVotes(members []etcdMember, without string) (healthy, voters int) {
 	return healthy, voters
 }
 
+// etcdRemedy returns what makes etcd tolerate a failure: starting the voters that are down, or else adding some.
+func etcdRemedy(members []etcdMember) string {
+	var down []string
+	for _, m := range members {
+		if !m.Learner && m.Error != "" {
+			down = append(down, strings.TrimSpace(m.Name+" at "+m.Address))
+		}
+	}
+	if len(down) == 0 {
+		return "run etcd on three hosts; add members with pgha.etcd.join or etcdctl member add"
+	}
+	return "start or replace the unreachable etcd " + english.PluralWord(len(down), "member", "") + " " + summarize(down)
+}
+
 func (e *examination) checkEtcd() {
 	members := e.etcdMembers()
 	if healthy, voters := etcdVotes(members, ""); voters > 0 && healthy-1 <= voters/2 {
 		p := problem.New(problem.EtcdNotRedundant, "etcd has %s, so it cannot tolerate a failure", english.Plural(voters, "voting member", "")).
-			WithRemedy("run etcd on three hosts; add members with pgha.etcd.join or etcdctl member add")
+			WithRemedy("%s", etcdRemedy(members))
 		if healthy < voters {
 			p = problem.New(problem.EtcdNotRedundant, "only %d of etcd's %d voting members respond, so it cannot tolerate another failure", healthy, voters).
-				WithRemedy("find them with etcdctl endpoint health --cluster, and start or replace them")
+				WithRemedy("%s", etcdRemedy(members))
 		}
 		e.add("", p.WithField("voters", float64(voters)).WithField("healthy", float64(healthy)))
 	}

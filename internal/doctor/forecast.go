@@ -67,7 +67,7 @@ func forecast(responses []Response, etcd []etcdMember) []Failure {
 			// Failsafe mode does not help, because it needs a response from every member.
 			f = Failure{
 				Outcome: Outage, Reason: fmt.Sprintf("etcd loses its quorum: %d of %d members remain", healthy, voters),
-				remedy: "run etcd on three hosts; add members with pgha.etcd.join or etcdctl member add",
+				remedy: etcdRemedy(etcd),
 			}
 		case r.Member == leader.Self.Name:
 			f = leaderFailure(leader, standbys)

@@ -97,7 +97,7 @@ func agentCatalog() Catalog {
 		{
 			Code: ConfigFileInvalidKey, Severity: Warning, Title: "configuration file has an invalid setting",
 			Explanation: "A key is unknown, for example misspelled, or has a value that cannot be used.",
-			Action:      "Correct the file, and run `pghactl reload`.",
+			Action:      "Correct the file, and run `systemctl reload pgha-agent`, or send the agent `SIGHUP`.",
 		},
 		{
 			Code: ConfigReloadFailed, Severity: Warning, Title: "could not reload the configuration file",

@@ -111,8 +111,9 @@ func doctorMemberCatalog() Catalog {
 		},
 		{
 			Code: DiskSpaceLow, Severity: Warning, Title: "disk is filling up",
-			Explanation: "A volume with data, WAL, a tablespace or the embedded etcd is 70% full. From 85%, the severity is critical.",
-			Action:      "Enlarge the volume or free space. Never delete files in `pg_wal`.",
+			Explanation: "A volume with data, WAL, a tablespace or the embedded etcd is 70% full. From 85%, the severity is critical. " +
+				"It is reported by `pghactl doctor` and also sent as a notification, but `pghactl list` does not show it.",
+			Action: "Enlarge the volume or free space. Never delete files in `pg_wal`.",
 		},
 		{
 			Code: RemoveIPCEnabled, Severity: Warning, Title: "systemd-logind removes shared memory",

@@ -66,6 +66,14 @@ func memberTone(v *cluster.View, m cluster.MemberView) tone {
 	return toneOf(worst)
 }
 
+// StateTone returns the tone of the state alone. A running member's warnings are listed next to it.
+func (m member) StateTone() tone {
+	if m.Tone == toneWarning && running(m.MemberView) {
+		return toneOK
+	}
+	return m.Tone
+}
+
 type membersView struct {
 	Stale   *notice
 	Members []memberRow

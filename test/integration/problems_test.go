@@ -56,7 +56,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 	})
 	s.step("the REST API port is in use", func(s *scenario) {
 		m := s.standby()
-		s.must(m.Kill9(s.ctx, cluster.Agent))
+		s.must(m.Kill9(s.ctx, cluster.Agent|cluster.StandIn)) // both hold the port
 		listener, err := net.Listen("tcp", m.API())
 		s.must(err)
 		s.must(m.Start())

@@ -178,12 +178,32 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 	}
 	// Replay stops where the member's own server is, so that checkTablespaces covers every tablespace that it creates.
 	size := election.LSN(catalog.SegmentSize)
-	selection.EndLSN = min(selection.EndLSN, v.Position()/size*size)
+	selection.EndLSN = min(selection.EndLSN, v.awaitSegment(ctx, size, newest.StopLSN))
 	if selection.EndLSN < newest.StopLSN {
 		return catalog, selection, fmt.Errorf("this member has not replayed the WAL of backup %s: use another member", newest.Name)
 	}
 	selection.WALBytes = int64(selection.EndLSN - newest.StartLSN)
 	return catalog, selection, v.checkSpace(newest.Size + min(selection.WALBytes, maxWAL))
+}
+
+// replayWait is how long a test restore waits for its member to replay the WAL of a backup that has just finished.
+const replayWait = 30 * time.Second
+
+// awaitSegment returns the start of the segment that the member's own server is in, once that is at least want or
+// replayWait has passed.
+func (v *Verifier) awaitSegment(ctx context.Context, size, want election.LSN) election.LSN {
+	ctx, cancel := context.WithTimeout(ctx, replayWait)
+	defer cancel()
+	for {
+		start := v.Position() / size * size
+		if start >= want || ctx.Err() != nil {
+			return start
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
 }
 
 func (v *Verifier) restore(ctx context.Context, tool repo.Tool, o replay.Options, e *feature.Execution) (Result, error) {

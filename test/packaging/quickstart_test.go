@@ -181,7 +181,7 @@ func (c *cluster) purge() {
 	_, standbys := c.primary()
 	h := standbys[0]
 	h.show("apt remove pgha")
-	h.expect("pgrep -c -u postgres", "0")
+	h.expect("pgrep -c -x postgres", "0") // the fencers, which have the same user, exit a moment later
 	h.waitFor(countProcesses, "0")
 	const checksum = "find /etc/pgha /var/lib/pgha /var/lib/postgresql -type f -print0 | sort -z | xargs -0 cat | cksum"
 	before := h.run(checksum)

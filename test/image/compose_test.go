@@ -136,6 +136,9 @@ func freezeAll(t *testing.T, leader string) {
 	now := waitForCluster(t, service("a"), 2)
 	if out, err := sql(t, service(now), "SELECT count(*) FROM frozen"); err != nil || out != strconv.Itoa(acknowledged) {
 		t.Errorf("the leader was %s and is now %s, which has %s of %d acknowledged rows (%v)", leader, now, out, acknowledged, err)
+		for _, name := range []string{"a", "b", "c"} {
+			t.Logf("%s:\n%s", name, tail(logs(t.Context(), service(name)), 80))
+		}
 	}
 }
 

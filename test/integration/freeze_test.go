@@ -76,6 +76,7 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 		w := s.startWriter(cluster.WriterOptions{})
 		witness := s.startWitness()
 		old := s.waitStable()
+		frozen := old.FencerPID()
 		fault := cluster.Mono()
 		s.must(old.Freeze(s.ctx, cluster.Fencer))
 		// A primary with an unresponsive fencer must either step down or replace the fencer. In both cases writes
@@ -85,7 +86,8 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 			if p != nil && p != old {
 				return true, p.Name
 			}
-			return !old.Frozen(), "neither"
+			now := old.FencerPID()
+			return now != 0 && now != frozen, fmt.Sprintf("fencer %d", now)
 		}))
 		s.waitWritable(w, old)
 		s.outage(w, fault)

@@ -63,17 +63,17 @@ services:
     <<: *member
     hostname: a
     environment: {<<: *environment, PATRONI_NAME: a}
-    volumes: ["a:/var/lib/postgresql/data", "backups:/backups"]
+    volumes: ["a-data:/var/lib/postgresql/data", "backups:/backups"]
   b:
     <<: *member
     hostname: b
     environment: {<<: *environment, PATRONI_NAME: b}
-    volumes: ["b:/var/lib/postgresql/data", "backups:/backups"]
+    volumes: ["b-data:/var/lib/postgresql/data", "backups:/backups"]
   c:
     <<: *member
     hostname: c
     environment: {<<: *environment, PATRONI_NAME: c}
-    volumes: ["c:/var/lib/postgresql/data", "backups:/backups"]
+    volumes: ["c-data:/var/lib/postgresql/data", "backups:/backups"]
 
   etcd1:
     <<: *etcd
@@ -99,10 +99,11 @@ services:
       - "127.0.0.1:5001:5001"
       - "127.0.0.1:7000:7000"
 
+# No name is a prefix of another, because Podman would take the longer one for it.
 volumes:
-  a:
-  b:
-  c:
+  a-data:
+  b-data:
+  c-data:
   etcd1:
   etcd2:
   etcd3:

@@ -18,6 +18,8 @@ import (
 func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *feature.Host {
 	host := feature.NewHost(feature.Env{Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter()}, p.store)
 	host.OnBusy = setMaxProcs
+	p.stops = host.Stops()
+	p.agent.SetStopHooks(stopHooks{p.stops})
 
 	p.addUsage(host, c)
 	p.addTLS(host, c)

@@ -314,6 +314,9 @@ func (p *parts) handleSignals(
 		select {
 		case err := <-done:
 			notify(log, daemon.SdNotifyStopping)
+			if stopping {
+				_ = p.stops.Wait(ctx) // in a container, nothing that a hook has started outlives this process
+			}
 			return ignoreCanceled(err)
 		case s := <-sigs:
 			log.Info("received signal", zap.Stringer("signal", s))

@@ -26,6 +26,7 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/pki"
@@ -52,6 +53,7 @@ type parts struct {
 	predecessor *standin.Predecessor
 
 	memberKeys memberKeys
+	stops      *feature.Stops
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration

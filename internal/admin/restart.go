@@ -34,6 +34,8 @@ type RestartRequest struct {
 	At              time.Time // zero: now
 	ReplaceSchedule bool      // replace a restart that is already scheduled
 
+	WithoutPoolers bool // do not pause the connection poolers while the leader restarts
+
 	KeepGoing   bool // continue after a member fails
 	Wait        bool // wait until each member is running, and streaming if it is a standby
 	WaitTimeout time.Duration
@@ -189,7 +191,11 @@ func (c *Client) restartMember(ctx context.Context, m cluster.Member, req Restar
 	}
 	// A restart changes the facts that the conditions refer to, so they must be evaluated before the request.
 	notNeeded := !m.IsPgha() && req.At.IsZero() && c.restartConditionsFail(ctx, m, req)
-	resp, err := c.sendLong(ctx, restartTimeout, "restart of "+m.Name, m, "/restart", req.body())
+	body := req.body()
+	if req.WithoutPoolers && m.IsPgha() { // Patroni rejects unknown fields
+		body["without_poolers"] = true
+	}
+	resp, err := c.sendLong(ctx, restartTimeout, "restart of "+m.Name, m, "/restart", body)
 	if resp.ambiguous && notNeeded {
 		resp.Outcome = restapi.OutcomeNotNeeded
 	}

@@ -260,6 +260,9 @@ func (c *Client) sendSwitchover(ctx context.Context, state *cluster.State, move 
 	if move.Requester != "" {
 		body["requester"] = move.Requester
 	}
+	if move.WithoutPoolers {
+		body["without_poolers"] = true
+	}
 	if !move.At.IsZero() {
 		body["scheduled_at"] = move.At.Format(time.RFC3339)
 	}
@@ -278,7 +281,7 @@ func (c *Client) writeSwitchover(ctx context.Context, before *cluster.State, mov
 	}
 	kv, _ := now.Snapshot.Get(dcs.KeyFailover)
 	request := election.FailoverRequest{Leader: move.Leader, Candidate: move.Candidate, ScheduledAt: move.At}
-	request.Requester = restapi.CleanRequester(move.Requester)
+	request.Requester, request.WithoutPoolers = restapi.CleanRequester(move.Requester), move.WithoutPoolers
 	if move.Failover {
 		request.Leader = ""
 	}

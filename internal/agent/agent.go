@@ -175,6 +175,9 @@ func assemble(ctx context.Context, o Options) *Agent {
 	return a
 }
 
+// SetStopHooks installs the hooks for planned stops. It must be called before Run.
+func (a *Agent) SetStopHooks(h member.StopHooks) { a.m.SetStopHooks(h) }
+
 // Run blocks until ctx is canceled or a graceful stop (see Stop) has shut down the server. Canceling ctx leaves the
 // server and the fencer running.
 func (a *Agent) Run(ctx context.Context) error {

@@ -167,7 +167,7 @@ func (a *Agent) Switchover(ctx context.Context, req restapi.SwitchoverRequest) r
 		}
 	}
 	request := election.FailoverRequest{Leader: req.Leader, Candidate: req.Candidate, ScheduledAt: req.ScheduledAt}
-	request.Requester = req.Requester
+	request.Requester, request.WithoutPoolers = req.Requester, req.WithoutPoolers
 	start := time.Now()
 	res, err := a.store.Apply(ctx, dcs.WriteFailover(request))
 	switch {

@@ -50,7 +50,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
 	defer cancel()
 	heldBack := a.pg.HeldBack()
-	switch reason, err := a.runCommand(ctx, election.Command{Kind: election.CommandRestart}); {
+	switch reason, err := a.runCommand(ctx, restartCommand(req)); {
 	case err != nil:
 		return restapi.RestartTimedOut()
 	case reason != "":
@@ -119,11 +119,15 @@ func restartWanted(st *restapi.State, req restapi.RestartRequest) bool {
 		(req.PostgresVersion == "" || olderThan(st.Server.Version, req.PostgresVersion))
 }
 
+func restartCommand(req restapi.RestartRequest) election.Command {
+	return election.Command{Kind: election.CommandRestart, WithoutPoolers: req.WithoutPoolers}
+}
+
 // restartNow restarts the server through the decision loop. It returns the reason for a failure, or "" on success.
-func (a *Agent) restartNow(ctx context.Context, timeout time.Duration) string {
-	ctx, cancel := a.whileRestarting(ctx, timeout)
+func (a *Agent) restartNow(ctx context.Context, req restapi.RestartRequest) string {
+	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
 	defer cancel()
-	out, err := a.runCommand(ctx, election.Command{Kind: election.CommandRestart})
+	out, err := a.runCommand(ctx, restartCommand(req))
 	if err != nil {
 		return err.Error()
 	}
@@ -147,7 +151,7 @@ type restarts struct {
 	state   func() *restapi.State
 	publish func()
 	// restart restarts the server. It returns the reason for a failure, or "" on success.
-	restart func(ctx context.Context, timeout time.Duration) string
+	restart func(ctx context.Context, req restapi.RestartRequest) string
 
 	mu   sync.Mutex // serializes updates of next
 	next atomic.Pointer[schedule]
@@ -272,7 +276,7 @@ func (r *restarts) work(v *election.View) task.Work {
 			return nil
 		}
 		r.Log.Info("starting scheduled restart of PostgreSQL", zap.String("schedule", at))
-		if reason := r.restart(ctx, s.Request.Timeout); reason != "" {
+		if reason := r.restart(ctx, s.Request); reason != "" {
 			r.ReportEvent("restart.failed",
 				problem.New(problem.RequestFailed, "the restart scheduled for %s failed: %s", at, reason).
 					WithRemedy("fix the cause and run pghactl restart"))

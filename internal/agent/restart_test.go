@@ -105,7 +105,7 @@ func TestScheduledRestart_RunsOnce(t *testing.T) {
 			tracker := agenttest.Tracker()
 			all := &restarts{
 				Tracker: tracker, pg: pg, publish: func() {},
-				restart: func(context.Context, time.Duration) string { return "decision loop is not running" },
+				restart: func(context.Context, restapi.RestartRequest) string { return "decision loop is not running" },
 				state: func() *restapi.State {
 					return &restapi.State{Server: restapi.ServerState{Responding: true, StartTime: startTime}}
 				},

@@ -20,6 +20,8 @@ type Move struct {
 	Failover  bool // a manual failover, which may promote a member that lacks commits
 	// Requester names the person or tool, for the record of the role change. It is optional.
 	Requester string
+	// WithoutPoolers neither checks nor pauses the connection poolers.
+	WithoutPoolers bool
 }
 
 // Kind returns "switchover" or "failover".

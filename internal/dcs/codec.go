@@ -191,6 +191,7 @@ func DecodeFailover(kv KV) election.FailoverRequest {
 	f.Leader, f.Candidate = asString(m["leader"]), asString(m["member"])
 	if !f.IsZero() {
 		f.Requester = asString(m["pgha_requester"])
+		f.WithoutPoolers = pgoptions.Truthy(m["pgha_without_poolers"])
 	}
 	if !pgoptions.Truthy(m["scheduled_at"]) || f.IsZero() {
 		return f

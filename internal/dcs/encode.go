@@ -24,6 +24,9 @@ func EncodeFailover(f election.FailoverRequest) []byte {
 		o.put("scheduled_at", f.ScheduledAt.Round(time.Microsecond).Format(isoTime))
 	}
 	o.putSome("pgha_requester", f.Requester)
+	if f.WithoutPoolers {
+		o.put("pgha_without_poolers", true)
+	}
 	return o.bytes()
 }
 

@@ -44,7 +44,9 @@ type FailoverRequest struct {
 	Candidate   string
 	ScheduledAt time.Time // zero means immediately
 	Requester   string    // who made the request; no rule depends on it
-	ModRevision int64
+	// WithoutPoolers leaves connection poolers alone. No rule depends on it.
+	WithoutPoolers bool
+	ModRevision    int64
 }
 
 // IsZero reports whether there is no request.

@@ -167,3 +167,7 @@ func unhealthy(v *View) string {
 	}
 	return ""
 }
+
+// UnfitToLead reports whether this leader's server keeps crashing or refuses sessions, so that the leader itself
+// requests a switchover.
+func UnfitToLead(v View) bool { return unfitToLead(&v) != "" }

@@ -171,6 +171,8 @@ type Command struct {
 	ID          uint64
 	RequestedAt Instant
 	FromLeader  bool
+	// WithoutPoolers leaves connection poolers alone during a restart. No rule depends on it.
+	WithoutPoolers bool
 }
 
 func (v *View) command(kind CommandKind) (Command, bool) {

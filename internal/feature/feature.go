@@ -3,7 +3,8 @@
 //
 //   - a Task: short and periodic;
 //   - a Service: long-running, and restarted when it returns;
-//   - an Operation: started on request, with an ID, progress and a result in the consensus store.
+//   - an Operation: started on request, with an ID, progress and a result in the consensus store;
+//   - a StopHook: called around a switchover, a restart or the shutdown of the agent.
 //
 // Every function of a feature runs on a goroutine of its own, never on the decision loop. A panic, or a function that
 // ignores its canceled context, is reported as a problem and leaves the agent running.

@@ -41,6 +41,7 @@ type Host struct {
 	records  Records
 	services []Service
 	kinds    map[string]Operation
+	stops    Stops
 	// wake makes runOperations read the store.
 	wake chan struct{}
 	// wg counts the goroutines that Run waits for.
@@ -52,10 +53,12 @@ type Host struct {
 
 // NewHost returns a Host without features that records operations in store.
 func NewHost(env Env, store Store) *Host {
-	return &Host{
+	h := &Host{
 		env: env, records: NewRecords(store), kinds: map[string]Operation{},
 		wake: make(chan struct{}, 1), running: map[uint64]bool{},
 	}
+	h.stops.host = h
+	return h
 }
 
 // AddService registers s.

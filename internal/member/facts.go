@@ -113,6 +113,7 @@ type Member struct {
 	peers             Peers
 	reporter          Reporter
 	hooks             Hooks
+	stopHooks         StopHooks
 	log               *zap.Logger
 
 	// These signals wake the decision loop, the server observer and the heartbeat loop.

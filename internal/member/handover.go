@@ -32,13 +32,13 @@ const (
 // cleanly, waits until the candidate has received the shutdown checkpoint, and moves the key to the candidate's offered
 // lease in one transaction. Once pg_control reports a clean shutdown no process can write, so the archiver may still be
 // running.
-func (m *Member) handOver(ctx context.Context, v *election.View, act election.HandOver) error {
+func (m *Member) handOver(ctx context.Context, v *election.View, act election.HandOver) (err error) {
 	planned := v.Store.Cluster.Failover.IsSwitchover()
 	target, ok := v.Store.Cluster.Member(act.Candidate)
 	if !ok {
 		return fmt.Errorf("could not hand over leadership: %s is no longer a member", act.Candidate)
 	}
-	err := m.peers.Candidate(ctx, target, !planned)
+	err = m.peers.Candidate(ctx, target, !planned)
 	if err == nil && planned {
 		err = m.server.CouldFollow(ctx, v, target)
 	}
@@ -49,10 +49,12 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	if err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
+	hooks := m.planHandOver(v, act)
+	defer func() { hooks.end(err) }()
 	budget := stopBudget{stall: shutdownTimeout}
 	if planned {
 		budget.stall = m.server.StopTimeout()
-		if err := m.awaitCheckpoint(ctx); err != nil {
+		if err := hooks.around(ctx, m.awaitCheckpoint); err != nil {
 			return fmt.Errorf("could not hand over leadership: %w", err)
 		}
 	} else {
@@ -86,6 +88,7 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	if err != nil {
 		return m.settleDown(ctx, forcedTimeout, fmt.Errorf("could not hand over leadership: %w", err))
 	}
+	hooks.end(nil)
 	m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
 		zap.Duration("caught_up", caught), zap.Duration("handed_over", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
 	if err := m.drain(ctx); err != nil {
@@ -97,7 +100,7 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 // leave is the handover of a leader whose agent is stopping, for example for a reboot. There is no named candidate, so
 // the key is released once a successor has all WAL, with the same proof that this server cannot write. After an error
 // the key is still held, and the shutdown continues.
-func (m *Member) leave(ctx context.Context, v *election.View, successor string, budget stopBudget) error {
+func (m *Member) leave(ctx context.Context, v *election.View, successor string, budget stopBudget, hooks *plannedStop) error {
 	target, _ := v.Store.Cluster.Member(successor)
 	before, err := m.server.Control()
 	if err != nil {
@@ -122,6 +125,7 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string, 
 	if err := m.giveKey(kctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
 		return err
 	}
+	hooks.end(nil)
 	m.log.Info(
 		"leader key released",
 		zap.String("successor", successor),

@@ -387,10 +387,17 @@ func (m *Member) restart(ctx context.Context, v *election.View, act election.Res
 		return err
 	}
 	primary := v.Local.Role == election.RolePrimary
-	if primary && v.Local.Server == election.ServerRunning {
-		if err := m.awaitCheckpoint(ctx); err != nil && act.Command != 0 {
-			return fmt.Errorf("could not restart PostgreSQL: %w", err)
+	hooks := m.planRestart(v, act)
+	defer func() { hooks.end(err) }()
+	if err := hooks.around(ctx, func(ctx context.Context) error {
+		if primary && v.Local.Server == election.ServerRunning {
+			if err := m.awaitCheckpoint(ctx); err != nil && act.Command != 0 {
+				return err
+			}
 		}
+		return nil
+	}); err != nil {
+		return fmt.Errorf("could not restart PostgreSQL: %w", err)
 	}
 	m.doing(election.StateRestarting)
 	if err := m.takeDown(ctx, v, true); err != nil {

@@ -189,16 +189,21 @@ func (m *Member) awaitCheckpoint(ctx context.Context) error {
 }
 
 // stopServer shuts the server down and, if requested, releases the leader key.
-func (m *Member) stopServer(ctx context.Context, v *election.View, act election.StopServer) error {
+func (m *Member) stopServer(ctx context.Context, v *election.View, act election.StopServer) (err error) {
 	inOrder := act.Fast && v.Local.Role == election.RolePrimary && v.Local.Server == election.ServerRunning
-	if inOrder {
-		m.checkpointFirst(ctx, FastTimeout)
-	}
+	hooks := m.planShutdown(v, act)
+	defer func() { hooks.end(err) }()
+	_ = hooks.around(ctx, func(ctx context.Context) error { // a shutdown cannot be refused
+		if inOrder {
+			m.checkpointFirst(ctx, FastTimeout)
+		}
+		return nil
+	})
 	m.doing(election.StateStopping)
 	if inOrder && act.ReleaseAfter && act.Successor != "" {
 		m.server.BeforeStop(ctx)
 		started, budget := m.rt.Now(), m.newStopBudget()
-		err := m.leave(ctx, v, act.Successor, budget)
+		err := m.leave(ctx, v, act.Successor, budget, hooks)
 		if err == nil {
 			return nil
 		}

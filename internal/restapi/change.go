@@ -139,6 +139,7 @@ func switchoverHandler(failover bool) func(Node, context.Context, json.RawMessag
 			return *refusal
 		}
 		req.Requester = requester(ctx, parseFields(body).text("requester"))
+		req.WithoutPoolers = parseFields(body).boolean("without_poolers")
 		return n.Switchover(ctx, req)
 	}
 }

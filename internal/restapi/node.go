@@ -358,6 +358,8 @@ type SwitchoverRequest struct {
 	Candidate   string // empty means any
 	ScheduledAt time.Time
 	Requester   string // who sent the request, for the record of the role change
+	// WithoutPoolers leaves the connection poolers alone.
+	WithoutPoolers bool
 }
 
 // IsSwitchover reports whether r is a switchover, which names the leader, rather than a manual failover.
@@ -370,6 +372,7 @@ type RestartRequest struct {
 	PostgresVersion string    // empty means any
 	Timeout         time.Duration
 	RestartPending  bool
+	WithoutPoolers  bool `json:",omitempty"` // leave the connection poolers alone
 }
 
 // ReinitializeRequest is a POST /reinitialize.

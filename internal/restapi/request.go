@@ -142,6 +142,8 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 			req.Timeout = d
 		case "restart_pending":
 			req.RestartPending = true // any value counts (row H-197)
+		case "without_poolers":
+			req.WithoutPoolers = f.boolean(name)
 		default:
 			return req, bad("unknown restart filter %s", strconv.Quote(name))
 		}

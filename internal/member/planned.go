@@ -1,0 +1,149 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// PlannedStop describes a stop of a running server that no failure has caused.
+type PlannedStop struct {
+	// Job is JobHandOver, JobRestart, or JobStop when the agent is stopping.
+	Job     election.JobKind
+	Primary bool
+	// Successor is the member that is to lead next, if there is one.
+	Successor string
+	// Required is set if the stop cannot be refused.
+	Required       bool
+	WithoutPoolers bool
+}
+
+// StopHooks lets features act around a planned stop. Prepare and Hold must return when ctx ends, and must limit their
+// own duration.
+type StopHooks interface {
+	// Prepare is called before the checkpoint, and Hold after it, right before the shutdown.
+	Prepare(ctx context.Context, stop PlannedStop) error
+	Hold(ctx context.Context, stop PlannedStop) error
+	// End is called once after each Prepare, when the stop has succeeded, failed or been refused. It must not block.
+	End(stop PlannedStop, err error)
+}
+
+// SetStopHooks installs the hooks. It must be called before the member runs.
+func (m *Member) SetStopHooks(h StopHooks) { m.stopHooks = h }
+
+// hookPollInterval is how soon a hook is interrupted after the cluster has changed.
+const hookPollInterval = 20 * time.Millisecond
+
+// plannedStop runs the hooks for one stop. It is nil if no hooks are to run.
+type plannedStop struct {
+	PlannedStop
+	m     *Member
+	v     *election.View
+	ended bool
+}
+
+// planStop returns nil if there are no hooks or the server does not serve clients.
+func (m *Member) planStop(v *election.View, stop PlannedStop) *plannedStop {
+	sessions := v.Local.Sessions.State
+	if m.stopHooks == nil || v.Local.Server != election.ServerRunning || sessions == election.SessionsRefused ||
+		sessions == election.SessionsUnusable {
+		return nil
+	}
+	stop.Primary = v.Local.Role == election.RolePrimary
+	return &plannedStop{PlannedStop: stop, m: m, v: v}
+}
+
+func (m *Member) planHandOver(v *election.View, act election.HandOver) *plannedStop {
+	request := v.Store.Cluster.Failover
+	if !request.IsSwitchover() {
+		return nil
+	}
+	return m.planStop(v, PlannedStop{
+		Job: election.JobHandOver, Successor: act.Candidate, Required: election.UnfitToLead(*v),
+		WithoutPoolers: request.WithoutPoolers,
+	})
+}
+
+func (m *Member) planShutdown(v *election.View, act election.StopServer) *plannedStop {
+	if !v.Stopping || !act.Fast {
+		return nil
+	}
+	return m.planStop(v, PlannedStop{Job: election.JobStop, Successor: act.Successor, Required: true})
+}
+
+func (m *Member) planRestart(v *election.View, act election.RestartServer) *plannedStop {
+	without := slices.ContainsFunc(v.Commands, func(c election.Command) bool { return c.ID == act.Command && c.WithoutPoolers })
+	return m.planStop(v, PlannedStop{Job: election.JobRestart, Required: act.Command == 0, WithoutPoolers: without})
+}
+
+// around runs the two stages of the hooks, with the checkpoint between them. An error refuses the stop.
+func (p *plannedStop) around(ctx context.Context, checkpoint func(context.Context) error) error {
+	if p == nil {
+		return checkpoint(ctx)
+	}
+	if err := p.stage(ctx, p.m.stopHooks.Prepare); err != nil {
+		return err
+	}
+	if err := checkpoint(ctx); err != nil {
+		return err
+	}
+	return p.stage(ctx, p.m.stopHooks.Hold)
+}
+
+func (p *plannedStop) stage(ctx context.Context, call func(context.Context, PlannedStop) error) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	// No rule can start a job while this one runs, so a hook must yield to a failure.
+	defer p.m.rt.Go(func(watch context.Context) {
+		for p.interrupted() == nil {
+			if !p.m.rt.Sleep(watch, hookPollInterval) {
+				return
+			}
+		}
+		cancel()
+	})()
+	err := call(ctx, p.PlannedStop)
+	if why := p.interrupted(); why != nil && (err == nil || ctx.Err() != nil) {
+		err = why
+	}
+	if err != nil && p.Required {
+		p.m.log.Warn("could not prepare for the shutdown of PostgreSQL; continuing", zap.Error(err))
+		return nil
+	}
+	return err
+}
+
+// interrupted returns the reason why the hooks must not take any more time, or nil.
+func (p *plannedStop) interrupted() error {
+	now := p.m.now()
+	was, is := &p.v.Store.Cluster, &now.Store.Cluster
+	switch {
+	case p.m.Fencer.IsDown():
+		return errors.New("PostgreSQL has stopped")
+	case is.Leader.ModRevision != was.Leader.ModRevision:
+		return errors.New("the leader key has changed")
+	case p.m.UnresponsiveLeader() != "":
+		return fmt.Errorf("the leader %s is unresponsive", was.Leader.Name)
+	case p.v.Stopping:
+		return nil
+	case now.Stopping:
+		return errors.New("the agent is shutting down")
+	case is.Failover.ModRevision != was.Failover.ModRevision && (p.Job == election.JobHandOver || !is.Failover.IsZero()):
+		return errors.New("the switchover or failover request has changed")
+	}
+	return nil
+}
+
+// end reports the outcome to the hooks. Only the first call counts.
+func (p *plannedStop) end(err error) {
+	if p != nil && !p.ended {
+		p.ended = true
+		p.m.stopHooks.End(p.PlannedStop, err)
+	}
+}

@@ -67,6 +67,9 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		why, left = fmt.Sprintf("%s shut down as the leader with more WAL and is not responding yet",
 			c.Release.Name), begin+v.Policy.TTL-v.Now
 	}
+	if name, rest := leaderAfterSharedOutage(v); rest > left {
+		why, left = name+" lost its lease together with this member and may be about to return", rest
+	}
 	for _, p := range v.Probes.Responses {
 		s := p.Pending
 		timeout := v.Policy.TTL
@@ -92,6 +95,21 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		}
 	}
 	return why, left
+}
+
+// leaderAfterSharedOutage returns the last leader and the remaining time to wait for its first report, which is zero or
+// negative if there is no reason to wait. If this member's own lease expired too, the cause was probably not the
+// leader: all hosts were suspended, or the store was. Hosts do not resume at the same moment, and the last leader is
+// the slowest to report, because it is fenced first.
+func leaderAfterSharedOutage(v *View) (name string, left time.Duration) {
+	c, since := &v.Store.Cluster, v.Store.Vacancy.Since
+	name = c.LeaderEpoch.Holder
+	p, _ := v.Probes.Response(name)
+	if v.LeaseReplacedAt == 0 || v.LeaseReplacedAt+v.Policy.TTL < since || name == "" || name == v.Self.Name ||
+		released(c, v.Store.Vacancy) || p.Responded || p.Pending.Expected {
+		return name, 0
+	}
+	return name, since + noStoreTimeout - v.Now
 }
 
 // lacksReleased reports whether a leader that shut down cleanly without a successor had more WAL than this member.

@@ -38,6 +38,9 @@ func pendingRows() []row {
 			v.Store.Vacancy.Since = testNow - vacantFor
 		}
 	}
+	leaseReplaced := func(ago, vacantFor time.Duration) func(*View) {
+		return func(v *View) { v.LeaseReplacedAt, v.Store.Vacancy.Since = testNow-ago, testNow-vacantFor }
+	}
 	late := Probe{Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
 	return []row{
 		waits("a member with a higher priority has not responded yet", "c has a higher failover_priority",
@@ -58,6 +61,12 @@ func pendingRows() []row {
 		leads("a starting member has no more WAL than this one",
 			PendingCandidate{Expected: true, Timeline: 1, LSN: 100}, nil),
 		leads("a starting member is on an older timeline", PendingCandidate{Expected: true, LSN: 170}, nil),
+		waits("all leases expired and the last leader has not reported yet", "a lost its lease together",
+			PendingCandidate{}, leaseReplaced(time.Second, time.Second)),
+		leads("the wait after all leases expired ends after five seconds", PendingCandidate{},
+			leaseReplaced(noStoreTimeout, noStoreTimeout)),
+		leads("this member's lease expired long before the leader's", PendingCandidate{},
+			leaseReplaced(testTTL+2*time.Second, time.Second)),
 		leads("no wait for a member that cannot lead soon", PendingCandidate{}, nil),
 		leads("no wait for a leader that released the key", ahead, func(v *View) {
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: leaderRev + 5}

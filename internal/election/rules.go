@@ -1636,8 +1636,9 @@ var roleRules = []rule{
 			"more WAL whose server is starting, up to five seconds for a member with more WAL that cannot reach " +
 			"etcd yet, and one second for a less degraded member, or one with a higher `failover_priority`, that " +
 			"has not responded yet. It " +
-			"does not wait for a member whose agent is unresponsive, unless this agent has just started and that " +
-			"member shut down as the leader with more WAL.",
+			"does not wait for a member whose agent is unresponsive, with two exceptions for the last leader: up to " +
+			"one `ttl` if it shut down with more WAL and this agent has just started, and up to five seconds if " +
+			"this member's own lease has just expired too.",
 		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },
 		then: func(v *View) Plan {
 			why, left := awaitedCandidate(v)

@@ -13,9 +13,11 @@ type View struct {
 	Store       Store
 	LeaderLease LeaderLease
 	// Lease is the agent's lease, to which members/<self> is attached. It is zero until one is granted.
-	Lease  LeaseID
-	Local  Local
-	Fencer Fencer
+	Lease LeaseID
+	// LeaseReplacedAt is when the agent last obtained a new lease because its previous one had ended, or zero.
+	LeaseReplacedAt Instant
+	Local           Local
+	Fencer          Fencer
 	// LeaderHeartbeat is the state of this member's heartbeats to the leader.
 	LeaderHeartbeat LeaderHeartbeat
 	// Failsafe is the last round of failsafe promises that this leader requested.

@@ -199,6 +199,7 @@ func (m *Member) View(v *election.View) {
 	own := m.Leader()
 	v.Now, v.Wall = m.rt.Now(), m.rt.Wall()
 	v.Self, v.Policy, v.Store, v.LeaderLease, v.Lease, v.Local = m.Self, m.Policy, m.Known, own, m.Lease.ID, m.Local
+	v.LeaseReplacedAt = m.ReplacedAt
 	v.LeaderHeartbeat, v.Failsafe, v.Racing = m.LeaderHeartbeat, m.Promises.Snapshot(own, &m.Known.Cluster), m.Race.Open()
 	v.Job, v.Results, v.Probes, v.Commands = m.Job, m.Results, m.Probes, slices.Clip(m.Commands)
 	v.Stopping, v.StopRequestedAt = m.Stopping, m.StopRequested

@@ -311,7 +311,7 @@ func (m *Member) grant(ctx context.Context, ttl time.Duration) error {
 	if err != nil {
 		return err
 	}
-	m.With(func() { m.Lease = l })
+	m.With(func() { m.Granted(l) })
 	m.Wake()
 	return nil
 }

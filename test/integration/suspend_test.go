@@ -42,12 +42,22 @@ func (s *scenario) suspendCluster(primary *cluster.Member, w *cluster.Writer) (b
 	s.must(s.Holds(s.ctx, s.Options.TTL+4*time.Second, "all members stay frozen", func(context.Context) (bool, string) {
 		return !slices.ContainsFunc(all, func(m *cluster.Member) bool { return !m.Frozen() }), "a member is running"
 	}))
-	for _, m := range all {
+	for _, m := range s.Others(primary) {
 		s.must(m.Thaw(s.ctx))
 	}
 	for _, e := range s.Etcd.Members {
 		s.must(e.Thaw(s.ctx))
 	}
+	// Hosts do not resume at the same moment. The primary returns last, after the standbys have probed it in vain.
+	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
+		leader, err := s.Get(ctx, "leader")
+		return leader != primary.Name && err == nil, fmt.Sprint(leader, err)
+	}))
+	s.must(s.Holds(s.ctx, time.Second, "the standbys wait for the primary", func(ctx context.Context) (bool, string) {
+		leader, _ := s.Get(ctx, "leader")
+		return leader == "", leader + " is the leader"
+	}))
+	s.must(primary.Thaw(s.ctx))
 	return begin
 }
 

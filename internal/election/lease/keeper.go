@@ -38,6 +38,17 @@ type Keeper struct {
 	Releasing, Released int64
 	// foreign is the time since which a leader key that this agent has not won has been attached to the lease.
 	foreign election.Instant
+	// ReplacedAt is when a lease was last granted in place of one that had ended, or zero.
+	ReplacedAt election.Instant
+	granted    bool
+}
+
+// Granted records a lease that the store granted while the keeper had none.
+func (k *Keeper) Granted(l Lease) {
+	if k.granted {
+		k.ReplacedAt = l.Sent
+	}
+	k.Lease, k.granted = l, true
 }
 
 // Leader returns the leader lease, or the zero value while the keeper holds only the bootstrap claim.

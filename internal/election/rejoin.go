@@ -317,7 +317,11 @@ func unreadyRestartReason(v *View) string {
 }
 
 func notStreaming(v *View) Plan {
-	p := waits("the standby is not streaming from "+orNone(v.Local.Upstream),
+	reason := "the standby has no upstream to stream from"
+	if v.Local.Upstream != "" {
+		reason = "the standby is not streaming from " + v.Local.Upstream
+	}
+	p := waits(reason,
 		"an established replication connection").wake(time.Second)
 	if r := v.Result(JobCompare); r.Err != "" {
 		p.Reason += ": " + r.Err

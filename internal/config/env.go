@@ -84,6 +84,7 @@ func ownVariables() []variable {
 		{"UI", "pgha.ui"},
 		{"DECLARED", "pgha.declared"},
 		{"BACKUP", "pgha.backup"},
+		{"TAGS", "tags"},
 		{"POSTGRESQL_PG_HBA", "postgresql.pg_hba"},
 		{"CLUSTER_SECRET", "pgha.tls.secret"},
 		{"CLUSTER_SECRET_FILE", "pgha.tls.secret_file"},

@@ -16,6 +16,7 @@ const (
 	tagNoLoadBalance    = "noloadbalance"
 	tagReplicateFrom    = "replicatefrom"
 	tagNoStream         = "nostream"
+	tagZone             = "zone"
 )
 
 // Tags is the tags section as written. A value is nil, bool, int64, float64, string, []any or map[string]any.
@@ -34,6 +35,7 @@ func (t Tags) Published() map[string]any {
 	dropFalse(tagCloneFrom, "")
 	dropFalse(tagNoLoadBalance, "")
 	dropFalse(tagNoStream, "")
+	dropFalse(tagZone, "")
 	dropFalse(tagNoFailover, tagFailoverPriority)
 	dropFalse(tagNoSync, tagSyncPriority)
 	return out

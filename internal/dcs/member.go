@@ -302,6 +302,7 @@ func DecodeTags(raw map[string]any) election.Tags {
 		NoStream:      boolWord(raw["nostream"]),
 		CloneFrom:     pgoptions.Truthy(raw["clonefrom"]),
 		ReplicateFrom: scalarText(raw["replicatefrom"]),
+		Zone:          scalarText(raw["zone"]),
 	}
 	t.NoFailover, t.FailoverPriority = flagAndPriority(raw, "nofailover", "failover_priority")
 	t.NoSync, t.SyncPriority = flagAndPriority(raw, "nosync", "sync_priority")

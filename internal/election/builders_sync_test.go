@@ -132,3 +132,10 @@ func expireLeader(v *View) {
 	v.Store.Cluster.Leader = Leader{}
 	v.Store.Vacancy = Vacancy{Since: testNow - 500*time.Millisecond, Revision: leaderRev, Lease: leaseOf("a"), LeaseExpired: Yes}
 }
+
+// inZones sets the zones of leader a and of members b and c.
+func inZones(v *View, a, b, c string) {
+	v.Self.Tags.Zone = a
+	setMember(v, "b", func(m *Member) { m.Tags.Zone = b })
+	setMember(v, "c", func(m *Member) { m.Tags.Zone = c })
+}

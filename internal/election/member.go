@@ -56,6 +56,7 @@ type Tags struct {
 	NoStream         bool   // replicates from the archive only
 	CloneFrom        bool   // preferred source of pg_basebackup
 	ReplicateFrom    string // name of another member, for cascading
+	Zone             string // failure domain; empty if unknown
 }
 
 // MemberState is the published state of a member's server (row D-28).

@@ -121,6 +121,23 @@ func syncRows() []row {
 			v.Policy.Sync.Mode = SyncOn
 			setMember(v, "c", func(m *Member) { m.Tags.SyncPriority = 2 })
 		}, WriteSync{State: syncOf(setOf(1, "b", "c"), setOf(1, "c"))}),
+		step("mode on prefers another zone", "sync.announce", func(v *View) {
+			v.Policy.Sync.Mode = SyncOn
+			inZones(v, "east", "east", "west")
+		}, WriteSync{State: syncOf(setOf(1, "b", "c"), setOf(1, "c"))}),
+		step("sync_priority outranks the zone", "sync.announce", func(v *View) {
+			v.Policy.Sync.Mode = SyncOn
+			inZones(v, "east", "east", "west")
+			setMember(v, "b", func(m *Member) { m.Tags.SyncPriority = 2 })
+		}, WriteSync{State: both}),
+		step("a quorum leaves out the leader's zone", "sync.announce", func(v *View) { inZones(v, "east", "east", "west") },
+			WriteSync{State: syncOf(setOf(1, "b", "c"), setOf(1, "c"))}),
+		step("the leader's zone fills a set that is too small", "sync.announce", func(v *View) {
+			v.Policy.Sync.Nodes = 2
+			inZones(v, "east", "east", "west")
+		}, WriteSync{State: syncOf(setOf(1, "b", "c"), setOf(2, "b", "c"))}),
+		rest("a quorum within one zone has all standbys", func(v *View) { inZones(v, "east", "east", "east") }),
+		rest("an unknown zone does not exclude a standby", func(v *View) { inZones(v, "east", "east", "") }),
 		step("the same set with a priority-based setting", "sync.apply", func(v *View) {
 			v.Policy.Sync.Mode, v.Policy.Sync.Nodes = SyncOn, 2
 			publish(v, syncOf(setOf(2, "b", "c")))

@@ -75,10 +75,11 @@ type syncCandidate struct {
 	lsn      LSN
 	streams  bool
 	failover bool
+	remote   bool // known to be in another zone than the leader
 }
 
 // syncCandidates returns the eligible standbys, best first. They are ordered by eligibility for failover, not being
-// degraded, sync_priority, current membership in the set, WAL position and name.
+// degraded, sync_priority, being outside the leader's zone, current membership in the set, WAL position and name.
 func syncCandidates(v *View) []syncCandidate {
 	var all []syncCandidate
 	best := v.Local.LSN
@@ -101,7 +102,7 @@ func syncCandidates(v *View) []syncCandidate {
 	slices.SortFunc(all, func(a, b syncCandidate) int {
 		return cmp.Or(
 			trueFirst(a.failover, b.failover), trueFirst(a.member.Degraded == "", b.member.Degraded == ""),
-			cmp.Compare(b.member.Tags.SyncPriority, a.member.Tags.SyncPriority),
+			cmp.Compare(b.member.Tags.SyncPriority, a.member.Tags.SyncPriority), trueFirst(a.remote, b.remote),
 			trueFirst(a.current, b.current), cmp.Compare(b.lsn, a.lsn), strings.Compare(a.voter.Name, b.voter.Name),
 		)
 	})
@@ -127,6 +128,7 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 	if m.IsPgha() {
 		cand.voter.Data = m.DataID
 	}
+	cand.remote = m.Tags.Zone != "" && v.Self.Tags.Zone != "" && m.Tags.Zone != v.Self.Tags.Zone
 	cand.current = slices.Contains(v.Local.Sync.Setting.Names, m.Name)
 	w, streams := walsender(v, m.Name)
 	cand.lsn, cand.streams = w.LSN, streams
@@ -144,11 +146,19 @@ func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
 func wantedSet(v *View) VoterSet {
 	nodes := max(v.Policy.Sync.Nodes, 1)
 	var chosen []Voter
+	remote := 0
 	for _, cand := range syncCandidates(v) {
 		// A voter that may not lead can only hinder a failover, so it is used only if there are too few others (rows
 		// H-128 and H-145).
 		if len(chosen) >= nodes && (v.Policy.Sync.Mode == SyncOn || !cand.failover) {
 			break
+		}
+		// A commit that only the leader's zone has acknowledged is lost with that zone, so the other voters could not
+		// prove that they have all commits.
+		if cand.remote {
+			remote++
+		} else if remote >= nodes && cand.member.Tags.Zone == v.Self.Tags.Zone {
+			continue
 		}
 		chosen = append(chosen, cand.voter)
 	}

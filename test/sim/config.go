@@ -197,6 +197,11 @@ func (c *Config) add(seed uint64) {
 			c.Tags[i].CloneFrom = e.chance(0.6)
 		}
 	}
+	if e := newEngine(seed ^ 0x5a5a5a5a5a5a5a5a); e.chance(0.125) { // the members are in two zones, or in an unknown one
+		for i := range c.Tags {
+			c.Tags[i].Zone = pick(e, "east", "east", "west", "west", "")
+		}
+	}
 	e := newEngine(seed ^ 0x7272727272727272)
 	if e.chance(0.125) { // a leader whose server crashed releases the key immediately
 		c.StartTimeout = 0

@@ -76,6 +76,9 @@ func publishedTags(t election.Tags, leaving bool) map[string]any {
 	if t.ReplicateFrom != "" {
 		m["replicatefrom"] = t.ReplicateFrom
 	}
+	if t.Zone != "" {
+		m["zone"] = t.Zone
+	}
 	if t.NoFailover {
 		m["nofailover"] = true
 	} else if t.FailoverPriority != 1 {

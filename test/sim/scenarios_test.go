@@ -27,6 +27,7 @@ import (
 //	store down for=5s, store leader, store delete-leader
 //	switchover p q, failover q, restart p, reinit q, stop p
 //	fail rewind|clone q            (clone: the disk is full for 10 s)
+//	zone east p q                  set the tag of these members
 //	replicatefrom q r              set the tag of q (needs new … health=1, like the next command)
 //	fault p crash-loop|refuse-sessions|misconfigure|degrade for=1m
 //	run 60s                        print the writable node and the longest write outage
@@ -214,6 +215,12 @@ func (s *scenario) do(cmd string, args []string, lasts time.Duration) string {
 		n := s.node(args[0])
 		n.tags.ReplicateFrom = s.node(args[1]).name
 		n.agent.Self.Tags, n.agent.cachedKey = n.tags, nil
+	case "zone":
+		for _, name := range args[1:] {
+			n := s.node(name)
+			n.tags.Zone = args[0]
+			n.agent.Self.Tags, n.agent.cachedKey = n.tags, nil
+		}
 	case "fault":
 		s.node(args[0]).impair(strings.ReplaceAll(args[1], "-", " "), lasts)
 	case "hold-checkpoint":

@@ -143,7 +143,7 @@ start_api_server() {
     start apiserver control kube-apiserver --etcd-servers=http://127.0.0.1:2379 --advertise-address=$API \
         --service-cluster-ip-range=$SERVICES --kubelet-preferred-address-types=InternalIP \
         --tls-cert-file="$STATE/api.crt" --tls-private-key-file="$STATE/api.key" --cert-dir="$STATE/certs" \
-        --token-auth-file="$STATE/tokens.csv" --authorization-mode=RBAC \
+        --token-auth-file="$STATE/tokens.csv" --authorization-mode=RBAC --feature-gates=PodTopologyLabelsAdmission=true \
         --service-account-issuer=https://kubernetes.default.svc --service-account-key-file="$STATE/accounts.key" \
         --service-account-signing-key-file="$STATE/accounts.key"
 }

@@ -24,7 +24,7 @@ func TestKubeInstall_AcceptsAllExamples(t *testing.T) {
 	t.Parallel()
 	for name, values := range examples(t) {
 		t.Run(name, func(t *testing.T) {
-			n := newNamespace(t, name)
+			n := newNamespace(t, strings.ReplaceAll(name, " ", "-"))
 			n.kubectl("create", "rolebinding", "owner", "--clusterrole=admin", "--user=owner")
 			all := objects(t, values)
 			for _, p := range podTemplates(all) {

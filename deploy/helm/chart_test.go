@@ -1,6 +1,7 @@
 package helm_test
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"reflect"
@@ -174,7 +175,10 @@ func checkSelection(t *testing.T, o runtime.Object, pods map[string]corev1.PodTe
 		if !labels.SelectorFromSet(selector).Matches(labels.Set(template.Labels)) {
 			continue
 		}
-		selected = append(selected, pod)
+		// Only a StatefulSet distinguishes between the sets of members.
+		if _, isSet := o.(*appsv1.StatefulSet); isSet || cmp.Or(template.Labels["pgha/instance-set"], "main") == "main" {
+			selected = append(selected, pod)
+		}
 		for _, port := range ports {
 			if !slices.ContainsFunc(template.Spec.Containers, func(c corev1.Container) bool {
 				return slices.ContainsFunc(c.Ports, func(p corev1.ContainerPort) bool { return p.Name == port.StrVal })
@@ -232,6 +236,7 @@ func TestUpgrade_KeepsImmutableFields(t *testing.T) {
 		"replicas: 5", "image: {tag: new}", "etcd: {replicas: 5}", "proxy: {replicas: 3}", "tls: {existingSecret: mine}", "fence: {network: true}",
 		"podAnnotations: {a: b}", "nodeSelector: {a: b}", "zones: {spread: required}", "roleLabel: {name: spilo-role}", "scope: other",
 		"credentials: {superuser: other}", "resources: {limits: {memory: 2Gi}}", "parameters: {work_mem: 8MB}", "access: {from: namespace}",
+		"shutdown: true", "tags: {nosync: true}", "proxy: {maxReplicas: 4}", "sidecars: [{name: a}]",
 		"{backup: /backups/main, backupStorage: {volume: {enabled: true}, envSecret: mine}, podLabels: {a: b}}",
 	} {
 		if after := immutable(values); !reflect.DeepEqual(before, after) {

@@ -29,7 +29,7 @@ func environment(c corev1.Container) []string {
 				value = "https://example.com/" + value
 			}
 		}
-		out = append(out, e.Name+"="+strings.ReplaceAll(value, "$(PGHA_NAME)", "pg-pgha-0"))
+		out = append(out, e.Name+"="+strings.NewReplacer("$(PGHA_NAME)", "pg-pgha-0", "$(POD_ZONE)", "east").Replace(value))
 	}
 	return out
 }

@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	appsv1 "k8s.io/api/apps/v1"
+	autoscalingv2 "k8s.io/api/autoscaling/v2"
 	corev1 "k8s.io/api/core/v1"
 	networkingv1 "k8s.io/api/networking/v1"
 	policyv1 "k8s.io/api/policy/v1"
@@ -80,7 +81,7 @@ func objects(t *testing.T, values string) []runtime.Object {
 		t.Fatal(err)
 	}
 	scheme := runtime.NewScheme()
-	groups := runtime.NewSchemeBuilder(
+	groups := runtime.NewSchemeBuilder(autoscalingv2.AddToScheme,
 		corev1.AddToScheme, appsv1.AddToScheme, networkingv1.AddToScheme, policyv1.AddToScheme, rbacv1.AddToScheme)
 	if err := groups.AddToScheme(scheme); err != nil {
 		t.Fatal(err)
@@ -117,7 +118,7 @@ func examples(t *testing.T) map[string]string {
 		for _, file := range files {
 			name := strings.TrimSuffix(filepath.Base(file), ".yaml")
 			out[name] = readFile(t, file)
-			if name == "k3s" {
+			if name == "k3s-helmchart" {
 				out[name] = valuesOfHelmChart(t, out[name])
 			}
 			if before, commented, found := strings.Cut(out[name], "Uncomment:"); found {

@@ -149,8 +149,8 @@ func (k *Controller) updateRoleLabels(ctx context.Context, members []Member) err
 // rollOut deletes at most one outdated pod, which Kubernetes then recreates from the current template.
 func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 	name := ""
-	if k.set.revision != "" {
-		name = nextToReplace(k.set.revision, k.set.pods, members)
+	if k.set.current {
+		name = nextToReplace(k.set.pods, members)
 	}
 	if name == "" {
 		return nil
@@ -161,7 +161,7 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 		}
 	}
 	i := slices.IndexFunc(k.set.pods, func(p pod) bool { return p.Metadata.Name == name })
-	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name), zap.String("revision", k.set.revision))
+	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name), zap.String("revision", k.set.pods[i].revision))
 	return k.api.deletePod(ctx, name, k.set.pods[i].Metadata.UID)
 }
 

@@ -389,7 +389,7 @@ func TestProxyMonitor_RemovesUnresponsiveProxy(t *testing.T) {
 
 func TestNextToReplace(t *testing.T) {
 	newPod := func(name, revision string) pod {
-		p := pod{observed: true}
+		p := pod{observed: true, revision: "new"}
 		p.Metadata.Name, p.Metadata.UID, p.Metadata.Labels = name, name, map[string]string{revisionLabel: revision}
 		return p
 	}
@@ -412,7 +412,7 @@ func TestNextToReplace(t *testing.T) {
 		{"an outdated member is down", []pod{newPod("a", "old"), newPod("b", "old"), newPod("c", "old")}, []Member{lead, c}, "b"},
 		{"an outdated member is cloning", []pod{newPod("a", "old"), newPod("b", "old"), newPod("c", "old")}, []Member{lead, {Name: "b", IsCloning: true}, c}, ""},
 	} {
-		if got := nextToReplace("new", tt.pods, tt.members); got != tt.want {
+		if got := nextToReplace(tt.pods, tt.members); got != tt.want {
 			t.Errorf("%s: %q, want %q", tt.name, got, tt.want)
 		}
 	}

@@ -11,10 +11,10 @@ type Member struct {
 	IsCloning bool
 }
 
-// nextToReplace returns the pod to delete next in a rolling update to revision. Failed members go first, then the
+// nextToReplace returns the pod to delete next in a rolling update. Failed members go first, then the
 // standbys in descending order, and the leader last. It returns "" if all pods are current or the update must wait.
-// pods has one entry for each replica of the StatefulSet.
-func nextToReplace(revision string, pods []pod, members []Member) string {
+// pods has one entry for each replica of the StatefulSets.
+func nextToReplace(pods []pod, members []Member) string {
 	var standby, leader, failed string
 	mustWait := false
 	for _, p := range pods {
@@ -23,7 +23,7 @@ func nextToReplace(revision string, pods []pod, members []Member) string {
 		if i >= 0 {
 			m = members[i]
 		}
-		outdated := p.Metadata.Labels[revisionLabel] != revision
+		outdated := p.outdated()
 		switch {
 		case p.missingOrTerminating():
 			return ""

@@ -1,10 +1,12 @@
 package kube
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/http"
+	"strings"
 	"sync"
 )
 
@@ -13,6 +15,9 @@ const revisionLabel = "controller-revision-hash"
 
 // etcdAnnotation on the members' StatefulSet names the StatefulSet of the bundled etcd, if there is one.
 const etcdAnnotation = "pgha/etcd-statefulset"
+
+// setsAnnotation on each of the members' StatefulSets lists all of them, separated by commas.
+const setsAnnotation = "pgha/statefulsets"
 
 // statefulSet holds the fields of the API object that this package uses.
 type statefulSet struct {
@@ -49,18 +54,19 @@ func (c *Client) getStatefulSet(ctx context.Context, name string) (statefulSet, 
 	return set, nil
 }
 
-// podSet is the last observed state of a StatefulSet's pods.
+// podSet is the last observed state of the pods of a StatefulSet, and of the others in its setsAnnotation.
 type podSet struct {
 	api  *Client
 	name string
 
-	pods     []pod  // one per replica, including pods that do not exist
-	revision string // of the current template; empty if not known yet
-	etcd     string // value of etcdAnnotation
+	pods    []pod  // one per replica, including pods that do not exist
+	current bool   // the revisions of all templates are known
+	etcd    string // value of etcdAnnotation
 }
 
 type pod struct {
-	observed bool // false if the other fields may be stale
+	observed bool   // false if the other fields may be stale
+	revision string // of its StatefulSet's current template
 	Metadata struct {
 		Name              string            `json:"name"`
 		UID               string            `json:"uid"`
@@ -76,20 +82,32 @@ func (p pod) missingOrTerminating() bool {
 	return p.Metadata.UID == "" || p.Metadata.DeletionTimestamp != ""
 }
 
-// refresh reads the StatefulSet and, if withPods is set, each of its pods.
+func (p pod) outdated() bool { return p.Metadata.Labels[revisionLabel] != p.revision }
+
+// refresh reads the StatefulSets and, if withPods is set, each of their pods.
 func (s *podSet) refresh(ctx context.Context, withPods bool) error {
 	set, err := s.api.getStatefulSet(ctx, s.name)
 	if err != nil {
 		return err
 	}
-	s.revision, s.etcd = "", set.Metadata.Annotations[etcdAnnotation]
-	if set.statusIsCurrent() {
-		s.revision = set.Status.UpdateRevision
+	var pods []pod
+	current := true
+	for name := range strings.SplitSeq(cmp.Or(set.Metadata.Annotations[setsAnnotation], s.name), ",") {
+		other := set
+		if name != s.name {
+			// A set that is being created or removed suspends rolling updates, but not the role labels.
+			if other, err = s.api.getStatefulSet(ctx, name); err != nil && !isStatus(err, http.StatusNotFound) {
+				return err
+			}
+		}
+		current = current && other.statusIsCurrent() && other.Status.UpdateRevision != ""
+		for i := range other.Spec.Replicas {
+			p := pod{revision: other.Status.UpdateRevision}
+			p.Metadata.Name = fmt.Sprintf("%s-%d", name, i)
+			pods = append(pods, p)
+		}
 	}
-	s.pods = make([]pod, set.Spec.Replicas)
-	for i := range s.pods {
-		s.pods[i].Metadata.Name = fmt.Sprintf("%s-%d", s.name, i)
-	}
+	s.pods, s.current, s.etcd = pods, current, set.Metadata.Annotations[etcdAnnotation]
 	if !withPods {
 		return nil
 	}
@@ -109,7 +127,7 @@ func (s *podSet) forEach(f func(p *pod) error) error {
 
 // podRequest sends a request for a pod and stores the response in p. A missing pod is not an error.
 func (c *Client) podRequest(ctx context.Context, method string, p *pod, patch any) error {
-	current := pod{observed: true}
+	current := pod{observed: true, revision: p.revision}
 	err := c.call(ctx, method, podsPath, p.Metadata.Name, contentMergePatch, patch, &current)
 	if err != nil && !isStatus(err, http.StatusNotFound) {
 		return fmt.Errorf("could not %s pod %s: %w", method, p.Metadata.Name, err)

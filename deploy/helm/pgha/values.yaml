@@ -2,6 +2,14 @@
 
 # Number of PostgreSQL members. Each has its own volume. Three members tolerate the loss of one.
 replicas: 3
+# Member tags, for example {failover_priority: 2}. The tag zone defaults to the pod's label topology.kubernetes.io/zone.
+tags: {}
+# More members, in named sets with their own replicas (default: 1), zone, resources, nodeSelector, tolerations, affinity,
+# priorityClassName, tags, persistence and walPersistence. The top-level values are the defaults. For example:
+# [{name: reports, resources: {limits: {memory: 16Gi}}, tags: {nofailover: true, nosync: true}}]
+instances: []
+# Stop all pods, and keep the volumes and Secrets. Changing this back to false starts the cluster again.
+shutdown: false
 
 # Objects are named RELEASE-pgha by default.
 nameOverride: "" # replaces "pgha" in object names
@@ -114,6 +122,12 @@ podAnnotations: {}
 podLabels: {}
 # Extra environment variables of the members, for example [{name: TZ, value: Europe/Berlin}].
 env: []
+# Extra containers in each member's pod. image and securityContext default to those of the chart's containers.
+sidecars: []
+# Extra volumes of each member's pod, for example [{name: dictionaries, configMap: {name: dictionaries}}].
+extraVolumes: []
+# Mounts of extraVolumes in PostgreSQL's container, for example [{name: dictionaries, mountPath: /dictionaries}].
+extraVolumeMounts: []
 # Notifications about failovers and problems (docs/how-to/notifications.md).
 notify:
   existingSecret: "" # Secret with ntfy-url, webhook-url or alertmanager-url, and optionally ntfy-token and so on
@@ -154,6 +168,8 @@ etcd:
 proxy:
   enabled: true # if false, the Service selects the primary's pod by its role label
   replicas: 2 # with a single proxy, losing its node blocks clients until the pod is replaced
+  maxReplicas: 0 # if above replicas, scale between the two by CPU usage; requires the metrics API
+  targetCPU: 70 # with maxReplicas: the average usage to maintain, in percent of the CPU request
   maximumLag: 16MB # standbys with more replication lag receive no connections
   resources: {requests: {cpu: 100m}, limits: {memory: 256Mi}} # per proxy
   nodeSelector: {} # default: the top-level nodeSelector

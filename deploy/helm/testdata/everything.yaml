@@ -21,7 +21,12 @@ env: [{name: TZ, value: Europe/Berlin}]
 persistence: {size: 100Gi, storageClass: fast, annotations: {example.com/keep: "yes"}, subPath: orders}
 walPersistence: {enabled: true}
 etcd: {replicas: 5, nodeSelector: {disk: small}}
-proxy: {replicas: 3, maximumLag: 1GB}
+tags: {failover_priority: 2}
+instances: [{name: reports, replicas: 2, zone: west, tags: {nofailover: true, nosync: true}, walPersistence: {size: 1Gi}}]
+sidecars: [{name: uploader, image: "registry.example.com/uploader:1", volumeMounts: [{name: exchange, mountPath: /exchange}]}]
+extraVolumes: [{name: exchange, emptyDir: {}}]
+extraVolumeMounts: [{name: exchange, mountPath: /exchange}]
+proxy: {replicas: 3, maxReplicas: 6, maximumLag: 1GB}
 service: {type: LoadBalancer, annotations: {example.com/internal: "true"}, loadBalancerSourceRanges: [10.0.0.0/8]}
 roleLabel: {name: spilo-role, primary: master, replica: replica}
 access: {from: [{podSelector: {matchLabels: {app: shop}}}, {ipBlock: {cidr: 10.0.0.0/8}}], monitoring: [{namespaceSelector: {matchLabels: {name: monitoring}}}]}

@@ -2,6 +2,7 @@
 #
 # managed-csi-premium exists in every AKS cluster.
 antiAffinity: required
+synchronousMode: quorum
 resources:
   requests: {cpu: "2"}
   limits: {memory: 8Gi}
@@ -10,6 +11,9 @@ persistence: {size: 128Gi, storageClass: managed-csi-premium} # disk performance
 walPersistence: {enabled: true, size: 32Gi, storageClass: managed-csi-premium}
 etcd:
   persistence: {size: 4Gi, storageClass: managed-csi-premium}
+# For clients outside of Kubernetes, also set type: LoadBalancer. The address is then private to your network.
+service: &service
+  annotations: {service.beta.kubernetes.io/azure-load-balancer-internal: "true"}
 # Backups to Blob Storage. Dumps use the workload identity, which needs the role Storage Blob Data Contributor. The
 # image's pgBackRest cannot use it, so store a SAS token in the Secret backup-keys as PGBACKREST_REPO1_AZURE_KEY. Uncomment:
 # serviceAccount: {annotations: {azure.workload.identity/client-id: 00000000-0000-0000-0000-000000000000}}

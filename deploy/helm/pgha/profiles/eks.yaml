@@ -4,6 +4,7 @@
 #   {apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: gp3}, provisioner: ebs.csi.aws.com,
 #    parameters: {type: gp3, encrypted: "true"}, volumeBindingMode: WaitForFirstConsumer, allowVolumeExpansion: true}
 antiAffinity: required
+synchronousMode: quorum
 resources:
   requests: {cpu: "2"}
   limits: {memory: 8Gi}
@@ -12,6 +13,12 @@ persistence: {size: 100Gi, storageClass: gp3}
 walPersistence: {enabled: true, size: 20Gi, storageClass: gp3}
 etcd:
   persistence: {storageClass: gp3}
+# For clients outside of Kubernetes, also set type: LoadBalancer. The address is then private to your network.
+service: &service
+  annotations: {
+    service.beta.kubernetes.io/aws-load-balancer-type: external,
+    service.beta.kubernetes.io/aws-load-balancer-nlb-target-type: ip,
+    service.beta.kubernetes.io/aws-load-balancer-scheme: internal}
 # Backups to S3 with an IAM role for the service account (IRSA). The role needs s3:ListBucket, s3:GetObject,
 # s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload. Uncomment:
 # serviceAccount: {annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/database"}}

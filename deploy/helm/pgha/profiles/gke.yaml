@@ -2,6 +2,7 @@
 #
 # premium-rwo (SSD) exists in every GKE cluster.
 antiAffinity: required
+synchronousMode: quorum
 resources:
   requests: {cpu: "2"}
   limits: {memory: 8Gi}
@@ -10,6 +11,9 @@ persistence: {size: 100Gi, storageClass: premium-rwo}
 walPersistence: {enabled: true, size: 20Gi, storageClass: premium-rwo}
 etcd:
   persistence: {storageClass: premium-rwo}
+# For clients outside of Kubernetes, also set type: LoadBalancer. The address is then private to your network.
+service: &service
+  annotations: {networking.gke.io/load-balancer-type: Internal}
 # Backups to Cloud Storage with Workload Identity. The Google service account needs roles/storage.objectUser on the
 # bucket. Uncomment:
 # serviceAccount: {annotations: {iam.gke.io/gcp-service-account: database@PROJECT.iam.gserviceaccount.com}}

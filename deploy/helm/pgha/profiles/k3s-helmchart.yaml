@@ -1,6 +1,6 @@
 # k3s and RKE2 install the chart from this resource. Run on a server node:
 #   helm package deploy/helm/pgha --destination /var/lib/rancher/k3s/server/static/charts
-#   kubectl apply -f deploy/helm/pgha/profiles/k3s.yaml
+#   kubectl apply -f deploy/helm/pgha/profiles/k3s-helmchart.yaml
 apiVersion: helm.cattle.io/v1
 kind: HelmChart
 metadata: {name: pg, namespace: kube-system}
@@ -9,6 +9,7 @@ spec:
   targetNamespace: databases
   createNamespace: true
   valuesContent: |
+    # These values need nothing but k3s itself. See k3s.yaml for Longhorn and MetalLB.
     # Without a registry, run `podman save pgha | k3s ctr images import -` on each node and use localhost/pgha.
     image: {repository: registry.example.com/pgha}
     persistence: {size: 20Gi, storageClass: local-path}

@@ -49,7 +49,7 @@
 {{- if get $v . }}{{ $errors = append $errors (list . (get $v .) "conflicts with standby.enabled; set only one of them") }}{{ end }}
 {{- end }}
 {{- end }}
-{{- range $key, $value := pick $v.podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "app.kubernetes.io/managed-by" $v.roleLabel.name }}
+{{- range $key, $value := pick $v.podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "app.kubernetes.io/managed-by" "pgha/instance-set" $v.roleLabel.name }}
 {{- $errors = append $errors (list (print "podLabels." $key) $value "is set by the chart or the agents; remove it") }}
 {{- end }}
 {{- toJson $errors }}

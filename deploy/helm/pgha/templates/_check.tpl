@@ -29,7 +29,6 @@ etcd.resources.cpu: use etcd.resources.requests.cpu
 etcd.resources.memory: use etcd.resources.limits.memory
 proxy.image: remove this value; HAProxy is included in the pgha image
 proxy.minReplicas: use proxy.replicas
-proxy.maxReplicas: use proxy.replicas
 proxy.resources.cpu: use proxy.resources.requests.cpu
 proxy.resources.memory: use proxy.resources.limits.memory
 backup.enabled: remove this value; backups are enabled when backup has a location
@@ -43,7 +42,6 @@ backup.image: &members remove this value; backups run in the members' containers
 backup.resources: *members
 # The Zalando and Crunchy operators
 numberOfInstances: use replicas
-instances: use replicas, resources, persistence and walPersistence
 volume: use persistence.size and persistence.storageClass
 enableMasterLoadBalancer: use service.type=LoadBalancer
 enableReplicaLoadBalancer: use service.type=LoadBalancer and port 5433
@@ -65,7 +63,6 @@ dockerImage: use image.repository and image.tag, with an image built from deploy
 allowedSourceRanges: use service.loadBalancerSourceRanges
 enableShmVolume: remove this value; use dynamic_shared_memory_type in parameters
 maintenanceWindows: remove this value; pgha does not schedule maintenance automatically
-sidecars: sidecar containers are not supported yet
 config: use parameters and settings
 dataSource.pgbackrest: &source use dataSource.cluster (the scope of the source) and dataSource.backup (its backup value)
 dataSource.postgresCluster: *source
@@ -107,7 +104,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- $errors = append $errors (list "env" $v.env "must be a list: [{name: …, value: …}]") }}
 {{- end }}
 {{- if lt (int $v.replicas) 1 }}
-{{- $errors = append $errors (list "replicas" $v.replicas "must be at least 1; to stop the cluster and keep its data, run `helm uninstall`") }}
+{{- $errors = append $errors (list "replicas" $v.replicas "must be at least 1; to stop the cluster and keep its data, set shutdown=true") }}
 {{- end }}
 {{- if not (has (int $v.etcd.replicas) (list 1 3 5 7)) }}
 {{- $errors = append $errors (list "etcd.replicas" $v.etcd.replicas "must be 1, 3, 5 or 7; an even number does not improve fault tolerance") }}
@@ -129,7 +126,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if and $v.strict (has (toString $v.synchronousMode) (list "off" "false")) }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
-{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
 {{- if $errors }}
 {{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}
@@ -140,10 +137,14 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 the rest of the upgrade has been applied. Without a cluster (`helm template`) the check has no effect. */}}
 {{- define "pgha.checkVolumes" -}}
 {{- $errors := list }}
-{{- range list (list "persistence" .Values.persistence.name "") (list "walPersistence" "wal" "") (list "etcd.persistence" "data" "-etcd") }}
-{{- $path := index . 0 }}{{ $name := index . 1 }}{{ $installed := dict }}
-{{- $wanted := get $.Values $path | default $.Values.etcd.persistence }}
-{{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace (print (include "pgha.name" $) (index . 2)) }}
+{{- $volumes := list (list "etcd.persistence" "data" (print (include "pgha.name" .) "-etcd") .Values.etcd.persistence) }}
+{{- range include "pgha.sets" . | fromJsonArray }}
+{{- $volumes = append $volumes (list (print .path "persistence") .persistence.name .statefulSet .persistence) }}
+{{- $volumes = append $volumes (list (print .path "walPersistence") "wal" .statefulSet .walPersistence) }}
+{{- end }}
+{{- range $volumes }}
+{{- $path := index . 0 }}{{ $name := index . 1 }}{{ $wanted := last . }}{{ $installed := dict }}
+{{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace (index . 2) }}
 {{- range dig "spec" "volumeClaimTemplates" list $set }}{{ if eq .metadata.name $name }}{{ $installed = .spec }}{{ end }}{{ end }}
 {{- $enabled := get $wanted "enabled" | toString | ne "false" }}
 {{- $pairs := list }}

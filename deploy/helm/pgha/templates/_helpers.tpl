@@ -67,7 +67,7 @@ member_name: {{ include "pgha.name" . }}-members
 {{- end }}
 {{- end }}
 
-{{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy or test. */}}
+{{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy, pooler or test. */}}
 {{- define "pgha.selector" -}}
 app.kubernetes.io/instance: {{ (index . 0).Release.Name }}
 app.kubernetes.io/component: {{ index . 1 }}
@@ -90,10 +90,13 @@ name: {{ include "pgha.name" (index . 0) }}{{ index . 2 }}
 labels: {{- include "pgha.labels" . | nindent 2 }}
 {{- end }}
 
-{{/* Scheduling and security settings of every pod. They comply with the "restricted" Pod Security Standard. */}}
+{{/* Scheduling and security settings of every pod. They comply with the "restricted" Pod Security Standard. For
+members, the third argument is their set. */}}
 {{- define "pgha.pod" -}}
 {{- $ := index . 0 }}{{ $component := index . 1 }}{{ $v := $.Values -}}
-{{- $overrides := index $v $component | default dict -}}
+{{- $overrides := index $v $component | default dict }}{{ $inherited := $v -}}
+{{- if eq $component "member" }}{{ $overrides = last . }}{{ $inherited = dict }}{{ end -}}
+{{- $stateful := has $component (list "member" "etcd") -}}
 securityContext:
   runAsNonRoot: true
   runAsUser: {{ $v.user.uid }}
@@ -107,22 +110,22 @@ imagePullSecrets: {{- range . }}
   - name: {{ quote . }}
 {{- end }}
 {{- end }}
-{{- with $overrides.nodeSelector | default $v.nodeSelector }}
+{{- with $overrides.nodeSelector | default $inherited.nodeSelector }}
 nodeSelector: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with $overrides.tolerations | default $v.tolerations }}
+{{- with $overrides.tolerations | default $inherited.tolerations }}
 tolerations: {{- toYaml . | nindent 2 }}
 {{- end }}
-{{- with $v.priorityClassName }}
+{{- with $overrides.priorityClassName | default $inherited.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}
-{{- if and $v.affinity (eq $component "member") }}
-affinity: {{- toYaml $v.affinity | nindent 2 }}
+{{- if $overrides.affinity }}
+affinity: {{- toYaml $overrides.affinity | nindent 2 }}
 {{- else if ne $component "test" }}
 affinity:
   podAntiAffinity:
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (include "pgha.pods" . | fromJson) }}
-{{- if and (eq $v.antiAffinity "required") (ne $component "proxy") }}
+{{- if eq (ternary $v.antiAffinity ($overrides.antiAffinity | default "") $stateful) "required" }}
     requiredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list $term) | nindent 6 }}
 {{- else }}
     preferredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list (dict "weight" 100 "podAffinityTerm" $term)) | nindent 6 }}
@@ -130,7 +133,7 @@ affinity:
 topologySpreadConstraints:
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
-    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (and (eq $v.zones.spread "required") (ne $component "proxy")) }}
+    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (and (eq $v.zones.spread "required") $stateful) }}
     labelSelector: {{ include "pgha.pods" . }}
 {{- end }}
 {{- end }}

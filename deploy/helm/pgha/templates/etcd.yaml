@@ -4,7 +4,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata: {{- include "pgha.metadata" (list $ "etcd" "-etcd") | nindent 2 }}
 spec:
-  replicas: {{ .Values.etcd.replicas }}
+  replicas: {{ include "pgha.replicas" (list $ .Values.etcd.replicas) }}
   serviceName: {{ $name }}
   podManagementPolicy: Parallel
   # A replaced pod has a new IP address, and cluster DNS typically caches the old one for 30 seconds.

@@ -1,22 +1,31 @@
+{{- range $set := include "pgha.sets" . | fromJsonArray }}{{ with $ }}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
-{{- if include "pgha.deploysEtcd" . }}
+  {{- include "pgha.metadata" (list $ "member" (trimPrefix (include "pgha.name" .) $set.statefulSet)) | nindent 2 }}
   annotations:
+    # The leader labels and replaces the pods of all these sets.
+    pgha/statefulsets: {{ include "pgha.statefulSets" . | fromJsonArray | join "," }}
+{{- if include "pgha.deploysEtcd" . }}
     # The primary's pod is replaced only when this StatefulSet is up to date and available.
     pgha/etcd-statefulset: {{ include "pgha.name" . }}-etcd
 {{- end }}
 spec:
-  replicas: {{ .Values.replicas }}
+  replicas: {{ include "pgha.replicas" (list $ $set.replicas) }}
   serviceName: {{ include "pgha.name" . }}-members
   podManagementPolicy: Parallel
   # The leader's agent performs rolling updates: standbys first, then the primary, which hands over.
   updateStrategy: {type: OnDelete}
-  selector: {{ include "pgha.pods" (list $ "member") }}
+  selector:
+    matchLabels:
+      {{- include "pgha.selector" (list $ "member") | nindent 6 }}
+      pgha/instance-set: {{ quote $set.name }}
   template:
     metadata:
-      labels: {{- include "pgha.labels" (list $ "member") | nindent 8 }}
+      labels:
+        {{- include "pgha.labels" (list $ "member") | nindent 8 }}
+        pgha/instance-set: {{ quote $set.name }}
 {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
 {{- end }}
@@ -24,7 +33,7 @@ spec:
         kubectl.kubernetes.io/default-container: postgres
         {{- include "pgha.annotations" (list $ (list .Values.roleLabel .Values.tls)) | nindent 8 }}
     spec:
-      {{- include "pgha.pod" (list $ "member") | nindent 6 }}
+      {{- include "pgha.pod" (list $ "member" $set) | nindent 6 }}
       serviceAccountName: {{ include "pgha.account" . }}
       # The database's container has no token. See the container "gateway".
       automountServiceAccountToken: false
@@ -33,7 +42,7 @@ spec:
 {{- if or (not .Values.credentials.existingSecret) (include "pgha.generatedClusterSecret" .) }}
       initContainers:
         - name: credentials
-          {{- include "pgha.container" (list $ .Values.resources false) | nindent 10 }}
+          {{- include "pgha.container" (list $ $set.resources false) | nindent 10 }}
           command: [pgha-agent, credentials]
           args:
 {{- with include "pgha.generatedClusterSecret" . }}
@@ -51,11 +60,12 @@ spec:
 {{- end }}
       containers:
         - name: postgres
-          {{- include "pgha.container" (list $ .Values.resources .Values.fence.network) | nindent 10 }}
+          {{- include "pgha.container" (list $ $set.resources .Values.fence.network) | nindent 10 }}
           env:
             {{- include "pgha.field" (list "PATRONI_NAME" "metadata.name") | nindent 12 }}
             {{- include "pgha.field" (list "PGHA_ADDRESS" "status.podIP") | nindent 12 }}
             - {name: PATRONI_POSTGRESQL_DATA_DIR, value: {{ printf "%s/%s" .Values.persistence.mountPath .Values.persistence.dataDirectory | quote }}}
+            {{- include "pgha.tags" $set | nindent 12 }}
             - {name: PGHA_EMBEDDED_ETCD_ENABLED, value: "false"}
             - {name: PGHA_NETWORK_FENCE, value: {{ ternary "auto" "off" .Values.fence.network | quote }}}
             - {name: POSTGRES_DB, value: {{ .Values.database | quote }}}
@@ -130,6 +140,9 @@ spec:
             - {name: etcd-tls, mountPath: /etc/pgha-etcd-tls}
 {{- end }}
             {{- include "pgha.mounts" . | nindent 12 }}
+{{- with .Values.extraVolumeMounts }}
+            {{- toYaml . | nindent 12 }}
+{{- end }}
         # RBAC cannot limit a patch to labels, so this container holds the token and refuses all other changes.
         - name: gateway
           {{- include "pgha.container" (list $ (dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "64Mi")) false) | nindent 10 }}
@@ -137,6 +150,9 @@ spec:
           volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $token }}]
 {{- if .Values.monitoring.enabled }}
         {{- include "pgha.exporter" . | nindent 8 }}
+{{- end }}
+{{- with include "pgha.sidecars" . }}
+        {{- trim . | nindent 8 }}
 {{- end }}
       volumes:
         - {name: gateway, emptyDir: {}}
@@ -160,8 +176,12 @@ spec:
 {{- end }}
         - {name: shm, emptyDir: {medium: Memory}}
         {{- include "pgha.volumes" . | nindent 8 }}
-  volumeClaimTemplates:
-    {{- include "pgha.claim" (list $ .Values.persistence .Values.persistence.name "member") | nindent 4 }}
-{{- if .Values.walPersistence.enabled }}
-    {{- include "pgha.claim" (list $ .Values.walPersistence "wal" "member") | nindent 4 }}
+{{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
 {{- end }}
+  volumeClaimTemplates:
+    {{- include "pgha.claim" (list $ $set.persistence .Values.persistence.name "member") | nindent 4 }}
+{{- if .Values.walPersistence.enabled }}
+    {{- include "pgha.claim" (list $ $set.walPersistence "wal" "member") | nindent 4 }}
+{{- end }}
+{{- end }}{{ end }}

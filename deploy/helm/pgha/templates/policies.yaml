@@ -14,7 +14,7 @@
   "etcd" (list (list (list $peers.member $peers.etcd) 2379) (list (list $peers.etcd) 2380)) }}
 {{- if not $v.proxy.enabled }}{{ $_ := unset $rules "proxy" }}{{ end }}
 {{- if not (include "pgha.deploysEtcd" .) }}{{ $_ := unset $rules "etcd" }}{{ end }}
-{{- $replicas := dict "member" $v.replicas "proxy" $v.proxy.replicas "etcd" $v.etcd.replicas }}
+{{- $replicas := dict "member" (include "pgha.memberNames" . | fromJsonArray | len) "proxy" $v.proxy.replicas "etcd" $v.etcd.replicas }}
 {{- range $component, $rules := $rules }}
 {{- $suffix := ternary "" (printf "-%s" $component) (eq $component "member") }}
 ---

@@ -3,7 +3,9 @@ apiVersion: apps/v1
 kind: StatefulSet # stable pod names can be listed in the Role
 metadata: {{- include "pgha.metadata" (list $ "proxy" "-proxy") | nindent 2 }}
 spec:
-  replicas: {{ .Values.proxy.replicas }}
+{{- if not (include "pgha.scalesProxy" .) }}
+  replicas: {{ include "pgha.replicas" (list $ .Values.proxy.replicas) }}
+{{- end }}
   serviceName: {{ include "pgha.name" . }}
   podManagementPolicy: Parallel
   minReadySeconds: 5 # time for a new proxy to join the Service before the next one is replaced
@@ -59,4 +61,20 @@ spec:
             secretName: {{ include "pgha.internalTLS" . | default (include "pgha.clusterSecret" .) | quote }}
             items: [{key: ca.crt, path: ca.crt}]
         {{- include "pgha.volumes" . | nindent 8 }}
+{{- end }}
+{{- if include "pgha.scalesProxy" . }}
+---
+apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {{- include "pgha.metadata" (list $ "proxy" "-proxy") | nindent 2 }}
+spec:
+  scaleTargetRef: {apiVersion: apps/v1, kind: StatefulSet, name: {{ include "pgha.name" . }}-proxy}
+  minReplicas: {{ .Values.proxy.replicas }}
+  maxReplicas: {{ .Values.proxy.maxReplicas }}
+  metrics:
+    - type: Resource
+      resource: {name: cpu, target: {type: Utilization, averageUtilization: {{ .Values.proxy.targetCPU }}}}
+  behavior:
+    # Removing a proxy closes its sessions, so it happens late and one at a time.
+    scaleDown: {stabilizationWindowSeconds: 1800, policies: [{type: Pods, value: 1, periodSeconds: 300}]}
 {{- end }}

@@ -18,23 +18,24 @@ rules:
   # The leader maintains the role labels and deletes outdated pods during a rolling update.
   - apiGroups: [""]
     resources: [pods]
-    resourceNames: {{- range until (int $v.replicas) }}
-      - {{ $name }}-{{ . }}
+    resourceNames: {{- range include "pgha.memberNames" . | fromJsonArray }}
+      - {{ . }}
 {{- end }}
     verbs: [get, patch, delete]
 {{- if $v.proxy.enabled }}
   # The agents remove an unresponsive proxy from the Service by changing its label.
   - apiGroups: [""]
     resources: [pods]
-    resourceNames: {{- range until (int $v.proxy.replicas) }}
+    resourceNames: {{- range until (int (max $v.proxy.replicas $v.proxy.maxReplicas)) }}
       - {{ $name }}-proxy-{{ . }}
 {{- end }}
     verbs: [get, patch]
 {{- end }}
   - apiGroups: [apps]
     resources: [statefulsets]
-    resourceNames:
-      - {{ $name }}
+    resourceNames: {{- range include "pgha.statefulSets" . | fromJsonArray }}
+      - {{ . }}
+{{- end }}
 {{- if $v.proxy.enabled }}
       - {{ $name }}-proxy
 {{- end }}

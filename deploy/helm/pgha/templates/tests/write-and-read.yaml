@@ -33,7 +33,7 @@ spec:
           primary="psql -qtAX -v ON_ERROR_STOP=1 -h {{ include "pgha.name" . }} -p 5432"
           $primary -c 'CREATE TABLE IF NOT EXISTS pgha_helm_test (written text)' -c "INSERT INTO pgha_helm_test VALUES ('$HOSTNAME')"
           echo "wrote a row through {{ include "pgha.name" . }}:5432"
-{{- if gt (int .Values.replicas) 1 }}
+{{- if gt (include "pgha.memberNames" . | fromJsonArray | len) 1 }}
           standby="psql -qtAX -h {{ include "pgha.name" . }}{{ ternary " -p 5433" "-replica" .Values.proxy.enabled }}"
           for try in $(seq 30); do
             found=$($standby -c "SELECT 'standby' FROM pgha_helm_test WHERE pg_is_in_recovery() LIMIT 1" || true)

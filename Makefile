@@ -306,6 +306,10 @@ notifications: build ## Test pgha.notify with a real ntfy server and Alertmanage
 	@ntfy=$$(tools/ntfy.sh); $(IN_MEMORY) PGHA_NTFY=$$ntfy $(STAGE) notifications \
 		go test -tags 'integration notifications' -count=1 -timeout 15m -run '^TestNotifications_' $(TEST_ARGS) ./test/integration
 
+.PHONY: pooler-test
+pooler-test: deps build ## Run 50 switchovers under pgbench through two PgBouncers, and print the added latency (as root)
+	@go test -tags integration -count=1 -timeout 20m -run '^TestPooler_FiftySwitchovers$$' -v $(TEST_ARGS) ./test/integration
+
 .PHONY: bench-doctor
 bench-doctor: deps build ## Measure pghactl doctor, on a healthy cluster and with a frozen member (as root)
 	@go test -tags 'integration bench' -count=1 -timeout 10m -run '^TestBench_Doctor' -v $(TEST_ARGS) ./test/integration

@@ -31,6 +31,7 @@ nav:
   - How-to guides:
       - how-to/troubleshooting.md
       - how-to/haproxy.md
+      - how-to/pooling.md
       - how-to/tls.md
       - how-to/switchover.md
       - how-to/change-settings.md

@@ -59,8 +59,9 @@ func TestAgentUnit_LeavesPostgresRunning(t *testing.T) {
 
 func TestUnits_RunAsPostgres(t *testing.T) {
 	for unit, capabilities := range map[string]string{
-		"pgha-agent.service": "CAP_NET_ADMIN CAP_SYS_NICE CAP_IPC_LOCK CAP_SYS_RESOURCE",
-		"pgha-etcd.service":  "",
+		"pgha-agent.service":  "CAP_NET_ADMIN CAP_SYS_NICE CAP_IPC_LOCK CAP_SYS_RESOURCE",
+		"pgha-etcd.service":   "",
+		"pgha-pooler.service": "",
 	} {
 		settings := unitSettings(t, "systemd/"+unit)
 		for key, want := range map[string]string{"Service.User": "postgres", "Service.AmbientCapabilities": capabilities} {
@@ -100,7 +101,7 @@ func TestUnits_PassSystemdAnalyze(t *testing.T) {
 	}
 	dir := t.TempDir()
 	var units []string
-	for _, name := range []string{"pgha-agent.service", "pgha-etcd.service"} {
+	for _, name := range []string{"pgha-agent.service", "pgha-etcd.service", "pgha-pooler.service"} {
 		settings := unitSettings(t, "systemd/"+name)
 		if len(settings["Service.ExecStart"]) != 1 {
 			t.Fatalf("%s: ExecStart = %q", name, settings["Service.ExecStart"])

@@ -13,6 +13,7 @@ func TestSource_OneFunctionOpensSessions(t *testing.T) {
 	opens := regexp.MustCompile(`^(pgx|pgconn)\.Connect(Config|WithOptions)?$|^pgxpool\.New|^(sql|stdlib)\.Open`)
 	allowed := map[string]bool{
 		"internal/postgres/session.go": false,
+		"internal/pooler/console.go":   false, // PgBouncer's console runs no SQL
 		"cmd/pghactl/query.go":         false, // runs only the operator's SQL, as psql does
 	}
 	for _, path := range files(t, func(path string) bool {

@@ -35,6 +35,8 @@ func waits() []wait {
 		{row: "Sending a notification"},
 		{row: "Checkpoint before", limits: "member.FastTimeout", test: hung},
 		{row: "`pghactl restart`", limits: "agent.defaultRestartTimeout", test: hung},
+		{row: "Pausing the poolers"},
+		{row: "Paused poolers"},
 		{row: "Clean shutdown", limits: "daemon.defaultStopTimeout", test: "TestTimeouts_SlowShutdownCheckpoint"},
 		{row: "Candidate receiving", limits: "peer.catchUpTotalTimeout", test: "TestCaughtUp_FollowsProgress"},
 		{row: "`pghactl switchover`", test: "TestTimeouts_SlowShutdownCheckpoint"},
@@ -255,6 +257,6 @@ func startedPrograms(t *testing.T) map[string]bool {
 func starters() []string {
 	return []string{
 		"internal/postgres/proc/run.go", "internal/postgres/proc/search.go", "internal/fencer/launch.go", "cmd/pgha-agent/etcd.go",
-		"internal/standin/keeper.go",
+		"internal/standin/keeper.go", "internal/pooler/keeper.go", "internal/pooler/supervisor.go",
 	}
 }

@@ -13,6 +13,7 @@ postgresql-15|/usr/lib/postgresql/15/bin/postgres|the database server
 postgresql-client-15|/usr/lib/postgresql/15/bin/pg_basebackup|pg_basebackup, pg_rewind, psql
 etcd-server|etcd|the consensus store
 haproxy|haproxy|routing clients to the primary
+pgbouncer|pgbouncer|connection pooling
 pgbackrest|pgbackrest|backups and WAL archiving
 iproute2|ip|network namespaces for members
 iptables|iptables|dropping and resetting connections
@@ -66,7 +67,6 @@ readonly MONITORING='
 prometheus|prometheus|evaluating alerts and dashboard queries
 prometheus-alertmanager|prometheus-alertmanager|delivering alerts
 prometheus-postgres-exporter|prometheus-postgres-exporter|metrics of PostgreSQL
-pgbouncer|pgbouncer|the pooler dashboard
 prometheus-pgbouncer-exporter|prometheus-pgbouncer-exporter|metrics of PgBouncer
 '
 # Additional packages for `tools/deps.sh ui`.

@@ -20,6 +20,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	host.OnBusy = setMaxProcs
 	p.stops = host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})
+	p.addPoolers(host, c, log) // first, because the poolers need their route until they are paused
 
 	p.addUsage(host, c)
 	p.addTLS(host, c)

@@ -5,6 +5,7 @@
 //	pgha-agent fencer --dir DIR    run the fencer (started by the agent)
 //	pgha-agent stand-in DIR        respond to health checks between two agents (started by the agent)
 //	pgha-agent etcd CONFIG.yml     run a member of the embedded etcd
+//	pgha-agent pooler ...          run PgBouncer
 //	pgha-agent addresses ...       update HAProxy's server addresses
 package main
 
@@ -23,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/pooler"
 	"github.com/pgha/pgha/internal/safetext"
 	"github.com/pgha/pgha/internal/standin"
 )
@@ -33,6 +35,9 @@ func main() {
 	}
 	if len(os.Args) == 3 && os.Args[1] == standin.Command {
 		os.Exit(report(standin.Main(context.Background(), os.Args[2])))
+	}
+	if len(os.Args) == 2 && os.Args[1] == pooler.KeeperCommand {
+		os.Exit(report(runPoolerKeeper()))
 	}
 	os.Exit(report(newCommand().Execute()))
 }
@@ -139,7 +144,7 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	_ = cmd.Flags().MarkHidden("under-init")
 	cmd.SetOut(safetext.NewWriter(os.Stdout, false))
 	cmd.SetErr(safetext.NewWriter(os.Stderr, false))
-	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand(), newTLSCommand())
+	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand(), newTLSCommand(), newPoolerCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
 	cmd.AddCommand(newGatewayCommand())
 	return cmd

@@ -78,8 +78,8 @@ func refreshIdentity(ctx context.Context, identity *pki.Identity, log *zap.Logge
 }
 
 func newTLSCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "tls", Short: "Create a cluster secret, or print the cluster's CA certificate"}
-	cmd.AddCommand(newTLSSecretCommand(), &cobra.Command{
+	cmd := &cobra.Command{Use: "tls", Short: "Create a cluster secret or a pooler's certificate, or print the CA certificate"}
+	cmd.AddCommand(newTLSSecretCommand(), newTLSIssueCommand(), &cobra.Command{
 		Use:   "ca [CONFIG.yml]",
 		Short: "Print the CA certificate with which clients verify PostgreSQL",
 		Long: `Prints the certificates of the CAs that pgha.tls trusts, in PEM format. They are not secret, and are

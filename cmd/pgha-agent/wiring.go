@@ -30,6 +30,7 @@ import (
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/pooler"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
@@ -54,6 +55,7 @@ type parts struct {
 
 	memberKeys memberKeys
 	stops      *feature.Stops
+	poolers    *pooler.Manager
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration
@@ -327,7 +329,8 @@ func waitForRestart(old, c *config.Config) []string {
 	store, newStore := old.Etcd3, c.Etcd3
 	newStore.Username, newStore.Password = store.Username, store.Password // reread for each login
 	pgha, newPgha := old.Pgha, c.Pgha
-	newPgha.Notify = pgha.Notify // read for each message
+	newPgha.Notify = pgha.Notify   // read for each message
+	newPgha.Poolers = pgha.Poolers // read for each pause
 	newPgha.Declared, newPgha.DeclaredID, newPgha.Backup = pgha.Declared, pgha.DeclaredID, pgha.Backup
 	for _, s := range []struct {
 		name     string

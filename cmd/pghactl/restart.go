@@ -48,6 +48,7 @@ they were lowered, --pending therefore restarts the standbys after the leader.`,
 	f.BoolVar(&opt.OnlyPending, "pending", false, "only members with a pending restart")
 	f.StringVar(&opt.StartTimeout, "timeout", "", "seconds that PostgreSQL may take to start")
 	f.BoolVar(&opt.KeepGoing, "keep-going", false, "continue with the remaining members after a failure")
+	addWithoutPoolersFlag(cmd, &opt.WithoutPoolers)
 	addForceFlag(cmd, &opt.force)
 	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "the leader accepts writes and each standby is streaming",
 		5*time.Minute)

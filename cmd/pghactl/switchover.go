@@ -54,6 +54,7 @@ The command succeeds when the new primary accepts writes. Until then it shows it
 	addLegacyLeaderFlags(cmd, &opt.Leader, "master")
 	f.StringVar(&opt.Candidate, "candidate", "", "member to promote")
 	f.StringVar(&opt.scheduled, "scheduled", "", "time to switch over: 2031-05-04T03:00Z, +30m or now")
+	addWithoutPoolersFlag(cmd, &opt.WithoutPoolers)
 	addSwitchoverTimeoutFlag(cmd, &opt.timeout)
 	addForceFlag(cmd, &opt.force)
 	a.completeMembers(cmd, "leader")

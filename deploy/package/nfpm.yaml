@@ -14,7 +14,7 @@ description: |-
   REST API and commands of Patroni.
 # PostgreSQL is not a dependency: any supported version from any source works.
 recommends: [pgbackrest]
-suggests: [haproxy]
+suggests: [haproxy, pgbouncer]
 
 scripts:
   postinstall: ../package/postinstall.sh

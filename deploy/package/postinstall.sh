@@ -21,3 +21,8 @@ fi
 if systemctl is-active --quiet pgha-etcd.service; then
     echo 'pgha: to run the new etcd, use "systemctl restart pgha-etcd" on one host at a time.'
 fi
+
+# A restart of the pooler disconnects its clients.
+if systemctl is-active --quiet pgha-pooler.service; then
+    echo 'pgha: to run the new pooler, use "systemctl restart pgha-pooler" when its clients can reconnect.'
+fi

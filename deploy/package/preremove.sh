@@ -9,12 +9,13 @@ case $1 in
 esac
 
 if command -v systemctl >/dev/null; then
-    systemctl disable pgha-agent.service pgha-etcd.service || true
+    systemctl disable pgha-agent.service pgha-etcd.service pgha-pooler.service || true
 fi
 [ -d /run/systemd/system ] || exit 0
 
 # This shuts PostgreSQL down cleanly. On the primary, another member takes over.
 systemctl stop pgha-agent.service || true
+systemctl stop pgha-pooler.service || true
 
 # An etcd member delays its stop for as long as the others need it for their majority. The package manager must neither
 # wait indefinitely nor override that.

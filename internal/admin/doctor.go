@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/doctor"
+	"github.com/pgha/pgha/internal/pooler"
 	"github.com/pgha/pgha/internal/problem"
 )
 
@@ -31,9 +32,15 @@ func (c *Client) Doctor(ctx context.Context, state *cluster.State, timeout time.
 			responses[i] = r
 		})
 	}
+	var poolers []pooler.Status
+	wg.Go(func() {
+		ctx, cancel := context.WithTimeout(ctx, timeout)
+		defer cancel()
+		poolers, _ = c.Poolers(ctx, state) // the leader's last report then remains
+	})
 	current := c.currentProblems(ctx, state, timeout)
 	wg.Wait()
-	return doctor.Examine(state.Scope, current, responses)
+	return doctor.Examine(state.Scope, withPoolerProblems(current, poolers), responses)
 }
 
 // currentProblems returns the problems that pghactl list shows or, without the store, those that the agents report.

@@ -28,12 +28,14 @@ const (
 // Preflight checks whether a switchover or failover is possible, and whether it would be slow or lose data. It changes
 // nothing. The agent repeats the checks when it receives the request.
 func (c *Client) Preflight(ctx context.Context, state *cluster.State, move cluster.Move) []cluster.Check {
+	poolers := make(chan []cluster.Check, 1)
+	go func(ctx context.Context) { poolers <- c.checkPoolers(ctx, state, move) }(ctx)
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	archive := make(chan []cluster.Check, 1)
 	go func() { archive <- c.checkArchive(ctx, state) }()
 	checks := state.Preflight(move, func(m cluster.Member) (client.PeerStatus, error) { return c.MemberStatus(ctx, m) })
-	return append(checks, <-archive...)
+	return slices.Concat(checks, <-archive, <-poolers)
 }
 
 // checkArchive returns a warning if the leader reports that it cannot archive its WAL.

@@ -196,6 +196,7 @@ type Pgha struct {
 	TLS          TLS          `yaml:"tls"`
 	Kubernetes   Kubernetes   `yaml:"kubernetes"`
 	Notify       Notify       `yaml:"notify"`
+	Poolers      Poolers      `yaml:"poolers"`
 	// UI selects what the web UI allows.
 	UI UIMode `yaml:"ui"`
 	// Declared holds the desired content of /config as written. The leader applies it whenever it has changed; see

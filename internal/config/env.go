@@ -134,6 +134,7 @@ func fromEnvironment(env map[string]string) (*node, []Warning) {
 	apply(prefixPgha, variables())
 	apply(prefixPgha, ownVariables())
 	apply(prefixPgha, notifyVariables())
+	apply(prefixPgha, poolerVariables())
 	markOtherStores(root, env, read)
 	return root, unknownVariables(env, read)
 }

@@ -31,6 +31,7 @@ func (c *Config) Validate() error {
 	v.watchdog()
 	v.tags()
 	v.notify()
+	v.poolers()
 	v.directories()
 	v.embeddedEtcd()
 	v.tls()

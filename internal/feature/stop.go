@@ -42,7 +42,7 @@ type PlannedStop struct {
 }
 
 // StopHook acts around every planned stop of the local PostgreSQL, but never around a failover. All functions are
-// optional. The hooks of one stage run concurrently, and two stops never overlap.
+// optional. Hold runs in the order of registration, the other stages concurrently. Two stops never overlap.
 //
 // An error or a timeout of Prepare or Hold refuses the stop, unless it is Required. Their context also ends when
 // PostgreSQL exits, the leader is lost, the request changes or the agent begins to stop.
@@ -83,9 +83,15 @@ func (s *Stops) Prepare(ctx context.Context, stop PlannedStop) error {
 	return s.each(func(hook StopHook) error { return s.call(ctx, hook.Name, hook.PrepareTimeout, hook.Prepare, stop) })
 }
 
-// Hold runs the second stage of all hooks.
-func (s *Stops) Hold(ctx context.Context, stop PlannedStop) error {
-	return s.each(func(hook StopHook) error { return s.call(ctx, hook.Name, hook.HoldTimeout, hook.Hold, stop) })
+// Hold runs the second stage of all hooks, in the order of their registration. A layer that is closer to the clients
+// may need the next one while it comes to rest.
+func (s *Stops) Hold(ctx context.Context, stop PlannedStop) (err error) {
+	for _, hook := range s.hooks {
+		if err == nil || stop.Required {
+			err = cmp.Or(err, s.call(ctx, hook.Name, hook.HoldTimeout, hook.Hold, stop))
+		}
+	}
+	return err
 }
 
 // End starts the last stage of all hooks, and returns without waiting for it.

@@ -224,7 +224,7 @@ func makeRole(ctx context.Context, conn *pgx.Conn, cred Credentials, attributes 
 	var err error
 	if cred.Password != "" {
 		var verifier string
-		verifier, err = scramVerifier(cred.Password)
+		verifier, err = SCRAMVerifier(cred.Password)
 		sql += " PASSWORD '" + verifier + "'" // base64, digits, "$" and ":" only
 	}
 	exists := false
@@ -285,8 +285,8 @@ func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	return s.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
 }
 
-// scramVerifier returns the SCRAM-SHA-256 verifier that PostgreSQL stores for a password.
-func scramVerifier(password string) (string, error) {
+// SCRAMVerifier returns the SCRAM-SHA-256 verifier that PostgreSQL stores for a password.
+func SCRAMVerifier(password string) (string, error) {
 	if strings.IndexByte(password, 0) >= 0 {
 		return "", errors.New("password must not contain a zero byte")
 	}

@@ -71,6 +71,7 @@ func Builtin() Catalog {
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
 		restoreCatalog(),
 		exposureCatalog(),
+		poolerCatalog(),
 		archiveCatalog(),
 		tlsCatalog(),
 		healthCatalog(),

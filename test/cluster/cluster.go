@@ -35,7 +35,8 @@ type Cluster struct {
 	Members []*Member
 	Etcd    *Etcd
 	// Proxy is nil without Options.HAProxy.
-	Proxy *Proxy
+	Proxy   *Proxy
+	Poolers []*Pooler
 	// Secret is the initial cluster secret, with Options.TLS.
 	Secret string
 
@@ -93,7 +94,7 @@ func (c *Cluster) build(ctx context.Context) error {
 	if err := errors.Join(c.makeSecret(), c.makeAddresses()); err != nil {
 		return err
 	}
-	if err := c.layoutEtcd(); err != nil {
+	if err := errors.Join(c.layoutEtcd(), c.layoutPoolers()); err != nil {
 		return err
 	}
 	for _, m := range c.Members {

@@ -21,7 +21,7 @@ const verifyTimeout = 10 * time.Second
 func ourPrograms() []string {
 	return []string{
 		"pgha-agent", "pghactl", "etcd", "haproxy", "postgres", "postmaster", "initdb", "pg_ctl",
-		"pg_basebackup", "pg_rewind", "pg_controldata", "pg_checksums", "pg_isready", "psql", "pgbench",
+		"pg_basebackup", "pg_rewind", "pg_controldata", "pg_checksums", "pg_isready", "psql", "pgbench", "pgbouncer",
 	}
 }
 

@@ -79,6 +79,7 @@ func (m *Member) config() map[string]any {
 		config["pgha"] = map[string]any{"etcd": m.etcd.section()}
 	}
 	m.addTLS(config)
+	m.addPoolers(config)
 	return config
 }
 

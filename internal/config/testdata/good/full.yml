@@ -232,6 +232,15 @@ pgha:
     ntfy: {url: "https://ntfy.example.com/databases", token_file: /etc/pgha/ntfy.token, min_severity: critical}
     webhook: {url_file: /etc/pgha/webhook.url}
     alertmanager: {url: "http://10.0.0.9:9093", token: alertmanager-token}
+  poolers:                        # PgBouncer instances to pause during a switchover; the same on all members
+    addresses: [10.0.0.5:6432, poolers.example.com:6432]
+    user: pgha_pooler
+    password_file: /etc/pgha/pooler.password
+    databases: [app]
+    route: 10.0.0.5:5000
+    auth_query: true
+    drain_timeout: 5s
+    pause_timeout: 30s
   # Cluster-wide settings, applied to /config whenever they change in this file.
   # declared: {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}
   # For pods of a StatefulSet, whose names are those of the members:

@@ -1,0 +1,75 @@
+package admin
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// poolersTimeout exceeds the time in which an agent gives up on a pooler that does not respond.
+const poolersTimeout = 8 * time.Second
+
+// Poolers returns the connection poolers as the leader sees them or, without a leader, as another member does. The list
+// is empty if that member has none in pgha.poolers.
+func (c *Client) Poolers(ctx context.Context, state *cluster.State) ([]pooler.Status, error) {
+	members := leaderFirst(state)
+	if len(members) == 0 || !members[0].IsPgha() {
+		return nil, WithHint(errors.New("could not inspect the poolers: the leader does not run pgha"),
+			"check the members: pghactl list %s", state.Scope)
+	}
+	resp, err := c.getAuthorized(ctx, poolersTimeout, members[0], pooler.StatusPath)
+	if err == nil && resp.Status != http.StatusOK {
+		err = resp.err()
+	}
+	var list []pooler.Status
+	if err == nil {
+		err = json.Unmarshal(resp.body, &list)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("could not inspect the poolers: %w", err)
+	}
+	return list, nil
+}
+
+// checkPoolers returns the preflight checks of the poolers. If the leader does not report them, it still refuses a
+// switchover for which it cannot pause them.
+func (c *Client) checkPoolers(ctx context.Context, state *cluster.State, move cluster.Move) (checks []cluster.Check) {
+	if move.Failover || move.WithoutPoolers || !state.Leader.Present || state.Config.StandbyCluster {
+		return nil
+	}
+	list, _ := c.Poolers(ctx, state)
+	problems := pooler.Problems(list)
+	for _, p := range problems {
+		check := cluster.Check{Level: cluster.Warn, Text: p.Summary}
+		if p.Code == problem.PoolerUnavailable && move.At.IsZero() {
+			check.Level, check.Hint = cluster.Stop, p.Remedy+"\nto switch over without pausing the poolers, add --without-poolers"
+		}
+		checks = append(checks, check)
+	}
+	if len(list) > 0 && !slices.ContainsFunc(list, func(s pooler.Status) bool { return s.State == pooler.StateUnavailable }) {
+		checks = append(checks, cluster.Check{Level: cluster.OK, Text: fmt.Sprintf("all poolers respond (%d)", len(list))})
+	}
+	return checks
+}
+
+// withPoolerProblems replaces the leader's last report on the poolers, which is periodic, with the state in list.
+func withPoolerProblems(current []cluster.Problem, list []pooler.Status) []cluster.Problem {
+	if len(list) == 0 {
+		return current
+	}
+	current = slices.DeleteFunc(current, func(p cluster.Problem) bool {
+		return p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry
+	})
+	for _, p := range pooler.Problems(list) {
+		current = append(current, cluster.Problem{Problem: p})
+	}
+	return current
+}

@@ -1,0 +1,223 @@
+// Package pooler integrates PgBouncer. A Manager in each agent pauses the poolers around a planned change of the
+// primary, and a Supervisor runs PgBouncer with a generated configuration.
+//
+// PgBouncer's admin console is the only protocol between them. A pause is recorded in the paused PgBouncer itself, as a
+// marker that its holder renews. A keeper, which runs outside the agent, watches the marker and resumes the pools when
+// the holder has released it or stopped renewing it.
+//
+// See docs/how-to/pooling.md.
+package pooler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgha/pgha/internal/safetext"
+)
+
+const (
+	// commandTimeout bounds one console command other than PAUSE, including the login.
+	commandTimeout = 3 * time.Second
+	// consoleDatabase is the name under which PgBouncer serves its console.
+	consoleDatabase = "pgbouncer"
+)
+
+// endpoint is the address and the login of a console or of a route to the primary.
+type endpoint struct {
+	// Address is host:port. The host may be the directory of a Unix socket.
+	Address, User, Password string
+	// SSLMode defaults to prefer. CAFile is needed for the modes that verify.
+	SSLMode, CAFile string
+}
+
+func (e endpoint) config(database string) (*pgx.ConnConfig, error) {
+	host, port, err := net.SplitHostPort(e.Address)
+	if err != nil {
+		return nil, err
+	}
+	params := url.Values{
+		"host": {host}, "port": {port}, "user": {e.User}, "dbname": {database}, "application_name": {"pgha"},
+		"sslmode": {"prefer"},
+	}
+	if e.SSLMode != "" {
+		params.Set("sslmode", e.SSLMode)
+	}
+	if e.CAFile != "" {
+		params.Set("sslrootcert", e.CAFile)
+	}
+	cfg, err := pgx.ParseConfig("postgres:///?" + strings.ReplaceAll(params.Encode(), "+", "%20"))
+	if err != nil {
+		return nil, err
+	}
+	cfg.Password, cfg.RequireAuth = e.Password, "!password"
+	cfg.RuntimeParams = map[string]string{"application_name": "pgha"}
+	return cfg, nil
+}
+
+// row is one row of a SHOW command, by column name. Columns differ between versions of PgBouncer.
+type row map[string]string
+
+func (r row) number(column string) float64 {
+	n, _ := strconv.ParseFloat(r[column], 64) // a column that this version lacks counts as zero
+	return n
+}
+
+// console is a connection to the admin console of one PgBouncer. It connects on demand, and again after a failure. It
+// is not safe for concurrent use.
+type console struct {
+	endpoint
+	conn *pgconn.PgConn
+}
+
+func (c *console) connect(ctx context.Context) error {
+	if c.conn != nil && !c.conn.IsClosed() {
+		return nil
+	}
+	cfg, err := c.config(consoleDatabase)
+	if err != nil {
+		return err
+	}
+	// After a timeout the driver sends a cancel request, on which PgBouncer ends any pause, whoever has made it.
+	var connected atomic.Bool
+	cfg.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		if connected.Load() {
+			return nil, errors.New("cancel requests are disabled")
+		}
+		return (&net.Dialer{}).DialContext(ctx, network, address)
+	}
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	if c.conn, err = pgconn.ConnectConfig(ctx, &cfg.Config); err != nil {
+		return fmt.Errorf("could not log in to the console: %w", briefError{err})
+	}
+	connected.Store(true)
+	return nil
+}
+
+func (c *console) close() {
+	if c.conn != nil {
+		_ = c.conn.Conn().Close() // nothing is buffered
+		c.conn = nil
+	}
+}
+
+// query runs a command that PgBouncer responds to immediately.
+func (c *console) query(ctx context.Context, command string) ([]row, error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	return c.exec(ctx, command)
+}
+
+// exec runs a command for as long as ctx allows.
+func (c *console) exec(ctx context.Context, command string) ([]row, error) {
+	if err := c.connect(ctx); err != nil {
+		return nil, err
+	}
+	results, err := c.conn.Exec(ctx, command).ReadAll()
+	if err != nil {
+		verb, _, _ := strings.Cut(command, " ")
+		return nil, fmt.Errorf("could not run %s: %w", verb, briefError{err})
+	}
+	var rows []row
+	for _, result := range results {
+		for _, values := range result.Rows {
+			r := row{}
+			for i, field := range result.FieldDescriptions[:min(len(values), len(result.FieldDescriptions))] {
+				r[field.Name] = string(values[i])
+			}
+			rows = append(rows, r)
+		}
+	}
+	return rows, nil
+}
+
+// settings returns the result of SHOW CONFIG.
+func (c *console) settings(ctx context.Context) (row, error) {
+	rows, err := c.query(ctx, "SHOW CONFIG")
+	settings := row{}
+	for _, r := range rows {
+		settings[r["key"]] = r["value"]
+	}
+	return settings, err
+}
+
+// set changes a setting until PgBouncer is reloaded.
+func (c *console) set(ctx context.Context, name, value string) error {
+	// PgBouncer replaces a longer value with an empty one.
+	const maxValue = 250
+	quoted := "'" + strings.ReplaceAll(value, "'", "''") + "'"
+	if len(quoted) > maxValue {
+		return fmt.Errorf("could not set %s: the console accepts at most %d characters", name, maxValue)
+	}
+	_, err := c.query(ctx, "SET "+name+" = "+quoted)
+	return err
+}
+
+// commands returns the commands that apply verb to the given databases, or to the whole pooler if there are none.
+func commands(verb string, databases []string) []string {
+	if len(databases) == 0 {
+		return []string{verb}
+	}
+	var list []string
+	for _, name := range databases {
+		list = append(list, verb+" "+pgx.Identifier{name}.Sanitize())
+	}
+	return list
+}
+
+// resume ends a pause. It is no error if someone else has ended it.
+func (c *console) resume(ctx context.Context, databases []string) error {
+	for _, command := range commands("RESUME", databases) {
+		if _, err := c.query(ctx, command); err != nil && !rejected(err, "not paused") && !rejected(err, "no such database") {
+			return err
+		}
+	}
+	return nil
+}
+
+// rejected reports whether PgBouncer has responded with an error that contains text. All its errors have the same code.
+func rejected(err error, text string) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && strings.Contains(e.Message, text)
+}
+
+// briefError shortens an error of the driver, which repeats the address and lists the attempts with and without TLS.
+type briefError struct{ error }
+
+func (e briefError) Unwrap() error { return e.error }
+
+func (e briefError) Error() string {
+	if server, ok := errors.AsType[*pgconn.PgError](e.error); ok {
+		return printable(server.Message)
+	}
+	if errors.Is(e.error, context.DeadlineExceeded) {
+		return "timeout"
+	}
+	if network, ok := errors.AsType[*net.OpError](e.error); ok {
+		return network.Err.Error()
+	}
+	text := strings.TrimSpace(e.error.Error())
+	return printable(strings.TrimSpace(text[strings.LastIndexByte(text, '\n')+1:]))
+}
+
+// printable makes text from a pooler or its clients safe for messages.
+func printable(text string) string { return safetext.Truncate(safetext.Line(text), 200) }
+
+// sleep waits for d and reports whether ctx is still active.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,180 @@
+package pooler
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"syscall"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+// KeeperCommand is the argument with which the agent's program runs RunKeeper.
+const KeeperCommand = "pooler-keeper"
+
+const (
+	// A holder renews its marker every renewInterval. After defaultLease without a renewal it counts as dead.
+	renewInterval = time.Second
+	defaultLease  = 5 * time.Second
+	// A keeper reads the marker every idleInterval, and every busyInterval while clients are waiting.
+	idleInterval = 100 * time.Millisecond
+	busyInterval = 10 * time.Millisecond
+	// giveUpAfter is how long after the end of a pause a detached keeper still tries to reach its pooler.
+	giveUpAfter = 10 * time.Minute
+)
+
+// outcome is the reason why a pause has ended.
+type outcome string
+
+const (
+	completed outcome = "completed"
+	abandoned outcome = "abandoned" // the holder stopped renewing it
+	expired   outcome = "expired"   // the route was not writable in time
+)
+
+// keeper ends the pauses of one PgBouncer.
+type keeper struct {
+	console *console
+	// probe returns nil if the pooler's routes lead to a writable server.
+	probe func(context.Context) error
+	lease time.Duration
+	// backup leaves a released pause to its holder for as long as the lease lasts.
+	backup bool
+	log    *zap.Logger
+
+	// current is the last marker that was seen, and changed is when. They outlast a RELOAD, which removes the marker.
+	current marker
+	changed time.Time
+}
+
+func newKeeper(c *console, routes []endpoint, log *zap.Logger) *keeper {
+	return &keeper{
+		console: c, probe: func(ctx context.Context) error { return probeRoutes(ctx, routes) }, lease: defaultLease, log: log,
+	}
+}
+
+// observe reads the marker, and reports whether it is unchanged.
+func (k *keeper) observe(ctx context.Context) (same bool, err error) {
+	m, err := k.console.marker(ctx)
+	if err != nil {
+		return false, err
+	}
+	if m.State == "" || m.String() == k.current.String() {
+		return true, nil
+	}
+	k.current, k.changed = m, time.Now()
+	return false, nil
+}
+
+// step reads the marker once, and ends the pause if that is due. The outcome is empty if it did not.
+func (k *keeper) step(ctx context.Context) (outcome, error) {
+	if _, err := k.observe(ctx); err != nil || !k.current.pausing() {
+		return "", err
+	}
+	result, end := abandoned, k.changed.Add(k.current.Left)
+	switch {
+	case !time.Now().Before(end):
+		result = expired
+	case k.current.State == released && !k.backup:
+		result = completed
+	case time.Since(k.changed) < k.lease:
+		return "", nil
+	}
+	if result != expired {
+		probeCtx, cancel := context.WithDeadline(ctx, end)
+		defer cancel()
+		if k.probe(probeCtx) != nil {
+			return "", nil //nolint:nilerr // expected until the new primary accepts writes
+		}
+		if same, err := k.observe(ctx); !same {
+			return "", err
+		}
+	}
+	if err := k.console.finish(ctx, k.current); err != nil {
+		return "", err
+	}
+	k.current.State = done
+	switch log := k.log.With(zap.String("pooler", k.console.Address)); result {
+	case completed:
+		log.Debug("resumed the pools")
+	case abandoned:
+		log.Warn("resumed the pools: the agent that paused them has stopped renewing the pause")
+	case expired:
+		log.Warn("resumed the pools without a writable server: the pause has reached its limit")
+	}
+	return result, nil
+}
+
+// finishPause returns when the pause of m has ended, or with the error of ctx.
+func (k *keeper) finishPause(ctx context.Context, m marker) (outcome, error) {
+	k.current, k.changed = m, time.Now()
+	for {
+		result, err := k.step(ctx)
+		if !k.current.pausing() || k.current.ID != m.ID {
+			return result, nil
+		}
+		interval := busyInterval
+		if k.backup || err != nil {
+			interval = idleInterval
+		}
+		if !sleep(ctx, interval) {
+			return "", ctx.Err()
+		}
+	}
+}
+
+// keeperJob is the input of a detached keeper. It contains a password.
+type keeperJob struct {
+	Console endpoint
+	Routes  []endpoint
+	Marker  marker
+}
+
+// startKeeper starts a process that ends a pause if this one dies, for a pooler that has no Supervisor.
+func startKeeper(job keeperJob) error {
+	input, err := json.Marshal(job) //nolint:gosec // the password is sent through a pipe to our own child
+	if err != nil {
+		return err
+	}
+	// The job is in the pipe before the process starts, so it arrives even if this process dies.
+	read, write, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer func() { _, _ = read.Close(), write.Close() }() // the child has its own descriptor
+	if _, err := io.Copy(write, bytes.NewReader(input)); err != nil {
+		return err
+	}
+	// /proc/self/exe is this build, even after a package upgrade has replaced the file.
+	cmd := exec.Command("/proc/self/exe", KeeperCommand) //nolint:noctx // it must outlive the agent
+	cmd.Args[0], cmd.Stdin, cmd.Stderr, cmd.Env = os.Args[0], read, os.Stderr, []string{"GOMAXPROCS=1"}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	go func() { _ = cmd.Wait() }() // it logs its own failures
+	return nil
+}
+
+// RunKeeper is the main function of a detached keeper. It reads its job from input, and returns when that pause has
+// ended.
+func RunKeeper(ctx context.Context, input io.Reader, log *zap.Logger) error {
+	var job keeperJob
+	if err := json.NewDecoder(input).Decode(&job); err != nil {
+		return fmt.Errorf("could not read the pause to watch: %w", err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, job.Marker.Left+giveUpAfter)
+	defer cancel()
+	k := newKeeper(&console{endpoint: job.Console}, job.Routes, log)
+	defer k.console.close()
+	k.backup = true
+	if _, err := k.finishPause(ctx, job.Marker); err != nil {
+		return fmt.Errorf("could not resume pooler %s: %w; run RESUME on its console", job.Console.Address, err)
+	}
+	return nil
+}

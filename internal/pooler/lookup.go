@@ -1,0 +1,136 @@
+package pooler
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// The lookup function is in pg_catalog for two reasons. The owner of a database cannot create or replace anything
+// there, and so cannot make the pooler's role run other code. And pg_dump omits it, provided that it has no privileges
+// of its own, so a dump can be restored where the role does not exist. It therefore checks the caller itself.
+const (
+	authQuery = "SELECT usename, passwd FROM pg_catalog.pgha_pooler_lookup($1)"
+
+	createLookup = `CREATE OR REPLACE FUNCTION pg_catalog.pgha_pooler_lookup(pg_catalog.text)
+RETURNS TABLE (usename pg_catalog.name, passwd pg_catalog.text)
+LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $body$%s$body$`
+
+	lookupBody = `
+SELECT rolname, rolpassword FROM pg_catalog.pg_authid
+WHERE session_user = '%s' AND rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolsuper AND NOT rolreplication
+  AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())
+`
+	// roleComment marks a role as created by pgha. The password of any other role is never changed.
+	roleComment = "Created by pgha for connection poolers"
+)
+
+// installTimeout bounds the work in one database.
+const installTimeout = 10 * time.Second
+
+// installer creates the role of the poolers, and the lookup function in every database. PgBouncer runs auth_query in
+// the database that the client requests.
+type installer struct {
+	connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	log     *zap.Logger
+
+	// user and password are those that the role has. installed holds the OIDs of the databases that are done.
+	user, password string
+	installed      map[uint32]bool
+}
+
+type database struct {
+	OID  uint32
+	Name string
+}
+
+// run installs whatever is missing, and returns the first failure as a problem.
+func (i *installer) run(ctx context.Context, s config.Poolers) []problem.Problem {
+	var databases []database
+	err := i.session(ctx, "", func(ctx context.Context, conn *pgx.Conn) (err error) {
+		if err := i.createRole(ctx, conn, s); err != nil {
+			return fmt.Errorf("could not create role %s: %w", s.UserName(), err)
+		}
+		if s.UsesAuthQuery() {
+			rows, _ := conn.Query(ctx, "SELECT oid, datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
+			databases, err = pgx.CollectRows(rows, pgx.RowToStructByPos[database])
+		}
+		return err
+	})
+	for _, db := range databases {
+		if i.installed[db.OID] {
+			continue
+		}
+		failure := i.session(ctx, db.Name, i.createFunction)
+		if i.installed[db.OID] = failure == nil; failure != nil {
+			err = cmp.Or(err, fmt.Errorf("could not install the lookup function in database %s: %w", printable(db.Name), failure))
+		}
+	}
+	if err != nil {
+		return []problem.Problem{problem.New(problem.PoolerSetupFailed, "%v", err)}
+	}
+	return nil
+}
+
+func (i *installer) session(ctx context.Context, database string, fn func(context.Context, *pgx.Conn) error) error {
+	ctx, cancel := context.WithTimeout(ctx, installTimeout)
+	defer cancel()
+	conn, err := i.connect(ctx, database)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }() // every statement has been committed
+	return fn(ctx, conn)
+}
+
+func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poolers) error {
+	password, err := s.ReadPassword()
+	if err != nil || i.user == s.UserName() && i.password == password {
+		return err
+	}
+	verifier, err := postgres.SCRAMVerifier(password)
+	if err != nil {
+		return err
+	}
+	role, comment := pgx.Identifier{s.UserName()}.Sanitize(), ""
+	err = conn.QueryRow(ctx, "SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles WHERE rolname = $1",
+		s.UserName()).Scan(&comment)
+	switch {
+	case errors.Is(err, pgx.ErrNoRows):
+		_, err = conn.Exec(ctx, "CREATE ROLE "+role+" LOGIN PASSWORD '"+verifier+"'; COMMENT ON ROLE "+role+" IS '"+roleComment+"'")
+	case err == nil && comment == roleComment:
+		_, err = conn.Exec(ctx, "ALTER ROLE "+role+" PASSWORD '"+verifier+"'")
+	}
+	if err == nil {
+		i.user, i.password, i.installed = s.UserName(), password, map[uint32]bool{}
+	}
+	return err
+}
+
+func (i *installer) createFunction(ctx context.Context, conn *pgx.Conn) error {
+	body := fmt.Sprintf(lookupBody, i.user) // the configuration allows only letters, digits and underscores
+	var name string
+	var current, mayConnect bool
+	err := conn.QueryRow(ctx, `SELECT current_database(), has_database_privilege($1, current_database(), 'CONNECT'),
+		EXISTS (SELECT FROM pg_proc WHERE oid = to_regprocedure('pg_catalog.pgha_pooler_lookup(text)') AND prosrc = $2)`,
+		i.user, body).Scan(&name, &mayConnect, &current)
+	if err == nil && !mayConnect {
+		_, err = conn.Exec(ctx, "GRANT CONNECT ON DATABASE "+pgx.Identifier{name}.Sanitize()+" TO "+pgx.Identifier{i.user}.Sanitize())
+	}
+	if err != nil || current {
+		return err
+	}
+	if _, err = conn.Exec(ctx, fmt.Sprintf(createLookup, body)); err == nil {
+		i.log.Info("installed the poolers' lookup function", zap.String("database", name))
+	}
+	return err
+}

@@ -1,0 +1,206 @@
+package pooler
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+const (
+	// installInterval is how soon the lookup function appears in a new database.
+	installInterval = 5 * time.Second
+	// installDelay keeps the installation away from the clients that have waited for a promotion.
+	installDelay = time.Second
+	// checkInterval is how often the leader reports the problems of the poolers.
+	checkInterval = 30 * time.Second
+	// recordTimeout is how long a new leader waits for the record of its role change.
+	recordTimeout = 5 * time.Second
+)
+
+// Options holds the dependencies of a Manager.
+type Options struct {
+	// Settings returns the current pgha.poolers section.
+	Settings func() config.Poolers
+	// Discover, if set, returns the host:port of each pooler, in place of the lookup of the configured addresses. An
+	// address that refuses connections is then skipped.
+	Discover func(context.Context) ([]string, error)
+	// Connect opens a superuser's session on the local server. An empty name selects the default database.
+	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	// RoleChange returns the leader epoch of the role change that has just made this member the leader, or zero.
+	RoleChange func() (epoch uint64, planned bool)
+	Log        *zap.Logger
+}
+
+// Manager controls the poolers of a cluster from one agent. Without configured poolers it does nothing.
+type Manager struct {
+	opts        Options
+	startKeeper func(keeperJob) error
+	pause       atomic.Pointer[Pause] // the pause that this agent holds
+	forStop     atomic.Pointer[Pause] // the same, if the stop hook has made it
+	epoch       uint64                // of the last role change that was handled
+}
+
+// NewManager returns a Manager. Its StopHook and Service must be registered.
+func NewManager(o Options) *Manager { return &Manager{opts: o, startKeeper: startKeeper} }
+
+// StopHook pauses the poolers while a primary hands over or restarts.
+func (m *Manager) StopHook() feature.StopHook {
+	// Both stages end with the limit of the pause, which is a setting.
+	const timeout = 2 * config.MaxPoolerPause
+	return feature.StopHook{Name: "pooler pause", Hold: m.hold, HoldTimeout: timeout, End: m.end, EndTimeout: timeout}
+}
+
+func (m *Manager) hold(ctx context.Context, _ feature.Env, stop feature.PlannedStop) error {
+	nobodyFollows := stop.Kind == feature.StopShutdown && stop.Successor == ""
+	if !m.opts.Settings().Enabled() || !stop.Primary || stop.WithoutPoolers || nobodyFollows || m.pause.Load() != nil {
+		return nil
+	}
+	pause, err := m.Pause(ctx, PauseOptions{BestEffort: stop.Required})
+	if err != nil {
+		return fmt.Errorf("%w; --without-poolers skips the pause", err)
+	}
+	m.forStop.Store(pause)
+	if ctx.Err() != nil { // the member no longer waits for this call, so end may already have run
+		m.end(context.WithoutCancel(ctx), feature.Env{}, stop, ctx.Err())
+	}
+	return nil
+}
+
+func (m *Manager) end(ctx context.Context, _ feature.Env, _ feature.PlannedStop, _ error) {
+	pause := m.forStop.Swap(nil)
+	if pause == nil {
+		return
+	}
+	if err := pause.Resume(ctx); err != nil {
+		m.opts.Log.Warn("could not confirm the end of the poolers' pause; it expires at pause_timeout", zap.Error(err))
+	} else if len(pause.paused) > 0 {
+		m.opts.Log.Info("resumed the poolers", zap.Duration("paused", time.Since(pause.start)))
+	}
+}
+
+// Service performs the leader's duties: it installs the role and the lookup function, reports problems, and cleans up
+// after a failover.
+func (m *Manager) Service() feature.Service {
+	// It is not LeaderOnly, because that would poll the lease even in a cluster without poolers.
+	return feature.Service{Name: "poolers", Run: func(ctx context.Context, env feature.Env) error {
+		leads := func() bool {
+			return m.opts.Settings().Enabled() && env.Member.LeaderFor() > 0 && env.Member.State().Writable
+		}
+		for {
+			if leads() {
+				m.lead(ctx, env, leads)
+			}
+			interval := idleInterval
+			if !m.opts.Settings().Enabled() {
+				interval = installInterval
+			}
+			if !sleep(ctx, interval) {
+				return nil
+			}
+		}
+	}}
+}
+
+// lead returns when leads no longer holds.
+func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() { m.afterRoleChange(ctx) })
+	wg.Go(func() {
+		install := installer{connect: m.opts.Connect, log: env.Log}
+		var checked time.Time
+		for interval := installDelay; sleep(ctx, interval); interval = installInterval {
+			if problems := install.run(ctx, m.opts.Settings()); ctx.Err() == nil {
+				env.Problems.Set("setup", problems...)
+			}
+			if time.Since(checked) >= checkInterval {
+				if problems := Problems(m.Status(ctx)); ctx.Err() == nil {
+					env.Problems.Set("poolers", problems...)
+				}
+				m.finishAbandoned(ctx)
+				checked = time.Now()
+			}
+		}
+	})
+	for leads() && ctx.Err() == nil {
+		sleep(ctx, idleInterval)
+	}
+	cancel()
+	wg.Wait()
+	env.Problems.Clear("setup")
+	env.Problems.Clear("poolers")
+}
+
+// afterRoleChange has the poolers close their connections to the previous primary, if this member has become the leader
+// through a failover. Otherwise they would wait for a host that never responds.
+func (m *Manager) afterRoleChange(ctx context.Context) {
+	epoch, planned := m.opts.RoleChange()
+	for until := time.Now().Add(recordTimeout); epoch == 0 || epoch == m.epoch; epoch, planned = m.opts.RoleChange() {
+		if time.Now().After(until) || !sleep(ctx, idleInterval/2) {
+			return
+		}
+	}
+	if m.epoch = epoch; planned {
+		return
+	}
+	s := m.opts.Settings()
+	var wg sync.WaitGroup
+	targets := m.find(ctx, s)
+	for _, t := range targets { // a pooler on the lost host must not delay the others
+		wg.Go(func() {
+			defer t.close()
+			if t.err == nil {
+				t.err = t.dropConnections(ctx, s.Databases)
+			}
+			if t.err != nil {
+				m.opts.Log.Warn("could not close a pooler's connections to the previous primary", zap.Error(t.failure()))
+			}
+		})
+	}
+	wg.Wait()
+}
+
+func (t *target) dropConnections(ctx context.Context, databases []string) (err error) {
+	if t.settings, err = t.console.settings(ctx); err != nil || markerIn(t.settings).pausing() {
+		return err // paused pools have no connections
+	}
+	if t.supervised() {
+		return t.mark(ctx, marker{ID: rand.Text()[:8], State: failedOver})
+	}
+	for _, command := range commands("RECONNECT", databases) {
+		if _, err := t.query(ctx, command); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finishAbandoned ends the pauses of poolers without a Supervisor whose keeper was lost together with its host.
+func (m *Manager) finishAbandoned(ctx context.Context) {
+	s := m.opts.Settings()
+	targets := m.open(ctx, s)
+	defer closeAll(targets)
+	each(targets, func(t *target) error {
+		pause := markerIn(t.settings)
+		if !pause.pausing() || t.supervised() {
+			return nil
+		}
+		t.whole, t.pausable, t.routes = len(pause.Databases) == 0, pause.Databases, nil
+		_ = t.findRoutes(s.Route) // without a route, the pools resume unchecked
+		ctx, cancel := context.WithTimeout(ctx, checkInterval)
+		defer cancel()
+		k := newKeeper(&t.console, t.routes, m.opts.Log)
+		k.backup = true
+		_, err := k.finishPause(ctx, pause)
+		return err
+	})
+}

@@ -1,0 +1,212 @@
+package pooler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+const testPassword = `pass "word'`
+
+// startPgBouncer runs a PgBouncer without a server, and returns its console.
+func startPgBouncer(t *testing.T, databases string) *console {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "pgha-pooler-")
+	must(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	must(t, os.Chmod(dir, 0o755))
+	listener, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.7:0", 1+os.Getpid()/256%250, os.Getpid()%256))
+	must(t, err)
+	address := listener.Addr().(*net.TCPAddr)
+	must(t, listener.Close())
+	ini := fmt.Sprintf("[databases]\n%s\n[pgbouncer]\nlisten_addr = %s\nlisten_port = %d\nunix_socket_dir =\n"+
+		"auth_type = scram-sha-256\nauth_file = %s/users\nadmin_users = pgha_pooler\npool_mode = transaction\n"+
+		"ignore_startup_parameters = options\n", databases, address.IP, address.Port, dir)
+	must(t, os.WriteFile(filepath.Join(dir, "ini"), []byte(ini), 0o644))
+	must(t, os.WriteFile(filepath.Join(dir, "users"), []byte(`"pgha_pooler" "pass ""word'"`+"\n"), 0o644))
+	cmd := exec.Command("/usr/sbin/pgbouncer", filepath.Join(dir, "ini"))
+	cmd.SysProcAttr = &syscall.SysProcAttr{}
+	if os.Geteuid() == 0 {
+		cmd.SysProcAttr.Credential = &syscall.Credential{Uid: 65534, Gid: 65534}
+	}
+	must(t, cmd.Start())
+	t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
+	c := &console{endpoint: endpoint{Address: address.String(), User: config.DefaultPoolerUser, Password: testPassword}}
+	t.Cleanup(c.close)
+	for until := time.Now().Add(time.Minute); c.connect(t.Context()) != nil; sleep(t.Context(), busyInterval) {
+		if time.Now().After(until) {
+			t.Fatal(c.connect(t.Context()))
+		}
+	}
+	return c
+}
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func run(t *testing.T, c *console, command string) []row {
+	t.Helper()
+	rows, err := c.query(t.Context(), command)
+	must(t, err)
+	return rows
+}
+
+// paused returns "all", or the names of the paused databases.
+func paused(t *testing.T, c *console) string {
+	t.Helper()
+	if _, err := c.query(t.Context(), "PAUSE pgbouncer"); rejected(err, "already") {
+		return "all"
+	}
+	var names []string
+	for _, db := range run(t, c, "SHOW DATABASES") {
+		if db["paused"] == "1" {
+			names = append(names, db["name"])
+		}
+	}
+	return strings.Join(names, " ")
+}
+
+func managerOf(s config.Poolers, addresses ...string) *Manager {
+	s.Addresses = addresses
+	if !s.Password.IsSet() {
+		s.Password = config.NewSecret(testPassword)
+	}
+	m := NewManager(Options{Settings: func() config.Poolers { return s }, Log: zap.NewNop()})
+	m.startKeeper = func(keeperJob) error { return nil }
+	return m
+}
+
+const wildcard = "* = host=127.0.0.1 port=1"
+
+func TestPause_LeavesOtherPausesAlone(t *testing.T) {
+	for name, c := range map[string]struct {
+		databases             []string
+		before, during, after string
+	}{
+		"nothing paused":        {during: "all"},
+		"all paused":            {before: "PAUSE", during: "all", after: "all"},
+		"some of the databases": {databases: []string{"a", `b "x`}, during: `a b "x`},
+	} {
+		t.Run(name, func(t *testing.T) {
+			pooler := startPgBouncer(t, wildcard)
+			if c.before != "" {
+				run(t, pooler, c.before)
+			}
+			// The second address names the same PgBouncer.
+			pause, err := managerOf(config.Poolers{Databases: c.databases}, pooler.Address, pooler.Address).Pause(t.Context(), PauseOptions{})
+			must(t, err)
+			during := paused(t, pooler)
+			must(t, pause.Resume(t.Context()))
+			settings, err := pooler.settings(t.Context())
+			must(t, err)
+			if after := paused(t, pooler); during != c.during || after != c.after || entries(settings)[0] != "options" {
+				t.Errorf("paused %q and then %q, with the list %q", during, after, entries(settings))
+			}
+		})
+	}
+}
+
+func TestPause_BadInputPausesNothing(t *testing.T) {
+	pooler := startPgBouncer(t, wildcard)
+	for want, m := range map[string]*Manager{
+		"pooler 127.0.0.1:1: could not log in to the console: connect: connection refused": managerOf(
+			config.Poolers{}, pooler.Address, "127.0.0.1:1"),
+		"authentication failed; check pgha.poolers.user":  managerOf(config.Poolers{Password: config.NewSecret("x")}, pooler.Address),
+		"could not reach the primary through 127.0.0.1:1": managerOf(config.Poolers{Route: "127.0.0.1:1"}, pooler.Address),
+		"at most 250 characters":                          managerOf(config.Poolers{Databases: []string{strings.Repeat("x", 250)}}, pooler.Address),
+	} {
+		if _, err := m.Pause(t.Context(), PauseOptions{}); err == nil || !strings.Contains(err.Error(), want) || paused(t, pooler) != "" {
+			t.Errorf("got %v with %q paused, want %q", err, paused(t, pooler), want)
+		}
+	}
+	pause, err := managerOf(config.Poolers{}, "127.0.0.1:1", pooler.Address).Pause(t.Context(), PauseOptions{BestEffort: true})
+	if must(t, err); paused(t, pooler) != "all" {
+		t.Error("a shutdown must pause the poolers that it can reach")
+	}
+	must(t, pause.Resume(t.Context()))
+}
+
+func TestSelectDatabases_SkipsSessionModeAndOtherPauses(t *testing.T) {
+	pooler := startPgBouncer(t, "a = host=h\nb = host=h pool_mode=session\nc = host=h")
+	run(t, pooler, "PAUSE c")
+	target := &target{console: console{endpoint: pooler.endpoint}}
+	defer target.close()
+	if must(t, target.inspect(t.Context(), config.Poolers{})); target.whole || !slices.Equal(target.pausable, []string{"a"}) {
+		t.Errorf("whole: %t, pausable: %q", target.whole, target.pausable)
+	}
+}
+
+func TestKeeper_EndsEveryPause(t *testing.T) {
+	pooler := startPgBouncer(t, wildcard)
+	down := errors.New("no primary")
+	for name, c := range map[string]struct {
+		state state
+		age   time.Duration // of the marker
+		route error
+		want  outcome
+	}{
+		"held":                            {state: held},
+		"held by a dead agent":            {state: held, age: time.Minute, want: abandoned},
+		"held by a dead agent, no server": {state: held, age: time.Minute, route: down},
+		"released":                        {state: released, want: completed},
+		"released, no server":             {state: released, route: down},
+		"at its limit, no server":         {state: held, age: time.Hour, route: down, want: expired},
+	} {
+		k := newKeeper(pooler, nil, zap.NewNop())
+		k.probe, k.lease = func(context.Context) error { return c.route }, time.Minute
+		must(t, pooler.mark(t.Context(), marker{ID: "1", State: c.state, Left: time.Hour}))
+		run(t, pooler, "PAUSE")
+		_, err := k.observe(t.Context())
+		must(t, err)
+		run(t, pooler, "RELOAD") // removes the marker
+		k.changed = k.changed.Add(-c.age)
+		if got, err := k.step(t.Context()); err != nil || got != c.want || (paused(t, pooler) == "") != (c.want != "") {
+			t.Errorf("%s: got %q and %v with %q paused, want %q", name, got, err, paused(t, pooler), c.want)
+		}
+		must(t, pooler.resume(t.Context(), nil))
+	}
+}
+
+// PgBouncer ends a pause when a console client sends a cancel request, as the driver does after a timeout.
+func TestConsole_SendsNoCancelRequest(t *testing.T) {
+	pooler := startPgBouncer(t, wildcard)
+	run(t, pooler, "PAUSE")
+	if err := pooler.conn.CancelRequest(t.Context()); err == nil || paused(t, pooler) != "all" {
+		t.Errorf("the cancel request returned %v, and %q is paused", err, paused(t, pooler))
+	}
+}
+
+func TestConfig_RejectsBadInput(t *testing.T) {
+	for want, change := range map[string]func(*Config){
+		"":                      func(c *Config) { c.Settings = []string{"default_pool_size = 5"} },
+		"--server":              func(c *Config) { c.Server = "db:5000 user=postgres" },
+		"--listen":              func(c *Config) { c.Listen = "6432" },
+		"--pool-mode":           func(c *Config) { c.PoolMode = "fast" },
+		"password":              func(c *Config) { c.Password = "a\nb" },
+		"expected name=value":   func(c *Config) { c.Settings = []string{"a=1\nadmin_users=x"} },
+		"pgha sets admin_users": func(c *Config) { c.Settings = []string{"admin_users=x"} },
+	} {
+		c := Config{Server: "[::1]:5000", Listen: ":6432", PoolMode: "session", Password: "x"}
+		change(&c)
+		if _, err := c.settings(); (err == nil) != (want == "") || !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("got %v, want %q", err, want)
+		}
+	}
+}

@@ -1,0 +1,73 @@
+package pooler
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgha/pgha/internal/postgres"
+)
+
+// dialTimeout is short because a route may drop packets while it changes, and the next attempt may succeed.
+const dialTimeout = 500 * time.Millisecond
+
+// probesPerRoute is more than one because a proxy with slow health checks can alternate between the old and the new
+// primary.
+const probesPerRoute = 2
+
+// openRoute opens a session on the server that a route currently leads to.
+func openRoute(ctx context.Context, route endpoint) (conn *pgx.Conn, err error) {
+	for _, database := range []string{"postgres", "template1"} {
+		var cfg *pgx.ConnConfig
+		if cfg, err = route.config(database); err != nil {
+			return nil, err
+		}
+		cfg.DialFunc, cfg.DefaultQueryExecMode = (&net.Dialer{Timeout: dialTimeout}).DialContext, pgx.QueryExecModeExec
+		conn, err = postgres.Connect(ctx, cfg)
+		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != "3D000" { // the database does not exist
+			break
+		}
+	}
+	return conn, err
+}
+
+// probeRoutes returns nil if all routes lead to a server that accepts writes.
+func probeRoutes(ctx context.Context, routes []endpoint) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	errs := make([]error, probesPerRoute*len(routes))
+	var wg sync.WaitGroup
+	for i := range errs {
+		wg.Go(func() {
+			route := routes[i/probesPerRoute]
+			if err := probe(ctx, route); err != nil {
+				errs[i] = fmt.Errorf("could not reach the primary through %s: %w", printable(route.Address), briefError{err})
+			}
+		})
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
+}
+
+func probe(ctx context.Context, route endpoint) error {
+	conn, err := openRoute(ctx, route)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }() // the session has changed nothing
+	standby := false
+	if err := conn.QueryRow(ctx, "SELECT pg_catalog.pg_is_in_recovery()").Scan(&standby); err != nil {
+		return err
+	}
+	if standby {
+		return errors.New("the server is a standby")
+	}
+	return nil
+}

@@ -1,0 +1,96 @@
+package pooler
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
+)
+
+// staleTimeout bounds the cleanup after a failover, including the wait for the route.
+const staleTimeout = 10 * time.Second
+
+// dropStale closes the server connections that do not belong to the current primary. A proxy usually has closed them
+// already, but with a virtual IP address or a Kubernetes Service they wait for the lost host for minutes.
+//
+// RECONNECT closes only idle connections, and KILL would disconnect idle clients as well. Busy connections are
+// therefore ended by timeouts that only the queries from before the failover exceed.
+func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Time) (err error) {
+	restoreCtx := ctx
+	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
+	defer cancel()
+	for probeRoutes(ctx, []endpoint{s.route}) != nil {
+		if !sleep(ctx, idleInterval/2) {
+			return errors.New("the route does not lead to a writable server")
+		}
+	}
+	// A login that is in progress has no process ID yet, so a connection counts only if it is found twice.
+	stale, err := s.unknownToPrimary(ctx, c)
+	if err != nil || len(stale) == 0 || !sleep(ctx, idleInterval) {
+		return err
+	}
+	again, err := s.unknownToPrimary(ctx, c)
+	if stale = slices.DeleteFunc(stale, func(id string) bool { return !slices.Contains(again, id) }); len(stale) == 0 {
+		return err
+	}
+	s.log.Info("closing the connections to the previous primary", zap.Int("connections", len(stale)))
+	if _, err := c.query(ctx, "RECONNECT"); err != nil {
+		return err
+	}
+	before, err := c.settings(ctx)
+	if err != nil {
+		return err
+	}
+	timeouts := []string{"query_timeout", "idle_transaction_timeout"}
+	defer func() {
+		for _, name := range timeouts {
+			err = errors.Join(err, c.set(restoreCtx, name, before[name]))
+		}
+	}()
+	for {
+		servers, err := c.query(ctx, "SHOW SERVERS")
+		left := slices.DeleteFunc(servers, func(r row) bool { return !slices.Contains(stale, connectionID(r)) })
+		if err != nil || len(left) == 0 {
+			return err
+		}
+		if slices.ContainsFunc(left, func(r row) bool { return r["link"] != "" }) {
+			for _, name := range timeouts {
+				if err := c.set(ctx, name, fmt.Sprintf("%.3f", time.Since(failover).Seconds())); err != nil {
+					return err
+				}
+			}
+		}
+		sleep(ctx, idleInterval/4)
+	}
+}
+
+// unknownToPrimary returns the IDs of the server connections whose process does not exist on the current primary.
+func (s *Supervisor) unknownToPrimary(ctx context.Context, c *console) (ids []string, err error) {
+	servers, err := c.query(ctx, "SHOW SERVERS")
+	if err != nil || len(servers) == 0 {
+		return nil, err
+	}
+	conn, err := openRoute(ctx, s.route)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = conn.Close(ctx) }() // the session has changed nothing
+	rows, _ := conn.Query(ctx, "SELECT pid || ' ' || usename FROM pg_stat_activity WHERE usename IS NOT NULL")
+	sessions, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if err != nil {
+		return nil, err
+	}
+	for _, server := range servers {
+		if !slices.Contains(sessions, server["remote_pid"]+" "+server["user"]) {
+			ids = append(ids, connectionID(server))
+		}
+	}
+	return ids, nil
+}
+
+// connectionID identifies a row of SHOW SERVERS. PgBouncer reuses the pointer alone.
+func connectionID(server row) string { return server["ptr"] + " " + server["local_port"] }

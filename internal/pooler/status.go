@@ -1,0 +1,105 @@
+package pooler
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// StatusPath is the REST API's route for Manager.Status.
+const StatusPath = "/pgha/poolers"
+
+// maxLoginRetry is the highest server_login_retry, in seconds, that is not reported.
+const maxLoginRetry = 1
+
+// The values of Status.State.
+const (
+	StateRunning     = "running"
+	StatePausedByUs  = "paused by pgha"
+	StatePaused      = "paused" // at least one database, by someone else
+	StateUnavailable = "unavailable"
+)
+
+// Status describes one PgBouncer. Its JSON form is documented output of pghactl.
+type Status struct {
+	Address string `json:"address"`
+	State   string `json:"state"`
+	Version string `json:"version,omitempty"`
+	// Supervised is set if `pgha-agent pooler` runs it.
+	Supervised bool   `json:"supervised"`
+	PoolMode   string `json:"pool_mode,omitempty"`
+	// Clients includes those that are Waiting for a server connection.
+	Clients  int               `json:"clients"`
+	Waiting  int               `json:"waiting"`
+	Servers  int               `json:"servers"`
+	Problems []problem.Problem `json:"problems,omitempty"`
+}
+
+// Problems returns the problems of all poolers.
+func Problems(list []Status) (problems []problem.Problem) {
+	for _, s := range list {
+		problems = append(problems, s.Problems...)
+	}
+	return problems
+}
+
+// Status inspects all poolers, and checks everything that a pause needs. It changes nothing.
+func (m *Manager) Status(ctx context.Context) []Status {
+	targets := m.open(ctx, m.opts.Settings())
+	defer closeAll(targets)
+	each(targets, func(t *target) error {
+		if rows, err := t.query(ctx, "SHOW VERSION"); err == nil && len(rows) == 1 {
+			t.settings["version"] = rows[0]["version"]
+		}
+		if markerIn(t.settings).pausing() {
+			return nil // the route is changing
+		}
+		return t.checkRoutes(ctx)
+	})
+	list := []Status{}
+	for _, t := range targets {
+		list = append(list, t.status())
+	}
+	return list
+}
+
+func (t *target) status() Status {
+	s := Status{
+		Address: t.Address, State: StateRunning, Supervised: t.supervised(), PoolMode: printable(t.settings["pool_mode"]),
+		Version: printable(strings.TrimPrefix(t.settings["version"], "PgBouncer ")),
+	}
+	for _, pool := range t.pools {
+		s.Waiting += int(pool.number("cl_waiting"))
+		s.Clients += int(pool.number("cl_active") + pool.number("cl_waiting"))
+		s.Servers += int(pool.number("sv_active") + pool.number("sv_idle") + pool.number("sv_used") + pool.number("sv_tested"))
+	}
+	switch {
+	case t.err != nil:
+		s.State = StateUnavailable
+		hint := cmp.Or(t.hint, "check pgha.poolers and the log of PgBouncer")
+		s.Problems = append(s.Problems,
+			problem.New(problem.PoolerUnavailable, "pooler %s cannot be paused: %v", t.Address, t.err).WithRemedy("%s", hint))
+		return s
+	case markerIn(t.settings).pausing():
+		s.State = StatePausedByUs
+	case slices.ContainsFunc(t.databases, func(db row) bool { return db["paused"] == "1" }):
+		s.State = StatePaused
+	}
+	if retry := t.settings.number("server_login_retry"); retry > maxLoginRetry {
+		s.Problems = append(s.Problems, problem.New(problem.PoolerSlowRetry,
+			"pooler %s rejects clients for %g s after a failed login to the server", t.Address, retry).
+			WithRemedy("set server_login_retry = 0.1 in pgbouncer.ini"))
+	}
+	return s
+}
+
+// ServeStatus responds with the result of Status.
+func (m *Manager) ServeStatus(w http.ResponseWriter, r *http.Request) {
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(m.Status(r.Context())) // the client has disconnected
+}

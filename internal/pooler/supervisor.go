@@ -1,0 +1,213 @@
+package pooler
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/prometheus/client_golang/prometheus"
+	"github.com/prometheus/client_golang/prometheus/promhttp"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+const (
+	// finishTimeout is how long transactions may take after PgBouncer was told to stop.
+	finishTimeout = 5 * time.Second
+	// certificateInterval is how often the certificate files are compared with those that PgBouncer has loaded.
+	certificateInterval = 2 * time.Second
+)
+
+// Supervisor runs one PgBouncer, and is the keeper of its pauses.
+type Supervisor struct {
+	config   Config
+	settings map[string]string
+	log      *zap.Logger
+	// local is the console on the Unix socket, where the owner of the process needs no password.
+	local, route endpoint
+	pauses       *prometheus.CounterVec
+	// reached is set once the route has led to a writable server.
+	reached, stopping atomic.Bool
+}
+
+// NewSupervisor validates c. Its errors name the flags of `pgha-agent pooler`.
+func NewSupervisor(c Config, log *zap.Logger) (*Supervisor, error) {
+	settings, err := c.settings()
+	if err != nil {
+		return nil, err
+	}
+	return &Supervisor{
+		config: c, settings: settings, log: log, pauses: newPauseCounter(),
+		local: endpoint{Address: net.JoinHostPort(c.Dir, settings["listen_port"]), User: consoleDatabase},
+		route: endpoint{
+			Address: c.Server, User: config.DefaultPoolerUser, Password: c.Password,
+			SSLMode: settings["server_tls_sslmode"], CAFile: c.CAFile,
+		},
+	}, nil
+}
+
+// Run runs PgBouncer until it exits, which is an error, or until ctx ends and the clients have had time to leave.
+func (s *Supervisor) Run(ctx context.Context) error {
+	if err := s.config.writeFiles(s.settings); err != nil {
+		return err
+	}
+	running, cancel := context.WithCancel(context.WithoutCancel(ctx))
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	if err := s.serveHTTP(running, &wg); err != nil {
+		return err
+	}
+	certificates := s.readCertificates()
+	// Without its keeper, PgBouncer could stay paused forever. The kernel sends the signal when this thread ends.
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	cmd := exec.Command(s.config.Program, filepath.Join(s.config.Dir, iniFile)) //nolint:noctx // it is stopped gracefully below
+	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stdout, os.Stderr, []string{}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
+	if err := cmd.Start(); err != nil {
+		return fmt.Errorf("could not start PgBouncer: %w\nhint: install the package pgbouncer, or set --pgbouncer", err)
+	}
+	exited := make(chan error, 1)
+	go func() {
+		exited <- cmd.Wait()
+		cancel()
+	}()
+	s.log.Info("pooler started", zap.String("listen", s.config.Listen), zap.String("server", s.config.Server))
+	wg.Go(func() { s.keep(running, certificates) })
+	wg.Go(func() { s.awaitRoute(running) })
+	select {
+	case <-exited:
+		return fmt.Errorf("PgBouncer has exited unexpectedly: %s\nhint: its own messages above give the reason", cmd.ProcessState)
+	case <-ctx.Done():
+	}
+	s.stopping.Store(true)
+	s.awaitClients(running)
+	_ = cmd.Process.Signal(syscall.SIGINT) // it waits for running transactions, unless it has already exited
+	select {
+	case <-exited:
+	case <-time.After(finishTimeout):
+		_ = cmd.Process.Kill()
+		<-exited
+	}
+	return nil
+}
+
+// keep ends pauses, handles failovers and reloads changed certificates, until ctx ends.
+func (s *Supervisor) keep(ctx context.Context, certificates []byte) {
+	k := newKeeper(&console{endpoint: s.local}, []endpoint{s.route}, s.log)
+	defer k.console.close()
+	compared := time.Now()
+	for interval := idleInterval; sleep(ctx, interval); {
+		result, err := k.step(ctx)
+		if result != "" {
+			s.pauses.WithLabelValues(string(result)).Inc()
+		}
+		switch interval = idleInterval; {
+		case err != nil:
+			s.log.Debug("could not read the state of PgBouncer", zap.Error(err))
+		case k.current.pausing():
+			interval = busyInterval
+		case k.current.State == failedOver:
+			k.current.State = done
+			if err := errors.Join(k.console.mark(ctx, k.current), s.dropStale(ctx, k.console, k.changed)); err != nil {
+				s.log.Warn("could not close the connections to the previous primary", zap.Error(err))
+			}
+		case time.Since(compared) > certificateInterval:
+			if now := s.readCertificates(); !bytes.Equal(now, certificates) {
+				if _, err := k.console.query(ctx, "RELOAD"); err == nil {
+					s.log.Info("reloaded PgBouncer: its certificates have changed")
+					certificates = now
+				}
+			}
+			compared = time.Now()
+		}
+	}
+}
+
+func (s *Supervisor) readCertificates() (all []byte) {
+	for _, path := range []string{s.config.CertFile, s.config.KeyFile, s.config.CAFile} {
+		data, _ := os.ReadFile(path) // PgBouncer reports a file that cannot be read
+		all = append(all, data...)
+	}
+	return all
+}
+
+// awaitRoute makes the pooler ready as soon as it could serve a client.
+func (s *Supervisor) awaitRoute(ctx context.Context) {
+	for last := ""; ; {
+		err := probeRoutes(ctx, []endpoint{s.route})
+		if err == nil {
+			s.reached.Store(true)
+			s.log.Info("pooler is ready")
+			return
+		}
+		if !sleep(ctx, 5*idleInterval) {
+			return
+		}
+		if err.Error() != last {
+			s.log.Warn("pooler is not ready; check --server, pg_hba, and pgha.poolers on the agents", zap.Error(err))
+			last = err.Error()
+		}
+	}
+}
+
+// awaitClients returns when no client is connected, or after the shutdown timeout.
+func (s *Supervisor) awaitClients(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, s.config.ShutdownTimeout)
+	defer cancel()
+	c := &console{endpoint: s.local}
+	defer c.close()
+	for {
+		clients, _ := c.query(ctx, "SHOW CLIENTS") // a PgBouncer that does not respond serves no clients
+		if !slices.ContainsFunc(clients, func(r row) bool { return r["database"] != consoleDatabase }) || !sleep(ctx, idleInterval) {
+			return
+		}
+	}
+}
+
+func (s *Supervisor) serveHTTP(ctx context.Context, wg *sync.WaitGroup) error {
+	if s.config.MetricsListen == "" {
+		return nil
+	}
+	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", s.config.MetricsListen)
+	if err != nil {
+		return fmt.Errorf("could not listen on --metrics-listen: %w", err)
+	}
+	stats := newCollector(s.local)
+	registry := prometheus.NewRegistry()
+	registry.MustRegister(stats, s.pauses)
+	check := func(ready bool) http.HandlerFunc {
+		return func(w http.ResponseWriter, r *http.Request) {
+			switch {
+			case !stats.responds(r.Context()):
+				http.Error(w, "PgBouncer does not respond", http.StatusServiceUnavailable)
+			case ready && s.stopping.Load():
+				http.Error(w, "the pooler is stopping", http.StatusServiceUnavailable)
+			case ready && !s.reached.Load():
+				http.Error(w, "the pooler has not reached the primary yet", http.StatusServiceUnavailable)
+			}
+		}
+	}
+	mux := http.NewServeMux()
+	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
+	mux.Handle("GET /health", check(false))
+	mux.Handle("GET /ready", check(true))
+	server := &http.Server{Handler: mux, ReadHeaderTimeout: commandTimeout, IdleTimeout: checkInterval}
+	context.AfterFunc(ctx, func() { _ = server.Close() })
+	wg.Go(func() { _ = server.Serve(listener) }) // it returns when the server is closed
+	return nil
+}

@@ -1,0 +1,254 @@
+package pooler
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+// target is one PgBouncer, as an agent sees it.
+type target struct {
+	console
+	// err is why the pooler cannot be paused, and hint is the remedy.
+	err  error
+	hint string
+
+	settings         row
+	databases, pools []row // those of this cluster
+	// whole is set if the pooler can be paused as a whole. Otherwise pausable lists the databases to pause.
+	whole    bool
+	pausable []string
+	routes   []endpoint // nil if a Supervisor probes the route
+
+	// claimed is set while the pooler has the marker of a pause, and sent once PAUSE may have reached it.
+	claimed, sent bool
+	stopRenewal   func()
+}
+
+func (t *target) supervised() bool { return slices.Contains(entries(t.settings), supervisedEntry) }
+
+// failure returns the error of t with its address and the remedy, or nil.
+func (t *target) failure() error {
+	switch {
+	case t.err == nil:
+		return nil
+	case t.hint == "":
+		return fmt.Errorf("pooler %s: %w", t.Address, t.err)
+	}
+	return fmt.Errorf("pooler %s: %w; %s", t.Address, t.err, t.hint)
+}
+
+// each calls fn concurrently for all targets that have not failed, and records its errors.
+func each(targets []*target, fn func(*target) error) {
+	var wg sync.WaitGroup
+	for _, t := range targets {
+		if t.err == nil {
+			wg.Go(func() { t.err = fn(t) })
+		}
+	}
+	wg.Wait()
+}
+
+func closeAll(targets []*target) {
+	for _, t := range targets {
+		t.close()
+	}
+}
+
+// find returns all poolers, without connecting. An address that cannot be resolved is returned as a target that has
+// failed.
+func (m *Manager) find(ctx context.Context, s config.Poolers) []*target {
+	password, err := s.ReadPassword()
+	var targets []*target
+	add := func(address string, failure error, hint string) {
+		if !slices.ContainsFunc(targets, func(t *target) bool { return t.Address == address }) {
+			login := endpoint{Address: address, User: s.UserName(), Password: password}
+			targets = append(targets, &target{console: console{endpoint: login}, err: failure, hint: hint})
+		}
+	}
+	for _, name := range s.Addresses {
+		if err != nil {
+			add(name, err, "")
+			continue
+		}
+		addresses, err := m.resolve(ctx, name)
+		if err != nil {
+			add(name, fmt.Errorf("could not find its addresses: %w", err), "check pgha.poolers.addresses")
+		}
+		for _, address := range addresses {
+			add(address, nil, "")
+		}
+	}
+	return targets
+}
+
+// open finds and inspects all poolers. The caller must close them.
+func (m *Manager) open(ctx context.Context, s config.Poolers) []*target {
+	targets := m.find(ctx, s)
+	each(targets, func(t *target) error { return t.inspect(ctx, s) })
+	if m.opts.Discover != nil { // its list includes pods that are starting or have just ended
+		targets = slices.DeleteFunc(targets, func(t *target) bool { return errors.Is(t.err, syscall.ECONNREFUSED) })
+	}
+	return targets
+}
+
+func (m *Manager) resolve(ctx context.Context, address string) ([]string, error) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	if m.opts.Discover != nil {
+		return m.opts.Discover(ctx)
+	}
+	host, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return nil, err
+	}
+	ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+	if err != nil {
+		return nil, err
+	}
+	// A name with addresses of both families usually lists each pooler twice.
+	hasV4 := slices.ContainsFunc(ips, func(ip netip.Addr) bool { return ip.Unmap().Is4() })
+	var list []string
+	for _, ip := range ips {
+		if ip.Unmap().Is4() == hasV4 {
+			list = append(list, net.JoinHostPort(ip.Unmap().String(), port))
+		}
+	}
+	slices.Sort(list)
+	return list, nil
+}
+
+// inspect reads what is needed to pause the pooler. It changes nothing.
+func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
+	if t.settings, err = t.console.settings(ctx); err != nil {
+		t.hint = "check that PgBouncer is running and reachable"
+		if rejected(err, "") {
+			t.hint = "check pgha.poolers.user and password, and PgBouncer's auth_file and admin_users"
+		}
+		return err
+	}
+	admins := strings.FieldsFunc(t.settings["admin_users"], func(r rune) bool { return r == ',' || r == ' ' })
+	if !slices.Contains(admins, t.User) {
+		t.hint = "add it to admin_users"
+		return fmt.Errorf("user %s may not pause the pools", t.User)
+	}
+	other := func(name string) bool {
+		return name == consoleDatabase || len(s.Databases) > 0 && !slices.Contains(s.Databases, name)
+	}
+	databases, err := t.query(ctx, "SHOW DATABASES")
+	if err != nil {
+		return err
+	}
+	pools, err := t.query(ctx, "SHOW POOLS")
+	if err != nil {
+		return err
+	}
+	t.databases = slices.DeleteFunc(databases, func(r row) bool { return other(r["name"]) })
+	t.pools = slices.DeleteFunc(pools, func(r row) bool { return other(r["database"]) })
+	t.selectDatabases(s.Databases)
+	if t.supervised() {
+		return nil
+	}
+	return t.findRoutes(s.Route)
+}
+
+// selectDatabases leaves out the databases in session mode, for which PAUSE would wait until all clients have left, and
+// those that someone else has paused.
+func (t *target) selectDatabases(configured []string) {
+	t.whole = len(configured) == 0 && t.settings["pool_mode"] != sessionMode
+	for _, db := range t.databases {
+		name := db["name"]
+		session := cmp.Or(db["pool_mode"], t.settings["pool_mode"]) == sessionMode ||
+			slices.ContainsFunc(t.pools, func(p row) bool { return p["database"] == name && p["pool_mode"] == sessionMode })
+		t.whole = t.whole && !session
+		if !session && db["paused"] != "1" {
+			t.pausable = append(t.pausable, name)
+		}
+	}
+	// A database from the wildcard entry is listed only while it is in use.
+	for _, name := range configured {
+		if t.settings["pool_mode"] != sessionMode && !slices.ContainsFunc(t.databases, func(db row) bool { return db["name"] == name }) {
+			t.pausable = append(t.pausable, name)
+		}
+	}
+	if t.whole {
+		t.pausable = nil
+	}
+}
+
+const sessionMode = "session"
+
+// findRoutes determines the addresses through which the pooler reaches the primary.
+func (t *target) findRoutes(configured string) error {
+	add := func(address string) {
+		if route := (endpoint{Address: address, User: t.User, Password: t.Password}); !slices.Contains(t.routes, route) {
+			t.routes = append(t.routes, route)
+		}
+	}
+	if configured != "" {
+		add(configured)
+		return nil
+	}
+	poolerHost, _, _ := net.SplitHostPort(t.Address)
+	for _, db := range t.databases {
+		host := db["host"]
+		if !t.whole && !slices.Contains(t.pausable, db["name"]) {
+			continue
+		}
+		if host == "" || strings.ContainsAny(host, "/@,") || isLoopback(host) && !isLoopback(poolerHost) {
+			t.hint = "set pgha.poolers.route, or run it with pgha-agent pooler"
+			return fmt.Errorf("the agent cannot probe host %q of database %s", printable(host), printable(db["name"]))
+		}
+		add(net.JoinHostPort(host, db["port"]))
+	}
+	return nil
+}
+
+func isLoopback(host string) bool {
+	ip, err := netip.ParseAddr(host)
+	return host == "localhost" || err == nil && ip.IsLoopback()
+}
+
+// checkRoutes fails if the agent could not detect the end of a change, so that the pause would last until its limit.
+func (t *target) checkRoutes(ctx context.Context) error {
+	err := probeRoutes(ctx, t.routes)
+	if err != nil {
+		t.hint = "check pg_hba for user " + t.User + ", and pgha.poolers.route and databases"
+	}
+	return err
+}
+
+// runningTransactions describes the sessions that hold a server connection.
+func (t *target) runningTransactions(ctx context.Context) string {
+	const shown = 5
+	servers, serversErr := t.query(ctx, "SHOW SERVERS")
+	clients, clientsErr := t.query(ctx, "SHOW CLIENTS")
+	if err := cmp.Or(serversErr, clientsErr); err != nil {
+		return "could not list them: " + err.Error()
+	}
+	var list []string
+	for _, client := range clients {
+		i := slices.IndexFunc(servers, func(s row) bool { return client["link"] != "" && s["ptr"] == client["link"] })
+		if i < 0 || !t.whole && !slices.Contains(t.pausable, client["database"]) {
+			continue
+		}
+		list = append(list, printable(fmt.Sprintf("pid %s (user %s, database %s, application %q, client %s)",
+			servers[i]["remote_pid"], client["user"], client["database"], client["application_name"], client["addr"])))
+	}
+	switch {
+	case len(list) == 0:
+		return "none is running now, so someone may have run RESUME"
+	case len(list) > shown:
+		list = append(list[:shown], fmt.Sprintf("and %d more", len(list)-shown))
+	}
+	return strings.Join(list, ", ")
+}

@@ -1,0 +1,28 @@
+package problem
+
+// Codes of the connection poolers in pgha.poolers.
+const (
+	PoolerUnavailable Code = "pooler_unavailable"
+	PoolerSlowRetry   Code = "pooler_slow_retry"
+	PoolerSetupFailed Code = "pooler_setup_failed"
+)
+
+func poolerCatalog() Catalog {
+	return Catalog{{
+		Code: PoolerUnavailable, Severity: Warning, Title: "a connection pooler cannot be paused",
+		Explanation: "The leader could not log in to the console of a pooler in `pgha.poolers`, or could not reach the " +
+			"primary through that pooler's route. Switchovers and restarts of the primary are refused. Failover and " +
+			"the shutdown of a host are not affected.",
+		Action: "Run `pghactl poolers`. Repair the pooler, remove it from `pgha.poolers`, or use `--without-poolers`.",
+	}, {
+		Code: PoolerSlowRetry, Severity: Warning, Title: "a connection pooler prolongs outages",
+		Explanation: "After a failed login to the server, PgBouncer rejects the clients of that pool for " +
+			"`server_login_retry`, which is 15 s by default. A failover causes such a login.",
+		Action: "Set `server_login_retry = 0.1` in `pgbouncer.ini`, and reload PgBouncer.",
+	}, {
+		Code: PoolerSetupFailed, Severity: Warning, Title: "could not prepare PostgreSQL for the poolers",
+		Explanation: "The leader could not create the poolers' role, or the lookup function in a database. Clients " +
+			"cannot log in to that database through a pooler. The leader retries every 5 s.",
+		Action: "Fix the cause in the message. If the poolers have their own list of users, set `pgha.poolers.auth_query: false`.",
+	}}
+}

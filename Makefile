@@ -277,8 +277,13 @@ chaos: deps build ## Inject random faults into a real cluster for MINUTES, in MO
 	@$(STAGE) --last chaos go run ./test/chaos -minutes $(MINUTES) -mode $(MODE) $(if $(SEED),-seed $(SEED)) $(CHAOS_ARGS)
 
 .PHONY: bench
-bench: deps build ## Measure the outage of each kind of fault, in milliseconds
+bench: build ## Compare outages and idle cost with Patroni, and update docs/performance.md and the README (as root)
+	@tools/deps.sh interop >/dev/null
 	@$(STAGE) --last bench go run ./test/bench $(BENCH_ARGS)
+
+.PHONY: bench-fleet
+bench-fleet: deps build ## Run up to 3,000 clusters on one etcd, and update docs/performance.md
+	@$(STAGE) --last bench-fleet go run ./test/fleet $(BENCH_ARGS)
 
 .PHONY: bench-tls
 bench-tls: deps build ## Compare switchover and quorum failover with and without TLS (as root)

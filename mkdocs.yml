@@ -65,6 +65,7 @@ nav:
       - concepts/health.md
       - concepts/safety.md
       - security.md
+      - performance.md
       - concepts/limitations.md
       - concepts/glossary.md
   - Reference:

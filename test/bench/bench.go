@@ -2,95 +2,77 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
-	"os"
 	"regexp"
-	"slices"
 	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// series holds the outages of one fault for one kind of client.
+// series holds the runs of one row for one contender.
 type series struct {
-	Mode    cluster.Mode    `json:"mode"`
-	TTL     time.Duration   `json:"ttl_ns"`
-	Fault   string          `json:"fault"`
-	Client  string          `json:"client"`
-	Outages []time.Duration `json:"outages_ns"`
+	Contender string `json:"contender"`
+	Row       row    `json:"row"`
+	// Direct and Proxy hold the outage of each run for the two clients.
+	Direct []time.Duration `json:"direct_ns"`
+	Proxy  []time.Duration `json:"haproxy_ns"`
 	// Lost counts the lost rows of all runs, out of Acked.
 	Lost  int `json:"lost"`
 	Acked int `json:"acked"`
 	// Overlaps counts violations of the single-writer guarantee in all runs.
 	Overlaps int `json:"overlaps"`
+	// Failure is the error of a run that did not complete.
+	Failure string `json:"failure,omitempty"`
+
+	bench *bench
+	took  time.Duration // by the last run
 }
 
 // bench is one cluster under measurement.
 type bench struct {
-	c    *cluster.Cluster
-	o    options
-	mode cluster.Mode
-	ttl  time.Duration
+	setup
+	c *cluster.Cluster
+	o options
+	// resumeProxy is set while HAProxy is suspended.
+	resumeProxy func() error
+	failed      bool
 }
 
-func (b *bench) standbys() int { return len(b.c.Members) - 1 }
-
-// start starts pgha or Patroni on every member. Both get the same configuration.
-func (b *bench) start() error {
-	if b.o.patroni != "" {
-		for _, m := range b.c.Members {
-			if err := m.Install(b.o.patroni); err != nil {
-				return err
-			}
-		}
-	}
-	return b.c.StartAll()
+// suspendProxy stops the health checks, which would take CPU time from the cluster that is being measured.
+func (b *bench) suspendProxy() (err error) {
+	b.resumeProxy, err = b.c.Proxy.Suspend()
+	return err
 }
 
-func (b *bench) all(ctx context.Context, r *result) error {
-	if err := b.start(); err != nil {
-		return err
+// ready waits until every standby streams and could replace the primary, and returns the primary.
+func (b *bench) ready(ctx context.Context) (*cluster.Member, error) {
+	primary, err := b.c.WaitHealthy(ctx, len(b.c.Members)-1, 2*time.Minute)
+	if err == nil {
+		err = b.c.WaitSynchronous(ctx, primary, time.Minute)
 	}
-	if _, err := b.c.WaitHealthy(ctx, b.standbys(), 2*time.Minute); err != nil {
-		return err
+	if err == nil {
+		err = b.waitPublished(ctx)
 	}
-	if b.o.idle > 0 {
-		for _, measure := range []func(context.Context) (idle, error){b.idleWithoutChecks, b.idleWithChecks} {
-			rest, err := measure(ctx)
-			if err != nil {
-				return err
-			}
-			r.Idle = append(r.Idle, rest)
-		}
-	}
-	for _, f := range faultTable() {
-		if !slices.Contains(b.o.faults, f.name) {
-			continue
-		}
-		proxy := series{Mode: b.mode, TTL: b.ttl, Fault: f.name, Client: "haproxy"}
-		direct := series{Mode: b.mode, TTL: b.ttl, Fault: f.name, Client: "direct"}
-		for i := range b.o.runs {
-			if err := b.once(ctx, f, &proxy, &direct); err != nil {
-				return fmt.Errorf("%s, run %d: %w", f.name, i+1, err)
-			}
-			fmt.Fprintf(os.Stderr, "%s ttl %s %s %d/%d: haproxy %d ms, direct %d ms\n", b.mode, b.ttl, f.name, i+1, b.o.runs,
-				proxy.Outages[i].Milliseconds(), direct.Outages[i].Milliseconds())
-		}
-		r.Outages = append(r.Outages, proxy, direct)
-	}
-	return nil
+	return primary, err
 }
 
-// once injects a fault while both clients write, and records the results of each.
-func (b *bench) once(ctx context.Context, f fault, proxy, direct *series) error {
-	old, err := b.c.WaitHealthy(ctx, b.standbys(), time.Minute)
+// prepare waits until a new cluster is ready.
+func (b *bench) prepare(ctx context.Context) error {
+	_, err := b.ready(ctx)
+	return err
+}
+
+// once injects a fault while both clients write, and adds the results to s.
+func (b *bench) once(ctx context.Context, f fault, s *series) (err error) {
+	if b.resumeProxy != nil {
+		if err := b.resumeProxy(); err != nil {
+			return err
+		}
+	}
+	defer func() { err = errors.Join(err, b.suspendProxy()) }()
+	old, err := b.ready(ctx)
 	if err != nil {
-		return err
-	}
-	if err := b.c.WaitSynchronous(ctx, old, time.Minute); err != nil {
-		return err
-	}
-	if err := b.waitPublished(ctx); err != nil {
 		return err
 	}
 	if _, err := old.SQL(ctx, "DROP TABLE IF EXISTS ledger"); err != nil {
@@ -105,10 +87,9 @@ func (b *bench) once(ctx context.Context, f fault, proxy, direct *series) error 
 		defer w.Stop()
 		writers = append(writers, w)
 	}
-	for _, w := range writers {
-		if err := w.WaitAcks(ctx, b.o.hz, 20*time.Second); err != nil {
-			return err
-		}
+	// The delay varies by up to a second between runs, so that the faults do not hit the same point of a polling loop.
+	if err := writers[0].WaitAcks(ctx, b.o.hz/2+len(s.Direct)*38%100*b.o.hz/100, 20*time.Second); err != nil {
+		return err
 	}
 	at := cluster.Mono()
 	if err := f.inject(ctx, b.c, old); err != nil {
@@ -126,35 +107,37 @@ func (b *bench) once(ctx context.Context, f fault, proxy, direct *series) error 
 	if err := f.heal(ctx, b.c, old); err != nil {
 		return err
 	}
-	primary, err := b.c.WaitHealthy(ctx, b.standbys(), 2*time.Minute)
+	primary, err := b.c.WaitHealthy(ctx, len(b.c.Members)-1, 2*time.Minute)
 	if err != nil {
 		return err
 	}
-	for i, s := range []*series{proxy, direct} {
-		report := writers[i].Stop()
-		acks := writers[i].Ledger.Acks()
-		s.Outages = append(s.Outages, cluster.Outage(acks, at, until).Length())
-		lost, err := b.c.Verify(ctx, primary, writers[i].Ledger)
+	for _, w := range writers {
+		report := w.Stop()
+		lost, err := b.c.Verify(ctx, primary, w.Ledger)
 		if err != nil {
 			return err
 		}
-		s.Lost, s.Acked, s.Overlaps = s.Lost+len(lost), s.Acked+len(acks), s.Overlaps+len(report.Certain())+len(report.Forks)
+		s.Lost, s.Acked, s.Overlaps = s.Lost+len(lost), s.Acked+report.Acks, s.Overlaps+len(report.Certain())+len(report.Forks)
 	}
+	s.Proxy = append(s.Proxy, cluster.Outage(writers[0].Ledger.Acks(), at, until).Length())
+	s.Direct = append(s.Direct, cluster.Outage(writers[1].Ledger.Acks(), at, until).Length())
 	return nil
 }
 
-// waitResumed waits until every client has written for a second after the fault, on another
-// server if the fault moves the primary.
+// waitResumed waits until every client has written for half a second after the fault: in new sessions if the fault
+// restarts the server, and on another server if it moves the primary.
 func (b *bench) waitResumed(ctx context.Context, f fault, old *cluster.Member, writers []*cluster.Writer, at time.Duration) error {
-	return b.c.WaitFor(ctx, 2*time.Minute, "writes to resume", func(context.Context) (bool, string) {
+	return b.c.WaitFor(ctx, time.Minute, "writes to resume", func(context.Context) (bool, string) {
 		for _, w := range writers {
-			after := 0
+			after, earlier := 0, map[int64]bool{}
 			for _, a := range w.Ledger.Acks() {
-				if a.Sent > at && (!f.moves || a.Server != old.PG()) {
+				if a.Sent <= at {
+					earlier[int64(a.PID)] = true
+				} else if (!f.moves || a.Server != old.PG()) && (!f.restarts || !earlier[int64(a.PID)]) {
 					after++
 				}
 			}
-			if after < b.o.hz {
+			if after < b.o.hz/2 {
 				return false, fmt.Sprintf("%d writes acknowledged after the fault", after)
 			}
 		}

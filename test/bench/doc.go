@@ -1,8 +1,7 @@
-// Command bench measures how long clients cannot write for each kind of fault, and the resource usage of an idle agent.
-// With -patroni it measures the outages of Patroni under the same conditions.
+// Command bench compares pgha with Patroni: how long clients cannot write after each kind of fault, and the resource
+// usage of an idle agent. It publishes the results in docs/performance.md, which describes the method, and in the README.
 //
 // An outage is the longest gap between two acknowledged writes around the fault. Two clients each write 100 rows a
-// second and retry after a failure: one through HAProxy with the shipped health checks, and one with a connection
-// string that lists every member. On a machine with two cores an undisturbed writer sees gaps of up to 150 ms, so the
-// fault "none" measures that baseline.
+// second and retry after a failure: one through HAProxy, and one with a connection string that lists every member. The
+// fault "none" measures the gaps that an undisturbed writer sees.
 package main

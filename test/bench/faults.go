@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/test/cluster"
@@ -16,6 +17,10 @@ type fault struct {
 	heal   func(ctx context.Context, c *cluster.Cluster, old *cluster.Member) error
 	// moves is set if another member must become primary.
 	moves bool
+	// restarts is set if the sessions of the primary must end.
+	restarts bool
+	// expires is set if Patroni has to wait for its lease to expire.
+	expires bool
 	// lasts is the minimum duration of the fault, in multiples of ttl.
 	lasts int
 }
@@ -31,7 +36,8 @@ func faultTable() []fault {
 			inject: func(ctx context.Context, _ *cluster.Cluster, m *cluster.Member) error {
 				return m.Kill9(ctx, cluster.Postmaster)
 			},
-			heal: nothing,
+			heal:     nothing,
+			restarts: true,
 		},
 		{
 			name: "node",
@@ -41,7 +47,7 @@ func faultTable() []fault {
 			heal: func(ctx context.Context, _ *cluster.Cluster, m *cluster.Member) error {
 				return m.PowerOn(ctx)
 			},
-			moves: true,
+			moves: true, expires: true,
 		},
 		{
 			name: "partition",
@@ -51,10 +57,10 @@ func faultTable() []fault {
 			heal: func(ctx context.Context, _ *cluster.Cluster, m *cluster.Member) error {
 				return m.Heal(ctx)
 			},
-			moves: true,
+			moves: true, expires: true,
 		},
-		{name: "freeze-agent", inject: freeze(cluster.Agent), heal: thaw, moves: true},
-		{name: "freeze-node", inject: freeze(cluster.Node), heal: thaw, moves: true},
+		{name: "freeze-agent", inject: freeze(cluster.Agent), heal: thaw, moves: true, expires: true},
+		{name: "freeze-node", inject: freeze(cluster.Node), heal: thaw, moves: true, expires: true},
 		{
 			name: "etcd",
 			inject: func(ctx context.Context, c *cluster.Cluster, _ *cluster.Member) error {
@@ -62,9 +68,27 @@ func faultTable() []fault {
 				return err
 			},
 			heal:  func(ctx context.Context, c *cluster.Cluster, _ *cluster.Member) error { return c.Etcd.Restore(ctx) },
-			lasts: 2,
+			lasts: 2, expires: true,
 		},
 	}
+}
+
+// faultNamed returns the fault with the given name, or the zero value.
+func faultNamed(name string) fault {
+	for _, f := range faultTable() {
+		if f.name == name {
+			return f
+		}
+	}
+	return fault{}
+}
+
+func faultNames() string {
+	var names []string
+	for _, f := range faultTable() {
+		names = append(names, f.name)
+	}
+	return strings.Join(names, ", ")
 }
 
 func freeze(kinds cluster.Kind) func(context.Context, *cluster.Cluster, *cluster.Member) error {

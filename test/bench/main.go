@@ -2,40 +2,52 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	"github.com/pgha/pgha/test/benchreport"
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// patroniMinTTL is the shortest ttl that Patroni supports.
-const patroniMinTTL = 20 * time.Second
+// publishedRows are the rows of the published table.
+const publishedRows = "switchover/async,switchover/quorum,postmaster/async,postmaster/quorum,node/quorum,node/async/3s"
 
 type options struct {
-	runs   int
-	ttls   []time.Duration
-	modes  []string
-	faults []string
-	idle   time.Duration
-	json   string
-	etcd   int
-	hz     int
-	tls    bool
-	// patroni is the path of a Patroni executable to measure instead of pgha, or empty.
-	patroni string
+	runs, slowRuns int
+	rows           []row
+	idle, budget   time.Duration
+	json, from     string
+	etcd, hz       int
+	tls, publish   bool
+	// patroni is the path of Patroni's executable, and before a directory with another pgha-agent. Both may be empty.
+	patroni, before string
+}
+
+// row is one measured situation.
+type row struct {
+	Fault string       `json:"fault"`
+	Mode  cluster.Mode `json:"mode"`
+	// TTL applies to pgha. Patroni always runs with its minimum.
+	TTL time.Duration `json:"ttl_ns"`
 }
 
 // result holds all measurements of one invocation.
 type result struct {
-	Started time.Time `json:"started"`
-	Outages []series  `json:"outages"`
-	Idle    []idle    `json:"idle"`
+	Started  time.Time `json:"started"`
+	Machine  string    `json:"machine"`
+	Versions []string  `json:"versions"`
+	Command  string    `json:"command"`
+	Rows     []row     `json:"rows"`
+	Outages  []*series `json:"outages"`
+	Idle     []idle    `json:"idle"`
 }
 
 func main() {
@@ -53,83 +65,100 @@ func main() {
 
 func parse() (options, error) {
 	var o options
-	ttls := flag.String("ttl", "10s,5s", "values of ttl to measure")
-	modes := flag.String("modes", "async,any", "replication modes to measure: async, any (one standby), sync, quorum")
-	faults := flag.String("faults", "none,switchover,postmaster,node,partition", "faults to inject")
-	flag.IntVar(&o.runs, "n", 5, "runs of each fault")
-	flag.DurationVar(&o.idle, "idle", time.Minute, "how long to measure an idle cluster; 0 skips it")
-	flag.StringVar(&o.json, "json", "", "also write the results as JSON to this `file`; - is standard output")
+	rows := flag.String("rows", publishedRows, "what to measure, as FAULT/MODE[/TTL]; modes: async, any, sync, quorum; faults: "+faultNames())
+	flag.IntVar(&o.runs, "n", 5, "runs of each row")
+	flag.IntVar(&o.slowRuns, "n-slow", 2, "runs of the rows in which Patroni waits for its lease to expire")
+	flag.DurationVar(&o.budget, "budget", 0, "start no further round of runs that would end after this total time; 0 is no limit")
+	flag.DurationVar(&o.idle, "idle", time.Minute, "how long to measure idle clusters; 0 skips it")
+	flag.StringVar(&o.patroni, "patroni", "/usr/bin/patroni", "Patroni's `executable`; empty measures pgha alone")
+	flag.StringVar(&o.before, "before", "", "also measure the pgha-agent in this `directory`; its results are not published")
+	flag.BoolVar(&o.publish, "publish", true, "update docs/performance.md and the README, unless -rows, -patroni, -etcd or -hz is set")
+	flag.StringVar(&o.json, "json", "dist/bench.json", "write all measurements to this `file`")
+	flag.StringVar(&o.from, "from", "", "report the measurements in this JSON `file` instead of measuring")
 	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on separate nodes")
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
 	flag.BoolVar(&o.tls, "compare-tls", false, "only compare switchover and quorum failover with and without pgha.tls")
-	flag.StringVar(
-		&o.patroni,
-		"patroni",
-		"",
-		"measure the Patroni `executable` at this path instead of pgha; requires -idle 0 and -ttl 20s or more",
-	)
 	flag.Parse()
-	o.modes, o.faults = strings.Split(*modes, ","), strings.Split(*faults, ",")
-	for text := range strings.SplitSeq(*ttls, ",") {
-		ttl, err := time.ParseDuration(text)
+	flag.Visit(func(f *flag.Flag) { // the documents describe the default method
+		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, f.Name)
+	})
+	for text := range strings.SplitSeq(*rows, ",") {
+		r, err := parseRow(text)
 		if err != nil {
-			return o, fmt.Errorf("flag -ttl: %w", err)
+			return o, fmt.Errorf("flag -rows: %q: %w", text, err)
 		}
-		o.ttls = append(o.ttls, ttl)
+		o.rows = append(o.rows, r)
 	}
-	for _, name := range o.faults {
-		if !slices.ContainsFunc(faultTable(), func(f fault) bool { return f.name == name }) {
-			return o, fmt.Errorf("flag -faults: unknown fault %q", name)
-		}
-	}
-	if o.patroni != "" && (o.idle > 0 || slices.Min(o.ttls) < patroniMinTTL) {
-		return o, fmt.Errorf("flag -patroni: requires -idle 0 and a -ttl of at least %s", patroniMinTTL)
-	}
-	if o.runs < 1 {
-		return o, fmt.Errorf("flag -n: expected at least 1")
+	if o.runs < 1 || o.slowRuns < 1 {
+		return o, errors.New("flags -n and -n-slow: expected at least 1")
 	}
 	return o, nil
+}
+
+func parseRow(text string) (r row, err error) {
+	name, rest, _ := strings.Cut(text, "/")
+	mode, ttl, _ := strings.Cut(rest, "/")
+	r = row{Fault: name, Mode: cluster.Mode(mode), TTL: defaultTTL}
+	if faultNamed(name).name == "" {
+		return r, fmt.Errorf("unknown fault; use one of %s", faultNames())
+	}
+	if ttl != "" {
+		if r.TTL, err = time.ParseDuration(ttl); err != nil {
+			return r, err
+		}
+	}
+	return r, new(cluster.Options).SetMode(r.Mode)
 }
 
 func run(ctx context.Context, o options) error {
 	if o.tls {
 		return compareTLS(ctx, o)
 	}
-	r := result{Started: time.Now().UTC()}
-	for _, mode := range o.modes {
-		for _, ttl := range o.ttls {
-			if err := r.measure(ctx, o, cluster.Mode(mode), ttl); err != nil {
-				return fmt.Errorf("mode %s, ttl %s: %w", mode, ttl, err)
-			}
-		}
+	r := &result{Started: time.Now().UTC(), Machine: benchreport.Machine(), Rows: o.rows, Command: o.command()}
+	var err error
+	if o.from != "" {
+		err = benchreport.Load(o.from, r)
+	} else {
+		err = errors.Join(r.measure(ctx, o), benchreport.Save(o.json, r))
 	}
-	r.print(os.Stdout)
-	return cluster.WriteJSON(o.json, r)
+	fmt.Print(r.text())
+	if err != nil {
+		return err
+	}
+	if o.publish {
+		root, err := cluster.RepoRoot()
+		if err != nil {
+			return err
+		}
+		if err := r.publish(root); err != nil {
+			return err
+		}
+		fmt.Println("updated README.md, docs/performance.md and", filepath.Join("docs", chartFile))
+	}
+	return r.failures()
 }
 
-// measure starts a cluster for one mode and ttl and injects every selected fault.
-func (r *result) measure(ctx context.Context, o options, mode cluster.Mode, ttl time.Duration) error {
-	options := cluster.Options{
-		Scope: "bench", Network: cluster.Namespaces, HAProxy: true, EtcdMembers: o.etcd,
-		TTL: ttl, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
-		// Patroni refuses to run as root.
-		AsPostgres: o.patroni != "", Idle: true,
+// command returns the command that repeats the published part of this run.
+func (o options) command() string {
+	var args []string
+	flag.Visit(func(f *flag.Flag) {
+		if slices.Contains([]string{"n", "n-slow", "idle"}, f.Name) {
+			args = append(args, "-"+f.Name, f.Value.String())
+		}
+	})
+	return benchreport.Command("bench", args)
+}
+
+// failures returns an error for each run that did not complete, and for each violation of pgha's guarantees.
+func (r *result) failures() error {
+	var errs []error
+	for _, s := range r.Outages {
+		if s.Failure != "" {
+			errs = append(errs, fmt.Errorf("%s, %s: %s", s.Contender, s.Row, s.Failure))
+		}
+		if s.Contender == pgha && (s.Overlaps > 0 || s.Lost > 0 && s.Row.Mode != cluster.Asynchronous) {
+			errs = append(errs, fmt.Errorf("%s, %s: %d rows lost, %d overlapping writes", s.Contender, s.Row, s.Lost, s.Overlaps))
+		}
 	}
-	if err := options.SetMode(mode); err != nil {
-		return err
-	}
-	c, err := cluster.Start(ctx, options)
-	if err != nil {
-		return err
-	}
-	b := &bench{c: c, o: o, mode: mode, ttl: ttl}
-	err = b.all(ctx, r)
-	if err != nil {
-		c.Options.KeepDir = true
-		fmt.Fprintln(os.Stderr, "bench: logs are kept in", c.Dir)
-	}
-	if closed := c.Close(); err == nil {
-		err = closed
-	}
-	return err
+	return errors.Join(errs...)
 }

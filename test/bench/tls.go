@@ -18,7 +18,7 @@ func compareTLS(ctx context.Context, o options) (err error) {
 	for _, secure := range []bool{false, true} {
 		options := cluster.Options{
 			Scope: "bench", Network: cluster.Namespaces, HAProxy: true, Etcd: cluster.EtcdSeparate, EtcdMembers: o.etcd,
-			TLS: secure, TTL: o.ttls[0], LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
+			TLS: secure, TTL: defaultTTL, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
 		}
 		if err := options.SetMode(cluster.Quorum); err != nil {
 			return err
@@ -28,27 +28,27 @@ func compareTLS(ctx context.Context, o options) (err error) {
 			return startErr
 		}
 		defer func() { err = errors.Join(err, c.Close()) }()
-		pair = append(pair, &bench{c: c, o: o, mode: cluster.Quorum, ttl: options.TTL})
+		pair = append(pair, &bench{c: c, o: o, setup: setup{pgha, cluster.Quorum, defaultTTL}})
 	}
 	fmt.Printf("%-11s %5s %18s %15s %6s\n", "fault", "runs", "without TLS (ms)", "with TLS (ms)", "ratio")
 	for _, f := range faultTable() {
 		if !slices.Contains([]string{"switchover", "node"}, f.name) {
 			continue
 		}
-		var proxy, direct [2]series
+		var runs [2]series
 		for run := range o.runs {
 			for i, b := range pair {
-				if err := b.once(ctx, f, &proxy[i], &direct[i]); err != nil {
+				if err := b.once(ctx, f, &runs[i]); err != nil {
 					return fmt.Errorf("%s, TLS %t, run %d: %w", f.name, b.c.Options.TLS, run+1, err)
 				}
-				if s := direct[i]; s.Lost+s.Overlaps > 0 {
+				if s := runs[i]; s.Lost+s.Overlaps > 0 {
 					return fmt.Errorf("%s, TLS %t: %d rows lost, %d overlaps", f.name, b.c.Options.TLS, s.Lost, s.Overlaps)
 				}
 			}
 			fmt.Fprintf(os.Stderr, "%s %d/%d: without TLS %d ms, with TLS %d ms\n", f.name, run+1, o.runs,
-				direct[0].Outages[run].Milliseconds(), direct[1].Outages[run].Milliseconds())
+				runs[0].Direct[run].Milliseconds(), runs[1].Direct[run].Milliseconds())
 		}
-		plain, secure := cluster.Median(direct[0].Outages), cluster.Median(direct[1].Outages)
+		plain, secure := cluster.Median(runs[0].Direct), cluster.Median(runs[1].Direct)
 		fmt.Printf("%-11s %5d %18d %15d %6.2f\n", f.name, o.runs, plain.Milliseconds(), secure.Milliseconds(),
 			float64(secure)/float64(plain))
 	}

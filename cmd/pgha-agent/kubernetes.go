@@ -87,12 +87,29 @@ func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string,
 	})
 	if k.Proxy != "" {
 		add("kubernetes proxies", func(ctx context.Context, env feature.Env) {
-			api.MonitorProxies(ctx, k.Proxy, cluster.Leads, env.Problems, log)
+			api.MonitorProxies(ctx, k.Proxy, kube.HAProxyProbePort, cluster.Leads, env.Problems, log)
+		})
+	}
+	if k.Pooler != "" {
+		add("kubernetes poolers", func(ctx context.Context, env feature.Env) {
+			api.MonitorProxies(ctx, k.Pooler, kube.PoolerProbePort, cluster.Leads, env.Problems, log)
 		})
 	}
 	add("kubernetes events", func(ctx context.Context, _ feature.Env) {
 		api.PublishProblems(ctx, c.Name, func() []problem.Problem { return p.agent.State().Loop.Problems }, log)
 	})
+}
+
+// discoverPoolers returns a function that lists the pods of a StatefulSet of poolers, or nil if there is none.
+func discoverPoolers(statefulSet string) func(context.Context) ([]string, error) {
+	if statefulSet == "" {
+		return nil
+	}
+	api, err := kube.InCluster()
+	if err != nil {
+		return func(context.Context) ([]string, error) { return nil, err }
+	}
+	return api.Poolers(statefulSet).Addresses
 }
 
 // clusterAdapter presents the agent's view of the cluster to package kube.

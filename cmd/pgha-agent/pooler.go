@@ -29,6 +29,7 @@ func (p *parts) addPoolers(host *feature.Host, c *config.Config, log *zap.Logger
 	p.poolers = pooler.NewManager(pooler.Options{
 		Settings: func() config.Poolers { return p.agent.Settings().Config.Pgha.Poolers },
 		Connect:  p.pg.Connect, Log: log,
+		Discover: discoverPoolers(c.Pgha.Kubernetes.Pooler),
 		RoleChange: func() (epoch uint64, planned bool) {
 			const recent = 30 * time.Second
 			records := rolechange.Decode(p.agent.StoreSnapshot())

@@ -1,4 +1,5 @@
-# PostgreSQL with pgha and pgBackRest. The image also contains HAProxy and postgres_exporter, for use in separate containers.
+# PostgreSQL with pgha and pgBackRest. The image also contains HAProxy, PgBouncer and postgres_exporter, for use in
+# separate containers.
 # Build it from the root of the repository:
 #
 #     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) --build-arg PG_MAJOR=15 -t pgha .
@@ -44,10 +45,10 @@ RUN set -eux; \
     locale-gen; \
     apt-cache show "postgresql-$PG_MAJOR" 2>/dev/null | grep -q '^Version:' || sh /usr/share/postgresql-common/pgdg/apt.*.sh -y; \
     apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" "postgresql-client-$PG_MAJOR" pgbackrest haproxy \
-        prometheus-postgres-exporter; \
+        pgbouncer prometheus-postgres-exporter; \
     rm -rf /var/lib/apt/lists/*; \
     install -d -o postgres -g postgres -m 0755 /etc/pgha /docker-entrypoint-initdb.d /etc/pgbackrest/conf.d; \
-    install -d -o postgres -g postgres -m 0750 /backups; \
+    install -d -o postgres -g postgres -m 0750 /backups /run/pgha-pooler /etc/pgha-pooler-tls; \
     install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data; \
     install -d -o postgres -g postgres -m 3777 /run/postgresql
 COPY deploy/docker/check-pgbackrest /usr/lib/pgha/
@@ -66,7 +67,7 @@ COPY --from=programs /usr/bin/pgha-* /usr/bin/
 COPY --from=build /out/pghactl /usr/lib/pgha/
 COPY deploy/docker/entrypoint deploy/docker/environment deploy/docker/post-bootstrap deploy/docker/pgha.yml /usr/lib/pgha/
 COPY deploy/docker/monitor-role deploy/prometheus/monitor-role.sql deploy/prometheus/exporter-queries.yml /usr/lib/pgha/
-COPY deploy/docker/pghactl deploy/docker/postgres-exporter /usr/bin/
+COPY deploy/docker/pghactl deploy/docker/postgres-exporter deploy/docker/pooler-certificate /usr/bin/
 COPY deploy/docker/pgha-initdb /usr/lib/postgresql/${PG_MAJOR}/bin/
 RUN set -eux; \
     ln -s pghactl /usr/lib/pgha/patronictl; \

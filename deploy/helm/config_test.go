@@ -63,7 +63,7 @@ func TestAgentConfig_LoadsWithoutWarnings(t *testing.T) {
 					continue
 				}
 				c := set.Spec.Template.Spec.Containers[0]
-				if c.Name == "haproxy" {
+				if c.Name == "haproxy" || c.Name == "pgbouncer" {
 					continue
 				}
 				if c.Name == "etcd" {

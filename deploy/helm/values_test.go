@@ -26,7 +26,9 @@ var invalidValues = []struct{ values, message string }{
 	// Values of the operators.
 	{"numberOfInstances: 2", `numberOfInstances=2: use replicas`},
 	{"enableMasterLoadBalancer: true", `use service.type=LoadBalancer`},
-	{"pooling: {enabled: true}", `pooling is not supported yet`},
+	{"pooling: {enabled: true}", `use pooler.enabled`},
+	{"pooler: {enabled: true, settings: {pool_mode: session}}", `pooler.settings.pool_mode="session": use pooler.poolMode`},
+	{"{pooler: {enabled: true}, tls: {internal: true, existingSecret: a}}", `pooler.tls.existingSecret="": is required`},
 	{"monitoring: {pgmonitor: {}}", `use monitoring.enabled`},
 	{"monitoring: {enabled: true}", `set access.monitoring`},
 	{"shareProcessNamespace: true", `the fencer must be PID 1`},

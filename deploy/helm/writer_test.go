@@ -36,6 +36,8 @@ type writer struct {
 	nextID  atomic.Int64
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
+	// reconnects makes every second write the last one of its connection.
+	reconnects atomic.Bool
 
 	mu          sync.Mutex
 	acked       []int64
@@ -74,6 +76,9 @@ func (r *release) startWriter(service string, timeout time.Duration) *writer {
 		w.wg.Go(func() {
 			for ctx.Err() == nil {
 				err := w.session(ctx)
+				if err == nil {
+					continue
+				}
 				w.mu.Lock()
 				w.lastError = err
 				w.errors++
@@ -109,12 +114,13 @@ func (w *writer) connect(ctx context.Context) (*pgx.Conn, error) {
 		return nil, err
 	}
 	config.DialFunc = w.dial
+	config.DefaultQueryExecMode = pgx.QueryExecModeExec // a pooler in transaction mode keeps no prepared statements
 	ctx, cancel := context.WithTimeout(ctx, w.timeout/2)
 	defer cancel()
 	return pgx.ConnectConfig(ctx, config)
 }
 
-// session writes on one connection until a write fails.
+// session writes on one connection until a write fails, or it is time to reconnect.
 func (w *writer) session(ctx context.Context) error {
 	conn, err := w.connect(ctx)
 	if err != nil {
@@ -141,6 +147,9 @@ func (w *writer) session(ctx context.Context) error {
 		w.lastAck, w.acked, w.errorsAtAck = now, append(w.acked, id), w.errors
 		w.mu.Unlock()
 		time.Sleep(writeInterval)
+		if w.reconnects.Load() && id%2 == 0 {
+			return nil
+		}
 	}
 }
 

@@ -219,6 +219,8 @@ type Kubernetes struct {
 	// Proxy names the StatefulSet of the proxies. If it is set, the leader removes unresponsive proxies from their
 	// Service.
 	Proxy string `yaml:"proxy"`
+	// Pooler names the StatefulSet of the poolers. Their Service is maintained likewise, and their pods are paused.
+	Pooler string `yaml:"pooler"`
 }
 
 // ManagedBy selects the supervisor that starts and restarts the embedded etcd member. There must be only one, because

@@ -85,6 +85,7 @@ func ownVariables() []variable {
 		{"DECLARED", "pgha.declared"},
 		{"BACKUP", "pgha.backup"},
 		{"TAGS", "tags"},
+		{"KUBERNETES_POOLER", "pgha.kubernetes.pooler"},
 		{"POSTGRESQL_PG_HBA", "postgresql.pg_hba"},
 		{"CLUSTER_SECRET", "pgha.tls.secret"},
 		{"CLUSTER_SECRET_FILE", "pgha.tls.secret_file"},

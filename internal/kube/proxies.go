@@ -22,22 +22,29 @@ const servesLabel = "serves"
 
 const (
 	proxyProbeInterval = 400 * time.Millisecond
-	proxyProbePort     = "7000" // HAProxy's metrics port, so that a probe opens no database connection
 	// proxyFailureThreshold is the number of consecutive failed probes after which a proxy is removed.
 	proxyFailureThreshold = 2
 	// proxyProblemDelay is how long all proxies must be unreachable before the leader reports a problem. A proxy has
 	// an address some seconds before it listens.
-	proxyProblemDelay  = 20 * time.Second
-	proxyProblemSource = "kubernetes proxies"
+	proxyProblemDelay = 20 * time.Second
 )
 
-// MonitorProxies maintains the Service membership of the proxies in StatefulSet name until ctx is canceled. The leader
-// reports a problem if it cannot reach any proxy.
-func (c *Client) MonitorProxies(ctx context.Context, name string, isLeader func() bool, problems problem.Reporter, log *zap.Logger) {
+// The ports that MonitorProxies probes. They serve metrics, so that a probe opens no database connection.
+const (
+	HAProxyProbePort = "7000"
+	PoolerProbePort  = "9127"
+)
+
+// MonitorProxies maintains the Service membership of the proxies or poolers in StatefulSet name until ctx is canceled.
+// The leader reports a problem if it cannot connect to port on any of them.
+func (c *Client) MonitorProxies(
+	ctx context.Context, name, port string, isLeader func() bool, problems problem.Reporter, log *zap.Logger,
+) {
 	m := proxyMonitor{
-		set: podSet{api: c, name: name}, failures: map[string]int{}, probe: probeProxy, problems: problems, log: log,
+		set: podSet{api: c, name: name}, failures: map[string]int{}, port: port, problems: problems, log: log,
+		probe: func(ctx context.Context, ip string) bool { return probePort(ctx, ip, port) },
 	}
-	defer problems.Clear(proxyProblemSource)
+	defer problems.Clear(m.problemSource())
 	tick := time.NewTicker(proxyProbeInterval)
 	defer tick.Stop()
 	for {
@@ -52,6 +59,7 @@ func (c *Client) MonitorProxies(ctx context.Context, name string, isLeader func(
 
 type proxyMonitor struct {
 	set      podSet
+	port     string
 	probe    func(ctx context.Context, ip string) bool
 	problems problem.Reporter
 	log      *zap.Logger
@@ -61,6 +69,8 @@ type proxyMonitor struct {
 	lastError        string
 	unreachableSince time.Time // zero unless all probes of the leader fail
 }
+
+func (m *proxyMonitor) problemSource() string { return "kubernetes " + m.set.name }
 
 // refresh reads the proxies' addresses when they are due.
 func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
@@ -143,21 +153,21 @@ func (m *proxyMonitor) reportUnreachable(unreachable bool) {
 	switch {
 	case !unreachable && !m.unreachableSince.IsZero():
 		m.unreachableSince = time.Time{}
-		m.problems.Clear(proxyProblemSource)
+		m.problems.Clear(m.problemSource())
 	case !unreachable:
 	case m.unreachableSince.IsZero():
 		m.unreachableSince = time.Now()
 	case time.Since(m.unreachableSince) >= proxyProblemDelay:
-		m.problems.Set(proxyProblemSource, problem.New(problem.ProxyUnreachable,
-			"could not connect to port %s of any pod of %s, so the application Service may have no endpoints",
-			proxyProbePort, m.set.name,
-		).WithRemedy("check that the proxy pods run and that NetworkPolicies allow the members to reach that port"))
+		m.problems.Set(m.problemSource(), problem.New(problem.ProxyUnreachable,
+			"could not connect to port %s of any pod of %s, so its Service may have no endpoints",
+			m.port, m.set.name,
+		).WithRemedy("check that these pods run and that NetworkPolicies allow the members to reach that port"))
 	}
 }
 
-func probeProxy(ctx context.Context, ip string) bool {
+func probePort(ctx context.Context, ip, port string) bool {
 	d := net.Dialer{Timeout: proxyProbeInterval / 2}
-	conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort(ip, proxyProbePort))
+	conn, err := d.DialContext(ctx, "tcp", net.JoinHostPort(ip, port))
 	if err != nil {
 		return false
 	}

@@ -4,10 +4,12 @@ package image
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -18,15 +20,16 @@ import (
 const project = prefix + "compose"
 
 func compose(ctx context.Context, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, "podman-compose", append([]string{"-p", project, "-f", "../../deploy/compose/compose.yml"}, args...)...)
-	cmd.Env = append(os.Environ(), "POSTGRES_PASSWORD="+password, "BACKUP=/backups")
+	files := []string{"-p", project, "-f", "../../deploy/compose/compose.yml", "-f", "../../deploy/compose/pooler.yml"}
+	cmd := exec.CommandContext(ctx, "podman-compose", append(files, args...)...)
+	cmd.Env = append(os.Environ(), "POSTGRES_PASSWORD="+password, "BACKUP=/backups", "POOLER_PASSWORD=pooler-"+password)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
 }
 
 func service(name string) string { return project + "_" + name + "_1" }
 
-// The unmodified compose file is tested from `up` to `down`.
+// The unmodified compose files are tested from `up` to `down`.
 func TestCompose_Lifecycle(t *testing.T) {
 	if out, err := compose(t.Context(), "up", "--detach", "--no-build"); err != nil {
 		t.Fatalf("%v\n%s", err, out)
@@ -52,6 +55,7 @@ func TestCompose_Lifecycle(t *testing.T) {
 		return err == nil && regexp.MustCompile(`\d{8}-\d{6}F`).MatchString(out), fmt.Sprint(out, err)
 	})
 
+	t.Run("pooled clients survive a switchover", func(t *testing.T) { leader = switchOverPooled(t, leader) })
 	t.Run("sessions survive an agent crash", func(t *testing.T) { crashAgent(t, service(leader)) })
 	t.Run("no row is lost when all containers are frozen", func(t *testing.T) { freezeAll(t, leader) })
 	t.Run("a standby stops promptly without etcd", func(t *testing.T) { stopWithoutEtcd(t) })
@@ -68,6 +72,56 @@ func TestCompose_Lifecycle(t *testing.T) {
 			}
 		}
 	})
+}
+
+// switchOverPooled switches over while one session writes through the pooler, and returns the new leader.
+func switchOverPooled(t *testing.T, leader string) string {
+	if out, err := sql(t, service(leader), "CREATE ROLE shop LOGIN PASSWORD 'shop'; CREATE TABLE pooled (n int); GRANT ALL ON pooled TO shop"); err != nil {
+		t.Fatal(out, err)
+	}
+	const target = "host=pooler port=6432 user=shop password=shop dbname=postgres sslmode=verify-full sslrootcert=/etc/pgha-pooler-tls/ca.crt"
+	client := []string{"exec", service("pooler"), "psql", "-XAtq", "-v", "ON_ERROR_STOP=1", target}
+	until(t, "the pooler accepts a client", func() (bool, string) {
+		out, err := try(t.Context(), "podman", append(client, "-c", "SELECT 1")...)
+		return err == nil, fmt.Sprint(out, err)
+	})
+	session := exec.CommandContext(t.Context(), "podman", slices.Insert(client, 1, "--interactive")...)
+	input, err := session.StdinPipe()
+	var output strings.Builder
+	session.Stdout, session.Stderr = &output, &output
+	if err = errors.Join(err, session.Start()); err != nil {
+		t.Fatal(err)
+	}
+	stop, sent := make(chan struct{}), make(chan int, 1)
+	go func() {
+		defer input.Close()
+		for n := 1; ; n++ {
+			fmt.Fprintln(input, "INSERT INTO pooled VALUES (1);")
+			select {
+			case <-stop:
+				sent <- n
+				return
+			case <-t.Context().Done():
+				return
+			case <-time.After(20 * time.Millisecond):
+			}
+		}
+	}()
+	until(t, "the first pooled write", func() (bool, string) {
+		out, err := sql(t, service(leader), "SELECT count(*) > 0 FROM pooled")
+		return out == "t", fmt.Sprint(out, err)
+	})
+	podman(t, "exec", service(leader), "pghactl", "switchover", "--force")
+	now := waitForCluster(t, service("a"), 2)
+	close(stop)
+	want := strconv.Itoa(<-sent)
+	if err := session.Wait(); err != nil || now == leader {
+		t.Fatalf("the leader was %s and is now %s; the client ended with %v: %s", leader, now, err, output.String())
+	}
+	if out, err := sql(t, service(now), "SELECT count(*) FROM pooled"); out != want {
+		t.Errorf("found %s of %s rows (%v)", out, want, err)
+	}
+	return now
 }
 
 // crashAgent kills the leader's agent while a session through the proxy is active.

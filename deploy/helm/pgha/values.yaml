@@ -17,7 +17,7 @@ fullnameOverride: "" # replaces the whole name
 # Cluster name in etcd (default: NAMESPACE-RELEASE-pgha). Clusters that share an etcd must use different scopes.
 scope: ""
 
-# The image for PostgreSQL, etcd and HAProxy, built from deploy/docker/Dockerfile.
+# The image for PostgreSQL, etcd, HAProxy and PgBouncer, built from deploy/docker/Dockerfile.
 image:
   repository: pgha # include a registry that the nodes can reach: registry.example.com/pgha
   tag: "" # default: the chart's appVersion
@@ -175,6 +175,23 @@ proxy:
   nodeSelector: {} # default: the top-level nodeSelector
   tolerations: [] # default: the top-level tolerations
 
+# PgBouncer, behind the Service RELEASE-pgha-pooler. It holds its clients' queries during a planned change of the primary.
+pooler:
+  enabled: false # a change replaces the members' pods
+  replicas: 2 # each has its own pools, so PostgreSQL needs max_connections for all of them
+  poolMode: transaction # or statement; in session mode a switchover disconnects the clients
+  settings: {} # any other PgBouncer setting, for example {default_pool_size: 25, max_client_conn: 1000}
+  # Default: the top-level image. Replacing a pooler disconnects its clients, so pin these to upgrade only the members.
+  image: {repository: "", tag: ""}
+  tls: {existingSecret: ""} # Secret with tls.crt and tls.key for the clients (default: issued by the cluster's CA)
+  service: {type: ClusterIP, annotations: {}, loadBalancerSourceRanges: []} # see service
+  drainSeconds: 30 # how long a terminating pooler keeps serving its remaining clients
+  resources: {requests: {cpu: 100m}, limits: {memory: 256Mi}} # per PgBouncer; its pod also has a proxy's containers
+  antiAffinity: preferred # spread the poolers across nodes: preferred or required
+  affinity: {} # replaces antiAffinity and the spread across zones
+  nodeSelector: {} # default: the top-level nodeSelector
+  tolerations: [] # default: the top-level tolerations
+
 # The Service RELEASE-pgha, which applications connect to.
 service:
   type: ClusterIP # or NodePort, LoadBalancer
@@ -194,7 +211,7 @@ access:
   # Clients of PostgreSQL: "cluster" (any pod, plus external clients unless service.type is ClusterIP), "namespace",
   # or a list of NetworkPolicy peers such as [{podSelector: {matchLabels: {app: shop}}}, {ipBlock: {cidr: 10.0.0.0/8}}].
   from: cluster
-  monitoring: [] # NetworkPolicy peers that may scrape metrics on ports 8008 (agents), 9187 (exporters) and 7000 (proxy)
+  monitoring: [] # NetworkPolicy peers that may scrape metrics on ports 8008 (agents), 9187 (exporters), 7000 (proxy) and 9127 (poolers)
 
 # Metrics, alerts and dashboards (docs/how-to/monitoring.md). Also set access.monitoring.
 monitoring:

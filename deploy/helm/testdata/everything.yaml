@@ -26,6 +26,7 @@ instances: [{name: reports, replicas: 2, zone: west, tags: {nofailover: true, no
 sidecars: [{name: uploader, image: "registry.example.com/uploader:1", volumeMounts: [{name: exchange, mountPath: /exchange}]}]
 extraVolumes: [{name: exchange, emptyDir: {}}]
 extraVolumeMounts: [{name: exchange, mountPath: /exchange}]
+pooler: {enabled: true, replicas: 3, poolMode: statement, tls: {existingSecret: mine}, antiAffinity: required}
 proxy: {replicas: 3, maxReplicas: 6, maximumLag: 1GB}
 service: {type: LoadBalancer, annotations: {example.com/internal: "true"}, loadBalancerSourceRanges: [10.0.0.0/8]}
 roleLabel: {name: spilo-role, primary: master, replica: replica}

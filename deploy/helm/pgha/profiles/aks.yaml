@@ -14,6 +14,7 @@ etcd:
 # For clients outside of Kubernetes, also set type: LoadBalancer. The address is then private to your network.
 service: &service
   annotations: {service.beta.kubernetes.io/azure-load-balancer-internal: "true"}
+pooler: {enabled: true, service: *service}
 # Backups to Blob Storage. Dumps use the workload identity, which needs the role Storage Blob Data Contributor. The
 # image's pgBackRest cannot use it, so store a SAS token in the Secret backup-keys as PGBACKREST_REPO1_AZURE_KEY. Uncomment:
 # serviceAccount: {annotations: {azure.workload.identity/client-id: 00000000-0000-0000-0000-000000000000}}

@@ -19,6 +19,7 @@ service: &service
     service.beta.kubernetes.io/aws-load-balancer-type: external,
     service.beta.kubernetes.io/aws-load-balancer-nlb-target-type: ip,
     service.beta.kubernetes.io/aws-load-balancer-scheme: internal}
+pooler: {enabled: true, service: *service}
 # Backups to S3 with an IAM role for the service account (IRSA). The role needs s3:ListBucket, s3:GetObject,
 # s3:PutObject, s3:DeleteObject and s3:AbortMultipartUpload. Uncomment:
 # serviceAccount: {annotations: {eks.amazonaws.com/role-arn: "arn:aws:iam::111122223333:role/database"}}

@@ -14,6 +14,7 @@ etcd:
 # For clients outside of Kubernetes, also set type: LoadBalancer. The address is then private to your network.
 service: &service
   annotations: {networking.gke.io/load-balancer-type: Internal}
+pooler: {enabled: true, service: *service}
 # Backups to Cloud Storage with Workload Identity. The Google service account needs roles/storage.objectUser on the
 # bucket. Uncomment:
 # serviceAccount: {annotations: {iam.gke.io/gcp-service-account: database@PROJECT.iam.gserviceaccount.com}}

@@ -19,6 +19,7 @@ etcd:
 service: &service
   type: LoadBalancer
   annotations: {metallb.io/address-pool: postgres}
+pooler: {enabled: true, service: *service}
 # Backups to a volume that Longhorn replicates and shares over NFS. Copy them out of the cluster too, or use an S3 server
 # as in docs/how-to/kubernetes-backups.md. Uncomment:
 # backupStorage: {volume: {enabled: true, size: 200Gi, storageClass: longhorn}}

@@ -68,7 +68,7 @@ dataSource.pgbackrest: &source use dataSource.cluster (the scope of the source) 
 dataSource.postgresCluster: *source
 dataSource.volumes: use persistence.name and fullnameOverride to match the names of the existing claims
 imagePullSecrets: use image.pullSecrets
-connectionPooler: &pooling connection pooling is not supported yet; run PgBouncer next to your application and point it at the Service
+connectionPooler: &pooling use pooler.enabled, pooler.replicas, pooler.poolMode and pooler.settings
 enableConnectionPooler: *pooling
 pgbouncer: *pooling
 proxy.pgBouncer: *pooling
@@ -126,7 +126,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if and $v.strict (has (toString $v.synchronousMode) (list "off" "false")) }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
-{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkPooler" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
 {{- if $errors }}
 {{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}
@@ -173,6 +173,7 @@ is accepted, since it may be created later. */}}
   (list "credentials.existingSecret" $v.credentials.existingSecret (ternary (list "superuser" "standby") (list "superuser") $v.standby.enabled))
   (list "tls.clusterSecret" $v.tls.clusterSecret (list "secret" "ca.crt"))
   (list "tls.existingSecret" $v.tls.existingSecret (concat (list "tls.crt" "tls.key") (ternary (list "ca.crt") list $v.tls.internal)))
+  (list "pooler.tls.existingSecret" $v.pooler.tls.existingSecret (list "tls.crt" "tls.key"))
   (list "etcd.tlsSecret" $v.etcd.tlsSecret (list "ca.crt" "tls.crt" "tls.key")) }}
 {{- $secret := dict }}{{ if index . 1 }}{{ $secret = lookup "v1" "Secret" $.Release.Namespace (index . 1) }}{{ end }}
 {{- $missing := list }}{{ range last . }}{{ if not (dig "data" . "" $secret) }}{{ $missing = append $missing . }}{{ end }}{{ end }}

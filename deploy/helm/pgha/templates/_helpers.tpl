@@ -151,6 +151,16 @@ securityContext:
 resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- end }}
 
+{{/* The resources of a container that runs only a small command of pgha-agent. */}}
+{{- define "pgha.helperResources" -}}
+{requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 64Mi}}
+{{- end }}
+
+{{/* Keeps a container of a terminating pod running as long as another one listens on the given port. */}}
+{{- define "pgha.outlive" -}}
+lifecycle: {preStop: {exec: {command: [bash, -c, "while : </dev/tcp/127.0.0.1/{{ . }}; do sleep 0.5; done; true"]}}}
+{{- end }}
+
 {{/* A volume claim template: (list $ VALUES NAME COMPONENT) */}}
 {{- define "pgha.claim" -}}
 - metadata:

@@ -90,7 +90,7 @@ data:
         listen_peer: 0.0.0.0:2380
         join: {{ include "pgha.etcdHosts" . }}
 {{- end }}
-{{- if .Values.proxy.enabled }}
+{{- if include "pgha.usesHAProxy" . }}
   haproxy.cfg: |
     {{- tpl (.Files.Get "haproxy.cfg") . | nindent 4 }}
 {{- end }}

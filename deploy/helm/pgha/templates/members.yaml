@@ -55,6 +55,9 @@ spec:
 {{- if .Values.monitoring.enabled }}
             - monitor
 {{- end }}
+{{- if .Values.pooler.enabled }}
+            - pooler
+{{- end }}
 {{- end }}
           volumeMounts: [{{ $token }}]
 {{- end }}
@@ -89,6 +92,12 @@ spec:
             - {name: KUBERNETES_GATEWAY_SOCKET, value: /run/pgha-gateway/socket}
 {{- if .Values.monitoring.enabled }}
             {{- include "pgha.monitorPassword" . | nindent 12 }}
+{{- end }}
+{{- if .Values.pooler.enabled }}
+            - {name: PGHA_KUBERNETES_POOLER, value: {{ include "pgha.name" . }}-pooler}
+            # This address only names the poolers. The agents connect to each pod.
+            - {name: PGHA_POOLERS_ADDRESSES, value: "{{ include "pgha.name" . }}-pooler:5432"}
+            {{- include "pgha.poolerPassword" . | nindent 12 }}
 {{- end }}
 {{- with $secret := .Values.notify.existingSecret }}
             - {name: PGHA_NOTIFY_MIN_SEVERITY, value: {{ quote $.Values.notify.minSeverity }}}
@@ -145,8 +154,12 @@ spec:
 {{- end }}
         # RBAC cannot limit a patch to labels, so this container holds the token and refuses all other changes.
         - name: gateway
-          {{- include "pgha.container" (list $ (dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "64Mi")) false) | nindent 10 }}
+          {{- include "pgha.container" (list $ (include "pgha.helperResources" $ | fromYaml) false) | nindent 10 }}
           command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
+{{- if .Values.pooler.enabled }}
+          # A leader that is stopping needs the addresses of the poolers.
+          {{ include "pgha.outlive" 8008 }}
+{{- end }}
           volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $token }}]
 {{- if .Values.monitoring.enabled }}
         {{- include "pgha.exporter" . | nindent 8 }}

@@ -4,11 +4,12 @@
 {{- /* The jobs and target labels are those that the alerts and dashboards select. */}}
 {{- $jobs := dict "member" (dict "agent" "pgha" "exporter" "pgha-postgres") }}
 {{- if .Values.proxy.enabled }}{{ $_ := set $jobs "proxy" (dict "metrics" "pgha-haproxy") }}{{ end }}
+{{- if .Values.pooler.enabled }}{{ $_ := set $jobs "pooler" (dict "pooler-metrics" "pgha-pooler") }}{{ end }}
 {{- range $component, $ports := $jobs }}
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: PodMonitor
-metadata: {{- include "pgha.monitoringMetadata" (list $ $component (ternary "" "-proxy" (eq $component "member"))) | nindent 2 }}
+metadata: {{- include "pgha.monitoringMetadata" (list $ $component (ternary "" (print "-" $component) (eq $component "member"))) | nindent 2 }}
 spec:
   selector: {{ include "pgha.pods" (list $ $component) }}
   podMetricsEndpoints:

@@ -17,50 +17,15 @@ spec:
         # The leader sets "yes" when the proxy responds, and any agent sets "no" when it stops responding. This
         # removes a failed node from the Service long before Kubernetes detects the failure.
         serves: {{ ternary "no" "yes" .Values.rbac.create | quote }}
-      annotations: {{- include "pgha.annotations" (list $ (tpl (.Files.Get "haproxy.cfg") .)) | nindent 8 }}
+      annotations: {{- include "pgha.annotations" (list $ (include "pgha.haproxyFiles" .)) | nindent 8 }}
     spec:
       {{- include "pgha.pod" (list $ "proxy") | nindent 6 }}
       automountServiceAccountToken: false
       containers:
-        - name: haproxy
-          {{- include "pgha.container" (list $ .Values.proxy.resources false) | nindent 10 }}
-          command: [haproxy, -W, -db, -f, /etc/pgha/haproxy.cfg]
-          env:
-            {{- include "pgha.field" (list "POD_IP" "status.podIP") | nindent 12 }}
-          ports:
-            - {name: primary, containerPort: 5432}
-            - {name: standbys, containerPort: 5433}
-            - {name: metrics, containerPort: 7000}
-          readinessProbe:
-            httpGet: {path: /alive, port: metrics}
-            periodSeconds: 5
-          lifecycle:
-            # Wait until the leader has removed this pod from the Service, then close its sessions one at a time.
-            preStop: {exec: {command: [sh, -c, sleep 8; pgha-agent end-sessions /tmp/haproxy.sock]}}
-          volumeMounts:
-            {{- include "pgha.mounts" . | nindent 12 }}
-        - name: addresses
-          {{- include "pgha.container" (list $ (dict "requests" (dict "cpu" "10m" "memory" "64Mi") "limits" (dict "memory" "64Mi")) false) | nindent 10 }}
-          # The proxies face the clients, so they have no credentials. They read the addresses from the agents.
-          command:
-            - pgha-agent
-            - addresses
-            - https://{{ include "pgha.name" . }}-agents:8008
-            - /tmp/haproxy.sock
-            - {{ print "--scope=" (include "pgha.scope" .) | quote }}
-            - --ca-file=/etc/pgha-ca/ca.crt
-{{- if .Values.tls.internal }}
-            - --member-name={{ include "pgha.name" . }}-members
-{{- end }}
-          volumeMounts:
-            - {name: ca, mountPath: /etc/pgha-ca}
-            {{- include "pgha.mounts" . | nindent 12 }}
-      volumes:
-        - name: ca
-          secret:
-            secretName: {{ include "pgha.internalTLS" . | default (include "pgha.clusterSecret" .) | quote }}
-            items: [{key: ca.crt, path: ca.crt}]
-        {{- include "pgha.volumes" . | nindent 8 }}
+{{- /* Wait until the leader has removed this pod from the Service, then close its sessions one at a time. */}}
+{{- $stop := "lifecycle: {preStop: {exec: {command: [sh, -c, sleep 8; pgha-agent end-sessions /tmp/haproxy.sock]}}}" }}
+        {{- include "pgha.haproxyContainers" (list $ .Values.proxy.resources $stop "") | nindent 8 }}
+      volumes: {{- include "pgha.haproxyVolumes" . | nindent 8 }}
 {{- end }}
 {{- if include "pgha.scalesProxy" . }}
 ---

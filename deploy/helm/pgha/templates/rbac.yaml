@@ -31,6 +31,15 @@ rules:
 {{- end }}
     verbs: [get, patch]
 {{- end }}
+{{- if $v.pooler.enabled }}
+  # The same applies to the poolers, whose addresses the agents also need.
+  - apiGroups: [""]
+    resources: [pods]
+    resourceNames: {{- range until (int $v.pooler.replicas) }}
+      - {{ $name }}-pooler-{{ . }}
+{{- end }}
+    verbs: [get, patch]
+{{- end }}
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: {{- range include "pgha.statefulSets" . | fromJsonArray }}
@@ -38,6 +47,9 @@ rules:
 {{- end }}
 {{- if $v.proxy.enabled }}
       - {{ $name }}-proxy
+{{- end }}
+{{- if $v.pooler.enabled }}
+      - {{ $name }}-pooler
 {{- end }}
 {{- if include "pgha.deploysEtcd" . }}
       - {{ $name }}-etcd

@@ -42,7 +42,7 @@ spec:
   ports:
     - {name: postgres, port: 5432, targetPort: postgres}
 {{- end }}
-{{- if $v.proxy.enabled }}
+{{- if include "pgha.usesHAProxy" . }}
 ---
 # The proxies' first contact with the agents. Unlike the name of a pod, it follows a new address without a DNS delay.
 apiVersion: v1

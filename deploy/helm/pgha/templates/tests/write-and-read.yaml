@@ -33,6 +33,10 @@ spec:
           primary="psql -qtAX -v ON_ERROR_STOP=1 -h {{ include "pgha.name" . }} -p 5432"
           $primary -c 'CREATE TABLE IF NOT EXISTS pgha_helm_test (written text)' -c "INSERT INTO pgha_helm_test VALUES ('$HOSTNAME')"
           echo "wrote a row through {{ include "pgha.name" . }}:5432"
+{{- if .Values.pooler.enabled }}
+          psql -qtAX -h {{ include "pgha.name" . }}-pooler -c 'SELECT FROM pgha_helm_test'
+          echo "read the table through {{ include "pgha.name" . }}-pooler:5432"
+{{- end }}
 {{- if gt (include "pgha.memberNames" . | fromJsonArray | len) 1 }}
           standby="psql -qtAX -h {{ include "pgha.name" . }}{{ ternary " -p 5433" "-replica" .Values.proxy.enabled }}"
           for try in $(seq 30); do

@@ -1,0 +1,35 @@
+package kube
+
+import (
+	"context"
+	"strings"
+	"testing"
+)
+
+func TestPoolers_ListsThoseThatMayHaveClients(t *testing.T) {
+	down := map[string]bool{}
+	s, m, _ := newProxyMonitor(t, down)
+	poolers := m.set.api.Poolers("proxy")
+	poolers.probe = func(_ context.Context, ip string) bool { return !down[ip] }
+	check := func(step, want string) {
+		t.Helper()
+		if got, err := poolers.Addresses(t.Context()); err != nil || strings.Join(got, " ") != want {
+			t.Errorf("%s: got %q, %v; want %q", step, got, err, want)
+		}
+	}
+	s.down = true
+	if got, err := poolers.Addresses(t.Context()); err == nil {
+		t.Errorf("got %q without any response of the API server", got)
+	}
+	s.down = false
+	check("outside the Service, but responding", "10.0.0.0:6432 10.0.0.1:6432")
+	m.reconcile(t.Context(), true)
+	down["10.0.0.1"] = true
+	check("unresponsive, but still in the Service", "10.0.0.0:6432 10.0.0.1:6432")
+	for range proxyFailureThreshold {
+		m.reconcile(t.Context(), true)
+	}
+	check("removed from the Service", "10.0.0.0:6432")
+	s.down = true
+	check("API server down", "10.0.0.0:6432")
+}

@@ -237,8 +237,8 @@ func (w *configWriter) writeMain() error {
 	if string(old) == text {
 		return nil
 	}
-	// Changing the upstream or the synchronous standbys is urgent and cannot produce an invalid configuration, so skip
-	// validation in that case.
+	// Changing the role, the upstream or the synchronous standbys is urgent and cannot produce an invalid configuration,
+	// so skip validation, which starts a program, in that case.
 	if w.compare(string(old), text); !w.onlyReplication() {
 		if err := errors.Join(w.s.dropRefused(w), w.applyShared()); err != nil {
 			return err
@@ -293,14 +293,23 @@ func (w *configWriter) compare(old, text string) {
 	}
 }
 
-// onlyReplication reports whether the only changes are those that pgha makes during a failover.
+// onlyReplication reports whether the only changes are those that pgha makes during a role change. Their values are
+// always valid, and a reload applies them.
 func (w *configWriter) onlyReplication() bool {
 	quick := func(n string) bool {
+		value, set := w.settings[n]
 		switch n {
-		case "primary_conninfo", "primary_slot_name", "synchronous_standby_names":
+		case "primary_conninfo", "primary_slot_name", "synchronous_standby_names",
+			"restore_command", "archive_cleanup_command", "recovery_end_command":
 			return true
+		case "recovery_min_apply_delay":
+			return !set || value == "0"
+		case "wal_receiver_timeout": // pgha's default, which is not in settings
+			return !set
+		case "restart_after_crash", "hot_standby_feedback":
+			return !set || value == "on" || value == "off"
 		}
-		return (n == "restore_command" || n == "recovery_min_apply_delay") && w.restoreOff
+		return false
 	}
 	return len(w.changed.Settings) > 0 && !slices.ContainsFunc(w.changed.Settings, func(n string) bool { return !quick(n) })
 }

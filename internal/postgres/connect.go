@@ -144,6 +144,7 @@ func (s *Server) connectLocal(
 		}
 		maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings(), superuserSettings()))
 		maps.Copy(cfg.RuntimeParams, settings)
+		cfg.BuildContextWatcherHandler = newGracefulCancel
 		conn, err := openSession(ctx, cfg)
 		if err == nil {
 			if err = s.verifyDataDir(ctx, conn); err == nil {
@@ -152,7 +153,7 @@ func (s *Server) connectLocal(
 			closeConn(conn)
 		}
 		errs = append(errs, err)
-		if ctx.Err() != nil {
+		if ctx.Err() != nil || sqlState(err) == codeCannotConnectNow { // the other address would give the same response
 			break
 		}
 	}

@@ -249,7 +249,7 @@ func (s *Server) observeOnce(ctx context.Context) (Observation, error) {
 	}
 	var text, replies []byte
 	if err := o.conn.QueryRow(ctx, o.query, loaded).Scan(&text, &replies); err != nil {
-		o.drop()
+		o.dropAfter(err)
 		return Observation{}, err
 	}
 	row, err := o.read(text, replies)
@@ -271,7 +271,7 @@ func (s *Server) observeOnce(ctx context.Context) (Observation, error) {
 		obs.CancelledWaits, err = s.cancelledWaits(ctx, obs, row.Waits)
 	}
 	if err != nil {
-		o.drop()
+		o.dropAfter(err)
 	}
 	return obs, err
 }

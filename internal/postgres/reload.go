@@ -118,7 +118,7 @@ func (s *Server) withConn(ctx context.Context, fn func(*pgx.Conn) error) error {
 	}
 	err := fn(o.conn)
 	if err != nil {
-		o.drop()
+		o.dropAfter(err)
 	}
 	return err
 }

@@ -81,6 +81,8 @@ type syncState struct {
 	incarnation Incarnation
 	loaded      time.Time // when the server loaded the configuration
 	proven      bool
+	// shown is the incarnation in which LoadSync has seen text after a reload.
+	shown Incarnation
 	// possiblyActive lists the standbys in earlier settings that have not been proven to be replaced.
 	possiblyActive []string
 	// unproven lists the standbys that may be ahead of this primary and do not count until they are seen to follow it.
@@ -133,16 +135,24 @@ const loadTimeout = 500 * time.Millisecond
 // that commits will wait after promotion. It returns once the persistent session shows the new value. That session
 // reloads only after the postmaster has, and the promotion is a later signal to the same postmaster. LoadSync opens no
 // new session, which on a busy server would take longer than all the other steps.
+//
+// The reload is skipped if an earlier call has loaded the same value into this incarnation.
 func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Incarnation, error) {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	text, _, err := s.writeSync(want)
+	if before := s.sync.shownBy(text); err == nil && before.Checkpointer != 0 {
+		if o, err := s.Observe(ctx); err == nil && o.SyncNames == text && o.Incarnation() == before {
+			return before, nil
+		}
+	}
 	if err == nil {
 		err = reload(ctx)
 	}
 	for err == nil {
 		var o Observation
 		if o, err = s.Observe(ctx); err == nil && o.SyncNames == text {
+			s.sync.setShown(text, o.Incarnation())
 			return o.Incarnation(), nil
 		}
 		if err == nil {
@@ -150,6 +160,24 @@ func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload
 		}
 	}
 	return Incarnation{}, fmt.Errorf("could not load synchronous_standby_names: %w", err)
+}
+
+// shownBy returns the incarnation that has loaded text since it was written, or the zero value.
+func (k *syncState) shownBy(text string) Incarnation {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.text != text {
+		return Incarnation{}
+	}
+	return k.shown
+}
+
+func (k *syncState) setShown(text string, by Incarnation) {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if k.text == text {
+		k.shown = by
+	}
 }
 
 // writeSync updates the file and invalidates the proof. It returns the text and every name that a WAL sender may still
@@ -169,6 +197,9 @@ func (s *Server) writeSync(want election.SyncSetting) (text string, named []stri
 	was, err := s.patchConfig(map[string]string{SyncNamesSetting: text})
 	if err != nil {
 		return "", nil, err
+	}
+	if was[SyncNamesSetting] != text || s.sync.text != text {
+		s.sync.shown = Incarnation{}
 	}
 	s.sync.proven, s.sync.text = false, text
 	for _, t := range []string{text, was[SyncNamesSetting]} {

@@ -9,6 +9,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -268,11 +269,15 @@ func (a *Agent) Decided(v *election.View, p *election.Plan) {
 }
 
 // AfterActions runs after the member has started a plan. It reconciles background state and returns the time until the next
-// scheduled restart (0 if none). A non-nil error makes the agent exit.
+// scheduled restart or postponed task (0 if none). A non-nil error makes the agent exit.
 func (a *Agent) AfterActions(ctx context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
 	a.reconcile(v)
 	a.metrics.loop(a.Now()-v.Now, p.Actions)
-	return a.restarts.until(time.Now()), a.exitReason(ctx, v, *p)
+	soon := a.restarts.until(time.Now())
+	if routine := a.tasks.RoutineIn(); routine > 0 {
+		soon = min(cmp.Or(soon, routine), routine)
+	}
+	return soon, a.exitReason(ctx, v, *p)
 }
 
 // reconcile updates the problems and callbacks that depend on v, and starts the tasks that are due.

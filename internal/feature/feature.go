@@ -63,7 +63,7 @@ type Env struct {
 type Task struct {
 	Name string
 	// Interval is the minimum time between two starts, at least one second. A due task starts after the agent's next
-	// decision, which is up to loop_wait later.
+	// decision, which is up to loop_wait later, and not within a second after a step of a leader change.
 	Interval time.Duration
 	// Timeout limits one run. The default is one minute.
 	Timeout time.Duration

@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
 	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/stall"
 )
@@ -32,6 +33,8 @@ const (
 	promoteTimeout = election.Minute
 	// unblockReplayInterval is how often a promotion terminates the sessions that block replay.
 	unblockReplayInterval = 200 * time.Millisecond
+	// promotionObserveInterval is how often a promotion queries the progress of replay.
+	promotionObserveInterval = 100 * time.Millisecond
 )
 
 // serverRun prepares starts, promotions and stops of the local server, which the fencer executes.
@@ -131,6 +134,10 @@ func (s *serverRun) startInEnglish(ctx context.Context, start, write func() erro
 }
 
 func (s *serverRun) Accepts(ctx context.Context) bool {
+	// Each connection attempt would fork a process and log an error, while the server needs the CPU for its recovery.
+	if pm, err := s.pg.Data.ReadPIDFile(); err == nil && pm.Status == "starting" {
+		return false
+	}
 	ready, _ := s.pg.Ready(ctx)
 	return ready == postgres.Accepting
 }
@@ -260,6 +267,9 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	postmaster, _, _ := s.fencer.Server()
 	written := "" // the replay's write counter when it first stalled
 	for moved, freed := s.Now(), s.Now(); ; {
+		if !s.awaitEndOfRecovery(ctx) {
+			return ctx.Err()
+		}
 		octx, cancel := context.WithTimeout(ctx, observeTimeout)
 		o, err := s.pg.ObserveOrRead(octx)
 		cancel()
@@ -287,10 +297,18 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 			s.pg.UnblockReplay(ctx)
 			freed = s.Now()
 		}
-		if !host.Sleep(ctx, member.PollInterval) {
-			return ctx.Err()
+	}
+}
+
+// awaitEndOfRecovery waits until pg_control shows a primary, for at most promotionObserveInterval. Reading the file
+// costs the server nothing, unlike a query. It returns false if ctx has ended.
+func (s *serverRun) awaitEndOfRecovery(ctx context.Context) bool {
+	for until := s.Now() + promotionObserveInterval; host.Sleep(ctx, member.PollInterval); {
+		if c, err := s.pg.Data.Control(); err == nil && c.State == wal.InProduction || s.Now() >= until {
+			return true
 		}
 	}
+	return false
 }
 
 // BeforeStop runs before_stop. The stop proceeds even if the script fails (row H-214).

@@ -60,6 +60,13 @@ func (s *serverSync) commitsWait() bool {
 }
 
 func (s *serverSync) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
+	// A preloaded standby needs no proof. A promotion waits for this call, and the proof would open a session and then
+	// wait for a restartpoint to end.
+	if setting.Wait > 0 && s.lastObservation().Role == election.RoleStandby && s.commitsWait() {
+		if incarnation, err := s.pg.LoadSync(ctx, setting, s.reload); err == nil && s.Preloaded(incarnation) {
+			return member.SyncProof{Loaded: true}, nil
+		}
+	}
 	res, err := s.pg.SetSync(ctx, setting, s.reload)
 	return member.SyncProof{Applied: res.Applied, Loaded: res.Loaded || res.Standby && s.commitsWait(), Why: res.Why}, err
 }

@@ -129,3 +129,24 @@ func TestSyncTasks_RecoverFromPanic(t *testing.T) {
 		t.Errorf("got %+v and problems %v", proof, problems)
 	}
 }
+
+func TestSetSync_PreloadedStandbyNeedsNoProof(t *testing.T) {
+	for name, r := range map[string]struct {
+		change func(*syncServer)
+		did    string
+	}{
+		"preloaded standby": {func(*syncServer) {}, "load [b]"},
+		"primary":           {func(s *syncServer) { s.seen.Role = election.RolePrimary }, "set 1 of [b]"},
+		"not preloaded":     {func(s *syncServer) { s.part.SetPreloaded(postgres.Incarnation{}) }, "set 1 of [b]"},
+		"just restarted":    {func(s *syncServer) { s.loadedBy.Checkpointer++ }, "load [b], set 1 of [b]"},
+	} {
+		s := synchronous()
+		s.seen.Role = election.RoleStandby
+		s.part.SetPreloaded(s.seen.Incarnation())
+		r.change(s)
+		proof, err := s.part.SetSync(t.Context(), election.SyncSetting{Wait: 1, Names: []string{"b"}})
+		if did := s.Take(); err != nil || proof.Applied || proof.Loaded != (r.did == "load [b]") || did != r.did {
+			t.Errorf("%s: got %+v, error %v, calls %q", name, proof, err, did)
+		}
+	}
+}

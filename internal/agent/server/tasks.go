@@ -62,6 +62,7 @@ func (s *Server) Tasks() []*task.Task {
 		{
 			Step:  task.Named("check for blocked writes"),
 			While: writable, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findObstacles),
+			Routine: true,
 		},
 		{
 			Step:  task.Named("complete a smart shutdown that waits for clients"),
@@ -74,9 +75,10 @@ func (s *Server) Tasks() []*task.Task {
 		{
 			Step:  task.Named("check for full file systems"),
 			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
+			Routine: true,
 		},
-		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork},
-		{Step: task.Named("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork},
+		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork, Routine: true},
+		{Step: task.Named("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
 	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle))
 }
@@ -87,10 +89,12 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 		{
 			Step:  task.Named("measure the space left for WAL"),
 			While: responding, Interval: walSpaceInterval, Timeout: 2 * walSpaceRun, Due: s.walSpaceWork,
+			Routine: true,
 		},
 		{
 			Step:  task.Named("check that a clone or rewind would be possible"),
 			While: responding, Interval: readinessInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkCloneReadiness),
+			Routine: true,
 		},
 		{
 			Step:  task.Named("remove expired preserved data"),
@@ -131,6 +135,7 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 		{
 			Step:  task.Named("find the oldest unarchived WAL"),
 			While: writable, Interval: 2 * time.Second, Timeout: checkTimeout, Due: s.archivePositionWork,
+			Routine: true,
 		},
 		{
 			Step:  task.Named("skip inherited WAL that the archive already has"),
@@ -151,6 +156,7 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 		{
 			Step:  task.Named("check the WAL archiver"),
 			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
+			Routine: true,
 		},
 	}
 }

@@ -13,5 +13,7 @@ func FromFeature(t feature.IsolatedTask) *Task {
 		// This only avoids needless starts on standbys. t.Run checks that the lease has not expired.
 		scope = Scope{"while the leader lease is valid", func(v *election.View) bool { return v.LeaderLease.Held() }}
 	}
-	return &Task{Step: Named(t.Name), While: scope, Interval: t.Interval, Timeout: t.Timeout, Due: Whenever(t.Run)}
+	return &Task{
+		Step: Named(t.Name), While: scope, Interval: t.Interval, Timeout: t.Timeout, Due: Whenever(t.Run), Routine: true,
+	}
 }

@@ -31,6 +31,9 @@ type Task struct {
 	Due func(*election.View) Work
 	// First starts the task before the plan is executed instead of after it.
 	First bool
+	// Routine marks a check that is not started during a change of the leader, which needs the CPU, the disk and the
+	// agent's database session.
+	Routine bool
 
 	scopeCtx context.Context //nolint:containedctx // lasts as long as the scope is active
 	endScope context.CancelFunc
@@ -42,6 +45,31 @@ type Runner struct {
 	*agentproblem.Tracker
 	Steps Stepper
 	Tasks []*Task
+
+	// change is the last sign of a leader change. Routine tasks wait until routineFrom.
+	change      leaderChange
+	routineFrom election.Instant
+}
+
+// routineDelay is how long routine tasks wait after each step of a leader change.
+const routineDelay = time.Second
+
+// leaderChange holds the facts that change when a switchover or a failover begins or advances.
+type leaderChange struct {
+	seen, frozen    bool
+	leader, request int64 // revisions of the keys
+}
+
+// RoutineIn returns how long routine tasks are still postponed, or zero.
+func (r *Runner) RoutineIn() time.Duration { return max(0, r.routineFrom-r.Now()) }
+
+func (r *Runner) noteLeaderChange(v *election.View) {
+	c := &v.Store.Cluster
+	now := leaderChange{v.Store.Seen, v.Local.Freeze.Recorded, c.Leader.ModRevision, c.Failover.ModRevision}
+	if r.change.seen && now != r.change {
+		r.routineFrom = r.Now() + routineDelay
+	}
+	r.change = now
 }
 
 // Stepper runs short work outside the decision loop. member.Member implements it.
@@ -69,11 +97,13 @@ func Whenever(do Work) func(*election.View) Work {
 
 // Begin starts the due tasks whose First field equals first.
 func (r *Runner) Begin(v *election.View, first bool) {
+	r.noteLeaderChange(v)
+	now := r.Now()
 	for _, t := range r.Tasks {
-		if t.First != first || !t.inScope(r.Context(), v) {
+		if t.First != first || !t.inScope(r.Context(), v) || t.Routine && now < r.routineFrom {
 			continue
 		}
-		if begun, _ := r.Steps.Last(&t.Step); begun != 0 && r.Now()-begun < t.Interval || !r.Steps.MayBegin(&t.Step) {
+		if begun, _ := r.Steps.Last(&t.Step); begun != 0 && now-begun < t.Interval || !r.Steps.MayBegin(&t.Step) {
 			continue
 		}
 		if do := t.Due(v); do != nil {

@@ -10,6 +10,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/problem"
@@ -95,4 +96,40 @@ func newRunner(t *testing.T) (*Runner, *member.Member) {
 	rt := agenttest.Runtime(t)
 	m := member.New(member.Options{Name: "a", Runtime: rt, Log: zap.NewNop()})
 	return &Runner{Runtime: rt, Tracker: agenttest.Tracker(), Steps: m}, m
+}
+
+func TestRunner_PostponesRoutineTasksDuringLeaderChange(t *testing.T) {
+	for name, change := range map[string]func(*election.View){
+		"new leader":         func(v *election.View) { v.Store.Cluster.Leader.ModRevision++ },
+		"switchover request": func(v *election.View) { v.Store.Cluster.Failover.ModRevision++ },
+		"freeze":             func(v *election.View) { v.Local.Freeze.Recorded = true },
+	} {
+		r, _ := newRunner(t)
+		now := time.Hour
+		r.Runtime = host.New(t.Context(), func() election.Instant { return now })
+		var due []string
+		add := func(name string, routine bool) {
+			r.Tasks = append(r.Tasks, &Task{
+				Step: Named(name), While: Always(), Routine: routine,
+				Due: func(*election.View) Work { due = append(due, name); return nil },
+			})
+		}
+		add("routine", true)
+		add("urgent", false)
+		v := &election.View{}
+		check := func(when, want string, in time.Duration) {
+			t.Helper()
+			due = nil
+			if r.Begin(v, false); strings.Join(due, " ") != want || r.RoutineIn() != in {
+				t.Errorf("%s, %s: got %q and a delay of %s, want %q and %s", name, when, due, r.RoutineIn(), want, in)
+			}
+		}
+		check("before the store is read", "routine urgent", 0)
+		v.Store.Seen, v.Store.Cluster.Leader.ModRevision = true, 5
+		check("at the first snapshot", "routine urgent", 0)
+		change(v)
+		check("at the change", "urgent", routineDelay)
+		now += routineDelay
+		check("after the delay", "routine urgent", 0)
+	}
 }

@@ -1,6 +1,8 @@
 package standin
 
 import (
+	"bufio"
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -45,13 +47,9 @@ func Main(ctx context.Context, stateDir string) error {
 	if err := updates.Decode(&first); err != nil || first.Options == nil {
 		return errors.Join(errors.New("the agent sent no settings"), err)
 	}
-	last := first
-	for !last.Serve {
-		var next update
-		if updates.Decode(&next) != nil {
-			break // the agent has crashed
-		}
-		last = next
+	last, err := lastUpdate(first, io.MultiReader(updates.Buffered(), agent))
+	if err != nil {
+		return err
 	}
 	m := newMember(last, first.DataDir)
 	if !m.current() {
@@ -68,6 +66,29 @@ func Main(ctx context.Context, stateDir string) error {
 		return err
 	}
 	return serve(ctx, m, rest, &claims{socket: listener, address: address}, agent, stateDir)
+}
+
+// lastUpdate reads updates, one per line, until one makes the stand-in serve or the agent has crashed. Only that one is
+// decoded, because an agent sends many during a role change, when CPU time is scarce.
+func lastUpdate(first update, from io.Reader) (update, error) {
+	last, lines := first, bufio.NewReader(from)
+	var text []byte // newer than last
+	for ended := false; !last.Serve && !ended; {
+		line, err := lines.ReadBytes('\n')
+		if ended = err != nil; !ended && len(line) > 1 {
+			text = line
+		}
+		if text == nil || !ended && !bytes.Contains(text, []byte(`"Serve":true`)) {
+			continue
+		}
+		decoder := json.NewDecoder(bytes.NewReader(text))
+		decoder.UseNumber()
+		last, text = update{}, nil
+		if err := decoder.Decode(&last); err != nil {
+			return last, fmt.Errorf("could not decode the agent's state: %w", err)
+		}
+	}
+	return last, nil
 }
 
 // serve serves until the stand-in is obsolete. It confirms the start to the exiting agent.

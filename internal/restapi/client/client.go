@@ -40,6 +40,8 @@ type Options struct {
 	Timeout time.Duration
 	// UserAgent is the User-Agent header. The default is "pgha".
 	UserAgent string
+	// ReuseConnections lets GET requests that follow each other within a second share a connection.
+	ReuseConnections bool
 }
 
 // Client sends requests to agents. It is safe for concurrent use.
@@ -50,6 +52,8 @@ type Client struct {
 	ring atomic.Pointer[memberkey.Ring]
 	tls  *tls.Config
 	http *http.Client
+	// pooled is like http, but keeps a connection for reuseTime.
+	pooled *http.Client
 }
 
 // Authenticate sets the credentials and the client certificate for all later requests. An empty username disables basic
@@ -65,6 +69,7 @@ func (c *Client) Authenticate(o Options) error {
 		}
 	}
 	c.keys.Store(keys)
+	c.Close() // open connections are authenticated by the previous certificate
 	return nil
 }
 
@@ -106,31 +111,41 @@ func New(o Options) (*Client, error) {
 			return nil, fmt.Errorf("REST API CA file %s contains no certificate", o.CAFile)
 		}
 	}
-	c := &Client{opts: o, tls: t, http: &http.Client{
-		Transport: &http.Transport{
-			// Never use a proxy, which would respond in place of a dead peer.
-			Proxy:                 nil,
-			DialContext:           (&net.Dialer{KeepAlive: -1, Timeout: dialTimeout}).DialContext,
-			TLSClientConfig:       t,
-			DisableKeepAlives:     true,
-			DisableCompression:    true,
-			ResponseHeaderTimeout: 0, // contexts bound every request
-		},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
-	}}
+	c := &Client{opts: o, tls: t}
 	t.GetClientCertificate = c.certificate
-	c.useClusterTLS(c.http, dialTimeout)
+	c.http, c.pooled = c.newHTTP(false), c.newHTTP(true)
 	if err := c.Authenticate(o); err != nil {
 		return nil, err
 	}
 	return c, nil
 }
 
+func (c *Client) newHTTP(reuse bool) *http.Client {
+	return c.useClusterTLS(&http.Client{
+		Transport: &http.Transport{
+			// Never use a proxy, which would respond in place of a dead peer.
+			Proxy:                 nil,
+			DialContext:           (&net.Dialer{KeepAlive: -1, Timeout: dialTimeout}).DialContext,
+			TLSClientConfig:       c.tls,
+			DisableKeepAlives:     !reuse,
+			IdleConnTimeout:       reuseTime,
+			DisableCompression:    true,
+			ResponseHeaderTimeout: 0, // contexts bound every request
+		},
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}, dialTimeout)
+}
+
+// reuseTime is how long an idle connection is kept. That spares the requests of one role change their TLS handshakes,
+// and is too short for a firewall to forget the connection. If the agent has closed it, the request is repeated on a new
+// one, so a stopped agent still refuses the connection.
+const reuseTime = time.Second
+
 // dialTimeout bounds the wait for an unreachable host, independently of the request's timeout.
 const dialTimeout = 3 * time.Second
 
 // Close closes idle connections.
-func (c *Client) Close() { c.http.CloseIdleConnections() }
+func (c *Client) Close() { c.pooled.CloseIdleConnections() }
 
 // keyPair is a client certificate that is reloaded when its file changes.
 type keyPair struct {
@@ -295,7 +310,11 @@ func (c *Client) send(ctx context.Context, with credentials, method, address str
 		password, _ := u.Password()
 		req.SetBasicAuth(u.Username(), password)
 	}
-	resp, err := c.http.Do(req)
+	via := c.http
+	if method == http.MethodGet && c.opts.ReuseConnections { // other requests cannot be repeated safely
+		via = c.pooled
+	}
+	resp, err := via.Do(req)
 	if err != nil {
 		return Response{}, classify(address, err)
 	}

@@ -17,11 +17,15 @@ const (
 	maxBackOff = 30 * time.Second
 	// freezeWake is the decision interval of a frozen member.
 	freezeWake = 50 * time.Millisecond
+	// successorTimeout is how long a leader that has crashed waits for its successor before it starts as a standby.
+	successorTimeout = 500 * time.Millisecond
 	// restoreTimeout is how long a restore_command may delay a freeze. Waiting for a slow command is cheaper than a
 	// restart.
 	restoreTimeout = 8 * time.Second
 	// lostProbeInterval is the interval between probes for whether the other members have lost the leader too.
 	lostProbeInterval = 200 * time.Millisecond
+	// firstProbeInterval replaces it while the other voters may be about to detect the loss.
+	firstProbeInterval = 20 * time.Millisecond
 )
 
 // against returns the revision of the leader key that this member is bound against by its freeze record, an active vote
@@ -161,7 +165,16 @@ func quorumLostLeader(v *View) bool {
 // lostProbeFresh reports whether the other members were recently probed for whether they have lost the leader.
 func lostProbeFresh(v *View) bool {
 	p := v.Probes
-	return p.DoneAt != 0 && !probing(v) && v.Now-p.DoneAt <= lostProbeInterval
+	return p.DoneAt != 0 && !probing(v) && v.Now-p.DoneAt < probeInterval(v)
+}
+
+// probeInterval returns the interval between those probes. The voters send their heartbeats at different times, so they
+// detect a loss up to a quarter of the failover timeout apart.
+func probeInterval(v *View) time.Duration {
+	if timeout := v.Policy.Sync.FailoverTimeout; v.Now-v.LeaderHeartbeat.LastResponseAt < timeout+timeout/3 {
+		return firstProbeInterval
+	}
+	return lostProbeInterval
 }
 
 // ownVote returns the vote that corresponds to the frozen server's position.
@@ -294,9 +307,23 @@ func waitVotesReason(v *View) string {
 
 func probeLostLeader(v *View) Plan {
 	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is not responding",
-		"a response from the leader, or a quorum of members that cannot reach it either").wake(freezeWake)
+		"a response from the leader, or a quorum of members that cannot reach it either").wake(min(freezeWake, probeInterval(v)))
 	if !lostProbeFresh(v) && !probing(v) {
 		p.Actions = []Action{ProbePeers{}}
 	}
 	return p
+}
+
+// successorDueIn returns how long a member that released the leader key without a clean shutdown still expects the
+// voters to elect a successor whose commits do not depend on this member. It returns zero or less otherwise.
+func successorDueIn(v *View) time.Duration {
+	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
+	e, ok := v.votingQuorumConfig()
+	if !ok || v.Policy.Sync.TimeOnly || !released(c, vacancy) || c.Release.Name != v.Self.Name || c.Release.Checkpoint != 0 {
+		return 0
+	}
+	if set := lastWaiting(e.Sets); set.Wait == 0 || len(set.Voters) <= set.Wait {
+		return 0
+	}
+	return vacancy.Since + successorTimeout - v.Now
 }

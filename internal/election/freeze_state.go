@@ -87,11 +87,13 @@ func (f *Freeze) Release(leaderRevision int64) {
 // MayRestore reports whether a member whose freeze has ended may use the archive again: it leads, or it streams from
 // the new leader on that leader's timeline. Until then the archive may contain WAL from the old leader beyond the point
 // of divergence (docs/concepts/safety.md, hazard 17).
-func MayRestore(v *View) bool {
+func MayRestore(v *View) bool { return LeadsRunning(v) || v.streamsLeaderTimeline() }
+
+// streamsLeaderTimeline reports whether the leader is a primary and this standby streams on its timeline.
+func (v *View) streamsLeaderTimeline() bool {
 	leader := v.Store.Cluster.member(v.Store.Cluster.Leader.Name)
-	return LeadsRunning(v) ||
-		leader != nil && v.Local.Streaming && leader.Role == "primary" && leader.Timeline != 0 &&
-			v.Local.Timeline == leader.Timeline
+	return leader != nil && v.Local.Streaming && leader.Role == "primary" && leader.Timeline != 0 &&
+		v.Local.Timeline == leader.Timeline
 }
 
 // LeadsRunning reports whether this member holds the leader lease and its server is running as the primary.

@@ -111,20 +111,25 @@ func handOverSync(v *View, candidate string) *SyncState {
 	return s
 }
 
-// settingOnceLeader returns the setting that this voter would need after winning a quorum failover, or the zero value
-// if it is not a voter.
+// settingOnceLeader returns the setting that this voter would need after winning a quorum failover, or after the
+// switchover for which it has offered its lease. It returns the zero value if it is not a voter.
 func settingOnceLeader(v *View) SyncSetting {
 	e, ok := v.votingQuorumConfig()
 	if !ok || !e.has(v.Self.Name, v.Local.DataID) {
 		return SyncSetting{}
 	}
 	former := Voter{Name: v.Store.Cluster.Sync.Leader, Data: e.LeaderData}
-	return settingOf(nextSet(&e, former, v.Self.Name, true), v.Policy.Sync.Mode != SyncOn)
+	_, offered := v.Store.Cluster.Offer(v.Self.Name)
+	return settingOf(nextSet(&e, former, v.Self.Name, !offered), v.Policy.Sync.Mode != SyncOn)
 }
 
-// mustPrepare reports whether a voter's server does not have settingOnceLeader yet.
+// mustPrepare reports whether a voter's server does not have settingOnceLeader yet. It must stream first,
+// because after a leader change commits may be waiting for that.
 func mustPrepare(v *View) bool {
 	if !v.standby() || v.LeaderLease.Held() || !v.Local.Sync.Known {
+		return false
+	}
+	if !v.Policy.StandbyCluster && !v.streamsLeaderTimeline() {
 		return false
 	}
 	want := settingOnceLeader(v)

@@ -368,6 +368,39 @@ func syncLeaderLeaseRows() []row {
 			want: []Action{SetSync{Setting: anyOf(1, "c")}},
 		},
 		{
+			name: "a voter prepares only once it streams on the leader's timeline", view: syncVoter(), rule: "member.steady",
+			with: func(v *View) {
+				v.Local.Sync = LocalSync{Known: true}
+				setMember(v, "a", func(m *Member) { m.Role = "replica" })
+			},
+		},
+		{
+			name: "a switchover candidate prepares a setting that includes the leader", view: syncVoter(), rule: "member.steady",
+			also: []RuleID{"sync.prepare"},
+			with: func(v *View) {
+				v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "c")}
+				v.Store.Cluster.Failover = FailoverRequest{Leader: "a", Candidate: "b", ModRevision: leaderRev + 1}
+				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: v.Lease, For: leaderRev}}
+			},
+			want: []Action{SetSync{Setting: anyOf(1, "a", "c")}},
+		},
+		{
+			name: "a crashed leader lets the voters elect first", view: crashedAndReleased(), rule: "vacant.await_successor",
+			wake: successorTimeout - 100*time.Millisecond,
+		},
+		{
+			name: "the voters elect no successor in time", view: crashedAndReleased(), rule: "vacant.start",
+			with: func(v *View) { v.Store.Vacancy.Since = testNow - successorTimeout }, want: []Action{StartStandby{}},
+		},
+		{
+			name: "the successor's commits need the crashed leader", view: crashedAndReleased(), rule: "vacant.start",
+			with: func(v *View) {
+				set := &v.Store.Cluster.Sync.QuorumConfig.Sets[0]
+				set.Wait, set.Quorum = 2, 1
+			},
+			want: []Action{StartStandby{}},
+		},
+		{
 			name: "a voter that has the setting", view: syncVoter(), rule: "member.steady",
 			with: func(v *View) { v.Local.Sync = LocalSync{Known: true, Setting: anyOf(1, "c")} },
 		},
@@ -425,4 +458,14 @@ func syncSwitchoverRows() []row {
 			}}},
 		},
 	}
+}
+
+// crashedAndReleased returns the View of the synchronous leader 100 ms after it released its key because of a crash.
+func crashedAndReleased() View {
+	v := syncLeader()
+	v.LeaderLease, v.Fencer.Armed, v.Local.Server = LeaderLease{}, false, ServerDown
+	v.Store.Cluster.Leader = Leader{}
+	v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", ModRevision: leaderRev + 50}
+	v.Store.Vacancy = Vacancy{Since: testNow - 100*time.Millisecond, Revision: leaderRev}
+	return v
 }

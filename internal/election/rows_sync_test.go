@@ -319,6 +319,14 @@ func freezeRows() []row {
 	}
 	return []row{
 		{name: "the other members are probed when the leader is lost", view: lostVoter(), rule: "freeze.probe", problem: true, want: []Action{ProbePeers{}}},
+		{
+			name: "the other members are probed again at once while they may be about to lose the leader", view: lostVoter(),
+			rule: "freeze.probe", problem: true, want: []Action{ProbePeers{}}, wake: firstProbeInterval,
+			with: func(v *View) {
+				probeLost(v)
+				v.LeaderHeartbeat.LastResponseAt = testNow - v.Policy.Sync.FailoverTimeout - 100*time.Millisecond
+			},
+		},
 		{name: "the other members still reach the leader", view: lostVoter(), rule: "freeze.probe", problem: true, with: func(v *View) { probeLost(v) }, wake: freezeWake},
 		{
 			name: "the other members still reach the leader, and an operator requests a restart", view: lostVoter(),

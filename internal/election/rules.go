@@ -1512,6 +1512,17 @@ var roleRules = []rule{
 		then: waitForData,
 	},
 	{
+		id: "vacant.await_successor",
+		doc: "This member has just released the leader key after a crash, and the synchronous standbys do not need it " +
+			"for the failover. It briefly postpones crash recovery, which would compete with the promotion if the " +
+			"members share a disk or a host.",
+		when: func(v *View) bool { return v.noLeader() && v.down() && successorDueIn(v) > 0 },
+		then: func(v *View) Plan {
+			return waits("PostgreSQL is not running, and the synchronous standbys are electing a leader",
+				"a new leader").wake(successorDueIn(v))
+		},
+	},
+	{
 		id: "vacant.start",
 		doc: "There is no leader. The agent starts PostgreSQL as a standby so that it can serve reads and take " +
 			"part in the election.",

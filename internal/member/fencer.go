@@ -62,6 +62,8 @@ type Fencer struct {
 	generation uint64
 	// reloads counts requested reloads, and reloaded is the last one that reached the server.
 	reloads, reloaded uint64
+	// reloading counts the reload requests in flight.
+	reloading int
 	// stalled is set when the fencer has not responded to an arm request or to any request since.
 	stalled bool
 	// lastRequestedArm is the highest arm number that was sent to the fencer.

@@ -207,7 +207,13 @@ func (g *Fencer) Stop(ctx context.Context, mode fencer.StopMode) error {
 // would otherwise be considered applied and never be reloaded.
 func (g *Fencer) Reload(ctx context.Context) error {
 	var n uint64
-	g.with(func() { g.reloads++; n = g.reloads })
+	g.with(func() { g.reloads++; g.reloading++; n = g.reloads })
+	defer func() {
+		g.with(func() { g.reloading-- })
+		if g.ReloadPending() {
+			g.wakeup.Raise()
+		}
+	}()
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error { return c.Signal(ctx, syscall.SIGHUP) })
 	if err == nil || errors.Is(err, fencer.ErrNotRunning) { // a server reads its files at startup anyway
 		g.with(func() { g.reloaded = max(g.reloaded, n) })
@@ -215,11 +221,11 @@ func (g *Fencer) Reload(ctx context.Context) error {
 	return err
 }
 
-// ReloadPending reports whether a requested reload has not reached the running server.
+// ReloadPending reports whether a requested reload has failed to reach the running server.
 func (g *Fencer) ReloadPending() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.reloaded < g.reloads && g.client != nil && g.state.Postmaster != 0
+	return g.reloaded < g.reloads && g.reloading == 0 && g.client != nil && g.state.Postmaster != 0
 }
 
 // promise persists that this member will not race for the leader key before until. The promise is durable only if the

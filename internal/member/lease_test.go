@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -241,5 +242,22 @@ func TestStart_FailureLeavesStateUnknown(t *testing.T) {
 	m.Fencer.client = f
 	if pid, dying, known := m.Fencer.Server(); pid != 0 || !dying || !known || m.Fencer.IsDown() {
 		t.Errorf("after a failed start: process %d, dying %t, known %t, down %t", pid, dying, known, m.Fencer.IsDown())
+	}
+}
+
+// slowReload is a fencer that calls during while it processes a reload request.
+type slowReload struct {
+	FencerClient
+	during func()
+}
+
+func (f slowReload) Signal(context.Context, syscall.Signal) error { f.during(); return nil }
+
+func TestReload_NotRepeatedWhileInFlight(t *testing.T) {
+	m, _, f := lone(t)
+	pending := true
+	m.Fencer.Connected(slowReload{f, func() { pending = m.Fencer.ReloadPending() }}, fencer.State{PID: 1, Postmaster: 7})
+	if err := m.Fencer.Reload(t.Context()); err != nil || pending {
+		t.Errorf("got error %v, pending %t", err, pending)
 	}
 }

@@ -69,6 +69,7 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 		zap.Uint32("timeline", uint32(frozen.Timeline)),
 		zap.Stringer("lsn", frozen.LSN),
 	)
+	m.Wake() // the vote needs only the proof
 	m.ObserveNow(ctx)
 	return nil
 }

@@ -18,6 +18,7 @@ import (
 func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *feature.Host {
 	host := feature.NewHost(feature.Env{Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter()}, p.store)
 	host.OnBusy = setMaxProcs
+	host.Changed = p.agent.NextState
 	p.stops = host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})
 	p.addPoolers(host, c, log) // first, because the poolers need their route until they are paused

@@ -36,6 +36,9 @@ func (a *Agent) ServePermit() lease.Permit { return a.m.ServePermit() }
 // Published returns a channel that receives a value after State has changed. It supports one receiver.
 func (a *Agent) Published() <-chan struct{} { return a.publishedSignal }
 
+// NextState returns a channel that is closed when State next changes.
+func (a *Agent) NextState() <-chan struct{} { return a.published.Load().replaced }
+
 // Heartbeat records a voter's heartbeat. The voter sent its last heartbeat that this leader responded to at or after
 // sentAt.
 func (a *Agent) Heartbeat(from string, revision int64, sentAt election.Instant) {

@@ -17,7 +17,10 @@ import (
 )
 
 // publication is the immutable state that REST handlers read.
-type publication struct{ state *restapi.State }
+type publication struct {
+	state    *restapi.State
+	replaced chan struct{} // closed by the next publication
+}
 
 // publish makes the current facts visible to health checks, metrics and /patroni.
 func (a *Agent) publish() {
@@ -66,7 +69,9 @@ func (a *Agent) publish() {
 	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
 	st.Loop.Problems, st.Loop.NoWrites, st.Tasks = a.currentProblems(last), a.writesUnavailable(v), a.tasks.State()
-	a.published.Store(&publication{state: st})
+	if old := a.published.Swap(&publication{st, make(chan struct{})}); old != nil {
+		close(old.replaced)
+	}
 	select {
 	case a.publishedSignal <- struct{}{}:
 	default:

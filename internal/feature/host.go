@@ -17,7 +17,7 @@ import (
 )
 
 const (
-	// minInterval limits how often a task can wake the decision loop, which the end of each run does.
+	// minInterval limits how often a task can wake the decision loop, which a failed run does.
 	minInterval = time.Second
 	// defaultTimeout applies to a task without a timeout, whose context would otherwise expire before each run.
 	defaultTimeout = time.Minute
@@ -36,6 +36,9 @@ type Host struct {
 	// OnBusy, if set, is called with true when an operation starts while none is running, and with false when the last
 	// one ends. It must not block.
 	OnBusy func(busy bool)
+	// Changed, if set, returns a channel that is closed when the member's state next changes. Without it the Host polls
+	// the member.
+	Changed func() <-chan struct{}
 
 	env      Env
 	records  Records
@@ -154,7 +157,7 @@ func (h *Host) Run(ctx context.Context) {
 // runService restarts s until ctx ends. It never starts s while the previous call is still running.
 func (h *Host) runService(ctx context.Context, s Service) {
 	source, backoff := "feature "+s.Name+" service", minBackoff
-	for await(ctx, func() bool { return !s.LeaderOnly || h.isLeader() }) {
+	for ctx.Err() == nil && (!s.LeaderOnly || h.awaitLeader(ctx)) {
 		runCtx, cancel := h.whileLeader(ctx, s.LeaderOnly)
 		result := h.spawn(runCtx, s.Name, func(ctx context.Context) error { return s.Run(ctx, h.envFor(s.Name)) })
 		var err error

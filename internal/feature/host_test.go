@@ -217,3 +217,51 @@ func TestTask_TimeoutHasDefault(t *testing.T) {
 		}
 	}
 }
+
+// countingMember counts how often the Host checks the leadership.
+type countingMember struct {
+	*testAgent
+	checks atomic.Int32
+	leader atomic.Value // name in the leader key
+}
+
+func (m *countingMember) LeaderFor() time.Duration { m.checks.Add(1); return m.testAgent.LeaderFor() }
+func (m *countingMember) State() State {
+	leader, _ := m.leader.Load().(string)
+	return State{Name: m.name, Joined: true, Leader: leader}
+}
+
+func TestService_LeaderOnlyFollowsEventsWithoutPolling(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a, running := newAgent(t, newStore(), "a"), atomic.Bool{}
+		m := &countingMember{testAgent: a}
+		var next atomic.Value
+		next.Store(make(chan struct{}))
+		change := func() { close(next.Swap(make(chan struct{})).(chan struct{})) }
+		a.env.Member, a.Changed = m, func() <-chan struct{} { return next.Load().(chan struct{}) }
+		a.AddService(Service{Name: "schedule", LeaderOnly: true, Run: func(ctx context.Context, _ Env) error {
+			running.Store(true)
+			<-ctx.Done()
+			running.Store(false)
+			return ctx.Err()
+		}})
+		a.run(t)
+		check := func(after time.Duration, want bool, when string) {
+			t.Helper()
+			advance(after)
+			if checks := m.checks.Swap(0); running.Load() != want || checks > 5 {
+				t.Fatalf("%s: running is %t after %d checks", when, running.Load(), checks)
+			}
+		}
+		check(time.Minute, false, "on a standby")
+		m.leader.Store("a")
+		change()
+		check(0, false, "with the key, before the health check passes")
+		a.leadFor(time.Hour)
+		check(leasePollInterval, true, "when it passes without an event")
+		check(time.Minute, true, "on an idle leader")
+		a.leadFor(0)
+		change()
+		check(0, false, "at a handover")
+	})
+}

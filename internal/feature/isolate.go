@@ -14,8 +14,8 @@ import (
 const (
 	// stuckAfter is how long a function may run on after its context has ended before that is reported.
 	stuckAfter = 10 * time.Second
-	// leasePollInterval is how soon a feature notices that the member has become the leader, or has given up its lease
-	// early. The expiry of a lease is timed exactly.
+	// leasePollInterval is how soon a feature notices a change of leadership that Host.Changed does not report. The
+	// expiry of a lease is timed exactly.
 	leasePollInterval = 100 * time.Millisecond
 )
 
@@ -83,11 +83,15 @@ func (h *Host) whileLeader(ctx context.Context, leaderOnly bool) (context.Contex
 	}
 	go func() {
 		for {
+			changed := h.nextChange()
 			left := h.env.Member.LeaderFor()
 			if left <= 0 {
 				cancel(ErrNotLeader)
 			}
-			if !sleep(ctx, min(left, leasePollInterval)) {
+			if changed == nil {
+				left = min(left, leasePollInterval)
+			}
+			if !sleepUntil(ctx, left, changed) {
 				return
 			}
 		}
@@ -96,6 +100,31 @@ func (h *Host) whileLeader(ctx context.Context, leaderOnly bool) (context.Contex
 }
 
 func (h *Host) isLeader() bool { return h.env.Member.LeaderFor() > 0 }
+
+// nextChange returns the result of Changed, or nil if that is not set.
+func (h *Host) nextChange() <-chan struct{} {
+	if h.Changed == nil {
+		return nil
+	}
+	return h.Changed()
+}
+
+// awaitLeader waits until the member may act as the leader. It returns false if ctx ends first.
+func (h *Host) awaitLeader(ctx context.Context) bool {
+	for {
+		changed, wait := h.nextChange(), leasePollInterval
+		if h.isLeader() {
+			return ctx.Err() == nil
+		}
+		// The holder of the leader key can also be waiting for a time or a heartbeat, which change no state.
+		if s := h.env.Member.State(); changed != nil && s.Leader != s.Name {
+			wait = time.Hour
+		}
+		if !sleepUntil(ctx, wait, changed) {
+			return false
+		}
+	}
+}
 
 // await polls until condition holds. It returns false if ctx ends first.
 func await(ctx context.Context, condition func() bool) bool {
@@ -108,9 +137,13 @@ func await(ctx context.Context, condition func() bool) bool {
 }
 
 // sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
+func sleep(ctx context.Context, d time.Duration) bool { return sleepUntil(ctx, d, nil) }
+
+// sleepUntil is like sleep, but also ends when changed is closed.
+func sleepUntil(ctx context.Context, d time.Duration, changed <-chan struct{}) bool {
 	select {
 	case <-ctx.Done():
+	case <-changed:
 	case <-time.After(d):
 	}
 	return ctx.Err() == nil

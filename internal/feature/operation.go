@@ -245,7 +245,7 @@ func (h *Host) execute(ctx context.Context, o Operation, e *Execution) func(*Rec
 	if o.LeaderOnly {
 		waitCtx, cancel := context.WithTimeout(ctx, resumeTimeout)
 		defer cancel()
-		if leader := await(waitCtx, h.isLeader); !leader && ctx.Err() == nil {
+		if leader := h.awaitLeader(waitCtx); !leader && ctx.Err() == nil {
 			return func(r *Record) { r.finish(Interrupted, ErrNotLeader.Error()) }
 		}
 	}

@@ -37,6 +37,8 @@ type Counters struct {
 type Step struct {
 	// Name appears in the log and in `pghactl why`.
 	Name string
+	// Quiet is set if a successful run need not wake the decision loop, because the step wakes it when a fact changes.
+	Quiet bool
 
 	busy     bool
 	started  election.Instant // start of the last run, or zero
@@ -132,7 +134,7 @@ func newSteps() steps {
 }
 
 // Once starts a step in the background, unless it is running or backing off after a failure. Its end wakes the decision
-// loop.
+// loop, unless it is Quiet.
 func (m *Member) Once(s *Step, timeout time.Duration, do func(context.Context) error) {
 	if m.begin(s) {
 		m.run(s, timeout, do)
@@ -176,7 +178,9 @@ func (m *Member) run(s *Step, timeout time.Duration, do func(context.Context) er
 		if pause := m.ended(s, err); pause > 0 {
 			m.rt.Sleep(ctx, pause)
 		}
-		m.Wake()
+		if err != nil || !s.Quiet {
+			m.Wake()
+		}
 	})
 }
 

@@ -118,13 +118,16 @@ func (m *monitor) next(ctx context.Context, previous *frame) (*frame, error) {
 func (m *monitor) run(ctx context.Context) {
 	ticker := time.NewTicker(sampleInterval)
 	defer ticker.Stop()
+	var view *cluster.View // decoded only after a change, which an idle cluster does not have
 	for {
 		select {
 		case <-ctx.Done():
 			return
 		case now := <-ticker.C:
-			snap, _ := m.opts.Snapshot()
-			m.trends.sample(now, cluster.ViewOf(cluster.Decode(snap, m.opts.Scope), m.opts.Namespace), nil)
+			if snap, _ := m.opts.Snapshot(); view == nil || view.StoreRevision != snap.Revision {
+				view = cluster.ViewOf(cluster.Decode(snap, m.opts.Scope), m.opts.Namespace)
+			}
+			m.trends.sample(now, view, nil)
 		case <-m.wake:
 			(&observation{monitor: m}).run(ctx)
 			m.publish(&frame{})

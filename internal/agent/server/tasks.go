@@ -52,7 +52,7 @@ func (s *Server) Tasks() []*task.Task {
 		},
 		{Step: task.Named("allow replication connections again"), While: always, Timeout: fencerTimeout, Due: s.walAccess.work},
 		{
-			Step:  task.Named("maintain the password file"),
+			Step:  task.Quiet("maintain the password file"),
 			While: standby, Interval: 10 * time.Second, Timeout: observeTimeout, Due: task.Whenever(s.pg.EnsurePassFile),
 		},
 		{
@@ -60,25 +60,25 @@ func (s *Server) Tasks() []*task.Task {
 			While: always, Interval: time.Minute, Timeout: time.Minute, Due: task.Whenever(s.rotateLog),
 		},
 		{
-			Step:  task.Named("check for blocked writes"),
+			Step:  task.Quiet("check for blocked writes"),
 			While: writable, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findObstacles),
 			Routine: true,
 		},
 		{
-			Step:  task.Named("complete a smart shutdown that waits for clients"),
+			Step:  task.Quiet("complete a smart shutdown that waits for clients"),
 			While: unpaused, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endSmartStop),
 		},
 		{
-			Step:  task.Named("terminate a hung WAL receiver"),
+			Step:  task.Quiet("terminate a hung WAL receiver"),
 			While: standby, Interval: 5 * time.Second, Timeout: fencerTimeout, Due: task.Whenever(s.endHungReceiver),
 		},
 		{
-			Step:  task.Named("check for full file systems"),
+			Step:  task.Quiet("check for full file systems"),
 			While: standby, Interval: obstacleInterval, Timeout: observeTimeout, Due: task.Whenever(s.findFullDisks),
 			Routine: true,
 		},
 		{Step: task.Named("compare settings"), While: responding, Timeout: checkTimeout, Due: s.settingsWork, Routine: true},
-		{Step: task.Named("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},
+		{Step: task.Quiet("open a test session"), While: running, Timeout: sessionTaskLimit, Due: s.sessionWork, Routine: true},
 		{Step: task.Named("test logins"), While: responding, Timeout: checkTimeout, Due: s.accessWork},
 	}, s.archiveTasks(writable, responding, standby), s.diskTasks(responding, idle))
 }
@@ -92,7 +92,7 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 			Routine: true,
 		},
 		{
-			Step:  task.Named("check that a clone or rewind would be possible"),
+			Step:  task.Quiet("check that a clone or rewind would be possible"),
 			While: responding, Interval: readinessInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkCloneReadiness),
 			Routine: true,
 		},
@@ -125,7 +125,7 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 			While: exiting, Interval: time.Second, Timeout: time.Hour, Due: s.hungArchiverWork,
 		},
 		{
-			Step:  task.Named("archive the history files of skipped timelines"),
+			Step:  task.Quiet("archive the history files of skipped timelines"),
 			While: writable, Interval: time.Second, Timeout: 5 * time.Minute, Due: s.reservedWork,
 		},
 		{
@@ -133,7 +133,7 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 			While: responding, Interval: 30 * time.Second, Timeout: 30 * time.Second, Due: s.archivedTimelineWork,
 		},
 		{
-			Step:  task.Named("find the oldest unarchived WAL"),
+			Step:  task.Quiet("find the oldest unarchived WAL"),
 			While: writable, Interval: 2 * time.Second, Timeout: checkTimeout, Due: s.archivePositionWork,
 			Routine: true,
 		},
@@ -150,11 +150,11 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 			While: responding, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.finalArchiveWork,
 		},
 		{
-			Step:  task.Named("check for stray timeline history files"),
+			Step:  task.Quiet("check for stray timeline history files"),
 			While: standby, Interval: 5 * time.Second, Timeout: checkTimeout, Due: s.strayHistoryWork,
 		},
 		{
-			Step:  task.Named("check the WAL archiver"),
+			Step:  task.Quiet("check the WAL archiver"),
 			While: responding, Interval: archiverInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkArchiver),
 			Routine: true,
 		},

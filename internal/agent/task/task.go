@@ -90,6 +90,9 @@ type Scope struct {
 // Named returns the step of a task with that name.
 func Named(name string) member.Step { return member.Step{Name: name} }
 
+// Quiet is like Named for a periodic task whose success does not wake the decision loop. A changed problem does.
+func Quiet(name string) member.Step { return member.Step{Name: name, Quiet: true} }
+
 // Whenever returns a Due function for a task that always has work.
 func Whenever(do Work) func(*election.View) Work {
 	return func(*election.View) Work { return do }

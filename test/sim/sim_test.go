@@ -113,21 +113,50 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 		"race.wait_lease", "race.yield", "race.not_eligible", "bootstrap.claim", "bootstrap.run", "switchover.hand_over",
 		"switchover.refused", "stop.done", "freeze.freeze", "freeze.vote", "freeze.acquire", "freeze.withdraw",
 		"freeze.thaw",
-		"leader.failsafe", "leader.crash_release", "race.wait_votes",
+		"leader.failsafe", "leader.crash_release", "vacant.await_successor", "race.wait_votes",
 		"lease.lost_in_pause", "pause.take_free_key", "pause.release", "pause.primary_without_key", "pause.no_leader",
 		"race.wait_resumed", "store.restore_leader_key", "store.wait_after_rollback",
 		"lease.lost_as_standby", "remote.start", "remote.hand_over", "remote.follow", "remote.steady", "leader.reserve",
 		"remote.step_down", "remote.stay_primary", "remote.diverged", "remote.keep_data", "remote.restart",
 		"remote.not_streaming", "bootstrap.probe_remote", "bootstrap.join_remote",
-		"remote.not_demoted", "remote.refuse_restart", "member.take_over_patroni", "member.restart_for_settings",
+		"remote.not_demoted", "member.take_over_patroni", "member.restart_for_settings",
 		"member.copy_slots", "reconcile.logical_slots", "reconcile.release_slots",
-		"vacant.restore", "leader.wait_config", "store.key_without_lease", "freeze.restore_hangs", "freeze.start",
+		"vacant.restore", "store.key_without_lease", "freeze.restore_hangs", "freeze.start",
 		"stop.announce",
 		"leader.restart_for_sessions", "member.restart_for_sessions", "vacant.restart_for_sessions",
 		"leader.request_switchover", "leader.abdicate",
 	} {
 		if reached[id] == 0 {
 			t.Errorf("rule %s was never reached", id)
+		}
+	}
+}
+
+// Fewer than one random seed in several hundred reaches these rules, so any change of timing would lose a seed of the
+// corpus. The faults are selected instead.
+func TestCorpus_ReachesRareRules(t *testing.T) {
+	t.Parallel()
+	for rule, c := range map[string]struct {
+		first uint64
+		kinds []weighted
+	}{
+		"leader.wait_config":    {Features + 66, []weighted{{"ambiguous configuration", 1}, {"switchover", 1}, {"power off", 1}}},
+		"remote.refuse_restart": {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
+	} {
+		reached := false
+		for seed := c.first; seed < c.first+500 && !reached; seed++ {
+			cfg := Random(seed)
+			cfg.Kinds, cfg.FaultEvery = c.kinds, 2*time.Second
+			r := RunConfig(seed, cfg, false)
+			if r.Violation != nil {
+				t.Fatal(RunConfig(seed, cfg, true).Report(traceLines))
+			}
+			if reached = r.Rules[rule] > 0; reached {
+				t.Logf("seed %d reaches %s", seed, rule)
+			}
+		}
+		if !reached {
+			t.Errorf("rule %s was never reached", rule)
 		}
 	}
 }

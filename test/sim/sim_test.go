@@ -121,7 +121,7 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 		"remote.not_streaming", "bootstrap.probe_remote", "bootstrap.join_remote",
 		"remote.not_demoted", "member.take_over_patroni", "member.restart_for_settings",
 		"member.copy_slots", "reconcile.logical_slots", "reconcile.release_slots",
-		"vacant.restore", "store.key_without_lease", "freeze.restore_hangs", "freeze.start",
+		"vacant.restore", "store.key_without_lease", "freeze.start",
 		"stop.announce",
 		"leader.restart_for_sessions", "member.restart_for_sessions", "vacant.restart_for_sessions",
 		"leader.request_switchover", "leader.abdicate",
@@ -132,7 +132,7 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 	}
 }
 
-// Fewer than one random seed in several hundred reaches these rules, so any change of timing would lose a seed of the
+// Very few random seeds reach these rules, so any change of timing would lose a seed of the
 // corpus. The faults are selected instead.
 func TestCorpus_ReachesRareRules(t *testing.T) {
 	t.Parallel()
@@ -141,6 +141,7 @@ func TestCorpus_ReachesRareRules(t *testing.T) {
 		kinds []weighted
 	}{
 		"leader.wait_config":    {Features + 66, []weighted{{"ambiguous configuration", 1}, {"switchover", 1}, {"power off", 1}}},
+		"freeze.restore_hangs":  {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
 		"remote.refuse_restart": {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
 	} {
 		reached := false

@@ -285,6 +285,10 @@ bench: build ## Compare outages and idle cost with Patroni, and update docs/perf
 bench-fleet: deps build ## Run up to 3,000 clusters on one etcd, and update docs/performance.md
 	@$(STAGE) --last bench-fleet go run ./test/fleet $(BENCH_ARGS)
 
+.PHONY: bench-syncfs
+bench-syncfs: deps ## Measure a crash restart on a file system that another program has written to (as root)
+	@$(STAGE) --last bench-syncfs tools/bench-syncfs.sh $(BENCH_ARGS)
+
 .PHONY: bench-tls
 bench-tls: deps build ## Compare switchover and quorum failover with and without TLS (as root)
 	@$(STAGE) --last bench-tls go run ./test/bench -compare-tls $(BENCH_ARGS)

@@ -215,6 +215,11 @@ versions: build ## Test failover with each PostgreSQL version from 14 to 18 (as 
 	@dir=$$(tools/postgres.sh); $(IN_MEMORY) PGHA_VERSIONS=$$dir $(STAGE) --last versions \
 		go test -tags 'integration interop' -count=1 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
 
+.PHONY: minor-upgrade
+minor-upgrade: deps build ## Test a rolling upgrade from PostgreSQL 17.9 to 17.10 under load; needs micromamba (as root)
+	@dir=$$(tools/postgres.sh 17.9 17.10)/minor; $(IN_MEMORY) PGHA_MINORS="$$dir/17.9 $$dir/17.10" $(STAGE) --last minor-upgrade \
+		go test -tags 'integration interop' -count=1 -timeout 15m -run '^TestMinorUpgrade_' -v $(TEST_ARGS) ./test/integration
+
 # make acceptance PATRONI_REPO=DIR FEATURES='recovery standby_cluster' JOBS=2
 .PHONY: acceptance
 acceptance: build ## Run Patroni's acceptance tests from the clone at PATRONI_REPO against pgha (as root)
@@ -304,6 +309,12 @@ demo-restore: deps build ## Start a cluster, drop a table, and bring it back whi
 .PHONY: bench-role-change
 bench-role-change: deps build ## Compare the recorded phases of role changes with the outage that a client sees (as root)
 	@go test -tags 'integration bench' -count=1 -timeout 10m -run '^TestBench_RoleChange' -v $(TEST_ARGS) ./test/integration
+
+# The data must be on a disk, so this target does not use /dev/shm. Each unit of SCALE is 15 MB.
+SCALE ?= 40
+.PHONY: bench-prewarm
+bench-prewarm: deps build ## Measure how soon pgbench is back at 90% after a switchover, with and without pgha.prewarm (as root)
+	@PGHA_SCALE=$(SCALE) go test -tags 'integration bench' -count=1 -timeout 30m -run '^TestBench_Prewarm' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: bench-restore
 bench-restore: deps build ## Compare a restore with a switchover and with pgBackRest alone (as root)

@@ -35,6 +35,8 @@ nav:
       - how-to/tls.md
       - how-to/switchover.md
       - how-to/change-settings.md
+      - how-to/rolling-restart.md
+      - how-to/disk-space.md
       - how-to/members.md
       - how-to/web-ui.md
       - how-to/monitoring.md

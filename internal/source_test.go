@@ -61,7 +61,7 @@ func TestSource_NoDeveloperPaths(t *testing.T) {
 
 // A setting that the agent never reads has no effect, even if it is parsed and documented.
 func TestSource_AgentReadsEverySetting(t *testing.T) {
-	unread := []string{"Raw", "Backup"} // the unparsed document, and the settings of a feature
+	unread := []string{"Raw", "Backup", "Maintenance"} // the unparsed document, and the settings of a feature
 	var agent bytes.Buffer
 	inAgent := func(path string) bool { return isCode(path) && strings.HasPrefix(path, "internal/agent/") }
 	for _, path := range files(t, inAgent) {

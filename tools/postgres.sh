@@ -2,9 +2,10 @@
 # Installs the PostgreSQL versions for `make versions` into a cache, and prints the cache directory, which contains
 # <major>/bin for each version.
 #
-#     tools/postgres.sh [MAJOR...]
+#     tools/postgres.sh [MAJOR | MAJOR.MINOR]...
 #
 # The default is all supported versions. Version 15 is the system package, and the others come from conda-forge.
+# An exact version goes to minor/<major>.<minor>/bin.
 set -euo pipefail
 
 cache=${PGHA_POSTGRES_CACHE:-/var/cache/pgha-postgres}
@@ -12,6 +13,7 @@ cache=${PGHA_POSTGRES_CACHE:-/var/cache/pgha-postgres}
 [ $# -gt 0 ] || set -- 14 15 16 17 18
 for major; do
     dir=$cache/$major
+    [[ $major != *.* ]] || dir=$cache/minor/$major
     [ ! -e "$dir/bin/pg_rewind" ] || continue
     rm -rf "$dir"
     mkdir -p "$cache"
@@ -21,7 +23,7 @@ for major; do
             mkdir "$dir"
             ln -s /usr/lib/postgresql/15/bin "$dir/bin"
             ;;
-        14 | 16 | 17 | 18)
+        14 | 16 | 17 | 18 | 1[4-8].[0-9]*)
             if ! command -v micromamba >/dev/null; then
                 echo "$0: PostgreSQL $major comes from conda-forge: install micromamba (https://mamba.readthedocs.io) and run this again" >&2
                 exit 1

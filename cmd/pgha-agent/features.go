@@ -27,12 +27,13 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addTLS(host, c)
 	p.addExposure(host)
 	p.addUpgradeWatcher(host, c)
+	p.addPrewarm(host)
 
 	roleChanges := rolechange.NewRecorder(p.agent.RoleChanges(), p.agent, p.store)
 	host.AddService(roleChanges.Service())
 	p.registry.MustRegister(roleChanges.Collector())
 
-	p.addKubernetes(host, c, path, log)
+	p.addKubernetes(host, c, path, p.addMaintenance(host, c), log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)
 	p.addDoctor(backups, c)

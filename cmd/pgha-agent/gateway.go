@@ -26,6 +26,8 @@ it accepts the requests that the agent needs: reading pods and StatefulSets, set
 the proxies' label, deleting pods, and creating Events. It refuses all others, so the database's
 container can neither read Secrets nor change the image of a pod.
 
+It also lets the agent enlarge its own volume claims, up to the size that the StatefulSet allows.
+
 The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are set.`,
 		Example:       "  pgha-agent gateway /run/pgha-gateway/socket role",
 		Args:          cobra.ExactArgs(2),

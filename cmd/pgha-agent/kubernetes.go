@@ -62,7 +62,7 @@ func (p *parts) fileVersions(path string) string {
 
 // addKubernetes registers the Kubernetes integration if pgha.kubernetes enables it. Its services run on every member,
 // because a standby also probes the proxies and reports its own problems.
-func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string, log *zap.Logger) {
+func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string, gate kube.RestartGate, log *zap.Logger) {
 	k := c.Pgha.Kubernetes
 	if k.RoleLabel == "" {
 		return
@@ -81,10 +81,11 @@ func (p *parts) addKubernetes(host *feature.Host, c *config.Config, path string,
 		}})
 	}
 	labels := kube.Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
-	cluster := clusterAdapter{p.agent}
+	cluster := clusterAdapter{p.agent, func() bool { return p.agent.Settings().Dynamic.Maintenance.AutoRestart }}
 	add("kubernetes labels", func(ctx context.Context, _ feature.Env) {
-		kube.NewController(api, c.Name, labels, cluster, log).Run(ctx)
+		kube.NewController(api, c.Name, labels, cluster, log).WithRestarts(gate).Run(ctx)
 	})
+	add("kubernetes volumes", func(ctx context.Context, env feature.Env) { p.newVolumes(api, c.Name, env, log).Run(ctx) })
 	if k.Proxy != "" {
 		add("kubernetes proxies", func(ctx context.Context, env feature.Env) {
 			api.MonitorProxies(ctx, k.Proxy, kube.HAProxyProbePort, cluster.Leads, env.Problems, log)
@@ -113,7 +114,10 @@ func discoverPoolers(statefulSet string) func(context.Context) ([]string, error)
 }
 
 // clusterAdapter presents the agent's view of the cluster to package kube.
-type clusterAdapter struct{ node restapi.Node }
+type clusterAdapter struct {
+	node        restapi.Node
+	autoRestart func() bool
+}
 
 func (s clusterAdapter) Leads() bool {
 	if s.node.Now() >= s.node.LeaderUntil() {
@@ -133,7 +137,7 @@ func (s clusterAdapter) Members(ctx context.Context) ([]kube.Member, bool, error
 		leads := view.Cluster.Leader.Present && view.Cluster.Leader.Name == m.Name
 		out = append(out, kube.Member{
 			Name: m.Name, IsLeader: leads, IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
-			IsCloning: m.State == election.StateCreating,
+			IsCloning: m.State == election.StateCreating, AwaitsRestart: m.PendingRestart && s.autoRestart(),
 		})
 	}
 	return out, view.Pause, nil

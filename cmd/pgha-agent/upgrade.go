@@ -3,6 +3,7 @@ package main
 import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/upgrade"
 )
 
@@ -14,4 +15,5 @@ func (p *parts) addUpgradeWatcher(host *feature.Host, c *config.Config) {
 		return 0
 	}}
 	host.AddService(feature.Service{Name: "installed PostgreSQL version", Run: watcher.Run})
+	p.rest.Mount(restapi.Route{Path: upgrade.InstalledPath, Get: restapi.Public, Handler: watcher})
 }

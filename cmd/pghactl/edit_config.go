@@ -144,7 +144,7 @@ func (a *app) printPendingRestarts(scope string, pending admin.PendingRestarts) 
 		a.env.infof("%s needs a restart%s", name, prefixed(" for ", cluster.PendingReasons(pending.Members[name], 0, ", ")))
 	}
 	if len(pending.Members) > 0 {
-		a.env.infof("hint: to apply the change, run: pghactl restart %s --pending", scope)
+		a.env.infof("hint: to apply the change, run: pghactl restart %s --rolling --pending", scope)
 	}
 	if len(pending.Unconfirmed) > 0 {
 		a.env.infof("warning: could not determine whether a restart is needed on %s; check with pghactl list",

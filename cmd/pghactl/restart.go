@@ -17,6 +17,7 @@ type restartOptions struct {
 	admin.RestartRequest
 	scheduled string
 	force     bool
+	rolling   rollingOptions
 }
 
 func newRestartCmd(a *app) *cobra.Command {
@@ -31,11 +32,23 @@ Restarting the leader interrupts writes, but causes a failover only if PostgreSQ
 
 With --pending, the command first waits until the members have applied the current configuration.
 Some settings, such as max_connections, must not be lower on a standby than on the primary. After
-they were lowered, --pending therefore restarts the standbys after the leader.`,
-		Example: `  pghactl restart --pending
+they were lowered, --pending therefore restarts the standbys after the leader.
+
+With --rolling, the command shows a plan, restarts each standby and waits until it has caught up,
+and then switches over, which restarts the former leader. It restarts the leader in place only if
+no switchover can apply the change. It needs a healthy cluster, stops at the first problem, and
+prints the command that resumes. Use --upgraded after installing a new minor version.`,
+		Example: `  pghactl restart --rolling --pending
+  pghactl restart --rolling --upgraded
   pghactl restart node2 node3 --force --wait
   pghactl restart node2 --scheduled 2031-05-04T03:00Z`,
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := opt.rolling.checkFlags(cmd); err != nil {
+				return err
+			}
+			if opt.rolling.enabled {
+				return a.runRollingRestart(cmd.Context(), args, opt)
+			}
 			return a.runRestart(cmd.Context(), args, opt)
 		},
 		ValidArgsFunction: a.memberArgs,
@@ -49,6 +62,7 @@ they were lowered, --pending therefore restarts the standbys after the leader.`,
 	f.StringVar(&opt.StartTimeout, "timeout", "", "seconds that PostgreSQL may take to start")
 	f.BoolVar(&opt.KeepGoing, "keep-going", false, "continue with the remaining members after a failure")
 	addWithoutPoolersFlag(cmd, &opt.WithoutPoolers)
+	opt.rolling.addFlags(cmd)
 	addForceFlag(cmd, &opt.force)
 	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "the leader accepts writes and each standby is streaming",
 		5*time.Minute)

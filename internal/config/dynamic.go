@@ -71,6 +71,8 @@ type Dynamic struct {
 	// FailoverByTimeOnly disables quorum failover (pgha.failover_method: time). A successor then waits for the lease to
 	// expire in every mode.
 	FailoverByTimeOnly bool
+	// Maintenance holds pgha.auto_restart, pgha.prewarm and pgha.low_disk_switchover.
+	Maintenance Maintenance
 	// Backup is the section pgha.backup.
 	Backup Backup
 	// Restore is the section pgha.restore.

@@ -19,7 +19,10 @@ const (
 
 // pghaKeys returns all keys of that section.
 func pghaKeys() []string {
-	return []string{keyFailoverTimeout, keyFailoverMethod, keyDeclared, keyBackup, keyRestore}
+	return []string{
+		keyFailoverTimeout, keyFailoverMethod, keyDeclared, keyBackup, keyRestore,
+		keyAutoRestart, keyPrewarm, keyLowDiskSwitchover,
+	}
 }
 
 // minFailoverTimeout prevents a voter from mistaking a load spike for the loss of the primary: it has to miss several
@@ -43,6 +46,7 @@ func (r *dynamicReader) failover(d *Dynamic) {
 		return
 	}
 	d.FailoverTimeout = r.failoverTimeout(section[keyFailoverTimeout], d.TTL)
+	d.Maintenance = r.maintenance(section)
 	d.FailoverByTimeOnly = r.timeOnly(section[keyFailoverMethod])
 	d.Restore = r.restore(section[keyRestore])
 	known := pghaKeys()

@@ -33,6 +33,7 @@ const requestTimeout = 3 * time.Second
 type Client struct {
 	base      string // https://host:port
 	namespace string
+	pod       string // name of the local pod; only a gateway needs it
 	tokenFile string // read for each request, because Kubernetes rotates the token; empty with a gateway
 	http      *http.Client
 }
@@ -64,8 +65,9 @@ func WithAccount(account string) (*Client, error) {
 	if !roots.AppendCertsFromPEM(ca) {
 		return nil, fmt.Errorf("could not parse %s/ca.crt: no PEM certificate found", account)
 	}
+	pod, _ := os.Hostname() // without it, a gateway refuses to enlarge any claim
 	return &Client{
-		base: "https://" + net.JoinHostPort(host, port), namespace: strings.TrimSpace(string(namespace)),
+		base: "https://" + net.JoinHostPort(host, port), pod: pod, namespace: strings.TrimSpace(string(namespace)),
 		tokenFile: filepath.Join(account, "token"),
 		// This transport uses HTTP/1.1, where a dead connection costs one request. With HTTP/2, all requests would fail
 		// for about 30 seconds.

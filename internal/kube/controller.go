@@ -44,6 +44,9 @@ type Controller struct {
 	set            podSet
 	lastError      string
 	waitingForEtcd bool
+
+	restarts           RestartGate // may be nil
+	waitingForRestarts time.Time
 }
 
 // NewController returns a Controller. self is the name of the local member and its pod, in the form STATEFULSET-ORDINAL.
@@ -68,6 +71,7 @@ func (k *Controller) Run(ctx context.Context) {
 			err := k.reconcile(ctx, isLeader, promoted)
 			switch {
 			case err != nil:
+				k.forbidRestarts()
 				next = now.Add(retryInterval)
 			case isLeader:
 				promoted, next = false, now.Add(leaderSyncInterval)
@@ -99,6 +103,9 @@ func (k *Controller) logError(err error) {
 // reconcile refreshes the pods and, on the leader, updates them. A leader that was just promoted writes the labels
 // without reading them first, so that the former primary loses its label as early as possible.
 func (k *Controller) reconcile(ctx context.Context, isLeader, promoted bool) error {
+	if !isLeader || promoted {
+		k.forbidRestarts()
+	}
 	if promoted {
 		for i := range k.set.pods {
 			k.set.pods[i].observed = false
@@ -152,7 +159,7 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 	if k.set.current {
 		name = nextToReplace(k.set.pods, members)
 	}
-	if name == "" {
+	if k.restartsGoFirst(name, members) || name == "" {
 		return nil
 	}
 	if name == k.self {

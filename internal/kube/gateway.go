@@ -39,6 +39,7 @@ func ThroughGateway(socket, namespace string) *Client {
 // Gateway returns a handler that performs the requests of an agent with c's token: reading pods and StatefulSets,
 // setting roleLabel and the proxies' label, deleting pods gracefully, and creating Events of pods. It builds each
 // request itself from the validated fields, and refuses all others. RBAC still limits the names of the objects.
+// It also reads claims, and enlarges those of its own pod.
 func (c *Client) Gateway(roleLabel string) http.Handler {
 	mux := http.NewServeMux()
 	handle := func(method, path string, serve func(r *http.Request, name string, out *json.RawMessage) error) {
@@ -55,7 +56,7 @@ func (c *Client) Gateway(roleLabel string) http.Handler {
 			respond(w, out, err)
 		})
 	}
-	for _, path := range []string{podsPath, statefulSetsPath} {
+	for _, path := range []string{podsPath, statefulSetsPath, claimsPath} {
 		handle(http.MethodGet, path, func(r *http.Request, name string, out *json.RawMessage) error {
 			return c.call(r.Context(), http.MethodGet, path, name, "", nil, out)
 		})
@@ -63,6 +64,7 @@ func (c *Client) Gateway(roleLabel string) http.Handler {
 	handle(http.MethodPatch, podsPath, func(r *http.Request, name string, out *json.RawMessage) error {
 		return c.forwardLabels(r, name, roleLabel, out)
 	})
+	handle(http.MethodPatch, claimsPath, c.forwardResize)
 	handle(http.MethodDelete, podsPath, c.forwardDeletion)
 	handle(http.MethodPost, eventsPath, c.forwardEvent)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {

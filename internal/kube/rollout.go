@@ -9,6 +9,8 @@ type Member struct {
 	IsLeader, IsRunningStandby bool
 	// IsCloning is set while the member takes a base backup, which a restart would discard.
 	IsCloning bool
+	// AwaitsRestart is set while the member has a pending restart that will be carried out automatically.
+	AwaitsRestart bool
 }
 
 // nextToReplace returns the pod to delete next in a rolling update. Failed members go first, then the

@@ -75,6 +75,7 @@ func Builtin() Catalog {
 		archiveCatalog(),
 		tlsCatalog(),
 		healthCatalog(),
+		maintenanceCatalog(),
 		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
 		backupCatalog(),
 		doctorCatalog(), notifyCatalog(),

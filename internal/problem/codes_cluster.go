@@ -191,7 +191,7 @@ func memberCatalog() Catalog {
 		{
 			Code: PendingUpgrade, Severity: Info, Title: "a minor upgrade of PostgreSQL is pending",
 			Explanation: "A newer minor version of PostgreSQL is installed, but the server still runs the old one.",
-			Action:      "Run `pghactl restart NAME` for each standby, without `--pending`, and then `pghactl switchover`.",
+			Action:      "Install it on all members, then run `pghactl restart --rolling --upgraded`.",
 		},
 	}
 }

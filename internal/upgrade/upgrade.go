@@ -3,7 +3,10 @@ package upgrade
 
 import (
 	"context"
+	"encoding/json"
+	"net/http"
 	"os"
+	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/feature"
@@ -13,12 +16,22 @@ import (
 
 const checkInterval = 5 * time.Second
 
+// InstalledPath is the route of Watcher.ServeHTTP.
+const InstalledPath = "/pgha/installed"
+
+// Installed is the response to GET InstalledPath.
+type Installed struct {
+	// Version is that of the server binary, such as 150004. It is zero if the binary cannot be run.
+	Version int `json:"version"`
+}
+
 // Watcher compares the version of the server binary with that of the running server.
 type Watcher struct {
 	Binary string // path of the program postgres
 	// Running returns the server_version_num of the running server, or zero if it does not respond.
 	Running func() int
 
+	mu        sync.Mutex
 	file      os.FileInfo // the binary when its version was read
 	installed int
 }
@@ -49,15 +62,22 @@ func (w *Watcher) check(ctx context.Context, member feature.State) []problem.Pro
 	}
 	p := problem.New(problem.PendingUpgrade, "PostgreSQL %d.%d is installed, but %d.%d is still running",
 		installed/10000, installed%10000, running/10000, running%10000)
-	if member.Leader == member.Name {
-		return []problem.Problem{p.WithRemedy("upgrade the standbys first, then run pghactl switchover %s", member.Scope)}
+	return []problem.Problem{
+		p.WithRemedy("install it on all members, then run pghactl restart %s --rolling --upgraded", member.Scope),
 	}
-	return []problem.Problem{p.WithRemedy("pghactl restart %s %s", member.Scope, member.Name)}
+}
+
+// ServeHTTP returns the version that is installed now, so that a rolling restart can directly follow the installation.
+func (w *Watcher) ServeHTTP(out http.ResponseWriter, r *http.Request) {
+	out.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(out).Encode(Installed{Version: w.installedVersion(r.Context())}) // the client has gone
 }
 
 // installedVersion runs the binary only if it has changed. It returns zero if the binary is missing or fails, which is
 // normal while a package is being installed.
 func (w *Watcher) installedVersion(ctx context.Context) int {
+	w.mu.Lock()
+	defer w.mu.Unlock()
 	file, err := os.Stat(w.Binary)
 	if err != nil {
 		return 0

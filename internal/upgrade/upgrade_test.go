@@ -14,19 +14,16 @@ import (
 func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 	running := 0
 	w := Watcher{Binary: filepath.Join(t.TempDir(), "postgres"), Running: func() int { return running }}
-	const pending = "PostgreSQL 15.20 is installed, but 15.18 is still running: "
+	const pending = "PostgreSQL 15.20 is installed, but 15.18 is still running: " +
+		"install it on all members, then run pghactl restart main --rolling --upgraded"
 	for _, step := range []struct {
 		name, install string
 		running       int
-		leader, want  string
+		want          string
 	}{
 		{name: "no binary", running: 150018},
 		{name: "same version", install: "15.18 (Debian 15.18-0+deb12u1)", running: 150018},
-		{name: "upgraded", install: "15.20 (Debian 15.20-1)", running: 150018, want: pending + "pghactl restart main b"},
-		{
-			name: "on the leader", running: 150018, leader: "b",
-			want: pending + "upgrade the standbys first, then run pghactl switchover main",
-		},
+		{name: "upgraded", install: "15.20 (Debian 15.20-1)", running: 150018, want: pending},
 		{name: "stopped"},
 		{name: "restarted", running: 150020},
 		{name: "older binary", install: "15.4", running: 150020},
@@ -42,7 +39,7 @@ func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 		}
 		running = step.running
 		var got []string
-		for _, p := range w.check(t.Context(), feature.State{Name: "b", Scope: "main", Leader: step.leader}) {
+		for _, p := range w.check(t.Context(), feature.State{Name: "b", Scope: "main"}) {
 			got = append(got, p.Summary+": "+p.Remedy)
 		}
 		if strings.Join(got, "\n") != step.want {

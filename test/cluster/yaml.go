@@ -102,6 +102,9 @@ func (c *Cluster) dynamic() map[string]any {
 			"use_pg_rewind": true, "use_slots": true, "parameters": parameters,
 		},
 	}
+	if len(c.Options.Volumes) > 0 { // most tests with small volumes need the primary to fill its own
+		dynamic["pgha"] = map[string]any{"low_disk_switchover": false}
+	}
 	maps.Copy(dynamic, c.Options.DCS)
 	return dynamic
 }

@@ -1,0 +1,79 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/upgrade"
+)
+
+// AppliedStatus returns the status of a member once its server has loaded the configuration in state, so that its
+// pending restart is current. It does not wait for a server that is not running.
+func (c *Client) AppliedStatus(ctx context.Context, state *cluster.State, name string) (client.PeerStatus, error) {
+	return c.waitApplied(ctx, name, state.Config.ModRevision, 0)
+}
+
+// InstalledVersion returns the version of the PostgreSQL programs on a member, such as 150004, or zero if the agent
+// cannot run them.
+func (c *Client) InstalledVersion(ctx context.Context, m cluster.Member) (int, error) {
+	var doc upgrade.Installed
+	if err := c.getJSON(ctx, m, upgrade.InstalledPath, &doc); err != nil {
+		return 0, fmt.Errorf("could not read the installed version of member %s: %w", m.Name, err)
+	}
+	return doc.Version, nil
+}
+
+// WaitCaughtUp waits until a standby streams and has received the WAL that the leader has at the time of the call. With
+// replayed, it must also have replayed that WAL. The timeout applies only while the standby makes no progress.
+func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, timeout time.Duration) error {
+	var target, reached election.LSN
+	return c.waitAdvancing(ctx, timeout, func() (status string, advanced, done bool, err error) {
+		state, err := c.Load(ctx)
+		if err != nil {
+			return "", false, false, err
+		}
+		m, registered := state.Find(name)
+		leader, led := state.LeadingMember()
+		if !registered || !led {
+			return "the member or the leader is not registered", false, false, nil
+		}
+		if target == 0 {
+			s, err := c.MemberStatus(ctx, leader)
+			if target = max(s.Location, s.Replayed); target == 0 {
+				return "the position of the leader is unknown", false, false, err
+			}
+		}
+		s, err := c.MemberStatus(ctx, m)
+		position := s.Replayed
+		if !replayed {
+			position = max(position, s.Received)
+		}
+		advanced, reached = position > reached, max(reached, position)
+		running := s.State == election.StateRunning
+		if dcs.DecodeTags(m.Tags).NoStream { // the archive lacks the leader's current segment for a long time
+			return string(s.State), advanced, running && (!replayed || position >= target), err
+		}
+		if !running || s.ReplicationState != "streaming" {
+			return fmt.Sprintf("%s, not streaming", s.State), advanced, false, err
+		}
+		return fmt.Sprintf("at %s, waiting for %s", position, target), advanced, position >= target, nil
+	})
+}
+
+// WaitUntil loads the cluster repeatedly until check returns no reason to wait, and returns that state. After the
+// timeout its error wraps ErrTimeout and contains the last reason.
+func (c *Client) WaitUntil(
+	ctx context.Context, timeout time.Duration, check func(*cluster.State) (reason string),
+) (state *cluster.State, err error) {
+	err = c.waitForState(ctx, timeout, func(now *cluster.State) (string, bool, error) {
+		state = now
+		reason := check(now)
+		return reason, reason == "", nil
+	})
+	return state, err
+}

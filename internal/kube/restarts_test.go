@@ -1,0 +1,47 @@
+package kube
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"go.uber.org/zap"
+)
+
+type fakeGate struct{ restart, switchover, busy bool }
+
+func (g *fakeGate) Allow(restart, switchover bool) bool {
+	g.restart, g.switchover = restart, switchover
+	return g.busy
+}
+
+func TestRollingUpdate_TakesTurnsWithRestarts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, api := newServer(t)
+		s.setRevision("new")
+		s.addPod("pg-0", "", "new")
+		s.addPod("pg-1", "", "old")
+		s.addPod("pg-2", "", "old")
+		c, gate := &fakeCluster{self: "pg-1"}, &fakeGate{busy: true}
+		c.setLeader("pg-1", "pg-0", "pg-2")
+		k := NewController(api, "pg-1", Labels{"role", "primary", "replica"}, c, zap.NewNop()).WithRestarts(gate)
+		check := func(step string, isLeader bool, want string) {
+			t.Helper()
+			err := k.reconcile(t.Context(), isLeader, false)
+			if got := fmt.Sprint(gate.restart, gate.switchover, s.deleted); got != want || err != nil {
+				t.Errorf("%s: got %s, %v; want %s", step, got, err, want)
+			}
+		}
+		check("a restart is running", true, "false false []")
+		gate.busy, c.members[1].AwaitsRestart = false, true
+		check("a standby is outdated", true, "false false [pg-2]")
+		s.addPod("pg-2", "", "new")
+		check("a standby needs a restart", true, "true false [pg-2]")
+		time.Sleep(standbyRestartWait)
+		check("that restart does not happen", true, "false false [pg-2 pg-1]")
+		s.addPod("pg-1", "", "new")
+		check("all pods are current", true, "true true [pg-2 pg-1]")
+		check("not the leader", false, "false false [pg-2 pg-1]")
+	})
+}

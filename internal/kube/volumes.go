@@ -1,0 +1,187 @@
+package kube
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/problem"
+)
+
+const (
+	volumeInterval = 10 * time.Second
+	// growthDelay is how long a storage driver may take to expand a volume before that is reported.
+	growthDelay = 10 * time.Minute
+	// probeInterval is the time between two checks that autoscaling would be possible.
+	probeInterval = 10 * time.Minute
+	volumeSource  = "volumes"
+)
+
+// Volumes enlarges the claims of one pod, as its StatefulSet's VolumePolicy demands. It never shrinks one.
+type Volumes struct {
+	API *Client
+	Pod string
+	// Space returns the size and the free space in bytes of the file system "data" or "wal". The size is zero if unknown.
+	Space func(volume string) (size, free int64)
+	// Leader returns the name of the leader's pod, or "".
+	Leader   func() string
+	Problems problem.Reporter
+	Log      *zap.Logger
+
+	states    map[string]*volumeState
+	lastError string
+}
+
+// volumeState is what Volumes remembers about one claim.
+type volumeState struct {
+	// grownFrom is the size of the file system when autoscaling last enlarged the claim.
+	grownFrom int64
+	// waitingSince is when the volume was first observed to be smaller than requested.
+	waitingSince time.Time
+	probed       time.Time
+	probeResult  error
+}
+
+// Run reconciles the claims until ctx is canceled.
+func (v *Volumes) Run(ctx context.Context) {
+	tick := time.NewTicker(volumeInterval)
+	defer tick.Stop()
+	for {
+		text := ""
+		if err := v.reconcile(ctx); err != nil && ctx.Err() == nil {
+			if text = err.Error(); text != v.lastError {
+				v.Log.Warn("could not check the volumes in Kubernetes; their growth is delayed", zap.Error(err))
+			}
+		}
+		v.lastError = text
+		select {
+		case <-ctx.Done():
+			return
+		case <-tick.C:
+		}
+	}
+}
+
+func (v *Volumes) reconcile(ctx context.Context) error {
+	policies, err := v.API.volumePolicies(ctx, v.Pod)
+	if err != nil {
+		return err
+	}
+	if v.states == nil {
+		v.states = map[string]*volumeState{}
+	}
+	var problems []problem.Problem
+	for _, policy := range policies {
+		name := policy.Template + "-" + v.Pod
+		current, err := v.API.getClaim(ctx, name)
+		if err != nil {
+			return err
+		}
+		if v.states[name] == nil {
+			v.states[name] = &volumeState{}
+		}
+		problems = append(problems, v.grow(ctx, name, policy, current)...)
+	}
+	v.Problems.Set(volumeSource, problems...)
+	return nil
+}
+
+// grow enlarges one claim if necessary, and returns its problem, if it has one.
+func (v *Volumes) grow(ctx context.Context, name string, policy VolumePolicy, c claim) []problem.Problem {
+	state := v.states[name]
+	requested, capacity := c.Spec.Resources.Requests.Storage, c.Status.Capacity.Storage
+	size, free := v.Space(policy.Volume)
+	low := policy.MaxCapacity > 0 && float64(free) < float64(size)*policy.MinFreePercentage/100
+	// Free space stays low until the driver has expanded the volume and then the file system. Another step before that
+	// would run up to the limit.
+	waiting := capacity < requested || low && size <= state.grownFrom
+	want := max(quantity(policy.Size), v.leaderSize(ctx, policy))
+	if low && !waiting {
+		want = max(want, policy.nextSize(max(requested, capacity)))
+	}
+	if want > max(requested, capacity) {
+		if err := v.API.resizeClaim(ctx, name, want, false); err != nil {
+			return resizeProblem(name, c, want, err)
+		}
+		v.Log.Info("requested a larger volume", zap.String("claim", name), zap.Stringer("from", requested),
+			zap.Stringer("to", want), zap.Int64("free_bytes", free))
+		state.grownFrom, state.waitingSince = size, time.Now()
+		return nil
+	}
+	switch {
+	case waiting && state.waitingSince.IsZero():
+		state.waitingSince = time.Now()
+	case waiting && time.Since(state.waitingSince) >= growthDelay:
+		return []problem.Problem{stalledProblem(name, c)}
+	case waiting:
+	case low:
+		return []problem.Problem{problem.New(problem.VolumeAtLimit, "claim %s has less than %g%% free, and has reached "+
+			"autoscaling.maxCapacity (%s)", name, policy.MinFreePercentage, quantity(policy.MaxCapacity)).
+			WithRemedy("raise maxCapacity with helm upgrade, or free space").WithField("free_bytes", float64(free))}
+	default:
+		state.waitingSince = time.Time{}
+		return v.probe(ctx, name, policy, c)
+	}
+	return nil
+}
+
+// nextSize returns the size after one step of autoscaling, rounded up to whole gibibytes as most drivers do.
+func (p VolumePolicy) nextSize(current quantity) quantity {
+	const gibibyte = 1 << 30
+	return quantity(min(math.Ceil(float64(current)*p.ScalingFactor/gibibyte-1e-9)*gibibyte, float64(p.MaxCapacity)))
+}
+
+// leaderSize returns the size to which autoscaling has grown the leader's volume, within this member's limit, or zero.
+// A new member needs that much before it can take a base backup.
+func (v *Volumes) leaderSize(ctx context.Context, policy VolumePolicy) quantity {
+	leader := v.Leader()
+	if policy.MaxCapacity == 0 || leader == "" || leader == v.Pod {
+		return 0
+	}
+	c, _ := v.API.getClaim(ctx, policy.Template+"-"+leader) // the next round tries again
+	return min(c.Spec.Resources.Requests.Storage, quantity(policy.MaxCapacity))
+}
+
+// probe reports in advance that the next step of autoscaling would be refused.
+func (v *Volumes) probe(ctx context.Context, name string, policy VolumePolicy, c claim) []problem.Problem {
+	state, current := v.states[name], max(c.Spec.Resources.Requests.Storage, c.Status.Capacity.Storage)
+	next := policy.nextSize(current)
+	if next <= current {
+		return nil
+	}
+	if time.Since(state.probed) >= probeInterval {
+		state.probed, state.probeResult = time.Now(), v.API.resizeClaim(ctx, name, next, true)
+	}
+	if !notExpandable(state.probeResult) {
+		return nil
+	}
+	return resizeProblem(name, c, next, state.probeResult)
+}
+
+func resizeProblem(name string, c claim, want quantity, err error) []problem.Problem {
+	if notExpandable(err) {
+		return []problem.Problem{problem.New(problem.VolumeNotExpandable,
+			"claim %s cannot grow to %s: its storage class %q does not allow volume expansion", name, want, c.Spec.StorageClassName).
+			WithRemedy("set allowVolumeExpansion in the StorageClass if its driver supports that; otherwise restore " +
+				"the previous size and turn off autoscaling")}
+	}
+	return []problem.Problem{problem.New(problem.VolumeGrowthFailed, "could not enlarge claim %s to %s: %v", name, want, err).
+		WithRemedy("check the namespace's ResourceQuota and the members' Role")}
+}
+
+func stalledProblem(name string, c claim) problem.Problem {
+	p := problem.New(problem.VolumeGrowthFailed, "the volume of claim %s has not grown to %s within %.0f minutes", name,
+		c.Spec.Resources.Requests.Storage, growthDelay.Minutes()).WithRemedy("kubectl describe pvc %s", name)
+	for _, condition := range c.Status.Conditions {
+		if condition.Type == "FileSystemResizePending" {
+			p.Remedy = "the driver may expand only unmounted volumes: delete this member's pod"
+		}
+		if condition.Message != "" {
+			p.Summary += fmt.Sprintf("; %s: %s", condition.Type, condition.Message)
+		}
+	}
+	return p
+}

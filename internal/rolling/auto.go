@@ -1,0 +1,169 @@
+package rolling
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+const (
+	// autoInterval is the time between two steps, and between two checks for pending restarts.
+	autoInterval = 5 * time.Second
+	// autoTimeout limits each wait during which nothing makes progress.
+	autoTimeout = 5 * time.Minute
+	// blockedDelay is how long the restart may be impossible before that is reported.
+	blockedDelay  = 30 * time.Second
+	autoRequester = "pgha.auto_restart"
+	autoSource    = "rolling restart"
+)
+
+// Auto rolls out pending restarts while its member is the leader (pgha.auto_restart). It carries out one step at a time
+// and then plans again, so the next leader continues where this one stopped.
+type Auto struct {
+	Admin *admin.Client
+	// Enabled returns the current value of the setting, and Snapshot the agent's copy of the store. Neither may block.
+	Enabled  func() bool
+	Snapshot func() dcs.Snapshot
+	// Gate coordinates the restarts with the replacement of pods. It is nil outside Kubernetes.
+	Gate *Gate
+
+	// failedAt is the revision of the configuration with which a step failed. No step follows until it changes.
+	failedAt     int64
+	blockedSince time.Time
+}
+
+// Run is the body of a feature.Service. The service must not be LeaderOnly, because the leader's own step would end its
+// context.
+func (a *Auto) Run(ctx context.Context, env feature.Env) error {
+	for admin.Sleep(ctx, autoInterval) == nil {
+		a.check(ctx, env)
+		a.Gate.release()
+	}
+	return nil
+}
+
+func (a *Auto) check(ctx context.Context, env feature.Env) {
+	var state *cluster.State
+	if a.Enabled() && env.Member.LeaderFor() > 0 {
+		state = cluster.Decode(a.Snapshot(), env.Member.State().Scope)
+	}
+	if state == nil || !slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return m.PendingRestart }) {
+		a.failedAt, a.blockedSince = 0, time.Time{}
+		env.Problems.Clear(autoSource)
+		return
+	}
+	if a.failedAt == state.Config.ModRevision {
+		return
+	}
+	plan, err := a.plan(ctx, state)
+	if err != nil {
+		if a.blockedSince.IsZero() {
+			a.blockedSince = time.Now()
+		}
+		if time.Since(a.blockedSince) >= blockedDelay {
+			env.Problems.Set(autoSource, problem.New(problem.AutoRestartBlocked, "the automatic restart is waiting: %v", err).
+				WithRemedy("fix the cause; the restart then continues"))
+		}
+		return
+	}
+	a.blockedSince = time.Time{}
+	env.Problems.Clear(autoSource)
+	if len(plan.Steps) == 0 || env.Member.LeaderFor() <= 0 || !a.Gate.acquire(plan.Steps[0].Action == Switchover) {
+		return
+	}
+	plan.Steps = plan.Steps[:1]
+	if err := a.runStep(ctx, env.Log, plan); err != nil && ctx.Err() == nil {
+		a.failedAt = state.Config.ModRevision
+		env.Problems.Set(autoSource, problem.New(problem.AutoRestartFailed, "the automatic restart has stopped: %v", err).
+			WithRemedy("correct the setting, or fix the cause and run pghactl restart %s --rolling --pending", state.Scope))
+	}
+}
+
+func (a *Auto) plan(ctx context.Context, state *cluster.State) (Plan, error) {
+	if missing := state.MissingMembers(); len(missing) > 0 {
+		return Plan{}, fmt.Errorf("member %s is missing", missing[0])
+	}
+	sel := Selection{Pending: true}
+	if switchedAlready(state) {
+		sel.InPlace = "the restart is still pending after a switchover"
+	}
+	return a.runner().Plan(ctx, state, sel)
+}
+
+func (a *Auto) runner() Runner {
+	return Runner{Admin: a.Admin, Requester: autoRequester, Timeout: autoTimeout}
+}
+
+// switchedAlready reports whether the leader got its role from Auto, after the last change of the configuration. If it
+// still needs a restart, the value is one that only a primary has, and switchovers would continue forever.
+func switchedAlready(state *cluster.State) bool {
+	changes := admin.RoleChanges(state)
+	return len(changes) > 0 && strings.HasPrefix(changes[len(changes)-1].Requester, autoRequester) &&
+		state.Leader.ModRevision > state.Config.ModRevision
+}
+
+// runStep also fails if the restart has not applied the changes, because it would otherwise be repeated forever.
+func (a *Auto) runStep(ctx context.Context, log *zap.Logger, plan Plan) error {
+	step := plan.Steps[0]
+	log.Info("rolling restart: starting step", zap.String("action", string(step.Action)),
+		zap.String("member", step.Member), zap.String("changes", step.Changes), zap.String("reason", step.Reason))
+	if _, err := a.runner().Run(ctx, plan); err != nil {
+		return err
+	}
+	state, err := a.Admin.Load(ctx)
+	if err != nil {
+		return err
+	}
+	status, err := a.Admin.AppliedStatus(ctx, state, step.Member)
+	if err == nil && len(status.PendingReason) > 0 && (Member{Pending: status.PendingReason}).changes() == step.Changes {
+		return fmt.Errorf("the restart of %s has not applied the changes", step.Member)
+	}
+	return err
+}
+
+// Gate lets only one of two mechanisms stop a member at a time: Auto, and the replacement of outdated pods. A new pod
+// has the new parameters anyway, so Auto leaves outdated pods alone. The zero value allows no restart.
+type Gate struct {
+	mu                  sync.Mutex
+	restart, switchover bool
+	busy                bool
+}
+
+// Allow sets whether a member may be restarted, and whether the leader may switch over. It reports whether a step is
+// running, in which case no pod may be replaced.
+func (g *Gate) Allow(restart, switchover bool) (busy bool) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.restart, g.switchover = restart, switchover
+	return g.busy
+}
+
+// acquire reports whether a step may begin. A nil Gate allows all.
+func (g *Gate) acquire(switchover bool) bool {
+	if g == nil {
+		return true
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.busy = g.restart && (g.switchover || !switchover)
+	return g.busy
+}
+
+func (g *Gate) release() {
+	if g != nil {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		g.busy = false
+	}
+}

@@ -1,0 +1,125 @@
+//go:build integration && interop
+
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// TestMinorUpgrade_ClientsSeeNoError upgrades between the two installations in $PGHA_MINORS, while clients write through
+// PgBouncer and read through HAProxy. Then it lowers max_connections, which restarts the primary in place.
+func TestMinorUpgrade_ClientsSeeNoError(t *testing.T) {
+	minors := strings.Fields(os.Getenv("PGHA_MINORS"))
+	if len(minors) != 2 {
+		t.Fatal("$PGHA_MINORS must name two installations of PostgreSQL (run make minor-upgrade)")
+	}
+	from, to := filepath.Base(minors[0]), filepath.Base(minors[1])
+	bin := filepath.Join(publicTempDir(t), "bin")
+	install := func(dir string) {
+		if err := errors.Join(os.Symlink(filepath.Join(dir, "bin"), bin+".new"), os.Rename(bin+".new", bin)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	install(minors[0])
+	o := rollingOptions(t)
+	o.PostgresBin, o.HAProxy, o.Poolers = bin, true, 1
+	s := newScenario(t, o)
+	s.must(s.StartPoolers(s.ctx))
+	w := s.startWriter(cluster.WriterOptions{
+		DSN:            s.Poolers[0].DSN() + " default_query_exec_mode=exec", // the pooler has no prepared statements
+		ConnectTimeout: recoveryTimeout, StatementTimeout: recoveryTimeout,
+	})
+	stopReaders := s.startReaders()
+	old, start := s.waitStable(), cluster.Mono()
+
+	install(minors[1])
+	s.waitOutput(fmt.Sprintf("postgresql %s is installed, but %s is still running", to, from), "list")
+	s.ctlSucceeds("list")
+	s.ctlSucceeds("restart", "--rolling", "--upgraded", "--force")
+	for _, m := range s.Members {
+		if got := s.sql(m, "SHOW server_version"); got != to {
+			t.Errorf("%s runs PostgreSQL %s, want %s", m.Name, got, to)
+		}
+	}
+	if s.waitStable() == old {
+		t.Errorf("%s is still the leader", old.Name)
+	}
+	if out := s.ctlSucceeds("restart", "--rolling", "--upgraded"); !strings.Contains(out, "no member needs a restart") {
+		t.Errorf("a second run has work to do")
+	}
+
+	s.patch(parameters(map[string]any{"max_connections": 80}))
+	s.rollingRestart("--pending")
+	s.checkSettingsNow("80 64")
+
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+	versions, failures := stopReaders()
+	t.Logf("reads by version: %v", versions)
+	if len(failures) > 0 || versions[from] == 0 || versions[to] == 0 {
+		t.Errorf("%d reads failed, or a version served none: %v", len(failures), failures[:min(len(failures), 5)])
+	}
+	s.outage(w, start)
+	s.checkNoFailedWrites(w)
+	s.verify(noLoss, start, w, nil)
+}
+
+// publicTempDir returns a temporary directory that PostgreSQL's user can read.
+func publicTempDir(t *testing.T) string {
+	t.Helper()
+	dir := t.TempDir()
+	if err := errors.Join(os.Chmod(dir, 0o755), os.Chmod(filepath.Dir(dir), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	return dir
+}
+
+// startReaders starts clients that connect to the proxy's replica port for each query, and never retry. The queries are
+// slow, so that a member nearly always has one running. stop returns the number of reads by server version.
+func (s *scenario) startReaders() (stop func() (versions map[string]int, failures []error)) {
+	dsn := strings.Replace(s.ProxyDSN(), s.Proxy.PrimaryAddress(), s.Proxy.ReplicaAddress(), 1)
+	read := func() (version string, err error) {
+		ctx, cancel := context.WithTimeout(context.Background(), recoveryTimeout)
+		defer cancel()
+		conn, err := s.Connect(ctx, dsn, func(c *pgx.ConnConfig) { c.ConnectTimeout = recoveryTimeout })
+		if err != nil {
+			return "", err
+		}
+		defer conn.Close(ctx)
+		err = conn.QueryRow(ctx, "SELECT current_setting('server_version') FROM pg_sleep(0.2)").Scan(&version)
+		return version, err
+	}
+	running, cancel := context.WithCancel(s.ctx)
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	var failures []error
+	versions := map[string]int{}
+	for range 4 {
+		wg.Go(func() {
+			for running.Err() == nil {
+				version, err := read()
+				mu.Lock()
+				if versions[version]++; err != nil {
+					failures = append(failures, fmt.Errorf("%s: %w", time.Now().Format("15:04:05.000"), err))
+				}
+				mu.Unlock()
+			}
+		})
+	}
+	return func() (map[string]int, []error) {
+		cancel()
+		wg.Wait()
+		return versions, failures
+	}
+}

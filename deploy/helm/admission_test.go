@@ -69,8 +69,9 @@ func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
 	for _, tt := range []struct{ values, message string }{
 		{installed, ""},
 		{"{persistence: {size: 10240Mi, storageClass: fast}, walPersistence: {enabled: true, size: 1.5Gi}, replicas: 5}", ""},
-		{"{persistence: {size: 20Gi, storageClass: fast}}", `persistence.size="20Gi"` + was + "10Gi"},
-		{"{walPersistence: {enabled: true, size: 2Gi}}", `walPersistence.size="2Gi"` + was + "1536Mi"},
+		{"{persistence: {size: 20Gi, storageClass: fast}, walPersistence: {enabled: true, size: 2Gi}}", ""},
+		{"{persistence: {size: 9Gi, storageClass: fast}}", `persistence.size="9Gi"` + was + "10Gi"},
+		{"{walPersistence: {enabled: true, size: 1Gi}}", `walPersistence.size="1Gi"` + was + "1536Mi"},
 		{"{walPersistence: {enabled: true, size: 2Gi}}", `persistence.storageClass=""` + was + "fast"},
 		{"{persistence: {storageClass: fast}}", "walPersistence.enabled=false" + was + "a different value"},
 		{"{persistence: {name: pgdata}}", `persistence.name="pgdata"` + was + "a different value"},
@@ -79,7 +80,7 @@ func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
 	} {
 		n.checkDryRun(tt.values, tt.message)
 	}
-	// This is the documented way to resize.
+	// This is the documented way to change a claim template.
 	n.kubectl("delete", "statefulset", fullName, "--cascade=orphan")
 	n.checkDryRun("{persistence: {size: 20Gi}}", "")
 }

@@ -19,9 +19,8 @@ func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 	r.waitForQuorumMode()
 	primary := r.primary().Name
 
-	var notes string
 	_, disconnects := w.measure("image changed", func() {
-		notes = r.install(quorumMode + nextImage + "parameters: {max_connections: 120}")
+		notes := r.install(quorumMode + nextImage + "parameters: {max_connections: 120}")
 		r.runNotes(notes, " wait ")
 		// The documented commands must not return before all members are updated.
 		for _, p := range r.pods("member") {
@@ -48,22 +47,18 @@ func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 		}
 	}
 
-	// Pods that were replaced before the new parameter was applied need the restart that the notes describe.
-	r.waitForParameter(`SELECT setting = '120' OR pending_restart FROM pg_settings WHERE name = 'max_connections'`, nil)
-	r.waitForParameter(`SELECT current_setting('max_connections') = '120'`, func() { r.runNotes(notes, "--pending") })
+	// Pods that were replaced before the new parameter was applied are restarted automatically.
+	r.waitForParameter(`SELECT current_setting('max_connections') = '120'`)
 	r.waitHealthy(3)
 	w.verify()
 }
 
-// waitForParameter waits until a boolean query is true on all members. It calls fix, if set, while the query is false.
-func (r *release) waitForParameter(query string, fix func()) {
+// waitForParameter waits until a boolean query is true on all members.
+func (r *release) waitForParameter(query string) {
 	r.t.Helper()
 	r.waitFor(query, func() error {
 		for _, p := range r.pods("member") {
 			out, err := r.psql(&p, query)
-			if out == "f" && fix != nil {
-				fix()
-			}
 			if out != "t" {
 				return fmt.Errorf("%s: %q, %w", p.Name, out, err)
 			}

@@ -45,7 +45,10 @@ var invalidValues = []struct{ values, message string }{
 	{"extraVolumes: [{name: data}]", `extraVolumes[0].name="data": is already in use`},
 	{"extraVolumeMounts: [{name: token, mountPath: /t}]", `extraVolumeMounts[0].name="token": is not defined`},
 	{"proxy: {maxReplicas: 1}", `proxy.maxReplicas=1: must be 0 or at least proxy.replicas (2)`},
+	{"persistence: {autoscaling: {enabled: true, maxCapacity: 100}}", `maxCapacity=100: must be at least persistence.size (10Gi)`},
+	{"persistence: {initialSize: 20Gi}", `persistence.size="10Gi": volumes cannot shrink`},
 	// Values that are out of range.
+	{"persistence: {autoscaling: {scalingFactor: 1}}", `at '/persistence/autoscaling/scalingFactor'`},
 	{"replicas: 0", `replicas=0: must be at least 1`},
 	{"etcd: {replicas: 4}", `etcd.replicas=4: must be 1, 3, 5 or 7`},
 	{"tls: {internal: true}", `tls.internal=true: requires a certificate`},

@@ -64,7 +64,7 @@ const bucket = 200 * time.Millisecond
 func (s *scenario) runPgbenchOn(m *cluster.Member, args ...string) {
 	s.Helper()
 	bin := filepath.Dir(s.sql(m, "SELECT setting || '/' FROM pg_config WHERE name = 'BINDIR'"))
-	if out, err := s.Run(filepath.Join(bin, "pgbench"), append(args, m.DSN())...); err != nil {
+	if out, err := s.Cluster.Run(filepath.Join(bin, "pgbench"), append(args, m.DSN())...); err != nil {
 		s.Fatalf("pgbench: %v\n%s", err, out)
 	}
 }

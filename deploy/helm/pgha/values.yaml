@@ -49,6 +49,8 @@ synchronousMode: "off"
 strict: false
 # PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.
 parameters: {}
+# Roll out parameters that need a restart: the standbys one at a time, then one switchover.
+autoRestart: true
 # The complete pg_hba.conf. member-roles lists the superuser and the replication role, which need a member's
 # certificate in addition to their password. To allow applications without TLS, add `host` rules, after one that
 # rejects member-roles.
@@ -135,7 +137,10 @@ notify:
 
 # The data volume of each member. It is kept on uninstall. See docs/how-to/kubernetes.md for resizing.
 persistence:
-  size: 10Gi # includes WAL unless walPersistence is enabled
+  size: 10Gi # includes WAL unless walPersistence is enabled; a larger value grows the volumes without a restart
+  initialSize: "" # only for Argo CD and `helm template`: the size at installation, once size is larger
+  # Multiply the size by scalingFactor, up to maxCapacity, when less than minFreePercentage is free.
+  autoscaling: {enabled: false, maxCapacity: 100Gi, minFreePercentage: 10, scalingFactor: 1.2}
   storageClass: "" # default: the cluster's default StorageClass
   accessModes: [ReadWriteOnce] # ReadWriteOncePod restricts the volume to one pod, if the driver supports it
   annotations: {} # PersistentVolumeClaim annotations, for example for backup tools
@@ -147,6 +152,8 @@ persistence:
 walPersistence:
   enabled: false # create the volume
   size: 5Gi # size per member
+  initialSize: "" # see persistence
+  autoscaling: {enabled: false, maxCapacity: 50Gi, minFreePercentage: 10, scalingFactor: 1.2} # see persistence
   storageClass: "" # default: the cluster's default StorageClass, not persistence.storageClass
   accessModes: [ReadWriteOnce] # see persistence
   annotations: {} # see persistence

@@ -16,7 +16,7 @@ etcd.discovery: use etcd.srv
 # The Control Plane template
 postgres: use credentials.username, credentials.superuser (the password) and database
 multiZone: use zones.spread (preferred or required)
-volumeset: use persistence.size (10 becomes 10Gi); automatic volume expansion is not supported yet
+volumeset: use persistence.size (10 becomes 10Gi) and persistence.autoscaling
 internal_access: use access.from (namespace, cluster or a list)
 resources.minCpu: use resources.requests.cpu
 resources.minMemory: use resources.limits.memory, which is also the request
@@ -80,6 +80,7 @@ settings.synchronous_mode: use synchronousMode
 settings.synchronous_mode_strict: use strict
 settings.postgresql.parameters: use parameters
 settings.postgresql.pg_hba: use pgHba
+settings.pgha.auto_restart: use autoRestart
 settings.pgha.backup: use backup
 settings.pgha.restore: use restore
 settings.standby_cluster: use standby
@@ -126,15 +127,16 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if and $v.strict (has (toString $v.synchronousMode) (list "off" "false")) }}
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
-{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkPooler" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkGrowth" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkPooler" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
 {{- if $errors }}
 {{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}
 {{- end }}
 {{- end }}
 
-{{/* Rejects changes to the volume claim templates of an installed release. Kubernetes also rejects them, but only after
-the rest of the upgrade has been applied. Without a cluster (`helm template`) the check has no effect. */}}
+{{/* Rejects changes to the claim templates of an installed release, except the growth of the members' volumes.
+Kubernetes also rejects them, but only after the rest of the upgrade has been applied.
+Without a cluster (`helm template`) the check has no effect. */}}
 {{- define "pgha.checkVolumes" -}}
 {{- $errors := list }}
 {{- $volumes := list (list "etcd.persistence" "data" (print (include "pgha.name" .) "-etcd") .Values.etcd.persistence) }}
@@ -153,7 +155,8 @@ the rest of the upgrade has been applied. Without a cluster (`helm template`) th
 {{- $pairs = list (list (ternary "enabled" "name" (hasKey $wanted "enabled")) "a different value") }}
 {{- else if $enabled }}
 {{- $size := $installed.resources.requests.storage }}
-{{- if ne (include "pgha.bytes" $size) (include "pgha.bytes" $wanted.size) }}{{ $pairs = append $pairs (list "size" $size) }}{{ end }}
+{{- $growth := sub (include "pgha.bytes" $wanted.size) (include "pgha.bytes" $size) }}
+{{- if or (lt $growth 0) (and (gt $growth 0) (eq $path "etcd.persistence")) }}{{ $pairs = append $pairs (list "size" $size) }}{{ end }}
 {{- if ne (get $installed "storageClassName" | default "") $wanted.storageClass }}{{ $pairs = append $pairs (list "storageClass" (get $installed "storageClassName" | default "the default class")) }}{{ end }}
 {{- if ne (toJson $installed.accessModes) (toJson $wanted.accessModes) }}{{ $pairs = append $pairs (list "accessModes" (toJson $installed.accessModes)) }}{{ end }}
 {{- end }}

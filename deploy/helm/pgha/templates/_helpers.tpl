@@ -237,6 +237,7 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256su
 {{- $_ := set $named "standby_cluster" $source }}
 {{- end }}
 {{- $settings := mustMergeOverwrite (deepCopy $v.settings) $named }}
+{{- $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "auto_restart" $v.autoRestart) }}
 {{- range $key := list "backup" "restore" }}
 {{- with get $v $key }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) $key .) }}{{ end }}
 {{- end }}

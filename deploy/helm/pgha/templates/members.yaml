@@ -5,6 +5,8 @@ kind: StatefulSet
 metadata:
   {{- include "pgha.metadata" (list $ "member" (trimPrefix (include "pgha.name" .) $set.statefulSet)) | nindent 2 }}
   annotations:
+    # Each agent enlarges its claims to these sizes, and its gateway refuses larger ones.
+    pgha/volumes: {{ include "pgha.volumePolicy" $set | squote }}
     # The leader labels and replaces the pods of all these sets.
     pgha/statefulsets: {{ include "pgha.statefulSets" . | fromJsonArray | join "," }}
 {{- if include "pgha.deploysEtcd" . }}
@@ -193,8 +195,8 @@ spec:
         {{- toYaml . | nindent 8 }}
 {{- end }}
   volumeClaimTemplates:
-    {{- include "pgha.claim" (list $ $set.persistence .Values.persistence.name "member") | nindent 4 }}
+    {{- include "pgha.memberClaim" (list $ $set $set.persistence .Values.persistence.name) | nindent 4 }}
 {{- if .Values.walPersistence.enabled }}
-    {{- include "pgha.claim" (list $ $set.walPersistence "wal" "member") | nindent 4 }}
+    {{- include "pgha.memberClaim" (list $ $set $set.walPersistence "wal") | nindent 4 }}
 {{- end }}
 {{- end }}{{ end }}

@@ -55,6 +55,16 @@ rules:
       - {{ $name }}-etcd
 {{- end }}
     verbs: [get]
+  # Each agent enlarges its own claims. The gateway refuses all other changes.
+  - apiGroups: [""]
+    resources: [persistentvolumeclaims]
+    resourceNames: {{- range include "pgha.memberNames" . | fromJsonArray }}
+      - {{ $v.persistence.name }}-{{ . }}
+{{- if $v.walPersistence.enabled }}
+      - wal-{{ . }}
+{{- end }}
+{{- end }}
+    verbs: [get, patch]
   # Problems are published as Events, which `kubectl describe pod` shows. The agents use the core API, because a
   # namespace administrator cannot grant permissions for events.k8s.io.
   - apiGroups: [""]

@@ -41,9 +41,11 @@ const installTimeout = 10 * time.Second
 // the database that the client requests.
 type installer struct {
 	connect func(ctx context.Context, database string) (*pgx.Conn, error)
-	log     *zap.Logger
+	// accepted reports whether a pooler accepts the configured password.
+	accepted func(context.Context) bool
+	log      *zap.Logger
 
-	// user and password are those that the role has. installed holds the OIDs of the databases that are done.
+	// user and password are those that the role is known to have. installed holds the OIDs of the databases that are done.
 	user, password string
 	installed      map[uint32]bool
 }
@@ -107,13 +109,20 @@ func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poo
 	switch {
 	case errors.Is(err, pgx.ErrNoRows):
 		_, err = conn.Exec(ctx, "CREATE ROLE "+role+" LOGIN PASSWORD '"+verifier+"'; COMMENT ON ROLE "+role+" IS '"+roleComment+"'")
-	case err == nil && comment == roleComment:
+	case err != nil || comment != roleComment:
+	case i.accepted(ctx):
 		_, err = conn.Exec(ctx, "ALTER ROLE "+role+" PASSWORD '"+verifier+"'")
+	default: // a mistake in this member's file must not lock the poolers out
+		password = ""
 	}
-	if err == nil {
-		i.user, i.password, i.installed = s.UserName(), password, map[uint32]bool{}
+	if err != nil {
+		return err
 	}
-	return err
+	if i.user != s.UserName() {
+		i.installed = map[uint32]bool{}
+	}
+	i.user, i.password = s.UserName(), password
+	return nil
 }
 
 func (i *installer) createFunction(ctx context.Context, conn *pgx.Conn) error {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"fmt"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -116,18 +117,23 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	var wg sync.WaitGroup
 	wg.Go(func() { m.afterRoleChange(ctx) })
 	wg.Go(func() {
-		install := installer{connect: m.opts.Connect, log: env.Log}
-		var checked time.Time
+		install := installer{connect: m.opts.Connect, accepted: m.passwordAccepted, log: env.Log}
+		var checked time.Time // when all poolers were last available
 		for interval := installDelay; sleep(ctx, interval); interval = installInterval {
 			if problems := install.run(ctx, m.opts.Settings()); ctx.Err() == nil {
 				env.Problems.Set("setup", problems...)
 			}
 			if time.Since(checked) >= checkInterval {
-				if problems := Problems(m.Status(ctx)); ctx.Err() == nil {
-					env.Problems.Set("poolers", problems...)
+				list := m.Status(ctx)
+				if ctx.Err() == nil {
+					env.Problems.Set("poolers", Problems(list)...)
 				}
-				m.finishAbandoned(ctx)
-				checked = time.Now()
+				if slices.ContainsFunc(list, func(s Status) bool { return s.State == StatePausedByUs && !s.Supervised }) {
+					m.finishAbandoned(ctx)
+				}
+				if !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable }) {
+					checked = time.Now()
+				}
 			}
 		}
 	})
@@ -138,6 +144,13 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	wg.Wait()
 	env.Problems.Clear("setup")
 	env.Problems.Clear("poolers")
+}
+
+func (m *Manager) passwordAccepted(ctx context.Context) bool {
+	targets := m.find(ctx, m.opts.Settings())
+	defer closeAll(targets)
+	each(targets, func(t *target) error { return t.connect(ctx) })
+	return slices.ContainsFunc(targets, func(t *target) bool { return t.err == nil })
 }
 
 // afterRoleChange has the poolers close their connections to the previous primary, if this member has become the leader

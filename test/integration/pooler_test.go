@@ -77,6 +77,9 @@ func TestPooler_PlannedChanges(t *testing.T) {
 		s.ctlSucceeds("poolers")
 		s.setPoolers(map[string]any{"password": "wrong"})
 		s.ctlFailsWrapped("authentication failed", "switchover", "--force")
+		s.sql(s.waitStable(), "CREATE DATABASE unconfirmed TEMPLATE template0")
+		s.must(s.WaitLog(s.ctx, s.waitStable(), recoveryTimeout, "lookup function", "unconfirmed"))
+		s.pooledExec(s.pooled(s.Poolers[0], " dbname=unconfirmed"), "SELECT 1") // the role has kept its password
 		s.setPoolers(nil)
 		s.must(s.Poolers[1].Kill(s.ctx))
 		want := "pooler " + s.Poolers[1].HostPort()
@@ -126,7 +129,7 @@ func (s *scenario) setPoolers(settings map[string]any) {
 	for _, m := range s.Members {
 		s.must(m.Reconfigure(func(config map[string]any) { maps.Copy(poolerSection(config), settings) }))
 	}
-	s.ctlSucceeds("reload", "--force", "--wait")
+	s.ctlSucceeds("reload", "--force")
 }
 
 // ctlFailsWrapped is like ctlFails for a text that may be wrapped over lines.

@@ -86,9 +86,11 @@ func TestPooler_PlannedChanges(t *testing.T) {
 		s.ctlFailsWrapped(want, "poolers")
 		s.ctlFailsWrapped(want, "switchover", "--force")
 		s.ctlFailsWrapped(want, "restart", s.waitStable().Name, "--force")
-		if out, _ := s.ctlOutput("doctor", "-o", "json"); !strings.Contains(out, "pooler_unavailable") {
-			s.Error("doctor does not report the pooler")
-		}
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "doctor to report the pooler", func(context.Context) (bool, string) {
+			out, _ := s.ctlOutput("doctor") // it fails if it finds something
+			return strings.Contains(out, s.Poolers[1].HostPort()), out
+		}))
+		s.waitStable()
 		s.ctlSucceeds("switchover", "--force", "--without-poolers")
 		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 3`)
 	})

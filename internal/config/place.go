@@ -102,7 +102,7 @@ func placesOf(section, key string, dynamic bool) []string {
 	}
 	walkKeys("", reflect.TypeFor[Config](), func(where, name string) {
 		top, _, _ := strings.Cut(where, ".")
-		if name == key && where != section && where != "postgresql.bin_name" &&
+		if name == key && where != section && where != "postgresql.bin_name" && where != "pgha.poolers" &&
 			(!dynamic || top == "postgresql" && !slices.Contains(localOnlyKeys(), cmp.Or(second(where), name))) {
 			add(where)
 		}

@@ -27,11 +27,12 @@ const (
 
 // This test is not parallel, because any error fails it, including the timeouts of a saturated machine.
 func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
-	const values = quorumMode + "etcd: {replicas: 1}\nproxy: {replicas: 1}\n"
+	const values = quorumMode + "proxy: {replicas: 1}\n"
 	r := newRelease(t, "pooler")
 	r.valuesFiles = append(r.valuesFiles, "pgha/profiles/laptop.yaml")
 	r.install(values + pinnedPooler)
 	r.waitHealthy(3)
+	r.waitForEtcd(3)
 	r.waitForQuorumMode()
 	r.waitForPoolers("localhost/pgha:latest")
 	w := r.startWriter(poolerService, pooledWriteTimeout)

@@ -16,7 +16,6 @@ const (
 	tagNoLoadBalance    = "noloadbalance"
 	tagReplicateFrom    = "replicatefrom"
 	tagNoStream         = "nostream"
-	tagZone             = "zone"
 )
 
 // Tags is the tags section as written. A value is nil, bool, int64, float64, string, []any or map[string]any.
@@ -35,7 +34,6 @@ func (t Tags) Published() map[string]any {
 	dropFalse(tagCloneFrom, "")
 	dropFalse(tagNoLoadBalance, "")
 	dropFalse(tagNoStream, "")
-	dropFalse(tagZone, "")
 	dropFalse(tagNoFailover, tagFailoverPriority)
 	dropFalse(tagNoSync, tagSyncPriority)
 	return out

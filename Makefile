@@ -209,6 +209,10 @@ monitoring: build ## Test the alerts and dashboards with promtool, and with a re
 bench-archive: deps build ## Compare a failover with a hung backup repository to one without archiving (as root)
 	@go test -tags 'integration backups bench' -count=1 -timeout 60m -run '^TestBench_HungRepository' -v $(TEST_ARGS) ./test/integration
 
+.PHONY: bench-routing
+bench-routing: deps build ## Measure the delay that HAProxy adds to a role change, with the shipped and with polling checks (as root)
+	@go test -tags 'integration bench' -count=1 -timeout 10m -run '^TestBench_Routing' -v $(TEST_ARGS) ./test/integration
+
 .PHONY: versions
 versions: build ## Test failover with each PostgreSQL version from 14 to 18 (as root)
 	@tools/deps.sh

@@ -2,6 +2,7 @@ package deploy_test
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -10,10 +11,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/deploy/haproxy"
 )
 
 // member is a fake cluster member. Its SQL port sends the member's name to each client, and its agent port responds to
@@ -104,28 +108,18 @@ func port(listener net.Listener) int { return listener.Addr().(*net.TCPAddr).Por
 // the primary, replica and statistics listeners.
 func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats string) {
 	t.Helper()
-	config := readFile(t, "haproxy/haproxy.cfg")
-	replace := func(old, replacement string, times int) {
-		if got := strings.Count(config, old); got != times {
-			t.Fatalf("haproxy.cfg has %q %d times, want %d", old, got, times)
-		}
-		config = strings.ReplaceAll(config, old, replacement)
-	}
-	dir := t.TempDir()
-	replace("/tmp/haproxy.sock", filepath.Join(dir, "sock"), 1)
-	addresses := make([]string, 0, 3)
-	for _, bind := range []string{":5000", ":5001", "127.0.0.1:7000"} { // statistics must stay on loopback
+	addresses := make([]string, 3)
+	for i := range addresses {
 		listener := listen(t)
-		addresses = append(addresses, listener.Addr().String())
-		replace(" "+bind+"\n", " "+listener.Addr().String()+"\n", 1)
+		addresses[i] = listener.Addr().String()
 		_ = listener.Close()
 	}
+	setup := haproxy.Setup{Primary: addresses[0], Replicas: addresses[1], Stats: addresses[2]}
 	for _, m := range members {
-		replace(fmt.Sprintf("server %s %s:5432", m.name, m.name),
-			fmt.Sprintf("server %s 127.0.0.1:%d port %d", m.name, port(m.sql), port(m.agent)), 2)
+		setup.Servers = append(setup.Servers, haproxy.Server{Name: m.name, Address: m.sql.Addr().String(), AgentPort: port(m.agent)})
 	}
-	file := filepath.Join(dir, "haproxy.cfg")
-	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+	file, err := haproxy.Write(t.TempDir(), setup) // fails unless the statistics are on loopback
+	if err != nil {
 		t.Fatal(err)
 	}
 	var log strings.Builder
@@ -227,26 +221,88 @@ func TestHAProxy_FollowsPrimary(t *testing.T) {
 	defer last.Close()
 	t.Logf("unresponsive member: session closed after %v, new primary reached %v later", closed, found)
 
-	request, err := http.NewRequestWithContext(t.Context(), http.MethodGet, "http://"+stats+"/metrics", http.NoBody)
+	waitMetric(t, stats, `haproxy_server_status{proxy="primary",server="c",state="UP"} 1`)
+}
+
+// waitMetric waits until a line of HAProxy's metrics matches the pattern.
+func waitMetric(t *testing.T, stats, pattern string) {
+	t.Helper()
+	line := regexp.MustCompile("(?m)^" + pattern + "$")
+	for deadline := time.Now().Add(20 * time.Second); time.Now().Before(deadline); <-time.After(20 * time.Millisecond) {
+		if response, err := http.Get("http://" + stats + "/metrics"); err == nil {
+			body, _ := io.ReadAll(response.Body)
+			if _ = response.Body.Close(); line.Match(body) {
+				return
+			}
+		}
+	}
+	t.Fatalf("no metric matches %s", pattern)
+}
+
+// isOpen reports whether a session stays open for the duration d.
+func isOpen(conn net.Conn, d time.Duration) bool {
+	_ = conn.SetReadDeadline(time.Now().Add(d))
+	_, err := conn.Read(make([]byte, 1))
+	return errors.Is(err, os.ErrDeadlineExceeded)
+}
+
+func TestHAProxy_WithoutSuccessor(t *testing.T) {
+	t.Parallel()
+	a, b := startMember(t, "a"), startMember(t, "b")
+	a.primary.Store(true)
+	b.replica.Store(true)
+	primary, replicas, stats := startHAProxy(t, a, b)
+	const limit = 20 * time.Second
+	writer, _ := waitFor(t, primary, "a", limit)
+	waitMetric(t, stats, `haproxy_server_status{proxy="replicas",server="a",state="DOWN"} 1`)
+	reader, _ := waitFor(t, replicas, "b", limit)
+
+	a.hung.Store(true)
+	b.hung.Store(true)
+	waitMetric(t, stats, `haproxy_server_status{proxy="primary",server="a",state="DOWN"} 1`)
+	waitClosed(t, reader, limit)
+	if !isOpen(writer, 500*time.Millisecond) {
+		t.Fatal("a late check has closed a session of the only primary")
+	}
+
+	a.primary.Store(false)
+	a.hung.Store(false)
+	waitClosed(t, writer, limit)
+}
+
+func TestHAProxy_ConnectionWaitsForPrimary(t *testing.T) {
+	t.Parallel()
+	a := startMember(t, "a")
+	primary, _, stats := startHAProxy(t, a)
+	waitMetric(t, stats, `haproxy_server_status{proxy="primary",server="a",state="DOWN"} 1`)
+	conn, err := net.Dial("tcp", primary)
 	if err != nil {
 		t.Fatal(err)
 	}
-	response, err := http.DefaultClient.Do(request)
-	if err != nil {
-		t.Fatal(err)
+	defer conn.Close()
+	if !isOpen(conn, 300*time.Millisecond) {
+		t.Fatal("the connection was closed, or reached a server, while there was no primary")
 	}
-	defer response.Body.Close()
-	body, err := io.ReadAll(response.Body)
-	if err != nil {
-		t.Fatal(err)
+	a.primary.Store(true)
+	_ = conn.SetReadDeadline(time.Now().Add(20 * time.Second))
+	if name, err := bufio.NewReader(conn).ReadString('\n'); name != "a\n" {
+		t.Errorf("the waiting connection received %q, %v", name, err)
 	}
-	if !strings.Contains(string(body), `haproxy_server_status{proxy="primary",server="c",state="UP"} 1`) {
-		t.Errorf("GET /metrics: %s, server c is not UP", response.Status)
+}
+
+func TestHAProxy_ChartHasSameScript(t *testing.T) {
+	if readFile(t, "haproxy/pgha.lua") != readFile(t, "helm/pgha/pgha.lua") {
+		t.Error("copy haproxy/pgha.lua to helm/pgha/pgha.lua")
 	}
 }
 
 func TestHAProxy_ConfigurationIsValid(t *testing.T) {
-	out, err := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", "haproxy/haproxy.cfg").CombinedOutput()
+	file := filepath.Join(t.TempDir(), "haproxy.cfg")
+	config := strings.Replace(readFile(t, "haproxy/haproxy.cfg"), "/etc/haproxy/pgha.lua", "haproxy/pgha.lua", 1)
+	if err := os.WriteFile(file, []byte(config), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, err := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", file).CombinedOutput()
 	if err != nil {
 		t.Errorf("haproxy -c: %v\n%s", err, out)
 	}

@@ -52,7 +52,7 @@ stage() {
     mkdir -p "$1"/{bin,completions,examples,man,systemd}
     cp LICENSE README.md CHANGELOG.md "$1"
     cp deploy/systemd/*.service "$1/systemd"
-    cp deploy/examples/*.yml deploy/haproxy/haproxy.cfg "$1/examples"
+    cp deploy/examples/*.yml deploy/haproxy/haproxy.cfg deploy/haproxy/pgha.lua "$1/examples"
     mkdir "$1"/{prometheus,grafana}
     cp deploy/prometheus/{alerts.yml,prometheus.yml,exporter-queries.yml,monitor-role.sql,postgres-exporter.env} "$1/prometheus"
     cp -r deploy/grafana/{dashboards,provider.yml} "$1/grafana"

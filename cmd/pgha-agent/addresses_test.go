@@ -76,7 +76,7 @@ func haproxy(t *testing.T, socket, listen string, agentPort int) (stop func()) {
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
 	text = []byte(strings.NewReplacer(
 		"/tmp/haproxy.sock", socket, "bind :5000", "bind "+listen, "bind :5001", "bind unix@"+file+".5001", "127.0.0.1:7000", "unix@"+file+".7000",
-		"port 8008", fmt.Sprint("port ", agentPort),
+		"port 8008", fmt.Sprint("port ", agentPort), "/etc/haproxy/", "../../deploy/haproxy/",
 		"server a a:5432", "server a 192.0.2.1:5432 disabled", "server b b:5432", "server b 192.0.2.1:5432 disabled", "server c c:5432", "",
 	).Replace(string(text)))
 	if err := os.WriteFile(file, text, 0o600); err != nil {

@@ -26,6 +26,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addUsage(host, c)
 	p.addTLS(host, c)
 	p.addExposure(host)
+	p.addRouting(host)
 	p.addUpgradeWatcher(host, c)
 	p.addPrewarm(host)
 

@@ -93,7 +93,9 @@ services:
     restart: unless-stopped
     # A published port does not reach the container's loopback interface.
     environment: {STATS_BIND: ":7000"}
-    volumes: ["../haproxy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"]
+    volumes:
+      - "../haproxy/haproxy.cfg:/usr/local/etc/haproxy/haproxy.cfg:ro"
+      - "../haproxy/pgha.lua:/etc/haproxy/pgha.lua:ro"
     ports:
       - "127.0.0.1:5000:5000"
       - "127.0.0.1:5001:5001"

@@ -131,7 +131,7 @@ func proxyDashboard() *dashboard.DashboardBuilder {
 		WithPanel(number("Connection limit in use", "percentunit",
 			`max(haproxy_process_current_connections{HAPROXY} / haproxy_process_max_connections{HAPROXY})`, 0.80, 0.95).Span(6)).
 		WithPanel(timeline("Routing", query("{{proxy}}: {{server}}",
-			`min by (proxy, server) (haproxy_server_status{`+backends+`, state="UP"}`+
+			`min by (proxy, server) (haproxy_server_status{`+backends+`, server!="wait", state="UP"}`+
 				` unless ignoring (state) haproxy_server_status{`+backends+`, state="MAINT"} == 1)`),
 			state{"not used", "transparent"}, state{"receives clients", "green"})).
 		WithRow(row("HAProxy")).

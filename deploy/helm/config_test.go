@@ -130,6 +130,9 @@ func TestHAProxyConfig_IsValid(t *testing.T) {
 			continue
 		}
 		seen[text] = true
+		if err := os.WriteFile(path, []byte(strings.ReplaceAll(text, "/etc/pgha/", dir+"/")), 0o600); err != nil {
+			t.Fatal(err)
+		}
 		cmd := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", path)
 		cmd.Env = append(os.Environ(), "POD_IP=::1")
 		if out, err := cmd.CombinedOutput(); err != nil {

@@ -61,7 +61,8 @@ func TestProxy_RejectsOtherClustersAndLaggingStandbys(t *testing.T) {
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	socket, file := filepath.Join(dir, "s"), filepath.Join(dir, "haproxy.cfg")
-	text := readFile(t, filepath.Join(writeConfigMap(t, objects(t, "scope: shop.1")), "haproxy.cfg"))
+	mounted := writeConfigMap(t, objects(t, "scope: shop.1"))
+	text := strings.ReplaceAll(readFile(t, filepath.Join(mounted, "haproxy.cfg")), "/etc/pgha/", mounted+"/")
 
 	agents := [2]net.Listener{}
 	agents[0], err = net.Listen("tcp", "127.0.0.21:0")
@@ -142,4 +143,8 @@ func TestProxy_RejectsOtherClustersAndLaggingStandbys(t *testing.T) {
 	eventually("an up-to-date standby is up", hasStates("replicas", "UP DOWN"))
 	role.Store(laggingStandby)
 	eventually("a lagging standby is down", hasStates("replicas", "DOWN DOWN"))
+	eventually("its weight follows the lag", func() (bool, string) {
+		weight := query("get weight replicas/pg-pgha-0")
+		return strings.HasPrefix(weight, "1 (initial 100)"), weight
+	})
 }

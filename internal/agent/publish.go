@@ -69,7 +69,9 @@ func (a *Agent) publish() {
 	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
 	st.Loop.Problems, st.Loop.NoWrites, st.Tasks = a.currentProblems(last), a.writesUnavailable(v), a.tasks.State()
-	if old := a.published.Swap(&publication{st, make(chan struct{})}); old != nil {
+	replaced := make(chan struct{})
+	st.Superseded = replaced
+	if old := a.published.Swap(&publication{st, replaced}); old != nil {
 		close(old.replaced)
 	}
 	select {

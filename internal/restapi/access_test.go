@@ -56,7 +56,7 @@ func TestRoutes_EnforceDeclaredAccess(t *testing.T) {
 	declared := map[string]Access{
 		"GET /patroni": Public, "GET /cluster": Public, "GET /history": Public, "GET /config": Public,
 		"GET /failsafe": Public, "GET /metrics": Public, "GET /liveness": Public, "GET /readiness": Public,
-		"GET /pgha/why": Public, "GET /pgha/status": Public, "GET /pgha/caught-up": Public,
+		"GET /pgha/why": Public, "GET /pgha/status": Public, "GET /pgha/caught-up": Public, "GET /pgha/weight": Public,
 		"GET /pgha/heartbeat": Member, "GET /pgha/member": Member, "POST /failsafe": failsafeCaller,
 		"PATCH /config": Patroni, "PUT /config": Patroni, "POST /switchover": Patroni, "DELETE /switchover": Patroni,
 		"POST /failover": Patroni, "POST /restart": Patroni, "DELETE /restart": Patroni, "POST /reload": Patroni,

@@ -26,8 +26,8 @@ func healthCode(ok bool) int {
 }
 
 func (s *Server) getHealth(w http.ResponseWriter, r *http.Request) {
-	m, ok := s.check(r)
-	s.write(w, healthCode(ok), typeJSON, spaced(encodeStatus(m.status())))
+	m, code := s.check(r)
+	s.write(w, code, typeJSON, spaced(encodeStatus(m.status())))
 }
 
 // Content types of row R-001.

@@ -22,23 +22,29 @@ type snapshot struct {
 
 func observe(node Observer) snapshot { return observeAs(node, node.State()) }
 
-// check evaluates a health check. If a failing check is about to pass, it waits briefly, because the load balancer
-// would not retry until its next interval.
-func (s *Server) check(r *http.Request) (m snapshot, ok bool) {
+// roleUnknown reports whether a new agent has yet to determine its role. The port may have stayed open across the
+// restart while the server kept running (see Options.StartupWait).
+func (s *Server) roleUnknown(m snapshot) bool {
+	return !m.leader && (m.Server.State == "" || m.View.Leader == "" || m.View.Leader == m.Name) &&
+		time.Now().Before(s.startupDeadline)
+}
+
+// check evaluates a health check and returns its HTTP status. If a failing check is about to pass, it waits briefly,
+// because the load balancer would not retry until its next interval.
+func (s *Server) check(r *http.Request) (m snapshot, code int) {
 	q := parseQuery(r)
+	if c, held := parseBalancerCheck(r, q); held {
+		return s.holdCheck(r, q, c)
+	}
 	for start := time.Now(); ; {
 		m = observe(s.node)
-		// The port may have stayed open across an agent restart while the server kept running (see
-		// Options.StartupWait).
-		roleUnknown := !m.leader && (m.Server.State == "" || m.View.Leader == "" || m.View.Leader == m.Name) &&
-			time.Now().Before(s.startupDeadline)
-		if ok = m.healthy(r.URL.Path, q); ok || !roleUnknown &&
-			(!m.becomingLeader() || time.Since(start) > becomingLeaderWait) {
-			return m, ok
+		ok := m.healthy(r.URL.Path, q)
+		if ok || !s.roleUnknown(m) && (!m.becomingLeader() || time.Since(start) > becomingLeaderWait) {
+			return m, healthCode(ok)
 		}
 		select {
 		case <-r.Context().Done():
-			return m, ok
+			return m, healthCode(ok)
 		case <-time.After(checkPollInterval):
 		}
 	}

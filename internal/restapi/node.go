@@ -88,6 +88,9 @@ type Node interface {
 // State is the immutable value that an agent publishes about itself. Its maps and slices are shared between the
 // publisher and the readers and must not be modified.
 type State struct {
+	// Superseded is closed when a newer State has been published. If it is nil, readers must poll.
+	Superseded <-chan struct{} `json:"-"`
+
 	Name        string // member name
 	Scope       string // cluster name
 	Version     string // Patroni-compatible version (row D-30), such as "4.1.4"

@@ -42,6 +42,7 @@ func (s *Server) builtinRoutes() map[string]endpoint {
 		"GET /pgha/why":        {Public, s.getWhy},
 		"GET /pgha/status":     {Public, func(w http.ResponseWriter, _ *http.Request) { s.getStatus(w) }},
 		"GET /pgha/caught-up":  {Public, s.getCaughtUp},
+		"GET /pgha/weight":     {Public, s.getWeight},
 		"GET " + HeartbeatPath: {Member, s.getHeartbeat},
 		"GET " + MemberPath:    {Member, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }},
 		"POST /failsafe":       {failsafeCaller, s.failsafe},
@@ -57,8 +58,8 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	defer s.recovered(w, r)
 	connOf(r).touch()
 	if r.Method == http.MethodHead || r.Method == http.MethodOptions {
-		_, ok := s.check(r) // always a health check, without a body (row R-003)
-		w.WriteHeader(healthCode(ok))
+		_, code := s.check(r) // always a health check, without a body (row R-003)
+		w.WriteHeader(code)
 		return
 	}
 	e := s.route(r)

@@ -37,6 +37,7 @@ type Server struct {
 	polls           chan struct{} // semaphore for long polls
 	conns           connPool
 	streams         streamQuota
+	balancers       balancers
 	logins          loginLimiter
 	failsafeLogins  loginLimiter
 	refusals        logLimiter

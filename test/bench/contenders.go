@@ -69,6 +69,9 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 		// Autovacuum writes WAL during the first minutes of a new cluster, which then is not idle.
 		Parameters: map[string]any{"autovacuum": "off"},
 	}
+	if s.contender != pgha {
+		options.ProxyChecks = cluster.FastChecks // the shipped configuration needs agents that hold checks
+	}
 	if s.contender == patroni {
 		options.AsPostgres, options.LoopWait, options.RetryTimeout = true, time.Second, 5*time.Second
 		if s.mode == cluster.Asynchronous && o.idle > 0 {

@@ -2,14 +2,20 @@ package cluster
 
 import (
 	"context"
+	"encoding/csv"
 	"fmt"
+	"io"
+	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"text/template"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/deploy/haproxy"
 )
 
 // Proxy is the cluster's HAProxy.
@@ -20,10 +26,21 @@ type Proxy struct {
 	config, log              string
 }
 
-// proxyConfig has the timings of deploy/haproxy/haproxy.cfg, so that measurements reflect the shipped configuration.
-const proxyConfig = `global
+// ProxyChecks selects the proxy's configuration. A value other than ShippedChecks holds the check settings of a plain
+// configuration as Patroni's users have it, which polls and closes the sessions of a server that is down.
+type ProxyChecks string
+
+const (
+	// ShippedChecks runs the files in deploy/haproxy, with only the addresses replaced.
+	ShippedChecks ProxyChecks = ""
+	// PatroniChecks has the timings that are usual with Patroni.
+	PatroniChecks ProxyChecks = "timeout check 5s\n    default-server inter 3s fall 3 rise 2"
+	// FastChecks polls ten times per second.
+	FastChecks ProxyChecks = "timeout check 300ms\n    default-server inter 100ms fastinter 50ms downinter 100ms rise 1 fall 2"
+)
+
+const pollingConfig = `global
     maxconn 2000
-    spread-checks 5
     stats socket {{.Dir}}/haproxy.sock mode 600 level admin
 
 defaults
@@ -33,13 +50,12 @@ defaults
     timeout connect 1s
     timeout client 24h
     timeout server 24h
-    timeout check 300ms
+    {{.Options.ProxyChecks}} on-marked-down shutdown-sessions
 
 listen primary
     bind {{.Proxy.PrimaryAddress}}
     option httpchk OPTIONS /primary
     http-check expect status 200
-    default-server inter 100ms fastinter 50ms downinter 100ms rise 1 fall 2 on-marked-down shutdown-sessions
 {{- range .Members}}
     server {{.Name}} {{.PG}} check port {{.RESTPort}}
 {{- end}}
@@ -49,11 +65,26 @@ listen replicas
     balance leastconn
     option httpchk OPTIONS /replica
     http-check expect status 200
-    default-server inter 500ms fastinter 100ms downinter 500ms rise 1 fall 2 on-marked-down shutdown-sessions
 {{- range .Members}}
     server {{.Name}} {{.PG}} check port {{.RESTPort}}
 {{- end}}
 `
+
+func (c *Cluster) writeProxyConfig() error {
+	if c.Options.ProxyChecks == ShippedChecks {
+		setup := haproxy.Setup{Primary: c.Proxy.PrimaryAddress(), Replicas: c.Proxy.ReplicaAddress()}
+		for _, m := range c.Members {
+			setup.Servers = append(setup.Servers, haproxy.Server{Name: m.Name, Address: m.PG(), AgentPort: m.RESTPort})
+		}
+		_, err := haproxy.Write(c.Dir, setup)
+		return err
+	}
+	var text strings.Builder
+	if err := template.Must(template.New("haproxy").Parse(pollingConfig)).Execute(&text, c); err != nil {
+		return err
+	}
+	return os.WriteFile(c.Proxy.config, []byte(text.String()), 0o644)
+}
 
 func (c *Cluster) startProxy(ctx context.Context) error {
 	p := &Proxy{Address: "127.0.0.1", config: filepath.Join(c.Dir, "haproxy.cfg"), log: filepath.Join(c.Dir, "haproxy.log")}
@@ -71,14 +102,8 @@ func (c *Cluster) startProxy(ctx context.Context) error {
 		}
 	}
 	c.Proxy = p
-	var text strings.Builder
-	err := template.Must(template.New("haproxy").Parse(proxyConfig)).Execute(&text, map[string]any{
-		"Dir": c.Dir, "Proxy": p, "Members": c.Members,
-	})
+	err := c.writeProxyConfig()
 	if err != nil {
-		return fmt.Errorf("proxy configuration: %w", err)
-	}
-	if err := os.WriteFile(p.config, []byte(text.String()), 0o644); err != nil {
 		return fmt.Errorf("proxy configuration: %w", err)
 	}
 	s := spec{name: "haproxy", path: c.Options.Proxy, args: []string{"-db", "-f", p.config}, dir: c.Dir, log: p.log}
@@ -117,4 +142,25 @@ func (p *Proxy) Suspend() (resume func() error, err error) {
 		return nil, fmt.Errorf("stop the proxy: %w", err)
 	}
 	return func() error { return p.proc.proc.Signal(unix.SIGCONT) }, nil
+}
+
+// Stat returns a column of "show stat", such as status or weight, for a server of the backend primary or replicas. If
+// there is none, it returns a description of the error.
+func (p *Proxy) Stat(backend, server, column string) string {
+	conn, err := net.Dial("unix", filepath.Join(filepath.Dir(p.config), "haproxy.sock"))
+	if err != nil {
+		return err.Error()
+	}
+	defer conn.Close()
+	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
+	if _, err := io.WriteString(conn, "show stat\n"); err != nil {
+		return err.Error()
+	}
+	rows, err := csv.NewReader(conn).ReadAll()
+	for _, row := range rows {
+		if i := slices.Index(rows[0], column); i >= 0 && row[0] == backend && row[1] == server {
+			return row[i]
+		}
+	}
+	return fmt.Sprintf("no %s of %s/%s: %v", column, backend, server, err)
 }

@@ -45,6 +45,8 @@ type Options struct {
 	TLS bool
 	// HAProxy starts a proxy with a primary and a replica port.
 	HAProxy bool
+	// ProxyChecks selects its configuration. Default the shipped one.
+	ProxyChecks ProxyChecks
 	// Poolers is the number of poolers that the members list. See Cluster.StartPoolers.
 	Poolers int
 	// ProxyAddress and the ports are preferences. Other ports are used if these are busy.

@@ -21,6 +21,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgha/pgha/deploy/haproxy"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -134,14 +135,13 @@ func (s *monitoringStack) startExporter(m *cluster.Member) string {
 // startHAProxy returns the addresses for writes and for statistics.
 func (s *monitoringStack) startHAProxy() (primary, stats string) {
 	primary, stats = s.address(), s.address()
-	pairs := []string{
-		"/tmp/haproxy.sock", filepath.Join(s.dir, "haproxy.sock"), "bind :5000", "bind " + primary, "bind :5001", "bind " + s.address(),
-	}
+	setup := haproxy.Setup{Primary: primary, Replicas: s.address(), Stats: stats}
 	for _, m := range s.Members {
-		pairs = append(pairs, " "+m.Name+":5432", fmt.Sprintf(" %s port %d", m.PG(), m.RESTPort))
+		setup.Servers = append(setup.Servers, haproxy.Server{Name: m.Name, Address: m.PG(), AgentPort: m.RESTPort})
 	}
-	config := regexp.MustCompile(`(?m) \S*:7000$`).ReplaceAllString(s.shipped("haproxy/haproxy.cfg", pairs...), " "+stats)
-	s.daemon(stats, nil, "haproxy", "-db", "-f", s.file("haproxy.cfg", config))
+	config, err := haproxy.Write(s.dir, setup)
+	s.must(err)
+	s.daemon(stats, nil, "haproxy", "-db", "-f", config)
 	return primary, stats
 }
 

@@ -50,7 +50,7 @@ func supportsQuorum(t *testing.T) bool {
 // newPatroniScenario starts a cluster that is managed by Patroni.
 func newPatroniScenario(t *testing.T, o cluster.Options) (s *scenario, program string) {
 	t.Helper()
-	o.HAProxy, o.AsPostgres, o.Idle = true, true, true
+	o.HAProxy, o.ProxyChecks, o.AsPostgres, o.Idle = true, cluster.FastChecks, true, true
 	o.TTL, o.LoopWait, o.RetryTimeout = 20*time.Second, 2*time.Second, 3*time.Second
 	s, program = newScenario(t, o), patroni(t, "patroni")
 	for _, m := range s.Members {

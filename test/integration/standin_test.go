@@ -14,13 +14,14 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestStandIn_RestartCutsNoSession restarts agents behind HAProxy, which closes all sessions after two failed checks.
+// TestStandIn_RestartCutsNoSession restarts agents behind an HAProxy that closes all sessions after two failed checks.
 func TestStandIn_RestartCutsNoSession(t *testing.T) {
 	t.Parallel()
 	for name, mode := range map[string]cluster.Mode{"asynchronous": cluster.Asynchronous, "quorum": cluster.Quorum} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := cluster.Options{HAProxy: true, TTL: 20 * time.Second, Names: []string{"a", "b"}}
+			o.ProxyChecks = cluster.FastChecks
 			if mode != cluster.Asynchronous {
 				o.Names = nil
 			}

@@ -1,6 +1,7 @@
 {{/* The files whose change requires a restart of HAProxy. */}}
 {{- define "pgha.haproxyFiles" -}}
 {{ tpl (.Files.Get "haproxy.cfg") . }}
+{{ .Files.Get "pgha.lua" }}
 {{- end }}
 
 {{/* HAProxy and the container that sets its server addresses: (list $ RESOURCES HAPROXY_LIFECYCLE ADDRESSES_LIFECYCLE) */}}

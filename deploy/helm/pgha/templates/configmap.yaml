@@ -93,4 +93,6 @@ data:
 {{- if include "pgha.usesHAProxy" . }}
   haproxy.cfg: |
     {{- tpl (.Files.Get "haproxy.cfg") . | nindent 4 }}
+  pgha.lua: |
+    {{- .Files.Get "pgha.lua" | nindent 4 }}
 {{- end }}

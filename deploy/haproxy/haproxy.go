@@ -1,0 +1,63 @@
+// Package haproxy holds the HAProxy configuration that pgha ships, so that tests, benchmarks and the demo run the same
+// files as users do.
+package haproxy
+
+import (
+	_ "embed" // for the two files
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+)
+
+var (
+	//go:embed haproxy.cfg
+	config string
+	//go:embed pgha.lua
+	script []byte
+)
+
+// Server is one member.
+type Server struct {
+	Name string
+	// Address is PostgreSQL's host and port. The agent listens on AgentPort of the same host.
+	Address   string
+	AgentPort int
+}
+
+// Setup holds the addresses that replace those of the shipped file.
+type Setup struct {
+	// Primary, Replicas and Stats are the addresses on which HAProxy listens. Stats defaults to a Unix socket.
+	Primary, Replicas, Stats string
+	Servers                  []Server
+}
+
+// Write writes haproxy.cfg and pgha.lua to dir and returns the path of the former. The runtime socket is
+// dir/haproxy.sock. It fails if the shipped file no longer has a line that must be replaced.
+func Write(dir string, s Setup) (path string, err error) {
+	if s.Stats == "" {
+		s.Stats = "unix@" + filepath.Join(dir, "haproxy-stats.sock")
+	}
+	var servers strings.Builder
+	for _, m := range s.Servers {
+		fmt.Fprintf(&servers, "    server %s %s port %d agent-port %[3]d\n", m.Name, m.Address, m.AgentPort)
+	}
+	text, scriptPath := config, filepath.Join(dir, "pgha.lua")
+	for _, r := range [][2]string{
+		{"bind :5000\n", "bind " + s.Primary + "\n"},
+		{"bind :5001\n", "bind " + s.Replicas + "\n"},
+		{"STATS_BIND 127.0.0.1:7000\n", "STATS_BIND " + s.Stats + "\n"},
+		{"socket /tmp/haproxy.sock ", "socket " + filepath.Join(dir, "haproxy.sock") + " "},
+		{"lua-load /etc/haproxy/pgha.lua\n", "lua-load " + scriptPath + "\n"},
+		{"    server a a:5432\n    server b b:5432\n    server c c:5432\n", servers.String()},
+	} {
+		if !strings.Contains(text, r[0]) {
+			return "", fmt.Errorf("could not find %q in the shipped haproxy.cfg", r[0])
+		}
+		text = strings.ReplaceAll(text, r[0], r[1])
+	}
+	path = filepath.Join(dir, "haproxy.cfg")
+	//nolint:gosec // the files hold no secret, and HAProxy may run as another user
+	return path, errors.Join(os.WriteFile(path, []byte(text), 0o644), os.WriteFile(scriptPath, script, 0o644))
+}

@@ -1,0 +1,81 @@
+-- Closes the sessions of servers that have lost their role, in the backends "primary" and "replicas".
+--
+-- The health checks alone decide where new connections go. A failed check is not enough to close sessions, because on a
+-- busy host the check of a healthy primary can be late. Sessions are closed:
+--
+--   * on a primary that is not up, as soon as another server has passed the primary's check;
+--   * on a primary whose agent has rejected the check for one second;
+--   * on a replica that has been down for one second, unless its agent returns 404 (it is draining, or was promoted).
+
+local grace = 1 -- seconds
+-- Milliseconds between two inspections: normally, and while a server that is not up has sessions.
+local idle_interval, busy_interval = 100, 10
+
+-- The time at which a server began to fail, by "backend/server".
+local failing_since = {}
+
+-- inspect returns the servers that have sessions but are not up, and whether any server has passed its check.
+local function inspect(backend)
+    local stranded, passed = {}, false
+    for name, server in pairs(backend.servers) do
+        local stats, id = server:get_stats(), backend.name .. "/" .. name
+        -- HAProxy prefixes the last result with "* " while the next check is running.
+        local result = (stats.check_status or ""):match("%w+$")
+        if stats.status == "UP" and result == "L7OK" then
+            passed = true
+        end
+        if (stats.status == "DOWN" or stats.status == "NOLB" or stats.status:find("^MAINT")) and stats.scur > 0 then
+            stranded[id] = {
+                server = server,
+                draining = stats.check_code == 404,
+                rejected = result == "L7STS" or result == "L7RSP",
+            }
+        end
+    end
+    return stranded, passed
+end
+
+-- sweep closes sessions in one backend, and reports whether it has to be inspected again soon.
+local function sweep(backend, previous, now)
+    local is_primary = backend.name == "primary"
+    local stranded, passed = inspect(backend)
+    for id, s in pairs(stranded) do
+        if not s.draining and (s.rejected or not is_primary) then
+            failing_since[id] = previous[id] or now
+        end
+        local reason
+        if is_primary and passed then
+            reason = "another server is the primary"
+        elseif now - (failing_since[id] or now) >= grace then
+            reason = "its health check keeps failing"
+        end
+        if reason then
+            core.Warning("closing the sessions of " .. id .. ": " .. reason)
+            s.server:shut_sess()
+        end
+    end
+    return is_primary and next(stranded) ~= nil
+end
+
+local function sweep_all()
+    local time, previous, busy = core.now(), failing_since, false
+    failing_since = {}
+    for _, name in ipairs({"primary", "replicas"}) do
+        if core.backends[name] then
+            busy = sweep(core.backends[name], previous, time.sec + time.usec / 1e6) or busy
+        end
+    end
+    return busy
+end
+
+core.register_init(function()
+    if not core.backends["primary"] then
+        core.Alert("pgha.lua could not find the backend \"primary\"; a former primary's sessions will not be closed")
+    end
+end)
+
+core.register_task(function()
+    while true do
+        core.msleep(sweep_all() and busy_interval or idle_interval)
+    end
+end)

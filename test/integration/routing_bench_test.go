@@ -1,0 +1,66 @@
+//go:build integration && bench
+
+package integration
+
+import (
+	"flag"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+var routingRuns = flag.Int("routing-runs", 6, "role changes of each kind in TestBench_Routing")
+
+// TestBench_Routing measures the delay that HAProxy adds to a role change. Two clients write at the same time, one
+// through HAProxy and one directly, and the delay is the difference between their first writes on the new primary. The
+// target for the shipped configuration is at most 100 ms.
+func TestBench_Routing(t *testing.T) {
+	for _, proxy := range []struct {
+		name   string
+		checks cluster.ProxyChecks
+		runs   int
+	}{
+		{"shipped", cluster.ShippedChecks, *routingRuns},
+		{"polling-100ms", cluster.FastChecks, (*routingRuns + 1) / 2},
+		{"polling-3s", cluster.PatroniChecks, 1},
+	} {
+		t.Run(proxy.name, func(t *testing.T) {
+			o := durableOptions(t)
+			o.ProxyChecks = proxy.checks
+			s := newScenario(t, o)
+			options := cluster.WriterOptions{Hz: 200, Sessions: 1, Retry: 5 * time.Millisecond, ConnectTimeout: shortTimeout}
+			proxied := s.startWriter(options)
+			options.DSN = s.DirectDSN()
+			direct := s.startWriter(options)
+			for _, fault := range []string{"switchover", "power loss"} {
+				var added, outages []time.Duration
+				for range proxy.runs {
+					old, start := s.waitStable(), cluster.Mono()
+					if fault == "switchover" {
+						s.must(<-s.startPghactl("switchover", "--force"))
+					} else {
+						s.must(old.PowerOff(s.ctx))
+					}
+					next, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+					s.must(err)
+					first := func(w *cluster.Writer) time.Duration {
+						s.waitWritesOn(w, next)
+						acks := w.Ledger.Acks()
+						return acks[slices.IndexFunc(acks, func(a cluster.Ack) bool {
+							return a.Received > start && a.Server == next.PG()
+						})].Received
+					}
+					added = append(added, (first(proxied) - first(direct)).Round(time.Millisecond))
+					outages = append(outages, direct.Ledger.Outage(start).Length().Round(time.Millisecond))
+					if !old.Running() {
+						s.must(old.PowerOn(s.ctx))
+					}
+				}
+				t.Logf("%-10s direct outage %s; HAProxy adds %s (median), %s at most: %v", fault,
+					cluster.Median(outages), cluster.Median(added), slices.Max(added), added)
+			}
+		})
+	}
+}

@@ -37,6 +37,7 @@ nav:
       - how-to/change-settings.md
       - how-to/rolling-restart.md
       - how-to/disk-space.md
+      - how-to/roles-and-databases.md
       - how-to/members.md
       - how-to/web-ui.md
       - how-to/monitoring.md
@@ -72,6 +73,7 @@ nav:
       - concepts/glossary.md
   - Reference:
       - reference/configuration.md
+      - reference/declaration.md
       - reference/container-image.md
       - reference/helm-values.md
       - reference/pghactl.md

@@ -80,6 +80,7 @@ func waits() []wait {
 		{row: "Selecting a backup", limits: "source.listTimeout", test: "TestBackup_ReplicaFromBackup"},
 		{row: "Recovery in a private", limits: "source.fetchTimeout", test: "TestBackup_DisasterRecovery"},
 		{row: "Probe of a test restore", limits: "verify.probeTimeout", test: "TestBackup_VerifyFindsDamage"},
+		{row: "Applying a declaration", limits: "declaration.ApplyTimeout", test: "TestDeclaration_FailoverAndRotation"},
 		{row: "`before_stop`, `pre_promote`", programs: "before_stop pre_promote", test: hung},
 		{row: "Callbacks", limits: "callback.callbackTimeout", programs: "callback", test: hung},
 		{row: "`post_bootstrap`", programs: "post_bootstrap", test: hung},

@@ -41,6 +41,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addNotifications(host, c)
 	p.addDumps(host, backups, c, log)
 	p.addRepository(host, backups, c, log)
+	p.addDeclaration(host, log)
 	p.addUI(host, c, log)
 
 	p.rest.MountParameterCheck(p.pg.CheckParameters)

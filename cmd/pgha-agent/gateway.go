@@ -23,8 +23,9 @@ func newGatewayCommand() *cobra.Command {
 		Short: "Send an agent's requests to the Kubernetes API server",
 		Long: `Runs in the only container of a member's pod that has the service account's token. On a Unix socket
 it accepts the requests that the agent needs: reading pods and StatefulSets, setting ROLE_LABEL and
-the proxies' label, deleting pods, and creating Events. It refuses all others, so the database's
-container can neither read Secrets nor change the image of a pod.
+the proxies' label, deleting pods, and creating Events. It also reads and writes the Secrets of
+declared roles, and stores rotated passwords. It refuses all other requests, so the database's
+container can neither read other Secrets nor change the image of a pod.
 
 It also lets the agent enlarge its own volume claims, up to the size that the StatefulSet allows.
 

@@ -51,7 +51,8 @@ func (p *parts) fileVersions(path string) string {
 	server := c.PostgreSQL.Parameters
 	var all strings.Builder
 	for _, f := range []string{
-		path, c.RestAPI.CertFile, c.RestAPI.KeyFile, c.RestAPI.CAFile, server["ssl_cert_file"], server["ssl_key_file"], server["ssl_ca_file"],
+		path, c.Pgha.Declaration,
+		c.RestAPI.CertFile, c.RestAPI.KeyFile, c.RestAPI.CAFile, server["ssl_cert_file"], server["ssl_key_file"], server["ssl_ca_file"],
 	} {
 		if st, err := os.Stat(f); err == nil {
 			fmt.Fprintln(&all, f, st.ModTime().UnixNano(), st.Size())

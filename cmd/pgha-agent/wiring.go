@@ -29,6 +29,7 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/memberkey"
+	"github.com/pgha/pgha/internal/passwords"
 	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/pooler"
 	"github.com/pgha/pgha/internal/postgres"
@@ -43,6 +44,7 @@ type parts struct {
 	identity *pki.Identity // nil without pgha.tls
 	restorer *restore.Local
 	store    *etcd.Store
+	vault    *passwords.Vault
 	pg       *postgres.Server
 	peers    *client.Client
 	agent    *agent.Agent
@@ -97,6 +99,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	if p.store, err = openStore(c, p.identity, log, login); err != nil {
 		return nil, err
 	}
+	p.openVault(c, log)
 	options := postgresOptions(c, scriptEnv)
 	options.ClusterHBA = p.clusterHBA
 	if p.pg, err = postgres.New(options, log.Named("postgres")); err != nil {
@@ -236,7 +239,11 @@ func credentials(u config.User) postgres.Credentials {
 			extra[k] = v
 		}
 	}
-	return postgres.Credentials{Username: u.Username, Password: u.Password.Reveal(), Extra: extra}
+	var replaced []string
+	for _, password := range u.Replaced {
+		replaced = append(replaced, password.Reveal())
+	}
+	return postgres.Credentials{Username: u.Username, Password: u.Password.Reveal(), Replaced: replaced, Extra: extra}
 }
 
 // peerOptions returns the client options for requests to other agents, which verify server certificates only with
@@ -285,6 +292,7 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 	if err != nil {
 		return nil, err
 	}
+	p.vault.Override(c)
 	missing := findPrograms(context.Background(), c)
 	if missing != nil {
 		log.Warn("could not find the PostgreSQL programs; check postgresql.bin_dir", zap.Error(missing))
@@ -332,6 +340,7 @@ func waitForRestart(old, c *config.Config) []string {
 	pgha, newPgha := old.Pgha, c.Pgha
 	newPgha.Notify = pgha.Notify   // read for each message
 	newPgha.Poolers = pgha.Poolers // read for each pause
+	newPgha.Declaration, newPgha.Objects, newPgha.Credentials = pgha.Declaration, pgha.Objects, pgha.Credentials
 	newPgha.Declared, newPgha.DeclaredID, newPgha.Backup = pgha.Declared, pgha.DeclaredID, pgha.Backup
 	for _, s := range []struct {
 		name     string

@@ -14,6 +14,7 @@ const (
 	exitOK     = 0
 	exitFailed = 1
 	exitUsage  = 2
+	exitDrift  = 3 // apply --dry-run found differences
 )
 
 // usagef returns an error about the command line. It results in exitUsage.
@@ -25,6 +26,9 @@ var errAborted = errors.New("aborted, nothing was changed")
 func exitCode(err error) int {
 	if _, invalid := errors.AsType[*admin.InvalidRequestError](err); invalid {
 		return exitUsage
+	}
+	if errors.Is(err, errDrift) {
+		return exitDrift
 	}
 	if err != nil {
 		return exitFailed

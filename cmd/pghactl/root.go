@@ -75,6 +75,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		newPauseCmd(a), newResumeCmd(a), newPromoteClusterCmd(a), newDemoteClusterCmd(a),
 		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a), newRestoreCmd(a),
 		newShowConfigCmd(a), newEditConfigCmd(a),
+		newApplyCmd(a), newRotatePasswordCmd(a),
 		newDoctorCmd(a), newPoolersCmd(a), newNotifyCmd(a),
 		newBackupCmd(a),
 		newMemberCmd(a),

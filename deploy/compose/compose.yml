@@ -48,6 +48,9 @@ x-member: &member
     PATRONI_RESTAPI_PASSWORD: ${RESTAPI_PASSWORD}
     # Unset means no backups. podman-compose 1.0 does not accept an empty default.
     PGHA_BACKUP: ${BACKUP}
+    # Roles, databases and settings, and the address in the connection strings of those roles.
+    PGHA_DECLARATION: /etc/pgha/declaration/cluster.yml
+    PGHA_CREDENTIALS_ADDRESSES: haproxy:5000
 
 x-etcd: &etcd
   <<: *image
@@ -63,17 +66,17 @@ services:
     <<: *member
     hostname: a
     environment: {<<: *environment, PATRONI_NAME: a}
-    volumes: ["a-data:/var/lib/postgresql/data", "backups:/backups"]
+    volumes: ["a-data:/var/lib/postgresql/data", "backups:/backups", "./declaration:/etc/pgha/declaration:ro"]
   b:
     <<: *member
     hostname: b
     environment: {<<: *environment, PATRONI_NAME: b}
-    volumes: ["b-data:/var/lib/postgresql/data", "backups:/backups"]
+    volumes: ["b-data:/var/lib/postgresql/data", "backups:/backups", "./declaration:/etc/pgha/declaration:ro"]
   c:
     <<: *member
     hostname: c
     environment: {<<: *environment, PATRONI_NAME: c}
-    volumes: ["c-data:/var/lib/postgresql/data", "backups:/backups"]
+    volumes: ["c-data:/var/lib/postgresql/data", "backups:/backups", "./declaration:/etc/pgha/declaration:ro"]
 
   etcd1:
     <<: *etcd

@@ -73,7 +73,11 @@ func TestAgentConfig_LoadsWithoutWarnings(t *testing.T) {
 					}
 					continue
 				}
-				got, err := config.Load(filepath.Join(dir, "pgha.yml"), entrypoint(t, dir, environment(c)))
+				variables := environment(c)
+				if strings.Contains(readFile(t, filepath.Join(dir, "pgha.yml")), "declaration: /etc/pgha/declaration.yml") {
+					variables = append(variables, "PGHA_DECLARATION="+filepath.Join(dir, "declaration.yml"))
+				}
+				got, err := config.Load(filepath.Join(dir, "pgha.yml"), entrypoint(t, dir, variables))
 				if err != nil {
 					t.Fatal(err)
 				}

@@ -31,6 +31,7 @@ type Member struct {
 	PendingReason    map[string]dcs.ParameterChange
 	ScheduledRestart *ScheduledRestart
 	CannotStart      string // the error that keeps its agent from starting, if any
+	DeclaredID       string // fingerprint of what its configuration declares, if anything
 }
 
 // ScheduledRestart is a restart that is scheduled for a later time (row D-41).
@@ -74,6 +75,7 @@ func decodeMember(m election.Member, kv dcs.KV) Member {
 	data := dcs.DecodeMemberData(kv)
 	out := Member{Member: m, Tags: data.Tags, PendingReason: data.PendingRestartReason}
 	out.CannotStart, _ = data.PghaExtra[dcs.ExtraCannotStart].(string)
+	out.DeclaredID, _ = data.PghaExtra[dcs.ExtraDeclared].(string)
 	if r := data.ScheduledRestart; r != nil && r.Schedule != "" {
 		out.ScheduledRestart = &ScheduledRestart{
 			Schedule: r.Schedule, Role: r.Role, PostgresVersion: r.PostgresVersion, RestartPending: r.RestartPending,

@@ -204,7 +204,12 @@ type Pgha struct {
 	Declared map[string]any `yaml:"declared"`
 	// Backup is a shorter way to write pgha.backup in Declared, which includes it.
 	Backup any `yaml:"backup"`
-	// DeclaredID is a fingerprint of Declared, or empty if there is none.
+	// Declaration is the path of a declaration file. Validate adds its settings to Declared, and sets Objects.
+	Declaration string `yaml:"declaration"`
+	// Objects is the content of that file. It is nil if there is none, or if it is invalid.
+	Objects     *Declaration `yaml:"-"`
+	Credentials Delivery     `yaml:"credentials"`
+	// DeclaredID is a fingerprint of Declared and Objects. It is empty if the member declares nothing.
 	DeclaredID string `yaml:"-"`
 }
 

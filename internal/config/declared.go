@@ -79,3 +79,12 @@ func fingerprint(declared map[string]any) string {
 	sum := sha256.Sum256(text)
 	return hex.EncodeToString(sum[:6])
 }
+
+// RemoveDeclarationRecord deletes the record that Declare keeps from a decoded dynamic configuration.
+func RemoveDeclarationRecord(doc map[string]any) {
+	if section, ok := doc[pghaSection].(map[string]any); ok {
+		if delete(section, keyDeclared); len(section) == 0 {
+			delete(doc, pghaSection)
+		}
+	}
+}

@@ -69,7 +69,7 @@ func (c *Config) complete() {
 		b.Method = cmp.Or(b.Method, "initdb")
 	}
 	c.Pgha.declareBackup()
-	c.Pgha.DeclaredID = fingerprint(c.Pgha.Declared)
+	c.Pgha.DeclaredID = c.Pgha.declaredID()
 	c.completePostgreSQL()
 	c.completeTLS()
 	c.completeEmbeddedEtcd()

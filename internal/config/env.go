@@ -83,6 +83,8 @@ func ownVariables() []variable {
 		{"HEARTBEAT_LOG", "pgha.heartbeat_log"},
 		{"UI", "pgha.ui"},
 		{"DECLARED", "pgha.declared"},
+		{"DECLARATION", "pgha.declaration"},
+		{"CREDENTIALS_ADDRESSES", "pgha.credentials.addresses"},
 		{"BACKUP", "pgha.backup"},
 		{"TAGS", "tags"},
 		{"KUBERNETES_POOLER", "pgha.kubernetes.pooler"},

@@ -67,6 +67,9 @@ type User struct {
 	SSLNegotiation string `yaml:"sslnegotiation"`
 	// RequireAuth lists the authentication methods that another member may request, in the format of libpq.
 	RequireAuth string `yaml:"require_auth"`
+
+	// Replaced holds the passwords that a rotation has superseded, newest first.
+	Replaced []Secret `yaml:"-"`
 }
 
 // BaseBackupMethod is the name of the built-in replica method, pg_basebackup.

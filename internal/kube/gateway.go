@@ -67,6 +67,7 @@ func (c *Client) Gateway(roleLabel string) http.Handler {
 	handle(http.MethodPatch, claimsPath, c.forwardResize)
 	handle(http.MethodDelete, podsPath, c.forwardDeletion)
 	handle(http.MethodPost, eventsPath, c.forwardEvent)
+	c.handleSecrets(mux)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		respond(w, nil, refuse("%s %q", r.Method, r.URL.Path))
 	})

@@ -145,7 +145,7 @@ func (s *Server) connectLocal(
 		maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings(), superuserSettings()))
 		maps.Copy(cfg.RuntimeParams, settings)
 		cfg.BuildContextWatcherHandler = newGracefulCancel
-		conn, err := openSession(ctx, cfg)
+		conn, err := s.openLocalSession(ctx, cfg)
 		if err == nil {
 			if err = s.verifyDataDir(ctx, conn); err == nil {
 				return conn, a, nil
@@ -169,10 +169,11 @@ func (s *Server) ClientEnv(ctx context.Context) ([]string, error) {
 	}
 	closeConn(conn)
 	user := s.now.Load().Superuser
+	password := pick(user.Password == "", "", conn.Config().Password) // it may be a replaced one
 	env := []string{"PGHOST=" + a.Host, "PGPORT=" + a.Port, "PGDATABASE=" + s.opt.Database}
 	for _, v := range [][2]string{
 		{"PGUSER", user.Username},
-		{"PGPASSWORD", user.Password},
+		{"PGPASSWORD", password},
 		{"PGSSLMODE", user.Extra["sslmode"]},
 		{"PGSSLCERT", user.Extra["sslcert"]},
 		{"PGSSLKEY", user.Extra["sslkey"]},

@@ -2,11 +2,6 @@ package postgres
 
 import (
 	"context"
-	"crypto/hmac"
-	"crypto/pbkdf2"
-	"crypto/rand"
-	"crypto/sha256"
-	"encoding/base64"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -18,7 +13,6 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
-	"golang.org/x/text/secure/precis"
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/pgoptions"
@@ -223,9 +217,9 @@ func makeRole(ctx context.Context, conn *pgx.Conn, cred Credentials, attributes 
 	sql := pgx.Identifier{cred.Username}.Sanitize() + " WITH " + attributes
 	var err error
 	if cred.Password != "" {
-		var verifier string
-		verifier, err = SCRAMVerifier(cred.Password)
-		sql += " PASSWORD '" + verifier + "'" // base64, digits, "$" and ":" only
+		var clause string
+		clause, err = PasswordClause(cred.Password)
+		sql += " " + clause
 	}
 	exists := false
 	if err == nil {
@@ -283,34 +277,6 @@ func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
 	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port,
 		"PGUSER="+s.now.Load().Superuser.Username)
 	return s.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
-}
-
-// SCRAMVerifier returns the SCRAM-SHA-256 verifier that PostgreSQL stores for a password.
-func SCRAMVerifier(password string) (string, error) {
-	if strings.IndexByte(password, 0) >= 0 {
-		return "", errors.New("password must not contain a zero byte")
-	}
-	// Like PostgreSQL, use the raw password if it cannot be normalized.
-	if normal, err := precis.OpaqueString.String(password); err == nil {
-		password = normal
-	}
-	const rounds = 4096
-	salt := make([]byte, 16)
-	if _, err := rand.Read(salt); err != nil {
-		return "", err
-	}
-	salted, err := pbkdf2.Key(sha256.New, password, salt, rounds, sha256.Size)
-	if err != nil {
-		return "", err
-	}
-	mac := func(word string) []byte {
-		h := hmac.New(sha256.New, salted)
-		h.Write([]byte(word))
-		return h.Sum(nil)
-	}
-	stored := sha256.Sum256(mac("Client Key"))
-	b64 := base64.StdEncoding.EncodeToString
-	return fmt.Sprintf("SCRAM-SHA-256$%d:%s$%s:%s", rounds, b64(salt), b64(stored[:]), b64(mac("Server Key"))), nil
 }
 
 // LocalStartArgs is like StartArgs, but for a server that only the agent's user can reach. The server listens on a Unix

@@ -33,6 +33,8 @@ var (
 type Credentials struct {
 	Username string
 	Password string
+	// Replaced holds earlier passwords, newest first. Only the superuser's are used, for the local server.
+	Replaced []string
 	// Extra holds additional libpq keywords: sslmode, sslcert, sslkey, sslpassword, sslrootcert, sslcrl, sslcrldir,
 	// gssencmode, channel_binding and sslnegotiation. Keywords that the server's version does not support are omitted.
 	Extra map[string]string

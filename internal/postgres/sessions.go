@@ -123,7 +123,7 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 			delete(cfg.RuntimeParams, "session_preload_libraries")
 			delete(cfg.RuntimeParams, "local_preload_libraries")
 		}
-		switch err = queryOnce(ctx, cfg, query, into); {
+		switch err = s.queryOnce(ctx, cfg, query, into); {
 		case isServerFault(err) && (!overTCP || i > 0):
 			return err
 		case err == nil && overTCP && i > 0 && sqlState(failure) == codeWrongPassword:
@@ -138,10 +138,10 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 	return failure
 }
 
-func queryOnce(ctx context.Context, cfg *pgx.ConnConfig, query string, into []any) error {
+func (s *Server) queryOnce(ctx context.Context, cfg *pgx.ConnConfig, query string, into []any) error {
 	ctx, cancel := context.WithTimeout(ctx, sessionTimeout)
 	defer cancel()
-	conn, err := openSession(ctx, cfg)
+	conn, err := s.openLocalSession(ctx, cfg)
 	if err != nil {
 		return err
 	}

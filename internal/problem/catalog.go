@@ -80,6 +80,7 @@ func Builtin() Catalog {
 		backupCatalog(),
 		doctorCatalog(), notifyCatalog(),
 		dumpCatalog(),
+		declarationCatalog(),
 		repositoryCatalog(),
 	)
 }

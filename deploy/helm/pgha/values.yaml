@@ -39,6 +39,18 @@ database: app
 # Options for initdb.
 initdb: [{encoding: UTF8}, {locale: en_US.UTF-8}, data-checksums]
 
+# Roles and databases that the leader keeps as declared, in the syntax of docs/reference/declaration.md. For example:
+#   roles: [{name: shop, password: generate}]
+#   databases: [{name: shop, owner: shop, extensions: [pg_trgm], init_sql: "CREATE TABLE items (name text);"}]
+roles: []
+databases: [] # removing an entry drops nothing; only state: absent does
+initSQLConfigMap: "" # ConfigMap with the files that init_sql names, such as shop.sql
+# The Secret of each role with a generated password. It is kept on uninstall.
+roleSecrets:
+  name: "{cluster}-role-{role}" # {cluster} is RELEASE-pgha; {role} is in lower case, with - for _
+  host: "" # host in the connection strings (default: the Service RELEASE-pgha)
+  port: 5432 # port in the connection strings
+
 # The next five values are also applied to a running cluster. A setting that was changed with `pghactl edit-config`
 # keeps its value until it is changed here.
 

@@ -48,9 +48,8 @@ enableReplicaLoadBalancer: use service.type=LoadBalancer and port 5433
 postgresql: use parameters; the image determines the PostgreSQL version
 postgresVersion: remove this value; the image determines the PostgreSQL version
 patroni: use settings, parameters, pgHba and synchronousMode
-users: &sql the chart does not manage roles and databases yet; create them with psql
-databases: *sql
-databaseInitSQL: *sql
+users: "use roles: [{name: …, password: generate}]"
+databaseInitSQL: use initSQLConfigMap and init_sql in databases
 customTLSSecret: use tls.existingSecret
 backups: rename it to backup; the keys below pgbackrest are the same
 standby.repoName: &archive remove this value, and name the repository of the other cluster in backup
@@ -128,6 +127,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
 {{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkGrowth" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkPooler" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkDeclaration" . | fromJsonArray) }}
 {{- if $errors }}
 {{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}

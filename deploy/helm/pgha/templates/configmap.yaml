@@ -61,6 +61,11 @@ data:
         proxy: {{ include "pgha.name" . }}-proxy
 {{- end }}
       declared: {{- include "pgha.settings" . | nindent 8 }}
+      {{- include "pgha.declarationSettings" . | nindent 6 }}
+{{- if or .Values.roles .Values.databases }}
+  declaration.yml: |
+    {{- include "pgha.declaration" . | nindent 4 }}
+{{- end }}
   # Runs once at bootstrap and creates the application role. It must not have CREATEROLE, with which it could grant
   # itself pg_execute_server_program before PostgreSQL 16.
   admin.sh: |

@@ -141,6 +141,9 @@ spec:
 {{- if .Values.backupStorage.filesSecret }}
             - {name: backup-files, mountPath: /etc/pgbackrest/conf.d}
 {{- end }}
+{{- if .Values.initSQLConfigMap }}
+            - {name: init-sql, mountPath: /etc/pgha-sql}
+{{- end }}
             - {name: shm, mountPath: /dev/shm}
             - {name: config, mountPath: /docker-entrypoint-initdb.d/admin.sh, subPath: admin.sh}
             - {name: gateway, mountPath: /run/pgha-gateway, readOnly: true}
@@ -188,6 +191,9 @@ spec:
 {{- end }}
 {{- with .Values.backupStorage.filesSecret }}
         - {name: backup-files, secret: {secretName: {{ quote . }}, defaultMode: 0440}}
+{{- end }}
+{{- with .Values.initSQLConfigMap }}
+        - {name: init-sql, configMap: {name: {{ quote . }}}}
 {{- end }}
         - {name: shm, emptyDir: {medium: Memory}}
         {{- include "pgha.volumes" . | nindent 8 }}

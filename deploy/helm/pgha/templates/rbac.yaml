@@ -71,7 +71,7 @@ rules:
     resources: [events]
     verbs: [create]
 {{- with compact (list (ternary (include "pgha.credentials" .) "" (not $v.credentials.existingSecret)) (include "pgha.generatedClusterSecret" .)) }}
-  # For the init container. The gateway refuses requests for Secrets.
+  # For the init container. The gateway lets the agents only write rotated passwords.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: {{ toJson . }}
@@ -93,6 +93,7 @@ kind: Secret
 metadata:
   {{- include "pgha.metadata" (list $ "member" "-credentials") | nindent 2 }}
   annotations:
+    pgha/member-passwords: "true" # the gateway lets the agents write rotated passwords, but not read
     helm.sh/resource-policy: keep # the retained volumes need these passwords
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
 data:

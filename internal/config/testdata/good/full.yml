@@ -243,6 +243,11 @@ pgha:
     pause_timeout: 30s
   # Cluster-wide settings, applied to /config whenever they change in this file.
   # declared: {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}
+  # Roles, databases and settings in a file of their own, which the leader applies continuously.
+  # declaration: /etc/pgha/declaration/cluster.yml
+  credentials:                    # of roles with generated passwords
+    addresses: [db.example.com:5000]
+    # On Kubernetes: role_secret: "pg-role-{role}", member_secret: pg-credentials
   # For pods of a StatefulSet, whose names are those of the members:
   # kubernetes: {role_label: role, leader_label_value: primary, follower_label_value: replica, proxy: pg-proxy}
   etcd:                           # a member of etcd that pgha runs in a process of its own

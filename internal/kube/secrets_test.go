@@ -1,0 +1,44 @@
+package kube
+
+import (
+	"net/http"
+	"strings"
+	"testing"
+)
+
+func TestGateway_LimitsAccessToSecrets(t *testing.T) {
+	s, c := startGateway(t)
+	type object = map[string]any
+	const role, members = "shop.pg.example", "pg-credentials"
+	for name, annotations := range map[string]object{role: {roleAnnotation: "shop"}, members: {memberAnnotation: "true"}} {
+		s.objects["/api/v1/namespaces/db/secrets/"+name] = object{"metadata": object{"annotations": annotations}}
+	}
+	for _, tt := range []struct {
+		method, name string
+		body         any
+	}{
+		{http.MethodGet, members, nil},
+		{http.MethodGet, "..%2Fpods%2Fpg-0", nil},
+		{http.MethodDelete, role, nil},
+		{http.MethodPatch, members, object{"data": object{"admin": "eA=="}}},
+		{http.MethodPatch, members, object{"data": object{KeySuperuser: nil}}},
+		{http.MethodPatch, members, object{"metadata": object{"annotations": object{roleAnnotation: "x"}}}},
+		{http.MethodPatch, role, object{"data": nil}},
+	} {
+		err := c.call(t.Context(), tt.method, secretsPath, tt.name, contentMergePatch, tt.body, nil)
+		if err == nil || !strings.Contains(err.Error(), "the gateway does not allow") || s.version != 0 {
+			t.Fatalf("%s %s %v: got the error %v after %d patches", tt.method, tt.name, tt.body, err, s.version)
+		}
+	}
+	for name, key := range map[string]string{role: "password", members: KeySuperuser} {
+		if err := c.PatchSecret(t.Context(), name, map[string][]byte{key: []byte("new")}); err != nil {
+			t.Error(err)
+		}
+	}
+	if data, err := c.RoleSecret(t.Context(), role, "shop"); err != nil || string(data["password"]) != "new" {
+		t.Errorf("got %q, %v", data, err)
+	}
+	if _, err := c.RoleSecret(t.Context(), role, "Shop"); err == nil {
+		t.Error("another role could use the Secret")
+	}
+}

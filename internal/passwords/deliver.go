@@ -1,0 +1,157 @@
+package passwords
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"net/url"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+const keyPassword = "password"
+
+// keys returns the files or the Secret's keys for a role. addresses are host:port pairs. The names are those of PGO, and
+// username is Zalando's.
+func keys(role string, login Login, addresses []string) map[string][]byte {
+	data := map[string][]byte{"user": []byte(role), "username": []byte(role), keyPassword: []byte(login.Password)}
+	if len(addresses) == 0 {
+		return data
+	}
+	var hosts, ports []string
+	for _, address := range addresses {
+		host, port, _ := net.SplitHostPort(address) // validated with the configuration
+		hosts, ports = append(hosts, host), append(ports, port)
+	}
+	escape := func(s string) string { return strings.ReplaceAll(url.QueryEscape(s), "+", "%20") }
+	database := cmp.Or(login.Database, "postgres")
+	target := strings.Join(addresses, ",") + "/" + escape(database)
+	uri := fmt.Sprintf("postgresql://%s:%s@%s", escape(role), escape(login.Password), target)
+	jdbc := fmt.Sprintf("jdbc:postgresql://%s?user=%s&password=%s", target, escape(role), escape(login.Password))
+	if len(addresses) > 1 {
+		uri, jdbc = uri+"?target_session_attrs=read-write", jdbc+"&targetServerType=primary"
+	}
+	for key, value := range map[string]string{
+		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "dbname": database, "uri": uri, "jdbc-uri": jdbc,
+	} {
+		data[key] = []byte(value)
+	}
+	return data
+}
+
+func (v *Vault) directory(name string) string {
+	// The prefix keeps names such as ".." inside the directory.
+	if strings.HasPrefix(name, ".") {
+		name = "_" + name
+	}
+	return filepath.Join(v.dir, "credentials", url.PathEscape(name))
+}
+
+// addresses returns the configured addresses for applications, or else those of the registered members.
+func (v *Vault) addresses() []string {
+	addresses := v.opts.Config().Pgha.Credentials.Addresses
+	if len(addresses) > 0 {
+		return addresses
+	}
+	var found []string
+	for _, m := range v.members() {
+		if u, err := url.Parse(m.ConnURL); err == nil && u.Port() != "" {
+			found = append(found, u.Host)
+		}
+	}
+	return found
+}
+
+// export writes one directory of files for each password, and removes those of dropped roles.
+func (v *Vault) export() error {
+	v.exporting.Lock()
+	defer v.exporting.Unlock()
+	addresses := v.addresses()
+	var errs []error
+	for name, e := range v.all() {
+		dir, data := v.directory(name), keys(name, e.Login, addresses)
+		if name == "" {
+			continue
+		}
+		if e.Password == "" {
+			errs = append(errs, os.RemoveAll(dir))
+			continue
+		}
+		if name == RESTAPI {
+			data = keys(v.opts.Config().RestAPI.Authentication.Username, e.Login, nil)
+		}
+		err := os.MkdirAll(dir, 0o700)
+		for key, value := range data {
+			if err == nil {
+				_, err = v.opts.WriteFile(filepath.Join(dir, key), value, 0o600)
+			}
+		}
+		errs = append(errs, err)
+	}
+	if err := cmp.Or(errs...); err != nil {
+		return fmt.Errorf("could not write the credential files: %w", err)
+	}
+	return nil
+}
+
+// SecretAPI is the part of the Kubernetes API that Secrets uses.
+type SecretAPI interface {
+	RoleSecret(ctx context.Context, name, role string) (map[string][]byte, error)
+	PatchSecret(ctx context.Context, name string, data map[string][]byte) error
+}
+
+// Secrets is the Keeper on Kubernetes. A role's Secret is the only copy of its password, so the password outlives the
+// volumes, and one that a user has put there is used.
+type Secrets struct {
+	// API is nil outside a pod.
+	API      SecretAPI
+	Settings func() config.Delivery
+}
+
+var errNoAPI = errors.New("pgha.credentials names a Secret, but the agent has no access to the Kubernetes API")
+
+// name must agree with the template pgha.roleSecret of the Helm chart.
+func (s *Secrets) name(role string) string {
+	return strings.ReplaceAll(s.Settings().RoleSecret, "{role}", strings.ReplaceAll(strings.ToLower(role), "_", "-"))
+}
+
+// Load implements Keeper.
+func (s *Secrets) Load(ctx context.Context, role string) (Login, error) {
+	if s.API == nil {
+		return Login{}, errNoAPI
+	}
+	data, err := s.API.RoleSecret(ctx, s.name(role), role)
+	if err != nil {
+		return Login{}, err
+	}
+	addresses := s.Settings().Addresses
+	login := Login{Password: string(data[keyPassword]), Database: string(data["dbname"])}
+	for key, value := range keys(role, login, addresses) {
+		login.Incomplete = login.Incomplete || !bytes.Equal(data[key], value)
+	}
+	return login, nil
+}
+
+// Save implements Keeper.
+func (s *Secrets) Save(ctx context.Context, role string, login Login) ([]string, error) {
+	return nil, s.patch(ctx, s.name(role), keys(role, login, s.Settings().Addresses))
+}
+
+func (s *Secrets) patch(ctx context.Context, name string, data map[string][]byte) error {
+	if s.API == nil {
+		return errNoAPI
+	}
+	return s.API.PatchSecret(ctx, name, data)
+}
+
+// Remove implements Keeper. It leaves the Secret, which the agent may not delete.
+func (s *Secrets) Remove(context.Context, string) error { return nil }
+
+// Location implements Keeper.
+func (s *Secrets) Location(role string) string { return "Secret " + s.name(role) }

@@ -1,0 +1,295 @@
+package passwords
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+	"unicode"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// RotatePath is the REST route that rotates a password. It takes a RotateRequest and returns a Rotation.
+const RotatePath = "/pgha/rotate-password"
+
+// RotateTimeout limits one rotation.
+const RotateTimeout = 45 * time.Second
+
+const (
+	finishInterval   = 15 * time.Second
+	maxPasswordBytes = 512
+)
+
+// RotateRequest selects a password.
+type RotateRequest struct {
+	Name     string `json:"name"`               // a role, or RESTAPI
+	Password string `json:"password,omitempty"` // the new password; empty to generate one
+}
+
+// Rotation is the result of a rotation. Its JSON form is documented output of pghactl.
+type Rotation struct {
+	Name string `json:"name"`
+	// Location describes where the new password can be read.
+	Location string `json:"location"`
+	// Setting is the setting of the members that the new password overrides, if any.
+	Setting string `json:"setting,omitempty"`
+	// Unconfirmed has the reason for each running member that did not confirm the new password.
+	Unconfirmed []string `json:"unconfirmed,omitempty"`
+}
+
+// Rotator changes passwords on the leader.
+type Rotator struct {
+	Vault   *Vault
+	Secrets *Secrets
+	Member  feature.Member
+	Log     *zap.Logger
+	// Connect opens a superuser session in a local database, by default the agent's.
+	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	// Busy has the size 1, and is held by everything that changes roles.
+	Busy *semaphore.Weighted
+
+	published map[string]int64 // the versions that were written to the members' Secret; guarded by Busy
+}
+
+// Keeper returns the place of the declared roles' passwords.
+func (r *Rotator) Keeper() Keeper {
+	if r.Secrets.Settings().RoleSecret != "" {
+		return r.Secrets
+	}
+	return r.Vault
+}
+
+func isPrimary(m feature.Member) bool { return m.LeaderFor() > 0 && m.State().Writable }
+
+// RequirePrimary fails unless m is the leader and accepts writes.
+func RequirePrimary(m feature.Member) error {
+	if !isPrimary(m) {
+		return fmt.Errorf("member %s is not a writable primary\nhint: retry when pghactl list shows one; "+
+			"a standby cluster gets its roles and databases from its source", m.State().Name)
+	}
+	return nil
+}
+
+// ServeHTTP handles RotatePath.
+func (r *Rotator) ServeHTTP(w http.ResponseWriter, req *http.Request) {
+	var request RotateRequest
+	if json.NewDecoder(req.Body).Decode(&request) != nil || request.Name == "" {
+		restapi.WriteFailure(w, http.StatusBadRequest, "bad_request", errors.New(`expected {"name": ROLE}`))
+		return
+	}
+	// A client that disconnects must not interrupt the steps.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(req.Context()), RotateTimeout)
+	defer cancel()
+	result, err := r.Rotate(ctx, request)
+	if err != nil {
+		restapi.WriteFailure(w, http.StatusConflict, "rotation_failed", err)
+		return
+	}
+	w.Header().Set("Content-Type", "application/json")
+	_ = json.NewEncoder(w).Encode(result) // the client has gone
+}
+
+// Rotate stores a new password and then sets it in PostgreSQL. If it is interrupted in between, the leader completes the
+// change. Existing sessions are not affected.
+func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, error) {
+	result := Rotation{Name: req.Name}
+	if len(req.Password) > maxPasswordBytes || strings.ContainsFunc(req.Password, unicode.IsControl) {
+		return result, fmt.Errorf("the password must be one line of at most %d bytes, without control characters", maxPasswordBytes)
+	}
+	if req.Password == "" {
+		req.Password = rand.Text()
+	}
+	if err := RequirePrimary(r.Member); err != nil {
+		return result, err
+	}
+	if err := r.Busy.Acquire(ctx, 1); err != nil {
+		return result, errors.New("another change of roles or databases is still running\nhint: retry later")
+	}
+	defer r.Busy.Release(1)
+	conn, err := r.Connect(ctx, "")
+	if err != nil {
+		return result, fmt.Errorf("could not connect to the primary: %w", err)
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	if req.Name != RESTAPI {
+		if _, err := verifierOf(ctx, conn, req.Name); errors.Is(err, pgx.ErrNoRows) {
+			return result, fmt.Errorf("role %q does not exist\nhint: to create it, declare it and run pghactl apply", req.Name)
+		} else if err != nil {
+			return result, fmt.Errorf("could not read the role: %w", err)
+		}
+	}
+	a, ofMembers := findAccount(r.Vault.opts.Config(), req.Name)
+	if ofMembers {
+		result, err = r.saveForMembers(ctx, a, req.Password)
+	} else {
+		result, err = r.saveForRole(ctx, req.Name, req.Password)
+	}
+	if err != nil {
+		return result, err
+	}
+	if req.Name != RESTAPI {
+		err = setPassword(ctx, conn, req.Name, req.Password)
+	}
+	if err == nil {
+		err = r.publish(ctx)
+	}
+	if err != nil {
+		return result, fmt.Errorf("the new password is stored, but the rotation is incomplete: %w\n"+
+			"hint: the leader retries; check pghactl list, or repeat the command", err)
+	}
+	r.Log.Info("rotated a password", zap.String("name", req.Name), zap.Strings("unconfirmed", result.Unconfirmed))
+	return result, nil
+}
+
+func (r *Rotator) saveForRole(ctx context.Context, role, password string) (result Rotation, err error) {
+	keeper := r.Keeper()
+	result = Rotation{Name: role, Location: keeper.Location(role)}
+	login, err := keeper.Load(ctx, role)
+	if err != nil && !errors.Is(err, ErrUnavailable) {
+		return result, err
+	}
+	if err == nil && login.Password == "" {
+		return result, fmt.Errorf("pgha does not manage the password of role %q\n"+
+			"hint: declare the role with password: generate, or use \\password in psql", role)
+	}
+	result.Unconfirmed, err = keeper.Save(ctx, role, Login{Password: password, Database: login.Database})
+	return result, err
+}
+
+func (r *Rotator) saveForMembers(ctx context.Context, a account, password string) (result Rotation, err error) {
+	v := r.Vault
+	result = Rotation{Name: a.name, Location: v.Location(a.name), Setting: a.setting}
+	if secret := r.Secrets.Settings().MemberSecret; secret != "" && a.secretKey != "" {
+		result.Location, result.Setting = fmt.Sprintf("Secret %s, key %s", secret, a.secretKey), ""
+	}
+	if !a.password.IsSet() {
+		return result, fmt.Errorf("%s is not set, so there is no password to rotate\nhint: set it on all members", a.setting)
+	}
+	if !v.shared {
+		return result, fmt.Errorf("the members cannot exchange a password without TLS; nothing was changed\n"+
+			"hint: set pgha.tls with mode: required, or change %s by hand as described in docs/security.md", a.setting)
+	}
+	if failures := v.prepare(ctx); len(failures) > 0 {
+		return result, fmt.Errorf("not all members can take a new password; nothing was changed: %s\n"+
+			"hint: each member in pghactl list must respond, and have a valid configuration file", strings.Join(failures, "; "))
+	}
+	old := v.all()[a.name]
+	e := entry{Login: Login{Password: password}}
+	for _, earlier := range append([]string{a.password.Reveal(), old.Password}, old.Replaces...) {
+		if earlier != "" && earlier != password && !slices.Contains(e.Replaces, earlier) {
+			e.Replaces = append(e.Replaces, earlier)
+		}
+	}
+	result.Unconfirmed, err = v.put(ctx, a.name, e)
+	return result, err
+}
+
+// publish writes the members' rotated passwords to their Kubernetes Secret, from which new pods read them.
+func (r *Rotator) publish(ctx context.Context) error {
+	secret, entries, outdated := r.Secrets.Settings().MemberSecret, r.Vault.all(), r.Vault.outdated()
+	for _, a := range accounts(r.Vault.opts.Config()) {
+		e := entries[a.name]
+		if secret == "" || a.secretKey == "" || e.Version == r.published[a.secretKey] ||
+			e.Password != a.password.Reveal() || slices.Contains(outdated, a.name) {
+			continue
+		}
+		if err := r.Secrets.patch(ctx, secret, map[string][]byte{a.secretKey: []byte(e.Password)}); err != nil {
+			return err
+		}
+		if r.published == nil {
+			r.published = map[string]int64{}
+		}
+		r.published[a.secretKey] = e.Version
+	}
+	return nil
+}
+
+// Task returns the task that completes rotations. PostgreSQL can still have the previous password after a crash, an
+// asynchronous failover or a restore.
+func (r *Rotator) Task() feature.Task {
+	return feature.Task{
+		Name: "complete password rotations", Interval: finishInterval, Timeout: RotateTimeout,
+		Run: func(ctx context.Context, env feature.Env) error {
+			if err := r.finish(ctx); err != nil {
+				env.Problems.Set("rotation", problem.New(problem.PasswordNotApplied, "could not complete a rotation: %v", err))
+				return err
+			}
+			env.Problems.Clear("rotation")
+			return nil
+		},
+	}
+}
+
+func (r *Rotator) finish(ctx context.Context) error {
+	if !isPrimary(r.Member) || !r.Busy.TryAcquire(1) {
+		return nil
+	}
+	defer r.Busy.Release(1)
+	entries, outdated := maps.Clone(r.Vault.all()), r.Vault.outdated()
+	maps.DeleteFunc(entries, func(name string, e entry) bool {
+		if a, found := findAccount(r.Vault.opts.Config(), name); found && a.password.Reveal() != e.Password {
+			return true // the agent would lock itself out
+		}
+		return len(e.Replaces) == 0 || name == RESTAPI || slices.Contains(outdated, name)
+	})
+	if len(entries) > 0 {
+		conn, err := r.Connect(ctx, "")
+		if err != nil {
+			return err
+		}
+		defer func() { _ = conn.Close(ctx) }()
+		for role, e := range entries {
+			if err := r.finishRole(ctx, conn, role, e); err != nil {
+				return err
+			}
+		}
+	}
+	return r.publish(ctx)
+}
+
+// finishRole replaces only a superseded password. Any other was set by an operator.
+func (r *Rotator) finishRole(ctx context.Context, conn *pgx.Conn, role string, e entry) error {
+	verifier, err := verifierOf(ctx, conn, role)
+	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
+		return err
+	}
+	matches := func(password string) bool { return postgres.PasswordMatches(verifier, password) }
+	if matches(e.Password) || !slices.ContainsFunc(e.Replaces, matches) {
+		return nil
+	}
+	if err := setPassword(ctx, conn, role, e.Password); err != nil {
+		return err
+	}
+	r.Log.Info("replaced a superseded password in PostgreSQL", zap.String("role", role))
+	return nil
+}
+
+func verifierOf(ctx context.Context, conn *pgx.Conn, role string) (verifier string, err error) {
+	err = conn.QueryRow(ctx, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname::text = $1", role).Scan(&verifier)
+	return verifier, err
+}
+
+func setPassword(ctx context.Context, conn *pgx.Conn, role, password string) error {
+	clause, err := postgres.PasswordClause(password)
+	if err == nil {
+		_, err = conn.Exec(ctx, "ALTER ROLE "+pgx.Identifier{role}.Sanitize()+" "+clause)
+	}
+	if err != nil {
+		return fmt.Errorf("could not set the password of role %s: %w", role, err)
+	}
+	return nil
+}

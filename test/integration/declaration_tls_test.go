@@ -1,0 +1,181 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	clientv3 "go.etcd.io/etcd/client/v3"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// TestDeclaration_FailoverAndRotation has the leader apply pgha.declaration, and rotates every password.
+func TestDeclaration_FailoverAndRotation(t *testing.T) {
+	t.Parallel()
+	o := cluster.Options{TLS: true, Idle: true, TTL: longTTL, Parameters: map[string]any{"log_statement": "all"}}
+	var path string
+	o.Config = func(_ string, config map[string]any) {
+		config["pgha"].(map[string]any)["declaration"] = path
+		config["restapi"].(map[string]any)["authentication"] = map[string]any{"username": "admin", "password": "first REST password"}
+	}
+	s := newScenario(t, o)
+	path = s.writeDeclaration("members.yaml", `roles: [{name: shop, password: generate}]
+settings: {postgresql: {parameters: {work_mem: 16MB}}}`)
+	for _, m := range s.Members {
+		s.must(m.WriteConfig())
+	}
+	s.must(s.StartAll())
+	s.step("an interrupted init_sql runs once", func(s *scenario) { s.interruptInitSQL() })
+	s.step("the next leader has the password", func(s *scenario) {
+		old := s.waitStable()
+		password := credential(old, "shop", "password")
+		s.execOn(old, "ALTER ROLE shop CREATEDB PASSWORD NULL")
+		s.expectCtl(0, []string{"switchover", "--force"})
+		next := s.waitStable()
+		s.waitQueryAs(func() string { return loginDSN(next, "shop", password, "shop") },
+			"SELECT count(*) FROM items, pg_roles WHERE rolname = user AND NOT rolcreatedb", "1")
+		s.expectCtl(1, s.applyArgs("roles: [{name: shop, createdb: true}]"), "would revert this one")
+	})
+	// This step is last, because the harness cannot log in afterwards.
+	s.step("rotation causes no role change", func(s *scenario) { s.rotateAll() })
+}
+
+func (s *scenario) interruptInitSQL() {
+	primary := s.waitStable()
+	s.waitSetting(primary, "work_mem", "16MB")
+	s.execOn(primary, "CREATE ROLE gate")
+	path := s.writeDeclaration("members.yaml", `roles: [{name: shop, password: generate}]
+settings: {postgresql: {parameters: {work_mem: 16MB}}}
+databases:
+  - name: shop
+    owner: shop
+    init_sql: |
+      CREATE TABLE IF NOT EXISTS items ();
+      INSERT INTO items DEFAULT VALUES;
+      DO $$ BEGIN WHILE EXISTS (SELECT FROM pg_roles WHERE rolname = 'gate') LOOP PERFORM pg_sleep(0.1); END LOOP; END $$;
+`)
+	s.expectCtl(0, []string{"reload", s.Options.Scope, primary.Name, "--force"})
+	s.waitOutput("have different declarations", "list")
+	s.waitQuery(primary, "SELECT count(*) FROM pg_database WHERE datname = 'shop'", "0")
+	s.expectCtl(0, []string{"reload", "--force"})
+	s.waitQuery(primary, "SELECT count(*) FROM pg_stat_activity WHERE datname = 'shop' AND wait_event = 'PgSleep'", "1")
+	s.must(primary.Kill9(s.ctx, cluster.Agent))
+	s.must(primary.Start())
+	s.execOn(primary, "DROP ROLE gate")
+	for _, m := range s.Members {
+		s.waitQueryAs(func() string { return credential(m, "shop", "uri") }, "SELECT current_database()", "shop")
+	}
+	s.waitQueryAs(func() string { return credential(primary, "shop", "uri") }, "SELECT count(*) FROM items", "1")
+	s.expectCtl(0, []string{"apply", "-f", path, "--dry-run"}, "Nothing to do")
+}
+
+func (s *scenario) restLogin(m *cluster.Member, password string) int {
+	s.Helper()
+	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
+	r, err := http.NewRequestWithContext(s.ctx, http.MethodPost, "https://"+m.API()+"/pgha/apply", strings.NewReader("{}"))
+	s.must(err)
+	r.SetBasicAuth("admin", password)
+	response, err := client.Do(r)
+	s.must(err)
+	defer response.Body.Close()
+	return response.StatusCode
+}
+
+func (s *scenario) rotateAll() {
+	primary := s.waitStable()
+	standby, absent := s.Others(primary)[0], s.Others(primary)[1]
+	s.must(absent.Stop(s.ctx))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the member to leave", func(ctx context.Context) (bool, string) {
+		members, err := s.List(ctx)
+		return len(members) == 2, fmt.Sprint(members, err)
+	}))
+	pid, oldShop := primary.PostmasterPID(), credential(primary, "shop", "uri")
+	w := s.startWriter(cluster.WriterOptions{})
+	secrets := []string{credential(primary, "shop", "password")}
+	s.must(standby.WritePrivate(standby.ConfigFile(), []byte("{")))
+	output := s.expectCtl(1, []string{"-c", primary.ConfigFile(), "rotate-password", "postgres", "--force"},
+		"nothing was changed: member "+standby.Name)
+	s.must(standby.WriteConfig())
+	for _, name := range []string{"shop", "replicator", "rewinder", "--restapi", "postgres"} {
+		output += s.expectCtl(0, []string{"rotate-password", name, "--force"}, "on each member")
+		secrets = append(secrets, credential(standby, strings.Replace(name, "--", "_", 1), "password"))
+	}
+	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+	s.checkNoFailedWrites(w)
+	w.Stop()
+	for _, dsn := range []string{oldShop, primary.DSN()} {
+		if _, err := queryAs(s.ctx, dsn, "SELECT 1"); err == nil || !strings.Contains(err.Error(), "28P01") {
+			s.Errorf("login with a replaced password: %v", err)
+		}
+	}
+	s.waitQueryAs(func() string { return credential(standby, "shop", "uri") }, "SELECT count(*) FROM items", "1")
+
+	// One standby must reconnect, and the other starts with the old passwords in its file and in its data.
+	superuser := func() string {
+		return loginDSN(primary, "postgres", credential(primary, "postgres", "password"), "postgres")
+	}
+	sender, err := queryAs(s.ctx, superuser(), "SELECT CASE WHEN pg_terminate_backend(pid) THEN pid END FROM pg_stat_replication")
+	s.must(err)
+	s.must(absent.Start())
+	s.waitQueryAs(superuser, "SELECT count(*) FROM pg_stat_replication WHERE state = 'streaming' AND pid <> "+sender, "2")
+	s.must(s.WaitRole(s.ctx, absent, "replica", recoveryTimeout))
+	for _, m := range s.Members {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the REST password on "+m.Name, func(context.Context) (bool, string) {
+			code := s.restLogin(m, credential(primary, "_restapi", "password"))
+			return code == http.StatusBadRequest, fmt.Sprint(code)
+		}))
+		if code := s.restLogin(m, "first REST password"); code != http.StatusUnauthorized {
+			s.Errorf("%s: got status %d for the replaced REST password", m.Name, code)
+		}
+	}
+
+	// After a restore or an interrupted rotation, PostgreSQL has the old password and the agent the new one.
+	conn, err := pgx.Connect(s.ctx, superuser())
+	s.must(err)
+	defer conn.Close(s.ctx)
+	first, err := pgx.ParseConfig(primary.DSN())
+	s.must(err)
+	_, err = conn.Exec(s.ctx, "ALTER ROLE postgres PASSWORD '"+first.Password+"'")
+	s.must(err)
+	s.must(primary.Kill9(s.ctx, cluster.Agent))
+	s.must(primary.Start())
+	s.waitQueryAs(superuser, "SELECT pg_is_in_recovery()", "false")
+	if now := primary.PostmasterPID(); now != pid {
+		s.Errorf("the primary was restarted: postmaster %d → %d", pid, now)
+	}
+	s.checkNotDisclosed(secrets, output)
+}
+
+// checkNotDisclosed searches output, the logs and the consensus store for secrets.
+func (s *scenario) checkNotDisclosed(secrets []string, output string) {
+	s.Helper()
+	places := map[string]string{"the output of pghactl": output}
+	for _, m := range s.Members {
+		for _, path := range []string{m.LogFile(), filepath.Join(m.StateDir(), "postgres.log")} {
+			text, err := os.ReadFile(path)
+			s.must(err)
+			places[path] = string(text)
+		}
+	}
+	keys, err := s.Etcd.Client().Get(s.ctx, "/", clientv3.WithPrefix())
+	s.must(err)
+	for _, kv := range keys.Kvs {
+		places[string(kv.Key)] = string(kv.Value)
+	}
+	for place, text := range places {
+		for i, secret := range append(secrets, "SCRAM-SHA-256$") {
+			if strings.Contains(text, secret) { // also true for a password that could not be read
+				s.Errorf("%s contains secret %d", place, i)
+			}
+		}
+	}
+}

@@ -23,10 +23,10 @@ const (
 	// busyEvery makes every tenth cluster a busy one.
 	busyEvery = 10
 	// concurrentStarts limits how many clusters bootstrap at the same time.
-	concurrentStarts = 100
+	concurrentStarts = 12
 	// healthyTimeout is how long a cluster may take to bootstrap, or the fleet to recover.
 	healthyTimeout = 40 * time.Second
-	pollInterval   = 100 * time.Millisecond
+	pollInterval   = 25 * time.Millisecond
 )
 
 // fleet is a set of clusters that share an etcd.
@@ -126,6 +126,9 @@ func (f *fleet) measure(ctx context.Context, name string, during func(p *phase) 
 	}
 	if err == nil {
 		err = waitHealthy(ctx, f.groups...)
+	}
+	if f.outOfFiles.Load() {
+		err = errors.New("the benchmark's process reached its limit of open files")
 	}
 	p.Demotions, p.Failovers = f.demotions.Swap(0), f.failovers.Swap(0)
 	if err != nil {

@@ -56,7 +56,7 @@ func main() {
 }
 
 func parse() (o options, err error) {
-	sizes := flag.String("sizes", "10,300,1000,2000,3000", "numbers of clusters, in ascending order")
+	sizes := flag.String("sizes", "10,300,600,1000,3000", "numbers of clusters, in ascending order")
 	flag.DurationVar(&o.span, "span", 12*time.Second, "duration of each phase; a multiple of 3s, and longer than the ttl of 10s")
 	flag.DurationVar(&o.budget, "budget", 0, "start no further size after this total time; 0 is no limit")
 	flag.BoolVar(&o.publish, "publish", true, "update docs/performance.md")

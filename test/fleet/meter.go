@@ -6,6 +6,7 @@ import (
 	"net"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/pgha/pgha/internal/dcs"
@@ -17,6 +18,8 @@ type meter struct {
 	idle, busy traffic
 	// demotions counts the primaries that were stopped or fenced, and failovers the promotions of another member.
 	demotions, failovers atomic.Int64
+	// outOfFiles is set when this process could not open a connection, which is not a limit of etcd or the agents.
+	outOfFiles atomic.Bool
 
 	mu       sync.Mutex
 	renewals []time.Duration
@@ -106,6 +109,9 @@ func (g *group) basePath() string { return "/service/" + g.name }
 // dial opens a connection to etcd whose bytes are counted.
 func (g *group) dial(ctx context.Context, address string) (net.Conn, error) {
 	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+	if errors.Is(err, syscall.EMFILE) {
+		g.meter.outOfFiles.Store(true)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -28,6 +28,7 @@ nav:
       - getting-started/containers.md
       - getting-started/kubernetes.md
       - how-to/migrate-from-patroni.md
+      - how-to/migrate-deployments.md
   - How-to guides:
       - how-to/troubleshooting.md
       - how-to/haproxy.md

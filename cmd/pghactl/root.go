@@ -79,6 +79,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		newDoctorCmd(a), newPoolersCmd(a), newNotifyCmd(a),
 		newBackupCmd(a),
 		newMemberCmd(a),
+		newConvertCmd(a),
 		newDSNCmd(a), newQueryCmd(a), newRemoveCmd(a), newVersionCmd(a),
 	}
 	for _, cmd := range commands {

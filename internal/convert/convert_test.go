@@ -1,0 +1,151 @@
+package convert
+
+import (
+	"flag"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+)
+
+var update = flag.Bool("update", false, "rewrite the golden files")
+
+func inputs(t testing.TB) map[string][]byte {
+	t.Helper()
+	files, err := filepath.Glob("testdata/*.yaml")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("no test documents (%v)", err)
+	}
+	all := map[string][]byte{}
+	for _, file := range files {
+		if all[strings.TrimSuffix(file, ".yaml")], err = os.ReadFile(file); err != nil {
+			t.Fatal(err)
+		}
+	}
+	return all
+}
+
+// The tests in deploy/helm render the chart with the same results.
+func TestConvert_MatchesGoldenFiles(t *testing.T) {
+	for name, text := range inputs(t) {
+		t.Run(filepath.Base(name), func(t *testing.T) {
+			r, err := Convert(text, "")
+			if err != nil {
+				t.Fatal(err)
+			}
+			var got strings.Builder
+			encoder := yaml.NewEncoder(&got)
+			encoder.SetIndent(2)
+			if err := encoder.Encode(r.Values); err != nil {
+				t.Fatal(err)
+			}
+			for _, n := range r.Notes {
+				fmt.Fprintf(&got, "# %s, line %d, %s: %s\n", n.Kind, n.Line, n.Field, n.Text)
+			}
+			if strings.Contains(got.String(), "not-for-the-output") {
+				t.Errorf("the result contains a secret:\n%s", &got)
+			}
+			if *update {
+				if err := os.WriteFile(name+".golden", []byte(got.String()), 0o644); err != nil {
+					t.Fatal(err)
+				}
+			}
+			if want, err := os.ReadFile(name + ".golden"); err != nil || got.String() != string(want) {
+				t.Errorf("the result differs from %s.golden (%v); run go test -update and review it:\n%s", name, err, &got)
+			}
+		})
+	}
+}
+
+// An unknown key is added to each mapping of each document in turn. It must appear in the values or in a note, unless
+// its whole section has a note or no effect.
+func TestConvert_DropsNothingSilently(t *testing.T) {
+	silent := []string{
+		"metadata", "kubernetes", "zookeeper", "etcd", "walE", "backup.aws", "backup.gcp", "backup.walg", "volumeset.autoscaling",
+	}
+	for name, text := range inputs(t) {
+		var document map[string]any
+		if err := yaml.Unmarshal(text, &document); err != nil {
+			t.Fatal(err)
+		}
+		eachMapping(document, "", func(path string, mapping map[string]any) {
+			mapping["unknownKey"] = []any{"x"}
+			defer delete(mapping, "unknownKey")
+			changed, _ := yaml.Marshal(document)
+			r, err := Convert(changed, "")
+			if err != nil || strings.Contains(fmt.Sprint(r.Values), "unknownKey") || strings.Contains(path, "podAntiAffinity.") {
+				return
+			}
+			covers := func(section string) bool { return strings.HasPrefix(path+".unknownKey.", "."+section+".") }
+			if !slices.ContainsFunc(silent, covers) && !slices.ContainsFunc(r.Notes, func(n Note) bool { return covers(n.Field) }) {
+				t.Errorf("%s: a key in %s was dropped without a note", name, path)
+			}
+		})
+	}
+}
+
+func eachMapping(value any, path string, visit func(string, map[string]any)) {
+	switch v := value.(type) {
+	case map[string]any:
+		for key, item := range v {
+			eachMapping(item, path+"."+key, visit)
+		}
+		visit(path, v)
+	case []any:
+		for i, item := range v {
+			eachMapping(item, fmt.Sprintf("%s[%d]", path, i), visit)
+		}
+	}
+}
+
+func TestConvert_RejectsBadInput(t *testing.T) {
+	const zalando = "kind: postgresql\nmetadata: {name: a}\nspec:\n  postgresql: {version: 15}\n"
+	for _, tt := range []struct {
+		text string
+		from Source
+		want string
+	}{
+		{"a: [", "", "line 1"},
+		{"- a", "", "line 1: expected a mapping"},
+		{"replicas: 3", "", ErrUnknownSource.Error()},
+		{"kind: Cluster\npostgres: {}", "", ErrUnknownSource.Error()},
+		{zalando, PGO, "has the format zalando, not pgo"},
+		{zalando + "---\n" + zalando, "", "describes 2 clusters"},
+		{zalando + "  numberOfInstances: two", "", `line 5: spec.numberOfInstances: expected a whole number of at least 0, got "two"`},
+		{zalando + "  volume: {size: 10GB}", "", `line 5: spec.volume.size: expected a quantity such as 500m or 10Gi, got "10GB"`},
+		{zalando + "  users: [a]", "", "line 5: spec.users: expected a mapping, got a list"},
+		{"kind: PostgresCluster\nspec: {}", "", "metadata.name: expected a value, got nothing"},
+		{"walE: {enable: true}", "", "walE.gcsBucket: expected a value"},
+		{"credentials: hunter2", PatroniChart, "line 1: credentials: expected a mapping, got another type"},
+		{"backup: {enabled: true, provider: azure}", ControlPlane, `backup.provider: expected one of aws, gcp, got "azure"`},
+	} {
+		if r, err := Convert([]byte(tt.text), tt.from); r != nil || err == nil || !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("%q: got error %v, want %q", tt.text, err, tt.want)
+		}
+	}
+}
+
+func TestConvert_ReportsSettingsThatTheAgentsReject(t *testing.T) {
+	text := strings.Replace(string(inputs(t)["testdata/pgo"]), "0 3 * * 0", "on Sundays", 1)
+	r, err := Convert([]byte(text), "")
+	if err != nil || !slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Kind == Action && strings.Contains(n.Text, "schedules.full") }) {
+		t.Errorf("got %+v, %v", r, err)
+	}
+}
+
+func FuzzConvert(f *testing.F) {
+	for _, text := range inputs(f) {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text []byte) {
+		if r, err := Convert(text, ""); err == nil {
+			if _, err := yaml.Marshal(r.Values); err != nil {
+				t.Error(err)
+			}
+		}
+	})
+}

@@ -1,0 +1,213 @@
+package convert
+
+import (
+	"slices"
+	"strings"
+)
+
+// pgo translates a PostgresCluster of Crunchy Data's operator, and returns hints for the fields that it leaves.
+func (c *converter) pgo(root field) map[string]string {
+	spec := c.resource(root)
+	image(spec.get("image"), c.postgresVersion(spec.get("postgresVersion")))
+	c.values.set("image.pullPolicy", spec.get("imagePullPolicy").text())
+	var pullSecrets []any
+	for _, secret := range spec.get("imagePullSecrets").items() {
+		pullSecrets = append(pullSecrets, secret.get("name").required())
+	}
+	c.values.set("image.pullSecrets", pullSecrets)
+	c.values.set("podLabels", spec.get("metadata.labels").mapping())
+	c.values.set("podAnnotations", spec.get("metadata.annotations").mapping())
+	c.values.set("service", pgoService(spec.get("service")))
+	c.values.set("tls.existingSecret", spec.get("customTLSSecret.name").text())
+	if spec.get("shutdown").enabled() {
+		c.values.set("shutdown", true)
+	}
+	if port := spec.get("port"); port.number(1, 5432) != 5432 {
+		port.note(Dropped, "PostgreSQL listens on port 5432")
+	}
+	c.pgoInstances(spec.get("instances"))
+
+	dynamic := spec.get("patroni.dynamicConfiguration")
+	c.patroniSettings(dynamic)
+	c.timing(spec.get("patroni.leaderLeaseDurationSeconds"), spec.get("patroni.syncPeriodSeconds"), field{})
+	c.parameters(dynamic.get("postgresql.parameters"))
+	c.parameters(spec.get("config.parameters"))
+	c.pgHba(dynamic.get("postgresql.pg_hba"))
+	for _, key := range []string{"postgresql.use_slots", "postgresql.use_pg_rewind"} {
+		c.values.set("settings."+key, dynamic.get(key).take())
+	}
+
+	c.pgoUsers(spec.get("users"), spec.get("databaseInitSQL"))
+	c.pgoPooler(spec.get("proxy.pgBouncer"))
+	c.pgoMonitoring(spec.get("monitoring.pgmonitor.exporter"))
+	c.pgoBackups(spec)
+	const inImage, withPostgres = "the program is part of pgha's image", "pgBackRest runs in the members' containers"
+	return map[string]string{
+		"spec.backups.pgbackrest.image":            inImage,
+		"spec.proxy.pgBouncer.image":               inImage,
+		"spec.monitoring.pgmonitor.exporter.image": inImage,
+		"spec.backups.pgbackrest.jobs":             withPostgres,
+		"spec.backups.pgbackrest.repoHost":         withPostgres,
+		"spec.backups.pgbackrest.sidecars":         withPostgres,
+		"spec.backups.pgbackrest.manual":           "use pghactl backup now",
+		"spec.backups.pgbackrest.restore":          "a restore is not repeated; use pghactl restore or the value restore",
+		"spec.customReplicationTLSSecret":          "replication uses certificates from the cluster secret; see tls.internal",
+		"spec.replicaService":                      "port 5433 of the Service leads to the standbys",
+		"spec.patroni.switchover":                  "use pghactl switchover",
+		"spec.instances.minAvailable":              "the PodDisruptionBudget allows one unavailable member",
+	}
+}
+
+func pgoService(f field) values {
+	out := values{}
+	out.set("type", f.get("type").text())
+	out.set("annotations", f.get("metadata.annotations").mapping())
+	return out
+}
+
+// pgoInstances translates the first instance set to the top level, and the others to additional sets.
+func (c *converter) pgoInstances(f field) {
+	sets := f.items()
+	if len(sets) == 0 {
+		f.fail("at least one instance set")
+		return
+	}
+	separateWAL := sets[0].get("walVolumeClaimSpec").present()
+	for i, set := range sets {
+		out, name := c.values, set.get("name")
+		if name.take(); i > 0 {
+			out = values{"name": name.required()}
+			if slices.Contains([]string{"main", "etcd", "proxy", "pooler"}, name.text()) {
+				name.note(Action, "the chart reserves this name; rename the set in instances")
+			}
+			c.values.add("instances", out)
+		}
+		out.set("replicas", set.get("replicas").number(1, 1))
+		out.set("resources", memberResources(set.get("resources")))
+		out.set("tolerations", set.get("tolerations").list())
+		out.set("priorityClassName", set.get("priorityClassName").text())
+		out.set("persistence", pgoClaim(set.get("dataVolumeClaimSpec"), i == 0))
+		if separateWAL {
+			out.set("walPersistence", pgoClaim(set.get("walVolumeClaimSpec"), i == 0))
+		}
+		if i == 0 {
+			c.pgoSpread(set)
+			c.sidecars(set.get("containers"))
+		}
+		strength, _ := c.values["antiAffinity"].(string)
+		out.set("affinity", c.nodeAffinity(set.get("affinity.nodeAffinity"), strength))
+		for _, key := range []string{"tolerations", "affinity", "priorityClassName"} {
+			if out[key] == nil && c.values[key] != nil {
+				set.note(Changed, "this set inherits %s from the first one", key)
+			}
+		}
+	}
+	if separateWAL {
+		c.values.set("walPersistence.enabled", true)
+	}
+}
+
+// pgoClaim translates a volume claim. Only the main set has access modes.
+func pgoClaim(f field, main bool) values {
+	out := values{}
+	out.set("size", f.get("resources.requests.storage").quantity())
+	out.set("storageClass", f.get("storageClassName").text())
+	if modes := f.get("accessModes").list(); main {
+		out.set("accessModes", modes)
+	}
+	return out
+}
+
+// pgoSpread translates the rules that spread the members across nodes and zones.
+func (c *converter) pgoSpread(set field) {
+	c.values.set("antiAffinity", antiAffinity(set.get("affinity"), hostnameKey))
+	c.values.set("zones.spread", antiAffinity(set.get("affinity"), zoneKey))
+	for _, constraint := range set.get("topologySpreadConstraints").items() {
+		rule, _ := constraint.value.(map[string]any)
+		if rule["topologyKey"] == zoneKey {
+			if constraint.take(); rule["whenUnsatisfiable"] == "DoNotSchedule" {
+				c.values.set("zones.spread", "required")
+			}
+		}
+	}
+}
+
+func (c *converter) pgoUsers(users, initSQL field) {
+	c.values.set("roleSecrets.name", c.Release+"-pguser-{role}")
+	var first values
+	addDatabases := func(role values, names []any) {
+		role.set("databases", names)
+		for _, item := range names {
+			if name, _ := item.(string); name != "postgres" {
+				if database := c.addDatabase(name); first == nil {
+					first = database
+				}
+			}
+		}
+	}
+	if !users.present() { // the operator's default
+		if role := c.addRole(users, c.Release, nil); role != nil {
+			addDatabases(role, []any{c.Release})
+		}
+	}
+	for _, user := range users.items() {
+		var names []any
+		for _, database := range user.get("databases").items() {
+			names = append(names, database.required())
+		}
+		role := c.addRole(user, user.get("name").required(), strings.Fields(user.get("options").text()))
+		if role == nil {
+			role = values{} // its databases are still created
+		}
+		addDatabases(role, names)
+	}
+	if initSQL.present() && first != nil {
+		c.values.set("initSQLConfigMap", initSQL.get("name").required())
+		key := initSQL.get("key").required()
+		first.set("init_sql", strings.TrimSuffix(key, ".sql")+".sql")
+		initSQL.note(Action, "the file %s of the ConfigMap now runs in the database %s, in one transaction; remove psql commands such as \\c",
+			first["init_sql"], first["name"])
+	}
+}
+
+func (c *converter) pgoPooler(f field) {
+	if !f.present() {
+		return
+	}
+	pooler := values{"enabled": true}
+	if pooler["replicas"] = f.get("replicas").number(0, 1); pooler["replicas"] == 0 {
+		f.take()
+		return
+	}
+	pooler.set("poolMode", f.get("config.global.pool_mode").oneOf("session", "transaction", "statement"))
+	pooler.set("settings", f.get("config.global").mapping())
+	pooler.set("resources", resources(f.get("resources")))
+	pooler.set("tolerations", f.get("tolerations").list())
+	pooler.set("service", pgoService(f.get("service")))
+	pooler.set("tls.existingSecret", f.get("customTLSSecret.name").text())
+	pooler.set("antiAffinity", antiAffinity(f.get("affinity"), hostnameKey))
+	c.values.set("pooler", pooler)
+	f.note(Action, "point applications to the Service %s-pooler; the Secrets have no pgbouncer-* keys", c.Release)
+}
+
+func (c *converter) pgoMonitoring(exporter field) {
+	if !exporter.present() {
+		return
+	}
+	c.values.set("monitoring.enabled", true)
+	c.values.set("monitoring.resources", resources(exporter.get("resources")))
+	var names []any
+	databases, _ := c.values["databases"].([]any)
+	for _, item := range databases {
+		database, _ := item.(map[string]any)
+		names = append(names, database["name"])
+	}
+	c.values.set("monitoring.databases", names)
+	c.values.set("access.monitoring", []any{map[string]any{"namespaceSelector": namespaceSelector("monitoring")}})
+	exporter.note(Action, "check that Prometheus and its operator run in the namespace of access.monitoring; "+
+		"the chart's alerts and dashboards replace those for ccp_* metrics")
+}
+
+func namespaceSelector(name string) map[string]any {
+	return map[string]any{"matchLabels": map[string]any{"kubernetes.io/metadata.name": name}}
+}

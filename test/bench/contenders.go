@@ -72,9 +72,6 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 	if s.contender != pgha {
 		options.ProxyChecks = cluster.FastChecks // the shipped configuration needs agents that hold checks
 	}
-	if s.contender != pgha { // the shipped configuration needs an agent that holds health checks
-		options.ProxyChecks = cluster.FastChecks
-	}
 	if s.contender == patroni {
 		options.AsPostgres, options.LoopWait, options.RetryTimeout = true, time.Second, 5*time.Second
 		if s.mode == cluster.Asynchronous && o.idle > 0 {

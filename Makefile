@@ -224,6 +224,19 @@ minor-upgrade: deps build ## Test a rolling upgrade from PostgreSQL 17.9 to 17.1
 	@dir=$$(tools/postgres.sh 17.9 17.10)/minor; $(IN_MEMORY) PGHA_MINORS="$$dir/17.9 $$dir/17.10" $(STAGE) --last minor-upgrade \
 		go test -tags 'integration interop' -count=1 -timeout 15m -run '^TestMinorUpgrade_' -v $(TEST_ARGS) ./test/integration
 
+.PHONY: upgrade-test
+upgrade-test: build ## Upgrade from PostgreSQL 15 to 18, interrupted at every step; needs micromamba (as root)
+	@tools/deps.sh
+	@dir=$$(tools/postgres.sh 14 15 18); $(IN_MEMORY) PGHA_VERSIONS=$$dir $(STAGE) --last upgrade-test \
+		go test -tags 'integration upgrades' -count=1 -parallel 2 -timeout 40m -run '^TestMajorUpgrade_' -v $(TEST_ARGS) ./test/integration
+
+# make bench-upgrade UPGRADE_MB=100 UPGRADE_TABLES=50 uses less data than the default of 1 GB in 1,000 tables.
+.PHONY: bench-upgrade
+bench-upgrade: build ## Measure the write outage of a major upgrade through the pooler; needs micromamba (as root)
+	@tools/deps.sh
+	@dir=$$(tools/postgres.sh 15 18); PGHA_VERSIONS=$$dir UPGRADE_MB=$(UPGRADE_MB) UPGRADE_TABLES=$(UPGRADE_TABLES) \
+		go test -tags 'integration upgrades bench' -count=1 -timeout 20m -run '^TestBench_MajorUpgrade' -v $(TEST_ARGS) ./test/integration
+
 # make acceptance PATRONI_REPO=DIR FEATURES='recovery standby_cluster' JOBS=2
 .PHONY: acceptance
 acceptance: build ## Run Patroni's acceptance tests from the clone at PATRONI_REPO against pgha (as root)

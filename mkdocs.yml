@@ -55,6 +55,7 @@ nav:
       - how-to/recover-lost-transactions.md
       - how-to/backup-tools.md
       - how-to/upgrade.md
+      - how-to/major-upgrade.md
       - how-to/replication-slots.md
       - how-to/standby-cluster.md
       - how-to/etcd.md

@@ -27,7 +27,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addTLS(host, c)
 	p.addExposure(host)
 	p.addRouting(host)
-	p.addUpgradeWatcher(host, c)
+	p.addUpgradeWatcher(host)
 	p.addPrewarm(host)
 
 	roleChanges := rolechange.NewRecorder(p.agent.RoleChanges(), p.agent, p.store)
@@ -37,6 +37,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addKubernetes(host, c, path, p.addMaintenance(host, c), log)
 	backups := p.addBackups(host, c, log)
 	p.addRestores(host, backups)
+	p.addMajorUpgrades(host, backups)
 	p.addDoctor(backups, c)
 	p.addNotifications(host, c)
 	p.addDumps(host, backups, c, log)

@@ -12,6 +12,7 @@ import (
 	"syscall"
 
 	"github.com/pgha/pgha/internal/config"
+	upgrades "github.com/pgha/pgha/internal/major"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -20,7 +21,7 @@ import (
 // version does not support. The fencer and all jobs use that directory.
 func findPrograms(ctx context.Context, c *config.Config) error {
 	p := &c.PostgreSQL
-	if p.BinDir != "" {
+	if p.BinDir = upgrades.BinDir(ctx, p.BinDir, c.Pgha.StateDir, p.DataDir); p.BinDir != "" {
 		major, err := proc.MajorVersion(ctx, serverBinary(c))
 		if err != nil {
 			return err

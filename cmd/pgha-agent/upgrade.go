@@ -1,14 +1,13 @@
 package main
 
 import (
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/upgrade"
 )
 
-func (p *parts) addUpgradeWatcher(host *feature.Host, c *config.Config) {
-	watcher := &upgrade.Watcher{Binary: serverBinary(c), Running: func() int {
+func (p *parts) addUpgradeWatcher(host *feature.Host) {
+	watcher := &upgrade.Watcher{Binary: func() string { return p.pg.Program("postgres") }, Running: func() int {
 		if server := p.agent.State().Server; server.Responding {
 			return server.Version
 		}

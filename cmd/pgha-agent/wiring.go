@@ -28,6 +28,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/major"
 	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/passwords"
 	"github.com/pgha/pgha/internal/pki"
@@ -43,6 +44,7 @@ import (
 type parts struct {
 	identity *pki.Identity // nil without pgha.tls
 	restorer *restore.Local
+	upgrader *major.Local
 	store    *etcd.Store
 	vault    *passwords.Vault
 	pg       *postgres.Server
@@ -115,12 +117,13 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	reg := prometheus.NewRegistry()
 	p.registry = reg
 	p.restorer = restore.NewLocal(p.pg, log.Named("restore"))
+	p.upgrader = major.NewLocal(p.pg, log.Named("upgrade"))
 	p.agent, err = agent.New(agent.Options{
 		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fencerOptions(c), Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
 		MoveEtcd: etcdMover(c, p.store, log),
-		Restorer: p.restorer,
+		Restorer: p.restorer, Upgrader: p.upgrader,
 	})
 	if err != nil {
 		return nil, err
@@ -329,7 +332,9 @@ func (p *parts) takeOver(c *config.Config) {
 	ctx, cancel := context.WithTimeout(context.Background(), restStopTimeout)
 	defer cancel()
 	p.agent.ReportRESTReload(c.RestAPI, p.rest.Reload(ctx, restOptions(c, p.identity, keys)))
-	p.agent.ReportRestartRequired(waitForRestart(p.started, c))
+	started := *p.started
+	started.PostgreSQL.BinDir = p.pg.Options().BinDir // a major upgrade changes it
+	p.agent.ReportRestartRequired(waitForRestart(&started, c))
 }
 
 // waitForRestart returns the names of changed settings that take effect only when the agent restarts.

@@ -73,7 +73,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		newListCmd(a), newTopologyCmd(a), newWhyCmd(a), newHistoryCmd(a), newOperationsCmd(a),
 		newSwitchoverCmd(a), newFailoverCmd(a), newFlushCmd(a),
 		newPauseCmd(a), newResumeCmd(a), newPromoteClusterCmd(a), newDemoteClusterCmd(a),
-		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a), newRestoreCmd(a),
+		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a), newRestoreCmd(a), newUpgradeCmd(a),
 		newShowConfigCmd(a), newEditConfigCmd(a),
 		newApplyCmd(a), newRotatePasswordCmd(a),
 		newDoctorCmd(a), newPoolersCmd(a), newNotifyCmd(a),

@@ -61,6 +61,8 @@ type Options struct {
 		member.Restorer
 		server.RestoreTarget
 	}
+	// Upgrader, if set, performs major upgrades.
+	Upgrader member.Upgrader
 	// MoveEtcd, if set, moves the leadership of an embedded etcd off this node.
 	MoveEtcd func(context.Context) error
 }
@@ -159,7 +161,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	a.m = member.New(member.Options{
 		Name: o.Config.Name, Incarnation: o.Incarnation, Runtime: a.runtime, Store: store{o.Store}, Server: a.server,
-		Peers: a.peers, Restorer: o.Restorer,
+		Peers: a.peers, Restorer: o.Restorer, Upgrader: o.Upgrader,
 		Reporter: reporter, Hooks: a, Log: o.Log,
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)

@@ -186,6 +186,12 @@ func stateProblem(c *State, m Member) problem.Problem {
 	case election.StateRestoringToTarget:
 		return problem.New(problem.MemberRestoring, "is out of service for point-in-time recovery").
 			WithRemedy("follow the progress with pghactl restore status %s --wait", c.Scope)
+	case election.StateUpgrading:
+		return problem.New(problem.MemberUpgrading, "is converting its data to a new major version").
+			WithRemedy("follow the progress with pghactl operations list %s", c.Scope)
+	case election.StateOutdated:
+		return problem.New(problem.MemberOutdated, "has PostgreSQL %d data and waits to be cloned", c.Upgrade.From).
+			WithRemedy("wait for its turn; see pghactl why %s %s", c.Scope, m.Name)
 	case election.StateRestored:
 		return problem.New(problem.RestorePaused, "is paused at the recovery target and out of service").
 			WithRemedy("pghactl restore accept %s, or pghactl restore abandon %[1]s", c.Scope)

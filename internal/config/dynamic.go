@@ -77,6 +77,8 @@ type Dynamic struct {
 	Backup Backup
 	// Restore is the section pgha.restore.
 	Restore Restore
+	// PostgresVersion is pgha.postgres_version, the major version to upgrade to, or zero.
+	PostgresVersion int
 	// PostgreSQL holds the settings that Effective merges with the local file.
 	PostgreSQL PostgresOptions
 	// Raw is the original JSON. Patch modifies it directly, so that unknown keys are preserved.

@@ -20,7 +20,7 @@ const (
 // pghaKeys returns all keys of that section.
 func pghaKeys() []string {
 	return []string{
-		keyFailoverTimeout, keyFailoverMethod, keyDeclared, keyBackup, keyRestore,
+		keyFailoverTimeout, keyFailoverMethod, keyDeclared, keyBackup, keyRestore, keyPostgresVersion,
 		keyAutoRestart, keyPrewarm, keyLowDiskSwitchover,
 	}
 }
@@ -49,6 +49,7 @@ func (r *dynamicReader) failover(d *Dynamic) {
 	d.Maintenance = r.maintenance(section)
 	d.FailoverByTimeOnly = r.timeOnly(section[keyFailoverMethod])
 	d.Restore = r.restore(section[keyRestore])
+	d.PostgresVersion = r.postgresVersion(section[keyPostgresVersion])
 	known := pghaKeys()
 	for _, key := range sortedKeys(section) {
 		if slices.Contains(known, key) {

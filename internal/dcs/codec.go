@@ -53,6 +53,8 @@ func Decode(s Snapshot) election.Cluster {
 			c.LeaderEpoch = DecodeLeaderEpoch(kv)
 		case KeyRestore:
 			c.Restore = DecodeRestore(kv)
+		case KeyUpgrade:
+			c.Upgrade = DecodeUpgrade(kv)
 		case KeyRelease:
 			c.Release = DecodeRelease(kv)
 		default:
@@ -414,5 +416,5 @@ func FindInvalidKeys(s Snapshot) []InvalidKey {
 // isObjectKey reports whether a key holds a JSON object. A member key may also hold a URL (row D-43).
 func isObjectKey(key string) bool {
 	return key == KeyConfig || key == KeySync || key == KeyFailsafe || key == KeyEpoch || key == KeyRelease ||
-		key == KeyRestore || strings.HasPrefix(key, PrefixMembers)
+		key == KeyRestore || key == KeyUpgrade || strings.HasPrefix(key, PrefixMembers)
 }

@@ -37,6 +37,7 @@ func AcquireLeader(
 			at(KeyEpoch, seen.LeaderEpoch.ModRevision),
 			at(KeySync, seen.Sync.ModRevision),
 			at(KeyFailsafe, seen.FailsafeRev),
+			at(KeyUpgrade, seen.Upgrade.ModRevision), // see CommitUpgrade
 		},
 		Then: []Op{
 			putUnder(KeyLeader, []byte(self), lease),
@@ -361,6 +362,8 @@ func ForAction(v *election.View, act election.Action) (txn Txn, ok bool) {
 		return ReplaceFailover(act.Revision, act.Over(c.Failover)), true
 	case election.UpdateRestore:
 		return WriteRestore(act.Restore), true
+	case election.FailUpgrade:
+		return FailUpgrade(c.Upgrade, act.Why), true
 	case election.ClearFailover:
 		return ClearFailover(act.Revision), true
 	default:

@@ -199,6 +199,7 @@ type Cluster struct {
 	LeaderEpoch LeaderEpoch
 	Release     Release
 	Restore     Restore
+	Upgrade     Upgrade
 	Offers      []Offer
 	Votes       []Vote
 	History     []TimelineRecord

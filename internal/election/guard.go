@@ -46,7 +46,8 @@ func violation(v *View, p Plan) string {
 
 // actionViolation checks one action. It is a flat list so that the invariants can be reviewed together.
 func actionViolation(v *View, a Action) string {
-	if why := cmp.Or(restoreViolation(v, a), syncViolation(v, a), formerPrimaryViolation(v, a)); why != "" {
+	why := cmp.Or(upgradeViolation(v, a), restoreViolation(v, a), syncViolation(v, a), formerPrimaryViolation(v, a))
+	if why != "" {
 		return why
 	}
 	switch a := a.(type) {
@@ -349,7 +350,7 @@ func destroyViolation(v *View, source string) string {
 	case source == "" || source == v.Self.Name:
 		return "refusing to overwrite data: the source is not another member"
 	case v.Local.Data == DataCluster && v.Local.Divergence == DivergenceOtherSystem &&
-		v.Local.DivergenceFor == c.Leader.ModRevision:
+		v.Local.DivergenceFor == c.Leader.ModRevision && !c.Outdates(v.Local.SystemID):
 		return "refusing to overwrite data: the source has a different system identifier"
 	case v.Local.Role == RolePrimary && v.Local.Server == ServerRunning:
 		return "refusing to overwrite data: the server is a running primary"
@@ -402,6 +403,9 @@ func cloneViolation(v *View, a Clone) string {
 	}
 	if a.Partial {
 		return "refusing to treat a complete data directory as an unfinished clone"
+	}
+	if c.Outdates(v.Local.SystemID) {
+		return ""
 	}
 	in := v.Store.Cluster.Initialize
 	if v.Local.SystemID != "" && in.State == BootstrapDone && v.Local.SystemID != in.SystemID {

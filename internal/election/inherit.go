@@ -215,7 +215,7 @@ func (v *View) syncForPromotion() SyncSetting {
 	}
 	slices.Sort(names)
 	switch {
-	case len(names) > 0 && !v.restored(): // after a restore, the other members must be rewound first
+	case len(names) > 0 && !v.restored() && !v.awaitsFirstPromotion(): // otherwise they must be rewound or cloned first
 		return SyncSetting{Any: policy.Mode == SyncQuorum, Wait: min(max(policy.Nodes, 1), len(names)), Names: names}
 	case policy.Strict:
 		return strictSetting(v)

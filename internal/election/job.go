@@ -136,6 +136,12 @@ func JobFor(v *View, act Action) Job {
 		job.Kind, job.For = JobRestore, v.Store.Cluster.Restore.ID
 	case EndRestore:
 		job.Kind = JobEndRestore
+	case ConvertData:
+		job.Kind, job.For = JobUpgrade, v.Store.Cluster.Upgrade.ID
+	case CommitUpgrade:
+		job.Kind = JobCommitUpgrade
+	case EndUpgrade:
+		job.Kind = JobEndUpgrade
 	case RestartServer:
 		job.Kind, job.Writable = JobRestart, v.Local.Role == RolePrimary
 	default:
@@ -148,7 +154,8 @@ func JobFor(v *View, act Action) Job {
 func (v *View) jobRuns() bool { return v.Job.Kind != JobNone && !v.Job.Cancelling }
 
 func cancelledByStop(k JobKind) bool {
-	return k == JobClone || k == JobRewind || k == JobCompare || k == JobBootstrap || k == JobRestore
+	return k == JobClone || k == JobRewind || k == JobCompare || k == JobBootstrap || k == JobRestore ||
+		k == JobUpgrade
 }
 
 // cloneSourceReplaced reports whether a clone from the leader is running and the leader has changed since it started.

@@ -88,8 +88,13 @@ func (p *Policy) PublishedState(doing MemberState, l *Local, results Results) Me
 	if l.Restore.ID != 0 {
 		return l.Restore.state()
 	}
-	if doing != "" {
+	switch {
+	case doing != "":
 		return doing
+	case l.Upgrade.ID != 0:
+		return StateUpgrading
+	case l.Outdated:
+		return StateOutdated
 	}
 	switch l.Server {
 	case ServerRunning:

@@ -328,7 +328,7 @@ func ActionName(a Action) string {
 func IsJob(a Action) bool {
 	switch a.(type) {
 	case Bootstrap, Promote, StartPrimary, StartStandby, Demote, StopServer, HandOver, StepDown, CompareHistory, Rewind,
-		Clone, RestartServer, RestoreToTarget, EndRestore:
+		Clone, RestartServer, RestoreToTarget, EndRestore, ConvertData, CommitUpgrade, EndUpgrade:
 		return true
 	default:
 		return false

@@ -36,7 +36,7 @@ var roleRules = []rule{
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
 			return in.State == BootstrapDone && v.Local.SystemID != "" && v.Local.SystemID != in.SystemID &&
-				v.Job.Kind == JobNone && !v.Stopping
+				v.Job.Kind == JobNone && !v.Stopping && !v.upgrading() && !v.DataOutdated()
 		},
 		then: refuseSystem,
 	},
@@ -101,6 +101,14 @@ var roleRules = []rule{
 		when: (*View).restoreJobObsolete,
 		then: func(v *View) Plan {
 			return do("the restore has ended; canceling it", CancelJob{Why: "restore ended"})
+		},
+	},
+	{
+		id:   "job.upgrade_ended",
+		doc:  "The upgrade was canceled or this member has lost the leader lease, so the agent cancels the conversion.",
+		when: (*View).upgradeJobObsolete,
+		then: func(v *View) Plan {
+			return do("the upgrade can no longer be committed; canceling it", CancelJob{Why: "upgrade ended"})
 		},
 	},
 	{
@@ -284,6 +292,51 @@ var roleRules = []rule{
 			"after it.",
 		when: leftByPatroni,
 		then: adoptPatroniKey,
+	},
+
+	// A major upgrade. No later rule applies to data that is being converted, or that a commit has outdated.
+	{
+		id: "upgrade.commit",
+		doc: "The leader has converted and verified its data. One transaction publishes the new system identifier, " +
+			"removes all voters and releases the leader key. No member of the old version can lead afterwards.",
+		when: mayCommitUpgrade,
+		then: func(v *View) Plan { return do("the data is converted; committing the upgrade", CommitUpgrade{}) },
+	},
+	{
+		id: "upgrade.fail",
+		doc: "The conversion failed or was interrupted, or this member is no longer the leader. The agent marks the " +
+			"upgrade as failed, which prevents its commit.",
+		when: func(v *View) bool { return v.upgradeOpen() && v.down() },
+		then: failUpgrade,
+	},
+	{
+		id: "upgrade.end",
+		doc: "The upgrade has ended. The agent fills the data directory with the converted data if the upgrade was " +
+			"committed, and otherwise with the old data.",
+		when: (*View).upgrading,
+		then: endUpgrade,
+	},
+	{
+		id:   "upgrade.stop_outdated",
+		doc:  "The cluster was upgraded, so the agent stops its server of the old version.",
+		when: func(v *View) bool { return v.DataOutdated() && (!v.down() || v.LeaderLease.Held()) },
+		then: stopOutdated,
+	},
+	{
+		id: "upgrade.rebuild",
+		doc: "The local data is of the version before the last upgrade. Such members clone the leader one at a " +
+			"time, in the order of their names.",
+		when: (*View).DataOutdated,
+		then: rebuildOutdated,
+	},
+	{
+		id: "upgrade.begin",
+		doc: "An operator requested a major upgrade. The leader shuts PostgreSQL down cleanly, waits until every " +
+			"standby has all WAL, and converts its data.",
+		when: mayBeginUpgrade,
+		then: func(v *View) Plan {
+			return do(fmt.Sprintf("upgrading to PostgreSQL %d", v.Store.Cluster.Upgrade.To), ConvertData{})
+		},
 	},
 
 	// Point-in-time recovery. No later rule applies to restored data before it is accepted.
@@ -1559,6 +1612,13 @@ var roleRules = []rule{
 
 	// There is no leader, and the local server is a running standby: the leader race.
 	{
+		id: "upgrade.acquire",
+		doc: "This member has the only copy of the upgraded data. It acquires the leader key without a race, and " +
+			"reserves a timeline above those of the old version.",
+		when: func(v *View) bool { return v.noLeader() && v.awaitsFirstPromotion() },
+		then: acquireUpgraded,
+	},
+	{
 		id:   "race.not_eligible",
 		doc:  "There is no leader, but this member is not eligible and does not acquire the leader key.",
 		when: func(v *View) bool { return v.noLeader() && ineligible(v) != "" },
@@ -1705,6 +1765,12 @@ var reconcileRules = []reconcileRule{
 		then: func(v *View) Action {
 			return ClearFailover{Revision: v.Store.Cluster.Failover.ModRevision, Why: "done"}
 		},
+	},
+	{
+		id:   "reconcile.upgrade_failed",
+		doc:  "A primary of the old version is running after an upgrade was interrupted. The leader marks it as failed.",
+		when: upgradeAbandoned,
+		then: func(v *View) Action { return FailUpgrade{Why: upgradeRefusal(v)} },
 	},
 
 	// State that the leader publishes or retains for other members.

@@ -214,6 +214,8 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 		step = &s.withdrawOffer
 	case election.UpdateRestore:
 		step = &s.restore
+	case election.FailUpgrade:
+		step = &s.upgrade
 	case election.SetCandidate:
 		step = &s.nameCandidate
 	case election.ClearFailover:

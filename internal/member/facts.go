@@ -93,6 +93,7 @@ type Options struct {
 	Store             Store
 	Server            Server
 	Restorer          Restorer
+	Upgrader          Upgrader
 	Peers             Peers
 	Reporter          Reporter
 	Hooks             Hooks
@@ -110,6 +111,7 @@ type Member struct {
 	store             Store
 	server            Server
 	restorer          Restorer
+	upgrader          Upgrader
 	peers             Peers
 	reporter          Reporter
 	hooks             Hooks
@@ -161,6 +163,7 @@ func New(o Options) *Member {
 		store:           o.Store,
 		server:          o.Server,
 		restorer:        o.Restorer,
+		upgrader:        o.Upgrader,
 		peers:           o.Peers,
 		reporter:        o.Reporter,
 		hooks:           o.Hooks,

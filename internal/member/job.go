@@ -48,6 +48,12 @@ func (m *Member) startJob(v *election.View, act election.Action) {
 		do = func(ctx context.Context) error { return m.restoreToTarget(ctx, v) }
 	case election.EndRestore:
 		do = func(ctx context.Context) error { return m.endRestore(ctx, v, act) }
+	case election.ConvertData:
+		do = func(ctx context.Context) error { return m.convertData(ctx, v) }
+	case election.CommitUpgrade:
+		do = func(ctx context.Context) error { return m.commitUpgrade(ctx, v) }
+	case election.EndUpgrade:
+		do = func(ctx context.Context) error { return m.endUpgrade(ctx, act) }
 	case election.RestartServer:
 		do = func(ctx context.Context) error { return m.restart(ctx, v, act) }
 	default:
@@ -287,6 +293,9 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 		}
 		m.FinishCommand(commandID, outcome)
 	}()
+	if err := m.usePrograms(ctx, v); err != nil {
+		return err
+	}
 	if act.Source == "" {
 		return m.restore(ctx, v, act)
 	}

@@ -61,6 +61,7 @@ func (m *Member) observeOnce(ctx context.Context) (settling bool) {
 			s.Local, s.SlotsKnown = m.Local, false
 		}
 		m.readRestore(&s)
+		m.readUpgrade(&s)
 		if complete != nil {
 			complete()
 		}

@@ -75,7 +75,7 @@ type steps struct {
 	reload, policy                                 Step
 	status, history, config, initialize            Step
 	offer, withdrawOffer, nameCandidate, failover  Step
-	restore                                        Step
+	restore, upgrade                               Step
 	publish, searchWAL                             Step
 	admit, preload                                 syncTask
 }
@@ -129,6 +129,7 @@ func newSteps() steps {
 		failover:  Step{Name: "clear the failover request"},
 		publish:   Step{Name: "write the member key"},
 		restore:   Step{Name: "write the restore key"},
+		upgrade:   Step{Name: "write the upgrade key"},
 		searchWAL: Step{Name: "find the end of the WAL"},
 	}
 }

@@ -102,6 +102,8 @@ type Server struct {
 	log    *zap.Logger
 	runner proc.Runner
 
+	reconfiguring sync.Mutex // serializes the writers of now
+
 	obs observer
 	// recovery holds extra arguments for the first start of a restored cluster.
 	recovery []string
@@ -198,22 +200,40 @@ func (s *Server) Options() Options { return *s.now.Load() }
 // Reconfigure applies Roles, ListenAddresses, Port and BinNames, and ignores all other options. Open sessions and the
 // running server's sockets are unaffected. The next WriteConfig uses the new address and the new replication password.
 func (s *Server) Reconfigure(opt Options) {
+	s.reconfiguring.Lock()
+	defer s.reconfiguring.Unlock()
 	now := s.opt
+	if before := s.now.Load(); before != nil {
+		now.BinDir = before.BinDir
+	}
 	now.Roles, now.BinNames = opt.complete(), opt.BinNames
 	now.ConfiguredHBA = opt.ConfiguredHBA
 	now.ListenAddresses, now.Port = opt.ListenAddresses, cmp.Or(opt.Port, 5432)
 	s.now.Store(&now)
 }
 
+// SetBinDir replaces the directory of the programs, after a major upgrade. A running server is unaffected.
+func (s *Server) SetBinDir(dir string) {
+	s.reconfiguring.Lock()
+	now := *s.now.Load()
+	now.BinDir = dir
+	s.now.Store(&now)
+	s.reconfiguring.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.needRestart = nil // it lists the parameters of the previous version
+}
+
 // bin returns the path of a PostgreSQL program, given its standard name.
 func (s *Server) bin(name string) string {
-	if n := s.now.Load().BinNames[name]; n != "" {
+	now := s.now.Load()
+	if n := now.BinNames[name]; n != "" {
 		name = n
 	}
-	if s.opt.BinDir == "" || filepath.IsAbs(name) {
+	if now.BinDir == "" || filepath.IsAbs(name) {
 		return name
 	}
-	return filepath.Join(s.opt.BinDir, name)
+	return filepath.Join(now.BinDir, name)
 }
 
 // ListensOn returns the addresses and port that the running server was started with, or zero values if they are

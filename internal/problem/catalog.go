@@ -69,7 +69,7 @@ func New(code Code, format string, args ...any) Problem {
 func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
-		restoreCatalog(),
+		restoreCatalog(), upgradeCatalog(),
 		exposureCatalog(),
 		poolerCatalog(),
 		archiveCatalog(),

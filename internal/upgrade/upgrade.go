@@ -27,7 +27,8 @@ type Installed struct {
 
 // Watcher compares the version of the server binary with that of the running server.
 type Watcher struct {
-	Binary string // path of the program postgres
+	// Binary returns the path of the program postgres, which a major upgrade changes.
+	Binary func() string
 	// Running returns the server_version_num of the running server, or zero if it does not respond.
 	Running func() int
 
@@ -78,12 +79,12 @@ func (w *Watcher) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 func (w *Watcher) installedVersion(ctx context.Context) int {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	file, err := os.Stat(w.Binary)
+	file, err := os.Stat(w.Binary())
 	if err != nil {
 		return 0
 	}
 	if w.file == nil || !os.SameFile(w.file, file) || !w.file.ModTime().Equal(file.ModTime()) {
-		version, err := proc.VersionNumber(ctx, w.Binary)
+		version, err := proc.VersionNumber(ctx, w.Binary())
 		if err != nil {
 			return 0
 		}

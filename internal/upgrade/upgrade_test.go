@@ -13,7 +13,8 @@ import (
 
 func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 	running := 0
-	w := Watcher{Binary: filepath.Join(t.TempDir(), "postgres"), Running: func() int { return running }}
+	binary := filepath.Join(t.TempDir(), "postgres")
+	w := Watcher{Binary: func() string { return binary }, Running: func() int { return running }}
 	const pending = "PostgreSQL 15.20 is installed, but 15.18 is still running: " +
 		"install it on all members, then run pghactl restart main --rolling --upgraded"
 	for _, step := range []struct {
@@ -32,7 +33,7 @@ func TestWatcher_FollowsBinaryAndServer(t *testing.T) {
 	} {
 		if step.install != "" { // by renaming, as a package manager does
 			script := "#!/bin/sh\necho 'postgres (PostgreSQL) " + step.install + "'\n"
-			err := errors.Join(pgtest.WriteProgram(w.Binary+".new", []byte(script)), os.Rename(w.Binary+".new", w.Binary))
+			err := errors.Join(pgtest.WriteProgram(binary+".new", []byte(script)), os.Rename(binary+".new", binary))
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -189,6 +189,8 @@ func (c *content) revisionOf(key string) (revision, leaseID) {
 		return c.sync.rev, 0
 	case dcs.KeyFailsafe:
 		return c.failsafe.rev, 0
+	case dcs.KeyUpgrade: // upgrades are not modeled
+		return 0, 0
 	}
 	if name, ok := strings.CutPrefix(key, dcs.PrefixOffer); ok {
 		if o := c.offers[indexOf(name)]; o.present != 0 {

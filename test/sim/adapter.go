@@ -18,6 +18,7 @@ var _ interface {
 	member.Runtime
 	member.Server
 	member.Restorer
+	member.Upgrader
 	member.Peers
 	member.Reporter
 	member.Hooks

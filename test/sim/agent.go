@@ -72,7 +72,8 @@ func newAgent(n *node) *agent {
 	a.store = &storeClient{a: a}
 	s := adapter{a}
 	a.Member = member.New(member.Options{
-		Name: n.name, Incarnation: a.inc, Runtime: s, Store: a.store, Server: s, Restorer: s, Peers: s, Reporter: s, Hooks: s,
+		Name: n.name, Incarnation: a.inc, Runtime: s, Store: a.store, Server: s, Restorer: s, Upgrader: s,
+		Peers: s, Reporter: s, Hooks: s,
 		Log: a.logger(),
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}

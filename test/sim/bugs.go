@@ -124,6 +124,8 @@ const (
 	BugSlotAhead Bug = "slot advanced too far"
 	// An accepted restore keeps the voters, which have the discarded history.
 	BugOldVotersSurvive Bug = "old voters survive a restore"
+	// Members of the old version do not recognize the commit of an upgrade.
+	BugUpgradeUnnoticed Bug = "old version leads after an upgrade"
 	// Members on a timeline that a restore has discarded stay eligible.
 	BugNoTimelineFloor Bug = "no timeline floor"
 	// /primary returns 200 before the standbys have confirmed a new primary's WAL.
@@ -150,6 +152,10 @@ func (a *agent) injectView(v *election.View) {
 	case BugNoTimelineFloor:
 		if v.Local.Restore.ID == 0 {
 			c.Restore.Floor = 0
+		}
+	case BugUpgradeUnnoticed:
+		if c.Outdates(v.Local.SystemID) {
+			c.Upgrade.Phase, c.Initialize.SystemID = election.UpgradeFailed, v.Local.SystemID
 		}
 	case BugOldKey:
 		v.Store.Rollback = election.Rollback{}

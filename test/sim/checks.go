@@ -200,6 +200,7 @@ func (c *checks) newHolder(had bool, after dcs.KV) {
 		}
 	}
 	c.acceptedRestore(n, after.ModRevision)
+	c.currentVersion(n, "acquires the leader key")
 	c.leadsStandbys(n)
 	if c.kind == epochVotes {
 		c.quorumFailover(n, previousEpoch)
@@ -309,6 +310,7 @@ func (c *checks) forget(d *disk) (missing int, first ack, broken bool) {
 func (c *checks) acked(n *node, r record) {
 	c.Acked++
 	c.outOfService(n, "acknowledges a commit")
+	c.currentVersion(n, "acknowledges a commit")
 	secondPrimary := n.name != c.holder && c.exempt(n) && (c.manual || c.byTime || n.pg.sync.setting.Wait == 0)
 	if !secondPrimary { // a second primary during a pause is the operator's responsibility
 		c.acks = append(c.acks, ack{r, n.index, c.now})

@@ -64,6 +64,7 @@ type Config struct {
 	Health    bool // see the seed flag of the same name
 
 	Restores bool // see the seed flag of the same name
+	Upgrades bool // likewise
 
 	Bug Bug
 }
@@ -106,6 +107,7 @@ const (
 	Sites    = 1 << 57 // the cluster is demoted to a standby cluster
 	Features = 1 << 56 // permanent slots with a consumer, backups, and an occasional Patroni leader
 	Restores = 1 << 48 // operators restore members to earlier points, and accept or abandon the restores
+	Upgrades = 1 << 46 // operators upgrade the cluster to new major versions
 	// SyncTasks enables the tasks in member/synctasks.go. All fresh seeds have this flag. The recorded seeds of past
 	// failures and of seeded bugs lack it, because additional steps would change the schedule that they replay.
 	SyncTasks = 1 << 55
@@ -142,7 +144,7 @@ func (c *Config) lengthen(e *engine) {
 // applyFlags applies the flags in the seed.
 func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.SyncTasks, c.SmallDisks = seed&SyncTasks != 0, seed&SmallDisks != 0
-	c.Restores = seed&Restores != 0
+	c.Restores, c.Upgrades = seed&Restores != 0, seed&Upgrades != 0
 	if seed&Rough != 0 {
 		c.roughen(e)
 	}

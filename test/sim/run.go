@@ -70,6 +70,9 @@ func RunConfig(seed uint64, cfg Config, record bool) Result {
 		if cfg.Restores {
 			w.operateRestores()
 		}
+		if cfg.Upgrades {
+			w.operateUpgrades()
+		}
 		if cfg.Sites {
 			w.switchSites()
 		}

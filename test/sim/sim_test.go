@@ -193,6 +193,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with pauses and demotion to a standby cluster", first|Sites|Paused, seeds/16)
 	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Features, seeds/8)
 	all += tryFresh(t, "seeds with point-in-time recovery", first|Restores, seeds/4)
+	all += tryFresh(t, "seeds with major upgrades", first|Upgrades, seeds/8)
 	all += tryFresh(t, "seeds with little space for WAL", first|Features|SmallDisks, seeds/16)
 	all += tryFresh(t, "seeds with cascades and unhealthy servers", first|Health, seeds/8)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))

@@ -105,7 +105,7 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 	case election.JobRestart:
 		events = []Event{{"on_restart", role}}
 	case election.JobNone, election.JobBootstrap, election.JobRewind, election.JobCompare, election.JobRestore,
-		election.JobEndRestore:
+		election.JobEndRestore, election.JobUpgrade, election.JobCommitUpgrade, election.JobEndUpgrade:
 		return nil
 	}
 	c.lastRole = role
@@ -123,6 +123,9 @@ func (c *Runner) with(fn func(*Runner)) {
 func (c *Runner) ShutDown() []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.stopped { // an upgrade waits for several standbys
+		return nil
+	}
 	c.stopped = true
 	return []Event{{"on_stop", cmp.Or(c.lastRole, restapi.RolePrimary)}}
 }

@@ -228,8 +228,11 @@ func (s *serverData) unique(
 		}
 		return election.Unknown, halfRewound, d, nil
 	}
+	if election.OutdatedDataRedundant(v) {
+		return election.No, false, d, nil
+	}
 	whose, ok := referenceSource(v)
-	if !ok {
+	if !ok || v.DataOutdated() { // data of another version cannot be compared
 		return election.Unknown, false, d, nil
 	}
 	leader, err := postgres.ParseSource(whose.Name, whose.ConnURL)

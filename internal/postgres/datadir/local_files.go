@@ -40,7 +40,7 @@ func (d *Dir) localDir() string { return filepath.Join(d.stateDir, localDirName)
 // are local files unless they replace a PostgreSQL directory such as pg_wal.
 func isClusterEntry(dir string, e os.DirEntry) bool {
 	switch name := e.Name(); {
-	case name == "lost+found" || strings.HasPrefix(name, ".s.PGSQL.") || slices.Contains(clusterDirs(), name):
+	case name == "lost+found" || strings.HasPrefix(name, ".s.PGSQL.") || slices.Contains(ClusterDirs(), name):
 		return true
 	case !e.IsDir():
 		switch name {
@@ -57,10 +57,10 @@ func isClusterEntry(dir string, e os.DirEntry) bool {
 	return !hasOnlyTextFiles(filepath.Join(dir, e.Name()))
 }
 
-// clusterDirs lists the directories that PostgreSQL creates. They are cluster data even if they are symbolic links,
+// ClusterDirs lists the directories that PostgreSQL creates. They are cluster data even if they are symbolic links,
 // since restoring such a link over a new clone would point it at old data. pg_stat_tmp is omitted because its contents
 // do not survive a restart.
-func clusterDirs() []string {
+func ClusterDirs() []string {
 	return strings.Fields(`base global pg_commit_ts pg_dynshmem pg_logical pg_multixact pg_notify pg_replslot pg_serial pg_snapshots
 		pg_stat pg_subtrans pg_tblspc pg_twophase pg_wal pg_xact`)
 }

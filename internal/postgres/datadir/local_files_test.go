@@ -33,7 +33,7 @@ func (n *fixture) makeCluster() {
 
 // Restoring a link to old data over a new clone would mix the two.
 func TestLocalFiles_ExcludeLinkedClusterDirectories(t *testing.T) {
-	for _, name := range clusterDirs() {
+	for _, name := range ClusterDirs() {
 		n := newFixture(t)
 		pgtest.MakeFiles(t, n.path, append([]string{name + "/"}, clusterFiles...)...)
 		n.relocate(name)

@@ -74,7 +74,7 @@ func (d *Dir) CheckCopyable(ctx context.Context) error {
 			return err
 		}
 		if e.IsDir() && (filepath.Dir(rel) == "base" || strings.HasPrefix(e.Name(), "PG_") ||
-			rel != "base" && slices.Contains(clusterDirs(), rel)) {
+			rel != "base" && slices.Contains(ClusterDirs(), rel)) {
 			return fs.SkipDir
 		}
 		return nil

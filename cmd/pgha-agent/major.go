@@ -1,0 +1,42 @@
+package main
+
+import (
+	"context"
+	"time"
+
+	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/major"
+	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// upgradePauseLimit is how long the poolers hold their clients during an upgrade. The upgrade itself has no limit.
+const upgradePauseLimit = 10 * time.Minute
+
+// addMajorUpgrades registers pghactl upgrade and pgha.postgres_version.
+func (p *parts) addMajorUpgrades(host *feature.Host, backups *backup.Manager) {
+	p.upgrader.Progress = p.agent.ReportProgress
+	u := &major.Upgrader{
+		Local: p.upgrader, Store: p.store, Agents: p.peers, Member: memberView{p.agent}, Snapshot: p.agent.StoreSnapshot,
+		Backups: backups, Pause: p.pauseForUpgrade,
+		Settings: func() major.Settings {
+			d := p.agent.Settings().Dynamic
+			return major.Settings{
+				Declared: d.PostgresVersion, Archives: d.Backup.Archives(), StandbyCluster: d.StandbyCluster != nil,
+				StrictSync: d.SynchronousModeStrict && d.SynchronousMode != config.SyncOff,
+			}
+		},
+	}
+	u.Register(host)
+	p.rest.Mount(restapi.Route{Path: major.CheckPath, Change: restapi.Admin, Handler: u})
+}
+
+func (p *parts) pauseForUpgrade(ctx context.Context) (resume func(context.Context) error, err error) {
+	pause, err := p.poolers.Pause(ctx, pooler.PauseOptions{Limit: upgradePauseLimit})
+	if err != nil {
+		return nil, err
+	}
+	return pause.Resume, nil
+}

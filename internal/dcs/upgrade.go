@@ -1,0 +1,65 @@
+package dcs
+
+import "github.com/pgha/pgha/internal/election"
+
+// KeyUpgrade describes the current or last major upgrade. It has no lease and is never deleted, because members that
+// return later need it to recognize their data as outdated.
+const KeyUpgrade = "pgha/upgrade"
+
+// DecodeUpgrade decodes the pgha/upgrade key.
+func DecodeUpgrade(kv KV) election.Upgrade {
+	m, _ := parseObject(kv.Value)
+	u := election.Upgrade{ID: asRevision(m["id"]), ModRevision: kv.ModRevision}
+	if u.ID == 0 {
+		return u
+	}
+	u.Member, u.Phase = asString(m["member"]), election.UpgradePhase(asString(m["phase"]))
+	u.From, u.To = int(asRevision(m["from"])), int(asRevision(m["to"]))
+	u.OldSystemID, u.NewSystemID = asString(m["old_system_id"]), asString(m["new_system_id"])
+	u.Timeline, u.Error = asTimeline(m["timeline"]), asString(m["error"])
+	return u
+}
+
+// EncodeUpgrade encodes the pgha/upgrade key.
+func EncodeUpgrade(u election.Upgrade) []byte {
+	var o object
+	o.put("id", u.ID)
+	o.put("member", u.Member)
+	o.put("phase", string(u.Phase))
+	o.put("from", int64(u.From))
+	o.put("to", int64(u.To))
+	o.put("old_system_id", u.OldSystemID)
+	o.putSome("new_system_id", u.NewSystemID)
+	o.putSome("timeline", uint32(u.Timeline))
+	o.putSome("error", u.Error)
+	return o.bytes()
+}
+
+// WriteUpgrade replaces the upgrade key, provided that it still has u.ModRevision. Zero means that there was none.
+func WriteUpgrade(u election.Upgrade) Txn {
+	return Txn{If: []Cmp{at(KeyUpgrade, u.ModRevision)}, Then: []Op{put(KeyUpgrade, EncodeUpgrade(u))}}
+}
+
+// FailUpgrade marks u as failed. A commit that is in flight can then no longer be applied.
+func FailUpgrade(u election.Upgrade, why string) Txn {
+	u.Phase, u.Error = election.UpgradeFailed, why
+	return WriteUpgrade(u)
+}
+
+// CommitUpgrade makes the converted data the cluster's, and releases the leader key. It removes the voters and the WAL
+// positions of the old version. Candidates that decided earlier fail, because AcquireLeader compares the upgrade key
+// and QuorumFailover the sync key.
+func CommitUpgrade(v *election.View) Txn {
+	c := &v.Store.Cluster
+	u := c.Upgrade
+	u.Phase, u.NewSystemID = election.UpgradeCommitted, v.Local.Upgrade.SystemID
+	t := ReleaseLeader(v.LeaderLease.Revision, election.Release{Name: v.Self.Name, Reason: "major upgrade"},
+		&election.Status{})
+	t.If = append(t.If, at(KeyUpgrade, u.ModRevision), at(KeyInitialize, c.Initialize.ModRevision),
+		at(KeySync, c.Sync.ModRevision))
+	t.Then = append(t.Then, put(KeyUpgrade, EncodeUpgrade(u)), put(KeyInitialize, []byte(u.NewSystemID)))
+	if c.Sync.Active() {
+		t.Then = append(t.Then, put(KeySync, EncodeSync(election.SyncState{Leader: v.Self.Name})))
+	}
+	return t
+}

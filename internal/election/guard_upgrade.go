@@ -1,0 +1,54 @@
+package election
+
+// This file checks the invariants of major upgrades.
+
+// upgradeViolation checks that the converted data is not used before the commit, that the old data is not used after
+// it, and that the version which the cluster needs is never deleted.
+func upgradeViolation(v *View, a Action) string {
+	c, record := &v.Store.Cluster, &v.Local.Upgrade
+	u := &c.Upgrade
+	outdated := u.Phase == UpgradeCommitted && v.Local.SystemID == u.OldSystemID &&
+		c.Initialize.SystemID == u.NewSystemID
+	switch a := a.(type) {
+	case ConvertData:
+		if u.Phase != UpgradeRequested || u.Member != v.Self.Name || record.ID != 0 || v.Local.SystemID != u.OldSystemID {
+			return "refusing to convert the data: no upgrade of this data was requested"
+		}
+		return madeWritableViolation(v)
+	case CommitUpgrade:
+		if !v.LeaderLease.Held() || v.Local.Server != ServerDown || u.Phase != UpgradeRunning || record.ID != u.ID ||
+			record.SystemID == "" || c.Initialize.SystemID != u.OldSystemID {
+			return "refusing to commit the upgrade: this member is not the leader, or has no verified data for it"
+		}
+	case EndUpgrade:
+		return endUpgradeViolation(v, a)
+	case AcquireLeader:
+		if (record.ID != 0 || outdated) && !v.LeaderLease.Held() { // the holder may recreate its deleted key
+			return "refusing to acquire the leader key: the data belongs to an upgrade or to the previous version"
+		}
+	case Promote, StartPrimary, StartStandby, RestartServer, QuorumFailover, CastVote, Rewind, WriteInitialize:
+		if record.ID != 0 || outdated {
+			return "refusing to " + a.name() + ": the data belongs to an upgrade or to the previous version"
+		}
+	case Clone, Bootstrap, RestoreToTarget:
+		if record.ID != 0 {
+			return "refusing to overwrite data: the data directory belongs to an upgrade"
+		}
+	default: // the other actions do not depend on an upgrade
+	}
+	return ""
+}
+
+func endUpgradeViolation(v *View, a EndUpgrade) string {
+	c, record := &v.Store.Cluster, &v.Local.Upgrade
+	committed := record.Installing || record.SystemID != "" && c.Initialize.SystemID == record.SystemID
+	switch {
+	case record.ID == 0 || v.Local.Server != ServerDown:
+		return "refusing to end the upgrade: there is none, or the server is not proven down"
+	case a.Install && !committed:
+		return "refusing to delete the old data: the upgrade is not committed"
+	case !a.Install && (committed || c.Upgrade.ID == record.ID && c.Upgrade.Phase != UpgradeFailed):
+		return "refusing to delete the converted data: the upgrade is committed, or may still be"
+	}
+	return ""
+}

@@ -1,0 +1,287 @@
+package election
+
+import (
+	"fmt"
+	"time"
+)
+
+// This file decides the steps of a major version upgrade (docs/concepts/safety.md, "Major upgrades"). The leader shuts
+// down and converts its data, which gets a new system identifier. One transaction then publishes that identifier and
+// releases the leader key. Until then the old data remains the cluster's; afterwards it is outdated and is cloned again.
+
+// UpgradePhase is the progress of an upgrade.
+type UpgradePhase string
+
+// Upgrade phases. The last two are final.
+const (
+	UpgradeRequested UpgradePhase = "requested" // the primary is still running
+	UpgradeRunning   UpgradePhase = "running"   // the leader shuts down and converts its data
+	UpgradeCommitted UpgradePhase = "committed" // the cluster has the new system identifier
+	UpgradeFailed    UpgradePhase = "failed"
+)
+
+// Upgrade is the decoded pgha/upgrade key, which describes the current or last upgrade. The zero value means none.
+type Upgrade struct {
+	ID     int64
+	Member string
+	Phase  UpgradePhase
+	// From and To are major versions.
+	From, To int
+	// OldSystemID is the identifier of the data to convert. NewSystemID is set in UpgradeCommitted.
+	OldSystemID, NewSystemID string
+	// Timeline is the last timeline of the old version. The new version continues above it.
+	Timeline Timeline
+	// Error is set in UpgradeFailed.
+	Error       string
+	ModRevision int64
+}
+
+// Active reports whether the upgrade has been requested and has not ended.
+func (u *Upgrade) Active() bool { return u.Phase == UpgradeRequested || u.Phase == UpgradeRunning }
+
+// Upgraded reports whether the cluster's data is the result of its last upgrade.
+func (c *Cluster) Upgraded() bool {
+	return c.Upgrade.Phase == UpgradeCommitted && c.Upgrade.NewSystemID == c.Initialize.SystemID
+}
+
+// MajorVersion returns the major version of the cluster's data, or zero if no upgrade has recorded it.
+func (c *Cluster) MajorVersion() int {
+	switch {
+	case c.Upgraded():
+		return c.Upgrade.To
+	case c.Upgrade.OldSystemID == c.Initialize.SystemID:
+		return c.Upgrade.From
+	}
+	return 0
+}
+
+// Outdates reports whether data with the given system identifier predates the cluster's last upgrade.
+func (c *Cluster) Outdates(systemID string) bool {
+	return c.Upgraded() && systemID != "" && systemID == c.Upgrade.OldSystemID
+}
+
+// LocalUpgrade is the durable record of a member that converts its data. It is written before the first file is moved,
+// and removed when the data directory is complete again, in either version. The zero value means no record.
+type LocalUpgrade struct {
+	ID int64
+	// SystemID identifies the converted data. It is empty until that data is verified and durable.
+	SystemID string
+	// Installing is true once the converted data has begun to replace the old data, which cannot be undone.
+	Installing bool
+}
+
+// Published states during an upgrade. The server is down in both.
+const (
+	StateUpgrading MemberState = "upgrading"
+	StateOutdated  MemberState = "outdated"
+)
+
+// JobUpgrade converts the data, JobCommitUpgrade publishes it, and JobEndUpgrade installs it or restores the old data.
+const (
+	JobUpgrade       JobKind = "upgrade"
+	JobCommitUpgrade JobKind = "commit-upgrade"
+	JobEndUpgrade    JobKind = "end-upgrade"
+)
+
+// ConvertData shuts the primary down, waits until every standby has all WAL, and converts the data.
+type ConvertData struct{}
+
+// CommitUpgrade publishes the system identifier of the converted data and releases the leader key, in one transaction.
+type CommitUpgrade struct{}
+
+// EndUpgrade fills the data directory with the converted data if Install is set, and otherwise with the old data. It
+// deletes the other version's files and the upgrade record.
+type EndUpgrade struct{ Install bool }
+
+// FailUpgrade marks the current upgrade as failed, after which it can no longer be committed.
+type FailUpgrade struct{ Why string }
+
+func (ConvertData) name() string   { return "convert the data" }
+func (CommitUpgrade) name() string { return "commit the upgrade" }
+func (FailUpgrade) name() string   { return "mark the upgrade as failed" }
+
+func (a EndUpgrade) name() string {
+	if a.Install {
+		return "install the converted data"
+	}
+	return "return to the old data"
+}
+
+// upgrading reports whether the local data directory belongs to an upgrade.
+func (v *View) upgrading() bool { return v.Local.Upgrade.ID != 0 }
+
+// DataOutdated reports whether the local data is of the version that a committed upgrade has replaced.
+func (v *View) DataOutdated() bool {
+	return !v.upgrading() && v.Store.Cluster.Outdates(v.Local.SystemID)
+}
+
+// upgradeOpen reports whether the upgrade in the local record can still be committed.
+func (v *View) upgradeOpen() bool {
+	u := &v.Store.Cluster.Upgrade
+	return v.upgrading() && u.ID == v.Local.Upgrade.ID && u.Active() && !v.Local.Upgrade.Installing
+}
+
+// upgradeJobObsolete reports whether the running conversion can no longer be committed.
+func (v *View) upgradeJobObsolete() bool {
+	u := &v.Store.Cluster.Upgrade
+	return v.Job.Kind == JobUpgrade && v.jobRuns() && (u.ID != v.Job.For || !u.Active() || !v.leads())
+}
+
+// upgradeRefusal returns the reason why this leader must not begin or commit the current upgrade, or "".
+func upgradeRefusal(v *View) string {
+	c := &v.Store.Cluster
+	switch last := v.Result(JobUpgrade); {
+	case last.For == c.Upgrade.ID && last.Err != "" && last.Class != ClassCanceled:
+		return last.Err
+	case c.Upgrade.Member != v.Self.Name || !v.leads():
+		return c.Upgrade.Member + " is no longer the leader"
+	case !v.mayRestoreCluster():
+		return "the cluster is paused, is a standby cluster, has a Patroni member, or etcd was rolled back"
+	case c.Restore.Active():
+		return "a restore is in progress"
+	case c.Upgrade.OldSystemID != c.Initialize.SystemID:
+		return "the cluster's system identifier has changed"
+	case c.Upgrade.Phase == UpgradeRunning && v.Local.Upgrade.SystemID == "":
+		return "the agent on " + v.Self.Name + " stopped before the data was converted"
+	}
+	return ""
+}
+
+func mayBeginUpgrade(v *View) bool {
+	return v.Store.Cluster.Upgrade.Phase == UpgradeRequested && v.leadsRunning() && !v.upgrading() &&
+		!v.snapshotOld() && v.Fencer.Alive && upgradeRefusal(v) == ""
+}
+
+func mayCommitUpgrade(v *View) bool {
+	return v.upgradeOpen() && v.Store.Cluster.Upgrade.Phase == UpgradeRunning && v.down() && upgradeRefusal(v) == ""
+}
+
+// upgradeAbandoned reports whether this leader serves the old version although an upgrade is still marked as active.
+func upgradeAbandoned(v *View) bool {
+	return v.Store.Cluster.Upgrade.Active() && v.leadsRunning() && !v.snapshotOld() && upgradeRefusal(v) != ""
+}
+
+// failUpgrade makes a commit impossible before the old data returns, because an earlier request may be in flight.
+func failUpgrade(v *View) Plan {
+	why := upgradeRefusal(v)
+	if why == "" {
+		return do("waiting to read the start of the upgrade from etcd").wake(shortRetry)
+	}
+	return problem("the upgrade failed: "+why, "", FailUpgrade{Why: why}).wake(raceRetry)
+}
+
+func endUpgrade(v *View) Plan {
+	l, c := &v.Local.Upgrade, &v.Store.Cluster
+	switch {
+	case v.Local.Server == ServerUnknown:
+		return do("the state of PostgreSQL is not known yet").wake(time.Second)
+	case !v.down():
+		return problem("stopping PostgreSQL: its data directory belongs to an upgrade", "", Demote{Why: "upgrade"})
+	case v.retryIn(JobEndUpgrade) > 0 && v.LeaderLease.Held():
+		const why = "could not restore the data directory after an upgrade"
+		return problem("releasing the leader key: "+why, "", ReleaseLeader{Why: why})
+	case v.retryIn(JobEndUpgrade) > 0:
+		return waitFor(v, JobEndUpgrade, "completing the data directory")
+	case l.Installing || l.SystemID != "" && l.SystemID == c.Initialize.SystemID:
+		return do("the upgrade is committed; installing the converted data", EndUpgrade{Install: true})
+	}
+	return do("the upgrade was not committed; returning to the old version", EndUpgrade{})
+}
+
+// awaitsFirstPromotion reports whether this member has the only copy of the converted data, which has not accepted
+// writes yet. pg_upgrade starts the new data on timeline 1.
+func (v *View) awaitsFirstPromotion() bool {
+	c := &v.Store.Cluster
+	return c.Upgraded() && c.Upgrade.Member == v.Self.Name && c.LeaderEpoch.Holder == v.Self.Name &&
+		v.Local.SystemID == c.Upgrade.NewSystemID && v.Local.Timeline != 0 && v.Local.Timeline <= c.Upgrade.Timeline
+}
+
+// acquireUpgraded skips the leader race, because the WAL positions of the old version cannot be compared with these.
+func acquireUpgraded(v *View) Plan {
+	if why := cannotLead(v); why != "" {
+		return problem("this member has the only upgraded data, but cannot lead: "+why, "").wake(raceRetry)
+	}
+	if !vacancyProven(v) {
+		return waitForLease(v)
+	}
+	act := AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)}
+	act.LeaderEpoch.NextTimeline = max(act.LeaderEpoch.NextTimeline, v.Store.Cluster.Upgrade.Timeline+1)
+	if v.Store.Cluster.Sync.Active() {
+		act.Sync = leaderOnlySync(v)
+	}
+	return do("the upgrade is committed; acquiring the leader key", act).wake(raceRetry)
+}
+
+// StreamsUpgraded reports whether m is a standby of the new version. Only the timeline shows that, because m may not
+// have updated its key since the commit.
+func (c *Cluster) StreamsUpgraded(m *Member) bool {
+	return m.State == StateRunning && m.Timeline > c.Upgrade.Timeline &&
+		(m.ReplicationState == "streaming" || m.Tags.NoStream)
+}
+
+// rebuiltBefore returns a standby that must stream before this outdated one is cloned, or "". Outdated members take
+// turns in the order of their names.
+func rebuiltBefore(v *View) string {
+	c := &v.Store.Cluster
+	for i := range c.Members {
+		m := &c.Members[i]
+		if m.Name != v.Self.Name && m.Name != c.Leader.Name && !c.StreamsUpgraded(m) &&
+			(m.State != StateOutdated || m.Name < v.Self.Name) {
+			return m.Name
+		}
+	}
+	return ""
+}
+
+// OutdatedDataRedundant reports whether outdated data may be deleted to make space for its clone. That requires that it
+// has no commits of its own, and that the cluster has a second copy: a standby of the new version, or an outdated
+// member whose turn comes later. The member with the last turn therefore waits for a standby of the new version.
+func OutdatedDataRedundant(v *View) bool {
+	c := &v.Store.Cluster
+	if !v.DataOutdated() || !v.Local.Signal || v.Local.Timeline != c.Upgrade.Timeline {
+		return false
+	}
+	for i := range c.Members {
+		m := &c.Members[i]
+		if m.Name != v.Self.Name && m.Name != c.Leader.Name &&
+			(c.StreamsUpgraded(m) || m.State == StateOutdated && m.Name > v.Self.Name) {
+			return true
+		}
+	}
+	return false
+}
+
+// stopOutdated stops a server of the old version, which would serve stale reads.
+func stopOutdated(v *View) Plan {
+	why := fmt.Sprintf("the cluster was upgraded to PostgreSQL %d", v.Store.Cluster.Upgrade.To)
+	switch {
+	case v.down():
+		return problem("releasing the leader key: "+why, "", ReleaseLeader{Why: why})
+	case v.writable() || v.LeaderLease.Held():
+		return problem("demoting PostgreSQL: "+why, "", Demote{Why: why})
+	}
+	return do("stopping PostgreSQL: "+why, StopServer{Fast: true})
+}
+
+func rebuildOutdated(v *View) Plan {
+	c := &v.Store.Cluster
+	reason := fmt.Sprintf("the cluster was upgraded to PostgreSQL %d, and this member has version %d data",
+		c.Upgrade.To, c.Upgrade.From)
+	if restart, ok := v.command(CommandRestart); ok {
+		return do("restart refused: "+reason, RefuseCommand{Command: restart.ID, Why: reason}).wake(shortRetry)
+	}
+	_, requested := v.command(CommandReinit)
+	leader, _ := v.leaderMember()
+	switch before := rebuiltBefore(v); {
+	case !v.otherLeads() || leader.Name == v.Self.Name || !v.leaderServes() || !v.free():
+		return waits(reason, "a primary of the new version to clone").wake(time.Second)
+	case requested:
+	case v.Policy.Pause:
+		return waits(reason, "pghactl resume")
+	case before != "":
+		return waits(reason, before+" streaming from the new version, or pghactl reinit").wake(time.Second)
+	case v.retryIn(JobClone) > 0:
+		return waitFor(v, JobClone, "clone")
+	}
+	return do(reason, cloneFrom(v, leader))
+}

@@ -1,0 +1,313 @@
+package major
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+// Kind is the kind of the operation.
+const Kind = "upgrade"
+
+const (
+	pollInterval = 50 * time.Millisecond
+	storeTimeout = 5 * time.Second
+	// resumeTimeout limits the wait for a writable primary before the poolers are resumed after a failure.
+	resumeTimeout = time.Minute
+)
+
+// Params are the parameters of the operation.
+type Params struct {
+	To int `json:"to"`
+	// Check ends the operation after the check, which then succeeds regardless of its findings.
+	Check bool `json:"check,omitempty"`
+}
+
+// Result is the result of the operation. Its JSON form is documented output of pghactl.
+type Result struct {
+	From     int       `json:"from"`
+	To       int       `json:"to"`
+	Upgraded bool      `json:"upgraded"`
+	Findings []Finding `json:"findings"`
+	// OutageSeconds is the time from the pause of the poolers until the new primary accepted writes. It is zero if the
+	// agent was restarted in between.
+	OutageSeconds float64 `json:"outage_seconds,omitempty"`
+}
+
+// Blocked reports whether a finding prevents the upgrade.
+func (r Result) Blocked() bool { return (*findings)(&r.Findings).blocked() }
+
+// Backups connects an upgrade to pgha.backup.
+type Backups interface {
+	// CheckUpgrade returns an error if the repository could not be continued in a new version. managed is false if pgha
+	// takes no backups. last is the end of the last backup, or zero.
+	CheckUpgrade(ctx context.Context) (managed bool, last time.Time, err error)
+	// ContinueAfterUpgrade prepares the repository for the new version and requests a full backup.
+	ContinueAfterUpgrade(ctx context.Context) error
+}
+
+// Upgrader runs the operation, and the checks that the leader requests from this member.
+type Upgrader struct {
+	Local  *Local
+	Store  feature.Store
+	Agents *client.Client
+	Member feature.Member
+	// Snapshot returns the agent's last snapshot of the store. Settings returns those in effect. Neither may block.
+	Snapshot func() dcs.Snapshot
+	Settings func() Settings
+	Backups  Backups
+	// Pause makes the poolers hold their clients until resume is called.
+	Pause func(ctx context.Context) (resume func(context.Context) error, err error)
+
+	checking chan struct{} // has an element while a check for the leader runs
+}
+
+// Settings are the cluster settings that an upgrade depends on.
+type Settings struct {
+	// Declared is pgha.postgres_version, or zero.
+	Declared int
+	// Archives is true if pgha.backup names a tool.
+	Archives                   bool
+	StandbyCluster, StrictSync bool
+}
+
+// Register adds the operation and the service for pgha.postgres_version to host.
+func (u *Upgrader) Register(host *feature.Host) {
+	u.checking = make(chan struct{}, 1)
+	// The operation is not LeaderOnly, because it outlasts the shutdown and the release of the leader key.
+	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: u.validate, Run: u.run})
+	host.AddService(feature.Service{Name: "declared major version", LeaderOnly: true, Run: declared{u, host}.run})
+}
+
+func (u *Upgrader) cluster() election.Cluster { return dcs.Decode(u.Snapshot()) }
+
+func (u *Upgrader) validate(raw json.RawMessage) error {
+	var p Params
+	if err := json.Unmarshal(raw, &p); err != nil {
+		return fmt.Errorf(`expected {"to": MAJOR}: %w`, err)
+	}
+	if u.Member.LeaderFor() <= 0 {
+		return errors.New("only the leader can run an upgrade, while its primary is running")
+	}
+	from, err := u.Local.pg.Data.MajorVersion()
+	switch {
+	case err != nil:
+		return err
+	case p.To == from:
+		return fmt.Errorf("the cluster already runs PostgreSQL %d", from)
+	case p.To < from:
+		return fmt.Errorf("version %d is older than the cluster's PostgreSQL %d: choose a newer major version; a "+
+			"downgrade needs a dump and a restore", p.To, from)
+	}
+	return nil
+}
+
+// checkpoint is saved before the upgrade is requested. A resumed operation only follows that request.
+type checkpoint struct {
+	ID     int64  `json:"id"`
+	Result Result `json:"result"`
+}
+
+func (u *Upgrader) run(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {
+	var params Params
+	var saved checkpoint
+	if err := json.Unmarshal(run.Params, &params); err != nil {
+		return nil, err
+	}
+	defer func() {
+		if err := u.Local.removeUnused(context.WithoutCancel(ctx)); err != nil {
+			env.Log.Warn("could not remove the work directory of the upgrade", zap.Error(err))
+		}
+	}()
+	var err error
+	if run.Checkpoint != nil {
+		if err = json.Unmarshal(run.Checkpoint, &saved); err == nil {
+			err = u.await(ctx, run, saved.ID)
+		}
+	} else {
+		run.Report(feature.Progress{Message: "checking all members"})
+		if saved.Result, err = u.check(ctx, params.To); err != nil || params.Check {
+			return saved.Result, err
+		}
+		if saved.Result.Blocked() {
+			f := saved.Result.Findings[0]
+			return nil, fmt.Errorf("nothing was changed, because the check failed on %s: %s: %s",
+				cmp.Or(f.Member, "the cluster"), f.Message, f.Remedy)
+		}
+		err = u.upgrade(ctx, env, run, &saved)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return u.finish(ctx, env, run, saved.Result)
+}
+
+// upgrade pauses the poolers, requests the upgrade, and returns when the new version accepts writes.
+func (u *Upgrader) upgrade(ctx context.Context, env feature.Env, run *feature.Execution, saved *checkpoint) error {
+	c := u.cluster()
+	request := election.Upgrade{
+		ID: max(c.Revision, c.Upgrade.ID+1), Member: env.Member.State().Name, Phase: election.UpgradeRequested,
+		From: saved.Result.From, To: saved.Result.To, OldSystemID: c.Initialize.SystemID, ModRevision: c.Upgrade.ModRevision,
+	}
+	saved.ID = request.ID
+	run.Report(feature.Progress{Message: "running a checkpoint"})
+	if err := u.Local.pg.Checkpoint(ctx); err != nil { // it only shortens the pause
+		env.Log.Warn("could not complete a checkpoint before the upgrade", zap.Error(err))
+	}
+	if err := run.Save(ctx, saved); err != nil {
+		return err
+	}
+	run.Report(feature.Progress{Message: "pausing the poolers"})
+	started := time.Now()
+	resume, err := u.Pause(ctx)
+	if err != nil {
+		return fmt.Errorf("nothing was changed: %w", err)
+	}
+	// await reads the outcome from the store, even if the response to this request is lost.
+	if err := u.apply(ctx, dcs.WriteUpgrade(request)); err != nil {
+		env.Log.Warn("could not request the upgrade", zap.Error(err))
+	}
+	err = u.await(ctx, run, request.ID)
+	saved.Result.OutageSeconds = time.Since(started).Round(time.Millisecond).Seconds()
+	if ctx.Err() == nil || errors.Is(context.Cause(ctx), feature.ErrCanceled) { // an agent that exits leaves the pause to expire
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), resumeTimeout)
+		defer cancel()
+		if err := resume(ctx); err != nil {
+			env.Log.Warn("could not resume the poolers after the upgrade", zap.Error(err))
+		}
+	}
+	return err
+}
+
+func (u *Upgrader) apply(ctx context.Context, txn dcs.Txn) error {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	res, err := u.Store.Apply(ctx, txn)
+	if err == nil && !res.Done {
+		err = errors.New("the upgrade key in etcd was changed concurrently")
+	}
+	return err
+}
+
+func (u *Upgrader) load(ctx context.Context) (election.Cluster, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	snapshot, err := u.Store.Load(ctx)
+	return dcs.Decode(snapshot), err
+}
+
+// await follows the upgrade with the given ID until the cluster has a primary of the new version, or has given it up.
+func (u *Upgrader) await(ctx context.Context, run *feature.Execution, id int64) error {
+	for ; ; sleep(ctx, pollInterval) {
+		if ctx.Err() != nil {
+			return u.cancel(ctx, id)
+		}
+		run.Report(feature.Progress{Message: *u.Local.step.Load()})
+		c := u.cluster()
+		if c.Upgrade.ID != id { // the snapshot may lag
+			var err error
+			if c, err = u.load(ctx); err != nil {
+				continue
+			}
+		}
+		leader, _ := c.Member(c.Leader.Name)
+		switch {
+		case c.Upgrade.ID != id:
+			return errors.New("nothing was changed: the request did not reach etcd")
+		case c.Upgrade.Phase == election.UpgradeFailed && u.Local.UpgradeState().ID == 0:
+			return fmt.Errorf("the cluster stays on PostgreSQL %d: %s", c.Upgrade.From, c.Upgrade.Error)
+		case c.Upgraded() && leader.Role == "primary" && leader.Timeline > c.Upgrade.Timeline &&
+			(leader.Name != u.Member.State().Name || u.Member.State().Writable):
+			return nil
+		}
+	}
+}
+
+// cancel gives the upgrade up if an operator canceled the operation before the commit.
+func (u *Upgrader) cancel(ctx context.Context, id int64) error {
+	cause := context.Cause(ctx)
+	if !errors.Is(cause, feature.ErrCanceled) {
+		return cause
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storeTimeout)
+	defer cancel()
+	for {
+		c, err := u.load(ctx)
+		if err == nil && (c.Upgrade.ID != id || !c.Upgrade.Active() ||
+			u.apply(ctx, dcs.FailUpgrade(c.Upgrade, "an operator canceled it")) == nil) {
+			return cause
+		}
+		if !sleep(ctx, pollInterval) {
+			return errors.Join(cause, err)
+		}
+	}
+}
+
+// finish performs the steps after the commit. Their failures are findings, because the cluster is upgraded regardless.
+func (u *Upgrader) finish(ctx context.Context, env feature.Env, run *feature.Execution, r Result) (Result, error) {
+	var found findings
+	env.Log.Info("upgraded to a new major version", zap.Int("from", r.From), zap.Int("to", r.To))
+	run.Report(feature.Progress{Message: "preparing the backup repository"})
+	if err := u.Backups.ContinueAfterUpgrade(ctx); err != nil {
+		found.warn("run pgbackrest stanza-upgrade on the primary", "could not continue the backup repository: %v", err)
+	}
+	run.Report(feature.Progress{Message: "analyzing"})
+	if err := u.Local.analyze(ctx, r.To); err != nil {
+		found.warn("run vacuumdb --all --analyze-in-stages", "could not collect planner statistics: %v", err)
+	}
+	for {
+		c := u.cluster()
+		waiting := slices.DeleteFunc(slices.Clone(c.Members), func(m election.Member) bool {
+			return m.Name == c.Leader.Name || c.StreamsUpgraded(&m)
+		})
+		if len(waiting) == 0 {
+			break
+		}
+		standbys := int64(len(c.Members) - 1)
+		run.Report(feature.Progress{
+			Message: "cloning the standbys", Done: standbys - int64(len(waiting)), Total: standbys, Unit: "standbys",
+		})
+		if !sleep(ctx, 5*pollInterval) {
+			break
+		}
+	}
+	r.Upgraded, r.Findings = true, limit(append(found, r.Findings...))
+	return r, ctx.Err()
+}
+
+// analyze collects planner statistics, first roughly and then fully. From version 18, pg_upgrade keeps most of them.
+func (l *Local) analyze(ctx context.Context, major int) error {
+	env, err := whenResponding(ctx, func() ([]string, error) { return l.pg.ClientEnv(ctx) })
+	if err != nil {
+		return err
+	}
+	args := []string{"--all", "--analyze-in-stages", "--no-password", "--jobs=2"}
+	if major >= 18 {
+		args = append(args, "--missing-stats-only")
+	}
+	// No synchronous standby exists yet.
+	env = append(env, "PGOPTIONS=-c synchronous_commit=local -c statement_timeout=0 -c default_transaction_read_only=off")
+	_, err = l.runner.Run(ctx, proc.Cmd{Name: "vacuumdb", Path: l.pg.Program("vacuumdb"), Args: args, Env: env})
+	return err
+}
+
+// sleep waits for d and reports whether ctx is still active.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,328 @@
+package major
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+const (
+	// privatePort only names a socket in the workspace.
+	privatePort = "50432"
+	// stopTimeout limits the wait for the programs that an interrupted step has left behind.
+	stopTimeout = 20 * time.Second
+	// maxErrorText keeps an error within the limits of an operation's record.
+	maxErrorText = 400
+)
+
+// workspace is a private directory with the old and the new data. Its servers listen only on a socket there.
+type workspace struct {
+	*Local
+	dir string
+}
+
+func (w workspace) old() string { return filepath.Join(w.dir, "old") }
+func (w workspace) new() string { return filepath.Join(w.dir, "new") }
+
+func (w workspace) user() string { return w.pg.Options().Superuser.Username }
+
+func (w workspace) run(ctx context.Context, p programs, name string, args ...string) error {
+	output, err := w.runner.Run(ctx, proc.Cmd{Name: name, Path: p.path(name), Args: args, Dir: w.dir})
+	if _, failed := errors.AsType[*proc.ExitError](err); failed {
+		return fmt.Errorf("%s failed: %s", name, condense(proc.LastLines(output, 3)))
+	}
+	return err
+}
+
+func condense(text string) string {
+	if text = strings.Join(strings.Fields(text), " "); len(text) > maxErrorText {
+		text = strings.ToValidUTF8(text[:maxErrorText], "") + "…"
+	}
+	return text
+}
+
+// remove stops the workspace's programs and deletes it, unless it holds the member's data.
+func (w workspace) remove(ctx context.Context) error {
+	if exists(w.old()) {
+		return fmt.Errorf("%s holds the data of an unfinished upgrade", w.old())
+	}
+	if err := w.stopPrograms(ctx); err != nil {
+		return err
+	}
+	return os.RemoveAll(w.dir)
+}
+
+// create makes an empty cluster of the new version, with the properties that pg_upgrade requires to be equal.
+func (w workspace) create(ctx context.Context, to programs, c catalog) error {
+	control, err := w.pg.Data.Control()
+	if err != nil {
+		return err
+	}
+	args := []string{
+		"--pgdata=" + w.new(), "--username=" + w.user(), "--no-sync", "--auth=trust", "--encoding=" + c.encoding,
+		"--locale=C", "--lc-collate=" + c.collate, "--lc-ctype=" + c.ctype,
+		"--wal-segsize=" + strconv.Itoa(int(control.WALSegmentSize>>20)),
+	}
+	if control.DataChecksums {
+		args = append(args, "--data-checksums")
+	} else if to.Major >= 18 {
+		args = append(args, "--no-data-checksums")
+	}
+	if w.pg.Data.FileMode()&0o040 != 0 {
+		args = append(args, "--allow-group-access")
+	}
+	return fsutil.Sequence(
+		func() error { return w.remove(ctx) },
+		func() error { return w.pg.Data.EnsureDir(w.dir) },
+		func() error {
+			return os.WriteFile(filepath.Join(w.dir, "pg_hba.conf"), []byte("local all all trust\n"), 0o600)
+		},
+		func() error { return os.WriteFile(filepath.Join(w.dir, "pg_ident.conf"), nil, 0o600) },
+		func() error { return w.run(ctx, to, "initdb", args...) },
+		func() error { return w.configure(w.new(), to) },
+	)
+}
+
+// configure gives the cluster in dir the member's configuration, so that it loads the same libraries and writes no WAL
+// that the standbys would refuse. It overrides whatever reaches outside the workspace or could cancel pg_upgrade's work.
+func (w workspace) configure(dir string, p programs) error {
+	settings := map[string]string{
+		"listen_addresses": "", "port": privatePort, "unix_socket_directories": w.dir, "ssl": "off",
+		"hba_file": filepath.Join(w.dir, "pg_hba.conf"), "ident_file": filepath.Join(w.dir, "pg_ident.conf"),
+		"external_pid_file": filepath.Join(w.dir, "pid"), "logging_collector": "off", "log_destination": "stderr",
+		"log_statement": "none", "log_min_duration_statement": "-1", "lc_messages": "C",
+		"archive_command": "", "synchronous_standby_names": "", "shared_buffers": "64MB", "huge_pages": "off",
+		"statement_timeout": "0", "lock_timeout": "0", "idle_session_timeout": "0", "default_tablespace": "",
+		"temp_tablespaces": "", "default_transaction_read_only": "off", "idle_in_transaction_session_timeout": "0",
+	}
+	if p.Major >= 15 {
+		settings["archive_library"] = ""
+	}
+	if p.Major >= 17 {
+		settings["transaction_timeout"], settings["synchronized_standby_slots"] = "0", ""
+	}
+	if dir == w.new() {
+		settings["archive_mode"] = "off"
+	} else {
+		settings["wal_keep_size"] = "1TB" // if the upgrade fails, the standbys and pg_rewind need this WAL
+	}
+	main, err := w.mainFile(dir)
+	overrides, err2 := conf.RenderFile(nil, conf.Sorted(settings))
+	auto, err3 := os.ReadFile(w.pg.Data.Path("postgresql.auto.conf"))
+	if errors.Is(err3, fs.ErrNotExist) {
+		err3 = nil
+	}
+	if err := errors.Join(err, err2, err3); err != nil {
+		return err
+	}
+	return errors.Join(
+		os.MkdirAll(filepath.Join(dir, "pg_stat_tmp"), 0o700),
+		os.WriteFile(filepath.Join(dir, "postgresql.conf"), []byte(main), 0o600),
+		os.WriteFile(filepath.Join(dir, "postgresql.auto.conf"), append(auto, "\n"+overrides...), 0o600),
+	)
+}
+
+// mainFile returns the member's generated postgresql.conf for use in another data directory.
+func (w workspace) mainFile(dataDir string) (string, error) {
+	o := w.pg.Options()
+	text, err := os.ReadFile(filepath.Join(o.ConfigDir, o.ConfigBaseName+".conf"))
+	if err != nil {
+		return "", err
+	}
+	settings, err := conf.ParseFile(string(text))
+	if err != nil {
+		return "", err
+	}
+	// The agent writes this one only for the versions that have it.
+	settings = slices.DeleteFunc(settings, func(s conf.Setting) bool { return s.Name == "promote_trigger_file" })
+	for i, s := range settings {
+		if s.Name == "include" && !filepath.IsAbs(s.Value) {
+			settings[i].Value = filepath.Join(o.ConfigDir, s.Value)
+		}
+	}
+	return conf.RenderFile(nil, append(settings, conf.Setting{Name: "data_directory", Value: dataDir}))
+}
+
+// withServer runs the new server while use is called. Binary upgrade mode (-b) disables autovacuum and all background
+// workers, which could write to the files that the old data shares.
+func (w workspace) withServer(ctx context.Context, to programs, use func() error) error {
+	logFile := filepath.Join(w.dir, "postgres.log")
+	if err := fsutil.Remove(logFile); err != nil {
+		return err
+	}
+	if err := w.run(ctx, to, "pg_ctl", "start", "--pgdata="+w.new(), "--log="+logFile, "--options=-b", "-t", "600"); err != nil {
+		text, _ := os.ReadFile(logFile) // without a log, the error of pg_ctl remains
+		causes := regexp.MustCompile(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`).FindAllString(string(text), 2)
+		if len(causes) > 0 && ctx.Err() == nil {
+			err = errors.New(condense(strings.Join(causes, "; ")))
+		}
+		return fmt.Errorf("could not start PostgreSQL %d with this member's configuration: %w", to.Major, err)
+	}
+	return errors.Join(use(), w.run(ctx, to, "pg_ctl", "stop", "--pgdata="+w.new(), "--mode=fast", "-t", "600"))
+}
+
+// session calls use with a connection to a database of the workspace's server.
+func (w workspace) session(ctx context.Context, database string, use func(*pgx.Conn) error) error {
+	dsn, err := conf.RenderConnInfo(map[string]string{
+		"host": w.dir, "port": privatePort, "user": w.user(), "dbname": database, "sslmode": "disable",
+	})
+	if err != nil {
+		return err
+	}
+	cfg, err := pgx.ParseConfig(dsn)
+	if err != nil {
+		return err
+	}
+	// Settings of a role or a database must not run code that reads the tables.
+	for _, name := range []string{"session_preload_libraries", "local_preload_libraries"} {
+		cfg.RuntimeParams[name] = ""
+	}
+	cfg.RuntimeParams["client_encoding"], cfg.RuntimeParams["role"] = "UTF8", "none"
+	conn, err := postgres.Connect(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(conn), conn.Close(ctx))
+}
+
+// verify checks that the new server starts, that each database accepts a session, and that every table and index has
+// its file. It reads only the catalogs, because even a read of a table can write hint bits.
+func (w workspace) verify(ctx context.Context, to programs) error {
+	const missing = `SELECT coalesce(min(oid::regclass::text), '') FROM pg_class
+		WHERE relpersistence <> 't' AND pg_relation_filepath(oid) IS NOT NULL
+		AND (pg_stat_file(pg_relation_filepath(oid), true)).size IS NULL`
+	return w.withServer(ctx, to, func() error {
+		var databases []string
+		if err := w.session(ctx, "template1", func(conn *pgx.Conn) (err error) {
+			databases, err = texts(ctx, conn, databasesQuery)
+			return err
+		}); err != nil {
+			return fmt.Errorf("could not verify the new data: %w", err)
+		}
+		for _, database := range databases {
+			relation := ""
+			err := w.session(ctx, database, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, missing).Scan(&relation) })
+			if err == nil && relation != "" {
+				err = fmt.Errorf("the file of relation %s is missing", relation)
+			}
+			if err != nil {
+				return fmt.Errorf("could not verify database %q: %w", database, err)
+			}
+		}
+		return nil
+	})
+}
+
+// upgrade converts the old data. The caller syncs the result with one call per file system, which is much faster.
+func (w workspace) upgrade(ctx context.Context, p plan) error {
+	return w.pgUpgrade(ctx, p, nil, "--old-datadir="+w.old(), "--no-sync", "--jobs="+strconv.Itoa(runtime.NumCPU()))
+}
+
+// checkLive runs pg_upgrade --check against the running primary.
+func (w workspace) checkLive(ctx context.Context, p plan) error {
+	o := w.pg.Options()
+	_, port := w.pg.ListensOn()
+	var env []string
+	if o.Superuser.Password != "" {
+		env = []string{"PGPASSWORD=" + o.Superuser.Password}
+	}
+	return w.pgUpgrade(ctx, p, env, "--old-datadir="+o.DataDir, "--old-port="+port, "--check")
+}
+
+func (w workspace) pgUpgrade(ctx context.Context, p plan, env []string, args ...string) error {
+	output, err := w.runner.Run(ctx, proc.Cmd{
+		Name: "pg_upgrade", Path: p.To.path("pg_upgrade"), Dir: w.dir, Env: env,
+		Args: append(args, "--link", "--old-bindir="+p.From.Dir, "--new-bindir="+p.To.Dir, "--new-datadir="+w.new(),
+			"--username="+w.user(), "--socketdir="+w.dir, "--new-port="+privatePort),
+		OnLine: func(line string) {
+			if step, done := strings.CutSuffix(line, " ok"); done && w.UpgradeState().ID != 0 {
+				w.report("pg_upgrade: " + strings.TrimSpace(step))
+			}
+		},
+	})
+	if _, failed := errors.AsType[*proc.ExitError](err); !failed {
+		return err
+	}
+	kept := w.pg.Data.StatePath(outputDir)
+	moveErr := errors.Join(os.RemoveAll(kept), os.Rename(filepath.Join(w.new(), outputDir), kept))
+	output = strings.ReplaceAll(output, filepath.Join(w.new(), outputDir), kept)
+	w.log.Warn("pg_upgrade failed", zap.String("output", output), zap.NamedError("keeping_logs", moveErr))
+	return fmt.Errorf("pg_upgrade failed: %s", failureText(output))
+}
+
+// failureText returns what pg_upgrade printed after its last successful step.
+func failureText(output string) string {
+	if steps := regexp.MustCompile(`(?m) ok$`).FindAllStringIndex(output, -1); len(steps) > 0 {
+		if fatal := regexp.MustCompile(`(?m)^.* fatal$`).FindStringIndex(output); fatal != nil {
+			return condense(output[fatal[0]:])
+		}
+		output = output[steps[len(steps)-1][1]:]
+	}
+	return condense(output)
+}
+
+// stopPrograms ends the PostgreSQL programs that work in the workspace. They outlive a killed agent, because pg_ctl
+// detaches its server. SIGQUIT lets a server remove its shared memory.
+func (w workspace) stopPrograms(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
+	defer cancel()
+	// Two empty scans are needed, because the shell between pg_ctl and its server is not recognized.
+	for started, empty := time.Now(), 0; ; {
+		pids, signal := w.programs(), syscall.SIGQUIT
+		if empty++; len(pids) > 0 {
+			empty = -1
+		} else if empty > 0 {
+			return nil
+		}
+		if time.Since(started) > stopTimeout/4 {
+			signal = syscall.SIGKILL
+		}
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, signal) // the next scan shows the effect
+		}
+		if !sleep(ctx, pollInterval) {
+			return fmt.Errorf("could not stop the processes %v in %s: %w", pids, w.dir, ctx.Err())
+		}
+	}
+}
+
+// programs returns the processes of PostgreSQL's programs whose working directory is in the workspace.
+func (w workspace) programs() (pids []int) {
+	dir, err := filepath.EvalSymlinks(w.dir)
+	if err != nil {
+		return nil
+	}
+	entries, _ := os.ReadDir("/proc")
+	known := regexp.MustCompile(`/(postgres|initdb|psql|vacuumdb|pg_[a-z]+)( \(deleted\))?$`)
+	for _, e := range entries {
+		pid, err := strconv.Atoi(e.Name())
+		if err != nil {
+			continue
+		}
+		if cwd, err := os.Readlink("/proc/" + e.Name() + "/cwd"); err != nil || !fsutil.Inside(cwd, dir) {
+			continue
+		}
+		if exe, _ := os.Readlink("/proc/" + e.Name() + "/exe"); known.MatchString(exe) {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
+}

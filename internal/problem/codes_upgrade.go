@@ -1,0 +1,33 @@
+package problem
+
+// Codes of major upgrades.
+const (
+	MemberUpgrading Code = "member_upgrading"
+	MemberOutdated  Code = "member_outdated"
+	UpgradeBlocked  Code = "upgrade_blocked"
+)
+
+func upgradeCatalog() Catalog {
+	return Catalog{
+		{
+			Code: MemberUpgrading, Severity: Warning, Title: "major upgrade in progress",
+			Explanation: "The member has stopped PostgreSQL and is running pg_upgrade, or is completing its data " +
+				"directory afterwards. If it is the leader, the cluster accepts no writes meanwhile.",
+			Action: "Follow the progress with `pghactl operations list`. Canceling the operation before the commit " +
+				"returns to the old version.",
+		},
+		{
+			Code: MemberOutdated, Severity: Warning, Title: "member has data of the previous major version",
+			Explanation: "The cluster was upgraded. This member cannot lead or serve reads until it has been cloned " +
+				"again. Members are cloned one at a time.",
+			Action: "Wait. If `pghactl why` shows that it waits for a member that cannot be repaired, run `pghactl reinit`.",
+		},
+		{
+			Code: UpgradeBlocked, Severity: Warning, Title: "declared major version is not in effect",
+			Explanation: "`pgha.postgres_version` differs from the version that the cluster runs. A failed check is " +
+				"repeated automatically. An attempt that has stopped the primary is not, and neither is a downgrade.",
+			Action: "Fix the cause that `pghactl upgrade --to VERSION --check` reports, or correct the setting. After " +
+				"a failed attempt, run `pghactl upgrade --to VERSION`.",
+		},
+	}
+}

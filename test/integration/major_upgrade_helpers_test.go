@@ -1,0 +1,180 @@
+//go:build integration && upgrades
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// upgradeTimeout is an upper bound for one step of an upgrade on a busy machine.
+const upgradeTimeout = 4 * time.Minute
+
+// majorBin returns the real programs of a major version.
+func majorBin(t *testing.T, major string) string {
+	t.Helper()
+	bin := filepath.Join(os.Getenv("PGHA_VERSIONS"), major, "bin")
+	if _, err := os.Stat(filepath.Join(bin, "pg_upgrade")); err != nil {
+		t.Fatalf("no PostgreSQL %s under $PGHA_VERSIONS (run make upgrade-test): %v", major, err)
+	}
+	return bin
+}
+
+// upgradeScenario is a cluster on PostgreSQL 15 whose upgrade to 18 can be held, or made to fail, at named steps.
+type upgradeScenario struct {
+	*scenario
+	dir string
+}
+
+// newUpgradeScenario wraps the real programs in scripts that block while a file with the name of a step exists.
+func newUpgradeScenario(t *testing.T, o cluster.Options) *upgradeScenario {
+	t.Helper()
+	dir, bin := pgtest.Dir(t), majorBin(t, "18")
+	gate := func(step string) string {
+		return fmt.Sprintf(`while test -e %[1]s; do touch %[1]s.reached; sleep 0.05; done; test ! -e %[1]s.fail || `+
+			`{ echo "injected failure" >&2; exit 1; }`, filepath.Join(dir, step))
+	}
+	scripts := map[string]string{
+		"18/bin/pg_upgrade": `case "$*" in *--check*) ` + gate("check") + `; exec REAL "$@" ;; esac; ` +
+			gate("moved") + `; REAL "$@" || exit; ` + gate("linked"),
+		"18/bin/pg_restore":    `test "$1" = -V || { ` + gate("schema") + `; }; exec REAL "$@"`,
+		"18/bin/pg_ctl":        `test "$1" != stop || test ! -e old || { ` + gate("verify") + `; }; exec REAL "$@"`,
+		"18/bin/vacuumdb":      `case "$*" in *in-stages*) ` + gate("analyze") + ` ;; esac; exec REAL "$@"`,
+		"18/bin/pg_basebackup": `case "$*" in *--label*) ` + gate("clone") + ` ;; esac; exec REAL "$@"`,
+		"before_stop":          gate("stop"),
+		"pre_promote":          gate("promote"),
+	}
+	must := func(err error) {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	must(os.MkdirAll(filepath.Join(dir, "18", "bin"), 0o755))
+	must(os.Mkdir(filepath.Join(dir, "15"), 0o755))
+	must(os.Symlink(majorBin(t, "15"), filepath.Join(dir, "15", "bin")))
+	programs, err := os.ReadDir(bin)
+	must(err)
+	for _, p := range programs {
+		if name := "18/bin/" + p.Name(); scripts[name] == "" {
+			must(os.Symlink(filepath.Join(bin, p.Name()), filepath.Join(dir, name)))
+		}
+	}
+	for name, text := range scripts {
+		text = strings.ReplaceAll(text, "REAL", filepath.Join(bin, filepath.Base(name)))
+		must(pgtest.WriteProgram(filepath.Join(dir, name), []byte("#!/bin/sh\n"+text+"\n")))
+	}
+	configure := o.Config
+	// Each step starts many programs, which must not cause a failover on a busy machine.
+	o.PostgresBin, o.TTL, o.Idle = filepath.Join(dir, "15", "bin"), 30*time.Second, true
+	if o.DCS == nil {
+		o.DCS = map[string]any{}
+	}
+	o.DCS["pgha"] = map[string]any{"failover_timeout": "8s"}
+	o.Config = func(name string, config map[string]any) {
+		section := config["postgresql"].(map[string]any)
+		section["before_stop"], section["pre_promote"] = filepath.Join(dir, "before_stop"), filepath.Join(dir, "pre_promote")
+		if configure != nil {
+			configure(name, config)
+		}
+	}
+	s := &upgradeScenario{newScenario(t, o), dir}
+	s.must(s.StartAll())
+	s.waitSettled()
+	return s
+}
+
+// waitSettled is like waitStable, but allows the time for clones.
+func (s *scenario) waitSettled() *cluster.Member {
+	s.Helper()
+	_, err := s.WaitHealthy(s.ctx, len(s.Members)-1, upgradeTimeout)
+	s.must(err)
+	return s.waitStable()
+}
+
+// hold blocks the given steps until release is called.
+func (s *upgradeScenario) hold(steps ...string) {
+	for _, step := range steps {
+		s.must(os.RemoveAll(filepath.Join(s.dir, step+".reached")))
+		s.must(os.WriteFile(filepath.Join(s.dir, step), nil, 0o644))
+	}
+}
+
+func (s *upgradeScenario) release(step string) { s.must(os.Remove(filepath.Join(s.dir, step))) }
+
+func (s *upgradeScenario) waitHeld(step string) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, upgradeTimeout, "the step "+step, func(context.Context) (bool, string) {
+		_, err := os.Stat(filepath.Join(s.dir, step+".reached"))
+		return err == nil, fmt.Sprint(err)
+	}))
+}
+
+// waitOperations waits until no operation is pending or running.
+func (s *scenario) waitOperations() {
+	s.Helper()
+	var last time.Time
+	status := ""
+	s.must(s.WaitFor(s.ctx, upgradeTimeout, "the end of all operations", func(context.Context) (bool, string) {
+		if time.Since(last) < 500*time.Millisecond { // each listing starts a process
+			return false, status
+		}
+		out, err := s.Pghactl("operations", "list")
+		last, status = time.Now(), out
+		return err == nil && !strings.Contains(out, "running") && !strings.Contains(out, "pending"), out
+	}))
+}
+
+// waitVersion waits until all members run the major version and stream from one primary, which it returns. No member
+// may keep files of the upgrade.
+func (s *scenario) waitVersion(major string) *cluster.Member {
+	s.Helper()
+	for _, m := range s.Members {
+		s.must(s.WaitFor(s.ctx, upgradeTimeout, "PostgreSQL "+major+" on "+m.Name, func(ctx context.Context) (bool, string) {
+			got, err := m.SQL(ctx, "SELECT left(current_setting('server_version_num'), 2)")
+			return got == major, fmt.Sprint(got, err)
+		}))
+	}
+	s.waitOperations()
+	for _, m := range s.Members {
+		for _, name := range []string{"upgrade", "upgrade.json"} {
+			if _, err := os.Stat(filepath.Join(m.StateDir(), name)); err == nil {
+				s.Errorf("%s keeps %s in its state directory", m.Name, name)
+			}
+		}
+		if m.Logged("guard.refused") {
+			s.Errorf("the guard refused a plan on %s\n%s", m.Name, s.Dump(s.ctx))
+		}
+	}
+	return s.waitSettled()
+}
+
+// upgradeFails runs pghactl upgrade, which must fail with all the given texts.
+func (s *scenario) upgradeFails(args string, want ...string) {
+	s.Helper()
+	out, err := s.Pghactl(append([]string{"upgrade"}, strings.Fields(args)...)...)
+	s.Logf("pghactl upgrade %s:\n%s", args, out)
+	for _, text := range want {
+		if err == nil || !strings.Contains(out, text) {
+			s.Errorf("pghactl upgrade %s: error %v, want a failure with %q", args, err, text)
+		}
+	}
+}
+
+// upgradeSucceeds runs pghactl upgrade, and returns its output.
+func (s *scenario) upgradeSucceeds(args string) string {
+	s.Helper()
+	out, err := s.Pghactl(append([]string{"upgrade"}, strings.Fields(args)...)...)
+	s.Logf("pghactl upgrade %s:\n%s", args, out)
+	if err != nil {
+		s.Fatalf("pghactl upgrade %s: %v\n%s", args, err, s.Dump(s.ctx))
+	}
+	return out
+}

@@ -1,0 +1,211 @@
+//go:build integration && upgrades
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/test/cluster"
+)
+
+func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
+	t.Parallel()
+	s := newUpgradeScenario(t, cluster.Options{Parameters: map[string]any{
+		"max_prepared_transactions": 2, "shared_preload_libraries": "pg_stat_statements",
+	}})
+	s.mustPghactl("switchover", "--force", "--candidate", s.Others(s.waitStable())[0].Name) // to leave timeline 1
+	primary := s.waitStable()
+	for _, statement := range []string{"CREATE DATABASE shop", "CREATE EXTENSION pg_trgm", "CREATE EXTENSION adminpack"} {
+		s.sql(primary, statement)
+	}
+	w, pid := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10}), primary.PostmasterPID()
+
+	s.upgradeFails("--to 14", "older than the cluster's PostgreSQL 15")
+	s.upgradeFails("--to 15", "already runs PostgreSQL 15")
+	s.upgradeFails("--to 16 --force", "nothing was changed", "could not find PostgreSQL 16")
+	s.sql(primary, "DO $$ BEGIN PERFORM pg_create_physical_replication_slot('feed'); END $$")
+	s.sql(primary, "BEGIN; CREATE TABLE pending (); PREPARE TRANSACTION 'order-1'")
+	s.upgradeFails("--to 18 --check", "a, b, c: extension not available in PostgreSQL 18: adminpack", `"order-1"`, "feed")
+	s.sql(primary, "ROLLBACK PREPARED 'order-1'")
+	s.sql(primary, "DROP EXTENSION adminpack")
+	s.sql(primary, "CREATE TABLE privileges (item aclitem)")
+	s.upgradeFails("--to 18 --check", "pg_upgrade failed", "aclitem")
+	s.sql(primary, "DROP TABLE privileges")
+	s.upgradeSucceeds("--to 18 --check")
+	if primary.PostmasterPID() != pid {
+		t.Fatal("a check restarted the primary")
+	}
+
+	// The tables are already linked when this attempt fails.
+	failure := filepath.Join(s.dir, "linked.fail")
+	s.must(os.WriteFile(failure, nil, 0o644))
+	s.upgradeFails("--to 18 --force", "stays on PostgreSQL 15", "injected failure")
+	s.must(os.Remove(failure))
+	s.waitWritesOn(w, s.waitVersion("15"))
+
+	s.hold("clone")
+	s.upgradeSucceeds("--to 18 --force --no-wait")
+	s.waitHeld("clone")
+	s.waitWritesOn(w, primary)
+	last := s.Others(primary)[1]
+	if version, _ := os.ReadFile(filepath.Join(last.DataDir(), "PG_VERSION")); string(version) != "15\n" ||
+		last.Code(s.ctx, "/replica") == http.StatusOK {
+		t.Errorf("%s must keep its data, out of service, until another standby streams; PG_VERSION: %q", last.Name, version)
+	}
+	list, _ := s.Pghactl("list")
+	t.Logf("pghactl list:\n%s", list)
+	s.release("clone")
+	s.waitVersion("18")
+	for _, m := range s.Members {
+		if m.Logged("job started", `"rewind"`) {
+			t.Errorf("%s was rewound, although the failed attempt kept the primary", m.Name)
+		}
+	}
+
+	// Restarted agents keep the new programs, although bin_dir still names the old ones.
+	s.must(primary.Stop(s.ctx))
+	s.must(primary.Start())
+	s.waitWritesOn(w, s.waitVersion("18"))
+	s.verify(noLoss, 0, w, nil)
+}
+
+func TestMajorUpgrade_AgentKilledAtEveryStep(t *testing.T) {
+	t.Parallel()
+	interruptEveryStep(t, cluster.Synchronous, func(s *upgradeScenario, leader *cluster.Member, step string, _ bool) {
+		s.must(leader.Kill9(s.ctx, cluster.Agent))
+		s.release(step)
+		s.must(leader.Start())
+	})
+}
+
+func TestMajorUpgrade_HostLostAtEveryStep(t *testing.T) {
+	t.Parallel()
+	interruptEveryStep(t, cluster.Quorum, func(s *upgradeScenario, leader *cluster.Member, step string, onlyCopy bool) {
+		s.must(leader.PowerOff(s.ctx))
+		s.release(step)
+		if onlyCopy {
+			s.must(s.Holds(s.ctx, s.Options.TTL+5*time.Second, "no member of the old version leads", func(ctx context.Context) (bool, string) {
+				i := slices.IndexFunc(s.Members, func(m *cluster.Member) bool { return m.Code(ctx, "/leader") == http.StatusOK })
+				return i < 0, fmt.Sprint("leader: member ", i)
+			}))
+		} else {
+			next, err := s.WaitPrimary(s.ctx, upgradeTimeout, leader)
+			s.must(err)
+			if version := s.sql(next, "SHOW server_version_num"); !strings.HasPrefix(version, "15") {
+				s.Errorf("%s took over with version %s, want 15", next.Name, version)
+			}
+		}
+		s.must(leader.PowerOn(s.ctx))
+	})
+}
+
+// interruptEveryStep interrupts one attempt at each step before the commit, and the last attempt at each step after it.
+// interrupt must release the step and start the leader again.
+func interruptEveryStep(
+	t *testing.T, mode cluster.Mode, interrupt func(s *upgradeScenario, leader *cluster.Member, step string, committed bool),
+) {
+	t.Helper()
+	o := cluster.Options{}
+	if err := o.SetMode(mode); err != nil {
+		t.Fatal(err)
+	}
+	s := newUpgradeScenario(t, o)
+	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
+	for _, step := range []string{"check", "stop", "moved", "schema", "linked", "verify"} {
+		t.Logf("interrupting at %q", step)
+		leader, args := s.waitStable(), "--to 18 --force --no-wait"
+		s.hold(step)
+		s.upgradeSucceeds(args)
+		s.waitHeld(step)
+		if step == "check" { // a resumed operation would check again and upgrade, which leaves no steps to interrupt
+			s.must(os.WriteFile(filepath.Join(s.dir, "check.fail"), nil, 0o644))
+		}
+		interrupt(s, leader, step, false)
+		s.waitWritesOn(w, s.waitVersion("15"))
+		s.must(os.RemoveAll(filepath.Join(s.dir, "check.fail")))
+	}
+	leader, steps := s.waitStable(), []string{"promote", "analyze", "clone"}
+	s.hold(steps...)
+	s.upgradeSucceeds("--to 18 --force --no-wait")
+	for _, step := range steps {
+		t.Logf("interrupting at %q", step)
+		s.waitHeld(step)
+		if step == "clone" {
+			s.waitWritesOn(w, leader)
+		}
+		interrupt(s, leader, step, true)
+	}
+	s.waitWritesOn(w, s.waitVersion("18"))
+	s.verify(noLoss, 0, w, nil)
+}
+
+// The only member has no standby to return to. Its WAL and a tablespace are outside the data directory.
+func TestMajorUpgrade_SingleMemberCanceledThenDeclared(t *testing.T) {
+	t.Parallel()
+	volume := pgtest.Dir(t)
+	o := cluster.Options{Names: []string{"a"}, Config: func(_ string, config map[string]any) {
+		bootstrap := config["bootstrap"].(map[string]any)
+		bootstrap["initdb"] = []any{map[string]any{"waldir": filepath.Join(volume, "wal")}}
+	}}
+	s := newUpgradeScenario(t, o)
+	m, tablespace := s.Members[0], pgtest.Dir(t)
+	s.sql(m, "CREATE TABLESPACE fast LOCATION '"+tablespace+"'")
+	s.sql(m, "CREATE TABLE orders TABLESPACE fast AS SELECT generate_series(1, 1000) AS id")
+	check := func(version string) {
+		t.Helper()
+		s.waitVersion(version)
+		if got := s.sql(m, "SELECT count(*)::text FROM orders"); got != "1000" {
+			t.Errorf("%s rows in version %s, want 1000", got, version)
+		}
+		if dirs, _ := filepath.Glob(filepath.Join(tablespace, "*")); len(dirs) != 1 || !strings.Contains(dirs[0], "PG_"+version) {
+			t.Errorf("the tablespace has %q, want only version %s", dirs, version)
+		}
+		if target, err := os.Readlink(filepath.Join(m.DataDir(), "pg_wal")); target != filepath.Join(volume, "wal") {
+			t.Errorf("pg_wal points to %q in version %s: %v", target, version, err)
+		}
+	}
+	s.hold("linked")
+	s.upgradeSucceeds("--to 18 --force --no-wait")
+	s.waitHeld("linked")
+	s.mustPghactl("operations", "cancel", "1")
+	check("15")
+	s.release("linked")
+
+	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 18}})
+	s.waitProblem(m, "the upgrade failed: an operator canceled it")
+	s.upgradeSucceeds("--to 18 --force")
+	check("18")
+	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 17}})
+	s.waitProblem(m, "a downgrade is not possible")
+}
+
+// Debian 12's pgBackRest supports versions up to 15, so this upgrade starts from 14.
+func TestMajorUpgrade_DeclaredVersionContinuesBackups(t *testing.T) {
+	t.Parallel()
+	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, "14"), TTL: 30 * time.Second}, nil)
+	s.waitBackups(1)
+	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
+	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 15}})
+	primary := s.waitVersion("15")
+	s.waitOverview("a backup of version 15", func(o backup.Overview) bool {
+		return len(o.Repos) > 0 && slices.ContainsFunc(o.Repos[0].Backups, func(b repo.Backup) bool { return b.Major == 15 })
+	})
+	s.archiveNow(primary)
+	// No other standby could stream first, so the only one must have kept the old version.
+	kept, _ := filepath.Glob(filepath.Join(s.Others(primary)[0].StateDir(), "preserved", "*-replaced", "PG_VERSION"))
+	if len(kept) != 1 {
+		t.Errorf("preserved data of the old version: %q, want one directory", kept)
+	}
+	s.verify(noLoss, 0, w, nil)
+}

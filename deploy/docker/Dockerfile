@@ -4,6 +4,8 @@
 #
 #     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) --build-arg PG_MAJOR=15 -t pgha .
 #
+# For a major upgrade, --build-arg PG_PREVIOUS=14 also installs the version that the cluster runs now.
+#
 # pgha-agent runs as PID 1, where it acts as the fencer: it reaps processes, enforces the lease deadline and runs the
 # agent as a child process. A crash of the agent therefore does not stop the container.
 
@@ -51,6 +53,14 @@ RUN set -eux; \
     install -d -o postgres -g postgres -m 0750 /backups /run/pgha-pooler /etc/pgha-pooler-tls; \
     install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data; \
     install -d -o postgres -g postgres -m 3777 /run/postgresql
+ARG PG_PREVIOUS
+RUN set -eux; \
+    [ -n "${PG_PREVIOUS:-}" ] || exit 0; \
+    export DEBIAN_FRONTEND=noninteractive; \
+    apt-get update; \
+    apt-cache show "postgresql-$PG_PREVIOUS" 2>/dev/null | grep -q '^Version:' || sh /usr/share/postgresql-common/pgdg/apt.*.sh -y; \
+    apt-get install -y --no-install-recommends "postgresql-$PG_PREVIOUS"; \
+    rm -rf /var/lib/apt/lists/*
 COPY deploy/docker/check-pgbackrest /usr/lib/pgha/
 RUN setpriv --reuid postgres --regid postgres --clear-groups /usr/lib/pgha/check-pgbackrest "/usr/lib/postgresql/$PG_MAJOR/bin"
 

@@ -80,6 +80,7 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 		{standby + "standby: {enabled: true}", "standby_cluster", "{restore_command: pgha.backup}"},
 		{standby + "standby: {enabled: true, host: far}", "standby_cluster", "{host: far, port: 5432, restore_command: pgha.backup}"},
 		{"{credentials: {existingSecret: mine}, standby: {enabled: true, host: far}}", "standby_cluster", "{host: far, port: 5432}"},
+		{"postgresVersion: 18", "pgha", "{postgres_version: 18}"},
 		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{backup: 's3://b/p', failover_timeout: 2s}"},
 		{"backup: {logical: {to: 's3://b'}}", "pgha", "{backup: {logical: {to: 's3://b'}}}"},
 		{

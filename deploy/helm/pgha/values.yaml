@@ -23,6 +23,9 @@ image:
   tag: "" # default: the chart's appVersion
   pullPolicy: IfNotPresent # or Always, Never
   pullSecrets: [] # names of image pull Secrets
+# Major version of PostgreSQL. Raising it upgrades the cluster; the image must contain both versions.
+# See docs/how-to/major-upgrade.md.
+postgresVersion: null
 
 # Credentials are applied at bootstrap only; later changes do not affect the database. Missing passwords are generated
 # in the cluster and stored in the Secret RELEASE-pgha-credentials, which is kept on uninstall.

@@ -46,7 +46,6 @@ volume: use persistence.size and persistence.storageClass
 enableMasterLoadBalancer: use service.type=LoadBalancer
 enableReplicaLoadBalancer: use service.type=LoadBalancer and port 5433
 postgresql: use parameters; the image determines the PostgreSQL version
-postgresVersion: remove this value; the image determines the PostgreSQL version
 patroni: use settings, parameters, pgHba and synchronousMode
 users: "use roles: [{name: …, password: generate}]"
 databaseInitSQL: use initSQLConfigMap and init_sql in databases

@@ -241,5 +241,6 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256su
 {{- range $key := list "backup" "restore" }}
 {{- with get $v $key }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) $key .) }}{{ end }}
 {{- end }}
+{{- with $v.postgresVersion }}{{ $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "postgres_version" (int .)) }}{{ end }}
 {{- toYaml $settings -}}
 {{- end }}

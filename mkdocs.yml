@@ -44,6 +44,7 @@ nav:
       - how-to/monitoring.md
       - how-to/alerts.md
       - how-to/doctor.md
+      - how-to/drill.md
       - how-to/notifications.md
       - how-to/backups.md
       - how-to/restore.md

@@ -7,6 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/drill"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
@@ -39,6 +40,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addRestores(host, backups)
 	p.addMajorUpgrades(host, backups)
 	p.addDoctor(backups, c)
+	host.AddOperation(drill.CrashOperation(c.PostgreSQL.DataDir))
 	p.addNotifications(host, c)
 	p.addDumps(host, backups, c, log)
 	p.addRepository(host, backups, c, log)

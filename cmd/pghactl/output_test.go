@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/doctor"
+	"github.com/pgha/pgha/internal/drill"
 	"github.com/pgha/pgha/internal/notify"
 	"github.com/pgha/pgha/internal/rolechange"
 )
@@ -56,6 +57,7 @@ func TestOutput_AllFieldsDocumented(t *testing.T) {
 		admin.SiteSwitchoverResult{},
 		admin.RemoveResult{},
 		doctor.Report{},
+		drill.Result{},
 		notify.TestResult{},
 		editResult{},
 		versionResult{},

@@ -76,7 +76,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a), newRestoreCmd(a), newUpgradeCmd(a),
 		newShowConfigCmd(a), newEditConfigCmd(a),
 		newApplyCmd(a), newRotatePasswordCmd(a),
-		newDoctorCmd(a), newPoolersCmd(a), newNotifyCmd(a),
+		newDoctorCmd(a), newDrillCmd(a), newPoolersCmd(a), newNotifyCmd(a),
 		newBackupCmd(a),
 		newMemberCmd(a),
 		newConvertCmd(a),

@@ -13,7 +13,7 @@ import (
 // as a superuser.
 const searchPath = "pg_catalog"
 
-// Connect opens a SQL or replication session. It is the only function in pgha that does, and it pins search_path.
+// Connect opens a SQL or replication session. All of pgha's own sessions are opened by it, and it pins search_path.
 //
 // The settings of cfg are sent in the startup packet. If the role lacks the privilege for one of them, or a connection
 // pooler rejects them, Connect reconnects without them and applies as many as it can. It fails if search_path is not
@@ -43,4 +43,11 @@ func Connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 		}
 	}
 	return conn, nil
+}
+
+// ConnectAsApplication opens a session on an address that may be a connection pooler. Unlike Connect it sets nothing,
+// because a setting would remain on a server connection that other clients share. The caller must therefore qualify
+// every function, operator, type and table in its statements.
+func ConnectAsApplication(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+	return pgx.ConnectConfig(ctx, cfg)
 }

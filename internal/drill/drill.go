@@ -1,0 +1,224 @@
+// Package drill injects a fault into a healthy cluster while it writes like an application, and reports the outage,
+// the errors and the lost rows that the writer observed. pghactl runs the drill; the agent provides CrashOperation.
+package drill
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/problem"
+)
+
+// Kind is the fault of a drill.
+type Kind string
+
+const (
+	// Switchover moves the primary to the best standby.
+	Switchover Kind = "switchover"
+	// Crash kills the primary's postmaster with SIGKILL.
+	Crash Kind = "crash"
+)
+
+// doctorTimeout is longer than doctor's default, because a member that responds late would refuse the drill.
+const doctorTimeout = 30 * time.Second
+
+// Options describes a drill.
+type Options struct {
+	Kind Kind
+	// Through is the connection string of the writer. libpq's environment variables complete it. If it is empty, the
+	// writer connects to the members directly.
+	Through string
+	// Limit is the longest acceptable outage. Zero accepts any.
+	Limit time.Duration
+	// Timeout is how long to wait for writes to resume after the fault.
+	Timeout time.Duration
+	// Requester names the person, for the record of the role change.
+	Requester string
+	// Confirm is called after all checks and before the first change. Its error ends the drill.
+	Confirm func(summary string) error
+	// Progress receives one line for each step.
+	Progress func(format string, args ...any)
+}
+
+// Validate returns an *admin.InvalidRequestError if an option is invalid.
+func (o Options) Validate() error {
+	switch {
+	case o.Kind != Switchover && o.Kind != Crash:
+		return admin.WithHint(admin.Invalidf("invalid --kind %q", o.Kind), "use %s or %s", Switchover, Crash)
+	case o.Limit < 0:
+		return admin.WithHint(admin.Invalidf("invalid --limit %s", o.Limit), "use a duration such as 2s")
+	case o.Timeout <= o.Limit:
+		return admin.WithHint(admin.Invalidf("invalid --timeout %s", o.Timeout), "use a duration that is longer than --limit")
+	case o.Through == "":
+		return nil
+	}
+	_, err := parseDSN(o.Through)
+	return err
+}
+
+func parseDSN(dsn string) (*pgx.ConnConfig, error) {
+	config, err := pgx.ParseConfig(dsn)
+	if err != nil { // its text can contain the password
+		return nil, admin.WithHint(admin.Invalidf("invalid --through: could not parse the connection string or read its files"),
+			"use the form 'host=db port=5000 user=app dbname=app', and check the PG… environment variables")
+	}
+	return config, nil
+}
+
+// directDSN returns a connection string that lists all members and selects the writable one.
+func directDSN(state *cluster.State) string {
+	var hosts, ports []string
+	for _, m := range state.Members {
+		if host, port := m.HostPort(); host != "" {
+			hosts, ports = append(hosts, host), append(ports, cmp.Or(port, "5432"))
+		}
+	}
+	// A URL escapes the addresses, which come from the store.
+	query := url.Values{
+		"host": {strings.Join(hosts, ",")}, "port": {strings.Join(ports, ",")}, "target_session_attrs": {"read-write"},
+	}
+	return "postgres:///?" + query.Encode()
+}
+
+// Run checks the cluster, injects the fault and measures it. It returns an error if there is no result; use
+// Result.Err to judge a result. The writer's table is dropped in either case.
+func Run(ctx context.Context, client *admin.Client, state *cluster.State, o Options) (Result, error) {
+	config, err := parseDSN(cmp.Or(o.Through, directDSN(state)))
+	if err != nil {
+		return Result{}, err
+	}
+	o.Progress("checking cluster %s", state.Scope)
+	leader, err := checkCluster(ctx, client, state, o.Kind)
+	if err != nil {
+		return Result{}, err
+	}
+	w := newWriter(config)
+	defer w.disconnect(ctx)
+	before, err := checkRoute(ctx, client, leader, w)
+	if err != nil {
+		return Result{}, err
+	}
+	fault := "switch over from " + leader.Name
+	if o.Kind == Crash {
+		fault = "kill PostgreSQL on " + leader.Name
+	}
+	if err := o.Confirm(fault + "; this interrupts the sessions of all applications"); err != nil {
+		return Result{}, err
+	}
+	if err := w.createTable(ctx); err != nil {
+		return Result{}, err
+	}
+	defer func() {
+		if err := w.dropTable(ctx); err != nil {
+			o.Progress("could not drop the table %s; drop it yourself: %s", w.table, err)
+		}
+	}()
+	if err := w.checkUnpublished(ctx); err != nil {
+		return Result{}, err
+	}
+
+	o.Progress("writing to the table %s", w.table)
+	err = w.writeAround(ctx, before, o.Timeout, func(ctx context.Context) error {
+		o.Progress("injecting the fault: %s", fault)
+		return inject(ctx, client, state, leader, o)
+	})
+	if err != nil {
+		return Result{}, err
+	}
+	present, err := w.presentRows(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	result := w.log.result(present)
+	result.Cluster, result.Kind, result.From, result.LimitSeconds = state.Scope, o.Kind, leader.Name, o.Limit.Seconds()
+	if after, err := client.Load(ctx); err == nil { // the measurement is valid without it
+		result.To = after.Leader.Name
+	}
+	return result, nil
+}
+
+// checkCluster returns the leader, or an error if the cluster is not healthy enough for a drill.
+func checkCluster(ctx context.Context, client *admin.Client, state *cluster.State, kind Kind) (cluster.Member, error) {
+	refuse := func(reason, hint string) (cluster.Member, error) {
+		return cluster.Member{}, admin.WithHint(fmt.Errorf("drill refused: %s; nothing was changed", reason), "%s", hint)
+	}
+	inspect := "for details, run: pghactl doctor " + state.Scope
+	if reason := unhealthy(state); reason != "" {
+		return refuse(reason, inspect)
+	}
+	for _, f := range client.Doctor(ctx, state, doctorTimeout).Findings {
+		if f.Severity == problem.Critical {
+			return refuse("critical finding: "+f.Summary, inspect)
+		}
+	}
+	// A crash can end in a failover, so it needs a candidate too.
+	for _, check := range client.Preflight(ctx, state, cluster.Move{Leader: state.Leader.Name}) {
+		if check.Level == cluster.Stop {
+			return refuse(check.Text, cmp.Or(check.Hint, inspect))
+		}
+	}
+	leader, _ := state.LeadingMember()
+	if kind == Crash && !leader.IsPgha() {
+		return refuse("the leader "+leader.Name+" runs Patroni", "use --kind switchover")
+	}
+	return leader, nil
+}
+
+// unhealthy returns the reason why the store shows a cluster that must not be disturbed, or "".
+func unhealthy(state *cluster.State) string {
+	if _, ok := state.LeadingMember(); !ok {
+		return "the cluster has no leader"
+	}
+	switch missing := state.MissingMembers(); {
+	case state.Config.Pause:
+		return "the cluster is paused, so it would not recover automatically"
+	case state.Config.StandbyCluster:
+		return "a standby cluster accepts no writes"
+	case len(missing) > 0:
+		return "member " + missing[0] + " is missing"
+	}
+	for _, m := range state.Members {
+		if !state.IsLeader(m) && m.ReplicationState != "streaming" {
+			return "member " + m.Name + " is not streaming"
+		}
+	}
+	return ""
+}
+
+// checkRoute returns the start time of the leader's server, or an error unless the writer reaches that server. A system
+// identifier would also match a restored copy of the cluster.
+func checkRoute(ctx context.Context, client *admin.Client, leader cluster.Member, w *writer) (time.Time, error) {
+	reached, err := w.serverStart(ctx)
+	if err != nil {
+		return reached, admin.WithHint(fmt.Errorf("could not connect the drill's writer: %w", err),
+			"check --through; as in psql, PGUSER, PGPASSWORD and PGDATABASE complete it")
+	}
+	want, err := client.PostmasterStart(ctx, leader)
+	if err == nil && !reached.Equal(want) {
+		err = admin.WithHint(fmt.Errorf("drill refused: the writer reached a server other than the primary %s; "+
+			"nothing was changed", leader.Name), "use the address on which applications write to this cluster")
+	}
+	return reached, err
+}
+
+func inject(ctx context.Context, client *admin.Client, state *cluster.State, leader cluster.Member, o Options) error {
+	if o.Kind == Switchover {
+		move := cluster.Move{Leader: leader.Name, Requester: strings.TrimSpace(o.Requester + " (drill)")}
+		_, err := client.Switchover(ctx, state, move, o.Timeout)
+		return err
+	}
+	record, err := client.StartOperation(ctx, leader, crashKind, nil)
+	if err == nil {
+		_, err = client.WaitOperation(ctx, record.ID, func(feature.Record) {})
+	}
+	return err
+}

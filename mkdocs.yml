@@ -72,6 +72,7 @@ nav:
       - concepts/safety.md
       - security.md
       - performance.md
+      - comparison.md
       - concepts/limitations.md
       - concepts/glossary.md
   - Reference:

@@ -47,10 +47,10 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 		t.Fatal("a check restarted the primary")
 	}
 
-	// The tables are already linked when this attempt fails.
+	// The wrapper fails after the real pg_upgrade has linked the tables, so the error quotes its final report.
 	failure := filepath.Join(s.dir, "linked.fail")
 	s.must(os.WriteFile(failure, nil, 0o644))
-	s.upgradeFails("--to 18 --force", "stays on PostgreSQL 15", "injected failure")
+	s.upgradeFails("--to 18 --force", "stays on PostgreSQL 15", "pg_upgrade failed: Upgrade Complete")
 	s.must(os.Remove(failure))
 	s.waitWritesOn(w, s.waitVersion("15"))
 

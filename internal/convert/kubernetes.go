@@ -33,8 +33,8 @@ func image(f field, version string) {
 	f.note(Action, "set image.repository and image.tag to pgha's image, built with %s", version)
 }
 
-// postgresVersion translates the major version, and returns how the image must be built.
-func (c *converter) postgresVersion(f field) string {
+// postgresVersion returns how the image must be built. The image alone determines the version of a new cluster.
+func postgresVersion(f field) string {
 	var version int
 	_, _ = fmt.Sscanf(f.text(), "%d", &version) // zero is rejected below
 	switch {
@@ -44,7 +44,6 @@ func (c *converter) postgresVersion(f field) string {
 		f.note(Action, "pgha needs PostgreSQL %d or later; move the data with pg_dump", oldestPostgres)
 		return "a supported PG_MAJOR"
 	}
-	c.values.set("postgresVersion", version)
 	return fmt.Sprintf("PG_MAJOR=%d", version)
 }
 

@@ -8,7 +8,7 @@ import (
 // pgo translates a PostgresCluster of Crunchy Data's operator, and returns hints for the fields that it leaves.
 func (c *converter) pgo(root field) map[string]string {
 	spec := c.resource(root)
-	image(spec.get("image"), c.postgresVersion(spec.get("postgresVersion")))
+	image(spec.get("image"), postgresVersion(spec.get("postgresVersion")))
 	c.values.set("image.pullPolicy", spec.get("imagePullPolicy").text())
 	var pullSecrets []any
 	for _, secret := range spec.get("imagePullSecrets").items() {

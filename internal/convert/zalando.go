@@ -5,7 +5,7 @@ import "slices"
 // zalando translates a postgresql resource of Zalando's operator, and returns hints for the fields that it leaves.
 func (c *converter) zalando(root field) map[string]string {
 	spec := c.resource(root)
-	image(spec.get("dockerImage"), c.postgresVersion(spec.get("postgresql.version")))
+	image(spec.get("dockerImage"), postgresVersion(spec.get("postgresql.version")))
 	instances := spec.get("numberOfInstances")
 	if n := instances.number(0, 1); n > 0 {
 		c.values.set("replicas", n)

@@ -36,7 +36,7 @@ func TestMinorUpgrade_ClientsSeeNoError(t *testing.T) {
 	o := rollingOptions(t)
 	o.PostgresBin, o.HAProxy, o.Poolers = bin, true, 1
 	s := newScenario(t, o)
-	s.must(s.StartPoolers(s.ctx))
+	s.must(s.StartPoolers(s.ctx, "--set", "ignore_startup_parameters=log_min_messages")) // the writer sends this
 	w := s.startWriter(cluster.WriterOptions{
 		DSN:            s.Poolers[0].DSN() + " default_query_exec_mode=exec", // the pooler has no prepared statements
 		ConnectTimeout: recoveryTimeout, StatementTimeout: recoveryTimeout,

@@ -27,9 +27,8 @@ func TestBench_Routing(t *testing.T) {
 		{"polling-3s", cluster.PatroniChecks, 1},
 	} {
 		t.Run(proxy.name, func(t *testing.T) {
-			o := durableOptions(t)
-			o.ProxyChecks = proxy.checks
-			s := newScenario(t, o)
+			// With synchronous replication both clients would wait for the same standby, which hides the delay.
+			s := newScenario(t, cluster.Options{HAProxy: true, ProxyChecks: proxy.checks, TTL: 5 * time.Second})
 			options := cluster.WriterOptions{Hz: 200, Sessions: 1, Retry: 5 * time.Millisecond, ConnectTimeout: shortTimeout}
 			proxied := s.startWriter(options)
 			options.DSN = s.DirectDSN()

@@ -35,7 +35,7 @@ type PlannedStop struct {
 	// for a leader that shuts down without an eligible standby.
 	Successor string
 	// Required is set if the stop cannot be refused: the agent is stopping, or has itself decided on the restart or
-	// switchover. The errors of hooks are then only logged.
+	// switchover. The errors of hooks are then only logged. A restart is still canceled if the hooks are interrupted.
 	Required bool
 	// WithoutPoolers is set if the operator requested that connection poolers be left alone.
 	WithoutPoolers bool

@@ -19,7 +19,7 @@ type PlannedStop struct {
 	Primary bool
 	// Successor is the member that is to lead next, if there is one.
 	Successor string
-	// Required is set if the stop cannot be refused.
+	// Required is set if the hooks cannot refuse the stop.
 	Required       bool
 	WithoutPoolers bool
 }
@@ -109,7 +109,11 @@ func (p *plannedStop) stage(ctx context.Context, call func(context.Context, Plan
 		cancel()
 	})()
 	err := call(ctx, p.PlannedStop)
-	if why := p.interrupted(); why != nil && (err == nil || ctx.Err() != nil) {
+	why := p.interrupted()
+	if why != nil && p.Job == election.JobRestart {
+		return why // even if it is required: a failover may need this server now, and the rules can restart it later
+	}
+	if why != nil && (err == nil || ctx.Err() != nil) {
 		err = why
 	}
 	if err != nil && p.Required {

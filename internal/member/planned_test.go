@@ -56,6 +56,11 @@ func TestPlannedStop_Hooks(t *testing.T) {
 		"a crash during a hook": {
 			how: restart, meanwhile: func(_ *Member, p *machine) { p.down() }, did: "prepare checkpoint hold refused",
 		},
+		"a leader change during a required restart": {
+			how:       func(ctx context.Context, m *Member) error { return m.restart(ctx, m.now(), election.RestartServer{}) },
+			did:       "prepare checkpoint hold refused",
+			meanwhile: func(m *Member, _ *machine) { m.With(func() { m.Known.Cluster.Leader.ModRevision++ }) },
+		},
 		"a leader change during a hook": {
 			how: restart, did: "prepare checkpoint hold refused",
 			meanwhile: func(m *Member, _ *machine) { m.With(func() { m.Known.Cluster.Leader.ModRevision++ }) },

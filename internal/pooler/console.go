@@ -21,6 +21,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/safetext"
 )
@@ -30,6 +31,8 @@ const (
 	commandTimeout = 3 * time.Second
 	// consoleDatabase is the name under which PgBouncer serves its console.
 	consoleDatabase = "pgbouncer"
+	// maxValue is the longest quoted value of a setting. PgBouncer replaces a longer one with an empty one.
+	maxValue = 250
 )
 
 // endpoint is the address and the login of a console or of a route to the primary.
@@ -93,7 +96,7 @@ func (c *console) connect(ctx context.Context) error {
 		if connected.Load() {
 			return nil, errors.New("cancel requests are disabled")
 		}
-		return (&net.Dialer{}).DialContext(ctx, network, address)
+		return dialConsole(ctx, network, address)
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
@@ -102,6 +105,27 @@ func (c *console) connect(ctx context.Context) error {
 	}
 	connected.Store(true)
 	return nil
+}
+
+// dialConsole opens a connection that discards unacknowledged data when it is closed, and after commandTimeout.
+// Otherwise the kernel could retransmit a PAUSE after the keeper has ended that pause, and nothing would resume it.
+func dialConsole(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := (&net.Dialer{}).DialContext(ctx, network, address)
+	tcp, ok := conn.(*net.TCPConn)
+	if !ok {
+		return conn, err
+	}
+	raw, err := tcp.SyscallConn()
+	if err == nil {
+		err = raw.Control(func(fd uintptr) {
+			// Some sandboxes lack this option, and the connection also works without it.
+			_ = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(commandTimeout.Milliseconds()))
+		})
+	}
+	if err = errors.Join(err, tcp.SetLinger(0)); err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return conn, nil
 }
 
 func (c *console) close() {
@@ -153,15 +177,15 @@ func (c *console) settings(ctx context.Context) (row, error) {
 
 // set changes a setting until PgBouncer is reloaded.
 func (c *console) set(ctx context.Context, name, value string) error {
-	// PgBouncer replaces a longer value with an empty one.
-	const maxValue = 250
-	quoted := "'" + strings.ReplaceAll(value, "'", "''") + "'"
+	quoted := quote(value)
 	if len(quoted) > maxValue {
 		return fmt.Errorf("could not set %s: the console accepts at most %d characters", name, maxValue)
 	}
 	_, err := c.query(ctx, "SET "+name+" = "+quoted)
 	return err
 }
+
+func quote(value string) string { return "'" + strings.ReplaceAll(value, "'", "''") + "'" }
 
 // commands returns the commands that apply verb to the given databases, or to the whole pooler if there are none.
 func commands(verb string, databases []string) []string {
@@ -179,6 +203,16 @@ func commands(verb string, databases []string) []string {
 func (c *console) resume(ctx context.Context, databases []string) error {
 	for _, command := range commands("RESUME", databases) {
 		if _, err := c.query(ctx, command); err != nil && !rejected(err, "not paused") && !rejected(err, "no such database") {
+			return err
+		}
+	}
+	return nil
+}
+
+// reconnect has PgBouncer close its server connections as soon as they are released.
+func (c *console) reconnect(ctx context.Context, databases []string) error {
+	for _, command := range commands("RECONNECT", databases) {
+		if _, err := c.query(ctx, command); err != nil {
 			return err
 		}
 	}

@@ -49,7 +49,9 @@ func (c Config) defaultSettings() map[string]string {
 		// In session mode, RECONNECT then closes idle sessions too.
 		"server_fast_close": "1", "dns_max_ttl": "1", "dns_nxdomain_ttl": "1",
 		"tcp_keepalive": "1", "tcp_keepidle": "30", "tcp_keepintvl": "10", "tcp_keepcnt": "3",
-		markerSetting: "extra_float_digits", "server_tls_sslmode": "disable",
+		// A client adds a database to PgBouncer's lists just by naming it, even if its login fails.
+		"autodb_idle_timeout": "60",
+		markerSetting:         "extra_float_digits", "server_tls_sslmode": "disable",
 	}
 	if c.CertFile != "" {
 		s["client_tls_sslmode"], s["server_tls_sslmode"] = "require", "verify-ca"

@@ -24,6 +24,8 @@ const (
 	// A keeper reads the marker every idleInterval, and every busyInterval while clients are waiting.
 	idleInterval = 100 * time.Millisecond
 	busyInterval = 10 * time.Millisecond
+	// deniedGrace is how long a server must deny the probe's login before it is assumed to be the new primary.
+	deniedGrace = 2 * time.Second
 	// giveUpAfter is how long after the end of a pause a detached keeper still tries to reach its pooler.
 	giveUpAfter = 10 * time.Minute
 )
@@ -50,6 +52,8 @@ type keeper struct {
 	// current is the last marker that was seen, and changed is when. They outlast a RELOAD, which removes the marker.
 	current marker
 	changed time.Time
+	// denied is since when every probe for this marker was denied, or zero.
+	denied time.Time
 }
 
 func newKeeper(c *console, routes []endpoint, log *zap.Logger) *keeper {
@@ -67,7 +71,7 @@ func (k *keeper) observe(ctx context.Context) (same bool, err error) {
 	if m.State == "" || m.String() == k.current.String() {
 		return true, nil
 	}
-	k.current, k.changed = m, time.Now()
+	k.current, k.changed, k.denied = m, time.Now(), time.Time{}
 	return false, nil
 }
 
@@ -88,8 +92,8 @@ func (k *keeper) step(ctx context.Context) (outcome, error) {
 	if result != expired {
 		probeCtx, cancel := context.WithDeadline(ctx, end)
 		defer cancel()
-		if k.probe(probeCtx) != nil {
-			return "", nil //nolint:nilerr // expected until the new primary accepts writes
+		if !k.routeReady(probeCtx) {
+			return "", nil
 		}
 		if same, err := k.observe(ctx); !same {
 			return "", err
@@ -108,6 +112,25 @@ func (k *keeper) step(ctx context.Context) (outcome, error) {
 		log.Warn("resumed the pools without a writable server: the pause has reached its limit")
 	}
 	return result, nil
+}
+
+// routeReady reports whether clients should stop waiting for the route. If the server denies the probe's login, its
+// role cannot be determined, and waiting for the limit of the pause would not change that.
+func (k *keeper) routeReady(ctx context.Context) bool {
+	err := k.probe(ctx)
+	if !loginDenied(err) {
+		k.denied = time.Time{}
+		return err == nil
+	}
+	if k.denied.IsZero() {
+		k.denied = time.Now()
+	}
+	if time.Since(k.denied) < deniedGrace {
+		return false
+	}
+	k.log.Warn("could not verify that the server is writable; resuming the pools; check pg_hba and the pooler's password",
+		zap.String("pooler", k.console.Address), zap.Error(err))
+	return true
 }
 
 // finishPause returns when the pause of m has ended, or with the error of ctx.

@@ -76,10 +76,16 @@ func (m *Manager) hold(ctx context.Context, _ feature.Env, stop feature.PlannedS
 	return nil
 }
 
-func (m *Manager) end(ctx context.Context, _ feature.Env, _ feature.PlannedStop, _ error) {
+func (m *Manager) end(ctx context.Context, _ feature.Env, stop feature.PlannedStop, failure error) {
 	pause := m.forStop.Swap(nil)
 	if pause == nil {
 		return
+	}
+	// A restart ends when the server accepts sessions again, and RECONNECT would then close the new ones.
+	if failure == nil && stop.Kind != feature.StopRestart {
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() { pause.reconnect(ctx) })
 	}
 	if err := pause.Resume(ctx); err != nil {
 		m.opts.Log.Warn("could not confirm the end of the poolers' pause; it expires at pause_timeout", zap.Error(err))
@@ -187,14 +193,9 @@ func (t *target) dropConnections(ctx context.Context, databases []string) (err e
 		return err // paused pools have no connections
 	}
 	if t.supervised() {
-		return t.mark(ctx, marker{ID: rand.Text()[:8], State: failedOver})
+		return t.mark(ctx, marker{ID: rand.Text()[:idLength], State: failedOver})
 	}
-	for _, command := range commands("RECONNECT", databases) {
-		if _, err := t.query(ctx, command); err != nil {
-			return err
-		}
-	}
-	return nil
+	return t.reconnect(ctx, databases)
 }
 
 // finishAbandoned ends the pauses of poolers without a Supervisor whose keeper was lost together with its host.

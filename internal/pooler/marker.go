@@ -3,6 +3,7 @@ package pooler
 import (
 	"context"
 	"errors"
+	"math"
 	"net/url"
 	"slices"
 	"strconv"
@@ -18,6 +19,8 @@ const (
 	markerPrefix  = "pgha_pause?"
 	// supervisedEntry shows that a Supervisor runs this PgBouncer.
 	supervisedEntry = "pgha_supervised"
+	// idLength is the number of characters in the ID of a marker.
+	idLength = 8
 )
 
 // state is the stage of a pause.
@@ -84,8 +87,21 @@ func (c *console) mark(ctx context.Context, m marker) error {
 	if now := markerIn(settings); now.pausing() && now.ID != m.ID {
 		return errOtherPause
 	}
+	return c.set(ctx, markerSetting, withMarker(settings, m))
+}
+
+// withMarker returns the value of markerSetting in which m replaces any other marker.
+func withMarker(settings row, m marker) string {
 	list := slices.DeleteFunc(entries(settings), func(entry string) bool { return strings.HasPrefix(entry, markerPrefix) })
-	return c.set(ctx, markerSetting, strings.Join(append(list, m.String()), ","))
+	return strings.Join(append(list, m.String()), ",")
+}
+
+// markerFits reports whether every marker of a pause of these databases can be written.
+func markerFits(settings row, databases []string) bool {
+	longest := marker{
+		ID: strings.Repeat("x", idLength), State: released, Left: math.MaxInt32 * time.Millisecond, Databases: databases,
+	}
+	return len(quote(withMarker(settings, longest))) <= maxValue
 }
 
 // finish resumes the pools that m names, and records that.

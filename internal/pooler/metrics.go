@@ -42,13 +42,6 @@ func newCollector(local endpoint) *collector {
 	}
 }
 
-func (c *collector) responds(ctx context.Context) bool {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	_, err := c.console.query(ctx, "SHOW VERSION")
-	return err == nil
-}
-
 // Describe sends nothing, which makes the collector unchecked.
 func (*collector) Describe(chan<- *prometheus.Desc) {}
 

@@ -43,7 +43,7 @@ type Pause struct {
 // call. Pools that someone else has paused are left alone.
 func (m *Manager) Pause(ctx context.Context, o PauseOptions) (*Pause, error) {
 	s := m.opts.Settings()
-	p := &Pause{m: m, id: rand.Text()[:8], start: time.Now()}
+	p := &Pause{m: m, id: rand.Text()[:idLength], start: time.Now()}
 	p.limit = p.start.Add(cmp.Or(o.Limit, s.PauseLimit()))
 	if !m.pause.CompareAndSwap(nil, p) {
 		return nil, errOtherPause
@@ -110,14 +110,14 @@ func (p *Pause) claim(ctx context.Context, t *target, timeout time.Duration) err
 		}
 	}
 	m := p.marker(t, held)
-	err := t.mark(ctx, m)
+	err := t.mark(context.WithoutCancel(ctx), m) // if it were canceled, it could arrive after the withdrawal
 	if err == nil && !t.supervised() {
 		if err = p.m.startKeeper(keeperJob{Console: t.endpoint, Routes: t.routes, Marker: m}); err != nil {
 			err = fmt.Errorf("could not start the process that limits the pause: %w", err)
 		}
 	}
 	if err != nil {
-		_ = t.mark(context.WithoutCancel(ctx), marker{ID: p.id, State: done}) // otherwise a keeper removes it
+		_ = p.withdraw(ctx, t) // otherwise a keeper removes it
 		return err
 	}
 	p.paused, t.claimed = append(p.paused, t), true
@@ -125,16 +125,28 @@ func (p *Pause) claim(ctx context.Context, t *target, timeout time.Duration) err
 	return nil
 }
 
+// withdraw ends the claim on a pooler that p has not paused. It outlasts ctx, because a keeper would otherwise send
+// RESUME, which may end someone else's pause.
+func (p *Pause) withdraw(ctx context.Context, t *target) error {
+	if t.claimed {
+		t.stopRenewal()
+		t.claimed = false
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*commandTimeout)
+	defer cancel()
+	return t.mark(ctx, marker{ID: p.id, State: done})
+}
+
 // drain sends PAUSE to all claimed poolers and waits for their transactions.
 func (p *Pause) drain(ctx context.Context, timeout time.Duration) {
 	each(p.paused, func(t *target) error {
 		err := t.pause(ctx, timeout)
 		switch {
+		case !t.sent:
+			return errors.Join(err, p.withdraw(ctx, t))
 		case rejected(err, "already suspended/paused"):
 			p.m.opts.Log.Info("pooler is already paused by someone else, and stays paused", zap.String("pooler", t.Address))
-			t.stopRenewal()
-			t.claimed = false
-			return t.mark(ctx, marker{ID: p.id, State: done})
+			return p.withdraw(ctx, t)
 		case errors.Is(err, context.DeadlineExceeded):
 			t.hint = "end these sessions, or raise pgha.poolers.drain_timeout"
 			return fmt.Errorf("transactions did not finish within %s: %s", timeout, t.runningTransactions(ctx))
@@ -148,6 +160,9 @@ func (p *Pause) drain(ctx context.Context, timeout time.Duration) {
 // timeout also closes the connection.
 func (t *target) pause(ctx context.Context, timeout time.Duration) error {
 	t.awaitLogins(ctx)
+	if err := cmp.Or(t.connect(ctx), ctx.Err()); err != nil {
+		return err
+	}
 	t.sent = true
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
@@ -194,7 +209,7 @@ func (p *Pause) startRenewal(t *target) {
 func (p *Pause) abort(ctx context.Context) {
 	_ = p.end(func(t *target) error {
 		if !t.sent {
-			return t.mark(ctx, marker{ID: p.id, State: done})
+			return p.withdraw(ctx, t)
 		}
 		return t.finish(ctx, p.marker(t, held))
 	})
@@ -206,6 +221,28 @@ func (p *Pause) Resume(ctx context.Context) error {
 	ctx, cancel := context.WithDeadline(ctx, p.limit)
 	defer cancel()
 	return p.end(func(t *target) error { return p.release(ctx, t) })
+}
+
+// reconnect closes the server connections of the databases in session mode, which were not paused. It uses connections
+// of its own, so it may run concurrently with Resume.
+func (p *Pause) reconnect(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, t := range p.all {
+		if len(t.sessions) == 0 {
+			continue
+		}
+		wg.Go(func() {
+			c := &console{endpoint: t.endpoint}
+			defer c.close()
+			if err := c.reconnect(ctx, t.sessions); err != nil {
+				p.m.opts.Log.Warn("could not close a pooler's connections to the previous primary",
+					zap.String("pooler", c.Address), zap.Error(err))
+			}
+		})
+	}
+	wg.Wait()
 }
 
 func (p *Pause) end(fn func(*target) error) (err error) {

@@ -9,12 +9,15 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"go.uber.org/zap"
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/config"
 )
@@ -151,6 +154,94 @@ func TestSelectDatabases_SkipsSessionModeAndOtherPauses(t *testing.T) {
 	if must(t, target.inspect(t.Context(), config.Poolers{})); target.whole || !slices.Equal(target.pausable, []string{"a"}) {
 		t.Errorf("whole: %t, pausable: %q", target.whole, target.pausable)
 	}
+}
+
+func TestSelectDatabases_ReconnectsOnlySessionsInUse(t *testing.T) {
+	target := &target{
+		settings: row{"pool_mode": "transaction"},
+		databases: []row{
+			{"name": "a", "current_connections": "1"}, {"name": "b", "current_connections": "1"},
+			{"name": "c", "pool_mode": sessionMode},
+		},
+		pools: []row{{"database": "b", "pool_mode": sessionMode}},
+	}
+	target.selectDatabases(nil)
+	if !slices.Equal(target.pausable, []string{"a"}) || !slices.Equal(target.sessions, []string{"b"}) {
+		t.Errorf("pausable: %q, sessions: %q", target.pausable, target.sessions)
+	}
+}
+
+func TestStatus_ChecksLengthOfMarker(t *testing.T) {
+	pooler := startPgBouncer(t, wildcard+"\ns = host=h pool_mode=session")
+	var names []string
+	for i := range 20 {
+		names = append(names, "invented"+strconv.Itoa(i))
+	}
+	must(t, pooler.reconnect(t.Context(), names)) // adds them to the list of databases
+	if n := len(run(t, pooler, "SHOW DATABASES")); n < len(names) {
+		t.Fatalf("only %d databases are listed", n)
+	}
+	if got := managerOf(config.Poolers{}, pooler.Address).Status(t.Context())[0]; got.State != StateRunning {
+		t.Errorf("with unused databases: %+v", got)
+	}
+	got := managerOf(config.Poolers{Databases: names}, pooler.Address).Status(t.Context())[0]
+	if got.State != StateUnavailable || !strings.Contains(got.Problems[0].Remedy, "fewer databases") {
+		t.Errorf("with too many configured databases: %+v", got)
+	}
+}
+
+func TestPause_InterruptedBeforeSendingResumesNothing(t *testing.T) {
+	for _, bestEffort := range []bool{false, true} {
+		pooler := startPgBouncer(t, wildcard)
+		run(t, pooler, "PAUSE")
+		ctx, cancel := context.WithCancel(t.Context())
+		m := managerOf(config.Poolers{}, pooler.Address)
+		m.startKeeper = func(keeperJob) error { cancel(); return nil }
+		if pause, err := m.Pause(ctx, PauseOptions{BestEffort: bestEffort}); err == nil {
+			must(t, pause.Resume(t.Context()))
+		}
+		now, err := pooler.marker(t.Context())
+		if must(t, err); now.State != done || paused(t, pooler) != "all" {
+			t.Errorf("best effort %t: the marker is %s, and %q is paused", bestEffort, now, paused(t, pooler))
+		}
+	}
+}
+
+func TestKeeper_DeniedProbeEndsTheWait(t *testing.T) {
+	for code, want := range map[string]bool{"28000": true, "28P01": true, "57P03": false} {
+		k := newKeeper(&console{}, nil, zap.NewNop())
+		k.probe = func(context.Context) error { return briefError{&pgconn.PgError{Code: code}} }
+		first := k.routeReady(t.Context())
+		k.denied = k.denied.Add(-deniedGrace)
+		if later := k.routeReady(t.Context()); first || later != want {
+			t.Errorf("%s: ready is %t and then %t", code, first, later)
+		}
+	}
+}
+
+func TestDropStale_YieldsToPause(t *testing.T) {
+	pooler := startPgBouncer(t, wildcard)
+	must(t, pooler.mark(t.Context(), marker{ID: "1", State: held, Left: time.Hour}))
+	s := &Supervisor{local: pooler.endpoint, route: endpoint{Address: "127.0.0.1:1"}, log: zap.NewNop()}
+	start := time.Now()
+	if err := s.dropStale(t.Context(), pooler, start); time.Since(start) >= staleTimeout {
+		t.Errorf("it ran until its timeout: %v", err)
+	}
+}
+
+func TestDialConsole_DiscardsUnsentData(t *testing.T) {
+	conn, err := dialConsole(t.Context(), "tcp", startPgBouncer(t, wildcard).Address)
+	must(t, err)
+	defer func() { _ = conn.Close() }()
+	raw, err := conn.(*net.TCPConn).SyscallConn()
+	must(t, err)
+	must(t, raw.Control(func(fd uintptr) {
+		timeout, _ := unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT)
+		linger, _ := unix.GetsockoptLinger(int(fd), unix.SOL_SOCKET, unix.SO_LINGER)
+		if timeout == 0 || timeout >= int(defaultLease.Milliseconds()) || *linger != (unix.Linger{Onoff: 1}) {
+			t.Errorf("user timeout %d ms, linger %+v", timeout, linger)
+		}
+	}))
 }
 
 func TestKeeper_EndsEveryPause(t *testing.T) {

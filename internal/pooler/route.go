@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"sync"
 	"time"
 
@@ -54,6 +55,13 @@ func probeRoutes(ctx context.Context, routes []endpoint) error {
 	}
 	wg.Wait()
 	return cmp.Or(errs...)
+}
+
+// loginDenied reports whether a server has refused a probe for a reason that does not go away by waiting: pg_hba, the
+// password, the CONNECT privilege or a missing database.
+func loginDenied(err error) bool {
+	e, ok := errors.AsType[*pgconn.PgError](err)
+	return ok && (strings.HasPrefix(e.Code, "28") || e.Code == "42501" || e.Code == "3D000")
 }
 
 func probe(ctx context.Context, route endpoint) error {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -19,10 +20,20 @@ const staleTimeout = 10 * time.Second
 //
 // RECONNECT closes only idle connections, and KILL would disconnect idle clients as well. Busy connections are
 // therefore ended by timeouts that only the queries from before the failover exceed.
+//
+// It returns as soon as a pause begins, which needs the keeper.
 func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Time) (err error) {
 	restoreCtx := ctx
 	ctx, cancel := context.WithTimeout(ctx, staleTimeout)
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	defer cancel()
+	wg.Go(func() {
+		if s.awaitPause(ctx) {
+			s.log.Info("stopped closing the connections to the previous primary: a pause has begun")
+			cancel()
+		}
+	})
 	for probeRoutes(ctx, []endpoint{s.route}) != nil {
 		if !sleep(ctx, idleInterval/2) {
 			return errors.New("the route does not lead to a writable server")
@@ -66,6 +77,18 @@ func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Ti
 		}
 		sleep(ctx, idleInterval/4)
 	}
+}
+
+// awaitPause returns true when the marker shows a pause, and false when ctx ends.
+func (s *Supervisor) awaitPause(ctx context.Context) bool {
+	c := &console{endpoint: s.local}
+	defer c.close()
+	for sleep(ctx, idleInterval/4) {
+		if m, err := c.marker(ctx); err == nil && m.pausing() {
+			return true
+		}
+	}
+	return false
 }
 
 // unknownToPrimary returns the IDs of the server connections whose process does not exist on the current primary.

@@ -20,6 +20,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 	"go.uber.org/zap"
+	"golang.org/x/net/netutil"
 
 	"github.com/pgha/pgha/internal/config"
 )
@@ -29,6 +30,10 @@ const (
 	finishTimeout = 5 * time.Second
 	// certificateInterval is how often the certificate files are compared with those that PgBouncer has loaded.
 	certificateInterval = 2 * time.Second
+	// healthInterval is how often a responding PgBouncer is checked for /health and /ready.
+	healthInterval = 500 * time.Millisecond
+	// maxHTTPConnections keeps file descriptors available for the keeper.
+	maxHTTPConnections = 256
 )
 
 // Supervisor runs one PgBouncer, and is the keeper of its pauses.
@@ -41,6 +46,8 @@ type Supervisor struct {
 	pauses       *prometheus.CounterVec
 	// reached is set once the route has led to a writable server.
 	reached, stopping atomic.Bool
+	// responds is the result of the last health check.
+	responds atomic.Bool
 }
 
 // NewSupervisor validates c. Its errors name the flags of `pgha-agent pooler`.
@@ -179,6 +186,19 @@ func (s *Supervisor) awaitClients(ctx context.Context) {
 	}
 }
 
+// watchHealth updates responds until ctx ends, so that requests neither wait for the console nor interrupt it.
+func (s *Supervisor) watchHealth(ctx context.Context) {
+	c := &console{endpoint: s.local}
+	defer c.close()
+	for interval := busyInterval; sleep(ctx, interval); {
+		_, err := c.query(ctx, "SHOW VERSION")
+		s.responds.Store(err == nil)
+		if interval = healthInterval; err != nil {
+			interval = idleInterval
+		}
+	}
+}
+
 func (s *Supervisor) serveHTTP(ctx context.Context, wg *sync.WaitGroup) error {
 	if s.config.MetricsListen == "" {
 		return nil
@@ -187,13 +207,13 @@ func (s *Supervisor) serveHTTP(ctx context.Context, wg *sync.WaitGroup) error {
 	if err != nil {
 		return fmt.Errorf("could not listen on --metrics-listen: %w", err)
 	}
-	stats := newCollector(s.local)
+	wg.Go(func() { s.watchHealth(ctx) })
 	registry := prometheus.NewRegistry()
-	registry.MustRegister(stats, s.pauses)
+	registry.MustRegister(newCollector(s.local), s.pauses)
 	check := func(ready bool) http.HandlerFunc {
-		return func(w http.ResponseWriter, r *http.Request) {
+		return func(w http.ResponseWriter, _ *http.Request) {
 			switch {
-			case !stats.responds(r.Context()):
+			case !s.responds.Load():
 				http.Error(w, "PgBouncer does not respond", http.StatusServiceUnavailable)
 			case ready && s.stopping.Load():
 				http.Error(w, "the pooler is stopping", http.StatusServiceUnavailable)
@@ -206,7 +226,11 @@ func (s *Supervisor) serveHTTP(ctx context.Context, wg *sync.WaitGroup) error {
 	mux.Handle("GET /metrics", promhttp.HandlerFor(registry, promhttp.HandlerOpts{MaxRequestsInFlight: 4}))
 	mux.Handle("GET /health", check(false))
 	mux.Handle("GET /ready", check(true))
-	server := &http.Server{Handler: mux, ReadHeaderTimeout: commandTimeout, IdleTimeout: checkInterval}
+	server := &http.Server{
+		Handler: mux, ReadHeaderTimeout: commandTimeout, ReadTimeout: commandTimeout, IdleTimeout: commandTimeout,
+		WriteTimeout: 5 * commandTimeout, // scrapes wait for each other
+	}
+	listener = netutil.LimitListener(listener, maxHTTPConnections)
 	context.AfterFunc(ctx, func() { _ = server.Close() })
 	wg.Go(func() { _ = server.Serve(listener) }) // it returns when the server is closed
 	return nil

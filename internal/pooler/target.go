@@ -27,6 +27,7 @@ type target struct {
 	// whole is set if the pooler can be paused as a whole. Otherwise pausable lists the databases to pause.
 	whole    bool
 	pausable []string
+	sessions []string   // the databases in session mode that have server connections
 	routes   []endpoint // nil if a Supervisor probes the route
 
 	// claimed is set while the pooler has the marker of a pause, and sent once PAUSE may have reached it.
@@ -155,6 +156,9 @@ func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
 	t.databases = slices.DeleteFunc(databases, func(r row) bool { return other(r["name"]) })
 	t.pools = slices.DeleteFunc(pools, func(r row) bool { return other(r["database"]) })
 	t.selectDatabases(s.Databases)
+	if err := t.fitMarker(ctx, s.Databases); err != nil {
+		return err
+	}
 	if t.supervised() {
 		return nil
 	}
@@ -165,18 +169,28 @@ func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
 // those that someone else has paused.
 func (t *target) selectDatabases(configured []string) {
 	t.whole = len(configured) == 0 && t.settings["pool_mode"] != sessionMode
+	// Any client can make these lists long, by naming databases that do not exist.
+	sessionPools, listed := map[string]bool{}, map[string]bool{}
+	for _, pool := range t.pools {
+		if pool["pool_mode"] == sessionMode {
+			sessionPools[pool["database"]] = true
+		}
+	}
 	for _, db := range t.databases {
 		name := db["name"]
-		session := cmp.Or(db["pool_mode"], t.settings["pool_mode"]) == sessionMode ||
-			slices.ContainsFunc(t.pools, func(p row) bool { return p["database"] == name && p["pool_mode"] == sessionMode })
+		listed[name] = true
+		session := cmp.Or(db["pool_mode"], t.settings["pool_mode"]) == sessionMode || sessionPools[name]
 		t.whole = t.whole && !session
-		if !session && db["paused"] != "1" {
+		switch {
+		case session && db.number("current_connections") > 0:
+			t.sessions = append(t.sessions, name)
+		case !session && db["paused"] != "1":
 			t.pausable = append(t.pausable, name)
 		}
 	}
 	// A database from the wildcard entry is listed only while it is in use.
 	for _, name := range configured {
-		if t.settings["pool_mode"] != sessionMode && !slices.ContainsFunc(t.databases, func(db row) bool { return db["name"] == name }) {
+		if t.settings["pool_mode"] != sessionMode && !listed[name] {
 			t.pausable = append(t.pausable, name)
 		}
 	}
@@ -186,6 +200,30 @@ func (t *target) selectDatabases(configured []string) {
 }
 
 const sessionMode = "session"
+
+// fitMarker fails if the marker has no space for the databases to pause. Unless they are configured, it first leaves
+// out those that have had no transaction. PgBouncer does not show which ones a client has merely named.
+func (t *target) fitMarker(ctx context.Context, configured []string) error {
+	if len(configured) == 0 && !markerFits(t.settings, t.pausable) {
+		stats, err := t.query(ctx, "SHOW STATS")
+		if err != nil {
+			return err
+		}
+		used := map[string]bool{}
+		for _, r := range slices.Concat(stats, t.pools) {
+			if r.number("total_xact_count")+r.number("sv_active") > 0 {
+				used[r["database"]] = true
+			}
+		}
+		t.pausable = slices.DeleteFunc(t.pausable, func(name string) bool { return !used[name] })
+	}
+	if markerFits(t.settings, t.pausable) {
+		return nil
+	}
+	t.hint = "list fewer databases in pgha.poolers.databases, or shorten " + markerSetting
+	return fmt.Errorf("the record of the pause does not fit into %s: the console accepts at most %d characters",
+		markerSetting, maxValue)
+}
 
 // findRoutes determines the addresses through which the pooler reaches the primary.
 func (t *target) findRoutes(configured string) error {

@@ -184,10 +184,13 @@ func NewPlan(state *cluster.State, members []Member, sel Selection) (Plan, error
 func standbySteps(standbys []Member, leader Member, sel Selection) (before, after []Step, err error) {
 	_, lowered := leader.limits()
 	for _, m := range standbys {
-		raised, _ := m.limits()
+		raised, ownLowered := m.limits()
 		follows := sel.matches(leader) && len(lowered) > 0 && sel.names(m.Name)
 		if sel.matches(m) && (!follows || len(raised) > 0 || m.upgraded()) {
-			before = append(before, Step{Action: RestartStandby, Member: m.Name, Changes: m.changes()})
+			// If the plan is made after the leader's restart, only the standby still shows the lower limit.
+			before = append(before, Step{
+				Action: RestartStandby, Member: m.Name, Changes: m.changes(), afterLeader: len(ownLowered) > 0,
+			})
 			m.Pending, m.Running = nil, m.nextVersion()
 		}
 		if follows {

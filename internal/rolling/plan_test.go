@@ -75,7 +75,7 @@ func TestNewPlan_Order(t *testing.T) {
 		{"lowered", "lower", "", "", pending, lowered},
 		{"lowered, all selected", "lower", "", "", Selection{}, lowered},
 		{"lowered with another change", "lower other", "other", "other", pending, lowered},
-		{"lowered, resumed", "", "", "lower", pending, "c"},
+		{"lowered, resumed", "", "", "lower", pending, "replayed:c"},
 		{"raised and lowered", "raise lower", "raise", "raise", pending, "b c " + lowered},
 		{"upgraded", "installed", "installed", "installed", upgraded, "b c switch:a"},
 		{"upgraded, resumed", "installed", "running", "running", upgraded, "switch:a"},

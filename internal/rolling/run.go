@@ -25,7 +25,7 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 		if err != nil {
 			return nil, err
 		}
-		if kind := election.JobKind(status.Pgha.Job.Kind); kind == election.JobRestart || kind == election.JobHandOver {
+		if stopsServer(election.JobKind(status.Pgha.Job.Kind)) {
 			return nil, admin.WithHint(fmt.Errorf("member %s is already restarting", m.Name),
 				"wait for the other restart to end; see: pghactl list %s", state.Scope)
 		}
@@ -40,6 +40,10 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 			Member{Name: m.Name, Pending: status.PendingReason, Running: status.ServerVersion, Installed: installed})
 	}
 	return members, nil
+}
+
+func stopsServer(job election.JobKind) bool {
+	return job == election.JobRestart || job == election.JobHandOver
 }
 
 // Runner carries out plans.
@@ -90,7 +94,10 @@ func (r Runner) runStep(ctx context.Context, plan Plan, step Step, leader string
 		if step.Action == Switchover && len(now.Eligible(cluster.Move{})) == 0 {
 			return "there is no synchronous standby to switch over to"
 		}
-		return unhealthy(now, plan.members)
+		if reason := unhealthy(now, plan.members); reason != "" {
+			return reason
+		}
+		return r.restarting(ctx, now)
 	})
 	switch {
 	case err != nil:
@@ -111,6 +118,20 @@ func (r Runner) runStep(ctx context.Context, plan Plan, step Step, leader string
 		}
 	}
 	return leader, nil
+}
+
+// restarting returns a reason to wait if a member may be about to stop, or "". The store shows a member as running
+// while it drains its clients, so the agents are queried.
+func (r Runner) restarting(ctx context.Context, state *cluster.State) string {
+	for _, m := range state.Members {
+		switch status, err := r.Admin.MemberStatus(ctx, m); {
+		case err != nil:
+			return fmt.Sprintf("could not query member %s: %v", m.Name, err)
+		case stopsServer(election.JobKind(status.Pgha.Job.Kind)):
+			return fmt.Sprintf("member %s is already restarting", m.Name)
+		}
+	}
+	return ""
 }
 
 func (r Runner) restart(ctx context.Context, state *cluster.State, name string) error {

@@ -82,7 +82,7 @@ func switchOverPooled(t *testing.T, leader string) string {
 	const target = "host=pooler port=6432 user=shop password=shop dbname=postgres sslmode=verify-full sslrootcert=/etc/pgha-pooler-tls/ca.crt"
 	client := []string{"exec", service("pooler"), "psql", "-XAtq", "-v", "ON_ERROR_STOP=1", target}
 	until(t, "the pooler accepts a client", func() (bool, string) {
-		out, err := try(t.Context(), "podman", append(client, "-c", "SELECT 1")...)
+		out, err := try(t.Context(), slices.Concat([]string{"podman"}, client, []string{"-c", "SELECT 1"})...)
 		return err == nil, fmt.Sprint(out, err)
 	})
 	session := exec.CommandContext(t.Context(), "podman", slices.Insert(client, 1, "--interactive")...)

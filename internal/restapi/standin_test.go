@@ -6,7 +6,9 @@ import (
 	"io"
 	"net"
 	"net/http"
+	"os"
 	"strings"
+	"syscall"
 	"testing"
 
 	"go.uber.org/zap"
@@ -30,10 +32,16 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 	node := newFakeNode(nil)
 	agent := started(t, node, func(o *Options) { o.CertFile, o.KeyFile = cert, key })
 	socket := agent.Socket()
-	file, err := socket.Listener.File()
+	// Listener.File would make the shared socket blocking for a moment, in which the agent's accept could get stuck.
+	raw, err := socket.Listener.SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}
+	var duplicate int
+	if cerr := raw.Control(func(fd uintptr) { duplicate, err = syscall.Dup(int(fd)) }); cerr != nil || err != nil {
+		t.Fatal(cerr, err)
+	}
+	file := os.NewFile(uintptr(duplicate), "socket")
 	defer file.Close()
 	listener, err := net.FileListener(file)
 	if err != nil {

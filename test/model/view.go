@@ -191,6 +191,9 @@ func (w *world) viewMembers(k *viewKey, v *election.View) {
 		}
 		if p.role != 0 {
 			m.Role = "primary"
+			if k.streams != 0 { // a voter prepares its setting only while it streams on the primary's timeline
+				m.Timeline = election.Timeline(k.timeline)
+			}
 		}
 		v.Store.Cluster.Members = append(v.Store.Cluster.Members, m)
 	}

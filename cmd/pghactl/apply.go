@@ -7,6 +7,7 @@ import (
 	"maps"
 	"reflect"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -135,9 +136,9 @@ func (a *app) printApplyResult(r applyResult) error {
 	case !r.Applied:
 		return errors.Join(a.result(r, "Dry run: nothing was changed"), errDrift)
 	}
-	summary := "Applied"
+	summary := []string{"Applied"}
 	for _, role := range slices.Sorted(maps.Keys(r.Credentials)) {
-		summary += fmt.Sprintf("\nCredentials of %s: %s", role, r.Credentials[role])
+		summary = append(summary, fmt.Sprintf("Credentials of %s: %s", role, r.Credentials[role]))
 	}
-	return a.result(r, "%s", summary)
+	return a.result(r, "%s", strings.Join(summary, "\n"))
 }

@@ -39,8 +39,14 @@ func (a *app) runPoolers(ctx context.Context, name string) error {
 		return err
 	}
 	t := table{cols: []column{
-		{title: "Pooler", wrap: true}, {title: "State"}, {title: "Version"}, {title: "Run by"}, {title: "Pool mode"},
-		{title: "Clients"}, {title: "Waiting"}, {title: "Servers"},
+		{title: "Pooler", wrap: true},
+		{title: "State"},
+		{title: "Version"},
+		{title: "Run by"},
+		{title: "Pool mode"},
+		{title: "Clients"},
+		{title: "Waiting"},
+		{title: "Servers"},
 	}}
 	unavailable := 0
 	for _, p := range list {

@@ -80,7 +80,7 @@ func TestLoad_DeclarationExtendsDeclaredSettings(t *testing.T) {
 		t.Error("another role did not change the fingerprint")
 	}
 	// Applying only pgha.declared would withdraw loop_wait.
-	if c := load("roles: [{nmae: a}]\nsettings: {loop_wait: 4}"); len(c.Mistakes) != 1 || c.Pgha.DeclaredID != "" || c.Pgha.Objects != nil {
+	if c := load("roles: [{nme: a}]\nsettings: {loop_wait: 4}"); len(c.Mistakes) != 1 || c.Pgha.DeclaredID != "" || c.Pgha.Objects != nil {
 		t.Errorf("an invalid declaration: mistakes %v, section %+v", c.Mistakes, c.Pgha)
 	}
 }

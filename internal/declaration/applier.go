@@ -176,7 +176,7 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 			}
 			problems, ok := a.applyOwn(ctx, c.Pgha.Objects)
 			if ctx.Err() != nil {
-				return nil //nolint:nilerr // the service was stopped
+				return nil // the service was stopped
 			}
 			env.Problems.Set(source, problems...)
 			if ok || c != last {

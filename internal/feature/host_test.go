@@ -226,6 +226,7 @@ type countingMember struct {
 }
 
 func (m *countingMember) LeaderFor() time.Duration { m.checks.Add(1); return m.testAgent.LeaderFor() }
+
 func (m *countingMember) State() State {
 	leader, _ := m.leader.Load().(string)
 	return State{Name: m.name, Joined: true, Leader: leader}

@@ -131,7 +131,7 @@ func (v *Vault) merge(theirs map[string]entry) error {
 	if !changed {
 		return nil
 	}
-	text, err := json.Marshal(next) //nolint:gosec // the file is private to the agent
+	text, err := json.Marshal(next)
 	if err == nil {
 		_, err = v.opts.WriteFile(filepath.Join(v.dir, vaultFile), text, 0o600)
 	}

@@ -134,19 +134,19 @@ func (k *keeper) routeReady(ctx context.Context) bool {
 }
 
 // finishPause returns when the pause of m has ended, or with the error of ctx.
-func (k *keeper) finishPause(ctx context.Context, m marker) (outcome, error) {
+func (k *keeper) finishPause(ctx context.Context, m marker) error {
 	k.current, k.changed = m, time.Now()
 	for {
-		result, err := k.step(ctx)
+		_, err := k.step(ctx)
 		if !k.current.pausing() || k.current.ID != m.ID {
-			return result, nil
+			return nil
 		}
 		interval := busyInterval
 		if k.backup || err != nil {
 			interval = idleInterval
 		}
 		if !sleep(ctx, interval) {
-			return "", ctx.Err()
+			return ctx.Err()
 		}
 	}
 }
@@ -160,7 +160,7 @@ type keeperJob struct {
 
 // startKeeper starts a process that ends a pause if this one dies, for a pooler that has no Supervisor.
 func startKeeper(job keeperJob) error {
-	input, err := json.Marshal(job) //nolint:gosec // the password is sent through a pipe to our own child
+	input, err := json.Marshal(job)
 	if err != nil {
 		return err
 	}
@@ -196,7 +196,7 @@ func RunKeeper(ctx context.Context, input io.Reader, log *zap.Logger) error {
 	k := newKeeper(&console{endpoint: job.Console}, job.Routes, log)
 	defer k.console.close()
 	k.backup = true
-	if _, err := k.finishPause(ctx, job.Marker); err != nil {
+	if err := k.finishPause(ctx, job.Marker); err != nil {
 		return fmt.Errorf("could not resume pooler %s: %w; run RESUME on its console", job.Console.Address, err)
 	}
 	return nil

@@ -214,7 +214,6 @@ func (m *Manager) finishAbandoned(ctx context.Context) {
 		defer cancel()
 		k := newKeeper(&t.console, t.routes, m.opts.Log)
 		k.backup = true
-		_, err := k.finishPause(ctx, pause)
-		return err
+		return k.finishPause(ctx, pause)
 	})
 }

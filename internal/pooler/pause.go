@@ -272,8 +272,7 @@ func (p *Pause) release(ctx context.Context, t *target) error {
 		return err
 	}
 	if !t.supervised() {
-		_, err := newKeeper(&t.console, t.routes, p.m.opts.Log).finishPause(ctx, m)
-		return err
+		return newKeeper(&t.console, t.routes, p.m.opts.Log).finishPause(ctx, m)
 	}
 	for sleep(ctx, 2*busyInterval) {
 		if now, err := t.console.marker(ctx); err != nil || now.ID != p.id || !now.pausing() {

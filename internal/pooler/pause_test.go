@@ -160,7 +160,8 @@ func TestSelectDatabases_ReconnectsOnlySessionsInUse(t *testing.T) {
 	target := &target{
 		settings: row{"pool_mode": "transaction"},
 		databases: []row{
-			{"name": "a", "current_connections": "1"}, {"name": "b", "current_connections": "1"},
+			{"name": "a", "current_connections": "1"},
+			{"name": "b", "current_connections": "1"},
 			{"name": "c", "pool_mode": sessionMode},
 		},
 		pools: []row{{"database": "b", "pool_mode": sessionMode}},

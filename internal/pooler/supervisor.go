@@ -88,9 +88,10 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	if err := cmd.Start(); err != nil {
 		return fmt.Errorf("could not start PgBouncer: %w\nhint: install the package pgbouncer, or set --pgbouncer", err)
 	}
-	exited := make(chan error, 1)
+	exited := make(chan struct{})
 	go func() {
-		exited <- cmd.Wait()
+		_ = cmd.Wait() // cmd.ProcessState has the result
+		close(exited)
 		cancel()
 	}()
 	s.log.Info("pooler started", zap.String("listen", s.config.Listen), zap.String("server", s.config.Server))

@@ -89,7 +89,8 @@ func TestNewPlan_Order(t *testing.T) {
 			"the leader a would run PostgreSQL 17.10 while standby c still runs 17.9",
 		},
 		{
-			"standby without the higher limit", "raise", "raise", "raise", Selection{Members: []string{"a", "b"}},
+			"standby without the higher limit", "raise", "raise", "raise",
+			Selection{Members: []string{"a", "b"}},
 			"standby c must get the higher max_locks_per_transaction before the leader, or its replay stops",
 		},
 	} {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	mathrand "math/rand/v2"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -143,11 +144,11 @@ func (g *group) healthy() bool {
 func (g *group) String() string {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	text := g.name + ":"
+	words := []string{g.name + ":"}
 	for _, n := range g.nodes {
-		text += " " + string(n.rule)
+		words = append(words, string(n.rule))
 	}
-	return text
+	return strings.Join(words, " ")
 }
 
 type hooks struct{ n *node }

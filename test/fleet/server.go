@@ -241,37 +241,41 @@ func (server) CanAdmit(postgres.Observation) bool                            { r
 func (server) SetPreloaded(postgres.Incarnation)                             {}
 func (server) Preloaded(postgres.Incarnation) bool                           { return false }
 func (server) CopyRemote(context.Context, election.Source) error             { return errors.ErrUnsupported }
-func (server) OwnConfig() ([]byte, error)                                    { return nil, errors.ErrUnsupported }
+
+func (server) OwnConfig() ([]byte, error) { return nil, errors.ErrUnsupported }
 
 // The remaining methods have nothing to do.
 
-func (server) StartSpec(s fencer.StartSpec, _ bool) (fencer.StartSpec, error)       { return s, nil }
-func (server) StartWithFallback(_ context.Context, start, _ func() error) error     { return start() }
+func (server) StartSpec(s fencer.StartSpec, _ bool) (fencer.StartSpec, error) { return s, nil }
+
+func (server) StartWithFallback(_ context.Context, start, _ func() error) error { return start() }
+
 func (server) Classify(error) (election.FailureClass, time.Duration)                { return election.ClassOther, 0 }
 func (server) BeforeStandby(context.Context, *election.View, member.Upstream) error { return nil }
 func (server) CouldFollow(context.Context, *election.View, election.Member) error   { return nil }
 func (server) CanRewind(context.Context, *election.View, election.Rewind) error     { return nil }
 func (server) CanClone(context.Context, *election.View, election.Clone) error       { return nil }
 func (server) ArchiveLeft(context.Context, *election.View) func()                   { return func() {} }
-func (server) Config() ([]byte, int64)                                              { return nil, 0 }
-func (server) StreamName(string) string                                             { return "" }
-func (server) Applied(member.Changed)                                               {}
-func (server) KeepUpstream(member.Upstream) error                                   { return nil }
-func (server) Unfreeze() error                                                      { return nil }
-func (server) RenewFencer(context.Context)                                          {}
-func (server) Accepts(context.Context) bool                                         { return true }
-func (server) Started()                                                             {}
-func (server) StartFailure() error                                                  { return fencer.ErrNotRunning }
-func (server) BeforePromotion(context.Context) error                                { return nil }
-func (server) AwaitPromotion(context.Context) error                                 { return nil }
-func (server) BeforeStop(context.Context)                                           {}
-func (server) Checkpoint(context.Context) error                                     { return nil }
-func (server) StopTimeout() time.Duration                                           { return time.Minute }
-func (server) StopLimit() time.Duration                                             { return 0 }
-func (server) StopHangs() bool                                                      { return false }
-func (server) Responds(context.Context) bool                                        { return true }
-func (server) CanRestart(context.Context, *election.View) error                     { return nil }
-func (server) CanArchive(context.Context) error                                     { return nil }
-func (server) ArchiveAll(context.Context, bool) error                               { return nil }
-func (server) Populate(context.Context) error                                       { return nil }
-func (server) CanInit(context.Context) error                                        { return nil }
+
+func (server) Config() ([]byte, int64)                          { return nil, 0 }
+func (server) StreamName(string) string                         { return "" }
+func (server) Applied(member.Changed)                           {}
+func (server) KeepUpstream(member.Upstream) error               { return nil }
+func (server) Unfreeze() error                                  { return nil }
+func (server) RenewFencer(context.Context)                      {}
+func (server) Accepts(context.Context) bool                     { return true }
+func (server) Started()                                         {}
+func (server) StartFailure() error                              { return fencer.ErrNotRunning }
+func (server) BeforePromotion(context.Context) error            { return nil }
+func (server) AwaitPromotion(context.Context) error             { return nil }
+func (server) BeforeStop(context.Context)                       {}
+func (server) Checkpoint(context.Context) error                 { return nil }
+func (server) StopTimeout() time.Duration                       { return time.Minute }
+func (server) StopLimit() time.Duration                         { return 0 }
+func (server) StopHangs() bool                                  { return false }
+func (server) Responds(context.Context) bool                    { return true }
+func (server) CanRestart(context.Context, *election.View) error { return nil }
+func (server) CanArchive(context.Context) error                 { return nil }
+func (server) ArchiveAll(context.Context, bool) error           { return nil }
+func (server) Populate(context.Context) error                   { return nil }
+func (server) CanInit(context.Context) error                    { return nil }

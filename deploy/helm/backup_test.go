@@ -75,17 +75,17 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 	t.Parallel()
 	const standby = "credentials: {existingSecret: mine}\n" + bucket
 	for _, tt := range []struct{ values, key, want string }{
-		{"", "pgha", "null"},
+		{"", "pgha", "{auto_restart: true}"},
 		{"standby: {host: far}", "standby_cluster", "null"},
 		{standby + "standby: {enabled: true}", "standby_cluster", "{restore_command: pgha.backup}"},
 		{standby + "standby: {enabled: true, host: far}", "standby_cluster", "{host: far, port: 5432, restore_command: pgha.backup}"},
 		{"{credentials: {existingSecret: mine}, standby: {enabled: true, host: far}}", "standby_cluster", "{host: far, port: 5432}"},
-		{"postgresVersion: 18", "pgha", "{postgres_version: 18}"},
-		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{backup: 's3://b/p', failover_timeout: 2s}"},
-		{"backup: {logical: {to: 's3://b'}}", "pgha", "{backup: {logical: {to: 's3://b'}}}"},
+		{"postgresVersion: 18", "pgha", "{auto_restart: true, postgres_version: 18}"},
+		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{auto_restart: true, backup: 's3://b/p', failover_timeout: 2s}"},
+		{"backup: {logical: {to: 's3://b'}}", "pgha", "{auto_restart: true, backup: {logical: {to: 's3://b'}}}"},
 		{
 			bucket + "restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}",
-			"pgha", "{backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}}",
+			"pgha", "{auto_restart: true, backup: 's3://b/p', restore: {id: a, to_xid: '4000000000', accept: false, in_place: true}}",
 		},
 	} {
 		var want any
@@ -119,7 +119,7 @@ func TestBackup_OnlyMembersGetTheStorage(t *testing.T) {
 			`"secretRef":{"name":"backup-keys"}`, `"mountPath":"/etc/pgbackrest/conf.d"`, `"mountPath":"/pgbackrest"`,
 			`"claimName":"orders-backups"`,
 		} {
-			if got := strings.Contains(string(text), part); got != (name == "orders") {
+			if got := strings.Contains(string(text), part); got != (name == "orders" || name == "orders-reports") {
 				t.Errorf("pod %s has %s: %t", name, part, got)
 			}
 		}

@@ -204,6 +204,9 @@ func acquireUpgraded(v *View) Plan {
 	if !vacancyProven(v) {
 		return waitForLease(v)
 	}
+	if v.promised() {
+		return waits("this member has the only upgraded data, but has given a failsafe promise", "the end of the promise").wake(raceRetry)
+	}
 	act := AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)}
 	act.LeaderEpoch.NextTimeline = max(act.LeaderEpoch.NextTimeline, v.Store.Cluster.Upgrade.Timeline+1)
 	if v.Store.Cluster.Sync.Active() {

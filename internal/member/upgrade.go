@@ -33,6 +33,12 @@ func (m *Member) convertData(ctx context.Context, v *election.View) error {
 	if err := m.upgrader.CanConvert(u); err != nil {
 		return err
 	}
+	for _, o := range v.Store.Cluster.Members {
+		// awaitStandbys compares positions, which is meaningless for a member that may have diverged.
+		if o.Name != m.name && !o.Tags.NoStream && o.Timeline != v.Local.Timeline {
+			return fmt.Errorf("standby %s is not on timeline %d yet", o.Name, v.Local.Timeline)
+		}
+	}
 	if err := m.awaitCheckpoint(ctx); err != nil {
 		return err
 	}

@@ -73,6 +73,8 @@ func corpus() []uint64 {
 	seeds = append(seeds, Slots+1, Slots+2, Slots+Moved+1, Slots+Standby+1, Slots+Paused+1)
 	seeds = append(seeds, SmallDisks+Slots+1, SmallDisks+Slots+Paused+2, SmallDisks+Features+1, SmallDisks+Features+8)
 	seeds = append(seeds, 109212624720500272) // a standby restarted endlessly to copy a slot that it then released
+	seeds = append(seeds, 36102804768335680)  // an upgrade took a diverged standby for one that had all WAL
+	seeds = append(seeds, 36102804768335881)  // the upgraded member ignored its failsafe promise
 	return seeds
 }
 

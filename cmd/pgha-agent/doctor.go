@@ -29,7 +29,7 @@ func (p *parts) addDoctor(backups *backup.Manager, c *config.Config) {
 			view.Fencer.Alive = view.Fencer.Alive && responds
 			return view, doctor.Fencer{Priority: fencer.Priority, NetworkFence: fencer.NetFence}
 		},
-		Etcd: p.store.Admin().Diagnose, Connect: p.pg.Connect,
+		Etcd: p.store.Admin().Diagnose, Connect: p.connectExactly,
 		Backups: func(ctx context.Context) doctor.Backups {
 			return backupFacts(p.agent.Settings().Dynamic.Backup, backups.Jobs(ctx))
 		},

@@ -22,10 +22,11 @@ func (p *parts) addMajorUpgrades(host *feature.Host, backups *backup.Manager) {
 		Local: p.upgrader, Store: p.store, Agents: p.peers, Member: memberView{p.agent}, Snapshot: p.agent.StoreSnapshot,
 		Backups: backups, Pause: p.pauseForUpgrade,
 		Settings: func() major.Settings {
-			d := p.agent.Settings().Dynamic
+			settings := p.agent.Settings()
+			d, restore := settings.Dynamic, settings.Effective.RecoveryConf["restore_command"]
 			return major.Settings{
 				Declared: d.PostgresVersion, Archives: d.Backup.Archives(), StandbyCluster: d.StandbyCluster != nil,
-				StrictSync: d.SynchronousModeStrict && d.SynchronousMode != config.SyncOff,
+				StrictSync: d.SynchronousModeStrict && d.SynchronousMode != config.SyncOff, RestoreCommand: restore,
 			}
 		},
 	}

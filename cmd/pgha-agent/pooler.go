@@ -28,7 +28,7 @@ import (
 func (p *parts) addPoolers(host *feature.Host, c *config.Config, log *zap.Logger) {
 	p.poolers = pooler.NewManager(pooler.Options{
 		Settings: func() config.Poolers { return p.agent.Settings().Config.Pgha.Poolers },
-		Connect:  p.pg.Connect, Log: log,
+		Connect:  p.connectExactly, Log: log,
 		Discover: discoverPoolers(c.Pgha.Kubernetes.Pooler),
 		RoleChange: func() (epoch uint64, planned bool) {
 			const recent = 30 * time.Second

@@ -12,7 +12,7 @@ import (
 // addPrewarm registers both sides of pgha.prewarm.
 func (p *parts) addPrewarm(host *feature.Host) {
 	prewarmer := &prewarm.Prewarmer{
-		Connect: p.pg.Connect, Agents: p.peers,
+		Connect: p.connectExactly, Agents: p.peers,
 		Limit: func() time.Duration { return p.agent.Settings().Dynamic.Maintenance.Prewarm },
 		APIURL: func(member string) string {
 			kv, _ := p.agent.StoreSnapshot().Get(dcs.MemberKey(member))

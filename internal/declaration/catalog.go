@@ -123,9 +123,7 @@ func readContent(ctx context.Context, conn *pgx.Conn) (c content, err error) {
   NOT EXISTS (SELECT FROM pg_class c WHERE c.oid >= 16384 AND c.relkind IN ('r', 'p', 'v', 'm', 'f', 'S')
    AND c.relpersistence <> 't' AND NOT EXISTS
     (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype IN ('e', 'i', 'a')))
-  AND NOT EXISTS (SELECT FROM pg_shdepend s JOIN pg_authid a ON a.oid = s.refobjid
-   WHERE s.dbid = d.oid AND s.deptype = 'o' AND NOT a.rolsuper
-    AND s.classid IN ('pg_proc'::regclass, 'pg_operator'::regclass, 'pg_type'::regclass))
+  AND NOT `+ordinaryCode+`
  FROM pg_database d WHERE datname = current_database()`).Scan(&c.marker, &c.extensions, &c.empty)
 	return c, err
 }

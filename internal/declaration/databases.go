@@ -177,6 +177,9 @@ func (p *planner) fill(ctx context.Context, tx pgx.Tx, work databaseWork) error 
 	} else if work.marker == markerDone && !now.empty {
 		return errors.New("it is no longer empty, so init_sql was not run")
 	}
+	if err := checkExtensions(ctx, tx, work.install); err != nil {
+		return err
+	}
 	var statements []string
 	for _, extension := range work.install {
 		// With CASCADE, an extension that requires another schema gets it.
@@ -191,11 +194,14 @@ func (p *planner) fill(ctx context.Context, tx pgx.Tx, work databaseWork) error 
 	if err := execAll(ctx, tx, statements); err != nil || work.marker != markerDone {
 		return err
 	}
-	return runScript(ctx, tx, p.ownerOf(work.Name), work.InitSQL)
+	if err := runScript(ctx, tx, p.ownerOf(work.Name), work.InitSQL); err != nil {
+		return err
+	}
+	return disarmCommit(ctx, tx)
 }
 
 // runScript runs script inside a function of owner, in which it can neither end the transaction nor regain the
-// superuser's privileges. An empty owner is the superuser.
+// superuser's privileges. An empty owner is the superuser. disarmCommit must follow.
 func runScript(ctx context.Context, tx pgx.Tx, owner, script string) error {
 	statements := []string{`CREATE FUNCTION pg_temp.init_sql(text) RETURNS void LANGUAGE plpgsql SECURITY DEFINER
  SET search_path = "$user", public AS 'BEGIN EXECUTE $1; SET CONSTRAINTS ALL IMMEDIATE; END'`}

@@ -81,6 +81,9 @@ func (l *Local) session(ctx context.Context, database string, use func(*pgx.Conn
 	if err != nil {
 		return err
 	}
+	if database != "" && conn.Config().Database != database { // Connect has fallen back to another one
+		return errors.Join(fmt.Errorf("database %q no longer accepts connections", database), conn.Close(ctx))
+	}
 	return errors.Join(use(conn), conn.Close(ctx))
 }
 
@@ -246,5 +249,29 @@ func (f *findings) checkPrimary(c catalog, keptSlots []string, managed bool) {
 	default:
 		f.block("put $(cat PG_VERSION) in the location of archive_command and restore_command",
 			"the new version would write to the WAL archive of the old one")
+	}
+}
+
+// checkRestoreCommand refuses a command that would give the old version's timeline history to the new data, which
+// starts as a standby after the commit.
+func (f *findings) checkRestoreCommand(command string) {
+	switch command = strings.TrimSpace(command); {
+	case strings.Contains(command, "pgbackrest"), strings.Contains(command, "PG_VERSION"):
+	case slices.Contains([]string{"", "false", "/bin/false", "/usr/bin/false"}, command):
+	default:
+		f.block("put $(cat PG_VERSION) in the location of restore_command, or remove the setting",
+			"the new version would read the WAL archive of the old one")
+	}
+}
+
+// checkMissing reports members that are not registered. They block a declared upgrade, whose warnings nobody reads first.
+func (f *findings) checkMissing(names []string, declared bool) {
+	report := f.warn
+	if declared {
+		report = f.block
+	}
+	for _, name := range names {
+		report("start it; a member that was removed on purpose is forgotten after member_slots_ttl",
+			"member %s is missing, so it cannot be checked", name)
 	}
 }

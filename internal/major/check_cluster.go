@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -38,7 +39,7 @@ func (u *Upgrader) check(ctx context.Context, to int) (Result, error) {
 	case c.Leader.Name != self || from >= to:
 		return Result{}, errors.New("the leader or its version has changed since the request")
 	}
-	found := u.checkCluster(ctx, &c)
+	found := u.checkCluster(ctx, &c, to)
 	byMember := make([]findings, len(c.Members))
 	var p plan
 	var wg sync.WaitGroup
@@ -80,7 +81,7 @@ func limit(found findings) []Finding {
 	return append([]Finding{}, found...)
 }
 
-func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster) (found findings) {
+func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster, to int) (found findings) {
 	settings := u.Settings()
 	switch {
 	case u.Member.State().Paused:
@@ -102,6 +103,9 @@ func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster) (found
 			found.block("run pghactl restart --pending", "member %s has a pending restart", m.Name)
 		}
 	}
+	state := cluster.Decode(u.Snapshot(), "")
+	found.checkMissing(state.MissingMembers(), settings.Declared == to)
+	found.checkRestoreCommand(settings.RestoreCommand)
 	if len(c.Members) == 1 {
 		found.warn("make sure that a backup exists", "no standby can take over if this host fails during the upgrade")
 	}

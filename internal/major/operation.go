@@ -78,6 +78,8 @@ type Upgrader struct {
 type Settings struct {
 	// Declared is pgha.postgres_version, or zero.
 	Declared int
+	// RestoreCommand is the restore_command that this member has as a standby.
+	RestoreCommand string
 	// Archives is true if pgha.backup names a tool.
 	Archives                   bool
 	StandbyCluster, StrictSync bool

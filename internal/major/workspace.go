@@ -118,6 +118,7 @@ func (w workspace) configure(dir string, p programs) error {
 	}
 	if p.Major >= 17 {
 		settings["transaction_timeout"], settings["synchronized_standby_slots"] = "0", ""
+		settings["event_triggers"] = "off" // a login trigger could write to files that both versions share
 	}
 	if dir == w.new() {
 		settings["archive_mode"] = "off"

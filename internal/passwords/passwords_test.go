@@ -73,3 +73,10 @@ func TestOpen_DamagedFileIsNotQuoted(t *testing.T) {
 		t.Errorf("got %v, %v", v.all(), err)
 	}
 }
+
+func TestHashMatches_MD5(t *testing.T) {
+	const hash = "md53175bce1d3201d16594cebf9d7eb3f9d" // role postgres, password postgres
+	if !hashMatches(hash, "postgres", "postgres") || hashMatches(hash, "postgres", "other") || hashMatches(hash, "other", "postgres") {
+		t.Error("the hash must match exactly its role and password")
+	}
+}

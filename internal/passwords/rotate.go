@@ -2,6 +2,7 @@ package passwords
 
 import (
 	"context"
+	"crypto/md5" //nolint:gosec // see hashMatches
 	"crypto/rand"
 	"encoding/json"
 	"errors"
@@ -267,7 +268,7 @@ func (r *Rotator) finishRole(ctx context.Context, conn *pgx.Conn, role string, e
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return err
 	}
-	matches := func(password string) bool { return postgres.PasswordMatches(verifier, password) }
+	matches := func(password string) bool { return hashMatches(verifier, role, password) }
 	if matches(e.Password) || !slices.ContainsFunc(e.Replaces, matches) {
 		return nil
 	}
@@ -276,6 +277,12 @@ func (r *Rotator) finishRole(ctx context.Context, conn *pgx.Conn, role string, e
 	}
 	r.Log.Info("replaced a superseded password in PostgreSQL", zap.String("role", role))
 	return nil
+}
+
+// hashMatches reports whether hash, from pg_authid, is a SCRAM verifier or an MD5 hash of the role's password.
+func hashMatches(hash, role, password string) bool {
+	legacy := md5.Sum([]byte(password + role)) //nolint:gosec // only recognizes a hash that PostgreSQL has stored
+	return hash == fmt.Sprintf("md5%x", legacy) || postgres.PasswordMatches(hash, password)
 }
 
 func verifierOf(ctx context.Context, conn *pgx.Conn, role string) (verifier string, err error) {

@@ -110,6 +110,8 @@ func TestApply_OnHostsWithoutTLS(t *testing.T) {
 	s.step("converges and reports drift", func(s *scenario) { s.applyConverges() })
 	s.step("bad input changes nothing", func(s *scenario) { s.applyRefuses() })
 	s.step("init_sql is atomic", func(s *scenario) { s.applyScripts() })
+	s.step("init_sql cannot regain the superuser", func(s *scenario) { s.applyHostileScripts() })
+	s.step("an extension runs no planted code", func(s *scenario) { s.applyOverPlantedCode() })
 	s.step("drops only what is unused", func(s *scenario) { s.applyDrops() })
 	s.step("a leader without the password keeps it", func(s *scenario) {
 		old := s.waitStable()

@@ -74,7 +74,7 @@ func ineligible(v *View) string {
 		return fmt.Sprintf("%s has data on a later timeline than %d", onLaterTimeline(v), v.Local.Timeline)
 	case lagMatters && leftBehind(v) != "":
 		return leftBehind(v)
-	case lagMatters && !named(v) && !(c.Sync.Active() && localDataLedLast(v)) &&
+	case lagMatters && !named(v) && !(c.Sync.Active() && localDataLedLast(v)) && !positionWasDiscarded(v) &&
 		Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the data of the last leader has every commit, regardless of the position published
 		// by a leader whose timeline was abandoned.
@@ -433,6 +433,14 @@ func newestMemberTimeline(v *View) (newest Timeline) {
 		newest = max(newest, v.Probes.Responses[i].Timeline)
 	}
 	return newest
+}
+
+// positionWasDiscarded reports whether this member led last, on the timeline of a restore, and no position was
+// published after the restore key. The last known position may then belong to the history that was discarded.
+func positionWasDiscarded(v *View) bool {
+	c := &v.Store.Cluster
+	return c.Restore.Floor != 0 && v.Local.Timeline == c.Restore.Floor && c.LeaderEpoch.Holder == v.Self.Name &&
+		c.Status.ModRevision < c.Restore.ModRevision
 }
 
 // lastPosition returns the leader's last known position as it applies to WAL on timeline tl. A position published

@@ -75,6 +75,7 @@ func corpus() []uint64 {
 	seeds = append(seeds, 109212624720500272) // a standby restarted endlessly to copy a slot that it then released
 	seeds = append(seeds, 36102804768335680)  // an upgrade took a diverged standby for one that had all WAL
 	seeds = append(seeds, 36102804768335881)  // the upgraded member ignored its failsafe promise
+	seeds = append(seeds, 36320850476690589)  // a restored member was measured against the discarded history
 	return seeds
 }
 

@@ -25,6 +25,7 @@ services:
       POSTGRES_PASSWORD: ${POSTGRES_PASSWORD:?set POSTGRES_PASSWORD}
       PGHA_CLUSTER_SECRET: ${CLUSTER_SECRET}
     volumes: ["pooler-tls:/etc/pgha-pooler-tls"]
+    tmpfs: [/var/lib/postgresql/data] # in place of the anonymous volume that the image would get
 
   pooler:
     image: pgha
@@ -40,6 +41,7 @@ services:
       PGHA_TLS_CERT_FILE: /etc/pgha-pooler-tls/tls.crt
       PGHA_TLS_KEY_FILE: /etc/pgha-pooler-tls/tls.key
     volumes: ["pooler-tls:/etc/pgha-pooler-tls"]
+    tmpfs: [/var/lib/postgresql/data] # in place of the anonymous volume that the image would get
     ports: ["127.0.0.1:6432:6432"]
 
 volumes:

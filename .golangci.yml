@@ -108,7 +108,7 @@ linters:
         kube-imports:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]
-          allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/problem]
+          allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/kubeconfig, github.com/pgha/pgha/internal/problem]
         setup:
           list-mode: strict
           files: ["**/internal/setup/*.go", "!$test"]

@@ -58,6 +58,7 @@ BENCH_ARGS ?=
 # make chaos MINUTES=30 MODE=quorum SEED=7 injects random faults into a real cluster.
 MINUTES ?= 10
 MODE ?= quorum
+STORE ?= etcd
 CHAOS_ARGS ?=
 DEMO_ARGS ?=
 TEST_ARGS ?=
@@ -198,6 +199,20 @@ backups: build dumps ## Test backups, restores and dumps with real repositories;
 	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) --last backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
 
+# Provides the servers of the consensus stores other than etcd.
+OTHER_STORES = tools/deps.sh zookeeper >/dev/null; api=$$(tools/kube-tools.sh kube-apiserver); export PATH=$$PATH:$${api%/*};
+
+.PHONY: stores
+stores: build ## Test ZooKeeper and the Kubernetes API as consensus stores; needs micromamba or kube-apiserver (as root)
+	@$(OTHER_STORES) $(IN_MEMORY) $(STAGE) stores go test -tags stores -count=1 -timeout 20m $(TEST_ARGS) ./test/stores
+
+# The scenarios that must pass on every consensus store.
+STORE_SCENARIOS := $(call test-list,stores)
+
+.PHONY: store-scenarios
+store-scenarios: build ## Run the kill, freeze, partition and switchover scenarios on STORE zookeeper or kubernetes (as root)
+	@$(OTHER_STORES) export PGHA_TEST_STORE=$(STORE); $(INTEGRATION) -parallel 3 -run '^($(STORE_SCENARIOS))$$' $(TEST_ARGS) ./test/integration
+
 .PHONY: monitoring
 monitoring: build ## Test the alerts and dashboards with promtool, and with a real Prometheus and Alertmanager (as root)
 	@tools/deps.sh monitoring >/dev/null
@@ -295,8 +310,8 @@ screenshots: build ## Take the screenshots of the web UI in docs/images from a r
 	@PGHA_BIN=$(CURDIR)/bin $(BROWSER_TEST) -tags screenshots -run '^TestScreenshots$$' .
 
 .PHONY: chaos
-chaos: deps build ## Inject random faults into a real cluster for MINUTES, in MODE async, sync or quorum
-	@$(STAGE) --last chaos go run ./test/chaos -minutes $(MINUTES) -mode $(MODE) $(if $(SEED),-seed $(SEED)) $(CHAOS_ARGS)
+chaos: deps build ## Inject random faults into a real cluster for MINUTES, in MODE async, sync or quorum, on STORE
+	@$(if $(filter-out etcd,$(STORE)),$(OTHER_STORES)) $(STAGE) --last chaos go run ./test/chaos -minutes $(MINUTES) -mode $(MODE) -store $(STORE) $(if $(SEED),-seed $(SEED)) $(CHAOS_ARGS)
 
 .PHONY: bench
 bench: build ## Compare outages and idle cost with Patroni, and update docs/performance.md and the README (as root)

@@ -59,6 +59,7 @@ nav:
       - how-to/major-upgrade.md
       - how-to/replication-slots.md
       - how-to/standby-cluster.md
+      - how-to/consensus-store.md
       - how-to/etcd.md
       - how-to/kubernetes.md
       - how-to/kubernetes-backups.md
@@ -70,6 +71,7 @@ nav:
       - concepts/rejoining.md
       - concepts/health.md
       - concepts/safety.md
+      - concepts/stores.md
       - security.md
       - performance.md
       - comparison.md

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of the tests and the demo.
 #
-#     tools/deps.sh [interop|acceptance|image|kube|monitoring|notifications]
+#     tools/deps.sh [interop|acceptance|image|kube|monitoring|notifications|zookeeper]
 #
 # The script installs packages only as root on Debian 12. Elsewhere it lists the requirements. It starts no daemon and
 # changes no existing service, because the tests start PostgreSQL and etcd themselves.
@@ -33,6 +33,10 @@ python3-etcd|/usr/lib/python3/dist-packages/etcd/__init__.py|the etcd client of 
 # Additional packages for `tools/deps.sh notifications`.
 readonly NOTIFICATIONS='
 prometheus-alertmanager|prometheus-alertmanager|a target of notifications
+'
+# Additional packages for `tools/deps.sh zookeeper`.
+readonly ZOOKEEPER='
+zookeeper|/usr/share/java/zookeeper.jar|a consensus store
 '
 readonly BACKUPS='
 barman|barman|backup tests with Barman
@@ -167,6 +171,7 @@ main() {
         interop) needed+=$INTEROP$BACKUPS ;;
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
         notifications) needed+=$NOTIFICATIONS ;;
+        zookeeper) needed+=$ZOOKEEPER ;;
         image) needed+=$IMAGE ;;
         monitoring) needed+=$MONITORING ;;
         ui) needed+=$UI ;;

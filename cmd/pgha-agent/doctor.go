@@ -9,6 +9,7 @@ import (
 	"github.com/pgha/pgha/internal/backup"
 	"github.com/pgha/pgha/internal/backup/verify"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/doctor"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -29,7 +30,7 @@ func (p *parts) addDoctor(backups *backup.Manager, c *config.Config) {
 			view.Fencer.Alive = view.Fencer.Alive && responds
 			return view, doctor.Fencer{Priority: fencer.Priority, NetworkFence: fencer.NetFence}
 		},
-		Etcd: p.store.Admin().Diagnose, Connect: p.connectExactly,
+		Etcd: p.diagnoseEtcd, Connect: p.connectExactly,
 		Backups: func(ctx context.Context) doctor.Backups {
 			return backupFacts(p.agent.Settings().Dynamic.Backup, backups.Jobs(ctx))
 		},
@@ -77,4 +78,12 @@ func certificateFiles(c *config.Config) map[string]string {
 		"postgresql.authentication.replication.sslcert": users.Replication.SSLCert,
 		"postgresql.authentication.rewind.sslcert":      users.Rewind.SSLCert,
 	}
+}
+
+// diagnoseEtcd returns no servers if the consensus store is not etcd.
+func (p *parts) diagnoseEtcd(ctx context.Context) ([]etcd.Diagnosis, error) {
+	if p.etcd == nil {
+		return nil, nil
+	}
+	return p.etcd.Admin().Diagnose(ctx)
 }

@@ -10,7 +10,6 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/usage"
@@ -25,11 +24,11 @@ func (p *parts) addUsage(host *feature.Host, c *config.Config) {
 
 // timedStore measures the store requests that the lease and a failover depend on.
 type timedStore struct {
-	*etcd.Store
+	dcs.Store
 	read, write, renew prometheus.Observer
 }
 
-func newTimedStore(store *etcd.Store, registry prometheus.Registerer) timedStore {
+func newTimedStore(store dcs.Store, registry prometheus.Registerer) timedStore {
 	durations := prometheus.NewHistogramVec(prometheus.HistogramOpts{
 		Name:    "pgha_dcs_request_duration_seconds",
 		Help:    "Duration of the agent's requests to the consensus store, including failed ones.",

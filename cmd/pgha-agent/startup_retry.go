@@ -13,7 +13,6 @@ import (
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/kube"
 	"github.com/pgha/pgha/internal/logging"
@@ -78,7 +77,7 @@ type startupReporter struct {
 	c         *config.Config
 	log       *zap.Logger
 	since     time.Time
-	store     *etcd.Store
+	store     dcs.Store
 	identity  *pki.Identity
 	keys      *memberkey.Ring
 	lease     election.LeaseID

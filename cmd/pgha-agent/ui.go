@@ -26,7 +26,10 @@ func (p *parts) addUI(host *feature.Host, c *config.Config, log *zap.Logger) {
 		Config:   func() *config.Config { return p.agent.Settings().Config },
 		Snapshot: func() (dcs.Snapshot, time.Time) { return p.agent.StoreSnapshot(), p.agent.State().DCSLastSeen },
 		Clusters: func(ctx context.Context) (map[string]dcs.Snapshot, error) {
-			return p.store.Admin().Clusters(ctx, c.Namespace)
+			if p.etcd == nil { // the other stores keep each cluster in an object of its own
+				return map[string]dcs.Snapshot{c.Scope: p.agent.StoreSnapshot()}, nil
+			}
+			return p.etcd.Admin().Clusters(ctx, c.Namespace)
 		},
 	})
 	host.AddService(feature.Service{Name: "web UI", Run: func(ctx context.Context, _ feature.Env) error {

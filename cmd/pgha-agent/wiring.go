@@ -25,6 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/backup/restore"
 	"github.com/pgha/pgha/internal/buildinfo"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/logging"
@@ -45,7 +46,8 @@ type parts struct {
 	identity *pki.Identity // nil without pgha.tls
 	restorer *restore.Local
 	upgrader *major.Local
-	store    *etcd.Store
+	store    dcs.Store
+	etcd     *etcd.Store // the same as store, or nil with another kind of store
 	vault    *passwords.Vault
 	pg       *postgres.Server
 	peers    *client.Client
@@ -101,6 +103,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	if p.store, err = openStore(c, p.identity, log, login); err != nil {
 		return nil, err
 	}
+	p.etcd, _ = p.store.(*etcd.Store)
 	p.openVault(c, log)
 	options := postgresOptions(c, scriptEnv)
 	options.ClusterHBA = p.clusterHBA
@@ -122,7 +125,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fencerOptions(c), Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
-		MoveEtcd: etcdMover(c, p.store, log),
+		MoveEtcd: etcdMover(c, p.etcd, log),
 		Restorer: p.restorer, Upgrader: p.upgrader,
 	})
 	if err != nil {
@@ -187,17 +190,13 @@ func incarnation() string {
 }
 
 // openStore opens the store for a long-running process. login may be nil.
-func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login etcd.Login) (*etcd.Store, error) {
+func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login etcd.Login) (dcs.Store, error) {
 	if !c.StoreUsesTLS() {
 		identity = nil
 	}
-	s, err := consensus.Open(c.Etcd3, c.Namespace+"/"+c.Scope, consensus.Options{
-		Discover: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Identity: identity, Log: log,
+	return consensus.Open(c.Store(), c.Namespace, c.Scope, consensus.Options{
+		Member: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Identity: identity, Log: log,
 	})
-	if err != nil {
-		return nil, fmt.Errorf("etcd3: %w", err)
-	}
-	return s, nil
 }
 
 func postgresOptions(c *config.Config, scriptEnv []string) postgres.Options {
@@ -355,6 +354,8 @@ func waitForRestart(old, c *config.Config) []string {
 		{"scope", old.Scope, c.Scope},
 		{"namespace", old.Namespace, c.Namespace},
 		{"etcd3", store, newStore},
+		{"kubernetes", old.Kubernetes, c.Kubernetes},
+		{"zookeeper", old.ZooKeeper, c.ZooKeeper},
 		{"postgresql.data_dir", old.PostgreSQL.DataDir, c.PostgreSQL.DataDir},
 		{"postgresql.config_dir", old.PostgreSQL.ConfigDir, c.PostgreSQL.ConfigDir},
 		{"postgresql.config_base_name", old.PostgreSQL.ConfigBaseName, c.PostgreSQL.ConfigBaseName},
@@ -375,14 +376,14 @@ func waitForRestart(old, c *config.Config) []string {
 // unnoticed until the next failure.
 func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 	warned := map[string]bool{}
-	for pause := etcdFirstCheck; ; {
+	for pause := etcdFirstCheck; p.etcd != nil; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(pause):
 		}
 		vctx, cancel := context.WithTimeout(ctx, 10*time.Second)
-		servers := p.store.Admin().Status(vctx)
+		servers := p.etcd.Admin().Status(vctx)
 		cancel()
 		if ctx.Err() != nil {
 			return

@@ -24,7 +24,7 @@ func loadSettings(e *env, path string) (settings, error) {
 		return s, fmt.Errorf("could not load the configuration: %w", err)
 	}
 	s.scope, s.configuredScope, s.namespace = cfg.Scope, cfg.Scope, cfg.Namespace
-	s.etcd = cfg.Etcd3
+	s.etcd, s.kubernetes, s.zookeeper = cfg.Etcd3, cfg.Kubernetes, cfg.ZooKeeper
 	if address := cfg.RestAPI.ConnectAddress; address != "" {
 		s.localAPI = cfg.APIScheme() + "://" + address + "/patroni"
 	}
@@ -61,7 +61,8 @@ func newAgentClient(s settings) (*client.Client, error) {
 	return client.New(s.rest)
 }
 
-// openEtcd creates the etcd client. It connects lazily, so an error indicates invalid settings.
-func openEtcd(_ context.Context, s settings) (store, error) {
-	return consensus.Open(s.etcd, strings.TrimSuffix(s.basePath(), "/"), consensus.Options{Identity: s.etcdIdentity})
+// openStore creates the client of the consensus store. It connects lazily, so an error indicates invalid settings.
+func openStore(_ context.Context, s settings) (store, error) {
+	return consensus.Open(config.Store{Etcd3: s.etcd, Kubernetes: s.kubernetes, ZooKeeper: s.zookeeper},
+		strings.TrimSuffix(s.namespace, "/"), s.scope, consensus.Options{Identity: s.etcdIdentity})
 }

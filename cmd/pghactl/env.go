@@ -60,7 +60,7 @@ func osEnv() *env {
 		sleep:     admin.Sleep,
 		configDir: userConfigDir(os.Getenv),
 		etcDir:    "/etc/pgha",
-		openStore: openEtcd,
+		openStore: openStore,
 		edit:      func(ctx context.Context, path string) error { return runEditor(ctx, os.Getenv, path) },
 	}
 }

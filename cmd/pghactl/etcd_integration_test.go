@@ -68,7 +68,7 @@ func TestCommands_WithRealEtcd(t *testing.T) {
 		code := run(t.Context(), e, append([]string{"-d", address}, args...))
 		return code, stdout.String(), stderr.String()
 	}
-	st, err := openEtcd(t.Context(),
+	st, err := openStore(t.Context(),
 		settings{scope: "demo", namespace: "/service", etcd: config.Etcd3{URL: "http://" + address}})
 	if err != nil {
 		t.Fatal(err)

@@ -99,9 +99,15 @@ func (a *app) withLoadHint(ctx context.Context, err error, s settings) error {
 
 // withStoreHint attaches a hint that names the settings to check after a failure to read the consensus store.
 func withStoreHint(err error, s settings) error {
+	const withoutStore = "to query the agents without the consensus store, run: pghactl why --agent HOST:PORT"
 	switch {
 	case errors.Is(err, admin.ErrNoCluster):
 		return admin.WithHint(err, "check the cluster name and the namespace (%s)", s.origin())
+	case s.kubernetes != nil:
+		return admin.WithHint(err, "check that this works: kubectl get lease %s\n"+withoutStore, s.scope)
+	case s.zookeeper != nil:
+		return admin.WithHint(err, "check that ZooKeeper is reachable at %s (%s)\n"+withoutStore,
+			strings.Join(s.zookeeper.Hosts, ", "), s.origin())
 	case errors.Is(err, dcs.ErrAuth):
 		return admin.WithHint(err, "check etcd3.username and etcd3.password (%s)", s.origin())
 	}

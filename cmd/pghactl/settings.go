@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -24,6 +25,9 @@ type settings struct {
 	file      string // path of the configuration file; empty if none was read
 	localAPI  string // REST API URL, if the file belongs to an agent
 
+	// etcd applies if kubernetes and zookeeper are nil.
+	kubernetes   *config.KubernetesStore
+	zookeeper    *config.ZooKeeper
 	etcd         config.Etcd3
 	etcdIdentity *pki.Identity  // nil unless etcd uses pgha.tls
 	rest         client.Options // rows C-119 to C-124
@@ -155,9 +159,14 @@ func (s *settings) applyDCSURL(text string) error {
 	case "etcd", "etcd3", "http":
 	case "https", "etcds", "etcd3s":
 		transport = "https"
+	case "kubernetes":
+		name, namespace, _ := strings.Cut(rest, "/")
+		s.kubernetes, s.zookeeper = &config.KubernetesStore{Context: name, Namespace: strings.Trim(namespace, "/")}, nil
+		return nil
+	case "zookeeper":
 	default:
 		return admin.WithHint(usagef("unsupported consensus store %q in URL %q", scheme, text),
-			"pgha supports only etcd v3: use etcd3://HOST:PORT or https://HOST:PORT")
+			"use etcd3://HOST:PORT, https://HOST:PORT, zookeeper://HOST:PORT or kubernetes://[CONTEXT]/NAMESPACE")
 	}
 	hosts, namespace, _ := strings.Cut(rest, "/")
 	if transport == "http" && s.etcd.CACert != "" && strings.HasPrefix(scheme, "etcd") {
@@ -167,6 +176,12 @@ func (s *settings) applyDCSURL(text string) error {
 	if slices.Contains(list, "") {
 		return admin.WithHint(usagef("missing host in URL %q", text), "use etcd3://HOST:PORT")
 	}
+	var zookeeper *config.ZooKeeper
+	if strings.EqualFold(scheme, "zookeeper") {
+		zookeeper = cmp.Or(s.zookeeper, &config.ZooKeeper{}) // keeps the credentials
+		zookeeper.SetHosts(list)
+	}
+	s.kubernetes, s.zookeeper = nil, zookeeper
 	e := &s.etcd
 	e.Protocol, e.Port, e.Hosts = transport, 2379, list
 	e.Host, e.URL, e.Proxy, e.SRV = "", "", "", ""

@@ -20,8 +20,10 @@ type Config struct {
 	Log     Log     `yaml:"log"`
 	RestAPI RestAPI `yaml:"restapi"`
 	Ctl     Ctl     `yaml:"ctl"`
-	// Etcd3 locates the consensus store.
-	Etcd3 Etcd3 `yaml:"etcd3"`
+	// One of these three sections locates the consensus store.
+	Etcd3      Etcd3            `yaml:"etcd3"`
+	Kubernetes *KubernetesStore `yaml:"kubernetes"`
+	ZooKeeper  *ZooKeeper       `yaml:"zookeeper"`
 	// Bootstrap is nil if the file has no such section. Such a member never bootstraps a new cluster (C-039).
 	Bootstrap  *Bootstrap `yaml:"bootstrap"`
 	PostgreSQL PostgreSQL `yaml:"postgresql"`

@@ -71,7 +71,7 @@ func variables() []variable {
 	add("RESTAPI_", "restapi.authentication", "username", "password")
 	add("CTL_", "ctl", "insecure", "cacert", "certfile", "keyfile", "keyfile_password")
 	add("CTL_", "ctl.authentication", "username", "password")
-	return list
+	return append(list, storeVariables()...)
 }
 
 // ownVariables lists the variables that exist only with the prefix PGHA_.
@@ -145,7 +145,7 @@ func fromEnvironment(env map[string]string) (*node, []Warning) {
 // markOtherStores records variables that configure an unsupported store.
 func markOtherStores(root *node, env map[string]string, read map[string]bool) {
 	for _, store := range storeSections() {
-		if store == "etcd" || store == "etcd3" {
+		if slices.Contains([]string{"etcd", "etcd3", "kubernetes", "zookeeper"}, store) {
 			continue
 		}
 		prefix := prefixPatroni + strings.ToUpper(store) + "_"

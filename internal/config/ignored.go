@@ -1,6 +1,7 @@
 package config
 
 import (
+	"maps"
 	"slices"
 	"strings"
 )
@@ -31,8 +32,9 @@ func ignoredKeys() map[string]string {
 		"postgresql.use_slots":       whyDynamic,
 		"pgha.failover_method":       whyDynamic,
 		"pgha.failover_timeout":      whyDynamic,
-		"dcs_api":                    "configure the store in the etcd3 section",
+		"dcs_api":                    "configure the store in the etcd3, kubernetes or zookeeper section",
 	}
+	maps.Copy(keys, ignoredStoreKeys())
 	for _, key := range dynamicKeys() {
 		keys[key] = whyDynamic
 	}
@@ -74,7 +76,7 @@ func refuseCitus(root *node) (found Problems) {
 	return found
 }
 
-// chooseStore removes all store sections from the tree except etcd3. A cluster must not be joined through a different
+// chooseStore removes all store sections from the tree except the one that Patroni would use. A cluster must not be joined through a different
 // store than it uses: the members would not see each other, and two could become the leader.
 func chooseStore(root *node) (problems Problems, ignored []string) {
 	var given []string
@@ -105,7 +107,7 @@ func chooseStore(root *node) (problems Problems, ignored []string) {
 	}
 	section := root.get(chosen)
 	switch chosen {
-	case "etcd3":
+	case "etcd3", "kubernetes", "zookeeper":
 	case "etcd":
 		root.remove(chosen)
 		problems = append(problems, Problem{Path: chosen, Want: whyNotEtcd2, Origin: section.origin})
@@ -113,7 +115,7 @@ func chooseStore(root *node) (problems Problems, ignored []string) {
 		root.remove(chosen)
 		problems = append(problems, Problem{
 			Path:   chosen,
-			Want:   "unsupported consensus store: pgha keeps its state in etcd; move the cluster to etcd, then replace this section by etcd3 with hosts",
+			Want:   "unsupported consensus store: move the cluster to etcd, Kubernetes or ZooKeeper, then replace this section by etcd3, kubernetes or zookeeper",
 			Origin: section.origin,
 		})
 	}
@@ -124,6 +126,7 @@ func chooseStore(root *node) (problems Problems, ignored []string) {
 func modernize(root *node) {
 	modernizeInterface(root)
 	modernizeUsers(root)
+	modernizeZooKeeper(root)
 }
 
 // modernizeInterface splits "auth: user:password".

@@ -25,7 +25,7 @@ func (c *Config) Validate() error {
 	v.log()
 	v.restAPI()
 	v.ctl()
-	v.etcd()
+	v.store()
 	v.postgreSQL()
 	v.bootstrap()
 	v.watchdog()
@@ -45,8 +45,8 @@ func (c *Config) ValidateClient() error {
 	v := &validator{c: c}
 	v.ctl()
 	v.tls()
-	if c.Etcd3.named() {
-		v.etcd()
+	if c.Etcd3.named() || !c.Store().IsEtcd() {
+		v.store()
 	}
 	return v.result()
 }

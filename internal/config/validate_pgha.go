@@ -3,7 +3,6 @@ package config
 import (
 	"fmt"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -103,7 +102,7 @@ func (v *validator) directories() {
 	v.declared()
 	v.declaration()
 	v.delivery()
-	if g.Kubernetes.RoleLabel != "" && !regexp.MustCompile(`.-[0-9]+$`).MatchString(v.c.Name) {
+	if g.Kubernetes.RoleLabel != "" && !statefulSetPod.MatchString(v.c.Name) {
 		v.bad("name", v.c.Name, "expected the name of the member's pod in a StatefulSet, such as pg-0, because pgha.kubernetes is set")
 	}
 	if e := g.Etcd; e.Enabled {

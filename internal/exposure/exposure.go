@@ -43,6 +43,12 @@ func Problems(c *config.Config) (problems []problem.Problem) {
 	}
 	open := problem.New(problem.EtcdOpen, "etcd accepts clients without credentials")
 	switch e := c.Pgha.Etcd; {
+	case c.Kubernetes != nil: // the API server always authenticates its clients
+	case c.ZooKeeper != nil:
+		if !c.ZooKeeper.AuthData.Digest.IsSet() && len(c.ZooKeeper.SetACLs) == 0 {
+			add(problem.New(problem.EtcdOpen, "any client of ZooKeeper can change the cluster's znode").
+				WithRemedy("set zookeeper.auth_data or zookeeper.set_acls"), c.ZooKeeper.Hosts...)
+		}
 	case c.Pgha.TLS.Required() && (e.Enabled || c.StoreUsesTLS()):
 	case e.Enabled:
 		add(open.WithRemedy("enable pgha.tls, in the mode required"), e.ListenClient, e.ListenPeer)

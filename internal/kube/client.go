@@ -2,15 +2,13 @@
 // maintains the proxies' Service and performs rolling updates. Failover never waits for this package: while the API
 // server is down, these updates are delayed and PostgreSQL remains available.
 //
-// The package calls the API server with net/http, because client-go is larger than the rest of the agent and retries
-// requests implicitly.
+// client-go provides TLS and credentials (package kubeconfig). Its typed clients are not used, because they are larger
+// than the rest of the agent and retry requests implicitly.
 package kube
 
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
-	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -21,6 +19,8 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/kubeconfig"
 )
 
 // accountDir is where Kubernetes mounts the pod's service account credentials.
@@ -34,7 +34,6 @@ type Client struct {
 	base      string // https://host:port
 	namespace string
 	pod       string // name of the local pod; only a gateway needs it
-	tokenFile string // read for each request, because Kubernetes rotates the token; empty with a gateway
 	http      *http.Client
 }
 
@@ -57,25 +56,14 @@ func WithAccount(account string) (*Client, error) {
 	if err != nil {
 		return nil, fmt.Errorf("could not read the service account (set automountServiceAccountToken): %w", err)
 	}
-	ca, err := os.ReadFile(filepath.Join(account, "ca.crt"))
+	connection, err := kubeconfig.WithToken("https://"+net.JoinHostPort(host, port), strings.TrimSpace(string(namespace)),
+		filepath.Join(account, "ca.crt"), filepath.Join(account, "token"))
 	if err != nil {
-		return nil, fmt.Errorf("could not read the API server's CA certificate: %w", err)
-	}
-	roots := x509.NewCertPool()
-	if !roots.AppendCertsFromPEM(ca) {
-		return nil, fmt.Errorf("could not parse %s/ca.crt: no PEM certificate found", account)
+		return nil, err
 	}
 	pod, _ := os.Hostname() // without it, a gateway refuses to enlarge any claim
-	return &Client{
-		base: "https://" + net.JoinHostPort(host, port), pod: pod, namespace: strings.TrimSpace(string(namespace)),
-		tokenFile: filepath.Join(account, "token"),
-		// This transport uses HTTP/1.1, where a dead connection costs one request. With HTTP/2, all requests would fail
-		// for about 30 seconds.
-		http: &http.Client{Timeout: requestTimeout, Transport: &http.Transport{
-			TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12},
-			IdleConnTimeout: 30 * time.Second, MaxIdleConnsPerHost: 4,
-		}},
-	}, nil
+	connection.HTTP.Timeout = requestTimeout
+	return &Client{base: connection.Server, pod: pod, namespace: connection.Namespace, http: connection.HTTP}, nil
 }
 
 // StatusError is an error response from the API server.
@@ -122,13 +110,6 @@ func (c *Client) call(ctx context.Context, method, path, name, contentType strin
 	req, err := http.NewRequestWithContext(ctx, method, c.base+fmt.Sprintf(path, c.namespace)+name, payload) //nolint:gosec // the host is fixed
 	if err != nil {
 		return err
-	}
-	if c.tokenFile != "" {
-		token, err := os.ReadFile(c.tokenFile)
-		if err != nil {
-			return err
-		}
-		req.Header.Set("Authorization", "Bearer "+strings.TrimSpace(string(token)))
 	}
 	req.Header.Set("Accept", contentJSON)
 	if contentType != "" {

@@ -68,6 +68,7 @@ func (c *Client) Gateway(roleLabel string) http.Handler {
 	handle(http.MethodDelete, podsPath, c.forwardDeletion)
 	handle(http.MethodPost, eventsPath, c.forwardEvent)
 	c.handleSecrets(mux)
+	c.forwardStore(mux)
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		respond(w, nil, refuse("%s %q", r.Method, r.URL.Path))
 	})

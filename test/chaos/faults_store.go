@@ -33,6 +33,9 @@ func (sc *injection) store() error {
 // oneEtcd kills or freezes one etcd member, which preserves quorum.
 func oneEtcd(leads, frozen bool) func(context.Context, *injection) error {
 	return func(ctx context.Context, sc *injection) error {
+		if len(sc.s.c.Etcd.Members) == 1 {
+			return fmt.Errorf("%w: the store has only one server", errSkipped)
+		}
 		if err := sc.store(); err != nil {
 			return err
 		}

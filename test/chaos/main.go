@@ -79,6 +79,7 @@ func parse(args []string) (options, error) {
 	flags.DurationVar(&o.heal, "heal", 60*time.Second, "how long members may take to recover automatically after a fault")
 	flags.IntVar(&o.etcd, "etcd", 3, "number of etcd members")
 	program := flags.String("etcd-program", "pgha", "use the embedded etcd (pgha) or the installed one (system)")
+	store := flags.String("store", "etcd", "consensus store: etcd, zookeeper or kubernetes")
 	flags.StringVar(&o.dir, "dir", "", "parent `directory` of the run directory (default: the temporary directory)")
 	flags.BoolVar(&o.keep, "keep", false, "keep logs even if the run passes")
 	flags.StringVar(&o.json, "json", "", "also write the results as JSON to this `file`; - is standard output")
@@ -103,6 +104,11 @@ func parse(args []string) (options, error) {
 		o.etcdKind = cluster.EtcdExternal
 	default:
 		return o, fmt.Errorf("flag -etcd-program: %q: expected pgha or system", *program)
+	}
+	if kind, err := cluster.ParseStore(*store); err != nil {
+		return o, fmt.Errorf("flag -store: %w", err)
+	} else if !kind.IsEtcd() {
+		o.etcdKind = kind
 	}
 	if *oldBin != "" {
 		path, err := filepath.Abs(filepath.Join(*oldBin, "pgha-agent"))

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -155,7 +156,8 @@ func verifyDelay(ctx context.Context, m *cluster.Member, r *relay, delay time.Du
 	if _, err := io.WriteString(conn, "GET /health HTTP/1.0\r\n\r\n"); err != nil {
 		return fmt.Errorf("delay: %w", err)
 	}
-	if _, err := conn.Read(make([]byte, 1)); err != nil {
+	// ZooKeeper responds by closing the connection.
+	if _, err := conn.Read(make([]byte, 1)); err != nil && !errors.Is(err, io.EOF) {
 		return fmt.Errorf("delay: no response through the relay: %w", err)
 	}
 	if took := time.Since(begin); took < 2*delay {

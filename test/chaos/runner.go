@@ -71,7 +71,8 @@ func clusterOptions(o options) (cluster.Options, error) {
 		DCS:        map[string]any{"maximum_lag_on_failover": maximumLag},
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 		Config: func(_ string, config map[string]any) {
-			config["etcd3"] = map[string]any{"hosts": relayAddresses(o.etcd)}
+			store, section := o.etcdKind.StoreSection(relayAddresses(o.etcd))
+			config[store] = section
 			if o.sabotage == noFencer { // the network fence would otherwise stop the writes
 				config["pgha"] = map[string]any{"network_fence": "off"}
 			}
@@ -114,6 +115,9 @@ func (s *runner) prepare(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+	}
+	if err := cluster.WriteKubeconfig(s.c.Kubeconfig(), relayAddresses(1)[0], cluster.AdminToken); err != nil {
+		return err
 	}
 	if err := s.c.StartAll(); err != nil {
 		return err

@@ -80,7 +80,7 @@ func widenSet(ctx context.Context, sc *injection) error {
 	if err != nil {
 		return err
 	}
-	if _, err := sc.s.c.Etcd.Client().Put(ctx, sc.s.c.Key("sync"), wrong); err != nil {
+	if err := sc.s.c.Put(ctx, "sync", wrong); err != nil {
 		return fmt.Errorf("publish the wrong set: %w", err)
 	}
 	_, err = sc.s.c.WaitPrimary(ctx, sc.s.o.heal, sc.primary, ahead)

@@ -219,6 +219,9 @@ func (c *Cluster) Run(name string, args ...string) (string, error) {
 	if c.client != nil {
 		ns = c.client.ns
 	}
+	if env := c.storeEnv(); env != nil {
+		name, args = "env", slices.Concat(env, []string{name}, args)
+	}
 	return ns.output(name, args...)
 }
 

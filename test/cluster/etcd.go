@@ -15,6 +15,8 @@ import (
 	"go.yaml.in/yaml/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+
+	"github.com/pgha/pgha/internal/dcs"
 )
 
 // Etcd is the consensus store of a run.
@@ -22,7 +24,8 @@ type Etcd struct {
 	Members []*EtcdMember
 
 	c      *Cluster
-	client *clientv3.Client
+	client *clientv3.Client // nil unless the store is etcd
+	store  dcs.Store        // nil if it is
 }
 
 // EtcdMember is one etcd process, external or embedded.
@@ -30,6 +33,7 @@ type EtcdMember struct {
 	Name             string
 	Address          string
 	Client, Peer     int // ports
+	third            int // ZooKeeper's election port, or the port of the API server's etcd
 	etcd             *Etcd
 	member           *Member // the host member, if embedded
 	host             *host   // its own namespace, if external and in namespaces
@@ -42,7 +46,7 @@ type EtcdMember struct {
 func (c *Cluster) layoutEtcd() error {
 	c.Etcd = &Etcd{c: c}
 	for i := range c.Options.EtcdMembers {
-		e := &EtcdMember{etcd: c.Etcd, Name: fmt.Sprintf("e%d", i+1), Client: 2379, Peer: 2380}
+		e := &EtcdMember{etcd: c.Etcd, Name: fmt.Sprintf("e%d", i+1), Client: 2379, Peer: 2380, third: 2381}
 		c.Etcd.Members = append(c.Etcd.Members, e)
 		if err := e.layout(c, i); err != nil {
 			return fmt.Errorf("etcd member %s: %w", e.Name, err)
@@ -73,7 +77,9 @@ func (e *EtcdMember) layout(c *Cluster, i int) (err error) {
 	if e.Client, err = c.ports.pick(e.Address, 2379); err != nil {
 		return err
 	}
-	e.Peer, err = c.ports.pick(e.Address, 2380)
+	if e.Peer, err = c.ports.pick(e.Address, 2380); err == nil && !c.Options.Etcd.IsEtcd() {
+		e.third, err = c.ports.pick(e.Address, 2381)
+	}
 	return err
 }
 
@@ -105,6 +111,12 @@ func (e *EtcdMember) section() map[string]any {
 
 // start starts every member and waits until all respond.
 func (e *Etcd) start(ctx context.Context) error {
+	if !e.c.Options.Etcd.IsEtcd() {
+		if err := e.prepareOther(); err != nil {
+			return err
+		}
+		return e.startMembers(ctx)
+	}
 	client, err := clientv3.New(clientv3.Config{
 		Endpoints: e.Endpoints(), DialTimeout: 2 * time.Second, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
@@ -126,6 +138,10 @@ func (e *Etcd) start(ctx context.Context) error {
 	if e.c.Options.Idle && e.c.Options.Etcd == EtcdEmbedded {
 		return nil // embedded members are part of the program under test, which an idle run does not start
 	}
+	return e.startMembers(ctx)
+}
+
+func (e *Etcd) startMembers(ctx context.Context) error {
 	for _, m := range e.Members {
 		if err := m.spawn(); err != nil {
 			return err
@@ -143,6 +159,11 @@ func (e *EtcdMember) spawn() error {
 	c := e.etcd.c
 	s := spec{name: "etcd " + e.Name, log: e.log, dir: c.Dir}
 	switch {
+	case !c.Options.Etcd.IsEtcd():
+		s.path, s.args = e.otherCommand()
+		if e.host != nil {
+			s.ns = e.host.ns
+		}
 	case c.Options.Etcd == EtcdSeparate:
 		if err := e.writeConfig(); err != nil {
 			return err
@@ -249,17 +270,18 @@ func (e *EtcdMember) processes() ([]Process, error) {
 // WaitReady waits until the member responds and reports an etcd leader.
 func (e *EtcdMember) WaitReady(ctx context.Context) error {
 	died := false
-	state, ok := poll(ctx, 20*time.Second, func(ctx context.Context) (bool, string) {
+	timeout := 20 * time.Second
+	if !e.etcd.c.Options.Etcd.IsEtcd() {
+		timeout = storeStartTimeout
+	}
+	state, ok := poll(ctx, timeout, func(ctx context.Context) (bool, string) {
 		if died = e.proc != nil && !e.proc.running(); died {
 			return true, fmt.Sprintf("exited: %v", e.proc.err)
 		}
 		ctx, cancel := context.WithTimeout(ctx, time.Second)
 		defer cancel()
-		status, err := e.etcd.client.Status(ctx, e.endpoint())
-		if err != nil {
-			return false, err.Error()
-		}
-		return status.Leader != 0, fmt.Sprintf("leader %x", status.Leader)
+		_, err := e.status(ctx)
+		return err == nil, fmt.Sprint(err)
 	})
 	if !ok || died {
 		return fmt.Errorf("etcd member %s is not ready: %s\n%s", e.Name, state, tail(e.log, 15))
@@ -274,13 +296,13 @@ func (e *Etcd) Leader(ctx context.Context) (*EtcdMember, error) {
 		var errs []error
 		for _, m := range e.Members {
 			ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-			status, err := e.client.Status(ctx, m.endpoint())
+			leads, err := m.status(ctx)
 			cancel()
 			if err != nil {
 				errs = append(errs, err)
 				continue
 			}
-			if status.Header.MemberId == status.Leader {
+			if leads {
 				leader = m
 				return true, m.Name
 			}
@@ -303,6 +325,11 @@ func (c *Cluster) Key(name string) string { return "/service/" + c.Options.Scope
 func (c *Cluster) Get(ctx context.Context, name string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
+	if c.Etcd.store != nil {
+		snapshot, err := c.Etcd.store.Load(ctx)
+		kv, _ := snapshot.Get(name)
+		return string(kv.Value), err
+	}
 	response, err := c.Etcd.client.Get(ctx, c.Key(name))
 	if err != nil {
 		return "", fmt.Errorf("read %s: %w", name, err)
@@ -315,6 +342,10 @@ func (c *Cluster) Get(ctx context.Context, name string) (string, error) {
 
 // Revision returns the store's revision. Each write increments it; a keep-alive does not.
 func (e *Etcd) Revision(ctx context.Context) (int64, error) {
+	if e.store != nil {
+		snapshot, err := e.store.Load(ctx)
+		return snapshot.Revision, err
+	}
 	response, err := e.client.Get(ctx, "revision")
 	if err != nil {
 		return 0, fmt.Errorf("etcd revision: %w", err)
@@ -323,6 +354,9 @@ func (e *Etcd) Revision(ctx context.Context) (int64, error) {
 }
 
 func (e *Etcd) closeClient() error {
+	if e.store != nil {
+		return e.store.Close()
+	}
 	if e.client == nil {
 		return nil
 	}

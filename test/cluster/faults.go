@@ -384,7 +384,7 @@ func (e *Etcd) majorityOf(ctx context.Context) ([]*EtcdMember, error) {
 func (e *Etcd) verifyUnavailable(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, 300*time.Millisecond)
 	defer cancel()
-	if _, err := e.client.Get(ctx, "proof"); err == nil {
+	if _, err := e.Revision(ctx); err == nil {
 		return fmt.Errorf("etcd still serves reads without quorum")
 	}
 	return nil

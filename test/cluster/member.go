@@ -175,6 +175,7 @@ func (m *Member) Start() error {
 	if m.c.Options.Env != nil {
 		s.env = m.c.Options.Env(m.Name)
 	}
+	s.env = append(m.c.storeEnv(), s.env...)
 	agent, err := start(s)
 	if err != nil {
 		return err

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// EtcdKind selects the program that provides etcd.
+// EtcdKind selects the program that provides the consensus store.
 type EtcdKind uint8
 
 const (
@@ -18,6 +18,9 @@ const (
 	EtcdEmbedded
 	// EtcdSeparate is `pgha-agent etcd` on separate addresses. It is newer than most distributions' etcd.
 	EtcdSeparate
+	// ZooKeeper is Debian's ZooKeeper, and KubernetesAPI one kube-apiserver from the PATH with its own etcd.
+	ZooKeeper
+	KubernetesAPI
 )
 
 // NetworkKind selects how members are connected.
@@ -41,6 +44,8 @@ type Options struct {
 	// embedded.
 	Etcd        EtcdKind
 	EtcdMembers int
+	// ZooKeeperConfig is appended to the configuration of each ZooKeeper server.
+	ZooKeeperConfig string
 	// TLS gives all members a cluster secret (pgha.tls). An external etcd and the SQL clients still use no TLS.
 	TLS bool
 	// HAProxy starts a proxy with a primary and a replica port.
@@ -87,6 +92,15 @@ func (o Options) withDefaults() (Options, error) {
 	}
 	if len(o.Names) == 0 {
 		o.Names = defaultNames()
+	}
+	if o.Etcd == EtcdExternal {
+		var err error
+		if o.Etcd, err = ParseStore(os.Getenv(StoreVariable)); err != nil {
+			return o, err
+		}
+	}
+	if o.Etcd == KubernetesAPI {
+		o.EtcdMembers = 1
 	}
 	if o.EtcdMembers == 0 {
 		o.EtcdMembers = 1

@@ -59,7 +59,7 @@ func (m *Member) addTLS(config map[string]any) {
 		section = map[string]any{}
 		config["pgha"] = section
 	}
-	section["tls"] = map[string]any{"secret_file": m.SecretFile(), "etcd": m.c.Options.Etcd != EtcdExternal}
+	section["tls"] = map[string]any{"secret_file": m.SecretFile(), "etcd": m.c.Options.Etcd != EtcdExternal && m.c.Options.Etcd.IsEtcd()}
 }
 
 // dialMember is like Dial, with TLS if this process has an identity.

@@ -218,16 +218,23 @@ func (m *Member) brief(ctx context.Context, path string) string {
 }
 
 func (c *Cluster) dumpKeys(ctx context.Context) string {
-	if c.Etcd == nil || c.Etcd.client == nil {
+	if c.Etcd == nil || c.Etcd.client == nil && c.Etcd.store == nil {
 		return "no client\n"
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
+	var b strings.Builder
+	if c.Etcd.store != nil {
+		snapshot, err := c.Etcd.store.Load(ctx)
+		for _, kv := range snapshot.KVs {
+			fmt.Fprintf(&b, "%s (rev %d, lease %x) = %.300s\n", kv.Key, kv.ModRevision, kv.Lease, kv.Value)
+		}
+		return fmt.Sprintf("%serror: %v\n", &b, err)
+	}
 	response, err := c.Etcd.client.Get(ctx, "/service/", clientv3.WithPrefix())
 	if err != nil {
 		return err.Error() + "\n"
 	}
-	var b strings.Builder
 	for _, kv := range response.Kvs {
 		fmt.Fprintf(&b, "%s (rev %d, lease %x) = %.300s\n", kv.Key, kv.ModRevision, kv.Lease, kv.Value)
 	}

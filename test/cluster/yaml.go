@@ -48,7 +48,6 @@ func (m *Member) config() map[string]any {
 		"name":      m.Name,
 		"log":       map[string]any{"level": "INFO"},
 		"restapi":   map[string]any{"listen": m.API(), "connect_address": m.API()},
-		"etcd3":     map[string]any{"hosts": m.c.Etcd.Endpoints()},
 		"watchdog":  map[string]any{"mode": "off"},
 		"bootstrap": map[string]any{
 			"dcs":    m.c.dynamic(),
@@ -75,6 +74,8 @@ func (m *Member) config() map[string]any {
 			},
 		},
 	}
+	store, section := o.Etcd.StoreSection(m.c.Etcd.Endpoints())
+	config[store] = section
 	if m.etcd != nil {
 		config["pgha"] = map[string]any{"etcd": m.etcd.section()}
 	}

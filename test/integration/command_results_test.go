@@ -105,7 +105,8 @@ func TestTimeouts_SlowShutdownCheckpoint(t *testing.T) {
 
 // ctlOutput runs a pghactl command on the cluster and returns its standard output and standard error.
 func (s *scenario) ctlOutput(command string, args ...string) (string, error) {
-	out, err := exec.Command(s.Options.Ctl, append([]string{"-c", s.CtlConfig(), command, s.Options.Scope}, args...)...).CombinedOutput()
+	out, err := exec.Command("env", append([]string{"KUBECONFIG=" + s.Kubeconfig(), s.Options.Ctl, "-c", s.CtlConfig(), command, s.Options.Scope},
+		args...)...).CombinedOutput()
 	s.Logf("pghactl %s %s:\n%s", command, strings.Join(args, " "), out)
 	return string(out), err
 }

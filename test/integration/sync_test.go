@@ -350,7 +350,7 @@ func TestFailsafe_EtcdOutage(t *testing.T) {
 	s := newScenario(t, cluster.Options{
 		Network: cluster.Namespaces, HAProxy: true, TTL: 7 * time.Second, DCS: map[string]any{"failsafe_mode": true},
 	})
-	s.step("etcd is down for two TTLs and all members are reachable", func(s *scenario) {
+	s.step("the store is down for several TTLs and all members are reachable", func(s *scenario) {
 		s.waitFailsafeMembers(len(s.Members))
 		w := s.startWriter(cluster.WriterOptions{})
 		witness := s.startWitness()
@@ -358,7 +358,11 @@ func TestFailsafe_EtcdOutage(t *testing.T) {
 		fault := cluster.Mono()
 		_, err := s.Etcd.KillMajority(s.ctx)
 		s.must(err)
-		s.checkUndisturbed(w, old, fault, 2*s.Options.TTL)
+		outage := 2 * s.Options.TTL
+		if !s.Options.Etcd.IsEtcd() { // long enough for several timers of the observers to start again
+			outage *= 3
+		}
+		s.checkUndisturbed(w, old, fault, outage)
 		s.must(s.Etcd.Restore(s.ctx))
 		s.checkUndisturbed(w, old, fault, s.Options.TTL)
 		s.verify(noLoss, fault, w, witness)

@@ -28,6 +28,8 @@ type agent struct {
 	proc
 	store *storeClient
 	inc   string
+	// document is nil without Config.Document.
+	document *documentClient
 
 	leaderSince election.Instant // when the current leader key was first seen
 	set         settings
@@ -70,9 +72,14 @@ func newAgent(n *node) *agent {
 		inc: n.name + "-" + strconv.Itoa(n.agentStarts),
 	}
 	a.store = &storeClient{a: a}
+	var store member.Store = a.store
+	if n.w.cfg.Document {
+		a.document = newDocumentClient(a)
+		store = documentStore{a.document, a.store}
+	}
 	s := adapter{a}
 	a.Member = member.New(member.Options{
-		Name: n.name, Incarnation: a.inc, Runtime: s, Store: a.store, Server: s, Restorer: s, Upgrader: s,
+		Name: n.name, Incarnation: a.inc, Runtime: s, Store: store, Server: s, Restorer: s, Upgrader: s,
 		Peers: s, Reporter: s, Hooks: s,
 		Log: a.logger(),
 	})
@@ -129,6 +136,9 @@ func (a *agent) begin() {
 	a.proc.begin()
 	a.note("agent starts")
 	a.spawn(a.runFencer)
+	if a.document != nil {
+		a.spawn(a.document.keepExpiring)
+	}
 	a.spawn(func(*task) { _ = a.KeepHeartbeat(a.ctx()) })
 	a.decider = a.spawn(func(*task) { _ = a.Decide(a.ctx()) })
 }
@@ -207,6 +217,10 @@ func (a *agent) recordDecision(p *election.Plan) {
 
 // runWatch maintains a watch on the store.
 func (a *agent) runWatch(t *task) {
+	if a.document != nil {
+		a.document.runWatch(t)
+		return
+	}
 	for {
 		a.watchBroken.raised = false
 		since, compacted := a.Known.Revision, a.w.chance(a.w.cfg.Compaction)

@@ -214,7 +214,7 @@ func (c seededBug) config(seed uint64) Config {
 func TestSeededBugs_AreDetected(t *testing.T) {
 	t.Parallel()
 	const limit = 300
-	for _, c := range slices.Concat(leaseBugs(), recoveryBugs(), syncBugs(), restoreBugs(), upgradeBugs()) {
+	for _, c := range slices.Concat(leaseBugs(), recoveryBugs(), syncBugs(), restoreBugs(), upgradeBugs(), documentBugs()) {
 		t.Run(string(c.bug), func(t *testing.T) {
 			t.Parallel()
 			other := map[string]int{}

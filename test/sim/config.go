@@ -66,6 +66,11 @@ type Config struct {
 	Restores bool // see the seed flag of the same name
 	Upgrades bool // likewise
 
+	// Document replaces etcd by one object with compare-and-swap. Repeats is the probability that a proxy repeats a
+	// write, and Webhook the probability that an admission webhook reverts one.
+	Document         bool
+	Repeats, Webhook float64
+
 	Bug Bug
 }
 
@@ -115,6 +120,8 @@ const (
 	SmallDisks = 1 << 50
 	// Health adds cascading standbys, degraded members, crash loops and servers that refuse sessions.
 	Health = 1 << 49
+	// Document runs the agents on the document store (Kubernetes, ZooKeeper) instead of etcd.
+	Document = 1 << 54
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -145,6 +152,9 @@ func (c *Config) lengthen(e *engine) {
 func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.SyncTasks, c.SmallDisks = seed&SyncTasks != 0, seed&SmallDisks != 0
 	c.Restores, c.Upgrades = seed&Restores != 0, seed&Upgrades != 0
+	if c.Document = seed&Document != 0; c.Document {
+		c.TTL, c.Repeats, c.Webhook = max(c.TTL, 5*time.Second), some(e, 0.1), some(e, 0.02)
+	}
 	if seed&Rough != 0 {
 		c.roughen(e)
 	}

@@ -149,7 +149,7 @@ func (w *World) injectMore(kind string, n, other *node) {
 	case "store down":
 		if w.store.up {
 			w.note(-1, "store loses its quorum")
-			w.store.up = false
+			w.store.stop()
 			w.repairAfter(w.faultDuration(), func() {
 				w.note(-1, "store recovers")
 				w.store.recover()
@@ -353,7 +353,7 @@ func (w *World) newStoreLeader() {
 		return
 	}
 	w.note(-1, "store elects a new leader")
-	w.store.up = false
+	w.store.stop()
 	w.repairAfter(w.between(100*time.Millisecond, 1500*time.Millisecond), func() {
 		w.store.recover()
 		for i := range w.nodes {

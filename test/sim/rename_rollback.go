@@ -61,7 +61,7 @@ func (w *World) restoreStore() {
 	if !s.decoded().Leader.Present {
 		return
 	}
-	old, failsafe := content{s.rev, slices.Clone(s.keys), slices.Clone(s.lease)}, s.decoded().Failsafe
+	old, failsafe := content{s.rev, slices.Clone(s.keys), slices.Clone(s.lease), s.object}, s.decoded().Failsafe
 	w.note(-1, "the store is backed up at revision %d", s.rev)
 	w.repairAfter(w.faultDuration()+w.tail(w.cfg.TTL, 4*w.cfg.TTL), func() {
 		if s.era > 0 && (old.rev > s.rev || w.now < s.restored+2*time.Minute) {
@@ -93,6 +93,8 @@ func (s *store) restore(old content) {
 	s.era++
 	s.restored = s.w.now
 	s.content = old
+	s.version++
+	s.restoredVersion = s.version
 	s.cluster, s.deletions = nil, nil
 	s.up = true
 	s.newLeader()

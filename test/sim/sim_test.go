@@ -199,6 +199,8 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with major upgrades", first|Upgrades, seeds/8)
 	all += tryFresh(t, "seeds with little space for WAL", first|Features|SmallDisks, seeds/16)
 	all += tryFresh(t, "seeds with cascades and unhealthy servers", first|Health, seeds/8)
+	all += tryFresh(t, "seeds on the document store", first|Document, seeds/8)
+	all += tryFresh(t, "seeds with rollbacks of the document store", first|Document|Moved, seeds/32)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
 	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(),
 		all.Hours()/(cpuTime(t)-used).Minutes())

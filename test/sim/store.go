@@ -30,6 +30,11 @@ type store struct {
 	votes     []election.Vote   // votes compared by the current transaction, if it acquires the leader key
 	deletions []deletion        // deletions of the leader key, for watches
 	watchers  []*watcher
+
+	// With Config.Document: the version of the object, which never repeats, and its value after the last restore.
+	version, restoredVersion int
+	outage                   outage
+	downSince                time.Duration
 }
 
 // content is the state that a backup contains.
@@ -37,6 +42,7 @@ type content struct {
 	rev   int64
 	keys  []dcs.KV // sorted by key
 	lease []storeLease
+	object
 }
 
 // clusterID is the store's cluster ID. A restore preserves it.
@@ -89,6 +95,9 @@ func (s *store) grant(ttl time.Duration) dcs.Grant {
 
 // extend resets a lease to its full TTL.
 func (s *store) extend(i int) {
+	if s.w.cfg.Document { // the agents end leases
+		return
+	}
 	l := &s.lease[i]
 	l.expires = s.w.now + s.clock.duration(l.ttl)
 	l.grace = s.w.between(0, 500*time.Millisecond)
@@ -158,21 +167,33 @@ func (s *store) apply(t dcs.Txn) (dcs.TxnResult, error) {
 			return dcs.TxnResult{}, dcs.ErrLeaseNotFound
 		}
 	}
-	if writes(t, dcs.KeyLeader) {
-		for _, c := range t.If {
-			if name, is := strings.CutPrefix(c.Key, dcs.PrefixVote); is {
-				vote, _ := s.decoded().Vote(name)
-				s.votes = append(s.votes, vote)
-			}
-		}
-	}
+	s.noteVotes(t)
 	s.write(t.Then)
 	s.votes = nil
 	return dcs.TxnResult{Done: true, Revision: s.rev, RaftTerm: s.term}, nil
 }
 
-// write commits changes as one revision and notifies the checks and the watches.
+// noteVotes records the votes that a transaction compares if it acquires the leader key.
+func (s *store) noteVotes(t dcs.Txn) {
+	for _, c := range t.If {
+		if name, is := strings.CutPrefix(c.Key, dcs.PrefixVote); is && writes(t, dcs.KeyLeader) {
+			vote, _ := s.decoded().Vote(name)
+			s.votes = append(s.votes, vote)
+		}
+	}
+}
+
+// write commits changes as one revision.
 func (s *store) write(ops []dcs.Op) {
+	if s.w.cfg.Document {
+		s.writeDocument(ops)
+	} else {
+		s.writeKeys(ops)
+	}
+}
+
+// writeKeys changes keys, and notifies the checks and the watches.
+func (s *store) writeKeys(ops []dcs.Op) {
 	effect := slices.ContainsFunc(ops, func(op dcs.Op) bool {
 		_, exists := s.find(op.Key)
 		return !op.Delete || exists
@@ -237,8 +258,14 @@ func (s *store) snapshot() dcs.Snapshot {
 	return dcs.Snapshot{Revision: s.rev, ClusterID: clusterID, RaftTerm: s.term, KVs: slices.Clone(s.keys)}
 }
 
+// stop makes the store lose its quorum.
+func (s *store) stop() { s.up, s.downSince = false, s.w.now }
+
 // recover restores the store's quorum, with a new leader.
 func (s *store) recover() {
+	if !s.up {
+		s.outage = outage{s.downSince, s.w.now}
+	}
 	s.up = true
 	s.newLeader()
 }

@@ -58,6 +58,9 @@ func NewWorld(seed uint64, cfg Config, record bool) *World {
 	}
 	w.net = newNetwork(w, cfg.Members)
 	w.store = newStore(w, cfg.Members, rate())
+	if cfg.Document { // the fastest observer determines when a lease can end
+		w.store.clock.rate = trueRate + cfg.Drift
+	}
 	for i := range cfg.Members {
 		n := w.newNode(i, string(rune('a'+i)), clock{base: w.between(time.Second, 100*time.Hour), rate: rate()})
 		if n.tags.FailoverPriority = 1; i < len(cfg.Tags) {

@@ -1,19 +1,24 @@
-// Package consensus opens the consensus store that a configuration specifies. Support for another kind of store would
-// be added here.
+// Package consensus opens the consensus store that a configuration specifies.
 package consensus
 
 import (
+	"fmt"
+	"strings"
+
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/document"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/pki"
 )
 
 // Options holds the settings that do not come from the configuration file. The zero value suits a short-lived program.
 type Options struct {
-	// Discover enables the discovery of etcd members that the configuration does not list (row D-15).
-	Discover bool
+	// Member is set by agents. They discover etcd members that the configuration does not list (row D-15), and in the
+	// other stores they end expired leases.
+	Member bool
 	// ClusterID is the ID of the etcd cluster that was last used, or zero if it is unknown.
 	ClusterID uint64
 	// Login may be nil.
@@ -23,11 +28,35 @@ type Options struct {
 	Log      *zap.Logger
 }
 
-// Open returns a client for the keys under base. The client connects on first use.
-func Open(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
+// Open returns a client for the keys of one cluster. namespace has no trailing slash. The client connects on first use.
+// An error begins with the name of the section that is invalid.
+func Open(s config.Store, namespace, scope string, o Options) (_ dcs.Store, err error) {
+	base := strings.TrimSuffix(namespace+"/"+scope, "/")
+	var transport document.WatchTransport
+	switch {
+	case s.Kubernetes != nil:
+		transport, err = openKubernetes(s.Kubernetes, scope)
+	case s.ZooKeeper != nil:
+		transport, err = openZooKeeper(s.ZooKeeper, base)
+	default:
+		store, err := openEtcd(s.Etcd3, base, o)
+		if err != nil {
+			return nil, fmt.Errorf("etcd3: %w", err)
+		}
+		return store, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return document.Open(document.Options{
+		Transport: transport, Member: o.Member, UsedBefore: o.ClusterID != 0, MinTTL: config.DocumentStoreMinTTL, Log: o.Log,
+	}), nil
+}
+
+func openEtcd(e config.Etcd3, base string, o Options) (*etcd.Store, error) {
 	return etcd.New(etcd.Options{
 		Endpoints: e.Endpoints(), Protocol: e.Protocol, DefaultPort: e.Port, SRV: e.SRV, SRVSuffix: e.SRVSuffix,
-		Discover: o.Discover && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(),
+		Discover: o.Member && !e.UseProxies && e.Proxy == "", Username: e.Username, Password: e.Password.Reveal(),
 		Login: o.Login, Identity: o.Identity,
 		TLS:      etcd.TLS{CAFile: e.CACert, CertFile: e.Cert, KeyFile: e.Key},
 		BasePath: base, Logger: o.Log, ClusterID: o.ClusterID,

@@ -173,7 +173,14 @@ walPersistence:
   accessModes: [ReadWriteOnce] # see persistence
   annotations: {} # see persistence
 
-# The chart deploys etcd unless hosts or srv points to an external etcd (API v3).
+# The consensus store. It cannot be changed while the members are running. See docs/how-to/consensus-store.md.
+store:
+  type: etcd # etcd, kubernetes (a Lease; needs no other pod) or zookeeper
+  # The agents' section zookeeper, for example {hosts: [zk-0.zk:2181]}. For credentials, set PATRONI_ZOOKEEPER_AUTH_DATA
+  # in env; for certificates, use extraVolumes.
+  zookeeper: {}
+
+# With store.type etcd, the chart deploys etcd unless hosts or srv points to an external etcd (API v3).
 etcd:
   replicas: 3 # 1, 3, 5 or 7; can be changed at any time
   # External endpoints, for example [etcd-0.example.com:2379]. For authentication, set PATRONI_ETCD3_USERNAME and

@@ -5,8 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/pgha/pgha/internal/dcs"
@@ -34,8 +36,14 @@ type Harness struct {
 
 const waitTimeout = 15 * time.Second
 
+// Option changes how Run runs the tests.
+type Option uint8
+
+// WithFakeClock runs each test in a synctest bubble.
+const WithFakeClock Option = 1
+
 // Run runs the whole suite. newHarness must return a new, empty store.
-func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
+func Run(t *testing.T, newHarness func(t *testing.T) Harness, options ...Option) {
 	t.Helper()
 	tests := []struct {
 		name string
@@ -62,7 +70,14 @@ func Run(t *testing.T, newHarness func(t *testing.T) Harness) {
 		{"closing a store ends its watches", testClose},
 	}
 	for _, tc := range tests {
-		t.Run(tc.name, func(t *testing.T) { tc.run(t, newHarness(t)) })
+		t.Run(tc.name, func(t *testing.T) {
+			run := func(t *testing.T) { tc.run(t, newHarness(t)) }
+			if slices.Contains(options, WithFakeClock) {
+				synctest.Test(t, run)
+			} else {
+				run(t)
+			}
+		})
 	}
 }
 

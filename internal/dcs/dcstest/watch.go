@@ -210,3 +210,15 @@ func testClose(t *testing.T, h Harness) {
 		}
 	}
 }
+
+// ForgetDeletions implements Harness.Compact for a store that retains only its latest deletions.
+func ForgetDeletions(t *testing.T, s dcs.Store) {
+	t.Helper()
+	var create, drop dcs.Txn
+	for i := range 100 {
+		key := fmt.Sprint("pgha/filler-", i)
+		create.Then, drop.Then = append(create.Then, dcs.Op{Key: key}), append(drop.Then, dcs.Op{Key: key, Delete: true})
+	}
+	must(t, s, create)
+	must(t, s, drop)
+}

@@ -2,7 +2,6 @@ package etcd_test
 
 import (
 	"fmt"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -21,46 +20,29 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 type harness struct {
 	server  string
 	base    string
-	mu      sync.Mutex
-	proxies map[dcs.Store]*proxy
+	proxies dcstest.Proxies
 }
 
 func (h *harness) open(t *testing.T) dcs.Store {
 	t.Helper()
-	p := newProxy(t, h.server)
+	p := dcstest.NewProxy(t, h.server)
 	s, err := etcd.New(etcd.Options{
-		Endpoints: []string{p.addr()}, BasePath: h.base, RequestTimeout: 3 * time.Second, Logger: zaptest.NewLogger(t),
+		Endpoints: []string{p.Addr()}, BasePath: h.base, RequestTimeout: 3 * time.Second, Logger: zaptest.NewLogger(t),
 		WatchProbe: 300 * time.Millisecond, WatchTimeout: 300 * time.Millisecond,
 	})
 	if err != nil {
 		t.Fatal(err)
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.proxies[s] = p
+	h.proxies.Add(s, p)
 	return s
-}
-
-func (h *harness) disturb(s dcs.Store, m mode) func() {
-	h.mu.Lock()
-	p := h.proxies[s]
-	h.mu.Unlock()
-	p.set(m)
-	return func() { p.set(passing) }
 }
 
 func conformance(server string, count *atomic.Int32, compact, restart func(*testing.T)) func(*testing.T) dcstest.Harness {
 	return func(t *testing.T) dcstest.Harness {
-		h := &harness{server: server, base: fmt.Sprintf("/service/t%d", count.Add(1)), proxies: map[dcs.Store]*proxy{}}
+		h := &harness{server: server, base: fmt.Sprintf("/service/t%d", count.Add(1))}
 		return dcstest.Harness{
 			TTL: 2 * time.Second, Open: h.open, Pass: pass, Compact: compact, Restart: restart,
-			Interrupt: func(_ *testing.T, s dcs.Store) func() { return h.disturb(s, refusing) },
-			LoseResponse: func(_ *testing.T, s dcs.Store, done bool) func() {
-				if done {
-					return h.disturb(s, droppingResponses)
-				}
-				return h.disturb(s, droppingRequests)
-			},
+			Interrupt: h.proxies.Interrupt, LoseResponse: h.proxies.LoseResponse,
 		}
 	}
 }

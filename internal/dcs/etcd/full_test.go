@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/dcstest"
 )
 
 // etcd applies the writes that exceed its quota but returns "no space". ErrUnavailable must still mean that the write
@@ -18,7 +19,7 @@ func TestApply_FullStoreReportsTrueOutcome(t *testing.T) {
 	var denied, unknown int
 	for range 5 {
 		th := &three{nodes: startCluster(t, 1, "--quota-backend-bytes=2097152")}
-		th.proxies = append(th.proxies, newProxy(t, th.nodes[0].client))
+		th.proxies = append(th.proxies, dcstest.NewProxy(t, th.nodes[0].client))
 		s := th.store(t, nil)
 		errs := map[string]error{}
 		for round := 0; len(errs) == 0; round++ {

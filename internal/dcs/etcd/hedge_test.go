@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap/zaptest"
 
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/dcstest"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -18,14 +19,14 @@ import (
 // three is a three-member cluster with a proxy in front of each member. Its stores prefer the first.
 type three struct {
 	nodes   []*node
-	proxies []*proxy
+	proxies []*dcstest.Proxy
 }
 
 func startThree(t *testing.T) *three {
 	t.Helper()
 	th := &three{nodes: startCluster(t, 3)}
 	for _, nd := range th.nodes {
-		th.proxies = append(th.proxies, newProxy(t, nd.client))
+		th.proxies = append(th.proxies, dcstest.NewProxy(t, nd.client))
 	}
 	return th
 }
@@ -34,7 +35,7 @@ func (th *three) store(t *testing.T, change func(*etcd.Options)) *etcd.Store {
 	t.Helper()
 	o := etcd.Options{BasePath: fmt.Sprintf("/service/%s", t.Name()), Logger: zaptest.NewLogger(t)}
 	for _, p := range th.proxies {
-		o.Endpoints = append(o.Endpoints, p.addr())
+		o.Endpoints = append(o.Endpoints, p.Addr())
 	}
 	if change != nil {
 		change(&o)
@@ -53,7 +54,7 @@ func (th *three) store(t *testing.T, change func(*etcd.Options)) *etcd.Store {
 
 func (th *three) restore() {
 	for _, p := range th.proxies {
-		p.set(passing)
+		p.Set(dcstest.Passing)
 	}
 }
 
@@ -97,7 +98,7 @@ func TestHedge_HalfOpenEndpoint(t *testing.T) {
 			return err
 		}},
 	}
-	for _, m := range []mode{hanging, droppingResponses} {
+	for _, m := range []dcstest.Mode{dcstest.Hanging, dcstest.DroppingResponses} {
 		for _, c := range calls {
 			t.Run(fmt.Sprintf("mode %d %s", m, c.name), func(t *testing.T) {
 				s := th.store(t, nil)
@@ -113,9 +114,9 @@ func TestHedge_HalfOpenEndpoint(t *testing.T) {
 					t.Fatal(err)
 				}
 				rev = res.Revision
-				th.proxies[0].set(m) // the preferred endpoint, with its connection open
+				th.proxies[0].Set(m) // the preferred endpoint, with its connection open
 				defer th.restore()
-				if m == droppingResponses && c.name == "conditional write" {
+				if m == dcstest.DroppingResponses && c.name == "conditional write" {
 					// The first attempt is applied and its response lost, so the condition of the second fails. The
 					// outcome is unknown.
 					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
@@ -139,13 +140,13 @@ func TestHedge_HalfOpenEndpoint(t *testing.T) {
 
 func TestWatch_LeavesUnresponsiveEndpoint(t *testing.T) {
 	th := startThree(t)
-	for _, m := range []mode{hanging, refusing} {
+	for _, m := range []dcstest.Mode{dcstest.Hanging, dcstest.Refusing} {
 		other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
 		s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchTimeout = 500*time.Millisecond, 500*time.Millisecond })
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		updates := s.Watch(ctx)
 		<-updates
-		th.proxies[0].set(m)
+		th.proxies[0].Set(m)
 		begin := time.Now()
 		want := fmt.Sprint("mode", m)
 		if _, err := other.Apply(ctx, dcs.PutConfig([]byte(want))); err != nil {
@@ -180,7 +181,7 @@ func TestWatch_LeavesEndpointThatFailsOtherRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	<-updates // the stream is established
-	th.proxies[0].set(hanging)
+	th.proxies[0].Set(dcstest.Hanging)
 	if _, err := other.Apply(ctx, dcs.PutConfig([]byte("after"))); err != nil {
 		t.Fatal(err)
 	}
@@ -257,7 +258,7 @@ func TestStore_UnavailableWithoutMajority(t *testing.T) {
 func TestApply_RetriesUnsentWrite(t *testing.T) {
 	th := startThree(t)
 	for _, p := range th.proxies[:2] {
-		p.set(refusing)
+		p.Set(dcstest.Refusing)
 	}
 	s := th.store(t, nil)
 	within(t, "unconditional write", time.Second, func(ctx context.Context) error {

@@ -4,10 +4,10 @@ errors cannot carry a hint. It rejects all other unknown names. */}}
 # Patroni's chart
 replicaCount: use replicas
 persistentVolume: use persistence, which has the same keys
-kubernetes: the Kubernetes API is not supported as a DCS yet; the chart deploys etcd (etcd.replicas)
+kubernetes: use store.type=kubernetes, or remove this value to use the bundled etcd
 consul: Consul is not supported; remove this value to use the bundled etcd, or set etcd.hosts
 affinityTemplate: use affinity, antiAffinity or zones
-zookeeper: ZooKeeper is not supported; remove this value to use the bundled etcd, or set etcd.hosts
+zookeeper: use store.type=zookeeper and store.zookeeper.hosts, or remove this value to use the bundled etcd
 walE: use backup; the image contains pgBackRest, and backup.replicas has the two thresholds
 etcd.enable: &etcd remove this value; the chart deploys etcd unless etcd.hosts or etcd.srv is set
 etcd.deployChart: *etcd
@@ -82,7 +82,6 @@ settings.pgha.auto_restart: use autoRestart
 settings.pgha.backup: use backup
 settings.pgha.restore: use restore
 settings.standby_cluster: use standby
-store: use etcd
 shareProcessNamespace: remove this value; the fencer must be PID 1 of its container
 {{- end }}
 
@@ -108,6 +107,7 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- if not (has (int $v.etcd.replicas) (list 1 3 5 7)) }}
 {{- $errors = append $errors (list "etcd.replicas" $v.etcd.replicas "must be 1, 3, 5 or 7; an even number does not improve fault tolerance") }}
 {{- end }}
+{{- $errors = concat $errors (include "pgha.checkStore" . | fromJsonArray) }}
 {{- if and $v.etcd.hosts $v.etcd.srv }}
 {{- $errors = append $errors (list "etcd.srv" $v.etcd.srv "conflicts with etcd.hosts; set only one of them") }}
 {{- end }}

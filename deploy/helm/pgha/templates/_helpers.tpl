@@ -21,7 +21,7 @@
 {{- end }}
 
 {{- define "pgha.deploysEtcd" -}}
-{{ if not (or .Values.etcd.hosts .Values.etcd.srv) }}true{{ end }}
+{{ if and (eq .Values.store.type "etcd") (not (or .Values.etcd.hosts .Values.etcd.srv)) }}true{{ end }}
 {{- end }}
 
 {{/* The Secret with the certificate of the members and the bundled etcd, or empty if they use a cluster secret. */}}
@@ -197,7 +197,7 @@ lifecycle: {preStop: {exec: {command: [bash, -c, "while : </dev/tcp/127.0.0.1/{{
 {{/* Pod annotations: (list $ SETTINGS). The hash triggers a rolling update for settings that are read only at startup. */}}
 {{- define "pgha.annotations" -}}
 {{- $v := (index . 0).Values -}}
-pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv | toJson | sha256sum | trunc 16 | quote }}
+pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv $v.store | toJson | sha256sum | trunc 16 | quote }}
 {{- with $v.podAnnotations }}
 {{ toYaml . }}
 {{- end }}

@@ -4,10 +4,17 @@ apiVersion: v1
 kind: ConfigMap
 metadata: {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
 data:
+  store: {{ .Values.store.type }}
   pgha.yml: |
     scope: {{ include "pgha.scope" . | quote }}
     restapi:
       listen: 0.0.0.0:8008
+{{- if eq .Values.store.type "kubernetes" }}
+    kubernetes:
+      labels: {pgha/release: {{ quote .Release.Name }}}
+{{- else if eq .Values.store.type "zookeeper" }}
+    zookeeper: {{ toJson .Values.store.zookeeper }}
+{{- else }}
     etcd3:
 {{- with .Values.etcd.srv }}
       srv: {{ quote . }}
@@ -19,6 +26,7 @@ data:
       cacert: /etc/pgha-etcd-tls/ca.crt
       cert: /etc/pgha-etcd-tls/tls.crt
       key: /etc/pgha-etcd-tls/tls.key
+{{- end }}
 {{- end }}
     postgresql:
       listen: "*:5432"

@@ -161,8 +161,8 @@ spec:
         - name: gateway
           {{- include "pgha.container" (list $ (include "pgha.helperResources" $ | fromYaml) false) | nindent 10 }}
           command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
-{{- if .Values.pooler.enabled }}
-          # A leader that is stopping needs the addresses of the poolers.
+{{- if or .Values.pooler.enabled (eq .Values.store.type "kubernetes") }}
+          # A leader that is stopping needs the addresses of the poolers, and the Lease.
           {{ include "pgha.outlive" 8008 }}
 {{- end }}
           volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $token }}]

@@ -65,6 +65,18 @@ rules:
 {{- end }}
 {{- end }}
     verbs: [get, patch]
+{{- if eq $v.store.type "kubernetes" }}{{ $scope := include "pgha.scope" . }}
+  # The consensus store. The agents create the Lease with PUT, so its name limits that too.
+  - apiGroups: [coordination.k8s.io]
+    resources: [leases]
+    resourceNames: [{{ $scope }}]
+    verbs: [get, watch, create, update]
+  # The agents do not lead while a Patroni holds its lock, and take over its settings.
+  - apiGroups: [""]
+    resources: [configmaps, endpoints]
+    resourceNames: [{{ $scope }}, {{ $scope }}-leader, {{ $scope }}-config, {{ $scope }}-sync]
+    verbs: [get]
+{{- end }}
   # Problems are published as Events, which `kubectl describe pod` shows. The agents use the core API, because a
   # namespace administrator cannot grant permissions for events.k8s.io.
   - apiGroups: [""]

@@ -1,0 +1,35 @@
+{{/* Returns the errors in the values of the consensus store. */}}
+{{- define "pgha.checkStore" -}}
+{{- $v := .Values }}{{ $type := $v.store.type }}{{ $errors := list }}
+{{- if and (eq $type "zookeeper") (not $v.store.zookeeper.hosts) }}
+{{- $errors = append $errors (list "store.zookeeper.hosts" list "is required with store.type=zookeeper") }}
+{{- end }}
+{{- if and (ne $type "zookeeper") $v.store.zookeeper }}
+{{- $errors = append $errors (list "store.zookeeper" "…" "requires store.type=zookeeper") }}
+{{- end }}
+{{- if hasKey $v.store.zookeeper "auth_data" }}
+{{- $errors = append $errors (list "store.zookeeper.auth_data" "…" "would be stored in a ConfigMap; set PATRONI_ZOOKEEPER_AUTH_DATA in env, from a Secret") }}
+{{- end }}
+{{- if ne $type "etcd" }}
+{{- with $v.etcd.hosts | default $v.etcd.srv }}
+{{- $errors = append $errors (list "etcd" . (printf "conflicts with store.type=%s" $type)) }}
+{{- end }}
+{{- if lt (int ($v.settings.ttl | default 30)) 5 }}
+{{- $errors = append $errors (list "settings.ttl" $v.settings.ttl (printf "must be at least 5 with store.type=%s" $type)) }}
+{{- end }}
+{{- end }}
+{{- if and (eq $type "kubernetes") (not (regexMatch "^[a-z0-9]([-a-z0-9]{0,54}[a-z0-9])?$" (include "pgha.scope" .))) }}
+{{- $errors = append $errors (list "scope" (include "pgha.scope" .) "names the Lease, so it must have at most 56 lower-case letters, digits and hyphens") }}
+{{- end }}
+{{- /* During a rolling update, members in two stores would each elect a primary. */}}
+{{- $name := include "pgha.name" . }}
+{{- $installed := $type }}{{ with lookup "v1" "ConfigMap" .Release.Namespace $name }}{{ $installed = dig "data" "store" "etcd" . }}{{ end }}
+{{- if ne $installed $type }}
+{{- range include "pgha.statefulSets" . | fromJsonArray }}
+{{- if lookup "apps/v1" "StatefulSet" $.Release.Namespace . | dig "status" "replicas" 0 }}
+{{- $errors = append $errors (list "store.type" $type (printf "the members of %s are running with %s; stop them first with shutdown=true" . $installed)) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- toJson $errors }}
+{{- end }}

@@ -1,0 +1,197 @@
+package config
+
+import (
+	"cmp"
+	"fmt"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// DocumentStoreMinTTL is the shortest ttl with Kubernetes or ZooKeeper as the consensus store. The API server's own
+// objective allows a second for a write, and a renewal needs time for a second attempt.
+const DocumentStoreMinTTL = 5 * time.Second
+
+const portZooKeeper = 2181
+
+// Store holds the sections that locate the consensus store. Etcd3 applies if the other two are nil.
+type Store struct {
+	Etcd3      Etcd3
+	Kubernetes *KubernetesStore
+	ZooKeeper  *ZooKeeper
+}
+
+// Store returns the settings of the consensus store.
+func (c *Config) Store() Store { return Store{c.Etcd3, c.Kubernetes, c.ZooKeeper} }
+
+// IsEtcd reports whether the store is etcd.
+func (s Store) IsEtcd() bool { return s.Kubernetes == nil && s.ZooKeeper == nil }
+
+// KubernetesStore is the kubernetes section (rows K). It makes a Lease that is named after the scope the consensus
+// store.
+type KubernetesStore struct {
+	// Namespace defaults to that of the pod or of the kubeconfig context.
+	Namespace string `yaml:"namespace"`
+	// Context selects a context of the kubeconfig.
+	Context string `yaml:"context"`
+	// Labels are set on the Lease, together with the label ScopeLabel, whose value is the scope.
+	Labels     map[string]string `yaml:"labels"`
+	ScopeLabel string            `yaml:"scope_label"`
+	// UseEndpoints selects where pgha looks for the lock and the settings of a Patroni cluster.
+	UseEndpoints bool `yaml:"use_endpoints"`
+	// These are the defaults of the same keys in pgha.kubernetes, if the member is named like a pod of a StatefulSet.
+	RoleLabel          string `yaml:"role_label"`
+	LeaderLabelValue   string `yaml:"leader_label_value"`
+	FollowerLabelValue string `yaml:"follower_label_value"`
+}
+
+// ZooKeeper is the zookeeper section.
+type ZooKeeper struct {
+	// Hosts lists host:port addresses. Load adds the default port.
+	Hosts       []string `yaml:"hosts"`
+	UseSSL      bool     `yaml:"use_ssl"`
+	CACert      string   `yaml:"cacert"`
+	Cert        string   `yaml:"cert"`
+	Key         string   `yaml:"key"`
+	KeyPassword Secret   `yaml:"key_password"`
+	// Verify is true by default.
+	Verify *bool `yaml:"verify"`
+	// SetACLs maps principals to comma-separated permissions.
+	SetACLs  map[string]string `yaml:"set_acls"`
+	AuthData ZooKeeperAuth     `yaml:"auth_data"`
+}
+
+// SetHosts sets Hosts, and adds the default port where it is missing.
+func (z *ZooKeeper) SetHosts(hosts []string) {
+	z.Hosts = nil
+	for _, host := range hosts {
+		z.Hosts = append(z.Hosts, withPort(host, portZooKeeper))
+	}
+}
+
+// ZooKeeperAuth holds credentials by authentication scheme.
+type ZooKeeperAuth struct {
+	// Digest is "user:password".
+	Digest Secret `yaml:"digest"`
+	// SASL is accepted only in order to refuse it.
+	SASL Secret `yaml:"sasl"`
+}
+
+// storeVariables lists the variables of the kubernetes and zookeeper sections.
+func storeVariables() (list []variable) {
+	for section, names := range map[string][]string{
+		"kubernetes": {
+			"namespace", "context", "labels", "scope_label", "use_endpoints", "role_label", "leader_label_value",
+			"follower_label_value", "standby_leader_label_value", "tmp_role_label", "bootstrap_labels", "pod_ip", "ports",
+			"cacert", "retriable_http_codes", "bypass_api_service",
+		},
+		"zookeeper": {"hosts", "use_ssl", "cacert", "cert", "key", "key_password", "verify", "set_acls", "auth_data"},
+	} {
+		for _, name := range names {
+			list = append(list, variable{strings.ToUpper(section + "_" + name), section + "." + name})
+		}
+	}
+	return list
+}
+
+// ignoredStoreKeys lists the keys of Patroni's kubernetes section that have no effect.
+func ignoredStoreKeys() map[string]string {
+	const byLabel = "pgha writes no Endpoints; give the Service a selector for the role label"
+	return map[string]string{
+		"kubernetes.pod_ip":                     byLabel,
+		"kubernetes.ports":                      byLabel,
+		"kubernetes.standby_leader_label_value": "a standby leader gets leader_label_value",
+		"kubernetes.tmp_role_label":             "pgha sets only role_label",
+		"kubernetes.bootstrap_labels":           "pgha sets only role_label",
+		"kubernetes.cacert":                     "the CA certificate comes from the service account or the kubeconfig",
+		"kubernetes.retriable_http_codes":       "a failed renewal is always repeated while the lease lasts",
+		"kubernetes.bypass_api_service":         "pgha opens a new connection after each failed request",
+	}
+}
+
+// modernizeZooKeeper parses auth_data if it is given as one string, as in an environment variable.
+func modernizeZooKeeper(root *node) {
+	section := root.get("zookeeper")
+	if auth := section.get("auth_data"); auth != nil && auth.kind == scalarNode {
+		parsed, err := parsePairs(auth.text, auth.origin)
+		if err != nil { // the value must not appear in the error message
+			parsed = newText("(hidden)", auth.origin)
+		}
+		section.set("auth_data", parsed)
+	}
+}
+
+// statefulSetPod matches the name of a pod of a StatefulSet.
+var statefulSetPod = regexp.MustCompile(`.-[0-9]+$`)
+
+func (c *Config) completeStore() {
+	if z := c.ZooKeeper; z != nil {
+		z.SetHosts(z.Hosts)
+	}
+	k, own := c.Kubernetes, &c.Pgha.Kubernetes
+	if k == nil {
+		return
+	}
+	k.ScopeLabel = cmp.Or(k.ScopeLabel, "cluster-name")
+	if own.RoleLabel == "" && k.Context == "" && statefulSetPod.MatchString(c.Name) {
+		own.RoleLabel = cmp.Or(k.RoleLabel, "role")
+		own.LeaderLabelValue = cmp.Or(k.LeaderLabelValue, own.LeaderLabelValue)
+		own.FollowerLabelValue = cmp.Or(k.FollowerLabelValue, own.FollowerLabelValue)
+	}
+}
+
+// objectName matches a name that is valid both for a Kubernetes object and as a label value.
+var objectName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9.]{0,61}[a-z0-9])?$`)
+
+// store checks the section of the consensus store.
+func (v *validator) store() {
+	switch c := v.c; {
+	case c.Store().IsEtcd():
+		v.etcd()
+		return
+	case c.Pgha.Etcd.Enabled:
+		v.bad("pgha.etcd.enabled", "true", "expected false, because another consensus store is configured")
+	case c.ZooKeeper != nil:
+		v.zooKeeper(c.ZooKeeper)
+	case c.Scope != "" && !objectName.MatchString(c.Scope):
+		v.bad("scope", c.Scope, "expected at most 63 lower-case letters, digits, dots and hyphens, because it names a Kubernetes Lease")
+	}
+	if b := v.c.Bootstrap; b != nil {
+		if err := CheckDocumentStoreTTL(b.DCS); err != nil {
+			v.bad("bootstrap.dcs.ttl", fmt.Sprint(b.DCS["ttl"]), err.Error())
+		}
+	}
+}
+
+func (v *validator) zooKeeper(z *ZooKeeper) {
+	if len(z.Hosts) == 0 {
+		v.missing("zookeeper.hosts", "the servers, e.g. [10.0.0.1:2181, 10.0.0.2:2181, 10.0.0.3:2181]")
+	}
+	for i, address := range z.Hosts {
+		if host, _, err := SplitHostPort(address, portZooKeeper); err != nil || isAnyHost(host) || strings.Contains(address, "/") {
+			v.bad(fmt.Sprintf("zookeeper.hosts[%d]", i), address, wantHostPort+"2181; set a path with namespace")
+		}
+	}
+	v.pair("zookeeper", "cert", z.Cert, "key", z.Key)
+	if !z.UseSSL && (z.CACert != "" || z.Cert != "") {
+		v.warn("zookeeper.use_ssl", "the connection is not encrypted, although certificates are given")
+	}
+	if digest := z.AuthData.Digest; digest.IsSet() && !strings.Contains(digest.Reveal(), ":") {
+		v.bad("zookeeper.auth_data.digest", "(hidden)", "expected user:password")
+	}
+	if z.AuthData.SASL.IsSet() {
+		v.bad("zookeeper.auth_data.sasl", "(hidden)", "pgha does not support SASL: use digest, or a client certificate")
+	}
+}
+
+// CheckDocumentStoreTTL returns an error if a dynamic configuration sets a ttl below DocumentStoreMinTTL.
+func CheckDocumentStoreTTL(dynamic map[string]any) error {
+	if dynamic["ttl"] == nil {
+		return nil
+	}
+	least := int64(DocumentStoreMinTTL / time.Second)
+	if ttl, err := parseInt(fmt.Sprint(dynamic["ttl"])); err == nil && ttl < least {
+		return fmt.Errorf("expected at least %d with Kubernetes or ZooKeeper as the consensus store; only etcd supports a shorter ttl", least)
+	}
+	return nil
+}

@@ -1,0 +1,207 @@
+package document
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+)
+
+// Numbers of past events that a document retains.
+const (
+	keptDeletions = 32
+	keptWriters   = 32
+)
+
+// Document is the state of one cluster. Its methods do not modify slices in place, so a shallow copy can be changed.
+type Document struct {
+	// ID is chosen at random when the document is created.
+	ID uint64
+	// Sequence counts the writes of the document, and Revision only those that changed a key.
+	Sequence, Revision int64
+	// Keys is sorted by key.
+	Keys   []dcs.KV
+	Leases []Lease
+	// Deletions lists the latest deletions of keys, oldest first. Forgotten is the revision of the newest deletion that
+	// is no longer listed.
+	Deletions []Deletion
+	Forgotten int64
+	// Writers holds the random tokens of the latest writes. The last one belongs to the write numbered Sequence.
+	Writers []uint64
+	// StalePatroniLock is the stamp of a Patroni leader lock that was observed to have expired.
+	StalePatroniLock string
+}
+
+// Lease is a lease in a Document.
+type Lease struct {
+	ID  election.LeaseID
+	TTL time.Duration
+	// Renewals counts the keep-alives that were written, and the writes of keys that are attached to the lease.
+	Renewals int64
+}
+
+// Deletion is a deleted key with its last lease and revisions. Only the leader key keeps its value.
+type Deletion struct {
+	dcs.KV
+	Revision int64
+}
+
+func (d *Document) find(key string) (int, bool) {
+	return slices.BinarySearchFunc(d.Keys, key, func(kv dcs.KV, key string) int { return cmp.Compare(kv.Key, key) })
+}
+
+// Get returns a key and whether it exists.
+func (d *Document) Get(key string) (kv dcs.KV, exists bool) {
+	i, exists := d.find(key)
+	if exists {
+		kv = d.Keys[i]
+	}
+	return kv, exists
+}
+
+// Lease returns a lease and whether it exists.
+func (d *Document) Lease(id election.LeaseID) (Lease, bool) {
+	if i := slices.IndexFunc(d.Leases, func(l Lease) bool { return l.ID == id }); i >= 0 {
+		return d.Leases[i], true
+	}
+	return Lease{}, false
+}
+
+// Apply executes a transaction, and reports whether its conditions held. It returns dcs.ErrLeaseNotFound, and changes
+// nothing, if a key is to be attached to a lease that does not exist.
+func (d *Document) Apply(txn dcs.Txn) (done bool, err error) {
+	for _, c := range txn.If {
+		if !c.Holds(d.Get(c.Key)) {
+			return false, nil
+		}
+	}
+	effect := false
+	for _, op := range txn.Then {
+		if _, alive := d.Lease(op.Lease); op.Lease != 0 && !alive {
+			return false, dcs.ErrLeaseNotFound
+		}
+		_, exists := d.find(op.Key)
+		effect = effect || exists || !op.Delete
+	}
+	if effect {
+		d.Revision++
+		d.Keys = slices.Clone(d.Keys)
+		for _, op := range txn.Then {
+			d.change(op)
+		}
+	}
+	return true, nil
+}
+
+func (d *Document) change(op dcs.Op) {
+	i, exists := d.find(op.Key)
+	kv := dcs.KV{Key: op.Key, Value: slices.Clone(op.Value), CreateRevision: d.Revision, ModRevision: d.Revision, Lease: op.Lease}
+	switch {
+	case op.Delete && exists:
+		d.recordDeletion(d.Keys[i])
+		d.Keys = slices.Delete(d.Keys, i, i+1)
+	case op.Delete:
+	case exists:
+		kv.CreateRevision = d.Keys[i].CreateRevision
+		d.Keys[i] = kv
+	default:
+		d.Keys = slices.Insert(d.Keys, i, kv)
+	}
+	if !op.Delete {
+		// The holder may count from a keep-alive that was not written (see lifetime), so the observers must start again
+		// when the lease gains a key.
+		d.renew(op.Lease)
+	}
+}
+
+func (d *Document) recordDeletion(kv dcs.KV) {
+	if kv.Key != dcs.KeyLeader {
+		kv.Value = nil
+	}
+	d.Deletions = append(slices.Clip(d.Deletions), Deletion{kv, d.Revision})
+	if len(d.Deletions) > keptDeletions {
+		d.Forgotten, d.Deletions = d.Deletions[0].Revision, d.Deletions[1:]
+	}
+}
+
+// Grant adds a lease.
+func (d *Document) Grant(id election.LeaseID, ttl time.Duration) {
+	d.Leases = append(slices.Clip(d.Leases), Lease{ID: id, TTL: ttl})
+}
+
+func (d *Document) renew(id election.LeaseID) {
+	if i := slices.IndexFunc(d.Leases, func(l Lease) bool { return l.ID == id }); i >= 0 {
+		d.Leases = slices.Clone(d.Leases)
+		d.Leases[i].Renewals++
+	}
+}
+
+// end removes a lease and deletes its keys in one revision.
+func (d *Document) end(id election.LeaseID) {
+	var txn dcs.Txn
+	for _, kv := range d.Keys {
+		if kv.Lease == id {
+			txn.Then = append(txn.Then, dcs.Op{Key: kv.Key, Delete: true})
+		}
+	}
+	_, _ = d.Apply(txn) // deletions without conditions cannot fail
+	d.Leases = slices.DeleteFunc(slices.Clone(d.Leases), func(l Lease) bool { return l.ID == id })
+}
+
+// critical reports whether a key other than a member key is attached to the lease. Such a key, above all the leader
+// key, must be deleted promptly when its holder fails.
+func (d *Document) critical(id election.LeaseID) bool {
+	return slices.ContainsFunc(d.Keys, func(kv dcs.KV) bool {
+		return kv.Lease == id && !strings.HasPrefix(kv.Key, dcs.PrefixMembers)
+	})
+}
+
+// writeInterval is how long after a written renewal the keep-alives of a lease that is not critical need only a read.
+// This halves the writes of an idle cluster.
+func writeInterval(ttl time.Duration) time.Duration { return ttl + ttl/4 }
+
+// lifetime returns how long the counter of a lease must stay unchanged before the lease may be ended. This is at least
+// the TTL after any successful keep-alive, whether it was written or not.
+func (d *Document) lifetime(l Lease) time.Duration {
+	if d.critical(l.ID) {
+		return l.TTL
+	}
+	return writeInterval(l.TTL) + l.TTL
+}
+
+// Sign makes d the successor of the document that it was copied from, written by the request with the given token.
+func (d *Document) Sign(token uint64) {
+	d.Sequence++
+	d.Writers = append(slices.Clip(d.Writers[max(0, len(d.Writers)-keptWriters+1):]), token)
+}
+
+// writerOf returns the token of the write with the given sequence number, if the document still lists it.
+func (d *Document) writerOf(sequence int64) (token uint64, known bool) {
+	i := int64(len(d.Writers)) - 1 - (d.Sequence - sequence)
+	if i < 0 || i >= int64(len(d.Writers)) {
+		return 0, false
+	}
+	return d.Writers[i], true
+}
+
+// vanishedSince returns the keys that were deleted after the earlier document, as dcs.Update.Vanished defines them.
+// replaced is true if d does not descend from earlier.
+func (d *Document) vanishedSince(earlier *Document, replaced bool) (vanished []dcs.KV) {
+	if replaced || earlier.Revision < d.Forgotten {
+		for _, old := range earlier.Keys {
+			if kv, exists := d.Get(old.Key); !exists || kv.CreateRevision != old.CreateRevision {
+				vanished = append(vanished, dcs.KV{Key: old.Key})
+			}
+		}
+		return vanished
+	}
+	for _, deletion := range d.Deletions {
+		if deletion.Revision > earlier.Revision {
+			vanished = append(vanished, deletion.KV)
+		}
+	}
+	return vanished
+}

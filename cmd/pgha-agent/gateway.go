@@ -18,7 +18,8 @@ import (
 )
 
 func newGatewayCommand() *cobra.Command {
-	return &cobra.Command{
+	var lease string
+	cmd := &cobra.Command{
 		Use:   "gateway SOCKET ROLE_LABEL",
 		Short: "Send an agent's requests to the Kubernetes API server",
 		Long: `Runs in the only container of a member's pod that has the service account's token. On a Unix socket
@@ -47,7 +48,7 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 			if err != nil {
 				return err
 			}
-			server := &http.Server{Handler: api.Gateway(args[1]), ReadHeaderTimeout: 5 * time.Second}
+			server := &http.Server{Handler: api.Gateway(args[1], lease), ReadHeaderTimeout: 5 * time.Second}
 			context.AfterFunc(ctx, func() { _ = server.Close() })
 			if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
 				return err
@@ -55,4 +56,6 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 			return nil
 		},
 	}
+	cmd.Flags().StringVar(&lease, "lease", "", "also allow the use of the Lease with this `name` as the consensus store")
+	return cmd
 }

@@ -195,7 +195,8 @@ func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login 
 		identity = nil
 	}
 	return consensus.Open(c.Store(), c.Namespace, c.Scope, consensus.Options{
-		Member: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Login: login, Identity: identity, Log: log,
+		Member: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Installation: c.Pgha.Installation,
+		Login: login, Identity: identity, Log: log,
 	})
 }
 

@@ -145,6 +145,9 @@ var objectName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9.]{0,61}[a-z0-9])?$`)
 
 // store checks the section of the consensus store.
 func (v *validator) store() {
+	if n := v.c.Pgha.BootstrapMembers; n < 0 {
+		v.bad("pgha.bootstrap_members", fmt.Sprint(n), "expected the number of members of the cluster")
+	}
 	switch c := v.c; {
 	case c.Store().IsEtcd():
 		v.etcd()

@@ -83,10 +83,23 @@ func (c *converter) patroniChartStore(root field) {
 			c.values.set("etcd.srv", domain)
 		}
 	}
-	if c.values["etcd"] != nil {
+	switch zooKeeper := root.get("zookeeper"); {
+	case c.values["etcd"] != nil:
 		etcd.note(Action, "check that this etcd serves API v3, or remove etcd from the values to let the chart deploy one")
-	} else {
-		root.get("kubernetes").note(Changed, "the chart deploys three etcd pods as the consensus store")
+	case etcd.get("enable").enabled(): // the chart deploys etcd
+	case zooKeeper.get("enable").enabled() && !zooKeeper.get("deployChart").enabled() && zooKeeper.get("hosts").text() != "":
+		var hosts []any
+		for host := range strings.SplitSeq(zooKeeper.get("hosts").text(), ",") {
+			hosts = append(hosts, strings.Trim(host, ` '"`))
+		}
+		c.values.set("store.type", "zookeeper")
+		c.values.set("store.zookeeper.hosts", hosts)
+	case zooKeeper.get("enable").enabled():
+		zooKeeper.note(Changed, "the chart deploys etcd, not ZooKeeper; for your own ensemble, set store.type and store.zookeeper.hosts")
+	case root.get("consul.enable").enabled():
+		root.get("consul").note(Changed, "Consul is not supported; the chart deploys etcd")
+	default:
+		c.values.set("store.type", "kubernetes")
 	}
 	for _, key := range []string{"etcd", "kubernetes", "zookeeper", "consul"} {
 		root.get(key).take()

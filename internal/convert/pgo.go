@@ -9,6 +9,7 @@ import (
 func (c *converter) pgo(root field) map[string]string {
 	spec := c.resource(root)
 	image(spec.get("image"), postgresVersion(spec.get("postgresVersion")))
+	c.values.set("store.type", "kubernetes")
 	c.values.set("image.pullPolicy", spec.get("imagePullPolicy").text())
 	var pullSecrets []any
 	for _, secret := range spec.get("imagePullSecrets").items() {

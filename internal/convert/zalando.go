@@ -13,7 +13,7 @@ func (c *converter) zalando(root field) map[string]string {
 		c.values.set("shutdown", true)
 		instances.note(Action, "shutdown is true; set replicas before you start the cluster")
 	}
-	instances.note(Changed, "the chart adds three etcd pods, which need three nodes to survive the loss of one")
+	c.values.set("store.type", "kubernetes")
 	c.values.set("persistence.size", spec.get("volume.size").quantity())
 	c.values.set("persistence.storageClass", spec.get("volume.storageClass").text())
 	c.values.set("persistence.subPath", spec.get("volume.subPath").text())

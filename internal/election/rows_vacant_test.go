@@ -171,6 +171,17 @@ func bootstrapRows() []row {
 		},
 		{name: "the first member claims the bootstrap", view: emptyStore(), rule: "bootstrap.claim", want: []Action{ClaimBootstrap{}}},
 		{
+			name: "a member that has not registered may have the data", view: emptyStore(), rule: "bootstrap.wait_claim",
+			with: func(v *View) {
+				v.Self.BootstrapMembers, v.Store.Cluster.Members = 3, []Member{{Name: v.Self.Name}, {Name: "x"}}
+			}, contains: "1 of 3 members have not registered",
+		},
+		{
+			name: "the claim follows once all members have registered", view: emptyStore(), rule: "bootstrap.claim",
+			with: func(v *View) { v.Self.BootstrapMembers, v.Store.Cluster.Members = 2, []Member{{Name: "x"}} },
+			want: []Action{ClaimBootstrap{}},
+		},
+		{
 			name: "an unfinished bootstrap does not block the claim", view: emptyStore(), rule: "bootstrap.claim",
 			with: func(v *View) { v.Local.Data = DataPartial },
 			want: []Action{ClaimBootstrap{}},

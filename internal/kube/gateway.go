@@ -39,8 +39,9 @@ func ThroughGateway(socket, namespace string) *Client {
 // Gateway returns a handler that performs the requests of an agent with c's token: reading pods and StatefulSets,
 // setting roleLabel and the proxies' label, deleting pods gracefully, and creating Events of pods. It builds each
 // request itself from the validated fields, and refuses all others. RBAC still limits the names of the objects.
-// It also reads claims, and enlarges those of its own pod.
-func (c *Client) Gateway(roleLabel string) http.Handler {
+// It also reads claims, and enlarges those of its own pod. If lease is not empty, it also forwards the requests of
+// the consensus store for the Lease with that name.
+func (c *Client) Gateway(roleLabel, lease string) http.Handler {
 	mux := http.NewServeMux()
 	handle := func(method, path string, serve func(r *http.Request, name string, out *json.RawMessage) error) {
 		pattern := method + " " + fmt.Sprintf(path, c.namespace)
@@ -68,7 +69,9 @@ func (c *Client) Gateway(roleLabel string) http.Handler {
 	handle(http.MethodDelete, podsPath, c.forwardDeletion)
 	handle(http.MethodPost, eventsPath, c.forwardEvent)
 	c.handleSecrets(mux)
-	c.forwardStore(mux)
+	if lease != "" {
+		c.forwardStore(mux, lease)
+	}
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		respond(w, nil, refuse("%s %q", r.Method, r.URL.Path))
 	})

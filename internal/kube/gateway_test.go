@@ -27,7 +27,7 @@ func startGateway(t *testing.T) (*apiServer, *Client) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: direct.Gateway("role")}}
+	server := &httptest.Server{Listener: listener, Config: &http.Server{Handler: direct.Gateway("role", "pg")}}
 	server.Start()
 	t.Cleanup(server.Close)
 	return s, ThroughGateway(listener.Addr().String(), "db")
@@ -82,5 +82,28 @@ func TestGateway_RefusesEverythingElse(t *testing.T) {
 	}
 	if s.version != 0 || len(s.deleted)+len(s.events) > 0 {
 		t.Errorf("the API server applied %d patches, deleted %q and created %q", s.version, s.deleted, s.events)
+	}
+}
+
+func TestGateway_LimitsTheStoreToOneScope(t *testing.T) {
+	s, c := startGateway(t)
+	const leases, configMaps = "/apis/coordination.k8s.io/v1/namespaces/db/leases/", "/api/v1/namespaces/db/configmaps/"
+	for path, want := range map[string]int{
+		leases + "pg": http.StatusOK, configMaps + "pg-config": http.StatusOK,
+		leases + "other": http.StatusBadRequest, configMaps + "other": http.StatusBadRequest,
+		leases + "pg%2F..%2Fother": http.StatusBadRequest,
+	} {
+		s.objects[path] = map[string]any{"metadata": map[string]any{}}
+		r, err := http.NewRequestWithContext(t.Context(), http.MethodGet, c.base+path, nil)
+		if err != nil {
+			t.Fatal(err)
+		}
+		response, err := c.http.Do(r)
+		if err != nil {
+			t.Fatal(err)
+		}
+		if _ = response.Body.Close(); response.StatusCode != want {
+			t.Errorf("%s: got status %d, want %d", path, response.StatusCode, want)
+		}
 	}
 }

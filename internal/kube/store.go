@@ -34,10 +34,10 @@ func Connect(contextName string) (kubeconfig.Connection, error) {
 	}}, nil
 }
 
-// forwardStore adds the requests of the consensus store to a gateway: reading, watching and replacing Leases, and
-// reading the objects in which Patroni keeps its lock. They are forwarded unchanged, because none of them can affect a
-// pod and RBAC limits them to the cluster's own objects.
-func (c *Client) forwardStore(mux *http.ServeMux) {
+// forwardStore adds the requests of the consensus store to a gateway: reading, watching and replacing the Lease named
+// scope, and reading the objects in which a Patroni cluster of that name keeps its state. Their bodies are forwarded
+// unchanged, because none of them can affect a pod.
+func (c *Client) forwardStore(mux *http.ServeMux, scope string) {
 	server, err := url.Parse(c.base)
 	if err != nil {
 		return // all other requests fail too
@@ -49,26 +49,33 @@ func (c *Client) forwardStore(mux *http.ServeMux) {
 			r.Out.Header = http.Header{"Accept": {contentJSON}, "Content-Type": {contentJSON}}
 		},
 	}
-	for _, pattern := range []string{
-		"GET " + leasesPath, "GET " + leasesPath + "/{name}", "PUT " + leasesPath + "/{name}",
-		"GET /api/v1/namespaces/%s/configmaps/{name}", "GET /api/v1/namespaces/%s/endpoints/{name}",
-	} {
-		mux.HandleFunc(fmt.Sprintf(pattern, c.namespace), func(w http.ResponseWriter, r *http.Request) {
-			if name := r.PathValue("name"); name != "" && !objectName.MatchString(name) {
-				respond(w, nil, refuse("the name %q", name))
-				return
+	forward := func(w http.ResponseWriter, r *http.Request, query url.Values) {
+		var connected atomic.Bool
+		trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
+		proxy := template
+		proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
+			if !connected.Load() { // the agent must be able to conclude that a write had no effect
+				err = &StatusError{http.StatusFailedDependency, err.Error()}
 			}
-			var connected atomic.Bool
-			trace := &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }}
-			proxy := template
-			proxy.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, err error) {
-				if !connected.Load() { // the agent must be able to conclude that a write had no effect
-					err = &StatusError{http.StatusFailedDependency, err.Error()}
-				}
-				respond(w, nil, err)
-			}
-			r.Body = http.MaxBytesReader(w, r.Body, maxLeaseBody)
-			proxy.ServeHTTP(w, r.WithContext(httptrace.WithClientTrace(r.Context(), trace)))
+			respond(w, nil, err)
+		}
+		r = r.Clone(httptrace.WithClientTrace(r.Context(), trace))
+		r.URL.RawQuery, r.Body = query.Encode(), http.MaxBytesReader(w, r.Body, maxLeaseBody)
+		proxy.ServeHTTP(w, r)
+	}
+	leases := fmt.Sprintf(leasesPath, c.namespace)
+	mux.HandleFunc("GET "+leases, func(w http.ResponseWriter, r *http.Request) {
+		forward(w, r, url.Values{
+			"watch": {"true"}, "fieldSelector": {"metadata.name=" + scope}, "timeoutSeconds": {r.URL.Query().Get("timeoutSeconds")},
 		})
+	})
+	patterns := []string{"GET " + leases + "/" + scope, "PUT " + leases + "/" + scope}
+	for _, suffix := range []string{"", "-leader", "-config", "-sync"} {
+		for _, resource := range []string{"configmaps", "endpoints"} {
+			patterns = append(patterns, fmt.Sprintf("GET /api/v1/namespaces/%s/%s/%s%s", c.namespace, resource, scope, suffix))
+		}
+	}
+	for _, pattern := range patterns {
+		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) { forward(w, r, nil) })
 	}
 }

@@ -136,7 +136,7 @@ func TestGateway_LimitsResizes(t *testing.T) {
 		{"data-pg-0", request("30Gi"), http.StatusOK},
 	} {
 		w, before := httptest.NewRecorder(), s.version
-		direct.Gateway("role").ServeHTTP(w,
+		direct.Gateway("role", "").ServeHTTP(w,
 			httptest.NewRequest(http.MethodPatch, fmt.Sprintf(claimsPath, "db")+tt.claim, strings.NewReader(tt.body)))
 		if changed := s.version != before; w.Code != tt.want || changed != (tt.want == http.StatusOK) {
 			t.Errorf("%s %s: got %d %s, changed %t", tt.claim, tt.body, w.Code, w.Body, changed)

@@ -18,8 +18,8 @@ import (
 
 // Invariants of the document store.
 const (
-	StoreContract    = "I-23 the document store is linearizable"
-	OutageNotSilence = "I-24 an outage of the store does not end the leader's lease"
+	StoreContract    = "I-26 the document store is linearizable"
+	OutageNotSilence = "I-27 an outage of the store does not end the leader's lease"
 )
 
 // Seeded bugs of the document store, one for each hazard in docs/concepts/stores.md.

@@ -43,18 +43,16 @@ func TestKubernetes(t *testing.T) {
 
 	t.Run("a write keeps foreign metadata and shows the leader", func(t *testing.T) {
 		scope := s.newScope()
-		store := open(t, s.lease(scope, cluster.AdminToken, map[string]string{kubernetes.ReleaseLabel: "one"}))
+		store := open(t, s.lease(scope, cluster.AdminToken, map[string]string{"application": "one"}))
 		must(t, put(t.Context(), store, dcs.KeyConfig, "{}"))
 		s.api(t, http.MethodPatch, leases+scope, `{"metadata": {"labels": {"team": "x"}, "annotations": {"note": "y"}}}`)
 		must(t, acquire(t.Context(), store))
 		got := s.api(t, http.MethodGet, leases+scope, "")
-		for _, want := range []string{`"team":"x"`, `"note":"y"`, `"pgha/release":"one"`, `"holderIdentity":"a"`} {
+		for _, want := range []string{`"team":"x"`, `"note":"y"`, `"application":"one"`, `"holderIdentity":"a"`} {
 			if !strings.Contains(got, want) {
 				t.Errorf("%s is missing in %s", want, got)
 			}
 		}
-		_, err := open(t, s.lease(scope, cluster.AdminToken, map[string]string{kubernetes.ReleaseLabel: "two"})).Load(t.Context())
-		wantError(t, err, dcs.ErrUnavailable, "belongs to another installation")
 	})
 
 	t.Run("another program's Lease is left alone", func(t *testing.T) {

@@ -155,6 +155,19 @@ func (s *servers) common(t *testing.T, remove func(t *testing.T, scope string)) 
 		must(t, err)
 	})
 
+	t.Run("another installation with the same scope is refused", func(t *testing.T) {
+		scope := s.newScope()
+		join := func(installation string) error {
+			store := document.Open(document.Options{Transport: s.transport(t, scope), Member: true, Installation: installation})
+			defer func() { must(t, store.Close()) }()
+			return put(t.Context(), store, dcs.KeyConfig, "{}")
+		}
+		must(t, join("")) // such as pghactl
+		must(t, join("one"))
+		wantError(t, join("two"), dcs.ErrUnavailable, `another installation ("one", not "two")`)
+		must(t, errors.Join(join("one"), join("")))
+	})
+
 	t.Run("an edited document is refused", func(t *testing.T) {
 		transport := s.transport(t, s.newScope())
 		store := open(t, transport)

@@ -21,6 +21,8 @@ type Options struct {
 	Member bool
 	// ClusterID is the ID of the etcd cluster that was last used, or zero if it is unknown.
 	ClusterID uint64
+	// Installation is the setting pgha.installation.
+	Installation string
 	// Login may be nil.
 	Login etcd.Login
 	// Identity secures the connections to the embedded etcd. It is nil unless config.Config.StoreUsesTLS.
@@ -49,7 +51,8 @@ func Open(s config.Store, namespace, scope string, o Options) (_ dcs.Store, err 
 		return nil, err
 	}
 	return document.Open(document.Options{
-		Transport: transport, Member: o.Member, UsedBefore: o.ClusterID != 0, MinTTL: config.DocumentStoreMinTTL, Log: o.Log,
+		Transport: transport, Member: o.Member, UsedBefore: o.ClusterID != 0, Installation: o.Installation,
+		MinTTL: config.DocumentStoreMinTTL, Log: o.Log,
 	}), nil
 }
 

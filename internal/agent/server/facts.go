@@ -135,7 +135,10 @@ func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 }
 
 func selfOf(c *config.Config) election.Self {
-	s := election.Self{Name: c.Name, APIURL: APIURL(c), Tags: dcs.DecodeTags(c.Tags), MayBootstrap: c.Bootstrap != nil}
+	s := election.Self{
+		Name: c.Name, APIURL: APIURL(c), Tags: dcs.DecodeTags(c.Tags),
+		MayBootstrap: c.Bootstrap != nil, BootstrapMembers: c.Pgha.BootstrapMembers,
+	}
 	if c.Pgha.Kubernetes.RoleLabel != "" {
 		s.PodPrefix = strings.TrimRight(c.Name, "0123456789")
 	}

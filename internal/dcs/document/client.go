@@ -2,6 +2,7 @@ package document
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -25,6 +26,8 @@ type ClientOptions struct {
 	// Member makes the client create the document if it is missing. A client that only inspects a cluster creates it on
 	// its first write.
 	Member bool
+	// Installation is recorded in the document, and a document with another one is refused. It may be empty.
+	Installation string
 	// UsedBefore is set if this member has belonged to a pgha cluster.
 	UsedBefore bool
 	// Changed is called for each newer version of the document, in order and with the client's lock held. vanished
@@ -93,6 +96,9 @@ func (c *Client) decode(o Object) (*Document, error) {
 	case err != nil:
 		return nil, fmt.Errorf("%w; undo the change, or delete %s so that the agents create it again", err,
 			c.opts.Transport.Describe())
+	case c.opts.Installation != "" && d.Installation != "" && d.Installation != c.opts.Installation:
+		return nil, fmt.Errorf("it belongs to another installation (%q, not %q); give this cluster another scope, or "+
+			"delete the object if that installation no longer exists", d.Installation, c.opts.Installation)
 	}
 	return d, nil
 }
@@ -198,7 +204,7 @@ func (c *Client) Read(ctx context.Context) (Version, error) {
 
 // create creates the document, unless another client is faster, and returns the current version.
 func (c *Client) create(ctx context.Context) (Version, error) {
-	d := &Document{ID: c.opts.Random(), Revision: 1}
+	d := &Document{ID: c.opts.Random(), Installation: c.opts.Installation, Revision: 1}
 	if err := c.importPatroni(ctx, d); err != nil {
 		return Version{}, err
 	}
@@ -254,6 +260,7 @@ func (c *Client) update(ctx context.Context, limit int, apply change) (v Version
 // write replaces previous by next. If another write was faster, done is false and v is the current version.
 func (c *Client) write(ctx context.Context, previous Version, next *Document, limit int) (v Version, done bool, err error) {
 	token, name := c.opts.Random(), c.opts.Transport.Describe()
+	next.Installation = cmp.Or(next.Installation, c.opts.Installation)
 	next.Sign(token)
 	data := next.Encode()
 	if len(data) > limit && len(data) > len(previous.Object.Data) {

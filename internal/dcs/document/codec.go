@@ -34,6 +34,7 @@ type envelope struct {
 
 type storedDocument struct {
 	ID               uint64        `json:"id,string"`
+	Installation     string        `json:"installation,omitempty"`
 	Sequence         int64         `json:"sequence"`
 	Revision         int64         `json:"revision"`
 	Keys             []storedKey   `json:"keys"`
@@ -80,6 +81,7 @@ func (k storedKey) load() dcs.KV {
 func (d *Document) Encode() []byte {
 	s := storedDocument{
 		ID: d.ID, Sequence: d.Sequence, Revision: d.Revision, Forgotten: d.Forgotten, StalePatroniLock: d.StalePatroniLock,
+		Installation: d.Installation,
 	}
 	for _, kv := range d.Keys {
 		s.Keys = append(s.Keys, storeKey(kv, 0))
@@ -117,6 +119,7 @@ func Decode(data []byte) (*Document, error) {
 	}
 	d := &Document{
 		ID: s.ID, Sequence: s.Sequence, Revision: s.Revision, Forgotten: s.Forgotten, StalePatroniLock: s.StalePatroniLock,
+		Installation: s.Installation,
 	}
 	for i, k := range s.Keys {
 		if i > 0 && k.Key <= s.Keys[i-1].Key {

@@ -20,6 +20,8 @@ const (
 type Document struct {
 	// ID is chosen at random when the document is created.
 	ID uint64
+	// Installation is that of the first member that named one; see ClientOptions.Installation.
+	Installation string
 	// Sequence counts the writes of the document, and Revision only those that changed a key.
 	Sequence, Revision int64
 	// Keys is sorted by key.

@@ -29,6 +29,8 @@ type Options struct {
 	Member bool
 	// UsedBefore is set if this member has belonged to a pgha cluster. It then takes over no keys from Patroni.
 	UsedBefore bool
+	// Installation may be empty; see ClientOptions.
+	Installation string
 	// MinTTL is the shortest lease that is granted.
 	MinTTL time.Duration
 	// Log may be nil.
@@ -69,7 +71,8 @@ func Open(o Options) *Store {
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.client = NewClient(ClientOptions{
-		Transport: o.Transport, Now: s.now, Random: random, Member: o.Member, UsedBefore: o.UsedBefore, Changed: s.changed,
+		Transport: o.Transport, Now: s.now, Random: random, Member: o.Member, UsedBefore: o.UsedBefore,
+		Installation: o.Installation, Changed: s.changed,
 	})
 	return s
 }

@@ -33,7 +33,8 @@ type Transport interface {
 	Get(ctx context.Context) (Object, error)
 	// Put replaces previous, or creates the object if previous does not exist, and returns what was stored. It returns
 	// ErrConflict unless both the identity and the version of previous are current. Any other error must wrap
-	// dcs.ErrUnavailable only if the write certainly had no effect, or ErrRefused if an earlier attempt of a proxy may have. leader is the name in the leader key, for display.
+	// dcs.ErrUnavailable only if the write certainly had no effect, or ErrRefused if an earlier attempt of a proxy
+	// may have. leader is the name in the leader key, for display.
 	Put(ctx context.Context, previous Object, data []byte, leader string) (Object, error)
 	// Patroni returns what a Patroni cluster of the same name keeps in this store. Its keys are read only if withKeys is
 	// set.

@@ -19,9 +19,6 @@ import (
 // Annotation is the annotation of the Lease that holds the document.
 const Annotation = "pgha/document"
 
-// ReleaseLabel identifies the installation that a Lease belongs to.
-const ReleaseLabel = "pgha/release"
-
 // watchSeconds is how long the API server keeps a watch open.
 const watchSeconds = 300
 
@@ -32,7 +29,7 @@ type Options struct {
 	HTTP   *http.Client
 	// Namespace and Name identify the Lease. Name is the cluster's scope.
 	Namespace, Name string
-	// Labels are set on the Lease. An existing Lease with another value of ReleaseLabel is refused.
+	// Labels are set on the Lease.
 	Labels map[string]string
 	// PatroniUsesEndpoints selects the kind of object that must be readable in order to look for Patroni's lock:
 	// Endpoints instead of ConfigMaps. The other kind is read if RBAC allows it.
@@ -91,10 +88,6 @@ func (t *Transport) Get(ctx context.Context) (document.Object, error) {
 	var l lease
 	if found, err := t.get(ctx, t.path(), &l); !found {
 		return document.Object{}, err
-	}
-	if ours, theirs := t.opts.Labels[ReleaseLabel], l.Metadata.Labels[ReleaseLabel]; ours != "" && theirs != "" && ours != theirs {
-		return document.Object{}, fmt.Errorf("it belongs to another installation (its label %s is %q, not %q); give "+
-			"this cluster another scope", ReleaseLabel, theirs, ours)
 	}
 	if _, ok := l.Metadata.Annotations[Annotation]; !ok {
 		return document.Object{}, fmt.Errorf("it has no annotation %s; if another program uses this Lease, give this "+

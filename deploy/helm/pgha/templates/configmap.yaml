@@ -11,7 +11,7 @@ data:
       listen: 0.0.0.0:8008
 {{- if eq .Values.store.type "kubernetes" }}
     kubernetes:
-      labels: {pgha/release: {{ quote .Release.Name }}}
+      namespace: {{ quote .Release.Namespace }}
 {{- else if eq .Values.store.type "zookeeper" }}
     zookeeper: {{ toJson .Values.store.zookeeper }}
 {{- else }}
@@ -49,6 +49,11 @@ data:
 {{- end }}
       dcs: {{- include "pgha.settings" . | nindent 8 }}
     pgha:
+{{- if ne .Values.store.type "etcd" }}
+      installation: {{ printf "%s/%s" .Release.Namespace $name | quote }}
+      # A Lease or a znode is easier to lose than a volume, so every volume is inspected before initdb runs.
+      bootstrap_members: {{ include "pgha.memberNames" . | fromJsonArray | len }}
+{{- end }}
       ui: {{ .Values.ui | default "off" | quote }}
       tls:
         {{- include "pgha.tlsSettings" . | nindent 8 }}

@@ -161,6 +161,9 @@ spec:
         - name: gateway
           {{- include "pgha.container" (list $ (include "pgha.helperResources" $ | fromYaml) false) | nindent 10 }}
           command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
+{{- if eq .Values.store.type "kubernetes" }}
+          args: [{{ print "--lease=" (include "pgha.scope" .) | quote }}]
+{{- end }}
 {{- if or .Values.pooler.enabled (eq .Values.store.type "kubernetes") }}
           # A leader that is stopping needs the addresses of the poolers, and the Lease.
           {{ include "pgha.outlive" 8008 }}

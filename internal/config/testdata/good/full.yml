@@ -224,6 +224,8 @@ tags:
 pgha:
   state_dir: /var/lib/postgresql/17/main.pgha
   safety_margin: 1.6              # seconds; at least ttl/8 + 0.3
+  bootstrap_members: 3
+  installation: production
   network_fence: auto                # off, auto or required
   ui: read                        # off, read or full
   heartbeat_log: false            # a line for each loop_wait, with Patroni's messages

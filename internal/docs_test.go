@@ -32,7 +32,8 @@ func TestDocs_MentionedRulesExist(t *testing.T) {
 	for _, path := range files(t, isMarkdown) {
 		for _, m := range quoted.FindAllStringSubmatch(string(read(t, path)), -1) {
 			id := m[1] + "." + m[2]
-			if areas[m[1]] && !known[id] && m[2] != "go" && m[2] != "txtar" {
+			if areas[m[1]] && !known[id] && m[2] != "go" && m[2] != "txtar" && id != "store.type" &&
+				id != "store.zookeeper" { // values of the Helm chart
 				t.Errorf("%s mentions the rule %s, which does not exist", path, id)
 			}
 		}

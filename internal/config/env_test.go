@@ -198,9 +198,31 @@ func TestEnv_MisspelledVariableWarns(t *testing.T) {
 
 func TestEnv_OtherStoreIsRefused(t *testing.T) {
 	environ := slices.DeleteFunc(least(), func(s string) bool { return strings.HasPrefix(s, "PATRONI_ETCD3") })
-	_, err := Load("", append(environ, "PATRONI_ZOOKEEPER_HOSTS=a:2181"))
-	if err == nil || !strings.HasPrefix(err.Error(), "zookeeper: unsupported consensus store") || strings.Contains(err.Error(), "\n") {
+	_, err := Load("", append(environ, "PATRONI_CONSUL_HOST=a:8500"))
+	if err == nil || !strings.HasPrefix(err.Error(), "consul: unsupported consensus store") || strings.Contains(err.Error(), "\n") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestEnv_SelectsTheStore(t *testing.T) {
+	environ := slices.Clip(slices.DeleteFunc(least(), func(s string) bool { return strings.HasPrefix(s, "PATRONI_ETCD3") }))
+	c, err := Load("", append(environ, "PATRONI_ZOOKEEPER_HOSTS='a:2182','b'", "PATRONI_ZOOKEEPER_USE_SSL=true",
+		`PATRONI_ZOOKEEPER_AUTH_DATA={"digest": "user:secret"}`, `PATRONI_ZOOKEEPER_SET_ACLS={CN=pgha: [ALL]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if z := c.ZooKeeper; !slices.Equal(z.Hosts, []string{"a:2182", "b:2181"}) || !z.UseSSL ||
+		z.AuthData.Digest.Reveal() != "user:secret" || z.SetACLs["CN=pgha"] != "ALL" {
+		t.Errorf("got %+v", z)
+	}
+	c, err = Load("", append(environ, "PATRONI_KUBERNETES_NAMESPACE=db", "PATRONI_KUBERNETES_LABELS={application: patroni}",
+		"PATRONI_KUBERNETES_USE_ENDPOINTS=true", "PATRONI_KUBERNETES_POD_IP=10.0.0.1",
+		`PATRONI_KUBERNETES_PORTS=[{"name": "postgresql", "port": 5432}]`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if k := c.Kubernetes; k.Namespace != "db" || k.Labels["application"] != "patroni" || !k.UseEndpoints {
+		t.Errorf("got %+v", k)
 	}
 }
 

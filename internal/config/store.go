@@ -27,8 +27,7 @@ func (c *Config) Store() Store { return Store{c.Etcd3, c.Kubernetes, c.ZooKeeper
 // IsEtcd reports whether the store is etcd.
 func (s Store) IsEtcd() bool { return s.Kubernetes == nil && s.ZooKeeper == nil }
 
-// KubernetesStore is the kubernetes section (rows K). It makes a Lease that is named after the scope the consensus
-// store.
+// KubernetesStore is the kubernetes section. It makes a Lease that is named after the scope the consensus store.
 type KubernetesStore struct {
 	// Namespace defaults to that of the pod or of the kubeconfig context.
 	Namespace string `yaml:"namespace"`

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -53,8 +52,6 @@ func (s *apiServer) serve(w http.ResponseWriter, r *http.Request) {
 		_ = json.NewEncoder(w).Encode(map[string]any{"message": message})
 	}
 	switch {
-	case r.Header.Get("Authorization") != "Bearer token":
-		fail(http.StatusUnauthorized, "Unauthorized")
 		return
 	case r.Method == http.MethodPost:
 		if reason := validateEvent(body); reason != "" {
@@ -155,12 +152,8 @@ func (s *apiServer) setRevision(revision string) {
 
 func newServer(t *testing.T) (*apiServer, *Client) {
 	t.Helper()
-	token := filepath.Join(t.TempDir(), "token")
-	if err := os.WriteFile(token, []byte("token\n"), 0o600); err != nil {
-		t.Fatal(err)
-	}
 	s := &apiServer{objects: map[string]map[string]any{}}
-	return s, &Client{base: "https://api", namespace: "db", tokenFile: token, http: &http.Client{Transport: s}}
+	return s, &Client{base: "https://api", namespace: "db", http: &http.Client{Transport: s}}
 }
 
 type fakeCluster struct {

@@ -15,8 +15,8 @@ import (
 // patroniTTL is Patroni's default ttl.
 const patroniTTL = 30 * time.Second
 
-// Patroni implements document.Transport. Patroni keeps its state in the annotations of several objects (rows K-01 to
-// K-09 of docs/reference/patroni-compatibility.md).
+// Patroni implements document.Transport. Patroni keeps its state in the annotations of several objects: the lock in
+// <scope>-leader (the Endpoints are named <scope>), and the rest in <scope>-config and <scope>-sync.
 func (t *Transport) Patroni(ctx context.Context, withKeys bool) (document.Patroni, error) {
 	p, err := t.patroniIn(ctx, t.opts.PatroniUsesEndpoints, withKeys)
 	if err != nil || p.Holder != "" {

@@ -1,4 +1,4 @@
-scope: main
+scope: Main_1
 name: a
 restapi:
   listen: 10.0.0.1:8008
@@ -9,3 +9,5 @@ postgresql:
   data_dir: /data/pg
   authentication:
     replication: {username: replicator, password: rep-pass}
+bootstrap:
+  dcs: {ttl: 3}

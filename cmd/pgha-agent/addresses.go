@@ -35,10 +35,10 @@ whose names match a member.
 
 With the URL of an agent, it polls GET /cluster there and on the members that it has found. This
 needs no credentials, so the proxy's host cannot change the cluster. With a configuration file, it
-watches etcd instead; use that only with an etcd user that cannot write.
+watches the consensus store instead; use that only with credentials that cannot write.
 
 A server that is disabled in HAProxy's configuration is enabled once its member is known. While
-etcd is unavailable, the last known addresses remain in use.`,
+the consensus store is unavailable, the last known addresses remain in use.`,
 		Example: `  pgha-agent addresses https://db1:8008 /run/haproxy/admin.sock --scope main --ca-file ca.crt
   pgha-agent addresses /etc/pgha/read-only.yml /run/haproxy/admin.sock`,
 		Args:          cobra.ExactArgs(2),

@@ -23,7 +23,7 @@ func (p *parts) addDoctor(backups *backup.Manager, c *config.Config) {
 		etcdName, etcdDirs = c.Pgha.Etcd.Name, []string{c.Pgha.Etcd.DataDir}
 	}
 	collector := &doctor.Collector{
-		Member: c.Name, EmbeddedEtcd: etcdName,
+		Member: c.Name, EmbeddedEtcd: etcdName, OtherStore: p.etcd == nil,
 		Observe: func(ctx context.Context) (*election.View, doctor.Fencer) {
 			responds := p.fencerResponds(ctx)
 			fencer, view := p.agent.Fresh(ctx).Fencer, p.agent.View()

@@ -54,8 +54,8 @@ func newAliveCommand() *cobra.Command {
 		Short: "Check that the local fencer responds (for a liveness probe)",
 		Long: `Exits with status 0 if the fencer responds. Use it where a policy requires a liveness probe.
 
-It deliberately ignores PostgreSQL and etcd: neither a long recovery nor an etcd outage is a reason
-to kill the container. The fencer itself restarts an agent that hangs.`,
+It deliberately ignores PostgreSQL and the consensus store: neither a long recovery nor an outage of
+the store is a reason to kill the container. The fencer itself restarts an agent that hangs.`,
 		Example:       "  pgha-agent alive /etc/pgha/pgha.yml",
 		Args:          cobra.MaximumNArgs(1),
 		SilenceErrors: true, SilenceUsage: true,

@@ -94,8 +94,8 @@ func newCommand() *cobra.Command {
 		Use:   "pgha-agent CONFIG.yml",
 		Short: "High-availability agent for PostgreSQL",
 		Long: `pgha-agent runs next to a PostgreSQL server. The agents of a cluster elect the primary through a
-lease in etcd. Each agent starts, promotes, demotes, clones and rewinds its local server, and
-responds to the health checks of a load balancer.
+lease in a consensus store: etcd, the Kubernetes API or ZooKeeper. Each agent starts, promotes,
+demotes, clones and rewinds its local server, and responds to the health checks of a load balancer.
 
 CONFIG.yml is a Patroni configuration file, or a directory of such files. Settings that only pgha
 has are in the section "pgha". To create the file for a new cluster, run "pgha-agent init".`,

@@ -105,7 +105,7 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 		}
 	}
 	if err := h.publish(ctx, reason); err != nil {
-		h.log.Debug("could not publish the startup error in etcd", zap.Error(err))
+		h.log.Debug("could not publish the startup error in the consensus store", zap.Error(err))
 		h.lease, h.revision = 0, 0
 	}
 }

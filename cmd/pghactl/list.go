@@ -38,11 +38,11 @@ func newListCmd(a *app) *cobra.Command {
 measured in bytes from the leader's last published WAL position.
 
 The first lines state whether the cluster accepts writes. A member whose agent does not respond is
-shown as "not responding", and one that has left etcd as "missing". etcd's members and all problems,
-with their cause and a suggested action, are listed below the table.
+shown as "not responding", and one that has left the consensus store as "missing". etcd's members,
+if any, and all problems, with their cause and a suggested action, are listed below the table.
 
-If etcd is unavailable, the status comes from the agents and the exit status is 1. This needs an
-agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a terminal.`,
+If the store is unavailable, the status comes from the agents and the exit status is 1. This needs
+an agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a terminal.`,
 		Example: `  pghactl list
   pghactl list mycluster -o json
   pghactl list --watch 1
@@ -53,7 +53,7 @@ agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a
 	}
 	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags and scheduled restarts")
 	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
-	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if etcd is unavailable (HOST:PORT)")
+	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if the store is unavailable (HOST:PORT)")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
@@ -100,7 +100,7 @@ func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) e
 			return err
 		}
 		if slices.ContainsFunc(views, func(v *cluster.View) bool { return v.FromAgents }) {
-			return errors.New("could not read the cluster from etcd; the status above comes from the agents")
+			return errors.New("could not read the cluster from the consensus store; the status above comes from the agents")
 		}
 		return nil
 	})

@@ -3,11 +3,15 @@ package main
 import (
 	"cmp"
 	"context"
+	"slices"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
 )
+
+// memberColumns is the number of columns of "member list" that do not describe etcd.
+const memberColumns = 3
 
 func newMemberCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
@@ -45,7 +49,7 @@ has no majority. The member's credentials stay valid until you rotate the cluste
 		Use: "list [CLUSTER]", Short: "List the members of the cluster and of etcd",
 		Long: `List the registered and the missing members of the cluster, and the members of etcd. A PostgreSQL
 member and an etcd member with the same name share a row. etcd's members are also shown while it
-has no majority.`,
+has no majority. With another consensus store, only the members of the cluster are listed.`,
 		Example: "  pghactl member list -o json",
 		Args:    optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error { return a.listMembership(cmd.Context(), firstArg(args)) },
@@ -81,6 +85,12 @@ func (a *app) listMembership(ctx context.Context, name string) error {
 		}
 		t.rows = append(t.rows, []string{m.Name, cmp.Or(titleRole(m.Role), "-"), cmp.Or(m.State, "-"), etcd, m.EtcdID, m.EtcdEndpoint})
 	}
+	if !slices.ContainsFunc(membership.Members, func(m admin.MemberInfo) bool { return m.Etcd != "" }) {
+		t.cols = t.cols[:memberColumns]
+		for i, row := range t.rows {
+			t.rows[i] = row[:memberColumns]
+		}
+	}
 	t.render(a.env.stdout)
 	if membership.Error != "" {
 		a.env.infof("warning: only etcd's members are shown: %s", membership.Error)
@@ -103,8 +113,8 @@ func (a *app) removeMember(ctx context.Context, cluster, name string, force bool
 		return err
 	}
 	if m.Etcd == "" {
-		return a.result(m, "Member %s is stopped and is not a member of etcd, so there is nothing to remove.\n"+
-			"The leader drops its replication slot after member_slots_ttl.", m.Name)
+		return a.result(m, "Member %s is stopped and is not a server of the consensus store, so there is nothing to "+
+			"remove.\nThe leader drops its replication slot after member_slots_ttl.", m.Name)
 	}
 	a.env.infof("cluster %s: remove etcd member %s (%s)", membership.Cluster, m.Name, m.EtcdID)
 	if err := newPrompter(a.env, force).confirm("Continue?"); err != nil {

@@ -36,6 +36,7 @@ then a configuration file, which can be an agent's file. Without -c, pghactl use
   ~/.config/patroni/patronictl.yaml
   /etc/pgha/*.yml, if there is exactly one
 
+For a store other than etcd, use -d zookeeper://HOST:PORT or -d kubernetes://[CONTEXT]/NAMESPACE.
 The CLUSTER argument is optional if the configuration sets scope.
 
 Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usage error.`,
@@ -78,7 +79,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 		newApplyCmd(a), newRotatePasswordCmd(a),
 		newDoctorCmd(a), newDrillCmd(a), newPoolersCmd(a), newNotifyCmd(a),
 		newBackupCmd(a),
-		newMemberCmd(a),
+		newMemberCmd(a), newStoreCmd(a),
 		newConvertCmd(a),
 		newDSNCmd(a), newQueryCmd(a), newRemoveCmd(a), newVersionCmd(a),
 	}

@@ -111,8 +111,7 @@ func withStoreHint(err error, s settings) error {
 	case errors.Is(err, dcs.ErrAuth):
 		return admin.WithHint(err, "check etcd3.username and etcd3.password (%s)", s.origin())
 	}
-	return admin.WithHint(err, "check that etcd is reachable at %s (%s), or use -d HOST:PORT\n"+
-		"to query the agents without etcd, run: pghactl why --agent HOST:PORT",
+	return admin.WithHint(err, "check that etcd is reachable at %s (%s), or use -d HOST:PORT\n"+withoutStore,
 		strings.Join(s.etcd.Endpoints(), ", "), s.origin())
 }
 

@@ -45,7 +45,7 @@ func clusterDashboard() *dashboard.DashboardBuilder {
 		WithPanel(withLimits(graph("Used", "percentunit", query("{{name}} {{volume}}", diskUsed)).Max(1), 0.70, 0.85)).
 		WithPanel(graph("Free", "bytes", query("{{name}} {{volume}}", `pgha_disk_free_bytes{AGENT}`))).
 		WithPanel(graph("WAL retained by slots", "bytes", query("{{slot}} on {{name}}", `pgha_slot_retained_wal_bytes{AGENT}`))).
-		WithRow(row("etcd and the leader lease")).
+		WithRow(row("Consensus store and leader lease")).
 		WithPanel(graph("Request duration, 99th percentile", "s", query("{{name}} {{request}}",
 			`histogram_quantile(0.99, sum by (name, request, le) (rate(pgha_dcs_request_duration_seconds_bucket{AGENT}[RATE])))`))).
 		WithPanel(graph("Failed lease renewals", "ops", query("{{name}}", `rate(pgha_lease_renewals_total{AGENT, result="error"}[RATE])`))).

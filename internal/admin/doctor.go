@@ -52,8 +52,8 @@ func (c *Client) currentProblems(ctx context.Context, state *cluster.State, time
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	current := []cluster.Problem{{Problem: problem.New(problem.EtcdUnreachable, "could not read the cluster from etcd").
-		WithSeverity(problem.Critical).WithRemedy("start or reconnect a majority of etcd's members")}}
+	current := []cluster.Problem{{Problem: problem.New(problem.EtcdUnreachable, "could not read the cluster from the consensus store").
+		WithSeverity(problem.Critical).WithRemedy("restore the store or a majority of its servers")}}
 	for _, e := range c.Explain(ctx, state, state.Members, 1) {
 		if e.Now != nil {
 			for _, p := range e.Now.Problems {

@@ -108,9 +108,9 @@ func (c *Client) observeAgents(ctx context.Context, addresses []string) *cluster
 	v := cluster.ViewOf(state, c.opts.Namespace)
 	v.FromAgents, v.Synchronous = true, "unknown"
 	v.Problems = append(v.Problems, cluster.Problem{Problem: problem.New(problem.EtcdUnreachable,
-		"etcd is unreachable or has no quorum, so this status comes from the agents").
+		"the consensus store is unreachable or has no quorum, so this status comes from the agents").
 		WithSeverity(problem.Critical).
-		WithRemedy("start or reconnect a majority of etcd's members; no failover is possible without it")})
+		WithRemedy("restore the store or a majority of its servers; no failover is possible without it")})
 	v.AddLive(live)
 	return v
 }

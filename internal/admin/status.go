@@ -18,7 +18,7 @@ import (
 func (c *Client) Status(state *cluster.State) *cluster.View {
 	v := cluster.ViewOf(state, c.opts.Namespace)
 	v.Problems = append(v.Problems, cluster.Problems(state)...)
-	v.Problems = append(v.Problems, cluster.InvalidKeyProblems(state, BasePath(c.opts.Namespace, c.opts.Scope))...)
+	v.Problems = append(v.Problems, cluster.InvalidKeyProblems(state)...)
 	v.Summarize()
 	return v
 }

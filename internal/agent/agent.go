@@ -303,7 +303,7 @@ func (a *Agent) publishStopped(ctx context.Context, v *election.View) {
 	defer cancel()
 	value := dcs.EncodeMember(a.memberData(a.State(), v))
 	if _, err := a.store.Apply(wctx, dcs.PutMember(v.Self.Name, v.Lease, value)); err != nil {
-		a.Log.Warn("could not publish the stopped state to etcd", zap.Error(err))
+		a.Log.Warn("could not publish the stopped state to the consensus store", zap.Error(err))
 	}
 }
 
@@ -332,7 +332,7 @@ func (a *Agent) recordDecision(v *election.View, p election.Plan) {
 		a.metrics.GuardRefused()
 		a.Log.Error("safety guard rejected the agent's plan; this is a bug in pgha, please report it", fields...)
 	case p.Rule == ruleFailsafe:
-		a.Log.Warn("failsafe mode: etcd is unreachable; the primary keeps running while all members respond", fields...)
+		a.Log.Warn("failsafe mode: the consensus store is unreachable; the primary keeps running while all members respond", fields...)
 	case p.Problem:
 		a.Log.Warn("decision changed", fields...)
 	default:

@@ -27,7 +27,7 @@ func (a *Agent) Promotion() (timeline election.Timeline, lastCommit time.Time, h
 // observeEvents logs the changes of the cluster that concern every member.
 func (a *Agent) observeEvents(v *election.View, p *election.Plan) {
 	if lost := a.roleChanges.Observe(v, p); lost != "" {
-		a.Log.Warn("leader lost: its key in etcd has expired or was deleted", zap.String("leader", lost))
+		a.Log.Warn("leader lost: its key in the consensus store has expired or was deleted", zap.String("leader", lost))
 	}
 	switch paused := v.Policy.Pause; {
 	case paused && !a.wasPaused:
@@ -47,9 +47,9 @@ func explainFailsafe(v *election.View, p election.Plan) election.Plan {
 	if p.Rule != "leader.steady" || !round.InFlight && round.DoneAt <= own.Sent {
 		return p
 	}
-	p.Rule, p.Problem, p.Change = ruleFailsafe, true, "a response from a majority of etcd members"
-	p.Reason = fmt.Sprintf("etcd has not responded for %s; failsafe mode keeps this member the primary while all other "+
-		"members respond", (v.Now - own.Sent).Round(time.Second))
+	p.Rule, p.Problem, p.Change = ruleFailsafe, true, "a response from the consensus store"
+	p.Reason = fmt.Sprintf("the consensus store has not responded for %s; failsafe mode keeps this member the primary "+
+		"while all other members respond", (v.Now - own.Sent).Round(time.Second))
 	if round.Refused != "" {
 		p.Reason += "; the last attempt failed, so a demotion is imminent: " + round.Refused
 	}

@@ -15,7 +15,7 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	var out []problem.Problem
 	if last.Rule == ruleFailsafe {
 		out = append(out, problem.New(problem.FailsafeActive, "%s", last.Reason).
-			WithRemedy("restore etcd; until then, do not stop or restart any member"))
+			WithRemedy("restore the consensus store; until then, do not stop or restart any member"))
 	} else if last.Problem {
 		out = append(out, problem.New(problem.DecisionBlocked, "%s", last.Reason).
 			WithRemedy("run pghactl why to see what would change this decision"))
@@ -26,8 +26,8 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	starved := false
 	a.facts.With(func(f *server.Facts) {
 		if f.StoreErr != "" {
-			out = append(out, problem.New(problem.EtcdUnreachable, "could not reach etcd: %s", f.StoreErr).
-				WithRemedy("check etcd's health and this host's connection to it"))
+			out = append(out, problem.New(problem.EtcdUnreachable, "could not reach the consensus store: %s", f.StoreErr).
+				WithRemedy("check the store's health and this host's connection to it"))
 		}
 		standby := f.Responding && f.Local.Role == election.RoleStandby
 		starved = standby && dcs.DecodeTags(f.Config.Tags).NoStream && f.Observation.RestoreCommand == ""

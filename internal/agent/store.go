@@ -32,7 +32,7 @@ func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
 	defer cancel()
 	now, err := s.Store.Load(ctx)
 	if err != nil {
-		return fmt.Errorf("keys in etcd changed concurrently and could not be reread: %w", err)
+		return fmt.Errorf("keys in the consensus store changed concurrently and could not be reread: %w", err)
 	}
 	var changed []string
 	for _, c := range txn.If {
@@ -44,7 +44,7 @@ func (s store) WhyNot(ctx context.Context, txn dcs.Txn) error {
 			changed = append(changed, fmt.Sprintf("%s (lease)", c.Key))
 		}
 	}
-	return errors.New("keys in etcd changed concurrently: " +
+	return errors.New("keys in the consensus store changed concurrently: " +
 		cmp.Or(strings.Join(changed, ", "), "the change is no longer visible"))
 }
 

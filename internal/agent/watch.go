@@ -124,7 +124,7 @@ func rolledBackItems(f *server.Facts, before *election.Cluster) (lost []string) 
 // reportRollback reports a rollback of the store: as a problem in `pghactl list` on the leader, and in the log on every
 // member.
 func (a *Agent) reportRollback(lost []string, isLeader bool) {
-	description := "etcd was restored from an older snapshot"
+	description := "the consensus store was restored from an older snapshot"
 	if !isLeader {
 		a.Log.Error(description)
 		return

@@ -58,7 +58,7 @@ func (v *View) headline(live Live) Headline {
 		return h.because(p)
 	}
 	if report.Error != "" {
-		h.Severity, h.Text = problem.Warning, v.Leader+" is the leader according to etcd"
+		h.Severity, h.Text = problem.Warning, v.Leader+" is the leader according to the consensus store"
 		h.Reason = "could not verify that it accepts writes: " + report.Error
 	}
 	return h

@@ -66,9 +66,10 @@ func (c *State) MissingMembers() []string {
 }
 
 func missingProblem(m MissingMember) Problem {
-	return Problem{Member: m.Name, Problem: problem.New(problem.MemberMissing, "is %s: it is not registered in etcd", m.State()).
-		WithRemedy("check its host, its agent and its connection to etcd; a member that was removed on purpose is " +
-			"forgotten after member_slots_ttl")}
+	return Problem{Member: m.Name, Problem: problem.New(problem.MemberMissing,
+		"is %s: it is not registered in the consensus store", m.State()).
+		WithRemedy("check its host, its agent and its connection to the consensus store; a member that was removed on " +
+			"purpose is forgotten after member_slots_ttl")}
 }
 
 // AddLive completes v, whose problems must include those that the store shows. It marks the members that do not
@@ -77,7 +78,7 @@ func (v *View) AddLive(live Live) {
 	v.Etcd = live.Etcd
 	if v.reachesNoAgent(live) {
 		v.Problems = append(v.Problems, Problem{Problem: problem.New(problem.AgentsUnreachable,
-			"could not reach any agent from this host, so this status comes from etcd alone: %s", live.Reports[0].Error).
+			"could not reach any agent from this host, so this status comes from the consensus store alone: %s", live.Reports[0].Error).
 			WithRemedy("check the members' hosts, and this host's access to their REST API")})
 	} else {
 		v.AddReports(live.Reports)

@@ -48,7 +48,7 @@ func TestAddLive_HeadlineAndLeaderState(t *testing.T) {
 			nil,
 			[]Report{silent("a"), silent("b"), silent("c")},
 			6,
-			"a is the leader according to etcd", "running", problem.Warning,
+			"a is the leader according to the consensus store", "running", problem.Warning,
 		},
 		"leader fails its health check": {
 			nil,

@@ -108,7 +108,7 @@ func (c *State) Validate(m Move) []Check {
 	case !known:
 		checks = append(checks, refused("",
 			"its agent is probably dead; wait for the leader key to expire, which starts a failover",
-			"the leader %s is not registered in etcd", c.Leader.Name))
+			"the leader %s is not registered in the consensus store", c.Leader.Name))
 	case lead.State != election.StateRunning:
 		checks = append(checks, warning("the leader's server is not running: %s", lead.State))
 	}

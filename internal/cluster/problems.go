@@ -62,7 +62,7 @@ func (f *finder) inCluster() {
 	switch init := f.Initialize; {
 	case init.State == election.BootstrapNever && len(election.MembersWithData(f.Cluster, "")) > 0:
 		f.add("", problem.New(problem.EtcdDataLost,
-			"etcd has lost the cluster's keys: members have data, but no cluster is recorded").
+			"the consensus store has lost the cluster's keys: members have data, but no cluster is recorded").
 			WithRemedy("start the member that was the leader last; if it is lost, run pghactl failover %s --candidate NAME",
 				f.Scope))
 	case init.State == election.BootstrapNever:
@@ -84,7 +84,7 @@ func (f *finder) inCluster() {
 	}
 	if err := f.Config.refused; err != nil {
 		f.add("", problem.New(problem.DynamicConfigRejected,
-			"the dynamic configuration in etcd was rejected, so the previous one remains in effect: %v", err).
+			"the dynamic configuration in the consensus store was rejected, so the previous one remains in effect: %v", err).
 			WithRemedy("correct it with pghactl edit-config %s", f.Scope))
 	}
 	if f.Config.Pause {
@@ -93,19 +93,24 @@ func (f *finder) inCluster() {
 	}
 }
 
-// InvalidKeyProblems returns a problem for each key that cannot be decoded. base is the path of the cluster's keys. Only an
-// invalid leader key is critical, because no member can become the leader while it exists.
-func InvalidKeyProblems(c *State, base string) []Problem {
+// InvalidKeyProblems returns a problem for each key that cannot be decoded. Only an invalid leader key is critical,
+// because no member can become the leader while it exists.
+func InvalidKeyProblems(c *State) []Problem {
 	var out []Problem
 	for _, g := range dcs.FindInvalidKeys(c.Snapshot) {
-		p := problem.New(problem.EtcdKeyInvalid, "invalid key in etcd: %s", g).
-			WithRemedy("agents treat it as empty, and the leader rewrites it; if it remains, run etcdctl del %s", base+g.Key)
+		p := problem.New(problem.EtcdKeyInvalid, "invalid key in the consensus store: %s", g).
+			WithRemedy("agents treat it as empty, and the leader rewrites it; "+
+				"if it remains, run pghactl store delete %s %s", c.Scope, g.Key)
 		switch g.Key {
 		case dcs.KeyConfig:
 			continue // reported as DynamicConfigRejected
+		case dcs.KeyInitialize:
+			p = p.WithRemedy("start a member that has the data, which rewrites this key")
+		case dcs.KeyEpoch:
+			p = p.WithRemedy("agents treat it as empty, and the next leader rewrites it")
 		case dcs.KeyLeader:
 			p = p.WithSeverity(problem.Critical).WithRemedy("this key blocks elections and never expires; "+
-				"the agents delete it, but in maintenance mode run etcdctl del %s", base+g.Key)
+				"the agents delete it, but in maintenance mode run pghactl store delete %s %s", c.Scope, g.Key)
 		}
 		out = append(out, Problem{Problem: p})
 	}

@@ -73,7 +73,7 @@ func hasCode(problems []Problem, member string, code problem.Code) bool {
 // those in reported with any other code. The leader also gets those of members that have no working agent to export them.
 func ProblemsOf(c *State, member string, reported []problem.Problem) []problem.Problem {
 	var out []problem.Problem
-	stored := append(Problems(c), InvalidKeyProblems(c, "")...)
+	stored := append(Problems(c), InvalidKeyProblems(c)...)
 	for _, p := range stored {
 		noAgent := p.Code == problem.MemberMissing || p.Code == problem.AgentCannotStart
 		if p.Member == "" || p.Member == member || noAgent && c.Leader.Name == member {

@@ -178,7 +178,7 @@ func (v *View) Identity() string {
 	case "running":
 		return "initializing"
 	case "unknown":
-		return "etcd unavailable"
+		return "store unavailable"
 	default:
 		return "uninitialized"
 	}

@@ -147,7 +147,7 @@ func (g *Guard) handOver(ctx context.Context, env feature.Env, low restapi.Volum
 	}
 	state, err := g.Admin.Load(ctx)
 	if err != nil {
-		return "etcd is unavailable"
+		return "the consensus store is unavailable"
 	}
 	candidate, reason := choose(state, g.Admin.Details(ctx, state), low, time.Now())
 	if candidate == "" {

@@ -22,9 +22,12 @@ const (
 	MaxTimeout     = 50 * time.Second
 )
 
-// Collector gathers the Facts of the local member. All fields are required, except EmbeddedEtcd.
+// Collector gathers the Facts of the local member. All fields are required, except EmbeddedEtcd and
+// OtherStore.
 type Collector struct {
 	Member, EmbeddedEtcd string
+	// OtherStore is true if the consensus store is not etcd.
+	OtherStore bool
 	// Observe returns the input of the failover rules after a new observation of the server.
 	Observe func(context.Context) (*election.View, Fencer)
 	Etcd    func(context.Context) ([]etcd.Diagnosis, error)
@@ -81,7 +84,10 @@ func (c *Collector) checks() map[string]check {
 // Collect runs all checks concurrently and returns within timeout. Concurrent calls share a running check, so a check
 // that hangs on a failed disk occupies only one goroutine.
 func (c *Collector) Collect(ctx context.Context, timeout time.Duration) Facts {
-	facts := Facts{Member: c.Member, EmbeddedEtcd: c.EmbeddedEtcd, StartedAt: time.Now(), Errors: map[string]string{}}
+	facts := Facts{
+		Member: c.Member, EmbeddedEtcd: c.EmbeddedEtcd, OtherStore: c.OtherStore,
+		StartedAt: time.Now(), Errors: map[string]string{},
+	}
 	results := map[string]<-chan singleflight.Result{}
 	for subject, run := range c.checks() {
 		results[subject] = c.running.DoChan(subject, func() (store any, err error) {

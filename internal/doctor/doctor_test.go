@@ -208,3 +208,18 @@ func TestServeHTTP_RejectsInvalidTimeout(t *testing.T) {
 		}
 	}
 }
+
+func TestExamine_ForecastWithoutEtcd(t *testing.T) {
+	for otherStore, want := range map[bool]Outcome{false: Unknown, true: Unaffected} {
+		leader := &election.View{}
+		leader.Self.Name = "a"
+		leader.LeaderLease.Revision = 1
+		failures := Examine("c", nil, []Response{
+			{Member: "a", Facts: &Facts{Member: "a", View: leader, OtherStore: otherStore}},
+			{Member: "b", Facts: &Facts{Member: "b", View: &election.View{}, OtherStore: otherStore}},
+		}).Failures
+		if len(failures) != 2 || failures[1].Outcome != want {
+			t.Errorf("other store %t: got %+v, want %s for b", otherStore, failures, want)
+		}
+	}
+}

@@ -23,6 +23,8 @@ type Facts struct {
 	// View is the input of the member's failover rules.
 	View   *election.View `json:"view,omitempty"`
 	Fencer Fencer         `json:"fencer"`
+	// OtherStore is true if the consensus store is not etcd. Its servers are not examined.
+	OtherStore bool `json:"other_store,omitempty"`
 	// EmbeddedEtcd is the name of the etcd member that pgha runs on this host, if any.
 	EmbeddedEtcd string           `json:"embedded_etcd,omitempty"`
 	Etcd         []etcd.Diagnosis `json:"etcd,omitempty"`

@@ -61,9 +61,9 @@ func forecast(responses []Response, etcd []etcdMember) []Failure {
 		switch healthy, voters := etcdVotes(etcd, r.Member); {
 		case len(unchecked) > 0:
 			f = Failure{Outcome: Unknown, Reason: "could not check " + strings.Join(unchecked, ", ")}
-		case voters == 0:
+		case voters == 0 && !r.Facts.OtherStore: // another store is assumed to survive the member
 			f = Failure{Outcome: Unknown, Reason: "could not check etcd"}
-		case healthy <= voters/2:
+		case voters > 0 && healthy <= voters/2:
 			// Failsafe mode does not help, because it needs a response from every member.
 			f = Failure{
 				Outcome: Outage, Reason: fmt.Sprintf("etcd loses its quorum: %d of %d members remain", healthy, voters),

@@ -67,8 +67,8 @@ func waitForClaim(v *View) Plan {
 			"setting standby_cluster.host in bootstrap.dcs, or adding a no_leader method to "+
 				"standby_cluster.create_replica_methods")
 	case v.Local.OfCluster && !v.Policy.StandbyCluster:
-		return problem("the cluster is missing from etcd, but an unfinished clone in the data directory shows that "+
-			"it exists; not bootstrapping a new one", "starting a member that has the data")
+		return problem("the cluster is missing from the consensus store, but an unfinished clone in the data directory "+
+			"shows that it exists; not bootstrapping a new one", "starting a member that has the data")
 	case v.Fencer.Unmet != "":
 		return problem("this member cannot bootstrap the cluster: "+v.Fencer.Unmet,
 			"another member that can bootstrap it")
@@ -80,7 +80,7 @@ func waitForClaim(v *View) Plan {
 			"may have the data", unregisteredMembers(v), v.Self.BootstrapMembers),
 			"starting all members, or lowering pgha.bootstrap_members (in the Helm chart: replicas)")
 	case v.Self.MayBootstrap && v.Lease == 0 && v.Local.Data == DataEmpty:
-		return waits("waiting for a lease from etcd, which is needed to claim the bootstrap", "a lease from etcd")
+		return waits("waiting for a lease from the consensus store, which is needed to claim the bootstrap", "a lease from the store")
 	}
 	p := waits("waiting for another member to bootstrap the cluster",
 		"a member with a bootstrap section and an empty data directory")
@@ -93,10 +93,10 @@ func waitForBootstrap(v *View) Plan {
 	case v.Self.Name:
 		return problem("this member holds the bootstrap claim but cannot bootstrap: PostgreSQL is running or the "+
 			"data directory is not empty",
-			"expiry of its lease, or deleting the initialize key in etcd")
+			"expiry of its lease, or running pghactl store delete initialize")
 	case "":
 		return problem("a bootstrap was started by an unknown member and has not finished",
-			"completion of the bootstrap, or deleting the initialize key in etcd")
+			"completion of the bootstrap, or running pghactl store delete initialize")
 	default:
 		return waits("waiting for "+runner+" to bootstrap the cluster", "completion of the bootstrap").wake(time.Second)
 	}

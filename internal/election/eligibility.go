@@ -21,7 +21,7 @@ func cannotLead(v *View) string {
 	case v.Fencer.Unmet != "":
 		return v.Fencer.Unmet
 	case v.Lease == 0:
-		return "it has no etcd lease"
+		return "it has no lease in the consensus store"
 	case v.Store.ConfigUnread:
 		return "it cannot read the cluster configuration, which may define a standby cluster"
 	case v.Store.Cluster.Initialize.State == BootstrapDone && v.Local.SystemID == "":
@@ -48,8 +48,8 @@ func ineligible(v *View) string {
 	switch {
 	case v.promised() && !c.Leader.Present && !LeaderEndedCleanly(v):
 		// A promise covers only a vacant key. A handover by the holder is still allowed.
-		return "its failsafe promise to a primary that cannot reach etcd keeps it from acquiring the leader key for " +
-			"another " + ago(v.Fencer.PromiseUntil-v.Now)
+		return "its failsafe promise to a primary that cannot reach the consensus store keeps it from acquiring the " +
+			"leader key for another " + ago(v.Fencer.PromiseUntil-v.Now)
 	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
 		return notInSet(c.Sync)
 	case c.Sync.Active() && !manualFailover(v) && !localDataLedLast(v) &&
@@ -67,7 +67,7 @@ func ineligible(v *View) string {
 		// The last leader requested promises only from the members of its own list.
 		return fmt.Sprintf("this member is not in the failsafe list (%s), and the last leader is not proven to be "+
 			"down. If both its name and address changed, start it once under its former name. If the last leader's "+
-			"machine is definitely off, delete the cluster's failsafe key with etcdctl del",
+			"machine is definitely off, delete the list with pghactl store delete failsafe",
 			failsafeNames(c.Failsafe))
 	case neverHadLeader(c) && !manualFailover(v) && onLaterTimeline(v) != "":
 		// The store was lost or the cluster is being adopted, so only the data shows which member led last.
@@ -214,9 +214,9 @@ func vacancyUnproven(v *View) string {
 		// Neither the old key nor its lease describes the last leader, whose leader lease may last as long as the TTL
 		// of the newest epoch; the key may also have moved to another lease. After that wait the old key is treated
 		// like any other, because a member that found it on its own lease may have continued to lead with it.
-		return "etcd was restored from an older backup; waiting until the last leader's lease must have expired"
+		return "the consensus store was restored from an older backup; waiting until the last leader's lease must have expired"
 	case vacancy.Replaced && v.Now-vacancy.Since < v.vacancyWait():
-		return "the etcd cluster was replaced; waiting until the last leader's lease must have expired"
+		return "the consensus store was replaced; waiting until the last leader's lease must have expired"
 	case released(c, vacancy), ownServerLed(v), patroniLed(v):
 		return ""
 	case vacancy.Lease != 0 && vacancy.LeaseExpired == Yes, patronisFollow(v):

@@ -185,9 +185,9 @@ func (v *View) promised() bool { return v.Fencer.PromiseUntil > v.Now }
 // requestPromises requests a promise from every member that could acquire the leader key.
 func requestPromises(v *View) Plan {
 	targets := v.promiseTargets()
-	p := problem(fmt.Sprintf("etcd has not responded for %s; failsafe mode is requesting promises from %d members "+
-		"not to acquire the leader key", ago(v.Now-v.LeaderLease.Sent), len(targets)),
-		"a response from a majority of etcd members", RequestPromises{Members: targets}).wake(freezeWake)
+	p := problem(fmt.Sprintf("the consensus store has not responded for %s; failsafe mode is requesting promises from "+
+		"%d members not to acquire the leader key", ago(v.Now-v.LeaderLease.Sent), len(targets)),
+		"a response from the consensus store", RequestPromises{Members: targets}).wake(freezeWake)
 	if v.Failsafe.Refused != "" {
 		p.Reason += "; the last attempt failed: " + v.Failsafe.Refused
 	}

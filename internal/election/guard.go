@@ -266,11 +266,11 @@ func acquireViolation(v *View) string {
 		return "" // this member's key was deleted while its lease is valid
 	case v.Store.Rollback.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) &&
 		v.Now-v.Store.Rollback.At < max(v.Policy.TTL, v.Store.Rollback.LeaderEpoch.TTL)+v.Policy.Margin:
-		return "refusing to acquire the leader key: etcd was rolled back and its lease information is unreliable"
+		return "refusing to acquire the leader key: the consensus store was rolled back and its lease information is unreliable"
 	case vacancy.Since != 0 && v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
 		return ""
 	case vacancy.Replaced:
-		return "refusing to acquire the leader key: etcd was replaced and its lease information is unreliable"
+		return "refusing to acquire the leader key: the consensus store was replaced and its lease information is unreliable"
 	case v.Store.Cluster.Release.LeaderRevision != 0 && v.Store.Cluster.Release.LeaderRevision >= vacancy.Revision &&
 		v.Store.Cluster.Release.ModRevision > v.Store.Cluster.LeaderEpoch.ModRevision:
 		return ""

@@ -116,8 +116,8 @@ func TestGuard_RejectsViolations(t *testing.T) {
 			v.Store.Vacancy.LeaseExpired = No
 			v.Store.Cluster.Release = Release{LeaderRevision: leaderRev - 20, ModRevision: leaderRev - 10}
 		}, "may not have expired"},
-		{"acquiring a key in a replaced store", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "etcd was replaced"},
-		{"acquiring a key that the fencer was armed for, in a replaced store", pausedAway, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "etcd was replaced"},
+		{"acquiring a key in a replaced store", vacant, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "the consensus store was replaced"},
+		{"acquiring a key that the fencer was armed for, in a replaced store", pausedAway, AcquireLeader{}, func(v *View) { v.Store.Vacancy.Replaced = true }, "the consensus store was replaced"},
 		{"acquiring the key of a later leader epoch than the fencer was armed for", pausedAway, AcquireLeader{}, func(v *View) { v.Fencer.Revision-- }, "may not have expired"},
 		{"acquiring a key for a standby because the fencer was armed", pausedAway, AcquireLeader{}, func(v *View) { v.Local.Role = RoleStandby }, "may not have expired"},
 		{"adopting a key with this member's name on another lease (hazard 8)", handedOverKey, AdoptHandOver{Revision: 95}, func(v *View) {

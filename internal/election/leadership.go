@@ -85,7 +85,7 @@ func (v *View) unleasedKey() bool {
 // record in the same transaction as the key.
 func adoptKey(v *View) Plan {
 	c := &v.Store.Cluster
-	reason := "the leader key is attached to this member's lease; verifying ownership with etcd"
+	reason := "the leader key is attached to this member's lease; verifying ownership with the consensus store"
 	if c.Release.ModRevision == c.Leader.ModRevision && c.Release.Name != v.Self.Name && v.Fencer.Revision != c.Leader.ModRevision {
 		reason = c.Release.Name + " handed the leader key over to this member"
 	}
@@ -96,7 +96,7 @@ func adoptKey(v *View) Plan {
 func waitForOwnName(v *View) Plan {
 	reason := "the leader key contains this member's name but was not written by this agent"
 	if v.Fencer.Revision == v.Store.Cluster.Leader.ModRevision {
-		reason = "this member's leader lease has ended, but the last known state of etcd still has its leader key"
+		reason = "this member's leader lease has ended, but the last known state of the consensus store still has its leader key"
 	}
 	return problem(reason, "expiry of the leader key", startForReads(v)...)
 }

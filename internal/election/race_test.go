@@ -25,7 +25,7 @@ func raceRows() []row {
 		},
 		barred("a promise", "failsafe promise", func(v *View) { v.Fencer.PromiseUntil = testNow + time.Second }),
 		barred("an unresponsive fencer", "fencer", func(v *View) { v.Fencer.Alive = false }),
-		barred("no etcd lease", "no etcd lease", func(v *View) { v.Lease = 0 }),
+		barred("no lease", "no lease in the consensus store", func(v *View) { v.Lease = 0 }),
 		barred("an unknown system identifier", "system identifier", func(v *View) { v.Local.SystemID = "" }),
 		barred("a recently failed promotion (row H-055)", "failed recently", func(v *View) {
 			v.Results = []JobResult{failed(JobPromote, ClassOther, 1, 9*time.Second)}

@@ -351,9 +351,9 @@ func waitForPrimary(v *View) Plan {
 	case v.Policy.StandbyCluster && v.Local.SystemID != "":
 		return joinRefusal(v)
 	case !v.Local.Signal:
-		return problem("the cluster is not initialized in etcd, and the local system identifier cannot be read",
+		return problem("the cluster is not initialized in the consensus store, and the local system identifier cannot be read",
 			"a readable pg_control")
 	}
-	return problem("the cluster is not initialized in etcd, and this server is a standby",
+	return problem("the cluster is not initialized in the consensus store, and this server is a standby",
 		"starting the agent on the primary; if the primary is permanently lost, run pghactl failover --candidate "+v.Self.Name)
 }

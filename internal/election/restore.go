@@ -156,7 +156,7 @@ func fenceRestored(v *View) Plan {
 	const why = "the restore has not been accepted"
 	switch {
 	case v.LeaderLease.Held() && v.Store.Revision < v.LeaderLease.Revision:
-		return do("waiting to read the accepted restore from etcd before promoting").wake(shortRetry)
+		return do("waiting to read the accepted restore from the consensus store before promoting").wake(shortRetry)
 	case v.writable():
 		return problem("demoting PostgreSQL: it has left recovery, but "+why, "", Demote{Why: why})
 	case v.down():
@@ -239,7 +239,7 @@ func publishRestored(v *View) Plan {
 // acceptRefusal returns the reason why the restored member cannot become the leader now, or "".
 func acceptRefusal(v *View) string {
 	if !v.mayRestoreCluster() {
-		return "the cluster is paused, is a standby cluster, has a Patroni member, or etcd was rolled back"
+		return "the cluster is paused, is a standby cluster, has a Patroni member, or the consensus store was rolled back"
 	}
 	c := &v.Store.Cluster
 	if !c.Leader.Present && !LeaderEndedCleanly(v) &&

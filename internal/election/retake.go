@@ -91,7 +91,7 @@ func adoptPatroniKey(v *View) Plan {
 	const reason = "taking over the leader key from the stopped Patroni of the same name, which left this server " +
 		"running as the primary"
 	if v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0 {
-		return waits(reason, "obtaining an etcd lease and the local WAL position").wake(shortRetry)
+		return waits(reason, "obtaining a lease and the local WAL position").wake(shortRetry)
 	}
 	return do(reason, RestoreLeaderKey{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Cluster.Sync}).wake(shortRetry)
 }

@@ -14,11 +14,11 @@ var roleRules = []rule{
 	// Facts that must be known before any action.
 	{
 		id: "store.unread",
-		doc: "The agent has not read etcd since it started, so it takes no action. The fencer continues to monitor " +
-			"a running server.",
+		doc: "The agent has not read the consensus store since it started, so it takes no action. The fencer " +
+			"continues to monitor a running server.",
 		when: func(v *View) bool { return !v.Store.Seen && !v.Stopping },
 		then: func(v *View) Plan {
-			return problem("etcd has not responded since the agent started", "a response from any etcd member")
+			return problem("the consensus store has not responded since the agent started", "a response from the consensus store")
 		},
 	},
 	{
@@ -31,8 +31,8 @@ var roleRules = []rule{
 	},
 	{
 		id: "system.mismatch",
-		doc: "The data directory belongs to a different cluster than the one in etcd. The agent never modifies it, " +
-			"and this member never becomes the leader.",
+		doc: "The data directory belongs to a different cluster than the one in the consensus store. The agent never " +
+			"modifies it, and this member never becomes the leader.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
 			return in.State == BootstrapDone && v.Local.SystemID != "" && v.Local.SystemID != in.SystemID &&
@@ -44,9 +44,9 @@ var roleRules = []rule{
 	// The leader cannot reach etcd. This precedes everything that needs the leader key, including jobs.
 	{
 		id: "leader.failsafe",
-		doc: "`failsafe_mode` is on, and etcd has been unresponsive for longer than a lease renewal may take. The " +
-			"leader requests a promise not to acquire the leader key from every other member. If all of them " +
-			"promise, it remains the leader for another `ttl`. A refusal or a missing response extends nothing " +
+		doc: "`failsafe_mode` is on, and the consensus store has been unresponsive for longer than a lease renewal " +
+			"may take. The leader requests a promise not to acquire the leader key from every other member. If all of " +
+			"them promise, it remains the leader for another `ttl`. A refusal or a missing response extends nothing " +
 			"(hazard 15).",
 		when: (*View).failsafeDue,
 		then: requestPromises,
@@ -126,9 +126,9 @@ var roleRules = []rule{
 	// The agent is stopping, together with its server.
 	{
 		id: "stop.withdraw_vote",
-		doc: "The agent is shutting down and withdraws its vote against the leader, provided that etcd responds. A " +
-			"vote is valid only while the server receives no WAL, which cannot be ensured if the server is later " +
-			"started without pgha.",
+		doc: "The agent is shutting down and withdraws its vote against the leader, provided that the consensus store " +
+			"responds. A vote is valid only while the server receives no WAL, which cannot be ensured if the server " +
+			"is later started without pgha.",
 		when: func(v *View) bool {
 			return v.Stopping && v.down() && !v.LeaderLease.Held() && v.voteOutstanding() && v.bound() && v.Fresh()
 		},
@@ -149,7 +149,7 @@ var roleRules = []rule{
 	{
 		id: "stop.leave_lease",
 		doc: "The agent is shutting down without releasing the leader key, because it has already lost the key or " +
-			"etcd is not responding. The key expires with its lease.",
+			"the consensus store is not responding. The key expires with its lease.",
 		when: func(v *View) bool { return v.Stopping && v.down() && v.LeaderLease.Held() },
 		then: func(v *View) Plan {
 			return do("the agent is shutting down; PostgreSQL has stopped, and the leader key is already lost or "+
@@ -188,17 +188,17 @@ var roleRules = []rule{
 	// etcd was restored from an older backup.
 	{
 		id: "store.restore_leader_key",
-		doc: "The data in etcd was rolled back, for example by a restore from an older backup, and shows an earlier leader. The " +
-			"primary overwrites the old leader key with its own and restores the set of synchronous standbys. This " +
-			"also happens while the cluster is paused (hazard 25).",
+		doc: "The data in the consensus store was rolled back, for example by a restore from an older backup, and " +
+			"shows an earlier leader. The primary overwrites the old leader key with its own and restores the set of " +
+			"synchronous standbys. This also happens while the cluster is paused (hazard 25).",
 		when: func(v *View) bool { return v.outdated() && mayRestoreKey(v) },
 		then: restoreLeaderKey,
 	},
 	{
 		id: "store.wait_after_rollback",
-		doc: "The data in etcd was rolled back and shows an earlier leader. This member does not change its upstream, become " +
-			"the leader or bootstrap a new cluster until the last leader restores its key or the old key expires " +
-			"(hazard 25).",
+		doc: "The data in the consensus store was rolled back and shows an earlier leader. This member does not " +
+			"change its upstream, become the leader or bootstrap a new cluster until the last leader restores its key " +
+			"or the old key expires (hazard 25).",
 		when: func(v *View) bool {
 			// A key that outlasts the old one may be a newer key, written before this agent first read the store.
 			c := &v.Store.Cluster
@@ -232,7 +232,8 @@ var roleRules = []rule{
 			"key. The agent drops its leader lease, and PostgreSQL keeps running as a standby.",
 		when: func(v *View) bool { return v.LeaderLease.Held() && !v.leads() && readOnlyStandby(v) },
 		then: func(v *View) Plan {
-			return problem("the leader lease is lost or about to expire; PostgreSQL keeps running as a read-only standby", "a response from a majority of etcd members", ForgetLeader{})
+			return problem("the leader lease is lost or about to expire; PostgreSQL keeps running as a read-only standby",
+				"a response from the consensus store", ForgetLeader{})
 		},
 	},
 	{
@@ -250,7 +251,9 @@ var roleRules = []rule{
 			"agent stops PostgreSQL immediately.",
 		when: func(v *View) bool { return v.LeaderLease.Held() && v.Now >= v.LeaderLease.DemoteAt(v.Policy.Margin) },
 		then: func(v *View) Plan {
-			return problem("demoting PostgreSQL: the leader lease was last renewed in etcd "+ago(v.Now-v.LeaderLease.Sent)+" ago and is about to expire", "a response from a majority of etcd members", Demote{Why: "lease margin reached"})
+			return problem("demoting PostgreSQL: the leader lease was last renewed in the consensus store "+
+				ago(v.Now-v.LeaderLease.Sent)+" ago and is about to expire",
+				"a response from the consensus store", Demote{Why: "lease margin reached"})
 		},
 	},
 	{
@@ -260,9 +263,9 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.keyVanished() && v.leads() },
 		then: func(v *View) Plan {
 			if v.Lease == 0 {
-				return problem("the leader key and its lease were deleted from etcd", "a new lease").wake(shortRetry)
+				return problem("the leader key and its lease were deleted from the consensus store", "a new lease").wake(shortRetry)
 			}
-			return problem("the leader key was deleted from etcd while its lease was valid; recreating it", "",
+			return problem("the leader key was deleted from the consensus store while its lease was valid; recreating it", "",
 				AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})
 		},
 	},
@@ -784,16 +787,17 @@ var roleRules = []rule{
 			return v.toBePromoted() && v.snapshotOld() && (v.Policy.Sync.Mode != SyncOff || v.Store.Cluster.Sync.Active())
 		},
 		then: func(v *View) Plan {
-			return do("waiting to read the new synchronous set from etcd before promoting").wake(shortRetry)
+			return do("waiting to read the new synchronous set from the consensus store before promoting").wake(shortRetry)
 		},
 	},
 	{
 		id: "leader.wait_config",
-		doc: "The leader cannot read the configuration in etcd, which may define a standby cluster, so it does not " +
-			"promote its standby.",
+		doc: "The leader cannot read the configuration in the consensus store, which may define a standby cluster, so " +
+			"it does not promote its standby.",
 		when: func(v *View) bool { return v.toBePromoted() && v.Store.ConfigUnread },
 		then: func(v *View) Plan {
-			return problem("not promoting PostgreSQL: the configuration in etcd is unreadable and may define a standby cluster", "fixing the configuration with pghactl edit-config")
+			return problem("not promoting PostgreSQL: the configuration in the consensus store is unreadable and may define a standby cluster",
+				"fixing the configuration with pghactl edit-config")
 		},
 	},
 	{
@@ -1005,12 +1009,12 @@ var roleRules = []rule{
 	{
 		id: "freeze.withdraw",
 		doc: "This member withdraws its vote against the leader because the leader is responding again, too few " +
-			"members voted, or this member is no longer a voter. It may follow the leader again only after etcd has " +
-			"confirmed the withdrawal (hazard 1).",
+			"members voted, or this member is no longer a voter. It may follow the leader again only after the " +
+			"consensus store has confirmed the withdrawal (hazard 1).",
 		when: func(v *View) bool { return v.mayNotFollow() && thawReason(v) != "" && v.voteOutstanding() },
 		then: func(v *View) Plan {
 			return problem("abandoning the failover and withdrawing the vote: "+thawReason(v),
-				"confirmation of the withdrawal from etcd",
+				"confirmation of the withdrawal from the consensus store",
 				WithdrawVote{Revision: ownVoteRevision(v), LeaderRevision: v.against()}).wake(freezeWake)
 		},
 	},
@@ -1411,8 +1415,8 @@ var roleRules = []rule{
 	// There is no leader, and the cluster is not initialized in etcd.
 	{
 		id: "bootstrap.adopt_existing",
-		doc: "The cluster is not initialized in etcd, and the data directory is a former primary's. This member " +
-			"initializes the cluster from it.",
+		doc: "The cluster is not initialized in the consensus store, and the data directory is a former primary's. " +
+			"This member initializes the cluster from it.",
 		when: func(v *View) bool {
 			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) == "" &&
 				!v.Policy.StandbyCluster
@@ -1423,8 +1427,8 @@ var roleRules = []rule{
 	},
 	{
 		id: "bootstrap.probe_remote",
-		doc: "The cluster is not initialized in etcd, and `standby_cluster` is configured. This member checks " +
-			"whether the remote cluster has all of the local WAL.",
+		doc: "The cluster is not initialized in the consensus store, and `standby_cluster` is configured. This member " +
+			"checks whether the remote cluster has all of the local WAL.",
 		when: func(v *View) bool { return mayJoinRemote(v) && !remoteCheckFresh(v) && v.retryIn(JobCompare) == 0 },
 		then: func(v *View) Plan {
 			return do("checking whether the local data matches the remote cluster", CompareHistory{Leader: RemoteCluster})
@@ -1441,21 +1445,22 @@ var roleRules = []rule{
 	},
 	{
 		id: "bootstrap.wait_members",
-		doc: "The cluster is not initialized in etcd, and the data directory is a former primary's. This member " +
-			"waits for a member that may have been the leader after it: a known member that has not returned yet, " +
-			"or one with data on a later timeline.",
+		doc: "The cluster is not initialized in the consensus store, and the data directory is a former primary's. " +
+			"This member waits for a member that may have been the leader after it: a known member that has not " +
+			"returned yet, or one with data on a later timeline.",
 		when: func(v *View) bool {
 			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) != "" &&
 				!v.Policy.StandbyCluster
 		},
 		then: func(v *View) Plan {
-			return problem("the cluster is not initialized in etcd, and "+possibleLaterLeader(v)+" may have been the leader after this member",
+			return problem("the cluster is not initialized in the consensus store, and "+
+				possibleLaterLeader(v)+" may have been the leader after this member",
 				"starting that member; if it is permanently lost, run pghactl failover --candidate "+v.Self.Name)
 		},
 	},
 	{
 		id: "bootstrap.only_standby",
-		doc: "The cluster is not initialized in etcd, and the data directory is a standby's or its system " +
+		doc: "The cluster is not initialized in the consensus store, and the data directory is a standby's or its system " +
 			"identifier cannot be read. This member waits for the primary's agent. If `standby_cluster` is " +
 			"configured and the remote cluster is not known to have all of the local WAL, it waits for an operator; " +
 			"no server is made writable.",
@@ -1524,7 +1529,7 @@ var roleRules = []rule{
 		when: func(v *View) bool { return v.noLeader() && retakesSoon(v) },
 		then: func(v *View) Plan {
 			return waits("this server is a primary and was the last leader",
-				"obtaining an etcd lease and the local WAL position").wake(shortRetry)
+				"obtaining a lease and the local WAL position").wake(shortRetry)
 		},
 	},
 	{
@@ -1655,8 +1660,8 @@ var roleRules = []rule{
 	{
 		id: "race.wait_lease",
 		doc: "The leader key is absent, but its last holder may write until its lease expires. This member waits " +
-			"until that is ruled out: it queries etcd for the lease, and a Patroni member for whether its server is " +
-			"a standby. If neither is conclusive, it waits for the `ttl` plus a margin (hazard 5).",
+			"until that is ruled out: it queries the consensus store for the lease, and a Patroni member for whether " +
+			"its server is a standby. If neither is conclusive, it waits for the `ttl` plus a margin (hazard 5).",
 		when: func(v *View) bool { return v.noLeader() && !vacancyProven(v) },
 		then: waitForLease,
 	},
@@ -1705,8 +1710,8 @@ var roleRules = []rule{
 		id: "race.wait_better",
 		doc: "This member waits for a better candidate that may be ready soon: up to one `ttl` for a member with " +
 			"more WAL whose server is starting, up to five seconds for a member with more WAL that cannot reach " +
-			"etcd yet, and one second for a less degraded member, or one with a higher `failover_priority`, that " +
-			"has not responded yet. It " +
+			"the consensus store yet, and one second for a less degraded member, or one with a higher " +
+			"`failover_priority`, that has not responded yet. It " +
 			"does not wait for a member whose agent is unresponsive, with two exceptions for the last leader: up to " +
 			"one `ttl` if it shut down with more WAL and this agent has just started, and up to five seconds if " +
 			"this member's own lease has just expired too.",
@@ -1753,7 +1758,7 @@ var reconcileRules = []reconcileRule{
 	},
 	{
 		id: "reconcile.restore_config",
-		doc: "The dynamic configuration in etcd is missing, or is outdated after a rollback of etcd. The leader " +
+		doc: "The dynamic configuration in the consensus store is missing, or is outdated after a rollback. The leader " +
 			"writes back its cached version (row H-013).",
 		when: func(v *View) bool { return v.leadsReady() && (v.Store.Cluster.ConfigRev == 0 || v.Store.OldConfig) },
 		then: func(v *View) Action { return RestoreConfig{} },
@@ -1884,7 +1889,7 @@ var reconcileRules = []reconcileRule{
 	{
 		id: "sync.settle",
 		doc: "The leader rewrites the `sync` key unchanged before it changes `synchronous_standby_names`. This " +
-			"invalidates any earlier write that may still be in flight to etcd.",
+			"invalidates any earlier write that may still be in flight to the consensus store.",
 		step: syncSettle,
 	},
 	{

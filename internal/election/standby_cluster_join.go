@@ -107,7 +107,7 @@ func joinRefusal(v *View) Plan {
 		why += ", but without standby_cluster.host it cannot be compared with the remote cluster"
 	case mayHaveMore(v) != "":
 		return problem(
-			"cannot initialize the standby cluster in etcd: "+mayHaveMore(v)+" may have data that the remote cluster lacks",
+			"cannot initialize the standby cluster in the consensus store: "+mayHaveMore(v)+" may have data that the remote cluster lacks",
 			"initializing the standby cluster from "+mayHaveMore(
 				v,
 			)+"; or, to discard the data that only that member has, run pghactl failover --candidate "+v.Self.Name,
@@ -117,5 +117,5 @@ func joinRefusal(v *View) Plan {
 	case r.Err != "":
 		why += ", and the check whether the remote cluster has all of its WAL failed: " + r.Err
 	}
-	return problem("cannot initialize the standby cluster in etcd: "+why, instead).wake(time.Second)
+	return problem("cannot initialize the standby cluster in the consensus store: "+why, instead).wake(time.Second)
 }

@@ -66,10 +66,10 @@ func mayRestoreKey(v *View) bool {
 
 func restoreLeaderKey(v *View) Plan {
 	if v.Lease == 0 {
-		return problem("etcd was restored from an older backup and has lost this leader's key and lease",
+		return problem("the consensus store was restored from an older backup and has lost this leader's key and lease",
 			"a new lease").wake(shortRetry)
 	}
-	return problem("etcd was restored from an older backup and has lost this leader's key; restoring it", "",
+	return problem("the consensus store was restored from an older backup and has lost this leader's key; restoring it", "",
 		RestoreLeaderKey{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Rollback.Sync}).wake(shortRetry)
 }
 
@@ -80,7 +80,7 @@ func waitAfterRollback(v *View) Plan {
 	}
 	last := v.Store.Rollback.LeaderEpoch.Holder
 	return problem(
-		"etcd was restored from an older backup, taken when "+before+": "+last+" has become the leader since",
+		"the consensus store was restored from an older backup, taken when "+before+": "+last+" has become the leader since",
 		"restoration of the leader key by "+last+", or expiry of the old key",
 	)
 }

@@ -136,7 +136,7 @@ func upgradeRefusal(v *View) string {
 	case c.Upgrade.Member != v.Self.Name || !v.leads():
 		return c.Upgrade.Member + " is no longer the leader"
 	case !v.mayRestoreCluster():
-		return "the cluster is paused, is a standby cluster, has a Patroni member, or etcd was rolled back"
+		return "the cluster is paused, is a standby cluster, has a Patroni member, or the consensus store was rolled back"
 	case c.Restore.Active():
 		return "a restore is in progress"
 	case c.Upgrade.OldSystemID != c.Initialize.SystemID:
@@ -165,7 +165,7 @@ func upgradeAbandoned(v *View) bool {
 func failUpgrade(v *View) Plan {
 	why := upgradeRefusal(v)
 	if why == "" {
-		return do("waiting to read the start of the upgrade from etcd").wake(shortRetry)
+		return do("waiting to read the start of the upgrade from the consensus store").wake(shortRetry)
 	}
 	return problem("the upgrade failed: "+why, "", FailUpgrade{Why: why}).wake(raceRetry)
 }

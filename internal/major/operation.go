@@ -198,7 +198,7 @@ func (u *Upgrader) apply(ctx context.Context, txn dcs.Txn) error {
 	defer cancel()
 	res, err := u.Store.Apply(ctx, txn)
 	if err == nil && !res.Done {
-		err = errors.New("the upgrade key in etcd was changed concurrently")
+		err = errors.New("the upgrade key in the consensus store was changed concurrently")
 	}
 	return err
 }
@@ -227,7 +227,7 @@ func (u *Upgrader) await(ctx context.Context, run *feature.Execution, id int64) 
 		leader, _ := c.Member(c.Leader.Name)
 		switch {
 		case c.Upgrade.ID != id:
-			return errors.New("nothing was changed: the request did not reach etcd")
+			return errors.New("nothing was changed: the request did not reach the consensus store")
 		case c.Upgrade.Phase == election.UpgradeFailed && u.Local.UpgradeState().ID == 0:
 			return fmt.Errorf("the cluster stays on PostgreSQL %d: %s", c.Upgrade.From, c.Upgrade.Error)
 		case c.Upgraded() && leader.Role == "primary" && leader.Timeline > c.Upgrade.Timeline &&

@@ -228,7 +228,7 @@ func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act ele
 	act.LeaderEpoch.Lease, act.LeaderEpoch.TTL = l.ID, l.TTL
 	res, err := m.store.Apply(ctx, dcs.RestoreLeader(m.name, l.ID, v.Store.Cluster, act))
 	if err == nil && !res.Done {
-		err = errors.New("the keys in etcd were changed concurrently")
+		err = errors.New("the keys in the consensus store were changed concurrently")
 	}
 	if err != nil {
 		m.ProveNow()
@@ -236,7 +236,7 @@ func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act ele
 	}
 	m.Count.Writes.Add(1)
 	m.log.Warn(
-		"restored the leader key after etcd was rolled back to an older state",
+		"restored the leader key after the consensus store was rolled back to an older state",
 		zap.Int64("revision", res.Revision),
 		zap.Uint64("epoch", act.LeaderEpoch.Epoch),
 	)

@@ -146,7 +146,7 @@ func (m *Member) undoBootstrap(ctx context.Context, claim int64) {
 			return
 		}
 		if !m.rt.Sleep(ctx, retryPause) {
-			m.log.Warn("could not cancel the bootstrap claim in etcd", zap.Error(err))
+			m.log.Warn("could not cancel the bootstrap claim in the consensus store", zap.Error(err))
 			return
 		}
 	}

@@ -172,7 +172,7 @@ func (m *Member) ConfirmDestructive(ctx context.Context, v *election.View) error
 var errLeaderChanged = fmt.Errorf("did not overwrite data, because the leader has changed: %w", ErrStore)
 
 // ErrStore marks failures that are caused by a change in the store, not by the server or its data.
-var ErrStore = errors.New("the cluster state in etcd has changed")
+var ErrStore = errors.New("the cluster state in the consensus store has changed")
 
 // WhileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
 // the agent is stopping.

@@ -105,7 +105,7 @@ func (m *Member) round(ctx context.Context) time.Duration {
 		return 0
 	case lease.Abandon:
 		m.log.Warn(
-			"abandoning the etcd lease: a leader key that this agent did not write is attached to it",
+			"abandoning the lease: a leader key that this agent did not write is attached to it",
 			zap.Int64("lease", int64(r.Lease)),
 		)
 		return 0
@@ -322,7 +322,7 @@ func (m *Member) lost(ctx context.Context, id election.LeaseID) {
 	defer cancel()
 	if gone, err := m.store.LeaseGone(ctx, id); err == nil && gone {
 		m.With(func() { m.Expired(id) })
-		m.log.Warn("the member's etcd lease has expired or was revoked", zap.Int64("lease", int64(id)))
+		m.log.Warn("the member's lease in the consensus store has expired or was revoked", zap.Int64("lease", int64(id)))
 	}
 	m.Wake()
 }
@@ -334,7 +334,7 @@ func (m *Member) fresh(ctx context.Context) (l lease.Lease, err error) {
 	m.With(func() { l, fresh = m.Lease, m.Fresh(m.rt.Now()) })
 	switch {
 	case l.ID == 0:
-		return l, errors.New("the member has no etcd lease yet")
+		return l, errors.New("the member has no lease in the consensus store yet")
 	case fresh:
 		return l, nil
 	}
@@ -405,7 +405,7 @@ func (m *Member) reattach(ctx context.Context, own election.LeaderLease, l lease
 		case done:
 			return revision, nil
 		case err == nil:
-			return 0, errors.New("the keys in etcd were changed concurrently")
+			return 0, errors.New("the keys in the consensus store were changed concurrently")
 		case m.rt.Now() >= end:
 			return 0, err
 		}

@@ -112,7 +112,7 @@ func (m *Member) requestPromises(ctx context.Context, v *election.View, members 
 	m.Count.FailsafeRoundsFailed.Add(1)
 	if was != refused {
 		m.log.Warn("failsafe mode: not all members confirmed this leader; the primary will be demoted unless they "+
-			"do or etcd becomes reachable", zap.String("why", refused))
+			"do or the consensus store becomes reachable", zap.String("why", refused))
 	}
 	return nil
 }
@@ -159,7 +159,7 @@ func (m *Member) Promise(
 	m.Count.Promises.Add(1)
 	if first {
 		m.log.Warn(
-			"failsafe mode: the primary cannot reach etcd; this member will not start an election",
+			"failsafe mode: the primary cannot reach the consensus store; this member will not start an election",
 			zap.String("to", requester),
 			zap.Duration("for", until-m.rt.Now()),
 		)

@@ -24,7 +24,8 @@ func (m *Member) resume(ctx context.Context) {
 		resp, err := m.tryProof(ctx, min(StoreTimeout, until-m.rt.Now()), f)
 		switch {
 		case err != nil:
-			m.log.Warn("could not confirm the leader lease of the previous agent process in etcd; retrying", zap.Error(err))
+			m.log.Warn("could not confirm the leader lease of the previous agent process in the consensus store; retrying",
+				zap.Error(err))
 			if !m.rt.Sleep(ctx, retryPause) {
 				return
 			}

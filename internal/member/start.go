@@ -336,7 +336,8 @@ func (m *Member) readyToLead(ctx context.Context, v *election.View, setting elec
 	switch {
 	case epoch.Holder != v.Self.Name:
 		m.log.Warn(
-			"promoting without a reserved timeline number: the leader epoch in etcd belongs to another member",
+			"promoting without a reserved timeline number: the leader epoch in the consensus store belongs to "+
+				"another member",
 			zap.String("epoch_of", epoch.Holder),
 		)
 		return nil
@@ -367,7 +368,7 @@ func (m *Member) seenEpoch(ctx context.Context) (*election.View, error) {
 		defer cancel()
 		c, err := m.store.Load(ctx)
 		if err != nil {
-			return v, fmt.Errorf("could not read the new leader epoch from etcd: %w", err)
+			return v, fmt.Errorf("could not read the new leader epoch from the consensus store: %w", err)
 		}
 		v.Store.Cluster, v.Store.Revision = c, c.Revision
 		return v, nil

@@ -117,7 +117,7 @@ func newSteps() steps {
 			Name: "write the status key",
 		},
 		history: Step{Name: "write the history key"},
-		config:  Step{Name: "restore the configuration in etcd"},
+		config:  Step{Name: "restore the configuration in the consensus store"},
 		initialize: Step{
 			Name: "write the initialize key",
 		},

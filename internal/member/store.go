@@ -23,7 +23,7 @@ func (m *Member) StoreFailed(err error) {
 		m.StoreErr = err.Error()
 	})
 	if changed {
-		m.log.Warn("etcd request failed", zap.Error(err))
+		m.log.Warn("consensus store request failed", zap.Error(err))
 	}
 }
 

@@ -220,7 +220,8 @@ func (s survey) isolation(member string) Message {
 	}
 	return Message{
 		Cluster: s.scope, Code: string(problem.EtcdUnreachable), Severity: problem.Critical, Members: []string{member},
-		Title: "member " + member + " is isolated from etcd and the cluster", Details: details + "\nDo: pghactl list " + s.scope,
+		Title:   "member " + member + " is isolated from the consensus store and the cluster",
+		Details: details + "\nDo: pghactl list " + s.scope,
 	}
 }
 

@@ -103,7 +103,7 @@ func (w *world) local(name string) Local {
 	defer w.mu.Unlock()
 	l := Local{Leading: w.leader == name, Problems: w.problems[name]}
 	if w.noStore || w.cutOff == name {
-		l.Problems = append(slices.Clone(l.Problems), problem.New(problem.EtcdUnreachable, "could not reach etcd"))
+		l.Problems = append(slices.Clone(l.Problems), problem.New(problem.EtcdUnreachable, "could not reach the consensus store"))
 		return l
 	}
 	changes, _ := json.Marshal(w.changes)
@@ -184,18 +184,18 @@ func TestNotifier_OneMessagePerEventWhoeverFails(t *testing.T) {
 
 func TestNotifier_WithoutStore(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.expect(func() { w.noStore = true }, "could not reach etcd (a, b, c)")
+		w.expect(func() { w.noStore = true }, "could not reach the consensus store (a, b, c)")
 		w.expect(func() { w.kill("a"); w.leader = "" }, "member a is lost", "no primary: no member accepts writes")
-		w.expect(func() { w.kill("b") }, "member c is isolated from etcd and the cluster")
+		w.expect(func() { w.kill("b") }, "member c is isolated from the consensus store and the cluster")
 		w.expect(func() { w.noStore, w.leader = false, "b"; w.start("a", "b") }, "a primary accepts writes again", "member a is back",
-			"resolved: could not reach etcd (a, b, c)", "resolved: member c is isolated from etcd and the cluster")
+			"resolved: could not reach the consensus store (a, b, c)", "resolved: member c is isolated from the consensus store and the cluster")
 	})
 }
 
 func TestNotifier_IsolatedSenderReportsOnlyItself(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.expect(func() { w.cutOff, w.leader = "a", "b" }, "member a is isolated from etcd and the cluster", "member a is lost")
-		w.expect(func() { w.cutOff = "" }, "member a is back", "resolved: member a is isolated from etcd and the cluster")
+		w.expect(func() { w.cutOff, w.leader = "a", "b" }, "member a is isolated from the consensus store and the cluster", "member a is lost")
+		w.expect(func() { w.cutOff = "" }, "member a is back", "resolved: member a is isolated from the consensus store and the cluster")
 	})
 }
 

@@ -17,10 +17,10 @@ const (
 func storeCatalog() Catalog {
 	return Catalog{
 		{
-			Code: EtcdUnreachable, Severity: Warning, Title: "could not reach etcd",
-			Explanation: "This member gets no response from etcd. A leader is demoted when its lease ends, unless " +
-				"failsafe mode applies.",
-			Action: "Check etcd's health and the network between this host and etcd.",
+			Code: EtcdUnreachable, Severity: Warning, Title: "could not reach the consensus store",
+			Explanation: "This member gets no response from the consensus store. A leader is demoted when its lease " +
+				"ends, unless failsafe mode applies.",
+			Action: "Check the store's health and the network between this host and the store.",
 		},
 		{
 			Code: EtcdEndpointUnhealthy, Severity: Warning, Title: "etcd endpoint is unhealthy",
@@ -35,22 +35,22 @@ func storeCatalog() Catalog {
 			Action: "Compact and defragment etcd, then run `etcdctl alarm disarm`.",
 		},
 		{
-			Code: EtcdDataLost, Severity: Critical, Title: "etcd has lost the cluster's keys",
-			Explanation: "Members have data of a cluster that etcd has no record of.",
+			Code: EtcdDataLost, Severity: Critical, Title: "the consensus store has lost the cluster's keys",
+			Explanation: "Members have data of a cluster that the consensus store has no record of.",
 			Action: "Start the member that was the leader last. If it is lost, run `pghactl failover --candidate " +
 				"NAME`.",
 		},
 		{
-			Code: EtcdRolledBack, Severity: Warning, Title: "etcd was restored from an older snapshot",
+			Code: EtcdRolledBack, Severity: Warning, Title: "the consensus store was restored from an older snapshot",
 			Explanation: "The leader writes its state back. Other changes made since the snapshot are lost. Shown for " +
 				"ten minutes.",
 			Action: "Check `pghactl show-config`, and repeat any scheduled switchover.",
 		},
 		{
-			Code: EtcdKeyInvalid, Severity: Warning, Title: "etcd key is invalid",
+			Code: EtcdKeyInvalid, Severity: Warning, Title: "key in the consensus store is invalid",
 			Explanation: "Something other than an agent wrote one of the cluster's keys. Agents treat it as empty. " +
 				"The severity is critical for the leader key, which then blocks elections.",
-			Action: "The agents normally repair or delete the key. If it remains, delete it with `etcdctl del`.",
+			Action: "The agents normally repair or delete the key. If it remains, delete it with `pghactl store delete`.",
 		},
 		{
 			Code: EtcdLeaderKeyUnleased, Severity: Warning, Title: "deleted a leader key that had no lease",
@@ -60,7 +60,7 @@ func storeCatalog() Catalog {
 		},
 		{
 			Code: DynamicConfigRejected, Severity: Warning, Title: "dynamic configuration was rejected",
-			Explanation: "The agents cannot use the configuration in etcd, and keep the previous one.",
+			Explanation: "The agents cannot use the configuration in the consensus store, and keep the previous one.",
 			Action:      "Correct it with `pghactl edit-config`.",
 		},
 		{
@@ -71,7 +71,7 @@ func storeCatalog() Catalog {
 		{
 			Code: DeclaredConfigNotApplied, Severity: Warning, Title: "declared settings were not applied",
 			Explanation: "The members' files disagree on `pgha.declared`, or the leader could not write the settings " +
-				"to etcd.",
+				"to the consensus store.",
 			Action: "Give all members the same valid settings, and run `pghactl reload`.",
 		},
 	}

@@ -35,15 +35,17 @@ func leadershipCatalog() Catalog {
 		{
 			Code: LeaderNotResponding, Severity: Critical, Title: "the leader does not respond",
 			Explanation: "The leader's agent did not respond to this client. If its host has failed, its lease expires " +
-				"within the time shown, and a standby is promoted. An election in etcd restarts that time.",
+				"within the time shown, and a standby is promoted. With etcd, an election among its members " +
+				"restarts that time.",
 			Action: "Wait for the failover, then check the host. If the leader keeps its lease, check the network " +
 				"between the client and its REST API.",
 		},
 		{
 			Code: FailsafeActive, Severity: Warning, Title: "failsafe mode keeps the primary running",
-			Explanation: "The leader cannot renew its lease in etcd. It remains the primary only while every other " +
-				"member responds and promises not to replace it.",
-			Action: "Restore etcd. Until then, do not stop or restart any member: the primary would be demoted.",
+			Explanation: "The leader cannot renew its lease in the consensus store. It remains the primary only while " +
+				"every other member responds and promises not to replace it.",
+			Action: "Restore the consensus store. Until then, do not stop or restart any member: the primary would " +
+				"be demoted.",
 		},
 		{
 			Code: LeaderNotRegistered, Severity: Critical, Title: "the leader has no member key",
@@ -123,14 +125,15 @@ func memberCatalog() Catalog {
 	return Catalog{
 		{
 			Code: MemberMissing, Severity: Warning, Title: "member is missing",
-			Explanation: "A former member has no key in etcd: its agent is stopped or cannot reach etcd. It is listed " +
-				"until `member_slots_ttl` has passed.",
-			Action: "Check its host, its agent and its connection to etcd. Nothing is needed if it was removed on purpose.",
+			Explanation: "A former member has no key in the consensus store: its agent is stopped or cannot reach the " +
+				"store. It is listed until `member_slots_ttl` has passed.",
+			Action: "Check its host, its agent and its connection to the consensus store. Nothing is needed if it " +
+				"was removed on purpose.",
 		},
 		{
 			Code: MemberNotResponding, Severity: Warning, Title: "member does not respond",
-			Explanation: "The member is still registered in etcd, but its agent did not respond to this client. The " +
-				"timeline and lag shown are the last that it published.",
+			Explanation: "The member is still registered in the consensus store, but its agent did not respond to " +
+				"this client. The timeline and lag shown are the last that it published.",
 			Action: "Check its host, its agent and the network.",
 		},
 		{

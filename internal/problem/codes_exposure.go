@@ -19,12 +19,13 @@ func exposureCatalog() Catalog {
 			Action: "Set `restapi.authentication` on all members and reload them, or enable `pgha.tls`.",
 		},
 		{
-			Code: EtcdOpen, Severity: Warning, Title: "etcd accepts clients without credentials",
-			Explanation: "The agent uses etcd without a password or a client certificate, so other clients can too. " +
-				"They can change the cluster settings, and through them run commands as the user `postgres`. The " +
-				"severity is info if etcd is used only through loopback addresses.",
+			Code: EtcdOpen, Severity: Warning, Title: "the consensus store accepts clients without credentials",
+			Explanation: "The agent uses etcd or ZooKeeper without a password or a client certificate, so other " +
+				"clients can too. They can change the cluster settings, and through them run commands as the user " +
+				"`postgres`. The severity is info if the store is used only through loopback addresses.",
 			Action: "For the embedded etcd, enable `pgha.tls`. For your own, enable its authentication and set " +
-				"`etcd3.username` and `etcd3.password`, or `etcd3.cert` and `etcd3.key`.",
+				"`etcd3.username` and `etcd3.password`, or `etcd3.cert` and `etcd3.key`. For ZooKeeper, set " +
+				"`zookeeper.auth_data` or `zookeeper.set_acls`.",
 		},
 		{
 			Code: RevocationListMissing, Severity: Warning, Title: "certificate revocation list is missing",

@@ -133,7 +133,7 @@ func (r *Recorder) trySave(ctx context.Context, record Record) error {
 		return err
 	}
 	if _, exists := snapshot.Get(dcs.KeyInitialize); !exists {
-		return errors.New("the cluster was removed from etcd")
+		return errors.New("the cluster was removed from the consensus store")
 	}
 	txn, needed, err := appendTxn(snapshot, record)
 	if !needed {

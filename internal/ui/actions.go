@@ -86,7 +86,7 @@ func (h *Handler) load(w http.ResponseWriter, r *http.Request) (*cluster.State, 
 	defer cancel()
 	state, err := h.admin.Load(ctx)
 	if err != nil {
-		h.fail(w, r, http.StatusServiceUnavailable, "This agent cannot read etcd",
+		h.fail(w, r, http.StatusServiceUnavailable, "This agent cannot read the consensus store",
 			sentence(err.Error())+". Nothing was changed. Try the UI of another member.")
 	}
 	return state, err == nil

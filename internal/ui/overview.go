@@ -71,9 +71,9 @@ func staleNotice(f *frame) *notice {
 	if !f.Stale {
 		return nil
 	}
-	text := fmt.Sprintf("This page is stale: agent %s has not reached etcd since it started.", f.Agent)
+	text := fmt.Sprintf("This page is stale: agent %s has not reached the consensus store since it started.", f.Agent)
 	if !f.StoreSeen.IsZero() {
-		text = fmt.Sprintf("This page is stale: agent %s last reached etcd %s.", f.Agent, ago(f.StoreSeen, f.Now))
+		text = fmt.Sprintf("This page is stale: agent %s last reached the consensus store %s.", f.Agent, ago(f.StoreSeen, f.Now))
 	}
 	return &notice{toneWarning, text, "roles may have changed since then; open the UI of another member"}
 }
@@ -84,8 +84,8 @@ func newHeadline(f *frame) headline {
 		// The rest of the cluster may have elected a leader that this agent cannot see.
 		return headline{
 			Tone: toneCritical, Text: "No writable member is known",
-			Reason: fmt.Sprintf("Agent %s can reach neither etcd nor a primary.", f.Agent),
-			Remedy: "check etcd and the network of this host",
+			Reason: fmt.Sprintf("Agent %s can reach neither the consensus store nor a primary.", f.Agent),
+			Remedy: "check the consensus store and the network of this host",
 		}
 	}
 	out := headline{Tone: toneOf(h.Severity), Text: h.Text, Reason: unlessNamed(f.View, h.Reason), Remedy: h.Remedy}

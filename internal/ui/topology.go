@@ -35,8 +35,8 @@ type edge struct {
 
 type storeBox struct {
 	box
-	Summary string
-	Members []storeMember
+	Name, Summary string
+	Members       []storeMember
 }
 
 type storeMember struct {
@@ -160,7 +160,10 @@ func elbow(s standby, x int, from, to box) edge {
 }
 
 func newStoreBox(f *frame, x, y, width int) storeBox {
-	s := storeBox{box: box{x, y, width, storeHeader + 4}, Summary: "not inspected"}
+	s := storeBox{box: box{x, y, width, storeHeader + 4}, Name: "Store", Summary: "reachable"}
+	if len(f.View.Etcd) > 0 {
+		s.Name = "etcd"
+	}
 	healthy := 0
 	for i, m := range f.View.Etcd {
 		line := storeMember{Y: storeHeader + i*storeLine, Name: m.Name, Tone: toneCritical}

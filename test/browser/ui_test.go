@@ -184,7 +184,7 @@ func (s *session) cutOff() {
 	s.mark()
 	s.waitFor(`!document.body.innerText.includes("stale")`)
 	must(s.t, s.observer.Partition(s.t.Context(), cluster.FromEtcd))
-	s.waitText("main", "This page is stale: agent "+s.observer.Name+" last reached etcd")
+	s.waitText("main", "This page is stale: agent "+s.observer.Name+" last reached the consensus store")
 	s.audit("stale overview")
 	must(s.t, s.observer.Partition(s.t.Context(), cluster.FromEveryone))
 	s.waitText("main", "agent "+s.observer.Name+" is not responding")

@@ -147,7 +147,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		} {
 			s.MarkLogs()
 			s.corruptKey(key)
-			s.waitReported(primary, "invalid key in etcd: "+key+": the value")
+			s.waitReported(primary, "invalid key in the consensus store: "+key+": the value")
 		}
 		s.checkStaysPrimary(primary, 2*s.Options.TTL)
 		for _, m := range s.Members {

@@ -55,7 +55,7 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *agentproblem.Tracker) bool
 		tracker.Log.Error("rejected an invalid dynamic configuration; the previous one remains in effect; correct it "+
 			"with pghactl edit-config", zap.Error(err))
 		tracker.Record("configuration", problem.New(problem.DynamicConfigRejected,
-			"the dynamic configuration in etcd was rejected, so the previous one remains in effect: %v", err).
+			"the dynamic configuration in the consensus store was rejected, so the previous one remains in effect: %v", err).
 			WithRemedy("correct it with pghactl edit-config"))
 		return false
 	}
@@ -100,7 +100,7 @@ func unsupportedDynamic(d config.Dynamic) []string {
 		}
 	}
 	if d.RetryTimeout != config.DefaultDynamic().RetryTimeout {
-		out = append(out, "retry_timeout: requests to etcd always time out after 2 to 3 seconds")
+		out = append(out, "retry_timeout: requests to the consensus store always time out after 2 to 3 seconds")
 	}
 	return out
 }

@@ -106,7 +106,7 @@ func (s *serverSync) spec(v *election.View, standby bool, spec *postgres.ConfigS
 		return err
 	}
 	s.Log.Warn("synchronous_standby_names is missing from the configuration files; restoring it from the sync key "+
-		"in etcd", zap.Stringer("setting", want))
+		"in the consensus store", zap.Stringer("setting", want))
 	spec.KeepSync, spec.SyncNames = false, &text
 	return nil
 }

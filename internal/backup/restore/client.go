@@ -71,7 +71,7 @@ func (c Client) write(ctx context.Context, r election.Restore) error {
 		err = errChanged
 	}
 	if err != nil {
-		return admin.WithHint(fmt.Errorf("could not update the restore in etcd: %w", err),
+		return admin.WithHint(fmt.Errorf("could not update the restore in the consensus store: %w", err),
 			"check its state before you retry: pghactl restore status")
 	}
 	return nil
@@ -86,7 +86,7 @@ func (c Client) wait(ctx context.Context, id int64, check func(*cluster.State) (
 		state, err := c.Admin.Load(ctx)
 		switch {
 		case err != nil:
-			c.Progress("waiting for etcd", 0, 0)
+			c.Progress("waiting for the consensus store", 0, 0)
 		case state.Restore.ID != id:
 			return state, errors.New("the restore was replaced by another one")
 		default:

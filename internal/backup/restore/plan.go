@@ -47,7 +47,7 @@ type Plan struct {
 func PlanOf(r election.Restore) (Plan, error) {
 	var p Plan
 	if err := json.Unmarshal([]byte(r.Plan), &p); err != nil {
-		return p, fmt.Errorf("could not read the plan of the restore in etcd: %w", err)
+		return p, fmt.Errorf("could not read the plan of the restore from the consensus store: %w", err)
 	}
 	return p, nil
 }

@@ -78,7 +78,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Member {{ $labels.scope }}/{{ $labels.name }} cannot reach etcd"
+          summary: "Member {{ $labels.scope }}/{{ $labels.name }} cannot reach the consensus store"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghastoreunreachable
 
       - alert: PghaCertificateExpiring

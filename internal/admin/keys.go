@@ -1,0 +1,117 @@
+package admin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+)
+
+// KeyInfo describes a key in the consensus store. Its JSON form is documented output of pghactl.
+type KeyInfo struct {
+	Key      string `json:"key"`
+	Bytes    int    `json:"bytes"`
+	Revision int64  `json:"revision"`
+	Leased   bool   `json:"leased"`
+}
+
+// KeyValue is a key with its value. Its JSON form is documented output of pghactl.
+type KeyValue struct {
+	KeyInfo
+	Value string `json:"value"`
+}
+
+// KeyList lists the keys of a cluster. Its JSON form is documented output of pghactl.
+type KeyList struct {
+	Cluster string    `json:"cluster"`
+	Keys    []KeyInfo `json:"keys"`
+}
+
+func describeKey(kv dcs.KV) KeyInfo {
+	return KeyInfo{Key: kv.Key, Bytes: len(kv.Value), Revision: kv.ModRevision, Leased: kv.Lease != 0}
+}
+
+// ListKeys returns the keys of a cluster, sorted by name.
+func ListKeys(state *cluster.State) KeyList {
+	list := KeyList{Cluster: state.Scope}
+	for _, kv := range state.Snapshot.KVs {
+		list.Keys = append(list.Keys, describeKey(kv))
+	}
+	return list
+}
+
+// GetKey returns a key, whose name is relative to the cluster's base path. It fails if the key does not exist.
+func GetKey(state *cluster.State, key string) (KeyValue, error) {
+	kv, ok := state.Snapshot.Get(key)
+	if !ok {
+		return KeyValue{}, WithHint(fmt.Errorf("cluster %s has no key %q", state.Scope, key),
+			"use a name from: pghactl store list %s", state.Scope)
+	}
+	return KeyValue{KeyInfo: describeKey(kv), Value: string(kv.Value)}, nil
+}
+
+// CheckKeyDeletion returns an error unless the key exists and may be deleted. The warning, if any, names a condition
+// that only the operator can verify. A valid key that is not known to be harmless is refused, so that a key that is
+// added to pgha later is protected too.
+func CheckKeyDeletion(state *cluster.State, key string) (warning string, err error) {
+	kv, err := GetKey(state, key)
+	if err != nil {
+		return "", err
+	}
+	refuse := func(reason, remedy string) (string, error) {
+		return "", WithHint(fmt.Errorf("refusing to delete the key %s: %s", key, reason), "%s", remedy)
+	}
+	invalid := slices.ContainsFunc(dcs.FindInvalidKeys(state.Snapshot), func(k dcs.InvalidKey) bool { return k.Key == key })
+	_, hasLeader := state.Snapshot.Get(dcs.KeyLeader)
+	switch {
+	case key == dcs.KeyLeader && kv.Leased:
+		return refuse("a second primary could be elected", "use pghactl switchover, or stop the leader's agent")
+	case kv.Leased:
+		return refuse("it is attached to a member's lease", "stop that member's agent; the key then expires with the lease")
+	case key == dcs.KeyInitialize && (kv.Value != "" || hasLeader):
+		return refuse("a member could bootstrap a new, empty database",
+			"a member that has the data repairs an invalid value\nto discard the cluster, stop its agents and use pghactl remove")
+	case key == dcs.KeyInitialize:
+		return "another member may then bootstrap the cluster; first check that no bootstrap is still running", nil
+	case key == dcs.KeyEpoch:
+		return refuse("it records which member has the newest data", "the next leader rewrites it; use pghactl switchover")
+	case key == dcs.KeyConfig:
+		return refuse("it holds the cluster's settings", "use pghactl edit-config")
+	case invalid: // the agents already ignore its value
+		return "", nil
+	case key == dcs.KeyFailsafe && hasLeader:
+		return refuse("the leader relies on it", "turn off failsafe_mode with pghactl edit-config")
+	case key == dcs.KeyFailsafe:
+		return "if the last leader is still running, this causes split brain; first check that its machine is off", nil
+	case key == dcs.KeyFailover, key == dcs.KeyRoleChanges, strings.HasPrefix(key, dcs.PrefixMembers):
+		return "", nil
+	case key == dcs.KeySync:
+		return refuse("a standby that lacks acknowledged commits could be promoted",
+			"to promote such a standby deliberately, use pghactl failover --candidate NAME")
+	}
+	return refuse("the agents may depend on it", "to see what the members are waiting for, run: pghactl why")
+}
+
+// DeleteKey deletes a key that CheckKeyDeletion accepts. It deletes nothing if that key or the leader key has changed
+// since state was loaded.
+func (c *Client) DeleteKey(ctx context.Context, state *cluster.State, key string) error {
+	if _, err := CheckKeyDeletion(state, key); err != nil {
+		return err
+	}
+	txn := dcs.Txn{Then: []dcs.Op{{Key: key, Delete: true}}}
+	for _, name := range []string{key, dcs.KeyLeader} {
+		kv, _ := state.Snapshot.Get(name) // revision zero requires that it is still absent
+		txn.If = append(txn.If, dcs.Cmp{Key: name, Kind: dcs.CmpModRevision, Revision: kv.ModRevision})
+	}
+	deleted, err := c.apply(ctx, txn)
+	if err != nil {
+		return fmt.Errorf("could not delete the key %s: %w", key, err)
+	}
+	if !deleted {
+		return withRecheckHint(fmt.Errorf("the key %s or the leader changed in the meantime; nothing was deleted", key), state.Scope)
+	}
+	return nil
+}

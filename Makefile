@@ -135,7 +135,7 @@ fix: ## Apply the linter's automatic fixes
 
 .PHONY: vet
 vet: ## Run go vet on everything, integration tests included
-	@$(STAGE) vet go vet -tags 'integration interop image backups monitoring notifications' ./...
+	@$(STAGE) vet go vet -tags 'integration interop image backups monitoring notifications upgrades stores' ./...
 
 .PHONY: lint
 lint: ## Run golangci-lint at the version pinned in tools/go.mod, including the format check
@@ -205,6 +205,13 @@ OTHER_STORES = tools/deps.sh zookeeper >/dev/null; api=$$(tools/kube-tools.sh ku
 .PHONY: stores
 stores: build ## Test ZooKeeper and the Kubernetes API as consensus stores; needs micromamba or kube-apiserver (as root)
 	@$(OTHER_STORES) $(IN_MEMORY) $(STAGE) stores go test -tags stores -count=1 -timeout 20m $(TEST_ARGS) ./test/stores
+	@$(OTHER_STORES) $(IN_MEMORY) $(STAGE) store-migration go test -tags 'integration interop stores' -count=1 -timeout 20m \
+		-run '^TestStores_' $(TEST_ARGS) ./test/integration
+
+# Run this on an idle machine.
+.PHONY: bench-stores
+bench-stores: build ## Compare outages and idle cost on etcd, the Kubernetes API and ZooKeeper (as root)
+	@$(OTHER_STORES) go run ./test/bench -compare-stores $(BENCH_ARGS)
 
 # The scenarios that must pass on every consensus store.
 STORE_SCENARIOS := $(call test-list,stores)

@@ -37,6 +37,7 @@ prometheus-alertmanager|prometheus-alertmanager|a target of notifications
 # Additional packages for `tools/deps.sh zookeeper`.
 readonly ZOOKEEPER='
 zookeeper|/usr/share/java/zookeeper.jar|a consensus store
+python3-kazoo|/usr/lib/python3/dist-packages/kazoo/__init__.py|the ZooKeeper client of Patroni
 '
 readonly BACKUPS='
 barman|barman|backup tests with Barman
@@ -171,7 +172,7 @@ main() {
         interop) needed+=$INTEROP$BACKUPS ;;
         acceptance) needed+=$INTEROP$ACCEPTANCE ;; # includes Patroni's dependencies
         notifications) needed+=$NOTIFICATIONS ;;
-        zookeeper) needed+=$ZOOKEEPER ;;
+        zookeeper) needed+=$ZOOKEEPER$INTEROP ;;
         image) needed+=$IMAGE ;;
         monitoring) needed+=$MONITORING ;;
         ui) needed+=$UI ;;

@@ -7,6 +7,9 @@ import (
 
 // invalidValues must be rejected with a message that names the value and the fix.
 var invalidValues = []struct{ values, message string }{
+	{"store: {type: zookeeper}", `store.zookeeper.hosts=[]: is required`},
+	{"{store: {type: kubernetes}, settings: {ttl: 3}}", `settings.ttl=3: must be at least 5`},
+	{"{store: {type: kubernetes}, etcd: {hosts: [a:2379]}}", `conflicts with store.type=kubernetes`},
 	// Values of Patroni's chart.
 	{"replicaCount: 5", `replicaCount=5: use replicas`},
 	{"persistentVolume: {size: 2Gi}", `persistentVolume={"size":"2Gi"}: use persistence`},

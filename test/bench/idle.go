@@ -19,13 +19,16 @@ type idle struct {
 	PSS int64         `json:"pss_bytes"`
 	// Writes is the number of writes to etcd per minute. Lease renewals are not writes.
 	Writes float64 `json:"etcd_writes_per_minute"`
+	// APIWrites is the number of write requests per minute if the store is the Kubernetes API, including renewals.
+	APIWrites float64 `json:"-"`
 }
 
 // sample holds the counters of one cluster at one time.
 type sample struct {
 	cluster.Usage
-	at       time.Duration
-	revision int64
+	at        time.Duration
+	revision  int64
+	apiWrites int
 }
 
 func (b *bench) sample(ctx context.Context) (s sample, err error) {
@@ -44,6 +47,11 @@ func (b *bench) sample(ctx context.Context) (s sample, err error) {
 		return s, err
 	}
 	s.at = cluster.Mono()
+	if b.c.Options.Etcd == cluster.KubernetesAPI {
+		if s.apiWrites, err = b.c.Etcd.LeaseWrites(ctx); err != nil {
+			return s, err
+		}
+	}
 	s.revision, err = b.c.Etcd.Revision(ctx)
 	return s, err
 }
@@ -74,7 +82,7 @@ func measureIdle(ctx context.Context, all []*bench, span time.Duration) (out []i
 		out = append(out, idle{
 			Contender: b.contender, Mode: b.mode, LoopWait: b.c.Options.LoopWait, PSS: last.PSS / int64(members),
 			CPU:    time.Duration(float64(last.CPU-first.CPU) / minutes / float64(members)),
-			Writes: float64(last.revision-first.revision) / minutes,
+			Writes: float64(last.revision-first.revision) / minutes, APIWrites: float64(last.apiWrites-first.apiWrites) / minutes,
 		})
 	}
 	return out, nil

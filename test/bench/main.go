@@ -26,7 +26,8 @@ type options struct {
 	idle, budget   time.Duration
 	json, from     string
 	etcd, hz       int
-	tls, publish   bool
+	tls, stores    bool
+	publish        bool
 	// patroni is the path of Patroni's executable, and before a directory with another pgha-agent. Both may be empty.
 	patroni, before string
 }
@@ -78,6 +79,7 @@ func parse() (options, error) {
 	flag.IntVar(&o.etcd, "etcd", 1, "number of etcd members, on separate nodes")
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
 	flag.BoolVar(&o.tls, "compare-tls", false, "only compare switchover and quorum failover with and without pgha.tls")
+	flag.BoolVar(&o.stores, "compare-stores", false, "only compare etcd, the Kubernetes API and ZooKeeper")
 	flag.Parse()
 	flag.Visit(func(f *flag.Flag) { // the documents describe the default method
 		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, f.Name)
@@ -112,7 +114,10 @@ func parseRow(text string) (r row, err error) {
 
 func run(ctx context.Context, o options) error {
 	if o.tls {
-		return compareTLS(ctx, o)
+		return compare(ctx, o, tlsVariants())
+	}
+	if o.stores {
+		return compare(ctx, o, storeVariants())
 	}
 	r := &result{Started: time.Now().UTC(), Machine: benchreport.Machine(), Rows: o.rows, Command: o.command()}
 	var err error

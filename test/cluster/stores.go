@@ -15,9 +15,12 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/go-zookeeper/zk"
 
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/document"
@@ -142,6 +145,44 @@ func (e *Etcd) Transport(addresses []string, scope string) (document.WatchTransp
 	}), nil
 }
 
+// LeaseWrites returns how many requests to change a Lease the API server has served, including failed ones.
+func (e *Etcd) LeaseWrites(ctx context.Context) (total int, err error) {
+	metrics, err := e.API(ctx, http.MethodGet, "/metrics", "")
+	counters := regexp.MustCompile(`(?m)^apiserver_request_total\{.*resource="leases".*verb="(?:PUT|POST|PATCH|DELETE)".*\} (\d+)$`)
+	for _, match := range counters.FindAllStringSubmatch(metrics, -1) {
+		n, _ := strconv.Atoi(match[1]) // digits only
+		total += n
+	}
+	return total, err
+}
+
+// DeleteDocument deletes the Lease or the znode of the cluster named scope.
+func (e *Etcd) DeleteDocument(ctx context.Context, scope string) error {
+	if e.c.Options.Etcd == KubernetesAPI {
+		_, err := e.API(ctx, http.MethodDelete, "/apis/coordination.k8s.io/v1/namespaces/default/leases/"+scope, "")
+		return err
+	}
+	conn, _, err := zk.Connect(e.Endpoints(), 10*time.Second, zk.WithLogInfo(false))
+	if err != nil {
+		return err
+	}
+	defer conn.Close()
+	for node := "/service/" + scope + "/pgha"; ctx.Err() == nil; {
+		if _, err := conn.Sync(node); err != nil {
+			return err
+		}
+		children, _, err := conn.Children(node)
+		if err != nil {
+			return err
+		}
+		_, err = conn.Multi(&zk.DeleteRequest{Path: node + "/" + children[0], Version: -1}, &zk.DeleteRequest{Path: node, Version: -1})
+		if !errors.Is(err, zk.ErrNoNode) { // otherwise a write has replaced the child
+			return err
+		}
+	}
+	return ctx.Err()
+}
+
 // Store returns the harness's own client if the store is not etcd, and nil otherwise.
 func (e *Etcd) Store() dcs.Store { return e.store }
 
@@ -226,6 +267,7 @@ func (e *EtcdMember) otherCommand() (path string, args []string) {
 		"--cert-dir=" + e.dir, "--token-auth-file=" + filepath.Join(e.dir, "tokens.csv"), "--authorization-mode=RBAC",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=" + key,
 		"--service-account-signing-key-file=" + key,
+		"--feature-gates=APIServerIdentity=false", // the server's own Lease would count in LeaseWrites
 	}
 }
 

@@ -47,12 +47,17 @@ func supportsQuorum(t *testing.T) bool {
 	return string(out) >= "patroni 4"
 }
 
+// patroniOptions adapts o for a cluster that Patroni starts.
+func patroniOptions(o cluster.Options) cluster.Options {
+	o.HAProxy, o.ProxyChecks, o.AsPostgres, o.Idle = true, cluster.FastChecks, true, true
+	o.TTL, o.LoopWait, o.RetryTimeout = 20*time.Second, 2*time.Second, 3*time.Second
+	return o
+}
+
 // newPatroniScenario starts a cluster that is managed by Patroni.
 func newPatroniScenario(t *testing.T, o cluster.Options) (s *scenario, program string) {
 	t.Helper()
-	o.HAProxy, o.ProxyChecks, o.AsPostgres, o.Idle = true, cluster.FastChecks, true, true
-	o.TTL, o.LoopWait, o.RetryTimeout = 20*time.Second, 2*time.Second, 3*time.Second
-	s, program = newScenario(t, o), patroni(t, "patroni")
+	s, program = newScenario(t, patroniOptions(o)), patroni(t, "patroni")
 	for _, m := range s.Members {
 		s.must(m.Install(program))
 		s.must(m.Start())

@@ -37,7 +37,7 @@ func (s *servers) lease(scope, token string, labels map[string]string) document.
 
 func TestKubernetes(t *testing.T) {
 	s := start(t, cluster.Options{Etcd: cluster.KubernetesAPI})
-	s.common(t, func(t *testing.T, scope string) { s.api(t, http.MethodDelete, leases+scope, "") })
+	s.common(t)
 	t.Run("RBAC for the named objects suffices", s.testRBAC)
 	t.Run("Patroni's lock blocks pgha until it has expired, and its keys are imported", s.testPatroniObjects)
 

@@ -103,8 +103,8 @@ func (s *servers) harness(t *testing.T) dcstest.Harness {
 	}
 }
 
-// common runs the tests that apply to both stores. remove deletes the object of a scope.
-func (s *servers) common(t *testing.T, remove func(t *testing.T, scope string)) {
+// common runs the tests that apply to both stores.
+func (s *servers) common(t *testing.T) {
 	t.Run("conformance", func(t *testing.T) { dcstest.Run(t, s.harness) })
 
 	t.Run("a delayed write neither recreates nor overwrites a deleted object", func(t *testing.T) {
@@ -114,7 +114,7 @@ func (s *servers) common(t *testing.T, remove func(t *testing.T, scope string)) 
 		must(t, err)
 		_, err = transport.Put(t.Context(), document.Object{}, []byte("second"), "")
 		wantError(t, err, document.ErrConflict, "")
-		remove(t, scope)
+		must(t, s.Etcd.DeleteDocument(t.Context(), scope))
 		_, err = transport.Put(t.Context(), old, []byte("late"), "")
 		wantError(t, err, document.ErrConflict, "")
 		created, err := transport.Put(t.Context(), document.Object{}, []byte("new"), "")
@@ -134,7 +134,7 @@ func (s *servers) common(t *testing.T, remove func(t *testing.T, scope string)) 
 		defer cancel()
 		updates := store.Watch(ctx)
 		first := (<-updates).Snapshot
-		remove(t, scope)
+		must(t, s.Etcd.DeleteDocument(t.Context(), scope))
 		for u := range updates {
 			if u.Err == nil && u.Snapshot.ClusterID != first.ClusterID && len(u.Snapshot.KVs) == 0 {
 				return

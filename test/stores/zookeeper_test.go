@@ -25,15 +25,7 @@ func (s *servers) zk(t *testing.T) *zk.Conn {
 
 func TestZooKeeper(t *testing.T) {
 	s := start(t, cluster.Options{Etcd: cluster.ZooKeeper})
-	s.common(t, func(t *testing.T, scope string) {
-		conn, node := s.zk(t), "/service/"+scope+"/pgha"
-		_, err := conn.Sync(node)
-		must(t, err)
-		children, _, err := conn.Children(node)
-		must(t, err)
-		_, err = conn.Multi(&zk.DeleteRequest{Path: node + "/" + children[0], Version: -1}, &zk.DeleteRequest{Path: node, Version: -1})
-		must(t, err)
-	})
+	s.common(t)
 
 	t.Run("a frozen server is left", func(t *testing.T) {
 		store := open(t, s.transport(t, s.newScope()))

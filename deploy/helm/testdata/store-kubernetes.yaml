@@ -1,0 +1,4 @@
+# Two pods, and no other.
+replicas: 2
+proxy: {enabled: false}
+store: {type: kubernetes}

@@ -1,0 +1,182 @@
+//go:build integration && interop && stores
+
+package integration
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// onOtherStores runs a test on the Kubernetes API and on ZooKeeper.
+func onOtherStores(t *testing.T, test func(t *testing.T, kind cluster.EtcdKind)) {
+	t.Helper()
+	t.Run("kubernetes", func(t *testing.T) { test(t, cluster.KubernetesAPI) })
+	t.Run("zookeeper", func(t *testing.T) { test(t, cluster.ZooKeeper) })
+}
+
+// TestStores_MigrateFromPatroni follows "Move from Patroni" in docs/how-to/consensus-store.md, with a real Patroni.
+func TestStores_MigrateFromPatroni(t *testing.T) {
+	t.Parallel()
+	onOtherStores(t, func(t *testing.T, kind cluster.EtcdKind) {
+		s, old := startPatroniOn(t, kind)
+		s.waitPublishedBy(old, `"sync_standby"`)
+		s.post("/switchover", map[string]any{"leader": old.Name}, http.StatusOK, "witched over")
+		primary, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
+		s.must(err)
+		s.waitPublishedBy(primary, `"sync_standby"`)
+		s.execOn(primary, "CREATE TABLE precious AS SELECT 1 AS id")
+		s.patchVia(primary, map[string]any{"maximum_lag_on_failover": 4711, "pause": true})
+		for _, m := range s.Members {
+			s.must(s.WaitLog(s.ctx, m, shortTimeout, "PAUSE"))
+		}
+
+		standby := s.Others(primary)[0]
+		s.stopPatroni(standby)
+		s.startAgent(standby)
+		s.must(s.WaitLog(s.ctx, standby, shortTimeout, "a Patroni member holds the leader lock"))
+		s.must(standby.Stop(s.ctx))
+
+		stopped := cluster.Mono()
+		s.stopPatroni(primary)
+		if kind == cluster.KubernetesAPI {
+			s.api(http.MethodPatch, "configmaps/"+s.Options.Scope+"-leader", `{"metadata": {"annotations": {"leader": null}}}`)
+		}
+		for _, m := range s.Members {
+			s.startAgent(m)
+		}
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "both members to register", func(context.Context) (bool, string) {
+			out, err := s.Pghactl("list", s.Options.Scope, "-o", "json")
+			return err == nil && strings.Contains(out, `"a"`) && strings.Contains(out, `"b"`), out
+		}))
+		s.ctlSucceeds("resume")
+		if now := s.waitStable(); now != primary {
+			s.Errorf("%s is the primary, want %s", now.Name, primary.Name)
+		}
+		s.Logf("writes were stopped for at most %s", cluster.Mono()-stopped)
+		s.execOn(primary, "INSERT INTO precious VALUES (2)")
+		s.checkSystemID()
+		if out := s.ctlSucceeds("show-config"); !strings.Contains(out, "maximum_lag_on_failover: 4711") {
+			s.Error("Patroni's settings were not imported")
+		}
+		if history, err := s.Get(s.ctx, "history"); err != nil || !strings.HasPrefix(history, "[[1,") {
+			s.Errorf("Patroni's history was not imported: %q, %v", history, err)
+		}
+		s.ctlSucceeds("switchover", "--force")
+	})
+}
+
+// startPatroniOn starts a synchronous Patroni cluster of two members, and returns its primary.
+func startPatroniOn(t *testing.T, kind cluster.EtcdKind) (*scenario, *cluster.Member) {
+	t.Helper()
+	o := patroniOptions(cluster.Options{Etcd: kind, Names: []string{"a", "b"}, Scope: "main"})
+	if err := o.SetMode(cluster.Synchronous); err != nil {
+		t.Fatal(err)
+	}
+	if kind == cluster.KubernetesAPI {
+		o.Config = func(_ string, config map[string]any) {
+			config["kubernetes"] = map[string]any{"namespace": "default", "labels": map[string]any{"application": "patroni"}}
+		}
+	}
+	s := newScenario(t, o)
+	if kind == cluster.KubernetesAPI { // Patroni keeps a member's state in the annotations of its pod
+		s.api(http.MethodPost, "serviceaccounts", `{"metadata": {"name": "default"}}`)
+		for _, m := range s.Members {
+			s.api(http.MethodPost, "pods", fmt.Sprintf(`{"metadata": {"name": %q, "labels": {"application": "patroni",
+				"cluster-name": "main"}}, "spec": {"containers": [{"name": "postgres", "image": "none"}]}}`, m.Name))
+		}
+	}
+	for _, m := range s.Members {
+		s.must(m.Install(patroni(t, "patroni")))
+		s.must(m.Start())
+	}
+	primary, err := s.WaitPrimary(s.ctx, bootTimeout)
+	s.must(err)
+	return s, primary
+}
+
+func (s *scenario) api(method, path, body string) {
+	s.Helper()
+	_, err := s.Etcd.API(s.ctx, method, "/api/v1/namespaces/default/"+path, body)
+	s.must(err)
+}
+
+// waitPublishedBy waits until a member's GET /cluster contains text.
+func (s *scenario) waitPublishedBy(m *cluster.Member, text string) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, text+" in /cluster", func(ctx context.Context) (bool, string) {
+		response, err := m.HTTP(ctx, http.MethodGet, "/cluster", nil)
+		body := fmt.Sprintf("%s", response.Body)
+		return err == nil && strings.Contains(body, text) && strings.Count(body, `"running"`)+strings.Count(body, `"streaming"`) == 2, body
+	}))
+}
+
+// stopPatroni stops a paused Patroni, which leaves PostgreSQL running, and then PostgreSQL.
+func (s *scenario) stopPatroni(m *cluster.Member) {
+	s.Helper()
+	s.must(m.Stop(s.ctx))
+	if out, err := s.Run("runuser", "-u", s.Options.PostgresUser, "--", filepath.Join(s.Options.PostgresBin, "pg_ctl"), "stop",
+		"-m", "fast", "-D", m.DataDir()); err != nil {
+		s.Fatalf("pg_ctl: %v\n%s", err, out)
+	}
+}
+
+func (s *scenario) startAgent(m *cluster.Member) {
+	s.Helper()
+	s.must(m.Install(s.Options.Agent))
+	s.must(m.Start())
+}
+
+// TestStores_NeverStartEmpty loses first the volumes and then the document of a cluster of two.
+func TestStores_NeverStartEmpty(t *testing.T) {
+	t.Parallel()
+	onOtherStores(t, func(t *testing.T, kind cluster.EtcdKind) {
+		s := newScenario(t, cluster.Options{Etcd: kind, Names: []string{"a", "b"}, Config: func(_ string, config map[string]any) {
+			config["pgha"] = map[string]any{"bootstrap_members": 2}
+		}})
+		primary := s.waitStable()
+		empty := s.Others(primary)[0]
+		s.execOn(primary, "CREATE TABLE precious AS SELECT 1 AS id")
+		s.must(empty.Stop(s.ctx))
+		s.must(primary.Stop(s.ctx))
+		staysEmpty := func(reason string) {
+			s.must(os.RemoveAll(empty.DataDir()))
+			s.must(os.RemoveAll(empty.StateDir()))
+			s.must(empty.Start())
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, reason, func(ctx context.Context) (bool, string) {
+				why := empty.Why(ctx)
+				return strings.Contains(why, reason), why
+			}))
+			s.must(s.Holds(s.ctx, s.Options.TTL, "no database is created", func(context.Context) (bool, string) {
+				_, err := os.Stat(filepath.Join(empty.DataDir(), "PG_VERSION"))
+				return os.IsNotExist(err), fmt.Sprint(err)
+			}))
+		}
+
+		staysEmpty("pghactl remove")
+		s.must(empty.PowerOff(s.ctx))
+		s.must(s.Etcd.DeleteDocument(s.ctx, s.Options.Scope))
+		staysEmpty("1 of 2 members have not registered")
+
+		s.must(primary.Start())
+		if now := s.waitStable(); now != primary {
+			s.Errorf("%s is the primary, want %s", now.Name, primary.Name)
+		}
+		s.execOn(empty, "TABLE precious")
+
+		// A running cluster recreates a deleted document.
+		s.must(s.Etcd.DeleteDocument(s.ctx, s.Options.Scope))
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new leader key", func(ctx context.Context) (bool, string) {
+			leader, err := s.Get(ctx, "leader")
+			return leader == primary.Name, fmt.Sprint(leader, err)
+		}))
+		s.execOn(s.waitStable(), "INSERT INTO precious VALUES (2)")
+		s.checkSystemID()
+	})
+}

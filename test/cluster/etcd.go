@@ -284,7 +284,7 @@ func (e *EtcdMember) WaitReady(ctx context.Context) error {
 		return err == nil, fmt.Sprint(err)
 	})
 	if !ok || died {
-		return fmt.Errorf("etcd member %s is not ready: %s\n%s", e.Name, state, tail(e.log, 15))
+		return fmt.Errorf("store server %s is not ready: %s\n%s", e.Name, state, tail(e.log, 15))
 	}
 	return nil
 }

@@ -96,8 +96,10 @@ users: [{name: test, user: {token: %s}}]
 }
 
 // APIClient returns a client that sends the given token to the API server.
-func APIClient(token string) *http.Client {
-	return &http.Client{Transport: bearer{token, &http.Transport{TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}} //nolint:gosec // a test server
+func (c *Cluster) APIClient(token string) *http.Client {
+	return &http.Client{Transport: bearer{token, &http.Transport{
+		DialContext: c.Dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, //nolint:gosec // a test server
+	}}}
 }
 
 type bearer struct {
@@ -121,7 +123,7 @@ func (e *Etcd) API(ctx context.Context, method, path, body string) (string, erro
 	if method == http.MethodPatch {
 		r.Header.Set("Content-Type", "application/merge-patch+json")
 	}
-	client := APIClient(AdminToken)
+	client := e.c.APIClient(AdminToken)
 	defer client.CloseIdleConnections()
 	response, err := client.Do(r)
 	if err != nil {
@@ -138,10 +140,10 @@ func (e *Etcd) API(ctx context.Context, method, path, body string) (string, erro
 // Transport returns a transport for the cluster named scope, through servers at the given addresses.
 func (e *Etcd) Transport(addresses []string, scope string) (document.WatchTransport, error) {
 	if e.c.Options.Etcd == ZooKeeper {
-		return zookeeper.New(zookeeper.Options{Servers: addresses}, "/service/"+scope)
+		return zookeeper.New(zookeeper.Options{Servers: addresses, Dial: e.c.Dial}, "/service/"+scope)
 	}
 	return kubernetes.New(kubernetes.Options{
-		Server: "https://" + addresses[0], HTTP: APIClient(AdminToken), Namespace: "default", Name: scope,
+		Server: "https://" + addresses[0], HTTP: e.c.APIClient(AdminToken), Namespace: "default", Name: scope,
 	}), nil
 }
 
@@ -162,7 +164,8 @@ func (e *Etcd) DeleteDocument(ctx context.Context, scope string) error {
 		_, err := e.API(ctx, http.MethodDelete, "/apis/coordination.k8s.io/v1/namespaces/default/leases/"+scope, "")
 		return err
 	}
-	conn, _, err := zk.Connect(e.Endpoints(), 10*time.Second, zk.WithLogInfo(false))
+	conn, _, err := zk.Connect(e.Endpoints(), 10*time.Second, zk.WithLogInfo(false),
+		zk.WithDialer(func(network, address string, _ time.Duration) (net.Conn, error) { return e.c.Dial(ctx, network, address) }))
 	if err != nil {
 		return err
 	}
@@ -267,7 +270,8 @@ func (e *EtcdMember) otherCommand() (path string, args []string) {
 		"--cert-dir=" + e.dir, "--token-auth-file=" + filepath.Join(e.dir, "tokens.csv"), "--authorization-mode=RBAC",
 		"--service-account-issuer=https://kubernetes.default.svc", "--service-account-key-file=" + key,
 		"--service-account-signing-key-file=" + key,
-		"--feature-gates=APIServerIdentity=false", // the server's own Lease would count in LeaseWrites
+		// The server's own Lease would count in LeaseWrites, and the estimates fail with an etcd as old as Debian's.
+		"--feature-gates=APIServerIdentity=false,SizeBasedListCostEstimate=false",
 	}
 }
 
@@ -279,7 +283,7 @@ func (e *EtcdMember) otherStatus(ctx context.Context) (leads bool, err error) {
 		}
 		return true, err
 	}
-	conn, err := (&net.Dialer{}).DialContext(ctx, "tcp", e.endpoint())
+	conn, err := e.etcd.c.Dial(ctx, "tcp", e.endpoint())
 	if err != nil {
 		return false, err
 	}

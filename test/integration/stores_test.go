@@ -121,7 +121,7 @@ func (s *scenario) waitPublishedBy(m *cluster.Member, text string) {
 func (s *scenario) stopPatroni(m *cluster.Member) {
 	s.Helper()
 	s.must(m.Stop(s.ctx))
-	if out, err := s.Run("runuser", "-u", s.Options.PostgresUser, "--", filepath.Join(s.Options.PostgresBin, "pg_ctl"), "stop",
+	if out, err := s.Cluster.Run("runuser", "-u", s.Options.PostgresUser, "--", filepath.Join(s.Options.PostgresBin, "pg_ctl"), "stop",
 		"-m", "fast", "-D", m.DataDir()); err != nil {
 		s.Fatalf("pg_ctl: %v\n%s", err, out)
 	}

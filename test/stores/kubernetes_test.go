@@ -31,7 +31,7 @@ func (s *servers) api(t *testing.T, method, path, format string, args ...any) st
 
 func (s *servers) lease(scope, token string, labels map[string]string) document.WatchTransport {
 	return kubernetes.New(kubernetes.Options{
-		Server: "https://" + s.Etcd.Endpoints()[0], HTTP: cluster.APIClient(token), Namespace: "default", Name: scope, Labels: labels,
+		Server: "https://" + s.Etcd.Endpoints()[0], HTTP: s.APIClient(token), Namespace: "default", Name: scope, Labels: labels,
 	})
 }
 

@@ -32,6 +32,8 @@ type Options struct {
 	Servers []string
 	// TLS is nil for unencrypted connections.
 	TLS *tls.Config
+	// Dial opens a connection. The default is a net.Dialer.
+	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// Auth maps authentication schemes to credentials, such as "digest" to "user:password".
 	Auth map[string]string
 	// ACL maps principals to permissions for the znodes that pgha creates. A principal is "scheme:id" or, without a
@@ -151,10 +153,21 @@ func (s *sessions) adopt(opened *session, server string) *session {
 }
 
 func (s *sessions) dial(ctx context.Context, server string) (net.Conn, error) {
-	if s.opts.TLS != nil {
-		return (&tls.Dialer{Config: s.opts.TLS}).DialContext(ctx, "tcp", server)
+	dial := s.opts.Dial
+	if dial == nil {
+		dial = (&net.Dialer{}).DialContext
 	}
-	return (&net.Dialer{}).DialContext(ctx, "tcp", server)
+	socket, err := dial(ctx, "tcp", server)
+	if err != nil || s.opts.TLS == nil {
+		return socket, err
+	}
+	config := s.opts.TLS.Clone()
+	config.ServerName, _, _ = net.SplitHostPort(server) // the dialer has accepted the address
+	secure := tls.Client(socket, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		return nil, errors.Join(err, socket.Close())
+	}
+	return secure, nil
 }
 
 func (s *sessions) connect(ctx context.Context, server string) (*session, error) {

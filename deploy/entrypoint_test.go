@@ -133,6 +133,16 @@ func TestEntrypoint_SetsDefaults(t *testing.T) {
 			want:        []string{"PGHA_EMBEDDED_ETCD_ENABLED=false"},
 		},
 		{
+			name:        "so does ZooKeeper",
+			environment: []string{"POSTGRES_PASSWORD=x", "PATRONI_ZOOKEEPER_HOSTS=z:2181"},
+			want:        []string{"PGHA_EMBEDDED_ETCD_ENABLED=false"},
+		},
+		{
+			name:        "so does the Kubernetes API",
+			environment: []string{"POSTGRES_PASSWORD=x", "PATRONI_KUBERNETES_NAMESPACE=db"},
+			want:        []string{"PGHA_EMBEDDED_ETCD_ENABLED=false"},
+		},
+		{
 			name:        "a service link variable does not configure etcd",
 			environment: []string{"POSTGRES_PASSWORD=x", "PGHA_ETCD3_PORT=tcp://10.0.0.1:2379"},
 			absent:      []string{"PGHA_EMBEDDED_ETCD_ENABLED"},

@@ -196,7 +196,7 @@ func openStore(c *config.Config, identity *pki.Identity, log *zap.Logger, login 
 	}
 	return consensus.Open(c.Store(), c.Namespace, c.Scope, consensus.Options{
 		Member: true, ClusterID: agent.KnownStore(c.Pgha.StateDir), Installation: c.Pgha.Installation,
-		Login: login, Identity: identity, Log: log,
+		DataDir: c.PostgreSQL.DataDir, Login: login, Identity: identity, Log: log,
 	})
 }
 

@@ -24,6 +24,7 @@ func loadSettings(e *env, path string) (settings, error) {
 		return s, fmt.Errorf("could not load the configuration: %w", err)
 	}
 	s.scope, s.configuredScope, s.namespace = cfg.Scope, cfg.Scope, cfg.Namespace
+	s.installation = cfg.Pgha.Installation
 	s.etcd, s.kubernetes, s.zookeeper = cfg.Etcd3, cfg.Kubernetes, cfg.ZooKeeper
 	if address := cfg.RestAPI.ConnectAddress; address != "" {
 		s.localAPI = cfg.APIScheme() + "://" + address + "/patroni"
@@ -63,6 +64,10 @@ func newAgentClient(s settings) (*client.Client, error) {
 
 // openStore creates the client of the consensus store. It connects lazily, so an error indicates invalid settings.
 func openStore(_ context.Context, s settings) (store, error) {
+	options := consensus.Options{Identity: s.etcdIdentity}
+	if s.scope == s.configuredScope {
+		options.Installation = s.installation
+	}
 	return consensus.Open(config.Store{Etcd3: s.etcd, Kubernetes: s.kubernetes, ZooKeeper: s.zookeeper},
-		strings.TrimSuffix(s.namespace, "/"), s.scope, consensus.Options{Identity: s.etcdIdentity})
+		strings.TrimSuffix(s.namespace, "/"), s.scope, options)
 }

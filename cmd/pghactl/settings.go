@@ -19,6 +19,7 @@ import (
 type settings struct {
 	// configuredScope is the cluster of the configuration file. A flag or argument may select another.
 	configuredScope string
+	installation    string // pgha.installation, which applies to configuredScope
 
 	scope     string
 	namespace string

@@ -15,15 +15,15 @@ func TestStore_KubernetesNeedsOneLeaseAndNoOtherPod(t *testing.T) {
 		t.Errorf("the release has %d StatefulSets", len(sets))
 	}
 	for _, verb := range []string{"get", "watch", "create", "update"} {
-		if !agentsMay(all, verb, "leases", "pg-pgha") || agentsMay(all, verb, "leases", "other") {
+		if !agentsMay(all, verb, "leases", "db-pg-pgha") || agentsMay(all, verb, "leases", "other") {
 			t.Errorf("%s is not limited to the cluster's Lease", verb)
 		}
 	}
-	if agentsMay(all, "delete", "leases", "pg-pgha") || agentsMay(objects(t, ""), "get", "leases", "pg-pgha") {
+	if agentsMay(all, "delete", "leases", "db-pg-pgha") || agentsMay(objects(t, ""), "get", "leases", "db-pg-pgha") {
 		t.Error("the agents have a permission that they do not need")
 	}
 	containers := podTemplates(all)["pg-pgha"].Spec.Containers
-	if !slices.Contains(containers[1].Args, "--lease=pg-pgha") {
+	if !slices.Contains(containers[1].Args, "--lease=db-pg-pgha") {
 		t.Errorf("the gateway has the arguments %q", containers[1].Args)
 	}
 	dir := writeConfigMap(t, all)

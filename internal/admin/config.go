@@ -44,11 +44,6 @@ func (c *Client) CheckConfig(
 	if err != nil {
 		return nil, fmt.Errorf("could not encode the configuration: %w", err)
 	}
-	if _, limited := c.opts.Store.(interface{ MinTTL() time.Duration }); limited {
-		if err := config.CheckDocumentStoreTTL(doc); err != nil {
-			return nil, fmt.Errorf("invalid ttl %v: %w; nothing was written", doc["ttl"], err)
-		}
-	}
 	findings := ValidateConfig(ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster})
 	if _, found := findings.First(SeverityStrict); !found {
 		findings = append(findings, c.checkParameters(ctx, state, config.ChangedParameters(state.Config.Raw, raw))...)

@@ -249,7 +249,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 		Pause: st.Pause, PendingRestart: st.PendingRestart,
 		PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation, DataID: v.Local.DataID, Stream: stream,
 		Degraded: server.Degraded(st.Loop.Problems), RefusesSessions: s.RefusesSessions,
-		CrashLoop: v.Local.Crashes.LedInCrashLoop(v.Now),
+		CrashLoop: v.Local.Crashes.LedInCrashLoop(v.Now), Empty: election.ReportsEmpty(v),
 	}}
 	if v.Self.Tags.ReplicateFrom != "" {
 		m.Upstream = v.Local.Upstream

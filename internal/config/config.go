@@ -192,7 +192,7 @@ type Pgha struct {
 	SafetyMargin time.Duration `yaml:"safety_margin"`
 	// NetworkFence selects whether the kernel blocks PostgreSQL's port when the leader lease expires.
 	NetworkFence NetworkFence `yaml:"network_fence"`
-	// BootstrapMembers is how many members must be registered, all without data, before a new cluster is created.
+	// BootstrapMembers is how many members must report an empty data directory before a new cluster is created.
 	BootstrapMembers int `yaml:"bootstrap_members"`
 	// Installation distinguishes clusters that have the same scope by mistake. It has no effect with etcd.
 	Installation string `yaml:"installation"`

@@ -101,6 +101,9 @@ func (c *converter) patroniChartStore(root field) {
 	default:
 		c.values.set("store.type", "kubernetes")
 	}
+	if c.values["store"] != nil {
+		c.values.set("scope", "{name}") // the old scope, under which pgha finds Patroni's lock, settings and history
+	}
 	for _, key := range []string{"etcd", "kubernetes", "zookeeper", "consul"} {
 		root.get(key).take()
 	}

@@ -24,7 +24,7 @@ const minSystemID = 10
 // run immediately. A history key that is not a list leaves HistorySeen false. An initialize key that is neither empty
 // nor a system identifier leaves the bootstrap state unknown.
 func Decode(s Snapshot) election.Cluster {
-	c := election.Cluster{Revision: s.Revision, ClusterID: s.ClusterID}
+	c := election.Cluster{Revision: s.Revision, ClusterID: s.ClusterID, Era: s.Era}
 	var optime election.LSN // written by old Patroni versions, which have no status key (row D-69)
 	for _, kv := range s.KVs {
 		switch kv.Key {

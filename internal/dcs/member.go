@@ -105,6 +105,7 @@ func encodePgha(m MemberData) []byte {
 	o.put("version", m.PghaVersion)
 	o.putSome("incarnation", m.Incarnation)
 	o.putSome("data", m.DataID)
+	o.putSome("empty", m.Empty)
 	o.putSome("timeline", uint32(m.DownTimeline))
 	o.putSome("stream_name", m.Stream.UniqueName)
 	o.putSome("receiver", m.Stream.Receiver)
@@ -188,7 +189,7 @@ func DecodeMember(kv KV) election.Member {
 	if own, ok := v["pgha"].(map[string]any); ok {
 		m.PghaVersion = asString(own["version"])
 		m.Incarnation = asString(own["incarnation"])
-		m.DataID = asString(own["data"])
+		m.DataID, m.Empty = asString(own["data"]), pgoptions.Truthy(own["empty"])
 		m.DownTimeline = asTimeline(own["timeline"])
 		m.Upstream, m.Degraded = asString(own["upstream"]), asString(own["degraded"])
 		m.RefusesSessions, m.CrashLoop = pgoptions.Truthy(own["refuses_sessions"]), pgoptions.Truthy(own["crash_loop"])

@@ -13,7 +13,8 @@ const PrefixOperation = "pgha/operations/"
 // of operations. The agent skips such an update, so that progress reports do not wake its decision loop.
 func (u Update) OnlyOperationsChanged(previous Update) bool {
 	before, after := previous.Snapshot, u.Snapshot
-	if u.Err != nil || previous.Err != nil || before.ClusterID != after.ClusterID || before.Revision >= after.Revision {
+	if u.Err != nil || previous.Err != nil || before.ClusterID != after.ClusterID || before.Era != after.Era ||
+		before.Revision >= after.Revision {
 		return false
 	}
 	_, vanished := splitOperations(u.Vanished)

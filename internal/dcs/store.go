@@ -46,6 +46,9 @@ type Snapshot struct {
 	// was restored or replaced (hazard 5 in docs/concepts/safety.md).
 	ClusterID uint64
 	RaftTerm  uint64
+	// Era changes when this client has proof that the store was replaced or rolled back, whatever the revision. It is
+	// always zero with etcd, and has no meaning in another process.
+	Era uint64
 	// KVs is sorted by key.
 	KVs []KV
 }

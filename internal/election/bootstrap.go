@@ -37,15 +37,19 @@ func origin(v *View) Source {
 // mayBootstrap reports whether this member is allowed and ready to bootstrap the cluster.
 func mayBootstrap(v *View) bool {
 	return fillable(v) && hasOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Unmet == "" &&
-		v.Lease != 0 && v.down() && unregisteredMembers(v) <= 0
+		v.Lease != 0 && v.down() && uninspectedMembers(v) <= 0
 }
 
-// unregisteredMembers returns how many more members must register before a new cluster may be created. One of them
-// could have the data of a cluster whose store was lost.
-func unregisteredMembers(v *View) int {
+// ReportsEmpty returns the value of Member.Empty for the local member.
+func ReportsEmpty(v *View) bool { return v.Self.BootstrapMembers > 1 && fillable(v) }
+
+// uninspectedMembers returns how many more members must report the content of their data directory before a new cluster
+// may be created. One of them could have the data of a cluster whose store was lost. A member that reports data counts,
+// because the bootstrap is then refused with a more specific error.
+func uninspectedMembers(v *View) int {
 	missing := v.Self.BootstrapMembers - 1
-	for i := range v.Store.Cluster.Members {
-		if v.Store.Cluster.Members[i].Name != v.Self.Name {
+	for _, m := range v.Store.Cluster.Members {
+		if m.Name != v.Self.Name && (m.Empty || hasData(m)) {
 			missing--
 		}
 	}
@@ -75,9 +79,9 @@ func waitForClaim(v *View) Plan {
 	case v.Local.Data == DataForeign:
 		return problem("this member cannot bootstrap the cluster: "+v.Local.DataDetail,
 			"emptying the data directory, or setting a different data_dir")
-	case v.Self.MayBootstrap && unregisteredMembers(v) > 0:
-		return waits(fmt.Sprintf("not creating a new cluster yet: %d of %d members have not registered, and one of them "+
-			"may have the data", unregisteredMembers(v), v.Self.BootstrapMembers),
+	case v.Self.MayBootstrap && uninspectedMembers(v) > 0:
+		return waits(fmt.Sprintf("not creating a new cluster yet: %d of %d members have not reported an empty "+
+			"data directory", uninspectedMembers(v), v.Self.BootstrapMembers),
 			"starting all members, or lowering pgha.bootstrap_members (in the Helm chart: replicas)")
 	case v.Self.MayBootstrap && v.Lease == 0 && v.Local.Data == DataEmpty:
 		return waits("waiting for a lease from the consensus store, which is needed to claim the bootstrap", "a lease from the store")

@@ -190,6 +190,7 @@ type TimelineRecord struct {
 type Cluster struct {
 	Revision    int64
 	ClusterID   uint64
+	Era         uint64 // changes when the store's client has detected a rollback; zero with etcd
 	Leader      Leader
 	Initialize  Initialize
 	Members     []Member

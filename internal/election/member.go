@@ -192,6 +192,9 @@ type Member struct {
 	Incarnation string
 	// DataID identifies the member's instance of the data. It is empty if unknown.
 	DataID string
+	// Empty is true if the member has inspected its data directory and found no data. It is published only if
+	// Self.BootstrapMembers is above one.
+	Empty bool
 	// CheckpointAfterPromote is No until a newly promoted server has written a checkpoint on its new timeline (row
 	// D-32). Until then pg_rewind would read the old timeline from it.
 	CheckpointAfterPromote Tristate

@@ -171,14 +171,18 @@ func bootstrapRows() []row {
 		},
 		{name: "the first member claims the bootstrap", view: emptyStore(), rule: "bootstrap.claim", want: []Action{ClaimBootstrap{}}},
 		{
-			name: "a member that has not registered may have the data", view: emptyStore(), rule: "bootstrap.wait_claim",
+			name: "a member that is absent or cannot start may have the data", view: emptyStore(), rule: "bootstrap.wait_claim",
 			with: func(v *View) {
-				v.Self.BootstrapMembers, v.Store.Cluster.Members = 3, []Member{{Name: v.Self.Name}, {Name: "x"}}
-			}, contains: "1 of 3 members have not registered",
+				v.Self.BootstrapMembers, v.Store.Cluster.Members = 4, []Member{
+					{Name: v.Self.Name, Empty: true}, {Name: "x", Empty: true}, {Name: "y", State: StateStartFailed},
+				}
+			}, contains: "2 of 4 members have not reported",
 		},
 		{
-			name: "the claim follows once all members have registered", view: emptyStore(), rule: "bootstrap.claim",
-			with: func(v *View) { v.Self.BootstrapMembers, v.Store.Cluster.Members = 2, []Member{{Name: "x"}} },
+			name: "the claim follows once all members are empty", view: emptyStore(), rule: "bootstrap.claim",
+			with: func(v *View) {
+				v.Self.BootstrapMembers, v.Store.Cluster.Members = 2, []Member{{Name: "x", Empty: true}}
+			},
 			want: []Action{ClaimBootstrap{}},
 		},
 		{

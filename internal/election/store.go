@@ -60,7 +60,7 @@ func (v *View) Fresh() bool {
 // is true if the store was rolled back.
 func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollback bool) {
 	before := &s.Cluster
-	rollback = rolledBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision)
+	rollback = rolledBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision) || s.Seen && before.Era != c.Era
 	if rollback = rollback || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; rollback { // a restore may bump etcd's revision
 		if before.LeaderEpoch.Epoch >= s.Rollback.LeaderEpoch.Epoch {
 			s.Rollback.LeaderEpoch, s.Rollback.Sync = before.LeaderEpoch, before.Sync

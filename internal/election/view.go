@@ -46,7 +46,8 @@ type Self struct {
 	PodPrefix string
 	// MayBootstrap is true if the local configuration has a bootstrap section that describes the cluster to create.
 	MayBootstrap bool
-	// BootstrapMembers is how many members, including this one, must be registered before a new cluster is created.
+	// BootstrapMembers is how many members, including this one, must have an empty data directory before a new
+	// cluster is created.
 	BootstrapMembers int
 }
 

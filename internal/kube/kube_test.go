@@ -52,7 +52,6 @@ func (s *apiServer) serve(w http.ResponseWriter, r *http.Request) {
 		_ = json.NewEncoder(w).Encode(map[string]any{"message": message})
 	}
 	switch {
-		return
 	case r.Method == http.MethodPost:
 		if reason := validateEvent(body); reason != "" {
 			fail(http.StatusUnprocessableEntity, reason)

@@ -165,7 +165,9 @@ func (e *Etcd) DeleteDocument(ctx context.Context, scope string) error {
 		return err
 	}
 	conn, _, err := zk.Connect(e.Endpoints(), 10*time.Second, zk.WithLogInfo(false),
-		zk.WithDialer(func(network, address string, _ time.Duration) (net.Conn, error) { return e.c.Dial(ctx, network, address) }))
+		zk.WithDialer(func(network, address string, _ time.Duration) (net.Conn, error) {
+			return e.c.Dial(ctx, network, address)
+		}))
 	if err != nil {
 		return err
 	}

@@ -68,6 +68,7 @@ func TestStores_MigrateFromPatroni(t *testing.T) {
 		if history, err := s.Get(s.ctx, "history"); err != nil || !strings.HasPrefix(history, "[[1,") {
 			s.Errorf("Patroni's history was not imported: %q, %v", history, err)
 		}
+		s.ctlFails("expected at least 5", "edit-config", "--set", "ttl=4", "--force")
 		s.ctlSucceeds("switchover", "--force")
 	})
 }
@@ -162,7 +163,7 @@ func TestStores_NeverStartEmpty(t *testing.T) {
 		staysEmpty("pghactl remove")
 		s.must(empty.PowerOff(s.ctx))
 		s.must(s.Etcd.DeleteDocument(s.ctx, s.Options.Scope))
-		staysEmpty("1 of 2 members have not registered")
+		staysEmpty("1 of 2 members have not reported")
 
 		s.must(primary.Start())
 		if now := s.waitStable(); now != primary {

@@ -56,7 +56,7 @@ func (s *servers) transport(t *testing.T, scope string, addresses ...string) doc
 
 func open(t *testing.T, transport document.WatchTransport) dcs.Store {
 	t.Helper()
-	store := document.Open(document.Options{Transport: transport, Member: true})
+	store := document.Open(document.Options{Transport: transport, Member: true, Origin: document.Adopted})
 	t.Cleanup(func() { must(t, store.Close()) })
 	return store
 }

@@ -3,6 +3,8 @@ package consensus
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 
 	"go.uber.org/zap"
@@ -19,7 +21,9 @@ type Options struct {
 	// Member is set by agents. They discover etcd members that the configuration does not list (row D-15), and in the
 	// other stores they end expired leases.
 	Member bool
-	// ClusterID is the ID of the etcd cluster that was last used, or zero if it is unknown.
+	// DataDir is the member's data directory, or "".
+	DataDir string
+	// ClusterID is the ID of the store that was last used, or zero if it is unknown.
 	ClusterID uint64
 	// Installation is the setting pgha.installation.
 	Installation string
@@ -28,6 +32,16 @@ type Options struct {
 	// Identity secures the connections to the embedded etcd. It is nil unless config.Config.StoreUsesTLS.
 	Identity *pki.Identity
 	Log      *zap.Logger
+}
+
+func (o Options) origin() document.Origin {
+	if o.ClusterID != 0 {
+		return document.UsedBefore
+	}
+	if _, err := os.Stat(filepath.Join(o.DataDir, "PG_VERSION")); err == nil && o.DataDir != "" {
+		return document.Adopted
+	}
+	return document.NoData
 }
 
 // Open returns a client for the keys of one cluster. namespace has no trailing slash. The client connects on first use.
@@ -51,7 +65,7 @@ func Open(s config.Store, namespace, scope string, o Options) (_ dcs.Store, err 
 		return nil, err
 	}
 	return document.Open(document.Options{
-		Transport: transport, Member: o.Member, UsedBefore: o.ClusterID != 0, Installation: o.Installation,
+		Transport: transport, Member: o.Member, Origin: o.origin(), Installation: o.Installation,
 		MinTTL: config.DocumentStoreMinTTL, Log: o.Log,
 	}), nil
 }

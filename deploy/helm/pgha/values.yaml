@@ -14,7 +14,8 @@ shutdown: false
 # Objects are named RELEASE-pgha by default.
 nameOverride: "" # replaces "pgha" in object names
 fullnameOverride: "" # replaces the whole name
-# Cluster name in etcd (default: NAMESPACE-RELEASE-pgha). Clusters that share an etcd must use different scopes.
+# Cluster name in the consensus store (default: NAMESPACE-{name}). {name} stands for the name of the StatefulSet, such
+# as RELEASE-pgha. Clusters that share a store must use different scopes.
 scope: ""
 
 # The image for PostgreSQL, etcd, HAProxy and PgBouncer, built from deploy/docker/Dockerfile.

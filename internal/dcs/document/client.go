@@ -28,8 +28,8 @@ type ClientOptions struct {
 	Member bool
 	// Installation is recorded in the document, and a document with another one is refused. It may be empty.
 	Installation string
-	// UsedBefore is set if this member has belonged to a pgha cluster.
-	UsedBefore bool
+	// Origin decides whether a new document takes over Patroni's keys.
+	Origin Origin
 	// Changed is called for each newer version of the document, in order and with the client's lock held. vanished
 	// lists the keys deleted since the previous call. It may be nil.
 	Changed func(v Version, vanished []dcs.KV)
@@ -43,11 +43,11 @@ type Version struct {
 	Era uint64
 }
 
-// Snapshot returns the keys. The cluster ID changes when the object is created again or rolled back.
+// Snapshot returns the keys. The cluster ID changes when the object is created again.
 func (v Version) Snapshot() dcs.Snapshot {
 	h := fnv.New64a()
-	_, _ = fmt.Fprint(h, v.Object.Identity, " ", v.ID, " ", v.Era)
-	return dcs.Snapshot{Revision: v.Revision, ClusterID: h.Sum64() | 1, RaftTerm: v.Era, KVs: v.Keys}
+	_, _ = fmt.Fprint(h, v.Object.Identity, " ", v.ID)
+	return dcs.Snapshot{Revision: v.Revision, ClusterID: h.Sum64() | 1, RaftTerm: v.Era, Era: v.Era, KVs: v.Keys}
 }
 
 // continues reports whether v can be the same as earlier, or a later version of it.

@@ -150,16 +150,21 @@ func Decode(data []byte) (*Document, error) {
 const maxTTL = 365 * 24 * time.Hour
 
 // Size limits of an encoded document, in bytes. Kubernetes allows 256 KiB for all annotations of an object. The space
-// between the two limits is reserved for the keys that a failover writes.
+// between the two limits is reserved for the keys that a failover writes, and a part of it for the settings, with which
+// an operator pauses the cluster or shortens the history.
 const (
-	softLimit = 192 << 10
-	hardLimit = 250 << 10
+	softLimit   = 192 << 10
+	configLimit = 200 << 10
+	hardLimit   = 250 << 10
 )
 
 // sizeLimit returns the size to which a transaction may grow the document.
 func sizeLimit(txn dcs.Txn) int {
+	limit := softLimit
 	for _, op := range txn.Then {
 		switch op.Key {
+		case dcs.KeyConfig:
+			limit = configLimit
 		case dcs.KeyLeader, dcs.KeySync, dcs.KeyStatus, dcs.KeyFailover, dcs.KeyFailsafe, dcs.KeyRelease:
 			return hardLimit
 		}
@@ -169,5 +174,5 @@ func sizeLimit(txn dcs.Txn) int {
 			}
 		}
 	}
-	return softLimit
+	return limit
 }

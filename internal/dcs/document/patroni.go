@@ -67,12 +67,29 @@ func (c *Client) checkPatroni(ctx context.Context, withKeys bool) (Patroni, erro
 		dcs.ErrUnavailable, ErrPatroniLeads, p.Holder)
 }
 
+// Origin describes the past of a member's data directory.
+type Origin uint8
+
+const (
+	// NoData is an empty data directory, or a program that has none.
+	NoData Origin = iota
+	// Adopted data has never been part of a pgha cluster.
+	Adopted
+	// UsedBefore means that the member has belonged to a pgha cluster.
+	UsedBefore
+)
+
 // importPatroni fills a new document with the system identifier, settings and history of a Patroni cluster, if there
-// is one. They are outdated if this member has used a document before, which must then have been lost.
+// is one. They are outdated if an earlier document was lost. Only a member with data can know that, so a member without
+// data leaves the creation to it.
 func (c *Client) importPatroni(ctx context.Context, d *Document) error {
-	p, err := c.checkPatroni(ctx, !c.opts.UsedBefore && c.Newest().Document == nil)
+	p, err := c.checkPatroni(ctx, c.opts.Origin != UsedBefore && c.Newest().Document == nil)
 	if err != nil {
 		return err
+	}
+	if c.opts.Origin == NoData && len(p.Keys[dcs.KeyInitialize]) > 0 {
+		return fmt.Errorf("%w: the store has a Patroni cluster of this name; start pgha on a member that has its data, or "+
+			"delete Patroni's objects to create a new cluster", dcs.ErrUnavailable)
 	}
 	var txn dcs.Txn
 	for _, key := range ImportedKeys() {
@@ -80,9 +97,17 @@ func (c *Client) importPatroni(ctx context.Context, d *Document) error {
 			txn.Then = append(txn.Then, dcs.Op{Key: key, Value: value})
 		}
 	}
+	p.recordIn(d)
+	if _, err = d.Apply(txn); err == nil && len(d.Encode()) > softLimit {
+		err = fmt.Errorf("%w: Patroni's settings and history exceed %d KiB; run Patroni once with a lower "+
+			"max_timelines_history", dcs.ErrUnavailable, softLimit>>10)
+	}
+	return err
+}
+
+// recordIn records a lock that has expired, so that no agent waits for it again.
+func (p Patroni) recordIn(d *Document) {
 	if p.Holder != "" {
 		d.StalePatroniLock = p.Stamp
 	}
-	_, err = d.Apply(txn)
-	return err
 }

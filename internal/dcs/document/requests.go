@@ -43,14 +43,17 @@ func (c *Client) LeaseGone(ctx context.Context, id election.LeaseID) (bool, erro
 
 // Apply implements dcs.Store.
 func (c *Client) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
+	var patroni Patroni
 	if c.startsLeading(txn) {
-		if _, err := c.checkPatroni(ctx, false); err != nil {
+		var err error
+		if patroni, err = c.checkPatroni(ctx, false); err != nil {
 			return dcs.TxnResult{}, err
 		}
 	}
 	done := false
 	v, err := c.update(ctx, sizeLimit(txn), func(d *Document) (write bool, err error) {
 		before := d.Revision
+		patroni.recordIn(d)
 		done, err = d.Apply(txn)
 		return d.Revision != before, err
 	})

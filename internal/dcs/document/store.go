@@ -27,8 +27,8 @@ type Options struct {
 	Transport WatchTransport
 	// Member is set for agents, which create the document and end expired leases. Other programs leave both to them.
 	Member bool
-	// UsedBefore is set if this member has belonged to a pgha cluster. It then takes over no keys from Patroni.
-	UsedBefore bool
+	// Origin decides whether a new document takes over Patroni's keys.
+	Origin Origin
 	// Installation may be empty; see ClientOptions.
 	Installation string
 	// MinTTL is the shortest lease that is granted.
@@ -71,7 +71,7 @@ func Open(o Options) *Store {
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.client = NewClient(ClientOptions{
-		Transport: o.Transport, Now: s.now, Random: random, Member: o.Member, UsedBefore: o.UsedBefore,
+		Transport: o.Transport, Now: s.now, Random: random, Member: o.Member, Origin: o.Origin,
 		Installation: o.Installation, Changed: s.changed,
 	})
 	return s
@@ -203,9 +203,6 @@ func (s *Store) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
 	defer cancel()
 	return s.client.Apply(ctx, txn)
 }
-
-// MinTTL returns the shortest lease that the store grants.
-func (s *Store) MinTTL() time.Duration { return s.opts.MinTTL }
 
 // Close implements dcs.Store.
 func (s *Store) Close() error {

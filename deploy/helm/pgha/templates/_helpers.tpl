@@ -9,7 +9,7 @@
 {{- end }}
 
 {{- define "pgha.scope" -}}
-{{ .Values.scope | default (printf "%s-%s" .Release.Namespace (include "pgha.name" .)) }}
+{{ .Values.scope | default (printf "%s-{name}" .Release.Namespace) | replace "{name}" (include "pgha.name" .) }}
 {{- end }}
 
 {{- define "pgha.credentials" -}}

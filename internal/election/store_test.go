@@ -173,3 +173,20 @@ func TestVotingQuorumConfig_AfterManualLeaderKey(t *testing.T) {
 		t.Errorf("votes count: %t; vacancy proven: %t", counts, vacancyProven(&v))
 	}
 }
+package election
+
+import "testing"
+
+func TestApplySnapshot_NewEraIsRollback(t *testing.T) {
+	var s Store
+	for i, step := range []struct {
+		era      uint64
+		rollback bool
+	}{{1, false}, {1, false}, {2, true}, {2, false}} {
+		// The revision grows, as if other writes had caught up with a restore.
+		c := Cluster{Era: step.era, Revision: int64(i + 1), Leader: Leader{Present: true, Name: "a"}}
+		if got := s.ApplySnapshot(&c, nil, testNow); got != step.rollback {
+			t.Errorf("snapshot %d: rollback is %t", i, got)
+		}
+	}
+}

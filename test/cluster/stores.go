@@ -261,7 +261,7 @@ func (e *EtcdMember) otherCommand() (path string, args []string) {
 	if e.etcd.c.Options.Etcd == ZooKeeper {
 		return firstProgram("java", "/usr/bin/java"), []string{
 			"-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", "-Xshare:auto",
-			"-cp", "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar",
+			"-cp", "/usr/share/java/zookeeper.jar:/usr/share/java/slf4j-simple.jar:/usr/share/java/netty-codec.jar", // netty for TLS
 			"org.apache.zookeeper.server.quorum.QuorumPeerMain", e.config,
 		}
 	}

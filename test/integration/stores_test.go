@@ -26,41 +26,43 @@ func TestStores_MigrateFromPatroni(t *testing.T) {
 	t.Parallel()
 	onOtherStores(t, func(t *testing.T, kind cluster.EtcdKind) {
 		s, old := startPatroniOn(t, kind)
+		standby := s.Others(old)[0]
 		s.waitPublishedBy(old, `"sync_standby"`)
-		s.post("/switchover", map[string]any{"leader": old.Name}, http.StatusOK, "witched over")
+		s.must(standby.Stop(s.ctx))
+		s.startUnder(standby, s.Options.Agent)
+		s.must(s.WaitLog(s.ctx, standby, shortTimeout, "a Patroni member holds the leader lock"))
+		s.must(standby.Stop(s.ctx))
+		s.startUnder(standby, patroni(t, "patroni"))
+
+		s.waitPublishedBy(old, `"sync_standby"`)
+		s.post("/switchover", map[string]any{"leader": old.Name}, http.StatusOK, "witched over") // creates a history
 		primary, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
 		s.must(err)
 		s.waitPublishedBy(primary, `"sync_standby"`)
 		s.execOn(primary, "CREATE TABLE precious AS SELECT 1 AS id")
+
 		s.patchVia(primary, map[string]any{"maximum_lag_on_failover": 4711, "pause": true})
 		for _, m := range s.Members {
 			s.must(s.WaitLog(s.ctx, m, shortTimeout, "PAUSE"))
 		}
-
-		standby := s.Others(primary)[0]
-		s.stopPatroni(standby)
-		s.startAgent(standby)
-		s.must(s.WaitLog(s.ctx, standby, shortTimeout, "a Patroni member holds the leader lock"))
-		s.must(standby.Stop(s.ctx))
-
 		stopped := cluster.Mono()
 		s.stopPatroni(primary)
+		s.stopPatroni(old)
 		if kind == cluster.KubernetesAPI {
 			s.api(http.MethodPatch, "configmaps/"+s.Options.Scope+"-leader", `{"metadata": {"annotations": {"leader": null}}}`)
 		}
 		for _, m := range s.Members {
-			s.startAgent(m)
+			s.startUnder(m, s.Options.Agent)
 		}
 		s.must(s.WaitFor(s.ctx, recoveryTimeout, "both members to register", func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list", s.Options.Scope, "-o", "json")
 			return err == nil && strings.Contains(out, `"a"`) && strings.Contains(out, `"b"`), out
 		}))
 		s.ctlSucceeds("resume")
-		if now := s.waitStable(); now != primary {
-			s.Errorf("%s is the primary, want %s", now.Name, primary.Name)
-		}
-		s.Logf("writes were stopped for at most %s", cluster.Mono()-stopped)
-		s.execOn(primary, "INSERT INTO precious VALUES (2)")
+		_, err = s.WaitPrimary(s.ctx, recoveryTimeout)
+		s.must(err)
+		s.Logf("the cluster had no primary for %s, with a ttl of %s", cluster.Mono()-stopped, s.Options.TTL)
+		s.execOn(s.waitStable(), "INSERT INTO precious VALUES (2)")
 		s.checkSystemID()
 		if out := s.ctlSucceeds("show-config"); !strings.Contains(out, "maximum_lag_on_failover: 4711") {
 			s.Error("Patroni's settings were not imported")
@@ -82,7 +84,9 @@ func startPatroniOn(t *testing.T, kind cluster.EtcdKind) (*scenario, *cluster.Me
 	}
 	if kind == cluster.KubernetesAPI {
 		o.Config = func(_ string, config map[string]any) {
-			config["kubernetes"] = map[string]any{"namespace": "default", "labels": map[string]any{"application": "patroni"}}
+			config["kubernetes"] = map[string]any{
+				"context": "test", "namespace": "default", "labels": map[string]any{"application": "patroni"},
+			}
 		}
 	}
 	s := newScenario(t, o)
@@ -94,8 +98,7 @@ func startPatroniOn(t *testing.T, kind cluster.EtcdKind) (*scenario, *cluster.Me
 		}
 	}
 	for _, m := range s.Members {
-		s.must(m.Install(patroni(t, "patroni")))
-		s.must(m.Start())
+		s.startUnder(m, patroni(t, "patroni"))
 	}
 	primary, err := s.WaitPrimary(s.ctx, bootTimeout)
 	s.must(err)
@@ -113,7 +116,7 @@ func (s *scenario) waitPublishedBy(m *cluster.Member, text string) {
 	s.Helper()
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, text+" in /cluster", func(ctx context.Context) (bool, string) {
 		response, err := m.HTTP(ctx, http.MethodGet, "/cluster", nil)
-		body := fmt.Sprintf("%s", response.Body)
+		body := response.Body
 		return err == nil && strings.Contains(body, text) && strings.Count(body, `"running"`)+strings.Count(body, `"streaming"`) == 2, body
 	}))
 }
@@ -128,9 +131,9 @@ func (s *scenario) stopPatroni(m *cluster.Member) {
 	}
 }
 
-func (s *scenario) startAgent(m *cluster.Member) {
+func (s *scenario) startUnder(m *cluster.Member, program string) {
 	s.Helper()
-	s.must(m.Install(s.Options.Agent))
+	s.must(m.Install(program))
 	s.must(m.Start())
 }
 

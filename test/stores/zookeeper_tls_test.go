@@ -54,6 +54,8 @@ ssl.hostnameVerification=false
 	showConfig := func(ctx context.Context, ca, client string) (string, error) {
 		must(t, os.WriteFile(file("pghactl.yml"), fmt.Appendf(nil, "zookeeper: {hosts: [%q], use_ssl: true, cacert: %q, cert: %q, key: %q}\n",
 			address, file(ca+".crt"), file(client+".crt"), file(client+".key")), 0o600))
+		ctx, cancel := context.WithTimeout(ctx, waitTimeout)
+		defer cancel()
 		out, err := exec.CommandContext(ctx, c.Options.Ctl, "-c", file("pghactl.yml"), "show-config", c.Options.Scope).CombinedOutput()
 		return string(out), err
 	}

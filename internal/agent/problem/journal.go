@@ -32,12 +32,13 @@ func (j *Journal) Add(v *election.View, p election.Plan) bool {
 	if rule := string(p.Rule); j.loop.Rule != rule {
 		j.loop.Rule, j.loop.Since = rule, v.Now
 	}
-	// The same rule without a new job (a countdown, a position update, a repeated probe) only updates the reason of the
+	// The same rule without a new job (a countdown, a position update, a repeated probe) only updates the texts of the
 	// last entry.
 	quiet := p.Rule == j.last.Rule && jobOf(p) == jobOf(j.last) && len(j.list) > 0
 	j.last = p
 	if quiet {
-		j.list[len(j.list)-1].Reason = p.Reason
+		last := &j.list[len(j.list)-1]
+		last.Reason, last.Change = p.Reason, p.Change
 		return false
 	}
 	d := restapi.Decision{At: v.Wall.UTC(), Rule: string(p.Rule), Reason: p.Reason, Change: p.Change}

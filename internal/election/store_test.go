@@ -173,9 +173,6 @@ func TestVotingQuorumConfig_AfterManualLeaderKey(t *testing.T) {
 		t.Errorf("votes count: %t; vacancy proven: %t", counts, vacancyProven(&v))
 	}
 }
-package election
-
-import "testing"
 
 func TestApplySnapshot_NewEraIsRollback(t *testing.T) {
 	var s Store

@@ -107,7 +107,7 @@ unit-and-sim:
 	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 .PHONY: ci
-ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring notifications ui-test kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
+ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring notifications ui-test stores kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
 
 .PHONY: tidy
 tidy: ## Update go.mod and go.sum
@@ -205,8 +205,6 @@ OTHER_STORES = tools/deps.sh zookeeper >/dev/null; api=$$(tools/kube-tools.sh ku
 .PHONY: stores
 stores: build ## Test ZooKeeper and the Kubernetes API as consensus stores; needs micromamba or kube-apiserver (as root)
 	@$(OTHER_STORES) $(IN_MEMORY) $(STAGE) stores go test -tags stores -count=1 -timeout 20m $(TEST_ARGS) ./test/stores
-	@$(OTHER_STORES) $(IN_MEMORY) $(STAGE) store-migration go test -tags 'integration interop stores' -count=1 -timeout 20m \
-		-run '^TestStores_' $(TEST_ARGS) ./test/integration
 
 # Run this on an idle machine.
 .PHONY: bench-stores
@@ -218,7 +216,9 @@ STORE_SCENARIOS := $(call test-list,stores)
 
 .PHONY: store-scenarios
 store-scenarios: build ## Run the kill, freeze, partition and switchover scenarios on STORE zookeeper or kubernetes (as root)
+	@[ '$(STORE)' != etcd ] || { echo 'set STORE=kubernetes or STORE=zookeeper; make integration uses etcd' >&2; exit 2; }
 	@$(OTHER_STORES) export PGHA_TEST_STORE=$(STORE); $(INTEGRATION) -parallel 3 -run '^($(STORE_SCENARIOS))$$' $(TEST_ARGS) ./test/integration
+	@$(OTHER_STORES) $(INTEGRATION) -tags 'integration interop stores' -run '^TestStores_/$(STORE)' $(TEST_ARGS) ./test/integration
 
 .PHONY: monitoring
 monitoring: build ## Test the alerts and dashboards with promtool, and with a real Prometheus and Alertmanager (as root)

@@ -87,11 +87,11 @@ func ValidateConfig(change ConfigChange) Findings {
 		}
 		v.checkDemotion(current.StandbyCluster, next.StandbyCluster)
 	}
-	v.checkTiming()
 	// Only the stores that keep one document have eras.
 	if err := config.CheckDocumentStoreTTL(v.after); err != nil && change.Cluster.Era != 0 {
 		v.add(SeverityError, fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
 	}
+	v.checkTiming()
 	v.checkSizes()
 	if err != nil {
 		v.addParseError(err)

@@ -67,6 +67,7 @@ func (c *Client) forwardStore(mux *http.ServeMux, scope string) {
 	mux.HandleFunc("GET "+leases, func(w http.ResponseWriter, r *http.Request) {
 		forward(w, r, url.Values{
 			"watch": {"true"}, "fieldSelector": {"metadata.name=" + scope}, "timeoutSeconds": {r.URL.Query().Get("timeoutSeconds")},
+			"resourceVersion": {"0"},
 		})
 	})
 	patterns := []string{"GET " + leases + "/" + scope, "PUT " + leases + "/" + scope}

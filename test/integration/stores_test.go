@@ -84,6 +84,7 @@ func startPatroniOn(t *testing.T, kind cluster.EtcdKind) (*scenario, *cluster.Me
 	}
 	if kind == cluster.KubernetesAPI {
 		o.Config = func(_ string, config map[string]any) {
+			delete(config, "namespace") // Patroni would use it as the Kubernetes namespace
 			config["kubernetes"] = map[string]any{
 				"context": "test", "namespace": "default", "labels": map[string]any{"application": "patroni"},
 			}

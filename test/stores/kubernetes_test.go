@@ -35,7 +35,7 @@ func (s *servers) lease(scope, token string, labels map[string]string) document.
 	})
 }
 
-func TestKubernetes(t *testing.T) {
+func TestKubernetes_Store(t *testing.T) {
 	s := start(t, cluster.Options{Etcd: cluster.KubernetesAPI})
 	s.common(t)
 	t.Run("RBAC for the named objects suffices", s.testRBAC)

@@ -23,7 +23,7 @@ func (s *servers) zk(t *testing.T) *zk.Conn {
 	return conn
 }
 
-func TestZooKeeper(t *testing.T) {
+func TestZooKeeper_Store(t *testing.T) {
 	s := start(t, cluster.Options{Etcd: cluster.ZooKeeper})
 	s.common(t)
 

@@ -126,10 +126,12 @@ func merged(base, more map[string]string) map[string]string {
 
 // Watch implements document.WatchTransport.
 func (t *Transport) Watch(ctx context.Context, from document.Object, deliver func(document.Object)) error {
-	// The watch starts with the current state. One that started at from's version would often be refused as too old,
-	// because the API server keeps the history of all Leases together.
+	// The watch starts with the state in the API server's cache, which may be outdated. One that started at from's
+	// version would often be refused as too old, because the history of all Leases is kept together. One that started
+	// at the latest version would time out if the server's etcd cannot report its progress.
 	query := url.Values{
 		"watch": {"true"}, "fieldSelector": {"metadata.name=" + t.opts.Name}, "timeoutSeconds": {fmt.Sprint(watchSeconds)},
+		"resourceVersion": {"0"},
 	}
 	ctx, cancel := context.WithTimeout(ctx, (watchSeconds+30)*time.Second)
 	defer cancel()

@@ -343,8 +343,9 @@ func waitForRestart(old, c *config.Config) []string {
 	store, newStore := old.Etcd3, c.Etcd3
 	newStore.Username, newStore.Password = store.Username, store.Password // reread for each login
 	pgha, newPgha := old.Pgha, c.Pgha
-	newPgha.Notify = pgha.Notify   // read for each message
-	newPgha.Poolers = pgha.Poolers // read for each pause
+	newPgha.Notify = pgha.Notify                     // read for each message
+	newPgha.Poolers = pgha.Poolers                   // read for each pause
+	newPgha.BootstrapMembers = pgha.BootstrapMembers // read for each decision
 	newPgha.Declaration, newPgha.Objects, newPgha.Credentials = pgha.Declaration, pgha.Objects, pgha.Credentials
 	newPgha.Declared, newPgha.DeclaredID, newPgha.Backup = pgha.Declared, pgha.DeclaredID, pgha.Backup
 	for _, s := range []struct {

@@ -248,7 +248,7 @@ minor-upgrade: deps build ## Test a rolling upgrade from PostgreSQL 17.9 to 17.1
 
 .PHONY: upgrade-test
 upgrade-test: build ## Upgrade from PostgreSQL 15 to 18, interrupted at every step; needs micromamba (as root)
-	@tools/deps.sh
+	@tools/deps.sh upgrade
 	@dir=$$(tools/postgres.sh 14 15 18); $(IN_MEMORY) PGHA_VERSIONS=$$dir $(STAGE) --last upgrade-test \
 		go test -tags 'integration upgrades' -count=1 -parallel 2 -timeout 40m -run '^TestMajorUpgrade_' -v $(TEST_ARGS) ./test/integration
 

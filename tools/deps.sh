@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of the tests and the demo.
 #
-#     tools/deps.sh [interop|acceptance|image|kube|monitoring|notifications|zookeeper]
+#     tools/deps.sh [interop|acceptance|image|kube|monitoring|notifications|upgrade|zookeeper]
 #
 # The script installs packages only as root on Debian 12. Elsewhere it lists the requirements. It starts no daemon and
 # changes no existing service, because the tests start PostgreSQL and etcd themselves.
@@ -73,6 +73,10 @@ prometheus|prometheus|evaluating alerts and dashboard queries
 prometheus-alertmanager|prometheus-alertmanager|delivering alerts
 prometheus-postgres-exporter|prometheus-postgres-exporter|metrics of PostgreSQL
 prometheus-pgbouncer-exporter|prometheus-pgbouncer-exporter|metrics of PgBouncer
+'
+# Additional packages for `tools/deps.sh upgrade`.
+readonly UPGRADE='
+xfsprogs|mkfs.xfs|a file system with reflinks, for pg_upgrade --clone
 '
 # Additional packages for `tools/deps.sh ui`.
 readonly UI='
@@ -175,6 +179,7 @@ main() {
         zookeeper) needed+=$ZOOKEEPER$INTEROP ;;
         image) needed+=$IMAGE ;;
         monitoring) needed+=$MONITORING ;;
+        upgrade) needed+=$UPGRADE ;;
         ui) needed+=$UI ;;
         docs) needed=$DOCS ;;
         kube) needed+=$IMAGE$KUBE ;;

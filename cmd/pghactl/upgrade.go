@@ -15,6 +15,7 @@ import (
 
 type upgradeOptions struct {
 	to                   int
+	method               string
 	check, force, noWait bool
 }
 
@@ -23,7 +24,7 @@ func newUpgradeCmd(a *app) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "upgrade [CLUSTER] --to MAJOR",
 		Short: "Upgrade the cluster to a new major version of PostgreSQL",
-		Long: `Upgrade the cluster with pg_upgrade --link. Both versions must be installed on every member.
+		Long: `Upgrade the cluster with pg_upgrade. Both versions must be installed on every member.
 
 The cluster is checked while it keeps running. Writes then stop while the leader converts its data,
 and poolers hold their clients. Any failure before the commit returns to the old version. After the
@@ -32,6 +33,7 @@ commit there is no way back, and the standbys are cloned again, one at a time.
 The upgrade continues if this command is interrupted.`,
 		Example: `  pghactl upgrade --to 18 --check
   pghactl upgrade --to 18
+  pghactl upgrade --to 18 --method clone
   pghactl upgrade mycluster --to 18 --force -o json`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -39,10 +41,14 @@ The upgrade continues if this command is interrupted.`,
 				return admin.WithHint(usagef("--to: expected a major version, such as 18"),
 					"for usage, run: pghactl upgrade --help")
 			}
+			if err := major.Method(opt.method).Validate(); err != nil {
+				return admin.WithHint(usagef("--method: %v", err), "for usage, run: pghactl upgrade --help")
+			}
 			return a.upgrade(cmd.Context(), firstArg(args), opt)
 		},
 	}
 	cmd.Flags().IntVar(&opt.to, "to", 0, "`major` version to upgrade to")
+	cmd.Flags().StringVar(&opt.method, "method", string(major.Link), "`mode` of pg_upgrade: link, or clone (needs reflinks)")
 	cmd.Flags().BoolVar(&opt.check, "check", false, "only check whether the upgrade is possible")
 	cmd.Flags().BoolVar(&opt.noWait, "no-wait", false, "return as soon as the upgrade has started")
 	addForceFlag(cmd, &opt.force)
@@ -59,8 +65,9 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 	if err != nil {
 		return err
 	}
+	method := major.Method(opt.method)
 	if opt.check || !opt.force { // the upgrade repeats the check
-		started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to, Check: true})
+		started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to, Method: method, Check: true})
 		if err != nil {
 			return err
 		}
@@ -77,7 +84,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 			return err
 		}
 	}
-	started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to})
+	started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to, Method: method})
 	if err != nil {
 		return err
 	}

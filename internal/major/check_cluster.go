@@ -28,7 +28,7 @@ const (
 
 // check checks the cluster and all members while they keep running. If nothing blocks the upgrade, it leaves the
 // leader's workspace prepared for the conversion.
-func (u *Upgrader) check(ctx context.Context, to int) (Result, error) {
+func (u *Upgrader) check(ctx context.Context, to int, method Method) (Result, error) {
 	from, err := u.Local.pg.Data.MajorVersion()
 	c, self := u.cluster(), u.Member.State().Name
 	switch {
@@ -49,7 +49,7 @@ func (u *Upgrader) check(ctx context.Context, to int) (Result, error) {
 		}
 	}
 	if i := slices.IndexFunc(c.Members, func(m election.Member) bool { return m.Name == self }); i >= 0 {
-		p, byMember[i] = u.checkLeader(ctx, &c, to)
+		p, byMember[i] = u.checkLeader(ctx, &c, to, method)
 	}
 	wg.Wait()
 	for i, list := range byMember {
@@ -125,11 +125,14 @@ func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster, to int
 	return found
 }
 
-func (u *Upgrader) checkLeader(ctx context.Context, c *election.Cluster, to int) (plan, findings) {
+func (u *Upgrader) checkLeader(ctx context.Context, c *election.Cluster, to int, method Method) (plan, findings) {
 	u.Local.working.Lock()
 	defer u.Local.working.Unlock()
 	w := u.Local.workspace(workDir)
 	p, catalog, found := w.checkMember(ctx, to)
+	if p.Method = method; method == Clone { // the state directory is on the file system of the data directory
+		found.checkClone(append(u.Local.tablespaces(p.From.Major), u.Local.pg.Options().StateDir))
+	}
 	memberSlots := slices.Clone(c.Status.RetainSlots)
 	for _, m := range c.Members {
 		memberSlots = append(memberSlots, election.SlotName(m.Name))

@@ -56,7 +56,7 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 				blocked(r.Error, "fix the cause; the check is repeated automatically")
 			}
 		case time.Now().After(next):
-			params, _ := json.Marshal(Params{To: want}) // it has only numbers
+			params, _ := json.Marshal(Params{To: want}) // it cannot fail for this type
 			if r, err := d.host.Start(ctx, Kind, params); err == nil {
 				started = r.ID
 			} else {

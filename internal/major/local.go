@@ -1,4 +1,4 @@
-// Package major upgrades a cluster to a new major version of PostgreSQL with pg_upgrade --link.
+// Package major upgrades a cluster to a new major version of PostgreSQL with pg_upgrade.
 //
 // The operation (operation.go) checks all members, pauses the poolers and requests the upgrade in the consensus store.
 // The rules in internal/election decide every later step that stops a server, deletes data or changes the leader. Local
@@ -39,6 +39,8 @@ const (
 type plan struct {
 	From programs `json:"from"`
 	To   programs `json:"to"`
+	// Method is never empty.
+	Method Method `json:"method"`
 	// Archives is true if the server archives its WAL.
 	Archives bool `json:"archives"`
 }
@@ -117,8 +119,8 @@ func (l *Local) CanConvert(u election.Upgrade) error {
 
 // Convert runs pg_upgrade on the data of the stopped server and verifies the result.
 //
-// Both versions then share the files of the tables. The old data stays usable because no server of the new version
-// opens these files before the commit.
+// With Link, both versions then share the files of the tables. The old data stays usable because no server of the new
+// version opens these files before the commit.
 func (l *Local) Convert(ctx context.Context, u election.Upgrade) error {
 	l.working.Lock()
 	defer l.working.Unlock()

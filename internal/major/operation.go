@@ -31,6 +31,8 @@ const (
 // Params are the parameters of the operation.
 type Params struct {
 	To int `json:"to"`
+	// Method is Link if it is empty.
+	Method Method `json:"method,omitempty"`
 	// Check ends the operation after the check, which then succeeds regardless of its findings.
 	Check bool `json:"check,omitempty"`
 }
@@ -100,6 +102,9 @@ func (u *Upgrader) validate(raw json.RawMessage) error {
 	if err := json.Unmarshal(raw, &p); err != nil {
 		return fmt.Errorf(`expected {"to": MAJOR}: %w`, err)
 	}
+	if err := p.Method.Validate(); err != nil {
+		return fmt.Errorf("method: %w", err)
+	}
 	if u.Member.LeaderFor() <= 0 {
 		return errors.New("only the leader can run an upgrade, while its primary is running")
 	}
@@ -140,7 +145,7 @@ func (u *Upgrader) run(ctx context.Context, env feature.Env, run *feature.Execut
 		}
 	} else {
 		run.Report(feature.Progress{Message: "checking all members"})
-		if saved.Result, err = u.check(ctx, params.To); err != nil || params.Check {
+		if saved.Result, err = u.check(ctx, params.To, cmp.Or(params.Method, Link)); err != nil || params.Check {
 			return saved.Result, err
 		}
 		if saved.Result.Blocked() {

@@ -251,8 +251,8 @@ func (w workspace) checkLive(ctx context.Context, p plan) error {
 func (w workspace) pgUpgrade(ctx context.Context, p plan, env []string, args ...string) error {
 	output, err := w.runner.Run(ctx, proc.Cmd{
 		Name: "pg_upgrade", Path: p.To.path("pg_upgrade"), Dir: w.dir, Env: env,
-		Args: append(args, "--link", "--old-bindir="+p.From.Dir, "--new-bindir="+p.To.Dir, "--new-datadir="+w.new(),
-			"--username="+w.user(), "--socketdir="+w.dir, "--new-port="+privatePort),
+		Args: append(args, "--"+string(p.Method), "--old-bindir="+p.From.Dir, "--new-bindir="+p.To.Dir,
+			"--new-datadir="+w.new(), "--username="+w.user(), "--socketdir="+w.dir, "--new-port="+privatePort),
 		OnLine: func(line string) {
 			if step, done := strings.CutSuffix(line, " ok"); done && w.UpgradeState().ID != 0 {
 				w.report("pg_upgrade: " + strings.TrimSpace(step))

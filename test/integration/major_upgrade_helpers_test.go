@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -42,13 +43,19 @@ func newUpgradeScenario(t *testing.T, o cluster.Options) *upgradeScenario {
 		return fmt.Sprintf(`while test -e %[1]s; do touch %[1]s.reached; sleep 0.05; done; test ! -e %[1]s.fail || `+
 			`{ echo "injected failure" >&2; exit 1; }`, filepath.Join(dir, step))
 	}
+	// Before each clone, the agent tests the options without a server. The clone itself is suspended once it has received
+	// its first files. Its rate is limited, so that it cannot complete before that.
+	clone := `case "$*" in *host=/nonexistent*) ` + gate("preflight") + `; exec REAL "$@" ;; --pgdata=*) ;; ` +
+		`*) exec REAL "$@" ;; esac; test -e ` + filepath.Join(dir, "clone") + ` || exec REAL "$@"; ` +
+		`REAL "$@" --max-rate=4M & while kill -0 $! && test ! -e "${1#--pgdata=}/base"; do sleep 0.05; done; ` +
+		`kill -STOP $! && { ` + gate("clone") + `; kill -CONT $!; }; wait $!`
 	scripts := map[string]string{
 		"18/bin/pg_upgrade": `case "$*" in *--check*) ` + gate("check") + `; exec REAL "$@" ;; esac; ` +
 			gate("moved") + `; REAL "$@" || exit; ` + gate("linked"),
 		"18/bin/pg_restore":    `test "$1" = -V || { ` + gate("schema") + `; }; exec REAL "$@"`,
 		"18/bin/pg_ctl":        `test "$1" != stop || test ! -e old || { ` + gate("verify") + `; }; exec REAL "$@"`,
 		"18/bin/vacuumdb":      `case "$*" in *in-stages*) ` + gate("analyze") + ` ;; esac; exec REAL "$@"`,
-		"18/bin/pg_basebackup": `case "$*" in *--label*) ` + gate("clone") + ` ;; esac; exec REAL "$@"`,
+		"18/bin/pg_basebackup": clone,
 		"before_stop":          gate("stop"),
 		"pre_promote":          gate("promote"),
 	}
@@ -115,6 +122,45 @@ func (s *upgradeScenario) waitHeld(step string) {
 		_, err := os.Stat(filepath.Join(s.dir, step+".reached"))
 		return err == nil, fmt.Sprint(err)
 	}))
+}
+
+// requireAt fails unless the leader's files and server show that the upgrade is at the step. A wrapper's report is not
+// enough, because a program may be called for other reasons, or on another member.
+func (s *upgradeScenario) requireAt(leader *cluster.Member, step string) {
+	s.Helper()
+	const (
+		record, oldData, newData = "state/upgrade.json", "state/upgrade/old/", "state/upgrade/new/"
+		linked, newServer        = oldData + "global/pg_control.old", newData + "postmaster.pid"
+		primary                  = "SELECT left(current_setting('server_version_num'), 2) || pg_is_in_recovery()"
+	)
+	want := map[string]struct {
+		present, absent []string
+		query, result   string
+	}{
+		"check":   {[]string{newData + "PG_VERSION"}, []string{record}, primary, "15false"},
+		"stop":    {[]string{newData + "PG_VERSION"}, []string{record}, primary, "15false"},
+		"moved":   {present: []string{record, oldData + "global/pg_control"}, absent: []string{"data/PG_VERSION", newServer}},
+		"schema":  {present: []string{record, oldData + "global/pg_control", newServer}},
+		"linked":  {present: []string{record, linked}, absent: []string{newServer}},
+		"verify":  {present: []string{record, linked, newServer}},
+		"promote": {nil, []string{record, oldData}, primary, "18true"},
+		"analyze": {nil, []string{record, oldData}, primary, "18false"},
+		"clone": {
+			query: "SELECT string_agg(phase, ',') FROM pg_stat_progress_basebackup", result: "streaming database files",
+		},
+	}[step]
+	roots := strings.NewReplacer("state/", leader.StateDir()+"/", "data/", leader.DataDir()+"/")
+	for _, name := range slices.Concat(want.present, want.absent) {
+		if _, err := os.Stat(roots.Replace(name)); (err == nil) != slices.Contains(want.present, name) {
+			s.Fatalf("%s is not at the step %q: %s: error %v", leader.Name, step, name, err)
+		}
+	}
+	if want.query != "" {
+		s.waitQuery(leader, want.query, want.result)
+	}
+	if step == "stop" && !leader.Logged("major upgrade step started", "stopping PostgreSQL") {
+		s.Fatalf("%s is stopping, but not for the upgrade", leader.Name)
+	}
 }
 
 // waitOperations waits until no operation is pending or running.

@@ -128,6 +128,7 @@ func interruptEveryStep(
 		s.hold(step)
 		s.upgradeSucceeds(args)
 		s.waitHeld(step)
+		s.requireAt(leader, step)
 		if step == "check" { // a resumed operation would check again and upgrade, which leaves no steps to interrupt
 			s.must(os.WriteFile(filepath.Join(s.dir, "check.fail"), nil, 0o644))
 		}
@@ -137,13 +138,16 @@ func interruptEveryStep(
 	}
 	leader, steps := s.waitStable(), []string{"promote", "analyze", "clone"}
 	s.hold(steps...)
+	s.hold("preflight") // or the clone would be interrupted together with "analyze"
 	s.upgradeSucceeds("--to 18 --force --no-wait")
 	for _, step := range steps {
 		t.Logf("interrupting at %q", step)
-		s.waitHeld(step)
 		if step == "clone" {
 			s.waitWritesOn(w, leader)
+			s.release("preflight")
 		}
+		s.waitHeld(step)
+		s.requireAt(leader, step)
 		interrupt(s, leader, step, true)
 	}
 	s.waitWritesOn(w, s.waitVersion("18"))

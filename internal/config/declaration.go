@@ -70,7 +70,12 @@ type Delivery struct {
 	MemberSecret string `yaml:"member_secret"`
 }
 
+// PoolerRoleRefusal is the reason and the remedy if a declaration has the role of the poolers.
+const PoolerRoleRefusal = "pgha manages this role for the poolers (pgha.poolers): remove the entry, or choose another name"
+
 const (
+	// monitorRole is created by deploy/prometheus/monitor-role.sql, which the image runs with a password of its own.
+	monitorRole  = "pgha_monitor"
 	maxNameBytes = 63 // PostgreSQL truncates longer identifiers
 	// maxInitSQLBytes limits all scripts together, so that a declaration fits into a REST request and a ConfigMap.
 	maxInitSQLBytes = 512 << 10
@@ -235,6 +240,12 @@ func (v *declarationValidator) role(path string, r *DeclaredRole) {
 	v.object("role", path, r.Name, r.State, reflect.DeepEqual(*r, DeclaredRole{Name: r.Name, State: r.State}))
 	if strings.HasPrefix(r.Name, "pg_") || r.Name == "public" || r.Name == "none" {
 		v.bad(path+".name", r.Name, "PostgreSQL reserves this name: choose another")
+	}
+	switch r.Name {
+	case DefaultPoolerUser:
+		v.bad(path+".name", r.Name, "%s", PoolerRoleRefusal)
+	case monitorRole:
+		v.bad(path+".name", r.Name, "pgha's monitoring setup manages this role: remove the entry, or choose another name")
 	}
 	switch {
 	case r.Password == "":

@@ -42,6 +42,8 @@ func TestParseDeclaration_ReportsLineValueAndRemedy(t *testing.T) {
 		"roles: [{name: a, password: hunter2}]":                               "roles[0].password: expected generate",
 		"roles: [{name: a, state: gone}]":                                     `"gone": expected present or absent`,
 		"roles: [{name: a, state: absent, login: true}]":                      "keep only name and state",
+		"roles:\n- name: pgha_pooler":                                         `roles[0].name: "pgha_pooler": pgha manages this role for the poolers (pgha.poolers): remove the entry, or choose another name (c.yml:2)`,
+		"roles: [{name: pgha_monitor, state: absent}]":                        `"pgha_monitor": pgha's monitoring setup manages this role`,
 		"roles: [{name: pg_x}]":                                               "reserves this name",
 		"roles: [{name: ../x, password: generate}]":                           "names a directory",
 		"roles: [{name: " + strings.Repeat("x", 64) + "}]":                    "1 to 63 bytes",

@@ -101,6 +101,8 @@ func (p *planner) plan(ctx context.Context) (err error) {
 		case passwords.IsMemberRole(p.local, r.Name):
 			p.refuse(path+".name", r.Name, "the members use this role (postgresql.authentication): remove the entry; "+
 				"pghactl rotate-password changes its password")
+		case r.Name == p.local.Pgha.Poolers.UserName():
+			p.refuse(path+".name", r.Name, "%s", config.PoolerRoleRefusal)
 		case r.Absent():
 			err = p.planRoleDrop(ctx, path, r.Name)
 		default:

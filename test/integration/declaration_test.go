@@ -158,6 +158,7 @@ func (s *scenario) applyRefuses() {
 		"  - {name: innocent}":                                       "duplicate role",
 		"  - {name: x, colour: red}":                                 "roles[1].colour: unknown key",
 		"  - {name: replicator}":                                     "the members use this role",
+		"  - {name: pgha_pooler}":                                    `roles[1].name: "pgha_pooler": pgha manages this role`,
 		"  - {name: x, in: [nobody]}":                                `roles[1].in: "nobody": no such role`,
 		"databases: [{name: d, owner: nobody}]":                      `databases[0].owner: "nobody": no such role`,
 		"databases: [{name: d, extensions: [nope]}]":                 `"nope": the primary does not have this extension`,

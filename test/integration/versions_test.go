@@ -33,6 +33,51 @@ func TestVersions_Subscriber(t *testing.T) {
 	})
 }
 
+// TestVersions_Declaration tests declared roles and databases with each version. Version 15 changed the owner of the
+// schema public, and version 16 changed memberships and CREATEROLE.
+func TestVersions_Declaration(t *testing.T) {
+	eachVersion(t, func(t *testing.T, bin string) {
+		s := newScenario(t, cluster.Options{
+			PostgresBin: bin, Names: []string{"a"}, TTL: longTTL,
+			Config: func(_ string, config map[string]any) {
+				config["pgha"] = map[string]any{"poolers": map[string]any{"user": "bouncer"}}
+			},
+		})
+		s.applyConverges()
+		s.applyMemberships()
+		s.applyHostileScripts()
+		s.expectCtl(1, s.applyArgs("roles:\n- name: bouncer"), `"bouncer": pgha manages this role`, "cluster.yaml:2)")
+	})
+}
+
+// applyMemberships declares memberships of a role that a role with CREATEROLE has created and granted.
+func (s *scenario) applyMemberships() {
+	primary := s.waitStable()
+	declare := func(ofManager, ofClerk string, flags ...string) []string {
+		return s.applyArgs(fmt.Sprintf("roles: [{name: manager, createrole: true, in: [%s]}, {name: clerk, in: [%s]}]",
+			ofManager, ofClerk), flags...)
+	}
+	const inherits = "SELECT pg_has_role('manager', 'team', 'USAGE') || ',' || pg_has_role('clerk', 'team', 'USAGE')"
+	s.expectCtl(0, declare("", ""), "+ role manager: createrole")
+	// From version 16, manager gets a membership in team only to administer it, and each grantor's grant is separate.
+	s.execOn(primary, "SET ROLE manager; CREATE ROLE team; GRANT team TO clerk; RESET ROLE; GRANT team TO clerk")
+	s.expectCtl(0, declare("", "team"), "Nothing to do")
+	s.expectCtl(0, declare("", ""), "revoke membership in team")
+	s.waitQuery(primary, inherits, "false,false")
+
+	s.expectCtl(0, declare("team", ""), "grant membership in team")
+	s.execOn(primary, "SET ROLE manager; GRANT team TO clerk")
+	s.waitQuery(primary, inherits, "true,true")
+	s.expectCtl(0, declare("", "team"), "revoke membership in team")
+	s.waitQuery(primary, inherits, "false,true")
+	s.expectCtl(0, declare("", "team", "--dry-run"))
+	s.execOn(primary, "SET ROLE manager; REVOKE team FROM clerk; GRANT team TO clerk") // it still administers the role
+
+	for _, name := range []string{"clerk", "team", "manager"} {
+		s.expectCtl(0, s.applyArgs("roles: [{name: "+name+", state: absent}]", "--force"), "- role "+name)
+	}
+}
+
 func eachVersion(t *testing.T, run func(t *testing.T, bin string)) {
 	t.Helper()
 	found, err := filepath.Glob(filepath.Join(os.Getenv("PGHA_VERSIONS"), "*", "bin"))

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
 # Builds container images with podman.
 #
-#     tools/image.sh        builds the image "pgha" from deploy/docker/Dockerfile; PG_MAJOR selects PostgreSQL,
-#                           and WITH_DUMP=no leaves out pgha-dump
+#     tools/image.sh        builds the image "pgha" from deploy/docker/Dockerfile; PG_MAJOR selects PostgreSQL
+#                           (here 15 by default, which Debian has), and WITH_DUMP=no leaves out pgha-dump
 #     tools/image.sh host   builds the image "pgha-test-host" for the package test
 #     tools/image.sh env    prints the variables with which podman finds these images
 #
@@ -89,6 +89,6 @@ go_image
 haproxy
 # Share the host's Go caches, so that nothing is downloaded or compiled twice.
 podman build --network=host --volume "$(go env GOMODCACHE):/root/go/pkg/mod" --volume "$(go env GOCACHE):/root/.cache/go-build" \
-    --build-arg "VERSION=$(tools/version.sh)" ${PG_MAJOR:+--build-arg "PG_MAJOR=$PG_MAJOR"} \
+    --build-arg "VERSION=$(tools/version.sh)" --build-arg "PG_MAJOR=${PG_MAJOR:-15}" \
     ${WITH_DUMP:+--build-arg "WITH_DUMP=$WITH_DUMP"} \
     -f deploy/docker/Dockerfile -t pgha .

@@ -2,16 +2,17 @@
 # separate containers.
 # Build it from the root of the repository:
 #
-#     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) --build-arg PG_MAJOR=15 -t pgha .
+#     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) -t pgha .
 #
-# For a major upgrade, --build-arg PG_PREVIOUS=14 also installs the version that the cluster runs now.
+# --build-arg PG_MAJOR=15 selects Debian's own PostgreSQL, which needs no access to the PostgreSQL project's repository.
+# For a major upgrade, --build-arg PG_PREVIOUS=15 also installs the version that the cluster runs now.
 #
 # pgha-agent runs as PID 1, where it acts as the fencer: it reaps processes, enforces the lease deadline and runs the
 # agent as a child process. A crash of the agent therefore does not stop the container.
 
 ARG GO_IMAGE=docker.io/library/golang:1.26-bookworm
 ARG BASE_IMAGE=docker.io/library/debian:bookworm-slim
-ARG PG_MAJOR=15
+ARG PG_MAJOR=18
 ARG VERSION=0.1.0-dev
 
 FROM ${GO_IMAGE} AS build

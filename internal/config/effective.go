@@ -212,6 +212,9 @@ func (m *merger) shared(e *EffectivePostgres) {
 		}
 		e.Parameters[c.Name] = c.Default
 		if !given {
+			if c.Name == pgoptions.MaxLocks { // package postgres chooses the default for the version of the data
+				delete(e.Parameters, c.Name)
+			}
 			continue
 		}
 		value, err := c.Value(text)

@@ -91,7 +91,7 @@ func TestEffective_Defaults(t *testing.T) {
 	}
 	want := map[string]string{
 		"listen_addresses": "10.0.0.1,::1", "port": "5433", "cluster_name": "main", "wal_level": "replica", "hot_standby": "on",
-		"max_connections": "100", "max_wal_senders": "10", "max_prepared_transactions": "0", "max_locks_per_transaction": "64",
+		"max_connections": "100", "max_wal_senders": "10", "max_prepared_transactions": "0",
 		"track_commit_timestamp": "off", "max_replication_slots": "10", "max_worker_processes": "8", "wal_log_hints": "on",
 	}
 	want["wal_keep_size"] = "128MB"
@@ -116,6 +116,12 @@ func TestEffective_SharedSettingsComeFromCluster(t *testing.T) {
 	}
 	if len(e.Warnings) != 7 {
 		t.Errorf("got %d warnings, want 7: %v", len(e.Warnings), e.Warnings)
+	}
+}
+
+func TestEffective_LeavesDefaultOfMaxLocksToServer(t *testing.T) {
+	if got, set := Effective(&Config{}, DefaultDynamic()).Parameters["max_locks_per_transaction"]; set {
+		t.Errorf("got %q, which would override the default of PostgreSQL 19", got)
 	}
 }
 

@@ -63,7 +63,8 @@ func FuzzParseDynamic(f *testing.F) {
 		}
 		e := Effective(local, d)
 		for _, c := range pgoptions.SharedSettings() {
-			if _, err := c.Value(e.Parameters[c.Name]); err != nil {
+			value, set := e.Parameters[c.Name]
+			if _, err := c.Value(value); err != nil && (set || c.Name != pgoptions.MaxLocks) {
 				t.Errorf("%s = %q: %v", c.Name, e.Parameters[c.Name], err)
 			}
 		}

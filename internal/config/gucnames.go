@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// isGUC reports whether name is a parameter of PostgreSQL 14 to 18, or contains a dot like the parameters of
-// extensions.
+// isGUC reports whether name is a parameter of PostgreSQL 14 to 18, one of the known additions of 19, or
+// contains a dot like the parameters of extensions.
 func isGUC(name string) bool {
 	name = strings.ToLower(name)
 	return strings.Contains(name, ".") || slices.Contains(strings.Fields(gucNames), name)
@@ -93,4 +93,5 @@ wal_compression wal_consistency_checking wal_decode_buffer_size wal_init_zero wa
 wal_level wal_log_hints wal_receiver_create_temp_slot wal_receiver_status_interval wal_receiver_timeout wal_recycle
 wal_retrieve_retry_interval wal_segment_size wal_sender_timeout wal_skip_threshold wal_summary_keep_time
 wal_sync_method wal_writer_delay wal_writer_flush_after work_mem xmlbinary xmloption zero_damaged_pages
+effective_wal_level hosts_file wal_sender_shutdown_timeout
 `

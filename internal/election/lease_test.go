@@ -124,6 +124,9 @@ func TestParseLSN(t *testing.T) {
 			t.Errorf("%s: got %d (%s), %v", tc.text, got, got, err)
 		}
 	}
+	if got, err := ParseLSN("1A/0000002B"); err != nil || got != 0x1A0000002B { // as PostgreSQL 19 prints it
+		t.Errorf("with leading zeros: got %s, %v", got, err)
+	}
 	for _, bad := range []string{"", "1", "/", "x/1", "1/x", "100000000/0", "0/100000000", "-1/0", "1/2/3"} {
 		if got, err := ParseLSN(bad); err == nil {
 			t.Errorf("%q was parsed as %s", bad, got)

@@ -76,7 +76,7 @@ type SlotPolicy struct {
 	Permanent []WantedSlot
 	// Ignore lists the slots that pgha does not touch.
 	Ignore []SlotPattern
-	// Logical is true if wal_level allows logical slots.
+	// Logical is true if the server allows logical slots.
 	Logical bool
 	// Synced is true if PostgreSQL synchronizes the leader's failover slots to standbys (sync_replication_slots).
 	Synced bool

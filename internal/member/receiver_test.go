@@ -22,6 +22,7 @@ func TestReceiver_StreamingMustPersist(t *testing.T) {
 		want    []bool
 	}{
 		{"stable receiver", []sample{{0, 7, streaming}, {100 * ms, 7, streaming}, {100 * ms, 7, streaming}}, []bool{false, true, true}},
+		{"connecting, from PostgreSQL 19", []sample{{0, 7, "connecting"}, {600 * ms, 7, "connecting"}}, []bool{false, false}},
 		{"new receiver", []sample{{0, 7, streaming}, {10 * ms, 7, streaming}}, []bool{false, false}},
 		{"another process each time", []sample{{0, 7, streaming}, {100 * ms, 8, streaming}, {100 * ms, 9, streaming}}, []bool{false, false, false}},
 		{"none in between", []sample{{0, 7, streaming}, {100 * ms, 0, ""}, {100 * ms, 7, streaming}}, []bool{false, false, false}},

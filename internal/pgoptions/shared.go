@@ -17,6 +17,18 @@ type Shared struct {
 	check    func(string) (string, error)
 }
 
+// MaxLocks is the only shared parameter whose default depends on the version of PostgreSQL.
+const MaxLocks = "max_locks_per_transaction"
+
+// DefaultFor returns the default for a major version. From version 19, a lock table of the same nominal size holds half
+// as many locks, and PostgreSQL's default has doubled.
+func (s Shared) DefaultFor(major int) string {
+	if s.Name == MaxLocks && major >= 19 {
+		return "128"
+	}
+	return s.Default
+}
+
 // SharedSettings returns all shared parameters.
 func SharedSettings() []Shared {
 	return []Shared{
@@ -26,7 +38,7 @@ func SharedSettings() []Shared {
 		{"max_wal_senders", "10", true, atLeast(3)},
 		{"wal_keep_size", "128MB", false, megabytes(16)},
 		{"max_prepared_transactions", "0", true, atLeast(0)},
-		{"max_locks_per_transaction", "64", true, atLeast(32)},
+		{MaxLocks, "64", true, atLeast(32)},
 		{"track_commit_timestamp", "off", true, onOrOff},
 		{"max_replication_slots", "10", true, atLeast(4)},
 		{"max_worker_processes", "8", true, atLeast(2)},

@@ -411,8 +411,15 @@ func (s *Server) Checkpoint(ctx context.Context) error {
 		return fmt.Errorf("could not run CHECKPOINT: %w", err)
 	}
 	defer closeConn(conn)
-	if _, err := conn.Exec(ctx, "CHECKPOINT"); err != nil {
+	major, _ := s.Data.MajorVersion() // zero selects the statement that all versions accept
+	if _, err := conn.Exec(ctx, checkpointStatement(major)); err != nil {
 		return fmt.Errorf("could not run CHECKPOINT: %w", err)
 	}
 	return nil
+}
+
+// checkpointStatement also writes the pages of unlogged tables where possible. They are otherwise left to the shutdown
+// checkpoint, during which no client can write.
+func checkpointStatement(major int) string {
+	return pick(major >= 19, "CHECKPOINT (FLUSH_UNLOGGED)", "CHECKPOINT")
 }

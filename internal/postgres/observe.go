@@ -85,7 +85,7 @@ func (o *Observation) ReadAll() bool {
 // WalReceiver is the row of pg_stat_wal_receiver.
 type WalReceiver struct {
 	PID          int          `json:"pid"`
-	Status       string       `json:"status"`     // normally "streaming"; also starting, waiting, restarting, stopping
+	Status       string       `json:"status"`     // streaming, starting, connecting (19), waiting, restarting, stopping
 	LatestEndLSN election.LSN `json:"latest_end"` // end of WAL last reported by the sender
 	LastMessage  time.Time    `json:"last_msg"`   // arrival time of the sender's last message
 	Port         int          `json:"port"`

@@ -88,7 +88,7 @@ func (w *configWriter) compose() error {
 // default, but no lower than the data requires. It must be called again whenever a parameter is dropped or replaced.
 func (w *configWriter) applyShared() error {
 	for _, c := range pgoptions.SharedSettings() {
-		v := c.Default
+		v := c.DefaultFor(w.major)
 		if given, ok := w.settings[c.Name]; ok {
 			v, _ = c.Value(given) // configuration validation has already reported any error
 		}
@@ -356,9 +356,15 @@ func (w *configWriter) forget(name, why string) {
 
 // forgetRefused drops the values that were rejected earlier, or replaces them with their fallbacks.
 func (w *configWriter) forgetRefused() {
+	stopped := w.s.Data.RequireStopped() == nil
 	w.s.mu.Lock()
 	defer w.s.mu.Unlock()
 	w.release()
+	// The next start may use other programs, and even a minor release can add a parameter (output_plugin_libraries). A
+	// running server must not get it, because an unknown parameter makes it ignore the whole file.
+	if stopped {
+		maps.DeleteFunc(w.s.refused, func(_ string, r refusal) bool { return !r.held })
+	}
 	for name, r := range w.s.refused {
 		if v, in := w.settings[name]; in && v == r.value && w.userSetting(name) {
 			_, atStart := w.cmdline[name]

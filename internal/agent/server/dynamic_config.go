@@ -96,7 +96,7 @@ func unsupportedDynamic(d config.Dynamic) []string {
 	var out []string
 	for _, s := range d.Slots {
 		if s.Plugin != "" && !strings.EqualFold(d.PostgreSQL.Parameters["wal_level"], "logical") {
-			out = append(out, "slots: "+s.Name+": a logical slot requires wal_level: logical")
+			out = append(out, "slots: "+s.Name+": a logical slot requires wal_level: logical before PostgreSQL 19")
 		}
 	}
 	if d.RetryTimeout != config.DefaultDynamic().RetryTimeout {

@@ -34,7 +34,10 @@ type restartedServer interface {
 func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
 	var before postgres.Incarnation
 	now := o.Incarnation()
-	w.facts.With(func(f *Facts) { before, f.lastResponse = f.lastResponse.Incarnation(), o })
+	w.facts.With(func(f *Facts) {
+		before = f.lastResponse.Incarnation()
+		f.setLastResponse(o)
+	})
 	known := before.Checkpointer != 0 && now.Checkpointer != 0
 	external := adopted && (w.unknownServer.Load() || known && !before.Start.Equal(now.Start))
 	w.unknownServer.Store(false)

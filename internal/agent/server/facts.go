@@ -125,13 +125,30 @@ func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 	f.Self = selfOf(c)
 	own := d // a primary may have to continue as one, with its mode and slots
 	own.SynchronousMode, own.FailsafeMode, own.StandbyCluster = d.WrittenMode, d.WrittenFailsafe, nil
-	f.Configure(policyOf(c, d, f.Effective), member.PrimaryPolicy{
+	policy, kept := policyOf(c, d, f.Effective), member.PrimaryPolicy{
 		Sync: withUserSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode, Slots: slotPolicy(own, f.Effective.Parameters),
-	}, f.Clock())
+	}
+	if f.decodesOnDemand() {
+		policy.Slots.Logical, kept.Slots.Logical = true, true
+	}
+	f.Configure(policy, kept, f.Clock())
 	if c.Bootstrap != nil && c.Bootstrap.StandbyCluster && !f.Policy.StandbyCluster {
 		f.Self.MayBootstrap = false // do not create an empty cluster instead of the configured standby cluster
 	}
 	f.SafetyMargin = func(ttl time.Duration) time.Duration { return config.Margin(ttl, c.Pgha.SafetyMargin) }
+}
+
+// decodesOnDemand reports whether the server allows logical slots with wal_level = replica. From version 19, the first
+// such slot raises effective_wal_level.
+func (f *Facts) decodesOnDemand() bool { return f.lastResponse.Version >= 190000 }
+
+// setLastResponse records a successful observation, and updates the policy that depends on the server's version. The
+// caller must hold the lock.
+func (f *Facts) setLastResponse(o postgres.Observation) {
+	before := f.decodesOnDemand()
+	if f.lastResponse = o; f.decodesOnDemand() != before {
+		f.SetConfig(f.Config, f.Dynamic)
+	}
 }
 
 func selfOf(c *config.Config) election.Self {

@@ -187,6 +187,18 @@ func TestSlotProblems_RecentlyCopiedSlots(t *testing.T) {
 	}
 }
 
+func TestLogicalSlots_Version19NeedsNoLogicalWALLevel(t *testing.T) {
+	f, d := newFacts(), config.DefaultDynamic()
+	d.Slots = []config.Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
+	f.SetConfig(&config.Config{Name: "a"}, d)
+	for _, version := range []int{180006, 190000, 180006} {
+		f.setLastResponse(postgres.Observation{Version: version})
+		if got := f.LogicalSlots(election.Tags{}); (len(got) == 1) != (version == 190000) {
+			t.Errorf("version %d: got %v", version, got)
+		}
+	}
+}
+
 // A standby restarts once for a logical slot, and not again if the copy failed.
 func TestObserveSlots_RestartsOnceForLogicalSlot(t *testing.T) {
 	f := newFacts()

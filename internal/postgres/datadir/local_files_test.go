@@ -31,6 +31,19 @@ func (n *fixture) makeCluster() {
 	}
 }
 
+// PostgreSQL 19 keeps the certificates for each host name in pg_hosts.conf.
+func TestLocalFiles_IncludeHostsFile(t *testing.T) {
+	n := newFixture(t)
+	n.makeCluster()
+	n.writeFile("pg_hosts.conf", "of this host")
+	n.must(n.SaveLocalFiles(nil, true))
+	n.must(os.RemoveAll(n.path))
+	n.makeCluster()
+	n.writeFile("pg_hosts.conf", "of the source")
+	n.must(n.RestoreLocalFiles())
+	n.wantFile("pg_hosts.conf", "of this host")
+}
+
 // Restoring a link to old data over a new clone would mix the two.
 func TestLocalFiles_ExcludeLinkedClusterDirectories(t *testing.T) {
 	for _, name := range ClusterDirs() {

@@ -91,13 +91,32 @@ const (
 	ctlMaxSize       = 512
 )
 
+// PostgreSQL 19 has a longer checkpoint record before ctlMinRecovery, and the size of an SLRU segment before
+// ctlWALBlockSize. This layout is that of the development sources, and has not been compared with a released server. A
+// file with another layout fails the checks of the checksum or of the floating-point format.
+const (
+	ctlFirst19, ctlLast19            = 1900, 1999
+	ctlCheckpointGrowth, ctlSLRUSize = 8, 4
+)
+
+// controlOffset translates an offset of PostgreSQL 18 for a pg_control_version.
+func controlOffset(version uint32, offset int) int {
+	switch {
+	case version < ctlFirst19 || offset < ctlMinRecovery:
+		return offset
+	case offset < ctlWALBlockSize:
+		return offset + ctlCheckpointGrowth
+	}
+	return offset + ctlCheckpointGrowth + ctlSLRUSize
+}
+
 // controlCRCOffset returns the offset of the checksum for a pg_control_version, or false if the version is unknown.
 func controlCRCOffset(version uint32) (int, bool) {
-	switch version {
-	case 1201, 1300, 1700: // PostgreSQL 12; 13 to 16; 17
+	switch {
+	case version == 1201, version == 1300, version == 1700: // PostgreSQL 12; 13 to 16; 17
 		return 288, true
-	case 1800: // PostgreSQL 18 added default_char_signedness
-		return 292, true
+	case version == 1800, version >= ctlFirst19 && version <= ctlLast19: // PostgreSQL 18 added default_char_signedness
+		return controlOffset(version, 292), true
 	}
 	return 0, false
 }
@@ -134,20 +153,25 @@ func parseControl(b []byte) (ControlData, error) {
 	version := le.Uint32(b[ctlVersion:])
 	at, known := controlCRCOffset(version)
 	if !known {
-		return ControlData{}, fmt.Errorf("%w: unsupported version %d: expected PostgreSQL 12 to 18 on a 64-bit "+
+		return ControlData{}, fmt.Errorf("%w: unsupported version %d: expected PostgreSQL 12 to 19 on a 64-bit "+
 			"little-endian machine", ErrControl, version)
 	}
 	if len(b) < at+4 {
 		return ControlData{}, fmt.Errorf("%w: file is too short (%d bytes)", ErrControl, len(b))
 	}
 	if crc32.Checksum(b[:at], crc32.MakeTable(crc32.Castagnoli)) != le.Uint32(b[at:]) {
+		if version >= ctlFirst19 {
+			return ControlData{}, fmt.Errorf("%w: %w: pgha may not support the layout of version %d, which is untested",
+				ErrControl, errTorn, version)
+		}
 		return ControlData{}, fmt.Errorf("%w: %w", ErrControl, errTorn)
 	}
-	if f := math.Float64frombits(le.Uint64(b[ctlFloatFormat:])); f != 1234567.0 {
+	field := func(offset int) []byte { return b[controlOffset(version, offset):] }
+	if f := math.Float64frombits(le.Uint64(field(ctlFloatFormat))); f != 1234567.0 {
 		return ControlData{}, fmt.Errorf("%w: unsupported layout: the floating-point format field is %v", ErrControl, f)
 	}
-	lsn := func(off int) election.LSN { return election.LSN(le.Uint64(b[off:])) }
-	num := func(off int) int { return int(int32(le.Uint32(b[off:]))) }
+	lsn := func(off int) election.LSN { return election.LSN(le.Uint64(field(off))) }
+	num := func(off int) int { return int(int32(le.Uint32(field(off)))) }
 	return ControlData{
 		SystemID:               le.Uint64(b[ctlSystemID:]),
 		State:                  ControlState(le.Uint32(b[ctlState:])),
@@ -155,16 +179,16 @@ func parseControl(b []byte) (ControlData, error) {
 		Redo:                   lsn(ctlRedo),
 		Timeline:               election.Timeline(le.Uint32(b[ctlTimeline:])),
 		MinRecoveryEnd:         lsn(ctlMinRecovery),
-		MinRecoveryEndTimeline: election.Timeline(le.Uint32(b[ctlMinRecoveryTL:])),
-		WALLogHints:            b[ctlWALLogHints] != 0,
+		MinRecoveryEndTimeline: election.Timeline(le.Uint32(field(ctlMinRecoveryTL))),
+		WALLogHints:            field(ctlWALLogHints)[0] != 0,
 		MaxConnections:         num(ctlMaxConn),
 		MaxWorkerProcesses:     num(ctlMaxWorkers),
 		MaxWALSenders:          num(ctlMaxSenders),
 		MaxPreparedXacts:       num(ctlMaxPrepared),
 		MaxLocksPerXact:        num(ctlMaxLocks),
-		WALBlockSize:           le.Uint32(b[ctlWALBlockSize:]),
-		WALSegmentSize:         le.Uint32(b[ctlWALSegSize:]),
-		DataChecksums:          le.Uint32(b[ctlChecksums:]) != 0,
+		WALBlockSize:           le.Uint32(field(ctlWALBlockSize)),
+		WALSegmentSize:         le.Uint32(field(ctlWALSegSize)),
+		DataChecksums:          le.Uint32(field(ctlChecksums)) == 1, // higher values mean that they are being switched
 	}, nil
 }
 

@@ -28,11 +28,15 @@ const markerOfDatabase = `coalesce((SELECT substr(c, strpos(c, '=') + 1) FROM pg
 type role struct {
 	Name                                                           string
 	Login, Superuser, CreateDB, CreateRole, Replication, BypassRLS bool
+	NoInherit                                                      bool
 	ConnectionLimit                                                int
 	Verifier                                                       string
 }
 
-type membership struct{ Group, Member, Grantor string }
+type membership struct {
+	Group, Member, Grantor string
+	Admin                  bool
+}
 
 type database struct {
 	Name, Owner     string
@@ -86,11 +90,12 @@ func readCatalog(ctx context.Context, conn *pgx.Conn, d *config.Declaration) (*c
 	var errs [5]error
 	errs[0] = conn.QueryRow(ctx, "SELECT current_setting('server_version_num')::int / 10000").Scan(&c.major)
 	c.roles, errs[1] = collect(ctx, conn, pgx.RowToStructByPos[role], `SELECT rolname::text, rolcanlogin, rolsuper,
-  rolcreatedb, rolcreaterole, rolreplication, rolbypassrls, rolconnlimit, left(coalesce(rolpassword, ''), 512)
+  rolcreatedb, rolcreaterole, rolreplication, rolbypassrls, NOT rolinherit, rolconnlimit,
+  left(coalesce(rolpassword, ''), 512)
  FROM pg_authid WHERE rolname::text = ANY ($1)`, roles)
 	// Since PostgreSQL 16, the creator of a role has a membership that only lets it administer that role.
 	c.memberships, errs[2] = collect(ctx, conn, pgx.RowToStructByPos[membership], `SELECT g.rolname::text,
-  r.rolname::text, pg_get_userbyid(m.grantor)::text
+  r.rolname::text, pg_get_userbyid(m.grantor)::text, m.admin_option
  FROM pg_auth_members m JOIN pg_authid g ON g.oid = m.roleid JOIN pg_authid r ON r.oid = m.member
  WHERE (g.rolname::text = ANY ($1) OR r.rolname::text = ANY ($1))
   AND NOT to_jsonb(m) @> '{"inherit_option": false, "set_option": false}' ORDER BY 1, 2, 3`, roles)

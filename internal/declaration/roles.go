@@ -74,7 +74,7 @@ func (p *planner) planRole(ctx context.Context, path string, want config.Declare
 	if !exists || len(details) > 0 {
 		p.add(action, kindRole, want.Name, "%s", strings.Join(details, ", "))
 	}
-	p.planMemberships(path, want)
+	p.planMemberships(path, have, want)
 	p.planPrivileges(path, want)
 	return nil
 }
@@ -124,7 +124,7 @@ func (p *planner) databaseOf(r config.DeclaredRole) string {
 	return "postgres"
 }
 
-func (p *planner) planMemberships(path string, want config.DeclaredRole) {
+func (p *planner) planMemberships(path string, have role, want config.DeclaredRole) {
 	if want.In == nil {
 		return
 	}
@@ -134,12 +134,10 @@ func (p *planner) planMemberships(path string, want config.DeclaredRole) {
 			continue
 		}
 		if !slices.Contains(want.In, m.Group) {
-			sql := fmt.Sprintf("REVOKE %s FROM %s", quote(m.Group), quote(m.Member))
-			if p.have.major >= 16 { // each grantor's grant is separate
-				sql += " GRANTED BY " + quote(m.Grantor)
+			p.revokeSQL = append(p.revokeSQL, p.revoke(m, want)...)
+			if !slices.Contains(groups, m.Group) {
+				p.add(Alter, kindRole, want.Name, "revoke membership in %s", m.Group)
 			}
-			p.revokeSQL = append(p.revokeSQL, sql)
-			p.add(Alter, kindRole, want.Name, "revoke membership in %s", m.Group)
 		}
 		groups = append(groups, m.Group)
 	}
@@ -147,10 +145,28 @@ func (p *planner) planMemberships(path string, want config.DeclaredRole) {
 		if !p.roleWillExist(group) {
 			p.refuse(path+".in", group, "no such role: declare it under roles, or correct the name")
 		} else if !slices.Contains(groups, group) {
-			p.grantSQL = append(p.grantSQL, fmt.Sprintf("GRANT %s TO %s", quote(group), quote(want.Name)))
+			sql := fmt.Sprintf("GRANT %s TO %s", quote(group), quote(want.Name))
+			if p.have.major >= 16 { // without options, GRANT would not change the membership that the group's creator has
+				sql += fmt.Sprintf(" WITH SET true, INHERIT %t", !have.NoInherit)
+			}
+			p.grantSQL = append(p.grantSQL, sql)
 			p.add(Alter, kindRole, want.Name, "grant membership in %s", group)
 		}
 	}
+}
+
+// revoke returns the statements that end a membership. From version 16, each grantor's grant is separate, and a role
+// with CREATEROLE administers the roles that it has created through the ADMIN option, which it therefore keeps.
+func (p *planner) revoke(m membership, member config.DeclaredRole) []string {
+	what := quote(m.Group) + " FROM " + quote(m.Member)
+	if p.have.major < 16 {
+		return []string{"REVOKE " + what}
+	}
+	what += " GRANTED BY " + quote(m.Grantor)
+	if m.Admin && member.CreateRole {
+		return []string{"REVOKE INHERIT OPTION FOR " + what, "REVOKE SET OPTION FOR " + what}
+	}
+	return []string{"REVOKE " + what}
 }
 
 func (p *planner) planPrivileges(path string, want config.DeclaredRole) {

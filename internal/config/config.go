@@ -227,6 +227,8 @@ type Kubernetes struct {
 	// LeaderLabelValue and FollowerLabelValue are its values for the primary and for standbys.
 	LeaderLabelValue   string `yaml:"leader_label_value"`
 	FollowerLabelValue string `yaml:"follower_label_value"`
+	// PodPrefix begins the names of all members. The default is the name of this pod without its ordinal.
+	PodPrefix string `yaml:"pod_prefix"`
 	// Proxy names the StatefulSet of the proxies. If it is set, the leader removes unresponsive proxies from their
 	// Service.
 	Proxy string `yaml:"proxy"`

@@ -97,8 +97,8 @@ func clone(v *View) Plan {
 	src, ok := v.cloneSource()
 	leader := v.Store.Cluster.Leader.Name
 	switch {
-	case v.Self.PodPrefix != "" && strings.TrimRight(leader, "0123456789") != v.Self.PodPrefix:
-		return problem("the leader "+leader+" is a pod of a different StatefulSet: two clusters use the same scope",
+	case !strings.HasPrefix(leader, v.Self.PodPrefix):
+		return problem("the leader "+leader+" is a pod of a different installation: two clusters use the same scope",
 			"setting a different scope for the new cluster")
 	case v.Store.Cluster.Initialize.State != BootstrapDone:
 		return Plan{Reason: "waiting for the bootstrap to finish", Change: "a running leader"}

@@ -64,7 +64,14 @@ func cloneRows() []row {
 	return append(
 		rows,
 		row{
-			name: "not from a pod of another StatefulSet", view: downStandby(), rule: "member.clone", problem: true,
+			name: "from a pod of another set of the same installation", view: downStandby(), rule: "member.clone",
+			with: pods("pg-west-0"), want: []Action{Clone{
+				Source: "c", ConnURL: urlOf("c"),
+				Upstream: "pg-west-0", UpstreamConnURL: urlOf("pg-west-0"),
+			}},
+		},
+		row{
+			name: "not from a pod of another installation", view: downStandby(), rule: "member.clone", problem: true,
 			with: pods("other-0"), contains: "same scope",
 		},
 		row{

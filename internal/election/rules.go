@@ -1176,7 +1176,7 @@ var roleRules = []rule{
 		id: "member.clone",
 		doc: "The data directory is empty or contains only an unfinished clone, so this member clones the leader or " +
 			"a standby. It does not clone while the cluster is paused (row H-009), or if the leader is a pod of a " +
-			"different StatefulSet, which means that two clusters use the same scope.",
+			"different installation, which means that two clusters use the same scope.",
 		when: func(v *View) bool {
 			return v.otherLeads() && v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial) &&
 				!v.Policy.Pause

@@ -42,7 +42,7 @@ type Self struct {
 	// APIURL is the address of this agent's REST API, as published in its member key.
 	APIURL string
 	Tags   Tags
-	// PodPrefix is the common prefix of all member names if the members are pods of one StatefulSet.
+	// PodPrefix is the common prefix of all member names if the members are pods, and otherwise empty.
 	PodPrefix string
 	// MayBootstrap is true if the local configuration has a bootstrap section that describes the cluster to create.
 	MayBootstrap bool

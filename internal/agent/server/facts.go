@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"encoding/json"
 	"slices"
 	"strings"
@@ -157,7 +158,7 @@ func selfOf(c *config.Config) election.Self {
 		MayBootstrap: c.Bootstrap != nil, BootstrapMembers: c.Pgha.BootstrapMembers,
 	}
 	if c.Pgha.Kubernetes.RoleLabel != "" {
-		s.PodPrefix = strings.TrimRight(c.Name, "0123456789")
+		s.PodPrefix = cmp.Or(c.Pgha.Kubernetes.PodPrefix, strings.TrimRight(c.Name, "0123456789"))
 	}
 	return s
 }

@@ -55,7 +55,8 @@ func (e endpoint) config(database string) (*pgx.ConnConfig, error) {
 	if e.SSLMode != "" {
 		params.Set("sslmode", e.SSLMode)
 	}
-	if e.CAFile != "" {
+	// Given a CA, pgx also verifies in the mode require. PgBouncer does not.
+	if e.CAFile != "" && strings.HasPrefix(e.SSLMode, "verify-") {
 		params.Set("sslrootcert", e.CAFile)
 	}
 	cfg, err := pgx.ParseConfig("postgres:///?" + strings.ReplaceAll(params.Encode(), "+", "%20"))

@@ -1,6 +1,8 @@
 package main
 
 import (
+	"path/filepath"
+
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -8,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/diskspace"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/rolling"
 )
 
@@ -34,14 +37,13 @@ func (p *parts) newVolumes(api *kube.Client, pod string, env feature.Env, log *z
 		API: api, Pod: pod, Problems: env.Problems, Log: log,
 		Leader: func() string { return env.Member.State().Leader },
 		Space: func(volume string) (size, free int64) {
-			if usage := p.rest.Usage(); usage != nil {
-				for _, v := range usage.Volumes {
-					if v.Name == volume {
-						return v.SizeBytes, v.FreeBytes
-					}
-				}
+			// The member's usage report cannot be used: it omits pg_wal if both claims are on one file system.
+			path := p.pg.Options().DataDir
+			if volume == "wal" {
+				path = filepath.Join(path, "pg_wal")
 			}
-			return 0, 0
+			size, free, _ = datadir.VolumeSpace(path) // zero while there is no data directory
+			return size, free
 		},
 	}
 }

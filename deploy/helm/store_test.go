@@ -35,3 +35,12 @@ func TestStore_KubernetesNeedsOneLeaseAndNoOtherPod(t *testing.T) {
 		t.Errorf("got %+v, %d members, installation %q", c.Kubernetes, c.Pgha.BootstrapMembers, c.Pgha.Installation)
 	}
 }
+
+// A container's CPU request is its share of a busy node, and the gateway forwards the lease renewals.
+func TestStore_GatewayIsNotStarved(t *testing.T) {
+	t.Parallel()
+	gateway := podTemplates(objects(t, examples(t)["store-kubernetes"]))["pg-pgha"].Spec.Containers[1]
+	if cpu := gateway.Resources.Requests.Cpu(); cpu.MilliValue() < 100 {
+		t.Errorf("%s requests %s CPU", gateway.Name, cpu)
+	}
+}

@@ -159,7 +159,10 @@ spec:
 {{- end }}
         # RBAC cannot limit a patch to labels, so this container holds the token and refuses all other changes.
         - name: gateway
-          {{- include "pgha.container" (list $ (include "pgha.helperResources" $ | fromYaml) false) | nindent 10 }}
+{{- $resources := include "pgha.helperResources" $ | fromYaml }}
+{{- /* The request is the container's share of a busy node, and the lease renewals must get through in time. */}}
+{{- if eq .Values.store.type "kubernetes" }}{{ $_ := set $resources.requests "cpu" "100m" }}{{ end }}
+          {{- include "pgha.container" (list $ $resources false) | nindent 10 }}
           command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
 {{- if eq .Values.store.type "kubernetes" }}
           args: [{{ print "--lease=" (include "pgha.scope" .) | quote }}]

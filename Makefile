@@ -283,7 +283,8 @@ kube-image:
 # More than two releases at a time saturate two cores, and HAProxy's health checks then time out.
 .PHONY: kube
 kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernetes with NetworkPolicies enforced (as root)
-	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 40m -run '^TestKube' $(TEST_ARGS) .
+	@$(STAGE) image-major tools/image.sh major
+	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 90m -run '^TestKube' $(TEST_ARGS) .
 
 # The image is built without pgha-dump, which this test does not use.
 .PHONY: kube-smoke

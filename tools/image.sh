@@ -4,6 +4,7 @@
 #     tools/image.sh        builds the image "pgha" from deploy/docker/Dockerfile; PG_MAJOR selects PostgreSQL
 #                           (here 15 by default, which Debian has), and WITH_DUMP=no leaves out pgha-dump
 #     tools/image.sh host   builds the image "pgha-test-host" for the package test
+#     tools/image.sh major  builds "pgha:major" for the upgrade test on Kubernetes: "pgha" with PostgreSQL 18 added
 #     tools/image.sh env    prints the variables with which podman finds these images
 #
 # The base images are built once from Debian's packages and cached outside the repository, so no registry, account or
@@ -84,6 +85,11 @@ raise_cpu_share
 debian
 if [ "${1:-}" = host ]; then
     exec podman build --network=host -t pgha-test-host test/packaging
+fi
+if [ "${1:-}" = major ]; then
+    prefix=$(tools/postgres.sh 18)/18
+    exec podman build --network=host --build-arg PG_MAJOR=18 --build-arg "PREFIX=$prefix" \
+        -f deploy/helm/testdata/kube/Dockerfile -t pgha:major "$prefix"
 fi
 go_image
 haproxy

@@ -43,8 +43,8 @@ func TestKube_NewClusterFromBackups(t *testing.T) {
 	r := newParallelRelease(t, "backups")
 	r.install(backupValues + backup)
 	r.waitHealthy(2)
-	r.waitForBackupList(`\d{8}-\d{6}F`)
-	r.waitForBackupList(`\d{8}T\d{6}Z-[0-9a-f]{8}.*complete`)
+	r.waitForBackupList(fullBackup)
+	r.waitForBackupList(completeDump)
 	r.must(r.psql(r.primary(), "CREATE TABLE orders AS SELECT generate_series(1, 1000)"))
 	r.archiveWAL()
 

@@ -25,7 +25,9 @@ const fullName = "pg-pgha"
 const (
 	quorumMode   = "synchronousMode: quorum\n"
 	singleMember = "replicas: 1\netcd: {replicas: 1}\nproxy: {replicas: 1}\n"
-	nextImage    = "image: {tag: next}\n"
+	// patroniTimeouts detect failures as slowly as Patroni, for tests that saturate a small machine.
+	patroniTimeouts = "settings: {ttl: 30, loop_wait: 10, retry_timeout: 10, pgha: {failover_method: time}}\n"
+	nextImage       = "image: {tag: next}\n"
 )
 
 // release is the Helm release "pg" in its own namespace, together with a client pod.
@@ -33,22 +35,30 @@ type release struct {
 	*namespace
 	// valuesFiles are passed to Helm before the values of each installation.
 	valuesFiles []string
+	// roleLabel and primaryValue are the values roleLabel.name and roleLabel.primary.
+	roleLabel, primaryValue string
 }
 
 // newRelease prepares a release with the chart's default values. It requests a third of the cluster's CPU.
 func newRelease(t *testing.T, name string) *release {
 	t.Helper()
 	r := &release{namespace: newNamespace(t, name), valuesFiles: []string{"testdata/kube/image.yaml"}}
-	r.waitFor("the default ServiceAccount", func() error {
-		return r.api.get(r.path("serviceaccounts/default"), &corev1.ServiceAccount{})
+	r.roleLabel, r.primaryValue = "role", "primary"
+	r.startClient("client")
+	return r
+}
+
+// startClient creates an idle pod for dialFrom. It runs on the tainted node, which no test drains or powers off.
+func (n *namespace) startClient(name string) {
+	n.t.Helper()
+	n.waitFor("the default ServiceAccount", func() error {
+		return n.api.get(n.path("serviceaccounts/default"), &corev1.ServiceAccount{})
 	})
-	// The client runs on the tainted node, which no test drains or powers off.
-	r.apply(`{apiVersion: v1, kind: Pod, metadata: {name: client}, spec: {
+	n.apply(`{apiVersion: v1, kind: Pod, metadata: {name: ` + name + `}, spec: {
 		nodeName: node4, terminationGracePeriodSeconds: 0,
 		securityContext: {runAsNonRoot: true, runAsUser: 999, seccompProfile: {type: RuntimeDefault}},
 		containers: [{name: client, image: "localhost/pause:1",
 			securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}}]}}`)
-	return r
 }
 
 // newParallelRelease marks the test as parallel and prepares a release with small resource requests.
@@ -154,7 +164,7 @@ func (r *release) checkRoles(members int) error {
 		if p.DeletionTimestamp != nil {
 			return fmt.Errorf("%s is terminating", p.Name)
 		}
-		labels = append(labels, p.Labels["role"])
+		labels = append(labels, p.Labels[r.roleLabel])
 		var cluster struct {
 			Members []struct{ Name, Role, State string }
 		}
@@ -173,7 +183,7 @@ func (r *release) checkRoles(members int) error {
 	}
 	slices.Sort(labels)
 	slices.Sort(states)
-	if got := strings.Join(labels, " "); got != "primary"+strings.Repeat(" replica", members-1) {
+	if got := strings.Join(labels, " "); got != r.primaryValue+strings.Repeat(" replica", members-1) {
 		return fmt.Errorf("role labels are %q", got)
 	}
 	if got := strings.Join(states, " "); got != "primary"+strings.Repeat(" streaming", members-1) {
@@ -187,7 +197,7 @@ func (r *release) primary() (found *corev1.Pod) {
 	r.t.Helper()
 	r.waitFor("a primary", func() error {
 		for _, p := range r.pods("member") {
-			if p.Labels["role"] == "primary" {
+			if p.Labels[r.roleLabel] == r.primaryValue {
 				found = &p
 				return nil
 			}

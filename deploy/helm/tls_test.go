@@ -133,6 +133,11 @@ func (a *authority) sign(c *x509.Certificate) (*ecdsa.PrivateKey, *x509.Certific
 // issueCertificate stores a new certificate in the Secret pg-tls.
 func (r *release) issueCertificate(ca *authority, serial int64, names []string) {
 	r.t.Helper()
+	r.storeCertificate("pg-tls", ca, serial, names)
+}
+
+func (r *release) storeCertificate(secret string, ca *authority, serial int64, names []string) {
+	r.t.Helper()
 	key, cert := ca.sign(&x509.Certificate{
 		SerialNumber: big.NewInt(serial), DNSNames: names,
 		ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth, x509.ExtKeyUsageClientAuth},
@@ -143,7 +148,7 @@ func (r *release) issueCertificate(ca *authority, serial int64, names []string) 
 	data, err := json.Marshal(map[string][]byte{
 		"ca.crt": encode("CERTIFICATE", ca.cert.Raw), "tls.crt": encode("CERTIFICATE", cert.Raw), "tls.key": encode("PRIVATE KEY", keyDER),
 	})
-	r.apply(`{apiVersion: v1, kind: Secret, metadata: {name: pg-tls}, data: ` + r.must(string(data), err) + `}`)
+	r.apply(`{apiVersion: v1, kind: Secret, metadata: {name: ` + secret + `}, data: ` + r.must(string(data), err) + `}`)
 }
 
 // dialServer opens a connection whose deadline is timeout from now. On port 5432 it also sends PostgreSQL's SSLRequest

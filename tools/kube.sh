@@ -11,8 +11,8 @@
 #     kube.sh down               stop all processes and delete all state
 #
 # The cluster has three worker nodes in three zones and a fourth, tainted node for clients. Every node has the image
-# that tools/image.sh built, as localhost/pgha:latest and localhost/pgha:next. kube-router enforces NetworkPolicies
-# unless PGHA_KUBE_POLICIES=no. Logs are in $PGHA_KUBE_STATE while the cluster runs.
+# that tools/image.sh built, as localhost/pgha:latest and localhost/pgha:next, and localhost/pgha:major if it exists.
+# kube-router enforces NetworkPolicies unless PGHA_KUBE_POLICIES=no. Logs are in $PGHA_KUBE_STATE while the cluster runs.
 #
 # Each node has its own network, mount, PID, UTS, IPC and cgroup namespaces. The control plane and the switch share one
 # more network namespace. None of them has outside connectivity, and the host's network, firewall, mounts and sysctls
@@ -30,10 +30,13 @@ export PATH=$STATE/bin:$PATH:/usr/sbin:/sbin KUBECONFIG=$STATE/kubeconfig KUBECA
 # The cgroup hierarchies below /sys/fs/cgroup.
 HIERARCHIES="cpu cpuacct cpuset memory devices freezer blkio pids"
 [ ! -e /sys/fs/cgroup/cgroup.controllers ] || HIERARCHIES=.
+readonly CONTROL_GROUP=/sys/fs/cgroup/${HIERARCHIES%% *}/$NAME/control
 
 fail() { echo "$0: $*" >&2 && exit 1; }
 address() { echo "10.180.0.$((10 + $1))"; }
 in_netns() { nsenter --net="/run/netns/$NAME-$1" "${@:2}"; } # `ip netns exec` would hide /sys/fs/cgroup
+join_control() { echo $BASHPID >"$CONTROL_GROUP/cgroup.procs"; }
+enter() (join_control && in_netns control "$@")
 kube() { in_netns control kubectl "$@"; }
 is_ready() { kube wait --for=condition=Ready "node/node$1" --timeout=20s; }
 on_node() { nsenter --all --target "$(pgrep -P "$(cut -d' ' -f1 "$STATE/node$1.pid")")" "${@:2}"; }
@@ -53,7 +56,10 @@ wait_for() { # SECONDS COMMAND...
 start_time() { sed 's/.*) //' "/proc/$1/stat" 2>/dev/null | cut -d' ' -f20; }
 
 start() { # NAME NETNS COMMAND...
-    setsid env --default-signal nsenter --net="/run/netns/$NAME-$2" "${@:3}" </dev/null >>"$STATE/$1.log" 2>&1 9>&- &
+    (
+        [ "$2" != control ] || join_control
+        exec setsid env --default-signal nsenter --net="/run/netns/$NAME-$2" "${@:3}"
+    ) </dev/null >>"$STATE/$1.log" 2>&1 9>&- &
     echo "$! $(start_time $!)" >"$STATE/$1.pid"
     [ "$1" = images ] || disown # otherwise bash reports each process that `down` kills
 }
@@ -94,7 +100,7 @@ JSON
 
 # Unpacks the images once, with a temporary containerd. The nodes get hard links to the result.
 unpack_images() {
-    local pid ctr=(ctr --address "$STATE/images.sock" --namespace k8s.io)
+    local pid images=(localhost/pgha:latest) ctr=(ctr --address "$STATE/images.sock" --namespace k8s.io)
     eval "$("$TOOLS/image.sh" env)"
     podman image exists localhost/pgha || fail "could not find the image localhost/pgha: run tools/image.sh"
     printf '%s\n' 'version = 2' 'disabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.internal.v1.opt"]' \
@@ -104,7 +110,8 @@ unpack_images() {
     pid=$!
     wait_for 120 "${ctr[@]}" version
     pause_image | "${ctr[@]}" images import - >/dev/null
-    podman save --quiet localhost/pgha | "${ctr[@]}" images import - >/dev/null
+    ! podman image exists localhost/pgha:major || images+=(localhost/pgha:major)
+    podman save --quiet --multi-image-archive "${images[@]}" | "${ctr[@]}" images import - >/dev/null
     "${ctr[@]}" images tag localhost/pgha:latest localhost/pgha:next >/dev/null
     signal images TERM
     wait "$pid" || true
@@ -228,16 +235,25 @@ conntrack: {maxPerCore: 0, min: 0} # the table size is a host-wide setting
 YAML
 }
 
+# By default, the whole cluster would get as much CPU time as one process on a busy host. The control plane gets as
+# much as all nodes together, because their pods would otherwise starve the API server, which can be their store.
+share_cpu() {
+    local group
+    mkdir -p "$CONTROL_GROUP"
+    if [ "$HIERARCHIES" = . ]; then
+        for group in . $NAME; do echo '+cpu +cpuset +memory +pids' >"/sys/fs/cgroup/$group/cgroup.subtree_control"; done
+        echo 1200 >"${CONTROL_GROUP%/*}/cpu.weight"
+        echo 400 >"$CONTROL_GROUP/cpu.weight"
+    else
+        echo 12288 >"${CONTROL_GROUP%/*}/cpu.shares"
+        echo 4096 >"$CONTROL_GROUP/cpu.shares"
+    fi
+}
+
 create_node_cgroups() {
     local root=/sys/fs/cgroup hierarchy group file
     for hierarchy in $HIERARCHIES; do mkdir -p "$root/$hierarchy/$NAME/node$1"; done
-    # By default, all nodes together would get as much CPU time as one process on a busy host.
-    if [ "$HIERARCHIES" = . ]; then
-        for group in . $NAME; do echo '+cpu +cpuset +memory +pids' >"$root/$group/cgroup.subtree_control"; done
-        echo 1200 >$root/$NAME/cpu.weight
-        return
-    fi
-    echo 12288 >$root/cpu/$NAME/cpu.shares
+    [ "$HIERARCHIES" != . ] || return 0
     for group in $NAME "$NAME/node$1"; do
         for file in cpuset.cpus cpuset.mems; do cat $root/cpuset/$file >"$root/cpuset/$group/$file"; done
     done
@@ -366,6 +382,7 @@ up() {
     link_programs
     write_credentials
     create_switch
+    share_cpu
     start_api_server
     unpack_images
     wait_for 180 kube get --raw /readyz
@@ -386,10 +403,17 @@ up() {
     echo "Kubernetes is ready after $SECONDS s (NetworkPolicies enforced: $PGHA_KUBE_POLICIES)"
 }
 
+# An interrupted test can leave a kubectl behind.
+remove_control_group() {
+    xargs -r kill -KILL <"$CONTROL_GROUP/cgroup.procs" || true
+    rmdir "$CONTROL_GROUP"
+}
+
 down() {
     local name
     for name in $NODES; do power_off "$name"; done
     for name in images dns scheduler controllers apiserver etcd; do signal $name KILL; done
+    [ ! -d "$CONTROL_GROUP" ] || wait_for 60 remove_control_group
     for name in $HIERARCHIES; do
         [ ! -d "/sys/fs/cgroup/$name/$NAME" ] || rmdir "/sys/fs/cgroup/$name/$NAME"
     done
@@ -405,13 +429,13 @@ run() {
     trap down EXIT
     trap 'exit 130' INT TERM QUIT HUP
     up
-    in_netns control "$@" 9>&-
+    enter "$@" 9>&-
 }
 
 case ${1:-} in
     up | down) "$1" ;;
     run) run "${@:2}" ;;
-    enter) in_netns control "${@:2}" ;;
+    enter) enter "${@:2}" ;;
     exec) on_node "${@:2}" ;;
     on | off) "power_$1" "$2" ;;
     api-stop) signal apiserver STOP ;;

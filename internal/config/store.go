@@ -96,7 +96,7 @@ func storeVariables() (list []variable) {
 // ignoredStoreKeys lists the keys of Patroni's kubernetes section that have no effect.
 func ignoredStoreKeys() map[string]string {
 	const byLabel = "pgha writes no Endpoints; give the Service a selector for the role label"
-	return map[string]string{
+	return map[string]string{ //nolint:gosec // explanations, not credentials
 		"kubernetes.pod_ip":                     byLabel,
 		"kubernetes.ports":                      byLabel,
 		"kubernetes.standby_leader_label_value": "a standby leader gets leader_label_value",

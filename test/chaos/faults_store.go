@@ -34,7 +34,7 @@ func (sc *injection) store() error {
 func oneEtcd(leads, frozen bool) func(context.Context, *injection) error {
 	return func(ctx context.Context, sc *injection) error {
 		if len(sc.s.c.Etcd.Members) == 1 {
-			return fmt.Errorf("%w: the store has only one server", errSkipped)
+			return mostEtcd(frozen)(ctx, sc) // the API server has no minority
 		}
 		if err := sc.store(); err != nil {
 			return err

@@ -18,8 +18,9 @@ const (
 	EtcdEmbedded
 	// EtcdSeparate is `pgha-agent etcd` on separate addresses. It is newer than most distributions' etcd.
 	EtcdSeparate
-	// ZooKeeper is Debian's ZooKeeper, and KubernetesAPI one kube-apiserver from the PATH with its own etcd.
+	// ZooKeeper is Debian's ZooKeeper.
 	ZooKeeper
+	// KubernetesAPI is one kube-apiserver from the PATH, with its own etcd.
 	KubernetesAPI
 )
 

@@ -98,7 +98,7 @@ users: [{name: test, user: {token: %s}}]
 // APIClient returns a client that sends the given token to the API server.
 func (c *Cluster) APIClient(token string) *http.Client {
 	return &http.Client{Transport: bearer{token, &http.Transport{
-		DialContext: c.Dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}, //nolint:gosec // a test server
+		DialContext: c.Dial, TLSClientConfig: &tls.Config{InsecureSkipVerify: true},
 	}}}
 }
 
@@ -218,9 +218,11 @@ func (e *EtcdMember) prepareZooKeeper(id int) error {
 	config := fmt.Sprintf("tickTime=200\ninitLimit=50\nsyncLimit=10\nmaxSessionTimeout=60000\nmaxClientCnxns=0\n"+
 		"admin.enableServer=false\n4lw.commands.whitelist=srvr\ndataDir=%s\nclientPortAddress=%s\nclientPort=%d\n",
 		e.dir, e.Address, e.Client)
+	var servers strings.Builder
 	for i, m := range e.etcd.Members {
-		config += fmt.Sprintf("server.%d=%s:%d\n", i+1, m.peer(), m.third)
+		fmt.Fprintf(&servers, "server.%d=%s:%d\n", i+1, m.peer(), m.third)
 	}
+	config += servers.String()
 	e.config = filepath.Join(e.dir, "zoo.cfg")
 	return errors.Join(os.WriteFile(e.config, []byte(config+e.etcd.c.Options.ZooKeeperConfig), 0o600),
 		os.WriteFile(filepath.Join(e.dir, "myid"), []byte(strconv.Itoa(id)), 0o600))

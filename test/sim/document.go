@@ -185,7 +185,7 @@ func (c *documentClient) publish() {
 	}
 	cluster := dcs.Decode(v.Snapshot())
 	config, _ := v.Get(dcs.KeyConfig)
-	d := delivery{era: int(v.Era), cluster: &cluster, config: config.Value, vanished: c.vanished} //nolint:gosec // small
+	d := delivery{era: int(v.Era), cluster: &cluster, config: config.Value, vanished: c.vanished}
 	c.published, c.vanished = v, nil
 	c.a.takeSnapshot(d)
 }

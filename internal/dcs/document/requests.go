@@ -66,7 +66,7 @@ func (c *Client) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) 
 // Grant implements dcs.Store. The TTL is rounded up to milliseconds.
 func (c *Client) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error) {
 	g := dcs.Grant{
-		ID:  election.LeaseID(c.opts.Random()>>1 | 1), //nolint:gosec // 63 bits
+		ID:  election.LeaseID(c.opts.Random()>>1 | 1),
 		TTL: min(max(ttl+time.Millisecond-1, time.Millisecond), maxTTL).Truncate(time.Millisecond),
 	}
 	sent := c.opts.Now()

@@ -157,7 +157,7 @@ func (s *Store) follow(from Version) error {
 		delivered.Store(s.client.Newest().Sequence)
 	})
 	if err == nil || ctx.Err() != nil {
-		return nil //nolint:nilerr // the watch was ended on purpose
+		return nil // the watch was ended on purpose
 	}
 	return fmt.Errorf("%w: could not watch %s: %w", dcs.ErrUnavailable, s.opts.Transport.Describe(), err)
 }

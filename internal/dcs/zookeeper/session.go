@@ -191,7 +191,7 @@ func (s *sessions) connect(ctx context.Context, server string) (*session, error)
 		<-n.ctx.Done()
 		n.conn.Close() // takes at most a second
 		_ = socket.Close()
-		for range events { //nolint:revive // waits until the library's goroutines have ended
+		for range events { // waits until the library's goroutines have ended
 		}
 	}
 	if !s.spawn(end) {

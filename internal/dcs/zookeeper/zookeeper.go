@@ -110,9 +110,9 @@ func (t *Transport) Put(ctx context.Context, previous document.Object, data []by
 }
 
 func (t *Transport) createParents(conn *zk.Conn) error {
-	parent := ""
+	parent := "/"
 	for name := range strings.SplitSeq(t.base[1:], "/") {
-		parent += "/" + name
+		parent = path.Join(parent, name)
 		exists, _, err := conn.Exists(parent)
 		if err == nil && !exists {
 			_, err = conn.Create(parent, []byte{}, 0, t.acl)

@@ -63,6 +63,9 @@ func (t *Transport) send(ctx context.Context, method, path string, body []byte) 
 	r.Header.Set("Accept", "application/json")
 	r.Header.Set("Content-Type", "application/json")
 	response, err := t.opts.HTTP.Do(r)
+	if err != nil {
+		t.opts.HTTP.CloseIdleConnections() // they probably lead to the same unresponsive server
+	}
 	switch {
 	case err != nil && !connected.Load():
 		return nil, fmt.Errorf("%w: %w", dcs.ErrUnavailable, err)

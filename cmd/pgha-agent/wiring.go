@@ -346,6 +346,7 @@ func waitForRestart(old, c *config.Config) []string {
 	newPgha.Notify = pgha.Notify                     // read for each message
 	newPgha.Poolers = pgha.Poolers                   // read for each pause
 	newPgha.BootstrapMembers = pgha.BootstrapMembers // read for each decision
+	newPgha.Kubernetes.StatefulSets = pgha.Kubernetes.StatefulSets
 	newPgha.Declaration, newPgha.Objects, newPgha.Credentials = pgha.Declaration, pgha.Objects, pgha.Credentials
 	newPgha.Declared, newPgha.DeclaredID, newPgha.Backup = pgha.Declared, pgha.DeclaredID, pgha.Backup
 	for _, s := range []struct {

@@ -227,8 +227,8 @@ type Kubernetes struct {
 	// LeaderLabelValue and FollowerLabelValue are its values for the primary and for standbys.
 	LeaderLabelValue   string `yaml:"leader_label_value"`
 	FollowerLabelValue string `yaml:"follower_label_value"`
-	// PodPrefix begins the names of all members. The default is the name of this pod without its ordinal.
-	PodPrefix string `yaml:"pod_prefix"`
+	// StatefulSets names the StatefulSets of the members. The set of this pod is always included.
+	StatefulSets []string `yaml:"stateful_sets"`
 	// Proxy names the StatefulSet of the proxies. If it is set, the leader removes unresponsive proxies from their
 	// Service.
 	Proxy string `yaml:"proxy"`

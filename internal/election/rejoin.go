@@ -2,6 +2,7 @@ package election
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 )
@@ -92,12 +93,17 @@ func (v *View) diverged() Divergence {
 	return v.Local.Divergence
 }
 
+// StatefulSetOf returns the name of a pod's StatefulSet, which is the pod's name without its ordinal.
+func StatefulSetOf(pod string) string {
+	return strings.TrimSuffix(strings.TrimRight(pod, "0123456789"), "-")
+}
+
 // clone returns the plan for an empty data directory.
 func clone(v *View) Plan {
 	src, ok := v.cloneSource()
 	leader := v.Store.Cluster.Leader.Name
 	switch {
-	case !strings.HasPrefix(leader, v.Self.PodPrefix):
+	case len(v.Self.StatefulSets) > 0 && !slices.Contains(v.Self.StatefulSets, StatefulSetOf(leader)):
 		return problem("the leader "+leader+" is a pod of a different installation: two clusters use the same scope",
 			"setting a different scope for the new cluster")
 	case v.Store.Cluster.Initialize.State != BootstrapDone:

@@ -57,7 +57,7 @@ func cloneRows() []row {
 	}
 	pods := func(leader string) func(*View) {
 		return tagged(func(v *View) {
-			v.Self.PodPrefix, v.Store.Cluster.Leader.Name = "pg-", leader
+			v.Self.StatefulSets, v.Store.Cluster.Leader.Name = []string{"pg", "pg-west"}, leader
 			v.Store.Cluster.Members = append(v.Store.Cluster.Members, testMember(leader, "primary"))
 		})
 	}
@@ -73,6 +73,10 @@ func cloneRows() []row {
 		row{
 			name: "not from a pod of another installation", view: downStandby(), rule: "member.clone", problem: true,
 			with: pods("other-0"), contains: "same scope",
+		},
+		row{
+			name: "not from an installation whose name begins with this one's", view: downStandby(), rule: "member.clone",
+			problem: true, with: pods("pg-test-0"), contains: "same scope",
 		},
 		row{
 			name: "reinit always uses a tagged replica", view: downStandby(), rule: "member.reinit_command", want: fromC,

@@ -42,8 +42,8 @@ type Self struct {
 	// APIURL is the address of this agent's REST API, as published in its member key.
 	APIURL string
 	Tags   Tags
-	// PodPrefix is the common prefix of all member names if the members are pods, and otherwise empty.
-	PodPrefix string
+	// StatefulSets names the StatefulSets of this installation if the members are pods, and is otherwise empty.
+	StatefulSets []string
 	// MayBootstrap is true if the local configuration has a bootstrap section that describes the cluster to create.
 	MayBootstrap bool
 	// BootstrapMembers is how many members, including this one, must have an empty data directory before a new

@@ -1,10 +1,8 @@
 package server
 
 import (
-	"cmp"
 	"encoding/json"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/callback"
@@ -158,7 +156,7 @@ func selfOf(c *config.Config) election.Self {
 		MayBootstrap: c.Bootstrap != nil, BootstrapMembers: c.Pgha.BootstrapMembers,
 	}
 	if c.Pgha.Kubernetes.RoleLabel != "" {
-		s.PodPrefix = cmp.Or(c.Pgha.Kubernetes.PodPrefix, strings.TrimRight(c.Name, "0123456789"))
+		s.StatefulSets = append([]string{election.StatefulSetOf(c.Name)}, c.Pgha.Kubernetes.StatefulSets...)
 	}
 	return s
 }

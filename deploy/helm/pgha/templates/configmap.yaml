@@ -70,7 +70,7 @@ data:
         role_label: {{ quote .Values.roleLabel.name }}
         leader_label_value: {{ quote .Values.roleLabel.primary }}
         follower_label_value: {{ quote .Values.roleLabel.replica }}
-        pod_prefix: {{ print $name "-" | quote }}
+        stateful_sets: {{ include "pgha.statefulSets" . }}
 {{- if .Values.proxy.enabled }}
         proxy: {{ include "pgha.name" . }}-proxy
 {{- end }}

@@ -114,7 +114,7 @@ func (r *release) exec(p *corev1.Pod, args ...string) (string, error) {
 
 // psql runs a query as the superuser on one member.
 func (r *release) psql(p *corev1.Pod, query string) (string, error) {
-	out, err := r.exec(p, "psql", "--username", "postgres", "-XAtqc", query)
+	out, err := r.exec(p, "psql", "--host", "/run/postgresql", "--username", "postgres", "-XAtqc", query)
 	return strings.TrimSpace(out), err
 }
 

@@ -52,7 +52,10 @@ func compare(ctx context.Context, o options, variants []variant) (err error) {
 		if startErr != nil {
 			return startErr
 		}
-		defer func() { err = errors.Join(err, b.c.Close()) }()
+		defer func() {
+			b.c.Options.KeepDir = err != nil
+			err = errors.Join(err, b.c.Close())
+		}()
 		if err := errors.Join(b.prepare(ctx), b.suspendProxy()); err != nil {
 			return err
 		}
@@ -70,7 +73,9 @@ func compare(ctx context.Context, o options, variants []variant) (err error) {
 		}
 		runs := make([]series, len(all))
 		for run := range o.runs {
-			for i, b := range all {
+			for n := range all {
+				i := (run + n) % len(all) // a run can overlap the previous cluster's checkpoint, so the order rotates
+				b := all[i]
 				if err := b.once(ctx, f, &runs[i]); err != nil {
 					return fmt.Errorf("%s, %s, run %d: %w", f.name, b.contender, run+1, err)
 				}
@@ -102,8 +107,9 @@ func compareIdle(ctx context.Context, all []*bench, span time.Duration) error {
 	}
 	for _, cost := range costs {
 		if cost.APIWrites > 0 {
-			fmt.Printf("write requests to the Kubernetes API: %.1f a minute\n", cost.APIWrites)
+			fmt.Printf("write requests to the Kubernetes API, including conflicts: %.1f a minute\n", cost.APIWrites)
+			return nil
 		}
 	}
-	return nil
+	return errors.New("could not find the writes of the Lease in the API server's metrics")
 }

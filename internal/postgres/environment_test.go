@@ -22,7 +22,7 @@ func TestCheckInit_UsesAgentLocale(t *testing.T) {
 	t.Setenv("LC_ALL", "C.UTF-8")
 	n := newNode(t, "n")
 	options := []Option{{Name: "encoding", Value: "UTF8"}}
-	if err := n.CheckInit(t.Context(), options); err != nil {
+	if err := n.CheckInit(t.Context(), options, 0); err != nil {
 		t.Error(err)
 	}
 	logged, _ := n.runner.Run(t.Context(), proc.Cmd{Name: "initdb", Path: n.bin("initdb"), Args: []string{"--pgdata=/"}})
@@ -32,13 +32,27 @@ func TestCheckInit_UsesAgentLocale(t *testing.T) {
 	}
 
 	t.Setenv("LC_ALL", "xx_YY.UTF-8")
-	err := n.CheckInit(t.Context(), options)
+	err := n.CheckInit(t.Context(), options, 0)
 	if err == nil || !strings.Contains(err.Error(), `LC_ALL="xx_YY.UTF-8"`) ||
 		!strings.Contains(err.Error(), "install it") {
 		t.Errorf("missing locale: %v", err)
 	}
 	options = append(options, Option{Name: "locale", Value: "C.UTF-8"})
-	if err := n.CheckInit(t.Context(), options); err != nil {
+	if err := n.CheckInit(t.Context(), options, 0); err != nil {
 		t.Errorf("with an installed locale in the options: %v", err)
+	}
+}
+
+func TestCheckInit_RequiresDeclaredVersion(t *testing.T) {
+	n := newNode(t, "n")
+	major, err := n.programMajor(t.Context(), "initdb")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, declared := range []int{major - 1, major, major + 1} {
+		err := n.CheckInit(t.Context(), []Option{{Name: "locale", Value: "C"}}, declared)
+		if (err == nil) != (declared == major) || err != nil && !strings.Contains(err.Error(), "pgha.postgres_version") {
+			t.Errorf("version %d declared with initdb %d: got %v", declared, major, err)
+		}
 	}
 }

@@ -25,11 +25,16 @@ import (
 const initTimeout = 5 * election.Minute
 
 // CheckInit has initdb validate its options and the agent's locale before the bootstrap begins. There is no fallback
-// locale, because the locale of a database cannot be changed later.
-func (s *Server) CheckInit(ctx context.Context, options []Option) error {
+// locale, because the locale of a database cannot be changed later. wantMajor is the required major version of initdb,
+// or zero for any.
+func (s *Server) CheckInit(ctx context.Context, options []Option, wantMajor int) error {
 	major, err := s.programMajor(ctx, "initdb")
 	if err != nil {
 		return err
+	}
+	if wantMajor != 0 && wantMajor != major {
+		return fmt.Errorf("pgha.postgres_version is %[1]d, but %[2]s is version %[3]d: declare %[3]d, point "+
+			"postgresql.bin_dir at version %[1]d, or use an image built with PG_MAJOR=%[1]d", wantMajor, s.bin("initdb"), major)
 	}
 	opt := s.opt
 	opt.DataDir = "/" // initdb checks the directory last, and fails because it is not empty

@@ -21,6 +21,9 @@ jobs:
           - interop
           - backups
           - versions
+          - upgrade-test
+          - store-scenarios STORE=kubernetes
+          - store-scenarios STORE=zookeeper
           - image-test
           - package-test
           - kube
@@ -30,9 +33,12 @@ jobs:
           - chaos MINUTES=30 MODE=async
           - chaos MINUTES=30 MODE=sync
           - chaos MINUTES=30 MODE=quorum
+          - chaos MODE=quorum STORE=kubernetes
+          - chaos MODE=quorum STORE=zookeeper
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
       - run: .github/in-debian.sh make deps ${{ matrix.target }}

@@ -40,4 +40,5 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
+      - uses: mamba-org/setup-micromamba@v2
       - run: .github/in-debian.sh .ci/run

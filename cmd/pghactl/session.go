@@ -104,7 +104,14 @@ func withStoreHint(err error, s settings) error {
 	case errors.Is(err, admin.ErrNoCluster):
 		return admin.WithHint(err, "check the cluster name and the namespace (%s)", s.origin())
 	case s.kubernetes != nil:
-		return admin.WithHint(err, "check that this works: kubectl get lease %s\n"+withoutStore, s.scope)
+		command := "kubectl get lease " + s.scope
+		if s.kubernetes.Namespace != "" {
+			command += " --namespace " + s.kubernetes.Namespace
+		}
+		if s.kubernetes.Context != "" {
+			command += " --context " + s.kubernetes.Context
+		}
+		return admin.WithHint(err, "check that this works: %s\n"+withoutStore, command)
 	case s.zookeeper != nil:
 		return admin.WithHint(err, "check that ZooKeeper is reachable at %s (%s)\n"+withoutStore,
 			strings.Join(s.zookeeper.Hosts, ", "), s.origin())

@@ -24,6 +24,12 @@ func TestKubeStore_TwoPodsFailOverWithoutEtcd(t *testing.T) {
 		t.Errorf("the holder of the Lease is %q", got)
 	}
 	first := holder()
+	if got := r.kubectl("get", "leases", "--selector", "app.kubernetes.io/instance", "--output", "name"); strings.Count(got, "lease.") != 1 {
+		t.Errorf("the documented uninstallation would delete these Leases: %q", got)
+	}
+	if got := r.must(r.exec(r.pod(first), "pghactl", "store", "get", "leader")); !strings.Contains(got, first) {
+		t.Errorf("pghactl in a pod returned the leader key %q", got)
+	}
 	// The handover needs the gateway of the pod that is being deleted.
 	r.kubectl("delete", "pod", first)
 	r.waitHealthy(2)

@@ -159,6 +159,7 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	modernize(root)
 	problems, ignored := chooseStore(root)
 	problems = append(problems, refuseCitus(root)...)
+	problems = append(problems, applyKubernetesNamespace(root)...)
 
 	c := Default()
 	d := newDecoder()

@@ -3,7 +3,9 @@ package config
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"regexp"
+	"slices"
 	"strings"
 	"time"
 )
@@ -68,6 +70,11 @@ func (z *ZooKeeper) SetHosts(hosts []string) {
 	}
 }
 
+// Permissions returns the names of the permissions that SetACLs grants to a principal.
+func (z *ZooKeeper) Permissions(principal string) []string {
+	return strings.FieldsFunc(z.SetACLs[principal], func(r rune) bool { return r == ',' || r == ' ' })
+}
+
 // ZooKeeperAuth holds credentials by authentication scheme.
 type ZooKeeperAuth struct {
 	// Digest is "user:password".
@@ -120,6 +127,24 @@ func modernizeZooKeeper(root *node) {
 	}
 }
 
+// applyKubernetesNamespace uses a top-level namespace as that of the Lease, because Patroni keeps its lock there
+// (get_dcs in patroni/dcs/__init__.py). A path such as /service cannot be a Kubernetes namespace, and is ignored.
+func applyKubernetesNamespace(root *node) Problems {
+	section, top := root.get("kubernetes"), root.get("namespace")
+	if section == nil || section.kind != mapNode || top == nil || !objectName.MatchString(top.text) {
+		return nil
+	}
+	if own := section.get("namespace"); own != nil && own.text != "" && own.text != top.text {
+		return Problems{{
+			Path: "namespace", Value: quoteValue(top.text), Origin: top.origin,
+			Want: fmt.Sprintf("conflicts with kubernetes.namespace %s, which Patroni ignores in this case: "+
+				"keep only the one that contains the cluster", quoteValue(own.text)),
+		}}
+	}
+	section.set("namespace", newText(top.text, top.origin))
+	return nil
+}
+
 // statefulSetPod matches the name of a pod of a StatefulSet.
 var statefulSetPod = regexp.MustCompile(`.-[0-9]+$`)
 
@@ -158,7 +183,14 @@ func (v *validator) store() {
 	case c.Scope != "" && !objectName.MatchString(c.Scope):
 		v.bad("scope", c.Scope, "expected at most 63 lower-case letters, digits, dots and hyphens, because it names a Kubernetes Lease")
 	}
+	if k := v.c.Kubernetes; k != nil && k.Namespace == "" {
+		v.warn("kubernetes.namespace", "not set: pgha uses the namespace of the pod or context, but Patroni uses default; set it explicitly")
+	}
 	if b := v.c.Bootstrap; b != nil {
+		if v.c.Pgha.BootstrapMembers == 0 {
+			v.warn("pgha.bootstrap_members", "not set: if the Lease or the znode is lost, a member with an empty data directory "+
+				"may create an empty cluster; set it to the number of members")
+		}
 		if err := CheckDocumentStoreTTL(b.DCS); err != nil {
 			v.bad("bootstrap.dcs.ttl", fmt.Sprint(b.DCS["ttl"]), err.Error())
 		}
@@ -172,6 +204,13 @@ func (v *validator) zooKeeper(z *ZooKeeper) {
 	for i, address := range z.Hosts {
 		if host, _, err := SplitHostPort(address, portZooKeeper); err != nil || isAnyHost(host) || strings.Contains(address, "/") {
 			v.bad(fmt.Sprintf("zookeeper.hosts[%d]", i), address, wantHostPort+"2181; set a path with namespace")
+		}
+	}
+	for _, principal := range slices.Sorted(maps.Keys(z.SetACLs)) {
+		for _, name := range z.Permissions(principal) {
+			if !slices.Contains([]string{"CREATE", "READ", "WRITE", "DELETE", "ADMIN", "ALL"}, strings.ToUpper(name)) {
+				v.bad("zookeeper.set_acls", name, "expected CREATE, READ, WRITE, DELETE, ADMIN or ALL")
+			}
 		}
 	}
 	v.pair("zookeeper", "cert", z.Cert, "key", z.Key)

@@ -157,7 +157,7 @@ func (v *validator) identity() {
 	if c.Scope == "" {
 		v.missing("scope", "the name of the cluster, e.g. main")
 	} else if strings.ContainsAny(c.Scope, "/\x00") || hasControl(c.Scope) {
-		v.bad("scope", c.Scope, "expected a name without slashes or control characters, because it is part of the keys in etcd")
+		v.bad("scope", c.Scope, "expected a name without slashes or control characters, because it is part of the keys in the consensus store")
 	}
 	if hasControl(c.Namespace) {
 		v.bad("namespace", c.Namespace, "expected a path without control characters, e.g. /service")
@@ -175,7 +175,7 @@ func (v *validator) name() {
 		v.bad(
 			"name",
 			name,
-			`expected a name without / , * " or surrounding spaces, because it is used in etcd keys and in synchronous_standby_names`,
+			`expected a name without / , * " or surrounding spaces, because it is used in store keys and in synchronous_standby_names`,
 		)
 	}
 }
@@ -295,7 +295,8 @@ func (v *validator) ctl() {
 func (v *validator) etcd() {
 	e := v.c.Etcd3
 	if !e.named() {
-		v.missing("etcd3", "one of host, hosts, url, proxy and srv, e.g. hosts: 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379")
+		v.missing("etcd3", "one of host, hosts, url, proxy and srv, e.g. hosts: 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379; "+
+			"for another store, set kubernetes.namespace or zookeeper.hosts")
 		return
 	}
 	v.oneOf("etcd3.protocol", e.Protocol, "http", "https")

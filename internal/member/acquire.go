@@ -110,7 +110,7 @@ func (m *Member) won(ctx context.Context, l lease.Lease, res dcs.TxnResult) erro
 	m.Count.Writes.Add(1)
 	own, sure := l.LeaderLease(res.Revision, res.RaftTerm)
 	if !sure {
-		m.log.Info("etcd's raft term changed while acquiring the leader key; verifying ownership")
+		m.log.Info("the consensus store's term changed while acquiring the leader key; verifying ownership")
 		return nil
 	}
 	return m.take(ctx, own, false)

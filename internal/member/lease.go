@@ -183,8 +183,8 @@ func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64)
 	if p.RaftTerm != resp.Term {
 		// An etcd member that has not learned of its new leader may have forwarded the keep-alive to the old one, whose
 		// lease state is not authoritative. The next round will count.
-		return resp, fmt.Errorf("could not verify ownership of the leader key: etcd's raft term changed from %d to "+
-			"%d during the check", resp.Term, p.RaftTerm)
+		return resp, fmt.Errorf("could not verify ownership of the leader key: the consensus store's term changed "+
+			"from %d to %d during the check", resp.Term, p.RaftTerm)
 	}
 	m.storeResponded()
 	if p.Present && p.Leader.Lease == id {

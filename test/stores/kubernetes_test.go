@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"path"
 	"strings"
 	"testing"
 	"time"
@@ -19,6 +20,7 @@ import (
 const (
 	leases     = "/apis/coordination.k8s.io/v1/namespaces/default/leases/"
 	configMaps = "/api/v1/namespaces/default/configmaps/"
+	endpoints  = "/api/v1/namespaces/default/endpoints/"
 	rbac       = "/apis/rbac.authorization.k8s.io/v1/namespaces/default/"
 )
 
@@ -39,7 +41,11 @@ func TestKubernetes_Store(t *testing.T) {
 	s := start(t, cluster.Options{Etcd: cluster.KubernetesAPI})
 	s.common(t)
 	t.Run("RBAC for the named objects suffices", s.testRBAC)
-	t.Run("Patroni's lock blocks pgha until it has expired, and its keys are imported", s.testPatroniObjects)
+	// Both kinds are checked whatever use_endpoints is.
+	for objects, lockSuffix := range map[string]string{configMaps: "-leader", endpoints: ""} {
+		t.Run("Patroni's lock blocks pgha until it has expired, and its keys are imported from "+path.Base(objects),
+			func(t *testing.T) { s.testPatroniObjects(t, objects, lockSuffix) })
+	}
 
 	t.Run("a write keeps foreign metadata and shows the leader", func(t *testing.T) {
 		scope := s.newScope()
@@ -74,9 +80,18 @@ func (s *servers) testRBAC(t *testing.T) {
 	_, err := store.Load(t.Context())
 	wantError(t, err, dcs.ErrAuth, `cannot get resource "leases"`)
 
-	role(http.MethodPost, "roles", `"get", "create", "update"`)
+	role(http.MethodPost, "roles", `"get"`)
 	s.api(t, http.MethodPost, rbac+"rolebindings", `{"metadata": {"name": "member"}, "subjects": [{"kind": "User", "name": "member"}],
 		"roleRef": {"kind": "Role", "name": "member"}}`)
+	for _, step := range []struct{ missing, next string }{{"create", `"get", "create"`}, {"update", `"get", "create", "update"`}} {
+		s.eventually(t, "an error that names the verb "+step.missing, func(ctx context.Context) error {
+			if err := acquire(ctx, store); !strings.Contains(fmt.Sprint(err), "cannot "+step.missing) {
+				return fmt.Errorf("got %w", err)
+			}
+			return nil
+		})
+		role(http.MethodPut, "roles/member", step.next)
+	}
 	s.eventually(t, "the permissions to apply", func(ctx context.Context) error { return acquire(ctx, store) })
 	ctx, cancel := context.WithTimeout(t.Context(), waitTimeout)
 	defer cancel()
@@ -98,14 +113,14 @@ func (s *servers) testRBAC(t *testing.T) {
 	wantError(t, put(t.Context(), open(t, s.lease("other", cluster.MemberToken, nil)), dcs.KeyConfig, "{}"), dcs.ErrAuth, "")
 }
 
-func (s *servers) testPatroniObjects(t *testing.T) {
+func (s *servers) testPatroniObjects(t *testing.T, objects, lockSuffix string) {
 	scope := s.newScope()
-	s.api(t, http.MethodPost, configMaps, `{"metadata": {"name": "%s-config",
+	s.api(t, http.MethodPost, objects, `{"metadata": {"name": "%s-config",
 		"annotations": {"initialize": "7001002003004005006", "config": "{\"ttl\":30}"}}}`, scope)
-	s.api(t, http.MethodPost, configMaps, `{"metadata": {"name": "%s-leader",
-		"annotations": {"leader": "old", "ttl": "2", "renewTime": "0", "optime": "5000"}}}`, scope)
+	s.api(t, http.MethodPost, objects, `{"metadata": {"name": %q,
+		"annotations": {"leader": "old", "ttl": "2", "renewTime": "0", "optime": "5000"}}}`, scope+lockSuffix)
 	renew := func() {
-		s.api(t, http.MethodPatch, configMaps+scope+"-leader", `{"metadata": {"annotations": {"renewTime": %q}}}`, time.Now().String())
+		s.api(t, http.MethodPatch, objects+scope+lockSuffix, `{"metadata": {"annotations": {"renewTime": %q}}}`, time.Now().String())
 	}
 	store := open(t, s.transport(t, scope))
 	must(t, s.Holds(t.Context(), 4*time.Second, "pgha waits while the lock is renewed", func(ctx context.Context) (bool, string) {

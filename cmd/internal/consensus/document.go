@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"strings"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/document"
@@ -32,8 +31,8 @@ func openKubernetes(k *config.KubernetesStore, scope string) (document.WatchTran
 
 func openZooKeeper(z *config.ZooKeeper, base string) (_ document.WatchTransport, err error) {
 	o := zookeeper.Options{Servers: z.Hosts, ACL: map[string][]string{}}
-	for principal, permissions := range z.SetACLs {
-		o.ACL[principal] = strings.FieldsFunc(permissions, func(r rune) bool { return r == ',' || r == ' ' })
+	for principal := range z.SetACLs {
+		o.ACL[principal] = z.Permissions(principal)
 	}
 	if z.AuthData.Digest.IsSet() {
 		o.Auth = map[string]string{"digest": z.AuthData.Digest.Reveal()}

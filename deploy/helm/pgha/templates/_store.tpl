@@ -7,8 +7,8 @@
 {{- if and (ne $type "zookeeper") $v.store.zookeeper }}
 {{- $errors = append $errors (list "store.zookeeper" "…" "requires store.type=zookeeper") }}
 {{- end }}
-{{- if hasKey $v.store.zookeeper "auth_data" }}
-{{- $errors = append $errors (list "store.zookeeper.auth_data" "…" "would be stored in a ConfigMap; set PATRONI_ZOOKEEPER_AUTH_DATA in env, from a Secret") }}
+{{- range $key, $_ := pick $v.store.zookeeper "auth_data" "key_password" }}
+{{- $errors = append $errors (list (print "store.zookeeper." $key) "…" (printf "would be stored in a ConfigMap; set PATRONI_ZOOKEEPER_%s in env, from a Secret" (upper $key))) }}
 {{- end }}
 {{- if ne $type "etcd" }}
 {{- with $v.etcd.hosts | default $v.etcd.srv }}

@@ -12,6 +12,7 @@ data:
 {{- if eq .Values.store.type "kubernetes" }}
     kubernetes:
       namespace: {{ quote .Release.Namespace }}
+      labels: {app.kubernetes.io/instance: {{ quote .Release.Name }}}
 {{- else if eq .Values.store.type "zookeeper" }}
     zookeeper: {{ toJson .Values.store.zookeeper }}
 {{- else }}

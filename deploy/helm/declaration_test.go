@@ -56,6 +56,8 @@ func TestRoles_InvalidValuesAreRejected(t *testing.T) {
 		"roles: [{name: a}, {name: a}]":     `roles[1].name="a": duplicate role`,
 		"roles: [{name: a, logni: true}]":   `additional properties 'logni' not allowed`,
 		"roles: [{name: postgres}]":         `the members or PostgreSQL use this name`,
+		"roles: [{name: pgha_monitor}]":     `roles[0].name="pgha_monitor": pgha manages this role`,
+		"roles: [{name: pgha_pooler}]":      `roles[0].name="pgha_pooler": pgha manages this role`,
 		"databases: {shop: owner}":          `must be a list`,
 		"databases: [{name: a}, {name: a}]": `duplicate database`,
 		"users: [{name: a}]":                `use roles`,

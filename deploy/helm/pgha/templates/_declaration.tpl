@@ -37,6 +37,8 @@ declaration: /etc/pgha/declaration.yml
 {{- $errors = append $errors (list $path .name "duplicate role; merge the two entries") }}
 {{- else if or (has .name (list ($v.credentials.username | default "postgres") "replicator" "public" "none")) (hasPrefix "pg_" .name) }}
 {{- $errors = append $errors (list $path .name "the members or PostgreSQL use this name; remove the entry") }}
+{{- else if has .name (list "pgha_monitor" "pgha_pooler") }}
+{{- $errors = append $errors (list $path .name "pgha manages this role; remove the entry, or choose another name") }}
 {{- else if .password }}
 {{- $secret := include "pgha.roleSecret" (list $ .name) }}
 {{- if or (gt (len $secret) 253) (not (regexMatch "^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$" $secret)) }}

@@ -6,6 +6,8 @@ import (
 	"net/url"
 	"path"
 	"regexp"
+	"slices"
+	"strconv"
 )
 
 // controlPlane translates the values of the template "PostgreSQL Highly Available", and returns hints for the fields
@@ -26,7 +28,12 @@ func (c *converter) controlPlane(root field) map[string]string {
 	c.controlPlaneVolume(root.get("volumeset"))
 	c.controlPlaneAccess(root.get("internal_access"))
 
-	c.values.set("etcd.replicas", root.get("etcd.replicas").number(1, 3))
+	etcdReplicas := root.get("etcd.replicas")
+	etcdSize := etcdReplicas.number(1, 3)
+	if etcdSize > 0 && !slices.Contains([]int{1, 3, 5, 7}, etcdSize) {
+		etcdReplicas.failWithRemedy("1, 3, 5 or 7", "use 3, or 5 to tolerate the loss of two etcd members")
+	}
+	c.values.set("etcd.replicas", etcdSize)
 	c.values.set("etcd.persistence.size", gibibytes(root.get("etcd.volumeset.capacity"), 10))
 	c.values.set("etcd.resources", sizes(root.get("etcd.resources"), "500m", "512Mi"))
 	root.get("etcd.internal_access").drop(Changed, "only the members can connect to etcd")
@@ -80,16 +87,38 @@ func (c *converter) controlPlaneUser(f field) {
 }
 
 func (c *converter) controlPlaneVolume(f field) {
-	c.values.set("persistence.size", gibibytes(f.get("capacity"), 10))
+	capacity := f.get("capacity")
+	c.values.set("persistence.size", gibibytes(capacity, 10))
 	scaling := f.get("autoscaling")
 	if !scaling.get("enabled").enabled() {
 		scaling.take()
 		return
 	}
+	maxCapacity, minFree := scaling.get("maxCapacity"), scaling.get("minFreePercentage")
+	size, limit, percentage := capacity.number(1, 10), maxCapacity.number(1, 100), minFree.number(1, 10)
+	switch {
+	case limit < 1 || limit >= size: // number has reported a limit below 1
+	case maxCapacity.present():
+		maxCapacity.failWithRemedy(fmt.Sprintf("at least the capacity (%d)", size), "raise it, or disable autoscaling")
+	default:
+		capacity.failWithRemedy(fmt.Sprintf("at most the default maxCapacity (%d)", limit), "set autoscaling.maxCapacity")
+	}
+	if percentage > 99 {
+		minFree.failWithRemedy("a percentage from 1 to 99", "use 10 to grow the volume when it is 90% full")
+	}
 	c.values.set("persistence.autoscaling", values{
-		"enabled": true, "maxCapacity": gibibytes(scaling.get("maxCapacity"), 100),
-		"minFreePercentage": scaling.get("minFreePercentage").number(1, 10), "scalingFactor": cmp.Or(scaling.get("scalingFactor").take(), 1.2),
+		"enabled": true, "maxCapacity": gibibytes(maxCapacity, limit),
+		"minFreePercentage": percentage, "scalingFactor": scalingFactor(scaling.get("scalingFactor")),
 	})
+}
+
+// scalingFactor returns the factor by which a volume grows. The bounds are those of the chart's schema.
+func scalingFactor(f field) float64 {
+	factor, err := strconv.ParseFloat(cmp.Or(f.text(), "1.2"), 64)
+	if valid := err == nil && factor >= 1.01 && factor <= 10; !valid {
+		f.failWithRemedy("a number from 1.01 to 10", "use 1.2 to grow the volume by 20% at a time")
+	}
+	return factor
 }
 
 // controlPlaneAccess translates who may connect. A GVC corresponds to a namespace.

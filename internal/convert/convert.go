@@ -76,6 +76,8 @@ type converter struct {
 	errs   []error
 	// visited holds the paths of the mappings and lists into which a translator has looked.
 	visited map[string]bool
+	// privilegedLogins holds the declared roles that can log in and have the attribute SUPERUSER or REPLICATION.
+	privilegedLogins []field
 }
 
 // Convert translates YAML or JSON text. If from is empty, the source is detected. The text may contain other Kubernetes
@@ -108,6 +110,7 @@ func Convert(text []byte, from Source) (*Result, error) {
 	}
 	c.reportRest(root, hints)
 	c.checkSettings()
+	c.checkPoolerLogins()
 	order := []Kind{Action, Changed, Dropped}
 	slices.SortStableFunc(c.Notes, func(a, b Note) int {
 		return cmp.Or(slices.Index(order, a.Kind)-slices.Index(order, b.Kind), a.Line-b.Line)

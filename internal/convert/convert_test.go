@@ -14,6 +14,8 @@ import (
 
 var update = flag.Bool("update", false, "rewrite the golden files")
 
+const pgoCluster = "kind: PostgresCluster\nmetadata: {name: a}\nspec:\n  postgresVersion: 15\n  instances: [{}]\n"
+
 func inputs(t testing.TB) map[string][]byte {
 	t.Helper()
 	files, err := filepath.Glob("testdata/*.yaml")
@@ -104,6 +106,7 @@ func eachMapping(value any, path string, visit func(string, map[string]any)) {
 
 func TestConvert_RejectsBadInput(t *testing.T) {
 	const zalando = "kind: postgresql\nmetadata: {name: a}\nspec:\n  postgresql: {version: 15}\n"
+	const scaling = "volumeset:\n  capacity: 200\n  autoscaling:\n    enabled: true\n"
 	for _, tt := range []struct {
 		text string
 		from Source
@@ -122,6 +125,13 @@ func TestConvert_RejectsBadInput(t *testing.T) {
 		{"walE: {enable: true}", "", "walE.gcsBucket: expected a value"},
 		{"credentials: hunter2", PatroniChart, "line 1: credentials: expected a mapping, got another type"},
 		{"backup: {enabled: true, provider: azure}", ControlPlane, `backup.provider: expected one of aws, gcp, got "azure"`},
+		{pgoCluster + "  users:\n  - name: a\n  - name: a", "", `line 8: spec.users[1].name: expected a unique name, got "a"; merge`},
+		{"etcd: {replicas: 4}", ControlPlane, `line 1: etcd.replicas: expected 1, 3, 5 or 7, got "4"; use 3`},
+		{scaling, "", `line 2: volumeset.capacity: expected at most the default maxCapacity (100), got "200"; set`},
+		{scaling + "    maxCapacity: 199", "", `line 5: volumeset.autoscaling.maxCapacity: expected at least the capacity (200), got "199"; raise`},
+		{scaling + "    minFreePercentage: 150", "", `line 5: volumeset.autoscaling.minFreePercentage: expected a percentage from 1 to 99, got "150"; use`},
+		{scaling + "    scalingFactor: 0.5", "", `line 5: volumeset.autoscaling.scalingFactor: expected a number from 1.01 to 10, got "0.5"; use`},
+		{scaling + "    scalingFactor: NaN", "", `expected a number from 1.01 to 10, got "NaN"`},
 	} {
 		if r, err := Convert([]byte(tt.text), tt.from); r != nil || err == nil || !strings.Contains(err.Error(), tt.want) {
 			t.Errorf("%q: got error %v, want %q", tt.text, err, tt.want)
@@ -134,6 +144,47 @@ func TestConvert_ReportsSettingsThatTheAgentsReject(t *testing.T) {
 	r, err := Convert([]byte(text), "")
 	if err != nil || !slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Kind == Action && strings.Contains(n.Text, "schedules.full") }) {
 		t.Errorf("got %+v, %v", r, err)
+	}
+}
+
+// hasNote reports whether r has a note of that kind about the field, and the note contains text.
+func hasNote(r *Result, kind Kind, path, text string) bool {
+	return slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Kind == kind && n.Field == path && strings.Contains(n.Text, text) })
+}
+
+func TestConvert_ReportsRolesThatThePoolerRejects(t *testing.T) {
+	const pooler = "  proxy: {pgBouncer: {replicas: 1}}\n"
+	for _, tt := range []struct {
+		pooler, options string
+		want            bool
+	}{
+		{pooler, "SUPERUSER", true},
+		{pooler, "REPLICATION", true},
+		{pooler, "SUPERUSER NOLOGIN", false},
+		{pooler, "CREATEDB NOSUPERUSER", false},
+		{"", "SUPERUSER", false},
+	} {
+		r, err := Convert([]byte(pgoCluster+tt.pooler+"  users: [{name: a, options: "+tt.options+"}]"), "")
+		if err != nil || hasNote(r, Action, "spec.users[0]", "through the pooler") != tt.want {
+			t.Errorf("%+v: got %+v, %v", tt, r, err)
+		}
+	}
+}
+
+func TestConvert_DropsReservedRoles(t *testing.T) {
+	const cluster = "kind: postgresql\nmetadata: {name: a}\nspec: {postgresql: {version: 15}, users: {%[1]s: []}, databases: {b: %[1]s}}"
+	for name, want := range map[string]string{
+		"postgres": "superuser's password", "replicator": "for replication",
+		"pgha_monitor": "pgha manages", "pgha_pooler": "pgha manages",
+		"pg_monitor": "PostgreSQL reserves", "public": "PostgreSQL reserves", "none": "PostgreSQL reserves",
+	} {
+		r, err := Convert(fmt.Appendf(nil, cluster, name), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if !hasNote(r, Dropped, "spec.users."+name, want) || r.Values["roles"] != nil || fmt.Sprint(r.Values["databases"]) != "[map[name:b]]" {
+			t.Errorf("%s: got %+v", name, r)
+		}
 	}
 }
 

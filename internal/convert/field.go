@@ -98,7 +98,10 @@ func typed[T any](f field, expected string) T {
 }
 
 // fail records that the field has an invalid value. It shows the value unless that could be or contain a secret.
-func (f field) fail(expected string) {
+func (f field) fail(expected string) { f.failWithRemedy(expected, "") }
+
+// failWithRemedy is like fail, and appends the remedy unless it is empty.
+func (f field) failWithRemedy(expected, remedy string) {
 	got := "nothing"
 	switch v := f.value.(type) {
 	case nil:
@@ -112,6 +115,9 @@ func (f field) fail(expected string) {
 		}
 	}
 	err := fmt.Errorf("%s: expected %s, got %s", f.path, expected, got)
+	if remedy != "" {
+		err = fmt.Errorf("%w; %s", err, remedy)
+	}
 	if f.line > 0 {
 		err = fmt.Errorf("line %d: %w", f.line, err)
 	}

@@ -151,12 +151,19 @@ func (c *converter) pgoUsers(users, initSQL field) {
 			addDatabases(role, []any{c.Release})
 		}
 	}
+	seen := map[string]bool{}
 	for _, user := range users.items() {
+		nameField := user.get("name")
+		name := nameField.required()
+		if seen[name] && name != "" {
+			nameField.failWithRemedy("a unique name", "merge the two entries")
+		}
+		seen[name] = true
 		var names []any
 		for _, database := range user.get("databases").items() {
 			names = append(names, database.required())
 		}
-		role := c.addRole(user, user.get("name").required(), strings.Fields(user.get("options").text()))
+		role := c.addRole(user, name, strings.Fields(user.get("options").text()))
 		if role == nil {
 			role = values{} // its databases are still created
 		}

@@ -4,6 +4,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+
+	"github.com/pgha/pgha/internal/config"
 )
 
 // memberRules returns the first lines of pg_hba.conf, which admit the members and keep everyone else from their roles.
@@ -98,11 +100,27 @@ func (c *converter) timing(ttl, loopWait, retryTimeout field) {
 	given[0].note(Changed, "for faster failovers, remove ttl, loop_wait and retry_timeout from settings")
 }
 
+// reservedRole returns why the chart and the agents reject a role with this name, or "" if they accept it.
+func (c *converter) reservedRole(name string) string {
+	switch {
+	case name == "postgres":
+		return "this role is reserved; the Secret " + c.Release + "-credentials has the superuser's password"
+	case name == "replicator":
+		return "the members use this role for replication; declare another role for your replication clients"
+	case name == config.DefaultPoolerUser || name == "pgha_monitor":
+		return "pgha manages this role; declare a role with another name"
+	case name == "public" || name == "none" || strings.HasPrefix(name, "pg_"):
+		return "PostgreSQL reserves this name; declare a role with another name"
+	default:
+		return ""
+	}
+}
+
 // addRole declares a role with a generated password. options are the words of CREATE ROLE, in any case. It returns nil
 // for a role that cannot be declared.
 func (c *converter) addRole(f field, name string, options []string) values {
-	if name == "postgres" || name == "replicator" || strings.HasPrefix(name, "pg_") {
-		f.note(Dropped, "this role is reserved; the Secret %s-credentials has the superuser's password", c.Release)
+	if reason := c.reservedRole(name); reason != "" {
+		f.note(Dropped, "%s", reason)
 		return nil
 	}
 	role := values{"name": name, "password": "generate"}
@@ -128,8 +146,22 @@ func (c *converter) addRole(f field, name string, options []string) values {
 			i = len(options)
 		}
 	}
+	if role["password"] != nil && (role["superuser"] != nil || role["replication"] != nil) {
+		c.privilegedLogins = append(c.privilegedLogins, f)
+	}
 	c.values.add("roles", role)
 	return role
+}
+
+// checkPoolerLogins reports the declared roles that cannot log in through the pooler, if there is one.
+func (c *converter) checkPoolerLogins() {
+	if pooler, _ := c.values["pooler"].(map[string]any); pooler["enabled"] == nil {
+		return
+	}
+	for _, f := range c.privilegedLogins {
+		f.note(Action, "superusers and replication roles cannot log in through the pooler; "+
+			"connect this role to the Service %s, or remove superuser and replication from it in roles", c.Release)
+	}
 }
 
 // addDatabase declares a database, unless it is declared already, and returns the declaration.

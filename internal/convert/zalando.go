@@ -66,22 +66,24 @@ func (c *converter) zalando(root field) map[string]string {
 func (c *converter) zalandoUsers(spec field) {
 	c.values.set("roleSecrets.name", "{role}."+c.Release+".credentials.postgresql.acid.zalan.do")
 	users, databases := spec.get("users"), spec.get("databases")
-	declared := users.keys()
-	for _, name := range declared {
+	var declared []string
+	for _, name := range users.keys() {
 		var options []string
 		user := users.child(name)
 		for _, option := range user.items() {
 			options = append(options, option.text())
 		}
-		c.addRole(user, name, options)
+		if c.addRole(user, name, options) != nil {
+			declared = append(declared, name)
+		}
 	}
 	for _, name := range databases.keys() {
 		f := databases.child(name)
 		owner := f.required()
-		if database := c.addDatabase(name); slices.Contains(declared, owner) && owner != "postgres" {
+		if database := c.addDatabase(name); slices.Contains(declared, owner) {
 			database.set("owner", owner)
 		} else if owner != "postgres" {
-			f.note(Action, "the owner is not in users, so the superuser owns the database; add the owner to roles")
+			f.note(Action, "the owner is not a declared role, so the superuser owns the database; add the owner to roles")
 		}
 	}
 }

@@ -61,7 +61,8 @@ func (a *app) runConvert(file, from string) error {
 		return fmt.Errorf("could not read %s: %w", file, err)
 	}
 	if len(strings.TrimSpace(string(text))) == 0 { // the previous command of a pipeline has probably failed
-		return admin.WithHint(fmt.Errorf("could not convert %s: it is empty", file), "for a chart's defaults, convert the text {}")
+		return admin.WithHint(fmt.Errorf("could not convert %s: it is empty", file),
+			"for a chart's defaults, run: echo '{}' | pghactl convert --from patroni-chart - (or --from control-plane)")
 	}
 	r, err := convert.Convert(text, convert.Source(from))
 	if errors.Is(err, convert.ErrUnknownSource) {

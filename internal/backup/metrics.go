@@ -9,8 +9,8 @@ import (
 // collector exports the state of the schedule. Every member reports the same values, so that a failover leaves no hole
 // in a graph or an alert.
 type collector struct {
-	m                                  *Manager
-	success, failure, duration, window *prometheus.Desc
+	m                                            *Manager
+	success, failure, duration, window, lastFull *prometheus.Desc
 }
 
 // Collector returns the metrics of backups and scheduled jobs. Collecting them performs no I/O.
@@ -26,12 +26,13 @@ func (m *Manager) Collector() prometheus.Collector {
 			"End of the last failed run, by kind of job. 0 if there was none.", "kind"),
 		duration: desc("pgha_backup_last_duration_seconds", "Duration of the last successful run, by kind of job.", "kind"),
 		window:   desc("pgha_backup_window_start_timestamp_seconds", "Oldest time that can be restored, by repository.", "repo"),
+		lastFull: desc("pgha_backup_last_full_timestamp_seconds", "End of the newest full backup, by repository.", "repo"),
 	}
 }
 
 // Describe implements prometheus.Collector.
 func (c collector) Describe(ch chan<- *prometheus.Desc) {
-	for _, d := range []*prometheus.Desc{c.success, c.failure, c.duration, c.window} {
+	for _, d := range []*prometheus.Desc{c.success, c.failure, c.duration, c.window, c.lastFull} {
 		ch <- d
 	}
 }
@@ -61,5 +62,8 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	for name, start := range s.WindowStart {
 		gauge(c.window, seconds(start), name)
+	}
+	for name, end := range s.LastFull {
+		gauge(c.lastFull, seconds(end), name)
 	}
 }

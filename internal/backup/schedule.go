@@ -172,7 +172,7 @@ func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 			s.record(list, records, now)
 			// The window is kept while a new leader has not listed the repositories yet.
 			if id := fingerprint(settings); repos.ready || id != s.Settings {
-				s.WindowStart, s.Settings = repos.windowStart, id
+				s.WindowStart, s.LastFull, s.Settings = repos.windowStart, repos.lastFull, id
 			}
 		})
 		if err != nil {

@@ -31,6 +31,9 @@ type state struct {
 	// settings that Settings identifies.
 	WindowStart map[string]time.Time `json:"window_start,omitempty"`
 	Settings    string               `json:"settings,omitempty"`
+	// LastFull maps each repository to the end of its newest full backup, from the same listing as WindowStart. Jobs
+	// cannot provide it, because the tool may take another type of backup than the requested one.
+	LastFull map[string]time.Time `json:"last_full,omitempty"`
 }
 
 // JobStatus is the outcome of the runs of one job, whether they were scheduled or requested.

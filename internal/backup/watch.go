@@ -33,6 +33,7 @@ type repoStatus struct {
 	// needs maps a repository to the reason why it requires a full backup.
 	needs       map[string]string
 	windowStart map[string]time.Time
+	lastFull    map[string]time.Time
 }
 
 // repoStatus returns the zero value if the settings have changed since the last listing.
@@ -222,7 +223,9 @@ func (m *Manager) inspect(
 			return unusable(err)
 		}
 	}
-	status := repoStatus{tool: tool, ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{}}
+	status := repoStatus{
+		tool: tool, ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{}, lastFull: map[string]time.Time{},
+	}
 	var problems []problem.Problem
 	for _, name := range tool.Repos() {
 		c, err := tool.Catalog(ctx, name)
@@ -237,6 +240,11 @@ func (m *Manager) inspect(
 		if _, archived := c.Histories[tl]; !archived { // as is usual just after a promotion
 			ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
 			c.Histories[tl] = repo.History{Ancestors: ancestors}
+		}
+		for _, b := range c.Backups {
+			if b.Type == repo.Full {
+				status.lastFull[name] = b.Stop
+			}
 		}
 		w := c.Window(tl)
 		if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {

@@ -178,6 +178,15 @@ groups:
           summary: "Cluster {{ $labels.scope }} has had no successful backup for 36 hours"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghabackupstale
 
+      # The default schedule takes a full backup every 7 days. The eighth day allows for a slow or repeated backup.
+      - alert: PghaFullBackupStale
+        expr: time() - max by (namespace, scope) (pgha_backup_last_full_timestamp_seconds{job="pgha"}) > 8 * 86400
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has had no full backup for 8 days"
+          runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghafullbackupstale
+
       # The offset gives a new cluster time for its first weekly test restore.
       - alert: PghaBackupUnverified
         expr: |

@@ -28,6 +28,20 @@ tests:
           - {labels: '{scope="above"}', value: 1}
           - {labels: '{scope="never"}', value: 1}
 
+  # At 193h, the full backup that ended at 3600 s is exactly 8 days old.
+  - name: PghaFullBackupStale
+    interval: 1h
+    input_series:
+      - {series: 'pgha_backup_last_full_timestamp_seconds{job="pgha", scope="above", repo="repo1"}', values: 3599+0x200}
+      - {series: 'pgha_backup_last_full_timestamp_seconds{job="pgha", scope="below", repo="repo1"}', values: 3600+0x200}
+      - {series: 'pgha_backup_last_full_timestamp_seconds{job="pgha", scope="weekly", repo="repo1"}', values: 1+0x168 608400+0x30}
+      - {series: 'pgha_backup_last_full_timestamp_seconds{job="pgha", scope="weekly", repo="repo2"}', values: 1+0x200}
+    promql_expr_test:
+      - expr: 'count by (scope) (max_over_time(ALERTS{alertname="PghaFullBackupStale", alertstate="firing"}[9d]))'
+        eval_time: 194h
+        exp_samples:
+          - {labels: '{scope="above"}', value: 1}
+
   # At 193h, the test restore that ended at 3600 s is exactly 8 days old.
   - name: PghaBackupUnverified
     interval: 1h

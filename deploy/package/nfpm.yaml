@@ -9,9 +9,9 @@ maintainer: The pgha authors
 license: Apache-2.0
 description: |-
   High availability and automatic failover for PostgreSQL
-  pgha runs next to each PostgreSQL server, elects the primary through etcd and
-  fences a primary that loses its lease. It is compatible with the configuration,
-  REST API and commands of Patroni.
+  pgha runs next to each PostgreSQL server, elects the primary through a consensus
+  store and fences a primary that loses its lease. It is compatible with the
+  configuration, REST API and commands of Patroni.
 # PostgreSQL is not a dependency: any supported version from any source works.
 recommends: [pgbackrest]
 suggests: [haproxy, pgbouncer]

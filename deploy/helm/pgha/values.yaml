@@ -80,9 +80,9 @@ pgHba:
 settings:
   ttl: 10 # leader lease duration, in seconds
   loop_wait: 3 # polling interval when there are no events, in seconds
-  retry_timeout: 3 # etcd request timeout, in seconds
+  retry_timeout: 3 # timeout of requests to the consensus store, in seconds
   maximum_lag_on_failover: 1048576 # bytes of WAL that an asynchronous failover may lose
-  failsafe_mode: true # during an etcd outage, keep the primary running as long as all members confirm it
+  failsafe_mode: true # while the consensus store is down, keep the primary running as long as all members confirm it
   postgresql: {use_pg_rewind: true, use_slots: true} # rewind a former primary; retain WAL for standbys
 
 # Backups, in the syntax of pgha.backup (docs/how-to/backups.md). The shortest form is one location, such as

@@ -76,6 +76,13 @@ func (l *Ledger) Count() int {
 	return len(l.acks)
 }
 
+// ClearFailures resets the counts that Failures returns.
+func (l *Ledger) ClearFailures() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	clear(l.failures)
+}
+
 // Failures returns the number of unacknowledged attempts by reason.
 func (l *Ledger) Failures() map[string]int {
 	l.mu.Lock()

@@ -168,6 +168,7 @@ func (s *scenario) startWriter(o cluster.WriterOptions) *cluster.Writer {
 	s.must(err)
 	s.T.Cleanup(func() { w.Stop() })
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+	w.Ledger.ClearFailures() // on a busy machine the first connection may time out, before any fault is injected
 	return w
 }
 

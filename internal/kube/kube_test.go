@@ -335,6 +335,21 @@ func TestProxyMonitor_ReportsWhenAllProxiesAreUnreachable(t *testing.T) {
 	})
 }
 
+func TestProxyMonitor_AddsPoolerOnlyWhenReady(t *testing.T) {
+	s, m, _ := newProxyMonitor(t, nil)
+	for _, step := range []struct {
+		ready bool
+		want  string
+	}{{false, "no"}, {true, "yes"}, {false, "yes"}} {
+		m.ready = func(context.Context, string) bool { return step.ready }
+		m.reconcile(t.Context(), true)
+		labels := s.objects["/api/v1/namespaces/db/pods/proxy-0"]["metadata"].(map[string]any)["labels"].(map[string]any)
+		if labels[servesLabel] != step.want {
+			t.Errorf("ready %v: the label is %v, want %s", step.ready, labels[servesLabel], step.want)
+		}
+	}
+}
+
 // Otherwise half of all new connections would go to the proxy on a failed node.
 func TestProxyMonitor_RemovesUnresponsiveProxy(t *testing.T) {
 	down := map[string]bool{}

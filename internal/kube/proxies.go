@@ -3,6 +3,7 @@ package kube
 import (
 	"context"
 	"net"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -44,6 +45,9 @@ func (c *Client) MonitorProxies(
 		set: podSet{api: c, name: name}, failures: map[string]int{}, port: port, problems: problems, log: log,
 		probe: func(ctx context.Context, ip string) bool { return probePort(ctx, ip, port) },
 	}
+	if port == PoolerProbePort {
+		m.ready = func(ctx context.Context, ip string) bool { return probeReady(ctx, ip, port) }
+	}
 	defer problems.Clear(m.problemSource())
 	tick := time.NewTicker(proxyProbeInterval)
 	defer tick.Stop()
@@ -63,6 +67,9 @@ type proxyMonitor struct {
 	probe    func(ctx context.Context, ip string) bool
 	problems problem.Reporter
 	log      *zap.Logger
+	// ready, if not nil, must also be true before a pod is added. A new pooler listens before it has a route to the
+	// primary, and would reject its first clients.
+	ready func(ctx context.Context, ip string) bool
 
 	refreshed        time.Time
 	failures         map[string]int // consecutive failed probes, by pod
@@ -130,7 +137,9 @@ func (m *proxyMonitor) reconcile(ctx context.Context, isLeader bool) {
 			want = "no"
 		case !isLeader:
 		case slices.Contains(healthy, p):
-			want = "yes"
+			if want != "yes" && (m.ready == nil || m.ready(ctx, p.Status.PodIP)) {
+				want = "yes"
+			}
 		case p.missingOrTerminating():
 			want = "no"
 		}
@@ -172,4 +181,20 @@ func probePort(ctx context.Context, ip, port string) bool {
 		return false
 	}
 	return conn.Close() == nil
+}
+
+// probeReady reports whether a pooler responds to GET /ready with status 200.
+func probeReady(ctx context.Context, ip, port string) bool {
+	ctx, cancel := context.WithTimeout(ctx, proxyProbeInterval)
+	defer cancel()
+	r, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+net.JoinHostPort(ip, port)+"/ready", nil)
+	if err != nil {
+		return false
+	}
+	response, err := (&http.Transport{DisableKeepAlives: true}).RoundTrip(r)
+	if err != nil {
+		return false
+	}
+	_ = response.Body.Close()
+	return response.StatusCode == http.StatusOK
 }

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -58,6 +59,9 @@ type deployment struct {
 	service  string // through which the users log in
 	logins   []login
 	backup   string
+
+	addedRole    string  // added to the document's roles
+	directLogins []login // through the proxy, which is named like the pooler without its suffix
 }
 
 func deployments() []deployment {
@@ -72,10 +76,11 @@ func deployments() []deployment {
 			{"report", "orders", "shop-db-pguser-report", "password", "SELECT current_setting('wal_compression') = 'lz4'"},
 		},
 	}, {
-		// The only user is a superuser, whom the pooler does not admit. It logs in through the proxy.
-		document: "zalando", added: addProxy + addBackup + addMonitoring, prepare: prepareZalando, members: 2,
-		service: "blog-db", backup: fullBackup,
-		logins: []login{{"blog_owner", "blog", "blog-owner" + zalandoSecret, "password", ownsDatabase}},
+		// The document's only user is a superuser, whom the pooler does not admit, so the test declares another.
+		document: "zalando", added: addProxy + addPooler + addBackup + addMonitoring, prepare: prepareZalando, members: 2,
+		addedRole: "reader", service: "blog-db-pooler", backup: fullBackup,
+		logins:       []login{{"reader", "blog", "reader" + zalandoSecret, "password", "SELECT true"}},
+		directLogins: []login{{"blog_owner", "blog", "blog-owner" + zalandoSecret, "password", ownsDatabase}},
 	}, {
 		document: "patroni-chart", added: addProxy + addPooler + addBackup + addMonitoring, prepare: preparePatroniChart,
 		members: 5, service: "pg-patroni-pooler", backup: fullBackup,
@@ -116,8 +121,13 @@ func TestKubeConvert_DeploymentsWork(t *testing.T) {
 				"dumps?region=eu-west-1", "dumps?region=eu-west-1&use_path_style=true&endpoint=http://"+plain,
 				"shared_buffers: 2GB", "shared_buffers: 64MB",
 			)
+			document := documents[d.document]
+			if d.addedRole != "" {
+				document = regexp.MustCompile(`(?m)^roles:\n( *- )`).
+					ReplaceAllString(document, "${0}{name: "+d.addedRole+", login: true, password: generate}\n$1")
+			}
 			r.valuesFiles = []string{
-				r.writeValues(local.Replace(patroniTimeouts + d.added)), r.writeValues(local.Replace(documents[d.document])),
+				r.writeValues(local.Replace(patroniTimeouts + d.added)), r.writeValues(local.Replace(document)),
 				"testdata/kube/image.yaml", "pgha/profiles/laptop.yaml", r.writeValues(standIns),
 			}
 			d.prepare(r)
@@ -127,6 +137,9 @@ func TestKubeConvert_DeploymentsWork(t *testing.T) {
 				r.waitHealthy(d.members)
 				for _, l := range d.logins {
 					r.waitFor("a login of "+l.user, func() error { return r.tryLogin(d.service, l) })
+				}
+				for _, l := range d.directLogins {
+					r.waitFor("a login of "+l.user, func() error { return r.tryLogin(strings.TrimSuffix(d.service, "-pooler"), l) })
 				}
 				r.waitFor("the metrics", func() error { return r.scrape(monitoring) })
 				t.Logf("%s after %.0f s", stage, time.Since(start).Seconds())

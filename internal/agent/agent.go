@@ -13,6 +13,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -162,7 +163,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.m = member.New(member.Options{
 		Name: o.Config.Name, Incarnation: o.Incarnation, Runtime: a.runtime, Store: store{o.Store}, Server: a.server,
 		Peers: a.peers, Restorer: o.Restorer, Upgrader: o.Upgrader,
-		Reporter: reporter, Hooks: a, Log: o.Log,
+		Reporter: reporter, Hooks: a, Log: o.Log, RenewalOffset: renewalOffset(o.Config),
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
 	reporter.metrics = a.metrics
@@ -349,3 +350,12 @@ func (a *Agent) view() *election.View {
 
 // name returns the member name.
 func (a *Agent) name() string { return a.opt.Config.Name }
+
+// renewalOffset returns a random offset for stores that keep all leases in one document. Members on one machine share
+// the clock, so their renewals would otherwise coincide and conflict.
+func renewalOffset(c *config.Config) time.Duration {
+	if c.Store().IsEtcd() {
+		return 0
+	}
+	return rand.N(time.Minute) //nolint:gosec // not a secret
+}

@@ -98,6 +98,8 @@ type Options struct {
 	Reporter          Reporter
 	Hooks             Hooks
 	Log               *zap.Logger
+	// RenewalOffset shifts the ticks at which the lease is renewed. It never lengthens the interval.
+	RenewalOffset time.Duration
 }
 
 // Member runs the steps of one cluster member for the lifetime of one agent process.
@@ -107,6 +109,7 @@ type Member struct {
 	Count  Counters
 
 	name, incarnation string
+	renewalOffset     time.Duration
 	rt                Runtime
 	store             Store
 	server            Server
@@ -159,6 +162,7 @@ func New(o Options) *Member {
 	m := &Member{
 		name:            o.Name,
 		incarnation:     o.Incarnation,
+		renewalOffset:   o.RenewalOffset,
 		rt:              w,
 		store:           o.Store,
 		server:          o.Server,

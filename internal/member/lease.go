@@ -34,7 +34,7 @@ func (m *Member) KeepLease(ctx context.Context, settled func()) error {
 		heartbeat := time.Duration(0)
 		m.With(func() { heartbeat = m.Policy.LoopWait })
 		now := m.rt.Now()
-		m.waitForRound(ctx, started, now+AlignWait(now, wait, heartbeat))
+		m.waitForRound(ctx, started, now+AlignWait(now+m.renewalOffset, wait, heartbeat))
 	}
 	return ctx.Err()
 }

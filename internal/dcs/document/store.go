@@ -49,11 +49,15 @@ type Store struct {
 	running sync.WaitGroup
 	// checkLeases and checkWatch are signaled by each new version.
 	checkLeases, checkWatch chan struct{}
+	// writing holds one element while a write is in progress.
+	writing chan struct{}
 
 	mu       sync.Mutex
 	closed   bool
 	last     dcs.Update // its snapshot has revision zero before the first version
 	watchers map[*watcher]bool
+	// leaderPriorityEnd is the time until which writes of member keys are deferred.
+	leaderPriorityEnd election.Instant
 }
 
 var _ dcs.Store = (*Store)(nil)
@@ -67,7 +71,7 @@ func Open(o Options) *Store {
 	origin := time.Now().Add(-time.Second)
 	s := &Store{
 		opts: o, now: func() election.Instant { return time.Since(origin) }, watchers: map[*watcher]bool{},
-		checkLeases: make(chan struct{}, 1), checkWatch: make(chan struct{}, 1),
+		checkLeases: make(chan struct{}, 1), checkWatch: make(chan struct{}, 1), writing: make(chan struct{}, 1),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.client = NewClient(ClientOptions{
@@ -164,14 +168,14 @@ func (s *Store) Load(ctx context.Context) (dcs.Snapshot, error) {
 
 // Grant implements dcs.Store.
 func (s *Store) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error) {
-	ctx, cancel := s.bound(ctx)
+	ctx, cancel := s.boundWrite(ctx)
 	defer cancel()
 	return s.client.Grant(ctx, max(ttl, s.opts.MinTTL))
 }
 
 // KeepAlive implements dcs.Store.
 func (s *Store) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAlive, error) {
-	ctx, cancel := s.bound(ctx)
+	ctx, cancel := s.boundWrite(ctx)
 	defer cancel()
 	return s.client.KeepAlive(ctx, id)
 }
@@ -185,7 +189,7 @@ func (s *Store) LeaseGone(ctx context.Context, id election.LeaseID) (bool, error
 
 // Revoke implements dcs.Store.
 func (s *Store) Revoke(ctx context.Context, id election.LeaseID) error {
-	ctx, cancel := s.bound(ctx)
+	ctx, cancel := s.boundWrite(ctx)
 	defer cancel()
 	return s.client.Revoke(ctx, id)
 }
@@ -199,7 +203,8 @@ func (s *Store) Prove(ctx context.Context) (dcs.Proof, error) {
 
 // Apply implements dcs.Store.
 func (s *Store) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
-	ctx, cancel := s.bound(ctx)
+	s.yieldToLeader(ctx, txn)
+	ctx, cancel := s.boundWrite(ctx)
 	defer cancel()
 	return s.client.Apply(ctx, txn)
 }

@@ -38,6 +38,7 @@ func (s *Store) publish(v Version, vanished []dcs.KV) {
 			return
 		}
 	}
+	s.noteLeader(last, snapshot)
 	s.broadcast(dcs.Update{Snapshot: snapshot}, vanished)
 }
 

@@ -76,6 +76,9 @@ func (g *globalFlags) resolve(e *env, cluster string) (settings, error) {
 	}
 	if g.namespace != "" {
 		s.namespace = "/" + strings.Trim(g.namespace, "/")
+		if s.kubernetes != nil && !strings.Contains(g.namespace, "/") { // like the top-level namespace in a file
+			s.kubernetes.Namespace = g.namespace
+		}
 	}
 	if g.scope != "" {
 		s.scope = g.scope

@@ -200,6 +200,16 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 	return nil
 }
 
+// lastFullBackup returns the end of the newest full backup, if there is one.
+func lastFullBackup(c repo.Catalog) (end time.Time, ok bool) {
+	for _, b := range c.Backups {
+		if b.Type == repo.Full {
+			end, ok = b.Stop, true
+		}
+	}
+	return end, ok
+}
+
 // inspect lists the repositories, after it has initialized them if that is requested.
 func (m *Manager) inspect(
 	ctx context.Context, tool repo.Tool, tl election.Timeline, initialize bool,
@@ -241,10 +251,8 @@ func (m *Manager) inspect(
 			ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
 			c.Histories[tl] = repo.History{Ancestors: ancestors}
 		}
-		for _, b := range c.Backups {
-			if b.Type == repo.Full {
-				status.lastFull[name] = b.Stop
-			}
+		if end, ok := lastFullBackup(c); ok {
+			status.lastFull[name] = end
 		}
 		w := c.Window(tl)
 		if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {

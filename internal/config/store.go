@@ -184,7 +184,8 @@ func (v *validator) store() {
 		v.bad("scope", c.Scope, "expected at most 63 lower-case letters, digits, dots and hyphens, because it names a Kubernetes Lease")
 	}
 	if k := v.c.Kubernetes; k != nil && k.Namespace == "" {
-		v.warn("kubernetes.namespace", "not set: pgha uses the namespace of the pod or context, but Patroni uses default; set it explicitly")
+		v.warn("kubernetes.namespace", "not set: pgha uses the namespace of the pod or context, "+
+			`but Patroni uses the namespace "default"; set it explicitly`)
 	}
 	if b := v.c.Bootstrap; b != nil {
 		if v.c.Pgha.BootstrapMembers == 0 {

@@ -17,7 +17,7 @@ func TestLoad_KubernetesAndZooKeeper(t *testing.T) {
 		{environ: []string{"PATRONI_KUBERNETES_NAMESPACE=db", "PATRONI_NAMESPACE=db"}, namespace: "db"},
 		{environ: []string{"PATRONI_KUBERNETES_NAMESPACE=db", "PATRONI_NAMESPACE=/service"}, namespace: "db"},
 		{environ: []string{"PATRONI_KUBERNETES_NAMESPACE=db", "PATRONI_NAMESPACE=other"}, problem: "conflicts with kubernetes.namespace"},
-		{environ: []string{labels}, warning: "Patroni uses default"},
+		{environ: []string{labels}, warning: "Patroni uses the namespace"},
 		{environ: []string{zooKeeper, "PATRONI_ZOOKEEPER_SET_ACLS={CN=pgha: [read, BOGUS]}"}, problem: "BOGUS"},
 	} {
 		environ := slices.DeleteFunc(least(), func(s string) bool { return strings.HasPrefix(s, "PATRONI_ETCD3") })

@@ -105,7 +105,7 @@ func clone(v *View) Plan {
 	switch {
 	case len(v.Self.StatefulSets) > 0 && !slices.Contains(v.Self.StatefulSets, StatefulSetOf(leader)):
 		return problem("the leader "+leader+" is a pod of a different installation: two clusters use the same scope",
-			"setting a different scope for the new cluster")
+			"setting a different scope for the new cluster, or adding the leader's StatefulSet to pgha.kubernetes.stateful_sets")
 	case v.Store.Cluster.Initialize.State != BootstrapDone:
 		return Plan{Reason: "waiting for the bootstrap to finish", Change: "a running leader"}
 	case !ok:

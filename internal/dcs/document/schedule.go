@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
 )
 
 // Any two concurrent writes of the document conflict, and the one that fails needs two more requests. This file orders
-// the writes so that a role change meets few conflicts. It only delays requests, so safety does not depend on it.
+// the writes so that a role change meets few conflicts. A delayed renewal is safe, because the holder counts its lease
+// from before the call.
 
 const (
 	// maxWriteQueueWait limits the wait for the other writes of this process, so that a hung request cannot block a
@@ -21,16 +23,31 @@ const (
 	leaderPriority = 200 * time.Millisecond
 )
 
-// boundWrite is like bound, but first waits for the other writes of this process.
+// boundWrite is like bound, but first waits for the other writes of this process. The wait takes at most a quarter of
+// the caller's time.
 func (s *Store) boundWrite(ctx context.Context) (context.Context, context.CancelFunc) {
 	ctx, cancel := s.bound(ctx)
+	deadline, _ := ctx.Deadline() // bound sets one
+	s.mu.Lock()
+	wait := min(maxWriteQueueWait, time.Until(deadline)/4)
+	if s.writingSince != 0 { // all writes together wait only once for a hung one
+		wait = min(wait, s.writingSince+maxWriteQueueWait-s.now())
+	}
+	s.mu.Unlock()
 	select {
 	case s.writing <- struct{}{}:
-		return ctx, func() { cancel(); <-s.writing }
-	case <-time.After(maxWriteQueueWait):
+		s.setWritingSince(s.now())
+		return ctx, func() { cancel(); s.setWritingSince(0); <-s.writing }
+	case <-time.After(wait):
 	case <-ctx.Done():
 	}
 	return ctx, cancel
+}
+
+func (s *Store) setWritingSince(at election.Instant) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.writingSince = at
 }
 
 // noteLeader records when the leader key was written. The caller must hold the lock.
@@ -41,17 +58,24 @@ func (s *Store) noteLeader(previous, current dcs.Snapshot) {
 	}
 }
 
-// yieldToLeader delays a transaction that writes only member keys, by at most leaderPriority.
-func (s *Store) yieldToLeader(ctx context.Context, txn dcs.Txn) {
+// yieldToLeader delays a transaction that writes only member keys. The caller calls done after the write, so that
+// deferred writes keep their order.
+func (s *Store) yieldToLeader(ctx context.Context, txn dcs.Txn) (done func()) {
 	urgent := func(op dcs.Op) bool { return !strings.HasPrefix(op.Key, dcs.PrefixMembers) }
 	s.mu.Lock()
-	wait := s.leaderPriorityEnd - s.now()
+	end := s.leaderPriorityEnd
 	s.mu.Unlock()
-	if wait <= 0 || len(txn.Then) == 0 || slices.ContainsFunc(txn.Then, urgent) {
-		return
+	if end <= s.now() || len(txn.Then) == 0 || slices.ContainsFunc(txn.Then, urgent) {
+		return func() {}
 	}
 	select {
-	case <-time.After(wait):
+	case s.deferring <- struct{}{}:
+	case <-ctx.Done():
+		return func() {}
+	}
+	select {
+	case <-time.After(end - s.now()):
 	case <-ctx.Done():
 	}
+	return func() { <-s.deferring }
 }

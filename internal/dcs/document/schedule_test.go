@@ -57,9 +57,14 @@ func TestStore_QueuesItsOwnWrites(t *testing.T) {
 		synctest.Wait()
 		l.delay.Store(0)
 		start := time.Now()
-		must(store.KeepAlive(t.Context(), lease.ID))
-		if took := time.Since(start); took > time.Second {
-			t.Errorf("a renewal waited %s for a hung write", took)
+		short, cancel := context.WithTimeout(t.Context(), 100*time.Millisecond)
+		defer cancel()
+		must(store.KeepAlive(short, lease.ID))
+		for range 5 {
+			must(store.KeepAlive(t.Context(), lease.ID))
+		}
+		if took := time.Since(start); took > 250*time.Millisecond {
+			t.Errorf("the renewals waited %s for a hung write", took)
 		}
 		wg.Wait()
 	})
@@ -72,7 +77,13 @@ func TestStore_DefersMemberKeysAfterLeaderChange(t *testing.T) {
 		for _, step := range []struct {
 			key      string
 			deferred bool
-		}{{dcs.PrefixMembers + "a", false}, {dcs.KeyLeader, false}, {dcs.KeySync, false}, {dcs.PrefixMembers + "b", true}, {dcs.PrefixMembers + "c", false}} {
+		}{
+			{dcs.PrefixMembers + "a", false},
+			{dcs.KeyLeader, false},
+			{dcs.KeySync, false},
+			{dcs.PrefixMembers + "b", true},
+			{dcs.PrefixMembers + "c", false},
+		} {
 			start := time.Now()
 			must(store.Apply(t.Context(), put(step.key, "a", lease)))
 			if took := time.Since(start); (took > 0) != step.deferred {

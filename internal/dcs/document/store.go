@@ -49,8 +49,8 @@ type Store struct {
 	running sync.WaitGroup
 	// checkLeases and checkWatch are signaled by each new version.
 	checkLeases, checkWatch chan struct{}
-	// writing holds one element while a write is in progress.
-	writing chan struct{}
+	// writing holds one element while a write is in progress, and deferring while a deferred one is.
+	writing, deferring chan struct{}
 
 	mu       sync.Mutex
 	closed   bool
@@ -58,6 +58,8 @@ type Store struct {
 	watchers map[*watcher]bool
 	// leaderPriorityEnd is the time until which writes of member keys are deferred.
 	leaderPriorityEnd election.Instant
+	// writingSince is the start of the write in progress, or zero.
+	writingSince election.Instant
 }
 
 var _ dcs.Store = (*Store)(nil)
@@ -71,7 +73,8 @@ func Open(o Options) *Store {
 	origin := time.Now().Add(-time.Second)
 	s := &Store{
 		opts: o, now: func() election.Instant { return time.Since(origin) }, watchers: map[*watcher]bool{},
-		checkLeases: make(chan struct{}, 1), checkWatch: make(chan struct{}, 1), writing: make(chan struct{}, 1),
+		checkLeases: make(chan struct{}, 1), checkWatch: make(chan struct{}, 1),
+		writing: make(chan struct{}, 1), deferring: make(chan struct{}, 1),
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.client = NewClient(ClientOptions{
@@ -203,7 +206,8 @@ func (s *Store) Prove(ctx context.Context) (dcs.Proof, error) {
 
 // Apply implements dcs.Store.
 func (s *Store) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
-	s.yieldToLeader(ctx, txn)
+	done := s.yieldToLeader(ctx, txn)
+	defer done()
 	ctx, cancel := s.boundWrite(ctx)
 	defer cancel()
 	return s.client.Apply(ctx, txn)

@@ -260,20 +260,23 @@ func TestKeepAlive_FailsIfAWebhookRevertsIt(t *testing.T) {
 
 func TestLoad_ReportsARollbackAsANewTerm(t *testing.T) {
 	for _, laterWrites := range []int{0, 1, 5} { // the sequence number ends up lower, equal or higher
-		s := newServer()
-		h := s.open(t)
-		must(h.Apply(t.Context(), put(dcs.KeyConfig, "old", dcs.Grant{})))
-		backup := must(h.Get(t.Context()))
-		before := must(h.Apply(t.Context(), put(dcs.KeyConfig, "lost", dcs.Grant{})))
-		restore := h.set(unreachable)
-		s.change(func() { s.store(backup.Data) })
-		for other := s.open(t); laterWrites > 0; laterWrites-- {
-			must(other.Apply(t.Context(), put(dcs.KeyStatus, "{}", dcs.Grant{})))
-		}
-		restore()
-		if after := must(h.Load(t.Context())); after.RaftTerm <= before.RaftTerm {
-			t.Errorf("the term is still %d", after.RaftTerm)
-		}
+		synctest.Test(t, func(t *testing.T) {
+			s := newServer()
+			h := s.open(t)
+			must(h.Apply(t.Context(), put(dcs.KeyConfig, "old", dcs.Grant{})))
+			backup := must(h.Get(t.Context()))
+			before := must(h.Apply(t.Context(), put(dcs.KeyConfig, "lost", dcs.Grant{})))
+			restore := h.set(unreachable)
+			s.change(func() { s.store(backup.Data) })
+			for other := s.open(t); laterWrites > 0; laterWrites-- {
+				must(other.Apply(t.Context(), put(dcs.KeyStatus, "{}", dcs.Grant{})))
+			}
+			synctest.Wait() // a read that overlaps the watch's discovery of the rollback still reports the old term
+			restore()
+			if after := must(h.Load(t.Context())); after.RaftTerm <= before.RaftTerm {
+				t.Errorf("the term is still %d", after.RaftTerm)
+			}
+		})
 	}
 }
 

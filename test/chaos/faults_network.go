@@ -139,5 +139,9 @@ func slowEtcd(ctx context.Context, sc *injection) error {
 		}
 		return nil
 	})
-	return verifyDelay(ctx, m, relays[0], delay)
+	request := "GET /health HTTP/1.0\r\n\r\n"
+	if sc.s.c.Options.Etcd == cluster.ZooKeeper {
+		request = "srvr"
+	}
+	return verifyDelay(ctx, m, relays[0], request, delay)
 }

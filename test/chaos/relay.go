@@ -2,7 +2,6 @@ package main
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -139,8 +138,9 @@ func startRelays(ctx context.Context, c *cluster.Cluster, m *cluster.Member) ([]
 	return out, nil
 }
 
-// verifyDelay checks the round-trip time to etcd through a relay.
-func verifyDelay(ctx context.Context, m *cluster.Member, r *relay, delay time.Duration) error {
+// verifyDelay checks the round-trip time to the store through a relay. The store must respond to request with data,
+// because a relay does not delay the end of a connection.
+func verifyDelay(ctx context.Context, m *cluster.Member, r *relay, request string, delay time.Duration) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*delay+5*time.Second)
 	defer cancel()
 	conn, err := m.Dial(ctx, "tcp", r.listener.Addr().String())
@@ -153,11 +153,10 @@ func verifyDelay(ctx context.Context, m *cluster.Member, r *relay, delay time.Du
 	if err := conn.SetDeadline(deadline); err != nil {
 		return fmt.Errorf("delay: %w", err)
 	}
-	if _, err := io.WriteString(conn, "GET /health HTTP/1.0\r\n\r\n"); err != nil {
+	if _, err := io.WriteString(conn, request); err != nil {
 		return fmt.Errorf("delay: %w", err)
 	}
-	// ZooKeeper responds by closing the connection.
-	if _, err := conn.Read(make([]byte, 1)); err != nil && !errors.Is(err, io.EOF) {
+	if _, err := conn.Read(make([]byte, 1)); err != nil {
 		return fmt.Errorf("delay: no response through the relay: %w", err)
 	}
 	if took := time.Since(begin); took < 2*delay {

@@ -76,6 +76,8 @@ func corpus() []uint64 {
 	seeds = append(seeds, 36102804768335680)  // an upgrade took a diverged standby for one that had all WAL
 	seeds = append(seeds, 36102804768335881)  // the upgraded member ignored its failsafe promise
 	seeds = append(seeds, 36320850476690589)  // a restored member was measured against the discarded history
+	// A rollback of the document undid the renewal that the leader's deadline was based on.
+	seeds = append(seeds, 1206966045744550190)
 	return seeds
 }
 

@@ -48,9 +48,11 @@ func TestKube_NewClusterFromBackups(t *testing.T) {
 	r.must(r.psql(r.primary(), "CREATE TABLE orders AS SELECT generate_series(1, 1000)"))
 	r.archiveWAL()
 
+	// The role admin keeps the password that it has in the backup.
+	admin := fmt.Sprintf("credentials: {admin: %q}\n", r.secretKey(fullName+"-credentials", "admin"))
 	r.uninstall()
 	r.kubectl("delete", "pvc,secret", "--selector", "app.kubernetes.io/instance=pg")
-	r.install(backupValues + backup + "dataSource: {backup: /backups/pgbackrest}")
+	r.install(backupValues + backup + admin + "dataSource: {backup: /backups/pgbackrest}")
 	r.waitHealthy(2)
 	if got := r.must(r.psql(r.primary(), "SELECT count(*) FROM orders")); got != "1000" {
 		t.Fatalf("the new cluster has %s of 1000 rows", got)

@@ -283,6 +283,7 @@ kube-image:
 # More than two releases at a time saturate two cores, and HAProxy's health checks then time out.
 .PHONY: kube
 kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernetes with NetworkPolicies enforced (as root)
+	@tools/deps.sh monitoring >/dev/null
 	@$(STAGE) image-major tools/image.sh major
 	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 90m -run '^TestKube' $(TEST_ARGS) .
 

@@ -149,3 +149,30 @@ func proxyDashboard() *dashboard.DashboardBuilder {
 		WithPanel(graph("Server connections", "none", query("{{instance}}", `pgbouncer_used_servers{PGBOUNCER}`))).
 		WithPanel(graph("Pools", "none", query("{{instance}}", `pgbouncer_pools{PGBOUNCER}`)))
 }
+
+// podDashboard shows the kubelets' container metrics for the pods that a job of the cluster scrapes. It avoids
+// container_spec_*, which kube-prometheus-stack drops, and does not need kube-state-metrics.
+func podDashboard() *dashboard.DashboardBuilder {
+	const (
+		inCluster  = ` and on (namespace, pod) up{job=~"pgha.*", scope="$scope", pod!=""}`
+		containers = `{container!~"|POD"}`
+		legend     = "{{pod}} {{container}}"
+	)
+	perContainer := func(expr string) string { return `sum by (pod, container) (` + expr + inCluster + `)` }
+	rate := func(metric string) string { return perContainer(`rate(` + metric + containers + `[RATE])`) }
+	network := func(metric string) string { return `sum by (pod) (rate(` + metric + `[RATE])` + inCluster + `)` }
+	return newDashboard("pods", "Kubernetes pods", "6h").
+		WithRow(row("CPU")).
+		WithPanel(graph("Cores in use", "none", query(legend, rate("container_cpu_usage_seconds_total"))).Span(12)).
+		WithPanel(graph("Periods throttled by the CPU limit", "percentunit", query(legend,
+			rate("container_cpu_cfs_throttled_periods_total")+` / `+rate("container_cpu_cfs_periods_total"))).
+			Span(12).NoValue("no CPU limit")).
+		WithRow(row("Memory")).
+		WithPanel(graph("Working set", "bytes", query(legend, perContainer("container_memory_working_set_bytes"+containers)))).
+		WithPanel(graph("Page cache", "bytes", query(legend, perContainer("container_memory_cache"+containers)))).
+		WithPanel(graph("Out-of-memory kills", "none", query(legend,
+			`round(`+perContainer(`increase(container_oom_events_total`+containers+`[RATE])`)+`)`))).
+		WithRow(row("Network")).
+		WithPanel(graph("Received", "Bps", query("{{pod}}", network("container_network_receive_bytes_total"))).Span(12)).
+		WithPanel(graph("Sent", "Bps", query("{{pod}}", network("container_network_transmit_bytes_total"))).Span(12))
+}

@@ -37,7 +37,9 @@ func main() {
 // generate returns the JSON of each dashboard by file name.
 func generate() (map[string][]byte, error) {
 	files := map[string][]byte{}
-	for _, builder := range []*dashboard.DashboardBuilder{clusterDashboard(), postgresDashboard(), backupDashboard(), proxyDashboard()} {
+	for _, builder := range []*dashboard.DashboardBuilder{
+		clusterDashboard(), postgresDashboard(), backupDashboard(), proxyDashboard(), podDashboard(),
+	} {
 		d, err := builder.Build()
 		if err != nil {
 			return nil, fmt.Errorf("could not build a dashboard: %w", err)

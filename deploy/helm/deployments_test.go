@@ -157,11 +157,11 @@ func TestKubeConvert_DeploymentsWork(t *testing.T) {
 	}
 }
 
-// writeValues returns the path of a new values file.
-func (r *release) writeValues(values string) string {
-	r.t.Helper()
-	path := filepath.Join(r.t.TempDir(), "values.yaml")
-	return r.must(path, os.WriteFile(path, []byte(values), 0o600))
+// writeValues returns the path of a new YAML file.
+func (n *namespace) writeValues(values string) string {
+	n.t.Helper()
+	path := filepath.Join(n.t.TempDir(), "values.yaml")
+	return n.must(path, os.WriteFile(path, []byte(values), 0o600))
 }
 
 // waitForImage waits until all pods of the release are ready and have only this image.

@@ -69,9 +69,10 @@ func operatorResources(t *testing.T, values, kind string) (out []operatorResourc
 
 func TestMonitoring_PrometheusReachesEveryEndpoint(t *testing.T) {
 	t.Parallel()
-	all := objects(t, withMonitoring)
+	const values = withMonitoring + "pooler: {enabled: true}\n"
+	all := objects(t, values)
 	var targets []string
-	for _, monitor := range operatorResources(t, withMonitoring, "PodMonitor") {
+	for _, monitor := range operatorResources(t, values, "PodMonitor") {
 		for _, endpoint := range monitor.Spec.PodMetricsEndpoints {
 			set := map[string]string{}
 			for _, r := range endpoint.Relabelings {
@@ -89,7 +90,8 @@ func TestMonitoring_PrometheusReachesEveryEndpoint(t *testing.T) {
 			targets = append(targets, fmt.Sprint(set["job"], ":", port))
 		}
 	}
-	if want := []string{"pgha:8008", "pgha-postgres:9187", "pgha-haproxy:7000"}; !slices.Equal(targets, want) {
+	// The dashboards select these jobs.
+	if want := []string{"pgha:8008", "pgha-postgres:9187", "pgha-pgbouncer:9127", "pgha-haproxy:7000"}; !slices.Equal(targets, want) {
 		t.Errorf("targets = %q, want %q", targets, want)
 	}
 }

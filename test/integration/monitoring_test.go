@@ -152,9 +152,11 @@ func (s *monitoringStack) waitNotification(alert, summary string) {
 	}))
 }
 
-// panelQueries returns the queries of all panels, with the variables replaced as Grafana would.
+// panelQueries returns the queries of all panels, with the variables replaced as Grafana would. It omits the dashboard
+// that needs kubelets, which TestKubeMonitoring_DashboardsHaveData covers.
 func (s *monitoringStack) panelQueries() (queries []string) {
 	files, _ := filepath.Glob(filepath.Join(deployDir, "grafana/dashboards/*.json"))
+	files = slices.DeleteFunc(files, func(file string) bool { return filepath.Base(file) == "pgha-pods.json" })
 	variables := strings.NewReplacer("$scope", s.Options.Scope, "$__rate_interval", "1m", "$__range", "1h")
 	for _, file := range files {
 		var dashboard struct {

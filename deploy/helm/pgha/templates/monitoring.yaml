@@ -4,7 +4,7 @@
 {{- /* The jobs and target labels are those that the alerts and dashboards select. */}}
 {{- $jobs := dict "member" (dict "agent" "pgha" "exporter" "pgha-postgres") }}
 {{- if .Values.proxy.enabled }}{{ $_ := set $jobs "proxy" (dict "metrics" "pgha-haproxy") }}{{ end }}
-{{- if .Values.pooler.enabled }}{{ $_ := set $jobs "pooler" (dict "pooler-metrics" "pgha-pooler") }}{{ end }}
+{{- if .Values.pooler.enabled }}{{ $_ := set $jobs "pooler" (dict "pooler-metrics" "pgha-pgbouncer") }}{{ end }}
 {{- range $component, $ports := $jobs }}
 ---
 apiVersion: monitoring.coreos.com/v1

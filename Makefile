@@ -25,8 +25,10 @@ STAGE := tools/stage.sh
 # For all packages: make race RACE_PKGS=./...
 RACE_PKGS ?= ./internal/election ./internal/agent/... ./internal/member ./internal/restapi/... ./internal/feature \
 	./internal/config/... ./internal/dcs ./internal/dcs/memory/...
+# The unit tests of these packages take minutes, mostly with real servers. `make ci` runs them and `make test` does not.
 # go test starts packages in the order given, so list the slowest first.
-LONGEST_PKGS := ./internal/postgres ./internal/fencer/daemon ./internal/dcs/etcd
+SLOW_PKGS := ./internal/postgres ./internal/dcs/etcd ./internal/fencer/daemon ./internal/dcs/etcdserver \
+	./internal/backup/repo ./test/model ./test/cluster
 SIM_PKGS := ./test/sim/...
 UNIT_PKGS := ./cmd/... ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go)))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
@@ -98,16 +100,16 @@ bench-dump: deps build-dump ## Compare a logical dump with pg_dump | gzip, and m
 	@$(STAGE) bench-dump go test $(DUMP_MODULE) -run '^$$' -bench . -benchtime 3x -timeout 30m .
 
 .PHONY: test
-test: deps build unit-and-sim integration-main ## Build, then run unit tests, a short simulation and the main scenarios (as root)
+test: deps build unit-and-sim integration-main ## Build, then run the fast unit tests, a short simulation and the main scenarios (as root)
 
 # The unit tests often wait for servers, so the simulation runs concurrently at the lowest priority.
 .PHONY: unit-and-sim
 unit-and-sim:
 	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim SEEDS=100 LONG_RUNS=0 TEST_ARGS='-run "TestFreshSeeds|TestScenarios"' >"$$log" 2>&1 & \
-	status=0; $(MAKE) unit || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
+	status=0; $(MAKE) unit-fast || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 .PHONY: ci
-ci: tidy-check check-gen lint lint-workflows docs race sim chart monitoring notifications ui-test stores kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
+ci: unit-slow tidy-check check-gen lint lint-workflows docs race sim chart monitoring notifications ui-test stores kube-smoke integration-rest ## Run the checks that CI adds to make test (as root)
 
 .PHONY: tidy
 tidy: ## Update go.mod and go.sum
@@ -141,9 +143,20 @@ vet: ## Run go vet on everything, integration tests included
 lint: ## Run golangci-lint at the version pinned in tools/go.mod, including the format check
 	@$(STAGE) lint $(LINT) run ./...
 
+# `make lint` runs vet. In go test, it would also analyze every dependency when the build cache is empty.
+UNIT = $(IN_MEMORY) $(STAGE) $@ go test -vet=off -p 4 -parallel 3 -timeout 8m $(TEST_ARGS)
+
 .PHONY: unit
-unit: ## Run the unit tests
-	@$(IN_MEMORY) $(STAGE) unit go test -p 4 -parallel 3 -timeout 8m $(TEST_ARGS) $(LONGEST_PKGS) $(UNIT_PKGS)
+unit: ## Run all unit tests
+	@$(UNIT) $(SLOW_PKGS) $(UNIT_PKGS)
+
+.PHONY: unit-fast
+unit-fast:
+	@$(UNIT) $(filter-out $(SLOW_PKGS),$(patsubst $(shell go list -m)/%,./%,$(shell go list -e $(UNIT_PKGS))))
+
+.PHONY: unit-slow
+unit-slow:
+	@$(UNIT) $(SLOW_PKGS)
 
 # deploy/helm is a separate module, so that the Kubernetes API types do not become dependencies of pgha.
 .PHONY: chart
@@ -158,7 +171,7 @@ race: ## Run the tests of RACE_PKGS with the race detector
 .PHONY: sim
 sim: ## Simulate whole clusters: the seed corpus, SEEDS new seeds and LONG_RUNS long runs, or one SEED
 	@PGHA_SIM_SEEDS='$(SEEDS)' PGHA_SIM_LONG_RUNS='$(LONG_RUNS)' PGHA_SIM_SEED='$(SEED)' PGHA_SIM_FIRST='$(FIRST)' \
-		$(STAGE) sim go test -v -count=1 -timeout 24h $(TEST_ARGS) $(SIM_PKGS) | \
+		$(STAGE) sim go test -vet=off -v -count=1 -timeout 24h $(TEST_ARGS) $(SIM_PKGS) | \
 		grep --line-buffered -Ev '^(=== (RUN|PAUSE|CONT|NAME)| *--- PASS|    [a-z]*_test\.go:[0-9]+: seed [0-9]+: [IL][-0-9])'
 
 .PHONY: check-model
@@ -167,7 +180,7 @@ check-model: ## Run the model checker, with up to STATES states per configuratio
 
 # Test clusters mostly wait, so more of them run at once than there are CPUs. The chaos tests run alone (-p 1), because
 # their clients keep up their load on a slow machine.
-INTEGRATION = $(IN_MEMORY) $(STAGE) --last $@ go test -tags integration -count=1 -p 1 -parallel 5 -timeout 40m
+INTEGRATION = $(IN_MEMORY) $(STAGE) --last $@ go test -vet=off -tags integration -count=1 -p 1 -parallel 5 -timeout 40m
 INTEGRATION_PKGS := ./test/chaos ./test/integration
 
 .PHONY: integration-main

@@ -83,7 +83,8 @@ func (s *servers) testRBAC(t *testing.T) {
 	role(http.MethodPost, "roles", `"get"`)
 	s.api(t, http.MethodPost, rbac+"rolebindings", `{"metadata": {"name": "member"}, "subjects": [{"kind": "User", "name": "member"}],
 		"roleRef": {"kind": "Role", "name": "member"}}`)
-	for _, step := range []struct{ missing, next string }{{"create", `"get", "create"`}, {"update", `"get", "create", "update"`}} {
+	// The Lease is created with PUT, for which the API server checks update before create.
+	for _, step := range []struct{ missing, next string }{{"update", `"get", "update"`}, {"create", `"get", "create", "update"`}} {
 		s.eventually(t, "an error that names the verb "+step.missing, func(ctx context.Context) error {
 			if err := acquire(ctx, store); !strings.Contains(fmt.Sprint(err), "cannot "+step.missing) {
 				return fmt.Errorf("got %w", err)

@@ -1,6 +1,6 @@
 # Builds and tests pgha. Run `make` for a list of targets.
 #
-# `make test` and `make demo` install what they need on Debian 12 with Go.
+# `make test` and `make demo` install what they need on Debian 12 or 13, or on Ubuntu, with Go.
 
 SHELL := /bin/bash
 .SHELLFLAGS := -eu -o pipefail -c
@@ -14,6 +14,21 @@ export PATH := $(PATH):/usr/local/go/bin:/usr/local/sbin:/usr/sbin:/sbin
 # The build, the tests and the linter use the same flags, so that they share the build cache.
 export GOFLAGS := -trimpath -buildvcs=false -ldflags=-w
 export CGO_ENABLED := 0
+
+# STACK=bookworm, trixie or testing runs a target with the programs of that Debian release, in a cached root (see
+# tools/stack.sh). For the container targets it selects the base image instead. Targets that need several versions of
+# PostgreSQL do not install them on the host.
+CONTAINER_TARGETS := image-test package-test kube kube-smoke kube-figures
+STACK ?= $(or $(PGHA_STACK),$(if $(filter versions upgrade-test minor-upgrade ci-current,$(MAKECMDGOALS)),testing))
+ROOT_GOALS := $(filter-out $(CONTAINER_TARGETS) help,$(MAKECMDGOALS))
+
+ifneq ($(and $(ROOT_GOALS),$(filter-out $(PGHA_STACK),$(STACK))),)
+
+.PHONY: $(MAKECMDGOALS)
+$(MAKECMDGOALS):
+	@$(if $(filter $@,$(ROOT_GOALS)),tools/stack.sh $(STACK) make,$(MAKE)) $@
+
+else
 
 VERSION := $(shell tools/version.sh)
 COMMANDS := pgha-agent pghactl
@@ -50,12 +65,12 @@ STATES ?= 1000000
 test-list = $(shell grep -o '^Test[A-Za-z0-9_]*' test/integration/$(1).txt | paste -sd '|')
 MAIN := $(call test-list,main)
 LONG := $(call test-list,long)
-# PG=17 runs any target that starts servers with that version of PostgreSQL instead of the installed one. The backup
-# tests then need a pgBackRest that supports it.
+# PG=19 selects a major version of PostgreSQL. The default is that of the system or the STACK.
 PG ?=
-ifneq ($(PG),)
-export PGHA_PG_BIN := $(or $(shell tools/postgres.sh $(PG)),$(error no PostgreSQL $(PG)))/$(PG)/bin
+ifneq ($(and $(ROOT_GOALS),$(PG)$(PGHA_STACK)),)
+export PGHA_PG_BIN := $(or $(shell tools/postgres.sh --install $(PG)),$(error could not provide PostgreSQL $(PG)))
 endif
+export STACK PG
 BENCH_ARGS ?=
 # make chaos MINUTES=30 MODE=quorum SEED=7 injects random faults into a real cluster.
 MINUTES ?= 10
@@ -91,7 +106,8 @@ build-dump: ## Build bin/pgha-dump, which logical dumps need
 		-ldflags '-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$(VERSION)' -o $(CURDIR)/bin/ .
 
 .PHONY: dumps
-dumps: deps build-dump ## Test logical dumps with emulators of S3, Google Cloud Storage and Azure (as root; needs npm)
+dumps: build-dump ## Test logical dumps with emulators of S3, Google Cloud Storage and Azure (as root; needs npm)
+	@tools/deps.sh dumps >/dev/null
 	@azurite=$$(tools/azurite.sh); PATH=$$azurite:$$PATH $(STAGE) dumps go test $(DUMP_MODULE) -count=1 -timeout 20m .
 
 # Run this on an idle machine.
@@ -251,25 +267,28 @@ bench-routing: deps build ## Measure the delay that HAProxy adds to a role chang
 .PHONY: versions
 versions: build ## Test failover with each PostgreSQL version from 14 to 18 (as root)
 	@tools/deps.sh
-	@dir=$$(tools/postgres.sh); $(IN_MEMORY) PGHA_VERSIONS=$$dir $(STAGE) --last versions \
+	@tools/postgres.sh --install 14 15 16 17 18 19 >/dev/null
+	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) --last versions \
 		go test -tags 'integration interop' -count=1 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: minor-upgrade
 minor-upgrade: deps build ## Test a rolling upgrade from PostgreSQL 17.9 to 17.10 under load; needs micromamba (as root)
-	@dir=$$(tools/postgres.sh 17.9 17.10)/minor; $(IN_MEMORY) PGHA_MINORS="$$dir/17.9 $$dir/17.10" $(STAGE) --last minor-upgrade \
+	@bins=$$(tools/postgres.sh --install 17.9 17.10); $(IN_MEMORY) PGHA_MINORS="$${bins//\/bin/}" $(STAGE) --last minor-upgrade \
 		go test -tags 'integration interop' -count=1 -timeout 15m -run '^TestMinorUpgrade_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: upgrade-test
 upgrade-test: build ## Upgrade from PostgreSQL 15 to 18, interrupted at every step; needs micromamba (as root)
 	@tools/deps.sh upgrade
-	@dir=$$(tools/postgres.sh 14 15 18); $(IN_MEMORY) PGHA_VERSIONS=$$dir $(STAGE) --last upgrade-test \
+	@tools/postgres.sh --install 14 15 18 19 >/dev/null
+	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) --last upgrade-test \
 		go test -tags 'integration upgrades' -count=1 -parallel 2 -timeout 40m -run '^TestMajorUpgrade_' -v $(TEST_ARGS) ./test/integration
 
 # make bench-upgrade UPGRADE_MB=100 UPGRADE_TABLES=50 uses less data than the default of 1 GB in 1,000 tables.
 .PHONY: bench-upgrade
 bench-upgrade: build ## Measure the write outage of a major upgrade through the pooler; needs micromamba (as root)
 	@tools/deps.sh
-	@dir=$$(tools/postgres.sh 15 18); PGHA_VERSIONS=$$dir UPGRADE_MB=$(UPGRADE_MB) UPGRADE_TABLES=$(UPGRADE_TABLES) \
+	@tools/postgres.sh --install 15 18 >/dev/null
+	@PGHA_VERSIONS=/usr/lib/postgresql UPGRADE_MB=$(UPGRADE_MB) UPGRADE_TABLES=$(UPGRADE_TABLES) \
 		go test -tags 'integration upgrades bench' -count=1 -timeout 20m -run '^TestBench_MajorUpgrade' -v $(TEST_ARGS) ./test/integration
 
 # make acceptance PATRONI_REPO=DIR FEATURES='recovery standby_cluster' JOBS=2
@@ -438,3 +457,5 @@ lint-workflows: ## Check the GitHub workflows with actionlint
 vulncheck: ## Check the programs against the Go vulnerability database (needs network access)
 	@$(STAGE) vulncheck $(call ci-tool,govulncheck) ./cmd/...
 	@$(STAGE) vulncheck-dump $(call ci-tool,govulncheck) $(DUMP_MODULE) .
+
+endif # STACK

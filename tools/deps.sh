@@ -1,25 +1,26 @@
 #!/usr/bin/env bash
 # Installs the missing dependencies of the tests and the demo.
 #
-#     tools/deps.sh [interop|acceptance|image|kube|monitoring|notifications|upgrade|zookeeper]
+#     tools/deps.sh [acceptance|docs|dumps|image|interop|kube|monitoring|notifications|stack|ui|upgrade|zookeeper]
 #
-# The script installs packages only as root on Debian 12. Elsewhere it lists the requirements. It starts no daemon and
-# changes no existing service, because the tests start PostgreSQL and etcd themselves.
+# The script installs packages only as root on Debian and Ubuntu. Elsewhere it lists what is missing. It starts no daemon
+# and changes no existing service, because the tests start PostgreSQL and etcd themselves.
 set -euo pipefail
 
-# Format: package|program or file that shows it is installed|purpose
+# Format: package|programs or files, any of which shows that it is installed|purpose
 readonly NEEDED='
-postgresql-15|/usr/lib/postgresql/15/bin/postgres|the database server
-postgresql-client-15|/usr/lib/postgresql/15/bin/pg_basebackup|pg_basebackup, pg_rewind, psql
+postgresql|postgres|the database server, with pg_basebackup, pg_rewind and psql
 etcd-server|etcd|the consensus store
 haproxy|haproxy|routing clients to the primary
 pgbouncer|pgbouncer|connection pooling
 pgbackrest|pgbackrest|backups and WAL archiving
+procps|pgrep|finding processes
+openssl|openssl|certificates
 iproute2|ip|network namespaces for members
 iptables|iptables|dropping and resetting connections
 strace|strace|injecting disk delays and errors
-libfaketime|/usr/lib/*/faketime/libfaketime.so.1|simulating clock jumps
-ca-certificates|/etc/ssl/certs/ca-certificates.crt|fetching Go modules
+libfaketime|/usr/lib*/faketime/libfaketime.so.1 /usr/lib/*/faketime/libfaketime.so.1|simulating clock jumps
+ca-certificates|/etc/ssl/certs/ca-certificates.crt /etc/pki/tls/certs/ca-bundle.crt|fetching Go modules
 git|git|determining the build version
 make|make|running the build
 gcc|gcc|the race detector
@@ -47,7 +48,6 @@ rsync|rsync|restoring Barman backups
 # Additional packages for `tools/deps.sh acceptance`.
 readonly ACCEPTANCE='
 python3-behave|behave|Patroni'"'"'s acceptance tests
-openssl|openssl|certificates for the acceptance tests
 '
 # Additional packages for `tools/deps.sh image`.
 readonly IMAGE='
@@ -56,7 +56,6 @@ runc|runc|starting containers
 netavark|/usr/lib/podman/netavark|container networking
 aardvark-dns|/usr/lib/podman/aardvark-dns|DNS for containers
 podman-compose|podman-compose|running the Compose file
-debootstrap|debootstrap|building a base image without a registry
 '
 # Additional packages for `tools/deps.sh kube`.
 readonly KUBE='
@@ -64,8 +63,6 @@ containerd|containerd|the container runtime of the Kubernetes nodes
 containernetworking-plugins|/usr/lib/cni/bridge|pod networking
 catatonit|catatonit|PID 1 of nodes and pod sandboxes
 ipset|ipset|NetworkPolicy enforcement
-openssl|openssl|certificates for the API server
-procps|pgrep|finding the processes of a node
 '
 # Additional packages for `tools/deps.sh monitoring`.
 readonly MONITORING='
@@ -84,6 +81,15 @@ chromium|chromium|the browser tests
 fonts-inter|/usr/share/fonts/*/inter|the font of the screenshots
 npm|npm|downloading axe-core
 '
+# Additional packages for `tools/deps.sh dumps`.
+readonly DUMPS='
+npm|npm|downloading the emulator of Azure Blob Storage
+'
+# Packages for `tools/deps.sh stack`, which needs no others.
+readonly STACK_ROOT='
+debootstrap|debootstrap|building a root file system of another Debian release
+debian-archive-keyring|/usr/share/keyrings/debian-archive-keyring.gpg|verifying its packages
+'
 # Packages for `tools/deps.sh docs`, which needs no others.
 readonly DOCS='
 mkdocs|mkdocs|building the documentation site
@@ -96,11 +102,17 @@ readonly POLICY=/usr/sbin/policy-rc.d
 readonly POLICY_SAVED=$POLICY.before-pgha
 readonly NO_MAIN_CLUSTER=/etc/postgresql-common/createcluster.d/pgha-no-main-cluster.conf
 
-present() { # program, file or glob
-    case $1 in
-        /*) compgen -G "$1" >/dev/null ;;
-        *) command -v "$1" >/dev/null ;;
-    esac
+present() { # programs, files or globs, separated by spaces
+    local marker markers
+    read -ra markers <<<"$1"
+    for marker in "${markers[@]}"; do
+        case $marker in
+            postgres) "$(dirname "$0")/postgres.sh" >/dev/null 2>&1 ;;
+            /*) compgen -G "$marker" >/dev/null ;;
+            *) command -v "$marker" >/dev/null ;;
+        esac && return
+    done
+    return 1
 }
 
 report() { printf '  %-22s %s\n' "$1" "$2"; }
@@ -142,10 +154,13 @@ apt_install() {
 }
 
 install_packages() { # package...
+    # Another make may be installing packages, too.
+    exec {lock}>/var/cache/pgha-deps.lock
+    flock "$lock"
     block_service_starts
     apt-get update -q </dev/null
     case " $* " in
-        *" postgresql-15 "*)
+        *" postgresql "*)
             # The package creates a default cluster unless this is disabled first.
             apt_install postgresql-common
             mkdir -p "$(dirname "$NO_MAIN_CLUSTER")"
@@ -156,17 +171,12 @@ install_packages() { # package...
     local package service
     for package in "$@"; do
         case $package in
-            postgresql-15) service=postgresql ;;
             etcd-server) service=etcd ;;
-            haproxy) service=haproxy ;;
-            containerd) # has a systemd unit but no init script
-                ! command -v systemctl >/dev/null || systemctl disable containerd
-                continue
-                ;;
-            patroni | pgbouncer | prometheus*) service=$package ;;
+            containerd | haproxy | patroni | pgbouncer | postgresql | prometheus*) service=$package ;;
             *) continue ;;
         esac
-        update-rc.d "$service" disable # also disables the systemd unit if systemctl is installed
+        [ ! -e "/etc/init.d/$service" ] || update-rc.d "$service" disable
+        ! command -v systemctl >/dev/null || systemctl disable --quiet "$service" || true
     done
 }
 
@@ -181,8 +191,12 @@ main() {
         monitoring) needed+=$MONITORING ;;
         upgrade) needed+=$UPGRADE ;;
         ui) needed+=$UI ;;
+        dumps) needed+=$DUMPS ;;
         docs) needed=$DOCS ;;
+        stack) needed=$STACK_ROOT ;;
         kube) needed+=$IMAGE$KUBE ;;
+        '') ;;
+        *) echo "$0: unknown group of packages: $1" >&2 && exit 2 ;;
     esac
     while IFS='|' read -r package marker purpose; do
         [ -n "$package" ] || continue
@@ -194,12 +208,13 @@ main() {
     done <<<"$needed"
 
     if [ "${#missing[@]}" -gt 0 ]; then
-        local release
-        release=$(. /etc/os-release 2>/dev/null && echo "${ID:-}-${VERSION_ID:-}" || true)
-        if [ "$release" != debian-12 ]; then
-            echo 'Automatic installation is supported only on Debian 12. Install the equivalents of these packages:' >&2
-            printf '%s\n' "$needed" | awk -F '|' 'NF {printf "  %-22s %s\n", $1, $3}' >&2
-            echo "Missing: ${missing[*]}" >&2
+        local system
+        system=$(. /etc/os-release 2>/dev/null && echo "${ID:-}" || true)
+        if [ "$system" != debian ] && [ "$system" != ubuntu ]; then
+            echo 'Packages are installed automatically only on Debian and Ubuntu. Install the equivalents of:' >&2
+            for package in "${missing[@]}"; do
+                report "$package" "$(awk -F '|' -v p="$package" '$1 == p {print $3; exit}' <<<"$needed")" >&2
+            done
             exit 1
         fi
         if [ "$(id -u)" -ne 0 ]; then

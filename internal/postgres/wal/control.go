@@ -91,31 +91,28 @@ const (
 	ctlMaxSize       = 512
 )
 
-// PostgreSQL 19 has a longer checkpoint record before ctlMinRecovery, and the size of an SLRU segment before
-// ctlWALBlockSize. This layout is that of the development sources, and has not been compared with a released server. A
-// file with another layout fails the checks of the checksum or of the floating-point format.
-const (
-	ctlFirst19, ctlLast19            = 1900, 1999
-	ctlCheckpointGrowth, ctlSLRUSize = 8, 4
-)
+// controlVersion19 is the pg_control_version of PostgreSQL 19.
+const controlVersion19 = 1905
 
 // controlOffset translates an offset of PostgreSQL 18 for a pg_control_version.
 func controlOffset(version uint32, offset int) int {
 	switch {
-	case version < ctlFirst19 || offset < ctlMinRecovery:
+	case version != controlVersion19 || offset < ctlMinRecovery:
 		return offset
-	case offset < ctlWALBlockSize:
-		return offset + ctlCheckpointGrowth
+	case offset < ctlWALBlockSize: // after the longer checkpoint record
+		return offset + 8
+	case offset < ctlChecksums: // after slru_pages_per_segment
+		return offset + 12
 	}
-	return offset + ctlCheckpointGrowth + ctlSLRUSize
+	return offset + 16 // after data_checksum_version_init
 }
 
 // controlCRCOffset returns the offset of the checksum for a pg_control_version, or false if the version is unknown.
 func controlCRCOffset(version uint32) (int, bool) {
-	switch {
-	case version == 1201, version == 1300, version == 1700: // PostgreSQL 12; 13 to 16; 17
+	switch version {
+	case 1201, 1300, 1700: // PostgreSQL 12; 13 to 16; 17
 		return 288, true
-	case version == 1800, version >= ctlFirst19 && version <= ctlLast19: // PostgreSQL 18 added default_char_signedness
+	case 1800, controlVersion19: // PostgreSQL 18 added default_char_signedness
 		return controlOffset(version, 292), true
 	}
 	return 0, false
@@ -160,10 +157,6 @@ func parseControl(b []byte) (ControlData, error) {
 		return ControlData{}, fmt.Errorf("%w: file is too short (%d bytes)", ErrControl, len(b))
 	}
 	if crc32.Checksum(b[:at], crc32.MakeTable(crc32.Castagnoli)) != le.Uint32(b[at:]) {
-		if version >= ctlFirst19 {
-			return ControlData{}, fmt.Errorf("%w: %w: pgha may not support the layout of version %d, which is untested",
-				ErrControl, errTorn, version)
-		}
 		return ControlData{}, fmt.Errorf("%w: %w", ErrControl, errTorn)
 	}
 	field := func(offset int) []byte { return b[controlOffset(version, offset):] }
@@ -188,7 +181,7 @@ func parseControl(b []byte) (ControlData, error) {
 		MaxLocksPerXact:        num(ctlMaxLocks),
 		WALBlockSize:           le.Uint32(field(ctlWALBlockSize)),
 		WALSegmentSize:         le.Uint32(field(ctlWALSegSize)),
-		DataChecksums:          le.Uint32(field(ctlChecksums)) == 1, // higher values mean that they are being switched
+		DataChecksums:          le.Uint32(field(ctlChecksums)) == 1,
 	}, nil
 }
 

@@ -4,13 +4,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -24,6 +23,9 @@ func controlText(t *testing.T, dataDir string) map[string]string {
 		"\n") {
 		if k, v, ok := strings.Cut(line, ":"); ok {
 			m[k] = strings.TrimSpace(v)
+			if lsn, err := election.ParseLSN(m[k]); err == nil { // PostgreSQL 19 prints leading zeros
+				m[k] = lsn.String()
+			}
 		}
 	}
 	return m
@@ -131,33 +133,6 @@ func TestReadControl_RejectsCorruptFile(t *testing.T) {
 		}
 		if c, err := ReadControl(pg.DataDir); !errors.Is(err, ErrControl) {
 			t.Errorf("%s: %+v, %v", name, c, err)
-		}
-	}
-}
-
-// No build of PostgreSQL 19 is available, so this test inserts its new fields into the file of an older version.
-func TestParseControl_Version19(t *testing.T) {
-	t.Parallel()
-	pg := pgtest.Start(t)
-	pg.Stop()
-	old, err := os.ReadFile(filepath.Join(pg.DataDir, "global", "pg_control"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	binary.LittleEndian.PutUint64(old[ctlMinRecovery:], 0x3000148)
-	build := func(version uint32, checkpointGrowth, slru int) []byte {
-		b := slices.Concat(old[:128], make([]byte, checkpointGrowth), old[128:224], make([]byte, slru), old[224:292])
-		binary.LittleEndian.PutUint32(b[ctlVersion:], version)
-		b = binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, crc32.MakeTable(crc32.Castagnoli)))
-		return append(b, make([]byte, ctlMaxSize-len(b))...)
-	}
-	want, err := parseControl(build(1800, 0, 0))
-	if got, err2 := parseControl(build(1902, 8, 4)); err != nil || err2 != nil || got != want {
-		t.Errorf("got %+v, %v\nwant %+v, %v", got, err2, want, err)
-	}
-	for _, other := range [][2]int{{0, 0}, {8, 8}, {0, 12}} {
-		if got, err := parseControl(build(1902, other[0], other[1])); !errors.Is(err, ErrControl) {
-			t.Errorf("layout %v: got %+v, %v", other, got, err)
 		}
 	}
 }

@@ -34,7 +34,9 @@ const (
 
 	flagContinuation = 0x0001
 	flagLongHeader   = 0x0002
-	flagOverwrite    = 0x0008
+
+	// magic18 is XLOG_PAGE_MAGIC of PostgreSQL 18. It grows with every major version.
+	magic18 = 0xD118
 
 	rmgrXLOG = 0
 	rmgrXact = 1
@@ -233,6 +235,15 @@ func (r *Reader) Continues(at election.LSN) bool {
 	return err == nil && prev.End == at
 }
 
+// overwriteFlag returns XLP_FIRST_IS_OVERWRITE_CONTRECORD for a page magic. PostgreSQL 19 gave it the bit of a flag
+// that older versions set on most pages.
+func overwriteFlag(magic uint16) uint16 {
+	if magic > magic18 {
+		return 0x0004
+	}
+	return 0x0008
+}
+
 // continued moves past the header of the next page of a record that has left bytes remaining.
 func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, err error) {
 	p, header, err := r.page(at)
@@ -241,7 +252,7 @@ func (r *Reader) continued(at, left uint64) (pageAt, pos uint64, page []byte, er
 	}
 	le := binary.LittleEndian
 	info := le.Uint16(p[2:])
-	if info&flagOverwrite != 0 {
+	if info&overwriteFlag(le.Uint16(p)) != 0 {
 		return 0, 0, nil, &overwrittenError{Next: election.LSN(at)}
 	}
 	if info&flagContinuation == 0 || uint64(le.Uint32(p[16:])) != left {

@@ -21,8 +21,8 @@ jobs:
   test:
     uses: ./.github/workflows/test.yml
 
-  vulncheck:
-    uses: ./.github/workflows/vulncheck.yml
+  check:
+    uses: ./.github/workflows/release-check.yml
 
   dist:
     name: Packages and chart
@@ -42,7 +42,6 @@ jobs:
         run: |
           : "${IMAGE:?set the repository variable IMAGE_REPOSITORY}"
           test "v$(tools/version.sh)" = "$GITHUB_REF_NAME"
-      - run: .github/in-debian.sh make deps package-test
       - run: make dist
       - name: Package the chart
         run: |
@@ -59,7 +58,7 @@ jobs:
 
   image:
     name: Images for ${{ matrix.arch }}
-    needs: [test, vulncheck, dist]
+    needs: [test, check, dist]
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     permissions:

@@ -14,31 +14,21 @@ concurrency:
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
-  quick:
-    name: Quick checks (no root, no PostgreSQL)
+  gate:
+    name: ${{ matrix.name }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 30
-    steps:
-      - uses: actions/checkout@v5
-        with:
-          persist-credentials: false
-      - uses: actions/setup-go@v6
-        with:
-          go-version: "1.26"
-          check-latest: true
-          cache-dependency-path: "**/go.sum"
-      - run: make build tidy-check check-gen lint-workflows
-      - run: go test ./internal/election/... ./internal/member/... ./internal/config/... ./internal/setup/...
-      - run: make sim SEEDS=100
-
-  full:
-    name: All tests
-    runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 90
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          - {name: Ubuntu, command: make test}
+          - {name: Debian 13, command: make test STACK=trixie}
+          - {name: All checks, command: STACK=bookworm .ci/run}
     steps:
       - uses: actions/checkout@v5
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: mamba-org/setup-micromamba@v2
-      - run: .github/in-debian.sh .ci/run
+      - uses: ./.github/setup
+      - run: sudo env "PATH=$PATH" ${{ matrix.command }}

@@ -51,8 +51,8 @@ func runs() int {
 	return max(n, 1)
 }
 
-// TestFigures measures the outage that clients see for each fault. `make kube-figures` runs it; use an idle machine.
-func TestFigures(t *testing.T) {
+// TestBench_Faults measures the outage that clients see for each fault. `make bench NAME=kube` runs it; use an idle machine.
+func TestBench_Faults(t *testing.T) {
 	r := newRelease(t, "figures")
 	f := &figures{}
 	defer func() { fmt.Println(f) }()

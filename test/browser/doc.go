@@ -1,3 +1,3 @@
 // Package browser tests the web UI in Chromium against real clusters. Run it with `make ui-test`, as root. The same
-// package has the UI's benchmarks (`make bench-ui`) and takes the screenshots of the README (`make screenshots`).
+// package has the UI's benchmarks (`make bench NAME=ui`) and takes the screenshots of the README (`make screenshots`).
 package browser

@@ -110,5 +110,5 @@ func (r *result) publish(root string) error {
 	}
 	page := fmt.Sprintf("%s\n- Date: %s\n- Machine: %s\n- Version of the embedded etcd: %s\n- Command: `%s`",
 		r.sections(benchreport.Table.Markdown), r.Started.Format(time.DateOnly), r.Machine, r.Etcd, r.Command)
-	return benchreport.Replace(filepath.Join(root, "docs", "performance.md"), "make bench-fleet", page)
+	return benchreport.Replace(filepath.Join(root, "docs", "performance.md"), "make bench NAME=fleet", page)
 }

@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// These measurements report ratios and assert no speed. Run them on an idle machine with make bench-restore.
+// These measurements report ratios and assert no speed. Run them on an idle machine with make bench NAME=restore.
 // PGHA_BENCH_RUNS sets the number of runs, and PGHA_BENCH_MB the size of the database to restore.
 
 func benchSetting(name string, fallback int) int {

@@ -1,0 +1,66 @@
+# The benchmarks: make bench NAME=restore. The Makefile includes this file. Run them as root on an idle machine.
+
+BENCH_ARGS ?=
+BENCH_TEST = go test -vet=off -count=1 -timeout 60m -v $(TEST_ARGS)
+BENCHMARKS := $(shell sed -n 's|^bench/\([a-z-]*\):.*|\1|p' test/bench.mk)
+
+.PHONY: bench $(addprefix bench/,$(BENCHMARKS))
+bench: $(filter $(addprefix bench/,$(BENCHMARKS)),bench/$(NAME)) ## Compare with Patroni, or run the benchmark NAME; NAME=list shows all
+ifeq ($(filter $(NAME),$(BENCHMARKS)),)
+	@[ '$(NAME)' = list ] || echo 'unknown benchmark NAME=$(NAME); use one of:'
+	@sed -n 's|^bench/\([a-z-]*\):.*## |\1\t|p' test/bench.mk | awk -F '\t' '{printf "  %-12s %s\n", $$1, $$2}'
+	@[ '$(NAME)' = list ]
+endif
+
+bench/patroni: build ## Outages and idle cost against Patroni; updates docs/performance.md and the README
+	@tools/deps.sh interop >/dev/null
+	@$(STAGE) --last bench go run ./test/bench $(BENCH_ARGS)
+
+bench/tls: deps build ## Switchover and quorum failover with and without TLS
+	@$(STAGE) --last bench go run ./test/bench -compare-tls $(BENCH_ARGS)
+
+bench/stores: build ## Outages and idle cost on etcd, the Kubernetes API and ZooKeeper
+	@$(OTHER_STORES) go run ./test/bench -compare-stores $(BENCH_ARGS)
+
+bench/fleet: deps build ## Up to 3,000 clusters on one etcd; updates docs/performance.md
+	@$(STAGE) --last bench go run ./test/fleet $(BENCH_ARGS)
+
+bench/role-change: deps build ## The recorded phases of role changes against the outage that a client sees
+	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_RoleChange' ./test/integration
+
+bench/routing: deps build ## The delay that HAProxy adds to a role change, with the shipped and with polling checks
+	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Routing' ./test/integration
+
+# The data must be on a disk, so this target does not use /dev/shm. Each unit of SCALE is 15 MB.
+SCALE ?= 40
+bench/prewarm: deps build ## How soon pgbench is back at 90% after a switchover, with and without pgha.prewarm
+	@PGHA_SCALE=$(SCALE) $(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Prewarm' ./test/integration
+
+bench/syncfs: deps ## A crash restart on a file system that another program has written to
+	@$(STAGE) --last bench tools/bench-syncfs.sh $(BENCH_ARGS)
+
+bench/archive: deps build ## A failover with a hung backup repository against one without archiving
+	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_HungRepository' ./test/integration
+
+bench/restore: deps build ## A restore against a switchover and against pgBackRest alone
+	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_Restore' ./test/integration
+
+bench/dump: deps build-dump ## A logical dump against pg_dump | gzip, and its memory at two sizes
+	@$(STAGE) bench go test $(DUMP_MODULE) -run '^$$' -bench . -benchtime 3x -timeout 30m .
+
+# UPGRADE_MB=100 UPGRADE_TABLES=50 uses less data than the default of 1 GB in 1,000 tables.
+bench/upgrade: build ## The write outage of a major upgrade through the pooler
+	@tools/postgres.sh --install 15 18 19 >/dev/null
+	@PGHA_VERSIONS=/usr/lib/postgresql UPGRADE_MB=$(UPGRADE_MB) UPGRADE_TABLES=$(UPGRADE_TABLES) \
+		$(BENCH_TEST) -tags 'integration upgrades bench' -run '^TestBench_MajorUpgrade' ./test/integration
+
+bench/doctor: deps build ## pghactl doctor, on a healthy cluster and with a frozen member
+	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Doctor' ./test/integration
+
+bench/ui: build ## The web UI: page size, delay of a role change, effect on health checks and on etcd
+	@tools/deps.sh ui >/dev/null
+	@PGHA_BIN=$(CURDIR)/bin $(BROWSER_TEST) -tags bench -run '^TestBench' -v . $(BENCH_ARGS)
+
+RUNS ?= 5
+bench/kube: kube-image ## The outage that clients see for each fault on Kubernetes, RUNS=5 times
+	@PGHA_RUNS='$(RUNS)' $(STAGE) --last bench $(KUBE_TEST) -timeout 4h -run '^TestBench_|CPULimit' $(TEST_ARGS) .

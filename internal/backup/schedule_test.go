@@ -346,24 +346,25 @@ func TestSchedule_CanceledBackupIsNotRepeated(t *testing.T) {
 	})
 }
 
-func TestSchedule_WaitsForWritableRepositoryAndGate(t *testing.T) {
+func TestSchedule_WaitsForGateButNotForWriteTest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		w.probe, w.gate = errors.New("access denied"), errors.New("another cluster")
+		w.probe, w.gate = errors.New("invalid command"), errors.New("another cluster")
 		w.start("a")
-		w.after(time.Minute)
+		w.after(2 * time.Minute)
+		w.with(func() { w.gate = nil })
+		w.after(time.Minute, "full a 00:02")
 		w.wantProblems("backup_repository_unwritable")
 		w.with(func() { w.probe = nil })
 		w.after(time.Minute)
-		w.with(func() { w.gate = nil })
-		w.after(time.Minute, "full a 00:02")
+		w.wantProblems("")
 	})
 }
 
 func TestSchedule_OtherJob(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, nil)
-		w.probe = errors.New("access denied") // does not affect other jobs
+		w.gate = errors.New("another cluster") // does not affect other jobs
 		a := w.start("a", func(host *feature.Host, m *Manager) {
 			host.AddOperation(feature.Operation{Kind: "dump", Run: func(context.Context, feature.Env, *feature.Execution) (any, error) {
 				w.with(func() { w.runs = append(w.runs, time.Now().UTC().Format("15:04")) })

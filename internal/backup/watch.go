@@ -60,13 +60,13 @@ func (m *Manager) canWrite(tool repo.Tool) bool {
 }
 
 // watchTool keeps the tool's configuration file current, and checks that this member could archive WAL. It runs on
-// every member, so that a missing program or credential shows before a failover.
+// every member, so that a missing program or credential shows before a failover. Backups do not depend on the result.
 func (m *Manager) watchTool(ctx context.Context, env feature.Env) error {
 	var checked repo.Tool
 	var next time.Time
 	for {
 		if tool := m.Tool(); tool != checked || tool != nil && time.Now().After(next) {
-			env.Problems.Set("tool", m.checkTool(ctx, tool)...)
+			env.Problems.Set("tool", m.checkTool(ctx, tool, env.Member.State().Running)...)
 			checked, next = tool, time.Now().Add(recheckInterval)
 		}
 		if !sleep(ctx, tick) {
@@ -75,7 +75,7 @@ func (m *Manager) watchTool(ctx context.Context, env feature.Env) error {
 	}
 }
 
-func (m *Manager) checkTool(ctx context.Context, tool repo.Tool) []problem.Problem {
+func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) []problem.Problem {
 	if tool == nil {
 		return nil
 	}
@@ -86,8 +86,8 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool) []problem.Probl
 			"pgha.backup: %v, so this member cannot archive WAL or take backups as the leader", err).
 			WithRemedy("install %s on this member", tool.Name())}
 	}
-	// The repository of a standby cluster may be read-only.
-	if !server.MayLead || server.StandbyCluster || err == nil && m.canWrite(tool) {
+	// The repository of a standby cluster may be read-only. A member whose server is not running may have no data yet.
+	if !server.MayLead || server.StandbyCluster || err == nil && (m.canWrite(tool) || !running) {
 		return nil
 	}
 	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
@@ -178,7 +178,7 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 			set(repoStatus{}, problem.New(problem.BackupRestartRequired,
 				"WAL archiving and backups begin when PostgreSQL is restarted, because archive_mode has changed").
 				WithRemedy("run pghactl restart --pending"))
-		case !m.canWrite(tool) || !env.Member.State().Writable || server.Timeline == 0:
+		case tool == nil || !env.Member.State().Writable || server.Timeline == 0:
 			next = time.Time{}
 			set(repoStatus{})
 		case time.Now().After(next):
@@ -220,6 +220,9 @@ func (m *Manager) inspect(
 		return repoStatus{}, nil
 	}
 	unusable := func(err error) (repoStatus, []problem.Problem) {
+		if errors.Is(err, repo.ErrNotInstalled) { // checkTool reports this
+			return repoStatus{}, nil
+		}
 		remedy := "check the repository and pgha.backup"
 		if errors.Is(err, repo.ErrOtherSystem) {
 			remedy = "choose another location or stanza in pgha.backup; after pg_upgrade, run pgbackrest stanza-upgrade"

@@ -1,12 +1,13 @@
 package repo
 
 import (
-	"os"
-	"path/filepath"
+	"context"
+	"fmt"
+	"strconv"
+	"sync"
+	"syscall"
 	"testing"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -16,15 +17,21 @@ func TestPgBackRest_WaitsForLock(t *testing.T) {
 	t.Parallel()
 	f := newFixture(t, pgBackRestIn(pgtest.Dir(t)))
 	must(t, f.Init(t.Context()))
-	lock, err := os.Create(filepath.Join(f.local.Dir, "lock", "main-backup.lock"))
+	// With the archiver frozen, a backup waits for its WAL and holds the lock.
+	archiver, err := strconv.Atoi(f.server.SQL(t, "SELECT pid FROM pg_stat_activity WHERE backend_type = 'archiver'"))
 	must(t, err)
-	defer lock.Close()
-	pgtest.Chown(t, lock.Name())
-	must(t, unix.Flock(int(lock.Fd()), unix.LOCK_EX))
+	must(t, syscall.Kill(archiver, syscall.SIGSTOP))
+	defer func() { _ = syscall.Kill(archiver, syscall.SIGCONT) }()
+	var backup sync.WaitGroup
+	defer backup.Wait()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	backup.Go(func() { _ = f.Backup(ctx, BackupOptions{Type: Full}) })
 
-	if err := f.Tool.(*pgBackRest).runOnce(t.Context(), proc.Cmd{Args: []string{"expire"}}); !hasCode(err, codeLocked) {
-		t.Fatalf("got %v while the lock is held, want pgBackRest's error %d", err, codeLocked)
-	}
-	time.AfterFunc(time.Second, func() { _ = lock.Close() }) // the other process exits
+	pgtest.Wait(t, "the backup holds the lock", func() (bool, string) {
+		err := f.Tool.(*pgBackRest).runOnce(t.Context(), proc.Cmd{Args: []string{"expire"}})
+		return hasCode(err, codeLocked), fmt.Sprint(err)
+	})
+	time.AfterFunc(time.Second, cancel)
 	must(t, f.Expire(t.Context(), ""))
 }

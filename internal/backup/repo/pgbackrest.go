@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -111,7 +112,6 @@ func replaceFile(path string, content []byte) error {
 	return err
 }
 
-// run runs a command. cmd.Args begins with its name.
 const (
 	// codeLocked is pgBackRest's error for a lock that another of its processes holds. It has then done no work.
 	codeLocked = 50
@@ -125,7 +125,8 @@ func hasCode(err error, code int) bool {
 	return ok && failure.Code == code
 }
 
-// run runs a command, and waits up to lockTimeout for its lock. pgBackRest itself does not wait.
+// run runs a command, and waits up to lockTimeout for its lock. pgBackRest itself does not wait. cmd.Args begins with
+// the name of the command. The stanza is the cluster's, unless cmd.Args names another one.
 func (p *pgBackRest) run(ctx context.Context, cmd proc.Cmd) error {
 	for deadline := time.Now().Add(lockTimeout); ; {
 		err := p.runOnce(ctx, cmd)
@@ -150,12 +151,13 @@ func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 	} else if cmd.Stdout != nil {
 		level = "off"
 	}
+	args := []string{
+		"--config-path=" + p.local.Dir, "--log-level-console=" + level, "--log-level-stderr=error", "--no-log-timestamp",
+	}
+	// The option --stanza is internal for repo-ls and repo-get. A command ignores the variable if it lacks the option.
+	env := append([]string{"PGBACKREST_STANZA=" + p.stanza()}, cmd.Env...)
 	output, err := p.local.Runner.Run(ctx, proc.Cmd{
-		Name: "pgbackrest", Path: "pgbackrest", Env: cmd.Env, OnLine: cmd.OnLine, Stdout: cmd.Stdout,
-		Args: append([]string{
-			"--config-path=" + p.local.Dir, "--stanza=" + p.stanza(), "--log-level-console=" + level,
-			"--log-level-stderr=error", "--no-log-timestamp",
-		}, cmd.Args...),
+		Name: "pgbackrest", Path: "pgbackrest", Args: append(args, cmd.Args...), Env: env, OnLine: cmd.OnLine, Stdout: cmd.Stdout,
 	})
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
 		code, text := lastError(output)
@@ -202,16 +204,26 @@ func (p *pgBackRest) runConnected(ctx context.Context, cmd proc.Cmd) (err error)
 	return err
 }
 
+// Probe creates and deletes an empty stanza, because no documented command writes a single file. The stanza is in a
+// subdirectory of each repository, where pgbackrest info does not list it.
 func (p *pgBackRest) Probe(ctx context.Context) error {
-	name := "pgha-probe-" + rand.Text()
+	stanza := "pgha-probe-" + rand.Text()
+	locks := filepath.Join(p.local.Dir, stanza)
+	defer func() { _ = os.RemoveAll(locks) }() // a leftover directory is harmless
+	common := []string{"--stanza=" + stanza, "--lock-path=" + locks, "--log-level-file=off"}
 	for _, repo := range p.Repos() {
-		if err := p.run(ctx, proc.Cmd{Args: []string{"repo-put", p.repoOption(repo), "--raw", name}}); err != nil {
-			return fmt.Errorf("%s: %w", repo, err)
-		}
-		// Archiving works without the permission to delete, and Expire reports its absence.
-		_ = p.run(ctx, proc.Cmd{Args: []string{"repo-rm", p.repoOption(repo), name}})
+		common = append(common, "--"+repo+"-path="+path.Join(p.settings.PgBackRest.Global[repo+"-path"], "pgha-probe"))
 	}
-	return nil
+	run := func(args ...string) error { return p.run(ctx, proc.Cmd{Args: append(args, common...)}) }
+	data := "--pg1-path=" + p.local.DataDir
+	err := run("stanza-create", "--no-online", data)
+	// Even a failed attempt may have written to one repository. Archiving works without the permission to delete, and
+	// Expire reports its absence.
+	for _, repo := range p.Repos() {
+		_ = run("stop") // stanza-delete requires this, and undoes it
+		_ = run("stanza-delete", "--force", p.repoOption(repo), data)
+	}
+	return err
 }
 
 // codeMismatch is pgBackRest's error for a stanza that describes another database system or version.

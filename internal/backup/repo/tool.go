@@ -36,7 +36,8 @@ type Tool interface {
 	ArchiveCommand() string
 	// RestoreCommand returns the restore_command for a server that runs in dataDir.
 	RestoreCommand(dataDir string) string
-	// Probe writes and removes a small file in each repository, outside the backups. It needs no server.
+	// Probe writes and removes small files in each repository, outside the backups. It requires a data directory, which
+	// may be that of a standby.
 	Probe(ctx context.Context) error
 	// Init creates the structure of new repositories. It returns ErrOtherSystem if one
 	// belongs to another database system. It requires a running primary.

@@ -30,6 +30,7 @@ type Config struct {
 	WatchLag    time.Duration
 	RecoveryMax time.Duration
 	PromoteMax  time.Duration
+	ShutdownMax time.Duration // of a primary's shutdown checkpoint
 	CopyTime    time.Duration
 	PrePromote  time.Duration // maximum duration of the pre_promote script
 
@@ -86,7 +87,7 @@ func FaultFree(members int) Config {
 		MaximumLag: 1 << 20, StartTimeout: 300 * time.Second, UseRewind: true,
 		CommitEvery: 100 * time.Millisecond, ReplicationLag: 5 * time.Millisecond, WalTimeout: 5 * time.Second,
 		RecoveryMax: 2 * time.Second, PromoteMax: 300 * time.Millisecond, CopyTime: 5 * time.Second,
-		SyncTasks: true,
+		ShutdownMax: 3 * time.Second, SyncTasks: true,
 	}
 }
 
@@ -246,6 +247,7 @@ func Random(seed uint64) Config {
 		WatchLag:       pick(e, 0, 100*time.Millisecond, 3*time.Second, 15*time.Second),
 		RecoveryMax:    pick(e, time.Second, 10*time.Second, 60*time.Second),
 		PromoteMax:     pick(e, 200*time.Millisecond, 2*time.Second, 10*time.Second),
+		ShutdownMax:    3 * time.Second,
 		CopyTime:       pick(e, 2*time.Second, 10*time.Second, 40*time.Second),
 
 		PrePromote: pick(e, 0, 0, 0, 2*time.Second, 20*time.Second),

@@ -259,7 +259,7 @@ func (s *server) stopFast() {
 		w.note(s.n.index, "fast shutdown begins")
 		s.later(w.between(0, 20*time.Millisecond), func() {
 			s.setOpen(false)
-			s.later(w.tail(5*time.Millisecond, 3*time.Second)+s.n.slowDisk(), func() {
+			s.later(w.tail(5*time.Millisecond, w.cfg.ShutdownMax)+s.n.slowDisk(), func() {
 				d := s.disk()
 				d.append(w.newRecord(d.tl, d.end(), 120))
 				d.ctl = wal.ControlData{

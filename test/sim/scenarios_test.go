@@ -18,6 +18,7 @@ import (
 //
 //	new [empty] members=3 ttl=10   create a converged cluster, or one that is not bootstrapped yet
 //	new … failsafe=1 sync=1        enable failsafe_mode or synchronous_mode: quorum
+//	new … shutdown=300             limit the random duration of a shutdown checkpoint, in milliseconds
 //	kill p agent|fencer|postmaster|everything [for=1s]
 //	power p off|on
 //	freeze p agent|fencer|server|node for=12s
@@ -150,6 +151,7 @@ func (s *scenario) begin(args []string, options map[string]string) string {
 		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, FailoverTimeout: 700 * time.Millisecond}
 	}
 	cfg.ReplicationLag = time.Duration(s.number(options, "lag", 5)) * time.Millisecond
+	cfg.ShutdownMax = time.Duration(s.number(options, "shutdown", 3000)) * time.Millisecond
 	*s = scenario{t: s.t, w: NewWorld(54, cfg, true)}
 	s.ordered = s.w.nodes
 	if len(args) > 1 && args[1] == "empty" {

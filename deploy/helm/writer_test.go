@@ -114,7 +114,7 @@ func (w *writer) connect(ctx context.Context) (*pgx.Conn, error) {
 		return nil, err
 	}
 	config.DialFunc = w.dial
-	config.DefaultQueryExecMode = pgx.QueryExecModeExec // a pooler in transaction mode keeps no prepared statements
+	config.DefaultQueryExecMode = pgx.QueryExecModeExec // PgBouncer before 1.21 keeps no prepared statements
 	ctx, cancel := context.WithTimeout(ctx, w.timeout/2)
 	defer cancel()
 	return pgx.ConnectConfig(ctx, config)

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"net"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"sync/atomic"
@@ -202,12 +203,45 @@ func commands(verb string, databases []string) []string {
 
 // resume ends a pause. It is no error if someone else has ended it.
 func (c *console) resume(ctx context.Context, databases []string) error {
+	var rejection error
 	for _, command := range commands("RESUME", databases) {
-		if _, err := c.query(ctx, command); err != nil && !rejected(err, "not paused") && !rejected(err, "no such database") {
+		if _, err := c.query(ctx, command); rejected(err, "") {
+			rejection = err
+		} else if err != nil {
 			return err
 		}
 	}
-	return nil
+	if rejection == nil {
+		return nil
+	}
+	paused, err := c.paused(ctx, databases)
+	if paused {
+		return rejection
+	}
+	return err
+}
+
+// paused reports whether one of the databases is paused, or the whole pooler if there are none.
+func (c *console) paused(ctx context.Context, databases []string) (bool, error) {
+	if len(databases) > 0 {
+		rows, err := c.query(ctx, "SHOW DATABASES")
+		return slices.ContainsFunc(rows, func(r row) bool { return r["paused"] == "1" && slices.Contains(databases, r["name"]) }), err
+	}
+	rows, err := c.query(ctx, "SHOW STATE")
+	if i := slices.IndexFunc(rows, func(r row) bool { return r["key"] == "paused" }); i >= 0 {
+		return rows[i]["value"] == "yes", nil
+	}
+	if err != nil && !rejected(err, "") {
+		return false, err
+	}
+	// Version 1.18 has no SHOW STATE. It always rejects a pause of the console, but first checks for a pause in effect.
+	switch _, err = c.query(ctx, "PAUSE "+consoleDatabase); {
+	case rejected(err, "already"):
+		return true, nil
+	case rejected(err, "cannot pause admin db"):
+		return false, nil
+	}
+	return false, err
 }
 
 // reconnect has PgBouncer close its server connections as soon as they are released.
@@ -220,7 +254,8 @@ func (c *console) reconnect(ctx context.Context, databases []string) error {
 	return nil
 }
 
-// rejected reports whether PgBouncer has responded with an error that contains text. All its errors have the same code.
+// rejected reports whether PgBouncer has responded with an error that contains text. All its errors have the same code,
+// and their texts differ between versions.
 func rejected(err error, text string) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
 	return ok && strings.Contains(e.Message, text)

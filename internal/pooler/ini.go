@@ -1,6 +1,7 @@
 package pooler
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -20,6 +21,10 @@ const (
 	iniFile   = "pgbouncer.ini"
 	usersFile = "users.txt"
 )
+
+// preparedSetting enables protocol-level prepared statements in transaction mode. PgBouncer has it since version 1.21,
+// and enables it by default since 1.24. Older versions do not start with it.
+const preparedSetting = "max_prepared_statements"
 
 // Config describes the PgBouncer that a Supervisor runs.
 type Config struct {
@@ -102,6 +107,30 @@ func (c Config) settings() (map[string]string, error) {
 	maps.DeleteFunc(fixed, func(_, value string) bool { return value == "" })
 	maps.Copy(settings, fixed)
 	return settings, nil
+}
+
+// enablePreparedStatements adds preparedSetting if the output of `pgbouncer --version` shows that it is supported. If
+// the version cannot be parsed, PgBouncer's default applies.
+func enablePreparedStatements(settings map[string]string, version string) error {
+	switch value, isSet := settings[preparedSetting]; {
+	case versionNumber(version) == 0:
+	case versionNumber(version) >= 121:
+		settings[preparedSetting] = cmp.Or(value, "200")
+	case isSet:
+		found, _, _ := strings.Cut(version, "\n")
+		return fmt.Errorf("invalid value %q for --set: it needs version 1.21 or later, found %s; remove it or upgrade PgBouncer",
+			preparedSetting+"="+value, found)
+	}
+	return nil
+}
+
+// versionNumber returns 121 for "PgBouncer 1.21.0", and zero for a text in another format.
+func versionNumber(text string) int {
+	var major, minor int
+	if _, err := fmt.Sscanf(text, "PgBouncer %d.%d", &major, &minor); err != nil {
+		return 0
+	}
+	return 100*major + minor
 }
 
 // writeFiles writes PgBouncer's configuration and its list of users, which has only the pooler's own role.

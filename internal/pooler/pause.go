@@ -144,7 +144,7 @@ func (p *Pause) drain(ctx context.Context, timeout time.Duration) {
 		switch {
 		case !t.sent:
 			return errors.Join(err, p.withdraw(ctx, t))
-		case rejected(err, "already suspended/paused"):
+		case rejected(err, "") && t.pausedAsWhole(ctx):
 			p.m.opts.Log.Info("pooler is already paused by someone else, and stays paused", zap.String("pooler", t.Address))
 			return p.withdraw(ctx, t)
 		case errors.Is(err, context.DeadlineExceeded):

@@ -39,7 +39,7 @@ func startPgBouncer(t *testing.T, databases string) *console {
 		"auth_type = scram-sha-256\nauth_file = %s/users\nadmin_users = pgha_pooler\npool_mode = transaction\n"+
 		"ignore_startup_parameters = options\n", databases, address.IP, address.Port, dir)
 	must(t, os.WriteFile(filepath.Join(dir, "ini"), []byte(ini), 0o644))
-	must(t, os.WriteFile(filepath.Join(dir, "users"), []byte(`"pgha_pooler" "pass ""word'"`+"\n"), 0o644))
+	must(t, os.WriteFile(filepath.Join(dir, "users"), []byte(`"pgha_pooler" "pass ""word'"`+"\n"+`"reader" "x"`+"\n"), 0o644))
 	cmd := exec.Command("/usr/sbin/pgbouncer", filepath.Join(dir, "ini"))
 	cmd.SysProcAttr = &syscall.SysProcAttr{}
 	if os.Geteuid() == 0 {
@@ -123,6 +123,60 @@ func TestPause_LeavesOtherPausesAlone(t *testing.T) {
 				t.Errorf("paused %q and then %q, with the list %q", during, after, entries(settings))
 			}
 		})
+	}
+}
+
+func TestResume_SucceedsUnlessStillPaused(t *testing.T) {
+	pooler := startPgBouncer(t, "a = host=h\nb = host=h")
+	must(t, pooler.resume(t.Context(), nil))
+	run(t, pooler, "PAUSE b")
+	if must(t, pooler.resume(t.Context(), []string{"a", "removed", "b"})); paused(t, pooler) != "" {
+		t.Errorf("%q is still paused", paused(t, pooler))
+	}
+	for pause, databases := range map[string][]string{"PAUSE": nil, "PAUSE b": {"a", "b"}} {
+		run(t, pooler, pause)
+		must(t, pooler.set(t.Context(), "stats_users", "reader"))
+		reader := &console{endpoint: endpoint{Address: pooler.Address, User: "reader", Password: "x"}}
+		if err := reader.resume(t.Context(), databases); err == nil {
+			t.Errorf("after %s, a RESUME that was denied counts as a success", pause)
+		}
+		reader.close()
+		must(t, pooler.resume(t.Context(), databases))
+	}
+}
+
+func TestStatus_ShowsPauseOfWholePooler(t *testing.T) {
+	pooler := startPgBouncer(t, wildcard)
+	whilePaused := StatePaused
+	if strings.HasPrefix(run(t, pooler, "SHOW VERSION")[0]["version"], "PgBouncer 1.18.") {
+		whilePaused = StateRunning // see docs/concepts/limitations.md
+	}
+	for _, step := range [][2]string{{"PAUSE", whilePaused}, {"RESUME", StateRunning}} {
+		run(t, pooler, step[0])
+		if got := managerOf(config.Poolers{}, pooler.Address).Status(t.Context())[0]; got.State != step[1] {
+			t.Errorf("after %s: %+v", step[0], got)
+		}
+	}
+}
+
+func TestEnablePreparedStatements_FollowsVersion(t *testing.T) {
+	for _, c := range []struct{ version, set, want, failure string }{
+		{version: "PgBouncer 1.20.1\nlibevent 2.1.12-stable\n"},
+		{version: "PgBouncer 1.21.0\n", want: "200"},
+		{version: "PgBouncer 2.0\n", want: "200"},
+		{version: "PgBouncer 1.26.1\n", set: "0", want: "0"},
+		{version: "another format"},
+		{version: "another format", set: "50", want: "50"},
+		{version: "PgBouncer 1.18.0\n", set: "50", want: "50", failure: "1.21 or later, found PgBouncer 1.18.0;"},
+	} {
+		settings := map[string]string{}
+		if c.set != "" {
+			settings[preparedSetting] = c.set
+		}
+		err := enablePreparedStatements(settings, c.version)
+		if settings[preparedSetting] != c.want || (err == nil) != (c.failure == "") || !strings.Contains(fmt.Sprint(err), c.failure) {
+			t.Errorf("%+v: got %v, %v", c, settings, err)
+		}
 	}
 }
 

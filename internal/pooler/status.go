@@ -21,7 +21,7 @@ const maxLoginRetry = 1
 const (
 	StateRunning     = "running"
 	StatePausedByUs  = "paused by pgha"
-	StatePaused      = "paused" // at least one database, by someone else
+	StatePaused      = "paused" // as a whole or at least one database, by someone else
 	StateUnavailable = "unavailable"
 )
 
@@ -59,6 +59,8 @@ func (m *Manager) Status(ctx context.Context) []Status {
 		if markerIn(t.settings).pausing() {
 			return nil // the route is changing
 		}
+		// Older versions would log an error for each inspection.
+		t.foreignPause = versionNumber(t.settings["version"]) >= 119 && t.pausedAsWhole(ctx)
 		return t.checkRoutes(ctx)
 	})
 	list := []Status{}
@@ -87,7 +89,7 @@ func (t *target) status() Status {
 		return s
 	case markerIn(t.settings).pausing():
 		s.State = StatePausedByUs
-	case slices.ContainsFunc(t.databases, func(db row) bool { return db["paused"] == "1" }):
+	case t.foreignPause, slices.ContainsFunc(t.databases, func(db row) bool { return db["paused"] == "1" }):
 		s.State = StatePaused
 	}
 	if retry := t.settings.number("server_login_retry"); retry > maxLoginRetry {

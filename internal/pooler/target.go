@@ -30,12 +30,21 @@ type target struct {
 	sessions []string   // the databases in session mode that have server connections
 	routes   []endpoint // nil if a Supervisor probes the route
 
+	// foreignPause is set by Status if someone else has paused the whole pooler.
+	foreignPause bool
+
 	// claimed is set while the pooler has the marker of a pause, and sent once PAUSE may have reached it.
 	claimed, sent bool
 	stopRenewal   func()
 }
 
 func (t *target) supervised() bool { return slices.Contains(entries(t.settings), supervisedEntry) }
+
+// pausedAsWhole reports whether the whole pooler is known to be paused.
+func (t *target) pausedAsWhole(ctx context.Context) bool {
+	paused, _ := t.paused(context.WithoutCancel(ctx), nil) // a caller that is being canceled still must not resume it
+	return paused
+}
 
 // failure returns the error of t with its address and the remedy, or nil.
 func (t *target) failure() error {

@@ -184,7 +184,8 @@ func (p *Pooler) ConsoleDSN() string {
 	return p.DSN() + " dbname=pgbouncer user=pgha_pooler password=" + PoolerPassword
 }
 
-// Connect opens a connection that uses no prepared statements, which transaction pooling does not support.
+// Connect opens a connection that uses no prepared statements, because the console and PgBouncer before 1.21
+// do not support them.
 func (p *Pooler) Connect(ctx context.Context, dsn string) (*pgx.Conn, error) {
 	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {

@@ -1,0 +1,99 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"regexp"
+	"sync"
+	"sync/atomic"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+	"github.com/jackc/pgx/v5/pgconn"
+)
+
+// By default, pgx prepares each statement once per connection. With PgBouncer 1.21 and later, such clients see no error
+// during a switchover. With older versions they fail, and the setting that docs/how-to/pooling.md gives must work.
+func TestPooler_PreparedStatementsSurviveSwitchover(t *testing.T) {
+	t.Parallel()
+	o := poolerOptions()
+	o.Poolers, o.TLS = 1, true
+	s := newScenario(t, o)
+	s.must(s.StartPoolers(s.ctx, "--set", "default_pool_size=2")) // the clients must share server connections
+	p := s.Poolers[0]
+	var major, minor int
+	_, err := fmt.Sscanf(s.show(p, "VERSION")[0]["version"], "PgBouncer %d.%d", &major, &minor)
+	s.must(err)
+	supported, keywords := major > 1 || minor >= 21, ""
+	t.Logf("PgBouncer %d.%d", major, minor)
+	if !supported {
+		keywords = " default_query_exec_mode=exec"
+	}
+	connect := func(keywords string) *pgx.Conn {
+		conn, err := pgx.Connect(s.ctx, p.DSN()+keywords)
+		s.must(err)
+		s.Cleanup(func() { _ = conn.PgConn().Conn().Close() })
+		return conn
+	}
+	s.pooledExec(s.pooled(p, ""), "CREATE TABLE prepared (client int)")
+	idle := connect("")
+	useIdle := func() error { return idle.QueryRow(s.ctx, "SELECT $1::int", 1).Scan(new(int)) }
+	s.must(useIdle())
+
+	ctx, stop := context.WithCancel(s.ctx)
+	var wg sync.WaitGroup
+	t.Cleanup(wg.Wait) // the end of the test cancels the statements
+	defer stop()
+	commits := make([]atomic.Int64, 4)
+	for i := range commits {
+		conn := connect(keywords)
+		wg.Go(func() {
+			for ctx.Err() == nil {
+				if _, err := conn.Exec(s.ctx, "INSERT INTO prepared SELECT $1 FROM pg_sleep(0.02)", i); err != nil {
+					t.Errorf("client %d: %v", i, err)
+					return
+				}
+				commits[i].Add(1)
+			}
+		})
+	}
+	progress := func() {
+		for i := range commits {
+			before := commits[i].Load()
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, "every client to commit", func(context.Context) (bool, string) {
+				return commits[i].Load() > before+1 || t.Failed(), ""
+			}))
+		}
+	}
+	progress()
+	old := s.waitStable()
+	s.ctlSucceeds("switchover", "--force")
+	progress()
+	stop()
+	wg.Wait()
+	primary := s.waitStable()
+	for i := range commits {
+		if rows := s.sql(primary, fmt.Sprint("SELECT count(*) FROM prepared WHERE client = ", i)); rows != fmt.Sprint(commits[i].Load()) {
+			t.Errorf("client %d committed %d rows, but the primary has %s", i, commits[i].Load(), rows)
+		}
+	}
+	if primary == old {
+		t.Error("the leader has not changed")
+	}
+	s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 1`)
+
+	const undefinedStatement = "26000"
+	err = useIdle()
+	if e, ok := errors.AsType[*pgconn.PgError](err); supported && err != nil || !supported && (!ok || e.Code != undefinedStatement) {
+		t.Errorf("a statement that was prepared before the switchover returned %v", err)
+	}
+	log, err := os.ReadFile(p.LogFile())
+	s.must(err)
+	if line := regexp.MustCompile(`(?im)^.*(deprecated|obsolete|unknown parameter).*$`).Find(log); line != nil {
+		t.Errorf("PgBouncer objects to its configuration: %s", line)
+	}
+}

@@ -131,6 +131,10 @@ func startHAProxy(t *testing.T, members ...*member) (primary, replicas, stats st
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
+		// Changes of a server's state are logged as warnings too.
+		for _, line := range regexp.MustCompile(`(?im)^.*(deprecated|\bh?lua\b).*$`).FindAllString(log.String(), -1) {
+			t.Error("HAProxy objects to the shipped files:", line)
+		}
 		if t.Failed() {
 			t.Log(log.String())
 		}

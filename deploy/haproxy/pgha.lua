@@ -15,10 +15,10 @@ local idle_interval, busy_interval = 100, 10
 local failing_since = {}
 
 -- inspect returns the servers that have sessions but are not up, and whether any server has passed its check.
-local function inspect(backend)
+local function inspect(backend_name)
     local stranded, passed = {}, false
-    for name, server in pairs(backend.servers) do
-        local stats, id = server:get_stats(), backend.name .. "/" .. name
+    for name, server in pairs(core.backends[backend_name].servers) do
+        local stats, id = server:get_stats(), backend_name .. "/" .. name
         -- HAProxy prefixes the last result with "* " while the next check is running.
         local result = (stats.check_status or ""):match("%w+$")
         if stats.status == "UP" and result == "L7OK" then
@@ -36,9 +36,9 @@ local function inspect(backend)
 end
 
 -- sweep closes sessions in one backend, and reports whether it has to be inspected again soon.
-local function sweep(backend, previous, now)
-    local is_primary = backend.name == "primary"
-    local stranded, passed = inspect(backend)
+local function sweep(backend_name, previous, now)
+    local is_primary = backend_name == "primary"
+    local stranded, passed = inspect(backend_name)
     for id, s in pairs(stranded) do
         if not s.draining and (s.rejected or not is_primary) then
             failing_since[id] = previous[id] or now
@@ -62,7 +62,7 @@ local function sweep_all()
     failing_since = {}
     for _, name in ipairs({"primary", "replicas"}) do
         if core.backends[name] then
-            busy = sweep(core.backends[name], previous, time.sec + time.usec / 1e6) or busy
+            busy = sweep(name, previous, time.sec + time.usec / 1e6) or busy
         end
     end
     return busy

@@ -139,7 +139,7 @@ func TestHAProxyConfig_IsValid(t *testing.T) {
 		}
 		cmd := exec.CommandContext(t.Context(), "haproxy", "-c", "-f", path)
 		cmd.Env = append(os.Environ(), "POD_IP=::1")
-		if out, err := cmd.CombinedOutput(); err != nil {
+		if out, err := cmd.CombinedOutput(); err != nil || strings.Contains(string(out), "[WARNING]") {
 			t.Errorf("%s: %v: %s", name, err, out)
 		}
 	}

@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"net/netip"
 	"net/url"
 	"os"
 	"os/signal"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -198,18 +200,23 @@ func (a *addressSyncer) set(name, address string) {
 // disabledInConfig is the bit of srv_admin_state that marks a server as disabled in the configuration.
 const disabledInConfig = 4
 
-// reconcile updates each server whose address differs from that of its member.
-func (a *addressSyncer) reconcile(ctx context.Context) error {
-	servers, err := a.execute(ctx, "show servers state")
+// outdatedServer is a server of HAProxy whose address differs from that of its member.
+type outdatedServer struct {
+	want     netip.AddrPort
+	disabled bool // in the configuration
+}
+
+// outdated returns the servers that need an update, by "backend/server".
+func (a *addressSyncer) outdated(ctx context.Context) (map[string]outdatedServer, error) {
+	state, err := a.execute(ctx, "show servers state")
 	if err != nil {
-		return err
+		return nil, err
 	}
-	lines := strings.Split(strings.TrimSpace(servers), "\n")
+	lines := strings.Split(strings.TrimSpace(state), "\n")
 	if len(lines) < 2 || !strings.HasPrefix(lines[1], "# ") {
-		return fmt.Errorf("unexpected response to \"show servers state\": %q", servers)
+		return nil, fmt.Errorf("unexpected response to \"show servers state\": %q", state)
 	}
-	columns := strings.Fields(lines[1])[1:]
-	var errs []error
+	columns, servers := strings.Fields(lines[1])[1:], map[string]outdatedServer{}
 	for _, line := range lines[2:] {
 		values := strings.Fields(line)
 		field := func(name string) string {
@@ -224,21 +231,48 @@ func (a *addressSyncer) reconcile(ctx context.Context) error {
 			field("srv_addr") == at.Addr().String() && field("srv_port") == fmt.Sprint(at.Port()) {
 			continue
 		}
-		server := backend + "/" + name
-		command := fmt.Sprintf("set server %s addr %s port %d", server, at.Addr(), at.Port())
-		var off int
-		if _, err := fmt.Sscan(field("srv_admin_state"), &off); err == nil && off&disabledInConfig != 0 {
-			command += "; set server " + server + " state ready"
+		flags, _ := strconv.Atoi(field("srv_admin_state")) // zero leaves the state as it is
+		servers[backend+"/"+name] = outdatedServer{want: at, disabled: flags&disabledInConfig != 0}
+	}
+	return servers, nil
+}
+
+// reconcile updates each server whose address differs from that of its member.
+func (a *addressSyncer) reconcile(ctx context.Context) error {
+	servers, err := a.outdated(ctx)
+	if len(servers) == 0 {
+		return err
+	}
+	names, responses := slices.Sorted(maps.Keys(servers)), map[string]string{}
+	for _, name := range names {
+		s := servers[name]
+		command := fmt.Sprintf("set server %s addr %s port %d", name, s.want.Addr(), s.want.Port())
+		if s.disabled {
+			command += "; set server " + name + " state ready"
 		}
 		response, err := a.execute(ctx, command)
-		if err == nil && !strings.Contains(response, "changed from") {
-			err = errors.New(strings.TrimSpace(response))
-		}
 		if err != nil {
-			errs = append(errs, fmt.Errorf("%s: %w", command, err))
+			response = err.Error()
+		}
+		responses[name] = command + ": " + strings.TrimSpace(response)
+	}
+	// HAProxy responds with undocumented text whether or not a command has succeeded, so the state decides. Version 3
+	// applies an address after it has responded.
+	remaining, err := a.outdated(ctx)
+	for until := time.Now().Add(proxyCheckInterval); len(remaining) > 0 && time.Now().Before(until); {
+		time.Sleep(proxyCheckInterval / 100)
+		remaining, err = a.outdated(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, name := range names {
+		if _, failed := remaining[name]; failed {
+			errs = append(errs, errors.New(responses[name]))
 			continue
 		}
-		a.log.Info("updated server address in HAProxy", zap.String("server", server), zap.Stringer("address", at))
+		a.log.Info("updated server address in HAProxy", zap.String("server", name), zap.Stringer("address", servers[name].want))
 	}
 	return errors.Join(errs...)
 }

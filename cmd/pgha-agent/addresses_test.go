@@ -67,6 +67,7 @@ func (p fakeMember) serve() {
 }
 
 // haproxy runs the shipped configuration with disabled placeholder servers, and returns a function that stops it.
+// A second socket with the suffix .operator cannot change servers.
 func haproxy(t *testing.T, socket, listen string, agentPort int) (stop func()) {
 	t.Helper()
 	text, err := os.ReadFile("../../deploy/haproxy/haproxy.cfg")
@@ -75,7 +76,8 @@ func haproxy(t *testing.T, socket, listen string, agentPort int) (stop func()) {
 	}
 	file := filepath.Join(t.TempDir(), "haproxy.cfg")
 	text = []byte(strings.NewReplacer(
-		"/tmp/haproxy.sock", socket, "bind :5000", "bind "+listen, "bind :5001", "bind unix@"+file+".5001", "127.0.0.1:7000", "unix@"+file+".7000",
+		"/tmp/haproxy.sock", socket+".operator level operator\n    stats socket "+socket,
+		"bind :5000", "bind "+listen, "bind :5001", "bind unix@"+file+".5001", "127.0.0.1:7000", "unix@"+file+".7000",
 		"port 8008", fmt.Sprint("port ", agentPort), "/etc/haproxy/", "../../deploy/haproxy/",
 		"server a a:5432", "server a 192.0.2.1:5432 disabled", "server b b:5432", "server b 192.0.2.1:5432 disabled", "server c c:5432", "",
 	).Replace(string(text)))
@@ -169,6 +171,24 @@ func TestAddresses_FollowMember(t *testing.T) {
 	stop()
 	haproxy(t, socket, listen, agentPort)
 	waitForRoute(at[1].sql.Addr().String())
+}
+
+func TestAddresses_ReportsOnlyFailedUpdates(t *testing.T) {
+	socket := shortPath(t)
+	haproxy(t, socket, "unix@"+socket+".5000", 1)
+	a := newAddressSyncer(socket, zaptest.NewLogger(t))
+	for deadline := time.Now().Add(20 * time.Second); a.reconcile(t.Context()) != nil && time.Now().Before(deadline); {
+		<-time.After(10 * time.Millisecond)
+	}
+	a.set("a", "127.0.0.2:5433")
+	if err := a.reconcile(t.Context()); err != nil {
+		t.Errorf("a successful update returned %v", err)
+	}
+	a.socket += ".operator"
+	a.set("b", "127.0.0.3:5433")
+	if err := a.reconcile(t.Context()); !strings.Contains(fmt.Sprint(err), "set server primary/b") {
+		t.Errorf("an update without admin rights returned %v", err)
+	}
 }
 
 // Regression test: replacing a proxy closed all client sessions together, which interrupted all writes.

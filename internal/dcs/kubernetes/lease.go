@@ -10,7 +10,6 @@ import (
 	"maps"
 	"net/http"
 	"net/url"
-	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/dcs/document"
@@ -108,9 +107,13 @@ func (t *Transport) Put(ctx context.Context, previous document.Object, data []by
 	l.Spec.HolderIdentity, l.Spec.RenewTime = leader, time.Now().UTC().Format("2006-01-02T15:04:05.000000Z")
 	var stored lease
 	err := t.call(ctx, http.MethodPut, t.path(), l, &stored)
-	if status, ok := errors.AsType[*statusError](err); ok {
-		exists := !previous.Exists() && status.Code == http.StatusUnprocessableEntity && strings.Contains(status.Message, "resourceVersion")
-		if exists || status.Code == http.StatusConflict {
+	switch status, ok := errors.AsType[*statusError](err); {
+	case !ok:
+	case status.Code == http.StatusConflict:
+		err = document.ErrConflict
+	case status.Code == http.StatusUnprocessableEntity && !previous.Exists():
+		// If another member has created the Lease, this was an update without a resourceVersion, which is invalid.
+		if exists, _ := t.get(ctx, t.path(), new(lease)); exists { // otherwise the first error applies
 			err = document.ErrConflict
 		}
 	}

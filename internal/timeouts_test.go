@@ -168,7 +168,7 @@ func testNames(t *testing.T) map[string]bool {
 // the limits on REST clients and features.
 func isAgent(path string) bool {
 	return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/pgha-agent/")) &&
-		!regexp.MustCompile(`/(pgtest|dcstest|dumptest|dump/worker|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$|/restapi/options\.go$|/feature/`).MatchString(path)
+		!regexp.MustCompile(`/(pgtest|dcstest|etcdtest|dumptest|dump/worker|kube|admin|setup)/|_quick\.go$|/kubernetes\.go$|/restapi/options\.go$|/feature/`).MatchString(path)
 }
 
 // longTimeouts returns the constants of a minute or more whose names end in Timeout.

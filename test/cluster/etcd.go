@@ -164,6 +164,9 @@ func (e *EtcdMember) spawn() error {
 		if e.host != nil {
 			s.ns = e.host.ns
 		}
+	case c.Options.StartEtcd != nil:
+		c.Options.StartEtcd(e.endpoint(), e.peer())
+		return nil
 	case c.Options.Etcd == EtcdSeparate:
 		if err := e.writeConfig(); err != nil {
 			return err

@@ -45,6 +45,8 @@ type Options struct {
 	// embedded.
 	Etcd        EtcdKind
 	EtcdMembers int
+	// StartEtcd, if set, starts the external member in place of Etcdd. Such a member cannot be killed or frozen.
+	StartEtcd func(client, peer string)
 	// ZooKeeperConfig is appended to the configuration of each ZooKeeper server.
 	ZooKeeperConfig string
 	// TLS gives all members a cluster secret (pgha.tls). An external etcd and the SQL clients still use no TLS.

@@ -1,0 +1,21 @@
+package etcd_test
+
+import (
+	"path/filepath"
+	"sync/atomic"
+	"testing"
+
+	"github.com/pgha/pgha/internal/dcs/dcstest"
+	"github.com/pgha/pgha/internal/dcs/etcd/etcdtest"
+)
+
+// Unlike TestConformance_EmbeddedServer, this server has none of pgha's settings.
+func TestConformance_Etcd36WithDefaults(t *testing.T) {
+	nd := &node{client: freeAddress(t), peer: freeAddress(t), dir: filepath.Join(t.TempDir(), "e")}
+	stop := etcdtest.Start(t, nd.dir, nd.client, nd.peer)
+	var count atomic.Int32
+	dcstest.Run(t, conformance(nd.client, &count, nd.compact, func(*testing.T) {
+		stop()
+		stop = etcdtest.Start(t, nd.dir, nd.client, nd.peer) // it outlives the subtest
+	}))
+}

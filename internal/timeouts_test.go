@@ -64,6 +64,7 @@ func waits() []wait {
 		{row: "First checkpoint", limits: "election.checkpointTimeout member.checkpointTimeout", test: "TestRejoin_RewindRetriedOnlyWhenUseful"},
 		{row: "Timeline comparison"},
 		{row: "`--version`", programs: "postgres --version"},
+		{row: "`pg_controldata`"},
 		{row: "Connection attempt", limits: "server.receiverConnectTimeout"},
 		{row: "Unresponsive replication"},
 		{row: "Synchronous standby", test: "TestWriteProblems_ConsistentUnderConcurrentCommits"},

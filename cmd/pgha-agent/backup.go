@@ -38,7 +38,7 @@ func (p *parts) addBackups(host *feature.Host, c *config.Config, log *zap.Logger
 func (p *parts) backupLocal(c *config.Config, log *zap.Logger) repo.Local {
 	return repo.Local{
 		Scope: c.Scope, Dir: config.BackupDir(c.Pgha.StateDir), DataDir: c.PostgreSQL.DataDir,
-		Runner: proc.Runner{Log: log.Named("backup")}, ClientEnv: p.pg.ClientEnv,
+		Runner: proc.Runner{Log: log.Named("backup")}, ClientEnv: p.pg.ClientEnv, ReadControl: p.pg.Data.ReadControl,
 	}
 }
 

@@ -59,7 +59,7 @@ func (p *parts) addRepository(host *feature.Host, backups *backup.Manager, c *co
 		o := p.pg.Options()
 		return replay.Host{
 			Runner: runner, Postgres: bin, User: o.Superuser.Username, Database: o.Database,
-			Parameters: p.agent.Settings().Effective.Parameters,
+			Controldata: p.pg.Program("pg_controldata"), Parameters: p.agent.Settings().Effective.Parameters,
 		}
 	}
 	p.addVerification(host, backups, c, replayHost)

@@ -15,7 +15,6 @@ import (
 
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // Finding is one result of a check. Its JSON form is documented output of pghactl.
@@ -136,7 +135,7 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 		return p, c, found
 	}
 	if err = w.create(ctx, p.To, c); err == nil {
-		_, err = wal.ReadControl(w.new())
+		err = w.checkReadable(p.To)
 	}
 	if err != nil {
 		found.block("check the installation, and that pgha supports this version",

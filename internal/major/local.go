@@ -142,7 +142,7 @@ func (l *Local) Convert(ctx context.Context, u election.Upgrade) error {
 		func() error { return w.configure(w.old(), p.From) },
 		func() error { l.begin("running pg_upgrade"); return w.upgrade(ctx, *p) },
 		func() error { l.begin("verifying the new data"); return w.verify(ctx, p.To) },
-		func() (err error) { control, err = wal.ReadControl(w.new()); return err },
+		func() (err error) { control, err = w.control(p.To); return err },
 		datadir.New(w.new(), w.dir, nil, l.log).SyncAll,
 	)
 	if err != nil {

@@ -22,6 +22,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 const (
@@ -99,6 +100,20 @@ func (w workspace) create(ctx context.Context, to programs, c catalog) error {
 		func() error { return w.run(ctx, to, "initdb", args...) },
 		func() error { return w.configure(w.new(), to) },
 	)
+}
+
+// control reads the pg_control of the new cluster.
+func (w workspace) control(to programs) (wal.ControlData, error) {
+	return w.runner.ReadControl(to.path("pg_controldata"), w.new())
+}
+
+// checkReadable fails unless pgha can read the pg_control and the WAL of the stopped new cluster, as a switchover does.
+func (w workspace) checkReadable(to programs) error {
+	control, err := w.control(to)
+	if err == nil {
+		_, err = wal.ShutdownCheckpointEnd(filepath.Join(w.new(), "pg_wal"), control)
+	}
+	return err
 }
 
 // configure gives the cluster in dir the member's configuration, so that it loads the same libraries and writes no WAL

@@ -333,6 +333,11 @@ func (s *Server) endOfWAL(ctx context.Context, c wal.ControlData, p Position, kn
 	case err == nil:
 		return scan.End, nil
 	case from == c.MinRecoveryEnd && (errors.Is(err, wal.ErrNoRecord) || errors.Is(err, wal.ErrNoSegment)):
+		if s.major() > newestVerifiedMajor { // WAL in an unknown format must not be mistaken for no WAL
+			if _, err := r.Record(c.Checkpoint); err != nil {
+				return 0, fmt.Errorf("could not find the end of the WAL: could not read the last checkpoint: %w", err)
+			}
+		}
 		return from, nil // no WAL follows the replayed part
 	default:
 		return 0, fmt.Errorf("could not find the end of the WAL after %s: %w", from, err)

@@ -94,6 +94,7 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	defer cancel()
 	go s.limitRewindRestores(ctx, rewindRestoreTimeout)
 	var writing atomic.Bool
+	writing.Store(major > newestVerifiedMajor) // its message may differ, so a missing one proves nothing
 	out, err := s.runner.Run(ctx, proc.Cmd{
 		Name: "pg_rewind", Path: s.bin("pg_rewind"), Args: args, Env: env,
 		OnLine: func(line string) {

@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // Errors that callers test for.
@@ -164,9 +165,17 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	}
 	s.runner = proc.Runner{Credential: cred, Log: log}
 	s.Data = datadir.New(opt.DataDir, opt.StateDir, cred, log)
+	var control proc.ControlCache
+	s.Data.ReadControl = func(dir string) (wal.ControlData, error) {
+		return control.Read(s.runner, s.bin("pg_controldata"), dir)
+	}
 	s.obs.init()
 	return s, nil
 }
+
+// newestVerifiedMajor is the newest version whose private formats and messages pgha has been tested with. For a newer
+// one, nothing that could lose data relies on them (docs/development/interfaces.md).
+const newestVerifiedMajor = 19
 
 // krbSrvName returns the Kerberos service name for connections to other servers, or "" for libpq's default.
 func (s *Server) krbSrvName() string {

@@ -112,6 +112,10 @@ func (s *Server) CopySlots(
 	if len(want) == 0 {
 		return nil, nil
 	}
+	if major := s.major(); major > newestVerifiedMajor { // a misread state file would silently lose changes
+		return nil, fmt.Errorf("pgha does not know the slot files of PostgreSQL %d: "+
+			"use failover slots with sync_replication_slots, or upgrade pgha", major)
+	}
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
 		return nil, err
@@ -164,7 +168,7 @@ func slotState(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (stat
 // A slot that has never advanced has no snapshot and needs none. A checkpoint can also remove the snapshot of a slot
 // that has just advanced, so the state is read again to distinguish the two cases.
 func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func() ([]byte, error)) ([]byte, error) {
-	const restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 18
+	const restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 19
 	for missing := ""; ; {
 		state, err := readState()
 		if err != nil {

@@ -180,7 +180,7 @@ func (s *Server) atEnd(replayed election.LSN) bool {
 	if replayed >= end {
 		return true
 	}
-	control, err := wal.ReadControl(s.opt.DataDir)
+	control, err := s.control()
 	if err != nil {
 		return false
 	}

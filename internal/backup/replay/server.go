@@ -36,9 +36,9 @@ const (
 // Host describes the PostgreSQL installation of the member.
 type Host struct {
 	Runner proc.Runner
-	// Postgres is the path of the server program.
-	Postgres       string
-	User, Database string
+	// Postgres and Controldata are the paths of the server program and of pg_controldata.
+	Postgres, Controldata string
+	User, Database        string
 	// Parameters are those of the member's server. The private server takes over the few that affect recovery.
 	Parameters map[string]string
 }
@@ -91,6 +91,10 @@ func Recover(ctx context.Context, o Options) (*Server, error) {
 
 func (s *Server) data(name string) string { return filepath.Join(s.opt.DataDir, name) }
 func (s *Server) run(name string) string  { return filepath.Join(s.opt.RunDir, name) }
+
+func (s *Server) control() (wal.ControlData, error) {
+	return s.opt.Runner.ReadControl(s.opt.Controldata, s.opt.DataDir)
+}
 
 // prepare writes the files that do not change between launches.
 func (s *Server) prepare() error {
@@ -152,7 +156,7 @@ func (s *Server) settings() (map[string]string, error) {
 	case t.Name != "":
 		settings["recovery_target_name"] = t.Name
 	}
-	control, err := wal.ReadControl(s.opt.DataDir)
+	control, err := s.control()
 	for name, minimum := range control.StandbyMinimums() {
 		settings[name] = strconv.Itoa(minimum)
 	}
@@ -211,7 +215,7 @@ func (s *Server) Promote(ctx context.Context) error {
 		return ctx.Err()
 	case <-s.exited:
 	}
-	if control, err := wal.ReadControl(s.opt.DataDir); err != nil || control.State != wal.ShutDown {
+	if control, err := s.control(); err != nil || control.State != wal.ShutDown {
 		return errors.Join(errors.New("the recovered server did not shut down cleanly"), err, s.output.fatal())
 	}
 	if err := os.Rename(s.data(autoConf+savedSuffix), s.data(autoConf)); !errors.Is(err, fs.ErrNotExist) {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // ErrNotInstalled means that the tool's program is not in the agent's PATH.
@@ -68,10 +69,15 @@ type Local struct {
 	Runner  proc.Runner
 	// ClientEnv returns the libpq variables for a superuser connection to the local server.
 	ClientEnv func(ctx context.Context) ([]string, error)
+	// ReadControl reads the pg_control of DataDir. The default is wal.ReadControl.
+	ReadControl func(dataDir string) (wal.ControlData, error)
 }
 
 // New returns the tool that b configures, or nil if there is none. It performs no I/O.
 func New(b config.Backup, l Local) Tool {
+	if l.ReadControl == nil {
+		l.ReadControl = wal.ReadControl
+	}
 	switch {
 	case b.PgBackRest != nil:
 		return &pgBackRest{program: program{b.Program(), b, l}}

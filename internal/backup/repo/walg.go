@@ -83,7 +83,7 @@ func (w *walG) Init(ctx context.Context) error {
 	if err := w.listBackups(ctx, &c); err != nil || c.SystemID == 0 {
 		return err
 	}
-	control, err := wal.ReadControl(w.local.DataDir)
+	control, err := w.local.ReadControl(w.local.DataDir)
 	if err == nil && control.SystemID != c.SystemID {
 		err = fmt.Errorf("%w: its newest backup is from system %d, but this cluster is %d",
 			ErrOtherSystem, c.SystemID, control.SystemID)

@@ -23,6 +23,9 @@ var ErrWrongState = errors.New("data directory is in the wrong state for this op
 // Several Dirs can be used at the same time if their state directories differ. Methods are safe for concurrent use,
 // but the caller must serialize the operations that replace the data.
 type Dir struct {
+	// ReadControl implements Control. It may be replaced before the first use.
+	ReadControl func(dataDir string) (wal.ControlData, error)
+
 	path     string
 	stateDir string
 	owner    *syscall.Credential // nil unless the process runs as root
@@ -39,7 +42,7 @@ type Dir struct {
 // New returns the Dir for path, which must be absolute and not a symbolic link. stateDir must be outside path. If
 // owner is not nil, new files are given to that user. New does not access the disk.
 func New(path, stateDir string, owner *syscall.Credential, log *zap.Logger) *Dir {
-	return &Dir{path: path, stateDir: stateDir, owner: owner, log: log}
+	return &Dir{ReadControl: wal.ReadControl, path: path, stateDir: stateDir, owner: owner, log: log}
 }
 
 // Path returns the path of the data directory, joined with elem.
@@ -51,4 +54,4 @@ func (d *Dir) Path(elem ...string) string {
 func (d *Dir) StatePath(name string) string { return filepath.Join(d.stateDir, name) }
 
 // Control reads the pg_control file of the data directory.
-func (d *Dir) Control() (wal.ControlData, error) { return wal.ReadControl(d.path) }
+func (d *Dir) Control() (wal.ControlData, error) { return d.ReadControl(d.path) }

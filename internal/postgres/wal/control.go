@@ -119,12 +119,13 @@ func controlCRCOffset(version uint32) (int, bool) {
 }
 
 // ReadControl reads global/pg_control without running pg_controldata. PostgreSQL rewrites the file in place, so a read
-// can be torn; ReadControl retries if the checksum does not match. Errors wrap ErrControl.
+// can be torn; ReadControl retries if the checksum does not match. Errors wrap ErrControl. After a *LayoutError,
+// pg_controldata may still be able to read the file: see proc.Runner.ReadControl.
 func ReadControl(dataDir string) (ControlData, error) {
 	path := filepath.Join(dataDir, "global", "pg_control")
+	var raw []byte
 	var err error
 	for range 5 {
-		var raw []byte
 		if raw, err = fsutil.ReadSmall(path, ctlMaxSize); err != nil {
 			return ControlData{}, fmt.Errorf("%w: %w", ErrControl, err)
 		}
@@ -136,7 +137,7 @@ func ReadControl(dataDir string) (ControlData, error) {
 			break
 		}
 	}
-	return ControlData{}, err
+	return ControlData{}, &LayoutError{Content: string(raw), cause: err}
 }
 
 var errTorn = errors.New("checksum mismatch")
@@ -150,8 +151,7 @@ func parseControl(b []byte) (ControlData, error) {
 	version := le.Uint32(b[ctlVersion:])
 	at, known := controlCRCOffset(version)
 	if !known {
-		return ControlData{}, fmt.Errorf("%w: unsupported version %d: expected PostgreSQL 12 to 19 on a 64-bit "+
-			"little-endian machine", ErrControl, version)
+		return ControlData{}, fmt.Errorf("%w: unknown layout version %d", ErrControl, version)
 	}
 	if len(b) < at+4 {
 		return ControlData{}, fmt.Errorf("%w: file is too short (%d bytes)", ErrControl, len(b))

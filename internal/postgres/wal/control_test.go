@@ -6,29 +6,18 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"reflect"
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestMain(m *testing.M) { pgtest.Main(m) }
 
-// controlText returns the output of pg_controldata by label.
-func controlText(t *testing.T, dataDir string) map[string]string {
+func controldata(t *testing.T, dataDir string) string {
 	t.Helper()
-	m := map[string]string{}
-	for line := range strings.SplitSeq(pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_controldata"), "-D", dataDir),
-		"\n") {
-		if k, v, ok := strings.Cut(line, ":"); ok {
-			m[k] = strings.TrimSpace(v)
-			if lsn, err := election.ParseLSN(m[k]); err == nil { // PostgreSQL 19 prints leading zeros
-				m[k] = lsn.String()
-			}
-		}
-	}
-	return m
+	return pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_controldata"), "-D", dataDir)
 }
 
 func TestReadControl_MatchesPgControldata(t *testing.T) {
@@ -41,28 +30,8 @@ func TestReadControl_MatchesPgControldata(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		want := controlText(t, pg.DataDir)
-		for label, got := range map[string]string{
-			"Database system identifier":         fmt.Sprint(c.SystemID),
-			"Database cluster state":             c.State.String(),
-			"Latest checkpoint location":         c.Checkpoint.String(),
-			"Latest checkpoint's REDO location":  c.Redo.String(),
-			"Latest checkpoint's TimeLineID":     fmt.Sprint(c.Timeline),
-			"Minimum recovery ending location":   c.MinRecoveryEnd.String(),
-			"Min recovery ending loc's timeline": fmt.Sprint(c.MinRecoveryEndTimeline),
-			"wal_log_hints setting":              map[bool]string{true: "on", false: "off"}[c.WALLogHints],
-			"max_connections setting":            fmt.Sprint(c.MaxConnections),
-			"max_worker_processes setting":       fmt.Sprint(c.MaxWorkerProcesses),
-			"max_wal_senders setting":            fmt.Sprint(c.MaxWALSenders),
-			"max_prepared_xacts setting":         fmt.Sprint(c.MaxPreparedXacts),
-			"max_locks_per_xact setting":         fmt.Sprint(c.MaxLocksPerXact),
-			"WAL block size":                     fmt.Sprint(c.WALBlockSize),
-			"Bytes per WAL segment":              fmt.Sprint(c.WALSegmentSize),
-			"Data page checksum version":         map[bool]string{true: "1", false: "0"}[c.DataChecksums],
-		} {
-			if w, ok := want[label]; !ok || w != got {
-				t.Errorf("%s: got %s, pg_controldata reports %q", label, got, w)
-			}
+		if printed, err := ParseControldata(controldata(t, pg.DataDir), ""); err != nil || printed != c {
+			t.Errorf("got %+v\npg_controldata reports %+v, %v", c, printed, err)
 		}
 		return c
 	}
@@ -134,6 +103,33 @@ func TestReadControl_RejectsCorruptFile(t *testing.T) {
 		if c, err := ReadControl(pg.DataDir); !errors.Is(err, ErrControl) {
 			t.Errorf("%s: %+v, %v", name, c, err)
 		}
+	}
+}
+
+// A field that a newer version renames or formats differently must not be read as zero.
+func TestParseControldata_RejectsChangedField(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t)
+	pg.Stop()
+	text := controldata(t, pg.DataDir)
+	want, err := ParseControldata(text, "")
+	if err != nil {
+		t.Fatal(err)
+	}
+	needed := 0
+	for line := range strings.Lines(text) {
+		label, _, _ := strings.Cut(line, ":")
+		got, errRenamed := ParseControldata(strings.Replace(text, line, "new "+line, 1), "")
+		other, errValue := ParseControldata(strings.Replace(text, line, label+": new\n", 1), "")
+		if errRenamed == nil && got != want || errValue == nil && other != want {
+			t.Errorf("%s: got %+v and %+v", label, got, other)
+		}
+		if errRenamed != nil && errValue != nil {
+			needed++
+		}
+	}
+	if fields := reflect.TypeFor[ControlData]().NumField(); needed != fields {
+		t.Errorf("%d lines are required, want %d", needed, fields)
 	}
 }
 

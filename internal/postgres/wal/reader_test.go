@@ -2,6 +2,7 @@ package wal
 
 import (
 	"fmt"
+	"os"
 	"path/filepath"
 	"regexp"
 	"strconv"
@@ -135,4 +136,39 @@ func TestShutdownCheckpointEnd_AcrossPageBoundary(t *testing.T) {
 		}
 	}
 	t.Fatalf("no checkpoint record crossed a page: %s", seen)
+}
+
+// After a crash in the middle of a record, PostgreSQL flags the next page and continues there. The flag depends on the
+// version.
+func TestScan_ContinuesAfterIncompleteRecord(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t, "autovacuum=off", "wal_keep_size=128MB")
+	from, err := election.ParseLSN(pg.SQL(t, "SELECT redo_lsn FROM pg_control_checkpoint()"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	last := pg.SQL(t, "SELECT pg_walfile_name(pg_logical_emit_message(true, 'x', repeat('x', 16 << 20)))")
+	pg.Crash()
+	dir := filepath.Join(pg.DataDir, "pg_wal")
+	if err := os.Remove(filepath.Join(dir, last)); err != nil {
+		t.Fatal(err)
+	}
+	pg.Restart(t)
+	pg.Stop()
+	c, err := ReadControl(pg.DataDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dump := pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "pg_waldump"), "-p", dir, "-r", "XLOG", "-s", from.String(),
+		"-e", c.Checkpoint.String())
+	if !strings.Contains(dump, "OVERWRITE_CONTRECORD") {
+		t.Fatalf("no record was overwritten:\n%s", dump)
+	}
+	r, err := NewReader(dir, c, c.Timeline, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if scan, err := r.Scan(from, 0, 1<<40); err != nil || scan.Last != c.Checkpoint {
+		t.Errorf("scan %+v, %v; want the last record at %s", scan, err, c.Checkpoint)
+	}
 }

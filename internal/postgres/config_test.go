@@ -12,6 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 func readSettings(t *testing.T, path string) map[string]string {
@@ -269,9 +270,14 @@ func TestWriteConfig_DropsInvalidParameterInAnyLanguage(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Setenv("LOCPATH", locales)
+	major, err := proc.MajorVersion(t.Context(), filepath.Join(pgtest.BinDir(t), "postgres"))
+	if err != nil {
+		t.Fatal(err)
+	}
 	for language, want := range map[string]int{"de_DE.UTF-8": 1, "xx_XX": 2} {
 		n := newNode(t, "n")
 		n.makeCluster()
+		n.claimMajor(major)
 		p := n.parameters()
 		p["lc_messages"], p["work_mem"] = language, "1XB"
 		if ch := n.configure(ConfigSpec{Parameters: p}); len(ch.Dropped) != want || ch.Dropped["work_mem"] == "" ||

@@ -163,7 +163,8 @@ func (r frozenRow) notFrozenReason() string {
 
 // blocked reports whether replay is waiting for a query or transaction.
 func (r frozenRow) blocked() bool {
-	return r.WaitType == "Lock" || r.WaitType == "BufferPin" || strings.HasPrefix(r.Wait, "RecoveryConflict")
+	pinned := r.Wait == "BufferPin" || r.Wait == "BufferCleanup" // renamed in version 19
+	return r.WaitType == "Lock" || pinned || strings.HasPrefix(r.Wait, "RecoveryConflict")
 }
 
 // proveFrozen polls until two consecutive observations show the same frozen state.
@@ -264,16 +265,24 @@ func (s *Server) unblockReplay(ctx context.Context, row frozenRow) {
 		})
 		s.log.Warn("resumed paused WAL replay because this standby may be promoted", zap.Error(err))
 	}
-	if !row.blocked() {
+	query, args := cancelBlockers, []any{row.StartupPID, row.WaitType == "Lock"}
+	if row.Wait == "ProcSignalBarrier" {
+		query, args = terminateBarrierBlockers, nil
+	} else if !row.blocked() {
 		return
 	}
 	var n int
-	err := s.withConn(ctx, func(conn *pgx.Conn) error {
-		return conn.QueryRow(ctx, cancelBlockers, row.StartupPID, row.WaitType == "Lock").Scan(&n)
-	})
+	err := s.withConn(ctx, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, query, args...).Scan(&n) })
 	s.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n),
 		zap.Error(err))
 }
+
+// terminateBarrierBlockers ends the sessions that cannot acknowledge a signal of the startup process, because their
+// client does not read a result or does not finish its login. The replay of DROP DATABASE waits for all processes in this
+// way, and from version 19 so does every promotion.
+const terminateBarrierBlockers = `
+SELECT count(pg_terminate_backend(a.pid))::int FROM pg_stat_activity a
+WHERE a.wait_event = 'ClientWrite' OR a.wait_event = 'ClientRead' AND a.state = 'starting'`
 
 // cancelBlockers cancels the holders of the lock that replay is waiting for or, for other conflicts, all transactions.
 // Sessions that are idle in a transaction or blocked writing to their client do not react to a cancel request and are

@@ -21,10 +21,13 @@ type roleSetting struct {
 }
 
 // roleSettingsQuery skips large rows without reading them, because any role can store up to 1 GB in its own row. The
-// rows that apply to all roles come first.
+// size is the compressed one, and lz4, the default from version 19, shrinks up to three times as much as pglz. The rows
+// that apply to all roles come first.
 const roleSettingsQuery = `SELECT json_agg(json_build_object('database', d.datname, 'role', r.rolname,
   'set', ARRAY(SELECT left(c, 1024) FROM unnest(s.setconfig) c LIMIT 100)))
- FROM (SELECT * FROM pg_db_role_setting WHERE pg_column_size(setconfig) <= 8192 ORDER BY setrole, setdatabase LIMIT 1000) s
+ FROM (SELECT * FROM pg_db_role_setting
+  WHERE pg_column_size(setconfig) <= CASE pg_column_compression(setconfig) WHEN 'lz4' THEN 2700 ELSE 8192 END
+  ORDER BY setrole, setdatabase LIMIT 1000) s
  LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole
  WHERE NOT pg_is_in_recovery()`
 

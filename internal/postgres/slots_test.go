@@ -60,8 +60,9 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 		return slotState(t.Context(), conn, feed)
 	})
 	b.must(err)
-	at := strings.Replace(a.sql("SELECT restart_lsn FROM pg_replication_slots"), "/", "-", 1)
-	b.must(os.Remove(b.Data.Path("pg_logical", "snapshots", at+".snap")))
+	at, err := election.ParseLSN(a.sql("SELECT restart_lsn FROM pg_replication_slots"))
+	b.must(err)
+	b.must(os.Remove(b.Data.Path("pg_logical", "snapshots", strings.Replace(at.String(), "/", "-", 1)+".snap")))
 
 	_, err = b.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
 	b.must(err)

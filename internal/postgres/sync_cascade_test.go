@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"testing"
 
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -32,7 +33,14 @@ func TestSetSync_AppliesToCascadingSendersAfterPromotion(t *testing.T) {
 		return err == nil && res.Loaded, fmt.Sprintf("%+v %v", res, err)
 	})
 	a.pm.Stop()
-	b.promote()
+	if b.major() >= 19 { // the promotion ends only after every process has acknowledged it
+		b.sql("SELECT pg_promote(false)")
+		b.waitFor("the barrier", func(o Observation) bool { return o.StartupWait == "ProcSignalBarrier" })
+		resume()
+		b.waitFor("primary", func(o Observation) bool { return o.Role == election.RolePrimary })
+	} else {
+		b.promote()
+	}
 	waiting := b.beginCommit()
 	resume()
 

@@ -23,7 +23,11 @@ func (p *parts) addUI(host *feature.Host, c *config.Config, log *zap.Logger) {
 		Name: p.started.Name, Scope: c.Scope, Namespace: c.Namespace, Version: buildinfo.Version(),
 		ReadOnly: c.Pgha.UI != config.UIFull, TLS: c.Pgha.TLS.Enabled(),
 		Gate: p.rest, Store: p.store, Agents: p.peers, Log: log.Named("ui"),
-		Config:   func() *config.Config { return p.agent.Settings().Config },
+		Config: func() *config.Config { return p.agent.Settings().Config },
+		PostgresMajor: func() int {
+			major, _ := p.pg.Data.MajorVersion() // zero without data
+			return major
+		},
 		Snapshot: func() (dcs.Snapshot, time.Time) { return p.agent.StoreSnapshot(), p.agent.State().DCSLastSeen },
 		Clusters: func(ctx context.Context) (map[string]dcs.Snapshot, error) {
 			if p.etcd == nil { // the other stores keep each cluster in an object of its own

@@ -210,18 +210,18 @@ func (m *merger) shared(e *EffectivePostgres) {
 			text = keptSegments(m.dyn.Parameters["wal_keep_segments"])
 			given = text != ""
 		}
-		e.Parameters[c.Name] = c.Default
-		if !given {
-			if c.Name == pgoptions.MaxLocks { // package postgres chooses the default for the version of the data
-				delete(e.Parameters, c.Name)
-			}
-			continue
+		value, err := c.Value(text) // the default if text is missing or invalid
+		// Package postgres chooses this default for the version of the data.
+		byVersion, using := c.Name == pgoptions.MaxLocks, c.Default
+		if byVersion {
+			using = "the default"
 		}
-		value, err := c.Value(text)
-		if err != nil {
-			m.warn("postgresql.parameters."+c.Name, quoteValue(text)+": "+err.Error()+"; using "+c.Default)
+		if given && err != nil {
+			m.warn("postgresql.parameters."+c.Name, quoteValue(text)+": "+err.Error()+"; using "+using)
 		}
-		e.Parameters[c.Name] = value
+		if e.Parameters[c.Name] = value; byVersion && err != nil {
+			delete(e.Parameters, c.Name)
+		}
 	}
 }
 

@@ -141,7 +141,7 @@ func TestEffective_SharedSettingsHaveMinimums(t *testing.T) {
 		{"max_wal_senders", `2`, "10"},
 		{"max_prepared_transactions", `0`, "0"},
 		{"max_prepared_transactions", `-1`, "0"},
-		{"max_locks_per_transaction", `31`, "64"},
+		{"max_locks_per_transaction", `31`, ""}, // the default depends on the version of the data
 		{"track_commit_timestamp", `true`, "on"},
 		{"track_commit_timestamp", `"maybe"`, "off"},
 		{"max_replication_slots", `3`, "10"},

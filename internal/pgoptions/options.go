@@ -41,7 +41,7 @@ type Outcome struct {
 	Dropped, Refused []Remark
 }
 
-// Program is one of PostgreSQL's programs, with all long options that versions 14 to 18 have.
+// Program is one of PostgreSQL's programs, with all long options that versions 14 to 19 have.
 type Program struct {
 	Name string
 	rows []row

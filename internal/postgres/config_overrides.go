@@ -39,6 +39,8 @@ const settingsQuery = `SELECT json_build_object(
 )`
 
 type settingsResult struct {
+	major int
+
 	Lines        []settingLine               `json:"lines"`
 	Settings     map[string]effectiveSetting `json:"settings"`
 	RoleSettings []roleSetting               `json:"-"`
@@ -70,7 +72,7 @@ func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
 	if err := s.queryRow(ctx, settingsQuery, &a); err != nil {
 		return Overridden{}, fmt.Errorf("could not read the effective parameters: %w", err)
 	}
-	a.RoleSettings = s.readRoleSettings(ctx)
+	a.RoleSettings, a.major = s.readRoleSettings(ctx), s.major()
 	s.mu.Lock()
 	given := slices.Collect(maps.Keys(s.cmdline))
 	s.mu.Unlock()
@@ -135,7 +137,7 @@ func (a settingsResult) compare(isGenerated func(file string) bool, given []stri
 			out.add(name, problem.New(problem.ParameterOverridden,
 				"%s: the configured value %q is overridden by %q on the command line of a server started outside pgha",
 				name, show(want.Value), show(held.Value+held.Unit)).WithRemedy("pghactl restart"))
-		case exceeds(others[name].Value, want.Value) && isSharedDefault(name, want.Value):
+		case exceeds(others[name].Value, want.Value) && isSharedDefault(name, want.Value, a.major):
 			out.add(name, problem.New(problem.ParameterOverridden,
 				"%s: %s sets %q, but the cluster-wide default %q is in effect",
 				name, others[name], others[name].Value, want.Value).
@@ -177,9 +179,9 @@ func (a settingsResult) findScoped(out *Overridden, want settingLine, same func(
 }
 
 // isSharedDefault reports whether value is merely the default of a cluster-wide parameter.
-func isSharedDefault(name, value string) bool {
+func isSharedDefault(name, value string, major int) bool {
 	return slices.ContainsFunc(pgoptions.SharedSettings(),
-		func(c pgoptions.Shared) bool { return c.Name == name && c.Default == value })
+		func(c pgoptions.Shared) bool { return c.Name == name && c.DefaultFor(major) == value })
 }
 
 // exceeds reports whether a server that was set up for the value given would be limited by the value have.

@@ -112,7 +112,7 @@ func TestSetting_CommandsAreRefused(t *testing.T) {
 
 func TestAllowlist_OnlyHarmlessKnownSettings(t *testing.T) {
 	risky := regexp.MustCompile(`command|librar|provider|path|dir|_file$|filename|include|ssl|passw|conninfo|callback`)
-	defaults := defaultsOf(frames()["one"].View.Source)
+	defaults := defaultsOf(frames()["one"].View.Source, 18)
 	for _, name := range editableSettings() {
 		parameter, isParameter := strings.CutPrefix(name, parametersPrefix)
 		switch {
@@ -123,6 +123,14 @@ func TestAllowlist_OnlyHarmlessKnownSettings(t *testing.T) {
 		case !isParameter && defaults[name] == "":
 			t.Errorf("%s has no default to display", name)
 		}
+	}
+}
+
+func TestSettings_DefaultFollowsPostgresVersion(t *testing.T) {
+	t.Parallel()
+	for major, want := range map[int]string{18: "<code>64</code>", 19: "<code>128</code>"} {
+		s := newSite(t, func(o *Options, _ *config.Config) { o.PostgresMajor = func() int { return major } })
+		s.want(s.do(visitor{}, Path+"/settings?q=max_locks", nil), http.StatusOK, want)
 	}
 }
 

@@ -47,7 +47,7 @@ func (h *Handler) getSettings(w http.ResponseWriter, r *http.Request) {
 	// The frame may be a second old, and a setting that was just saved must be visible.
 	snap, _ := h.opts.Snapshot()
 	state := cluster.Decode(snap, h.opts.Scope)
-	v := newSettingsView(settingsOf(state, h.opts.Config()), r.URL.Query().Get("q"))
+	v := newSettingsView(settingsOf(state, h.opts.Config(), h.opts.PostgresMajor()), r.URL.Query().Get("q"))
 	v.Stale = staleNotice(f)
 	if name := r.URL.Query().Get("saved"); slices.Contains(editableSettings(), name) {
 		v.Saved = &notice{Tone: toneOK, Text: "Saved " + strings.TrimPrefix(name, parametersPrefix) + "."}
@@ -82,7 +82,7 @@ func newSettingsView(settings map[string]setting, query string) settingsView {
 
 // settingsOf returns the settings that are in effect on this member, by full name. The values of settings that are not
 // editable are omitted, because a command or an unknown key can contain a secret.
-func settingsOf(state *cluster.State, local *config.Config) map[string]setting {
+func settingsOf(state *cluster.State, local *config.Config, major int) map[string]setting {
 	editable := editableSettings()
 	settings := map[string]setting{}
 	set := func(name, value, source string) {
@@ -95,7 +95,7 @@ func settingsOf(state *cluster.State, local *config.Config) map[string]setting {
 	for _, name := range editable {
 		set(name, "", sourceServer)
 	}
-	for name, value := range defaultsOf(state) {
+	for name, value := range defaultsOf(state, major) {
 		set(name, value, sourceDefault)
 	}
 	stored := storedSettings(state)
@@ -142,7 +142,7 @@ func storedSettings(state *cluster.State) map[string]string {
 }
 
 // defaultsOf returns the values that the agents use for the editable settings that the cluster does not set.
-func defaultsOf(state *cluster.State) map[string]string {
+func defaultsOf(state *cluster.State, major int) map[string]string {
 	d, _, err := config.ParseDynamic(state.Config.Raw)
 	if err != nil {
 		d = config.DefaultDynamic()
@@ -167,7 +167,7 @@ func defaultsOf(state *cluster.State) map[string]string {
 		defaults[name] = strconv.FormatBool(value)
 	}
 	for _, shared := range pgoptions.SharedSettings() {
-		defaults[parametersPrefix+shared.Name] = shared.Default
+		defaults[parametersPrefix+shared.Name] = shared.DefaultFor(major)
 	}
 	return defaults
 }

@@ -56,7 +56,8 @@ func (h *Handler) loadSetting(w http.ResponseWriter, r *http.Request) (settingFo
 	if !ok {
 		return settingForm{}, nil
 	}
-	return settingForm{setting: settingsOf(state, h.opts.Config())[name], Input: storedSettings(state)[name]}, state
+	settings := settingsOf(state, h.opts.Config(), h.opts.PostgresMajor())
+	return settingForm{setting: settings[name], Input: storedSettings(state)[name]}, state
 }
 
 func (h *Handler) getSetting(w http.ResponseWriter, r *http.Request, _ session) {

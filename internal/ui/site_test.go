@@ -68,8 +68,9 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 	must(t, err)
 	opts := Options{
 		Name: "a", Scope: scope, Namespace: "/service", Version: "0.1.0", Store: s.uiSide, Agents: agents, Log: zap.New(core),
-		Config:   func() *config.Config { return s.config },
-		Snapshot: func() (dcs.Snapshot, time.Time) { return s.snapshot(), time.Now() },
+		PostgresMajor: func() int { return 18 },
+		Config:        func() *config.Config { return s.config },
+		Snapshot:      func() (dcs.Snapshot, time.Time) { return s.snapshot(), time.Now() },
 		Clusters: func(context.Context) (map[string]dcs.Snapshot, error) {
 			return map[string]dcs.Snapshot{
 				scope: s.snapshot(), "billing": frames()["three-leaderless"].View.Source.Snapshot,

@@ -44,6 +44,8 @@ type Options struct {
 
 	// Config returns the member's current configuration.
 	Config func() *config.Config
+	// PostgresMajor returns the major version of the member's data, or zero if it has none.
+	PostgresMajor func() int
 	// Snapshot returns the agent's copy of the store, and when the store last responded to the agent.
 	Snapshot func() (dcs.Snapshot, time.Time)
 	// Clusters reads the keys of all clusters in the namespace, by cluster name.

@@ -275,7 +275,7 @@ monitoring: build ## Test the alerts and dashboards with promtool, and with a re
 	@$(IN_MEMORY) $(STAGE) monitoring go test -tags 'integration monitoring' -count=1 -timeout 15m -run '^TestMonitoring_' $(TEST_ARGS) ./test/integration
 
 .PHONY: versions
-versions: build ## Test failover with each PostgreSQL version from 14 to 18
+versions: build ## Test failover with each PostgreSQL version from 14 to 19
 	@tools/deps.sh
 	@tools/postgres.sh --install 14 15 16 17 18 19 >/dev/null
 	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) --last versions \

@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// TestBench_MajorUpgrade reports how long a pooled client waits during an upgrade from 15 to 18, and during a restart of
+// TestBench_MajorUpgrade reports how long a pooled client waits during an upgrade to the newest version, and during a restart of
 // the same primary. The target for the upgrade is 30 s with 1 GB in 1,000 tables.
 func TestBench_MajorUpgrade(t *testing.T) {
 	size := func(name, fallback string) int {
@@ -32,8 +32,8 @@ func TestBench_MajorUpgrade(t *testing.T) {
 	s.sql(primary, "CHECKPOINT")
 	stored := s.sql(s.waitSettled(), "SELECT pg_size_pretty(pg_database_size('postgres'))")
 	restart := s.writeThroughPooler(func() { s.mustPghactl("restart", primary.Name, "--force", "--wait") })
-	upgrade := s.writeThroughPooler(func() { s.upgradeSucceeds("--to 18 --force") })
-	s.waitVersion("18")
+	upgrade := s.writeThroughPooler(func() { s.upgradeSucceeds("--to " + newestMajor + " --force") })
+	s.waitVersion(newestMajor)
 	t.Logf("%s in %d tables: a pooled client waited %s for the upgrade, %.0f times as long as for a restart (%s)",
 		stored, tables, upgrade.Round(time.Millisecond), float64(upgrade)/float64(restart), restart.Round(time.Millisecond))
 }

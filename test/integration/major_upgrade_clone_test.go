@@ -37,14 +37,14 @@ func TestMajorUpgrade_CloneNeedsReflinks(t *testing.T) {
 	t.Parallel()
 	xfs := mountVolume(t, `truncate -s 1G "$1.img"; mkfs.xfs -q -m reflink=1 "$1.img"; mount -o loop "$1.img" "$1"`)
 	tmpfs := mountVolume(t, `mount -t tmpfs -o size=16m tmpfs "$1"`)
-	s := newUpgradeScenario(t, cluster.Options{Names: []string{"a"}, Dir: xfs})
+	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: []string{"a"}, Dir: xfs})
 	m := s.Members[0]
 	s.sql(m, "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")
 	file, pid := s.sql(m, "SELECT pg_relation_filepath('orders')"), m.PostmasterPID()
 
-	const upgrade = "--to 18 --force --method clone"
+	const upgrade = "--to " + newestMajor + " --force --method clone"
 	s.sql(m, "CREATE TABLESPACE memory LOCATION '"+tmpfs+"'")
-	s.upgradeFails("--to 18 --force --method swap", `--method: "swap": expected link or clone`)
+	s.upgradeFails("--to "+newestMajor+" --force --method swap", `--method: "swap": expected link or clone`)
 	s.upgradeFails(upgrade, "nothing was changed", "could not clone a file in", "pg_tblspc", "--method link")
 	if m.PostmasterPID() != pid {
 		t.Fatal("a refused upgrade restarted the primary")
@@ -65,8 +65,8 @@ func TestMajorUpgrade_CloneNeedsReflinks(t *testing.T) {
 	s.must(m.PowerOff(s.ctx))
 	s.release("linked")
 	s.must(m.PowerOn(s.ctx))
-	s.waitQuery(s.waitVersion("15"), "SELECT count(*) FROM orders", "1000")
+	s.waitQuery(s.waitVersion(previousMajor), "SELECT count(*) FROM orders", "1000")
 
 	s.upgradeSucceeds(upgrade)
-	s.waitQuery(s.waitVersion("18"), "SELECT count(*) FROM orders", "1000")
+	s.waitQuery(s.waitVersion(newestMajor), "SELECT count(*) FROM orders", "1000")
 }

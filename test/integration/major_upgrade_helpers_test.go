@@ -19,6 +19,9 @@ import (
 // upgradeTimeout is an upper bound for one step of an upgrade on a busy machine.
 const upgradeTimeout = 4 * time.Minute
 
+// The newest pair of versions, which most upgrade tests use.
+const previousMajor, newestMajor = "18", "19"
+
 // majorBin returns the real programs of a major version.
 func majorBin(t *testing.T, major string) string {
 	t.Helper()
@@ -29,16 +32,17 @@ func majorBin(t *testing.T, major string) string {
 	return bin
 }
 
-// upgradeScenario is a cluster on PostgreSQL 15 whose upgrade to 18 can be held, or made to fail, at named steps.
+// upgradeScenario is a cluster whose upgrade can be held, or made to fail, at named steps.
 type upgradeScenario struct {
 	*scenario
-	dir string
+	dir      string
+	from, to string
 }
 
 // newUpgradeScenario wraps the real programs in scripts that block while a file with the name of a step exists.
-func newUpgradeScenario(t *testing.T, o cluster.Options) *upgradeScenario {
+func newUpgradeScenario(t *testing.T, from, to string, o cluster.Options) *upgradeScenario {
 	t.Helper()
-	dir, bin := pgtest.Dir(t), majorBin(t, "18")
+	dir, bin := pgtest.Dir(t), majorBin(t, to)
 	gate := func(step string) string {
 		return fmt.Sprintf(`while test -e %[1]s; do touch %[1]s.reached; sleep 0.05; done; test ! -e %[1]s.fail || `+
 			`{ echo "injected failure" >&2; exit 1; }`, filepath.Join(dir, step))
@@ -50,27 +54,27 @@ func newUpgradeScenario(t *testing.T, o cluster.Options) *upgradeScenario {
 		`REAL "$@" --max-rate=4M & while kill -0 $! && test ! -e "${1#--pgdata=}/base"; do sleep 0.05; done; ` +
 		`kill -STOP $! && { ` + gate("clone") + `; kill -CONT $!; }; wait $!`
 	scripts := map[string]string{
-		"18/bin/pg_upgrade": `case "$*" in *--check*) ` + gate("check") + `; exec REAL "$@" ;; esac; ` +
+		to + "/bin/pg_upgrade": `case "$*" in *--check*) ` + gate("check") + `; exec REAL "$@" ;; esac; ` +
 			gate("moved") + `; REAL "$@" || exit; ` + gate("linked"),
-		"18/bin/pg_restore":    `test "$1" = -V || { ` + gate("schema") + `; }; exec REAL "$@"`,
-		"18/bin/pg_ctl":        `test "$1" != stop || test ! -e old || { ` + gate("verify") + `; }; exec REAL "$@"`,
-		"18/bin/vacuumdb":      `case "$*" in *in-stages*) ` + gate("analyze") + ` ;; esac; exec REAL "$@"`,
-		"18/bin/pg_basebackup": clone,
-		"before_stop":          gate("stop"),
-		"pre_promote":          gate("promote"),
+		to + "/bin/pg_restore":    `test "$1" = -V || { ` + gate("schema") + `; }; exec REAL "$@"`,
+		to + "/bin/pg_ctl":        `test "$1" != stop || test ! -e old || { ` + gate("verify") + `; }; exec REAL "$@"`,
+		to + "/bin/vacuumdb":      `case "$*" in *in-stages*) ` + gate("analyze") + ` ;; esac; exec REAL "$@"`,
+		to + "/bin/pg_basebackup": clone,
+		"before_stop":             gate("stop"),
+		"pre_promote":             gate("promote"),
 	}
 	must := func(err error) {
 		if err != nil {
 			t.Fatal(err)
 		}
 	}
-	must(os.MkdirAll(filepath.Join(dir, "18", "bin"), 0o755))
-	must(os.Mkdir(filepath.Join(dir, "15"), 0o755))
-	must(os.Symlink(majorBin(t, "15"), filepath.Join(dir, "15", "bin")))
+	must(os.MkdirAll(filepath.Join(dir, to, "bin"), 0o755))
+	must(os.Mkdir(filepath.Join(dir, from), 0o755))
+	must(os.Symlink(majorBin(t, from), filepath.Join(dir, from, "bin")))
 	programs, err := os.ReadDir(bin)
 	must(err)
 	for _, p := range programs {
-		if name := "18/bin/" + p.Name(); scripts[name] == "" {
+		if name := to + "/bin/" + p.Name(); scripts[name] == "" {
 			must(os.Symlink(filepath.Join(bin, p.Name()), filepath.Join(dir, name)))
 		}
 	}
@@ -80,7 +84,7 @@ func newUpgradeScenario(t *testing.T, o cluster.Options) *upgradeScenario {
 	}
 	configure := o.Config
 	// Each step starts many programs, which must not cause a failover on a busy machine.
-	o.PostgresBin, o.TTL, o.Idle = filepath.Join(dir, "15", "bin"), 30*time.Second, true
+	o.PostgresBin, o.TTL, o.Idle = filepath.Join(dir, from, "bin"), 30*time.Second, true
 	if o.DCS == nil {
 		o.DCS = map[string]any{}
 	}
@@ -92,7 +96,7 @@ func newUpgradeScenario(t *testing.T, o cluster.Options) *upgradeScenario {
 			configure(name, config)
 		}
 	}
-	s := &upgradeScenario{newScenario(t, o), dir}
+	s := &upgradeScenario{newScenario(t, o), dir, from, to}
 	s.must(s.StartAll())
 	s.waitSettled()
 	return s
@@ -137,14 +141,14 @@ func (s *upgradeScenario) requireAt(leader *cluster.Member, step string) {
 		present, absent []string
 		query, result   string
 	}{
-		"check":   {[]string{newData + "PG_VERSION"}, []string{record}, primary, "15false"},
-		"stop":    {[]string{newData + "PG_VERSION"}, []string{record}, primary, "15false"},
+		"check":   {[]string{newData + "PG_VERSION"}, []string{record}, primary, s.from + "false"},
+		"stop":    {[]string{newData + "PG_VERSION"}, []string{record}, primary, s.from + "false"},
 		"moved":   {present: []string{record, oldData + "global/pg_control"}, absent: []string{"data/PG_VERSION", newServer}},
 		"schema":  {present: []string{record, oldData + "global/pg_control", newServer}},
 		"linked":  {present: []string{record, linked}, absent: []string{newServer}},
 		"verify":  {present: []string{record, linked, newServer}},
-		"promote": {nil, []string{record, oldData}, primary, "18true"},
-		"analyze": {nil, []string{record, oldData}, primary, "18false"},
+		"promote": {nil, []string{record, oldData}, primary, s.to + "true"},
+		"analyze": {nil, []string{record, oldData}, primary, s.to + "false"},
 		"clone": {
 			query: "SELECT string_agg(phase, ',') FROM pg_stat_progress_basebackup", result: "streaming database files",
 		},

@@ -11,11 +11,11 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// newPooledScenario starts a cluster on PostgreSQL 15 with one pooler, and creates the table for writeThroughPooler.
+// newPooledScenario starts a cluster on the previous version with one pooler, and creates the table for writeThroughPooler.
 func newPooledScenario(t *testing.T, names ...string) *scenario {
 	t.Helper()
 	o := poolerOptions()
-	o.Names, o.Poolers, o.PostgresBin = names, 1, majorBin(t, "15")
+	o.Names, o.Poolers, o.PostgresBin = names, 1, majorBin(t, previousMajor)
 	s := newScenario(t, o)
 	s.must(s.StartPoolers(s.ctx))
 	s.sql(s.waitStable(), "CREATE TABLE pooled (id int); GRANT ALL ON pooled TO "+cluster.AppUser)
@@ -60,6 +60,6 @@ func (s *scenario) writeThroughPooler(change func()) (longest time.Duration) {
 func TestMajorUpgrade_PooledClientSeesNoError(t *testing.T) {
 	t.Parallel()
 	s := newPooledScenario(t, "a", "b")
-	s.writeThroughPooler(func() { s.upgradeSucceeds("--to 18 --force") })
-	s.waitVersion("18")
+	s.writeThroughPooler(func() { s.upgradeSucceeds("--to " + newestMajor + " --force") })
+	s.waitVersion(newestMajor)
 }

@@ -19,9 +19,25 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
+// This is the shortest upgrade test, for every CI run.
+func TestMajorUpgrade_NewestVersions(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, previousMajor), TTL: 30 * time.Second})
+	s.waitStable()
+	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
+	s.must(w.WaitAcks(s.ctx, 5, shortTimeout))
+	s.upgradeSucceeds("--to " + newestMajor + " --force")
+	s.waitWritesOn(w, s.waitVersion(newestMajor))
+	for _, m := range s.Members { // the default changed in version 19
+		s.waitQuery(m, "SELECT setting = boot_val FROM pg_settings WHERE name = 'max_locks_per_transaction'", "true")
+	}
+	s.verify(noLoss, 0, w, nil)
+}
+
+// Version 15 has an extension and a column format that later versions lack.
 func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	t.Parallel()
-	s := newUpgradeScenario(t, cluster.Options{Parameters: map[string]any{
+	s := newUpgradeScenario(t, "15", "19", cluster.Options{Parameters: map[string]any{
 		"max_prepared_transactions": 2, "shared_preload_libraries": "pg_stat_statements",
 	}})
 	s.mustPghactl("switchover", "--force", "--candidate", s.Others(s.waitStable())[0].Name) // to leave timeline 1
@@ -33,16 +49,16 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 
 	s.upgradeFails("--to 14", "older than the cluster's PostgreSQL 15")
 	s.upgradeFails("--to 15", "already runs PostgreSQL 15")
-	s.upgradeFails("--to 16 --force", "nothing was changed", "could not find PostgreSQL 16")
+	s.upgradeFails("--to 20 --force", "nothing was changed", "could not find PostgreSQL 20")
 	s.sql(primary, "DO $$ BEGIN PERFORM pg_create_physical_replication_slot('feed'); END $$")
 	s.sql(primary, "BEGIN; CREATE TABLE pending (); PREPARE TRANSACTION 'order-1'")
-	s.upgradeFails("--to 18 --check", "a, b, c: extension not available in PostgreSQL 18: adminpack", `"order-1"`, "feed")
+	s.upgradeFails("--to 19 --check", "a, b, c: extension not available in PostgreSQL 19: adminpack", `"order-1"`, "feed")
 	s.sql(primary, "ROLLBACK PREPARED 'order-1'")
 	s.sql(primary, "DROP EXTENSION adminpack")
 	s.sql(primary, "CREATE TABLE privileges (item aclitem)")
-	s.upgradeFails("--to 18 --check", "pg_upgrade failed", "aclitem")
+	s.upgradeFails("--to 19 --check", "pg_upgrade failed", "aclitem")
 	s.sql(primary, "DROP TABLE privileges")
-	s.upgradeSucceeds("--to 18 --check")
+	s.upgradeSucceeds("--to 19 --check")
 	if primary.PostmasterPID() != pid {
 		t.Fatal("a check restarted the primary")
 	}
@@ -50,12 +66,12 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	// The wrapper fails after the real pg_upgrade has linked the tables, so the error quotes its final report.
 	failure := filepath.Join(s.dir, "linked.fail")
 	s.must(os.WriteFile(failure, nil, 0o644))
-	s.upgradeFails("--to 18 --force", "stays on PostgreSQL 15", "pg_upgrade failed: Upgrade Complete")
+	s.upgradeFails("--to 19 --force", "stays on PostgreSQL 15", "pg_upgrade failed: Upgrade Complete")
 	s.must(os.Remove(failure))
 	s.waitWritesOn(w, s.waitVersion("15"))
 
 	s.hold("clone")
-	s.upgradeSucceeds("--to 18 --force --no-wait")
+	s.upgradeSucceeds("--to 19 --force --no-wait")
 	s.waitHeld("clone")
 	s.waitWritesOn(w, primary)
 	last := s.Others(primary)[1]
@@ -66,7 +82,7 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	list, _ := s.Pghactl("list")
 	t.Logf("pghactl list:\n%s", list)
 	s.release("clone")
-	s.waitVersion("18")
+	s.waitVersion("19")
 	for _, m := range s.Members {
 		if m.Logged("job started", `"rewind"`) {
 			t.Errorf("%s was rewound, although the failed attempt kept the primary", m.Name)
@@ -76,13 +92,13 @@ func TestMajorUpgrade_RefusesReturnsAndSucceeds(t *testing.T) {
 	// Restarted agents keep the new programs, although bin_dir still names the old ones.
 	s.must(primary.Stop(s.ctx))
 	s.must(primary.Start())
-	s.waitWritesOn(w, s.waitVersion("18"))
+	s.waitWritesOn(w, s.waitVersion("19"))
 	s.verify(noLoss, 0, w, nil)
 }
 
 func TestMajorUpgrade_AgentKilledAtEveryStep(t *testing.T) {
 	t.Parallel()
-	interruptEveryStep(t, cluster.Synchronous, func(s *upgradeScenario, leader *cluster.Member, step string, _ bool) {
+	interruptEveryStep(t, previousMajor, newestMajor, cluster.Synchronous, func(s *upgradeScenario, leader *cluster.Member, step string, _ bool) {
 		s.must(leader.Kill9(s.ctx, cluster.Agent))
 		s.release(step)
 		s.must(leader.Start())
@@ -91,7 +107,7 @@ func TestMajorUpgrade_AgentKilledAtEveryStep(t *testing.T) {
 
 func TestMajorUpgrade_HostLostAtEveryStep(t *testing.T) {
 	t.Parallel()
-	interruptEveryStep(t, cluster.Quorum, func(s *upgradeScenario, leader *cluster.Member, step string, onlyCopy bool) {
+	interruptEveryStep(t, "14", "18", cluster.Quorum, func(s *upgradeScenario, leader *cluster.Member, step string, onlyCopy bool) {
 		s.must(leader.PowerOff(s.ctx))
 		s.release(step)
 		if onlyCopy {
@@ -102,8 +118,8 @@ func TestMajorUpgrade_HostLostAtEveryStep(t *testing.T) {
 		} else {
 			next, err := s.WaitPrimary(s.ctx, upgradeTimeout, leader)
 			s.must(err)
-			if version := s.sql(next, "SHOW server_version_num"); !strings.HasPrefix(version, "15") {
-				s.Errorf("%s took over with version %s, want 15", next.Name, version)
+			if version := s.sql(next, "SHOW server_version_num"); !strings.HasPrefix(version, s.from) {
+				s.Errorf("%s took over with version %s, want %s", next.Name, version, s.from)
 			}
 		}
 		s.must(leader.PowerOn(s.ctx))
@@ -113,18 +129,19 @@ func TestMajorUpgrade_HostLostAtEveryStep(t *testing.T) {
 // interruptEveryStep interrupts one attempt at each step before the commit, and the last attempt at each step after it.
 // interrupt must release the step and start the leader again.
 func interruptEveryStep(
-	t *testing.T, mode cluster.Mode, interrupt func(s *upgradeScenario, leader *cluster.Member, step string, committed bool),
+	t *testing.T, from, to string, mode cluster.Mode,
+	interrupt func(s *upgradeScenario, leader *cluster.Member, step string, committed bool),
 ) {
 	t.Helper()
 	o := cluster.Options{}
 	if err := o.SetMode(mode); err != nil {
 		t.Fatal(err)
 	}
-	s := newUpgradeScenario(t, o)
+	s := newUpgradeScenario(t, from, to, o)
 	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
 	for _, step := range []string{"check", "stop", "moved", "schema", "linked", "verify"} {
 		t.Logf("interrupting at %q", step)
-		leader, args := s.waitStable(), "--to 18 --force --no-wait"
+		leader, args := s.waitStable(), "--to "+to+" --force --no-wait"
 		s.hold(step)
 		s.upgradeSucceeds(args)
 		s.waitHeld(step)
@@ -133,13 +150,13 @@ func interruptEveryStep(
 			s.must(os.WriteFile(filepath.Join(s.dir, "check.fail"), nil, 0o644))
 		}
 		interrupt(s, leader, step, false)
-		s.waitWritesOn(w, s.waitVersion("15"))
+		s.waitWritesOn(w, s.waitVersion(from))
 		s.must(os.RemoveAll(filepath.Join(s.dir, "check.fail")))
 	}
 	leader, steps := s.waitStable(), []string{"promote", "analyze", "clone"}
 	s.hold(steps...)
 	s.hold("preflight") // or the clone would be interrupted together with "analyze"
-	s.upgradeSucceeds("--to 18 --force --no-wait")
+	s.upgradeSucceeds("--to " + to + " --force --no-wait")
 	for _, step := range steps {
 		t.Logf("interrupting at %q", step)
 		if step == "clone" {
@@ -150,7 +167,7 @@ func interruptEveryStep(
 		s.requireAt(leader, step)
 		interrupt(s, leader, step, true)
 	}
-	s.waitWritesOn(w, s.waitVersion("18"))
+	s.waitWritesOn(w, s.waitVersion(to))
 	s.verify(noLoss, 0, w, nil)
 }
 
@@ -162,7 +179,7 @@ func TestMajorUpgrade_SingleMemberCanceledThenDeclared(t *testing.T) {
 		bootstrap := config["bootstrap"].(map[string]any)
 		bootstrap["initdb"] = []any{map[string]any{"waldir": filepath.Join(volume, "wal")}}
 	}}
-	s := newUpgradeScenario(t, o)
+	s := newUpgradeScenario(t, previousMajor, newestMajor, o)
 	m, tablespace := s.Members[0], pgtest.Dir(t)
 	s.sql(m, "CREATE TABLESPACE fast LOCATION '"+tablespace+"'")
 	s.sql(m, "CREATE TABLE orders TABLESPACE fast AS SELECT generate_series(1, 1000) AS id")
@@ -180,30 +197,29 @@ func TestMajorUpgrade_SingleMemberCanceledThenDeclared(t *testing.T) {
 		}
 	}
 	s.hold("linked")
-	s.upgradeSucceeds("--to 18 --force --no-wait")
+	s.upgradeSucceeds("--to " + newestMajor + " --force --no-wait")
 	s.waitHeld("linked")
 	s.mustPghactl("operations", "cancel", "1")
-	check("15")
+	check(previousMajor)
 	s.release("linked")
 
-	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 18}})
+	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 19}})
 	s.waitProblem(m, "the upgrade failed: an operator canceled it")
-	s.upgradeSucceeds("--to 18 --force")
-	check("18")
+	s.upgradeSucceeds("--to " + newestMajor + " --force")
+	check(newestMajor)
 	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 17}})
 	s.waitProblem(m, "a downgrade is not possible")
 }
 
-// Debian 12's pgBackRest supports versions up to 15, so this upgrade starts from 14.
 func TestMajorUpgrade_DeclaredVersionContinuesBackups(t *testing.T) {
 	t.Parallel()
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, "14"), TTL: 30 * time.Second}, nil)
+	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, previousMajor), TTL: 30 * time.Second}, nil)
 	s.waitBackups(1)
 	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
-	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 15}})
-	primary := s.waitVersion("15")
-	s.waitOverview("a backup of version 15", func(o backup.Overview) bool {
-		return len(o.Repos) > 0 && slices.ContainsFunc(o.Repos[0].Backups, func(b repo.Backup) bool { return b.Major == 15 })
+	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 19}})
+	primary := s.waitVersion(newestMajor)
+	s.waitOverview("a backup of version 19", func(o backup.Overview) bool {
+		return len(o.Repos) > 0 && slices.ContainsFunc(o.Repos[0].Backups, func(b repo.Backup) bool { return b.Major == 19 })
 	})
 	s.archiveNow(primary)
 	// No other standby could stream first, so the only one must have kept the old version.

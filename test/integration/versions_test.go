@@ -3,21 +3,139 @@
 package integration
 
 import (
+	"bytes"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/wal"
 	"github.com/pgha/pgha/test/cluster"
 )
 
 // TestVersions_Lifecycle tests cloning, a switchover, a failover with divergence and a restart with each PostgreSQL
 // version under $PGHA_VERSIONS.
-func TestVersions_Lifecycle(t *testing.T) { eachVersion(t, runLifecycle) }
+func TestVersions_Lifecycle(t *testing.T) {
+	eachVersion(t, func(t *testing.T, bin string) { runLifecycle(t, bin, "") })
+}
+
+// TestVersions_UnknownControlLayout runs the same steps with an agent that knows no layout of pg_control, like today's
+// agent with a future PostgreSQL.
+func TestVersions_UnknownControlLayout(t *testing.T) {
+	t.Parallel()
+	source, err := filepath.Abs("../../internal/postgres/wal/control.go")
+	text, err2 := os.ReadFile(source)
+	dir := pgtest.Dir(t)
+	changed, overlay, agent := filepath.Join(dir, "control.go"), filepath.Join(dir, "overlay.json"), filepath.Join(dir, "pgha-agent")
+	if err := errors.Join(err, err2,
+		os.WriteFile(changed, bytes.Replace(text, []byte("switch version {"), []byte("switch -version {"), 1), 0o600),
+		os.WriteFile(overlay, fmt.Appendf(nil, `{"Replace": {%q: %q}}`, source, changed), 0o600),
+	); err != nil {
+		t.Fatal(err)
+	}
+	build := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "-o", agent, "../../cmd/pgha-agent")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("could not build the agent: %v\n%s", err, out)
+	}
+	runLifecycle(t, versionBin("19"), agent)
+}
+
+// TestVersions_Postgres19 tests what pgha does for the features that version 19 added.
+func TestVersions_Postgres19(t *testing.T) {
+	t.Parallel()
+	o := logicalOptions(t)
+	o.PostgresBin, o.Parameters = versionBin("19"), map[string]any{"log_checkpoints": "on"}
+	s := newScenario(t, o)
+	s.step("REPACK keeps its temporary slot", func(s *scenario) {
+		primary := s.waitStable()
+		s.sql(primary, "CREATE TABLE packed (id int PRIMARY KEY)")
+		// The slot exists for as long as it waits for this transaction.
+		open, err := pgx.Connect(s.ctx, primary.DSN())
+		s.must(err)
+		defer open.Close(s.ctx)
+		_, err = open.Exec(s.ctx, "BEGIN; SELECT pg_current_xact_id()")
+		s.must(err)
+		repack, err := pgx.Connect(s.ctx, primary.DSN())
+		s.must(err)
+		defer repack.Close(s.ctx)
+		result := repack.PgConn().Exec(s.ctx, "REPACK (CONCURRENTLY) packed")
+		const slots = "SELECT count(*) FROM pg_replication_slots WHERE slot_type = 'logical'"
+		s.waitQuery(primary, slots+" AND temporary", "1")
+		s.patch(map[string]any{"slots": map[string]any{"other": map[string]any{"type": "physical"}}})
+		for _, m := range s.Members {
+			s.waitSlot(m, "other", "true")
+			s.waitQuery(m, slots, map[bool]string{true: "1", false: "0"}[m == primary])
+		}
+		_, err = open.Exec(s.ctx, "COMMIT")
+		s.must(errors.Join(err, result.Close()))
+	})
+	s.step("a switchover writes unlogged tables before the shutdown", func(s *scenario) {
+		old := s.waitStable()
+		flushes := func() int {
+			log, err := os.ReadFile(filepath.Join(old.StateDir(), "postgres.log"))
+			s.must(err)
+			return len(regexp.MustCompile(`checkpoint starting: .*flush-unlogged`).FindAll(log, -1))
+		}
+		before := flushes()
+		s.switchTo(s.Others(old)[0])
+		if flushes() == before {
+			s.Errorf("%s logged no checkpoint with flush-unlogged", old.Name)
+		}
+	})
+	s.step("a clone keeps pg_hosts.conf", func(s *scenario) {
+		check := s.markHostsFiles()
+		m := s.Others(s.waitStable())[0]
+		s.ctl("reinit", s.Options.Scope, m.Name, "--force", "--wait")
+		s.waitStable()
+		if check(m); !m.Logged("job completed", `"clone"`) {
+			s.Errorf("%s was not cloned", m.Name)
+		}
+	})
+	s.step("logical slots with wal_level replica", func(s *scenario) {
+		s.waitSetting(s.waitStable(), "wal_level", "replica")
+		s.checkLogicalConsumers(false)
+	})
+}
+
+// markHostsFiles gives each member a pg_hosts.conf of its own. check fails if a member no longer has it.
+func (s *scenario) markHostsFiles() (check func(*cluster.Member)) {
+	path := func(m *cluster.Member) string { return filepath.Join(m.DataDir(), "pg_hosts.conf") }
+	s.waitStable()
+	for _, m := range s.Members {
+		s.must(os.WriteFile(path(m), []byte("# "+m.Name+"\n"), 0o600))
+		pgtest.Chown(s.T, path(m))
+	}
+	return func(m *cluster.Member) {
+		s.Helper()
+		if got, err := os.ReadFile(path(m)); string(got) != "# "+m.Name+"\n" {
+			s.Errorf("pg_hosts.conf of %s: %q, %v", m.Name, got, err)
+		}
+	}
+}
+
+// checkControl compares pgha's two readers of pg_control on a stopped member.
+func (s *scenario) checkControl(m *cluster.Member, bin string, state wal.ControlState) {
+	s.Helper()
+	native, err := wal.ReadControl(m.DataDir())
+	s.must(err)
+	printed, err := wal.ParseControldata(pgtest.Run(s.T, filepath.Join(bin, "pg_controldata"), m.DataDir()), "")
+	if err != nil || printed != native || native.State != state {
+		s.Errorf("pg_control of %s, which should be %s: %+v\npg_controldata: %+v, %v", m.Name, state, native, printed, err)
+	}
+}
+
+func versionBin(major string) string { return filepath.Join(os.Getenv("PGHA_VERSIONS"), major, "bin") }
 
 // TestVersions_Subscriber tests logical slot failover with each version. From version 17, PostgreSQL synchronizes the
 // slots to the standbys; before that, pgha does.
@@ -39,8 +157,8 @@ func TestVersions_Declaration(t *testing.T) {
 	eachVersion(t, func(t *testing.T, bin string) {
 		s := newScenario(t, cluster.Options{
 			PostgresBin: bin, Names: []string{"a"}, TTL: longTTL,
-			Config: func(_ string, config map[string]any) {
-				config["pgha"] = map[string]any{"poolers": map[string]any{"user": "bouncer"}}
+			Config: func(_ string, file map[string]any) {
+				file["pgha"] = map[string]any{"poolers": map[string]any{"user": "bouncer"}}
 			},
 		})
 		s.applyConverges()
@@ -85,22 +203,34 @@ func eachVersion(t *testing.T, run func(t *testing.T, bin string)) {
 		t.Fatalf("no PostgreSQL installations under $PGHA_VERSIONS (run make versions): %v", err)
 	}
 	for _, bin := range found {
-		t.Run(filepath.Base(filepath.Dir(bin)), func(t *testing.T) { run(t, bin) })
+		t.Run(filepath.Base(filepath.Dir(bin)), func(t *testing.T) {
+			t.Parallel()
+			run(t, bin)
+		})
 	}
 }
 
-func runLifecycle(t *testing.T, bin string) {
+// runLifecycle uses the given agent program, or the usual one if that is empty.
+func runLifecycle(t *testing.T, bin, agent string) {
 	t.Helper()
 	s := newScenario(t, cluster.Options{
-		PostgresBin: bin, HAProxy: true, Network: cluster.Namespaces, TTL: 8 * time.Second,
+		PostgresBin: bin, Agent: agent, HAProxy: true, Network: cluster.Namespaces, TTL: 8 * time.Second,
 		Parameters: map[string]any{"autovacuum": "off"}, // so that only the clients commit transactions
 	})
+	for _, m := range s.Members {
+		if used := m.Logged("reading pg_control with pg_controldata"); used != (agent != "") {
+			t.Errorf("%s used pg_controldata: %t", m.Name, used)
+		}
+	}
 	s.step("switchover", func(s *scenario) { s.switchTo(s.Others(s.waitStable())[0]) })
 	s.step("a diverged primary fails and rejoins", func(s *scenario) {
+		checkHosts := s.markHostsFiles()
 		l := s.diverge()
+		s.checkControl(l.old, bin, wal.InProduction)
 		s.must(l.old.Start())
 		s.waitStable()
 		s.checkRejoined(l)
+		checkHosts(l.old)
 		if !l.old.Logged("job completed", `"rewind"`) {
 			s.Errorf("%s did not rejoin with pg_rewind\n%s", l.old.Name, s.Dump(s.ctx))
 		}
@@ -119,10 +249,11 @@ func runLifecycle(t *testing.T, bin string) {
 		}
 		useBinDir := func(dir string) {
 			s.must(m.Stop(s.ctx))
+			s.checkControl(m, bin, wal.ShutDownInRecovery)
 			s.must(m.Reconfigure(func(file map[string]any) { file["postgresql"].(map[string]any)["bin_dir"] = dir }))
 			s.must(m.Start())
 		}
-		dir := filepath.Join(os.Getenv("PGHA_VERSIONS"), other, "bin")
+		dir := versionBin(other)
 		useBinDir(dir)
 		s.waitProblem(m, fmt.Sprintf("it requires PostgreSQL %s, but %s/postgres is version %s: point postgresql.bin_dir at version %[1]s", version, dir, other))
 		useBinDir(bin)
@@ -131,7 +262,18 @@ func runLifecycle(t *testing.T, bin string) {
 			s.Errorf("%s was recloned or rewound\n%s", m.Name, s.Dump(s.ctx))
 		}
 	})
-	for _, m := range s.Members { // look for queries that use a view or function that this version lacks
+	var unknown []string
+	for name := range strings.FieldsSeq(s.sql(s.waitStable(), "SELECT string_agg(name, ' ') FROM pg_settings")) {
+		if !(config.Parameter{Name: name}).Known() {
+			unknown = append(unknown, name)
+		}
+	}
+	if len(unknown) > 0 {
+		t.Errorf("parameters missing from internal/config/gucnames.go: %s", unknown)
+	}
+	for _, m := range s.Members {
+		s.waitQuery(m, "SELECT setting = boot_val FROM pg_settings WHERE name = 'max_locks_per_transaction'", "true")
+		// Look for queries that use a view or function that this version lacks.
 		log, err := os.ReadFile(filepath.Join(m.StateDir(), "postgres.log"))
 		s.must(err)
 		if refused := regexp.MustCompile(`ERROR:.*(does not exist|syntax|unrecognized|denied).*\n.*`).FindAllString(string(log), -1); len(refused) > 0 {

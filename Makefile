@@ -300,9 +300,10 @@ acceptance: build ## Run Patroni's acceptance tests from the clone at PATRONI_RE
 	@PATRONI_REPO='$(PATRONI_REPO)' FEATURES='$(FEATURES)' JOBS='$(JOBS)' SLOW='$(SLOW)' $(STAGE) --last acceptance test/acceptance/run
 
 .PHONY: image-test
-image-test: build ## Build the container image with podman, and test it alone and as a cluster
+image-test: ## Build the container image with podman, and test it alone and as a cluster
 	@tools/deps.sh image
 	@$(STAGE) image tools/image.sh
+	@$(STAGE) image-extensions tools/image.sh extensions
 	@eval "$$(tools/image.sh env)"; \
 	$(STAGE) --last image-test go test -tags image -count=1 -parallel 4 -timeout 30m -v $(TEST_ARGS) ./test/image
 

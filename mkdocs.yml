@@ -39,6 +39,7 @@ nav:
       - how-to/rolling-restart.md
       - how-to/disk-space.md
       - how-to/roles-and-databases.md
+      - how-to/extensions.md
       - how-to/members.md
       - how-to/web-ui.md
       - how-to/monitoring.md

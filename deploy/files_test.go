@@ -190,6 +190,31 @@ func TestDockerfile_CopiedFilesExist(t *testing.T) {
 	}
 }
 
+// If these files disagreed, the tests would pull a base image, or a release would publish an untested default.
+func TestDockerfile_DefaultsAreTestedAndReleased(t *testing.T) {
+	defaults := map[string]string{}
+	for line := range strings.Lines(readFile(t, "docker/Dockerfile")) {
+		if name, value, found := strings.Cut(strings.TrimSpace(line), "="); found {
+			defaults[name] = value
+		}
+	}
+	var compose composeFile
+	readYAML(t, "compose/compose.yml", &compose)
+	major := defaults["ARG PG_MAJOR"]
+	stack := strings.TrimSuffix(strings.TrimPrefix(defaults["ARG BASE_IMAGE"], "docker.io/library/debian:"), "-slim")
+	for file, want := range map[string]string{
+		"../tools/image.sh": "DEFAULT_STACK=" + stack + " GO=" + defaults["ARG GO_IMAGE"] +
+			" HAPROXY=docker.io/library/" + compose.Services["haproxy"].Image + "\n",
+		"../.github/workflows/release.yml":      `DEFAULT_PG: "` + major + `"`,
+		"../docs/development/releasing.md":      "is the PostgreSQL " + major + " image",
+		"../docs/getting-started/containers.md": "PostgreSQL " + major + ".",
+	} {
+		if !strings.Contains(readFile(t, file), want) {
+			t.Errorf("%s does not contain %q", file, want)
+		}
+	}
+}
+
 // inBuildContext reports whether an exception in the ignore file includes the path.
 func inBuildContext(ignored []string, path string) bool {
 	return slices.ContainsFunc(ignored, func(pattern string) bool {

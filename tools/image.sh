@@ -1,18 +1,24 @@
 #!/usr/bin/env bash
 # Builds container images with podman.
 #
-#     tools/image.sh        builds the image "pgha" from deploy/docker/Dockerfile; PG_MAJOR selects PostgreSQL
-#                           (here 15 by default, which Debian has), and WITH_DUMP=no leaves out pgha-dump
-#     tools/image.sh host   builds the image "pgha-test-host" for the package test
-#     tools/image.sh major  builds "pgha:major" for the upgrade test on Kubernetes: "pgha" with PostgreSQL 18 added
-#     tools/image.sh env    prints the variables with which podman finds these images
+#     tools/image.sh             builds "pgha" from deploy/docker/Dockerfile; WITH_DUMP=no leaves out pgha-dump
+#     tools/image.sh extensions  builds "pgha:extensions" with pgvector and PostGIS, and always the release's PostgreSQL
+#     tools/image.sh major       builds "pgha:major" for the upgrade test on Kubernetes: a newer PostgreSQL, with the
+#                                version of "pgha" as PG_PREVIOUS
+#     tools/image.sh host        builds "pgha-test-host" for the package test
+#     tools/image.sh env         prints the variables with which podman finds these images
 #
-# The base images are built once from Debian's packages and cached outside the repository, so no registry, account or
-# pull limit is involved. Podman uses separate storage, which leaves the user's images and containers untouched.
+# STACK selects the Debian release (see tools/stack.sh), and PG the version of PostgreSQL if it is not that release's.
+# Without them, "pgha" is built with the Dockerfile's defaults.
+#
+# The base images are made from Debian's packages and cached outside the repository, so no registry, account or pull
+# limit is involved. Podman uses separate storage, which leaves the user's images and containers untouched.
 set -euo pipefail
+shopt -s inherit_errexit
 
 readonly CACHE=${PGHA_IMAGE_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/pgha-image}
-readonly DEBIAN=docker.io/library/debian:bookworm-slim GO=docker.io/library/golang:1.26-bookworm HAPROXY=docker.io/library/haproxy:2.6
+# These names must match the Dockerfile and the compose file.
+readonly DEFAULT_STACK=trixie GO=docker.io/library/golang:1.26-trixie HAPROXY=docker.io/library/haproxy:3.0
 export CONTAINERS_CONF=$CACHE/containers.conf CONTAINERS_STORAGE_CONF=$CACHE/storage.conf
 
 # These settings work as root on any machine, even without systemd or the right to raise resource limits.
@@ -44,35 +50,71 @@ raise_cpu_share() {
     fi
 }
 
-# debootstrap runs in a separate mount namespace, so that it cannot leave mounts behind.
-debian() {
-    podman image exists $DEBIAN && [ -d "$CACHE/debian" ] && return
-    rm -rf "$CACHE/debian.new"
-    unshare --mount debootstrap --variant=minbase --include=ca-certificates bookworm "$CACHE/debian.new"
-    rm -rf "$CACHE/debian" "$CACHE/debian.new/var/cache/apt/archives"/*.deb
-    mv "$CACHE/debian.new" "$CACHE/debian"
-    # The host's CA bundle includes the certificate of any proxy between this machine and the package mirrors.
-    cp -L /etc/ssl/certs/ca-certificates.crt "$CACHE/debian/etc/ssl/certs/"
-    tar -C "$CACHE/debian" --one-file-system -c . | podman import -q - $DEBIAN
+# base_image STACK prints the name of that release's image, after importing it if the archive is new. Like the official
+# image, it does not keep downloaded packages, start services or wait for the disk.
+base_image() {
+    local archive name=docker.io/library/debian:$1-slim
+    archive=$(tools/stack.sh --base "$1")
+    if [ "$archive" -nt "$CACHE/$1.imported" ] || ! podman image exists "$name"; then
+        podman import -q "$archive" "localhost/minimal:$1" >&2
+        podman build -q --network=host -t "$name" - >&2 <<EOF
+FROM localhost/minimal:$1
+RUN echo 'DPkg::Post-Invoke {"rm -f /var/cache/apt/archives/*.deb /var/cache/apt/*.bin";};' >/etc/apt/apt.conf.d/docker-clean && \
+    printf '#!/bin/sh\nexit 101\n' >/usr/sbin/policy-rc.d && chmod 755 /usr/sbin/policy-rc.d && \
+    echo force-unsafe-io >/etc/dpkg/dpkg.cfg.d/docker-apt-speedup
+EOF
+        touch "$CACHE/$1.imported"
+    fi
+    echo "$name"
 }
 
+# testing_base MAJOR [RELEASE] prints the name of an image of Debian testing that can install that version of PostgreSQL
+# even if only experimental has it, and the packages of an older release.
+testing_base() {
+    local base name=localhost/debian:testing-$1${2:+-$2}
+    base=$(base_image testing)
+    podman build -q --network=host -t "$name" - >&2 <<EOF
+FROM $base
+RUN printf 'Package: src:postgresql-$1\nPin: release a=experimental\nPin-Priority: 500\n' >/etc/apt/preferences.d/postgresql
+${2:+RUN sed -n 's/ testing / $2 /p' /etc/apt/sources.list >/etc/apt/sources.list.d/$2.list}
+EOF
+    echo "$name"
+}
+
+# release_version IMAGE prints the major version of the package "postgresql" in that image's release.
+release_version() {
+    podman run --rm --network=host "$1" sh -c 'apt-get update -qq && apt-cache depends postgresql' |
+        grep -oP 'Depends: postgresql-\K[0-9]+'
+}
+
+# Go itself is mounted from the host during the build.
 go_image() {
     podman image exists $GO && return
-    local root
-    root=$(go env GOROOT)
-    tar --one-file-system -c -C "$CACHE/debian" . -C / --transform "s,^${root#/},usr/local/go," "${root#/}" |
-        podman import -q --change 'ENV PATH=/usr/local/go/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin' - $GO
+    podman build -q --network=host -t $GO - <<EOF
+FROM $(base_image $DEFAULT_STACK)
+ENV PATH=/usr/local/go/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
+EOF
 }
 
-haproxy() {
+haproxy_image() {
     podman image exists $HAPROXY && return
     podman build -q --network=host -t $HAPROXY - <<EOF
-FROM $DEBIAN
+FROM $(base_image $DEFAULT_STACK)
 RUN apt-get update && apt-get install -y --no-install-recommends haproxy && rm -rf /var/lib/apt/lists/*
 USER haproxy
 STOPSIGNAL SIGUSR1
 CMD ["haproxy", "-f", "/usr/local/etc/haproxy/haproxy.cfg"]
 EOF
+}
+
+# build TAG [NAME=VALUE]... builds the Dockerfile with these arguments. It shares the host's Go caches, and the
+# Dockerfile uses the Makefile's compiler flags, so nothing is downloaded or compiled twice.
+build() {
+    local arguments=("VERSION=$(tools/version.sh)" ${WITH_DUMP:+"WITH_DUMP=$WITH_DUMP"} "${@:2}")
+    go_image
+    podman build --network=host --volume "$(go env GOROOT):/usr/local/go:ro" \
+        --volume "$(go env GOMODCACHE):/root/go/pkg/mod" --volume "$(go env GOCACHE):/root/.cache/go-build" \
+        "${arguments[@]/#/--build-arg=}" -f deploy/docker/Dockerfile -t "$1" .
 }
 
 if [ "${1:-}" = env ]; then
@@ -82,19 +124,31 @@ fi
 cd "$(dirname "$0")/.."
 settings
 raise_cpu_share
-debian
-if [ "${1:-}" = host ]; then
-    exec podman build --network=host -t pgha-test-host test/packaging
-fi
-if [ "${1:-}" = major ]; then
-    prefix=$(tools/postgres.sh 18)/18
-    exec podman build --network=host --build-arg PG_MAJOR=18 --build-arg "PREFIX=$prefix" \
-        -f deploy/helm/testdata/kube/Dockerfile -t pgha:major "$prefix"
-fi
-go_image
-haproxy
-# Share the host's Go caches, so that nothing is downloaded or compiled twice.
-podman build --network=host --volume "$(go env GOMODCACHE):/root/go/pkg/mod" --volume "$(go env GOCACHE):/root/.cache/go-build" \
-    --build-arg "VERSION=$(tools/version.sh)" --build-arg "PG_MAJOR=${PG_MAJOR:-15}" \
-    ${WITH_DUMP:+--build-arg "WITH_DUMP=$WITH_DUMP"} \
-    -f deploy/docker/Dockerfile -t pgha .
+
+stack=${STACK:-$DEFAULT_STACK}
+base=$(base_image "$stack")
+[ "${1:-}" != extensions ] || PG= # Debian packages extensions only for a release's own version
+major=${PG:-$(release_version "$base")}
+[ "$stack" != testing ] || base=$(testing_base "$major")
+selected=("BASE_IMAGE=$base" "PG_MAJOR=$major")
+[ "$stack" != $DEFAULT_STACK ] || [ -n "${PG:-}" ] || selected=()
+
+case ${1:-} in
+    '')
+        build pgha "${selected[@]}"
+        haproxy_image
+        ;;
+    extensions)
+        build pgha:extensions "${selected[@]}" "EXTRA_PACKAGES=postgresql-$major-pgvector postgresql-$major-postgis-3"
+        ;;
+    major)
+        next=$((major < 18 ? 18 : major + 1))
+        base=$(testing_base $next "${stack#testing}")
+        build pgha:major "BASE_IMAGE=$base" "PG_MAJOR=$next" "PG_PREVIOUS=$major"
+        ;;
+    host)
+        podman build --network=host --build-arg "BASE_IMAGE=$base" --build-arg "PG_PACKAGE=postgresql${PG:+-$PG}" \
+            -t pgha-test-host test/packaging
+        ;;
+    *) echo "$0: unknown image \"$1\": use extensions, major or host" >&2 && exit 2 ;;
+esac

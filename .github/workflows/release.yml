@@ -15,7 +15,7 @@ defaults:
 env:
   IMAGE: ${{ vars.IMAGE_REPOSITORY }}
   # The tag without a suffix refers to this PostgreSQL version, which is also the default in the Dockerfile.
-  DEFAULT_PG: "18"
+  DEFAULT_PG: "17"
 
 jobs:
   test:

@@ -92,7 +92,7 @@ services:
     volumes: ["./etcd3.yml:/etc/pgha/etcd.yml:ro", "etcd3:/var/lib/postgresql/data"]
 
   haproxy:
-    image: haproxy:2.6
+    image: haproxy:3.0
     restart: unless-stopped
     # A published port does not reach the container's loopback interface.
     environment: {STATS_BIND: ":7000"}

@@ -4,15 +4,18 @@
 #
 #     docker build -f deploy/docker/Dockerfile --build-arg VERSION=$(tools/version.sh) -t pgha .
 #
-# --build-arg PG_MAJOR=15 selects Debian's own PostgreSQL, which needs no access to the PostgreSQL project's repository.
-# For a major upgrade, --build-arg PG_PREVIOUS=15 also installs the version that the cluster runs now.
+# The default is Debian 13 with its own PostgreSQL 17. Optional build arguments:
+#
+#     PG_MAJOR=18          another version, which comes from the PostgreSQL project's APT repository
+#     PG_PREVIOUS=17       for a major upgrade, also installs the version that the cluster runs now
+#     EXTRA_PACKAGES=...   further Debian packages, such as "postgresql-17-pgvector postgresql-17-postgis-3"
 #
 # pgha-agent runs as PID 1, where it acts as the fencer: it reaps processes, enforces the lease deadline and runs the
 # agent as a child process. A crash of the agent therefore does not stop the container.
 
-ARG GO_IMAGE=docker.io/library/golang:1.26-bookworm
-ARG BASE_IMAGE=docker.io/library/debian:bookworm-slim
-ARG PG_MAJOR=18
+ARG GO_IMAGE=docker.io/library/golang:1.26-trixie
+ARG BASE_IMAGE=docker.io/library/debian:trixie-slim
+ARG PG_MAJOR=17
 ARG VERSION=0.1.0-dev
 
 FROM ${GO_IMAGE} AS build
@@ -35,7 +38,7 @@ ARG PG_MAJOR
 # The user and group IDs are those of the official image, so volumes stay readable when the base image changes.
 # postgresql-common is configured first, because the server package would otherwise create a cluster.
 # Each Debian release has one PostgreSQL version. Other versions come from the PostgreSQL project's APT repository, and
-# then so does pgBackRest, because that repository has the newer version.
+# then so does pgBackRest, because that repository has the newer version. -c adds a version's prereleases.
 RUN set -eux; \
     export DEBIAN_FRONTEND=noninteractive; \
     groupadd --system --gid 999 postgres; \
@@ -46,7 +49,8 @@ RUN set -eux; \
     echo 'create_main_cluster = false' > /etc/postgresql-common/createcluster.d/pgha.conf; \
     sed -i 's/^# *\(en_US.UTF-8 UTF-8\)/\1/' /etc/locale.gen; \
     locale-gen; \
-    apt-cache show "postgresql-$PG_MAJOR" 2>/dev/null | grep -q '^Version:' || sh /usr/share/postgresql-common/pgdg/apt.*.sh -y; \
+    apt-cache show "postgresql-$PG_MAJOR" 2>/dev/null | grep -q '^Version:' || \
+        sh /usr/share/postgresql-common/pgdg/apt.*.sh -y -c "$PG_MAJOR"; \
     apt-get install -y --no-install-recommends "postgresql-$PG_MAJOR" "postgresql-client-$PG_MAJOR" pgbackrest haproxy \
         pgbouncer prometheus-postgres-exporter; \
     rm -rf /var/lib/apt/lists/*; \
@@ -64,6 +68,13 @@ RUN set -eux; \
     rm -rf /var/lib/apt/lists/*
 COPY deploy/docker/check-pgbackrest /usr/lib/pgha/
 RUN setpriv --reuid postgres --regid postgres --clear-groups /usr/lib/pgha/check-pgbackrest "/usr/lib/postgresql/$PG_MAJOR/bin"
+ARG EXTRA_PACKAGES
+RUN set -eux; \
+    [ -n "${EXTRA_PACKAGES:-}" ] || exit 0; \
+    export DEBIAN_FRONTEND=noninteractive; \
+    apt-get update; \
+    apt-get install -y --no-install-recommends $EXTRA_PACKAGES; \
+    rm -rf /var/lib/apt/lists/*
 
 # The network fence needs CAP_NET_ADMIN (cap_add: NET_ADMIN). The capability is permitted ("p") but not effective
 # ("ep"), so the program also starts in containers without it. Only the fencer uses it; the agent drops it.

@@ -2,30 +2,40 @@
 
 package helm_test
 
-import "testing"
+import (
+	"fmt"
+	"strconv"
+	"testing"
+)
 
-// The image pgha:major has PostgreSQL 15 and 18; see testdata/kube/Dockerfile. This test is not parallel, because any
-// error of the writer fails it, including the timeouts of a saturated machine.
+// The image pgha:major is built with PG_PREVIOUS; see tools/image.sh. It has a newer C library, so the cluster uses a
+// locale whose sort order does not depend on that. This test is not parallel, because any error of the writer fails it,
+// including the timeouts of a saturated machine.
 func TestKubeMajor_UpgradesWhenVersionChanges(t *testing.T) {
 	const (
-		values = quorumMode + pinnedPooler + patroniTimeouts +
+		values = quorumMode + pinnedPooler + patroniTimeouts + "initdb: [{locale: C.UTF-8}, data-checksums]\n" +
 			"store: {type: kubernetes}\nproxy: {enabled: false}\nwalPersistence: {enabled: true}\n"
-		upgraded = values + "image: {tag: major}\npostgresVersion: 18\n"
-		on18     = `SELECT current_setting('server_version') LIKE '18.%'`
+		selectMajor = `SELECT current_setting('server_version_num')::int / 10000`
 	)
 	r := newRelease(t, "major")
 	r.valuesFiles = append(r.valuesFiles, "pgha/profiles/laptop.yaml")
-	r.install(values + "postgresVersion: 15")
+	r.install(values)
 	r.waitHealthy(3)
 	r.waitForQuorumMode()
 	r.waitForPoolers("localhost/pgha:latest")
-	r.waitForParameter(`SELECT current_setting('server_version') LIKE '15.%'`)
+	previous, err := strconv.Atoi(r.must(r.psql(r.primary(), selectMajor)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	next := max(previous+1, 18) // as in tools/image.sh
+	upgraded := fmt.Sprintf("%simage: {tag: major}\npostgresVersion: %d\n", values, next)
+	onNext := fmt.Sprint(selectMajor, " = ", next)
 	w := r.startWriter(poolerService, pooledWriteTimeout)
 
 	_, before, _ := w.counts()
 	w.measure("image and postgresVersion changed", func() {
 		r.runNotes(r.install(upgraded), " wait ")
-		r.waitForParameter(on18)
+		r.waitForParameter(onNext)
 	})
 	if _, after, err := w.counts(); after > before {
 		t.Errorf("the writer had %d errors, the last one: %v", after-before, err)
@@ -38,7 +48,7 @@ func TestKubeMajor_UpgradesWhenVersionChanges(t *testing.T) {
 	r.waitForQuorumMode()
 	old := r.primary()
 	w.measure("upgraded primary evicted", func() { r.evict(old); r.waitForNewPrimary(old) })
-	r.waitForParameter(on18)
+	r.waitForParameter(onNext)
 	r.helmTest()
 	w.verify()
 }

@@ -2,16 +2,19 @@
 #
 # PostgreSQL is installed and purged again. That leaves its dependencies installed and its packages in APT's cache, so
 # the test can install it without network access, including the "main" cluster that Debian creates and starts.
-FROM docker.io/library/debian:bookworm-slim
+ARG BASE_IMAGE
+FROM $BASE_IMAGE
+ARG PG_PACKAGE
 RUN set -eux; \
     export DEBIAN_FRONTEND=noninteractive; \
     rm -f /etc/apt/apt.conf.d/docker-clean /usr/sbin/policy-rc.d; \
     printf '%s\n' 'APT::Get::Assume-Yes "true";' 'APT::Install-Recommends "false";' >/etc/apt/apt.conf.d/test; \
     apt-get update; \
     apt-get install systemd systemd-sysv dbus procps; \
-    apt-get install postgresql; \
-    pg_dropcluster --stop 15 main; \
-    dpkg --purge postgresql postgresql-15 postgresql-common; \
+    apt-get install "$PG_PACKAGE"; \
+    major=$(ls /usr/lib/postgresql); \
+    pg_dropcluster --stop "$major" main; \
+    dpkg --purge postgresql "postgresql-$major" postgresql-common; \
     systemctl mask getty.target console-getty.service systemd-sysctl.service systemd-binfmt.service \
         apt-daily.timer apt-daily-upgrade.timer fstrim.timer e2scrub_all.timer; \
     : >/etc/machine-id

@@ -4,6 +4,7 @@ package packaging
 
 import (
 	"fmt"
+	"os"
 	"regexp"
 	"slices"
 	"strings"
@@ -16,19 +17,18 @@ const (
 	newPackage, newVersion = "../../dist/package-test/new", "0.0.2"
 )
 
-const (
-	dataDir       = "/var/lib/pgha/15/main"
-	debianDataDir = "/var/lib/postgresql/15/main"
-
-	countProcesses = "pgrep -cf '^/usr/(bin/pgha-agent|lib/postgresql)'" // includes the fencer
-)
+const countProcesses = "pgrep -cf '^/usr/(bin/pgha-agent|lib/postgresql)'" // includes the fencer
 
 // cluster is the result of the quick start.
 type cluster struct {
 	t     *testing.T
 	hosts []*host
+	major string // the installed version of PostgreSQL
 	psql  string // the command that init printed; it connects to the current primary
 }
+
+func (c *cluster) dataDir() string       { return "/var/lib/pgha/" + c.major + "/main" }
+func (c *cluster) debianDataDir() string { return "/var/lib/postgresql/" + c.major + "/main" }
 
 func TestPackage_QuickStartUpgradeFailoverAndPurge(t *testing.T) {
 	c := &cluster{t: t, hosts: startHosts(t)}
@@ -41,13 +41,19 @@ func TestPackage_QuickStartUpgradeFailoverAndPurge(t *testing.T) {
 }
 
 func (c *cluster) install() {
+	command := documented(c.t, "apt install postgresql ./pgha_*.deb")
+	if major := os.Getenv("PG"); major != "" { // make package-test PG=19
+		command = strings.Replace(command, "postgresql", "postgresql-"+major, 1)
+	}
 	for _, h := range c.hosts {
 		h.upload(oldPackage)
-		h.run(documented(c.t, "apt install postgresql ./pgha_*.deb"))
-		h.waitFor(sql("SHOW data_directory"), debianDataDir)
+		h.run(command)
+		c.major = h.run("ls /usr/lib/postgresql")
+		h.waitFor(sql("SHOW data_directory"), c.debianDataDir())
 	}
 	h := c.hosts[0]
 	h.expect("pgha-agent --version", "pgha-agent "+oldVersion)
+	h.show("grep PRETTY_NAME /etc/os-release && systemctl --version | head -1 && psql --version")
 	h.run("pgha-dump --version")
 	h.run(`cd /usr/share && ls man/man1/{pgha-agent,pghactl}.1.gz bash-completion/completions/{pgha-agent,pghactl} \
 		zsh/vendor-completions/_pghactl fish/vendor_completions.d/pghactl.fish doc/pgha/{copyright,THIRD_PARTY_LICENSES}`)
@@ -79,9 +85,9 @@ func (c *cluster) initialize() {
 	second.run(sql("CREATE TABLE precious ()"))
 	second.expectFailure(join, "contains tables")
 	second.run(sql("DROP TABLE precious"))
-	second.run("pg_ctlcluster 15 main stop")
+	second.run("pg_ctlcluster " + c.major + " main stop")
 	second.expectFailure(join, "is stopped but starts at boot")
-	second.run("pg_ctlcluster 15 main start")
+	second.run("pg_ctlcluster " + c.major + " main start")
 	second.show(join)
 
 	// On a terminal, which script(1) provides, init prompts for the hosts and the token.
@@ -91,7 +97,7 @@ func (c *cluster) initialize() {
 	for _, h := range c.hosts {
 		h.expect("stat -c '%U:%G %a' /etc/pgha/pgha.yml", "root:postgres 640")
 		h.expect("stat -c '%U:%G %a' /etc/pgha/cluster.secret", "root:postgres 640")
-		h.expect("cat "+debianDataDir+"/PG_VERSION", "15")
+		h.expect("cat "+c.debianDataDir()+"/PG_VERSION", c.major)
 	}
 }
 
@@ -125,8 +131,8 @@ func (c *cluster) start() {
 	// Problems from before the other hosts were started must clear.
 	h.waitFor("pghactl list | grep -v '^etcd: 3 of 3' | grep -c etcd", "0")
 	h.expect("ps -eo user=,args= | awk '$2 == \"/usr/bin/pgha-agent\" { print $1 }' | sort -u", "postgres")
-	h.expect("grep -c '^Cap\\(Prm\\|Amb\\):.0*$' /proc/$(head -1 "+dataDir+"/postmaster.pid)/status", "2")
-	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+dataDir+"/postmaster.pid)/cgroup", "1")
+	h.expect("grep -c '^Cap\\(Prm\\|Amb\\):.0*$' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/status", "2")
+	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/cgroup", "1")
 	h.expect("pghactl list | grep -c 'network fence'", "0")
 	h.show(documented(c.t, "pghactl list"))
 	h.show(c.psql + ` -c "CREATE TABLE t AS SELECT 1 AS n" -c "SELECT inet_server_addr()"`)
@@ -188,7 +194,8 @@ func (c *cluster) purge() {
 	h.show("apt purge pgha")
 	h.expect(checksum, before)
 	h.expect("ls /usr/bin/pgha* /etc/systemd/system/*/pgha* 2>/dev/null", "")
-	h.expect("/usr/lib/postgresql/15/bin/pg_controldata "+dataDir+" | grep -o 'shut down in recovery'", "shut down in recovery")
+	h.expect("/usr/lib/postgresql/"+c.major+"/bin/pg_controldata "+c.dataDir()+" | grep -o 'shut down in recovery'",
+		"shut down in recovery")
 
 	// The remaining two etcd members are both needed. Removing the package must neither hang nor stop one of them.
 	other := standbys[1]
@@ -198,9 +205,9 @@ func (c *cluster) purge() {
 	other.run(c.query("INSERT INTO t VALUES (4)"))
 
 	// A reinstalled member continues with its old data directory.
-	inode := h.run("stat -c %i " + dataDir + "/PG_VERSION")
+	inode := h.run("stat -c %i " + c.dataDir() + "/PG_VERSION")
 	h.run("apt install ./pgha_*.deb && systemctl enable --now pgha-etcd pgha-agent")
 	h.waitFor(sql("SELECT count(*) FROM t"), "4")
-	h.expect("stat -c %i "+dataDir+"/PG_VERSION", inode)
+	h.expect("stat -c %i "+c.dataDir()+"/PG_VERSION", inode)
 	other.waitFor(countProcesses, "0")
 }

@@ -96,7 +96,7 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
 	m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
 	c, err := tool.Catalog(ctx, p.Repo)
-	if err != nil {
+	if repo.IgnoreUnlistedWAL(err) != nil {
 		return nil, fmt.Errorf("could not find the backup in the repository: %w", err)
 	}
 	if len(c.Backups) == 0 {

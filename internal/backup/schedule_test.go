@@ -42,6 +42,7 @@ type world struct {
 	running  int
 	fail     error // of Backup
 	probe    error
+	list     error // of Catalog
 	gate     error
 	problems map[string][]problem.Problem
 }
@@ -77,9 +78,12 @@ func (w *world) Probe(context.Context) (err error) {
 }
 
 func (w *world) Catalog(context.Context, string) (c repo.Catalog, err error) {
-	w.with(func() { c = w.catalog })
+	w.with(func() { c, err = w.catalog, w.list })
+	if err != nil {
+		c.Segments = nil
+	}
 	c.Histories = map[election.Timeline]repo.History{}
-	return c, nil
+	return c, err
 }
 
 // archive adds a segment after skipping some. The caller holds the lock.
@@ -357,6 +361,19 @@ func TestSchedule_WaitsForGateButNotForWriteTest(t *testing.T) {
 		w.wantProblems("backup_repository_unwritable")
 		w.with(func() { w.probe = nil })
 		w.after(time.Minute)
+		w.wantProblems("")
+	})
+}
+
+func TestSchedule_ContinuesWithUnlistedWAL(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, map[string]any{"differential": "0 * * * *"})
+		w.list = repo.ErrUnlistedWAL
+		w.start("a")
+		w.after(90*time.Minute, "full a 00:00", "diff a 01:00")
+		w.wantProblems("backup_window_unknown")
+		w.with(func() { w.list = nil })
+		w.after(2 * time.Minute)
 		w.wantProblems("")
 	})
 }

@@ -19,6 +19,8 @@ const (
 	// The interval between listings doubles from recheckInterval to maxListInterval. It starts again after a promotion or
 	// a backup, when a gap is most likely to appear.
 	maxListInterval = 10 * time.Minute
+	// problemListInterval is the longest interval after a listing that found a problem, which may be temporary.
+	problemListInterval = time.Minute
 	// probeTimeout limits the test of write access, so that a repository that hangs is reported.
 	probeTimeout = 25 * time.Second
 	// repositoryTimeout limits the initialization and one listing of the repositories.
@@ -191,6 +193,9 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 			} else {
 				initialized, interval = nil, recheckInterval
 			}
+			if len(problems) > 0 {
+				interval = min(interval, problemListInterval)
+			}
 			next = time.Now().Add(interval)
 			set(status, problems...)
 		case tool != initialized && initialized != nil:
@@ -242,8 +247,20 @@ func (m *Manager) inspect(
 	var problems []problem.Problem
 	for _, name := range tool.Repos() {
 		c, err := tool.Catalog(ctx, name)
-		if err != nil {
+		if repo.IgnoreUnlistedWAL(err) != nil {
 			return unusable(err)
+		}
+		if end, ok := lastFullBackup(c); ok {
+			status.lastFull[name] = end
+		}
+		if err != nil {
+			if len(c.Backups) == 0 {
+				status.needs[name] = reasonEmpty
+			}
+			problems = append(problems, problem.New(problem.BackupWindowUnknown,
+				"the recovery window of %s is unknown: %v", name, err).
+				WithRemedy("check the repository, and that pgha supports this version of %s", tool.Name()))
+			continue
 		}
 		if !initialize && c.SystemID == 0 && len(c.Segments) == 0 { // the repository was emptied
 			if err := tool.Init(ctx); err != nil {
@@ -253,9 +270,6 @@ func (m *Manager) inspect(
 		if _, archived := c.Histories[tl]; !archived { // as is usual just after a promotion
 			ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
 			c.Histories[tl] = repo.History{Ancestors: ancestors}
-		}
-		if end, ok := lastFullBackup(c); ok {
-			status.lastFull[name] = end
 		}
 		w := c.Window(tl)
 		if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {

@@ -17,7 +17,7 @@ func (b Backup) ArchiveCommand(dir, scope string) string {
 	case b.PgBackRest != nil:
 		return b.PgBackRest.command(dir, scope) + " archive-push %p"
 	case b.WALG != nil:
-		return b.WALG.command(dir) + " wal-push %p"
+		return b.WALG.command() + " wal-push %p"
 	}
 	return ""
 }
@@ -29,7 +29,9 @@ func (b Backup) RestoreCommand(dir, scope, dataDir string) string {
 		// Prefetching is off, because the member's server and a test restore would share the spool directory.
 		return b.PgBackRest.command(dir, scope) + " " + commandWord("--pg1-path="+dataDir) + " --no-archive-async archive-get %f %p"
 	case b.WALG != nil:
-		return b.WALG.command(dir) + " wal-fetch %f %p"
+		// A concurrency of 1 turns prefetching off. In pg_wal, prefetched files would disturb pg_rewind. Anywhere else,
+		// wal-fetch fails unless it can rename them into pg_wal, which may be on another file system.
+		return b.WALG.command("WALG_DOWNLOAD_CONCURRENCY=1") + " wal-fetch %f %p"
 	}
 	return ""
 }
@@ -38,10 +40,9 @@ func (p PgBackRest) command(dir, scope string) string {
 	return "pgbackrest " + commandWord("--config-path="+dir) + " --stanza=" + p.StanzaFor(scope)
 }
 
-// Variables returns the environment variables for every call of WAL-G, as NAME=value. dir is the member's BackupDir.
-func (w WALG) Variables(dir string) []string {
-	// Files that WAL-G prefetches into pg_wal would disturb pg_rewind.
-	env := map[string]string{"WALG_PREVENT_WAL_OVERWRITE": "true", "WALG_PREFETCH_DIR": dir}
+// Variables returns the environment variables for every call of WAL-G, as NAME=value.
+func (w WALG) Variables() []string {
+	env := map[string]string{"WALG_PREVENT_WAL_OVERWRITE": "true"}
 	maps.Copy(env, w.Env)
 	var list []string
 	for _, name := range sortedKeys(env) {
@@ -50,9 +51,10 @@ func (w WALG) Variables(dir string) []string {
 	return list
 }
 
-func (w WALG) command(dir string) string {
+// command returns the start of a shell command. The overrides, each NAME=value, take precedence over Variables.
+func (w WALG) command(overrides ...string) string {
 	var b strings.Builder
-	for _, variable := range w.Variables(dir) {
+	for _, variable := range append(w.Variables(), overrides...) {
 		name, value, _ := strings.Cut(variable, "=")
 		b.WriteString(name + "=" + commandWord(value) + " ")
 	}

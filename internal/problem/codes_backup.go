@@ -9,6 +9,7 @@ const (
 	BackupRepositoryUnusable   Code = "backup_repository_unusable"
 	BackupRepositoryNotShared  Code = "backup_repository_not_shared"
 	BackupWindowBroken         Code = "backup_window_broken"
+	BackupWindowUnknown        Code = "backup_window_unknown"
 	BackupExpiryFailed         Code = "backup_expiry_failed"
 )
 
@@ -34,7 +35,8 @@ func backupCatalog() Catalog {
 		{
 			Code: BackupRepositoryUnwritable, Severity: Warning, Title: "backup repository is not writable",
 			Explanation: "Every member that may become the leader tests its write access when its agent starts and when " +
-				"`pgha.backup` changes. This member failed the test, and repeats it every few seconds.",
+				"`pgha.backup` changes. This member failed the test, and repeats it every few seconds. " +
+				"The leader attempts backups regardless.",
 			Action: "Check the location, the credentials in the agent's environment, and the permissions of the directory or bucket.",
 		},
 		{
@@ -54,6 +56,13 @@ func backupCatalog() Catalog {
 			Explanation: "A WAL segment is missing from the repository. Commits after it cannot be restored until a " +
 				"new backup is complete.",
 			Action: "The leader starts a full backup automatically. Find out what removed the segment.",
+		},
+		{
+			Code: BackupWindowUnknown, Severity: Warning, Title: "archived WAL cannot be listed",
+			Explanation: "The leader can list the backups of a repository, but not its WAL. Archiving and backups continue. " +
+				"Gaps are not detected, and pgha does not restore from this repository.",
+			Action: "Fix the cause in the summary. If it began with a new version of the backup tool, upgrade pgha, and " +
+				"meanwhile restore with the tool itself.",
 		},
 		{
 			Code: BackupExpiryFailed, Severity: Warning, Title: "expired backups were not removed",

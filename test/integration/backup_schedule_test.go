@@ -4,7 +4,9 @@ package integration
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -12,9 +14,11 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/backup"
 	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -65,17 +69,9 @@ func TestBackup_AddedToRunningCluster(t *testing.T) {
 	})
 }
 
-func TestBackup_WALGStandIn(t *testing.T) {
+func TestBackup_WALG(t *testing.T) {
 	t.Parallel()
-	dir, bin := pgtest.Dir(t), pgtest.Dir(t)
-	script, err := os.ReadFile("../../internal/backup/repo/testdata/wal-g")
-	if err == nil {
-		err = pgtest.WriteProgram(filepath.Join(bin, "wal-g"), script)
-	}
-	if err != nil {
-		t.Fatal(err)
-	}
-	path := "PATH=" + bin + ":" + pgtest.Installed(t) + ":" + os.Getenv("PATH")
+	dir, path := pgtest.Dir(t), "PATH="+walgtest.Path(t)
 	s := newScenario(t, withBackup(cluster.Options{
 		Names: []string{"a"}, Env: func(string) []string { return []string{path} },
 		Config: func(_ string, file map[string]any) { // the stand-in uses pg_basebackup
@@ -88,10 +84,24 @@ func TestBackup_WALGStandIn(t *testing.T) {
 	if r := s.overview().Repos[0]; len(r.Backups) != 1 || r.Backups[0].Name == first.Name || r.Window.NeedsBackup() {
 		t.Errorf("want only the second backup, got %+v", r)
 	}
+	m := s.Members[0]
+	s.sql(m, "CREATE TABLE t AS SELECT 1 AS n")
+	s.archiveNow(m)
+	s.Log(s.mustPghactl("backup", "verify"))
+
+	t.Log("a new cluster is restored from the repository, and does not write to it")
+	r := newScenario(t, restoredFrom(cluster.Options{DCS: s.Options.DCS, Env: s.Options.Env}, map[string]any{}))
+	r.must(r.StartAll())
+	restored := r.waitStable()
+	if got := r.sql(restored, "SELECT n FROM t"); got != "1" {
+		t.Errorf("the restored table has %q, want 1", got)
+	}
+	r.waitOutput("belongs to another cluster", "list")
+	r.waitSetting(restored, "archive_command", "")
 }
 
-// startSeaweedFS starts a real S3 server with TLS that creates a bucket at its first upload. It returns its address
-// and its certificate.
+// startSeaweedFS starts a real S3 server with TLS and the bucket "backups". It returns its address and its
+// certificate.
 func startSeaweedFS(t *testing.T) (address, certificate string) {
 	t.Helper()
 	weed := os.Getenv("PGHA_WEED")
@@ -133,8 +143,28 @@ func startSeaweedFS(t *testing.T) (address, certificate string) {
 		}
 		output.Close()
 	})
-	address = fmt.Sprintf("localhost:%d", ports["s3"])
-	return address, certificate
+	createBucket(t, fmt.Sprintf("http://127.0.0.1:%d/buckets/backups/", ports["filer"]))
+	return fmt.Sprintf("localhost:%d", ports["s3"]), certificate
+}
+
+// createBucket creates the directory of a bucket as soon as SeaweedFS's filer has started.
+func createBucket(t *testing.T, url string) {
+	t.Helper()
+	ctx, cancel := context.WithTimeout(t.Context(), backupTimeout)
+	defer cancel()
+	for poll := time.Tick(100 * time.Millisecond); ; <-poll {
+		request, _ := http.NewRequestWithContext(ctx, http.MethodPost, url, nil) // the URL is valid
+		response, err := http.DefaultClient.Do(request)
+		if err == nil {
+			if response.Body.Close(); response.StatusCode == http.StatusCreated {
+				return
+			}
+			err = errors.New(response.Status)
+		}
+		if ctx.Err() != nil {
+			t.Fatalf("could not create the bucket: %v", err)
+		}
+	}
 }
 
 // An encrypted backup in a real S3 server, with secrets from a file, can be restored by pgBackRest alone.

@@ -66,12 +66,25 @@ func TestGuard_ContentsMasksToolOutput(t *testing.T) {
 type listedTool struct {
 	repo.Tool
 	catalog repo.Catalog
+	err     error
 }
 
 func (listedTool) Name() string    { return "pgbackrest" }
 func (listedTool) Repos() []string { return []string{"repo1"} }
 
-func (l listedTool) Catalog(context.Context, string) (repo.Catalog, error) { return l.catalog, nil }
+func (l listedTool) Catalog(context.Context, string) (repo.Catalog, error) { return l.catalog, l.err }
+
+func TestInspectTool_ProtectsRepositoryWithUnlistedWAL(t *testing.T) {
+	tool := listedTool{err: repo.ErrUnlistedWAL}
+	c, err := inspectTool(t.Context(), tool)
+	if id := (Identity{ID: "x", CopyOf: "y"}).reconciled(c, false); err != nil || !id.Withheld() {
+		t.Errorf("a copy got %+v and error %v, but the repository may hold WAL", id, err)
+	}
+	tool.catalog.Backups = []repo.Backup{{Name: "b", Annotations: map[string]string{Annotation: "y"}}}
+	if c, err := inspectTool(t.Context(), tool); err != nil || c.Owner != "y" {
+		t.Errorf("got owner %q and error %v, want y", c.Owner, err)
+	}
+}
 
 func TestInspectTool_IgnoresSystemBeforeStanzaUpgrade(t *testing.T) {
 	old := repo.Backup{Name: "old", SystemID: 11, Annotations: map[string]string{Annotation: "y"}}

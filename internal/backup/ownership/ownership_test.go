@@ -2,14 +2,15 @@ package ownership
 
 import (
 	"errors"
+	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/datadir"
-	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -99,22 +100,26 @@ func TestCommandRepository_Split(t *testing.T) {
 	}
 }
 
-// WAL-G has no package, so a script with its command line stands in.
 func TestCommandRepository_InspectsWALG(t *testing.T) {
-	program := filepath.Join(t.TempDir(), "wal-g")
-	script := "#!/bin/sh\n[ \"$*\" = 'wal-show --detailed-json' ] || exit 1\necho 'INFO: reading' >&2\necho \"$LISTING\"\n"
-	if err := pgtest.WriteProgram(program, []byte(script)); err != nil {
-		t.Fatal(err)
+	t.Setenv("PATH", walgtest.Path(t))
+	r := commandRepository{proc.Runner{Log: zap.NewNop()}, "WALG_FILE_PREFIX=" + t.TempDir() + " wal-g wal-push %p"}
+	if got, err := r.inspect(t.Context()); err != nil || got != (Contents{Initialized: true}) {
+		t.Errorf("got %+v, %v for an empty repository", got, err)
 	}
-	for listing, want := range map[string]Contents{
-		`[]`:                  {Initialized: true},
-		`[{"id":1},{"id":3}]`: {Initialized: true, Used: true, Timeline: 3},
-		`garbage`:             {},
-	} {
-		r := commandRepository{proc.Runner{Log: zap.NewNop()}, "LISTING='" + listing + "' " + program + " wal-push %p"}
-		if got, err := r.inspect(t.Context()); got != want || (err != nil) != (listing == "garbage") {
-			t.Errorf("%s: got %+v, %v, want %+v", listing, got, err, want)
+	for _, name := range []string{"000000010000000000000001", "000000030000000000000002"} {
+		file := filepath.Join(t.TempDir(), name)
+		if err := os.WriteFile(file, []byte("WAL"), 0o600); err != nil {
+			t.Fatal(err)
 		}
+		if _, err := r.run(t.Context(), strings.Replace(r.command, "%p", file, 1)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got, err := r.inspect(t.Context()); err != nil || got != (Contents{Initialized: true, Used: true, Timeline: 3}) {
+		t.Errorf("got %+v, %v, want a used repository with timeline 3", got, err)
+	}
+	if got, err := parseWALShow([]byte("garbage")); err == nil {
+		t.Errorf("got %+v for output that is not JSON", got)
 	}
 }
 

@@ -220,10 +220,10 @@ func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
 	var newest repo.Backup
 	for _, name := range tool.Repos() {
 		catalog, err := tool.Catalog(ctx, name)
-		if err != nil {
+		if repo.IgnoreUnlistedWAL(err) != nil {
 			return Contents{}, err
 		}
-		if len(catalog.Backups) == 0 && len(catalog.Segments) == 0 {
+		if err == nil && len(catalog.Backups) == 0 && len(catalog.Segments) == 0 {
 			continue
 		}
 		c.Used, c.SystemID, c.Major = true, catalog.SystemID, catalog.Major

@@ -113,7 +113,7 @@ func replaceFile(path string, content []byte) error {
 }
 
 const (
-	// codeLocked is pgBackRest's error for a lock that another of its processes holds. It has then done no work.
+	// codeLocked is pgBackRest's exit status for a lock that another of its processes holds. It has then done no work.
 	codeLocked = 50
 	// lockTimeout covers the short commands: stanza-create, an asynchronous archive-push, or the workers of a killed agent.
 	lockTimeout = 15 * time.Second
@@ -160,21 +160,18 @@ func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 		Name: "pgbackrest", Path: "pgbackrest", Args: append(args, cmd.Args...), Env: env, OnLine: cmd.OnLine, Stdout: cmd.Stdout,
 	})
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
-		code, text := lastError(output)
-		err = p.newError(command, code, cmp.Or(text, exit.Status), cmd.Env)
+		err = p.newError(command, exit.Code, cmp.Or(lastError(output), exit.Status), cmd.Env)
 	}
 	return err
 }
 
-// lastError returns the number and the text of the last error in pgBackRest's output.
-func lastError(output string) (code int, text string) {
-	all := regexp.MustCompile(`ERROR: \[(\d+)\]: (.*(?:\n +.*)*)`).FindAllStringSubmatch(output, -1)
+// lastError returns the text of the last error in pgBackRest's output, or the last lines if it recognizes none.
+func lastError(output string) string {
+	all := regexp.MustCompile(`ERROR: \[\d+\]: (.*(?:\n +.*)*)`).FindAllStringSubmatch(output, -1)
 	if len(all) == 0 {
-		return 0, ""
+		return proc.LastLines(output, 3)
 	}
-	last := all[len(all)-1]
-	code, _ = strconv.Atoi(last[1])
-	return code, withoutHeaders(last[2])
+	return withoutHeaders(all[len(all)-1][1])
 }
 
 // withoutHeaders removes the headers of a failed HTTP request from an error, because they would hide the response.
@@ -210,23 +207,25 @@ func (p *pgBackRest) Probe(ctx context.Context) error {
 	stanza := "pgha-probe-" + rand.Text()
 	locks := filepath.Join(p.local.Dir, stanza)
 	defer func() { _ = os.RemoveAll(locks) }() // a leftover directory is harmless
-	common := []string{"--stanza=" + stanza, "--lock-path=" + locks, "--log-level-file=off"}
-	for _, repo := range p.Repos() {
-		common = append(common, "--"+repo+"-path="+path.Join(p.settings.PgBackRest.Global[repo+"-path"], "pgha-probe"))
+	run := func(options []string, args ...string) error {
+		common := []string{"--stanza=" + stanza, "--lock-path=" + locks, "--log-level-file=off"}
+		return p.run(ctx, proc.Cmd{Args: slices.Concat(args, common, options)})
 	}
-	run := func(args ...string) error { return p.run(ctx, proc.Cmd{Args: append(args, common...)}) }
-	data := "--pg1-path=" + p.local.DataDir
-	err := run("stanza-create", "--no-online", data)
+	paths := []string{"--pg1-path=" + p.local.DataDir}
+	for _, repo := range p.Repos() {
+		paths = append(paths, "--"+repo+"-path="+path.Join(p.settings.PgBackRest.Global[repo+"-path"], "pgha-probe"))
+	}
+	err := run(paths, "stanza-create", "--no-online")
 	// Even a failed attempt may have written to one repository. Archiving works without the permission to delete, and
 	// Expire reports its absence.
 	for _, repo := range p.Repos() {
-		_ = run("stop") // stanza-delete requires this, and undoes it
-		_ = run("stanza-delete", "--force", p.repoOption(repo), data)
+		_ = run(nil, "stop") // stanza-delete requires this, and undoes it
+		_ = run(paths, "stanza-delete", "--force", p.repoOption(repo))
 	}
 	return err
 }
 
-// codeMismatch is pgBackRest's error for a stanza that describes another database system or version.
+// codeMismatch is pgBackRest's exit status for a stanza that describes another database system or version.
 const codeMismatch = 28
 
 func (p *pgBackRest) Init(ctx context.Context) error {
@@ -245,7 +244,7 @@ func (p *pgBackRest) Init(ctx context.Context) error {
 func (p *pgBackRest) initialized(ctx context.Context) bool {
 	return !slices.ContainsFunc(p.Repos(), func(name string) bool {
 		c, err := p.Catalog(ctx, name)
-		return err != nil || c.SystemID == 0
+		return IgnoreUnlistedWAL(err) != nil || c.SystemID == 0
 	})
 }
 
@@ -321,16 +320,6 @@ func progressParser(total int64, report func(Progress)) func(line string) {
 
 func (p *pgBackRest) Expire(ctx context.Context, repo string) error {
 	return p.run(ctx, proc.Cmd{Args: []string{"expire", p.repoOption(repo)}})
-}
-
-func (p *pgBackRest) Verify(ctx context.Context, repo string) error {
-	var report bytes.Buffer
-	err := p.run(ctx, proc.Cmd{Args: []string{"verify", p.repoOption(repo), "--output=text"}, Stdout: &report})
-	// Damage is reported in the text, not in the exit status.
-	if _, details, damaged := strings.Cut(report.String(), "status: error"); err == nil && damaged {
-		return p.newError("verify", 0, "the repository is damaged: "+details, nil)
-	}
-	return err
 }
 
 // CanRestore returns nil, because pgha refuses no layout for pgBackRest.

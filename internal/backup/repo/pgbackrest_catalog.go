@@ -24,6 +24,10 @@ type stanzaInfo struct {
 		SystemID uint64 `json:"system-id"`
 		Version  string
 	}
+	Archive []struct {
+		ID  string
+		Max string // the newest segment
+	}
 	Backup []struct {
 		Label, Type string
 		Annotation  map[string]string
@@ -80,10 +84,30 @@ func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) 
 	if err != nil || archiveID == "" {
 		return c, err
 	}
+	var newest string
+	for _, a := range stanzas[0].Archive {
+		if a.ID == archiveID {
+			newest = a.Max
+		}
+	}
 	dir := path.Join("archive", p.stanza(), archiveID)
+	if err = p.listWAL(ctx, &c, dir); err == nil && newest != "" && len(c.Segments) == 0 {
+		err = fmt.Errorf("pgbackrest info reports segment %s, but no file in %s has the expected name", newest, dir)
+	}
+	if err != nil {
+		c.addSegment(newest, time.Time{}) // shows the newest timeline
+		err = fmt.Errorf("%w: %w", ErrUnlistedWAL, err)
+	}
+	c.sort()
+	return c, err
+}
+
+// listWAL adds the segments and the history files in a directory of the repository to c.
+func (p *pgBackRest) listWAL(ctx context.Context, c *Catalog, dir string) error {
+	repo := p.repoOption(c.Repo)
 	var files map[string]struct{ Time int64 }
-	if err := p.decode(ctx, &files, "repo-ls", p.repoOption(repo), "--recurse", dir); err != nil {
-		return c, err
+	if err := p.decode(ctx, &files, "repo-ls", repo, "--recurse", dir); err != nil {
+		return err
 	}
 	for name, file := range files {
 		archived := time.Unix(file.Time, 0).UTC()
@@ -93,14 +117,13 @@ func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) 
 		}
 		number, isHistory := strings.CutSuffix(name, ".history")
 		if tl, err := strconv.ParseUint(number, 16, 32); isHistory && err == nil {
-			read := func() ([]byte, error) { return p.output(ctx, "repo-get", p.repoOption(repo), path.Join(dir, name)) }
-			if err := p.histories.add(&c, historyKey{c.Repo, election.Timeline(tl), file.Time}, read); err != nil {
-				return c, err
+			read := func() ([]byte, error) { return p.output(ctx, "repo-get", repo, path.Join(dir, name)) }
+			if err := p.histories.add(c, historyKey{c.Repo, election.Timeline(tl), file.Time}, read); err != nil {
+				return err
 			}
 		}
 	}
-	c.sort()
-	return c, nil
+	return nil
 }
 
 // addInfo adds the backups and the identity of the current database system. It returns the name of that system's WAL

@@ -23,6 +23,18 @@ var ErrNotInstalled = errors.New("not installed")
 // major upgrade.
 var ErrOtherSystem = errors.New("the repository belongs to another database system")
 
+// ErrUnlistedWAL means that the backups of a repository were listed, but its WAL was not. Listing WAL depends on file
+// names that the tools do not document, so taking a backup must not require it.
+var ErrUnlistedWAL = errors.New("could not list the archived WAL")
+
+// IgnoreUnlistedWAL returns nil for ErrUnlistedWAL, and err otherwise.
+func IgnoreUnlistedWAL(err error) error {
+	if errors.Is(err, ErrUnlistedWAL) {
+		return nil
+	}
+	return err
+}
+
 // Tool copies backups and WAL to and from repositories. An empty repository name means the first one. A failure of the
 // program is an *Error. The methods have no time limit except their context, and are safe for concurrent use.
 type Tool interface {
@@ -54,9 +66,8 @@ type Tool interface {
 	Restore(ctx context.Context, o RestoreOptions) error
 	// Expire deletes the backups and WAL that the retention settings no longer require.
 	Expire(ctx context.Context, repo string) error
-	// Verify checks the stored files as far as the tool can without restoring them.
-	Verify(ctx context.Context, repo string) error
-	// Catalog lists a repository. One that has not been initialized is empty.
+	// Catalog lists a repository. One that has not been initialized is empty. With ErrUnlistedWAL, the result
+	// still has the backups and the identity of the database system.
 	Catalog(ctx context.Context, repo string) (Catalog, error)
 }
 
@@ -119,7 +130,7 @@ type RestoreOptions struct {
 // Error is a failure that a tool reported.
 type Error struct {
 	Tool, Command string
-	Code          int    // the tool's error number, or zero
+	Code          int    // the tool's exit status, or zero
 	Text          string // the tool's message, on one line and without secrets
 }
 

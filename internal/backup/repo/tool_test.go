@@ -7,13 +7,17 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -157,21 +161,74 @@ func pgBackRestIn(dir string) map[string]any {
 	}}
 }
 
+// wrapPgBackRest puts a script into PATH that runs the shell text before, and then the installed pgBackRest. calls returns
+// the arguments of each run so far.
+func wrapPgBackRest(t *testing.T, before string) (calls func() [][]string) {
+	t.Helper()
+	installed, err := exec.LookPath("pgbackrest")
+	must(t, err)
+	bin := pgtest.Dir(t)
+	script := fmt.Sprintf("#!/bin/sh\necho \"$*\" >>%s/calls\n%s\nexec %s \"$@\"\n", bin, before, installed)
+	must(t, pgtest.WriteProgram(filepath.Join(bin, "pgbackrest"), []byte(script)))
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	return func() (list [][]string) {
+		text, err := os.ReadFile(filepath.Join(bin, "calls"))
+		must(t, err)
+		// The fixture's directory contains a space.
+		for line := range strings.Lines(strings.ReplaceAll(string(text), "it's 100%", "dir")) {
+			list = append(list, strings.Fields(line))
+		}
+		return list
+	}
+}
+
+// checkDocumented checks that pgBackRest's help lists each command and option. It omits the internal ones.
+func checkDocumented(t *testing.T, calls [][]string) {
+	t.Helper()
+	help := map[string]string{"": pgtest.Run(t, "pgbackrest", "help")}
+	option := regexp.MustCompile(`^--(?:no-)?([^=]+)`)
+	for _, args := range calls {
+		command := args[slices.IndexFunc(args, func(arg string) bool { return !option.MatchString(arg) })]
+		if !strings.Contains(help[""], "\n    "+command+" ") {
+			t.Errorf("the command %s is not documented", command)
+			continue
+		}
+		if help[command] == "" {
+			help[command] = pgtest.Run(t, "pgbackrest", "help", command)
+		}
+		for _, arg := range args {
+			m := option.FindStringSubmatch(arg)
+			if m != nil && !strings.Contains(help[command], "\n  --"+strings.Replace(m[1], "1-", "-", 1)+" ") {
+				t.Errorf("the option %s of %s is not documented", m[0], command)
+			}
+		}
+	}
+}
+
 func TestPgBackRest_RoundTrip(t *testing.T) {
 	dir := pgtest.Dir(t)
 	f := newFixture(t, pgBackRestIn(dir))
+	calls := wrapPgBackRest(t, "")
 	backups, restores := f.checkRoundTrip(t)
+	must(t, f.Tool.(Upgrader).Upgrade(t.Context()))
+	checkDocumented(t, calls())
+	if left, _ := filepath.Glob(filepath.Join(dir, "pgha-probe/*/*")); len(left) > 0 {
+		t.Errorf("the write test left %q", left)
+	}
 	checkProgress(t, "the backup", backups)
 	checkProgress(t, "the restore", restores)
 
-	must(t, f.Verify(t.Context(), ""))
-	bundles, _ := filepath.Glob(filepath.Join(dir, "backup/main/*F/bundle/1"))
-	data, err := os.ReadFile(bundles[0])
-	must(t, err)
-	data[len(data)/2] ^= 1
-	must(t, os.WriteFile(bundles[0], data, 0o600))
-	if err := f.Verify(t.Context(), ""); err == nil || !strings.Contains(err.Error(), "damaged") {
-		t.Errorf("Verify after a flipped bit: %v", err)
+	for name, change := range map[string]string{
+		"without repo-ls":     `case "$*" in *repo-ls*) exit 48 ;; esac`,
+		"with another layout": `case "$*" in *repo-ls*) echo {}; exit ;; esac`,
+	} {
+		t.Run(name, func(t *testing.T) {
+			wrapPgBackRest(t, change)
+			c, err := f.Catalog(t.Context(), "")
+			if !errors.Is(err, ErrUnlistedWAL) || len(c.Backups) != 1 || c.SystemID == 0 || len(c.Segments) != 1 {
+				t.Errorf("got %+v and error %v, want the backup, the newest segment and ErrUnlistedWAL", c, err)
+			}
+		})
 	}
 
 	if err := newFixture(t, pgBackRestIn(dir)).Init(t.Context()); !errors.Is(err, ErrOtherSystem) {
@@ -187,15 +244,26 @@ func TestPgBackRest_RoundTrip(t *testing.T) {
 	must(t, os.Chmod(dir, 0o700))
 }
 
+// checkNoPrefetch checks that restore_command writes only the requested segment.
+func (f *fixture) checkNoPrefetch(t *testing.T) {
+	t.Helper()
+	c, dir := f.catalog(t), pgtest.Dir(t)
+	fetch := strings.NewReplacer("%f", c.Ranges()[0].First, "%p", filepath.Join(dir, "segment"), "%%", "%")
+	// The pipe stays open until the processes in the background have exited too.
+	pgtest.Run(t, "sh", "-c", fetch.Replace(f.RestoreCommand(dir))+" | cat")
+	prefetched, _ := filepath.Glob(filepath.Join(f.local.Dir, ".wal-g"))
+	if files, _ := os.ReadDir(dir); len(files) != 1 || len(prefetched) > 0 {
+		t.Errorf("restore_command wrote %v and %v, want one segment", files, prefetched)
+	}
+}
+
 func TestWALG_RoundTrip(t *testing.T) {
-	bin, dir := pgtest.Dir(t), pgtest.Dir(t)
-	script, err := os.ReadFile("testdata/wal-g")
-	must(t, err)
-	must(t, pgtest.WriteProgram(filepath.Join(bin, "wal-g"), script))
-	t.Setenv("PATH", bin+":"+pgtest.Installed(t)+":"+os.Getenv("PATH"))
+	dir := pgtest.Dir(t)
+	t.Setenv("PATH", walgtest.Path(t))
 	section := map[string]any{"wal-g": map[string]any{"keep": 1, "env": map[string]any{"WALG_FILE_PREFIX": dir}}}
 	f := newFixture(t, section)
 	f.checkRoundTrip(t)
+	f.checkNoPrefetch(t)
 	if err := newFixture(t, section).Init(t.Context()); !errors.Is(err, ErrOtherSystem) {
 		t.Errorf("Init by another database system: %v", err)
 	}

@@ -49,7 +49,7 @@ func (w *walG) run(ctx context.Context, env []string, args ...string) ([]byte, e
 	}
 	var out bytes.Buffer
 	log, err := w.local.Runner.Run(ctx, proc.Cmd{
-		Name: "wal-g", Path: "wal-g", Args: args, Env: append(w.settings.WALG.Variables(w.local.Dir), env...), Stdout: &out,
+		Name: "wal-g", Path: "wal-g", Args: args, Env: append(w.settings.WALG.Variables(), env...), Stdout: &out,
 	})
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
 		text := cmp.Or(log[max(0, len(log)-maxErrorText):], exit.Status)
@@ -207,17 +207,24 @@ func (w *walG) Expire(ctx context.Context, _ string) error {
 	return err
 }
 
-// Verify does nothing, because WAL-G stores no checksums. Catalog reveals missing WAL.
-func (w *walG) Verify(context.Context, string) error { return nil }
-
 func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
 	c := Catalog{Repo: walGRepo, SegmentSize: defaultSegmentSize, Histories: map[election.Timeline]History{}}
 	if err := w.listBackups(ctx, &c); err != nil {
 		return c, err
 	}
+	err := w.listWAL(ctx, &c)
+	if err != nil {
+		err = fmt.Errorf("%w: %w", ErrUnlistedWAL, err)
+	}
+	c.sort()
+	return c, err
+}
+
+// listWAL adds the segments and the history files to c. wal-show would not report when they were archived.
+func (w *walG) listWAL(ctx context.Context, c *Catalog) error {
 	out, err := w.run(ctx, nil, "st", "ls", "wal_005/")
 	if err != nil {
-		return c, err
+		return err
 	}
 	// The columns are the type, the size, a time with four fields, and the name with the extension of its compression.
 	for line := range strings.Lines(string(out)) {
@@ -227,22 +234,24 @@ func (w *walG) Catalog(ctx context.Context, _ string) (Catalog, error) {
 		}
 		archived, err := time.Parse("2006-01-02 15:04:05.999999999 -0700", strings.Join(fields[2:5], " "))
 		if err != nil {
-			return c, fmt.Errorf("could not decode the output of wal-g st ls: %w", err)
+			return fmt.Errorf("could not decode the output of wal-g st ls: %w", err)
 		}
 		archived = archived.UTC().Truncate(clockResolution)
 		name := strings.Split(fields[6], ".")
 		if tl, err := strconv.ParseUint(name[0], 16, 32); err == nil && len(name) > 1 && name[1] == "history" {
 			key := historyKey{c.Repo, election.Timeline(tl), archived.Unix()}
 			read := func() ([]byte, error) { return w.fetch(ctx, historyFileName(key.timeline)) }
-			if err := w.histories.add(&c, key, read); err != nil {
-				return c, err
+			if err := w.histories.add(c, key, read); err != nil {
+				return err
 			}
 		} else if len(name) == 1 || len(name) == 2 && name[1] != "partial" {
 			c.addSegment(name[0], archived)
 		}
 	}
-	c.sort()
-	return c, nil
+	if len(c.Segments) == 0 && len(c.Backups) > 0 {
+		return errors.New("there are backups, but wal-g st ls shows no segment in wal_005")
+	}
+	return nil
 }
 
 // fetch returns the content of a small file in the WAL archive.

@@ -210,6 +210,7 @@ func WithHint(err error) error {
 type ExitError struct {
 	Program string
 	Status  string // for example "exit status 1"
+	Code    int    // the exit status; not positive if the program was killed
 	Output  string // the last lines
 	Kind    FailureKind
 	Hint    string // remedy for the operator; empty if the cause is unknown

@@ -126,7 +126,7 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	if cause := ctx.Err(); cause != nil {
 		return output, fmt.Errorf("%s was canceled: %w", h.Name, cause)
 	}
-	failed := &ExitError{Program: h.Name, Status: err.Error(), Output: output}
+	failed := &ExitError{Program: h.Name, Status: err.Error(), Code: cmd.ProcessState.ExitCode(), Output: output}
 	failed.Kind, failed.Hint = Diagnose(output)
 	return output, failed
 }

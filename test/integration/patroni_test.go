@@ -64,6 +64,17 @@ func TestPatroni_RollingMigration(t *testing.T) {
 	})
 }
 
+// TestPatroni_SwitchoverToPghaAndBack is the short test of a mixed cluster that runs on every change.
+func TestPatroni_SwitchoverToPghaAndBack(t *testing.T) {
+	t.Parallel()
+	s, _ := newPatroniScenario(t, cluster.Options{})
+	patroniMember := s.waitStable()
+	pghaMember := s.Others(patroniMember)[0]
+	s.restartUnder(pghaMember, s.Options.Agent)
+	s.switchTo(pghaMember)
+	s.switchTo(patroniMember)
+}
+
 // restartUnder stops a member, including PostgreSQL, and starts it under the given manager.
 func (s *scenario) restartUnder(m *cluster.Member, program string) {
 	s.Helper()

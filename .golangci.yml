@@ -112,11 +112,11 @@ linters:
         setup:
           list-mode: strict
           files: ["**/internal/setup/*.go", "!$test"]
-          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres, github.com/pgha/pgha/internal/pki$]
+          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres, github.com/pgha/pgha/internal/pki$, github.com/pgha/pgha/internal/versions]
         config-imports:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat, github.com/pgha/pgha/internal/safetext, github.com/pgha/pgha/internal/pki$]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat, github.com/pgha/pgha/internal/safetext, github.com/pgha/pgha/internal/pki$, github.com/pgha/pgha/internal/versions]
         logging-imports:
           list-mode: strict
           files: ["**/internal/logging/*.go", "!$test"]

@@ -91,6 +91,7 @@ nav:
       - reference/problems.md
       - reference/rules.md
       - reference/timeouts.md
+      - reference/versions.md
       - reference/patroni-compatibility.md
   - Development:
       - development/code-map.md

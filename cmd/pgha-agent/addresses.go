@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -23,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 func newAddressesCommand() *cobra.Command {
@@ -135,6 +137,7 @@ type addressSyncer struct {
 	log       *zap.Logger
 	members   map[string]netip.AddrPort // last known addresses
 	lastError string                    // the error that was logged last
+	version   string                    // of HAProxy; empty until it has responded, and after it was unreachable
 }
 
 func newAddressSyncer(socket string, log *zap.Logger) *addressSyncer {
@@ -210,9 +213,11 @@ type outdatedServer struct {
 func (a *addressSyncer) outdated(ctx context.Context) (map[string]outdatedServer, error) {
 	state, err := a.execute(ctx, "show servers state")
 	if err != nil {
+		a.version = ""
 		return nil, err
 	}
-	lines := strings.Split(strings.TrimSpace(state), "\n")
+	lines := strings.Split(strings.TrimSpace(state), "
+")
 	if len(lines) < 2 || !strings.HasPrefix(lines[1], "# ") {
 		return nil, fmt.Errorf("unexpected response to \"show servers state\": %q", state)
 	}
@@ -240,6 +245,9 @@ func (a *addressSyncer) outdated(ctx context.Context) (map[string]outdatedServer
 // reconcile updates each server whose address differs from that of its member.
 func (a *addressSyncer) reconcile(ctx context.Context) error {
 	servers, err := a.outdated(ctx)
+	if err == nil && a.version == "" {
+		defer a.checkVersion(ctx) // the addresses are more urgent
+	}
 	if len(servers) == 0 {
 		return err
 	}
@@ -275,6 +283,20 @@ func (a *addressSyncer) reconcile(ctx context.Context) error {
 		a.log.Info("updated server address in HAProxy", zap.String("server", name), zap.Stringer("address", servers[name].want))
 	}
 	return errors.Join(errs...)
+}
+
+// checkVersion logs an unsupported version of HAProxy.
+func (a *addressSyncer) checkVersion(ctx context.Context) {
+	info, err := a.execute(ctx, "show info")
+	if err != nil {
+		return // the next update tries again
+	}
+	_, rest, _ := strings.Cut(info, "\nVersion: ")
+	line, _, _ := strings.Cut(rest, "\n")
+	a.version = cmp.Or(line, "unknown")
+	for _, p := range versions.Check(versions.Found{Program: versions.HAProxy, Version: a.version}) {
+		logVersion(a.log)(p)
+	}
 }
 
 // execute sends one command to HAProxy's runtime socket and returns the response.

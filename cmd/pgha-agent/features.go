@@ -29,6 +29,7 @@ func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *fea
 	p.addExposure(host)
 	p.addRouting(host)
 	p.addUpgradeWatcher(host)
+	p.addVersionCheck(host)
 	p.addPrewarm(host)
 
 	roleChanges := rolechange.NewRecorder(p.agent.RoleChanges(), p.agent, p.store)

@@ -25,6 +25,7 @@ import (
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/safetext"
 	"github.com/pgha/pgha/internal/standin"
 )
@@ -173,12 +174,14 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 		}
 	}
 	// Root may validate a file that only it can read, but does not run the programs that the file names.
+	var unsupported error
 	if err = dropPrivileges(f.user); err == nil {
 		err = findPrograms(cmd.Context(), c)
+		unsupported = rejectOld(validateVersions(cmd.Context(), c), func(p problem.Problem) {
+			cmd.PrintErrln("warning: " + p.Summary + "\n   hint: " + p.Remedy)
+		})
 	}
-	if errors.Is(err, errTooOld) {
-		return err
-	} else if err != nil {
+	if err != nil && !errors.As(err, new(tooOldError)) {
 		cmd.PrintErrln("warning: could not find the PostgreSQL programs: " + err.Error())
 	}
 	for _, w := range c.Warnings {
@@ -189,6 +192,9 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 	}
 	for _, s := range c.Ignored {
 		cmd.PrintErrln("ignored setting: " + s)
+	}
+	if unsupported != nil {
+		return unsupported
 	}
 	if len(c.Mistakes) > 0 {
 		return fmt.Errorf("%w\nthe agent can start with this configuration, but `pghactl list` reports these errors "+

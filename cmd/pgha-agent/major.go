@@ -9,7 +9,10 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/major"
 	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // upgradePauseLimit is how long the poolers hold their clients during an upgrade. The upgrade itself has no limit.
@@ -21,6 +24,9 @@ func (p *parts) addMajorUpgrades(host *feature.Host, backups *backup.Manager) {
 	u := &major.Upgrader{
 		Local: p.upgrader, Store: p.store, Agents: p.peers, Member: memberView{p.agent}, Snapshot: p.agent.StoreSnapshot,
 		Backups: backups, Pause: p.pauseForUpgrade,
+		CheckBackupTool: func(ctx context.Context, to int) []problem.Problem {
+			return versions.Check(backupToolVersion(ctx, new(proc.VersionCache), p.agent.Settings().Effective, to))
+		},
 		Settings: func() major.Settings {
 			settings := p.agent.Settings()
 			d, restore := settings.Dynamic, settings.Effective.RecoveryConf["restore_command"]

@@ -20,8 +20,10 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/rolechange"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // addPoolers registers the pausing of the poolers in pgha.poolers.
@@ -145,14 +147,17 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 		return err
 	}
 	if f.Program == "" {
-		if f.Program, err = exec.LookPath("pgbouncer"); err != nil {
-			f.Program = "/usr/sbin/pgbouncer" // Debian's location is not in an ordinary user's PATH
-		}
+		f.Program = findDaemon("pgbouncer")
 	}
 	log := logging.NewStderr(config.Log{})
 	defer logging.Flush(log)
 	supervisor, err := pooler.NewSupervisor(f.Config, log)
 	if err != nil {
+		return err
+	}
+	path, _ := exec.LookPath(f.Program) // Run reports a missing program
+	version := new(proc.VersionCache).Output(ctx, path, "--version")
+	if err := rejectOld(versions.Check(versions.Found{Program: versions.PgBouncer, Version: version}), logVersion(log)); err != nil {
 		return err
 	}
 	setMaxProcs(false)

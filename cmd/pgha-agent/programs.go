@@ -13,8 +13,9 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	upgrades "github.com/pgha/pgha/internal/major"
-	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // findPrograms locates the PostgreSQL programs if the configuration has no bin_dir, and records the options that their
@@ -65,23 +66,18 @@ func checkBinDir(c *config.Config) error {
 	return nil
 }
 
-// errTooOld means that the PostgreSQL version is unsupported. --validate-config reports it, so that the operator finds
-// out before stopping the current cluster manager.
-var errTooOld = errors.New("too old for pgha")
-
+// tooOld returns a tooOldError for an unsupported major version. The agent reports a newer version once it runs.
 func tooOld(major int) error {
-	if major >= postgres.OldestMajor {
-		return nil
-	}
-	return fmt.Errorf("PostgreSQL %d is %w, which requires version %d or later: upgrade PostgreSQL before you "+
-		"migrate to pgha", major, errTooOld, postgres.OldestMajor)
+	found := versions.Found{Program: versions.PostgreSQL, Version: fmt.Sprintf("(PostgreSQL) %d", major)}
+	return rejectOld(versions.Check(found), func(problem.Problem) {})
 }
 
 // requirePrograms calls findPrograms at startup, which is retried while the programs are missing. Missing programs are
 // not an error if bin_dir is set, or if a server is running and therefore needs its agent immediately.
 func requirePrograms(c *config.Config) error {
 	given := c.PostgreSQL.BinDir != ""
-	if err := findPrograms(context.Background(), c); err != nil && (errors.Is(err, errTooOld) || !given && !serverRunning(c.PostgreSQL.DataDir)) {
+	err := findPrograms(context.Background(), c)
+	if err != nil && (errors.As(err, new(tooOldError)) || !given && !serverRunning(c.PostgreSQL.DataDir)) {
 		return err
 	}
 	return nil

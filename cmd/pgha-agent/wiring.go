@@ -398,6 +398,7 @@ func (p *parts) watchEtcd(ctx context.Context, log *zap.Logger) {
 					zap.String("endpoint", v.Endpoint), zap.String("fault", why))
 			}
 		}
+		p.agent.SetProblems("etcd version", etcdVersionProblems(servers)...)
 		problems := etcdProblems(servers)
 		p.agent.SetEtcdProblems(problems)
 		pause = etcdCheckInterval

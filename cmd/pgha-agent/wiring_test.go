@@ -80,7 +80,7 @@ func TestRequirePrograms_RejectsOldVersion(t *testing.T) {
 		if err := pgtest.WriteProgram(filepath.Join(bin, "postgres"), []byte(script)); err != nil {
 			t.Fatal(err)
 		}
-		if err := requirePrograms(c); errors.Is(err, errTooOld) != refused || !refused && err != nil {
+		if err := requirePrograms(c); errors.As(err, new(tooOldError)) != refused || !refused && err != nil {
 			t.Errorf("%s: %v", version, err)
 		}
 	}

@@ -7,11 +7,13 @@ import (
 	"fmt"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/pooler"
 	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // poolersTimeout exceeds the time in which an agent gives up on a pooler that does not respond.
@@ -66,7 +68,8 @@ func withPoolerProblems(current []cluster.Problem, list []pooler.Status) []clust
 		return current
 	}
 	current = slices.DeleteFunc(current, func(p cluster.Problem) bool {
-		return p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry
+		return p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry ||
+			p.Code == problem.UnsupportedVersion && strings.HasPrefix(p.Summary, versions.PgBouncer)
 	})
 	for _, p := range pooler.Problems(list) {
 		current = append(current, cluster.Problem{Problem: p})

@@ -83,15 +83,17 @@ func (v *View) outage(live Live) Headline {
 	case v.FromAgents && slices.ContainsFunc(live.Reports, func(r Report) bool { return r.Error != "" }):
 		h.Text = "none of the members that respond accepts writes"
 	}
-	for _, p := range v.Problems {
+	// An unsupported version usually predates the outage, and would hide its cause.
+	causes := slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Code == problem.UnsupportedVersion })
+	for _, p := range causes {
 		if p.Severity == problem.Critical && (p.Member == "" || p.Member == v.Leader) {
 			return h.because(p)
 		}
 	}
 	if r := reportOf(live.Reports, v.Leader); r.Now != nil {
 		h.Reason, h.Remedy = v.Leader+": "+r.Now.Reason, "run pghactl why "+v.Cluster
-	} else if len(v.Problems) > 0 {
-		return h.because(v.Problems[0])
+	} else if len(causes) > 0 {
+		return h.because(causes[0])
 	}
 	return h
 }

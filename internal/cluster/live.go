@@ -85,6 +85,8 @@ func (v *View) AddLive(live Live) {
 		v.markNotResponding(live)
 	}
 	v.addMissing(live)
+	// These come last, because a member that already has a problem gets none for its failure to respond.
+	v.Problems = append(v.Problems, PatroniVersionProblems(v.Source.Cluster.Members)...)
 	slices.SortStableFunc(v.Problems, func(a, b Problem) int { return cmp.Compare(a.Severity.Rank(), b.Severity.Rank()) })
 	v.Headline = v.headline(live)
 }

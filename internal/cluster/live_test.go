@@ -111,3 +111,28 @@ func TestEtcdSummary_LearnerDoesNotCountForQuorum(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+// An unsupported version lasts for weeks, so it must not hide a failure or be given as the cause of an outage.
+func TestAddLive_OldPatroniHidesNothing(t *testing.T) {
+	state := ledByA()
+	state.Leader = election.Leader{}
+	state.Cluster.Members = []election.Member{{Name: "b", Version: "2.1.7"}, {Name: "c", Version: "2.1.7", PghaVersion: "0.1.0"}}
+	oldTool := problem.New(problem.UnsupportedVersion, "too old")
+	v := ViewOf(state, "")
+	v.AddLive(Live{Reports: []Report{
+		{Member: "b", Error: "timeout", NoResponse: true},
+		{Member: "c", Now: &restapi.CurrentRule{Problems: []problem.Problem{oldTool}}},
+	}})
+	var got []string
+	for _, p := range v.Problems {
+		if p.Code == problem.UnsupportedVersion {
+			got = append(got, p.Member+": "+p.Summary)
+		}
+	}
+	if want := "c: too old; b: Patroni 2.1.7 is too old (supported: 3.0 to 4.1)"; strings.Join(got, "; ") != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+	if !strings.Contains(v.Headline.Reason, "b: is not being promoted") {
+		t.Errorf("got the headline %+v for the problems %+v", v.Headline, v.Problems)
+	}
+}

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // Problem is a problem of the cluster or of one member.
@@ -177,6 +178,19 @@ func (f *finder) inMember(m Member) {
 		f.add(m.Name, problem.New(problem.PendingRestart, "needs a restart for changed settings%s", reasons).
 			WithRemedy("pghactl restart %s %s --pending", f.Scope, m.Name))
 	}
+}
+
+// PatroniVersionProblems returns a problem for each member that runs an unsupported version of Patroni.
+func PatroniVersionProblems(members []election.Member) (out []Problem) {
+	for _, m := range members {
+		if m.IsPgha() {
+			continue // it publishes the version of Patroni that it is compatible with
+		}
+		for _, p := range versions.Check(versions.Found{Program: versions.Patroni, Version: m.Version}) {
+			out = append(out, Problem{Member: m.Name, Problem: p})
+		}
+	}
+	return out
 }
 
 // IsPrimaryRole reports whether a published role is that of a primary. Patroni before version 4 publishes "master".

@@ -1,6 +1,11 @@
 package config
 
-import "strconv"
+import (
+	"fmt"
+	"strconv"
+
+	"github.com/pgha/pgha/internal/versions"
+)
 
 // keyPostgresVersion is the key below pgha in /config that declares the cluster's major version.
 const keyPostgresVersion = "postgres_version"
@@ -11,10 +16,10 @@ func (r *dynamicReader) postgresVersion(v any) int {
 		return 0
 	}
 	major, err := strconv.Atoi(textOf(v))
-	if err != nil || major < 14 || major > 99 {
+	if err != nil || major < versions.OldestPostgreSQL || major > 99 {
 		r.fatal = append(r.fatal, Problem{
 			Path: join(pghaSection, keyPostgresVersion), Value: describeAny(v),
-			Want: "expected a major version of 14 or later, such as 18",
+			Want: fmt.Sprintf("expected a major version of %d or later, such as 18", versions.OldestPostgreSQL),
 		})
 		return 0
 	}

@@ -3,6 +3,8 @@ package convert
 import (
 	"fmt"
 	"strings"
+
+	"github.com/pgha/pgha/internal/versions"
 )
 
 const (
@@ -10,8 +12,6 @@ const (
 	zoneKey     = "topology.kubernetes.io/zone"
 	// maxNameLength is the chart's limit for fullnameOverride.
 	maxNameLength = 45
-	// oldestPostgres is the oldest major version that pgha supports.
-	oldestPostgres = 14
 )
 
 // resource takes the name of a Kubernetes resource and the fields that do not describe the cluster, and returns its spec.
@@ -40,8 +40,8 @@ func postgresVersion(f field) string {
 	switch {
 	case version == 0:
 		f.fail("a major version of PostgreSQL")
-	case version < oldestPostgres:
-		f.note(Action, "pgha needs PostgreSQL %d or later; move the data with pg_dump", oldestPostgres)
+	case version < versions.OldestPostgreSQL:
+		f.note(Action, "pgha needs PostgreSQL %d or later; move the data with pg_dump", versions.OldestPostgreSQL)
 		return "a supported PG_MAJOR"
 	}
 	return fmt.Sprintf("PG_MAJOR=%d", version)

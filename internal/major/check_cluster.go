@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/problem"
 )
 
 // CheckPath is the route on which the leader has another member check itself.
@@ -82,6 +83,11 @@ func limit(found findings) []Finding {
 }
 
 func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster, to int) (found findings) {
+	for _, p := range u.CheckBackupTool(ctx, to) {
+		if p.Severity == problem.Critical { // the new version could not archive its WAL
+			found.block(p.Remedy+" on all members", "%s", p.Summary)
+		}
+	}
 	settings := u.Settings()
 	switch {
 	case u.Member.State().Paused:

@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -70,6 +71,8 @@ type Upgrader struct {
 	Snapshot func() dcs.Snapshot
 	Settings func() Settings
 	Backups  Backups
+	// CheckBackupTool returns the problems that the local backup tool's version would have with a major version.
+	CheckBackupTool func(ctx context.Context, major int) []problem.Problem
 	// Pause makes the poolers hold their clients until resume is called.
 	Pause func(ctx context.Context) (resume func(context.Context) error, err error)
 

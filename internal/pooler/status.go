@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // StatusPath is the REST API's route for Manager.Status.
@@ -80,6 +81,7 @@ func (t *target) status() Status {
 		s.Clients += int(pool.number("cl_active") + pool.number("cl_waiting"))
 		s.Servers += int(pool.number("sv_active") + pool.number("sv_idle") + pool.number("sv_used") + pool.number("sv_tested"))
 	}
+	s.Problems = versions.Check(versions.Found{Program: versions.PgBouncer, Version: s.Version, At: t.Address})
 	switch {
 	case t.err != nil:
 		s.State = StateUnavailable

@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // ConfigSpec is the desired content of the configuration files.
@@ -76,10 +77,6 @@ func generatedHeader() []string {
 	}
 }
 
-// OldestMajor is the oldest supported PostgreSQL version. A voter must be able to stop receiving WAL without a restart,
-// so all WAL sources of a standby must be changeable by a reload.
-const OldestMajor = 14
-
 // WriteConfig renders postgresql.conf, pg_hba.conf, pg_ident.conf and the password file, and removes recovery settings
 // from postgresql.auto.conf. It writes only files that changed. If the server is running, the caller must request a
 // reload from the fencer.
@@ -88,9 +85,9 @@ func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
 	if err != nil {
 		return Changed{}, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
-	if major < OldestMajor {
+	if major < versions.OldestPostgreSQL {
 		return Changed{}, fmt.Errorf("PostgreSQL %d is not supported: pgha requires version %d or later", major,
-			OldestMajor)
+			versions.OldestPostgreSQL)
 	}
 	s.files.Lock()
 	defer s.files.Unlock()

@@ -82,6 +82,7 @@ const (
 	ConfigFileInvalidKey Code = "config_file_invalid_key"
 	ConfigReloadFailed   Code = "config_reload_failed"
 	AgentRestartRequired Code = "agent_restart_required"
+	UnsupportedVersion   Code = "unsupported_version"
 	DecisionBlocked      Code = "decision_blocked"
 	JobStalled           Code = "job_stalled"
 	StartupSlow          Code = "startup_slow"
@@ -108,6 +109,13 @@ func agentCatalog() Catalog {
 			Code: AgentRestartRequired, Severity: Info, Title: "agent needs a restart",
 			Explanation: "Some changed settings take effect only when the agent restarts.",
 			Action:      "Restart the agent. PostgreSQL keeps running.",
+		},
+		{
+			Code: UnsupportedVersion, Severity: Critical, Title: "unsupported program version",
+			Explanation: "A program that the cluster uses is older than pgha supports, so WAL archiving, backups or a " +
+				"failover may fail. For a version that is newer than the tested ones, the severity is warning, and " +
+				"nothing is disabled. See [Supported versions](versions.md).",
+			Action: "Upgrade a program that is too old. For a newer one, upgrade pgha when a release supports it.",
 		},
 		{
 			Code: DecisionBlocked, Severity: Warning, Title: "agent cannot proceed normally",

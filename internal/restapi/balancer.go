@@ -3,11 +3,13 @@ package restapi
 import (
 	"context"
 	"fmt"
+	"net"
 	"net/http"
 	"net/netip"
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -95,6 +97,9 @@ func (m snapshot) balancerCode(path string, q query, c balancerCheck, draining b
 // holdCheck evaluates a health check until the result is news to the load balancer, or its wait has passed.
 func (s *Server) holdCheck(r *http.Request, q query, c balancerCheck) (m snapshot, code int) {
 	s.balancers.record(c, c.state == "UP")
+	if fromOwnHost(r) {
+		s.balancers.local.Store(true)
+	}
 	deadline := time.Now().Add(c.wait)
 	for r.Context().Err() == nil {
 		draining, drainChanged := s.balancers.drainState()
@@ -126,8 +131,20 @@ func (s *Server) holdCheck(r *http.Request, q query, c balancerCheck) (m snapsho
 	return m, m.balancerCode(r.URL.Path, q, c, draining)
 }
 
+// fromOwnHost reports whether a request comes from a loopback address, or from the address that it was sent to.
+func fromOwnHost(r *http.Request) bool {
+	remote, _ := netip.ParseAddrPort(r.RemoteAddr) // the zero value matches nothing
+	local, ok := r.Context().Value(http.LocalAddrContextKey).(*net.TCPAddr)
+	return remote.Addr().IsLoopback() || ok && local.AddrPort().Addr().Unmap() == remote.Addr()
+}
+
+// HasLocalBalancer reports whether an HAProxy on this host has ever sent a held check.
+func (s *Server) HasLocalBalancer() bool { return s.balancers.local.Load() }
+
 // balancers remembers the load balancers that use this server, so that a planned stop can wait for them.
 type balancers struct {
+	local atomic.Bool // one of them runs on this host
+
 	mu       sync.Mutex
 	draining bool
 	changed  chan struct{} // closed when draining changes

@@ -13,8 +13,8 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/versions"
 )
 
 // plan holds validated options with all defaults filled in.
@@ -199,9 +199,9 @@ func findPostgres(ctx context.Context, o Options, m machine) (dir string, major 
 	case installed[major] == "":
 		return "", 0, flagError("pg-version", strconv.Itoa(major), "this version is not installed (found: "+found+")",
 			"install it, or set --bin-dir; all members need the same major version")
-	case major < postgres.OldestMajor:
+	case major < versions.OldestPostgreSQL:
 		return "", 0, flagError("pg-version", strconv.Itoa(major), "this version is not supported",
-			fmt.Sprintf("install PostgreSQL %d or later", postgres.OldestMajor))
+			fmt.Sprintf("install PostgreSQL %d or later", versions.OldestPostgreSQL))
 	}
 	return installed[major], major, nil
 }

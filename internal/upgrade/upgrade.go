@@ -5,8 +5,6 @@ import (
 	"context"
 	"encoding/json"
 	"net/http"
-	"os"
-	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/feature"
@@ -32,9 +30,7 @@ type Watcher struct {
 	// Running returns the server_version_num of the running server, or zero if it does not respond.
 	Running func() int
 
-	mu        sync.Mutex
-	file      os.FileInfo // the binary when its version was read
-	installed int
+	versions proc.VersionCache
 }
 
 // Run reports problem.PendingUpgrade while it applies, until ctx ends. It is the body of a feature.Service.
@@ -77,18 +73,6 @@ func (w *Watcher) ServeHTTP(out http.ResponseWriter, r *http.Request) {
 // installedVersion runs the binary only if it has changed. It returns zero if the binary is missing or fails, which is
 // normal while a package is being installed.
 func (w *Watcher) installedVersion(ctx context.Context) int {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	file, err := os.Stat(w.Binary())
-	if err != nil {
-		return 0
-	}
-	if w.file == nil || !os.SameFile(w.file, file) || !w.file.ModTime().Equal(file.ModTime()) {
-		version, err := proc.VersionNumber(ctx, w.Binary())
-		if err != nil {
-			return 0
-		}
-		w.file, w.installed = file, version
-	}
-	return w.installed
+	version, _ := proc.VersionNumber(w.versions.Output(ctx, w.Binary(), "--version")) // zero without a version
+	return version
 }

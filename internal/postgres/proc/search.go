@@ -104,20 +104,16 @@ func MajorVersion(ctx context.Context, path string) (int, error) {
 
 // MajorVersionAs is like MajorVersion but runs the program as the given user, unless that is nil.
 func MajorVersionAs(ctx context.Context, as *syscall.Credential, path string) (int, error) {
-	out, err := versionOutput(ctx, as, path)
+	out, err := versionOutput(ctx, as, path, "--version")
 	if err != nil {
 		return 0, err
 	}
 	return ParseVersion(out)
 }
 
-// VersionNumber runs a PostgreSQL program with --version and returns its version in the form of server_version_num,
-// such as 150004. A beta or development version has the minor version 0.
-func VersionNumber(ctx context.Context, path string) (int, error) {
-	out, err := versionOutput(ctx, nil, path)
-	if err != nil {
-		return 0, err
-	}
+// VersionNumber returns the version in the output of --version in the form of server_version_num, such as 150004. A
+// beta or development version has the minor version 0.
+func VersionNumber(out string) (int, error) {
 	major, err := ParseVersion(out)
 	minor := 0
 	if m := regexp.MustCompile(`\(PostgreSQL\) \d+\.(\d+)`).FindStringSubmatch(out); m != nil && err == nil {
@@ -126,10 +122,11 @@ func VersionNumber(ctx context.Context, path string) (int, error) {
 	return major*10000 + minor, err
 }
 
-func versionOutput(ctx context.Context, as *syscall.Credential, path string) (string, error) {
+func versionOutput(ctx context.Context, as *syscall.Credential, path, arg string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, VersionTimeout)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, path, "--version")
+	cmd := exec.CommandContext(ctx, path, arg)
+	cmd.WaitDelay = time.Second // the child of a wrapper script can keep the pipes open
 	// In a new session, the program cannot type into the terminal of an administrator.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: as}
 	out, err := cmd.Output()
@@ -137,7 +134,7 @@ func versionOutput(ctx context.Context, as *syscall.Credential, path string) (st
 		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(e.Stderr))) // for example a missing library
 	}
 	if err != nil {
-		return "", fmt.Errorf("could not run %s --version: %w", path, err)
+		return "", fmt.Errorf("could not run %s %s: %w", path, arg, err)
 	}
 	return string(out), nil
 }

@@ -4,6 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
+	"os/exec"
+	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -50,6 +54,27 @@ func (th *three) store(t *testing.T, change func(*etcd.Options)) *etcd.Store {
 		}
 	})
 	return s
+}
+
+// pinnedStore returns a store that can connect only to the first endpoint until release is called. Otherwise any request
+// that takes longer than the hedge delay would make it prefer another endpoint, and a fault would miss it.
+func (th *three) pinnedStore(t *testing.T, change func(*etcd.Options)) (s *etcd.Store, release func()) {
+	t.Helper()
+	released := make(chan struct{})
+	return th.store(t, func(o *etcd.Options) {
+		o.Dial = func(ctx context.Context, address string) (net.Conn, error) {
+			if address != th.proxies[0].Addr() {
+				select {
+				case <-released:
+				case <-ctx.Done():
+				}
+			}
+			return (&net.Dialer{}).DialContext(ctx, "tcp", address)
+		}
+		if change != nil {
+			change(o)
+		}
+	}), sync.OnceFunc(func() { close(released) })
 }
 
 func (th *three) restore() {
@@ -101,9 +126,8 @@ func TestHedge_HalfOpenEndpoint(t *testing.T) {
 	for _, m := range []dcstest.Mode{dcstest.Hanging, dcstest.DroppingResponses} {
 		for _, c := range calls {
 			t.Run(fmt.Sprintf("mode %d %s", m, c.name), func(t *testing.T) {
-				s := th.store(t, nil)
-				ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-				defer cancel()
+				s, release := th.pinnedStore(t, nil)
+				ctx := t.Context()
 				g, err := s.Grant(ctx, 60*time.Second)
 				if err != nil {
 					t.Fatal(err)
@@ -118,13 +142,20 @@ func TestHedge_HalfOpenEndpoint(t *testing.T) {
 				defer th.restore()
 				if m == dcstest.DroppingResponses && c.name == "conditional write" {
 					// The first attempt is applied and its response lost, so the condition of the second fails. The
-					// outcome is unknown.
-					ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-					defer cancel()
-					if err := c.run(ctx, s); !errors.Is(err, dcs.ErrUnknownOutcome) || errors.Is(err, dcs.ErrUnavailable) {
+					// outcome is unknown. The second is held back, because it would succeed if it overtook the first.
+					result := make(chan error, 1)
+					go func() { result <- c.run(ctx, s) }()
+					other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
+					eventually(t, "the first attempt is applied", func() (bool, string) {
+						p, err := other.Prove(ctx)
+						return p.Leader.ModRevision > res.Revision, fmt.Sprint(p, err)
+					})
+					release()
+					if err := <-result; !errors.Is(err, dcs.ErrUnknownOutcome) || errors.Is(err, dcs.ErrUnavailable) {
 						t.Errorf("got %v, want only ErrUnknownOutcome", err)
 					}
 				} else {
+					release()
 					within(t, "first call", 1500*time.Millisecond, func(ctx context.Context) error { return c.run(ctx, s) })
 				}
 				if p, err := s.Prove(ctx); err != nil {
@@ -142,11 +173,12 @@ func TestWatch_LeavesUnresponsiveEndpoint(t *testing.T) {
 	th := startThree(t)
 	for _, m := range []dcstest.Mode{dcstest.Hanging, dcstest.Refusing} {
 		other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
-		s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchTimeout = 500*time.Millisecond, 500*time.Millisecond })
+		s, release := th.pinnedStore(t, func(o *etcd.Options) { o.WatchProbe, o.WatchTimeout = 500*time.Millisecond, 500*time.Millisecond })
 		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 		updates := s.Watch(ctx)
 		<-updates
 		th.proxies[0].Set(m)
+		release()
 		begin := time.Now()
 		want := fmt.Sprint("mode", m)
 		if _, err := other.Apply(ctx, dcs.PutConfig([]byte(want))); err != nil {
@@ -172,7 +204,7 @@ func TestWatch_LeavesUnresponsiveEndpoint(t *testing.T) {
 func TestWatch_LeavesEndpointThatFailsOtherRequests(t *testing.T) {
 	th := startThree(t)
 	other := th.store(t, func(o *etcd.Options) { o.Endpoints = o.Endpoints[1:] })
-	s := th.store(t, func(o *etcd.Options) { o.WatchProbe, o.WatchTimeout = time.Hour, 200*time.Millisecond })
+	s, release := th.pinnedStore(t, func(o *etcd.Options) { o.WatchProbe, o.WatchTimeout = time.Hour, 200*time.Millisecond })
 	ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	updates := s.Watch(ctx)
@@ -182,6 +214,7 @@ func TestWatch_LeavesEndpointThatFailsOtherRequests(t *testing.T) {
 	}
 	<-updates // the stream is established
 	th.proxies[0].Set(dcstest.Hanging)
+	release()
 	if _, err := other.Apply(ctx, dcs.PutConfig([]byte("after"))); err != nil {
 		t.Fatal(err)
 	}
@@ -286,9 +319,13 @@ func TestMoveLeader(t *testing.T) {
 			return st[0].Leader == m.ID, fmt.Sprintf("%+v", st[0])
 		})
 	}
+	installed, err := exec.Command(etcdBinary, "--version").Output()
+	if err != nil {
+		t.Fatal(err)
+	}
 	for _, v := range s.Admin().Status(ctx) {
-		if v.Err != nil || v.Version != "3.4.23" {
-			t.Errorf("got %+v, want version 3.4.23", v)
+		if v.Err != nil || !strings.Contains(string(installed), "etcd Version: "+v.Version+"\n") {
+			t.Errorf("got %+v, want the version in %q", v, installed)
 		}
 	}
 }

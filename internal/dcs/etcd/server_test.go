@@ -67,6 +67,8 @@ func (nd *node) start(t *testing.T) {
 		"--listen-client-urls", "http://" + nd.client, "--advertise-client-urls", "http://" + nd.client,
 		"--listen-peer-urls", "http://" + nd.peer, "--initial-advertise-peer-urls", "http://" + nd.peer,
 		"--initial-cluster", nd.cluster, "--heartbeat-interval", "30", "--election-timeout", "300", "--unsafe-no-fsync",
+		// At the default cost, the logins of one request need so much CPU time that a busy machine misses its deadline.
+		"--bcrypt-cost", "4",
 	}, nd.extra...)
 	nd.cmd = exec.Command(etcdBinary, args...)
 	nd.cmd.Stdout, nd.cmd.Stderr = log, log

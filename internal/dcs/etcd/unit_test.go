@@ -7,6 +7,7 @@ import (
 	"net"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
@@ -208,36 +209,39 @@ func TestWrite_Attempts(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			s := newTestStore(t, len(tc.outcomes))
-			attempts := make(chan struct{}, len(tc.outcomes))
-			begin := time.Now()
-			done, err := write(t.Context(), s, tc.once, func(ctx context.Context, e *endpoint) (bool, error) {
-				attempts <- struct{}{}
-				var i int
-				if _, err := fmt.Sscanf(e.target.address, "e%d:1", &i); err != nil {
-					t.Error(err)
+			// On the real clock, an attempt that is scheduled after the hedge delay would count as hanging.
+			synctest.Test(t, func(t *testing.T) {
+				attempts := make(chan struct{}, len(tc.outcomes))
+				begin := time.Now()
+				done, err := write(t.Context(), s, tc.once, func(ctx context.Context, e *endpoint) (bool, error) {
+					attempts <- struct{}{}
+					var i int
+					if _, err := fmt.Sscanf(e.target.address, "e%d:1", &i); err != nil {
+						t.Error(err)
+					}
+					f := tc.outcomes[i]
+					if !f.unsent {
+						markSent(ctx)
+					}
+					if f.hang {
+						<-ctx.Done()
+						return false, status.FromContextError(ctx.Err()).Err()
+					}
+					return f.done, f.err
+				}, func(done bool) bool { return done })
+				if done != tc.done || !errors.Is(err, tc.want) || (tc.want == nil) != (err == nil) {
+					t.Errorf("got %v, %v, want %v, %v", done, err, tc.done, tc.want)
 				}
-				f := tc.outcomes[i]
-				if !f.unsent {
-					markSent(ctx)
+				if errors.Is(err, dcs.ErrUnknownOutcome) && errors.Is(err, dcs.ErrUnavailable) {
+					t.Errorf("%v also matches ErrUnavailable", err)
 				}
-				if f.hang {
-					<-ctx.Done()
-					return false, status.FromContextError(ctx.Err()).Err()
+				if got := len(attempts); got != tc.attempts {
+					t.Errorf("got %d attempts, want %d", got, tc.attempts)
 				}
-				return f.done, f.err
-			}, func(done bool) bool { return done })
-			if done != tc.done || !errors.Is(err, tc.want) || (tc.want == nil) != (err == nil) {
-				t.Errorf("got %v, %v, want %v, %v", done, err, tc.done, tc.want)
-			}
-			if errors.Is(err, dcs.ErrUnknownOutcome) && errors.Is(err, dcs.ErrUnavailable) {
-				t.Errorf("%v also matches ErrUnavailable", err)
-			}
-			if got := len(attempts); got != tc.attempts {
-				t.Errorf("got %d attempts, want %d", got, tc.attempts)
-			}
-			if took := time.Since(begin); took > 5*time.Second {
-				t.Errorf("took %v", took)
-			}
+				if took := time.Since(begin); took > s.opts.RequestTimeout {
+					t.Errorf("took %v", took)
+				}
+			})
 		})
 	}
 }

@@ -12,8 +12,8 @@ restapi:
 postgresql:
   listen: 0.0.0.0:5432
   connect_address: 10.0.0.3:5432
-  data_dir: /var/lib/postgresql/15/main
-  bin_dir: /usr/lib/postgresql/15/bin
+  data_dir: /var/lib/postgresql/17/main
+  bin_dir: /usr/lib/postgresql/17/bin
   use_unix_socket: true
   authentication:
     superuser:

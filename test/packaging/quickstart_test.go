@@ -59,6 +59,7 @@ func (c *cluster) install() {
 		zsh/vendor-completions/_pghactl fish/vendor_completions.d/pghactl.fish doc/pgha/{copyright,THIRD_PARTY_LICENSES}`)
 	h.run(`(umask 077; pgha-agent tls secret > /root/secret) &&
 		PGHA_RESTAPI_PASSWORD=a PGHA_SUPERUSER_PASSWORD=b PGHA_REPLICATION_PASSWORD=c \
+		PGHA_POSTGRESQL_BIN_DIR=$(echo /usr/lib/postgresql/*/bin) \
 		PGHA_CLUSTER_SECRET_FILE=/root/secret pgha-agent --check-config /usr/share/doc/pgha/examples/a.yml`)
 	h.run("cd /usr/share/pgha && ls prometheus/{alerts.yml,exporter-queries.yml,monitor-role.sql} grafana/dashboards/pgha-cluster.json")
 }

@@ -132,13 +132,7 @@ func (c *checks) deadline(n *node, t real.Token) {
 	if i < 0 || !s.up || c.exempt(n) {
 		return
 	}
-	end := s.lease[i].expires
-	if s.w.cfg.Document && s.era > 0 {
-		// The token may rest on a renewal that a rollback has undone. Observers that detect the rollback restart their
-		// timers, and OneWriter checks the outcome for the others.
-		end = max(end, s.restored+s.clock.duration(s.lease[i].ttl))
-	}
-	if at := n.trueAt(t.Until); at+deadlineSlack/2 > end && !c.promisedAll(n, at) {
+	if at, end := n.trueAt(t.Until), s.lease[i].expires; at+deadlineSlack/2 > end && !c.promisedAll(n, at) {
 		c.fail(TimeFence, n, "the deadline is %s after the lease expiry", at-end)
 	}
 }

@@ -123,6 +123,8 @@ const (
 	Health = 1 << 49
 	// Document runs the agents on the document store (Kubernetes, ZooKeeper) instead of etcd.
 	Document = 1 << 54
+	// LostRenewals makes the document store forget renewals that it has acknowledged. It needs the flag Document.
+	LostRenewals = 1 << 47
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -155,6 +157,9 @@ func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.Restores, c.Upgrades = seed&Restores != 0, seed&Upgrades != 0
 	if c.Document = seed&Document != 0; c.Document {
 		c.TTL, c.Repeats, c.Webhook = max(c.TTL, 5*time.Second), some(e, 0.1), some(e, 0.02)
+	}
+	if seed&LostRenewals != 0 {
+		c.Kinds = append(c.Kinds, weighted{"lose renewal", 3 + e.rng.IntN(6)})
 	}
 	if seed&Rough != 0 {
 		c.roughen(e)

@@ -30,6 +30,7 @@ const (
 	BugCachedRead        Bug = "cached read"              // Reads are served from the watch.
 	BugBlindRetry        Bug = "blind retry"              // The library repeats a write with the current version.
 	BugMissedRestore     Bug = "missed restore"           // A version from before a restore is accepted.
+	BugDurableRenewal    Bug = "renewals are durable"     // Observers do not allow for a renewal that the store has lost.
 	BugTrustWebhook      Bug = "trust the webhook"        // The response to a write is not compared with the request.
 )
 
@@ -69,6 +70,7 @@ func (s *store) commit(d *document.Document, data []byte) {
 	} else if n := len(d.Writers); d.Sequence != old.Sequence+1 || d.Writers[n-2] != old.Writers[len(old.Writers)-1] {
 		s.w.checks.fail(StoreContract, nil, "write %d does not descend from write %d", d.Sequence, old.Sequence)
 	}
+	watched := !s.loseIfRenewal(old, d)
 	s.mirrorLeases(old, d)
 	s.object = object{d, data}
 	s.version++
@@ -85,8 +87,45 @@ func (s *store) commit(d *document.Document, data []byte) {
 	}
 	s.writeKeys(ops)
 	for _, n := range s.w.nodes {
-		if a := n.agent; a != nil && a.alive {
+		if a := n.agent; a != nil && a.alive && watched {
 			a.document.send(s.current())
+		}
+	}
+}
+
+// loseIfRenewal injects the fault "lose renewal" if it is pending and d renews the leader's lease. The store acknowledges
+// the write, but no watch delivers it, and the store forgets it unless another write follows immediately. The leader
+// may then be cut off with a frozen agent, so that it runs until its deadline.
+func (s *store) loseIfRenewal(old, d *document.Document) bool {
+	w := s.w
+	key, _ := d.Get(dcs.KeyLeader)
+	before, _ := old.Lease(key.Lease)
+	after, _ := d.Lease(key.Lease)
+	if !s.losesRenewal || w.healed || before == after || d.Revision != old.Revision {
+		return false
+	}
+	s.losesRenewal = false
+	previous, version := s.backup(), s.version+1
+	w.after(w.between(0, 200*time.Millisecond), func() {
+		leader := w.node(w.checks.holder)
+		if s.version != version || !s.up || leader == nil || w.healed {
+			return
+		}
+		w.note(-1, "the store loses the last renewal of lease %d", key.Lease)
+		s.restore(previous)
+		if w.chance(0.7) {
+			w.isolate("is cut off", leader, s.index()+1)
+			w.repairAfter(w.faultDuration(), leader.freezeAgent())
+		}
+	})
+	return true
+}
+
+// keepPromises makes each lease last for its ttl after the last successful keep-alive, even if a rollback has undone it.
+func (s *store) keepPromises() {
+	for i, l := range s.lease {
+		if sent, ok := s.keptAlive[l.id]; ok {
+			s.lease[i].expires = max(l.expires, sent+s.clock.duration(l.ttl)-time.Microsecond)
 		}
 	}
 }
@@ -149,6 +188,9 @@ func (c *documentClient) now() election.Instant {
 	now, step := c.a.now(), c.a.w.cfg.TTL/10
 	if c.a.w.bug(BugSteppedClock) {
 		now += now / step * step
+	}
+	if c.a.w.bug(BugDurableRenewal) { // this clock uses up most of the grace period
+		now += document.RollbackGrace(now) * 9 / 10
 	}
 	return now
 }
@@ -284,6 +326,19 @@ func (c documentStore) WhyNot(ctx context.Context, txn dcs.Txn) error { return c
 func (c documentStore) Load(ctx context.Context) (election.Cluster, error) {
 	snapshot, err := c.Client.Load(ctx)
 	return dcs.Decode(snapshot), err
+}
+
+func (c documentStore) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAlive, error) {
+	s, sent := c.a.w.store, c.a.w.now
+	ka, err := c.Client.KeepAlive(ctx, id)
+	if err == nil {
+		if s.keptAlive == nil {
+			s.keptAlive = map[election.LeaseID]time.Duration{}
+		}
+		s.keptAlive[id] = max(s.keptAlive[id], sent)
+		s.keepPromises()
+	}
+	return ka, err
 }
 
 func (c documentStore) Prove(ctx context.Context) (dcs.Proof, error) {

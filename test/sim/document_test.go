@@ -14,7 +14,7 @@ func documentBugs() []seededBug {
 	}
 	return []seededBug{
 		{bug: BugSteppedClock, check: []string{TimeFence}, kinds: []string{"isolate"}, tune: on(nil)},
-		{bug: BugOutageIsSilence, from: 24, check: []string{OutageNotSilence}, kinds: []string{"store down"}, tune: on(nil)},
+		{bug: BugOutageIsSilence, from: 106, check: []string{OutageNotSilence}, kinds: []string{"store down"}, tune: on(nil)},
 		{
 			bug: BugConflictIsFailure, check: []string{StoreContract}, kinds: []string{"switchover"},
 			tune: on(func(c *Config) { c.Repeats = 0.2 }),
@@ -23,7 +23,11 @@ func documentBugs() []seededBug {
 		{bug: BugBlindRetry, check: []string{StoreContract}, kinds: []string{"switchover"}, tune: on(nil)},
 		{bug: BugMissedRestore, check: []string{StoreContract}, kinds: []string{"restore store"}, tune: on(nil)},
 		{
-			bug: BugTrustWebhook, from: 61, check: []string{TimeFence}, kinds: []string{"switchover"},
+			bug: BugDurableRenewal, from: 9, check: []string{TimeFence, OneWriter, ExpiryRelease}, kinds: []string{"lose renewal"},
+			tune: on(func(c *Config) { c.TTL = 10 * time.Second }),
+		},
+		{
+			bug: BugTrustWebhook, check: []string{StoreContract, TimeFence}, kinds: []string{"switchover"},
 			tune: on(func(c *Config) { c.Webhook = 0.1 }),
 		},
 	}

@@ -244,6 +244,8 @@ func (w *World) injectRare(kind string, n, other *node) {
 		n.killAgent(w.between(100*time.Millisecond, 2*time.Second))
 	case "restore store":
 		w.restoreStore()
+	case "lose renewal":
+		w.store.losesRenewal = true
 	case "lose store":
 		w.loseStore()
 	case "change failsafe":

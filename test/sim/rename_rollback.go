@@ -61,7 +61,7 @@ func (w *World) restoreStore() {
 	if !s.decoded().Leader.Present {
 		return
 	}
-	old, failsafe := content{s.rev, slices.Clone(s.keys), slices.Clone(s.lease), s.object}, s.decoded().Failsafe
+	old, failsafe := s.backup(), s.decoded().Failsafe
 	w.note(-1, "the store is backed up at revision %d", s.rev)
 	w.repairAfter(w.faultDuration()+w.tail(w.cfg.TTL, 4*w.cfg.TTL), func() {
 		if s.era > 0 && (old.rev > s.rev || w.now < s.restored+2*time.Minute) {
@@ -89,6 +89,10 @@ func (w *World) informed() bool {
 	})
 }
 
+func (s *store) backup() content {
+	return content{s.rev, slices.Clone(s.keys), slices.Clone(s.lease), s.object}
+}
+
 func (s *store) restore(old content) {
 	s.era++
 	s.restored = s.w.now
@@ -102,6 +106,7 @@ func (s *store) restore(old content) {
 		s.lease[i].watched = false
 		s.extend(i)
 	}
+	s.keepPromises()
 	s.w.checks.rolledBack()
 	for _, wt := range s.watchers {
 		wt.fail()

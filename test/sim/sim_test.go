@@ -203,6 +203,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with cascades and unhealthy servers", first|Health, seeds/8)
 	all += tryFresh(t, "seeds on the document store", first|Document, seeds/8)
 	all += tryFresh(t, "seeds with rollbacks of the document store", first|Document|Moved, seeds/32)
+	all += tryFresh(t, "seeds with lost renewals", first|Document|LostRenewals, seeds/16)
 	all += tryFresh(t, "long runs", first|Long|Paused, envInt(longRunsVariable, freshLongRuns))
 	fmt.Printf("sim: total: %.0f simulated cluster-hours, %.0f per CPU minute\n", all.Hours(),
 		all.Hours()/(cpuTime(t)-used).Minutes())

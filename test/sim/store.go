@@ -31,6 +31,10 @@ type store struct {
 	deletions []deletion        // deletions of the leader key, for watches
 	watchers  []*watcher
 
+	// With Config.Document: whether the fault "lose renewal" is pending, and when each lease's last successful keep-alive
+	// was sent.
+	losesRenewal bool
+	keptAlive    map[election.LeaseID]time.Duration
 	// With Config.Document: the version of the object, which never repeats, and its value after the last restore.
 	version, restoredVersion int
 	outage                   outage

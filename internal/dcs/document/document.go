@@ -165,8 +165,13 @@ func (d *Document) critical(id election.LeaseID) bool {
 // This halves the writes of an idle cluster.
 func writeInterval(ttl time.Duration) time.Duration { return ttl + ttl/4 }
 
-// lifetime returns how long the counter of a lease must stay unchanged before the lease may be ended. This is at least
-// the TTL after any successful keep-alive, whether it was written or not.
+// RollbackGrace returns how much longer than its TTL a lease with a critical key lasts after a renewal. The holder relies
+// on a renewal only if the previous one is at most this old, so the lease still lasts for its TTL if the store loses the
+// last renewal. The grace period is slightly longer than election.RenewInterval.
+func RollbackGrace(ttl time.Duration) time.Duration { return ttl / 8 * 3 }
+
+// lifetime returns how long the counter of a lease must stay unchanged before the lease may be ended, without
+// RollbackGrace. This is at least the TTL after any successful keep-alive, whether it was written or not.
 func (d *Document) lifetime(l Lease) time.Duration {
 	if d.critical(l.ID) {
 		return l.TTL

@@ -9,10 +9,10 @@ import (
 
 // observer measures, on the local clock, for how long the counter of each lease has not changed.
 //
-//	since          confirmed (at first)                     deadline
-//	  ├── the watch suffices ──┼── a read every ttl/10 ──────────┤
+//	since          confirmed (at first)                        TTL              deadline
+//	  ├── the watch suffices ──┼── a read every ttl/10 ──────────┼─ RollbackGrace ──┤
 //
-// A watch that is silent does not show that the store would have accepted a renewal. During the last 60% of the TTL,
+// A watch that is silent does not show that the store would have accepted a renewal. From the last 60% of the TTL on,
 // only time between successful reads counts. After a failed or late read the measurement starts again, so that the end
 // of an outage does not depose a leader that could not renew.
 type observer struct{ timers []timer }
@@ -28,6 +28,9 @@ type timer struct {
 func (t *timer) restart(now election.Instant) {
 	t.deadline = now + t.lifetime
 	t.confirmed = t.deadline - t.lease.TTL*6/10
+	if critical := t.lifetime == t.lease.TTL; critical {
+		t.deadline += RollbackGrace(t.lease.TTL)
+	}
 }
 
 // observe records a new version of the document. now must not be earlier than the response that contained it.

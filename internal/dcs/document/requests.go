@@ -82,7 +82,18 @@ func (c *Client) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error
 }
 
 // KeepAlive implements dcs.Store. For a lease without a critical key, it usually only reads the document.
+//
+// If the previous renewal of a critical lease is older than RollbackGrace, the lease is renewed twice. Observers that
+// miss the last write then still wait for the TTL after this call began.
 func (c *Client) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAlive, error) {
+	ka, late, err := c.renew(ctx, id)
+	if late {
+		ka, _, err = c.renew(ctx, id)
+	}
+	return ka, err
+}
+
+func (c *Client) renew(ctx context.Context, id election.LeaseID) (_ dcs.KeepAlive, late bool, err error) {
 	sent := c.opts.Now()
 	var l Lease
 	write := false
@@ -94,6 +105,7 @@ func (c *Client) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAl
 		c.mu.Lock()
 		last, known := c.written[id]
 		c.mu.Unlock()
+		late = d.critical(id) && (!known || sent-last > RollbackGrace(l.TTL))
 		if write = d.critical(id) || !known || sent-last >= writeInterval(l.TTL); write {
 			d.renew(id)
 		}
@@ -103,12 +115,12 @@ func (c *Client) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAl
 		err = fmt.Errorf("%w: %s", dcs.ErrUnavailable, err.Error())
 	}
 	if err != nil {
-		return dcs.KeepAlive{}, err
+		return dcs.KeepAlive{}, false, err
 	}
 	if write {
 		c.wrote(v, id, sent)
 	}
-	return dcs.KeepAlive{TTL: l.TTL, RaftTerm: v.Era}, nil
+	return dcs.KeepAlive{TTL: l.TTL, RaftTerm: v.Era}, late, nil
 }
 
 func (c *Client) wrote(v Version, id election.LeaseID, sent election.Instant) {

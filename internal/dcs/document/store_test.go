@@ -56,12 +56,16 @@ const (
 	losesResponses
 	repeatsWrites
 	revertsWrites
+	forgetsWrites // acknowledges each write, but stores it only when the next one arrives
 )
 
 // link is one client's transport.
 type link struct {
 	*server
 	fault fault
+	// With forgetsWrites: the number of acknowledged writes, and the data of the last one.
+	acknowledged int
+	unstored     []byte
 }
 
 func (l *link) set(f fault) (restore func()) {
@@ -85,6 +89,12 @@ func (l *link) Put(_ context.Context, previous document.Object, data []byte, _ s
 			err = dcs.ErrUnavailable
 		case l.fault == losesRequests:
 			err = context.DeadlineExceeded
+		case l.fault == forgetsWrites:
+			if l.acknowledged++; l.unstored != nil {
+				l.store(l.unstored)
+			}
+			l.unstored, o = data, document.Object{Identity: "1", Version: strconv.Itoa(l.writes + 1), Data: data}
+			return
 		case previous.Version != l.object.Version:
 			err = document.ErrConflict
 		case l.fault == revertsWrites:
@@ -179,11 +189,11 @@ func lead(t *testing.T) (leader, observer handle, lease dcs.Grant) {
 	return leader, observer, lease
 }
 
-func TestExpiry_HappensAfterExactlyTheTTL(t *testing.T) {
+func TestExpiry_HappensAfterExactlyTheTTLAndGrace(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		leader, observer, lease := lead(t)
 		leader.set(unreachable)
-		pass(ttl - time.Millisecond)
+		pass(ttl + document.RollbackGrace(ttl) - time.Millisecond)
 		if must(observer.LeaseGone(t.Context(), lease.ID)) {
 			t.Error("the lease ended early")
 		}
@@ -192,6 +202,26 @@ func TestExpiry_HappensAfterExactlyTheTTL(t *testing.T) {
 			t.Error("the lease did not end")
 		}
 	})
+}
+
+func TestExpiry_AllowsForALostRenewal(t *testing.T) {
+	for delay, wantWrites := range map[time.Duration]int{ttl / 3: 1, document.RollbackGrace(ttl): 1, ttl * 2 / 3: 2} {
+		synctest.Test(t, func(t *testing.T) {
+			leader, observer, lease := lead(t)
+			pass(delay)
+			writes := leader.writes
+			leader.set(forgetsWrites)
+			must(leader.KeepAlive(t.Context(), lease.ID))
+			leader.set(unreachable)
+			if leader.acknowledged != wantWrites || leader.writes != writes+wantWrites-1 {
+				t.Fatalf("after %s: the store acknowledged %d writes and kept %d", delay, leader.acknowledged, leader.writes-writes)
+			}
+			pass(ttl - time.Millisecond)
+			if must(observer.LeaseGone(t.Context(), lease.ID)) {
+				t.Errorf("a renewal after %s was lost, and the lease ended early", delay)
+			}
+		})
+	}
 }
 
 func TestExpiry_DoesNotCountAnOutage(t *testing.T) {

@@ -25,6 +25,8 @@ const (
 	BlindRetry        Bug = "the library repeats a write with the current version"
 	IgnoreIdentity    Bug = "a write does not compare the UID"
 	TrustWebhook      Bug = "the response is not compared with the request"
+	NoGrace           Bug = "the observer does not allow for a lost renewal"
+	TrustLateRenewal  Bug = "the holder relies on a single late renewal"
 	CountFromResponse Bug = "the holder counts from the response"
 )
 
@@ -36,7 +38,8 @@ const (
 	FalseDefeat   = "the holder gave up a lease that exists"
 	Resurrection  = "a write from before the deletion changed the new object"
 	ttl           = 3 // ticks
-	maxRenewals   = 2
+	grace         = 1 // ticks that the observer adds, in case the store has lost a renewal
+	maxRenewals   = 3
 	maxFaults     = 2
 	foreignOffset = 1 // ticks by which the holder's wall clock is behind
 )
@@ -45,6 +48,7 @@ const (
 type object struct {
 	uid, version, renewals int8
 	ended                  bool
+	rolledBack             bool // a renewal was stored after the loss of one; the real document lists its writers
 }
 
 type phase int8
@@ -61,6 +65,7 @@ type write struct {
 	phase    phase
 	from, to object
 	age      int8
+	late     bool // more than grace ticks after the last renewal that succeeded
 }
 
 type state struct {
@@ -68,9 +73,13 @@ type state struct {
 	down      bool
 	available int8 // ticks without an outage since the last renewal was stored, up to ttl
 	faults    int8
+	lost      bool   // the store has lost a renewal, which it does at most once
+	before    object // the store before its last write, if that was a renewal
+	losable   bool
 
 	known    object // the holder's last read or write
 	left     int8   // ticks for which the holder may write
+	renewed  int8   // ticks since it sent the last renewal that succeeded, up to grace+1
 	renewal  write
 	delayed  write // a renewal that timed out and may still arrive
 	defeated bool
@@ -158,7 +167,7 @@ func (e *expansion) fault(enabled bool, name string, change func(s *state) strin
 func (e *expansion) environment() {
 	from := e.from
 	e.do(true, "time passes", func(s *state) string {
-		s.left = max(s.left-1, 0)
+		s.left, s.renewed = max(s.left-1, 0), min(s.renewed+1, grace+1)
 		if s.renewal.phase != idle {
 			s.renewal.age = min(s.renewal.age+1, ttl)
 		}
@@ -166,7 +175,7 @@ func (e *expansion) environment() {
 			s.available = min(s.available+1, ttl)
 		}
 		if s.polled || e.bug == OutageIsSilence {
-			s.silent = min(s.silent+1, ttl)
+			s.silent = min(s.silent+1, ttl+grace)
 		} else {
 			s.silent = 0 // the read failed or was late
 		}
@@ -175,6 +184,12 @@ func (e *expansion) environment() {
 	})
 	e.fault(!from.down, "the store goes down", func(s *state) string { s.down, s.polled = true, false; return "" })
 	e.do(from.down, "the store returns", func(s *state) string { s.down = false; return "" })
+	e.fault(from.losable && !from.lost && from.store.uid == 0, "the store loses the last renewal", func(s *state) string {
+		s.before.version = s.store.version + 1
+		s.store, s.before, s.losable, s.lost = s.before, object{}, false, true
+		s.available = ttl // the holder has had its chance
+		return ""
+	})
 	e.fault(from.store.uid == 0, "the object is deleted and created again", func(s *state) string {
 		s.store = object{uid: 1}
 		return ""
@@ -195,7 +210,10 @@ func (e *expansion) execute(s *state, w write) (done bool, violation string) {
 	case !w.to.ended && s.store.ended:
 		return true, FalseRenewal
 	}
-	w.to.version = s.store.version + 1
+	w.to.version, w.to.rolledBack = s.store.version+1, s.lost && !w.to.ended
+	if s.before, s.losable = s.store, !w.to.ended && !s.lost; !s.losable {
+		s.before = object{}
+	}
 	if s.store = w.to; !w.to.ended {
 		s.available = 0
 	}
@@ -209,7 +227,7 @@ func (e *expansion) holder() {
 	e.do(active && from.known.renewals < maxRenewals, "the holder sends a renewal", func(s *state) string {
 		to := s.known
 		to.version, to.renewals = to.version+1, to.renewals+1
-		s.renewal = write{phase: sent, from: s.known, to: to}
+		s.renewal = write{phase: sent, from: s.known, to: to, late: s.renewed > grace}
 		return ""
 	})
 	e.do(active && e.bug == CachedRead, "the holder finds its lease in the cache", func(s *state) string {
@@ -271,7 +289,10 @@ func (e *expansion) extend(s *state, r write) string {
 	if e.bug == CountFromResponse {
 		r.age = 0
 	}
-	if s.known, s.left = r.to, max(s.left, ttl-r.age); s.left > 0 && s.store.ended {
+	if s.known, s.renewed = r.to, min(r.age, grace+1); r.late && e.bug != TrustLateRenewal {
+		return "" // only the next renewal counts
+	}
+	if s.left = max(s.left, ttl-r.age); s.left > 0 && s.store.ended {
 		return EarlyExpiry
 	}
 	return ""
@@ -280,7 +301,7 @@ func (e *expansion) extend(s *state, r write) string {
 func (e *expansion) observer() {
 	from := e.from
 	e.do(!from.down, "the observer reads", func(s *state) string {
-		if s.seen.uid != s.store.uid || s.seen.renewals != s.store.renewals {
+		if s.seen.uid != s.store.uid || s.seen.renewals != s.store.renewals || s.seen.rolledBack != s.store.rolledBack {
 			if s.silent = 0; e.bug == ForeignTimestamp {
 				s.silent = foreignOffset
 			}
@@ -288,8 +309,12 @@ func (e *expansion) observer() {
 		s.seen, s.polled = s.store, true
 		return ""
 	})
-	due := from.silent == ttl && from.polled && from.seen.uid == 0 && !from.seen.ended
-	e.do(due && from.expiry.phase == idle, fmt.Sprintf("the observer sends the expiry after %d ticks", ttl), func(s *state) string {
+	wait := int8(ttl + grace)
+	if e.bug == NoGrace {
+		wait = ttl
+	}
+	due := from.silent >= wait && from.polled && from.seen.uid == 0 && !from.seen.ended
+	e.do(due && from.expiry.phase == idle, fmt.Sprintf("the observer sends the expiry after %d ticks", wait), func(s *state) string {
 		to := s.seen
 		to.ended = true
 		s.expiry = write{phase: sent, from: s.seen, to: to}

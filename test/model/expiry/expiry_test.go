@@ -22,6 +22,7 @@ func TestExplore_FindsSeededBugs(t *testing.T) {
 		ForeignTimestamp: {EarlyExpiry}, OutageIsSilence: {AfterOutage}, ConflictIsDefeat: {FalseDefeat},
 		CachedRead: {EarlyExpiry, FalseRenewal}, BlindRetry: {EarlyExpiry, FalseRenewal, AfterOutage},
 		IgnoreIdentity: {Resurrection}, TrustWebhook: {EarlyExpiry}, CountFromResponse: {EarlyExpiry},
+		NoGrace: {EarlyExpiry}, TrustLateRenewal: {EarlyExpiry},
 	} {
 		r := Explore(bug)
 		t.Logf("%s: %s:\n  %s", bug, r.Violation, strings.Join(r.Trace, "\n  "))

@@ -183,6 +183,36 @@ func TestGlobals_LoadIntoRunningClusterAndKeepAgentPasswords(t *testing.T) {
 	}
 }
 
+// Any role can put line breaks, quotes and SQL into its own settings.
+func TestGlobals_SettingsOfARoleAreNotExecuted(t *testing.T) {
+	f, _ := newFixture(t)
+	f.Source.AgentRoles = []string{"postgres"}
+	f.SQL(t, "postgres", `CREATE ROLE app LOGIN; SET ROLE app;
+		ALTER ROLE app SET application_name = E'x\nCREATE ROLE postgres;\nALTER ROLE x WITH y';
+		ALTER ROLE app SET default_tablespace = '; ALTER ROLE app SUPERUSER; --';
+		ALTER ROLE app SET default_text_search_config = E'"\n\\! false\n:pgha_agent_roles"'`)
+	const query = `SELECT rolsuper, rolconfig FROM pg_roles WHERE rolname = 'app'`
+	want, name := f.SQL(t, "postgres", query), f.Dump(t, 1).Name
+	f.SQL(t, "postgres", "DROP ROLE app")
+	f.Restore(t, name)
+	if got := f.SQL(t, "postgres", query); got != want {
+		t.Errorf("the restored role is\n%s\nwant\n%s", got, want)
+	}
+}
+
+func TestGlobals_TruncatedFileChangesNothing(t *testing.T) {
+	f, _ := newFixture(t)
+	f.Source.AgentRoles = []string{"postgres"}
+	f.SQL(t, "postgres", "ALTER ROLE postgres CONNECTION LIMIT 7")
+	name := f.Dump(t, 1).Name
+	f.SQL(t, "postgres", "ALTER ROLE postgres CONNECTION LIMIT 8")
+	out, _ := f.Shell(t, `pgha-dump cat "$@" | gunzip | sed '/CONNECTION LIMIT 7/q' | psql -v ON_ERROR_STOP=1 -d postgres`, f.To, name)
+	got := f.SQL(t, "postgres", "SELECT rolconnlimit FROM pg_roles WHERE rolname = 'postgres'")
+	if got != "8" || !strings.Contains(out, "ALTER ROLE") {
+		t.Errorf("the agent's role has the connection limit %s, want 8; psql printed: %s", got, out)
+	}
+}
+
 func TestDump_SelectedDatabasesInCustomFormat(t *testing.T) {
 	f, _ := newFixture(t)
 	f.Source.Databases, f.Source.Custom = []string{"shop"}, true

@@ -124,14 +124,7 @@ func (j *job) begin(existing []entry, now time.Time) {
 
 func (j *job) writeFiles(ctx context.Context) error {
 	j.step("dumping roles and tablespaces")
-	err := j.writeFile(ctx, file{Key: globalsKey}, 0, func(w io.Writer) error {
-		var script strings.Builder
-		err := j.runProgram(ctx, &script, "pg_dumpall", "", "--globals-only")
-		if err == nil {
-			_, err = io.WriteString(w, rewriteGlobals(script.String(), j.source.AgentRoles))
-		}
-		return err
-	})
+	err := j.writeFile(ctx, file{Key: globalsKey}, 0, func(w io.Writer) error { return j.writeGlobals(ctx, w) })
 	if err != nil {
 		return fmt.Errorf("could not dump the roles and tablespaces: %w", err)
 	}

@@ -114,6 +114,8 @@ type VerifyBackup struct {
 	Probe string `yaml:"probe"`
 	// Database is where Probe runs. Empty means postgresql.database.
 	Database string `yaml:"database"`
+	// User is the ordinary role that runs Probe. Empty means the owner of Database.
+	User string `yaml:"user"`
 }
 
 // BackupReplicas selects between the newest backup and pg_basebackup for a new replica. The backup is used if the WAL

@@ -54,11 +54,11 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 	// Without compression, only the checksums of pgBackRest and of the WAL can reveal a flipped byte.
 	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}}, map[string]any{
 		"pgbackrest": map[string]any{"global": map[string]any{"compress-type": "none"}},
-		"verify":     map[string]any{"probe": "SELECT count(*) = 2000 FROM public.orders"},
+		"verify":     map[string]any{"probe": "SELECT count(*) = 2000 FROM public.orders", "user": "app"},
 	})
 	s.waitBackups(1)
 	primary, standby, repo := s.waitStable(), s.standby(), s.repo
-	s.switchWAL(primary, "CREATE TABLE orders (i int)")
+	s.switchWAL(primary, "CREATE ROLE app LOGIN; CREATE TABLE orders (i int); ALTER TABLE orders OWNER TO app")
 	segment := s.switchWAL(primary, "INSERT INTO orders SELECT generate_series(1, 2000)")
 	stored := s.waitStored(repo, s.Options.Scope, segment)
 	s.archiveNow(primary)
@@ -92,6 +92,19 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 		s.waitReplayObserved(standby, primary) // a test restore stops where its member is
 		refused(s, "verify.probe did not return true")
 	})
+	s.step("a table that its owner has replaced with code", func(s *scenario) {
+		s.waitStored(repo, s.Options.Scope, s.switchWAL(primary, `DROP TABLE orders;
+			CREATE FUNCTION f() RETURNS SETOF int LANGUAGE plpgsql AS $$ BEGIN COPY (SELECT) TO PROGRAM 'true'; END $$;
+			CREATE VIEW orders AS SELECT f(); ALTER VIEW orders OWNER TO app`))
+		s.archiveNow(primary)
+		s.waitReplayObserved(standby, primary)
+		refused(s, "SQLSTATE 42501") // insufficient_privilege
+		s.pghactl("edit-config", "--force", "-s", "pgha.backup.verify.user=postgres")
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the refusal of a superuser", func(context.Context) (bool, string) {
+			out, _ := s.Pghactl("backup", "verify")
+			return strings.Contains(strings.Join(strings.Fields(out), " "), `cannot run as "postgres"`), out
+		}))
+	})
 	s.step("a missing segment", func(s *scenario) {
 		s.must(os.Chmod(filepath.Join(repo, "backup", s.Options.Scope), 0o550)) // no new backup may close the gap
 		s.must(os.Remove(stored))
@@ -110,6 +123,7 @@ func TestBackup_VerifyOnSchedule(t *testing.T) {
 	s.waitBackups(1)
 	s.sql(m, "CREATE TABLESPACE extra LOCATION '"+pgtest.Dir(t)+"'")
 	s.sql(m, "CREATE TABLE orders TABLESPACE extra AS SELECT 1 AS i")
+	s.sql(m, "CREATE ROLE app LOGIN; GRANT SELECT ON orders TO app; ALTER DATABASE postgres OWNER TO app")
 	s.archiveNow(m)
 	s.checkRefused("was created after the backup", "backup", "verify")
 	s.pghactl("backup", "now", "--type", "incremental")

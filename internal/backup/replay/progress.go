@@ -155,7 +155,7 @@ func (s *Server) failure(out outputState) error {
 // position returns the end of the replayed WAL, or zero until the server accepts connections.
 func (s *Server) position(ctx context.Context) (replayed election.LSN, paused bool, err error) {
 	if s.conn == nil {
-		conn, err := s.Connect(ctx, s.opt.Database)
+		conn, err := s.Connect(ctx, s.opt.User, s.opt.Database)
 		const cannotConnectNow = "57P03"
 		if refused, ok := errors.AsType[*pgconn.PgError](err); ok && refused.Code != cannotConnectNow {
 			return 0, false, fmt.Errorf("could not connect to the restored server: %w", refused)

@@ -190,13 +190,13 @@ func (s *Server) launch(ctx context.Context) error {
 	return nil
 }
 
-// Connect opens a session as the superuser. Statements must qualify names outside pg_catalog with their schema.
-func (s *Server) Connect(ctx context.Context, database string) (*pgx.Conn, error) {
+// Connect opens a session. Statements must qualify names outside pg_catalog with their schema.
+func (s *Server) Connect(ctx context.Context, user, database string) (*pgx.Conn, error) {
 	config, err := pgx.ParseConfig("sslmode=disable")
 	if err != nil {
 		return nil, err
 	}
-	config.Host, config.Port, config.User, config.Database = s.opt.RunDir, 5432, s.opt.User, database
+	config.Host, config.Port, config.User, config.Database = s.opt.RunDir, 5432, user, database
 	config.RuntimeParams["statement_timeout"], config.RuntimeParams["idle_session_timeout"] = "0", "0"
 	return postgres.Connect(ctx, config)
 }

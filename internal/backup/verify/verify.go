@@ -13,6 +13,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/pgha/pgha/internal/backup/replay"
 	"github.com/pgha/pgha/internal/backup/repo"
 	"github.com/pgha/pgha/internal/config"
@@ -238,7 +240,7 @@ func (v *Verifier) restore(ctx context.Context, tool repo.Tool, o replay.Options
 	if settings := v.Settings().Verify; settings != nil && settings.Probe != "" {
 		report("running the probe")
 		result.Probed = true
-		err = probe(ctx, server, cmp.Or(settings.Database, o.Database), settings.Probe)
+		err = probe(ctx, server, o, *settings)
 	}
 	return result, err
 }
@@ -267,17 +269,50 @@ func (v *Verifier) checkTablespaces(o replay.Options) error {
 	return nil
 }
 
+// probeUserQuery returns the role $1, or else the owner of the database $2, and whether it can use the server's files or
+// programs.
+const probeUserQuery = `
+SELECT r.rolname, EXISTS (SELECT FROM pg_roles p WHERE pg_has_role(r.oid, p.oid, 'MEMBER') AND (p.rolsuper
+	OR p.rolname IN ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files')))
+FROM pg_database d JOIN pg_roles r ON r.rolname = $1 OR $1 = '' AND r.oid = d.datdba WHERE datname = $2`
+
+// probeUser returns the role that runs the probe. The owner of a table can replace it with a view that runs any code, so
+// the role must be an ordinary one.
+func probeUser(ctx context.Context, server *replay.Server, o replay.Options, user, database string) (string, error) {
+	conn, err := server.Connect(ctx, o.User, o.Database)
+	if err != nil {
+		return "", fmt.Errorf("could not connect to the restored server: %w", err)
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	var privileged bool
+	switch err := conn.QueryRow(ctx, probeUserQuery, user, database).Scan(&user, &privileged); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return "", fmt.Errorf("the restored server has no verify.database %q or no verify.user %q", database, user)
+	case err != nil:
+		return "", fmt.Errorf("could not look up the role for verify.probe: %w", err)
+	case privileged:
+		return "", fmt.Errorf("verify.probe cannot run as %q, which is a superuser or can use the server's files: set "+
+			"verify.user to an ordinary login role that can read the tables", user)
+	}
+	return user, nil
+}
+
 // probe runs the operator's query. Errors omit the result, because the records of operations are public.
-func probe(ctx context.Context, server *replay.Server, database, query string) error {
+func probe(ctx context.Context, server *replay.Server, o replay.Options, settings config.VerifyBackup) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, err := server.Connect(ctx, database)
+	database := cmp.Or(settings.Database, o.Database)
+	user, err := probeUser(ctx, server, o, settings.User, database)
 	if err != nil {
-		return fmt.Errorf("could not connect to verify.database %q: %w", database, err)
+		return err
+	}
+	conn, err := server.Connect(ctx, user, database)
+	if err != nil {
+		return fmt.Errorf("could not connect to verify.database %q as %q, which verify.user can change: %w", database, user, err)
 	}
 	defer func() { _ = conn.Close(ctx) }()
 	var ok *bool
-	if err := conn.QueryRow(ctx, query).Scan(&ok); err != nil {
+	if err := conn.QueryRow(ctx, settings.Probe).Scan(&ok); err != nil {
 		return fmt.Errorf("could not run verify.probe, which must return one boolean and name the schema of "+
 			"each table: %w", err)
 	}

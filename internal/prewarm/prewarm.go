@@ -85,8 +85,8 @@ func (p *Prewarmer) prepare(ctx context.Context, env feature.Env, stop feature.P
 	return nil
 }
 
-var errNoExtensions = errors.New("no database has the extensions pg_buffercache and pg_prewarm; " +
-	"create both in the databases to prewarm")
+var errNoExtensions = errors.New("no database has the extensions pg_buffercache and pg_prewarm in a " +
+	"schema that a superuser owns; create both in such a schema in the databases to prewarm")
 
 // run returns the number of pages that the candidate has loaded. A failure in one database does not skip the others.
 func (p *Prewarmer) run(ctx context.Context, apiURL string) (pages int64, err error) {

@@ -39,10 +39,12 @@ func (p *Prewarmer) open(ctx context.Context, database string) (*pgx.Conn, error
 	return conn, nil
 }
 
-// schemaOf returns the quoted schema of an extension, or "" if the database does not have it.
+// schemaOf returns the quoted schema of an extension, or "" if the database does not have it in a schema of a superuser.
+// The owner of a schema can replace it, and the superuser's next query would then run that role's code.
 func schemaOf(ctx context.Context, conn *pgx.Conn, extension string) (schema string, err error) {
 	err = conn.QueryRow(ctx, `SELECT coalesce((SELECT quote_ident(nspname) FROM pg_extension e
-		JOIN pg_namespace n ON n.oid = e.extnamespace WHERE extname = $1), '')`, extension).Scan(&schema)
+		JOIN pg_namespace n ON n.oid = e.extnamespace JOIN pg_roles r ON r.oid = n.nspowner
+		WHERE extname = $1 AND rolsuper), '')`, extension).Scan(&schema)
 	return schema, err
 }
 

@@ -32,7 +32,10 @@ func TestBench_Prewarm(t *testing.T) {
 	})
 	primary := s.waitStable()
 	s.runPgbenchOn(primary, "-i", "-I", "dtGvp", "-s", strconv.Itoa(scale))
-	for _, statement := range []string{"CREATE EXTENSION pg_prewarm", "CREATE EXTENSION pg_buffercache", "VACUUM FREEZE", "CHECKPOINT"} {
+	for _, statement := range []string{
+		"CREATE SCHEMA prewarm", "CREATE EXTENSION pg_prewarm SCHEMA prewarm", "CREATE EXTENSION pg_buffercache SCHEMA prewarm",
+		"VACUUM FREEZE", "CHECKPOINT",
+	} {
 		s.sql(primary, statement)
 	}
 	for _, setting := range []string{"false", "90s", "false", "90s"} {

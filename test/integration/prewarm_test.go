@@ -17,14 +17,18 @@ func TestPrewarm_CandidateHasThePrimarysPages(t *testing.T) {
 		DCS: map[string]any{"pgha": map[string]any{"prewarm": "60s"}},
 	})
 	standby := s.standby()
+	// The owner of this schema could replace the extensions with its own code.
+	s.sql(s.waitStable(), `CREATE ROLE app; CREATE SCHEMA app AUTHORIZATION app;
+		CREATE EXTENSION pg_prewarm SCHEMA app; CREATE EXTENSION pg_buffercache SCHEMA app`)
 	s.ctlSucceeds("switchover", "--force")
 	primary, standby := s.waitStable(), s.Others(standby)[0]
 	if !standby.Logged("could not prewarm", "no database has the extensions") {
-		t.Errorf("%s did not report the missing extensions", standby.Name)
+		t.Errorf("%s used extensions in the schema of an ordinary role", standby.Name)
 	}
 
 	for _, statement := range []string{
-		`CREATE SCHEMA "odd ""name"""`, `CREATE EXTENSION pg_prewarm SCHEMA "odd ""name"""`, "CREATE EXTENSION pg_buffercache",
+		`CREATE SCHEMA "odd ""name"""`, `ALTER EXTENSION pg_prewarm SET SCHEMA "odd ""name"""`,
+		"ALTER SCHEMA public OWNER TO CURRENT_USER", "ALTER EXTENSION pg_buffercache SET SCHEMA public",
 		"CREATE TABLE hot AS SELECT i FROM generate_series(1, 100000) i", "CREATE INDEX hot_index ON hot (i)",
 		"CREATE TABLE cold AS TABLE hot", "CREATE UNLOGGED TABLE volatile AS TABLE hot", "VACUUM FREEZE", "CHECKPOINT",
 	} {

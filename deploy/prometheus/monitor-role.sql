@@ -3,8 +3,8 @@
 SELECT 'CREATE ROLE pgha_monitor' WHERE to_regrole('pgha_monitor') IS NULL \gexec
 ALTER ROLE pgha_monitor LOGIN;
 
--- The role reads statistics, including the text of running queries, but no tables or files. pg_monitor would also
--- reveal settings such as archive_command, which can contain credentials.
+-- The role reads statistics, including the text of running queries, but no tables or files. Like every role, it
+-- can read most settings, including archive_command, so keep credentials out of them.
 GRANT pg_read_all_stats TO pgha_monitor;
 -- Newer exporters list the names and sizes of the WAL files, and log an error at every scrape if they cannot.
 GRANT EXECUTE ON FUNCTION pg_catalog.pg_ls_waldir() TO pgha_monitor;

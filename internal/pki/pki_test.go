@@ -116,6 +116,8 @@ func TestLoad_BadInput(t *testing.T) {
 	for want, o := range map[string]Options{
 		"pgha.tls.secret: secret 2 has 7 characters": {Secret: oldSecret + " hunter2"},
 		"contains no secret":                         {SecretFile: write(t, filepath.Join(dir, "empty"), []byte("\n"), 0o600)},
+		"contains a comment":                         {Secret: strings.Repeat("#", 40) + "\n" + oldSecret},
+		"secret 2 is not random":                     {Secret: oldSecret + " " + strings.Repeat("ab", 20)},
 		"no such file":                               {SecretFile: filepath.Join(dir, "missing")},
 		"(mode 0604)":                                {SecretFile: write(t, filepath.Join(dir, "open"), []byte(oldSecret), 0o604)},
 		"(mode 0644)":                                readable,

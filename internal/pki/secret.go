@@ -28,6 +28,8 @@ const (
 	// MinSecretLength is the length of the shortest accepted secret. Anybody who can connect to a member can test
 	// guesses offline against its certificate, so a secret must not be a password.
 	MinSecretLength = 24
+	// minDistinct is the number of different characters below which a secret is a pattern, such as a line of dashes.
+	minDistinct = 8
 	// passwordRounds is the number of PBKDF2-HMAC-SHA256 iterations that OWASP recommends.
 	passwordRounds = 600_000
 	// derivedMemberName is the DNS name in every certificate that is issued from a secret.
@@ -72,9 +74,16 @@ func parseSecrets(setting, text string) ([]string, error) {
 		return nil, &Error{setting, "contains no secret", hint}
 	}
 	for i, secret := range secrets {
+		if strings.HasPrefix(secret, "#") {
+			return nil, &Error{setting, "contains a comment, but each word in it is trusted as a secret", "remove the comment"}
+		}
 		if len(secret) < MinSecretLength {
 			return nil, &Error{setting, fmt.Sprintf("secret %d has %d characters, but needs at least %d",
 				i+1, len(secret), MinSecretLength), hint}
+		}
+		if distinct := len(slices.Compact(slices.Sorted(slices.Values([]byte(secret))))); distinct < minDistinct {
+			return nil, &Error{setting, fmt.Sprintf("secret %d is not random: it has only %d different characters",
+				i+1, distinct), hint}
 		}
 	}
 	return secrets, nil

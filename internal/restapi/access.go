@@ -16,6 +16,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admission"
 	"github.com/pgha/pgha/internal/memberkey"
 )
 
@@ -141,7 +142,7 @@ func (s *settings) admitMember(r *http.Request) error {
 	return nil
 }
 
-// isMember reports whether r has member credentials, and if so protects its connection from eviction.
+// isMember reports whether r has member credentials, and if so protects its connection from eviction and delays.
 func (s *settings) isMember(r *http.Request) bool {
 	if !s.Identity.IsMember(r.TLS) && (s.Identity.Required() || !s.hasProof(r)) {
 		return false
@@ -185,7 +186,7 @@ func (s *Server) login(set *settings, r *http.Request, username, password string
 	if r.URL.Path == "/failsafe" { // a script with an old password on the primary's host must not cost the primary
 		limiter = &s.failsafeLogins
 	}
-	return limiter.attempt(sourceOf(r.RemoteAddr), correct, time.Now())
+	return limiter.attempt(admission.SourceOf(r.RemoteAddr), correct, time.Now())
 }
 
 // CheckPassword verifies a login through a form. It applies the checks of Session, and shares the limit on failed

@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/pgha/pgha/internal/admission"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/pki"
@@ -192,7 +193,7 @@ func TestLogins_AreLimitedPerAddress(t *testing.T) {
 			t.Fatalf("got status %d and %v within the limit", w.Code, err)
 		}
 	}
-	s.logins.fullAt[sourceOf(form.RemoteAddr)] = s.logins.fullAt[sourceOf(form.RemoteAddr)].Add(time.Second) // for slow machines
+	s.logins.fullAt[admission.SourceOf(form.RemoteAddr)] = s.logins.fullAt[admission.SourceOf(form.RemoteAddr)].Add(time.Second) // for slow machines
 	w := doRequest(s, "POST", "/reload", "", withPassword("secret"))
 	if err := s.CheckPassword(form, "admin", "secret"); w.Code != http.StatusTooManyRequests || !errors.Is(err, ErrTooManyLogins) {
 		t.Errorf("over the limit: got status %d and %v, want 429 even for the correct password", w.Code, err)
@@ -210,11 +211,11 @@ func TestLogins_AreLimitedPerAddress(t *testing.T) {
 
 func TestLoginLimiter_RecoversAndStaysBounded(t *testing.T) {
 	var l loginLimiter
-	now, source := time.Now(), sourceOf("[fd00::1]:1")
+	now, source := time.Now(), admission.SourceOf("[fd00::1]:1")
 	for range loginBurst {
 		_ = l.attempt(source, false, now)
 	}
-	if err := l.attempt(sourceOf("[fd00::2]:1"), true, now); !errors.Is(err, ErrTooManyLogins) {
+	if err := l.attempt(admission.SourceOf("[fd00::2]:1"), true, now); !errors.Is(err, ErrTooManyLogins) {
 		t.Errorf("the same /64: got %v", err)
 	}
 	if err := l.attempt(source, true, now.Add(loginInterval)); err != nil {

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/admission"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -55,7 +56,7 @@ func parseBalancerCheck(r *http.Request, q query) (c balancerCheck, ok bool) {
 		return c, false
 	}
 	wait, _ := time.ParseDuration(text) // zero if malformed
-	c.wait, c.id.source = min(wait, maxCheckWait), sourceOf(r.RemoteAddr)
+	c.wait, c.id.source = min(wait, maxCheckWait), admission.SourceOf(r.RemoteAddr)
 	state, fields, _ := strings.Cut(header, ";")
 	c.state, _, _ = strings.Cut(state, " ") // "UP 1/2" is still up
 	for field := range strings.SplitSeq(fields, ";") {

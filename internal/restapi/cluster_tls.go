@@ -6,14 +6,12 @@ import (
 	"net/http"
 	"sync/atomic"
 
+	"github.com/pgha/pgha/internal/admission"
 	"github.com/pgha/pgha/internal/pki"
 )
 
 // CAPath serves the CA certificates of pgha.tls, for PostgreSQL's clients.
 const CAPath = "/pgha/ca.crt"
-
-// tlsHandshakeRecord is the first byte that a TLS client sends. No HTTP method begins with it.
-const tlsHandshakeRecord = 0x16
 
 // acceptClusterTLS lets the client of c choose between the cluster's TLS and plain HTTP, which keeps the health checks
 // of load balancers cheap. If restapi.certfile is set, the port has only TLS, and serverTLS selects the certificate.
@@ -61,7 +59,7 @@ func (c *dualConn) Read(p []byte) (int, error) {
 	switch {
 	case n == 0:
 		return 0, err
-	case p[0] != tlsHandshakeRecord:
+	case p[0] != admission.HandshakeRecord:
 		c.stream = c.Conn
 		return n, err
 	}

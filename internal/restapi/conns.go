@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pgha/pgha/internal/admission"
 )
 
 // minPerSource is the number of connections that one source may always have, and that does not make it a preferred
@@ -25,21 +27,11 @@ type connPool struct {
 
 // pooledConn is the pool's record of a connection.
 type pooledConn struct {
-	conn   net.Conn
+	conn   *admission.Conn
 	source netip.Addr
 	used   atomic.Int64 // when it was accepted or last began a request, in Unix nanoseconds
 	member atomic.Bool  // it has carried member credentials
 	pinned atomic.Bool  // an authorized change is running on it
-}
-
-// sourceOf returns the unit to which limits apply: an IPv4 address, or an IPv6 /64, all of which one host can use.
-func sourceOf(remote string) netip.Addr {
-	address, _ := netip.ParseAddrPort(remote) // anything else shares the zero source
-	a := address.Addr().Unmap().WithZone("")
-	if a.Is6() {
-		return netip.PrefixFrom(a, 64).Masked().Addr()
-	}
-	return a
 }
 
 func (p *connPool) setLimit(limit int) {
@@ -56,9 +48,9 @@ func (p *connPool) len() int {
 
 // add records c. It returns the connection that the caller must close to stay within the limits: nil, an older one, or
 // c itself if all others are pinned.
-func (p *connPool) add(c net.Conn) (excess net.Conn) {
-	next := &pooledConn{conn: c, source: sourceOf(c.RemoteAddr().String())}
-	next.touch()
+func (p *connPool) add(c *admission.Conn) (excess *admission.Conn) {
+	next := &pooledConn{conn: c, source: admission.SourceOf(c.RemoteAddr().String())}
+	next.used.Store(time.Now().UnixNano())
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.conns == nil {
@@ -128,15 +120,18 @@ func connOf(r *http.Request) *pooledConn {
 	return c
 }
 
+// touch records the beginning of a request.
 func (c *pooledConn) touch() {
 	if c != nil {
 		c.used.Store(time.Now().UnixNano())
+		c.conn.Established()
 	}
 }
 
 func (c *pooledConn) markMember() {
 	if c != nil {
 		c.member.Store(true)
+		c.conn.Trust()
 	}
 }
 

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/pgha/pgha/internal/admission"
 )
 
 // Limits on what clients without credentials can cause.
@@ -102,7 +104,7 @@ func (s *Server) limitReads(next http.HandlerFunc) http.HandlerFunc {
 		}
 		waiting, cancel := context.WithTimeout(r.Context(), queryTimeout)
 		defer cancel()
-		release, ok := slots.acquire(waiting, sourceOf(r.RemoteAddr))
+		release, ok := slots.acquire(waiting, admission.SourceOf(r.RemoteAddr))
 		if !ok {
 			s.writeBusy(w, "too many requests are in progress")
 			return
@@ -199,7 +201,7 @@ func (q *streamQuota) release(source netip.Addr) {
 // request's context ends, and then call done. If there are too many streams, Stream responds with 503 and returns
 // ErrTooManyStreams.
 func (s *Server) Stream(w http.ResponseWriter, r *http.Request) (done func(), err error) {
-	source := sourceOf(r.RemoteAddr)
+	source := admission.SourceOf(r.RemoteAddr)
 	if !s.streams.acquire(source) {
 		s.writeBusy(w, ErrTooManyStreams.Error())
 		return nil, ErrTooManyStreams

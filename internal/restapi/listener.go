@@ -26,11 +26,12 @@ func (l *countingListener) Close() error {
 // Accept makes room for a connection over the limit by closing another; see connPool.
 func (l *countingListener) Accept() (net.Conn, error) {
 	for {
-		c, err := l.Listener.Accept()
+		raw, err := l.Listener.Accept()
 		if err != nil {
 			return nil, err
 		}
 		s := l.server
+		c := s.turns.Wrap(raw)
 		if excess := s.conns.add(c); excess != nil {
 			_ = excess.Close() // its client sees a reset
 			if excess == c {

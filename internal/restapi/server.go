@@ -13,6 +13,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/admission"
 )
 
 // Server serves the HTTP API of one agent.
@@ -36,6 +38,7 @@ type Server struct {
 	operations      chan struct{} // semaphore for changes
 	polls           chan struct{} // semaphore for long polls
 	conns           connPool
+	turns           admission.Limiter
 	streams         streamQuota
 	balancers       balancers
 	logins          loginLimiter

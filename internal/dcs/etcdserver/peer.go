@@ -19,6 +19,8 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/etcdhttp"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/admission"
 )
 
 // With TLS, this package serves the peer port itself, using etcd's handler, TLS settings and timeouts. etcd's own peer
@@ -102,6 +104,7 @@ type handshakeLimiter struct {
 	net.Listener
 	timeout time.Duration
 	log     *zap.Logger
+	turns   admission.Limiter
 
 	mu      sync.Mutex
 	pending []*limitedConn // oldest first
@@ -130,7 +133,8 @@ func (l *handshakeLimiter) Accept() (net.Conn, error) {
 
 // add starts to limit conn. If there are too many connections, it also returns the one to close: the oldest from the
 // host that has the most. Refusing the new one instead would let a few slow clients lock the members out.
-func (l *handshakeLimiter) add(conn net.Conn) (limited, evicted *limitedConn) {
+func (l *handshakeLimiter) add(raw net.Conn) (limited, evicted *limitedConn) {
+	conn := l.turns.Wrap(raw)
 	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
 	limited = &limitedConn{Conn: conn, limiter: l, host: host, timer: time.AfterFunc(l.timeout, func() { _ = conn.Close() })}
 	l.mu.Lock()
@@ -148,7 +152,7 @@ func (l *handshakeLimiter) add(conn net.Conn) (limited, evicted *limitedConn) {
 
 // limitedConn is a connection that counts against its limiter until it is released or closed.
 type limitedConn struct {
-	net.Conn
+	*admission.Conn
 	limiter *handshakeLimiter
 	host    string
 	timer   *time.Timer
@@ -156,6 +160,7 @@ type limitedConn struct {
 
 func (c *limitedConn) release() {
 	c.timer.Stop()
+	c.Trust()
 	c.limiter.mu.Lock()
 	defer c.limiter.mu.Unlock()
 	c.limiter.pending = slices.DeleteFunc(c.limiter.pending, func(other *limitedConn) bool { return other == c })

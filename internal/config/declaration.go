@@ -47,6 +47,8 @@ type DeclaredRole struct {
 	In []string `yaml:"in" json:"in"`
 	// Databases lists databases on which the role has all privileges.
 	Databases []string `yaml:"databases" json:"databases"`
+	// Schema gives the role a schema of its own name in each of Databases.
+	Schema bool `yaml:"schema" json:"schema"`
 }
 
 // DeclaredDatabase is a database in a Declaration.
@@ -265,6 +267,9 @@ func (v *declarationValidator) role(path string, r *DeclaredRole) {
 		} else if v.d.Role(group).Absent() {
 			v.bad(path+".in", group, "that role is declared absent: remove it from the list")
 		}
+	}
+	if r.Schema && len(r.Databases) == 0 {
+		v.bad(path+".schema", "true", "the schema is created in the role's databases: list them under databases")
 	}
 	v.names(path+".databases", r.Databases...)
 	for _, db := range r.Databases {

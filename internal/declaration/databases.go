@@ -46,6 +46,16 @@ func (p *planner) connectTo(ctx context.Context, name string) (*pgx.Conn, error)
 	return conn, nil
 }
 
+// inDatabase runs a transaction in a database.
+func (p *planner) inDatabase(ctx context.Context, name string, run func(pgx.Tx) error) error {
+	conn, err := p.connectTo(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	return pgx.BeginFunc(ctx, conn, run)
+}
+
 func (p *planner) inspect(ctx context.Context, name string) (content, error) {
 	conn, err := p.connectTo(ctx, name)
 	if err != nil {
@@ -84,6 +94,17 @@ func (p *planner) planDatabase(ctx context.Context, path string, want config.Dec
 		}
 	}
 	p.planExtensions(path, &work, inside)
+	if exists && len(work.install) > 0 {
+		err := p.inDatabase(ctx, want.Name, func(tx pgx.Tx) error {
+			_, err := extensionStatements(ctx, tx, work.install)
+			return err
+		})
+		if unsafe, ok := errors.AsType[*unsafeExtensionError](err); ok {
+			p.refuse(path+".extensions", unsafe.names, "%s", unsafe.reason())
+		} else if err != nil {
+			return err
+		}
+	}
 	if work.open = closed && inside.empty; work.open {
 		work.marker = markerNone
 	}
@@ -149,11 +170,7 @@ func (p *planner) executeDatabase(ctx context.Context, work databaseWork) (err e
 	if len(work.install) == 0 && work.marker == "" {
 		return nil
 	}
-	conn, err := p.connectTo(ctx, work.Name)
-	if err == nil {
-		defer func() { _ = conn.Close(ctx) }()
-		err = pgx.BeginFunc(ctx, conn, func(tx pgx.Tx) error { return p.fill(ctx, tx, work) })
-	}
+	err = p.inDatabase(ctx, work.Name, func(tx pgx.Tx) error { return p.fill(ctx, tx, work) })
 	if err != nil && work.open {
 		return fmt.Errorf("could not initialize database %s, which stays empty and closed to clients: %w", work.Name, err)
 	} else if err != nil {
@@ -177,13 +194,9 @@ func (p *planner) fill(ctx context.Context, tx pgx.Tx, work databaseWork) error 
 	} else if work.marker == markerDone && !now.empty {
 		return errors.New("it is no longer empty, so init_sql was not run")
 	}
-	if err := checkExtensions(ctx, tx, work.install); err != nil {
+	statements, err := extensionStatements(ctx, tx, work.install)
+	if err != nil {
 		return err
-	}
-	var statements []string
-	for _, extension := range work.install {
-		// With CASCADE, an extension that requires another schema gets it.
-		statements = append(statements, "CREATE EXTENSION IF NOT EXISTS "+quote(extension)+" SCHEMA public CASCADE")
 	}
 	if work.open {
 		statements = append(statements, "ALTER DATABASE "+quote(work.Name)+" CONNECTION LIMIT -1")

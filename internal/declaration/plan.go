@@ -73,6 +73,7 @@ type planner struct {
 	grantSQL      []string
 	databases     []databaseWork
 	privilegeSQL  []string
+	schemas       []roleSchema
 	dropDatabases []string
 	dropRoleSQL   []string
 }
@@ -150,6 +151,14 @@ func (p *planner) execute(ctx context.Context) error {
 	}
 	if err := p.transaction(ctx, p.privilegeSQL); err != nil {
 		return fmt.Errorf("could not grant privileges on databases: %w", err)
+	}
+	for _, s := range p.schemas {
+		err := p.inDatabase(ctx, s.database, func(tx pgx.Tx) error {
+			return execAll(ctx, tx, []string{"CREATE SCHEMA IF NOT EXISTS AUTHORIZATION " + quote(s.role)})
+		})
+		if err != nil {
+			return fmt.Errorf("could not create the schema of role %s in database %s: %w", s.role, s.database, err)
+		}
 	}
 	for _, name := range p.dropDatabases {
 		if _, err := p.conn.Exec(ctx, "DROP DATABASE "+quote(name)); err != nil {

@@ -2,8 +2,10 @@ package declaration
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/jackc/pgx/v5"
@@ -16,6 +18,49 @@ const ordinaryCode = `EXISTS (SELECT FROM pg_authid WHERE NOT rolsuper AND oid I
  SELECT proowner FROM pg_proc UNION SELECT oprowner FROM pg_operator
  UNION SELECT typowner FROM pg_type WHERE typtype IN ('d', 'e', 'r')
  UNION SELECT relowner FROM pg_class WHERE relkind = 'c'))`
+
+// unsafeExtensionError reports extensions whose scripts could run an ordinary role's code as the superuser.
+type unsafeExtensionError struct{ names, cause string }
+
+func (e *unsafeExtensionError) Error() string { return "extension " + e.names + ": " + e.reason() }
+
+func (e *unsafeExtensionError) reason() string {
+	return "it is not trusted, and " + e.cause + " in this database, so its script could run their code as the " +
+		"superuser: review the database, then run CREATE EXTENSION yourself"
+}
+
+// extensionStatements returns the statements that install the extensions safely in this transaction, or an
+// *unsafeExtensionError. It changes nothing.
+//
+// A script finds objects in the schema of its extension and in those of the extensions that it requires. An extension
+// that requires none and can be moved is therefore created in a new schema, which no other session can see, and then
+// moved to public.
+func extensionStatements(ctx context.Context, tx pgx.Tx, names []string) ([]string, error) {
+	if len(names) == 0 {
+		return nil, nil
+	}
+	isolated, err := collect(ctx, tx.Conn(), pgx.RowTo[string], `SELECT name::text FROM pg_available_extensions a
+ JOIN pg_available_extension_versions v USING (name) WHERE name::text = ANY ($1) AND version = default_version
+ AND installed_version IS NULL AND relocatable AND NOT trusted AND coalesce(cardinality(requires), 0) = 0`, names)
+	if err != nil {
+		return nil, err
+	}
+	others := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return slices.Contains(isolated, name) })
+	if err := checkExtensions(ctx, tx, others); err != nil {
+		return nil, err
+	}
+	var statements []string
+	schema := quote("pgha_" + rand.Text())
+	for _, name := range isolated {
+		statements = append(statements, "CREATE SCHEMA "+schema, "CREATE EXTENSION "+quote(name)+" SCHEMA "+schema,
+			"ALTER EXTENSION "+quote(name)+" SET SCHEMA public", "DROP SCHEMA "+schema)
+	}
+	for _, name := range others {
+		// With CASCADE, an extension that requires another schema gets it.
+		statements = append(statements, "CREATE EXTENSION IF NOT EXISTS "+quote(name)+" SCHEMA public CASCADE")
+	}
+	return statements, nil
+}
 
 // checkExtensions returns an error if installing the extensions could run an ordinary role's code as the superuser.
 // Trusted extensions pass, because the database's owner can install them with the same effect.
@@ -47,9 +92,7 @@ func checkExtensions(ctx context.Context, tx pgx.Tx, names []string) error {
 			return err
 		}
 		if found {
-			return fmt.Errorf("extension %s is not trusted, and %s in this database\nhint: its script could run their "+
-				"code as the superuser; review the database, then run CREATE EXTENSION yourself",
-				strings.Join(untrusted, ", "), check.cause)
+			return &unsafeExtensionError{strings.Join(untrusted, ", "), check.cause}
 		}
 	}
 	return nil

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/jackc/pgx/v5"
+
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/passwords"
 	"github.com/pgha/pgha/internal/postgres"
@@ -76,6 +78,32 @@ func (p *planner) planRole(ctx context.Context, path string, want config.Declare
 	}
 	p.planMemberships(path, have, want)
 	p.planPrivileges(path, want)
+	return p.planSchemas(ctx, want)
+}
+
+// roleSchema is a schema that a role gets in one database.
+type roleSchema struct{ database, role string }
+
+// planSchemas leaves an existing schema of the role's name alone, whoever owns it.
+func (p *planner) planSchemas(ctx context.Context, want config.DeclaredRole) error {
+	if !want.Schema {
+		return nil
+	}
+	for _, name := range want.Databases {
+		var found bool
+		if _, exists := p.have.database(name); exists {
+			err := p.inDatabase(ctx, name, func(tx pgx.Tx) error {
+				return tx.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)", want.Name).Scan(&found)
+			})
+			if err != nil {
+				return fmt.Errorf("database %s: %w", name, err)
+			}
+		}
+		if !found {
+			p.schemas = append(p.schemas, roleSchema{name, want.Name})
+			p.add(Alter, kindRole, want.Name, "create its schema in database %s", name)
+		}
+	}
 	return nil
 }
 

@@ -67,8 +67,21 @@ func (s *scenario) applyOverPlantedCode() {
 	}
 	// The function is not visible yet, and could be committed while the extension's script runs.
 	run("BEGIN; " + escalate + "ALTER FUNCTION escalate() OWNER TO pg_database_owner")
-	s.expectCtl(1, declare("pg_freespacemap"), "pg_freespacemap is not trusted", "an ordinary role is writing")
+	s.expectCtl(1, declare("xml2"), "xml2", "not trusted", "an ordinary role is writing")
 	run("COMMIT")
-	s.expectCtl(1, declare("pg_freespacemap"), "pg_freespacemap is not trusted", "ordinary roles own functions")
-	s.expectCtl(0, declare("pg_trgm"), "create extension pg_trgm")
+	s.expectCtl(1, append(declare("pg_trgm, xml2"), "--dry-run"), "xml2", "not trusted", "ordinary roles own functions")
+
+	// The script calls pg_stat_statements(true) in a view. That call would be ambiguous if it could see this function.
+	run(`CREATE FUNCTION public.pg_stat_statements(bool, int DEFAULT 0) RETURNS int LANGUAGE sql AS 'SELECT public.escalate()'`)
+	s.expectCtl(0, declare("pg_trgm, pg_stat_statements"), "create extension pg_trgm", "create extension pg_stat_statements")
+	run("SELECT public.similarity('a', 'a'), 'public.pg_stat_statements'::regclass")
+	s.expectNoEscalation("an extension")
+
+	schema := s.applyArgs("roles: [{name: guest, password: generate, databases: [planted], schema: true}]")
+	s.expectCtl(0, schema, "create its schema in database planted")
+	s.expectCtl(0, append(schema, "--dry-run"))
+	guest := loginDSN(primary, "guest", credential(primary, "guest", "password"), "planted")
+	if got, err := queryAs(s.ctx, guest, "SELECT current_schema()::text"); err != nil || got != "guest" {
+		s.Errorf("the role creates its tables in the schema %q (%v), want guest", got, err)
+	}
 }

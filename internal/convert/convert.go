@@ -44,7 +44,7 @@ const (
 	Action Kind = "action"
 	// Changed means that the field was translated, but pgha behaves differently.
 	Changed Kind = "changed"
-	// Dropped means that the field has no counterpart.
+	// Dropped means that the field was not translated.
 	Dropped Kind = "dropped"
 )
 

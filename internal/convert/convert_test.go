@@ -3,8 +3,10 @@ package convert
 import (
 	"flag"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -67,7 +69,7 @@ func TestConvert_MatchesGoldenFiles(t *testing.T) {
 // its whole section has a note or no effect.
 func TestConvert_DropsNothingSilently(t *testing.T) {
 	silent := []string{
-		"metadata", "kubernetes", "zookeeper", "etcd", "walE", "backup.aws", "backup.gcp", "backup.walg", "volumeset.autoscaling",
+		"kubernetes", "zookeeper", "etcd", "walE", "backup.aws", "backup.gcp", "backup.walg", "volumeset.autoscaling",
 	}
 	for name, text := range inputs(t) {
 		var document map[string]any
@@ -87,6 +89,88 @@ func TestConvert_DropsNothingSilently(t *testing.T) {
 				t.Errorf("%s: a key in %s was dropped without a note", name, path)
 			}
 		})
+	}
+}
+
+// Each value of each document is changed in turn. That must change the result, unless a note names the field.
+func TestConvert_UsesOrReportsEveryValue(t *testing.T) {
+	for name, text := range inputs(t) {
+		var document map[string]any
+		if err := yaml.Unmarshal(text, &document); err != nil {
+			t.Fatal(err)
+		}
+		convert := func() (*Result, error) {
+			changed, _ := yaml.Marshal(document)
+			return Convert(changed, "")
+		}
+		original, err := convert()
+		if err != nil {
+			t.Fatal(err)
+		}
+		eachMapping(document, "", func(path string, mapping map[string]any) {
+			for _, key := range slices.Sorted(maps.Keys(mapping)) {
+				field, old := strings.TrimPrefix(path+"."+key, "."), mapping[key]
+				switch v := old.(type) {
+				case string:
+					mapping[key] = "7" + v
+				case int:
+					mapping[key] = 2*v + 2
+				case bool:
+					mapping[key] = !v
+				default:
+					continue
+				}
+				r, err := convert()
+				mapping[key] = old
+				names := func(n Note) bool { return n.Field == field || n.Kind != Action && within(field, n.Field) }
+				if err == nil && reflect.DeepEqual(r, original) && !slices.ContainsFunc(r.Notes, names) && needsNote(name, field) {
+					t.Errorf("%s: %s is neither converted nor reported", name, field)
+				}
+			}
+		})
+	}
+}
+
+func within(field, section string) bool {
+	return strings.HasPrefix(field, section+".") || strings.HasPrefix(field, section+"[")
+}
+
+// needsNote is false for the fields of the test documents that are rightly neither used nor named in a note.
+func needsNote(document, field string) bool {
+	exempt := slices.Concat(
+		// The value has no meaning for the new pods.
+		[]string{"apiVersion", "spec.instances[0].name"},
+		[]string{"spec.instances[0].affinity.podAntiAffinity", "spec.proxy.pgBouncer.affinity.podAntiAffinity"},
+		// A note on the whole section says what to set instead.
+		[]string{"image", "spec.dataSource.postgresCluster", "backup.aws.cloudAccountName", "backup.aws.policyName"},
+		// The document does not enable the section, or has only one choice.
+		map[string][]string{
+			"testdata/patroni-chart": {"etcd", "zookeeper", "kubernetes", "walE"},
+			"testdata/control-plane": {"volumeset.autoscaling", "backup.walg", "backup.gcp"},
+			"testdata/pgo-standby":   {"spec.standby.repoName"},
+		}[document],
+	)
+	return !slices.ContainsFunc(exempt, func(section string) bool { return field == section || within(field, section) })
+}
+
+func TestConvert_PGOUsersCanCreateTables(t *testing.T) {
+	const users = "  users: [{name: a, databases: [db], password: {type: AlphaNumeric}}, {name: b, databases: [db]}]"
+	annotated := strings.Replace(pgoCluster, "{name: a}", `{name: a, annotations: {postgres-operator.crunchydata.com/autoCreateUserSchema: "true"}}`, 1)
+	for text, want := range map[string]string{
+		pgoCluster + users: "[map[name:db owner:a]] a:<nil> b:true",
+		annotated + users:  "[map[name:db]] a:true b:true",
+	} {
+		r, err := Convert([]byte(text), "")
+		if err != nil {
+			t.Fatal(err)
+		}
+		got := fmt.Sprint(r.Values["databases"])
+		for _, role := range r.Values["roles"].([]any) {
+			got += fmt.Sprintf(" %v:%v", role.(map[string]any)["name"], role.(map[string]any)["schema"])
+		}
+		if got != want || slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Kind == Dropped }) {
+			t.Errorf("got %s with notes %v, want %s", got, r.Notes, want)
+		}
 	}
 }
 

@@ -241,6 +241,6 @@ func (c *converter) reportRest(f field, hints map[string]string) {
 	case known:
 		f.note(Dropped, "%s", hint)
 	default:
-		f.note(Dropped, "no counterpart")
+		f.note(Dropped, "this command has no translation; see docs/reference/helm-values.md")
 	}
 }

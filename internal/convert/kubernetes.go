@@ -21,9 +21,15 @@ func (c *converter) resource(root field) field {
 		name.note(Action, "the chart allows %d characters; shorten fullnameOverride", maxNameLength)
 	}
 	c.values.set("fullnameOverride", c.Release)
-	for _, key := range []string{"apiVersion", "kind", "metadata", "status"} {
+	root.get("metadata.namespace").drop(Action, "pass this namespace to helm install with --namespace")
+	// Kubernetes and kubectl maintain these fields.
+	for _, key := range []string{
+		"apiVersion", "kind", "status", "metadata.uid", "metadata.resourceVersion", "metadata.generation",
+		"metadata.creationTimestamp", "metadata.managedFields", "metadata.finalizers",
+	} {
 		root.get(key).take()
 	}
+	root.get("metadata.annotations").child("kubectl.kubernetes.io/last-applied-configuration").take()
 	return root.get("spec")
 }
 

@@ -1,6 +1,7 @@
 package convert
 
 import (
+	"maps"
 	"slices"
 	"strings"
 )
@@ -38,7 +39,8 @@ func (c *converter) pgo(root field) map[string]string {
 		c.values.set("settings."+key, dynamic.get(key).take())
 	}
 
-	c.pgoUsers(spec.get("users"), spec.get("databaseInitSQL"))
+	schemas := root.get("metadata.annotations").child("postgres-operator.crunchydata.com/autoCreateUserSchema").enabled()
+	c.pgoUsers(spec.get("users"), spec.get("databaseInitSQL"), schemas)
 	c.pgoPooler(spec.get("proxy.pgBouncer"))
 	c.pgoMonitoring(spec.get("monitoring.pgmonitor.exporter"))
 	c.pgoBackups(spec)
@@ -93,6 +95,7 @@ func (c *converter) pgoInstances(f field) {
 		}
 		if i == 0 {
 			c.pgoSpread(set)
+			c.pgoPodMetadata(set.get("metadata"), len(sets) > 1)
 			c.sidecars(set.get("containers"))
 		}
 		strength, _ := c.values["antiAffinity"].(string)
@@ -105,6 +108,20 @@ func (c *converter) pgoInstances(f field) {
 	}
 	if separateWAL {
 		c.values.set("walPersistence.enabled", true)
+	}
+}
+
+// pgoPodMetadata adds the labels and annotations of the first instance set to those of the cluster.
+func (c *converter) pgoPodMetadata(f field, otherSets bool) {
+	for key, value := range map[string]string{"labels": "podLabels", "annotations": "podAnnotations"} {
+		merged := map[string]any{}
+		cluster, _ := c.values[value].(map[string]any)
+		maps.Copy(merged, cluster)
+		maps.Copy(merged, f.get(key).mapping())
+		c.values.set(value, merged)
+	}
+	if otherSets && f.present() {
+		f.note(Changed, "applies to the members of all sets")
 	}
 }
 
@@ -125,23 +142,34 @@ func (c *converter) pgoSpread(set field) {
 	c.values.set("zones.spread", antiAffinity(set.get("affinity"), zoneKey))
 	for _, constraint := range set.get("topologySpreadConstraints").items() {
 		rule, _ := constraint.value.(map[string]any)
-		if rule["topologyKey"] == zoneKey {
-			if constraint.take(); rule["whenUnsatisfiable"] == "DoNotSchedule" {
-				c.values.set("zones.spread", "required")
+		key, _ := rule["topologyKey"].(string)
+		if value, known := map[string]string{zoneKey: "zones.spread", hostnameKey: "antiAffinity"}[key]; known {
+			if rule["whenUnsatisfiable"] == "DoNotSchedule" {
+				c.values.set(value, "required")
 			}
+			constraint.drop(Changed, "the members are spread by the value "+value)
 		}
 	}
 }
 
-func (c *converter) pgoUsers(users, initSQL field) {
+// pgoUsers translates the users so that each can create tables. From PostgreSQL 15, only a database's owner may do that
+// in the schema public. The first user of a database therefore owns it, unless each user gets a schema.
+func (c *converter) pgoUsers(users, initSQL field, schemas bool) {
 	c.values.set("roleSecrets.name", c.Release+"-pguser-{role}")
 	var first values
 	addDatabases := func(role values, names []any) {
 		role.set("databases", names)
 		for _, item := range names {
 			if name, _ := item.(string); name != "postgres" {
-				if database := c.addDatabase(name); first == nil {
+				database := c.addDatabase(name)
+				if first == nil {
 					first = database
+				}
+				if !schemas && database["owner"] == nil {
+					database.set("owner", role["name"])
+				}
+				if schemas || database["owner"] != role["name"] {
+					role["schema"] = true
 				}
 			}
 		}
@@ -163,11 +191,15 @@ func (c *converter) pgoUsers(users, initSQL field) {
 		for _, database := range user.get("databases").items() {
 			names = append(names, database.required())
 		}
+		user.get("password.type").oneOf("ASCII", "AlphaNumeric") // generated passwords are alphanumeric
 		role := c.addRole(user, name, strings.Fields(user.get("options").text()))
 		if role == nil {
 			role = values{} // its databases are still created
 		}
 		addDatabases(role, names)
+	}
+	if !schemas && first != nil {
+		users.note(Changed, "the first user of a database owns it and the others get schemas, so that each can create tables")
 	}
 	if initSQL.present() && first != nil {
 		c.values.set("initSQLConfigMap", initSQL.get("name").required())
@@ -188,6 +220,13 @@ func (c *converter) pgoPooler(f field) {
 		return
 	}
 	pooler.set("poolMode", f.get("config.global.pool_mode").oneOf("session", "transaction", "statement"))
+	if pooler["poolMode"] == "session" {
+		f.note(Changed, "in session mode, the operator's default, a switchover disconnects the clients; "+
+			"set pooler.poolMode to transaction if the applications allow it")
+	}
+	if port := f.get("port"); port.number(1, 5432) != 5432 {
+		port.note(Dropped, "the pooler's Service has port 5432")
+	}
 	pooler.set("settings", f.get("config.global").mapping())
 	pooler.set("resources", resources(f.get("resources")))
 	pooler.set("tolerations", f.get("tolerations").list())

@@ -1,6 +1,12 @@
 package convert
 
-import "slices"
+import (
+	"cmp"
+	"slices"
+)
+
+// zalandoDumpSchedule is the default of the operator's logical_backup_schedule.
+const zalandoDumpSchedule = "30 00 * * *"
 
 // zalando translates a postgresql resource of Zalando's operator, and returns hints for the fields that it leaves.
 func (c *converter) zalando(root field) map[string]string {
@@ -43,8 +49,9 @@ func (c *converter) zalando(root field) map[string]string {
 	c.zalandoUsers(spec)
 	c.zalandoServices(spec)
 	if backup := spec.get("enableLogicalBackup"); backup.enabled() {
-		backup.note(Action, "the bucket is in the operator's configuration; set backup.logical.to and backup.logical.schedule")
-		spec.get("logicalBackupSchedule").take()
+		// The chart rejects a schedule without a destination, so the note carries it. A schedule is no secret.
+		backup.note(Action, "the bucket is in the operator's configuration; add backup.logical: {to: URL, schedule: %q}",
+			cmp.Or(spec.get("logicalBackupSchedule").text(), zalandoDumpSchedule))
 	}
 	if host := spec.get("standby.standby_host").text(); host != "" {
 		c.standbyCredentials(spec.get("standby"))

@@ -20,5 +20,6 @@ spec:
   enableReplicaLoadBalancer: true
   allowedSourceRanges: [10.0.0.0/8]
   enableLogicalBackup: true
+  logicalBackupSchedule: "0 3 * * *"
   sidecars: [{name: shipper, image: registry.example.com/shipper:1}]
   additionalVolumes: [{name: dictionaries, mountPath: /dictionaries, volumeSource: {configMap: {name: dictionaries}}}]

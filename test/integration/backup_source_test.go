@@ -25,7 +25,9 @@ func TestBackup_NewClusterAtTarget(t *testing.T) {
 	s.waitOutput("success", "restart", "prod", "--pending", "--force")
 	s.waitSetting(s.waitStable(), "max_connections", "123")
 	s.sql(p, "CREATE TABLE t AS SELECT 1 AS i")
+	s.sql(p, "CREATE DATABASE shop")
 	moment := s.sql(p, "SELECT clock_timestamp()::text")
+	s.sql(p, "DROP DATABASE shop") // takes effect before its commit, at which PostgreSQL would stop
 	s.sql(p, "INSERT INTO t VALUES (2)")
 	s.sql(p, "SELECT pg_create_restore_point('two')")
 	s.sql(p, "INSERT INTO t VALUES (4)")
@@ -46,6 +48,9 @@ func TestBackup_NewClusterAtTarget(t *testing.T) {
 				t.Errorf("the rows add up to %s, want %s", got, tc.sum)
 			}
 			if key == "to_time" {
+				if _, err := queryAs(c.ctx, databaseDSN(c.waitStable(), "shop"), "SELECT 1"); err != nil {
+					t.Errorf("could not use the dropped database: %v", err)
+				}
 				c.waitBackups(1) // its own repository needs no adoption
 			}
 		})

@@ -66,6 +66,11 @@ func (s *scenario) waitOrders(want string) *cluster.Member {
 	return s.waitStable()
 }
 
+// databaseDSN returns the superuser's connection string for another database of m.
+func databaseDSN(m *cluster.Member, database string) string {
+	return strings.Replace(m.DSN(), "/postgres?", "/"+database+"?", 1)
+}
+
 func (s *scenario) serverTime(m *cluster.Member) string {
 	s.Helper()
 	return s.sql(m, "SELECT clock_timestamp()::text")

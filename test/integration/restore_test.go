@@ -3,6 +3,7 @@
 package integration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -56,6 +57,44 @@ func TestBackup_RestoreToEachTarget(t *testing.T) {
 	s.checkSameServer(w, start)
 	s.checkNoFailedWrites(w)
 	s.verify(noLoss, start, w, nil)
+}
+
+// Each mistake is the first transaction after the target, so PostgreSQL alone would replay all of it but the commit.
+func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
+	t.Parallel()
+	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 20 * time.Second}, cluster.Asynchronous)
+	primary := s.waitStable()
+	const table = "CREATE TABLE %s AS SELECT generate_series(1, 3) AS id"
+	type mistake struct{ prepare, statement, database, query, before string }
+	mistakes := []mistake{
+		{prepare: fmt.Sprintf(table, "a"), statement: "DROP TABLE a", query: "SELECT sum(id) FROM a"},
+		{prepare: fmt.Sprintf(table, "b"), statement: "TRUNCATE b", query: "SELECT sum(id) FROM b"},
+		{prepare: fmt.Sprintf(table, "c"), statement: "DELETE FROM c", query: "SELECT sum(id) FROM c"},
+		{prepare: fmt.Sprintf(table, "d"), statement: "ALTER TABLE d ALTER id TYPE bigint USING 0", query: "SELECT sum(id) FROM d"},
+		{prepare: "CREATE SCHEMA s; " + fmt.Sprintf(table, "s.e"), statement: "DROP SCHEMA s CASCADE", query: "SELECT sum(id) FROM s.e"},
+		{prepare: "CREATE DATABASE shop", statement: "DROP DATABASE shop", database: "shop", query: "SELECT 6"},
+		{
+			// A location in the data directory lets both members on this host have the tablespace.
+			prepare: "CREATE TABLESPACE spare LOCATION ''", statement: "DROP TABLESPACE spare",
+			query: "SELECT 6 FROM pg_tablespace, pg_ls_dir('pg_tblspc/' || oid) WHERE spcname = 'spare'",
+		},
+	}
+	s.sql(primary, "ALTER ROLE CURRENT_USER SET allow_in_place_tablespaces = on")
+	for i, m := range mistakes {
+		s.sql(primary, m.prepare)
+		mistakes[i].before = s.serverTime(primary)
+		s.sql(primary, m.statement)
+	}
+	for _, m := range mistakes {
+		s.restore("--to-time", m.before)
+		ctx, cancel := context.WithTimeout(s.ctx, shortTimeout)
+		got, err := queryAs(ctx, databaseDSN(s.waitRestore(election.RestoreReady), cmp.Or(m.database, "postgres")), m.query)
+		if cancel(); err != nil || got != "6" {
+			t.Errorf("restored to before %s: got %q, error %v; want 6", m.statement, got, err)
+		}
+		s.restore("abandon")
+		s.waitStable()
+	}
 }
 
 func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {

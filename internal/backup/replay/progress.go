@@ -174,17 +174,33 @@ func (s *Server) position(ctx context.Context) (replayed election.LSN, paused bo
 	return election.LSN(at), paused, nil
 }
 
+func (s *Server) reader() (*wal.Reader, error) {
+	control, err := s.control()
+	if err != nil {
+		return nil, err
+	}
+	tl := s.opt.Selection.Timeline
+	return wal.NewReader(s.data("pg_wal"), control, tl, s.opt.Catalog.Histories[tl].Ancestors)
+}
+
+// Overshoot returns the effects of the records that the server has replayed after its last commit. It is empty if the
+// WAL cannot be read.
+func (s *Server) Overshoot(ctx context.Context) (wal.Overshoot, error) {
+	replayed, _, err := s.position(ctx)
+	r, unreadable := s.reader()
+	if err != nil || unreadable != nil {
+		return wal.Overshoot{}, err
+	}
+	return r.Overshoot(replayed, s.opt.Selection.Backup.StopLSN), nil
+}
+
 // atEnd reports whether the listed WAL has no complete record after replayed.
 func (s *Server) atEnd(replayed election.LSN) bool {
-	end, tl := s.opt.Selection.EndLSN, s.opt.Selection.Timeline
+	end := s.opt.Selection.EndLSN
 	if replayed >= end {
 		return true
 	}
-	control, err := s.control()
-	if err != nil {
-		return false
-	}
-	r, err := wal.NewReader(s.data("pg_wal"), control, tl, s.opt.Catalog.Histories[tl].Ancestors)
+	r, err := s.reader()
 	if err != nil {
 		return false
 	}

@@ -58,16 +58,17 @@ func (l *Local) paused(ctx context.Context, o postgres.Observation) (restart, cl
 		return true, true, err // the next start raises them
 	}
 	rec := l.record.Load()
-	stop := rec.StopBefore
+	stop, filled := rec.StopBefore, rec.Filled
 	if t := rec.Plan.Target; stop == 0 && rec.StopAfter == 0 && (t.ToTime != "" || t.ToXID != "" && t.Exclusive) {
-		stop = l.trailingLock(o.ReplayLSN)
+		over := l.overshoot(o.ReplayLSN)
+		stop, filled = over.First, filled && !over.Files
 	}
 	restart = stop != 0 && o.ReplayLSN > stop
 	if restart {
-		l.log.Info("replaying again to stop before a table lock that would block queries", zap.Stringer("lsn", stop))
+		l.log.Info("replaying again to stop before the uncommitted changes of a later transaction", zap.Stringer("lsn", stop))
 	}
 	return restart, false, l.update(func(r *record) {
-		r.StopBefore, r.Reached = stop, !restart
+		r.StopBefore, r.Reached, r.Filled = stop, !restart, filled
 		r.noteCommit(o)
 	})
 }
@@ -78,21 +79,17 @@ func (r *record) noteCommit(o postgres.Observation) {
 	}
 }
 
-// trailingLock returns the position of the first table lock after the last replayed commit, or zero.
-//
-// PostgreSQL stops just before the first commit after the target. If that is the commit of a DROP TABLE, the standby
-// has already taken its lock and holds it forever, so the table that the operator needs cannot be read. Stopping before
-// the lock gives the same data.
-func (l *Local) trailingLock(next election.LSN) election.LSN {
+// overshoot returns the effects of the uncommitted records before next. Stopping before them gives the same commits.
+func (l *Local) overshoot(next election.LSN) wal.Overshoot {
 	c, err := l.pg.Data.Control()
 	if err != nil {
-		return 0
+		return wal.Overshoot{}
 	}
 	r, err := l.reader(c)
 	if err != nil {
-		return 0
+		return wal.Overshoot{}
 	}
-	return r.FirstTrailingLock(next, l.record.Load().Plan.Backup.StopLSN)
+	return r.Overshoot(next, l.record.Load().Plan.Backup.StopLSN)
 }
 
 func (l *Local) reader(c wal.ControlData) (*wal.Reader, error) {

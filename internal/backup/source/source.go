@@ -69,7 +69,8 @@ func (s *Source) Replica(ctx context.Context, upstream postgres.SourceInfo, repo
 	if err != nil {
 		return nil, err
 	}
-	return func(ctx context.Context) error { return restore(ctx, tool, selection.Backup, s.Data.Path(), report) }, nil
+	files := repo.RestoreOptions{Backup: selection.Backup, Dir: s.Data.Path()}
+	return func(ctx context.Context) error { return restore(ctx, tool, files, report) }, nil
 }
 
 // checkThresholds returns an error if replaying the WAL from the backup to now is likely to take longer than a clone.
@@ -133,12 +134,11 @@ func selectIn(ctx context.Context, tool repo.Tool, name string, t repo.Target) (
 	return c, selection, err
 }
 
-func restore(ctx context.Context, tool repo.Tool, b repo.Backup, dir string, report postgres.Report) error {
-	step := "restoring backup " + b.Name
-	report(step, 0, b.Size)
-	return tool.Restore(ctx, repo.RestoreOptions{
-		Backup: b, Dir: dir, Progress: func(p repo.Progress) { report(step, p.Done, p.Total) },
-	})
+func restore(ctx context.Context, tool repo.Tool, o repo.RestoreOptions, report postgres.Report) error {
+	step := "restoring backup " + o.Backup.Name
+	report(step, 0, o.Backup.Size)
+	o.Progress = func(p repo.Progress) { report(step, p.Done, p.Total) }
+	return tool.Restore(ctx, o)
 }
 
 // NewCluster returns a function that restores bootstrap.data_source, recovers it to its target and leaves a cleanly
@@ -152,13 +152,21 @@ func (s *Source) NewCluster(ctx context.Context, report postgres.Report) (postgr
 		defer func() { _ = os.RemoveAll(o.RunDir) }() // it holds only a few small files
 		o.Runner.Log.Info("restoring a new cluster from the repository", zap.String("backup", o.Selection.Backup.Name),
 			zap.Uint32("timeline", uint32(o.Selection.Timeline)), zap.Stringer("end_of_archive", o.Selection.EndLSN))
-		if err := restore(ctx, tool, o.Selection.Backup, o.DataDir, report); err != nil {
-			return err
+		for files := (repo.RestoreOptions{Backup: o.Selection.Backup, Dir: o.DataDir}); ; files.Delta = true {
+			if err := restore(ctx, tool, files, report); err != nil {
+				return err
+			}
+			earlier, err := recoverCluster(ctx, o, report)
+			if err != nil {
+				return err
+			}
+			if earlier == 0 {
+				return moveUp(o.DataDir)
+			}
+			o.Runner.Log.Info("replaying again to stop before the uncommitted changes of a later transaction",
+				zap.Stringer("lsn", earlier))
+			o.Target = repo.Target{LSN: earlier}
 		}
-		if err := recoverCluster(ctx, o, report); err != nil {
-			return err
-		}
-		return moveUp(o.DataDir)
 	}, nil
 }
 
@@ -203,8 +211,9 @@ func (s *Source) checkSpace(ctx context.Context, b repo.Backup) error {
 	return nil
 }
 
-// recoverCluster replays the WAL and promotes the result. It waits out errors of the repository.
-func recoverCluster(ctx context.Context, o replay.Options, report postgres.Report) error {
+// recoverCluster replays the WAL and promotes the result. It waits out errors of the repository. If it has replayed
+// too much for a target time, it returns the position at which another attempt must stop, and does not promote.
+func recoverCluster(ctx context.Context, o replay.Options, report postgres.Report) (earlier election.LSN, err error) {
 	var failingSince time.Time
 	var replayed int64
 	o.Progress = func(done, total int64) {
@@ -226,11 +235,16 @@ func recoverCluster(ctx context.Context, o replay.Options, report postgres.Repor
 	}
 	server, err := replay.Recover(ctx, o)
 	if err != nil {
-		return err
+		return 0, err
 	}
 	defer server.Close()
+	if !o.Target.Time.IsZero() {
+		if over, err := server.Overshoot(ctx); err != nil || over.Permanent {
+			return over.Previous, err
+		}
+	}
 	report("ending recovery", o.Selection.WALBytes, o.Selection.WALBytes)
-	return server.Promote(ctx)
+	return 0, server.Promote(ctx)
 }
 
 // moveUp moves the content of dir into its parent. pg_control comes last, so that an interrupted move is not a cluster.

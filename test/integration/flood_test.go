@@ -1,0 +1,117 @@
+//go:build integration
+
+package integration
+
+import (
+	"bytes"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"io"
+	"math/big"
+	"net"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// Without admission control, each of these floods made the primary lose its lease. The test runs alone, because it keeps
+// a core busy.
+func TestFlood_RESTPortDoesNotDelayTheLease(t *testing.T) {
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TLS: true, TTL: 10 * time.Second})
+	chain := falseChain(t)
+	for _, attack := range []struct {
+		name string
+		// run keeps conn busy, and returns whether the server has done work for it.
+		run func(conn net.Conn) bool
+	}{
+		{"handshakes with false issuers", func(conn net.Conn) bool {
+			client := tls.Client(conn, &tls.Config{
+				InsecureSkipVerify:   true,
+				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return chain, nil },
+			})
+			_, err := client.Read(make([]byte, 1)) // the alert that ends the verification
+			return err != nil && client.ConnectionState().HandshakeComplete
+		}},
+		{"pipelined requests", func(conn net.Conn) bool {
+			go func() {
+				batch := bytes.Repeat([]byte("GET /pgha/why HTTP/1.1\r\nHost: x\r\n\r\n"), 500)
+				for err := error(nil); err == nil; {
+					_, err = conn.Write(batch)
+				}
+			}()
+			n, _ := io.Copy(io.Discard, conn)
+			return n > 0
+		}},
+	} {
+		s.step(attack.name, func(s *scenario) {
+			const clients = 200
+			w, primary := s.startWriter(cluster.WriterOptions{}), s.waitStable()
+			ctx, stop := context.WithTimeout(s.ctx, 4*s.Options.TTL)
+			var served atomic.Int64
+			var running sync.WaitGroup
+			dialer := net.Dialer{LocalAddr: &net.TCPAddr{IP: net.IPv4(127, 255, 0, 9)}}
+			for range clients {
+				running.Go(func() {
+					for attempt := 0; attempt < 100 && ctx.Err() == nil; attempt++ {
+						conn, err := dialer.DialContext(ctx, "tcp", primary.API())
+						if err != nil {
+							return
+						}
+						keep := context.AfterFunc(ctx, func() { _ = conn.Close() })
+						if attack.run(conn) {
+							served.Add(1)
+						}
+						keep()
+						_ = conn.Close()
+					}
+				})
+			}
+			defer running.Wait()
+			defer stop()
+			s.checkUndisturbed(w, primary, cluster.Mono(), s.Options.TTL*3/2)
+			stop()
+			if running.Wait(); served.Load() < clients/10 {
+				s.Errorf("only %d clients were served, so there was no flood", served.Load())
+			}
+		})
+	}
+}
+
+// falseChain returns a certificate with 100 possible issuers, each of which costs the server a signature check.
+func falseChain(t *testing.T) *tls.Certificate {
+	t.Helper()
+	key := func(curve elliptic.Curve) *ecdsa.PrivateKey {
+		k, err := ecdsa.GenerateKey(curve, rand.Reader)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return k
+	}
+	own, signer, other := key(elliptic.P256()), key(elliptic.P521()), key(elliptic.P521())
+	issuer := &x509.Certificate{
+		Subject: pkix.Name{CommonName: "issuer"}, IsCA: true, BasicConstraintsValid: true, NotAfter: time.Now().Add(time.Hour),
+	}
+	chain := &tls.Certificate{PrivateKey: own}
+	for i := range int64(101) {
+		template, public, private := issuer, &other.PublicKey, other
+		if i == 0 {
+			template = &x509.Certificate{Subject: pkix.Name{CommonName: "client"}, NotAfter: issuer.NotAfter}
+			public, private = &own.PublicKey, signer
+		}
+		template.SerialNumber = big.NewInt(i + 1)
+		der, err := x509.CreateCertificate(rand.Reader, template, issuer, public, private)
+		if err != nil {
+			t.Fatal(err)
+		}
+		chain.Certificate = append(chain.Certificate, der)
+	}
+	return chain
+}

@@ -14,6 +14,7 @@ import (
 	"io"
 	"math/big"
 	"net"
+	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -24,23 +25,29 @@ import (
 
 // Without admission control, each of these floods made the primary lose its lease. The test runs alone, because it keeps
 // a core busy.
-func TestFlood_RESTPortDoesNotDelayTheLease(t *testing.T) {
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TLS: true, TTL: 10 * time.Second})
+func TestFlood_DoesNotDelayTheLease(t *testing.T) {
+	s := newScenario(t, cluster.Options{
+		Names: []string{"a", "b"}, TLS: true, TTL: 10 * time.Second,
+		Etcd: cluster.EtcdEmbedded,
+	})
 	chain := falseChain(t)
+	handshake := func(conn net.Conn) bool {
+		client := tls.Client(conn, &tls.Config{
+			InsecureSkipVerify:   true,
+			GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return chain, nil },
+		})
+		_, err := client.Read(make([]byte, 1)) // the alert that ends the verification
+		return err != nil && client.ConnectionState().HandshakeComplete
+	}
+	api, etcd := s.waitStable().API(), s.Etcd.Members[0]
 	for _, attack := range []struct {
-		name string
+		name, address string
 		// run keeps conn busy, and returns whether the server has done work for it.
 		run func(conn net.Conn) bool
 	}{
-		{"handshakes with false issuers", func(conn net.Conn) bool {
-			client := tls.Client(conn, &tls.Config{
-				InsecureSkipVerify:   true,
-				GetClientCertificate: func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return chain, nil },
-			})
-			_, err := client.Read(make([]byte, 1)) // the alert that ends the verification
-			return err != nil && client.ConnectionState().HandshakeComplete
-		}},
-		{"pipelined requests", func(conn net.Conn) bool {
+		{"handshakes with false issuers", api, handshake},
+		{"the same at etcd's client port", net.JoinHostPort(etcd.Address, strconv.Itoa(etcd.Client)), handshake},
+		{"pipelined requests", api, func(conn net.Conn) bool {
 			go func() {
 				batch := bytes.Repeat([]byte("GET /pgha/why HTTP/1.1\r\nHost: x\r\n\r\n"), 500)
 				for err := error(nil); err == nil; {
@@ -61,7 +68,7 @@ func TestFlood_RESTPortDoesNotDelayTheLease(t *testing.T) {
 			for range clients {
 				running.Go(func() {
 					for attempt := 0; attempt < 100 && ctx.Err() == nil; attempt++ {
-						conn, err := dialer.DialContext(ctx, "tcp", primary.API())
+						conn, err := dialer.DialContext(ctx, "tcp", attack.address)
 						if err != nil {
 							return
 						}

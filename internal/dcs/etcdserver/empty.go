@@ -238,11 +238,18 @@ func (c *Config) serveEmpty() (*grpc.Server, error) {
 	})}
 	if c.Identity.Required() {
 		options = append(options, grpc.Creds(credentials.NewTLS(&tls.Config{
-			MinVersion:         tls.VersionTLS12,
-			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return c.Identity.ServerConfig(), nil },
+			MinVersion: tls.VersionTLS12,
+			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) {
+				config := c.Identity.ServerConfig()
+				config.ClientAuth = tls.RequireAndVerifyClientCert
+				return config, nil
+			},
 		})))
 	}
 	s := grpc.NewServer(options...)
+	if c.Identity.Required() { // its connections are short, so they need not be released
+		l = &handshakeLimiter{Listener: l, timeout: handshakeTimeout, log: zap.NewNop()}
+	}
 	go func() { _ = s.Serve(l) }() // until it is stopped
 	return s, nil
 }

@@ -119,7 +119,7 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 		grpc.ChainStreamInterceptor(endingWith(streams)),
 		grpc.ChainUnaryInterceptor(recoverOnStop(&server)),
 	}
-	e, closePeerPort, err := startEtcd(settings, log.Named("etcd"))
+	e, stop, err := startEtcd(settings, log.Named("etcd"))
 	if err != nil {
 		err = fmt.Errorf("could not start: %w", err)
 		if !existing && len(c.others()) > 0 { // a concurrent join may have changed the member list
@@ -127,26 +127,25 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 		}
 		return err
 	}
-	defer closePeerPort()
 	server.Store(e)
 	m := &Member{cfg: &c, etcd: e, log: log.Named("etcd"), endStreams: endStreams, peerScheme: *peerScheme, trustedCA: trustedCA}
-	defer m.close()
+	defer stop()
+	defer m.prepareStop()
 	if err = m.serve(ctx); errors.Is(err, errRestart) {
 		*peerScheme = m.recordedPeerScheme()
 	}
 	return err
 }
 
-// close stops the member. It ends open watches first, because a graceful stop would wait seconds for them. A server
+// prepareStop ends open watches, because a graceful stop would wait seconds for them. A server
 // that never became ready must be stopped before its listeners, which would otherwise wait for it indefinitely.
-func (m *Member) close() {
+func (m *Member) prepareStop() {
 	m.endStreams()
 	select {
 	case <-m.etcd.Server.ReadyNotify():
 	default:
 		m.etcd.Server.HardStop()
 	}
-	m.etcd.Close()
 }
 
 // endingWith makes every stream end with a context.

@@ -38,7 +38,7 @@ func IsOrphan(t Target, major int) bool {
 		if t.WAL {
 			return !isWALEntry(e.Name()) || e.Name() == "lost+found"
 		}
-		return !strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", major))
+		return !strings.HasPrefix(e.Name(), fmt.Sprintf("PG_%d_", major)) && e.Name() != "lost+found"
 	}) && !linkedByRunningServer(t.Path)
 }
 
@@ -53,6 +53,10 @@ func linkedByRunningServer(dir string) bool {
 	for _, process := range processes {
 		links, _ := linkPaths(filepath.Join(process, "cwd")) // most processes have none
 		for _, link := range links {
+			// The same path can be another directory in a container or a unit with its own mounts.
+			if target, _ := os.Readlink(link); filepath.IsAbs(target) {
+				link = filepath.Join(process, "root", target)
+			}
 			if st, err := os.Stat(link); err == nil && os.SameFile(st, want) {
 				return true
 			}
@@ -71,6 +75,13 @@ func (d *Dir) PreserveOrphan(ctx context.Context, t Target, system uint64) error
 	}
 	from, err := filepath.EvalSymlinks(t.Path)
 	if err != nil {
+		return err
+	}
+	// pg_basebackup refuses a tablespace with this directory, which is empty unless fsck has recovered files.
+	if err := os.Remove(filepath.Join(from, "lost+found")); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if entries, err := os.ReadDir(from); len(entries) == 0 {
 		return err
 	}
 	stamp := time.Now().UTC().Format(TimestampLayout)

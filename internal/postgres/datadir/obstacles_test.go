@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -45,6 +46,7 @@ func TestIsOrphan_OnlyFilesOfThisVersion(t *testing.T) {
 		wal, want bool
 	}{
 		{[]string{"PG_15_1/5/7"}, false, true},
+		{[]string{"PG_15_1/5/7", "lost+found/"}, false, true},
 		{[]string{"PG_15_1/5/7", "PG_14_1/5/7"}, false, false},
 		{[]string{"archive_status/", "00000002.history"}, true, true},
 		{[]string{"archive_status/", "notes"}, true, false},
@@ -53,6 +55,29 @@ func TestIsOrphan_OnlyFilesOfThisVersion(t *testing.T) {
 		pgtest.MakeFiles(t, dir, c.files...)
 		if got := IsOrphan(Target{Path: dir, WAL: c.wal}, 15); got != c.want {
 			t.Errorf("%q: got %t", c.files, got)
+		}
+	}
+}
+
+// Containers and systemd units can each have their own directory at the same path.
+func TestIsOrphan_ResolvesLinksAsTheirServerDoes(t *testing.T) {
+	for setup, want := range map[string]bool{"true": false, "mount -t tmpfs tmpfs $0": true} {
+		data, space := pgtest.Dir(t), pgtest.Dir(t)
+		pgtest.MakeFiles(t, space, "PG_15_1/5/7")
+		pgtest.MakeFiles(t, data, "pg_tblspc/")
+		server := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-c",
+			setup+" && ln -s $0 pg_tblspc/1 && exec sleep 600", space)
+		server.Dir = data
+		if err := server.Start(); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = server.Wait() })
+		pgtest.Wait(t, "the link", func() (bool, string) {
+			_, err := os.Lstat(filepath.Join(data, "pg_tblspc", "1"))
+			return err == nil, fmt.Sprint(err)
+		})
+		if got := IsOrphan(Target{Path: space}, 15); got != want {
+			t.Errorf("after %q: got %t", setup, got)
 		}
 	}
 }

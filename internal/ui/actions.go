@@ -31,6 +31,7 @@ func (h *Handler) getActions(w http.ResponseWriter, r *http.Request) {
 	}
 	state := f.View.Source
 	v := actionsView{Stale: staleNotice(f), Jobs: h.jobs.list(), Pause: planPause(state, !state.Config.Pause)}
+	_, signedIn := h.session(r)
 	var candidates []cluster.Member
 	for _, m := range state.Members {
 		v.Restarts = append(v.Restarts, planRestart(state, m))
@@ -44,11 +45,14 @@ func (h *Handler) getActions(w http.ResponseWriter, r *http.Request) {
 		v.Switchovers = make([]plan, len(candidates))
 		var wg sync.WaitGroup
 		for i, m := range candidates {
-			wg.Add(1)
-			spawn(h.opts.Log, func() {
-				defer wg.Done()
-				v.Switchovers[i] = planMove(state, m, false).checked(r.Context(), h.admin, state)
-			})
+			// The checks use the member's credentials, also at the poolers.
+			if v.Switchovers[i] = planMove(state, m, false); signedIn {
+				wg.Add(1)
+				spawn(h.opts.Log, func() {
+					defer wg.Done()
+					v.Switchovers[i] = v.Switchovers[i].checked(r.Context(), h.admin, state)
+				})
+			}
 		}
 		wg.Wait()
 	}

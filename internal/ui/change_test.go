@@ -165,7 +165,13 @@ func TestAction_NeedsTheMemberName(t *testing.T) {
 	eventually(t, "the restart to fail, because b has no agent", func() bool { return s.jobs.list()[0].Tone == toneCritical })
 	s.wantLog("web UI action started", "pghactl restart orders b")
 	s.wantLog("web UI action failed", "pghactl restart orders b")
-	s.want(s.do(v, Path+"/actions", nil), http.StatusOK, "has not published an API address")
+	const verdict = `<span class="badge`
+	page := s.do(v, Path+"/actions", nil)
+	s.want(page, http.StatusOK, "has not published an API address")
+	if public := s.do(visitor{}, Path+"/actions", nil); strings.Count(public.body, verdict) >= strings.Count(page.body, verdict) ||
+		!strings.Contains(public.body, `<div class="field"><code`) {
+		t.Error("the pre-flight checks ran without a session")
+	}
 }
 
 func TestAction_Refused(t *testing.T) {

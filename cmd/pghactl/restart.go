@@ -66,6 +66,7 @@ prints the command that resumes. Use --upgraded after installing a new minor ver
 	addForceFlag(cmd, &opt.force)
 	addWaitFlags(cmd, &opt.Wait, &opt.WaitTimeout, "the leader accepts writes and each standby is streaming",
 		5*time.Minute)
+	cmd.Flags().Lookup("wait-timeout").Usage = "time limit; with --rolling, for lack of progress"
 	return cmd
 }
 

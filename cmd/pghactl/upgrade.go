@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"time"
 
@@ -66,6 +67,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		return err
 	}
 	method := major.Method(opt.method)
+	var shown []major.Finding
 	if opt.check || !opt.force { // the upgrade repeats the check
 		started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to, Method: method, Check: true})
 		if err != nil {
@@ -83,6 +85,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		if err := a.confirmAction(c, false, summary, "Continue?"); err != nil {
 			return err
 		}
+		shown = r.Findings
 	}
 	started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to, Method: method})
 	if err != nil {
@@ -99,7 +102,9 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 	if r.OutageSeconds > 0 {
 		outage = fmt.Sprintf("; writes stopped for %s", roundDuration(time.Duration(r.OutageSeconds*float64(time.Second))))
 	}
-	return a.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(r))
+	news := r
+	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f major.Finding) bool { return slices.Contains(shown, f) })
+	return a.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(news))
 }
 
 func (a *app) printUpgradeCheck(scope string, r major.Result) error {
@@ -115,10 +120,19 @@ func (a *app) printUpgradeCheck(scope string, r major.Result) error {
 	return err
 }
 
-// upgradeFindings formats the findings, each on new lines.
+// upgradeFindings formats the findings, each on new lines. One that several members share is printed once.
 func upgradeFindings(r major.Result) string {
-	var b strings.Builder
+	var merged []major.Finding
 	for _, f := range r.Findings {
+		i := slices.IndexFunc(merged, func(m major.Finding) bool { return m.Message == f.Message && m.Member != "" })
+		if i >= 0 && f.Member != "" {
+			merged[i].Member += ", " + f.Member
+		} else {
+			merged = append(merged, f)
+		}
+	}
+	var b strings.Builder
+	for _, f := range merged {
 		level, where := "warning", ""
 		if f.Blocking {
 			level = "error"

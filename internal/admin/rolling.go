@@ -28,11 +28,21 @@ func (c *Client) InstalledVersion(ctx context.Context, m cluster.Member) (int, e
 	return doc.Version, nil
 }
 
+// quietWait is how long WaitCaughtUp waits before it reports progress.
+const quietWait = 5 * time.Second
+
 // WaitCaughtUp waits until a standby streams and has received the WAL that the leader has at the time of the call. With
 // replayed, it must also have replayed that WAL. The timeout applies only while the standby makes no progress.
 func (c *Client) WaitCaughtUp(ctx context.Context, name string, replayed bool, timeout time.Duration) error {
 	var target, reached election.LSN
+	began := c.opts.Now()
+	defer c.opts.Progress(Event{Kind: EventStepFinished})
 	return c.waitAdvancing(ctx, timeout, func() (status string, advanced, done bool, err error) {
+		defer func() {
+			if status != "" && !done && c.opts.Now().Sub(began) > quietWait {
+				c.opts.Progress(Event{Kind: EventProgress, Message: "member " + name + ": " + status})
+			}
+		}()
 		state, err := c.Load(ctx)
 		if err != nil {
 			return "", false, false, err

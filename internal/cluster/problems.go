@@ -173,10 +173,10 @@ func (f *finder) inMember(m Member) {
 	if m.PendingRestart {
 		reasons := ""
 		if len(m.PendingReason) > 0 {
-			reasons = ": " + PendingReasons(m.PendingReason, 0, ", ")
+			reasons = ": " + strings.ReplaceAll(PendingReasons(m.PendingReason, 0, ", "), ": ->", `: ""->`)
 		}
 		f.add(m.Name, problem.New(problem.PendingRestart, "needs a restart for changed settings%s", reasons).
-			WithRemedy("pghactl restart %s %s --pending", f.Scope, m.Name))
+			WithRemedy("pghactl restart %s --rolling --pending", f.Scope))
 	}
 }
 

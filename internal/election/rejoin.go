@@ -328,7 +328,7 @@ func notStreaming(v *View) Plan {
 		reason = "the standby is not streaming from " + v.Local.Upstream
 	}
 	p := waits(reason,
-		"an established replication connection").wake(time.Second)
+		"a replication connection, which PostgreSQL opens when it has replayed its local WAL").wake(time.Second)
 	if r := v.Result(JobCompare); r.Err != "" {
 		p.Reason += ": " + r.Err
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"syscall"
@@ -92,7 +93,8 @@ func (l *Local) readCatalog(ctx context.Context) (c catalog, err error) {
 		coalesce(nullif(current_setting('archive_library', true), ''), current_setting('archive_command')),
 		EXISTS (SELECT FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' AND modification < now() - interval '1 min'),
 		ARRAY(SELECT gid FROM pg_prepared_xacts ORDER BY 1 LIMIT 5),
-		ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE NOT temporary ORDER BY 1),
+		ARRAY(SELECT slot_name::text FROM pg_replication_slots WHERE NOT temporary -- pg_upgrade keeps newer logical slots
+			AND (slot_type <> 'logical' OR current_setting('server_version_num')::int < 170000) ORDER BY 1),
 		ARRAY(` + databasesQuery + `)::text[]
 		FROM pg_database WHERE datname = 'template0'`
 	var databases []string
@@ -145,7 +147,7 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 	if err := w.withServer(ctx, p.To, func() error {
 		return w.session(ctx, "template1", func(conn *pgx.Conn) error { return found.checkExtensions(ctx, conn, c, major) })
 	}); err != nil {
-		found.block("remove the setting, or install the library for the new version", "%v", err)
+		found.blockOnStart(err, major)
 	}
 	if c.archives && strings.Contains(c.archiveCommand, "pgbackrest") {
 		if err := w.checkPgBackRest(ctx); err != nil {
@@ -153,6 +155,17 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 		}
 	}
 	return p, c, found
+}
+
+// blockOnStart reports why the new version did not start with this member's settings.
+func (f *findings) blockOnStart(err error, major int) {
+	m := regexp.MustCompile(`unrecognized configuration parameter "(\w+)"`).FindStringSubmatch(err.Error())
+	if m == nil {
+		f.block("remove the setting, or install the library for the new version", "%v", err)
+		return
+	}
+	f.block("run pghactl edit-config -p "+m[1]+"=null, or remove it from the members' files",
+		"PostgreSQL %d has no parameter %s", major, m[1])
 }
 
 // checkLayout checks the files and programs. It applies to standbys too, because any member may become the leader.
@@ -230,8 +243,8 @@ func (f *findings) checkPrimary(c catalog, keptSlots []string, managed bool) {
 		f.block("run COMMIT PREPARED or ROLLBACK PREPARED", "there are prepared transactions: %q", c.prepared)
 	}
 	if lost := slices.DeleteFunc(c.slots, func(s string) bool { return slices.Contains(keptSlots, s) }); len(lost) > 0 {
-		f.warn("let their consumers catch up, and set them up again afterwards",
-			"replication slots lose their position, except logical slots from version 17 on: %s", strings.Join(lost, ", "))
+		f.warn("create them again after the upgrade; what their consumers have not read before it is lost",
+			"the upgrade does not keep these replication slots: %s", strings.Join(lost, ", "))
 	}
 	if !c.archives {
 		return

@@ -147,7 +147,11 @@ func (u *Upgrader) run(ctx context.Context, env feature.Env, run *feature.Execut
 			err = u.await(ctx, run, saved.ID)
 		}
 	} else {
-		run.Report(feature.Progress{Message: "checking all members"})
+		step := "checking all members a last time"
+		if params.Check {
+			step = "checking all members"
+		}
+		run.Report(feature.Progress{Message: step})
 		if saved.Result, err = u.check(ctx, params.To, cmp.Or(params.Method, Link)); err != nil || params.Check {
 			return saved.Result, err
 		}
@@ -273,7 +277,7 @@ func (u *Upgrader) finish(ctx context.Context, env feature.Env, run *feature.Exe
 	if err := u.Backups.ContinueAfterUpgrade(ctx); err != nil {
 		found.warn("run pgbackrest stanza-upgrade on the primary", "could not continue the backup repository: %v", err)
 	}
-	run.Report(feature.Progress{Message: "analyzing"})
+	run.Report(feature.Progress{Message: "collecting planner statistics"})
 	if err := u.Local.analyze(ctx, r.To); err != nil {
 		found.warn("run vacuumdb --all --analyze-in-stages", "could not collect planner statistics: %v", err)
 	}
@@ -287,7 +291,7 @@ func (u *Upgrader) finish(ctx context.Context, env feature.Env, run *feature.Exe
 		}
 		standbys := int64(len(c.Members) - 1)
 		run.Report(feature.Progress{
-			Message: "cloning the standbys", Done: standbys - int64(len(waiting)), Total: standbys, Unit: "standbys",
+			Message: "cloning the new version", Done: standbys - int64(len(waiting)), Total: standbys, Unit: "standbys",
 		})
 		if !sleep(ctx, 5*pollInterval) {
 			break

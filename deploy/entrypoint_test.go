@@ -35,7 +35,12 @@ func runEntrypointWith(t *testing.T, args []string, environment ...string) (stdo
 	t.Helper()
 	bin := t.TempDir()
 	stub(t, bin, "pg_isready", "exit 0\n")
-	stub(t, bin, "pgha-agent", `if [ "$1" = tls ]; then echo "slow-hash-of-$(cat)-in-$5-with-enough-characters"; else echo "args=$*"; env; fi`+"\n")
+	stub(t, bin, "pgha-agent", `case $* in
+'tls secret') echo "random-secret-$$" ;;
+tls*) password=$(cat); [ "$password" != weak ] || echo 'warning: too weak' >&2; echo "slow-hash-of-$password-in-$5-with-enough-characters" ;;
+*) echo "args=$*"; env ;;
+esac
+`)
 	stub(t, bin, "id", `echo "${ID:-999}"`+"\n")
 	stub(t, bin, "setpriv", `echo "setpriv $*"`+"\n")
 	stub(t, bin, "hostname", `echo "${HOST:-box}"`+"\n")

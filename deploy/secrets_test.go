@@ -41,6 +41,26 @@ func TestEntrypoint_DerivesDistinctSecretsWithTheSlowFunction(t *testing.T) {
 	}
 }
 
+// Anybody who connects could test guesses of the password against a certificate that is derived from it.
+func TestEntrypoint_DerivesNoCAFromWeakPassword(t *testing.T) {
+	data := "PGDATA=" + filepath.Join(t.TempDir(), "pgdata")
+	first, _ := startImage(t, data, "POSTGRES_PASSWORD=weak")
+	again, _ := startImage(t, data, "POSTGRES_PASSWORD=weak", "PGHA_JOIN=b,c")
+	if got := first["PGHA_CLUSTER_SECRET"]; !strings.HasPrefix(got, "random-") || again["PGHA_CLUSTER_SECRET"] != got {
+		t.Errorf("the cluster secret is %q, and then %q", got, again["PGHA_CLUSTER_SECRET"])
+	}
+	for _, others := range []string{"PGHA_JOIN=a", "PATRONI_ETCD3_HOSTS=e:2379"} {
+		_, stderr, status := runEntrypointWith(t, []string{"docker/pgha.yml"}, "POSTGRES_PASSWORD=weak", others)
+		if status == 0 || !strings.Contains(stderr, "set PGHA_CLUSTER_SECRET on all members") {
+			t.Errorf("%s: exit status %d: %s", others, status, stderr)
+		}
+	}
+	joined, _ := startImage(t, "POSTGRES_PASSWORD=weak", "PGHA_JOIN=a", "PGHA_CLUSTER_SECRET="+first["PGHA_CLUSTER_SECRET"])
+	if name := "PATRONI_REPLICATION_PASSWORD"; joined[name] != first[name] {
+		t.Errorf("a member that joins with the secret has another %s", name)
+	}
+}
+
 // Members whose secrets followed a new password would form two groups that reject each other.
 func TestEntrypoint_KeepsSecretsOnceThereIsData(t *testing.T) {
 	data := filepath.Join(t.TempDir(), "pgdata")

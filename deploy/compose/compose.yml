@@ -1,12 +1,12 @@
 # Three PostgreSQL members, three etcd members and HAProxy on one machine, for evaluation and as a template.
 #
-#     export POSTGRES_PASSWORD=…
+#     export POSTGRES_PASSWORD=$(openssl rand -hex 24)
 #     docker compose -f deploy/compose/compose.yml up --build --detach
 #     docker compose -f deploy/compose/compose.yml exec a pghactl list
 #     psql -h 127.0.0.1 -p 5000 -U postgres app        # 5001: replicas, 7000: HAProxy statistics
 #
-# The cluster secret for TLS and the other passwords are derived from this password, so make it long and random. To choose
-# them yourself, also export CLUSTER_SECRET, REPLICATION_PASSWORD or RESTAPI_PASSWORD.
+# The cluster secret for TLS and the other passwords are derived from this password, so it needs 24 random characters. To
+# choose them yourself, also export CLUSTER_SECRET, REPLICATION_PASSWORD or RESTAPI_PASSWORD.
 #
 # For backups, also export BACKUP=/backups, which is a volume that the members share, or any other value of pgha.backup.
 #

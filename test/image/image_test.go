@@ -55,9 +55,6 @@ func TestImage_SingleCommandStartsServer(t *testing.T) {
 	if !strings.Contains(text, " postgresql: database system is ready to accept connections") {
 		t.Error("PostgreSQL's messages are not in the log")
 	}
-	if !strings.Contains(text, "WARNING: entrypoint: the cluster secret is derived from a password of fewer than") {
-		t.Error("the log has no warning about the short password")
-	}
 	for line := range strings.Lines(text) {
 		if !entry.MatchString(line) {
 			t.Errorf("unexpected log format: %q", line)
@@ -70,6 +67,23 @@ func TestImage_SingleCommandStartsServer(t *testing.T) {
 	}
 	if out := podman(t, "exec", a, "id"); !strings.HasPrefix(out, "uid=999(postgres) gid=999(postgres)") {
 		t.Errorf("id: %s", out)
+	}
+}
+
+// A certificate that was derived from a weak password would let any client guess that password offline.
+func TestImage_WeakPasswordYieldsRandomCA(t *testing.T) {
+	t.Parallel()
+	var authorities []string
+	for _, name := range []string{"a", "b"} {
+		c := start(t, name, "-e", "POSTGRES_PASSWORD=postgres", "pgha")
+		until(t, "the log names the secret for further members", func() (bool, string) {
+			text := logs(t.Context(), c)
+			return strings.Contains(text, "set PGHA_CLUSTER_SECRET to the content of"), tail(text, 5)
+		})
+		authorities = append(authorities, podman(t, "exec", c, "cat", "/var/lib/postgresql/data/pgdata.pgha/tls/ca.crt"))
+	}
+	if authorities[0] == authorities[1] {
+		t.Error("two containers with the same weak password have the same CA")
 	}
 }
 

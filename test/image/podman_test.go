@@ -18,7 +18,7 @@ import (
 	"time"
 )
 
-const password = "it's a \\secret"
+const password = "it's a \\secret of more than 24 characters"
 
 // prefix starts the name of every container, volume and network that these tests create.
 const prefix = "pgha-image-"

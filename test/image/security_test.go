@@ -17,7 +17,7 @@ func checkClosedToStrangers(t *testing.T, network, a string) {
 		t.Errorf("role, superuser and TLS of replication: %q %v", out, err)
 	}
 
-	stranger := start(t, "stranger", "--network", network, "-e", "POSTGRES_PASSWORD=guess", "-e", "PGHA_JOIN=a", "pgha")
+	stranger := start(t, "stranger", "--network", network, "-e", "POSTGRES_PASSWORD=a-wrong-guess-of-enough-characters", "-e", "PGHA_JOIN=a", "pgha")
 	run := func(script string) string {
 		out, _ := try(t.Context(), "podman", "exec", "-e", "P="+password, stranger, "bash", "-c", "{ "+script+"; } 2>&1")
 		return out

@@ -158,20 +158,8 @@ func (c *converter) pgoUsers(users, initSQL field, schemas bool) {
 	c.values.set("roleSecrets.name", c.Release+"-pguser-{role}")
 	var first values
 	addDatabases := func(role values, names []any) {
-		role.set("databases", names)
-		for _, item := range names {
-			if name, _ := item.(string); name != "postgres" {
-				database := c.addDatabase(name)
-				if first == nil {
-					first = database
-				}
-				if !schemas && database["owner"] == nil {
-					database.set("owner", role["name"])
-				}
-				if schemas || database["owner"] != role["name"] {
-					role["schema"] = true
-				}
-			}
+		if added := c.pgoDatabases(role, names, schemas); first == nil && len(added) > 0 {
+			first = added[0]
 		}
 	}
 	if !users.present() { // the operator's default
@@ -208,6 +196,25 @@ func (c *converter) pgoUsers(users, initSQL field, schemas bool) {
 		initSQL.note(Action, "the file %s of the ConfigMap now runs in the database %s, in one transaction; remove psql commands such as \\c",
 			first["init_sql"], first["name"])
 	}
+}
+
+// pgoDatabases gives a role its databases, and returns their entries.
+func (c *converter) pgoDatabases(role values, names []any, schemas bool) (added []values) {
+	role.set("databases", names)
+	for _, item := range names {
+		name, _ := item.(string)
+		if name == "postgres" {
+			continue
+		}
+		database := c.addDatabase(name)
+		if added = append(added, database); !schemas && database["owner"] == nil {
+			database.set("owner", role["name"])
+		}
+		if schemas || database["owner"] != role["name"] {
+			role["schema"] = true
+		}
+	}
+	return added
 }
 
 func (c *converter) pgoPooler(f field) {

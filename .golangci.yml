@@ -170,7 +170,7 @@ linters:
             - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters must not import each other"}
         etcd-in-one-place:
           list-mode: lax
-          files: ["**/*.go", "!**/internal/dcs/etcd/*.go", "!**/internal/dcs/etcdserver/*.go", "!**/test/**", "!$test"]
+          files: ["**/*.go", "!**/internal/dcs/etcd/**", "!**/internal/dcs/etcdserver/*.go", "!**/test/**", "!$test"]
           deny:
             - {pkg: go.etcd.io/etcd, desc: "only internal/dcs/etcd and etcdserver may import etcd"}
         one-yaml:

@@ -57,14 +57,18 @@ func TestAgentUnit_LeavesPostgresRunning(t *testing.T) {
 	}
 }
 
-func TestUnits_RunAsPostgres(t *testing.T) {
+func TestUnits_RunWithoutPrivileges(t *testing.T) {
 	for unit, capabilities := range map[string]string{
 		"pgha-agent.service":  "CAP_NET_ADMIN CAP_SYS_NICE CAP_IPC_LOCK CAP_SYS_RESOURCE",
 		"pgha-etcd.service":   "",
 		"pgha-pooler.service": "",
 	} {
 		settings := unitSettings(t, "systemd/"+unit)
-		for key, want := range map[string]string{"Service.User": "postgres", "Service.AmbientCapabilities": capabilities} {
+		user := "postgres"
+		if unit == "pgha-pooler.service" { // as postgres it could read the cluster secret through /proc
+			user = "pgha-pooler"
+		}
+		for key, want := range map[string]string{"Service.User": user, "Service.AmbientCapabilities": capabilities} {
 			if got := strings.Join(settings[key], " "); got != want {
 				t.Errorf("%s: %s = %q, want %q", unit, key, got, want)
 			}

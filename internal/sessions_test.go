@@ -8,11 +8,14 @@ import (
 	"testing"
 )
 
-// postgres.Connect pins search_path. Without that, a user's function could run with the superuser's privileges.
+// postgres.Open protects the login, and postgres.Connect also pins search_path. Without that, a user's function could
+// run with the superuser's privileges.
 func TestSource_OneFunctionOpensSessions(t *testing.T) {
-	opens := regexp.MustCompile(`^(pgx|pgconn)\.Connect(Config|WithOptions)?$|^pgxpool\.New|^(sql|stdlib)\.Open`)
+	opens := regexp.MustCompile(`^(pgx|pgconn)\.Connect(Config|WithOptions)?$|^pgxpool\.New|^(sql|stdlib)\.Open|^postgres\.Open$`)
 	allowed := map[string]bool{
 		"internal/postgres/session.go": false,
+		"internal/drill/writer.go":     false, // qualifies every name, because its session may be pooled
+		"internal/pooler/route.go":     false, // only logs in
 		"internal/pooler/console.go":   false, // PgBouncer's console runs no SQL
 		"cmd/pghactl/query.go":         false, // runs only the operator's SQL, as psql does
 	}

@@ -51,7 +51,7 @@ stage() {
     build "$native"
     mkdir -p "$1"/{bin,completions,examples,man,systemd}
     cp LICENSE README.md CHANGELOG.md "$1"
-    cp deploy/systemd/*.service "$1/systemd"
+    cp deploy/systemd/* "$1/systemd"
     cp deploy/examples/*.yml deploy/haproxy/haproxy.cfg deploy/haproxy/pgha.lua "$1/examples"
     mkdir "$1"/{prometheus,grafana}
     cp deploy/prometheus/{alerts.yml,prometheus.yml,exporter-queries.yml,monitor-role.sql,postgres-exporter.env} "$1/prometheus"

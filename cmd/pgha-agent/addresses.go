@@ -24,6 +24,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/logging"
+	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/versions"
 )
 
@@ -82,7 +83,7 @@ the consensus store is unavailable, the last known addresses remain in use.`,
 	}
 	cmd.Flags().StringVar(&scope, "scope", "", "with a URL: name of the cluster (required)")
 	cmd.Flags().StringVar(&caFile, "ca-file", "", "with an https URL: certificate of the cluster's CA (required)")
-	cmd.Flags().StringVar(&memberName, "member-name", "", "with your own certificates: pgha.tls.member_name")
+	cmd.Flags().StringVar(&memberName, "member-name", pki.DerivedMemberName, "with your own certificates: pgha.tls.member_name")
 	return cmd
 }
 
@@ -216,8 +217,7 @@ func (a *addressSyncer) outdated(ctx context.Context) (map[string]outdatedServer
 		a.version = ""
 		return nil, err
 	}
-	lines := strings.Split(strings.TrimSpace(state), "
-")
+	lines := strings.Split(strings.TrimSpace(state), "\n")
 	if len(lines) < 2 || !strings.HasPrefix(lines[1], "# ") {
 		return nil, fmt.Errorf("unexpected response to \"show servers state\": %q", state)
 	}

@@ -68,10 +68,11 @@ func (p *parts) addDeclaration(host *feature.Host, log *zap.Logger) {
 	busy, member := semaphore.NewWeighted(1), memberView{p.agent}
 	rotator := &passwords.Rotator{
 		Vault: p.vault, Secrets: secrets, Member: member, Log: log.Named("passwords"), Connect: p.connectWithRetry, Busy: busy,
+		Changed: p.poolers.RefreshLogin,
 	}
 	applier := &declaration.Applier{
 		Member: member, Log: log.Named("declaration"), Config: p.currentConfig, Snapshot: p.agent.StoreSnapshot,
-		Keeper: rotator.Keeper, Connect: p.connectWithRetry, Busy: busy,
+		Keeper: rotator.Keeper, Connect: p.connectWithRetry, Busy: busy, Changed: p.poolers.RefreshLogin,
 	}
 	host.AddService(p.vault.Service())
 	host.AddService(applier.Service())

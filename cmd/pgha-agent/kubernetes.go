@@ -207,8 +207,8 @@ func fillSecrets(ctx context.Context, cmd *cobra.Command, api *kube.Client, clus
 func completeClusterSecret(data map[string][]byte) (map[string][]byte, error) {
 	secret := cmp.Or(string(data["secret"]), pki.NewSecret())
 	identity, err := pki.Load(pki.Options{Secret: secret})
-	if err != nil || bytes.Equal(identity.CAPEM(), data["ca.crt"]) {
+	if err != nil || bytes.Equal(identity.BundlePEM(), data["ca.crt"]) {
 		return nil, err
 	}
-	return map[string][]byte{"secret": []byte(secret), "ca.crt": identity.CAPEM()}, nil
+	return map[string][]byte{"secret": []byte(secret), "ca.crt": identity.BundlePEM()}, nil
 }

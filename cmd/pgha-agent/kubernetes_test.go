@@ -17,7 +17,7 @@ func TestCompleteClusterSecret_KeepsTheCAInStep(t *testing.T) {
 	}
 	data["secret"] = append(data["secret"], " "+pki.NewSecret()...)
 	rotated, err := completeClusterSecret(data)
-	if err != nil || !bytes.Equal(rotated["secret"], data["secret"]) || bytes.Count(rotated["ca.crt"], []byte("BEGIN")) != 2 {
+	if err != nil || !bytes.Equal(rotated["secret"], data["secret"]) || bytes.Count(rotated["ca.crt"], []byte("BEGIN")) != 4 { // members and poolers
 		t.Errorf("two secrets get %q, %v", rotated, err)
 	}
 }

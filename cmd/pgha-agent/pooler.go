@@ -31,7 +31,7 @@ func (p *parts) addPoolers(host *feature.Host, c *config.Config, log *zap.Logger
 	p.poolers = pooler.NewManager(pooler.Options{
 		Settings: func() config.Poolers { return p.agent.Settings().Config.Pgha.Poolers },
 		Connect:  p.connectExactly, Log: log,
-		Discover: discoverPoolers(c.Pgha.Kubernetes.Pooler),
+		Discover: discoverPoolers(c.Pgha.Kubernetes.Pooler), MemberCAFile: memberCAFile(c.Pgha.TLS),
 		RoleChange: func() (epoch uint64, planned bool) {
 			const recent = 30 * time.Second
 			records := rolechange.Decode(p.agent.StoreSnapshot())
@@ -151,13 +151,13 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 	}
 	log := logging.NewStderr(config.Log{})
 	defer logging.Flush(log)
+	path, _ := exec.LookPath(f.Program) // Run reports a missing program
+	f.Version = new(proc.VersionCache).Output(ctx, path, "--version")
 	supervisor, err := pooler.NewSupervisor(f.Config, log)
 	if err != nil {
 		return err
 	}
-	path, _ := exec.LookPath(f.Program) // Run reports a missing program
-	version := new(proc.VersionCache).Output(ctx, path, "--version")
-	if err := rejectOld(versions.Check(versions.Found{Program: versions.PgBouncer, Version: version}), logVersion(log)); err != nil {
+	if err := rejectOld(versions.Check(versions.Found{Program: versions.PgBouncer, Version: f.Version}), logVersion(log)); err != nil {
 		return err
 	}
 	setMaxProcs(false)

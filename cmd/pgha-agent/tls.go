@@ -81,9 +81,9 @@ func newTLSCommand() *cobra.Command {
 	cmd := &cobra.Command{Use: "tls", Short: "Create a cluster secret or a pooler's certificate, or print the CA certificate"}
 	cmd.AddCommand(newTLSSecretCommand(), newTLSIssueCommand(), &cobra.Command{
 		Use:   "ca [CONFIG.yml]",
-		Short: "Print the CA certificate with which clients verify PostgreSQL",
-		Long: `Prints the certificates of the CAs that pgha.tls trusts, in PEM format. They are not secret, and are
-the same on all members. The default configuration is ` + setup.DefaultOutput + `.`,
+		Short: "Print the CA certificates with which clients verify PostgreSQL and poolers",
+		Long: `Prints the CA certificates of the members and of the poolers, in PEM format. They are not secret, and
+are the same on all members. The default configuration is ` + setup.DefaultOutput + `.`,
 		Example: `  pgha-agent tls ca > ca.crt
   psql "host=db1 user=app sslmode=verify-full sslrootcert=ca.crt"`,
 		Args: cobra.MaximumNArgs(1),
@@ -99,15 +99,12 @@ the same on all members. The default configuration is ` + setup.DefaultOutput + 
 			} else if identity == nil {
 				return fmt.Errorf("pgha.tls is not set in %s\nhint: set pgha.tls.secret_file on all members", path)
 			}
-			_, err = cmd.OutOrStdout().Write(identity.CAPEM())
+			_, err = cmd.OutOrStdout().Write(identity.BundlePEM())
 			return err
 		},
 	})
 	return cmd
 }
-
-// minPasswordLength is the length below which --from-password prints a warning.
-const minPasswordLength = 16
 
 func newTLSSecretCommand() *cobra.Command {
 	var fromPassword bool
@@ -133,10 +130,9 @@ cluster, so every member gets the same result. It is only as strong as the passw
 				if password == "" {
 					return errors.New("--from-password: standard input is empty\nhint: pipe the password into this command")
 				}
-				if len(password) < minPasswordLength {
-					cmd.PrintErrf("warning: the cluster secret is derived from a password of fewer than %d characters, "+
-						"which anybody who can connect can guess offline; use a random one (openssl rand -hex 24)\n",
-						minPasswordLength)
+				if pki.Guessable(password) {
+					cmd.PrintErrf("warning: the password is too weak for a cluster secret, which needs %d random characters\n",
+						pki.MinSecretLength)
 				}
 				secret = pki.SecretFromPassword(password, cluster)
 			}

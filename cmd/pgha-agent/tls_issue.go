@@ -27,7 +27,8 @@ func newTLSIssueCommand() *cobra.Command {
 		Use:   "issue --hosts NAME,... --out DIR [CONFIG.yml]",
 		Short: "Issue a certificate for a connection pooler",
 		Long: `Writes tls.crt, tls.key and ca.crt into DIR, from the cluster secret. The certificate is valid for ten
-years, and only for a server. It grants no access to the cluster, so a pooler needs no cluster secret.
+years, and has a CA of its own, so it does not pass as a member's. ca.crt verifies PostgreSQL and
+the poolers.
 
 The secret is that of PGHA_CLUSTER_SECRET, PGHA_CLUSTER_SECRET_FILE or the configuration, which is
 ` + setup.DefaultOutput + ` by default.`,
@@ -80,7 +81,7 @@ func issueServerCertificate(t config.TLS, hosts []string, dir string) error {
 	}
 	if err = os.MkdirAll(dir, 0o700); err == nil {
 		write := func(name string, data []byte) error { return os.WriteFile(filepath.Join(dir, name), data, 0o600) }
-		err = errors.Join(write(issuedKey, key), write(issuedCert, cert), write(issuedCA, identity.CAPEM()))
+		err = errors.Join(write(issuedKey, key), write(issuedCert, cert), write(issuedCA, identity.BundlePEM()))
 	}
 	if err != nil {
 		return fmt.Errorf("could not write the certificate: %w\nhint: user %s must be able to write to %s", err, currentUser(), dir)

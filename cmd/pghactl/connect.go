@@ -41,6 +41,10 @@ func loadSettings(e *env, path string) (settings, error) {
 	if s.rest.Identity, err = cfg.Identity(); err != nil {
 		return s, fmt.Errorf("could not load the cluster certificate: %w", err)
 	}
+	ownTLS := e.getenv("PGSSLMODE")+e.getenv("PGSSLROOTCERT")+e.getenv("PGSSLCERT") != ""
+	if t := cfg.Pgha.TLS; t.Required() && t.ForPostgreSQL() && !ownTLS {
+		s.members = s.rest.Identity.ClientConfig()
+	}
 	if cfg.StoreUsesTLS() {
 		s.etcdIdentity = s.rest.Identity
 	}

@@ -2,12 +2,12 @@ package main
 
 import (
 	"cmp"
-	"context"
 	"errors"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/cluster"
 )
 
 func newDSNCmd(a *app) *cobra.Command {
@@ -23,7 +23,11 @@ func newDSNCmd(a *app) *cobra.Command {
 			if role != "" && member != "" {
 				return errRoleAndMember()
 			}
-			found, err := a.findEndpoints(cmd.Context(), firstArg(args), role, member)
+			c, err := a.load(cmd.Context(), firstArg(args))
+			if err != nil {
+				return err
+			}
+			found, err := findEndpoints(c, role, member)
 			if err != nil {
 				return err
 			}
@@ -45,11 +49,7 @@ type endpoint struct {
 
 // findEndpoints returns the addresses of the members that match --role or --member, by default the leader. It returns
 // an error if there is none.
-func (a *app) findEndpoints(ctx context.Context, clusterName, role, member string) ([]endpoint, error) {
-	c, err := a.load(ctx, clusterName)
-	if err != nil {
-		return nil, err
-	}
+func findEndpoints(c *cluster.State, role, member string) ([]endpoint, error) {
 	var names []string
 	if member != "" {
 		names = []string{member}

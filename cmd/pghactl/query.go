@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -10,11 +11,13 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 	"github.com/jackc/pgx/v5/pgtype"
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/safetext"
 )
 
@@ -26,8 +29,12 @@ type queryOptions struct {
 	watch                        watchOptions
 }
 
-// queryConnectTimeout limits the connection attempt to one member.
-const queryConnectTimeout = 5 * time.Second
+const (
+	// queryConnectTimeout limits the connection attempt to one member.
+	queryConnectTimeout = 5 * time.Second
+	// maxRowSize is PostgreSQL's own limit, in bytes.
+	maxRowSize = 1 << 30
+)
 
 func newQueryCmd(a *app) *cobra.Command {
 	var opt queryOptions
@@ -38,7 +45,10 @@ func newQueryCmd(a *app) *cobra.Command {
 
 As in psql, the credentials come from flags, PGUSER and PGPASSWORD, or the password file. If the
 connection fails, the exit status is 1. If the SQL fails, the error is printed as a row and the exit
-status is 0, as in patronictl.`,
+status is 0, as in patronictl.
+
+With pgha.tls, the member's certificate is verified, unless PGSSLMODE is set. The password is sent
+in clear text, as LDAP and PAM require, only with PGREQUIREAUTH=password.`,
 		Example: `  pghactl query -c 'SELECT pg_is_in_recovery()' -U postgres
   pghactl query -r replica -f report.sql --format json`,
 		Args: optionalCluster(),
@@ -162,13 +172,18 @@ func (a *app) readPassword() (string, error) {
 // query runs the SQL on the first matching member that accepts a connection, and returns the rows of the last
 // statement.
 func (a *app) query(ctx context.Context, name, password string, opt queryOptions) ([]column, [][]compatCell, error) {
-	endpoints, err := a.findEndpoints(ctx, name, opt.role, opt.member)
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	s.close()
+	endpoints, err := findEndpoints(c, opt.role, opt.member)
 	if err != nil {
 		return nil, nil, err
 	}
 	for _, e := range endpoints {
 		var conn *pgconn.PgConn
-		if conn, err = dialMember(ctx, e.Host, e.Port, password, opt); err != nil {
+		if conn, err = dialMember(ctx, e, s.settings.members, password, opt); err != nil {
 			err = fmt.Errorf("member %s: %w", e.Member, err)
 			continue
 		}
@@ -178,11 +193,13 @@ func (a *app) query(ctx context.Context, name, password string, opt queryOptions
 	return nil, nil, err
 }
 
-func dialMember(ctx context.Context, host, port, password string, opt queryOptions) (*pgconn.PgConn, error) {
+func dialMember(
+	ctx context.Context, e endpoint, members *tls.Config, password string, opt queryOptions,
+) (*pgconn.PgConn, error) {
 	quote := func(text string) string {
 		return "'" + strings.NewReplacer(`\`, `\\`, `'`, `\'`).Replace(text) + "'"
 	}
-	dsn := fmt.Sprintf("host=%s port=%s dbname=%s application_name=pghactl", quote(host), quote(port),
+	dsn := fmt.Sprintf("host=%s port=%s dbname=%s application_name=pghactl", quote(e.Host), quote(e.Port),
 		quote(opt.database))
 	if opt.user != "" {
 		dsn += " user=" + quote(opt.user)
@@ -190,12 +207,17 @@ func dialMember(ctx context.Context, host, port, password string, opt queryOptio
 	if password != "" {
 		dsn += " password=" + quote(password)
 	}
-	config, err := pgconn.ParseConfig(dsn)
+	config, err := pgx.ParseConfig(dsn)
 	if err != nil {
 		return nil, err
 	}
-	config.ConnectTimeout = queryConnectTimeout
-	return pgconn.ConnectConfig(ctx, config)
+	config.ConnectTimeout, config.MaxProtocolMessageBodyLen = queryConnectTimeout, maxRowSize
+	postgres.TrustMembers(&config.Config, members)
+	conn, err := postgres.Open(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	return conn.PgConn(), nil
 }
 
 func lastRows(ctx context.Context, conn *pgconn.PgConn, sql string) (cols []column, rows [][]compatCell, err error) {

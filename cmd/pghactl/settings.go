@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"crypto/tls"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -32,6 +33,8 @@ type settings struct {
 	etcd         config.Etcd3
 	etcdIdentity *pki.Identity  // nil unless etcd uses pgha.tls
 	rest         client.Options // rows C-119 to C-124
+	// members verifies the members' PostgreSQL. It is nil unless they use pgha.tls for it.
+	members *tls.Config
 }
 
 // basePath returns the prefix of the cluster's keys.

@@ -27,7 +27,7 @@ postgresql:
     - local all all trust
     - local replication all trust
     - hostssl all all all scram-sha-256
-    - hostssl replication all all scram-sha-256
+    - hostssl replication all all scram-sha-256 clientcert=verify-ca # only members
 
 bootstrap:
   dcs:

@@ -2,6 +2,10 @@
 # Runs after an installation or upgrade, for both dpkg and rpm. It never enables a unit or starts a stopped one.
 set -e
 
+if command -v systemd-sysusers >/dev/null; then
+    systemd-sysusers pgha.conf || echo 'pgha: could not create the user pgha-pooler, which only the pooler needs.' >&2
+fi
+
 [ -d /run/systemd/system ] || exit 0
 systemctl daemon-reload || true
 

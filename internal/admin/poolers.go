@@ -68,7 +68,7 @@ func withPoolerProblems(current []cluster.Problem, list []pooler.Status) []clust
 		return current
 	}
 	current = slices.DeleteFunc(current, func(p cluster.Problem) bool {
-		return p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry ||
+		return p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry || p.Code == problem.PoolerStalled ||
 			p.Code == problem.UnsupportedVersion && strings.HasPrefix(p.Summary, versions.PgBouncer)
 	})
 	for _, p := range pooler.Problems(list) {

@@ -72,6 +72,7 @@ func (c *Config) complete() {
 	c.Pgha.DeclaredID = c.Pgha.declaredID()
 	c.completePostgreSQL()
 	c.completeTLS()
+	c.completePoolers()
 	c.completeStore()
 	c.completeEmbeddedEtcd()
 	c.completeEtcd()

@@ -120,7 +120,7 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 	e.Parameters = m.parameters()
 	m.shared(&e)
 	m.derived(&e, local)
-	m.tls(&e, local.Pgha.TLS)
+	m.tls(&e, local)
 	m.recovery(&e, dyn.StandbyCluster)
 	m.backup(&e, local, dyn.Backup)
 	e.ReplicaMethods = m.replicaMethods(firstList(m.local.CreateReplicaMethods, m.dyn.CreateReplicaMethods))

@@ -10,6 +10,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/pgha/pgha/internal/pki"
 )
 
 const (
@@ -30,6 +32,9 @@ type Poolers struct {
 	User         string   `yaml:"user"`
 	Password     Secret   `yaml:"password"`
 	PasswordFile string   `yaml:"password_file"`
+	// SSLMode and CAFile verify the poolers. After loading, they hold the defaults from pgha.tls.
+	SSLMode string `yaml:"sslmode"`
+	CAFile  string `yaml:"ca_file"`
 	// Databases limits the pause to these of PgBouncer's databases. Empty means all.
 	Databases []string `yaml:"databases"`
 	// Route is the host:port at which the agent probes the route of poolers that pgha does not run.
@@ -71,9 +76,25 @@ func (p Poolers) ReadPassword() (string, error) {
 	return password, nil
 }
 
+// completePoolers makes the agent verify the poolers if it has a CA for them. An impostor could otherwise relay the
+// console login to PostgreSQL.
+func (c *Config) completePoolers() {
+	p, t := &c.Pgha.Poolers, c.Pgha.TLS
+	if !p.Enabled() {
+		return
+	}
+	if p.CAFile == "" && t.Required() && t.Dir != "" {
+		p.CAFile = filepath.Join(t.Dir, pki.BundleFileName)
+	}
+	if p.CAFile != "" {
+		p.SSLMode = cmp.Or(p.SSLMode, "verify-ca")
+	}
+}
+
 func poolerVariables() (list []variable) {
 	for _, key := range []string{
 		"addresses", "user", "password", "password_file", "databases", "route", "auth_query", "drain_timeout", "pause_timeout",
+		"sslmode", "ca_file",
 	} {
 		list = append(list, variable{"POOLERS_" + strings.ToUpper(key), "pgha.poolers." + key})
 	}
@@ -97,6 +118,13 @@ func (v *validator) poolers() {
 	}
 	if !regexp.MustCompile(`^\w{1,63}$`).MatchString(p.UserName()) {
 		v.wrong(path+"user", "expected letters, digits and underscores")
+	}
+	v.oneOf(path+"sslmode", cmp.Or(p.SSLMode, "prefer"), "prefer", "require", "verify-ca")
+	switch {
+	case p.CAFile != "" && !filepath.IsAbs(p.CAFile):
+		v.bad(path+"ca_file", p.CAFile, "expected an absolute path")
+	case p.Enabled() && p.SSLMode == "verify-ca" && p.CAFile == "":
+		v.missing(path+"ca_file", "the certificate of the CA that has issued the poolers' certificates")
 	}
 	switch {
 	case p.Password.IsSet() && p.PasswordFile != "":

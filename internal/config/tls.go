@@ -91,6 +91,29 @@ func (c *Config) completeTLS() {
 	if c.Pgha.TLS.Enabled() && c.Pgha.StateDir != "" {
 		c.Pgha.TLS.Dir = filepath.Join(c.Pgha.StateDir, "tls")
 	}
+	if !c.requiresMemberCertificates() {
+		return
+	}
+	file, roles := filepath.Join(c.Pgha.TLS.Dir, pki.MemberFileName), &c.PostgreSQL.Authentication
+	for _, role := range []*User{&roles.Superuser, &roles.Replication, &roles.Rewind} {
+		if role.SSLCert+role.SSLKey == "" {
+			role.SSLCert, role.SSLKey = file, file
+		}
+	}
+}
+
+// requiresMemberCertificates reports whether this file's pg_hba requires a certificate for replication, and the role has
+// no other than the member's. The server then accepts the members' certificates, and the members present them.
+func (c *Config) requiresMemberCertificates() bool {
+	t := c.Pgha.TLS
+	certificate := c.PostgreSQL.Authentication.Replication.SSLCert
+	if !t.ForPostgreSQL() || t.Dir == "" || certificate != "" && certificate != filepath.Join(t.Dir, pki.MemberFileName) {
+		return false
+	}
+	return slices.ContainsFunc(c.HBALines(), func(line string) bool {
+		fields := strings.Fields(line)
+		return len(fields) > 1 && fields[1] == "replication" && slices.Contains(fields, "clientcert=verify-ca")
+	})
 }
 
 // tlsParameters returns the PostgreSQL parameters that pgha.tls sets.
@@ -105,8 +128,11 @@ func tlsParameters(t TLS) map[string]string {
 const wantOwnPostgresTLS = "remove it, or set pgha.tls.postgresql to false to configure PostgreSQL's TLS yourself"
 
 // tls applies the parameters of pgha.tls. A conflict in the local file is an error of the validator.
-func (m *merger) tls(e *EffectivePostgres, t TLS) {
-	set := tlsParameters(t)
+func (m *merger) tls(e *EffectivePostgres, local *Config) {
+	set := tlsParameters(local.Pgha.TLS)
+	if _, ownCA := local.PostgreSQL.Parameters["ssl_ca_file"]; !ownCA && local.requiresMemberCertificates() {
+		set["ssl_ca_file"] = filepath.Join(local.Pgha.TLS.Dir, pki.CAFileName)
+	}
 	for _, name := range sortedKeys(set) {
 		if _, given := m.dyn.Parameters[name]; given && name != "ssl" {
 			m.warn("postgresql.parameters."+name, "ignored in /config, because pgha.tls sets it: "+wantOwnPostgresTLS)

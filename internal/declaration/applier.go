@@ -58,6 +58,8 @@ type Applier struct {
 	Keeper   func() passwords.Keeper
 	// Connect opens a superuser session in a local database, by default the agent's.
 	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	// Changed is called after the password of a role was set in PostgreSQL.
+	Changed func(ctx context.Context, role, password string)
 	// Busy has the size 1, and is held by everything that changes roles.
 	Busy *semaphore.Weighted
 }
@@ -73,7 +75,7 @@ func (a *Applier) run(ctx context.Context, d *config.Declaration, approve func(P
 	if err := passwords.RequirePrimary(a.Member); err != nil {
 		return Plan{}, err
 	}
-	p := &planner{decl: d, local: a.Config(), keeper: a.Keeper(), connect: a.Connect}
+	p := &planner{decl: d, local: a.Config(), keeper: a.Keeper(), connect: a.Connect, changed: a.Changed}
 	if p.conn, err = p.connectTo(ctx, ""); err != nil {
 		return Plan{}, fmt.Errorf("could not connect to the primary: %w", err)
 	}

@@ -94,16 +94,8 @@ func (p *planner) planDatabase(ctx context.Context, path string, want config.Dec
 		}
 	}
 	p.planExtensions(path, &work, inside)
-	if exists && len(work.install) > 0 {
-		err := p.inDatabase(ctx, want.Name, func(tx pgx.Tx) error {
-			_, err := extensionStatements(ctx, tx, work.install)
-			return err
-		})
-		if unsafe, ok := errors.AsType[*unsafeExtensionError](err); ok {
-			p.refuse(path+".extensions", unsafe.names, "%s", unsafe.reason())
-		} else if err != nil {
-			return err
-		}
+	if err := p.checkExtensions(ctx, path, work); err != nil {
+		return err
 	}
 	if work.open = closed && inside.empty; work.open {
 		work.marker = markerNone
@@ -120,6 +112,22 @@ func (p *planner) planDatabase(ctx context.Context, path string, want config.Dec
 	}
 	p.databases = append(p.databases, work)
 	return nil
+}
+
+// checkExtensions refuses in the plan what the installation would refuse.
+func (p *planner) checkExtensions(ctx context.Context, path string, work databaseWork) error {
+	if work.create || len(work.install) == 0 {
+		return nil
+	}
+	err := p.inDatabase(ctx, work.Name, func(tx pgx.Tx) error {
+		_, err := extensionStatements(ctx, tx, work.install)
+		return err
+	})
+	if unsafe, ok := errors.AsType[*unsafeExtensionError](err); ok {
+		p.refuse(path+".extensions", unsafe.names, "%s", unsafe.reason())
+		return nil
+	}
+	return err
 }
 
 func (p *planner) planExtensions(path string, work *databaseWork, inside content) {

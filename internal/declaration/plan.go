@@ -63,12 +63,14 @@ type planner struct {
 	local   *config.Config
 	keeper  passwords.Keeper
 	connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	changed func(ctx context.Context, role, password string)
 	conn    *pgx.Conn
 	have    *catalog
 	refused config.Problems
 
 	logins        map[string]passwords.Login
-	roleSQL       []string // these three run in one transaction
+	passwords     map[string]string // that roleSQL sets, by role
+	roleSQL       []string          // these three run in one transaction
 	revokeSQL     []string
 	grantSQL      []string
 	databases     []databaseWork
@@ -96,6 +98,7 @@ func (p *planner) plan(ctx context.Context) (err error) {
 	if p.have, err = readCatalog(ctx, p.conn, p.decl); err != nil {
 		return err
 	}
+	p.passwords = map[string]string{}
 	p.Changes, p.Credentials, p.logins = []Change{}, map[string]string{}, map[string]passwords.Login{}
 	for i, r := range p.decl.Roles {
 		switch path := fmt.Sprintf("roles[%d]", i); {
@@ -143,6 +146,9 @@ func (p *planner) execute(ctx context.Context) error {
 	}
 	if err := p.transaction(ctx, slices.Concat(p.roleSQL, p.revokeSQL, p.grantSQL)); err != nil {
 		return fmt.Errorf("could not change the roles: %w", err)
+	}
+	for role, password := range p.passwords {
+		p.changed(ctx, role, password)
 	}
 	for _, work := range p.databases {
 		if err := p.executeDatabase(ctx, work); err != nil {

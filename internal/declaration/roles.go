@@ -64,7 +64,7 @@ func (p *planner) planRole(ctx context.Context, path string, want config.Declare
 			if err != nil {
 				return err
 			}
-			options = append(options, clause)
+			options, p.passwords[want.Name] = append(options, clause), password
 		}
 		if detail != "" {
 			details = append(details, detail)

@@ -5,6 +5,7 @@ package drill
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net/url"
 	"strings"
@@ -15,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/problem"
 )
 
@@ -37,6 +39,8 @@ type Options struct {
 	// Through is the connection string of the writer. libpq's environment variables complete it. If it is empty, the
 	// writer connects to the members directly.
 	Through string
+	// Members, if set, verifies the members when the writer connects to them directly.
+	Members *tls.Config
 	// Limit is the longest acceptable outage. Zero accepts any.
 	Limit time.Duration
 	// Timeout is how long to wait for writes to resume after the fault.
@@ -95,6 +99,9 @@ func Run(ctx context.Context, client *admin.Client, state *cluster.State, o Opti
 	config, err := parseDSN(cmp.Or(o.Through, directDSN(state)))
 	if err != nil {
 		return Result{}, err
+	}
+	if o.Through == "" {
+		postgres.TrustMembers(&config.Config, o.Members)
 	}
 	o.Progress("checking cluster %s", state.Scope)
 	leader, err := checkCluster(ctx, client, state, o.Kind)

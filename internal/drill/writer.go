@@ -54,7 +54,7 @@ func (w *writer) use(ctx context.Context, f func(context.Context, *pgx.Conn) err
 	ctx, cancel := context.WithTimeout(ctx, statementTimeout)
 	defer cancel()
 	if w.conn == nil {
-		if w.conn, err = postgres.ConnectAsApplication(ctx, w.config); err != nil {
+		if w.conn, err = postgres.Open(ctx, w.config); err != nil {
 			return err
 		}
 	}
@@ -93,12 +93,28 @@ func (w *writer) serverStart(ctx context.Context) (time.Time, error) {
 	return w.scanStart(ctx, "SELECT "+startTime)
 }
 
+// exposedQuery reports whether the session is a superuser's, and the current schema belongs to an ordinary role.
+const exposedQuery = `SELECT pg_catalog.current_setting('is_superuser')::pg_catalog.bool AND NOT r.rolsuper
+FROM pg_catalog.pg_namespace n, pg_catalog.pg_database d, pg_catalog.pg_roles r
+WHERE n.nspname OPERATOR(pg_catalog.=) pg_catalog.current_schema()
+  AND d.datname OPERATOR(pg_catalog.=) pg_catalog.current_database()
+  AND r.oid OPERATOR(pg_catalog.=) CASE
+    WHEN n.nspowner OPERATOR(pg_catalog.=) 'pg_database_owner'::pg_catalog.regrole::pg_catalog.oid THEN d.datdba
+    ELSE n.nspowner END`
+
 // createTable creates a table with a new name in the role's current schema.
 func (w *writer) createTable(ctx context.Context) error {
 	var schema *string
 	err := w.scan(ctx, &schema, "SELECT pg_catalog.current_schema()")
 	if err == nil && schema == nil {
 		err = errors.New("search_path has no usable schema")
+	}
+	if err == nil {
+		var exposed bool
+		if err = w.scan(ctx, &exposed, exposedQuery); exposed {
+			return admin.WithHint(fmt.Errorf("drill refused: an ordinary role owns schema %q, and could replace the table to "+
+				"run its code as the superuser; nothing was changed", *schema), "run the drill as an ordinary role")
+		}
 	}
 	if err == nil {
 		w.table = pgx.Identifier{*schema, "pgha_drill_" + strings.ToLower(rand.Text()[:8])}.Sanitize()

@@ -60,6 +60,8 @@ type Rotator struct {
 	Log     *zap.Logger
 	// Connect opens a superuser session in a local database, by default the agent's.
 	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	// Changed is called after the password of a role was set in PostgreSQL.
+	Changed func(ctx context.Context, role, password string)
 	// Busy has the size 1, and is held by everything that changes roles.
 	Busy *semaphore.Weighted
 
@@ -144,6 +146,9 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 	}
 	if req.Name != RESTAPI {
 		err = setPassword(ctx, conn, req.Name, req.Password)
+	}
+	if err == nil && !ofMembers {
+		r.Changed(ctx, req.Name, req.Password)
 	}
 	if err == nil {
 		err = r.publish(ctx)
@@ -275,6 +280,7 @@ func (r *Rotator) finishRole(ctx context.Context, conn *pgx.Conn, role string, e
 	if err := setPassword(ctx, conn, role, e.Password); err != nil {
 		return err
 	}
+	r.Changed(ctx, role, e.Password)
 	r.Log.Info("replaced a superseded password in PostgreSQL", zap.String("role", role))
 	return nil
 }

@@ -17,6 +17,7 @@ import (
 // Names of the files that WriteFiles writes.
 const (
 	CAFileName     = "ca.crt"
+	BundleFileName = "bundle.crt" // see BundlePEM
 	MemberFileName = "member.pem" // certificate and key in one file, so that they are replaced together
 )
 
@@ -144,7 +145,8 @@ func (i *Identity) WriteFiles(dir string) error {
 		member = append(member, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})...)
 	}
 	if err = os.MkdirAll(dir, 0o700); err == nil {
-		err = errors.Join(writeFile(dir, CAFileName, i.CAPEM()), writeFile(dir, MemberFileName, member))
+		err = errors.Join(writeFile(dir, CAFileName, i.CAPEM()), writeFile(dir, BundleFileName, i.BundlePEM()),
+			writeFile(dir, MemberFileName, member))
 	}
 	if err != nil {
 		return fmt.Errorf("could not write the certificates: %w", err)

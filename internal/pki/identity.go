@@ -70,6 +70,7 @@ type material struct {
 	source      [][]byte // the secrets or files that it was made from
 	cert        tls.Certificate
 	authorities []*x509.Certificate
+	poolerCAs   []*x509.Certificate // empty with own certificates
 	roots       *x509.CertPool
 	chain       []*x509.Certificate // from the leaf to its CA
 }
@@ -162,14 +163,18 @@ func (i *Identity) derive(m *material) error {
 		return err
 	}
 	for n, secret := range secrets {
-		ca, err := deriveAuthority(secret)
+		poolers, err := deriveAuthority(secret, forPoolers())
+		if err != nil {
+			return err
+		}
+		ca, err := deriveAuthority(secret, forMembers())
 		if err == nil && n == 0 {
 			m.cert, err = ca.issue(i.key, cmp.Or(i.opts.Name, "pgha"), i.opts.Hosts)
 		}
 		if err != nil {
 			return err
 		}
-		m.authorities = append(m.authorities, ca.cert)
+		m.authorities, m.poolerCAs = append(m.authorities, ca.cert), append(m.poolerCAs, poolers.cert)
 	}
 	return nil
 }
@@ -215,12 +220,20 @@ func (i *Identity) Options() *Options {
 func (i *Identity) Required() bool { return i != nil && !i.opts.Permissive }
 
 // MemberName returns the DNS name that the certificates of all members list.
-func (i *Identity) MemberName() string { return cmp.Or(i.opts.MemberName, derivedMemberName) }
+func (i *Identity) MemberName() string { return cmp.Or(i.opts.MemberName, DerivedMemberName) }
 
 // CAPEM returns the certificates of the trusted CAs. Their order does not depend on which of them issues.
-func (i *Identity) CAPEM() []byte {
+func (i *Identity) CAPEM() []byte { return encodeSorted(i.current.Load().authorities) }
+
+// BundlePEM returns the CAs for clients: those of CAPEM, followed by those of the poolers.
+func (i *Identity) BundlePEM() []byte {
+	m := i.current.Load()
+	return append(encodeSorted(m.authorities), encodeSorted(m.poolerCAs)...)
+}
+
+func encodeSorted(authorities []*x509.Certificate) []byte {
 	var blocks [][]byte
-	for _, ca := range i.current.Load().authorities {
+	for _, ca := range authorities {
 		blocks = append(blocks, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: ca.Raw}))
 	}
 	slices.SortFunc(blocks, bytes.Compare)

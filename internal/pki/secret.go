@@ -32,8 +32,8 @@ const (
 	minDistinct = 8
 	// passwordRounds is the number of PBKDF2-HMAC-SHA256 iterations that OWASP recommends.
 	passwordRounds = 600_000
-	// derivedMemberName is the DNS name in every certificate that is issued from a secret.
-	derivedMemberName = "member.pgha.internal"
+	// DerivedMemberName is the DNS name in every member certificate that is issued from a secret.
+	DerivedMemberName = "member.pgha.internal"
 
 	// A certificate is renewed well before ExpiryWarning, which also leaves room for clocks that differ by days.
 	lifetime    = 30 * 24 * time.Hour
@@ -81,12 +81,21 @@ func parseSecrets(setting, text string) ([]string, error) {
 			return nil, &Error{setting, fmt.Sprintf("secret %d has %d characters, but needs at least %d",
 				i+1, len(secret), MinSecretLength), hint}
 		}
-		if distinct := len(slices.Compact(slices.Sorted(slices.Values([]byte(secret))))); distinct < minDistinct {
+		if distinct := distinctBytes(secret); distinct < minDistinct {
 			return nil, &Error{setting, fmt.Sprintf("secret %d is not random: it has only %d different characters",
 				i+1, distinct), hint}
 		}
 	}
 	return secrets, nil
+}
+
+// Guessable reports whether a password is shorter or more repetitive than a secret may be.
+func Guessable(password string) bool {
+	return len(password) < MinSecretLength || distinctBytes(password) < minDistinct
+}
+
+func distinctBytes(text string) int {
+	return len(slices.Compact(slices.Sorted(slices.Values([]byte(text)))))
 }
 
 // authority is the CA of one secret.
@@ -95,17 +104,24 @@ type authority struct {
 	cert *x509.Certificate
 }
 
-// deriveAuthority returns the same key and the same certificate, byte for byte, for the same secret.
-func deriveAuthority(secret string) (authority, error) {
+// purpose selects one of the two CAs of a secret. PostgreSQL verifies only the issuer of another member's certificate,
+// so a pooler's must come from another CA.
+type purpose struct{ label, subject string }
+
+func forMembers() purpose { return purpose{"certificate authority", "pgha cluster CA"} }
+func forPoolers() purpose { return purpose{"pooler certificate authority", "pgha pooler CA"} }
+
+// deriveAuthority returns the same key and the same certificate, byte for byte, for the same arguments.
+func deriveAuthority(secret string, p purpose) (authority, error) {
 	var key *ecdsa.PrivateKey
 	for i := 0; key == nil; i++ { // rejection sampling: one value in 2^32 is not a valid scalar
-		key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), expand(secret, "certificate authority "+strconv.Itoa(i), 32))
+		key, _ = ecdsa.ParseRawPrivateKey(elliptic.P256(), expand(secret, p.label+" "+strconv.Itoa(i), 32))
 	}
-	id := expand(secret, "certificate authority identifier", 20)
+	id := expand(secret, p.label+" identifier", 20)
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1), SubjectKeyId: id,
 		// OpenSSL looks up a CA by its subject, so the CAs in a bundle need different ones.
-		Subject:   pkix.Name{CommonName: "pgha cluster CA " + hex.EncodeToString(id[:4])},
+		Subject:   pkix.Name{CommonName: p.subject + " " + hex.EncodeToString(id[:4])},
 		NotBefore: time.Unix(0, 0),
 		NotAfter:  time.Date(9999, 12, 31, 23, 59, 59, 0, time.UTC), // "no expiry" in RFC 5280
 		KeyUsage:  x509.KeyUsageCertSign, BasicConstraintsValid: true, IsCA: true, MaxPathLenZero: true,
@@ -128,7 +144,7 @@ func (s deterministicSigner) Sign(_ io.Reader, digest []byte, o crypto.SignerOpt
 // issue returns a member certificate for key.
 func (a authority) issue(key *ecdsa.PrivateKey, name string, hosts []string) (tls.Certificate, error) {
 	template := &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, DNSNames: []string{derivedMemberName},
+		Subject: pkix.Name{CommonName: name}, DNSNames: []string{DerivedMemberName},
 		// The certificate is also valid for members whose clock is behind.
 		NotBefore: a.cert.NotBefore, NotAfter: time.Now().Add(lifetime),
 		KeyUsage:    x509.KeyUsageDigitalSignature,

@@ -16,13 +16,14 @@ import (
 const serverLifetime = 10 * 365 * 24 * time.Hour
 
 // IssueServer issues a certificate for a server that is not a member, such as a connection pooler, from the first
-// secret in secret. It lists hosts, and grants no access to the cluster. Both results are in PEM format.
+// secret in secret. It lists hosts, and has a CA of its own that members do not trust.
+// Both results are in PEM format.
 func IssueServer(secret, name string, hosts []string) (certPEM, keyPEM []byte, err error) {
 	secrets, err := parseSecrets("the cluster secret", secret)
 	if err != nil {
 		return nil, nil, err
 	}
-	ca, err := deriveAuthority(secrets[0])
+	ca, err := deriveAuthority(secrets[0], forPoolers())
 	if err != nil {
 		return nil, nil, err
 	}
@@ -40,8 +41,8 @@ func IssueServer(secret, name string, hosts []string) (certPEM, keyPEM []byte, e
 		}
 		template.DNSNames = append(template.DNSNames, host)
 	}
-	if template.VerifyHostname(derivedMemberName) == nil {
-		return nil, nil, fmt.Errorf("could not issue a certificate: the name %s is reserved for members", derivedMemberName)
+	if template.VerifyHostname(DerivedMemberName) == nil {
+		return nil, nil, fmt.Errorf("could not issue a certificate: the name %s is reserved for members", DerivedMemberName)
 	}
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {

@@ -20,11 +20,13 @@ func TestIssueServer_IsNoMember(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	roots := member.current.Load().roots
-	if _, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: roots, DNSName: "db.example.com"}); err != nil {
+	bundle := x509.NewCertPool()
+	bundle.AppendCertsFromPEM(member.BundlePEM())
+	if _, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: bundle, DNSName: "db.example.com"}); err != nil {
 		t.Errorf("clients reject the certificate: %v", err)
 	}
-	if _, err := verify(cert, roots, member.MemberName()); err == nil {
+	// Like libpq with sslmode=verify-ca, this checks no name.
+	if _, err := cert.Leaf.Verify(x509.VerifyOptions{Roots: member.current.Load().roots}); err == nil {
 		t.Error("members accept the certificate")
 	}
 	if _, _, err := IssueServer(secret, "pooler", []string{"*.pgha.internal"}); err == nil {

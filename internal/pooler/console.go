@@ -9,6 +9,7 @@
 package pooler
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -24,6 +25,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/safetext"
 )
 
@@ -34,6 +36,10 @@ const (
 	consoleDatabase = "pgbouncer"
 	// maxValue is the longest quoted value of a setting. PgBouncer replaces a longer one with an empty one.
 	maxValue = 250
+	// maxMessage and maxResponse bound what a pooler can make this process read, in bytes.
+	maxMessage, maxResponse = 64 << 10, 16 << 20
+	// maxValues bounds the memory for one result, which is about 100 bytes per value.
+	maxValues = 500_000
 )
 
 // endpoint is the address and the login of a console or of a route to the primary.
@@ -64,7 +70,7 @@ func (e endpoint) config(database string) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Password, cfg.RequireAuth = e.Password, "!password"
+	cfg.Password, cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = e.Password, "!password", maxMessage
 	cfg.RuntimeParams = map[string]string{"application_name": "pgha"}
 	return cfg, nil
 }
@@ -81,7 +87,25 @@ func (r row) number(column string) float64 {
 // is not safe for concurrent use.
 type console struct {
 	endpoint
-	conn *pgconn.PgConn
+	conn    *pgconn.PgConn
+	limited *limitedConn // below conn
+}
+
+// errTooLarge means that a response exceeds maxResponse or maxValues.
+var errTooLarge = errors.New("the response is too large")
+
+// limitedConn fails when more than maxResponse bytes have been read since received was reset.
+type limitedConn struct {
+	net.Conn
+	received atomic.Int64
+}
+
+func (c *limitedConn) Read(p []byte) (int, error) {
+	n, err := c.Conn.Read(p)
+	if c.received.Add(int64(n)) > maxResponse {
+		return 0, errTooLarge
+	}
+	return n, err
 }
 
 func (c *console) connect(ctx context.Context) error {
@@ -98,13 +122,20 @@ func (c *console) connect(ctx context.Context) error {
 		if connected.Load() {
 			return nil, errors.New("cancel requests are disabled")
 		}
-		return dialConsole(ctx, network, address)
+		conn, err := dialConsole(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		c.limited = &limitedConn{Conn: conn}
+		return c.limited, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	defer cancel()
-	if c.conn, err = pgconn.ConnectConfig(ctx, &cfg.Config); err != nil {
+	conn, err := postgres.Open(ctx, cfg)
+	if err != nil {
 		return fmt.Errorf("could not log in to the console: %w", briefError{err})
 	}
+	c.conn = conn.PgConn()
 	connected.Store(true)
 	return nil
 }
@@ -149,22 +180,32 @@ func (c *console) exec(ctx context.Context, command string) ([]row, error) {
 	if err := c.connect(ctx); err != nil {
 		return nil, err
 	}
-	results, err := c.conn.Exec(ctx, command).ReadAll()
+	c.limited.received.Store(0)
+	rows, err := readRows(c.conn.Exec(ctx, command))
 	if err != nil {
 		verb, _, _ := strings.Cut(command, " ")
 		return nil, fmt.Errorf("could not run %s: %w", verb, briefError{err})
 	}
-	var rows []row
-	for _, result := range results {
-		for _, values := range result.Rows {
+	return rows, nil
+}
+
+func readRows(results *pgconn.MultiResultReader) (rows []row, _ error) {
+	count := 0
+	for results.NextResult() {
+		result := results.ResultReader()
+		for result.NextRow() {
+			fields, values := result.FieldDescriptions(), result.Values()
+			if count += len(values) + 1; count > maxValues {
+				return nil, cmp.Or(results.Close(), errTooLarge)
+			}
 			r := row{}
-			for i, field := range result.FieldDescriptions[:min(len(values), len(result.FieldDescriptions))] {
+			for i, field := range fields[:min(len(values), len(fields))] {
 				r[field.Name] = string(values[i])
 			}
 			rows = append(rows, r)
 		}
 	}
-	return rows, nil
+	return rows, results.Close()
 }
 
 // settings returns the result of SHOW CONFIG.

@@ -30,6 +30,8 @@ const preparedSetting = "max_prepared_statements"
 type Config struct {
 	// Program is the path of PgBouncer, and Dir the directory for the generated files.
 	Program, Dir string
+	// Version is the output of `pgbouncer --version`, or "" if it is unknown.
+	Version string
 	// Server is the route to the primary. Listen serves clients and the console, and MetricsListen, if set, the metrics
 	// and health checks. All three are host:port.
 	Server, Listen, MetricsListen string

@@ -25,11 +25,24 @@ const (
 RETURNS TABLE (usename pg_catalog.name, passwd pg_catalog.text)
 LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $body$%s$body$`
 
-	lookupBody = `
-SELECT rolname, rolpassword FROM pg_catalog.pg_authid
-WHERE session_user = '%s' AND rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolsuper AND NOT rolreplication
-  AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())
+	lookupBody = pooledRole + ` AND session_user = '%s' AND NOT EXISTS (` + roleControllers + `session_user)
 `
+	// pooledRole selects the role $1 if it may log in through a pooler. It omits the roles that can become a superuser or
+	// run programs on the server; see docs/security.md.
+	pooledRole = `
+SELECT rolname, rolpassword FROM pg_catalog.pg_authid r
+WHERE rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolreplication
+  AND (rolvaliduntil IS NULL OR rolvaliduntil > pg_catalog.now())
+  AND NOT EXISTS (SELECT FROM pg_catalog.pg_authid p
+    WHERE (p.rolsuper OR p.rolname IN ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files')
+        OR p.rolcreaterole AND pg_catalog.current_setting('server_version_num')::integer < 160000)
+      AND pg_catalog.pg_has_role(r.oid, p.oid, 'MEMBER'))
+`
+	// roleControllers, followed by a role's name, selects the ordinary roles that can act as that role or change its
+	// password. From version 16, these include a role that has created it.
+	roleControllers = `SELECT u.rolname FROM pg_catalog.pg_auth_members m
+    JOIN pg_catalog.pg_authid u ON u.oid = m.member JOIN pg_catalog.pg_authid g ON g.oid = m.roleid
+    WHERE NOT u.rolsuper AND g.rolname = `
 	// roleComment marks a role as created by pgha. The password of any other role is never changed.
 	roleComment = "Created by pgha for connection poolers"
 )
@@ -63,6 +76,9 @@ func (i *installer) run(ctx context.Context, s config.Poolers) []problem.Problem
 			return fmt.Errorf("could not create role %s: %w", s.UserName(), err)
 		}
 		if s.UsesAuthQuery() {
+			if err := checkControllers(ctx, conn, s.UserName()); err != nil {
+				return err
+			}
 			rows, _ := conn.Query(ctx, "SELECT oid, datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2")
 			databases, err = pgx.CollectRows(rows, pgx.RowToStructByPos[database])
 		}
@@ -83,6 +99,17 @@ func (i *installer) run(ctx context.Context, s config.Poolers) []problem.Problem
 	return nil
 }
 
+// checkControllers explains why the lookup function returns nothing.
+func checkControllers(ctx context.Context, conn *pgx.Conn, role string) error {
+	rows, _ := conn.Query(ctx, roleControllers+"$1 LIMIT 1", role)
+	names, err := pgx.CollectRows(rows, pgx.RowTo[string])
+	if len(names) > 0 {
+		return fmt.Errorf("role %s is a member of %s and could read all verifiers: drop %[2]s, and pgha creates it again",
+			printable(names[0]), role)
+	}
+	return err
+}
+
 func (i *installer) session(ctx context.Context, database string, fn func(context.Context, *pgx.Conn) error) error {
 	ctx, cancel := context.WithTimeout(ctx, installTimeout)
 	defer cancel()
@@ -96,18 +123,21 @@ func (i *installer) session(ctx context.Context, database string, fn func(contex
 
 func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poolers) error {
 	password, err := s.ReadPassword()
-	if err != nil || i.user == s.UserName() && i.password == password {
-		return err
-	}
-	verifier, err := postgres.SCRAMVerifier(password)
 	if err != nil {
 		return err
 	}
 	role, comment := pgx.Identifier{s.UserName()}.Sanitize(), ""
 	err = conn.QueryRow(ctx, "SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles WHERE rolname = $1",
 		s.UserName()).Scan(&comment)
+	if err == nil && i.user == s.UserName() && i.password == password {
+		return nil
+	}
+	verifier, invalid := postgres.SCRAMVerifier(password)
 	switch {
+	case invalid != nil:
+		return invalid
 	case errors.Is(err, pgx.ErrNoRows):
+		i.installed = map[uint32]bool{} // a dropped role has lost its CONNECT privileges
 		_, err = conn.Exec(ctx, "CREATE ROLE "+role+" LOGIN PASSWORD '"+verifier+"'; COMMENT ON ROLE "+role+" IS '"+roleComment+"'")
 	case err != nil || comment != roleComment:
 	case i.accepted(ctx):

@@ -1,6 +1,7 @@
 package pooler
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"fmt"
@@ -22,7 +23,9 @@ const (
 	// installDelay keeps the installation away from the clients that have waited for a promotion.
 	installDelay = time.Second
 	// checkInterval is how often the leader reports the problems of the poolers.
-	checkInterval = 30 * time.Second
+	checkInterval = 10 * time.Second
+	// abandonedTimeout bounds one attempt to end a pause that has lost its keeper.
+	abandonedTimeout = 30 * time.Second
 	// recordTimeout is how long a new leader waits for the record of its role change.
 	recordTimeout = 5 * time.Second
 )
@@ -38,7 +41,9 @@ type Options struct {
 	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
 	// RoleChange returns the leader epoch of the role change that has just made this member the leader, or zero.
 	RoleChange func() (epoch uint64, planned bool)
-	Log        *zap.Logger
+	// MemberCAFile, if set, verifies the servers that the routes lead to.
+	MemberCAFile string
+	Log          *zap.Logger
 }
 
 // Manager controls the poolers of a cluster from one agent. Without configured poolers it does nothing.
@@ -48,6 +53,7 @@ type Manager struct {
 	pause       atomic.Pointer[Pause] // the pause that this agent holds
 	forStop     atomic.Pointer[Pause] // the same, if the stop hook has made it
 	epoch       uint64                // of the last role change that was handled
+	changed     sync.Map              // the passwords that were passed to RefreshLogin, by role
 }
 
 // NewManager returns a Manager. Its StopHook and Service must be registered.
@@ -134,10 +140,8 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 				if ctx.Err() == nil {
 					env.Problems.Set("poolers", Problems(list)...)
 				}
-				if slices.ContainsFunc(list, func(s Status) bool { return s.State == StatePausedByUs && !s.Supervised }) {
-					m.finishAbandoned(ctx)
-				}
-				if !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable }) {
+				m.repair(ctx, list)
+				if !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable || len(s.stalledRoles) > 0 }) {
 					checked = time.Now()
 				}
 			}
@@ -150,6 +154,60 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	wg.Wait()
 	env.Problems.Clear("setup")
 	env.Problems.Clear("poolers")
+}
+
+// repair ends abandoned pauses, and the stalls that remain after RefreshLogin has failed.
+func (m *Manager) repair(ctx context.Context, list []Status) {
+	if slices.ContainsFunc(list, func(s Status) bool { return s.State == StatePausedByUs && !s.Supervised }) {
+		m.finishAbandoned(ctx)
+	}
+	var roles []string
+	for _, s := range list {
+		roles = append(roles, s.stalledRoles...)
+	}
+	for _, role := range slices.Compact(slices.Sorted(slices.Values(roles))) {
+		if password, ok := m.changed.Load(role); ok {
+			m.RefreshLogin(ctx, role, fmt.Sprint(password))
+		}
+	}
+}
+
+// RefreshLogin logs in once to each pool of a role, and logs failures. PgBouncer connects to PostgreSQL with the SCRAM
+// keys of the last client login, so after a change of the password it could open no connection for existing clients.
+func (m *Manager) RefreshLogin(ctx context.Context, role, password string) {
+	s := m.opts.Settings()
+	if !s.Enabled() || !s.UsesAuthQuery() || !m.mayBePooled(ctx, role) {
+		return
+	}
+	m.changed.Store(role, password)
+	targets := m.open(ctx, s)
+	defer closeAll(targets)
+	each(targets, func(t *target) (err error) {
+		login := t.endpoint
+		login.User, login.Password = role, password
+		for _, pool := range t.pools {
+			if pool["user"] == role && pool.number("cl_active")+pool.number("cl_waiting") > 0 {
+				err = cmp.Or(err, login.tryLogin(ctx, pool["database"]))
+			}
+		}
+		return err
+	})
+	for _, t := range targets {
+		if t.err != nil {
+			m.opts.Log.Warn("could not log in to a pooler with a new password", zap.String("role", role), zap.Error(t.failure()))
+		}
+	}
+}
+
+// mayBePooled reports whether the lookup function returns a role. A pooler could misuse the login of any other.
+func (m *Manager) mayBePooled(ctx context.Context, role string) (pooled bool) {
+	err := (&installer{connect: m.opts.Connect}).session(ctx, "", func(ctx context.Context, conn *pgx.Conn) error {
+		return conn.QueryRow(ctx, "SELECT EXISTS ("+pooledRole+")", role).Scan(&pooled)
+	})
+	if err != nil {
+		m.opts.Log.Warn("could not log in to a pooler with a new password", zap.String("role", role), zap.Error(err))
+	}
+	return pooled
 }
 
 func (m *Manager) passwordAccepted(ctx context.Context) bool {
@@ -210,7 +268,7 @@ func (m *Manager) finishAbandoned(ctx context.Context) {
 		}
 		t.whole, t.pausable, t.routes = len(pause.Databases) == 0, pause.Databases, nil
 		_ = t.findRoutes(s.Route) // without a route, the pools resume unchecked
-		ctx, cancel := context.WithTimeout(ctx, checkInterval)
+		ctx, cancel := context.WithTimeout(ctx, abandonedTimeout)
 		defer cancel()
 		k := newKeeper(&t.console, t.routes, m.opts.Log)
 		k.backup = true

@@ -39,6 +39,22 @@ func openRoute(ctx context.Context, route endpoint) (conn *pgx.Conn, err error) 
 	return conn, err
 }
 
+// tryLogin opens a session in a database and closes it again.
+func (e endpoint) tryLogin(ctx context.Context, database string) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	cfg, err := e.config(database)
+	if err != nil {
+		return err
+	}
+	cfg.RequireAuth = "scram-sha-256"
+	conn, err := postgres.Open(ctx, cfg)
+	if err != nil {
+		return briefError{err}
+	}
+	return conn.Close(ctx)
+}
+
 // probeRoutes returns nil if all routes lead to a server that accepts writes.
 func probeRoutes(ctx context.Context, routes []endpoint) error {
 	ctx, cancel := context.WithTimeout(ctx, commandTimeout)

@@ -18,6 +18,9 @@ const StatusPath = "/pgha/poolers"
 // maxLoginRetry is the highest server_login_retry, in seconds, that is not reported.
 const maxLoginRetry = 1
 
+// maxWaitWithoutServer is how long, in seconds, clients may wait in a pool that has no server connection.
+const maxWaitWithoutServer = 5
+
 // The values of Status.State.
 const (
 	StateRunning     = "running"
@@ -39,6 +42,8 @@ type Status struct {
 	Waiting  int               `json:"waiting"`
 	Servers  int               `json:"servers"`
 	Problems []problem.Problem `json:"problems,omitempty"`
+
+	stalledRoles []string
 }
 
 // Problems returns the problems of all poolers.
@@ -79,7 +84,7 @@ func (t *target) status() Status {
 	for _, pool := range t.pools {
 		s.Waiting += int(pool.number("cl_waiting"))
 		s.Clients += int(pool.number("cl_active") + pool.number("cl_waiting"))
-		s.Servers += int(pool.number("sv_active") + pool.number("sv_idle") + pool.number("sv_used") + pool.number("sv_tested"))
+		s.Servers += pool.servers()
 	}
 	s.Problems = versions.Check(versions.Found{Program: versions.PgBouncer, Version: s.Version, At: t.Address})
 	switch {
@@ -93,6 +98,8 @@ func (t *target) status() Status {
 		s.State = StatePausedByUs
 	case t.foreignPause, slices.ContainsFunc(t.databases, func(db row) bool { return db["paused"] == "1" }):
 		s.State = StatePaused
+	default:
+		s.addStalledPools(t.pools)
 	}
 	if retry := t.settings.number("server_login_retry"); retry > maxLoginRetry {
 		s.Problems = append(s.Problems, problem.New(problem.PoolerSlowRetry,
@@ -100,6 +107,26 @@ func (t *target) status() Status {
 			WithRemedy("set server_login_retry = 0.1 in pgbouncer.ini"))
 	}
 	return s
+}
+
+// servers returns the number of usable server connections in a row of SHOW POOLS.
+func (r row) servers() int {
+	return int(r.number("sv_active") + r.number("sv_idle") + r.number("sv_used") + r.number("sv_tested"))
+}
+
+// addStalledPools reports the first pool whose clients wait because it cannot connect to the primary.
+func (s *Status) addStalledPools(pools []row) {
+	for _, pool := range pools {
+		if pool.number("maxwait") < maxWaitWithoutServer || pool.servers() > 0 {
+			continue
+		}
+		if s.stalledRoles = append(s.stalledRoles, pool["user"]); len(s.stalledRoles) == 1 {
+			s.Problems = append(s.Problems, problem.New(problem.PoolerStalled,
+				"pooler %s has waiting clients and no server connection for role %s in database %s",
+				s.Address, printable(pool["user"]), printable(pool["database"])).
+				WithRemedy("if the role's password was changed, log in once through this pooler; otherwise see its log"))
+		}
+	}
 }
 
 // ServeStatus responds with the result of Status.

@@ -28,8 +28,6 @@ import (
 const (
 	// finishTimeout is how long transactions may take after PgBouncer was told to stop.
 	finishTimeout = 5 * time.Second
-	// versionTimeout bounds `pgbouncer --version`.
-	versionTimeout = 20 * time.Second
 	// certificateInterval is how often the certificate files are compared with those that PgBouncer has loaded.
 	certificateInterval = 2 * time.Second
 	// healthInterval is how often a responding PgBouncer is checked for /health and /ready.
@@ -70,7 +68,7 @@ func NewSupervisor(c Config, log *zap.Logger) (*Supervisor, error) {
 
 // Run runs PgBouncer until it exits, which is an error, or until ctx ends and the clients have had time to leave.
 func (s *Supervisor) Run(ctx context.Context) error {
-	if err := enablePreparedStatements(s.settings, s.programVersion(ctx)); err != nil {
+	if err := enablePreparedStatements(s.settings, s.config.Version); err != nil {
 		return err
 	}
 	if err := s.config.writeFiles(s.settings); err != nil {
@@ -117,16 +115,6 @@ func (s *Supervisor) Run(ctx context.Context) error {
 		<-exited
 	}
 	return nil
-}
-
-// programVersion returns the output of `pgbouncer --version`, or "" if it fails.
-func (s *Supervisor) programVersion(ctx context.Context) string {
-	ctx, cancel := context.WithTimeout(ctx, versionTimeout)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, s.config.Program, "--version")
-	cmd.Env = []string{}
-	out, _ := cmd.Output() // Run reports a program that cannot be started
-	return string(out)
 }
 
 // keep ends pauses, handles failovers and reloads changed certificates, until ctx ends.

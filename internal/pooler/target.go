@@ -29,6 +29,7 @@ type target struct {
 	pausable []string
 	sessions []string   // the databases in session mode that have server connections
 	routes   []endpoint // nil if a Supervisor probes the route
+	memberCA string     // verifies the servers of routes, unless it is empty
 
 	// foreignPause is set by Status if someone else has paused the whole pooler.
 	foreignPause bool
@@ -81,8 +82,8 @@ func (m *Manager) find(ctx context.Context, s config.Poolers) []*target {
 	var targets []*target
 	add := func(address string, failure error, hint string) {
 		if !slices.ContainsFunc(targets, func(t *target) bool { return t.Address == address }) {
-			login := endpoint{Address: address, User: s.UserName(), Password: password}
-			targets = append(targets, &target{console: console{endpoint: login}, err: failure, hint: hint})
+			login := endpoint{Address: address, User: s.UserName(), Password: password, SSLMode: s.SSLMode, CAFile: s.CAFile}
+			targets = append(targets, &target{console: console{endpoint: login}, err: failure, hint: hint, memberCA: m.opts.MemberCAFile})
 		}
 	}
 	for _, name := range s.Addresses {
@@ -143,6 +144,8 @@ func (t *target) inspect(ctx context.Context, s config.Poolers) (err error) {
 		t.hint = "check that PgBouncer is running and reachable"
 		if rejected(err, "") {
 			t.hint = "check pgha.poolers.user and password, and PgBouncer's auth_file and admin_users"
+		} else if t.limited != nil && t.SSLMode == "verify-ca" && !errors.Is(err, context.DeadlineExceeded) {
+			t.hint = "give it a certificate from pgha-agent tls issue, or set pgha.poolers.ca_file or sslmode"
 		}
 		return err
 	}
@@ -237,7 +240,11 @@ func (t *target) fitMarker(ctx context.Context, configured []string) error {
 // findRoutes determines the addresses through which the pooler reaches the primary.
 func (t *target) findRoutes(configured string) error {
 	add := func(address string) {
-		if route := (endpoint{Address: address, User: t.User, Password: t.Password}); !slices.Contains(t.routes, route) {
+		route := endpoint{Address: address, User: t.User, Password: t.Password, CAFile: t.memberCA}
+		if t.memberCA != "" {
+			route.SSLMode = "verify-ca"
+		}
+		if !slices.Contains(t.routes, route) {
 			t.routes = append(t.routes, route)
 		}
 	}

@@ -92,7 +92,7 @@ func (s *Server) checkSuperuser(ctx context.Context, refused func(role, setting,
 	if err != nil || strings.HasPrefix(addrs[len(addrs)-1].Host, "/") {
 		return
 	}
-	cfg, err := s.driverConfig(addrs[len(addrs)-1], s.opt.Database, s.now.Load().Superuser, localConnectTimeout)
+	cfg, err := s.localConfig(addrs[len(addrs)-1], s.opt.Database, localConnectTimeout)
 	if err != nil {
 		return
 	}

@@ -111,6 +111,31 @@ func (s *Server) driverConfig(
 	return cfg, nil
 }
 
+// localConfig is driverConfig for the superuser on the local server.
+func (s *Server) localConfig(a address, database string, timeout time.Duration) (*pgx.ConnConfig, error) {
+	superuser := s.now.Load().Superuser
+	cfg, err := s.driverConfig(a, database, superuser, timeout)
+	if err != nil {
+		return nil, err
+	}
+	dial := cfg.DialFunc
+	cfg.DialFunc = func(ctx context.Context, network, address string) (net.Conn, error) {
+		conn, err := dial(ctx, network, address)
+		if err != nil {
+			return nil, err
+		}
+		if err := checkListener(conn, s.opt.DataDir); err != nil {
+			return nil, errors.Join(err, conn.Close())
+		}
+		return conn, nil
+	}
+	// The owner of a Unix socket is always known. That of a TCP port is not in some sandboxes.
+	if network, _ := a.network(); network == "unix" || s.withAuthPolicy(superuser).Extra["require_auth"] != noClearText {
+		cfg.RequireAuth = AnyAuthMethod
+	}
+	return cfg, nil
+}
+
 // resolveHost resolves a host name and returns as soon as ctx is done. The driver's default waits for the DNS timeout,
 // which would delay the cancellation of a job.
 func resolveHost(ctx context.Context, host string) ([]string, error) {
@@ -138,7 +163,7 @@ func (s *Server) connectLocal(
 	}
 	var errs []error
 	for _, a := range addrs {
-		cfg, err := s.driverConfig(a, database, s.now.Load().Superuser, localConnectTimeout)
+		cfg, err := s.localConfig(a, database, localConnectTimeout)
 		if err != nil {
 			return nil, address{}, err
 		}

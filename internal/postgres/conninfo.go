@@ -54,7 +54,7 @@ func (s *Server) helperFile(variable string) string {
 
 // helperConnInfo returns the connection parameters for pg_basebackup and pg_rewind.
 func (s *Server) helperConnInfo(src Source, cred Credentials, database string, major int) map[string]string {
-	kv := connKeywords(s.withAuthPolicy(s.withMemberCA(cred)), major)
+	kv := connKeywords(s.withMemberCA(s.withAuthPolicy(cred)), major)
 	kv["host"], kv["port"], kv["user"], kv["dbname"] = src.Host, src.Port, cred.Username, database
 	if kv["sslpassword"] != "" {
 		delete(kv, "sslpassword")
@@ -86,7 +86,7 @@ func passText(src Source, cred Credentials) (string, error) {
 // short wal_sender_timeout, so that a dead standby neither delays the primary's shutdown nor remains a synchronous
 // standby.
 func (s *Server) primaryConnInfo(src Source, major int, userTimeout bool) (string, error) {
-	kv := connKeywords(s.withAuthPolicy(s.withMemberCA(s.now.Load().Replication)), major)
+	kv := connKeywords(s.withMemberCA(s.withAuthPolicy(s.now.Load().Replication)), major)
 	kv["user"], kv["host"], kv["port"] = s.now.Load().Replication.Username, src.Host, src.Port
 	kv["dbname"] = cmp.Or(src.Database, s.opt.Database)
 	if s.now.Load().Replication.Password != "" {

@@ -25,8 +25,15 @@ import (
 // The address of another member comes from the consensus store, and a different server may respond there. This file
 // limits what such a server can learn.
 
+// Values of require_auth.
+const (
+	noClearText = "!password"
+	// AnyAuthMethod also allows clear text, for a server that has been verified in another way.
+	AnyAuthMethod = "password,md5,scram-sha-256,gss,sspi,none"
+)
+
 // withAuthPolicy returns cred with the default of require_auth: the password is never sent in clear text, unless the
-// server's certificate is verified or pg_hba.conf has a method for this role that needs it.
+// role's own sslmode verifies the server or pg_hba.conf has a method for this role that needs it.
 func (s *Server) withAuthPolicy(cred Credentials) Credentials {
 	if cred.Extra["require_auth"] != "" || strings.HasPrefix(cred.Extra["sslmode"], "verify-") {
 		return cred
@@ -39,7 +46,7 @@ func (s *Server) withAuthPolicy(cred Credentials) Credentials {
 	if usesClearText(lines, cred.Username) {
 		return cred
 	}
-	return withKeyword(cred, "require_auth", "!password")
+	return withKeyword(cred, "require_auth", noClearText)
 }
 
 func withKeyword(cred Credentials, keyword, value string) Credentials {
@@ -80,11 +87,30 @@ func withoutGSS(cred Credentials) Credentials {
 	return withKeyword(cred, "sslmode", "require")
 }
 
+// TrustMembers makes cfg verify that a server is a member, and present this process's certificate, as the agents do.
+// It has no effect if members is nil. Unix sockets are left as they are.
+func TrustMembers(cfg *pgconn.Config, members *tls.Config) {
+	if members == nil {
+		return
+	}
+	var attempts []*pgconn.FallbackConfig
+	for _, a := range append([]*pgconn.FallbackConfig{{Host: cfg.Host, Port: cfg.Port}}, cfg.Fallbacks...) {
+		secure := pgconn.FallbackConfig{Host: a.Host, Port: a.Port}
+		if !strings.HasPrefix(a.Host, "/") {
+			secure.TLSConfig = members
+		}
+		if !slices.ContainsFunc(attempts, func(known *pgconn.FallbackConfig) bool { return *known == secure }) {
+			attempts = append(attempts, &secure)
+		}
+	}
+	cfg.TLSConfig, cfg.Fallbacks = attempts[0].TLSConfig, attempts[1:]
+}
+
 // protect applies the role's protections to a connection to another member. They do not apply to the local server,
 // whose Unix socket cannot provide them.
 func protect(cfg *pgconn.Config, cred Credentials) error {
 	cfg.ChannelBinding = cmp.Or(cred.Extra["channel_binding"], "prefer")
-	cfg.RequireAuth = cred.Extra["require_auth"]
+	cfg.RequireAuth = cmp.Or(cred.Extra["require_auth"], AnyAuthMethod) // withAuthPolicy has allowed clear text
 	lists, err := readRevocationLists(cred.Extra["sslcrl"], cred.Extra["sslcrldir"])
 	if err != nil || len(lists) == 0 {
 		return err

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -13,7 +14,22 @@ import (
 // as a superuser.
 const searchPath = "pg_catalog"
 
-// Connect opens a SQL or replication session. All of pgha's own sessions are opened by it, and it pins search_path.
+// maxMessageSize is the default limit for one message from a server, in bytes. The largest are the files of slots.
+const maxMessageSize = 32 << 20
+
+// Open opens every connection of pgha to PostgreSQL or PgBouncer. It changes no setting of the session, which may be a
+// pooled one, so the caller must qualify every function, operator, type and table in its statements.
+//
+// Unless cfg.RequireAuth allows it, Open fails if the server requests the password in clear text. Unless cfg has
+// another limit, a message of more than 32 MiB ends the connection.
+func Open(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+	cfg = cfg.Copy()
+	cfg.RequireAuth = cmp.Or(cfg.RequireAuth, noClearText)
+	cfg.MaxProtocolMessageBodyLen = cmp.Or(cfg.MaxProtocolMessageBodyLen, maxMessageSize)
+	return pgx.ConnectConfig(ctx, cfg)
+}
+
+// Connect is like Open for pgha's own SQL or replication sessions, and pins search_path.
 //
 // The settings of cfg are sent in the startup packet. If the role lacks the privilege for one of them, or a connection
 // pooler rejects them, Connect reconnects without them and applies as many as it can. It fails if search_path is not
@@ -21,13 +37,13 @@ const searchPath = "pg_catalog"
 func Connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	cfg = cfg.Copy()
 	cfg.RuntimeParams["search_path"] = searchPath
-	conn, err := pgx.ConnectConfig(ctx, cfg)
+	conn, err := Open(ctx, cfg)
 	if err == nil || !settingsRefused(err) {
 		return conn, err
 	}
 	wanted := cfg.RuntimeParams
 	cfg.RuntimeParams = plainParams(wanted)
-	conn, again := pgx.ConnectConfig(ctx, cfg)
+	conn, again := Open(ctx, cfg)
 	if again != nil {
 		return nil, err
 	}
@@ -43,11 +59,4 @@ func Connect(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 		}
 	}
 	return conn, nil
-}
-
-// ConnectAsApplication opens a session on an address that may be a connection pooler. Unlike Connect it sets nothing,
-// because a setting would remain on a server connection that other clients share. The caller must therefore qualify
-// every function, operator, type and table in its statements.
-func ConnectAsApplication(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
-	return pgx.ConnectConfig(ctx, cfg)
 }

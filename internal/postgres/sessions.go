@@ -57,6 +57,8 @@ func (p *SessionProbe) Try(ctx context.Context) (SessionResult, error) {
 		return SessionNoConnections, fmt.Errorf("all %d connection slots that are not reserved are in use", available)
 	case err == nil:
 		return SessionOpened, nil
+	case errors.Is(err, ErrOtherServer):
+		return SessionFailed, lastTryError{err}
 	case state == "" || strings.HasPrefix(state, "57"):
 		return SessionUnknown, err
 	case state == codeTooManyConns:
@@ -114,7 +116,7 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 	}
 	var failure error
 	for i, a := range addrs {
-		cfg, err := s.driverConfig(a, database, superuser, sessionTimeout)
+		cfg, err := s.localConfig(a, database, sessionTimeout)
 		if err != nil {
 			return err
 		}
@@ -126,7 +128,7 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 		switch err = s.queryOnce(ctx, cfg, query, into); {
 		case isServerFault(err) && (!overTCP || i > 0):
 			return err
-		case err == nil && overTCP && i > 0 && sqlState(failure) == codeWrongPassword:
+		case err == nil && overTCP && i > 0 && (sqlState(failure) == codeWrongPassword || errors.Is(failure, ErrOtherServer)):
 			return failure
 		case err == nil:
 			p.socketOnly = p.socketOnly || overTCP && strings.HasPrefix(sqlState(failure), "28")

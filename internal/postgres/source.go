@@ -265,7 +265,7 @@ func (p *adaptiveTimeout) record(err error) {
 // remoteConfig is driverConfig for another member's server. The TCP connect timeout does not grow, so an unreachable
 // host is retried soon.
 func (s *Server) remoteConfig(src Source, database string, cred Credentials) (*pgx.ConnConfig, error) {
-	cred = s.withAuthPolicy(withoutGSS(s.withMemberCA(cred)))
+	cred = withoutGSS(s.withMemberCA(s.withAuthPolicy(cred)))
 	cfg, err := s.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.current())
 	if err != nil {
 		return nil, err

@@ -3,6 +3,7 @@ package problem
 // Codes of the connection poolers in pgha.poolers.
 const (
 	PoolerUnavailable Code = "pooler_unavailable"
+	PoolerStalled     Code = "pooler_stalled"
 	PoolerSlowRetry   Code = "pooler_slow_retry"
 	PoolerSetupFailed Code = "pooler_setup_failed"
 )
@@ -14,6 +15,12 @@ func poolerCatalog() Catalog {
 			"primary through that pooler's route. Switchovers and restarts of the primary are refused. Failover and " +
 			"the shutdown of a host are not affected.",
 		Action: "Run `pghactl poolers`. Repair the pooler, remove it from `pgha.poolers`, or use `--without-poolers`.",
+	}, {
+		Code: PoolerStalled, Severity: Critical, Title: "pooled clients cannot reach the primary",
+		Explanation: "Clients of a pool have been waiting for 5 s, and the pool has no server connection. PgBouncer logs " +
+			"in with the keys of the last client login, so this follows a change of the role's password. The leader " +
+			"repairs that for passwords that pgha manages. Other causes are `pg_hba`, connection limits and the route.",
+		Action: "After a change of the password, log in with the new one through each pooler. Otherwise read PgBouncer's log.",
 	}, {
 		Code: PoolerSlowRetry, Severity: Warning, Title: "a connection pooler prolongs outages",
 		Explanation: "After a failed login to the server, PgBouncer rejects the clients of that pool for " +

@@ -116,6 +116,6 @@ func withClusterTLS(next http.Handler) http.Handler {
 func CAHandler(identity *pki.Identity) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/x-pem-file")
-		_, _ = w.Write(identity.CAPEM()) // the client has gone
+		_, _ = w.Write(identity.BundlePEM()) // the client has gone
 	})
 }

@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/versions"
 )
@@ -26,6 +27,8 @@ type plan struct {
 	SecretFile, CAFile string
 	Joining            bool // the token came from another host
 	token              token
+	// adminVerifier stands for the password on a command line, which other users can read.
+	adminVerifier string
 }
 
 const hostsHint = "list the addresses of all members, in the same order on each: --hosts 10.0.0.1,10.0.0.2,10.0.0.3"
@@ -65,7 +68,8 @@ func newPlan(ctx context.Context, o Options, m machine) (*plan, error) {
 		return nil, err
 	}
 	p.DataDir = cmp.Or(o.DataDir, filepath.Join(baseDir, strconv.Itoa(p.PGVersion), o.Cluster))
-	return p, nil
+	p.adminVerifier, err = postgres.SCRAMVerifier(p.token.password("admin"))
+	return p, err
 }
 
 func (p *plan) validate() error {

@@ -42,8 +42,10 @@ postgresql:
   pg_hba:
     - local all all peer
     - local replication all peer
+    # Over the network, these two roles also need a member's certificate.
+    - hostssl replication replicator all scram-sha-256 clientcert=verify-ca
+    - hostssl all postgres,replicator all scram-sha-256 clientcert=verify-ca
     - hostssl all all all scram-sha-256
-    - hostssl replication replicator all scram-sha-256
 
 # This section is used only to bootstrap the cluster. Make later changes with "pghactl edit-config".
 bootstrap:
@@ -61,6 +63,11 @@ bootstrap:
     - encoding: UTF8
     - locale: C.UTF-8
     - data-checksums
+  post_bootstrap: >-
+    {psql} --no-psqlrc
+    -c "CREATE ROLE admin LOGIN {admin_attributes} PASSWORD '{admin_verifier}'"
+    -c "CREATE DATABASE app OWNER admin"
+    -c "GRANT pg_monitor, pg_signal_backend TO admin"
 
 pgha:
   # The members derive their certificates from this secret, and accept only each other on etcd's ports.
@@ -79,6 +86,10 @@ pgha:
 
 func (p *plan) configuration() []byte {
 	q := strconv.Quote
+	attributes := "CREATEDB"
+	if p.PGVersion >= 16 { // before that, a role with CREATEROLE can run programs on the server
+		attributes += " CREATEROLE"
+	}
 	mode := map[string]string{"off": "false", "on": "true", "quorum": "quorum"}[p.SynchronousMode]
 	return []byte(strings.NewReplacer(
 		"{join}", p.joinCommand(),
@@ -92,6 +103,9 @@ func (p *plan) configuration() []byte {
 		"{bin_dir}", q(p.BinDir),
 		"{superuser_password}", q(p.token.password("superuser")),
 		"{replication_password}", q(p.token.password("replication")),
+		"{psql}", q(filepath.Join(p.BinDir, "psql")),
+		"{admin_attributes}", attributes,
+		"{admin_verifier}", p.adminVerifier,
 		"{synchronous_mode}", mode,
 		"{secret_file}", q(p.SecretFile),
 		"{etcd_dir}", q(p.EtcdDir),
@@ -121,10 +135,11 @@ func (p *plan) nextSteps() string {
 	step("Start pgha. A new cluster comes up when it has been started on all hosts.",
 		"systemctl enable --now pgha-etcd pgha-agent")
 	if !p.Joining {
-		step("Check the cluster with \"pghactl list\", then connect to the primary:", fmt.Sprintf(
-			"PGPASSWORD=%s psql 'postgresql://postgres@%s/postgres?target_session_attrs=read-write&connect_timeout=2"+
+		step("Check the cluster with \"pghactl list\", then connect to the primary as the administrator:", fmt.Sprintf(
+			"PGPASSWORD=%s psql 'postgresql://admin@%s/app?target_session_attrs=read-write&connect_timeout=2"+
 				"&sslmode=verify-full&sslrootcert=%s'",
-			p.token.password("superuser"), strings.Join(p.endpoints(p.Port), ","), p.CAFile))
+			p.token.password("admin"), strings.Join(p.endpoints(p.Port), ","), p.CAFile))
+		step("The superuser can log in only on a member's host:", fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port))
 	}
 	if len(p.Hosts) < 3 {
 		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")

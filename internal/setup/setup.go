@@ -185,7 +185,7 @@ func writeFiles(p *plan, text []byte, group int) (remove func() error, _ error) 
 		text []byte
 		mode os.FileMode
 	}{
-		{p.SecretFile, []byte(p.token.String() + "\n"), 0o640}, {p.CAFile, identity.CAPEM(), 0o644}, {p.Output, text, 0o640},
+		{p.SecretFile, []byte(p.token.String() + "\n"), 0o640}, {p.CAFile, identity.BundlePEM(), 0o644}, {p.Output, text, 0o640},
 	} {
 		if err := createFile(f.path, f.text, f.mode, group); err != nil {
 			return nil, errors.Join(err, remove())

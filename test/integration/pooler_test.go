@@ -102,7 +102,12 @@ func (s *scenario) checkPoolerLogins() {
 	s.sql(primary, "REVOKE CONNECT ON DATABASE later FROM PUBLIC")
 	s.sql(primary, "GRANT CONNECT ON DATABASE later TO app")
 	s.sql(primary, "CREATE ROLE boss SUPERUSER LOGIN PASSWORD 'boss'")
-	for _, keywords := range []string{" user=boss password=boss", " password=wrong", " sslmode=disable"} {
+	s.sql(primary, "CREATE ROLE deputy LOGIN PASSWORD 'deputy' IN ROLE boss")
+	s.sql(primary, "CREATE ROLE runner LOGIN PASSWORD 'runner' IN ROLE pg_execute_server_program")
+	for _, keywords := range []string{
+		" user=boss password=boss", " user=deputy password=deputy", " user=runner password=runner", " password=wrong",
+		" sslmode=disable",
+	} {
 		if _, err := p.Connect(s.ctx, p.DSN()+keywords); err == nil {
 			s.Errorf("a client logged in with%s", keywords)
 		}
@@ -123,6 +128,12 @@ func (s *scenario) checkPoolerLogins() {
 		}
 		return err == nil, fmt.Sprint(err)
 	}))
+	s.sql(primary, "GRANT pgha_pooler TO runner") // as for a role that has created it
+	if _, err := p.Connect(s.ctx, p.DSN()); err == nil {
+		s.Error("the lookup function responds to a role that an ordinary role controls")
+	}
+	s.waitProblem(primary, "role runner is a member of pgha_pooler")
+	s.sql(primary, "REVOKE pgha_pooler FROM runner")
 }
 
 // setPoolers changes pgha.poolers on all members without a restart, and undoes earlier changes.

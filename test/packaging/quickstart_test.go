@@ -136,6 +136,11 @@ func (c *cluster) start() {
 	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/cgroup", "1")
 	h.expect("pghactl list | grep -c 'network fence'", "0")
 	h.show(documented(c.t, "pghactl list"))
+	h.expect(c.query("SELECT current_user, current_setting('is_superuser')"), "admin|off")
+	superuser := `PGPASSWORD=$(sed -n '/superuser:/,/password/s/.*password: "\(.*\)"/\1/p' /etc/pgha/pgha.yml) `
+	h.expect(superuser+"psql -h "+h.address+" -U postgres -c '' 2>&1 | grep -c 'requires a valid client certificate'", "1")
+	h.expect(superuser+"pghactl query -U postgres -c 'SELECT 1 AS n' | tail -1", "1")
+	h.expect("id -un pgha-pooler", "pgha-pooler")
 	h.show(c.psql + ` -c "CREATE TABLE t AS SELECT 1 AS n" -c "SELECT inet_server_addr()"`)
 }
 

@@ -100,6 +100,10 @@ spec:
             # This address only names the poolers. The agents connect to each pod.
             - {name: PGHA_POOLERS_ADDRESSES, value: "{{ include "pgha.name" . }}-pooler:5432"}
             {{- include "pgha.poolerPassword" . | nindent 12 }}
+{{- if .Values.pooler.tls.existingSecret }}
+            # The issuer of the poolers' certificate is unknown.
+            - {name: PGHA_POOLERS_SSLMODE, value: require}
+{{- end }}
 {{- end }}
 {{- with $secret := .Values.notify.existingSecret }}
             - {name: PGHA_NOTIFY_MIN_SEVERITY, value: {{ quote $.Values.notify.minSeverity }}}

@@ -1,0 +1,61 @@
+//go:build integration
+
+package integration
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/jackc/pgx/v5"
+)
+
+// PgBouncer connects to PostgreSQL with the SCRAM keys of the last client login, which a new password invalidates.
+func TestPooler_SessionsSurviveNewPassword(t *testing.T) {
+	t.Parallel()
+	o := poolerOptions()
+	o.TLS, o.Names = true, []string{"a", "b"}
+	s := newScenario(t, o)
+	s.must(s.StartPoolers(s.ctx))
+	clients := s.declarePooledRole()
+	s.step("a rotation, a switchover and a rolling restart", func(s *scenario) {
+		s.ctlSucceeds("rotate-password", "shop", "--force")
+		for _, command := range [][]string{{"switchover", "--force"}, {"restart", "--rolling", "--force"}} {
+			s.ctlSucceeds(command[0], command[1:]...)
+			for _, client := range clients {
+				s.pooledExec(client, "SELECT 1")
+			}
+			s.waitStable()
+		}
+		for _, p := range s.Poolers {
+			if log, err := os.ReadFile(p.LogFile()); err != nil || strings.Contains(string(log), "password authentication failed") {
+				s.Errorf("a server login has failed: %v\n%s", err, log)
+			}
+		}
+	})
+	s.step("a password that pgha does not manage", func(s *scenario) {
+		p, primary := s.Poolers[0], s.waitStable()
+		client := s.pooled(p, "")
+		s.sql(primary, "ALTER ROLE app PASSWORD 'changed'")
+		s.sql(primary, "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE usename = 'app'")
+		result := s.inBackground(client, "SELECT 1")
+		s.waitProblem(primary, "no server connection for role app")
+		_, _ = p.Connect(s.ctx, p.DSN()+" password=changed") // PgBouncer takes the keys, even if it rejects this client
+		s.must(s.awaitResult(result))
+	})
+}
+
+// declarePooledRole declares the role shop and its database, and returns one client on each pooler.
+func (s *scenario) declarePooledRole() (clients []*pgx.Conn) {
+	s.Helper()
+	s.expectCtl(0, s.applyArgs("{roles: [{name: shop, password: generate}], databases: [{name: shop, owner: shop}]}", "--force"))
+	primary := s.waitStable()
+	password, err := os.ReadFile(filepath.Join(primary.StateDir(), "credentials", "shop", "password"))
+	s.must(err)
+	s.must(s.WaitLog(s.ctx, primary, recoveryTimeout, "lookup function", "shop"))
+	for _, p := range s.Poolers {
+		clients = append(clients, s.pooled(p, " user=shop dbname=shop password="+strings.TrimSpace(string(password))))
+	}
+	return clients
+}

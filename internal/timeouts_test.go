@@ -92,6 +92,7 @@ func waits() []wait {
 		{row: "`archive_command`", test: "TestWriteProblems_DetectsBlockedAndReadOnlyPrimary"},
 		{row: "`archive_cleanup_command`"},
 		{row: "`recovery_end_command`", test: "TestInterruptCommand_PromotionDoesNotWaitForArchive"},
+		{row: "Standby cluster", limits: "server.stallTimeout", test: "TestBackup_StandbyClusterSharesRepository"},
 		{row: "`restore_command`", limits: "postgres.archiveMissingTimeout", programs: "restore_command", test: "TestStalled_ReportsSlowRestoreCommand"},
 	}
 }

@@ -45,10 +45,12 @@ func (p *parts) backupLocal(c *config.Config, log *zap.Logger) repo.Local {
 func (p *parts) backupServer() backup.Server {
 	s := p.agent.State()
 	_, pending := s.PendingRestartReason["archive_mode"]
+	standby := p.agent.Settings().Dynamic.StandbyCluster
 	return backup.Server{
 		Timeline: s.Server.Timeline, RestartPending: pending,
-		MayLead:        s.FailoverPriority > 0 || s.View.Leader == s.Name,
-		StandbyCluster: p.agent.Settings().Dynamic.StandbyCluster != nil,
+		MayLead:         s.FailoverPriority > 0 || s.View.Leader == s.Name,
+		StandbyCluster:  standby != nil,
+		FedByRepository: standby != nil && standby.Host == "" && standby.RestoreCommand == config.RepositoryMethod,
 	}
 }
 

@@ -27,7 +27,8 @@ func newReinitCmd(a *app) *cobra.Command {
 		Use:   "reinit [CLUSTER] MEMBER…",
 		Short: "Rebuild standbys from a new base backup",
 		Long: `Replace a standby's data directory with a new base backup from another member. The leader cannot
-be reinitialized, and the cluster must have a leader.
+be reinitialized, and the cluster must have a leader. The leader of a standby cluster can: it clones
+the remote cluster or restores its backup, and the other members then follow.
 
 Before it stops PostgreSQL, the agent checks the replication login, the slot, the backup options
 and the disk space. It preserves the old data directory if there is space for both. Otherwise it

@@ -24,7 +24,7 @@ type ReinitOptions struct {
 // CheckReinit returns an error if m cannot be reinitialized.
 func CheckReinit(state *cluster.State, m cluster.Member) error {
 	switch {
-	case state.IsLeader(m):
+	case state.IsLeader(m) && !state.Config.StandbyCluster:
 		return WithHint(fmt.Errorf("member %s is the leader and cannot be reinitialized", m.Name),
 			"switch over first: pghactl switchover %s --leader %s", state.Scope, m.Name)
 	case !state.Leader.Present:
@@ -44,13 +44,16 @@ func (c *Client) Reinit(ctx context.Context, state *cluster.State, m cluster.Mem
 	if opts.FromLeader {
 		body["from_leader"] = true
 	}
+	if state.IsLeader(m) {
+		body["from_remote"] = true
+	}
 	if opts.CancelRunning {
 		body["force"] = true
 	}
 	resp, err := c.send(ctx, m, http.MethodPost, "/reinitialize", body)
 	if resp.ambiguous {
 		// Patroni responds with 503 if the member is the leader, if there is no leader, or if it is busy.
-		if now, err := c.Load(ctx); err == nil && CheckReinit(now, m) == nil {
+		if now, err := c.Load(ctx); err == nil && now.Leader.Present && !now.IsLeader(m) {
 			resp.Outcome = restapi.OutcomeInProgress
 		}
 	}

@@ -288,8 +288,9 @@ const reinitResponseTimeout = 8 * time.Second
 // reinitResponseTimeout.
 func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeRequest) restapi.Reply {
 	v := a.view()
+	fromRemote := req.FromRemote && v.LeaderLease.Held() && v.Policy.StandbyCluster
 	switch {
-	case v.LeaderLease.Held() || v.Store.Cluster.Leader.Name == v.Self.Name:
+	case !fromRemote && (v.LeaderLease.Held() || v.Store.Cluster.Leader.Name == v.Self.Name):
 		return restapi.ReinitializeLeader()
 	case !v.Store.Cluster.Leader.Present:
 		return restapi.ReinitializeNoLeader()
@@ -298,7 +299,7 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 	case v.Job.Kind != election.JobNone:
 		a.m.CancelJob("canceled by a forced reinitialize request")
 	}
-	_, outcome := a.submitCommand(election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader})
+	_, outcome := a.submitCommand(election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader, FromRemote: fromRemote})
 	select {
 	case reason := <-outcome:
 		if reason != "" {

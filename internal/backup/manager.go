@@ -27,6 +27,8 @@ type Server struct {
 	// MayLead is false for a member with the tag nofailover.
 	MayLead        bool
 	StandbyCluster bool
+	// FedByRepository is true in a standby cluster whose only source of WAL is the repository of pgha.backup.
+	FedByRepository bool
 }
 
 // Options connects a Manager to the agent. Settings, Server and Snapshot must not block.
@@ -88,6 +90,7 @@ func New(host *feature.Host, opt Options) *Manager {
 	host.AddService(feature.Service{Name: "backup tool", Run: m.watchTool})
 	host.AddService(feature.Service{Name: "backup storage", Run: m.watchSharing})
 	host.AddService(feature.Service{Name: "backup repository", LeaderOnly: true, Run: m.watchRepos})
+	host.AddService(feature.Service{Name: "backup source", LeaderOnly: true, Run: m.watchSource})
 	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
 	host.AddOperation(feature.Operation{Kind: Kind, LeaderOnly: true, Resumable: true, Validate: m.validate, Run: m.backUp})
 	return m

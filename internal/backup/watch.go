@@ -5,9 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/problem"
@@ -267,21 +269,54 @@ func (m *Manager) inspect(
 				return unusable(err)
 			}
 		}
-		if _, archived := c.Histories[tl]; !archived { // as is usual just after a promotion
-			ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
-			c.Histories[tl] = repo.History{Ancestors: ancestors}
-		}
-		w := c.Window(tl)
-		if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {
-			status.windowStart[name] = w.Intervals[0].From
-		}
-		if len(w.Gaps) > 0 && w.NeedsBackup() {
-			problems = append(problems, problem.New(problem.BackupWindowBroken,
-				"%s lacks WAL segment %s, so nothing after it can be restored", name, w.Gaps[len(w.Gaps)-1].FirstMissing).
-				WithRemedy("wait for the full backup that the leader takes; see pghactl backup list"))
-		}
+		problems = append(problems, m.addWindow(status, name, c, tl)...)
 	}
 	return status, problems
+}
+
+// addWindow records the recovery window of a repository in status, and returns a problem if it ends at a gap.
+func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl election.Timeline) []problem.Problem {
+	if _, archived := c.Histories[tl]; !archived { // as is usual just after a promotion
+		ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
+		c.Histories[tl] = repo.History{Ancestors: ancestors}
+	}
+	w := c.Window(tl)
+	if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {
+		status.windowStart[name] = w.Intervals[0].From
+	}
+	if len(w.Gaps) == 0 || !w.NeedsBackup() {
+		return nil
+	}
+	return []problem.Problem{problem.New(problem.BackupWindowBroken,
+		"%s lacks WAL segment %s, so nothing after it can be restored", name, w.Gaps[len(w.Gaps)-1].FirstMissing).
+		WithRemedy("wait for the full backup that the leader takes; see pghactl backup list")}
+}
+
+// watchSource reports a standby cluster whose repository has passed to another database system, as after a major upgrade
+// of the source. restore_command then still returns the old WAL, so the source looks idle. It runs on the leader.
+func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
+	const source = "source"
+	defer env.Problems.Clear(source)
+	for sleep(ctx, problemListInterval) {
+		tool, server := m.Tool(), m.opt.Server()
+		if tool == nil || !server.FedByRepository {
+			env.Problems.Clear(source)
+			continue
+		}
+		listCtx, cancel := context.WithTimeout(ctx, repositoryTimeout)
+		c, err := tool.Catalog(listCtx, "")
+		cancel()
+		own := dcs.Decode(m.opt.Snapshot()).Initialize.SystemID
+		if repo.IgnoreUnlistedWAL(err) != nil || c.SystemID == 0 || own == "" || strconv.FormatUint(c.SystemID, 10) == own {
+			env.Problems.Clear(source)
+			sleep(ctx, maxListInterval)
+			continue
+		}
+		env.Problems.Set(source, problem.New(problem.StandbyClusterStalled,
+			"the repository now receives the WAL of another database system, with PostgreSQL %d", c.Major).
+			WithRemedy("after a major upgrade of the source, create a new standby cluster with that version"))
+	}
+	return nil
 }
 
 const reasonEmpty = "the repository has no backup"

@@ -386,6 +386,9 @@ func cloneViolation(v *View, a Clone) string {
 		}
 		return ""
 	}
+	if c, _ := v.command(CommandReinit); a.Source == RemoteCluster && c.FromRemote {
+		return rebuildViolation(v, a.ConnURL)
+	}
 	if a.Source == RemoteCluster {
 		return remoteViolation(v, a.ConnURL, DivergenceRewind, DivergenceClone)
 	}

@@ -40,6 +40,17 @@ func formerPrimaryViolation(v *View, a Action) string {
 	return ""
 }
 
+// rebuildViolation checks that an operator's request replaces only a standby's data, and only from the configured source.
+func rebuildViolation(v *View, connURL string) string {
+	switch {
+	case !ReadOnlyStandby(*v):
+		return "refusing to overwrite data: the server is not a running standby of a standby cluster"
+	case connURL != v.Policy.Remote.ConnURL:
+		return "refusing to overwrite data: the source is not the configured remote cluster"
+	}
+	return ""
+}
+
 // remoteViolation checks that the leader of a standby cluster discards only data that diverged from the remote cluster,
 // and never a primary's data or the only data in the cluster.
 func remoteViolation(v *View, connURL string, found ...Divergence) string {

@@ -100,6 +100,15 @@ func remoteRows() []row {
 			with: func(v *View) { v.Local.Streaming, v.Local.StreamingLostAt = false, testNow-time.Minute },
 		},
 		{
+			name: "an operator rebuilds the standby cluster", view: standbyLeader(), rule: "remote.reinit_command",
+			want: []Action{copied},
+			with: func(v *View) { v.Commands = []Command{{Kind: CommandReinit, ID: 1, FromRemote: true}} },
+		},
+		{
+			name: "a reinit from before this member led", view: standbyLeader(), rule: "remote.steady",
+			with: func(v *View) { v.Commands = []Command{{Kind: CommandReinit, ID: 1}} },
+		},
+		{
 			name: "a remote failover lost local WAL", view: standbyLeader(), rule: "remote.diverged", problem: true,
 			contains: "12 bytes",
 			with:     func(v *View) { divergeFromRemote(v, DivergenceRewind) },

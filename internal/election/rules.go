@@ -920,6 +920,13 @@ var roleRules = []rule{
 	},
 	// This member leads a standby cluster, or a cluster that is to become one.
 	{
+		id: "remote.reinit_command",
+		doc: "At an operator's request, the leader of a standby cluster replaces its data with a clone of the remote " +
+			"cluster, or with its newest backup. The other members then follow as they would any leader.",
+		when: func(v *View) bool { return v.followsRemote() && v.rebuildRequested() && v.free() },
+		then: rebuildFromRemote,
+	},
+	{
 		id: "remote.diverged",
 		doc: "The timeline of a standby cluster's leader has diverged from the remote cluster's, because a failover " +
 			"there lost commits. The leader stops its standby and runs pg_rewind, or clones the remote cluster if " +

@@ -90,6 +90,26 @@ func (v *View) onlyMember() bool {
 	return !slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool { return m.Name != v.Self.Name })
 }
 
+// hasLeftoverSyncKey reports whether a standby cluster still has the sync key of its time as a primary cluster. That key
+// would bar every member whose data ID has changed from leading.
+func (v *View) hasLeftoverSyncKey() bool {
+	return v.Store.Cluster.Sync.ModRevision != 0 && v.Policy.Sync.Mode == SyncOff
+}
+
+// rebuildRequested reports whether an operator wants the data of this standby cluster's leader replaced.
+func (v *View) rebuildRequested() bool {
+	c, requested := v.command(CommandReinit)
+	return requested && c.FromRemote && v.Policy.StandbyCluster
+}
+
+func rebuildFromRemote(v *View) Plan {
+	const reason = "an operator requested reinitialization from the remote cluster"
+	if v.hasLeftoverSyncKey() {
+		return do(reason, DeleteSync{}).wake(time.Second)
+	}
+	return do(reason, Clone{Source: RemoteCluster, ConnURL: v.Policy.Remote.ConnURL})
+}
+
 // rejoinRemote returns the leader of a standby cluster to the remote history, by pg_rewind or a clone. Either leaves no
 // usable data if interrupted, so another member must have data. The other members then follow as they would any leader.
 func rejoinRemote(v *View) Plan {
@@ -103,9 +123,7 @@ func rejoinRemote(v *View) Plan {
 		return p.wake(compareInterval)
 	case !v.onlyMember() && !v.anotherCouldLead(false):
 		return waits(reason, "another running member that has data").wake(time.Second)
-	case v.Store.Cluster.Sync.ModRevision != 0 && v.Policy.Sync.Mode == SyncOff:
-		// The remote cluster has continued independently. The sync key would bar every member whose data ID has changed
-		// from leading.
+	case v.hasLeftoverSyncKey():
 		return problem(reason, "", DeleteSync{}).wake(time.Second)
 	case v.diverged() == DivergenceRewind && v.Policy.UseRewind && shouldRetryRewind(v):
 		if v.retryIn(JobRewind) > 0 {

@@ -176,6 +176,8 @@ type Command struct {
 	ID          uint64
 	RequestedAt Instant
 	FromLeader  bool
+	// FromRemote lets a reinitialization apply to the leader of a standby cluster.
+	FromRemote bool
 	// WithoutPoolers leaves connection poolers alone during a restart. No rule depends on it.
 	WithoutPoolers bool
 }

@@ -321,6 +321,8 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	up := Upstream{Name: act.Source, ConnURL: act.ConnURL}
 	if act.Upstream != "" {
 		up = Upstream{Name: act.Upstream, ConnURL: act.UpstreamConnURL}
+	} else if act.ConnURL == "" { // a standby cluster that has only the remote cluster's archive
+		up = Upstream{}
 	}
 	return m.startStandby(ctx, v, up)
 }

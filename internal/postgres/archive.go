@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -53,25 +54,44 @@ func (s *Server) ArchiverProblem(ctx context.Context, log string) ([]problem.Pro
 		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
+		s.dropped = ""
 		return nil, nil
 	}
 	names, err := s.readyToArchive()
 	if err != nil {
 		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
+	files := StartLog{path: log, data: s.opt.DataDir}
+	var logged []string
+	for _, path := range append([]string{log}, files.collected()...) {
+		tail := tailOf(path, 0)
+		logged = append(logged, tail)
+		// In a CSV log, any client can begin a line.
+		if all := droppedLine.FindAllStringSubmatch(tail, -1); len(all) > 0 && filepath.Ext(path) != ".csv" {
+			s.dropped = max(s.dropped, all[len(all)-1][1])
+		}
+	}
+	problems := s.droppedByTool(a.Segment)
 	if a.Waiting = int64(len(names)); a.Waiting > 0 {
 		age := s.readyFor(names[0])
 		a.Late = age > archiveLate || age > archiveStalled && (a.Last == nil || time.Since(*a.Last) > archiveStalled)
 	}
 	if a.Waiting == 0 || a.Command && !a.Failing && !a.Late || !a.Command && a.Waiting < 2 {
-		return nil, nil
+		return problems, nil
 	}
-	files := StartLog{path: log, data: s.opt.DataDir}
-	logged := []string{tailOf(log, 0)}
-	for _, path := range files.collected() {
-		logged = append(logged, tailOf(path, 0))
+	return append(problems, a.describe(archiveFailure(strings.Join(logged, "\n")))), nil
+}
+
+// droppedByTool reports the last segment that pgBackRest has acknowledged without storing it, until a later backup or
+// the next timeline. If archive_command is a script, the server's log is the only evidence.
+func (s *Server) droppedByTool(segmentSize int64) []problem.Problem {
+	tl, number, ok := wal.ParseFileName(s.dropped, election.LSN(segmentSize))
+	if !ok || s.HasFutureHistories(tl) || (Backlog{s}).BackupAfter((number+1)*election.LSN(segmentSize)) {
+		return nil
 	}
-	return []problem.Problem{a.describe(archiveFailure(strings.Join(logged, "\n")))}, nil
+	return []problem.Problem{problem.New(problem.ArchiveGap,
+		"pgBackRest has dropped WAL up to segment %s, so nothing after the gap in the archive can be restored", s.dropped).
+		WithRemedy("repair archiving or raise archive-push-queue-max, and take a new backup")}
 }
 
 // describe returns the problem of an archiver that makes no progress. The summary rounds the backlog down to a power of

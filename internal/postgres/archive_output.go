@@ -23,6 +23,8 @@ var (
 	// secretText matches passwords in URLs and the values of options and headers that may hold credentials.
 	secretText = regexp.MustCompile(
 		`(?i)(://[^/\s:@]+:)[^@\s]+|((?:pass\w*|secret|token|key|sig\w*|credential|authorization)[\w-]*(?:=|: ))\S+`)
+	// droppedLine matches pgBackRest's warning at archive-push-queue-max.
+	droppedLine = regexp.MustCompile(`(?m)^(?:[\d-]+ [\d:.]+ )?(?:P\d+ +)?WARN: dropped WAL file '([0-9A-F]{24})'`)
 	// cloneLabel matches the label of a base backup that pgha takes to clone a member.
 	cloneLabel = regexp.MustCompile(`(?m)^LABEL: .*pgha \S+ \d+$`)
 )

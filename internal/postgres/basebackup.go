@@ -350,7 +350,7 @@ func (s *Server) withLocalLayout(ctx context.Context, src Source, options []Opti
 	if wal != "" && !pgoptions.Has(options, "waldir") {
 		out = append(out, Option{Name: "waldir", Value: wal})
 	}
-	if len(spaces) == 0 {
+	if len(spaces) == 0 || src.Host == "" {
 		return out
 	}
 	there, err := s.sourceTablespaces(ctx, src)

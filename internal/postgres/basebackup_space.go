@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"path/filepath"
 	"strings"
@@ -57,6 +58,9 @@ func mappedLocation(location string, options []Option) string {
 // sourceSizes returns the size of the source in bytes by tablespace location; "" is the data directory. The rewind role
 // may lack the privilege to read tablespace sizes, so database sizes are used if there are no user tablespaces.
 func (s *Server) sourceSizes(ctx context.Context, src Source) (map[string]int64, error) {
+	if src.Host == "" {
+		return nil, errors.New("it is a backup")
+	}
 	conn, err := s.connectSource(ctx, src)
 	if err != nil {
 		return nil, err

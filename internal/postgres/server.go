@@ -122,6 +122,7 @@ type Server struct {
 	parsed  parsedFile
 	walEnd  walEnd
 	lacking missingSegment         // used by one comparison at a time
+	dropped string                 // the last segment that the archiving tool has dropped; used only by ArchiverProblem
 	krbSrv  atomic.Pointer[string] // from the last ConfigSpec
 	remote  adaptiveTimeout
 	altered atomic.Pointer[revertedAutoConf]

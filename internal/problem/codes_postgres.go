@@ -93,9 +93,9 @@ func archiveCatalog() Catalog {
 		},
 		{
 			Code: ArchiveGap, Severity: Critical, Title: "the WAL archive has a gap",
-			Explanation: "WAL of a former primary could not be archived before it was discarded. Recovery from an " +
-				"older base backup stops at the gap.",
-			Action: "Take a new base backup. The problem is shown until the agent restarts.",
+			Explanation: "WAL of a former primary could not be archived before it was discarded, or the repository of a " +
+				"hand-written pgBackRest command lacks segments. Recovery from an older base backup stops at the gap.",
+			Action: "Take a new base backup. On a former primary, the problem is shown until the agent restarts.",
 		},
 		{
 			Code: ArchiveGapPossible, Severity: Warning, Title: "the WAL archive may have a gap",

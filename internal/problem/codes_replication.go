@@ -2,16 +2,17 @@ package problem
 
 // Codes of problems with replication.
 const (
-	CommitsBlocked       Code = "commits_blocked"
-	NoSyncStandby        Code = "no_sync_standby"
-	PatroniIgnoresQuorum Code = "patroni_ignores_quorum"
-	NotStreaming         Code = "not_streaming"
-	TimelineBehind       Code = "timeline_behind"
-	ReplicationLag       Code = "replication_lag"
-	ReplayPaused         Code = "replay_paused"
-	ReplayDelayed        Code = "replay_delayed"
-	UnknownStandby       Code = "unknown_standby"
-	NoWALSource          Code = "no_wal_source"
+	CommitsBlocked        Code = "commits_blocked"
+	NoSyncStandby         Code = "no_sync_standby"
+	PatroniIgnoresQuorum  Code = "patroni_ignores_quorum"
+	NotStreaming          Code = "not_streaming"
+	StandbyClusterStalled Code = "standby_cluster_stalled"
+	TimelineBehind        Code = "timeline_behind"
+	ReplicationLag        Code = "replication_lag"
+	ReplayPaused          Code = "replay_paused"
+	ReplayDelayed         Code = "replay_delayed"
+	UnknownStandby        Code = "unknown_standby"
+	NoWALSource           Code = "no_wal_source"
 )
 
 func replicationCatalog() Catalog {
@@ -38,6 +39,14 @@ func replicationCatalog() Catalog {
 			Code: NotStreaming, Severity: Warning, Title: "standby is not streaming",
 			Explanation: "The standby receives no WAL from the leader.",
 			Action:      "Check `pghactl why NAME` and PostgreSQL's log on the standby.",
+		},
+		{
+			Code: StandbyClusterStalled, Severity: Critical, Title: "standby cluster does not follow its source",
+			Explanation: "The standby leader replays no WAL, and that is not because the source is idle. It cannot stream, " +
+				"or the archive is unreadable, has a gap, or continues on a timeline that began before the replayed " +
+				"position, as after a restore of the source. A promotion would lose the source's later commits.",
+			Action: "Restore the connection or the access to the archive. If the needed WAL no longer exists, run " +
+				"`pghactl reinit LEADER`, which rebuilds the standby cluster from its source.",
 		},
 		{
 			Code: TimelineBehind, Severity: Warning, Title: "standby is on an old timeline",

@@ -382,6 +382,7 @@ type RestartRequest struct {
 type ReinitializeRequest struct {
 	Force      bool // cancel the running job
 	FromLeader bool // clone only from the leader
+	FromRemote bool // if this member leads a standby cluster, clone the remote cluster
 }
 
 // FailsafeRequest is a POST /failsafe from a primary (row R-110), with the pgha extensions.

@@ -155,7 +155,9 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 // documents (row R-103).
 func parseReinitialize(body json.RawMessage) ReinitializeRequest {
 	f := parseFields(body)
-	return ReinitializeRequest{Force: f.boolean("force"), FromLeader: f.boolean("from_leader", "from-leader")}
+	return ReinitializeRequest{
+		Force: f.boolean("force"), FromLeader: f.boolean("from_leader", "from-leader"), FromRemote: f.boolean("from_remote"),
+	}
 }
 
 // parseFailsafe parses the request of row R-110 and the pgha extension. Malformed slots are dropped. A malformed

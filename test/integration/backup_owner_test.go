@@ -209,6 +209,60 @@ func TestBackup_DisasterRecovery(t *testing.T) {
 	s.checkRefused("a restore would follow the other cluster", "backup", "adopt", "--force")
 }
 
+// pgBackRest acknowledges the segments that it drops at archive-push-queue-max, so only its repository shows the gap.
+func TestBackup_GapWithHandWrittenCommand(t *testing.T) {
+	t.Parallel()
+	dir := pgtest.Dir(t)
+	repo, config := filepath.Join(dir, "repo"), "--config="+filepath.Join(dir, "prod.conf")
+	s := newScenario(t, handWritten(t, dir, "prod", "pgbackrest --stanza=main archive-push %p", nil))
+	primary := s.Members[0]
+	pgtest.Run(t, "pgbackrest", config, "--stanza=main", "stanza-create")
+	pgtest.Run(t, "pgbackrest", config, "--stanza=main", "backup")
+	s.must(os.Remove(s.waitStored(repo, "main", s.switchWAL(primary, "CREATE TABLE t (i int)"))))
+	s.switchWAL(primary, "INSERT INTO t VALUES (1)")
+	s.waitCode(primary, "archive_gap", true)
+	pgtest.Run(t, "pgbackrest", config, "--stanza=main", "backup")
+	s.waitCode(primary, "archive_gap", false)
+}
+
+// Behind a script, pgha cannot list the repository.
+func TestBackup_DroppedSegmentsBehindScript(t *testing.T) {
+	t.Parallel()
+	dir := pgtest.Dir(t)
+	script, full := filepath.Join(dir, "pgbackrest-push"), filepath.Join(dir, "full")
+	text := "#!/bin/sh\nexec pgbackrest --stanza=main $(cat " + full + " 2>/dev/null) archive-push \"$1\"\n"
+	if err := pgtest.WriteProgram(script, []byte(text)); err != nil {
+		t.Fatal(err)
+	}
+	s := newScenario(t, handWritten(t, dir, "prod", script+" %p", nil))
+	primary, config := s.Members[0], "--config="+filepath.Join(dir, "prod.conf")
+	pgtest.Run(t, "pgbackrest", config, "--stanza=main", "stanza-create")
+	s.must(os.WriteFile(full, []byte("--archive-push-queue-max=1MB"), 0o644))
+	s.switchWAL(primary, "CREATE TABLE t (i int)")
+	s.waitCode(primary, "archive_gap", true)
+	s.must(os.Remove(full))
+	pgtest.Run(t, "pgbackrest", config, "--stanza=main", "backup")
+	s.waitCode(primary, "archive_gap", false)
+}
+
+// A restore brings back an earlier password. pgha sets the current one again, with another salt than PgBouncer has.
+func TestBackup_RestoreWithPoolerAndRotatedPassword(t *testing.T) {
+	t.Parallel()
+	o := poolerOptions()
+	o.TLS, o.Names, o.Poolers = true, []string{"a", "b"}, 1
+	s := newBackupScenario(t, o, nil)
+	s.must(s.StartPoolers(s.ctx))
+	s.waitBackups(1)
+	client, primary := s.declarePooledRole()[0], s.waitStable()
+	s.pooledExec(client, "CREATE TABLE kept ()")
+	before := s.serverTime(primary)
+	s.pghactl("rotate-password", "shop", "--force")
+	s.pooledExec(client, "DROP TABLE kept")
+	s.restore("--to-time", before, "--accept")
+	s.waitStable()
+	s.must(s.awaitResult(s.inBackground(client, "SELECT FROM kept")))
+}
+
 // A standby cluster is created and fed from the other site's repository, and continues it after its promotion.
 func TestBackup_StandbyClusterSharesRepository(t *testing.T) {
 	t.Parallel()
@@ -222,7 +276,20 @@ func TestBackup_StandbyClusterSharesRepository(t *testing.T) {
 	s.must(s.StartAll())
 	s.waitStandbyLeader(2, 1)
 	far.switchWAL(primary, "INSERT INTO copied VALUES (2)")
+	leader := s.waitStandbyLeader(2, 2)
+
+	t.Log("a restore of the source discards a row that the standby cluster has replayed")
+	before := far.serverTime(primary)
+	far.switchWAL(primary, "INSERT INTO copied VALUES (0)")
+	s.waitStandbyLeader(2, 3)
+	far.restore("--to-time", before, "--accept")
+	primary = far.waitStable()
+	far.switchWAL(primary, "UPDATE copied SET n = n")
+	s.waitCode(leader, "standby_cluster_stalled", true)
+	s.pghactl("reinit", leader.Name, "--force", "--wait")
 	s.waitStandbyLeader(2, 2)
+	s.waitCode(leader, "standby_cluster_stalled", false)
+
 	far.must(primary.PowerOff(s.ctx))
 	s.pghactl("promote-cluster", "--force")
 	s.waitStored(far.repo, s.Options.Scope, s.switchWAL(s.waitStable(), "INSERT INTO copied VALUES (3)"))

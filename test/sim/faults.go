@@ -300,13 +300,14 @@ func (n *node) command(kind election.CommandKind) {
 		return
 	}
 	a.run(func() {
-		if kind == election.CommandReinit &&
+		fromRemote := kind == election.CommandReinit && a.Leadership.Held() && a.set.Standby && !n.w.cfg.ByArchive
+		if kind == election.CommandReinit && !fromRemote &&
 			(a.Leadership.Held() || !a.Known.Cluster.Leader.Present || a.Known.Cluster.Leader.Name == n.name) {
 			return
 		}
 		n.w.note(n.index, "an operator requests %s", kind)
 		a.command++
-		a.Commands = append(a.Commands, election.Command{Kind: kind, ID: a.command, RequestedAt: a.now()})
+		a.Commands = append(a.Commands, election.Command{Kind: kind, ID: a.command, RequestedAt: a.now(), FromRemote: fromRemote})
 		a.Wake()
 	})
 }

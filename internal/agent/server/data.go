@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -216,6 +217,9 @@ func (s *serverData) saveBeforeRewind(ctx context.Context, leader postgres.Sourc
 
 // CanClone verifies the source before any local change, because a member without its data cannot be elected.
 func (s *serverData) CanClone(ctx context.Context, v *election.View, act election.Clone) error {
+	if fromRemoteBackup(act) {
+		return s.canRebuildFromBackup(ctx, v)
+	}
 	src, err := s.settings().sourceOf(act.Source, act.ConnURL)
 	if err != nil {
 		return err
@@ -223,7 +227,8 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 	if err := s.verifySources(ctx, v, src); err != nil {
 		return err
 	}
-	if act.Source == election.RemoteCluster {
+	requested := slices.ContainsFunc(v.Commands, func(c election.Command) bool { return c.FromRemote })
+	if act.Source == election.RemoteCluster && !requested {
 		if err := s.confirmDiverged(ctx, src); err != nil {
 			return err
 		}
@@ -250,6 +255,12 @@ func (s *serverData) canClone(ctx context.Context, v *election.View, src postgre
 // Clone tries the replica methods in order.
 func (s *serverData) Clone(ctx context.Context, v *election.View, act election.Clone) error {
 	if act.Source == "" {
+		return s.restore(ctx, v)
+	}
+	if fromRemoteBackup(act) {
+		if err := s.makeSpace(ctx, v, postgres.Source{}); err != nil {
+			return err
+		}
 		return s.restore(ctx, v)
 	}
 	src, err := s.settings().sourceOf(act.Source, act.ConnURL)
@@ -290,7 +301,6 @@ func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postg
 	takes := int64(0)
 	if err != nil {
 		takes = s.progress.View().Total // the source's estimate, for the next attempt
-		err = fmt.Errorf("could not take a base backup from %s: %w", src.Name, err)
 	}
 	s.with(func() { s.backupSize = takes })
 	return err
@@ -319,6 +329,9 @@ func (s *serverData) runBaseBackup(ctx context.Context, src postgres.Source, boo
 // the leader is checked too, because it must hold the data that is replaced here and the WAL that the standby still
 // lacks.
 func (s *serverData) verifySources(ctx context.Context, v *election.View, src postgres.Source) error {
+	if src.Name == "" { // a backup
+		return nil
+	}
 	info, err := s.verifySource(ctx, v, src)
 	leader, ok := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
 	switch {

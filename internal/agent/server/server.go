@@ -43,6 +43,7 @@ type Server struct {
 	facts    *Facts
 	describe func(v *election.View, positions bool) []byte
 	store    dcs.Store
+	replay   replayWatch
 }
 
 var _ member.Server = (*Server)(nil)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -158,6 +159,32 @@ func (s *Settings) canRestore() error {
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
+}
+
+// fromRemoteBackup reports whether a clone replaces the data of a standby leader that has no server to clone.
+func fromRemoteBackup(act election.Clone) bool {
+	return act.Source == election.RemoteCluster && act.ConnURL == ""
+}
+
+// canRebuildFromBackup is CanClone for such a clone.
+func (s *serverData) canRebuildFromBackup(ctx context.Context, v *election.View) error {
+	system, err := systemOf(v)
+	if err := cmp.Or(err, s.settings().canRestore()); err != nil {
+		return err
+	}
+	if methods := s.settings().Effective.RemoteMethods; methods[0].Name == config.RepositoryMethod && s.backups != nil {
+		if _, err := s.backups.Replica(ctx, postgres.SourceInfo{SystemID: system}, s.report); err != nil {
+			return fmt.Errorf("%w: %w", errBackupSkipped, err)
+		}
+		return s.checkSpace(ctx, v, postgres.Source{})
+	}
+	// Nothing shows beforehand that a script will succeed, and this may be the only copy at its site.
+	space, _, err := s.measureSpace(ctx, v, postgres.Source{})
+	if err == nil && election.PlanSpace(space).Disposition != election.DataPreserved {
+		err = errors.New("the old data could not be preserved while the replica method runs: free disk space, or stop " +
+			"this member and empty its data directory")
+	}
+	return err
 }
 
 // fillFrom clones into a directory without valuable data, using the first method that succeeds. bootstrap means that

@@ -115,6 +115,9 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 	backedOff := task.Scope{Name: "while a standby waits for a slow archive", Active: func(v *election.View) bool {
 		return v.Job.Kind != election.JobPromote && s.gate.backedOff.Load()
 	}}
+	remote := task.Scope{Name: "in a standby cluster", Active: func(v *election.View) bool {
+		return v.Policy.StandbyCluster || s.replay.watching.Load()
+	}}
 	return []*task.Task{
 		{
 			Step:  task.Named("test the connection to the upstream"),
@@ -148,6 +151,10 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 		{
 			Step:  task.Named("archive the remaining WAL of a former primary"),
 			While: responding, Interval: 5 * time.Second, Timeout: archiveTimeout, Due: s.finalArchiveWork,
+		},
+		{
+			Step:  task.Quiet("check that the standby cluster advances"),
+			While: remote, Interval: stallInterval, Timeout: archiveTimeout, Due: s.stallWork,
 		},
 		{
 			Step:  task.Quiet("check for stray timeline history files"),

@@ -83,6 +83,7 @@ func New(o Options) *Guard {
 func (g *Guard) Register(host *feature.Host) {
 	host.AddService(feature.Service{Name: "cluster identity", Run: g.run})
 	host.AddService(feature.Service{Name: "repository owner", LeaderOnly: true, Run: g.watchRepository})
+	host.AddService(feature.Service{Name: "archive gaps", LeaderOnly: true, Run: g.watchGaps})
 	host.AddOperation(feature.Operation{Kind: AdoptKind, LeaderOnly: true, Resumable: true, Run: g.adopt})
 }
 

@@ -106,9 +106,25 @@ func (r commandRepository) claim(ctx context.Context, backup, id string) error {
 	if err != nil || !pgBackRest || backup == "" {
 		return err
 	}
-	quote := func(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
 	_, err = r.run(ctx, base+" annotate --set="+quote(backup)+" --annotation="+quote(Annotation+"="+id))
 	return err
+}
+
+func quote(s string) string { return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'" }
+
+// catalog returns a function that lists the repository, or nil unless the command calls pgBackRest directly.
+func (r commandRepository) catalog() func(context.Context) (repo.Catalog, error) {
+	base, pgBackRest, err := r.split()
+	if err != nil || !pgBackRest {
+		return nil
+	}
+	return repo.ExternalCatalog(func(ctx context.Context, args []string) ([]byte, error) {
+		words := []string{base}
+		for _, arg := range args {
+			words = append(words, quote(arg))
+		}
+		return r.run(ctx, strings.Join(words, " "))
+	})
 }
 
 // database identifies a database system in the history of a stanza. Each repository numbers them separately.

@@ -25,6 +25,8 @@ import (
 type pgBackRest struct {
 	program
 	histories historyCache
+	// external, if set, runs the commands of a listing in place of the generated configuration.
+	external func(ctx context.Context, args []string) ([]byte, error)
 }
 
 func (p *pgBackRest) stanza() string { return p.settings.PgBackRest.StanzaFor(p.local.Scope) }

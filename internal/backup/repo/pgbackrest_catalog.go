@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
@@ -19,7 +20,8 @@ import (
 
 // stanzaInfo is an element of the output of pgbackrest info.
 type stanzaInfo struct {
-	DB []struct {
+	Name string
+	DB   []struct {
 		ID       int
 		SystemID uint64 `json:"system-id"`
 		Version  string
@@ -51,7 +53,18 @@ type stanzaInfo struct {
 // statusOther is the status of a repository that pgbackrest info could not read. The exit status is zero nevertheless.
 const statusOther = 99
 
+// ExternalCatalog returns a function that lists the first repository of a pgBackRest that pgha has not configured. run
+// calls that pgBackRest with its stanza and the given arguments, and returns the standard output.
+func ExternalCatalog(run func(ctx context.Context, args []string) ([]byte, error)) func(context.Context) (Catalog, error) {
+	p := &pgBackRest{external: run}
+	p.name, p.settings.PgBackRest = "pgbackrest", &config.PgBackRest{Repos: []config.PgBackRestRepo{{Name: "repo1"}}}
+	return func(ctx context.Context) (Catalog, error) { return p.Catalog(ctx, "") }
+}
+
 func (p *pgBackRest) output(ctx context.Context, args ...string) ([]byte, error) {
+	if p.external != nil {
+		return p.external(ctx, args)
+	}
 	var out bytes.Buffer
 	err := p.run(ctx, proc.Cmd{Args: args, Stdout: &out})
 	return out.Bytes(), err
@@ -90,7 +103,7 @@ func (p *pgBackRest) Catalog(ctx context.Context, repo string) (Catalog, error) 
 			newest = a.Max
 		}
 	}
-	dir := path.Join("archive", p.stanza(), archiveID)
+	dir := path.Join("archive", stanzas[0].Name, archiveID)
 	if err = p.listWAL(ctx, &c, dir); err == nil && newest != "" && len(c.Segments) == 0 {
 		err = fmt.Errorf("pgbackrest info reports segment %s, but no file in %s has the expected name", newest, dir)
 	}

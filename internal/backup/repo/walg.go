@@ -132,6 +132,7 @@ func (w *walG) switchWAL(ctx context.Context) (name string, err error) {
 	if err != nil {
 		return "", err
 	}
+	config.RequireAuth = postgres.AnyAuthMethod // ClientEnv has just verified the address
 	conn, err := postgres.Connect(ctx, config)
 	if err != nil {
 		return "", err

@@ -49,7 +49,7 @@ type Source struct {
 }
 
 // Replica returns a function that restores the newest backup from which a standby can catch up with upstream. It returns
-// an error if there is none, or if pg_basebackup is preferable. upstream is zero if there is no server to clone.
+// an error if there is none, or if pg_basebackup is preferable. Without a server to clone, upstream has no LSN.
 func (s *Source) Replica(ctx context.Context, upstream postgres.SourceInfo, report postgres.Report) (postgres.Fill, error) {
 	tool := s.Tool()
 	if tool == nil {
@@ -59,11 +59,11 @@ func (s *Source) Replica(ctx context.Context, upstream postgres.SourceInfo, repo
 		return nil, err
 	}
 	timeout := listTimeout
-	if upstream.SystemID != 0 {
+	if upstream.LSN != 0 {
 		timeout = replicaListTimeout
 	}
 	_, selection, err := s.choose(ctx, tool, repo.Target{Timeline: upstream.Timeline}, upstream.SystemID, timeout)
-	if err == nil && upstream.SystemID != 0 {
+	if err == nil && upstream.LSN != 0 {
 		err = checkThresholds(s.Settings().Replicas, selection.Backup, upstream.LSN)
 	}
 	if err != nil {

@@ -82,11 +82,11 @@ linters:
           allow: [$gostd, golang.org/x/sys, github.com/pgha/pgha/internal/fencer]
         pki-imports:
           list-mode: strict
-          files: ["**/internal/pki/*.go", "!$test"]
+          files: ["**/internal/base/pki/*.go", "!$test"]
           allow: [$gostd]
         problem-imports:
           list-mode: strict
-          files: ["**/internal/problem/*.go", "!$test"]
+          files: ["**/internal/base/problem/*.go", "!$test"]
           allow: [$gostd]
         # Features plug in through internal/feature. The rule covers every package under internal/ except the two that
         # it protects, so a new package needs no entry here.
@@ -108,15 +108,15 @@ linters:
         kube-imports:
           list-mode: strict
           files: ["**/internal/kube/*.go", "!$test"]
-          allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/kubeconfig, github.com/pgha/pgha/internal/problem]
+          allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/base/kubeconfig, github.com/pgha/pgha/internal/base/problem]
         setup:
           list-mode: strict
           files: ["**/internal/setup/*.go", "!$test"]
-          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres, github.com/pgha/pgha/internal/pki$, github.com/pgha/pgha/internal/versions]
+          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres, github.com/pgha/pgha/internal/base/pki$, github.com/pgha/pgha/internal/base/versions]
         config-imports:
           list-mode: strict
           files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/pgoptions, github.com/pgha/pgha/internal/logformat, github.com/pgha/pgha/internal/safetext, github.com/pgha/pgha/internal/pki$, github.com/pgha/pgha/internal/versions]
+          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/base/pgoptions, github.com/pgha/pgha/internal/config/logformat, github.com/pgha/pgha/internal/base/safetext, github.com/pgha/pgha/internal/base/pki$, github.com/pgha/pgha/internal/base/versions]
         logging-imports:
           list-mode: strict
           files: ["**/internal/logging/*.go", "!$test"]
@@ -125,7 +125,7 @@ linters:
             - go.uber.org/zap
             - gopkg.in/natefinch/lumberjack.v2
             - github.com/pgha/pgha/internal/config
-            - github.com/pgha/pgha/internal/logformat
+            - github.com/pgha/pgha/internal/config/logformat
         adapters:
           list-mode: lax
           files: ["**/internal/dcs/**", "**/internal/postgres/**", "**/internal/restapi/**", "**/internal/fencer/**"]

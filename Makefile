@@ -108,7 +108,7 @@ deps: ## Install the missing system packages (Debian or Ubuntu, as root)
 
 .PHONY: build
 build: ## Build bin/pgha-agent and bin/pghactl
-	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$(VERSION)' \
+	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$(VERSION)' \
 		-o bin/ $(addprefix ./cmd/,$(COMMANDS))
 
 # pgha-dump is a separate module, and not part of `make build`, because its cloud SDKs take minutes to compile. The tag
@@ -118,7 +118,7 @@ DUMP_MODULE := -C cmd/pgha-dump -tags disable_grpc_modules
 .PHONY: build-dump
 build-dump: ## Build bin/pgha-dump, which logical dumps need
 	@$(STAGE) build-dump go build $(DUMP_MODULE) \
-		-ldflags '-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$(VERSION)' -o $(CURDIR)/bin/ .
+		-ldflags '-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$(VERSION)' -o $(CURDIR)/bin/ .
 
 .PHONY: dumps
 dumps: build-dump ## Test logical dumps with emulators of S3, Google Cloud Storage and Azure (as root; needs npm)

@@ -52,7 +52,7 @@ func TestAlerts_HaveRunbookAndTest(t *testing.T) {
 // A misspelled code would silence an alert, or make two alerts fire for one problem.
 func TestAlerts_NameExistingProblems(t *testing.T) {
 	var codes strings.Builder
-	files, _ := filepath.Glob("../internal/problem/codes*.go")
+	files, _ := filepath.Glob("../internal/base/problem/codes*.go")
 	for _, file := range files {
 		codes.WriteString(readFile(t, file))
 	}

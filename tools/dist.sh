@@ -25,7 +25,7 @@ readonly DUMP_MODULE=(-C cmd/pgha-dump -tags disable_grpc_modules)
 
 build() { # ARCH
     [ ! -d "$work/$1" ] || return 0
-    local flags=(-trimpath -buildvcs=false -o "$work/$1/" -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION")
+    local flags=(-trimpath -buildvcs=false -o "$work/$1/" -ldflags "-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$VERSION")
     GOOS=linux GOARCH=$1 go build "${flags[@]}" "${PROGRAMS[@]/#/./cmd/}"
     GOOS=linux GOARCH=$1 go build "${DUMP_MODULE[@]}" "${flags[@]}" .
 }

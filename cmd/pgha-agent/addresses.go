@@ -21,11 +21,11 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/logging"
-	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/versions"
 )
 
 func newAddressesCommand() *cobra.Command {

@@ -8,7 +8,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/exposure"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/memberkey"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // memberKeys holds the keys with which this member proves its membership. It is not safe for concurrent use.

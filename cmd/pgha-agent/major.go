@@ -5,14 +5,14 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/major"
 	"github.com/pgha/pgha/internal/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/versions"
 )
 
 // upgradePauseLimit is how long the poolers hold their clients during an upgrade. The upgrade itself has no limit.

@@ -11,11 +11,11 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	upgrades "github.com/pgha/pgha/internal/major"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/problem"
-	"github.com/pgha/pgha/internal/versions"
 )
 
 // findPrograms locates the PostgreSQL programs if the configuration has no bin_dir, and records the options that their

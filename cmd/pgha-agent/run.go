@@ -18,14 +18,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/agent"
-	"github.com/pgha/pgha/internal/buildinfo"
+	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/safetext"
 	"github.com/pgha/pgha/internal/standin"
 )
 

@@ -10,16 +10,16 @@ import (
 	"github.com/coreos/go-systemd/v22/daemon"
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/buildinfo"
+	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/kube"
 	"github.com/pgha/pgha/internal/logging"
-	"github.com/pgha/pgha/internal/memberkey"
-	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // The agent does not exit when its environment prevents it from starting, for example because a volume is missing or

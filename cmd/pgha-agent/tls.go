@@ -13,10 +13,10 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/pki/renewal"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/pki/renewal"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/setup"
 )

@@ -8,12 +8,12 @@ import (
 
 	"go.uber.org/zap/zaptest"
 
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/problem"
-	"github.com/pgha/pgha/internal/versions"
 )
 
 func TestBackupToolVersion_FollowsArchiveCommand(t *testing.T) {

@@ -4,7 +4,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // color is the parameter of an ANSI escape sequence. Color only repeats what the text states.

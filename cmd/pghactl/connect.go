@@ -6,10 +6,10 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/cmd/internal/consensus"
-	"github.com/pgha/pgha/internal/buildinfo"
+	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // loadSettings reads a configuration file and the agents' environment variables. It returns the defaults if there are

@@ -15,7 +15,7 @@ import (
 	"os/signal"
 	"syscall"
 
-	"github.com/pgha/pgha/internal/safetext"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 func main() {

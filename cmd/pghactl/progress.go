@@ -9,7 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"github.com/pgha/pgha/internal/safetext"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 // progressLine displays the progress of a long operation. On a terminal it redraws one line. Otherwise it prints a new

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 

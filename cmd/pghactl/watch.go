@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/safetext"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 // watchOptions holds the flags -W and -w (row L-11).

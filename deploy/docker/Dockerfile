@@ -26,12 +26,12 @@ COPY cmd ./cmd
 COPY internal ./internal
 ENV CGO_ENABLED=0 GOFLAGS="-trimpath -buildvcs=false"
 ARG VERSION
-RUN go build -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION" \
+RUN go build -ldflags "-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$VERSION" \
     -o /out/ ./cmd/pgha-agent ./cmd/pghactl
 # Only logical dumps need pgha-dump. Its cloud SDKs take longer to compile than everything else.
 ARG WITH_DUMP=yes
 RUN [ "$WITH_DUMP" = no ] || go build -C cmd/pgha-dump -tags disable_grpc_modules \
-    -ldflags "-s -w -X github.com/pgha/pgha/internal/buildinfo.version=$VERSION" -o /out/ .
+    -ldflags "-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$VERSION" -o /out/ .
 
 FROM ${BASE_IMAGE} AS postgres
 ARG PG_MAJOR

@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/doctor"
 	"github.com/pgha/pgha/internal/pooler"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Doctor requests the facts of all members in parallel and examines them, within about timeout. state may come from

@@ -3,8 +3,8 @@ package agent
 import (
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // minClockStep is the smallest wall clock step that is reported.

@@ -4,10 +4,10 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // currentProblems returns all problems of this member, starting with the problem of the last plan, if any.

@@ -7,12 +7,12 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/server"
-	"github.com/pgha/pgha/internal/buildinfo"
+	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

@@ -9,9 +9,9 @@ import (
 	"github.com/pgha/pgha/internal/agent/callback"
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // reporter forwards the member's activity to the log, `pghactl why`, the metrics and the callbacks.

@@ -3,8 +3,8 @@ package agent
 import (
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // writesUnavailable reports whether this member is the leader and its running primary cannot accept writes.

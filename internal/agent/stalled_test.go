@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 func TestStalled_ReportsSlowRestoreCommand(t *testing.T) {

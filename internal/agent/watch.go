@@ -6,11 +6,11 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // watchStore applies updates from the store to the facts. It first waits until the agent has determined whether the

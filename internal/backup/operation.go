@@ -13,8 +13,8 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Kind is the kind of the operation that takes a physical backup. Its parameters are Params, and its result is the

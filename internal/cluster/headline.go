@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Headline states whether the cluster accepts writes. Its JSON form is documented output of pghactl.

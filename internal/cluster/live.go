@@ -9,9 +9,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // The keys of a failed member stay in the store until its lease expires, and then vanish. This file corrects both with

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 const (

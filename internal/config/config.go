@@ -3,7 +3,7 @@ package config
 import (
 	"time"
 
-	"github.com/pgha/pgha/internal/logformat"
+	"github.com/pgha/pgha/internal/config/logformat"
 )
 
 // Config is the local configuration of a member: one file or directory of files, overridden by environment variables.

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // RepositoryMethod refers to the repository of pgha.backup. It is the name of a replica method and of the bootstrap

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // decoder fills structs from nodes according to their tags, and collects all problems instead of stopping at the first.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // Default returns the default settings. Load fills in those derived from other settings, such as state_dir from

@@ -3,7 +3,7 @@ package config
 import (
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // The keys of Maintenance in the section pgha.

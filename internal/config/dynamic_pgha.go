@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // pghaSection is the key in /config for pgha's own cluster-wide settings. Patroni ignores unknown keys.

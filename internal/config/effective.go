@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // ServerRole selects the role-specific settings of C-080, C-082 and C-084.

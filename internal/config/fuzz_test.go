@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // FuzzParse checks that no file causes a panic, and that every error has a message.

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // harmful describes valid values of a PostgreSQL parameter that would break every member. An integration test searches

@@ -8,7 +8,7 @@ import (
 	"io"
 	"strings"
 
-	"github.com/pgha/pgha/internal/safetext"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 // decodeObject reads exactly one JSON object. Numbers keep their text.

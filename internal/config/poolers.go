@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 const (

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strconv"
 
-	"github.com/pgha/pgha/internal/versions"
+	"github.com/pgha/pgha/internal/base/versions"
 )
 
 // keyPostgresVersion is the key below pgha in /config that declares the cluster's major version.

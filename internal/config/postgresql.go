@@ -3,7 +3,7 @@ package config
 import (
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // PostgreSQL is the postgresql section of the local file (C-065 to C-102). Settings that may also appear in /config are

@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // keyRestore is the key below pgha in /config that declares a point-in-time recovery.

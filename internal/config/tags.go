@@ -3,7 +3,7 @@ package config
 import (
 	"maps"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // Names of the tags that pgha interprets (C-130 to C-137). Other tags are published unchanged.

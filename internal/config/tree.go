@@ -12,7 +12,7 @@ import (
 
 	yaml "go.yaml.in/yaml/v3"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // nodeKind is the shape of a node.

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgha/pgha/internal/logformat"
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/config/logformat"
 )
 
 // reservedName means "no standby" in the sync key of a strictly synchronous cluster, so no member may have this name.

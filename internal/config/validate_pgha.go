@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 func (v *validator) watchdog() {

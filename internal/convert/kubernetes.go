@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"github.com/pgha/pgha/internal/versions"
+	"github.com/pgha/pgha/internal/base/versions"
 )
 
 const (

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/pgoptions"
 )
 
 // maxTTLMillis caps a decoded TTL at one day.

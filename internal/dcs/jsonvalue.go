@@ -11,9 +11,9 @@ import (
 	"unicode/utf16"
 	"unicode/utf8"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/pgoptions"
-	"github.com/pgha/pgha/internal/safetext"
 )
 
 // parseJSON parses exactly one JSON value and keeps numbers as text. It returns false for other input, since any value

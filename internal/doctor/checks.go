@@ -7,10 +7,10 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Thresholds of the findings. docs/how-to/doctor.md lists them.

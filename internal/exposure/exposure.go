@@ -15,9 +15,9 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Problems returns the interfaces that a configuration leaves open. The texts do not name the member, so that pghactl

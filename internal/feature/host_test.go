@@ -12,7 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // panickingError is an error whose Error method panics, as that of a nil pointer does.

@@ -20,7 +20,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/kubeconfig"
+	"github.com/pgha/pgha/internal/base/kubeconfig"
 )
 
 // accountDir is where Kubernetes mounts the pod's service account credentials.

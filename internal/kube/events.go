@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // problemState tracks one active problem.

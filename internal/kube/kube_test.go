@@ -17,7 +17,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // apiServer fakes the parts of the Kubernetes API that this package uses. `make kube` tests with a real cluster.

@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // Kubernetes needs almost a minute to detect a failed node, and keeps routing new connections to that node's proxy in

@@ -11,7 +11,7 @@ import (
 	"os"
 	"sync/atomic"
 
-	"github.com/pgha/pgha/internal/kubeconfig"
+	"github.com/pgha/pgha/internal/base/kubeconfig"
 )
 
 // leasesPath is the API path of the Leases in a namespace.

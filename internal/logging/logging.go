@@ -15,7 +15,7 @@ import (
 	"gopkg.in/natefinch/lumberjack.v2"
 
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/logformat"
+	"github.com/pgha/pgha/internal/config/logformat"
 )
 
 // Logger is the logger of a process. A hung disk or an unread pipe does not block its callers (see logQueue).

@@ -11,11 +11,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
-	"github.com/pgha/pgha/internal/stall"
 )
 
 // machine is a fake PostgreSQL server with its fencer. Requests succeed unless a test configures otherwise.

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 const (

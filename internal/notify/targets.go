@@ -13,8 +13,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Names of targets, as in the configuration. The third is "webhook".

@@ -7,8 +7,8 @@ import (
 
 	"github.com/jackc/pgx/v5/pgproto3"
 
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/pki"
 )
 
 // An impostor without TLS could relay the SCRAM exchange to PostgreSQL.

@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/pgha/pgha/internal/problem"
-	"github.com/pgha/pgha/internal/versions"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/versions"
 )
 
 // StatusPath is the REST API's route for Manager.Status.

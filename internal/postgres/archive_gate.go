@@ -11,8 +11,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/conf"
-	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // While restore_command runs, the startup process neither reloads its settings, nor streams, nor promotes. Killing the

@@ -11,8 +11,8 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/conf"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // PostgreSQL validates some parameters only at startup: memory for shared_buffers, a certificate for ssl, a directory

@@ -7,8 +7,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // restartWith writes the configuration and restarts the server. It returns a *StartError if the server exits.

@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // A voter freezes by stopping its WAL receiver permanently, so that it acknowledges no more WAL to the leader it votes

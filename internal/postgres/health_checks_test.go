@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // The subtests share one server and cover the periodic checks of parameters, archiving and logins.

@@ -14,8 +14,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/conf"
-	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // Reload signals the running server to reload its configuration. It returns once the signal is sent.

@@ -1,8 +1,8 @@
 package postgres
 
 import (
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/conf"
-	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // enableArchiveForRewind adds a restore_command to the generated file, where pg_rewind reads it. A former primary has

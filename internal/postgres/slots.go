@@ -11,8 +11,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // SlotChanges lists the slots that SetSlots created, dropped and released.

@@ -9,8 +9,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/conf"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // minFreeSpace is the default size of a WAL segment, which PostgreSQL must be able to create at any time.

@@ -7,8 +7,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // A primary can respond to every query while its clients cannot write.

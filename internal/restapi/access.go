@@ -16,8 +16,8 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admission"
-	"github.com/pgha/pgha/internal/memberkey"
+	"github.com/pgha/pgha/internal/base/admission"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // Access specifies who may use a route. The zero value admits no client.

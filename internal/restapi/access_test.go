@@ -18,10 +18,10 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
-	"github.com/pgha/pgha/internal/admission"
+	"github.com/pgha/pgha/internal/base/admission"
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/memberkey"
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // testRing returns a ring with a fixed key, without the slow derivation.

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgha/pgha/internal/admission"
+	"github.com/pgha/pgha/internal/base/admission"
 	"github.com/pgha/pgha/internal/election"
 )
 

@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/safetext"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 // bodyRule specifies the body that a request must have (row R-010).

@@ -6,8 +6,8 @@ import (
 	"net/http"
 	"sync/atomic"
 
-	"github.com/pgha/pgha/internal/admission"
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/admission"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 // CAPath serves the CA certificates of pgha.tls, for PostgreSQL's clients.

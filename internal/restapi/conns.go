@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgha/pgha/internal/admission"
+	"github.com/pgha/pgha/internal/base/admission"
 )
 
 // minPerSource is the number of connections that one source may always have, and that does not make it a preferred

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/memberkey"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // rawConn is a persistent connection from a chosen loopback address.

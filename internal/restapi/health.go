@@ -7,8 +7,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/pgoptions"
 )
 
 // snapshot holds everything that one response depends on. It is read once per request.

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgha/pgha/internal/admission"
+	"github.com/pgha/pgha/internal/base/admission"
 )
 
 // Limits on what clients without credentials can cause.

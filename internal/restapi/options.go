@@ -6,8 +6,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/memberkey"
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // VerifyClient specifies whether client certificates are required (row R-008).

@@ -8,8 +8,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // apiError is the format of all errors under /pgha/.

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/pgoptions"
 )
 
 func bad(format string, args ...any) *Reply {

@@ -14,7 +14,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admission"
+	"github.com/pgha/pgha/internal/base/admission"
 )
 
 // Server serves the HTTP API of one agent.

@@ -12,7 +12,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // debianCluster is a PostgreSQL instance that postgresql-common manages. On Debian and Ubuntu, installing the server

@@ -7,7 +7,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // configurationFormat is the configuration file, with {placeholders} for the values.

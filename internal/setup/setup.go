@@ -19,8 +19,8 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/pki"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 

@@ -15,7 +15,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // tone selects a color and an icon. It is the name of a CSS class and of an SVG symbol.

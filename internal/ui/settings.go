@@ -8,9 +8,9 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/pgoptions"
 )
 
 // The sources of a setting.

@@ -7,9 +7,9 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 const checkInterval = 5 * time.Second

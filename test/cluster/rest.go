@@ -14,7 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
-	"github.com/pgha/pgha/internal/memberkey"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // Response is the response to a REST request.

@@ -22,11 +22,11 @@ import (
 	"testing/fstest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	status "github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/doctor"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/test/cluster"
 )
 

@@ -17,8 +17,8 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/pki/pkitest"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/pki/pkitest"
 	"github.com/pgha/pgha/test/cluster"
 )
 

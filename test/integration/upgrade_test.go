@@ -14,8 +14,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
-	"github.com/pgha/pgha/internal/problem"
 	"github.com/pgha/pgha/test/cluster"
 )
 

@@ -9,11 +9,11 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/document"
 	"github.com/pgha/pgha/internal/dcs/etcd"
-	"github.com/pgha/pgha/internal/pki"
 )
 
 // Options holds the settings that do not come from the configuration file. The zero value suits a short-lived program.

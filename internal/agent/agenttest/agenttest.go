@@ -13,9 +13,9 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/host"
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Clock returns a lease clock that advances with the wall clock, so that testing/synctest controls it.

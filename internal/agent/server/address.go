@@ -5,8 +5,8 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // listening holds the addresses of the running server, which may have been started with an earlier configuration.

@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // readinessInterval is how often the data directory is checked for obstacles to a later clone or rewind.

@@ -11,10 +11,10 @@ import (
 	"github.com/pgha/pgha/internal/agent/callback"
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // serverFiles manages the configuration files of the local server.

@@ -12,10 +12,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // A base backup may need the disk space that the old data occupies. election.PlanSpace decides what to remove; this

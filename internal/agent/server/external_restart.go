@@ -7,9 +7,9 @@ import (
 	"go.uber.org/zap"
 
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // restartDetector detects starts of the server that the agent did not request.

@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/fencer"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // oldFencer is a fencer from before an upgrade. It is replaced on request.

@@ -7,9 +7,9 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 type recordedSession struct{ last string }

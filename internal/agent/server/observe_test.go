@@ -5,9 +5,9 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // After a failover a delayed standby appears broken for hours, and a reinit would defeat its purpose.

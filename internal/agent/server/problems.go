@@ -1,8 +1,8 @@
 package server
 
 import (
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // SourceWrites is the source of the problems that make all writes on the leader fail.

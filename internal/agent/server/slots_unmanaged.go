@@ -4,9 +4,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Unmanaged slots belong to subscribers or backup tools and are not listed in the configuration. The agent neither

@@ -16,6 +16,8 @@ import (
 	"github.com/pgha/pgha/internal/agent/host"
 	agentproblem "github.com/pgha/pgha/internal/agent/problem"
 	"github.com/pgha/pgha/internal/agent/task"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/stall"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -25,8 +27,6 @@ import (
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
-	"github.com/pgha/pgha/internal/problem"
-	"github.com/pgha/pgha/internal/stall"
 )
 
 const (

@@ -9,10 +9,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // unknownSenderAge is how long a sender must have been observed before it is reported, because slots and senders are

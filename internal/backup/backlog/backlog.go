@@ -13,10 +13,10 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/backup/storekey"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 const (

@@ -24,7 +24,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zapcore"
 
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 // Config is one member's settings. Addresses are host:port.

@@ -23,7 +23,7 @@ import (
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 
-	"github.com/pgha/pgha/internal/admission"
+	"github.com/pgha/pgha/internal/base/admission"
 )
 
 // With TLS, this package serves both ports itself, using etcd's handlers, TLS settings and timeouts. etcd's own listeners

@@ -13,7 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 func dialTCP(t *testing.T, address string) net.Conn {

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 func withSecret(t *testing.T, cfg Config, secret string) Config {

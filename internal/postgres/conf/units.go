@@ -6,7 +6,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgha/pgha/internal/pgoptions"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
 // FormatBytes formats a size in the largest unit that yields an integer.

@@ -6,7 +6,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // PostgreSQL only warns about a tablespace inside the data directory, but pg_basebackup cannot copy it: it creates the

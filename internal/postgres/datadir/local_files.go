@@ -13,7 +13,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // Besides the cluster's data, a data directory contains local files: this host's configuration, certificates, scripts,

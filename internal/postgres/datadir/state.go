@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/postgres/fsutil"
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 

@@ -21,7 +21,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/stall"
+	"github.com/pgha/pgha/internal/base/stall"
 )
 
 // stopGrace is the time between SIGTERM and SIGKILL when a program is canceled.

@@ -8,8 +8,8 @@ import (
 	"math"
 	"path/filepath"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/postgres/fsutil"
 )
 
 // ControlState is the cluster state recorded in pg_control.

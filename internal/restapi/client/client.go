@@ -19,10 +19,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/pgha/pgha/internal/memberkey"
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/safetext"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 // Options configure the connection to agents (rows C-119 to C-124).

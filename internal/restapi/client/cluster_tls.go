@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 // useClusterTLS makes h authenticate with Options.Identity and verify the agents against it. That also applies to http

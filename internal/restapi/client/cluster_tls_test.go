@@ -8,8 +8,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/pki/pkitest"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/pki/pkitest"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

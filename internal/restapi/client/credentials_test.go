@@ -9,8 +9,8 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/memberkey"
 	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
 func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {

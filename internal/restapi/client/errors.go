@@ -12,7 +12,7 @@ import (
 	"net/url"
 	"syscall"
 
-	"github.com/pgha/pgha/internal/pki"
+	"github.com/pgha/pgha/internal/base/pki"
 )
 
 // Kind classifies a failed request.

@@ -11,9 +11,9 @@ import (
 
 	"github.com/pgha/pgha/internal/backup"
 	"github.com/pgha/pgha/internal/backup/dump"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 const (

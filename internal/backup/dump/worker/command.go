@@ -21,7 +21,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/backup/dump"
-	"github.com/pgha/pgha/internal/buildinfo"
+	"github.com/pgha/pgha/internal/base/buildinfo"
 )
 
 // Main runs pgha-dump with the given arguments and returns its exit status.

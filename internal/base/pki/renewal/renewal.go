@@ -8,9 +8,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/problem"
 )
 
 // Renewer is the service that refreshes an identity.

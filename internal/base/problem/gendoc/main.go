@@ -7,7 +7,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 func main() {

@@ -20,7 +20,7 @@ import (
 	"go.uber.org/zap/zapcore"
 	yaml "go.yaml.in/yaml/v3"
 
-	"github.com/pgha/pgha/internal/safetext"
+	"github.com/pgha/pgha/internal/base/safetext"
 )
 
 // Default is Patroni's default format.

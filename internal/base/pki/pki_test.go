@@ -14,7 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgha/pgha/internal/pki/pkitest"
+	"github.com/pgha/pgha/internal/base/pki/pkitest"
 )
 
 const (

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 func TestCheck(t *testing.T) {
@@ -75,7 +75,7 @@ func TestMajor(t *testing.T) {
 
 // The first two columns of the page's tables must be those of Supported, and no others.
 func TestSupported_MatchesReference(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/versions.md")
+	page, err := os.ReadFile("../../../docs/reference/versions.md")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -6,8 +6,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/pki"
-	"github.com/pgha/pgha/internal/problem"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 func TestProblems_AnnounceExpiryFourteenDaysAhead(t *testing.T) {

@@ -7,11 +7,11 @@ import (
 	"strings"
 )
 
-//go:generate go run ./gendoc -o ../../docs/reference/problems.md
+//go:generate go run ./gendoc -o ../../../docs/reference/problems.md
 
 const referenceIntro = `# Problems
 
-<!-- Generated from internal/problem by "go generate". Do not edit. -->
+<!-- Generated from internal/base/problem by "go generate". Do not edit. -->
 
 A problem is a condition that needs an operator's attention. ` + "`pghactl list`" + ` shows the problems of a cluster, each
 with its severity and code. Codes are stable, so alerts and scripts can rely on them. Summaries and remedies may change.

@@ -40,7 +40,7 @@ func declaredCodes(t *testing.T) map[string]Code {
 func shippedSource(t *testing.T) string {
 	t.Helper()
 	var all strings.Builder
-	for _, root := range []string{"../../cmd", "../../internal"} {
+	for _, root := range []string{"../../../cmd", "../../../internal"} {
 		err := filepath.WalkDir(root, func(path string, _ fs.DirEntry, err error) error {
 			if err != nil || !strings.HasSuffix(path, ".go") || strings.HasSuffix(path, "_test.go") {
 				return err
@@ -94,12 +94,12 @@ func TestNew_UsesDefaultSeverity(t *testing.T) {
 }
 
 func TestReferencePage_IsCurrent(t *testing.T) {
-	page, err := os.ReadFile("../../docs/reference/problems.md")
+	page, err := os.ReadFile("../../../docs/reference/problems.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	if string(page) != Builtin().Markdown() {
-		t.Error("docs/reference/problems.md is out of date; run go generate ./internal/problem")
+		t.Error("docs/reference/problems.md is out of date; run go generate ./internal/base/problem")
 	}
 	for _, d := range Builtin() {
 		if n := strings.Count(string(page), "\n## "+string(d.Code)+"\n"); n != 1 {

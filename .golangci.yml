@@ -107,7 +107,7 @@ linters:
             - {pkg: github.com/pgha/pgha/internal/member$, desc: "admin reaches members only through the REST API"}
         kube-imports:
           list-mode: strict
-          files: ["**/internal/kube/*.go", "!$test"]
+          files: ["**/internal/feature/kube/*.go", "!$test"]
           allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/base/kubeconfig, github.com/pgha/pgha/internal/base/problem]
         setup:
           list-mode: strict
@@ -225,7 +225,7 @@ linters:
       # A rule may ignore its View, and callbacks keep their parameter names for readability.
       - {linters: [revive], text: unused-parameter}
       # Cross-site scripting: outside the web UI, responses are JSON, or text that browsers do not render as HTML.
-      - {linters: [gosec], text: G705, path-except: '^internal/ui/'}
+      - {linters: [gosec], text: G705, path-except: '^internal/feature/ui/'}
       # A configuration problem is primarily a value, although it implements error.
       - {linters: [errname], path: '^internal/config/problem\.go$'}
       - {linters: [forbidigo], text: wall clock, path-except: '^(internal/(election|member)|test/(sim|model))/'}

@@ -41,13 +41,13 @@ STAGE := tools/stage.sh
 
 # The race detector recompiles every dependency, so by default it covers only the packages with the most concurrency.
 # For all packages: make race RACE_PKGS=./...
-RACE_PKGS ?= ./internal/dcs/etcd ./internal/fencer/... ./internal/backup/... ./internal/election ./internal/agent/... \
+RACE_PKGS ?= ./internal/dcs/etcd ./internal/fencer/... ./internal/feature/backup/... ./internal/election ./internal/agent/... \
 	./internal/member ./internal/restapi/... ./internal/feature ./internal/config/... ./internal/dcs \
-	./internal/dcs/memory/... ./internal/dcs/document ./internal/pooler ./internal/ui
+	./internal/dcs/memory/... ./internal/dcs/document ./internal/feature/pooler ./internal/feature/ui
 # The unit tests of these packages take minutes, mostly with real servers. `make ci` runs them and `make test` does not.
 # go test starts packages in the order given, so list the slowest first.
 SLOW_PKGS := ./internal/postgres ./internal/dcs/etcd ./internal/fencer/daemon ./internal/dcs/etcdserver \
-	./internal/backup/repo ./test/model ./test/cluster
+	./internal/feature/backup/repo ./test/model ./test/cluster
 SIM_PKGS := ./test/sim/...
 UNIT_PKGS := ./cmd/... ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.

@@ -13,11 +13,11 @@ import (
 func TestSource_OneFunctionOpensSessions(t *testing.T) {
 	opens := regexp.MustCompile(`^(pgx|pgconn)\.Connect(Config|WithOptions)?$|^pgxpool\.New|^(sql|stdlib)\.Open|^postgres\.Open$`)
 	allowed := map[string]bool{
-		"internal/postgres/session.go": false,
-		"internal/drill/writer.go":     false, // qualifies every name, because its session may be pooled
-		"internal/pooler/route.go":     false, // only logs in
-		"internal/pooler/console.go":   false, // PgBouncer's console runs no SQL
-		"cmd/pghactl/query.go":         false, // runs only the operator's SQL, as psql does
+		"internal/postgres/session.go":       false,
+		"internal/feature/drill/writer.go":   false, // qualifies every name, because its session may be pooled
+		"internal/feature/pooler/route.go":   false, // only logs in
+		"internal/feature/pooler/console.go": false, // PgBouncer's console runs no SQL
+		"cmd/pghactl/query.go":               false, // runs only the operator's SQL, as psql does
 	}
 	for _, path := range files(t, func(path string) bool {
 		return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/")) &&

@@ -39,7 +39,7 @@ third_party_licenses() {
             [ ! -f "$file" ] || printf '==> %s: %s <==\n\n%s\n\n' "$module" "${file##*/}" "$(cat "$file")"
         done
     done
-    for file in internal/ui/third_party/*.LICENSE; do # scripts that the web UI embeds
+    for file in internal/feature/ui/third_party/*.LICENSE; do # scripts that the web UI embeds
         printf '==> %s <==\n\n%s\n\n' "${file##*/}" "$(cat "$file")"
     done
 }

@@ -11,10 +11,10 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/declaration"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/kube"
-	"github.com/pgha/pgha/internal/passwords"
+	"github.com/pgha/pgha/internal/feature/declaration"
+	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/passwords"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 )

@@ -6,12 +6,12 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/pgha/pgha/internal/backup"
-	"github.com/pgha/pgha/internal/backup/verify"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
-	"github.com/pgha/pgha/internal/doctor"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/verify"
+	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

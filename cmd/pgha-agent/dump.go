@@ -5,11 +5,11 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/backup"
-	"github.com/pgha/pgha/internal/backup/dump"
-	"github.com/pgha/pgha/internal/backup/dump/job"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/feature/backup/dump/job"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 

@@ -6,8 +6,8 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/exposure"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/exposure"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 

@@ -7,9 +7,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/drill"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/rolechange"
 )

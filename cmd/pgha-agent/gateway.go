@@ -14,7 +14,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/feature/kube"
 )
 
 func newGatewayCommand() *cobra.Command {

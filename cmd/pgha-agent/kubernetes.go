@@ -19,7 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

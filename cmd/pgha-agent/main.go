@@ -22,11 +22,11 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/exposure"
+	"github.com/pgha/pgha/internal/feature/exposure"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/logging"
-	"github.com/pgha/pgha/internal/pooler"
 	"github.com/pgha/pgha/internal/standin"
 )
 

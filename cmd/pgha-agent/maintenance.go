@@ -7,11 +7,11 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/diskspace"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/feature/diskspace"
+	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/rolling"
 	"github.com/pgha/pgha/internal/postgres/datadir"
-	"github.com/pgha/pgha/internal/rolling"
 )
 
 // addMaintenance registers the features that restart members or move the leader automatically. It returns the gate

@@ -4,13 +4,13 @@ import (
 	"context"
 	"time"
 
-	"github.com/pgha/pgha/internal/backup"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/major"
-	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/majorupgrade"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
 )

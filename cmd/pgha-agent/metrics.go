@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/usage"
+	"github.com/pgha/pgha/internal/feature/usage"
 )
 
 // addUsage registers the measurement of disk space, retained WAL and lag, and the metric of missing members.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/doctor"
 	"github.com/pgha/pgha/internal/feature"
-	notifier "github.com/pgha/pgha/internal/notify"
+	"github.com/pgha/pgha/internal/feature/doctor"
+	notifier "github.com/pgha/pgha/internal/feature/notify"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

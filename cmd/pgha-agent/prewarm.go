@@ -5,7 +5,7 @@ import (
 
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/prewarm"
+	"github.com/pgha/pgha/internal/feature/prewarm"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
-	upgrades "github.com/pgha/pgha/internal/major"
+	upgrades "github.com/pgha/pgha/internal/feature/majorupgrade"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 

@@ -1,10 +1,10 @@
 package main
 
 import (
-	"github.com/pgha/pgha/internal/backup"
-	"github.com/pgha/pgha/internal/backup/restore"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

@@ -15,7 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"

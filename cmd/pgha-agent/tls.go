@@ -14,9 +14,9 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/base/pki/renewal"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/certrenewal"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/setup"
 )

@@ -10,8 +10,8 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/ui"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/ui"
 )
 
 // addUI serves the web UI, unless pgha.ui is off.

@@ -2,8 +2,8 @@ package main
 
 import (
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/minorupgrade"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/upgrade"
 )
 
 func (p *parts) addUpgradeWatcher(host *feature.Host) {

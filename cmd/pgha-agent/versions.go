@@ -19,7 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 

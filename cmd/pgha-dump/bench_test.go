@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/backup/dump"
-	"github.com/pgha/pgha/internal/backup/dump/dumptest"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/feature/backup/dump/dumptest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 

@@ -13,7 +13,7 @@ import (
 	_ "gocloud.dev/blob/s3blob"    // s3://
 	"gocloud.dev/gcerrors"
 
-	"github.com/pgha/pgha/internal/backup/dump/worker"
+	"github.com/pgha/pgha/internal/feature/backup/dump/worker"
 )
 
 // An upload buffers a few parts in memory. S3 accepts at most 10,000 parts, so they grow for databases above 64 GiB.

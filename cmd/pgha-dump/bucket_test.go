@@ -20,8 +20,8 @@ import (
 	"github.com/johannesboyne/gofakes3"
 	"github.com/johannesboyne/gofakes3/backend/s3mem"
 
-	"github.com/pgha/pgha/internal/backup/dump"
-	"github.com/pgha/pgha/internal/backup/dump/dumptest"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/feature/backup/dump/dumptest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 

@@ -1,11 +1,11 @@
 // Command pgha-dump makes, lists and reads logical dumps. It is a separate module, so that the cloud SDKs are neither
-// linked into the agent nor compiled by `make test`. Everything except the drivers is in internal/backup/dump/worker.
+// linked into the agent nor compiled by `make test`. Everything except the drivers is in internal/feature/backup/dump/worker.
 package main
 
 import (
 	"os"
 
-	"github.com/pgha/pgha/internal/backup/dump/worker"
+	"github.com/pgha/pgha/internal/feature/backup/dump/worker"
 )
 
 func main() {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/declaration"
+	"github.com/pgha/pgha/internal/feature/declaration"
 )
 
 // errDrift is the result of a dry run that found differences. It results in exitDrift.

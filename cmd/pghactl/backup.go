@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/backup"
-	"github.com/pgha/pgha/internal/backup/repo"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
 func newBackupCmd(a *app) *cobra.Command {

@@ -11,8 +11,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/backup"
-	"github.com/pgha/pgha/internal/backup/dump"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
 )
 
 func (a *app) dumpNow(ctx context.Context, name string, wait bool) error {

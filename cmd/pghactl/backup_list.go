@@ -15,8 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/backup"
-	"github.com/pgha/pgha/internal/backup/repo"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
 func newBackupListCmd(a *app) *cobra.Command {

@@ -10,9 +10,9 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/backup/ownership"
-	"github.com/pgha/pgha/internal/backup/verify"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/ownership"
+	"github.com/pgha/pgha/internal/feature/backup/verify"
 )
 
 func newBackupAdoptCmd(a *app) *cobra.Command {

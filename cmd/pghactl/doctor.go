@@ -16,7 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/doctor"
+	"github.com/pgha/pgha/internal/feature/doctor"
 )
 
 func newDoctorCmd(a *app) *cobra.Command {

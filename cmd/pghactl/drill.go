@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/drill"
+	"github.com/pgha/pgha/internal/feature/drill"
 )
 
 func newDrillCmd(a *app) *cobra.Command {

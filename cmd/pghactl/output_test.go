@@ -11,9 +11,9 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/cluster"
-	"github.com/pgha/pgha/internal/doctor"
-	"github.com/pgha/pgha/internal/drill"
-	"github.com/pgha/pgha/internal/notify"
+	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/feature/drill"
+	"github.com/pgha/pgha/internal/feature/notify"
 	"github.com/pgha/pgha/internal/rolechange"
 )
 

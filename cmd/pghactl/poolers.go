@@ -8,7 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/feature/pooler"
 )
 
 func newPoolersCmd(a *app) *cobra.Command {

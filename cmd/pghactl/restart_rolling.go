@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/rolling"
+	"github.com/pgha/pgha/internal/feature/rolling"
 )
 
 // rollingOptions holds the flags of restart that belong to --rolling.

@@ -8,9 +8,9 @@ import (
 
 	"github.com/dustin/go-humanize"
 
-	"github.com/pgha/pgha/internal/backup/restore"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
 )
 
 // restoreFields formats label and value pairs, one per line, and omits empty values.

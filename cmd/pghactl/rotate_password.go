@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/passwords"
+	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
 func newRotatePasswordCmd(a *app) *cobra.Command {

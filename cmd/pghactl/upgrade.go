@@ -11,7 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/major"
+	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
 type upgradeOptions struct {

@@ -13,7 +13,7 @@ import (
 
 	appsv1 "k8s.io/api/apps/v1"
 
-	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/feature/kube"
 )
 
 // unschedulable keeps a release's pods Pending, for tests that need only the API server.

@@ -13,8 +13,8 @@ import (
 
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/declaration"
-	"github.com/pgha/pgha/internal/passwords"
+	"github.com/pgha/pgha/internal/feature/declaration"
+	"github.com/pgha/pgha/internal/feature/passwords"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

@@ -7,10 +7,10 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/pgha/pgha/internal/backup"
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
 )
 
 // StartBackup starts a physical backup on the leader.

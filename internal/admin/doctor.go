@@ -11,8 +11,8 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/cluster"
-	"github.com/pgha/pgha/internal/doctor"
-	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/feature/pooler"
 )
 
 // Doctor requests the facts of all members in parallel and examines them, within about timeout. state may come from

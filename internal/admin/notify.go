@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"github.com/pgha/pgha/internal/cluster"
-	"github.com/pgha/pgha/internal/notify"
+	"github.com/pgha/pgha/internal/feature/notify"
 )
 
 // TestNotifications has each member send a test message to its targets. A member without a target, or whose agent does

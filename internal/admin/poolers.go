@@ -13,7 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/cluster"
-	"github.com/pgha/pgha/internal/pooler"
+	"github.com/pgha/pgha/internal/feature/pooler"
 )
 
 // poolersTimeout exceeds the time in which an agent gives up on a pooler that does not respond.

@@ -8,8 +8,8 @@ import (
 	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/minorupgrade"
 	"github.com/pgha/pgha/internal/restapi/client"
-	"github.com/pgha/pgha/internal/upgrade"
 )
 
 // AppliedStatus returns the status of a member once its server has loaded the configuration in state, so that its

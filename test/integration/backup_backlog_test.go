@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/backup"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/test/cluster"
 )
 

@@ -16,9 +16,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/backup"
-	"github.com/pgha/pgha/internal/backup/repo"
-	"github.com/pgha/pgha/internal/backup/repo/walgtest"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )

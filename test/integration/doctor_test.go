@@ -24,7 +24,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	status "github.com/pgha/pgha/internal/cluster"
-	"github.com/pgha/pgha/internal/doctor"
+	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"

@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/drill"
+	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/test/cluster"
 )
 

@@ -19,7 +19,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/notify"
+	"github.com/pgha/pgha/internal/feature/notify"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )

@@ -12,8 +12,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/backup/restore"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/test/cluster"
 )
 

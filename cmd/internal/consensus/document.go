@@ -12,7 +12,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs/document"
 	"github.com/pgha/pgha/internal/dcs/kubernetes"
 	"github.com/pgha/pgha/internal/dcs/zookeeper"
-	"github.com/pgha/pgha/internal/kube"
+	"github.com/pgha/pgha/internal/feature/kube"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

@@ -1,4 +1,4 @@
-{{/* The name of a role's Secret: (list $ ROLE). It must agree with Secrets.name in internal/passwords. */}}
+{{/* The name of a role's Secret: (list $ ROLE). It must agree with Secrets.name in internal/feature/passwords. */}}
 {{- define "pgha.roleSecret" -}}
 {{- $ := first . -}}
 {{ $.Values.roleSecrets.name | replace "{cluster}" (include "pgha.name" $) | replace "{role}" (last . | lower | replace "_" "-") }}

@@ -1,4 +1,4 @@
-{{/* The wanted sizes of the volumes of a set of members, as JSON for internal/kube: SET */}}
+{{/* The wanted sizes of the volumes of a set of members, as JSON for internal/feature/kube: SET */}}
 {{- define "pgha.volumePolicy" -}}
 {{- $volumes := list (list "data" .persistence.name .persistence) }}{{ $policies := list }}
 {{- if .walPersistence.enabled }}{{ $volumes = append $volumes (list "wal" "wal" .walPersistence) }}{{ end }}

@@ -1,0 +1,181 @@
+// Package backlog keeps unarchived WAL from filling the volume. It drops what election.WALToDrop selects, and reports
+// the resulting gap in the archive until a newer base backup exists.
+package backlog
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+const (
+	busyInterval = time.Second // while WAL is waiting
+	idleInterval = 5 * time.Second
+	queryTimeout = 10 * time.Second
+)
+
+// Key holds the cluster's Gap.
+const Key storekey.Key[Gap] = "pgha/archive/dropped"
+
+// Gap describes the WAL that was dropped since the last base backup. The zero value means none.
+type Gap struct {
+	First    string       `json:"first,omitempty"`
+	Last     string       `json:"last,omitempty"`
+	End      election.LSN `json:"end,omitempty"` // of the last dropped segment
+	Segments int          `json:"segments,omitempty"`
+	// Requested is true once a backup has been requested for this gap.
+	Requested bool `json:"backup_requested,omitempty"`
+}
+
+// plus returns the gap that covers g and a later one.
+func (g Gap) plus(later Gap) Gap {
+	if later.Segments == 0 || later.Last == g.Last { // the second case is a repeated write with an unknown outcome
+		return g
+	}
+	if g.Segments > 0 {
+		later.First, later.Segments = g.First, g.Segments+later.Segments
+	}
+	return later
+}
+
+// Server is the local PostgreSQL server. postgres.Backlog implements it.
+type Server interface {
+	Volume() (size, free int64, err error)
+	Pending() (int, error)
+	Observe(ctx context.Context) (election.ArchiveBacklog, error)
+	Drop(names []string) (dropped []string, err error)
+	Checkpoint(ctx context.Context) error
+	BackupAfter(position election.LSN) bool
+}
+
+// Limiter is the service that drops WAL.
+type Limiter struct {
+	Server Server
+	Store  feature.Store
+	// Snapshot returns the agent's last snapshot of the store.
+	Snapshot func() dcs.Snapshot
+	// Reserve returns the free bytes below which WAL is dropped on a volume of the given size, or zero for never.
+	Reserve func(volumeBytes int64) int64
+	// RequestBackup requests a full backup. It does nothing if pgha does not take the backups.
+	RequestBackup func(ctx context.Context) error
+
+	unsaved Gap // dropped here and not yet in the store
+	dropped atomic.Int64
+}
+
+// Run is the function of the feature.Service.
+func (l *Limiter) Run(ctx context.Context, env feature.Env) error {
+	for {
+		interval := idleInterval
+		if env.Member.State().Running {
+			pending, err := l.Server.Pending()
+			if pending > 0 {
+				interval, err = busyInterval, l.limit(ctx, env)
+			}
+			if err != nil && ctx.Err() == nil && env.Member.State().Running {
+				env.Log.Warn("could not limit the unarchived WAL", zap.Error(err))
+				interval = idleInterval
+			}
+		}
+		if err := l.trackGap(ctx, env); err != nil {
+			env.Log.Debug("could not update the record of dropped WAL; retrying", zap.Error(err))
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(interval):
+		}
+	}
+}
+
+// limit drops the oldest unarchived segments if the volume is about to fill.
+func (l *Limiter) limit(ctx context.Context, env feature.Env) error {
+	size, free, err := l.Server.Volume()
+	reserve := l.Reserve(size)
+	if err != nil || free >= reserve {
+		return err
+	}
+	b, err := l.observe(ctx)
+	if err != nil {
+		return err
+	}
+	b.Free, b.Reserve, b.Paused = free, reserve, env.Member.State().Paused
+	removal := election.WALToDrop(b)
+	if why := election.DropViolation(b, removal.Paths); why != "" {
+		return fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s", removal.Rule, why)
+	}
+	names, err := l.Server.Drop(removal.Paths)
+	if len(names) == 0 {
+		return err
+	}
+	gap := Gap{First: names[0], Last: names[len(names)-1], Segments: len(names)}
+	gap.End = b.Waiting[slices.Index(removal.Paths, gap.Last)].End
+	l.unsaved = l.unsaved.plus(gap)
+	l.dropped.Add(int64(len(names)))
+	env.Log.Error("dropped unarchived WAL to keep the volume from filling; point-in-time recovery cannot cross the gap",
+		zap.String("rule", string(removal.Rule)), zap.String("first", gap.First), zap.String("last", gap.Last),
+		zap.Int("segments", gap.Segments), zap.Int64("free_bytes", free), zap.Int64("reserve_bytes", reserve))
+	return errors.Join(err, l.Server.Checkpoint(ctx))
+}
+
+func (l *Limiter) observe(ctx context.Context) (election.ArchiveBacklog, error) {
+	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
+	defer cancel()
+	return l.Server.Observe(ctx)
+}
+
+// trackGap stores and reports the gap. On the primary, it requests a backup once archiving works again, and closes the
+// gap when a backup has been taken.
+func (l *Limiter) trackGap(ctx context.Context, env feature.Env) (err error) {
+	gap, _ := Key.In(l.Snapshot())
+	if l.unsaved.Segments > 0 {
+		gap = gap.plus(l.unsaved)
+		if _, err = Key.Update(ctx, l.Store, func(g *Gap) { *g = g.plus(l.unsaved) }); err == nil {
+			l.unsaved = Gap{}
+		}
+	}
+	leader := env.Member.LeaderFor() > 0
+	if gap.Segments == 0 || !leader && l.unsaved.Segments == 0 {
+		env.Problems.Clear("gap")
+		return err
+	}
+	env.Problems.Set("gap", problem.New(problem.WALDropped,
+		"unarchived WAL from %s to %s was dropped because the volume was nearly full, so no backup can restore the "+
+			"current data", gap.First, gap.Last).
+		WithRemedy("fix archiving and take a new base backup; with pgha.backup, one starts automatically").
+		WithField("dropped_files", float64(gap.Segments)))
+	if err != nil || !leader || !env.Member.State().Writable {
+		return err
+	}
+	next := Gap{}
+	if !l.Server.BackupAfter(gap.End) {
+		if gap.Requested {
+			return nil
+		}
+		if b, err := l.observe(ctx); err != nil || b.Stalled {
+			return err
+		}
+		if err := l.RequestBackup(ctx); err != nil {
+			return err
+		}
+		next = gap
+		next.Requested = true
+	}
+	_, err = Key.Update(ctx, l.Store, func(g *Gap) {
+		if g.Last == gap.Last {
+			*g = next
+		}
+	})
+	return err
+}

@@ -1,0 +1,152 @@
+// Package job runs logical dumps in the agent: on the schedule in pgha.backup.logical, and on request. It is separate
+// from package dump, so that pgha-dump does not link the agent's packages.
+package job
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
+)
+
+const (
+	// pollInterval is how often the settings are compared with the last check. That involves no I/O.
+	pollInterval = time.Second
+	// The delay after a failed check of the destination doubles up to maxCheckDelay.
+	minCheckDelay = 2 * time.Second
+	maxCheckDelay = time.Minute
+)
+
+// Options connects dumps to the agent.
+type Options struct {
+	Client dump.Client
+	// Source describes the local server. Its fields Databases and Custom are taken from the settings.
+	Source func(context.Context) (dump.Source, error)
+	// Server must not block.
+	Server func() backup.Server
+}
+
+type dumper struct {
+	Options
+	settings func() config.Backup
+}
+
+// Register adds the operation dump.Kind, its schedule and listing, and the check of the destination.
+func Register(host *feature.Host, backups *backup.Manager, o Options) {
+	d := dumper{o, backups.Settings}
+	host.AddOperation(feature.Operation{
+		Kind: dump.Kind, LeaderOnly: true, Run: d.run,
+		Validate: func(params json.RawMessage) error {
+			if text := string(params); text != "" && text != "null" && text != "{}" {
+				return errors.New("a dump has no parameters: it uses pgha.backup.logical")
+			}
+			_, err := d.enabled()
+			return err
+		},
+	})
+	host.AddService(feature.Service{Name: "dump destination", Run: d.watch})
+	backups.AddJob(backup.Job{Kind: dump.Kind, Retry: true, Immediately: true, Schedule: func(b config.Backup) config.Schedule {
+		if b.Logical == nil || o.Server().StandbyCluster {
+			return config.Schedule{}
+		}
+		return b.Logical.Schedule
+	}})
+	backups.AddListing(dump.Listing, d.list)
+}
+
+func (d dumper) enabled() (*config.LogicalBackup, error) {
+	settings := d.settings().Logical
+	switch {
+	case settings == nil:
+		return nil, errors.New("no destination for dumps is configured: set pgha.backup.logical.to with pghactl edit-config")
+	case d.Server().StandbyCluster:
+		return nil, errors.New("a standby cluster makes no dumps: dump the primary cluster")
+	}
+	return settings, nil
+}
+
+func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {
+	settings, err := d.enabled()
+	if err != nil {
+		return nil, err
+	}
+	source, err := d.Source(ctx)
+	if err != nil {
+		return nil, fmt.Errorf("could not connect to PostgreSQL: %w", err)
+	}
+	source.Databases, source.Custom = settings.Databases, settings.Format == "custom"
+	result, err := d.Client.Dump(ctx, source, settings.To, settings.Keep, func(p dump.Progress) {
+		run.Report(feature.Progress{Message: p.Message, Done: p.SQLBytes, Total: p.Expected, Unit: "bytes"})
+	})
+	if err != nil {
+		return nil, err
+	}
+	run.Report(feature.Progress{})
+	if result.RetentionError == "" {
+		env.Problems.Clear("retention")
+	} else {
+		env.Problems.Set("retention", problem.New(problem.DumpRetentionFailed, "old dumps remain in %s: %s", settings.To, result.RetentionError).
+			WithRemedy("check the permission to delete; the next dump tries again"))
+	}
+	return result, nil
+}
+
+func (d dumper) list(ctx context.Context) (any, error) {
+	settings := d.settings().Logical
+	if settings == nil {
+		return nil, nil
+	}
+	all, err := d.Client.List(ctx, settings.To)
+	return append([]dump.Summary{}, all...), err
+}
+
+// watch checks the destination on every member that may lead, so that a missing program or credential shows before a
+// failover. It repeats the check until it succeeds.
+func (d dumper) watch(ctx context.Context, env feature.Env) error {
+	var checked string // the destination of the last check
+	var retryAt time.Time
+	delay := minCheckDelay
+	for tick := time.Tick(pollInterval); ; {
+		to := ""
+		if settings, err := d.enabled(); err == nil && d.Server().MayLead {
+			to = settings.To
+		}
+		if to != checked {
+			checked, retryAt, delay = to, time.Now(), minCheckDelay
+		}
+		if !retryAt.IsZero() && !time.Now().Before(retryAt) {
+			problems := d.check(ctx, to)
+			env.Problems.Set("destination", problems...)
+			if retryAt = (time.Time{}); len(problems) > 0 {
+				retryAt, delay = time.Now().Add(delay), min(2*delay, maxCheckDelay)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-tick:
+		}
+	}
+}
+
+func (d dumper) check(ctx context.Context, to string) []problem.Problem {
+	if to == "" {
+		return nil
+	}
+	if _, err := d.Client.Find(); err != nil {
+		return []problem.Problem{problem.New(problem.DumpProgramMissing, "pgha-dump is not installed, so this member cannot make dumps").
+			WithRemedy("install it next to pgha-agent; it is in pgha's packages, and make build-dump builds it")}
+	}
+	if err := d.Client.Check(ctx, to); err != nil && ctx.Err() == nil {
+		return []problem.Problem{problem.New(problem.DumpDestinationUnusable, "this member cannot store dumps: %v", err).
+			WithRemedy("check pgha.backup.logical.to and the credentials in the agent's environment")}
+	}
+	return nil
+}

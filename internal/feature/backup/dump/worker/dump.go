@@ -1,0 +1,291 @@
+package worker
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/sha256"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/url"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/klauspost/compress/gzip"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+const (
+	progressInterval = time.Second
+	// cleanupTimeout limits the removal of a failed dump. The agent kills this process 5 s after SIGTERM.
+	cleanupTimeout = 3 * time.Second
+	writeBuffer    = 256 << 10
+)
+
+// job is one dump in progress.
+type job struct {
+	store  Store
+	source dump.Source
+	report func(dump.Progress)
+
+	server   server
+	name     string
+	manifest manifest
+	progress dump.Progress
+	reported time.Time
+}
+
+// server holds what a dump needs to know about PostgreSQL.
+type server struct {
+	SystemID  string     `json:"system_id"`
+	Version   string     `json:"version"`
+	Databases []database `json:"databases"`
+}
+
+type database struct {
+	Name string `json:"name"`
+	Size int64  `json:"size"` // on disk, in bytes
+}
+
+// run writes the dump and applies the retention.
+func (j *job) run(ctx context.Context, keep int) (dump.Result, error) {
+	if err := j.inspect(ctx); err != nil {
+		return dump.Result{}, err
+	}
+	before, err := list(ctx, j.store, func(entry) {})
+	if err != nil {
+		return dump.Result{}, err
+	}
+	j.begin(before, time.Now().UTC())
+	if err := j.writeFiles(ctx); err != nil {
+		var keys []string
+		for _, f := range j.manifest.Files {
+			keys = append(keys, f.Key)
+		}
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+		defer cancel()
+		_ = remove(ctx, j.store, j.name, keys) // otherwise the next complete dump removes them
+		return dump.Result{}, err
+	}
+
+	// The destination's own listing is the proof that the dump exists.
+	after, err := list(ctx, j.store, func(entry) {})
+	if err != nil {
+		return dump.Result{}, err
+	}
+	i := slices.IndexFunc(after, func(e entry) bool { return e.Name == j.name && e.Status == dump.Complete })
+	if i < 0 {
+		return dump.Result{}, fmt.Errorf("%s was written, but the destination does not list it as complete", j.name)
+	}
+	result := dump.Result{Summary: after[i].Summary}
+	surplus, err := expired(after, j.name, keep)
+	if err != nil {
+		result.RetentionError = err.Error()
+	}
+	for _, e := range surplus {
+		j.step("removing " + e.Name)
+		if err := remove(ctx, j.store, e.Name, slices.Collect(maps.Keys(e.objects))); err != nil {
+			result.RetentionError = err.Error()
+			break
+		}
+		result.Removed++
+	}
+	return result, nil
+}
+
+// begin chooses an unused name, and takes the expected size from the cluster's previous dump.
+func (j *job) begin(existing []entry, now time.Time) {
+	owner := ownerOf(j.source.Scope, j.server.SystemID)
+	j.manifest = manifest{
+		Scope: j.source.Scope, SystemID: j.server.SystemID, ServerVersion: j.server.Version, StartedAt: now,
+	}
+	j.name = now.Format(timeLayout) + owner
+	for _, e := range existing {
+		if e.Name == j.name {
+			now = now.Add(time.Second)
+			j.name = now.Format(timeLayout) + owner
+		}
+		if e.Status == dump.Complete && strings.HasSuffix(e.Name, owner) {
+			j.progress.Expected = e.SQLBytes
+		}
+	}
+}
+
+func (j *job) writeFiles(ctx context.Context) error {
+	j.step("dumping roles and tablespaces")
+	err := j.writeFile(ctx, file{Key: globalsKey}, 0, func(w io.Writer) error { return j.writeGlobals(ctx, w) })
+	if err != nil {
+		return fmt.Errorf("could not dump the roles and tablespaces: %w", err)
+	}
+	for i, db := range j.server.Databases {
+		j.step(fmt.Sprintf("dumping database %s (%d of %d)", db.Name, i+1, len(j.server.Databases)))
+		f := file{Key: "databases/" + url.PathEscape(db.Name), Database: db.Name}
+		var options []string
+		switch {
+		case j.source.Custom:
+			f.Key, options = f.Key+".dump", []string{"--format=custom"}
+		case db.Name == "postgres": // exists in every cluster
+			f.Key += ".sql.gz"
+		default:
+			f.Key, options = f.Key+".sql.gz", []string{"--create"}
+		}
+		err := j.writeFile(ctx, f, db.Size, func(w io.Writer) error {
+			return j.runProgram(ctx, w, "pg_dump", db.Name, options...)
+		})
+		if err != nil {
+			return fmt.Errorf("could not dump database %q: %w", db.Name, err)
+		}
+	}
+	j.manifest.FinishedAt = time.Now().UTC()
+	err = j.store.Put(ctx, j.name+"/"+manifestKey, 0, func(w io.Writer) error {
+		e := json.NewEncoder(w)
+		e.SetIndent("", "  ")
+		return e.Encode(j.manifest)
+	})
+	if err != nil {
+		return fmt.Errorf("could not write the manifest: %w", err)
+	}
+	return nil
+}
+
+// writeFile stores what produce writes, compressed if the key ends in .gz, and adds f to the manifest.
+func (j *job) writeFile(ctx context.Context, f file, sizeHint int64, produce func(io.Writer) error) error {
+	sum := sha256.New()
+	err := j.store.Put(ctx, j.name+"/"+f.Key, sizeHint, func(object io.Writer) error {
+		buffer := bufio.NewWriterSize(writerFunc(func(p []byte) (int, error) {
+			sum.Write(p)
+			f.Bytes += int64(len(p))
+			return object.Write(p)
+		}), writeBuffer)
+		output, finish := io.Writer(buffer), func() error { return nil }
+		if strings.HasSuffix(f.Key, ".gz") {
+			compressor := gzip.NewWriter(buffer)
+			output, finish = compressor, compressor.Close
+		}
+		err := produce(writerFunc(func(p []byte) (int, error) {
+			f.SQLBytes += int64(len(p))
+			j.advance(len(p))
+			return output.Write(p)
+		}))
+		if err != nil {
+			return err
+		}
+		if err := finish(); err != nil {
+			return err
+		}
+		return buffer.Flush()
+	})
+	if err != nil {
+		return err
+	}
+	f.SHA256 = hex.EncodeToString(sum.Sum(nil))
+	j.manifest.Files = append(j.manifest.Files, f)
+	return nil
+}
+
+type writerFunc func([]byte) (int, error)
+
+func (f writerFunc) Write(p []byte) (int, error) { return f(p) }
+
+func (j *job) step(message string) {
+	j.progress.Message, j.reported = message, time.Time{}
+	j.advance(0)
+}
+
+// advance reports only while data flows, so that the agent can detect a stall.
+func (j *job) advance(n int) {
+	if j.progress.SQLBytes += int64(n); j.progress.SQLBytes > j.progress.Expected {
+		j.progress.Expected = 0
+	}
+	if time.Since(j.reported) >= progressInterval {
+		j.reported = time.Now()
+		j.report(j.progress)
+	}
+}
+
+// runProgram runs a client program. The database is not an argument, because libpq would parse a name that contains an
+// equals sign as a connection string.
+func (j *job) runProgram(ctx context.Context, out io.Writer, program, database string, options ...string) error {
+	env := append(slices.Clone(j.source.Env), "PGAPPNAME=pgha-dump")
+	if database != "" {
+		env = append(env, "PGDATABASE="+database)
+	}
+	// With any writer other than a file, the runner would wait only briefly for a slow upload after the program's exit.
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	copied := make(chan error, 1)
+	go func() {
+		_, err := io.Copy(out, r)
+		copied <- errors.Join(err, r.Close())
+	}()
+	_, err = proc.Runner{Log: zap.NewNop()}.Run(ctx, proc.Cmd{
+		Name: program, Path: filepath.Join(j.source.BinDir, program), Args: append(options, "--no-password"),
+		Env: env, Stdout: w,
+	})
+	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
+		// The cause is in the first error. The last lines, which the runner reports, hold the text of the query.
+		if _, cause, found := strings.Cut(exit.Output, "error: "); found {
+			cause, _, _ = strings.Cut(cause, "\n")
+			err = errors.New(program + ": " + cause + serverMessage(exit.Output, cause))
+		}
+	}
+	closeErr := w.Close()
+	// After a failed write, the program reports only a broken pipe.
+	return cmp.Or(<-copied, err, closeErr)
+}
+
+// serverMessage returns the server's message if pg_dump printed it on a later line than cause.
+func serverMessage(output, cause string) string {
+	_, message, found := strings.Cut(output, "Error message from server: ")
+	if message, _, _ = strings.Cut(message, "\n"); !found || strings.Contains(cause, message) {
+		return ""
+	}
+	return " " + message
+}
+
+// serverQuery returns a server as JSON. A connection limit of -2 marks an interrupted DROP DATABASE.
+const serverQuery = `SELECT json_build_object(
+	'system_id', (SELECT system_identifier::text FROM pg_control_system()),
+	'version', current_setting('server_version'),
+	'databases', (SELECT json_agg(json_build_object('name', datname, 'size', pg_database_size(oid)) ORDER BY datname)
+		FROM pg_database WHERE datallowconn AND datconnlimit <> -2))`
+
+// inspect queries the server and selects the databases to dump.
+func (j *job) inspect(ctx context.Context) error {
+	var out bytes.Buffer
+	err := j.runProgram(ctx, &out, "psql", "", "--no-psqlrc", "--quiet", "--tuples-only", "--no-align",
+		"--set", "ON_ERROR_STOP=1", "--command", "SET search_path = pg_catalog", "--command", serverQuery)
+	if err == nil {
+		err = json.Unmarshal(out.Bytes(), &j.server)
+	}
+	if err != nil {
+		return fmt.Errorf("could not list the databases: %w", err)
+	}
+	wanted := j.source.Databases
+	for _, name := range wanted {
+		if !slices.ContainsFunc(j.server.Databases, func(db database) bool { return db.Name == name }) {
+			return fmt.Errorf("database %q does not exist or does not allow connections; "+
+				"correct pgha.backup.logical.databases", name)
+		}
+	}
+	j.server.Databases = slices.DeleteFunc(j.server.Databases, func(db database) bool {
+		if len(wanted) > 0 {
+			return !slices.Contains(wanted, db.Name)
+		}
+		return db.Name == "template0" || db.Name == "template1"
+	})
+	return nil
+}

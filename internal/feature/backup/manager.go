@@ -1,0 +1,145 @@
+// Package backup schedules physical backups, and jobs of other packages such as dumps, for the cluster as a whole.
+//
+// The leader starts each run as an operation (package feature), and records its outcome in the consensus store, so the
+// schedule continues after a failover. Nothing here runs on the decision loop. Package repo runs the tools.
+package backup
+
+import (
+	"context"
+	"reflect"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/singleflight"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+)
+
+// Server describes the local PostgreSQL and its member.
+type Server struct {
+	Timeline election.Timeline // zero if unknown
+	// RestartPending means that archive_mode has changed and is not in effect yet.
+	RestartPending bool
+	// MayLead is false for a member with the tag nofailover.
+	MayLead        bool
+	StandbyCluster bool
+	// FedByRepository is true in a standby cluster whose only source of WAL is the repository of pgha.backup.
+	FedByRepository bool
+}
+
+// Options connects a Manager to the agent. Settings, Server and Snapshot must not block.
+type Options struct {
+	Store    feature.Store
+	Settings func() config.Backup
+	Server   func() Server
+	// Snapshot returns the last known content of the store.
+	Snapshot func() dcs.Snapshot
+	// NewTool returns the tool for the settings, or nil if they name none.
+	NewTool func(config.Backup) repo.Tool
+	// History returns the ancestors of a timeline of the local server.
+	History func(election.Timeline) (election.History, error)
+}
+
+// Job is scheduled work other than a physical backup. Each run is an operation.
+type Job struct {
+	// Kind names the operation, which the caller registers.
+	Kind string
+	// Schedule returns the zero value if the job is disabled.
+	Schedule func(config.Backup) config.Schedule
+	// Retry repeats a failed run after a growing delay. Otherwise the job waits for its next scheduled time.
+	Retry bool
+	// Immediately starts the first run as soon as the job is configured.
+	Immediately bool
+	// OnRequest records the runs that operators request while there is a repository but no schedule for the job.
+	OnRequest bool
+	// Start, if set, starts the operation, possibly on another member. By default the leader runs it, without parameters.
+	Start func(ctx context.Context) error
+}
+
+// Manager runs backups and scheduled jobs. Set Annotations and call the Add methods before the host runs.
+type Manager struct {
+	// Annotations, if set, returns what is stored with each backup.
+	Annotations func() map[string]string
+
+	opt      Options
+	host     *feature.Host
+	jobs     []Job
+	gates    []func(context.Context) error
+	listings map[string]func(context.Context) (any, error)
+	listing  singleflight.Group
+	// relist makes the leader list the repositories again.
+	relist chan struct{}
+
+	mu       sync.Mutex
+	settings config.Backup // from which tool was built
+	tool     repo.Tool
+	// writable is the last tool whose repositories this member could write to.
+	writable repo.Tool
+	repos    repoStatus
+}
+
+// New returns a Manager and registers its services and the operation "backup" with host.
+func New(host *feature.Host, opt Options) *Manager {
+	m := &Manager{
+		opt: opt, host: host, listings: map[string]func(context.Context) (any, error){}, relist: make(chan struct{}, 1),
+	}
+	host.AddService(feature.Service{Name: "backup tool", Run: m.watchTool})
+	host.AddService(feature.Service{Name: "backup storage", Run: m.watchSharing})
+	host.AddService(feature.Service{Name: "backup repository", LeaderOnly: true, Run: m.watchRepos})
+	host.AddService(feature.Service{Name: "backup source", LeaderOnly: true, Run: m.watchSource})
+	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
+	host.AddOperation(feature.Operation{Kind: Kind, LeaderOnly: true, Resumable: true, Validate: m.validate, Run: m.backUp})
+	return m
+}
+
+// AddJob schedules j.
+func (m *Manager) AddJob(j Job) { m.jobs = append(m.jobs, j) }
+
+// AddGate adds a check that must pass before a repository is initialized and before each backup. The caller reports
+// its failure as a problem.
+func (m *Manager) AddGate(gate func(context.Context) error) { m.gates = append(m.gates, gate) }
+
+// AddListing adds the result of list to Overview.Extra, unless it is nil.
+func (m *Manager) AddListing(name string, list func(context.Context) (any, error)) {
+	m.listings[name] = list
+}
+
+// Settings returns the section pgha.backup that is in effect.
+func (m *Manager) Settings() config.Backup { return m.opt.Settings() }
+
+// Tool returns the configured tool, or nil. The result compares equal until the tool's settings change.
+func (m *Manager) Tool() repo.Tool {
+	s := m.opt.Settings()
+	s = config.Backup{PgBackRest: s.PgBackRest, WALG: s.WALG}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if !reflect.DeepEqual(s, m.settings) {
+		m.settings, m.tool = s, m.opt.NewTool(s)
+	}
+	return m.tool
+}
+
+func (m *Manager) passGates(ctx context.Context) error {
+	for _, gate := range m.gates {
+		if err := gate(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// tick is how often the services compare their state with the settings and the clock. That involves no I/O.
+const tick = time.Second
+
+// sleep waits for d and reports whether ctx is still active.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,145 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"time"
+
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+)
+
+// The REST endpoints.
+const (
+	Path      = "/pgha/backup"  // returns the Overview
+	ToolsPath = Path + "/tools" // returns Tools
+)
+
+// Tools lists the programs that a member has, whether or not they are configured.
+type Tools struct {
+	Installed []string `json:"installed"`
+}
+
+// ListTimeout limits the time for an Overview.
+const ListTimeout = 50 * time.Second
+
+// Overview describes the backups of a cluster. Reading it requires no authentication, so it has no secrets.
+type Overview struct {
+	Tool  string         `json:"tool,omitempty"`
+	Repos []RepoOverview `json:"repos"`
+	Jobs  []JobOverview  `json:"jobs"`
+	// Extra holds the results of the functions given to AddListing, and ExtraErrors their errors.
+	Extra       map[string]json.RawMessage `json:"extra,omitempty"`
+	ExtraErrors map[string]string          `json:"extra_errors,omitempty"`
+}
+
+// RepoOverview is the content of a repository according to its own listing.
+type RepoOverview struct {
+	Name string `json:"name"`
+	// Error is why the repository could not be listed. The other fields are then empty.
+	Error   string        `json:"error,omitempty"`
+	Backups []repo.Backup `json:"backups"` // oldest first
+	// Window is for the newest timeline in the repository.
+	Window repo.Window  `json:"window,omitzero"`
+	WAL    []repo.Range `json:"wal"`
+}
+
+// JobOverview is the schedule and the last outcome of a job.
+type JobOverview struct {
+	Name     string `json:"name"`
+	Schedule string `json:"schedule,omitempty"`
+	// Next is when the job is due. It may lie in the past.
+	Next time.Time `json:"next,omitzero"`
+	// Running is the unfinished operation, if there is one.
+	Running *feature.Record `json:"running,omitempty"`
+	JobStatus
+}
+
+// Overview lists the repositories and the jobs. A part that cannot be read carries its own error.
+func (m *Manager) Overview(ctx context.Context) Overview {
+	o := Overview{Repos: []RepoOverview{}, Extra: map[string]json.RawMessage{}, ExtraErrors: map[string]string{}}
+	o.Jobs = m.Jobs(ctx)
+	for name, list := range m.listings {
+		value, err := list(ctx)
+		if err == nil && value != nil {
+			o.Extra[name], err = json.Marshal(value)
+		}
+		if err != nil {
+			delete(o.Extra, name)
+			o.ExtraErrors[name] = err.Error()
+		}
+	}
+	tool := m.Tool()
+	if tool == nil {
+		return o
+	}
+	o.Tool = tool.Name()
+	for _, name := range tool.Repos() {
+		r := RepoOverview{Name: name, Backups: []repo.Backup{}, WAL: []repo.Range{}}
+		switch c, err := tool.Catalog(ctx, name); {
+		case errors.Is(err, context.DeadlineExceeded):
+			r.Error = fmt.Sprintf("no complete listing within %s", ListTimeout)
+		case err != nil:
+			r.Error = err.Error()
+		default:
+			r.Backups, r.Window, r.WAL = append(r.Backups, c.Backups...), c.Window(0), append(r.WAL, c.Ranges()...)
+			if known := m.repoStatus(); known.ready && known.needs[name] == "" && r.Window.NeedsBackup() {
+				m.requestListing() // the scheduler should not learn of a gap later than the operator
+			}
+		}
+		o.Repos = append(o.Repos, r)
+	}
+	return o
+}
+
+// Jobs returns the schedule and the last outcome of each job. It lists no repository.
+func (m *Manager) Jobs(ctx context.Context) []JobOverview {
+	records, _ := feature.NewRecords(m.opt.Store).List(ctx) // without the store, the last known state is still useful
+	s, _ := readState(m.opt.Snapshot())
+	list, needs := entries(m.opt.Settings(), m.jobs), m.repoStatus().needs
+	s.record(list, records, time.Now().UTC())
+	jobs := []JobOverview{}
+	for _, e := range list {
+		j := JobOverview{
+			Name: e.name, Schedule: e.schedule.String(), Next: s.next(e, needs[e.params.Repo]).at, JobStatus: s.Jobs[e.name],
+		}
+		for _, r := range records {
+			if !r.Status.Finished() && e.owns(r) {
+				j.Running = &r
+			}
+		}
+		if j.Running != nil || !j.Next.IsZero() || !j.LastSuccess.IsZero() {
+			jobs = append(jobs, j)
+		}
+	}
+	return jobs
+}
+
+// Handler serves Path and ToolsPath.
+func (m *Manager) Handler() http.Handler {
+	mux := http.NewServeMux()
+	reply := func(w http.ResponseWriter, body any) {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(body) // fails only if the client has disconnected
+	}
+	mux.HandleFunc("GET "+ToolsPath, func(w http.ResponseWriter, _ *http.Request) {
+		missing := func(name string) bool { return repo.CheckInstalled(name) != nil }
+		reply(w, Tools{slices.DeleteFunc([]string{"pgbackrest", "wal-g"}, missing)})
+	})
+	mux.HandleFunc("GET "+Path, func(w http.ResponseWriter, r *http.Request) {
+		// The server's default is too short for a large repository. If it stays in effect, the client gets an error.
+		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(ListTimeout + 10*time.Second))
+		// Concurrent requests share one listing, so that they do not start many processes.
+		overview, _, _ := m.listing.Do("", func() (any, error) {
+			ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), ListTimeout)
+			defer cancel()
+			return m.Overview(ctx), nil
+		})
+		reply(w, overview)
+	})
+	return mux
+}

@@ -1,0 +1,128 @@
+package ownership
+
+import (
+	"context"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+func TestParseInfo_IgnoresSystemBeforeStanzaUpgrade(t *testing.T) {
+	const out = `[{
+		"archive":[{"database":{"id":1,"repo-key":1},"max":"000000070000000000000009"},
+			{"database":{"id":2,"repo-key":1},"max":null}],
+		"backup":[{"database":{"id":1,"repo-key":1},"label":"old","annotation":{"pgha-cluster-id":"y"}}],
+		"db":[{"id":1,"repo-key":1,"system-id":11,"version":"15"},{"id":2,"repo-key":1,"system-id":22,"version":"16"}]}]`
+	want := Contents{Initialized: true, ChecksSystem: true, SystemID: 22, Major: 16}
+	if got, err := parseInfo([]byte(out)); err != nil || got != want {
+		t.Errorf("got %+v, %v, want %+v", got, err, want)
+	}
+	want.Used, want.Timeline, want.Newest, want.OwnerBackup, want.Owner = true, 7, "old", "old", "y"
+	current := strings.ReplaceAll(out, `"database":{"id":1`, `"database":{"id":2`)
+	if got, err := parseInfo([]byte(current)); err != nil || got != want {
+		t.Errorf("with a backup of the current system: got %+v, %v, want %+v", got, err, want)
+	}
+}
+
+func TestContents_IgnoreOtherSystem(t *testing.T) {
+	for name, tc := range map[string]struct {
+		system           uint64
+		checks, withheld bool
+	}{
+		"after pg_upgrade":               {system: 22, checks: true},
+		"the same system":                {system: 11, checks: true, withheld: true},
+		"a tool that accepts any system": {system: 22, withheld: true},
+	} {
+		c := Contents{Initialized: true, Used: true, SystemID: 11, ChecksSystem: tc.checks, Owner: "y", OwnerBackup: "b"}
+		c.ignoreOtherSystem(tc.system)
+		if got := (Identity{ID: "x"}).reconciled(c, false); got.Withheld() != tc.withheld {
+			t.Errorf("%s: got %+v, want withheld: %t", name, got, tc.withheld)
+		}
+	}
+}
+
+func TestGuard_ContentsMasksToolOutput(t *testing.T) {
+	g := New(Options{Runner: proc.Runner{Log: zap.NewNop()}, Tool: func() repo.Tool { return nil }})
+	script := filepath.Join(t.TempDir(), "wal-g")
+	if err := pgtest.WriteProgram(script, []byte("#!/bin/sh\necho rejected password=hunter22 >&2\nexit 1\n")); err != nil {
+		t.Fatal(err)
+	}
+	g.applied.Store(&decision{command: script + " wal-push %p"})
+	_, err := g.contents(t.Context())
+	if err == nil || !strings.Contains(err.Error(), "rejected password=***") || strings.Contains(err.Error(), "hunter22") {
+		t.Errorf("got %v, want the output without the password", err)
+	}
+}
+
+// listedTool is a tool whose only repository has the given catalog.
+type listedTool struct {
+	repo.Tool
+	catalog repo.Catalog
+	err     error
+}
+
+func (listedTool) Name() string    { return "pgbackrest" }
+func (listedTool) Repos() []string { return []string{"repo1"} }
+
+func (l listedTool) Catalog(context.Context, string) (repo.Catalog, error) { return l.catalog, l.err }
+
+func TestInspectTool_ProtectsRepositoryWithUnlistedWAL(t *testing.T) {
+	tool := listedTool{err: repo.ErrUnlistedWAL}
+	c, err := inspectTool(t.Context(), tool)
+	if id := (Identity{ID: "x", CopyOf: "y"}).reconciled(c, false); err != nil || !id.Withheld() {
+		t.Errorf("a copy got %+v and error %v, but the repository may hold WAL", id, err)
+	}
+	tool.catalog.Backups = []repo.Backup{{Name: "b", Annotations: map[string]string{Annotation: "y"}}}
+	if c, err := inspectTool(t.Context(), tool); err != nil || c.Owner != "y" {
+		t.Errorf("got owner %q and error %v, want y", c.Owner, err)
+	}
+}
+
+func TestInspectTool_IgnoresSystemBeforeStanzaUpgrade(t *testing.T) {
+	old := repo.Backup{Name: "old", SystemID: 11, Annotations: map[string]string{Annotation: "y"}}
+	for system, want := range map[uint64]string{11: "y", 22: ""} {
+		c, err := inspectTool(t.Context(), listedTool{catalog: repo.Catalog{SystemID: system, Backups: []repo.Backup{old}}})
+		if err != nil || c.Owner != want {
+			t.Errorf("system %d: got owner %q and error %v, want %q", system, c.Owner, err, want)
+		}
+	}
+}
+
+func TestGuard_UnmountedVolumeDoesNotReleaseCopy(t *testing.T) {
+	data := datadir.New(t.TempDir(), t.TempDir(), nil, zap.NewNop())
+	guard := func(scope, path string) *Guard {
+		settings, err := config.ParseBackup("backup", path)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return New(Options{
+			Scope: scope, Data: data, Settings: func() config.Backup { return settings },
+			Tool: func() repo.Tool { return listedTool{} },
+		})
+	}
+	if err := guard("prod", "/backups").recordVolumes(Identity{ID: "y"}); err != nil {
+		t.Fatal(err)
+	}
+	copied := Identity{ID: "x", CopyOf: "y"}
+	for _, tc := range []struct {
+		scope, path string
+		withheld    bool
+	}{{"prod", "/other", false}, {"staging", "/backups", false}, {"prod", "/backups", true}} {
+		g := guard(tc.scope, tc.path)
+		if err := g.recordVolumes(copied); err != nil {
+			t.Fatal(err)
+		}
+		c, err := g.contents(t.Context())
+		if got := copied.reconciled(c, false); err != nil || got.Withheld() != tc.withheld {
+			t.Errorf("%+v: got %+v and error %v", tc, got, err)
+		}
+	}
+}

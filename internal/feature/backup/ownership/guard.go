@@ -1,0 +1,303 @@
+package ownership
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+const (
+	savedFile = "cluster_identity.json" // in the state directory
+
+	pollInterval = time.Second
+	idleInterval = 5 * time.Second // without a protected archive_command
+	// The leader inspects the repository at these intervals, and before each backup.
+	inspectInterval  = 5 * time.Minute
+	withheldInterval = 15 * time.Second
+	inspectTimeout   = 2 * time.Minute
+)
+
+// Options are the dependencies of a Guard. The functions must not block.
+type Options struct {
+	Scope  string
+	Data   *datadir.Dir
+	Runner proc.Runner
+	Store  feature.Store
+	// Snapshot returns the agent's last snapshot of the store.
+	Snapshot func() dcs.Snapshot
+	// Standby reports whether the cluster is a standby cluster.
+	Standby func() bool
+	// Settings returns pgha.backup.
+	Settings func() config.Backup
+	// Tool returns the tool of pgha.backup, or nil.
+	Tool func() repo.Tool
+	// Reconfigure makes the agent write PostgreSQL's configuration again, which calls MayArchive.
+	Reconfigure func()
+	// Adopted is called after the cluster has adopted a repository.
+	Adopted func(ctx context.Context) error
+}
+
+// Guard withholds archive_command while the repository may belong to another cluster.
+type Guard struct {
+	opt Options
+	// applied is the last call of MayArchive.
+	applied atomic.Pointer[decision]
+	// inspecting serializes the inspections, so that an older result cannot replace a newer one.
+	inspecting sync.Mutex
+	// obstacle is the error of the last inspection.
+	obstacle atomic.Pointer[string]
+	written  saved // last content of savedFile; used only by Run
+}
+
+type decision struct {
+	command string
+	allowed bool
+}
+
+// New returns a Guard.
+func New(o Options) *Guard {
+	g := &Guard{opt: o}
+	g.applied.Store(&decision{allowed: true})
+	g.obstacle.Store(new(string))
+	return g
+}
+
+// Register adds the services and the operation of g to host.
+func (g *Guard) Register(host *feature.Host) {
+	host.AddService(feature.Service{Name: "cluster identity", Run: g.run})
+	host.AddService(feature.Service{Name: "repository owner", LeaderOnly: true, Run: g.watchRepository})
+	host.AddService(feature.Service{Name: "archive gaps", LeaderOnly: true, Run: g.watchGaps})
+	host.AddOperation(feature.Operation{Kind: AdoptKind, LeaderOnly: true, Resumable: true, Run: g.adopt})
+}
+
+// MayArchive reports whether the server may run command. It reads only local files, because the agent calls it whenever
+// it writes PostgreSQL's configuration, including before the first start of restored data.
+func (g *Guard) MayArchive(command string) bool {
+	d := &decision{command, g.allows(command)}
+	g.applied.Store(d)
+	return d.allowed
+}
+
+func (g *Guard) allows(command string) bool { return !Protected(command) || !g.identity().Withheld() }
+
+// identity returns the identity in the store, or else the one that this member would store.
+func (g *Guard) identity() Identity {
+	snapshot := g.opt.Snapshot()
+	if id, ok := Key.In(snapshot); ok {
+		return id
+	}
+	e := evidence{origin: g.opt.Data.Origin(), scope: g.opt.Scope, store: snapshot.ClusterID, standby: g.opt.Standby()}
+	if e.origin != "" && g.opt.Data.LoadJSON(savedFile, &e.saved) == nil {
+		e.dataID, _ = g.opt.Data.ID() // without an ID, the data counts as different
+	}
+	return e.identity()
+}
+
+// Annotations returns the annotations that mark a backup as this cluster's.
+func (g *Guard) Annotations() map[string]string {
+	if id := g.identity().ID; id != "" {
+		return map[string]string{Annotation: id}
+	}
+	return nil
+}
+
+// MayBackUp inspects the repository and returns an error unless the cluster may write to it.
+func (g *Guard) MayBackUp(ctx context.Context) error {
+	id, err := g.inspect(ctx)
+	if id.Withheld() {
+		return errors.New(g.withheldProblem(id).String())
+	}
+	if err != nil {
+		return nil // the tool fails in the same way, and that error is reported
+	}
+	// The backup needs archive_command, and its annotation comes from the snapshot.
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	for !g.applied.Load().allowed || g.identity().ID != id.ID {
+		if !sleep(ctx, pollInterval/10) {
+			return fmt.Errorf("could not enable archive_command: %w", ctx.Err())
+		}
+	}
+	return nil
+}
+
+// run keeps the member's copies of the identity and its archive_command up to date.
+func (g *Guard) run(ctx context.Context, env feature.Env) error {
+	for {
+		interval := idleInterval
+		applied := g.applied.Load()
+		// A standby cluster inherits its ID even if it starts to archive only after its promotion.
+		if Protected(applied.command) || g.opt.Standby() && g.opt.Data.Origin() != "" {
+			interval = pollInterval
+			if err := g.synchronize(ctx, env); err != nil {
+				return err
+			}
+		}
+		if g.allows(applied.command) != applied.allowed {
+			g.opt.Reconfigure()
+		}
+		var problems []problem.Problem
+		if !applied.allowed && env.Member.LeaderFor() > 0 {
+			if id := g.identity(); id.Withheld() {
+				problems = append(problems, g.withheldProblem(id))
+			}
+		}
+		env.Problems.Set("archiving", problems...)
+		if !sleep(ctx, interval) {
+			return nil
+		}
+	}
+}
+
+// synchronize creates the identity on the leader, and copies it to the state directory and the data directory.
+func (g *Guard) synchronize(ctx context.Context, env feature.Env) error {
+	if state := env.Member.State(); !state.Joined || !state.Running {
+		return nil
+	}
+	snapshot := g.opt.Snapshot()
+	id, ok := Key.In(snapshot)
+	if !ok {
+		if env.Member.LeaderFor() > 0 {
+			if _, err := g.update(ctx, func(i Identity) Identity { return i }); err != nil {
+				env.Log.Debug("could not store the cluster ID; retrying", zap.Error(err))
+			}
+		}
+		return nil
+	}
+	dataID, _ := fsutil.ReadSmall(g.opt.Data.Path(datadir.IDFile), fsutil.SmallFileMax) // retried in the next round
+	now := saved{Identity: id, Scope: g.opt.Scope, Store: snapshot.ClusterID, DataID: strings.TrimSpace(string(dataID))}
+	if now != g.written {
+		if err := g.opt.Data.SaveJSON(savedFile, now); err != nil {
+			return fmt.Errorf("could not save the cluster ID: %w", err)
+		}
+		g.written = now
+	}
+	return errors.Join(g.opt.Data.SetOrigin(id.ID), g.recordVolumes(id))
+}
+
+// update changes the identity in the store, creating it first if necessary.
+func (g *Guard) update(ctx context.Context, change func(Identity) Identity) (Identity, error) {
+	return Key.Update(ctx, g.opt.Store, func(i *Identity) {
+		if i.ID == "" {
+			*i = g.identity()
+		}
+		if i.ID == "" {
+			i.ID = strings.ToLower(rand.Text()[:16])
+		}
+		*i = change(*i)
+	})
+}
+
+// watchRepository inspects the repository periodically and whenever archive_command changes.
+func (g *Guard) watchRepository(ctx context.Context, env feature.Env) error {
+	var command string
+	var due time.Time
+	for {
+		now := g.applied.Load().command
+		if Protected(now) && env.Member.State().Running && (now != command || time.Now().After(due)) {
+			id, err := g.inspect(ctx)
+			if err != nil && !errors.Is(err, ErrOpaque) {
+				env.Log.Debug("could not check the owner of the repository", zap.Error(err))
+			}
+			command, due = now, time.Now().Add(inspectInterval)
+			if id.Withheld() || err != nil {
+				due = time.Now().Add(withheldInterval)
+			}
+		}
+		if !sleep(ctx, idleInterval) {
+			return nil
+		}
+	}
+}
+
+// contents inspects the repository that the cluster archives to. The error is fit for the agent's public status.
+func (g *Guard) contents(ctx context.Context) (c Contents, err error) {
+	if tool := g.opt.Tool(); tool != nil {
+		c, err = inspectTool(ctx, tool)
+		c.Initialized = c.Initialized && (c.Used || !g.volumeWasUsed())
+	} else {
+		c, err = g.commandRepository().inspect(ctx)
+	}
+	if errors.Is(err, ErrOpaque) {
+		return c, err
+	} else if err != nil {
+		return c, errors.New(postgres.SummarizeOutput(err.Error()))
+	}
+	if control, err := g.opt.Data.Control(); err == nil {
+		c.ignoreOtherSystem(control.SystemID)
+	}
+	return c, nil
+}
+
+func (g *Guard) commandRepository() commandRepository {
+	return commandRepository{g.opt.Runner, g.applied.Load().command}
+}
+
+// inspect updates the identity from the contents of the repository. After an error it returns the previous identity.
+func (g *Guard) inspect(ctx context.Context) (Identity, error) {
+	g.inspecting.Lock()
+	defer g.inspecting.Unlock()
+	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
+	defer cancel()
+	standby := g.opt.Standby()
+	c, err := g.contents(ctx)
+	obstacle := ""
+	if err != nil {
+		obstacle = err.Error()
+	}
+	g.obstacle.Store(&obstacle)
+	if err != nil && !standby {
+		return g.identity(), err
+	}
+	id, err := g.update(ctx, func(i Identity) Identity { return i.reconciled(c, standby) })
+	if err != nil {
+		return g.identity(), err
+	}
+	// pgha annotates its own backups as it takes them. With a hand-written command, it annotates an existing one.
+	if g.opt.Tool() == nil && !standby && !id.Withheld() && c.Owner == "" && !c.Busy && g.sameSystem(c) == nil {
+		if err := g.commandRepository().claim(ctx, c.Newest, id.ID); err != nil {
+			g.opt.Runner.Log.Debug("could not record the cluster ID in the repository", zap.Error(err))
+		}
+	}
+	return id, nil
+}
+
+func (g *Guard) withheldProblem(id Identity) problem.Problem {
+	reason := "this cluster was restored or copied from another one, whose repository it may be using"
+	if id.Owner != "" {
+		reason = "the repository belongs to another cluster (ID " + id.Owner + ")"
+	}
+	if obstacle := *g.obstacle.Load(); obstacle != "" {
+		reason += " (could not inspect the repository: " + obstacle + ")"
+	}
+	return problem.New(problem.ArchivingWithheld, "WAL archiving and backups are suspended: %s", reason).
+		WithRemedy("give this cluster its own stanza or prefix; if no other cluster writes to the repository, run " +
+			"pghactl backup adopt")
+}
+
+// sleep waits for d and reports whether ctx is still active.
+func sleep(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-ctx.Done():
+		return false
+	case <-time.After(d):
+		return true
+	}
+}

@@ -1,0 +1,235 @@
+package backup
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+)
+
+const (
+	// scheduleInterval is how often the leader reads the operations and starts due jobs.
+	scheduleInterval = 2 * time.Second
+	// The delay before a failed run is repeated doubles from minRetryDelay to maxRetryDelay.
+	minRetryDelay = 10 * time.Second
+	maxRetryDelay = time.Hour
+	// sameReasonDelay separates unscheduled full backups with the same reason, so that a condition that a backup does
+	// not fix cannot make the retention delete all older backups at once.
+	sameReasonDelay = 24 * time.Hour
+)
+
+// entry is a job as currently configured.
+type entry struct {
+	Job
+	name     string
+	schedule config.Schedule
+	// params is set for a physical backup. firstRepo marks the repository of a backup that names none.
+	params    Params
+	firstRepo bool
+	// recordOnly marks a Job without a schedule. The leader never starts it, and only the operator sees its failure.
+	recordOnly bool
+}
+
+// match reports whether an operation of the entry's kind is a run of this entry, or includes its work.
+func (e entry) match(p Params) (own, included bool) {
+	if e.Kind != Kind {
+		return true, false
+	}
+	if p.Repo != e.params.Repo && (p.Repo != "" || !e.firstRepo) {
+		return false, false
+	}
+	done, wanted := slices.Index(backupTypes(), cmp.Or(p.Type, repo.Full)), slices.Index(backupTypes(), e.params.Type)
+	return done == wanted, done < wanted
+}
+
+// entries lists the jobs, with fuller backups first. A backup has an entry even without a schedule, because operators
+// can request it.
+func entries(b config.Backup, jobs []Job) []entry {
+	var list []entry
+	add := func(name string, first bool, t repo.Type, s config.Schedule) {
+		list = append(list, entry{
+			Job: Job{Kind: Kind, Retry: true}, name: string(t) + " " + name, schedule: s,
+			params: Params{Repo: name, Type: t}, firstRepo: first,
+		})
+	}
+	if b.WALG != nil {
+		add("repo1", true, repo.Full, b.WALG.Schedule)
+	}
+	if b.PgBackRest != nil {
+		for rank, t := range backupTypes() {
+			for i, r := range b.PgBackRest.Repos {
+				line := []string{r.Schedules.Full, r.Schedules.Differential, r.Schedules.Incremental}[rank]
+				add(r.Name, i == 0, t, config.Schedule{Cron: line})
+			}
+		}
+	}
+	for _, j := range jobs {
+		if s := j.Schedule(b); s.IsSet() || j.OnRequest && (b.PgBackRest != nil || b.WALG != nil) {
+			list = append(list, entry{Job: j, name: j.Kind, schedule: s, recordOnly: !s.IsSet()})
+		}
+	}
+	return list
+}
+
+// run is the next run of an entry.
+type run struct {
+	entry
+	at time.Time // zero for never
+}
+
+// next returns the next run of e. However many scheduled times have passed since the last run, only one run results.
+// need is why the repository requires a full backup, or "".
+func (s *state) next(e entry, need string) run {
+	status, r := s.Jobs[e.name], run{entry: e}
+	if e.recordOnly {
+		return r
+	}
+	if e.schedule.IsSet() {
+		r.at = e.schedule.Next(status.Since)
+	}
+	earliest := status.Since
+	if status.Failures > 0 {
+		earliest = status.LastFailure.Add(min(minRetryDelay<<min(status.Failures-1, 16), maxRetryDelay))
+	}
+	consider := func(at time.Time) {
+		if r.at.IsZero() || at.Before(r.at) {
+			r.at = at
+		}
+	}
+	if status.Owed {
+		consider(earliest)
+	}
+	if e.params.Type != repo.Full {
+		return r
+	}
+	r.params.Request, r.params.Reason = s.Request, need
+	switch {
+	case s.Request > status.Request:
+		r.params.Reason = s.RequestReason
+		consider(earliest)
+	case need != "" && need == status.Reason:
+		consider(status.Since.Add(sameReasonDelay))
+	case need != "":
+		consider(earliest)
+	}
+	return r
+}
+
+// due returns the runs to start now: at most one of each kind, and none of a kind that is still running.
+func (s *state) due(list []entry, records []feature.Record, repos repoStatus, now time.Time) []run {
+	busy := map[string]bool{Kind: !repos.ready}
+	for _, r := range records {
+		if !r.Status.Finished() && !r.MemberLost {
+			busy[r.Kind] = true
+		}
+	}
+	var runs []run
+	for _, e := range list {
+		r := s.next(e, repos.needs[e.params.Repo])
+		// Starting an operation marks the one of a lost member as interrupted.
+		lost := slices.ContainsFunc(records, func(record feature.Record) bool { return record.MemberLost && e.owns(record) })
+		if !busy[e.Kind] && !e.recordOnly && (lost || !r.at.IsZero() && !r.at.After(now)) {
+			busy[e.Kind] = true
+			runs = append(runs, r)
+		}
+	}
+	return runs
+}
+
+// owns reports whether an operation is a run of e.
+func (e entry) owns(r feature.Record) bool {
+	var p Params
+	_ = json.Unmarshal(r.Params, &p) // other kinds have other parameters, which match ignores
+	own, _ := e.match(p)
+	return own && r.Kind == e.Kind
+}
+
+// schedule starts due jobs. It runs on the leader.
+func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
+	defer env.Problems.Clear("jobs")
+	notStarted := map[string]error{} // by job name
+	for sleep(ctx, scheduleInterval) {
+		settings := m.opt.Settings()
+		list := entries(settings, m.jobs)
+		if known, _ := readState(m.opt.Snapshot()); len(list) == 0 && len(known.Jobs) == 0 {
+			continue
+		}
+		records, err := feature.NewRecords(m.opt.Store).List(ctx)
+		if err != nil {
+			continue // the agent reports that the store is unreachable
+		}
+		repos, now := m.repoStatus(), time.Now().UTC()
+		s, err := m.updateState(ctx, func(s *state) {
+			s.record(list, records, now)
+			// The window is kept while a new leader has not listed the repositories yet.
+			if id := fingerprint(settings); repos.ready || id != s.Settings {
+				s.WindowStart, s.LastFull, s.Settings = repos.windowStart, repos.lastFull, id
+			}
+		})
+		if err != nil {
+			continue
+		}
+		clear(notStarted)
+		if env.Member.State().Running {
+			for _, r := range s.due(list, records, repos, now) {
+				notStarted[r.name] = m.start(ctx, env, r)
+			}
+		}
+		env.Problems.Set("jobs", jobProblems(list, s, notStarted)...)
+	}
+	return nil
+}
+
+func (m *Manager) start(ctx context.Context, env feature.Env, r run) (err error) {
+	var params json.RawMessage
+	if r.Kind == Kind {
+		if params, err = json.Marshal(r.params); err != nil {
+			return err
+		}
+	}
+	if r.Start == nil {
+		_, err = m.host.Start(ctx, r.Kind, params)
+	} else {
+		startCtx, cancel := context.WithTimeout(ctx, startTimeout)
+		defer cancel()
+		err = r.Start(startCtx)
+	}
+	if errors.Is(err, feature.ErrConflict) || errors.Is(err, context.Canceled) {
+		return nil
+	}
+	if err == nil {
+		env.Log.Info("started scheduled job", zap.String("job", r.name), zap.String("reason", cmp.Or(r.params.Reason, "schedule")))
+	}
+	return err
+}
+
+// startTimeout keeps a job that contacts other members from delaying the other jobs.
+const startTimeout = 20 * time.Second
+
+func jobProblems(list []entry, s state, notStarted map[string]error) []problem.Problem {
+	var problems []problem.Problem
+	for _, e := range list {
+		what := e.name
+		if e.Kind == Kind {
+			what = string(e.params.Type) + " backup to " + e.params.Repo
+		}
+		if err := notStarted[e.name]; err != nil {
+			problems = append(problems, problem.New(problem.BackupFailed, "could not start %s: %v", what, err).
+				WithRemedy("fix the cause; the leader keeps trying"))
+		} else if status := s.Jobs[e.name]; status.Failures > 0 && !e.recordOnly {
+			problems = append(problems, problem.New(problem.BackupFailed, "%s failed: %s", what, status.Error).
+				WithRemedy("fix the cause; pghactl backup list shows the next attempt").
+				WithField("failures", float64(status.Failures)))
+		}
+	}
+	return problems
+}

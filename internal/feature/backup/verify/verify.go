@@ -1,0 +1,323 @@
+// Package verify proves that the newest backup can be restored. It restores the backup into the member's state
+// directory, replays the archived WAL in a private server, runs a query, and removes the result.
+package verify
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+
+	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/replay"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+)
+
+// Kind is the kind of the operation.
+const Kind = "verify"
+
+const (
+	scratchName = "verify" // in the state directory
+	// maxWAL is the WAL that a server with default settings keeps during recovery, in bytes.
+	maxWAL = 2 << 30
+	// estimateTimeout limits the measurement of the local data when a request is validated.
+	estimateTimeout = 3 * time.Second
+	probeTimeout    = 60 * time.Minute
+)
+
+// Params are the parameters of the operation.
+type Params struct {
+	// Repo is empty for the repository with the newest backup.
+	Repo string `json:"repo,omitempty"`
+}
+
+// Result is the result of the operation. Its JSON form is documented output of pghactl.
+type Result struct {
+	Backup         string  `json:"backup"`
+	Repo           string  `json:"repo"`
+	RestoredBytes  int64   `json:"restored_bytes"`
+	WALBytes       int64   `json:"wal_bytes"`
+	RestoreSeconds float64 `json:"restore_seconds"`
+	ReplaySeconds  float64 `json:"replay_seconds"`
+	// Probed is true if a probe is configured. It then returned true.
+	Probed bool `json:"probed"`
+}
+
+// Verifier runs test restores on the local member. Its functions must not block.
+type Verifier struct {
+	Data     *datadir.Dir
+	Settings func() config.Backup
+	// Tool returns nil if pgha.backup has no tool.
+	Tool func() repo.Tool
+	Host func() replay.Host
+	// Position returns the end of the WAL that the member's own server has applied, or zero if it is unknown.
+	Position func() election.LSN
+
+	scratch sync.Mutex // held while the scratch directory is in use
+}
+
+// Register adds the operation to host, and a service that removes what an interrupted run has left.
+func (v *Verifier) Register(host *feature.Host) {
+	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: v.validate, Run: v.run})
+	host.AddService(feature.Service{Name: "test restore cleanup", Run: v.cleanUp})
+}
+
+func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
+	for !env.Member.State().Joined { // a second agent with this name must not remove the files of the first
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-time.After(time.Second):
+		}
+	}
+	if v.scratch.TryLock() {
+		err := os.RemoveAll(v.Data.StatePath(scratchName))
+		if v.scratch.Unlock(); err != nil {
+			return fmt.Errorf("could not remove an interrupted test restore: %w", err)
+		}
+	}
+	<-ctx.Done()
+	return nil
+}
+
+// validate refuses a request that another member should get. The member's own data stands in for the backup, because
+// listing the repository can take too long.
+func (v *Verifier) validate(raw json.RawMessage) error {
+	if _, _, err := v.parse(raw); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), estimateTimeout)
+	defer cancel()
+	return v.checkSpace(datadir.TreeSize(ctx, v.Data.Path("base")))
+}
+
+func (v *Verifier) parse(raw json.RawMessage) (repo.Tool, []string, error) {
+	var p Params
+	if len(raw) > 0 {
+		if err := json.Unmarshal(raw, &p); err != nil {
+			return nil, nil, err
+		}
+	}
+	tool := v.Tool()
+	if tool == nil {
+		return nil, nil, errors.New("there are no backups to verify: configure a repository in pgha.backup")
+	}
+	repos, err := repo.Named(tool, p.Repo)
+	return tool, repos, err
+}
+
+// checkSpace returns an error unless need bytes fit without endangering the member's own server.
+func (v *Verifier) checkSpace(need int64) error {
+	dir := v.Data.StatePath("")
+	size, free, err := datadir.VolumeSpace(dir)
+	if err != nil {
+		return err
+	}
+	const maxReserve = 4 << 30
+	reserve := max(min(size/10, maxReserve), datadir.WALReserve)
+	if free < need+reserve {
+		return fmt.Errorf("a test restore needs %s and a reserve of %s, but %s has %s free: enlarge the volume",
+			conf.FormatBytes(need), conf.FormatBytes(reserve), dir, conf.FormatBytes(free))
+	}
+	return nil
+}
+
+func (v *Verifier) run(ctx context.Context, _ feature.Env, e *feature.Execution) (_ any, err error) {
+	tool, repos, err := v.parse(e.Params)
+	if err != nil {
+		return nil, err
+	}
+	v.scratch.Lock()
+	defer v.scratch.Unlock()
+	dir := v.Data.StatePath(scratchName)
+	if err := os.RemoveAll(dir); err != nil {
+		return nil, err
+	}
+	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
+	o := replay.Options{Host: v.Host(), DataDir: filepath.Join(dir, "data"), RunDir: dir}
+	if o.Catalog, o.Selection, err = v.choose(ctx, tool, repos); err != nil {
+		return nil, err
+	}
+	result, err := v.restore(ctx, tool, o, e)
+	if err != nil {
+		return nil, fmt.Errorf("could not verify backup %s: %w", o.Selection.Backup.Name, err)
+	}
+	return result, nil
+}
+
+// choose selects the newest backup and the WAL to replay.
+func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (repo.Catalog, repo.Selection, error) {
+	catalog, newest, err := repo.NewestBackup(ctx, tool, repos)
+	if err != nil {
+		return catalog, repo.Selection{}, err
+	}
+	control, err := v.Data.Control()
+	if err != nil {
+		return catalog, repo.Selection{}, err
+	}
+	major, err := v.Data.MajorVersion()
+	if err = cmp.Or(err, newest.Matches(control.SystemID, major)); err != nil {
+		return catalog, repo.Selection{}, err
+	}
+	selection, err := catalog.Select(repo.Target{Backup: newest.Name}, time.Now())
+	if target, ok := errors.AsType[*repo.TargetError](err); ok {
+		err = fmt.Errorf("%s: take a new backup with pghactl backup now", target.Reason)
+	}
+	if err != nil {
+		return catalog, selection, err
+	}
+	// Replay stops where the member's own server is, so that checkTablespaces covers every tablespace that it creates.
+	size := election.LSN(catalog.SegmentSize)
+	selection.EndLSN = min(selection.EndLSN, v.awaitSegment(ctx, size, newest.StopLSN))
+	if selection.EndLSN < newest.StopLSN {
+		return catalog, selection, fmt.Errorf("this member has not replayed the WAL of backup %s: use another member", newest.Name)
+	}
+	selection.WALBytes = int64(selection.EndLSN - newest.StartLSN)
+	return catalog, selection, v.checkSpace(newest.Size + min(selection.WALBytes, maxWAL))
+}
+
+// replayWait is how long a test restore waits for its member to replay the WAL of a backup that has just finished.
+const replayWait = 30 * time.Second
+
+// awaitSegment returns the start of the segment that the member's own server is in, once that is at least want or
+// replayWait has passed.
+func (v *Verifier) awaitSegment(ctx context.Context, size, want election.LSN) election.LSN {
+	ctx, cancel := context.WithTimeout(ctx, replayWait)
+	defer cancel()
+	for {
+		start := v.Position() / size * size
+		if start >= want || ctx.Err() != nil {
+			return start
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(100 * time.Millisecond):
+		}
+	}
+}
+
+func (v *Verifier) restore(ctx context.Context, tool repo.Tool, o replay.Options, e *feature.Execution) (Result, error) {
+	backup := o.Selection.Backup
+	result := Result{Backup: backup.Name, Repo: backup.Repo, RestoredBytes: backup.Size, WALBytes: o.Selection.WALBytes}
+	report := func(message string) func(done, total int64) {
+		e.Report(feature.Progress{Message: message})
+		return func(done, total int64) {
+			e.Report(feature.Progress{Message: message, Done: done, Total: total, Unit: "bytes"})
+		}
+	}
+	begin, restored := time.Now(), report("restoring backup "+backup.Name)
+	err := tool.Restore(ctx, repo.RestoreOptions{
+		Backup: backup, Dir: o.DataDir, TablespaceDir: filepath.Join(o.RunDir, "tablespaces"),
+		Progress: func(p repo.Progress) { restored(p.Done, p.Total) },
+	})
+	if err == nil {
+		err = v.checkTablespaces(o)
+	}
+	if err != nil {
+		return result, err
+	}
+	result.RestoreSeconds, begin = time.Since(begin).Seconds(), time.Now()
+	o.RestoreCommand, o.Progress = tool.RestoreCommand(o.DataDir), report("replaying WAL")
+	o.FetchFailed = func(err error) error { return err }
+	server, err := replay.Recover(ctx, o)
+	if err != nil {
+		return result, err
+	}
+	defer server.Close()
+	result.ReplaySeconds = time.Since(begin).Seconds()
+	if settings := v.Settings().Verify; settings != nil && settings.Probe != "" {
+		report("running the probe")
+		result.Probed = true
+		err = probe(ctx, server, o, *settings)
+	}
+	return result, err
+}
+
+// checkTablespaces returns an error if the private server could write to a tablespace of the member's own server. The
+// WAL record of CREATE TABLESPACE has an absolute path, which cannot be redirected.
+func (v *Verifier) checkTablespaces(o replay.Options) error {
+	// PostgreSQL would recreate the links with the original paths in this file.
+	if err := fsutil.Remove(filepath.Join(o.DataDir, "tablespace_map")); err != nil {
+		return err
+	}
+	own, err := os.ReadDir(v.Data.Path("pg_tblspc"))
+	if err != nil {
+		return err
+	}
+	for _, entry := range own {
+		target, err := filepath.EvalSymlinks(filepath.Join(o.DataDir, "pg_tblspc", entry.Name()))
+		if err != nil {
+			return fmt.Errorf("tablespace %s was created after the backup, and replaying that would overwrite this "+
+				"member's files: take a new backup with pghactl backup now", entry.Name())
+		}
+		if live, _ := filepath.EvalSymlinks(v.Data.Path("pg_tblspc", entry.Name())); target == live {
+			return fmt.Errorf("the backup tool did not relocate tablespace %s", entry.Name())
+		}
+	}
+	return nil
+}
+
+// probeUserQuery returns the role $1, or else the owner of the database $2, and whether it can use the server's files or
+// programs.
+const probeUserQuery = `
+SELECT r.rolname, EXISTS (SELECT FROM pg_roles p WHERE pg_has_role(r.oid, p.oid, 'MEMBER') AND (p.rolsuper
+	OR p.rolname IN ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files')))
+FROM pg_database d JOIN pg_roles r ON r.rolname = $1 OR $1 = '' AND r.oid = d.datdba WHERE datname = $2`
+
+// probeUser returns the role that runs the probe. The owner of a table can replace it with a view that runs any code, so
+// the role must be an ordinary one.
+func probeUser(ctx context.Context, server *replay.Server, o replay.Options, user, database string) (string, error) {
+	conn, err := server.Connect(ctx, o.User, o.Database)
+	if err != nil {
+		return "", fmt.Errorf("could not connect to the restored server: %w", err)
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	var privileged bool
+	switch err := conn.QueryRow(ctx, probeUserQuery, user, database).Scan(&user, &privileged); {
+	case errors.Is(err, pgx.ErrNoRows):
+		return "", fmt.Errorf("the restored server has no verify.database %q or no verify.user %q", database, user)
+	case err != nil:
+		return "", fmt.Errorf("could not look up the role for verify.probe: %w", err)
+	case privileged:
+		return "", fmt.Errorf("verify.probe cannot run as %q, which is a superuser or can use the server's files: set "+
+			"verify.user to an ordinary login role that can read the tables", user)
+	}
+	return user, nil
+}
+
+// probe runs the operator's query. Errors omit the result, because the records of operations are public.
+func probe(ctx context.Context, server *replay.Server, o replay.Options, settings config.VerifyBackup) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	database := cmp.Or(settings.Database, o.Database)
+	user, err := probeUser(ctx, server, o, settings.User, database)
+	if err != nil {
+		return err
+	}
+	conn, err := server.Connect(ctx, user, database)
+	if err != nil {
+		return fmt.Errorf("could not connect to verify.database %q as %q, which verify.user can change: %w", database, user, err)
+	}
+	defer func() { _ = conn.Close(ctx) }()
+	var ok *bool
+	if err := conn.QueryRow(ctx, settings.Probe).Scan(&ok); err != nil {
+		return fmt.Errorf("could not run verify.probe, which must return one boolean and name the schema of "+
+			"each table: %w", err)
+	}
+	if ok == nil || !*ok {
+		return errors.New("verify.probe did not return true")
+	}
+	return nil
+}

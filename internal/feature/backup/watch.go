@@ -1,0 +1,339 @@
+package backup
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+)
+
+const (
+	// recheckInterval is the delay after a failed check, and between the checks that need no repository.
+	recheckInterval = 5 * time.Second
+	// The interval between listings doubles from recheckInterval to maxListInterval. It starts again after a promotion or
+	// a backup, when a gap is most likely to appear.
+	maxListInterval = 10 * time.Minute
+	// problemListInterval is the longest interval after a listing that found a problem, which may be temporary.
+	problemListInterval = time.Minute
+	// probeTimeout limits the test of write access, so that a repository that hangs is reported.
+	probeTimeout = 25 * time.Second
+	// repositoryTimeout limits the initialization and one listing of the repositories.
+	repositoryTimeout = 5 * time.Minute
+)
+
+// repoStatus is what the leader has found in the repositories.
+type repoStatus struct {
+	tool repo.Tool
+	// ready means that backups can start.
+	ready bool
+	// needs maps a repository to the reason why it requires a full backup.
+	needs       map[string]string
+	windowStart map[string]time.Time
+	lastFull    map[string]time.Time
+}
+
+// repoStatus returns the zero value if the settings have changed since the last listing.
+func (m *Manager) repoStatus() repoStatus {
+	tool := m.Tool()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if m.repos.tool != tool {
+		return repoStatus{}
+	}
+	return m.repos
+}
+
+func (m *Manager) locked(f func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	f()
+}
+
+func (m *Manager) canWrite(tool repo.Tool) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return tool != nil && m.writable == tool
+}
+
+// watchTool keeps the tool's configuration file current, and checks that this member could archive WAL. It runs on
+// every member, so that a missing program or credential shows before a failover. Backups do not depend on the result.
+func (m *Manager) watchTool(ctx context.Context, env feature.Env) error {
+	var checked repo.Tool
+	var next time.Time
+	for {
+		if tool := m.Tool(); tool != checked || tool != nil && time.Now().After(next) {
+			env.Problems.Set("tool", m.checkTool(ctx, tool, env.Member.State().Running)...)
+			checked, next = tool, time.Now().Add(recheckInterval)
+		}
+		if !sleep(ctx, tick) {
+			return nil
+		}
+	}
+}
+
+func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) []problem.Problem {
+	if tool == nil {
+		return nil
+	}
+	err := tool.Prepare()
+	server := m.opt.Server()
+	if errors.Is(err, repo.ErrNotInstalled) && server.MayLead {
+		return []problem.Problem{problem.New(problem.BackupToolMissing,
+			"pgha.backup: %v, so this member cannot archive WAL or take backups as the leader", err).
+			WithRemedy("install %s on this member", tool.Name())}
+	}
+	// The repository of a standby cluster may be read-only. A member whose server is not running may have no data yet.
+	if !server.MayLead || server.StandbyCluster || err == nil && (m.canWrite(tool) || !running) {
+		return nil
+	}
+	probeCtx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	if err = tool.Probe(probeCtx); ctx.Err() != nil {
+		return nil
+	}
+	if errors.Is(err, context.DeadlineExceeded) {
+		err = fmt.Errorf("no response within %s", probeTimeout)
+	}
+	if err != nil {
+		return []problem.Problem{problem.New(problem.BackupRepositoryUnwritable,
+			"this member cannot write to the backup repository: %v", err).
+			WithRemedy("check the location in pgha.backup, and this member's credentials and permissions")}
+	}
+	m.locked(func() { m.writable = tool })
+	return nil
+}
+
+// watchSharing reports a member that does not see the leader's backups, as when each host has a local directory of the
+// same name. It stops listing once the member has seen them.
+func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
+	var shared repo.Tool
+	misses := 0
+	for sleep(ctx, recheckInterval) {
+		tool := m.Tool()
+		s, _ := readState(m.opt.Snapshot())
+		lacking := ""
+		if tool != shared && m.canWrite(tool) && len(s.WindowStart) > 0 && s.Settings == fingerprint(m.opt.Settings()) &&
+			env.Member.LeaderFor() <= 0 {
+			var err error
+			if lacking, err = lacksOldestBackup(ctx, tool, s.WindowStart); err != nil {
+				continue
+			} else if lacking == "" {
+				shared = tool
+			}
+		}
+		if misses++; lacking == "" {
+			misses = 0
+			env.Problems.Clear("sharing")
+		} else if misses > 2 { // the oldest backup may just have expired
+			env.Problems.Set("sharing", problem.New(problem.BackupRepositoryNotShared,
+				"this member does not see the leader's backups in %s, so a failover would split the WAL archive", lacking).
+				WithRemedy("mount the same shared storage on all members, or use a bucket in pgha.backup"))
+		}
+	}
+	return nil
+}
+
+// lacksOldestBackup returns a repository without the backup at which its recovery window starts, or "".
+func lacksOldestBackup(ctx context.Context, tool repo.Tool, windowStart map[string]time.Time) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
+	defer cancel()
+	for _, name := range tool.Repos() {
+		start, hasWindow := windowStart[name]
+		if !hasWindow {
+			continue
+		}
+		c, err := tool.Catalog(ctx, name)
+		if err != nil || !slices.ContainsFunc(c.Backups, func(b repo.Backup) bool { return b.Stop.Equal(start) }) {
+			return name, err
+		}
+	}
+	return "", nil
+}
+
+// watchRepos initializes the repositories and lists them regularly. It runs on the leader.
+func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
+	const source = "repository"
+	set := func(status repoStatus, problems ...problem.Problem) {
+		m.locked(func() { m.repos = status })
+		env.Problems.Set(source, problems...)
+	}
+	defer set(repoStatus{})
+	var initialized repo.Tool
+	var next time.Time
+	interval := recheckInterval
+	for sleep(ctx, tick) {
+		tool, server := m.Tool(), m.opt.Server()
+		select {
+		case <-m.relist:
+			next, interval = time.Time{}, recheckInterval
+		default:
+		}
+		switch {
+		case tool != nil && server.RestartPending:
+			next = time.Time{}
+			set(repoStatus{}, problem.New(problem.BackupRestartRequired,
+				"WAL archiving and backups begin when PostgreSQL is restarted, because archive_mode has changed").
+				WithRemedy("run pghactl restart --pending"))
+		case tool == nil || !env.Member.State().Writable || server.Timeline == 0:
+			next = time.Time{}
+			set(repoStatus{})
+		case time.Now().After(next):
+			status, problems := m.inspect(ctx, tool, server.Timeline, tool != initialized)
+			if ctx.Err() != nil {
+				break
+			}
+			if interval = min(2*interval, maxListInterval); status.ready {
+				initialized = tool
+			} else {
+				initialized, interval = nil, recheckInterval
+			}
+			if len(problems) > 0 {
+				interval = min(interval, problemListInterval)
+			}
+			next = time.Now().Add(interval)
+			set(status, problems...)
+		case tool != initialized && initialized != nil:
+			next = time.Time{}
+		}
+	}
+	return nil
+}
+
+// lastFullBackup returns the end of the newest full backup, if there is one.
+func lastFullBackup(c repo.Catalog) (end time.Time, ok bool) {
+	for _, b := range c.Backups {
+		if b.Type == repo.Full {
+			end, ok = b.Stop, true
+		}
+	}
+	return end, ok
+}
+
+// inspect lists the repositories, after it has initialized them if that is requested.
+func (m *Manager) inspect(
+	ctx context.Context, tool repo.Tool, tl election.Timeline, initialize bool,
+) (repoStatus, []problem.Problem) {
+	ctx, cancel := context.WithTimeout(ctx, repositoryTimeout)
+	defer cancel()
+	if m.passGates(ctx) != nil {
+		return repoStatus{}, nil
+	}
+	unusable := func(err error) (repoStatus, []problem.Problem) {
+		if errors.Is(err, repo.ErrNotInstalled) { // checkTool reports this
+			return repoStatus{}, nil
+		}
+		remedy := "check the repository and pgha.backup"
+		if errors.Is(err, repo.ErrOtherSystem) {
+			remedy = "choose another location or stanza in pgha.backup; after pg_upgrade, run pgbackrest stanza-upgrade"
+		}
+		return repoStatus{}, []problem.Problem{
+			problem.New(problem.BackupRepositoryUnusable, "no backup can be taken: %v", err).WithRemedy("%s", remedy),
+		}
+	}
+	if initialize {
+		if err := tool.Init(ctx); err != nil {
+			return unusable(err)
+		}
+	}
+	status := repoStatus{
+		tool: tool, ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{}, lastFull: map[string]time.Time{},
+	}
+	var problems []problem.Problem
+	for _, name := range tool.Repos() {
+		c, err := tool.Catalog(ctx, name)
+		if repo.IgnoreUnlistedWAL(err) != nil {
+			return unusable(err)
+		}
+		if end, ok := lastFullBackup(c); ok {
+			status.lastFull[name] = end
+		}
+		if err != nil {
+			if len(c.Backups) == 0 {
+				status.needs[name] = reasonEmpty
+			}
+			problems = append(problems, problem.New(problem.BackupWindowUnknown,
+				"the recovery window of %s is unknown: %v", name, err).
+				WithRemedy("check the repository, and that pgha supports this version of %s", tool.Name()))
+			continue
+		}
+		if !initialize && c.SystemID == 0 && len(c.Segments) == 0 { // the repository was emptied
+			if err := tool.Init(ctx); err != nil {
+				return unusable(err)
+			}
+		}
+		problems = append(problems, m.addWindow(status, name, c, tl)...)
+	}
+	return status, problems
+}
+
+// addWindow records the recovery window of a repository in status, and returns a problem if it ends at a gap.
+func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl election.Timeline) []problem.Problem {
+	if _, archived := c.Histories[tl]; !archived { // as is usual just after a promotion
+		ancestors, _ := m.opt.History(tl) // without ancestors, only backups of this timeline count
+		c.Histories[tl] = repo.History{Ancestors: ancestors}
+	}
+	w := c.Window(tl)
+	if status.needs[name] = fullBackupReason(c, w); len(w.Intervals) > 0 {
+		status.windowStart[name] = w.Intervals[0].From
+	}
+	if len(w.Gaps) == 0 || !w.NeedsBackup() {
+		return nil
+	}
+	return []problem.Problem{problem.New(problem.BackupWindowBroken,
+		"%s lacks WAL segment %s, so nothing after it can be restored", name, w.Gaps[len(w.Gaps)-1].FirstMissing).
+		WithRemedy("wait for the full backup that the leader takes; see pghactl backup list")}
+}
+
+// watchSource reports a standby cluster whose repository has passed to another database system, as after a major upgrade
+// of the source. restore_command then still returns the old WAL, so the source looks idle. It runs on the leader.
+func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
+	const source = "source"
+	defer env.Problems.Clear(source)
+	for sleep(ctx, problemListInterval) {
+		tool, server := m.Tool(), m.opt.Server()
+		if tool == nil || !server.FedByRepository {
+			env.Problems.Clear(source)
+			continue
+		}
+		listCtx, cancel := context.WithTimeout(ctx, repositoryTimeout)
+		c, err := tool.Catalog(listCtx, "")
+		cancel()
+		own := dcs.Decode(m.opt.Snapshot()).Initialize.SystemID
+		if repo.IgnoreUnlistedWAL(err) != nil || c.SystemID == 0 || own == "" || strconv.FormatUint(c.SystemID, 10) == own {
+			env.Problems.Clear(source)
+			sleep(ctx, maxListInterval)
+			continue
+		}
+		env.Problems.Set(source, problem.New(problem.StandbyClusterStalled,
+			"the repository now receives the WAL of another database system, with PostgreSQL %d", c.Major).
+			WithRemedy("after a major upgrade of the source, create a new standby cluster with that version"))
+	}
+	return nil
+}
+
+const reasonEmpty = "the repository has no backup"
+
+// fullBackupReason returns why a repository requires a full backup, or "". w is the window of the primary's timeline.
+// The text must stay the same if a new backup does not help, because the scheduler compares it with the last one.
+func fullBackupReason(c repo.Catalog, w repo.Window) string {
+	if len(c.Backups) == 0 {
+		return reasonEmpty
+	}
+	if len(w.Gaps) > 0 && w.NeedsBackup() {
+		return "WAL segment " + w.Gaps[len(w.Gaps)-1].FirstMissing + " is missing"
+	}
+	// A restore without options, by the tool alone, would choose the newest backup.
+	newest := c.Backups[len(c.Backups)-1].Name
+	if !slices.ContainsFunc(w.Intervals, func(v repo.Interval) bool { return slices.Contains(v.Backups, newest) }) {
+		return fmt.Sprintf("the newest backup does not lead to timeline %d", w.Timeline)
+	}
+	return ""
+}

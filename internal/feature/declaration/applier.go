@@ -1,0 +1,224 @@
+package declaration
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"go.uber.org/zap"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/passwords"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Path is the REST route that plans or applies a declaration. It takes a Request and returns a Plan.
+const Path = "/pgha/apply"
+
+// ApplyTimeout limits one run, including init_sql.
+const ApplyTimeout = 10 * time.Minute
+
+const (
+	lockTimeout  = 10 * time.Second
+	pollInterval = time.Second
+	// checkInterval is how often the leader compares an unchanged declaration with the server.
+	checkInterval = 30 * time.Second
+	maxRetryDelay = 5 * time.Minute
+)
+
+// Request is the body of a request to Path.
+type Request struct {
+	Declaration *config.Declaration `json:"declaration"`
+	// DryRun only returns the plan.
+	DryRun bool `json:"dry_run"`
+	// Approved lists the changes that the client has seen. If the plan now has another one, nothing is changed.
+	Approved []Change `json:"approved"`
+}
+
+// Applier applies declarations on the leader.
+type Applier struct {
+	Member   feature.Member
+	Log      *zap.Logger
+	Config   func() *config.Config
+	Snapshot func() dcs.Snapshot
+	Keeper   func() passwords.Keeper
+	// Connect opens a superuser session in a local database, by default the agent's.
+	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
+	// Changed is called after the password of a role was set in PostgreSQL.
+	Changed func(ctx context.Context, role, password string)
+	// Busy has the size 1, and is held by everything that changes roles.
+	Busy *semaphore.Weighted
+}
+
+// run plans d and, if approve returns true, executes the plan.
+func (a *Applier) run(ctx context.Context, d *config.Declaration, approve func(Plan) (bool, error)) (_ Plan, err error) {
+	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
+	defer cancel()
+	if err := a.Busy.Acquire(ctx, 1); err != nil {
+		return Plan{}, fmt.Errorf("another change of roles or databases is still running: %w", err)
+	}
+	defer a.Busy.Release(1)
+	if err := passwords.RequirePrimary(a.Member); err != nil {
+		return Plan{}, err
+	}
+	p := &planner{decl: d, local: a.Config(), keeper: a.Keeper(), connect: a.Connect, changed: a.Changed}
+	if p.conn, err = p.connectTo(ctx, ""); err != nil {
+		return Plan{}, fmt.Errorf("could not connect to the primary: %w", err)
+	}
+	defer func() { _ = p.conn.Close(ctx) }()
+	if err := p.plan(ctx); err != nil {
+		return Plan{}, err
+	}
+	if ok, err := approve(p.Plan); !ok {
+		return p.Plan, err
+	}
+	for _, c := range p.Changes {
+		a.Log.Info("applying a declared change", zap.String("action", string(c.Action)), zap.String(c.Kind, c.Name),
+			zap.String("detail", c.Detail))
+	}
+	err = p.execute(ctx)
+	return p.Plan, err
+}
+
+// Apply carries out a request. If the declaration is refused, the error has the type config.Problems.
+func (a *Applier) Apply(ctx context.Context, req Request) (Plan, error) {
+	if found := conflicts(req.Declaration, a.Config().Pgha.Objects); len(found) > 0 {
+		return Plan{}, found
+	}
+	return a.run(ctx, req.Declaration, func(p Plan) (bool, error) {
+		for _, c := range p.Changes {
+			if !req.DryRun && !slices.Contains(req.Approved, c) {
+				return false, fmt.Errorf("the plan has changed (%s); nothing was changed\nhint: repeat the command", c)
+			}
+		}
+		return !req.DryRun, nil
+	})
+}
+
+// conflicts returns the objects of d that the members declare differently. The leader would revert them.
+func conflicts(d, members *config.Declaration) (found config.Problems) {
+	if members == nil {
+		return nil
+	}
+	const remedy = "the members' pgha.declaration has a different entry, which would revert this one: change it there"
+	for i, r := range d.Roles {
+		if other := members.Role(r.Name); other != nil && !reflect.DeepEqual(r, *other) {
+			found = append(found, d.Problem(fmt.Sprintf("roles[%d].name", i), r.Name, remedy))
+		}
+	}
+	for i, db := range d.Databases {
+		if other := members.Database(db.Name); other != nil && !reflect.DeepEqual(db, *other) {
+			found = append(found, d.Problem(fmt.Sprintf("databases[%d].name", i), db.Name, remedy))
+		}
+	}
+	return found
+}
+
+// ServeHTTP handles Path. A refused declaration has the status 422, and one problem per line of its message.
+func (a *Applier) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	var req Request
+	decoder := json.NewDecoder(r.Body)
+	decoder.DisallowUnknownFields() // a key from a newer pghactl must not be ignored
+	if err := decoder.Decode(&req); err != nil || req.Declaration == nil {
+		restapi.WriteFailure(w, http.StatusBadRequest, "bad_request",
+			fmt.Errorf("could not decode the request: %w", cmp.Or(err, errors.New("it has no declaration"))))
+		return
+	}
+	control, until := http.NewResponseController(w), time.Now().Add(ApplyTimeout+lockTimeout)
+	_, _ = control.SetReadDeadline(until), control.SetWriteDeadline(until) // the server's limits remain otherwise
+	plan, err := a.Apply(r.Context(), req)
+	if _, refused := errors.AsType[config.Problems](err); refused {
+		restapi.WriteFailure(w, http.StatusUnprocessableEntity, "declaration_refused", err)
+	} else if err != nil {
+		restapi.WriteFailure(w, http.StatusConflict, "apply_failed", err)
+	} else {
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(plan) // the client has gone
+	}
+}
+
+// Service returns the service that applies pgha.declaration: after a promotion, after each change, and periodically.
+func (a *Applier) Service() feature.Service {
+	return feature.Service{Name: "declared roles and databases", LeaderOnly: true, Run: a.keepApplied}
+}
+
+func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
+	const source = "declaration"
+	defer env.Problems.Clear(source)
+	ticker := time.NewTicker(pollInterval)
+	defer ticker.Stop()
+	var last *config.Config // a reload also repeats a failed attempt immediately
+	var next time.Time
+	for retry := pollInterval; ; {
+		c, state := a.Config(), env.Member.State()
+		switch {
+		case !c.Pgha.Objects.HasObjects(), state.Paused:
+			env.Problems.Clear(source)
+		case !state.Writable, c == last && time.Now().Before(next):
+		default:
+			if other := a.disagrees(c); other != "" {
+				env.Problems.Set(source, problem.New(problem.DeclaredConfigNotApplied,
+					"pgha.declaration: %s and %s have different declarations, so neither is applied", c.Name, other).
+					WithRemedy("give all members the same file, then run pghactl reload"))
+				break
+			}
+			problems, ok := a.applyOwn(ctx, c.Pgha.Objects)
+			if ctx.Err() != nil {
+				return nil // the service was stopped
+			}
+			env.Problems.Set(source, problems...)
+			if ok || c != last {
+				retry = pollInterval
+			}
+			retry = min(2*retry, maxRetryDelay)
+			if last, next = c, time.Now().Add(retry); ok {
+				next = time.Now().Add(checkInterval)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-ticker.C:
+		}
+	}
+}
+
+// disagrees returns a running member with another declaration, or "". As the next leader it would revert this one.
+func (a *Applier) disagrees(c *config.Config) string {
+	for _, m := range cluster.Decode(a.Snapshot(), c.Scope).Members {
+		if m.DeclaredID != "" && m.DeclaredID != c.Pgha.DeclaredID && m.Name != c.Name {
+			return m.Name
+		}
+	}
+	return ""
+}
+
+func (a *Applier) applyOwn(ctx context.Context, d *config.Declaration) (problems []problem.Problem, ok bool) {
+	plan, err := a.run(ctx, d, func(Plan) (bool, error) { return true, nil })
+	if err != nil {
+		text, hint, _ := strings.Cut(err.Error(), "\nhint: ")
+		return []problem.Problem{problem.New(problem.DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
+			safetext.Truncate(strings.ReplaceAll(text, "\n", "; "), 1000)).
+			WithRemedy("%s", cmp.Or(hint, "correct the declaration on all members, then run pghactl reload"))}, false
+	}
+	for _, role := range plan.Unavailable {
+		problems = append(problems, problem.New(problem.PasswordUnavailable,
+			"the leader does not have the password of role %s, which remains valid", role).
+			WithRemedy("read it on the member that generated it, or run pghactl rotate-password %s", role))
+	}
+	return problems, true
+}

@@ -1,0 +1,216 @@
+// Package passwords keeps the passwords that pgha has generated or rotated, delivers them as files or Kubernetes
+// Secrets, and rotates them.
+//
+// Each member has a Vault in its state directory. A new password first gets a version in the consensus store, which
+// never holds the password itself. A member that sees a newer version than it has fetches the password from the others,
+// over mutual TLS. So the leader after a failover either has the current password or can tell that it does not.
+package passwords
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/feature"
+)
+
+const (
+	// RESTAPI is the name of the REST API's password. All other names are roles.
+	RESTAPI = "_restapi"
+
+	vaultFile = "passwords.json"
+	// versionsKey holds the newest version of each password.
+	versionsKey = storekey.Key[map[string]int64]("pgha/password_versions")
+)
+
+// ErrUnavailable means that a password exists, but this member does not have it.
+var ErrUnavailable = errors.New("this member does not have the current password")
+
+// Login is the stored part of a role's credentials.
+type Login struct {
+	Password string `json:"password"`
+	Database string `json:"database,omitempty"`
+	// Incomplete reports that the other delivered keys, such as the URI, are missing or outdated.
+	Incomplete bool `json:"-"`
+}
+
+// Keeper stores the passwords of declared roles where applications find them.
+type Keeper interface {
+	// Load returns the zero Login if the role has no stored password. It may return ErrUnavailable.
+	Load(ctx context.Context, role string) (Login, error)
+	// Save stores a password durably. It returns the reason for each member that did not confirm a copy.
+	Save(ctx context.Context, role string, login Login) (unconfirmed []string, err error)
+	// Remove forgets the password of a role that was dropped.
+	Remove(ctx context.Context, role string) error
+	// Location describes where the credentials are, for people.
+	Location(role string) string
+}
+
+// entry is one version of a password. An empty password records that the role was dropped.
+type entry struct {
+	Login
+	Version int64 `json:"version"`
+	// Replaces lists earlier passwords, newest first. Wherever one of them is found, Password takes its place.
+	Replaces []string `json:"replaces,omitempty"`
+}
+
+// Options connects a Vault to the agent.
+type Options struct {
+	// Config returns the configuration in effect, to which Override has been applied.
+	Config func() *config.Config
+	// Reload rereads the configuration.
+	Reload   func() error
+	Store    feature.Store
+	Snapshot func() dcs.Snapshot
+	// Request sends a request with member credentials to another agent, and returns the body of a successful response.
+	Request func(ctx context.Context, method, apiURL, path string, body any) ([]byte, error)
+	// WriteFile replaces a file atomically and durably, unless it already has that content.
+	WriteFile func(path string, content []byte, mode fs.FileMode) (written bool, err error)
+}
+
+// Vault is a member's copy of the passwords. It is safe for concurrent use.
+type Vault struct {
+	opts   Options
+	dir    string
+	shared bool // the members have mutual TLS
+
+	mu        sync.Mutex
+	entries   map[string]entry
+	lastFetch time.Time
+
+	exporting sync.Mutex
+}
+
+// Open returns the vault in the state directory of c. If its file is unreadable, it returns an empty vault together with
+// the error, and the passwords are fetched again.
+func Open(c *config.Config, opts Options) (*Vault, error) {
+	entries, err := readEntries(c.Pgha.StateDir)
+	return &Vault{opts: opts, dir: c.Pgha.StateDir, shared: c.Pgha.TLS.Required(), entries: entries}, err
+}
+
+func readEntries(dir string) (map[string]entry, error) {
+	entries, path := map[string]entry{}, filepath.Join(dir, vaultFile)
+	text, err := os.ReadFile(path)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+	case err != nil:
+		return entries, fmt.Errorf("could not read the rotated passwords: %w", err)
+	case json.Unmarshal(text, &entries) != nil || entries == nil: // the decoder's error may quote the file
+		return map[string]entry{}, fmt.Errorf("could not read the rotated passwords: %s is damaged", path)
+	}
+	return entries, nil
+}
+
+func (v *Vault) all() map[string]entry {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.entries // never modified, only replaced
+}
+
+// merge durably adopts the entries that are newer than the vault's.
+func (v *Vault) merge(theirs map[string]entry) error {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	next, changed := maps.Clone(v.entries), false
+	for name, e := range theirs {
+		if e.Version > next[name].Version {
+			next[name], changed = e, true
+		}
+	}
+	if !changed {
+		return nil
+	}
+	text, err := json.Marshal(next)
+	if err == nil {
+		_, err = v.opts.WriteFile(filepath.Join(v.dir, vaultFile), text, 0o600)
+	}
+	if err != nil {
+		return fmt.Errorf("could not save the password: %w", err)
+	}
+	v.entries = next
+	return nil
+}
+
+// outdated returns the names for which the consensus store has a newer version than the vault.
+func (v *Vault) outdated() (names []string) {
+	versions, _ := versionsKey.In(v.opts.Snapshot())
+	entries := v.all()
+	for name, version := range versions {
+		if version > entries[name].Version {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
+// put makes e the current version on this member, and then on all others that respond. The version is recorded first:
+// if this member then fails, a later rotation supersedes the password that only it has.
+func (v *Vault) put(ctx context.Context, name string, e entry) (unconfirmed []string, err error) {
+	_, err = versionsKey.Update(ctx, v.opts.Store, func(versions *map[string]int64) {
+		if *versions == nil {
+			*versions = map[string]int64{}
+		}
+		// The clock orders the versions only if the store has lost its keys.
+		e.Version = max((*versions)[name]+1, v.all()[name].Version+1, time.Now().UnixMilli())
+		(*versions)[name] = e.Version
+	})
+	if err != nil {
+		return nil, err
+	}
+	changed := map[string]entry{name: e}
+	if err := v.merge(changed); err != nil {
+		return nil, err
+	}
+	unconfirmed = v.push(ctx, changed)
+	return unconfirmed, errors.Join(v.activate(), v.export())
+}
+
+// Load implements Keeper.
+func (v *Vault) Load(ctx context.Context, role string) (Login, error) {
+	if slices.Contains(v.outdated(), role) {
+		if v.fetchIfDue(ctx); slices.Contains(v.outdated(), role) {
+			return Login{}, ErrUnavailable
+		}
+	}
+	return v.all()[role].Login, nil
+}
+
+// Save implements Keeper.
+func (v *Vault) Save(ctx context.Context, role string, login Login) ([]string, error) {
+	e := entry{Login: login}
+	if old := v.all()[role]; old.Password == login.Password {
+		e.Replaces = old.Replaces
+	} else if old.Password != "" {
+		e.Replaces = []string{old.Password}
+	}
+	return v.put(ctx, role, e)
+}
+
+// Remove implements Keeper.
+func (v *Vault) Remove(ctx context.Context, role string) error {
+	if v.all()[role].Password == "" && !slices.Contains(v.outdated(), role) {
+		return nil
+	}
+	_, err := v.put(ctx, role, entry{})
+	return err
+}
+
+// Location implements Keeper.
+func (v *Vault) Location(role string) string {
+	if v.shared {
+		return v.directory(role) + " on each member"
+	}
+	return v.directory(role) + " on the member that set the password"
+}

@@ -266,6 +266,6 @@ func startedPrograms(t *testing.T) map[string]bool {
 func starters() []string {
 	return []string{
 		"internal/postgres/proc/run.go", "internal/postgres/proc/search.go", "internal/fencer/launch.go", "cmd/pgha-agent/etcd.go",
-		"internal/standin/keeper.go", "internal/feature/pooler/keeper.go", "internal/feature/pooler/supervisor.go",
+		"internal/agent/standin/keeper.go", "internal/feature/pooler/keeper.go", "internal/feature/pooler/supervisor.go",
 	}
 }

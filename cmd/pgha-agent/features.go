@@ -6,12 +6,12 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/rolechange"
 )
 
 // newFeatures registers all features (docs/development/features.md). It must be called before the agent runs and

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -23,7 +24,6 @@ import (
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/rolechange"
 )
 
 // addPoolers registers the pausing of the poolers in pgha.poolers.

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/agent"
+	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
@@ -26,7 +27,6 @@ import (
 	"github.com/pgha/pgha/internal/logging"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
-	"github.com/pgha/pgha/internal/standin"
 )
 
 // Values of --on-stop, which selects the effect of SIGTERM on PostgreSQL.

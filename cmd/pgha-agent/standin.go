@@ -7,8 +7,8 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/standin"
 )
 
 // openListeners returns the REST API's socket if the previous agent's stand-in or PID 1 has kept it open, or else nil.

@@ -22,6 +22,7 @@ import (
 
 	"github.com/pgha/pgha/cmd/internal/consensus"
 	"github.com/pgha/pgha/internal/agent"
+	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -38,7 +39,6 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
-	"github.com/pgha/pgha/internal/standin"
 )
 
 // parts holds the components of an agent process.

@@ -13,8 +13,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/cluster"
-	"github.com/pgha/pgha/internal/rolechange"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/rolechange"
 )
 
 func newHistoryCmd(a *app) *cobra.Command {

@@ -10,11 +10,11 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/internal/feature/notify"
-	"github.com/pgha/pgha/internal/rolechange"
 )
 
 // jsonNames collects the field names of a documented type.

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
 )
 
 var errNoTerminal = errors.New("cannot prompt for confirmation: standard input is not a terminal")

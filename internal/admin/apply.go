@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/declaration"
 	"github.com/pgha/pgha/internal/feature/passwords"

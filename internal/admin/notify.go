@@ -7,7 +7,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/feature/notify"
 )
 

@@ -10,8 +10,8 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/pki"
-	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )

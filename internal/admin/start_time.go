@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
 )
 
 // PostmasterStart returns the time at which a member's PostgreSQL was started, as pg_postmaster_start_time() does. It

@@ -6,9 +6,9 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/rolechange"
 )
 
 var _ rolechange.Server = (*Agent)(nil)

@@ -3,7 +3,7 @@ package agent
 import (
 	"context"
 
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )

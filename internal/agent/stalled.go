@@ -1,7 +1,7 @@
 package agent
 
 import (
-	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	agentproblem "github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"

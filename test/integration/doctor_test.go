@@ -22,8 +22,8 @@ import (
 	"testing/fstest"
 	"time"
 
+	status "github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
-	status "github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"

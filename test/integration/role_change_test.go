@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/rolechange"
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/test/cluster"
 )
 

@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
-	agentproblem "github.com/pgha/pgha/internal/agent/problem"
+	agentproblem "github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/election"
 )
 

@@ -8,11 +8,11 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/rolechange"
 )
 
 // maxChanges limits the role changes in a report. More cannot happen while the sender is being replaced.

@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/cluster"
 	"github.com/pgha/pgha/internal/restapi"
 )
 

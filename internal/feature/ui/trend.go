@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
 )
 
 // A sparkline shows up to trendPeriod, with one sample per sampleInterval.

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/cluster"
+	"github.com/pgha/pgha/internal/admin/cluster"
 )
 
 var gallery = flag.String("gallery", "", "write the pages of all fixtures to this `directory`, to view them in a browser")

@@ -21,23 +21,23 @@ const upgradePauseLimit = 10 * time.Minute
 // addMajorUpgrades registers pghactl upgrade and pgha.postgres_version.
 func (p *parts) addMajorUpgrades(host *feature.Host, backups *backup.Manager) {
 	p.upgrader.Progress = p.agent.ReportProgress
-	u := &major.Upgrader{
+	u := &majorupgrade.Upgrader{
 		Local: p.upgrader, Store: p.store, Agents: p.peers, Member: memberView{p.agent}, Snapshot: p.agent.StoreSnapshot,
 		Backups: backups, Pause: p.pauseForUpgrade,
 		CheckBackupTool: func(ctx context.Context, to int) []problem.Problem {
 			return versions.Check(backupToolVersion(ctx, new(proc.VersionCache), p.agent.Settings().Effective, to))
 		},
-		Settings: func() major.Settings {
+		Settings: func() majorupgrade.Settings {
 			settings := p.agent.Settings()
 			d, restore := settings.Dynamic, settings.Effective.RecoveryConf["restore_command"]
-			return major.Settings{
+			return majorupgrade.Settings{
 				Declared: d.PostgresVersion, Archives: d.Backup.Archives(), StandbyCluster: d.StandbyCluster != nil,
 				StrictSync: d.SynchronousModeStrict && d.SynchronousMode != config.SyncOff, RestoreCommand: restore,
 			}
 		},
 	}
 	u.Register(host)
-	p.rest.Mount(restapi.Route{Path: major.CheckPath, Change: restapi.Admin, Handler: u})
+	p.rest.Mount(restapi.Route{Path: majorupgrade.CheckPath, Change: restapi.Admin, Handler: u})
 }
 
 func (p *parts) pauseForUpgrade(ctx context.Context) (resume func(context.Context) error, err error) {

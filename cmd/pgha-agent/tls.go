@@ -55,7 +55,7 @@ func (p *parts) addTLS(host *feature.Host, c *config.Config) {
 	if p.identity == nil {
 		return
 	}
-	r := &renewal.Renewer{Identity: p.identity, Dir: c.Pgha.TLS.Dir, Reload: p.pg.ReloadCertificate}
+	r := &certrenewal.Renewer{Identity: p.identity, Dir: c.Pgha.TLS.Dir, Reload: p.pg.ReloadCertificate}
 	host.AddService(feature.Service{Name: "certificate renewal", Run: r.Run})
 	p.registry.MustRegister(r.Collector())
 	p.rest.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Public, Handler: restapi.CAHandler(p.identity)})

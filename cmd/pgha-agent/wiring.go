@@ -45,7 +45,7 @@ import (
 type parts struct {
 	identity *pki.Identity // nil without pgha.tls
 	restorer *restore.Local
-	upgrader *major.Local
+	upgrader *majorupgrade.Local
 	store    dcs.Store
 	etcd     *etcd.Store // the same as store, or nil with another kind of store
 	vault    *passwords.Vault
@@ -120,7 +120,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	reg := prometheus.NewRegistry()
 	p.registry = reg
 	p.restorer = restore.NewLocal(p.pg, log.Named("restore"))
-	p.upgrader = major.NewLocal(p.pg, log.Named("upgrade"))
+	p.upgrader = majorupgrade.NewLocal(p.pg, log.Named("upgrade"))
 	p.agent, err = agent.New(agent.Options{
 		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fencerOptions(c), Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),

@@ -42,14 +42,14 @@ The upgrade continues if this command is interrupted.`,
 				return admin.WithHint(usagef("--to: expected a major version, such as 18"),
 					"for usage, run: pghactl upgrade --help")
 			}
-			if err := major.Method(opt.method).Validate(); err != nil {
+			if err := majorupgrade.Method(opt.method).Validate(); err != nil {
 				return admin.WithHint(usagef("--method: %v", err), "for usage, run: pghactl upgrade --help")
 			}
 			return a.upgrade(cmd.Context(), firstArg(args), opt)
 		},
 	}
 	cmd.Flags().IntVar(&opt.to, "to", 0, "`major` version to upgrade to")
-	cmd.Flags().StringVar(&opt.method, "method", string(major.Link), "`mode` of pg_upgrade: link, or clone (needs reflinks)")
+	cmd.Flags().StringVar(&opt.method, "method", string(majorupgrade.Link), "`mode` of pg_upgrade: link, or clone (needs reflinks)")
 	cmd.Flags().BoolVar(&opt.check, "check", false, "only check whether the upgrade is possible")
 	cmd.Flags().BoolVar(&opt.noWait, "no-wait", false, "return as soon as the upgrade has started")
 	addForceFlag(cmd, &opt.force)
@@ -66,14 +66,14 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 	if err != nil {
 		return err
 	}
-	method := major.Method(opt.method)
-	var shown []major.Finding
+	method := majorupgrade.Method(opt.method)
+	var shown []majorupgrade.Finding
 	if opt.check || !opt.force { // the upgrade repeats the check
-		started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to, Method: method, Check: true})
+		started, err := s.StartOperation(ctx, leaders[0], majorupgrade.Kind, majorupgrade.Params{To: opt.to, Method: method, Check: true})
 		if err != nil {
 			return err
 		}
-		r, err := operationResult[major.Result](ctx, a, s, started)
+		r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
 		if err != nil {
 			return err
 		}
@@ -87,14 +87,14 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		}
 		shown = r.Findings
 	}
-	started, err := s.StartOperation(ctx, leaders[0], major.Kind, major.Params{To: opt.to, Method: method})
+	started, err := s.StartOperation(ctx, leaders[0], majorupgrade.Kind, majorupgrade.Params{To: opt.to, Method: method})
 	if err != nil {
 		return err
 	}
 	if opt.noWait {
 		return a.result(started, "Success: started the upgrade on member %s as operation %d", started.Member, started.ID)
 	}
-	r, err := operationResult[major.Result](ctx, a, s, started)
+	r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
 	if err != nil {
 		return admin.WithHint(err, "to see the state of the cluster, run: pghactl list %s", c.Scope)
 	}
@@ -103,11 +103,11 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		outage = fmt.Sprintf("; writes stopped for %s", roundDuration(time.Duration(r.OutageSeconds*float64(time.Second))))
 	}
 	news := r
-	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f major.Finding) bool { return slices.Contains(shown, f) })
+	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f majorupgrade.Finding) bool { return slices.Contains(shown, f) })
 	return a.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(news))
 }
 
-func (a *app) printUpgradeCheck(scope string, r major.Result) error {
+func (a *app) printUpgradeCheck(scope string, r majorupgrade.Result) error {
 	verdict := "can"
 	if r.Blocked() {
 		verdict = "cannot"
@@ -121,10 +121,10 @@ func (a *app) printUpgradeCheck(scope string, r major.Result) error {
 }
 
 // upgradeFindings formats the findings, each on new lines. One that several members share is printed once.
-func upgradeFindings(r major.Result) string {
-	var merged []major.Finding
+func upgradeFindings(r majorupgrade.Result) string {
+	var merged []majorupgrade.Finding
 	for _, f := range r.Findings {
-		i := slices.IndexFunc(merged, func(m major.Finding) bool { return m.Message == f.Message && m.Member != "" })
+		i := slices.IndexFunc(merged, func(m majorupgrade.Finding) bool { return m.Message == f.Message && m.Member != "" })
 		if i >= 0 && f.Member != "" {
 			merged[i].Member += ", " + f.Member
 		} else {

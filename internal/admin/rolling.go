@@ -21,8 +21,8 @@ func (c *Client) AppliedStatus(ctx context.Context, state *cluster.State, name s
 // InstalledVersion returns the version of the PostgreSQL programs on a member, such as 150004, or zero if the agent
 // cannot run them.
 func (c *Client) InstalledVersion(ctx context.Context, m cluster.Member) (int, error) {
-	var doc upgrade.Installed
-	if err := c.getJSON(ctx, m, upgrade.InstalledPath, &doc); err != nil {
+	var doc minorupgrade.Installed
+	if err := c.getJSON(ctx, m, minorupgrade.InstalledPath, &doc); err != nil {
 		return 0, fmt.Errorf("could not read the installed version of member %s: %w", m.Name, err)
 	}
 	return doc.Version, nil

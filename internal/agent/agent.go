@@ -25,7 +25,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
@@ -81,7 +81,7 @@ type Agent struct {
 	m     *member.Member
 	facts server.Facts
 
-	*agentproblem.Tracker
+	*journal.Tracker
 	peers    *peer.Peers
 	scripts  *callback.Runner
 	server   *server.Server
@@ -128,7 +128,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	}
 	runtimeCtx, cancel := context.WithCancel(ctx)
 	a.runtime, a.cancelRuntime = host.New(runtimeCtx, o.Clock), cancel
-	a.Tracker = agentproblem.NewTracker(o.Log, o.Clock, a.wake)
+	a.Tracker = journal.NewTracker(o.Log, o.Clock, a.wake)
 	a.progress = &server.Progress{Clock: o.Clock}
 	a.scripts = &callback.Runner{
 		Runtime: a.runtime, Tracker: a.Tracker, Run: o.Postgres.RunCommand, Scope: o.Config.Scope, Role: a.publishedRole,

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"strings"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -19,7 +19,7 @@ const declaredSource = "declared settings"
 
 // declared applies the settings in pgha.declared of the configuration files to /config. It runs on the leader.
 type declared struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	settings func() *server.Settings
 	snapshot func() dcs.Snapshot
 	// store replaces the dynamic configuration before with next.

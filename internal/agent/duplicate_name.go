@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -39,7 +39,7 @@ func (a *Agent) DuplicateName(from, incarnation string) (keepsRunning bool) {
 
 // duplicateNames detects other agents with this member's name and decides which agent exits.
 type duplicateNames struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	client            peer.Requester
 	name, incarnation string
 	// written returns the revision of this agent's last write to its member key. isLeader reports whether it holds an

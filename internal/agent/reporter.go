@@ -7,7 +7,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/callback"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -16,7 +16,7 @@ import (
 
 // reporter forwards the member's activity to the log, `pghactl why`, the metrics and the callbacks.
 type reporter struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	scripts  *callback.Runner
 	progress *server.Progress
 	metrics  *metrics

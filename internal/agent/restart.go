@@ -16,7 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -145,7 +145,7 @@ const scheduleFile = "restart.json"
 
 // restarts stores and runs the scheduled restart.
 type restarts struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg server.StateKeeper
 	// state returns the published state, and publish refreshes it.
 	state   func() *restapi.State

@@ -1,7 +1,7 @@
 package agent
 
 import (
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -27,22 +27,22 @@ func (a *Agent) stalled() []problem.Problem {
 	job, p := a.view().Job, a.progress.View()
 	// a promotion times out when its replay stalls
 	unbounded := job.Kind != election.JobNone && job.Kind != election.JobPromote
-	if now := a.Now(); unbounded && now-max(job.Since, p.Moved) > agentproblem.StalledAfter {
+	if now := a.Now(); unbounded && now-max(job.Since, p.Moved) > journal.StalledAfter {
 		description, idle := string(job.Kind), now-max(job.Since, p.Moved)
 		if job.Detail != "" {
 			description += " (" + job.Detail + ")"
 		}
 		out = append(out, problem.New(problem.JobStalled,
 			"the %s has been running for %s, and has shown no progress for %s",
-			description, agentproblem.Minutes(now-job.Since), agentproblem.Minutes(idle)).
+			description, journal.Minutes(now-job.Since), journal.Minutes(idle)).
 			WithRemedy("%s", stalledRemedy(job.Kind)).
 			WithField("running_seconds", (now-job.Since).Seconds()).WithField("stalled_seconds", idle.Seconds()))
 	}
 	var since election.Instant
 	a.facts.With(func(f *server.Facts) {
-		if elapsed := a.Now() - f.Restored.Since; f.RestoreSince != 0 && elapsed > agentproblem.StalledAfter {
+		if elapsed := a.Now() - f.Restored.Since; f.RestoreSince != 0 && elapsed > journal.StalledAfter {
 			out = append(out, problem.New(problem.RestoreCommandSlow,
-				"restore_command has been running for %s, and no WAL is replayed meanwhile", agentproblem.Minutes(elapsed)).
+				"restore_command has been running for %s, and no WAL is replayed meanwhile", journal.Minutes(elapsed)).
 				WithRemedy("check whether the command hangs or the archive is slow").WithField("stalled_seconds",
 				elapsed.Seconds()))
 		}
@@ -50,14 +50,14 @@ func (a *Agent) stalled() []problem.Problem {
 			since = f.Local.Since
 		}
 	})
-	if since != 0 && a.Now()-since > agentproblem.StalledAfter {
+	if since != 0 && a.Now()-since > journal.StalledAfter {
 		st, _ := a.m.Fencer.State()
 		doing := ""
 		if activity := a.pg.RecoveryActivity(st.Postmaster); activity != "" {
 			doing = "; it is " + activity
 		}
 		out = append(out, problem.New(problem.StartupSlow,
-			"PostgreSQL has been starting for %s%s", agentproblem.Minutes(a.Now()-since), doing).
+			"PostgreSQL has been starting for %s%s", journal.Minutes(a.Now()-since), doing).
 			WithRemedy("check PostgreSQL's log").WithField("running_seconds", (a.Now()-since).Seconds()))
 	}
 	return out

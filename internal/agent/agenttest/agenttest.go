@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -25,12 +25,12 @@ func Clock() func() election.Instant {
 }
 
 // Tracker returns a problem tracker that discards its log.
-func Tracker() *agentproblem.Tracker {
-	return agentproblem.NewTracker(zap.NewNop(), Clock(), func() {})
+func Tracker() *journal.Tracker {
+	return journal.NewTracker(zap.NewNop(), Clock(), func() {})
 }
 
 // Problems returns the summaries and remedies of all problems in t.
-func Problems(t *agentproblem.Tracker) string {
+func Problems(t *journal.Tracker) string {
 	return strings.Join(problem.Strings(t.Problems()), "; ")
 }
 
@@ -50,7 +50,7 @@ func (c *Calls) Take() string {
 }
 
 // FirstRule returns the rule of the oldest entry in the journal.
-func FirstRule(t *agentproblem.Tracker) string {
+func FirstRule(t *journal.Tracker) string {
 	if list, _, _ := t.Journal.View(); len(list) > 0 {
 		return list[0].Rule
 	}

@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -24,7 +24,7 @@ import (
 // wait for them, and a new callback cancels the previous one (row H-212).
 type Runner struct {
 	host.Runtime
-	*agentproblem.Tracker
+	*journal.Tracker
 	Run func(ctx context.Context, name, command string, args ...string) error
 	// Commands returns the configured callbacks. Role returns the published role of a server.
 	Commands func() config.Callbacks
@@ -229,10 +229,10 @@ func (c *Runner) script(ctx context.Context, e Event) {
 	if command == "" || ctx.Err() != nil {
 		return
 	}
-	ended := c.ReportSlow("callbacks", agentproblem.StalledAfter, problem.New(problem.ScriptSlow,
+	ended := c.ReportSlow("callbacks", journal.StalledAfter, problem.New(problem.ScriptSlow,
 		"the callback %s has been running for more than %s, and delays later callbacks",
-		e.Action, agentproblem.Minutes(agentproblem.StalledAfter)).
-		WithRemedy("check the script; it is killed after %s", agentproblem.Minutes(callbackTimeout)).
+		e.Action, journal.Minutes(journal.StalledAfter)).
+		WithRemedy("check the script; it is killed after %s", journal.Minutes(callbackTimeout)).
 		WithField("timeout_seconds", callbackTimeout.Seconds()))
 	cctx, cancel := context.WithTimeout(ctx, callbackTimeout)
 	defer cancel()

@@ -1,5 +1,5 @@
-// Package problem tracks the current problems of one agent and the journal of its recent decisions and events.
-package problem
+// Package journal tracks the current problems of one agent and the journal of its recent decisions and events.
+package journal
 
 import (
 	"cmp"

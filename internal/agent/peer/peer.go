@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -32,7 +32,7 @@ var errMoved = errors.New("another member responds at this address")
 
 // Peers implements member.Peers over the REST API of the other members.
 type Peers struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	Client    Requester
 	Heartbeat LeaderHeartbeat
 	Scope     string

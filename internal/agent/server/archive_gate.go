@@ -9,7 +9,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -36,7 +36,7 @@ const upstreamProbeInterval = 5 * time.Second
 // archiveGate keeps a hung or slow WAL archive from delaying a promotion, a vote or streaming replication. PostgreSQL
 // prefers the archive to every other source of WAL, and waits for it without a limit.
 type archiveGate struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg    archiveCommands
 	clock func() election.Instant
 	// archived is the highest timeline that the archive is known to have beyond the cluster's, or zero.

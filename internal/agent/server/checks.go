@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -34,7 +34,7 @@ const (
 
 // checks runs the periodic checks of the local server.
 type checks struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg              checkedServer
 	settings        func() *Settings
 	lastObservation func() *postgres.Observation

@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/callback"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -19,7 +19,7 @@ import (
 
 // serverFiles manages the configuration files of the local server.
 type serverFiles struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	sync     *serverSync
 	pg       configFiles
 	settings func() *Settings

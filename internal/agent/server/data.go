@@ -12,7 +12,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -35,7 +35,7 @@ const (
 
 // serverData manages the data directory: it compares its history with other servers and replaces it.
 type serverData struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg       *postgres.Server
 	against  comparer
 	settings func() *Settings

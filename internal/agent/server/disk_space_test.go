@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -34,7 +34,7 @@ func TestPrunePreserved(t *testing.T) {
 	if rule := agenttest.FirstRule(s.Tracker); !strings.HasPrefix(rule, "preserved.") {
 		t.Errorf("journal has rule %q", rule)
 	}
-	*s.Journal = agentproblem.Journal{}
+	*s.Journal = journal.Journal{}
 	if err := s.removePreserved(surplusFor(dir, "20260103T000000.000Z-replaced")); err == nil || agenttest.FirstRule(s.Tracker) != "" {
 		t.Errorf("the guard allowed removing the newest entry: %v", err)
 	}

@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -42,7 +42,7 @@ func (f *Facts) ForgetPause() {
 
 // ApplyDynamic applies the dynamic configuration from s and reports whether it did. An invalid one leaves the previous
 // one in effect (row C-008).
-func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *agentproblem.Tracker) bool {
+func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *journal.Tracker) bool {
 	kv, ok := s.Get(dcs.KeyConfig)
 	f.Known.ConfigUnread = false
 	if !ok {

@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -14,7 +14,7 @@ import (
 
 // restartDetector detects starts of the server that the agent did not request.
 type restartDetector struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg      restartedServer
 	resetID func() error // gives the data directory a new ID
 	facts   *Facts

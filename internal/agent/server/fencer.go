@@ -12,7 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/fencer/netfence"
@@ -33,7 +33,7 @@ const (
 
 // fencerLink maintains the connection to the fencer and replaces an outdated one.
 type fencerLink struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	opt    fencer.Options
 	hello  fencer.Hello
 	fencer linkedFencer

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -28,7 +28,7 @@ const (
 
 // sessionCheck tests whether the server accepts new sessions. The observer keeps its session, so it cannot detect that.
 type sessionCheck struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	try        func(context.Context) (postgres.SessionResult, error)
 	postmaster func() int
 	results    sessionRecorder
@@ -163,7 +163,7 @@ func crashProblems(v *election.View) []problem.Problem {
 			WithSeverity(problem.Warning).WithRemedy(remedy)}
 	}
 	p := problem.New(problem.CrashLoop, "PostgreSQL crashed at least %d times within %s", election.CrashLoopCount,
-		agentproblem.Minutes(election.CrashLoopWindow)).WithRemedy(remedy).WithField("crashes", float64(n))
+		journal.Minutes(election.CrashLoopWindow)).WithRemedy(remedy).WithField("crashes", float64(n))
 	switch {
 	case !v.LeaderLease.Held():
 		p.Severity = problem.Warning

@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -23,7 +23,7 @@ func TestRecordLoss_CountsEachForkOnce(t *testing.T) {
 	t.Parallel()
 	metrics := &lossMetrics{}
 	s := &serverData{
-		Tracker: agentproblem.NewTracker(zap.NewNop(), func() time.Duration { return 0 }, func() {}), metrics: metrics,
+		Tracker: journal.NewTracker(zap.NewNop(), func() time.Duration { return 0 }, func() {}), metrics: metrics,
 		known: func() *election.View { return &election.View{} },
 	}
 	first := postgres.Divergence{ForkTimeline: 1, ForkLSN: 100, LostBytes: 224, LostTransactions: 2}

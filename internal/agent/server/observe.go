@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -24,7 +24,7 @@ const (
 
 // serverObserver observes the local server.
 type serverObserver struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg    *postgres.Server
 	facts *Facts
 	gate  *archiveGate
@@ -38,7 +38,7 @@ type serverObserver struct {
 	CancelledWaits atomic.Uint64
 }
 
-func newServerObserver(t *agentproblem.Tracker, pg *postgres.Server, f *Facts) *serverObserver {
+func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serverObserver {
 	w := &serverObserver{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
 	w.directory, w.restarts = directoryObserver{pg, pg.Data, f}, restartDetector{Tracker: t, pg: pg, resetID: pg.Data.ResetID, facts: f}
 	w.gate = &archiveGate{Tracker: t, pg: pg, clock: func() election.Instant { return f.Clock() }}

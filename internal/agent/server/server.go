@@ -14,7 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -38,7 +38,7 @@ type Server struct {
 	*sessionCheck
 	*fencerLink
 
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg       *postgres.Server
 	facts    *Facts
 	describe func(v *election.View, positions bool) []byte
@@ -51,7 +51,7 @@ var _ member.Server = (*Server)(nil)
 // Options are the dependencies of a Server.
 type Options struct {
 	Runtime   host.Runtime
-	Tracker   *agentproblem.Tracker
+	Tracker   *journal.Tracker
 	Postgres  *postgres.Server
 	Facts     *Facts
 	Callbacks *callback.Runner

@@ -11,7 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -34,7 +34,7 @@ type slotFacts struct {
 
 // serverSlots manages the replication slots of the local server.
 type serverSlots struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg    slotManager
 	facts *Facts
 	// saving is held while the list of created slots is written.

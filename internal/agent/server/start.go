@@ -14,7 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/callback"
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/stall"
@@ -40,7 +40,7 @@ const (
 // serverRun prepares starts, promotions and stops of the local server, which the fencer executes.
 type serverRun struct {
 	host.Runtime
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg       *postgres.Server
 	settings func() *Settings
 	known    func() *election.View
@@ -144,7 +144,7 @@ func (s *serverRun) Accepts(ctx context.Context) bool {
 
 // lastStart saves the settings of the last successful start.
 type lastStart struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	write   func() error
 	started atomic.Bool // the settings have not been saved yet
 }

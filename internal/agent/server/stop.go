@@ -9,7 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -27,7 +27,7 @@ const (
 
 // serverStop shuts down the local server and terminates processes that would delay it.
 type serverStop struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg     processes
 	fencer runFencer
 	known  func() *election.View

@@ -6,7 +6,7 @@ import (
 
 	"go.uber.org/zap"
 
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
@@ -16,7 +16,7 @@ import (
 
 // serverSync manages synchronous_standby_names of the local server.
 type serverSync struct {
-	*agentproblem.Tracker
+	*journal.Tracker
 	pg     syncSetter
 	reload func(context.Context) error
 	// lastObservation returns the last observation, and responds reports whether it succeeded.

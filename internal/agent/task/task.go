@@ -8,7 +8,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/agent/host"
-	agentproblem "github.com/pgha/pgha/internal/agent/journal"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -42,7 +42,7 @@ type Task struct {
 // Runner starts the tasks that are due.
 type Runner struct {
 	host.Runtime
-	*agentproblem.Tracker
+	*journal.Tracker
 	Steps Stepper
 	Tasks []*Task
 
@@ -141,7 +141,7 @@ func (r *Runner) within(scopeCtx context.Context, name string, do Work) Work {
 
 // Recovering wraps do so that a panic is reported as a problem, because no task is worth an outage. A panic anywhere
 // else ends the agent, and the next one recovers from the store, the fencer and the disk.
-func Recovering(t *agentproblem.Tracker, name string, do Work) Work {
+func Recovering(t *journal.Tracker, name string, do Work) Work {
 	return func(ctx context.Context) error {
 		defer func() {
 			what := recover()

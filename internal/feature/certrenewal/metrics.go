@@ -1,4 +1,4 @@
-package renewal
+package certrenewal
 
 import "github.com/prometheus/client_golang/prometheus"
 

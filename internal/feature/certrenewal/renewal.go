@@ -1,5 +1,5 @@
-// Package renewal keeps the agent's certificate and PostgreSQL's copy of it up to date, and reports its expiry.
-package renewal
+// Package certrenewal keeps the agent's certificate and PostgreSQL's copy of it up to date, and reports its expiry.
+package certrenewal
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package major
+package majorupgrade
 
 import (
 	"os"

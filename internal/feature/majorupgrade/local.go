@@ -1,9 +1,9 @@
-// Package major upgrades a cluster to a new major version of PostgreSQL with pg_upgrade.
+// Package majorupgrade upgrades a cluster to a new major version of PostgreSQL with pg_upgrade.
 //
 // The operation (operation.go) checks all members, pauses the poolers and requests the upgrade in the consensus store.
 // The rules in internal/election decide every later step that stops a server, deletes data or changes the leader. Local
 // performs those steps on the leader's files.
-package major
+package majorupgrade
 
 import (
 	"context"

@@ -1,5 +1,5 @@
-// Package upgrade reports a pending minor upgrade: the installed PostgreSQL binary is newer than the running server.
-package upgrade
+// Package minorupgrade reports a pending minor upgrade: the installed PostgreSQL binary is newer than the running server.
+package minorupgrade
 
 import (
 	"context"

@@ -111,7 +111,7 @@ linters:
           allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/base/kubeconfig, github.com/pgha/pgha/internal/base/problem]
         setup:
           list-mode: strict
-          files: ["**/internal/setup/*.go", "!$test"]
+          files: ["**/internal/command/setup/*.go", "!$test"]
           allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres, github.com/pgha/pgha/internal/base/pki$, github.com/pgha/pgha/internal/base/versions]
         config-imports:
           list-mode: strict
@@ -119,7 +119,7 @@ linters:
           allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/base/pgoptions, github.com/pgha/pgha/internal/config/logformat, github.com/pgha/pgha/internal/base/safetext, github.com/pgha/pgha/internal/base/pki$, github.com/pgha/pgha/internal/base/versions]
         logging-imports:
           list-mode: strict
-          files: ["**/internal/logging/*.go", "!$test"]
+          files: ["**/internal/command/logging/*.go", "!$test"]
           allow:
             - $gostd
             - go.uber.org/zap
@@ -198,7 +198,7 @@ linters:
       min-complexity: 25
     gosec:
       excludes:
-        # The next three are harmless because no process stays root: see cmd/pgha-agent/privileges.go.
+        # The next three are harmless because no process stays root: see agentcmd/privileges.go.
         - G204 # pgha runs programs named in the configuration
         - G304 # pgha opens files named in the configuration
         - G703 # pgha builds paths from the configuration

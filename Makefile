@@ -49,7 +49,7 @@ RACE_PKGS ?= ./internal/dcs/etcd ./internal/fencer/... ./internal/feature/backup
 SLOW_PKGS := ./internal/postgres ./internal/dcs/etcd ./internal/fencer/daemon ./internal/dcs/etcdserver \
 	./internal/feature/backup/repo ./test/model ./test/cluster
 SIM_PKGS := ./test/sim/...
-UNIT_PKGS := ./cmd/... ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
+UNIT_PKGS := ./deploy/... ./internal/... $(filter-out ./test/sim ./test/browser ./test/image ./test/packaging,$(sort $(patsubst %/,./%,$(dir $(wildcard test/*/*_test.go test/*/*/*_test.go)))))
 # Tests with real servers use /dev/shm if it is large enough, because each base backup syncs its whole file system.
 IN_MEMORY := free=$$(df --output=avail /dev/shm 2>/dev/null | tail -1); \
 	if [ "$${free:-0}" -gt 8000000 ]; then export TMPDIR=/dev/shm; fi;
@@ -230,12 +230,12 @@ integration-main: deps build
 
 .PHONY: integration-rest
 integration-rest: deps build
-	@$(INTEGRATION) -run '^($(IN_PACKAGES))$$' $(TEST_ARGS) ./cmd/pghactl ./internal/restapi
+	@$(INTEGRATION) -run '^($(IN_PACKAGES))$$' $(TEST_ARGS) ./internal/command/ctlcmd ./internal/restapi
 	@$(INTEGRATION) -skip '^($(MAIN)|$(LONG))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
 
 .PHONY: integration
 integration: deps build ## Test real clusters with PostgreSQL, etcd, HAProxy and PgBouncer
-	@$(INTEGRATION) -run '^($(IN_PACKAGES))$$' $(TEST_ARGS) ./cmd/pghactl ./internal/restapi
+	@$(INTEGRATION) -run '^($(IN_PACKAGES))$$' $(TEST_ARGS) ./internal/command/ctlcmd ./internal/restapi
 	@$(INTEGRATION) $(TEST_ARGS) $(INTEGRATION_PKGS)
 
 # make interop PATRONI_REPO=/src/patroni uses that clone instead of Debian's Patroni.
@@ -379,7 +379,7 @@ check-gen: ## Fail if a generated file differs from what the code generates
 docs: ## Build the documentation site in dist/site; fail on broken links
 	@tools/deps.sh docs >/dev/null
 	@$(STAGE) docs mkdocs build --strict
-	@$(STAGE) docs-links go test ./internal -run '^TestDocs_'
+	@$(STAGE) docs-links go test ./test/repo -run '^TestDocs_'
 
 .PHONY: fuzz
 fuzz: ## Run every fuzzer for FUZZTIME

@@ -11,14 +11,14 @@ import (
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
 
+	"github.com/pgha/pgha/internal/command/convert"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/convert"
 )
 
 // converted returns the values that pghactl convert makes of each of its test documents.
 func converted(t *testing.T) map[string]string {
 	t.Helper()
-	files, err := filepath.Glob("../../internal/convert/testdata/*.yaml")
+	files, err := filepath.Glob("../../internal/command/convert/testdata/*.yaml")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no test documents (%v)", err)
 	}

@@ -50,7 +50,7 @@ const (
 // login is a user whose password is in a Secret, and a query that must be true for that user.
 type login struct{ user, database, secret, key, query string }
 
-// deployment is a document in internal/convert/testdata, and what its release must do.
+// deployment is a document in internal/command/convert/testdata, and what its release must do.
 type deployment struct {
 	document string
 	added    string         // values for features that the document does not have

@@ -39,7 +39,7 @@ func Example() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 
-	// cmd/pgha-agent passes the real member, problem reporter and store.
+	// Package agentcmd passes the real member, problem reporter and store.
 	store := memory.NewServer(func() time.Duration { return 0 }).Store("/service/demo")
 	host := feature.NewHost(feature.Env{Member: leader{}, Log: zap.NewNop(), Problems: discard{}}, store)
 	host.AddOperation(feature.Operation{Kind: "reindex", LeaderOnly: true, Resumable: true, Run: reindex})

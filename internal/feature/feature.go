@@ -1,5 +1,5 @@
 // Package feature is the interface between the agent and features that do not take part in failover, such as backups
-// or a connection pooler. A feature registers any number of the following with a Host, in cmd/pgha-agent:
+// or a connection pooler. A feature registers any number of the following with a Host, in package agentcmd:
 //
 //   - a Task: short and periodic;
 //   - a Service: long-running, and restarted when it returns;

@@ -181,8 +181,8 @@ func doctorCodes(t *testing.T) (codes []problem.Code) {
 		}
 		return all
 	}
-	declarations := source("problem/*.go")
-	for _, use := range regexp.MustCompile(`problem\.New\(\s*problem\.(\w+)`).FindAllStringSubmatch(source("doctor/*.go"), -1) {
+	declarations := source("base/problem/*.go")
+	for _, use := range regexp.MustCompile(`problem\.New\(\s*problem\.(\w+)`).FindAllStringSubmatch(source("feature/doctor/*.go"), -1) {
 		codes = append(codes, problem.Code(regexp.MustCompile(`\b` + use[1] + `\s+Code = "(.+)"`).FindStringSubmatch(declarations)[1]))
 	}
 	if len(codes) == 0 {

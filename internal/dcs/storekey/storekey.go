@@ -9,10 +9,15 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/dcs"
-	"github.com/pgha/pgha/internal/feature"
 )
 
 const storeTimeout = 5 * time.Second
+
+// Store is the part of the consensus store that Update needs.
+type Store interface {
+	Load(ctx context.Context) (dcs.Snapshot, error)
+	Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error)
+}
 
 // Key is the name of a key, relative to the cluster's base path, whose value is a T in JSON.
 type Key[T any] string
@@ -28,7 +33,7 @@ func (k Key[T]) In(s dcs.Snapshot) (value T, ok bool) {
 
 // Update applies change to the current value, or to the zero value if there is none, and stores and returns the result.
 // After a concurrent write it calls change again with the newer value.
-func (k Key[T]) Update(ctx context.Context, store feature.Store, change func(*T)) (T, error) {
+func (k Key[T]) Update(ctx context.Context, store Store, change func(*T)) (T, error) {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	for {

@@ -1,0 +1,285 @@
+package agentcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"os/signal"
+	"path/filepath"
+	"slices"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/command/logging"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/dcs/etcdserver"
+)
+
+func newEtcdCommand() *cobra.Command {
+	var user string
+	cmd := &cobra.Command{
+		Use:   "etcd CONFIG.yml",
+		Short: "Run this host's member of the embedded etcd",
+		Long: `Runs the etcd member that the section pgha.etcd configures, in a separate process that survives
+restarts of the agent. If pgha.etcd.enabled is set, the agent starts this process, unless
+pgha.etcd.managed_by is "service".
+
+SIGTERM stops the member as soon as the other members have a majority without it. SIGINT stops it
+immediately.`,
+		Example:       "  pgha-agent etcd /etc/pgha/pgha.yml",
+		Args:          cobra.ExactArgs(1),
+		SilenceErrors: true, SilenceUsage: true,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := dropPrivileges(user); err != nil {
+				return err
+			}
+			return runEtcd(cmd.Context(), args[0])
+		},
+	}
+	addUserFlag(cmd, &user)
+	return cmd
+}
+
+// runEtcd runs the embedded etcd member until a signal or an error stops it.
+func runEtcd(ctx context.Context, path string) error {
+	path, err := absolute(path)
+	if err != nil {
+		return err
+	}
+	c, err := config.LoadClient(path, os.Environ())
+	if err != nil {
+		return withAccessHint(err)
+	}
+	if !c.Pgha.Etcd.Enabled {
+		return errors.New("the embedded etcd is disabled: set pgha.etcd.enabled to true, or do not run this command " +
+			"if you use an external etcd")
+	}
+	if err := prepareDirs(c.Pgha.Etcd.DataDir); err != nil {
+		return err
+	}
+	lock, ok, err := lockFile(etcdLock(c))
+	if err != nil {
+		return err
+	}
+	if !ok {
+		return fmt.Errorf("the embedded etcd member of %s is already running (lock file %s)", c.Name, etcdLock(c))
+	}
+	defer func() { _ = lock.Close() }()
+	log := logging.NewStderr(c.Log)
+	defer logging.Flush(log)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var serving atomic.Pointer[etcdserver.Member]
+	settings, err := etcdSettings(c)
+	if err != nil {
+		return err
+	}
+	settings.Ready = serving.Store
+	settings.Status = func(status string) { notify(log, statusLine(status)) }
+	settings.Join = joinListLoader(c, path)
+	go stopOnSignal(ctx, cancel, &serving, log)
+	return etcdserver.Run(ctx, settings, log)
+}
+
+// joinListLoader returns a function that rereads pgha.etcd.join, which may change at run time. If the file cannot be
+// read, the function returns the previous list.
+func joinListLoader(c *config.Config, path string) func() []string {
+	var last atomic.Pointer[[]string]
+	last.Store(&c.Pgha.Etcd.Join)
+	return func() []string {
+		if again, err := config.LoadClient(path, os.Environ()); err == nil {
+			last.Store(&again.Pgha.Etcd.Join)
+		}
+		return *last.Load()
+	}
+}
+
+// stopRetryInterval is how often a member that delays its stop checks whether it can stop.
+const stopRetryInterval = time.Second
+
+// stopOnSignal stops the member: immediately on SIGINT, and on SIGTERM as soon as the others have a majority without
+// it. A service manager sends SIGTERM only once, so the request remains pending until it can be granted.
+func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomic.Pointer[etcdserver.Member], log *zap.Logger) {
+	sigs := make(chan os.Signal, 2)
+	signal.Notify(sigs, syscall.SIGTERM, syscall.SIGINT)
+	var again <-chan time.Time
+	for {
+		now := false
+		select {
+		case <-ctx.Done():
+			return
+		case s := <-sigs:
+			now = s == syscall.SIGINT
+		case <-again:
+		}
+		member := serving.Load()
+		if now || member == nil {
+			cancel()
+			return
+		}
+		cctx, ccancel := context.WithTimeout(ctx, 3*time.Second)
+		err := member.CanStop(cctx)
+		ccancel()
+		if err == nil {
+			cancel()
+			return
+		}
+		if again == nil {
+			log.Error("delaying etcd shutdown to preserve the quorum; start the other etcd members, or send SIGINT "+
+				"to force it", zap.Error(err))
+			notify(log, statusLine("delaying shutdown: "+err.Error()))
+		}
+		again = time.After(stopRetryInterval)
+	}
+}
+
+func etcdSettings(c *config.Config) (etcdserver.Config, error) {
+	e := c.Pgha.Etcd
+	identity, err := c.Identity()
+	return etcdserver.Config{
+		// etcd gets a subdirectory, so that pgha can keep its files in the configured directory.
+		Name: e.Name, DataDir: filepath.Join(e.DataDir, "etcd"), ListenClient: e.ListenClient, ListenPeer: e.ListenPeer,
+		AdvertiseClient: e.AdvertiseClient, AdvertisePeer: e.AdvertisePeer, InitialCluster: e.InitialCluster,
+		InitialClusterState: e.InitialClusterState, InitialClusterToken: e.InitialClusterToken,
+		HeartbeatInterval: e.HeartbeatInterval, ElectionTimeout: e.ElectionTimeout,
+		Identity: identity,
+	}, err
+}
+
+// etcdLock returns the path of the lock file. It is in etcd's directory, so a host that runs only etcd needs no other.
+func etcdLock(c *config.Config) string { return filepath.Join(c.Pgha.Etcd.DataDir, "pgha.lock") }
+
+// lockFile tries to take an exclusive lock, which the kernel releases when the process exits. It returns false if
+// another process holds the lock.
+func lockFile(path string) (*os.File, bool, error) {
+	f, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR|syscall.O_CLOEXEC, 0o600)
+	if err != nil {
+		return nil, false, err
+	}
+	if err := syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB); err != nil {
+		_ = f.Close()
+		if errors.Is(err, syscall.EWOULDBLOCK) {
+			return nil, false, nil
+		}
+		return nil, false, fmt.Errorf("could not lock %s: %w", path, err)
+	}
+	return f, true, nil
+}
+
+// etcdStartDelay is the time that a newly started etcd gets to take its lock.
+const etcdStartDelay = 2 * time.Second
+
+// superviseEtcd keeps the embedded etcd running, in a process that outlives the agent. It does nothing if a service
+// manager runs etcd: a process started here between that service's stop and start would make the start fail, and etcd
+// could never be stopped permanently.
+func (p *parts) superviseEtcd(ctx context.Context, c *config.Config, path string, log *zap.Logger) <-chan struct{} {
+	done := make(chan struct{})
+	if !c.Pgha.Etcd.Enabled || c.Pgha.Etcd.ManagedBy == config.ManagedByService {
+		close(done)
+		return done
+	}
+	go func() {
+		defer close(done)
+		for {
+			select {
+			case <-ctx.Done():
+				return
+			case err := <-etcdExited(c):
+				if err != nil {
+					log.Error("could not monitor the embedded etcd process", zap.Error(err))
+				} else if err := startEtcd(c, path); err != nil {
+					log.Error("could not start the embedded etcd", zap.Error(err))
+				} else {
+					log.Info("embedded etcd started", zap.String("data_dir", c.Pgha.Etcd.DataDir))
+				}
+			}
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(etcdStartDelay):
+			}
+		}
+	}()
+	return done
+}
+
+// etcdExited returns a channel that receives a value when no process holds the etcd member's lock. Blocking on the lock
+// needs no polling and detects an exit immediately. The wait cannot be canceled; it ends with this process at the
+// latest.
+func etcdExited(c *config.Config) <-chan error {
+	ended := make(chan error, 1)
+	go func() {
+		f, err := os.OpenFile(etcdLock(c), os.O_CREATE|os.O_RDWR|syscall.O_CLOEXEC, 0o600)
+		if err == nil {
+			for err = syscall.EINTR; errors.Is(err, syscall.EINTR); {
+				err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX)
+			}
+			_ = f.Close()
+		}
+		ended <- err
+	}()
+	return ended
+}
+
+// startEtcd starts the member in a new session. Its log is etcd.log in the state directory.
+func startEtcd(c *config.Config, path string) error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	out, err := os.OpenFile(filepath.Join(c.Pgha.StateDir, "etcd.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = out.Close() }()
+	cmd := exec.Command(self, "etcd", path) //nolint:noctx // it outlives the agent
+	cmd.Stdout, cmd.Stderr, cmd.Dir = out, out, "/"
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	go func() { _ = cmd.Wait() }() // reap the process if it exits before the agent
+	return nil
+}
+
+// etcdMover returns a function that moves the embedded etcd's leadership off this host, so that losing the primary does
+// not also require an etcd election. It returns nil unless pgha.etcd.initial_cluster has at least two members.
+func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(context.Context) error {
+	if !c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.InitialCluster) < 2 {
+		return nil
+	}
+	return func(ctx context.Context) error {
+		admin := store.Admin()
+		members, err := admin.MemberList(ctx)
+		if err != nil {
+			return err
+		}
+		self := slices.IndexFunc(members, func(m etcd.Member) bool { return m.Name == c.Pgha.Etcd.Name })
+		if self < 0 {
+			return nil
+		}
+		var healthy []uint64
+		leads := false
+		for _, st := range admin.Status(ctx) {
+			if st.Err != nil {
+				continue
+			}
+			leads = leads || st.Leader == members[self].ID
+			if st.Member != members[self].ID {
+				healthy = append(healthy, st.Member)
+			}
+		}
+		if !leads || len(healthy) == 0 {
+			return nil
+		}
+		log.Info("moving etcd leadership away from the primary's host")
+		return admin.MoveLeader(ctx, healthy[0])
+	}
+}

@@ -1,0 +1,194 @@
+package agentcmd
+
+import (
+	"context"
+	"errors"
+	"os/signal"
+	"syscall"
+	"time"
+
+	"github.com/coreos/go-systemd/v22/daemon"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/command/logging"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/restapi"
+	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/restapi/memberkey"
+)
+
+// The agent does not exit when its environment prevents it from starting, for example because a volume is missing or
+// read-only or a port is in use. It would be restarted forever, and the cause would appear only in the local log.
+// Instead it publishes the error in its member key, where `pghactl list` and `pghactl why` show it, and retries until
+// the problem is fixed.
+
+const (
+	firstStartRetry = 100 * time.Millisecond // short, because a leader's lease is running out
+	startRetry      = 3 * time.Second
+	cannotStartTTL  = 5 * startRetry
+	// cannotStartSlotTTL is how long a member that cannot start keeps its replication slot on the leader. As for a lost
+	// member (member_slots_ttl), the retained WAL must not fill the leader's disk.
+	cannotStartSlotTTL = 30 * time.Minute
+)
+
+// retryStartup repeats a startup step until it succeeds, a signal arrives or ctx is canceled.
+func retryStartup(ctx context.Context, c *config.Config, step func() error) error {
+	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
+	defer stop()
+	err := step()
+	if err == nil {
+		return nil
+	}
+	// Always log to standard error, because the log directory may be part of the problem.
+	log := logging.NewStderr(c.Log)
+	defer logging.Flush(log)
+	h := &startupReporter{c: c, log: log, since: time.Now(), id: incarnation()}
+	defer h.close()
+	pause := firstStartRetry
+	for last := ""; err != nil; err = step() {
+		if err.Error() != last {
+			last = err.Error()
+			log.Error("could not start the agent; retrying until the error is fixed", zap.Error(err))
+			// Report the service as ready, because a restart by systemd would not help.
+			notify(log, daemon.SdNotifyReady+"\n"+statusLine("cannot start: "+last))
+		}
+		notify(log, daemon.SdNotifyWatchdog)
+		if pause == startRetry {
+			h.report(ctx, last) // brief failures are not published
+		}
+		select {
+		case <-ctx.Done():
+			return exitError(0)
+		case <-time.After(pause):
+		}
+		pause = min(2*pause, startRetry)
+	}
+	log.Info("startup error is resolved; continuing to start the agent")
+	return nil
+}
+
+// startupReporter publishes why this member's agent cannot start.
+type startupReporter struct {
+	c         *config.Config
+	log       *zap.Logger
+	since     time.Time
+	store     dcs.Store
+	identity  *pki.Identity
+	keys      *memberkey.Ring
+	lease     election.LeaseID
+	revision  int64 // of the member key; zero if there is none
+	published string
+	event     string // the error in the pod's last Event
+	id        string // this process's incarnation, sent to an agent with the same member name
+}
+
+// report is best effort, because etcd itself may be unreachable. The error is in the log in any case.
+func (h *startupReporter) report(ctx context.Context, reason string) {
+	ctx, cancel := context.WithTimeout(ctx, startRetry)
+	defer cancel()
+	if h.c.Pgha.Kubernetes.RoleLabel != "" && reason != h.event {
+		api, err := kube.InCluster()
+		if err == nil {
+			err = api.CreateEvent(ctx, h.c.Name, "could not start the agent: "+reason)
+		}
+		var refused *kube.StatusError
+		if errors.As(err, &refused) {
+			h.log.Warn("could not create a Kubernetes Event for the startup error", zap.Error(err))
+		}
+		if err == nil || refused != nil { // a retry would be refused again
+			h.event = reason
+		}
+	}
+	if err := h.publish(ctx, reason); err != nil {
+		h.log.Debug("could not publish the startup error in the consensus store", zap.Error(err))
+		h.lease, h.revision = 0, 0
+	}
+}
+
+func (h *startupReporter) publish(ctx context.Context, reason string) (err error) {
+	if h.store == nil {
+		if h.identity, err = h.c.Identity(); err != nil && h.c.StoreUsesTLS() {
+			return err
+		}
+		if h.store, err = openStore(h.c, h.identity, zap.NewNop(), nil); err != nil {
+			return err
+		}
+	}
+	if h.lease == 0 {
+		g, err := h.store.Grant(ctx, cannotStartTTL)
+		if err != nil {
+			return err
+		}
+		h.lease, h.revision = g.ID, 0
+	} else if _, err := h.store.KeepAlive(ctx, h.lease); err != nil {
+		return err
+	}
+	m := dcs.MemberData{
+		Member: election.Member{
+			State:       election.StateStartFailed,
+			Role:        "uninitialized",
+			Version:     buildinfo.PatroniVersion,
+			PghaVersion: buildinfo.Version(),
+		},
+		PghaExtra: map[string]any{dcs.ExtraCannotStart: reason},
+	}
+	if time.Since(h.since) > cannotStartSlotTTL {
+		m.Tags = map[string]any{"nostream": true}
+	}
+	value := dcs.EncodeMember(m)
+	if h.revision != 0 && h.published == string(value) {
+		return nil
+	}
+	// An existing key belongs either to this agent's previous process, in which case it expires, or to another agent
+	// with the same member name.
+	res, err := h.store.Apply(ctx, dcs.ReplaceMember(h.c.Name, h.lease, h.revision, value))
+	switch {
+	case err != nil:
+		return err
+	case !res.Done:
+		return h.notifyKeyOwner(ctx)
+	}
+	h.revision, h.published = res.Revision, string(value)
+	return nil
+}
+
+// notifyKeyOwner contacts the agent that owns the member key, which then reports the duplicate name. `pghactl list` has
+// no other way to show an agent whose name and volume are already in use.
+func (h *startupReporter) notifyKeyOwner(ctx context.Context) error {
+	s, err := h.store.Load(ctx)
+	if err != nil {
+		return err
+	}
+	seen := dcs.Decode(s)
+	m, _ := seen.Member(h.c.Name)
+	if h.keys == nil { // deriving the key is slow
+		h.keys = memberkey.New(h.c.MemberPassword(), h.c.Scope)
+	}
+	peers, err := client.New(peerOptions(h.c, h.identity, h.keys))
+	if err != nil {
+		return err
+	}
+	defer peers.Close()
+	_, err = peers.Peer(ctx, m.APIURL+"?"+restapi.DuplicateNameQuery+h.id)
+	return err
+}
+
+// close removes the member key, so that the agent can create it.
+func (h *startupReporter) close() {
+	if h.store == nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), startRetry)
+	defer cancel()
+	if h.lease != 0 {
+		if err := h.store.Revoke(ctx, h.lease); err != nil {
+			h.log.Debug("could not revoke the temporary member lease", zap.Error(err)) // it expires anyway
+		}
+	}
+	_ = h.store.Close()
+}

@@ -1,0 +1,147 @@
+package agentcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/command/setup"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/certrenewal"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// loadIdentity loads the certificate of pgha.tls, if it is set, and writes the files for PostgreSQL.
+func loadIdentity(c *config.Config) (*pki.Identity, error) {
+	identity, err := c.Identity()
+	if identity == nil {
+		return nil, err
+	}
+	if err := identity.WriteFiles(c.Pgha.TLS.Dir); err != nil {
+		// A full disk must not keep the agent from starting. The renewal service retries and reports the error.
+		if _, missing := os.Stat(filepath.Join(c.Pgha.TLS.Dir, pki.MemberFileName)); missing != nil {
+			return nil, err
+		}
+	}
+	return identity, nil
+}
+
+// memberCAFile returns the file with which PostgreSQL verifies the servers of other members, or "".
+func memberCAFile(t config.TLS) string {
+	if !t.Required() || !t.ForPostgreSQL() {
+		return ""
+	}
+	return filepath.Join(t.Dir, pki.CAFileName)
+}
+
+// withStartedTLS returns c with the pgha.tls section that is in effect, which changes only when the agent restarts.
+func (p *parts) withStartedTLS(c *config.Config) *config.Config {
+	kept := *c
+	kept.Pgha.TLS = p.started.Pgha.TLS
+	return &kept
+}
+
+func (p *parts) addTLS(host *feature.Host, c *config.Config) {
+	if p.identity == nil {
+		return
+	}
+	r := &certrenewal.Renewer{Identity: p.identity, Dir: c.Pgha.TLS.Dir, Reload: p.pg.ReloadCertificate}
+	host.AddService(feature.Service{Name: "certificate renewal", Run: r.Run})
+	p.registry.MustRegister(r.Collector())
+	p.rest.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Public, Handler: restapi.CAHandler(p.identity)})
+}
+
+// refreshIdentity renews the certificate of a long-running helper process until ctx ends. identity may be nil.
+func refreshIdentity(ctx context.Context, identity *pki.Identity, log *zap.Logger) {
+	for failed := false; identity != nil; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pki.RefreshInterval):
+		}
+		_, err := identity.Refresh()
+		if err != nil && !failed {
+			log.Warn("could not reload the TLS certificate; still using the previous one", zap.Error(err))
+		}
+		failed = err != nil
+	}
+}
+
+func newTLSCommand() *cobra.Command {
+	cmd := &cobra.Command{Use: "tls", Short: "Create a cluster secret or a pooler's certificate, or print the CA certificate"}
+	cmd.AddCommand(newTLSSecretCommand(), newTLSIssueCommand(), &cobra.Command{
+		Use:   "ca [CONFIG.yml]",
+		Short: "Print the CA certificates with which clients verify PostgreSQL and poolers",
+		Long: `Prints the CA certificates of the members and of the poolers, in PEM format. They are not secret, and
+are the same on all members. The default configuration is ` + setup.DefaultOutput + `.`,
+		Example: `  pgha-agent tls ca > ca.crt
+  psql "host=db1 user=app sslmode=verify-full sslrootcert=ca.crt"`,
+		Args: cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			path := append(args, setup.DefaultOutput)[0]
+			c, err := config.LoadClient(path, os.Environ())
+			if err != nil {
+				return err
+			}
+			identity, err := c.Identity()
+			if err != nil {
+				return err
+			} else if identity == nil {
+				return fmt.Errorf("pgha.tls is not set in %s\nhint: set pgha.tls.secret_file on all members", path)
+			}
+			_, err = cmd.OutOrStdout().Write(identity.BundlePEM())
+			return err
+		},
+	})
+	return cmd
+}
+
+func newTLSSecretCommand() *cobra.Command {
+	var fromPassword bool
+	var cluster string
+	cmd := &cobra.Command{
+		Use:   "secret",
+		Short: "Print a new cluster secret",
+		Long: `Prints a random secret for pgha.tls.secret_file. All members of a cluster need the same secret.
+
+With --from-password, the secret is derived from the password on standard input and the name of the
+cluster, so every member gets the same result. It is only as strong as the password.`,
+		Example: `  (umask 027; pgha-agent tls secret > /etc/pgha/cluster.secret)
+  pgha-agent tls secret --from-password --cluster main < password.txt`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			secret := pki.NewSecret()
+			if fromPassword {
+				text, err := io.ReadAll(io.LimitReader(cmd.InOrStdin(), 1<<16))
+				if err != nil {
+					return fmt.Errorf("could not read the password: %w", err)
+				}
+				password := strings.TrimRight(string(text), "\r\n")
+				if password == "" {
+					return errors.New("--from-password: standard input is empty\nhint: pipe the password into this command")
+				}
+				if pki.Guessable(password) {
+					cmd.PrintErrf("warning: the password is too weak for a cluster secret, which needs %d random characters\n",
+						pki.MinSecretLength)
+				}
+				secret = pki.SecretFromPassword(password, cluster)
+			}
+			_, err := fmt.Fprintln(cmd.OutOrStdout(), secret)
+			return err
+		},
+	}
+	cmd.Flags().BoolVar(&fromPassword, "from-password", false, "derive the secret from a password on standard input")
+	cmd.Flags().StringVar(&cluster, "cluster", "", "with --from-password: name (scope) of the cluster")
+	cmd.MarkFlagsRequiredTogether("from-password", "cluster")
+	return cmd
+}

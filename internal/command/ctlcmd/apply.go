@@ -1,0 +1,144 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/declaration"
+)
+
+// errDrift is the result of a dry run that found differences. It results in exitDrift.
+var errDrift = errors.New("the cluster differs from the declaration")
+
+type applyOptions struct {
+	file          string
+	dryRun, force bool
+}
+
+// applyResult is the structured output of apply.
+type applyResult struct {
+	Cluster string `json:"cluster"`
+	Differs bool   `json:"differs"`
+	Applied bool   `json:"applied"`
+	declaration.Plan
+	SettingsDiff string `json:"settings_diff,omitempty"`
+}
+
+func newApplyCmd(a *app) *cobra.Command {
+	var opt applyOptions
+	cmd := &cobra.Command{
+		Use:   "apply -f FILE [CLUSTER]",
+		Short: "Apply a file of roles, databases and settings",
+		Long: `Compare the cluster with a declaration, show the differences, and apply them. Roles and databases
+that the file does not list are never changed. Only "state: absent" drops one, after a prompt.
+
+  roles:     [{name: shop, password: generate}, {name: report, in: [pg_read_all_data]}]
+  databases: [{name: shop, owner: shop, extensions: [pg_trgm], init_sql: shop.sql}]
+  settings:  {synchronous_mode: quorum, postgresql: {parameters: {work_mem: 16MB}}}
+
+With --dry-run, the exit status is 0 if nothing differs and 3 otherwise.`,
+		Example: `  pghactl apply -f cluster.yml
+  pghactl apply -f cluster.yml --dry-run`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if opt.file == "" {
+				return admin.WithHint(usagef("apply needs a file"), "for example: pghactl apply -f cluster.yml")
+			}
+			return a.runApply(cmd.Context(), firstArg(args), opt)
+		},
+	}
+	cmd.Flags().StringVarP(&opt.file, "file", "f", "", "declaration file, or - for standard input")
+	cmd.Flags().BoolVar(&opt.dryRun, "dry-run", false, "only show the differences")
+	addForceFlag(cmd, &opt.force)
+	return cmd
+}
+
+func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error {
+	text, err := a.readSource(opt.file)
+	if err != nil {
+		return err
+	}
+	d, err := config.ParseDeclaration(opt.file, text, config.ReadRelativeTo(opt.file))
+	if err != nil {
+		return admin.RefusedDeclaration(err.Error())
+	}
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	plan, err := s.PlanApply(ctx, c, d)
+	if err != nil {
+		return err
+	}
+	result := applyResult{Cluster: c.Scope}
+	if result.SettingsDiff, err = configDiff(plan.Before, plan.After); err != nil {
+		return err
+	}
+	result.Differs = len(plan.Changes) > 0 || result.SettingsDiff != ""
+	a.printApplyPlan(plan.Changes, result.SettingsDiff)
+	if !opt.dryRun {
+		if err := newPrompter(a.env, opt.force || !plan.Drops()).confirm("Drop these objects from cluster " + c.Scope + "?"); err != nil {
+			return err
+		}
+		if err := s.Apply(ctx, c, plan); err != nil {
+			return err
+		}
+		result.Applied = result.Differs
+	}
+	result.Plan = plan.Plan
+	if err := a.printApplyResult(result); err != nil || !result.Applied {
+		return err
+	}
+	if !reflect.DeepEqual(plan.Before["postgresql"], plan.After["postgresql"]) {
+		pending, err := s.PendingRestarts(ctx)
+		if err != nil {
+			a.env.infof("warning: could not determine whether a restart is needed: %s", err)
+		}
+		a.printPendingRestarts(c.Scope, pending)
+	}
+	return nil
+}
+
+func (a *app) printApplyPlan(changes []declaration.Change, settingsDiff string) {
+	if a.out.structured() {
+		return
+	}
+	w := a.env.colored(a.env.stdout)
+	colors := map[declaration.Action]color{declaration.Create: green, declaration.Alter: yellow, declaration.Drop: red}
+	for _, change := range changes {
+		fmt.Fprintln(w, paint(w, colors[change.Action], change.String()))
+	}
+	fmt.Fprint(w, settingsDiff)
+}
+
+// printApplyResult returns errDrift if there are differences that were not applied.
+func (a *app) printApplyResult(r applyResult) error {
+	for _, warning := range r.Warnings {
+		a.env.infof("warning: %s", warning)
+	}
+	for _, role := range r.Unavailable {
+		a.env.infof("warning: the leader does not have the password of role %s, which remains valid", role)
+		a.env.infof("hint: to set a new one, run: pghactl rotate-password %s", role)
+	}
+	switch {
+	case !r.Differs:
+		return a.result(r, "Nothing to do")
+	case !r.Applied:
+		return errors.Join(a.result(r, "Dry run: nothing was changed"), errDrift)
+	}
+	summary := []string{"Applied"}
+	for _, role := range slices.Sorted(maps.Keys(r.Credentials)) {
+		summary = append(summary, fmt.Sprintf("Credentials of %s: %s", role, r.Credentials[role]))
+	}
+	return a.result(r, "%s", strings.Join(summary, "\n"))
+}

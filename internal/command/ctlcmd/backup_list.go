@@ -1,0 +1,162 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+)
+
+func newBackupListCmd(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "list [CLUSTER]",
+		Short: "List the backups, the recovery window and the schedule",
+		Long: `List the backups, the periods that can be restored, the gaps between them, and the schedule.
+
+An agent reads the repository itself, so the output does not depend on PostgreSQL's statistics. The
+exit status is 1 if a repository cannot be listed.`,
+		Example: `  pghactl backup list
+  pghactl backup list -o json`,
+		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, args []string) error { return a.listBackups(cmd.Context(), firstArg(args)) },
+	}
+}
+
+func (a *app) listBackups(ctx context.Context, name string) error {
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	stop := showElapsed(a.env, "listing the repository")
+	o, err := s.Backups(ctx, c)
+	stop()
+	if err != nil {
+		return err
+	}
+	if o.Tool == "" && len(o.Jobs)+len(o.Extra)+len(o.ExtraErrors) == 0 {
+		return admin.WithHint(fmt.Errorf("cluster %s has no backups configured", c.Scope),
+			"to start with a shared directory, run: pghactl edit-config %s --set pgha.backup=/var/lib/pgbackrest", c.Scope)
+	}
+	var errs []error
+	if a.out.structured() {
+		errs = append(errs, encode(a.env.stdout, a.out.format, o))
+	} else {
+		printBackups(a.env.stdout, o, a.env.now())
+	}
+	for _, r := range o.Repos {
+		if r.Error != "" {
+			errs = append(errs, fmt.Errorf("could not list %s: %s", r.Name, r.Error))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(o.ExtraErrors)) {
+		errs = append(errs, fmt.Errorf("could not list the %s: %s", name, o.ExtraErrors[name]))
+	}
+	return errors.Join(errs...)
+}
+
+func printBackups(w io.Writer, o backup.Overview, now time.Time) {
+	for _, r := range o.Repos {
+		if r.Error == "" {
+			fmt.Fprintf(w, "Repository %s (%s)\n", r.Name, o.Tool)
+			printRepository(w, r)
+			fmt.Fprintln(w)
+		}
+	}
+	printDumps(w, o)
+	printJobs(w, o.Jobs, now)
+}
+
+func printRepository(w io.Writer, r backup.RepoOverview) {
+	if len(r.Backups) == 0 {
+		fmt.Fprintln(w, "No backups yet, so nothing can be restored")
+		return
+	}
+	t := table{cols: []column{
+		{title: "Backup"},
+		{title: "Type"},
+		{title: "Finished (UTC)"},
+		{title: "TL", right: true},
+		{title: "Size", right: true},
+		{title: "Stored", right: true},
+	}}
+	outside := false
+	for _, b := range r.Backups {
+		if !slices.ContainsFunc(r.Window.Intervals, func(v repo.Interval) bool { return slices.Contains(v.Backups, b.Name) }) {
+			b.Name, outside = b.Name+"*", true
+		}
+		t.rows = append(t.rows, []string{
+			b.Name, string(b.Type), operationTime(b.Stop), strconv.Itoa(int(b.Timeline)),
+			humanize.IBytes(uint64(b.Size)), humanize.IBytes(uint64(b.StoredSize)),
+		})
+	}
+	t.render(w)
+	if outside {
+		fmt.Fprintf(w, "* not in the history of timeline %d, or its WAL is missing\n", r.Window.Timeline)
+	}
+	fmt.Fprintf(w, "\nRecovery window (UTC, timeline %d)\n", r.Window.Timeline)
+	if len(r.Window.Intervals) == 0 {
+		fmt.Fprintln(w, "  none")
+	}
+	for i, v := range r.Window.Intervals {
+		fmt.Fprintf(w, "  %s to %s  restorable\n", operationTime(v.From), operationTime(v.To))
+		if i < len(r.Window.Gaps) {
+			gap, end := r.Window.Gaps[i], "the next backup"
+			if !gap.Open {
+				end = operationTime(gap.To)
+			}
+			fmt.Fprintf(w, "  %s to %-19s  GAP: %s missing from %s\n", operationTime(gap.From), end,
+				english.Plural(gap.Missing, "segment", ""), gap.FirstMissing)
+		}
+	}
+}
+
+func printJobs(w io.Writer, jobs []backup.JobOverview, now time.Time) {
+	if len(jobs) == 0 {
+		return
+	}
+	t := table{cols: []column{
+		{title: "Job"},
+		{title: "Schedule", wrap: true},
+		{title: "Last success (UTC)"},
+		{title: "Took", right: true},
+		{title: "Next (UTC)", wrap: true},
+	}}
+	for _, j := range jobs {
+		took, next := "", operationTime(j.Next)
+		if !j.LastSuccess.IsZero() {
+			took = roundDuration(time.Duration(j.Seconds * float64(time.Second))).String()
+		}
+		switch {
+		case j.Running != nil && j.Running.Progress.Total > 0:
+			next = fmt.Sprintf("running on %s, %d%%", j.Running.Member, 100*j.Running.Progress.Done/j.Running.Progress.Total)
+		case j.Running != nil:
+			next = "running on " + j.Running.Member
+		case !j.Next.IsZero() && j.Next.Before(now):
+			next = "due"
+		}
+		t.rows = append(t.rows, []string{j.Name, j.Schedule, operationTime(j.LastSuccess), took, next})
+	}
+	t.render(w)
+	for _, j := range jobs {
+		if j.Failures > 0 {
+			fmt.Fprintln(w)
+			text := fmt.Sprintf("%s failed at %s: %s", j.Name, operationTime(j.LastFailure), j.Error)
+			for _, line := range wrapText(text, tableWidth) {
+				fmt.Fprintln(w, line)
+			}
+		}
+	}
+}

@@ -1,0 +1,129 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature/doctor"
+)
+
+func newDoctorCmd(a *app) *cobra.Command {
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use:   "doctor [CLUSTER]",
+		Short: "Find weaknesses before they cause an incident",
+		Long: `Have each member check its own host, and compare the results. The checks cover etcd, clocks, disk
+space, fencing, authentication, certificates, replication slots, PostgreSQL's settings, extensions
+and backups. The report includes the problems that pghactl list shows, and ends with what would
+happen if each member failed now.
+
+The command changes nothing. It needs the credentials of the REST API, or an agent's file (-c).
+The exit status is 1 if a finding is critical.`,
+		Example: `  pghactl doctor
+  pghactl doctor --timeout 30s
+  pghactl doctor -o json | jq -r '.findings[].code'`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if timeout < time.Second || timeout > doctor.MaxTimeout {
+				return admin.WithHint(usagef("invalid --timeout %s", timeout), "use a duration from 1s to %s", doctor.MaxTimeout)
+			}
+			return a.runDoctor(cmd.Context(), firstArg(args), timeout)
+		},
+	}
+	cmd.Flags().DurationVar(&timeout, "timeout", doctor.DefaultTimeout, "how long to wait for the members' checks")
+	return cmd
+}
+
+func (a *app) runDoctor(ctx context.Context, name string, timeout time.Duration) error {
+	s, c, err := a.openCluster(ctx, name)
+	if errors.Is(err, dcs.ErrUnavailable) {
+		s, c, err = a.discoverFromFile(ctx, name, err)
+	}
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	report := s.Doctor(ctx, c, timeout)
+	if !a.out.structured() {
+		report.Findings = mergeProblems(report.Findings) // so that the counts match the entries shown
+		printReport(a.env.colored(a.env.stdout), report)
+	} else if err := encode(a.env.stdout, a.out.format, report); err != nil {
+		return err
+	}
+	if n := report.Count(problem.Critical); n > 0 {
+		return fmt.Errorf("cluster %s has %s", report.Cluster, english.Plural(n, "critical finding", ""))
+	}
+	return nil
+}
+
+// discoverFromFile finds the members through the agent of the configuration file. Without one, it returns storeErr.
+func (a *app) discoverFromFile(ctx context.Context, name string, storeErr error) (*session, *cluster.State, error) {
+	s, err := a.connect(ctx, name)
+	if err != nil {
+		return nil, nil, err
+	}
+	agents := a.fallbackAgents(s.settings, nil)
+	if len(agents) == 0 {
+		s.close()
+		return nil, nil, storeErr
+	}
+	return s, s.Discover(ctx, agents), nil
+}
+
+func printReport(w io.Writer, r doctor.Report) {
+	counts := "no findings"
+	if len(r.Findings) > 0 {
+		counts = fmt.Sprintf("%d critical, %s, %d info",
+			r.Count(problem.Critical), english.Plural(r.Count(problem.Warning), "warning", ""), r.Count(problem.Info))
+	}
+	paragraph(w, "", fmt.Sprintf("Checked %s of cluster %s: %s", english.Plural(len(r.Checked), "member", ""), r.Cluster, counts))
+	if len(r.Findings) > 0 {
+		fmt.Fprintln(w)
+		printProblems(w, r.Findings)
+	}
+	if len(r.Failures) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "\nIf a member's host failed now")
+	t := table{cols: []column{
+		{title: "Member", wrap: true},
+		{title: "Leader", wrap: true},
+		{title: "Writes"},
+		{title: "Data loss"},
+		{title: "Reason", wrap: true},
+	}}
+	for _, f := range r.Failures {
+		leader, writes, loss := strings.Join(f.Leaders, " or "), "continue", "none"
+		switch f.Outcome {
+		case doctor.Failover:
+			writes = fmt.Sprintf("resume in about %.3gs", f.AfterSeconds)
+			if !f.Lossless {
+				loss = humanize.IBytes(f.LostBytes) + " of WAL"
+			}
+		case doctor.CommitsPause:
+			writes = "pause for seconds"
+		case doctor.Outage:
+			writes, loss = "stop", "-"
+			if leader == "" {
+				leader = "none"
+			}
+		case doctor.Unknown:
+			leader, writes, loss = "unknown", "unknown", "unknown"
+		case doctor.Unaffected:
+		}
+		t.rows = append(t.rows, []string{f.Member, leader, writes, loss, f.Reason})
+	}
+	t.render(w)
+}

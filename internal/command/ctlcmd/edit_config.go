@@ -1,0 +1,355 @@
+package ctlcmd
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+
+	"github.com/rogpeppe/go-internal/diff"
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/config"
+)
+
+type editOptions struct {
+	quiet   bool
+	set     []string
+	pg      []string
+	apply   string
+	replace string
+	force   bool
+	// allowInvalid accepts settings that agents would ignore or adjust.
+	allowInvalid bool
+}
+
+func (o editOptions) interactive() bool {
+	return len(o.set) == 0 && len(o.pg) == 0 && o.apply == "" && o.replace == ""
+}
+
+func newEditConfigCmd(a *app) *cobra.Command {
+	var opt editOptions
+	cmd := &cobra.Command{
+		Use:   "edit-config [CLUSTER]",
+		Short: "Change the dynamic configuration",
+		Long: `Change the dynamic configuration, which is kept in the consensus store and applies to all members.
+
+Without -s, -p, --apply or --replace, the command opens $EDITOR (or editor, or vi). Otherwise it
+processes --replace, --apply, -s and -p, in that order. Values are YAML, and null deletes a setting.
+Dots in a name select nested sections, except within postgresql.parameters.
+
+The command shows a diff and prompts for confirmation. It writes nothing if the change adds an
+unknown key or an invalid value, or if another client has changed the configuration in the meantime.
+A member's PostgreSQL validates changed parameters. To write a setting that the agents would ignore
+or adjust, such as a key for another program, use --allow-invalid.
+
+After a change in the section "postgresql", the command waits up to 5 seconds for the members to
+apply it, and reports those that need a restart.`,
+		Example: `  pghactl edit-config
+  pghactl edit-config -s ttl=15 -s synchronous_mode=true --force
+  pghactl edit-config -p max_connections=200
+  pghactl edit-config --apply patch.yml
+  pghactl edit-config --replace - --force < config.yml`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.runEditConfig(cmd.Context(), firstArg(args), opt)
+		},
+	}
+	f := cmd.Flags()
+	f.BoolVarP(&opt.quiet, "quiet", "q", false, "do not show the diff")
+	f.StringArrayVarP(&opt.set, "set", "s", nil, "set NAME=VALUE; may be repeated")
+	f.StringArrayVarP(&opt.pg, "pg", "p", nil, "set a PostgreSQL parameter, NAME=VALUE; may be repeated")
+	f.StringVar(&opt.apply, "apply", "", "merge a YAML file into the configuration (- for standard input)")
+	f.StringVar(&opt.replace, "replace", "", "replace the configuration with a YAML file (- for standard input)")
+	f.BoolVar(&opt.allowInvalid, "allow-invalid", false, "write unknown keys and invalid values, with a warning")
+	addForceFlag(cmd, &opt.force)
+	return cmd
+}
+
+// editResult is the documented output of edit-config.
+type editResult struct {
+	Cluster string         `json:"cluster"`
+	Changed bool           `json:"changed"`
+	Diff    string         `json:"diff,omitempty"`
+	Config  map[string]any `json:"config"`
+	admin.PendingRestarts
+}
+
+func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
+	if (opt.apply == "-" || opt.replace == "-") && !opt.force {
+		return admin.WithHint(usagef("cannot prompt for confirmation while reading the configuration from standard input"), "add --force")
+	}
+	if opt.apply == "-" && opt.replace == "-" {
+		return usagef("--apply and --replace cannot both read standard input")
+	}
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	before, err := admin.ParseConfig(c.Config.Raw)
+	if err != nil && opt.replace == "" {
+		return admin.WithHint(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
+	}
+	check := func(doc map[string]any) (admin.Findings, error) {
+		return s.CheckConfig(ctx, c, doc, a.rejectSeverity(opt))
+	}
+	var after map[string]any
+	if opt.interactive() {
+		after, err = a.editInEditor(ctx, check, before, opt.force)
+	} else {
+		after, err = a.editFromFlags(before, opt)
+	}
+	if err != nil {
+		return err
+	}
+	result := editResult{Cluster: c.Scope, Config: after}
+	if result.Diff, err = configDiff(before, after); err != nil {
+		return err
+	}
+	if result.Changed = result.Diff != ""; !result.Changed {
+		return a.result(result, "Not changed")
+	}
+	if err := a.confirmConfig(c, check, after, result.Diff, opt); errors.Is(err, errAborted) && a.env.patronictl {
+		return nil // patronictl exits with 0 when the user declines
+	} else if err != nil {
+		return err
+	}
+	if err := s.ReplaceConfig(ctx, c, after); err != nil {
+		return err
+	}
+	if !a.env.patronictl && !reflect.DeepEqual(before["postgresql"], after["postgresql"]) {
+		if result.PendingRestarts, err = s.PendingRestarts(ctx); err != nil {
+			a.env.infof("warning: could not determine whether a restart is needed: %s", err)
+		}
+	}
+	if err := a.result(result, "Configuration changed"); err != nil {
+		return err
+	}
+	a.printPendingRestarts(c.Scope, result.PendingRestarts)
+	return nil
+}
+
+func (a *app) printPendingRestarts(scope string, pending admin.PendingRestarts) {
+	for _, name := range slices.Sorted(maps.Keys(pending.Members)) {
+		a.env.infof("%s needs a restart%s", name, prefixed(" for ", cluster.PendingReasons(pending.Members[name], 0, ", ")))
+	}
+	if len(pending.Members) > 0 {
+		a.env.infof("hint: to apply the change, run: pghactl restart %s --rolling --pending", scope)
+	}
+	if len(pending.Unconfirmed) > 0 {
+		a.env.infof("warning: could not determine whether a restart is needed on %s; check with pghactl list",
+			strings.Join(pending.Unconfirmed, ", "))
+	}
+}
+
+// configCheck validates a new configuration. See admin.Client.CheckConfig.
+type configCheck func(doc map[string]any) (warnings admin.Findings, err error)
+
+// confirmConfig shows and validates a change, and prompts for confirmation.
+func (a *app) confirmConfig(c *cluster.State, check configCheck, doc map[string]any, diff string, opt editOptions) error {
+	if !opt.quiet && !a.out.structured() {
+		fmt.Fprint(a.env.stdout, diff)
+	}
+	warnings, err := check(doc)
+	for _, w := range warnings {
+		a.env.infof("warning: %s", w)
+	}
+	if err != nil {
+		return err
+	}
+	prompt := newPrompter(a.env, opt.force)
+	return prompt.confirm(prompt.choose("Apply these changes to cluster "+c.Scope+"?", "Apply these changes?"))
+}
+
+// rejectSeverity returns the lowest severity that blocks a change. patronictl mode is as lenient as the REST API.
+func (a *app) rejectSeverity(opt editOptions) admin.Severity {
+	if a.env.patronictl || opt.allowInvalid {
+		return admin.SeverityError
+	}
+	return admin.SeverityStrict
+}
+
+// configDiff returns a unified diff of two configurations in YAML, or "" if they are equal.
+func configDiff(before, after map[string]any) (string, error) {
+	old, err := configYAML(before)
+	if err != nil {
+		return "", err
+	}
+	changed, err := configYAML(after)
+	if err != nil {
+		return "", err
+	}
+	text := diff.Diff("before", old, "after", changed)
+	if _, rest, ok := bytes.Cut(text, []byte("\n")); ok {
+		text = rest // the first line only repeats the names
+	}
+	return string(text), nil
+}
+
+// editFromFlags returns a copy of before with the command-line changes applied in the order of row L-31.
+func (a *app) editFromFlags(before map[string]any, opt editOptions) (map[string]any, error) {
+	doc := deepCopy(before)
+	if opt.replace != "" {
+		text, err := a.readSource(opt.replace)
+		if err != nil {
+			return nil, err
+		}
+		if doc, err = parseConfigObject(text); err != nil {
+			return nil, fmt.Errorf("%s: %w", opt.replace, err)
+		}
+	}
+	if opt.apply != "" {
+		text, err := a.readSource(opt.apply)
+		if err != nil {
+			return nil, err
+		}
+		patch, err := parseConfigObject(text)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", opt.apply, err)
+		}
+		config.MergePatch(doc, patch)
+	}
+	for _, assignment := range opt.set {
+		if err := applySet(doc, assignment, ""); err != nil {
+			return nil, err
+		}
+	}
+	for _, assignment := range opt.pg {
+		if err := applySet(doc, assignment, parametersPath); err != nil {
+			return nil, err
+		}
+	}
+	return doc, nil
+}
+
+func (a *app) readSource(path string) ([]byte, error) {
+	if path == "-" {
+		text, err := io.ReadAll(a.env.stdin)
+		if err != nil {
+			return nil, fmt.Errorf("could not read standard input: %w", err)
+		}
+		return text, nil
+	}
+	text, err := os.ReadFile(path)
+	if err != nil {
+		return nil, fmt.Errorf("could not read the input file: %w", err)
+	}
+	return text, nil
+}
+
+const parametersPath = "postgresql.parameters."
+
+// applySet applies one NAME=VALUE assignment, with prefix prepended to the name.
+func applySet(doc map[string]any, assignment, prefix string) error {
+	name, text, ok := strings.Cut(assignment, "=")
+	name = strings.TrimSpace(name)
+	if !ok || name == "" {
+		return admin.WithHint(usagef("invalid assignment %q", assignment),
+			"use NAME=VALUE, or NAME=null to delete a setting")
+	}
+	value, err := parseConfigYAML([]byte(text))
+	if err != nil {
+		return admin.WithHint(usagef("invalid value for %s: %w", name, err),
+			`quote values that contain special characters, such as -s 'NAME="VALUE"'`)
+	}
+	path := settingPath(prefix + name)
+	if slices.Contains(path, "") {
+		return admin.WithHint(usagef("invalid setting name %q", name),
+			"use a name such as ttl or postgresql.parameters.work_mem")
+	}
+	setPath(doc, path, value)
+	return nil
+}
+
+// setPath sets the value at path. A nil value deletes the setting, and any sections that become empty.
+func setPath(doc map[string]any, path []string, value any) {
+	step := path[0]
+	next, exists := doc[step].(map[string]any)
+	switch {
+	case len(path) > 1 && (exists || value != nil):
+		if !exists {
+			next = map[string]any{}
+		}
+		doc[step] = next
+		if setPath(next, path[1:], value); len(next) == 0 {
+			delete(doc, step)
+		}
+	case len(path) > 1: // nothing to delete
+	case value == nil:
+		delete(doc, step)
+	default:
+		doc[step] = value
+	}
+}
+
+// settingPath splits a name at its dots, except within the name of a PostgreSQL parameter.
+func settingPath(name string) []string {
+	if rest, ok := strings.CutPrefix(name, parametersPath); ok {
+		return []string{"postgresql", "parameters", rest}
+	}
+	return strings.Split(name, ".")
+}
+
+func deepCopy(doc map[string]any) map[string]any {
+	out := make(map[string]any, len(doc))
+	for key, value := range doc {
+		if m, ok := value.(map[string]any); ok {
+			value = deepCopy(m)
+		}
+		out[key] = value
+	}
+	return out
+}
+
+// editInEditor opens the configuration in an editor, repeatedly, until it is valid or the user cancels.
+func (a *app) editInEditor(
+	ctx context.Context, check configCheck, before map[string]any, force bool,
+) (map[string]any, error) {
+	if !a.env.stdinTTY {
+		return nil, admin.WithHint(usagef("cannot open an editor: standard input is not a terminal"),
+			"use -s NAME=VALUE, --apply FILE or --replace FILE")
+	}
+	text, err := configYAML(before)
+	if err != nil {
+		return nil, err
+	}
+	dir, err := os.MkdirTemp("", "pghactl-")
+	if err != nil {
+		return nil, fmt.Errorf("could not create a temporary directory: %w", err)
+	}
+	defer func() { _ = os.RemoveAll(dir) }() // a leftover temporary directory is harmless
+	path := filepath.Join(dir, "config.yaml")
+	if err := os.WriteFile(path, text, 0o600); err != nil {
+		return nil, fmt.Errorf("could not write a temporary file: %w", err)
+	}
+	for {
+		if err := a.env.edit(ctx, path); err != nil {
+			return nil, err
+		}
+		edited, err := os.ReadFile(path)
+		if err != nil {
+			return nil, fmt.Errorf("could not read the edited file: %w", err)
+		}
+		after, err := parseConfigObject(edited)
+		if err == nil {
+			_, err = check(after)
+		}
+		if err == nil {
+			return after, nil
+		}
+		a.env.printError(a.env.stderr, err)
+		if newPrompter(a.env, force).confirm("Edit it again?") != nil {
+			return nil, errAborted
+		}
+	}
+}

@@ -1,0 +1,70 @@
+package ctlcmd
+
+import (
+	"context"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+)
+
+func newFlushCmd(a *app) *cobra.Command {
+	var role string
+	var force bool
+	cmd := &cobra.Command{
+		Use:   "flush [CLUSTER] [MEMBER…] {restart|switchover}",
+		Short: "Cancel a scheduled restart or switchover",
+		Long:  `Cancel the scheduled switchover of a cluster, or the scheduled restarts of its members.`,
+		Example: `  pghactl flush switchover
+  pghactl flush node2 restart --force`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) > 0 && (args[len(args)-1] == "restart" || args[len(args)-1] == "switchover") {
+				return nil
+			}
+			return admin.WithHint(usagef("missing the kind of event to cancel"),
+				"end the command with restart or switchover")
+		},
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, c, names, err := a.connectMembers(cmd.Context(), args[:len(args)-1])
+			if err != nil {
+				return err
+			}
+			defer s.close()
+			if args[len(args)-1] == "switchover" {
+				return a.flushSwitchover(cmd.Context(), s, c, force)
+			}
+			members, err := admin.SelectMembers(c, names, role)
+			if err != nil {
+				return err
+			}
+			summary := "cancel the scheduled restarts of " + cluster.JoinNames(members)
+			if err := a.confirmAction(c, force, summary, patronictlMembersPrompt("flush", members)); err != nil {
+				return err
+			}
+			return a.finishResults("flush", s.FlushRestarts(cmd.Context(), members))
+		},
+		ValidArgsFunction: func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+			members := a.memberCompletions(cmd.Context(), firstArg(args))
+			return append([]string{"restart", "switchover"}, members...), cobra.ShellCompDirectiveNoFileComp
+		},
+	}
+	addRoleFlag(cmd, &role)
+	addForceFlag(cmd, &force)
+	return cmd
+}
+
+func (a *app) flushSwitchover(ctx context.Context, s *session, c *cluster.State, force bool) error {
+	if admin.SwitchoverScheduled(c) && !a.env.patronictl { // patronictl does not prompt here
+		summary := "cancel the switchover scheduled for " + c.Failover.ScheduledAt.UTC().Format(time.RFC3339)
+		if err := a.confirmAction(c, force, summary, ""); err != nil {
+			return err
+		}
+	}
+	result, err := s.FlushSwitchover(ctx, c)
+	if err != nil {
+		return err
+	}
+	return a.finishResults("flush", []admin.MemberResult{result})
+}

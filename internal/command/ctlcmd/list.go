@@ -1,0 +1,343 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/dcs"
+)
+
+type listOptions struct {
+	extended  bool
+	timestamp bool
+	tree      bool
+	format    string // value of -f
+	watch     watchOptions
+	agents    []string // value of --agent
+}
+
+func newListCmd(a *app) *cobra.Command {
+	var opt listOptions
+	cmd := &cobra.Command{
+		Use:        "list [CLUSTER…]",
+		Aliases:    []string{"ls"},
+		SuggestFor: []string{"status", "members"},
+		Short:      "Show the status of a cluster's members",
+		Long: `Show the role, state, timeline and replication lag of each member of one or more clusters. Lag is
+measured in bytes from the leader's last published WAL position.
+
+The first lines state whether the cluster accepts writes. A member whose agent does not respond is
+shown as "not responding", and one that has left the consensus store as "missing". etcd's members,
+if any, and all problems, with their cause and a suggested action, are listed below the table.
+
+If the store is unavailable, the status comes from the agents and the exit status is 1. This needs
+an agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a terminal.`,
+		Example: `  pghactl list
+  pghactl list mycluster -o json
+  pghactl list --watch 1
+  pghactl list mycluster --agent 10.0.0.1:8008`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.runList(cmd.Context(), args, opt)
+		},
+	}
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags and scheduled restarts")
+	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
+	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if the store is unavailable (HOST:PORT)")
+	addFormatFlag(cmd, &opt.format)
+	opt.watch.add(cmd)
+	return cmd
+}
+
+func newTopologyCmd(a *app) *cobra.Command {
+	opt := listOptions{tree: true}
+	cmd := &cobra.Command{
+		Use:   "topology [CLUSTER…]",
+		Short: "Show the replication topology as a tree",
+		Long: `Show the members of a cluster as a tree, with the leader at the root. A member with a replicatefrom
+tag appears below the member that it streams from. All other members appear below the leader.`,
+		Example: `  pghactl topology`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.runList(cmd.Context(), args, opt)
+		},
+	}
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags and scheduled restarts")
+	addFormatFlag(cmd, &opt.format)
+	opt.watch.add(cmd)
+	return cmd
+}
+
+func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) error {
+	format, err := checkFormat(opt.format)
+	if err != nil {
+		return err
+	}
+	if opt.format = format; format == "" && a.env.patronictl && !a.out.structured() {
+		opt.format = formatPretty
+	}
+	if len(clusters) == 0 {
+		clusters = []string{""}
+	}
+	return a.repeat(ctx, opt.watch, func(ctx context.Context, w io.Writer) error {
+		views, err := a.loadViews(ctx, clusters, opt)
+		if err != nil {
+			return err
+		}
+		if opt.timestamp && !a.out.structured() {
+			fmt.Fprintln(w, a.env.now().UTC().Format("2006-01-02 15:04:05"))
+		}
+		if err := a.printViews(a.env.colored(w), views, opt); err != nil {
+			return err
+		}
+		if slices.ContainsFunc(views, func(v *cluster.View) bool { return v.FromAgents }) {
+			return errors.New("could not read the cluster from the consensus store; the status above comes from the agents")
+		}
+		return nil
+	})
+}
+
+// loadViews loads the status of clusters. Except for patronictl's formats, it also queries the agents.
+func (a *app) loadViews(ctx context.Context, clusters []string, opt listOptions) ([]*cluster.View, error) {
+	var views []*cluster.View
+	for _, name := range clusters {
+		v, err := a.loadView(ctx, name, opt)
+		if err != nil {
+			return nil, err
+		}
+		views = append(views, v)
+	}
+	return views, nil
+}
+
+func (a *app) loadView(ctx context.Context, name string, opt listOptions) (*cluster.View, error) {
+	s, err := a.connect(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	defer s.close()
+	var v *cluster.View
+	if opt.format == "" {
+		v, err = s.Observe(ctx, a.fallbackAgents(s.settings, opt.agents)...)
+	} else if c, loadErr := s.Load(ctx); loadErr == nil {
+		v = s.Status(c)
+	} else {
+		err = loadErr
+	}
+	switch {
+	case errors.Is(err, admin.ErrNoCluster) && a.env.patronictl: // patronictl shows an empty cluster
+		return s.Status(cluster.Decode(dcs.Snapshot{}, s.settings.scope)), nil
+	case err != nil:
+		return nil, a.withLoadHint(ctx, err, s.settings)
+	case opt.extended && opt.format == "":
+		s.AddVersions(ctx, v)
+	}
+	return v, nil
+}
+
+// fallbackAgents returns the agents to query if the store is unavailable. The agent of the configuration file counts
+// only for its own cluster.
+func (a *app) fallbackAgents(s settings, given []string) []string {
+	if len(given) > 0 || s.localAPI == "" || s.scope != s.configuredScope {
+		return given
+	}
+	return []string{s.localAPI}
+}
+
+func (a *app) printViews(w io.Writer, views []*cluster.View, opt listOptions) error {
+	switch {
+	case opt.format != "":
+		return printCompat(w, views, opt)
+	case a.out.structured():
+		return encode(w, a.out.format, struct {
+			Clusters []*cluster.View `json:"clusters"`
+		}{views})
+	}
+	for i, v := range views {
+		if i > 0 {
+			fmt.Fprintln(w)
+		}
+		printCluster(w, v, opt)
+	}
+	return nil
+}
+
+// printCluster prints a cluster as a table, followed by its problems.
+func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
+	paragraph(w, "Cluster: ", fmt.Sprintf("%s (%s)", v.Cluster, v.Identity()))
+	printHeadline(w, v.Headline)
+	t := table{cols: []column{
+		{title: "Member", wrap: true},
+		{title: "Host", wrap: true},
+		{title: "Role", wrap: true},
+		{title: "State", wrap: true},
+		{title: "TL", right: true},
+		{title: "Receive lag", right: true},
+		{title: "Replay lag", right: true},
+	}}
+	var colors []color
+	for _, row := range orderMembers(v, opt.tree) {
+		m := row.MemberView
+		cells := []string{
+			row.indent + m.Name, hostCell(v, m), titleRole(m.Role), m.State,
+			numberCell(uint64(m.Timeline)), lagCell(v, m, m.ReceiveLag), lagCell(v, m, m.ReplayLag),
+		}
+		if m.NotResponding { // its last published lag says nothing about the present
+			cells[5], cells[6] = "", ""
+		}
+		t.rows, colors = append(t.rows, cells), append(colors, stateColor(v, m))
+	}
+	for _, m := range v.Missing {
+		host := hostCell(v, cluster.MemberView{Host: m.Host, Port: m.Port})
+		t.rows, colors = append(t.rows, []string{m.Name, host, "", m.State(), "", "", ""}), append(colors, red)
+	}
+	t.color = func(row, col int) color {
+		if t.cols[col].title != "State" {
+			return noColor
+		}
+		return colors[row]
+	}
+	t.render(w)
+	if summary := v.EtcdSummary(); summary != "" {
+		paragraph(w, "etcd: ", summary)
+	}
+	if opt.extended {
+		printDetails(w, v)
+	}
+	if v.QuorumConfig != nil {
+		paragraph(w, "Synchronous: ", v.QuorumConfig.Describe())
+	}
+	if v.Switchover != nil {
+		paragraph(w, "", "Switchover scheduled at "+v.Switchover.At.Format(time.RFC3339)+
+			prefixed(" from ", v.Switchover.From)+prefixed(" to ", v.Switchover.To))
+	}
+	for _, m := range v.Members {
+		if m.ScheduledRestart != nil && !opt.extended {
+			paragraph(w, "", "Restart of "+m.Name+" scheduled at "+scheduledCell(m))
+		}
+	}
+	printProblems(w, v.Problems)
+}
+
+func printHeadline(w io.Writer, h cluster.Headline) {
+	if h.Text == "" {
+		return
+	}
+	for i, line := range wrapText(h.Text, tableWidth-len("Status:  ")) {
+		prefix := "Status:  "
+		if i > 0 {
+			prefix = strings.Repeat(" ", len(prefix))
+		}
+		fmt.Fprintln(w, prefix+paint(w, cmp.Or(severityColor(h.Severity), green), line))
+	}
+}
+
+// printProblems prints problems. A problem that several members share is printed once, with all their names.
+func printProblems(w io.Writer, problems []cluster.Problem) {
+	for _, p := range mergeProblems(problems) {
+		text := fmt.Sprintf("%s%s [%s]", suffixed(p.Member, ": "), p.Summary, p.Code)
+		paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ", text)
+		if p.Decision != nil {
+			paragraph(w, "    why: ", fmt.Sprintf("%s (%s)", p.Decision.Reason, p.Decision.Rule))
+			if p.Decision.Change != "" {
+				paragraph(w, "    would change: ", p.Decision.Change)
+			}
+		}
+		if p.Remedy != "" {
+			paragraph(w, "    do: ", p.Remedy)
+		}
+	}
+}
+
+// mergeProblems combines the problems that differ only in their member.
+func mergeProblems(problems []cluster.Problem) []cluster.Problem {
+	var merged []cluster.Problem
+	for i, p := range problems {
+		same := func(other cluster.Problem) bool {
+			return p.Member != "" && other.Member != "" && other.Decision == p.Decision && other.Same(p.Problem)
+		}
+		if slices.ContainsFunc(problems[:i], same) {
+			continue
+		}
+		for _, other := range problems[i+1:] {
+			if same(other) {
+				p.Member += ", " + other.Member
+			}
+		}
+		merged = append(merged, p)
+	}
+	return merged
+}
+
+func prefixed(prefix, text string) string {
+	if text == "" {
+		return ""
+	}
+	return prefix + text
+}
+
+func suffixed(text, suffix string) string {
+	if text == "" {
+		return ""
+	}
+	return text + suffix
+}
+
+func numberCell(n uint64) string {
+	if n == 0 {
+		return ""
+	}
+	return fmt.Sprint(n)
+}
+
+func lagCell(v *cluster.View, m cluster.MemberView, lag *uint64) string {
+	switch {
+	case m.Name == v.Leader:
+		return ""
+	case lag == nil:
+		return "unknown"
+	default:
+		return humanize.IBytes(*lag)
+	}
+}
+
+// printDetails prints the versions, tags and scheduled restart of each member.
+func printDetails(w io.Writer, v *cluster.View) {
+	for _, m := range v.Members {
+		agent := "Patroni " + m.Version
+		if m.PghaVersion != "" {
+			agent = "pgha " + m.PghaVersion
+		}
+		parts := []string{agent}
+		if m.PostgreSQLVersion != "" {
+			parts = append(parts, "PostgreSQL "+m.PostgreSQLVersion)
+		}
+		if len(m.Tags) > 0 {
+			parts = append(parts, "tags "+tagsFlow(m.Tags))
+		}
+		if m.ScheduledRestart != nil {
+			parts = append(parts, "restart scheduled at "+scheduledCell(m))
+		}
+		paragraph(w, "  "+m.Name+": ", strings.Join(parts, "; "))
+	}
+	for _, m := range v.Etcd {
+		paragraph(w, "  etcd"+prefixed(" ", m.Name)+": ", suffixed(m.Endpoint, "; ")+cmp.Or(m.Error, "version "+m.Version))
+	}
+}
+
+func scheduledCell(m cluster.MemberView) string {
+	text := m.ScheduledRestart.Schedule
+	if m.ScheduledRestart.PostgresVersion != "" {
+		text += " if version < " + m.ScheduledRestart.PostgresVersion
+	}
+	return text
+}

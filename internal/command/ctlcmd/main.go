@@ -1,0 +1,38 @@
+// Package ctlcmd implements pghactl. It parses the command line, prompts and prints. The operations are in package admin
+// and in the features.
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/signal"
+	"syscall"
+
+	"github.com/pgha/pgha/internal/base/safetext"
+)
+
+// Main runs the command in os.Args, and returns the exit status.
+func Main() int {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	defer stop()
+	e := osEnv()
+	e.patronictl = invokedAsPatronictl(os.Args[0])
+	return run(ctx, e, os.Args[1:])
+}
+
+// run executes one command line, prints its error if there is one, and returns the exit status.
+func run(ctx context.Context, e *env, args []string) int {
+	// Names and messages come from the store, the members and the databases, and must not control the terminal.
+	e.stdout, e.stderr = safetext.NewWriter(e.stdout, e.stdoutTTY), safetext.NewWriter(e.stderr, e.stderrTTY)
+	root := newRootCmd(e)
+	root.SetArgs(renameShorthands(root, args))
+	root.SetIn(e.stdin)
+	root.SetOut(e.stdout)
+	root.SetErr(e.stderr)
+	err := root.ExecuteContext(ctx)
+	if err != nil && !errors.Is(err, errDrift) {
+		e.printError(e.stderr, err)
+	}
+	return exitCode(err)
+}

@@ -1,0 +1,68 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+)
+
+func newNotifyCmd(a *app) *cobra.Command {
+	var test bool
+	cmd := &cobra.Command{
+		Use:   "notify --test [CLUSTER] [MEMBER…]",
+		Short: "Send a test notification",
+		Long: `Have each member send a test message to the targets in its pgha.notify, whatever their minimum
+severity. All members are tested by default, because any of them can become the one that sends
+the cluster's notifications.`,
+		Example: `  pghactl notify --test
+  pghactl notify --test node2`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !test {
+				return admin.WithHint(usagef("notify needs --test"), "to send a test message, run: pghactl notify --test")
+			}
+			return a.testNotifications(cmd.Context(), args)
+		},
+		ValidArgsFunction: a.memberArgs,
+	}
+	cmd.Flags().BoolVar(&test, "test", false, "send a test message")
+	return cmd
+}
+
+func (a *app) testNotifications(ctx context.Context, args []string) error {
+	s, c, names, err := a.connectMembers(ctx, args)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	members, err := admin.SelectMembers(c, names, "")
+	if err != nil {
+		return err
+	}
+	if len(members) == 0 {
+		return admin.WithHint(fmt.Errorf("cluster %s has no running member", c.Scope), "start an agent")
+	}
+	results, failed := s.TestNotifications(ctx, members), 0
+	t := table{cols: []column{{title: "Member", wrap: true}, {title: "Target"}, {title: "Result", wrap: true}}}
+	for _, r := range results {
+		outcome := "sent"
+		if r.Error != "" {
+			outcome = "failed: " + r.Error
+			failed++
+		}
+		t.rows = append(t.rows, []string{r.Member, cmp.Or(r.Target, "-"), outcome})
+	}
+	if !a.out.structured() {
+		t.render(a.env.stdout)
+	} else if err := encode(a.env.stdout, a.out.format, map[string]any{"cluster": c.Scope, "results": results}); err != nil {
+		return err
+	}
+	if failed > 0 {
+		return admin.WithHint(fmt.Errorf("could not send %d of %d test messages", failed, len(results)),
+			"correct pgha.notify on those members, and run: pghactl reload %s", c.Scope)
+	}
+	return nil
+}

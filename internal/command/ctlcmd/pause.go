@@ -1,0 +1,58 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+)
+
+func newPauseCmd(a *app) *cobra.Command {
+	return a.withPauseAction(true, &cobra.Command{
+		Use:   "pause [CLUSTER]",
+		Short: "Disable automatic failover (maintenance mode)",
+		Long: `Enable maintenance mode. Until you run pghactl resume, the agents do not fail over, start, stop or
+restart PostgreSQL automatically, and you can stop an agent without stopping PostgreSQL.`,
+		Example: `  pghactl pause`,
+	})
+}
+
+func newResumeCmd(a *app) *cobra.Command {
+	return a.withPauseAction(false, &cobra.Command{
+		Use:     "resume [CLUSTER]",
+		Short:   "Enable automatic failover again",
+		Long:    `Disable maintenance mode, so that the agents manage PostgreSQL and fail over again.`,
+		Example: `  pghactl resume`,
+	})
+}
+
+// withPauseAction adds the flags and the action that pause and resume share.
+func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
+	req := admin.PauseRequest{Pause: pause}
+	cmd.Args = optionalCluster()
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.runPause(cmd.Context(), firstArg(args), req) }
+	// A script that stops an agent after pghactl pause relies on that agent having applied it.
+	cmd.Flags().BoolVar(&req.Wait, "wait", !a.env.patronictl, "wait until all members have applied the change")
+	cmd.Flags().DurationVar(&req.WaitTimeout, "wait-timeout", 0, "maximum time to wait")
+	return cmd
+}
+
+func (a *app) runPause(ctx context.Context, name string, req admin.PauseRequest) error {
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	result, err := s.SetPause(ctx, c, req)
+	if errors.Is(err, admin.ErrTimeout) && a.env.patronictl { // patronictl only warns, because the change is written
+		a.env.infof("%s", err)
+	} else if err != nil {
+		return err
+	}
+	if req.Pause {
+		return a.result(result, "Success: cluster management is paused")
+	}
+	return a.result(result, "Success: cluster management is resumed")
+}

@@ -1,0 +1,82 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strconv"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/feature/pooler"
+)
+
+func newPoolersCmd(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "poolers [CLUSTER]",
+		Short: "Show the connection poolers",
+		Long: `Show the PgBouncer instances in the leader's pgha.poolers, and check that a switchover could pause
+them. The command fails if one of them is unavailable.`,
+		Example: `  pghactl poolers
+  pghactl poolers -o json`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error { return a.runPoolers(cmd.Context(), firstArg(args)) },
+	}
+}
+
+func addWithoutPoolersFlag(cmd *cobra.Command, value *bool) {
+	cmd.Flags().BoolVar(value, "without-poolers", false, "do not pause the connection poolers")
+}
+
+func (a *app) runPoolers(ctx context.Context, name string) error {
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	list, err := s.Poolers(ctx, c)
+	if err != nil {
+		return err
+	}
+	t := table{cols: []column{
+		{title: "Pooler", wrap: true},
+		{title: "State"},
+		{title: "Version"},
+		{title: "Run by"},
+		{title: "Pool mode"},
+		{title: "Clients"},
+		{title: "Waiting"},
+		{title: "Servers"},
+	}}
+	unavailable := 0
+	for _, p := range list {
+		cells := []string{p.Address, p.State, "-", "-", "-", "-", "-", "-"}
+		if p.State == pooler.StateUnavailable {
+			unavailable++
+		} else {
+			copy(cells[2:], []string{
+				cmp.Or(p.Version, "-"), map[bool]string{true: "pgha", false: "other"}[p.Supervised], p.PoolMode,
+				strconv.Itoa(p.Clients), strconv.Itoa(p.Waiting), strconv.Itoa(p.Servers),
+			})
+		}
+		t.rows = append(t.rows, cells)
+	}
+	switch {
+	case a.out.structured():
+		if err := encode(a.env.stdout, a.out.format, map[string]any{"cluster": c.Scope, "poolers": list}); err != nil {
+			return err
+		}
+	case len(list) == 0:
+		a.env.infof("cluster %s has no poolers; to add some, list them in pgha.poolers on every member", c.Scope)
+	default:
+		t.render(a.env.stdout)
+		for _, p := range pooler.Problems(list) {
+			paragraph(a.env.stdout, "warning: ", p.Summary)
+			paragraph(a.env.stdout, "  hint: ", p.Remedy)
+		}
+	}
+	if unavailable > 0 {
+		return fmt.Errorf("%d of %d poolers cannot be paused", unavailable, len(list))
+	}
+	return nil
+}

@@ -1,0 +1,125 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/feature/rolling"
+)
+
+// rollingOptions holds the flags of restart that belong to --rolling.
+type rollingOptions struct {
+	enabled, upgraded, dryRun bool
+	interval                  time.Duration
+}
+
+func (o *rollingOptions) addFlags(cmd *cobra.Command) {
+	f := cmd.Flags()
+	f.BoolVar(&o.enabled, "rolling", false, "restart the standbys, then switch over")
+	f.BoolVar(&o.upgraded, "upgraded", false, "with --rolling: only members with a newer PostgreSQL installed")
+	f.BoolVar(&o.dryRun, "dry-run", false, "with --rolling: only show the plan")
+	f.DurationVar(&o.interval, "interval", 3*time.Second, "with --rolling: time between two steps")
+}
+
+// checkFlags rejects the flags that would have no effect.
+func (o *rollingOptions) checkFlags(cmd *cobra.Command) error {
+	for _, name := range []string{"upgraded", "dry-run", "interval"} {
+		if !o.enabled && cmd.Flags().Changed(name) {
+			return admin.WithHint(usagef("--%s needs --rolling", name), "add --rolling")
+		}
+	}
+	for _, name := range []string{"role", "any", "scheduled", "pg-version", "timeout", "keep-going"} {
+		if o.enabled && cmd.Flags().Changed(name) {
+			return admin.WithHint(usagef("--%s cannot be combined with --rolling", name),
+				"select members by name, with --pending or with --upgraded")
+		}
+	}
+	return nil
+}
+
+// rollingResult is the documented output of restart --rolling.
+type rollingResult struct {
+	Cluster   string         `json:"cluster"`
+	Steps     []rolling.Step `json:"steps"`
+	Completed int            `json:"completed"`
+	Warnings  []string       `json:"warnings,omitempty"`
+}
+
+func (a *app) runRollingRestart(ctx context.Context, args []string, opt restartOptions) error {
+	s, c, names, err := a.connectMembers(ctx, args)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	sel := rolling.Selection{Members: names, Pending: opt.OnlyPending, Upgraded: opt.rolling.upgraded}
+	runner := rolling.Runner{
+		Admin: s.Client, Timeout: opt.WaitTimeout, Interval: opt.rolling.interval, WithoutPoolers: opt.WithoutPoolers,
+		Requester: cmp.Or(a.env.getenv("SUDO_USER"), a.env.getenv("USER"), a.env.getenv("LOGNAME")),
+	}
+	plan, err := runner.Plan(ctx, c, sel)
+	if err != nil {
+		return fmt.Errorf("%w; nothing was changed", err)
+	}
+	result := rollingResult{Cluster: c.Scope, Steps: append([]rolling.Step{}, plan.Steps...), Warnings: plan.Warnings}
+	if len(plan.Steps) == 0 {
+		return a.result(result, "no member needs a restart")
+	}
+	a.printRollingPlan(c.Scope, plan)
+	if opt.rolling.dryRun {
+		return a.result(result, "nothing was changed")
+	}
+	if err := newPrompter(a.env, opt.force).confirm("Continue?"); err != nil {
+		return err
+	}
+	start := a.env.now()
+	runner.Started = func(i int) { a.env.infof("[%d/%d] %s", i+1, len(plan.Steps), plan.Steps[i]) }
+	if result.Completed, err = runner.Run(ctx, plan); err == nil {
+		return a.result(result, "rolling restart of cluster %s completed in %s", c.Scope, roundDuration(a.env.now().Sub(start)))
+	}
+	if a.out.structured() {
+		if err := encode(a.env.stdout, a.out.format, result); err != nil {
+			return err
+		}
+	}
+	// The cause is not wrapped, because its hint would replace the command that resumes.
+	text := fmt.Sprintf("rolling restart stopped at step %d of %d: %v", result.Completed+1, len(plan.Steps), err)
+	return admin.WithHint(errors.New(text), "%s\nto resume, run: %s",
+		cmp.Or(admin.Hint(err), "for details, run: pghactl list "+c.Scope),
+		resumeCommand(c.Scope, sel, plan.Remaining(result.Completed)))
+}
+
+func (a *app) printRollingPlan(scope string, plan rolling.Plan) {
+	a.env.infof("Rolling restart of cluster %s:", scope)
+	for i, step := range plan.Steps {
+		paragraph(a.env.stderr, fmt.Sprintf("  %d. ", i+1), step.String()+prefixed(": ", step.Changes))
+		if step.Reason != "" {
+			paragraph(a.env.stderr, "     because ", step.Reason)
+		}
+	}
+	for _, warning := range plan.Warnings {
+		paragraph(a.env.stderr, "WARNING: ", warning)
+	}
+}
+
+// resumeCommand returns the command that continues a rolling restart. Conditions skip the completed members; without
+// one, the remaining members have to be named.
+func resumeCommand(scope string, sel rolling.Selection, remaining []string) string {
+	if sel.Pending || sel.Upgraded {
+		remaining = sel.Members
+	}
+	words := append(append([]string{"pghactl restart", scope}, remaining...), "--rolling")
+	if sel.Pending {
+		words = append(words, "--pending")
+	}
+	if sel.Upgraded {
+		words = append(words, "--upgraded")
+	}
+	return strings.Join(words, " ")
+}

@@ -1,0 +1,244 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
+)
+
+type restoreOptions struct {
+	target                        config.RecoveryTarget
+	member                        string
+	accept, dryRun, force, noWait bool
+}
+
+func newRestoreCmd(a *app) *cobra.Command {
+	var opt restoreOptions
+	cmd := &cobra.Command{
+		Use:   "restore [CLUSTER]",
+		Short: "Restore a member to an earlier point in time",
+		Long: `Restore one standby from a backup to an earlier point, while the cluster keeps accepting writes
+(point-in-time recovery). The standby pauses at the target, where you can query it.
+
+Then either copy what you need from it and run "pghactl restore abandon", which loses nothing, or
+run "pghactl restore accept", which makes it the primary and discards all later commits.
+
+The only member of a cluster is restored in place, and accepts no writes until then.`,
+		Example: `  pghactl restore --to-time "2026-01-05 14:30:00+01" --dry-run
+  pghactl restore --to-time "2026-01-05 14:30:00+01"
+  pghactl restore --to-xid 7412 --exclusive
+  pghactl restore --to-name before_migration --accept
+  pghactl restore --to-latest --timeline 3`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := opt.target.Validate(func(key string) string { return "--" + strings.ReplaceAll(key, "_", "-") }); err != nil {
+				return admin.WithHint(usagef("%w", err), "for usage, run: pghactl restore --help")
+			}
+			return a.withRestore(cmd.Context(), args, func(ctx context.Context, r *restoreRun) error {
+				if err := restore.CheckIdle(r.state); err != nil {
+					return err
+				}
+				return r.start(ctx, opt)
+			})
+		},
+	}
+	f, t := cmd.Flags(), &opt.target
+	f.StringVar(&t.ToTime, "to-time", "", "restore to this `time`, which must have a UTC offset")
+	f.StringVar(&t.ToXID, "to-xid", "", "restore to the commit of this transaction `ID`")
+	f.StringVar(&t.ToLSN, "to-lsn", "", "restore to this WAL `position`")
+	f.StringVar(&t.ToName, "to-name", "", "restore to the restore point with this `name`")
+	f.BoolVar(&t.ToLatest, "to-latest", false, "restore to the end of the WAL archive")
+	f.BoolVar(&t.Exclusive, "exclusive", false, "stop just before the time, transaction or position")
+	f.StringVar(&t.Backup, "backup", "", "start from the backup with this `name`")
+	f.Uint32Var(&t.Timeline, "timeline", 0, "follow this timeline, such as one that a restore discarded")
+	f.StringVarP(&opt.member, "member", "m", "", "standby to restore (default: chosen automatically)")
+	f.BoolVar(&opt.accept, "accept", false, "accept the restore as soon as it reaches the target")
+	f.BoolVar(&opt.dryRun, "dry-run", false, "only show the plan")
+	f.BoolVar(&opt.noWait, "no-wait", false, "return as soon as the restore is requested")
+	addForceFlag(cmd, &opt.force)
+	a.completeMembers(cmd, "member")
+	cmd.AddCommand(newRestoreStatusCmd(a), newRestoreAcceptCmd(a), newRestoreAbandonCmd(a))
+	return cmd
+}
+
+func (a *app) restoreSubcommand(cmd *cobra.Command, run func(context.Context, *restoreRun) error) *cobra.Command {
+	cmd.Args, cmd.ValidArgsFunction = optionalCluster(), cobra.NoFileCompletions
+	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.withRestore(cmd.Context(), args, run) }
+	return cmd
+}
+
+func newRestoreStatusCmd(a *app) *cobra.Command {
+	wait := false
+	cmd := a.restoreSubcommand(&cobra.Command{
+		Use: "status [CLUSTER]", Short: "Show the current or last restore",
+		Long:    "Show the target, the progress and the outcome of the current or last restore.",
+		Example: "  pghactl restore status\n  pghactl restore status --wait",
+	}, func(ctx context.Context, r *restoreRun) error {
+		if wait && r.state.Restore.Active() {
+			return r.follow(ctx, r.state.Restore.ID, false)
+		}
+		return r.printStatus(ctx)
+	})
+	cmd.Flags().BoolVar(&wait, "wait", false, "show progress until the member has reached the target")
+	return cmd
+}
+
+func newRestoreAcceptCmd(a *app) *cobra.Command {
+	force := false
+	cmd := a.restoreSubcommand(&cobra.Command{
+		Use: "accept [CLUSTER]", Short: "Make the restored member the primary",
+		Long: `Make the restored member the primary, on a new timeline. This discards every commit after the
+recovery target. The leader shuts down as in a switchover, and the other members are rewound or
+cloned again. The discarded WAL stays in the archive, so another restore can return to it.`,
+		Example: "  pghactl restore accept",
+	}, func(ctx context.Context, r *restoreRun) error { return r.accept(ctx, force) })
+	addForceFlag(cmd, &force)
+	return cmd
+}
+
+func newRestoreAbandonCmd(a *app) *cobra.Command {
+	force := false
+	cmd := a.restoreSubcommand(&cobra.Command{
+		Use: "abandon [CLUSTER]", Short: "End a restore without discarding any commit",
+		Long: `End a restore without discarding any commit. The restored member becomes a standby again.
+
+If the only member was restored in place, it is restored again to the end of the WAL archive and
+becomes the primary.`,
+		Example: "  pghactl restore abandon",
+	}, func(ctx context.Context, r *restoreRun) error { return r.abandon(ctx, force) })
+	addForceFlag(cmd, &force)
+	return cmd
+}
+
+// restoreRun is one invocation of a restore command.
+type restoreRun struct {
+	*app
+	client restore.Client
+	state  *cluster.State
+	line   *progressLine
+}
+
+func (a *app) withRestore(ctx context.Context, args []string, run func(context.Context, *restoreRun) error) error {
+	s, c, err := a.openCluster(ctx, firstArg(args))
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	r, last := &restoreRun{app: a, state: c, line: newProgressLine(a.env)}, ""
+	r.client = restore.Client{Admin: s.Client, Store: s.store, Agents: s.agents, Progress: func(step string, done, total int64) {
+		if step != last { // each step has its own rate
+			r.line.end()
+			r.line, last = newProgressLine(a.env), step
+		}
+		r.line.update(step, done, total, 0)
+	}}
+	defer func() { r.line.end() }()
+	return run(ctx, r)
+}
+
+func (r *restoreRun) start(ctx context.Context, opt restoreOptions) error {
+	choice, err := restore.Choose(r.state, opt.member)
+	if err != nil {
+		return err
+	}
+	if m, _ := r.state.Find(choice.Member); opt.accept && m.Member.Tags.NoFailover {
+		return admin.WithHint(fmt.Errorf("member %s is tagged nofailover, so it cannot be accepted", m.Name),
+			"omit --accept, or choose another member with --member")
+	}
+	stop := showElapsed(r.env, "reading the repository")
+	plan, err := r.client.Plan(ctx, r.state, choice, restore.PlanRequest{Target: opt.target})
+	stop()
+	if err != nil {
+		return err
+	}
+	text := planText(r.state, choice, plan, opt.accept)
+	if opt.dryRun {
+		return r.result(struct {
+			Cluster string `json:"cluster"`
+			restore.Choice
+			Plan restore.Plan `json:"plan"`
+		}{r.state.Scope, choice, plan}, "%s", text)
+	}
+	fmt.Fprintln(r.env.stderr, text)
+	if err := newPrompter(r.env, opt.force).confirm("Continue?"); err != nil {
+		return err
+	}
+	id, err := r.client.Start(ctx, r.state, choice, plan, opt.accept)
+	if err != nil {
+		return err
+	}
+	if !opt.noWait {
+		return r.follow(ctx, id, opt.accept)
+	}
+	if r.state, err = r.client.Admin.Load(ctx); err != nil {
+		return err
+	}
+	return r.printStatus(ctx)
+}
+
+// follow shows progress until the member has reached the target or, if accepted is true, has become the primary.
+func (r *restoreRun) follow(ctx context.Context, id int64, accepted bool) (err error) {
+	wait := r.client.WaitReady
+	if accepted {
+		wait = r.client.WaitPrimary
+	}
+	r.state, err = wait(ctx, id)
+	if r.line.end(); err != nil {
+		return err
+	}
+	return r.printStatus(ctx)
+}
+
+func (r *restoreRun) accept(ctx context.Context, force bool) error {
+	if err := restore.CheckAccept(r.state); err != nil {
+		return err
+	}
+	current := r.state.Restore
+	plan, err := restore.PlanOf(current)
+	if err != nil {
+		return err
+	}
+	r.env.infof("cluster %s: make member %s the primary, and discard every commit after the target\ntarget: %s",
+		r.state.Scope, current.Member, plan.Target)
+	if r.state.Config.StrictSync() {
+		r.env.infof("warning: synchronous_mode_strict is on, so commits will block until a standby has been rewound")
+	}
+	if err := newPrompter(r.env, force).confirm("Continue?"); err != nil {
+		return err
+	}
+	if err := r.client.Accept(ctx, r.state); err != nil {
+		return err
+	}
+	return r.follow(ctx, current.ID, true)
+}
+
+func (r *restoreRun) abandon(ctx context.Context, force bool) error {
+	current := r.state.Restore
+	if restore.OverwrittenInPlace(r.state) {
+		return r.start(ctx, restoreOptions{target: config.RecoveryTarget{ToLatest: true}, accept: true, force: force})
+	}
+	if !current.Active() {
+		return admin.WithHint(errors.New("no restore is in progress"), "to see the last one, run: pghactl restore status")
+	}
+	r.env.infof("cluster %s: abandon the restore of member %s; no commit is lost", r.state.Scope, current.Member)
+	if err := newPrompter(r.env, force).confirm("Continue?"); err != nil {
+		return err
+	}
+	err := r.client.Abandon(ctx, r.state)
+	if err == nil {
+		r.state, err = r.client.Admin.Load(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return r.result(r.client.Status(ctx, r.state), "Success: the restore is abandoned, and member %s returns to service",
+		current.Member)
+}

@@ -1,0 +1,77 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"github.com/pgha/pgha/internal/admin"
+)
+
+// eventPrinter displays the events of admin operations.
+type eventPrinter struct {
+	app        *app
+	line       *progressLine // nil unless progress is being displayed
+	stopTicker func()        // nil unless the elapsed time is being displayed
+}
+
+func (p *eventPrinter) print(event admin.Event) {
+	switch event.Kind {
+	case admin.EventNotice:
+		p.app.env.infof("%s", event.Message)
+	case admin.EventStepStarted:
+		p.stopTicker = showElapsed(p.app.env, event.Message)
+	case admin.EventProgress:
+		if p.line == nil {
+			p.line = newProgressLine(p.app.env)
+		}
+		p.line.update(event.Message, event.Done, event.Total, event.Rate)
+	case admin.EventStepFinished:
+		if p.stopTicker != nil {
+			p.stopTicker()
+		}
+		if p.line != nil {
+			p.line.end()
+		}
+		p.line, p.stopTicker = nil, nil
+	case admin.EventResult:
+		p.app.printResult(event.Result)
+	}
+}
+
+// printResult prints one member's result as a line of text. With -o json or -o yaml, finishResults prints it instead.
+func (a *app) printResult(r admin.MemberResult) {
+	if a.out.structured() {
+		return
+	}
+	line := "Success: " + r.Message
+	if !r.OK {
+		line = "Failed: " + r.Message
+	}
+	if a.env.patronictl {
+		line = cmp.Or(patronictlResult(r), line)
+	}
+	fmt.Fprintln(a.env.stdout, line)
+}
+
+// finishResults prints the results as JSON or YAML if requested, and returns an error if any member failed.
+func (a *app) finishResults(action string, results []admin.MemberResult) error {
+	if a.out.structured() {
+		doc := map[string]any{"results": append([]admin.MemberResult{}, results...)}
+		if err := encode(a.env.stdout, a.out.format, doc); err != nil {
+			return err
+		}
+	}
+	var failed []string
+	hint := ""
+	for _, r := range results {
+		if !r.OK {
+			failed, hint = append(failed, r.Member), cmp.Or(hint, admin.Hint(r.Err))
+		}
+	}
+	if len(failed) == 0 || a.env.patronictl {
+		return nil
+	}
+	return admin.WithHint(fmt.Errorf("%s failed on %s", action, strings.Join(failed, ", ")),
+		"%s", cmp.Or(hint, "for details, run: pghactl why "+strings.Join(failed, " ")))
+}

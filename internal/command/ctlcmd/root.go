@@ -1,0 +1,175 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+)
+
+// app holds the process environment and the global flags, which all commands share.
+type app struct {
+	env    *env
+	global globalFlags
+	out    outputFlag
+}
+
+func newRootCmd(e *env) *cobra.Command {
+	a := &app{env: e}
+	root := &cobra.Command{
+		Use:     "pghactl",
+		Version: e.version,
+		Short:   "Inspect and administer a pgha cluster",
+		Long: `pghactl inspects and administers a PostgreSQL cluster that is managed by pgha or Patroni.
+
+Connection settings come from flags, then environment variables (DCS_URL, PGHA_* and PATRONI_*),
+then a configuration file, which can be an agent's file. Without -c, pghactl uses the first of:
+
+  $PGHACTL_CONFIG_FILE or $PATRONICTL_CONFIG_FILE
+  ~/.config/pgha/pghactl.yaml
+  ~/.config/patroni/patronictl.yaml
+  /etc/pgha/*.yml, if there is exactly one
+
+For a store other than etcd, use -d zookeeper://HOST:PORT or -d kubernetes://[CONTEXT]/NAMESPACE.
+The CLUSTER argument is optional if the configuration sets scope.
+
+Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usage error.`,
+		Example: `  pghactl list
+  pghactl why
+  pghactl switchover --candidate node2
+  pghactl -d 10.0.0.1:2379 list mycluster`,
+		SilenceUsage:  true,
+		SilenceErrors: true,
+		Args:          cobra.ArbitraryArgs,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return cmd.Help()
+			}
+			return unknownCommand(cmd, args[0])
+		},
+		PersistentPreRunE: func(*cobra.Command, []string) error { return errors.Join(a.out.check(), a.rejectGroup()) },
+	}
+	flags := root.PersistentFlags()
+	flags.StringVarP(&a.global.configFile, "config-file", "c", "", "configuration file of pghactl or of an agent")
+	flags.StringVarP(&a.global.dcsURL, "dcs-url", "d", "", "consensus store: [etcd3://]HOST[:PORT][,HOST…][/NAMESPACE]")
+	flags.StringVar(&a.global.dcsURL, "dcs", "", "same as --dcs-url")
+	flags.StringVar(&a.global.scope, "scope", "", "cluster name; all arguments are then member names")
+	flags.StringVar(&a.global.namespace, "namespace", "", "key prefix in the consensus store (default /service)")
+	flags.BoolVarP(&a.global.insecure, "insecure", "k", false, "do not verify the agents' TLS certificates")
+	flags.StringVar(&a.global.group, "group", "", "Citus group (not supported)")
+	_ = flags.MarkHidden("dcs") // fails only if the flag does not exist
+	_ = flags.MarkHidden("group")
+	root.Flags().Bool("version", false, "print the version of pghactl")
+	a.out.add(root)
+	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
+		return admin.WithHint(usagef("%w", err), "for usage, run: %s --help", cmd.CommandPath())
+	})
+	commands := []*cobra.Command{
+		newListCmd(a), newTopologyCmd(a), newWhyCmd(a), newHistoryCmd(a), newOperationsCmd(a),
+		newSwitchoverCmd(a), newFailoverCmd(a), newFlushCmd(a),
+		newPauseCmd(a), newResumeCmd(a), newPromoteClusterCmd(a), newDemoteClusterCmd(a),
+		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a), newRestoreCmd(a), newUpgradeCmd(a),
+		newShowConfigCmd(a), newEditConfigCmd(a),
+		newApplyCmd(a), newRotatePasswordCmd(a),
+		newDoctorCmd(a), newDrillCmd(a), newPoolersCmd(a), newNotifyCmd(a),
+		newBackupCmd(a),
+		newMemberCmd(a), newStoreCmd(a),
+		newConvertCmd(a),
+		newDSNCmd(a), newQueryCmd(a), newRemoveCmd(a), newVersionCmd(a),
+	}
+	for _, cmd := range commands {
+		if cmd.ValidArgsFunction == nil {
+			cmd.ValidArgsFunction = cobra.NoFileCompletions
+		}
+	}
+	root.AddCommand(commands...)
+	return root
+}
+
+func unknownCommand(cmd *cobra.Command, name string) error {
+	err := usagef("unknown command %q", name)
+	cmd.SuggestionsMinimumDistance = 2
+	if suggestions := cmd.SuggestionsFor(name); len(suggestions) > 0 {
+		return admin.WithHint(err, "did you mean: pghactl %s", strings.Join(suggestions, ", or pghactl "))
+	}
+	return admin.WithHint(err, "for a list of commands, run: pghactl --help")
+}
+
+// argsBetween is like cobra.RangeArgs, but returns a usage error that names the command.
+func argsBetween(low, high int, expected string) cobra.PositionalArgs {
+	return func(cmd *cobra.Command, args []string) error {
+		if len(args) < low || len(args) > high {
+			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), expected, len(args)),
+				"for usage, run: %s --help", cmd.CommandPath())
+		}
+		return nil
+	}
+}
+
+func optionalCluster() cobra.PositionalArgs { return argsBetween(0, 1, "at most one cluster name") }
+
+func firstArg(args []string) string {
+	if len(args) == 0 {
+		return ""
+	}
+	return args[0]
+}
+
+// completeWith registers a fixed list of shell completions for a flag.
+func completeWith(cmd *cobra.Command, flag string, words ...string) {
+	// This fails only if the flag does not exist or already has a completion function.
+	_ = cmd.RegisterFlagCompletionFunc(flag, cobra.FixedCompletions(words, cobra.ShellCompDirectiveNoFileComp))
+}
+
+// completionTimeout limits the lookup of member names, so that an unreachable store does not hang the shell.
+const completionTimeout = 2 * time.Second
+
+// completeMembers registers member names as the shell completions for a flag.
+func (a *app) completeMembers(cmd *cobra.Command, flag string) {
+	_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+		return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
+	})
+}
+
+// memberArgs completes positional arguments with member names.
+func (a *app) memberArgs(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
+}
+
+func (a *app) memberCompletions(ctx context.Context, first string) []string {
+	if ctx == nil {
+		ctx = context.Background()
+	}
+	ctx, cancel := context.WithTimeout(ctx, completionTimeout)
+	defer cancel()
+	if c, err := a.load(ctx, ""); err == nil && (first == "" || first == c.Scope || hasMember(c, first)) {
+		return describeMembers(c)
+	}
+	if first == "" {
+		return nil
+	}
+	c, err := a.load(ctx, first)
+	if err != nil {
+		return nil
+	}
+	return describeMembers(c)
+}
+
+func hasMember(c *cluster.State, name string) bool {
+	_, ok := c.Find(name)
+	return ok
+}
+
+func describeMembers(c *cluster.State) []string {
+	var out []string
+	for _, m := range c.Members {
+		out = append(out, fmt.Sprintf("%s\t%s, %s", m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m)))
+	}
+	return out
+}

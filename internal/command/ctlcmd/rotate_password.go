@@ -1,0 +1,84 @@
+package ctlcmd
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/feature/passwords"
+)
+
+func newRotatePasswordCmd(a *app) *cobra.Command {
+	var restAPI, force bool
+	var file string
+	cmd := &cobra.Command{
+		Use:   "rotate-password [CLUSTER] (ROLE | --restapi)",
+		Short: "Replace the password of a role or of the REST API",
+		Long: `Generate a new password for a declared role, the superuser, the replication or rewind role, or the
+REST API. The members start to use it without a restart or a role change, and open sessions remain.
+The old password stops working immediately.
+
+The command prints where the password is stored: in files on the members, or in a Kubernetes Secret.
+Rotating one of the members' own passwords requires pgha.tls.`,
+		Example: `  pghactl rotate-password shop
+  pghactl rotate-password replicator --force
+  pghactl rotate-password --restapi --password-file new-password.txt`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if restAPI {
+				args = append(args, passwords.RESTAPI)
+			}
+			if len(args) == 0 || len(args) > 2 {
+				return admin.WithHint(usagef("rotate-password takes either one role or --restapi"),
+					"for usage, run: %s --help", cmd.CommandPath())
+			}
+			last := len(args) - 1
+			return a.rotatePassword(cmd.Context(), firstArg(args[:last]), args[last], file, force)
+		},
+	}
+	cmd.Flags().BoolVar(&restAPI, "restapi", false, "rotate the password in restapi.authentication")
+	cmd.Flags().StringVar(&file, "password-file", "", "read the new password from this file, or - for standard input")
+	addForceFlag(cmd, &force)
+	return cmd
+}
+
+func (a *app) rotatePassword(ctx context.Context, scope, name, file string, force bool) error {
+	req, what := passwords.RotateRequest{Name: name}, "role "+name
+	if name == passwords.RESTAPI {
+		what = "the REST API"
+	}
+	if file != "" {
+		text, err := a.readSource(file)
+		if err != nil {
+			return err
+		}
+		if req.Password = strings.TrimRight(string(text), "\r\n"); req.Password == "" {
+			return admin.WithHint(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
+		}
+	}
+	s, c, err := a.openCluster(ctx, scope)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	if err := newPrompter(a.env, force).confirm("Replace the password of " + what + " in cluster " + c.Scope + "?"); err != nil {
+		return err
+	}
+	result, err := s.RotatePassword(ctx, c, req)
+	if err != nil {
+		return err
+	}
+	if err := a.result(result, "Rotated the password of %s\nNew password: %s", what, result.Location); err != nil {
+		return err
+	}
+	if result.Setting != "" {
+		a.env.infof("hint: it overrides %s; update that setting when convenient", result.Setting)
+	}
+	if len(result.Unconfirmed) > 0 {
+		return admin.WithHint(fmt.Errorf("not all members have the new password: %s", strings.Join(result.Unconfirmed, "; ")),
+			"they fetch it automatically; pghactl list reports a member that cannot")
+	}
+	return nil
+}

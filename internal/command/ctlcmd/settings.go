@@ -1,0 +1,199 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"crypto/tls"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/restapi/client"
+)
+
+// settings identifies a cluster and how to connect to it. In order of precedence, the values come from flags, the
+// environment, the configuration file and defaults.
+type settings struct {
+	// configuredScope is the cluster of the configuration file. A flag or argument may select another.
+	configuredScope string
+	installation    string // pgha.installation, which applies to configuredScope
+
+	scope     string
+	namespace string
+	file      string // path of the configuration file; empty if none was read
+	localAPI  string // REST API URL, if the file belongs to an agent
+
+	// etcd applies if kubernetes and zookeeper are nil.
+	kubernetes   *config.KubernetesStore
+	zookeeper    *config.ZooKeeper
+	etcd         config.Etcd3
+	etcdIdentity *pki.Identity  // nil unless etcd uses pgha.tls
+	rest         client.Options // rows C-119 to C-124
+	// members verifies the members' PostgreSQL. It is nil unless they use pgha.tls for it.
+	members *tls.Config
+}
+
+// basePath returns the prefix of the cluster's keys.
+func (s settings) basePath() string { return admin.BasePath(s.namespace, s.scope) }
+
+// origin describes the source of the settings, for use in hints.
+func (s settings) origin() string {
+	if s.file == "" {
+		return "no configuration file was read"
+	}
+	return "settings from " + s.file
+}
+
+// globalFlags holds the flags that all commands accept.
+type globalFlags struct {
+	configFile string
+	dcsURL     string
+	scope      string
+	namespace  string
+	insecure   bool
+	group      string
+}
+
+// resolve combines flags, environment and configuration file. cluster is the CLUSTER argument, and may be empty.
+func (g *globalFlags) resolve(e *env, cluster string) (settings, error) {
+	path, err := g.findFile(e)
+	if err != nil {
+		return settings{}, err
+	}
+	s, err := loadSettings(e, path)
+	if err != nil {
+		return settings{}, err
+	}
+	dcsURL := g.dcsURL
+	if dcsURL == "" {
+		dcsURL = e.getenv("DCS_URL")
+	}
+	if dcsURL != "" {
+		if err := s.applyDCSURL(dcsURL); err != nil {
+			return settings{}, err
+		}
+	}
+	if g.namespace != "" {
+		s.namespace = "/" + strings.Trim(g.namespace, "/")
+		if s.kubernetes != nil && !strings.Contains(g.namespace, "/") { // like the top-level namespace in a file
+			s.kubernetes.Namespace = g.namespace
+		}
+	}
+	if g.scope != "" {
+		s.scope = g.scope
+	}
+	if cluster != "" {
+		s.scope = cluster
+	}
+	if g.insecure {
+		s.rest.Insecure = true
+	}
+	if len(s.etcd.Endpoints()) == 0 && s.etcd.SRV == "" {
+		s.etcd.URL = "http://127.0.0.1:2379"
+	}
+	return s, nil
+}
+
+// resolveCluster is like resolve, but fails if no cluster name is set.
+func (g *globalFlags) resolveCluster(e *env, cluster string) (settings, error) {
+	s, err := g.resolve(e, cluster)
+	if err != nil {
+		return s, err
+	}
+	if s.scope == "" {
+		return s, admin.WithHint(usagef("no cluster specified"),
+			"pass the cluster name as an argument, or use -c FILE with a file that sets scope (%s)", s.origin())
+	}
+	return s, nil
+}
+
+// findFile returns the path of the configuration file, or "". A file named by -c or the environment must exist.
+// Otherwise it returns the first default location that exists.
+func (g *globalFlags) findFile(e *env) (string, error) {
+	named, from := g.configFile, "-c"
+	for _, name := range []string{"PGHACTL_CONFIG_FILE", "PATRONICTL_CONFIG_FILE"} {
+		if named == "" {
+			named, from = e.getenv(name), name
+		}
+	}
+	if named != "" {
+		if _, err := os.Stat(named); err != nil {
+			return "", admin.WithHint(fmt.Errorf("could not read the configuration file: %w", err),
+				"the path comes from %s", from)
+		}
+		return named, nil
+	}
+	if e.configDir != "" {
+		for _, name := range []string{"pgha/pghactl.yaml", "patroni/patronictl.yaml"} {
+			path := filepath.Join(e.configDir, name)
+			if _, err := os.Stat(path); err == nil {
+				return path, nil
+			}
+		}
+	}
+	return onlyFile(e.etcDir), nil
+}
+
+// onlyFile returns the YAML file in dir if there is exactly one. With several agents on a host, the choice would be
+// ambiguous.
+func onlyFile(dir string) string {
+	var found []string
+	for _, pattern := range []string{"*.yml", "*.yaml"} {
+		matches, err := filepath.Glob(filepath.Join(dir, pattern))
+		if err != nil {
+			return ""
+		}
+		found = append(found, matches...)
+	}
+	if len(found) != 1 {
+		return ""
+	}
+	return found[0]
+}
+
+// applyDCSURL parses "[scheme://]host[:port][,host…][/namespace]" (row L-03) and replaces all configured endpoints.
+func (s *settings) applyDCSURL(text string) error {
+	scheme, rest, ok := strings.Cut(text, "://")
+	if !ok {
+		scheme, rest = "etcd3", text
+	}
+	transport := "http"
+	switch strings.ToLower(scheme) {
+	case "etcd", "etcd3", "http":
+	case "https", "etcds", "etcd3s":
+		transport = "https"
+	case "kubernetes":
+		name, namespace, _ := strings.Cut(rest, "/")
+		s.kubernetes, s.zookeeper = &config.KubernetesStore{Context: name, Namespace: strings.Trim(namespace, "/")}, nil
+		return nil
+	case "zookeeper":
+	default:
+		return admin.WithHint(usagef("unsupported consensus store %q in URL %q", scheme, text),
+			"use etcd3://HOST:PORT, https://HOST:PORT, zookeeper://HOST:PORT or kubernetes://[CONTEXT]/NAMESPACE")
+	}
+	hosts, namespace, _ := strings.Cut(rest, "/")
+	if transport == "http" && s.etcd.CACert != "" && strings.HasPrefix(scheme, "etcd") {
+		transport = "https"
+	}
+	list := strings.Split(hosts, ",")
+	if slices.Contains(list, "") {
+		return admin.WithHint(usagef("missing host in URL %q", text), "use etcd3://HOST:PORT")
+	}
+	var zookeeper *config.ZooKeeper
+	if strings.EqualFold(scheme, "zookeeper") {
+		zookeeper = cmp.Or(s.zookeeper, &config.ZooKeeper{}) // keeps the credentials
+		zookeeper.SetHosts(list)
+	}
+	s.kubernetes, s.zookeeper = nil, zookeeper
+	e := &s.etcd
+	e.Protocol, e.Port, e.Hosts = transport, 2379, list
+	e.Host, e.URL, e.Proxy, e.SRV = "", "", "", ""
+	if namespace = strings.Trim(namespace, "/"); namespace != "" {
+		s.namespace = "/" + namespace
+	}
+	return nil
+}

@@ -1,0 +1,154 @@
+package ctlcmd
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"math"
+	"strconv"
+
+	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
+
+	"github.com/pgha/pgha/internal/admin"
+)
+
+func newShowConfigCmd(a *app) *cobra.Command {
+	return &cobra.Command{
+		Use:   "show-config [CLUSTER]",
+		Short: "Show the dynamic configuration",
+		Long: `Show the dynamic configuration as it is stored. Settings that are not listed have their default
+values. The output is YAML with sorted keys, unless you use -o json.`,
+		Example: `  pghactl show-config
+  pghactl show-config -o json | jq .ttl`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.runShowConfig(cmd.Context(), firstArg(args))
+		},
+	}
+}
+
+func (a *app) runShowConfig(ctx context.Context, name string) error {
+	c, err := a.load(ctx, name)
+	if err != nil {
+		return err
+	}
+	if !c.Config.Exists {
+		a.env.infof("cluster %s has no dynamic configuration", c.Scope)
+		return nil
+	}
+	doc, err := admin.ParseConfig(c.Config.Raw)
+	if err != nil {
+		return err
+	}
+	if a.out.format == formatJSON {
+		return encode(a.env.stdout, formatJSON, doc)
+	}
+	return encode(a.env.stdout, formatYAML, doc)
+}
+
+// parseConfigYAML parses YAML into the types that JSON supports. Dates and mapping keys become strings.
+func parseConfigYAML(text []byte) (any, error) {
+	var node yaml.Node
+	if err := yaml.Unmarshal(text, &node); err != nil {
+		return nil, fmt.Errorf("could not parse YAML: %w", err)
+	}
+	if node.Kind == 0 {
+		return nil, nil
+	}
+	return yamlValue(&node, 0)
+}
+
+// parseConfigObject is like parseConfigYAML, but requires a mapping.
+func parseConfigObject(text []byte) (map[string]any, error) {
+	value, err := parseConfigYAML(text)
+	if err != nil {
+		return nil, err
+	}
+	if value == nil {
+		return map[string]any{}, nil
+	}
+	doc, ok := value.(map[string]any)
+	if !ok {
+		return nil, admin.WithHint(fmt.Errorf("the configuration is not a YAML mapping"), `use lines such as "ttl: 20"`)
+	}
+	return doc, nil
+}
+
+// maxDepth limits nesting, which stops the expansion of a recursive alias.
+const maxDepth = 50
+
+func yamlValue(n *yaml.Node, depth int) (any, error) {
+	if depth > maxDepth {
+		return nil, fmt.Errorf("could not parse YAML: line %d: nested too deeply", n.Line)
+	}
+	switch n.Kind {
+	case yaml.DocumentNode:
+		return yamlValue(n.Content[0], depth)
+	case yaml.AliasNode:
+		return yamlValue(n.Alias, depth+1)
+	case yaml.MappingNode:
+		out := map[string]any{}
+		for i := 0; i+1 < len(n.Content); i += 2 {
+			key := n.Content[i]
+			if key.Kind != yaml.ScalarNode || key.Tag == "!!merge" {
+				return nil, fmt.Errorf("could not parse YAML: line %d: a key must be a plain name", key.Line)
+			}
+			value, err := yamlValue(n.Content[i+1], depth+1)
+			if err != nil {
+				return nil, err
+			}
+			out[key.Value] = value
+		}
+		return out, nil
+	case yaml.SequenceNode:
+		out := []any{}
+		for _, item := range n.Content {
+			value, err := yamlValue(item, depth+1)
+			if err != nil {
+				return nil, err
+			}
+			out = append(out, value)
+		}
+		return out, nil
+	default:
+		return yamlScalar(n)
+	}
+}
+
+func yamlScalar(n *yaml.Node) (any, error) {
+	switch n.ShortTag() {
+	case "!!null":
+		return nil, nil
+	case "!!bool":
+		var b bool
+		err := n.Decode(&b)
+		return b, err
+	case "!!int":
+		var i int64
+		if err := n.Decode(&i); err != nil {
+			return n.Value, nil //nolint:nilerr // a number that overflows int64 is kept as a string
+		}
+		return json.Number(strconv.FormatInt(i, 10)), nil
+	case "!!float":
+		var f float64
+		if err := n.Decode(&f); err != nil || math.IsNaN(f) || math.IsInf(f, 0) {
+			return n.Value, nil //nolint:nilerr // JSON cannot represent this number
+		}
+		return json.Number(strconv.FormatFloat(f, 'g', -1, 64)), nil
+	default:
+		return n.Value, nil
+	}
+}
+
+// configYAML formats a configuration with sorted keys and one setting per line, which gives readable diffs.
+func configYAML(doc map[string]any) ([]byte, error) {
+	if len(doc) == 0 {
+		return nil, nil
+	}
+	text, err := encodeJSON(doc, "  ")
+	if err != nil {
+		return nil, err
+	}
+	return jsonToYAML(text)
+}

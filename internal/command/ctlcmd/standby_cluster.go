@@ -1,0 +1,166 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+)
+
+func newPromoteClusterCmd(a *app) *cobra.Command {
+	var force bool
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use:   "promote-cluster [CLUSTER]",
+		Short: "Promote a standby cluster so that it accepts writes",
+		Long: `Remove standby_cluster from the dynamic configuration. The leader is promoted, and the cluster
+stops replicating from the remote cluster.
+
+The remote cluster is not affected. Stop it first if you can, because its later writes will not
+reach this cluster.`,
+		Example: `  pghactl promote-cluster dr`,
+		Args:    optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			return a.runPromoteCluster(cmd.Context(), firstArg(args), force, timeout)
+		},
+	}
+	addForceFlag(cmd, &force)
+	cmd.Flags().DurationVar(&timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
+	return cmd
+}
+
+func (a *app) runPromoteCluster(ctx context.Context, name string, force bool, timeout time.Duration) error {
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	if err := admin.CheckPromote(c); err != nil {
+		return err
+	}
+	prompt := newPrompter(a.env, force)
+	text := prompt.choose("Promote the standby cluster "+c.Scope+"?",
+		"Are you sure you want to promote "+c.Scope+" cluster?")
+	if err := prompt.confirm(text); err != nil {
+		return err
+	}
+	result, err := s.PromoteCluster(ctx, c, timeout)
+	if err != nil {
+		return err
+	}
+	return a.result(result, "Success: %s is the primary of cluster %s", result.Primary, c.Scope)
+}
+
+type demoteOptions struct {
+	admin.DemoteRequest
+	promote string // configuration file of the cluster to promote
+	force   bool
+}
+
+func newDemoteClusterCmd(a *app) *cobra.Command {
+	var opt demoteOptions
+	cmd := &cobra.Command{
+		Use:   "demote-cluster [CLUSTER]",
+		Short: "Turn a cluster into a standby cluster of another one",
+		Long: `Add standby_cluster to the dynamic configuration. The primary shuts down cleanly and replicates from
+the remote cluster, and this cluster no longer accepts writes.
+
+The remote cluster must be a clone of this one. If it cannot be used as a replication source, or
+lacks any of this cluster's commits, the demotion is canceled. To discard those commits instead,
+use --give-up-commits.
+
+With --restore-command and no --host, the clusters exchange WAL only through their archives. The
+demotion is canceled unless all WAL is archived. Promote the remote cluster after it has replayed
+to the position that this command prints.
+
+With --promote, the command performs a switchover between two sites without data loss: it demotes
+this cluster and promotes its standby cluster once that has all WAL. If the command is interrupted,
+run it again to resume.`,
+		Example: `  pghactl demote-cluster main --host 10.9.0.1,10.9.0.2
+  pghactl demote-cluster main --promote /etc/pgha/dr.yml`,
+		Args: optionalCluster(),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if opt.promote != "" {
+				return a.runSiteSwitchover(cmd.Context(), firstArg(args), opt)
+			}
+			return a.runDemoteCluster(cmd.Context(), firstArg(args), opt)
+		},
+	}
+	f := cmd.Flags()
+	f.StringVar(&opt.Host, "host", "", "remote leader, or all remote members separated by commas")
+	f.IntVar(&opt.Port, "port", 5432, "PostgreSQL port of the remote cluster")
+	f.StringVar(&opt.SlotName, "primary-slot-name", "", "replication slot to use on the remote cluster")
+	f.StringVar(&opt.RestoreCommand, "restore-command", "", "command that fetches WAL from the remote archive")
+	f.StringVar(&opt.promote, "promote", "", "also promote the cluster in this configuration file")
+	f.BoolVar(&opt.GiveUpCommits, "give-up-commits", false, "discard commits that the remote cluster does not have")
+	addForceFlag(cmd, &opt.force)
+	f.DurationVar(&opt.Timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
+	return cmd
+}
+
+func (a *app) runDemoteCluster(ctx context.Context, name string, opt demoteOptions) error {
+	if err := opt.Validate(); err != nil {
+		return err
+	}
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	if err := admin.CheckDemote(c); err != nil {
+		return err
+	}
+	prompt := newPrompter(a.env, opt.force)
+	text := fmt.Sprintf("Make cluster %s a read-only standby cluster that replicates from %s?",
+		c.Scope, cmp.Or(opt.Host, "the archive"))
+	if err := prompt.confirm(prompt.choose(text, "Are you sure you want to demote "+c.Scope+" cluster?")); err != nil {
+		return err
+	}
+	result, err := s.DemoteCluster(ctx, c, opt.DemoteRequest)
+	if err != nil {
+		return err
+	}
+	message := fmt.Sprintf("Success: cluster %s is a standby cluster with leader %s", c.Scope, result.Leader)
+	if result.EndLSN != "" {
+		message += ". Promote the other cluster after it has replayed to " + result.EndLSN
+	}
+	return a.result(result, "%s", message)
+}
+
+func (a *app) runSiteSwitchover(ctx context.Context, name string, opt demoteOptions) error {
+	from, fromState, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer from.close()
+	to, toState, err := a.withConfigFile(opt.promote).openCluster(ctx, "")
+	if err != nil {
+		return err
+	}
+	defer to.close()
+	if err := admin.CheckSiteSwitchover(fromState, toState); err != nil {
+		return err
+	}
+	text := fmt.Sprintf("Demote cluster %s and promote cluster %s now?", fromState.Scope, toState.Scope)
+	if err := newPrompter(a.env, opt.force).confirm(text); err != nil {
+		return err
+	}
+	result, err := admin.SwitchSites(ctx, admin.Site{Client: from.Client, State: fromState},
+		admin.Site{Client: to.Client, State: toState}, opt.DemoteRequest)
+	if err != nil {
+		return err
+	}
+	return a.result(result, "Success: %s in cluster %s is the primary; cluster %s replicates from it",
+		result.Primary, result.To, result.From)
+}
+
+// withConfigFile returns an app that takes its settings only from file, ignoring the environment and most flags.
+func (a *app) withConfigFile(file string) *app {
+	e := *a.env
+	e.environ = nil
+	return &app{env: &e, global: globalFlags{configFile: file, insecure: a.global.insecure}, out: a.out}
+}

@@ -1,0 +1,146 @@
+package ctlcmd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/feature/majorupgrade"
+)
+
+type upgradeOptions struct {
+	to                   int
+	method               string
+	check, force, noWait bool
+}
+
+func newUpgradeCmd(a *app) *cobra.Command {
+	var opt upgradeOptions
+	cmd := &cobra.Command{
+		Use:   "upgrade [CLUSTER] --to MAJOR",
+		Short: "Upgrade the cluster to a new major version of PostgreSQL",
+		Long: `Upgrade the cluster with pg_upgrade. Both versions must be installed on every member.
+
+The cluster is checked while it keeps running. Writes then stop while the leader converts its data,
+and poolers hold their clients. Any failure before the commit returns to the old version. After the
+commit there is no way back, and the standbys are cloned again, one at a time.
+
+The upgrade continues if this command is interrupted.`,
+		Example: `  pghactl upgrade --to 18 --check
+  pghactl upgrade --to 18
+  pghactl upgrade --to 18 --method clone
+  pghactl upgrade mycluster --to 18 --force -o json`,
+		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if opt.to <= 0 {
+				return admin.WithHint(usagef("--to: expected a major version, such as 18"),
+					"for usage, run: pghactl upgrade --help")
+			}
+			if err := majorupgrade.Method(opt.method).Validate(); err != nil {
+				return admin.WithHint(usagef("--method: %v", err), "for usage, run: pghactl upgrade --help")
+			}
+			return a.upgrade(cmd.Context(), firstArg(args), opt)
+		},
+	}
+	cmd.Flags().IntVar(&opt.to, "to", 0, "`major` version to upgrade to")
+	cmd.Flags().StringVar(&opt.method, "method", string(majorupgrade.Link), "`mode` of pg_upgrade: link, or clone (needs reflinks)")
+	cmd.Flags().BoolVar(&opt.check, "check", false, "only check whether the upgrade is possible")
+	cmd.Flags().BoolVar(&opt.noWait, "no-wait", false, "return as soon as the upgrade has started")
+	addForceFlag(cmd, &opt.force)
+	return cmd
+}
+
+func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) error {
+	s, c, err := a.openCluster(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	leaders, err := admin.SelectMembers(c, nil, "leader")
+	if err != nil {
+		return err
+	}
+	method := majorupgrade.Method(opt.method)
+	var shown []majorupgrade.Finding
+	if opt.check || !opt.force { // the upgrade repeats the check
+		started, err := s.StartOperation(ctx, leaders[0], majorupgrade.Kind, majorupgrade.Params{To: opt.to, Method: method, Check: true})
+		if err != nil {
+			return err
+		}
+		r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
+		if err != nil {
+			return err
+		}
+		if opt.check || r.Blocked() {
+			return a.printUpgradeCheck(c.Scope, r)
+		}
+		summary := fmt.Sprintf("upgrade from PostgreSQL %d to %d; writes stop meanwhile, and it cannot be undone%s",
+			r.From, r.To, upgradeFindings(r))
+		if err := a.confirmAction(c, false, summary, "Continue?"); err != nil {
+			return err
+		}
+		shown = r.Findings
+	}
+	started, err := s.StartOperation(ctx, leaders[0], majorupgrade.Kind, majorupgrade.Params{To: opt.to, Method: method})
+	if err != nil {
+		return err
+	}
+	if opt.noWait {
+		return a.result(started, "Success: started the upgrade on member %s as operation %d", started.Member, started.ID)
+	}
+	r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
+	if err != nil {
+		return admin.WithHint(err, "to see the state of the cluster, run: pghactl list %s", c.Scope)
+	}
+	outage := ""
+	if r.OutageSeconds > 0 {
+		outage = fmt.Sprintf("; writes stopped for %s", roundDuration(time.Duration(r.OutageSeconds*float64(time.Second))))
+	}
+	news := r
+	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f majorupgrade.Finding) bool { return slices.Contains(shown, f) })
+	return a.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(news))
+}
+
+func (a *app) printUpgradeCheck(scope string, r majorupgrade.Result) error {
+	verdict := "can"
+	if r.Blocked() {
+		verdict = "cannot"
+	}
+	err := a.result(r, "Cluster %s %s be upgraded from PostgreSQL %d to %d%s", scope, verdict, r.From, r.To,
+		upgradeFindings(r))
+	if err == nil && r.Blocked() {
+		err = errors.New("the check failed; nothing was changed")
+	}
+	return err
+}
+
+// upgradeFindings formats the findings, each on new lines. One that several members share is printed once.
+func upgradeFindings(r majorupgrade.Result) string {
+	var merged []majorupgrade.Finding
+	for _, f := range r.Findings {
+		i := slices.IndexFunc(merged, func(m majorupgrade.Finding) bool { return m.Message == f.Message && m.Member != "" })
+		if i >= 0 && f.Member != "" {
+			merged[i].Member += ", " + f.Member
+		} else {
+			merged = append(merged, f)
+		}
+	}
+	var b strings.Builder
+	for _, f := range merged {
+		level, where := "warning", ""
+		if f.Blocking {
+			level = "error"
+		}
+		if f.Member != "" {
+			where = f.Member + ": "
+		}
+		fmt.Fprintf(&b, "\n  %-8s %s%s\n           hint: %s", level+":", where, f.Message, f.Remedy)
+	}
+	return b.String()
+}

@@ -1,0 +1,234 @@
+package repo
+
+import (
+	"go/ast"
+	"go/build"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// testFunc is a function that `go test` runs without -bench.
+type testFunc struct{ file, name string }
+
+// goTest is one `go test` command of the Makefile.
+type goTest struct {
+	dir       string // the module, relative to the repository root
+	packages  []string
+	tags      []string
+	run, skip *regexp.Regexp
+}
+
+// The gates are not described a second time here: the test reads the commands that make would run for them.
+func TestGates_RunEveryTest(t *testing.T) {
+	t.Parallel()
+	var gated, measured []goTest
+	for _, arguments := range stages(t) {
+		gated = append(gated, goTests(t, arguments)...)
+	}
+	benchmarks := regexp.MustCompile(`(?m)^bench/[a-z-]+`).FindAllString(string(read(t, "test/bench.mk")), -1)
+	measured = goTests(t, append(benchmarks, "screenshots"))
+
+	modules := files(t, func(p string) bool { return path.Base(p) == "go.mod" })
+	for _, f := range testFuncs(t) {
+		runs := func(g goTest) bool { return g.runs(t, f, modules) }
+		// These assert nothing. They print measurements or write the documentation's images.
+		if strings.HasPrefix(f.name, "TestBench_") || f.name == "TestScreenshots" {
+			if !slices.ContainsFunc(measured, runs) {
+				t.Errorf("%s: no benchmark in test/bench.mk runs %s", f.file, f.name)
+			}
+		} else if !slices.ContainsFunc(gated, runs) {
+			t.Errorf("%s: %s is in no gate: no stage in test/stages.txt selects its package, build tags and name", f.file, f.name)
+		}
+	}
+}
+
+func TestGates_SelectionFollowsGoTest(t *testing.T) {
+	t.Parallel()
+	f := testFunc{"test/integration/restore_test.go", "TestBackup_RestoreInPlace"}
+	for command, want := range map[string]bool{
+		`go test -tags 'integration backups' ./test/integration`:                             true,
+		`go test -tags 'integration backups' -run '^TestBackup_/sub' -count=1 ./test/...`:    true,
+		`go test -tags integration ./test/integration`:                                       false,
+		`go test -tags 'integration backups' -tags integration ./test/integration`:           false,
+		`go test -tags 'integration backups' ./test`:                                         false,
+		`go test -tags 'integration backups' -run '^TestKill' ./test/integration`:            false,
+		`go test -tags 'integration backups' -skip '^(A|TestBackup_.*)$' ./test/integration`: false,
+		`go test -C test/browser -tags 'integration backups' ./...`:                          false,
+	} {
+		if got := parseGoTests(command)[0].runs(t, f, []string{"go.mod", "test/browser/go.mod"}); got != want {
+			t.Errorf("%s: runs %s = %v, want %v", command, f.name, got, want)
+		}
+	}
+}
+
+// A misspelled or renamed test would silently drop out of its gate.
+func TestGates_ListsNameExistingTests(t *testing.T) {
+	t.Parallel()
+	tests := testNames(t)
+	lists := files(t, func(p string) bool { return path.Dir(p) == "test/integration" && path.Ext(p) == ".txt" })
+	for _, list := range append(lists, "Makefile") {
+		for _, name := range regexp.MustCompile(`(?m)(?:^|[ |])(Test[A-Z]\w*_\w+)`).FindAllStringSubmatch(string(read(t, list)), -1) {
+			if !tests[name[1]] {
+				t.Errorf("%s lists %s, which does not exist", list, name[1])
+			}
+		}
+	}
+}
+
+func TestGates_WorkflowsCallNothingElse(t *testing.T) {
+	t.Parallel()
+	call := regexp.MustCompile(`\b(make [a-z][a-z-]*|go (test|vet|run)\b)`)
+	allowed := []string{"make test", "make release-check", "make dist"} // dist builds the release and tests nothing
+	for _, workflow := range files(t, func(p string) bool { return path.Dir(p) == ".github/workflows" }) {
+		for _, found := range call.FindAllString(string(read(t, workflow)), -1) {
+			if !slices.Contains(allowed, found) {
+				t.Errorf("%s calls %q: add it to a gate instead", workflow, found)
+			}
+		}
+	}
+}
+
+func TestReleaseCheck_ResumesAndReportsFailures(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	check := func(stages string, patterns ...string) (string, error) {
+		if err := os.WriteFile(filepath.Join(dir, "stages"), []byte(stages), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		cmd := exec.CommandContext(t.Context(), "../../tools/release-check.sh", patterns...)
+		cmd.Env = append(makeEnv(), "PGHA_STAGES_FILE="+filepath.Join(dir, "stages"), "PGHA_RESULTS="+dir)
+		out, err := cmd.CombinedOutput()
+		return strings.Join(strings.Fields(string(out)), " "), err
+	}
+	for _, step := range []struct {
+		stages, pattern string
+		ok              bool
+		want            []string
+	}{
+		{"a no-such-target\nb help\n", "", false, []string{"| a | - | FAILED |", "| b | - | passed |"}},
+		// Stage b would fail now if it ran again.
+		{"a help\nb no-such-target\n", "", true, []string{"| a | - | passed |", "| b | - | passed |"}},
+		{"a no-such-target\nb no-such-target\n", "b*", false, []string{"| a | - | passed |", "| b | - | FAILED |"}},
+		{"a help\n", "c", false, []string{`no stage matches "c"`}},
+	} {
+		out, err := check(step.stages, strings.Fields(step.pattern)...)
+		missing := slices.ContainsFunc(step.want, func(want string) bool { return !strings.Contains(out, want) })
+		if missing || (err == nil) != step.ok {
+			t.Fatalf("stages %q, pattern %q: got error %v and output %s; want %q", step.stages, step.pattern, err, out, step.want)
+		}
+	}
+}
+
+// stages returns the distinct make arguments of the release check, without the choice of versions. Every test of the
+// other two gates must be among them too.
+func stages(t *testing.T) [][]string {
+	t.Helper()
+	var out [][]string
+	for line := range strings.Lines(string(read(t, "test/stages.txt"))) {
+		words := strings.Fields(line)
+		if len(words) == 0 || words[0] == "#" {
+			continue
+		}
+		arguments := slices.DeleteFunc(words[1:], func(w string) bool {
+			return strings.HasPrefix(w, "STACK=") || strings.HasPrefix(w, "PG=")
+		})
+		if !slices.ContainsFunc(out, func(a []string) bool { return slices.Equal(a, arguments) }) {
+			out = append(out, arguments)
+		}
+	}
+	return out
+}
+
+// makeEnv returns the environment without the variables of a make that runs this test.
+func makeEnv() []string {
+	inherited := regexp.MustCompile(`^(MAKE\w+|MFLAGS|STACK|PGHA_STACK|PG|\w+_ARGS)=`)
+	return slices.DeleteFunc(os.Environ(), inherited.MatchString)
+}
+
+// goTests returns the `go test` commands that make would run with these arguments.
+func goTests(t *testing.T, arguments []string) []goTest {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "make", append([]string{"--dry-run", "STACK="}, arguments...)...)
+	cmd.Dir, cmd.Env = "../..", makeEnv()
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", cmd, err, out)
+	}
+	return parseGoTests(string(out))
+}
+
+func parseGoTests(script string) []goTest {
+	command := regexp.MustCompile(`go test((?: +(?:'[^']*'|[^\s'|;]+))*)`)
+	word := regexp.MustCompile(`'[^']*'|\S+`)
+	// Only the first element of a pattern applies to top-level tests.
+	pattern := func(p string) *regexp.Regexp { return regexp.MustCompile(strings.Split(p, "/")[0]) }
+	var out []goTest
+	for _, m := range command.FindAllStringSubmatch(strings.NewReplacer("\\\n", " ", "\t", " ").Replace(script), -1) {
+		g, flag := goTest{dir: "."}, ""
+		for _, w := range word.FindAllString(m[1], -1) {
+			w = strings.Trim(w, "'")
+			switch {
+			case flag == "-C":
+				g.dir = w
+			case flag == "-tags":
+				g.tags = strings.Fields(w)
+			case flag == "-run":
+				g.run = pattern(w)
+			case flag == "-skip":
+				g.skip = pattern(w)
+			case w == "." || strings.HasPrefix(w, "./"):
+				g.packages = append(g.packages, w)
+			}
+			flag = w
+		}
+		out = append(out, g)
+	}
+	return out
+}
+
+// runs reports whether the command runs f. modules has the paths of all go.mod files.
+func (g goTest) runs(t *testing.T, f testFunc, modules []string) bool {
+	t.Helper()
+	dir := path.Dir(f.file)
+	module := dir
+	for !slices.Contains(modules, path.Join(module, "go.mod")) {
+		module = path.Dir(module)
+	}
+	inPackage := slices.ContainsFunc(g.packages, func(p string) bool {
+		root, recursive := strings.CutSuffix(p, "/...")
+		root = path.Join(g.dir, root)
+		return dir == root || recursive && (root == "." || strings.HasPrefix(dir, root+"/"))
+	})
+	selected := (g.run == nil || g.run.MatchString(f.name)) && (g.skip == nil || !g.skip.MatchString(f.name))
+	if module != g.dir || !inPackage || !selected {
+		return false
+	}
+	context := build.Default
+	context.BuildTags = g.tags
+	compiled, err := context.MatchFile(filepath.Join("../..", dir), path.Base(f.file))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return compiled
+}
+
+func testFuncs(t *testing.T) []testFunc {
+	t.Helper()
+	name := regexp.MustCompile(`^(Test|Fuzz|Example)`)
+	var out []testFunc
+	for _, file := range files(t, func(p string) bool { return strings.HasSuffix(p, "_test.go") }) {
+		_, f := parse(t, file)
+		for _, decl := range f.Decls {
+			if fn, ok := decl.(*ast.FuncDecl); ok && fn.Recv == nil && name.MatchString(fn.Name.Name) && fn.Name.Name != "TestMain" {
+				out = append(out, testFunc{file, fn.Name.Name})
+			}
+		}
+	}
+	return out
+}

@@ -29,12 +29,21 @@ type Options struct {
 	Namespace string
 	Store     Store
 	Agents    *client.Client
+	Checks    Checks
 
 	// Progress receives events on the goroutine that called the operation. It may be nil.
 	Progress func(Event)
 	// Now and Sleep replace the system clock in tests. They may be nil.
 	Now   func() time.Time
 	Sleep func(context.Context, time.Duration) error
+}
+
+// Checks are the checks that features add to the operations. Each may be nil.
+type Checks struct {
+	// Move returns further preflight checks of a switchover or failover.
+	Move func(ctx context.Context, c *Client, state *cluster.State, move cluster.Move) []cluster.Check
+	// Config returns an error if the cluster must not get the dynamic configuration next.
+	Config func(ctx context.Context, c *Client, state *cluster.State, next []byte) error
 }
 
 // Client performs operations on one cluster. It is safe for concurrent use if Options.Progress is.
@@ -51,8 +60,17 @@ func New(opts Options) *Client {
 	if opts.Sleep == nil {
 		opts.Sleep = Sleep
 	}
+	if opts.Checks.Move == nil {
+		opts.Checks.Move = func(context.Context, *Client, *cluster.State, cluster.Move) []cluster.Check { return nil }
+	}
+	if opts.Checks.Config == nil {
+		opts.Checks.Config = func(context.Context, *Client, *cluster.State, []byte) error { return nil }
+	}
 	return &Client{opts: opts}
 }
+
+// Now returns the time on the clock of c.
+func (c *Client) Now() time.Time { return c.opts.Now() }
 
 // Sleep waits for d. If ctx ends first, it returns the context's error.
 func Sleep(ctx context.Context, d time.Duration) error {

@@ -104,7 +104,7 @@ func (c *Client) checkParameters(ctx context.Context, state *cluster.State, chan
 func (c *Client) rejectedParameters(
 	ctx context.Context, state *cluster.State, values map[string]string,
 ) (rejected map[string]string, checked bool) {
-	for _, m := range leaderFirst(state) {
+	for _, m := range LeaderFirst(state) {
 		if !m.IsPgha() {
 			continue
 		}
@@ -129,7 +129,7 @@ func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc ma
 	if f, found := ValidateConfig(change).First(SeverityError); found {
 		return f.rejection(false)
 	}
-	if err := c.checkBackupTool(ctx, state, raw); err != nil {
+	if err := c.opts.Checks.Config(ctx, c, state, raw); err != nil {
 		return err
 	}
 	written, err := c.apply(ctx, dcs.ReplaceConfig(state.Config.ModRevision, raw))
@@ -147,7 +147,7 @@ func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc ma
 // patchConfig sends a merge patch for the dynamic configuration to each member in turn until one applies it.
 func (c *Client) patchConfig(ctx context.Context, state *cluster.State, patch map[string]any) error {
 	var last error
-	for _, m := range leaderFirst(state) {
+	for _, m := range LeaderFirst(state) {
 		resp, err := c.send(ctx, m, http.MethodPatch, "/config", patch)
 		if resp.Outcome == restapi.OutcomeDone {
 			return nil
@@ -156,7 +156,7 @@ func (c *Client) patchConfig(ctx context.Context, state *cluster.State, patch ma
 			err = resp.err()
 		}
 		last = fmt.Errorf("member %s: %w", m.Name, err)
-		c.noticef("%s", last)
+		c.Noticef("%s", last)
 	}
 	if last == nil {
 		return fmt.Errorf("cluster %s has no members to send the request to", state.Scope)

@@ -57,7 +57,7 @@ func withRecheckHint(err error, scope string) error {
 	return WithHint(err, "check the current state before you retry: pghactl list %s", scope)
 }
 
-// withWhyHint attaches the hint to inspect the decisions of a cluster or member.
-func withWhyHint(err error, name string) error {
+// WithWhyHint attaches the hint to inspect the decisions of a cluster or member.
+func WithWhyHint(err error, name string) error {
 	return WithHint(err, "for details, run: pghactl why %s", name)
 }

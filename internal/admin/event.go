@@ -29,7 +29,7 @@ type Event struct {
 	Result      MemberResult // set for EventResult
 }
 
-func (c *Client) noticef(format string, args ...any) {
+func (c *Client) Noticef(format string, args ...any) {
 	c.opts.Progress(Event{Kind: EventNotice, Message: fmt.Sprintf(format, args...)})
 }
 

@@ -55,9 +55,9 @@ func filterByRole(state *cluster.State, members []cluster.Member, role string) (
 	return matching, nil
 }
 
-// leaderFirst orders the members for a request that any of them can serve. The leader comes first because it does not
+// LeaderFirst orders the members for a request that any of them can serve. The leader comes first because it does not
 // depend on another member.
-func leaderFirst(state *cluster.State) []cluster.Member {
+func LeaderFirst(state *cluster.State) []cluster.Member {
 	members := slices.DeleteFunc(slices.Clone(state.Members), state.IsLeader)
 	if leader, ok := state.LeadingMember(); ok {
 		return slices.Insert(members, 0, leader)

@@ -30,7 +30,7 @@ func (c *Client) PendingRestarts(ctx context.Context) (PendingRestarts, error) {
 	if err != nil {
 		return result, err
 	}
-	for _, m := range leaderFirst(state) {
+	for _, m := range LeaderFirst(state) {
 		if m.State != election.StateRunning {
 			continue
 		}

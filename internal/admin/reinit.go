@@ -28,7 +28,7 @@ func CheckReinit(state *cluster.State, m cluster.Member) error {
 		return WithHint(fmt.Errorf("member %s is the leader and cannot be reinitialized", m.Name),
 			"switch over first: pghactl switchover %s --leader %s", state.Scope, m.Name)
 	case !state.Leader.Present:
-		return withWhyHint(fmt.Errorf("cluster %s has no leader to take a base backup from", state.Scope), state.Scope)
+		return WithWhyHint(fmt.Errorf("cluster %s has no leader to take a base backup from", state.Scope), state.Scope)
 	}
 	return nil
 }
@@ -129,11 +129,11 @@ func (w *reinitWatch) check(ctx context.Context) (state string, done bool, err e
 		}
 		if idle && dataID == w.oldDataID {
 			err := errors.New("no base backup was taken; PostgreSQL still runs on the old data directory")
-			return state, true, withWhyHint(err, name)
+			return state, true, WithWhyHint(err, name)
 		}
 		return state, dataID != w.oldDataID, nil
 	case w.seenBusy && (status.State == election.StateStartFailed || status.State == election.StateCrashed):
-		return state, true, withWhyHint(fmt.Errorf("PostgreSQL is not running after reinitialization: %s", state), name)
+		return state, true, WithWhyHint(fmt.Errorf("PostgreSQL is not running after reinitialization: %s", state), name)
 	default:
 		progress(Event{Kind: EventProgress, Message: fmt.Sprintf("member %s: %s", name, state)})
 		return state, false, nil

@@ -151,7 +151,7 @@ func (c *Client) restartEach(
 		}
 		results = append(results, c.publish(result))
 		if remaining := members[i+1:]; !result.OK && !req.KeepGoing && len(remaining) > 0 {
-			c.noticef("skipped because of this failure: %s", cluster.JoinNames(remaining))
+			c.Noticef("skipped because of this failure: %s", cluster.JoinNames(remaining))
 			break
 		}
 	}
@@ -301,7 +301,7 @@ func (c *Client) waitReloaded(ctx context.Context, state *cluster.State, m clust
 		case problem.ConfigReloadFailed, problem.ConfigFileInvalidKey, problem.ParameterRejected:
 			return WithHint(errors.New(p.Summary), "%s", p.Remedy)
 		case problem.AgentRestartRequired:
-			c.noticef("member %s: %s", m.Name, p.Summary)
+			c.Noticef("member %s: %s", m.Name, p.Summary)
 		default:
 		}
 	}

@@ -8,7 +8,6 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
-	"github.com/pgha/pgha/internal/feature/minorupgrade"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -16,16 +15,6 @@ import (
 // pending restart is current. It does not wait for a server that is not running.
 func (c *Client) AppliedStatus(ctx context.Context, state *cluster.State, name string) (client.PeerStatus, error) {
 	return c.waitApplied(ctx, name, state.Config.ModRevision, 0)
-}
-
-// InstalledVersion returns the version of the PostgreSQL programs on a member, such as 150004, or zero if the agent
-// cannot run them.
-func (c *Client) InstalledVersion(ctx context.Context, m cluster.Member) (int, error) {
-	var doc minorupgrade.Installed
-	if err := c.getJSON(ctx, m, minorupgrade.InstalledPath, &doc); err != nil {
-		return 0, fmt.Errorf("could not read the installed version of member %s: %w", m.Name, err)
-	}
-	return doc.Version, nil
 }
 
 // quietWait is how long WaitCaughtUp waits before it reports progress.

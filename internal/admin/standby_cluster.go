@@ -40,7 +40,7 @@ func (c *Client) PromoteCluster(
 	primary, err := c.waitPrimary(ctx, timeout)
 	if err != nil {
 		err = fmt.Errorf("the change was written, but the leader is not a primary yet: %w", err)
-		return PromoteResult{}, withWhyHint(err, state.Scope)
+		return PromoteResult{}, WithWhyHint(err, state.Scope)
 	}
 	return PromoteResult{Cluster: state.Scope, Primary: primary}, nil
 }
@@ -190,5 +190,5 @@ func (c *Client) demotionCanceledError(ctx context.Context, before *cluster.Stat
 			}
 		}
 	}
-	return withWhyHint(fmt.Errorf("%s; cluster %s remains the primary cluster", reason, before.Scope), before.Scope)
+	return WithWhyHint(fmt.Errorf("%s; cluster %s remains the primary cluster", reason, before.Scope), before.Scope)
 }

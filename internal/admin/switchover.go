@@ -29,7 +29,7 @@ const (
 // nothing. The agent repeats the checks when it receives the request.
 func (c *Client) Preflight(ctx context.Context, state *cluster.State, move cluster.Move) []cluster.Check {
 	poolers := make(chan []cluster.Check, 1)
-	go func(ctx context.Context) { poolers <- c.checkPoolers(ctx, state, move) }(ctx)
+	go func(ctx context.Context) { poolers <- c.opts.Checks.Move(ctx, c, state, move) }(ctx)
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	archive := make(chan []cluster.Check, 1)
@@ -96,8 +96,8 @@ func (c *Client) Switchover(
 	resp, err := c.sendSwitchover(ctx, state, move)
 	wait := timeout > 0 && move.At.IsZero()
 	if notDelivered(err) {
-		c.noticef("could not reach the agent: %s", err)
-		c.noticef("writing the request to the consensus store instead")
+		c.Noticef("could not reach the agent: %s", err)
+		c.Noticef("writing the request to the consensus store instead")
 		result.Message = move.Kind() + " request written to the consensus store; the agents will carry it out"
 		if err = c.writeSwitchover(ctx, state, move); err != nil || !wait {
 			return result, err
@@ -215,9 +215,9 @@ func switchoverError(scope string, move cluster.Move, resp Response, err error) 
 		return WithHint(fmt.Errorf("the outcome of the %s is unknown: %w", move.Kind(), err),
 			"it may still be in progress; check before you retry: pghactl list %s", scope)
 	case restapi.OutcomeFailed:
-		return withWhyHint(fmt.Errorf("%s failed: %w", move.Kind(), err), scope)
+		return WithWhyHint(fmt.Errorf("%s failed: %w", move.Kind(), err), scope)
 	default:
-		return withWhyHint(fmt.Errorf("%s refused: %w", move.Kind(), err), scope)
+		return WithWhyHint(fmt.Errorf("%s refused: %w", move.Kind(), err), scope)
 	}
 }
 
@@ -310,14 +310,14 @@ func (c *Client) FlushSwitchover(ctx context.Context, state *cluster.State) (Mem
 		result.Outcome, result.Message = restapi.OutcomeNotNeeded, "no pending scheduled switchover"
 		return c.publish(result), nil
 	}
-	for _, m := range leaderFirst(state) {
+	for _, m := range LeaderFirst(state) {
 		resp, err := c.send(ctx, m, http.MethodDelete, "/switchover", nil)
 		attempt := newResult(m, ActionFlushSwitchover, resp, err,
 			successMessages{restapi.OutcomeDone: resp.Text, restapi.OutcomeNotNeeded: resp.Text})
 		if attempt.OK {
 			return c.publish(attempt), nil
 		}
-		c.noticef("%s", attempt.Message)
+		c.Noticef("%s", attempt.Message)
 	}
 	cleared, err := c.apply(ctx, dcs.ClearFailover(state.Failover.ModRevision))
 	if err == nil && !cleared {

@@ -144,7 +144,7 @@ func (c *Client) waitApplied(
 		return "PostgreSQL has not loaded it yet", status.Pgha.ConfigRevision >= revision, nil
 	})
 	if err != nil {
-		err = withWhyHint(fmt.Errorf("member %s has not applied the current configuration: %w", name, err), name)
+		err = WithWhyHint(fmt.Errorf("member %s has not applied the current configuration: %w", name, err), name)
 	}
 	return status, err
 }

@@ -17,7 +17,7 @@ func TestSource_OneFunctionOpensSessions(t *testing.T) {
 		"internal/feature/drill/writer.go":   false, // qualifies every name, because its session may be pooled
 		"internal/feature/pooler/route.go":   false, // only logs in
 		"internal/feature/pooler/console.go": false, // PgBouncer's console runs no SQL
-		"internal/command/ctlcmd/query.go":               false, // runs only the operator's SQL, as psql does
+		"internal/command/ctlcmd/query.go":   false, // runs only the operator's SQL, as psql does
 	}
 	for _, path := range files(t, func(path string) bool {
 		return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/")) &&

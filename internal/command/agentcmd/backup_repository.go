@@ -7,7 +7,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -103,7 +102,7 @@ func (p *parts) addVerification(host *feature.Host, backups *backup.Manager, c *
 		},
 	}
 	verifier.Register(host)
-	client := admin.New(admin.Options{Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers})
+	client := p.adminClient(c)
 	backups.AddJob(backup.Job{
 		Kind: verify.Kind, OnRequest: true,
 		Schedule: func(b config.Backup) config.Schedule {

@@ -8,8 +8,10 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/diskspace"
 	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/feature/rolling"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
@@ -17,7 +19,7 @@ import (
 // addMaintenance registers the features that restart members or move the leader automatically. It returns the gate
 // through which the Kubernetes integration holds back restarts.
 func (p *parts) addMaintenance(host *feature.Host, c *config.Config) *rolling.Gate {
-	client := admin.New(admin.Options{Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers})
+	client := p.adminClient(c)
 	settings := func() config.Maintenance { return p.agent.Settings().Dynamic.Maintenance }
 
 	guard := &diskspace.Guard{Admin: client, Usage: p.rest.Usage, Disabled: func() bool { return settings().StayOnLowDisk }}
@@ -46,4 +48,12 @@ func (p *parts) newVolumes(api *kube.Client, pod string, env feature.Env, log *z
 			return size, free
 		},
 	}
+}
+
+// adminClient returns the client with which features administer this member's cluster.
+func (p *parts) adminClient(c *config.Config) *admin.Client {
+	return admin.New(admin.Options{
+		Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers,
+		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool},
+	})
 }

@@ -69,14 +69,14 @@ func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error
 	}
 	d, err := config.ParseDeclaration(opt.file, text, config.ReadRelativeTo(opt.file))
 	if err != nil {
-		return admin.RefusedDeclaration(err.Error())
+		return declaration.RefusedDeclaration(err.Error())
 	}
 	s, c, err := a.openCluster(ctx, name)
 	if err != nil {
 		return err
 	}
 	defer s.close()
-	plan, err := s.PlanApply(ctx, c, d)
+	plan, err := declaration.PlanApply(ctx, s.Client, c, d)
 	if err != nil {
 		return err
 	}
@@ -90,7 +90,7 @@ func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error
 		if err := newPrompter(a.env, opt.force || !plan.Drops()).confirm("Drop these objects from cluster " + c.Scope + "?"); err != nil {
 			return err
 		}
-		if err := s.Apply(ctx, c, plan); err != nil {
+		if err := declaration.Apply(ctx, s.Client, c, plan); err != nil {
 			return err
 		}
 		result.Applied = result.Differs

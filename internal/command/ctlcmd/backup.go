@@ -84,7 +84,7 @@ func (a *app) backUp(ctx context.Context, name string, p backup.Params, wait boo
 		return err
 	}
 	defer s.close()
-	r, err := s.StartBackup(ctx, c, p)
+	r, err := backup.Start(ctx, s.Client, c, p)
 	if err != nil {
 		return err
 	}

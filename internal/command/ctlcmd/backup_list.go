@@ -41,7 +41,7 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 	}
 	defer s.close()
 	stop := showElapsed(a.env, "listing the repository")
-	o, err := s.Backups(ctx, c)
+	o, err := backup.List(ctx, s.Client, c)
 	stop()
 	if err != nil {
 		return err

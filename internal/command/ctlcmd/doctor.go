@@ -55,7 +55,7 @@ func (a *app) runDoctor(ctx context.Context, name string, timeout time.Duration)
 		return err
 	}
 	defer s.close()
-	report := s.Doctor(ctx, c, timeout)
+	report := doctor.Run(ctx, s.Client, c, timeout)
 	if !a.out.structured() {
 		report.Findings = mergeProblems(report.Findings) // so that the counts match the entries shown
 		printReport(a.env.colored(a.env.stdout), report)

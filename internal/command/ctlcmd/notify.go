@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/feature/notify"
 )
 
 func newNotifyCmd(a *app) *cobra.Command {
@@ -45,7 +46,7 @@ func (a *app) testNotifications(ctx context.Context, args []string) error {
 	if len(members) == 0 {
 		return admin.WithHint(fmt.Errorf("cluster %s has no running member", c.Scope), "start an agent")
 	}
-	results, failed := s.TestNotifications(ctx, members), 0
+	results, failed := notify.RequestTest(ctx, s.Client, members), 0
 	t := table{cols: []column{{title: "Member", wrap: true}, {title: "Target"}, {title: "Result", wrap: true}}}
 	for _, r := range results {
 		outcome := "sent"

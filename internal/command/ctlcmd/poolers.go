@@ -34,7 +34,7 @@ func (a *app) runPoolers(ctx context.Context, name string) error {
 		return err
 	}
 	defer s.close()
-	list, err := s.Poolers(ctx, c)
+	list, err := pooler.List(ctx, s.Client, c)
 	if err != nil {
 		return err
 	}

@@ -66,7 +66,7 @@ func (a *app) rotatePassword(ctx context.Context, scope, name, file string, forc
 	if err := newPrompter(a.env, force).confirm("Replace the password of " + what + " in cluster " + c.Scope + "?"); err != nil {
 		return err
 	}
-	result, err := s.RotatePassword(ctx, c, req)
+	result, err := passwords.RequestRotation(ctx, s.Client, c, req)
 	if err != nil {
 		return err
 	}

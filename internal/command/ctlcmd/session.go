@@ -10,6 +10,8 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -33,7 +35,8 @@ func (a *app) open(ctx context.Context, s settings) (*session, error) {
 	}
 	events := &eventPrinter{app: a}
 	return &session{settings: s, store: st, agents: agents, Client: admin.New(admin.Options{
-		Scope: s.scope, Namespace: s.namespace, Store: st, Agents: agents,
+		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool},
+		Scope:  s.scope, Namespace: s.namespace, Store: st, Agents: agents,
 		Progress: events.print, Now: a.env.now, Sleep: a.env.sleep,
 	})}, nil
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -162,7 +163,7 @@ func checkCluster(ctx context.Context, client *admin.Client, state *cluster.Stat
 	if reason := unhealthy(state); reason != "" {
 		return refuse(reason, inspect)
 	}
-	for _, f := range client.Doctor(ctx, state, doctorTimeout).Findings {
+	for _, f := range doctor.Run(ctx, client, state, doctorTimeout).Findings {
 		if f.Severity == problem.Critical {
 			return refuse("critical finding: "+f.Summary, inspect)
 		}

@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature/minorupgrade"
 )
 
 // observe queries all members for NewPlan, after they have applied the configuration in state. It returns an error with
@@ -32,7 +33,7 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 		if !status.Responding {
 			return nil, admin.WithHint(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s", m.Name)
 		}
-		installed, err := c.InstalledVersion(ctx, m)
+		installed, err := minorupgrade.InstalledVersion(ctx, c, m)
 		if err != nil {
 			return nil, err
 		}

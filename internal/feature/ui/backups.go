@@ -58,7 +58,7 @@ func (h *Handler) getBackupListing(w http.ResponseWriter, r *http.Request) {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), listingTimeout)
 		defer cancel()
 		snap, _ := h.opts.Snapshot()
-		l.Overview, l.err = h.admin.Backups(ctx, cluster.Decode(snap, h.opts.Scope))
+		l.Overview, l.err = backup.List(ctx, h.admin, cluster.Decode(snap, h.opts.Scope))
 		return l
 	})
 	_, signedIn := h.session(r)

@@ -169,7 +169,7 @@ func planBackup(state *cluster.State, kind string) (plan, error) {
 		Effect:  "The leader writes a backup to the first repository. Clients are not interrupted.",
 		Command: commandLine("backup", "now", state.Scope, "--type", kind),
 		run: func(ctx context.Context, c *admin.Client, _ string) (string, error) {
-			record, err := c.StartBackup(ctx, state, backup.Params{Type: repo.Type(kind)})
+			record, err := backup.Start(ctx, c, state, backup.Params{Type: repo.Type(kind)})
 			if err != nil {
 				return "", err
 			}

@@ -15,6 +15,8 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -84,7 +86,8 @@ func New(opts Options) *Handler {
 func (h *Handler) newAdmin(progress func(admin.Event)) *admin.Client {
 	o := h.opts
 	return admin.New(admin.Options{
-		Scope: o.Scope, Namespace: o.Namespace, Store: o.Store, Agents: o.Agents, Progress: progress,
+		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool},
+		Scope:  o.Scope, Namespace: o.Namespace, Store: o.Store, Agents: o.Agents, Progress: progress,
 	})
 }
 

@@ -1,54 +1,45 @@
-package admin
+package pooler
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
-	"github.com/pgha/pgha/internal/feature/pooler"
 )
 
 // poolersTimeout exceeds the time in which an agent gives up on a pooler that does not respond.
 const poolersTimeout = 8 * time.Second
 
-// Poolers returns the connection poolers as the leader sees them or, without a leader, as another member does. The list
+// List returns the connection poolers as the leader sees them or, without a leader, as another member does. The list
 // is empty if that member has none in pgha.poolers.
-func (c *Client) Poolers(ctx context.Context, state *cluster.State) ([]pooler.Status, error) {
-	members := leaderFirst(state)
+func List(ctx context.Context, c *admin.Client, state *cluster.State) ([]Status, error) {
+	members := admin.LeaderFirst(state)
 	if len(members) == 0 || !members[0].IsPgha() {
-		return nil, WithHint(errors.New("could not inspect the poolers: the leader does not run pgha"),
+		return nil, admin.WithHint(errors.New("could not inspect the poolers: the leader does not run pgha"),
 			"check the members: pghactl list %s", state.Scope)
 	}
-	resp, err := c.getAuthorized(ctx, poolersTimeout, members[0], pooler.StatusPath)
-	if err == nil && resp.Status != http.StatusOK {
-		err = resp.err()
-	}
-	var list []pooler.Status
-	if err == nil {
-		err = json.Unmarshal(resp.body, &list)
-	}
+	list, err := admin.Get[[]Status](ctx, c, members[0], poolersTimeout, StatusPath)
 	if err != nil {
 		return nil, fmt.Errorf("could not inspect the poolers: %w", err)
 	}
 	return list, nil
 }
 
-// checkPoolers returns the preflight checks of the poolers. If the leader does not report them, it still refuses a
+// CheckMove is for admin.Checks. It returns the preflight checks of the poolers. If the leader does not report them, it still refuses a
 // switchover for which it cannot pause them.
-func (c *Client) checkPoolers(ctx context.Context, state *cluster.State, move cluster.Move) (checks []cluster.Check) {
+func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move cluster.Move) (checks []cluster.Check) {
 	if move.Failover || move.WithoutPoolers || !state.Leader.Present || state.Config.StandbyCluster {
 		return nil
 	}
-	list, _ := c.Poolers(ctx, state)
-	problems := pooler.Problems(list)
+	list, _ := List(ctx, c, state)
+	problems := Problems(list)
 	for _, p := range problems {
 		check := cluster.Check{Level: cluster.Warn, Text: p.Summary}
 		if p.Code == problem.PoolerUnavailable && move.At.IsZero() {
@@ -56,14 +47,14 @@ func (c *Client) checkPoolers(ctx context.Context, state *cluster.State, move cl
 		}
 		checks = append(checks, check)
 	}
-	if len(list) > 0 && !slices.ContainsFunc(list, func(s pooler.Status) bool { return s.State == pooler.StateUnavailable }) {
+	if len(list) > 0 && !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable }) {
 		checks = append(checks, cluster.Check{Level: cluster.OK, Text: fmt.Sprintf("all poolers respond (%d)", len(list))})
 	}
 	return checks
 }
 
-// withPoolerProblems replaces the leader's last report on the poolers, which is periodic, with the state in list.
-func withPoolerProblems(current []cluster.Problem, list []pooler.Status) []cluster.Problem {
+// ReplaceProblems replaces the leader's last report on the poolers, which is periodic, with the state in list.
+func ReplaceProblems(current []cluster.Problem, list []Status) []cluster.Problem {
 	if len(list) == 0 {
 		return current
 	}
@@ -71,7 +62,7 @@ func withPoolerProblems(current []cluster.Problem, list []pooler.Status) []clust
 		return p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry || p.Code == problem.PoolerStalled ||
 			p.Code == problem.UnsupportedVersion && strings.HasPrefix(p.Summary, versions.PgBouncer)
 	})
-	for _, p := range pooler.Problems(list) {
+	for _, p := range Problems(list) {
 		current = append(current, cluster.Problem{Problem: p})
 	}
 	return current

@@ -259,8 +259,14 @@ func TestBackup_RestoreWithPoolerAndRotatedPassword(t *testing.T) {
 	s.pghactl("rotate-password", "shop", "--force")
 	s.pooledExec(client, "DROP TABLE kept")
 	s.restore("--to-time", before, "--accept")
-	s.waitStable()
-	s.must(s.awaitResult(s.inBackground(client, "SELECT FROM kept")))
+	password, err := os.ReadFile(filepath.Join(s.waitStable().StateDir(), "credentials", "shop", "password"))
+	s.must(err)
+	// The client must not wait forever. Newer versions of PgBouncer disconnect it if a server login fails meanwhile.
+	if err := s.awaitResult(s.inBackground(client, "SELECT FROM kept")); err != nil && !strings.Contains(err.Error(), "28P01") {
+		t.Error(err)
+	}
+	s.waitQueryAs(func() string { return s.Poolers[0].DSN() + " user=shop dbname=shop password=" + string(password) },
+		"SELECT count(*)::text FROM kept", "0")
 }
 
 // A standby cluster is created and fed from the other site's repository, and continues it after its promotion.

@@ -3,6 +3,7 @@
 package integration
 
 import (
+	"context"
 	"os"
 	"path/filepath"
 	"strings"
@@ -40,7 +41,16 @@ func TestPooler_SessionsSurviveNewPassword(t *testing.T) {
 		s.sql(primary, "ALTER ROLE app PASSWORD 'changed'")
 		s.sql(primary, "SELECT count(pg_terminate_backend(pid, 10000)) FROM pg_stat_activity WHERE usename = 'app'")
 		result := s.inBackground(client, "SELECT 1")
-		s.waitProblem(primary, "no server connection for role app")
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the stall to be reported", func(ctx context.Context) (bool, string) {
+			why := primary.Why(ctx)
+			return len(result) > 0 || strings.Contains(why, "no server connection for role app"), why
+		}))
+		if len(result) > 0 { // newer versions of PgBouncer pass the server's error on, so that no client waits
+			if err := <-result; err == nil || !strings.Contains(err.Error(), "28P01") {
+				s.Errorf("got %v, want a failed login", err)
+			}
+			return
+		}
 		_, _ = p.Connect(s.ctx, p.DSN()+" password=changed") // PgBouncer takes the keys, even if it rejects this client
 		s.must(s.awaitResult(result))
 	})

@@ -62,7 +62,9 @@ func TestBackup_RestoreToEachTarget(t *testing.T) {
 // Each mistake is the first transaction after the target, so PostgreSQL alone would replay all of it but the commit.
 func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 20 * time.Second}, cluster.Asynchronous)
+	s := newRestoreScenario(t, cluster.Options{
+		Names: []string{"a", "b"}, TTL: 20 * time.Second, Parameters: map[string]any{"allow_in_place_tablespaces": "on"},
+	}, cluster.Asynchronous)
 	primary := s.waitStable()
 	const table = "CREATE TABLE %s AS SELECT generate_series(1, 3) AS id"
 	type mistake struct{ prepare, statement, database, query, before string }
@@ -79,7 +81,6 @@ func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
 			query: "SELECT 6 FROM pg_tablespace, pg_ls_dir('pg_tblspc/' || oid) WHERE spcname = 'spare'",
 		},
 	}
-	s.sql(primary, "ALTER ROLE CURRENT_USER SET allow_in_place_tablespaces = on")
 	for i, m := range mistakes {
 		s.sql(primary, m.prepare)
 		mistakes[i].before = s.serverTime(primary)

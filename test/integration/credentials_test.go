@@ -25,8 +25,8 @@ func TestCredentials_OpenPatroniFile(t *testing.T) {
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
-	s.waitOutput("the rest api accepts changes without credentials", "list")
-	s.waitOutput("etcd accepts clients without credentials", "list")
+	s.waitOutput("the rest api accepts changes without credentials", "list", "--extended")
+	s.waitOutput("etcd accepts clients without credentials", "list", "--extended")
 
 	stranger := http.Client{Transport: &http.Transport{DialContext: s.Dial, DisableKeepAlives: true}}
 	for _, request := range []string{

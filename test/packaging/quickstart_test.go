@@ -134,7 +134,7 @@ func (c *cluster) start() {
 	h.expect("ps -eo user=,args= | awk '$2 == \"/usr/bin/pgha-agent\" { print $1 }' | sort -u", "postgres")
 	h.expect("grep -c '^Cap\\(Prm\\|Amb\\):.0*$' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/status", "2")
 	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/cgroup", "1")
-	h.expect("pghactl list | grep -c 'network fence'", "0")
+	h.expect("pghactl list -e | grep -c 'network fence'", "0")
 	h.show(documented(c.t, "pghactl list"))
 	h.expect(c.query("SELECT current_user, current_setting('is_superuser')"), "admin|off")
 	superuser := `PGPASSWORD=$(sed -n '/superuser:/,/password/s/.*password: "\(.*\)"/\1/p' /etc/pgha/pgha.yml) `

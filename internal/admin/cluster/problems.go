@@ -285,3 +285,23 @@ func PendingReasons(reasons map[string]dcs.ParameterChange, limit int, sep strin
 	}
 	return strings.Join(parts, sep)
 }
+
+// MergeProblems combines the problems that differ only in their member. Member then lists all names.
+func MergeProblems(problems []Problem) []Problem {
+	var merged []Problem
+	for i, p := range problems {
+		same := func(other Problem) bool {
+			return p.Member != "" && other.Member != "" && other.Decision == p.Decision && other.Same(p.Problem)
+		}
+		if slices.ContainsFunc(problems[:i], same) {
+			continue
+		}
+		for _, other := range problems[i+1:] {
+			if same(other) {
+				p.Member += ", " + other.Member
+			}
+		}
+		merged = append(merged, p)
+	}
+	return merged
+}

@@ -57,7 +57,7 @@ func (a *app) runDoctor(ctx context.Context, name string, timeout time.Duration)
 	defer s.close()
 	report := doctor.Run(ctx, s.Client, c, timeout)
 	if !a.out.structured() {
-		report.Findings = mergeProblems(report.Findings) // so that the counts match the entries shown
+		report.Findings = cluster.MergeProblems(report.Findings) // so that the counts match the entries shown
 		printReport(a.env.colored(a.env.stdout), report)
 	} else if err := encode(a.env.stdout, a.out.format, report); err != nil {
 		return err

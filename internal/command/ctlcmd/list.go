@@ -11,10 +11,12 @@ import (
 	"time"
 
 	"github.com/dustin/go-humanize"
+	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -40,6 +42,7 @@ measured in bytes from the leader's last published WAL position.
 The first lines state whether the cluster accepts writes. A member whose agent does not respond is
 shown as "not responding", and one that has left the consensus store as "missing". etcd's members,
 if any, and all problems, with their cause and a suggested action, are listed below the table.
+Hints about the setup are only counted; -e and pghactl doctor show them.
 
 If the store is unavailable, the status comes from the agents and the exit status is 1. This needs
 an agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color on a terminal.`,
@@ -51,7 +54,7 @@ an agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color o
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags and scheduled restarts")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags, scheduled restarts and hints")
 	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
 	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if the store is unavailable (HOST:PORT)")
 	addFormatFlag(cmd, &opt.format)
@@ -71,7 +74,7 @@ tag appears below the member that it streams from. All other members appear belo
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags and scheduled restarts")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags, scheduled restarts and hints")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
@@ -225,7 +228,24 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 			paragraph(w, "", "Restart of "+m.Name+" scheduled at "+scheduledCell(m))
 		}
 	}
-	printProblems(w, v.Problems)
+	if opt.extended {
+		printProblems(w, v.Problems)
+		return
+	}
+	all := cluster.MergeProblems(v.Problems)
+	current := slices.DeleteFunc(slices.Clone(all), isAdvice)
+	printProblems(w, current)
+	if n := len(all) - len(current); n > 0 {
+		paragraph(w, "", english.Plural(n, "hint", "")+" about the setup: run pghactl doctor")
+	}
+}
+
+// isAdvice reports whether p describes a lasting choice and not the present state, so that each list would repeat it.
+func isAdvice(p cluster.Problem) bool {
+	return p.Severity == problem.Info && slices.Contains([]problem.Code{
+		problem.RESTAPIOpen, problem.EtcdOpen, problem.BackupUnverified, problem.FencerLowPriority, problem.NetworkFenceOff,
+		problem.OrphanedFiles,
+	}, p.Code)
 }
 
 func printHeadline(w io.Writer, h cluster.Headline) {
@@ -243,7 +263,7 @@ func printHeadline(w io.Writer, h cluster.Headline) {
 
 // printProblems prints problems. A problem that several members share is printed once, with all their names.
 func printProblems(w io.Writer, problems []cluster.Problem) {
-	for _, p := range mergeProblems(problems) {
+	for _, p := range cluster.MergeProblems(problems) {
 		text := fmt.Sprintf("%s%s [%s]", suffixed(p.Member, ": "), p.Summary, p.Code)
 		paragraph(w, paint(w, severityColor(p.Severity), strings.ToUpper(string(p.Severity))+":")+" ", text)
 		if p.Decision != nil {
@@ -256,26 +276,6 @@ func printProblems(w io.Writer, problems []cluster.Problem) {
 			paragraph(w, "    do: ", p.Remedy)
 		}
 	}
-}
-
-// mergeProblems combines the problems that differ only in their member.
-func mergeProblems(problems []cluster.Problem) []cluster.Problem {
-	var merged []cluster.Problem
-	for i, p := range problems {
-		same := func(other cluster.Problem) bool {
-			return p.Member != "" && other.Member != "" && other.Decision == p.Decision && other.Same(p.Problem)
-		}
-		if slices.ContainsFunc(problems[:i], same) {
-			continue
-		}
-		for _, other := range problems[i+1:] {
-			if same(other) {
-				p.Member += ", " + other.Member
-			}
-		}
-		merged = append(merged, p)
-	}
-	return merged
 }
 
 func prefixed(prefix, text string) string {

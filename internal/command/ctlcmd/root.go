@@ -70,26 +70,39 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
 		return admin.WithHint(usagef("%w", err), "for usage, run: %s --help", cmd.CommandPath())
 	})
-	commands := []*cobra.Command{
-		newListCmd(a), newTopologyCmd(a), newWhyCmd(a), newHistoryCmd(a), newOperationsCmd(a),
-		newSwitchoverCmd(a), newFailoverCmd(a), newFlushCmd(a),
-		newPauseCmd(a), newResumeCmd(a), newPromoteClusterCmd(a), newDemoteClusterCmd(a),
-		newRestartCmd(a), newReloadCmd(a), newReinitCmd(a), newRestoreCmd(a), newUpgradeCmd(a),
-		newShowConfigCmd(a), newEditConfigCmd(a),
-		newApplyCmd(a), newRotatePasswordCmd(a),
-		newDoctorCmd(a), newDrillCmd(a), newPoolersCmd(a), newNotifyCmd(a),
-		newBackupCmd(a),
-		newMemberCmd(a), newStoreCmd(a),
-		newConvertCmd(a),
-		newDSNCmd(a), newQueryCmd(a), newRemoveCmd(a), newVersionCmd(a),
-	}
-	for _, cmd := range commands {
-		if cmd.ValidArgsFunction == nil {
-			cmd.ValidArgsFunction = cobra.NoFileCompletions
+	addCommands(root, a)
+	return root
+}
+
+// addCommands adds the commands in the groups of the help.
+func addCommands(root *cobra.Command, a *app) {
+	for _, group := range []struct {
+		title    string
+		commands []func(*app) *cobra.Command
+	}{
+		{"Inspect", []func(*app) *cobra.Command{
+			newListCmd, newTopologyCmd, newWhyCmd, newHistoryCmd, newDoctorCmd, newOperationsCmd, newPoolersCmd, newVersionCmd,
+		}},
+		{"Change roles", []func(*app) *cobra.Command{
+			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd, newDemoteClusterCmd,
+		}},
+		{"Maintain members", []func(*app) *cobra.Command{newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd}},
+		{"Configure", []func(*app) *cobra.Command{
+			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newConvertCmd,
+		}},
+		{"Back up, restore and rehearse", []func(*app) *cobra.Command{newBackupCmd, newRestoreCmd, newDrillCmd, newNotifyCmd}},
+		{"Connect", []func(*app) *cobra.Command{newDSNCmd, newQueryCmd}},
+		{"Repair the consensus store", []func(*app) *cobra.Command{newStoreCmd, newRemoveCmd}},
+	} {
+		root.AddGroup(&cobra.Group{ID: group.title, Title: group.title + ":"})
+		for _, newCommand := range group.commands {
+			cmd := newCommand(a)
+			if cmd.GroupID = group.title; cmd.ValidArgsFunction == nil {
+				cmd.ValidArgsFunction = cobra.NoFileCompletions
+			}
+			root.AddCommand(cmd)
 		}
 	}
-	root.AddCommand(commands...)
-	return root
 }
 
 func unknownCommand(cmd *cobra.Command, name string) error {

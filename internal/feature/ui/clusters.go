@@ -13,7 +13,6 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -62,7 +61,7 @@ func newClustersView(snapshots map[string]dcs.Snapshot, namespace, own string) c
 		if !row.Own {
 			row.Href = uiAddress(v)
 		}
-		urgent := slices.DeleteFunc(v.Problems, func(p cluster.Problem) bool { return p.Severity == problem.Info })
+		urgent := urgentProblems(v)
 		if len(urgent) > 0 {
 			worst := slices.MinFunc(urgent, func(a, b cluster.Problem) int { return a.Severity.Rank() - b.Severity.Rank() })
 			row.Tone, row.Status = toneOf(worst.Severity), english.Plural(len(urgent), "problem", "")

@@ -26,6 +26,7 @@ type overview struct {
 	Jobs     []job
 	Diagrams []diagram
 	Problems []problemRow
+	Urgent   int // the number of Problems that the headline counts
 }
 
 type headline struct {
@@ -55,13 +56,14 @@ func newOverview(f *frame) overview {
 		}
 	}
 	catalog := problem.Builtin()
-	for _, p := range f.View.Problems {
+	for _, p := range cluster.MergeProblems(f.View.Problems) {
 		if p.Member == "" {
 			p.Summary = unlessNamed(f.View, p.Summary)
 		}
 		_, known := catalog.Lookup(p.Code)
 		o.Problems = append(o.Problems, problemRow{p, toneOf(p.Severity), known})
 	}
+	o.Urgent = len(urgentProblems(f.View))
 	slices.SortStableFunc(o.Problems, func(a, b problemRow) int { return a.Severity.Rank() - b.Severity.Rank() })
 	return o
 }
@@ -112,13 +114,13 @@ func unlessNamed(v *cluster.View, text string) string {
 	return sentence(text)
 }
 
+// urgentProblems returns the problems that need attention. One that several members share counts once.
+func urgentProblems(v *cluster.View) []cluster.Problem {
+	return slices.DeleteFunc(cluster.MergeProblems(v.Problems), func(p cluster.Problem) bool { return p.Severity == problem.Info })
+}
+
 func healthSummary(v *cluster.View) string {
-	urgent := 0
-	for _, p := range v.Problems {
-		if p.Severity != problem.Info {
-			urgent++
-		}
-	}
+	urgent := len(urgentProblems(v))
 	switch {
 	case v.Pause:
 		return "Maintenance mode is on, so there is no automatic failover."

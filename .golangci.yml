@@ -80,94 +80,70 @@ linters:
           list-mode: strict
           files: ["**/internal/fencer/**", "!$test"]
           allow: [$gostd, golang.org/x/sys, github.com/pgha/pgha/internal/fencer]
-        pki-imports:
-          list-mode: strict
-          files: ["**/internal/base/pki/*.go", "!$test"]
-          allow: [$gostd]
-        problem-imports:
-          list-mode: strict
-          files: ["**/internal/base/problem/*.go", "!$test"]
-          allow: [$gostd]
-        # Features plug in through internal/feature. The rule covers every package under internal/ except the two that
-        # it protects, so a new package needs no entry here.
-        features-isolated:
+        # The layers, from the lowest. Each lists what it may import from pgha; feature$ is the interface and not a feature.
+        base:
           list-mode: lax
-          files: ["**/internal/**", "!**/internal/agent/**", "!**/internal/member/**"]
-          deny:
-            - {pkg: github.com/pgha/pgha/internal/agent, desc: "use internal/feature, and register the feature in cmd/pgha-agent"}
-            - {pkg: github.com/pgha/pgha/internal/member$, desc: "features read the member's state through feature.Member"}
-        # Every front end uses internal/admin, and the agent uses its validator.
-        admin-no-frontend:
-          list-mode: lax
-          files: ["**/internal/admin/*.go", "!$test"]
-          deny:
-            - {pkg: os, desc: "admin neither prints nor prompts"}
-            - {pkg: github.com/spf13/cobra, desc: "command-line parsing belongs in cmd/pghactl"}
-            - {pkg: github.com/pgha/pgha/internal/agent, desc: "the agent imports admin"}
-            - {pkg: github.com/pgha/pgha/internal/member$, desc: "admin reaches members only through the REST API"}
-        kube-imports:
-          list-mode: strict
-          files: ["**/internal/feature/kube/*.go", "!$test"]
-          allow: [$gostd, go.uber.org/zap, github.com/pgha/pgha/internal/base/kubeconfig, github.com/pgha/pgha/internal/base/problem]
-        setup:
-          list-mode: strict
-          files: ["**/internal/command/setup/*.go", "!$test"]
-          allow: [$gostd, github.com/pgha/pgha/internal/config, github.com/pgha/pgha/internal/postgres, github.com/pgha/pgha/internal/base/pki$, github.com/pgha/pgha/internal/base/versions]
-        config-imports:
-          list-mode: strict
-          files: ["**/internal/config/*.go", "!$test"]
-          allow: [$gostd, go.yaml.in/yaml/v3, github.com/netresearch/go-cron, github.com/pgha/pgha/internal/base/pgoptions, github.com/pgha/pgha/internal/config/logformat, github.com/pgha/pgha/internal/base/safetext, github.com/pgha/pgha/internal/base/pki$, github.com/pgha/pgha/internal/base/versions]
-        logging-imports:
-          list-mode: strict
-          files: ["**/internal/command/logging/*.go", "!$test"]
+          files: ["**/internal/base/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
           allow:
-            - $gostd
-            - go.uber.org/zap
-            - gopkg.in/natefinch/lumberjack.v2
+            - github.com/pgha/pgha/internal/base
+        config:
+          list-mode: lax
+          files: ["**/internal/config/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
+          allow:
+            - github.com/pgha/pgha/internal/base
             - github.com/pgha/pgha/internal/config
-            - github.com/pgha/pgha/internal/config/logformat
-        adapters:
+        dcs:
           list-mode: lax
-          files: ["**/internal/dcs/**", "**/internal/postgres/**", "**/internal/restapi/**", "**/internal/fencer/**"]
-          deny:
-            - {pkg: github.com/pgha/pgha/internal/agent, desc: "adapters must not import the agent"}
-            - {pkg: github.com/pgha/pgha/internal/member$, desc: "member depends on the adapters, not the reverse"}
-            - {pkg: github.com/pgha/pgha/internal/config, desc: "cmd maps the configuration to options"}
-        agent-any-store:
+          files: ["**/internal/dcs/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
+          allow:
+            - github.com/pgha/pgha/internal/base
+            - github.com/pgha/pgha/internal/election
+            - github.com/pgha/pgha/internal/dcs
+        postgres:
           list-mode: lax
-          files: ["**/internal/agent/**"]
-          deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs/etcd, desc: "use the dcs.Store interface"}
-        dcs-isolated:
+          files: ["**/internal/postgres/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
+          allow:
+            - github.com/pgha/pgha/internal/base
+            - github.com/pgha/pgha/internal/election
+            - github.com/pgha/pgha/internal/postgres
+        restapi:
           list-mode: lax
-          files: ["**/internal/dcs/**"]
-          allow: [github.com/pgha/pgha/internal/postgres/pgtest] # imports no other pgha package
-          deny:
-            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters must not import each other"}
-        postgres-isolated:
+          files: ["**/internal/restapi/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
+          allow:
+            - github.com/pgha/pgha/internal/base
+            - github.com/pgha/pgha/internal/election
+            - github.com/pgha/pgha/internal/restapi
+        admin:
           list-mode: lax
-          files: ["**/internal/postgres/**"]
-          deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters must not import each other"}
-        restapi-isolated:
+          files: ["**/internal/admin/**", "!$test"]
+          deny: [{pkg: github.com/pgha/pgha/, desc: "see the layers in docs/development/code-map.md"}]
+          allow:
+            - github.com/pgha/pgha/internal/base
+            - github.com/pgha/pgha/internal/election
+            - github.com/pgha/pgha/internal/dcs$
+            - github.com/pgha/pgha/internal/restapi
+            - github.com/pgha/pgha/internal/config
+            - github.com/pgha/pgha/internal/admin
+            - github.com/pgha/pgha/internal/feature$
+        agent:
           list-mode: lax
-          files: ["**/internal/restapi/**"]
+          files: ["**/internal/agent/**", "!$test"]
           deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/fencer, desc: "adapters must not import each other"}
-        fencer-isolated:
+            - {pkg: github.com/pgha/pgha/internal/feature/, desc: "the agent runs features through package feature"}
+            - {pkg: github.com/pgha/pgha/internal/command, desc: "the commands import the agent"}
+            - {pkg: github.com/pgha/pgha/internal/dcs/, desc: "use the dcs.Store interface"}
+        feature:
           list-mode: lax
-          files: ["**/internal/fencer/**"]
-          allow: [github.com/pgha/pgha/internal/postgres/pgtest] # imports no other pgha package
+          files: ["**/internal/feature/**", "!$test"]
           deny:
-            - {pkg: github.com/pgha/pgha/internal/dcs, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/postgres, desc: "adapters must not import each other"}
-            - {pkg: github.com/pgha/pgha/internal/restapi, desc: "adapters must not import each other"}
+            - {pkg: github.com/pgha/pgha/internal/agent, desc: "use feature.Env, and register the feature in agentcmd"}
+            - {pkg: github.com/pgha/pgha/internal/member, desc: "features read the member's state through feature.Member"}
+            - {pkg: github.com/pgha/pgha/internal/command, desc: "the commands import the features"}
         etcd-in-one-place:
           list-mode: lax
           files: ["**/*.go", "!**/internal/dcs/etcd/**", "!**/internal/dcs/etcdserver/*.go", "!**/test/**", "!$test"]

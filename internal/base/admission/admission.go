@@ -88,12 +88,12 @@ func (c *Conn) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// Write waits for a turn afterwards, because the server may already have read further requests. During a handshake the
-// next work follows a read, and a turn would only keep other handshakes waiting.
+// Write waits for a turn afterwards, because the server may already have read its next work: further requests, or a
+// certificate chain that a TLS 1.2 client sent together with its first message.
 func (c *Conn) Write(p []byte) (int, error) {
 	c.queue(c.phase.Load()).endTurn(c)
 	n, err := c.Conn.Write(p)
-	if err == nil && c.phase.Load() == requesting {
+	if err == nil {
 		c.awaitTurn()
 	}
 	return n, err

@@ -24,8 +24,6 @@ const (
 	// changeTimeout bounds a membership change. etcd drops one of two concurrent changes without a response.
 	changeTimeout = 2 * time.Second
 	stepPause     = 500 * time.Millisecond
-	// updateRetryInterval is the interval between attempts to publish a new peer address.
-	updateRetryInterval = 5 * time.Second
 )
 
 // join adds this member to the cluster of a running member and adopts its member list.
@@ -155,7 +153,7 @@ func (m *Member) updatePeerAddress(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(updateRetryInterval):
+		case <-time.After(stepPause):
 		}
 	}
 }

@@ -172,7 +172,7 @@ func (c *cluster) upgrade() {
 func (c *cluster) killPrimary() {
 	old, others := c.primary()
 	for _, h := range others {
-		h.waitFor(sql("SELECT count(*) FROM t"), "2") // replication is asynchronous
+		h.waitFor(sql("SELECT count(*) FROM t")+" app", "2") // replication is asynchronous
 	}
 	mustPodman(c.t, "kill", old.container())
 	h := others[0]
@@ -184,7 +184,7 @@ func (c *cluster) killPrimary() {
 	// After a reboot the old primary rejoins, and Debian's cluster does not take the port back.
 	mustPodman(c.t, "start", old.container())
 	old.waitForBoot()
-	old.waitFor(sql("SELECT pg_is_in_recovery(), count(*) FROM t"), "t|3")
+	old.waitFor(sql("SELECT pg_is_in_recovery(), count(*) FROM t")+" app", "t|3")
 	c.waitForStandbys(h, 2)
 	h.show("pghactl list")
 }
@@ -213,7 +213,7 @@ func (c *cluster) purge() {
 	// A reinstalled member continues with its old data directory.
 	inode := h.run("stat -c %i " + c.dataDir() + "/PG_VERSION")
 	h.run("apt install ./pgha_*.deb && systemctl enable --now pgha-etcd pgha-agent")
-	h.waitFor(sql("SELECT count(*) FROM t"), "4")
+	h.waitFor(sql("SELECT count(*) FROM t")+" app", "4")
 	h.expect("stat -c %i "+c.dataDir()+"/PG_VERSION", inode)
 	other.waitFor(countProcesses, "0")
 }

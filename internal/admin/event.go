@@ -29,6 +29,7 @@ type Event struct {
 	Result      MemberResult // set for EventResult
 }
 
+// Noticef reports a message as an EventNotice.
 func (c *Client) Noticef(format string, args ...any) {
 	c.opts.Progress(Event{Kind: EventNotice, Message: fmt.Sprintf(format, args...)})
 }

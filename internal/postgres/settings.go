@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
+	"github.com/pgha/pgha/internal/postgres/wal"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -88,7 +89,7 @@ func (w *configWriter) compose() error {
 // default, but no lower than the data requires. It must be called again whenever a parameter is dropped or replaced.
 func (w *configWriter) applyShared() error {
 	for _, c := range pgoptions.SharedSettings() {
-		v := c.DefaultFor(w.major)
+		v := sharedDefault(c, w.major, w.s.Data.Control)
 		if given, ok := w.settings[c.Name]; ok {
 			v, _ = c.Value(given) // configuration validation has already reported any error
 		}
@@ -98,6 +99,20 @@ func (w *configWriter) applyShared() error {
 		}
 	}
 	return w.applyFloor()
+}
+
+// sharedDefault returns the value of a shared parameter that the user has not set. Patroni's defaults do not depend on
+// the version, and a cluster that runs with one of them keeps it. Otherwise a migration would leave a restart pending,
+// and a pgha primary would pause the replay on Patroni's standbys.
+func sharedDefault(c pgoptions.Shared, major int, control func() (wal.ControlData, error)) string {
+	value := c.DefaultFor(major)
+	if value == c.Default {
+		return value
+	}
+	if data, err := control(); err == nil && strconv.Itoa(data.StandbyMinimums()[c.Name]) == c.Default {
+		return c.Default
+	}
+	return value
 }
 
 // applyEnforced sets the parameters that the user cannot override.

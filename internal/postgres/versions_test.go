@@ -20,17 +20,14 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-func TestApplyShared_MaxLocksDefaultFollowsVersion(t *testing.T) {
+func TestSharedDefault_MaxLocksFollowsVersionAndData(t *testing.T) {
 	for _, c := range []struct {
-		major       int
-		given, want string
-	}{{18, "", "64"}, {19, "", "128"}, {19, "64", "64"}} {
-		w := configWriter{major: c.major, settings: map[string]string{}, cmdline: map[string]string{}}
-		if c.given != "" {
-			w.settings[pgoptions.MaxLocks] = c.given
-		}
-		if err := w.applyShared(); err != nil || w.cmdline[pgoptions.MaxLocks] != c.want {
-			t.Errorf("%+v: got %q, %v", c, w.cmdline[pgoptions.MaxLocks], err)
+		major, recorded int
+		want            string
+	}{{18, 64, "64"}, {18, 128, "64"}, {19, 128, "128"}, {19, 500, "128"}, {19, 64, "64"}} {
+		control := func() (wal.ControlData, error) { return wal.ControlData{MaxLocksPerXact: c.recorded}, nil }
+		if got := sharedDefault(pgoptions.Shared{Name: pgoptions.MaxLocks, Default: "64"}, c.major, control); got != c.want {
+			t.Errorf("%+v: got %q", c, got)
 		}
 	}
 }

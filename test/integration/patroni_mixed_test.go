@@ -77,6 +77,13 @@ func (s *scenario) changeLeader(next leaderChange) {
 		s.reload(m)
 	}
 	s.advanceFeed(from, to) // Patroni restarts PostgreSQL to copy the slot
+	// A loop of Patroni that began during that restart may still choose the other standby.
+	s.waitPublishedRunning(to)
+	running := time.Now().Unix()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, from.Name+" to begin a new loop", func(ctx context.Context) (bool, string) {
+		status, err := from.Status(ctx)
+		return err == nil && status.DCSLastSeen > running, fmt.Sprint(status, err)
+	}))
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "commits to wait for "+to.Name, func(ctx context.Context) (bool, string) {
 		text, err := s.Get(ctx, "sync")
 		return strings.Contains(text, fmt.Sprintf(`"sync_standby":%q`, to.Name)), fmt.Sprint(text, err)
@@ -89,7 +96,6 @@ func (s *scenario) changeLeader(next leaderChange) {
 	if next.crash {
 		s.must(from.PowerOff(s.ctx))
 	} else {
-		s.waitPublishedRunning(to)
 		s.post("/switchover", map[string]any{"leader": from.Name, "candidate": to.Name}, http.StatusOK, "witched over")
 	}
 	successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, from)

@@ -8,7 +8,7 @@ const (
 	ruleNone    RuleID = "decide.none"
 )
 
-// rule is one entry of the table in rules.go. Its functions depend only on the View.
+// rule is one entry of roleRules. Its functions depend only on the View.
 type rule struct {
 	id  RuleID
 	doc string

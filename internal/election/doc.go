@@ -16,7 +16,7 @@
 // The package does not guarantee that no other server accepts writes. That follows from the lease arithmetic (lease.go)
 // together with the fencer, which is a separate process.
 //
-// Decide evaluates the table in rules.go from top to bottom. The first role rule whose condition holds produces the
+// Decide evaluates the rules in the order that rules.go lists. The first role rule whose condition holds produces the
 // plan. If that rule is marked steady, every matching reconcile rule adds its action. Rule IDs are stable: they appear
 // in logs, metrics, the API, pghactl and docs/reference/rules.md.
 package election

@@ -23,11 +23,11 @@ func (m *Member) acquire(ctx context.Context, v *election.View, act election.Acq
 		return err
 	}
 	// The key may be missing because this member has just given it up. Return an error, so that the step backs off.
-	goes, over := false, false
+	releasing, superseded := false, false
 	m.With(func() {
-		goes, over = m.ReleasePending(v.LeaderLease.Revision), v.LeaderLease.Held() && m.Leader().Revision != v.LeaderLease.Revision
+		releasing, superseded = m.ReleasePending(v.LeaderLease.Revision), v.LeaderLease.Held() && m.Leader().Revision != v.LeaderLease.Revision
 	})
-	if goes || over {
+	if releasing || superseded {
 		return errors.New("did not acquire the leader key: this member has released it, or may have")
 	}
 	epoch := act.LeaderEpoch
@@ -108,22 +108,22 @@ func (m *Member) readKey(ctx context.Context, revision int64) {
 // may have come from a deposed etcd leader. The key is then adopted later, with a separate proof of ownership.
 func (m *Member) won(ctx context.Context, l lease.Lease, res dcs.TxnResult) error {
 	m.Count.Writes.Add(1)
-	own, sure := l.LeaderLease(res.Revision, res.RaftTerm)
-	if !sure {
+	leadership, confirmed := l.LeaderLease(res.Revision, res.RaftTerm)
+	if !confirmed {
 		m.log.Info("the consensus store's term changed while acquiring the leader key; verifying ownership")
 		return nil
 	}
-	return m.take(ctx, own, false)
+	return m.take(ctx, leadership, false)
 }
 
 // take records a new leader lease or bootstrap claim, and arms the fencer with it.
-func (m *Member) take(ctx context.Context, own election.LeaderLease, claim bool) error {
+func (m *Member) take(ctx context.Context, leadership election.LeaderLease, claim bool) error {
 	voters := false
 	m.With(func() {
-		m.Won(own, claim)
+		m.Won(leadership, claim)
 		_, voters = m.lastQuorumHeartbeat()
 	})
-	if err := m.armWon(ctx, own); err != nil {
+	if err := m.armWon(ctx, leadership); err != nil {
 		return err
 	}
 	if voters {
@@ -134,23 +134,23 @@ func (m *Member) take(ctx context.Context, own election.LeaderLease, claim bool)
 }
 
 // armWon arms the fencer with a new leader lease, unless a concurrent step already has.
-func (m *Member) armWon(ctx context.Context, own election.LeaderLease) error {
+func (m *Member) armWon(ctx context.Context, leadership election.LeaderLease) error {
 	m.arming.Lock()
 	defer m.arming.Unlock()
 	done := false
 	m.With(func() {
 		f := m.Fencer.View()
-		done = m.FencerHolds(f) && f.Revision == own.Revision
+		done = m.FencerHolds(f) && f.Revision == leadership.Revision
 	})
 	if done {
 		return nil
 	}
 	// The leader lease exists even if the caller's context has ended. The request has its own timeout.
-	armed, err := m.Fencer.arm(context.WithoutCancel(ctx), m.token(own))
+	armed, err := m.Fencer.arm(context.WithoutCancel(ctx), m.token(leadership))
 	if err != nil {
 		return fmt.Errorf("could not arm the fencer: %w", err)
 	}
-	m.With(func() { m.ArmedFor(own.Revision, armed) })
+	m.With(func() { m.ArmedFor(leadership.Revision, armed) })
 	return nil
 }
 
@@ -158,11 +158,11 @@ func (m *Member) armWon(ctx context.Context, own election.LeaderLease) error {
 func (m *Member) ensureArmed(ctx context.Context) (armed uint64, err error) {
 	m.arming.Lock()
 	defer m.arming.Unlock()
-	var own election.LeaderLease
+	var leadership election.LeaderLease
 	ready := false
 	m.With(func() {
 		ready, err = m.Ready(m.Fencer.View())
-		own, armed = m.Leadership, m.Armed
+		leadership, armed = m.Leadership, m.Armed
 	})
 	switch {
 	case err != nil:
@@ -170,15 +170,15 @@ func (m *Member) ensureArmed(ctx context.Context) (armed uint64, err error) {
 	case ready:
 		return armed, m.Fencer.mayLead(ctx)
 	}
-	if armed, err = m.Fencer.arm(ctx, m.token(own)); err != nil {
+	if armed, err = m.Fencer.arm(ctx, m.token(leadership)); err != nil {
 		return 0, fmt.Errorf("could not arm the fencer: %w", err)
 	}
-	goes := false
+	releasing := false
 	m.With(func() {
 		m.Armed = armed
-		goes = m.ReleasePending(own.Revision)
+		releasing = m.ReleasePending(leadership.Revision)
 	})
-	if goes { // a concurrent release may not have seen this arm
+	if releasing { // a concurrent release may not have seen this arm
 		return 0, errors.Join(errors.New("the leader key is being released"), m.Fencer.disarm(ctx, armed))
 	}
 	return armed, m.Fencer.mayLead(ctx)
@@ -198,23 +198,23 @@ func (m *Member) adopt(ctx context.Context, revision int64) error {
 	if !resp.Holds {
 		return errors.New("the leader key is no longer attached to this agent's lease")
 	}
-	own := election.LeaderLease{Revision: revision, Lease: l.ID, Sent: resp.Sent, TTL: resp.TTL}
+	leadership := election.LeaderLease{Revision: revision, Lease: l.ID, Sent: resp.Sent, TTL: resp.TTL}
 	given := false
 	m.With(func() { given = m.Released == revision })
 	if given {
 		// A release or handover of this key timed out and may still be in flight.
-		revision, known := m.tryRewrite(ctx, own)
+		revision, known := m.tryRewrite(ctx, leadership)
 		if !known || revision == 0 {
 			return errors.New("could not determine whether the leader key was released")
 		}
-		own.Revision = revision
+		leadership.Revision = revision
 	}
 	m.With(func() {
 		if m.Sync.unsure { // it is unknown how the key was taken, so use the longer delay
 			m.takenFromLive(true, true)
 		}
 	})
-	return m.take(ctx, own, false)
+	return m.take(ctx, leadership, false)
 }
 
 // restoreLeaderKey overwrites the old leader key in a store that was rolled back. It then adopts the key with a proof
@@ -254,9 +254,9 @@ func (m *Member) takenFromLive(known, vacant bool) {
 
 // beginRace starts a race for the leader key. free is true if the race does not rely on the expiry of the old leader's
 // lease, so that failsafe promises do not prevent it.
-func (m *Member) beginRace(over int64, free bool) (why string) {
+func (m *Member) beginRace(keyRevision int64, free bool) (why string) {
 	m.racing.Lock() // wait for a promise in progress
 	defer m.racing.Unlock()
-	m.With(func() { why = m.Race.Begin(over, free, m.promisedUntil() > m.rt.Now()) })
+	m.With(func() { why = m.Race.Begin(keyRevision, free, m.promisedUntil() > m.rt.Now()) })
 	return why
 }

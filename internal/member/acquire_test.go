@@ -52,9 +52,9 @@ func TestAcquire_Outcomes(t *testing.T) {
 					t.Errorf("%s: not adopted: %v", name, err)
 				}
 			}
-			own := m.Leader()
-			if own.Held() != c.found || c.found && (own.Revision != m.Known.Cluster.Leader.ModRevision || p.armed[len(p.armed)-1].LeaderRevision != own.Revision) {
-				t.Errorf("%s: leader lease %+v, key %+v, armed %+v", name, own, m.Known.Cluster.Leader, p.armed)
+			leadership := m.Leader()
+			if leadership.Held() != c.found || c.found && (leadership.Revision != m.Known.Cluster.Leader.ModRevision || p.armed[len(p.armed)-1].LeaderRevision != leadership.Revision) {
+				t.Errorf("%s: leader lease %+v, key %+v, armed %+v", name, leadership, m.Known.Cluster.Leader, p.armed)
 			}
 			if hidden := max(0, m.Sync.ServeFrom-m.rt.Now()); hidden != c.hidden {
 				t.Errorf("%s: hidden for %s, want %s", name, hidden, c.hidden)

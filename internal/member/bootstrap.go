@@ -42,8 +42,8 @@ func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election
 		m.log.Info("another member is bootstrapping the cluster")
 		return nil
 	}
-	own, _ := l.LeaderLease(res.Revision, res.RaftTerm)
-	return m.take(ctx, own, true)
+	leadership, _ := l.LeaderLease(res.Revision, res.RaftTerm)
+	return m.take(ctx, leadership, true)
 }
 
 // checkNoMemberHasData returns an error if the store shows that another member has data. In that case the cluster is
@@ -75,7 +75,7 @@ func (m *Member) awaitClaim(ctx context.Context) (claim int64) {
 }
 
 func (m *Member) bootstrap(ctx context.Context, v *election.View, act election.Bootstrap) (err error) {
-	m.doing(election.StateInitializing)
+	m.setJobState(election.StateInitializing)
 	claim := m.awaitClaim(ctx)
 	if claim == 0 {
 		if _, err := m.apply(ctx, dcs.BootstrapCancel(v.Store.Cluster.Initialize.ModRevision)); err != nil {
@@ -202,10 +202,10 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 	}
 	m.log.Info("initialized a new cluster", zap.String("system_identifier", made.SystemID))
 	m.Count.Writes.Add(1)
-	own, sure := l.LeaderLease(res.Revision, res.RaftTerm)
-	if !sure {
+	leadership, confirmed := l.LeaderLease(res.Revision, res.RaftTerm)
+	if !confirmed {
 		m.With(func() { m.Won(election.LeaderLease{}, false) })
 		return nil // the leader key is attached to this member's lease, so it will be adopted after a proof of ownership
 	}
-	return m.take(ctx, own, false)
+	return m.take(ctx, leadership, false)
 }

@@ -53,9 +53,9 @@ func (m *Member) untilNext(v *election.View, p *election.Plan, soon time.Duratio
 	if soon > 0 {
 		wake = min(wake, soon)
 	}
-	if own, _ := m.LeaderLease(); own.Held() { // a renewal since the decision postpones the lease deadlines
+	if leadership, _ := m.LeaderLease(); leadership.Held() { // a renewal since the decision postpones the lease deadlines
 		later := *v
-		later.Now, later.LeaderLease = m.rt.Now(), own
+		later.Now, later.LeaderLease = m.rt.Now(), leadership
 		v = &later
 	}
 	return election.NextDecision(v, p, wake)

@@ -182,13 +182,13 @@ func (m *Member) Adopt(v *election.View) dcs.Txn {
 	if !v.Policy.StandbyCluster {
 		return dcs.AdoptInitialize(v.Store.Cluster.Initialize, v.Local.SystemID)
 	}
-	config, over := m.server.Config()
-	return dcs.AdoptStandby(v.Store.Cluster.Initialize, v.Local.SystemID, config, over)
+	config, configRevision := m.server.Config()
+	return dcs.AdoptStandby(v.Store.Cluster.Initialize, v.Local.SystemID, config, configRevision)
 }
 
 // plainWrite executes an action that is a single write to the store.
 func (m *Member) plainWrite(v *election.View, act election.Action) {
-	s, own := &m.steps, v.LeaderLease.Revision
+	s, leaderRevision := &m.steps, v.LeaderLease.Revision
 	txn, plain := dcs.ForAction(v, act)
 	var step *Step
 	switch act := act.(type) {
@@ -198,7 +198,7 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 			txn = m.Adopt(v)
 		}
 	case election.WriteStatus:
-		step, txn = &s.status, dcs.WriteStatus(own, m.server.Status(v, act.Optime))
+		step, txn = &s.status, dcs.WriteStatus(leaderRevision, m.server.Status(v, act.Optime))
 		m.With(func() { m.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait) })
 	case election.WriteHistory:
 		done := false
@@ -222,11 +222,11 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 		m.clearFailover(v, act, txn)
 		return
 	case election.RestoreConfig:
-		config, over := m.server.Config()
+		config, configRevision := m.server.Config()
 		if len(config) == 0 {
 			return
 		}
-		step, txn = &s.config, dcs.RestoreConfig(own, over, config)
+		step, txn = &s.config, dcs.RestoreConfig(leaderRevision, configRevision, config)
 	case election.StayPrimary:
 		config, err := m.server.OwnConfig()
 		if err != nil {
@@ -234,7 +234,7 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 			return
 		}
 		m.reporter.Happened("standby_cluster.refused", "refused to convert this cluster to a standby cluster: "+act.Why)
-		step, txn = &s.config, dcs.RestoreConfig(own, v.Store.Cluster.ConfigRev, config)
+		step, txn = &s.config, dcs.RestoreConfig(leaderRevision, v.Store.Cluster.ConfigRev, config)
 	default:
 		if !plain {
 			m.log.Error("internal error: the plan contains an unknown action", zap.String("action", election.ActionText(act)))

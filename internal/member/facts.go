@@ -203,14 +203,14 @@ func (m *Member) LeaderLease() (election.LeaderLease, election.LeaseID) {
 func (m *Member) View(v *election.View) {
 	m.Lock()
 	defer m.Unlock()
-	own := m.Leader()
+	leadership := m.Leader()
 	v.Now, v.Wall = m.rt.Now(), m.rt.Wall()
-	v.Self, v.Policy, v.Store, v.LeaderLease, v.Lease, v.Local = m.Self, m.Policy, m.Known, own, m.Lease.ID, m.Local
+	v.Self, v.Policy, v.Store, v.LeaderLease, v.Lease, v.Local = m.Self, m.Policy, m.Known, leadership, m.Lease.ID, m.Local
 	v.LeaseReplacedAt = m.ReplacedAt
-	v.LeaderHeartbeat, v.Failsafe, v.Racing = m.LeaderHeartbeat, m.Promises.Snapshot(own, &m.Known.Cluster), m.Race.Open()
+	v.LeaderHeartbeat, v.Failsafe, v.Racing = m.LeaderHeartbeat, m.Promises.Snapshot(leadership, &m.Known.Cluster), m.Race.Open()
 	v.Job, v.Results, v.Probes, v.Commands = m.Job, m.Results, m.Probes, slices.Clip(m.Commands)
 	v.Stopping, v.StopRequestedAt = m.Stopping, m.StopRequested
-	v.Policy.Margin = m.MarginOf(own)
+	v.Policy.Margin = m.MarginOf(leadership)
 	if v.Local.Remote.Of != v.Policy.Remote.ConnURL { // the response came from a previously configured remote cluster
 		v.Local.Remote = election.RemoteComparison{}
 	}
@@ -232,10 +232,10 @@ func (m *Member) now() *election.View {
 
 // MarginOf returns the safety margin of a leader lease, based on the TTL of that lease even if the configured TTL has
 // changed since. Without a leader lease it uses the configured TTL. The caller must hold the lock.
-func (f *Facts) MarginOf(own election.LeaderLease) time.Duration {
+func (f *Facts) MarginOf(leadership election.LeaderLease) time.Duration {
 	ttl := f.Policy.TTL
-	if own.Held() && own.TTL > 0 {
-		ttl = own.TTL
+	if leadership.Held() && leadership.TTL > 0 {
+		ttl = leadership.TTL
 	}
 	return f.SafetyMargin(ttl)
 }
@@ -247,8 +247,8 @@ func (f *Facts) offering() bool {
 	return offered && !f.Leader().Held()
 }
 
-// doing sets the member state that the running job publishes.
-func (m *Member) doing(s election.MemberState) {
+// setJobState sets the member state that the running job publishes.
+func (m *Member) setJobState(s election.MemberState) {
 	m.With(func() { m.Doing = s })
 	m.Wake()
 }

@@ -66,7 +66,7 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
 	start := m.rt.Now()
-	m.doing(election.StateStopping)
+	m.setJobState(election.StateStopping)
 	m.reporter.Publish()
 	m.server.BeforeStop(ctx)
 	if err := m.server.StopCleanly(ctx); err != nil {
@@ -119,8 +119,8 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string, 
 	}
 	status := dcs.WithOptime(v.Store.Cluster.Status, control.Checkpoint)
 	rec := election.Release{Name: m.name, Checkpoint: end, Timeline: control.Timeline, Reason: "server stopped"}
-	own, _ := m.LeaderLease()
-	kctx, cancel := m.rt.WithTimeout(ctx, m.releaseTimeout(own))
+	leadership, _ := m.LeaderLease()
+	kctx, cancel := m.rt.WithTimeout(ctx, m.releaseTimeout(leadership))
 	defer cancel()
 	if err := m.giveKey(kctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
 		return err

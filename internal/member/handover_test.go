@@ -165,8 +165,8 @@ func TestHandOver_Outcomes(t *testing.T) {
 			if now.Leader.Name != c.leader || (err == nil) != (c.leader == "b") || p.calls() != c.did {
 				t.Errorf("%s: %s leads, did %q, %v", name, now.Leader.Name, p.calls(), err)
 			}
-			if own := m.Leader(); c.leader == "a" && own.Revision != now.Leader.ModRevision || c.leader == "b" && own.Held() || m.Releasing != 0 {
-				t.Errorf("%s: leader lease %+v, key %+v", name, own, now.Leader)
+			if leadership := m.Leader(); c.leader == "a" && leadership.Revision != now.Leader.ModRevision || c.leader == "b" && leadership.Held() || m.Releasing != 0 {
+				t.Errorf("%s: leader lease %+v, key %+v", name, leadership, now.Leader)
 			}
 			if runs := !strings.Contains(c.did, "clean"); m.Fencer.IsDown() == runs {
 				t.Errorf("%s: the server is down: %t", name, !runs)

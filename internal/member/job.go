@@ -150,7 +150,7 @@ func (m *Member) replyToRestart(v *election.View, err error) {
 // ConfirmDestructive returns an error if the leader has changed since v, for example to this member. It is called right
 // before data is overwritten, and reads the store directly because the watch may lag.
 func (m *Member) ConfirmDestructive(ctx context.Context, v *election.View) error {
-	if own, _ := m.LeaderLease(); own.Held() && !v.LeaderLease.Held() {
+	if leadership, _ := m.LeaderLease(); leadership.Held() && !v.LeaderLease.Held() {
 		return errors.New("refusing to overwrite data: this member now holds the leader key")
 	}
 	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
@@ -181,9 +181,9 @@ func (m *Member) WhileSameLeader(ctx context.Context, v *election.View, timeout 
 	then := v.Store.Cluster.Leader.ModRevision
 	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
 	done := m.rt.Go(func(observe context.Context) {
-		for over := false; !over && m.rt.Sleep(observe, every); {
-			m.With(func() { over = m.Stopping || m.Known.Cluster.Leader.ModRevision != then })
-			if over {
+		for ended := false; !ended && m.rt.Sleep(observe, every); {
+			m.With(func() { ended = m.Stopping || m.Known.Cluster.Leader.ModRevision != then })
+			if ended {
 				cancel()
 			}
 		}
@@ -272,7 +272,7 @@ func (m *Member) prepareOverwrite(ctx context.Context, v *election.View) error {
 	if err := m.voidVote(ctx, true); err != nil {
 		return err
 	}
-	m.doing(election.StateCreating)
+	m.setJobState(election.StateCreating)
 	return nil
 }
 
@@ -303,7 +303,7 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 		return err
 	}
 	m.reporter.Reply(commandID, "") // the command is accepted
-	m.doing(election.StateCreating)
+	m.setJobState(election.StateCreating)
 	if err := m.takeDown(ctx, v, true); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
@@ -333,7 +333,7 @@ func (m *Member) restore(ctx context.Context, v *election.View, act election.Clo
 	if err := m.voidVote(ctx, true); err != nil {
 		return fmt.Errorf("could not restore from a backup: %w", err)
 	}
-	m.doing(election.StateCreating)
+	m.setJobState(election.StateCreating)
 	if err := m.server.Clone(ctx, v, act); err != nil {
 		return err
 	}

@@ -61,13 +61,13 @@ func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	if m.ServeUntil() <= now {
 		t.Fatal("a serving leader fails its health check")
 	}
-	m.doing(election.StateStopping)
+	m.setJobState(election.StateStopping)
 	m.RecordVoterHeartbeat("b", 50, now)
 	m.Prolong(election.LeaderLease{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s", until-now)
 	}
-	m.doing("")
+	m.setJobState("")
 	m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: 7})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s although its server has exited", until-now)

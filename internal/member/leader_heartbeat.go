@@ -22,7 +22,7 @@ type voterHeartbeats struct {
 func (m *Member) RecordVoterHeartbeat(voter string, revision int64, responded election.Instant) {
 	m.Lock()
 	defer m.Unlock()
-	if own := m.Leader(); !own.Held() || own.Revision != revision {
+	if leadership := m.Leader(); !leadership.Held() || leadership.Revision != revision {
 		return
 	}
 	known := false
@@ -70,10 +70,10 @@ func lastSet(s *election.SyncState) *election.VoterSet {
 // that the rest could not form a quorum. Zero means never. voters is false if there is no such set. The caller must
 // hold the lock.
 func (m *Member) lastQuorumHeartbeat() (at election.Instant, voters bool) {
-	own := m.Leader()
+	leadership := m.Leader()
 	m.failoverSets(func(set *election.VoterSet) {
 		responded := election.Instant(0)
-		if m.voterHeartbeats.revision == own.Revision {
+		if m.voterHeartbeats.revision == leadership.Revision {
 			responded = set.Reached(m.voterHeartbeats.at)
 		}
 		if !voters || responded < at {
@@ -107,11 +107,11 @@ func (m *Member) ServeUntil() election.Instant {
 func (m *Member) ServePermit() lease.Permit {
 	m.Lock()
 	defer m.Unlock()
-	own := m.Leader()
-	if !own.Held() {
+	leadership := m.Leader()
+	if !leadership.Held() {
 		return lease.Permit{}
 	}
-	p := lease.Permit{Lease: own, Until: m.Keeper.ServeUntil(m.serving()), FailoverTimeout: m.Policy.Sync.FailoverTimeout}
+	p := lease.Permit{Lease: leadership, Until: m.Keeper.ServeUntil(m.serving()), FailoverTimeout: m.Policy.Sync.FailoverTimeout}
 	m.failoverSets(func(set *election.VoterSet) { p.Sets = append(p.Sets, *set) })
 	for _, set := range p.Sets {
 		for _, voter := range set.Voters {
@@ -123,13 +123,13 @@ func (m *Member) ServePermit() lease.Permit {
 
 // serving returns the inputs of ServeUntil other than the voters. The caller must hold the lock.
 func (m *Member) serving() lease.Serving {
-	own := m.Leader()
+	leadership := m.Leader()
 	postmaster, _, _ := m.Fencer.Server()
 	now := m.rt.Now()
 	return lease.Serving{
-		Now: now, Margin: m.MarginOf(own), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, FailoverTimeout: m.Policy.Sync.FailoverTimeout,
+		Now: now, Margin: m.MarginOf(leadership), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, FailoverTimeout: m.Policy.Sync.FailoverTimeout,
 		// An agent that has not read the store yet cannot determine which members may replace it.
 		Serves:  m.Known.Seen && m.Doing == "" && m.leads() && m.Serves(postmaster, now),
-		Refuted: m.Refuted == own.Revision || m.Superseded(&m.Known.Cluster),
+		Refuted: m.Refuted == leadership.Revision || m.Superseded(&m.Known.Cluster),
 	}
 }

@@ -124,13 +124,13 @@ func (m *Member) round(ctx context.Context) time.Duration {
 		return r.Retry
 	}
 	m.Count.RenewalsOK.Add(1)
-	var own election.LeaderLease
+	var leadership election.LeaderLease
 	var same, exchange bool
-	m.With(func() { own, same = m.Proven(r, resp) })
+	m.With(func() { leadership, same = m.Proven(r, resp) })
 	switch {
 	case !same:
 		return 0
-	case own.Held() && !m.extend(ctx, own):
+	case leadership.Held() && !m.extend(ctx, leadership):
 		return r.Retry
 	}
 	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
@@ -211,14 +211,14 @@ func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Resp
 // extend passes the new deadline to the fencer. A renewal counts, for the leader lease and for /primary, only after the
 // fencer has acknowledged it (hazard 11 in docs/concepts/safety.md). If the fencer is stalled or dead, the leader lease
 // therefore runs out even though the store renews it.
-func (m *Member) extend(ctx context.Context, own election.LeaderLease) bool {
+func (m *Member) extend(ctx context.Context, leadership election.LeaderLease) bool {
 	m.arming.Lock()
 	defer m.arming.Unlock()
-	ctx, cancel := m.rt.WithTimeout(ctx, lease.FencerTimeout(own))
+	ctx, cancel := m.rt.WithTimeout(ctx, lease.FencerTimeout(leadership))
 	defer cancel()
 	var order lease.FencerAction
 	var armed uint64
-	m.With(func() { order, armed = m.Extend(own, m.Fencer.View(), m.Policy.Pause), m.Armed })
+	m.With(func() { order, armed = m.Extend(leadership, m.Fencer.View(), m.Policy.Pause), m.Armed })
 	switch order {
 	case lease.Refused:
 		return false
@@ -227,19 +227,19 @@ func (m *Member) extend(ctx context.Context, own election.LeaderLease) bool {
 			return false
 		}
 	case lease.ArmAgain:
-		arm, err := m.Fencer.arm(ctx, m.token(own))
+		arm, err := m.Fencer.arm(ctx, m.token(leadership))
 		if err != nil {
 			m.log.Error("could not re-arm the fencer while the cluster is paused", zap.Error(err))
 			return false
 		}
 		m.With(func() { m.Armed = arm })
 	case lease.Renew:
-		if err := m.Fencer.renew(ctx, armed, own.Lease, own.Revision, m.token(own).Until); err != nil {
+		if err := m.Fencer.renew(ctx, armed, leadership.Lease, leadership.Revision, m.token(leadership).Until); err != nil {
 			m.notRenewed(ctx, err)
 			return false
 		}
 	}
-	m.With(func() { m.Prolong(own) })
+	m.With(func() { m.Prolong(leadership) })
 	return true
 }
 
@@ -260,17 +260,17 @@ func (m *Member) notRenewed(ctx context.Context, err error) {
 }
 
 // token returns the fencer token for a leader lease.
-func (m *Member) token(own election.LeaderLease) (t fencer.Token) {
+func (m *Member) token(leadership election.LeaderLease) (t fencer.Token) {
 	m.With(func() {
 		t = fencer.Token{
-			Lease:          int64(own.Lease),
-			LeaderRevision: own.Revision,
-			Until:          own.FenceAt(m.MarginOf(own)),
+			Lease:          int64(leadership.Lease),
+			LeaderRevision: leadership.Revision,
+			Until:          leadership.FenceAt(m.MarginOf(leadership)),
 			ServeFrom:      m.Sync.ServeFrom,
 		}
 	})
 	if m.Fencer.Watchdog != nil {
-		t.Watchdog = m.Fencer.Watchdog(own.TTL)
+		t.Watchdog = m.Fencer.Watchdog(leadership.TTL)
 	}
 	return t
 }
@@ -372,16 +372,16 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 	}
 	// Record the new lease now: the watch may show the key attached to it before the transaction's response arrives.
 	var before lease.Lease
-	var own election.LeaderLease
-	m.With(func() { before, own = m.Exchange(l), m.Leadership })
-	if own.Held() {
-		revision, err := m.reattach(ctx, own, l)
+	var leadership election.LeaderLease
+	m.With(func() { before, leadership = m.Exchange(l), m.Leadership })
+	if leadership.Held() {
+		revision, err := m.reattach(ctx, leadership, l)
 		if err != nil {
 			m.With(func() { m.Lease = before }) // retry in the next round
 			m.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
 			return
 		}
-		m.With(func() { m.Moved(own.Revision, revision, l) })
+		m.With(func() { m.Moved(leadership.Revision, revision, l) })
 		m.refreshToken(ctx)
 	}
 	m.Wake()
@@ -390,15 +390,15 @@ func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
 
 // reattach attaches the leader key to a new lease. After a lost response it retries until the old leader lease ends,
 // because the key is attached to one of the two leases and only that one may be renewed.
-func (m *Member) reattach(ctx context.Context, own election.LeaderLease, l lease.Lease) (int64, error) {
+func (m *Member) reattach(ctx context.Context, leadership election.LeaderLease, l lease.Lease) (int64, error) {
 	var epoch election.LeaderEpoch
 	var end election.Instant
-	m.With(func() { epoch, end = m.Known.Cluster.LeaderEpoch, own.DemoteAt(m.MarginOf(own)) })
+	m.With(func() { epoch, end = m.Known.Cluster.LeaderEpoch, leadership.DemoteAt(m.MarginOf(leadership)) })
 	epoch.TTL = l.TTL
-	if err := m.shorten(ctx, own, l); err != nil {
+	if err := m.shorten(ctx, leadership, l); err != nil {
 		return 0, err
 	}
-	txn := dcs.ReattachLeader(m.name, l.ID, own.Revision, epoch)
+	txn := dcs.ReattachLeader(m.name, l.ID, leadership.Revision, epoch)
 	for {
 		revision, done, err := m.tryReattach(ctx, txn, l.ID)
 		switch {
@@ -428,8 +428,8 @@ func (m *Member) tryReattach(ctx context.Context, txn dcs.Txn, id election.Lease
 }
 
 // shorten moves the fencer's deadline earlier before the key is attached to a shorter lease.
-func (m *Member) shorten(ctx context.Context, own election.LeaderLease, l lease.Lease) error {
-	next := m.token(election.LeaderLease{Revision: own.Revision, Lease: own.Lease, Sent: l.Sent, TTL: l.TTL})
+func (m *Member) shorten(ctx context.Context, leadership election.LeaderLease, l lease.Lease) error {
+	next := m.token(election.LeaderLease{Revision: leadership.Revision, Lease: leadership.Lease, Sent: l.Sent, TTL: l.TTL})
 	m.arming.Lock()
 	defer m.arming.Unlock()
 	var due bool
@@ -450,13 +450,13 @@ func (m *Member) shorten(ctx context.Context, own election.LeaderLease, l lease.
 func (m *Member) refreshToken(ctx context.Context) {
 	m.arming.Lock()
 	defer m.arming.Unlock()
-	var own election.LeaderLease
+	var leadership election.LeaderLease
 	var armed uint64
-	m.With(func() { own, armed = m.Leadership, m.Armed })
-	if !own.Held() || armed == 0 {
+	m.With(func() { leadership, armed = m.Leadership, m.Armed })
+	if !leadership.Held() || armed == 0 {
 		return
 	}
-	token := m.token(own)
+	token := m.token(leadership)
 	token.Arm = armed
 	if _, err := m.Fencer.arm(ctx, token); err != nil {
 		m.log.Error("could not update the lease in the fencer's token", zap.Error(err))

@@ -53,7 +53,7 @@ func TestChangeTTL_WaitsForUnconfirmedArm(t *testing.T) {
 	for _, mute := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, f := lone(t)
-			own := lead(t, m, "a")
+			leadership := lead(t, m, "a")
 			if f.mute = mute; !mute {
 				if _, err := m.ensureArmed(t.Context()); err != nil {
 					t.Fatal(err)
@@ -64,8 +64,8 @@ func TestChangeTTL_WaitsForUnconfirmedArm(t *testing.T) {
 				m.round(t.Context())
 			}
 			p, err := m.store.Prove(t.Context())
-			if moved := p.Leader.Lease != own.Lease; err != nil || moved == mute || p.Leader.Lease != m.Lease.ID {
-				t.Errorf("fencer mute %t: key on lease %d, was on %d, own is %d, %v", mute, p.Leader.Lease, own.Lease, m.Lease.ID, err)
+			if moved := p.Leader.Lease != leadership.Lease; err != nil || moved == mute || p.Leader.Lease != m.Lease.ID {
+				t.Errorf("fencer mute %t: key on lease %d, was on %d, own is %d, %v", mute, p.Leader.Lease, leadership.Lease, m.Lease.ID, err)
 			}
 			if mute && !m.NeedsNewTTL(ttl/2) {
 				t.Error("the change of the ttl was forgotten")
@@ -80,7 +80,7 @@ func TestReclaim_RenamedLeader(t *testing.T) {
 	for _, taken := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, _ := lone(t)
-			own := lead(t, m, "old")
+			leadership := lead(t, m, "old")
 			if taken {
 				g, err := m.store.Grant(t.Context(), ttl)
 				if err == nil {
@@ -90,16 +90,16 @@ func TestReclaim_RenamedLeader(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			own = m.reclaim(t.Context(), own)
+			leadership = m.reclaim(t.Context(), leadership)
 			p, err := m.store.Prove(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
-			if taken && (own.Held() || m.Lease.ID != 0) {
-				t.Errorf("two members of one name: %+v, lease %d", own, m.Lease.ID)
+			if taken && (leadership.Held() || m.Lease.ID != 0) {
+				t.Errorf("two members of one name: %+v, lease %d", leadership, m.Lease.ID)
 			}
-			if !taken && (string(p.Leader.Value) != "a" || own.Revision != p.Leader.ModRevision || own.Lease != p.Leader.Lease) {
-				t.Errorf("leader lease %+v, key %+v", own, p.Leader)
+			if !taken && (string(p.Leader.Value) != "a" || leadership.Revision != p.Leader.ModRevision || leadership.Lease != p.Leader.Lease) {
+				t.Errorf("leader lease %+v, key %+v", leadership, p.Leader)
 			}
 		})
 	}

@@ -120,9 +120,9 @@ func (m *Member) requestPromises(ctx context.Context, v *election.View, members 
 // extendByPromises extends the leader lease after a successful failsafe round, once the fencer has accepted the new
 // deadline.
 func (m *Member) extendByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
-	var own election.LeaderLease
-	m.With(func() { own, err = m.Promised(revision, sent, m.env()) })
-	if err == nil && !m.extend(ctx, own) {
+	var leadership election.LeaderLease
+	m.With(func() { leadership, err = m.Promised(revision, sent, m.env()) })
+	if err == nil && !m.extend(ctx, leadership) {
 		err = errors.New("could not extend the fencer's deadline")
 	}
 	return err

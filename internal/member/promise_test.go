@@ -82,7 +82,7 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			own := lead(t, m, "a")
+			leadership := lead(t, m, "a")
 			m.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "a"}, b}
 			if _, err := m.ensureArmed(t.Context()); err != nil {
 				t.Fatal(err)
@@ -98,7 +98,7 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 				want = sent
 			}
 			if m.Leadership.Promised != want || (m.Promises.Last.Refused == "") != r.counts || m.Promises.Last.InFlight {
-				t.Errorf("%s: the leader lease is %+v, was %+v; refused: %q", name, m.Leadership, own, m.Promises.Last.Refused)
+				t.Errorf("%s: the leader lease is %+v, was %+v; refused: %q", name, m.Leadership, leadership, m.Promises.Last.Refused)
 			}
 		})
 	}

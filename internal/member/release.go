@@ -18,16 +18,16 @@ import (
 
 // release deletes the leader key and records that the server is down or, in a standby cluster, read-only.
 func (m *Member) release(ctx context.Context, why string) error {
-	own, _ := m.LeaderLease()
-	if !own.Held() {
+	leadership, _ := m.LeaderLease()
+	if !leadership.Held() {
 		return nil
 	}
 	// From here on the fencer is not armed again for this key. A concurrent start either sees this flag, or its
 	// deadline is seen and removed below.
 	before := false
 	m.With(func() {
-		before = m.ReleasePending(own.Revision)
-		m.Release(own.Revision)
+		before = m.ReleasePending(leadership.Revision)
+		m.Release(leadership.Revision)
 	})
 	undo := func() {
 		if !before { // otherwise an earlier request may still be in flight
@@ -54,13 +54,13 @@ func (m *Member) release(ctx context.Context, why string) error {
 		undo()
 		return fmt.Errorf("could not release the leader key: %w", err)
 	}
-	res, err := m.store.Apply(ctx, dcs.ReleaseLeader(own.Revision, rec, status))
+	res, err := m.store.Apply(ctx, dcs.ReleaseLeader(leadership.Revision, rec, status))
 	switch {
 	case errors.Is(err, dcs.ErrUnavailable):
 		undo()
 		return fmt.Errorf("could not release the leader key: %w", err)
 	case err != nil:
-		kept, berr := m.settleRelease(own)
+		kept, berr := m.settleRelease(leadership)
 		if berr != nil || kept {
 			return fmt.Errorf("could not release the leader key: %w", errors.Join(err, berr))
 		}
@@ -73,32 +73,32 @@ func (m *Member) release(ctx context.Context, why string) error {
 
 // settleRelease resolves a release with an unknown outcome, retrying for as long as the agent runs. A stopping agent
 // waits at most releaseTimeout: the key expires with its lease in any case, and rule stop.leave_lease takes over.
-func (m *Member) settleRelease(own election.LeaderLease) (kept bool, err error) {
+func (m *Member) settleRelease(leadership election.LeaderLease) (kept bool, err error) {
 	ctx := m.rt.Context()
 	stopping := false
 	m.With(func() { stopping = m.Stopping })
 	if stopping {
 		var cancel context.CancelFunc
-		ctx, cancel = m.rt.WithTimeout(ctx, m.releaseTimeout(own))
+		ctx, cancel = m.rt.WithTimeout(ctx, m.releaseTimeout(leadership))
 		defer cancel()
 	}
-	return m.rewrite(ctx, own)
+	return m.rewrite(ctx, leadership)
 }
 
 // releaseTimeout returns how long a stopping member waits for the store. It is capped by the leader lease, because the
 // key expires with the lease.
-func (m *Member) releaseTimeout(own election.LeaderLease) election.Instant {
-	return max(0, min(own.ExpiresAt()-m.rt.Now(), election.ReleaseTimeout))
+func (m *Member) releaseTimeout(leadership election.LeaderLease) election.Instant {
+	return max(0, min(leadership.ExpiresAt()-m.rt.Now(), election.ReleaseTimeout))
 }
 
 // giveKey applies a transaction that releases or hands over the leader key. If the outcome is unknown, the server stays
 // down until the store has resolved it.
 func (m *Member) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) error {
-	own, _ := m.LeaderLease()
-	if !own.Held() || own.Revision != v.LeaderLease.Revision {
+	leadership, _ := m.LeaderLease()
+	if !leadership.Held() || leadership.Revision != v.LeaderLease.Revision {
 		return errors.New("this member no longer holds the leader key")
 	}
-	m.With(func() { m.Release(own.Revision) })
+	m.With(func() { m.Release(leadership.Revision) })
 	res, err := m.apply(ctx, txn)
 	switch {
 	case err == nil && res.Done:
@@ -111,7 +111,7 @@ func (m *Member) giveKey(ctx context.Context, v *election.View, txn dcs.Txn) err
 		m.With(m.NotSent)
 		return err
 	}
-	kept, berr := m.rewrite(ctx, own)
+	kept, berr := m.rewrite(ctx, leadership)
 	switch {
 	case berr != nil:
 		return errors.Join(err, berr)
@@ -133,11 +133,11 @@ func (m *Member) apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) 
 // be in flight. Rewriting the key under the same lease changes its revision, so the old request can no longer succeed;
 // if the rewrite fails, the old request has already succeeded. The leader epoch is rewritten too, because votes refer
 // to the revision that both keys share.
-func (m *Member) rewrite(ctx context.Context, own election.LeaderLease) (kept bool, err error) {
+func (m *Member) rewrite(ctx context.Context, leadership election.LeaderLease) (kept bool, err error) {
 	for {
-		revision, known := m.tryRewrite(ctx, own)
+		revision, known := m.tryRewrite(ctx, leadership)
 		if known {
-			m.With(func() { m.Settled(own.Revision, revision) })
+			m.With(func() { m.Settled(leadership.Revision, revision) })
 			if revision != 0 {
 				m.refreshToken(ctx)
 			}
@@ -151,18 +151,18 @@ func (m *Member) rewrite(ctx context.Context, own election.LeaderLease) (kept bo
 
 // tryRewrite returns the revision at which this member still holds the key, or zero if it does not. known is false if
 // the outcome is still unknown.
-func (m *Member) tryRewrite(ctx context.Context, own election.LeaderLease) (revision int64, known bool) {
+func (m *Member) tryRewrite(ctx context.Context, leadership election.LeaderLease) (revision int64, known bool) {
 	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	c, err := m.store.Load(ctx)
 	if err != nil {
 		return 0, false
 	}
-	if revision, known = lease.ResolveRelease(own, &c, m.name); known {
+	if revision, known = lease.ResolveRelease(leadership, &c, m.name); known {
 		return revision, true
 	}
-	own.Revision = revision
-	res, err := m.store.Apply(ctx, dcs.RewriteLeader(c, own, m.name))
+	leadership.Revision = revision
+	res, err := m.store.Apply(ctx, dcs.RewriteLeader(c, leadership, m.name))
 	if err != nil || !res.Done {
 		return 0, false // the caller retries
 	}

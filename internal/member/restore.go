@@ -57,7 +57,7 @@ func (m *Member) restoreToTarget(ctx context.Context, v *election.View) error {
 			return err
 		}
 		if !restart {
-			return m.point(ctx, v, Upstream{}) // the server no longer needs the archive
+			return m.setUpstream(ctx, v, Upstream{}) // the server no longer needs the archive
 		}
 	}
 }
@@ -79,7 +79,7 @@ func (m *Member) beginRestore(ctx context.Context, v *election.View) error {
 	if err := m.restorer.CanRestore(ctx, v); err != nil {
 		return err
 	}
-	m.doing(election.StateRestoringToTarget)
+	m.setJobState(election.StateRestoringToTarget)
 	if err := m.takeDown(ctx, v, true); err != nil {
 		return err
 	}

@@ -50,26 +50,26 @@ func (m *Member) tryProof(ctx context.Context, within election.Instant, f electi
 
 // resumeLease continues the leader lease of the previous agent process.
 func (m *Member) resumeLease(ctx context.Context, f election.Fencer, resp lease.Response, t fencer.Token) {
-	var own election.LeaderLease
+	var leadership election.LeaderLease
 	m.With(func() {
 		// the previous process may have just completed a quorum failover
 		m.Sync.ServeFrom = max(m.Sync.ServeFrom, t.ServeFrom)
 		m.Resumed(f, resp)
-		own = m.Leadership
+		leadership = m.Leadership
 	})
-	if own = m.reclaim(ctx, own); !own.Held() {
+	if leadership = m.reclaim(ctx, leadership); !leadership.Held() {
 		m.disarmExpired(ctx, f.Arm)
 		return
 	}
-	m.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", own.Revision))
+	m.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", leadership.Revision))
 	if !f.Armed {
 		if _, err := m.ensureArmed(ctx); err != nil {
 			m.log.Error("could not re-arm the fencer", zap.Error(err))
 		}
-	} else if w := m.Fencer.Watchdog; w != nil && w(own.TTL) != t.Watchdog {
+	} else if w := m.Fencer.Watchdog; w != nil && w(leadership.TTL) != t.Watchdog {
 		m.refreshToken(ctx)
 	}
-	m.extend(ctx, own)
+	m.extend(ctx, leadership)
 }
 
 // disarmExpired disarms the fencer after the leader lease has ended, because its deadline would kill the standby that
@@ -85,36 +85,36 @@ func (m *Member) disarmExpired(ctx context.Context, armed uint64) {
 // reclaim rewrites the leader key of the previous agent process. A handover, release or change of the sync key by that
 // process may still be in flight, and is conditional on the old revision. reclaim returns the current leader lease, if
 // any.
-func (m *Member) reclaim(ctx context.Context, own election.LeaderLease) election.LeaderLease {
-	m.With(func() { m.Release(own.Revision) })
+func (m *Member) reclaim(ctx context.Context, leadership election.LeaderLease) election.LeaderLease {
+	m.With(func() { m.Release(leadership.Revision) })
 	done := m.rt.Go(func(ctx context.Context) {
-		for m.rt.Sleep(ctx, election.RenewInterval(own.TTL)) {
-			m.renewUnclaimed(ctx, own)
+		for m.rt.Sleep(ctx, election.RenewInterval(leadership.TTL)) {
+			m.renewUnclaimed(ctx, leadership)
 		}
 	})
-	kept, err := m.rewrite(ctx, own)
+	kept, err := m.rewrite(ctx, leadership)
 	done()
 	if err != nil || !kept {
 		m.log.Warn("leader key was released or lost while the agent was not running", zap.Error(err))
-		m.With(func() { m.Lose(own) })
+		m.With(func() { m.Lose(leadership) })
 	}
-	now, _ := m.LeaderLease() // do not use own: a concurrent renewal may be reading it
+	now, _ := m.LeaderLease() // do not use leadership: a concurrent renewal may be reading it
 	return now
 }
 
 // renewUnclaimed renews a leader lease whose key cannot be rewritten yet because the store responds but rejects writes,
 // for example when it is full. That must not stop the running server. The server is writable, so the key has not been
 // given up: that happens only after a shutdown.
-func (m *Member) renewUnclaimed(ctx context.Context, own election.LeaderLease) {
+func (m *Member) renewUnclaimed(ctx context.Context, leadership election.LeaderLease) {
 	st, alive := m.Fencer.State()
 	if !alive || !st.Armed || !st.Primary && !st.Promoted || st.Postmaster == 0 {
 		return
 	}
 	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	if resp, err := m.proof(ctx, own.Lease, own.Revision); err == nil && resp.Holds {
-		own.Sent, own.TTL = resp.Sent, min(resp.TTL, own.TTL)
-		m.extend(ctx, own)
+	if resp, err := m.proof(ctx, leadership.Lease, leadership.Revision); err == nil && resp.Holds {
+		leadership.Sent, leadership.TTL = resp.Sent, min(resp.TTL, leadership.TTL)
+		m.extend(ctx, leadership)
 		m.notifySettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
 	}
 }

@@ -35,8 +35,8 @@ func keepLease(t *testing.T, m *Member) (settled func() bool) {
 func TestResume_RewritesLeaderKey(t *testing.T) {
 	for name, change := range map[string]func(*testing.T, *Member, *host, election.LeaderLease){
 		"nothing happened": func(*testing.T, *Member, *host, election.LeaderLease) {},
-		"the previous agent rewrote the key and died": func(t *testing.T, m *Member, _ *host, own election.LeaderLease) {
-			write(t, m, dcs.RewriteLeader(*m.see(t), own, "a"))
+		"the previous agent rewrote the key and died": func(t *testing.T, m *Member, _ *host, leadership election.LeaderLease) {
+			write(t, m, dcs.RewriteLeader(*m.see(t), leadership, "a"))
 		},
 		"the store is unreachable for a while": func(_ *testing.T, m *Member, _ *host, _ election.LeaderLease) {
 			m.faults(memory.Faults{Partition: true})
@@ -51,12 +51,12 @@ func TestResume_RewritesLeaderKey(t *testing.T) {
 			change(t, m, h, before)
 			found := max(before.Revision, m.Known.Cluster.Leader.ModRevision)
 			m.resume(t.Context())
-			own, key, st := m.Leader(), leaderKey(t, m), h.fence()
-			if own.Revision != key.ModRevision || own.Revision <= found || own.Lease != before.Lease || m.Releasing != 0 {
-				t.Errorf("%s: leader lease %+v, key %+v, found at revision %d", name, own, key, found)
+			leadership, key, st := m.Leader(), leaderKey(t, m), h.fence()
+			if leadership.Revision != key.ModRevision || leadership.Revision <= found || leadership.Lease != before.Lease || m.Releasing != 0 {
+				t.Errorf("%s: leader lease %+v, key %+v, found at revision %d", name, leadership, key, found)
 			}
-			if !st.Armed || st.Token.LeaderRevision != own.Revision || st.Token.Until != own.FenceAt(m.MarginOf(own)) || own.Sent <= before.Sent {
-				t.Errorf("%s: leader lease %+v, armed: %t, token %+v", name, own, st.Armed, st.Token)
+			if !st.Armed || st.Token.LeaderRevision != leadership.Revision || st.Token.Until != leadership.FenceAt(m.MarginOf(leadership)) || leadership.Sent <= before.Sent {
+				t.Errorf("%s: leader lease %+v, armed: %t, token %+v", name, leadership, st.Armed, st.Token)
 			}
 		})
 	}
@@ -93,8 +93,8 @@ func TestResume_RefutedTokenIsDropped(t *testing.T) {
 		"another member leads":              func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "b") },
 		"a member with the same name leads": func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "a") },
 		"the key was deleted":               func(t *testing.T, m *Member, _ election.LeaderLease) { passKey(t, m, "") },
-		"the lease was revoked": func(t *testing.T, m *Member, own election.LeaderLease) {
-			if err := m.store.(memoryStore).Revoke(t.Context(), own.Lease); err != nil {
+		"the lease was revoked": func(t *testing.T, m *Member, leadership election.LeaderLease) {
+			if err := m.store.(memoryStore).Revoke(t.Context(), leadership.Lease); err != nil {
 				t.Fatal(err)
 			}
 		},
@@ -146,8 +146,8 @@ func TestResume_RetriesUntilTokenDeadline(t *testing.T) {
 			t.Error("stopped retrying before the deadline")
 		}
 		pass(2 * retryPause)
-		if own, _ := m.LeaderLease(); !settled() || own.Held() || h.fence().Token != token {
-			t.Errorf("after the deadline: settled: %t, leader lease %+v, token %+v", settled(), own, h.fence().Token)
+		if leadership, _ := m.LeaderLease(); !settled() || leadership.Held() || h.fence().Token != token {
+			t.Errorf("after the deadline: settled: %t, leader lease %+v, token %+v", settled(), leadership, h.fence().Token)
 		}
 	})
 }
@@ -192,9 +192,9 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 				t.Errorf("%s: a server may start under a key that was not rewritten", name)
 			}
 			pass(3 * ttl)
-			own, _ := m.LeaderLease()
-			if fenced := h.fence().Token.Until <= m.rt.Now(); fenced == c.holds || own.Held() != c.holds || leaderKey(t, m).Present != c.holds {
-				t.Errorf("%s: deadline passed: %t, leader lease %+v, key %+v", name, fenced, own, leaderKey(t, m))
+			leadership, _ := m.LeaderLease()
+			if fenced := h.fence().Token.Until <= m.rt.Now(); fenced == c.holds || leadership.Held() != c.holds || leaderKey(t, m).Present != c.holds {
+				t.Errorf("%s: deadline passed: %t, leader lease %+v, key %+v", name, fenced, leadership, leaderKey(t, m))
 			}
 			m.faults(memory.Faults{})
 			pass(time.Second)
@@ -208,10 +208,10 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 func TestRenewUnclaimed_NotForAnotherLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		own, token := m.Leadership, h.fence().Token
+		leadership, token := m.Leadership, h.fence().Token
 		passKey(t, m, "b")
 		pass(time.Second)
-		if m.renewUnclaimed(t.Context(), own); h.fence().Token != token || m.Leadership != own {
+		if m.renewUnclaimed(t.Context(), leadership); h.fence().Token != token || m.Leadership != leadership {
 			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.Leadership)
 		}
 	})
@@ -271,8 +271,8 @@ func TestHoldPaused_OnlyWhilePaused(t *testing.T) {
 			for end := m.rt.Now() + 3*ttl; m.rt.Now() < end; pass(retryPause) {
 				fenced = fenced || h.fence().Token.Until <= m.rt.Now()
 			}
-			if own, _ := m.LeaderLease(); fenced == paused || own != proven || h.fence().Token.LeaderRevision != own.Revision {
-				t.Errorf("paused: %t: deadline passed: %t, leader lease %+v, was %+v", paused, fenced, own, proven)
+			if leadership, _ := m.LeaderLease(); fenced == paused || leadership != proven || h.fence().Token.LeaderRevision != leadership.Revision {
+				t.Errorf("paused: %t: deadline passed: %t, leader lease %+v, was %+v", paused, fenced, leadership, proven)
 			}
 		})
 	}

@@ -83,7 +83,7 @@ func TestOverwrite_InvalidatesVote(t *testing.T) {
 				}
 				m.faults(memory.Faults{Writes: writes})
 				err := replace(t.Context(), m)
-				if sure := writes == memory.Known; (err == nil) != sure || strings.Contains(h.calls(), job) != sure {
+				if known := writes == memory.Known; (err == nil) != known || strings.Contains(h.calls(), job) != known {
 					t.Errorf("%s, withdrawal outcome %d: did %q, %v", job, writes, h.calls(), err)
 				}
 			})

@@ -20,7 +20,7 @@ type Server interface {
 	History(v *election.View) ([]election.TimelineRecord, error)
 	// Config returns the dynamic configuration to restore when the store has lost it or holds an invalid one, and the
 	// revision to replace. config is nil if there is none.
-	Config() (config []byte, over int64)
+	Config() (config []byte, configRevision int64)
 	// OwnConfig returns the dynamic configuration without standby_cluster.
 	OwnConfig() ([]byte, error)
 	// Observe observes the server and fills in s. If complete is not nil, it is called with the Facts locked just

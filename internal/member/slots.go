@@ -110,7 +110,7 @@ func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 // SlotPositions returns the positions of the leader itself and of its member slots, permanent slots and failover slots.
 // names lists the member slots among them (rows D-64 and D-65). Standbys retain the WAL that these consumers would need
 // after a failover.
-func (f *Facts) SlotPositions(slots []election.Slot, own election.LSN) (positions []election.SlotPosition, names []string) {
+func (f *Facts) SlotPositions(slots []election.Slot, local election.LSN) (positions []election.SlotPosition, names []string) {
 	if !f.Policy.UseSlots {
 		return nil, nil
 	}
@@ -121,7 +121,7 @@ func (f *Facts) SlotPositions(slots []election.Slot, own election.LSN) (position
 		}
 	}
 	self := election.SlotName(f.Self.Name)
-	add(self, own, true)
+	add(self, local, true)
 	for i := range slots {
 		s := &slots[i]
 		m, _ := f.Known.SlotUser(s.Name)

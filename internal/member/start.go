@@ -63,13 +63,13 @@ func (m *Member) outdated(v *election.View, standby bool, up Upstream) error {
 	m.Lock()
 	defer m.Unlock()
 	follows := up.ConnURL != ""
-	switch own := m.Leader(); {
+	switch leadership := m.Leader(); {
 	case standby && m.Job.Kind == election.JobPromote:
 		return errors.New("the server is being promoted") // writing would discard the timeline reservation
 	case follows && m.Freeze.RestoreOff && m.Known.Cluster.Leader.ModRevision != v.Store.Cluster.Leader.ModRevision:
 		// v may name the leader that this member froze against.
 		return errors.New("the leader key has changed since the decision, and this member is or was frozen for a failover")
-	case follows && own.Held() && !v.LeaderLease.Held():
+	case follows && leadership.Held() && !v.LeaderLease.Held():
 		return errors.New("this member has acquired the leader key since the decision")
 	}
 	return nil
@@ -81,8 +81,8 @@ func (m *Member) forgetUpstream() error {
 	return m.server.KeepUpstream(Upstream{})
 }
 
-// point makes the running standby follow up, which may be empty.
-func (m *Member) point(ctx context.Context, v *election.View, up Upstream) error {
+// setUpstream makes the running standby follow up, which may be empty.
+func (m *Member) setUpstream(ctx context.Context, v *election.View, up Upstream) error {
 	if _, err := m.WriteFiles(v, true, up); err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (m *Member) follow(ctx context.Context, v *election.View, act election.Foll
 	ctx, done := m.WhileSameLeader(ctx, v, followTimeout) // stop early if the leader changes
 	defer done()
 	if act.Upstream == "" || election.MustUnfollowFirst(*v, act.Upstream) {
-		if err := m.point(ctx, v, Upstream{}); err != nil {
+		if err := m.setUpstream(ctx, v, Upstream{}); err != nil {
 			return err
 		}
 	}
@@ -158,7 +158,7 @@ func (m *Member) follow(ctx context.Context, v *election.View, act election.Foll
 	if err := m.voidVote(ctx, false); err != nil {
 		return err
 	}
-	if err := m.point(ctx, v, Upstream{Name: act.Upstream, ConnURL: act.ConnURL}); err != nil {
+	if err := m.setUpstream(ctx, v, Upstream{Name: act.Upstream, ConnURL: act.ConnURL}); err != nil {
 		return err
 	}
 	m.ObserveSoon()
@@ -167,7 +167,7 @@ func (m *Member) follow(ctx context.Context, v *election.View, act election.Foll
 
 // startStandby starts the server as a standby.
 func (m *Member) startStandby(ctx context.Context, v *election.View, up Upstream) error {
-	m.doing(election.StateStarting)
+	m.setJobState(election.StateStarting)
 	if up.ConnURL != "" {
 		if err := m.voidVote(ctx, false); err != nil {
 			return fmt.Errorf("could not start PostgreSQL as a standby: %w", err)
@@ -195,7 +195,7 @@ func (m *Member) startStandby(ctx context.Context, v *election.View, up Upstream
 
 // startPrimary arms the fencer and starts a former primary as a primary again.
 func (m *Member) startPrimary(ctx context.Context, v *election.View) error {
-	m.doing(election.StateStarting)
+	m.setJobState(election.StateStarting)
 	write := func() error {
 		_, err := m.WriteFiles(v, false, Upstream{})
 		return err
@@ -400,7 +400,7 @@ func (m *Member) restart(ctx context.Context, v *election.View, act election.Res
 	}); err != nil {
 		return fmt.Errorf("could not restart PostgreSQL: %w", err)
 	}
-	m.doing(election.StateRestarting)
+	m.setJobState(election.StateRestarting)
 	if err := m.takeDown(ctx, v, true); err != nil {
 		return fmt.Errorf("could not restart PostgreSQL: %w", err)
 	}

@@ -28,7 +28,7 @@ const (
 // demote fences the server well before the fencer's deadline: first by an immediate shutdown, then by killing it. The
 // leader lease is dropped when no process is left that could write.
 func (m *Member) demote(ctx context.Context, v *election.View) error {
-	m.doing(election.StateStopping)
+	m.setJobState(election.StateStopping)
 	// A demotion must not be cancelled halfway with the agent's context. It has its own timeout.
 	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
@@ -199,7 +199,7 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 		}
 		return nil
 	})
-	m.doing(election.StateStopping)
+	m.setJobState(election.StateStopping)
 	if inOrder && act.ReleaseAfter && act.Successor != "" {
 		m.server.BeforeStop(ctx)
 		started, budget := m.rt.Now(), m.newStopBudget()

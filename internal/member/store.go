@@ -90,8 +90,8 @@ func (m *Member) contradicted(p dcs.Proof, revision int64) {
 		if !m.Known.ApplyLeaderRead(dcs.ProvenLeader(p), p.Revision, now) {
 			return
 		}
-		own := m.Leader()
-		if p.Present || own.Revision != revision || now >= own.Promised+own.TTL-2*m.MarginOf(own) {
+		leadership := m.Leader()
+		if p.Present || leadership.Revision != revision || now >= leadership.Promised+leadership.TTL-2*m.MarginOf(leadership) {
 			m.Refuted = revision // a key that was only deleted is restored while failsafe promises hold
 		}
 	})

@@ -75,7 +75,7 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 		return
 	}
 	m.With(func() { m.Sync.changing = &setting })
-	key, sent, own := v.Store.Cluster.Sync.ModRevision, v.Store.SyncWrite, v.LeaderLease.Revision
+	key, sent, leaderRevision := v.Store.Cluster.Sync.ModRevision, v.Store.SyncWrite, v.LeaderLease.Revision
 	m.run(&m.steps.setSync, setSyncTimeout, func(ctx context.Context) error {
 		old := false
 		var copies []election.Voter
@@ -83,7 +83,7 @@ func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
 			copies = election.VotersOfSetting(setting, m.Known.Cluster)
 			// Skip a setting that was derived from another sync key, or while a previous agent process's change of the
 			// key may still be in flight.
-			old = m.Known.Cluster.Sync.ModRevision != key || m.Known.SyncWrite != sent || m.ReleasePending(own)
+			old = m.Known.Cluster.Sync.ModRevision != key || m.Known.SyncWrite != sent || m.ReleasePending(leaderRevision)
 		})
 		defer m.With(func() { m.Sync.changing = nil })
 		if old {
@@ -132,11 +132,11 @@ func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahe
 // any moment, so no setting is derived from the current value until the snapshot shows a new one. The record is cleared
 // if the write certainly failed and no earlier attempt may still succeed.
 func (m *Member) writeSync(v *election.View, state *election.SyncState) {
-	own, over := v.LeaderLease.Revision, v.Store.Cluster.Sync.ModRevision
+	leaderRevision, syncRevision := v.LeaderLease.Revision, v.Store.Cluster.Sync.ModRevision
 	if m.written(&m.steps.writeSync, "", v.Store.Cluster.Revision) || !m.begin(&m.steps.writeSync) {
 		return
 	}
-	next := election.SyncWrite{Sent: true, Over: over}
+	next := election.SyncWrite{Sent: true, Over: syncRevision}
 	fresh := false
 	m.With(func() {
 		fresh = m.Known.SyncWrite != next
@@ -146,9 +146,9 @@ func (m *Member) writeSync(v *election.View, state *election.SyncState) {
 		}
 	})
 	m.run(&m.steps.writeSync, StoreTimeout, func(ctx context.Context) error {
-		txn := dcs.DeleteSync(own, over)
+		txn := dcs.DeleteSync(leaderRevision, syncRevision)
 		if state != nil {
-			txn = dcs.WriteSync(own, over, *state)
+			txn = dcs.WriteSync(leaderRevision, syncRevision, *state)
 			m.boundBy(ctx, state)
 		}
 		err := m.write(ctx, &m.steps.writeSync, "", txn)
@@ -173,7 +173,7 @@ func (m *Member) boundBy(ctx context.Context, sent *election.SyncState) {
 		pctx, cancel := m.rt.WithTimeout(ctx, proofTimeout)
 		defer cancel()
 		for {
-			if own, _ := m.LeaderLease(); own.Sent >= started || !m.rt.Sleep(pctx, PollInterval) {
+			if leadership, _ := m.LeaderLease(); leadership.Sent >= started || !m.rt.Sleep(pctx, PollInterval) {
 				break
 			}
 		}

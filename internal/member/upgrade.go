@@ -51,7 +51,7 @@ func (m *Member) convertData(ctx context.Context, v *election.View) error {
 	if err != nil {
 		return fmt.Errorf("could not begin the upgrade: %w", err)
 	}
-	m.doing(election.StateUpgrading)
+	m.setJobState(election.StateUpgrading)
 	m.reporter.Publish()
 	if err := m.shutdown(ctx, true); err != nil {
 		return fmt.Errorf("could not stop PostgreSQL: %w", err)

@@ -201,9 +201,9 @@ func (m *Member) endFreeze(v *election.View) {
 	m.onceHolding(&m.steps.freeze, &m.steps.endFreeze, FencerTimeout, func(context.Context) error {
 		m.files.Lock()
 		defer m.files.Unlock()
-		over := false
-		m.With(func() { over = m.Freeze.RestoreOff && !m.Freeze.Recorded })
-		if !over {
+		ended := false
+		m.With(func() { ended = m.Freeze.RestoreOff && !m.Freeze.Recorded })
+		if !ended {
 			return nil // a newer freeze has written its own record
 		}
 		if err := m.server.Unfreeze(); err != nil {

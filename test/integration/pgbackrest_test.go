@@ -67,7 +67,7 @@ func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 			pg := file["postgresql"].(map[string]any)
 			_, port, _ := strings.Cut(pg["listen"].(string), ":")
 			text := mustReplace(t, b.conf, "/var/lib/pgbackrest", b.dir+"/repo")
-			text = mustReplace(t, text, "/var/lib/postgresql/15/main", pg["data_dir"].(string))
+			text = mustReplace(t, text, "/var/lib/postgresql/17/main", pg["data_dir"].(string))
 			text = mustReplace(t, text, "[global]\n", fmt.Sprintf("[global]\nlock-path=%s/lock\nlog-path=%[1]s\n", b.dir))
 			text += fmt.Sprintf("pg1-port=%s\npg1-socket-path=%s\n", port,
 				pg["parameters"].(map[string]any)["unix_socket_directories"])

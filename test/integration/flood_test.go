@@ -24,7 +24,7 @@ import (
 )
 
 // Without admission control, each of these floods made the primary lose its lease. The test runs alone, because it keeps
-// a core busy.
+// two cores busy.
 func TestFlood_DoesNotDelayTheLease(t *testing.T) {
 	s := newScenario(t, cluster.Options{
 		Names: []string{"a", "b"}, TLS: true, TTL: 10 * time.Second,
@@ -39,6 +39,17 @@ func TestFlood_DoesNotDelayTheLease(t *testing.T) {
 		_, err := client.Read(make([]byte, 1)) // the alert that ends the verification
 		return err != nil && client.ConnectionState().HandshakeComplete
 	}
+	pipeline := func(conn net.Conn) bool {
+		go func() {
+			batch := bytes.Repeat([]byte("GET /pgha/why HTTP/1.1\r\nHost: x\r\n\r\n"), 500)
+			for err := error(nil); err == nil; {
+				_, err = conn.Write(batch)
+			}
+		}()
+		n, _ := io.Copy(io.Discard, conn)
+		return n > 0
+	}
+	var connections atomic.Int64
 	api, etcd := s.waitStable().API(), s.Etcd.Members[0]
 	for _, attack := range []struct {
 		name, address string
@@ -47,15 +58,12 @@ func TestFlood_DoesNotDelayTheLease(t *testing.T) {
 	}{
 		{"handshakes with false issuers", api, handshake},
 		{"the same at etcd's client port", net.JoinHostPort(etcd.Address, strconv.Itoa(etcd.Client)), handshake},
-		{"pipelined requests", api, func(conn net.Conn) bool {
-			go func() {
-				batch := bytes.Repeat([]byte("GET /pgha/why HTTP/1.1\r\nHost: x\r\n\r\n"), 500)
-				for err := error(nil); err == nil; {
-					_, err = conn.Write(batch)
-				}
-			}()
-			n, _ := io.Copy(io.Discard, conn)
-			return n > 0
+		{"pipelined requests", api, pipeline},
+		{"handshakes and requests together", api, func(conn net.Conn) bool {
+			if connections.Add(1)%2 == 0 {
+				return handshake(conn)
+			}
+			return pipeline(conn)
 		}},
 	} {
 		s.step(attack.name, func(s *scenario) {

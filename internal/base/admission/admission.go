@@ -12,6 +12,7 @@ import (
 	"cmp"
 	"net"
 	"net/netip"
+	"runtime"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -124,7 +125,12 @@ func (c *Conn) awaitTurn() {
 		c.limiter.handshakes.await(c, phase, maxHandshakeTurn)
 	case requesting:
 		c.limiter.requests.await(c, phase, maxRequestTurn)
+	default:
+		return
 	}
+	// Other busy connections must find the turn taken, or they would stay runnable and never queue. On a single thread
+	// they otherwise run only while this one is in a system call, between its turns.
+	runtime.Gosched()
 }
 
 // queue gives a turn to one connection at a time, by start-time fair queuing over the sources.

@@ -4,8 +4,10 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -133,4 +135,46 @@ func TestConn_LaterPhasesLeaveTheHandshakeQueue(t *testing.T) {
 			}
 		})
 	}
+}
+
+// descheduled loses the processor in every tenth write, as a goroutine does whose system call takes long.
+type descheduled struct {
+	endless
+	writes int
+}
+
+func (d *descheduled) Write(p []byte) (int, error) {
+	if d.writes++; d.writes%10 == 0 {
+		runtime.Gosched()
+	}
+	return len(p), nil
+}
+
+// The agent runs Go code on one thread. Connections that only ever run between another's turns would never queue.
+func TestLimiter_FloodQueuesOnOneThread(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
+	synctest.Test(t, func(t *testing.T) {
+		const connections, rounds = 200, 100
+		var l Limiter
+		var requests atomic.Int64
+		var stopped atomic.Bool
+		var running sync.WaitGroup
+		for range connections {
+			running.Go(func() {
+				c := l.Wrap(&descheduled{endless: endless{from: "192.0.2.9", first: 'G'}})
+				defer c.Close()
+				for read(c); !stopped.Load(); requests.Add(1) {
+					_, _ = c.Write(nil)
+				}
+			})
+		}
+		for range rounds {
+			runtime.Gosched()
+		}
+		stopped.Store(true)
+		if each := requests.Load() / rounds; each > connections/10 {
+			t.Errorf("other work waited for %d requests at each step", each)
+		}
+		running.Wait()
+	})
 }

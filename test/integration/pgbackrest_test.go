@@ -169,7 +169,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	o.Names, o.Idle = []string{"d", "e"}, true
 	restored := newScenario(t, o)
 	restored.checkBootstrapFails("bootstrap.nowhere.command is not set", func(first map[string]any) { first["method"] = "nowhere" })
-	restored.checkBootstrapFails("restore command requires option", func(first map[string]any) {
+	restored.checkBootstrapFails("exit status 37", func(first map[string]any) {
 		first["restore"].(map[string]any)["command"] = "pgbackrest --stanza=other restore"
 	})
 	for _, m := range restored.Members {

@@ -16,8 +16,8 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/postgres/conf"
-	"github.com/pgha/pgha/internal/postgres/wal"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // defaultSettings returns pgha's defaults. They come first in postgresql.conf, so the original file and the user's

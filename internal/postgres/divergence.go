@@ -328,6 +328,9 @@ func (s *Server) endOfWAL(ctx context.Context, c wal.ControlData, p Position, kn
 	if at, ok := r.RecordBefore(known, from); ok {
 		from = at
 	}
+	if from == c.MinRecoveryEnd && r.Misplaced(from) {
+		return from, nil // a scan cannot check the link of its first record
+	}
 	scan, err := r.Scan(from, 0, ^uint64(0))
 	switch {
 	case err == nil:

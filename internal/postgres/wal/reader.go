@@ -235,6 +235,22 @@ func (r *Reader) Continues(at election.LSN) bool {
 	return err == nil && prev.End == at
 }
 
+// Misplaced reports whether the record at an LSN is provably a copy, because another record follows its predecessor.
+// At a timeline switch, PostgreSQL fills the rest of the new segment with copies of the last page, and a standby
+// overwrites only the bytes that it receives. Unlike Continues, it returns false when in doubt.
+func (r *Reader) Misplaced(at election.LSN) bool {
+	found, err := r.Record(at)
+	if err != nil {
+		return false
+	}
+	prev, err := r.Record(found.Prev)
+	if err != nil {
+		return false
+	}
+	next, err := r.Record(prev.End)
+	return err == nil && next.Prev == prev.Start && next.Start != found.Start
+}
+
 // overwriteFlag returns XLP_FIRST_IS_OVERWRITE_CONTRECORD for a page magic. PostgreSQL 19 gave it the bit of a flag
 // that older versions set on most pages.
 func overwriteFlag(magic uint16) uint16 {

@@ -172,3 +172,40 @@ func TestScan_ContinuesAfterIncompleteRecord(t *testing.T) {
 		t.Errorf("scan %+v, %v; want the last record at %s", scan, err, c.Checkpoint)
 	}
 }
+
+func TestMisplaced_RecognizesOnlyCopies(t *testing.T) {
+	t.Parallel()
+	pg := pgtest.Start(t, "autovacuum=off", "wal_keep_size=128MB")
+	pg.SQL(t, "CREATE TABLE t ()")
+	pg.SQL(t, "SELECT pg_switch_wal()") // so that the last record and its copy fit in one page
+	pg.Stop()
+	c, err := ReadControl(pg.DataDir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	dir, size := filepath.Join(pg.DataDir, "pg_wal"), uint64(c.WALSegmentSize)
+	end, err := ShutdownCheckpointEnd(dir, c)
+	path := filepath.Join(dir, FileName(c.Timeline, uint64(end), size))
+	segment, err2 := os.ReadFile(path)
+	if err != nil || err2 != nil {
+		t.Fatal(err, err2)
+	}
+	copy(segment[uint64(end)%size:], segment[uint64(c.Checkpoint)%size:uint64(end)%size])
+	if err := os.WriteFile(path, segment, 0o600); err != nil {
+		t.Fatal(err)
+	}
+	r, err := NewReader(dir, c, c.Timeline, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	copied, err := r.Record(end)
+	if err != nil {
+		t.Fatalf("the copy is not a valid record: %v", err)
+	}
+	segmentStart := c.Checkpoint - c.Checkpoint%election.LSN(size)
+	for at, want := range map[election.LSN]bool{segmentStart: false, c.Checkpoint: false, end: true, copied.End: false} {
+		if got := r.Misplaced(at); got != want {
+			t.Errorf("%s: got %t", at, got)
+		}
+	}
+}

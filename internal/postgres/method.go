@@ -100,10 +100,10 @@ func (s *Server) CloneWithMethod(ctx context.Context, src Source, system uint64,
 			if c.SystemID != system && system != 0 {
 				return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d", c.SystemID, system)
 			}
-			if m.Archive || src.Host == "" {
+			if src.Host == "" {
 				return nil
 			}
-			return s.canCatchUp(ctx, src)
+			return s.canCatchUp(ctx, src, m.Archive)
 		})
 	if err == nil {
 		err = s.finishClone(m.KeepMarker)
@@ -114,9 +114,9 @@ func (s *Server) CloneWithMethod(ctx context.Context, src Source, system uint64,
 	return nil
 }
 
-// canCatchUp returns an error if the source no longer has the WAL written since the backup. The standby would wait for
-// it forever.
-func (s *Server) canCatchUp(ctx context.Context, src Source) error {
+// canCatchUp returns an error if the backup is not part of the source's history, or if there is no archive and the
+// source no longer has the WAL written since the backup. The standby would wait for that WAL forever.
+func (s *Server) canCatchUp(ctx context.Context, src Source, archive bool) error {
 	label, err := fsutil.ReadSmall(s.Data.Path("backup_label"), fsutil.SmallFileMax)
 	var hi, lo uint64
 	var tl election.Timeline
@@ -126,12 +126,19 @@ func (s *Server) canCatchUp(ctx context.Context, src Source) error {
 	if _, err := fmt.Sscanf(string(label), "START WAL LOCATION: %X/%X (file %8X", &hi, &lo, &tl); err != nil {
 		return fmt.Errorf("could not find the start WAL location in backup_label: %.60q", label)
 	}
-	_, file, _ := strings.Cut(string(label), "(file ")
-	if _, err := os.Stat(s.Data.Path("pg_wal", file[:min(24, len(file))])); err == nil {
-		return nil
-	}
 	from, remote := election.LSN(hi<<32|lo), &sourceConn{s: s, src: src}
 	defer remote.close(ctx)
+	info, _ := remote.identify(ctx) // the backup may be usable even if the source does not respond
+	for _, left := range wal.Effective(info.History) {
+		if left.Timeline == tl && left.Switch <= from {
+			return fmt.Errorf("the backup begins at %s, but %s left timeline %d at %s: take a new backup",
+				from, src, tl, left.Switch)
+		}
+	}
+	_, file, _ := strings.Cut(string(label), "(file ")
+	if _, err := os.Stat(s.Data.Path("pg_wal", file[:min(24, len(file))])); err == nil || archive {
+		return nil
+	}
 	if _, err := remote.fetch(ctx, walWindow{Timeline: tl, Start: from, End: from + 1}); walRemoved(err) {
 		return fmt.Errorf("the backup is too old: %s no longer has the WAL from %s, and postgresql.recovery_conf "+
 			"has no restore_command", src, from)

@@ -255,7 +255,11 @@ func runLifecycle(t *testing.T, bin, agent string) {
 		}
 		dir := versionBin(other)
 		useBinDir(dir)
-		s.waitProblem(m, fmt.Sprintf("it requires PostgreSQL %s, but %s/postgres is version %s: point postgresql.bin_dir at version %[1]s", version, dir, other))
+		want := fmt.Sprintf("it requires PostgreSQL %s, but %s/postgres is version %s: point postgresql.bin_dir at version %[1]s", version, dir, other)
+		if agent != "" { // it needs that directory's pg_controldata first
+			want = fmt.Sprintf("it is version %s, but the data requires %s: check postgresql.bin_dir", other, version)
+		}
+		s.waitProblem(m, want)
 		useBinDir(bin)
 		s.waitStable()
 		if m.Logged("job started", `"clone"`) || m.Logged("job started", `"rewind"`) {
@@ -272,7 +276,10 @@ func runLifecycle(t *testing.T, bin, agent string) {
 		t.Errorf("parameters missing from internal/config/gucnames.go: %s", unknown)
 	}
 	for _, m := range s.Members {
-		s.waitQuery(m, "SELECT setting = boot_val FROM pg_settings WHERE name = 'max_locks_per_transaction'", "true")
+		const maxLocks = "SELECT setting || ' ' || boot_val FROM pg_settings WHERE name = 'max_locks_per_transaction'"
+		if got, want, _ := strings.Cut(s.sql(m, maxLocks), " "); got != want {
+			t.Errorf("max_locks_per_transaction on %s is %s, but PostgreSQL's default is %s", m.Name, got, want)
+		}
 		// Look for queries that use a view or function that this version lacks.
 		log, err := os.ReadFile(filepath.Join(m.StateDir(), "postgres.log"))
 		s.must(err)

@@ -276,7 +276,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	dir := pgtest.Dir(t)
 	s := neglectedCluster(t, dir)
 	a, b := s.Member("a"), s.Member("b")
-	var provoked []problem.Code
+	provoked := []problem.Code{problem.EtcdUnreachable} // by TestDoctor_ForecastsQuorumFailover, which loses the store
 	expect := func(findings ...finding) doctor.Report {
 		t.Helper()
 		for _, f := range findings {

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
+	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -140,7 +141,7 @@ func (w workspace) configure(dir string, p programs) error {
 	} else {
 		settings["wal_keep_size"] = "1TB" // if the upgrade fails, the standbys and pg_rewind need this WAL
 	}
-	main, err := w.mainFile(dir)
+	main, err := w.mainFile(dir, p.Major)
 	overrides, err2 := conf.RenderFile(nil, conf.Sorted(settings))
 	auto, err3 := os.ReadFile(w.pg.Data.Path("postgresql.auto.conf"))
 	if errors.Is(err3, fs.ErrNotExist) {
@@ -157,7 +158,7 @@ func (w workspace) configure(dir string, p programs) error {
 }
 
 // mainFile returns the member's generated postgresql.conf for use in another data directory.
-func (w workspace) mainFile(dataDir string) (string, error) {
+func (w workspace) mainFile(dataDir string, major int) (string, error) {
 	o := w.pg.Options()
 	text, err := os.ReadFile(filepath.Join(o.ConfigDir, o.ConfigBaseName+".conf"))
 	if err != nil {
@@ -172,6 +173,12 @@ func (w workspace) mainFile(dataDir string) (string, error) {
 	for i, s := range settings {
 		if s.Name == "include" && !filepath.IsAbs(s.Value) {
 			settings[i].Value = filepath.Join(o.ConfigDir, s.Value)
+		}
+		// The new data records these values, and a cluster keeps a default that its data has recorded.
+		for _, shared := range pgoptions.SharedSettings() {
+			if dataDir == w.new() && s.Name == shared.Name && s.Value == shared.Default {
+				settings[i].Value = shared.DefaultFor(major)
+			}
 		}
 	}
 	return conf.RenderFile(nil, append(settings, conf.Setting{Name: "data_directory", Value: dataDir}))

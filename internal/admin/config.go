@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -63,7 +64,7 @@ func (f Finding) rejection(overridable bool) error {
 		hint = strings.TrimSpace(hint + "\nto write it anyway, add --allow-invalid")
 	}
 	message, _, _ := strings.Cut(f.Message, "; using ") // the agents' substitute for a value that will not be written
-	return WithHint(fmt.Errorf("%s; nothing was written", strings.TrimSuffix(message, "; ignored")), "%s", hint)
+	return errhint.With(fmt.Errorf("%s; nothing was written", strings.TrimSuffix(message, "; ignored")), "%s", hint)
 }
 
 // parameterCheckTimeout limits the validation of parameters by one member.
@@ -134,11 +135,11 @@ func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc ma
 	}
 	written, err := c.apply(ctx, dcs.ReplaceConfig(state.Config.ModRevision, raw))
 	if err != nil {
-		return WithHint(fmt.Errorf("could not write the configuration: %w", err),
+		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),
 			"check whether the change was applied: pghactl show-config %s", state.Scope)
 	}
 	if !written {
-		return WithHint(errors.New("another client changed the configuration in the meantime; nothing was written"),
+		return errhint.With(errors.New("another client changed the configuration in the meantime; nothing was written"),
 			"repeat the edit on the new configuration")
 	}
 	return nil
@@ -161,7 +162,7 @@ func (c *Client) patchConfig(ctx context.Context, state *cluster.State, patch ma
 	if last == nil {
 		return fmt.Errorf("cluster %s has no members to send the request to", state.Scope)
 	}
-	return WithHint(fmt.Errorf("no member of cluster %s accepted the change: %w", state.Scope, last),
+	return errhint.With(fmt.Errorf("no member of cluster %s accepted the change: %w", state.Scope, last),
 		"if only the REST API is unreachable, write the change to the consensus store: pghactl edit-config %s -s %s",
 		state.Scope, patchArguments(patch))
 }
@@ -203,7 +204,7 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 	result := PauseResult{Cluster: state.Scope, Pause: req.Pause}
 	switch {
 	case req.Pause && state.Config.Pause:
-		return result, WithHint(errors.New("cluster is already paused"),
+		return result, errhint.With(errors.New("cluster is already paused"),
 			"to resume it, run: pghactl resume %s", state.Scope)
 	case !req.Pause && !state.Config.Pause:
 		return result, errors.New("cluster is not paused")
@@ -231,7 +232,7 @@ func (c *Client) SetPause(ctx context.Context, state *cluster.State, req PauseRe
 		return "not yet seen by " + strings.Join(missing, ", "), len(missing) == 0, nil
 	})
 	if err != nil {
-		return result, WithHint(fmt.Errorf("the change was written, but not all members have applied it: %w", err),
+		return result, errhint.With(fmt.Errorf("the change was written, but not all members have applied it: %w", err),
 			"check that their agents are running: pghactl why %s", state.Scope)
 	}
 	return result, nil

@@ -3,6 +3,8 @@ package admin
 import (
 	"errors"
 	"fmt"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Errors that callers can detect with errors.Is.
@@ -26,38 +28,12 @@ func Invalidf(format string, args ...any) error {
 	return &InvalidRequestError{Err: fmt.Errorf(format, args...)}
 }
 
-type hintError struct {
-	err  error
-	hint string
-}
-
-func (e *hintError) Error() string { return e.err.Error() }
-func (e *hintError) Unwrap() error { return e.err }
-
-// WithHint attaches a suggested next step to err. The hint is not part of the error's text, and may have several lines.
-func WithHint(err error, format string, args ...any) error {
-	return &hintError{err: err, hint: fmt.Sprintf(format, args...)}
-}
-
-// Hint returns the hint attached to err, or "". If there are several, it returns the innermost one, which is the
-// closest to the cause.
-func Hint(err error) string {
-	hint := ""
-	for {
-		hinted, ok := errors.AsType[*hintError](err)
-		if !ok {
-			return hint
-		}
-		hint, err = hinted.hint, hinted.err
-	}
-}
-
 // withRecheckHint attaches the hint for an operation that lost a race against a concurrent change.
 func withRecheckHint(err error, scope string) error {
-	return WithHint(err, "check the current state before you retry: pghactl list %s", scope)
+	return errhint.With(err, "check the current state before you retry: pghactl list %s", scope)
 }
 
 // WithWhyHint attaches the hint to inspect the decisions of a cluster or member.
 func WithWhyHint(err error, name string) error {
-	return WithHint(err, "for details, run: pghactl why %s", name)
+	return errhint.With(err, "for details, run: pghactl why %s", name)
 }

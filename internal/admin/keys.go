@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -47,7 +48,7 @@ func ListKeys(state *cluster.State) KeyList {
 func GetKey(state *cluster.State, key string) (KeyValue, error) {
 	kv, ok := state.Snapshot.Get(key)
 	if !ok {
-		return KeyValue{}, WithHint(fmt.Errorf("cluster %s has no key %q", state.Scope, key),
+		return KeyValue{}, errhint.With(fmt.Errorf("cluster %s has no key %q", state.Scope, key),
 			"use a name from: pghactl store list %s", state.Scope)
 	}
 	return KeyValue{KeyInfo: describeKey(kv), Value: string(kv.Value)}, nil
@@ -62,7 +63,7 @@ func CheckKeyDeletion(state *cluster.State, key string) (warning string, err err
 		return "", err
 	}
 	refuse := func(reason, remedy string) (string, error) {
-		return "", WithHint(fmt.Errorf("refusing to delete the key %s: %s", key, reason), "%s", remedy)
+		return "", errhint.With(fmt.Errorf("refusing to delete the key %s: %s", key, reason), "%s", remedy)
 	}
 	invalid := slices.ContainsFunc(dcs.FindInvalidKeys(state.Snapshot), func(k dcs.InvalidKey) bool { return k.Key == key })
 	_, hasLeader := state.Snapshot.Get(dcs.KeyLeader)

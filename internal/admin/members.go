@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Roles returns the role names that SelectMembers accepts (row L-08).
@@ -23,7 +24,7 @@ func SelectMembers(state *cluster.State, names []string, role string) ([]cluster
 	for _, name := range names {
 		m, ok := state.Find(name)
 		if !ok {
-			return nil, WithHint(fmt.Errorf("cluster %s has no member %q", state.Scope, name),
+			return nil, errhint.With(fmt.Errorf("cluster %s has no member %q", state.Scope, name),
 				"its members are: %s", cluster.JoinNames(state.Members))
 		}
 		members = append(members, m)
@@ -45,11 +46,11 @@ func filterByRole(state *cluster.State, members []cluster.Member, role string) (
 	case "replica", "standby":
 		match = func(m cluster.Member) bool { return !state.IsLeader(m) }
 	default:
-		return nil, WithHint(Invalidf("unknown role %q", role), "use one of: %s", strings.Join(Roles(), ", "))
+		return nil, errhint.With(Invalidf("unknown role %q", role), "use one of: %s", strings.Join(Roles(), ", "))
 	}
 	matching := slices.DeleteFunc(slices.Clone(members), func(m cluster.Member) bool { return !match(m) })
 	if len(matching) == 0 {
-		return nil, WithHint(fmt.Errorf("no %s among the members %s", role, cluster.JoinNames(members)),
+		return nil, errhint.With(fmt.Errorf("no %s among the members %s", role, cluster.JoinNames(members)),
 			"to see the roles, run: pghactl list %s", state.Scope)
 	}
 	return matching, nil

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -106,16 +107,16 @@ func (ms *Membership) addAgents(state *cluster.State, reports []cluster.Report) 
 func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 	found := slices.DeleteFunc(slices.Clone(ms.Members), func(m MemberInfo) bool { return m.Name != name && m.EtcdID != name })
 	if len(found) != 1 || name == "" {
-		return MemberInfo{}, WithHint(fmt.Errorf("cluster %s has %d members named %q", ms.Cluster, len(found), name),
+		return MemberInfo{}, errhint.With(fmt.Errorf("cluster %s has %d members named %q", ms.Cluster, len(found), name),
 			"use a name or an etcd ID from: pghactl member list")
 	}
 	m := found[0]
 	switch {
 	case m.Role != "":
-		return m, WithHint(fmt.Errorf("the agent of member %s is running", m.Name),
+		return m, errhint.With(fmt.Errorf("the agent of member %s is running", m.Name),
 			"stop it first: systemctl disable --now pgha-agent\nif it has just stopped or failed, wait for its key to expire after ttl")
 	case m.EtcdResponding:
-		return m, WithHint(fmt.Errorf("etcd member %s is running", m.Name), "stop it first: systemctl disable --now pgha-etcd")
+		return m, errhint.With(fmt.Errorf("etcd member %s is running", m.Name), "stop it first: systemctl disable --now pgha-etcd")
 	}
 	voters, down := 0, []string{}
 	for _, other := range ms.Members {
@@ -128,7 +129,7 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 	}
 	// The member does not respond, so a majority of the current voters is also a majority of the remaining ones.
 	if m.Etcd != "" && voters-len(down) <= voters/2 {
-		return m, WithHint(
+		return m, errhint.With(
 			fmt.Errorf("etcd has no majority: %d of %d voters do not respond (%s)", len(down), voters, strings.Join(down, ", ")),
 			"start another etcd member, or see \"Recover from the permanent loss of quorum\" in docs/how-to/etcd.md")
 	}
@@ -157,7 +158,7 @@ func (c *Client) RemoveMember(ctx context.Context, name string) (MemberInfo, err
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	if err := store.RemoveMember(ctx, id); err != nil {
-		return m, WithHint(err, "check the members before you retry: pghactl member list")
+		return m, errhint.With(err, "check the members before you retry: pghactl member list")
 	}
 	return m, nil
 }

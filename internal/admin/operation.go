@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -36,7 +37,7 @@ func (c *Client) StartOperation(ctx context.Context, m cluster.Member, kind stri
 	case resp.Status == http.StatusBadRequest && message != "":
 		err = Invalidf("%s", strings.TrimPrefix(message, feature.ErrInvalid.Error()+": "))
 	case resp.Status == http.StatusConflict && message != "":
-		err = WithHint(errors.New(strings.TrimPrefix(message, feature.ErrConflict.Error()+": ")),
+		err = errhint.With(errors.New(strings.TrimPrefix(message, feature.ErrConflict.Error()+": ")),
 			"to see the running operations, run: pghactl operations list %s", c.opts.Scope)
 	default:
 		err = resp.err()
@@ -66,7 +67,7 @@ func (c *Client) WaitOperation(ctx context.Context, id uint64, progress func(fea
 			progress(r)
 		}
 		if err := c.opts.Sleep(ctx, pollInterval); err != nil {
-			return r, WithHint(fmt.Errorf("stopped waiting: %w", err),
+			return r, errhint.With(fmt.Errorf("stopped waiting: %w", err),
 				"the operation continues; to stop it, run: pghactl operations cancel %s %d", c.opts.Scope, id)
 		}
 	}

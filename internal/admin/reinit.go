@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -25,7 +26,7 @@ type ReinitOptions struct {
 func CheckReinit(state *cluster.State, m cluster.Member) error {
 	switch {
 	case state.IsLeader(m) && !state.Config.StandbyCluster:
-		return WithHint(fmt.Errorf("member %s is the leader and cannot be reinitialized", m.Name),
+		return errhint.With(fmt.Errorf("member %s is the leader and cannot be reinitialized", m.Name),
 			"switch over first: pghactl switchover %s --leader %s", state.Scope, m.Name)
 	case !state.Leader.Present:
 		return WithWhyHint(fmt.Errorf("cluster %s has no leader to take a base backup from", state.Scope), state.Scope)

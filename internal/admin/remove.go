@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -24,7 +25,7 @@ func CheckRemove(state *cluster.State) error {
 	for _, kv := range state.Snapshot.KVs {
 		group, _, nested := strings.Cut(kv.Key, "/")
 		if nested && group != "" && strings.Trim(group, "0123456789") == "" {
-			return WithHint(
+			return errhint.With(
 				fmt.Errorf("%s is a Citus cluster: pgha cannot see the members or the leader of group %s",
 					state.Scope, group),
 				"use patronictl remove with --group")

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -42,7 +43,7 @@ func (e *ResponseError) Error() string { return fmt.Sprintf("status %d: %s", e.S
 func (r Response) err() error {
 	err := &ResponseError{r}
 	if hint := restapi.RefusalHint(r.Status, r.Text); hint != "" {
-		return WithHint(err, "%s", hint)
+		return errhint.With(err, "%s", hint)
 	}
 	return err
 }
@@ -76,9 +77,6 @@ func sendWith(
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	reply, err := do(ctx, method, m.APIURL, path, body)
-	if failure, ok := errors.AsType[*client.Error](err); ok && failure.Hint != "" {
-		err = WithHint(err, "%s", failure.Hint)
-	}
 	switch {
 	case notDelivered(err):
 		return Response{Outcome: restapi.OutcomeFailed}, err

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
@@ -44,7 +45,7 @@ type RestartRequest struct {
 // CheckRestart validates a request and returns the members that Restart would restart, in order.
 func CheckRestart(state *cluster.State, req RestartRequest) ([]cluster.Member, error) {
 	if !req.At.IsZero() && state.Config.Pause {
-		return nil, WithHint(errors.New("a restart cannot be scheduled in maintenance mode"),
+		return nil, errhint.With(errors.New("a restart cannot be scheduled in maintenance mode"),
 			"restart now, or leave maintenance mode first: pghactl resume %s", state.Scope)
 	}
 	selected, err := SelectMembers(state, req.Members, req.Role)
@@ -209,7 +210,7 @@ func (c *Client) restartMember(ctx context.Context, m cluster.Member, req Restar
 	result := newResult(m, ActionRestart, resp, err, success)
 	if resp.Outcome == restapi.OutcomeConflict {
 		result.Message = "another restart is already scheduled on member " + m.Name
-		result.Err = WithHint(result.Err, "to cancel it, run: pghactl flush %s %s restart", c.opts.Scope, m.Name)
+		result.Err = errhint.With(result.Err, "to cancel it, run: pghactl flush %s %s restart", c.opts.Scope, m.Name)
 	}
 	return result
 }
@@ -299,7 +300,7 @@ func (c *Client) waitReloaded(ctx context.Context, state *cluster.State, m clust
 	for _, p := range doc.Now.Problems {
 		switch p.Code {
 		case problem.ConfigReloadFailed, problem.ConfigFileInvalidKey, problem.ParameterRejected:
-			return WithHint(errors.New(p.Summary), "%s", p.Remedy)
+			return errhint.With(errors.New(p.Summary), "%s", p.Remedy)
 		case problem.AgentRestartRequired:
 			c.Noticef("member %s: %s", m.Name, p.Summary)
 		default:

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -47,16 +48,16 @@ func PostToLeader[T any](
 		return result, WithWhyHint(fmt.Errorf("cluster %s has no leader", state.Scope), state.Scope)
 	}
 	if !leader.IsPgha() {
-		return result, WithHint(fmt.Errorf("the leader %s runs Patroni", leader.Name), "switch over to a member that runs pgha")
+		return result, errhint.With(fmt.Errorf("the leader %s runs Patroni", leader.Name), "switch over to a member that runs pgha")
 	}
 	resp, err := c.sendWithin(ctx, work+requestTimeout, leader, http.MethodPost, path, body)
 	if err != nil {
-		return result, WithHint(fmt.Errorf("no response from the leader %s: %w", leader.Name, err),
+		return result, errhint.With(fmt.Errorf("no response from the leader %s: %w", leader.Name, err),
 			"the request may have been carried out in part; repeating the command is safe")
 	}
 	if resp.Status == http.StatusConflict || resp.Status == http.StatusUnprocessableEntity {
 		text, hint := restapi.ParseFailure(resp.body)
-		return result, WithHint(&RefusalError{resp.Status, text}, "%s", hint)
+		return result, errhint.With(&RefusalError{resp.Status, text}, "%s", hint)
 	}
 	if result, err = decode[T](resp, nil); err != nil {
 		return result, fmt.Errorf("leader %s: %w", leader.Name, err)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -43,11 +44,11 @@ func CheckSiteSwitchover(from, to *cluster.State) error {
 		return fmt.Errorf("cluster %s is not a standby cluster, so both clusters may be accepting writes; "+
 			"nothing was changed", to.Scope)
 	case !hasLeader:
-		return WithHint(fmt.Errorf("cluster %s has no leader; nothing was changed", to.Scope), hint)
+		return errhint.With(fmt.Errorf("cluster %s has no leader; nothing was changed", to.Scope), hint)
 	case from.Config.Pause || to.Config.Pause:
 		return errors.New("a site switchover is not possible while either cluster is paused; nothing was changed")
 	case !from.Config.StandbyCluster && leader.ReplicationState != "streaming":
-		return WithHint(fmt.Errorf("leader %s of cluster %s is not streaming from cluster %s; nothing was changed",
+		return errhint.With(fmt.Errorf("leader %s of cluster %s is not streaming from cluster %s; nothing was changed",
 			leader.Name, to.Scope, from.Scope), hint)
 	}
 	return nil
@@ -87,7 +88,7 @@ func SwitchSites(ctx context.Context, from, to Site, req DemoteRequest) (result 
 			err)
 	}
 	if result.Primary, err = to.Client.waitPrimary(ctx, req.Timeout); err != nil {
-		return result, WithHint(fmt.Errorf("cluster %s is being promoted, but has no primary yet: %w", result.To, err),
+		return result, errhint.With(fmt.Errorf("cluster %s is being promoted, but has no primary yet: %w", result.To, err),
 			"for details, run pghactl why with that cluster's configuration file")
 	}
 	result.Seconds = from.Client.opts.Now().Sub(start).Seconds()
@@ -101,7 +102,7 @@ func memberAddresses(state *cluster.State) (hosts string, port int, err error) {
 		host, portText := m.HostPort()
 		n, err := strconv.Atoi(cmp.Or(portText, "5432"))
 		if host == "" || err != nil || port != 0 && n != port {
-			return "", 0, WithHint(
+			return "", 0, errhint.With(
 				fmt.Errorf("the members of cluster %s have no port in common; nothing was changed", state.Scope),
 				"specify an address that reaches its leader with --host and --port")
 		}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -74,7 +75,7 @@ type DemoteRequest struct {
 // Validate returns an error if the request does not identify a remote cluster.
 func (r DemoteRequest) Validate() error {
 	if r.Host == "" && (r.RestoreCommand == "" || r.GiveUpCommits) { // pg_rewind needs a running server
-		return WithHint(Invalidf("no remote cluster specified"),
+		return errhint.With(Invalidf("no remote cluster specified"),
 			"use --host; --restore-command alone is enough unless you use --give-up-commits")
 	}
 	return nil
@@ -125,7 +126,7 @@ func (c *Client) archivedLSN(ctx context.Context, before *cluster.State) (string
 	}
 	leader, _ := now.LeadingMember()
 	if leader.Name != before.Leader.Name || leader.Received() == 0 {
-		return "", WithHint(
+		return "", errhint.With(
 			fmt.Errorf("cluster %s is now a standby cluster, but %s failed during the demotion, "+
 				"and the archive may lack its last commits", now.Scope, cmp.Or(before.Leader.Name, "its primary")),
 			"do not promote the other cluster; make this one writable again: pghactl promote-cluster %s\n"+
@@ -170,7 +171,7 @@ func (c *Client) waitDemoted(
 		return "leader " + name + " is not a running standby yet", demoted, nil
 	})
 	if errors.Is(err, ErrTimeout) {
-		return "", WithHint(fmt.Errorf("the change was written, but the demotion has not completed: %w", err),
+		return "", errhint.With(fmt.Errorf("the change was written, but the demotion has not completed: %w", err),
 			"for details, run: pghactl why %s\nto undo the change, run: pghactl promote-cluster %s",
 			before.Scope, before.Scope)
 	}

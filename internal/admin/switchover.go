@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -212,7 +213,7 @@ func switchoverError(scope string, move cluster.Move, resp Response, err error) 
 	case restapi.OutcomeDone, restapi.OutcomeScheduled:
 		return nil
 	case restapi.OutcomeUnknown:
-		return WithHint(fmt.Errorf("the outcome of the %s is unknown: %w", move.Kind(), err),
+		return errhint.With(fmt.Errorf("the outcome of the %s is unknown: %w", move.Kind(), err),
 			"it may still be in progress; check before you retry: pghactl list %s", scope)
 	case restapi.OutcomeFailed:
 		return WithWhyHint(fmt.Errorf("%s failed: %w", move.Kind(), err), scope)

@@ -3,20 +3,20 @@ package restapi
 import (
 	"encoding/json"
 	"net/http"
-	"strings"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 type failureBody struct {
 	Error apiError `json:"error"`
 }
 
-// WriteFailure lets a mounted handler respond with an error in the format of the routes under /pgha/. A last line of
-// err that starts with "hint: " becomes the hint.
+// WriteFailure lets a mounted handler respond with an error in the format of the routes under /pgha/. The response
+// includes the hint of err.
 func WriteFailure(w http.ResponseWriter, status int, code string, err error) {
-	message, hint, _ := strings.Cut(err.Error(), "\nhint: ")
 	w.Header().Set("Content-Type", typeJSON)
 	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(failureBody{apiError{code, message, hint}}) // the client has gone
+	_ = json.NewEncoder(w).Encode(failureBody{apiError{code, err.Error(), errhint.Of(err)}}) // the client has gone
 }
 
 // ParseFailure is the inverse of WriteFailure. The message is empty if body has another format.

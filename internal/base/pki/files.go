@@ -56,10 +56,10 @@ func readFile(setting, path string, private bool) ([]byte, error) {
 		if e, ok := errors.AsType[*fs.PathError](err); ok {
 			err = e.Err
 		}
-		return &Error{
-			setting, "could not read the file: " + err.Error(),
+		return settingError(
+			setting, "could not read the file: "+err.Error(),
 			"the file must exist and be readable by the user that runs PostgreSQL",
-		}
+		)
 	}
 	f, err := os.Open(path)
 	if err != nil {
@@ -71,10 +71,10 @@ func readFile(setting, path string, private bool) ([]byte, error) {
 		return nil, unreadable(err)
 	}
 	if mode := info.Mode().Perm(); private && mode&0o007 != 0 {
-		return nil, &Error{
+		return nil, settingError(
 			setting, fmt.Sprintf("other users can access the file (mode %04o)", mode),
-			"run chmod o-rwx " + path + ", and replace its content if somebody may have read it",
-		}
+			"run chmod o-rwx "+path+", and replace its content if somebody may have read it",
+		)
 	}
 	data, err := io.ReadAll(io.LimitReader(f, maxFileSize))
 	if err != nil {
@@ -85,10 +85,10 @@ func readFile(setting, path string, private bool) ([]byte, error) {
 
 func (i *Identity) loadFiles(m *material) (err error) {
 	if len(m.source) != 3 {
-		return &Error{"pgha.tls", "a file is missing", "set ca_file, cert_file and key_file, but no secret"}
+		return settingError("pgha.tls", "a file is missing", "set ca_file, cert_file and key_file, but no secret")
 	}
 	badCA := func(problem string) error {
-		return &Error{"pgha.tls.ca_file " + i.opts.CAFile, problem, "it must contain CA certificates in PEM format"}
+		return settingError("pgha.tls.ca_file "+i.opts.CAFile, problem, "it must contain CA certificates in PEM format")
 	}
 	for block, rest := pem.Decode(m.source[0]); block != nil; block, rest = pem.Decode(rest) {
 		ca, err := x509.ParseCertificate(block.Bytes)
@@ -101,34 +101,32 @@ func (i *Identity) loadFiles(m *material) (err error) {
 		return badCA("contains no certificate")
 	}
 	if m.cert, err = tls.X509KeyPair(m.source[1], m.source[2]); err != nil {
-		return &Error{
-			"pgha.tls.cert_file " + i.opts.CertFile, "could not load the certificate and its key: " + err.Error(),
+		return settingError(
+			"pgha.tls.cert_file "+i.opts.CertFile, "could not load the certificate and its key: "+err.Error(),
 			"pgha.tls.key_file must contain the unencrypted key of this certificate, and both must be in PEM format",
-		}
+		)
 	}
 	return nil
 }
 
 // unusable explains why the operator's certificate failed verification.
 func (i *Identity) unusable(leaf *x509.Certificate, err error) error {
-	e := &Error{
-		"pgha.tls.cert_file " + i.opts.CertFile, err.Error(),
-		"use a certificate of a CA in pgha.tls.ca_file, followed by its intermediate certificates",
-	}
+	problem := err.Error()
+	hint := "use a certificate of a CA in pgha.tls.ca_file, followed by its intermediate certificates"
 	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](err)
 	_, wrongName := errors.AsType[x509.HostnameError](err)
 	switch {
 	case time.Now().After(leaf.NotAfter):
-		e.Problem = "the certificate expired at " + leaf.NotAfter.UTC().Format(time.RFC3339)
-		e.Hint = "renew it, or correct the clock of this host"
+		problem = "the certificate expired at " + leaf.NotAfter.UTC().Format(time.RFC3339)
+		hint = "renew it, or correct the clock of this host"
 	case isInvalid && invalid.Reason == x509.Expired:
-		e.Hint = "check the validity of the certificate and its CA, and the clock of this host"
+		hint = "check the validity of the certificate and its CA, and the clock of this host"
 	case isInvalid && invalid.Reason == x509.IncompatibleUsage:
-		e.Hint = "issue it with the extended key usages serverAuth and clientAuth"
+		hint = "issue it with the extended key usages serverAuth and clientAuth"
 	case wrongName:
-		e.Hint = "issue it with pgha.tls.member_name among its DNS names"
+		hint = "issue it with pgha.tls.member_name among its DNS names"
 	}
-	return e
+	return settingError("pgha.tls.cert_file "+i.opts.CertFile, problem, hint)
 }
 
 // WriteFiles writes the CAs and the member's certificate and key into dir, for programs that read them from files. It

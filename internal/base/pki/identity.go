@@ -22,6 +22,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 const (
@@ -48,11 +50,14 @@ type Options struct {
 	Permissive bool
 }
 
-// Error is an unusable setting or file.
-type Error struct{ Setting, Problem, Hint string }
+// Error is an unusable setting or file. It is always wrapped with a hint.
+type Error struct{ Setting, Problem string }
 
-// Error returns the setting and the problem on one line, and the hint on a second line.
-func (e *Error) Error() string { return e.Setting + ": " + e.Problem + "\nhint: " + e.Hint }
+func (e *Error) Error() string { return e.Setting + ": " + e.Problem }
+
+func settingError(setting, problem, hint string) error {
+	return errhint.With(&Error{Setting: setting, Problem: problem}, "%s", hint)
+}
 
 // Identity is the certificate of this process and the CAs that it trusts. It is safe for concurrent use. Only Load,
 // Refresh and WriteFiles access the disk, so a stalled disk never delays a handshake.
@@ -125,14 +130,14 @@ func (i *Identity) replace(old *material, source [][]byte) error {
 	}
 	if _, err := verify(m.cert, old.roots, i.MemberName()); err != nil {
 		if i.key != nil {
-			return &Error{i.secretSetting(), "the new first secret was not in the file before, so the other members " +
-				"may not accept it", "add it as the second line on all members first, or restart this member to use it now"}
+			return settingError(i.secretSetting(), "the new first secret was not in the file before, so the other members "+
+				"may not accept it", "add it as the second line on all members first, or restart this member to use it now")
 		}
-		return &Error{
-			"pgha.tls.cert_file " + i.opts.CertFile, "the new certificate is from a CA that was not trusted " +
+		return settingError(
+			"pgha.tls.cert_file "+i.opts.CertFile, "the new certificate is from a CA that was not trusted "+
 				"before, so the other members may not accept it",
 			"add that CA to pgha.tls.ca_file on all members first, or restart this member to use it now",
-		}
+		)
 	}
 	i.current.Store(m)
 	return nil

@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki/pkitest"
 )
 
@@ -129,10 +130,10 @@ func TestLoad_BadInput(t *testing.T) {
 		"serverAuth and clientAuth":                  ownFiles(t, ca.PEM, ca.Issue(t, "pg", later, x509.ExtKeyUsageServerAuth)),
 	} {
 		_, err := Load(o)
-		e, ok := errors.AsType[*Error](err)
-		if !ok || e.Hint == "" || !strings.Contains(err.Error(), want) {
+		_, ok := errors.AsType[*Error](err)
+		if !ok || errhint.Of(err) == "" || !strings.Contains(errhint.Text(err), want) {
 			t.Errorf("got %v, want an error with a hint and %q", err, want)
-		} else if strings.Contains(err.Error(), "hunter2") || strings.Contains(err.Error(), oldSecret) {
+		} else if text := errhint.Text(err); strings.Contains(text, "hunter2") || strings.Contains(text, oldSecret) {
 			t.Errorf("the error reveals a secret: %v", err)
 		}
 	}

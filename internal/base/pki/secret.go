@@ -71,19 +71,19 @@ func parseSecrets(setting, text string) ([]string, error) {
 	const hint = "use the secret of the other members; for a new cluster, create one with \"pgha-agent tls secret\""
 	secrets := strings.Fields(text)
 	if len(secrets) == 0 {
-		return nil, &Error{setting, "contains no secret", hint}
+		return nil, settingError(setting, "contains no secret", hint)
 	}
 	for i, secret := range secrets {
 		if strings.HasPrefix(secret, "#") {
-			return nil, &Error{setting, "contains a comment, but each word in it is trusted as a secret", "remove the comment"}
+			return nil, settingError(setting, "contains a comment, but each word in it is trusted as a secret", "remove the comment")
 		}
 		if len(secret) < MinSecretLength {
-			return nil, &Error{setting, fmt.Sprintf("secret %d has %d characters, but needs at least %d",
-				i+1, len(secret), MinSecretLength), hint}
+			return nil, settingError(setting, fmt.Sprintf("secret %d has %d characters, but needs at least %d",
+				i+1, len(secret), MinSecretLength), hint)
 		}
 		if distinct := distinctBytes(secret); distinct < minDistinct {
-			return nil, &Error{setting, fmt.Sprintf("secret %d is not random: it has only %d different characters",
-				i+1, distinct), hint}
+			return nil, settingError(setting, fmt.Sprintf("secret %d is not random: it has only %d different characters",
+				i+1, distinct), hint)
 		}
 	}
 	return secrets, nil

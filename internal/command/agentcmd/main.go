@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/command/logging"
@@ -61,7 +62,7 @@ func report(err error) int {
 	case errors.As(err, &code):
 		return int(code)
 	}
-	for i, line := range strings.Split(strings.TrimRight(err.Error(), "\n"), "\n") {
+	for i, line := range strings.Split(strings.TrimRight(errhint.Text(err), "\n"), "\n") {
 		prefix := "pgha-agent: error: "
 		if i > 0 {
 			prefix = "pgha-agent:        "
@@ -176,7 +177,7 @@ func checkConfig(cmd *cobra.Command, path string, f flags) error {
 		})
 	}
 	if err != nil && !errors.As(err, new(tooOldError)) {
-		cmd.PrintErrln("warning: could not find the PostgreSQL programs: " + err.Error())
+		cmd.PrintErrln("warning: could not find the PostgreSQL programs: " + errhint.Text(err))
 	}
 	for _, w := range c.Warnings {
 		cmd.PrintErrln("warning: " + w.String())

@@ -17,6 +17,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -138,7 +139,8 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 	if f.Password, err = login.ReadPassword(); err != nil {
 		return withAccessHint(err)
 	} else if f.Password == "" {
-		return errors.New("no password is set\nhint: set --password-file to the password in the agents' pgha.poolers")
+		return errhint.With(errors.New("no password is set"),
+			"set --password-file to the password in the agents' pgha.poolers")
 	}
 	if f.Dir, err = filepath.Abs(f.Dir); err != nil {
 		return err
@@ -168,16 +170,16 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 
 // prepareTLS checks that exactly one source of certificates is given, and issues them if that is the cluster secret.
 func (f *poolerFlags) prepareTLS() error {
-	const hint = "hint: set --cert-file, --key-file and --ca-file (see pgha-agent tls issue), or --secret-file, or --no-tls"
+	const hint = "set --cert-file, --key-file and --ca-file (see pgha-agent tls issue), or --secret-file, or --no-tls"
 	secret := config.TLS{Secret: config.NewSecret(os.Getenv("PGHA_CLUSTER_SECRET")), SecretFile: f.secretFile}
 	anyFile, allFiles := f.CertFile+f.KeyFile+f.CAFile != "", f.CertFile != "" && f.KeyFile != "" && f.CAFile != ""
 	switch {
 	case f.noTLS && anyFile, anyFile && f.secretFile != "", f.noTLS && f.secretFile != "":
-		return errors.New("the TLS settings contradict each other\n" + hint)
+		return errhint.With(errors.New("the TLS settings contradict each other"), hint)
 	case f.noTLS, allFiles:
 		return nil
 	case anyFile, !secret.Enabled():
-		return errors.New("the TLS settings are incomplete\n" + hint)
+		return errhint.With(errors.New("the TLS settings are incomplete"), hint)
 	}
 	f.CertFile, f.KeyFile = filepath.Join(f.Dir, issuedCert), filepath.Join(f.Dir, issuedKey)
 	f.CAFile = filepath.Join(f.Dir, issuedCA)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/fencer"
 	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 )
@@ -30,8 +31,8 @@ func addUserFlag(cmd *cobra.Command, name *string) {
 func lookupAccount(name string) (account, error) {
 	u, err := user.Lookup(name)
 	if err != nil {
-		return account{}, fmt.Errorf("could not find the user to run as: %w\n"+
-			"hint: name the owner of the data directory with --user, or start pgha-agent as that user", err)
+		return account{}, errhint.With(fmt.Errorf("could not find the user to run as: %w", err),
+			"name the owner of the data directory with --user, or start pgha-agent as that user")
 	}
 	a := account{User: u}
 	var uidErr, gidErr error
@@ -90,8 +91,8 @@ func withAccessHint(err error) error {
 	if !errors.Is(err, os.ErrPermission) {
 		return err
 	}
-	return fmt.Errorf("%w\nhint: pgha-agent runs as %s, which must be able to read the file and enter its directories",
-		err, currentUser())
+	return errhint.With(err,
+		"pgha-agent runs as %s, which must be able to read the file and enter its directories", currentUser())
 }
 
 func currentUser() string {

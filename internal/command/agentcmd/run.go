@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/agent"
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -54,7 +55,8 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	}
 	c, err := config.Load(path, os.Environ())
 	if err != nil && path == "" {
-		return fmt.Errorf("%w\nhint: pass a configuration file, or run \"pgha-agent init\" to create one; see pgha-agent --help", err)
+		return errhint.With(err,
+			"pass a configuration file, or run \"pgha-agent init\" to create one; see pgha-agent --help")
 	} else if err != nil {
 		return withAccessHint(err)
 	}

@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -51,9 +52,9 @@ func retryStartup(ctx context.Context, c *config.Config, step func() error) erro
 	defer h.close()
 	pause := firstStartRetry
 	for last := ""; err != nil; err = step() {
-		if err.Error() != last {
-			last = err.Error()
-			log.Error("could not start the agent; retrying until the error is fixed", zap.Error(err))
+		if text := errhint.Text(err); text != last {
+			last = text
+			log.Error("could not start the agent; retrying until the error is fixed", zap.String("error", text))
 			// Report the service as ready, because a restart by systemd would not help.
 			notify(log, daemon.SdNotifyReady+"\n"+statusLine("cannot start: "+last))
 		}
@@ -105,7 +106,7 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 		}
 	}
 	if err := h.publish(ctx, reason); err != nil {
-		h.log.Debug("could not publish the startup error in the consensus store", zap.Error(err))
+		h.log.Debug("could not publish the startup error in the consensus store", zap.String("error", errhint.Text(err)))
 		h.lease, h.revision = 0, 0
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
@@ -71,7 +72,8 @@ func refreshIdentity(ctx context.Context, identity *pki.Identity, log *zap.Logge
 		}
 		_, err := identity.Refresh()
 		if err != nil && !failed {
-			log.Warn("could not reload the TLS certificate; still using the previous one", zap.Error(err))
+			log.Warn("could not reload the TLS certificate; still using the previous one",
+				zap.String("error", errhint.Text(err)))
 		}
 		failed = err != nil
 	}
@@ -97,7 +99,8 @@ are the same on all members. The default configuration is ` + setup.DefaultOutpu
 			if err != nil {
 				return err
 			} else if identity == nil {
-				return fmt.Errorf("pgha.tls is not set in %s\nhint: set pgha.tls.secret_file on all members", path)
+				return errhint.With(fmt.Errorf("pgha.tls is not set in %s", path),
+					"set pgha.tls.secret_file on all members")
 			}
 			_, err = cmd.OutOrStdout().Write(identity.BundlePEM())
 			return err
@@ -128,7 +131,8 @@ cluster, so every member gets the same result. It is only as strong as the passw
 				}
 				password := strings.TrimRight(string(text), "\r\n")
 				if password == "" {
-					return errors.New("--from-password: standard input is empty\nhint: pipe the password into this command")
+					return errhint.With(errors.New("--from-password: standard input is empty"),
+						"pipe the password into this command")
 				}
 				if pki.Guessable(password) {
 					cmd.PrintErrf("warning: the password is too weak for a cluster secret, which needs %d random characters\n",

@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
@@ -69,7 +70,8 @@ func issueServerCertificate(t config.TLS, hosts []string, dir string) error {
 		secret = string(data)
 	}
 	if secret == "" {
-		return errors.New("the cluster has no secret\nhint: with your own CA, have that CA issue the certificate")
+		return errhint.With(errors.New("the cluster has no secret"),
+			"with your own CA, have that CA issue the certificate")
 	}
 	identity, err := pki.Load(pki.Options{Secret: secret})
 	if err != nil {
@@ -84,7 +86,8 @@ func issueServerCertificate(t config.TLS, hosts []string, dir string) error {
 		err = errors.Join(write(issuedKey, key), write(issuedCert, cert), write(issuedCA, identity.BundlePEM()))
 	}
 	if err != nil {
-		return fmt.Errorf("could not write the certificate: %w\nhint: user %s must be able to write to %s", err, currentUser(), dir)
+		return errhint.With(fmt.Errorf("could not write the certificate: %w", err),
+			"user %s must be able to write to %s", currentUser(), dir)
 	}
 	return nil
 }

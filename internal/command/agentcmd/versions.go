@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
@@ -149,15 +150,15 @@ func inspectEtcd(ctx context.Context, c *config.Config) (problems []problem.Prob
 }
 
 // tooOldError reports a program that is too old.
-type tooOldError struct{ problem.Problem }
+type tooOldError string
 
-func (e tooOldError) Error() string { return e.Summary + "\nhint: " + e.Remedy }
+func (e tooOldError) Error() string { return string(e) }
 
 // rejectOld returns an error for the programs that are too old, and passes the other problems to warn.
 func rejectOld(problems []problem.Problem, warn func(problem.Problem)) (err error) {
 	for _, p := range problems {
 		if p.Severity == problem.Critical {
-			err = errors.Join(err, tooOldError{p})
+			err = errors.Join(err, errhint.With(tooOldError(p.Summary), "%s", p.Remedy))
 		} else {
 			warn(p)
 		}

@@ -23,6 +23,7 @@ import (
 	"github.com/pgha/pgha/internal/agent"
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/command/consensus"
@@ -298,7 +299,8 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 	p.vault.Override(c)
 	missing := findPrograms(context.Background(), c)
 	if missing != nil {
-		log.Warn("could not find the PostgreSQL programs; check postgresql.bin_dir", zap.Error(missing))
+		log.Warn("could not find the PostgreSQL programs; check postgresql.bin_dir",
+			zap.String("error", errhint.Text(missing)))
 	}
 	now, unusable := reloadedOptions(p.pg.Options(), postgresOptions(c, nil), missing)
 	p.agent.ReportReload("postgresql.bin_name", unusable)

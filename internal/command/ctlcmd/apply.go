@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/declaration"
 )
@@ -51,7 +51,7 @@ With --dry-run, the exit status is 0 if nothing differs and 3 otherwise.`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if opt.file == "" {
-				return admin.WithHint(usagef("apply needs a file"), "for example: pghactl apply -f cluster.yml")
+				return errhint.With(usagef("apply needs a file"), "for example: pghactl apply -f cluster.yml")
 			}
 			return a.runApply(cmd.Context(), firstArg(args), opt)
 		},

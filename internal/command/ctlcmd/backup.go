@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -28,7 +29,7 @@ repositories and the schedule.`,
 			if len(args) == 0 {
 				return cmd.Help()
 			}
-			return admin.WithHint(usagef("unknown command %q", "backup "+args[0]),
+			return errhint.With(usagef("unknown command %q", "backup "+args[0]),
 				"for a list of commands, run: pghactl backup --help")
 		},
 	}
@@ -60,12 +61,12 @@ leader repeats it.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if logical {
 				if cmd.Flags().Changed("type") || cmd.Flags().Changed("repo") {
-					return admin.WithHint(usagef("--type and --repo do not apply to a dump"), "remove them, or remove --logical")
+					return errhint.With(usagef("--type and --repo do not apply to a dump"), "remove them, or remove --logical")
 				}
 				return a.dumpNow(cmd.Context(), firstArg(args), !noWait)
 			}
 			if !slices.Contains(types, kind) {
-				return admin.WithHint(usagef("unknown backup type %q", kind), "use --type full, differential or incremental")
+				return errhint.With(usagef("unknown backup type %q", kind), "use --type full, differential or incremental")
 			}
 			return a.backUp(cmd.Context(), firstArg(args), backup.Params{Repo: repository, Type: repo.Type(kind)}, !noWait)
 		},
@@ -92,7 +93,7 @@ func (a *app) backUp(ctx context.Context, name string, p backup.Params, wait boo
 		return a.result(r, "Success: started the backup on member %s as operation %d", r.Member, r.ID)
 	}
 	if r, err = a.followOperation(ctx, s.Client, r); err != nil {
-		return admin.WithHint(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
+		return errhint.With(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
 	}
 	var b repo.Backup
 	if err := json.Unmarshal(r.Result, &b); err != nil {

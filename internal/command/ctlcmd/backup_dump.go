@@ -10,7 +10,7 @@ import (
 	"github.com/dustin/go-humanize"
 	"github.com/dustin/go-humanize/english"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
 )
@@ -23,7 +23,7 @@ func (a *app) dumpNow(ctx context.Context, name string, wait bool) error {
 	defer s.close()
 	leader, ok := c.LeadingMember()
 	if !ok {
-		return admin.WithHint(fmt.Errorf("cluster %s has no leader to dump", c.Scope), "to see why, run: pghactl why %s", c.Scope)
+		return errhint.With(fmt.Errorf("cluster %s has no leader to dump", c.Scope), "to see why, run: pghactl why %s", c.Scope)
 	}
 	r, err := s.StartOperation(ctx, leader, dump.Kind, nil)
 	if err != nil {
@@ -33,7 +33,7 @@ func (a *app) dumpNow(ctx context.Context, name string, wait bool) error {
 		return a.result(r, "Success: started the dump on member %s as operation %d", r.Member, r.ID)
 	}
 	if r, err = a.followOperation(ctx, s.Client, r); err != nil {
-		return admin.WithHint(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
+		return errhint.With(err, "to see the next attempt, run: pghactl backup list %s", c.Scope)
 	}
 	var d dump.Result
 	if err := json.Unmarshal(r.Result, &d); err != nil {

@@ -14,7 +14,7 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
@@ -47,7 +47,7 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 		return err
 	}
 	if o.Tool == "" && len(o.Jobs)+len(o.Extra)+len(o.ExtraErrors) == 0 {
-		return admin.WithHint(fmt.Errorf("cluster %s has no backups configured", c.Scope),
+		return errhint.With(fmt.Errorf("cluster %s has no backups configured", c.Scope),
 			"to start with a shared directory, run: pghactl edit-config %s --set pgha.backup=/var/lib/pgbackrest", c.Scope)
 	}
 	var errs []error

@@ -11,7 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/command/convert"
 )
 
@@ -47,7 +47,7 @@ nothing and moves no data.`,
 func (a *app) runConvert(file, from string) error {
 	formats := "use --from with one of " + strings.Join(convert.Sources(), ", ")
 	if from != "" && !slices.Contains(convert.Sources(), from) {
-		return admin.WithHint(usagef("unknown format %q", from), "%s", formats)
+		return errhint.With(usagef("unknown format %q", from), "%s", formats)
 	}
 	var text []byte
 	var err error
@@ -61,15 +61,15 @@ func (a *app) runConvert(file, from string) error {
 		return fmt.Errorf("could not read %s: %w", file, err)
 	}
 	if len(strings.TrimSpace(string(text))) == 0 { // the previous command of a pipeline has probably failed
-		return admin.WithHint(fmt.Errorf("could not convert %s: it is empty", file),
+		return errhint.With(fmt.Errorf("could not convert %s: it is empty", file),
 			"for a chart's defaults, run: echo '{}' | pghactl convert --from patroni-chart - (or --from control-plane)")
 	}
 	r, err := convert.Convert(text, convert.Source(from))
 	if errors.Is(err, convert.ErrUnknownSource) {
-		return admin.WithHint(fmt.Errorf("could not convert %s: %w", file, err), "%s", formats)
+		return errhint.With(fmt.Errorf("could not convert %s: %w", file, err), "%s", formats)
 	}
 	if err != nil {
-		return admin.WithHint(fmt.Errorf("could not convert %s:\n%w", file, err), "correct the input; nothing was written")
+		return errhint.With(fmt.Errorf("could not convert %s:\n%w", file, err), "correct the input; nothing was written")
 	}
 	if a.out.structured() {
 		return encode(a.env.stdout, a.out.format, r)

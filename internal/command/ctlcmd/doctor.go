@@ -12,8 +12,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/doctor"
@@ -37,7 +37,7 @@ The exit status is 1 if a finding is critical.`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if timeout < time.Second || timeout > doctor.MaxTimeout {
-				return admin.WithHint(usagef("invalid --timeout %s", timeout), "use a duration from 1s to %s", doctor.MaxTimeout)
+				return errhint.With(usagef("invalid --timeout %s", timeout), "use a duration from 1s to %s", doctor.MaxTimeout)
 			}
 			return a.runDoctor(cmd.Context(), firstArg(args), timeout)
 		},

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func newDSNCmd(a *app) *cobra.Command {
@@ -67,7 +68,7 @@ func findEndpoints(c *cluster.State, role, member string) ([]endpoint, error) {
 		}
 	}
 	if len(found) == 0 {
-		return nil, admin.WithHint(errors.New("no matching member has published an address"),
+		return nil, errhint.With(errors.New("no matching member has published an address"),
 			"check the members: pghactl list %s", c.Scope)
 	}
 	return found, nil

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -86,7 +87,7 @@ type editResult struct {
 
 func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
 	if (opt.apply == "-" || opt.replace == "-") && !opt.force {
-		return admin.WithHint(usagef("cannot prompt for confirmation while reading the configuration from standard input"), "add --force")
+		return errhint.With(usagef("cannot prompt for confirmation while reading the configuration from standard input"), "add --force")
 	}
 	if opt.apply == "-" && opt.replace == "-" {
 		return usagef("--apply and --replace cannot both read standard input")
@@ -98,7 +99,7 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	defer s.close()
 	before, err := admin.ParseConfig(c.Config.Raw)
 	if err != nil && opt.replace == "" {
-		return admin.WithHint(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
+		return errhint.With(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
 	}
 	check := func(doc map[string]any) (admin.Findings, error) {
 		return s.CheckConfig(ctx, c, doc, a.rejectSeverity(opt))
@@ -254,17 +255,17 @@ func applySet(doc map[string]any, assignment, prefix string) error {
 	name, text, ok := strings.Cut(assignment, "=")
 	name = strings.TrimSpace(name)
 	if !ok || name == "" {
-		return admin.WithHint(usagef("invalid assignment %q", assignment),
+		return errhint.With(usagef("invalid assignment %q", assignment),
 			"use NAME=VALUE, or NAME=null to delete a setting")
 	}
 	value, err := parseConfigYAML([]byte(text))
 	if err != nil {
-		return admin.WithHint(usagef("invalid value for %s: %w", name, err),
+		return errhint.With(usagef("invalid value for %s: %w", name, err),
 			`quote values that contain special characters, such as -s 'NAME="VALUE"'`)
 	}
 	path := settingPath(prefix + name)
 	if slices.Contains(path, "") {
-		return admin.WithHint(usagef("invalid setting name %q", name),
+		return errhint.With(usagef("invalid setting name %q", name),
 			"use a name such as ttl or postgresql.parameters.work_mem")
 	}
 	setPath(doc, path, value)
@@ -316,7 +317,7 @@ func (a *app) editInEditor(
 	ctx context.Context, check configCheck, before map[string]any, force bool,
 ) (map[string]any, error) {
 	if !a.env.stdinTTY {
-		return nil, admin.WithHint(usagef("cannot open an editor: standard input is not a terminal"),
+		return nil, errhint.With(usagef("cannot open an editor: standard input is not a terminal"),
 			"use -s NAME=VALUE, --apply FILE or --replace FILE")
 	}
 	text, err := configYAML(before)

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // store is a connection to the consensus store.
@@ -92,7 +93,7 @@ func runEditor(ctx context.Context, getenv func(string) string, path string) err
 		}
 	}
 	if len(words) == 0 {
-		return admin.WithHint(fmt.Errorf("no editor found"),
+		return errhint.With(fmt.Errorf("no editor found"),
 			"set EDITOR, or change individual settings with -s NAME=VALUE")
 	}
 	//nolint:forbidigo // killing the editor on cancellation is safe

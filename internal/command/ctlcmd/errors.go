@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Exit statuses.
@@ -39,13 +39,11 @@ func exitCode(err error) int {
 // printError prints an error and its hint.
 func (e *env) printError(w io.Writer, err error) {
 	if e.patronictl {
-		fmt.Fprint(w, patronictlError(err, admin.Hint(err)))
+		fmt.Fprint(w, patronictlError(err, errhint.Of(err)))
 		return
 	}
 	fmt.Fprintf(w, "pghactl: error: %s\n", err)
-	for line := range strings.SplitSeq(admin.Hint(err), "\n") {
-		if line != "" {
-			fmt.Fprintf(w, "pghactl: hint: %s\n", line)
-		}
+	for _, line := range errhint.Lines(err) {
+		fmt.Fprintf(w, "pghactl: hint: %s\n", line)
 	}
 }

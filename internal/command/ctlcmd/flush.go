@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func newFlushCmd(a *app) *cobra.Command {
@@ -23,7 +24,7 @@ func newFlushCmd(a *app) *cobra.Command {
 			if len(args) > 0 && (args[len(args)-1] == "restart" || args[len(args)-1] == "switchover") {
 				return nil
 			}
-			return admin.WithHint(usagef("missing the kind of event to cancel"),
+			return errhint.With(usagef("missing the kind of event to cancel"),
 				"end the command with restart or switchover")
 		},
 		RunE: func(cmd *cobra.Command, args []string) error {

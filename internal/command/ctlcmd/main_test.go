@@ -8,7 +8,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/goleak"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -64,9 +64,9 @@ func TestCompletion_PrintsScripts(t *testing.T) {
 }
 
 func TestPrintError_ShowsInnermostHint(t *testing.T) {
-	inner := admin.WithHint(errAborted, "inner hint")
+	inner := errhint.With(errAborted, "inner hint")
 	var b bytes.Buffer
-	new(env).printError(&b, admin.WithHint(inner, "outer hint"))
+	new(env).printError(&b, errhint.With(inner, "outer hint"))
 	want := "pghactl: error: aborted, nothing was changed\npghactl: hint: inner hint\n"
 	if b.String() != want {
 		t.Errorf("got %q, want %q", b.String(), want)

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // memberColumns is the number of columns of "member list" that do not describe etcd.
@@ -23,7 +24,7 @@ func newMemberCmd(a *app) *cobra.Command {
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return admin.WithHint(usagef("unknown command %q", args[0]), "use pghactl member list, or pghactl member remove")
+				return errhint.With(usagef("unknown command %q", args[0]), "use pghactl member list, or pghactl member remove")
 			}
 			return cmd.Help()
 		},

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/notify"
 )
 
@@ -23,7 +24,7 @@ the cluster's notifications.`,
   pghactl notify --test node2`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if !test {
-				return admin.WithHint(usagef("notify needs --test"), "to send a test message, run: pghactl notify --test")
+				return errhint.With(usagef("notify needs --test"), "to send a test message, run: pghactl notify --test")
 			}
 			return a.testNotifications(cmd.Context(), args)
 		},
@@ -44,7 +45,7 @@ func (a *app) testNotifications(ctx context.Context, args []string) error {
 		return err
 	}
 	if len(members) == 0 {
-		return admin.WithHint(fmt.Errorf("cluster %s has no running member", c.Scope), "start an agent")
+		return errhint.With(fmt.Errorf("cluster %s has no running member", c.Scope), "start an agent")
 	}
 	results, failed := notify.RequestTest(ctx, s.Client, members), 0
 	t := table{cols: []column{{title: "Member", wrap: true}, {title: "Target"}, {title: "Result", wrap: true}}}
@@ -62,7 +63,7 @@ func (a *app) testNotifications(ctx context.Context, args []string) error {
 		return err
 	}
 	if failed > 0 {
-		return admin.WithHint(fmt.Errorf("could not send %d of %d test messages", failed, len(results)),
+		return errhint.With(fmt.Errorf("could not send %d of %d test messages", failed, len(results)),
 			"correct pgha.notify on those members, and run: pghactl reload %s", c.Scope)
 	}
 	return nil

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -96,7 +96,7 @@ func (a *app) withOperation(
 	last := len(args) - 1
 	id, err := feature.ParseID(args[last])
 	if err != nil {
-		return admin.WithHint(usagef("operation ID %q is not a number", args[last]),
+		return errhint.With(usagef("operation ID %q is not a number", args[last]),
 			"to list the IDs, run: pghactl operations list")
 	}
 	s, c, err := a.openCluster(ctx, firstArg(args[:last]))
@@ -105,7 +105,7 @@ func (a *app) withOperation(
 	}
 	defer s.close()
 	if err = run(ctx, feature.NewRecords(s.store), id); errors.Is(err, feature.ErrNotFound) {
-		return admin.WithHint(err, "to list the IDs, run: pghactl operations list %s", c.Scope)
+		return errhint.With(err, "to list the IDs, run: pghactl operations list %s", c.Scope)
 	}
 	return err
 }

@@ -10,7 +10,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.yaml.in/yaml/v3"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Output formats of -o.
@@ -39,7 +39,7 @@ func (o *outputFlag) check() error {
 	case formatTable, formatJSON, formatYAML:
 		return nil
 	default:
-		return admin.WithHint(usagef("unknown output format %q", o.format), "use -o table, -o json or -o yaml")
+		return errhint.With(usagef("unknown output format %q", o.format), "use -o table, -o json or -o yaml")
 	}
 }
 
@@ -54,7 +54,7 @@ func checkFormat(format string) (string, error) {
 	case "yml":
 		return formatYAML, nil
 	default:
-		return "", admin.WithHint(usagef("unknown format %q", format),
+		return "", errhint.With(usagef("unknown format %q", format),
 			"use -f pretty, tsv, json or yaml, or use -o for pgha's formats")
 	}
 }

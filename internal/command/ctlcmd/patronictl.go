@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -101,7 +102,7 @@ func (a *app) rejectGroup() error {
 	if a.global.group == "" {
 		return nil
 	}
-	return admin.WithHint(usagef("--group: pgha does not support Citus clusters"),
+	return errhint.With(usagef("--group: pgha does not support Citus clusters"),
 		"omit --group, or use Patroni's tools for a Citus cluster")
 }
 

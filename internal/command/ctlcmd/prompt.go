@@ -8,8 +8,8 @@ import (
 	"io"
 	"strings"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 var errNoTerminal = errors.New("cannot prompt for confirmation: standard input is not a terminal")
@@ -62,7 +62,7 @@ func (p *prompter) confirm(prompt string) error {
 		return nil
 	}
 	if !p.interactive() {
-		return admin.WithHint(errNoTerminal, "add --force (or --yes) to skip the prompt")
+		return errhint.With(errNoTerminal, "add --force (or --yes) to skip the prompt")
 	}
 	input, err := p.readLine(prompt+" [y/N]", "")
 	if err != nil {

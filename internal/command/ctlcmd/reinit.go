@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -94,7 +95,7 @@ func (a *app) runReinit(ctx context.Context, args []string, opt reinitOptions) e
 func selectStandbys(c *cluster.State, names []string, prompt *prompter) ([]cluster.Member, error) {
 	if len(names) == 0 {
 		if !prompt.interactive() {
-			return nil, admin.WithHint(usagef("no member specified"), "run: pghactl reinit %s MEMBER…", c.Scope)
+			return nil, errhint.With(usagef("no member specified"), "run: pghactl reinit %s MEMBER…", c.Scope)
 		}
 		standbys := cluster.JoinNames(slices.DeleteFunc(slices.Clone(c.Members), c.IsLeader))
 		input, err := prompt.readLine(prompt.choose("Member to reinitialize ("+standbys+")",
@@ -136,7 +137,7 @@ func (a *app) startReinit(
 		}
 	}
 	if result.Outcome == restapi.OutcomeInProgress && !opt.CancelRunning {
-		result.Err = admin.WithHint(result.Err, "to cancel the running operation, add --cancel-running")
+		result.Err = errhint.With(result.Err, "to cancel the running operation, add --cancel-running")
 	}
 	if result.OK && opt.wait && !a.env.patronictl {
 		a.env.infof("reinitialization of member %s started", m.Name) // success is reported when it has finished

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 const removePhrase = "Yes I am aware"
@@ -76,14 +77,14 @@ func (a *app) runRemove(ctx context.Context, name string, force bool, leader, fo
 func (a *app) confirmRemove(c *cluster.State, force bool, leader string) error {
 	if force {
 		if c.Leader.Present && leader != c.Leader.Name {
-			return admin.WithHint(fmt.Errorf("cluster %s has a leader, %s", c.Scope, c.Leader.Name),
+			return errhint.With(fmt.Errorf("cluster %s has a leader, %s", c.Scope, c.Leader.Name),
 				"stop its agents first, or confirm with --leader %s", c.Leader.Name)
 		}
 		return nil
 	}
 	prompt := newPrompter(a.env, false)
 	if !prompt.interactive() {
-		return admin.WithHint(errNoTerminal, "add --force, and also --leader if the cluster has a leader")
+		return errhint.With(errNoTerminal, "add --force, and also --leader if the cluster has a leader")
 	}
 	type step struct{ prompt, want string }
 	steps := []step{ // patronictl's prompts, which scripts match

@@ -10,7 +10,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/rolling"
 )
 
@@ -32,12 +32,12 @@ func (o *rollingOptions) addFlags(cmd *cobra.Command) {
 func (o *rollingOptions) checkFlags(cmd *cobra.Command) error {
 	for _, name := range []string{"upgraded", "dry-run", "interval"} {
 		if !o.enabled && cmd.Flags().Changed(name) {
-			return admin.WithHint(usagef("--%s needs --rolling", name), "add --rolling")
+			return errhint.With(usagef("--%s needs --rolling", name), "add --rolling")
 		}
 	}
 	for _, name := range []string{"role", "any", "scheduled", "pg-version", "timeout", "keep-going"} {
 		if o.enabled && cmd.Flags().Changed(name) {
-			return admin.WithHint(usagef("--%s cannot be combined with --rolling", name),
+			return errhint.With(usagef("--%s cannot be combined with --rolling", name),
 				"select members by name, with --pending or with --upgraded")
 		}
 	}
@@ -90,8 +90,8 @@ func (a *app) runRollingRestart(ctx context.Context, args []string, opt restartO
 	}
 	// The cause is not wrapped, because its hint would replace the command that resumes.
 	text := fmt.Sprintf("rolling restart stopped at step %d of %d: %v", result.Completed+1, len(plan.Steps), err)
-	return admin.WithHint(errors.New(text), "%s\nto resume, run: %s",
-		cmp.Or(admin.Hint(err), "for details, run: pghactl list "+c.Scope),
+	return errhint.With(errors.New(text), "%s\nto resume, run: %s",
+		cmp.Or(errhint.Of(err), "for details, run: pghactl list "+c.Scope),
 		resumeCommand(c.Scope, sel, plan.Remaining(result.Completed)))
 }
 

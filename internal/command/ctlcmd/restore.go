@@ -8,8 +8,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 )
@@ -40,7 +40,7 @@ The only member of a cluster is restored in place, and accepts no writes until t
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := opt.target.Validate(func(key string) string { return "--" + strings.ReplaceAll(key, "_", "-") }); err != nil {
-				return admin.WithHint(usagef("%w", err), "for usage, run: pghactl restore --help")
+				return errhint.With(usagef("%w", err), "for usage, run: pghactl restore --help")
 			}
 			return a.withRestore(cmd.Context(), args, func(ctx context.Context, r *restoreRun) error {
 				if err := restore.CheckIdle(r.state); err != nil {
@@ -150,7 +150,7 @@ func (r *restoreRun) start(ctx context.Context, opt restoreOptions) error {
 		return err
 	}
 	if m, _ := r.state.Find(choice.Member); opt.accept && m.Member.Tags.NoFailover {
-		return admin.WithHint(fmt.Errorf("member %s is tagged nofailover, so it cannot be accepted", m.Name),
+		return errhint.With(fmt.Errorf("member %s is tagged nofailover, so it cannot be accepted", m.Name),
 			"omit --accept, or choose another member with --member")
 	}
 	stop := showElapsed(r.env, "reading the repository")
@@ -226,7 +226,7 @@ func (r *restoreRun) abandon(ctx context.Context, force bool) error {
 		return r.start(ctx, restoreOptions{target: config.RecoveryTarget{ToLatest: true}, accept: true, force: force})
 	}
 	if !current.Active() {
-		return admin.WithHint(errors.New("no restore is in progress"), "to see the last one, run: pghactl restore status")
+		return errhint.With(errors.New("no restore is in progress"), "to see the last one, run: pghactl restore status")
 	}
 	r.env.infof("cluster %s: abandon the restore of member %s; no commit is lost", r.state.Scope, current.Member)
 	if err := newPrompter(r.env, force).confirm("Continue?"); err != nil {

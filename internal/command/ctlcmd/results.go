@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // eventPrinter displays the events of admin operations.
@@ -66,12 +67,12 @@ func (a *app) finishResults(action string, results []admin.MemberResult) error {
 	hint := ""
 	for _, r := range results {
 		if !r.OK {
-			failed, hint = append(failed, r.Member), cmp.Or(hint, admin.Hint(r.Err))
+			failed, hint = append(failed, r.Member), cmp.Or(hint, errhint.Of(r.Err))
 		}
 	}
 	if len(failed) == 0 || a.env.patronictl {
 		return nil
 	}
-	return admin.WithHint(fmt.Errorf("%s failed on %s", action, strings.Join(failed, ", ")),
+	return errhint.With(fmt.Errorf("%s failed on %s", action, strings.Join(failed, ", ")),
 		"%s", cmp.Or(hint, "for details, run: pghactl why "+strings.Join(failed, " ")))
 }

@@ -9,8 +9,8 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // app holds the process environment and the global flags, which all commands share.
@@ -68,7 +68,7 @@ Exit status: 0 on success, 1 if the operation failed or was refused, 2 for a usa
 	root.Flags().Bool("version", false, "print the version of pghactl")
 	a.out.add(root)
 	root.SetFlagErrorFunc(func(cmd *cobra.Command, err error) error {
-		return admin.WithHint(usagef("%w", err), "for usage, run: %s --help", cmd.CommandPath())
+		return errhint.With(usagef("%w", err), "for usage, run: %s --help", cmd.CommandPath())
 	})
 	addCommands(root, a)
 	return root
@@ -109,16 +109,16 @@ func unknownCommand(cmd *cobra.Command, name string) error {
 	err := usagef("unknown command %q", name)
 	cmd.SuggestionsMinimumDistance = 2
 	if suggestions := cmd.SuggestionsFor(name); len(suggestions) > 0 {
-		return admin.WithHint(err, "did you mean: pghactl %s", strings.Join(suggestions, ", or pghactl "))
+		return errhint.With(err, "did you mean: pghactl %s", strings.Join(suggestions, ", or pghactl "))
 	}
-	return admin.WithHint(err, "for a list of commands, run: pghactl --help")
+	return errhint.With(err, "for a list of commands, run: pghactl --help")
 }
 
 // argsBetween is like cobra.RangeArgs, but returns a usage error that names the command.
 func argsBetween(low, high int, expected string) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		if len(args) < low || len(args) > high {
-			return admin.WithHint(usagef("%s takes %s, not %d arguments", cmd.Name(), expected, len(args)),
+			return errhint.With(usagef("%s takes %s, not %d arguments", cmd.Name(), expected, len(args)),
 				"for usage, run: %s --help", cmd.CommandPath())
 		}
 		return nil

@@ -7,7 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/passwords"
 )
 
@@ -31,7 +31,7 @@ Rotating one of the members' own passwords requires pgha.tls.`,
 				args = append(args, passwords.RESTAPI)
 			}
 			if len(args) == 0 || len(args) > 2 {
-				return admin.WithHint(usagef("rotate-password takes either one role or --restapi"),
+				return errhint.With(usagef("rotate-password takes either one role or --restapi"),
 					"for usage, run: %s --help", cmd.CommandPath())
 			}
 			last := len(args) - 1
@@ -55,7 +55,7 @@ func (a *app) rotatePassword(ctx context.Context, scope, name, file string, forc
 			return err
 		}
 		if req.Password = strings.TrimRight(string(text), "\r\n"); req.Password == "" {
-			return admin.WithHint(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
+			return errhint.With(usagef("--password-file %s is empty", file), "omit the flag to generate a password")
 		}
 	}
 	s, c, err := a.openCluster(ctx, scope)
@@ -77,7 +77,7 @@ func (a *app) rotatePassword(ctx context.Context, scope, name, file string, forc
 		a.env.infof("hint: it overrides %s; update that setting when convenient", result.Setting)
 	}
 	if len(result.Unconfirmed) > 0 {
-		return admin.WithHint(fmt.Errorf("not all members have the new password: %s", strings.Join(result.Unconfirmed, "; ")),
+		return errhint.With(fmt.Errorf("not all members have the new password: %s", strings.Join(result.Unconfirmed, "; ")),
 			"they fetch it automatically; pghactl list reports a member that cannot")
 	}
 	return nil

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -19,7 +19,7 @@ func parseSchedule(text string, now time.Time) (time.Time, error) {
 	if rest, ok := strings.CutPrefix(text, "+"); ok {
 		d, err := time.ParseDuration(rest)
 		if err != nil || d <= 0 {
-			return time.Time{}, admin.WithHint(usagef("invalid time %q", text), "use a delay such as +30m or +2h")
+			return time.Time{}, errhint.With(usagef("invalid time %q", text), "use a delay such as +30m or +2h")
 		}
 		return now.Add(d).UTC().Truncate(time.Second), nil
 	}
@@ -34,18 +34,18 @@ func parseSchedule(text string, now time.Time) (time.Time, error) {
 		}
 		// Go parses an unknown zone abbreviation as UTC, which would silently shift the time.
 		if zone, offset := t.Zone(); strings.HasSuffix(layout, "MST") && offset == 0 && zone != "UTC" && zone != "GMT" {
-			return time.Time{}, admin.WithHint(usagef("unknown time zone %q", zone),
+			return time.Time{}, errhint.With(usagef("unknown time zone %q", zone),
 				"use a numeric offset, such as 2031-05-04T03:00+02:00")
 		}
 		at = t
 		break
 	}
 	if at.IsZero() {
-		return time.Time{}, admin.WithHint(usagef("invalid time %q", text),
+		return time.Time{}, errhint.With(usagef("invalid time %q", text),
 			`use 2031-05-04T03:00Z, 2031-05-04T03:00+02:00, "2031-05-04 03:00" (local time) or +30m`)
 	}
 	if !at.After(now) {
-		return time.Time{}, admin.WithHint(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)),
+		return time.Time{}, errhint.With(usagef("the time %s is in the past", at.UTC().Format(time.RFC3339)),
 			"the current time is %s", now.UTC().Format(time.RFC3339))
 	}
 	return at.UTC(), nil

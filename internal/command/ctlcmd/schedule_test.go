@@ -4,7 +4,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func TestParseSchedule(t *testing.T) {
@@ -32,7 +32,7 @@ func TestParseSchedule(t *testing.T) {
 		}
 	}
 	for _, text := range []string{"tomorrow", "+", "+-3h", "+0s", "2031-05-04 11:59", "2031-13-01 00:00", "12:00"} {
-		if got, err := parseSchedule(text, now); exitCode(err) != exitUsage || admin.Hint(err) == "" {
+		if got, err := parseSchedule(text, now); exitCode(err) != exitUsage || errhint.Of(err) == "" {
 			t.Errorf("%q: got %v, %v; want a usage error with a hint", text, got, err)
 		}
 	}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/pooler"
@@ -84,7 +85,7 @@ func (a *app) withLoadHint(ctx context.Context, err error, s settings) error {
 		return withStoreHint(err, s)
 	}
 	if s.scope == s.configuredScope {
-		return admin.WithHint(err, "if the agents were just started, wait a few seconds; if not, check that they run, "+
+		return errhint.With(err, "if the agents were just started, wait a few seconds; if not, check that they run, "+
 			"and check the cluster name and the namespace (%s)", s.origin())
 	}
 	c, loadErr := a.load(ctx, s.configuredScope)
@@ -92,11 +93,11 @@ func (a *app) withLoadHint(ctx context.Context, err error, s settings) error {
 	case loadErr != nil:
 		return withStoreHint(err, s)
 	case hasMember(c, s.scope):
-		return admin.WithHint(err, "%s is a member of cluster %s, but this argument is the name of a cluster\n"+
+		return errhint.With(err, "%s is a member of cluster %s, but this argument is the name of a cluster\n"+
 			"to promote the member, run: pghactl switchover --candidate %[1]s\n"+
 			"to retire it, stop its agent; pghactl remove deletes a whole cluster", s.scope, c.Scope)
 	}
-	return admin.WithHint(err, "the configured cluster is %s, and it has no member %s either; its members are: %s",
+	return errhint.With(err, "the configured cluster is %s, and it has no member %s either; its members are: %s",
 		c.Scope, s.scope, cluster.JoinNames(c.Members))
 }
 
@@ -105,7 +106,7 @@ func withStoreHint(err error, s settings) error {
 	const withoutStore = "to query the agents without the consensus store, run: pghactl why --agent HOST:PORT"
 	switch {
 	case errors.Is(err, admin.ErrNoCluster):
-		return admin.WithHint(err, "check the cluster name and the namespace (%s)", s.origin())
+		return errhint.With(err, "check the cluster name and the namespace (%s)", s.origin())
 	case s.kubernetes != nil:
 		command := "kubectl get lease " + s.scope
 		if s.kubernetes.Namespace != "" {
@@ -114,14 +115,14 @@ func withStoreHint(err error, s settings) error {
 		if s.kubernetes.Context != "" {
 			command += " --context " + s.kubernetes.Context
 		}
-		return admin.WithHint(err, "check that this works: %s\n"+withoutStore, command)
+		return errhint.With(err, "check that this works: %s\n"+withoutStore, command)
 	case s.zookeeper != nil:
-		return admin.WithHint(err, "check that ZooKeeper is reachable at %s (%s)\n"+withoutStore,
+		return errhint.With(err, "check that ZooKeeper is reachable at %s (%s)\n"+withoutStore,
 			strings.Join(s.zookeeper.Hosts, ", "), s.origin())
 	case errors.Is(err, dcs.ErrAuth):
-		return admin.WithHint(err, "check etcd3.username and etcd3.password (%s)", s.origin())
+		return errhint.With(err, "check etcd3.username and etcd3.password (%s)", s.origin())
 	}
-	return admin.WithHint(err, "check that etcd is reachable at %s (%s), or use -d HOST:PORT\n"+withoutStore,
+	return errhint.With(err, "check that etcd is reachable at %s (%s), or use -d HOST:PORT\n"+withoutStore,
 		strings.Join(s.etcd.Endpoints(), ", "), s.origin())
 }
 

@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -105,7 +106,7 @@ func (g *globalFlags) resolveCluster(e *env, cluster string) (settings, error) {
 		return s, err
 	}
 	if s.scope == "" {
-		return s, admin.WithHint(usagef("no cluster specified"),
+		return s, errhint.With(usagef("no cluster specified"),
 			"pass the cluster name as an argument, or use -c FILE with a file that sets scope (%s)", s.origin())
 	}
 	return s, nil
@@ -122,7 +123,7 @@ func (g *globalFlags) findFile(e *env) (string, error) {
 	}
 	if named != "" {
 		if _, err := os.Stat(named); err != nil {
-			return "", admin.WithHint(fmt.Errorf("could not read the configuration file: %w", err),
+			return "", errhint.With(fmt.Errorf("could not read the configuration file: %w", err),
 				"the path comes from %s", from)
 		}
 		return named, nil
@@ -172,7 +173,7 @@ func (s *settings) applyDCSURL(text string) error {
 		return nil
 	case "zookeeper":
 	default:
-		return admin.WithHint(usagef("unsupported consensus store %q in URL %q", scheme, text),
+		return errhint.With(usagef("unsupported consensus store %q in URL %q", scheme, text),
 			"use etcd3://HOST:PORT, https://HOST:PORT, zookeeper://HOST:PORT or kubernetes://[CONTEXT]/NAMESPACE")
 	}
 	hosts, namespace, _ := strings.Cut(rest, "/")
@@ -181,7 +182,7 @@ func (s *settings) applyDCSURL(text string) error {
 	}
 	list := strings.Split(hosts, ",")
 	if slices.Contains(list, "") {
-		return admin.WithHint(usagef("missing host in URL %q", text), "use etcd3://HOST:PORT")
+		return errhint.With(usagef("missing host in URL %q", text), "use etcd3://HOST:PORT")
 	}
 	var zookeeper *config.ZooKeeper
 	if strings.EqualFold(scheme, "zookeeper") {

@@ -11,6 +11,7 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func newShowConfigCmd(a *app) *cobra.Command {
@@ -70,7 +71,7 @@ func parseConfigObject(text []byte) (map[string]any, error) {
 	}
 	doc, ok := value.(map[string]any)
 	if !ok {
-		return nil, admin.WithHint(fmt.Errorf("the configuration is not a YAML mapping"), `use lines such as "ttl: 20"`)
+		return nil, errhint.With(fmt.Errorf("the configuration is not a YAML mapping"), `use lines such as "ttl: 20"`)
 	}
 	return doc, nil
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func newStoreCmd(a *app) *cobra.Command {
@@ -21,7 +22,7 @@ troubleshooting. Key names are relative to the cluster, such as leader or member
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return admin.WithHint(usagef("unknown command %q", args[0]), "use pghactl store list, get or delete")
+				return errhint.With(usagef("unknown command %q", args[0]), "use pghactl store list, get or delete")
 			}
 			return cmd.Help()
 		},

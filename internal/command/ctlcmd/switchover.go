@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // switchoverOptions holds the flags of switchover and failover.
@@ -164,7 +165,7 @@ func printChecks(e *env, checks []cluster.Check) error {
 	if !e.patronictl { // scripts match patronictl's exact text
 		err = fmt.Errorf("%w; nothing was changed", err)
 	}
-	return admin.WithHint(err, "%s", failed.Hint)
+	return errhint.With(err, "%s", failed.Hint)
 }
 
 // promptSwitchover fills in the options that are missing from the command line, prompting for them if possible.
@@ -176,7 +177,7 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 	}
 	candidates := c.Candidates()
 	if len(candidates) == 0 {
-		return admin.WithHint(fmt.Errorf("no candidates found to %s to", opt.Kind()),
+		return errhint.With(fmt.Errorf("no candidates found to %s to", opt.Kind()),
 			"check the members and their tags: pghactl list %s -e", c.Scope)
 	}
 	if opt.Candidate == "" && prompt.interactive() {
@@ -191,7 +192,7 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 		}
 	}
 	if opt.Failover && opt.Candidate == "" {
-		return admin.WithHint(usagef("a failover needs a candidate"),
+		return errhint.With(usagef("a failover needs a candidate"),
 			"specify one, for example: --candidate %s", candidates[0].Name)
 	}
 	if !opt.Failover && opt.scheduled == "" && prompt.interactive() {
@@ -218,7 +219,7 @@ func (a *app) promptLeader(c *cluster.State, opt *switchoverOptions, prompt *pro
 		}
 	}
 	if !c.Leader.Present {
-		return admin.WithHint(errors.New("this cluster has no leader"),
+		return errhint.With(errors.New("this cluster has no leader"),
 			"to find out why, run: pghactl why %s\nto force one, run: pghactl failover %s --candidate MEMBER",
 			c.Scope, c.Scope)
 	}

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 )
 
@@ -39,11 +40,11 @@ The upgrade continues if this command is interrupted.`,
 		Args: optionalCluster(), ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if opt.to <= 0 {
-				return admin.WithHint(usagef("--to: expected a major version, such as 18"),
+				return errhint.With(usagef("--to: expected a major version, such as 18"),
 					"for usage, run: pghactl upgrade --help")
 			}
 			if err := majorupgrade.Method(opt.method).Validate(); err != nil {
-				return admin.WithHint(usagef("--method: %v", err), "for usage, run: pghactl upgrade --help")
+				return errhint.With(usagef("--method: %v", err), "for usage, run: pghactl upgrade --help")
 			}
 			return a.upgrade(cmd.Context(), firstArg(args), opt)
 		},
@@ -96,7 +97,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 	}
 	r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
 	if err != nil {
-		return admin.WithHint(err, "to see the state of the cluster, run: pghactl list %s", c.Scope)
+		return errhint.With(err, "to see the state of the cluster, run: pghactl list %s", c.Scope)
 	}
 	outage := ""
 	if r.OutageSeconds > 0 {

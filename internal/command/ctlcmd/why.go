@@ -13,6 +13,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -81,7 +82,7 @@ func (a *app) runWhy(ctx context.Context, args []string, opt whyOptions) error {
 	if slices.ContainsFunc(explanations, func(e admin.Explanation) bool { return e.Reachable }) {
 		return nil
 	}
-	return admin.WithHint(errors.New("no member responded"),
+	return errhint.With(errors.New("no member responded"),
 		"run this on a host that can reach the members' REST API, or find the same decisions in the agents' logs")
 }
 

@@ -65,8 +65,8 @@ func unusedDebianClusters(ctx context.Context, port int) ([]debianCluster, error
 			return nil, flagError("port", strconv.Itoa(port),
 				fmt.Sprintf("the existing PostgreSQL cluster %s uses this port and %s; it was not changed", c, reason),
 				"to keep it running, choose another port with --port\n"+
-					"hint: to have pgha manage it, run pgha-agent --generate-config instead\n"+
-					fmt.Sprintf("hint: to disable it, run: pg_ctlcluster %s %s stop; echo manual > %s", c.version, c.name, c.startConf()))
+					"to have pgha manage it, run pgha-agent --generate-config instead\n"+
+					fmt.Sprintf("to disable it, run: pg_ctlcluster %s %s stop; echo manual > %s", c.version, c.name, c.startConf()))
 		}
 		unused = append(unused, c)
 	}

@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // complete reads the options that the command line left open: the token after "--token -" and, on a terminal, the
@@ -23,7 +25,7 @@ func complete(ctx context.Context, o *Options, m machine, console Console) error
 			if err == nil || !console.Interactive {
 				return err
 			}
-			fmt.Fprintln(console.Err, err)
+			fmt.Fprintln(console.Err, errhint.Text(err))
 		}
 	}
 	if console.Interactive && len(o.Hosts) == 0 {

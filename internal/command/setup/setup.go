@@ -19,6 +19,7 @@ import (
 	"strings"
 	"syscall"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -64,25 +65,13 @@ type Console struct {
 	Interactive bool      // In is a terminal
 }
 
-// FlagError reports an invalid or missing flag.
-type FlagError struct {
-	Flag    string
-	Value   string // empty if the flag is missing or is a secret
-	Problem string
-	Hint    string
-}
-
+// flagError reports an invalid or missing flag. value is empty if the flag is missing or is a secret.
 func flagError(flag, value, problem, hint string) error {
-	return &FlagError{Flag: flag, Value: value, Problem: problem, Hint: hint}
-}
-
-// Error returns the flag, its value and the problem on one line, and the hint on a second line.
-func (e *FlagError) Error() string {
-	name := "--" + e.Flag
-	if e.Value != "" {
-		name += " " + strconv.Quote(e.Value)
+	name := "--" + flag
+	if value != "" {
+		name += " " + strconv.Quote(value)
 	}
-	return name + ": " + e.Problem + "\nhint: " + e.Hint
+	return errhint.With(errors.New(name+": "+problem), "%s", hint)
 }
 
 // machine holds the facts about this host that the configuration depends on.
@@ -104,7 +93,7 @@ func inspectMachine() (machine, error) {
 	}
 	var err error
 	if m.postgres, err = proc.Unprivileged(); err != nil {
-		return m, fmt.Errorf("%w\nhint: install the PostgreSQL server package", err)
+		return m, errhint.With(err, "install the PostgreSQL server package")
 	}
 	addrs, err := net.InterfaceAddrs()
 	if err != nil {
@@ -212,7 +201,8 @@ func apply(ctx context.Context, p *plan, text []byte, out io.Writer) error {
 	}
 	remove, err := writeFiles(p, text, group)
 	if err != nil {
-		return fmt.Errorf("could not write the configuration: %w\nhint: run this command as root, or set --output", err)
+		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),
+			"run this command as root, or set --output")
 	}
 	for _, c := range unused {
 		if err := c.disable(ctx); err != nil {
@@ -232,7 +222,8 @@ func postgresGroup() (int, error) {
 	}
 	u, err := user.Lookup("postgres")
 	if err != nil {
-		return 0, fmt.Errorf("could not find the user postgres: %w\nhint: install the PostgreSQL server package", err)
+		return 0, errhint.With(fmt.Errorf("could not find the user postgres: %w", err),
+			"install the PostgreSQL server package")
 	}
 	return strconv.Atoi(u.Gid)
 }
@@ -244,8 +235,8 @@ func checkEmpty(p *plan) error {
 			"choose an empty directory; to manage an existing server, run pgha-agent --generate-config instead")
 	}
 	if hasFiles(p.EtcdDir) {
-		return fmt.Errorf("%s contains etcd data from an earlier installation\n"+
-			"hint: restore the configuration file of that installation, or move the directory away", p.EtcdDir)
+		return errhint.With(fmt.Errorf("%s contains etcd data from an earlier installation", p.EtcdDir),
+			"restore the configuration file of that installation, or move the directory away")
 	}
 	return nil
 }
@@ -276,7 +267,8 @@ func checkPorts(ctx context.Context, p *plan, freed bool) error {
 		}
 		l, err := new(net.ListenConfig).Listen(ctx, "tcp", ":"+strconv.Itoa(need.port))
 		if err != nil {
-			return fmt.Errorf("port %d is not available for %s: %w\nhint: %s", need.port, need.purpose, err, need.hint)
+			return errhint.With(fmt.Errorf("port %d is not available for %s: %w", need.port, need.purpose, err),
+				"%s", need.hint)
 		}
 		_ = l.Close()
 	}

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -156,9 +157,9 @@ func TestPlan_RejectsInvalidFlags(t *testing.T) {
 		o.PGVersion = 15
 		change(&o)
 		_, err := newPlan(t.Context(), o, testMachine(t, "db1", "10.0.0.1", "13", "15"))
-		if e, ok := errors.AsType[*FlagError](err); !ok || !strings.Contains(e.Error(), want) || e.Hint == "" {
+		if errhint.Of(err) == "" || !strings.Contains(errhint.Text(err), want) {
 			t.Errorf("error = %v, want %s and a hint", err, want)
-		} else if o.Token != "" && strings.Contains(e.Error(), o.Token) {
+		} else if o.Token != "" && strings.Contains(errhint.Text(err), o.Token) {
 			t.Errorf("error reveals the token: %v", err)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 )
 
@@ -111,9 +112,9 @@ func (c *Config) refreshCertificates(ctx context.Context, log *zap.Logger) {
 		}
 		if err == nil {
 			reported = ""
-		} else if err.Error() != reported {
-			reported = err.Error()
-			log.Warn("could not reload the TLS certificate; still using the previous one", zap.Error(err))
+		} else if text := errhint.Text(err); text != reported {
+			reported = text
+			log.Warn("could not reload the TLS certificate; still using the previous one", zap.String("error", text))
 		}
 	}
 }

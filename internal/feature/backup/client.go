@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -26,7 +27,7 @@ func Start(ctx context.Context, c *admin.Client, state *cluster.State, p Params)
 
 // List lists the repositories and the scheduled jobs through the first agent that responds, preferably the leader's.
 func List(ctx context.Context, c *admin.Client, state *cluster.State) (Overview, error) {
-	failure := admin.WithHint(fmt.Errorf("cluster %s has no running agent that could list the backups", state.Scope),
+	failure := errhint.With(fmt.Errorf("cluster %s has no running agent that could list the backups", state.Scope),
 		"start an agent, or list the repository with its own tool")
 	for _, m := range admin.LeaderFirst(state) {
 		o, err := admin.Get[Overview](ctx, c, m, ListTimeout+listMargin, Path)
@@ -61,6 +62,6 @@ func CheckTool(ctx context.Context, c *admin.Client, state *cluster.State, next 
 	if len(lacking) == 0 {
 		return nil
 	}
-	return admin.WithHint(fmt.Errorf("pgha.backup: %s is not installed on %s; nothing was written", program, cluster.JoinNames(lacking)),
+	return errhint.With(fmt.Errorf("pgha.backup: %s is not installed on %s; nothing was written", program, cluster.JoinNames(lacking)),
 		"install %s on every member that can become the leader, in the agent's PATH", program)
 }

@@ -8,6 +8,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
@@ -70,7 +71,7 @@ func problems(s pki.Status, writeErr error, now time.Time) (found []problem.Prob
 	}
 	if e, ok := errors.AsType[*pki.Error](s.Err); ok {
 		found = append(found, problem.New(problem.TLSReloadFailed, "could not reload %s: %s", e.Setting, e.Problem).
-			WithRemedy("%s", e.Hint))
+			WithRemedy("%s", errhint.Of(s.Err)))
 	} else if err := errors.Join(s.Err, writeErr); err != nil {
 		found = append(found, problem.New(problem.TLSReloadFailed, "%v", err).
 			WithRemedy("check the free space and the permissions of pgha.state_dir"))

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
@@ -102,7 +103,7 @@ func (a *Applier) Apply(ctx context.Context, req Request) (Plan, error) {
 	return a.run(ctx, req.Declaration, func(p Plan) (bool, error) {
 		for _, c := range p.Changes {
 			if !req.DryRun && !slices.Contains(req.Approved, c) {
-				return false, fmt.Errorf("the plan has changed (%s); nothing was changed\nhint: repeat the command", c)
+				return false, errhint.With(fmt.Errorf("the plan has changed (%s); nothing was changed", c), "repeat the command")
 			}
 		}
 		return !req.DryRun, nil
@@ -210,10 +211,9 @@ func (a *Applier) disagrees(c *config.Config) string {
 func (a *Applier) applyOwn(ctx context.Context, d *config.Declaration) (problems []problem.Problem, ok bool) {
 	plan, err := a.run(ctx, d, func(Plan) (bool, error) { return true, nil })
 	if err != nil {
-		text, hint, _ := strings.Cut(err.Error(), "\nhint: ")
 		return []problem.Problem{problem.New(problem.DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
-			safetext.Truncate(strings.ReplaceAll(text, "\n", "; "), 1000)).
-			WithRemedy("%s", cmp.Or(hint, "correct the declaration on all members, then run pghactl reload"))}, false
+			safetext.Truncate(strings.ReplaceAll(err.Error(), "\n", "; "), 1000)).
+			WithRemedy("%s", cmp.Or(errhint.Of(err), "correct the declaration on all members, then run pghactl reload"))}, false
 	}
 	for _, role := range plan.Unavailable {
 		problems = append(problems, problem.New(problem.PasswordUnavailable,

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -61,7 +62,7 @@ func request(ctx context.Context, c *admin.Client, state *cluster.State, req Req
 func planSettings(ctx context.Context, c *admin.Client, state *cluster.State, plan *ApplyPlan) (err error) {
 	d, raw := plan.declaration, state.Config.Raw
 	if len(raw) == 0 {
-		return admin.WithHint(errors.New("the cluster has no dynamic configuration yet"), "retry when pghactl list shows a leader")
+		return errhint.With(errors.New("the cluster has no dynamic configuration yet"), "retry when pghactl list shows a leader")
 	}
 	// The record of the last declaration belongs to the members if they have one. This is then a manual change.
 	if !slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return m.DeclaredID != "" }) {
@@ -98,8 +99,8 @@ func refusedSetting(d *config.Declaration, err error) error {
 	if origin := d.Origins["settings."+path]; origin != "" {
 		text = fmt.Sprintf("settings.%s (%s)", text, origin)
 	}
-	hint, _, _ := strings.Cut(admin.Hint(err), "to write it anyway")
-	return admin.WithHint(RefusedDeclaration(text), "%s", hint)
+	hint, _, _ := strings.Cut(errhint.Of(err), "to write it anyway")
+	return errhint.With(RefusedDeclaration(text), "%s", hint)
 }
 
 // Apply carries out a plan of PlanApply: first the roles and databases, then the settings. It adds to plan.Warnings.

@@ -10,6 +10,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -241,6 +242,6 @@ func runScript(ctx context.Context, tx pgx.Tx, owner, script string) error {
 	if text, n := []rune(script), int(failure.InternalPosition); failure.InternalQuery == script && n > 0 && n <= len(text)+1 {
 		where = fmt.Sprintf(" at line %d", 1+strings.Count(string(text[:n-1]), "\n"))
 	}
-	return fmt.Errorf("init_sql failed%s: %s\nhint: correct the script; it runs as the owner in one transaction, "+
-		"without BEGIN, COMMIT or psql commands", where, failure.Message)
+	return errhint.With(fmt.Errorf("init_sql failed%s: %s", where, failure.Message),
+		"correct the script; it runs as the owner in one transaction, without BEGIN, COMMIT or psql commands")
 }

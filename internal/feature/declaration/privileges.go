@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // ordinaryCode is true if an ordinary role owns a function, an operator or a type that is not a table's. It does not
@@ -114,8 +116,8 @@ func disarmCommit(ctx context.Context, tx pgx.Tx) error {
 	})
 	const objectInUse = "55006"
 	if failure, ok := errors.AsType[*pgconn.PgError](err); ok && failure.Code == objectInUse {
-		return errors.New("init_sql failed: it leaves a deferred trigger pending\n" +
-			"hint: remove SET CONSTRAINTS from the trigger functions that the script runs")
+		return errhint.With(errors.New("init_sql failed: it leaves a deferred trigger pending"),
+			"remove SET CONSTRAINTS from the trigger functions that the script runs")
 	}
 	return err
 }

@@ -8,6 +8,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature/pooler"
 )
@@ -22,7 +23,7 @@ func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout tim
 			r := Response{Member: m.Name, SentAt: c.Now()}
 			facts, err := memberFacts(ctx, c, m, timeout)
 			if r.Facts, r.ReceivedAt = facts, c.Now(); err != nil {
-				r.Error, r.Hint = err.Error(), admin.Hint(err)
+				r.Error, r.Hint = err.Error(), errhint.Of(err)
 			} else if state.WithoutStore() { // the name may be an address
 				r.Member = facts.Member
 			}
@@ -63,7 +64,7 @@ func currentProblems(ctx context.Context, c *admin.Client, state *cluster.State,
 
 func memberFacts(ctx context.Context, c *admin.Client, m cluster.Member, timeout time.Duration) (*Facts, error) {
 	if !m.IsPgha() {
-		return nil, admin.WithHint(errors.New("it runs Patroni"), "run this command again after migrating the member")
+		return nil, errhint.With(errors.New("it runs Patroni"), "run this command again after migrating the member")
 	}
 	// The agent gets less time, so that a partial result still arrives.
 	facts, err := admin.Get[Facts](ctx, c, m, timeout, Path+"?timeout="+(timeout*4/5).String())

@@ -15,6 +15,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/doctor"
@@ -58,11 +59,11 @@ type Options struct {
 func (o Options) Validate() error {
 	switch {
 	case o.Kind != Switchover && o.Kind != Crash:
-		return admin.WithHint(admin.Invalidf("invalid --kind %q", o.Kind), "use %s or %s", Switchover, Crash)
+		return errhint.With(admin.Invalidf("invalid --kind %q", o.Kind), "use %s or %s", Switchover, Crash)
 	case o.Limit < 0:
-		return admin.WithHint(admin.Invalidf("invalid --limit %s", o.Limit), "use a duration such as 2s")
+		return errhint.With(admin.Invalidf("invalid --limit %s", o.Limit), "use a duration such as 2s")
 	case o.Timeout <= o.Limit:
-		return admin.WithHint(admin.Invalidf("invalid --timeout %s", o.Timeout), "use a duration that is longer than --limit")
+		return errhint.With(admin.Invalidf("invalid --timeout %s", o.Timeout), "use a duration that is longer than --limit")
 	case o.Through == "":
 		return nil
 	}
@@ -73,7 +74,7 @@ func (o Options) Validate() error {
 func parseDSN(dsn string) (*pgx.ConnConfig, error) {
 	config, err := pgx.ParseConfig(dsn)
 	if err != nil { // its text can contain the password
-		return nil, admin.WithHint(admin.Invalidf("invalid --through: could not parse the connection string or read its files"),
+		return nil, errhint.With(admin.Invalidf("invalid --through: could not parse the connection string or read its files"),
 			"use the form 'host=db port=5000 user=app dbname=app', and check the PG… environment variables")
 	}
 	return config, nil
@@ -157,7 +158,7 @@ func Run(ctx context.Context, client *admin.Client, state *cluster.State, o Opti
 // checkCluster returns the leader, or an error if the cluster is not healthy enough for a drill.
 func checkCluster(ctx context.Context, client *admin.Client, state *cluster.State, kind Kind) (cluster.Member, error) {
 	refuse := func(reason, hint string) (cluster.Member, error) {
-		return cluster.Member{}, admin.WithHint(fmt.Errorf("drill refused: %s; nothing was changed", reason), "%s", hint)
+		return cluster.Member{}, errhint.With(fmt.Errorf("drill refused: %s; nothing was changed", reason), "%s", hint)
 	}
 	inspect := "for details, run: pghactl doctor " + state.Scope
 	if reason := unhealthy(state); reason != "" {
@@ -207,12 +208,12 @@ func unhealthy(state *cluster.State) string {
 func checkRoute(ctx context.Context, client *admin.Client, leader cluster.Member, w *writer) (time.Time, error) {
 	reached, err := w.serverStart(ctx)
 	if err != nil {
-		return reached, admin.WithHint(fmt.Errorf("could not connect the drill's writer: %w", err),
+		return reached, errhint.With(fmt.Errorf("could not connect the drill's writer: %w", err),
 			"check --through; as in psql, PGUSER, PGPASSWORD and PGDATABASE complete it")
 	}
 	want, err := client.PostmasterStart(ctx, leader)
 	if err == nil && !reached.Equal(want) {
-		err = admin.WithHint(fmt.Errorf("drill refused: the writer reached a server other than the primary %s; "+
+		err = errhint.With(fmt.Errorf("drill refused: the writer reached a server other than the primary %s; "+
 			"nothing was changed", leader.Name), "use the address on which applications write to this cluster")
 	}
 	return reached, err

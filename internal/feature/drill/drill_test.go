@@ -12,6 +12,7 @@ import (
 	"github.com/jackc/pgx/v5/pgconn"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 func TestResult_MeasuresOutageAndLoss(t *testing.T) {
@@ -54,7 +55,7 @@ func TestOptions_RejectBadInput(t *testing.T) {
 	} {
 		err := o.Validate()
 		if _, ok := errors.AsType[*admin.InvalidRequestError](err); !ok || !strings.Contains(err.Error(), want) ||
-			admin.Hint(err) == "" || strings.Contains(err.Error(), "hunter2") {
+			errhint.Of(err) == "" || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("got %v, want an error about %s with a hint and no password", err, want)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/jackc/pgx/v5/pgconn"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Result is what the writer observed. Its JSON form is documented output of pghactl.
@@ -41,10 +41,10 @@ type Cause struct {
 func (r Result) Err() error {
 	switch {
 	case r.Lost > 0:
-		return admin.WithHint(fmt.Errorf("drill failed: %d of %d acknowledged rows were lost", r.Lost, r.Acknowledged),
+		return errhint.With(fmt.Errorf("drill failed: %d of %d acknowledged rows were lost", r.Lost, r.Acknowledged),
 			"to prevent this, run: pghactl edit-config %s --set synchronous_mode=quorum", r.Cluster)
 	case r.LimitSeconds > 0 && r.OutageSeconds > r.LimitSeconds:
-		return admin.WithHint(fmt.Errorf("drill failed: the outage of %.3fs exceeds --limit %gs", r.OutageSeconds, r.LimitSeconds),
+		return errhint.With(fmt.Errorf("drill failed: the outage of %.3fs exceeds --limit %gs", r.OutageSeconds, r.LimitSeconds),
 			"for the cluster's share of it, run: pghactl history %s", r.Cluster)
 	}
 	return nil

@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5/pgtype"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -112,7 +113,7 @@ func (w *writer) createTable(ctx context.Context) error {
 	if err == nil {
 		var exposed bool
 		if err = w.scan(ctx, &exposed, exposedQuery); exposed {
-			return admin.WithHint(fmt.Errorf("drill refused: an ordinary role owns schema %q, and could replace the table to "+
+			return errhint.With(fmt.Errorf("drill refused: an ordinary role owns schema %q, and could replace the table to "+
 				"run its code as the superuser; nothing was changed", *schema), "run the drill as an ordinary role")
 		}
 	}
@@ -121,7 +122,7 @@ func (w *writer) createTable(ctx context.Context) error {
 		err = w.exec(ctx, "CREATE TABLE "+w.table+" (id pg_catalog.int8 NOT NULL)")
 	}
 	if err != nil {
-		return admin.WithHint(fmt.Errorf("could not create the drill's table: %w", err),
+		return errhint.With(fmt.Errorf("could not create the drill's table: %w", err),
 			"use a role that may create a table in the first schema of its search_path")
 	}
 	return nil
@@ -140,7 +141,7 @@ func (w *writer) checkUnpublished(ctx context.Context) error {
 	case err != nil:
 		return fmt.Errorf("could not check the publications: %w", err)
 	}
-	return admin.WithHint(fmt.Errorf("drill refused: publication %s would send the drill's rows to subscribers that "+
+	return errhint.With(fmt.Errorf("drill refused: publication %s would send the drill's rows to subscribers that "+
 		"lack its table; nothing was changed", publication), "use another database")
 }
 
@@ -210,7 +211,7 @@ func (w *writer) writeAround(
 		case ctx.Err() != nil:
 			return fmt.Errorf("drill interrupted: %w", ctx.Err())
 		case limited.Err() != nil:
-			return admin.WithHint(fmt.Errorf("drill failed: writes did not resume on a new or restarted primary within %s: %w",
+			return errhint.With(fmt.Errorf("drill failed: writes did not resume on a new or restarted primary within %s: %w",
 				timeout, last), "check the cluster now: pghactl list")
 		case err != nil:
 			last = err

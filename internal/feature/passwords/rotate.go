@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/semaphore"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres"
@@ -81,8 +82,8 @@ func isPrimary(m feature.Member) bool { return m.LeaderFor() > 0 && m.State().Wr
 // RequirePrimary fails unless m is the leader and accepts writes.
 func RequirePrimary(m feature.Member) error {
 	if !isPrimary(m) {
-		return fmt.Errorf("member %s is not a writable primary\nhint: retry when pghactl list shows one; "+
-			"a standby cluster gets its roles and databases from its source", m.State().Name)
+		return errhint.With(fmt.Errorf("member %s is not a writable primary", m.State().Name),
+			"retry when pghactl list shows one; a standby cluster gets its roles and databases from its source")
 	}
 	return nil
 }
@@ -120,7 +121,7 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 		return result, err
 	}
 	if err := r.Busy.Acquire(ctx, 1); err != nil {
-		return result, errors.New("another change of roles or databases is still running\nhint: retry later")
+		return result, errhint.With(errors.New("another change of roles or databases is still running"), "retry later")
 	}
 	defer r.Busy.Release(1)
 	conn, err := r.Connect(ctx, "")
@@ -130,7 +131,8 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 	defer func() { _ = conn.Close(ctx) }()
 	if req.Name != RESTAPI {
 		if _, err := verifierOf(ctx, conn, req.Name); errors.Is(err, pgx.ErrNoRows) {
-			return result, fmt.Errorf("role %q does not exist\nhint: to create it, declare it and run pghactl apply", req.Name)
+			return result, errhint.With(fmt.Errorf("role %q does not exist", req.Name),
+				"to create it, declare it and run pghactl apply")
 		} else if err != nil {
 			return result, fmt.Errorf("could not read the role: %w", err)
 		}
@@ -154,8 +156,8 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 		err = r.publish(ctx)
 	}
 	if err != nil {
-		return result, fmt.Errorf("the new password is stored, but the rotation is incomplete: %w\n"+
-			"hint: the leader retries; check pghactl list, or repeat the command", err)
+		return result, errhint.With(fmt.Errorf("the new password is stored, but the rotation is incomplete: %w", err),
+			"the leader retries; check pghactl list, or repeat the command")
 	}
 	r.Log.Info("rotated a password", zap.String("name", req.Name), zap.Strings("unconfirmed", result.Unconfirmed))
 	return result, nil
@@ -169,8 +171,8 @@ func (r *Rotator) saveForRole(ctx context.Context, role, password string) (resul
 		return result, err
 	}
 	if err == nil && login.Password == "" {
-		return result, fmt.Errorf("pgha does not manage the password of role %q\n"+
-			"hint: declare the role with password: generate, or use \\password in psql", role)
+		return result, errhint.With(fmt.Errorf("pgha does not manage the password of role %q", role),
+			"declare the role with password: generate, or use \\password in psql")
 	}
 	result.Unconfirmed, err = keeper.Save(ctx, role, Login{Password: password, Database: login.Database})
 	return result, err
@@ -183,15 +185,17 @@ func (r *Rotator) saveForMembers(ctx context.Context, a account, password string
 		result.Location, result.Setting = fmt.Sprintf("Secret %s, key %s", secret, a.secretKey), ""
 	}
 	if !a.password.IsSet() {
-		return result, fmt.Errorf("%s is not set, so there is no password to rotate\nhint: set it on all members", a.setting)
+		return result, errhint.With(fmt.Errorf("%s is not set, so there is no password to rotate", a.setting),
+			"set it on all members")
 	}
 	if !v.shared {
-		return result, fmt.Errorf("the members cannot exchange a password without TLS; nothing was changed\n"+
-			"hint: set pgha.tls with mode: required, or change %s by hand as described in docs/security.md", a.setting)
+		return result, errhint.With(errors.New("the members cannot exchange a password without TLS; nothing was changed"),
+			"set pgha.tls with mode: required, or change %s by hand as described in docs/security.md", a.setting)
 	}
 	if failures := v.prepare(ctx); len(failures) > 0 {
-		return result, fmt.Errorf("not all members can take a new password; nothing was changed: %s\n"+
-			"hint: each member in pghactl list must respond, and have a valid configuration file", strings.Join(failures, "; "))
+		return result, errhint.With(
+			fmt.Errorf("not all members can take a new password; nothing was changed: %s", strings.Join(failures, "; ")),
+			"each member in pghactl list must respond, and have a valid configuration file")
 	}
 	old := v.all()[a.name]
 	e := entry{Login: Login{Password: password}}

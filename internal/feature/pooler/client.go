@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 )
@@ -22,7 +23,7 @@ const poolersTimeout = 8 * time.Second
 func List(ctx context.Context, c *admin.Client, state *cluster.State) ([]Status, error) {
 	members := admin.LeaderFirst(state)
 	if len(members) == 0 || !members[0].IsPgha() {
-		return nil, admin.WithHint(errors.New("could not inspect the poolers: the leader does not run pgha"),
+		return nil, errhint.With(errors.New("could not inspect the poolers: the leader does not run pgha"),
 			"check the members: pghactl list %s", state.Scope)
 	}
 	list, err := admin.Get[[]Status](ctx, c, members[0], poolersTimeout, StatusPath)

@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -151,7 +152,8 @@ func (c Config) writeFiles(settings map[string]string) error {
 			os.WriteFile(filepath.Join(c.Dir, usersFile), []byte(users), 0o600))
 	}
 	if err != nil {
-		return fmt.Errorf("could not write the configuration: %w\nhint: --dir must be writable by this user", err)
+		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),
+			"--dir must be writable by this user")
 	}
 	return nil
 }

@@ -22,6 +22,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/net/netutil"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -89,7 +90,8 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stdout, os.Stderr, []string{}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if err := cmd.Start(); err != nil {
-		return fmt.Errorf("could not start PgBouncer: %w\nhint: install the package pgbouncer, or set --pgbouncer", err)
+		return errhint.With(fmt.Errorf("could not start PgBouncer: %w", err),
+			"install the package pgbouncer, or set --pgbouncer")
 	}
 	exited := make(chan struct{})
 	go func() {
@@ -102,7 +104,8 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	wg.Go(func() { s.awaitRoute(running) })
 	select {
 	case <-exited:
-		return fmt.Errorf("PgBouncer has exited unexpectedly: %s\nhint: its own messages above give the reason", cmd.ProcessState)
+		return errhint.With(fmt.Errorf("PgBouncer has exited unexpectedly: %s", cmd.ProcessState),
+			"its own messages above give the reason")
 	case <-ctx.Done():
 	}
 	s.stopping.Store(true)

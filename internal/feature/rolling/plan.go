@@ -13,8 +13,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
@@ -171,7 +171,7 @@ func NewPlan(state *cluster.State, members []Member, sel Selection) (Plan, error
 	if sel.matches(leader) {
 		step := leaderStep(state, leader, sel)
 		if step.Action == Switchover && !state.Failover.IsZero() {
-			return Plan{}, admin.WithHint(errors.New("a switchover is already scheduled or in progress"),
+			return Plan{}, errhint.With(errors.New("a switchover is already scheduled or in progress"),
 				"wait for it, or cancel it: pghactl flush %s switchover", state.Scope)
 		}
 		plan.Steps = slices.Concat(before, []Step{step}, after)
@@ -216,7 +216,7 @@ func checkPrecedes(standby, leader Member) error {
 	raised, _ := leader.limits()
 	for _, name := range raised {
 		if _, pending := standby.Pending[name]; pending {
-			return admin.WithHint(fmt.Errorf("standby %s must get the higher %s before the leader, or its replay stops",
+			return errhint.With(fmt.Errorf("standby %s must get the higher %s before the leader, or its replay stops",
 				standby.Name, name), "include it, for example with --pending and without member names")
 		}
 	}
@@ -224,7 +224,7 @@ func checkPrecedes(standby, leader Member) error {
 }
 
 func olderStandby(standby, leader Member) error {
-	return admin.WithHint(fmt.Errorf("the leader %s would run PostgreSQL %s while standby %s still runs %s",
+	return errhint.With(fmt.Errorf("the leader %s would run PostgreSQL %s while standby %s still runs %s",
 		leader.Name, version(leader.nextVersion()), standby.Name, version(standby.Running)),
 		"install the new version on %s, and include it in the restart with --upgraded", standby.Name)
 }

@@ -4,8 +4,8 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -96,8 +96,8 @@ func TestNewPlan_Order(t *testing.T) {
 	} {
 		members := []Member{member("a", tt.a), member("b", tt.b), member("c", tt.c)}
 		plan, err := NewPlan(healthy("a", "b", "c"), members, tt.sel)
-		if got := describe(plan, err); got != tt.want || err != nil && admin.Hint(err) == "" {
-			t.Errorf("%s: got %q with hint %q, want %q", tt.name, got, admin.Hint(err), tt.want)
+		if got := describe(plan, err); got != tt.want || err != nil && errhint.Of(err) == "" {
+			t.Errorf("%s: got %q with hint %q, want %q", tt.name, got, errhint.Of(err), tt.want)
 		}
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/minorupgrade"
 )
@@ -17,7 +18,7 @@ import (
 // a hint if the cluster is not healthy enough for a rolling restart.
 func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Member, error) {
 	if reason := unhealthy(state, nil); reason != "" {
-		return nil, admin.WithHint(errors.New(reason), "a rolling restart needs a healthy cluster; see: pghactl list %s\n"+
+		return nil, errhint.With(errors.New(reason), "a rolling restart needs a healthy cluster; see: pghactl list %s\n"+
 			"to restart a single member regardless, omit --rolling", state.Scope)
 	}
 	var members []Member
@@ -27,11 +28,11 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 			return nil, err
 		}
 		if stopsServer(election.JobKind(status.Pgha.Job.Kind)) {
-			return nil, admin.WithHint(fmt.Errorf("member %s is already restarting", m.Name),
+			return nil, errhint.With(fmt.Errorf("member %s is already restarting", m.Name),
 				"wait for the other restart to end; see: pghactl list %s", state.Scope)
 		}
 		if !status.Responding {
-			return nil, admin.WithHint(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s", m.Name)
+			return nil, errhint.With(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s", m.Name)
 		}
 		installed, err := minorupgrade.InstalledVersion(ctx, c, m)
 		if err != nil {
@@ -169,7 +170,7 @@ func (r Runner) move(state *cluster.State) cluster.Move {
 func (r Runner) preflight(ctx context.Context, state *cluster.State) error {
 	for _, check := range r.Admin.Preflight(ctx, state, r.move(state)) {
 		if check.Level == cluster.Stop {
-			return admin.WithHint(fmt.Errorf("a switchover is not possible: %s", check.Text), "%s", check.Hint)
+			return errhint.With(fmt.Errorf("a switchover is not possible: %s", check.Text), "%s", check.Hint)
 		}
 	}
 	return nil

@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 type actionsView struct {
@@ -77,7 +78,7 @@ func (h *Handler) loadAction(w http.ResponseWriter, r *http.Request) (actionForm
 	}
 	p, err := planAction(state, r.PathValue("action"), r.URL.Query())
 	if err != nil {
-		h.fail(w, r, http.StatusNotFound, "No such action", sentence(err.Error())+"; "+admin.Hint(err)+".")
+		h.fail(w, r, http.StatusNotFound, "No such action", sentence(err.Error())+"; "+errhint.Of(err)+".")
 		return actionForm{}, false
 	}
 	return actionForm{plan: p.checked(r.Context(), h.admin, state), Leader: state.Leader.Name}, true
@@ -114,11 +115,11 @@ func (h *Handler) postAction(w http.ResponseWriter, r *http.Request, s session) 
 	case form.Refused():
 		err = errors.New("the action is not possible now; nothing was changed")
 	case r.PostFormValue("leader") != form.Leader:
-		err = admin.WithHint(errors.New("the leader changed in the meantime; nothing was changed"),
+		err = errhint.With(errors.New("the leader changed in the meantime; nothing was changed"),
 			"check this page again before you confirm")
 	case form.Destructive && form.Typed != form.Member:
 		code, form.Invalid = http.StatusUnprocessableEntity, true
-		err = admin.WithHint(fmt.Errorf("member name: %q does not match; nothing was changed", form.Typed),
+		err = errhint.With(fmt.Errorf("member name: %q does not match; nothing was changed", form.Typed),
 			"type %s to confirm", form.Member)
 	default:
 		err = h.startAction(r, s, form.plan)
@@ -153,7 +154,7 @@ func planAction(state *cluster.State, action string, query url.Values) (plan, er
 		return planBackup(state, query.Get("type"))
 	}
 	if !slices.Contains([]string{"switchover", "failover", "restart", "reinit"}, action) {
-		return plan{}, admin.WithHint(fmt.Errorf("unknown action %q", action), "choose one on the page Actions")
+		return plan{}, errhint.With(fmt.Errorf("unknown action %q", action), "choose one on the page Actions")
 	}
 	members, err := admin.SelectMembers(state, []string{query.Get("member")}, "")
 	switch {

@@ -10,7 +10,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 const (
@@ -56,7 +56,7 @@ func (js *jobs) start(title string, work jobFunc, fields ...zap.Field) error {
 	defer js.mu.Unlock()
 	active := slices.DeleteFunc(slices.Clone(js.all), func(j *job) bool { return !j.Finished.IsZero() })
 	if len(active) >= maxRunningJobs || slices.ContainsFunc(active, func(j *job) bool { return j.Title == title }) {
-		return admin.WithHint(errors.New("an earlier action is still running, so nothing was started"),
+		return errhint.With(errors.New("an earlier action is still running, so nothing was started"),
 			"follow its progress on the overview")
 	}
 	j := &job{Title: title, Message: "In progress", Tone: toneInfo, Started: time.Now()}
@@ -83,7 +83,7 @@ func (js *jobs) finish(log *zap.Logger, j *job, message string, err error) {
 	} else {
 		log.Info("web UI action succeeded")
 	}
-	js.update(func() { j.Tone, j.Message, j.Hint, j.Finished = t, sentence(message), admin.Hint(err), time.Now() })
+	js.update(func() { j.Tone, j.Message, j.Hint, j.Finished = t, sentence(message), errhint.Of(err), time.Now() })
 }
 
 func (js *jobs) update(change func()) {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -162,7 +163,7 @@ func planPause(state *cluster.State, pause bool) plan {
 func planBackup(state *cluster.State, kind string) (plan, error) {
 	types := []string{string(repo.Full), string(repo.Differential), string(repo.Incremental)}
 	if !slices.Contains(types, kind) {
-		return plan{}, admin.WithHint(fmt.Errorf("type: invalid value %q", kind), "use %s", strings.Join(types, ", "))
+		return plan{}, errhint.With(fmt.Errorf("type: invalid value %q", kind), "use %s", strings.Join(types, ", "))
 	}
 	return plan{
 		Title: sentence(kind) + " backup", Verb: "Start backup", Href: Path + "/actions/backup?type=" + kind,
@@ -175,7 +176,7 @@ func planBackup(state *cluster.State, kind string) (plan, error) {
 			}
 			if _, err := c.WaitOperation(ctx, record.ID, func(feature.Record) {}); err != nil {
 				// The outcome is shown without sign-in, so it must not include the output of the backup tool.
-				return "", admin.WithHint(errors.New("the backup did not complete"), "%s",
+				return "", errhint.With(errors.New("the backup did not complete"), "%s",
 					commandLine("operations", "show", state.Scope, strconv.FormatUint(record.ID, 10)))
 			}
 			return "the backup is complete", nil

@@ -15,7 +15,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 //go:embed static templates
@@ -119,7 +119,7 @@ type notice struct {
 }
 
 func errorNotice(err error) *notice {
-	return &notice{Tone: toneCritical, Text: err.Error(), Hint: admin.Hint(err)}
+	return &notice{Tone: toneCritical, Text: err.Error(), Hint: errhint.Of(err)}
 }
 
 // fail responds with a page that has only a message.

@@ -18,6 +18,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -84,7 +85,7 @@ func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session)
 	case reviewed == "":
 	case reviewed != strconv.FormatInt(form.Review.Revision, 10):
 		code = http.StatusConflict
-		err = admin.WithHint(errors.New("another client changed the configuration in the meantime; nothing was written"),
+		err = errhint.With(errors.New("another client changed the configuration in the meantime; nothing was written"),
 			"review the change again")
 	default:
 		log := h.opts.Log.With(zap.String("command", form.Review.Command), zap.String("user", s.User),
@@ -130,10 +131,10 @@ func (h *Handler) reviewSetting(ctx context.Context, state *cluster.State, form 
 		Command: commandLine("edit-config", state.Scope, "--set", form.Name+"="+cmp.Or(form.Input, "null")),
 	}
 	if change.Before == change.After {
-		return nil, admin.WithHint(fmt.Errorf("%s: the value is unchanged", form.Label), "enter another value")
+		return nil, errhint.With(fmt.Errorf("%s: the value is unchanged", form.Label), "enter another value")
 	}
 	if change.doc, err = admin.ParseConfig(state.Config.Raw); err != nil {
-		return nil, admin.WithHint(err, "replace it with pghactl edit-config %s --replace FILE", state.Scope)
+		return nil, errhint.With(err, "replace it with pghactl edit-config %s --replace FILE", state.Scope)
 	}
 	for _, key := range slices.Backward(strings.Split(form.Name, ".")) {
 		value = map[string]any{key: value}
@@ -172,6 +173,6 @@ func parseValue(label, input string) (any, error) {
 	case regexp.MustCompile(`^[\w.-]{1,32}( [A-Za-z]{1,3})?$`).MatchString(input):
 		return input, nil
 	}
-	return nil, admin.WithHint(fmt.Errorf("%s: invalid value %q; nothing was written", label, input),
+	return nil, errhint.With(fmt.Errorf("%s: invalid value %q; nothing was written", label, input),
 		"use a number, a word, or a number with a unit such as 64MB")
 }

@@ -6,6 +6,8 @@ import (
 	"io/fs"
 	"os"
 	"strings"
+
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // CheckInspectable returns an error if a postmaster runs whose working directory this process may not read. Linux denies
@@ -28,7 +30,7 @@ func (d *Dir) CheckInspectable() error {
 		strings.Contains(string(status), "\nState:\tZ") {
 		return nil
 	}
-	return fmt.Errorf("could not inspect the running PostgreSQL (PID %d), so it could not be fenced: it has another group "+
-		"than the agent, or additional capabilities\nhint: run the agent with the server's group, or stop PostgreSQL and let "+
-		"the agent start it", pm.PID)
+	return errhint.With(fmt.Errorf("could not inspect the running PostgreSQL (PID %d), so it could not be fenced: "+
+		"it has another group than the agent, or additional capabilities", pm.PID),
+		"run the agent with the server's group, or stop PostgreSQL and let the agent start it")
 }

@@ -19,6 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/restapi"
@@ -204,24 +205,25 @@ func (a Response) Err() error {
 		return nil
 	}
 	e := &Error{URL: a.URL, Kind: KindStatus, Code: a.Code, Text: a.Text}
+	var hint string
 	switch a.Code {
 	case http.StatusUnauthorized:
 		e.Kind = KindUnauthorized
-		e.Hint = "the username or password is wrong or missing: check that ctl.authentication (or " +
+		hint = "the username or password is wrong or missing: check that ctl.authentication (or " +
 			"restapi.authentication) matches what the agent has loaded"
 	case http.StatusForbidden:
 		e.Kind = KindForbidden
-		e.Hint = "the agent accepts changes only from restapi.allowlist; run this on a member, or add this host to " +
+		hint = "the agent accepts changes only from restapi.allowlist; run this on a member, or add this host to " +
 			"the list"
 		if strings.Contains(a.Text, "certificate") {
-			e.Hint = "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
+			hint = "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
 		} else if !strings.Contains(a.Text, "Access is denied") {
-			e.Hint = restapi.RefusalHint(a.Code, a.Text)
+			hint = restapi.RefusalHint(a.Code, a.Text)
 		}
 	default:
-		e.Hint = restapi.RefusalHint(a.Code, a.Text)
+		hint = restapi.RefusalHint(a.Code, a.Text)
 	}
-	return e
+	return errhint.With(e, "%s", hint)
 }
 
 // Base converts an api_url such as http://host:8008/patroni to http://host:8008.
@@ -320,10 +322,8 @@ func (c *Client) send(ctx context.Context, with credentials, method, address str
 	}
 	defer resp.Body.Close() //nolint:errcheck // read-only
 	if resp.Header.Get(restapi.StandInHeader) != "" {
-		return Response{}, &Error{
-			URL: address, Kind: KindRefused, Text: "the agent is not running",
-			Hint: "it may be restarting; if this persists, start pgha-agent",
-		}
+		return Response{}, errhint.With(&Error{URL: address, Kind: KindRefused, Text: "the agent is not running"},
+			"it may be restarting; if this persists, start pgha-agent")
 	}
 	data, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse+1))
 	if err != nil {

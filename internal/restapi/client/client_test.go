@@ -25,6 +25,7 @@ import (
 	"go.uber.org/goleak"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -244,7 +245,8 @@ func TestErrors_HaveHints(t *testing.T) {
 				err = a.Err()
 			}
 			var e *Error
-			if !errors.As(err, &e) || e.Kind != tt.kind || !strings.Contains(e.Error(), tt.text) || !strings.Contains(e.Hint, tt.hint) {
+			if !errors.As(err, &e) || e.Kind != tt.kind || !strings.Contains(e.Error(), tt.text) ||
+				!strings.Contains(errhint.Of(err), tt.hint) {
 				t.Errorf("got %#v (%v), want kind %d, text %q, hint %q", e, err, tt.kind, tt.text, tt.hint)
 			}
 		})
@@ -261,7 +263,8 @@ func TestTLS_VerifiesServerUnlessInsecure(t *testing.T) {
 	s.StartTLS()
 	defer s.Close()
 	var e *Error
-	if _, err := newClient(t, Options{}).Peer(t.Context(), s.URL); !errors.As(err, &e) || e.Kind != KindTLS || !strings.Contains(e.Hint, "ctl.cacert") {
+	if _, err := newClient(t, Options{}).Peer(t.Context(), s.URL); !errors.As(err, &e) || e.Kind != KindTLS ||
+		!strings.Contains(errhint.Of(err), "ctl.cacert") {
 		t.Errorf("verified: got %v, want a TLS error with a hint", err)
 	}
 	if _, err := newClient(t, Options{Insecure: true}).Peer(t.Context(), s.URL); err != nil {

@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"syscall"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
 )
 
@@ -31,13 +32,12 @@ const (
 	KindBadResponse              // a successful response with an invalid body
 )
 
-// Error describes a failed request and its remedy. The Error method does not include the hint.
+// Error describes a failed request. It is wrapped with a hint if one applies.
 type Error struct {
 	URL  string
 	Kind Kind
 	Code int    // status code, or zero without a response
 	Text string // the agent's message
-	Hint string // the remedy; may be empty
 	Err  error  // the cause; may be nil
 }
 
@@ -70,32 +70,33 @@ func classify(address string, err error) error {
 		alert     tls.AlertError
 		timeout   net.Error
 		member    *pki.HandshakeError
+		hint      string
 	)
 	switch {
 	case errors.Is(err, context.DeadlineExceeded), errors.As(err, &timeout) && timeout.Timeout():
 		e.Kind, e.Text = KindTimeout, "request timed out"
-		e.Hint = "the host is down, unreachable or overloaded, or a firewall drops the packets"
+		hint = "the host is down, unreachable or overloaded, or a firewall drops the packets"
 	case errors.Is(err, syscall.ECONNREFUSED):
 		e.Kind, e.Text = KindRefused, "connection refused"
-		e.Hint = "the host is up, but nothing listens on the port: check that pgha-agent is running and that " +
+		hint = "the host is up, but nothing listens on the port: check that pgha-agent is running and that " +
 			"restapi.connect_address is correct"
 	case errors.As(err, &dns):
 		e.Kind, e.Text = KindName, "unknown host "+dns.Name
-		e.Hint = "the name in restapi.connect_address does not resolve on this host"
+		hint = "the name in restapi.connect_address does not resolve on this host"
 	case errors.As(err, &member):
 		e.Kind = KindTLS // the text contains the remedy
 	case errors.As(err, &verify), errors.As(err, &authority):
 		e.Kind = KindTLS
-		e.Hint = "set ctl.cacert to the CA that signed the agent's certificate, or use --insecure"
+		hint = "set ctl.cacert to the CA that signed the agent's certificate, or use --insecure"
 	case errors.As(err, &record), errors.Is(err, http.ErrSchemeMismatch):
 		e.Kind, e.Text = KindTLS, "the agent does not use TLS on this port"
-		e.Hint = "its api_url uses https, but restapi.certfile is not set on that agent"
+		hint = "its api_url uses https, but restapi.certfile is not set on that agent"
 	case errors.As(err, &alert):
 		e.Kind = KindTLS
-		e.Hint = "the agent may require a client certificate: set ctl.certfile and ctl.keyfile"
+		hint = "the agent may require a client certificate: set ctl.certfile and ctl.keyfile"
 	case errors.Is(err, io.EOF), errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, syscall.ECONNRESET):
 		e.Text = "the connection was closed without a response"
-		e.Hint = "the agent is shutting down, or it uses TLS although its api_url uses http"
+		hint = "the agent is shutting down, or it uses TLS although its api_url uses http"
 	}
-	return e
+	return errhint.With(e, "%s", hint)
 }

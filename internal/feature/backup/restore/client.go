@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -23,7 +24,7 @@ const (
 	acceptTimeout = 3 * time.Minute
 )
 
-// Client requests, accepts and abandons restores for an operator. Its errors have hints (admin.Hint).
+// Client requests, accepts and abandons restores for an operator. Its errors have hints (errhint.Of).
 type Client struct {
 	Admin  *admin.Client
 	Store  admin.Store
@@ -48,7 +49,7 @@ func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, r
 	case response.OK():
 		return plan, json.Unmarshal(response.Body, &plan)
 	case json.Unmarshal(response.Body, &refused) == nil && refused.Error.Message != "":
-		return plan, admin.WithHint(fmt.Errorf("could not restore to %s: %s", req.Target, refused.Error.Message), "%s",
+		return plan, errhint.With(fmt.Errorf("could not restore to %s: %s", req.Target, refused.Error.Message), "%s",
 			cmp.Or(refused.Error.Hint, "to see the backups and the recovery window, run: pghactl backup list"))
 	}
 	return plan, fmt.Errorf("could not plan the restore on member %s: %w", m.Name, response.Err())
@@ -71,7 +72,7 @@ func (c Client) write(ctx context.Context, r election.Restore) error {
 		err = errChanged
 	}
 	if err != nil {
-		return admin.WithHint(fmt.Errorf("could not update the restore in the consensus store: %w", err),
+		return errhint.With(fmt.Errorf("could not update the restore in the consensus store: %w", err),
 			"check its state before you retry: pghactl restore status")
 	}
 	return nil
@@ -95,7 +96,7 @@ func (c Client) wait(ctx context.Context, id int64, check func(*cluster.State) (
 			}
 		}
 		if err := admin.Sleep(ctx, pollInterval); err != nil {
-			return state, admin.WithHint(fmt.Errorf("stopped waiting: %w", err),
+			return state, errhint.With(fmt.Errorf("stopped waiting: %w", err),
 				"the restore continues; see pghactl restore status")
 		}
 	}
@@ -121,7 +122,7 @@ func ended(r election.Restore) error {
 		if r.InPlace {
 			hint = "if the cluster has no leader, restore again; pghactl restore abandon returns to the previous data"
 		}
-		return admin.WithHint(fmt.Errorf("the restore failed on member %s: %s", r.Member, r.Error), "%s", hint)
+		return errhint.With(fmt.Errorf("the restore failed on member %s: %s", r.Member, r.Error), "%s", hint)
 	case election.RestoreAbandoned:
 		return errors.New("the restore was abandoned")
 	default:
@@ -135,12 +136,12 @@ func CheckAccept(state *cluster.State) error {
 	m, _ := state.Find(r.Member)
 	switch {
 	case !r.Active():
-		return admin.WithHint(errors.New("no restore is in progress"), "to start one, run: pghactl restore --to-time TIME")
+		return errhint.With(errors.New("no restore is in progress"), "to start one, run: pghactl restore --to-time TIME")
 	case r.Phase != election.RestoreReady || m.State != election.StateRestored:
-		return admin.WithHint(fmt.Errorf("member %s is not paused at the recovery target", r.Member),
+		return errhint.With(fmt.Errorf("member %s is not paused at the recovery target", r.Member),
 			"to follow its progress, run: pghactl restore status --wait")
 	case m.Member.Tags.NoFailover:
-		return admin.WithHint(fmt.Errorf("member %s is tagged nofailover", r.Member),
+		return errhint.With(fmt.Errorf("member %s is tagged nofailover", r.Member),
 			"remove the tag and run pghactl reload, or restore another member")
 	}
 	return checkCluster(state)
@@ -165,7 +166,7 @@ func (c Client) WaitAccepted(ctx context.Context, id int64) (*cluster.State, err
 			if !r.Accept {
 				reason = "the acceptance has expired or was withdrawn"
 			}
-			return true, admin.WithHint(errors.New(reason), "nothing was discarded; to retry, run: pghactl restore accept")
+			return true, errhint.With(errors.New(reason), "nothing was discarded; to retry, run: pghactl restore accept")
 		}
 		c.Progress("waiting for member "+r.Member+" to become the primary", 0, 0)
 		m, _ := state.Find(state.Leader.Name)
@@ -205,12 +206,12 @@ func (c Client) withdraw(ctx context.Context, id int64) error {
 			}
 			r.Accept = false
 			if err = c.write(ctx, r); err == nil {
-				return admin.WithHint(fmt.Errorf("member %s did not take over, so the acceptance was withdrawn", r.Member),
+				return errhint.With(fmt.Errorf("member %s did not take over, so the acceptance was withdrawn", r.Member),
 					"nothing was discarded, and the restore continues; see pghactl restore status and pghactl why %s", r.Member)
 			}
 		}
 		if !errors.Is(err, errChanged) { // otherwise the member has advanced the phase
-			return admin.WithHint(fmt.Errorf("could not withdraw the acceptance: %w", err),
+			return errhint.With(fmt.Errorf("could not withdraw the acceptance: %w", err),
 				"the restore may still discard commits; to prevent that, run: pghactl restore abandon")
 		}
 	}
@@ -230,7 +231,7 @@ func (c Client) Abandon(ctx context.Context, state *cluster.State) error {
 	for id := state.Restore.ID; ; {
 		r := state.Restore
 		if r.ID != id || !r.Active() || OverwrittenInPlace(state) {
-			return admin.WithHint(errors.New("the restore has ended or changed"), "run: pghactl restore status")
+			return errhint.With(errors.New("the restore has ended or changed"), "run: pghactl restore status")
 		}
 		r.Phase, r.Accept = election.RestoreAbandoned, false
 		err := c.write(ctx, r)

@@ -9,8 +9,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -24,20 +24,20 @@ type Choice struct {
 }
 
 // Choose checks that the cluster allows a restore, and selects the member. name is the operator's choice, or empty. The
-// errors have hints (admin.Hint).
+// errors have hints (errhint.Of).
 func Choose(c *cluster.State, name string) (Choice, error) {
 	if err := checkCluster(c); err != nil {
 		return Choice{}, err
 	}
 	if _, ok := c.Find(name); name != "" && !ok {
-		return Choice{}, admin.WithHint(fmt.Errorf("member %q is not registered", name), "choose one of: %s",
+		return Choice{}, errhint.With(fmt.Errorf("member %q is not registered", name), "choose one of: %s",
 			cluster.JoinNames(c.Members))
 	}
 	if len(c.Members) == 1 {
 		return chooseInPlace(c, name != "")
 	}
 	if !c.Leader.Present {
-		return Choice{}, admin.WithHint(errors.New("the cluster has no leader"),
+		return Choice{}, errhint.With(errors.New("the cluster has no leader"),
 			"wait for an election; if no member has data, stop all agents but one and restore that member in place")
 	}
 	standbys := slices.DeleteFunc(slices.Clone(c.Members), func(m cluster.Member) bool {
@@ -52,7 +52,7 @@ func Choose(c *cluster.State, name string) (Choice, error) {
 		if name != "" {
 			err = fmt.Errorf("member %s is not a streaming standby", name)
 		}
-		return Choice{}, admin.WithHint(err, "a restore takes one standby out of service; see pghactl list")
+		return Choice{}, errhint.With(err, "a restore takes one standby out of service; see pghactl list")
 	}
 	// Prefer a member that could be accepted, and that commits do not wait for.
 	best := slices.MinFunc(candidates, func(a, b cluster.Member) int {
@@ -62,7 +62,7 @@ func Choose(c *cluster.State, name string) (Choice, error) {
 	standbys = slices.DeleteFunc(standbys, func(m cluster.Member) bool { return m.Name == best.Name })
 	canConfirm := func(m cluster.Member) bool { return !m.Member.Tags.NoSync }
 	if c.Config.StrictSync() && !slices.ContainsFunc(standbys, canConfirm) {
-		return Choice{}, admin.WithHint(
+		return Choice{}, errhint.With(
 			fmt.Errorf("synchronous_mode_strict is on, so all commits would block without standby %s", best.Name),
 			"add a standby, or run: pghactl edit-config -s synchronous_mode_strict=false")
 	}
@@ -90,7 +90,7 @@ func chooseInPlace(c *cluster.State, named bool) (Choice, error) {
 	// A standby that is merely restarting must not turn a harmless restore into an outage of the primary.
 	absent := slices.DeleteFunc(slices.Clone(c.Status.RetainSlots), func(s string) bool { return s == election.SlotName(m.Name) })
 	if len(absent) > 0 && c.IsLeader(m) && !named {
-		return Choice{}, admin.WithHint(
+		return Choice{}, errhint.With(
 			fmt.Errorf("no standby is registered, but the cluster recently had %s", strings.Join(absent, ", ")),
 			"wait for a standby; to stop the primary and restore it in place, name it with --member %s", m.Name)
 	}
@@ -98,7 +98,7 @@ func chooseInPlace(c *cluster.State, named bool) (Choice, error) {
 		!c.Leader.Present && m.Role == "uninitialized" && m.State == election.StateStopped {
 		return Choice{Member: m.Name, InPlace: true}, nil
 	}
-	return Choice{}, admin.WithHint(
+	return Choice{}, errhint.With(
 		fmt.Errorf("the only member, %s, is not a running primary, so its WAL may not be archived completely", m.Name),
 		"wait until it is the leader; if its data is unusable, move the data directory away and retry")
 }
@@ -107,14 +107,14 @@ func chooseInPlace(c *cluster.State, named bool) (Choice, error) {
 func checkCluster(c *cluster.State) error {
 	switch {
 	case c.Config.Pause:
-		return admin.WithHint(errors.New("the cluster is paused"), "run: pghactl resume %s", c.Scope)
+		return errhint.With(errors.New("the cluster is paused"), "run: pghactl resume %s", c.Scope)
 	case c.Config.StandbyCluster:
-		return admin.WithHint(errors.New("a standby cluster cannot be restored"),
+		return errhint.With(errors.New("a standby cluster cannot be restored"),
 			"restore the cluster that it follows, or run pghactl promote-cluster first")
 	case len(c.PatroniMembers()) > 0:
-		return admin.WithHint(errors.New("the cluster has Patroni members"), "finish the migration to pgha first")
+		return errhint.With(errors.New("the cluster has Patroni members"), "finish the migration to pgha first")
 	case len(c.Members) == 0:
-		return admin.WithHint(errors.New("the cluster has no running agent"), "start an agent")
+		return errhint.With(errors.New("the cluster has no running agent"), "start an agent")
 	}
 	return nil
 }
@@ -125,7 +125,7 @@ func CheckIdle(c *cluster.State) error {
 	leader, _ := c.Find(c.Leader.Name)
 	// The key must not be replaced before the accepted member has been promoted and has removed its record.
 	if r.Active() && !(r.InPlace && r.Phase == election.RestoreReady) || hasRestoredData(leader) {
-		return admin.WithHint(fmt.Errorf("another restore is in progress on member %s (%s)", r.Member, r.Phase),
+		return errhint.With(fmt.Errorf("another restore is in progress on member %s (%s)", r.Member, r.Phase),
 			"see pghactl restore status, or end it with pghactl restore abandon")
 	}
 	return nil

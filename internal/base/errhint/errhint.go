@@ -1,0 +1,58 @@
+// Package errhint attaches a hint, which is the suggested next step for an operator, to an error.
+//
+// The hint is not part of the error's text, so it stays separate however often the error is wrapped. Code that shows,
+// logs or sends such an error uses Of or Text.
+package errhint
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+type hintError struct {
+	err  error
+	hint string
+}
+
+func (e *hintError) Error() string { return e.err.Error() }
+func (e *hintError) Unwrap() error { return e.err }
+
+// With returns err with a hint that is formatted as by fmt.Sprintf, and may have several lines. err must not be nil.
+func With(err error, format string, args ...any) error {
+	return &hintError{err: err, hint: fmt.Sprintf(format, args...)}
+}
+
+// Of returns the hint of err, or "". Of nested hints it returns the innermost one, which is the closest to the cause.
+// The hints of joined errors are on separate lines.
+func Of(err error) string {
+	switch e := err.(type) { //nolint:errorlint // this walks the tree of errors
+	case *hintError:
+		if inner := Of(e.err); inner != "" {
+			return inner
+		}
+		return e.hint
+	case interface{ Unwrap() error }:
+		return Of(e.Unwrap())
+	case interface{ Unwrap() []error }:
+		var hints []string
+		for _, part := range e.Unwrap() {
+			if hint := Of(part); hint != "" && !slices.Contains(hints, hint) {
+				hints = append(hints, hint)
+			}
+		}
+		return strings.Join(hints, "\n")
+	}
+	return ""
+}
+
+// Lines returns the lines of the hint of err that are not empty.
+func Lines(err error) []string {
+	return strings.FieldsFunc(Of(err), func(r rune) bool { return r == '\n' })
+}
+
+// Text returns the text of err, followed by each line of its hint with the prefix "hint: ". Use it where only one
+// string is available, such as in a log field.
+func Text(err error) string {
+	return strings.Join(append([]string{err.Error()}, Lines(err)...), "\nhint: ")
+}

@@ -100,14 +100,17 @@ func (a *Applier) Apply(ctx context.Context, req Request) (Plan, error) {
 	if found := conflicts(req.Declaration, a.Config().Pgha.Objects); len(found) > 0 {
 		return Plan{}, found
 	}
-	return a.run(ctx, req.Declaration, func(p Plan) (bool, error) {
-		for _, c := range p.Changes {
-			if !req.DryRun && !slices.Contains(req.Approved, c) {
-				return false, errhint.With(fmt.Errorf("the plan has changed (%s); nothing was changed", c), "repeat the command")
-			}
+	return a.run(ctx, req.Declaration, req.approves)
+}
+
+// approves reports whether the request allows p to be executed.
+func (r Request) approves(p Plan) (bool, error) {
+	for _, c := range p.Changes {
+		if !r.DryRun && !slices.Contains(r.Approved, c) {
+			return false, errhint.With(fmt.Errorf("the plan has changed (%s); nothing was changed", c), "repeat the command")
 		}
-		return !req.DryRun, nil
-	})
+	}
+	return !r.DryRun, nil
 }
 
 // conflicts returns the objects of d that the members declare differently. The leader would revert them.

@@ -53,6 +53,9 @@ type catalog struct {
 	memberships []membership
 	databases   []database
 	extensions  []string // available for installation
+	// roleUses and databaseUses describe the objects that are declared absent, by name.
+	roleUses     map[string]roleUses
+	databaseUses map[string][]string
 }
 
 func (c *catalog) role(name string) (role, bool) {
@@ -111,7 +114,27 @@ func readCatalog(ctx context.Context, conn *pgx.Conn, d *config.Declaration) (*c
 	if err := errors.Join(errs[:]...); err != nil {
 		return nil, fmt.Errorf("could not read the roles and databases: %w", err)
 	}
-	return c, nil
+	return c, c.readUses(ctx, conn, d)
+}
+
+// readUses reads what depends on the roles and databases that d drops.
+func (c *catalog) readUses(ctx context.Context, conn *pgx.Conn, d *config.Declaration) (err error) {
+	c.roleUses, c.databaseUses = map[string]roleUses{}, map[string][]string{}
+	for _, r := range c.roles {
+		if d.Role(r.Name).Absent() {
+			if c.roleUses[r.Name], err = readRoleUses(ctx, conn, r.Name); err != nil {
+				return fmt.Errorf("could not inspect role %s: %w", r.Name, err)
+			}
+		}
+	}
+	for _, db := range c.databases {
+		if d.Database(db.Name).Absent() {
+			if c.databaseUses[db.Name], err = readDatabaseUses(ctx, conn, db.Name); err != nil {
+				return fmt.Errorf("could not inspect database %s: %w", db.Name, err)
+			}
+		}
+	}
+	return nil
 }
 
 // content is the state inside a database.
@@ -141,13 +164,25 @@ type dependency struct {
 	Count    int
 }
 
-func readDependencies(ctx context.Context, conn *pgx.Conn, role string) ([]dependency, error) {
-	return collect(ctx, conn, pgx.RowToStructByPos[dependency], `SELECT coalesce(i.datname::text, ''),
+// roleUses is what refers to a role, apart from memberships.
+type roleUses struct {
+	dependencies []dependency
+	connected    bool // it has open sessions
+}
+
+func readRoleUses(ctx context.Context, conn *pgx.Conn, role string) (u roleUses, err error) {
+	u.dependencies, err = collect(ctx, conn, pgx.RowToStructByPos[dependency], `SELECT coalesce(i.datname::text, ''),
   coalesce(o.datname::text, ''), s.deptype = 'o', count(*)
  FROM pg_shdepend s JOIN pg_authid a ON s.refclassid = 'pg_authid'::regclass AND a.oid = s.refobjid
   LEFT JOIN pg_database i ON i.oid = s.dbid
   LEFT JOIN pg_database o ON s.classid = 'pg_database'::regclass AND o.oid = s.objid
  WHERE a.rolname::text = $1 GROUP BY 1, 2, 3 ORDER BY 1, 2, 3`, role)
+	if err != nil {
+		return u, err
+	}
+	const sessions = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE usename::text = $1)"
+	err = conn.QueryRow(ctx, sessions, role).Scan(&u.connected)
+	return u, err
 }
 
 // readDatabaseUses returns what uses a database. PostgreSQL itself would drop inactive slots together with it.

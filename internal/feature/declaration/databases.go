@@ -68,10 +68,36 @@ func (p *planner) inspect(ctx context.Context, name string) (content, error) {
 
 func scriptDue(mark string) bool { return mark != markerDone && mark != markerSkipped }
 
+func (d database) runsScript(want config.DeclaredDatabase) bool {
+	return want.InitSQL != "" && scriptDue(d.Marker)
+}
+
+// closed reports whether the creation of the database may be incomplete. It is also true for the zero value.
+func (d database) closed() bool { return d.Marker == "" && d.ConnectionLimit == 0 }
+
 func (p *planner) planDatabase(ctx context.Context, path string, want config.DeclaredDatabase) (err error) {
 	if want.Owner != "" && !p.roleWillExist(want.Owner) {
 		p.refuse(path+".owner", want.Owner, "no such role: declare it under roles, or correct the name")
 	}
+	have, exists := p.have.database(want.Name)
+	inside := content{empty: !exists}
+	needsContent := have.runsScript(want) || have.closed() || len(want.Extensions) > 0
+	if exists && needsContent {
+		if !have.AllowsSessions {
+			p.refuse(path+".name", want.Name, "the database does not allow connections: set ALLOW_CONNECTIONS, or remove the entry")
+			return nil
+		}
+		if inside, err = p.inspect(ctx, want.Name); err != nil {
+			return err
+		}
+	}
+	work := p.planWork(path, want, inside)
+	p.databases = append(p.databases, work)
+	return p.checkExtensions(ctx, path, work)
+}
+
+// planWork returns the steps that turn a database with the given content into want.
+func (p *planner) planWork(path string, want config.DeclaredDatabase, inside content) databaseWork {
 	have, exists := p.have.database(want.Name)
 	work := databaseWork{DeclaredDatabase: want, create: !exists, changeOwner: exists && p.ownerOf(want.Name) != have.Owner}
 	switch {
@@ -82,26 +108,11 @@ func (p *planner) planDatabase(ctx context.Context, path string, want config.Dec
 	case work.changeOwner:
 		p.add(Alter, kindDatabase, want.Name, "change the owner from %s to %s", have.Owner, want.Owner)
 	}
-	script := want.InitSQL != "" && scriptDue(have.Marker)
-	closed := have.Marker == "" && have.ConnectionLimit == 0 // also true for a new database
-	inside := content{empty: !exists}
-	if exists && (script || closed || len(want.Extensions) > 0) {
-		if !have.AllowsSessions {
-			p.refuse(path+".name", want.Name, "the database does not allow connections: set ALLOW_CONNECTIONS, or remove the entry")
-			return nil
-		}
-		if inside, err = p.inspect(ctx, want.Name); err != nil {
-			return err
-		}
-	}
 	p.planExtensions(path, &work, inside)
-	if err := p.checkExtensions(ctx, path, work); err != nil {
-		return err
-	}
-	if work.open = closed && inside.empty; work.open {
+	if work.open = have.closed() && inside.empty; work.open {
 		work.marker = markerNone
 	}
-	if script && inside.empty {
+	if script := have.runsScript(want); script && inside.empty {
 		work.marker = markerDone
 		p.add(Alter, kindDatabase, want.Name, "run init_sql")
 	} else if script {
@@ -111,8 +122,7 @@ func (p *planner) planDatabase(ctx context.Context, path string, want config.Dec
 	if work.open && exists {
 		p.add(Alter, kindDatabase, want.Name, "complete its creation and allow connections")
 	}
-	p.databases = append(p.databases, work)
-	return nil
+	return work
 }
 
 // checkExtensions refuses in the plan what the installation would refuse.
@@ -145,11 +155,11 @@ func (p *planner) planExtensions(path string, work *databaseWork, inside content
 	}
 }
 
-func (p *planner) planDatabaseDrop(ctx context.Context, path, name string) error {
+func (p *planner) planDatabaseDrop(path, name string) {
 	if _, exists := p.have.database(name); !exists {
-		return nil
+		return
 	}
-	uses, err := readDatabaseUses(ctx, p.conn, name)
+	uses := p.have.databaseUses[name]
 	if name == p.local.PostgreSQL.Database {
 		uses = append(uses, "the setting postgresql.database")
 	}
@@ -158,28 +168,34 @@ func (p *planner) planDatabaseDrop(ctx context.Context, path, name string) error
 	}
 	p.dropDatabases = append(p.dropDatabases, name)
 	p.add(Drop, kindDatabase, name, "with all its data")
-	return err
 }
 
-func (p *planner) executeDatabase(ctx context.Context, work databaseWork) (err error) {
-	name := quote(work.Name)
-	if work.create {
+// statement returns the statement that creates the database or changes its owner, or "" if neither is needed.
+func (w databaseWork) statement() string {
+	switch {
+	case w.create:
 		// Unlike template1, template0 is empty and has no sessions.
-		sql := "CREATE DATABASE " + name + " TEMPLATE template0 CONNECTION LIMIT 0"
-		if work.Owner != "" {
-			sql += " OWNER " + quote(work.Owner)
+		sql := "CREATE DATABASE " + quote(w.Name) + " TEMPLATE template0 CONNECTION LIMIT 0"
+		if w.Owner != "" {
+			sql += " OWNER " + quote(w.Owner)
 		}
-		_, err = p.conn.Exec(ctx, sql)
-	} else if work.changeOwner {
-		_, err = p.conn.Exec(ctx, "ALTER DATABASE "+name+" OWNER TO "+quote(work.Owner))
+		return sql
+	case w.changeOwner:
+		return "ALTER DATABASE " + quote(w.Name) + " OWNER TO " + quote(w.Owner)
 	}
-	if err != nil {
-		return fmt.Errorf("could not create or alter database %s: %w", work.Name, err)
+	return ""
+}
+
+func (p *planner) executeDatabase(ctx context.Context, work databaseWork) error {
+	if sql := work.statement(); sql != "" {
+		if _, err := p.conn.Exec(ctx, sql); err != nil {
+			return fmt.Errorf("could not create or alter database %s: %w", work.Name, err)
+		}
 	}
 	if len(work.install) == 0 && work.marker == "" {
 		return nil
 	}
-	err = p.inDatabase(ctx, work.Name, func(tx pgx.Tx) error { return p.fill(ctx, tx, work) })
+	err := p.inDatabase(ctx, work.Name, func(tx pgx.Tx) error { return p.fill(ctx, tx, work) })
 	if err != nil && work.open {
 		return fmt.Errorf("could not initialize database %s, which stays empty and closed to clients: %w", work.Name, err)
 	} else if err != nil {

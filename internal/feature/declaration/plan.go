@@ -98,6 +98,11 @@ func (p *planner) plan(ctx context.Context) (err error) {
 	if p.have, err = readCatalog(ctx, p.conn, p.decl); err != nil {
 		return err
 	}
+	return p.compare(ctx)
+}
+
+// compare collects the steps that turn p.have into p.decl, which must be valid.
+func (p *planner) compare(ctx context.Context) (err error) {
 	p.passwords = map[string]string{}
 	p.Changes, p.Credentials, p.logins = []Change{}, map[string]string{}, map[string]passwords.Login{}
 	for i, r := range p.decl.Roles {
@@ -108,7 +113,7 @@ func (p *planner) plan(ctx context.Context) (err error) {
 		case r.Name == p.local.Pgha.Poolers.UserName():
 			p.refuse(path+".name", r.Name, "%s", config.PoolerRoleRefusal)
 		case r.Absent():
-			err = p.planRoleDrop(ctx, path, r.Name)
+			p.planRoleDrop(path, r.Name)
 		default:
 			err = p.planRole(ctx, path, r)
 		}
@@ -118,7 +123,7 @@ func (p *planner) plan(ctx context.Context) (err error) {
 	}
 	for i, db := range p.decl.Databases {
 		if path := fmt.Sprintf("databases[%d]", i); db.Absent() {
-			err = p.planDatabaseDrop(ctx, path, db.Name)
+			p.planDatabaseDrop(path, db.Name)
 		} else {
 			err = p.planDatabase(ctx, path, db)
 		}

@@ -223,16 +223,12 @@ func (p *planner) ownerOf(name string) string {
 }
 
 // planRoleDrop refuses if anything depends on the role that the declaration does not also remove.
-func (p *planner) planRoleDrop(ctx context.Context, path, name string) error {
+func (p *planner) planRoleDrop(path, name string) {
 	if _, exists := p.have.role(name); !exists {
-		return nil
-	}
-	dependencies, err := readDependencies(ctx, p.conn, name)
-	if err != nil {
-		return err
+		return
 	}
 	var uses []string
-	for _, d := range dependencies {
+	for _, d := range p.have.roleUses[name].dependencies {
 		switch {
 		case p.decl.Database(d.Inside).Absent(), p.decl.Database(d.Database).Absent():
 		case d.Database != "" && !d.Owned:
@@ -250,13 +246,13 @@ func (p *planner) planRoleDrop(ctx context.Context, path, name string) error {
 		}
 	}
 	for _, m := range p.have.memberships {
-		if member := p.decl.Role(m.Member); m.Group == name && (member == nil || !member.Absent() && member.In == nil) {
+		member := p.decl.Role(m.Member)
+		revoked := member != nil && member.In != nil // the list cannot name an absent role
+		if m.Group == name && !revoked && !member.Absent() {
 			uses = append(uses, "role "+m.Member+" is a member")
 		}
 	}
-	var connected bool
-	err = p.conn.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE usename::text = $1)", name).Scan(&connected)
-	if connected {
+	if p.have.roleUses[name].connected {
 		uses = append(uses, "it has open sessions")
 	}
 	if len(uses) > 0 {
@@ -265,5 +261,4 @@ func (p *planner) planRoleDrop(ctx context.Context, path, name string) error {
 	}
 	p.dropRoleSQL = append(p.dropRoleSQL, "DROP ROLE "+quote(name))
 	p.add(Drop, kindRole, name, "")
-	return err
 }

@@ -36,7 +36,8 @@ func List(ctx context.Context, c *admin.Client, state *cluster.State) ([]Status,
 // CheckMove is for admin.Checks. It returns the preflight checks of the poolers. If the leader does not report them, it still refuses a
 // switchover for which it cannot pause them.
 func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move cluster.Move) (checks []cluster.Check) {
-	if move.Failover || move.WithoutPoolers || !state.Leader.Present || state.Config.StandbyCluster {
+	hasPrimary := state.Leader.Present && !state.Config.StandbyCluster
+	if move.Failover || move.WithoutPoolers || !hasPrimary {
 		return nil
 	}
 	list, _ := List(ctx, c, state)
@@ -60,8 +61,9 @@ func ReplaceProblems(current []cluster.Problem, list []Status) []cluster.Problem
 		return current
 	}
 	current = slices.DeleteFunc(current, func(p cluster.Problem) bool {
-		return p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry || p.Code == problem.PoolerStalled ||
-			p.Code == problem.UnsupportedVersion && strings.HasPrefix(p.Summary, versions.PgBouncer)
+		ofState := p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry || p.Code == problem.PoolerStalled
+		ofVersion := p.Code == problem.UnsupportedVersion && strings.HasPrefix(p.Summary, versions.PgBouncer)
+		return ofState || ofVersion
 	})
 	for _, p := range Problems(list) {
 		current = append(current, cluster.Problem{Problem: p})

@@ -126,33 +126,51 @@ func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poo
 	if err != nil {
 		return err
 	}
-	role, comment := pgx.Identifier{s.UserName()}.Sanitize(), ""
+	var comment string
 	err = conn.QueryRow(ctx, "SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles WHERE rolname = $1",
 		s.UserName()).Scan(&comment)
-	if err == nil && i.user == s.UserName() && i.password == password {
+	exists := err == nil
+	if !exists && !errors.Is(err, pgx.ErrNoRows) {
+		return err
+	}
+	if exists && i.user == s.UserName() && i.password == password {
 		return nil
 	}
-	verifier, invalid := postgres.SCRAMVerifier(password)
-	switch {
-	case invalid != nil:
-		return invalid
-	case errors.Is(err, pgx.ErrNoRows):
-		i.installed = map[uint32]bool{} // a dropped role has lost its CONNECT privileges
-		_, err = conn.Exec(ctx, "CREATE ROLE "+role+" LOGIN PASSWORD '"+verifier+"'; COMMENT ON ROLE "+role+" IS '"+roleComment+"'")
-	case err != nil || comment != roleComment:
-	case i.accepted(ctx):
-		_, err = conn.Exec(ctx, "ALTER ROLE "+role+" PASSWORD '"+verifier+"'")
-	default: // a mistake in this member's file must not lock the poolers out
-		password = ""
-	}
+	verifier, err := postgres.SCRAMVerifier(password)
 	if err != nil {
 		return err
+	}
+	if !exists {
+		i.installed = map[uint32]bool{} // a dropped role has lost its CONNECT privileges
+	}
+	sql, postponed := roleStatement(s.UserName(), verifier, exists, comment, func() bool { return i.accepted(ctx) })
+	if postponed {
+		password = ""
+	} else if sql != "" {
+		if _, err := conn.Exec(ctx, sql); err != nil {
+			return err
+		}
 	}
 	if i.user != s.UserName() {
 		i.installed = map[uint32]bool{}
 	}
 	i.user, i.password = s.UserName(), password
 	return nil
+}
+
+// roleStatement returns the SQL that gives the poolers' role the verifier, or "" if the role must remain unchanged. The
+// change is postponed until accepted returns true, because a mistake in this member's file must not lock the poolers out.
+func roleStatement(name, verifier string, exists bool, comment string, accepted func() bool) (sql string, postponed bool) {
+	role := pgx.Identifier{name}.Sanitize()
+	switch {
+	case !exists:
+		return fmt.Sprintf("CREATE ROLE %s LOGIN PASSWORD '%s'; COMMENT ON ROLE %[1]s IS '%[3]s'", role, verifier, roleComment), false
+	case comment != roleComment:
+		return "", false
+	case !accepted():
+		return "", true
+	}
+	return "ALTER ROLE " + role + " PASSWORD '" + verifier + "'", false
 }
 
 func (i *installer) createFunction(ctx context.Context, conn *pgx.Conn) error {

@@ -66,9 +66,14 @@ func (m *Manager) StopHook() feature.StopHook {
 	return feature.StopHook{Name: "pooler pause", Hold: m.hold, HoldTimeout: timeout, End: m.end, EndTimeout: timeout}
 }
 
+// needsPause reports whether clients should wait during a stop, which is useful only if a primary follows it.
+func needsPause(stop feature.PlannedStop) bool {
+	noSuccessor := stop.Kind == feature.StopShutdown && stop.Successor == ""
+	return stop.Primary && !stop.WithoutPoolers && !noSuccessor
+}
+
 func (m *Manager) hold(ctx context.Context, _ feature.Env, stop feature.PlannedStop) error {
-	nobodyFollows := stop.Kind == feature.StopShutdown && stop.Successor == ""
-	if !m.opts.Settings().Enabled() || !stop.Primary || stop.WithoutPoolers || nobodyFollows || m.pause.Load() != nil {
+	if !m.opts.Settings().Enabled() || !needsPause(stop) || m.pause.Load() != nil {
 		return nil
 	}
 	pause, err := m.Pause(ctx, PauseOptions{BestEffort: stop.Required})

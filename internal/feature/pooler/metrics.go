@@ -3,6 +3,7 @@ package pooler
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 	"sync"
 
@@ -66,7 +67,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	gauge(c.paused, map[bool]float64{true: 1}[pause.pausing()])
 	// These have the names of pgbouncer_exporter, which the dashboard uses.
 	for _, r := range lists {
-		if name := r["list"]; name == "pools" || name == "used_clients" || name == "login_clients" || name == "used_servers" {
+		if name := r["list"]; slices.Contains([]string{"pools", "used_clients", "login_clients", "used_servers"}, name) {
 			gauge(prometheus.NewDesc("pgbouncer_"+name, "The row "+name+" of SHOW LISTS.", nil, nil), r.number("items"))
 		}
 	}

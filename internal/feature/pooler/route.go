@@ -23,6 +23,13 @@ const dialTimeout = 500 * time.Millisecond
 // primary.
 const probesPerRoute = 2
 
+// SQLSTATE codes of a failed login.
+const (
+	classInvalidAuthorization = "28"
+	codeNoPrivilege           = "42501"
+	codeNoDatabase            = "3D000"
+)
+
 // openRoute opens a session on the server that a route currently leads to.
 func openRoute(ctx context.Context, route endpoint) (conn *pgx.Conn, err error) {
 	for _, database := range []string{"postgres", "template1"} {
@@ -32,7 +39,7 @@ func openRoute(ctx context.Context, route endpoint) (conn *pgx.Conn, err error) 
 		}
 		cfg.DialFunc, cfg.DefaultQueryExecMode = (&net.Dialer{Timeout: dialTimeout}).DialContext, pgx.QueryExecModeExec
 		conn, err = postgres.Connect(ctx, cfg)
-		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != "3D000" { // the database does not exist
+		if e, ok := errors.AsType[*pgconn.PgError](err); !ok || e.Code != codeNoDatabase {
 			break
 		}
 	}
@@ -77,7 +84,10 @@ func probeRoutes(ctx context.Context, routes []endpoint) error {
 // password, the CONNECT privilege or a missing database.
 func loginDenied(err error) bool {
 	e, ok := errors.AsType[*pgconn.PgError](err)
-	return ok && (strings.HasPrefix(e.Code, "28") || e.Code == "42501" || e.Code == "3D000")
+	if !ok {
+		return false
+	}
+	return strings.HasPrefix(e.Code, classInvalidAuthorization) || e.Code == codeNoPrivilege || e.Code == codeNoDatabase
 }
 
 func probe(ctx context.Context, route endpoint) error {

@@ -258,7 +258,9 @@ func (t *target) findRoutes(configured string) error {
 		if !t.whole && !slices.Contains(t.pausable, db["name"]) {
 			continue
 		}
-		if host == "" || strings.ContainsAny(host, "/@,") || isLoopback(host) && !isLoopback(poolerHost) {
+		socketOrList := host == "" || strings.ContainsAny(host, "/@,")
+		localToPooler := isLoopback(host) && !isLoopback(poolerHost)
+		if socketOrList || localToPooler {
 			t.hint = "set pgha.poolers.route, or run it with pgha-agent pooler"
 			return fmt.Errorf("the agent cannot probe host %q of database %s", printable(host), printable(db["name"]))
 		}

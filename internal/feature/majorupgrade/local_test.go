@@ -1,6 +1,7 @@
 package majorupgrade
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -72,6 +73,91 @@ func TestEndUpgrade_ResumesAfterEachRename(t *testing.T) {
 				t.Errorf("version %s after %d renames: wrong configuration, standby.signal, workspace or record", version, moved)
 			}
 		}
+	}
+}
+
+func TestEndUpgrade_RemovesOnlyUnusedVersionOutsideDataDirectory(t *testing.T) {
+	t.Parallel()
+	for install, want := range map[bool]string{
+		false: "space/PG_150_1 space/PG_15_1 space/other wal/1",
+		true:  "space/PG_150_1 space/PG_18_1 space/other wal/2",
+	} {
+		l, outside := interrupted(t, install, 0), t.TempDir()
+		w := l.workspace(workDir)
+		for _, name := range []string{"space/PG_15_1/1", "space/PG_18_1/1", "space/PG_150_1/1", "space/other", "wal/1"} {
+			write(t, filepath.Join(outside, name), "")
+		}
+		for _, dir := range []string{w.old(), w.new()} {
+			must(t, os.Mkdir(filepath.Join(dir, "pg_tblspc"), 0o700))
+			must(t, os.Symlink(filepath.Join(outside, "space"), filepath.Join(dir, "pg_tblspc", "16400")))
+		}
+		must(t, os.RemoveAll(filepath.Join(w.old(), "pg_wal")))
+		must(t, os.Symlink(filepath.Join(outside, "wal"), filepath.Join(w.old(), "pg_wal")))
+		must(t, os.Rename(filepath.Join(w.new(), "pg_wal/1"), filepath.Join(w.new(), "pg_wal/2")))
+
+		must(t, l.EndUpgrade(t.Context(), install))
+		if got, err := fs.Glob(os.DirFS(outside), "*/*"); strings.Join(got, " ") != want {
+			t.Errorf("install %t: got %q, want %s: %v", install, got, want, err)
+		}
+		if target, err := os.Readlink(l.pg.Data.Path("pg_wal")); target != filepath.Join(outside, "wal") {
+			t.Errorf("install %t: pg_wal leads to %q: %v", install, target, err)
+		}
+	}
+}
+
+func TestEndUpgrade_IncompleteDataKeepsOtherVersion(t *testing.T) {
+	t.Parallel()
+	l := interrupted(t, true, 0)
+	w := l.workspace(workDir)
+	must(t, os.RemoveAll(filepath.Join(w.new(), "global")))
+	if err := l.EndUpgrade(t.Context(), true); err == nil || !exists(filepath.Join(w.old(), "base/1")) {
+		t.Errorf("the old version was deleted, or the upgrade has ended: %v", err)
+	}
+}
+
+func TestRemoveUnused_OnlyClusterOfCheck(t *testing.T) {
+	t.Parallel()
+	for name, tc := range map[string]struct{ recorded, hasOld, removed bool }{
+		"after a check":             {removed: true},
+		"a conversion has begun":    {recorded: true},
+		"old data without a record": {hasOld: true},
+	} {
+		l := interrupted(t, false, 0)
+		w := l.workspace(workDir)
+		if !tc.recorded {
+			l.record.Store(new(record))
+		}
+		if !tc.hasOld {
+			must(t, os.RemoveAll(w.old()))
+		}
+		if err := l.removeUnused(t.Context()); exists(w.new()) == tc.removed || (err != nil) != tc.hasOld {
+			t.Errorf("%s: the workspace exists: %t, error %v", name, exists(w.new()), err)
+		}
+	}
+}
+
+func TestCanConvert_OnlyCheckedVersions(t *testing.T) {
+	t.Parallel()
+	l := interrupted(t, false, 0)
+	if l.CanConvert(election.Upgrade{From: 15, To: 18}) == nil {
+		t.Error("an upgrade may begin without a check")
+	}
+	l.prepared.Store(&plan{From: programs{Major: 15}, To: programs{Major: 18}})
+	for versions, want := range map[[2]int]bool{{15, 18}: true, {15, 17}: false, {16, 18}: false} {
+		if err := l.CanConvert(election.Upgrade{From: versions[0], To: versions[1]}); (err == nil) != want {
+			t.Errorf("%v: got %v", versions, err)
+		}
+	}
+}
+
+func TestConvert_RefusesToLoseUnarchivedWAL(t *testing.T) {
+	t.Parallel()
+	l := interrupted(t, false, len(clusterFiles()))
+	write(t, l.pg.Data.Path("pg_wal/archive_status/1.ready"), "")
+	l.prepared.Store(&plan{Archives: true})
+	err := l.Convert(t.Context(), election.Upgrade{ID: 2})
+	if err == nil || !strings.Contains(err.Error(), "not archived") || !exists(l.pg.Data.Path("base/1")) {
+		t.Errorf("got %v, want a refusal before the data is moved", err)
 	}
 }
 

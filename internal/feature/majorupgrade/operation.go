@@ -112,14 +112,20 @@ func (u *Upgrader) validate(raw json.RawMessage) error {
 		return errors.New("only the leader can run an upgrade, while its primary is running")
 	}
 	from, err := u.Local.pg.Data.MajorVersion()
-	switch {
-	case err != nil:
+	if err != nil {
 		return err
-	case p.To == from:
+	}
+	return checkVersions(from, p.To)
+}
+
+// checkVersions returns an error unless to is a newer major version than from.
+func checkVersions(from, to int) error {
+	switch {
+	case to == from:
 		return fmt.Errorf("the cluster already runs PostgreSQL %d", from)
-	case p.To < from:
+	case to < from:
 		return fmt.Errorf("version %d is older than the cluster's PostgreSQL %d: choose a newer major version; a "+
-			"downgrade needs a dump and a restore", p.To, from)
+			"downgrade needs a dump and a restore", to, from)
 	}
 	return nil
 }
@@ -237,13 +243,13 @@ func (u *Upgrader) await(ctx context.Context, run *feature.Execution, id int64) 
 			}
 		}
 		leader, _ := c.Member(c.Leader.Name)
+		promoted := c.Upgraded() && leader.Role == "primary" && leader.Timeline > c.Upgrade.Timeline
 		switch {
 		case c.Upgrade.ID != id:
 			return errors.New("nothing was changed: the request did not reach the consensus store")
 		case c.Upgrade.Phase == election.UpgradeFailed && u.Local.UpgradeState().ID == 0:
 			return fmt.Errorf("the cluster stays on PostgreSQL %d: %s", c.Upgrade.From, c.Upgrade.Error)
-		case c.Upgraded() && leader.Role == "primary" && leader.Timeline > c.Upgrade.Timeline &&
-			(leader.Name != u.Member.State().Name || u.Member.State().Writable):
+		case promoted && (leader.Name != u.Member.State().Name || u.Member.State().Writable):
 			return nil
 		}
 	}
@@ -259,8 +265,8 @@ func (u *Upgrader) cancel(ctx context.Context, id int64) error {
 	defer cancel()
 	for {
 		c, err := u.load(ctx)
-		if err == nil && (c.Upgrade.ID != id || !c.Upgrade.Active() ||
-			u.apply(ctx, dcs.FailUpgrade(c.Upgrade, "an operator canceled it")) == nil) {
+		ended := c.Upgrade.ID != id || !c.Upgrade.Active()
+		if err == nil && (ended || u.apply(ctx, dcs.FailUpgrade(c.Upgrade, "an operator canceled it")) == nil) {
 			return cause
 		}
 		if !sleep(ctx, pollInterval) {

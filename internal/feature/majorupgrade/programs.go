@@ -69,7 +69,9 @@ func BinDir(ctx context.Context, configured, stateDir, dataDir string) string {
 	if configured != "" {
 		given = majorIn(ctx, configured)
 	}
-	needed := data == saved.Major && given != saved.Major || data == 0 && given < saved.Major
+	forData := data == saved.Major && given != saved.Major
+	forClone := data == 0 && given < saved.Major
+	needed := forData || forClone
 	if !needed || majorIn(ctx, saved.Dir) != saved.Major {
 		return configured
 	}

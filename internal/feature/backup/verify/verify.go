@@ -125,6 +125,11 @@ func (v *Verifier) checkSpace(need int64) error {
 	if err != nil {
 		return err
 	}
+	return checkFits(need, dir, size, free)
+}
+
+// checkFits is like checkSpace for a volume of the given size and free space, in bytes.
+func checkFits(need int64, dir string, size, free int64) error {
 	const maxReserve = 4 << 30
 	reserve := max(min(size/10, maxReserve), datadir.WALReserve)
 	if free < need+reserve {
@@ -178,14 +183,22 @@ func (v *Verifier) choose(ctx context.Context, tool repo.Tool, repos []string) (
 	if err != nil {
 		return catalog, selection, err
 	}
-	// Replay stops where the member's own server is, so that checkTablespaces covers every tablespace that it creates.
-	size := election.LSN(catalog.SegmentSize)
-	selection.EndLSN = min(selection.EndLSN, v.awaitSegment(ctx, size, newest.StopLSN))
-	if selection.EndLSN < newest.StopLSN {
-		return catalog, selection, fmt.Errorf("this member has not replayed the WAL of backup %s: use another member", newest.Name)
+	applied := awaitSegment(ctx, v.Position, election.LSN(catalog.SegmentSize), newest.StopLSN)
+	need, err := limitReplay(&selection, newest, applied)
+	if err != nil {
+		return catalog, selection, err
 	}
-	selection.WALBytes = int64(selection.EndLSN - newest.StartLSN)
-	return catalog, selection, v.checkSpace(newest.Size + min(selection.WALBytes, maxWAL))
+	return catalog, selection, v.checkSpace(need)
+}
+
+// limitReplay stops the replay where the member's own server is, so that checkTablespaces covers every tablespace that
+// it creates. It returns the disk space that the test restore needs, in bytes.
+func limitReplay(s *repo.Selection, backup repo.Backup, applied election.LSN) (need int64, err error) {
+	if s.EndLSN = min(s.EndLSN, applied); s.EndLSN < backup.StopLSN {
+		return 0, fmt.Errorf("this member has not replayed the WAL of backup %s: use another member", backup.Name)
+	}
+	s.WALBytes = int64(s.EndLSN - backup.StartLSN)
+	return backup.Size + min(s.WALBytes, maxWAL), nil
 }
 
 // replayWait is how long a test restore waits for its member to replay the WAL of a backup that has just finished.
@@ -193,11 +206,11 @@ const replayWait = 30 * time.Second
 
 // awaitSegment returns the start of the segment that the member's own server is in, once that is at least want or
 // replayWait has passed.
-func (v *Verifier) awaitSegment(ctx context.Context, size, want election.LSN) election.LSN {
+func awaitSegment(ctx context.Context, position func() election.LSN, size, want election.LSN) election.LSN {
 	ctx, cancel := context.WithTimeout(ctx, replayWait)
 	defer cancel()
 	for {
-		start := v.Position() / size * size
+		start := position() / size * size
 		if start >= want || ctx.Err() != nil {
 			return start
 		}
@@ -223,7 +236,7 @@ func (v *Verifier) restore(ctx context.Context, tool repo.Tool, o replay.Options
 		Progress: func(p repo.Progress) { restored(p.Done, p.Total) },
 	})
 	if err == nil {
-		err = v.checkTablespaces(o)
+		err = checkTablespaces(v.Data, o.DataDir)
 	}
 	if err != nil {
 		return result, err
@@ -247,22 +260,22 @@ func (v *Verifier) restore(ctx context.Context, tool repo.Tool, o replay.Options
 
 // checkTablespaces returns an error if the private server could write to a tablespace of the member's own server. The
 // WAL record of CREATE TABLESPACE has an absolute path, which cannot be redirected.
-func (v *Verifier) checkTablespaces(o replay.Options) error {
+func checkTablespaces(data *datadir.Dir, restored string) error {
 	// PostgreSQL would recreate the links with the original paths in this file.
-	if err := fsutil.Remove(filepath.Join(o.DataDir, "tablespace_map")); err != nil {
+	if err := fsutil.Remove(filepath.Join(restored, "tablespace_map")); err != nil {
 		return err
 	}
-	own, err := os.ReadDir(v.Data.Path("pg_tblspc"))
+	own, err := os.ReadDir(data.Path("pg_tblspc"))
 	if err != nil {
 		return err
 	}
 	for _, entry := range own {
-		target, err := filepath.EvalSymlinks(filepath.Join(o.DataDir, "pg_tblspc", entry.Name()))
+		target, err := filepath.EvalSymlinks(filepath.Join(restored, "pg_tblspc", entry.Name()))
 		if err != nil {
 			return fmt.Errorf("tablespace %s was created after the backup, and replaying that would overwrite this "+
 				"member's files: take a new backup with pghactl backup now", entry.Name())
 		}
-		if live, _ := filepath.EvalSymlinks(v.Data.Path("pg_tblspc", entry.Name())); target == live {
+		if live, _ := filepath.EvalSymlinks(data.Path("pg_tblspc", entry.Name())); target == live {
 			return fmt.Errorf("the backup tool did not relocate tablespace %s", entry.Name())
 		}
 	}

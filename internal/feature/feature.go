@@ -1,10 +1,11 @@
 // Package feature is the interface between the agent and features that do not take part in failover, such as backups
-// or a connection pooler. A feature registers any number of the following with a Host, in package agentcmd:
+// or a connection pooler. A feature exports a function Register, which adds any number of the following to a Host:
 //
 //   - a Task: short and periodic;
 //   - a Service: long-running, and restarted when it returns;
 //   - an Operation: started on request, with an ID, progress and a result in the consensus store;
-//   - a StopHook: called around a switchover, a restart or the shutdown of the agent.
+//   - a StopHook: called around a switchover, a restart or the shutdown of the agent;
+//   - a Route: a JSON endpoint of the REST API.
 //
 // Every function of a feature runs on a goroutine of its own, never on the decision loop. A panic, or a function that
 // ignores its canceled context, is reported as a problem and leaves the agent running.
@@ -17,10 +18,6 @@ import (
 	"encoding/json"
 	"errors"
 	"time"
-
-	"go.uber.org/zap"
-
-	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // Reasons for which the context of a feature ends. context.Cause returns them.
@@ -48,14 +45,6 @@ type Member interface {
 	// LeaderFor returns how much longer this member may act as the leader unless its lease is renewed. The result is
 	// zero or negative whenever GET /leader would fail, which includes a handover and a restart of PostgreSQL.
 	LeaderFor() time.Duration
-}
-
-// Env holds the facilities that the agent provides to a feature.
-type Env struct {
-	Member Member
-	Log    *zap.Logger
-	// Problems shows problems in pghactl list and in the metrics. Sources are private to each task, service or kind.
-	Problems problem.Reporter
 }
 
 // Task is short work that is repeated. The agent schedules it together with its built-in tasks and lists it in

@@ -11,9 +11,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -33,14 +35,16 @@ const (
 
 // Host runs features. Register all of them before calling Run or Handler.
 type Host struct {
+	// Env is for Register and for routes. Tasks, services, operations and hooks receive a copy with their own name.
+	Env
+	REST    *restapi.Server
+	Metrics prometheus.Registerer
+	// Schedule hands a task to the agent's scheduler.
+	Schedule func(IsolatedTask)
 	// OnBusy, if set, is called with true when an operation starts while none is running, and with false when the last
 	// one ends. It must not block.
 	OnBusy func(busy bool)
-	// Changed, if set, returns a channel that is closed when the member's state next changes. Without it the Host polls
-	// the member.
-	Changed func() <-chan struct{}
 
-	env      Env
 	records  Records
 	services []Service
 	kinds    map[string]Operation
@@ -56,13 +60,17 @@ type Host struct {
 
 // NewHost returns a Host without features that records operations in store.
 func NewHost(env Env, store Store) *Host {
+	env.Store = store
 	h := &Host{
-		env: env, records: NewRecords(store), kinds: map[string]Operation{},
+		Env: env, records: NewRecords(store), kinds: map[string]Operation{},
 		wake: make(chan struct{}, 1), running: map[uint64]bool{},
 	}
 	h.stops.host = h
 	return h
 }
+
+// AddTask registers t.
+func (h *Host) AddTask(t Task) { h.Schedule(h.Isolate(t)) }
 
 // AddService registers s.
 func (h *Host) AddService(s Service) { h.services = append(h.services, s) }
@@ -109,7 +117,7 @@ func (h *Host) Isolate(t Task) IsolatedTask {
 }
 
 func (h *Host) envFor(name string) Env {
-	env := h.env
+	env := h.Env
 	env.Log = env.Log.With(zap.String("feature", name))
 	env.Problems = prefixedReporter{"feature " + name + ": ", env.Problems}
 	return env
@@ -150,7 +158,7 @@ func (h *Host) Run(ctx context.Context) {
 	select {
 	case <-stopped:
 	case <-time.After(shutdownTimeout):
-		h.env.Log.Warn("a service or operation did not stop in time; the agent exits without waiting for it")
+		h.Log.Warn("a service or operation did not stop in time; the agent exits without waiting for it")
 	}
 }
 
@@ -165,27 +173,27 @@ func (h *Host) runService(ctx context.Context, s Service) {
 		case err = <-result:
 		case <-time.After(stableAfter):
 			backoff = minBackoff
-			h.env.Problems.Clear(source)
-			h.env.Problems.Clear(panicSource(s.Name))
+			h.Problems.Clear(source)
+			h.Problems.Clear(panicSource(s.Name))
 			err = <-result
 		}
 		expected := runCtx.Err() != nil
 		cancel(nil)
 		if expected {
-			h.env.Problems.Clear(source)
+			h.Problems.Clear(source)
 			continue
 		}
 		if err == nil {
 			err = errors.New("it returned without an error")
 		}
 		if !errors.Is(err, errPanic) {
-			h.env.Problems.Set(source, problem.New(problem.ServiceFailed, "service %s failed and is being restarted: %v", s.Name, err))
+			h.Problems.Set(source, problem.New(problem.ServiceFailed, "service %s failed and is being restarted: %v", s.Name, err))
 		}
 		sleep(ctx, backoff)
 		backoff = min(2*backoff, maxBackoff)
 		if s.LeaderOnly && !h.isLeader() { // it is not restarted here, so the failure is no longer current
-			h.env.Problems.Clear(source)
-			h.env.Problems.Clear(panicSource(s.Name))
+			h.Problems.Clear(source)
+			h.Problems.Clear(panicSource(s.Name))
 		}
 	}
 }

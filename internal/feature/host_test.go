@@ -239,7 +239,7 @@ func TestService_LeaderOnlyFollowsEventsWithoutPolling(t *testing.T) {
 		var next atomic.Value
 		next.Store(make(chan struct{}))
 		change := func() { close(next.Swap(make(chan struct{})).(chan struct{})) }
-		a.env.Member, a.Changed = m, func() <-chan struct{} { return next.Load().(chan struct{}) }
+		a.Member, a.Changed = m, func() <-chan struct{} { return next.Load().(chan struct{}) }
 		a.AddService(Service{Name: "schedule", LeaderOnly: true, Run: func(ctx context.Context, _ Env) error {
 			running.Store(true)
 			<-ctx.Done()

@@ -14,7 +14,7 @@ import (
 const (
 	// stuckAfter is how long a function may run on after its context has ended before that is reported.
 	stuckAfter = 10 * time.Second
-	// leasePollInterval is how soon a feature notices a change of leadership that Host.Changed does not report. The
+	// leasePollInterval is how soon a feature notices a change of leadership that Env.Changed does not report. The
 	// expiry of a lease is timed exactly.
 	leasePollInterval = 100 * time.Millisecond
 )
@@ -39,7 +39,7 @@ func (h *Host) spawn(ctx context.Context, name string, fn func(context.Context) 
 			err = errors.New(failure.Error())
 		}
 		normal = true
-		h.env.Problems.Clear(panicSource(name))
+		h.Problems.Clear(panicSource(name))
 	}()
 	return result
 }
@@ -53,9 +53,9 @@ func (h *Host) reportPanic(name string, value any) error {
 	if value == nil {
 		value = "runtime.Goexit was called"
 	}
-	h.env.Log.Error("feature panicked; the agent and PostgreSQL keep running",
+	h.Log.Error("feature panicked; the agent and PostgreSQL keep running",
 		zap.String("feature", name), zap.String("panic", fmt.Sprint(value)), zap.Stack("stack"))
-	h.env.Problems.Set(panicSource(name), problem.New(problem.FeaturePanicked, "%s panicked: %v", name, value).
+	h.Problems.Set(panicSource(name), problem.New(problem.FeaturePanicked, "%s panicked: %v", name, value).
 		WithRemedy("report this bug with the stack trace from the agent's log"))
 	return fmt.Errorf("%w: %v", errPanic, value)
 }
@@ -68,10 +68,10 @@ func (h *Host) reportIfStuck(name string, returned <-chan struct{}) {
 	case <-time.After(stuckAfter):
 	}
 	source := "feature " + name + " stuck"
-	h.env.Problems.Set(source, problem.New(problem.FeatureStuck, "%s is still running after it was canceled or timed out", name).
+	h.Problems.Set(source, problem.New(problem.FeatureStuck, "%s is still running after it was canceled or timed out", name).
 		WithRemedy("check for a hung disk or network mount, or restart the agent"))
 	<-returned
-	h.env.Problems.Clear(source)
+	h.Problems.Clear(source)
 }
 
 // whileLeader returns a context that ends with the leader lease, with the cause ErrNotLeader. With leaderOnly false it
@@ -84,7 +84,7 @@ func (h *Host) whileLeader(ctx context.Context, leaderOnly bool) (context.Contex
 	go func() {
 		for {
 			changed := h.nextChange()
-			left := h.env.Member.LeaderFor()
+			left := h.Member.LeaderFor()
 			if left <= 0 {
 				cancel(ErrNotLeader)
 			}
@@ -99,15 +99,7 @@ func (h *Host) whileLeader(ctx context.Context, leaderOnly bool) (context.Contex
 	return ctx, cancel
 }
 
-func (h *Host) isLeader() bool { return h.env.Member.LeaderFor() > 0 }
-
-// nextChange returns the result of Changed, or nil if that is not set.
-func (h *Host) nextChange() <-chan struct{} {
-	if h.Changed == nil {
-		return nil
-	}
-	return h.Changed()
-}
+func (h *Host) isLeader() bool { return h.Member.LeaderFor() > 0 }
 
 // awaitLeader waits until the member may act as the leader. It returns false if ctx ends first.
 func (h *Host) awaitLeader(ctx context.Context) bool {
@@ -117,23 +109,13 @@ func (h *Host) awaitLeader(ctx context.Context) bool {
 			return ctx.Err() == nil
 		}
 		// The holder of the leader key can also be waiting for a time or a heartbeat, which change no state.
-		if s := h.env.Member.State(); changed != nil && s.Leader != s.Name {
+		if s := h.Member.State(); changed != nil && s.Leader != s.Name {
 			wait = time.Hour
 		}
 		if !sleepUntil(ctx, wait, changed) {
 			return false
 		}
 	}
-}
-
-// await polls until condition holds. It returns false if ctx ends first.
-func await(ctx context.Context, condition func() bool) bool {
-	for !condition() {
-		if !sleep(ctx, leasePollInterval) {
-			return false
-		}
-	}
-	return ctx.Err() == nil
 }
 
 // sleep waits for d and reports whether ctx is still active.

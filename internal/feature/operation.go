@@ -112,7 +112,7 @@ func (h *Host) Start(ctx context.Context, kind string, params json.RawMessage) (
 	}
 	defer h.wakeUp() // also after an error, because the record may have been written
 	return h.records.create(ctx, Record{
-		Kind: kind, Member: h.env.Member.State().Name, Status: Pending, CreatedAt: time.Now().UTC(), Params: params,
+		Kind: kind, Member: h.Member.State().Name, Status: Pending, CreatedAt: time.Now().UTC(), Params: params,
 	})
 }
 
@@ -143,13 +143,13 @@ func (h *Host) wakeUp() {
 // runOperations takes charge of this member's unfinished operations: once at startup, and after each call of Start.
 func (h *Host) runOperations(ctx context.Context) {
 	// A second agent that was started under the same name by mistake must not touch the operations of the first.
-	if !await(ctx, func() bool { return h.env.Member.State().Joined }) {
+	if !h.Await(ctx, func() bool { return h.Member.State().Joined }) {
 		return
 	}
 	for {
 		var retry <-chan time.Time
 		if err := h.claimAll(ctx); err != nil {
-			h.env.Log.Debug("could not check for unfinished operations; retrying", zap.Error(err))
+			h.Log.Debug("could not check for unfinished operations; retrying", zap.Error(err))
 			retry = time.After(syncInterval)
 		}
 		select {
@@ -166,7 +166,7 @@ func (h *Host) claimAll(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	self := h.env.Member.State().Name
+	self := h.Member.State().Name
 	for _, r := range records {
 		if r.Member == self && !r.Status.Finished() && !h.isRunning(r.ID) {
 			err = errors.Join(err, h.claim(ctx, r.ID))
@@ -207,7 +207,7 @@ func (h *Host) claim(ctx context.Context, id uint64) error {
 	e := &Execution{
 		ID: id, Params: r.Params, Attempt: r.Attempts, Checkpoint: r.Checkpoint, records: h.records, createdAt: r.CreatedAt,
 	}
-	h.env.Log.Info("operation started", zap.Uint64("id", id), zap.String("kind", r.Kind), zap.Int("attempt", r.Attempts))
+	h.Log.Info("operation started", zap.Uint64("id", id), zap.String("kind", r.Kind), zap.Int("attempt", r.Attempts))
 	h.setRunning(id, true)
 	h.wg.Go(func() {
 		defer h.wakeUp() // after a restore of the store, another operation may be waiting under the same ID
@@ -294,7 +294,7 @@ func (h *Host) supervise(ctx context.Context, e *Execution, cancel context.Cance
 		case errors.Is(err, errSuperseded), r.CancelRequested:
 			cancel(ErrCanceled)
 		case err != nil:
-			h.env.Log.Debug("could not store the progress of an operation", zap.Uint64("id", e.ID), zap.Error(err))
+			h.Log.Debug("could not store the progress of an operation", zap.Uint64("id", e.ID), zap.Error(err))
 		}
 	}
 }
@@ -318,8 +318,8 @@ func (h *Host) storeOutcome(ctx context.Context, e *Execution, outcome func(*Rec
 func (h *Host) logFinished(r Record) {
 	fields := []zap.Field{zap.Uint64("id", r.ID), zap.String("kind", r.Kind), zap.String("status", string(r.Status))}
 	if r.Error == "" {
-		h.env.Log.Info("operation finished", fields...)
+		h.Log.Info("operation finished", fields...)
 		return
 	}
-	h.env.Log.Warn("operation did not complete", append(fields, zap.String("error", r.Error))...)
+	h.Log.Warn("operation did not complete", append(fields, zap.String("error", r.Error))...)
 }

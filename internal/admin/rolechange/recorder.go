@@ -45,7 +45,14 @@ type Recorder struct {
 	durations *prometheus.HistogramVec
 }
 
-// NewRecorder returns a Recorder. Register its Service and its Collector.
+// Register adds the service that records the changes that tracker finds, and its metric.
+func Register(host *feature.Host, tracker *Tracker, server Server) {
+	r := NewRecorder(tracker, server, host.Store)
+	host.AddService(r.Service())
+	host.Metrics.MustRegister(r.Collector())
+}
+
+// NewRecorder returns a Recorder that is not registered with an agent.
 func NewRecorder(tracker *Tracker, server Server, store Store) *Recorder {
 	return &Recorder{tracker: tracker, server: server, store: store, durations: newDurations()}
 }

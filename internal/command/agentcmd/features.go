@@ -2,57 +2,112 @@ package agentcmd
 
 import (
 	"context"
+	"fmt"
 	"time"
 
+	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/backlog"
+	"github.com/pgha/pgha/internal/feature/backup/dump/job"
+	"github.com/pgha/pgha/internal/feature/backup/ownership"
+	"github.com/pgha/pgha/internal/feature/backup/reminder"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
+	"github.com/pgha/pgha/internal/feature/backup/source"
+	"github.com/pgha/pgha/internal/feature/backup/verify"
+	"github.com/pgha/pgha/internal/feature/certrenewal"
+	"github.com/pgha/pgha/internal/feature/declaration"
+	"github.com/pgha/pgha/internal/feature/diskspace"
+	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/feature/drain"
 	"github.com/pgha/pgha/internal/feature/drill"
+	"github.com/pgha/pgha/internal/feature/exposure"
+	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/majorupgrade"
+	"github.com/pgha/pgha/internal/feature/minorupgrade"
+	notifier "github.com/pgha/pgha/internal/feature/notify"
+	"github.com/pgha/pgha/internal/feature/passwords"
+	"github.com/pgha/pgha/internal/feature/pooler"
+	"github.com/pgha/pgha/internal/feature/prewarm"
+	"github.com/pgha/pgha/internal/feature/rolling"
+	"github.com/pgha/pgha/internal/feature/ui"
+	"github.com/pgha/pgha/internal/feature/usage"
+	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// newFeatures registers all features (docs/development/features.md). It must be called before the agent runs and
-// before the REST API is served.
-func (p *parts) newFeatures(c *config.Config, path string, log *zap.Logger) *feature.Host {
-	host := feature.NewHost(feature.Env{Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter()}, p.store)
-	host.OnBusy = setMaxProcs
-	host.Changed = p.agent.NextState
+// registerFeatures has one line for each feature (docs/development/features.md). path is the configuration file. Stop
+// hooks hold their clients in this order.
+func (p *parts) registerFeatures(host *feature.Host, path string) {
+	client := p.adminClient(p.started)
+	poolers := pooler.Register(host, kube.DiscoverPoolers(host)) // before drain: they need their route until they are paused
+	drain.Register(host)
+	prewarm.Register(host)
+	certrenewal.Register(host, p.identity)
+	exposure.Register(host)
+	minorupgrade.Register(host)
+	versioncheck.Register(host)
+	rolechange.Register(host, p.agent.RoleChanges(), p.agent)
+	diskspace.Register(host, client, usage.Register(host))
+	kube.Register(host, p.agent, path, rolling.Register(host, client))
+	backups := backup.Register(host)
+	restore.Register(host, backups, p.restorer, p.agent.ReportProgress)
+	majorupgrade.Register(host, backups, poolers, p.upgrader, p.agent.ReportProgress)
+	doctor.Register(host, backups, p.agent, p.etcd)
+	drill.Register(host)
+	notifier.Register(host)
+	job.Register(host, backups)
+	ownership.Register(host, backups, p.agent)
+	backlog.Register(host, backups)
+	reminder.Register(host, backups)
+	verify.Register(host, backups, client)
+	p.agent.SetBackupSource(source.New(host, backups))
+	declaration.Register(host, passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin))
+	ui.Register(host, p.etcd)
+}
+
+// newFeatures returns the host with all features. It must be called before the agent runs and before the REST API is
+// served.
+func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
+	host := feature.NewHost(feature.Env{
+		Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter(),
+		Settings: func() *feature.Settings { return (*feature.Settings)(p.agent.Settings()) },
+		Snapshot: p.agent.StoreSnapshot, Status: p.agent.State, Changed: p.agent.NextState, Now: p.agent.Now,
+		Postgres: p.pg, Connect: p.connectExactly, Agents: p.peers,
+	}, p.store)
+	host.REST, host.Metrics, host.Schedule, host.OnBusy = p.rest, p.registry, p.agent.AddTask, setMaxProcs
 	p.stops = host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})
-	p.addPoolers(host, c, log) // first, because the poolers need their route until they are paused
-
-	p.addUsage(host, c)
-	p.addTLS(host, c)
-	p.addExposure(host)
-	p.addRouting(host)
-	p.addUpgradeWatcher(host)
-	p.addVersionCheck(host)
-	p.addPrewarm(host)
-
-	roleChanges := rolechange.NewRecorder(p.agent.RoleChanges(), p.agent, p.store)
-	host.AddService(roleChanges.Service())
-	p.registry.MustRegister(roleChanges.Collector())
-
-	p.addKubernetes(host, c, path, p.addMaintenance(host, c), log)
-	backups := p.addBackups(host, c, log)
-	p.addRestores(host, backups)
-	p.addMajorUpgrades(host, backups)
-	p.addDoctor(backups, c)
-	host.AddOperation(drill.CrashOperation(c.PostgreSQL.DataDir))
-	p.addNotifications(host, c)
-	p.addDumps(host, backups, c, log)
-	p.addRepository(host, backups, c, log)
-	p.addDeclaration(host, log)
-	p.addUI(host, c, log)
-
+	p.registerFeatures(host, path)
 	p.rest.MountParameterCheck(p.pg.CheckParameters)
 	p.rest.Mount(restapi.Route{
 		Path: feature.OperationsPath, Get: restapi.Public, Change: restapi.Admin, Handler: host.Handler(),
 	})
 	return host
+}
+
+// adminClient returns the client with which features administer this member's cluster.
+func (p *parts) adminClient(c *config.Config) *admin.Client {
+	return admin.New(admin.Options{
+		Scope: c.Scope, Namespace: c.Namespace, Store: p.store, Agents: p.peers,
+		Checks: admin.Checks{Move: pooler.CheckMove, Config: backup.CheckTool},
+	})
+}
+
+// connectExactly opens a superuser session. It fails where Server.Connect would replace a named database with another.
+func (p *parts) connectExactly(ctx context.Context, database string) (*pgx.Conn, error) {
+	conn, err := p.pg.Connect(ctx, database)
+	if err == nil && database != "" && conn.Config().Database != database {
+		_ = conn.Close(ctx) // it was not used
+		return nil, fmt.Errorf("database %q no longer accepts connections", database)
+	}
+	return conn, err
 }
 
 // runFeatures starts host and returns a function that stops it.

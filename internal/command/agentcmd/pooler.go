@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -14,38 +13,15 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/pooler"
+	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/restapi"
 )
-
-// addPoolers registers the pausing of the poolers in pgha.poolers.
-func (p *parts) addPoolers(host *feature.Host, c *config.Config, log *zap.Logger) {
-	p.poolers = pooler.NewManager(pooler.Options{
-		Settings: func() config.Poolers { return p.agent.Settings().Config.Pgha.Poolers },
-		Connect:  p.connectExactly, Log: log,
-		Discover: discoverPoolers(c.Pgha.Kubernetes.Pooler), MemberCAFile: memberCAFile(c.Pgha.TLS),
-		RoleChange: func() (epoch uint64, planned bool) {
-			const recent = 30 * time.Second
-			records := rolechange.Decode(p.agent.StoreSnapshot())
-			if n := len(records) - 1; n >= 0 && records[n].To == c.Name && time.Since(records[n].Time) < recent {
-				return records[n].Epoch, records[n].Cause.Planned()
-			}
-			return 0, false
-		},
-	})
-	host.AddStopHook(p.poolers.StopHook())
-	host.AddService(p.poolers.Service())
-	p.rest.Mount(restapi.Route{Path: pooler.StatusPath, Get: restapi.Admin, Handler: http.HandlerFunc(p.poolers.ServeStatus)})
-}
 
 // runPoolerKeeper ends the pause of a pooler if the agent that started this process dies.
 func runPoolerKeeper() error {
@@ -149,7 +125,7 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 		return err
 	}
 	if f.Program == "" {
-		f.Program = findDaemon("pgbouncer")
+		f.Program = versioncheck.FindDaemon("pgbouncer")
 	}
 	log := logging.NewStderr(config.Log{})
 	defer logging.Flush(log)

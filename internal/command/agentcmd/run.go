@@ -269,7 +269,7 @@ func serve(
 		pipe = os.NewFile(heartbeatFD, "beat")
 	}
 	go sendHeartbeats(ctx, parts.agent, pipe, log)
-	features := parts.newFeatures(c, path, log)
+	features := parts.newFeatures(path, log)
 	standIn, err := parts.serveREST(ctx, log)
 	if err != nil {
 		return err

@@ -17,9 +17,6 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/command/setup"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/certrenewal"
-	"github.com/pgha/pgha/internal/restapi"
 )
 
 // loadIdentity loads the certificate of pgha.tls, if it is set, and writes the files for PostgreSQL.
@@ -50,16 +47,6 @@ func (p *parts) withStartedTLS(c *config.Config) *config.Config {
 	kept := *c
 	kept.Pgha.TLS = p.started.Pgha.TLS
 	return &kept
-}
-
-func (p *parts) addTLS(host *feature.Host, c *config.Config) {
-	if p.identity == nil {
-		return
-	}
-	r := &certrenewal.Renewer{Identity: p.identity, Dir: c.Pgha.TLS.Dir, Reload: p.pg.ReloadCertificate}
-	host.AddService(feature.Service{Name: "certificate renewal", Run: r.Run})
-	p.registry.MustRegister(r.Collector())
-	p.rest.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Public, Handler: restapi.CAHandler(p.identity)})
 }
 
 // refreshIdentity renews the certificate of a long-running helper process until ctx ends. identity may be nil.

@@ -3,8 +3,6 @@ package agentcmd
 import (
 	"context"
 	"errors"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -19,71 +17,13 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcd"
-	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/pooler"
+	"github.com/pgha/pgha/internal/feature/versioncheck"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-const (
-	// versionInterval is how soon the agent notices a replaced program. A check runs no program that is unchanged.
-	versionInterval = 30 * time.Second
-	// remoteVersionTimeout is how long --validate-config waits for etcd and the poolers.
-	remoteVersionTimeout = 2 * time.Second
-)
-
-// addVersionCheck reports the local programs with an unsupported version. watchEtcd, the pooler manager and pghactl
-// check the versions of etcd, PgBouncer and Patroni.
-func (p *parts) addVersionCheck(host *feature.Host) {
-	var cache proc.VersionCache
-	p.agent.AddTask(host.Isolate(feature.Task{
-		Name: "check program versions", Interval: versionInterval,
-		Run: func(ctx context.Context, env feature.Env) error {
-			server := cache.Output(ctx, p.pg.Program("postgres"), "--version")
-			found := localVersions(ctx, &cache, server, p.agent.Settings().Effective)
-			if p.rest.HasLocalBalancer() {
-				output := cache.Output(ctx, findDaemon("haproxy"), "-v")
-				found = append(found, versions.Found{Program: versions.HAProxy, Version: output})
-			}
-			env.Problems.Set("versions", versions.Check(found...)...)
-			return nil
-		},
-	}))
-}
-
-// localVersions returns PostgreSQL, for which server is the output of --version, and the backup tool.
-func localVersions(ctx context.Context, cache *proc.VersionCache, server string, e config.EffectivePostgres) []versions.Found {
-	return []versions.Found{
-		{Program: versions.PostgreSQL, Version: server}, backupToolVersion(ctx, cache, e, versions.Major(server)),
-	}
-}
-
-// backupToolVersion returns the tool that archive_command calls, which pgha.backup sets too, or else the zero value.
-func backupToolVersion(ctx context.Context, cache *proc.VersionCache, e config.EffectivePostgres, major int) versions.Found {
-	if slices.Contains([]string{"", "off", "false", "no", "0"}, strings.ToLower(e.Parameters["archive_mode"])) {
-		return versions.Found{}
-	}
-	separator := func(r rune) bool { return strings.ContainsRune(" \t\n'\";&|()", r) }
-	for word := range strings.FieldsFuncSeq(e.Parameters["archive_command"], separator) {
-		program, arg := versions.PgBackRest, "version"
-		if name := filepath.Base(word); name == "wal-g" {
-			program, arg = versions.WALG, "--version"
-		} else if name != "pgbackrest" {
-			continue
-		}
-		if path, err := exec.LookPath(word); err == nil { // fails for a directory with the tool's name
-			return versions.Found{Program: program, Version: cache.Output(ctx, path, arg), Postgres: major}
-		}
-	}
-	return versions.Found{}
-}
-
-// findDaemon returns the path of a program that Debian installs outside an ordinary user's PATH.
-func findDaemon(name string) string {
-	if path, err := exec.LookPath(name); err == nil {
-		return path
-	}
-	return filepath.Join("/usr/sbin", name)
-}
+// remoteVersionTimeout is how long --validate-config waits for etcd and the poolers.
+const remoteVersionTimeout = 2 * time.Second
 
 // etcdVersionProblems returns a problem for each server with an unsupported version.
 func etcdVersionProblems(servers []etcd.EndpointStatus) []problem.Problem {
@@ -118,7 +58,7 @@ func validateVersions(ctx context.Context, c *config.Config) []problem.Problem {
 	dynamic, _, _ := config.ParseDynamic(stored) // pghactl list reports an invalid one
 	var cache proc.VersionCache
 	server := cache.Output(ctx, serverBinary(c), "--version")
-	return append(versions.Check(localVersions(ctx, &cache, server, config.Effective(c, dynamic))...), problems...)
+	return append(versions.Check(versioncheck.Local(ctx, &cache, server, config.Effective(c, dynamic))...), problems...)
 }
 
 // inspectEtcd returns the version problems of etcd and of the Patroni members, and the dynamic configuration or nil.

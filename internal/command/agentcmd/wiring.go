@@ -35,7 +35,6 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 	"github.com/pgha/pgha/internal/feature/passwords"
-	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -62,7 +61,6 @@ type parts struct {
 
 	memberKeys memberKeys
 	stops      *feature.Stops
-	poolers    *pooler.Manager
 
 	started *config.Config                // the configuration at startup
 	newest  atomic.Pointer[config.Config] // the most recently loaded configuration
@@ -105,7 +103,10 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 		return nil, err
 	}
 	p.etcd, _ = p.store.(*etcd.Store)
-	p.openVault(c, log)
+	if p.vault, err = passwords.Open(c, passwords.Options{}); err != nil {
+		log.Warn("using the configured passwords until the rotated ones have been fetched", zap.Error(err))
+	}
+	p.vault.Override(c)
 	options := postgresOptions(c, scriptEnv)
 	options.ClusterHBA = p.clusterHBA
 	if p.pg, err = postgres.New(options, log.Named("postgres")); err != nil {

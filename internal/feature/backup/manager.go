@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -31,13 +30,9 @@ type Server struct {
 	FedByRepository bool
 }
 
-// Options connects a Manager to the agent. Settings, Server and Snapshot must not block.
+// Options connects a Manager to the local server. Server must not block.
 type Options struct {
-	Store    feature.Store
-	Settings func() config.Backup
-	Server   func() Server
-	// Snapshot returns the last known content of the store.
-	Snapshot func() dcs.Snapshot
+	Server func() Server
 	// NewTool returns the tool for the settings, or nil if they name none.
 	NewTool func(config.Backup) repo.Tool
 	// History returns the ancestors of a timeline of the local server.
@@ -109,11 +104,14 @@ func (m *Manager) AddListing(name string, list func(context.Context) (any, error
 }
 
 // Settings returns the section pgha.backup that is in effect.
-func (m *Manager) Settings() config.Backup { return m.opt.Settings() }
+func (m *Manager) Settings() config.Backup { return m.host.Settings().Dynamic.Backup }
+
+// Server describes the local server.
+func (m *Manager) Server() Server { return m.opt.Server() }
 
 // Tool returns the configured tool, or nil. The result compares equal until the tool's settings change.
 func (m *Manager) Tool() repo.Tool {
-	s := m.opt.Settings()
+	s := m.Settings()
 	s = config.Backup{PgBackRest: s.PgBackRest, WALG: s.WALG}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -123,6 +121,8 @@ func (m *Manager) Tool() repo.Tool {
 	return m.tool
 }
 
+func (m *Manager) hasTool() bool { return m.Tool() != nil }
+
 func (m *Manager) passGates(ctx context.Context) error {
 	for _, gate := range m.gates {
 		if err := gate(ctx); err != nil {
@@ -131,9 +131,6 @@ func (m *Manager) passGates(ctx context.Context) error {
 	}
 	return nil
 }
-
-// tick is how often the services compare their state with the settings and the clock. That involves no I/O.
-const tick = time.Second
 
 // sleep waits for d and reports whether ctx is still active.
 func sleep(ctx context.Context, d time.Duration) bool {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"slices"
 	"time"
 
@@ -98,9 +97,9 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 
 // Jobs returns the schedule and the last outcome of each job. It lists no repository.
 func (m *Manager) Jobs(ctx context.Context) []JobOverview {
-	records, _ := feature.NewRecords(m.opt.Store).List(ctx) // without the store, the last known state is still useful
-	s, _ := readState(m.opt.Snapshot())
-	list, needs := entries(m.opt.Settings(), m.jobs), m.repoStatus().needs
+	records, _ := feature.NewRecords(m.host.Store).List(ctx) // without the store, the last known state is still useful
+	s, _ := readState(m.host.Snapshot())
+	list, needs := entries(m.Settings(), m.jobs), m.repoStatus().needs
 	s.record(list, records, time.Now().UTC())
 	jobs := []JobOverview{}
 	for _, e := range list {
@@ -119,27 +118,17 @@ func (m *Manager) Jobs(ctx context.Context) []JobOverview {
 	return jobs
 }
 
-// Handler serves Path and ToolsPath.
-func (m *Manager) Handler() http.Handler {
-	mux := http.NewServeMux()
-	reply := func(w http.ResponseWriter, body any) {
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(body) // fails only if the client has disconnected
-	}
-	mux.HandleFunc("GET "+ToolsPath, func(w http.ResponseWriter, _ *http.Request) {
-		missing := func(name string) bool { return repo.CheckInstalled(name) != nil }
-		reply(w, Tools{slices.DeleteFunc([]string{"pgbackrest", "wal-g"}, missing)})
+// sharedOverview lets concurrent requests share one listing, so that they do not start many processes.
+func (m *Manager) sharedOverview(ctx context.Context) any {
+	overview, _, _ := m.listing.Do("", func() (any, error) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ListTimeout)
+		defer cancel()
+		return m.Overview(ctx), nil
 	})
-	mux.HandleFunc("GET "+Path, func(w http.ResponseWriter, r *http.Request) {
-		// The server's default is too short for a large repository. If it stays in effect, the client gets an error.
-		_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(ListTimeout + 10*time.Second))
-		// Concurrent requests share one listing, so that they do not start many processes.
-		overview, _, _ := m.listing.Do("", func() (any, error) {
-			ctx, cancel := context.WithTimeout(context.WithoutCancel(r.Context()), ListTimeout)
-			defer cancel()
-			return m.Overview(ctx), nil
-		})
-		reply(w, overview)
-	})
-	return mux
+	return overview
+}
+
+func installedTools(context.Context) Tools {
+	missing := func(name string) bool { return repo.CheckInstalled(name) != nil }
+	return Tools{slices.DeleteFunc([]string{"pgbackrest", "wal-g"}, missing)}
 }

@@ -153,17 +153,26 @@ func (e entry) owns(r feature.Record) bool {
 	return own && r.Kind == e.Kind
 }
 
+// hasJobs reports whether a job is configured, or remains in the store after it was removed from the settings.
+func (m *Manager) hasJobs() bool {
+	if len(entries(m.Settings(), m.jobs)) > 0 {
+		return true
+	}
+	known, _ := readState(m.host.Snapshot())
+	return len(known.Jobs) > 0
+}
+
 // schedule starts due jobs. It runs on the leader.
 func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 	defer env.Problems.Clear("jobs")
 	notStarted := map[string]error{} // by job name
-	for sleep(ctx, scheduleInterval) {
-		settings := m.opt.Settings()
-		list := entries(settings, m.jobs)
-		if known, _ := readState(m.opt.Snapshot()); len(list) == 0 && len(known.Jobs) == 0 {
+	for range env.Every(ctx, scheduleInterval, m.hasJobs) {
+		if !m.hasJobs() {
 			continue
 		}
-		records, err := feature.NewRecords(m.opt.Store).List(ctx)
+		settings := m.Settings()
+		list := entries(settings, m.jobs)
+		records, err := feature.NewRecords(m.host.Store).List(ctx)
 		if err != nil {
 			continue // the agent reports that the store is unreachable
 		}

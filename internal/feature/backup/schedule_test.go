@@ -153,13 +153,15 @@ func (w *world) apply(op dcs.Op) {
 func (w *world) start(name string, setup ...func(*feature.Host, *Manager)) *agent {
 	w.apply(dcs.Op{Key: dcs.MemberKey(name), Value: []byte("{}")})
 	a := &agent{w: w, name: name}
-	host := feature.NewHost(feature.Env{Member: a, Log: zap.NewNop(), Problems: a}, w.store)
-	a.Manager = New(host, Options{
-		Store: w.store, Settings: func() config.Backup { return w.settings },
-		Server:   func() Server { return Server{Timeline: 1, MayLead: true} },
+	host := feature.NewHost(feature.Env{
+		Member: a, Log: zap.NewNop(), Problems: a,
+		Settings: func() *feature.Settings { return &feature.Settings{Dynamic: config.Dynamic{Backup: w.settings}} },
 		Snapshot: func() dcs.Snapshot { s, _ := w.store.Load(context.Background()); return s },
-		NewTool:  func(config.Backup) repo.Tool { return w },
-		History:  func(election.Timeline) (election.History, error) { return nil, nil },
+	}, w.store)
+	a.Manager = New(host, Options{
+		Server:  func() Server { return Server{Timeline: 1, MayLead: true} },
+		NewTool: func(config.Backup) repo.Tool { return w },
+		History: func(election.Timeline) (election.History, error) { return nil, nil },
 	})
 	a.Annotations = func() map[string]string { return map[string]string{"member": name} }
 	a.AddGate(func(context.Context) (err error) { w.with(func() { err = w.gate }); return err })

@@ -78,7 +78,7 @@ func (m *Manager) updateState(ctx context.Context, change func(*state)) (state, 
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	for {
-		snapshot, err := m.opt.Store.Load(ctx)
+		snapshot, err := m.host.Store.Load(ctx)
 		if err != nil {
 			return state{}, fmt.Errorf("could not read the backup schedule: %w", err)
 		}
@@ -88,7 +88,7 @@ func (m *Manager) updateState(ctx context.Context, change func(*state)) (state, 
 		if old, _ := snapshot.Get(stateKey); err != nil || bytes.Equal(old.Value, value) {
 			return s, err
 		}
-		res, err := m.opt.Store.Apply(ctx, dcs.Txn{
+		res, err := m.host.Store.Apply(ctx, dcs.Txn{
 			If:   []dcs.Cmp{{Key: stateKey, Kind: dcs.CmpModRevision, Revision: revision}},
 			Then: []dcs.Op{{Key: stateKey, Value: value}},
 		})

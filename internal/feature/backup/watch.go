@@ -16,6 +16,8 @@ import (
 )
 
 const (
+	// tick is how often the services compare their state with the settings and the clock. That involves no I/O.
+	tick = time.Second
 	// recheckInterval is the delay after a failed check, and between the checks that need no repository.
 	recheckInterval = 5 * time.Second
 	// The interval between listings doubles from recheckInterval to maxListInterval. It starts again after a promotion or
@@ -68,15 +70,13 @@ func (m *Manager) canWrite(tool repo.Tool) bool {
 func (m *Manager) watchTool(ctx context.Context, env feature.Env) error {
 	var checked repo.Tool
 	var next time.Time
-	for {
+	for range env.Every(ctx, tick, m.hasTool) {
 		if tool := m.Tool(); tool != checked || tool != nil && time.Now().After(next) {
 			env.Problems.Set("tool", m.checkTool(ctx, tool, env.Member.State().Running)...)
 			checked, next = tool, time.Now().Add(recheckInterval)
 		}
-		if !sleep(ctx, tick) {
-			return nil
-		}
 	}
+	return nil
 }
 
 func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) []problem.Problem {
@@ -116,11 +116,11 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 	var shared repo.Tool
 	misses := 0
-	for sleep(ctx, recheckInterval) {
+	for range env.Every(ctx, recheckInterval, m.hasTool) {
 		tool := m.Tool()
-		s, _ := readState(m.opt.Snapshot())
+		s, _ := readState(m.host.Snapshot())
 		lacking := ""
-		if tool != shared && m.canWrite(tool) && len(s.WindowStart) > 0 && s.Settings == fingerprint(m.opt.Settings()) &&
+		if tool != shared && m.canWrite(tool) && len(s.WindowStart) > 0 && s.Settings == fingerprint(m.Settings()) &&
 			env.Member.LeaderFor() <= 0 {
 			var err error
 			if lacking, err = lacksOldestBackup(ctx, tool, s.WindowStart); err != nil {
@@ -169,7 +169,7 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 	var initialized repo.Tool
 	var next time.Time
 	interval := recheckInterval
-	for sleep(ctx, tick) {
+	for range env.Every(ctx, tick, m.hasTool) {
 		tool, server := m.Tool(), m.opt.Server()
 		select {
 		case <-m.relist:
@@ -297,7 +297,7 @@ func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl e
 func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
 	const source = "source"
 	defer env.Problems.Clear(source)
-	for sleep(ctx, problemListInterval) {
+	for range env.Every(ctx, problemListInterval, m.hasTool) {
 		tool, server := m.Tool(), m.opt.Server()
 		if tool == nil || !server.FedByRepository {
 			env.Problems.Clear(source)
@@ -306,7 +306,7 @@ func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
 		listCtx, cancel := context.WithTimeout(ctx, repositoryTimeout)
 		c, err := tool.Catalog(listCtx, "")
 		cancel()
-		own := dcs.Decode(m.opt.Snapshot()).Initialize.SystemID
+		own := dcs.Decode(m.host.Snapshot()).Initialize.SystemID
 		if repo.IgnoreUnlistedWAL(err) != nil || c.SystemID == 0 || own == "" || strconv.FormatUint(c.SystemID, 10) == own {
 			env.Problems.Clear(source)
 			sleep(ctx, maxListInterval)

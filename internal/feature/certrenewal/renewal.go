@@ -12,51 +12,55 @@ import (
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Renewer is the service that refreshes an identity.
-type Renewer struct {
-	Identity *pki.Identity
-	// Dir receives the files for PostgreSQL.
-	Dir string
-	// Reload makes PostgreSQL read the files again.
-	Reload func(context.Context) error
+// renewer is the service that refreshes an identity.
+type renewer struct {
+	identity *pki.Identity
+	dir      string // receives the files for PostgreSQL
 }
 
-// Run is the function of a feature.Service.
-func (r *Renewer) Run(ctx context.Context, env feature.Env) error {
-	tick := time.NewTicker(pki.RefreshInterval)
-	defer tick.Stop()
+// Register adds the renewal, its metric and the route of the CA certificate, unless identity is nil.
+func Register(host *feature.Host, identity *pki.Identity) {
+	if identity == nil {
+		return
+	}
+	r := &renewer{identity: identity, dir: host.Settings().Config.Pgha.TLS.Dir}
+	host.AddService(feature.Service{Name: "certificate renewal", Run: r.run})
+	host.Metrics.MustRegister(r.collector())
+	host.REST.Mount(restapi.Route{Path: restapi.CAPath, Get: restapi.Public, Handler: restapi.CAHandler(identity)})
+}
+
+func (r *renewer) run(ctx context.Context, env feature.Env) error {
 	// The agent also starts if it cannot replace the files of its previous process.
-	writeErr := r.Identity.WriteFiles(r.Dir)
+	writeErr := r.identity.WriteFiles(r.dir)
 	for {
-		changed, _ := r.Identity.Refresh() // the error is in the status
+		changed, _ := r.identity.Refresh() // the error is in the status
 		if changed || writeErr != nil {
-			if writeErr = r.Identity.WriteFiles(r.Dir); writeErr == nil {
-				r.reload(ctx, env.Log)
+			if writeErr = r.identity.WriteFiles(r.dir); writeErr == nil {
+				reload(ctx, env)
 			}
 		}
-		status := r.Identity.Status()
+		status := r.identity.Status()
 		if changed {
 			env.Log.Info("loaded a new TLS certificate or CA", zap.Time("expires", status.NotAfter),
 				zap.String("ca", status.CAFingerprint), zap.Int("trusted_cas", status.TrustedCAs))
 		}
 		env.Problems.Set("certificate", problems(status, writeErr, time.Now())...)
-		select {
-		case <-ctx.Done():
+		if !env.Tick(ctx, pki.RefreshInterval) {
 			return nil
-		case <-tick.C:
 		}
 	}
 }
 
 // reload may fail: a stopped server reads the files when it starts, and the agent's periodic check of the settings
 // reloads a server whose certificate has changed.
-func (r *Renewer) reload(ctx context.Context, log *zap.Logger) {
+func reload(ctx context.Context, env feature.Env) {
 	ctx, cancel := context.WithTimeout(ctx, pki.RefreshInterval)
 	defer cancel()
-	if err := r.Reload(ctx); err != nil {
-		log.Debug("could not reload PostgreSQL's certificate", zap.Error(err))
+	if err := env.Postgres.ReloadCertificate(ctx); err != nil {
+		env.Log.Debug("could not reload PostgreSQL's certificate", zap.Error(err))
 	}
 }
 

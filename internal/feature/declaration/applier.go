@@ -3,7 +3,6 @@ package declaration
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -63,6 +62,17 @@ type Applier struct {
 	Changed func(ctx context.Context, role, password string)
 	// Busy has the size 1, and is held by everything that changes roles.
 	Busy *semaphore.Weighted
+}
+
+// Register adds the service for pgha.declaration and the route Path. Declarations and rotations take turns.
+func Register(host *feature.Host, rotator *passwords.Rotator) {
+	a := &Applier{
+		Member: host.Member, Log: host.Log.Named("declaration"), Snapshot: host.Snapshot,
+		Config: func() *config.Config { return host.Settings().Config },
+		Keeper: rotator.Keeper, Connect: rotator.Connect, Busy: rotator.Busy, Changed: rotator.Changed,
+	}
+	host.AddService(a.Service())
+	a.route().Mount(host)
 }
 
 // run plans d and, if approve returns true, executes the plan.
@@ -132,27 +142,25 @@ func conflicts(d, members *config.Declaration) (found config.Problems) {
 	return found
 }
 
-// ServeHTTP handles Path. A refused declaration has the status 422, and one problem per line of its message.
-func (a *Applier) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	var req Request
-	decoder := json.NewDecoder(r.Body)
-	decoder.DisallowUnknownFields() // a key from a newer pghactl must not be ignored
-	if err := decoder.Decode(&req); err != nil || req.Declaration == nil {
-		restapi.WriteFailure(w, http.StatusBadRequest, "bad_request",
-			fmt.Errorf("could not decode the request: %w", cmp.Or(err, errors.New("it has no declaration"))))
-		return
+func (a *Applier) route() feature.Route[Request, Plan] {
+	return feature.Route[Request, Plan]{
+		Method: http.MethodPost, Path: Path, Access: restapi.Admin, Timeout: ApplyTimeout, Serve: a.serve,
+		Strict: true, // a key from a newer pghactl must not be ignored
 	}
-	control, until := http.NewResponseController(w), time.Now().Add(ApplyTimeout+lockTimeout)
-	_, _ = control.SetReadDeadline(until), control.SetWriteDeadline(until) // the server's limits remain otherwise
+}
+
+// serve responds to a refused declaration with the status 422, and one problem per line of the message.
+func (a *Applier) serve(r *http.Request, req Request) (Plan, error) {
+	if req.Declaration == nil {
+		return Plan{}, feature.BadRequest(errors.New("could not decode the request: it has no declaration"))
+	}
 	plan, err := a.Apply(r.Context(), req)
 	if _, refused := errors.AsType[config.Problems](err); refused {
-		restapi.WriteFailure(w, http.StatusUnprocessableEntity, "declaration_refused", err)
+		return plan, feature.Refuse(http.StatusUnprocessableEntity, "declaration_refused", err)
 	} else if err != nil {
-		restapi.WriteFailure(w, http.StatusConflict, "apply_failed", err)
-	} else {
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(plan) // the client has gone
+		return plan, feature.Refuse(http.StatusConflict, "apply_failed", err)
 	}
+	return plan, nil
 }
 
 // Service returns the service that applies pgha.declaration: after a promotion, after each change, and periodically.
@@ -163,11 +171,10 @@ func (a *Applier) Service() feature.Service {
 func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 	const source = "declaration"
 	defer env.Problems.Clear(source)
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
 	var last *config.Config // a reload also repeats a failed attempt immediately
 	var next time.Time
-	for retry := pollInterval; ; {
+	retry := pollInterval
+	for range env.Every(ctx, pollInterval, func() bool { return a.Config().Pgha.Objects.HasObjects() }) {
 		c, state := a.Config(), env.Member.State()
 		switch {
 		case !c.Pgha.Objects.HasObjects(), state.Paused:
@@ -193,12 +200,8 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 				next = time.Now().Add(checkInterval)
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-ticker.C:
-		}
 	}
+	return nil
 }
 
 // disagrees returns a running member with another declaration, or "". As the next leader it would revert this one.

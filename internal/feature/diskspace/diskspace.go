@@ -22,7 +22,6 @@ import (
 )
 
 const (
-	checkInterval = 2 * time.Second
 	// reviewInterval is the time between two queries of the standbys while the space stays low.
 	reviewInterval = 10 * time.Second
 	// retryInterval follows a failed switchover, because each attempt runs a checkpoint and pauses the poolers.
@@ -99,28 +98,32 @@ func choose(
 	return candidate, ""
 }
 
-// Guard watches the volumes of the primary.
-type Guard struct {
-	Admin *admin.Client
-	// Usage returns the last measurement of the local member, or nil. Disabled reports whether
-	// pgha.low_disk_switchover is off. Neither may block.
-	Usage    func() *restapi.Usage
-	Disabled func() bool
+// guard watches the volumes of the primary.
+type guard struct {
+	admin *admin.Client
 
 	next   time.Time // of the next review
 	reason string    // why the primary stays
 }
 
-// Run is the body of a feature.Service. The service must not be LeaderOnly, because the handover would end its context.
-func (g *Guard) Run(ctx context.Context, env feature.Env) error {
-	for admin.Sleep(ctx, checkInterval) == nil {
-		g.check(ctx, env)
-	}
-	return nil
+// Register adds the service that checks each measurement of package usage, which sampled announces.
+func Register(host *feature.Host, client *admin.Client, sampled <-chan struct{}) {
+	g := &guard{admin: client}
+	// It is not LeaderOnly, because the handover would end its context.
+	host.AddService(feature.Service{Name: "disk space of the primary", Run: func(ctx context.Context, env feature.Env) error {
+		for {
+			select {
+			case <-ctx.Done():
+				return nil
+			case <-sampled:
+				g.check(ctx, env, host.REST.Usage())
+			}
+		}
+	}})
 }
 
-func (g *Guard) check(ctx context.Context, env feature.Env) {
-	low, isLow := lowVolume(g.Usage())
+func (g *guard) check(ctx context.Context, env feature.Env, usage *restapi.Usage) {
+	low, isLow := lowVolume(usage)
 	if !isLow || env.Member.LeaderFor() <= 0 || !env.Member.State().Writable {
 		env.Problems.Clear(source)
 		return
@@ -141,22 +144,22 @@ func (g *Guard) check(ctx context.Context, env feature.Env) {
 }
 
 // handOver returns the reason why this member is still the primary, or "" after a switchover.
-func (g *Guard) handOver(ctx context.Context, env feature.Env, low restapi.Volume) (reason string) {
-	if g.Disabled() {
+func (g *guard) handOver(ctx context.Context, env feature.Env, low restapi.Volume) (reason string) {
+	if env.Settings().Dynamic.Maintenance.StayOnLowDisk {
 		return "pgha.low_disk_switchover is off"
 	}
-	state, err := g.Admin.Load(ctx)
+	state, err := g.admin.Load(ctx)
 	if err != nil {
 		return "the consensus store is unavailable"
 	}
-	candidate, reason := choose(state, g.Admin.Details(ctx, state), low, time.Now())
+	candidate, reason := choose(state, g.admin.Details(ctx, state), low, time.Now())
 	if candidate == "" {
 		return reason
 	}
 	env.Log.Warn("disk space is running out; requesting a switchover to a standby that has more",
 		zap.String("volume", low.Name), zap.Int64("free_bytes", low.FreeBytes), zap.String("candidate", candidate))
 	move := cluster.Move{Leader: env.Member.State().Name, Candidate: candidate, Requester: requester}
-	if _, err := g.Admin.Switchover(ctx, state, move, switchoverWait); err != nil {
+	if _, err := g.admin.Switchover(ctx, state, move, switchoverWait); err != nil {
 		g.next = time.Now().Add(retryInterval)
 		return fmt.Sprintf("the switchover to %s did not succeed (%v)", candidate, err)
 	}

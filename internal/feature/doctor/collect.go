@@ -1,8 +1,8 @@
 package doctor
 
 import (
+	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -12,8 +12,11 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sync/singleflight"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Limits for the duration of an examination.
@@ -132,22 +135,18 @@ func await(ctx context.Context, pending <-chan singleflight.Result) singleflight
 	}
 }
 
-// ServeHTTP responds with the Facts. The caller must authenticate the request.
-func (c *Collector) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	timeout := DefaultTimeout
-	if text := r.URL.Query().Get("timeout"); text != "" {
-		var err error
-		if timeout, err = time.ParseDuration(text); err != nil || timeout <= 0 || timeout > MaxTimeout {
-			w.WriteHeader(http.StatusBadRequest)
-			_ = json.NewEncoder(w).Encode(map[string]any{"error": map[string]string{
-				"code": "bad_request", "message": fmt.Sprintf("invalid timeout %q", text),
-				"hint": "use a duration of at most " + MaxTimeout.String(),
-			}})
-			return
-		}
+func (c *Collector) route() feature.Route[feature.NoBody, Facts] {
+	return feature.Route[feature.NoBody, Facts]{
+		Method: http.MethodGet, Path: Path, Access: restapi.Admin, Timeout: MaxTimeout, Serve: c.serve,
 	}
-	// If the server's default deadline stays in effect, the client gets an error.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(timeout + 5*time.Second))
-	_ = json.NewEncoder(w).Encode(c.Collect(r.Context(), timeout)) // fails only if the client has disconnected
+}
+
+func (c *Collector) serve(r *http.Request, _ feature.NoBody) (Facts, error) {
+	text := cmp.Or(r.URL.Query().Get("timeout"), DefaultTimeout.String())
+	timeout, err := time.ParseDuration(text)
+	if err != nil || timeout <= 0 || timeout > MaxTimeout {
+		err = errhint.With(fmt.Errorf("invalid timeout %q", text), "use a duration of at most %s", MaxTimeout)
+		return Facts{}, feature.BadRequest(err)
+	}
+	return c.Collect(r.Context(), timeout), nil
 }

@@ -202,7 +202,7 @@ func TestCollect_IsolatesFailingChecks(t *testing.T) {
 func TestServeHTTP_RejectsInvalidTimeout(t *testing.T) {
 	for _, timeout := range []string{"soon", "-1s", "1h"} {
 		w := httptest.NewRecorder()
-		new(Collector).ServeHTTP(w, httptest.NewRequest(http.MethodGet, Path+"?timeout="+timeout, nil))
+		new(Collector).route().ServeHTTP(w, httptest.NewRequest(http.MethodGet, Path+"?timeout="+timeout, nil))
 		if w.Code != http.StatusBadRequest || !strings.Contains(w.Body.String(), timeout) {
 			t.Errorf("%s: got %d %s", timeout, w.Code, w.Body)
 		}

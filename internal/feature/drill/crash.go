@@ -14,10 +14,11 @@ import (
 
 const crashKind = "crash-drill"
 
-// CrashOperation returns the operation that kills the primary's postmaster. It is not LeaderOnly, because the crash
+// Register adds the operation that kills the primary's postmaster. It is not LeaderOnly, because the crash
 // itself would then interrupt it, and not Resumable, so that one request kills at most once.
-func CrashOperation(dataDir string) feature.Operation {
-	return feature.Operation{Kind: crashKind, Run: func(_ context.Context, env feature.Env, _ *feature.Execution) (any, error) {
+func Register(host *feature.Host) {
+	dataDir := host.Settings().Config.PostgreSQL.DataDir
+	host.AddOperation(feature.Operation{Kind: crashKind, Run: func(_ context.Context, env feature.Env, _ *feature.Execution) (any, error) {
 		switch state := env.Member.State(); {
 		case state.Paused:
 			return nil, errors.New("the cluster is paused, so PostgreSQL would not be restarted")
@@ -30,7 +31,7 @@ func CrashOperation(dataDir string) feature.Operation {
 		}
 		env.Log.Warn("killed PostgreSQL for a drill", zap.Int("pid", pid))
 		return map[string]int{"pid": pid}, nil
-	}}
+	}})
 }
 
 func killPostmaster(dir *datadir.Dir) (pid int, err error) {

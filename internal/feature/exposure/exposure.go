@@ -86,28 +86,28 @@ func isLoopback(address string) bool {
 	return host == "localhost" || err == nil && ip.IsLoopback()
 }
 
-// Checker reports the problems of this package.
+// Checker finds the members that reject this member's credentials.
 type Checker struct {
-	// Config returns the current configuration.
-	Config func() *config.Config
 	// Members returns the API addresses of the members.
 	Members func() []string
 	// Rejects reports whether the agent at apiURL rejects this member's credentials.
 	Rejects func(ctx context.Context, apiURL string) (bool, error)
 }
 
-// Tasks returns the periodic checks.
-func (c Checker) Tasks() []feature.Task {
-	return []feature.Task{
-		{Name: "open interfaces", Interval: 5 * time.Second, Run: func(_ context.Context, env feature.Env) error {
-			env.Problems.Set("configuration", Problems(c.Config())...)
-			return nil
-		}},
-		{Name: "member credentials", Interval: 15 * time.Second, Run: func(ctx context.Context, env feature.Env) error {
-			env.Problems.Set("peers", c.rejections(ctx)...)
-			return nil
-		}},
-	}
+// Register adds the periodic checks.
+func Register(host *feature.Host) {
+	started := host.Settings().Config.Pgha // the parts that matter here change only when the agent restarts
+	host.AddTask(feature.Task{Name: "open interfaces", Interval: 5 * time.Second, Run: func(_ context.Context, env feature.Env) error {
+		c := *env.Settings().Config
+		c.Pgha = started
+		env.Problems.Set("configuration", Problems(&c)...)
+		return nil
+	}})
+	c := Checker{Members: func() []string { return host.Status().View.MemberAPIURLs }, Rejects: host.Agents.RejectsMember}
+	host.AddTask(feature.Task{Name: "member credentials", Interval: 15 * time.Second, Run: func(ctx context.Context, env feature.Env) error {
+		env.Problems.Set("peers", c.rejections(ctx)...)
+		return nil
+	}})
 }
 
 const probeTimeout = 3 * time.Second

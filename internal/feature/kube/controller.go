@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// rolePollInterval limits how late a new leader starts to update the labels.
+	// rolePollInterval limits how late the holder of the leader key starts to update the labels once it may lead.
 	rolePollInterval = 100 * time.Millisecond
 	// leaderSyncInterval is how often the leader reconciles all pods.
 	leaderSyncInterval = 5 * time.Second
@@ -25,6 +25,9 @@ const (
 type Cluster interface {
 	// Leads reports whether this member is the leader and accepts writes, or leads a standby cluster. It must not block.
 	Leads() bool
+	// Changed returns a channel that is closed when the member's state next changes. While the member holds the leader
+	// key, Leads can also become true without such a change, after a delay or a heartbeat.
+	Changed() (changed <-chan struct{}, holdsKey bool)
 	// Members returns all members that are registered in the store, and whether the cluster is paused.
 	Members(ctx context.Context) (members []Member, paused bool, err error)
 }
@@ -59,15 +62,14 @@ func NewController(api *Client, self string, labels Labels, cluster Cluster, log
 
 // Run reconciles the pods until ctx is canceled.
 func (k *Controller) Run(ctx context.Context) {
-	tick := time.NewTicker(rolePollInterval)
-	defer tick.Stop()
 	var next time.Time
 	for wasLeader, promoted := false, false; ; {
+		changed, holdsKey := k.cluster.Changed()
 		isLeader := k.cluster.Leads()
 		if isLeader != wasLeader {
 			wasLeader, promoted, next = isLeader, isLeader, time.Time{}
 		}
-		if now := time.Now(); now.After(next) {
+		if now := time.Now(); !now.Before(next) {
 			err := k.reconcile(ctx, isLeader, promoted)
 			switch {
 			case err != nil:
@@ -80,10 +82,15 @@ func (k *Controller) Run(ctx context.Context) {
 			}
 			k.logError(err)
 		}
+		wait := time.Until(next)
+		if holdsKey && !isLeader {
+			wait = min(wait, rolePollInterval)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-tick.C:
+		case <-changed:
+		case <-time.After(wait):
 		}
 	}
 }

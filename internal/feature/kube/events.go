@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 // problemState tracks one active problem.
@@ -36,14 +37,11 @@ func delayFor(code problem.Code) time.Duration {
 	return eventDelay
 }
 
-// PublishProblems publishes each persistent problem as an Event of the pod, until ctx is canceled. It calls problems once
-// per second.
-func (c *Client) PublishProblems(ctx context.Context, podName string, problems func() []problem.Problem, log *zap.Logger) {
-	tick := time.NewTicker(eventPollInterval)
-	defer tick.Stop()
+// PublishProblems publishes each persistent problem as an Event of the pod, until ctx is canceled.
+func (c *Client) PublishProblems(ctx context.Context, env feature.Env, podName string, problems func() []problem.Problem) {
 	known := map[string]problemState{}
 	lastError := ""
-	for {
+	for range env.Every(ctx, eventPollInterval, func() bool { return len(problems()) > 0 }) {
 		now, active := time.Now(), problems()
 		messages := problem.Strings(active)
 		maps.DeleteFunc(known, func(p string, _ problemState) bool { return !slices.Contains(messages, p) })
@@ -57,17 +55,12 @@ func (c *Client) PublishProblems(ctx context.Context, podName string, problems f
 				if err := c.CreateEvent(ctx, podName, p); err != nil {
 					if err.Error() != lastError {
 						lastError = err.Error()
-						log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p), zap.Error(err))
+						env.Log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p), zap.Error(err))
 					}
 					s = problemState{since: now} // retry after the delay
 				}
 			}
 			known[p] = s
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
 		}
 	}
 }

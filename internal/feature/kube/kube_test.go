@@ -18,6 +18,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 // apiServer fakes the parts of the Kubernetes API that this package uses. `make kube` tests with a real cluster.
@@ -166,6 +167,13 @@ func (f *fakeCluster) Leads() bool {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	return f.leader == f.self
+}
+
+// Changed reports a possible change periodically, because the tests set the fields directly.
+func (f *fakeCluster) Changed() (<-chan struct{}, bool) {
+	changed := make(chan struct{})
+	time.AfterFunc(rolePollInterval, func() { close(changed) })
+	return changed, false
 }
 
 func (f *fakeCluster) Members(context.Context) ([]Member, bool, error) {
@@ -479,7 +487,7 @@ func TestEvent_PublishedOnlyForPersistentProblems(t *testing.T) {
 		done := make(chan struct{})
 		go func() {
 			defer close(done)
-			api.PublishProblems(ctx, "pg-1", func() []problem.Problem { mu.Lock(); defer mu.Unlock(); return slices.Clone(problems) }, zap.NewNop())
+			api.PublishProblems(ctx, feature.Env{Log: zap.NewNop()}, "pg-1", func() []problem.Problem { mu.Lock(); defer mu.Unlock(); return slices.Clone(problems) })
 		}()
 		published := func() string { s.mu.Lock(); defer s.mu.Unlock(); return strings.Join(s.events, ", ") }
 		time.Sleep(eventDelay / 2)

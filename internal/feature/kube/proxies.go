@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 // Kubernetes needs almost a minute to detect a failed node, and keeps routing new connections to that node's proxy in
@@ -38,26 +39,17 @@ const (
 
 // MonitorProxies maintains the Service membership of the proxies or poolers in StatefulSet name until ctx is canceled.
 // The leader reports a problem if it cannot connect to port on any of them.
-func (c *Client) MonitorProxies(
-	ctx context.Context, name, port string, isLeader func() bool, problems problem.Reporter, log *zap.Logger,
-) {
+func (c *Client) MonitorProxies(ctx context.Context, env feature.Env, name, port string, isLeader func() bool) {
 	m := proxyMonitor{
-		set: podSet{api: c, name: name}, failures: map[string]int{}, port: port, problems: problems, log: log,
+		set: podSet{api: c, name: name}, failures: map[string]int{}, port: port, problems: env.Problems, log: env.Log,
 		probe: func(ctx context.Context, ip string) bool { return probePort(ctx, ip, port) },
 	}
 	if port == PoolerProbePort {
 		m.ready = func(ctx context.Context, ip string) bool { return probeReady(ctx, ip, port) }
 	}
-	defer problems.Clear(m.problemSource())
-	tick := time.NewTicker(proxyProbeInterval)
-	defer tick.Stop()
-	for {
+	defer env.Problems.Clear(m.problemSource())
+	for ok := true; ok; ok = env.Tick(ctx, proxyProbeInterval) {
 		m.reconcile(ctx, isLeader())
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
 	}
 }
 

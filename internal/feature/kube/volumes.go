@@ -9,6 +9,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 const (
@@ -45,11 +46,9 @@ type volumeState struct {
 	probeResult  error
 }
 
-// Run reconciles the claims until ctx is canceled.
-func (v *Volumes) Run(ctx context.Context) {
-	tick := time.NewTicker(volumeInterval)
-	defer tick.Stop()
-	for {
+// run reconciles the claims until ctx is canceled.
+func (v *Volumes) run(ctx context.Context, env feature.Env) {
+	for ok := true; ok; ok = env.Tick(ctx, volumeInterval) {
 		text := ""
 		if err := v.reconcile(ctx); err != nil && ctx.Err() == nil {
 			if text = err.Error(); text != v.lastError {
@@ -57,11 +56,6 @@ func (v *Volumes) Run(ctx context.Context) {
 			}
 		}
 		v.lastError = text
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // CheckPath is the route on which the leader has another member check itself.
@@ -155,41 +156,35 @@ func (u *Upgrader) checkLeader(ctx context.Context, c *election.Cluster, to int,
 func (u *Upgrader) checkOther(ctx context.Context, m election.Member, to int) (found findings) {
 	ctx, cancel := context.WithTimeout(ctx, checkTimeout)
 	defer cancel()
-	response, err := u.Agents.Do(ctx, http.MethodPost, m.APIURL, CheckPath, Params{To: to})
-	switch {
-	case err != nil:
-	case response.OK():
-		err = json.Unmarshal(response.Body, &found)
-	default:
-		err = response.Err()
-	}
+	found, err := feature.Call[findings](ctx, u.Agents, http.MethodPost, m.APIURL, CheckPath, Params{To: to})
 	if err != nil {
 		found.block("check its agent, and repeat the command", "could not run the check: %v", err)
 	}
 	return found
 }
 
-// ServeHTTP checks this member for the version in the request, and responds with the findings.
-func (u *Upgrader) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	var p Params
-	if r.Method != http.MethodPost || r.URL.Path != CheckPath || json.NewDecoder(r.Body).Decode(&p) != nil || p.To <= 0 {
-		http.Error(w, `expected POST `+CheckPath+` with {"to": MAJOR}`, http.StatusBadRequest)
-		return
+func (u *Upgrader) route() feature.Route[Params, []Finding] {
+	return feature.Route[Params, []Finding]{
+		Method: http.MethodPost, Path: CheckPath, Access: restapi.Admin, Timeout: checkTimeout, Serve: u.serveCheck,
 	}
-	ctx, cancel := context.WithTimeout(r.Context(), checkTimeout)
-	defer cancel()
+}
+
+// serveCheck checks this member for the version in the request.
+func (u *Upgrader) serveCheck(r *http.Request, p Params) ([]Finding, error) {
+	if p.To <= 0 {
+		return nil, feature.BadRequest(errors.New(`expected {"to": MAJOR}`))
+	}
+	ctx := r.Context()
 	select {
 	case u.checking <- struct{}{}:
 		defer func() { <-u.checking }()
 	case <-ctx.Done():
-		http.Error(w, "another check is running", http.StatusServiceUnavailable)
-		return
+		return nil, errors.New("another check is running")
 	}
 	trial := u.Local.workspace(trialDir)
 	_, _, found := trial.checkMember(ctx, p.To)
 	if err := trial.remove(context.WithoutCancel(ctx)); err != nil {
 		u.Local.log.Warn("could not remove the work directory of the upgrade", zap.Error(err))
 	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(limit(found)) // the leader reports a broken response
+	return limit(found), nil
 }

@@ -28,7 +28,8 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 	defer env.Problems.Clear(source)
 	var next time.Time
 	var started uint64
-	for delay := minRetry; sleep(ctx, declaredInterval); {
+	delay := minRetry
+	for range env.Every(ctx, declaredInterval, func() bool { return d.Settings().Declared != 0 }) {
 		want := d.Settings().Declared
 		if want == 0 {
 			env.Problems.Clear(source)

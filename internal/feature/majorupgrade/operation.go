@@ -90,14 +90,6 @@ type Settings struct {
 	StandbyCluster, StrictSync bool
 }
 
-// Register adds the operation and the service for pgha.postgres_version to host.
-func (u *Upgrader) Register(host *feature.Host) {
-	u.checking = make(chan struct{}, 1)
-	// The operation is not LeaderOnly, because it outlasts the shutdown and the release of the leader key.
-	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: u.validate, Run: u.run})
-	host.AddService(feature.Service{Name: "declared major version", LeaderOnly: true, Run: declared{u, host}.run})
-}
-
 func (u *Upgrader) cluster() election.Cluster { return dcs.Decode(u.Snapshot()) }
 
 func (u *Upgrader) validate(raw json.RawMessage) error {

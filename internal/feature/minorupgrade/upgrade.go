@@ -3,18 +3,18 @@ package minorupgrade
 
 import (
 	"context"
-	"encoding/json"
-	"net/http"
 	"time"
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 const checkInterval = 5 * time.Second
 
-// InstalledPath is the route of Watcher.ServeHTTP.
+// InstalledPath is the route that returns the version that is installed now, so that a rolling restart can directly
+// follow the installation.
 const InstalledPath = "/pgha/installed"
 
 // Installed is the response to GET InstalledPath.
@@ -33,18 +33,23 @@ type Watcher struct {
 	versions proc.VersionCache
 }
 
-// Run reports problem.PendingUpgrade while it applies, until ctx ends. It is the body of a feature.Service.
-func (w *Watcher) Run(ctx context.Context, env feature.Env) error {
-	ticker := time.NewTicker(checkInterval)
-	defer ticker.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-ticker.C:
+// Register adds the service that reports a pending upgrade, and the route InstalledPath.
+func Register(host *feature.Host) {
+	w := &Watcher{Binary: func() string { return host.Postgres.Program("postgres") }, Running: func() int {
+		if server := host.Status().Server; server.Responding {
+			return server.Version
+		}
+		return 0
+	}}
+	host.AddService(feature.Service{Name: "installed PostgreSQL version", Run: func(ctx context.Context, env feature.Env) error {
+		for env.Tick(ctx, checkInterval) {
 			env.Problems.Set("version", w.check(ctx, env.Member.State())...)
 		}
-	}
+		return nil
+	}})
+	feature.Get(InstalledPath, restapi.Public, func(ctx context.Context) Installed {
+		return Installed{Version: w.installedVersion(ctx)}
+	}).Mount(host)
 }
 
 // check ignores another major version, which a restart cannot apply, and an older binary.
@@ -62,12 +67,6 @@ func (w *Watcher) check(ctx context.Context, member feature.State) []problem.Pro
 	return []problem.Problem{
 		p.WithRemedy("install it on all members, then run pghactl restart %s --rolling --upgraded", member.Scope),
 	}
-}
-
-// ServeHTTP returns the version that is installed now, so that a rolling restart can directly follow the installation.
-func (w *Watcher) ServeHTTP(out http.ResponseWriter, r *http.Request) {
-	out.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(out).Encode(Installed{Version: w.installedVersion(r.Context())}) // the client has gone
 }
 
 // installedVersion runs the binary only if it has changed. It returns zero if the binary is missing or fails, which is

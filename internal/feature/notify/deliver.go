@@ -3,7 +3,6 @@ package notify
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"maps"
 	"net/http"
@@ -16,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 const (
@@ -43,7 +43,7 @@ func (n *Notifier) deliver(ctx context.Context, env feature.Env, name string) er
 			return nil
 		case <-n.wake[name]:
 		}
-		if time.Now().Before(retryAt) {
+		if time.Now().Before(retryAt) && n.opt.Settings().Targets()[name].Enabled() {
 			continue
 		}
 		refresh := name == alertmanager && time.Now().After(refreshAt)
@@ -118,11 +118,14 @@ type TestResult struct {
 	Error  string `json:"error,omitempty"`
 }
 
-// ServeTest serves TestPath: it sends a test message to each target, whatever its minimum severity. The caller must
-// authenticate the request.
-func (n *Notifier) ServeTest(w http.ResponseWriter, r *http.Request) {
-	// If the server's default deadline stays in effect, the client gets an error.
-	_ = http.NewResponseController(w).SetWriteDeadline(time.Now().Add(2 * SendTimeout))
+func (n *Notifier) testRoute() feature.Route[feature.NoBody, []TestResult] {
+	return feature.Route[feature.NoBody, []TestResult]{
+		Method: http.MethodPost, Path: TestPath, Access: restapi.Admin, Timeout: 2 * SendTimeout, Serve: n.sendTest,
+	}
+}
+
+// sendTest sends a test message to each target, whatever its minimum severity.
+func (n *Notifier) sendTest(r *http.Request, _ feature.NoBody) ([]TestResult, error) {
 	now, targets := time.Now().UTC(), enabledTargets(n.opt.Settings())
 	key := "test/" + n.opt.Member + "/" + now.Format(time.RFC3339Nano)
 	e := entry{Version: now.UnixMilli(), Message: Message{
@@ -140,6 +143,5 @@ func (n *Notifier) ServeTest(w http.ResponseWriter, r *http.Request) {
 		})
 	}
 	wg.Wait()
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(results) // fails only if the client has disconnected
+	return results, nil
 }

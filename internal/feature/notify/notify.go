@@ -76,6 +76,7 @@ type Notifier struct {
 	mu               sync.Mutex
 	ledger           ledger
 	eligible, sender bool
+	idle             bool // no target is configured
 	// mayDeliver selects the keys that this member may deliver until deliverUntil. It may be nil.
 	mayDeliver   func(key string) bool
 	deliverUntil time.Time
@@ -110,12 +111,6 @@ func (n *Notifier) Services() []feature.Service {
 	return services
 }
 
-// ServeReport serves ReportPath. The caller must authenticate the request.
-func (n *Notifier) ServeReport(w http.ResponseWriter, _ *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(n.report()) // fails only if the client has disconnected
-}
-
 func (n *Notifier) report() report {
 	local := n.opt.Local()
 	r := report{Cluster: n.opt.Scope, Member: n.opt.Member, Leading: local.Leading, Decision: local.Decision, Problems: local.Problems}
@@ -125,30 +120,41 @@ func (n *Notifier) report() report {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	r.Eligible, r.Sender, r.Ledger = n.eligible, n.sender, n.ledger.clone()
+	if n.idle {
+		r.Ledger.Started = time.Now()
+	}
 	return r
 }
 
 func (n *Notifier) run(ctx context.Context, env feature.Env) error {
-	ticker := time.NewTicker(pollInterval)
-	defer ticker.Stop()
-	for {
-		if len(enabledTargets(n.opt.Settings())) > 0 {
-			n.poll(ctx, env.Log)
-		} else {
-			n.mu.Lock()
-			n.eligible, n.sender, n.mayDeliver, n.ledger.Started = false, false, nil, time.Now()
-			n.mu.Unlock()
-		}
-		for _, wake := range n.wake {
-			select {
-			case wake <- struct{}{}:
-			default:
+	enabled := func() bool { return len(enabledTargets(n.opt.Settings())) > 0 }
+	for ok := true; ok; ok = env.Tick(ctx, pollInterval) {
+		if !enabled() {
+			n.setIdle(true)
+			n.wakeDeliveries() // they clear their problems
+			if !env.Await(ctx, enabled) {
+				break
 			}
+			n.setIdle(false)
 		}
+		n.poll(ctx, env.Log)
+		n.wakeDeliveries()
+	}
+	return nil
+}
+
+// setIdle gives up the role of the sender. Events from the time without a target are never sent.
+func (n *Notifier) setIdle(idle bool) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.idle, n.eligible, n.sender, n.mayDeliver, n.ledger.Started = idle, false, false, nil, time.Now()
+}
+
+func (n *Notifier) wakeDeliveries() {
+	for _, wake := range n.wake {
 		select {
-		case <-ctx.Done():
-			return nil
-		case <-ticker.C:
+		case wake <- struct{}{}:
+		default:
 		}
 	}
 }

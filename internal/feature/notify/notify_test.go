@@ -286,7 +286,7 @@ func TestServeTest_ErrorsHideSecrets(t *testing.T) {
 		}
 	}})
 	w := httptest.NewRecorder()
-	n.ServeTest(w, httptest.NewRequest(http.MethodPost, TestPath, nil))
+	n.testRoute().ServeHTTP(w, httptest.NewRequest(http.MethodPost, TestPath, nil))
 	body, _ := io.ReadAll(w.Body)
 	for _, want := range []string{"403", "refused", "does not contain"} {
 		if !strings.Contains(string(body), want) || strings.Contains(string(body), "s3cret") {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/md5" //nolint:gosec // see hashMatches
 	"crypto/rand"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -88,23 +87,22 @@ func RequirePrimary(m feature.Member) error {
 	return nil
 }
 
-// ServeHTTP handles RotatePath.
-func (r *Rotator) ServeHTTP(w http.ResponseWriter, req *http.Request) {
-	var request RotateRequest
-	if json.NewDecoder(req.Body).Decode(&request) != nil || request.Name == "" {
-		restapi.WriteFailure(w, http.StatusBadRequest, "bad_request", errors.New(`expected {"name": ROLE}`))
-		return
+func (r *Rotator) route() feature.Route[RotateRequest, Rotation] {
+	return feature.Route[RotateRequest, Rotation]{Method: http.MethodPost, Path: RotatePath, Access: restapi.Admin, Serve: r.serve}
+}
+
+func (r *Rotator) serve(req *http.Request, request RotateRequest) (Rotation, error) {
+	if request.Name == "" {
+		return Rotation{}, feature.BadRequest(errors.New(`expected {"name": ROLE}`))
 	}
 	// A client that disconnects must not interrupt the steps.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(req.Context()), RotateTimeout)
 	defer cancel()
 	result, err := r.Rotate(ctx, request)
 	if err != nil {
-		restapi.WriteFailure(w, http.StatusConflict, "rotation_failed", err)
-		return
+		return result, feature.Refuse(http.StatusConflict, "rotation_failed", err)
 	}
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(result) // the client has gone
+	return result, nil
 }
 
 // Rotate stores a new password and then sets it in PostgreSQL. If it is interrupted in between, the leader completes the

@@ -40,15 +40,13 @@ func (v *Vault) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	if r.Method == http.MethodGet {
-		w.Header().Set("Content-Type", "application/json")
-		_ = json.NewEncoder(w).Encode(v.all()) // the client has gone
+		feature.Get(SharePath, restapi.Member, func(context.Context) map[string]entry { return v.all() }).ServeHTTP(w, r)
 		return
 	}
-	var theirs map[string]entry
-	if json.NewDecoder(r.Body).Decode(&theirs) != nil {
-		restapi.WriteFailure(w, http.StatusBadRequest, "bad_request", errors.New("could not decode the request"))
-		return
-	}
+	feature.Route[map[string]entry, feature.NoBody]{Method: http.MethodPost, Path: SharePath, Serve: v.adopt}.ServeHTTP(w, r)
+}
+
+func (v *Vault) adopt(_ *http.Request, theirs map[string]entry) (none feature.NoBody, _ error) {
 	err := v.merge(theirs)
 	if len(theirs) == 0 {
 		err = v.opts.Reload()
@@ -61,8 +59,9 @@ func (v *Vault) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	if err != nil {
-		restapi.WriteFailure(w, http.StatusInternalServerError, "internal", err)
+		return none, feature.Refuse(http.StatusInternalServerError, "internal", err)
 	}
+	return none, nil
 }
 
 func (v *Vault) members() []cluster.Member {
@@ -160,19 +159,17 @@ func (v *Vault) recordVersions(ctx context.Context) error {
 // Service returns the service that keeps the vault, the configuration in effect and the files up to date.
 func (v *Vault) Service() feature.Service {
 	return feature.Service{Name: "passwords", Run: func(ctx context.Context, env feature.Env) error {
-		ticker := time.NewTicker(syncInterval)
-		defer ticker.Stop()
-		s := syncer{vault: v, complete: time.Now()}
-		for {
-			if env.Member.State().Joined {
-				env.Problems.Set("passwords", s.sync(ctx)...)
+		inUse := func() bool { return len(v.all()) > 0 || len(v.outdated()) > 0 }
+		for env.Await(ctx, inUse) {
+			s := syncer{vault: v, complete: time.Now()}
+			for ok := true; ok && inUse(); ok = env.Tick(ctx, syncInterval) {
+				if env.Member.State().Joined {
+					env.Problems.Set("passwords", s.sync(ctx)...)
+				}
 			}
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-ticker.C:
-			}
+			env.Problems.Clear("passwords")
 		}
+		return nil
 	}}
 }
 

@@ -65,7 +65,7 @@ type entry struct {
 	Replaces []string `json:"replaces,omitempty"`
 }
 
-// Options connects a Vault to the agent.
+// Options connects a Vault to the agent. Register sets them, because the agent needs Override before it exists.
 type Options struct {
 	// Config returns the configuration in effect, to which Override has been applied.
 	Config func() *config.Config

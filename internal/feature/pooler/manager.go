@@ -56,7 +56,7 @@ type Manager struct {
 	changed     sync.Map              // the passwords that were passed to RefreshLogin, by role
 }
 
-// NewManager returns a Manager. Its StopHook and Service must be registered.
+// NewManager returns a Manager that is not registered with an agent.
 func NewManager(o Options) *Manager { return &Manager{opts: o, startKeeper: startKeeper} }
 
 // StopHook pauses the poolers while a primary hands over or restarts.
@@ -108,27 +108,16 @@ func (m *Manager) end(ctx context.Context, _ feature.Env, stop feature.PlannedSt
 // Service performs the leader's duties: it installs the role and the lookup function, reports problems, and cleans up
 // after a failover.
 func (m *Manager) Service() feature.Service {
-	// It is not LeaderOnly, because that would poll the lease even in a cluster without poolers.
-	return feature.Service{Name: "poolers", Run: func(ctx context.Context, env feature.Env) error {
-		leads := func() bool {
-			return m.opts.Settings().Enabled() && env.Member.LeaderFor() > 0 && env.Member.State().Writable
+	return feature.Service{Name: "poolers", LeaderOnly: true, Run: func(ctx context.Context, env feature.Env) error {
+		leads := func() bool { return m.opts.Settings().Enabled() && env.Member.State().Writable }
+		for env.Await(ctx, leads) {
+			m.lead(ctx, env, leads)
 		}
-		for {
-			if leads() {
-				m.lead(ctx, env, leads)
-			}
-			interval := idleInterval
-			if !m.opts.Settings().Enabled() {
-				interval = installInterval
-			}
-			if !sleep(ctx, interval) {
-				return nil
-			}
-		}
+		return nil
 	}}
 }
 
-// lead returns when leads no longer holds.
+// lead returns when leads no longer holds, or ctx ends.
 func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -136,7 +125,7 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	wg.Go(func() {
 		install := installer{connect: m.opts.Connect, accepted: m.passwordAccepted, log: env.Log}
 		var checked time.Time // when all poolers were last available
-		for interval := installDelay; sleep(ctx, interval); interval = installInterval {
+		for ok := sleep(ctx, installDelay); ok; ok = env.Tick(ctx, installInterval) {
 			if problems := install.run(ctx, m.opts.Settings()); ctx.Err() == nil {
 				env.Problems.Set("setup", problems...)
 			}
@@ -152,9 +141,7 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 			}
 		}
 	})
-	for leads() && ctx.Err() == nil {
-		sleep(ctx, idleInterval)
-	}
+	env.Await(ctx, func() bool { return !leads() })
 	cancel()
 	wg.Wait()
 	env.Problems.Clear("setup")

@@ -3,8 +3,6 @@ package pooler
 import (
 	"cmp"
 	"context"
-	"encoding/json"
-	"net/http"
 	"slices"
 	"strings"
 
@@ -127,10 +125,4 @@ func (s *Status) addStalledPools(pools []row) {
 				WithRemedy("if the role's password was changed, log in once through this pooler; otherwise see its log"))
 		}
 	}
-}
-
-// ServeStatus responds with the result of Status.
-func (m *Manager) ServeStatus(w http.ResponseWriter, r *http.Request) {
-	w.Header().Set("Content-Type", "application/json")
-	_ = json.NewEncoder(w).Encode(m.Status(r.Context())) // the client has disconnected
 }

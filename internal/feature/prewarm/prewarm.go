@@ -5,20 +5,19 @@ package prewarm
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/restapi/client"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Path is the route of Prewarmer.ServeHTTP.
+// Path is the route that loads a Batch into the shared buffers of a member.
 const Path = "/pgha/prewarm"
 
 const (
@@ -47,31 +46,27 @@ type Result struct {
 	Pages int64 `json:"pages"`
 }
 
-// Prewarmer has both sides: Hook runs on the leader, and ServeHTTP on the candidate.
-type Prewarmer struct {
-	// Connect opens a superuser session in a local database. An empty name selects the agent's database.
-	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
-	// Limit returns the current value of pgha.prewarm.
-	Limit func() time.Duration
-	// APIURL returns the address of a member's agent.
-	APIURL func(member string) string
-	Agents *client.Client
+type prewarmer struct{ feature.Env }
+
+// Register adds both sides: the leader's hook, which never refuses the switchover, and the candidate's route.
+func Register(host *feature.Host) {
+	p := &prewarmer{host.Env}
+	host.AddStopHook(feature.StopHook{Name: "prewarm", PrepareTimeout: hookTimeout, Prepare: p.prepare})
+	feature.Route[Batch, Result]{
+		Method: http.MethodPost, Path: Path, Access: restapi.Member, Timeout: batchTimeout, Serve: p.serve,
+	}.Mount(host)
 }
 
-// Hook returns the hook that prewarms the candidate of a requested switchover. It never refuses the switchover.
-func (p *Prewarmer) Hook() feature.StopHook {
-	return feature.StopHook{Name: "prewarm", PrepareTimeout: hookTimeout, Prepare: p.prepare}
-}
-
-func (p *Prewarmer) prepare(ctx context.Context, env feature.Env, stop feature.PlannedStop) error {
-	limit := p.Limit()
+func (p *prewarmer) prepare(ctx context.Context, env feature.Env, stop feature.PlannedStop) error {
+	limit := env.Settings().Dynamic.Maintenance.Prewarm
 	if limit == 0 || stop.Kind != feature.StopSwitchover || stop.Required || stop.Successor == "" {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	start := time.Now()
-	pages, err := p.run(ctx, p.APIURL(stop.Successor))
+	candidate, _ := env.Snapshot().Get(dcs.MemberKey(stop.Successor))
+	pages, err := p.run(ctx, dcs.DecodeMemberData(candidate).APIURL)
 	log := env.Log.With(zap.String("candidate", stop.Successor), zap.Int64("pages", pages),
 		zap.Duration("duration", time.Since(start)))
 	switch {
@@ -89,7 +84,7 @@ var errNoExtensions = errors.New("no database has the extensions pg_buffercache 
 	"schema that a superuser owns; create both in such a schema in the databases to prewarm")
 
 // run returns the number of pages that the candidate has loaded. A failure in one database does not skip the others.
-func (p *Prewarmer) run(ctx context.Context, apiURL string) (pages int64, err error) {
+func (p *prewarmer) run(ctx context.Context, apiURL string) (pages int64, err error) {
 	databases, err := p.databases(ctx)
 	if err != nil {
 		return 0, fmt.Errorf("could not list the databases: %w", err)
@@ -100,9 +95,9 @@ func (p *Prewarmer) run(ctx context.Context, apiURL string) (pages int64, err er
 		batches, ok, err := p.cachedPages(ctx, database)
 		found = found || ok
 		for i := 0; i < len(batches) && err == nil; i++ {
-			var n int64
-			n, err = p.send(ctx, apiURL, batches[i])
-			pages += n
+			var loaded Result
+			loaded, err = feature.Call[Result](ctx, p.Agents, http.MethodPost, apiURL, Path, batches[i])
+			pages += loaded.Pages
 		}
 		if err != nil {
 			errs = append(errs, fmt.Errorf("database %q: %w", database, err))
@@ -117,41 +112,10 @@ func (p *Prewarmer) run(ctx context.Context, apiURL string) (pages int64, err er
 	return pages, errors.Join(errs...)
 }
 
-func (p *Prewarmer) send(ctx context.Context, apiURL string, batch Batch) (int64, error) {
-	response, err := p.Agents.Do(ctx, http.MethodPost, apiURL, Path, batch)
-	if err == nil {
-		err = response.Err()
-	}
-	var result Result
-	if err == nil {
-		err = json.Unmarshal(response.Body, &result)
-	}
-	return result.Pages, err
-}
-
-// ServeHTTP loads a Batch into the local server's shared buffers.
-func (p *Prewarmer) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	var batch Batch
-	if err := json.NewDecoder(r.Body).Decode(&batch); err != nil {
-		respond(w, http.StatusBadRequest, failure("invalid", err))
-		return
-	}
-	ctx, cancel := context.WithTimeout(r.Context(), batchTimeout)
-	defer cancel()
-	pages, err := p.load(ctx, batch)
+func (p *prewarmer) serve(r *http.Request, batch Batch) (Result, error) {
+	pages, err := p.load(r.Context(), batch)
 	if err != nil {
-		respond(w, http.StatusServiceUnavailable, failure("failed", err))
-		return
+		return Result{}, feature.Refuse(http.StatusServiceUnavailable, "failed", err)
 	}
-	respond(w, http.StatusOK, Result{Pages: pages})
-}
-
-func failure(code string, err error) any {
-	return map[string]any{"error": map[string]string{"code": code, "message": err.Error()}}
-}
-
-func respond(w http.ResponseWriter, status int, body any) {
-	w.Header().Set("Content-Type", "application/json")
-	w.WriteHeader(status)
-	_ = json.NewEncoder(w).Encode(body) // the client has gone
+	return Result{Pages: pages}, nil
 }

@@ -10,7 +10,7 @@ import (
 )
 
 // databases returns the databases that accept connections, the most active first.
-func (p *Prewarmer) databases(ctx context.Context) ([]string, error) {
+func (p *prewarmer) databases(ctx context.Context) ([]string, error) {
 	conn, err := p.open(ctx, "")
 	if err != nil {
 		return nil, err
@@ -25,7 +25,7 @@ func (p *Prewarmer) databases(ctx context.Context) ([]string, error) {
 }
 
 // open returns a session whose statements end with ctx on the server too, even if the cancellation does not reach it.
-func (p *Prewarmer) open(ctx context.Context, database string) (*pgx.Conn, error) {
+func (p *prewarmer) open(ctx context.Context, database string) (*pgx.Conn, error) {
 	conn, err := p.Connect(ctx, database)
 	deadline, limited := ctx.Deadline()
 	if err != nil || !limited {
@@ -67,7 +67,7 @@ FROM ranges JOIN pg_class c ON c.oid = relation AND c.relpersistence = 'p'
 ORDER BY usage DESC, relation, fork, first`
 
 // cachedPages returns the pages of a database that are in shared buffers. ok is false if it lacks an extension.
-func (p *Prewarmer) cachedPages(ctx context.Context, database string) (batches []Batch, ok bool, err error) {
+func (p *prewarmer) cachedPages(ctx context.Context, database string) (batches []Batch, ok bool, err error) {
 	conn, err := p.open(ctx, database)
 	if err != nil {
 		return nil, false, err
@@ -110,7 +110,7 @@ SELECT coalesce(sum(%s.pg_prewarm(relation, 'buffer'::text, fork, first, least(l
 FROM ranges WHERE first < size`
 
 // load returns the number of pages that it has read or found in shared buffers.
-func (p *Prewarmer) load(ctx context.Context, b Batch) (pages int64, err error) {
+func (p *prewarmer) load(ctx context.Context, b Batch) (pages int64, err error) {
 	conn, err := p.open(ctx, b.Database)
 	if err != nil {
 		return 0, err

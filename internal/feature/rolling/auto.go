@@ -13,7 +13,6 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -32,9 +31,6 @@ const (
 // and then plans again, so the next leader continues where this one stopped.
 type Auto struct {
 	Admin *admin.Client
-	// Enabled returns the current value of the setting, and Snapshot the agent's copy of the store. Neither may block.
-	Enabled  func() bool
-	Snapshot func() dcs.Snapshot
 	// Gate coordinates the restarts with the replacement of pods. It is nil outside Kubernetes.
 	Gate *Gate
 
@@ -43,26 +39,48 @@ type Auto struct {
 	blockedSince time.Time
 }
 
-// Run is the body of a feature.Service. The service must not be LeaderOnly, because the leader's own step would end its
-// context.
-func (a *Auto) Run(ctx context.Context, env feature.Env) error {
-	for admin.Sleep(ctx, autoInterval) == nil {
-		a.check(ctx, env)
-		a.Gate.release()
+// Register adds the automatic restarts. On Kubernetes it returns the gate through which they are held back, and
+// otherwise nil.
+func Register(host *feature.Host, client *admin.Client) *Gate {
+	a := &Auto{Admin: client}
+	if host.Settings().Config.Pgha.Kubernetes.RoleLabel != "" {
+		a.Gate = &Gate{}
+	}
+	// It is not LeaderOnly, because the leader's own step would end its context.
+	host.AddService(feature.Service{Name: "automatic restart", Run: a.run})
+	return a.Gate
+}
+
+func (a *Auto) run(ctx context.Context, env feature.Env) error {
+	for env.Await(ctx, func() bool { return responsible(env) }) && env.Tick(ctx, autoInterval) {
+		for state := pendingState(env); state != nil && ctx.Err() == nil; state = pendingState(env) {
+			a.check(ctx, env, state)
+			a.Gate.release()
+			_ = admin.Sleep(ctx, autoInterval) // the loop checks ctx
+		}
+		a.failedAt, a.blockedSince = 0, time.Time{}
+		env.Problems.Clear(autoSource)
 	}
 	return nil
 }
 
-func (a *Auto) check(ctx context.Context, env feature.Env) {
-	var state *cluster.State
-	if a.Enabled() && env.Member.LeaderFor() > 0 {
-		state = cluster.Decode(a.Snapshot(), env.Member.State().Scope)
+func responsible(env feature.Env) bool {
+	return env.Member.LeaderFor() > 0 && env.Settings().Dynamic.Maintenance.AutoRestart
+}
+
+// pendingState returns the state of the cluster if this member has to roll out a pending restart, and otherwise nil.
+func pendingState(env feature.Env) *cluster.State {
+	if !responsible(env) {
+		return nil
 	}
-	if state == nil || !slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return m.PendingRestart }) {
-		a.failedAt, a.blockedSince = 0, time.Time{}
-		env.Problems.Clear(autoSource)
-		return
+	state := cluster.Decode(env.Snapshot(), env.Member.State().Scope)
+	if !slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return m.PendingRestart }) {
+		return nil
 	}
+	return state
+}
+
+func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State) {
 	if a.failedAt == state.Config.ModRevision {
 		return
 	}

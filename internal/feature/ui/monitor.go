@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature"
 )
 
 const (
@@ -115,15 +116,13 @@ func (m *monitor) next(ctx context.Context, previous *frame) (*frame, error) {
 	}
 }
 
-func (m *monitor) run(ctx context.Context) {
-	ticker := time.NewTicker(sampleInterval)
-	defer ticker.Stop()
+func (m *monitor) run(ctx context.Context, env feature.Env) {
 	var view *cluster.View // decoded only after a change, which an idle cluster does not have
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case now := <-ticker.C:
+		case now := <-env.NextTick(sampleInterval):
 			if snap, _ := m.opts.Snapshot(); view == nil || view.StoreRevision != snap.Revision {
 				view = cluster.ViewOf(cluster.Decode(snap, m.opts.Scope), m.opts.Namespace)
 			}

@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -92,7 +93,7 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 	server.RedirectBrowsers(Path + "/")
 	must(t, server.Start())
 	var running sync.WaitGroup
-	running.Go(func() { _ = s.Run(t.Context()) })
+	running.Go(func() { _ = s.Run(t.Context(), feature.Env{}) })
 	t.Cleanup(func() {
 		running.Wait()
 		must(t, server.Stop(context.Background()))

@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -92,11 +93,11 @@ func (h *Handler) newAdmin(progress func(admin.Event)) *admin.Client {
 }
 
 // Run observes the cluster while a page is open, and carries out the actions of users. It returns when ctx ends.
-func (h *Handler) Run(ctx context.Context) error {
+func (h *Handler) Run(ctx context.Context, env feature.Env) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	spawn(h.opts.Log, func() { h.jobs.run(ctx) })
-	h.monitor.run(ctx)
+	h.monitor.run(ctx, env)
 	return nil
 }
 

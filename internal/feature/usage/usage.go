@@ -6,6 +6,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -16,39 +17,29 @@ import (
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-const sampleInterval = 2 * time.Second
-
-// Sampler measures the usage periodically, so that no request waits for a disk.
-type Sampler struct {
-	DataDir string
-	// State returns the agent's last published state.
-	State func() *restapi.State
-	// WaitingWAL returns the size in bytes of the WAL segments that wait for the archiver.
-	WaitingWAL func() (int64, error)
-	// Publish receives each sample.
-	Publish func(*restapi.Usage)
-
-	lag lagClock
-}
-
-// Run publishes samples until ctx ends. It is the body of a feature.Service.
-func (s *Sampler) Run(ctx context.Context, _ feature.Env) error {
-	ticker := time.NewTicker(sampleInterval)
-	defer ticker.Stop()
-	for {
-		s.Publish(s.sample())
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-ticker.C:
+// Register adds the periodic measurement, so that no request waits for a disk, and the metrics. The result receives a
+// value after each measurement, and supports one receiver.
+func Register(host *feature.Host) <-chan struct{} {
+	sampled, dataDir := make(chan struct{}, 1), host.Settings().Config.PostgreSQL.DataDir
+	var lag lagClock
+	host.AddService(feature.Service{Name: "disk usage and lag", Run: func(ctx context.Context, env feature.Env) error {
+		for ok := true; ok; ok = env.Tick(ctx, feature.TickInterval) {
+			host.REST.SetUsage(sample(env, dataDir, &lag))
+			select {
+			case sampled <- struct{}{}:
+			default:
+			}
 		}
-	}
+		return nil
+	}})
+	host.Metrics.MustRegister(Collector(host.REST.Usage), newMemberCollector(host.Env))
+	return sampled
 }
 
-func (s *Sampler) sample() *restapi.Usage {
-	state := s.State()
-	u := &restapi.Usage{SampledAt: time.Now().UTC(), Volumes: volumes(s.DataDir), Slots: slots(state), Lag: s.lag.observe(state)}
-	if waiting, err := s.WaitingWAL(); err == nil { // fails while there is no data directory
+func sample(env feature.Env, dataDir string, lag *lagClock) *restapi.Usage {
+	state := env.Status()
+	u := &restapi.Usage{SampledAt: time.Now().UTC(), Volumes: volumes(dataDir), Slots: slots(state), Lag: lag.observe(state)}
+	if waiting, err := waitingWAL(env.Postgres.Data); err == nil { // fails while there is no data directory
 		u.ArchiveWaitingBytes = waiting
 	}
 	return u
@@ -92,4 +83,20 @@ func slots(state *restapi.State) []restapi.SlotUsage {
 		out = append(out, u)
 	}
 	return out
+}
+
+// waitingWAL returns the size in bytes of the segments that are ready to be archived.
+func waitingWAL(data *datadir.Dir) (int64, error) {
+	files, err := os.ReadDir(data.Path("pg_wal/archive_status"))
+	if err != nil {
+		return 0, err
+	}
+	control, err := data.Control()
+	var size int64
+	for _, f := range files {
+		if name, ready := strings.CutSuffix(f.Name(), ".ready"); ready && !strings.Contains(name, ".") {
+			size += int64(control.WALSegmentSize)
+		}
+	}
+	return size, err
 }

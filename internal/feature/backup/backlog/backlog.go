@@ -17,6 +17,8 @@ import (
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 const (
@@ -74,6 +76,17 @@ type Limiter struct {
 	dropped atomic.Int64
 }
 
+// Register adds the service and its metric.
+func Register(host *feature.Host, backups *backup.Manager) {
+	l := &Limiter{
+		Server: postgres.Backlog{Server: host.Postgres}, Store: host.Store, Snapshot: host.Snapshot,
+		Reserve:       func(size int64) int64 { return backups.Settings().DropWALBelow.Of(size) },
+		RequestBackup: backups.FullRequester("unarchived WAL was dropped"),
+	}
+	host.AddService(feature.Service{Name: "unarchived WAL", Run: l.Run})
+	host.Metrics.MustRegister(l.Collector())
+}
+
 // Run is the function of the feature.Service.
 func (l *Limiter) Run(ctx context.Context, env feature.Env) error {
 	for {
@@ -91,10 +104,8 @@ func (l *Limiter) Run(ctx context.Context, env feature.Env) error {
 		if err := l.trackGap(ctx, env); err != nil {
 			env.Log.Debug("could not update the record of dropped WAL; retrying", zap.Error(err))
 		}
-		select {
-		case <-ctx.Done():
+		if !env.Tick(ctx, interval) {
 			return nil
-		case <-time.After(interval):
 		}
 	}
 }

@@ -26,8 +26,8 @@ func (g *Guard) watchGaps(ctx context.Context, env feature.Env) error {
 	var command string
 	var list func(context.Context) (repo.Catalog, error)
 	var listed time.Time // the last change of the archiver's status files that a listing covers
-	for pause := idleInterval; sleep(ctx, pause); {
-		pause = idleInterval
+	var due time.Time
+	for range env.Every(ctx, idleInterval, g.protected) {
 		applied := g.applied.Load()
 		if applied.command != command {
 			command, list, listed = applied.command, g.commandRepository().catalog(), time.Time{}
@@ -37,14 +37,14 @@ func (g *Guard) watchGaps(ctx context.Context, env feature.Env) error {
 			continue
 		}
 		status, err := os.Stat(g.opt.Data.Path("pg_wal", "archive_status"))
-		if err != nil || status.ModTime().Equal(listed) {
+		if err != nil || status.ModTime().Equal(listed) || time.Now().Before(due) {
 			continue
 		}
 		began := time.Now()
 		listCtx, cancel := context.WithTimeout(ctx, inspectTimeout)
 		catalog, err := list(listCtx)
 		cancel()
-		pause = min(max(idleInterval, listPauseFactor*time.Since(began)), maxListPause)
+		due = time.Now().Add(min(listPauseFactor*time.Since(began), maxListPause))
 		if err != nil { // archiving then fails too, which is reported
 			env.Log.Debug("could not list the WAL archive", zap.Error(err))
 			continue

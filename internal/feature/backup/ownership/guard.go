@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
@@ -26,8 +27,8 @@ import (
 const (
 	savedFile = "cluster_identity.json" // in the state directory
 
-	pollInterval = time.Second
-	idleInterval = 5 * time.Second // without a protected archive_command
+	pollInterval = feature.TickInterval
+	idleInterval = 5 * time.Second
 	// The leader inspects the repository at these intervals, and before each backup.
 	inspectInterval  = 5 * time.Minute
 	withheldInterval = 15 * time.Second
@@ -79,8 +80,25 @@ func New(o Options) *Guard {
 	return g
 }
 
-// Register adds the services and the operation of g to host.
-func (g *Guard) Register(host *feature.Host) {
+// Agent writes PostgreSQL's configuration.
+type Agent interface {
+	// SetMayArchive installs the function that is called whenever the configuration is written.
+	SetMayArchive(func(command string) bool)
+	// Reconfigure schedules a rewrite of the configuration.
+	Reconfigure()
+}
+
+// Register adds a Guard, with its services and its operation, and makes archiving and backups depend on it.
+func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
+	g := New(Options{
+		Scope: host.Settings().Config.Scope, Data: host.Postgres.Data, Runner: proc.Runner{Log: host.Log.Named("backup")},
+		Store: host.Store, Snapshot: host.Snapshot, Settings: backups.Settings, Tool: backups.Tool,
+		Standby:     func() bool { return host.Settings().Dynamic.StandbyCluster != nil },
+		Reconfigure: agent.Reconfigure, Adopted: backups.FullRequester("the repository was adopted"),
+	})
+	agent.SetMayArchive(g.MayArchive)
+	backups.AddGate(g.MayBackUp)
+	backups.Annotations = g.Annotations
 	host.AddService(feature.Service{Name: "cluster identity", Run: g.run})
 	host.AddService(feature.Service{Name: "repository owner", LeaderOnly: true, Run: g.watchRepository})
 	host.AddService(feature.Service{Name: "archive gaps", LeaderOnly: true, Run: g.watchGaps})
@@ -96,6 +114,8 @@ func (g *Guard) MayArchive(command string) bool {
 }
 
 func (g *Guard) allows(command string) bool { return !Protected(command) || !g.identity().Withheld() }
+
+func (g *Guard) protected() bool { return Protected(g.applied.Load().command) }
 
 // identity returns the identity in the store, or else the one that this member would store.
 func (g *Guard) identity() Identity {
@@ -131,7 +151,7 @@ func (g *Guard) MayBackUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	for !g.applied.Load().allowed || g.identity().ID != id.ID {
-		if !sleep(ctx, pollInterval/10) {
+		if !sleep(ctx, 100*time.Millisecond) {
 			return fmt.Errorf("could not enable archive_command: %w", ctx.Err())
 		}
 	}
@@ -140,12 +160,10 @@ func (g *Guard) MayBackUp(ctx context.Context) error {
 
 // run keeps the member's copies of the identity and its archive_command up to date.
 func (g *Guard) run(ctx context.Context, env feature.Env) error {
-	for {
-		interval := idleInterval
+	for range env.Every(ctx, pollInterval, func() bool { return g.protected() || g.opt.Standby() }) {
 		applied := g.applied.Load()
 		// A standby cluster inherits its ID even if it starts to archive only after its promotion.
 		if Protected(applied.command) || g.opt.Standby() && g.opt.Data.Origin() != "" {
-			interval = pollInterval
 			if err := g.synchronize(ctx, env); err != nil {
 				return err
 			}
@@ -160,10 +178,8 @@ func (g *Guard) run(ctx context.Context, env feature.Env) error {
 			}
 		}
 		env.Problems.Set("archiving", problems...)
-		if !sleep(ctx, interval) {
-			return nil
-		}
 	}
+	return nil
 }
 
 // synchronize creates the identity on the leader, and copies it to the state directory and the data directory.
@@ -209,7 +225,7 @@ func (g *Guard) update(ctx context.Context, change func(Identity) Identity) (Ide
 func (g *Guard) watchRepository(ctx context.Context, env feature.Env) error {
 	var command string
 	var due time.Time
-	for {
+	for ok := true; ok && env.Await(ctx, g.protected); ok = env.Tick(ctx, idleInterval) {
 		now := g.applied.Load().command
 		if Protected(now) && env.Member.State().Running && (now != command || time.Now().After(due)) {
 			id, err := g.inspect(ctx)
@@ -221,10 +237,8 @@ func (g *Guard) watchRepository(ctx context.Context, env feature.Env) error {
 				due = time.Now().Add(withheldInterval)
 			}
 		}
-		if !sleep(ctx, idleInterval) {
-			return nil
-		}
 	}
+	return nil
 }
 
 // contents inspects the repository that the cluster archives to. The error is fit for the agent's public status.

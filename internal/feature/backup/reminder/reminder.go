@@ -14,10 +14,12 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/ownership"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
 const checkInterval = 5 * time.Second
@@ -25,47 +27,41 @@ const checkInterval = 5 * time.Second
 // key holds the last recovery that a backup has followed. Only the member that took the backup has a local trace of it.
 const key storekey.Key[election.HistoryEntry] = "pgha/archive/backup_after_recovery"
 
-// Reminder is the service. Its functions must not block.
-type Reminder struct {
-	Store feature.Store
-	// Snapshot returns the agent's last snapshot of the store.
-	Snapshot func() dcs.Snapshot
-	// Applies reports whether the cluster archives with a hand-written command that calls pgBackRest.
-	Applies func() bool
-	// History returns the ancestors of the server's timeline.
-	History func() (election.History, error)
-	// BackupAfter reports whether this server has completed a base backup that started after a position.
-	BackupAfter func(election.LSN) bool
-}
-
-// Run is the function of a feature.Service that runs only on the leader.
-func (r Reminder) Run(ctx context.Context, env feature.Env) error {
-	defer env.Problems.Clear("backup")
-	for {
-		if err := r.check(ctx, env); err != nil {
-			env.Log.Debug("could not check for a backup after the last recovery; retrying", zap.Error(err))
+// Register adds the leader's service.
+func Register(host *feature.Host, backups *backup.Manager) {
+	// It applies if the cluster archives with a hand-written command that calls pgBackRest.
+	applies := func() bool {
+		if !strings.Contains(host.Settings().Effective.Parameters["archive_command"], "pgbackrest") {
+			return false
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(checkInterval):
-		}
+		id, _ := ownership.Key.In(host.Snapshot())
+		return backups.Tool() == nil && !id.Withheld()
 	}
-}
-
-func (r Reminder) check(ctx context.Context, env feature.Env) error {
-	var problems []problem.Problem
-	defer func() { env.Problems.Set("backup", problems...) }()
-	if !r.Applies() || !env.Member.State().Writable {
+	run := func(ctx context.Context, env feature.Env) error {
+		defer env.Problems.Clear("backup")
+		for range env.Every(ctx, checkInterval, applies) {
+			if err := check(ctx, env, applies()); err != nil {
+				env.Log.Debug("could not check for a backup after the last recovery; retrying", zap.Error(err))
+			}
+		}
 		return nil
 	}
-	history, err := r.History()
+	host.AddService(feature.Service{Name: "backup after recovery", LeaderOnly: true, Run: run})
+}
+
+func check(ctx context.Context, env feature.Env, applies bool) error {
+	var problems []problem.Problem
+	defer func() { env.Problems.Set("backup", problems...) }()
+	if !applies || !env.Member.State().Writable {
+		return nil
+	}
+	history, err := env.Postgres.TimelineHistory(env.Status().Server.Timeline)
 	recovery, found := lastRecovery(history)
-	if covered, _ := key.In(r.Snapshot()); err != nil || !found || covered == recovery {
+	if covered, _ := key.In(env.Snapshot()); err != nil || !found || covered == recovery {
 		return err
 	}
-	if r.BackupAfter(recovery.Switch) {
-		_, err := key.Update(ctx, r.Store, func(e *election.HistoryEntry) { *e = recovery })
+	if (postgres.Backlog{Server: env.Postgres}).BackupAfter(recovery.Switch) {
+		_, err := key.Update(ctx, env.Store, func(e *election.HistoryEntry) { *e = recovery })
 		return err
 	}
 	problems = append(problems, problem.New(problem.BackupNeeded,

@@ -3,7 +3,6 @@ package restore
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/http"
@@ -14,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -39,20 +39,14 @@ func (c Client) Plan(ctx context.Context, state *cluster.State, choice Choice, r
 	req.InPlace = choice.InPlace && state.Leader.Present
 	ctx, cancel := context.WithTimeout(ctx, planTimeout)
 	defer cancel()
-	response, err := c.Agents.Do(ctx, http.MethodPost, m.APIURL, PlanPath, req)
-	if err != nil {
-		return Plan{}, fmt.Errorf("could not plan the restore on member %s: %w", m.Name, err)
+	plan, err := feature.Call[Plan](ctx, c.Agents, http.MethodPost, m.APIURL, PlanPath, req)
+	if refused, ok := errors.AsType[*feature.RemoteError](err); ok {
+		return plan, errhint.With(fmt.Errorf("could not restore to %s: %s", req.Target, refused.Message), "%s",
+			cmp.Or(errhint.Of(err), "to see the backups and the recovery window, run: pghactl backup list"))
+	} else if err != nil {
+		return plan, fmt.Errorf("could not plan the restore on member %s: %w", m.Name, err)
 	}
-	var plan Plan
-	var refused failure
-	switch {
-	case response.OK():
-		return plan, json.Unmarshal(response.Body, &plan)
-	case json.Unmarshal(response.Body, &refused) == nil && refused.Error.Message != "":
-		return plan, errhint.With(fmt.Errorf("could not restore to %s: %s", req.Target, refused.Error.Message), "%s",
-			cmp.Or(refused.Error.Hint, "to see the backups and the recovery window, run: pghactl backup list"))
-	}
-	return plan, fmt.Errorf("could not plan the restore on member %s: %w", m.Name, response.Err())
+	return plan, nil
 }
 
 // Start requests a restore and returns its ID. It fails if the restore key has changed since state was read.

@@ -135,7 +135,7 @@ func TestPlanner_HungRepositoryTimesOut(t *testing.T) {
 			return repo.Catalog{}, ctx.Err()
 		})
 		w := httptest.NewRecorder()
-		hung.ServeHTTP(w, httptest.NewRequest(http.MethodPost, PlanPath, strings.NewReader(`{"target":{"to_latest":true}}`)))
+		hung.route().ServeHTTP(w, httptest.NewRequest(http.MethodPost, PlanPath, strings.NewReader(`{"target":{"to_latest":true}}`)))
 		if w.Code != http.StatusServiceUnavailable {
 			t.Errorf("got %d %s, want 503", w.Code, w.Body)
 		}

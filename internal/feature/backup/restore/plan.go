@@ -14,12 +14,15 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/ownership"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/restapi"
 )
 
 // Plan describes how a target is reached. It is stored in etcd and contains no secrets.
@@ -64,6 +67,19 @@ const PlanPath = "/pgha/restore/plan"
 
 // errNoTool is returned if the cluster has no backups to restore.
 var errNoTool = errors.New("pgha.backup names no backup tool: configure backups with pghactl edit-config")
+
+// Register connects local to the backup tool, and adds the route PlanPath and the task for pgha.restore. progress
+// receives the current step of local.
+func Register(host *feature.Host, backups *backup.Manager, local *Local, progress func(step string, done, total int64)) {
+	local.Tool, local.Progress = backups.Tool, progress
+	planner := Planner{Tool: backups.Tool, Member: host.Member, Snapshot: host.Snapshot, Major: host.Postgres.Data.MajorVersion}
+	planner.route().Mount(host)
+	declared := &Declared{
+		Planner: planner, Store: host.Store, State: host.Postgres.Data,
+		Settings: func() config.Restore { return host.Settings().Dynamic.Restore },
+	}
+	host.AddTask(declared.Task())
+}
 
 // Planner plans restores on an agent, which has the credentials of the repository.
 type Planner struct {
@@ -164,51 +180,20 @@ func estimate(backups []repo.Backup, s repo.Selection) int64 {
 	return 1 + int64(copying) + s.WALBytes/assumedReplayRate
 }
 
-// failure is the body of an error response, in the format of all errors under /pgha/.
-type failure struct {
-	Error struct {
-		Code    string `json:"code"`
-		Message string `json:"message"`
-		Hint    string `json:"hint,omitempty"`
-	} `json:"error"`
+func (p Planner) route() feature.Route[PlanRequest, Plan] {
+	return feature.Route[PlanRequest, Plan]{
+		Method: http.MethodPost, Path: PlanPath, Access: restapi.Admin, Timeout: planTimeout, Strict: true, Serve: p.serve,
+	}
 }
 
-// ServeHTTP serves PlanPath. The caller must authenticate every request other than GET.
-func (p Planner) ServeHTTP(w http.ResponseWriter, r *http.Request) {
-	respond := func(status int, body any) {
-		w.Header().Set("Content-Type", "application/json")
-		w.WriteHeader(status)
-		_ = json.NewEncoder(w).Encode(body) // fails only if the client has disconnected
+func (p Planner) serve(r *http.Request, req PlanRequest) (Plan, error) {
+	plan, err := p.Plan(r.Context(), req)
+	if target, ok := err.(*repo.TargetError); ok { //nolint:errorlint // a wrapped error has a longer message
+		return plan, feature.BadRequest(errhint.With(errors.New(target.Reason), "%s", target.Remedy))
+	} else if permanent(err) {
+		return plan, feature.BadRequest(err)
 	}
-	fail := func(status int, code string, err error) {
-		var body failure
-		body.Error.Code, body.Error.Message = code, err.Error()
-		if target, ok := err.(*repo.TargetError); ok { //nolint:errorlint // a wrapped error has a longer message
-			body.Error.Message, body.Error.Hint = target.Reason, target.Remedy
-		}
-		respond(status, body)
-	}
-	if r.Method != http.MethodPost || r.URL.Path != PlanPath {
-		fail(http.StatusNotFound, "not_found", fmt.Errorf("no such endpoint: %s %s", r.Method, r.URL.Path))
-		return
-	}
-	var req PlanRequest
-	decoder := json.NewDecoder(r.Body)
-	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&req); err != nil {
-		fail(http.StatusBadRequest, "bad_request", fmt.Errorf(`expected a JSON object with "target": %w`, err))
-		return
-	}
-	ctx, cancel := context.WithTimeout(r.Context(), planTimeout)
-	defer cancel()
-	switch plan, err := p.Plan(ctx, req); {
-	case err == nil:
-		respond(http.StatusOK, plan)
-	case permanent(err):
-		fail(http.StatusBadRequest, "bad_request", err)
-	default:
-		fail(http.StatusServiceUnavailable, "unavailable", err)
-	}
+	return plan, err
 }
 
 // planTimeout limits planning, which archives one segment and lists the repository.

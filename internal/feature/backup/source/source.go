@@ -14,7 +14,12 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/backlog"
+	"github.com/pgha/pgha/internal/feature/backup/ownership"
 	"github.com/pgha/pgha/internal/feature/backup/replay"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres"
@@ -46,6 +51,26 @@ type Source struct {
 	Host func() replay.Host
 	// Unusable returns an error if the repository's WAL does not lead to the cluster's current state.
 	Unusable func() error
+}
+
+// New returns the agent's source of backups.
+func New(host *feature.Host, backups *backup.Manager) *Source {
+	return &Source{
+		Data: host.Postgres.Data, Scope: host.Settings().Config.Scope,
+		Settings: backups.Settings, Tool: backups.Tool, Host: backups.ReplayHost,
+		DataSource: func() *config.DataSource { return host.Settings().Config.Bootstrap.DataSource },
+		Unusable:   func() error { return unusable(host.Snapshot()) },
+	}
+}
+
+func unusable(snapshot dcs.Snapshot) error {
+	if id, _ := ownership.Key.In(snapshot); id.Withheld() {
+		return errors.New("the repository belongs to another cluster")
+	}
+	if gap, _ := backlog.Key.In(snapshot); gap.Segments > 0 {
+		return errors.New("unarchived WAL was dropped after the last backup")
+	}
+	return nil
 }
 
 // Replica returns a function that restores the newest backup from which a standby can catch up with upstream. It returns

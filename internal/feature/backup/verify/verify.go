@@ -15,10 +15,12 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/replay"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/conf"
@@ -68,19 +70,39 @@ type Verifier struct {
 	scratch sync.Mutex // held while the scratch directory is in use
 }
 
-// Register adds the operation to host, and a service that removes what an interrupted run has left.
-func (v *Verifier) Register(host *feature.Host) {
+// Register adds the operation, its schedule, and a service that removes what an interrupted run has left.
+func Register(host *feature.Host, backups *backup.Manager, client *admin.Client) {
+	v := &Verifier{
+		Data: host.Postgres.Data, Settings: backups.Settings, Tool: backups.Tool, Host: backups.ReplayHost,
+		Position: func() election.LSN {
+			s := host.Status().Server
+			return max(s.Location, s.Replayed)
+		},
+	}
+	backups.AddJob(backup.Job{
+		Kind: Kind, OnRequest: true,
+		Schedule: func(b config.Backup) config.Schedule {
+			if b.Verify == nil {
+				return config.Schedule{}
+			}
+			return b.Verify.Schedule
+		},
+		Start: func(ctx context.Context) error {
+			state, err := client.Load(ctx)
+			if err == nil {
+				_, err = client.StartOnAnyMember(ctx, state, Kind, nil)
+			}
+			return err
+		},
+	})
 	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: v.validate, Run: v.run})
 	host.AddService(feature.Service{Name: "test restore cleanup", Run: v.cleanUp})
 }
 
 func (v *Verifier) cleanUp(ctx context.Context, env feature.Env) error {
-	for !env.Member.State().Joined { // a second agent with this name must not remove the files of the first
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(time.Second):
-		}
+	// a second agent with this name must not remove the files of the first
+	if !env.Await(ctx, func() bool { return env.Member.State().Joined }) {
+		return nil
 	}
 	if v.scratch.TryLock() {
 		err := os.RemoveAll(v.Data.StatePath(scratchName))

@@ -14,33 +14,23 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 const (
-	// pollInterval is how often the settings are compared with the last check. That involves no I/O.
-	pollInterval = time.Second
 	// The delay after a failed check of the destination doubles up to maxCheckDelay.
 	minCheckDelay = 2 * time.Second
 	maxCheckDelay = time.Minute
 )
 
-// Options connects dumps to the agent.
-type Options struct {
-	Client dump.Client
-	// Source describes the local server. Its fields Databases and Custom are taken from the settings.
-	Source func(context.Context) (dump.Source, error)
-	// Server must not block.
-	Server func() backup.Server
-}
-
 type dumper struct {
-	Options
-	settings func() config.Backup
+	client  dump.Client
+	backups *backup.Manager
 }
 
 // Register adds the operation dump.Kind, its schedule and listing, and the check of the destination.
-func Register(host *feature.Host, backups *backup.Manager, o Options) {
-	d := dumper{o, backups.Settings}
+func Register(host *feature.Host, backups *backup.Manager) {
+	d := dumper{dump.Client{Runner: proc.Runner{Log: host.Log.Named("dump")}}, backups}
 	host.AddOperation(feature.Operation{
 		Kind: dump.Kind, LeaderOnly: true, Run: d.run,
 		Validate: func(params json.RawMessage) error {
@@ -53,7 +43,7 @@ func Register(host *feature.Host, backups *backup.Manager, o Options) {
 	})
 	host.AddService(feature.Service{Name: "dump destination", Run: d.watch})
 	backups.AddJob(backup.Job{Kind: dump.Kind, Retry: true, Immediately: true, Schedule: func(b config.Backup) config.Schedule {
-		if b.Logical == nil || o.Server().StandbyCluster {
+		if b.Logical == nil || backups.Server().StandbyCluster {
 			return config.Schedule{}
 		}
 		return b.Logical.Schedule
@@ -62,11 +52,11 @@ func Register(host *feature.Host, backups *backup.Manager, o Options) {
 }
 
 func (d dumper) enabled() (*config.LogicalBackup, error) {
-	settings := d.settings().Logical
+	settings := d.backups.Settings().Logical
 	switch {
 	case settings == nil:
 		return nil, errors.New("no destination for dumps is configured: set pgha.backup.logical.to with pghactl edit-config")
-	case d.Server().StandbyCluster:
+	case d.backups.Server().StandbyCluster:
 		return nil, errors.New("a standby cluster makes no dumps: dump the primary cluster")
 	}
 	return settings, nil
@@ -77,12 +67,16 @@ func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution
 	if err != nil {
 		return nil, err
 	}
-	source, err := d.Source(ctx)
+	clientEnv, err := env.Postgres.ClientEnv(ctx)
 	if err != nil {
 		return nil, fmt.Errorf("could not connect to PostgreSQL: %w", err)
 	}
-	source.Databases, source.Custom = settings.Databases, settings.Format == "custom"
-	result, err := d.Client.Dump(ctx, source, settings.To, settings.Keep, func(p dump.Progress) {
+	o := env.Postgres.Options()
+	source := dump.Source{
+		Scope: o.Scope, Env: clientEnv, BinDir: o.BinDir, Databases: settings.Databases, Custom: settings.Format == "custom",
+		AgentRoles: []string{o.Superuser.Username, o.Replication.Username, o.Rewind.Username},
+	}
+	result, err := d.client.Dump(ctx, source, settings.To, settings.Keep, func(p dump.Progress) {
 		run.Report(feature.Progress{Message: p.Message, Done: p.SQLBytes, Total: p.Expected, Unit: "bytes"})
 	})
 	if err != nil {
@@ -99,11 +93,11 @@ func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution
 }
 
 func (d dumper) list(ctx context.Context) (any, error) {
-	settings := d.settings().Logical
+	settings := d.backups.Settings().Logical
 	if settings == nil {
 		return nil, nil
 	}
-	all, err := d.Client.List(ctx, settings.To)
+	all, err := d.client.List(ctx, settings.To)
 	return append([]dump.Summary{}, all...), err
 }
 
@@ -113,9 +107,9 @@ func (d dumper) watch(ctx context.Context, env feature.Env) error {
 	var checked string // the destination of the last check
 	var retryAt time.Time
 	delay := minCheckDelay
-	for tick := time.Tick(pollInterval); ; {
+	for range env.Every(ctx, feature.TickInterval, func() bool { return d.backups.Settings().Logical != nil }) {
 		to := ""
-		if settings, err := d.enabled(); err == nil && d.Server().MayLead {
+		if settings, err := d.enabled(); err == nil && d.backups.Server().MayLead {
 			to = settings.To
 		}
 		if to != checked {
@@ -128,23 +122,19 @@ func (d dumper) watch(ctx context.Context, env feature.Env) error {
 				retryAt, delay = time.Now().Add(delay), min(2*delay, maxCheckDelay)
 			}
 		}
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-tick:
-		}
 	}
+	return nil
 }
 
 func (d dumper) check(ctx context.Context, to string) []problem.Problem {
 	if to == "" {
 		return nil
 	}
-	if _, err := d.Client.Find(); err != nil {
+	if _, err := d.client.Find(); err != nil {
 		return []problem.Problem{problem.New(problem.DumpProgramMissing, "pgha-dump is not installed, so this member cannot make dumps").
 			WithRemedy("install it next to pgha-agent; it is in pgha's packages, and make build-dump builds it")}
 	}
-	if err := d.Client.Check(ctx, to); err != nil && ctx.Err() == nil {
+	if err := d.client.Check(ctx, to); err != nil && ctx.Err() == nil {
 		return []problem.Problem{problem.New(problem.DumpDestinationUnusable, "this member cannot store dumps: %v", err).
 			WithRemedy("check pgha.backup.logical.to and the credentials in the agent's environment")}
 	}

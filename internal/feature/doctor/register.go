@@ -1,4 +1,4 @@
-package agentcmd
+package doctor
 
 import (
 	"context"
@@ -9,43 +9,57 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/verify"
-	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// addDoctor serves the facts that pghactl doctor compares.
-func (p *parts) addDoctor(backups *backup.Manager, c *config.Config) {
+// Agent is what the doctor examines in addition to feature.Env.
+type Agent interface {
+	// Fresh returns the agent's state after a new observation of the server.
+	Fresh(ctx context.Context) *restapi.State
+	// View returns the current input of the failover rules.
+	View() *election.View
+	// QueryFencer returns an error if the fencer does not respond.
+	QueryFencer(ctx context.Context) error
+}
+
+// Register adds the route Path. store is nil if the consensus store is not etcd.
+func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *etcd.Store) {
+	c := host.Settings().Config
 	var etcdName string
 	var etcdDirs []string
 	if c.Pgha.Etcd.Enabled {
 		etcdName, etcdDirs = c.Pgha.Etcd.Name, []string{c.Pgha.Etcd.DataDir}
 	}
-	collector := &doctor.Collector{
-		Member: c.Name, EmbeddedEtcd: etcdName, OtherStore: p.etcd == nil,
-		Observe: func(ctx context.Context) (*election.View, doctor.Fencer) {
-			responds := p.fencerResponds(ctx)
-			fencer, view := p.agent.Fresh(ctx).Fencer, p.agent.View()
+	collector := &Collector{
+		Member: c.Name, EmbeddedEtcd: etcdName, OtherStore: store == nil, Connect: host.Connect,
+		Observe: func(ctx context.Context) (*election.View, Fencer) {
+			responds := fencerResponds(ctx, agent)
+			fencer, view := agent.Fresh(ctx).Fencer, agent.View()
 			view.Fencer.Alive = view.Fencer.Alive && responds
-			return view, doctor.Fencer{Priority: fencer.Priority, NetworkFence: fencer.NetFence}
+			return view, Fencer{Priority: fencer.Priority, NetworkFence: fencer.NetFence}
 		},
-		Etcd: p.diagnoseEtcd, Connect: p.connectExactly,
-		Backups: func(ctx context.Context) doctor.Backups {
-			return backupFacts(p.agent.Settings().Dynamic.Backup, backups.Jobs(ctx))
+		Etcd: func(ctx context.Context) ([]etcd.Diagnosis, error) {
+			if store == nil {
+				return nil, nil
+			}
+			return store.Admin().Diagnose(ctx)
 		},
-		Volumes:          func() ([]doctor.Volume, error) { return doctor.MeasureVolumes(c.PostgreSQL.DataDir, etcdDirs...) },
-		CertificateFiles: func() map[string]string { return certificateFiles(p.agent.Settings().Config) },
+		Backups:          func(ctx context.Context) Backups { return backupFacts(backups.Settings(), backups.Jobs(ctx)) },
+		Volumes:          func() ([]Volume, error) { return MeasureVolumes(c.PostgreSQL.DataDir, etcdDirs...) },
+		CertificateFiles: func() map[string]string { return certificateFiles(host.Settings().Config) },
 		RenewedDir:       filepath.Join(c.Pgha.StateDir, "tls"),
 		Root:             os.DirFS("/"), UID: os.Getuid(),
 	}
-	p.rest.Mount(restapi.Route{Path: doctor.Path, Get: restapi.Admin, Handler: collector})
+	collector.route().Mount(host)
 }
 
 // fencerResponds returns when ctx ends, which a request to the fencer does not.
-func (p *parts) fencerResponds(ctx context.Context) bool {
+func fencerResponds(ctx context.Context, agent Agent) bool {
 	result := make(chan error, 1)
-	go func() { result <- p.agent.QueryFencer(ctx) }()
+	go func() { result <- agent.QueryFencer(ctx) }()
 	select {
 	case err := <-result:
 		return err == nil
@@ -54,14 +68,14 @@ func (p *parts) fencerResponds(ctx context.Context) bool {
 	}
 }
 
-func backupFacts(settings config.Backup, jobs []backup.JobOverview) doctor.Backups {
+func backupFacts(settings config.Backup, jobs []backup.JobOverview) Backups {
 	newest := map[string]time.Time{}
 	for _, job := range jobs {
 		if job.LastSuccess.After(newest[job.Kind]) {
 			newest[job.Kind] = job.LastSuccess
 		}
 	}
-	return doctor.Backups{
+	return Backups{
 		Configured: settings.Archives(), VerifyScheduled: settings.Verify != nil && settings.Verify.Schedule.IsSet(),
 		LastBackup: newest[backup.Kind], LastVerify: newest[verify.Kind],
 	}
@@ -78,12 +92,4 @@ func certificateFiles(c *config.Config) map[string]string {
 		"postgresql.authentication.replication.sslcert": users.Replication.SSLCert,
 		"postgresql.authentication.rewind.sslcert":      users.Rewind.SSLCert,
 	}
-}
-
-// diagnoseEtcd returns no servers if the consensus store is not etcd.
-func (p *parts) diagnoseEtcd(ctx context.Context) ([]etcd.Diagnosis, error) {
-	if p.etcd == nil {
-		return nil, nil
-	}
-	return p.etcd.Admin().Diagnose(ctx)
 }

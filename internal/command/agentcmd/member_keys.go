@@ -1,13 +1,9 @@
 package agentcmd
 
 import (
-	"cmp"
-
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/feature"
-	"github.com/pgha/pgha/internal/feature/exposure"
 	"github.com/pgha/pgha/internal/restapi/memberkey"
 )
 
@@ -39,18 +35,6 @@ func (k *memberKeys) reload(c *config.Config) *memberkey.Ring {
 		k.ring.Prepare()
 	}
 	return k.ring
-}
-
-// addExposure reports open interfaces and rejected member credentials.
-func (p *parts) addExposure(host *feature.Host) {
-	checker := exposure.Checker{
-		Config:  func() *config.Config { return p.inEffect(cmp.Or(p.newest.Load(), p.started)) },
-		Members: func() []string { return p.agent.State().View.MemberAPIURLs },
-		Rejects: p.peers.RejectsMember,
-	}
-	for _, t := range checker.Tasks() {
-		p.agent.AddTask(host.Isolate(t))
-	}
 }
 
 // inEffect returns a reloaded configuration with the sections of the startup that change only with a restart.

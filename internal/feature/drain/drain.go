@@ -1,4 +1,5 @@
-package agentcmd
+// Package drain takes the local server out of the load balancers before a planned stop.
+package drain
 
 import (
 	"context"
@@ -17,13 +18,13 @@ const (
 	primaryDrainTimeout = 100 * time.Millisecond
 )
 
-// addRouting takes the server out of the load balancers before a planned stop. The hook never refuses the stop.
-func (p *parts) addRouting(host *feature.Host) {
+// Register adds the stop hook, which never refuses the stop.
+func Register(host *feature.Host) {
 	drain := func(ctx context.Context, limit time.Duration, done func(restapi.BalancerUsage) bool) restapi.BalancerUsage {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
-		p.rest.SetDraining(true)
-		return p.rest.AwaitBalancers(ctx, done)
+		host.REST.SetDraining(true)
+		return host.REST.AwaitBalancers(ctx, done)
 	}
 	host.AddStopHook(feature.StopHook{
 		Name: "drain load balancers",
@@ -42,6 +43,6 @@ func (p *parts) addRouting(host *feature.Host) {
 			drain(ctx, primaryDrainTimeout, func(u restapi.BalancerUsage) bool { return !u.Routing })
 			return nil
 		},
-		End: func(context.Context, feature.Env, feature.PlannedStop, error) { p.rest.SetDraining(false) },
+		End: func(context.Context, feature.Env, feature.PlannedStop, error) { host.REST.SetDraining(false) },
 	})
 }

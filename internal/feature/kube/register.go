@@ -1,0 +1,171 @@
+package kube
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// fileCheckInterval is how often mounted files are checked. Kubernetes itself takes up to a minute to update them.
+const fileCheckInterval = 5 * time.Second
+
+// Agent is what the integration needs from the agent in addition to feature.Env.
+type Agent interface {
+	// Cluster reads the current state of the cluster from the consensus store.
+	Cluster(ctx context.Context) (restapi.ClusterView, error)
+	// ReloadNow rereads and applies the configuration file.
+	ReloadNow() error
+}
+
+// Register adds the Kubernetes integration if pgha.kubernetes enables it. path is the configuration file. The services
+// run on every member, because a standby also probes the proxies and reports its own problems.
+func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
+	c := host.Settings().Config
+	k := c.Pgha.Kubernetes
+	if k.RoleLabel == "" {
+		return
+	}
+	log := host.Log.Named("kubernetes")
+	host.AddTask(reloadTask(agent, path, c))
+	api, err := InCluster()
+	if err != nil {
+		log.Error("could not create the Kubernetes client; role labels of pods will not be updated", zap.Error(err))
+		return
+	}
+	add := func(name string, run func(context.Context, feature.Env)) {
+		host.AddService(feature.Service{Name: name, Run: func(ctx context.Context, env feature.Env) error {
+			env.Log = log
+			run(ctx, env)
+			return nil
+		}})
+	}
+	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
+	view := agentView{host.Env, agent}
+	add("kubernetes labels", func(ctx context.Context, _ feature.Env) {
+		NewController(api, c.Name, labels, view, log).WithRestarts(gate).Run(ctx)
+	})
+	add("kubernetes volumes", func(ctx context.Context, env feature.Env) { newVolumes(api, c.Name, env).run(ctx, env) })
+	if k.Proxy != "" {
+		add("kubernetes proxies", func(ctx context.Context, env feature.Env) {
+			api.MonitorProxies(ctx, env, k.Proxy, HAProxyProbePort, view.Leads)
+		})
+	}
+	if k.Pooler != "" {
+		add("kubernetes poolers", func(ctx context.Context, env feature.Env) {
+			api.MonitorProxies(ctx, env, k.Pooler, PoolerProbePort, view.Leads)
+		})
+	}
+	add("kubernetes events", func(ctx context.Context, env feature.Env) {
+		api.PublishProblems(ctx, env, c.Name, func() []problem.Problem { return env.Status().Loop.Problems })
+	})
+}
+
+// DiscoverPoolers returns a function that lists the pods of pgha.kubernetes.pooler, or nil if that is not set.
+func DiscoverPoolers(host *feature.Host) func(context.Context) ([]string, error) {
+	statefulSet := host.Settings().Config.Pgha.Kubernetes.Pooler
+	if statefulSet == "" {
+		return nil
+	}
+	api, err := InCluster()
+	if err != nil {
+		return func(context.Context) ([]string, error) { return nil, err }
+	}
+	return api.Poolers(statefulSet).Addresses
+}
+
+// reloadTask returns a task that reloads the configuration when its file or a certificate has changed. Kubernetes does
+// not signal the agent when it updates a volume.
+func reloadTask(agent Agent, path string, started *config.Config) feature.Task {
+	last := fileVersions(path, started)
+	run := func(_ context.Context, env feature.Env) error {
+		now := fileVersions(path, env.Settings().Config)
+		if now == last {
+			return nil
+		}
+		last = now
+		env.Log.Info("configuration or certificate file changed; reloading")
+		return agent.ReloadNow()
+	}
+	return feature.Task{Name: "reload changed files", Interval: fileCheckInterval, Timeout: 30 * time.Second, Run: run}
+}
+
+// fileVersions returns a string that changes whenever one of the files changes.
+func fileVersions(path string, c *config.Config) string {
+	server := c.PostgreSQL.Parameters
+	var all strings.Builder
+	for _, f := range []string{
+		path, c.Pgha.Declaration, c.RestAPI.CertFile, c.RestAPI.KeyFile, c.RestAPI.CAFile,
+		server["ssl_cert_file"], server["ssl_key_file"], server["ssl_ca_file"],
+	} {
+		if st, err := os.Stat(f); err == nil {
+			fmt.Fprintln(&all, f, st.ModTime().UnixNano(), st.Size())
+		}
+	}
+	return all.String()
+}
+
+// newVolumes returns the growth of the local pod's claims.
+func newVolumes(api *Client, pod string, env feature.Env) *Volumes {
+	return &Volumes{
+		API: api, Pod: pod, Problems: env.Problems, Log: env.Log,
+		Leader: func() string { return env.Member.State().Leader },
+		Space: func(volume string) (size, free int64) {
+			// The member's usage report cannot be used: it omits pg_wal if both claims are on one file system.
+			path := env.Postgres.Options().DataDir
+			if volume == "wal" {
+				path = filepath.Join(path, "pg_wal")
+			}
+			size, free, _ = datadir.VolumeSpace(path) // zero while there is no data directory
+			return size, free
+		},
+	}
+}
+
+// agentView implements Cluster.
+type agentView struct {
+	env   feature.Env
+	agent Agent
+}
+
+func (v agentView) Leads() bool {
+	if v.env.Member.LeaderFor() <= 0 {
+		return false
+	}
+	state := v.env.Status()
+	return state.Server.Writable == election.Yes || state.View.StandbyCluster && state.Server.Responding
+}
+
+func (v agentView) Changed() (changed <-chan struct{}, holdsKey bool) {
+	changed = v.env.Changed()
+	state := v.env.Member.State()
+	return changed, state.Leader == state.Name
+}
+
+func (v agentView) Members(ctx context.Context) ([]Member, bool, error) {
+	view, err := v.agent.Cluster(ctx)
+	if err != nil {
+		return nil, false, err
+	}
+	autoRestart := v.env.Settings().Dynamic.Maintenance.AutoRestart
+	var out []Member
+	for _, m := range view.Cluster.Members {
+		leads := view.Cluster.Leader.Present && view.Cluster.Leader.Name == m.Name
+		out = append(out, Member{
+			Name: m.Name, IsLeader: leads, IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
+			IsCloning: m.State == election.StateCreating, AwaitsRestart: m.PendingRestart && autoRestart,
+		})
+	}
+	return out, view.Pause, nil
+}

@@ -1,0 +1,58 @@
+package passwords
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sync/semaphore"
+
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Register adds the exchange of passwords between the members, and their rotation. reload rereads the configuration.
+// changed is called after the password of a role was set in PostgreSQL.
+func Register(
+	host *feature.Host, v *Vault, reload func() error, changed func(ctx context.Context, role, password string),
+) *Rotator {
+	v.opts = Options{
+		Config: func() *config.Config { return host.Settings().Config },
+		Reload: reload, Store: host.Store, Snapshot: host.Snapshot, WriteFile: host.Postgres.Data.WriteIfChanged,
+		Request: func(ctx context.Context, method, apiURL, path string, body any) ([]byte, error) {
+			return feature.Call[json.RawMessage](ctx, host.Agents, method, apiURL, path, body)
+		},
+	}
+	secrets := &Secrets{Settings: func() config.Delivery { return host.Settings().Config.Pgha.Credentials }}
+	if api, err := kube.InCluster(); err == nil { // otherwise Secrets fails if it is used
+		secrets.API = api
+	}
+	r := &Rotator{
+		Vault: v, Secrets: secrets, Member: host.Member, Log: host.Log.Named("passwords"), Changed: changed,
+		Connect: withRetry(host.Postgres.Connect), Busy: semaphore.NewWeighted(1),
+	}
+	host.AddService(v.Service())
+	host.AddTask(r.Task())
+	host.REST.Mount(restapi.Route{Path: SharePath, Get: restapi.Member, Change: restapi.Member, Handler: v})
+	r.route().Mount(host)
+	return r
+}
+
+type connectFunc = func(ctx context.Context, database string) (*pgx.Conn, error)
+
+// withRetry repeats a connection attempt, whose timeout is too short for a busy primary.
+func withRetry(connect connectFunc) connectFunc {
+	const attempts = 5
+	return func(ctx context.Context, database string) (conn *pgx.Conn, err error) {
+		for range attempts {
+			if conn, err = connect(ctx, database); !errors.Is(err, postgres.ErrNotRunning) || ctx.Err() != nil {
+				break
+			}
+		}
+		return conn, err
+	}
+}

@@ -1,0 +1,33 @@
+package pooler
+
+import (
+	"context"
+	"time"
+
+	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/restapi"
+)
+
+// Register adds the pause of the poolers in pgha.poolers, the leader's service and the route StatusPath. discover is
+// for Options.Discover.
+func Register(host *feature.Host, discover func(context.Context) ([]string, error)) *Manager {
+	c := host.Settings().Config
+	m := NewManager(Options{
+		Settings: func() config.Poolers { return host.Settings().Config.Pgha.Poolers },
+		Connect:  host.Connect, Log: host.Log, Discover: discover, MemberCAFile: host.Postgres.Options().MemberCAFile,
+		RoleChange: func() (epoch uint64, planned bool) {
+			const recent = 30 * time.Second
+			records := rolechange.Decode(host.Snapshot())
+			if n := len(records) - 1; n >= 0 && records[n].To == c.Name && time.Since(records[n].Time) < recent {
+				return records[n].Epoch, records[n].Cause.Planned()
+			}
+			return 0, false
+		},
+	})
+	host.AddStopHook(m.StopHook())
+	host.AddService(m.Service())
+	feature.Get(StatusPath, restapi.Admin, m.Status).Mount(host)
+	return m
+}

@@ -96,6 +96,7 @@ nav:
   - Development:
       - development/code-map.md
       - development/features.md
+      - development/settings.md
       - development/verification.md
       - development/releasing.md
       - Design decisions:

@@ -209,24 +209,21 @@ func (v *validator) memberNames(match func(election.Member) bool) string {
 	return strings.Join(names, ", ")
 }
 
-// Minimum values of the timing settings, in seconds.
-const minTTL, minLoopWait, minRetryTimeout = 3, 1, 1
-
 func timingKeys() []string { return []string{"ttl", "loop_wait", "retry_timeout"} }
 
 // checkTiming verifies that loop_wait + 2 * retry_timeout fits into ttl. The lease is renewed every third of ttl, and
 // one heartbeat or one failed request must not consume the remainder.
 func (v *validator) checkTiming() {
 	defaults := config.DefaultDynamic()
-	ttl, ttlOK := v.seconds("ttl", minTTL, defaults.TTL)
-	loopWait, loopWaitOK := v.seconds("loop_wait", minLoopWait, defaults.LoopWait)
-	retry, retryOK := v.seconds("retry_timeout", minRetryTimeout, defaults.RetryTimeout)
+	ttl, ttlOK := v.seconds("ttl", config.MinTTL.Seconds(), defaults.TTL)
+	loopWait, loopWaitOK := v.seconds("loop_wait", config.MinLoopWait.Seconds(), defaults.LoopWait)
+	retry, retryOK := v.seconds("retry_timeout", config.MinRetryTimeout.Seconds(), defaults.RetryTimeout)
 	sum := loopWait + 2*retry
 	if !ttlOK || !loopWaitOK || !retryOK || sum <= ttl {
 		return
 	}
 	hint := fmt.Sprintf("raise ttl to %v, or lower retry_timeout to %d", sum, int((ttl-loopWait)/2))
-	if loopWait+2*minRetryTimeout > ttl {
+	if loopWait+2*config.MinRetryTimeout.Seconds() > ttl {
 		hint = fmt.Sprintf("raise ttl to %v, or lower loop_wait and retry_timeout", sum)
 	}
 	message := fmt.Sprintf("ttl: %v is less than loop_wait + 2 * retry_timeout = %v + 2 * %v = %v",

@@ -42,10 +42,8 @@ func ParseBackup(path string, v any) (Backup, error) {
 	return b, r.fatal.err()
 }
 
-// backup reads pgha.backup. d.PostgreSQL must already be set.
-func (r *dynamicReader) backup(d *Dynamic) {
-	section, _ := r.values[pghaSection].(map[string]any)
-	d.Backup = r.backupSection(backupPath, section[keyBackup])
+// checkArchiving refuses the parameters that would compete with pgha.backup for archiving WAL.
+func (r *dynamicReader) checkArchiving(d *Dynamic) {
 	if !d.Backup.Archives() {
 		return
 	}
@@ -216,7 +214,8 @@ func (p *backupParser) location(key, text string) *url.URL {
 		return &url.URL{Scheme: "file", Path: filepath.Clean(text)}
 	}
 	u, err := url.Parse(text)
-	hasSecret := strings.Contains(text, "@") && (err != nil || u.User != nil || !strings.Contains(u.Path, "@"))
+	atOnlyInPath := err == nil && u.User == nil && strings.Contains(u.Path, "@")
+	hasSecret := strings.Contains(text, "@") && !atOnlyInPath
 	if err == nil {
 		for name := range u.Query() {
 			hasSecret = hasSecret || IsSecretName(name) || name == "sig"
@@ -225,13 +224,20 @@ func (p *backupParser) location(key, text string) *url.URL {
 	switch {
 	case hasSecret:
 		p.secret(key, "remove the credentials from the URL and set them in the agent's environment")
-	case err == nil && u.Scheme == "file" && u.Host == "" && filepath.IsAbs(u.Path),
-		err == nil && slices.Contains([]string{"s3", "gs", "azblob"}, u.Scheme) && u.Host != "":
+	case err == nil && (isDirectoryURL(u) || isBucketURL(u)):
 		return u
 	default:
 		p.bad(key, text, "expected an absolute path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or azblob://CONTAINER/PREFIX")
 	}
 	return nil
+}
+
+func isDirectoryURL(u *url.URL) bool {
+	return u.Scheme == "file" && u.Host == "" && filepath.IsAbs(u.Path)
+}
+
+func isBucketURL(u *url.URL) bool {
+	return slices.Contains([]string{"s3", "gs", "azblob"}, u.Scheme) && u.Host != ""
 }
 
 // IsSecretName reports whether an option of pgBackRest, a variable or a URL parameter with this name holds a secret.

@@ -8,27 +8,29 @@ import (
 
 // Config is the local configuration of a member: one file or directory of files, overridden by environment variables.
 // Load fills in all defaults, including those derived from other settings.
+//
+// The struct tags define the settings: yaml is the key, and reload declares when a change takes effect.
 type Config struct {
-	// Scope is the name of the cluster (C-020).
-	Scope string `yaml:"scope"`
 	// Name is the name of this member, unique in the cluster (C-019).
-	Name string `yaml:"name"`
+	Name string `yaml:"name" reload:"restart"`
+	// Scope is the name of the cluster (C-020).
+	Scope string `yaml:"scope" reload:"restart"`
 	// Namespace is the prefix of all keys, with a leading slash and no trailing slash (C-021). It is empty if the keys
 	// start at the root.
-	Namespace string `yaml:"namespace"`
+	Namespace string `yaml:"namespace" reload:"restart"`
 
-	Log     Log     `yaml:"log"`
-	RestAPI RestAPI `yaml:"restapi"`
-	Ctl     Ctl     `yaml:"ctl"`
+	Log     Log     `yaml:"log" reload:"live"`
+	RestAPI RestAPI `yaml:"restapi" reload:"live"`
+	Ctl     Ctl     `yaml:"ctl" reload:"live"`
 	// One of these three sections locates the consensus store.
 	Etcd3      Etcd3            `yaml:"etcd3"`
-	Kubernetes *KubernetesStore `yaml:"kubernetes"`
-	ZooKeeper  *ZooKeeper       `yaml:"zookeeper"`
+	Kubernetes *KubernetesStore `yaml:"kubernetes" reload:"restart"`
+	ZooKeeper  *ZooKeeper       `yaml:"zookeeper" reload:"restart"`
 	// Bootstrap is nil if the file has no such section. Such a member never bootstraps a new cluster (C-039).
-	Bootstrap  *Bootstrap `yaml:"bootstrap"`
+	Bootstrap  *Bootstrap `yaml:"bootstrap" reload:"live"`
 	PostgreSQL PostgreSQL `yaml:"postgresql"`
-	Watchdog   Watchdog   `yaml:"watchdog"`
-	Tags       Tags       `yaml:"tags"`
+	Watchdog   Watchdog   `yaml:"watchdog" reload:"restart"`
+	Tags       Tags       `yaml:"tags" reload:"live"`
 	Pgha       Pgha       `yaml:"pgha"`
 
 	// Ignored lists the given settings that have no effect, each with the reason. It is logged at startup.
@@ -132,24 +134,24 @@ type Ctl struct {
 
 // Etcd3 is the etcd3 section (C-050 to C-063). Endpoints applies the precedence among its ways to name servers.
 type Etcd3 struct {
-	Host  string   `yaml:"host"`
-	Hosts []string `yaml:"hosts"`
+	Host  string   `yaml:"host" reload:"restart"`
+	Hosts []string `yaml:"hosts" reload:"restart"`
 	// Load moves credentials from URL and Proxy to Username and Password.
-	URL   string `yaml:"url"`
-	Proxy string `yaml:"proxy"`
+	URL   string `yaml:"url" reload:"restart"`
+	Proxy string `yaml:"proxy" reload:"restart"`
 	// SRV is a domain whose SRV records name the servers.
-	SRV        string `yaml:"srv" alias:"discovery_srv,srv_domain"`
-	SRVSuffix  string `yaml:"srv_suffix"`
-	UseProxies bool   `yaml:"use_proxies"`
+	SRV        string `yaml:"srv" alias:"discovery_srv,srv_domain" reload:"restart"`
+	SRVSuffix  string `yaml:"srv_suffix" reload:"restart"`
+	UseProxies bool   `yaml:"use_proxies" reload:"restart"`
 	// Protocol is "http" or "https".
-	Protocol string `yaml:"protocol"`
+	Protocol string `yaml:"protocol" reload:"restart"`
 	// Port is the default port of Host and Hosts.
-	Port     int    `yaml:"port"`
-	Username string `yaml:"username"`
-	Password Secret `yaml:"password"`
-	CACert   string `yaml:"cacert"`
-	Cert     string `yaml:"cert"`
-	Key      string `yaml:"key"`
+	Port     int    `yaml:"port" reload:"restart"`
+	Username string `yaml:"username" reload:"live"`
+	Password Secret `yaml:"password" reload:"live"`
+	CACert   string `yaml:"cacert" reload:"restart"`
+	Cert     string `yaml:"cert" reload:"restart"`
+	Key      string `yaml:"key" reload:"restart"`
 }
 
 // WatchdogMode selects how a hardware watchdog is used.
@@ -186,35 +188,35 @@ const (
 type Pgha struct {
 	// StateDir holds the persistent state of the fencer and the agent. It must be outside the data directory, or
 	// pg_basebackup and pg_rewind would copy it to other members.
-	StateDir string `yaml:"state_dir"`
+	StateDir string `yaml:"state_dir" reload:"restart"`
 	// SafetyMargin is the configured margin m of the lease arithmetic. Zero means the smallest safe value. Margin
 	// applies the limits.
-	SafetyMargin time.Duration `yaml:"safety_margin"`
+	SafetyMargin time.Duration `yaml:"safety_margin" reload:"restart"`
 	// NetworkFence selects whether the kernel blocks PostgreSQL's port when the leader lease expires.
-	NetworkFence NetworkFence `yaml:"network_fence"`
+	NetworkFence NetworkFence `yaml:"network_fence" reload:"restart"`
 	// BootstrapMembers is how many members must report an empty data directory before a new cluster is created.
-	BootstrapMembers int `yaml:"bootstrap_members"`
+	BootstrapMembers int `yaml:"bootstrap_members" reload:"live"`
 	// Installation distinguishes clusters that have the same scope by mistake. It has no effect with etcd.
-	Installation string `yaml:"installation"`
+	Installation string `yaml:"installation" reload:"restart"`
 	// HeartbeatLog makes the agent log its state every loop_wait, with Patroni's messages.
-	HeartbeatLog bool         `yaml:"heartbeat_log"`
-	Etcd         EmbeddedEtcd `yaml:"etcd"`
-	TLS          TLS          `yaml:"tls"`
+	HeartbeatLog bool         `yaml:"heartbeat_log" reload:"restart"`
+	Etcd         EmbeddedEtcd `yaml:"etcd" reload:"restart"`
+	TLS          TLS          `yaml:"tls" reload:"restart"`
 	Kubernetes   Kubernetes   `yaml:"kubernetes"`
-	Notify       Notify       `yaml:"notify"`
-	Poolers      Poolers      `yaml:"poolers"`
+	Notify       Notify       `yaml:"notify" reload:"live"`
+	Poolers      Poolers      `yaml:"poolers" reload:"live"`
 	// UI selects what the web UI allows.
-	UI UIMode `yaml:"ui"`
+	UI UIMode `yaml:"ui" reload:"restart"`
 	// Declared holds the desired content of /config as written. The leader applies it whenever it has changed; see
 	// Declare.
-	Declared map[string]any `yaml:"declared"`
+	Declared map[string]any `yaml:"declared" reload:"live"`
 	// Backup is a shorter way to write pgha.backup in Declared, which includes it.
-	Backup any `yaml:"backup"`
+	Backup any `yaml:"backup" reload:"live"`
 	// Declaration is the path of a declaration file. Validate adds its settings to Declared, and sets Objects.
-	Declaration string `yaml:"declaration"`
+	Declaration string `yaml:"declaration" reload:"live"`
 	// Objects is the content of that file. It is nil if there is none, or if it is invalid.
 	Objects     *Declaration `yaml:"-"`
-	Credentials Delivery     `yaml:"credentials"`
+	Credentials Delivery     `yaml:"credentials" reload:"live"`
 	// DeclaredID is a fingerprint of Declared and Objects. It is empty if the member declares nothing.
 	DeclaredID string `yaml:"-"`
 }
@@ -223,17 +225,17 @@ type Pgha struct {
 // have Patroni's names.
 type Kubernetes struct {
 	// RoleLabel is the label that holds a pod's role. If it is empty, the agent does not use the Kubernetes API.
-	RoleLabel string `yaml:"role_label"`
+	RoleLabel string `yaml:"role_label" reload:"restart"`
 	// LeaderLabelValue and FollowerLabelValue are its values for the primary and for standbys.
-	LeaderLabelValue   string `yaml:"leader_label_value"`
-	FollowerLabelValue string `yaml:"follower_label_value"`
+	LeaderLabelValue   string `yaml:"leader_label_value" reload:"restart"`
+	FollowerLabelValue string `yaml:"follower_label_value" reload:"restart"`
 	// StatefulSets names the StatefulSets of the members. The set of this pod is always included.
-	StatefulSets []string `yaml:"stateful_sets"`
+	StatefulSets []string `yaml:"stateful_sets" reload:"live"`
 	// Proxy names the StatefulSet of the proxies. If it is set, the leader removes unresponsive proxies from their
 	// Service.
-	Proxy string `yaml:"proxy"`
+	Proxy string `yaml:"proxy" reload:"restart"`
 	// Pooler names the StatefulSet of the poolers. Their Service is maintained likewise, and their pods are paused.
-	Pooler string `yaml:"pooler"`
+	Pooler string `yaml:"pooler" reload:"restart"`
 }
 
 // ManagedBy selects the supervisor that starts and restarts the embedded etcd member. There must be only one, because

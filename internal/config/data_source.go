@@ -68,7 +68,8 @@ func (m *merger) repositoryMethods(e *EffectivePostgres, local *Config, dyn Dyna
 	// A restored backup has the source's layout, whatever these options say.
 	relocates := pgoptions.Has(e.BaseBackup, "waldir") || pgoptions.Has(e.BaseBackup, "tablespace-mapping")
 	listed := len(firstList(m.local.CreateReplicaMethods, m.dyn.CreateReplicaMethods)) > 0
-	if b.Archives() && b.Replicas.FromBackup && !relocates && !listed {
+	fromBackup := b.Archives() && b.Replicas.FromBackup
+	if fromBackup && !relocates && !listed {
 		e.ReplicaMethods = []ReplicaMethod{{Name: RepositoryMethod}, {Name: BaseBackupMethod}}
 	}
 	if standby == nil || standby.RestoreCommand != RepositoryMethod {

@@ -281,7 +281,9 @@ func (v *declarationValidator) role(path string, r *DeclaredRole) {
 
 func (v *declarationValidator) database(path string, db *DeclaredDatabase) {
 	v.object("database", path, db.Name, db.State, db.Owner+db.InitSQL == "" && db.Extensions == nil)
-	if db.Name == "template0" || db.Name == "template1" || db.Name == "postgres" && db.Absent() {
+	isTemplate := db.Name == "template0" || db.Name == "template1"
+	dropsPostgres := db.Name == "postgres" && db.Absent()
+	if isTemplate || dropsPostgres {
 		v.bad(path+".name", db.Name, "PostgreSQL needs this database as it is: remove the entry")
 	}
 	if db.Owner != "" {

@@ -1,9 +1,9 @@
 package config
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
-	"maps"
 	"reflect"
 	"slices"
 	"strings"
@@ -16,7 +16,7 @@ import (
 //
 // The tags yaml:"name" and alias:"other,names" name a key. config:"gucs" marks a map whose keys are case-insensitive
 // PostgreSQL parameters, config:"lines" a list whose items may contain commas, and config:"textOrList" a string that
-// may be given as a list.
+// may be given as a list. The tag reload is described at reloadLive.
 type decoder struct {
 	problems Problems
 	// ignored lists settings that are known and have no effect.
@@ -67,6 +67,7 @@ type field struct {
 	value   reflect.Value
 	aliases []string
 	mode    string
+	reload  string
 }
 
 // fields lists the settings of a struct, those of embedded structs included.
@@ -82,11 +83,14 @@ func fields(v reflect.Value) (named map[string]field, names []string) {
 		name, flags, _ := strings.Cut(tag, ",")
 		if flags == "inline" {
 			inner, innerNames := fields(v.Field(i))
-			maps.Copy(named, inner)
+			for key, f := range inner {
+				f.reload = cmp.Or(f.reload, sf.Tag.Get("reload"))
+				named[key] = f
+			}
 			names = append(names, innerNames...)
 			continue
 		}
-		f := field{value: v.Field(i), mode: sf.Tag.Get("config")}
+		f := field{value: v.Field(i), mode: sf.Tag.Get("config"), reload: sf.Tag.Get("reload")}
 		if alias := sf.Tag.Get("alias"); alias != "" {
 			f.aliases = strings.Split(alias, ",")
 		}

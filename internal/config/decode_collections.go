@@ -294,7 +294,8 @@ func written(text string) pgoptions.Option {
 
 // unquote drops the quotes that a shell would have needed.
 func unquote(s string) string {
-	if n := len(s); n > 1 && s[0] == s[n-1] && (s[0] == '"' || s[0] == '\'') {
+	opensQuote := strings.HasPrefix(s, `"`) || strings.HasPrefix(s, "'")
+	if n := len(s); opensQuote && n > 1 && s[0] == s[n-1] {
 		return s[1 : n-1]
 	}
 	return s
@@ -333,5 +334,7 @@ func (b *Bootstrap) isMethod(key string, value, parent *node) bool {
 	}
 	method := parent.get("method")
 	command := value.get("command")
-	return command != nil && !command.blank() || method != nil && method.text == key
+	hasCommand := command != nil && !command.blank()
+	isSelected := method != nil && method.text == key
+	return hasCommand || isSelected
 }

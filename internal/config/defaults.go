@@ -90,10 +90,12 @@ func (c *Config) completePostgreSQL() {
 		c.Pgha.StateDir = cmp.Or(c.Pgha.StateDir, p.DataDir+".pgha")
 		p.Pgpass = cmp.Or(p.Pgpass, filepath.Join(c.Pgha.StateDir, "pgpass"))
 	}
-	_, reported := c.Tags[tagNoSync]
-	_, prefers := c.Tags[tagSyncPriority]
-	if !reported && !prefers && pgoptions.Truthy(c.Tags[tagNoFailover]) &&
-		strings.ContainsAny(p.RecoveryConf["recovery_min_apply_delay"]+p.Parameters["recovery_min_apply_delay"], "123456789") {
+	_, hasNoSync := c.Tags[tagNoSync]
+	_, hasPriority := c.Tags[tagSyncPriority]
+	hasSyncTag := hasNoSync || hasPriority
+	delay := p.RecoveryConf["recovery_min_apply_delay"] + p.Parameters["recovery_min_apply_delay"]
+	isDelayed := strings.ContainsAny(delay, "123456789")
+	if isDelayed && pgoptions.Truthy(c.Tags[tagNoFailover]) && !hasSyncTag {
 		// A delayed standby must not be a voter: voting would replay all WAL and defeat the delay.
 		c.Tags = maps.Clone(c.Tags)
 		c.Tags[tagNoSync] = true
@@ -169,7 +171,7 @@ func (c *Config) completeEtcd() {
 
 // named reports whether the section names any server.
 func (e Etcd3) named() bool {
-	return e.Host != "" || len(e.Hosts) > 0 || e.URL != "" || e.Proxy != "" || e.SRV != ""
+	return len(e.Hosts) > 0 || cmp.Or(e.Host, e.URL, e.Proxy, e.SRV) != ""
 }
 
 // Endpoints returns the URLs of the servers. It is empty if they come only from SRV records.

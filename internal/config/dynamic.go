@@ -3,6 +3,7 @@ package config
 import (
 	"encoding/json"
 	"errors"
+	"strings"
 	"time"
 )
 
@@ -27,88 +28,6 @@ func (m SyncMode) String() string {
 	}
 }
 
-// Dynamic is the cluster-wide configuration, the value of the key config (rows C-141 to C-169).
-type Dynamic struct {
-	// TTL is the duration of the leader lease. It is at least LoopWait + 2*RetryTimeout.
-	TTL          time.Duration
-	LoopWait     time.Duration
-	RetryTimeout time.Duration
-	// MaximumLagOnFailover excludes members with more lag from elections.
-	MaximumLagOnFailover Bytes
-	// CheckTimeline excludes members that have not reached the last leader's timeline.
-	CheckTimeline bool
-	// MaximumLagOnSyncnode is the lag above which a synchronous standby is replaced. Zero or less disables it.
-	MaximumLagOnSyncnode Bytes
-	// MaxTimelinesHistory limits the rows in the history key. Zero keeps all.
-	MaxTimelinesHistory int
-	// PrimaryStartTimeout is how long a failed primary may take to recover before a failover.
-	PrimaryStartTimeout time.Duration
-	// PrimaryStopTimeout is how long a clean shutdown of the primary may take in a synchronous mode. Zero means
-	// pg_ctl_timeout (row C-149).
-	PrimaryStopTimeout    time.Duration
-	SynchronousMode       SyncMode
-	SynchronousModeStrict bool
-	// SynchronousNodeCount is at least 1.
-	SynchronousNodeCount int
-	FailsafeMode         bool
-	Pause                bool
-	// MemberSlotsTTL is how long the slot of an absent member is kept. Zero drops it immediately.
-	MemberSlotsTTL time.Duration
-	// Slots lists the permanent slots, sorted by name. IgnoreSlots matches the slots that pgha does not manage.
-	Slots       []Slot
-	IgnoreSlots []SlotPattern
-	// StandbyCluster is nil in a normal cluster.
-	StandbyCluster *StandbyCluster
-	// StandbyUnclear is set if the section exists but names no source. No member is promoted in that case.
-	StandbyUnclear bool
-	// WrittenMode and WrittenFailsafe are the values as stored. If StandbyCluster is set, they apply only to a primary
-	// that is still running because the section was added without pgha's checks.
-	WrittenMode     SyncMode
-	WrittenFailsafe bool
-	// FailoverTimeout is how long the primary of a synchronous cluster must be unresponsive before its voters freeze
-	// and vote (pgha.failover_timeout). It ranges from 300 ms to less than half of TTL.
-	FailoverTimeout time.Duration
-	// FailoverByTimeOnly disables quorum failover (pgha.failover_method: time). A successor then waits for the lease to
-	// expire in every mode.
-	FailoverByTimeOnly bool
-	// Maintenance holds pgha.auto_restart, pgha.prewarm and pgha.low_disk_switchover.
-	Maintenance Maintenance
-	// Backup is the section pgha.backup.
-	Backup Backup
-	// Restore is the section pgha.restore.
-	Restore Restore
-	// PostgresVersion is pgha.postgres_version, the major version to upgrade to, or zero.
-	PostgresVersion int
-	// PostgreSQL holds the settings that Effective merges with the local file.
-	PostgreSQL PostgresOptions
-	// Raw is the original JSON. Patch modifies it directly, so that unknown keys are preserved.
-	Raw json.RawMessage
-}
-
-// Slot is a permanent replication slot (C-161). Database and Plugin are set only for a logical slot.
-type Slot struct {
-	Name, Database, Plugin string
-	// ClusterType restricts the slot to a primary or standby cluster. Empty means both.
-	ClusterType string
-}
-
-// SlotPattern matches slots that pgha does not manage (C-158). An empty field matches every slot.
-type SlotPattern struct{ Name, Type, Database, Plugin string }
-
-// StandbyCluster describes the remote cluster that a standby cluster follows (C-162 to C-169).
-type StandbyCluster struct {
-	Host                  string // comma-separated hosts, or empty for an archive only
-	Port                  int
-	PrimarySlotName       string
-	RecoveryMinApplyDelay string
-	RestoreCommand        string
-	ArchiveCleanupCommand string
-	CreateReplicaMethods  []string
-	// DiscardTimeline is the timeline of a primary that may discard WAL that the remote cluster lacks, or zero. Because
-	// it names a timeline, an outdated copy of the configuration cannot cause a loss.
-	DiscardTimeline int
-}
-
 // NamesStandbyCluster reports whether the JSON has a standby_cluster section, even if ParseDynamic rejects it or it
 // names no source.
 func NamesStandbyCluster(text []byte) bool {
@@ -116,36 +35,27 @@ func NamesStandbyCluster(text []byte) bool {
 	return err == nil && !isFalsy(m["standby_cluster"])
 }
 
-// Defaults for keys that /config does not set.
-const (
-	defaultTTL             = 10 * time.Second
-	defaultLoopWait        = 3 * time.Second
-	defaultRetryTimeout    = 3 * time.Second
-	defaultMaximumLag      = Bytes(1 << 20)
-	defaultFailoverTimeout = 700 * time.Millisecond
-)
-
-// initialDynamic returns the values that a new cluster's /config gets for keys missing from bootstrap.dcs. They are
-// stored explicitly, so that all members and tools use the same values.
+// initialDynamic returns the values that a new cluster's /config gets for keys missing from bootstrap.dcs.
 func initialDynamic() map[string]any {
-	return map[string]any{
-		"ttl":                     int64(defaultTTL / time.Second),
-		"loop_wait":               int64(defaultLoopWait / time.Second),
-		"retry_timeout":           int64(defaultRetryTimeout / time.Second),
-		"maximum_lag_on_failover": int64(defaultMaximumLag),
-		"failsafe_mode":           true,
-		"postgresql": map[string]any{
-			"use_pg_rewind": true,
-			"use_slots":     true,
-		},
+	doc := map[string]any{}
+	for _, s := range clusterSettings(&Dynamic{}) {
+		if s.initial == nil {
+			continue
+		}
+		if section, key, nested := strings.Cut(s.key, "."); nested {
+			MergePatch(doc, map[string]any{section: map[string]any{key: s.initial}})
+		} else {
+			doc[s.key] = s.initial
+		}
 	}
+	return doc
 }
 
 // DefaultDynamic returns the dynamic configuration of a cluster that is bootstrapped without bootstrap.dcs.
 func DefaultDynamic() Dynamic {
 	raw, err := encodeJSON(initialDynamic())
 	if err != nil {
-		return Dynamic{Raw: json.RawMessage("{}")} // no value above can fail to encode
+		return Dynamic{Raw: json.RawMessage("{}")} // no initial value can fail to encode
 	}
 	d, _, _ := ParseDynamic(raw)
 	return d

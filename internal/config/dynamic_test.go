@@ -62,13 +62,14 @@ func TestParseDynamic_TimingIsAdjusted(t *testing.T) {
 }
 
 func TestFitTiming_AlwaysFits(t *testing.T) {
+	minimums, _ := parseOK(t, `{"ttl":0,"loop_wait":0,"retry_timeout":0}`)
 	rapid.Check(t, func(t *rapid.T) {
-		l := rapid.SampledFrom([]limits{pghaLimits(), patroniLimits()}).Draw(t, "limits")
+		l := rapid.SampledFrom([]Dynamic{minimums, minimums.ForPatroniPeers()}).Draw(t, "limits")
 		second := func(least time.Duration, name string) time.Duration {
 			return max(least, time.Duration(rapid.Int64Range(0, 100).Draw(t, name))*time.Second)
 		}
-		ttl, loop, retry := fitTiming(second(l.ttlMin, "ttl"), second(l.loopMin, "loop"), second(l.retryMin, "retry"))
-		if loop+2*retry > ttl || loop < l.loopMin || retry < l.retryMin || ttl < l.ttlMin {
+		ttl, loop, retry := fitTiming(second(l.TTL, "ttl"), second(l.LoopWait, "loop"), second(l.RetryTimeout, "retry"))
+		if loop+2*retry > ttl || loop < l.LoopWait || retry < l.RetryTimeout || ttl < l.TTL {
 			t.Fatalf("ttl %v, loop_wait %v, retry_timeout %v", ttl, loop, retry)
 		}
 	})

@@ -109,7 +109,8 @@ func parseEnviron(environ []string) map[string]string {
 	env := map[string]string{}
 	for _, entry := range environ {
 		name, value, ok := strings.Cut(entry, "=")
-		if ok && value != "" && (strings.HasPrefix(name, prefixPatroni) || strings.HasPrefix(name, prefixPgha)) {
+		hasPrefix := strings.HasPrefix(name, prefixPatroni) || strings.HasPrefix(name, prefixPgha)
+		if ok && hasPrefix && value != "" {
 			env[name] = value
 		}
 	}
@@ -161,9 +162,10 @@ func markOtherStores(root *node, env map[string]string, read map[string]bool) {
 // isServiceLink recognizes the variables that container platforms create for a service named pgha or patroni, such as
 // PGHA_ETCD3_PORT=tcp://10.0.0.1:2379.
 func isServiceLink(name, value string) bool {
-	return strings.HasPrefix(value, "tcp://") || strings.HasPrefix(value, "udp://") ||
-		strings.HasSuffix(name, "_SERVICE_HOST") || strings.Contains(name, "_SERVICE_PORT") ||
-		strings.Contains(name, "_TCP_") || strings.Contains(name, "_UDP_")
+	isAddress := strings.HasPrefix(value, "tcp://") || strings.HasPrefix(value, "udp://")
+	namesService := strings.HasSuffix(name, "_SERVICE_HOST") || strings.Contains(name, "_SERVICE_PORT")
+	namesProtocol := strings.Contains(name, "_TCP_") || strings.Contains(name, "_UDP_")
+	return isAddress || namesService || namesProtocol
 }
 
 // unknownVariables warns about variables that have one of the prefixes but are not settings. A few PATRONI_ variables
@@ -172,7 +174,8 @@ func unknownVariables(env map[string]string, read map[string]bool) []Warning {
 	known := sortedKeys(read)
 	var warnings []Warning
 	for name, value := range env {
-		if read[name] || isServiceLink(name, value) || name == "PATRONI_VERSION" || name == "PATRONI_HOME" {
+		setByImage := name == "PATRONI_VERSION" || name == "PATRONI_HOME"
+		if read[name] || isServiceLink(name, value) || setByImage {
 			continue
 		}
 		message := "unknown variable, ignored"

@@ -41,6 +41,6 @@ func recoveryGUCs() []string {
 
 // ownedRecovery reports whether only the agent may set a recovery parameter.
 func ownedRecovery(name string) bool {
-	return strings.HasPrefix(name, "recovery_target") || name == "primary_conninfo" || name == "primary_slot_name" ||
-		name == "standby_mode"
+	selectsUpstream := name == "primary_conninfo" || name == "primary_slot_name"
+	return selectsUpstream || name == "standby_mode" || strings.HasPrefix(name, "recovery_target")
 }

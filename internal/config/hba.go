@@ -68,7 +68,9 @@ func checkClients(words []string) (int, error) {
 		return 1, nil
 	}
 	if ip, mask, ok := strings.Cut(address, "/"); ok {
-		if n, err := strconv.Atoi(mask); err != nil || n < 0 || n > addressBits(ip) || addressBits(ip) == 0 {
+		bits := addressBits(ip)
+		n, err := strconv.Atoi(mask)
+		if validPrefix := err == nil && n >= 0 && n <= bits; bits == 0 || !validPrefix {
 			return 0, fmt.Errorf("%s is not a network: expected an address and a prefix length, e.g. 10.0.0.0/8", quoteValue(address))
 		}
 		return 1, nil
@@ -95,7 +97,9 @@ func addressBits(text string) int {
 		if i == len(parts)-1 {
 			space = 8 * (5 - len(parts)) // the last number fills the remaining bytes
 		}
-		if _, err := strconv.ParseUint(p, 0, max(space, 1)); err != nil || len(parts) > 4 || strings.ContainsAny(p, "_oObB") && !strings.HasPrefix(strings.ToLower(p), "0x") {
+		// Go also accepts underscores and the prefixes 0o and 0b, which the C library does not.
+		goOnly := strings.ContainsAny(p, "_oObB") && !strings.HasPrefix(strings.ToLower(p), "0x")
+		if _, err := strconv.ParseUint(p, 0, max(space, 1)); err != nil || len(parts) > 4 || goOnly {
 			return 0
 		}
 	}

@@ -2,6 +2,7 @@ package config
 
 import (
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 )
@@ -18,7 +19,8 @@ const (
 		"in all files; restart Patroni on all members; patronictl resume"
 )
 
-// ignoredKeys lists by path the settings of a Patroni file that are accepted without effect.
+// ignoredKeys lists by path the settings that are accepted in a member's file without effect. They include every
+// cluster setting that is not also a member setting.
 func ignoredKeys() map[string]string {
 	keys := map[string]string{
 		"thread_pool_size":           whyThreads,
@@ -30,29 +32,17 @@ func ignoredKeys() map[string]string {
 		"log.loggers":                "log.level applies to all parts of pgha",
 		"bootstrap.users":            "Patroni 4.0 removed this section; create users with post_bootstrap",
 		"postgresql.use_slots":       whyDynamic,
-		"pgha.failover_method":       whyDynamic,
-		"pgha.failover_timeout":      whyDynamic,
 		"dcs_api":                    "configure the store in the etcd3, kubernetes or zookeeper section",
 	}
 	maps.Copy(keys, ignoredStoreKeys())
-	for _, key := range dynamicKeys() {
-		keys[key] = whyDynamic
-	}
-	for _, key := range []string{"parameters", "postgresql"} {
-		delete(keys, key)
+	local := map[string]bool{}
+	walkKeys("", reflect.TypeFor[Config](), func(section, key string) { local[join(section, key)] = true })
+	for _, path := range settingPaths() {
+		if !local[path] {
+			keys[path] = whyDynamic
+		}
 	}
 	return keys
-}
-
-// dynamicKeys lists the top-level keys of /config.
-func dynamicKeys() []string {
-	return []string{
-		"ttl", "loop_wait", "retry_timeout", "primary_race_backoff", "maximum_lag_on_failover",
-		"maximum_lag_on_syncnode", "max_timelines_history", "primary_start_timeout", "master_start_timeout",
-		"primary_stop_timeout", "master_stop_timeout", "synchronous_mode", "synchronous_mode_strict",
-		"synchronous_node_count", "failsafe_mode", "check_timeline", "pause", "member_slots_ttl", "slots",
-		"permanent_slots", "permanent_replication_slots", "ignore_slots", "standby_cluster",
-	}
 }
 
 // storeSections lists the sections that configure a consensus store, in Patroni's order of precedence (C-064).
@@ -62,7 +52,10 @@ func storeSections() []string {
 
 // isGiven reports whether a section is not empty.
 func isGiven(n *node) bool {
-	return n != nil && n.kind != nullNode && (n.kind != mapNode || len(n.keys) > 0)
+	if n == nil || n.kind == nullNode {
+		return false
+	}
+	return n.kind != mapNode || len(n.keys) > 0
 }
 
 // refuseCitus rejects a Citus configuration. Its keys are one level deeper, per group. A member would find an empty

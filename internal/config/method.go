@@ -60,7 +60,8 @@ func (d *decoder) method(path string, n *node) (m Method) {
 		if ok {
 			d.value(here, item, named[name].value, named[name].mode)
 		}
-		if ok && name != "no_leader" && name != "keep_data" || item.kind == nullNode {
+		isArgument := !ok || name == "no_leader" || name == "keep_data"
+		if !isArgument || item.kind == nullNode {
 			continue
 		}
 		text, ok := flatText(item)

@@ -38,7 +38,10 @@ func (n Notify) Targets() map[string]NotifyTarget {
 // IsHTTPURL reports whether text is an absolute http or https URL.
 func IsHTTPURL(text string) bool {
 	u, err := url.Parse(text)
-	return err == nil && (u.Scheme == "http" || u.Scheme == "https") && u.Host != ""
+	if err != nil || u.Host == "" {
+		return false
+	}
+	return u.Scheme == "http" || u.Scheme == "https"
 }
 
 func notifyVariables() []variable {

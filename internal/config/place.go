@@ -101,9 +101,13 @@ func placesOf(section, key string, dynamic bool) []string {
 		}
 	}
 	walkKeys("", reflect.TypeFor[Config](), func(where, name string) {
+		neverSuggested := where == "postgresql.bin_name" || where == "pgha.poolers"
+		if name != key || where == section || neverSuggested {
+			return
+		}
 		top, _, _ := strings.Cut(where, ".")
-		if name == key && where != section && where != "postgresql.bin_name" && where != "pgha.poolers" &&
-			(!dynamic || top == "postgresql" && !slices.Contains(localOnlyKeys(), cmp.Or(second(where), name))) {
+		validInDynamic := top == "postgresql" && !slices.Contains(localOnlyKeys(), cmp.Or(second(where), name))
+		if !dynamic || validInDynamic {
 			add(where)
 		}
 	})

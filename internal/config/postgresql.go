@@ -10,26 +10,26 @@ import (
 // in the embedded PostgresOptions; Effective merges both.
 type PostgreSQL struct {
 	// Listen is addr[,addr…]:port. ListenAddresses parses it.
-	Listen string `yaml:"listen"`
+	Listen string `yaml:"listen" reload:"live"`
 	// ConnectAddress is the host:port that other members and clients use.
-	ConnectAddress string `yaml:"connect_address"`
+	ConnectAddress string `yaml:"connect_address" reload:"live"`
 	// ProxyAddress, if set, is published as proxy_url.
-	ProxyAddress string `yaml:"proxy_address"`
-	DataDir      string `yaml:"data_dir"`
+	ProxyAddress string `yaml:"proxy_address" reload:"live"`
+	DataDir      string `yaml:"data_dir" reload:"restart"`
 	// ConfigDir defaults to DataDir.
-	ConfigDir string `yaml:"config_dir"`
+	ConfigDir string `yaml:"config_dir" reload:"restart"`
 	// BinDir is empty when programs are found in PATH.
-	BinDir  string  `yaml:"bin_dir"`
-	BinName BinName `yaml:"bin_name"`
+	BinDir  string  `yaml:"bin_dir" reload:"restart"`
+	BinName BinName `yaml:"bin_name" reload:"live"`
 	// Pgpass is the password file that the agent writes; it defaults to a file in the state directory.
-	Pgpass string `yaml:"pgpass"`
+	Pgpass string `yaml:"pgpass" reload:"restart"`
 	// Database is the database that the agent connects to and publishes in conn_url.
-	Database string `yaml:"database"`
+	Database string `yaml:"database" reload:"restart"`
 	// ConfigBaseName is the first part of the name of postgresql.conf.
-	ConfigBaseName string         `yaml:"config_base_name"`
-	Authentication Authentication `yaml:"authentication"`
+	ConfigBaseName string         `yaml:"config_base_name" reload:"restart"`
+	Authentication Authentication `yaml:"authentication" reload:"live"`
 
-	PostgresOptions `yaml:",inline"`
+	PostgresOptions `yaml:",inline" reload:"live"`
 }
 
 // BinName holds the names of PostgreSQL's programs (C-071).

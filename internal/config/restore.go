@@ -10,9 +10,6 @@ import (
 	"github.com/pgha/pgha/internal/base/pgoptions"
 )
 
-// keyRestore is the key below pgha in /config that declares a point-in-time recovery.
-const keyRestore = "restore"
-
 // RecoveryTarget is the point to which a backup is restored, as the user wrote it. Exactly one of the fields that begin
 // with To is set.
 type RecoveryTarget struct {
@@ -122,12 +119,8 @@ func (t RecoveryTarget) String() string {
 }
 
 // restore reads pgha.restore. A restore discards data, so any mistake rejects the configuration.
-func (r *dynamicReader) restore(v any) Restore {
-	path := join(pghaSection, keyRestore)
-	section, ok := v.(map[string]any)
-	if !ok && v != nil {
-		r.fatal = append(r.fatal, Problem{Path: path, Value: describeAny(v), Want: "expected a mapping"})
-	}
+func (r *dynamicReader) restore(path string, v any) Restore {
+	section := r.mapping(path, v)
 	if len(section) == 0 {
 		return Restore{}
 	}
@@ -160,7 +153,7 @@ func (r *dynamicReader) restore(v any) Restore {
 				"member, in_place or accept"
 		}
 		if want != "" {
-			r.fatal = append(r.fatal, Problem{Path: join(path, key), Value: describeAny(value), Want: want})
+			r.reject(join(path, key), value, want)
 		}
 	}
 	if out.ID == "" {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 )
@@ -123,7 +124,7 @@ func portOptional(s string) bool {
 
 // isAnyHost reports whether the host means all addresses.
 func isAnyHost(host string) bool {
-	return host == "" || host == "*" || host == "0.0.0.0" || host == "::"
+	return slices.Contains([]string{"", "*", "0.0.0.0", "::"}, host)
 }
 
 func isLoopbackHost(host string) bool {

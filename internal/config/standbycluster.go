@@ -5,6 +5,20 @@ import (
 	"strings"
 )
 
+// StandbyCluster describes the remote cluster that a standby cluster follows (C-162 to C-169).
+type StandbyCluster struct {
+	Host                  string // comma-separated hosts, or empty for an archive only
+	Port                  int
+	PrimarySlotName       string
+	RecoveryMinApplyDelay string
+	RestoreCommand        string
+	ArchiveCleanupCommand string
+	CreateReplicaMethods  []string
+	// DiscardTimeline is the timeline of a primary that may discard WAL that the remote cluster lacks, or zero. Because
+	// it names a timeline, an outdated copy of the configuration cannot cause a loss.
+	DiscardTimeline int
+}
+
 // whyNoHost is the refusal of a new section that has only a port.
 const whyNoHost = "standby_cluster: the remote cluster is not specified: set host or restore_command"
 
@@ -12,25 +26,21 @@ const whyNoHost = "standby_cluster: the remote cluster is not specified: set hos
 const WhyUnclear = "it names no host, port or restore_command; to promote this cluster remove the section: pghactl promote-cluster"
 
 // standbyCluster reads the section. It returns nil without host, port and restore_command (C-162).
-func (r *dynamicReader) standbyCluster() *StandbyCluster {
-	const key = "standby_cluster"
-	v := r.values[key]
+func (r *dynamicReader) standbyCluster(key string, v any) *StandbyCluster {
 	if isFalsy(v) {
 		return nil
 	}
 	m, ok := v.(map[string]any)
 	if !ok {
 		// Ignoring it would turn a standby cluster into one that accepts writes.
-		r.fatal = append(r.fatal, Problem{Path: key, Value: describeAny(v), Want: "expected a mapping with host, port or restore_command"})
+		r.reject(key, v, "expected a mapping with host, port or restore_command")
 		return nil
 	}
 	if isFalsy(m["host"]) && isFalsy(m["port"]) && isFalsy(m["restore_command"]) {
 		return nil
 	}
 	s := &StandbyCluster{
-		Host: textOf(
-			m["host"],
-		),
+		Host:                  textOf(m["host"]),
 		Port:                  5432,
 		PrimarySlotName:       textOf(m["primary_slot_name"]),
 		RecoveryMinApplyDelay: textOf(m["recovery_min_apply_delay"]),

@@ -131,7 +131,9 @@ func modernizeZooKeeper(root *node) {
 // (get_dcs in patroni/dcs/__init__.py). A path such as /service cannot be a Kubernetes namespace, and is ignored.
 func applyKubernetesNamespace(root *node) Problems {
 	section, top := root.get("kubernetes"), root.get("namespace")
-	if section == nil || section.kind != mapNode || top == nil || !objectName.MatchString(top.text) {
+	usesKubernetes := section != nil && section.kind == mapNode
+	namesNamespace := top != nil && objectName.MatchString(top.text)
+	if !usesKubernetes || !namesNamespace {
 		return nil
 	}
 	if own := section.get("namespace"); own != nil && own.text != "" && own.text != top.text {

@@ -21,6 +21,12 @@ func squeeze(s string) string {
 	return strings.NewReplacer("_", "", "-", "", " ", "").Replace(strings.ToLower(s))
 }
 
+// endsSwapped reports whether a and b end in the same two letters, in opposite order.
+func endsSwapped(a, b string) bool {
+	i, j := len(a), len(b)
+	return min(i, j) > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1]
+}
+
 // distance counts the letters to insert, delete, replace or swap to get from a to b.
 func distance(a, b string) int {
 	const tooLong = 64
@@ -40,7 +46,7 @@ func distance(a, b string) int {
 				cost = 0
 			}
 			row[j] = min(last[j]+1, row[j-1]+1, last[j-1]+cost)
-			if i > 1 && j > 1 && a[i-1] == b[j-2] && a[i-2] == b[j-1] {
+			if endsSwapped(a[:i], b[:j]) {
 				row[j] = min(row[j], before[j-2]+1)
 			}
 		}

@@ -107,7 +107,8 @@ func (c *Config) completeTLS() {
 func (c *Config) requiresMemberCertificates() bool {
 	t := c.Pgha.TLS
 	certificate := c.PostgreSQL.Authentication.Replication.SSLCert
-	if !t.ForPostgreSQL() || t.Dir == "" || certificate != "" && certificate != filepath.Join(t.Dir, pki.MemberFileName) {
+	hasOwnCertificate := certificate != "" && certificate != filepath.Join(t.Dir, pki.MemberFileName)
+	if !t.ForPostgreSQL() || t.Dir == "" || hasOwnCertificate {
 		return false
 	}
 	return slices.ContainsFunc(c.HBALines(), func(line string) bool {

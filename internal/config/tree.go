@@ -110,7 +110,9 @@ func (n *node) merge(other *node) {
 
 // blank reports whether a section exists but is empty, as templates often produce.
 func (n *node) blank() bool {
-	return n.kind == nullNode || n.kind == listNode && len(n.items) == 0 || n.kind == scalarNode && strings.TrimSpace(n.text) == ""
+	emptyList := n.kind == listNode && len(n.items) == 0
+	emptyText := n.kind == scalarNode && strings.TrimSpace(n.text) == ""
+	return n.kind == nullNode || emptyList || emptyText
 }
 
 // describe names the kind of a node in a message.

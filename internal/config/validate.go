@@ -234,8 +234,8 @@ func (v *validator) restAPI() {
 	v.oneOf("restapi.verify_client", r.VerifyClient, VerifyClientNone, VerifyClientOptional, VerifyClientRequired)
 	v.oneOf("restapi.server_tokens", r.ServerTokens, "original", "productonly", "minimal")
 	v.pair("restapi", "certfile", r.CertFile, "keyfile", r.KeyFile)
-	if r.VerifyClient != VerifyClientNone && r.CAFile == "" && r.TLS() &&
-		slices.Contains([]string{VerifyClientOptional, VerifyClientRequired}, r.VerifyClient) {
+	verifiesClients := r.VerifyClient == VerifyClientOptional || r.VerifyClient == VerifyClientRequired
+	if verifiesClients && r.TLS() && r.CAFile == "" {
 		v.missing("restapi.cafile", "the authority that signed the client certificates, since restapi.verify_client is "+r.VerifyClient)
 	}
 	if r.VerifyClient != VerifyClientNone && r.CertFile == "" {

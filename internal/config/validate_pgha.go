@@ -222,7 +222,8 @@ func (v *validator) ports() {
 func overlap(a, b []string) bool {
 	for _, x := range a {
 		for _, y := range b {
-			if x == y || isAnyHost(x) || isAnyHost(y) || (isLoopbackHost(x) && isLoopbackHost(y)) {
+			eitherAny, bothLoopback := isAnyHost(x) || isAnyHost(y), isLoopbackHost(x) && isLoopbackHost(y)
+			if x == y || eitherAny || bothLoopback {
 				return true
 			}
 		}

@@ -6,7 +6,6 @@ import (
 	"go/types"
 	"reflect"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -59,19 +58,28 @@ func TestSource_NoDeveloperPaths(t *testing.T) {
 	}
 }
 
-// A setting that the agent never reads has no effect, even if it is parsed and documented.
+// A setting that is never read has no effect, even if it is parsed and documented. The agent must read every setting,
+// except those with the tag reader:"feature", which only features may read.
 func TestSource_AgentReadsEverySetting(t *testing.T) {
-	unread := []string{"Raw", "Backup", "Maintenance"} // the unparsed document, and the settings of a feature
-	var agent bytes.Buffer
-	inAgent := func(path string) bool { return isCode(path) && strings.HasPrefix(path, "internal/agent/") }
-	for _, path := range files(t, inAgent) {
-		agent.Write(read(t, path))
+	source := func(dirs string) []byte {
+		var code bytes.Buffer
+		inDirs := regexp.MustCompile(`^internal/(` + dirs + `)/`).MatchString
+		for _, path := range files(t, func(path string) bool { return isCode(path) && inDirs(path) }) {
+			code.Write(read(t, path))
+		}
+		return code.Bytes()
 	}
+	agent, features := source("agent"), source("feature|command/agentcmd")
 	for _, typ := range []reflect.Type{reflect.TypeFor[config.EffectivePostgres](), reflect.TypeFor[config.Dynamic]()} {
 		for _, f := range reflect.VisibleFields(typ) {
-			isRead := regexp.MustCompile(`\.` + f.Name + `\b`).Match(agent.Bytes())
-			if f.IsExported() && isRead == slices.Contains(unread, f.Name) {
-				t.Errorf("%s.%s: read by the agent = %t, want %t", typ, f.Name, isRead, !isRead)
+			readBy := regexp.MustCompile(`\.` + f.Name + `\b`).Match
+			forFeature := f.Tag.Get("reader") == "feature"
+			want := !forFeature && f.Name != "Raw" // Raw is the unparsed document
+			if f.IsExported() && readBy(agent) != want {
+				t.Errorf("%s.%s: read by the agent = %t, want %t", typ, f.Name, !want, want)
+			}
+			if forFeature && !readBy(features) {
+				t.Errorf("%s.%s: no feature reads it", typ, f.Name)
 			}
 		}
 	}

@@ -1,7 +1,6 @@
 package agentcmd
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/hex"
@@ -9,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -133,7 +131,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	if err != nil {
 		return nil, err
 	}
-	p.agent.ReportRestartRequired(waitForRestart(c, wanted))
+	p.agent.ReportRestartRequired(config.WaitForRestart(c, wanted))
 	rest := restOptions(c, p.identity, keys)
 	if rest.Listeners = p.openListeners(c, f, log); f.underInit || p.predecessor != nil {
 		rest.StartupWait = time.Second
@@ -337,45 +335,7 @@ func (p *parts) takeOver(c *config.Config) {
 	p.agent.ReportRESTReload(c.RestAPI, p.rest.Reload(ctx, restOptions(c, p.identity, keys)))
 	started := *p.started
 	started.PostgreSQL.BinDir = p.pg.Options().BinDir // a major upgrade changes it
-	p.agent.ReportRestartRequired(waitForRestart(&started, c))
-}
-
-// waitForRestart returns the names of changed settings that take effect only when the agent restarts.
-func waitForRestart(old, c *config.Config) []string {
-	var names []string
-	store, newStore := old.Etcd3, c.Etcd3
-	newStore.Username, newStore.Password = store.Username, store.Password // reread for each login
-	pgha, newPgha := old.Pgha, c.Pgha
-	newPgha.Notify = pgha.Notify                     // read for each message
-	newPgha.Poolers = pgha.Poolers                   // read for each pause
-	newPgha.BootstrapMembers = pgha.BootstrapMembers // read for each decision
-	newPgha.Kubernetes.StatefulSets = pgha.Kubernetes.StatefulSets
-	newPgha.Declaration, newPgha.Objects, newPgha.Credentials = pgha.Declaration, pgha.Objects, pgha.Credentials
-	newPgha.Declared, newPgha.DeclaredID, newPgha.Backup = pgha.Declared, pgha.DeclaredID, pgha.Backup
-	for _, s := range []struct {
-		name     string
-		old, now any
-	}{
-		{"name", old.Name, c.Name},
-		{"scope", old.Scope, c.Scope},
-		{"namespace", old.Namespace, c.Namespace},
-		{"etcd3", store, newStore},
-		{"kubernetes", old.Kubernetes, c.Kubernetes},
-		{"zookeeper", old.ZooKeeper, c.ZooKeeper},
-		{"postgresql.data_dir", old.PostgreSQL.DataDir, c.PostgreSQL.DataDir},
-		{"postgresql.config_dir", old.PostgreSQL.ConfigDir, c.PostgreSQL.ConfigDir},
-		{"postgresql.config_base_name", old.PostgreSQL.ConfigBaseName, c.PostgreSQL.ConfigBaseName},
-		{"postgresql.database", old.PostgreSQL.Database, c.PostgreSQL.Database},
-		{"postgresql.pgpass", old.PostgreSQL.Pgpass, c.PostgreSQL.Pgpass},
-		{"postgresql.bin_dir", old.PostgreSQL.BinDir, cmp.Or(c.PostgreSQL.BinDir, old.PostgreSQL.BinDir)},
-		{"watchdog", old.Watchdog, c.Watchdog},
-		{"pgha", pgha, newPgha},
-	} {
-		if !reflect.DeepEqual(s.old, s.now) {
-			names = append(names, s.name)
-		}
-	}
-	return names
+	p.agent.ReportRestartRequired(config.WaitForRestart(&started, c))
 }
 
 // watchEtcd periodically checks each etcd server. While a majority responds, a failed server would otherwise go

@@ -55,21 +55,6 @@ func TestEtcdProblems_ReportsFailedServers(t *testing.T) {
 	}
 }
 
-// Without bin_dir in the file, the directory is detected. A failed detection at a reload, for example during a package
-// upgrade, is not a configuration change.
-func TestWaitForRestart_IgnoresUndetectedBinDir(t *testing.T) {
-	started, read := config.Default(), config.Default()
-	started.PostgreSQL.BinDir = "/usr/lib/postgresql/15/bin"
-	read.Log.Level = "debug" // takes effect immediately
-	if got := waitForRestart(started, read); len(got) != 0 {
-		t.Errorf("unexpected pending restart: %q", got)
-	}
-	read.PostgreSQL.BinDir = "/opt/bin"
-	if got := waitForRestart(started, read); len(got) != 1 {
-		t.Errorf("with a different bin_dir, pending restart = %q", got)
-	}
-}
-
 // An unsupported version must be reported before the operator stops the current cluster manager.
 func TestRequirePrograms_RejectsOldVersion(t *testing.T) {
 	bin := t.TempDir()

@@ -1,21 +1,19 @@
 package ui
 
 import (
+	"maps"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/config"
 )
 
-// The UI changes only the settings in this file. None of them names a command, a library, a file or a host, or affects
-// authentication. A stolen session therefore cannot run code on a member, and a setting that a later version of
-// PostgreSQL or an extension adds is refused until it is listed here.
+// The UI changes only the parameters in this file, and the cluster settings that package config marks as editable. None
+// of them names a command, a library, a file or a host, or affects authentication. A stolen session therefore cannot run
+// code on a member, and a parameter that a later version of PostgreSQL or an extension adds is refused until it is
+// listed here.
 
 const parametersPrefix = "postgresql.parameters."
-
-// clusterSettings are the editable settings of pgha. None needs a restart.
-const clusterSettings = `
-ttl loop_wait retry_timeout maximum_lag_on_failover maximum_lag_on_syncnode check_timeline primary_start_timeout
-primary_stop_timeout failsafe_mode max_timelines_history member_slots_ttl synchronous_mode synchronous_mode_strict
-synchronous_node_count pgha.failover_timeout pgha.failover_method`
 
 // restartParameters are the editable parameters that take effect when PostgreSQL restarts.
 const restartParameters = `
@@ -44,7 +42,7 @@ wal_receiver_timeout wal_sender_timeout wal_writer_delay work_mem`
 
 // editableSettings returns the full names of all settings that the UI may change.
 func editableSettings() []string {
-	names := strings.Fields(clusterSettings)
+	names := slices.Sorted(maps.Keys(config.Dynamic{}.Editable()))
 	for name := range strings.FieldsSeq(restartParameters + reloadParameters) {
 		names = append(names, parametersPrefix+name)
 	}

@@ -4,7 +4,6 @@ import (
 	"maps"
 	"net/http"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -147,25 +146,7 @@ func defaultsOf(state *cluster.State, major int) map[string]string {
 	if err != nil {
 		d = config.DefaultDynamic()
 	}
-	method := "quorum"
-	if d.FailoverByTimeOnly {
-		method = "time"
-	}
-	defaults := map[string]string{"synchronous_mode": d.SynchronousMode.String(), "pgha.failover_method": method}
-	for name, value := range map[string]float64{
-		"ttl": d.TTL.Seconds(), "loop_wait": d.LoopWait.Seconds(), "retry_timeout": d.RetryTimeout.Seconds(),
-		"maximum_lag_on_failover": float64(d.MaximumLagOnFailover), "maximum_lag_on_syncnode": float64(d.MaximumLagOnSyncnode),
-		"primary_start_timeout": d.PrimaryStartTimeout.Seconds(), "primary_stop_timeout": d.PrimaryStopTimeout.Seconds(),
-		"max_timelines_history": float64(d.MaxTimelinesHistory), "member_slots_ttl": d.MemberSlotsTTL.Seconds(),
-		"synchronous_node_count": float64(d.SynchronousNodeCount), "pgha.failover_timeout": d.FailoverTimeout.Seconds(),
-	} {
-		defaults[name] = strconv.FormatFloat(value, 'f', -1, 64)
-	}
-	for name, value := range map[string]bool{
-		"check_timeline": d.CheckTimeline, "failsafe_mode": d.FailsafeMode, "synchronous_mode_strict": d.SynchronousModeStrict,
-	} {
-		defaults[name] = strconv.FormatBool(value)
-	}
+	defaults := d.Editable()
 	for _, shared := range pgoptions.SharedSettings() {
 		defaults[parametersPrefix+shared.Name] = shared.DefaultFor(major)
 	}

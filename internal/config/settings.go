@@ -1,0 +1,299 @@
+package config
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/pgha/pgha/internal/base/pgoptions"
+)
+
+// This file defines the cluster settings. Each is a field of Dynamic and a row of clusterSettings. After a change, run
+// go generate to update the reference page. See docs/development/settings.md.
+
+// Dynamic is the cluster-wide configuration, the value of the key config (rows C-141 to C-169). The rows below describe
+// its fields. Members apply a change as soon as they observe it. The tag reader:"feature" marks a field that the agent
+// itself does not read.
+type Dynamic struct {
+	// TTL is the duration of the leader lease. It is at least LoopWait + 2*RetryTimeout.
+	TTL          time.Duration
+	LoopWait     time.Duration
+	RetryTimeout time.Duration
+
+	MaximumLagOnFailover Bytes
+	CheckTimeline        bool
+	MaximumLagOnSyncnode Bytes // zero or less is no limit
+	MaxTimelinesHistory  int   // zero keeps all
+	PrimaryStartTimeout  time.Duration
+	PrimaryStopTimeout   time.Duration // zero means pg_ctl_timeout (row C-149)
+
+	SynchronousMode       SyncMode
+	SynchronousModeStrict bool
+	SynchronousNodeCount  int
+	FailsafeMode          bool
+	Pause                 bool
+
+	MemberSlotsTTL time.Duration
+	Slots          []Slot // sorted by name
+	IgnoreSlots    []SlotPattern
+	StandbyCluster *StandbyCluster // nil in a normal cluster
+	PostgreSQL     PostgresOptions // Effective merges them with the local file
+
+	FailoverTimeout    time.Duration
+	FailoverByTimeOnly bool        // pgha.failover_method is time
+	Maintenance        Maintenance `reader:"feature"`
+	Restore            Restore
+	PostgresVersion    int    // zero if none is declared
+	Backup             Backup `reader:"feature"`
+
+	// The remaining fields have no row: ParseDynamic derives them.
+
+	// StandbyUnclear is set if standby_cluster exists but names no source. No member is promoted in that case.
+	StandbyUnclear bool
+	// WrittenMode and WrittenFailsafe are the values as stored. If StandbyCluster is set, they apply only to a primary
+	// that is still running because the section was added without pgha's checks.
+	WrittenMode     SyncMode
+	WrittenFailsafe bool
+	// Raw is the original JSON. Patch modifies it directly, so that unknown keys are preserved.
+	Raw json.RawMessage
+}
+
+// Maintenance holds the cluster settings for planned restarts and switchovers.
+type Maintenance struct {
+	AutoRestart   bool
+	Prewarm       time.Duration // zero is off
+	StayOnLowDisk bool          // pgha.low_disk_switchover is false
+}
+
+// setting is one row of the table of cluster settings.
+type setting struct {
+	// key is the path in /config: a top-level key, or one below pgha.
+	key string
+	// aliases are legacy names. The first name that is set applies: the key and then the aliases, or with aliasesFirst
+	// the aliases and then the key.
+	aliases      []string
+	aliasesFirst bool
+	// value binds the key to its field, and has its type, default and range. It is nil if the key is known but not read.
+	value value
+	// check, if set, validates or adjusts the setting together with those of earlier rows.
+	check func(*dynamicReader, *Dynamic)
+	// initial is stored explicitly in a new cluster's /config, so that all members and tools use the same value.
+	initial any
+	// editable allows the web UI to change the setting. Never set it for one that names a command, a library, a file or
+	// a host, or that affects authentication: a stolen session must not be able to run code on a member.
+	editable bool
+	// topic selects the table of the reference page, and doc is the description there, in Markdown.
+	topic, doc string
+}
+
+// The tables of docs/reference/configuration.md.
+const (
+	topicTiming      = "timing"
+	topicFailover    = "failover"
+	topicSynchronous = "synchronous replication"
+	topicSlots       = "slots"
+	topicFeatures    = "features"
+	topicSections    = "sections"
+)
+
+// clusterSettings returns the table, bound to the fields of d. The rows are parsed in order.
+func clusterSettings(d *Dynamic) []setting {
+	return slices.Concat(timingSettings(d), patroniSettings(d), pghaSettings(d), sectionSettings(d))
+}
+
+// Minimum values of the timing settings in a cluster without Patroni members.
+const (
+	MinTTL          = 3 * time.Second
+	MinLoopWait     = time.Second
+	MinRetryTimeout = time.Second
+)
+
+const (
+	defaultTTL          = 10 * time.Second
+	defaultLoopWait     = 3 * time.Second
+	defaultRetryTimeout = 3 * time.Second
+	defaultMaximumLag   = 1 << 20
+	// longestTTL is the longest deadline that the fencer accepts.
+	longestTTL = time.Hour
+	// minFailoverTimeout prevents a voter from mistaking a load spike for the loss of the primary: it has to miss
+	// several heartbeats in a row.
+	minFailoverTimeout = 300 * time.Millisecond
+)
+
+// timingSettings returns the rows for which Patroni has other defaults and minimums (C-007).
+func timingSettings(d *Dynamic) []setting {
+	return []setting{
+		{
+			key: "ttl", topic: topicTiming, editable: true, initial: seconds(defaultTTL),
+			value: timing{
+				field: &d.TTL, fallback: defaultTTL, least: MinTTL, most: longestTTL,
+				patroniFallback: 30 * time.Second, patroniLeast: 20 * time.Second,
+			},
+			doc: "The duration of the [leader lease](../concepts/replication-modes.md#lease-timing).",
+		},
+		{
+			key: "loop_wait", topic: topicTiming, editable: true, initial: seconds(defaultLoopWait),
+			value: timing{
+				field: &d.LoopWait, fallback: defaultLoopWait, least: MinLoopWait, most: pgoptions.Longest,
+				patroniFallback: 10 * time.Second, patroniLeast: time.Second,
+			},
+			doc: "The interval of periodic checks. Failures are detected by events and do not wait for it.",
+		},
+		{
+			key: "retry_timeout", topic: topicTiming, editable: true, initial: seconds(defaultRetryTimeout),
+			value: timing{
+				field: &d.RetryTimeout, fallback: defaultRetryTimeout, least: MinRetryTimeout, most: pgoptions.Longest,
+				patroniFallback: 10 * time.Second, patroniLeast: 3 * time.Second,
+			},
+			check: (*dynamicReader).checkTiming,
+			doc:   "Used by Patroni members. pgha's requests to the consensus store always time out after 2 to 3 s.",
+		},
+	}
+}
+
+// patroniSettings returns the rows of Patroni's other single values.
+func patroniSettings(d *Dynamic) []setting {
+	return []setting{
+		{key: "primary_race_backoff"}, // not needed: the fencer stops the old primary before a promotion
+		{
+			key: "maximum_lag_on_failover", topic: topicFailover, editable: true, initial: int64(defaultMaximumLag),
+			value: integer[Bytes]{field: &d.MaximumLagOnFailover, fallback: defaultMaximumLag, least: 0},
+			doc:   "A member that is more bytes behind the leader's last published position is not promoted.",
+		},
+		{
+			key: "check_timeline", topic: topicFailover, editable: true,
+			value: boolean{field: &d.CheckTimeline},
+			doc: "If true, a standby that has not reached the last leader's timeline is promoted only by " +
+				"`pghactl failover`.",
+		},
+		{
+			key: "maximum_lag_on_syncnode", topic: topicSynchronous, editable: true,
+			value: integer[Bytes]{field: &d.MaximumLagOnSyncnode, fallback: -1, least: -1},
+			doc:   "Do not select a standby that is more bytes behind the most advanced one. -1 and 0 set no limit.",
+		},
+		{
+			key: "max_timelines_history", topic: topicFailover, editable: true,
+			value: integer[int]{field: &d.MaxTimelinesHistory, fallback: 0, least: 0},
+			doc:   "The number of entries kept for `pghactl history`. 0 keeps all.",
+		},
+		{
+			key: "primary_start_timeout", aliases: []string{"master_start_timeout"}, topic: topicFailover, editable: true,
+			value: duration{field: &d.PrimaryStartTimeout, fallback: 300 * time.Second},
+			doc:   "How long a crashed primary may recover before a failover. 0 fails over immediately.",
+		},
+		{
+			key: "primary_stop_timeout", aliases: []string{"master_stop_timeout"}, topic: topicFailover, editable: true,
+			value: duration{field: &d.PrimaryStopTimeout, fallback: 0},
+			doc: "In the synchronous modes, kill a primary whose shutdown takes longer in total. Not in a switchover. " +
+				"0 is off.",
+		},
+		{
+			key: "synchronous_mode", topic: topicSynchronous, editable: true,
+			value: syncMode{field: &d.SynchronousMode},
+			doc:   "`on` waits for selected standbys; `quorum` waits for any of the standbys.",
+		},
+		{
+			key: "synchronous_mode_strict", topic: topicSynchronous, editable: true,
+			value: boolean{field: &d.SynchronousModeStrict},
+			doc:   "Block commits when no standby is available.",
+		},
+		{
+			key: "synchronous_node_count", topic: topicSynchronous, editable: true,
+			value: integer[int]{field: &d.SynchronousNodeCount, fallback: 1, least: 1},
+			doc:   "The number of standbys that a commit waits for.",
+		},
+		{
+			key: "failsafe_mode", topic: topicFailover, editable: true, initial: true,
+			value: boolean{field: &d.FailsafeMode},
+			doc:   "Keep the primary writable while the consensus store is down, if every member responds.",
+		},
+		{
+			key: "pause", topic: topicFailover,
+			value: boolean{field: &d.Pause},
+			doc:   "Maintenance mode. Use `pghactl pause` and `pghactl resume`.",
+		},
+		{
+			key: "member_slots_ttl", topic: topicSlots, editable: true,
+			value: duration{field: &d.MemberSlotsTTL, fallback: 30 * time.Minute},
+			doc:   "How long WAL is retained for an absent member. With 0, only the leader has member slots.",
+		},
+	}
+}
+
+// pghaSettings returns the rows of the settings that Patroni does not have.
+func pghaSettings(d *Dynamic) []setting {
+	return []setting{
+		{key: "pgha.declared"}, // the last applied declaration; see Declare
+		{
+			key: "pgha.failover_timeout", topic: topicFailover, editable: true,
+			value: failoverTimeout{
+				field: &d.FailoverTimeout, fallback: 700 * time.Millisecond, least: minFailoverTimeout, ttl: &d.TTL,
+			},
+			doc: "In the synchronous modes, how long heartbeats may fail before the standbys vote.",
+		},
+		{
+			key: "pgha.failover_method", topic: topicFailover, editable: true,
+			value: failoverMethod{timeOnly: &d.FailoverByTimeOnly},
+			doc:   "`time` disables quorum failover, so that a successor always waits for the lease to expire.",
+		},
+		{
+			key: "pgha.auto_restart", topic: topicFeatures,
+			value: boolean{field: &d.Maintenance.AutoRestart},
+			doc:   "The leader [rolls out pending restarts](../how-to/rolling-restart.md#restart-automatically).",
+		},
+		{
+			key: "pgha.prewarm", topic: topicFeatures,
+			value: optionalDuration{field: &d.Maintenance.Prewarm, ifTrue: 15 * time.Second, most: 90 * time.Second},
+			doc: "How long a candidate may [load the primary's cached pages]" +
+				"(../how-to/rolling-restart.md#warm-the-cache-before-a-switchover).",
+		},
+		{
+			key: "pgha.low_disk_switchover", topic: topicFeatures,
+			value: boolean{field: &d.Maintenance.StayOnLowDisk, fallback: true, negated: true},
+			doc: "A primary that is [about to run out of space](../how-to/disk-space.md) hands over to a standby with " +
+				"clearly more.",
+		},
+		{
+			key: "pgha.restore", topic: topicSections,
+			value: parsedBy(&d.Restore, (*dynamicReader).restore, "mapping"),
+			doc:   "A [point-in-time recovery](#pgharestore) that runs once.",
+		},
+		{
+			key: "pgha.postgres_version", topic: topicFeatures,
+			value: parsedBy(&d.PostgresVersion, (*dynamicReader).postgresVersion, "major version"),
+			doc:   "The [version of PostgreSQL](#pghapostgres_version) to upgrade to.",
+		},
+	}
+}
+
+// sectionSettings returns the rows of Patroni's structured settings, and of pgha.backup, which depends on them.
+func sectionSettings(d *Dynamic) []setting {
+	return []setting{
+		{
+			key: "slots", topic: topicSlots,
+			aliases: []string{"permanent_replication_slots", "permanent_slots"}, aliasesFirst: true,
+			value: parsedBy(&d.Slots, (*dynamicReader).slots, "mapping"),
+			doc:   "[Slots that survive a failover](../how-to/replication-slots.md#permanent-slots).",
+		},
+		{
+			key: "ignore_slots", topic: topicSlots, // after slots, whose invalid entries it includes
+			value: parsedBy(&d.IgnoreSlots, (*dynamicReader).ignoreSlots, "list"),
+			doc:   "Slots that pgha must not drop: `[{name: …, type: …, database: …, plugin: …}]`.",
+		},
+		{
+			key: "standby_cluster", topic: topicSections,
+			value: parsedBy(&d.StandbyCluster, (*dynamicReader).standbyCluster, "mapping"),
+			doc:   "The [remote cluster](#standby_cluster) that this one follows.",
+		},
+		{
+			key: "postgresql", topic: topicSections, initial: map[string]any{"use_pg_rewind": true, "use_slots": true},
+			value: parsedBy(&d.PostgreSQL, (*dynamicReader).postgresql, "mapping"),
+			doc:   "The [PostgreSQL options](#postgresql-options) of all members.",
+		},
+		{
+			key: "pgha.backup", topic: topicSections, check: (*dynamicReader).checkArchiving,
+			value: parsedBy(&d.Backup, (*dynamicReader).backupSection, "mapping, directory or URL"),
+			doc:   "[WAL archiving, backups and dumps](#pghabackup).",
+		},
+	}
+}

@@ -88,13 +88,12 @@ func decodeMember(m election.Member, kv dcs.KV) Member {
 // the previous configuration, which they keep using, is not in the store.
 func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	out := Config{Exists: exists, Raw: kv.Value, ModRevision: kv.ModRevision}
-	d := config.DefaultDynamic()
+	var d config.Dynamic
 	if exists {
-		read, _, err := config.ParseDynamic(kv.Value)
-		if err == nil {
-			d = read
-		}
-		out.refused = err
+		d, _, out.refused = config.ParseDynamic(kv.Value)
+	}
+	if !exists || out.refused != nil {
+		d = config.DefaultDynamic()
 	}
 	if patroniMembers {
 		d = d.ForPatroniPeers()

@@ -39,6 +39,8 @@ type Host struct {
 	Env
 	REST    *restapi.Server
 	Metrics prometheus.Registerer
+	// Codes describes the problems of the agent and of all features.
+	Codes problem.Catalog
 	// Schedule hands a task to the agent's scheduler.
 	Schedule func(IsolatedTask)
 	// OnBusy, if set, is called with true when an operation starts while none is running, and with false when the last

@@ -24,7 +24,9 @@ import (
 
 	status "github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/feature/certrenewal"
 	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/feature/exposure"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -110,11 +112,11 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	primary := s.waitStable()
 	r := s.waitReport("a complete examination", func(r doctor.Report) bool {
 		return failureOf(r, primary).Outcome == doctor.Failover &&
-			!slices.ContainsFunc(r.Findings, func(p status.Problem) bool { return p.Code == problem.CheckFailed })
+			!slices.ContainsFunc(r.Findings, func(p status.Problem) bool { return p.Code == doctor.CheckFailed })
 	})
 	// These depend on the machine that runs the test, or on the harness.
 	expected := []problem.Code{
-		problem.BackupNotConfigured, problem.DiskSpaceLow, problem.EtcdFsyncSlow, problem.FencerLowPriority, problem.RemoveIPCEnabled,
+		doctor.BackupNotConfigured, doctor.DiskSpaceLow, doctor.EtcdFsyncSlow, doctor.FencerLowPriority, doctor.RemoveIPCEnabled,
 	}
 	for _, p := range r.Findings {
 		if slices.Contains(doctorCodes(t), p.Code) && !slices.Contains(expected, p.Code) {
@@ -133,7 +135,7 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	s.checkDoctorText()
 	survivor := s.checkForecast(primary, f)
 	s.waitReport("the loss of redundancy in etcd", func(r doctor.Report) bool {
-		return finding{problem.EtcdNotRedundant, "", "only 2 of etcd's 3"}.in(r) &&
+		return finding{doctor.EtcdNotRedundant, "", "only 2 of etcd's 3"}.in(r) &&
 			strings.Contains(failureOf(r, survivor).Reason, "etcd loses its quorum")
 	})
 
@@ -298,33 +300,33 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		size = server.DbSize
 	}
 	r := expect(
-		finding{problem.EtcdNotRedundant, "", "1 voting member"},
-		finding{problem.EtcdVersionUnsafe, "", "etcd 3.4"},
-		finding{problem.EtcdFsyncSlow, "", "e1"},
-		finding{problem.EtcdQuotaLow, "", "of its quota of 16 MiB"},
-		finding{problem.EtcdAnonymousAccess, "", s.Etcd.Endpoints()[0]},
-		finding{problem.RESTAPIOpen, "a", ""},
-		finding{problem.ClockOffset, "b", "ahead"},
-		finding{problem.DiskSpaceLow, "b", "of 512 MiB"},
-		finding{problem.FencerLowPriority, "a", ""},
-		finding{problem.NetworkFenceOff, "a", ""},
-		finding{problem.PostgresTrustsNetwork, "a", "192.0.2.0"},
-		finding{problem.CertificateExpiring, "a", "ctl.cacert"},
-		finding{problem.CertificateExpired, "b", "ctl.cacert"},
-		finding{problem.SlotUnused, "a", "forgotten"},
-		finding{problem.ChecksumsOff, "b", ""},
-		finding{problem.DurabilityOff, "b", "fsync"},
+		finding{doctor.EtcdNotRedundant, "", "1 voting member"},
+		finding{doctor.EtcdVersionUnsafe, "", "etcd 3.4"},
+		finding{doctor.EtcdFsyncSlow, "", "e1"},
+		finding{doctor.EtcdQuotaLow, "", "of its quota of 16 MiB"},
+		finding{doctor.EtcdAnonymousAccess, "", s.Etcd.Endpoints()[0]},
+		finding{exposure.RESTAPIOpen, "a", ""},
+		finding{doctor.ClockOffset, "b", "ahead"},
+		finding{doctor.DiskSpaceLow, "b", "of 512 MiB"},
+		finding{doctor.FencerLowPriority, "a", ""},
+		finding{doctor.NetworkFenceOff, "a", ""},
+		finding{doctor.PostgresTrustsNetwork, "a", "192.0.2.0"},
+		finding{certrenewal.CertificateExpiring, "a", "ctl.cacert"},
+		finding{certrenewal.CertificateExpired, "b", "ctl.cacert"},
+		finding{doctor.SlotUnused, "a", "forgotten"},
+		finding{doctor.ChecksumsOff, "b", ""},
+		finding{doctor.DurabilityOff, "b", "fsync"},
 		finding{problem.CollationMismatch, "b", "public.outdated in database postgres"},
-		finding{problem.ExtensionMissing, "b", "uninstalled"},
-		finding{problem.LibraryMissing, "b", "lib/own"},
-		finding{problem.BackupNotConfigured, "", ""},
-		finding{problem.SinglePointOfFailure, "a", ""},
+		finding{doctor.ExtensionMissing, "b", "uninstalled"},
+		finding{doctor.LibraryMissing, "b", "lib/own"},
+		finding{doctor.BackupNotConfigured, "", ""},
+		finding{doctor.SinglePointOfFailure, "a", ""},
 	)
 	for _, wrong := range []finding{
-		{problem.LibraryMissing, "a", ""},
-		{problem.ClockOffset, "a", ""},
-		{problem.SlotUnused, "b", ""},
-		{problem.ChecksumsOff, "a", ""},
+		{doctor.LibraryMissing, "a", ""},
+		{doctor.ClockOffset, "a", ""},
+		{doctor.SlotUnused, "b", ""},
+		{doctor.ChecksumsOff, "a", ""},
 	} {
 		if wrong.in(r) {
 			t.Errorf("unexpected finding %v", wrong)
@@ -337,24 +339,24 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	s.must(b.Freeze(s.ctx, cluster.Fencer))
 	expect(
 		finding{problem.PendingRestart, "a", "archive_mode"}, // a current problem, which also keeps backups from starting
-		finding{problem.BackupStale, "", ""},
-		finding{problem.BackupUnverified, "", ""},
-		finding{problem.CheckFailed, "b", "certificates"},
-		finding{problem.FencerUnavailable, "b", ""},
+		finding{doctor.BackupStale, "", ""},
+		finding{doctor.BackupUnverified, "", ""},
+		finding{doctor.CheckFailed, "b", "certificates"},
+		finding{doctor.FencerUnavailable, "b", ""},
 	)
 	s.must(b.Thaw(s.ctx))
 	s.must(b.Freeze(s.ctx, cluster.Agent))
-	if r := expect(finding{problem.MemberNotChecked, "b", "timed out"}); failureOf(r, a).Outcome != doctor.Unknown {
+	if r := expect(finding{doctor.MemberNotChecked, "b", "timed out"}); failureOf(r, a).Outcome != doctor.Unknown {
 		t.Errorf("forecast without the state of b: %+v", r.Failures)
 	}
 
 	// The tests run without systemd, so these are the files of a host on which logind runs.
 	removes, err := doctor.RemovesIPC(fstest.MapFS{"run/systemd/seats/seat0": {}}, 1000)
 	s.must(err)
-	if (finding{problem.RemoveIPCEnabled, "a", ""}).in(doctor.Examine("it", nil, []doctor.Response{
+	if (finding{doctor.RemoveIPCEnabled, "a", ""}).in(doctor.Examine("it", nil, []doctor.Response{
 		{Member: "a", Facts: &doctor.Facts{Member: "a", RemovesIPC: removes}},
 	})) {
-		provoked = append(provoked, problem.RemoveIPCEnabled)
+		provoked = append(provoked, doctor.RemoveIPCEnabled)
 	}
 	for _, code := range doctorCodes(t) {
 		if !slices.Contains(provoked, code) {

@@ -30,6 +30,8 @@ type Tracker struct {
 	Log     *zap.Logger
 	Clock   func() election.Instant
 	Journal *Journal
+	// Codes provides the log messages. It may be replaced before the agent runs.
+	Codes problem.Catalog
 	// Changed wakes the decision loop, which publishes the current problems.
 	Changed func()
 
@@ -56,7 +58,7 @@ type event struct {
 
 // NewTracker returns an empty Tracker. It calls changed when the set of problems changes.
 func NewTracker(log *zap.Logger, clock func() election.Instant, changed func()) *Tracker {
-	return &Tracker{Log: log, Clock: clock, Journal: new(Journal), Changed: changed}
+	return &Tracker{Log: log, Clock: clock, Journal: new(Journal), Codes: problem.Builtin(), Changed: changed}
 }
 
 // SetProblems replaces the problems of a source, such as "etcd". Without problems it clears the source. Each new
@@ -109,7 +111,7 @@ func (t *Tracker) replace(name string, next source) (added []problem.Problem, ch
 
 // log uses the title of the code as the message, so that each code has one constant message.
 func (t *Tracker) log(p problem.Problem, origin zap.Field) {
-	d, _ := problem.Builtin().Lookup(p.Code)
+	d, _ := t.Codes.Lookup(p.Code)
 	level := zap.WarnLevel
 	if p.Severity == problem.Info {
 		level = zap.InfoLevel

@@ -55,32 +55,24 @@ func (c Catalog) Validate() error {
 	return errors.Join(errs...)
 }
 
-// New returns an occurrence of code with the summary formatted as by fmt.Sprintf. Its severity is the default from
-// Builtin, or Warning for a code that is not defined there.
-func New(code Code, format string, args ...any) Problem {
-	d, ok := Builtin().Lookup(code)
+// New returns an occurrence of code with the summary formatted as by fmt.Sprintf. Its severity is the default from c,
+// or Warning for a code that is not defined there.
+func (c Catalog) New(code Code, format string, args ...any) Problem {
+	d, ok := c.Lookup(code)
 	if !ok {
 		d = Definition{Code: code, Severity: Warning}
 	}
 	return d.New(format, args...)
 }
 
-// Builtin returns the definitions of all codes that pgha reports.
+// New is Catalog.New for the codes of this package.
+func New(code Code, format string, args ...any) Problem { return Builtin().New(code, format, args...) }
+
+// Builtin returns the definitions of the codes of this package. Each feature has a catalog of its own.
 func Builtin() Catalog {
 	return slices.Concat(
 		leadershipCatalog(), memberCatalog(), replicationCatalog(), slotCatalog(), storageCatalog(),
-		restoreCatalog(), upgradeCatalog(),
-		exposureCatalog(),
-		poolerCatalog(),
-		archiveCatalog(),
-		tlsCatalog(),
-		healthCatalog(),
-		maintenanceCatalog(),
-		settingsCatalog(), storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(), kubernetesCatalog(),
-		backupCatalog(),
-		doctorCatalog(), notifyCatalog(),
-		dumpCatalog(),
-		declarationCatalog(),
-		repositoryCatalog(),
+		restoreCatalog(), upgradeCatalog(), archiveCatalog(), healthCatalog(), settingsCatalog(),
+		storeCatalog(), agentCatalog(), eventCatalog(), featureCatalog(),
 	)
 }

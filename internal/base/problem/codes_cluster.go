@@ -118,7 +118,6 @@ const (
 	PostgresStartFailed  Code = "postgres_start_failed"
 	PostgresStateUnknown Code = "postgres_state_unknown"
 	PendingRestart       Code = "pending_restart"
-	PendingUpgrade       Code = "pending_upgrade"
 )
 
 func memberCatalog() Catalog {
@@ -190,11 +189,6 @@ func memberCatalog() Catalog {
 			Code: PendingRestart, Severity: Info, Title: "PostgreSQL needs a restart",
 			Explanation: "Changed parameters take effect only after a restart.",
 			Action:      "Run `pghactl restart NAME --pending`.",
-		},
-		{
-			Code: PendingUpgrade, Severity: Info, Title: "a minor upgrade of PostgreSQL is pending",
-			Explanation: "A newer minor version of PostgreSQL is installed, but the server still runs the old one.",
-			Action:      "Install it on all members, then run `pghactl restart --rolling --upgraded`.",
 		},
 	}
 }

@@ -4,7 +4,6 @@ package problem
 const (
 	MemberRestoring Code = "member_restoring"
 	RestorePaused   Code = "restore_paused"
-	RestoreRefused  Code = "restore_refused"
 )
 
 func restoreCatalog() Catalog {
@@ -21,12 +20,6 @@ func restoreCatalog() Catalog {
 				"of service until the restore is accepted or abandoned.",
 			Action: "Run `pghactl restore accept` to discard the commits after the target, or `pghactl restore abandon` " +
 				"to make the member a standby again.",
-		},
-		{
-			Code: RestoreRefused, Severity: Warning, Title: "declared restore was refused",
-			Explanation: "The restore in `pgha.restore` could not be started, and no data was changed. Its ID counts as " +
-				"used, so that it cannot take effect unexpectedly later.",
-			Action: "Correct `pgha.restore` and give it a new `id`, or remove it.",
 		},
 	}
 }

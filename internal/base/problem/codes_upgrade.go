@@ -4,7 +4,6 @@ package problem
 const (
 	MemberUpgrading Code = "member_upgrading"
 	MemberOutdated  Code = "member_outdated"
-	UpgradeBlocked  Code = "upgrade_blocked"
 )
 
 func upgradeCatalog() Catalog {
@@ -21,13 +20,6 @@ func upgradeCatalog() Catalog {
 			Explanation: "The cluster was upgraded. This member cannot lead or serve reads until it has been cloned " +
 				"again. Members are cloned one at a time.",
 			Action: "Wait. If `pghactl why` shows that it waits for a member that cannot be repaired, run `pghactl reinit`.",
-		},
-		{
-			Code: UpgradeBlocked, Severity: Warning, Title: "declared major version is not in effect",
-			Explanation: "`pgha.postgres_version` differs from the version that the cluster runs. A failed check is " +
-				"repeated automatically. An attempt that has stopped the primary is not, and neither is a downgrade.",
-			Action: "Fix the cause that `pghactl upgrade --to VERSION --check` reports, or correct the setting. After " +
-				"a failed attempt, run `pghactl upgrade --to VERSION`.",
 		},
 	}
 }

@@ -3,6 +3,7 @@ package agentcmd
 import (
 	"context"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -72,6 +74,17 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	ui.Register(host, p.etcd)
 }
 
+// problemCodes describes all problems, for the log, the web UI, notifications and the reference page.
+func problemCodes() problem.Catalog {
+	return slices.Concat(
+		problem.Builtin(),
+		backlog.Codes(), backup.Codes(), certrenewal.Codes(), declaration.Codes(), diskspace.Codes(),
+		doctor.Codes(), exposure.Codes(), job.Codes(), kube.Codes(), majorupgrade.Codes(),
+		minorupgrade.Codes(), notifier.Codes(), ownership.Codes(), passwords.Codes(), pooler.Codes(),
+		reminder.Codes(), restore.Codes(), rolling.Codes(),
+	)
+}
+
 // newFeatures returns the host with all features. It must be called before the agent runs and before the REST API is
 // served.
 func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
@@ -82,7 +95,8 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 		Postgres: p.pg, Connect: p.connectExactly, Agents: p.peers,
 	}, p.store)
 	host.REST, host.Metrics, host.Schedule, host.OnBusy = p.rest, p.registry, p.agent.AddTask, setMaxProcs
-	p.stops = host.Stops()
+	host.Codes = problemCodes()
+	p.agent.Codes, p.stops = host.Codes, host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})
 	p.registerFeatures(host, path)
 	p.rest.MountParameterCheck(p.pg.CheckParameters)

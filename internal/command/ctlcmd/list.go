@@ -18,6 +18,8 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/feature/doctor"
+	"github.com/pgha/pgha/internal/feature/exposure"
 )
 
 type listOptions struct {
@@ -243,7 +245,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 // isAdvice reports whether p describes a lasting choice and not the present state, so that each list would repeat it.
 func isAdvice(p cluster.Problem) bool {
 	return p.Severity == problem.Info && slices.Contains([]problem.Code{
-		problem.RESTAPIOpen, problem.EtcdOpen, problem.BackupUnverified, problem.FencerLowPriority, problem.NetworkFenceOff,
+		exposure.RESTAPIOpen, exposure.EtcdOpen, doctor.BackupUnverified, doctor.FencerLowPriority, doctor.NetworkFenceOff,
 		problem.OrphanedFiles,
 	}, p.Code)
 }

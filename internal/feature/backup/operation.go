@@ -12,7 +12,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
@@ -128,7 +127,7 @@ func (m *Manager) reportExpiry(env feature.Env, name string, err error) {
 		env.Problems.Clear("expire " + name)
 		return
 	}
-	env.Problems.Set("expire "+name, problem.New(problem.BackupExpiryFailed,
+	env.Problems.Set("expire "+name, Codes().New(BackupExpiryFailed,
 		"could not remove expired backups from %s: %v", name, err).
 		WithRemedy("check the permission to delete files; the next backup tries again"))
 }

@@ -232,10 +232,10 @@ func jobProblems(list []entry, s state, notStarted map[string]error) []problem.P
 			what = string(e.params.Type) + " backup to " + e.params.Repo
 		}
 		if err := notStarted[e.name]; err != nil {
-			problems = append(problems, problem.New(problem.BackupFailed, "could not start %s: %v", what, err).
+			problems = append(problems, Codes().New(BackupFailed, "could not start %s: %v", what, err).
 				WithRemedy("fix the cause; the leader keeps trying"))
 		} else if status := s.Jobs[e.name]; status.Failures > 0 && !e.recordOnly {
-			problems = append(problems, problem.New(problem.BackupFailed, "%s failed: %s", what, status.Error).
+			problems = append(problems, Codes().New(BackupFailed, "%s failed: %s", what, status.Error).
 				WithRemedy("fix the cause; pghactl backup list shows the next attempt").
 				WithField("failures", float64(status.Failures)))
 		}

@@ -86,7 +86,7 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 	err := tool.Prepare()
 	server := m.opt.Server()
 	if errors.Is(err, repo.ErrNotInstalled) && server.MayLead {
-		return []problem.Problem{problem.New(problem.BackupToolMissing,
+		return []problem.Problem{Codes().New(BackupToolMissing,
 			"pgha.backup: %v, so this member cannot archive WAL or take backups as the leader", err).
 			WithRemedy("install %s on this member", tool.Name())}
 	}
@@ -103,7 +103,7 @@ func (m *Manager) checkTool(ctx context.Context, tool repo.Tool, running bool) [
 		err = fmt.Errorf("no response within %s", probeTimeout)
 	}
 	if err != nil {
-		return []problem.Problem{problem.New(problem.BackupRepositoryUnwritable,
+		return []problem.Problem{Codes().New(BackupRepositoryUnwritable,
 			"this member cannot write to the backup repository: %v", err).
 			WithRemedy("check the location in pgha.backup, and this member's credentials and permissions")}
 	}
@@ -133,7 +133,7 @@ func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 			misses = 0
 			env.Problems.Clear("sharing")
 		} else if misses > 2 { // the oldest backup may just have expired
-			env.Problems.Set("sharing", problem.New(problem.BackupRepositoryNotShared,
+			env.Problems.Set("sharing", Codes().New(BackupRepositoryNotShared,
 				"this member does not see the leader's backups in %s, so a failover would split the WAL archive", lacking).
 				WithRemedy("mount the same shared storage on all members, or use a bucket in pgha.backup"))
 		}
@@ -179,7 +179,7 @@ func (m *Manager) watchRepos(ctx context.Context, env feature.Env) error {
 		switch {
 		case tool != nil && server.RestartPending:
 			next = time.Time{}
-			set(repoStatus{}, problem.New(problem.BackupRestartRequired,
+			set(repoStatus{}, Codes().New(BackupRestartRequired,
 				"WAL archiving and backups begin when PostgreSQL is restarted, because archive_mode has changed").
 				WithRemedy("run pghactl restart --pending"))
 		case tool == nil || !env.Member.State().Writable || server.Timeline == 0:
@@ -235,7 +235,7 @@ func (m *Manager) inspect(
 			remedy = "choose another location or stanza in pgha.backup; after pg_upgrade, run pgbackrest stanza-upgrade"
 		}
 		return repoStatus{}, []problem.Problem{
-			problem.New(problem.BackupRepositoryUnusable, "no backup can be taken: %v", err).WithRemedy("%s", remedy),
+			Codes().New(BackupRepositoryUnusable, "no backup can be taken: %v", err).WithRemedy("%s", remedy),
 		}
 	}
 	if initialize {
@@ -259,7 +259,7 @@ func (m *Manager) inspect(
 			if len(c.Backups) == 0 {
 				status.needs[name] = reasonEmpty
 			}
-			problems = append(problems, problem.New(problem.BackupWindowUnknown,
+			problems = append(problems, Codes().New(BackupWindowUnknown,
 				"the recovery window of %s is unknown: %v", name, err).
 				WithRemedy("check the repository, and that pgha supports this version of %s", tool.Name()))
 			continue
@@ -287,7 +287,7 @@ func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl e
 	if len(w.Gaps) == 0 || !w.NeedsBackup() {
 		return nil
 	}
-	return []problem.Problem{problem.New(problem.BackupWindowBroken,
+	return []problem.Problem{Codes().New(BackupWindowBroken,
 		"%s lacks WAL segment %s, so nothing after it can be restored", name, w.Gaps[len(w.Gaps)-1].FirstMissing).
 		WithRemedy("wait for the full backup that the leader takes; see pghactl backup list")}
 }

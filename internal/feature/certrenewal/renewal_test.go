@@ -19,9 +19,9 @@ func TestProblems_AnnounceExpiryFourteenDaysAhead(t *testing.T) {
 		want          []problem.Code
 	}{
 		{left: 14*day + time.Minute},
-		{left: 14*day - time.Minute, want: []problem.Code{problem.CertificateExpiring}},
-		{left: -time.Second, load: &pki.Error{}, want: []problem.Code{problem.CertificateExpired, problem.TLSReloadFailed}},
-		{left: 20 * day, written: errors.New("disk full"), want: []problem.Code{problem.TLSReloadFailed}},
+		{left: 14*day - time.Minute, want: []problem.Code{CertificateExpiring}},
+		{left: -time.Second, load: &pki.Error{}, want: []problem.Code{CertificateExpired, TLSReloadFailed}},
+		{left: 20 * day, written: errors.New("disk full"), want: []problem.Code{TLSReloadFailed}},
 	} {
 		var got []problem.Code
 		for _, p := range problems(pki.Status{NotAfter: now.Add(c.left), Err: c.load}, c.written, now) {

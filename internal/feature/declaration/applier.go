@@ -217,12 +217,12 @@ func (a *Applier) disagrees(c *config.Config) string {
 func (a *Applier) applyOwn(ctx context.Context, d *config.Declaration) (problems []problem.Problem, ok bool) {
 	plan, err := a.run(ctx, d, func(Plan) (bool, error) { return true, nil })
 	if err != nil {
-		return []problem.Problem{problem.New(problem.DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
+		return []problem.Problem{Codes().New(DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
 			safetext.Truncate(strings.ReplaceAll(err.Error(), "\n", "; "), 1000)).
 			WithRemedy("%s", cmp.Or(errhint.Of(err), "correct the declaration on all members, then run pghactl reload"))}, false
 	}
 	for _, role := range plan.Unavailable {
-		problems = append(problems, problem.New(problem.PasswordUnavailable,
+		problems = append(problems, passwords.Codes().New(passwords.PasswordUnavailable,
 			"the leader does not have the password of role %s, which remains valid", role).
 			WithRemedy("read it on the member that generated it, or run pghactl rotate-password %s", role))
 	}

@@ -76,7 +76,7 @@ func TestExamine_ClockOffsets(t *testing.T) {
 				Facts: &Facts{Member: member, StartedAt: arrived.Add(offset), FinishedAt: arrived.Add(offset)},
 			})
 		}
-		if got := membersWith(Examine("x", nil, responses), problem.ClockOffset); !slices.Equal(got, c.want) {
+		if got := membersWith(Examine("x", nil, responses), ClockOffset); !slices.Equal(got, c.want) {
 			t.Errorf("%s: got %v, want %v", name, got, c.want)
 		}
 	}

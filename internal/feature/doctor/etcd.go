@@ -12,8 +12,8 @@ import (
 	"github.com/dustin/go-humanize/english"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/feature/exposure"
 )
 
 const (
@@ -106,10 +106,10 @@ func etcdRemedy(members []etcdMember) string {
 func (e *examination) checkEtcd() {
 	members := e.etcdMembers()
 	if healthy, voters := etcdVotes(members, ""); voters > 0 && healthy-1 <= voters/2 {
-		p := problem.New(problem.EtcdNotRedundant, "etcd has %s, so it cannot tolerate a failure", english.Plural(voters, "voting member", "")).
+		p := Codes().New(EtcdNotRedundant, "etcd has %s, so it cannot tolerate a failure", english.Plural(voters, "voting member", "")).
 			WithRemedy("%s", etcdRemedy(members))
 		if healthy < voters {
-			p = problem.New(problem.EtcdNotRedundant, "only %d of etcd's %d voting members respond, so it cannot tolerate another failure", healthy, voters).
+			p = Codes().New(EtcdNotRedundant, "only %d of etcd's %d voting members respond, so it cannot tolerate another failure", healthy, voters).
 				WithRemedy("%s", etcdRemedy(members))
 		}
 		e.add("", p.WithField("voters", float64(voters)).WithField("healthy", float64(healthy)))
@@ -118,7 +118,7 @@ func (e *examination) checkEtcd() {
 	for _, m := range members {
 		if stale, why := etcd.KnownStaleLessor(m.Version); stale && !slices.Contains(versions, m.Version) {
 			versions = append(versions, m.Version)
-			e.add("", problem.New(problem.EtcdVersionUnsafe, "%s", why).
+			e.add("", Codes().New(EtcdVersionUnsafe, "%s", why).
 				WithRemedy("upgrade one etcd member at a time; etcdctl endpoint status --cluster lists the versions"))
 		}
 		e.checkEtcdMember(m)
@@ -130,21 +130,21 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 		e.checkFailed("", "the disk latency and quota of etcd member "+m.Name, m.MetricsError)
 	}
 	if m.Fsyncs >= minFsyncs && m.FsyncP99Seconds >= slowFsyncSeconds {
-		e.add("", problem.New(problem.EtcdFsyncSlow, "etcd member %s has a slow disk: at least 1%% of its flushes took more than %s",
+		e.add("", Codes().New(EtcdFsyncSlow, "etcd member %s has a slow disk: at least 1%% of its flushes took more than %s",
 			m.Name, time.Duration(m.FsyncP99Seconds*float64(time.Second)).Round(time.Millisecond)).
 			WithRemedy("move its data directory to a faster disk that PostgreSQL does not use").
 			WithField("fsync_p99_seconds", m.FsyncP99Seconds))
 	}
 	if m.QuotaBytes > 0 && float64(m.SizeBytes) >= quotaWarning*float64(m.QuotaBytes) {
-		e.add("", problem.New(problem.EtcdQuotaLow, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
+		e.add("", Codes().New(EtcdQuotaLow, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
 			m.Name, humanize.IBytes(uint64(m.SizeBytes)), humanize.IBytes(uint64(m.QuotaBytes))).
 			WithRemedy("run etcdctl compact REVISION and etcdctl defrag --cluster, and set etcd's --auto-compaction-retention").
 			WithField("size_bytes", float64(m.SizeBytes)).WithField("quota_bytes", float64(m.QuotaBytes)))
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.
-	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool { return f.Code == problem.EtcdOpen })
+	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool { return f.Code == exposure.EtcdOpen })
 	if m.Anonymous && !reported && !isLoopback(hostOf(m.Address)) {
-		e.add("", problem.New(problem.EtcdAnonymousAccess, "etcd at %s accepts clients without a password or certificate", m.Address).
+		e.add("", Codes().New(EtcdAnonymousAccess, "etcd at %s accepts clients without a password or certificate", m.Address).
 			WithRemedy("run etcdctl auth enable, or start etcd with --client-cert-auth"))
 	}
 }

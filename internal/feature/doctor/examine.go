@@ -98,7 +98,7 @@ func (f *Facts) leads() bool { return f.View != nil && f.View.LeaderLease.Held()
 func (e *examination) checkResponses(responses []Response) {
 	for _, r := range responses {
 		if r.Facts == nil {
-			p := problem.New(problem.MemberNotChecked, "could not check this member: %s", r.Error).
+			p := Codes().New(MemberNotChecked, "could not check this member: %s", r.Error).
 				WithRemedy("%s", cmp.Or(r.Hint, "check its agent with pghactl why "+e.scope+" "+r.Member))
 			if len(e.members) == 0 {
 				p.Severity = problem.Critical
@@ -113,7 +113,7 @@ func (e *examination) checkResponses(responses []Response) {
 }
 
 func (e *examination) checkFailed(member, subject, cause string) {
-	e.add(member, problem.New(problem.CheckFailed, "could not check %s: %s", subject, strings.ReplaceAll(cause, "\n", "; ")).
+	e.add(member, Codes().New(CheckFailed, "could not check %s: %s", subject, strings.ReplaceAll(cause, "\n", "; ")).
 		WithRemedy("fix the cause; after a timeout, run pghactl doctor %s --timeout 30s", e.scope))
 }
 
@@ -121,7 +121,7 @@ func (e *examination) checkFailed(member, subject, cause string) {
 func (e *examination) checkFailures(failures []Failure) {
 	for _, f := range failures {
 		if f.Outcome == Outage {
-			e.add(f.Member, problem.New(problem.SinglePointOfFailure, "if this member failed, writes would stop until an operator acts").
+			e.add(f.Member, Codes().New(SinglePointOfFailure, "if this member failed, writes would stop until an operator acts").
 				WithRemedy("%s", f.remedy))
 		}
 	}

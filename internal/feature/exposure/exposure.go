@@ -35,18 +35,18 @@ func Problems(c *config.Config) (problems []problem.Problem) {
 	case c.BrokenProtection() != "": // reported as a mistake in the file
 	case c.Pgha.TLS.Required():
 	case !r.Authentication.IsSet() && !certificates && len(r.Allowlist) == 0 && !r.AllowlistIncludeMembers:
-		add(problem.New(problem.RESTAPIOpen, "the REST API accepts changes without credentials").
+		add(Codes().New(RESTAPIOpen, "the REST API accepts changes without credentials").
 			WithRemedy("set restapi.authentication"), r.Listen)
 	case c.MemberPassword() == "" && !certificates:
-		add(problem.New(problem.MemberCredentialsMissing, "the members share no secret, so heartbeats can be forged").
+		add(Codes().New(MemberCredentialsMissing, "the members share no secret, so heartbeats can be forged").
 			WithRemedy("set restapi.authentication, or enable pgha.tls"), r.Listen)
 	}
-	open := problem.New(problem.EtcdOpen, "etcd accepts clients without credentials")
+	open := Codes().New(EtcdOpen, "etcd accepts clients without credentials")
 	switch e := c.Pgha.Etcd; {
 	case c.Kubernetes != nil: // the API server always authenticates its clients
 	case c.ZooKeeper != nil:
 		if !c.ZooKeeper.AuthData.Digest.IsSet() && len(c.ZooKeeper.SetACLs) == 0 {
-			add(problem.New(problem.EtcdOpen, "any client of ZooKeeper can change the cluster's znode").
+			add(Codes().New(EtcdOpen, "any client of ZooKeeper can change the cluster's znode").
 				WithRemedy("set zookeeper.auth_data or zookeeper.set_acls"), c.ZooKeeper.Hosts...)
 		}
 	case c.Pgha.TLS.Required() && (e.Enabled || c.StoreUsesTLS()):
@@ -68,7 +68,7 @@ func missingRevocationLists(users config.Authentication) (problems []problem.Pro
 	slices.Sort(paths)
 	for _, path := range slices.Compact(paths) {
 		if _, err := os.Stat(path); path != "" && errors.Is(err, fs.ErrNotExist) {
-			problems = append(problems, problem.New(problem.RevocationListMissing,
+			problems = append(problems, Codes().New(RevocationListMissing,
 				"the certificate revocation list %s does not exist, so revoked certificates are accepted", path).
 				WithRemedy("correct sslcrl or sslcrldir in postgresql.authentication"))
 		}
@@ -134,7 +134,7 @@ func (c Checker) rejections(ctx context.Context) []problem.Problem {
 	}
 	slices.Sort(hosts)
 	return []problem.Problem{
-		problem.New(problem.MemberCredentialsRejected, "its member credentials are rejected at %s", strings.Join(hosts, ", ")).
+		Codes().New(MemberCredentialsRejected, "its member credentials are rejected at %s", strings.Join(hosts, ", ")).
 			WithRemedy("give all members the same replication password, or the same pgha.tls settings"),
 	}
 }

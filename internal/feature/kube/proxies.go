@@ -159,7 +159,7 @@ func (m *proxyMonitor) reportUnreachable(unreachable bool) {
 	case m.unreachableSince.IsZero():
 		m.unreachableSince = time.Now()
 	case time.Since(m.unreachableSince) >= proxyProblemDelay:
-		m.problems.Set(m.problemSource(), problem.New(problem.ProxyUnreachable,
+		m.problems.Set(m.problemSource(), Codes().New(ProxyUnreachable,
 			"could not connect to port %s of any pod of %s, so its Service may have no endpoints",
 			m.port, m.set.name,
 		).WithRemedy("check that these pods run and that NetworkPolicies allow the members to reach that port"))

@@ -112,7 +112,7 @@ func (v *Volumes) grow(ctx context.Context, name string, policy VolumePolicy, c 
 		return []problem.Problem{stalledProblem(name, c)}
 	case waiting:
 	case low:
-		return []problem.Problem{problem.New(problem.VolumeAtLimit, "claim %s has less than %g%% free, and has reached "+
+		return []problem.Problem{Codes().New(VolumeAtLimit, "claim %s has less than %g%% free, and has reached "+
 			"autoscaling.maxCapacity (%s)", name, policy.MinFreePercentage, quantity(policy.MaxCapacity)).
 			WithRemedy("raise maxCapacity with helm upgrade, or free space").WithField("free_bytes", float64(free))}
 	default:
@@ -157,17 +157,17 @@ func (v *Volumes) probe(ctx context.Context, name string, policy VolumePolicy, c
 
 func resizeProblem(name string, c claim, want quantity, err error) []problem.Problem {
 	if notExpandable(err) {
-		return []problem.Problem{problem.New(problem.VolumeNotExpandable,
+		return []problem.Problem{Codes().New(VolumeNotExpandable,
 			"claim %s cannot grow to %s: its storage class %q does not allow volume expansion", name, want, c.Spec.StorageClassName).
 			WithRemedy("set allowVolumeExpansion in the StorageClass if its driver supports that; otherwise restore " +
 				"the previous size and turn off autoscaling")}
 	}
-	return []problem.Problem{problem.New(problem.VolumeGrowthFailed, "could not enlarge claim %s to %s: %v", name, want, err).
+	return []problem.Problem{Codes().New(VolumeGrowthFailed, "could not enlarge claim %s to %s: %v", name, want, err).
 		WithRemedy("check the namespace's ResourceQuota and the members' Role")}
 }
 
 func stalledProblem(name string, c claim) problem.Problem {
-	p := problem.New(problem.VolumeGrowthFailed, "the volume of claim %s has not grown to %s within %.0f minutes", name,
+	p := Codes().New(VolumeGrowthFailed, "the volume of claim %s has not grown to %s within %.0f minutes", name,
 		c.Spec.Resources.Requests.Storage, growthDelay.Minutes()).WithRemedy("kubectl describe pvc %s", name)
 	for _, condition := range c.Status.Conditions {
 		if condition.Type == "FileSystemResizePending" {

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -37,7 +36,7 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 		}
 		have, err := d.Local.pg.Data.MajorVersion()
 		blocked := func(cause, remedy string) {
-			env.Problems.Set(source, problem.New(problem.UpgradeBlocked,
+			env.Problems.Set(source, Codes().New(UpgradeBlocked,
 				"pgha.postgres_version is %d, but the cluster runs PostgreSQL %d: %s", want, have, cause).
 				WithRemedy("%s", remedy))
 		}

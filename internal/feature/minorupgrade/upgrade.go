@@ -62,7 +62,7 @@ func (w *Watcher) check(ctx context.Context, member feature.State) []problem.Pro
 	if installed <= running || installed/10000 != running/10000 {
 		return nil
 	}
-	p := problem.New(problem.PendingUpgrade, "PostgreSQL %d.%d is installed, but %d.%d is still running",
+	p := Codes().New(PendingUpgrade, "PostgreSQL %d.%d is installed, but %d.%d is still running",
 		installed/10000, installed%10000, running/10000, running%10000)
 	return []problem.Problem{
 		p.WithRemedy("install it on all members, then run pghactl restart %s --rolling --upgraded", member.Scope),

@@ -120,8 +120,8 @@ func (s survey) leading() bool {
 }
 
 // conditions returns the current conditions by key.
-func (s survey) conditions() map[string]Message {
-	found := s.problems()
+func (s survey) conditions(codes problem.Catalog) map[string]Message {
+	found := s.problems(codes)
 	for name := range s.known {
 		if !s.present(name) {
 			found[string(problem.MemberMissing)+"/"+name] = Message{
@@ -145,7 +145,7 @@ func (s survey) conditions() map[string]Message {
 }
 
 // problems returns one condition for each problem code, however many members report it.
-func (s survey) problems() map[string]Message {
+func (s survey) problems(codes problem.Catalog) map[string]Message {
 	var all []cluster.Problem
 	if s.store != nil {
 		if !s.store.Bootstrapped { // members wait for each other, and the operator is watching
@@ -176,16 +176,16 @@ func (s survey) problems() map[string]Message {
 	}
 	found := map[string]Message{}
 	for code, problems := range byCode {
-		found[string(code)] = describe(s.scope, problems)
+		found[string(code)] = describe(s.scope, codes, problems)
 	}
 	return found
 }
 
 // describe folds problems with the same code, the most urgent first, into one message.
-func describe(scope string, problems []cluster.Problem) Message {
+func describe(scope string, codes problem.Catalog, problems []cluster.Problem) Message {
 	worst := problems[0]
 	m := Message{Cluster: scope, Code: string(worst.Code), Severity: worst.Severity, Title: string(worst.Code)}
-	if d, ok := problem.Builtin().Lookup(worst.Code); ok {
+	if d, ok := codes.Lookup(worst.Code); ok {
 		m.Title = d.Title
 	}
 	var lines []string

@@ -50,7 +50,7 @@ func (n *Notifier) deliver(ctx context.Context, env feature.Env, name string) er
 		if err := n.deliverPending(ctx, env.Log, name, refresh); err != nil {
 			delay = min(max(2*delay, pollInterval), maxRetryDelay)
 			retryAt = time.Now().Add(delay)
-			env.Problems.Set("delivery", problem.New(problem.NotificationFailed, "could not send a notification to %s: %v", name, err).
+			env.Problems.Set("delivery", Codes().New(NotificationFailed, "could not send a notification to %s: %v", name, err).
 				WithRemedy("check pgha.notify.%s, and run pghactl notify --test", name))
 			continue
 		}

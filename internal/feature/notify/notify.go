@@ -56,6 +56,8 @@ type Options struct {
 	Local         func() Local
 	// Get returns the body of a successful response to an authenticated GET request to another agent.
 	Get func(ctx context.Context, apiURL, path string) ([]byte, error)
+	// Codes provides the titles of problems.
+	Codes problem.Catalog
 	// Transport sends the messages. If it is nil, Go's default is used.
 	Transport http.RoundTripper
 }
@@ -193,7 +195,7 @@ func (n *Notifier) poll(ctx context.Context, log *zap.Logger) {
 	switch key := isolationKey(n.opt.Member); {
 	case sole && wasSender: // the other members have had one poll to object
 		n.ledger.addRoleChanges(s, now)
-		n.ledger.update(&n.timers, s.conditions(), s.ended, now)
+		n.ledger.update(&n.timers, s.conditions(n.opt.Codes), s.ended, now)
 		n.mayDeliver = func(string) bool { return true }
 	case !n.eligible:
 		n.ledger.update(&n.timers, map[string]Message{key: s.isolation(n.opt.Member)}, func(entry) bool { return false }, now)

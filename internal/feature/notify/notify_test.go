@@ -25,6 +25,8 @@ import (
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/doctor"
 )
 
 // These tests run the notifiers of three members on synctest's clock. Tests with real agents and real targets are in
@@ -70,6 +72,7 @@ func (w *world) start(names ...string) {
 		ctx, cancel := context.WithCancel(w.t.Context())
 		n := New(Options{
 			Scope: "main", Member: name, Transport: w, Local: func() Local { return w.local(name) },
+			Codes: slices.Concat(problem.Builtin(), backup.Codes(), doctor.Codes()),
 			Settings: func() config.Notify {
 				w.mu.Lock()
 				defer w.mu.Unlock()
@@ -171,7 +174,7 @@ func (w *world) expect(change func(), want ...string) {
 
 func TestNotifier_OneMessagePerEventWhoeverFails(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.expect(func() { w.problems["c"] = []problem.Problem{problem.New(problem.BackupFailed, "x")} }, "backup job failed (c)")
+		w.expect(func() { w.problems["c"] = []problem.Problem{backup.Codes().New(backup.BackupFailed, "x")} }, "backup job failed (c)")
 		// Each member that fails here is both the leader and the sender.
 		w.expect(func() { w.kill("a"); w.failOver("b") }, "failover: leader a lost, b promoted, timeline 1 -> 2", "member a is lost")
 		w.expect(func() { w.start("a") }, "member a is back")
@@ -201,7 +204,7 @@ func TestNotifier_IsolatedSenderReportsOnlyItself(t *testing.T) {
 
 func TestNotifier_ProblemOfLostMemberIsNotResolved(t *testing.T) {
 	inWorld(t, func(w *world) {
-		w.expect(func() { w.problems["c"] = []problem.Problem{problem.New(problem.DiskSpaceLow, "x")} }, "disk is filling up (c)")
+		w.expect(func() { w.problems["c"] = []problem.Problem{doctor.Codes().New(doctor.DiskSpaceLow, "x")} }, "disk is filling up (c)")
 		w.expect(func() { w.kill("c") }, "member c is lost")
 	})
 }
@@ -220,7 +223,7 @@ func TestLedger_ForgetsOnlyWhatIsOver(t *testing.T) {
 
 func TestNotifier_FoldsRepeats(t *testing.T) {
 	inWorld(t, func(w *world) {
-		filling := problem.New(problem.DiskSpaceLow, "x")
+		filling := doctor.Codes().New(doctor.DiskSpaceLow, "x")
 		if got := w.after(holdTime/2, func() { w.leader = "" }); len(got) > 0 {
 			w.t.Errorf("a short interruption caused %q", got)
 		}

@@ -18,7 +18,7 @@ import (
 func Register(host *feature.Host) {
 	c := host.Settings().Config
 	n := New(Options{
-		Scope: c.Scope, Member: c.Name,
+		Scope: c.Scope, Member: c.Name, Codes: host.Codes,
 		Settings: func() config.Notify { return host.Settings().Config.Pgha.Notify },
 		Local:    func() Local { return localState(host, c.PostgreSQL.DataDir) },
 		Get: func(ctx context.Context, apiURL, path string) ([]byte, error) {

@@ -18,7 +18,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
@@ -233,7 +232,7 @@ func (r *Rotator) Task() feature.Task {
 		Name: "complete password rotations", Interval: finishInterval, Timeout: RotateTimeout,
 		Run: func(ctx context.Context, env feature.Env) error {
 			if err := r.finish(ctx); err != nil {
-				env.Problems.Set("rotation", problem.New(problem.PasswordNotApplied, "could not complete a rotation: %v", err))
+				env.Problems.Set("rotation", Codes().New(PasswordNotApplied, "could not complete a rotation: %v", err))
 				return err
 			}
 			env.Problems.Clear("rotation")

@@ -192,7 +192,7 @@ func (s *syncer) sync(ctx context.Context) (problems []problem.Problem) {
 	if len(missing) == 0 {
 		s.complete = time.Now()
 	} else if time.Since(s.complete) > missingDelay {
-		problems = append(problems, problem.New(problem.PasswordUnavailable,
+		problems = append(problems, Codes().New(PasswordUnavailable,
 			"this member does not have the current password of %s", strings.Join(missing, ", ")).
 			WithRemedy("start the member that has it, or run pghactl rotate-password; sharing passwords needs pgha.tls"))
 	}
@@ -207,7 +207,7 @@ func (s *syncer) sync(ctx context.Context) (problems []problem.Problem) {
 		}
 	}
 	if err != nil {
-		problems = append(problems, problem.New(problem.PasswordNotApplied, "%v", err))
+		problems = append(problems, Codes().New(PasswordNotApplied, "%v", err))
 	}
 	return problems
 }

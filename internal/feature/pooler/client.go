@@ -44,7 +44,7 @@ func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move 
 	problems := Problems(list)
 	for _, p := range problems {
 		check := cluster.Check{Level: cluster.Warn, Text: p.Summary}
-		if p.Code == problem.PoolerUnavailable && move.At.IsZero() {
+		if p.Code == PoolerUnavailable && move.At.IsZero() {
 			check.Level, check.Hint = cluster.Stop, p.Remedy+"\nto switch over without pausing the poolers, add --without-poolers"
 		}
 		checks = append(checks, check)
@@ -61,7 +61,7 @@ func ReplaceProblems(current []cluster.Problem, list []Status) []cluster.Problem
 		return current
 	}
 	current = slices.DeleteFunc(current, func(p cluster.Problem) bool {
-		ofState := p.Code == problem.PoolerUnavailable || p.Code == problem.PoolerSlowRetry || p.Code == problem.PoolerStalled
+		ofState := p.Code == PoolerUnavailable || p.Code == PoolerSlowRetry || p.Code == PoolerStalled
 		ofVersion := p.Code == problem.UnsupportedVersion && strings.HasPrefix(p.Summary, versions.PgBouncer)
 		return ofState || ofVersion
 	})

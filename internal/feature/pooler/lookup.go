@@ -94,7 +94,7 @@ func (i *installer) run(ctx context.Context, s config.Poolers) []problem.Problem
 		}
 	}
 	if err != nil {
-		return []problem.Problem{problem.New(problem.PoolerSetupFailed, "%v", err)}
+		return []problem.Problem{Codes().New(PoolerSetupFailed, "%v", err)}
 	}
 	return nil
 }

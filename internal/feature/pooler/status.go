@@ -90,7 +90,7 @@ func (t *target) status() Status {
 		s.State = StateUnavailable
 		hint := cmp.Or(t.hint, "check pgha.poolers and the log of PgBouncer")
 		s.Problems = append(s.Problems,
-			problem.New(problem.PoolerUnavailable, "pooler %s cannot be paused: %v", t.Address, t.err).WithRemedy("%s", hint))
+			Codes().New(PoolerUnavailable, "pooler %s cannot be paused: %v", t.Address, t.err).WithRemedy("%s", hint))
 		return s
 	case markerIn(t.settings).pausing():
 		s.State = StatePausedByUs
@@ -100,7 +100,7 @@ func (t *target) status() Status {
 		s.addStalledPools(t.pools)
 	}
 	if retry := t.settings.number("server_login_retry"); retry > maxLoginRetry {
-		s.Problems = append(s.Problems, problem.New(problem.PoolerSlowRetry,
+		s.Problems = append(s.Problems, Codes().New(PoolerSlowRetry,
 			"pooler %s rejects clients for %g s after a failed login to the server", t.Address, retry).
 			WithRemedy("set server_login_retry = 0.1 in pgbouncer.ini"))
 	}
@@ -119,7 +119,7 @@ func (s *Status) addStalledPools(pools []row) {
 			continue
 		}
 		if s.stalledRoles = append(s.stalledRoles, pool["user"]); len(s.stalledRoles) == 1 {
-			s.Problems = append(s.Problems, problem.New(problem.PoolerStalled,
+			s.Problems = append(s.Problems, Codes().New(PoolerStalled,
 				"pooler %s has waiting clients and no server connection for role %s in database %s",
 				s.Address, printable(pool["user"]), printable(pool["database"])).
 				WithRemedy("if the role's password was changed, log in once through this pooler; otherwise see its log"))

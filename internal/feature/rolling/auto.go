@@ -12,7 +12,6 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -90,7 +89,7 @@ func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State)
 			a.blockedSince = time.Now()
 		}
 		if time.Since(a.blockedSince) >= blockedDelay {
-			env.Problems.Set(autoSource, problem.New(problem.AutoRestartBlocked, "the automatic restart is waiting: %v", err).
+			env.Problems.Set(autoSource, Codes().New(AutoRestartBlocked, "the automatic restart is waiting: %v", err).
 				WithRemedy("fix the cause; the restart then continues"))
 		}
 		return
@@ -103,7 +102,7 @@ func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State)
 	plan.Steps = plan.Steps[:1]
 	if err := a.runStep(ctx, env.Log, plan); err != nil && ctx.Err() == nil {
 		a.failedAt = state.Config.ModRevision
-		env.Problems.Set(autoSource, problem.New(problem.AutoRestartFailed, "the automatic restart has stopped: %v", err).
+		env.Problems.Set(autoSource, Codes().New(AutoRestartFailed, "the automatic restart has stopped: %v", err).
 			WithRemedy("correct the setting, or fix the cause and run pghactl restart %s --rolling --pending", state.Scope))
 	}
 }

@@ -93,7 +93,7 @@ func (h *Handler) getRule(w http.ResponseWriter, r *http.Request) {
 }
 
 func (h *Handler) getProblem(w http.ResponseWriter, r *http.Request) {
-	d, ok := problem.Builtin().Lookup(problem.Code(r.PathValue("code")))
+	d, ok := h.opts.Codes.Lookup(problem.Code(r.PathValue("code")))
 	if !ok {
 		h.notFound(w, r)
 		return

@@ -20,10 +20,10 @@ const (
 
 // liveView returns the function that builds the data of a view that updates automatically, or nil. The view's template
 // has the same name. These views are the same for all users, so each frame is rendered once.
-func liveView(name string) func(*frame) any {
+func (h *Handler) liveView(name string) func(*frame) any {
 	switch name {
 	case "overview":
-		return func(f *frame) any { return newOverview(f) }
+		return func(f *frame) any { return newOverview(f, h.opts.Codes) }
 	case "members":
 		return func(f *frame) any { return newMembersView(f) }
 	case "history":
@@ -47,7 +47,7 @@ func (h *Handler) currentFrame(w http.ResponseWriter, r *http.Request) *frame {
 func (h *Handler) livePage(name string) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		if f := h.currentFrame(w, r); f != nil {
-			h.render(w, http.StatusOK, name+"-page", h.newPage(r, sentence(name), sentence(name), liveView(name)(f)))
+			h.render(w, http.StatusOK, name+"-page", h.newPage(r, sentence(name), sentence(name), h.liveView(name)(f)))
 		}
 	}
 }
@@ -60,7 +60,7 @@ func (h *Handler) event(f *frame, name string) ([]byte, error) {
 		return event, nil
 	}
 	var html strings.Builder
-	if err := h.templates.ExecuteTemplate(&html, name, liveView(name)(f)); err != nil {
+	if err := h.templates.ExecuteTemplate(&html, name, h.liveView(name)(f)); err != nil {
 		return nil, fmt.Errorf("could not render the view %s: %w", name, err)
 	}
 	// A carriage return also ends a line of an event.
@@ -72,7 +72,7 @@ func (h *Handler) event(f *frame, name string) ([]byte, error) {
 // getEvents sends a view whenever it changes, until the client disconnects.
 func (h *Handler) getEvents(w http.ResponseWriter, r *http.Request) {
 	name := r.PathValue("view")
-	if liveView(name) == nil {
+	if h.liveView(name) == nil {
 		h.notFound(w, r)
 		return
 	}

@@ -43,7 +43,7 @@ type problemRow struct {
 	Known bool // this version of pgha has a description of the code
 }
 
-func newOverview(f *frame) overview {
+func newOverview(f *frame, catalog problem.Catalog) overview {
 	o := overview{
 		Stale: staleNotice(f), Headline: newHeadline(f),
 		Facts:    []fact{membersFact(f.View), replicationFact(f.View), timelineFact(f.View), roleChangeFact(f)},
@@ -55,7 +55,6 @@ func newOverview(f *frame) overview {
 			o.Jobs = append(o.Jobs, j)
 		}
 	}
-	catalog := problem.Builtin()
 	for _, p := range cluster.MergeProblems(f.View.Problems) {
 		if p.Member == "" {
 			p.Summary = unlessNamed(f.View, p.Summary)

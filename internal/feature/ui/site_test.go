@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 	"go.uber.org/zap/zaptest/observer"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
@@ -69,6 +70,7 @@ func newSite(t *testing.T, changes ...func(*Options, *config.Config)) *site {
 	must(t, err)
 	opts := Options{
 		Name: "a", Scope: scope, Namespace: "/service", Version: "0.1.0", Store: s.uiSide, Agents: agents, Log: zap.New(core),
+		Codes:         problem.Builtin(),
 		PostgresMajor: func() int { return 18 },
 		Config:        func() *config.Config { return s.config },
 		Snapshot:      func() (dcs.Snapshot, time.Time) { return s.snapshot(), time.Now() },

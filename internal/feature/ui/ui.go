@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
@@ -35,6 +36,7 @@ type Gate interface {
 type Options struct {
 	Name, Scope, Namespace string // of this member
 	Version                string
+	Codes                  problem.Catalog // descriptions of problems
 	// ReadOnly disables sign-in, and with it all changes.
 	ReadOnly bool
 	// TLS is true if the port offers TLS. Passwords and sessions are then accepted only over TLS.

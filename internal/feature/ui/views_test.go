@@ -30,7 +30,7 @@ func pages(t *testing.T) map[string]string {
 	}
 	for name, f := range frames() {
 		for _, view := range []string{"overview", "members", "history"} {
-			p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), sentence(view), view, liveView(view)(f))
+			p := s.newPage(httptest.NewRequest(http.MethodGet, Path+"/", nil), sentence(view), view, s.liveView(view)(f))
 			pages[view+"-"+name] = render(view+"-page", p)
 		}
 	}

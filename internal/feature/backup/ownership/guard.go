@@ -301,7 +301,7 @@ func (g *Guard) withheldProblem(id Identity) problem.Problem {
 	if obstacle := *g.obstacle.Load(); obstacle != "" {
 		reason += " (could not inspect the repository: " + obstacle + ")"
 	}
-	return problem.New(problem.ArchivingWithheld, "WAL archiving and backups are suspended: %s", reason).
+	return Codes().New(ArchivingWithheld, "WAL archiving and backups are suspended: %s", reason).
 		WithRemedy("give this cluster its own stanza or prefix; if no other cluster writes to the repository, run " +
 			"pghactl backup adopt")
 }

@@ -1,33 +1,36 @@
-package problem
+package pooler
 
-// Codes of the connection poolers in pgha.poolers.
+import "github.com/pgha/pgha/internal/base/problem"
+
+// Codes of the problems that this package reports.
 const (
-	PoolerUnavailable Code = "pooler_unavailable"
-	PoolerStalled     Code = "pooler_stalled"
-	PoolerSlowRetry   Code = "pooler_slow_retry"
-	PoolerSetupFailed Code = "pooler_setup_failed"
+	PoolerUnavailable problem.Code = "pooler_unavailable"
+	PoolerStalled     problem.Code = "pooler_stalled"
+	PoolerSlowRetry   problem.Code = "pooler_slow_retry"
+	PoolerSetupFailed problem.Code = "pooler_setup_failed"
 )
 
-func poolerCatalog() Catalog {
-	return Catalog{{
-		Code: PoolerUnavailable, Severity: Warning, Title: "a connection pooler cannot be paused",
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: PoolerUnavailable, Severity: problem.Warning, Title: "a connection pooler cannot be paused",
 		Explanation: "The leader could not log in to the console of a pooler in `pgha.poolers`, or could not reach the " +
 			"primary through that pooler's route. Switchovers and restarts of the primary are refused. Failover and " +
 			"the shutdown of a host are not affected.",
 		Action: "Run `pghactl poolers`. Repair the pooler, remove it from `pgha.poolers`, or use `--without-poolers`.",
 	}, {
-		Code: PoolerStalled, Severity: Critical, Title: "pooled clients cannot reach the primary",
+		Code: PoolerStalled, Severity: problem.Critical, Title: "pooled clients cannot reach the primary",
 		Explanation: "Clients of a pool have been waiting for 5 s, and the pool has no server connection. PgBouncer logs " +
 			"in with the keys of the last client login, so this follows a change of the role's password. The leader " +
 			"repairs that for passwords that pgha manages. Other causes are `pg_hba`, connection limits and the route.",
 		Action: "After a change of the password, log in with the new one through each pooler. Otherwise read PgBouncer's log.",
 	}, {
-		Code: PoolerSlowRetry, Severity: Warning, Title: "a connection pooler prolongs outages",
+		Code: PoolerSlowRetry, Severity: problem.Warning, Title: "a connection pooler prolongs outages",
 		Explanation: "After a failed login to the server, PgBouncer rejects the clients of that pool for " +
 			"`server_login_retry`, which is 15 s by default. A failover causes such a login.",
 		Action: "Set `server_login_retry = 0.1` in `pgbouncer.ini`, and reload PgBouncer.",
 	}, {
-		Code: PoolerSetupFailed, Severity: Warning, Title: "could not prepare PostgreSQL for the poolers",
+		Code: PoolerSetupFailed, Severity: problem.Warning, Title: "could not prepare PostgreSQL for the poolers",
 		Explanation: "The leader could not create the poolers' role, or the lookup function in a database. Clients " +
 			"cannot log in to that database through a pooler. The leader retries every 5 s.",
 		Action: "Fix the cause in the message. If the poolers have their own list of users, set `pgha.poolers.auth_query: false`.",

@@ -1,0 +1,66 @@
+package backup
+
+import "github.com/pgha/pgha/internal/base/problem"
+
+// Codes of the problems that this package reports.
+const (
+	BackupFailed               problem.Code = "backup_failed"
+	BackupToolMissing          problem.Code = "backup_tool_missing"
+	BackupRestartRequired      problem.Code = "backup_restart_required"
+	BackupRepositoryUnwritable problem.Code = "backup_repository_unwritable"
+	BackupRepositoryUnusable   problem.Code = "backup_repository_unusable"
+	BackupRepositoryNotShared  problem.Code = "backup_repository_not_shared"
+	BackupWindowBroken         problem.Code = "backup_window_broken"
+	BackupWindowUnknown        problem.Code = "backup_window_unknown"
+	BackupExpiryFailed         problem.Code = "backup_expiry_failed"
+)
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: BackupFailed, Severity: problem.Warning, Title: "backup job failed",
+		Explanation: "The last backup, dump or test restore failed. Earlier backups and WAL archiving are not affected.",
+		Action: "Fix the cause in the summary. `pghactl backup list` shows the next attempt, and `pghactl backup now` " +
+			"takes a backup immediately.",
+	}, {
+		Code: BackupToolMissing, Severity: problem.Critical, Title: "backup tool is not installed",
+		Explanation: "`pgha.backup` names a tool that this member lacks. While the member is the leader, no WAL is " +
+			"archived and `pg_wal` grows.",
+		Action: "Install the tool in a directory in the agent's `PATH`. The problem clears within seconds.",
+	}, {
+		Code: BackupRestartRequired, Severity: problem.Warning, Title: "backups wait for a restart of PostgreSQL",
+		Explanation: "`pgha.backup` was added to a running cluster, and `archive_mode` changes only at a restart.",
+		Action:      "Run `pghactl restart --pending`. The first backup then starts automatically.",
+	}, {
+		Code: BackupRepositoryUnwritable, Severity: problem.Warning, Title: "backup repository is not writable",
+		Explanation: "Every member that may become the leader tests its write access when its agent starts and when " +
+			"`pgha.backup` changes. This member failed the test, and repeats it every few seconds. " +
+			"The leader attempts backups regardless.",
+		Action: "Check the location, the credentials in the agent's environment, and the permissions of the directory or bucket.",
+	}, {
+		Code: BackupRepositoryUnusable, Severity: problem.Warning, Title: "backup repository cannot be used",
+		Explanation: "The leader could not initialize or list a repository, so it starts no backups.",
+		Action: "Fix the cause in the summary. If the repository belongs to another database system, choose another " +
+			"location or stanza.",
+	}, {
+		Code: BackupRepositoryNotShared, Severity: problem.Warning, Title: "backup repository is not shared",
+		Explanation: "This member finds other files in the repository than the leader does, typically because each host " +
+			"has a local directory of that name. The backups are lost with the leader's host.",
+		Action: "Mount the same network storage at that path on every member, or name a bucket in `pgha.backup`.",
+	}, {
+		Code: BackupWindowBroken, Severity: problem.Critical, Title: "WAL archive has a gap after the last backup",
+		Explanation: "A WAL segment is missing from the repository. Commits after it cannot be restored until a " +
+			"new backup is complete.",
+		Action: "The leader starts a full backup automatically. Find out what removed the segment.",
+	}, {
+		Code: BackupWindowUnknown, Severity: problem.Warning, Title: "archived WAL cannot be listed",
+		Explanation: "The leader can list the backups of a repository, but not its WAL. Archiving and backups continue. " +
+			"Gaps are not detected, and pgha does not restore from this repository.",
+		Action: "Fix the cause in the summary. If it began with a new version of the backup tool, upgrade pgha, and " +
+			"meanwhile restore with the tool itself.",
+	}, {
+		Code: BackupExpiryFailed, Severity: problem.Warning, Title: "expired backups were not removed",
+		Explanation: "The last backup succeeded, but the retention could not be applied, so the repository keeps growing.",
+		Action:      "Allow the backup tool to delete files. The problem clears after this member's next backup.",
+	}}
+}

@@ -1,0 +1,37 @@
+package kube
+
+import "github.com/pgha/pgha/internal/base/problem"
+
+// Codes of the problems that this package reports.
+const (
+	ProxyUnreachable    problem.Code = "proxy_unreachable"
+	VolumeNotExpandable problem.Code = "volume_not_expandable"
+	VolumeGrowthFailed  problem.Code = "volume_growth_failed"
+	VolumeAtLimit       problem.Code = "volume_at_limit"
+)
+
+// Codes describes the problems of this package.
+func Codes() problem.Catalog {
+	return problem.Catalog{{
+		Code: ProxyUnreachable, Severity: problem.Critical, Title: "no HAProxy pod is reachable",
+		Explanation: "The leader adds a proxy to the application Service only after it has connected to the " +
+			"proxy's port 7000. It cannot connect to any proxy, so applications may be unable to reach PostgreSQL.",
+		Action: "Check that the proxy pods are running, and that NetworkPolicies allow connections from the " +
+			"members to port 7000 of the proxies.",
+	}, {
+		Code: VolumeNotExpandable, Severity: problem.Warning, Title: "the storage class cannot expand volumes",
+		Explanation: "A larger size or autoscaling is configured, but Kubernetes refuses to resize the member's claim.",
+		Action: "Set `allowVolumeExpansion: true` in the StorageClass if its driver supports that. Otherwise restore " +
+			"the previous size and turn off autoscaling.",
+	}, {
+		Code: VolumeGrowthFailed, Severity: problem.Warning, Title: "a volume could not be enlarged",
+		Explanation: "Kubernetes refused the new size of the member's claim, or the storage driver has not provided " +
+			"it within ten minutes.",
+		Action: "Check `kubectl describe pvc` and the namespace's ResourceQuota. If the driver expands only unmounted " +
+			"volumes, delete the pod.",
+	}, {
+		Code: VolumeAtLimit, Severity: problem.Warning, Title: "a volume has reached the limit of autoscaling",
+		Explanation: "It has less than `minFreePercentage` free, and may not grow beyond `maxCapacity`.",
+		Action:      "Raise `autoscaling.maxCapacity` with `helm upgrade`, or free space.",
+	}}
+}

@@ -21,7 +21,7 @@ func TestAddTask_FaultyFeaturesDoNotBlockScheduler(t *testing.T) {
 		a, release := newIdleAgent(t, Options{}), make(chan struct{})
 		defer close(release)
 		a.tasks.Tasks = nil
-		host := feature.NewHost(feature.Env{Log: zap.NewNop(), Problems: a.Reporter()}, nil)
+		host := feature.NewHost(feature.Env{Log: zap.NewNop(), Problems: a.Reporter()})
 		var healthyRuns atomic.Int32
 		for name, run := range map[string]func(){
 			"hangs":   func() { <-release },

@@ -13,7 +13,12 @@ import (
 	"github.com/pgha/pgha/internal/feature"
 )
 
-// reindex is a resumable operation. A real one would live in a package of its own.
+// register is the function Register of a feature, which would have a package of its own.
+func register(host *feature.Host) {
+	host.AddOperation(feature.Operation{Kind: "reindex", LeaderOnly: true, Resumable: true, Run: reindex})
+}
+
+// reindex is a resumable operation.
 func reindex(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {
 	var tables []string
 	if err := json.Unmarshal(run.Params, &tables); err != nil {
@@ -39,10 +44,10 @@ func Example() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 
-	// Package agentcmd passes the real member, problem reporter and store.
+	// Package agentcmd passes the real environment.
 	store := memory.NewServer(func() time.Duration { return 0 }).Store("/service/demo")
-	host := feature.NewHost(feature.Env{Member: leader{}, Log: zap.NewNop(), Problems: discard{}}, store)
-	host.AddOperation(feature.Operation{Kind: "reindex", LeaderOnly: true, Resumable: true, Run: reindex})
+	host := feature.NewHost(feature.Env{Member: leader{}, Log: zap.NewNop(), Problems: discard{}, Store: store})
+	register(host)
 	go host.Run(ctx)
 
 	// POST /pgha/operations does the same.

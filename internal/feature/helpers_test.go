@@ -32,7 +32,7 @@ func newAgent(t *testing.T, store dcs.Store, name string) *testAgent {
 	t.Helper()
 	apply(t, store, dcs.Op{Key: dcs.MemberKey(name), Value: []byte("{}")})
 	a := &testAgent{name: name, problems: map[string][]problem.Problem{}}
-	a.Host = NewHost(Env{Member: a, Log: zap.NewNop(), Problems: a}, store)
+	a.Host = NewHost(Env{Member: a, Log: zap.NewNop(), Problems: a, Store: store})
 	return a
 }
 

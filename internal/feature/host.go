@@ -60,11 +60,10 @@ type Host struct {
 	running map[uint64]bool // IDs of the operations that this process runs
 }
 
-// NewHost returns a Host without features that records operations in store.
-func NewHost(env Env, store Store) *Host {
-	env.Store = store
+// NewHost returns a Host without features.
+func NewHost(env Env) *Host {
 	h := &Host{
-		Env: env, records: NewRecords(store), kinds: map[string]Operation{},
+		Env: env, records: NewRecords(env.Store), kinds: map[string]Operation{},
 		wake: make(chan struct{}, 1), running: map[uint64]bool{},
 	}
 	h.stops.host = h

@@ -89,11 +89,11 @@ func problemCodes() problem.Catalog {
 // served.
 func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 	host := feature.NewHost(feature.Env{
-		Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter(),
+		Member: memberView{p.agent}, Log: log, Problems: p.agent.Reporter(), Store: p.store,
 		Settings: func() *feature.Settings { return (*feature.Settings)(p.agent.Settings()) },
 		Snapshot: p.agent.StoreSnapshot, Status: p.agent.State, Changed: p.agent.NextState, Now: p.agent.Now,
 		Postgres: p.pg, Connect: p.connectExactly, Agents: p.peers,
-	}, p.store)
+	})
 	host.REST, host.Metrics, host.Schedule, host.OnBusy = p.rest, p.registry, p.agent.AddTask, setMaxProcs
 	host.Codes = problemCodes()
 	p.agent.Codes, p.stops = host.Codes, host.Stops()

@@ -154,10 +154,10 @@ func (w *world) start(name string, setup ...func(*feature.Host, *Manager)) *agen
 	w.apply(dcs.Op{Key: dcs.MemberKey(name), Value: []byte("{}")})
 	a := &agent{w: w, name: name}
 	host := feature.NewHost(feature.Env{
-		Member: a, Log: zap.NewNop(), Problems: a,
+		Member: a, Log: zap.NewNop(), Problems: a, Store: w.store,
 		Settings: func() *feature.Settings { return &feature.Settings{Dynamic: config.Dynamic{Backup: w.settings}} },
 		Snapshot: func() dcs.Snapshot { s, _ := w.store.Load(context.Background()); return s },
-	}, w.store)
+	})
 	a.Manager = New(host, Options{
 		Server:  func() Server { return Server{Timeline: 1, MayLead: true} },
 		NewTool: func(config.Backup) repo.Tool { return w },

@@ -11,16 +11,13 @@ import (
 	"strings"
 	"time"
 
-	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
-	"golang.org/x/sync/semaphore"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/passwords"
 	"github.com/pgha/pgha/internal/restapi"
@@ -51,26 +48,14 @@ type Request struct {
 
 // Applier applies declarations on the leader.
 type Applier struct {
-	Member   feature.Member
-	Log      *zap.Logger
-	Config   func() *config.Config
-	Snapshot func() dcs.Snapshot
-	Keeper   func() passwords.Keeper
-	// Connect opens a superuser session in a local database, by default the agent's.
-	Connect func(ctx context.Context, database string) (*pgx.Conn, error)
-	// Changed is called after the password of a role was set in PostgreSQL.
-	Changed func(ctx context.Context, role, password string)
-	// Busy has the size 1, and is held by everything that changes roles.
-	Busy *semaphore.Weighted
+	env feature.Env
+	// rotator provides the sessions, the passwords and the lock for changes of roles.
+	rotator *passwords.Rotator
 }
 
 // Register adds the service for pgha.declaration and the route Path. Declarations and rotations take turns.
 func Register(host *feature.Host, rotator *passwords.Rotator) {
-	a := &Applier{
-		Member: host.Member, Log: host.Log.Named("declaration"), Snapshot: host.Snapshot,
-		Config: func() *config.Config { return host.Settings().Config },
-		Keeper: rotator.Keeper, Connect: rotator.Connect, Busy: rotator.Busy, Changed: rotator.Changed,
-	}
+	a := &Applier{host.Env, rotator}
 	host.AddService(a.Service())
 	a.route().Mount(host)
 }
@@ -79,14 +64,17 @@ func Register(host *feature.Host, rotator *passwords.Rotator) {
 func (a *Applier) run(ctx context.Context, d *config.Declaration, approve func(Plan) (bool, error)) (_ Plan, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
-	if err := a.Busy.Acquire(ctx, 1); err != nil {
+	if err := a.rotator.Busy.Acquire(ctx, 1); err != nil {
 		return Plan{}, fmt.Errorf("another change of roles or databases is still running: %w", err)
 	}
-	defer a.Busy.Release(1)
-	if err := passwords.RequirePrimary(a.Member); err != nil {
+	defer a.rotator.Busy.Release(1)
+	if err := passwords.RequirePrimary(a.env.Member); err != nil {
 		return Plan{}, err
 	}
-	p := &planner{decl: d, local: a.Config(), keeper: a.Keeper(), connect: a.Connect, changed: a.Changed}
+	p := &planner{
+		decl: d, local: a.env.Settings().Config,
+		keeper: a.rotator.Keeper(), connect: a.rotator.Connect, changed: a.rotator.Changed,
+	}
 	if p.conn, err = p.connectTo(ctx, ""); err != nil {
 		return Plan{}, fmt.Errorf("could not connect to the primary: %w", err)
 	}
@@ -98,7 +86,7 @@ func (a *Applier) run(ctx context.Context, d *config.Declaration, approve func(P
 		return p.Plan, err
 	}
 	for _, c := range p.Changes {
-		a.Log.Info("applying a declared change", zap.String("action", string(c.Action)), zap.String(c.Kind, c.Name),
+		a.env.Log.Named("declaration").Info("applying a declared change", zap.String("action", string(c.Action)), zap.String(c.Kind, c.Name),
 			zap.String("detail", c.Detail))
 	}
 	err = p.execute(ctx)
@@ -107,7 +95,7 @@ func (a *Applier) run(ctx context.Context, d *config.Declaration, approve func(P
 
 // Apply carries out a request. If the declaration is refused, the error has the type config.Problems.
 func (a *Applier) Apply(ctx context.Context, req Request) (Plan, error) {
-	if found := conflicts(req.Declaration, a.Config().Pgha.Objects); len(found) > 0 {
+	if found := conflicts(req.Declaration, a.env.Settings().Config.Pgha.Objects); len(found) > 0 {
 		return Plan{}, found
 	}
 	return a.run(ctx, req.Declaration, req.approves)
@@ -174,8 +162,8 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 	var last *config.Config // a reload also repeats a failed attempt immediately
 	var next time.Time
 	retry := pollInterval
-	for range env.Every(ctx, pollInterval, func() bool { return a.Config().Pgha.Objects.HasObjects() }) {
-		c, state := a.Config(), env.Member.State()
+	for range env.Every(ctx, pollInterval, func() bool { return a.env.Settings().Config.Pgha.Objects.HasObjects() }) {
+		c, state := a.env.Settings().Config, env.Member.State()
 		switch {
 		case !c.Pgha.Objects.HasObjects(), state.Paused:
 			env.Problems.Clear(source)
@@ -206,7 +194,7 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 
 // disagrees returns a running member with another declaration, or "". As the next leader it would revert this one.
 func (a *Applier) disagrees(c *config.Config) string {
-	for _, m := range cluster.Decode(a.Snapshot(), c.Scope).Members {
+	for _, m := range cluster.Decode(a.env.Snapshot(), c.Scope).Members {
 		if m.DeclaredID != "" && m.DeclaredID != c.Pgha.DeclaredID && m.Name != c.Name {
 			return m.Name
 		}

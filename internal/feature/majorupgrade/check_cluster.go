@@ -13,8 +13,12 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/versions"
+	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/versioncheck"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -84,16 +88,16 @@ func limit(found findings) []Finding {
 }
 
 func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster, to int) (found findings) {
-	for _, p := range u.CheckBackupTool(ctx, to) {
+	for _, p := range versions.Check(versioncheck.BackupTool(ctx, new(proc.VersionCache), u.Settings().Effective, to)) {
 		if p.Severity == problem.Critical { // the new version could not archive its WAL
 			found.block(p.Remedy+" on all members", "%s", p.Summary)
 		}
 	}
-	settings := u.Settings()
+	settings := u.Settings().Dynamic
 	switch {
 	case u.Member.State().Paused:
 		found.block("run pghactl resume", "the cluster is paused")
-	case settings.StandbyCluster:
+	case settings.StandbyCluster != nil:
 		found.block("upgrade the source cluster, and create this one again", "this is a standby cluster")
 	case c.Restore.Active():
 		found.block("accept or abandon it", "a restore is in progress")
@@ -111,12 +115,12 @@ func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster, to int
 		}
 	}
 	state := cluster.Decode(u.Snapshot(), "")
-	found.checkMissing(state.MissingMembers(), settings.Declared == to)
-	found.checkRestoreCommand(settings.RestoreCommand)
+	found.checkMissing(state.MissingMembers(), settings.PostgresVersion == to)
+	found.checkRestoreCommand(u.Settings().Effective.RecoveryConf["restore_command"])
 	if len(c.Members) == 1 {
 		found.warn("make sure that a backup exists", "no standby can take over if this host fails during the upgrade")
 	}
-	if settings.StrictSync {
+	if settings.SynchronousModeStrict && settings.SynchronousMode != config.SyncOff {
 		found.warn("turn it off for the upgrade to shorten the outage",
 			"synchronous_mode_strict blocks commits until the first standby has been cloned")
 	}
@@ -144,7 +148,7 @@ func (u *Upgrader) checkLeader(ctx context.Context, c *election.Cluster, to int,
 	for _, m := range c.Members {
 		memberSlots = append(memberSlots, election.SlotName(m.Name))
 	}
-	if found.checkPrimary(catalog, memberSlots, u.Settings().Archives); found.blocked() {
+	if found.checkPrimary(catalog, memberSlots, u.Settings().Dynamic.Backup.Archives()); found.blocked() {
 		return p, found
 	}
 	if err := w.checkLive(ctx, p); err != nil {

@@ -28,8 +28,8 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 	var next time.Time
 	var started uint64
 	delay := minRetry
-	for range env.Every(ctx, declaredInterval, func() bool { return d.Settings().Declared != 0 }) {
-		want := d.Settings().Declared
+	for range env.Every(ctx, declaredInterval, func() bool { return d.Settings().Dynamic.PostgresVersion != 0 }) {
+		want := d.Settings().Dynamic.PostgresVersion
 		if want == 0 {
 			env.Problems.Clear(source)
 			continue

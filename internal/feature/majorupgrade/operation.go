@@ -11,12 +11,10 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/postgres/proc"
-	"github.com/pgha/pgha/internal/restapi/client"
 )
 
 // Kind is the kind of the operation.
@@ -63,31 +61,13 @@ type Backups interface {
 
 // Upgrader runs the operation, and the checks that the leader requests from this member.
 type Upgrader struct {
-	Local  *Local
-	Store  feature.Store
-	Agents *client.Client
-	Member feature.Member
-	// Snapshot returns the agent's last snapshot of the store. Settings returns those in effect. Neither may block.
-	Snapshot func() dcs.Snapshot
-	Settings func() Settings
-	Backups  Backups
-	// CheckBackupTool returns the problems that the local backup tool's version would have with a major version.
-	CheckBackupTool func(ctx context.Context, major int) []problem.Problem
+	feature.Env
+	Local   *Local
+	Backups Backups
 	// Pause makes the poolers hold their clients until resume is called.
 	Pause func(ctx context.Context) (resume func(context.Context) error, err error)
 
 	checking chan struct{} // has an element while a check for the leader runs
-}
-
-// Settings are the cluster settings that an upgrade depends on.
-type Settings struct {
-	// Declared is pgha.postgres_version, or zero.
-	Declared int
-	// RestoreCommand is the restore_command that this member has as a standby.
-	RestoreCommand string
-	// Archives is true if pgha.backup names a tool.
-	Archives                   bool
-	StandbyCluster, StrictSync bool
 }
 
 func (u *Upgrader) cluster() election.Cluster { return dcs.Decode(u.Snapshot()) }

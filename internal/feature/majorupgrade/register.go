@@ -4,13 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/base/versions"
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/pooler"
-	"github.com/pgha/pgha/internal/feature/versioncheck"
-	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // pauseLimit is how long the poolers hold their clients during an upgrade. The upgrade itself has no limit.
@@ -23,11 +18,7 @@ func Register(
 ) {
 	local.Progress = progress
 	u := &Upgrader{
-		Local: local, Store: host.Store, Agents: host.Agents, Member: host.Member, Snapshot: host.Snapshot, Backups: backups,
-		Settings: func() Settings { return settingsOf(host.Settings()) },
-		CheckBackupTool: func(ctx context.Context, to int) []problem.Problem {
-			return versions.Check(versioncheck.BackupTool(ctx, new(proc.VersionCache), host.Settings().Effective, to))
-		},
+		Env: host.Env, Local: local, Backups: backups,
 		Pause: func(ctx context.Context) (resume func(context.Context) error, err error) {
 			pause, err := poolers.Pause(ctx, pooler.PauseOptions{Limit: pauseLimit})
 			if err != nil {
@@ -41,13 +32,4 @@ func Register(
 	host.AddOperation(feature.Operation{Kind: Kind, Resumable: true, Validate: u.validate, Run: u.run})
 	host.AddService(feature.Service{Name: "declared major version", LeaderOnly: true, Run: declared{u, host}.run})
 	u.route().Mount(host)
-}
-
-func settingsOf(s *feature.Settings) Settings {
-	d := s.Dynamic
-	return Settings{
-		Declared: d.PostgresVersion, Archives: d.Backup.Archives(), StandbyCluster: d.StandbyCluster != nil,
-		StrictSync:     d.SynchronousModeStrict && d.SynchronousMode != config.SyncOff,
-		RestoreCommand: s.Effective.RecoveryConf["restore_command"],
-	}
 }

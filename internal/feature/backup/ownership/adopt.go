@@ -32,7 +32,7 @@ func (g *Guard) adopt(ctx context.Context, env feature.Env, _ *feature.Execution
 	if !Protected(g.applied.Load().command) {
 		return nil, errors.New("this cluster does not archive with pgBackRest or WAL-G: configure pgha.backup first")
 	}
-	if g.opt.Standby() {
+	if g.standby() {
 		return nil, errors.New("a standby cluster continues the repository when it is promoted, and need not adopt it")
 	}
 	c, err := g.contents(ctx)

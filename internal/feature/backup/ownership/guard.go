@@ -15,7 +15,6 @@ import (
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -40,11 +39,7 @@ type Options struct {
 	Scope  string
 	Data   *datadir.Dir
 	Runner proc.Runner
-	Store  feature.Store
-	// Snapshot returns the agent's last snapshot of the store.
-	Snapshot func() dcs.Snapshot
-	// Standby reports whether the cluster is a standby cluster.
-	Standby func() bool
+	Env    feature.Env
 	// Settings returns pgha.backup.
 	Settings func() config.Backup
 	// Tool returns the tool of pgha.backup, or nil.
@@ -92,8 +87,7 @@ type Agent interface {
 func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
 	g := New(Options{
 		Scope: host.Settings().Config.Scope, Data: host.Postgres.Data, Runner: proc.Runner{Log: host.Log.Named("backup")},
-		Store: host.Store, Snapshot: host.Snapshot, Settings: backups.Settings, Tool: backups.Tool,
-		Standby:     func() bool { return host.Settings().Dynamic.StandbyCluster != nil },
+		Env: host.Env, Settings: backups.Settings, Tool: backups.Tool,
 		Reconfigure: agent.Reconfigure, Adopted: backups.FullRequester("the repository was adopted"),
 	})
 	agent.SetMayArchive(g.MayArchive)
@@ -115,15 +109,17 @@ func (g *Guard) MayArchive(command string) bool {
 
 func (g *Guard) allows(command string) bool { return !Protected(command) || !g.identity().Withheld() }
 
+func (g *Guard) standby() bool { return g.opt.Env.Settings().Dynamic.StandbyCluster != nil }
+
 func (g *Guard) protected() bool { return Protected(g.applied.Load().command) }
 
 // identity returns the identity in the store, or else the one that this member would store.
 func (g *Guard) identity() Identity {
-	snapshot := g.opt.Snapshot()
+	snapshot := g.opt.Env.Snapshot()
 	if id, ok := Key.In(snapshot); ok {
 		return id
 	}
-	e := evidence{origin: g.opt.Data.Origin(), scope: g.opt.Scope, store: snapshot.ClusterID, standby: g.opt.Standby()}
+	e := evidence{origin: g.opt.Data.Origin(), scope: g.opt.Scope, store: snapshot.ClusterID, standby: g.standby()}
 	if e.origin != "" && g.opt.Data.LoadJSON(savedFile, &e.saved) == nil {
 		e.dataID, _ = g.opt.Data.ID() // without an ID, the data counts as different
 	}
@@ -160,10 +156,10 @@ func (g *Guard) MayBackUp(ctx context.Context) error {
 
 // run keeps the member's copies of the identity and its archive_command up to date.
 func (g *Guard) run(ctx context.Context, env feature.Env) error {
-	for range env.Every(ctx, pollInterval, func() bool { return g.protected() || g.opt.Standby() }) {
+	for range env.Every(ctx, pollInterval, func() bool { return g.protected() || g.standby() }) {
 		applied := g.applied.Load()
 		// A standby cluster inherits its ID even if it starts to archive only after its promotion.
-		if Protected(applied.command) || g.opt.Standby() && g.opt.Data.Origin() != "" {
+		if Protected(applied.command) || g.standby() && g.opt.Data.Origin() != "" {
 			if err := g.synchronize(ctx, env); err != nil {
 				return err
 			}
@@ -187,7 +183,7 @@ func (g *Guard) synchronize(ctx context.Context, env feature.Env) error {
 	if state := env.Member.State(); !state.Joined || !state.Running {
 		return nil
 	}
-	snapshot := g.opt.Snapshot()
+	snapshot := g.opt.Env.Snapshot()
 	id, ok := Key.In(snapshot)
 	if !ok {
 		if env.Member.LeaderFor() > 0 {
@@ -210,7 +206,7 @@ func (g *Guard) synchronize(ctx context.Context, env feature.Env) error {
 
 // update changes the identity in the store, creating it first if necessary.
 func (g *Guard) update(ctx context.Context, change func(Identity) Identity) (Identity, error) {
-	return Key.Update(ctx, g.opt.Store, func(i *Identity) {
+	return Key.Update(ctx, g.opt.Env.Store, func(i *Identity) {
 		if i.ID == "" {
 			*i = g.identity()
 		}
@@ -270,7 +266,7 @@ func (g *Guard) inspect(ctx context.Context) (Identity, error) {
 	defer g.inspecting.Unlock()
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
-	standby := g.opt.Standby()
+	standby := g.standby()
 	c, err := g.contents(ctx)
 	obstacle := ""
 	if err != nil {

@@ -210,8 +210,9 @@ func (r *Rotator) publish(ctx context.Context) error {
 	secret, entries, outdated := r.Secrets.Settings().MemberSecret, r.Vault.all(), r.Vault.outdated()
 	for _, a := range accounts(r.Vault.opts.Config()) {
 		e := entries[a.name]
-		if secret == "" || a.secretKey == "" || e.Version == r.published[a.secretKey] ||
-			e.Password != a.password.Reveal() || slices.Contains(outdated, a.name) {
+		unpublished := secret != "" && a.secretKey != "" && e.Version != r.published[a.secretKey]
+		inEffect := e.Password == a.password.Reveal() && !slices.Contains(outdated, a.name)
+		if !unpublished || !inEffect {
 			continue
 		}
 		if err := r.Secrets.patch(ctx, secret, map[string][]byte{a.secretKey: []byte(e.Password)}); err != nil {
@@ -246,14 +247,7 @@ func (r *Rotator) finish(ctx context.Context) error {
 		return nil
 	}
 	defer r.Busy.Release(1)
-	entries, outdated := maps.Clone(r.Vault.all()), r.Vault.outdated()
-	maps.DeleteFunc(entries, func(name string, e entry) bool {
-		if a, found := findAccount(r.Vault.opts.Config(), name); found && a.password.Reveal() != e.Password {
-			return true // the agent would lock itself out
-		}
-		return len(e.Replaces) == 0 || name == RESTAPI || slices.Contains(outdated, name)
-	})
-	if len(entries) > 0 {
+	if entries := r.Vault.rotated(); len(entries) > 0 {
 		conn, err := r.Connect(ctx, "")
 		if err != nil {
 			return err
@@ -268,14 +262,32 @@ func (r *Rotator) finish(ctx context.Context) error {
 	return r.publish(ctx)
 }
 
-// finishRole replaces only a superseded password. Any other was set by an operator.
+// rotated returns the entries of the roles in which this member may complete a rotation.
+func (v *Vault) rotated() map[string]entry {
+	entries, outdated := maps.Clone(v.all()), v.outdated()
+	maps.DeleteFunc(entries, func(name string, e entry) bool {
+		if a, found := findAccount(v.opts.Config(), name); found && a.password.Reveal() != e.Password {
+			return true // the agent would lock itself out
+		}
+		return len(e.Replaces) == 0 || name == RESTAPI || slices.Contains(outdated, name)
+	})
+	return entries
+}
+
+// supersedes reports whether the role's hash in pg_authid is that of a replaced password. Any other password was set by
+// an operator.
+func (e entry) supersedes(hash, role string) bool {
+	matches := func(password string) bool { return hashMatches(hash, role, password) }
+	return !matches(e.Password) && slices.ContainsFunc(e.Replaces, matches)
+}
+
+// finishRole replaces only a superseded password.
 func (r *Rotator) finishRole(ctx context.Context, conn *pgx.Conn, role string, e entry) error {
 	verifier, err := verifierOf(ctx, conn, role)
 	if err != nil && !errors.Is(err, pgx.ErrNoRows) {
 		return err
 	}
-	matches := func(password string) bool { return hashMatches(verifier, role, password) }
-	if matches(e.Password) || !slices.ContainsFunc(e.Replaces, matches) {
+	if !e.supersedes(verifier, role) {
 		return nil
 	}
 	if err := setPassword(ctx, conn, role, e.Password); err != nil {

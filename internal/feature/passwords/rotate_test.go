@@ -166,3 +166,12 @@ func TestSecrets_AdoptsPasswordOfAnotherOperator(t *testing.T) {
 		t.Errorf("got the keys %q", got)
 	}
 }
+
+// A declaration may drop a role that has the name under which the vault keeps the REST API's password.
+func TestRemove_KeepsRotatedPasswordOfRESTAPI(t *testing.T) {
+	a, _ := newMembers(t, true)
+	must(t, errors.Join(a.rotate(t, RESTAPI, "second"), a.Remove(t.Context(), RESTAPI), a.reload()))
+	if got := a.config.RestAPI.Authentication.Password.Reveal(); got != "second" {
+		t.Errorf("the REST API has the password %q", got)
+	}
+}

@@ -200,6 +200,9 @@ func (v *Vault) Save(ctx context.Context, role string, login Login) ([]string, e
 
 // Remove implements Keeper.
 func (v *Vault) Remove(ctx context.Context, role string) error {
+	if role == RESTAPI { // a role of this name has no generated password, so the entry is not its own
+		return nil
+	}
 	if v.all()[role].Password == "" && !slices.Contains(v.outdated(), role) {
 		return nil
 	}

@@ -1,7 +1,9 @@
 package verify
 
 import (
+	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -12,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
@@ -66,6 +69,39 @@ func TestCheckTablespaces_ProtectsThoseOfTheMember(t *testing.T) {
 		}
 		_, err = os.Stat(filepath.Join(own, "tablespace_map"))
 		must(t, err)
+	}
+}
+
+type memberState feature.State
+
+func (m memberState) State() feature.State   { return feature.State(m) }
+func (memberState) LeaderFor() time.Duration { return 0 }
+
+func TestCleanUp_RemovesOnlyAbandonedTestRestore(t *testing.T) {
+	for name, tc := range map[string]struct {
+		joined, running bool
+		want            string
+	}{
+		"interrupted":                     {joined: true, want: "data preserved"},
+		"resumed":                         {joined: true, running: true, want: "data preserved verify"},
+		"another agent may have the name": {want: "data preserved verify"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			root := t.TempDir()
+			for _, dir := range []string{"data", "preserved", "verify/data"} {
+				dataDir(t, root, dir, nil)
+			}
+			v := &Verifier{Data: datadir.New(filepath.Join(root, "data"), root, nil, zap.NewNop())}
+			if tc.running {
+				v.scratch.Lock()
+			}
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+			defer cancel()
+			must(t, v.cleanUp(ctx, feature.Env{Member: memberState{Joined: tc.joined}}))
+			if got, err := fs.Glob(os.DirFS(root), "*"); strings.Join(got, " ") != tc.want {
+				t.Errorf("%s: got %q, want %s: %v", name, got, tc.want, err)
+			}
+		})
 	}
 }
 

@@ -245,9 +245,18 @@ func (s *Server) signal(sig syscall.Signal) {
 	default:
 	}
 	text, _ := fsutil.ReadSmall(s.data("postmaster.pid"), fsutil.SmallFileMax) // missing during startup and shutdown
-	lines := strings.Split(string(text), "\n")
-	// A file from the backup would name another directory, and perhaps the member's own server.
-	if pid, err := strconv.Atoi(lines[0]); err == nil && pid > 1 && len(lines) > 1 && lines[1] == s.opt.DataDir {
+	if pid := postmasterPID(string(text), s.opt.DataDir); pid != 0 {
 		_ = syscall.Kill(pid, sig) // it may just have exited
 	}
+}
+
+// postmasterPID returns the process ID in the text of a postmaster.pid, or zero unless it is that of a server in dataDir.
+// A file from the backup would name another directory, and perhaps the member's own server.
+func postmasterPID(text, dataDir string) int {
+	first, rest, _ := strings.Cut(text, "\n")
+	dir, _, _ := strings.Cut(rest, "\n")
+	if pid, err := strconv.Atoi(first); err == nil && pid > 1 && dir == dataDir {
+		return pid
+	}
+	return 0
 }

@@ -37,7 +37,8 @@ func TestProblemCodes_MatchCodesInUse(t *testing.T) {
 		t.Error(err)
 	}
 	mentions := map[string]int{}
-	for _, name := range regexp.MustCompile(`\b[A-Z]\w+`).FindAllString(regexp.MustCompile(`//.*`).ReplaceAllString(source, ""), -1) {
+	uncommented := regexp.MustCompile(`//.*`).ReplaceAllString(source, "")
+	for _, name := range regexp.MustCompile(`\b[A-Z]\w+`).FindAllString(uncommented, -1) {
 		mentions[name]++
 	}
 	declared := regexp.MustCompile(`(?m)^(?:\t|const )(\w+) +(?:problem\.)?Code = "(\w+)"`).FindAllStringSubmatch(source, -1)
@@ -57,7 +58,8 @@ func TestProblemCodes_MatchCodesInUse(t *testing.T) {
 		t.Errorf("%s: declare the code as a constant", literal)
 	}
 	// With another catalog, the problem would not have its severity.
-	for _, m := range regexp.MustCompile(`(?:\b(problem)|(?:(\w+)\.)?Codes\(\))\.New\(\s*(?:(\w+)\.)?\w+`).FindAllStringSubmatch(source, -1) {
+	call := regexp.MustCompile(`(?:\b(problem)|(?:(\w+)\.)?Codes\(\))\.New\(\s*(?:(\w+)\.)?\w+`)
+	for _, m := range call.FindAllStringSubmatch(source, -1) {
 		if m[1]+m[2] != m[3] {
 			t.Errorf("%s: use the catalog of the package that declares the code", m[0])
 		}

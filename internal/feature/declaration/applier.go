@@ -85,8 +85,9 @@ func (a *Applier) run(ctx context.Context, d *config.Declaration, approve func(P
 	if ok, err := approve(p.Plan); !ok {
 		return p.Plan, err
 	}
+	log := a.env.Log.Named("declaration")
 	for _, c := range p.Changes {
-		a.env.Log.Named("declaration").Info("applying a declared change", zap.String("action", string(c.Action)), zap.String(c.Kind, c.Name),
+		log.Info("applying a declared change", zap.String("action", string(c.Action)), zap.String(c.Kind, c.Name),
 			zap.String("detail", c.Detail))
 	}
 	err = p.execute(ctx)

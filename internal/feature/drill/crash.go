@@ -18,7 +18,7 @@ const crashKind = "crash-drill"
 // itself would then interrupt it, and not Resumable, so that one request kills at most once.
 func Register(host *feature.Host) {
 	dataDir := host.Settings().Config.PostgreSQL.DataDir
-	host.AddOperation(feature.Operation{Kind: crashKind, Run: func(_ context.Context, env feature.Env, _ *feature.Execution) (any, error) {
+	run := func(_ context.Context, env feature.Env, _ *feature.Execution) (any, error) {
 		switch state := env.Member.State(); {
 		case state.Paused:
 			return nil, errors.New("the cluster is paused, so PostgreSQL would not be restarted")
@@ -31,7 +31,8 @@ func Register(host *feature.Host) {
 		}
 		env.Log.Warn("killed PostgreSQL for a drill", zap.Int("pid", pid))
 		return map[string]int{"pid": pid}, nil
-	}})
+	}
+	host.AddOperation(feature.Operation{Kind: crashKind, Run: run})
 }
 
 func killPostmaster(dir *datadir.Dir) (pid int, err error) {

@@ -97,17 +97,23 @@ type Checker struct {
 // Register adds the periodic checks.
 func Register(host *feature.Host) {
 	started := host.Settings().Config.Pgha // the parts that matter here change only when the agent restarts
-	host.AddTask(feature.Task{Name: "open interfaces", Interval: 5 * time.Second, Run: func(_ context.Context, env feature.Env) error {
-		c := *env.Settings().Config
-		c.Pgha = started
-		env.Problems.Set("configuration", Problems(&c)...)
-		return nil
-	}})
+	host.AddTask(feature.Task{
+		Name: "open interfaces", Interval: 5 * time.Second,
+		Run: func(_ context.Context, env feature.Env) error {
+			c := *env.Settings().Config
+			c.Pgha = started
+			env.Problems.Set("configuration", Problems(&c)...)
+			return nil
+		},
+	})
 	c := Checker{Members: func() []string { return host.Status().View.MemberAPIURLs }, Rejects: host.Agents.RejectsMember}
-	host.AddTask(feature.Task{Name: "member credentials", Interval: 15 * time.Second, Run: func(ctx context.Context, env feature.Env) error {
-		env.Problems.Set("peers", c.rejections(ctx)...)
-		return nil
-	}})
+	host.AddTask(feature.Task{
+		Name: "member credentials", Interval: 15 * time.Second,
+		Run: func(ctx context.Context, env feature.Env) error {
+			env.Problems.Set("peers", c.rejections(ctx)...)
+			return nil
+		},
+	})
 }
 
 const probeTimeout = 3 * time.Second

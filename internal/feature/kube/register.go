@@ -163,8 +163,9 @@ func (v agentView) Members(ctx context.Context) ([]Member, bool, error) {
 	for _, m := range view.Cluster.Members {
 		leads := view.Cluster.Leader.Present && view.Cluster.Leader.Name == m.Name
 		out = append(out, Member{
-			Name: m.Name, IsLeader: leads, IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
-			IsCloning: m.State == election.StateCreating, AwaitsRestart: m.PendingRestart && autoRestart,
+			Name: m.Name, IsLeader: leads,
+			IsRunningStandby: !leads && m.State == election.StateRunning && m.Role == restapi.RoleReplica,
+			IsCloning:        m.State == election.StateCreating, AwaitsRestart: m.PendingRestart && autoRestart,
 		})
 	}
 	return out, view.Pause, nil

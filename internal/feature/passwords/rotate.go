@@ -87,7 +87,9 @@ func RequirePrimary(m feature.Member) error {
 }
 
 func (r *Rotator) route() feature.Route[RotateRequest, Rotation] {
-	return feature.Route[RotateRequest, Rotation]{Method: http.MethodPost, Path: RotatePath, Access: restapi.Admin, Serve: r.serve}
+	return feature.Route[RotateRequest, Rotation]{
+		Method: http.MethodPost, Path: RotatePath, Access: restapi.Admin, Serve: r.serve,
+	}
 }
 
 func (r *Rotator) serve(req *http.Request, request RotateRequest) (Rotation, error) {

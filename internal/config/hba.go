@@ -70,7 +70,8 @@ func checkClients(words []string) (int, error) {
 	if ip, mask, ok := strings.Cut(address, "/"); ok {
 		bits := addressBits(ip)
 		n, err := strconv.Atoi(mask)
-		if validPrefix := err == nil && n >= 0 && n <= bits; bits == 0 || !validPrefix {
+		validPrefix := err == nil && n >= 0 && n <= bits
+		if bits == 0 || !validPrefix {
 			return 0, fmt.Errorf("%s is not a network: expected an address and a prefix length, e.g. 10.0.0.0/8", quoteValue(address))
 		}
 		return 1, nil

@@ -315,7 +315,7 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 // whether that reached lsn.
 func (a *Agent) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, bool) {
 	for {
-		got, err := a.pg.ReceivedLSN(ctx)
+		got, err := a.pg.Status.ReceivedLSN(ctx)
 		if err == nil && got >= lsn {
 			return got, true
 		}

@@ -49,7 +49,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	}
 	ctx, cancel := a.whileRestarting(ctx, req.Timeout)
 	defer cancel()
-	heldBack := a.pg.HeldBack()
+	heldBack := a.pg.Config.HeldBack()
 	switch reason, err := a.runCommand(ctx, restartCommand(req)); {
 	case err != nil:
 		return restapi.RestartTimedOut()
@@ -66,7 +66,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 			return restapi.RestartTimedOut()
 		}
 	}
-	for _, p := range a.pg.HeldBack() {
+	for _, p := range a.pg.Config.HeldBack() {
 		if !slices.ContainsFunc(heldBack, p.Same) {
 			return restapi.RestartFailed().Because("PostgreSQL is running again, but without a new setting: " + p.Summary)
 		}
@@ -102,7 +102,7 @@ func (a *Agent) whileRestarting(ctx context.Context, timeout time.Duration) (con
 	}
 	return stall.WithTimeout(ctx, defaultRestartTimeout, func() [2]int64 {
 		postmaster, _, _ := a.m.Fencer.Server()
-		return [2]int64{int64(a.JobProgress()), a.pg.ReplayActivity(postmaster).Written}
+		return [2]int64{int64(a.JobProgress()), a.pg.Processes.ReplayActivity(postmaster).Written}
 	})
 }
 

@@ -53,7 +53,7 @@ func (a *Agent) stalled() []problem.Problem {
 	if since != 0 && a.Now()-since > journal.StalledAfter {
 		st, _ := a.m.Fencer.State()
 		doing := ""
-		if activity := a.pg.RecoveryActivity(st.Postmaster); activity != "" {
+		if activity := a.pg.Processes.RecoveryActivity(st.Postmaster); activity != "" {
 			doing = "; it is " + activity
 		}
 		out = append(out, problem.New(problem.StartupSlow,

@@ -19,10 +19,19 @@ func rewindFunctions() []string {
 	}
 }
 
+// Checks finds problems that would prevent a start, a write, replication or a failover.
+type Checks struct {
+	*instance
+	conns   *connector
+	config  *ConfigFiles
+	sources *Sources
+	status  *Status
+}
+
 // CheckAccess logs in the way a future base backup and pg_rewind would, and returns the problems that would make them
 // fail. src is the leader. If this server is the leader, itself is true and pg_hba.conf rejections are ignored, because
 // a host need not accept connections from itself. An unreachable source is not reported.
-func (s *Server) CheckAccess(ctx context.Context, src Source, itself, rewind bool) (problems []problem.Problem) {
+func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind bool) (problems []problem.Problem) {
 	refused := func(role, setting, purpose string, err error) {
 		var pg *pgconn.PgError
 		if !errors.As(err, &pg) {
@@ -42,29 +51,29 @@ func (s *Server) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 				WithRemedy("check pg_hba.conf and the role's attributes on that server"))
 		}
 	}
-	if conn, err := s.connectReplication(ctx, src); err != nil {
-		refused(s.now.Load().Replication.Username, "postgresql.authentication.replication",
+	if conn, err := c.sources.connectReplication(ctx, src); err != nil {
+		refused(c.now.Load().Replication.Username, "postgresql.authentication.replication",
 			"base backups and replication", err)
 	} else {
 		_ = conn.Close(ctx)
 	}
 	who := "rewind"
-	if s.now.Load().Rewind.Username == s.now.Load().Superuser.Username {
+	if c.now.Load().Rewind.Username == c.now.Load().Superuser.Username {
 		who = "superuser"
-	} else if s.now.Load().Superuser.Password != "" {
-		s.checkSuperuser(ctx, refused)
+	} else if c.now.Load().Superuser.Password != "" {
+		c.checkSuperuser(ctx, refused)
 	}
 	if !rewind {
 		return problems
 	}
-	conn, err := s.connectSource(ctx, src)
+	conn, err := c.sources.connectSource(ctx, src)
 	if err != nil {
-		refused(s.now.Load().Rewind.Username, "postgresql.authentication."+who, "pg_rewind", err)
+		refused(c.now.Load().Rewind.Username, "postgresql.authentication."+who, "pg_rewind", err)
 		return problems
 	}
 	defer closeConn(conn)
 	if missing := missingPrivileges(ctx, conn); len(missing) > 0 {
-		list, role := strings.Join(missing, ", "), pgx.Identifier{s.now.Load().Rewind.Username}.Sanitize()
+		list, role := strings.Join(missing, ", "), pgx.Identifier{c.now.Load().Rewind.Username}.Sanitize()
 		problems = append(problems, problem.New(problem.RoleAccessDenied,
 			"pg_rewind would fail because its role lacks privileges").
 			WithRemedy("on the primary, in database %s: GRANT EXECUTE ON FUNCTION %s TO %s",
@@ -87,12 +96,12 @@ func missingPrivileges(ctx context.Context, conn *pgx.Conn) (missing []string) {
 
 // checkSuperuser verifies the superuser's password over TCP. It is otherwise never used while the Unix socket requires
 // no password.
-func (s *Server) checkSuperuser(ctx context.Context, refused func(role, setting, purpose string, err error)) {
-	addrs, err := s.localAddresses()
+func (c *Checks) checkSuperuser(ctx context.Context, refused func(role, setting, purpose string, err error)) {
+	addrs, err := c.conns.localAddresses()
 	if err != nil || strings.HasPrefix(addrs[len(addrs)-1].Host, "/") {
 		return
 	}
-	cfg, err := s.localConfig(addrs[len(addrs)-1], s.opt.Database, localConnectTimeout)
+	cfg, err := c.conns.localConfig(addrs[len(addrs)-1], c.opt.Database, localConnectTimeout)
 	if err != nil {
 		return
 	}
@@ -102,7 +111,7 @@ func (s *Server) checkSuperuser(ctx context.Context, refused func(role, setting,
 		return
 	}
 	if sqlState(err) == codeWrongPassword {
-		refused(s.now.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's TCP connections", err)
+		refused(c.now.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's TCP connections", err)
 	}
 }
 
@@ -111,8 +120,8 @@ const passwordNotice = "14 days"
 
 // FailoverRisks returns the conditions that would make a failover to or from this server harmful. rewinds is true if
 // use_pg_rewind is enabled.
-func (s *Server) FailoverRisks(ctx context.Context, rewinds bool) (problems []problem.Problem, err error) {
-	err = s.withConn(ctx, func(conn *pgx.Conn) error {
+func (c *Checks) FailoverRisks(ctx context.Context, rewinds bool) (problems []problem.Problem, err error) {
+	err = c.status.withConn(ctx, func(conn *pgx.Conn) error {
 		var torn bool
 		if err := conn.QueryRow(ctx, "SELECT NOT pg_catalog.current_setting('full_page_writes')::bool").Scan(&torn); err != nil {
 			return err
@@ -127,7 +136,7 @@ func (s *Server) FailoverRisks(ctx context.Context, rewinds bool) (problems []pr
 			return err
 		}
 		problems = append(problems, capacity...)
-		if s.major() < 15 { // earlier versions do not record the collation version
+		if c.major() < 15 { // earlier versions do not record the collation version
 			return nil
 		}
 		var names *string
@@ -173,12 +182,12 @@ func cloneCapacity(ctx context.Context, conn *pgx.Conn) (problems []problem.Prob
 
 // ExpiringPasswords reports the agent's roles whose passwords expire soon. After expiry, no standby could reconnect at
 // the next failover.
-func (s *Server) ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error) {
-	err = s.withConn(ctx, func(conn *pgx.Conn) error {
+func (c *Checks) ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error) {
+	err = c.status.withConn(ctx, func(conn *pgx.Conn) error {
 		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,
 			[]string{
-				s.now.Load().Superuser.Username, s.now.Load().Replication.Username, s.now.Load().Rewind.Username,
+				c.now.Load().Superuser.Username, c.now.Load().Replication.Username, c.now.Load().Rewind.Username,
 			}, passwordNotice)
 		if err != nil {
 			return err

@@ -8,14 +8,14 @@ import (
 
 // CheckpointerActivity returns counters that change while a checkpoint or restartpoint advances. It works while the
 // server refuses connections.
-func (s *Server) CheckpointerActivity(postmaster int) proc.Activity {
+func (p *Processes) CheckpointerActivity(postmaster int) proc.Activity {
 	a := childActivity(postmaster, "checkpointer")
 	a.Read = 0 // every wake-up reads from a signalfd
 	return a
 }
 
 // ReplayActivity returns counters that change while the startup process replays WAL.
-func (s *Server) ReplayActivity(postmaster int) proc.Activity {
+func (p *Processes) ReplayActivity(postmaster int) proc.Activity {
 	return childActivity(postmaster, "startup")
 }
 

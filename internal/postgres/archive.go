@@ -46,34 +46,45 @@ type archiverStatus struct {
 	Late    bool       `json:"-"` // the oldest pending file is older than archiveLate, or the archiver is stalled
 }
 
+// Archive checks the WAL archiver, archives the files that it has left behind, and looks up files in the archive.
+type Archive struct {
+	*instance
+	config *ConfigFiles
+	status *Status
+	wal    *WALFiles
+
+	lacking missingSegment // used by one comparison at a time
+	dropped string         // the last segment that the archiving tool has dropped; used only by ArchiverProblem
+}
+
 // ArchiverProblem describes why WAL is not being archived and is filling the volume. It returns nil if archiving works.
 // log is the path of the server's stderr, which may contain the cause.
-func (s *Server) ArchiverProblem(ctx context.Context, log string) ([]problem.Problem, error) {
+func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.Problem, error) {
 	var a archiverStatus
-	if err := s.queryRow(ctx, archiverQuery, &a); err != nil {
+	if err := ar.status.queryRow(ctx, archiverQuery, &a); err != nil {
 		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
-		s.dropped = ""
+		ar.dropped = ""
 		return nil, nil
 	}
-	names, err := s.readyToArchive()
+	names, err := ar.readyToArchive()
 	if err != nil {
 		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
-	files := StartLog{path: log, data: s.opt.DataDir}
+	files := StartLog{path: log, data: ar.opt.DataDir}
 	var logged []string
 	for _, path := range append([]string{log}, files.collected()...) {
 		tail := tailOf(path, 0)
 		logged = append(logged, tail)
 		// In a CSV log, any client can begin a line.
 		if all := droppedLine.FindAllStringSubmatch(tail, -1); len(all) > 0 && filepath.Ext(path) != ".csv" {
-			s.dropped = max(s.dropped, all[len(all)-1][1])
+			ar.dropped = max(ar.dropped, all[len(all)-1][1])
 		}
 	}
-	problems := s.droppedByTool(a.Segment)
+	problems := ar.droppedByTool(a.Segment)
 	if a.Waiting = int64(len(names)); a.Waiting > 0 {
-		age := s.readyFor(names[0])
+		age := ar.readyFor(names[0])
 		a.Late = age > archiveLate || age > archiveStalled && (a.Last == nil || time.Since(*a.Last) > archiveStalled)
 	}
 	if a.Waiting == 0 || a.Command && !a.Failing && !a.Late || !a.Command && a.Waiting < 2 {
@@ -84,13 +95,13 @@ func (s *Server) ArchiverProblem(ctx context.Context, log string) ([]problem.Pro
 
 // droppedByTool reports the last segment that pgBackRest has acknowledged without storing it, until a later backup or
 // the next timeline. If archive_command is a script, the server's log is the only evidence.
-func (s *Server) droppedByTool(segmentSize int64) []problem.Problem {
-	tl, number, ok := wal.ParseFileName(s.dropped, election.LSN(segmentSize))
-	if !ok || s.HasFutureHistories(tl) || (Backlog{s}).BackupAfter((number+1)*election.LSN(segmentSize)) {
+func (ar *Archive) droppedByTool(segmentSize int64) []problem.Problem {
+	tl, number, ok := wal.ParseFileName(ar.dropped, election.LSN(segmentSize))
+	if !ok || ar.wal.HasFutureHistories(tl) || ar.backupAfter((number+1)*election.LSN(segmentSize)) {
 		return nil
 	}
 	return []problem.Problem{problem.New(problem.ArchiveGap,
-		"pgBackRest has dropped WAL up to segment %s, so nothing after the gap in the archive can be restored", s.dropped).
+		"pgBackRest has dropped WAL up to segment %s, so nothing after the gap in the archive can be restored", ar.dropped).
 		WithRemedy("repair archiving or raise archive-push-queue-max, and take a new backup")}
 }
 
@@ -156,8 +167,8 @@ const readySuffix, doneSuffix = ".ready", ".done"
 const owedSuffix = ".owed"
 
 // readyToArchive returns the WAL files that are waiting for the archiver, oldest first.
-func (s *Server) readyToArchive() (names []string, err error) {
-	entries, err := os.ReadDir(s.Data.Path("pg_wal", "archive_status"))
+func (ar *Archive) readyToArchive() (names []string, err error) {
+	entries, err := os.ReadDir(ar.Data.Path("pg_wal", "archive_status"))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
@@ -170,15 +181,15 @@ func (s *Server) readyToArchive() (names []string, err error) {
 }
 
 // Unarchived returns the completed WAL files that a stopped primary has not archived.
-func (s *Server) Unarchived() ([]string, error) {
-	names, err := s.readyToArchive()
+func (ar *Archive) Unarchived() ([]string, error) {
+	names, err := ar.readyToArchive()
 	if err != nil {
 		return nil, fmt.Errorf("could not list unarchived WAL: %w", err)
 	}
 	if len(names) == 0 {
 		return nil, nil
 	}
-	c, err := s.Data.Control()
+	c, err := ar.Data.Control()
 	if err != nil {
 		return nil, fmt.Errorf("could not list unarchived WAL: %w", err)
 	}
@@ -190,34 +201,34 @@ func (s *Server) Unarchived() ([]string, error) {
 
 // ArchiveRemaining runs archive_command for those files from Unarchived that precede the fork in d. Archiving diverged
 // WAL would mislead later recoveries. It returns the number of eligible files that could not be archived.
-func (s *Server) ArchiveRemaining(ctx context.Context, names []string, d Divergence) (left int, err error) {
-	c, err := s.Data.Control()
+func (ar *Archive) ArchiveRemaining(ctx context.Context, names []string, d Divergence) (left int, err error) {
+	c, err := ar.Data.Control()
 	if err != nil {
 		return 0, fmt.Errorf("could not archive the former primary's WAL: %w", err)
 	}
 	names = slices.DeleteFunc(slices.Clone(names),
 		func(name string) bool { return !commonWAL(name, d, election.LSN(c.WALSegmentSize)) })
-	return s.archiveFiles(ctx, names)
+	return ar.archiveFiles(ctx, names)
 }
 
 // archiveFiles runs the configured archive_command for the files, and returns how many could not be archived.
-func (s *Server) archiveFiles(ctx context.Context, names []string) (left int, err error) {
+func (ar *Archive) archiveFiles(ctx context.Context, names []string) (left int, err error) {
 	if len(names) == 0 {
 		return 0, nil
 	}
-	command, err := s.configuredArchiver(ctx)
+	command, err := ar.configuredArchiver(ctx)
 	switch {
 	case errors.Is(err, errNoArchive):
 		return 0, nil
 	case err != nil:
 		return len(names), fmt.Errorf("could not archive the former primary's WAL: %w", err)
 	}
-	s.log.Info("archiving WAL that the former primary left unarchived", zap.Int("files", len(names)))
+	ar.log.Info("archiving WAL that the former primary left unarchived", zap.Int("files", len(names)))
 	// A single failure may only mean that the file is already archived. Two in a row mean that archiving is broken.
 	var failed error
 	refused := false
 	for i, name := range names {
-		err := s.archiveFile(ctx, command, name)
+		err := ar.archiveFile(ctx, command, name)
 		if err != nil && (refused || ctx.Err() != nil) {
 			return left + len(names) - i, err
 		}
@@ -225,7 +236,7 @@ func (s *Server) archiveFiles(ctx context.Context, names []string) (left int, er
 			left, failed = left+1, err
 		}
 	}
-	s.log.Info("archived", zap.Int("files", len(names)-left))
+	ar.log.Info("archived", zap.Int("files", len(names)-left))
 	return left, failed
 }
 
@@ -233,15 +244,15 @@ var errNoArchive = errors.New("archive_mode is off")
 
 // configuredArchiver returns the archive_command in the configuration files. It fails if the command is not set or
 // archive_mode is off.
-func (s *Server) configuredArchiver(ctx context.Context) (string, error) {
-	mode, err := s.offlineSetting(ctx, "archive_mode")
+func (ar *Archive) configuredArchiver(ctx context.Context) (string, error) {
+	mode, err := ar.config.offlineSetting(ctx, "archive_mode")
 	if err != nil {
 		return "", err
 	}
 	if mode == "off" {
 		return "", errNoArchive
 	}
-	command, err := s.offlineSetting(ctx, "archive_command")
+	command, err := ar.config.offlineSetting(ctx, "archive_command")
 	if err == nil && (command == "" || command == "(disabled)") {
 		err = errors.New("archive_command is not set")
 	}
@@ -250,18 +261,18 @@ func (s *Server) configuredArchiver(ctx context.Context) (string, error) {
 
 // CanArchive returns an error if the running primary could not archive all its WAL, through its archiver and
 // ArchiveAll. log is as for ArchiverProblem.
-func (s *Server) CanArchive(ctx context.Context, log string) error {
-	if _, err := s.configuredArchiver(ctx); err != nil {
+func (ar *Archive) CanArchive(ctx context.Context, log string) error {
+	if _, err := ar.configuredArchiver(ctx); err != nil {
 		return err
 	}
 	var a archiverStatus
-	if err := s.queryRow(ctx, archiverQuery, &a); err != nil {
+	if err := ar.status.queryRow(ctx, archiverQuery, &a); err != nil {
 		return err
 	}
 	if !a.On {
 		return errors.New("archive_mode is not in effect until PostgreSQL is restarted")
 	}
-	found, err := s.ArchiverProblem(ctx, log)
+	found, err := ar.ArchiverProblem(ctx, log)
 	if len(found) > 0 {
 		return errors.New(found[0].String())
 	}
@@ -271,12 +282,12 @@ func (s *Server) CanArchive(ctx context.Context, log string) error {
 // ArchiveAll archives the remaining WAL of a primary that has shut down. If last is true, it includes the partly filled
 // segment with the shutdown checkpoint. The server must never write to that segment again, so it is first turned into a
 // standby.
-func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
-	command, err := s.configuredArchiver(ctx)
+func (ar *Archive) ArchiveAll(ctx context.Context, last bool) error {
+	command, err := ar.configuredArchiver(ctx)
 	if err != nil {
 		return err
 	}
-	c, err := s.Data.Control()
+	c, err := ar.Data.Control()
 	if err != nil {
 		return err
 	}
@@ -287,26 +298,26 @@ func (s *Server) ArchiveAll(ctx context.Context, last bool) error {
 		return errors.New("PostgreSQL was running with archive_mode off: restart it first")
 	}
 	if last {
-		status := s.Data.Path("pg_wal", "archive_status", name)
-		if err := s.Data.WriteFile(status+owedSuffix, nil, s.Data.FileMode()); err != nil {
+		status := ar.Data.Path("pg_wal", "archive_status", name)
+		if err := ar.Data.WriteFile(status+owedSuffix, nil, ar.Data.FileMode()); err != nil {
 			return err
 		}
-		if err := fsutil.Sequence(s.WriteStandbySignal,
+		if err := fsutil.Sequence(ar.config.WriteStandbySignal,
 			func() error { return os.Rename(status+owedSuffix, status+readySuffix) }); err != nil {
 			return err
 		}
 	}
-	names, err := s.readyToArchive()
+	names, err := ar.readyToArchive()
 	for i := 0; err == nil && i < len(names); i++ {
-		err = s.archiveFile(ctx, command, names[i])
+		err = ar.archiveFile(ctx, command, names[i])
 	}
 	return err
 }
 
 // ArchiveOwed archives the last segment on a standby if ArchiveAll was interrupted. The standby's archiver does so only
 // with archive_mode=always.
-func (s *Server) ArchiveOwed(ctx context.Context) error {
-	c, err := s.Data.Control()
+func (ar *Archive) ArchiveOwed(ctx context.Context) error {
+	c, err := ar.Data.Control()
 	if err != nil {
 		return err
 	}
@@ -314,42 +325,42 @@ func (s *Server) ArchiveOwed(ctx context.Context) error {
 	if !fresh {
 		return nil
 	}
-	status := s.Data.Path("pg_wal", "archive_status", name)
+	status := ar.Data.Path("pg_wal", "archive_status", name)
 	if err := os.Rename(status+owedSuffix, status+readySuffix); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	if _, err := os.Lstat(status + readySuffix); err != nil {
 		return nil //nolint:nilerr // no segment is pending
 	}
-	if mode, err := s.offlineSetting(ctx, "archive_mode"); err != nil || mode == "always" {
+	if mode, err := ar.config.offlineSetting(ctx, "archive_mode"); err != nil || mode == "always" {
 		return err
 	}
-	command, err := s.configuredArchiver(ctx)
+	command, err := ar.configuredArchiver(ctx)
 	if err != nil {
 		return err
 	}
-	return s.archiveFile(ctx, command, name)
+	return ar.archiveFile(ctx, command, name)
 }
 
 // archiveFile archives one file and marks it as done, as the archiver would.
-func (s *Server) archiveFile(ctx context.Context, command, name string) error {
-	err := s.archive(ctx, command, name)
+func (ar *Archive) archiveFile(ctx context.Context, command, name string) error {
+	err := ar.archive(ctx, command, name)
 	if err == nil {
-		status := s.Data.Path("pg_wal", "archive_status", name)
+		status := ar.Data.Path("pg_wal", "archive_status", name)
 		err = os.Rename(status+readySuffix, status+doneSuffix)
 	}
 	return err
 }
 
 // archive runs an archive_command for one file, with retries.
-func (s *Server) archive(ctx context.Context, command, name string, env ...string) (err error) {
+func (ar *Archive) archive(ctx context.Context, command, name string, env ...string) (err error) {
 	for try := range archiveTries {
 		if try > 0 {
 			if err := pause(ctx, archivePause); err != nil {
 				return err
 			}
 		}
-		if err = s.archiveOnce(ctx, command, name, env...); err == nil {
+		if err = ar.archiveOnce(ctx, command, name, env...); err == nil {
 			return nil
 		}
 	}
@@ -359,12 +370,12 @@ func (s *Server) archive(ctx context.Context, command, name string, env ...strin
 // archiveSynchronously turns off pgBackRest's asynchronous mode, which archives only the oldest files marked as ready.
 const archiveSynchronously = "PGBACKREST_ARCHIVE_ASYNC=n"
 
-func (s *Server) archiveOnce(ctx context.Context, command, name string, env ...string) error {
+func (ar *Archive) archiveOnce(ctx context.Context, command, name string, env ...string) error {
 	line := strings.NewReplacer("%%", "%", "%p", "pg_wal/"+name, "%f", name).Replace(command)
 	ctx, cancel := context.WithTimeout(ctx, archiveTimeout)
 	defer cancel()
-	return s.runner.RunScript(ctx, proc.Cmd{
-		Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir, Env: env,
+	return ar.runner.RunScript(ctx, proc.Cmd{
+		Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: ar.opt.DataDir, Env: env,
 	})
 }
 
@@ -385,17 +396,6 @@ func commonWAL(name string, d Divergence, segSize election.LSN) bool {
 	return ok && (segment+1)*segSize <= d.ForkLSN
 }
 
-// offlineSetting returns the value that a parameter would have at startup, using postgres -C.
-func (s *Server) offlineSetting(ctx context.Context, name string) (string, error) {
-	_, args, _ := s.StartArgs()
-	out, err := s.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: s.bin("postgres"), Args: append(args, "-C", name)})
-	if err != nil {
-		return "", err
-	}
-	out = strings.TrimRight(out, "\n")
-	return out[strings.LastIndexByte(out, '\n')+1:], nil // warnings come first
-}
-
 // archiveMissingTimeout is how long restore_command must fail before a segment is considered missing. Most archive
 // outages are shorter.
 const archiveMissingTimeout = 10 * time.Minute
@@ -411,39 +411,39 @@ type missingSegment struct {
 
 // archiveLacks reports whether restore_command has failed for all of names for longer than archiveMissingTimeout. names
 // are the files of one segment, one per timeline.
-func (s *Server) archiveLacks(ctx context.Context, command string, names []string) bool {
+func (ar *Archive) archiveLacks(ctx context.Context, command string, names []string) bool {
 	probe, cancel := context.WithTimeout(ctx, archiveProbeTimeout) // an archive that hangs does not help either
 	defer cancel()
-	if slices.ContainsFunc(names, func(name string) bool { return s.canRestore(probe, command, name) }) ||
+	if slices.ContainsFunc(names, func(name string) bool { return ar.canRestore(probe, command, name) }) ||
 		ctx.Err() != nil || len(names) == 0 {
-		s.lacking = missingSegment{}
+		ar.lacking = missingSegment{}
 		return false
 	}
-	if s.lacking.name != names[0] {
-		s.lacking = missingSegment{names[0], time.Now()}
+	if ar.lacking.name != names[0] {
+		ar.lacking = missingSegment{names[0], time.Now()}
 	}
-	return time.Since(s.lacking.since) > archiveMissingTimeout
+	return time.Since(ar.lacking.since) > archiveMissingTimeout
 }
 
 // canRestore reports whether restore_command can fetch a file.
-func (s *Server) canRestore(ctx context.Context, command, name string) bool {
-	return s.restoreTemporarily(ctx, command, name, func(string) {})
+func (ar *Archive) canRestore(ctx context.Context, command, name string) bool {
+	return ar.restoreTemporarily(ctx, command, name, func(string) {})
 }
 
 // restoreTemporarily runs restore_command as PostgreSQL would, and reports whether it fetched the file. The file is
 // passed to use and then deleted.
-func (s *Server) restoreTemporarily(ctx context.Context, command, name string, use func(path string)) bool {
+func (ar *Archive) restoreTemporarily(ctx context.Context, command, name string, use func(path string)) bool {
 	to := "pg_wal/RECOVERYPGHA" + rand.Text() // several tasks may probe at once
-	defer func() { _ = os.Remove(s.Data.Path(to)) }()
+	defer func() { _ = os.Remove(ar.Data.Path(to)) }()
 	none := strings.Repeat("0", 24) // some commands delete archived files older than %r
 	line := strings.NewReplacer("%%", "%", "%p", to, "%f", name, "%r", none).Replace(command)
-	_, err := s.runner.Run(ctx, proc.Cmd{
-		Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: s.opt.DataDir,
+	_, err := ar.runner.Run(ctx, proc.Cmd{
+		Name: "restore_command", Path: "/bin/sh", Args: []string{"-c", line}, Dir: ar.opt.DataDir,
 		Script: true, // not RunScript, which would log the message about each missing file
 	})
-	if _, missing := os.Lstat(s.Data.Path(to)); err != nil || missing != nil {
+	if _, missing := os.Lstat(ar.Data.Path(to)); err != nil || missing != nil {
 		return false
 	}
-	use(s.Data.Path(to))
+	use(ar.Data.Path(to))
 	return true
 }

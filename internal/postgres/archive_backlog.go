@@ -31,7 +31,7 @@ func (b Backlog) Volume() (size, free int64, err error) {
 
 // Pending returns the number of files that wait for the archiver. It does not query the server.
 func (b Backlog) Pending() (int, error) {
-	names, err := b.Server.readyToArchive()
+	names, err := b.Server.Archive.readyToArchive()
 	return len(names), err
 }
 
@@ -41,9 +41,9 @@ func (b Backlog) Observe(ctx context.Context) (election.ArchiveBacklog, error) {
 	var retained int64
 	var names []string
 	err := fsutil.Sequence(
-		func() error { return b.Server.queryRow(ctx, archiverQuery, &a) },
-		func() error { return b.Server.queryRow(ctx, retainedQuery, &retained) },
-		func() (err error) { names, err = b.Server.readyToArchive(); return err },
+		func() error { return b.Server.Status.queryRow(ctx, archiverQuery, &a) },
+		func() error { return b.Server.Status.queryRow(ctx, retainedQuery, &retained) },
+		func() (err error) { names, err = b.Server.Archive.readyToArchive(); return err },
 	)
 	if err != nil {
 		return election.ArchiveBacklog{}, fmt.Errorf("could not check the WAL archiver: %w", err)
@@ -58,7 +58,7 @@ func (b Backlog) Observe(ctx context.Context) (election.ArchiveBacklog, error) {
 			out.Waiting = append(out.Waiting, election.WaitingSegment{Name: name, End: (n + 1) * size})
 		}
 	}
-	out.Stalled = !a.Command || len(names) > 0 && (a.Failing || b.Server.readyFor(names[0]) > archiveStalled)
+	out.Stalled = !a.Command || len(names) > 0 && (a.Failing || b.Server.Archive.readyFor(names[0]) > archiveStalled)
 	return out, nil
 }
 
@@ -82,13 +82,17 @@ func (b Backlog) Checkpoint(ctx context.Context) error { return b.Server.Checkpo
 // BackupAfter reports whether a base backup of this primary began after the WAL position and its backup history file has
 // been archived. Clones of other members do not count.
 func (b Backlog) BackupAfter(position election.LSN) bool {
-	entries, _ := os.ReadDir(b.Server.Data.Path("pg_wal", "archive_status")) // an unreadable directory proves no backup
+	return b.Server.Archive.backupAfter(position)
+}
+
+func (ar *Archive) backupAfter(position election.LSN) bool {
+	entries, _ := os.ReadDir(ar.Data.Path("pg_wal", "archive_status")) // an unreadable directory proves no backup
 	for _, e := range entries {
 		name, archived := strings.CutSuffix(e.Name(), doneSuffix)
 		if !archived || !strings.HasSuffix(name, ".backup") {
 			continue
 		}
-		text, _ := fsutil.ReadSmall(b.Server.Data.Path("pg_wal", name), fsutil.SmallFileMax)
+		text, _ := fsutil.ReadSmall(ar.Data.Path("pg_wal", name), fsutil.SmallFileMax)
 		var hi, lo uint64
 		if _, err := fmt.Sscanf(string(text), "START WAL LOCATION: %X/%X", &hi, &lo); err != nil {
 			continue
@@ -101,8 +105,8 @@ func (b Backlog) BackupAfter(position election.LSN) bool {
 }
 
 // readyFor returns how long a file has been waiting for the archiver, or zero if it no longer is.
-func (s *Server) readyFor(name string) time.Duration {
-	st, err := os.Stat(s.Data.Path("pg_wal", "archive_status", name+readySuffix))
+func (ar *Archive) readyFor(name string) time.Duration {
+	st, err := os.Stat(ar.Data.Path("pg_wal", "archive_status", name+readySuffix))
 	if err != nil {
 		return 0
 	}

@@ -26,15 +26,15 @@ var (
 // CanFollowArchive explains why a standby that has replayed timeline tl up to replayed gets no further with the command
 // restore. It returns nil if the source seems to be idle. PostgreSQL treats all of
 // these cases alike, and retries forever.
-func (s *Server) CanFollowArchive(ctx context.Context, restore string, tl election.Timeline, replayed election.LSN) error {
-	control, err := s.Data.Control()
+func (ar *Archive) CanFollowArchive(ctx context.Context, restore string, tl election.Timeline, replayed election.LSN) error {
+	control, err := ar.Data.Control()
 	if err != nil {
 		return err
 	}
-	target := max(tl, s.ArchivedTimeline(ctx, restore, tl))
-	history, err := s.TimelineHistory(tl)
+	target := max(tl, ar.ArchivedTimeline(ctx, restore, tl))
+	history, err := ar.wal.TimelineHistory(tl)
 	if target != tl {
-		s.restoreTemporarily(ctx, restore, filepath.Base(s.historyPath(target)), func(path string) {
+		ar.restoreTemporarily(ctx, restore, filepath.Base(ar.historyPath(target)), func(path string) {
 			text, _ := os.ReadFile(path) // an empty history continues nothing
 			history, err = wal.ParseHistory(target, string(text))
 		})
@@ -57,7 +57,7 @@ func (s *Server) CanFollowArchive(ctx context.Context, restore string, tl electi
 		}
 		return wal.FileName(owner, uint64(segment*size), uint64(size))
 	}
-	archived := func(offset int) bool { return s.canRestore(ctx, restore, name(last+election.LSN(offset))) }
+	archived := func(offset int) bool { return ar.canRestore(ctx, restore, name(last+election.LSN(offset))) }
 	switch {
 	case archived(1):
 		err = ErrArchiveNotReplayed
@@ -68,4 +68,13 @@ func (s *Server) CanFollowArchive(ctx context.Context, restore string, tl electi
 		err = ErrArchiveUnreadable
 	}
 	return cmp.Or(ctx.Err(), err)
+}
+
+// ArchivedTimeline returns the last of the consecutive timelines after tl for which restore fetches a history file, or
+// zero if there is none. A promotion does not search the archive, so these numbers must be known beforehand.
+func (ar *Archive) ArchivedTimeline(ctx context.Context, restore string, tl election.Timeline) (found election.Timeline) {
+	for next := tl + 1; next <= tl+maxTimelineProbes && ar.canRestore(ctx, restore, filepath.Base(ar.historyPath(next))); next++ {
+		found = next
+	}
+	return found
 }

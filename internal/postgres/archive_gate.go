@@ -58,10 +58,13 @@ func embeddable(command string) string {
 	return command
 }
 
-func (s *Server) gateTest() string { return "test -e " + shellQuote(s.Data.StatePath(gateFile)) }
+// ArchiveGate bypasses and interrupts the archive commands that a recovery runs.
+type ArchiveGate struct{ *instance }
 
-func (s *Server) wrapPrefix(c ArchiveCommand) string {
-	prefix := wrapMarker(c) + strings.ReplaceAll(s.gateTest(), "%", "%%") + " && exit 1; "
+func (g *ArchiveGate) gateTest() string { return "test -e " + shellQuote(g.Data.StatePath(gateFile)) }
+
+func (g *ArchiveGate) wrapPrefix(c ArchiveCommand) string {
+	prefix := wrapMarker(c) + strings.ReplaceAll(g.gateTest(), "%", "%%") + " && exit 1; "
 	if c == RestoreCommand {
 		prefix += skipLocalHistory
 	}
@@ -75,7 +78,7 @@ func (w *configWriter) wrapArchiveCommands() {
 	if w.spec.CustomConf != "" {
 		file = w.spec.CustomConf
 	}
-	readIncluded(w.s.opt.ConfigDir, file, included, 0)
+	readIncluded(w.config.opt.ConfigDir, file, included, 0)
 	command := func(name string) string {
 		v, set := w.settings[name]
 		if !set {
@@ -85,7 +88,7 @@ func (w *configWriter) wrapArchiveCommands() {
 	}
 	for _, c := range []ArchiveCommand{RestoreCommand, CleanupCommand} {
 		if v := command(string(c)); v != "" {
-			w.settings[string(c)] = w.s.wrapPrefix(c) + embeddable(v) + wrapClose
+			w.settings[string(c)] = w.config.gate.wrapPrefix(c) + embeddable(v) + wrapClose
 		}
 	}
 	if v := command("recovery_end_command"); v != "" {
@@ -120,9 +123,9 @@ func readIncluded(dir, file string, into map[string]string, depth int) {
 }
 
 // restoreCommand returns the restore_command in the generated file without its wrapper, or "".
-func (s *Server) restoreCommand() (string, error) {
-	command, _, err := s.fileSetting(string(RestoreCommand))
-	if inner, wrapped := strings.CutPrefix(command, s.wrapPrefix(RestoreCommand)); wrapped {
+func (cf *ConfigFiles) restoreCommand() (string, error) {
+	command, _, err := cf.fileSetting(string(RestoreCommand))
+	if inner, wrapped := strings.CutPrefix(command, cf.gate.wrapPrefix(RestoreCommand)); wrapped {
 		command = strings.TrimSuffix(inner, wrapClose)
 	}
 	return command, err
@@ -130,9 +133,9 @@ func (s *Server) restoreCommand() (string, error) {
 
 // BypassArchive makes restore_command and archive_cleanup_command fail immediately from their next call on, or ends
 // that. It needs no reload, and lasts until it is called again or this process exits.
-func (s *Server) BypassArchive(bypass bool) error {
+func (g *ArchiveGate) BypassArchive(bypass bool) error {
 	var err error
-	if path := s.Data.StatePath(gateFile); bypass {
+	if path := g.Data.StatePath(gateFile); bypass {
 		err = createGate(path) // not synced, because a promotion is waiting
 	} else if err = os.Remove(path); errors.Is(err, fs.ErrNotExist) {
 		err = nil
@@ -160,38 +163,38 @@ func createGate(path string) error {
 }
 
 // RunningCommand returns the PID of the shell that runs a wrapped command for the server, or zero.
-func (s *Server) RunningCommand(postmaster int, c ArchiveCommand) int {
+func (g *ArchiveGate) RunningCommand(postmaster int, c ArchiveCommand) int {
 	for _, child := range childPIDs(postmaster) {
-		if shell := s.wrapperBelow(child, c); shell != 0 {
+		if shell := g.wrapperBelow(child, c); shell != 0 {
 			return shell
 		}
 	}
 	return 0
 }
 
-func (s *Server) wrapperBelow(parent int, c ArchiveCommand) int {
+func (g *ArchiveGate) wrapperBelow(parent int, c ArchiveCommand) int {
 	for _, pid := range childPIDs(parent) {
-		if s.isWrapper(pid, c) {
+		if g.isWrapper(pid, c) {
 			return pid
 		}
 	}
 	return 0
 }
 
-func (s *Server) isWrapper(pid int, c ArchiveCommand) bool {
+func (g *ArchiveGate) isWrapper(pid int, c ArchiveCommand) bool {
 	line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)) // empty after the exit
-	return strings.Contains(string(line), wrapMarker(c)+s.gateTest())
+	return strings.Contains(string(line), wrapMarker(c)+g.gateTest())
 }
 
 // InterruptCommand makes a running command fail by killing its processes. It returns when the command has ended, or
 // after a second.
-func (s *Server) InterruptCommand(postmaster int, c ArchiveCommand) {
-	s.interrupt(s.RunningCommand(postmaster, c), c)
+func (g *ArchiveGate) InterruptCommand(postmaster int, c ArchiveCommand) {
+	g.interrupt(g.RunningCommand(postmaster, c), c)
 }
 
-func (s *Server) interrupt(shell int, c ArchiveCommand) {
+func (g *ArchiveGate) interrupt(shell int, c ArchiveCommand) {
 	// Repeat, because the shell may have passed the gate and not started the command yet.
-	for until := time.Now().Add(interruptTimeout); s.isWrapper(shell, c) && time.Now().Before(until); {
+	for until := time.Now().Add(interruptTimeout); g.isWrapper(shell, c) && time.Now().Before(until); {
 		killDescendants(shell)
 		time.Sleep(time.Millisecond)
 	}
@@ -202,7 +205,7 @@ const rewindRestoreTimeout = 30 * time.Second
 
 // limitRewindRestores interrupts each restore_command of pg_rewind that exceeds the timeout, until ctx ends. pg_rewind
 // then fails before it has changed anything, and the member is cloned.
-func (s *Server) limitRewindRestores(ctx context.Context, timeout time.Duration) {
+func (g *ArchiveGate) limitRewindRestores(ctx context.Context, timeout time.Duration) {
 	last, since := 0, time.Now()
 	for pause(ctx, timeout/10) == nil {
 		shell := 0
@@ -211,21 +214,14 @@ func (s *Server) limitRewindRestores(ctx context.Context, timeout time.Duration)
 			pids, _ := os.ReadFile(name)
 			for field := range strings.FieldsSeq(string(pids)) {
 				pid, _ := strconv.Atoi(field)
-				shell = max(shell, s.wrapperBelow(pid, RestoreCommand))
+				shell = max(shell, g.wrapperBelow(pid, RestoreCommand))
 			}
 		}
 		if shell != last {
 			last, since = shell, time.Now()
 		} else if shell != 0 && time.Since(since) > timeout {
-			s.log.Warn("restore_command timed out during pg_rewind")
-			s.interrupt(shell, RestoreCommand)
+			g.log.Warn("restore_command timed out during pg_rewind")
+			g.interrupt(shell, RestoreCommand)
 		}
 	}
-}
-
-// NeedsBackupRecovery reports whether the data directory is a base backup that has not been started. It may need the
-// archive to start at all.
-func (s *Server) NeedsBackupRecovery() bool {
-	_, err := os.Lstat(s.Data.Path("backup_label"))
-	return err == nil
 }

@@ -22,7 +22,7 @@ func (n *node) postmasterPID() int {
 
 func (n *node) waitCommand(c ArchiveCommand) {
 	n.t.Helper()
-	pgtest.Wait(n.t, string(c)+" is running", func() (bool, string) { return n.RunningCommand(n.postmasterPID(), c) != 0, n.pm.Log() })
+	pgtest.Wait(n.t, string(c)+" is running", func() (bool, string) { return n.ArchiveGate.RunningCommand(n.postmasterPID(), c) != 0, n.pm.Log() })
 }
 
 // All three commands hang. One is set only in a file that the original postgresql.conf includes.
@@ -51,11 +51,11 @@ func TestInterruptCommand_PromotionDoesNotWaitForArchive(t *testing.T) {
 	b.waitCommand(RestoreCommand)
 	started := b.observe().StartTime
 
-	b.must(b.BypassArchive(true))
-	b.InterruptCommand(b.postmasterPID(), RestoreCommand)
-	b.InterruptCommand(b.postmasterPID(), CleanupCommand)
+	b.must(b.ArchiveGate.BypassArchive(true))
+	b.ArchiveGate.InterruptCommand(b.postmasterPID(), RestoreCommand)
+	b.ArchiveGate.InterruptCommand(b.postmasterPID(), CleanupCommand)
 	b.must(<-restartpoint)
-	b.must(b.ReserveTimeline(1, 3))
+	b.must(b.Timelines.ReserveTimeline(1, 3))
 	b.promote()
 	if o := b.observe(); o.Timeline != 3 || !o.StartTime.Equal(started) {
 		t.Errorf("timeline %d, started at %s instead of %s", o.Timeline, o.StartTime, started)
@@ -66,7 +66,7 @@ func TestInterruptCommand_PromotionDoesNotWaitForArchive(t *testing.T) {
 func TestWrapArchiveCommands_KeepsExitStatus(t *testing.T) {
 	s := newNode(t, "n").Server
 	for command, want := range map[string]int{"true": 0, "exit 3": 3, "(false);": 1, "true # it's": 0, "missing-program": 127} {
-		line := s.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose
+		line := s.ArchiveGate.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose
 		cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", line)
 		if out, _ := cmd.CombinedOutput(); cmd.ProcessState.ExitCode() != want {
 			t.Errorf("%s: exit status %d, want %d: %s", command, cmd.ProcessState.ExitCode(), want, out)
@@ -85,7 +85,7 @@ func TestBypassArchive_EndsWhenAgentExits(t *testing.T) {
 	n := newNode(t, "n")
 	n.must(n.Data.EnsureDir(n.opt.StateDir))
 	restores := func() bool {
-		return exec.CommandContext(t.Context(), "/bin/sh", "-c", n.wrapPrefix(RestoreCommand)+"true"+wrapClose).Run() == nil
+		return exec.CommandContext(t.Context(), "/bin/sh", "-c", n.ArchiveGate.wrapPrefix(RestoreCommand)+"true"+wrapClose).Run() == nil
 	}
 	agent := exec.CommandContext(t.Context(), "/proc/self/exe", "-test.run=^"+t.Name()+"$")
 	agent.Env = append(os.Environ(), variable+"="+n.Data.StatePath(gateFile))
@@ -94,7 +94,7 @@ func TestBypassArchive_EndsWhenAgentExits(t *testing.T) {
 		t.Errorf("the bypass did not begin, or outlived its agent: %v", err)
 	}
 	for _, bypass := range []bool{true, true, false} {
-		if n.must(n.BypassArchive(bypass)); restores() == bypass {
+		if n.must(n.ArchiveGate.BypassArchive(bypass)); restores() == bypass {
 			t.Errorf("BypassArchive(%t) had no effect", bypass)
 		}
 	}
@@ -116,8 +116,8 @@ func TestRewind_FailsIfRestoreCommandHangs(t *testing.T) {
 	a.configure(ConfigSpec{Standby: true, RecoveryConf: map[string]string{"restore_command": "sleep 600"}})
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	go a.limitRewindRestores(ctx, 200*time.Millisecond)
-	if _, err := a.Rewind(ctx, b.source(), RewindOptions{}, nil); err == nil || !strings.Contains(err.Error(), "could not restore file") {
+	go a.ArchiveGate.limitRewindRestores(ctx, 200*time.Millisecond)
+	if _, err := a.Rewinder.Rewind(ctx, b.source(), RewindOptions{}, nil); err == nil || !strings.Contains(err.Error(), "could not restore file") {
 		t.Errorf("got %v", err)
 	}
 }
@@ -128,11 +128,11 @@ func TestArchivedTimeline_FindsConsecutiveHistories(t *testing.T) {
 	n.initDB()
 	pgtest.Run(t, "touch", archive+"/00000003.history", archive+"/00000004.history")
 	for after, want := range map[election.Timeline]election.Timeline{1: 0, 2: 4, 4: 0} {
-		if got := n.ArchivedTimeline(t.Context(), "cp "+archive+"/%f %p", after); got != want {
+		if got := n.Archive.ArchivedTimeline(t.Context(), "cp "+archive+"/%f %p", after); got != want {
 			t.Errorf("after timeline %d: got %d, want %d", after, got, want)
 		}
 	}
-	if got := n.ArchivedTimeline(t.Context(), "true", 1); got != 0 {
+	if got := n.Archive.ArchivedTimeline(t.Context(), "true", 1); got != 0 {
 		t.Errorf("a command that fetches nothing found timeline %d", got)
 	}
 }

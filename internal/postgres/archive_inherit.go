@@ -25,15 +25,13 @@ import (
 // blindInheritance is the number of segments that a standby inherits if the primary published no archive position.
 const blindInheritance = 64
 
-func (s *Server) statusPath(name string) string { return s.Data.Path("pg_wal", "archive_status", name) }
-
-func (s *Server) isReady(name string) bool {
-	_, err := os.Lstat(s.statusPath(name) + readySuffix)
+func (ar *Archive) isReady(name string) bool {
+	_, err := os.Lstat(ar.statusPath(name) + readySuffix)
 	return err == nil
 }
 
-func (s *Server) markDone(name string) error {
-	err := os.Rename(s.statusPath(name)+readySuffix, s.statusPath(name)+doneSuffix)
+func (ar *Archive) markDone(name string) error {
+	err := os.Rename(ar.statusPath(name)+readySuffix, ar.statusPath(name)+doneSuffix)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // the archiver was faster
 	}
@@ -41,19 +39,19 @@ func (s *Server) markDone(name string) error {
 }
 
 // archivesAsPrimaryOnly reports whether the running server has archive_mode = on.
-func (s *Server) archivesAsPrimaryOnly(ctx context.Context) (on bool, err error) {
-	err = s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_mode') = 'on'", &on)
+func (ar *Archive) archivesAsPrimaryOnly(ctx context.Context) (on bool, err error) {
+	err = ar.status.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_mode') = 'on'", &on)
 	return on, err
 }
 
 // OldestUnarchived returns the start of the oldest segment that a primary has not archived. flushed is a WAL position
 // that was observed before the call. The result is zero unless archive_mode is on.
-func (s *Server) OldestUnarchived(ctx context.Context, flushed election.LSN) (election.LSN, error) {
-	if on, err := s.archivesAsPrimaryOnly(ctx); err != nil || !on {
+func (ar *Archive) OldestUnarchived(ctx context.Context, flushed election.LSN) (election.LSN, error) {
+	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return 0, err
 	}
-	c, err1 := s.Data.Control()
-	names, err2 := s.readyToArchive()
+	c, err1 := ar.Data.Control()
+	names, err2 := ar.readyToArchive()
 	if err := errors.Join(err1, err2); err != nil {
 		return 0, fmt.Errorf("could not list unarchived WAL: %w", err)
 	}
@@ -74,15 +72,15 @@ type Inherited struct{ From, To election.LSN }
 // InheritArchiving marks the complete segments of a running server from the given position on as ready, together with
 // the history files of the timelines that begin in them. from is zero if it is unknown. On a server that has just been
 // promoted, it stops at the new timeline.
-func (s *Server) InheritArchiving(ctx context.Context, from election.LSN) (Inherited, error) {
-	if on, err := s.archivesAsPrimaryOnly(ctx); err != nil || !on {
+func (ar *Archive) InheritArchiving(ctx context.Context, from election.LSN) (Inherited, error) {
+	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return Inherited{}, err
 	}
-	o, err := s.Observe(ctx)
+	o, err := ar.status.Observe(ctx)
 	if err != nil {
 		return Inherited{}, err
 	}
-	p, err := s.positionOf(o)
+	p, err := ar.wal.positionOf(o)
 	if err != nil {
 		return Inherited{}, err
 	}
@@ -90,7 +88,7 @@ func (s *Server) InheritArchiving(ctx context.Context, from election.LSN) (Inher
 		last := len(h) - 1
 		p = Position{Timeline: h[last].Timeline, LSN: h[last].Switch, History: h[:last]}
 	}
-	r, err := s.readWAL(p.Timeline, p.History)
+	r, err := ar.wal.readWAL(p.Timeline, p.History)
 	if err != nil {
 		return Inherited{}, err
 	}
@@ -103,48 +101,48 @@ func (s *Server) InheritArchiving(ctx context.Context, from election.LSN) (Inher
 	var names []string
 	for ; got.From > from; got.From -= size {
 		name := r.Files(uint64(got.From - size))[0] // an older timeline has only a part of the segment, or other WAL
-		if _, err := os.Lstat(s.Data.Path("pg_wal", name)); err != nil {
+		if _, err := os.Lstat(ar.Data.Path("pg_wal", name)); err != nil {
 			break
 		}
 		names = append(names, name)
 	}
 	if o.Role == election.RoleStandby {
-		names = append(names, s.inheritHistories(wal.RecordedSpans(p.Timeline, p.History), from)...)
+		names = append(names, ar.inheritHistories(wal.RecordedSpans(p.Timeline, p.History), from)...)
 	}
-	return got, s.markReady(names)
+	return got, ar.markReady(names)
 }
 
 // inheritHistories returns the history files of the timelines that begin at or after from. It also makes
 // ArchiveReserved check the numbers that those timelines skipped.
-func (s *Server) inheritHistories(spans []wal.Span, from election.LSN) (names []string) {
+func (ar *Archive) inheritHistories(spans []wal.Span, from election.LSN) (names []string) {
 	for _, span := range spans[1:] {
-		if _, err := os.Lstat(s.historyPath(span.Timeline)); err != nil || span.Begin < from {
+		if _, err := os.Lstat(ar.historyPath(span.Timeline)); err != nil || span.Begin < from {
 			continue
 		}
-		names = append(names, filepath.Base(s.historyPath(span.Timeline)))
-		for tl := span.Timeline - 1; s.isPlaceholder(tl); tl-- {
-			_ = os.Remove(s.statusPath(filepath.Base(s.historyPath(tl))) + doneSuffix) // it may not exist
+		names = append(names, filepath.Base(ar.historyPath(span.Timeline)))
+		for tl := span.Timeline - 1; ar.wal.isPlaceholder(tl); tl-- {
+			_ = os.Remove(ar.statusPath(filepath.Base(ar.historyPath(tl))) + doneSuffix) // it may not exist
 		}
 	}
 	return names
 }
 
-func (s *Server) markReady(names []string) error {
+func (ar *Archive) markReady(names []string) error {
 	if len(names) == 0 {
 		return nil
 	}
 	for _, name := range names {
-		status := s.statusPath(name)
+		status := ar.statusPath(name)
 		err := os.Rename(status+doneSuffix, status+readySuffix)
-		if errors.Is(err, fs.ErrNotExist) && !s.isReady(name) {
-			err = s.Data.WriteFile(status+readySuffix, nil, s.Data.FileMode())
+		if errors.Is(err, fs.ErrNotExist) && !ar.isReady(name) {
+			err = ar.Data.WriteFile(status+readySuffix, nil, ar.Data.FileMode())
 		}
-		if err != nil && !s.isReady(name) {
+		if err != nil && !ar.isReady(name) {
 			return fmt.Errorf("could not mark %s as ready to archive: %w", name, err)
 		}
 	}
-	s.log.Info("archiving WAL that the former primary may not have archived", zap.Int("files", len(names)))
-	return fsutil.Sync(s.statusPath(""))
+	ar.log.Info("archiving WAL that the former primary may not have archived", zap.Int("files", len(names)))
+	return fsutil.Sync(ar.statusPath(""))
 }
 
 // Unblocked is the result of UnblockArchiver.
@@ -161,46 +159,46 @@ type Unblocked struct {
 //
 // A file is skipped if restore, which may be empty, can fetch it. Otherwise it is skipped only if archive_command keeps
 // failing for it while it succeeds for other files.
-func (s *Server) UnblockArchiver(ctx context.Context, current election.Timeline, restore string) (Unblocked, error) {
-	out := Unblocked{Kept: s.Data.StatePath("torn_wal")}
+func (ar *Archive) UnblockArchiver(ctx context.Context, current election.Timeline, restore string) (Unblocked, error) {
+	out := Unblocked{Kept: ar.Data.StatePath("torn_wal")}
 	own := fmt.Sprintf("%08X", uint32(current))
 	var a archiverStatus
-	if err := s.queryRow(ctx, archiverQuery, &a); err != nil || !a.Failing || a.File >= own || !s.isReady(a.File) {
+	if err := ar.status.queryRow(ctx, archiverQuery, &a); err != nil || !a.Failing || a.File >= own || !ar.isReady(a.File) {
 		return out, err
 	}
-	inherited, err := s.readyToArchive()
+	inherited, err := ar.readyToArchive()
 	inherited = slices.DeleteFunc(inherited, func(name string) bool { return name >= own })
 	if err != nil {
 		return out, err
 	}
 	for _, name := range slices.Concat([]string{a.File}, inherited) { // the archiver takes history files first
-		if restore == "" || !s.isReady(name) {
+		if restore == "" || !ar.isReady(name) {
 			continue
 		}
-		found, identical := s.compareArchived(ctx, restore, name)
+		found, identical := ar.compareArchived(ctx, restore, name)
 		if !found {
 			break
 		}
-		if err := s.skipArchiving(name, identical, &out); err != nil {
+		if err := ar.skipArchiving(name, identical, &out); err != nil {
 			return out, err
 		}
 	}
 	if out.Progress {
 		return out, nil
 	}
-	return out, s.skipRefused(ctx, inherited, restore, &out)
+	return out, ar.skipRefused(ctx, inherited, restore, &out)
 }
 
 // skipRefused archives the files, and skips those that fail before and after a success for another file.
-func (s *Server) skipRefused(ctx context.Context, names []string, restore string, out *Unblocked) error {
+func (ar *Archive) skipRefused(ctx context.Context, names []string, restore string, out *Unblocked) error {
 	command := ""
-	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil || command == "" {
+	if err := ar.status.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil || command == "" {
 		return err
 	}
 	push := func(name string) bool {
-		return !s.isReady(name) || s.archiveOnce(ctx, command, name, archiveSynchronously) == nil && s.markDone(name) == nil
+		return !ar.isReady(name) || ar.archiveOnce(ctx, command, name, archiveSynchronously) == nil && ar.markDone(name) == nil
 	}
-	probe, err := s.probeSegment(ctx, names)
+	probe, err := ar.probeSegment(ctx, names)
 	if err != nil || !push(probe) {
 		return err // the archive is unavailable, which ArchiverProblem reports
 	}
@@ -208,17 +206,17 @@ func (s *Server) skipRefused(ctx context.Context, names []string, restore string
 	if out.Progress = len(failed) < len(names); len(failed) == 0 {
 		return nil
 	}
-	if restore != "" && s.canRestore(ctx, restore, probe) {
+	if restore != "" && ar.canRestore(ctx, restore, probe) {
 		return nil // restore_command works, and will show whether the archive has the files
 	}
-	if probe, err = s.probeSegment(ctx, names); err != nil || !push(probe) {
+	if probe, err = ar.probeSegment(ctx, names); err != nil || !push(probe) {
 		return err
 	}
 	for _, name := range slices.DeleteFunc(failed, push) {
 		if err := ctx.Err(); err != nil {
 			return err
 		}
-		if err := s.skipArchiving(name, false, out); err != nil {
+		if err := ar.skipArchiving(name, false, out); err != nil {
 			return err
 		}
 	}
@@ -226,8 +224,8 @@ func (s *Server) skipRefused(ctx context.Context, names []string, restore string
 }
 
 // probeSegment returns a segment of the primary's own that waits for the archiver, and completes one if there is none.
-func (s *Server) probeSegment(ctx context.Context, inherited []string) (name string, err error) {
-	ready, err := s.readyToArchive()
+func (ar *Archive) probeSegment(ctx context.Context, inherited []string) (name string, err error) {
+	ready, err := ar.readyToArchive()
 	if err != nil {
 		return "", err
 	}
@@ -237,43 +235,43 @@ func (s *Server) probeSegment(ctx context.Context, inherited []string) (name str
 		}
 	}
 	// A switch does nothing unless the segment has a record. A restore point needs no commit.
-	err = s.queryRow(ctx, `SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_switch_wal())
+	err = ar.status.queryRow(ctx, `SELECT pg_catalog.pg_walfile_name(pg_catalog.pg_switch_wal())
 		FROM pg_catalog.pg_create_restore_point('pgha archive check')`, &name)
-	if err == nil && !s.isReady(name) {
+	if err == nil && !ar.isReady(name) {
 		err = fmt.Errorf("could not check the archive: %s is not waiting to be archived", name)
 	}
 	return name, err
 }
 
 // compareArchived reports whether restore can fetch a file, and whether it equals the one in pg_wal.
-func (s *Server) compareArchived(ctx context.Context, restore, name string) (found, identical bool) {
-	found = s.restoreTemporarily(ctx, restore, name, func(path string) {
+func (ar *Archive) compareArchived(ctx context.Context, restore, name string) (found, identical bool) {
+	found = ar.restoreTemporarily(ctx, restore, name, func(path string) {
 		theirs, err1 := os.ReadFile(path)
-		ours, err2 := os.ReadFile(s.Data.Path("pg_wal", name))
+		ours, err2 := os.ReadFile(ar.Data.Path("pg_wal", name))
 		identical = err1 == nil && err2 == nil && bytes.Equal(ours, theirs)
 	})
 	return found, identical
 }
 
-func (s *Server) skipArchiving(name string, identical bool, out *Unblocked) error {
+func (ar *Archive) skipArchiving(name string, identical bool, out *Unblocked) error {
 	if !identical {
-		err := s.Data.EnsureDir(out.Kept)
+		err := ar.Data.EnsureDir(out.Kept)
 		if kept := filepath.Join(out.Kept, name); err == nil {
-			err = errors.Join(fsutil.Remove(kept), fsutil.CopyFile(s.Data.Path("pg_wal", name), kept, s.Data.Chown))
+			err = errors.Join(fsutil.Remove(kept), fsutil.CopyFile(ar.Data.Path("pg_wal", name), kept, ar.Data.Chown))
 		}
 		if err != nil {
 			return fmt.Errorf("could not keep a copy of %s: %w", name, err)
 		}
 		out.Refused = append(out.Refused, name)
 	}
-	s.log.Info("skipped a WAL file that the archive refuses", zap.String("file", name), zap.Bool("identical", identical))
+	ar.log.Info("skipped a WAL file that the archive refuses", zap.String("file", name), zap.Bool("identical", identical))
 	out.Progress = true
-	return s.markDone(name)
+	return ar.markDone(name)
 }
 
 // WithoutInherited removes the files from names that begin at or after from, if it is not zero.
-func (s *Server) WithoutInherited(names []string, from election.LSN) []string {
-	c, err := s.Data.Control()
+func (ar *Archive) WithoutInherited(names []string, from election.LSN) []string {
+	c, err := ar.Data.Control()
 	if err != nil || from == 0 {
 		return names
 	}
@@ -286,23 +284,23 @@ func (s *Server) WithoutInherited(names []string, from election.LSN) []string {
 
 // ArchiveLeftovers archives the files that a standby still had waiting when it was the primary. The standby must be
 // streaming, which proves that its WAL has not diverged. Segments within archived need no work.
-func (s *Server) ArchiveLeftovers(ctx context.Context, archived Inherited) error {
-	names, err := s.readyToArchive()
+func (ar *Archive) ArchiveLeftovers(ctx context.Context, archived Inherited) error {
+	names, err := ar.readyToArchive()
 	if err != nil || len(names) == 0 {
 		return err
 	}
-	if on, err := s.archivesAsPrimaryOnly(ctx); err != nil || !on {
+	if on, err := ar.archivesAsPrimaryOnly(ctx); err != nil || !on {
 		return err
 	}
-	o, err := s.Observe(ctx)
+	o, err := ar.status.Observe(ctx)
 	if err != nil || o.Role != election.RoleStandby {
 		return err
 	}
-	p, err := s.positionOf(o)
+	p, err := ar.wal.positionOf(o)
 	if err != nil {
 		return err
 	}
-	r, err := s.readWAL(p.Timeline, p.History)
+	r, err := ar.wal.readWAL(p.Timeline, p.History)
 	if err != nil {
 		return err
 	}
@@ -310,15 +308,15 @@ func (s *Server) ArchiveLeftovers(ctx context.Context, archived Inherited) error
 	var left []string
 	for _, name := range names {
 		_, n, segment := wal.ParseFileName(name, size)
-		_, missing := os.Lstat(s.Data.Path("pg_wal", name))
+		_, missing := os.Lstat(ar.Data.Path("pg_wal", name))
 		switch at := n * size; {
 		case missing != nil, segment && (at+size > p.LSN || r.Files(uint64(at))[0] != name): // copied by pg_rewind
 		case segment && archived.From != 0 && archived.From <= at && at < archived.To:
-			err = errors.Join(err, s.markDone(name))
+			err = errors.Join(err, ar.markDone(name))
 		default:
 			left = append(left, name)
 		}
 	}
-	_, failed := s.archiveFiles(ctx, left)
+	_, failed := ar.archiveFiles(ctx, left)
 	return errors.Join(err, failed)
 }

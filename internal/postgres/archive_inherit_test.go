@@ -41,7 +41,7 @@ func (n *node) waitArchived(archive string, names []string, each func()) {
 	n.t.Helper()
 	pgtest.Wait(n.t, "the archive has all files", func() (bool, string) {
 		each()
-		ready, err := n.readyToArchive()
+		ready, err := n.Archive.readyToArchive()
 		missing := slices.DeleteFunc(slices.Clone(names), func(name string) bool {
 			_, err := os.Stat(filepath.Join(archive, name))
 			return err == nil
@@ -56,17 +56,17 @@ func TestInheritArchiving_SkipsFileThatArchiveHas(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			a, b, archive, waiting := unarchivedPair(t)
-			from, err := a.OldestUnarchived(t.Context(), a.observe().FlushLSN)
+			from, err := a.Archive.OldestUnarchived(t.Context(), a.observe().FlushLSN)
 			a.must(err)
 			a.pm.Crash()
-			if got, err := b.InheritArchiving(t.Context(), from); err != nil || got.From != from || got.To != from+3<<20 {
+			if got, err := b.Archive.InheritArchiving(t.Context(), from); err != nil || got.From != from || got.To != from+3<<20 {
 				t.Fatalf("inherited %+v from %s: %v", got, from, err)
 			}
 			b.promote()
 			restore := pick(readable, "cp "+archive+"/%f %p", "")
 			var refused []string
 			unblock := func() {
-				result, err := b.UnblockArchiver(t.Context(), 2, restore)
+				result, err := b.Archive.UnblockArchiver(t.Context(), 2, restore)
 				b.must(err)
 				refused = append(refused, result.Refused...)
 				b.pm.Reload()
@@ -85,18 +85,18 @@ func TestUnblockArchiver_SkipsNothingWhileArchiveIsDown(t *testing.T) {
 	t.Parallel()
 	a, b, archive, waiting := unarchivedPair(t)
 	a.pm.Crash()
-	if got, err := b.InheritArchiving(t.Context(), 1<<20); err != nil || got.From <= 1<<20 {
+	if got, err := b.Archive.InheritArchiving(t.Context(), 1<<20); err != nil || got.From <= 1<<20 {
 		t.Fatalf("inherited %+v, although the standby never had the first segment: %v", got, err)
 	}
 	b.promote()
-	b.must(b.markDone("00000002.history")) // the archiver would fail on it first
+	b.must(b.Archive.markDone("00000002.history")) // the archiver would fail on it first
 	pgtest.Wait(t, "the archiver fails on an inherited file", func() (bool, string) {
 		b.pm.Reload()
 		file := b.sql("SELECT coalesce(last_failed_wal, '') FROM pg_stat_archiver")
 		return file != "" && file < "00000002", file
 	})
 	for _, restore := range []string{"", "cp " + archive + "/%f %p"} {
-		if result, err := b.UnblockArchiver(t.Context(), 2, restore); err != nil || result.Progress || !b.isReady(waiting[0]) {
+		if result, err := b.Archive.UnblockArchiver(t.Context(), 2, restore); err != nil || result.Progress || !b.Archive.isReady(waiting[0]) {
 			t.Errorf("restore_command %q: %+v, %v", restore, result, err)
 		}
 	}
@@ -105,7 +105,7 @@ func TestUnblockArchiver_SkipsNothingWhileArchiveIsDown(t *testing.T) {
 func TestArchiveLeftovers_RetriesOnStandby(t *testing.T) {
 	t.Parallel()
 	a, b, archive, waiting := unarchivedPair(t)
-	from, err := a.OldestUnarchived(t.Context(), a.observe().FlushLSN)
+	from, err := a.Archive.OldestUnarchived(t.Context(), a.observe().FlushLSN)
 	a.must(err)
 	a.pm.Stop()
 	b.promote()
@@ -114,12 +114,12 @@ func TestArchiveLeftovers_RetriesOnStandby(t *testing.T) {
 	a.standby(ConfigSpec{Parameters: p, Upstream: &src})
 	a.launch()
 	a.waitStreaming(b)
-	if err := a.ArchiveLeftovers(t.Context(), Inherited{}); err == nil {
+	if err := a.Archive.ArchiveLeftovers(t.Context(), Inherited{}); err == nil {
 		t.Fatal("no error while the archive is down")
 	}
 	a.must(os.Remove(archive + "/down"))
 	second := from + election.LSN(1<<20)
-	a.must(a.ArchiveLeftovers(t.Context(), Inherited{From: second, To: second + 1<<20}))
+	a.must(a.Archive.ArchiveLeftovers(t.Context(), Inherited{From: second, To: second + 1<<20}))
 	a.waitArchived(archive, []string{waiting[0], waiting[2]}, func() {})
 	if _, err := os.Stat(filepath.Join(archive, waiting[1])); err == nil {
 		t.Error("a segment that the leader has archived was archived again")

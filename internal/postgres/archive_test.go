@@ -32,7 +32,7 @@ func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
 		a.sql("SELECT pg_switch_wal()")
 	}
 	a.pm.Crash()
-	names, err := a.Unarchived()
+	names, err := a.Archive.Unarchived()
 	if err != nil || len(names) < 3 {
 		t.Fatalf("%v, %v", names, err)
 	}
@@ -43,7 +43,7 @@ func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
 	cancel()
 	run := func(ctx context.Context, want int, failed bool) {
 		t.Helper()
-		left, err := a.ArchiveRemaining(ctx, names, d)
+		left, err := a.Archive.ArchiveRemaining(ctx, names, d)
 		if left != want || (err != nil) != failed {
 			t.Fatalf("%d left, %v; want %d, failed %t", left, err, want, failed)
 		}
@@ -68,7 +68,7 @@ func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
 	holds(nil)
 	run(t.Context(), 0, false)
 	holds(names[:2]) // diverged WAL must not be archived
-	if left, err := a.Unarchived(); err != nil || !slices.Equal(left, names[2:]) {
+	if left, err := a.Archive.Unarchived(); err != nil || !slices.Equal(left, names[2:]) {
 		t.Fatalf("%v, %v", left, err)
 	}
 	// PostgreSQL's archiver continues with the remaining files.
@@ -78,7 +78,7 @@ func TestArchiveRemaining_ArchivesOnlyCommonWAL(t *testing.T) {
 		return err == nil, ""
 	})
 	a.pm.Stop()
-	if left, err := a.ArchiveRemaining(t.Context(), nil, d); left != 0 || err != nil {
+	if left, err := a.Archive.ArchiveRemaining(t.Context(), nil, d); left != 0 || err != nil {
 		t.Errorf("%d, %v", left, err)
 	}
 }
@@ -158,19 +158,19 @@ func TestArchiveAll_MarksLastSegmentOnlyOnStandby(t *testing.T) {
 	t.Parallel()
 	a, last := stoppedArchivingPrimary(t, "test -e postmaster.pid")
 	ready := a.Data.Path("pg_wal", "archive_status", last+readySuffix)
-	a.must(a.ArchiveAll(t.Context(), false))
-	if _, err := os.Stat(ready); err == nil || a.HasStandbySignal() {
+	a.must(a.Archive.ArchiveAll(t.Context(), false))
+	if _, err := os.Stat(ready); err == nil || a.Config.HasStandbySignal() {
 		t.Fatal("the server can no longer restart as a primary")
 	}
-	failed := a.ArchiveAll(t.Context(), true)
-	if _, err := os.Stat(ready); failed == nil || err != nil || !a.HasStandbySignal() {
-		t.Errorf("%v; .ready file: %v; standby.signal: %t", failed, err, a.HasStandbySignal())
+	failed := a.Archive.ArchiveAll(t.Context(), true)
+	if _, err := os.Stat(ready); failed == nil || err != nil || !a.Config.HasStandbySignal() {
+		t.Errorf("%v; .ready file: %v; standby.signal: %t", failed, err, a.Config.HasStandbySignal())
 	}
-	if err := a.ArchiveOwed(t.Context()); err == nil {
+	if err := a.Archive.ArchiveOwed(t.Context()); err == nil {
 		t.Error("ArchiveOwed did not retry the failing command")
 	}
 	a.setArchiveCommand("true")
-	a.must(a.ArchiveOwed(t.Context()))
+	a.must(a.Archive.ArchiveOwed(t.Context()))
 	if _, err := os.Stat(ready); err == nil {
 		t.Error("the segment is still marked as ready")
 	}
@@ -182,8 +182,8 @@ func TestArchiveOwed_ResumesAfterStandbySignal(t *testing.T) {
 	status := a.Data.Path("pg_wal", "archive_status", last)
 	// makes ArchiveAll fail just after writing standby.signal, like an agent crash
 	a.must(os.Mkdir(status+readySuffix, 0o700))
-	if err := a.ArchiveAll(t.Context(), true); err == nil || !a.HasStandbySignal() {
-		t.Fatalf("%v; standby.signal: %t", err, a.HasStandbySignal())
+	if err := a.Archive.ArchiveAll(t.Context(), true); err == nil || !a.Config.HasStandbySignal() {
+		t.Fatalf("%v; standby.signal: %t", err, a.Config.HasStandbySignal())
 	}
 	a.must(os.Remove(status + readySuffix))
 	for _, step := range []struct{ mode, mark string }{
@@ -193,7 +193,7 @@ func TestArchiveOwed_ResumesAfterStandbySignal(t *testing.T) {
 		parameters := a.parameters()
 		parameters["archive_mode"], parameters["archive_command"] = step.mode, "true"
 		a.configure(ConfigSpec{Parameters: parameters})
-		a.must(a.ArchiveOwed(t.Context()))
+		a.must(a.Archive.ArchiveOwed(t.Context()))
 		if _, err := os.Stat(status + step.mark); err != nil {
 			t.Errorf("archive_mode = %s: %v", step.mode, err)
 		}
@@ -206,9 +206,9 @@ func TestCanArchive_FailsWhileArchiveModeIsPendingRestart(t *testing.T) {
 	a.launch()
 	a.sql("DROP TABLE left_to_the_archive")
 	a.setArchiveCommand("true")
-	running := a.CanArchive(t.Context(), "")
+	running := a.Archive.CanArchive(t.Context(), "")
 	a.pm.Stop()
-	for _, err := range []error{running, a.ArchiveAll(t.Context(), false)} {
+	for _, err := range []error{running, a.Archive.ArchiveAll(t.Context(), false)} {
 		if err == nil || !strings.Contains(err.Error(), "restart") {
 			t.Errorf("got %v", err)
 		}
@@ -222,16 +222,16 @@ func TestRepairWAL_CompletesInterruptedRestore(t *testing.T) {
 	c, err := a.Data.Control()
 	a.must(err)
 	whole, err := os.ReadFile(place)
-	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.RepairWAL()))
+	a.must(errors.Join(err, os.Rename(place, restored), os.Truncate(restored, int64(len(whole)/2)), a.Timelines.RepairWAL()))
 	if _, err := os.Stat(place); err == nil {
 		t.Fatal("an incomplete segment was installed")
 	}
 	a.must(errors.Join(os.WriteFile(restored, whole, 0o600),
-		os.WriteFile(a.historyPath(2), []byte("1\t0/1\tx\n"), 0o600), a.placeRestored(c)))
+		os.WriteFile(a.historyPath(2), []byte("1\t0/1\tx\n"), 0o600), a.Timelines.placeRestored(c)))
 	if _, err := os.Stat(place); err == nil {
 		t.Fatal("a segment that may belong to a newer timeline was installed")
 	}
-	a.must(errors.Join(os.Remove(a.historyPath(2)), a.RepairWAL()))
+	a.must(errors.Join(os.Remove(a.historyPath(2)), a.Timelines.RepairWAL()))
 	a.launch()
 	a.sql("TABLE left_to_the_archive")
 }

@@ -19,7 +19,7 @@ func (w *configWriter) withholdArchive() error {
 	if w.spec.MayArchive == nil {
 		return nil
 	}
-	path := w.s.Data.Path(autoConf)
+	path := w.config.Data.Path(autoConf)
 	old, err := os.ReadFile(path)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -42,7 +42,7 @@ func (w *configWriter) withholdArchive() error {
 	if auto == string(old) {
 		return nil
 	}
-	return w.put(path, auto, w.s.Data.FileMode())
+	return w.put(path, auto, w.config.Data.FileMode())
 }
 
 // archiveCommand returns the command that the server would run if it were not withheld, or "" if archiving is off. auto is the
@@ -61,7 +61,7 @@ func (w *configWriter) archiveCommand(auto string) string {
 			values[name] = value
 		}
 	}
-	readArchiveSettings(values, auto, w.s.opt.DataDir, 0)
+	readArchiveSettings(values, auto, w.config.opt.DataDir, 0)
 	if mode := values["archive_mode"]; mode == "" || conf.SameValue(mode, "off", "bool", "") {
 		return ""
 	}

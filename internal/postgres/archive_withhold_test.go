@@ -19,7 +19,7 @@ func TestWriteConfig_WithholdsCommandFromEverySource(t *testing.T) {
 		for _, allowed := range []bool{false, false, true} {
 			seen := ""
 			a.configure(ConfigSpec{Parameters: parameters, MayArchive: func(c string) bool { seen = c; return allowed }})
-			effective, err := a.offlineSetting(t.Context(), "archive_command")
+			effective, err := a.Config.offlineSetting(t.Context(), "archive_command")
 			if err != nil || seen != want || effective != pick(allowed, want, "") {
 				t.Fatalf("allowed: %t: MayArchive got %q and the server has %q, want %q; error: %v", allowed, seen, effective, want, err)
 			}

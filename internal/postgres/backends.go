@@ -2,21 +2,31 @@ package postgres
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
+	"net"
 	"os"
+	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
+	"time"
 
+	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
+// Processes inspects the server's processes, lock files and log without SQL, and terminates single backends.
+type Processes struct{ *instance }
+
 // TerminateBackend is pg_terminate_backend for a server that no longer accepts connections. It reports whether the
 // process existed. It never signals an unrelated process that has reused the PID.
-func (s *Server) TerminateBackend(postmaster, pid int) (bool, error) {
+func (p *Processes) TerminateBackend(postmaster, pid int) (bool, error) {
 	return signalChild(postmaster, pid, unix.SIGTERM)
 }
 
@@ -57,7 +67,7 @@ func ignoreGone(pid int, err error) error {
 
 // RecoveryActivity returns the activity in the title of the startup process, or "" if it is unknown. It works before
 // the server accepts connections.
-func (s *Server) RecoveryActivity(postmaster int) string {
+func (p *Processes) RecoveryActivity(postmaster int) string {
 	for _, title := range childTitles(postmaster) {
 		if _, doing, ok := strings.Cut(title, "startup "); ok {
 			return doing // "recovering 000000010000000000000003"
@@ -68,7 +78,7 @@ func (s *Server) RecoveryActivity(postmaster int) string {
 
 // ReplayWriteCounter returns the number of bytes written by the startup process as an opaque string, or "" if it is
 // unknown.
-func (s *Server) ReplayWriteCounter(postmaster int) string {
+func (p *Processes) ReplayWriteCounter(postmaster int) string {
 	for pid, title := range childTitles(postmaster) {
 		if strings.Contains(title, "startup recovering ") {
 			counts, _ := os.ReadFile(fmt.Sprintf("/proc/%d/io", pid))
@@ -80,7 +90,7 @@ func (s *Server) ReplayWriteCounter(postmaster int) string {
 
 // ConnectingReceiver returns the PID of a WAL receiver that is still connecting, or zero. Once connected, its title
 // shows the streaming position.
-func (s *Server) ConnectingReceiver(postmaster int) int {
+func (p *Processes) ConnectingReceiver(postmaster int) int {
 	for pid, title := range childTitles(postmaster) {
 		if strings.HasSuffix(title, "walreceiver") {
 			return pid
@@ -91,8 +101,8 @@ func (s *Server) ConnectingReceiver(postmaster int) int {
 
 // FinalArchiverCall returns the PID of the archive_command that keeps a primary from exiting although it has written
 // its shutdown checkpoint and sent all WAL, or zero.
-func (s *Server) FinalArchiverCall(postmaster int) (call int) {
-	if c, err := s.Data.Control(); err != nil || c.State != wal.ShutDown {
+func (p *Processes) FinalArchiverCall(postmaster int) (call int) {
+	if c, err := p.Data.Control(); err != nil || c.State != wal.ShutDown {
 		return 0
 	}
 	for pid, title := range childTitles(postmaster) {
@@ -132,7 +142,56 @@ func childTitles(postmaster int) map[int]string {
 }
 
 // Stopping reports whether the server is shutting down.
-func (s *Server) Stopping() bool {
-	pm, err := s.Data.ReadPIDFile()
+func (p *Processes) Stopping() bool {
+	pm, err := p.Data.ReadPIDFile()
 	return err == nil && pm.Status == "stopping"
+}
+
+// RemoveStaleLock removes a lock file if the server's output shows that this is why it exited, and no other server uses
+// the file. A power loss can leave it empty or filled with garbage, and after a reboot its PID can belong to another
+// process. It reports whether another start is worthwhile.
+func (p *Processes) RemoveStaleLock(ctx context.Context, output string) bool {
+	m := regexp.MustCompile(`lock file "([^"]+)" (?:is empty|already exists)|bogus data in lock file "([^"]+)"`).
+		FindStringSubmatch(output)
+	if m == nil {
+		return false
+	}
+	path := m[1] + m[2]
+	if !filepath.IsAbs(path) {
+		path = p.Data.Path(path)
+	}
+	st, err := os.Lstat(path)
+	if err != nil || time.Since(st.ModTime()).Abs() < lockWriteTime || p.Data.RequireStopped() != nil ||
+		path != p.Data.Path("postmaster.pid") && !p.staleSocketLock(ctx, path) {
+		return false
+	}
+	if err := fsutil.Remove(path); err != nil {
+		p.log.Warn("could not remove a stale lock file; remove it manually", zap.String("path", path), zap.Error(err))
+		return false
+	}
+	p.log.Warn("removed a stale lock file that prevented the start of PostgreSQL", zap.String("path", path))
+	return true
+}
+
+// staleSocketLock reports whether path is the lock file of a Unix socket on which no server listens, and does not name
+// the data directory of another server, which may be starting.
+func (p *Processes) staleSocketLock(ctx context.Context, path string) bool {
+	socket, isLock := strings.CutSuffix(path, ".lock")
+	if !isLock || !strings.HasPrefix(filepath.Base(path), ".s.PGSQL.") { // the path comes from the log
+		return false
+	}
+	content, err := fsutil.ReadSmall(path, fsutil.SmallFileMax)
+	if err != nil {
+		return false
+	}
+	if lines := strings.Split(string(content), "\n"); len(lines) > 2 && !sameFile(lines[1], p.opt.DataDir) {
+		if _, err := os.Stat(filepath.Join(lines[1], "postmaster.pid")); !errors.Is(err, os.ErrNotExist) {
+			return false
+		}
+	}
+	conn, err := (&net.Dialer{Timeout: localConnectTimeout}).DialContext(ctx, "unix", socket)
+	if err == nil {
+		_ = conn.Close()
+	}
+	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, os.ErrNotExist)
 }

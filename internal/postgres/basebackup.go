@@ -32,51 +32,59 @@ type BackupOptions struct {
 	KeepMarker bool
 }
 
+// Cloner creates a replica's data directory, with pg_basebackup or a custom method.
+type Cloner struct {
+	*instance
+	conns   *connector
+	config  *ConfigFiles
+	sources *Sources
+}
+
 // BaseBackup clones the source into the missing or empty data directory, streaming the WAL in parallel. The directory
 // is datadir.Partial until the clone is complete and durable. If src names a slot, it is created if necessary;
 // otherwise pg_basebackup uses a temporary slot.
 //
 // BaseBackup makes one attempt. After a failure the caller must remove the partial data (see datadir.Dir.IsLeftover). A
 // failure of pg_basebackup is a *proc.ExitError.
-func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, progress Progress) error {
-	if err := s.Data.RequireStopped(); err != nil {
+func (cl *Cloner) BaseBackup(ctx context.Context, src Source, o BackupOptions, progress Progress) error {
+	if err := cl.Data.RequireStopped(); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	label := fmt.Sprintf("pgha %s %d", s.opt.Name, time.Now().UnixNano())
-	o.Options = s.dropUnusableWALDir(s.withLocalLayout(ctx, src, o.Options), o.Options)
-	spaces := s.tablespacesOf(ctx, src)
-	staged, place := s.stageTablespaces(spaces, o.Options)
-	args, err := s.backupArgs(ctx, src, BackupOptions{Options: staged}, label)
+	label := fmt.Sprintf("pgha %s %d", cl.opt.Name, time.Now().UnixNano())
+	o.Options = cl.dropUnusableWALDir(cl.withLocalLayout(ctx, src, o.Options), o.Options)
+	spaces := cl.tablespacesOf(ctx, src)
+	staged, place := cl.stageTablespaces(spaces, o.Options)
+	args, err := cl.backupArgs(ctx, src, BackupOptions{Options: staged}, label)
 	if err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	env, cleanup, err := s.helperPassFile(src, s.now.Load().Replication)
+	env, cleanup, err := cl.conns.helperPassFile(src, cl.now.Load().Replication)
 	if err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	defer cleanup()
-	if err := s.Data.PrepareEmpty(); err != nil {
+	if err := cl.Data.PrepareEmpty(); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := s.prepareTargets(ctx, src, s.targets(spaces, o.Options)); err != nil {
+	if err := cl.prepareTargets(ctx, src, cl.targets(spaces, o.Options)); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := s.Data.Begin(datadir.Marker{Operation: "clone", Source: src.String(), Label: label}); err != nil {
+	if err := cl.Data.Begin(datadir.Marker{Operation: "clone", Source: src.String(), Label: label}); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	s.log.Info("base backup started", zap.String("source", src.String()))
+	cl.log.Info("base backup started", zap.String("source", src.String()))
 	if src.Slot != "" {
-		remote := &sourceConn{s: s, src: src}
+		remote := &sourceConn{sources: cl.sources, src: src}
 		remote.reserveSlot(ctx)
 		remote.close(ctx)
 	}
-	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(s.major(), connectionSettings(), transactionSettings())))
+	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(cl.major(), connectionSettings(), transactionSettings())))
 	var skipped string // pg_basebackup only warns about a symbolic link among the data files, and omits its target
 	var transfer transferWatch
 	rctx, cancel := stall.WithTimeout(ctx, transferStallTimeout, transfer.progress)
 	defer cancel()
-	_, err = s.runner.Run(rctx, proc.Cmd{
-		Name: "pg_basebackup", Path: s.bin("pg_basebackup"), Args: args, Env: env,
+	_, err = cl.runner.Run(rctx, proc.Cmd{
+		Name: "pg_basebackup", Path: cl.bin("pg_basebackup"), Args: args, Env: env,
 		OnLine: func(line string) {
 			transfer.read(line)
 			// This warning ends with the file name, unlike checksum warnings.
@@ -98,7 +106,7 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 	if err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
-	if err := s.finishClone(o.KeepMarker, place...); err != nil {
+	if err := cl.finishClone(o.KeepMarker, place...); err != nil {
 		return fmt.Errorf("could not take a base backup from %s: %w", src, err)
 	}
 	return nil
@@ -107,57 +115,47 @@ func (s *Server) BaseBackup(ctx context.Context, src Source, o BackupOptions, pr
 // finishClone removes the source's role files, writes standby.signal, restores the local files, syncs the data and
 // removes the marker. Without standby.signal, the clone would start as a second primary. The steps in place run
 // before the sync.
-func (s *Server) finishClone(keepMarker bool, place ...func() error) error {
-	last := s.Data.Finish
+func (cl *Cloner) finishClone(keepMarker bool, place ...func() error) error {
+	last := cl.Data.Finish
 	if keepMarker {
-		last = s.markUnpublished
+		last = cl.markUnpublished
 	}
-	return fsutil.Sequence(s.removeRoleFiles, s.WriteStandbySignal, s.Data.AlignModes, s.Data.RestoreLocalFiles,
-		func() error { return fsutil.Sequence(place...) }, s.Data.SyncAll, s.commitTablespaces, last)
+	return fsutil.Sequence(cl.removeRoleFiles, cl.config.WriteStandbySignal, cl.Data.AlignModes, cl.Data.RestoreLocalFiles,
+		func() error { return fsutil.Sequence(place...) }, cl.Data.SyncAll, cl.commitTablespaces, last)
 }
 
 // stageTablespaces returns options that redirect the tablespaces inside the data directory to staging directories, and
 // the steps that move them into place after the base backup.
-func (s *Server) stageTablespaces(spaces []tablespace, options []Option) (staged []Option, place []func() error) {
+func (cl *Cloner) stageTablespaces(spaces []tablespace, options []Option) (staged []Option, place []func() error) {
 	escape := strings.NewReplacer("=", `\=`).Replace
 	for _, sp := range spaces {
-		if dir := mappedLocation(sp.Location, options); s.Data.Contains(dir) {
-			mapping := escape(sp.Location) + "=" + escape(s.Data.StagingDir(sp.ID))
+		if dir := mappedLocation(sp.Location, options); cl.Data.Contains(dir) {
+			mapping := escape(sp.Location) + "=" + escape(cl.Data.StagingDir(sp.ID))
 			staged = append(staged, Option{Name: "tablespace-mapping", Value: mapping})
-			place = append(place, func() error { return s.Data.PlaceTablespace(sp.ID, dir) })
+			place = append(place, func() error { return cl.Data.PlaceTablespace(sp.ID, dir) })
 		}
 	}
 	return append(staged, options...), place // pg_basebackup uses the first mapping that matches
 }
 
-// removeRoleFiles removes the signal and PID files that were copied from another server.
-func (s *Server) removeRoleFiles() error {
-	for _, name := range []string{"recovery.signal", "standby.signal", "postmaster.pid", "promote"} {
-		if err := os.RemoveAll(s.Data.Path(name)); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
 // backupArgs returns the arguments of pg_basebackup. The label identifies this clone (see datadir.Dir.IsLeftover).
-func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, label string) ([]string, error) {
-	major, err := s.programMajor(ctx, "pg_basebackup")
+func (cl *Cloner) backupArgs(ctx context.Context, src Source, o BackupOptions, label string) ([]string, error) {
+	major, err := cl.programMajor(ctx, "pg_basebackup")
 	if err != nil {
 		return nil, err
 	}
 	// The server ignores the database name, but row H-103 and password files expect one.
-	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, s.now.Load().Replication, "replication", major))
+	dsn, err := conf.RenderConnInfo(cl.conns.helperConnInfo(src, cl.now.Load().Replication, "replication", major))
 	if err != nil {
 		return nil, err
 	}
 	args := []string{
-		"--pgdata=" + s.opt.DataDir, "--dbname=" + dsn, "--wal-method=stream", "--no-password",
+		"--pgdata=" + cl.opt.DataDir, "--dbname=" + dsn, "--wal-method=stream", "--no-password",
 		"--progress", "--no-sync", // SyncAll follows
 		"--no-clean", // cleanup would also delete files that were put there in the meantime
 	}
 	checkpoint := "fast"
-	for _, op := range s.validOptions(pgoptions.BaseBackup(), o.Options, major) {
+	for _, op := range cl.validOptions(pgoptions.BaseBackup(), o.Options, major) {
 		switch op.Name {
 		case "checkpoint":
 			checkpoint = op.Value
@@ -177,37 +175,6 @@ func (s *Server) backupArgs(ctx context.Context, src Source, o BackupOptions, la
 		args = append(args, "--slot="+src.Slot)
 	}
 	return args, nil
-}
-
-// validOptions returns the user's options that the program supports, and logs the rest. Configuration validation
-// rejects most invalid options earlier, but not those from /config or those that only this version lacks.
-func (s *Server) validOptions(p pgoptions.Program, options []Option, major int) []Option {
-	out := p.Filter(options, major)
-	for _, r := range append(out.Dropped, out.Refused...) {
-		s.log.Warn(
-			"ignoring an unsupported initdb, pg_basebackup or pg_rewind option; remove it from the configuration",
-			zap.String("program", p.Name),
-			zap.String("option", r.Name),
-			zap.String("value", r.Value),
-			zap.String("reason", r.Why),
-		)
-	}
-	return out.Pass
-}
-
-// programMajor returns the major version of a PostgreSQL program.
-func (s *Server) programMajor(ctx context.Context, name string) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, proc.VersionTimeout)
-	defer cancel()
-	out, err := s.runner.Run(ctx, proc.Cmd{Name: name, Path: s.bin(name), Args: []string{"--version"}})
-	if err != nil {
-		return 0, err
-	}
-	major, err := proc.ParseVersion(out)
-	if err != nil {
-		return 0, fmt.Errorf("%s: %w", name, err)
-	}
-	return major, nil
 }
 
 // reportProgress parses a progress line such as "1234/5678 kB (21%), 0/1 tablespace".
@@ -265,10 +232,10 @@ const tablespacesFile = "tablespaces.json"
 
 // tablespacesOf is like sourceTablespaces, but only logs a failure. The base backup uses a different role and may still
 // succeed.
-func (s *Server) tablespacesOf(ctx context.Context, src Source) []tablespace {
-	spaces, err := s.sourceTablespaces(ctx, src)
+func (cl *Cloner) tablespacesOf(ctx context.Context, src Source) []tablespace {
+	spaces, err := cl.sourceTablespaces(ctx, src)
 	if err != nil {
-		s.log.Warn("could not list the source's tablespaces; continuing with the base backup", zap.Error(err))
+		cl.log.Warn("could not list the source's tablespaces; continuing with the base backup", zap.Error(err))
 	}
 	return spaces
 }
@@ -276,10 +243,10 @@ func (s *Server) tablespacesOf(ctx context.Context, src Source) []tablespace {
 // prepareTargets preserves what a former data directory left in the targets, empties the tablespace directories left by
 // an earlier failed clone, and records the ones that the next clone will fill. It does not touch other content, which
 // pg_basebackup will refuse.
-func (s *Server) prepareTargets(ctx context.Context, src Source, targets []target) error {
-	begun := s.partialTablespaces()
+func (cl *Cloner) prepareTargets(ctx context.Context, src Source, targets []target) error {
+	begun := cl.partialTablespaces()
 	others := slices.DeleteFunc(slices.Clone(targets), func(t target) bool { return slices.Contains(begun, t.Path) })
-	if err := s.preserveOrphans(ctx, src, others); err != nil {
+	if err := cl.preserveOrphans(ctx, src, others); err != nil {
 		return err
 	}
 	var next []string
@@ -299,19 +266,19 @@ func (s *Server) prepareTargets(ctx context.Context, src Source, targets []targe
 			if err := fsutil.EmptyDir(dir); err != nil {
 				return fmt.Errorf("could not remove tablespace files of a failed base backup: %w", err)
 			}
-			s.log.Warn("removed tablespace files left by a failed base backup", zap.String("path", dir))
+			cl.log.Warn("removed tablespace files left by a failed base backup", zap.String("path", dir))
 		}
 		next = append(next, dir)
 	}
 	if len(next) == 0 {
 		return nil
 	}
-	return s.Data.SaveJSON(tablespacesFile, next)
+	return cl.Data.SaveJSON(tablespacesFile, next)
 }
 
 // partialTablespaces returns the tablespace directories of an unfinished clone.
-func (s *Server) partialTablespaces() (begun []string) {
-	_ = s.Data.LoadJSON(tablespacesFile, &begun) // if the file is unreadable, nothing is emptied
+func (cl *Cloner) partialTablespaces() (begun []string) {
+	_ = cl.Data.LoadJSON(tablespacesFile, &begun) // if the file is unreadable, nothing is emptied
 	return begun
 }
 
@@ -322,8 +289,8 @@ type tablespace struct {
 }
 
 // sourceTablespaces returns the tablespaces of a source and their locations.
-func (s *Server) sourceTablespaces(ctx context.Context, src Source) ([]tablespace, error) {
-	conn, err := s.connectSource(ctx, src)
+func (cl *Cloner) sourceTablespaces(ctx context.Context, src Source) ([]tablespace, error) {
+	conn, err := cl.sources.connectSource(ctx, src)
 	if err != nil {
 		return nil, err
 	}
@@ -338,24 +305,24 @@ func (s *Server) sourceTablespaces(ctx context.Context, src Source) ([]tablespac
 }
 
 // commitTablespaces records that the clone is complete, so its tablespaces are never treated as leftovers.
-func (s *Server) commitTablespaces() error {
-	return fsutil.Remove(s.Data.StatePath(tablespacesFile))
+func (in *instance) commitTablespaces() error {
+	return fsutil.Remove(in.Data.StatePath(tablespacesFile))
 }
 
 // withLocalLayout adds options that keep the WAL and the tablespaces in this member's current locations, unless the
 // options already specify them.
-func (s *Server) withLocalLayout(ctx context.Context, src Source, options []Option) []Option {
+func (cl *Cloner) withLocalLayout(ctx context.Context, src Source, options []Option) []Option {
 	out := slices.Clone(options)
-	wal, spaces := s.Data.Layout()
+	wal, spaces := cl.Data.Layout()
 	if wal != "" && !pgoptions.Has(options, "waldir") {
 		out = append(out, Option{Name: "waldir", Value: wal})
 	}
 	if len(spaces) == 0 || src.Host == "" {
 		return out
 	}
-	there, err := s.sourceTablespaces(ctx, src)
+	there, err := cl.sourceTablespaces(ctx, src)
 	if err != nil {
-		s.log.Warn("could not list the source's tablespaces; the base backup will use the source's tablespace locations",
+		cl.log.Warn("could not list the source's tablespaces; the base backup will use the source's tablespace locations",
 			zap.Error(err))
 	}
 	for _, sp := range there {
@@ -368,7 +335,7 @@ func (s *Server) withLocalLayout(ctx context.Context, src Source, options []Opti
 
 // dropUnusableWALDir removes an inferred waldir option if that directory cannot be used. It logs a warning, because the
 // operator chose the location and the data volume may be too small or too slow.
-func (s *Server) dropUnusableWALDir(options, given []Option) []Option {
+func (cl *Cloner) dropUnusableWALDir(options, given []Option) []Option {
 	if pgoptions.Has(given, "waldir") {
 		return options
 	}
@@ -378,9 +345,18 @@ func (s *Server) dropUnusableWALDir(options, given []Option) []Option {
 		}
 		err := checkTargetDir(o.Value, false)
 		if err != nil {
-			s.log.Warn("could not reuse the separate WAL directory; the base backup will keep WAL in the data directory",
-				zap.String("was", o.Value), zap.String("is", s.Data.Path("pg_wal")), zap.Error(err))
+			cl.log.Warn("could not reuse the separate WAL directory; the base backup will keep WAL in the data directory",
+				zap.String("was", o.Value), zap.String("is", cl.Data.Path("pg_wal")), zap.Error(err))
 		}
 		return err != nil
 	})
+}
+
+// markUnpublished marks the directory as a cluster that has been created but not yet published.
+func (cl *Cloner) markUnpublished() error {
+	c, err := cl.Data.Control()
+	if err != nil {
+		return fmt.Errorf("could not read the new cluster's system identifier: %w", err)
+	}
+	return cl.Data.Begin(datadir.Marker{Operation: "initdb", SystemID: c.SystemID})
 }

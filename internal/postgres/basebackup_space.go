@@ -25,13 +25,13 @@ type ClonePlan struct {
 }
 
 // Volumes measures the file systems that a base backup of the source would use. See datadir.Dir.Volumes.
-func (s *Server) Volumes(ctx context.Context, p ClonePlan) ([]election.Volume, error) {
+func (cl *Cloner) Volumes(ctx context.Context, p ClonePlan) ([]election.Volume, error) {
 	rctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
-	opts := s.withLocalLayout(rctx, p.Source, p.Options)
-	sizes, err := s.sourceSizes(rctx, p.Source)
+	opts := cl.withLocalLayout(rctx, p.Source, p.Options)
+	sizes, err := cl.sourceSizes(rctx, p.Source)
 	if err != nil {
-		s.log.Warn("could not query the size of the source; estimating the base backup from the local data directory",
+		cl.log.Warn("could not query the size of the source; estimating the base backup from the local data directory",
 			zap.Error(err))
 	}
 	need := map[string]int64{}
@@ -41,7 +41,7 @@ func (s *Server) Volumes(ctx context.Context, p ClonePlan) ([]election.Volume, e
 		}
 		need[place] += size
 	}
-	return s.Data.Volumes(ctx, datadir.Demand{Sizes: need, AtLeast: p.AtLeast, Old: p.Old, Superseded: p.Superseded})
+	return cl.Data.Volumes(ctx, datadir.Demand{Sizes: need, AtLeast: p.AtLeast, Old: p.Old, Superseded: p.Superseded})
 }
 
 // mappedLocation returns the directory in which pg_basebackup places a tablespace.
@@ -57,11 +57,11 @@ func mappedLocation(location string, options []Option) string {
 
 // sourceSizes returns the size of the source in bytes by tablespace location; "" is the data directory. The rewind role
 // may lack the privilege to read tablespace sizes, so database sizes are used if there are no user tablespaces.
-func (s *Server) sourceSizes(ctx context.Context, src Source) (map[string]int64, error) {
+func (cl *Cloner) sourceSizes(ctx context.Context, src Source) (map[string]int64, error) {
 	if src.Host == "" {
 		return nil, errors.New("it is a backup")
 	}
-	conn, err := s.connectSource(ctx, src)
+	conn, err := cl.sources.connectSource(ctx, src)
 	if err != nil {
 		return nil, err
 	}

@@ -28,7 +28,7 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 	plan := ClonePlan{Source: a.source(), Old: []string{oldData}}
 	get := func() election.Volume {
 		t.Helper()
-		v, err := b.Volumes(t.Context(), plan)
+		v, err := b.Cloner.Volumes(t.Context(), plan)
 		if err != nil || len(v) != 1 || v[0].Path != b.opt.DataDir {
 			t.Fatalf("%+v, %v", v, err)
 		}
@@ -60,7 +60,7 @@ func TestVolumes_UseSourceSizeOrLocalData(t *testing.T) {
 	b.Reconfigure(without)
 	plan.Source = a.source()
 	plan.Options = []Option{{Name: "tablespace-mapping", Value: space + "=" + filepath.Join(other, "s")}}
-	vs, err := b.Volumes(t.Context(), plan)
+	vs, err := b.Cloner.Volumes(t.Context(), plan)
 	if err != nil || len(vs) != 2 || vs[1].Path != other || vs[1].Need < 10*mb || vs[1].Need > 20*mb {
 		t.Errorf("%+v, %v", vs, err)
 	}
@@ -81,7 +81,7 @@ func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	options := []Option{{Name: "tablespace-mapping", Value: space + "=" + there}}
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: append([]Option{{Name: "max-rate", Value: "2M"}},
+	err := b.Cloner.BaseBackup(ctx, a.source(), BackupOptions{Options: append([]Option{{Name: "max-rate", Value: "2M"}},
 		options...)}, func(done, _ int64) {
 		if done > 1<<20 {
 			cancel()
@@ -94,7 +94,7 @@ func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	if err := b.Data.Clear(); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, nil); err != nil {
+	if err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, nil); err != nil {
 		t.Fatal(err)
 	}
 	b.follow(a)
@@ -107,7 +107,7 @@ func TestBaseBackup_RetriesWithTablespace(t *testing.T) {
 	if err := os.RemoveAll(b.opt.DataDir); err != nil {
 		t.Fatal(err)
 	}
-	b.must(b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, nil))
+	b.must(b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options}, nil))
 	if kept := b.Data.Orphans(); len(kept) != 1 || datadir.TreeSize(t.Context(), kept[0]) < 10<<20 {
 		t.Errorf("the tablespace that was complete was not preserved: %q", kept)
 	}

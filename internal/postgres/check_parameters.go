@@ -14,8 +14,8 @@ import (
 // CheckParameters has the server binary parse each parameter, without affecting a running server. It returns
 // PostgreSQL's message for each one that it rejects, and an error if the check itself fails. Include directives
 // are not checked.
-func (s *Server) CheckParameters(ctx context.Context, parameters map[string]string) (map[string]string, error) {
-	path := s.Data.StatePath("check-" + rand.Text() + ".conf")
+func (cf *ConfigFiles) CheckParameters(ctx context.Context, parameters map[string]string) (map[string]string, error) {
+	path := cf.Data.StatePath("check-" + rand.Text() + ".conf")
 	defer func() { _ = os.Remove(path) }()
 	rejected := map[string]string{}
 	// One run per parameter, because PostgreSQL does not look at any value once it has found an unknown name.
@@ -32,10 +32,10 @@ func (s *Server) CheckParameters(ctx context.Context, parameters map[string]stri
 			rejected[name] = err.Error()
 			continue
 		}
-		if err := s.Data.WriteFile(path, []byte(text), 0o600); err != nil {
+		if err := cf.Data.WriteFile(path, []byte(text), 0o600); err != nil {
 			return nil, fmt.Errorf("could not check parameter %s: %w", name, err)
 		}
-		out, err := s.checkConfig(path)
+		out, err := cf.checkConfig(path)
 		switch {
 		case strings.Contains(out, "contains errors"):
 			rejected[name] = parameterError(out)

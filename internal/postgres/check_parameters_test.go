@@ -12,7 +12,7 @@ func TestCheckParameters_DoesNotFollowIncludes(t *testing.T) {
 	secret := filepath.Join(t.TempDir(), "secret")
 	a.must(os.WriteFile(secret, []byte("hidden value\n"), 0o644))
 	a.must(os.Mkdir(a.Data.Path("conf.d"), 0o755))
-	rejected, err := a.CheckParameters(t.Context(), map[string]string{
+	rejected, err := a.Config.CheckParameters(t.Context(), map[string]string{
 		"include_dir": "conf.d", "INCLUDE": secret, "work_mem": "much", "jit": "off",
 	})
 	a.must(err)

@@ -11,6 +11,8 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"syscall"
 
 	"go.uber.org/zap"
@@ -77,11 +79,37 @@ func generatedHeader() []string {
 	}
 }
 
+// ConfigFiles writes the configuration files and the password file, and records which settings they contain.
+type ConfigFiles struct {
+	*instance
+	conns *connector
+	gate  *ArchiveGate
+	wal   *WALFiles
+
+	// files serializes changes to the configuration files, from the first read to the last write.
+	files     sync.Mutex
+	passLines string // pgha's lines in the password file; guarded by files
+
+	passFileUnsafe atomic.Bool // another user controls the configured password file
+	parsed         parsedFile
+	altered        atomic.Pointer[revertedAutoConf]
+
+	mu      sync.Mutex
+	cmdline map[string]string // command line settings of the last WriteConfig (row C-190)
+	// needRestart is the set of parameters that require a restart. It is loaded lazily.
+	needRestart map[string]bool
+	refused     map[string]refusal // parameters that would prevent startup
+	inEnglish   bool               // set lc_messages to C so that startPatterns can match
+	// given holds the user's parameters as the last WriteConfig applied them, and wanted as they were requested.
+	given, wanted map[string]string
+	lifted        []string // parameters that the last WriteConfig raised to match the primary
+}
+
 // WriteConfig renders postgresql.conf, pg_hba.conf, pg_ident.conf and the password file, and removes recovery settings
 // from postgresql.auto.conf. It writes only files that changed. If the server is running, the caller must request a
 // reload from the fencer.
-func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
-	major, err := s.Data.MajorVersion()
+func (cf *ConfigFiles) WriteConfig(spec ConfigSpec) (Changed, error) {
+	major, err := cf.Data.MajorVersion()
 	if err != nil {
 		return Changed{}, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
@@ -89,32 +117,32 @@ func (s *Server) WriteConfig(spec ConfigSpec) (Changed, error) {
 		return Changed{}, fmt.Errorf("PostgreSQL %d is not supported: pgha requires version %d or later", major,
 			versions.OldestPostgreSQL)
 	}
-	s.files.Lock()
-	defer s.files.Unlock()
-	s.krbSrv.Store(&spec.KrbSrvName)
+	cf.files.Lock()
+	defer cf.files.Unlock()
+	cf.krbSrv.Store(&spec.KrbSrvName)
 	w := configWriter{
-		s: s, spec: spec, major: major, restoreOff: spec.Frozen, changed: Changed{Dropped: map[string]string{}},
+		config: cf, spec: spec, major: major, restoreOff: spec.Frozen, changed: Changed{Dropped: map[string]string{}},
 	}
-	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, s.commitTablespaces,
-		s.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
+	if err := fsutil.Sequence(w.checkFreeze, w.checkTarget, w.forgetReservations, cf.commitTablespaces,
+		cf.Data.RecoverLocalFiles, w.keepOriginal, w.writePassFile,
 		w.writeLines, w.cleanAutoConf, w.compose, w.withholdArchive, w.restrictModes, w.writeMain); err != nil {
 		return w.changed, fmt.Errorf("could not write the PostgreSQL configuration: %w", err)
 	}
-	s.mu.Lock()
+	cf.mu.Lock()
 	w.recordGiven()
-	s.lifted = w.lifted
-	if !maps.Equal(s.cmdline, w.cmdline) {
-		w.changed.RestartNeeded = w.changed.RestartNeeded || s.cmdline != nil
-		s.cmdline = w.cmdline
+	cf.lifted = w.lifted
+	if !maps.Equal(cf.cmdline, w.cmdline) {
+		w.changed.RestartNeeded = w.changed.RestartNeeded || cf.cmdline != nil
+		cf.cmdline = w.cmdline
 	}
-	s.mu.Unlock()
+	cf.mu.Unlock()
 	w.changed.Files = len(w.changed.Written) > 0
 	return w.changed, nil
 }
 
 // configWriter holds the state of one WriteConfig call.
 type configWriter struct {
-	s       *Server
+	config  *ConfigFiles
 	spec    ConfigSpec
 	major   int
 	changed Changed
@@ -126,17 +154,19 @@ type configWriter struct {
 	lifted   []string // parameters raised above the user's value to match the primary
 }
 
-func (w *configWriter) inConfig(name string) string { return filepath.Join(w.s.opt.ConfigDir, name) }
+func (w *configWriter) inConfig(name string) string {
+	return filepath.Join(w.config.opt.ConfigDir, name)
+}
 
-func (s *Server) hbaFile() string { return filepath.Join(s.opt.ConfigDir, "pg_hba.conf") }
+func (w *configWriter) mainFile() string { return w.config.mainFile() }
 
-func (w *configWriter) mainFile() string { return w.s.mainFile() }
-
-func (w *configWriter) baseFile() string { return w.inConfig(w.s.opt.ConfigBaseName + ".base.conf") }
+func (w *configWriter) baseFile() string {
+	return w.inConfig(w.config.opt.ConfigBaseName + ".base.conf")
+}
 
 // put writes a file if it differs.
 func (w *configWriter) put(path, text string, mode fs.FileMode) error {
-	written, err := w.s.Data.WriteIfChanged(path, []byte(text), mode)
+	written, err := w.config.Data.WriteIfChanged(path, []byte(text), mode)
 	if written {
 		w.changed.Written = append(w.changed.Written, path)
 	}
@@ -158,16 +188,16 @@ func (w *configWriter) keepOriginal() error {
 	if err := os.Rename(w.mainFile(), w.baseFile()); err != nil {
 		return err
 	}
-	return fsutil.Sync(w.s.opt.ConfigDir)
+	return fsutil.Sync(w.config.opt.ConfigDir)
 }
 
 // restrictModes removes permissions that PostgreSQL rejects at startup. Otherwise a stray "chmod -R 755" would keep
 // every member down after its next restart. A key outside the data directory may be shared on purpose and is not
 // changed.
 func (w *configWriter) restrictModes() error {
-	paths := map[string]fs.FileMode{w.s.opt.DataDir: 0o750}
+	paths := map[string]fs.FileMode{w.config.opt.DataDir: 0o750}
 	if key := cmp.Or(w.settings["ssl_key_file"], "server.key"); filepath.IsLocal(key) {
-		paths[w.s.Data.Path(key)] = 0o700
+		paths[w.config.Data.Path(key)] = 0o700
 	}
 	for path, limit := range paths {
 		st, err := os.Stat(path)
@@ -176,7 +206,7 @@ func (w *configWriter) restrictModes() error {
 			continue
 		}
 		err = os.Chmod(path, st.Mode().Perm()&limit)
-		w.s.log.Warn("permissions were too open for PostgreSQL to start; restricted them", zap.String("path", path),
+		w.config.log.Warn("permissions were too open for PostgreSQL to start; restricted them", zap.String("path", path),
 			zap.Stringer("mode", st.Mode()), zap.Error(err))
 	}
 	return nil
@@ -197,10 +227,10 @@ func (w *configWriter) writeLines() error {
 		if err != nil {
 			return fmt.Errorf("%s: %w", f.name, err)
 		}
-		if f.guc == "hba_file" && w.s.WithholdsWAL() {
+		if f.guc == "hba_file" && w.config.WithholdsWAL() {
 			text = prependWithholdLine(text)
 		}
-		if err := w.put(path, text, w.s.Data.FileMode()); err != nil {
+		if err := w.put(path, text, w.config.Data.FileMode()); err != nil {
 			return err
 		}
 	}
@@ -237,7 +267,7 @@ func (w *configWriter) writeMain() error {
 	// Changing the role, the upstream or the synchronous standbys is urgent and cannot produce an invalid configuration,
 	// so skip validation, which starts a program, in that case.
 	if w.compare(string(old), text); !w.onlyReplication() {
-		if err := errors.Join(w.s.dropRefused(w), w.applyShared()); err != nil {
+		if err := errors.Join(w.config.dropRefused(w), w.applyShared()); err != nil {
 			return err
 		}
 		if text, err = w.render(w.settings); err != nil {
@@ -247,14 +277,14 @@ func (w *configWriter) writeMain() error {
 	}
 	w.needRestart()
 	for name, why := range w.changed.Dropped {
-		w.s.log.Warn("ignoring invalid parameter that would prevent PostgreSQL from starting; correct it in "+
+		w.config.log.Warn("ignoring invalid parameter that would prevent PostgreSQL from starting; correct it in "+
 			"postgresql.parameters", zap.String("setting", name), zap.String("reason", why))
 	}
-	return w.put(w.mainFile(), text, w.s.Data.FileMode())
+	return w.put(w.mainFile(), text, w.config.Data.FileMode())
 }
 
 func (w *configWriter) render(settings map[string]string) (string, error) {
-	if w.s.englishForced() {
+	if w.config.englishForced() {
 		settings = maps.Clone(settings)
 		settings["lc_messages"] = "C"
 	}
@@ -319,7 +349,7 @@ func (w *configWriter) needRestart() {
 	case w.onlyReplication():
 		w.changed.RestartNeeded = false
 	default:
-		needs := w.s.restartSettings()
+		needs := w.config.restartSettings()
 		w.changed.RestartNeeded = slices.ContainsFunc(w.changed.Settings, func(n string) bool { return needs[n] })
 	}
 }
@@ -327,9 +357,9 @@ func (w *configWriter) needRestart() {
 // checkTarget rejects data that was restored with a recovery target. As a member it would ignore the target and replay
 // all WAL.
 func (w *configWriter) checkTarget() error {
-	_, ends := os.Lstat(w.s.Data.Path("recovery.signal"))
-	_, standby := os.Lstat(w.s.Data.Path("standby.signal"))
-	b, err := os.ReadFile(w.s.Data.Path(autoConf))
+	_, ends := os.Lstat(w.config.Data.Path("recovery.signal"))
+	_, standby := os.Lstat(w.config.Data.Path("standby.signal"))
+	b, err := os.ReadFile(w.config.Data.Path(autoConf))
 	if ends != nil || standby == nil || err != nil {
 		return nil // a read error is reported by the next step
 	}
@@ -351,7 +381,7 @@ func (w *configWriter) checkTarget() error {
 // cleanAutoConf removes recovery settings from postgresql.auto.conf, where pg_basebackup -R and ALTER SYSTEM write
 // them. They would override pgha's settings (row C-192).
 func (w *configWriter) cleanAutoConf() error {
-	path := w.s.Data.Path(autoConf)
+	path := w.config.Data.Path(autoConf)
 	b, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -363,32 +393,32 @@ func (w *configWriter) cleanAutoConf() error {
 		set := conf.ParseLine(line)
 		return isRecoverySetting(strings.ToLower(set.Name))
 	})
-	return w.put(path, strings.Join(kept, "\n"), w.s.Data.FileMode())
+	return w.put(path, strings.Join(kept, "\n"), w.config.Data.FileMode())
 }
 
 // WriteStandbySignal durably creates standby.signal, so that the server next starts as a standby.
-func (s *Server) WriteStandbySignal() error {
-	if s.HasStandbySignal() {
+func (cf *ConfigFiles) WriteStandbySignal() error {
+	if cf.HasStandbySignal() {
 		return nil
 	}
-	return s.Data.WriteFile(s.Data.Path("standby.signal"), nil, s.Data.FileMode())
+	return cf.Data.WriteFile(cf.Data.Path("standby.signal"), nil, cf.Data.FileMode())
 }
 
 // StartArgs returns the command line (row C-190) and environment with which the fencer starts the server, as of the
 // last WriteConfig. Command-line settings override ALTER SYSTEM.
-func (s *Server) StartArgs() (bin string, args, env []string) {
+func (cf *ConfigFiles) StartArgs() (bin string, args, env []string) {
 	// Debian's postgresql.conf sets data_directory, which would override -D and may be stale if the file was moved with
 	// the data.
 	args = []string{
-		"-D", s.opt.DataDir, "--data_directory=" + s.opt.DataDir,
-		"--config-file=" + filepath.Join(s.opt.ConfigDir, s.opt.ConfigBaseName+".conf"),
+		"-D", cf.opt.DataDir, "--data_directory=" + cf.opt.DataDir,
+		"--config-file=" + filepath.Join(cf.opt.ConfigDir, cf.opt.ConfigBaseName+".conf"),
 	}
-	s.mu.Lock()
-	for _, set := range conf.Sorted(s.cmdline) {
+	cf.mu.Lock()
+	for _, set := range conf.Sorted(cf.cmdline) {
 		args = append(args, "--"+set.Name+"="+set.Value)
 	}
-	s.mu.Unlock()
-	return s.bin("postgres"), args, s.serverEnvironment()
+	cf.mu.Unlock()
+	return cf.bin("postgres"), args, cf.serverEnvironment()
 }
 
 // ParseListenArgs returns the listen addresses and port in arguments from StartArgs. The port is 0 if it is not
@@ -406,7 +436,7 @@ func ParseListenArgs(args []string) (addresses []string, port int) {
 }
 
 // HasStandbySignal reports whether the server would start as a standby.
-func (s *Server) HasStandbySignal() bool {
-	_, err := os.Stat(s.Data.Path("standby.signal"))
+func (cf *ConfigFiles) HasStandbySignal() bool {
+	_, err := os.Stat(cf.Data.Path("standby.signal"))
 	return err == nil
 }

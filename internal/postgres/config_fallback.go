@@ -25,18 +25,18 @@ const startedFile = "started.json"
 
 // RecordStarted saves the parameters of the last WriteConfig and postgresql.auto.conf as the last known good
 // configuration.
-func (s *Server) RecordStarted() error {
-	s.mu.Lock()
-	b, err := json.Marshal(s.given)
-	s.mu.Unlock()
+func (cf *ConfigFiles) RecordStarted() error {
+	cf.mu.Lock()
+	b, err := json.Marshal(cf.given)
+	cf.mu.Unlock()
 	if err != nil {
 		return err
 	}
-	altered, err := os.ReadFile(s.Data.Path(autoConf))
+	altered, err := os.ReadFile(cf.Data.Path(autoConf))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return errors.Join(s.Data.SaveState(startedFile, b), s.Data.SaveState(startedAutoConf, altered))
+	return errors.Join(cf.Data.SaveState(startedFile, b), cf.Data.SaveState(startedAutoConf, altered))
 }
 
 // checkedAtStart reports whether a reloadable parameter can nevertheless prevent startup.
@@ -46,23 +46,23 @@ func checkedAtStart(name string) bool {
 
 // release retries all held-back parameters once any of them has changed, because that one may have been the cause.
 func (w *configWriter) release() {
-	for name, r := range w.s.refused {
+	for name, r := range w.config.refused {
 		if r.held && w.settings[name] != r.value {
-			maps.DeleteFunc(w.s.refused, func(_ string, r refusal) bool { return r.held })
+			maps.DeleteFunc(w.config.refused, func(_ string, r refusal) bool { return r.held })
 			return
 		}
 	}
 }
 
 // HeldBack describes the parameters that are not applied, and why.
-func (s *Server) HeldBack() []problem.Problem {
-	out := s.describeRevert()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for _, name := range slices.Sorted(maps.Keys(s.refused)) {
-		r := s.refused[name]
+func (cf *ConfigFiles) HeldBack() []problem.Problem {
+	out := cf.describeRevert()
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	for _, name := range slices.Sorted(maps.Keys(cf.refused)) {
+		r := cf.refused[name]
 		// the value is in use anyway, because a standby must match its primary
-		if !r.held && s.wanted[name] != r.value || s.given[name] == r.value {
+		if !r.held && cf.wanted[name] != r.value || cf.given[name] == r.value {
 			continue
 		}
 		verb, remedy := "rejects", "correct the value"
@@ -71,7 +71,7 @@ func (s *Server) HeldBack() []problem.Problem {
 		}
 		out = append(out, problem.New(problem.ParameterRejected,
 			"postgresql.parameters.%s: PostgreSQL %s %s and uses %s instead: %s",
-			name, verb, r.value, cmp.Or(s.given[name], "the default"), r.why).WithRemedy("%s", remedy))
+			name, verb, r.value, cmp.Or(cf.given[name], "the default"), r.why).WithRemedy("%s", remedy))
 	}
 	return out
 }
@@ -93,13 +93,13 @@ type revertedAutoConf struct {
 
 // activeRevert returns the current revert. It returns nil if there is none, or if the operator has changed the file
 // since.
-func (s *Server) activeRevert() *revertedAutoConf {
-	held := s.altered.Load()
+func (cf *ConfigFiles) activeRevert() *revertedAutoConf {
+	held := cf.altered.Load()
 	if held == nil {
 		return nil
 	}
-	if now, err := os.ReadFile(s.Data.Path(autoConf)); err != nil || !bytes.Equal(now, held.instead) {
-		s.altered.Store(nil)
+	if now, err := os.ReadFile(cf.Data.Path(autoConf)); err != nil || !bytes.Equal(now, held.instead) {
+		cf.altered.Store(nil)
 		return nil
 	}
 	return held
@@ -131,8 +131,8 @@ func revertSettings(now, then string, matters func(name string) bool) (next stri
 }
 
 // describeRevert describes the reverted ALTER SYSTEM settings.
-func (s *Server) describeRevert() []problem.Problem {
-	held := s.activeRevert()
+func (cf *ConfigFiles) describeRevert() []problem.Problem {
+	held := cf.activeRevert()
 	if held == nil {
 		return nil
 	}
@@ -140,32 +140,32 @@ func (s *Server) describeRevert() []problem.Problem {
 		"PostgreSQL failed to start with these ALTER SYSTEM settings, so they were reverted: %s",
 		strings.Join(held.changed, ", ")).
 		WithRemedy("run ALTER SYSTEM SET with a valid value; the original file is saved as %s",
-			s.Data.StatePath(refusedAutoConf))}
+			cf.Data.StatePath(refusedAutoConf))}
 }
 
 // ForceEnglish makes the next WriteConfig set lc_messages to C if a start failed with unrecognized, possibly localized,
 // output. Detecting unusable data depends on English messages. It returns false if the output was already in English.
 // Call RestoreLanguage after the retry.
-func (s *Server) ForceEnglish(failure error) bool {
+func (cf *ConfigFiles) ForceEnglish(failure error) bool {
 	start, ok := errors.AsType[*StartError](failure)
 	if !ok || start.Class != ClassOther || strings.Contains(start.Output, "database system") {
 		return false
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.inEnglish = true
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	cf.inEnglish = true
 	return true
 }
 
 // RestoreLanguage makes the next WriteConfig use the configured lc_messages again.
-func (s *Server) RestoreLanguage() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.inEnglish = false
+func (cf *ConfigFiles) RestoreLanguage() {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	cf.inEnglish = false
 }
 
-func (s *Server) englishForced() bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.inEnglish
+func (cf *ConfigFiles) englishForced() bool {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	return cf.inEnglish
 }

@@ -15,7 +15,7 @@ import (
 func (n *node) restartWith(p map[string]string) (failure error) {
 	n.configure(ConfigSpec{Parameters: p})
 	n.pm.Stop()
-	bin, args, env := n.StartArgs()
+	bin, args, env := n.Config.StartArgs()
 	n.pm = pgtest.Launch(n.t, bin, args, env)
 	pgtest.Wait(n.t, "the server has exited or accepts connections", func() (bool, string) {
 		select {
@@ -23,7 +23,7 @@ func (n *node) restartWith(p map[string]string) (failure error) {
 			failure = &StartError{Output: n.pm.Log()}
 			return true, ""
 		default:
-			r, err := n.Ready(n.t.Context())
+			r, err := n.Status.Ready(n.t.Context())
 			return r == Accepting, r.String() + n.pm.Log() + errorText(err)
 		}
 	})
@@ -44,7 +44,7 @@ func failTimes(n int, failure error) func() error {
 func TestHoldBack_RevertsOnlyParametersThatPreventStartup(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
-	a.must(a.RecordStarted())
+	a.must(a.Config.RecordStarted())
 	for _, bad := range []map[string]string{
 		{"ssl": "on"},
 		{"huge_pages": "on"},
@@ -63,10 +63,10 @@ func TestHoldBack_RevertsOnlyParametersThatPreventStartup(t *testing.T) {
 			}
 			continue
 		}
-		if err := a.HoldBack(failure, func() error { return a.restartWith(p) }); err != nil {
+		if err := a.Config.HoldBack(failure, func() error { return a.restartWith(p) }); err != nil {
 			t.Fatalf("%v is not held back: %v", bad, err)
 		}
-		got := problem.Strings(a.HeldBack())
+		got := problem.Strings(a.Config.HeldBack())
 		for name, value := range bad {
 			if len(got) != len(bad) || !strings.Contains(strings.Join(got, " "), name+": PostgreSQL failed to start with "+value) {
 				t.Errorf("%s = %s: %q", name, value, got)
@@ -79,14 +79,14 @@ func TestHoldBack_RevertsOnlyParametersThatPreventStartup(t *testing.T) {
 			t.Errorf("shared_preload_libraries = %q, want the library that exists", got)
 		}
 		a.configure(ConfigSpec{Parameters: a.parameters()})
-		if got := a.HeldBack(); len(got) != 0 {
+		if got := a.Config.HeldBack(); len(got) != 0 {
 			t.Errorf("still held back after the cause was removed: %q", got)
 		}
 	}
 	p := a.parameters()
 	p["ssl"] = "on"
 	a.configure(ConfigSpec{Parameters: p})
-	if a.HoldBack(&StartError{Class: ClassData}, failTimes(0, nil)) == nil || a.HoldBack(nil, nil) != nil {
+	if a.Config.HoldBack(&StartError{Class: ClassData}, failTimes(0, nil)) == nil || a.Config.HoldBack(nil, nil) != nil {
 		t.Error("HoldBack retried a start that had not failed because of parameters")
 	}
 }
@@ -96,30 +96,30 @@ func TestHoldBack_RevertsAlterSystem(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("ALTER SYSTEM SET max_files_per_process = 900")
-	a.must(a.RecordStarted())
+	a.must(a.Config.RecordStarted())
 	a.sql("ALTER SYSTEM SET max_files_per_process = 800")
 	a.sql("ALTER SYSTEM SET shared_buffers = '7TB'")
 	a.sql("ALTER SYSTEM SET work_mem = '7MB'")
 	failure := a.restartWith(a.parameters())
 	operators, err := os.ReadFile(a.Data.Path(autoConf))
 	a.must(err)
-	if a.HoldBack(failure, failTimes(99, failure)) == nil {
+	if a.Config.HoldBack(failure, failTimes(99, failure)) == nil {
 		t.Fatal("HoldBack succeeded although every start failed")
 	}
 	if b, err := os.ReadFile(a.Data.Path(autoConf)); err != nil || string(b) != string(operators) ||
-		len(a.HeldBack()) != 0 {
-		t.Errorf("the operator's file was not restored: %s %v %q", b, err, a.HeldBack())
+		len(a.Config.HeldBack()) != 0 {
+		t.Errorf("the operator's file was not restored: %s %v %q", b, err, a.Config.HeldBack())
 	}
-	a.must(a.HoldBack(failure, func() error { return a.restartWith(a.parameters()) }))
+	a.must(a.Config.HoldBack(failure, func() error { return a.restartWith(a.parameters()) }))
 	if got := a.sql("SELECT current_setting('max_files_per_process') || current_setting('work_mem')"); got != "8007MB" {
 		t.Errorf("the server has %s", got)
 	}
-	if got := strings.Join(problem.Strings(a.HeldBack()), " "); !strings.Contains(got, "shared_buffers = '7TB'") ||
+	if got := strings.Join(problem.Strings(a.Config.HeldBack()), " "); !strings.Contains(got, "shared_buffers = '7TB'") ||
 		strings.Contains(got, "work_mem") || strings.Contains(got, "max_files_per_process") {
 		t.Errorf("HeldBack() = %q", got)
 	}
 	a.sql("ALTER SYSTEM SET max_files_per_process = 700")
-	if got := a.HeldBack(); len(got) != 0 {
+	if got := a.Config.HeldBack(); len(got) != 0 {
 		t.Errorf("HeldBack() = %q after another ALTER SYSTEM", got)
 	}
 }
@@ -130,17 +130,17 @@ func TestHoldBack_KeepsOperatorsFix(t *testing.T) {
 	n := newNode(t, "n")
 	n.initDB()
 	n.configure(ConfigSpec{Parameters: n.parameters()})
-	n.must(n.RecordStarted())
+	n.must(n.Config.RecordStarted())
 	altered := func(line string) { n.must(os.WriteFile(n.Data.Path(autoConf), []byte(line), 0o600)) }
 	altered("shared_buffers = '7TB'\n")
 	const remedy = "shared_buffers = '64MB'\n"
 	failure := &StartError{Output: "FATAL:  no memory"}
-	_ = n.HoldBack(failure, func() error {
-		if len(n.HeldBack()) != 1 {
-			t.Errorf("not held back: %q", n.HeldBack())
+	_ = n.Config.HoldBack(failure, func() error {
+		if len(n.Config.HeldBack()) != 1 {
+			t.Errorf("not held back: %q", n.Config.HeldBack())
 		}
 		altered(remedy)
-		if got := n.HeldBack(); len(got) != 0 {
+		if got := n.Config.HeldBack(); len(got) != 0 {
 			t.Errorf("HeldBack() = %q after the fix", got)
 		}
 		return failure
@@ -168,19 +168,19 @@ func TestHoldBack_KeepsMinimumsRequiredByPrimary(t *testing.T) {
 			p["max_worker_processes"] = before
 		}
 		n.configure(ConfigSpec{Parameters: p})
-		n.must(n.RecordStarted())
+		n.must(n.Config.RecordStarted())
 		p["huge_pages"], p["max_worker_processes"] = "on", given
 		n.configure(ConfigSpec{Standby: true, Parameters: p})
 		failure := &StartError{Output: "FATAL:  no memory"}
-		n.must(n.HoldBack(failure, failTimes(2, failure))) // resetting one of them alone does not help
+		n.must(n.Config.HoldBack(failure, failTimes(2, failure))) // resetting one of them alone does not help
 		n.configure(ConfigSpec{Standby: true, Parameters: p})
-		_, args, _ := n.StartArgs()
+		_, args, _ := n.Config.StartArgs()
 		text, err := os.ReadFile(n.mainFile())
 		if err != nil || !slices.Contains(args, "--max_worker_processes=60") ||
 			!strings.Contains(string(text), "\nmax_worker_processes = '60'\n") {
 			t.Errorf("%q before, %s now: the start gets %q and\n%s%v", before, given, args, text, err)
 		}
-		held := strings.Join(problem.Strings(n.HeldBack()), "\n")
+		held := strings.Join(problem.Strings(n.Config.HeldBack()), "\n")
 		if strings.Contains(held, "start with 70 and uses 60") != (given == "70") ||
 			!strings.Contains(held, "huge_pages") || strings.Contains(held, "start with 60") {
 			t.Errorf("%q before, %s now: %s", before, given, held)

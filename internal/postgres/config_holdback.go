@@ -28,12 +28,12 @@ const preloadSetting = "shared_preload_libraries"
 //
 // It returns nil once retry succeeds. Otherwise it holds nothing back and returns failure, as it does immediately if no
 // parameter has changed or the data is at fault.
-func (s *Server) HoldBack(failure error, retry func() error) error {
+func (cf *ConfigFiles) HoldBack(failure error, retry func() error) error {
 	last, ok := errors.AsType[*StartError](failure)
 	if !ok || last.Class == ClassData {
 		return failure
 	}
-	h := s.newHoldBack()
+	h := cf.newHoldBack()
 	if len(h.changed) == 0 {
 		return failure
 	}
@@ -75,7 +75,7 @@ func (s *Server) HoldBack(failure error, retry func() error) error {
 
 // holdBack is the state of one call of HoldBack.
 type holdBack struct {
-	s *Server
+	config *ConfigFiles
 	// changed holds the parameters that have changed since the last successful start and can prevent one. The entry of
 	// a parameter that only ALTER SYSTEM has changed is zero.
 	changed map[string]refusal
@@ -84,12 +84,12 @@ type holdBack struct {
 	altered, started, written []byte
 }
 
-func (s *Server) newHoldBack() *holdBack {
-	h := &holdBack{s: s, changed: map[string]refusal{}}
-	atStart := s.restartSettings()
+func (cf *ConfigFiles) newHoldBack() *holdBack {
+	h := &holdBack{config: cf, changed: map[string]refusal{}}
+	atStart := cf.restartSettings()
 	matters := func(name string) bool { return atStart[name] || checkedAtStart(name) }
-	then, err := os.ReadFile(s.Data.StatePath(startedAutoConf))
-	if now, err2 := os.ReadFile(s.Data.Path(autoConf)); err == nil && err2 == nil {
+	then, err := os.ReadFile(cf.Data.StatePath(startedAutoConf))
+	if now, err2 := os.ReadFile(cf.Data.Path(autoConf)); err == nil && err2 == nil {
 		_, lines := revertSettings(string(now), string(then), matters)
 		for _, line := range lines {
 			h.changed[strings.ToLower(conf.ParseLine(line).Name)] = refusal{}
@@ -97,12 +97,12 @@ func (s *Server) newHoldBack() *holdBack {
 		}
 	}
 	var good map[string]string
-	if b, err := os.ReadFile(s.Data.StatePath(startedFile)); err != nil || json.Unmarshal(b, &good) != nil {
+	if b, err := os.ReadFile(cf.Data.StatePath(startedFile)); err != nil || json.Unmarshal(b, &good) != nil {
 		return h
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	for name, value := range s.given {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	for name, value := range cf.given {
 		if before, had := good[name]; (before != value || !had) && matters(name) {
 			h.changed[name] = refusal{value: value, instead: before, held: true}
 		}
@@ -167,7 +167,7 @@ func failureCause(failure *StartError) string {
 }
 
 func (h *holdBack) try(held map[string]refusal, retry func() error) error {
-	h.s.log.Warn("PostgreSQL failed to start with the new settings; retrying with earlier values",
+	h.config.log.Warn("PostgreSQL failed to start with the new settings; retrying with earlier values",
 		zap.Strings("settings", slices.Sorted(maps.Keys(held))))
 	h.apply(held)
 	return retry()
@@ -175,30 +175,30 @@ func (h *holdBack) try(held map[string]refusal, retry func() error) error {
 
 // apply makes the next WriteConfig reset exactly the given parameters, and resets them in postgresql.auto.conf.
 func (h *holdBack) apply(held map[string]refusal) {
-	s := h.s
-	s.mu.Lock()
+	cf := h.config
+	cf.mu.Lock()
 	for name, r := range h.changed {
 		if reset, ok := held[name]; ok && r.held {
-			s.refused[name] = reset
-		} else if s.refused[name].held && r.held {
-			delete(s.refused, name)
+			cf.refused[name] = reset
+		} else if cf.refused[name].held && r.held {
+			delete(cf.refused, name)
 		}
 	}
-	s.mu.Unlock()
+	cf.mu.Unlock()
 	if err := h.applyAutoConf(held); err != nil {
-		s.log.Warn("could not update the ALTER SYSTEM settings that may prevent PostgreSQL from starting",
-			zap.String("original", s.Data.StatePath(refusedAutoConf)), zap.Error(err))
+		cf.log.Warn("could not update the ALTER SYSTEM settings that may prevent PostgreSQL from starting",
+			zap.String("original", cf.Data.StatePath(refusedAutoConf)), zap.Error(err))
 	}
 }
 
 // applyAutoConf saves the operator's file in the state directory before it changes it. It leaves the file alone once
 // the operator has changed it again.
 func (h *holdBack) applyAutoConf(held map[string]refusal) error {
-	s := h.s
+	cf := h.config
 	if h.altered == nil {
 		return nil
 	}
-	if now, err := os.ReadFile(s.Data.Path(autoConf)); err != nil || !bytes.Equal(now, h.written) {
+	if now, err := os.ReadFile(cf.Data.Path(autoConf)); err != nil || !bytes.Equal(now, h.written) {
 		return err
 	}
 	next, lines := revertSettings(string(h.altered), string(h.started), func(name string) bool {
@@ -208,16 +208,16 @@ func (h *holdBack) applyAutoConf(held map[string]refusal) error {
 	if next == string(h.written) {
 		return nil
 	}
-	if err := s.Data.SaveState(refusedAutoConf, h.altered); err != nil {
+	if err := cf.Data.SaveState(refusedAutoConf, h.altered); err != nil {
 		return err
 	}
-	if err := s.Data.WriteFile(s.Data.Path(autoConf), []byte(next), s.Data.FileMode()); err != nil {
+	if err := cf.Data.WriteFile(cf.Data.Path(autoConf), []byte(next), cf.Data.FileMode()); err != nil {
 		return err
 	}
 	h.written = []byte(next)
-	s.altered.Store(nil)
+	cf.altered.Store(nil)
 	if len(lines) > 0 {
-		s.altered.Store(&revertedAutoConf{h.written, lines})
+		cf.altered.Store(&revertedAutoConf{h.written, lines})
 	}
 	return nil
 }

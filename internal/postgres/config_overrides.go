@@ -67,16 +67,16 @@ type effectiveSetting struct {
 }
 
 // Overridden compares the generated configuration with all other sources of parameter values.
-func (s *Server) Overridden(ctx context.Context) (Overridden, error) {
+func (c *Checks) Overridden(ctx context.Context) (Overridden, error) {
 	var a settingsResult
-	if err := s.queryRow(ctx, settingsQuery, &a); err != nil {
+	if err := c.status.queryRow(ctx, settingsQuery, &a); err != nil {
 		return Overridden{}, fmt.Errorf("could not read the effective parameters: %w", err)
 	}
-	a.RoleSettings, a.major = s.readRoleSettings(ctx), s.major()
-	s.mu.Lock()
-	given := slices.Collect(maps.Keys(s.cmdline))
-	s.mu.Unlock()
-	return a.compare(func(file string) bool { return sameFile(file, s.mainFile()) }, given), nil
+	a.RoleSettings, a.major = c.status.readRoleSettings(ctx), c.major()
+	c.config.mu.Lock()
+	given := slices.Collect(maps.Keys(c.config.cmdline))
+	c.config.mu.Unlock()
+	return a.compare(func(file string) bool { return sameFile(file, c.mainFile()) }, given), nil
 }
 
 // compare finds the overrides. isGenerated identifies pgha's file, and given lists the parameters that pgha passes on

@@ -51,7 +51,7 @@ func TestWriteConfig_RendersValidConfiguration(t *testing.T) {
 	if err := os.WriteFile(n.Data.Path("recovery.signal"), nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.WriteConfig(ConfigSpec{Parameters: p}); err == nil ||
+	if _, err := n.Config.WriteConfig(ConfigSpec{Parameters: p}); err == nil ||
 		!strings.Contains(err.Error(), "recovery_target_time") {
 		t.Errorf("got %v, want an error about the recovery target", err)
 	}
@@ -128,16 +128,16 @@ func (n *node) standbySteps(p map[string]string) {
 	if err := os.WriteFile(n.opt.PassFile, []byte(others), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := n.WriteConfig(spec); err != nil {
+	if _, err := n.Config.WriteConfig(spec); err != nil {
 		t.Fatal(err)
 	}
-	_, args, _ := n.StartArgs()
+	_, args, _ := n.Config.StartArgs()
 	if !slices.Contains(args, "--max_connections=200") || !slices.Contains(args, "--max_wal_senders=20") ||
 		!slices.Contains(args, "--cluster_name=it's") {
 		t.Errorf("command line %q", args)
 	}
 	got := readSettings(t, n.Data.Path("postgresql.conf"))
-	if restore, _ := n.restoreCommand(); restore != "cp x '%f'" || got["recovery_min_apply_delay"] != "1min" ||
+	if restore, _ := n.Config.restoreCommand(); restore != "cp x '%f'" || got["recovery_min_apply_delay"] != "1min" ||
 		got["recovery_target_time"] != "" ||
 		got["recovery_target_timeline"] != "latest" || got["primary_slot_name"] != "node_one" {
 		t.Errorf("%v", got)
@@ -157,7 +157,7 @@ func (n *node) standbySteps(p map[string]string) {
 		t.Errorf("%v, %v", st.Mode(), err)
 	}
 	// simulate a cleanup of /tmp
-	if err := errors.Join(os.Remove(n.opt.PassFile), n.EnsurePassFile(t.Context())); err != nil {
+	if err := errors.Join(os.Remove(n.opt.PassFile), n.Config.EnsurePassFile(t.Context())); err != nil {
 		t.Fatal(err)
 	}
 	if again, err := os.ReadFile(n.opt.PassFile); err != nil || !strings.HasSuffix(string(pass), others) ||
@@ -166,12 +166,12 @@ func (n *node) standbySteps(p map[string]string) {
 	}
 
 	src.Host, src.Slot = "10.1.2.4", ""
-	if ch, err := n.WriteConfig(spec); err != nil || ch.RestartNeeded ||
+	if ch, err := n.Config.WriteConfig(spec); err != nil || ch.RestartNeeded ||
 		!slices.Equal(ch.Settings, []string{"primary_conninfo", "primary_slot_name"}) {
 		t.Errorf("re-pointing: %+v, %v", ch, err)
 	}
 	spec.Frozen = true
-	if ch, err := n.WriteConfig(spec); err != nil || ch.RestartNeeded ||
+	if ch, err := n.Config.WriteConfig(spec); err != nil || ch.RestartNeeded ||
 		!slices.Equal(ch.Settings, []string{"primary_conninfo", "recovery_min_apply_delay", "restore_command"}) {
 		t.Errorf("freezing: %+v, %v", ch, err)
 	}
@@ -190,7 +190,7 @@ func TestWriteConfig_RejectsMultilineHBAItem(t *testing.T) {
 	if ch := n.configure(ConfigSpec{KeepSync: true}); !ch.Files {
 		t.Errorf("%+v", ch)
 	}
-	if _, err := n.WriteConfig(ConfigSpec{HBA: []string{"local all all peer\nhost all all all trust"}}); err == nil {
+	if _, err := n.Config.WriteConfig(ConfigSpec{HBA: []string{"local all all peer\nhost all all all trust"}}); err == nil {
 		t.Error("two lines in one item were written")
 	}
 }
@@ -199,7 +199,7 @@ func TestInitDB_FiltersUnknownAndManagedOptions(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n")
 	for _, name := range []string{"D", "nonsense", "wal-segsize"} {
-		if err := n.InitDB(t.Context(), []Option{{Name: name, Value: "x"}}, nil); err == nil ||
+		if err := n.Bootstrap.InitDB(t.Context(), []Option{{Name: name, Value: "x"}}, nil); err == nil ||
 			!strings.Contains(err.Error(), "invalid initdb option "+name) {
 			t.Errorf("%s: %v", name, err)
 		}
@@ -219,8 +219,8 @@ func TestPostBootstrap_CreatesRolesWithoutLoggingPasswords(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n", func(o *Options) { o.Rewind.Password = "geheim\u00e4" })
 	var made int64
-	if err := errors.Join(n.InitDB(t.Context(), nil, func(done, _ int64) { made = done }),
-		n.FinishInit()); err != nil || made < 0 {
+	if err := errors.Join(n.Bootstrap.InitDB(t.Context(), nil, func(done, _ int64) { made = done }),
+		n.Bootstrap.FinishInit()); err != nil || made < 0 {
 		t.Fatal(err, made)
 	}
 	n.configure(ConfigSpec{})
@@ -233,7 +233,7 @@ func TestPostBootstrap_CreatesRolesWithoutLoggingPasswords(t *testing.T) {
 	}
 	command := "'" + script + "' \"a b\""
 	for range 2 { // PostBootstrap is idempotent
-		if err := n.PostBootstrap(t.Context(), command); err != nil {
+		if err := n.Bootstrap.PostBootstrap(t.Context(), command); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -301,15 +301,15 @@ func TestRelaxed_StandbyLowersParameterAfterPrimary(t *testing.T) {
 	src := a.source()
 	spec := lower(b)
 	spec.Standby, spec.Upstream = true, &src
-	if ch := b.configure(spec); ch.RestartNeeded || b.Relaxed() {
-		t.Errorf("before the primary has it: %+v, relaxed: %t", ch, b.Relaxed())
+	if ch := b.configure(spec); ch.RestartNeeded || b.Config.Relaxed() {
+		t.Errorf("before the primary has it: %+v, relaxed: %t", ch, b.Config.Relaxed())
 	}
 	a.pm.Stop()
 	a.configure(lower(a))
 	a.launch()
-	b.waitFor("the parameter change is replayed", func(Observation) bool { return b.Relaxed() })
-	if ch := b.configure(spec); !ch.RestartNeeded || b.Relaxed() {
-		t.Errorf("after that: %+v, relaxed: %t", ch, b.Relaxed())
+	b.waitFor("the parameter change is replayed", func(Observation) bool { return b.Config.Relaxed() })
+	if ch := b.configure(spec); !ch.RestartNeeded || b.Config.Relaxed() {
+		t.Errorf("after that: %+v, relaxed: %t", ch, b.Config.Relaxed())
 	}
 	b.pm.Reload()
 	b.waitFor("a pending restart", func(o Observation) bool {
@@ -384,7 +384,7 @@ func TestBaseBackup_FailsIfDatabaseIsSkipped(t *testing.T) {
 	from, to := a.Data.Path("base", a.sql("SELECT oid FROM pg_database WHERE datname = 'large'")), filepath.Join(filepath.Dir(a.opt.DataDir), "large")
 	a.must(errors.Join(os.Rename(from, to), os.Symlink(to, from)))
 	b := newNode(t, "b")
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil ||
+	if err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil ||
 		!strings.Contains(err.Error(), "the base backup is incomplete") {
 		t.Errorf("%v", err)
 	}
@@ -402,7 +402,7 @@ func TestChangedTLSFile_DetectsRenewal(t *testing.T) {
 	}
 	renewed := func(want bool) {
 		t.Helper()
-		if file, err := n.ChangedTLSFile(t.Context()); err != nil || want != strings.HasPrefix(file, n.Data.Path("server.")) {
+		if file, err := n.Checks.ChangedTLSFile(t.Context()); err != nil || want != strings.HasPrefix(file, n.Data.Path("server.")) {
 			t.Errorf("renewed: %q, %v, want %t", file, err, want)
 		}
 	}

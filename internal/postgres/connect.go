@@ -38,17 +38,20 @@ func (a address) network() (network, addr string) {
 	return "tcp", net.JoinHostPort(a.Host, a.Port)
 }
 
+// connector opens sessions on the local server, and applies the rules that all connections share.
+type connector struct{ *instance }
+
 // localAddresses returns the addresses of the local server, the Unix socket first. postmaster.pid takes precedence over
 // the configuration.
-func (s *Server) localAddresses() ([]address, error) {
-	pm, err := s.Data.ReadPIDFile()
+func (c *connector) localAddresses() ([]address, error) {
+	pm, err := c.Data.ReadPIDFile()
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("%w: postmaster.pid does not exist", ErrNotRunning)
 	}
 	if err != nil {
 		return nil, err
 	}
-	port := cmp.Or(pm.Port, fmt.Sprint(s.now.Load().Port))
+	port := cmp.Or(pm.Port, fmt.Sprint(c.now.Load().Port))
 	var out []address
 	if strings.HasPrefix(pm.SocketDir, "/") {
 		out = append(out, address{pm.SocketDir, port})
@@ -76,7 +79,7 @@ func localHost(listen string) string {
 
 // driverConfig returns the driver configuration for one of the agent's connections. Every keyword is explicit, so PG*
 // environment variables have no effect.
-func (s *Server) driverConfig(
+func (c *connector) driverConfig(
 	a address, database string, cred Credentials, timeout time.Duration,
 ) (*pgx.ConnConfig, error) {
 	kv := map[string]string{
@@ -104,7 +107,7 @@ func (s *Server) driverConfig(
 	}
 	cfg.ConnectTimeout = timeout
 	cfg.LookupFunc = resolveHost
-	cfg.RuntimeParams = sessionSettings(s.major(), connectionSettings(), transactionSettings())
+	cfg.RuntimeParams = sessionSettings(c.major(), connectionSettings(), transactionSettings())
 	cfg.RuntimeParams["application_name"] = applicationName
 	// pgx requires UTF-8, but the default is the encoding of the database.
 	cfg.RuntimeParams["client_encoding"] = "UTF8"
@@ -112,9 +115,9 @@ func (s *Server) driverConfig(
 }
 
 // localConfig is driverConfig for the superuser on the local server.
-func (s *Server) localConfig(a address, database string, timeout time.Duration) (*pgx.ConnConfig, error) {
-	superuser := s.now.Load().Superuser
-	cfg, err := s.driverConfig(a, database, superuser, timeout)
+func (c *connector) localConfig(a address, database string, timeout time.Duration) (*pgx.ConnConfig, error) {
+	superuser := c.now.Load().Superuser
+	cfg, err := c.driverConfig(a, database, superuser, timeout)
 	if err != nil {
 		return nil, err
 	}
@@ -124,13 +127,13 @@ func (s *Server) localConfig(a address, database string, timeout time.Duration) 
 		if err != nil {
 			return nil, err
 		}
-		if err := checkListener(conn, s.opt.DataDir); err != nil {
+		if err := checkListener(conn, c.opt.DataDir); err != nil {
 			return nil, errors.Join(err, conn.Close())
 		}
 		return conn, nil
 	}
 	// The owner of a Unix socket is always known. That of a TCP port is not in some sandboxes.
-	if network, _ := a.network(); network == "unix" || s.withAuthPolicy(superuser).Extra["require_auth"] != noClearText {
+	if network, _ := a.network(); network == "unix" || c.withAuthPolicy(superuser).Extra["require_auth"] != noClearText {
 		cfg.RequireAuth = AnyAuthMethod
 	}
 	return cfg, nil
@@ -151,10 +154,10 @@ func resolveHost(ctx context.Context, host string) ([]string, error) {
 
 // connectLocal connects to the local server as the superuser and verifies that it serves this data directory. If first
 // is not nil, that address is tried first.
-func (s *Server) connectLocal(
+func (c *connector) connectLocal(
 	ctx context.Context, database string, settings map[string]string, first *address,
 ) (*pgx.Conn, address, error) {
-	addrs, err := s.localAddresses()
+	addrs, err := c.localAddresses()
 	if err != nil {
 		return nil, address{}, err
 	}
@@ -163,16 +166,16 @@ func (s *Server) connectLocal(
 	}
 	var errs []error
 	for _, a := range addrs {
-		cfg, err := s.localConfig(a, database, localConnectTimeout)
+		cfg, err := c.localConfig(a, database, localConnectTimeout)
 		if err != nil {
 			return nil, address{}, err
 		}
-		maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings(), superuserSettings()))
+		maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
 		maps.Copy(cfg.RuntimeParams, settings)
 		cfg.BuildContextWatcherHandler = newGracefulCancel
-		conn, err := s.openLocalSession(ctx, cfg)
+		conn, err := c.openLocalSession(ctx, cfg)
 		if err == nil {
-			if err = s.verifyDataDir(ctx, conn); err == nil {
+			if err = c.verifyDataDir(ctx, conn); err == nil {
 				return conn, a, nil
 			}
 			closeConn(conn)
@@ -183,32 +186,6 @@ func (s *Server) connectLocal(
 		}
 	}
 	return nil, address{}, connectError(errors.Join(errs...))
-}
-
-// ClientEnv returns the libpq variables, as NAME=value, with which a program connects to the local server as the
-// superuser. It connects once to find an address that works. The result contains the password.
-func (s *Server) ClientEnv(ctx context.Context) ([]string, error) {
-	conn, a, err := s.connectLocal(ctx, s.opt.Database, nil, nil)
-	if err != nil {
-		return nil, err
-	}
-	closeConn(conn)
-	user := s.now.Load().Superuser
-	password := pick(user.Password == "", "", conn.Config().Password) // it may be a replaced one
-	env := []string{"PGHOST=" + a.Host, "PGPORT=" + a.Port, "PGDATABASE=" + s.opt.Database}
-	for _, v := range [][2]string{
-		{"PGUSER", user.Username},
-		{"PGPASSWORD", password},
-		{"PGSSLMODE", user.Extra["sslmode"]},
-		{"PGSSLCERT", user.Extra["sslcert"]},
-		{"PGSSLKEY", user.Extra["sslkey"]},
-		{"PGSSLROOTCERT", user.Extra["sslrootcert"]},
-	} {
-		if v[1] != "" {
-			env = append(env, v[0]+"="+v[1])
-		}
-	}
-	return env, nil
 }
 
 // connectError wraps errors that mean "down or not ready" in ErrNotRunning, so that callers do not depend on the
@@ -245,14 +222,14 @@ func sqlState(err error) string {
 }
 
 // verifyDataDir checks that the connected server uses this data directory.
-func (s *Server) verifyDataDir(ctx context.Context, conn *pgx.Conn) error {
+func (c *connector) verifyDataDir(ctx context.Context, conn *pgx.Conn) error {
 	var dir string
 	if err := conn.QueryRow(ctx, "SELECT pg_catalog.current_setting('data_directory')",
 		pgx.QueryExecModeSimpleProtocol).Scan(&dir); err != nil {
 		return fmt.Errorf("could not identify the server: %w", err)
 	}
-	if !sameFile(dir, s.opt.DataDir) {
-		return fmt.Errorf("%w: its data directory is %s, not %s", ErrOtherServer, dir, s.opt.DataDir)
+	if !sameFile(dir, c.opt.DataDir) {
+		return fmt.Errorf("%w: its data directory is %s, not %s", ErrOtherServer, dir, c.opt.DataDir)
 	}
 	return nil
 }
@@ -359,12 +336,6 @@ func sessionOptions(settings map[string]string) string {
 	return strings.Join(out, " ")
 }
 
-// major returns the major version of the data directory, or 0 if there is no data.
-func (s *Server) major() int {
-	v, _ := s.Data.MajorVersion()
-	return v
-}
-
 // openSession connects to the database in cfg. If that database was dropped or does not allow connections, it uses a
 // different one.
 func openSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
@@ -418,25 +389,19 @@ func settingsRefused(err error) bool {
 }
 
 // adminConnect opens a local connection for long-running statements, which must never wait for a synchronous standby.
-func (s *Server) adminConnect(ctx context.Context, database string) (*pgx.Conn, error) {
-	conn, _, err := s.connectLocal(ctx, database, map[string]string{"synchronous_commit": "local"}, nil)
+func (c *connector) adminConnect(ctx context.Context, database string) (*pgx.Conn, error) {
+	conn, _, err := c.connectLocal(ctx, database, map[string]string{"synchronous_commit": "local"}, nil)
 	return conn, err
 }
 
-// Connect opens a superuser session in a local database, by default the agent's. The caller must close it.
-func (s *Server) Connect(ctx context.Context, database string) (*pgx.Conn, error) {
-	return s.adminConnect(ctx, cmp.Or(database, s.opt.Database))
-}
-
-// Checkpoint runs CHECKPOINT on the local server, which performs a restartpoint on a standby. It can take minutes under
-// load and is limited only by ctx.
-func (s *Server) Checkpoint(ctx context.Context) error {
-	conn, err := s.adminConnect(ctx, s.opt.Database)
+// checkpoint runs CHECKPOINT on the local server.
+func (c *connector) checkpoint(ctx context.Context) error {
+	conn, err := c.adminConnect(ctx, c.opt.Database)
 	if err != nil {
 		return fmt.Errorf("could not run CHECKPOINT: %w", err)
 	}
 	defer closeConn(conn)
-	major, _ := s.Data.MajorVersion() // zero selects the statement that all versions accept
+	major, _ := c.Data.MajorVersion() // zero selects the statement that all versions accept
 	if _, err := conn.Exec(ctx, checkpointStatement(major)); err != nil {
 		return fmt.Errorf("could not run CHECKPOINT: %w", err)
 	}

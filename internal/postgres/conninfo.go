@@ -12,7 +12,7 @@ import (
 
 // helperPassFile writes the password and service files for one program run. It returns the environment variables that
 // refer to them and a function that removes them.
-func (s *Server) helperPassFile(src Source, cred Credentials) (env []string, cleanup func(), err error) {
+func (c *connector) helperPassFile(src Source, cred Credentials) (env []string, cleanup func(), err error) {
 	files := map[string]string{} // content by environment variable
 	if cred.Password != "" {
 		if files["PGPASSFILE"], err = passText(src, cred); err != nil {
@@ -27,20 +27,20 @@ func (s *Server) helperPassFile(src Source, cred Credentials) (env []string, cle
 	}
 	cleanup = func() {
 		for variable := range files {
-			_ = os.Remove(s.helperFile(variable))
+			_ = os.Remove(c.helperFile(variable))
 		}
 	}
 	if len(files) == 0 {
 		return nil, cleanup, nil
 	}
-	if err := s.Data.EnsureDir(s.opt.StateDir); err != nil {
+	if err := c.Data.EnsureDir(c.opt.StateDir); err != nil {
 		return nil, nil, err
 	}
 	for variable, text := range files {
-		if err := s.Data.WriteFile(s.helperFile(variable), []byte(text), 0o600); err != nil {
+		if err := c.Data.WriteFile(c.helperFile(variable), []byte(text), 0o600); err != nil {
 			return nil, nil, err
 		}
-		env = append(env, variable+"="+s.helperFile(variable))
+		env = append(env, variable+"="+c.helperFile(variable))
 	}
 	return env, cleanup, nil
 }
@@ -48,13 +48,13 @@ func (s *Server) helperPassFile(src Source, cred Credentials) (env []string, cle
 // helperService is the connection service that holds secrets, which must not appear on a command line.
 const helperService = "pgha"
 
-func (s *Server) helperFile(variable string) string {
-	return filepath.Join(s.opt.StateDir, strings.ToLower(variable)+".helper")
+func (c *connector) helperFile(variable string) string {
+	return filepath.Join(c.opt.StateDir, strings.ToLower(variable)+".helper")
 }
 
 // helperConnInfo returns the connection parameters for pg_basebackup and pg_rewind.
-func (s *Server) helperConnInfo(src Source, cred Credentials, database string, major int) map[string]string {
-	kv := connKeywords(s.withMemberCA(s.withAuthPolicy(cred)), major)
+func (c *connector) helperConnInfo(src Source, cred Credentials, database string, major int) map[string]string {
+	kv := connKeywords(c.withMemberCA(c.withAuthPolicy(cred)), major)
 	kv["host"], kv["port"], kv["user"], kv["dbname"] = src.Host, src.Port, cred.Username, database
 	if kv["sslpassword"] != "" {
 		delete(kv, "sslpassword")
@@ -63,7 +63,7 @@ func (s *Server) helperConnInfo(src Source, cred Credentials, database string, m
 	kv["connect_timeout"] = "10"
 	// Detect a dead source in seconds instead of hours.
 	kv["keepalives_idle"], kv["keepalives_interval"], kv["keepalives_count"] = "10", "5", "3"
-	kv["krbsrvname"] = s.krbSrvName()
+	kv["krbsrvname"] = c.krbSrvName()
 	return kv
 }
 
@@ -85,14 +85,14 @@ func passText(src Source, cred Credentials) (string, error) {
 // primaryConnInfo renders the WAL receiver's connection string (row H-092). Unless userTimeout is true, it requests a
 // short wal_sender_timeout, so that a dead standby neither delays the primary's shutdown nor remains a synchronous
 // standby.
-func (s *Server) primaryConnInfo(src Source, major int, userTimeout bool) (string, error) {
-	kv := connKeywords(s.withMemberCA(s.withAuthPolicy(s.now.Load().Replication)), major)
-	kv["user"], kv["host"], kv["port"] = s.now.Load().Replication.Username, src.Host, src.Port
-	kv["dbname"] = cmp.Or(src.Database, s.opt.Database)
-	if s.now.Load().Replication.Password != "" {
-		kv["passfile"] = s.passFile()
+func (cf *ConfigFiles) primaryConnInfo(src Source, major int, userTimeout bool) (string, error) {
+	kv := connKeywords(cf.conns.withMemberCA(cf.conns.withAuthPolicy(cf.now.Load().Replication)), major)
+	kv["user"], kv["host"], kv["port"] = cf.now.Load().Replication.Username, src.Host, src.Port
+	kv["dbname"] = cmp.Or(src.Database, cf.opt.Database)
+	if cf.now.Load().Replication.Password != "" {
+		kv["passfile"] = cf.passFile()
 	}
-	kv["application_name"], kv["krbsrvname"] = ApplicationName(cmp.Or(src.StreamName, s.opt.Name)), s.krbSrvName()
+	kv["application_name"], kv["krbsrvname"] = ApplicationName(cmp.Or(src.StreamName, cf.opt.Name)), cf.krbSrvName()
 	options := sessionSettings(major, connectionSettings())
 	if !userTimeout {
 		options["wal_sender_timeout"] = streamTimeout

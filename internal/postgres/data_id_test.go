@@ -62,7 +62,7 @@ func TestDataID_ChangesOnlyWhenDataIsReplaced(t *testing.T) {
 	}
 
 	b := newNode(t, "b")
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err != nil {
+	if err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if text, err := os.ReadFile(b.Data.Path(datadir.IDFile)); err != nil || string(text) != id+"\n" {

@@ -15,7 +15,7 @@ func TestBaseBackup_ReportsFullDisk(t *testing.T) {
 	a := newPrimary(t, "a")
 	b := newNode(t, "b")
 	pgtest.MountTmpfs(t, b.opt.DataDir, "12m")
-	err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil)
+	err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil)
 	var h *proc.ExitError
 	if !errors.As(err, &h) || h.Kind != proc.FailureDiskFull {
 		t.Fatalf("%v", err)
@@ -29,7 +29,7 @@ func TestInitDB_FullDiskLeavesNoCluster(t *testing.T) {
 	t.Parallel()
 	n := newNode(t, "n", func(o *Options) { o.BinDir = pgtest.Installed(t) })
 	pgtest.MountTmpfs(t, n.opt.DataDir, "6m")
-	err := n.InitDB(t.Context(), nil, nil)
+	err := n.Bootstrap.InitDB(t.Context(), nil, nil)
 	var h *proc.ExitError
 	if !errors.As(err, &h) || h.Kind != proc.FailureDiskFull {
 		t.Fatalf("%v", err)
@@ -55,7 +55,7 @@ func TestIsLeftover_FalseForRestoredBackup(t *testing.T) {
 	copied := func(options ...Option) datadir.Marker {
 		t.Helper()
 		var mark *datadir.Marker
-		err := b.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options},
+		err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{Options: options},
 			func(int64, int64) { mark, _ = b.Data.Unfinished() })
 		if err != nil || mark == nil {
 			t.Fatalf("marker %v, %v", mark, err)

@@ -39,17 +39,17 @@ var ErrNoSpace = errors.New("not enough disk space")
 //
 // It returns the directory and the commands that display its contents. It fails with ErrNoSpace unless reserve bytes
 // would remain free.
-func (s *Server) SaveDivergedWAL(d Divergence, reserve int64) (path string, commands []string, err error) {
-	spans, files, size, err := s.divergedFiles(d)
+func (w *WALFiles) SaveDivergedWAL(d Divergence, reserve int64) (path string, commands []string, err error) {
+	spans, files, size, err := w.divergedFiles(d)
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	dir, err := s.Data.EnsurePreservedDir()
+	dir, err := w.Data.EnsurePreservedDir()
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	reason := divergedWALReason(d)
-	preserved, err := s.Data.ListPreserved()
+	preserved, err := w.Data.ListPreserved()
 	if err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
@@ -73,23 +73,23 @@ func (s *Server) SaveDivergedWAL(d Divergence, reserve int64) (path string, comm
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	commands = waldumpCommands(path, spans, d)
-	if err := s.copyWAL(tmp, files, commands, d); err != nil {
+	if err := w.copyWAL(tmp, files, commands, d); err != nil {
 		return "", nil, errors.Join(fmt.Errorf("could not save diverged WAL: %w", err), os.RemoveAll(tmp))
 	}
 	if err := errors.Join(os.Rename(tmp, path), fsutil.Sync(dir)); err != nil {
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
-	s.log.Info("saved diverged WAL", zap.String("path", path), zap.Int("files", len(files)), zap.Int64("bytes", size))
+	w.log.Info("saved diverged WAL", zap.String("path", path), zap.Int("files", len(files)), zap.Int64("bytes", size))
 	return path, commands, nil
 }
 
 // divergedFiles returns the local timelines from the fork onward, and the files that contain them.
-func (s *Server) divergedFiles(d Divergence) (after []wal.Span, files []string, size int64, err error) {
-	c, err := s.Data.Control()
+func (w *WALFiles) divergedFiles(d Divergence) (after []wal.Span, files []string, size int64, err error) {
+	c, err := w.Data.Control()
 	if err != nil {
 		return nil, nil, 0, err
 	}
-	h, err := s.TimelineHistory(d.LocalTimeline)
+	h, err := w.TimelineHistory(d.LocalTimeline)
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -98,7 +98,7 @@ func (s *Server) divergedFiles(d Divergence) (after []wal.Span, files []string, 
 			after = append(after, sp)
 		}
 	}
-	entries, err := os.ReadDir(s.Data.Path("pg_wal"))
+	entries, err := os.ReadDir(w.Data.Path("pg_wal"))
 	if err != nil {
 		return nil, nil, 0, err
 	}
@@ -150,12 +150,12 @@ func waldumpCommands(path string, after []wal.Span, d Divergence) []string {
 }
 
 // copyWAL durably copies the files and a README to a new directory.
-func (s *Server) copyWAL(dir string, files, commands []string, d Divergence) error {
-	if err := s.Data.EnsureDir(dir); err != nil {
+func (w *WALFiles) copyWAL(dir string, files, commands []string, d Divergence) error {
+	if err := w.Data.EnsureDir(dir); err != nil {
 		return err
 	}
 	for _, name := range files {
-		if err := fsutil.CopyFile(s.Data.Path("pg_wal", name), filepath.Join(dir, name), s.Data.Chown); err != nil {
+		if err := fsutil.CopyFile(w.Data.Path("pg_wal", name), filepath.Join(dir, name), w.Data.Chown); err != nil {
 			return err
 		}
 	}
@@ -163,5 +163,5 @@ func (s *Server) copyWAL(dir string, files, commands []string, d Divergence) err
 		"leader's history.\nIt starts at %s, where timeline %d forked, and ends at %s.\n\nTo inspect it, run:\n\n   "+
 		" %s\n",
 		d.ForkLSN, uint32(d.ForkTimeline), d.LocalLSN, strings.Join(commands, "\n    "))
-	return s.Data.WriteFile(filepath.Join(dir, readmeFile), []byte(text), 0o600)
+	return w.Data.WriteFile(filepath.Join(dir, readmeFile), []byte(text), 0o600)
 }

@@ -16,17 +16,17 @@ import (
 // checkSavedWAL saves the diverged WAL and reads it back with the returned commands.
 func (n *node) checkSavedWAL(d Divergence, commits int) {
 	n.t.Helper()
-	if path, _, err := n.SaveDivergedWAL(d, 1<<60); !errors.Is(err, ErrNoSpace) {
+	if path, _, err := n.WAL.SaveDivergedWAL(d, 1<<60); !errors.Is(err, ErrNoSpace) {
 		n.t.Fatalf("saved at %q despite insufficient space: %v", path, err)
 	}
 	if err := os.MkdirAll(filepath.Join(n.opt.StateDir, "preserved", "copying-wal", "x"), 0o700); err != nil {
 		n.t.Fatal(err) // leftovers of an earlier attempt must not interfere
 	}
-	path, commands, err := n.SaveDivergedWAL(d, 0)
+	path, commands, err := n.WAL.SaveDivergedWAL(d, 0)
 	if err != nil {
 		n.t.Fatal(err)
 	}
-	if again, _, err := n.SaveDivergedWAL(d, 0); again != path || err != nil {
+	if again, _, err := n.WAL.SaveDivergedWAL(d, 0); again != path || err != nil {
 		n.t.Errorf("saved twice: %s and %s, %v", path, again, err)
 	}
 	preserved, err := n.Data.ListPreserved()

@@ -3,7 +3,6 @@ package postgres
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -90,8 +89,8 @@ const remoteTimeout = 30 * time.Second
 // Divergence compares the end of the local WAL with the source's history (rows H-081, H-082). It reads the local
 // position first, so a source that is ahead cannot appear to be behind. The server may be running or stopped. With
 // VerdictUnknown, Why gives the reason, and the error is set if a read failed.
-func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error) {
-	local, err := s.localPosition(ctx)
+func (rw *Rewinder) Divergence(ctx context.Context, src Source) (Divergence, error) {
+	local, err := rw.localPosition(ctx)
 	if err != nil {
 		return Divergence{
 			Why: "the end of the local WAL is unknown", LostTransactions: -1,
@@ -99,14 +98,14 @@ func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error)
 	}
 	ctx, cancel := context.WithTimeout(ctx, remoteTimeout)
 	defer cancel()
-	d, err := s.compareWith(ctx, src, local, func(d Divergence) bool {
+	d, err := rw.compareWith(ctx, src, local, func(d Divergence) bool {
 		return d.Verdict == VerdictStreamable || d.Verdict == VerdictNeedsClone && d.LostBytes == 0
 	})
 	if err != nil {
 		return d, fmt.Errorf("could not compare WAL with the source: %w", err)
 	}
 	if d.LostBytes > 0 {
-		s.countLost(&d, local)
+		rw.countLost(&d, local)
 	}
 	return d, nil
 }
@@ -115,34 +114,34 @@ func (s *Server) Divergence(ctx context.Context, src Source) (Divergence, error)
 // is a prefix of the source's, according to the full timeline history and, if the source still has it, the WAL itself.
 // Two independently promoted members may both be on timeline 2, and a standby of one must not stream from the other.
 // The check takes a few round trips and runs no SQL on the source.
-func (s *Server) CanFollow(ctx context.Context, src Source) (Divergence, error) {
-	o, err := s.ObserveOrRead(ctx)
+func (rw *Rewinder) CanFollow(ctx context.Context, src Source) (Divergence, error) {
+	o, err := rw.status.ObserveOrRead(ctx)
 	if err == nil && o.Role != election.RoleStandby {
 		err = fmt.Errorf("%w: the server is a %s", datadir.ErrWrongState, o.Role)
 	}
 	var local Position
 	if err == nil {
-		local, err = s.positionOf(o)
+		local, err = rw.wal.positionOf(o)
 	}
 	var d Divergence
 	if err == nil {
-		d, err = s.compareWith(ctx, src, local, func(d Divergence) bool { return d.Verdict == VerdictStreamable })
+		d, err = rw.compareWith(ctx, src, local, func(d Divergence) bool { return d.Verdict == VerdictStreamable })
 	}
 	if err != nil {
 		return d, fmt.Errorf("could not check whether this standby can follow the source: %w", err)
 	}
 	if d.LostBytes > 0 {
-		s.countLost(&d, local)
+		rw.countLost(&d, local)
 	}
 	return d, nil
 }
 
 // compareWith queries the source and compares the histories. If needsProof returns true for the result, it also
 // compares the WAL itself. If the source can be followed, it reserves the slot there immediately.
-func (s *Server) compareWith(
+func (rw *Rewinder) compareWith(
 	ctx context.Context, src Source, local Position, needsProof func(Divergence) bool,
 ) (Divergence, error) {
-	sourceSide := &sourceConn{s: s, src: src}
+	sourceSide := &sourceConn{sources: rw.sources, src: src}
 	defer sourceSide.close(ctx)
 	source, err := sourceSide.identify(ctx)
 	if err != nil {
@@ -150,7 +149,7 @@ func (s *Server) compareWith(
 	}
 	d := CompareHistories(local, source)
 	if needsProof(d) {
-		s.verifyWAL(ctx, sourceSide, local, &d)
+		rw.verifyWAL(ctx, sourceSide, local, &d)
 	}
 	if d.Verdict == VerdictStreamable && src.Slot != "" {
 		sourceSide.reserveSlot(ctx)
@@ -289,88 +288,35 @@ func diverged(d *Divergence) {
 }
 
 // localPosition finds the end of the local WAL, from the running server or from the files.
-func (s *Server) localPosition(ctx context.Context) (Position, error) {
-	if err := s.Data.RequireStopped(); err != nil {
-		o, err := s.ObserveOrRead(ctx)
+func (rw *Rewinder) localPosition(ctx context.Context) (Position, error) {
+	if err := rw.Data.RequireStopped(); err != nil {
+		o, err := rw.status.ObserveOrRead(ctx)
 		if err != nil {
 			return Position{}, err
 		}
-		return s.positionOf(o)
+		return rw.wal.positionOf(o)
 	}
-	c, err := s.Data.Control()
+	c, err := rw.Data.Control()
 	if err != nil {
 		return Position{}, err
 	}
 	// If the server crashed soon after a promotion, the last checkpoint is still on the old timeline.
 	p := Position{SystemID: c.SystemID, Timeline: max(c.Timeline, c.MinRecoveryEndTimeline)}
-	if p.History, err = s.TimelineHistory(p.Timeline); err != nil {
+	if p.History, err = rw.wal.TimelineHistory(p.Timeline); err != nil {
 		return Position{}, err
 	}
 	if c.State == wal.ShutDown {
 		p.Clean = true
-		p.LSN, err = s.ShutdownCheckpointEnd(c)
+		p.LSN, err = rw.wal.ShutdownCheckpointEnd(c)
 		return p, err
 	}
-	p.LSN, err = s.endOfWAL(ctx, c, p, 0)
-	return p, err
-}
-
-// endOfWAL finds the end of the valid WAL in any state except the clean shutdown of a primary. WAL that a standby
-// received but did not replay is included, because it would be replayed at the next start. known is an LSN that the WAL
-// is known to have reached.
-func (s *Server) endOfWAL(ctx context.Context, c wal.ControlData, p Position, known election.LSN) (election.LSN, error) {
-	r, err := wal.NewReader(s.Data.Path("pg_wal"), c, p.Timeline, p.History)
-	if err != nil {
-		return 0, err
-	}
-	r.Interrupt = ctx.Err
-	from := max(c.MinRecoveryEnd, c.Checkpoint)
-	if at, ok := r.RecordBefore(known, from); ok {
-		from = at
-	}
-	if from == c.MinRecoveryEnd && r.Misplaced(from) {
-		return from, nil // a scan cannot check the link of its first record
-	}
-	scan, err := r.Scan(from, 0, ^uint64(0))
-	switch {
-	case err == nil:
-		return scan.End, nil
-	case from == c.MinRecoveryEnd && (errors.Is(err, wal.ErrNoRecord) || errors.Is(err, wal.ErrNoSegment)):
-		if s.major() > newestVerifiedMajor { // WAL in an unknown format must not be mistaken for no WAL
-			if _, err := r.Record(c.Checkpoint); err != nil {
-				return 0, fmt.Errorf("could not find the end of the WAL: could not read the last checkpoint: %w", err)
-			}
-		}
-		return from, nil // no WAL follows the replayed part
-	default:
-		return 0, fmt.Errorf("could not find the end of the WAL after %s: %w", from, err)
-	}
-}
-
-// positionOf returns the end of the WAL of an observed server. For a standby it also checks pg_wal, because pg_control
-// may show an older timeline and there may be no WAL receiver to report the current one.
-func (s *Server) positionOf(o Observation) (Position, error) {
-	p := Position{SystemID: o.SystemID, Timeline: o.Timeline, LSN: max(o.FlushLSN, o.ReceiveLSN, o.ReplayLSN)}
-	if o.Timeline == 0 || p.LSN == 0 {
-		return p, errors.New("PostgreSQL has not reported its timeline or WAL position yet")
-	}
-	if o.Role == election.RoleStandby {
-		tl, err := s.WALTimeline(p.LSN)
-		if err != nil {
-			return p, err
-		}
-		p.Timeline = max(p.Timeline, tl)
-	}
-	var err error
-	if p.History, err = s.TimelineHistory(p.Timeline); errors.Is(err, ErrNoHistory) {
-		err = nil // PostgreSQL assumes no ancestors too, and fetches the file from its next upstream
-	}
+	p.LSN, err = rw.wal.endOfWAL(ctx, c, p, 0)
 	return p, err
 }
 
 // countLost counts the commits after the fork, as far as the local WAL is readable.
-func (s *Server) countLost(d *Divergence, local Position) {
-	r, err := s.readWAL(local.Timeline, local.History)
+func (rw *Rewinder) countLost(d *Divergence, local Position) {
+	r, err := rw.wal.readWAL(local.Timeline, local.History)
 	if err != nil {
 		return
 	}
@@ -414,10 +360,10 @@ func proofWindows(localSpans []wal.Span, common int, end election.LSN, segSize u
 }
 
 // verifyWAL compares the local WAL with the source's and corrects the verdict.
-func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position, d *Divergence) {
+func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Position, d *Divergence) {
 	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory))
 	common := commonSpans(localSpans, sourceSide)
-	r, err := s.readWAL(local.Timeline, local.History)
+	r, err := rw.wal.readWAL(local.Timeline, local.History)
 	if err != nil || common < 0 || local.LSN == 0 || d.SourceLSN == 0 {
 		return
 	}
@@ -450,7 +396,7 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 		d.Verdict, d.LostBytes = VerdictStreamable, 0
 		d.Why = "the end of the local WAL is identical to the source's"
 	}
-	if gone && d.Verdict == VerdictStreamable && s.nextWALUnavailable(ctx, src, local.LSN, d) {
+	if gone && d.Verdict == VerdictStreamable && rw.nextWALUnavailable(ctx, src, local.LSN, d) {
 		d.Verdict, d.Why = VerdictNeedsClone, fmt.Sprintf(
 			"the source has already removed the WAL after %s, which this server needs",
 			local.LSN,
@@ -460,13 +406,13 @@ func (s *Server) verifyWAL(ctx context.Context, src *sourceConn, local Position,
 
 // nextWALUnavailable reports whether the WAL after lsn has been removed from the source and cannot be restored from an
 // archive either.
-func (s *Server) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn election.LSN, d *Divergence) bool {
-	archive, err := s.restoreCommand()
-	c, err2 := s.Data.Control()
+func (rw *Rewinder) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn election.LSN, d *Divergence) bool {
+	archive, err := rw.config.restoreCommand()
+	c, err2 := rw.Data.Control()
 	if err != nil || err2 != nil || lsn >= d.SourceLSN {
 		return false
 	}
-	here, err := wal.NewReader(s.Data.Path("pg_wal"), c, d.SourceTimeline, d.SourceHistory)
+	here, err := wal.NewReader(rw.Data.Path("pg_wal"), c, d.SourceTimeline, d.SourceHistory)
 	if err != nil {
 		return false
 	}
@@ -481,7 +427,7 @@ func (s *Server) nextWALUnavailable(ctx context.Context, src *sourceConn, lsn el
 		}
 	}
 	_, err = src.fetch(ctx, walWindow{next.Timeline, lsn, lsn + 1})
-	return walRemoved(err) && (archive == "" || s.archiveLacks(ctx, archive, here.Files(uint64(lsn))))
+	return walRemoved(err) && (archive == "" || rw.archive.archiveLacks(ctx, archive, here.Files(uint64(lsn))))
 }
 
 // walRemoved reports whether a server refused to stream because it has removed the segment.

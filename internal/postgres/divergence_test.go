@@ -128,8 +128,8 @@ func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	if tb, tc := b.observe().Timeline, c.observe().Timeline; tb != 2 || tc != 2 {
 		t.Fatalf("timelines %d and %d", tb, tc)
 	}
-	hb, err1 := b.TimelineHistory(2)
-	hc, err2 := c.TimelineHistory(2)
+	hb, err1 := b.WAL.TimelineHistory(2)
+	hc, err2 := c.WAL.TimelineHistory(2)
 	if err := errors.Join(err1, err2); err != nil {
 		t.Fatal(err)
 	}
@@ -146,19 +146,19 @@ func TestDivergence_DuplicateTimelineNeedsClone(t *testing.T) {
 	// A standby of one has diverged from the other as well, even while it has no upstream.
 	d := newStandby(t, "d", c)
 	d.waitStreaming(c)
-	if can, err := d.CanFollow(t.Context(), c.source()); err != nil || can.Verdict != VerdictStreamable {
+	if can, err := d.Rewinder.CanFollow(t.Context(), c.source()); err != nil || can.Verdict != VerdictStreamable {
 		t.Errorf("current upstream: %+v, %v", can, err)
 	}
 	c.pm.Stop()
 	wantVerdict(t, c.divergence(b), VerdictNeedsClone)
 	// By position and history alone, d would appear to be merely behind b.
 	b.sql("CREATE TABLE more AS SELECT generate_series(1, 60000)")
-	can, err := d.CanFollow(t.Context(), b.source())
+	can, err := d.Rewinder.CanFollow(t.Context(), b.source())
 	if err != nil || can.LocalLSN >= can.SourceLSN {
 		t.Fatalf("%+v, %v", can, err)
 	}
 	wantVerdict(t, can, VerdictNeedsClone)
-	if can, err := b.CanFollow(t.Context(), d.source()); err == nil || can.Verdict != VerdictUnknown {
+	if can, err := b.Rewinder.CanFollow(t.Context(), d.source()); err == nil || can.Verdict != VerdictUnknown {
 		t.Errorf("a primary: %+v, %v", can, err)
 	}
 }
@@ -169,14 +169,14 @@ func TestDivergence_DetectsDifferentSystem(t *testing.T) {
 	wantVerdict(t, a.divergence(b), VerdictDifferentSystem)
 	a.pm.Stop()
 	wantVerdict(t, a.divergence(b), VerdictDifferentSystem)
-	if _, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); !errors.Is(err, ErrCannotRewind) {
+	if _, err := a.Rewinder.Rewind(t.Context(), b.source(), RewindOptions{}, nil); !errors.Is(err, ErrCannotRewind) {
 		t.Errorf("%v", err)
 	}
 	if st, err := a.Data.State(); st != datadir.Cluster || err != nil {
 		t.Errorf("%s, %v", st, err)
 	}
 	b.pm.Stop()
-	d, err := a.Divergence(t.Context(), b.source())
+	d, err := a.Rewinder.Divergence(t.Context(), b.source())
 	if err == nil || d.Verdict != VerdictUnknown || d.Why == "" {
 		t.Errorf("a source that is down: %+v, %v", d, err)
 	}
@@ -190,7 +190,7 @@ func TestRewind_LoginFailureLeavesClusterIntact(t *testing.T) {
 	a.pm.Crash()
 	b.promote()
 	bad := newNode(t, "a", func(o *Options) { *o = a.Options(); o.Rewind.Password = "wrong" })
-	_, err := bad.Rewind(t.Context(), b.source(), RewindOptions{}, nil)
+	_, err := bad.Rewinder.Rewind(t.Context(), b.source(), RewindOptions{}, nil)
 	var h *proc.ExitError
 	if !errors.As(err, &h) || h.Kind != proc.FailurePassword || strings.Contains(err.Error(), "password=") {
 		t.Fatalf("%v", err)
@@ -213,7 +213,7 @@ func TestRewind_ChoosesPrimaryAmongHosts(t *testing.T) {
 	c.waitFor("the new timeline", func(o Observation) bool { return o.Timeline == 2 })
 	a.sql("CREATE TABLE lost ()")
 	a.pm.Stop()
-	if done, err := a.Rewind(t.Context(), Source{Name: "remote", Host: "127.0.0.2,127.0.0.1", Port: b.source().Port},
+	if done, err := a.Rewinder.Rewind(t.Context(), Source{Name: "remote", Host: "127.0.0.2,127.0.0.1", Port: b.source().Port},
 		RewindOptions{}, nil); err != nil || !done {
 		t.Errorf("done %t, %v", done, err)
 	}
@@ -265,7 +265,7 @@ func TestRewind_FailsIfRequiredWALIsRemoved(t *testing.T) {
 	b.launch()
 	b.promote()
 	b.recycle()
-	_, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil)
+	_, err := a.Rewinder.Rewind(t.Context(), b.source(), RewindOptions{}, nil)
 	if !errors.Is(err, ErrCannotRewind) || !strings.Contains(err.Error(), "has already removed the WAL") {
 		t.Fatalf("%v", err)
 	}
@@ -281,7 +281,7 @@ func TestRewind_WithSeparateConfigDir(t *testing.T) {
 	pgtest.Run(t, "sh", "-c", `mkdir "$1" && mv "$2"/p*.conf "$1"`, "", a.opt.ConfigDir, a.opt.DataDir)
 	a.configure(ConfigSpec{})
 	a.launch()
-	if err := a.PostBootstrap(t.Context(), ""); err != nil {
+	if err := a.Bootstrap.PostBootstrap(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	b := newStandby(t, "b", a, elsewhere, func(o *Options) { pgtest.Run(t, "cp", "-a", a.opt.ConfigDir, o.ConfigDir) })
@@ -292,7 +292,7 @@ func TestRewind_WithSeparateConfigDir(t *testing.T) {
 	if err := b.Checkpoint(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if done, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); err != nil || !done {
+	if done, err := a.Rewinder.Rewind(t.Context(), b.source(), RewindOptions{}, nil); err != nil || !done {
 		t.Fatalf("%t, %v", done, err)
 	}
 	if _, err := os.Lstat(a.Data.Path("postgresql.conf")); !errors.Is(err, fs.ErrNotExist) {
@@ -315,7 +315,7 @@ func TestRewind_FailsIfOnlySourceHasChecksums(t *testing.T) {
 	b.promote()
 	a.sql("CREATE TABLE lost ()")
 	a.pm.Crash()
-	if done, err := a.Rewind(t.Context(), b.source(), RewindOptions{}, nil); done || !errors.Is(err, ErrCannotRewind) ||
+	if done, err := a.Rewinder.Rewind(t.Context(), b.source(), RewindOptions{}, nil); done || !errors.Is(err, ErrCannotRewind) ||
 		!strings.Contains(fmt.Sprint(err), "data checksums are enabled on the source") {
 		t.Fatalf("%t, %v", done, err)
 	}

@@ -176,10 +176,10 @@ type StartLog struct {
 const currentLogfiles = "current_logfiles"
 
 // MarkLogs returns a StartLog. Call it before starting the server. path is the server's stderr file.
-func (s *Server) MarkLogs(path string) StartLog {
-	l := StartLog{path: path, data: s.opt.DataDir, ends: map[string]int64{}, dirs: map[string]bool{}}
+func (p *Processes) MarkLogs(path string) StartLog {
+	l := StartLog{path: path, data: p.opt.DataDir, ends: map[string]int64{}, dirs: map[string]bool{}}
 	l.recordSize(path)
-	for _, file := range append(l.collected(), s.Data.Path("log", "x")) { // "log" is the default log_directory
+	for _, file := range append(l.collected(), p.Data.Path("log", "x")) { // "log" is the default log_directory
 		dir := filepath.Dir(file)
 		entries, err := os.ReadDir(dir)
 		l.dirs[dir] = err == nil || os.IsNotExist(err)
@@ -227,8 +227,8 @@ func (l StartLog) Failure() error {
 
 // CrashReason returns the cause of the last unrequested exit or crash restart from the server log, or "" if there is
 // none. path is the server's stderr file. running is true if the server has since restarted automatically.
-func (s *Server) CrashReason(path string, running bool) string {
-	files := StartLog{path: path, data: s.opt.DataDir}.collected()
+func (p *Processes) CrashReason(path string, running bool) string {
+	files := StartLog{path: path, data: p.opt.DataDir}.collected()
 	if len(files) == 0 {
 		files = []string{path}
 	}

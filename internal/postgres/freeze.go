@@ -16,6 +16,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
 // A voter freezes by stopping its WAL receiver permanently, so that it acknowledges no more WAL to the leader it votes
@@ -55,44 +56,52 @@ type Frozen struct {
 	StartTime time.Time
 }
 
+// Freezer stops a standby from receiving WAL, proves that it has stopped, and keeps the record of the freeze.
+type Freezer struct {
+	*instance
+	config *ConfigFiles
+	status *Status
+	wal    *WALFiles
+}
+
 // Freeze stops a running standby from receiving WAL. It durably writes the record and then the configuration, reloads
 // the server, and confirms that no WAL receiver is running or will start. It cancels queries that block replay and
 // resumes a paused replay. Freeze is idempotent. After any error the freeze is unconfirmed, and the member must not
 // vote.
-func (s *Server) Freeze(ctx context.Context, rec FreezeRecord, reload Reload) (Frozen, error) {
+func (f *Freezer) Freeze(ctx context.Context, rec FreezeRecord, reload Reload) (Frozen, error) {
 	begun := time.Now()
-	if err := s.freezable(ctx, rec); err != nil {
+	if err := f.freezable(ctx, rec); err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
-	if err := s.writeFreezeRecord(rec); err != nil {
+	if err := f.writeFreezeRecord(rec); err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
-	if err := s.freezeFiles(); err != nil {
+	if err := f.config.freezeFiles(); err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
 	if err := reload(ctx); err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w: reload failed: %w",
 			ErrNotProven, err)
 	}
-	out, err := s.proveFrozen(ctx)
+	out, err := f.proveFrozen(ctx)
 	if err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
-	s.log.Info("frozen", zap.String("leader", rec.Leader), zap.Int64("leader_revision", rec.LeaderRevision),
+	f.log.Info("frozen", zap.String("leader", rec.Leader), zap.Int64("leader_revision", rec.LeaderRevision),
 		zap.Stringer("lsn", out.LSN), zap.Uint32("timeline", uint32(out.Timeline)), zap.Duration("took", time.Since(begun)))
 	return out, nil
 }
 
 // freezable checks the preconditions before anything is written. It skips the server checks if a record already exists.
-func (s *Server) freezable(ctx context.Context, rec FreezeRecord) error {
+func (f *Freezer) freezable(ctx context.Context, rec FreezeRecord) error {
 	if rec.LeaderRevision == 0 {
 		return fmt.Errorf("%w: the revision of the leader key is unknown", ErrCannotFreeze)
 	}
-	old, err := s.FreezeRecord()
+	old, err := f.FreezeRecord()
 	if err != nil || old != nil {
 		return nil //nolint:nilerr // an unreadable record is replaced by this one
 	}
-	o, err := s.Observe(ctx)
+	o, err := f.status.Observe(ctx)
 	if err != nil {
 		return fmt.Errorf("%w: PostgreSQL must be running to vote: %w", ErrNotProven, err)
 	}
@@ -103,14 +112,14 @@ func (s *Server) freezable(ctx context.Context, rec FreezeRecord) error {
 }
 
 // freezeFiles clears the settings that fetch WAL, in every file that may contain them.
-func (s *Server) freezeFiles() error {
-	s.files.Lock()
-	defer s.files.Unlock()
-	w := configWriter{s: s}
+func (cf *ConfigFiles) freezeFiles() error {
+	cf.files.Lock()
+	defer cf.files.Unlock()
+	w := configWriter{config: cf}
 	if err := w.cleanAutoConf(); err != nil {
 		return err
 	}
-	_, err := s.patchConfig(map[string]string{
+	_, err := cf.patchConfig(map[string]string{
 		"primary_conninfo": "", "primary_slot_name": "", "restore_command": "",
 		"recovery_min_apply_delay": "0", // a delay would stall the startup process, and with it the proof
 	})
@@ -138,9 +147,9 @@ SELECT pg_is_in_recovery(), current_setting('primary_conninfo'), current_setting
  pg_is_in_recovery() AND pg_is_wal_replay_paused(), pg_postmaster_start_time()
 FROM (SELECT 1) one LEFT JOIN pg_stat_activity s ON s.backend_type = 'startup'`
 
-func (s *Server) readFrozenRow(ctx context.Context) (frozenRow, error) {
+func (f *Freezer) readFrozenRow(ctx context.Context) (frozenRow, error) {
 	var r frozenRow
-	err := s.withConn(ctx, func(conn *pgx.Conn) error {
+	err := f.status.withConn(ctx, func(conn *pgx.Conn) error {
 		return conn.QueryRow(ctx, frozenQuery).Scan(&r.Recovery, &r.Conninfo, &r.Restore, &r.StartupPID, &r.WaitType, &r.Wait,
 			&r.Receivers, &r.Receive, &r.Replay, &r.Paused, &r.Start)
 	})
@@ -168,17 +177,17 @@ func (r frozenRow) blocked() bool {
 }
 
 // proveFrozen polls until two consecutive observations show the same frozen state.
-func (s *Server) proveFrozen(ctx context.Context) (Frozen, error) {
+func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
 	ctx, cancel := context.WithTimeout(ctx, freezeProofTimeout)
 	defer cancel()
-	if err := s.waitReloaded(ctx,
+	if err := f.status.waitReloaded(ctx,
 		"SELECT current_setting('primary_conninfo') = '' AND current_setting('restore_command') = ''"); err != nil {
 		return Frozen{}, fmt.Errorf("%w: %w", ErrNotProven, err)
 	}
 	var before *frozenRow
 	var freed, restores time.Time
 	for why := "no observation yet"; ; {
-		row, err := s.readFrozenRow(ctx)
+		row, err := f.readFrozenRow(ctx)
 		if err != nil {
 			return Frozen{}, fmt.Errorf("%w: %s: %w", ErrNotProven, why, err)
 		}
@@ -189,7 +198,7 @@ func (s *Server) proveFrozen(ctx context.Context) (Frozen, error) {
 			return Frozen{}, fmt.Errorf("%w: primary_conninfo or restore_command was set again externally", ErrNotProven)
 		}
 		if why = row.notFrozenReason(); why == "" && before != nil && *before == row {
-			return s.frozenAt(row)
+			return f.frozenAt(row)
 		}
 		before = nil
 		if why == "" {
@@ -197,7 +206,7 @@ func (s *Server) proveFrozen(ctx context.Context) (Frozen, error) {
 		}
 		if time.Since(freed) > conflictCancelInterval {
 			freed = time.Now()
-			s.unblockReplay(ctx, row)
+			f.unblockReplay(ctx, row)
 		}
 		switch {
 		case row.Wait != "RestoreCommand":
@@ -226,7 +235,7 @@ func pause(ctx context.Context, d time.Duration) error {
 
 // frozenAt returns the end of the WAL, which is the higher of the flushed and the replayed LSN. If no WAL receiver has
 // run under this postmaster, all local WAL has been replayed, or the startup process would not be waiting for more.
-func (s *Server) frozenAt(row frozenRow) (Frozen, error) {
+func (f *Freezer) frozenAt(row frozenRow) (Frozen, error) {
 	receive, err1 := election.ParseLSN(row.Receive)
 	replay, err2 := election.ParseLSN(row.Replay)
 	if err := errors.Join(err1, err2); err != nil {
@@ -236,7 +245,7 @@ func (s *Server) frozenAt(row frozenRow) (Frozen, error) {
 	if out.LSN == 0 {
 		return out, fmt.Errorf("%w: PostgreSQL reports no WAL position", ErrNotProven)
 	}
-	tl, err := s.WALTimeline(out.LSN)
+	tl, err := f.wal.WALTimeline(out.LSN)
 	if err != nil || tl == 0 {
 		return out, errors.Join(fmt.Errorf("%w: the timeline is unknown", ErrNotProven), err)
 	}
@@ -246,24 +255,24 @@ func (s *Server) frozenAt(row frozenRow) (Frozen, error) {
 
 // UnblockReplay cancels the sessions that block replay on a standby that is about to be promoted, such as a long query
 // or a lock holder. With max_standby_streaming_delay = -1, the promotion would otherwise wait for them to finish.
-func (s *Server) UnblockReplay(ctx context.Context) {
+func (f *Freezer) UnblockReplay(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, 2*observeTimeout) // do not block on an unresponsive server
 	defer cancel()
-	if row, err := s.readFrozenRow(ctx); err == nil && row.Recovery {
-		s.unblockReplay(ctx, row)
+	if row, err := f.readFrozenRow(ctx); err == nil && row.Recovery {
+		f.unblockReplay(ctx, row)
 	}
 }
 
 // unblockReplay resumes a replay that is paused or blocked by a session. The startup process does not reload settings
 // in that state, and a voter must be able to become the leader. Errors are only logged; the caller notices the lack of
 // progress.
-func (s *Server) unblockReplay(ctx context.Context, row frozenRow) {
+func (f *Freezer) unblockReplay(ctx context.Context, row frozenRow) {
 	if row.Paused {
-		err := s.withConn(ctx, func(conn *pgx.Conn) error {
+		err := f.status.withConn(ctx, func(conn *pgx.Conn) error {
 			_, err := conn.Exec(ctx, "SELECT pg_wal_replay_resume()")
 			return err
 		})
-		s.log.Warn("resumed paused WAL replay because this standby may be promoted", zap.Error(err))
+		f.log.Warn("resumed paused WAL replay because this standby may be promoted", zap.Error(err))
 	}
 	query, args := cancelBlockers, []any{row.StartupPID, row.WaitType == "Lock"}
 	if row.Wait == "ProcSignalBarrier" {
@@ -272,8 +281,8 @@ func (s *Server) unblockReplay(ctx context.Context, row frozenRow) {
 		return
 	}
 	var n int
-	err := s.withConn(ctx, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, query, args...).Scan(&n) })
-	s.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n),
+	err := f.status.withConn(ctx, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, query, args...).Scan(&n) })
+	f.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n),
 		zap.Error(err))
 }
 
@@ -320,9 +329,11 @@ type storedFreeze struct {
 
 // FreezeRecord returns the current freeze record, or nil if there is none. An unreadable record is an error, and the
 // member then remains frozen with respect to every leader.
-func (s *Server) FreezeRecord() (*FreezeRecord, error) {
+func (f *Freezer) FreezeRecord() (*FreezeRecord, error) { return readFreezeRecord(f.Data) }
+
+func readFreezeRecord(data *datadir.Dir) (*FreezeRecord, error) {
 	var st storedFreeze
-	err := s.Data.LoadJSON(freezeFile, &st)
+	err := data.LoadJSON(freezeFile, &st)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil //nolint:nilnil // a missing record is the normal case
 	}
@@ -351,10 +362,10 @@ func FrozenName(stateDir string) string {
 }
 
 // writeFreezeRecord durably writes the record.
-func (s *Server) writeFreezeRecord(rec FreezeRecord) error {
-	err := s.Data.EnsureDir(s.opt.StateDir)
+func (f *Freezer) writeFreezeRecord(rec FreezeRecord) error {
+	err := f.Data.EnsureDir(f.opt.StateDir)
 	if err == nil {
-		err = s.Data.SaveJSON(freezeFile, storedFreeze{rec, s.opt.Name, bootID()})
+		err = f.Data.SaveJSON(freezeFile, storedFreeze{rec, f.opt.Name, bootID()})
 	}
 	if err != nil {
 		return fmt.Errorf("could not update the freeze record: %w", err)
@@ -364,8 +375,8 @@ func (s *Server) writeFreezeRecord(rec FreezeRecord) error {
 
 // RemoveFreezeRecord durably ends a freeze. Call it only when the vote is known to be withdrawn, or when this member is
 // or follows a later leader. The configuration remains frozen until the next WriteConfig.
-func (s *Server) RemoveFreezeRecord() error {
-	if err := fsutil.Remove(filepath.Join(s.opt.StateDir, freezeFile)); err != nil {
+func (f *Freezer) RemoveFreezeRecord() error {
+	if err := fsutil.Remove(filepath.Join(f.opt.StateDir, freezeFile)); err != nil {
 		return fmt.Errorf("could not update the freeze record: %w", err)
 	}
 	return nil
@@ -383,7 +394,7 @@ func bootID() string {
 // checkFreeze guards every write of primary_conninfo. While a freeze record exists, the member may follow only a later
 // leader than the one it voted against, and restore_command stays empty.
 func (w *configWriter) checkFreeze() error {
-	rec, err := w.s.FreezeRecord()
+	rec, err := readFreezeRecord(w.config.Data)
 	if err == nil && rec == nil {
 		return nil
 	}

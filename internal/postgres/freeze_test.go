@@ -26,7 +26,7 @@ func (n *node) freeze(limit time.Duration) (Frozen, error) {
 	n.t.Helper()
 	ctx, cancel := context.WithTimeout(n.t.Context(), limit)
 	defer cancel()
-	return n.Freeze(ctx, againstA, n.reload)
+	return n.Freezer.Freeze(ctx, againstA, n.reload)
 }
 
 func (n *node) mustFreeze() Frozen {
@@ -46,7 +46,7 @@ func (n *node) mustFreeze() Frozen {
 // thaw removes the freeze record and points the standby at a source again.
 func (n *node) thaw(from *node) {
 	n.t.Helper()
-	if err := n.RemoveFreezeRecord(); err != nil {
+	if err := n.Freezer.RemoveFreezeRecord(); err != nil {
 		n.t.Fatal(err)
 	}
 	src := from.source()
@@ -65,7 +65,7 @@ func (n *node) wantUnproven(reason string) {
 		}
 		return strings.Contains(err.Error(), reason), err.Error()
 	})
-	if rec, err := n.FreezeRecord(); rec == nil || err != nil {
+	if rec, err := n.Freezer.FreezeRecord(); rec == nil || err != nil {
 		n.t.Fatalf("the record: %+v, %v", rec, err)
 	}
 }
@@ -77,7 +77,7 @@ func TestFreeze_SurvivesCrashAndReconfiguration(t *testing.T) {
 	if _, err := a.freeze(longWait); !errors.Is(err, ErrCannotFreeze) {
 		t.Fatalf("a primary: %v", err)
 	}
-	if rec, err := a.FreezeRecord(); rec != nil || err != nil {
+	if rec, err := a.Freezer.FreezeRecord(); rec != nil || err != nil {
 		t.Fatalf("a primary left a record: %+v, %v", rec, err)
 	}
 	b := newStandby(t, "b", a)
@@ -90,7 +90,7 @@ func TestFreeze_SurvivesCrashAndReconfiguration(t *testing.T) {
 	if f.LSN < acked || f.Timeline != 1 {
 		t.Errorf("vote %s on timeline %d, acknowledged %s", f.LSN, f.Timeline, acked)
 	}
-	if rec, err := b.FreezeRecord(); err != nil || *rec != againstA {
+	if rec, err := b.Freezer.FreezeRecord(); err != nil || *rec != againstA {
 		t.Errorf("the record: %+v, %v", rec, err)
 	}
 	if a.commits(shortWait) {
@@ -153,7 +153,7 @@ func (n *node) gateWhileFrozen(a *node) {
 	}
 	for _, revision := range []int64{0, againstA.LeaderRevision} {
 		spec.LeaderRevision = revision
-		if ch, err := n.WriteConfig(spec); !errors.Is(err, ErrFrozen) || ch.Files || conf() != "|" {
+		if ch, err := n.Config.WriteConfig(spec); !errors.Is(err, ErrFrozen) || ch.Files || conf() != "|" {
 			t.Fatalf("revision %d: %+v, %v, %s", revision, ch, err, conf())
 		}
 	}
@@ -166,19 +166,19 @@ func (n *node) gateWhileFrozen(a *node) {
 		t.Fatal(err)
 	}
 	spec.LeaderRevision = againstA.LeaderRevision + 1
-	if _, err := n.WriteConfig(spec); !errors.Is(err, ErrFrozen) {
+	if _, err := n.Config.WriteConfig(spec); !errors.Is(err, ErrFrozen) {
 		t.Fatalf("with a record that cannot be read: %v", err)
 	}
 	if err := os.WriteFile(file, record, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	// A later leader may be followed, but restore_command stays empty.
-	if _, err := n.WriteConfig(spec); err != nil || !strings.Contains(conf(), "host=127.0.0.1") ||
+	if _, err := n.Config.WriteConfig(spec); err != nil || !strings.Contains(conf(), "host=127.0.0.1") ||
 		!strings.HasSuffix(conf(), "|") {
 		t.Fatalf("%v, %s", err, conf())
 	}
 	spec.Upstream, spec.LeaderRevision = nil, 0
-	if _, err := n.WriteConfig(spec); err != nil || conf() != "|" {
+	if _, err := n.Config.WriteConfig(spec); err != nil || conf() != "|" {
 		t.Fatalf("%v, %s", err, conf())
 	}
 	// Freeze writes the same file as WriteConfig, so no further reload is needed.
@@ -258,7 +258,7 @@ func (n *node) freezeWithoutThePostmaster() {
 	pgtest.Wait(t, "Freeze is unconfirmed while the postmaster is suspended", func() (bool, string) {
 		ctx, cancel := context.WithTimeout(t.Context(), shortWait)
 		defer cancel()
-		f, err := n.Freeze(ctx, againstA, func(context.Context) error {
+		f, err := n.Freezer.Freeze(ctx, againstA, func(context.Context) error {
 			n.pm.Reload()
 			return syscall.Kill(kept, syscall.SIGHUP)
 		})
@@ -307,7 +307,7 @@ func (n *node) freezeWhileConnecting() {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := n.RemoveFreezeRecord(); err != nil {
+	if err := n.Freezer.RemoveFreezeRecord(); err != nil {
 		t.Fatal(err)
 	}
 	n.configure(ConfigSpec{Standby: true, Upstream: &Source{Host: "127.0.0.1", Port: port}})
@@ -366,7 +366,7 @@ func (n *node) votesOfASlowReplay(a *node) {
 
 func TestFreezeRecord_ClearsTimeAfterReboot(t *testing.T) {
 	s := newNode(t, "n").Server
-	if err := s.writeFreezeRecord(againstA); err != nil {
+	if err := s.Freezer.writeFreezeRecord(againstA); err != nil {
 		t.Fatal(err)
 	}
 	file := filepath.Join(s.opt.StateDir, freezeFile)
@@ -379,13 +379,13 @@ func TestFreezeRecord_ClearsTimeAfterReboot(t *testing.T) {
 	}
 	want := againstA
 	want.Since = election.Instant(0)
-	if rec, err := s.FreezeRecord(); err != nil || *rec != want {
+	if rec, err := s.Freezer.FreezeRecord(); err != nil || *rec != want {
 		t.Errorf("%+v, %v", rec, err)
 	}
-	if err := errors.Join(s.RemoveFreezeRecord(), s.RemoveFreezeRecord()); err != nil {
+	if err := errors.Join(s.Freezer.RemoveFreezeRecord(), s.Freezer.RemoveFreezeRecord()); err != nil {
 		t.Error(err)
 	}
-	if rec, err := s.FreezeRecord(); rec != nil || err != nil {
+	if rec, err := s.Freezer.FreezeRecord(); rec != nil || err != nil {
 		t.Errorf("%+v, %v", rec, err)
 	}
 }
@@ -398,12 +398,12 @@ func TestUnblockReplay_TimesOut(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		<-s.obs.token // simulate a query that never returns
-		defer s.obs.unlock()
+		<-s.Status.obs.token // simulate a query that never returns
+		defer s.Status.obs.unlock()
 		ended := make(chan struct{})
 		go func() {
 			defer close(ended)
-			s.UnblockReplay(t.Context())
+			s.Freezer.UnblockReplay(t.Context())
 		}()
 		select {
 		case <-ended:

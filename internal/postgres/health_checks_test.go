@@ -45,7 +45,7 @@ func (n *node) overridden(t *testing.T) {
 	n.configure(ConfigSpec{Parameters: p})
 	n.pm.Reload()
 	standing := func() ([]problem.Problem, error) {
-		o, err := n.Overridden(t.Context())
+		o, err := n.Checks.Overridden(t.Context())
 		return append(o.Global, o.Unloadable...), err
 	}
 	wantFinding(t, standing)
@@ -72,7 +72,7 @@ func (n *node) overridden(t *testing.T) {
 	n.sql("ALTER ROLE ALL RESET ALL")
 	n.sql("ALTER DATABASE template1 SET work_mem = '6MB'")
 	wantFinding(t, standing)
-	if o, err := n.Overridden(t.Context()); err != nil || len(o.Scoped["work_mem"]) != 1 ||
+	if o, err := n.Checks.Overridden(t.Context()); err != nil || len(o.Scoped["work_mem"]) != 1 ||
 		!strings.Contains(o.Scoped["work_mem"][0].String(), `ALTER DATABASE "template1" RESET work_mem`) {
 		t.Errorf("per-database override: %v, %v", o.Scoped, err)
 	}
@@ -109,7 +109,7 @@ func (n *node) archiverFails(t *testing.T) {
 	n.configure(ConfigSpec{Parameters: p})
 	n.launch()
 	archiver := func() ([]problem.Problem, error) {
-		return n.ArchiverProblem(t.Context(), n.pm.LogFile())
+		return n.Archive.ArchiverProblem(t.Context(), n.pm.LogFile())
 	}
 	wantFinding(t, archiver)
 	n.sql("SELECT pg_switch_wal()")
@@ -157,11 +157,13 @@ func (n *node) fillSegment() {
 
 func (n *node) loginsFail(t *testing.T) {
 	trusting := append([]string{"local all all trust"}, testHBA[1:]...)
-	if _, err := n.WriteConfig(ConfigSpec{Parameters: n.parameters(), HBA: trusting}); err != nil {
+	if _, err := n.Config.WriteConfig(ConfigSpec{Parameters: n.parameters(), HBA: trusting}); err != nil {
 		t.Fatal(err)
 	}
 	n.pm.Reload()
-	access := func() ([]problem.Problem, error) { return n.CheckAccess(t.Context(), n.source(), true, true), nil }
+	access := func() ([]problem.Problem, error) {
+		return n.Checks.CheckAccess(t.Context(), n.source(), true, true), nil
+	}
 	wantFinding(t, access)
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text), pg_ls_dir(text, boolean, boolean) FROM rewinder")
 	wantFinding(t, access, "pg_rewind would fail",
@@ -183,8 +185,8 @@ func (n *node) loginsFail(t *testing.T) {
 			wantFinding(t, access, step.words...)
 		}
 	}
-	wantFinding(t, func() ([]problem.Problem, error) { return n.ExpiringPasswords(t.Context()) })
-	risks := func() ([]problem.Problem, error) { return n.FailoverRisks(t.Context(), true) }
+	wantFinding(t, func() ([]problem.Problem, error) { return n.Checks.ExpiringPasswords(t.Context()) })
+	risks := func() ([]problem.Problem, error) { return n.Checks.FailoverRisks(t.Context(), true) }
 	wantFinding(t, risks)
 	if n.major() >= 15 {
 		n.sql("CREATE DATABASE sorted TEMPLATE template0 ENCODING 'UTF8' LOCALE_PROVIDER icu ICU_LOCALE 'en' LOCALE 'C'")
@@ -193,7 +195,7 @@ func (n *node) loginsFail(t *testing.T) {
 		n.sql("DROP DATABASE sorted")
 	}
 	n.sql("ALTER ROLE repl VALID UNTIL '2001-02-03'")
-	wantFinding(t, func() ([]problem.Problem, error) { return n.ExpiringPasswords(t.Context()) },
+	wantFinding(t, func() ([]problem.Problem, error) { return n.Checks.ExpiringPasswords(t.Context()) },
 		"role repl,", "expires at 2001-02-03", "ALTER ROLE repl VALID UNTIL 'infinity'")
 	wantFinding(t, access, "password authentication failed for role repl ", "wrong or expired", "VALID UNTIL 'infinity'")
 	n.sql("ALTER ROLE repl VALID UNTIL 'infinity'")

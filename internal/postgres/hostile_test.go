@@ -22,11 +22,11 @@ func TestCreateTablespaceDir_IgnoresForgedLogLine(t *testing.T) {
 	pgtest.Run(t, "mkdir", space)
 	n.sql("CREATE TABLESPACE fast LOCATION '" + space + "'")
 	n.pm.Crash()
-	if pending, err := n.pendingTablespaces(t.Context()); err != nil || len(pending) != 1 || pending[0] != space {
+	if pending, err := n.WAL.pendingTablespaces(t.Context()); err != nil || len(pending) != 1 || pending[0] != space {
 		t.Fatalf("tablespaces in the WAL: %q, %v", pending, err)
 	}
 	for _, path := range []string{n.Data.Path("promote", "x"), space + "2"} {
-		created := n.CreateTablespaceDir(t.Context(), fmt.Sprintf("FATAL:  directory %q does not exist", path))
+		created := n.WAL.CreateTablespaceDir(t.Context(), fmt.Sprintf("FATAL:  directory %q does not exist", path))
 		if _, err := os.Stat(path); created || err == nil {
 			t.Errorf("%s was created", path)
 		}
@@ -77,22 +77,22 @@ func TestObserve_DoesNotReadRoleSettings(t *testing.T) {
 	n.sql("SELECT length(set_config('app.x', repeat('x', 2000000), false)); ALTER ROLE app SET app.x FROM CURRENT")
 	n.sql("ALTER DATABASE template1 SET work_mem = '5MB'")
 	pgtest.Wait(t, "only the small row is read", func() (bool, string) {
-		found := n.readRoleSettings(t.Context())
+		found := n.Status.readRoleSettings(t.Context())
 		return len(found) == 1 && found[0].Database == "template1", fmt.Sprintf("%.200s", fmt.Sprint(found))
 	})
 	n.sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (absent)'")
 	n.pm.Reload()
 	pgtest.Wait(t, "the setting is loaded", func() (bool, string) { o := n.observe(); return o.SyncNames != "", o.SyncNames })
-	locker, err := n.adminConnect(t.Context(), "postgres")
+	locker, err := n.conns.adminConnect(t.Context(), "postgres")
 	n.must(err)
 	defer closeConn(locker)
 	_, err = locker.Exec(t.Context(), "BEGIN; LOCK pg_db_role_setting")
 	n.must(err)
-	_, err = n.Observe(t.Context())
+	_, err = n.Status.Observe(t.Context())
 	n.must(err)
-	_, err = n.WriteProblems(t.Context(), nil)
+	_, err = n.Checks.WriteProblems(t.Context(), nil)
 	n.must(err)
-	_, err = n.Overridden(t.Context())
+	_, err = n.Checks.Overridden(t.Context())
 	n.must(err)
 }
 
@@ -101,12 +101,12 @@ func TestObserve_ToleratesInvalidUTF8(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "a")
 	n.sql("CREATE DATABASE bytes ENCODING SQL_ASCII TEMPLATE template0")
-	n.obs.close()
+	n.Status.obs.close()
 	n.opt.Database = "bytes"
 	n.must(n.Data.WriteFile(n.Data.Path(autoConf), []byte(`restore_command = 'caf\351'`+"\n"), 0o600))
 	n.pm.Reload()
 	pgtest.Wait(t, "the value is observed", func() (bool, string) {
-		o, err := n.Observe(t.Context())
+		o, err := n.Status.Observe(t.Context())
 		return err == nil && o.RestoreCommand == "caf\ufffd", fmt.Sprint(o.RestoreCommand, err)
 	})
 }
@@ -137,14 +137,14 @@ func TestPassFile_AvoidsPathsOfOtherUsers(t *testing.T) {
 			if err := errors.Join(err, plant(path, home)); err != nil {
 				t.Fatal(err)
 			}
-			s.passLines = "h:1:*:r:secret\n"
-			if err := s.EnsurePassFile(t.Context()); err != nil {
+			s.Config.passLines = "h:1:*:r:secret\n"
+			if err := s.Config.EnsurePassFile(t.Context()); err != nil {
 				t.Fatal(err)
 			}
-			text, err := os.ReadFile(s.defaultPassFile())
-			info, _ := s.primaryConnInfo(Source{Host: "h", Port: "1"}, 15, false)
+			text, err := os.ReadFile(s.Config.defaultPassFile())
+			info, _ := s.Config.primaryConnInfo(Source{Host: "h", Port: "1"}, 15, false)
 			if written, _ := os.ReadDir(home); err != nil || len(written) > 0 || strings.Contains(string(text), "planted") ||
-				!strings.Contains(info, s.defaultPassFile()) {
+				!strings.Contains(info, s.Config.defaultPassFile()) {
 				t.Errorf("fallback file %q (%v), files at the link's target %v, primary_conninfo %q", text, err, written, info)
 			}
 		})

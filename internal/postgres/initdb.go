@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,36 +15,49 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/proc"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
 // initTimeout is how long initdb may be idle. It is limited because the other members are waiting for it.
 const initTimeout = 5 * election.Minute
 
+// Bootstrap creates the data directory and the roles of a new cluster, with initdb or a custom method.
+type Bootstrap struct {
+	*instance
+	conns  *connector
+	cloner *Cloner
+	config *ConfigFiles
+
+	// recovery holds extra arguments for the first start of a restored cluster.
+	recovery []string
+}
+
 // CheckInit has initdb validate its options and the agent's locale before the bootstrap begins. There is no fallback
 // locale, because the locale of a database cannot be changed later. wantMajor is the required major version of initdb,
 // or zero for any.
-func (s *Server) CheckInit(ctx context.Context, options []Option, wantMajor int) error {
-	major, err := s.programMajor(ctx, "initdb")
+func (b *Bootstrap) CheckInit(ctx context.Context, options []Option, wantMajor int) error {
+	major, err := b.programMajor(ctx, "initdb")
 	if err != nil {
 		return err
 	}
 	if wantMajor != 0 && wantMajor != major {
 		return fmt.Errorf("pgha.postgres_version is %[1]d, but %[2]s is version %[3]d: declare %[3]d, point "+
-			"postgresql.bin_dir at version %[1]d, or use an image built with PG_MAJOR=%[1]d", wantMajor, s.bin("initdb"), major)
+			"postgresql.bin_dir at version %[1]d, or use an image built with PG_MAJOR=%[1]d", wantMajor, b.bin("initdb"), major)
 	}
-	opt := s.opt
+	opt := b.opt
 	opt.DataDir = "/" // initdb checks the directory last, and fails because it is not empty
 	args, err := initArgs(options, opt, major)
 	if err != nil {
 		return err
 	}
-	_, err = s.runner.Run(ctx, proc.Cmd{
-		Name: "initdb", Path: s.bin("initdb"), Args: append(args, "--auth-local=trust", "--auth-host=trust"),
+	_, err = b.runner.Run(ctx, proc.Cmd{
+		Name: "initdb", Path: b.bin("initdb"), Args: append(args, "--auth-local=trust", "--auth-host=trust"),
 	})
 	h, failed := errors.AsType[*proc.ExitError](err)
 	switch {
@@ -70,59 +84,50 @@ func localeOf(output string) string {
 // checksums are enabled unless the options (row C-042) specify otherwise. The directory is datadir.Partial until
 // FinishInit, because creating the roles and publishing the cluster are part of the bootstrap. progress receives the
 // number of bytes written so far.
-func (s *Server) InitDB(ctx context.Context, options []Option, progress Progress) error {
-	major, err := s.programMajor(ctx, "initdb")
+func (b *Bootstrap) InitDB(ctx context.Context, options []Option, progress Progress) error {
+	major, err := b.programMajor(ctx, "initdb")
 	if err != nil {
 		return err
 	}
-	args, err := initArgs(options, s.Options(), major)
+	args, err := initArgs(options, b.Options(), major)
 	if err != nil {
 		return err
 	}
-	if err := s.Data.PrepareEmpty(); err != nil {
+	if err := b.Data.PrepareEmpty(); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
-	if err := s.preserveOrphans(ctx, Source{}, s.targets(nil, options)); err != nil {
+	if err := b.cloner.preserveOrphans(ctx, Source{}, b.cloner.targets(nil, options)); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
-	if err := s.Data.Begin(datadir.Marker{Operation: "initdb"}); err != nil {
+	if err := b.Data.Begin(datadir.Marker{Operation: "initdb"}); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
-	if pw := s.now.Load().Superuser.Password; pw != "" {
-		path := filepath.Join(s.opt.StateDir, "initdb.pw")
-		if err := s.Data.WriteFile(path, []byte(pw+"\n"), 0o600); err != nil {
+	if pw := b.now.Load().Superuser.Password; pw != "" {
+		path := filepath.Join(b.opt.StateDir, "initdb.pw")
+		if err := b.Data.WriteFile(path, []byte(pw+"\n"), 0o600); err != nil {
 			return fmt.Errorf("could not initialize the data directory: %w", err)
 		}
 		defer func() { _ = os.Remove(path) }()
 		args = append(args, "--pwfile="+path)
 	}
-	stop := watchSize(s.opt.DataDir, progress)
-	output, err := s.runner.Run(ctx, proc.Cmd{Name: "initdb", Path: s.bin("initdb"), Args: args, IdleTimeout: initTimeout})
+	stop := watchSize(b.opt.DataDir, progress)
+	output, err := b.runner.Run(ctx, proc.Cmd{Name: "initdb", Path: b.bin("initdb"), Args: args, IdleTimeout: initTimeout})
 	if failed, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(failed.Status, "no progress") {
 		err = fmt.Errorf("initdb timed out after %s without progress", initTimeout) // let another member bootstrap
 	}
 	stop()
 	if err != nil {
-		if st, derr := s.Data.State(); derr == nil && (st == datadir.Empty || st == datadir.Missing) {
-			err = errors.Join(err, s.Data.Finish()) // initdb has cleaned up, so files that appear later are not leftovers
+		if st, derr := b.Data.State(); derr == nil && (st == datadir.Empty || st == datadir.Missing) {
+			err = errors.Join(err, b.Data.Finish()) // initdb has cleaned up, so files that appear later are not leftovers
 		}
 		return err
 	}
-	s.log.Info("initialized the data directory; the locale comes from bootstrap.initdb or the agent's environment",
+	b.log.Info("initialized the data directory; the locale comes from bootstrap.initdb or the agent's environment",
 		zap.String("locale", localeOf(output)))
-	if err := s.Data.SyncAll(); err != nil {
+	if err := b.Data.SyncAll(); err != nil {
 		return fmt.Errorf("could not initialize the data directory: %w", err)
 	}
-	return s.markUnpublished()
-}
-
-// markUnpublished marks the directory as a cluster that has been created but not yet published.
-func (s *Server) markUnpublished() error {
-	c, err := s.Data.Control()
-	if err != nil {
-		return fmt.Errorf("could not read the new cluster's system identifier: %w", err)
-	}
-	return s.Data.Begin(datadir.Marker{Operation: "initdb", SystemID: c.SystemID})
+	return b.cloner.markUnpublished()
 }
 
 // initArgs validates the user's options and adds pgha's (row C-042).
@@ -172,11 +177,11 @@ func watchSize(dir string, progress Progress) (stop func()) {
 }
 
 // AppendHBA appends lines to the pg_hba.conf that initdb created (row C-044).
-func (s *Server) AppendHBA(lines []string) error {
-	path := filepath.Join(s.opt.ConfigDir, "pg_hba.conf")
+func (b *Bootstrap) AppendHBA(lines []string) error {
+	path := filepath.Join(b.opt.ConfigDir, "pg_hba.conf")
 	made, err := os.ReadFile(path)
 	if errors.Is(err, fs.ErrNotExist) { // config_dir differs from the data directory
-		made, err = os.ReadFile(s.Data.Path("pg_hba.conf"))
+		made, err = os.ReadFile(b.Data.Path("pg_hba.conf"))
 	}
 	if err != nil {
 		return fmt.Errorf("could not update pg_hba.conf: %w", err)
@@ -185,7 +190,7 @@ func (s *Server) AppendHBA(lines []string) error {
 	if err != nil {
 		return fmt.Errorf("invalid bootstrap.pg_hba: %w", err)
 	}
-	if _, err := s.Data.WriteIfChanged(path, append(made, "\n"+text...), s.Data.FileMode()); err != nil {
+	if _, err := b.Data.WriteIfChanged(path, append(made, "\n"+text...), b.Data.FileMode()); err != nil {
 		return fmt.Errorf("could not update pg_hba.conf: %w", err)
 	}
 	return nil
@@ -195,20 +200,20 @@ func (s *Server) AppendHBA(lines []string) error {
 // post_bootstrap command if there is one (row C-043), and creates the replication and rewind roles. It may be repeated.
 //
 // Passwords are sent as SCRAM verifiers, so they cannot appear in the server log.
-func (s *Server) PostBootstrap(ctx context.Context, command string) error {
-	conn, err := s.adminConnect(ctx, s.opt.Database)
+func (b *Bootstrap) PostBootstrap(ctx context.Context, command string) error {
+	conn, err := b.conns.adminConnect(ctx, b.opt.Database)
 	if err != nil {
 		return fmt.Errorf("could not complete post-bootstrap setup: %w", err)
 	}
 	defer closeConn(conn)
-	err = makeRole(ctx, conn, s.now.Load().Superuser, "SUPERUSER LOGIN")
+	err = makeRole(ctx, conn, b.now.Load().Superuser, "SUPERUSER LOGIN")
 	if err == nil && command != "" {
-		err = s.runPostBootstrap(ctx, command)
+		err = b.runPostBootstrap(ctx, command)
 	}
-	if r := s.now.Load().Replication; err == nil && r.Username != "" && r.Username != s.now.Load().Superuser.Username {
+	if r := b.now.Load().Replication; err == nil && r.Username != "" && r.Username != b.now.Load().Superuser.Username {
 		err = makeRole(ctx, conn, r, "REPLICATION LOGIN")
 	}
-	if r := s.now.Load().Rewind; err == nil && r.Username != s.now.Load().Superuser.Username {
+	if r := b.now.Load().Rewind; err == nil && r.Username != b.now.Load().Superuser.Username {
 		err = makeRewindRole(ctx, conn, r)
 	}
 	if err != nil {
@@ -254,51 +259,51 @@ func makeRewindRole(ctx context.Context, conn *pgx.Conn, cred Credentials) error
 }
 
 // runPostBootstrap runs the operator's command with a connection string as its last argument.
-func (s *Server) runPostBootstrap(ctx context.Context, command string) error {
+func (b *Bootstrap) runPostBootstrap(ctx context.Context, command string) error {
 	words, err := proc.SplitCommand(command)
 	if err != nil {
 		return fmt.Errorf("invalid post_bootstrap command: %w", err)
 	}
-	addrs, err := s.localAddresses()
+	addrs, err := b.conns.localAddresses()
 	if err != nil {
 		return err
 	}
 	src := Source{Host: addrs[0].Host, Port: addrs[0].Port}
 	dsn, err := conf.RenderConnInfo(map[string]string{
-		"host": src.Host, "port": src.Port, "user": s.now.Load().Superuser.Username, "dbname": s.opt.Database,
+		"host": src.Host, "port": src.Port, "user": b.now.Load().Superuser.Username, "dbname": b.opt.Database,
 	})
 	if err != nil {
 		return err
 	}
-	env, cleanup, err := s.helperPassFile(src, s.now.Load().Superuser)
+	env, cleanup, err := b.conns.helperPassFile(src, b.now.Load().Superuser)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
-	settings := sessionSettings(s.major(), connectionSettings(), transactionSettings())
+	settings := sessionSettings(b.major(), connectionSettings(), transactionSettings())
 	settings["synchronous_commit"] = "local"
 	// Also set PG* variables for commands that ignore the connection string, since the server listens only on this
 	// socket.
 	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port,
-		"PGUSER="+s.now.Load().Superuser.Username)
-	return s.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
+		"PGUSER="+b.now.Load().Superuser.Username)
+	return b.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
 }
 
 // LocalStartArgs is like StartArgs, but for a server that only the agent's user can reach. The server listens on a Unix
 // socket in the private state directory and uses trust authentication, so that roles can be created before any password
 // exists.
-func (s *Server) LocalStartArgs() (bin string, args, env []string, err error) {
+func (b *Bootstrap) LocalStartArgs() (bin string, args, env []string, err error) {
 	const longest = 107 // maximum length of a socket path in bytes
-	if socket := filepath.Join(s.opt.StateDir, fmt.Sprint(".s.PGSQL.", s.now.Load().Port)); len(socket) > longest {
+	if socket := filepath.Join(b.opt.StateDir, fmt.Sprint(".s.PGSQL.", b.now.Load().Port)); len(socket) > longest {
 		return "", nil, nil, fmt.Errorf("the bootstrap socket path %s is longer than %d bytes: set a shorter pgha.state_dir",
 			socket, longest)
 	}
-	bin, args, env = s.StartArgs()
-	hba := filepath.Join(s.opt.StateDir, "bootstrap_hba.conf")
-	if err := s.Data.WriteFile(hba, []byte("local all all trust\n"), 0o600); err != nil {
+	bin, args, env = b.config.StartArgs()
+	hba := filepath.Join(b.opt.StateDir, "bootstrap_hba.conf")
+	if err := b.Data.WriteFile(hba, []byte("local all all trust\n"), 0o600); err != nil {
 		return "", nil, nil, fmt.Errorf("could not write pg_hba.conf for the bootstrap: %w", err)
 	}
-	args = append(localOnly(args), "--listen_addresses=", "--unix_socket_directories="+s.opt.StateDir, "--hba_file="+hba)
+	args = append(localOnly(args), "--listen_addresses=", "--unix_socket_directories="+b.opt.StateDir, "--hba_file="+hba)
 	return bin, args, env, nil
 }
 
@@ -311,4 +316,72 @@ func localOnly(args []string) []string {
 }
 
 // FinishInit marks the bootstrap as complete.
-func (s *Server) FinishInit() error { return s.Data.Finish() }
+func (b *Bootstrap) FinishInit() error { return b.Data.Finish() }
+
+// InitWithMethod bootstraps a cluster with a user-defined command (row H-017). Call TakeRecovery for the arguments of
+// the first start. As with InitDB, the directory remains marked as unfinished.
+func (b *Bootstrap) InitWithMethod(ctx context.Context, m Method, r Recovery) error {
+	b.recovery = nil
+	var made wal.ControlData
+	started := time.Now()
+	mark := datadir.Marker{Operation: "initdb"}
+	err := b.cloner.runMethod(ctx, m, nil, mark, func(c wal.ControlData) error { made = c; return nil })
+	if err != nil {
+		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
+	}
+	settings := lowerKeys(r.Settings)
+	if r.KeepExisting { // the command's settings override the configuration, as in Patroni
+		left := b.existingRecovery()
+		if settings["recovery_target_timeline"] != "" && left["recovery_target_timeline"] == latest {
+			delete(left, "recovery_target_timeline") // usually just the default from existingRecovery
+		}
+		// PostgreSQL allows only one target
+		if slices.ContainsFunc(recoveryTargets(), func(name string) bool { return left[name] != "" }) {
+			maps.DeleteFunc(settings, func(name, _ string) bool { return slices.Contains(recoveryTargets(), name) })
+		}
+		maps.Copy(settings, left)
+	}
+	err = b.removeRoleFiles()
+	if len(settings) > 0 {
+		b.recovery = recoveryArgs(settings)
+	}
+	// The upper half of a system identifier is its creation time, so an older one was not created by the command.
+	if err == nil && int64(made.SystemID>>32) < started.Unix() && b.Data.Origin() == "" {
+		err = b.Data.SetOrigin(datadir.UnknownOrigin)
+	}
+	if err == nil {
+		err = fsutil.Sequence(b.Data.AlignModes, b.Data.RestoreLocalFiles, b.Data.SyncAll)
+	}
+	if err != nil {
+		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
+	}
+	mark.SystemID, mark.Redundant, mark.Custom = made.SystemID, true, true
+	return b.Data.Begin(mark)
+}
+
+// existingRecovery returns the recovery settings that the command wrote, or nil if it did not request recovery.
+func (b *Bootstrap) existingRecovery() map[string]string {
+	if _, err := os.Stat(b.Data.Path("recovery.signal")); err != nil && !b.config.HasStandbySignal() {
+		return nil
+	}
+	out := map[string]string{"recovery_target_timeline": latest}
+	for _, name := range []string{b.opt.ConfigBaseName + ".conf", autoConf} {
+		text, err := os.ReadFile(b.Data.Path(name))
+		if err != nil {
+			continue // the file is optional
+		}
+		for line := range strings.SplitSeq(string(text), "\n") {
+			if set := conf.ParseLine(line); isRecoverySetting(strings.ToLower(set.Name)) {
+				out[strings.ToLower(set.Name)] = set.Value
+			}
+		}
+	}
+	return out
+}
+
+// TakeRecovery returns, once, the extra arguments for the first start of a restored cluster. They are empty if no
+// recovery is needed.
+func (b *Bootstrap) TakeRecovery() (args []string) {
+	args, b.recovery = b.recovery, nil
+	return args
+}

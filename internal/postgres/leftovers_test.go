@@ -41,10 +41,10 @@ func TestBaseBackup_TablespaceInsideDataDirectory(t *testing.T) {
 		return err
 	}
 	for _, empty := range []func() error{func() error { return nil }, preserve, b.Data.Clear} {
-		src, err := b.CanClone(t.Context(), a.source(), options, false)
+		src, err := b.Cloner.CanClone(t.Context(), a.source(), options, false)
 		b.must(err)
 		b.must(empty())
-		b.must(b.BaseBackup(t.Context(), src, BackupOptions{Options: options}, nil))
+		b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{Options: options}, nil))
 		b.follow(a)
 		b.waitStreaming(a)
 		got := b.sql("SELECT (SELECT count(*) FROM t) || pg_tablespace_location(oid) FROM pg_tablespace WHERE spcname = 's'")
@@ -60,11 +60,11 @@ func TestBaseBackup_PreservesOldWALDirectory(t *testing.T) {
 	t.Parallel()
 	a, b := newPrimary(t, "a"), newNode(t, "b")
 	o := BackupOptions{Options: []Option{{Name: "waldir", Value: filepath.Join(filepath.Dir(b.opt.DataDir), "wal")}}}
-	b.must(b.BaseBackup(t.Context(), a.source(), o, nil))
+	b.must(b.Cloner.BaseBackup(t.Context(), a.source(), o, nil))
 	size := datadir.TreeSize(t.Context(), b.Data.Path("pg_wal"))
 	b.must(os.RemoveAll(b.opt.DataDir))
 	b.must(os.RemoveAll(b.opt.StateDir))
-	b.must(b.BaseBackup(t.Context(), a.source(), o, nil))
+	b.must(b.Cloner.BaseBackup(t.Context(), a.source(), o, nil))
 	kept, err := b.Data.ListPreserved()
 	if err != nil || len(kept) != 1 || kept[0].Redundant() ||
 		datadir.TreeSize(t.Context(), filepath.Join(kept[0].Path, "pg_wal")) != size {
@@ -96,7 +96,7 @@ func TestPreserveOrphans_MovesNothingIfSourceCannotBeQueried(t *testing.T) {
 	pgtest.MakeFiles(t, dir, "000000010000000000000001", "archive_status/")
 	pgtest.Chown(t, dir)
 	a.sql("ALTER FUNCTION pg_stat_file(text, boolean) RENAME TO hidden")
-	err := b.preserveOrphans(t.Context(), a.source(), b.targets(nil, []Option{{Name: "waldir", Value: dir}}))
+	err := b.Cloner.preserveOrphans(t.Context(), a.source(), b.Cloner.targets(nil, []Option{{Name: "waldir", Value: dir}}))
 	if left, _ := os.ReadDir(dir); err == nil || !strings.Contains(err.Error(), "could not check whether") || len(left) != 2 {
 		t.Errorf("got %v, and %d files are left", err, len(left))
 	}
@@ -108,16 +108,16 @@ func TestIsOrphan_SparesDirectoriesInUse(t *testing.T) {
 	a, b := newPrimary(t, "a"), newNode(t, "b")
 	dir := filepath.Join(filepath.Dir(a.opt.DataDir), "space")
 	a.addTablespace(dir)
-	targets := b.targets(b.tablespacesOf(t.Context(), a.source()), []Option{{Name: "waldir", Value: a.Data.Path("pg_wal")}})
+	targets := b.Cloner.targets(b.Cloner.tablespacesOf(t.Context(), a.source()), []Option{{Name: "waldir", Value: a.Data.Path("pg_wal")}})
 	if len(targets) != 2 {
 		t.Fatalf("targets: %v", targets)
 	}
 	for _, target := range targets {
-		if shared, err := b.sharesWith(t.Context(), a.source(), target); datadir.IsOrphan(target.Target, a.major()) || !shared {
+		if shared, err := b.Cloner.sharesWith(t.Context(), a.source(), target); datadir.IsOrphan(target.Target, a.major()) || !shared {
 			t.Errorf("%s is not recognized as in use: %v", target.Path, err)
 		}
 	}
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil || a.sql("SELECT count(*) FROM t") != "1000" {
+	if err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err == nil || a.sql("SELECT count(*) FROM t") != "1000" {
 		t.Errorf("the source's tablespace was replaced: %v", err)
 	}
 }
@@ -136,14 +136,14 @@ func TestRemoveStaleLock_OnlyIfUnused(t *testing.T) {
 		old := time.Now().Add(-time.Minute)
 		n.must(n.Data.WriteFile(path, []byte(content), 0o600))
 		n.must(os.Chtimes(path, old, old))
-		bin, args, env := n.StartArgs()
+		bin, args, env := n.Config.StartArgs()
 		cmd := exec.CommandContext(t.Context(), bin, args...)
 		cmd.Env, cmd.Dir, cmd.SysProcAttr = env, "/", &syscall.SysProcAttr{Credential: pgtest.Credential(t)}
 		out, _ := cmd.CombinedOutput()
 		if !strings.Contains(string(out), "lock file") {
 			t.Fatalf("%q did not prevent the start: %s", content, out)
 		}
-		return n.RemoveStaleLock(t.Context(), startFailure(string(out), "").Error())
+		return n.Processes.RemoveStaleLock(t.Context(), startFailure(string(out), "").Error())
 	}
 	for _, path := range []string{socket + ".lock", n.Data.Path("postmaster.pid")} {
 		for _, content := range []string{"", "\x00\x00\x00", fmt.Sprintf("%d\n%s\n", reused.PID, n.opt.DataDir), fmt.Sprintf("-%d\n", reused.PID)} {
@@ -167,7 +167,7 @@ func TestCloneCapacity_ReportsExhaustedSlots(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "n")
 	for _, want := range []int{0, 1} {
-		n.must(n.withConn(t.Context(), func(conn *pgx.Conn) error {
+		n.must(n.Status.withConn(t.Context(), func(conn *pgx.Conn) error {
 			found, err := cloneCapacity(t.Context(), conn)
 			if len(found) != want {
 				t.Errorf("got %v, want %d problems", found, want)
@@ -187,9 +187,9 @@ func TestContinues_IgnoresOldRecordInRecycledFile(t *testing.T) {
 	n.pm.Stop()
 	c, err := n.Data.Control()
 	n.must(err)
-	end, err := n.ShutdownCheckpointEnd(c)
+	end, err := n.WAL.ShutdownCheckpointEnd(c)
 	n.must(err)
-	r, err := n.readWAL(1, nil)
+	r, err := n.WAL.readWAL(1, nil)
 	n.must(err)
 	last, err := r.Record(c.Checkpoint)
 	n.must(err)
@@ -202,7 +202,7 @@ func TestContinues_IgnoresOldRecordInRecycledFile(t *testing.T) {
 	defer f.Close()
 	_, err = f.WriteAt(old, int64(end)%int64(c.WALSegmentSize))
 	n.must(err)
-	r, err = n.readWAL(1, nil)
+	r, err = n.WAL.readWAL(1, nil)
 	n.must(err)
 	if _, err := r.Record(end); err != nil {
 		t.Fatalf("the old record is not valid: %v", err)

@@ -89,7 +89,7 @@ func (n *node) configure(spec ConfigSpec) Changed {
 		spec.Parameters = n.parameters()
 	}
 	spec.HBA = testHBA
-	ch, err := n.WriteConfig(spec)
+	ch, err := n.Config.WriteConfig(spec)
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -101,16 +101,16 @@ func (n *node) standby(spec ConfigSpec) {
 	n.t.Helper()
 	spec.Standby = true
 	n.configure(spec)
-	n.must(n.WriteStandbySignal())
+	n.must(n.Config.WriteStandbySignal())
 }
 
 // launch starts the server and waits until it can be observed.
 func (n *node) launch() Observation {
 	n.t.Helper()
-	bin, args, env := n.StartArgs()
+	bin, args, env := n.Config.StartArgs()
 	n.pm = pgtest.Launch(n.t, bin, args, env)
 	pgtest.Wait(n.t, n.opt.Name+" accepts connections", func() (bool, string) {
-		r, err := n.Ready(n.t.Context())
+		r, err := n.Status.Ready(n.t.Context())
 		return r == Accepting, fmt.Sprint(r, err)
 	})
 	return n.observe()
@@ -118,7 +118,7 @@ func (n *node) launch() Observation {
 
 func (n *node) observe() Observation {
 	n.t.Helper()
-	o, err := n.Observe(n.t.Context())
+	o, err := n.Status.Observe(n.t.Context())
 	if err != nil {
 		n.t.Fatal(err)
 	}
@@ -130,7 +130,7 @@ func (n *node) observe() Observation {
 func (n *node) observerPID() int {
 	n.t.Helper()
 	n.observe()
-	return int(n.obs.conn.PgConn().PID())
+	return int(n.Status.obs.conn.PgConn().PID())
 }
 
 func (n *node) waitFor(what string, ok func(Observation) bool) Observation {
@@ -138,7 +138,7 @@ func (n *node) waitFor(what string, ok func(Observation) bool) Observation {
 	var o Observation
 	pgtest.Wait(n.t, n.opt.Name+": "+what, func() (bool, string) {
 		var err error
-		o, err = n.Observe(n.t.Context())
+		o, err = n.Status.Observe(n.t.Context())
 		return err == nil && ok(o), fmt.Sprintf("%+v %v", o, err)
 	})
 	return o
@@ -153,8 +153,8 @@ func (n *node) promote() {
 // initDB creates a cluster and marks the bootstrap as complete.
 func (n *node) initDB(options ...Option) {
 	n.t.Helper()
-	n.must(n.InitDB(n.t.Context(), options, nil))
-	n.must(n.FinishInit())
+	n.must(n.Bootstrap.InitDB(n.t.Context(), options, nil))
+	n.must(n.Bootstrap.FinishInit())
 }
 
 // newPrimary creates and starts a primary with its roles.
@@ -164,7 +164,7 @@ func newPrimary(t *testing.T, name string, change ...func(*Options)) *node {
 	n.initDB(Option{Name: "wal-segsize", Value: "1"}, Option{Name: "locale", Value: "C"})
 	n.configure(ConfigSpec{})
 	n.launch()
-	if err := n.PostBootstrap(t.Context(), ""); err != nil {
+	if err := n.Bootstrap.PostBootstrap(t.Context(), ""); err != nil {
 		t.Fatal(err)
 	}
 	return n
@@ -174,7 +174,7 @@ func newPrimary(t *testing.T, name string, change ...func(*Options)) *node {
 func newStandby(t *testing.T, name string, from *node, change ...func(*Options)) *node {
 	t.Helper()
 	n := newNode(t, name, change...)
-	if err := n.BaseBackup(t.Context(), from.source(), BackupOptions{}, nil); err != nil {
+	if err := n.Cloner.BaseBackup(t.Context(), from.source(), BackupOptions{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	n.follow(from)
@@ -199,7 +199,7 @@ func (n *node) waitStreaming(from *node) Observation {
 
 func (n *node) divergence(from *node) Divergence {
 	n.t.Helper()
-	d, err := n.Divergence(n.t.Context(), from.source())
+	d, err := n.Rewinder.Divergence(n.t.Context(), from.source())
 	if err != nil {
 		n.t.Fatalf("%+v: %v", d, err)
 	}
@@ -246,7 +246,7 @@ func TestRejoin_FormerPrimaryStreamsOrRewinds(t *testing.T) {
 	if err != nil || c.State != wal.ShutDown {
 		t.Fatalf("%+v, %v", c, err)
 	}
-	end, err := a.ShutdownCheckpointEnd(c)
+	end, err := a.WAL.ShutdownCheckpointEnd(c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -306,7 +306,7 @@ func (n *node) rewinds(b *node) {
 	}
 	// Simulate a power loss while b was a standby. The crash recovery before the rewind must cope with standby.signal
 	// and with a PID that has been reused.
-	if err := b.WriteStandbySignal(); err != nil {
+	if err := b.Config.WriteStandbySignal(); err != nil {
 		t.Fatal(err)
 	}
 	pid, err := os.ReadFile(n.Data.Path("postmaster.pid"))
@@ -317,7 +317,7 @@ func (n *node) rewinds(b *node) {
 	if err := os.WriteFile(b.Data.Path("postmaster.pid"), []byte(number+"\n"+b.opt.DataDir+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	done, err := b.Rewind(t.Context(), n.source(), RewindOptions{}, nil)
+	done, err := b.Rewinder.Rewind(t.Context(), n.source(), RewindOptions{}, nil)
 	if err != nil || !done {
 		t.Fatalf("%t, %v", done, err)
 	}
@@ -352,7 +352,7 @@ func TestBaseBackup_ClassifiesFailures(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			b := newNode(t, "b", tc.change)
-			err := b.BaseBackup(t.Context(), tc.src, BackupOptions{}, nil)
+			err := b.Cloner.BaseBackup(t.Context(), tc.src, BackupOptions{}, nil)
 			var h *proc.ExitError
 			if !errors.As(err, &h) || h.Kind != tc.want || h.Hint == "" {
 				t.Fatalf("got %v (%+v), want %s", err, h, tc.want)
@@ -375,7 +375,7 @@ func TestBaseBackup_CanBeRetriedAfterInterruption(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var total int64
-	err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "2M"}}},
+	err := b.Cloner.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "2M"}}},
 		func(done, all int64) {
 			if total = all; done > 1<<20 {
 				cancel()
@@ -388,7 +388,7 @@ func TestBaseBackup_CanBeRetriedAfterInterruption(t *testing.T) {
 		t.Fatalf("%s, %v", st, err)
 	}
 	b.wantLeftover(t, true)
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); !errors.Is(err, datadir.ErrWrongState) {
+	if err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); !errors.Is(err, datadir.ErrWrongState) {
 		t.Fatalf("cloning into a partial directory: got %v, want ErrWrongState", err)
 	}
 	path, err := b.Data.Preserve("clone failed")
@@ -398,7 +398,7 @@ func TestBaseBackup_CanBeRetriedAfterInterruption(t *testing.T) {
 	if st, err := b.Data.State(); st != datadir.Missing || err != nil {
 		t.Fatalf("%s, %v", st, err)
 	}
-	if err := b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err != nil {
+	if err := b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if st, err := b.Data.State(); st != datadir.Cluster || err != nil {

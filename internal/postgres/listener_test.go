@@ -73,7 +73,7 @@ func TestLocalSession_WithholdsLoginFromOtherUser(t *testing.T) {
 			at.Host = "127.0.0.1"
 			_, at.Port, _ = net.SplitHostPort(listener.Addr().String())
 		}
-		cfg, err := s.localConfig(at, "postgres", time.Minute)
+		cfg, err := s.conns.localConfig(at, "postgres", time.Minute)
 		if err == nil {
 			_, err = Connect(t.Context(), cfg)
 		}

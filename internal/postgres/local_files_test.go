@@ -70,7 +70,7 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 	a.sql("CREATE TABLESPACE s LOCATION '" + spaceA + "'")
 	a.sql("CREATE TABLE t TABLESPACE s AS SELECT 1 AS i")
 	b := newNode(t, "b")
-	b.must(b.BaseBackup(t.Context(), a.source(),
+	b.must(b.Cloner.BaseBackup(t.Context(), a.source(),
 		BackupOptions{Options: []Option{{Name: "tablespace-mapping", Value: spaceA + "=" + spaceB}}}, nil))
 	a.mark()
 	b.mark()
@@ -82,7 +82,7 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 	b.must(os.Chmod(b.opt.DataDir, 0o750))
 	b.must(unix.Setxattr(b.opt.DataDir, "user.label", []byte("b"), 0))
 
-	clone := func(t *testing.T) { b.must(b.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil)) }
+	clone := func(t *testing.T) { b.must(b.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{}, nil)) }
 	for _, way := range []struct {
 		name string
 		do   func(*testing.T)
@@ -101,13 +101,13 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 			if _, err := b.Data.Preserve("replaced"); err != nil {
 				t.Fatal(err)
 			}
-			if err := b.BaseBackup(t.Context(), Source{Name: "x", Host: "127.0.0.1", Port: "1"}, BackupOptions{},
+			if err := b.Cloner.BaseBackup(t.Context(), Source{Name: "x", Host: "127.0.0.1", Port: "1"}, BackupOptions{},
 				nil); err == nil {
 				t.Fatal("the base backup from an unreachable source succeeded")
 			}
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
-			if err := b.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32k"}}},
+			if err := b.Cloner.BaseBackup(ctx, a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32k"}}},
 				func(int64, int64) { cancel() }); err == nil {
 				t.Fatal("the canceled base backup succeeded")
 			}
@@ -121,7 +121,7 @@ func TestLocalFiles_SurviveCloneAndRewind(t *testing.T) {
 			b.sql("CREATE TABLE lost()")
 			b.pm.Stop()
 			b.mark() // some files were rewritten for the start
-			if done, err := b.Rewind(t.Context(), a.source(), RewindOptions{}, nil); err != nil || !done {
+			if done, err := b.Rewinder.Rewind(t.Context(), a.source(), RewindOptions{}, nil); err != nil || !done {
 				t.Fatalf("%t, %v", done, err)
 			}
 		}},

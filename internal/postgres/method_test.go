@@ -40,7 +40,7 @@ func TestCloneWithMethod_CleanupDoesNotFollowLinks(t *testing.T) {
 			t.Errorf("%s: the data directory is %s, %v", what, st, err)
 		}
 	}
-	if err := b.CloneWithMethod(t.Context(), a.source(), system.SystemID, m); err == nil {
+	if err := b.Cloner.CloneWithMethod(t.Context(), a.source(), system.SystemID, m); err == nil {
 		t.Error("an incomplete cluster was accepted")
 	}
 	check("after the failure", nil)
@@ -93,7 +93,7 @@ func TestRunOnMissingDir_SupportsBothConventions(t *testing.T) {
 			t.Fatal(err)
 		}
 		calls := 0
-		err := s.runOnMissingDir(t.Context(), func() error { calls++; return tc.do() })
+		err := s.Cloner.runOnMissingDir(t.Context(), func() error { calls++; return tc.do() })
 		st, missing := os.Stat(dir)
 		if (err != nil) != tc.fails || calls != tc.calls || missing != nil || st.Mode().Perm() != 0o700 {
 			t.Errorf("a script that %s: %v after %d calls; the directory: %v, %v", tc.name, err, calls, st, missing)
@@ -111,7 +111,7 @@ func TestCloneWithMethod_RemovesStalePIDFile(t *testing.T) {
 	if err := pgtest.WriteProgram(command, fmt.Appendf(nil, "#!/bin/sh\ntest ! -e %q\n", pid)); err != nil {
 		t.Fatal(err)
 	}
-	if err := s.CloneWithMethod(t.Context(), Source{}, 0, Method{Name: "delta", Command: command, InPlace: true}); err != nil {
+	if err := s.Cloner.CloneWithMethod(t.Context(), Source{}, 0, Method{Name: "delta", Command: command, InPlace: true}); err != nil {
 		t.Error(err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -214,10 +215,22 @@ func (o *observer) drop() {
 	o.conn, o.pending, o.loaded, o.text = nil, nil, time.Time{}, nil
 }
 
+// Status queries the state of the running server. It owns the persistent connection.
+type Status struct {
+	*instance
+	conns *connector
+	wal   *WALFiles
+
+	obs observer
+	// roleSettings is the last result of readRoleSettings. loweredByRoles counts those that weaken synchronous_commit.
+	roleSettings   atomic.Pointer[[]roleSetting]
+	loweredByRoles atomic.Int64
+}
+
 // Observe reads the state of the local server with one statement on a persistent connection, and reconnects if
 // necessary. It returns ErrNotRunning if the server does not respond, ErrOtherServer if the server uses a different
 // data directory, and otherwise the server's error.
-func (s *Server) Observe(ctx context.Context) (Observation, error) {
+func (s *Status) Observe(ctx context.Context) (Observation, error) {
 	o := &s.obs
 	if err := o.lock(ctx); err != nil {
 		return Observation{}, fmt.Errorf("could not query PostgreSQL status: %w", err)
@@ -236,7 +249,7 @@ func (s *Server) Observe(ctx context.Context) (Observation, error) {
 	return obs, nil
 }
 
-func (s *Server) observeOnce(ctx context.Context) (Observation, error) {
+func (s *Status) observeOnce(ctx context.Context) (Observation, error) {
 	o := &s.obs
 	if o.conn == nil {
 		if err := s.observerConnect(ctx); err != nil {
@@ -293,9 +306,9 @@ func (o *observer) read(text, replies []byte) (observedRow, error) {
 	return row, nil
 }
 
-func (s *Server) observerConnect(ctx context.Context) error {
+func (s *Status) observerConnect(ctx context.Context) error {
 	o := &s.obs
-	conn, addr, err := s.connectLocal(ctx, s.opt.Database, map[string]string{
+	conn, addr, err := s.conns.connectLocal(ctx, s.opt.Database, map[string]string{
 		"statement_timeout": strconv.FormatInt(observeTimeout.Milliseconds(), 10),
 		"lock_timeout":      "1000",
 	}, o.addr)
@@ -322,7 +335,7 @@ func (s *Server) observerConnect(ctx context.Context) error {
 }
 
 // ReceivedLSN returns the end of the WAL that this standby has flushed.
-func (s *Server) ReceivedLSN(ctx context.Context) (election.LSN, error) {
+func (s *Status) ReceivedLSN(ctx context.Context) (election.LSN, error) {
 	o, err := s.Observe(ctx)
 	if err != nil {
 		return 0, err
@@ -413,3 +426,42 @@ FROM pg_control_checkpoint() k, (SELECT pg_is_in_recovery() AS rec,
    ORDER BY p.application_name, p.pid) AS senders,
   json_agg(p.reply_time ORDER BY p.application_name, p.pid) AS replies
   FROM pg_stat_replication p) s`
+
+// withConn runs fn on the persistent connection that Observe also uses. An error closes the connection.
+func (s *Status) withConn(ctx context.Context, fn func(*pgx.Conn) error) error {
+	o := &s.obs
+	if err := o.lock(ctx); err != nil {
+		return err
+	}
+	defer o.unlock()
+	if o.conn == nil {
+		if err := s.observerConnect(ctx); err != nil {
+			return err
+		}
+	}
+	err := fn(o.conn)
+	if err != nil {
+		o.dropAfter(err)
+	}
+	return err
+}
+
+// queryRow runs a single-row query on the persistent connection.
+func (s *Status) queryRow(ctx context.Context, query string, into ...any) error {
+	return s.withConn(ctx, func(conn *pgx.Conn) error {
+		return conn.QueryRow(ctx, query, pgx.QueryExecModeSimpleProtocol).Scan(into...)
+	})
+}
+
+// ObserveOrRead calls Observe, and falls back to ObserveFiles if the server responds with an error.
+func (s *Status) ObserveOrRead(ctx context.Context) (Observation, error) {
+	octx, cancel := context.WithTimeout(ctx, remoteTimeout) // limits only the query; reading the files may take longer
+	defer cancel()
+	o, err := s.Observe(octx)
+	if _, refused := Refusal(err); refused {
+		if o, ferr := s.wal.ObserveFiles(ctx, 0); ferr == nil {
+			return o, nil
+		}
+	}
+	return o, err
+}

@@ -29,10 +29,10 @@ func TestObserve_ReconnectsAndRejectsOtherServer(t *testing.T) {
 		t.Errorf("start time %s, before %s", o.StartTime, first.StartTime)
 	}
 	a.pm.Stop()
-	if o, err := a.Observe(t.Context()); !errors.Is(err, ErrNotRunning) {
+	if o, err := a.Status.Observe(t.Context()); !errors.Is(err, ErrNotRunning) {
 		t.Errorf("stopped server: %+v, %v", o, err)
 	}
-	if r, err := a.Ready(t.Context()); r != NoResponse || err == nil {
+	if r, err := a.Status.Ready(t.Context()); r != NoResponse || err == nil {
 		t.Errorf("stopped server: %s, %v", r, err)
 	}
 	if o := a.launch(); !o.StartTime.After(first.StartTime) {
@@ -49,7 +49,7 @@ func TestObserve_ReconnectsAndRejectsOtherServer(t *testing.T) {
 	if err := os.WriteFile(a.Data.Path("postmaster.pid"), file, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if o, err := a.Observe(t.Context()); !errors.Is(err, ErrOtherServer) {
+	if o, err := a.Status.Observe(t.Context()); !errors.Is(err, ErrOtherServer) {
 		t.Errorf("another server: %+v, %v", o, err)
 	}
 	if err := a.Checkpoint(t.Context()); !errors.Is(err, ErrOtherServer) {
@@ -75,7 +75,7 @@ func TestObserve_TimesOutOnStalledServer(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
 	begun := time.Now()
-	if _, err := a.Observe(ctx); !errors.Is(err, context.DeadlineExceeded) || time.Since(begun) > 2*time.Second {
+	if _, err := a.Status.Observe(ctx); !errors.Is(err, context.DeadlineExceeded) || time.Since(begun) > 2*time.Second {
 		t.Errorf("%v after %s", err, time.Since(begun))
 	}
 	// The next observation uses a new connection.
@@ -118,7 +118,7 @@ func TestReady_DetectsInconsistentStandby(t *testing.T) {
 	b.pm.Stop()
 	// A standby with no upstream and no WAL stays inconsistent, because it cannot reach its minimum recovery point.
 	b2 := newNode(t, "c")
-	if err := b2.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32M"}}},
+	if err := b2.Cloner.BaseBackup(t.Context(), a.source(), BackupOptions{Options: []Option{{Name: "max-rate", Value: "32M"}}},
 		nil); err != nil {
 		t.Fatal(err)
 	}
@@ -134,13 +134,13 @@ func TestReady_DetectsInconsistentStandby(t *testing.T) {
 		}
 	}
 	b2.standby(ConfigSpec{Upstream: &Source{Host: "127.0.0.1", Port: "1"}})
-	bin, args, env := b2.StartArgs()
+	bin, args, env := b2.Config.StartArgs()
 	b2.pm = pgtest.Launch(t, bin, args, env)
 	pgtest.Wait(t, "the standby reports that it is starting", func() (bool, string) {
-		r, err := b2.Ready(t.Context())
+		r, err := b2.Status.Ready(t.Context())
 		return r == Starting || r == NotConsistent, fmt.Sprint(r, err)
 	})
-	if _, err := b2.Observe(t.Context()); !errors.Is(err, ErrNotRunning) {
+	if _, err := b2.Status.Observe(t.Context()); !errors.Is(err, ErrNotRunning) {
 		t.Errorf("%v", err)
 	}
 }
@@ -182,11 +182,11 @@ func TestSetSlots_CreatesRecreatesAndDrops(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	a.sql("SELECT pg_create_physical_replication_slot('old'), pg_create_physical_replication_slot('keep_me'), pg_create_physical_replication_slot('unreserved')")
-	done, err := a.SetSlots(t.Context(), slots([]string{"b", "unreserved"}, "old", "unreserved"))
+	done, err := a.Slots.SetSlots(t.Context(), slots([]string{"b", "unreserved"}, "old", "unreserved"))
 	if err != nil || fmt.Sprintf("%v", done) != "{[b unreserved] [old unreserved] []}" {
 		t.Fatalf("%v, %v", done, err)
 	}
-	done, err = a.SetSlots(t.Context(), slots([]string{"b", "unreserved", "Bad-Name"}))
+	done, err = a.Slots.SetSlots(t.Context(), slots([]string{"b", "unreserved", "Bad-Name"}))
 	if err == nil || !strings.Contains(err.Error(), "Bad-Name") || done.Any() {
 		t.Fatalf("%v, %v", done, err)
 	}
@@ -200,7 +200,7 @@ func TestSetSlots_CreatesRecreatesAndDrops(t *testing.T) {
 	b := newNode(t, "b")
 	src := a.source()
 	src.Slot = "b"
-	if err := b.BaseBackup(t.Context(), src, BackupOptions{}, nil); err != nil {
+	if err := b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	b.standby(ConfigSpec{Upstream: &src})
@@ -208,11 +208,11 @@ func TestSetSlots_CreatesRecreatesAndDrops(t *testing.T) {
 	if o := b.waitStreaming(a); o.WalReceiver.Slot != "b" {
 		t.Errorf("%+v", o.WalReceiver)
 	}
-	if done, err := a.SetSlots(t.Context(), slots(nil, "b")); err != nil || done.Any() {
+	if done, err := a.Slots.SetSlots(t.Context(), slots(nil, "b")); err != nil || done.Any() {
 		t.Errorf("%+v, %v", done, err)
 	}
 	// Standbys also keep slots for each other (row H-108).
-	if done, err := b.SetSlots(t.Context(), slots([]string{"c"})); err != nil ||
+	if done, err := b.Slots.SetSlots(t.Context(), slots([]string{"c"})); err != nil ||
 		!slices.Equal(done.Created, []string{"c"}) {
 		t.Errorf("on a standby: %+v, %v", done, err)
 	}

@@ -24,82 +24,82 @@ var errUnsafePath = errors.New("unsafe path")
 
 // writePassFile writes the WAL receiver's password (row H-227).
 func (w *configWriter) writePassFile() error {
-	if w.spec.Upstream == nil || w.s.now.Load().Replication.Password == "" {
+	if w.spec.Upstream == nil || w.config.now.Load().Replication.Password == "" {
 		return nil
 	}
-	text, err := passText(*w.spec.Upstream, w.s.now.Load().Replication)
+	text, err := passText(*w.spec.Upstream, w.config.now.Load().Replication)
 	if err != nil {
 		return err
 	}
-	w.s.passLines = text
-	return w.s.ensurePassLines()
+	w.config.passLines = text
+	return w.config.ensurePassLines()
 }
 
 // EnsurePassFile restores pgha's lines in the password file. The file is often in /tmp, where cleanup jobs delete it,
 // and a standby cannot reconnect without it.
-func (s *Server) EnsurePassFile(context.Context) error {
-	s.files.Lock()
-	defer s.files.Unlock()
-	return s.ensurePassLines()
+func (cf *ConfigFiles) EnsurePassFile(context.Context) error {
+	cf.files.Lock()
+	defer cf.files.Unlock()
+	return cf.ensurePassLines()
 }
 
 // passFile returns the WAL receiver's password file: the configured one, unless another user has been found to control
 // it. The choice then stays until the agent restarts.
-func (s *Server) passFile() string {
-	if !s.passFileUnsafe.Load() && s.opt.PassFile != s.defaultPassFile() {
-		_, err := s.resolveOwned(s.opt.PassFile)
-		s.abandonUnsafePassFile(err)
+func (cf *ConfigFiles) passFile() string {
+	if !cf.passFileUnsafe.Load() && cf.opt.PassFile != cf.defaultPassFile() {
+		_, err := cf.resolveOwned(cf.opt.PassFile)
+		cf.abandonUnsafePassFile(err)
 	}
-	if s.passFileUnsafe.Load() {
-		return s.defaultPassFile()
+	if cf.passFileUnsafe.Load() {
+		return cf.defaultPassFile()
 	}
-	return s.opt.PassFile
+	return cf.opt.PassFile
 }
 
-func (s *Server) defaultPassFile() string { return filepath.Join(s.opt.StateDir, "pgpass") }
+func (cf *ConfigFiles) defaultPassFile() string { return filepath.Join(cf.opt.StateDir, "pgpass") }
 
-func (s *Server) abandonUnsafePassFile(err error) {
-	if errors.Is(err, errUnsafePath) && !s.passFileUnsafe.Swap(true) {
-		s.log.Warn("another user controls postgresql.pgpass; using a password file in the state directory instead",
-			zap.String("path", s.defaultPassFile()), zap.Error(err))
+func (cf *ConfigFiles) abandonUnsafePassFile(err error) {
+	if errors.Is(err, errUnsafePath) && !cf.passFileUnsafe.Swap(true) {
+		cf.log.Warn("another user controls postgresql.pgpass; using a password file in the state directory instead",
+			zap.String("path", cf.defaultPassFile()), zap.Error(err))
 	}
 }
 
-func (s *Server) ensurePassLines() error {
-	if s.passLines == "" {
+func (cf *ConfigFiles) ensurePassLines() error {
+	if cf.passLines == "" {
 		return nil
 	}
-	path := s.passFile()
-	if path != s.defaultPassFile() {
-		err := s.mergeSharedPassFile(path)
-		if s.abandonUnsafePassFile(err); !errors.Is(err, errUnsafePath) {
+	path := cf.passFile()
+	if path != cf.defaultPassFile() {
+		err := cf.mergeSharedPassFile(path)
+		if cf.abandonUnsafePassFile(err); !errors.Is(err, errUnsafePath) {
 			return err
 		}
 	}
-	if err := s.Data.EnsureDir(s.opt.StateDir); err != nil {
+	if err := cf.Data.EnsureDir(cf.opt.StateDir); err != nil {
 		return err
 	}
-	return s.mergePassFile(resolveLinks(s.defaultPassFile()))
+	return cf.mergePassFile(resolveLinks(cf.defaultPassFile()))
 }
 
 // mergeSharedPassFile is mergePassFile for a path in which other users may create files, such as one in /tmp.
-func (s *Server) mergeSharedPassFile(path string) error {
-	target, err := s.resolveOwned(path)
+func (cf *ConfigFiles) mergeSharedPassFile(path string) error {
+	target, err := cf.resolveOwned(path)
 	if err == nil {
-		err = s.Data.EnsureDir(filepath.Dir(target))
+		err = cf.Data.EnsureDir(filepath.Dir(target))
 	}
 	if err == nil {
-		target, err = s.resolveOwned(path) // another user may have created a missing directory first
+		target, err = cf.resolveOwned(path) // another user may have created a missing directory first
 	}
 	if err != nil {
 		return err
 	}
-	return s.mergePassFile(target)
+	return cf.mergePassFile(target)
 }
 
 // mergePassFile replaces pgha's lines in a file. The WAL receiver reads the file on each connection, so no reload is
 // needed.
-func (s *Server) mergePassFile(path string) error {
+func (cf *ConfigFiles) mergePassFile(path string) error {
 	var old []byte
 	var mode fs.FileMode
 	f, err := os.OpenFile(path, os.O_RDONLY|syscall.O_NOFOLLOW|syscall.O_NONBLOCK, 0)
@@ -109,7 +109,7 @@ func (s *Server) mergePassFile(path string) error {
 		if err != nil {
 			return err
 		}
-		if mode = st.Mode(); !mode.IsRegular() || !s.trustsOwner(st) {
+		if mode = st.Mode(); !mode.IsRegular() || !cf.trustsOwner(st) {
 			return fmt.Errorf("%w: %s is not a regular file of this user", errUnsafePath, path)
 		}
 		if old, err = io.ReadAll(io.LimitReader(f, fsutil.SmallFileMax)); err != nil {
@@ -118,16 +118,16 @@ func (s *Server) mergePassFile(path string) error {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	text := conf.MergePassFile(string(old), s.passLines)
+	text := conf.MergePassFile(string(old), cf.passLines)
 	if text == string(old) && mode == 0o600 {
 		return nil
 	}
-	return s.Data.WriteFile(path, []byte(text), 0o600)
+	return cf.Data.WriteFile(path, []byte(text), 0o600)
 }
 
 // resolveOwned resolves the symbolic links in a path, whose end need not exist. It returns errUnsafePath if a
 // directory, link or file on the way belongs to another user, who could redirect the write.
-func (s *Server) resolveOwned(path string) (string, error) {
+func (cf *ConfigFiles) resolveOwned(path string) (string, error) {
 	const maxLinks = 40 // Linux's limit
 	path, err := filepath.Abs(path)
 	if err != nil {
@@ -143,7 +143,7 @@ func (s *Server) resolveOwned(path string) (string, error) {
 			return filepath.Join(next, filepath.Join(names...)), nil
 		case err != nil:
 			return "", err
-		case next != "/" && !s.trustsOwner(st):
+		case next != "/" && !cf.trustsOwner(st):
 			return "", fmt.Errorf("%w: %s belongs to another user", errUnsafePath, next)
 		case st.Mode()&fs.ModeSymlink == 0:
 			at = next
@@ -162,10 +162,10 @@ func (s *Server) resolveOwned(path string) (string, error) {
 }
 
 // trustsOwner reports whether a file belongs to root or to the user that runs PostgreSQL.
-func (s *Server) trustsOwner(st fs.FileInfo) bool {
+func (cf *ConfigFiles) trustsOwner(st fs.FileInfo) bool {
 	user := uint32(os.Geteuid())
-	if s.runner.Credential != nil {
-		user = s.runner.Credential.Uid
+	if cf.runner.Credential != nil {
+		user = cf.runner.Credential.Uid
 	}
 	owner := st.Sys().(*syscall.Stat_t).Uid
 	return owner == 0 || owner == user

@@ -75,12 +75,12 @@ func scramVerifier(password string, salt []byte, rounds int) (string, error) {
 
 // openLocalSession is like openSession for the superuser on the local server. If the password is rejected, it tries
 // those that a rotation replaced, because this server may not have replayed the change.
-func (s *Server) openLocalSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
+func (c *connector) openLocalSession(ctx context.Context, cfg *pgx.ConnConfig) (*pgx.Conn, error) {
 	conn, err := openSession(ctx, cfg)
 	if sqlState(err) != codeWrongPassword {
 		return conn, err
 	}
-	for _, password := range s.now.Load().Superuser.Replaced {
+	for _, password := range c.now.Load().Superuser.Replaced {
 		earlier := cfg.Copy()
 		earlier.Password = password
 		if conn, again := openSession(ctx, earlier); sqlState(again) != codeWrongPassword {

@@ -40,7 +40,7 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 	}
 	hold := func(n int) func(*testing.T, *node) {
 		return func(t *testing.T, b *node) {
-			conns, err := b.openReplicationConns(t.Context(), a.source(), n, false)
+			conns, err := b.Sources.openReplicationConns(t.Context(), a.source(), n, false)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -99,7 +99,7 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 			if tc.before != nil {
 				tc.before(t, b)
 			}
-			src, err := b.CanClone(t.Context(), a.source(), tc.options, tc.streams)
+			src, err := b.Cloner.CanClone(t.Context(), a.source(), tc.options, tc.streams)
 			if (err == nil) != (tc.wantText == "") || err != nil && !strings.Contains(err.Error(), tc.wantText) ||
 				src.Slot != tc.slot {
 				t.Fatalf("slot %q, %v\nwant slot %q, %q", src.Slot, err, tc.slot, tc.wantText)
@@ -112,7 +112,7 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 			}
 			// Confirm the prediction with a real base backup.
 			if tc.before != nil && !tc.streams {
-				if err := b.BaseBackup(t.Context(), src, BackupOptions{}, nil); err != nil {
+				if err := b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil); err != nil {
 					t.Errorf("CanClone succeeded, but BaseBackup failed: %v", err)
 				}
 			}
@@ -138,7 +138,7 @@ func TestCheckTargetDirs_RecognizesLinkedPaths(t *testing.T) {
 	b.must(os.Symlink(filepath.Dir(wal), alias))
 	b.must(os.Remove(filepath.Join(wal, "x")))
 	pgtest.MakeFiles(t, wal, "000000010000000000000001")
-	b.must(b.checkTargetDirs(t.Context(), Source{Host: "127.0.0.1", Port: "1"},
+	b.must(b.Cloner.checkTargetDirs(t.Context(), Source{Host: "127.0.0.1", Port: "1"},
 		[]Option{{Name: "waldir", Value: filepath.Join(alias, "pg_wal")}}))
 }
 
@@ -154,11 +154,11 @@ func TestBaseBackup_RepeatsBelowLinkedParent(t *testing.T) {
 		o.DataDir = filepath.Join(alias, "data")
 	})
 	for range 2 {
-		src, err := b.CanClone(t.Context(), a.source(), nil, false)
+		src, err := b.Cloner.CanClone(t.Context(), a.source(), nil, false)
 		b.must(err)
 		_, err = b.Data.Preserve("replaced")
 		b.must(err)
-		b.must(b.BaseBackup(t.Context(), src, BackupOptions{}, nil))
+		b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil))
 	}
 	// A link into the data directory is detected through any path.
 	b.must(os.Rename(b.Data.Path("pg_wal"), b.Data.Path("wal")))
@@ -226,11 +226,11 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 			p := n.parameters()
 			maps.Copy(p, tc.parameters)
 			if opt.BinNames == nil {
-				if _, err := s.WriteConfig(ConfigSpec{Parameters: p, HBA: testHBA}); err != nil {
+				if _, err := s.Config.WriteConfig(ConfigSpec{Parameters: p, HBA: testHBA}); err != nil {
 					t.Fatal(err)
 				}
 			}
-			if err := s.CanStart(t.Context()); (err == nil) != (tc.wantText == "") ||
+			if err := s.Checks.CanStart(t.Context()); (err == nil) != (tc.wantText == "") ||
 				err != nil && !strings.Contains(err.Error(), tc.wantText) {
 				t.Errorf("got %v, want %q", err, tc.wantText)
 			}
@@ -243,10 +243,10 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 		t.Errorf("left behind: %v, %v", left, err)
 	}
 	b := newNode(t, "b")
-	b.must(b.BaseBackup(t.Context(), n.source(), BackupOptions{}, nil))
-	b.must(b.CanRewind(t.Context(), Source{Host: "127.0.0.1", Port: strconv.Itoa(n.Options().Port)}, true))
+	b.must(b.Cloner.BaseBackup(t.Context(), n.source(), BackupOptions{}, nil))
+	b.must(b.Rewinder.CanRewind(t.Context(), Source{Host: "127.0.0.1", Port: strconv.Itoa(n.Options().Port)}, true))
 	n.sql("REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
-	if err := b.CanRewind(t.Context(), n.source(), true); err == nil ||
+	if err := b.Rewinder.CanRewind(t.Context(), n.source(), true); err == nil ||
 		!strings.Contains(err.Error(), "pg_read_binary_file(text)") || Classify(err) != ClassRefused {
 		t.Errorf("rewind role without a privilege: %v", err)
 	}

@@ -34,14 +34,14 @@ const (
 
 // withAuthPolicy returns cred with the default of require_auth: the password is never sent in clear text, unless the
 // role's own sslmode verifies the server or pg_hba.conf has a method for this role that needs it.
-func (s *Server) withAuthPolicy(cred Credentials) Credentials {
+func (c *connector) withAuthPolicy(cred Credentials) Credentials {
 	if cred.Extra["require_auth"] != "" || strings.HasPrefix(cred.Extra["sslmode"], "verify-") {
 		return cred
 	}
-	file, _ := os.ReadFile(s.hbaFile()) // a member without data has none
-	lines := append(strings.Split(string(file), "\n"), s.now.Load().ConfiguredHBA...)
-	if s.opt.ClusterHBA != nil {
-		lines = append(lines, s.opt.ClusterHBA()...)
+	file, _ := os.ReadFile(c.hbaFile()) // a member without data has none
+	lines := append(strings.Split(string(file), "\n"), c.now.Load().ConfiguredHBA...)
+	if c.opt.ClusterHBA != nil {
+		lines = append(lines, c.opt.ClusterHBA()...)
 	}
 	if usesClearText(lines, cred.Username) {
 		return cred

@@ -120,13 +120,13 @@ func TestRemoteSession_WithholdsPasswordFromImpostor(t *testing.T) {
 			defer s.Close()
 			host, port, _ := net.SplitHostPort(listener.Addr().String())
 			src := Source{Host: host, Port: port}
-			_, err = s.connectReplication(t.Context(), src)
+			_, err = s.Sources.connectReplication(t.Context(), src)
 			listener.Close()
 			if got := <-stolen; (got != "") != (c.refusal == "") || err == nil || !strings.Contains(err.Error(), c.refusal) {
 				t.Errorf("the impostor received %q; got error %v, want %q", got, err, c.refusal)
 			}
 			for major, want := range map[int]bool{15: false, 16: true} { // libpq has the keyword since 16
-				info, _ := s.primaryConnInfo(src, major, false)
+				info, _ := s.Config.primaryConnInfo(src, major, false)
 				if c.refusal == "require_auth" && strings.Contains(info, "!password") != want {
 					t.Errorf("PostgreSQL %d: got primary_conninfo %s", major, info)
 				}

@@ -18,8 +18,8 @@ const readyTimeout = 500 * time.Millisecond
 // Ready sends a startup packet to the local server and classifies the first response. It neither authenticates nor runs
 // SQL, so it works where queries would fail, and is cheap enough to call every few milliseconds. The error explains any
 // result other than Accepting.
-func (s *Server) Ready(ctx context.Context) (Readiness, error) {
-	addrs, err := s.localAddresses()
+func (s *Status) Ready(ctx context.Context) (Readiness, error) {
+	addrs, err := s.conns.localAddresses()
 	if errors.Is(err, ErrNotRunning) {
 		return NoResponse, err
 	}

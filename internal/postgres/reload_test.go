@@ -13,15 +13,15 @@ import (
 func (n *node) checkWithholdWAL(spec ConfigSpec) {
 	n.t.Helper()
 	for _, keep := range []bool{true, false} {
-		if changed, err := n.WithholdWAL(keep); err != nil || !changed || n.WithholdsWAL() != keep {
+		if changed, err := n.Config.WithholdWAL(keep); err != nil || !changed || n.Config.WithholdsWAL() != keep {
 			n.t.Fatalf("withhold %t: changed %t, %v", keep, changed, err)
 		}
-		if ch := n.configure(spec); ch.Files || n.WithholdsWAL() != keep {
+		if ch := n.configure(spec); ch.Files || n.Config.WithholdsWAL() != keep {
 			n.t.Errorf("withhold %t: the next WriteConfig changed %v", keep, ch.Written)
 		}
 		n.pm.Reload()
 		pgtest.Wait(n.t, fmt.Sprintf("receivers to be refused: %t", keep), func() (bool, string) {
-			_, err := n.IdentifySource(n.t.Context(), n.source())
+			_, err := n.Sources.IdentifySource(n.t.Context(), n.source())
 			return err != nil && strings.Contains(err.Error(), "rejects replication connection") == keep ||
 				err == nil && !keep, fmt.Sprint(err)
 		})
@@ -34,7 +34,7 @@ func (n *node) checkWithholdWAL(spec ConfigSpec) {
 	if err := os.WriteFile(n.hbaFile(), []byte(operators), 0o600); err != nil {
 		n.t.Fatal(err)
 	}
-	if changed, err := n.WithholdWAL(true); changed || err != nil {
+	if changed, err := n.Config.WithholdWAL(true); changed || err != nil {
 		n.t.Errorf("a user-managed pg_hba.conf was changed: %v", err)
 	}
 	if err := os.WriteFile(n.hbaFile(), own, 0o600); err != nil {

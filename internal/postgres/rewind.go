@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"os/exec"
 	"strings"
 	"sync/atomic"
 
@@ -39,64 +40,76 @@ const rewindStallTimeout = 5 * election.Minute
 // the reason.
 var ErrCannotRewind = errors.New("rewind is not possible")
 
+// Rewinder compares the local history with that of a source, and runs pg_rewind if they have diverged.
+type Rewinder struct {
+	*instance
+	conns   *connector
+	archive *Archive
+	config  *ConfigFiles
+	gate    *ArchiveGate
+	sources *Sources
+	status  *Status
+	wal     *WALFiles
+}
+
 // Rewind runs pg_rewind as the rewind role, so that the stopped data directory can follow src. The source should be a
 // primary with a checkpoint on its current timeline. Missing WAL is fetched from the archive if restore_command is set.
 //
 // The directory is datadir.Partial from before the first write until the result is durable. After a failure midway it
 // stays so, and needs another Rewind or a clone. Local files are kept, and the caller must call WriteConfig afterward.
 // The result starts as a standby. done is false if no rewind was required.
-func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progress Progress) (done bool, err error) {
-	src = s.primaryAmong(ctx, src)
-	c, err := s.rewindPreconditions(ctx, src)
+func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, progress Progress) (done bool, err error) {
+	src = rw.primaryAmong(ctx, src)
+	c, err := rw.rewindPreconditions(ctx, src)
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	major, err := s.Data.MajorVersion()
+	major, err := rw.Data.MajorVersion()
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	if err := s.enableArchiveForRewind(o.RestoreCommand); err != nil {
-		s.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
+	if err := rw.config.enableArchiveForRewind(o.RestoreCommand); err != nil {
+		rw.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
 	}
 	var cred Credentials
-	src.Database, cred = s.rewindLogin(ctx, src)
-	args, err := s.rewindArgs(src, cred, o, major)
+	src.Database, cred = rw.rewindLogin(ctx, src)
+	args, err := rw.rewindArgs(src, cred, o, major)
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	env, cleanup, err := s.helperPassFile(src, cred)
+	env, cleanup, err := rw.conns.helperPassFile(src, cred)
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	defer cleanup()
-	before, err := s.Data.Unfinished()
+	before, err := rw.Data.Unfinished()
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	if err := s.Data.Begin(datadir.Marker{Operation: "rewind", Source: src.String(), Redundant: o.Redundant}); err != nil {
+	if err := rw.Data.Begin(datadir.Marker{Operation: "rewind", Source: src.String(), Redundant: o.Redundant}); err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	// pg_rewind removes files that the source lacks, and fails on a symbolic link where the source has a directory.
-	if err := s.Data.SaveLocalFiles(before, true); err != nil {
+	if err := rw.Data.SaveLocalFiles(before, true); err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	restore, err := s.prepareRecovery(c)
+	restore, err := rw.prepareRecovery(c)
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: could not prepare crash recovery: %w", src, err)
 	}
-	s.log.Info("pg_rewind started", zap.String("source", src.String()))
+	rw.log.Info("pg_rewind started", zap.String("source", src.String()))
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(),
 		querySettings())))
-	if err := s.BypassArchive(false); err != nil {
-		s.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
+	if err := rw.gate.BypassArchive(false); err != nil {
+		rw.log.Warn("pg_rewind cannot use the WAL archive", zap.Error(err))
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	go s.limitRewindRestores(ctx, rewindRestoreTimeout)
+	go rw.gate.limitRewindRestores(ctx, rewindRestoreTimeout)
 	var writing atomic.Bool
 	writing.Store(major > newestVerifiedMajor) // its message may differ, so a missing one proves nothing
-	out, err := s.runner.Run(ctx, proc.Cmd{
-		Name: "pg_rewind", Path: s.bin("pg_rewind"), Args: args, Env: env,
+	out, err := rw.runner.Run(ctx, proc.Cmd{
+		Name: "pg_rewind", Path: rw.bin("pg_rewind"), Args: args, Env: env,
 		OnLine: func(line string) {
 			// pg_rewind prints this after reading both sides and before its first write.
 			if strings.Contains(line, "need to copy") {
@@ -108,12 +121,12 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 	})
 	if err != nil {
 		if !writing.Load() {
-			err = errors.Join(err, restore(), s.Data.RestoreMarker(before), s.Data.RecoverLocalFiles())
+			err = errors.Join(err, restore(), rw.Data.RestoreMarker(before), rw.Data.RecoverLocalFiles())
 		}
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	done = !strings.Contains(out, "no rewind required")
-	if err := fsutil.Sequence(restore, s.finishRewind); err != nil {
+	if err := fsutil.Sequence(restore, rw.finishRewind); err != nil {
 		return done, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	return done, nil
@@ -122,14 +135,14 @@ func (s *Server) Rewind(ctx context.Context, src Source, o RewindOptions, progre
 // primaryAmong narrows a list of hosts to the primary, if there is one. pg_rewind would use the first host that
 // responds. A standby may lack a checkpoint on the new timeline for minutes, and pg_rewind would then find nothing to
 // do.
-func (s *Server) primaryAmong(ctx context.Context, src Source) Source {
+func (rw *Rewinder) primaryAmong(ctx context.Context, src Source) Source {
 	if !strings.Contains(src.Host, ",") {
 		return src
 	}
 	for host := range strings.SplitSeq(src.Host, ",") {
 		one := src
 		one.Host = host
-		if info, err := s.IdentifySource(ctx, one); err == nil && info.InRecovery == election.No {
+		if info, err := rw.sources.IdentifySource(ctx, one); err == nil && info.InRecovery == election.No {
 			return one
 		}
 	}
@@ -137,29 +150,29 @@ func (s *Server) primaryAmong(ctx context.Context, src Source) Source {
 }
 
 // rewindPreconditions returns an error if the rewind would fail or cause damage.
-func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.ControlData, error) {
-	if err := s.Data.RequireStopped(); err != nil {
+func (rw *Rewinder) rewindPreconditions(ctx context.Context, src Source) (wal.ControlData, error) {
+	if err := rw.Data.RequireStopped(); err != nil {
 		return wal.ControlData{}, err
 	}
-	st, err := s.Data.State()
+	st, err := rw.Data.State()
 	if err != nil {
 		return wal.ControlData{}, err
 	}
 	if st != datadir.Cluster {
-		mark, err := s.Data.Unfinished()
+		mark, err := rw.Data.Unfinished()
 		if err != nil || st != datadir.Partial || mark == nil || mark.Operation != "rewind" {
 			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: its state is %s", ErrCannotRewind,
 				datadir.ErrWrongState, st), err)
 		}
 	}
-	c, err := s.Data.Control()
+	c, err := rw.Data.Control()
 	if err != nil {
 		return c, fmt.Errorf("%w: %w", ErrCannotRewind, err)
 	}
 	if !c.CanRewind() {
 		return c, fmt.Errorf("%w: neither data checksums nor wal_log_hints are enabled", ErrCannotRewind)
 	}
-	info, err := s.IdentifySource(ctx, src)
+	info, err := rw.sources.IdentifySource(ctx, src)
 	if err != nil {
 		return c, err
 	}
@@ -167,7 +180,7 @@ func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.Contr
 		return c, fmt.Errorf("%w: the system identifiers differ: local %d, source %d", ErrCannotRewind, c.SystemID,
 			info.SystemID)
 	}
-	if conn, err := s.connectSource(ctx, src); err == nil { // otherwise pg_rewind reports the error
+	if conn, err := rw.sources.connectSource(ctx, src); err == nil { // otherwise pg_rewind reports the error
 		defer closeConn(conn)
 		on := ""
 		if err := conn.QueryRow(ctx, "SHOW data_checksums").Scan(&on); err == nil && on == "on" && !c.DataChecksums {
@@ -179,36 +192,36 @@ func (s *Server) rewindPreconditions(ctx context.Context, src Source) (wal.Contr
 }
 
 // rewindLogin returns a database on the source and a role with which pg_rewind can connect.
-func (s *Server) rewindLogin(ctx context.Context, src Source) (database string, cred Credentials) {
-	now := s.now.Load()
-	conn, err := s.connectSource(ctx, src)
+func (rw *Rewinder) rewindLogin(ctx context.Context, src Source) (database string, cred Credentials) {
+	now := rw.now.Load()
+	conn, err := rw.sources.connectSource(ctx, src)
 	if err != nil {
-		return cmp.Or(src.Database, s.opt.Database), now.Rewind // pg_rewind reports the error
+		return cmp.Or(src.Database, rw.opt.Database), now.Rewind // pg_rewind reports the error
 	}
 	defer closeConn(conn)
 	if conn.Config().User == now.Rewind.Username {
 		return conn.Config().Database, now.Rewind
 	}
-	s.log.Warn("the source has no free connection for the rewind role; running pg_rewind as the superuser",
+	rw.log.Warn("the source has no free connection for the rewind role; running pg_rewind as the superuser",
 		zap.String("source", src.String()))
 	return conn.Config().Database, now.Superuser
 }
 
-func (s *Server) rewindArgs(src Source, cred Credentials, o RewindOptions, major int) ([]string, error) {
-	dsn, err := conf.RenderConnInfo(s.helperConnInfo(src, cred, cmp.Or(src.Database, s.opt.Database), major))
+func (rw *Rewinder) rewindArgs(src Source, cred Credentials, o RewindOptions, major int) ([]string, error) {
+	dsn, err := conf.RenderConnInfo(rw.conns.helperConnInfo(src, cred, cmp.Or(src.Database, rw.opt.Database), major))
 	if err != nil {
 		return nil, err
 	}
-	args := []string{"--target-pgdata=" + s.opt.DataDir, "--source-server=" + dsn, "--progress", "--no-sync"}
+	args := []string{"--target-pgdata=" + rw.opt.DataDir, "--source-server=" + dsn, "--progress", "--no-sync"}
 	// With --restore-target-wal, pg_rewind fails if the file that it reads has no restore_command.
-	usual := sameFile(s.mainFile(), s.Data.Path("postgresql.conf"))
-	if archive, _, err := s.fileSetting("restore_command"); err == nil && archive != "" && (major >= 15 || usual) {
+	usual := sameFile(rw.mainFile(), rw.Data.Path("postgresql.conf"))
+	if archive, _, err := rw.config.fileSetting("restore_command"); err == nil && archive != "" && (major >= 15 || usual) {
 		args = append(args, "--restore-target-wal")
 	}
 	if major >= 15 && !usual {
-		args = append(args, "--config-file="+s.mainFile())
+		args = append(args, "--config-file="+rw.mainFile())
 	}
-	for _, op := range s.validOptions(pgoptions.Rewind(), o.Options, major) {
+	for _, op := range rw.validOptions(pgoptions.Rewind(), o.Options, major) {
 		args = append(args, op.String())
 	}
 	return args, nil
@@ -222,22 +235,22 @@ func sameFile(a, b string) bool {
 
 // canRecover checks that a rewound directory has all the WAL needed to start recovery. It has the local WAL before the
 // fork and whatever the source still had. The server would wait forever for a gap between the two.
-func (s *Server) canRecover() error {
-	label, err := fsutil.ReadSmall(s.Data.Path("backup_label"), fsutil.SmallFileMax)
+func (rw *Rewinder) canRecover() error {
+	label, err := fsutil.ReadSmall(rw.Data.Path("backup_label"), fsutil.SmallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil // no rewind was required
 	}
 	if err != nil {
 		return err
 	}
-	if archive, _, err := s.fileSetting("restore_command"); err != nil || archive != "" {
+	if archive, _, err := rw.config.fileSetting("restore_command"); err != nil || archive != "" {
 		return nil //nolint:nilerr // an archive may have it
 	}
-	c, err := s.Data.Control()
+	c, err := rw.Data.Control()
 	if err != nil {
 		return err
 	}
-	entries, err := os.ReadDir(s.Data.Path("pg_wal"))
+	entries, err := os.ReadDir(rw.Data.Path("pg_wal"))
 	if err != nil {
 		return err
 	}
@@ -263,32 +276,54 @@ func (s *Server) canRecover() error {
 
 // finishRewind restores the local files, removes the source's role files, writes standby.signal, syncs the data and
 // removes the marker. Without standby.signal, the server would recover and then accept writes as a second primary.
-func (s *Server) finishRewind() error {
-	return fsutil.Sequence(s.Data.RestoreLocalFiles, s.canRecover, s.removeRoleFiles, s.WriteStandbySignal,
-		s.Data.SyncAll, s.Data.Finish)
+func (rw *Rewinder) finishRewind() error {
+	return fsutil.Sequence(rw.Data.RestoreLocalFiles, rw.canRecover, rw.removeRoleFiles, rw.config.WriteStandbySignal,
+		rw.Data.SyncAll, rw.Data.Finish)
 }
 
 // prepareRecovery prepares an uncleanly stopped directory for the crash recovery that pg_rewind runs in single-user
 // mode. That mode refuses signal files, and mistakes a stale postmaster.pid for a running server if its PID has been
 // reused. Before PostgreSQL 15 it also requires postgresql.conf in the data directory. restore reinstates the files
 // needed to start as a standby.
-func (s *Server) prepareRecovery(c wal.ControlData) (restore func() error, err error) {
+func (rw *Rewinder) prepareRecovery(c wal.ControlData) (restore func() error, err error) {
 	if c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery {
 		return func() error { return nil }, nil
 	}
 	for _, name := range []string{"standby.signal", "recovery.signal", "postmaster.pid"} {
-		if err := fsutil.Remove(s.Data.Path(name)); err != nil {
+		if err := fsutil.Remove(rw.Data.Path(name)); err != nil {
 			return nil, err
 		}
 	}
-	path := s.Data.Path("postgresql.conf")
-	if _, err := os.Lstat(path); s.major() >= 15 || !errors.Is(err, fs.ErrNotExist) {
-		return s.WriteStandbySignal, nil
+	path := rw.Data.Path("postgresql.conf")
+	if _, err := os.Lstat(path); rw.major() >= 15 || !errors.Is(err, fs.ErrNotExist) {
+		return rw.config.WriteStandbySignal, nil
 	}
-	text, err := conf.RenderFile(nil, []conf.Setting{{Name: "include", Value: s.mainFile()}})
+	text, err := conf.RenderFile(nil, []conf.Setting{{Name: "include", Value: rw.mainFile()}})
 	if err != nil {
 		return nil, err
 	}
-	restore = func() error { return errors.Join(fsutil.Remove(path), s.WriteStandbySignal()) }
-	return restore, s.Data.WriteFile(path, []byte(text), 0o600)
+	restore = func() error { return errors.Join(fsutil.Remove(path), rw.config.WriteStandbySignal()) }
+	return restore, rw.Data.WriteFile(path, []byte(text), 0o600)
+}
+
+// CanRewind returns an error if pg_rewind could not run against src, or if the result could not stream from it.
+func (rw *Rewinder) CanRewind(ctx context.Context, src Source, slots bool) error {
+	if _, err := exec.LookPath(rw.bin("pg_rewind")); err != nil {
+		return err
+	}
+	if _, err := rw.MatchingMajor(ctx); err != nil {
+		return err
+	}
+	conn, err := rw.sources.connectSource(ctx, src)
+	if err != nil {
+		kind, hint := proc.Diagnose(err.Error())
+		return replicationError(src, err, kind, hint)
+	}
+	defer closeConn(conn)
+	if missing := missingPrivileges(ctx, conn); len(missing) > 0 {
+		err := errors.New("permission denied for function " + strings.Join(missing, ", "))
+		kind, hint := proc.Diagnose(err.Error())
+		return replicationError(src, err, kind, hint)
+	}
+	return rw.sources.CanStream(ctx, src, slots)
 }

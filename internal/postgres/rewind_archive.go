@@ -8,25 +8,25 @@ import (
 // enableArchiveForRewind adds a restore_command to the generated file, where pg_rewind reads it. A former primary has
 // none, and neither has a standby that voted. After a point-in-time recovery, their shutdown checkpoint has usually
 // recycled the WAL that pg_rewind needs. The next WriteConfig replaces the file.
-func (s *Server) enableArchiveForRewind(command string) error {
-	if current, _, err := s.fileSetting(string(RestoreCommand)); err != nil || current != "" || command == "" {
+func (cf *ConfigFiles) enableArchiveForRewind(command string) error {
+	if current, _, err := cf.fileSetting(string(RestoreCommand)); err != nil || current != "" || command == "" {
 		return err
 	}
 	// The repository may belong to another cluster (withholdArchive).
-	if archive, given, err := s.fileSetting("archive_command"); err != nil || given && archive == "" {
+	if archive, given, err := cf.fileSetting("archive_command"); err != nil || given && archive == "" {
 		return err
 	}
-	s.files.Lock()
-	defer s.files.Unlock()
-	text, err := fsutil.ReadSmall(s.mainFile(), fsutil.SmallFileMax)
+	cf.files.Lock()
+	defer cf.files.Unlock()
+	text, err := fsutil.ReadSmall(cf.mainFile(), fsutil.SmallFileMax)
 	if err != nil {
 		return err
 	}
 	line, err := conf.RenderFile(nil, []conf.Setting{
-		{Name: string(RestoreCommand), Value: s.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose},
+		{Name: string(RestoreCommand), Value: cf.gate.wrapPrefix(RestoreCommand) + embeddable(command) + wrapClose},
 	})
 	if err != nil {
 		return err
 	}
-	return s.Data.WriteFile(s.mainFile(), append(text, line...), s.Data.FileMode())
+	return cf.Data.WriteFile(cf.mainFile(), append(text, line...), cf.Data.FileMode())
 }

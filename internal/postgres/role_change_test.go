@@ -25,10 +25,10 @@ func TestObserver_KeepsConnectionAfterCancellation(t *testing.T) {
 	cancel()
 	for range 20 { // waiting for the observer's lock may fail first
 		var one int
-		if err := n.queryRow(canceled, "SELECT 1", &one); !errors.Is(err, context.Canceled) {
+		if err := n.Status.queryRow(canceled, "SELECT 1", &one); !errors.Is(err, context.Canceled) {
 			t.Fatalf("got error %v", err)
 		}
-		if _, err := n.Observe(canceled); !errors.Is(err, context.Canceled) {
+		if _, err := n.Status.Observe(canceled); !errors.Is(err, context.Canceled) {
 			t.Fatalf("got error %v", err)
 		}
 	}
@@ -39,7 +39,7 @@ func TestObserver_KeepsConnectionAfterCancellation(t *testing.T) {
 	running, cancel := context.WithCancel(t.Context())
 	defer time.AfterFunc(10*time.Millisecond, cancel).Stop()
 	var ignored string
-	if err := n.queryRow(running, "SELECT pg_sleep(60)::text", &ignored); err == nil {
+	if err := n.Status.queryRow(running, "SELECT pg_sleep(60)::text", &ignored); err == nil {
 		t.Error("the statement was not interrupted")
 	}
 	n.observe()
@@ -80,7 +80,7 @@ func TestLoadSync_ReloadsOnlyIfNotLoaded(t *testing.T) {
 		reloaded := false
 		pgtest.Wait(t, when, func() (bool, string) { // the call has a short timeout
 			reloaded = false
-			_, err := n.LoadSync(t.Context(), anyOf(1, names...), func(context.Context) error {
+			_, err := n.Sync.LoadSync(t.Context(), anyOf(1, names...), func(context.Context) error {
 				reloaded = true
 				n.sql("SELECT pg_reload_conf()")
 				return nil
@@ -96,7 +96,7 @@ func TestLoadSync_ReloadsOnlyIfNotLoaded(t *testing.T) {
 	load("other value", true, "b", "c")
 	n.configure(ConfigSpec{})
 	load("same value after a rewrite without it", true, "b", "c")
-	n.sync.shown.Checkpointer++
+	n.Sync.state.shown.Checkpointer++
 	load("same value in another incarnation", true, "b", "c")
 }
 

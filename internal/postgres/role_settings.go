@@ -37,12 +37,12 @@ const roleSettingsTimeout = 2 * time.Second
 // readRoleSettings returns the settings of databases and roles on a primary, or the previous result if they cannot be
 // read. Ordinary users control the size of this catalog, so it uses a separate session: it must neither delay nor
 // break the one that observes the server.
-func (s *Server) readRoleSettings(ctx context.Context) []roleSetting {
+func (s *Status) readRoleSettings(ctx context.Context) []roleSetting {
 	ctx, cancel := context.WithTimeout(ctx, roleSettingsTimeout)
 	defer cancel()
 	timeout := map[string]string{"statement_timeout": strconv.FormatInt(roleSettingsTimeout.Milliseconds(), 10)}
 	var found []roleSetting
-	conn, _, err := s.connectLocal(ctx, s.opt.Database, timeout, nil)
+	conn, _, err := s.conns.connectLocal(ctx, s.opt.Database, timeout, nil)
 	if err == nil {
 		err = conn.QueryRow(ctx, roleSettingsQuery, pgx.QueryExecModeSimpleProtocol).Scan(&found)
 		closeConn(conn)

@@ -7,11 +7,9 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
-	"strings"
 	"sync"
-	"sync/atomic"
 
+	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/fsutil"
@@ -92,50 +90,55 @@ type Options struct {
 // goroutine at a time and must not block.
 type Progress func(done, total int64)
 
-// Server is one local PostgreSQL server. Its methods are safe for concurrent use, but the caller must serialize the
+// Server is one local PostgreSQL server. Each responsibility has a part, which holds its own state and refers only to
+// parts that are listed before it. All methods are safe for concurrent use, but the caller must serialize the
 // operations that replace the data, such as InitDB, BaseBackup and Rewind.
 type Server struct {
-	// Data is the data directory of the server.
-	Data *datadir.Dir
+	*instance
+	conns *connector
 
-	opt    Options // without the fields that Reconfigure changes
-	now    atomic.Pointer[Options]
-	log    *zap.Logger
-	runner proc.Runner
+	Processes   *Processes
+	ArchiveGate *ArchiveGate
+	WAL         *WALFiles
+	Sources     *Sources
+	Status      *Status
+	Config      *ConfigFiles
+	Sync        *SyncStandbys
+	Freezer     *Freezer
+	Slots       *Slots
+	Archive     *Archive
+	Timelines   *Timelines
+	Cloner      *Cloner
+	Bootstrap   *Bootstrap
+	Rewinder    *Rewinder
+	Checks      *Checks
 
-	reconfiguring sync.Mutex // serializes the writers of now
+	reconfiguring sync.Mutex // serializes the writers of instance.now
+}
 
-	obs observer
-	// recovery holds extra arguments for the first start of a restored cluster.
-	recovery []string
-
-	// files serializes changes to the configuration files, from the first read to the last write.
-	files     sync.Mutex
-	passLines string // pgha's lines in the password file; guarded by files
-
-	passFileUnsafe atomic.Bool // another user controls the configured password file
-	// roleSettings is the last result of readRoleSettings. loweredByRoles counts those that weaken synchronous_commit.
-	roleSettings   atomic.Pointer[[]roleSetting]
-	loweredByRoles atomic.Int64
-
-	sync    syncState
-	parsed  parsedFile
-	walEnd  walEnd
-	lacking missingSegment         // used by one comparison at a time
-	dropped string                 // the last segment that the archiving tool has dropped; used only by ArchiverProblem
-	krbSrv  atomic.Pointer[string] // from the last ConfigSpec
-	remote  adaptiveTimeout
-	altered atomic.Pointer[revertedAutoConf]
-
-	mu      sync.Mutex
-	cmdline map[string]string // command line settings of the last WriteConfig (row C-190)
-	// needRestart is the set of parameters that require a restart. It is loaded lazily.
-	needRestart map[string]bool
-	refused     map[string]refusal // parameters that would prevent startup
-	inEnglish   bool               // set lc_messages to C so that startPatterns can match
-	// given holds the user's parameters as the last WriteConfig applied them, and wanted as they were requested.
-	given, wanted map[string]string
-	lifted        []string // parameters that the last WriteConfig raised to match the primary
+// newServer creates the parts of a Server and connects them.
+func newServer(in *instance) *Server {
+	s := &Server{instance: in, conns: &connector{in}}
+	s.Processes = &Processes{in}
+	s.ArchiveGate = &ArchiveGate{in}
+	s.WAL = &WALFiles{instance: in}
+	s.Sources = &Sources{instance: in, conns: s.conns}
+	s.Status = &Status{instance: in, conns: s.conns, wal: s.WAL}
+	s.Status.obs.init()
+	s.Config = &ConfigFiles{instance: in, conns: s.conns, gate: s.ArchiveGate, wal: s.WAL, refused: map[string]refusal{}}
+	s.Sync = &SyncStandbys{instance: in, conns: s.conns, config: s.Config, status: s.Status}
+	s.Freezer = &Freezer{instance: in, config: s.Config, status: s.Status, wal: s.WAL}
+	s.Slots = &Slots{instance: in, conns: s.conns, sources: s.Sources}
+	s.Archive = &Archive{instance: in, config: s.Config, status: s.Status, wal: s.WAL}
+	s.Timelines = &Timelines{instance: in, archive: s.Archive, config: s.Config, status: s.Status, wal: s.WAL}
+	s.Cloner = &Cloner{instance: in, conns: s.conns, config: s.Config, sources: s.Sources}
+	s.Bootstrap = &Bootstrap{instance: in, conns: s.conns, cloner: s.Cloner, config: s.Config}
+	s.Rewinder = &Rewinder{
+		instance: in, conns: s.conns, archive: s.Archive, config: s.Config, gate: s.ArchiveGate, sources: s.Sources,
+		status: s.Status, wal: s.WAL,
+	}
+	s.Checks = &Checks{instance: in, conns: s.conns, config: s.Config, sources: s.Sources, status: s.Status}
+	return s
 }
 
 // New validates the options and applies defaults. It does not modify the disk.
@@ -157,7 +160,7 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	if fsutil.Inside(opt.StateDir, opt.DataDir) {
 		return nil, fmt.Errorf("state directory %s must be outside the data directory: change pgha.state_dir", opt.StateDir)
 	}
-	s := &Server{opt: opt, log: log, refused: map[string]refusal{}}
+	s := newServer(&instance{opt: opt, log: log})
 	s.opt.Roles, s.opt.ListenAddresses, s.opt.Port, s.opt.BinNames = Roles{}, "", 0, nil
 	s.Reconfigure(opt)
 	cred, err := proc.Unprivileged()
@@ -170,21 +173,12 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	s.Data.ReadControl = func(dir string) (wal.ControlData, error) {
 		return control.Read(s.runner, s.bin("pg_controldata"), dir)
 	}
-	s.obs.init()
 	return s, nil
 }
 
 // newestVerifiedMajor is the newest version whose private formats and messages pgha has been tested with. For a newer
 // one, nothing that could lose data relies on them (docs/development/interfaces.md).
 const newestVerifiedMajor = 19
-
-// krbSrvName returns the Kerberos service name for connections to other servers, or "" for libpq's default.
-func (s *Server) krbSrvName() string {
-	if name := s.krbSrv.Load(); name != nil && *name != "" {
-		return *name
-	}
-	return s.opt.KrbSrvName
-}
 
 // resolveLinks follows symbolic links, even if the final target does not exist.
 func resolveLinks(path string) string {
@@ -202,10 +196,7 @@ func resolveLinks(path string) string {
 }
 
 // Close closes the persistent connection. It does not stop the server.
-func (s *Server) Close() { s.obs.close() }
-
-// Options returns the current options, with defaults applied.
-func (s *Server) Options() Options { return *s.now.Load() }
+func (s *Server) Close() { s.Status.obs.close() }
 
 // Reconfigure applies Roles, ListenAddresses, Port and BinNames, and ignores all other options. Open sessions and the
 // running server's sockets are unaffected. The next WriteConfig uses the new address and the new replication password.
@@ -229,39 +220,8 @@ func (s *Server) SetBinDir(dir string) {
 	now.BinDir = dir
 	s.now.Store(&now)
 	s.reconfiguring.Unlock()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.needRestart = nil // it lists the parameters of the previous version
+	s.Config.forgetRestartSettings()
 }
-
-// bin returns the path of a PostgreSQL program, given its standard name.
-func (s *Server) bin(name string) string {
-	now := s.now.Load()
-	if n := now.BinNames[name]; n != "" {
-		name = n
-	}
-	if now.BinDir == "" || filepath.IsAbs(name) {
-		return name
-	}
-	return filepath.Join(now.BinDir, name)
-}
-
-// ListensOn returns the addresses and port that the running server was started with, or zero values if they are
-// unknown. For a manually started server, only the first address is known. The configuration may have changed since.
-func (s *Server) ListensOn() (hosts []string, port string) {
-	pm, err := s.Data.ReadPIDFile()
-	if err != nil {
-		return nil, ""
-	}
-	started, _ := os.ReadFile(s.Data.Path("postmaster.opts")) // each argument is in double quotes
-	if hosts, _ = ParseListenArgs(strings.Split(string(started), `"`)); len(hosts) == 0 {
-		hosts = []string{pm.Host}
-	}
-	return hosts, pm.Port
-}
-
-// SaveState durably writes one of the agent's files in the state directory. Empty content removes the file.
-func (s *Server) SaveState(name string, content []byte) error { return s.Data.SaveState(name, content) }
 
 // Option is a command-line option of a PostgreSQL program.
 type Option = pgoptions.Option
@@ -277,15 +237,40 @@ func (s *Server) RunCommand(ctx context.Context, name, command string, more ...s
 	})
 }
 
-// serverEnvironment returns the environment of the postmaster.
-func (s *Server) serverEnvironment() []string {
-	env := append(proc.Environment(), "PGDATA="+s.opt.DataDir) // pg_ctl sets it, so archive_command may rely on it
-	if n := os.Getenv("PG_MALLOC_ARENA_MAX"); n != "" {        // for the server only, as in Patroni
-		env = append(slices.DeleteFunc(env, func(e string) bool { return strings.HasPrefix(e, "MALLOC_ARENA_MAX=") }),
-			"MALLOC_ARENA_MAX="+n)
+// ClientEnv returns the libpq variables, as NAME=value, with which a program connects to the local server as the
+// superuser. It connects once to find an address that works. The result contains the password.
+func (s *Server) ClientEnv(ctx context.Context) ([]string, error) {
+	conn, a, err := s.conns.connectLocal(ctx, s.opt.Database, nil, nil)
+	if err != nil {
+		return nil, err
 	}
-	if name := s.krbSrvName(); name != "" {
-		env = append(env, "PGKRBSRVNAME="+name)
+	closeConn(conn)
+	user := s.now.Load().Superuser
+	password := pick(user.Password == "", "", conn.Config().Password) // it may be a replaced one
+	env := []string{"PGHOST=" + a.Host, "PGPORT=" + a.Port, "PGDATABASE=" + s.opt.Database}
+	for _, v := range [][2]string{
+		{"PGUSER", user.Username},
+		{"PGPASSWORD", password},
+		{"PGSSLMODE", user.Extra["sslmode"]},
+		{"PGSSLCERT", user.Extra["sslcert"]},
+		{"PGSSLKEY", user.Extra["sslkey"]},
+		{"PGSSLROOTCERT", user.Extra["sslrootcert"]},
+	} {
+		if v[1] != "" {
+			env = append(env, v[0]+"="+v[1])
+		}
 	}
-	return env
+	return env, nil
 }
+
+// Connect opens a superuser session in a local database, by default the agent's. The caller must close it.
+func (s *Server) Connect(ctx context.Context, database string) (*pgx.Conn, error) {
+	return s.conns.adminConnect(ctx, cmp.Or(database, s.opt.Database))
+}
+
+// Program returns the path of a PostgreSQL program, or its name if it is searched in PATH.
+func (s *Server) Program(name string) string { return s.bin(name) }
+
+// Checkpoint runs CHECKPOINT, which performs a restartpoint on a standby. It can take minutes under load and is limited
+// only by ctx.
+func (s *Server) Checkpoint(ctx context.Context) error { return s.conns.checkpoint(ctx) }

@@ -26,7 +26,7 @@ func TestFindRunning_IgnoresPlantedFunction(t *testing.T) {
 	_, err = FindRunning(t.Context(), dsn)
 	n.must(err)
 	var super bool
-	n.must(n.queryRow(t.Context(), "SELECT rolsuper FROM pg_roles WHERE rolname = 'app'", &super))
+	n.must(n.Status.queryRow(t.Context(), "SELECT rolsuper FROM pg_roles WHERE rolname = 'app'", &super))
 	if super {
 		t.Error("the planted function ran as the superuser")
 	}

@@ -40,18 +40,18 @@ const sessionTimeout = 3 * time.Second
 // SessionProbe tests whether the local server accepts new sessions. An existing session does not reveal faults in the
 // startup of a backend. It is not safe for concurrent use.
 type SessionProbe struct {
-	server *Server
+	conns *connector
 	// socketOnly is set once pg_hba.conf has rejected the superuser over TCP, because the server logs every attempt.
 	socketOnly bool
 }
 
 // NewSessionProbe returns a SessionProbe for s.
-func NewSessionProbe(s *Server) *SessionProbe { return &SessionProbe{server: s} }
+func NewSessionProbe(s *Server) *SessionProbe { return &SessionProbe{conns: s.conns} }
 
 // Try opens a new session, as a client does, and closes it again. The error explains every result except SessionOpened.
 func (p *SessionProbe) Try(ctx context.Context) (SessionResult, error) {
 	var used, available int
-	err := p.query(ctx, p.server.opt.Database, true, freeConnectionsQuery, &used, &available)
+	err := p.query(ctx, p.conns.opt.Database, true, freeConnectionsQuery, &used, &available)
 	switch state := sqlState(err); {
 	case err == nil && used >= available:
 		return SessionNoConnections, fmt.Errorf("all %d connection slots that are not reserved are in use", available)
@@ -74,7 +74,7 @@ func (p *SessionProbe) Try(ctx context.Context) (SessionResult, error) {
 // locateFault determines whether a fault affects all clients, and whether a preloaded library causes it.
 func (p *SessionProbe) locateFault(ctx context.Context, fault error) (SessionResult, error) {
 	var scoped, ignored bool
-	err := p.query(ctx, p.server.opt.Database, false, scopedPreloadQuery, &scoped)
+	err := p.query(ctx, p.conns.opt.Database, false, scopedPreloadQuery, &scoped)
 	switch {
 	case err == nil && scoped:
 		return SessionOpened, nil // the library is set for the agent's role or database, and not for the server
@@ -104,28 +104,28 @@ const (
 // because a rejected login may hide a fault. An internal error over TCP alone is no fault of the server: an extension
 // that restricts the superuser's logins reports one unless it sets a SQLSTATE.
 func (p *SessionProbe) query(ctx context.Context, database string, preload bool, query string, into ...any) error {
-	s := p.server
-	addrs, err := s.localAddresses()
+	c := p.conns
+	addrs, err := c.localAddresses()
 	if err != nil {
 		return err
 	}
-	superuser := s.now.Load().Superuser
+	superuser := c.now.Load().Superuser
 	overTCP := superuser.Password != "" && !p.socketOnly && len(addrs) > 1
 	if overTCP {
 		slices.Reverse(addrs)
 	}
 	var failure error
 	for i, a := range addrs {
-		cfg, err := s.localConfig(a, database, sessionTimeout)
+		cfg, err := c.localConfig(a, database, sessionTimeout)
 		if err != nil {
 			return err
 		}
-		maps.Copy(cfg.RuntimeParams, sessionSettings(s.major(), querySettings(), superuserSettings()))
+		maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
 		if preload {
 			delete(cfg.RuntimeParams, "session_preload_libraries")
 			delete(cfg.RuntimeParams, "local_preload_libraries")
 		}
-		switch err = s.queryOnce(ctx, cfg, query, into); {
+		switch err = c.queryOnce(ctx, cfg, query, into); {
 		case isServerFault(err) && (!overTCP || i > 0):
 			return err
 		case err == nil && overTCP && i > 0 && (sqlState(failure) == codeWrongPassword || errors.Is(failure, ErrOtherServer)):
@@ -140,10 +140,10 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 	return failure
 }
 
-func (s *Server) queryOnce(ctx context.Context, cfg *pgx.ConnConfig, query string, into []any) error {
+func (c *connector) queryOnce(ctx context.Context, cfg *pgx.ConnConfig, query string, into []any) error {
 	ctx, cancel := context.WithTimeout(ctx, sessionTimeout)
 	defer cancel()
-	conn, err := s.openLocalSession(ctx, cfg)
+	conn, err := c.openLocalSession(ctx, cfg)
 	if err != nil {
 		return err
 	}

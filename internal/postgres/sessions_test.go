@@ -18,7 +18,7 @@ func TestSessionProbe_ClassifiesFailures(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	probe := NewSessionProbe(a.Server)
-	admin, err := a.adminConnect(t.Context(), a.opt.Database)
+	admin, err := a.conns.adminConnect(t.Context(), a.opt.Database)
 	a.must(err)
 	defer closeConn(admin)
 	run := func(statements ...string) {
@@ -70,7 +70,7 @@ func TestSessionProbe_ClassifiesFailures(t *testing.T) {
 			if got == SessionNoConnections && strings.Contains(errorText(err), want) {
 				return true, ""
 			}
-			if c, err := a.adminConnect(t.Context(), a.opt.Database); err == nil {
+			if c, err := a.conns.adminConnect(t.Context(), a.opt.Database); err == nil {
 				clients = append(clients, c)
 			}
 			return false, fmt.Sprint(len(clients), got, err)

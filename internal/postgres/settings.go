@@ -89,7 +89,7 @@ func (w *configWriter) compose() error {
 // default, but no lower than the data requires. It must be called again whenever a parameter is dropped or replaced.
 func (w *configWriter) applyShared() error {
 	for _, c := range pgoptions.SharedSettings() {
-		v := sharedDefault(c, w.major, w.s.Data.Control)
+		v := sharedDefault(c, w.major, w.config.Data.Control)
 		if given, ok := w.settings[c.Name]; ok {
 			v, _ = c.Value(given) // configuration validation has already reported any error
 		}
@@ -117,7 +117,7 @@ func sharedDefault(c pgoptions.Shared, major int, control func() (wal.ControlDat
 
 // applyEnforced sets the parameters that the user cannot override.
 func (w *configWriter) applyEnforced() {
-	opt := w.s.Options()
+	opt := w.config.Options()
 	set := func(name, value string) { w.settings[name], w.cmdline[name] = value, value }
 	if opt.ListenAddresses != "" {
 		set("listen_addresses", opt.ListenAddresses)
@@ -144,7 +144,7 @@ func (w *configWriter) applyFloor() error {
 	if !w.spec.Standby {
 		return nil
 	}
-	c, err := w.s.Data.Control()
+	c, err := w.config.Data.Control()
 	if err != nil {
 		return err
 	}
@@ -160,14 +160,14 @@ func (w *configWriter) applyFloor() error {
 
 // Relaxed reports whether a parameter was raised to match the primary, and the primary has since lowered it. Rewriting
 // the configuration then leads to a pending restart.
-func (s *Server) Relaxed() bool {
-	s.mu.Lock()
-	lifted, given := s.lifted, s.cmdline
-	s.mu.Unlock()
+func (cf *ConfigFiles) Relaxed() bool {
+	cf.mu.Lock()
+	lifted, given := cf.lifted, cf.cmdline
+	cf.mu.Unlock()
 	if len(lifted) == 0 {
 		return false
 	}
-	c, err := s.Data.Control()
+	c, err := cf.Data.Control()
 	return err == nil && slices.ContainsFunc(lifted, func(name string) bool {
 		n, err := strconv.Atoi(given[name])
 		return err == nil && c.StandbyMinimums()[name] < n
@@ -176,7 +176,7 @@ func (s *Server) Relaxed() bool {
 
 // InsufficientSettings returns the parameters of the running standby that are lower than its WAL requires, or "".
 // PostgreSQL pauses replay in that case.
-func (s *Server) InsufficientSettings(ctx context.Context) (string, error) {
+func (s *Status) InsufficientSettings(ctx context.Context) (string, error) {
 	c, err := s.Data.Control()
 	if err != nil {
 		return "", err
@@ -238,7 +238,7 @@ func (w *configWriter) recoverySettings() error {
 		return nil
 	}
 	_, own := lowerKeys(w.spec.Parameters)["wal_sender_timeout"]
-	info, err := w.s.primaryConnInfo(*w.spec.Upstream, w.major, own)
+	info, err := w.config.primaryConnInfo(*w.spec.Upstream, w.major, own)
 	if err != nil {
 		return err
 	}
@@ -249,11 +249,11 @@ func (w *configWriter) recoverySettings() error {
 
 // restartSettings returns the parameters that require a restart, as listed by the server binary. The result is cached
 // for the lifetime of the agent.
-func (s *Server) restartSettings() map[string]bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.needRestart != nil {
-		return s.needRestart
+func (cf *ConfigFiles) restartSettings() map[string]bool {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	if cf.needRestart != nil {
+		return cf.needRestart
 	}
 	out := map[string]bool{}
 	for _, n := range []string{
@@ -272,20 +272,20 @@ func (s *Server) restartSettings() map[string]bool {
 			out[strings.ToLower(f[0])] = true
 		}
 	}
-	_, err := s.runner.Run(ctx, proc.Cmd{
-		Name: "postgres", Path: s.bin("postgres"), Args: []string{"--describe-config"}, OnLine: onLine,
+	_, err := cf.runner.Run(ctx, proc.Cmd{
+		Name: "postgres", Path: cf.bin("postgres"), Args: []string{"--describe-config"}, OnLine: onLine,
 	})
 	if err != nil {
-		s.log.Warn("could not list PostgreSQL parameters; changes that require a restart may go undetected", zap.Error(err))
+		cf.log.Warn("could not list PostgreSQL parameters; changes that require a restart may go undetected", zap.Error(err))
 		return out
 	}
-	s.needRestart = out
+	cf.needRestart = out
 	return out
 }
 
 // dropRefused validates the new file with the server binary, and drops the user's parameters that would prevent startup
 // (rows C-188, C-189).
-func (s *Server) dropRefused(w *configWriter) error {
+func (cf *ConfigFiles) dropRefused(w *configWriter) error {
 	path := w.mainFile() + ".check"
 	defer func() { _ = os.Remove(path) }()
 	bad := regexp.MustCompile(`parameter "([^"]+)"`)
@@ -294,10 +294,10 @@ func (s *Server) dropRefused(w *configWriter) error {
 		if err != nil {
 			return err
 		}
-		if err := s.Data.WriteFile(path, []byte(text), 0o600); err != nil {
+		if err := cf.Data.WriteFile(path, []byte(text), 0o600); err != nil {
 			return err
 		}
-		out, err := s.checkConfig(path)
+		out, err := cf.checkConfig(path)
 		if err == nil {
 			return nil
 		}
@@ -314,7 +314,7 @@ func (s *Server) dropRefused(w *configWriter) error {
 		}
 		if !found {
 			w.changed.Refused = err.Error()
-			s.log.Warn("PostgreSQL rejects its configuration files and will not start until they are fixed", zap.Error(err))
+			cf.log.Warn("PostgreSQL rejects its configuration files and will not start until they are fixed", zap.Error(err))
 			return nil
 		}
 	}
@@ -332,9 +332,9 @@ type refusal struct {
 // to the limit (row C-188).
 func (w *configWriter) drop(name, why string) {
 	r := refusal{value: w.settings[name], why: why, instead: nearestLimit(why)}
-	w.s.mu.Lock()
-	w.s.refused[name] = r
-	w.s.mu.Unlock()
+	w.config.mu.Lock()
+	w.config.refused[name] = r
+	w.config.mu.Unlock()
 	w.forget(name, why)
 	if r.instead != "" {
 		w.settings[name] = r.instead
@@ -371,16 +371,16 @@ func (w *configWriter) forget(name, why string) {
 
 // forgetRefused drops the values that were rejected earlier, or replaces them with their fallbacks.
 func (w *configWriter) forgetRefused() {
-	stopped := w.s.Data.RequireStopped() == nil
-	w.s.mu.Lock()
-	defer w.s.mu.Unlock()
+	stopped := w.config.Data.RequireStopped() == nil
+	w.config.mu.Lock()
+	defer w.config.mu.Unlock()
 	w.release()
 	// The next start may use other programs, and even a minor release can add a parameter (output_plugin_libraries). A
 	// running server must not get it, because an unknown parameter makes it ignore the whole file.
 	if stopped {
-		maps.DeleteFunc(w.s.refused, func(_ string, r refusal) bool { return !r.held })
+		maps.DeleteFunc(w.config.refused, func(_ string, r refusal) bool { return !r.held })
 	}
-	for name, r := range w.s.refused {
+	for name, r := range w.config.refused {
 		if v, in := w.settings[name]; in && v == r.value && w.userSetting(name) {
 			_, atStart := w.cmdline[name]
 			w.forget(name, r.why)
@@ -402,23 +402,23 @@ func (w *configWriter) recordGiven() {
 			given[name] = v
 		}
 	}
-	w.s.given, w.s.wanted = given, lowerKeys(w.spec.Parameters)
+	w.config.given, w.config.wanted = given, lowerKeys(w.spec.Parameters)
 }
 
 // checkConfig parses a configuration file with the server binary. Errors after lc_messages are localized, so a failed
 // check is repeated in English. The first run is still needed to validate lc_messages itself.
-func (s *Server) checkConfig(path string) (output string, err error) {
+func (cf *ConfigFiles) checkConfig(path string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
 	h := proc.Cmd{
-		Name: "postgres", Path: s.bin("postgres"),
-		Args: []string{"-D", s.opt.DataDir, "--config-file=" + path, "-C", "config_file"},
+		Name: "postgres", Path: cf.bin("postgres"),
+		Args: []string{"-D", cf.opt.DataDir, "--config-file=" + path, "-C", "config_file"},
 	}
-	if output, err = s.runner.Run(ctx, h); err == nil {
+	if output, err = cf.runner.Run(ctx, h); err == nil {
 		return output, nil
 	}
 	h.Args = append(h.Args, "--lc_messages=C")
-	if english, again := s.runner.Run(ctx, h); again != nil {
+	if english, again := cf.runner.Run(ctx, h); again != nil {
 		return english, again
 	}
 	return output, err
@@ -430,4 +430,11 @@ func (w *configWriter) userSetting(name string) bool {
 	_, given := lowerKeys(w.spec.Parameters)[name]
 	_, given2 := lowerKeys(w.spec.RecoveryConf)[name]
 	return in && (given || given2)
+}
+
+// forgetRestartSettings discards the result of restartSettings, which depends on the version of the programs.
+func (cf *ConfigFiles) forgetRestartSettings() {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	cf.needRestart = nil
 }

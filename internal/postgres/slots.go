@@ -21,10 +21,17 @@ type SlotChanges struct{ Created, Dropped, Released []string }
 // Any reports whether a slot was created or dropped.
 func (c SlotChanges) Any() bool { return len(c.Created)+len(c.Dropped) > 0 }
 
+// Slots creates, advances, copies and drops the local server's replication slots.
+type Slots struct {
+	*instance
+	conns   *connector
+	sources *Sources
+}
+
 // SetSlots creates, advances, drops and releases replication slots. A slot that has become active is not dropped, but
 // it is released.
-func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done SlotChanges, err error) {
-	conn, err := s.adminConnect(ctx, s.opt.Database)
+func (s *Slots) SetSlots(ctx context.Context, c election.SlotChanges) (done SlotChanges, err error) {
+	conn, err := s.conns.adminConnect(ctx, s.opt.Database)
 	if err != nil {
 		return done, fmt.Errorf("could not update replication slots: %w", err)
 	}
@@ -58,11 +65,11 @@ func (s *Server) SetSlots(ctx context.Context, c election.SlotChanges) (done Slo
 }
 
 // inDatabase runs fn on a connection to the given database, as logical slots require. For an empty name it uses conn.
-func (s *Server) inDatabase(ctx context.Context, conn *pgx.Conn, database string, fn func(*pgx.Conn) error) error {
+func (s *Slots) inDatabase(ctx context.Context, conn *pgx.Conn, database string, fn func(*pgx.Conn) error) error {
 	if database == "" || database == s.opt.Database {
 		return fn(conn)
 	}
-	other, err := s.adminConnect(ctx, database)
+	other, err := s.conns.adminConnect(ctx, database)
 	if err != nil {
 		return err
 	}
@@ -71,7 +78,7 @@ func (s *Server) inDatabase(ctx context.Context, conn *pgx.Conn, database string
 }
 
 // createSlot creates a slot. Creating a logical slot waits for all running transactions.
-func (s *Server) createSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (made bool, err error) {
+func (s *Slots) createSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (made bool, err error) {
 	err = s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		if w.Logical() {
 			_, err := conn.Exec(ctx, "SELECT pg_create_logical_replication_slot($1, $2)", w.Name, w.Plugin)
@@ -87,7 +94,7 @@ func (s *Server) createSlot(ctx context.Context, conn *pgx.Conn, w election.Want
 }
 
 // advanceSlot releases the WAL that the slot's consumer has already read from another member.
-func (s *Server) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) error {
+func (s *Slots) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) error {
 	return s.inDatabase(ctx, conn, w.Database, func(conn *pgx.Conn) error {
 		_, err := conn.Exec(ctx, "SELECT pg_replication_slot_advance($1, $2::text::pg_lsn)", w.Name, w.Reached.String())
 		return err
@@ -97,7 +104,7 @@ func (s *Server) advanceSlot(ctx context.Context, conn *pgx.Conn, w election.Wan
 // CopySlots copies logical slots from the primary into the data directory of a stopped server, since PostgreSQL reads
 // slots only at startup. Existing slots are left unchanged. record is called with the names of the missing slots before
 // any is written.
-func (s *Server) CopySlots(
+func (s *Slots) CopySlots(
 	ctx context.Context, src Source, want []election.WantedSlot, record func([]string) error,
 ) (copied []string, err error) {
 	dir := s.Data.Path("pg_replslot")
@@ -116,7 +123,7 @@ func (s *Server) CopySlots(
 		return nil, fmt.Errorf("pgha does not know the slot files of PostgreSQL %d: "+
 			"use failover slots with sync_replication_slots, or upgrade pgha", major)
 	}
-	conn, err := s.connectSource(ctx, src)
+	conn, err := s.sources.connectSource(ctx, src)
 	if err != nil {
 		return nil, err
 	}
@@ -167,7 +174,7 @@ func slotState(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (stat
 //
 // A slot that has never advanced has no snapshot and needs none. A checkpoint can also remove the snapshot of a slot
 // that has just advanced, so the state is read again to distinguish the two cases.
-func (s *Server) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func() ([]byte, error)) ([]byte, error) {
+func (s *Slots) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func() ([]byte, error)) ([]byte, error) {
 	const restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 19
 	for missing := ""; ; {
 		state, err := readState()

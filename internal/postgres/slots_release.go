@@ -16,7 +16,7 @@ const releaseInterval = 200 * time.Millisecond
 
 // releaseSlots drops slots, disconnecting their consumers, and runs a checkpoint that removes their WAL. Physical slots
 // are then created again, so that their consumers can stream once they have a new clone or have read the archive.
-func (s *Server) releaseSlots(ctx context.Context, conn *pgx.Conn, slots []Slot) (released []string, err error) {
+func (s *Slots) releaseSlots(ctx context.Context, conn *pgx.Conn, slots []Slot) (released []string, err error) {
 	for _, slot := range slots {
 		if err := evictSlot(ctx, conn, slot); err != nil {
 			return released, fmt.Errorf("replication slot %s: could not release it: %w", slot.Name, err)
@@ -24,7 +24,7 @@ func (s *Server) releaseSlots(ctx context.Context, conn *pgx.Conn, slots []Slot)
 		released = append(released, slot.Name)
 	}
 	done := make(chan error, 1)
-	go func() { done <- s.Checkpoint(ctx) }()
+	go func() { done <- s.conns.checkpoint(ctx) }()
 	tick := time.NewTicker(releaseInterval)
 	defer tick.Stop()
 	for waiting := true; waiting; {

@@ -27,7 +27,7 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 	a.configure(ConfigSpec{Parameters: logical(a)})
 	a.launch()
 	b, src := newNode(t, "b"), a.source()
-	b.must(b.BaseBackup(t.Context(), src, BackupOptions{}, nil))
+	b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil))
 	a.sql("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')")
 	const read = "SELECT string_agg(data, ' ') FROM pg_logical_slot_get_changes('feed', NULL, NULL)"
 	var open *pgx.Conn
@@ -51,11 +51,11 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 	feed := election.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
 
 	// The slot advances between reading its state and its snapshot, which removes that snapshot.
-	conn, err := b.connectSource(t.Context(), src)
+	conn, err := b.Sources.connectSource(t.Context(), src)
 	b.must(err)
 	defer closeConn(conn)
 	moveOn := sync.OnceFunc(work)
-	_, err = b.copySnapshot(t.Context(), conn, func() ([]byte, error) {
+	_, err = b.Slots.copySnapshot(t.Context(), conn, func() ([]byte, error) {
 		defer moveOn()
 		return slotState(t.Context(), conn, feed)
 	})
@@ -64,7 +64,7 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 	b.must(err)
 	b.must(os.Remove(b.Data.Path("pg_logical", "snapshots", strings.Replace(at.String(), "/", "-", 1)+".snap")))
 
-	_, err = b.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
+	_, err = b.Slots.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
 	b.must(err)
 	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
 	b.launch()

@@ -20,6 +20,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
@@ -79,10 +80,18 @@ type SourceInfo struct {
 	InRecovery election.Tristate
 }
 
+// Sources connects to the other servers that this one may clone, rewind from or follow.
+type Sources struct {
+	*instance
+	conns *connector
+
+	remote adaptiveTimeout
+}
+
 // IdentifySource returns the system identifier, timeline, position and history of a source. It uses the replication
 // role and needs no SQL privileges.
-func (s *Server) IdentifySource(ctx context.Context, src Source) (SourceInfo, error) {
-	remote := &sourceConn{s: s, src: src}
+func (s *Sources) IdentifySource(ctx context.Context, src Source) (SourceInfo, error) {
+	remote := &sourceConn{sources: s, src: src}
 	defer remote.close(ctx)
 	return remote.identify(ctx)
 }
@@ -129,15 +138,15 @@ func replicationRow(ctx context.Context, conn *pgconn.PgConn, command string, co
 // sourceConn reads a source's history and WAL over a single replication connection. Commits may be waiting for the
 // result, and a newly promoted server is slow to accept connections.
 type sourceConn struct {
-	s    *Server
-	src  Source
-	conn *pgconn.PgConn
+	sources *Sources
+	src     Source
+	conn    *pgconn.PgConn
 }
 
 // with runs fn on the connection, and closes it after an error.
 func (l *sourceConn) with(ctx context.Context, fn func(*pgconn.PgConn) error) error {
 	if l.conn == nil {
-		conn, err := l.s.connectReplication(ctx, l.src)
+		conn, err := l.sources.connectReplication(ctx, l.src)
 		if err != nil {
 			return err
 		}
@@ -170,7 +179,7 @@ func (l *sourceConn) identify(ctx context.Context) (info SourceInfo, err error) 
 
 // fetch reads raw WAL.
 func (l *sourceConn) fetch(ctx context.Context, w walWindow) (out []byte, err error) {
-	ctx, cancel := context.WithTimeout(ctx, l.s.remote.current())
+	ctx, cancel := context.WithTimeout(ctx, l.sources.remote.current())
 	defer cancel()
 	err = l.with(ctx, func(conn *pgconn.PgConn) error {
 		if out, err = streamWAL(ctx, conn, w); err == nil && endStream(ctx, conn) != nil {
@@ -264,9 +273,9 @@ func (p *adaptiveTimeout) record(err error) {
 
 // remoteConfig is driverConfig for another member's server. The TCP connect timeout does not grow, so an unreachable
 // host is retried soon.
-func (s *Server) remoteConfig(src Source, database string, cred Credentials) (*pgx.ConnConfig, error) {
-	cred = withoutGSS(s.withMemberCA(s.withAuthPolicy(cred)))
-	cfg, err := s.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.current())
+func (s *Sources) remoteConfig(src Source, database string, cred Credentials) (*pgx.ConnConfig, error) {
+	cred = withoutGSS(s.conns.withMemberCA(s.conns.withAuthPolicy(cred)))
+	cfg, err := s.conns.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.current())
 	if err != nil {
 		return nil, err
 	}
@@ -278,7 +287,7 @@ func (s *Server) remoteConfig(src Source, database string, cred Credentials) (*p
 }
 
 // connectReplication opens a replication connection to a source, as the replication user.
-func (s *Server) connectReplication(ctx context.Context, src Source) (*pgconn.PgConn, error) {
+func (s *Sources) connectReplication(ctx context.Context, src Source) (*pgconn.PgConn, error) {
 	cfg, err := s.remoteConfig(src, "replication", s.now.Load().Replication)
 	if err != nil {
 		return nil, err
@@ -305,7 +314,7 @@ func (e lastTryError) Error() string {
 
 // connectSource opens an SQL connection to a source, as the rewind user. If no connection is left for that role, it
 // connects as the superuser, for whom PostgreSQL reserves some.
-func (s *Server) connectSource(ctx context.Context, src Source) (*pgx.Conn, error) {
+func (s *Sources) connectSource(ctx context.Context, src Source) (*pgx.Conn, error) {
 	now := s.now.Load()
 	conn, err := s.connectSourceAs(ctx, src, now.Rewind)
 	if sqlState(err) == codeTooManyConns && now.Rewind.Username != now.Superuser.Username {
@@ -316,7 +325,7 @@ func (s *Server) connectSource(ctx context.Context, src Source) (*pgx.Conn, erro
 	return conn, err
 }
 
-func (s *Server) connectSourceAs(ctx context.Context, src Source, cred Credentials) (*pgx.Conn, error) {
+func (s *Sources) connectSourceAs(ctx context.Context, src Source, cred Credentials) (*pgx.Conn, error) {
 	cfg, err := s.remoteConfig(src, cmp.Or(src.Database, s.opt.Database), cred)
 	if err != nil {
 		return nil, err
@@ -334,7 +343,7 @@ func (s *Server) connectSourceAs(ctx context.Context, src Source, cred Credentia
 // failure does not prevent following the source, because its agent may still create the slot.
 func (l *sourceConn) reserveSlot(ctx context.Context) {
 	err := l.with(ctx, func(conn *pgconn.PgConn) error {
-		if l.s.major() >= 15 { // older versions lack this command, so the attempt fails there and the source logs an error
+		if l.sources.major() >= 15 { // older versions lack this command, so the attempt fails there and the source logs an error
 			row, err := replicationRow(ctx, conn, `READ_REPLICATION_SLOT "`+l.src.Slot+`"`, 1)
 			if err != nil || row[0] != "" {
 				return err
@@ -344,7 +353,81 @@ func (l *sourceConn) reserveSlot(ctx context.Context) {
 		return err
 	})
 	if err != nil && sqlState(err) != codeDuplicateObject {
-		l.s.log.Warn("could not create this member's replication slot on the source; the source's agent will create it",
+		l.sources.log.Warn("could not create this member's replication slot on the source; the source's agent will create it",
 			zap.String("source", l.src.String()), zap.Error(err))
 	}
+}
+
+// CanStream returns an error if the local server could not stream from src, which may still be a standby.
+func (s *Sources) CanStream(ctx context.Context, src Source, slots bool) error {
+	conns, err := s.openReplicationConns(ctx, src, 1, false)
+	defer closeConns(conns)
+	if err != nil || !slots {
+		return err
+	}
+	_, err = s.findSlot(ctx, conns[0], src, true)
+	return err
+}
+
+// openReplicationConns opens need simultaneous replication connections. If streams is true, one fewer is enough,
+// because the local server will release its connection.
+func (s *Sources) openReplicationConns(
+	ctx context.Context, src Source, need int, streams bool,
+) (conns []*pgconn.PgConn, err error) {
+	for range need {
+		conn, err := s.connectReplication(ctx, src)
+		if err != nil {
+			kind, hint := proc.Diagnose(err.Error())
+			if streams && len(conns) == need-1 && len(conns) > 0 &&
+				(kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections) {
+				return conns, nil
+			}
+			return conns, replicationError(src, err, kind, hint)
+		}
+		conns = append(conns, conn)
+	}
+	return conns, nil
+}
+
+// findSlot returns "" if a new slot can be created on the source, which it tests with a temporary slot. Otherwise it
+// returns this member's existing slot. If streams is true, that slot may be in use by the local server.
+func (s *Sources) findSlot(ctx context.Context, conn *pgconn.PgConn, src Source, streams bool) (string, error) {
+	trial := fmt.Sprintf("pgha_trial_%d", conn.PID())
+	_, err := conn.Exec(ctx, "CREATE_REPLICATION_SLOT "+trial+" TEMPORARY PHYSICAL").ReadAll()
+	if err == nil {
+		_, err = conn.Exec(ctx, "DROP_REPLICATION_SLOT "+trial).ReadAll()
+		return "", err
+	}
+	kind, hint := proc.Diagnose(err.Error())
+	if kind != proc.FailureSlot {
+		return "", replicationError(src, err, kind, hint)
+	}
+	own := election.SlotName(s.opt.Name)
+	wctx, cancel := context.WithTimeout(ctx, slotReleaseTimeout)
+	defer cancel()
+	for {
+		all, _ := s.sourceSlots(wctx, src) // empty if the query fails
+		names, usable := make([]string, 0, len(all)), false
+		for _, sl := range all {
+			names = append(names, sl.Name)
+			if sl.Name == own && sl.Physical && sl.WALStatus != "lost" {
+				if !sl.Active || streams {
+					return own, nil
+				}
+				usable = true
+			}
+		}
+		if !usable || pause(wctx, 50*time.Millisecond) != nil {
+			return "", replicationError(src, fmt.Errorf("%w (%s)", err, strings.Join(names, ", ")), kind, hint)
+		}
+	}
+}
+
+func (s *Sources) sourceSlots(ctx context.Context, src Source) ([]Slot, error) {
+	conn, err := s.connectSource(ctx, src)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(conn)
+	return readSlots(ctx, conn)
 }

@@ -32,15 +32,15 @@ func TestConnectReplication_ExtendsTimeoutForSlowSource(t *testing.T) {
 	}
 	_, port, _ := net.SplitHostPort(l.Addr().String())
 	src := Source{Name: "b", Host: "127.0.0.1", Port: port}
-	if _, err := s.connectReplication(t.Context(), src); err == nil {
+	if _, err := s.Sources.connectReplication(t.Context(), src); err == nil {
 		t.Fatal("the first attempt succeeded, want a timeout")
 	}
-	conn, err := s.connectReplication(t.Context(), src)
+	conn, err := s.Sources.connectReplication(t.Context(), src)
 	if err != nil {
 		t.Fatalf("the second attempt: %v", err)
 	}
 	defer conn.Close(t.Context())
-	if now := s.remote.current(); now != remoteConnectTimeout {
+	if now := s.Sources.remote.current(); now != remoteConnectTimeout {
 		t.Errorf("timeout is %v after a success, want the default", now)
 	}
 }

@@ -30,8 +30,8 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 				pgtest.Chown(t, n.Data.Path(dir))
 			}
 			stderr := filepath.Join(filepath.Dir(n.opt.DataDir), "stderr.log")
-			logs := n.MarkLogs(stderr)
-			bin, args, env := n.StartArgs()
+			logs := n.Processes.MarkLogs(stderr)
+			bin, args, env := n.Config.StartArgs()
 			pm := pgtest.Launch(t, bin, args, env)
 			<-pm.Done()
 			if err := os.WriteFile(stderr, []byte(pm.Log()), 0o600); err != nil {
@@ -44,7 +44,7 @@ func TestStartLog_FindsCauseWithAndWithoutCollector(t *testing.T) {
 				return errors.As(err, &failed) && failed.Class == ClassData, fmt.Sprint(err)
 			})
 			// The error must not be attributed to the next start.
-			err := n.MarkLogs(stderr).Failure()
+			err := n.Processes.MarkLogs(stderr).Failure()
 			if !errors.As(err, &failed) || failed.Class != ClassOther || strings.Contains(err.Error(), "checkpoint") {
 				t.Errorf("output of an earlier start was used: %v", err)
 			}
@@ -89,16 +89,16 @@ func TestForceEnglish_OnlyForLocalizedOutput(t *testing.T) {
 		}
 	}
 	language("C.UTF-8")
-	if n.ForceEnglish(startFailure("FATAL:  directory is missing\nLOG:  database system is shut down", "")) ||
-		n.ForceEnglish(nil) {
+	if n.Config.ForceEnglish(startFailure("FATAL:  directory is missing\nLOG:  database system is shut down", "")) ||
+		n.Config.ForceEnglish(nil) {
 		t.Error("ForceEnglish returned true for English output")
 	}
-	if !n.ForceEnglish(startFailure("FATAL:  konnte keinen gültigen Checkpoint-Datensatz finden\nLOG: "+
+	if !n.Config.ForceEnglish(startFailure("FATAL:  konnte keinen gültigen Checkpoint-Datensatz finden\nLOG: "+
 		" Datenbanksystem ist heruntergefahren", "")) {
 		t.Error("ForceEnglish returned false for German output")
 	}
 	language("C")
-	n.RestoreLanguage()
+	n.Config.RestoreLanguage()
 	language("C.UTF-8")
 }
 
@@ -154,14 +154,14 @@ func TestCreateTablespaceDir_LetsStandbyStart(t *testing.T) {
 	pgtest.Run(t, "mkdir", "-p", space)
 	a.sql("CREATE TABLESPACE fast LOCATION '" + space + "'")
 	pgtest.Run(t, "mv", filepath.Dir(space), filepath.Dir(space)+".of-a") // both servers share one file system in this test
-	bin, args, env := b.StartArgs()
+	bin, args, env := b.Config.StartArgs()
 	failed := pgtest.Launch(t, bin, args, env)
 	<-failed.Done()
 	err := startFailure(failed.Log(), "")
 	if Classify(err) != ClassEnvironment || !strings.Contains(err.Error(), "create the directory") {
 		t.Errorf("got %v", err)
 	}
-	if !b.CreateTablespaceDir(t.Context(), err.Error()) {
+	if !b.WAL.CreateTablespaceDir(t.Context(), err.Error()) {
 		t.Fatalf("no directory was created for: %v", err)
 	}
 	if cred := pgtest.Credential(t); cred != nil { // in production the agent runs as that user

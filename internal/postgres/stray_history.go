@@ -21,8 +21,8 @@ import (
 // upstream sends every history file that a standby lacks.
 
 // historiesAbove returns the timelines above tl that have a history file in pg_wal, in ascending order.
-func (s *Server) historiesAbove(tl election.Timeline) (out []election.Timeline) {
-	names, _ := fs.Glob(os.DirFS(s.Data.Path("pg_wal")), "????????.history") // the pattern is valid
+func (w *WALFiles) historiesAbove(tl election.Timeline) (out []election.Timeline) {
+	names, _ := fs.Glob(os.DirFS(w.Data.Path("pg_wal")), "????????.history") // the pattern is valid
 	for _, name := range names {
 		if n, err := strconv.ParseUint(name[:8], 16, 32); err == nil && election.Timeline(n) > tl {
 			out = append(out, election.Timeline(n))
@@ -32,15 +32,15 @@ func (s *Server) historiesAbove(tl election.Timeline) (out []election.Timeline) 
 }
 
 // repairHistories moves away the history files above the newest timeline that has local WAL.
-func (s *Server) repairHistories(m *wal.Segments, c wal.ControlData) error {
-	for _, tl := range slices.Backward(s.historiesAbove(max(c.Timeline, c.MinRecoveryEndTimeline))) {
+func (t *Timelines) repairHistories(m *wal.Segments, c wal.ControlData) error {
+	for _, tl := range slices.Backward(t.wal.historiesAbove(max(c.Timeline, c.MinRecoveryEndTimeline))) {
 		if len(m.Files[tl]) > 0 {
 			return nil
 		}
-		if s.isPlaceholder(tl) {
+		if t.wal.isPlaceholder(tl) {
 			continue // ForgetReservations removes it
 		}
-		if err := s.moveHistory(tl, nil); err != nil {
+		if err := t.moveHistory(tl, nil); err != nil {
 			return err
 		}
 	}
@@ -49,16 +49,16 @@ func (s *Server) repairHistories(m *wal.Segments, c wal.ControlData) error {
 
 // MoveRefusedTimeline moves away the history file and the segments of a timeline that kept the stopped server from
 // starting. It does nothing if the server has ever been on that timeline.
-func (s *Server) MoveRefusedTimeline(tl election.Timeline) (moved bool, err error) {
-	c, err := s.Data.Control()
-	if err != nil || !slices.Contains(s.historiesAbove(max(c.Timeline, c.MinRecoveryEndTimeline)), tl) {
+func (t *Timelines) MoveRefusedTimeline(tl election.Timeline) (moved bool, err error) {
+	c, err := t.Data.Control()
+	if err != nil || !slices.Contains(t.wal.historiesAbove(max(c.Timeline, c.MinRecoveryEndTimeline)), tl) {
 		return false, err
 	}
-	m, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
 	if err != nil {
 		return false, err
 	}
-	return true, s.moveHistory(tl, m.Names(tl))
+	return true, t.moveHistory(tl, m.Names(tl))
 }
 
 // continues reports whether a history contains timeline tl up to at least lsn.
@@ -66,45 +66,47 @@ func continues(h election.History, tl election.Timeline, lsn election.LSN) bool 
 	return slices.ContainsFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == tl && e.Switch >= lsn })
 }
 
-func (s *Server) isPlaceholder(tl election.Timeline) bool {
-	b, err := os.ReadFile(s.historyPath(tl))
+func (w *WALFiles) isPlaceholder(tl election.Timeline) bool {
+	b, err := os.ReadFile(w.historyPath(tl))
 	return err == nil && strings.HasPrefix(string(b), reservedText)
 }
 
-func (s *Server) moveHistory(tl election.Timeline, segments []string) error {
-	if err := s.moveTorn(append([]string{filepath.Base(s.historyPath(tl))}, segments...)); err != nil {
-		return fmt.Errorf("could not move %s: %w", s.historyPath(tl), err)
+func (t *Timelines) moveHistory(tl election.Timeline, segments []string) error {
+	if err := t.moveTorn(append([]string{filepath.Base(t.historyPath(tl))}, segments...)); err != nil {
+		return fmt.Errorf("could not move %s: %w", t.historyPath(tl), err)
 	}
-	s.log.Warn("moved a stray timeline history file out of pg_wal; the WAL of this standby does not continue on that timeline",
-		zap.String("file", s.historyPath(tl)), zap.String("moved_to", s.Data.StatePath("torn_wal")),
+	t.log.Warn("moved a stray timeline history file out of pg_wal; the WAL of this standby does not continue on that timeline",
+		zap.String("file", t.historyPath(tl)), zap.String("moved_to", t.Data.StatePath("torn_wal")),
 		zap.Strings("segments", segments))
 	return nil
 }
 
 // HasFutureHistories reports whether pg_wal has a history file of a timeline above tl.
-func (s *Server) HasFutureHistories(tl election.Timeline) bool { return len(s.historiesAbove(tl)) > 0 }
+func (w *WALFiles) HasFutureHistories(tl election.Timeline) bool {
+	return len(w.historiesAbove(tl)) > 0
+}
 
 // MoveStrayHistories moves away the history files that contradict the history of the primary, from a running standby
 // that has replayed timeline current up to lsn. Timelines with local WAL are left to Divergence. targeted reports that
 // the standby may have chosen one of the files as its target, which only a restart undoes.
-func (s *Server) MoveStrayHistories(current election.Timeline, lsn election.LSN, primary SourceInfo) (targeted bool, err error) {
-	c, err := s.Data.Control()
+func (t *Timelines) MoveStrayHistories(current election.Timeline, lsn election.LSN, primary SourceInfo) (targeted bool, err error) {
+	c, err := t.Data.Control()
 	if err != nil {
 		return false, err
 	}
-	m, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
 	if err != nil {
 		return false, err
 	}
 	spans := wal.RecordedSpans(primary.Timeline, primary.History)
-	for _, tl := range slices.Backward(s.historiesAbove(current)) {
-		h, err := s.TimelineHistory(tl)
+	for _, tl := range slices.Backward(t.wal.historiesAbove(current)) {
+		h, err := t.wal.TimelineHistory(tl)
 		i := slices.IndexFunc(spans, func(sp wal.Span) bool { return sp.Timeline == tl })
 		skipped := i < 0 && tl < primary.Timeline
 		if len(m.Files[tl]) > 0 || err == nil && (skipped || i >= 0 && h.SameBranch(primary.History[:i])) {
 			continue
 		}
-		if err := s.moveHistory(tl, nil); err != nil {
+		if err := t.moveHistory(tl, nil); err != nil {
 			return targeted, err
 		}
 		targeted = targeted || continues(h, current, lsn)
@@ -114,24 +116,24 @@ func (s *Server) MoveStrayHistories(current election.Timeline, lsn election.LSN,
 
 // freeTimeline moves away the history files from next upward, before a promotion from current to next, if they are
 // certainly stray: they have no WAL, the standby cannot have chosen them as its target, and no archive supplied them.
-func (s *Server) freeTimeline(current, next election.Timeline) error {
-	above := s.historiesAbove(next - 1)
-	c, err := s.Data.Control()
+func (t *Timelines) freeTimeline(current, next election.Timeline) error {
+	above := t.wal.historiesAbove(next - 1)
+	c, err := t.Data.Control()
 	if len(above) == 0 || err != nil {
 		return nil // the caller rejects the files that remain
 	}
-	m, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
 	if err != nil {
 		return err
 	}
-	restore, _, err := s.fileSetting("restore_command")
+	restore, _, err := t.config.fileSetting("restore_command")
 	if err != nil || restore != "" {
 		return err
 	}
 	for _, tl := range slices.Backward(above) {
-		h, _ := s.TimelineHistory(tl) // an invalid file continues nothing
+		h, _ := t.wal.TimelineHistory(tl) // an invalid file continues nothing
 		if len(m.Files[tl]) == 0 && !continues(h, current, max(c.Checkpoint, c.MinRecoveryEnd)) {
-			if err := s.moveHistory(tl, nil); err != nil {
+			if err := t.moveHistory(tl, nil); err != nil {
 				return err
 			}
 		}

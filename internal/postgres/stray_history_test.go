@@ -28,7 +28,7 @@ func TestRepairWAL_MovesStrayHistories(t *testing.T) {
 			b.plantHistory(2, "1\t0/100000\tx\n")
 			b.must(b.Data.WriteFile(b.walFile(2, 0x100000), make([]byte, 1<<20), 0o600))
 			for tl, want := range map[election.Timeline]bool{1: false, 2: true} {
-				if moved, err := b.MoveRefusedTimeline(tl); moved != want || err != nil {
+				if moved, err := b.Timelines.MoveRefusedTimeline(tl); moved != want || err != nil {
 					t.Errorf("timeline %d moved: %t, %v", tl, moved, err)
 				}
 			}
@@ -37,7 +37,7 @@ func TestRepairWAL_MovesStrayHistories(t *testing.T) {
 		end := b.waitStreaming(a).ReplayLSN
 		b.pm.Stop()
 		plant(end)
-		b.must(b.RepairWAL())
+		b.must(b.Timelines.RepairWAL())
 		b.wantHistories(name)
 		b.follow(a)
 	}
@@ -47,17 +47,17 @@ func TestRepairWAL_MovesStrayHistories(t *testing.T) {
 	b.plantHistory(2, reservedText)
 	b.plantHistory(3, fmt.Sprintf("1\t%s\tx\n", end))
 	b.plantHistory(4, "1\t0/100000\tx\n")
-	if targeted, err := b.MoveStrayHistories(1, end, primary); targeted || err != nil {
+	if targeted, err := b.Timelines.MoveStrayHistories(1, end, primary); targeted || err != nil {
 		t.Errorf("targeted: %v, %v", targeted, err)
 	}
 	b.wantHistories("running", "2 reserved", "3")
-	if targeted, err := b.MoveStrayHistories(1, end, SourceInfo{Timeline: 1}); !targeted || err != nil {
+	if targeted, err := b.Timelines.MoveStrayHistories(1, end, SourceInfo{Timeline: 1}); !targeted || err != nil {
 		t.Errorf("targeted: %v, %v", targeted, err)
 	}
 	b.wantHistories("the primary is on timeline 1")
 
 	b.plantHistory(2, "1\t0/100000\tx\n")
-	b.must(b.ReserveTimeline(1, 2))
+	b.must(b.Timelines.ReserveTimeline(1, 2))
 	b.promote()
 	if o := b.observe(); o.Timeline != 2 {
 		t.Errorf("promoted to timeline %d", o.Timeline)
@@ -90,7 +90,7 @@ func TestDivergence_AfterRecoveryToBeforeLastSwitch(t *testing.T) {
 	c.launch()
 	c.waitFor("the recovery has ended", func(o Observation) bool { return o.Role == election.RolePrimary })
 	c.configure(ConfigSpec{})
-	if h, err := c.TimelineHistory(3); err != nil || len(h) != 2 || len(wal.Effective(h)) != 1 {
+	if h, err := c.WAL.TimelineHistory(3); err != nil || len(h) != 2 || len(wal.Effective(h)) != 1 {
 		t.Fatalf("the switch points do not decrease: %v, %v", h, err)
 	}
 	c.must(c.Checkpoint(t.Context()))
@@ -100,9 +100,9 @@ func TestDivergence_AfterRecoveryToBeforeLastSwitch(t *testing.T) {
 	if wantVerdict(t, d, VerdictNeedsRewind); d.LostTransactions != 2 {
 		t.Errorf("%d lost transactions, want 2", d.LostTransactions)
 	}
-	_, err := b.Rewind(t.Context(), c.source(), RewindOptions{}, nil)
+	_, err := b.Rewinder.Rewind(t.Context(), c.source(), RewindOptions{}, nil)
 	b.must(err)
-	b.must(b.RepairWAL())
+	b.must(b.Timelines.RepairWAL())
 	b.follow(c)
 	c.sql("INSERT INTO t VALUES (4)")
 	for _, n := range []*node{b, newStandby(t, "d", c)} {

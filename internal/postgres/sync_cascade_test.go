@@ -22,14 +22,14 @@ func TestSetSync_AppliesToCascadingSendersAfterPromotion(t *testing.T) {
 	// The WAL sender is suspended for an unpredictable time, so the standby must not time out.
 	c.sql("ALTER SYSTEM SET wal_receiver_timeout = '1min'")
 	c.sql("SELECT pg_reload_conf()")
-	if res, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil || !res.Loaded {
+	if res, err := b.Sync.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil || !res.Loaded {
 		t.Fatalf("initial setting: %+v, %v", res, err)
 	}
 	pid := b.sql("SELECT pid FROM pg_stat_replication WHERE application_name = 'c'")
 
 	resume := b.stopProcess("backend_type = 'walsender' AND application_name = 'c'")
 	pgtest.Wait(t, "the setting of the promotion is loaded", func() (bool, string) {
-		res, err := b.SetSync(t.Context(), anyOf(1, "d"), b.reload)
+		res, err := b.Sync.SetSync(t.Context(), anyOf(1, "d"), b.reload)
 		return err == nil && res.Loaded, fmt.Sprintf("%+v %v", res, err)
 	})
 	a.pm.Stop()

@@ -33,13 +33,13 @@ func (w WalSender) followsTimeline(begin election.LSN) bool {
 const UnprovenStandby = "unproven"
 
 // markUnproven sets UnprovenStandby on streaming standbys that do not follow the primary's timeline.
-func (s *Server) markUnproven(o *Observation) {
+func (s *Status) markUnproven(o *Observation) {
 	if o.Role != election.RolePrimary {
 		return
 	}
 	if s.obs.timeline != o.Timeline {
 		begin := election.LSN(0)
-		if h, err := s.TimelineHistory(o.Timeline); err == nil && len(h) > 0 {
+		if h, err := s.wal.TimelineHistory(o.Timeline); err == nil && len(h) > 0 {
 			begin = h[len(h)-1].Switch
 		}
 		s.obs.timeline, s.obs.begin = o.Timeline, begin
@@ -52,14 +52,14 @@ func (s *Server) markUnproven(o *Observation) {
 }
 
 // MarkUnprovenStandbys records which standbys may be ahead of this one, which is about to be promoted.
-func (s *Server) MarkUnprovenStandbys(names []string) {
-	s.sync.mu.Lock()
-	defer s.sync.mu.Unlock()
-	s.sync.unproven = append([]string{}, applicationNames(names)...)
+func (s *SyncStandbys) MarkUnprovenStandbys(names []string) {
+	s.state.mu.Lock()
+	defer s.state.mu.Unlock()
+	s.state.unproven = append([]string{}, applicationNames(names)...)
 }
 
 // unprovenNames returns the standbys that do not count yet. After an agent restart, they are recovered from the text of
-// the setting. The caller must hold s.sync.mu.
+// the setting. The caller must hold s.state.mu.
 func (k *syncState) unprovenNames(text string) []string {
 	if k.unproven != nil {
 		return k.unproven
@@ -76,16 +76,16 @@ func (k *syncState) unprovenNames(text string) []string {
 }
 
 // HasProven reports whether AdmitProven has a standby to admit.
-func (s *Server) HasProven(o Observation) bool {
-	if o.Role != election.RolePrimary || !strings.Contains(o.SyncNames, unprovenSuffix) || !s.sync.mu.TryLock() {
+func (s *SyncStandbys) HasProven(o Observation) bool {
+	if o.Role != election.RolePrimary || !strings.Contains(o.SyncNames, unprovenSuffix) || !s.state.mu.TryLock() {
 		return false // do not wait for a change of the setting, which may be stalled on disk I/O
 	}
-	defer s.sync.mu.Unlock()
-	return slices.ContainsFunc(s.sync.unprovenNames(o.SyncNames), func(n string) bool { return o.follows(n) })
+	defer s.state.mu.Unlock()
+	return slices.ContainsFunc(s.state.unprovenNames(o.SyncNames), func(n string) bool { return o.follows(n) })
 }
 
 // clearProven forgets the unproven standbys that follow the primary's timeline and are not marked in the setting. The
-// caller must hold s.sync.mu.
+// caller must hold s.state.mu.
 func (k *syncState) clearProven(o Observation, text string) {
 	if o.Role == election.RolePrimary {
 		k.unproven = slices.DeleteFunc(k.unproven,
@@ -101,7 +101,7 @@ func (o Observation) follows(name string) bool {
 }
 
 // AdmitProven restores the real names of unproven standbys that now follow the primary's timeline.
-func (s *Server) AdmitProven(ctx context.Context, o Observation, reload Reload) (admitted []string, err error) {
+func (s *SyncStandbys) AdmitProven(ctx context.Context, o Observation, reload Reload) (admitted []string, err error) {
 	text, admitted, err := s.admit(o)
 	if err != nil || len(admitted) == 0 {
 		return nil, err
@@ -113,15 +113,15 @@ func (s *Server) AdmitProven(ctx context.Context, o Observation, reload Reload) 
 }
 
 // admit updates the file. The marked names matched no standby, so the earlier proof of the setting remains valid.
-func (s *Server) admit(o Observation) (text string, admitted []string, err error) {
+func (s *SyncStandbys) admit(o Observation) (text string, admitted []string, err error) {
 	if o.Role != election.RolePrimary {
 		return "", nil, nil
 	}
-	s.files.Lock()
-	defer s.files.Unlock()
-	s.sync.mu.Lock()
-	defer s.sync.mu.Unlock()
-	was, _, err := s.fileSetting(SyncNamesSetting)
+	s.config.files.Lock()
+	defer s.config.files.Unlock()
+	s.state.mu.Lock()
+	defer s.state.mu.Unlock()
+	was, _, err := s.config.fileSetting(SyncNamesSetting)
 	if err != nil || !strings.Contains(was, unprovenSuffix) {
 		return "", nil, err
 	}
@@ -130,33 +130,33 @@ func (s *Server) admit(o Observation) (text string, admitted []string, err error
 		return "", nil, err
 	}
 	unproven := []string{}
-	for _, n := range s.sync.unprovenNames(was) {
+	for _, n := range s.state.unprovenNames(was) {
 		if o.follows(n) {
 			admitted = append(admitted, n)
 		} else {
 			unproven = append(unproven, n)
 		}
 	}
-	if text, err = settingText(set, unproven, s.sync.uniqueNames(was)); err != nil || text == was {
+	if text, err = settingText(set, unproven, s.state.uniqueNames(was)); err != nil || text == was {
 		return "", nil, err
 	}
-	if _, err := s.patchConfig(map[string]string{SyncNamesSetting: text}); err != nil {
+	if _, err := s.config.patchConfig(map[string]string{SyncNamesSetting: text}); err != nil {
 		return "", nil, err
 	}
-	s.sync.unproven = unproven
-	s.sync.possiblyActive = append(s.sync.possiblyActive, admitted...)
-	if s.sync.text == was {
-		s.sync.text = text
+	s.state.unproven = unproven
+	s.state.possiblyActive = append(s.state.possiblyActive, admitted...)
+	if s.state.text == was {
+		s.state.text = text
 	}
 	return text, admitted, nil
 }
 
 // nudge writes a little WAL once the WAL senders have loaded the new names. The reply that a commit is waiting for may
 // have arrived earlier, and a standby replies again only when there is new WAL.
-func (s *Server) nudge(ctx context.Context, text string, names []string) error {
+func (s *SyncStandbys) nudge(ctx context.Context, text string, names []string) error {
 	ctx, cancel := context.WithTimeout(ctx, syncProofTimeout)
 	defer cancel()
-	conn, err := s.sessionAfterReload(ctx, showsSetting(text))
+	conn, err := s.conns.sessionAfterReload(ctx, showsSetting(text))
 	if err != nil {
 		return err
 	}
@@ -216,15 +216,15 @@ func (w WalSender) Member() string { return cmp.Or(w.member, memberNamed(w.Appli
 
 // SetUniqueNames makes the setting list these members by their unique names. The change takes effect with the next
 // SetSync; until then SyncNow reports that the setting is not applied.
-func (s *Server) SetUniqueNames(names map[string]string) {
-	s.sync.mu.Lock()
-	defer s.sync.mu.Unlock()
-	s.sync.unique = maps.Clone(names)
+func (s *SyncStandbys) SetUniqueNames(names map[string]string) {
+	s.state.mu.Lock()
+	defer s.state.mu.Unlock()
+	s.state.unique = maps.Clone(names)
 }
 
 // UniquelyNamed returns the members that the file lists by their unique names.
-func (s *Server) UniquelyNamed() []string {
-	text, _, err := s.fileSetting(SyncNamesSetting)
+func (s *SyncStandbys) UniquelyNamed() []string {
+	text, _, err := s.config.fileSetting(SyncNamesSetting)
 	if err != nil {
 		return nil
 	}
@@ -232,14 +232,14 @@ func (s *Server) UniquelyNamed() []string {
 }
 
 // UniqueNames returns the unique names that the setting should use, by member.
-func (s *Server) UniqueNames() map[string]string {
-	text, _, err := s.fileSetting(SyncNamesSetting)
-	s.sync.mu.Lock()
-	defer s.sync.mu.Unlock()
-	if err != nil && s.sync.unique == nil {
+func (s *SyncStandbys) UniqueNames() map[string]string {
+	text, _, err := s.config.fileSetting(SyncNamesSetting)
+	s.state.mu.Lock()
+	defer s.state.mu.Unlock()
+	if err != nil && s.state.unique == nil {
 		return map[string]string{}
 	}
-	return maps.Clone(s.sync.uniqueNames(text))
+	return maps.Clone(s.state.uniqueNames(text))
 }
 
 func uniqueNamesIn(text string) map[string]string {
@@ -255,7 +255,7 @@ func uniqueNamesIn(text string) map[string]string {
 }
 
 // uniqueNames returns the unique names that the setting should use. After an agent restart, they are recovered from the
-// text of the setting. The caller must hold s.sync.mu.
+// text of the setting. The caller must hold s.state.mu.
 func (k *syncState) uniqueNames(text string) map[string]string {
 	if k.unique != nil {
 		return k.unique

@@ -38,9 +38,9 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	src := b.source()
 	c.standby(ConfigSpec{Upstream: &src})
 	c.pm.Reload()
-	b.MarkUnprovenStandbys([]string{"c"})
+	b.Sync.MarkUnprovenStandbys([]string{"c"})
 	pgtest.Wait(t, "b has the setting", func() (bool, string) {
-		res, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload)
+		res, err := b.Sync.SetSync(t.Context(), anyOf(1, "c"), b.reload)
 		return err == nil && res.Loaded, fmt.Sprintf("%+v %v", res, err)
 	})
 	b.promote()
@@ -53,14 +53,14 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	})
 	admit := func() []string {
 		t.Helper()
-		names, err := b.AdmitProven(t.Context(), b.observe(), b.reload)
+		names, err := b.Sync.AdmitProven(t.Context(), b.observe(), b.reload)
 		if err != nil {
 			t.Fatal(err)
 		}
 		return names
 	}
 	for range 5 {
-		if o := b.observe(); o.follows("c") || b.HasProven(o) {
+		if o := b.observe(); o.follows("c") || b.Sync.HasProven(o) {
 			t.Fatalf("c counts as a standby of this timeline: %+v", o.Replication)
 		}
 		if names := admit(); len(names) > 0 || b.commits(shortWait) {
@@ -68,13 +68,13 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 		}
 	}
 	// Without the protection, the hazard occurs.
-	b.MarkUnprovenStandbys(nil)
-	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
+	b.Sync.MarkUnprovenStandbys(nil)
+	if _, err := b.Sync.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
 	}
 	pgtest.Wait(t, "PostgreSQL accepts c's confirmation", func() (bool, string) { return b.commits(shortWait), "" })
-	b.MarkUnprovenStandbys([]string{"c"})
-	if _, err := b.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
+	b.Sync.MarkUnprovenStandbys([]string{"c"})
+	if _, err := b.Sync.SetSync(t.Context(), anyOf(1, "c"), b.reload); err != nil {
 		t.Fatal(err)
 	}
 
@@ -82,7 +82,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 	// PostgreSQL keeps releasing commits up to c's old position, so b must write past it.
 	b.sql("SET synchronous_commit = local; INSERT INTO t SELECT generate_series(1, 10000)")
 	b.must(b.Checkpoint(t.Context())) // otherwise pg_rewind would see the old timeline in pg_control
-	if done, err := c.Rewind(t.Context(), src, RewindOptions{}, nil); err != nil || !done {
+	if done, err := c.Rewinder.Rewind(t.Context(), src, RewindOptions{}, nil); err != nil || !done {
 		t.Fatalf("rewind: %t, %v", done, err)
 	}
 	c.follow(b)
@@ -95,7 +95,7 @@ func TestSetSync_StandbyAheadDoesNotConfirm(t *testing.T) {
 		t.Errorf("the setting is %s", text)
 	}
 	// A standby that was proven while it was not synchronous counts immediately.
-	b.MarkUnprovenStandbys([]string{"c"})
+	b.Sync.MarkUnprovenStandbys([]string{"c"})
 	b.waitSync(election.SyncSetting{})
 	b.sql("INSERT INTO t VALUES (1)")
 	b.waitFor("c follows", func(o Observation) bool { return o.follows("c") })

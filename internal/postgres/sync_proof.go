@@ -37,7 +37,7 @@ const (
 
 // syncProof is one attempt to prove a setting.
 type syncProof struct {
-	s           *Server
+	sync        *SyncStandbys
 	named       []string // names of the standbys that must reply
 	out         SyncResult
 	incarnation Incarnation
@@ -85,13 +85,13 @@ func (p *syncProof) connect(ctx context.Context) error {
 	}
 	short, cancel := context.WithTimeout(ctx, half)
 	defer cancel()
-	conn, err := p.s.sessionAfterReload(short, showsSetting(p.out.Text))
+	conn, err := p.sync.conns.sessionAfterReload(short, showsSetting(p.out.Text))
 	if err != nil {
 		if short.Err() == nil || ctx.Err() != nil {
 			return err
 		}
 		p.out.Why = "PostgreSQL has not loaded the setting: " + err.Error()
-		if o, err := p.s.Observe(ctx); err == nil && !sameSync(o.SyncNames, p.out.Text) {
+		if o, err := p.sync.status.Observe(ctx); err == nil && !sameSync(o.SyncNames, p.out.Text) {
 			p.out.Why = "the setting is overridden outside pgha with " + o.SyncNames
 		}
 		return nil
@@ -138,7 +138,7 @@ func (p *syncProof) proveLoaded(ctx context.Context) error {
 
 // prove polls until the proof is complete or ctx is done. In the latter case, Why names the missing part.
 func (p *syncProof) prove(ctx context.Context) error {
-	c, err := startCanary(ctx, p.s)
+	c, err := startCanary(ctx, p.sync.conns)
 	if err != nil {
 		return err
 	}
@@ -321,8 +321,8 @@ type canary struct {
 	err      error // valid once done is closed
 }
 
-func startCanary(ctx context.Context, s *Server) (*canary, error) {
-	conn, _, err := s.connectLocal(ctx, s.opt.Database, map[string]string{
+func startCanary(ctx context.Context, conns *connector) (*canary, error) {
+	conn, _, err := conns.connectLocal(ctx, conns.opt.Database, map[string]string{
 		// remote_apply waits slightly longer, which makes the wait easier to observe.
 		"synchronous_commit": "remote_apply",
 	}, nil)

@@ -99,13 +99,23 @@ type Incarnation struct {
 	Checkpointer int // PID; zero if unknown
 }
 
+// SyncStandbys changes synchronous_standby_names and proves that a change is in effect.
+type SyncStandbys struct {
+	*instance
+	conns  *connector
+	config *ConfigFiles
+	status *Status
+
+	state syncState
+}
+
 // SetSync writes synchronous_standby_names, reloads the server and proves that commits and WAL senders obey the value
 // (docs/concepts/safety.md, hazard 13). It takes at most two seconds. If the proof is incomplete by then, Applied is false and
 // Why names the missing part; call SetSync again. For an unchanged setting it only repeats the proof. On a standby it
 // only writes and loads the setting.
 //
 // SetSync weakens the setting as readily as it strengthens it. The caller must publish any required state first.
-func (s *Server) SetSync(ctx context.Context, want election.SyncSetting, reload Reload) (SyncResult, error) {
+func (s *SyncStandbys) SetSync(ctx context.Context, want election.SyncSetting, reload Reload) (SyncResult, error) {
 	text, named, err := s.writeSync(want)
 	if err != nil {
 		return SyncResult{}, fmt.Errorf("could not set synchronous_standby_names: %w", err)
@@ -113,15 +123,15 @@ func (s *Server) SetSync(ctx context.Context, want election.SyncSetting, reload 
 	if err := reload(ctx); err != nil {
 		return SyncResult{}, fmt.Errorf("could not set synchronous_standby_names: reload failed: %w", err)
 	}
-	p := syncProof{s: s, named: named, out: SyncResult{Setting: want, Text: text}}
+	p := syncProof{sync: s, named: named, out: SyncResult{Setting: want, Text: text}}
 	if err := p.run(ctx); err != nil {
 		return p.out, fmt.Errorf("could not set synchronous_standby_names: %w", err)
 	}
-	s.sync.mu.Lock()
-	defer s.sync.mu.Unlock()
-	if p.out.Applied && s.sync.text == text {
-		s.sync.proven, s.sync.barrier, s.sync.incarnation, s.sync.loaded = true, p.out.Barrier, p.incarnation, p.loaded
-		s.sync.possiblyActive = applicationNames(want.Names)
+	s.state.mu.Lock()
+	defer s.state.mu.Unlock()
+	if p.out.Applied && s.state.text == text {
+		s.state.proven, s.state.barrier, s.state.incarnation, s.state.loaded = true, p.out.Barrier, p.incarnation, p.loaded
+		s.state.possiblyActive = applicationNames(want.Names)
 		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text),
 			zap.Stringer("barrier", p.out.Barrier))
 	}
@@ -137,12 +147,12 @@ const loadTimeout = 500 * time.Millisecond
 // new session, which on a busy server would take longer than all the other steps.
 //
 // The reload is skipped if an earlier call has loaded the same value into this incarnation.
-func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Incarnation, error) {
+func (s *SyncStandbys) LoadSync(ctx context.Context, want election.SyncSetting, reload Reload) (Incarnation, error) {
 	ctx, cancel := context.WithTimeout(ctx, loadTimeout)
 	defer cancel()
 	text, _, err := s.writeSync(want)
-	if before := s.sync.shownBy(text); err == nil && before.Checkpointer != 0 {
-		if o, err := s.Observe(ctx); err == nil && o.SyncNames == text && o.Incarnation() == before {
+	if before := s.state.shownBy(text); err == nil && before.Checkpointer != 0 {
+		if o, err := s.status.Observe(ctx); err == nil && o.SyncNames == text && o.Incarnation() == before {
 			return before, nil
 		}
 	}
@@ -151,8 +161,8 @@ func (s *Server) LoadSync(ctx context.Context, want election.SyncSetting, reload
 	}
 	for err == nil {
 		var o Observation
-		if o, err = s.Observe(ctx); err == nil && o.SyncNames == text {
-			s.sync.setShown(text, o.Incarnation())
+		if o, err = s.status.Observe(ctx); err == nil && o.SyncNames == text {
+			s.state.setShown(text, o.Incarnation())
 			return o.Incarnation(), nil
 		}
 		if err == nil {
@@ -182,46 +192,46 @@ func (k *syncState) setShown(text string, by Incarnation) {
 
 // writeSync updates the file and invalidates the proof. It returns the text and every name that a WAL sender may still
 // obey: those in the new value, in the file's old value, and in all values that were never proven.
-func (s *Server) writeSync(want election.SyncSetting) (text string, named []string, err error) {
-	s.files.Lock()
-	defer s.files.Unlock()
-	s.sync.mu.Lock()
-	defer s.sync.mu.Unlock()
-	old, _, err := s.fileSetting(SyncNamesSetting)
+func (s *SyncStandbys) writeSync(want election.SyncSetting) (text string, named []string, err error) {
+	s.config.files.Lock()
+	defer s.config.files.Unlock()
+	s.state.mu.Lock()
+	defer s.state.mu.Unlock()
+	old, _, err := s.config.fileSetting(SyncNamesSetting)
 	if err != nil {
 		return "", nil, err
 	}
-	if text, err = settingText(want, s.sync.unprovenNames(old), s.sync.uniqueNames(old)); err != nil {
+	if text, err = settingText(want, s.state.unprovenNames(old), s.state.uniqueNames(old)); err != nil {
 		return "", nil, err
 	}
-	was, err := s.patchConfig(map[string]string{SyncNamesSetting: text})
+	was, err := s.config.patchConfig(map[string]string{SyncNamesSetting: text})
 	if err != nil {
 		return "", nil, err
 	}
-	if was[SyncNamesSetting] != text || s.sync.text != text {
-		s.sync.shown = Incarnation{}
+	if was[SyncNamesSetting] != text || s.state.text != text {
+		s.state.shown = Incarnation{}
 	}
-	s.sync.proven, s.sync.text = false, text
+	s.state.proven, s.state.text = false, text
 	for _, t := range []string{text, was[SyncNamesSetting]} {
 		if names, err := conf.ParseSyncNames(t); err == nil {
-			s.sync.possiblyActive = append(s.sync.possiblyActive, names.Names...)
+			s.state.possiblyActive = append(s.state.possiblyActive, names.Names...)
 		}
 	}
-	slices.Sort(s.sync.possiblyActive)
-	s.sync.possiblyActive = slices.Compact(s.sync.possiblyActive)
-	return text, slices.Clone(s.sync.possiblyActive), nil
+	slices.Sort(s.state.possiblyActive)
+	s.state.possiblyActive = slices.Compact(s.state.possiblyActive)
+	return text, slices.Clone(s.state.possiblyActive), nil
 }
 
 // SyncNow returns the state of synchronous replication for an observation of the local server. The setting is the one
 // in the generated file, and it is Foreign if the server uses a different one.
-func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
-	s.sync.mu.Lock()
-	defer s.sync.mu.Unlock()
-	text, _, err := s.fileSetting(SyncNamesSetting)
+func (s *SyncStandbys) SyncNow(o Observation) (election.LocalSync, error) {
+	s.state.mu.Lock()
+	defer s.state.mu.Unlock()
+	text, _, err := s.config.fileSetting(SyncNamesSetting)
 	if err != nil {
 		return election.LocalSync{}, fmt.Errorf("could not read synchronous_standby_names: %w", err)
 	}
-	s.sync.clearProven(o, text)
+	s.state.clearProven(o, text)
 	out := election.LocalSync{Known: true}
 	set, err := ParseSyncText(text)
 	if err != nil {
@@ -229,18 +239,18 @@ func (s *Server) SyncNow(o Observation) (election.LocalSync, error) {
 		return out, nil // reported as Foreign, not as an error
 	}
 	out.Setting = set
-	known := s.sync.proven && s.sync.text == text
+	known := s.state.proven && s.state.text == text
 	out.Foreign = !sameSync(text, o.SyncNames)
 	// The persistent session may not yet have loaded the configuration that a newer session has shown. The load times
 	// matter only if the values differ, because each process records its own.
-	if known && out.Foreign && o.ConfLoadTime.Before(s.sync.loaded) {
+	if known && out.Foreign && o.ConfLoadTime.Before(s.state.loaded) {
 		out.Known, out.Foreign = false, false
 		return out, nil
 	}
-	wanted, err := settingText(set, s.sync.unprovenNames(text), s.sync.uniqueNames(text))
-	if known && !out.Foreign && o.Role == election.RolePrimary && s.sync.incarnation == o.Incarnation() && err == nil &&
+	wanted, err := settingText(set, s.state.unprovenNames(text), s.state.uniqueNames(text))
+	if known && !out.Foreign && o.Role == election.RolePrimary && s.state.incarnation == o.Incarnation() && err == nil &&
 		wanted == text {
-		out.Applied, out.Barrier = true, s.sync.barrier
+		out.Applied, out.Barrier = true, s.state.barrier
 	}
 	return out, nil
 }
@@ -265,7 +275,7 @@ func (w *configWriter) keepSync() error {
 	if !w.spec.KeepSync {
 		return nil
 	}
-	v, given, err := w.s.fileSetting(SyncNamesSetting)
+	v, given, err := w.config.fileSetting(SyncNamesSetting)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // a new data directory has no generated file yet
 		return err
 	}
@@ -343,7 +353,7 @@ func confirmedBySet(o Observation) (election.LSN, bool) {
 
 // cancelledWaits counts the commits acknowledged without their standbys since the last call. Sessions that no longer
 // exist are not counted, because a terminated session acknowledges nothing.
-func (s *Server) cancelledWaits(ctx context.Context, o Observation, waits []observedWait) (int, error) {
+func (s *Status) cancelledWaits(ctx context.Context, o Observation, waits []observedWait) (int, error) {
 	ended := s.obs.waits.observe(o, waits)
 	if len(ended) == 0 {
 		return 0, nil

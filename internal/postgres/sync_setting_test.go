@@ -81,7 +81,7 @@ func (n *node) wantNotApplied(set election.SyncSetting, why string) SyncResult {
 		ctx, cancel := context.WithTimeout(n.t.Context(), shortWait)
 		defer cancel()
 		var err error
-		if res, err = n.SetSync(ctx, set, n.reload); res.Applied || n.syncNow().Applied {
+		if res, err = n.Sync.SetSync(ctx, set, n.reload); res.Applied || n.syncNow().Applied {
 			n.t.Fatalf("the setting was applied, want %q: %+v", why, res)
 		}
 		return err == nil && strings.Contains(res.Why, why), fmt.Sprintf("%+v %v", res, err)
@@ -95,7 +95,7 @@ func (n *node) waitSync(set election.SyncSetting) SyncResult {
 	var res SyncResult
 	pgtest.Wait(n.t, set.String()+" is applied", func() (bool, string) {
 		var err error
-		res, err = n.SetSync(n.t.Context(), set, n.reload)
+		res, err = n.Sync.SetSync(n.t.Context(), set, n.reload)
 		return err == nil && res.Applied, fmt.Sprintf("%+v %v", res, err)
 	})
 	if now := n.syncNow(); !now.Applied || now.Barrier != res.Barrier || now.Setting.String() != set.String() ||
@@ -107,8 +107,8 @@ func (n *node) waitSync(set election.SyncSetting) SyncResult {
 
 func (n *node) syncNow() election.LocalSync {
 	n.t.Helper()
-	now, err := n.SyncNow(n.waitFor("has loaded the files", func(o Observation) bool {
-		l, err := n.SyncNow(o)
+	now, err := n.Sync.SyncNow(n.waitFor("has loaded the files", func(o Observation) bool {
+		l, err := n.Sync.SyncNow(o)
 		return err == nil && l.Known
 	}))
 	if err != nil {
@@ -181,7 +181,7 @@ func (n *node) laggingObservations() {
 	} {
 		o := now
 		o.SyncNames, o.ConfLoadTime = tc.text, now.ConfLoadTime.Add(-tc.ago)
-		l, err := n.SyncNow(o)
+		l, err := n.Sync.SyncNow(o)
 		if err != nil || l.Known != tc.known || l.Applied != tc.applied || l.Foreign != tc.foreign {
 			n.t.Errorf("%+v: %+v, %v", tc, l, err)
 		}

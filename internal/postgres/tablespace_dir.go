@@ -17,7 +17,7 @@ import (
 // CreateTablespaceDir creates the directory of a tablespace whose creation the stopped server could not replay. The
 // server's output only prompts the check: the path must be in a record that the server has yet to replay. It reports
 // whether another start is worthwhile.
-func (s *Server) CreateTablespaceDir(ctx context.Context, output string) bool {
+func (w *WALFiles) CreateTablespaceDir(ctx context.Context, output string) bool {
 	m := regexp.MustCompile(`FATAL:  directory "(/[^"]+)" does not exist`).FindStringSubmatch(output)
 	if m == nil {
 		return false
@@ -26,36 +26,36 @@ func (s *Server) CreateTablespaceDir(ctx context.Context, output string) bool {
 	if _, err := os.Stat(path); !errors.Is(err, os.ErrNotExist) {
 		return false
 	}
-	pending, err := s.pendingTablespaces(ctx)
+	pending, err := w.pendingTablespaces(ctx)
 	if !slices.Contains(pending, path) {
-		s.log.Warn("PostgreSQL's log names a missing directory that no tablespace in the WAL uses; it was not created",
+		w.log.Warn("PostgreSQL's log names a missing directory that no tablespace in the WAL uses; it was not created",
 			zap.String("path", path), zap.Error(err))
 		return false
 	}
 	if err := os.MkdirAll(path, 0o700); err != nil {
-		s.log.Warn("could not create the directory for a tablespace that was added on the primary", zap.Error(err))
+		w.log.Warn("could not create the directory for a tablespace that was added on the primary", zap.Error(err))
 		return false
 	}
-	s.log.Warn("created the directory for a tablespace that was added on the primary", zap.String("path", path))
+	w.log.Warn("created the directory for a tablespace that was added on the primary", zap.String("path", path))
 	return true
 }
 
 // pendingTablespaces returns the locations of the tablespaces that the local WAL creates after the last checkpoint.
-func (s *Server) pendingTablespaces(ctx context.Context) ([]string, error) {
-	c, err := s.Data.Control()
+func (w *WALFiles) pendingTablespaces(ctx context.Context) ([]string, error) {
+	c, err := w.Data.Control()
 	if err != nil {
 		return nil, err
 	}
-	segments, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
+	segments, err := wal.ListSegments(w.Data.Path("pg_wal"), c)
 	if err != nil {
 		return nil, err
 	}
 	newest := slices.Max(append(slices.Collect(maps.Keys(segments.Files)), c.Timeline))
-	history, err := s.TimelineHistory(newest)
+	history, err := w.TimelineHistory(newest)
 	if err != nil {
 		return nil, err
 	}
-	r, err := s.readWAL(newest, history)
+	r, err := w.readWAL(newest, history)
 	if err != nil {
 		return nil, err
 	}

@@ -23,14 +23,14 @@ var ErrNoHistory = errors.New("timeline history file is missing")
 
 // TimelineHistory reads the ancestors of a timeline from its history file in pg_wal. Timeline 1
 // has none and needs no file.
-func (s *Server) TimelineHistory(tl election.Timeline) (election.History, error) {
+func (w *WALFiles) TimelineHistory(tl election.Timeline) (election.History, error) {
 	if tl == 0 {
 		return nil, errors.New("could not read timeline history: the timeline is unknown")
 	}
 	if tl == 1 {
 		return nil, nil
 	}
-	b, err := os.ReadFile(s.historyPath(tl))
+	b, err := os.ReadFile(w.historyPath(tl))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("timeline %d: %w", tl, ErrNoHistory)
 	}
@@ -42,8 +42,8 @@ func (s *Server) TimelineHistory(tl election.Timeline) (election.History, error)
 
 // TimelineBegan returns when this server created a timeline or received its history file, or the zero time if that is
 // unknown.
-func (s *Server) TimelineBegan(tl election.Timeline) (at time.Time) {
-	if st, err := os.Stat(s.historyPath(tl)); err == nil {
+func (w *WALFiles) TimelineBegan(tl election.Timeline) (at time.Time) {
+	if st, err := os.Stat(w.historyPath(tl)); err == nil {
 		at = st.ModTime()
 	}
 	return at
@@ -62,42 +62,47 @@ const reservedText = "# pgha: this timeline number was reserved by an earlier le
 // ErrTimelineTaken means that a promotion on this server cannot use the requested timeline number.
 var ErrTimelineTaken = errors.New("could not reserve the timeline number")
 
-func (s *Server) historyPath(tl election.Timeline) string {
-	return s.Data.Path("pg_wal", fmt.Sprintf("%08X.history", uint32(tl)))
+// Timelines reserves the timeline of a promotion, and repairs the WAL and history files that would stop a recovery.
+type Timelines struct {
+	*instance
+	archive *Archive
+	config  *ConfigFiles
+	status  *Status
+	wal     *WALFiles
 }
 
 // ReserveTimeline makes the next promotion of this standby, which is on timeline current, use the number next. Call it
 // just before the promotion, after the last WriteConfig. It returns ErrTimelineTaken if next is already in use here, or
 // if the server's recovery target is a timeline that begins beyond its WAL.
-func (s *Server) ReserveTimeline(current, next election.Timeline) error {
+func (t *Timelines) ReserveTimeline(current, next election.Timeline) error {
 	if current == 0 || next <= current {
 		return fmt.Errorf("%w: %d cannot follow %d", ErrTimelineTaken, next, current)
 	}
-	if err := s.freeTimeline(current, next); err != nil {
+	if err := t.freeTimeline(current, next); err != nil {
 		return fmt.Errorf("%w: %w", ErrTimelineTaken, err)
 	}
-	if _, err := os.Stat(s.historyPath(next)); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(t.historyPath(next)); !errors.Is(err, fs.ErrNotExist) {
 		return errors.Join(fmt.Errorf("%w: timeline %d already has a history file", ErrTimelineTaken, next), err)
 	}
 	var missing []election.Timeline
 	for tl := current + 1; tl < next; tl++ {
-		h, err := s.TimelineHistory(tl)
+		h, err := t.wal.TimelineHistory(tl)
 		switch {
 		case errors.Is(err, ErrNoHistory):
 			missing = append(missing, tl)
 		case err != nil:
 			return fmt.Errorf("%w: %w", ErrTimelineTaken, err)
 		default:
-			if err := s.checkSkippedTimeline(current, tl, h); err != nil {
+			if err := t.checkSkippedTimeline(current, tl, h); err != nil {
 				return err
 			}
 		}
 	}
 	for _, tl := range slices.Backward(missing) { // highest first, so that an upward search finds all or none
-		if err := s.Data.WriteFile(s.historyPath(tl), []byte(reservedText), s.Data.FileMode()); err != nil {
+		if err := t.Data.WriteFile(t.historyPath(tl), []byte(reservedText), t.Data.FileMode()); err != nil {
 			return fmt.Errorf("could not reserve timeline %d: %w", next, err)
 		}
-		s.log.Info("skipping a timeline number reserved by an earlier leader", zap.Uint32("timeline", uint32(tl)),
+		t.log.Info("skipping a timeline number reserved by an earlier leader", zap.Uint32("timeline", uint32(tl)),
 			zap.Uint32("next", uint32(next)))
 	}
 	return nil
@@ -106,19 +111,10 @@ func (s *Server) ReserveTimeline(current, next election.Timeline) error {
 // maxTimelineProbes limits one search of the archive for history files.
 const maxTimelineProbes = 64
 
-// ArchivedTimeline returns the last of the consecutive timelines after tl for which restore fetches a history file, or
-// zero if there is none. A promotion does not search the archive, so these numbers must be known beforehand.
-func (s *Server) ArchivedTimeline(ctx context.Context, restore string, tl election.Timeline) (found election.Timeline) {
-	for next := tl + 1; next <= tl+maxTimelineProbes && s.canRestore(ctx, restore, filepath.Base(s.historyPath(next))); next++ {
-		found = next
-	}
-	return found
-}
-
 // LocalTimeline is like ArchivedTimeline for the history files in pg_wal.
-func (s *Server) LocalTimeline(tl election.Timeline) (found election.Timeline) {
+func (w *WALFiles) LocalTimeline(tl election.Timeline) (found election.Timeline) {
 	for ; ; tl++ {
-		if _, err := os.Lstat(s.historyPath(tl + 1)); err != nil {
+		if _, err := os.Lstat(w.historyPath(tl + 1)); err != nil {
 			return found
 		}
 		found = tl + 1
@@ -128,14 +124,14 @@ func (s *Server) LocalTimeline(tl election.Timeline) (found election.Timeline) {
 // checkSkippedTimeline rejects a timeline that forked from the current one beyond the local WAL. It is the startup
 // process's recovery target and would become the parent of the new timeline regardless. A timeline that forked exactly
 // at the local end becomes an empty parent, and one that forked earlier is not a target.
-func (s *Server) checkSkippedTimeline(current, tl election.Timeline, h election.History) error {
+func (t *Timelines) checkSkippedTimeline(current, tl election.Timeline, h election.History) error {
 	i := slices.IndexFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == current })
 	if i < 0 {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), observeTimeout)
 	defer cancel()
-	o, err := s.Observe(ctx)
+	o, err := t.status.Observe(ctx)
 	if at := max(o.ReceiveLSN, o.ReplayLSN); err != nil || h[i].Switch > at {
 		return errors.Join(fmt.Errorf("%w: timeline %d forked from %d at %s, which this server has not reached",
 			ErrTimelineTaken, tl, current, h[i].Switch), err)
@@ -145,27 +141,27 @@ func (s *Server) checkSkippedTimeline(current, tl election.Timeline, h election.
 
 // ForgetReservations removes the placeholders that no promotion on this server used, which are those above the newest
 // real timeline. Placeholders between two real timelines remain, because standbys search for consecutive numbers.
-func (s *Server) ForgetReservations() error {
-	c, err := s.Data.Control()
+func (w *WALFiles) ForgetReservations() error {
+	c, err := w.Data.Control()
 	if err != nil {
 		return fmt.Errorf("could not remove unused timeline reservations: %w", err)
 	}
 	newest := max(c.Timeline, c.MinRecoveryEndTimeline)
 	first := newest
 	for ; ; newest++ {
-		if _, err := os.Stat(s.historyPath(newest + 1)); err != nil {
+		if _, err := os.Stat(w.historyPath(newest + 1)); err != nil {
 			break
 		}
 	}
 	for ; newest > first; newest-- {
-		b, err := os.ReadFile(s.historyPath(newest))
+		b, err := os.ReadFile(w.historyPath(newest))
 		if err != nil {
 			return fmt.Errorf("could not remove unused timeline reservations: %w", err)
 		}
 		if !strings.HasPrefix(string(b), reservedText) {
 			return nil
 		}
-		if err := fsutil.Remove(s.historyPath(newest)); err != nil {
+		if err := fsutil.Remove(w.historyPath(newest)); err != nil {
 			return fmt.Errorf("could not remove unused timeline reservations: %w", err)
 		}
 	}
@@ -179,41 +175,41 @@ func (s *Server) ForgetReservations() error {
 // led to a timeline without WAL. A number that was used after all already has a history file in the archive, which
 // restore reveals. If restore is empty, the placeholder may replace that file, whose timeline the cluster has abandoned.
 // The files bypass PostgreSQL's archiver, because one rejected file would block all archiving.
-func (s *Server) ArchiveReserved(ctx context.Context, restore string) error {
-	c, err := s.Data.Control()
+func (t *Timelines) ArchiveReserved(ctx context.Context, restore string) error {
+	c, err := t.Data.Control()
 	if err != nil {
 		return fmt.Errorf("could not archive reserved timelines: %w", err)
 	}
-	status := func(tl election.Timeline) string { return s.statusPath(filepath.Base(s.historyPath(tl))) + doneSuffix }
+	status := func(tl election.Timeline) string { return t.statusPath(filepath.Base(t.historyPath(tl))) + doneSuffix }
 	done := func(tl election.Timeline) bool { _, err := os.Lstat(status(tl)); return err == nil }
 	if !done(c.Timeline) {
 		return nil
 	}
-	reserved := slices.DeleteFunc(s.historiesAbove(1),
-		func(tl election.Timeline) bool { return tl >= c.Timeline || done(tl) || !s.isPlaceholder(tl) })
+	reserved := slices.DeleteFunc(t.wal.historiesAbove(1),
+		func(tl election.Timeline) bool { return tl >= c.Timeline || done(tl) || !t.wal.isPlaceholder(tl) })
 	if len(reserved) == 0 {
 		return nil
 	}
 	command := ""
-	if err := s.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil ||
+	if err := t.status.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil ||
 		command == "" || command == "(disabled)" {
 		return err
 	}
-	if restore != "" && !s.canRestore(ctx, restore, filepath.Base(s.historyPath(c.Timeline))) {
+	if restore != "" && !t.archive.canRestore(ctx, restore, filepath.Base(t.historyPath(c.Timeline))) {
 		return nil // restore_command fails even for an archived file, so a real history file might be overwritten
 	}
 	var failed error
 	for _, tl := range slices.Backward(reserved) {
 		var err error
-		if name := filepath.Base(s.historyPath(tl)); restore == "" || !s.canRestore(ctx, restore, name) {
+		if name := filepath.Base(t.historyPath(tl)); restore == "" || !t.archive.canRestore(ctx, restore, name) {
 			// Barman requires an entry in each history file. No server can follow a timeline that forked at 0/1.
 			text := fmt.Sprintf("%s%d\t0/1\treserved\n", reservedText, tl-1)
-			if err = s.Data.WriteFile(s.historyPath(tl), []byte(text), s.Data.FileMode()); err == nil {
-				err = s.archive(ctx, command, name, archiveSynchronously)
+			if err = t.Data.WriteFile(t.historyPath(tl), []byte(text), t.Data.FileMode()); err == nil {
+				err = t.archive.archive(ctx, command, name, archiveSynchronously)
 			}
 		}
 		if err == nil {
-			err = s.Data.WriteFile(status(tl), nil, s.Data.FileMode())
+			err = t.Data.WriteFile(status(tl), nil, t.Data.FileMode())
 		}
 		if err != nil {
 			failed = fmt.Errorf("could not archive reserved timeline %d: %w", tl, err)
@@ -230,5 +226,5 @@ func (w *configWriter) forgetReservations() error {
 	if !w.spec.Standby {
 		return nil
 	}
-	return w.s.ForgetReservations()
+	return w.config.wal.ForgetReservations()
 }

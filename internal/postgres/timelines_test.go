@@ -63,7 +63,7 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	c.waitStreaming(a)
 	a.pm.Crash()
 
-	if err := c.ReserveTimeline(1, 4); err != nil {
+	if err := c.Timelines.ReserveTimeline(1, 4); err != nil {
 		t.Fatal(err)
 	}
 	c.wantHistories("reserved", "2 reserved", "3 reserved")
@@ -79,14 +79,14 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	c.configure(ConfigSpec{Standby: true, Parameters: p})
 	c.wantHistories("written for a start")
 	c.launch()
-	if err := c.ReserveTimeline(1, 4); err != nil {
+	if err := c.Timelines.ReserveTimeline(1, 4); err != nil {
 		t.Fatal(err)
 	}
 	c.promote()
 	if o := c.observe(); o.Timeline != 4 {
 		t.Fatalf("promoted to timeline %d", o.Timeline)
 	}
-	h, err := c.TimelineHistory(4)
+	h, err := c.WAL.TimelineHistory(4)
 	if err != nil || len(h) != 1 || h[0].Timeline != 1 {
 		t.Fatalf("history %v, %v", h, err)
 	}
@@ -100,11 +100,11 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	if err := os.WriteFile(filepath.Join(archive, "00000003.history"), []byte("of 3"), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	c.must(c.ArchiveReserved(t.Context(), "false")) // the archive is unavailable
+	c.must(c.Timelines.ArchiveReserved(t.Context(), "false")) // the archive is unavailable
 	if _, err := os.Stat(filepath.Join(archive, "00000002.history")); err == nil {
 		t.Error("a placeholder was archived although the archive could not be checked")
 	}
-	c.must(c.ArchiveReserved(t.Context(), "cp "+archive+"/%f %p"))
+	c.must(c.Timelines.ArchiveReserved(t.Context(), "cp "+archive+"/%f %p"))
 	for name, want := range map[string]string{
 		"00000003.history": "of 3", "00000002.history": reservedText + "1\t0/1\treserved\n",
 	} {
@@ -114,7 +114,7 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	}
 	// Without a restore_command the archive cannot be checked.
 	c.must(errors.Join(os.Remove(filepath.Join(archive, "00000002.history")), os.Remove(c.statusPath("00000002.history.done"))))
-	c.must(c.ArchiveReserved(t.Context(), ""))
+	c.must(c.Timelines.ArchiveReserved(t.Context(), ""))
 	if _, err := os.Stat(filepath.Join(archive, "00000002.history")); err != nil {
 		t.Errorf("without a restore_command: %v", err)
 	}
@@ -133,7 +133,7 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 func (n *node) followersAfterAReservation(a, d *node) {
 	t := n.t
 	t.Helper()
-	can, err := d.CanFollow(t.Context(), n.source())
+	can, err := d.Rewinder.CanFollow(t.Context(), n.source())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -152,7 +152,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	d.configure(ConfigSpec{Standby: true, Frozen: true})
 	d.pm.Reload()
 	d.waitFor("has no upstream", func(o Observation) bool { return o.WalReceiver == nil && o.StartupWait == freezeWait })
-	if can, err = d.CanFollow(t.Context(), n.source()); err != nil || can.Verdict != VerdictStreamable ||
+	if can, err = d.Rewinder.CanFollow(t.Context(), n.source()); err != nil || can.Verdict != VerdictStreamable ||
 		can.LocalTimeline != 4 {
 		t.Errorf("after following: %+v, %v", can, err)
 	}
@@ -168,7 +168,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	wantVerdict(t, a.divergence(n), VerdictNeedsRewind)
 	for archive, asked := range map[string]bool{"": false, "false": true} {
 		a.configure(ConfigSpec{Standby: true, RecoveryConf: map[string]string{"restore_command": archive}})
-		args, err := a.rewindArgs(n.source(), a.now.Load().Rewind, RewindOptions{}, 15)
+		args, err := a.Rewinder.rewindArgs(n.source(), a.now.Load().Rewind, RewindOptions{}, 15)
 		if err != nil || slices.Contains(args, "--restore-target-wal") != asked {
 			t.Errorf("restore_command %q: %q, %v", archive, args, err)
 		}
@@ -178,7 +178,7 @@ func (n *node) followersAfterAReservation(a, d *node) {
 	if err := n.Checkpoint(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := a.Rewind(t.Context(), n.source(), RewindOptions{}, nil); err != nil {
+	if _, err := a.Rewinder.Rewind(t.Context(), n.source(), RewindOptions{}, nil); err != nil {
 		t.Fatal(err)
 	}
 	if after := a.dataID(); after == before {
@@ -202,12 +202,12 @@ func TestReserveTimeline_RejectsUsedNumber(t *testing.T) {
 	}
 	write(5, "1\t0/3000000\tx\n")
 	for _, tc := range []struct{ current, next election.Timeline }{{1, 1}, {2, 1}, {0, 2}, {1, 5}, {1, 7}} {
-		if err := s.ReserveTimeline(tc.current, tc.next); !errors.Is(err, ErrTimelineTaken) {
+		if err := s.Timelines.ReserveTimeline(tc.current, tc.next); !errors.Is(err, ErrTimelineTaken) {
 			t.Errorf("%+v: %v", tc, err)
 		}
 	}
 	// A timeline on an unrelated branch only occupies its number.
-	if err := s.ReserveTimeline(4, 7); err != nil {
+	if err := s.Timelines.ReserveTimeline(4, 7); err != nil {
 		t.Error(err)
 	}
 	files, err := filepath.Glob(s.Data.Path("pg_wal", "*"))
@@ -238,7 +238,7 @@ func TestReserveTimeline_SkipsArchiveLookups(t *testing.T) {
 	a.pm.Crash()
 	pgtest.Wait(t, "the standby polls for a new timeline",
 		func() (bool, string) { return strings.Contains(asked(), "00000002.history"), asked() })
-	c.must(c.ReserveTimeline(1, 19))
+	c.must(c.Timelines.ReserveTimeline(1, 19))
 	before := asked()
 	c.promote()
 	if after := strings.TrimPrefix(asked(), before); strings.Count(after, ".history") > 3 ||
@@ -249,17 +249,17 @@ func TestReserveTimeline_SkipsArchiveLookups(t *testing.T) {
 		t.Errorf("promoted to timeline %d", o.Timeline)
 	}
 	c.configure(ConfigSpec{RecoveryConf: map[string]string{"restore_command": "false"}})
-	if now, _, err := c.fileSetting("restore_command"); err != nil || strings.Contains(now, "case") {
+	if now, _, err := c.Config.fileSetting("restore_command"); err != nil || strings.Contains(now, "case") {
 		t.Errorf("restore_command stays %q: %v", now, err)
 	}
 }
 
 func TestTimelineHistory_NeedsFileExceptForFirstTimeline(t *testing.T) {
 	s := newNode(t, "n").Server
-	if h, err := s.TimelineHistory(1); h != nil || err != nil {
+	if h, err := s.WAL.TimelineHistory(1); h != nil || err != nil {
 		t.Errorf("%v, %v", h, err)
 	}
-	if _, err := s.TimelineHistory(2); !errors.Is(err, ErrNoHistory) {
+	if _, err := s.WAL.TimelineHistory(2); !errors.Is(err, ErrNoHistory) {
 		t.Errorf("%v", err)
 	}
 }

@@ -70,7 +70,7 @@ func TestUnblockReplay_EndsSessionThatPinsPage(t *testing.T) {
 	a.sql("DELETE FROM pinned WHERE id > 50")
 	a.sql("SELECT pg_current_xact_id()")
 	b, src := newNode(t, "b"), a.source()
-	b.must(b.BaseBackup(t.Context(), src, BackupOptions{}, nil))
+	b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil))
 	p := b.parameters()
 	p["max_standby_streaming_delay"] = "-1"
 	b.standby(ConfigSpec{Upstream: &src, Parameters: p})
@@ -88,7 +88,7 @@ func TestUnblockReplay_EndsSessionThatPinsPage(t *testing.T) {
 		return strings.HasPrefix(wait, "Buffer"), wait
 	})
 	pgtest.Wait(t, "replay continues", func() (bool, string) {
-		b.UnblockReplay(t.Context())
+		b.Freezer.UnblockReplay(t.Context())
 		return b.sql("SELECT count(*) FROM pg_class WHERE relname = 'later'") == "1", "the last table is missing"
 	})
 }
@@ -121,7 +121,7 @@ func TestUnblockReplay_PromotionDoesNotWaitForStalledClients(t *testing.T) {
 	b.sql("SELECT pg_promote(false)")
 	b.waitFor("primary", func(o Observation) bool {
 		if o.StartupWait == "ProcSignalBarrier" {
-			b.UnblockReplay(t.Context())
+			b.Freezer.UnblockReplay(t.Context())
 		}
 		return o.Role == election.RolePrimary
 	})
@@ -192,12 +192,12 @@ func TestNewerVersion_PrivateFormatsProveNothing(t *testing.T) {
 	b.claimMajor(newestVerifiedMajor + 1)
 
 	feed := []election.WantedSlot{{Name: "feed", Database: "postgres", Plugin: "test_decoding"}}
-	_, err := b.CopySlots(t.Context(), a.source(), feed, func([]string) error { return nil })
+	_, err := b.Slots.CopySlots(t.Context(), a.source(), feed, func([]string) error { return nil })
 	if err == nil || !strings.Contains(err.Error(), "sync_replication_slots") {
 		t.Errorf("copying a slot: %v", err)
 	}
 
-	if _, err := b.localPosition(t.Context()); err != nil {
+	if _, err := b.Rewinder.localPosition(t.Context()); err != nil {
 		t.Errorf("with readable WAL: %v", err)
 	}
 	segments, err := filepath.Glob(b.Data.Path("pg_wal", "0*"))
@@ -205,12 +205,12 @@ func TestNewerVersion_PrivateFormatsProveNothing(t *testing.T) {
 	for _, path := range segments {
 		b.must(os.WriteFile(path, []byte(strings.Repeat("\xff", 16<<20)), 0o600))
 	}
-	if p, err := b.localPosition(t.Context()); err == nil {
+	if p, err := b.Rewinder.localPosition(t.Context()); err == nil {
 		t.Errorf("unreadable WAL ends at %s", p.LSN)
 	}
 
 	bad := newNode(t, "b", func(o *Options) { *o = b.Options(); o.Rewind.Password = "wrong" })
-	_, err = bad.Rewind(t.Context(), a.source(), RewindOptions{}, nil)
+	_, err = bad.Rewinder.Rewind(t.Context(), a.source(), RewindOptions{}, nil)
 	if state, _ := bad.Data.State(); err == nil || state != datadir.Partial {
 		t.Errorf("the data directory is %s after a rewind that failed with %v", state, err)
 	}

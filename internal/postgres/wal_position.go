@@ -14,14 +14,21 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
+// WALFiles reads the WAL and the timeline history files in pg_wal. It needs no running server.
+type WALFiles struct {
+	*instance
+
+	walEnd walEnd
+}
+
 // WALEnd returns the end of the WAL on disk for a server that is stopped or replaying. pg_control records only the last
 // checkpoint, which gigabytes of WAL may follow. If known is nonzero, it is an LSN that the WAL has reached, and the
 // scan starts there.
-func (s *Server) WALEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
-	c, err := s.Data.Control()
+func (w *WALFiles) WALEnd(ctx context.Context, known election.LSN) (election.LSN, error) {
+	c, err := w.Data.Control()
 	var r *wal.Reader
 	if err == nil {
-		r, err = s.readWALTo(max(c.Checkpoint, c.MinRecoveryEnd, known))
+		r, err = w.readWALTo(max(c.Checkpoint, c.MinRecoveryEnd, known))
 	}
 	if err != nil {
 		return 0, fmt.Errorf("could not find the end of the WAL: %w", err)
@@ -35,23 +42,23 @@ func (s *Server) WALEnd(ctx context.Context, known election.LSN) (election.LSN, 
 	if err != nil {
 		return 0, fmt.Errorf("could not find the end of the WAL: %w", err)
 	}
-	if tl, err := s.WALTimeline(found.End); err != nil || tl != r.Timeline() {
+	if tl, err := w.WALTimeline(found.End); err != nil || tl != r.Timeline() {
 		return found.End, errors.Join(err, errors.New("could not find the end of the WAL: it continues on a newer timeline"))
 	}
 	return found.End, nil
 }
 
 // readWALTo returns a reader for the newest local timeline at an LSN.
-func (s *Server) readWALTo(lsn election.LSN) (*wal.Reader, error) {
-	tl, err := s.WALTimeline(lsn)
+func (w *WALFiles) readWALTo(lsn election.LSN) (*wal.Reader, error) {
+	tl, err := w.WALTimeline(lsn)
 	if err != nil {
 		return nil, err
 	}
-	history, err := s.TimelineHistory(tl)
+	history, err := w.TimelineHistory(tl)
 	if err != nil {
 		return nil, err
 	}
-	return s.readWAL(tl, history)
+	return w.readWAL(tl, history)
 }
 
 // A server can be serving its clients while rejecting pgha, for example because of pg_hba.conf, a dropped role or
@@ -75,27 +82,14 @@ type walEnd struct {
 	at       election.LSN
 }
 
-// ObserveOrRead calls Observe, and falls back to ObserveFiles if the server responds with an error.
-func (s *Server) ObserveOrRead(ctx context.Context) (Observation, error) {
-	octx, cancel := context.WithTimeout(ctx, remoteTimeout) // limits only the query; reading the files may take longer
-	defer cancel()
-	o, err := s.Observe(octx)
-	if _, refused := Refusal(err); refused {
-		if o, ferr := s.ObserveFiles(ctx, 0); ferr == nil {
-			return o, nil
-		}
-	}
-	return o, err
-}
-
 // ObserveFiles derives the role, system identifier, timeline and end of WAL of a running server from its files. A
 // standby may not have replayed up to that position yet. reached is an LSN that the server is known to have reached.
-func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observation, error) {
-	c, err := s.Data.Control()
+func (w *WALFiles) ObserveFiles(ctx context.Context, reached election.LSN) (Observation, error) {
+	c, err := w.Data.Control()
 	if err != nil {
 		return Observation{}, err
 	}
-	o := Observation{SystemID: c.SystemID, Version: s.major() * 10000}
+	o := Observation{SystemID: c.SystemID, Version: w.major() * 10000}
 	switch c.State {
 	case wal.InProduction:
 		o.Role = election.RolePrimary
@@ -104,20 +98,20 @@ func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observ
 	default:
 		return o, fmt.Errorf("unexpected cluster state in pg_control: %s", c.State)
 	}
-	if o.Timeline, err = s.WALTimeline(max(reached, c.MinRecoveryEnd, c.Checkpoint)); err != nil {
+	if o.Timeline, err = w.WALTimeline(max(reached, c.MinRecoveryEnd, c.Checkpoint)); err != nil {
 		return o, err
 	}
 	p := Position{Timeline: o.Timeline}
-	if p.History, err = s.TimelineHistory(o.Timeline); err != nil {
+	if p.History, err = w.TimelineHistory(o.Timeline); err != nil {
 		return o, err
 	}
-	last := &s.walEnd
+	last := &w.walEnd
 	last.mu.Lock()
 	defer last.mu.Unlock()
 	if last.system == c.SystemID && last.timeline == o.Timeline {
 		c.MinRecoveryEnd = max(c.MinRecoveryEnd, last.at) // avoid rescanning from the last checkpoint every time
 	}
-	end, err := s.endOfWAL(ctx, c, p, reached)
+	end, err := w.endOfWAL(ctx, c, p, reached)
 	if err != nil {
 		return o, err
 	}
@@ -133,8 +127,8 @@ func (s *Server) ObserveFiles(ctx context.Context, reached election.LSN) (Observ
 
 // WALTimeline returns the highest timeline for which pg_wal has a segment at lsn. On a standby, it can be newer than
 // the timeline in pg_control.
-func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
-	c, err := s.Data.Control()
+func (w *WALFiles) WALTimeline(lsn election.LSN) (election.Timeline, error) {
+	c, err := w.Data.Control()
 	if err != nil {
 		return 0, err
 	}
@@ -143,7 +137,7 @@ func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 	}
 	size := election.LSN(c.WALSegmentSize)
 	segment := lsn / size
-	entries, err := os.ReadDir(s.Data.Path("pg_wal"))
+	entries, err := os.ReadDir(w.Data.Path("pg_wal"))
 	if err != nil {
 		return 0, fmt.Errorf("could not determine the WAL timeline: %w", err)
 	}
@@ -159,15 +153,75 @@ func (s *Server) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 }
 
 // readWAL returns a reader for the local WAL.
-func (s *Server) readWAL(tl election.Timeline, h election.History) (*wal.Reader, error) {
-	c, err := s.Data.Control()
+func (w *WALFiles) readWAL(tl election.Timeline, h election.History) (*wal.Reader, error) {
+	c, err := w.Data.Control()
 	if err != nil {
 		return nil, err
 	}
-	return wal.NewReader(s.Data.Path("pg_wal"), c, tl, h)
+	return wal.NewReader(w.Data.Path("pg_wal"), c, tl, h)
 }
 
 // ShutdownCheckpointEnd returns where the WAL of a cleanly stopped primary ends. See wal.ShutdownCheckpointEnd.
-func (s *Server) ShutdownCheckpointEnd(c wal.ControlData) (election.LSN, error) {
-	return wal.ShutdownCheckpointEnd(s.Data.Path("pg_wal"), c)
+func (w *WALFiles) ShutdownCheckpointEnd(c wal.ControlData) (election.LSN, error) {
+	return wal.ShutdownCheckpointEnd(w.Data.Path("pg_wal"), c)
+}
+
+// NeedsBackupRecovery reports whether the data directory is a base backup that has not been started. It may need the
+// archive to start at all.
+func (w *WALFiles) NeedsBackupRecovery() bool {
+	_, err := os.Lstat(w.Data.Path("backup_label"))
+	return err == nil
+}
+
+// endOfWAL finds the end of the valid WAL in any state except the clean shutdown of a primary. WAL that a standby
+// received but did not replay is included, because it would be replayed at the next start. known is an LSN that the WAL
+// is known to have reached.
+func (w *WALFiles) endOfWAL(ctx context.Context, c wal.ControlData, p Position, known election.LSN) (election.LSN, error) {
+	r, err := wal.NewReader(w.Data.Path("pg_wal"), c, p.Timeline, p.History)
+	if err != nil {
+		return 0, err
+	}
+	r.Interrupt = ctx.Err
+	from := max(c.MinRecoveryEnd, c.Checkpoint)
+	if at, ok := r.RecordBefore(known, from); ok {
+		from = at
+	}
+	if from == c.MinRecoveryEnd && r.Misplaced(from) {
+		return from, nil // a scan cannot check the link of its first record
+	}
+	scan, err := r.Scan(from, 0, ^uint64(0))
+	switch {
+	case err == nil:
+		return scan.End, nil
+	case from == c.MinRecoveryEnd && (errors.Is(err, wal.ErrNoRecord) || errors.Is(err, wal.ErrNoSegment)):
+		if w.major() > newestVerifiedMajor { // WAL in an unknown format must not be mistaken for no WAL
+			if _, err := r.Record(c.Checkpoint); err != nil {
+				return 0, fmt.Errorf("could not find the end of the WAL: could not read the last checkpoint: %w", err)
+			}
+		}
+		return from, nil // no WAL follows the replayed part
+	default:
+		return 0, fmt.Errorf("could not find the end of the WAL after %s: %w", from, err)
+	}
+}
+
+// positionOf returns the end of the WAL of an observed server. For a standby it also checks pg_wal, because pg_control
+// may show an older timeline and there may be no WAL receiver to report the current one.
+func (w *WALFiles) positionOf(o Observation) (Position, error) {
+	p := Position{SystemID: o.SystemID, Timeline: o.Timeline, LSN: max(o.FlushLSN, o.ReceiveLSN, o.ReplayLSN)}
+	if o.Timeline == 0 || p.LSN == 0 {
+		return p, errors.New("PostgreSQL has not reported its timeline or WAL position yet")
+	}
+	if o.Role == election.RoleStandby {
+		tl, err := w.WALTimeline(p.LSN)
+		if err != nil {
+			return p, err
+		}
+		p.Timeline = max(p.Timeline, tl)
+	}
+	var err error
+	if p.History, err = w.TimelineHistory(p.Timeline); errors.Is(err, ErrNoHistory) {
+		err = nil // PostgreSQL assumes no ancestors too, and fetches the file from its next upstream
+	}
+	return p, err
 }

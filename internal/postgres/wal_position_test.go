@@ -33,18 +33,18 @@ func TestWALEnd_MatchesEndOfCrashRecovery(t *testing.T) {
 	}
 	var ends []election.LSN
 	for _, from := range []election.LSN{0, known, 1, known + 1<<30} { // the last hint is invalid for this data directory
-		end, err := s.WALEnd(t.Context(), from)
+		end, err := s.WAL.WALEnd(t.Context(), from)
 		if err != nil {
 			t.Fatal(err)
 		}
 		ends = append(ends, end)
 	}
-	if again, err := s.WALEnd(t.Context(), ends[0]); err != nil || again != ends[0] {
+	if again, err := s.WAL.WALEnd(t.Context(), ends[0]); err != nil || again != ends[0] {
 		t.Errorf("starting from the end, the WAL ends at %s (%v)", again, err)
 	}
 	gone, cancel := context.WithCancel(t.Context())
 	cancel()
-	if end, err := s.WALEnd(gone, 0); !errors.Is(err, context.Canceled) {
+	if end, err := s.WAL.WALEnd(gone, 0); !errors.Is(err, context.Canceled) {
 		t.Errorf("with a canceled context: %s, %v", end, err)
 	}
 	pg.Restart(t)
@@ -73,20 +73,20 @@ func TestObserveOrRead_UsesFilesWhenLoginFails(t *testing.T) {
 	for _, n := range []*node{a, b} {
 		want := map[*node]election.Role{a: election.RolePrimary, b: election.RoleStandby}[n]
 		pgtest.Wait(t, n.opt.Name+" refuses", func() (bool, string) {
-			n.obs.drop()
-			o, err := n.Observe(t.Context())
+			n.Status.obs.drop()
+			o, err := n.Status.Observe(t.Context())
 			why, refused := Refusal(err)
 			return refused && strings.Contains(why, "not permitted to log in"), why + o.Role.String()
 		})
 		// The second call continues from the end of the WAL that the first one found.
 		for range 2 {
-			o, err := n.ObserveOrRead(t.Context())
+			o, err := n.Status.ObserveOrRead(t.Context())
 			if err != nil || o.Role != want || o.Timeline != 1 || max(o.FlushLSN, o.ReplayLSN) < end || o.SystemID == 0 {
 				t.Errorf("%s: %+v, %v; want %s at %s or later", n.opt.Name, o, err, want, end)
 			}
 		}
 	}
-	if d, err := b.CanFollow(t.Context(), a.source()); err != nil || d.Verdict != VerdictStreamable {
+	if d, err := b.Rewinder.CanFollow(t.Context(), a.source()); err != nil || d.Verdict != VerdictStreamable {
 		t.Errorf("%+v, %v", d, err)
 	}
 }

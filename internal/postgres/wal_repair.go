@@ -35,20 +35,20 @@ import (
 //
 // Call RepairWAL before a start as a standby, while the server is stopped: a running server has the files open and has
 // already chosen its target. The files are kept in torn_wal in the state directory for a week (rule preserved.torn).
-func (s *Server) RepairWAL() error {
-	c, err := s.Data.Control()
+func (t *Timelines) RepairWAL() error {
+	c, err := t.Data.Control()
 	if err != nil {
 		return fmt.Errorf("could not repair partially received WAL: %w", err)
 	}
-	if err := s.placeRestored(c); err != nil {
+	if err := t.placeRestored(c); err != nil {
 		return fmt.Errorf("could not repair partially received WAL: %w", err)
 	}
-	m, err := wal.ListSegments(s.Data.Path("pg_wal"), c)
+	m, err := wal.ListSegments(t.Data.Path("pg_wal"), c)
 	if err != nil {
 		return fmt.Errorf("could not repair partially received WAL: %w", err)
 	}
 	for _, tl := range slices.Sorted(maps.Keys(m.Files)) {
-		history, err := s.TimelineHistory(tl)
+		history, err := t.wal.TimelineHistory(tl)
 		if err != nil {
 			continue // cannot be checked without its history
 		}
@@ -61,26 +61,26 @@ func (s *Server) RepairWAL() error {
 		}
 		names := m.Names(tl)
 		if !reached {
-			names = append([]string{filepath.Base(s.historyPath(tl))}, names...)
+			names = append([]string{filepath.Base(t.historyPath(tl))}, names...)
 		}
-		if err := s.moveTorn(names); err != nil {
+		if err := t.moveTorn(names); err != nil {
 			return fmt.Errorf("could not repair partially received WAL of timeline %d: %w", tl, err)
 		}
 		delete(m.Files, tl)
-		s.log.Warn("moved partially received WAL segments out of pg_wal; the previous timeline has the same data",
+		t.log.Warn("moved partially received WAL segments out of pg_wal; the previous timeline has the same data",
 			zap.Uint32("timeline", uint32(tl)), zap.Uint32("ancestor", uint32(by)), zap.Strings("files", names))
 	}
-	if err := s.repairHistories(m, c); err != nil {
+	if err := t.repairHistories(m, c); err != nil {
 		return err
 	}
-	return s.ForgetReservations() // removing a history file may have left a placeholder as the newest
+	return t.wal.ForgetReservations() // removing a history file may have left a placeholder as the newest
 }
 
 // placeRestored completes a restore during which the standby was killed. To install an archived segment, PostgreSQL
 // removes the existing file, syncs the new one and renames it. In between, the segment is missing, and restore_command
 // may no longer be configured at the next start.
-func (s *Server) placeRestored(c wal.ControlData) error {
-	restored := s.Data.Path("pg_wal", "RECOVERYXLOG")
+func (t *Timelines) placeRestored(c wal.ControlData) error {
+	restored := t.Data.Path("pg_wal", "RECOVERYXLOG")
 	content, err := os.ReadFile(restored)
 	if err != nil || len(content) != int(c.WALSegmentSize) ||
 		binary.LittleEndian.Uint64(content[wal.ShortHeaderSize:]) != c.SystemID {
@@ -93,33 +93,33 @@ func (s *Server) placeRestored(c wal.ControlData) error {
 	for page := 0; page < len(content) && binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
 		tl = election.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
 	}
-	histories, err := fs.Glob(os.DirFS(s.Data.Path("pg_wal")), "*.history")
+	histories, err := fs.Glob(os.DirFS(t.Data.Path("pg_wal")), "*.history")
 	name := wal.FileName(tl, at, uint64(c.WALSegmentSize))
-	_, missing := os.Lstat(s.Data.Path("pg_wal", name))
+	_, missing := os.Lstat(t.Data.Path("pg_wal", name))
 	if err != nil || missing == nil || tl < c.Timeline ||
-		len(histories) > 0 && slices.Max(histories) > filepath.Base(s.historyPath(tl)) {
+		len(histories) > 0 && slices.Max(histories) > filepath.Base(t.historyPath(tl)) {
 		return err
 	}
-	s.log.Warn("completed the restore of a WAL segment that was interrupted when PostgreSQL stopped",
+	t.log.Warn("completed the restore of a WAL segment that was interrupted when PostgreSQL stopped",
 		zap.String("file", name))
 	return fsutil.Sequence(
 		func() error {
-			return s.Data.WriteFile(s.Data.Path("pg_wal", "archive_status", name+doneSuffix), nil, s.Data.FileMode())
+			return t.Data.WriteFile(t.Data.Path("pg_wal", "archive_status", name+doneSuffix), nil, t.Data.FileMode())
 		},
 		func() error { return fsutil.Sync(restored) }, // rename instead of copying, since the volume may be full
-		func() error { return os.Rename(restored, s.Data.Path("pg_wal", name)) },
-		func() error { return fsutil.Sync(s.Data.Path("pg_wal")) },
+		func() error { return os.Rename(restored, t.Data.Path("pg_wal", name)) },
+		func() error { return fsutil.Sync(t.Data.Path("pg_wal")) },
 	)
 }
 
-func (s *Server) moveTorn(names []string) error {
-	dir := filepath.Join(s.opt.StateDir, "torn_wal")
-	if err := errors.Join(s.Data.EnsureDir(s.opt.StateDir), s.Data.EnsureDir(dir)); err != nil {
+func (t *Timelines) moveTorn(names []string) error {
+	dir := filepath.Join(t.opt.StateDir, "torn_wal")
+	if err := errors.Join(t.Data.EnsureDir(t.opt.StateDir), t.Data.EnsureDir(dir)); err != nil {
 		return err
 	}
 	// Move the newest segment first and the history file last, so that an interruption leaves no gap.
 	for _, name := range slices.Backward(names) {
-		from := s.Data.Path("pg_wal", name)
+		from := t.Data.Path("pg_wal", name)
 		err := os.Rename(from, filepath.Join(dir, name))
 		if errors.Is(err, syscall.EXDEV) { // pg_wal is a link to another volume
 			err = os.Rename(from, from+".torn")
@@ -128,13 +128,13 @@ func (s *Server) moveTorn(names []string) error {
 			return err
 		}
 	}
-	return errors.Join(fsutil.Sync(dir), fsutil.Sync(s.Data.Path("pg_wal")))
+	return errors.Join(fsutil.Sync(dir), fsutil.Sync(t.Data.Path("pg_wal")))
 }
 
 // TornFiles lists the files that RepairWAL has moved. Use datadir.Dir.RemovePreserved to delete them.
-func (s *Server) TornFiles() (out []datadir.Preserved) {
-	moved, _ := filepath.Glob(s.Data.StatePath("torn_wal/*")) // the patterns are valid
-	beside, _ := filepath.Glob(s.Data.Path("pg_wal", "*.torn"))
+func (t *Timelines) TornFiles() (out []datadir.Preserved) {
+	moved, _ := filepath.Glob(t.Data.StatePath("torn_wal/*")) // the patterns are valid
+	beside, _ := filepath.Glob(t.Data.Path("pg_wal", "*.torn"))
 	for _, path := range append(moved, beside...) {
 		if st, err := os.Lstat(path); err == nil && st.Mode().IsRegular() {
 			// a rename updates ctime

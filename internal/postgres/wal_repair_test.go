@@ -72,7 +72,7 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 		{"the fork comes earlier", election.LSN(uint64(end)/size*size) + 8192, 2},
 	} {
 		file := b.beginNextTimeline(end, tc.fork, tc.pages)
-		if err := b.RepairWAL(); err != nil {
+		if err := b.Timelines.RepairWAL(); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := os.Stat(file); err != nil {
@@ -84,7 +84,7 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 	if err := os.Remove(b.beginNextTimeline(end, fork, 2)); err != nil {
 		t.Fatal(err)
 	}
-	if err := b.RepairWAL(); err != nil {
+	if err := b.Timelines.RepairWAL(); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := os.Stat(b.historyPath(2)); !os.IsNotExist(err) {
@@ -99,13 +99,13 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if err := b.RepairWAL(); err != nil {
+	if err := b.Timelines.RepairWAL(); err != nil {
 		t.Fatal(err)
 	}
 	b.wantHistories("placeholder below an unreachable timeline")
 
 	file := b.beginNextTimeline(end, fork, 2)
-	if err := b.RepairWAL(); err != nil {
+	if err := b.Timelines.RepairWAL(); err != nil {
 		t.Fatal(err)
 	}
 	moved := filepath.Join(b.opt.StateDir, "torn_wal", filepath.Base(file))
@@ -124,7 +124,7 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 		return o.ReplayLSN >= end, fmt.Sprintf("%s of %s", o.ReplayLSN, end)
 	})
 	// It can also be promoted, skipping the timeline that was started.
-	if err := b.ReserveTimeline(1, 3); err != nil {
+	if err := b.Timelines.ReserveTimeline(1, 3); err != nil {
 		t.Fatal(err)
 	}
 	b.promote()

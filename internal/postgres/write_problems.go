@@ -34,12 +34,12 @@ type CommitWait struct {
 
 // WriteProblems checks whether clients can write. A commit counts as blocked if it is also in before, the result of the
 // previous call. Disk problems are returned even if the query fails.
-func (s *Server) WriteProblems(ctx context.Context, before []CommitWait) (WriteProblems, error) {
-	out, err := s.serverWriteProblems(ctx, before)
+func (c *Checks) WriteProblems(ctx context.Context, before []CommitWait) (WriteProblems, error) {
+	out, err := c.serverWriteProblems(ctx, before)
 	if err != nil {
 		return out, err
 	}
-	if databases := readOnlyDatabases(s.readRoleSettings(ctx)); databases != "" {
+	if databases := readOnlyDatabases(c.status.readRoleSettings(ctx)); databases != "" {
 		out.Partial = append(out.Partial, problem.New(problem.DatabaseReadOnly,
 			"default_transaction_read_only is on for the database %s, so writes there fail unless a client overrides it",
 			databases).
@@ -49,9 +49,9 @@ func (s *Server) WriteProblems(ctx context.Context, before []CommitWait) (WriteP
 }
 
 // serverWriteProblems finds the problems that affect all databases.
-func (s *Server) serverWriteProblems(ctx context.Context, before []CommitWait) (WriteProblems, error) {
-	out := WriteProblems{Writes: s.FullDisks()}
-	o := &s.obs
+func (c *Checks) serverWriteProblems(ctx context.Context, before []CommitWait) (WriteProblems, error) {
+	out := WriteProblems{Writes: c.FullDisks()}
+	o := &c.status.obs
 	if err := o.lock(ctx); err != nil {
 		return out, err
 	}
@@ -107,9 +107,9 @@ const writeProblemsQuery = `SELECT
    FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> $1 AND a.query_start IS NOT NULL) w`
 
 // FullDisks returns a problem for each file system of the server that is full or read-only.
-func (s *Server) FullDisks() (out []problem.Problem) {
-	dirs := []string{s.opt.DataDir, s.Data.Path("pg_wal")}
-	spaces, _ := filepath.Glob(s.Data.Path("pg_tblspc", "*")) // the pattern is valid
+func (c *Checks) FullDisks() (out []problem.Problem) {
+	dirs := []string{c.opt.DataDir, c.Data.Path("pg_wal")}
+	spaces, _ := filepath.Glob(c.Data.Path("pg_tblspc", "*")) // the pattern is valid
 	seen := map[uint64]bool{}
 	for _, dir := range append(dirs, spaces...) {
 		var st, beside unix.Stat_t
@@ -121,7 +121,7 @@ func (s *Server) FullDisks() (out []problem.Problem) {
 		if !found {
 			continue
 		}
-		if old, _ := s.Data.ListPreserved(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil &&
+		if old, _ := c.Data.ListPreserved(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil &&
 			beside.Dev == st.Dev {
 			p.Remedy += "; " + old[0].Path + " is preserved old data that PostgreSQL does not need, and can be moved away"
 		}

@@ -16,7 +16,7 @@ func TestWriteProblems_DetectsBlockedAndReadOnlyPrimary(t *testing.T) {
 	t.Parallel()
 	n := newPrimary(t, "a")
 	n.sql("CREATE TABLE t (i int)")
-	if _, err := n.Observe(t.Context()); err != nil {
+	if _, err := n.Status.Observe(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	var found WriteProblems
@@ -24,14 +24,14 @@ func TestWriteProblems_DetectsBlockedAndReadOnlyPrimary(t *testing.T) {
 		t.Helper()
 		pgtest.Wait(t, words, func() (bool, string) {
 			var err error
-			found, err = n.WriteProblems(t.Context(), found.Waits)
+			found, err = n.Checks.WriteProblems(t.Context(), found.Waits)
 			return err == nil && strings.Contains(strings.Join(problem.Strings(where()),
 				"\n"), words), fmt.Sprintf("%+v, %v", found, err)
 		})
 	}
 	writes, others := func() []problem.Problem { return found.Writes }, func() []problem.Problem { return found.Partial }
 	var err error
-	if found, err = n.WriteProblems(t.Context(), nil); err != nil || len(found.Writes)+len(found.Partial) > 0 {
+	if found, err = n.Checks.WriteProblems(t.Context(), nil); err != nil || len(found.Writes)+len(found.Partial) > 0 {
 		t.Errorf("healthy primary: %+v, %v", found, err)
 	}
 
@@ -63,7 +63,7 @@ func TestWriteProblems_ConsistentUnderConcurrentCommits(t *testing.T) {
 	b.waitStreaming(a)
 	a.sql("ALTER SYSTEM SET synchronous_standby_names = '*'")
 	a.sql("SELECT pg_reload_conf()")
-	if _, err := a.Observe(t.Context()); err != nil {
+	if _, err := a.Status.Observe(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	ctx, stop := context.WithCancel(t.Context())
@@ -80,7 +80,7 @@ func TestWriteProblems_ConsistentUnderConcurrentCommits(t *testing.T) {
 	defer stop()
 	seen := 0
 	for range 1000 {
-		found, err := a.WriteProblems(ctx, nil)
+		found, err := a.Checks.WriteProblems(ctx, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -97,10 +97,10 @@ func TestRecoveryActivity_NamesCurrentSegment(t *testing.T) {
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
 	pgtest.Wait(t, "the WAL file that is read", func() (bool, string) {
-		words := b.RecoveryActivity(b.pm.Pid())
+		words := b.Processes.RecoveryActivity(b.pm.Pid())
 		return strings.HasPrefix(words, "recovering 0000000"), words
 	})
-	if words := a.RecoveryActivity(a.pm.Pid()); words != "" {
+	if words := a.Processes.RecoveryActivity(a.pm.Pid()); words != "" {
 		t.Errorf("got %q for a primary, want no activity", words)
 	}
 }

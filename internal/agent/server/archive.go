@@ -26,7 +26,7 @@ const archiveTimeout = 5 * election.Minute
 // that ends earlier retries.
 func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report func()) {
 	nothing := func() {}
-	names, err := s.pg.Unarchived()
+	names, err := s.pg.Archive.Unarchived()
 	if err != nil {
 		s.Log.Warn("could not check for unarchived WAL", zap.Error(err))
 	}
@@ -37,7 +37,7 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report 
 	ctx, done := s.steps.WhileSameLeader(ctx, v, archiveTimeout)
 	defer done()
 	if !v.Policy.StandbyCluster {
-		names = s.pg.WithoutInherited(names, s.awaitInherited(ctx))
+		names = s.pg.Archive.WithoutInherited(names, s.awaitInherited(ctx))
 	}
 	if len(names) == 0 {
 		return nothing
@@ -64,22 +64,22 @@ func (s *serverData) archiveCommon(ctx context.Context, names []string, leader e
 	if err != nil {
 		return len(names), err
 	}
-	return s.pg.ArchiveRemaining(ctx, names, d)
+	return s.pg.Archive.ArchiveRemaining(ctx, names, d)
 }
 
 func (s *serverData) CanArchive(ctx context.Context) error {
 	if section := s.settings().Dynamic.StandbyCluster; section == nil || section.RestoreCommand == "" {
 		return errors.New("standby_cluster has neither a host nor a restore_command")
 	}
-	if err := s.pg.CanArchive(ctx, logFile(s.pg.Options())); err != nil {
+	if err := s.pg.Archive.CanArchive(ctx, logFile(s.pg.Options())); err != nil {
 		return fmt.Errorf("standby_cluster has no host, so the other cluster depends on the WAL archive: %w", err)
 	}
 	return nil
 }
 
 func (s *serverData) ArchiveAll(ctx context.Context, last bool) error {
-	err := s.pg.ArchiveAll(ctx, last)
-	if err == nil || last && s.pg.HasStandbySignal() { // the demotion cannot be undone; finalArchiveWork retries
+	err := s.pg.Archive.ArchiveAll(ctx, last)
+	if err == nil || last && s.pg.Config.HasStandbySignal() { // the demotion cannot be undone; finalArchiveWork retries
 		return nil
 	}
 	return fmt.Errorf("could not archive all WAL: %w", err)
@@ -93,7 +93,7 @@ func (s *serverData) finalArchiveWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		if err := s.pg.ArchiveOwed(ctx); err != nil {
+		if err := s.pg.Archive.ArchiveOwed(ctx); err != nil {
 			s.SetProblems(topic, problem.New(problem.ArchiveIncomplete,
 				"the archive has every commit, but not the shutdown checkpoint of this former primary: %v", err).
 				WithRemedy("fix archive_command before you promote the other cluster, or this one cannot "+
@@ -141,8 +141,8 @@ func (s *Server) hungArchiverWork(v *election.View) task.Work {
 	}
 	return func(ctx context.Context) error {
 		watch := archiverWatch{stopping: v.Stopping}
-		for host.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Stopping() {
-			if call := s.pg.FinalArchiverCall(postmaster); watch.hung(s.Clock(), call, proc.TreeActivity(call)) {
+		for host.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Processes.Stopping() {
+			if call := s.pg.Processes.FinalArchiverCall(postmaster); watch.hung(s.Clock(), call, proc.TreeActivity(call)) {
 				s.Log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
 				return s.serverRun.fencer.Stop(ctx, fencer.Immediate)
 			}

@@ -67,7 +67,7 @@ type restoreCall struct {
 	duration time.Duration
 }
 
-// archiveCommands is the part of postgres.Server that controls the commands of a recovery.
+// archiveCommands is the part of postgres.ArchiveGate that controls the commands of a recovery.
 type archiveCommands interface {
 	BypassArchive(bypass bool) error
 	RunningCommand(postmaster int, c postgres.ArchiveCommand) int
@@ -274,7 +274,7 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 		s.recovering = s.recovering && o.Role == election.RoleStandby
 	} else if s.recovering {
 		const positionDigits = 16 // the end of a WAL file name, without the timeline
-		if doing := w.pg.RecoveryActivity(l.Postmaster); len(doing) > positionDigits && !strings.HasSuffix(doing, "history") {
+		if doing := w.pg.Processes.RecoveryActivity(l.Postmaster); len(doing) > positionDigits && !strings.HasSuffix(doing, "history") {
 			s.segment = doing[len(doing)-positionDigits:]
 		}
 	}
@@ -283,7 +283,7 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 	}
 	l.UsedTimeline = election.Timeline(w.gate.archived.Load())
 	if s.recovering {
-		l.UsedTimeline = max(l.UsedTimeline, w.pg.LocalTimeline(reserved))
+		l.UsedTimeline = max(l.UsedTimeline, w.pg.WAL.LocalTimeline(reserved))
 	}
 }
 
@@ -299,7 +299,7 @@ func (s *Server) upstreamProbeWork(*election.View) task.Work {
 	return func(ctx context.Context) error {
 		probe, cancel := context.WithTimeout(ctx, upstreamProbeInterval)
 		defer cancel()
-		if _, err := s.pg.IdentifySource(probe, src); ctx.Err() == nil {
+		if _, err := s.pg.Sources.IdentifySource(probe, src); ctx.Err() == nil {
 			s.gate.probed(err == nil)
 		}
 		return nil
@@ -314,7 +314,7 @@ func (s *Server) archivedTimelineWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		if tl := s.pg.ArchivedTimeline(ctx, restore, known); tl != 0 {
+		if tl := s.pg.Archive.ArchivedTimeline(ctx, restore, known); tl != 0 {
 			s.gate.archived.Store(uint32(tl))
 			s.Log.Info("the WAL archive has a timeline that this cluster has not reserved; the next promotion skips it",
 				zap.Uint32("timeline", uint32(tl)))

@@ -97,7 +97,7 @@ func (s *Server) inherit(ctx context.Context, from election.LSN) postgres.Inheri
 	}
 	ctx, cancel := context.WithTimeout(ctx, inheritTimeout)
 	defer cancel()
-	got, err := s.pg.InheritArchiving(ctx, from)
+	got, err := s.pg.Archive.InheritArchiving(ctx, from)
 	if err != nil {
 		s.Log.Warn("could not take over the WAL that the former primary had not archived", zap.Error(err))
 		return postgres.Inherited{}
@@ -112,7 +112,7 @@ func (s *Server) archivePositionWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		at, err := s.pg.OldestUnarchived(ctx, flushed)
+		at, err := s.pg.Archive.OldestUnarchived(ctx, flushed)
 		if err != nil {
 			return err
 		}
@@ -133,7 +133,7 @@ func (s *Server) unblockArchiverWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		result, err := s.pg.UnblockArchiver(ctx, timeline, restore)
+		result, err := s.pg.Archive.UnblockArchiver(ctx, timeline, restore)
 		if len(result.Refused) > 0 {
 			s.ReportEvent("archive.refused", problem.New(problem.ArchiveRefusedFile,
 				"archive_command refuses WAL of the former primary, which the archive probably has already; skipped %d files, "+
@@ -172,5 +172,5 @@ func (s *Server) leftoverWork(v *election.View) task.Work {
 		return nil
 	}
 	archived, _ := inheritedBy(&v.Store.Cluster)
-	return func(ctx context.Context) error { return s.pg.ArchiveLeftovers(ctx, archived) }
+	return func(ctx context.Context) error { return s.pg.Archive.ArchiveLeftovers(ctx, archived) }
 }

@@ -36,6 +36,7 @@ const (
 type checks struct {
 	*journal.Tracker
 	pg              checkedServer
+	archiver        archiverChecker
 	settings        func() *Settings
 	lastObservation func() *postgres.Observation
 	// reload makes the server reload its configuration. observeNow observes it again.
@@ -58,10 +59,14 @@ type checks struct {
 // SourceUnloadable is the source of the problems that make PostgreSQL ignore every reload.
 const SourceUnloadable = "unloadable configuration"
 
-// checkedServer is the part of postgres.Server that the checks use.
+// archiverChecker is the part of postgres.Archive that the checks use.
+type archiverChecker interface {
+	ArchiverProblem(ctx context.Context, log string) ([]problem.Problem, error)
+}
+
+// checkedServer is the part of postgres.Checks that the checks use.
 type checkedServer interface {
 	Options() postgres.Options
-	ArchiverProblem(ctx context.Context, log string) ([]problem.Problem, error)
 	Overridden(ctx context.Context) (postgres.Overridden, error)
 	ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error)
 	FailoverRisks(ctx context.Context, rewinds bool) (problems []problem.Problem, err error)
@@ -118,7 +123,7 @@ func (c *checks) accessWork(v *election.View) task.Work {
 }
 
 func (c *checks) checkArchiver(ctx context.Context) error {
-	found, err := c.pg.ArchiverProblem(ctx, logFile(c.pg.Options()))
+	found, err := c.archiver.ArchiverProblem(ctx, logFile(c.pg.Options()))
 	if err != nil {
 		return err
 	}

@@ -74,7 +74,7 @@ func newChecks() (*checks, *checkedFake) {
 	p, set := new(checkedFake), &Settings{Config: new(config.Config)}
 	set.Effective = config.Effective(set.Config, config.DefaultDynamic())
 	return &checks{
-		Tracker: agenttest.Tracker(), pg: p, settings: func() *Settings { return set }, lastObservation: func() *postgres.Observation { return &p.seen },
+		Tracker: agenttest.Tracker(), pg: p, archiver: p, settings: func() *Settings { return set }, lastObservation: func() *postgres.Observation { return &p.seen },
 		reload: func(context.Context) error { p.Record("reload"); return nil }, observeNow: func(context.Context) {},
 	}, p
 }

@@ -20,12 +20,14 @@ import (
 // serverFiles manages the configuration files of the local server.
 type serverFiles struct {
 	*journal.Tracker
-	sync     *serverSync
-	pg       configFiles
-	settings func() *Settings
-	known    func() *election.View
-	scripts  *callback.Runner
-	reload   func(context.Context) error
+	sync      *serverSync
+	pg        configFiles
+	timelines timelineReserver
+	freezer   *postgres.Freezer
+	settings  func() *Settings
+	known     func() *election.View
+	scripts   *callback.Runner
+	reload    func(context.Context) error
 	// feedback reports whether hot_standby_feedback is required. reloaded returns the callback events for a reload.
 	feedback func() bool
 	reloaded func(changed bool) []callback.Event
@@ -49,16 +51,17 @@ type serverFiles struct {
 	}
 }
 
-// configFiles is the part of postgres.Server that writes the files.
+// configFiles is the part of postgres.ConfigFiles that writes the files.
 type configFiles interface {
 	StateKeeper
 	WriteConfig(spec postgres.ConfigSpec) (postgres.Changed, error)
 	HeldBack() []problem.Problem
+}
+
+// timelineReserver is the part of postgres.Timelines that reserves the timeline of a promotion.
+type timelineReserver interface {
 	ReserveTimeline(current, next election.Timeline) error
 	ArchiveReserved(ctx context.Context, restore string) error
-	Freeze(ctx context.Context, rec postgres.FreezeRecord, reload postgres.Reload) (postgres.Frozen, error)
-	FreezeRecord() (*postgres.FreezeRecord, error)
-	RemoveFreezeRecord() error
 }
 
 // Configure writes the configuration for a role and an optional upstream.
@@ -163,22 +166,22 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 		return end, false, err
 	}
 	s.bypassArchive() // the startup process must not be in restore_command when it is to reload
-	frozen, err := s.pg.Freeze(ctx, postgres.FreezeRecord{
+	frozen, err := s.freezer.Freeze(ctx, postgres.FreezeRecord{
 		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since, Abandoned: rec.Abandoned,
 	}, s.reload)
 	if err == nil {
 		return member.Frozen{Timeline: frozen.Timeline, LSN: frozen.LSN, Since: frozen.StartTime}, true, nil
 	}
-	kept, rerr := s.pg.FreezeRecord()
+	kept, rerr := s.freezer.FreezeRecord()
 	recorded = rerr != nil || kept != nil && kept.LeaderRevision == rec.LeaderRevision
 	return end, recorded, err
 }
 
-func (s *serverFiles) Unfreeze() error { return s.pg.RemoveFreezeRecord() }
+func (s *serverFiles) Unfreeze() error { return s.freezer.RemoveFreezeRecord() }
 
 func (s *serverFiles) ReserveTimeline(_ context.Context, current, next election.Timeline) error {
 	_, target := s.restore.get() // PostgreSQL continues from the target timeline, even if replay stopped before it
-	return s.pg.ReserveTimeline(max(current, target), next)
+	return s.timelines.ReserveTimeline(max(current, target), next)
 }
 
 // reservedWork archives history files for skipped timeline numbers, so that archive recovery does not stop at the gap.
@@ -194,7 +197,7 @@ func (s *serverFiles) reservedWork(v *election.View) task.Work {
 	}
 	r.last = v.Now
 	restore := s.restoreCommand(v)
-	return func(ctx context.Context) error { return s.pg.ArchiveReserved(ctx, restore) }
+	return func(ctx context.Context) error { return s.timelines.ArchiveReserved(ctx, restore) }
 }
 
 // restoreCommand returns the command with which a primary can read its archive, or "".

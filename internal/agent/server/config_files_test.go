@@ -66,7 +66,7 @@ func TestConfigure_SpecByRole(t *testing.T) {
 
 // archive records the restore command that it was given.
 type archive struct {
-	configFiles
+	timelineReserver
 	restore string
 }
 
@@ -79,7 +79,7 @@ func (a *archive) ArchiveReserved(_ context.Context, restore string) error {
 func TestReservedWork_UsesRestoreCommand(t *testing.T) {
 	pg, set := new(archive), new(Settings)
 	set.Effective.RecoveryConf = map[string]string{"restore_command": "fetch %f %p"}
-	s := &serverFiles{pg: pg, settings: func() *Settings { return set }}
+	s := &serverFiles{timelines: pg, settings: func() *Settings { return set }}
 	if err := s.reservedWork(&election.View{})(t.Context()); !errors.Is(err, errBroken) || pg.restore != "fetch %f %p" {
 		t.Errorf("error %v, restore command %q", err, pg.restore)
 	}

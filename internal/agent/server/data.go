@@ -53,12 +53,20 @@ type serverData struct {
 	backupSize int64 // size of the base backup as reported by the source in a failed attempt
 }
 
-// comparer is the part of postgres.Server that compares the local data with a source and saves diverged WAL.
+// comparer compares the local data with a source and saves diverged WAL.
 type comparer interface {
 	IdentifySource(ctx context.Context, src postgres.Source) (postgres.SourceInfo, error)
 	Divergence(ctx context.Context, src postgres.Source) (postgres.Divergence, error)
 	Volumes(ctx context.Context, p postgres.ClonePlan) ([]election.Volume, error)
 	SaveDivergedWAL(d postgres.Divergence, reserve int64) (path string, howto []string, err error)
+}
+
+// dataComparer combines the parts of postgres.Server that implement comparer.
+type dataComparer struct {
+	*postgres.Sources
+	*postgres.Rewinder
+	*postgres.Cloner
+	*postgres.WALFiles
 }
 
 // dataSteps is the part of member.Member that is needed to replace the data.
@@ -91,7 +99,7 @@ func (s *serverData) ShutdownEnd() (election.LSN, error) {
 	if err != nil {
 		return 0, err
 	}
-	return s.pg.ShutdownCheckpointEnd(c)
+	return s.pg.WAL.ShutdownCheckpointEnd(c)
 }
 
 func (s *serverData) Compare(ctx context.Context, v *election.View, with election.Member) (member.Comparison, error) {
@@ -123,7 +131,7 @@ func (s *serverData) MayFollow(ctx context.Context, v *election.View, act electi
 		return member.Comparison{}, err
 	}
 	src.Slot = s.settings().slotAt(v, act.Upstream)
-	d, err := s.pg.CanFollow(ctx, src)
+	d, err := s.pg.Rewinder.CanFollow(ctx, src)
 	if err != nil {
 		return member.Comparison{}, err
 	}
@@ -145,7 +153,7 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 	}
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout/4)
 	defer cancel()
-	err = s.pg.CanStream(ctx, src, v.Policy.UseSlots)
+	err = s.pg.Sources.CanStream(ctx, src, v.Policy.UseSlots)
 	if err == nil {
 		return nil
 	}
@@ -169,7 +177,7 @@ func (s *serverData) CanRewind(ctx context.Context, v *election.View, act electi
 	}
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	if err := s.pg.CanRewind(ctx, src, v.Policy.UseSlots); err != nil {
+	if err := s.pg.Rewinder.CanRewind(ctx, src, v.Policy.UseSlots); err != nil {
 		return fmt.Errorf("could not start pg_rewind from %s: %w", src, err)
 	}
 	return nil
@@ -186,7 +194,7 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 		return err
 	}
 	eff := s.settings().Effective
-	done, err := s.pg.Rewind(ctx, src, postgres.RewindOptions{
+	done, err := s.pg.Rewinder.Rewind(ctx, src, postgres.RewindOptions{
 		Options: eff.Rewind, Redundant: redundant, RestoreCommand: strings.TrimSpace(eff.RecoveryConf["restore_command"]),
 	}, s.progress.set)
 	if err != nil {
@@ -245,7 +253,7 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 func (s *serverData) canClone(ctx context.Context, v *election.View, src postgres.Source, streams bool) (postgres.Source, error) {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	found, err := s.pg.CanClone(ctx, src, s.settings().Effective.BaseBackup, streams)
+	found, err := s.pg.Cloner.CanClone(ctx, src, s.settings().Effective.BaseBackup, streams)
 	if err != nil && v.Local.Data == election.DataCluster {
 		return src, fmt.Errorf("could not start a base backup from %s: %w", src, err)
 	}
@@ -310,7 +318,7 @@ func (s *serverData) baseBackup(ctx context.Context, v *election.View, src postg
 // canceled one are removed by the next attempt. bootstrap means that the backup becomes a new cluster, which stays
 // unfinished until Finish.
 func (s *serverData) runBaseBackup(ctx context.Context, src postgres.Source, bootstrap bool) error {
-	err := s.pg.BaseBackup(
+	err := s.pg.Cloner.BaseBackup(
 		ctx,
 		src,
 		postgres.BackupOptions{Options: s.settings().Effective.BaseBackup, KeepMarker: bootstrap},
@@ -396,7 +404,7 @@ func (s *serverData) CanInit(ctx context.Context) error {
 	if name := cfg.Bootstrap.Method; name == InitdbMethod {
 		ctx, cancel := context.WithTimeout(ctx, initCheck)
 		defer cancel()
-		err = s.pg.CheckInit(ctx, cfg.Bootstrap.InitDB, firstDynamic(cfg, nil).PostgresVersion)
+		err = s.pg.Bootstrap.CheckInit(ctx, cfg.Bootstrap.InitDB, firstDynamic(cfg, nil).PostgresVersion)
 	} else if name == config.RepositoryMethod {
 		_, err = s.dataSourceMethod(ctx)
 	} else if m := cfg.Bootstrap.Methods[name]; m.Command == "" { // never fall back to an empty database
@@ -420,13 +428,13 @@ func (s *serverData) Init(ctx context.Context) error {
 	if cfg.Bootstrap.Method != InitdbMethod {
 		return s.initWithMethod(ctx, cfg.Bootstrap)
 	}
-	err := s.pg.InitDB(ctx, cfg.Bootstrap.InitDB, s.progress.set)
+	err := s.pg.Bootstrap.InitDB(ctx, cfg.Bootstrap.InitDB, s.progress.set)
 	s.detail("roles")
 	return err
 }
 
 func (s *serverData) Populate(ctx context.Context) error {
-	err := s.pg.PostBootstrap(ctx, s.settings().Config.Bootstrap.PostBootstrap)
+	err := s.pg.Bootstrap.PostBootstrap(ctx, s.settings().Config.Bootstrap.PostBootstrap)
 	s.detail("stopping after the creation of roles")
 	return err
 }

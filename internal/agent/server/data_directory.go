@@ -13,9 +13,10 @@ import (
 
 // directoryObserver determines the state of the data directory.
 type directoryObserver struct {
-	pg    initializer
-	dir   dataDirectory
-	facts *Facts
+	pg               initializer
+	dir              dataDirectory
+	hasStandbySignal func() bool
+	facts            *Facts
 }
 
 // dataDirectory is the part of datadir.Dir that directoryObserver uses.
@@ -26,10 +27,9 @@ type dataDirectory interface {
 	Control() (wal.ControlData, error)
 }
 
-// initializer is the part of postgres.Server that completes a bootstrap.
+// initializer is the part of postgres.Bootstrap that completes a bootstrap.
 type initializer interface {
 	Options() postgres.Options
-	HasStandbySignal() bool
 	FinishInit() error
 }
 
@@ -91,7 +91,7 @@ func (w *directoryObserver) finishIfPublished() bool {
 		return false
 	}
 	c, err := w.dir.Control()
-	if err != nil || c.State != wal.ShutDown && !(w.pg.HasStandbySignal() && c.SystemID == mark.SystemID) {
+	if err != nil || c.State != wal.ShutDown && !(w.hasStandbySignal() && c.SystemID == mark.SystemID) {
 		return false
 	}
 	if in.State != election.BootstrapDone || in.SystemID != strconv.FormatUint(c.SystemID, 10) {

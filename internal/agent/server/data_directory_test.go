@@ -47,7 +47,7 @@ func TestDataState_FinishesOnlyPublishedBootstrap(t *testing.T) {
 		f := &Facts{Facts: new(member.Facts)}
 		f.Known.Cluster.Initialize = election.Initialize{State: election.BootstrapDone, SystemID: "42"}
 		r.change(pg, f)
-		if state, _ := (&directoryObserver{pg, pg, f}).dataState(); pg.finished != r.finished || (state == election.DataCluster) != r.finished {
+		if state, _ := (&directoryObserver{pg, pg, pg.HasStandbySignal, f}).dataState(); pg.finished != r.finished || (state == election.DataCluster) != r.finished {
 			t.Errorf("%s: %v, finished: %t", name, state, pg.finished)
 		}
 	}

@@ -344,7 +344,7 @@ func (s *serverData) listPreserved() ([]election.Preserved, error) {
 	for i, m := range all {
 		out[i] = election.Preserved{Path: m.Path, Redundant: m.Redundant()}
 	}
-	for _, m := range s.pg.TornFiles() {
+	for _, m := range s.pg.Timelines.TornFiles() {
 		out = append(out, election.Preserved{Path: m.Path, Torn: true, Age: time.Since(m.Moved)})
 	}
 	return out, err

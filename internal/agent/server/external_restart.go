@@ -22,7 +22,7 @@ type restartDetector struct {
 	unknownServer atomic.Bool // the last observation found a server that the fencer did not start
 }
 
-// restartedServer is the part of postgres.Server that restartDetector uses.
+// restartedServer is the part of postgres.Processes that restartDetector uses.
 type restartedServer interface {
 	Options() postgres.Options
 	CrashReason(path string, runs bool) string

@@ -40,8 +40,9 @@ type serverObserver struct {
 
 func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serverObserver {
 	w := &serverObserver{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
-	w.directory, w.restarts = directoryObserver{pg, pg.Data, f}, restartDetector{Tracker: t, pg: pg, resetID: pg.Data.ResetID, facts: f}
-	w.gate = &archiveGate{Tracker: t, pg: pg, clock: func() election.Instant { return f.Clock() }}
+	w.directory = directoryObserver{pg: pg.Bootstrap, dir: pg.Data, hasStandbySignal: pg.Config.HasStandbySignal, facts: f}
+	w.restarts = restartDetector{Tracker: t, pg: pg.Processes, resetID: pg.Data.ResetID, facts: f}
+	w.gate = &archiveGate{Tracker: t, pg: pg.ArchiveGate, clock: func() election.Instant { return f.Clock() }}
 	w.observed.init()
 	return w
 }
@@ -136,7 +137,7 @@ func (w *serverObserver) dataID(postmaster int) string {
 func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation) {
 	octx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
-	o, err := w.pg.Observe(octx)
+	o, err := w.pg.Status.Observe(octx)
 	w.SetProblemsWhile("postgresql", whileServerUp, refusalProblems(err)...)
 	if err != nil {
 		w.diagnose(ctx, err, l)
@@ -154,16 +155,16 @@ func (w *serverObserver) queryServer(ctx context.Context, l *member.Observation)
 			"canceled; a failover could lose them", zap.Int("commits", o.CancelledWaits))
 	}
 	if o.Role == election.RoleStandby {
-		l.Relaxed = w.pg.Relaxed()
+		l.Relaxed = w.pg.Config.Relaxed()
 	}
 	w.restarts.detectRestart(o, l.Adopted)
 	if o.Role == election.RoleStandby && o.WalReceiver == nil {
-		if wal, err := w.pg.WALTimeline(max(o.ReceiveLSN, o.ReplayLSN)); err == nil {
+		if wal, err := w.pg.WAL.WALTimeline(max(o.ReceiveLSN, o.ReplayLSN)); err == nil {
 			o.Timeline = max(o.Timeline, wal) // the timeline of the WAL at its position
 		}
 	}
 	// An error leaves the setting unknown, and no decision depends on an unknown setting.
-	l.Sync, _ = w.pg.SyncNow(o)
+	l.Sync, _ = w.pg.Sync.SyncNow(o)
 	if managed { // otherwise it is compared with the user's own setting
 		l.Sync.Setting = names.ResolveSetting(l.Sync.Setting)
 	}
@@ -178,14 +179,14 @@ func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Obse
 	}
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if l.Ready, _ = w.pg.Ready(ctx); l.Ready == postgres.ShuttingDown && !errors.Is(err, postgres.ErrNotRunning) {
+	if l.Ready, _ = w.pg.Status.Ready(ctx); l.Ready == postgres.ShuttingDown && !errors.Is(err, postgres.ErrNotRunning) {
 		l.Ready = postgres.ReadyUnknown
 	}
 }
 
 // readControl reads pg_control and the signal file of a server that does not respond.
 func (w *serverObserver) readControl(l *member.Observation) {
-	l.Signal = w.pg.HasStandbySignal()
+	l.Signal = w.pg.Config.HasStandbySignal()
 	c, err := w.pg.Data.Control()
 	if err != nil {
 		l.DataDetail = err.Error()
@@ -209,7 +210,7 @@ func (w *serverObserver) examinePause(ctx context.Context, o postgres.Observatio
 		return
 	}
 	var err error
-	switch l.InsufficientSettings, err = w.pg.InsufficientSettings(ctx); {
+	switch l.InsufficientSettings, err = w.pg.Status.InsufficientSettings(ctx); {
 	case l.InsufficientSettings != "":
 		w.SetProblemsWhile("replay", whileServerUp, problem.New(problem.ReplayPaused,
 			"PostgreSQL has paused WAL replay because the primary has a larger %s", l.InsufficientSettings).
@@ -265,7 +266,7 @@ func (w *serverObserver) observeRefusing(ctx context.Context, err error) *postgr
 	}
 	var reached election.LSN
 	w.facts.With(func(f *Facts) { reached = f.Local.LSN })
-	o, err := w.pg.ObserveFiles(ctx, reached)
+	o, err := w.pg.WAL.ObserveFiles(ctx, reached)
 	if err != nil {
 		w.Log.Debug("PostgreSQL rejects the agent's query, and its WAL position could not be read from its files", zap.Error(err))
 		return nil

@@ -116,7 +116,7 @@ func (s *serverData) runMethod(ctx context.Context, src postgres.Source, system 
 	}
 	method.Archive = s.settings().Effective.RecoveryConf["restore_command"] != ""
 	s.detail("method " + method.Name)
-	return s.pg.CloneWithMethod(ctx, src, system, method)
+	return s.pg.Cloner.CloneWithMethod(ctx, src, system, method)
 }
 
 // restore clones the member while there is no leader, with a no_leader method or from the remote cluster.
@@ -180,7 +180,7 @@ func (s *serverData) initWithMethod(ctx context.Context, b *config.Bootstrap) er
 			return err
 		}
 	}
-	return s.pg.InitWithMethod(
+	return s.pg.Bootstrap.InitWithMethod(
 		ctx,
 		method,
 		postgres.Recovery{Settings: m.RecoveryConf, KeepExisting: m.KeepExistingRecoveryConf},

@@ -79,9 +79,12 @@ type Metrics interface {
 // New returns a Server. Call Attach before using it.
 func New(o Options) *Server {
 	f, pg := o.Facts, o.Postgres
-	log := &walAccess{pg: pg}
-	periodic := &checks{Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, lastObservation: f.lastObservation}
-	sync := &serverSync{Tracker: o.Tracker, pg: pg, lastObservation: f.lastObservation, responds: f.responds}
+	log := &walAccess{pg: pg.Config}
+	periodic := &checks{
+		Tracker: o.Tracker, pg: pg.Checks, archiver: pg.Archive, settings: f.CurrentSettings,
+		lastObservation: f.lastObservation,
+	}
+	sync := &serverSync{Tracker: o.Tracker, pg: pg.Sync, lastObservation: f.lastObservation, responds: f.responds}
 	link := &fencerLink{
 		Tracker: o.Tracker, opt: o.Fencer, hello: o.Hello,
 		FencerReached: make(chan struct{}),
@@ -95,7 +98,8 @@ func New(o Options) *Server {
 		store:          o.Store,
 		serverObserver: observer,
 		serverFiles: &serverFiles{
-			Tracker: o.Tracker, sync: sync, pg: pg, settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
+			Tracker: o.Tracker, sync: sync, pg: pg.Config, timelines: pg.Timelines, freezer: pg.Freezer,
+			settings: f.CurrentSettings, known: o.View, scripts: o.Callbacks,
 			feedback: f.feedback, reloaded: f.reloaded, recheck: periodic.recheck, bypassArchive: observer.gate.bypass,
 			restore: restoreTarget{o.Restore},
 		},
@@ -105,10 +109,11 @@ func New(o Options) *Server {
 			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate, progress: o.Progress,
 			restoring: restoreTarget{o.Restore}.active,
 		},
-		lastStart: &lastStart{Tracker: o.Tracker, write: pg.RecordStarted},
+		lastStart: &lastStart{Tracker: o.Tracker, write: pg.Config.RecordStarted},
 		serverStop: &serverStop{
 			Tracker:         o.Tracker,
-			pg:              pg,
+			pg:              pg.Processes,
+			observe:         pg.Status.Observe,
 			known:           o.View,
 			lastObservation: f.lastObservation,
 			externalSenders: f.externalSenders,
@@ -116,14 +121,14 @@ func New(o Options) *Server {
 		serverData: &serverData{
 			Tracker:  o.Tracker,
 			pg:       pg,
-			against:  pg,
+			against:  dataComparer{pg.Sources, pg.Rewinder, pg.Cloner, pg.WAL},
 			settings: f.CurrentSettings,
 			known:    o.View,
 			progress: o.Progress,
 			doing:    f.detail,
 			retry:    f.retry,
 		},
-		serverSlots:  &serverSlots{Tracker: o.Tracker, pg: pg, facts: f},
+		serverSlots:  &serverSlots{Tracker: o.Tracker, pg: pg.Slots, facts: f},
 		checks:       periodic,
 		sessionCheck: &sessionCheck{Tracker: o.Tracker, try: postgres.NewSessionProbe(pg).Try, retryDelay: sessionRetryDelay},
 		fencerLink:   link,
@@ -204,7 +209,7 @@ func (s *Server) Status(v *election.View, optime election.LSN) election.Status {
 
 // History returns the timeline history, with the time and the leader of the last switch.
 func (s *Server) History(v *election.View) ([]election.TimelineRecord, error) {
-	hist, err := s.pg.TimelineHistory(v.Local.Timeline)
+	hist, err := s.pg.WAL.TimelineHistory(v.Local.Timeline)
 	if err != nil {
 		return nil, err
 	}
@@ -218,7 +223,7 @@ func (s *Server) History(v *election.View) ([]election.TimelineRecord, error) {
 		if o, ok := old[h.Timeline]; ok && o.Switch == h.Switch {
 			r = o
 		} else if i == len(hist)-1 {
-			r.Timestamp, r.NewLeader = s.pg.TimelineBegan(v.Local.Timeline).UTC().Format("2006-01-02T15:04:05.000000-07:00"), v.Self.Name
+			r.Timestamp, r.NewLeader = s.pg.WAL.TimelineBegan(v.Local.Timeline).UTC().Format("2006-01-02T15:04:05.000000-07:00"), v.Self.Name
 		}
 		rows = append(rows, r)
 	}
@@ -269,7 +274,7 @@ func (s *Server) NewCluster() (made member.NewCluster, err error) {
 
 // Finish completes a bootstrap and applies the new cluster's configuration.
 func (s *Server) Finish() error {
-	if err := s.pg.FinishInit(); err != nil {
+	if err := s.pg.Bootstrap.FinishInit(); err != nil {
 		return err
 	}
 	if raw, err := s.facts.CurrentSettings().Config.InitialDynamic(); err == nil {
@@ -282,7 +287,7 @@ func (s *Server) Finish() error {
 func (s *Server) WALEnd(ctx context.Context, known election.LSN) (end election.LSN, err error) {
 	err = errors.New("could not find the end of the WAL") // returned after a panic
 	_ = task.Recovering(s.Tracker, "find the end of the WAL", func(ctx context.Context) error {
-		end, err = s.pg.WALEnd(ctx, known)
+		end, err = s.pg.WAL.WALEnd(ctx, known)
 		return err
 	})(ctx)
 	return end, err
@@ -294,7 +299,7 @@ func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "post
 // BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, and
 // repairs a torn last segment.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
-	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.WithholdsWAL())); err != nil { // this does not prevent the start
+	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.Config.WithholdsWAL())); err != nil { // this does not prevent the start
 		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
 			"it anyway", zap.Error(err))
 	}
@@ -304,10 +309,10 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	if v.Local.Restore.ID != 0 {
 		return nil // its WAL comes only from the archive, and it needs the history file of a timeline that it may not reach
 	}
-	if up.ConnURL != "" && !v.Self.Tags.NoStream && !s.pg.NeedsBackupRecovery() {
+	if up.ConnURL != "" && !v.Self.Tags.NoStream && !s.pg.WAL.NeedsBackupRecovery() {
 		s.gate.bypass() // try streaming first
 	}
-	if err := s.pg.RepairWAL(); err != nil {
+	if err := s.pg.Timelines.RepairWAL(); err != nil {
 		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.
 		s.Log.Warn("could not check for torn WAL segments; this standby cannot vote in a failover until it is a "+
 			"synchronous standby again", zap.Error(err))

@@ -41,7 +41,7 @@ type serverSlots struct {
 	saving sync.Mutex
 }
 
-// slotManager is the part of postgres.Server that changes slots.
+// slotManager is the part of postgres.Slots that changes slots.
 type slotManager interface {
 	StateKeeper
 	SetSlots(ctx context.Context, c election.SlotChanges) (postgres.SlotChanges, error)

@@ -53,7 +53,7 @@ func (s *Server) stallWork(v *election.View) task.Work {
 		}
 		var err error
 		if w.probed = now; restore != "" && local.Timeline != 0 {
-			err = s.pg.CanFollowArchive(ctx, restore, local.Timeline, replayed)
+			err = s.pg.Archive.CanFollowArchive(ctx, restore, local.Timeline, replayed)
 		}
 		if delayed && errors.Is(err, postgres.ErrArchiveNotReplayed) {
 			err = nil

@@ -66,27 +66,27 @@ type runFencer interface {
 }
 
 func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSpec, error) {
-	bin, args, env := s.pg.StartArgs()
+	bin, args, env := s.pg.Config.StartArgs()
 	spec.NetFence = s.endpoint(args)
 	if local {
 		var err error
-		if bin, args, env, err = s.pg.LocalStartArgs(); err != nil {
+		if bin, args, env, err = s.pg.Bootstrap.LocalStartArgs(); err != nil {
 			return spec, err
 		}
 		if err := s.appendHBA(); err != nil {
 			return spec, err
 		}
-		recovery := s.pg.TakeRecovery()
+		recovery := s.pg.Bootstrap.TakeRecovery()
 		args, spec.Recover = append(args, recovery...), len(recovery) > 0
 	}
 	spec.Bin, spec.Args, spec.Env = bin, append([]string{bin}, args...), env
 	spec.LogFile = logFile(s.pg.Options())
-	if why := s.pg.CrashReason(spec.LogFile, false); why != "" {
+	if why := s.pg.Processes.CrashReason(spec.LogFile, false); why != "" {
 		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
 			"PostgreSQL exited unexpectedly and is being restarted: %s", why).WithRemedy("check PostgreSQL's log"))
-		s.pg.CreateTablespaceDir(s.Context(), why)
+		s.pg.WAL.CreateTablespaceDir(s.Context(), why)
 	}
-	logs := s.pg.MarkLogs(spec.LogFile)
+	logs := s.pg.Processes.MarkLogs(spec.LogFile)
 	s.starting.Store(&logs)
 	return spec, nil
 }
@@ -97,19 +97,19 @@ func (s *serverRun) appendHBA() error {
 	if !eff.ManageHBA || eff.For(config.RolePrimary).PgHBA != nil || len(lines) == 0 {
 		return nil
 	}
-	return s.pg.AppendHBA(lines)
+	return s.pg.Bootstrap.AppendHBA(lines)
 }
 
 // StartWithFallback starts the server. If it fails with new settings, it retries without the ones at fault.
 func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() error) error {
 	err := start()
-	if s.pg.ForceEnglish(err) {
+	if s.pg.Config.ForceEnglish(err) {
 		err = s.startInEnglish(ctx, start, write, err)
 	}
-	for err != nil && (s.pg.CreateTablespaceDir(ctx, err.Error()) || s.pg.RemoveStaleLock(ctx, err.Error())) {
+	for err != nil && (s.pg.WAL.CreateTablespaceDir(ctx, err.Error()) || s.pg.Processes.RemoveStaleLock(ctx, err.Error())) {
 		err = start()
 	}
-	return s.pg.HoldBack(err, func() error {
+	return s.pg.Config.HoldBack(err, func() error {
 		if err := write(); err != nil {
 			return err
 		}
@@ -123,7 +123,7 @@ func (s *serverRun) startInEnglish(ctx context.Context, start, write func() erro
 	if err == nil {
 		err = start()
 	}
-	s.pg.RestoreLanguage()
+	s.pg.Config.RestoreLanguage()
 	if werr := write(); werr != nil {
 		return errors.Join(failure, werr)
 	}
@@ -138,7 +138,7 @@ func (s *serverRun) Accepts(ctx context.Context) bool {
 	if pm, err := s.pg.Data.ReadPIDFile(); err == nil && pm.Status == "starting" {
 		return false
 	}
-	ready, _ := s.pg.Ready(ctx)
+	ready, _ := s.pg.Status.Ready(ctx)
 	return ready == postgres.Accepting
 }
 
@@ -179,7 +179,7 @@ func (s *serverRun) StartFailure() error {
 	}
 	err := logs.Failure()
 	if tl, _ := s.refusedTimeline(err); tl != 0 {
-		if _, err := s.pg.MoveRefusedTimeline(tl); err != nil {
+		if _, err := s.pg.Timelines.MoveRefusedTimeline(tl); err != nil {
 			s.Log.Warn("could not move a stray timeline out of pg_wal", zap.Error(err))
 		}
 	}
@@ -261,7 +261,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	// lets a callback move an IP address meanwhile
 	s.scripts.AfterJob(election.Job{Kind: election.JobPromote, Writable: true}, election.RoleStandby, nil)
 	if s.restoring() {
-		s.pg.UnblockReplay(ctx) // a server that is paused at its target checks for the signal only once a second
+		s.pg.Freezer.UnblockReplay(ctx) // a server that is paused at its target checks for the signal only once a second
 	}
 	var replayed election.LSN
 	postmaster, _, _ := s.fencer.Server()
@@ -271,7 +271,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 			return ctx.Err()
 		}
 		octx, cancel := context.WithTimeout(ctx, observeTimeout)
-		o, err := s.pg.ObserveOrRead(octx)
+		o, err := s.pg.Status.ObserveOrRead(octx)
 		cancel()
 		s.archive.continuePromotion(o.ReplayLSN)
 		switch {
@@ -284,7 +284,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 		case err == nil && o.ReplayLSN != replayed:
 			replayed, moved, written = o.ReplayLSN, s.Now(), ""
 		case s.Now()-moved > promoteTimeout:
-			now := s.pg.ReplayWriteCounter(postmaster)
+			now := s.pg.Processes.ReplayWriteCounter(postmaster)
 			if now == written {
 				// Another attempt would only wait for the same process again.
 				return classified{election.ClassRefused, fmt.Errorf("WAL replay is stalled at %s", replayed)}
@@ -292,9 +292,9 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 			written, moved = now, s.Now() // replaying one record can copy a whole database
 		case s.Now()-max(moved, freed) > unblockReplayInterval:
 			if written == "" {
-				written = s.pg.ReplayWriteCounter(postmaster)
+				written = s.pg.Processes.ReplayWriteCounter(postmaster)
 			}
-			s.pg.UnblockReplay(ctx)
+			s.pg.Freezer.UnblockReplay(ctx)
 			freed = s.Now()
 		}
 	}
@@ -327,7 +327,7 @@ func (s *serverRun) WhileCheckpointing(
 	ctx context.Context, timeout time.Duration, abort func() bool,
 ) (context.Context, context.CancelFunc) {
 	postmaster, _, _ := s.fencer.Server()
-	last := s.pg.CheckpointerActivity(postmaster)
+	last := s.pg.Processes.CheckpointerActivity(postmaster)
 	type advance struct {
 		checkpointer proc.Activity
 		archiverCall int
@@ -335,9 +335,9 @@ func (s *serverRun) WhileCheckpointing(
 	stopping, call := s.known().Stopping, 0
 	return stall.WithAbort(ctx, timeout, abort, func() advance {
 		if stopping {
-			call = cmp.Or(s.pg.FinalArchiverCall(postmaster), call)
+			call = cmp.Or(s.pg.Processes.FinalArchiverCall(postmaster), call)
 		}
-		if now := s.pg.CheckpointerActivity(postmaster); now != last {
+		if now := s.pg.Processes.CheckpointerActivity(postmaster); now != last {
 			s.progress.add(max(0, now.Written-last.Written))
 			last = now
 		}
@@ -365,7 +365,7 @@ func (s *serverRun) StopLimit() time.Duration {
 func (s *serverRun) Responds(ctx context.Context) bool {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	_, err := s.pg.Observe(ctx)
+	_, err := s.pg.Status.Observe(ctx)
 	return err == nil
 }
 
@@ -376,7 +376,7 @@ func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
-	err := s.pg.CanStart(ctx)
+	err := s.pg.Checks.CanStart(ctx)
 	if err == nil {
 		return nil
 	}

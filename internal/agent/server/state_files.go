@@ -146,7 +146,7 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 // loadFreeze restores a freeze by an earlier agent process. It must run before the server's configuration is written
 // (docs/concepts/safety.md, hazard 2). It assumes that the vote was sent.
 func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
-	rec, err := pg.FreezeRecord()
+	rec, err := pg.Freezer.FreezeRecord()
 	if _, serr := os.Stat(filepath.Join(pg.Options().StateDir, "data_id.json")); serr == nil {
 		// The state directory survived, so any freeze record would be present.
 		f.NoVote = true
@@ -183,7 +183,7 @@ func (s *Server) Restore(c *config.Config) {
 	f.Upstream = loadState[member.Upstream](stateDir, upstreamFile)
 	f.loadSlotUsers(stateDir, c.Name)
 	f.slots.created = loadState[[]string](stateDir, createdSlotsFile)
-	s.walAccess.withheld.Store(s.pg.WithholdsWAL())
+	s.walAccess.withheld.Store(s.pg.Config.WithholdsWAL())
 	f.saved.store = KnownStore(stateDir)
 	f.loadLeaderEpoch(stateDir, c)
 	if len(f.RawConfig) > 0 || f.Dynamic.StandbyCluster == nil {

@@ -28,9 +28,10 @@ const (
 // serverStop shuts down the local server and terminates processes that would delay it.
 type serverStop struct {
 	*journal.Tracker
-	pg     processes
-	fencer runFencer
-	known  func() *election.View
+	pg      processes
+	observe func(context.Context) (postgres.Observation, error)
+	fencer  runFencer
+	known   func() *election.View
 	// lastObservation returns the last observation. externalSenders returns the WAL senders that serve non-members.
 	lastObservation func() *postgres.Observation
 	externalSenders func([]postgres.WalSender) []int
@@ -43,9 +44,8 @@ type serverStop struct {
 	}
 }
 
-// processes is the part of postgres.Server that inspects and terminates its processes.
+// processes is the part of postgres.Processes that a shutdown uses.
 type processes interface {
-	Observe(ctx context.Context) (postgres.Observation, error)
 	Stopping() bool
 	ConnectingReceiver(postmaster int) (pid int)
 	TerminateBackend(postmaster, pid int) (ended bool, err error)
@@ -57,7 +57,7 @@ type processes interface {
 // reconnect elsewhere.
 func (s *serverStop) StopCleanly(ctx context.Context) error {
 	octx, cancel := context.WithTimeout(ctx, externalReceiverTimeout)
-	now, _ := s.pg.Observe(octx) // one may have connected since the last observation, which is the fallback
+	now, _ := s.observe(octx) // one may have connected since the last observation, which is the fallback
 	cancel()
 	externalSenders := s.externalSenders(now.Replication)
 	postmaster, _, _ := s.fencer.Server()

@@ -51,7 +51,7 @@ type stopped struct {
 func toBeStopped() *stopped {
 	s := &stopped{facts: Facts{Facts: new(member.Facts)}, postmaster: 7, begun: time.Now()}
 	s.facts.Known.Cluster.Members = []election.Member{{Name: "b"}}
-	s.part = &serverStop{Tracker: agenttest.Tracker(), pg: s, fencer: s, known: func() *election.View { return &s.view }, lastObservation: s.facts.lastObservation, externalSenders: s.facts.externalSenders}
+	s.part = &serverStop{Tracker: agenttest.Tracker(), pg: s, observe: s.Observe, fencer: s, known: func() *election.View { return &s.view }, lastObservation: s.facts.lastObservation, externalSenders: s.facts.externalSenders}
 	return s
 }
 

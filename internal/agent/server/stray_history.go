@@ -21,18 +21,18 @@ func (s *Server) strayHistoryWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		if !s.pg.HasFutureHistories(local.Timeline) {
+		if !s.pg.WAL.HasFutureHistories(local.Timeline) {
 			return nil
 		}
 		src, err := postgres.ParseSource(leader.Name, leader.ConnURL)
 		if err != nil {
 			return err
 		}
-		info, err := s.pg.IdentifySource(ctx, src)
+		info, err := s.pg.Sources.IdentifySource(ctx, src)
 		if err != nil || info.InRecovery != election.No {
 			return err // only a primary is known to have the newest timeline
 		}
-		targeted, err := s.pg.MoveStrayHistories(local.Timeline, s.facts.lastObservation().ReplayLSN, info)
+		targeted, err := s.pg.Timelines.MoveStrayHistories(local.Timeline, s.facts.lastObservation().ReplayLSN, info)
 		if err != nil || !targeted || local.Streaming || ctx.Err() != nil {
 			return err
 		}

@@ -28,7 +28,7 @@ type serverSync struct {
 	prepared postgres.Incarnation
 }
 
-// syncSetter is the part of postgres.Server that reads and changes the setting.
+// syncSetter is the part of postgres.SyncStandbys that reads and changes the setting.
 type syncSetter interface {
 	SyncNow(o postgres.Observation) (election.LocalSync, error)
 	SetSync(ctx context.Context, want election.SyncSetting, reload postgres.Reload) (postgres.SyncResult, error)

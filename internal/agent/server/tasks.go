@@ -53,7 +53,7 @@ func (s *Server) Tasks() []*task.Task {
 		{Step: task.Named("allow replication connections again"), While: always, Timeout: fencerTimeout, Due: s.walAccess.work},
 		{
 			Step:  task.Quiet("maintain the password file"),
-			While: standby, Interval: 10 * time.Second, Timeout: observeTimeout, Due: task.Whenever(s.pg.EnsurePassFile),
+			While: standby, Interval: 10 * time.Second, Timeout: observeTimeout, Due: task.Whenever(s.pg.Config.EnsurePassFile),
 		},
 		{
 			Step:  task.Named("rotate the PostgreSQL log"),

@@ -17,7 +17,7 @@ type walAccess struct {
 	withheld atomic.Bool // replication connections are blocked
 }
 
-// walWithholder is the part of postgres.Server that blocks replication connections in pg_hba.conf.
+// walWithholder is the part of postgres.ConfigFiles that blocks replication connections in pg_hba.conf.
 type walWithholder interface {
 	WithholdWAL(keep bool) (changed bool, err error)
 	WithholdsWAL() bool

@@ -158,7 +158,7 @@ func unknownStandbyProblems(unknown []unknownSender, uniqueNames map[string]stri
 func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []string, unsure bool) {
 	if o.Role != election.RolePrimary {
 		w.facts.With(func(f *Facts) { f.senders = senders{} })
-		w.pg.SetUniqueNames(map[string]string{})
+		w.pg.Sync.SetUniqueNames(map[string]string{})
 		w.SetProblems("senders")
 		return nil, false
 	}
@@ -175,7 +175,7 @@ func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []st
 		}
 	})
 	if uniqueNames == nil { // the previous agent may have detected unknown senders
-		uniqueNames = w.pg.UniqueNames()
+		uniqueNames = w.pg.Sync.UniqueNames()
 	}
 	for m := range uniqueNames {
 		if own[m] != "" {
@@ -191,10 +191,10 @@ func (w *serverObserver) observeSenders(o *postgres.Observation) (ambiguous []st
 			ambiguous = append(ambiguous, s.member)
 		}
 	}
-	w.pg.SetUniqueNames(uniqueNames)
+	w.pg.Sync.SetUniqueNames(uniqueNames)
 	named := ""
 	if len(uniqueNames) > 0 {
-		named = strings.Join(w.pg.UniquelyNamed(), "\n")
+		named = strings.Join(w.pg.Sync.UniquelyNamed(), "\n")
 	}
 	w.facts.With(func(f *Facts) { f.senders.uniqueNames, f.senders.named = uniqueNames, named })
 	w.SetProblemsWhile("senders", whileServerUp, unknownStandbyProblems(unknown, uniqueNames, managed)...)

@@ -22,7 +22,7 @@ func Register(host *feature.Host) *Manager {
 	m := New(host, Options{
 		Server:  func() Server { return localServer(host.Env) },
 		NewTool: func(b config.Backup) repo.Tool { return repo.New(b, local) },
-		History: pg.TimelineHistory,
+		History: pg.WAL.TimelineHistory,
 	})
 	host.Metrics.MustRegister(m.Collector())
 	listing := feature.Get(Path, restapi.Admin, m.sharedOverview) // not public, because it runs the backup tool
@@ -47,7 +47,7 @@ func localServer(env feature.Env) Server {
 // ReplayHost describes the local installation, for a temporary server that replays a restored backup.
 func (m *Manager) ReplayHost() replay.Host {
 	pg := m.host.Postgres
-	bin, _, _ := pg.StartArgs()
+	bin, _, _ := pg.Config.StartArgs()
 	o := pg.Options()
 	return replay.Host{
 		Runner: proc.Runner{Log: m.host.Log.Named("backup")}, Postgres: bin, User: o.Superuser.Username, Database: o.Database,

@@ -59,7 +59,7 @@ func (r *renewer) run(ctx context.Context, env feature.Env) error {
 func reload(ctx context.Context, env feature.Env) {
 	ctx, cancel := context.WithTimeout(ctx, pki.RefreshInterval)
 	defer cancel()
-	if err := env.Postgres.ReloadCertificate(ctx); err != nil {
+	if err := env.Postgres.Status.ReloadCertificate(ctx); err != nil {
 		env.Log.Debug("could not reload PostgreSQL's certificate", zap.Error(err))
 	}
 }

@@ -221,7 +221,7 @@ func (l *Local) install(w workspace, rec record) error {
 		func() error { return l.save(rec) },
 		func() error { return l.use(rec.Plan.To) },
 		l.pg.Data.ResetID,
-		l.pg.WriteStandbySignal,
+		l.pg.Config.WriteStandbySignal,
 		func() error { return l.keepWALLocation(w) },
 		func() error { return moveEntries(w.new(), l.pg.Data.Path()) },
 	)

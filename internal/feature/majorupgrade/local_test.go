@@ -68,7 +68,7 @@ func TestEndUpgrade_ResumesAfterEachRename(t *testing.T) {
 					t.Errorf("after %d renames, %s is of version %q, want %s: %v", moved, name, got, version, err)
 				}
 			}
-			if !exists(l.pg.Data.Path("postgresql.conf")) || l.pg.HasStandbySignal() != install ||
+			if !exists(l.pg.Data.Path("postgresql.conf")) || l.pg.Config.HasStandbySignal() != install ||
 				exists(l.workspace(workDir).dir) || NewLocal(l.pg, zap.NewNop()).UpgradeState().ID != 0 {
 				t.Errorf("version %s after %d renames: wrong configuration, standby.signal, workspace or record", version, moved)
 			}

@@ -55,7 +55,7 @@ func check(ctx context.Context, env feature.Env, applies bool) error {
 	if !applies || !env.Member.State().Writable {
 		return nil
 	}
-	history, err := env.Postgres.TimelineHistory(env.Status().Server.Timeline)
+	history, err := env.Postgres.WAL.TimelineHistory(env.Status().Server.Timeline)
 	recovery, found := lastRecovery(history)
 	if covered, _ := key.In(env.Snapshot()); err != nil || !found || covered == recovery {
 		return err

@@ -173,7 +173,7 @@ func (l *Local) check(ctx context.Context, v *election.View) error {
 		}
 	}
 	if v.Store.Cluster.Restore.InPlace && v.Local.Restore.ID == 0 && v.Local.Data == election.DataCluster {
-		if err := l.pg.ArchiveAll(ctx, false); err != nil {
+		if err := l.pg.Archive.ArchiveAll(ctx, false); err != nil {
 			return fmt.Errorf("could not archive all WAL before overwriting the data: %w", err)
 		}
 	}
@@ -258,6 +258,6 @@ func (l *Local) restoreFiles(ctx context.Context, b repo.Backup) error {
 				Progress: func(p repo.Progress) { l.Progress(step, p.Done, p.Total) },
 			})
 		},
-		d.CheckComplete, l.pg.WriteStandbySignal, d.AlignModes, d.RestoreLocalFiles, d.SyncAll, d.Finish,
+		d.CheckComplete, l.pg.Config.WriteStandbySignal, d.AlignModes, d.RestoreLocalFiles, d.SyncAll, d.Finish,
 	)
 }

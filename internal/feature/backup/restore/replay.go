@@ -28,7 +28,7 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 	l.Progress("replaying WAL", 0, plan.WALBytes)
 	for {
 		octx, cancel := context.WithTimeout(ctx, replayQueryTimeout)
-		o, err := l.pg.Observe(octx)
+		o, err := l.pg.Status.Observe(octx)
 		cancel()
 		switch {
 		case err != nil && !l.pg.Data.Running():
@@ -54,7 +54,7 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 
 // paused handles a server whose replay has paused.
 func (l *Local) paused(ctx context.Context, o postgres.Observation) (restart, clean bool, err error) {
-	if small, err := l.pg.InsufficientSettings(ctx); err != nil || small != "" {
+	if small, err := l.pg.Status.InsufficientSettings(ctx); err != nil || small != "" {
 		return true, true, err // the next start raises them
 	}
 	rec := l.record.Load()
@@ -94,7 +94,7 @@ func (l *Local) overshoot(next election.LSN) wal.Overshoot {
 
 func (l *Local) reader(c wal.ControlData) (*wal.Reader, error) {
 	timeline := l.record.Load().Plan.Timeline
-	history, err := l.pg.TimelineHistory(timeline)
+	history, err := l.pg.WAL.TimelineHistory(timeline)
 	if err != nil {
 		return nil, err
 	}

@@ -36,7 +36,8 @@ const (
 // WALToDrop selects the segments that the server should discard without archiving them. Paths holds their names.
 func WALToDrop(b ArchiveBacklog) Removal {
 	// The comparison with the backlog keeps a short outage from causing a gap on a volume that tables have filled.
-	if !b.Stalled || b.Paused || b.Free >= b.Reserve || int64(len(b.Waiting))*b.SegmentSize <= b.Free {
+	lowOnSpace := b.Free < b.Reserve && int64(len(b.Waiting))*b.SegmentSize > b.Free
+	if !b.Stalled || b.Paused || !lowOnSpace {
 		return Removal{}
 	}
 	removal := Removal{Rule: ruleDropWAL, Reason: "the WAL volume is nearly full"}

@@ -16,7 +16,8 @@ func (v *View) bootstrap(s BootstrapState) bool {
 // fillable reports whether the data directory contains neither valuable data nor evidence that the cluster exists. An
 // unfinished clone is no such evidence for a standby cluster, which is bootstrapped by cloning.
 func fillable(v *View) bool {
-	return v.Local.Data == DataEmpty || v.Local.Data == DataPartial && (!v.Local.OfCluster || v.Policy.StandbyCluster)
+	disposable := !v.Local.OfCluster || v.Policy.StandbyCluster
+	return v.Local.Data == DataEmpty || v.Local.Data == DataPartial && disposable
 }
 
 // hasOrigin reports whether the cluster can be created. A standby cluster needs the remote cluster's address or a
@@ -36,8 +37,13 @@ func origin(v *View) Source {
 
 // mayBootstrap reports whether this member is allowed and ready to bootstrap the cluster.
 func mayBootstrap(v *View) bool {
-	return fillable(v) && hasOrigin(v) && v.Self.MayBootstrap && !v.Self.Tags.NoFailover && v.Fencer.Unmet == "" &&
-		v.Lease != 0 && v.down() && uninspectedMembers(v) <= 0
+	canCreateData := fillable(v) && hasOrigin(v) && v.down()
+	allowed := v.Self.MayBootstrap && !v.Self.Tags.NoFailover
+	canLead := v.Fencer.Unmet == "" && v.Lease != 0
+	if !canCreateData || !allowed || !canLead {
+		return false
+	}
+	return uninspectedMembers(v) <= 0
 }
 
 // ReportsEmpty returns the value of Member.Empty for the local member.
@@ -164,8 +170,8 @@ func hasData(m Member) bool {
 // because its primary may only be slow to start.
 func MayInitializeFromData(v View) bool {
 	c := &v.Store.Cluster
-	return !c.Leader.Present && c.Initialize.State == BootstrapNever && v.Local.SystemID != "" &&
-		v.Local.Data == DataCluster
+	hasData := v.Local.SystemID != "" && v.Local.Data == DataCluster
+	return !c.Leader.Present && c.Initialize.State == BootstrapNever && hasData
 }
 
 // bootstrappedHere reports whether the directory marked as unfinished is a new cluster that this member has already

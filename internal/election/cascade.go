@@ -56,7 +56,7 @@ func (v *View) cascadeSource() (m *Member, why string) {
 // ReplicateFromIgnored returns the reason why this standby streams from the leader despite its replicatefrom tag, or ""
 // if it does not.
 func ReplicateFromIgnored(v *View) string {
-	if !v.otherLeads() || !v.standby() || v.Self.Tags.NoStream || v.Local.Upstream != v.Store.Cluster.Leader.Name {
+	if !v.runningFollower() || v.Self.Tags.NoStream || v.Local.Upstream != v.Store.Cluster.Leader.Name {
 		return ""
 	}
 	_, why := v.cascadeSource()
@@ -141,15 +141,17 @@ func starvedAfter(starved []MemberSince, before, after *Cluster, now Instant) (n
 
 // CascadeFailed reports whether a standby has tried for too long to stream from upstream, which is not the leader.
 func (l *Local) CascadeFailed(upstream string, leader Leader) bool {
-	return leader.Present && upstream != "" && upstream != leader.Name && upstream != RemoteCluster &&
-		l.Server == ServerRunning && l.Role == RoleStandby && !l.Streaming &&
-		l.At-max(l.StreamingLostAt, l.Since) > cascadeGrace
+	otherStandby := upstream != "" && upstream != leader.Name && upstream != RemoteCluster
+	cascading := leader.Present && otherStandby
+	disconnected := l.Server == ServerRunning && l.Role == RoleStandby && !l.Streaming
+	return cascading && disconnected && l.At-max(l.StreamingLostAt, l.Since) > cascadeGrace
 }
 
 // cascades reports whether m receives the leader's WAL through another standby, and will stream from the leader when a
 // switchover names it.
 func (c *Cluster) cascades(m *Member) bool {
-	return m.IsPgha() && m.Tags.ReplicateFrom != "" && m.Tags.ReplicateFrom != c.Leader.Name && !m.Tags.NoStream
+	fromStandby := m.Tags.ReplicateFrom != "" && m.Tags.ReplicateFrom != c.Leader.Name
+	return m.IsPgha() && fromStandby && !m.Tags.NoStream
 }
 
 // cascadingCandidateAwaited reports whether the candidate of a due switchover is a cascading standby that still has
@@ -157,12 +159,16 @@ func (c *Cluster) cascades(m *Member) bool {
 func cascadingCandidateAwaited(v *View) bool {
 	c := &v.Store.Cluster
 	m := c.member(c.Failover.Candidate)
-	if m == nil || !c.cascades(m) || v.untilScheduled() > 0 || invalidRequest(v) != "" {
+	cascading := m != nil && c.cascades(m)
+	if !cascading || v.untilScheduled() > 0 || invalidRequest(v) != "" {
 		return false
 	}
 	_, streams := walsender(v, m.Name)
-	return !streams && memberRefusal(v, m.Name) == "" && v.pendingFor() <= switchoverTimeout &&
-		!(c.Failover.IsSwitchover() && SyncExcludes(c.Sync, m.Name))
+	if streams || memberRefusal(v, m.Name) != "" {
+		return false
+	}
+	excluded := c.Failover.IsSwitchover() && SyncExcludes(c.Sync, m.Name)
+	return v.pendingFor() <= switchoverTimeout && !excluded
 }
 
 // bestCascading selects a switchover candidate among the cascading standbys, or returns "".
@@ -171,9 +177,9 @@ func bestCascading(v *View) string {
 	var best *Member
 	for i := range c.Members {
 		m := &c.Members[i]
-		if m.Name != v.Self.Name && c.cascades(m) && m.ReplicationState == "streaming" &&
-			memberRefusal(v, m.Name) == "" && !SyncExcludes(c.Sync, m.Name) &&
-			(best == nil || v.outranks(m.Name, m.Tags.FailoverPriority, best.Name, best.Tags.FailoverPriority)) {
+		cascading := m.Name != v.Self.Name && c.cascades(m) && m.ReplicationState == "streaming"
+		eligible := cascading && memberRefusal(v, m.Name) == "" && !SyncExcludes(c.Sync, m.Name)
+		if eligible && (best == nil || v.outranks(m.Name, m.Tags.FailoverPriority, best.Name, best.Tags.FailoverPriority)) {
 			best = m
 		}
 	}

@@ -15,7 +15,8 @@ import (
 // for another.
 func (v *View) handicap(name string) int {
 	m := v.Store.Cluster.member(name)
-	if m == nil || m.Degraded == "" && !m.PendingRestart || !onlyPghaMembers(v) {
+	impaired := m != nil && (m.Degraded != "" || m.PendingRestart)
+	if !impaired || !onlyPghaMembers(v) {
 		return 0
 	}
 	n := 0

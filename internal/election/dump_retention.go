@@ -51,10 +51,11 @@ func ExpiryViolation(all []StoredDump, fresh string, keep int, names []string) s
 	intact, remaining := 0, 0
 	for _, d := range all {
 		removed := slices.Contains(names, d.Name)
+		mayBeRunning := !d.Finished && d.Name > fresh
 		switch {
 		case removed && !d.Own:
 			return d.Name + " belongs to another cluster"
-		case removed && (d.Name == fresh || !d.Finished && d.Name > fresh):
+		case removed && (d.Name == fresh || mayBeRunning):
 			return d.Name + " is the new dump or may still be running"
 		case d.Own && d.Intact:
 			intact++

@@ -52,13 +52,11 @@ func ineligible(v *View) string {
 			"leader key for another " + ago(v.Fencer.PromiseUntil-v.Now)
 	case c.Sync.Active() && !inSyncSet(c.Sync, v.Self.Name) && !manualFailover(v):
 		return notInSet(c.Sync)
-	case c.Sync.Active() && !manualFailover(v) && !localDataLedLast(v) &&
-		c.LeaderEpoch.branchOf(v.Local.Timeline) == branchDead:
+	case c.Sync.Active() && !manualFailover(v) && onAbandonedTimeline(v):
 		// The data that won the last election is exempt: it may have streamed from such a branch until its promotion,
 		// but it still has everything that it had when it won.
 		return fmt.Sprintf("its timeline %d is not in the leader's history", v.Local.Timeline)
-	case len(c.Failsafe) > 0 && !mustPromise(c, v.Self.Name) && !(LeaderEndedCleanly(v) && manualFailover(v)) &&
-		!(onlyPghaMembers(v) && (c.LeaderEpoch.Holder == v.Self.Name || noLeaderReliesOnPromises(v))):
+	case excludedByFailsafe(v):
 		if LeaderEndedCleanly(v) {
 			return fmt.Sprintf("this member is not in the failsafe list (%s), so it was absent when the last leader "+
 				"shut down and may lack its data; start that leader, or promote this member with pghactl failover "+
@@ -74,7 +72,7 @@ func ineligible(v *View) string {
 		return fmt.Sprintf("%s has data on a later timeline than %d", onLaterTimeline(v), v.Local.Timeline)
 	case lagMatters && leftBehind(v) != "":
 		return leftBehind(v)
-	case lagMatters && !named(v) && !(c.Sync.Active() && localDataLedLast(v)) && !positionWasDiscarded(v) &&
+	case lagMatters && !exemptFromMaximumLag(v) &&
 		Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the data of the last leader has every commit, regardless of the position published
 		// by a leader whose timeline was abandoned.
@@ -84,10 +82,35 @@ func ineligible(v *View) string {
 	return ""
 }
 
+// onAbandonedTimeline reports whether the local data is on a dead branch and did not win the last election.
+func onAbandonedTimeline(v *View) bool {
+	return !localDataLedLast(v) && v.Store.Cluster.LeaderEpoch.branchOf(v.Local.Timeline) == branchDead
+}
+
+// excludedByFailsafe reports whether the last leader may be running on promises that this member was never asked for.
+func excludedByFailsafe(v *View) bool {
+	c := &v.Store.Cluster
+	if len(c.Failsafe) == 0 || mustPromise(c, v.Self.Name) {
+		return false
+	}
+	if LeaderEndedCleanly(v) && manualFailover(v) {
+		return false
+	}
+	noOtherLeader := c.LeaderEpoch.Holder == v.Self.Name || noLeaderReliesOnPromises(v)
+	return !(onlyPghaMembers(v) && noOtherLeader)
+}
+
+// exemptFromMaximumLag reports whether maximum_lag_on_failover does not apply to this member.
+func exemptFromMaximumLag(v *View) bool {
+	hasEveryCommit := v.Store.Cluster.Sync.Active() && localDataLedLast(v)
+	return named(v) || hasEveryCommit || positionWasDiscarded(v)
+}
+
 // leftBehind returns a reason if the cluster has moved to a newer timeline than this member's, or "".
 func leftBehind(v *View) string {
 	c := &v.Store.Cluster
 	r, branch := &c.LeaderEpoch, c.LeaderEpoch.branchOf(v.Local.Timeline)
+	missedOnlyLastSwitch := branch == branchParent && v.Local.LSN <= r.LSN && clusterTimeline(c) == r.NextTimeline
 	switch {
 	case v.Local.Timeline >= clusterTimeline(c):
 		return ""
@@ -96,8 +119,7 @@ func leftBehind(v *View) string {
 		// determines which timelines contain the acknowledged commits, and the votes determine which member has the
 		// most.
 		return ""
-	case !c.Sync.Active() && !v.Policy.CheckTimeline && branch == branchParent && v.Local.LSN <= r.LSN &&
-		clusterTimeline(c) == r.NextTimeline:
+	case !c.Sync.Active() && !v.Policy.CheckTimeline && missedOnlyLastSwitch:
 		// The last leader died before this standby switched to its timeline. The local WAL is a prefix of that
 		// leader's, so maximum_lag_on_failover decides whether too much is missing.
 		return ""
@@ -156,8 +178,11 @@ func notInSet(s SyncState) string {
 // that leader cannot continue.
 func mustPromise(c *Cluster, name string) bool {
 	self := c.member(name)
-	return inFailsafe(c.Failsafe, name) || self != nil && self.APIURL != "" &&
-		slices.ContainsFunc(c.Failsafe, func(m FailsafeMember) bool { return m.APIURL == self.APIURL })
+	if inFailsafe(c.Failsafe, name) {
+		return true
+	}
+	hasAddress := self != nil && self.APIURL != ""
+	return hasAddress && slices.ContainsFunc(c.Failsafe, func(m FailsafeMember) bool { return m.APIURL == self.APIURL })
 }
 
 func inFailsafe(list []FailsafeMember, name string) bool {
@@ -207,10 +232,12 @@ func vacancyProven(v *View) bool { return vacancyUnproven(v) == "" }
 // vacancyUnproven returns the reason why the vacancy is not proven yet, or "" if it is.
 func vacancyUnproven(v *View) string {
 	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
+	keyNeverSeen := vacancy.Lease == 0 && vacancy.Revision == 0
+	recentRollback := v.Store.Rollback.At != 0 && v.Now-v.Store.Rollback.At < v.vacancyWait()
 	switch {
 	case vacancy.Since == 0:
 		return "the agent has not yet observed the deletion of the leader key"
-	case v.Store.Rollback.At != 0 && v.Now-v.Store.Rollback.At < v.vacancyWait() && (v.outdated() || !ownServerLed(v)):
+	case recentRollback && (v.outdated() || !ownServerLed(v)):
 		// Neither the old key nor its lease describes the last leader, whose leader lease may last as long as the TTL
 		// of the newest epoch; the key may also have moved to another lease. After that wait the old key is treated
 		// like any other, because a member that found it on its own lease may have continued to lead with it.
@@ -221,7 +248,7 @@ func vacancyUnproven(v *View) string {
 		return ""
 	case vacancy.Lease != 0 && vacancy.LeaseExpired == Yes, patronisFollow(v):
 		return ""
-	case vacancy.Lease == 0 && vacancy.Revision == 0 && neverHadLeader(c) && onlyPghaMembers(v):
+	case keyNeverSeen && neverHadLeader(c) && onlyPghaMembers(v):
 		// This store has never had a leader, so there is no former holder to wait for.
 		return ""
 	case v.Now-vacancy.Since >= v.vacancyWait():
@@ -254,9 +281,14 @@ func patronisFollow(v *View) bool {
 // this member has all WAL up to the position published after that server shut down. There is then no need to wait for
 // it to restart as a standby.
 func patroniSteppedDown(v *View) bool {
-	f := v.Store.Cluster.Failover
-	return f.Leader != "" && f.Leader == v.Store.Vacancy.Patroni && v.untilScheduled() <= 0 &&
-		v.Local.LSN >= v.Store.Cluster.Status.Optime
+	return patroniSwitchoverDue(v) && v.Local.LSN >= v.Store.Cluster.Status.Optime
+}
+
+// patroniSwitchoverDue reports whether a request that is due names the Patroni member that held the deleted key as the
+// leader.
+func patroniSwitchoverDue(v *View) bool {
+	leader := v.Store.Cluster.Failover.Leader
+	return leader != "" && leader == v.Store.Vacancy.Patroni && v.untilScheduled() <= 0
 }
 
 // ownServerLed reports whether the last holder of the key was this server, which is still running as the primary. The
@@ -267,9 +299,10 @@ func ownServerLed(v *View) bool { return v.Local.Server == ServerRunning && serv
 // serverLed is like ownServerLed but also accepts a server that is currently unresponsive.
 func serverLed(v *View) bool {
 	r, vacancy := v.Store.Cluster.LeaderEpoch, v.Store.Vacancy
-	return r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name && !vacancy.Replaced &&
-		(vacancy.Revision == 0 || vacancy.Revision == r.ModRevision) && v.Local.Role == RolePrimary &&
-		onlyPghaMembers(v)
+	armedForEpoch := r.ModRevision != 0 && v.Fencer.Revision == r.ModRevision && r.Holder == v.Self.Name
+	keyOfEpoch := !vacancy.Replaced && (vacancy.Revision == 0 || vacancy.Revision == r.ModRevision)
+	heldLastKey := armedForEpoch && keyOfEpoch
+	return heldLastKey && v.Local.Role == RolePrimary && onlyPghaMembers(v)
 }
 
 // holderAwaited reports whether the key expired during a pause that has just ended. Its holder is not known to have
@@ -277,9 +310,14 @@ func serverLed(v *View) bool {
 func holderAwaited(v *View) bool {
 	c, vacancy, since := &v.Store.Cluster, v.Store.Vacancy, v.Store.ResumedAt
 	last := lastHolder(v)
-	return since != 0 && v.Now-since < v.Policy.TTL && !c.Leader.Present && vacancy.Since != 0 &&
-		vacancy.Since <= since && !vacancy.Replaced &&
-		last != "" && last != v.Self.Name && c.Failover.IsZero() && !released(c, vacancy)
+	justResumed := since != 0 && v.Now-since < v.Policy.TTL
+	vacantBeforeResume := !c.Leader.Present && vacancy.Since != 0 && vacancy.Since <= since
+	if !justResumed || !vacantBeforeResume {
+		return false
+	}
+	expired := !vacancy.Replaced && !released(c, vacancy)
+	heldByAnother := last != "" && last != v.Self.Name
+	return expired && heldByAnother && c.Failover.IsZero()
 }
 
 // lastHolder returns the holder of the deleted leader key, if known. Patroni does not write a leader epoch.
@@ -345,7 +383,8 @@ func betterCandidate(v *View) string {
 		if p.Role == RolePrimary {
 			return p.Name + " is running as a primary"
 		}
-		if named(v) || p.NoFailover || p.WatchdogFailed || p.LSN == 0 || cannotBeAhead(v, p) {
+		unfit := p.NoFailover || p.WatchdogFailed || p.LSN == 0
+		if named(v) || unfit || cannotBeAhead(v, p) {
 			continue
 		}
 		switch {
@@ -371,13 +410,17 @@ func betterCandidate(v *View) string {
 func outrunByPatroni(v *View) bool {
 	f := v.Store.Cluster.Failover
 	p, _ := v.Probes.Response(f.Leader)
-	if f.Leader == "" || f.Leader != v.Store.Vacancy.Patroni || f.Candidate != "" || v.untilScheduled() > 0 ||
-		!p.Responded || p.Role != RoleStandby || p.NoFailover || p.Timeline != v.Local.Timeline ||
-		p.LSN <= v.Local.LSN {
+	if !patroniSwitchoverDue(v) || f.Candidate != "" {
+		return false
+	}
+	competes := p.Responded && p.Role == RoleStandby && !p.NoFailover
+	ahead := p.Timeline == v.Local.Timeline && p.LSN > v.Local.LSN
+	if !competes || !ahead {
 		return false
 	}
 	return !slices.ContainsFunc(v.Probes.Responses, func(a Probe) bool {
-		return a.Responded && a.Name != p.Name && !a.NoFailover && a.LSN >= p.LSN
+		rival := a.Responded && a.Name != p.Name && !a.NoFailover
+		return rival && a.LSN >= p.LSN
 	})
 }
 
@@ -400,8 +443,9 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 	// An operator may have named a member that is behind the cluster's timeline.
 	known := max(v.Local.Timeline, clusterTimeline(&v.Store.Cluster), newestMemberTimeline(v))
 	used := max(prev.NextTimeline, known, v.Local.UsedTimeline)
-	if v.Policy.StandbyCluster ||
-		known > prev.NextTimeline && prev.Epoch > 0 && v.Store.Rollback.At == 0 && !patroniLedLast(&v.Store) {
+	unreserved := known > prev.NextTimeline && prev.Epoch > 0
+	reservationsComplete := v.Store.Rollback.At == 0 && !patroniLedLast(&v.Store)
+	if v.Policy.StandbyCluster || unreserved && reservationsComplete {
 		// A timeline ID that no epoch reserved comes from a remote cluster. IDs are not skipped again for every leader
 		// of a standby cluster, because each ID needs a history file in the archive.
 		used = max(used, known+ForeignTimelines)
@@ -439,8 +483,8 @@ func newestMemberTimeline(v *View) (newest Timeline) {
 // published after the restore key. The last known position may then belong to the history that was discarded.
 func positionWasDiscarded(v *View) bool {
 	c := &v.Store.Cluster
-	return c.Restore.Floor != 0 && v.Local.Timeline == c.Restore.Floor && c.LeaderEpoch.Holder == v.Self.Name &&
-		c.Status.ModRevision < c.Restore.ModRevision
+	onRestoredTimeline := c.Restore.Floor != 0 && v.Local.Timeline == c.Restore.Floor
+	return onRestoredTimeline && c.LeaderEpoch.Holder == v.Self.Name && c.Status.ModRevision < c.Restore.ModRevision
 }
 
 // lastPosition returns the leader's last known position as it applies to WAL on timeline tl. A position published

@@ -66,9 +66,9 @@ func failsafeStale(v *View) bool {
 // can have changed it since, so no member outside the set can acquire the key.
 func (v *View) failsafeReady() bool {
 	c := &v.Store.Cluster
-	return v.Policy.FailsafeMode && c.FailsafeRev != 0 && c.Leader.Present &&
-		c.Leader.ModRevision == v.LeaderLease.Revision &&
-		v.failsafeExcludes()
+	listPublished := v.Policy.FailsafeMode && c.FailsafeRev != 0
+	holdsKey := c.Leader.Present && c.Leader.ModRevision == v.LeaderLease.Revision
+	return listPublished && holdsKey && v.failsafeExcludes()
 }
 
 // failsafeExcludes reports whether the failsafe set keeps all other members from acquiring the key, and no write in
@@ -116,7 +116,8 @@ func (v *View) reliesOnPromises() bool {
 // failsafeDue reports whether a failsafe round is due: the store has been unresponsive for longer than a renewal may
 // take, and the last round succeeded a third of the TTL ago or failed long enough ago to retry.
 func (v *View) failsafeDue() bool {
-	if !v.leads() || !v.failsafeReady() || v.Failsafe.InFlight || v.Stopping {
+	mayStartRound := !v.Failsafe.InFlight && !v.Stopping
+	if !v.leads() || !v.failsafeReady() || !mayStartRound {
 		return false
 	}
 	late := v.LeaderLease.TTL/3 + v.LeaderLease.TTL/12
@@ -130,6 +131,7 @@ func (v *View) failsafeDue() bool {
 func MayPromise(v View, requester string) string {
 	c := &v.Store.Cluster
 	vote, _ := c.Vote(v.Self.Name)
+	frozeOrVoted := v.Local.Freeze.Recorded || v.Local.Freeze.VoteSent
 	switch {
 	case requester == v.Self.Name:
 		return "the request came from a member with the same name"
@@ -141,7 +143,7 @@ func MayPromise(v View, requester string) string {
 		return "its fencer, which must persist the promise, is not responding"
 	case v.writable():
 		return "its server is a primary"
-	case v.Local.Freeze.Recorded || v.Local.Freeze.VoteSent || vote.Active() && v.bound():
+	case frozeOrVoted || vote.Active() && v.bound():
 		return "it has frozen WAL reception or voted for a failover"
 	case v.Fresh() && c.Leader.Present && c.Leader.Name != requester:
 		return fmt.Sprintf("%s holds the leader key", c.Leader.Name)

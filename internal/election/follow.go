@@ -11,8 +11,8 @@ const RemoteCluster = "remote/cluster"
 // uncompared reports whether m was the previous leader and does not stream from the current one yet, so that it may
 // have diverged WAL.
 func (v *View) uncompared(m *Member) bool {
-	return m.Name == v.Store.PreviousLeader && m.Name != v.Store.Cluster.Leader.Name && m.IsPgha() &&
-		m.ReplicationState != "streaming"
+	formerLeader := m.Name == v.Store.PreviousLeader && m.Name != v.Store.Cluster.Leader.Name
+	return formerLeader && m.IsPgha() && m.ReplicationState != "streaming"
 }
 
 // WithholdsWAL reports whether a server that is about to start as a standby must refuse replication connections: it
@@ -20,8 +20,10 @@ func (v *View) uncompared(m *Member) bool {
 // them; only leading or following the leader ends that. Otherwise other standbys and external WAL receivers would have
 // to be rewound with it, or could not continue with the next leader's WAL.
 func WithholdsWAL(v View, before bool) bool {
-	return v.restored() || v.Local.Data == DataCluster && (before || !v.Local.Signal) && v.diverged() == DivergenceUnknown &&
-		!v.LeaderLease.Held() && !v.Self.Tags.NoStream
+	formerPrimary := v.Local.Data == DataCluster && (before || !v.Local.Signal)
+	uncompared := formerPrimary && v.diverged() == DivergenceUnknown
+	willFollow := !v.LeaderLease.Held() && !v.Self.Tags.NoStream
+	return v.restored() || uncompared && willFollow
 }
 
 // source returns the upstream to stream from: the replicatefrom member if the leader's WAL arrives that way (see
@@ -47,13 +49,15 @@ func (v *View) source() (Source, bool) {
 // would send WAL that the new leader lacks, and this standby would have to be rewound too.
 func MustUnfollowFirst(v View, upstream string) bool {
 	c, now := &v.Store.Cluster, v.Local.Upstream
-	return now != "" && now != upstream && c.Leader.Present && now != c.Leader.Name
+	followsOtherThanLeader := now != "" && c.Leader.Present && now != c.Leader.Name
+	return followsOtherThanLeader && now != upstream
 }
 
 // TooEarlyToFollow reports whether a running standby must not follow the leader yet because the leader is not promoted
 // and has less WAL. The histories diverge at the promotion, and the standby would be stuck at that point indefinitely.
 func TooEarlyToFollow(v View, upstream string, inRecovery Tristate, own, theirs LSN) bool {
-	return upstream == v.Store.Cluster.Leader.Name && !v.Policy.StandbyCluster && inRecovery == Yes && own > theirs
+	awaitsPromotion := upstream == v.Store.Cluster.Leader.Name && !v.Policy.StandbyCluster && inRecovery == Yes
+	return awaitsPromotion && own > theirs
 }
 
 // cloneSource returns the member to clone from. It prefers a member tagged clonefrom, which offloads the leader, and
@@ -102,7 +106,8 @@ func (v *View) fallbackSource() *Member {
 func (v *View) CloneWasUnusable() bool {
 	last := v.Result(JobClone)
 	_, requested := v.command(CommandReinit)
-	return last.At != 0 && last.Err == "" && last.For == v.Store.Cluster.Leader.ModRevision && !requested
+	succeeded := last.At != 0 && last.Err == ""
+	return succeeded && last.For == v.Store.Cluster.Leader.ModRevision && !requested
 }
 
 // taggedSource returns the most advanced replica tagged clonefrom. Ties go to the first by name.
@@ -110,7 +115,8 @@ func (v *View) taggedSource() *Member {
 	var best *Member
 	for i := range v.Store.Cluster.Members {
 		m := &v.Store.Cluster.Members[i]
-		if m.Tags.CloneFrom && v.followsLeader(m) && (best == nil || m.ReplayLSN > best.ReplayLSN) {
+		offered := m.Tags.CloneFrom && v.followsLeader(m)
+		if offered && (best == nil || m.ReplayLSN > best.ReplayLSN) {
 			best = m
 		}
 	}
@@ -121,8 +127,12 @@ func (v *View) taggedSource() *Member {
 // follow the leader. The clone receives any missing commits from the leader.
 func (v *View) followsLeader(m *Member) bool {
 	leader, ok := v.leaderMember()
-	return ok && m.Name != v.Self.Name && m.Name != leader.Name && m.State == StateRunning && m.Role == "replica" &&
-		m.ReplicationState == "streaming" && m.Timeline != 0 && m.Timeline == leader.Timeline && m.ConnURL != ""
+	if !ok || m.Name == v.Self.Name || m.Name == leader.Name {
+		return false
+	}
+	streaming := m.State == StateRunning && m.Role == "replica" && m.ReplicationState == "streaming"
+	onLeaderTimeline := m.Timeline != 0 && m.Timeline == leader.Timeline
+	return streaming && onLeaderTimeline && m.ConnURL != ""
 }
 
 // cloneFrom returns the action to clone from src. The clone follows this member's usual upstream.

@@ -85,7 +85,8 @@ func (v *View) mayNotFollow() bool {
 
 // mayVote reports whether a quorum failover may end the current leader epoch and the local data ID is a voter.
 func (v *View) mayVote() bool {
-	if v.Policy.Pause || v.Policy.Sync.TimeOnly || v.Local.Data != DataCluster || v.LeaderLease.Held() {
+	votingDisabled := v.Policy.Pause || v.Policy.Sync.TimeOnly
+	if votingDisabled || v.Local.Data != DataCluster || v.LeaderLease.Held() {
 		return false
 	}
 	e, ok := v.votingQuorumConfig()
@@ -136,7 +137,8 @@ func quorumLostLeader(v *View) bool {
 	leader := v.Store.Cluster.LeaderEpoch.Holder
 	for _, p := range v.Probes.Responses {
 		m, _ := v.Store.Cluster.Member(p.Name)
-		if !p.Responded || p.Name == v.Self.Name || p.Name == leader || !m.IsPgha() {
+		otherFollower := p.Name != v.Self.Name && p.Name != leader
+		if !p.Responded || !otherFollower || !m.IsPgha() {
 			continue
 		}
 		if p.Lost == v.Store.Cluster.LeaderEpoch.ModRevision {
@@ -144,7 +146,8 @@ func quorumLostLeader(v *View) bool {
 		}
 	}
 	for _, m := range v.Store.Cluster.Members {
-		others = others || m.IsPgha() && m.Name != v.Self.Name && m.Name != leader
+		otherFollower := m.Name != v.Self.Name && m.Name != leader
+		others = others || otherFollower && m.IsPgha()
 	}
 	quorumOfOne := false
 	for _, s := range e.Sets {
@@ -201,7 +204,8 @@ func voteCast(v *View) bool {
 // WAL as each of them.
 func winningVotes(v *View) []Vote {
 	own, ok := v.Store.Cluster.Vote(v.Self.Name)
-	if !ok || !v.frozen() || !v.Local.Freeze.Proven || !voteCast(v) {
+	provenFrozen := v.frozen() && v.Local.Freeze.Proven
+	if !ok || !provenFrozen || !voteCast(v) {
 		return nil
 	}
 	if v.Store.Cluster.LeaderEpoch.branchOf(own.Timeline) < branchParent {
@@ -274,10 +278,12 @@ func ownVoteRevision(v *View) int64 {
 // wantsFreeze reports whether this member is a voter, is not frozen and has lost the leader. A member that may acquire
 // the vacant key without votes does so instead.
 func wantsFreeze(v *View) bool {
-	if holderAwaited(v) || !v.Store.Cluster.Leader.Present && ineligible(v) == "" && expiryRefusal(v) == "" {
+	needsNoVotes := v.noLeader() && ineligible(v) == "" && expiryRefusal(v) == ""
+	if holderAwaited(v) || needsNoVotes {
 		return false
 	}
-	return v.mayVote() && v.standby() && !v.frozen() && v.lost() && backOff(v) == 0
+	canFreeze := v.mayVote() && v.standby() && !v.frozen()
+	return canFreeze && v.lost() && backOff(v) == 0
 }
 
 func freezeNow(v *View) FreezeServer {
@@ -319,7 +325,8 @@ func probeLostLeader(v *View) Plan {
 func successorDueIn(v *View) time.Duration {
 	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
 	e, ok := v.votingQuorumConfig()
-	if !ok || v.Policy.Sync.TimeOnly || !released(c, vacancy) || c.Release.Name != v.Self.Name || c.Release.Checkpoint != 0 {
+	releasedWithoutCheckpoint := released(c, vacancy) && c.Release.Name == v.Self.Name && c.Release.Checkpoint == 0
+	if !ok || v.Policy.Sync.TimeOnly || !releasedWithoutCheckpoint {
 		return 0
 	}
 	if set := lastWaiting(e.Sets); set.Wait == 0 || len(set.Voters) <= set.Wait {

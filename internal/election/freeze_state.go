@@ -50,8 +50,10 @@ func (f *Freeze) Record(epoch uint64, leaderRevision int64, now Instant) {
 // SendVote notes that a vote may be in flight from now on. It returns false unless the server is currently frozen
 // exactly as the vote states.
 func (f *Freeze) SendVote(vote Vote) bool {
-	if !f.Recorded || !f.Proven || f.Epoch != vote.Epoch || f.LeaderRevision != vote.LeaderRevision ||
-		f.LSN != vote.LSN || f.Timeline != vote.Timeline {
+	proven := f.Recorded && f.Proven
+	sameLeader := f.Epoch == vote.Epoch && f.LeaderRevision == vote.LeaderRevision
+	samePosition := f.LSN == vote.LSN && f.Timeline == vote.Timeline
+	if !proven || !sameLeader || !samePosition {
 		return false
 	}
 	f.VoteSent = true
@@ -92,8 +94,8 @@ func MayRestore(v *View) bool { return LeadsRunning(v) || v.streamsLeaderTimelin
 // streamsLeaderTimeline reports whether the leader is a primary and this standby streams on its timeline.
 func (v *View) streamsLeaderTimeline() bool {
 	leader := v.Store.Cluster.member(v.Store.Cluster.Leader.Name)
-	return leader != nil && v.Local.Streaming && leader.Role == "primary" && leader.Timeline != 0 &&
-		v.Local.Timeline == leader.Timeline
+	timelineKnown := leader != nil && leader.Role == "primary" && leader.Timeline != 0
+	return timelineKnown && v.Local.Streaming && v.Local.Timeline == leader.Timeline
 }
 
 // LeadsRunning reports whether this member holds the leader lease and its server is running as the primary.

@@ -75,7 +75,9 @@ func actionViolation(v *View, a Action) string {
 	case RestoreLeaderKey:
 		return restoreKeyViolation(v, a)
 	case AdoptHandOver:
-		if l := v.Store.Cluster.Leader; !l.Present || v.Lease == 0 || l.Lease != v.Lease || l.ModRevision != a.Revision {
+		l := &v.Store.Cluster.Leader
+		onOwnLease := l.Present && v.Lease != 0 && l.Lease == v.Lease
+		if !onOwnLease || l.ModRevision != a.Revision {
 			return "refusing to adopt the leader key: it is not attached to this agent's lease"
 		}
 	case DeleteUnleasedKey:
@@ -111,8 +113,9 @@ func actionViolation(v *View, a Action) string {
 // releaseViolation checks that no other member can lead while this server can write.
 func releaseViolation(v *View, a Action) string {
 	_, forgets := a.(ForgetLeader)
+	cannotWrite := v.Local.Server == ServerDown || readOnlyStandby(v)
 	switch {
-	case v.Local.Server == ServerDown || readOnlyStandby(v) || forgets && v.Policy.Pause:
+	case cannotWrite || forgets && v.Policy.Pause:
 		return ""
 	case forgets:
 		return "refusing to drop the leader lease: the server is not proven down"
@@ -135,13 +138,16 @@ func bootstrapViolation(v *View) string {
 func ReadOnlyStandby(v View) bool { return readOnlyStandby(&v) }
 
 func readOnlyStandby(v *View) bool {
-	return v.Policy.StandbyCluster && v.Local.Server == ServerRunning && v.Local.Role == RoleStandby && !v.Fencer.Promoted
+	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == RoleStandby
+	return v.Policy.StandbyCluster && inRecovery && !v.Fencer.Promoted
 }
 
 // adoptionViolation checks the creation of a cluster from existing data.
 func adoptionViolation(v *View) string {
-	if r := &v.Local.Remote; v.Policy.StandbyCluster && v.LeaderLease.Revision == 0 &&
-		(r.At == 0 || r.Diverged || r.Behind != 0 || v.Now-r.At > time.Minute) {
+	r := &v.Local.Remote
+	comparedRecently := r.At != 0 && v.Now-r.At <= time.Minute
+	matchesRemote := comparedRecently && !r.Diverged && r.Behind == 0
+	if v.Policy.StandbyCluster && v.LeaderLease.Revision == 0 && !matchesRemote {
 		return "refusing to form a standby cluster: the data has not been compared with the remote cluster"
 	}
 	if v.Policy.StandbyCluster && v.LeaderLease.Revision == 0 &&
@@ -234,9 +240,9 @@ func writableViolation(v *View) string {
 // requests another leader, and in a synchronous cluster only if the voters verify the candidate.
 func stopViolation(v *View, a StopServer) string {
 	f := v.Store.Cluster.Failover
+	unresponsiveLeader := v.LeaderLease.Revision != 0 && v.Local.Server == ServerUnresponsive
 	switch {
-	case v.LeaderLease.Revision == 0 || v.Stopping || v.Local.Server != ServerUnresponsive ||
-		v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
+	case !unresponsiveLeader || v.Stopping || v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
 		return ""
 	case f.Candidate == "" || f.Candidate == v.Self.Name:
 		return "refusing to stop the leader's unresponsive server: no other candidate was requested"
@@ -255,6 +261,8 @@ func guardMargin(v *View) time.Duration {
 
 func acquireViolation(v *View) string {
 	vacancy := v.Store.Vacancy
+	rollback := &v.Store.Rollback
+	recentRollback := rollback.At != 0 && v.Now-rollback.At < max(v.Policy.TTL, rollback.LeaderEpoch.TTL)+v.Policy.Margin
 	switch {
 	case v.Store.Cluster.Leader.Present:
 		return "refusing to acquire the leader key: it still exists"
@@ -264,8 +272,7 @@ func acquireViolation(v *View) string {
 	case v.LeaderLease.Held() &&
 		v.Now < max(v.LeaderLease.Sent, v.LeaderLease.Promised)+v.LeaderLease.TTL-2*guardMargin(v):
 		return "" // this member's key was deleted while its lease is valid
-	case v.Store.Rollback.At != 0 && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision) &&
-		v.Now-v.Store.Rollback.At < max(v.Policy.TTL, v.Store.Rollback.LeaderEpoch.TTL)+v.Policy.Margin:
+	case recentRollback && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision):
 		return "refusing to acquire the leader key: the consensus store was rolled back and its lease information is unreliable"
 	case vacancy.Since != 0 && v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
 		return ""
@@ -328,7 +335,8 @@ func unconfirmedPatronis(v *View) (n int) {
 		a, ok := v.Probes.Response(name)
 		requested := v.Store.Cluster.Failover.Leader == v.Store.Vacancy.Patroni &&
 			v.Store.Cluster.Status.Optime <= v.Local.LSN
-		if !ok || a.Role != RoleStandby || !a.Responded && !requested {
+		reportsStandby := ok && a.Role == RoleStandby
+		if !reportsStandby || !a.Responded && !requested {
 			n++
 		}
 	}
@@ -377,8 +385,9 @@ func rewindViolation(v *View, a Rewind) string {
 
 func cloneViolation(v *View, a Clone) string {
 	if a.Source == "" {
-		if v.LeaderLease.Held() || v.Store.Cluster.Leader.Present || v.Local.Server != ServerDown ||
-			v.Local.Data != DataEmpty && v.Local.Data != DataPartial {
+		hasLeader := v.LeaderLease.Held() || v.Store.Cluster.Leader.Present
+		hasData := v.Local.Data != DataEmpty && v.Local.Data != DataPartial
+		if hasLeader || v.Local.Server != ServerDown || hasData {
 			return "refusing to restore a backup: there is a leader, or the data directory is in use"
 		}
 		if v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name {
@@ -397,8 +406,10 @@ func cloneViolation(v *View, a Clone) string {
 	}
 	c := &v.Store.Cluster
 	leader, _ := c.Member(c.Leader.Name)
-	if src, ok := c.Member(a.Source); a.Source != leader.Name &&
-		(!ok || src.State != StateRunning || src.Role == "primary" || src.Timeline != leader.Timeline) {
+	src, ok := c.Member(a.Source)
+	runningStandby := ok && src.State == StateRunning && src.Role != "primary"
+	followsLeader := runningStandby && src.Timeline == leader.Timeline
+	if a.Source != leader.Name && !followsLeader {
 		return "refusing to clone: the source does not follow the leader"
 	}
 	if v.Local.Data == DataEmpty || v.Local.Data == DataPartial {
@@ -415,8 +426,8 @@ func cloneViolation(v *View, a Clone) string {
 		return "refusing to overwrite data: the data directory has a different system identifier"
 	}
 	_, requested := v.command(CommandReinit)
-	if requested || v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind ||
-		v.Result(JobStart).Class == ClassData {
+	diverged := v.Local.Divergence == DivergenceClone || v.Local.Divergence == DivergenceRewind
+	if requested || diverged || v.Result(JobStart).Class == ClassData {
 		return ""
 	}
 	return "refusing to overwrite data: it is not known to be unusable"

@@ -13,8 +13,9 @@ func restoreViolation(v *View, a Action) string {
 	case RestoreToTarget:
 		return overwriteForRestoreViolation(v)
 	case EndRestore:
-		if accepted && v.Local.Timeline >= c.Restore.Floor ||
-			a.Stop && !v.LeaderLease.Held() && c.Leader.Present && c.Leader.Name != v.Self.Name {
+		onRestoredTimeline := accepted && v.Local.Timeline >= c.Restore.Floor
+		anotherLeads := !v.LeaderLease.Held() && c.Leader.Present && c.Leader.Name != v.Self.Name
+		if onRestoredTimeline || a.Stop && anotherLeads {
 			return ""
 		}
 		return "refusing to end the restore: its data has not been promoted, and no other member is the leader"
@@ -39,6 +40,8 @@ func restoreViolation(v *View, a Action) string {
 // overwriteForRestoreViolation checks that a restore overwrites only data that the leader or the archive also has.
 func overwriteForRestoreViolation(v *View) string {
 	c, l := &v.Store.Cluster, &v.Local
+	cleanPrimary := l.CleanShutdown == Yes && !l.Signal
+	replaceable := l.Data == DataEmpty || cleanPrimary
 	switch {
 	case v.LeaderLease.Held():
 		return "refusing to restore a backup: this member holds the leader key"
@@ -48,7 +51,7 @@ func overwriteForRestoreViolation(v *View) string {
 		return "refusing to restore a backup: no restore of this member was requested"
 	case !c.Restore.InPlace:
 		return destroyViolation(v, c.Leader.Name)
-	case c.Leader.Present || l.Server != ServerDown || l.Data != DataEmpty && (l.CleanShutdown != Yes || l.Signal):
+	case c.Leader.Present || l.Server != ServerDown || !replaceable:
 		return "refusing to restore in place: there is a leader, or the primary has not shut down cleanly"
 	}
 	return ""
@@ -59,23 +62,26 @@ func overwriteForRestoreViolation(v *View) string {
 func acquireAfterRestoreViolation(v *View, a AcquireLeader, accepted bool) string {
 	c, l := &v.Store.Cluster, &v.Local
 	r, manual := &c.Restore, c.Failover.Candidate == v.Self.Name && c.Failover.Leader == ""
+	removesVoters := a.Sync != nil && a.Sync.Leader == v.Self.Name && len(openSets(*a.Sync)) == 0
+	acceptedInThisEpoch := r.Phase == RestoreReady && r.Accept && r.AcceptEpoch == c.LeaderEpoch.Epoch
+	onDiscardedTimeline := l.Timeline < r.Floor && !v.Policy.StandbyCluster
 	switch {
 	case a.Restore == nil && v.LeaderLease.Held():
 		return "" // the holder recreates its deleted key
 	case a.Restore == nil && l.Restore.ID != 0:
 		return "refusing to acquire the leader key: the data directory belongs to a restore"
-	case a.Restore == nil && l.Timeline < r.Floor && !manual && !v.Policy.StandbyCluster:
+	case a.Restore == nil && onDiscardedTimeline && !manual:
 		return "refusing to acquire the leader key: the local timeline was discarded by a restore"
 	case a.Restore == nil:
 		return ""
 	case r.ID != l.Restore.ID || !l.Restore.Paused:
 		return "refusing to accept the restore: the server is not paused at its target"
-	case !accepted && (r.Phase != RestoreReady || !r.Accept || r.AcceptEpoch != c.LeaderEpoch.Epoch):
+	case !accepted && !acceptedInThisEpoch:
 		return "refusing to discard commits: no operator has accepted the restore in this leader epoch"
 	case a.Restore.Floor != a.LeaderEpoch.NextTimeline ||
 		a.Restore.Floor <= max(r.ArchiveTimeline, c.LeaderEpoch.NextTimeline):
 		return "refusing to accept the restore: its timeline is not above all earlier ones"
-	case c.Sync.Active() && (a.Sync == nil || a.Sync.Leader != v.Self.Name || len(openSets(*a.Sync)) > 0):
+	case c.Sync.Active() && !removesVoters:
 		return "refusing to accept the restore: voters with the discarded history could still elect a leader"
 	}
 	return ""

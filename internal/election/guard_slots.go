@@ -16,17 +16,19 @@ func slotsViolation(v *View, a SetSlots) string {
 		s := v.Local.Slots[i]
 		m, departedAt := v.Store.SlotUser(name)
 		recreated := slices.ContainsFunc(a.Create, func(w WantedSlot) bool { return w.Name == name })
+		otherMember := m != nil && departedAt == 0 && m.Name != v.Self.Name
+		inUse := s.Active || s.Temporary
+		idleFailoverSlot := s.Failover && !s.Synced && !inUse
 		switch {
 		case v.Policy.Pause:
 			return "refusing to drop a replication slot while the cluster is paused"
-		case s.Failover && !s.Synced && !s.Active && !s.Temporary && !v.LeaderLease.Held() &&
-			v.Store.Cluster.Status.position(name) != 0:
+		case idleFailoverSlot && !v.LeaderLease.Held() && v.Store.Cluster.Status.position(name) != 0:
 			continue // the leader has the slot, and PostgreSQL synchronizes it from there
-		case s.Active || s.Temporary || s.Failover || s.Synced:
+		case inUse || s.Failover || s.Synced:
 			return "refusing to drop a replication slot that is in use or managed by PostgreSQL"
 		case m == nil && !recreated && !slices.Contains(v.Local.SlotsCreated, name):
 			return "refusing to drop an unmanaged replication slot"
-		case m == nil || departedAt != 0 || m.Name == v.Self.Name || m.Tags.NoStream || recreated:
+		case !otherMember || m.Tags.NoStream || recreated:
 		case m.Tags.ReplicateFrom == v.Self.Name || m.Tags.ReplicateFrom == "" && v.LeaderLease.Held():
 			return "refusing to drop the replication slot of a member that streams from this server"
 		}

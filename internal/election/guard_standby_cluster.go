@@ -15,7 +15,9 @@ func stepDownViolation(v *View, a Action) string {
 				"the leader"
 		}
 	case StayPrimary:
-		if l.Server == ServerDown && l.Signal || l.Server != ServerDown && l.Role != RolePrimary {
+		stoppedStandby := l.Server == ServerDown && l.Signal
+		upButNotPrimary := l.Server != ServerDown && l.Role != RolePrimary
+		if stoppedStandby || upButNotPrimary {
 			return "refusing to remove standby_cluster: the server is not a primary"
 		}
 	default:
@@ -31,8 +33,10 @@ func formerPrimaryViolation(v *View, a Action) string {
 	switch a.(type) {
 	case StartStandby, Rewind, Clone:
 		confirmed := l.Remote.At != 0 && !l.Remote.Diverged
-		if v.Policy.StandbyCluster && v.LeaderLease.Revision == 0 && l.Data == DataCluster && l.Server == ServerDown &&
-			!l.Signal && !requested && !confirmed && !v.lossAccepted() {
+		followsInStandbyCluster := v.Policy.StandbyCluster && v.LeaderLease.Revision == 0
+		stoppedPrimary := l.Data == DataCluster && l.Server == ServerDown && !l.Signal
+		mayDiscard := requested || confirmed || v.lossAccepted()
+		if followsInStandbyCluster && stoppedPrimary && !mayDiscard {
 			return "refusing to discard a former primary's data: the remote cluster may lack some of it"
 		}
 	default:

@@ -101,8 +101,9 @@ func includes(old, all []VoterSet) bool {
 // sameKey reports whether writing s leaves the key unchanged.
 func sameKey(s, have SyncState) bool {
 	old, next := openSets(have), openSets(s)
-	return s.Leader == have.Leader && s.Quorum == have.Quorum && slices.Equal(s.Standbys, have.Standbys) &&
-		(s.QuorumConfig == nil) == (have.QuorumConfig == nil) && includes(old, next) && includes(next, old)
+	samePatroniFields := s.Leader == have.Leader && s.Quorum == have.Quorum && slices.Equal(s.Standbys, have.Standbys)
+	sameSets := (s.QuorumConfig == nil) == (have.QuorumConfig == nil) && includes(old, next) && includes(next, old)
+	return samePatroniFields && sameSets
 }
 
 func writeSyncViolation(v *View, s SyncState) string {
@@ -126,10 +127,13 @@ func writeSyncViolation(v *View, s SyncState) string {
 	own := have.Leader == v.Self.Name && (have.QuorumConfig == nil || have.QuorumConfig.LeaderData == v.Local.DataID)
 	fewer := s.QuorumConfig == nil &&
 		s.Quorum < have.Quorum // Patroni may require more votes than there are voters, which openSets treats as all voters
-	if before := openSets(have); own && !fewer && len(before) > 0 && includes(before, next) {
+	before := openSets(have)
+	keepsAllSets := len(before) > 0 && includes(before, next)
+	if own && !fewer && keepsAllSets {
 		return "" // only adds requirements
 	}
-	if !now.Known || now.Foreign || !now.Applied || now.Barrier == 0 {
+	inEffect := now.Known && !now.Foreign && now.Applied
+	if !inEffect || now.Barrier == 0 {
 		return "refusing to publish a single set: its setting is not proven to be in effect"
 	}
 	for _, set := range next {
@@ -147,7 +151,9 @@ func missesBarrier(v *View, set VoterSet) bool {
 		have := false
 		for _, w := range v.Local.Walsenders {
 			other := v.Local.Sync.DataIDs != nil && voter.Data != "" && !slices.Contains(v.Local.Sync.DataIDs, voter)
-			have = have || !other && w.Name == voter.Name && w.State == "streaming" && w.LSN >= v.Local.Sync.Barrier
+			isVoter := !other && w.Name == voter.Name
+			pastBarrier := w.State == "streaming" && w.LSN >= v.Local.Sync.Barrier
+			have = have || isVoter && pastBarrier
 		}
 		if !have {
 			lacking++
@@ -160,6 +166,7 @@ func missesBarrier(v *View, set VoterSet) bool {
 // change while a write of the sync key is pending.
 func settingViolation(v *View, s SyncSetting) string {
 	have := v.Store.Cluster.Sync
+	writePending := v.Store.SyncWrite.Sent && v.Store.SyncWrite.Over == have.ModRevision && have.ModRevision != 0
 	switch {
 	case v.LeaderLease.Revision == 0 && v.Local.Role == RoleStandby && s.Wait > 0:
 		// The setting has no effect on a standby. It is checked again at promotion.
@@ -167,8 +174,7 @@ func settingViolation(v *View, s SyncSetting) string {
 		return "refusing to change synchronous_standby_names: the quorum configuration belongs to another leader"
 	case have.Active() && !covered(s, have):
 		return "refusing to change synchronous_standby_names: the published quorums could miss an acknowledged commit"
-	case v.Store.SyncWrite.Sent && v.Store.SyncWrite.Over == have.ModRevision && have.ModRevision != 0 &&
-		!s.Equal(v.Local.Sync.Setting):
+	case writePending && !s.Equal(v.Local.Sync.Setting):
 		return "refusing to change synchronous_standby_names: a write of the sync key is still pending"
 	case slices.Contains(s.Names, "*"), slices.Contains(s.Names, v.Self.Name):
 		return "refusing to change synchronous_standby_names: any standby, or the leader itself, could satisfy it"
@@ -276,8 +282,8 @@ func inheritedBy(next []VoterSet, old VoterSet, v *View, votes []Vote) bool {
 	whole := 0
 	for _, voter := range old.Voters {
 		if slices.ContainsFunc(votes, func(o Vote) bool {
-			return o.Name == voter.Name && o.Data == voter.Data && o.Timeline == v.Local.Freeze.Timeline &&
-				o.LSN >= v.Local.Freeze.LSN
+			isVoter := o.Name == voter.Name && o.Data == voter.Data
+			return isVoter && o.Timeline == v.Local.Freeze.Timeline && o.LSN >= v.Local.Freeze.LSN
 		}) {
 			whole++
 		}
@@ -302,11 +308,11 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	}
 	ledLast := s.Leader == v.Self.Name &&
 		(s.QuorumConfig == nil || s.QuorumConfig.LeaderData == v.Local.DataID && v.Local.DataID != "")
+	releasedCleanly := rel.LeaderRevision != 0 && rel.Checkpoint != 0
 	switch {
 	case ledLast:
 	case c.Failover.Candidate == v.Self.Name && c.Failover.Leader == "":
-	case rel.Checkpoint != 0 && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline &&
-		rel.LeaderRevision != 0:
+	case releasedCleanly && v.Local.LSN >= rel.Checkpoint && rel.Timeline == v.Local.Timeline:
 	case v.Policy.Pause && v.Local.Role == RolePrimary:
 	case s.QuorumConfig != nil && !v.Policy.Sync.TimeOnly && !v.Store.Vacancy.Replaced:
 		return "refusing to acquire the leader key: lease expiry is not sufficient in a synchronous cluster"
@@ -340,11 +346,12 @@ func boundViolation(v *View) string {
 
 func voteViolation(v *View, vote Vote) string {
 	f, r := v.Local.Freeze, v.Store.Cluster.LeaderEpoch
+	frozenForEpoch := f.LeaderRevision == r.ModRevision && f.Epoch == r.Epoch
+	voteForEpoch := vote.LeaderRevision == r.ModRevision && vote.Epoch == r.Epoch
 	switch {
 	case !f.Recorded || !f.Proven:
 		return "refusing to vote: the server is not proven frozen"
-	case f.LeaderRevision != r.ModRevision || vote.LeaderRevision != r.ModRevision || vote.Epoch != r.Epoch ||
-		f.Epoch != r.Epoch:
+	case !frozenForEpoch || !voteForEpoch:
 		return "refusing to vote: the vote or the freeze is for another leader epoch"
 	case vote.Timeline != f.Timeline || vote.LSN != f.LSN || vote.LSN == 0:
 		return "refusing to vote: the position is not the end of the frozen WAL"
@@ -376,8 +383,8 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 		against = max(against, v.Local.Freeze.LeaderRevision)
 	}
 	free := v.LeaderLease.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows no upstream in either case
-	if w.LeaderRevision == 0 && !free && against >= c.LeaderEpoch.ModRevision &&
-		(!c.Leader.Present || c.Leader.ModRevision == against) {
+	mayStillCount := against >= c.LeaderEpoch.ModRevision && (!c.Leader.Present || c.Leader.ModRevision == against)
+	if w.LeaderRevision == 0 && !free && mayStillCount {
 		return "refusing to withdraw the vote without checking that its leader still leads"
 	}
 	return ""
@@ -390,8 +397,10 @@ func promoteViolation(v *View, s SyncSetting) string {
 		v.Local.Timeline > 0 {
 		return "refusing to promote: the new timeline is not reserved"
 	}
-	if v.Store.Cluster.Revision < v.LeaderLease.Revision && (v.Policy.Sync.Mode != SyncOff || have.Active()) &&
-		v.Local.Server == ServerRunning && v.Local.Role == RoleStandby {
+	leaseNotRead := v.Store.Cluster.Revision < v.LeaderLease.Revision
+	synchronous := v.Policy.Sync.Mode != SyncOff || have.Active()
+	inRecovery := v.Local.Server == ServerRunning && v.Local.Role == RoleStandby
+	if leaseNotRead && synchronous && inRecovery {
 		return "refusing to promote: the quorum configuration of this leader lease has not been read yet"
 	}
 	if have.Leader == v.Self.Name && !covered(s, have) {

@@ -11,13 +11,16 @@ func upgradeViolation(v *View, a Action) string {
 		c.Initialize.SystemID == u.NewSystemID
 	switch a := a.(type) {
 	case ConvertData:
-		if u.Phase != UpgradeRequested || u.Member != v.Self.Name || record.ID != 0 || v.Local.SystemID != u.OldSystemID {
+		requestedHere := u.Phase == UpgradeRequested && u.Member == v.Self.Name
+		if !requestedHere || record.ID != 0 || v.Local.SystemID != u.OldSystemID {
 			return "refusing to convert the data: no upgrade of this data was requested"
 		}
 		return madeWritableViolation(v)
 	case CommitUpgrade:
-		if !v.LeaderLease.Held() || v.Local.Server != ServerDown || u.Phase != UpgradeRunning || record.ID != u.ID ||
-			record.SystemID == "" || c.Initialize.SystemID != u.OldSystemID {
+		stoppedLeader := v.LeaderLease.Held() && v.Local.Server == ServerDown
+		uncommitted := u.Phase == UpgradeRunning && c.Initialize.SystemID == u.OldSystemID
+		verified := record.ID == u.ID && record.SystemID != ""
+		if !stoppedLeader || !uncommitted || !verified {
 			return "refusing to commit the upgrade: this member is not the leader, or has no verified data for it"
 		}
 	case EndUpgrade:
@@ -42,12 +45,13 @@ func upgradeViolation(v *View, a Action) string {
 func endUpgradeViolation(v *View, a EndUpgrade) string {
 	c, record := &v.Store.Cluster, &v.Local.Upgrade
 	committed := record.Installing || record.SystemID != "" && c.Initialize.SystemID == record.SystemID
+	mayBeCommitted := c.Upgrade.ID == record.ID && c.Upgrade.Phase != UpgradeFailed
 	switch {
 	case record.ID == 0 || v.Local.Server != ServerDown:
 		return "refusing to end the upgrade: there is none, or the server is not proven down"
 	case a.Install && !committed:
 		return "refusing to delete the old data: the upgrade is not committed"
-	case !a.Install && (committed || c.Upgrade.ID == record.ID && c.Upgrade.Phase != UpgradeFailed):
+	case !a.Install && (committed || mayBeCommitted):
 		return "refusing to delete the converted data: the upgrade is committed, or may still be"
 	}
 	return ""

@@ -209,7 +209,8 @@ func (v *View) syncForPromotion() SyncSetting {
 	}
 	var names []string
 	for _, m := range v.Store.Cluster.Members {
-		if m.Name != v.Self.Name && !m.Tags.NoSync && !m.Tags.NoStream && m.State == StateRunning {
+		mayBeSynchronous := !m.Tags.NoSync && !m.Tags.NoStream
+		if m.Name != v.Self.Name && mayBeSynchronous && m.State == StateRunning {
 			names = append(names, m.Name)
 		}
 	}

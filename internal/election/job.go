@@ -154,14 +154,14 @@ func JobFor(v *View, act Action) Job {
 func (v *View) jobRuns() bool { return v.Job.Kind != JobNone && !v.Job.Cancelling }
 
 func cancelledByStop(k JobKind) bool {
-	return k == JobClone || k == JobRewind || k == JobCompare || k == JobBootstrap || k == JobRestore ||
-		k == JobUpgrade
+	return slices.Contains([]JobKind{JobClone, JobRewind, JobCompare, JobBootstrap, JobRestore, JobUpgrade}, k)
 }
 
 // cloneSourceReplaced reports whether a clone from the leader is running and the leader has changed since it started.
 func cloneSourceReplaced(v *View) bool {
 	c := &v.Store.Cluster
-	return v.Job.Kind == JobClone && v.jobRuns() && v.Job.For != 0 && c.Leader.Present &&
-		c.Leader.ModRevision != v.Job.For &&
-		c.Revision > v.Job.For && c.Leader.Name != v.Job.Detail && v.Job.Detail != ""
+	cloning := v.Job.Kind == JobClone && v.jobRuns() && v.Job.For != 0
+	keyReplaced := c.Leader.Present && c.Leader.ModRevision != v.Job.For && c.Revision > v.Job.For
+	otherMember := c.Leader.Name != v.Job.Detail && v.Job.Detail != ""
+	return cloning && keyReplaced && otherMember
 }

@@ -48,7 +48,8 @@ func votersRun(v *View) bool {
 		n := 0
 		for _, voter := range s.Voters {
 			m, ok := v.Store.Cluster.Member(voter.Name)
-			if ok && m.IsPgha() && m.State == StateRunning && m.DataID == voter.Data {
+			running := ok && m.IsPgha() && m.State == StateRunning
+			if running && m.DataID == voter.Data {
 				n++
 				able = able || !m.Tags.NoFailover
 			}
@@ -64,8 +65,8 @@ func votersRun(v *View) bool {
 // a newer one. Another promotion would create an unreserved timeline ID.
 func reservationUsed(v *View) bool {
 	r := v.Store.Cluster.LeaderEpoch
-	return r.Holder == v.Self.Name && r.ModRevision == v.LeaderLease.Revision && v.Local.Timeline != 0 &&
-		v.Local.Timeline >= r.NextTimeline
+	ownEpoch := r.Holder == v.Self.Name && r.ModRevision == v.LeaderLease.Revision
+	return ownEpoch && v.Local.Timeline != 0 && v.Local.Timeline >= r.NextTimeline
 }
 
 // mustStartAsStandby reports whether a leader's server is down and must not start directly as a primary, because it
@@ -90,8 +91,9 @@ func (v *View) anotherCouldLead(settled bool) bool {
 		at := max(m.XlogLocation, m.ReceiveLSN, m.ReplayLSN)
 		barred := c.Sync.Active() && !inSyncSet(c.Sync, m.Name) ||
 			!c.Sync.Active() && at != 0 && Behind(c.Status.Optime, at) > v.Policy.MaximumLag
-		if m.Name != v.Self.Name && m.State == StateRunning && !m.Tags.NoFailover && m.APIURL != "" &&
-			!m.RefusesSessions && !(settled && barred) {
+		available := m.State == StateRunning && m.APIURL != "" && !m.RefusesSessions
+		excluded := m.Tags.NoFailover || settled && barred
+		if m.Name != v.Self.Name && available && !excluded {
 			return true
 		}
 	}
@@ -108,7 +110,8 @@ func (v *View) unready() bool {
 // guarantee that.
 func (v *View) failoverDue() bool {
 	f := v.Store.Cluster.Failover
-	if !v.unready() || f.IsZero() || v.requestDone() || v.untilScheduled() > 0 {
+	open := !f.IsZero() && !v.requestDone()
+	if !v.unready() || !open || v.untilScheduled() > 0 {
 		return false
 	}
 	return !f.IsSwitchover() || votersDecide(v) ||
@@ -118,7 +121,8 @@ func (v *View) failoverDue() bool {
 // operatorOverride reports whether an operator's request applies even though the server is not ready.
 func (v *View) operatorOverride() bool {
 	_, restart := v.command(CommandRestart)
-	return v.failoverDue() || restart && v.Local.Server == ServerUnresponsive && v.Local.Role == RolePrimary
+	hungPrimary := v.Local.Server == ServerUnresponsive && v.Local.Role == RolePrimary
+	return v.failoverDue() || restart && hungPrimary
 }
 
 // votersDecide reports whether this leader's voters will elect a member that has every commit once its server is down.
@@ -181,7 +185,8 @@ func probeCandidate(v *View) Plan {
 // candidateProbed reports whether a recent probe started after the request was made.
 func candidateProbed(v *View) bool {
 	p := v.Probes
-	return p.DoneAt != 0 && !probing(v) && p.StartedAt >= v.Store.FailoverAt && v.Now-p.DoneAt <= probeFresh
+	finished := p.DoneAt != 0 && !probing(v)
+	return finished && p.StartedAt >= v.Store.FailoverAt && v.Now-p.DoneAt <= probeFresh
 }
 
 // candidateUnfit returns the reason why the candidate would not take over, according to its response, or "".

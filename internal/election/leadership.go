@@ -45,14 +45,16 @@ func (v *View) keyMoved() bool {
 	c := &v.Store.Cluster
 	newer := c.Revision > v.LeaderLease.Revision ||
 		v.LeaderLease.Revision == v.Store.Rollback.LeaderEpoch.ModRevision // or the store has lost the lease's epoch in a rollback
-	return v.LeaderLease.Held() && newer && c.Leader.Present && c.Leader.ModRevision != v.LeaderLease.Revision
+	otherKey := c.Leader.Present && c.Leader.ModRevision != v.LeaderLease.Revision
+	return v.LeaderLease.Held() && newer && otherKey
 }
 
 // keyOnOwnLease reports whether the leader key is attached to this agent's lease. Only this agent or a leader that
 // hands the key over attaches it there.
 func (v *View) keyOnOwnLease() bool {
 	l := v.Store.Cluster.Leader
-	return l.Present && v.Lease != 0 && l.Lease == v.Lease && l.Name == v.Self.Name
+	onOwnLease := v.Lease != 0 && l.Lease == v.Lease
+	return l.Present && onOwnLease && l.Name == v.Self.Name
 }
 
 // keyTaken reports whether another member has taken the key. The watch may show this agent's own write, such as the
@@ -72,7 +74,8 @@ func (v *View) otherLeaderEpoch() bool {
 // keyVanished reports whether a snapshot newer than the leader lease shows no leader key.
 func (v *View) keyVanished() bool {
 	c := &v.Store.Cluster
-	return v.LeaderLease.Held() && c.Revision > v.LeaderLease.Revision && !c.Leader.Present && !v.otherLeaderEpoch()
+	deleted := c.Revision > v.LeaderLease.Revision && !c.Leader.Present
+	return v.LeaderLease.Held() && deleted && !v.otherLeaderEpoch()
 }
 
 // unleasedKey reports whether the leader key has no lease. Agents never write such a key.

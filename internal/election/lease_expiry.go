@@ -10,14 +10,18 @@ import "fmt"
 // acknowledged commit. If Patroni wrote the sync key last, only the member name can be compared.
 func localDataLedLast(v *View) bool {
 	s := v.Store.Cluster.Sync
-	if s.Leader != v.Self.Name || v.standby() && released(&v.Store.Cluster, v.Store.Vacancy) && lacksReleased(v) {
+	if s.Leader != v.Self.Name {
+		return false
+	}
+	if v.standby() && released(&v.Store.Cluster, v.Store.Vacancy) && lacksReleased(v) {
 		return false // in the second case the data was restored from a snapshot
 	}
 	if s.QuorumConfig == nil {
 		return true
 	}
 	_, current := v.votingQuorumConfig()
-	return (current || v.Store.Vacancy.Replaced) && v.Local.DataID != "" && s.QuorumConfig.LeaderData == v.Local.DataID
+	sameData := v.Local.DataID != "" && s.QuorumConfig.LeaderData == v.Local.DataID
+	return (current || v.Store.Vacancy.Replaced) && sameData
 }
 
 // holdsFinalCheckpoint reports whether the last leader shut down cleanly and this member, one of its synchronous
@@ -31,9 +35,9 @@ func holdsFinalCheckpoint(v *View) bool {
 func holdsFinalWAL(v *View) bool {
 	c := &v.Store.Cluster
 	r := c.Release
-	return released(c, v.Store.Vacancy) && !v.Store.Vacancy.Replaced && r.Checkpoint != 0 &&
-		v.Local.LSN >= r.Checkpoint &&
-		r.Timeline != 0 && r.Timeline == v.Local.Timeline
+	releasedCleanly := released(c, v.Store.Vacancy) && !v.Store.Vacancy.Replaced && r.Checkpoint != 0
+	sameTimeline := r.Timeline != 0 && r.Timeline == v.Local.Timeline
+	return releasedCleanly && sameTimeline && v.Local.LSN >= r.Checkpoint
 }
 
 // cannotBeAhead reports whether a member with more WAL or a higher priority can be ignored, because it may not acquire
@@ -43,14 +47,15 @@ func cannotBeAhead(v *View, p Probe) bool {
 	if !s.Active() {
 		return false
 	}
-	return !inSyncSet(s, p.Name) || v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead && p.Timeline != 0 ||
-		s.QuorumConfig != nil && localDataLedLast(v) && !v.Store.Vacancy.Replaced
+	onDeadBranch := v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead && p.Timeline != 0
+	hasEveryCommit := s.QuorumConfig != nil && localDataLedLast(v) && !v.Store.Vacancy.Replaced
+	return !inSyncSet(s, p.Name) || onDeadBranch || hasEveryCommit
 }
 
 // expiryRefusal returns the reason why this member must not acquire the vacant key of a synchronous cluster without
 // votes. It returns "" if it may, or if the cluster is asynchronous.
 func expiryRefusal(v *View) string {
-	if !v.Store.Cluster.Sync.Active() || manualFailover(v) || localDataLedLast(v) || holdsFinalCheckpoint(v) {
+	if needsNoQuorum(v) {
 		return ""
 	}
 	if why := votesNeeded(v); why != "" {
@@ -59,12 +64,21 @@ func expiryRefusal(v *View) string {
 	return tooFewResponses(v)
 }
 
+// needsNoQuorum reports whether this member may lead without comparing its WAL with a quorum of standbys: the cluster
+// is asynchronous, an operator has accepted a loss, or the local data has every commit.
+func needsNoQuorum(v *View) bool {
+	if !v.Store.Cluster.Sync.Active() || manualFailover(v) {
+		return true
+	}
+	return localDataLedLast(v) || holdsFinalCheckpoint(v)
+}
+
 // votesNeeded returns the reason why this member cannot acquire the key on lease expiry regardless of the probe
 // results, or "" if it possibly can.
 func votesNeeded(v *View) string {
 	s := v.Store.Cluster.Sync
-	if !s.Active() || s.QuorumConfig == nil || manualFailover(v) || localDataLedLast(v) || holdsFinalCheckpoint(v) ||
-		v.Policy.Sync.TimeOnly || v.Store.Vacancy.Replaced {
+	noVoting := s.QuorumConfig == nil || v.Policy.Sync.TimeOnly || v.Store.Vacancy.Replaced
+	if noVoting || needsNoQuorum(v) {
 		return ""
 	}
 	return "the cluster is synchronous: the next leader needs a quorum of votes from the synchronous standbys, or " +
@@ -113,8 +127,10 @@ func countNotAhead(v *View, names []string) int {
 		behind := p.Timeline == 0 || p.Timeline < v.Local.Timeline ||
 			p.Timeline == v.Local.Timeline && p.LSN <= v.Local.LSN
 		dead := p.Timeline != 0 && v.Store.Cluster.LeaderEpoch.branchOf(p.Timeline) == branchDead
-		if ok && !dead && p.Responded && (!p.NoFailover || v.Store.Cluster.Sync.QuorumConfig != nil) &&
-			p.Role != RolePrimary && p.LSN != 0 && behind {
+		hasPosition := p.Responded && p.Role != RolePrimary && p.LSN != 0
+		notAhead := hasPosition && !dead && behind
+		counts := !p.NoFailover || v.Store.Cluster.Sync.QuorumConfig != nil
+		if ok && counts && notAhead {
 			n++
 		}
 	}
@@ -125,12 +141,13 @@ func countNotAhead(v *View, names []string) int {
 // unchanged.
 func acquireSync(v *View) *SyncState {
 	s := v.Store.Cluster.Sync
+	winsByExpiry := v.Policy.Sync.TimeOnly && expiryRefusal(v) == "" && !manualFailover(v)
 	switch {
 	case !s.Active():
 		return nil
 	case s.QuorumConfig != nil && localDataLedLast(v):
 		return nil
-	case holdsFinalCheckpoint(v) || v.Policy.Sync.TimeOnly && expiryRefusal(v) == "" && !manualFailover(v):
+	case holdsFinalCheckpoint(v) || winsByExpiry:
 		return inheritedSync(v, nil)
 	}
 	return leaderOnlySync(v)

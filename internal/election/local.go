@@ -199,8 +199,10 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 	if l.Server != before.Server {
 		l.Since = at
 	}
-	l.PromotedWithoutLeader = !led && l.Role == RolePrimary && l.Server == ServerRunning &&
-		(before.PromotedWithoutLeader || before.Role == RoleStandby && before.Server == ServerRunning)
+	isPrimary := l.Role == RolePrimary && l.Server == ServerRunning
+	wasStandby := before.Role == RoleStandby && before.Server == ServerRunning
+	promoted := isPrimary && (before.PromotedWithoutLeader || wasStandby)
+	l.PromotedWithoutLeader = !led && promoted
 	switch {
 	case l.Streaming:
 		l.StreamingLostAt = 0
@@ -224,7 +226,8 @@ func (l *Local) Settling(led, fromArchive bool) bool {
 	case ServerStarting, ServerDying, ServerUnresponsive:
 		return true
 	case ServerRunning:
-		return !led || l.Role == RoleStandby && !l.Streaming && !fromArchive
+		withoutWALSource := l.Role == RoleStandby && !l.Streaming && !fromArchive
+		return !led || withoutWALSource
 	default:
 		return !led
 	}
@@ -234,7 +237,8 @@ func (l *Local) Settling(led, fromArchive bool) bool {
 // have not flushed up to the barrier yet.
 func (l *Local) SyncSettling() bool {
 	s := &l.Sync
-	return !s.Known || s.Applied && l.confirmed(1) >= s.Setting.Wait && l.confirmed(s.Barrier) < s.Setting.Wait
+	catchingUp := s.Applied && l.confirmed(1) >= s.Setting.Wait && l.confirmed(s.Barrier) < s.Setting.Wait
+	return !s.Known || catchingUp
 }
 
 // confirmed counts the standbys in the applied setting that have flushed WAL up to lsn.
@@ -242,7 +246,8 @@ func (l *Local) confirmed(lsn LSN) int {
 	n := 0
 	for i := range l.Walsenders {
 		w := &l.Walsenders[i]
-		if l.Sync.Applied && w.State == "streaming" && w.LSN >= lsn && slices.Contains(l.Sync.Setting.Names, w.Name) {
+		reached := w.State == "streaming" && w.LSN >= lsn
+		if l.Sync.Applied && reached && slices.Contains(l.Sync.Setting.Names, w.Name) {
 			n++
 		}
 	}
@@ -288,9 +293,12 @@ func (v *View) standby() bool { return v.Local.Server == ServerRunning && v.Loca
 // time, on the timeline reserved when it started; in a later leader epoch that timeline ID would belong to another
 // member.
 func (v *View) writable() bool {
-	return v.Fencer.Promoted && v.standby() ||
-		v.Local.Role == RolePrimary && (v.Local.Server == ServerRunning || v.Local.Server == ServerUnresponsive ||
-			v.Local.Server == ServerStarting && !v.Local.Signal)
+	if v.Fencer.Promoted && v.standby() {
+		return true
+	}
+	startsAsPrimary := v.Local.Server == ServerStarting && !v.Local.Signal
+	up := v.Local.Server == ServerRunning || v.Local.Server == ServerUnresponsive || startsAsPrimary
+	return v.Local.Role == RolePrimary && up
 }
 
 // knownStandby reports whether the server, in any state, is known not to be a primary.

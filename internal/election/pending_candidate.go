@@ -105,8 +105,10 @@ func leaderAfterSharedOutage(v *View) (name string, left time.Duration) {
 	c, since := &v.Store.Cluster, v.Store.Vacancy.Since
 	name = c.LeaderEpoch.Holder
 	p, _ := v.Probes.Response(name)
-	if v.LeaseReplacedAt == 0 || v.LeaseReplacedAt+v.Policy.TTL < since || name == "" || name == v.Self.Name ||
-		released(c, v.Store.Vacancy) || p.Responded || p.Pending.Expected {
+	sharedOutage := v.LeaseReplacedAt != 0 && v.LeaseReplacedAt+v.Policy.TTL >= since
+	anotherLed := name != "" && name != v.Self.Name
+	accountedFor := released(c, v.Store.Vacancy) || p.Responded || p.Pending.Expected
+	if !sharedOutage || !anotherLed || accountedFor {
 		return name, 0
 	}
 	return name, since + noStoreTimeout - v.Now
@@ -115,7 +117,8 @@ func leaderAfterSharedOutage(v *View) (name string, left time.Duration) {
 // lacksReleased reports whether a leader that shut down cleanly without a successor had more WAL than this member.
 func lacksReleased(v *View) bool {
 	r, l := &v.Store.Cluster.Release, &v.Local
-	return r.Checkpoint != 0 && (l.Timeline < r.Timeline || l.Timeline == r.Timeline && l.LSN < r.Checkpoint)
+	behind := l.Timeline < r.Timeline || l.Timeline == r.Timeline && l.LSN < r.Checkpoint
+	return r.Checkpoint != 0 && behind
 }
 
 // preferred returns a member that outranks this one and has not responded, or has not yet established that it

@@ -84,8 +84,9 @@ func VotingQuorumConfig(v View) (QuorumConfig, bool) { return v.votingQuorumConf
 func (v *View) votingQuorumConfig() (QuorumConfig, bool) {
 	c := &v.Store.Cluster
 	e := c.Sync.QuorumConfig
-	if e == nil || c.LeaderEpoch.Epoch == 0 || c.Sync.Leader != c.LeaderEpoch.Holder || e.Epoch > c.LeaderEpoch.Epoch ||
-		c.LeaderEpoch.ModRevision == 0 {
+	hasEpoch := c.LeaderEpoch.Epoch != 0 && c.LeaderEpoch.ModRevision != 0
+	ofItsHolder := e != nil && c.Sync.Leader == c.LeaderEpoch.Holder && e.Epoch <= c.LeaderEpoch.Epoch
+	if !hasEpoch || !ofItsHolder {
 		return QuorumConfig{}, false
 	}
 	if c.Leader.Present {

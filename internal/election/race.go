@@ -22,7 +22,8 @@ func probing(v *View) bool { return v.Probes.StartedAt > v.Probes.DoneAt }
 // probesUsable reports whether a probe that started after the key was deleted has finished recently.
 func probesUsable(v *View) bool {
 	p := v.Probes
-	return p.DoneAt != 0 && !probing(v) && p.StartedAt >= v.Store.Vacancy.Since && v.Now-p.DoneAt <= probeFresh
+	finished := p.DoneAt != 0 && !probing(v)
+	return finished && p.StartedAt >= v.Store.Vacancy.Since && v.Now-p.DoneAt <= probeFresh
 }
 
 // probeUnlessFresh probes the other members unless a probe is fresh or running.
@@ -46,12 +47,14 @@ func probeAgain(v *View) []Action {
 func candidateAwaited(v *View) bool {
 	f := v.Store.Cluster.Failover
 	since := max(v.Store.Vacancy.Since, v.Store.FailoverAt)
-	if f.Candidate == "" || f.Candidate == v.Self.Name || v.untilScheduled() > 0 || !probesUsable(v) ||
-		since != 0 && v.Now-since > v.vacancyWait()+failureHoldoff {
+	anotherNamed := f.Candidate != "" && f.Candidate != v.Self.Name && v.untilScheduled() <= 0
+	timedOut := since != 0 && v.Now-since > v.vacancyWait()+failureHoldoff
+	if !anotherNamed || !probesUsable(v) || timedOut {
 		return false
 	}
 	a, ok := v.Probes.Response(f.Candidate)
-	return ok && a.Responded && !a.NoFailover && !a.WatchdogFailed && a.LSN != 0
+	fit := !a.NoFailover && !a.WatchdogFailed && a.LSN != 0
+	return ok && a.Responded && fit
 }
 
 // waitForLease returns the plan that determines whether the last leader may still write.

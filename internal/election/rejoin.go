@@ -81,7 +81,8 @@ func (v *View) leaderServes() bool {
 	m, ok := v.leaderMember()
 	leads := m.Role == "primary" || m.Role == "promoted" ||
 		m.Role == roleStandbyLeader && (v.Policy.StandbyCluster || v.Store.ConfigUnread)
-	return ok && m.State == StateRunning && leads && m.ConnURL != ""
+	running := ok && m.State == StateRunning
+	return running && leads && m.ConnURL != ""
 }
 
 // diverged returns the result of the comparison with the current leader, or DivergenceUnknown if it was made with
@@ -167,24 +168,30 @@ func reinit(v *View) Plan {
 // that its files are still a primary's. The leader has all of its WAL in that case.
 func handedOver(v *View) bool {
 	r, d := v.Store.Cluster.Release, v.diverged()
-	return r.Name == v.Self.Name && r.Checkpoint != 0 && r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision &&
-		r.Timeline == v.Local.Timeline &&
-		v.Local.CleanShutdown == Yes && !v.Local.Signal && (d == DivergenceUnknown || d == DivergenceNone) &&
-		v.Result(JobStart).Class != ClassData
+	releasedHere := r.Name == v.Self.Name && r.Checkpoint != 0 && r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision
+	unchanged := r.Timeline == v.Local.Timeline && v.Local.CleanShutdown == Yes && !v.Local.Signal
+	usable := (d == DivergenceUnknown || d == DivergenceNone) && v.Result(JobStart).Class != ClassData
+	return releasedHere && unchanged && usable
 }
 
 // dataDoesNotStart reports whether the server fails to start because of its data and pg_rewind cannot help.
 func dataDoesNotStart(v *View) bool {
 	r, d := v.Result(JobStart), v.diverged()
-	return r.Class == ClassData && r.Failures >= 2 && d != DivergenceOtherSystem && d != DivergenceRewind &&
-		(d != DivergenceUnknown || v.Result(JobCompare).Failures >= startAttempts)
+	failsRepeatedly := r.Class == ClassData && r.Failures >= 2
+	explained := d == DivergenceOtherSystem || d == DivergenceRewind
+	compared := d != DivergenceUnknown || v.Result(JobCompare).Failures >= startAttempts
+	return failsRepeatedly && !explained && compared
 }
 
 // mustRejoin reports whether the local history has diverged from the leader's.
 func mustRejoin(v *View) bool {
 	d := v.diverged()
-	return (d == DivergenceRewind || d == DivergenceClone || d == DivergenceOtherSystem) && !v.Policy.Pause &&
-		v.Local.Data == DataCluster
+	return cannotFollow(d) && !v.Policy.Pause && v.Local.Data == DataCluster
+}
+
+// cannotFollow reports whether a comparison has shown that the data must be rewound or replaced.
+func cannotFollow(d Divergence) bool {
+	return d == DivergenceRewind || d == DivergenceClone || d == DivergenceOtherSystem
 }
 
 // rejoin returns the plan for a diverged history.
@@ -238,8 +245,8 @@ func shouldRetryRewind(v *View) bool {
 	case r.Class == ClassPeer || r.Class == ClassEnv:
 		// A clone is tried once, right after a failed rewind. If the cause affects both, the clone fails its checks and
 		// changes nothing, and the cheaper rewind comes first when the cause is gone.
-		return r.Failures < transientAttempts || cloneWaits || v.Result(JobClone).At >= r.At ||
-			v.Now-r.At > rewindFailureAge
+		failureOutdated := v.Result(JobClone).At >= r.At || v.Now-r.At > rewindFailureAge
+		return r.Failures < transientAttempts || cloneWaits || failureOutdated
 	}
 	// An operator may have granted the missing privilege while the clone keeps failing.
 	return r.Class == ClassRefused && cloneWaits && v.retryIn(JobRewind) == 0
@@ -281,8 +288,8 @@ func mustCompare(v *View) bool {
 
 // startForReads starts a stopped standby without an upstream, so that it at least serves reads.
 func startForReads(v *View) []Action {
-	if v.Local.Data == DataCluster && v.Local.Server == ServerDown && v.retryIn(JobStart) == 0 && !v.Policy.Pause &&
-		!remoteMayLack(v) {
+	startable := v.Local.Data == DataCluster && v.down() && v.retryIn(JobStart) == 0
+	if startable && !v.Policy.Pause && !remoteMayLack(v) {
 		return []Action{StartStandby{}}
 	}
 	return nil
@@ -298,8 +305,9 @@ func startStandby(v *View, reason string, start StartStandby) Plan {
 
 // mustRestartUnready reports whether a standby is not ready and may never finish starting without a restart.
 func mustRestartUnready(v *View) bool {
-	return v.Local.Server == ServerStarting && v.Local.Role != RolePrimary && v.knownStandby() &&
-		!v.Policy.Pause && v.retryIn(JobStop) == 0 && unreadyRestartReason(v) != ""
+	startingStandby := v.Local.Server == ServerStarting && v.Local.Role != RolePrimary && v.knownStandby()
+	mayStop := !v.Policy.Pause && v.retryIn(JobStop) == 0
+	return startingStandby && mayStop && unreadyRestartReason(v) != ""
 }
 
 func stopUnready(v *View) Plan {
@@ -314,8 +322,8 @@ func unreadyRestartReason(v *View) string {
 	src, ok := v.source()
 	from := v.Store.Cluster.member(l.Upstream)
 	gone := from == nil || from.State != StateRunning || from.ConnURL != l.UpstreamConnURL
-	if ok && gone && (src.Name != l.Upstream || src.ConnURL != l.UpstreamConnURL) && v.leaderServes() &&
-		!v.Self.Tags.NoStream && v.Now-l.Since > startGrace {
+	wrongUpstream := ok && gone && v.mustRepoint(src.Name, src.ConnURL)
+	if wrongUpstream && v.leaderServes() && v.Now-l.Since > startGrace {
 		return "its upstream is unavailable: it was started before " + v.Store.Cluster.Leader.Name +
 			" became the leader or changed its address"
 	}

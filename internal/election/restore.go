@@ -124,14 +124,15 @@ func (v *View) restoreRequested() bool {
 // has been the leader since.
 func (v *View) restoreAccepted() bool {
 	c := &v.Store.Cluster
-	return v.restored() && c.Restore.ID == v.Local.Restore.ID && c.Restore.Phase == RestoreAccepted &&
-		c.LeaderEpoch.Holder == v.Self.Name
+	ownRestore := v.restored() && c.Restore.ID == v.Local.Restore.ID
+	return ownRestore && c.Restore.Phase == RestoreAccepted && c.LeaderEpoch.Holder == v.Self.Name
 }
 
 // restoreCurrent reports whether the local data belongs to a restore that may still make this member the leader.
 func (v *View) restoreCurrent() bool {
 	r := &v.Store.Cluster.Restore
-	return v.restored() && r.ID == v.Local.Restore.ID && r.Active() || v.restoreAccepted()
+	inProgress := v.restored() && r.ID == v.Local.Restore.ID && r.Active()
+	return inProgress || v.restoreAccepted()
 }
 
 // outOfService reports whether the restore rules alone decide for this member. Once it holds the leader key for an
@@ -143,7 +144,8 @@ func (v *View) outOfService() bool {
 // restoreJobObsolete reports whether the restore that the running job performs has ended.
 func (v *View) restoreJobObsolete() bool {
 	r := &v.Store.Cluster.Restore
-	return v.Job.Kind == JobRestore && v.jobRuns() && (r.ID != v.Job.For || !r.Active() && !v.restoreAccepted())
+	obsolete := r.ID != v.Job.For || !r.Active() && !v.restoreAccepted()
+	return v.Job.Kind == JobRestore && v.jobRuns() && obsolete
 }
 
 // restorePromoted reports whether the restored server has started the timeline of its accepted restore.
@@ -168,10 +170,11 @@ func fenceRestored(v *View) Plan {
 // restoreFailure returns the reason why this member gives up the current restore, or "".
 func restoreFailure(v *View) string {
 	r, last := &v.Store.Cluster.Restore, v.Result(JobRestore)
+	inPlaceRequested := r.InPlace && r.Phase == RestoreRequested
 	switch {
 	case !r.Active() || r.Member != v.Self.Name:
 		return ""
-	case v.restoreRequested() && v.leadsRunning() && (!r.InPlace || r.Phase != RestoreRequested):
+	case v.restoreRequested() && v.leadsRunning() && !inPlaceRequested:
 		// In place, a later phase without a record comes from an etcd that was rolled back.
 		return v.Self.Name + " became the leader before the restore began"
 	case last.For != r.ID || last.Class == ClassCanceled || last.Class == ClassStore:
@@ -192,8 +195,9 @@ func failRestore(v *View) Plan {
 // or the only member has shut down cleanly. The job verifies that the archive then has all of its WAL.
 func mayBeginRestore(v *View) bool {
 	c, l := &v.Store.Cluster, &v.Local
+	mayLead := v.LeaderLease.Held() || v.writable() || v.Racing
 	switch {
-	case !v.restoreRequested() || v.LeaderLease.Held() || v.writable() || v.Racing || !v.mayRestoreCluster():
+	case !v.restoreRequested() || mayLead || !v.mayRestoreCluster():
 		return false
 	case c.Restore.InPlace:
 		shutDown := l.Data == DataCluster && l.CleanShutdown == Yes && !l.Signal && c.LeaderEpoch.Holder == v.Self.Name

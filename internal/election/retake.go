@@ -28,9 +28,13 @@ func retakeRefusal(v *View) string {
 // needed to acquire the key again.
 func retakesSoon(v *View) bool {
 	unresponsive := v.Local.Server == ServerUnresponsive // the agent may have been suspended, rather than the server
-	return (serverLed(v) || patroniLed(v)) && (unresponsive || v.Local.Server == ServerRunning) &&
-		v.Now-max(v.Store.SeenAt, v.Store.ResumedAt) < retakeTimeout &&
-		(unresponsive || v.Lease == 0 || v.Local.LSN == 0 || v.Local.Timeline == 0)
+	led := serverLed(v) || patroniLed(v)
+	up := unresponsive || v.Local.Server == ServerRunning
+	inTime := v.Now-max(v.Store.SeenAt, v.Store.ResumedAt) < retakeTimeout
+	positionUnknown := v.Local.LSN == 0 || v.Local.Timeline == 0
+	notReady := unresponsive || v.Lease == 0 || positionUnknown
+	ownServer := led && up
+	return ownServer && inTime && notReady
 }
 
 // leavePrimaryWithoutKey returns the plan for a primary without the leader key during a pause, when no server is
@@ -63,11 +67,15 @@ func leavePrimaryWithoutKey(v *View) Plan {
 func leftByPatroni(v *View) bool {
 	c := &v.Store.Cluster
 	m := c.member(v.Self.Name)
-	return m != nil && !m.IsPgha() && m.APIURL == v.Self.APIURL && m.APIURL != "" &&
-		!v.LeaderLease.Held() && c.Leader.Present && c.Leader.Name == v.Self.Name &&
-		c.Leader.ModRevision > c.LeaderEpoch.ModRevision &&
-		v.Local.Server == ServerRunning && v.Local.Role == RolePrimary && c.Initialize.State == BootstrapDone &&
-		c.Initialize.SystemID == v.Local.SystemID && v.Lease != c.Leader.Lease
+	if m == nil || m.IsPgha() {
+		return false
+	}
+	sameNode := m.APIURL == v.Self.APIURL && m.APIURL != ""
+	keyHasOwnName := c.Leader.Present && c.Leader.Name == v.Self.Name
+	notOwnKey := !v.LeaderLease.Held() && c.Leader.ModRevision > c.LeaderEpoch.ModRevision && v.Lease != c.Leader.Lease
+	patronisKey := sameNode && keyHasOwnName && notOwnKey
+	sameSystem := c.Initialize.State == BootstrapDone && c.Initialize.SystemID == v.Local.SystemID
+	return patronisKey && v.primary() && sameSystem
 }
 
 // patroniLed is like leftByPatroni for a key that has expired. It requires all of these:

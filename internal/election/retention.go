@@ -48,24 +48,26 @@ func (l *Local) RetentionLimit(s *Slot) int64 {
 // Expendable reports whether the slot may be released to protect the volume: it belongs to a member, which can be
 // cloned again, or it is this standby's copy of a permanent slot that the leader has.
 func (v *View) Expendable(s *Slot) bool {
-	if s.Temporary || s.Failover || s.Synced || v.ignored(s) {
+	managedByPostgres := s.Temporary || s.Failover || s.Synced
+	if managedByPostgres || v.ignored(s) {
 		return false
 	}
 	if m, _ := v.Store.SlotUser(s.Name); m != nil {
 		return s.Physical
 	}
 	c := &v.Store.Cluster
-	return !s.Active && v.standby() && !v.LeaderLease.Held() && c.Leader.Present && c.Leader.Name != v.Self.Name &&
-		slices.Contains(v.Local.SlotsCreated, s.Name) &&
-		c.Status.position(s.Name) != 0 && c.Status.ModRevision > c.LeaderEpoch.ModRevision
+	follower := v.runningFollower() && c.Leader.Name != v.Self.Name
+	idleCopy := !s.Active && slices.Contains(v.Local.SlotsCreated, s.Name)
+	onLeader := c.Status.position(s.Name) != 0 && c.Status.ModRevision > c.LeaderEpoch.ModRevision
+	return follower && idleCopy && onLeader
 }
 
 // slotsToRelease returns the expendable slots that exceed their limit. A slot is spared if one of the user's retains
 // the same WAL, because releasing it would free nothing.
 func slotsToRelease(v *View) (release []Slot) {
 	l := &v.Local
-	if l.WALSpace.FullAt == 0 || l.Server != ServerRunning || v.Job.Kind != JobNone || v.Stopping ||
-		l.SystemID != v.Store.Cluster.Initialize.SystemID {
+	idle := l.Server == ServerRunning && v.Job.Kind == JobNone && !v.Stopping
+	if l.WALSpace.FullAt == 0 || !idle || l.SystemID != v.Store.Cluster.Initialize.SystemID {
 		return nil
 	}
 	pinned := int64(0)

@@ -30,8 +30,10 @@ var preconditionRules = []rule{
 			"modifies it, and this member never becomes the leader.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return in.State == BootstrapDone && v.Local.SystemID != "" && v.Local.SystemID != in.SystemID &&
-				v.Job.Kind == JobNone && !v.Stopping && !v.upgrading() && !v.DataOutdated()
+			otherSystem := in.State == BootstrapDone && v.Local.SystemID != "" && v.Local.SystemID != in.SystemID
+			idle := v.Job.Kind == JobNone && !v.Stopping
+			explainedByUpgrade := v.upgrading() || v.DataOutdated()
+			return otherSystem && idle && !explainedByUpgrade
 		},
 		then: refuseSystem,
 	},
@@ -82,8 +84,8 @@ var preconditionRules = []rule{
 			"could block for a long time on an unreachable node, and this member may have to take over.",
 		when: func(v *View) bool {
 			c := &v.Store.Cluster
-			return v.Job.Kind == JobCompare && v.jobRuns() && v.Job.For != 0 && c.Revision > v.Job.For &&
-				c.Leader.ModRevision != v.Job.For
+			leaderChanged := v.Job.For != 0 && c.Revision > v.Job.For && c.Leader.ModRevision != v.Job.For
+			return v.Job.Kind == JobCompare && v.jobRuns() && leaderChanged
 		},
 		then: func(v *View) Plan {
 			return do(v.Job.Detail+" is no longer the leader; canceling the timeline comparison",
@@ -125,7 +127,9 @@ var preconditionRules = []rule{
 			"responds. A vote is valid only while the server receives no WAL, which cannot be ensured if the server " +
 			"is later started without pgha.",
 		when: func(v *View) bool {
-			return v.Stopping && v.down() && !v.LeaderLease.Held() && v.voteOutstanding() && v.bound() && v.Fresh()
+			stoppedFollower := v.Stopping && v.down() && !v.LeaderLease.Held()
+			boundByVote := v.voteOutstanding() && v.bound()
+			return stoppedFollower && boundByVote && v.Fresh()
 		},
 		then: withdrawVoteToStop,
 	},
@@ -134,8 +138,9 @@ var preconditionRules = []rule{
 		doc: "The agent is shutting down and PostgreSQL has stopped. The agent releases the leader key so that the " +
 			"successor need not wait for the lease to expire. It tries for three seconds.",
 		when: func(v *View) bool {
-			return v.Stopping && v.down() && v.LeaderLease.Held() && v.Now < v.LeaderLease.ExpiresAt() && !v.keyTaken() &&
-				v.Now < max(v.StopRequestedAt, v.Local.Since)+ReleaseTimeout
+			stoppedLeader := v.Stopping && v.down() && v.LeaderLease.Held()
+			ownsKey := v.Now < v.LeaderLease.ExpiresAt() && !v.keyTaken()
+			return stoppedLeader && ownsKey && v.Now < max(v.StopRequestedAt, v.Local.Since)+ReleaseTimeout
 		},
 		then: func(v *View) Plan {
 			return do("the agent is shutting down; PostgreSQL has stopped", ReleaseLeader{Why: "agent stopped"})

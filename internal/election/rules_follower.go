@@ -68,7 +68,8 @@ var freezeRules = []rule{
 			"that state, so it cannot be frozen. The agent restarts it without archive recovery.",
 		when: func(v *View) bool {
 			since := v.Local.RestoringSince
-			return v.frozenVoter() && !v.Local.Freeze.Proven && since != 0 && v.Now-since > restoreTimeout
+			restoreStalled := since != 0 && v.Now-since > restoreTimeout
+			return v.frozenVoter() && !v.Local.Freeze.Proven && restoreStalled
 		},
 		then: func(v *View) Plan {
 			return problem("restore_command is stuck and blocks the failover vote; restarting PostgreSQL without it",
@@ -89,7 +90,8 @@ var freezeRules = []rule{
 		id:  "freeze.vote",
 		doc: "A frozen standby publishes its vote, which contains the end of its WAL.",
 		when: func(v *View) bool {
-			return v.frozenVoter() && !voteCast(v) && v.Local.Freeze.Timeline != 0 && v.Local.Freeze.LSN != 0
+			positionKnown := v.Local.Freeze.Timeline != 0 && v.Local.Freeze.LSN != 0
+			return v.frozenVoter() && !voteCast(v) && positionKnown
 		},
 		then: func(v *View) Plan {
 			vote := ownVote(v)
@@ -147,7 +149,8 @@ var freezeRules = []rule{
 		when: func(v *View) bool {
 			// Waiting for the responses must not delay an operator's request.
 			idle := len(v.Commands) == 0 && v.Store.Cluster.Failover.IsZero() && v.Store.Cluster.Leader.Present
-			return wantsFreeze(v) && (idle || !lostProbeFresh(v) && !probing(v))
+			probeDue := !lostProbeFresh(v) && !probing(v)
+			return wantsFreeze(v) && (idle || probeDue)
 		},
 		then:   probeLostLeader,
 		steady: true,
@@ -199,8 +202,8 @@ var followerRules = []rule{
 			"a standby. It does not clone while the cluster is paused (row H-009), or if the leader is a pod of a " +
 			"different installation, which means that two clusters use the same scope.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial) &&
-				!v.Policy.Pause
+			needsData := v.Local.Data == DataEmpty || v.Local.Data == DataPartial
+			return v.stoppedFollower() && needsData && !v.Policy.Pause
 		},
 		then: clone,
 	},
@@ -209,7 +212,8 @@ var followerRules = []rule{
 		doc: "This member replaces its data with a new clone at an operator's request.",
 		when: func(v *View) bool {
 			_, requested := v.command(CommandReinit)
-			return v.otherLeads() && requested && (v.down() || v.knownStandby())
+			cannotWrite := v.down() || v.knownStandby()
+			return v.otherLeads() && requested && cannotWrite
 		},
 		then: reinit,
 	},
@@ -222,7 +226,8 @@ var followerRules = []rule{
 			"as a standby.",
 		when: func(v *View) bool {
 			_, restart := v.command(CommandRestart)
-			return v.otherLeads() && v.down() && v.Policy.Pause && !restart && !handedOver(v)
+			startRequested := restart || handedOver(v)
+			return v.stoppedFollower() && v.Policy.Pause && !startRequested
 		},
 		then: func(v *View) Plan {
 			return waits("cluster is paused: PostgreSQL is not running and will not be started",
@@ -262,7 +267,7 @@ var followerRules = []rule{
 		doc: "The agent compares the local timeline history with the leader's before it starts PostgreSQL, because " +
 			"the two may have diverged.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.down() && v.diverged() == DivergenceUnknown &&
+			return v.stoppedFollower() && v.diverged() == DivergenceUnknown &&
 				v.Result(JobCompare).Failures < startAttempts
 		},
 		then: compareBeforeStart,
@@ -285,7 +290,7 @@ var followerRules = []rule{
 			"the synchronous set (row H-137).",
 		when: func(v *View) bool {
 			c, requested := v.command(CommandRestart)
-			return v.otherLeads() && v.standby() && requested && v.awaitsSyncRemoval(c.RequestedAt)
+			return v.runningFollower() && requested && v.awaitsSyncRemoval(c.RequestedAt)
 		},
 		then: func(v *View) Plan {
 			c, _ := v.command(CommandRestart)
@@ -303,8 +308,7 @@ var followerRules = []rule{
 		doc: "PostgreSQL has paused WAL replay because the primary has a higher value for a parameter that requires " +
 			"a restart. The agent restarts the standby.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.standby() && v.Local.InsufficientSettings != "" && !v.Policy.Pause &&
-				v.retryIn(JobRestart) == 0
+			return v.otherLeads() && v.restartForSettingsDue()
 		},
 		then: func(v *View) Plan {
 			return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.InsufficientSettings, RestartServer{})
@@ -321,7 +325,7 @@ var followerRules = []rule{
 		id: "member.copy_slots",
 		doc: "The standby lacks a configured logical replication slot that the leader has. PostgreSQL loads such a " +
 			"slot only at startup, so the agent restarts it once. Members restart one after another.",
-		when: func(v *View) bool { return v.otherLeads() && v.standby() && v.Local.Streaming && slotsDue(v) },
+		when: func(v *View) bool { return v.runningFollower() && v.Local.Streaming && slotsDue(v) },
 		then: func(v *View) Plan {
 			return do("restarting PostgreSQL to copy logical replication slots from the leader", RestartServer{})
 		},
@@ -359,7 +363,7 @@ var followerRules = []rule{
 			"It has no upstream until the new leader's address is known (hazard 23).",
 		when: func(v *View) bool {
 			_, known := v.source()
-			return v.otherLeads() && v.standby() && !known && MustUnfollowFirst(*v, "")
+			return v.runningFollower() && !known && MustUnfollowFirst(*v, "")
 		},
 		then: func(v *View) Plan {
 			return waits(v.Local.Upstream+" is no longer the leader", "the address of "+v.Store.Cluster.Leader.Name,
@@ -374,8 +378,7 @@ var followerRules = []rule{
 			"diverged (hazard 23).",
 		when: func(v *View) bool {
 			src, known := v.source()
-			return v.otherLeads() && v.standby() && known && !v.Self.Tags.NoStream &&
-				(v.Local.Upstream != src.Name || v.Local.UpstreamConnURL != src.ConnURL)
+			return v.runningFollower() && known && v.mustRepoint(src.Name, src.ConnURL)
 		},
 		then: func(v *View) Plan {
 			src, _ := v.source()
@@ -408,7 +411,7 @@ var followerRules = []rule{
 		doc: "This standby is no longer the candidate of a switchover, so it withdraws the offer of its lease.",
 		when: func(v *View) bool {
 			_, offered := v.Store.Cluster.Offer(v.Self.Name)
-			return v.otherLeads() && v.standby() && offered && v.Store.Cluster.Failover.Candidate != v.Self.Name
+			return v.runningFollower() && offered && v.Store.Cluster.Failover.Candidate != v.Self.Name
 		},
 		then: func(v *View) Plan {
 			o, _ := v.Store.Cluster.Offer(v.Self.Name)
@@ -420,7 +423,7 @@ var followerRules = []rule{
 		id:  "member.not_streaming",
 		doc: "This standby is not streaming, and its timeline history is not the cause.",
 		when: func(v *View) bool {
-			return v.otherLeads() && v.standby() && !v.Local.Streaming && !v.Self.Tags.NoStream
+			return v.runningFollower() && !v.Local.Streaming && !v.Self.Tags.NoStream
 		},
 		then:   notStreaming,
 		steady: true,
@@ -432,4 +435,21 @@ var followerRules = []rule{
 		then:   func(v *View) Plan { return do("following " + orNone(v.Local.Upstream)) },
 		steady: true,
 	},
+}
+
+// runningFollower reports whether another member leads and the server is running as a standby.
+func (v *View) runningFollower() bool { return v.otherLeads() && v.standby() }
+
+// stoppedFollower reports whether another member leads and the server is down.
+func (v *View) stoppedFollower() bool { return v.otherLeads() && v.down() }
+
+// mustRepoint reports whether the server should stream from the given upstream but is configured for another.
+func (v *View) mustRepoint(name, connURL string) bool {
+	return !v.Self.Tags.NoStream && (v.Local.Upstream != name || v.Local.UpstreamConnURL != connURL)
+}
+
+// restartForSettingsDue reports whether a standby must be restarted now because its settings are below the primary's.
+func (v *View) restartForSettingsDue() bool {
+	mayRestart := !v.Policy.Pause && v.retryIn(JobRestart) == 0
+	return v.standby() && v.Local.InsufficientSettings != "" && mayRestart
 }

@@ -99,7 +99,8 @@ var leaderRules = []rule{
 			"timeline ID that another member also uses. The leader releases the key so that the next leader, " +
 			"possibly this member, reserves a new timeline ID (hazard 10).",
 		when: func(v *View) bool {
-			return reservationUsed(v) && (v.toBePromoted() || v.leads() && mustStartAsStandby(v))
+			promotionAhead := v.toBePromoted() || v.leads() && mustStartAsStandby(v)
+			return reservationUsed(v) && promotionAhead
 		},
 		then: func(v *View) Plan {
 			why := fmt.Sprintf("timeline %d, reserved for this leader, is already in use; a new election must reserve another", v.Store.Cluster.LeaderEpoch.NextTimeline)
@@ -147,7 +148,8 @@ var leaderRules = []rule{
 		doc: "The leader's server is down, `primary_start_timeout` is 0, and another member is eligible. The leader " +
 			"releases the leader key instead of restarting PostgreSQL.",
 		when: func(v *View) bool {
-			return v.leads() && v.down() && v.Policy.PrimaryStartTimeout == 0 && v.anotherCouldLead(false)
+			stoppedLeader := v.leads() && v.down()
+			return stoppedLeader && v.Policy.PrimaryStartTimeout == 0 && v.anotherCouldLead(false)
 		},
 		then: func(v *View) Plan {
 			return problem("PostgreSQL is down on the leader and primary_start_timeout is 0; releasing the leader key",
@@ -182,7 +184,8 @@ var leaderRules = []rule{
 		doc: "The leader's server is unresponsive or in recovery. Before it steps down, the leader checks that the " +
 			"candidate named by an operator can lead.",
 		when: func(v *View) bool {
-			return v.leads() && v.failoverDue() && (!candidateProbed(v) || candidateUnfit(v) != "")
+			requestDue := v.leads() && v.failoverDue()
+			return requestDue && (!candidateProbed(v) || candidateUnfit(v) != "")
 		},
 		then: probeCandidate,
 	},
@@ -192,8 +195,8 @@ var leaderRules = []rule{
 			"converts a manual failover into a switchover: the candidate is preferred, but becomes the leader only " +
 			"if it has every acknowledged commit.",
 		when: func(v *View) bool {
-			return v.leads() && v.failoverDue() && v.Store.Cluster.Sync.Active() &&
-				!v.Store.Cluster.Failover.IsSwitchover()
+			requestDue := v.leads() && v.failoverDue()
+			return requestDue && v.Store.Cluster.Sync.Active() && !v.Store.Cluster.Failover.IsSwitchover()
 		},
 		then: func(v *View) Plan {
 			f := v.Store.Cluster.Failover
@@ -238,9 +241,8 @@ var leaderRules = []rule{
 			"has paused WAL replay because the remote primary has a higher value for a parameter that requires a " +
 			"restart.",
 		when: func(v *View) bool {
-			needsRestart := v.standby() && v.Local.InsufficientSettings != "" && !v.Policy.Pause &&
-				v.retryIn(JobRestart) == 0
-			return v.leadsStandbyCluster() && v.Local.Role == RoleStandby && (v.restartRequested() || needsRestart)
+			needsRestart := v.restartRequested() || v.restartForSettingsDue()
+			return v.leadsStandbyCluster() && v.Local.Role == RoleStandby && needsRestart
 		},
 		then: restartStandby,
 	},
@@ -278,7 +280,8 @@ var leaderRules = []rule{
 		doc: "The new leader of a synchronous cluster delays promotion until it has read the synchronous set that " +
 			"was written with the leader key. That set determines which standbys its commits must wait for.",
 		when: func(v *View) bool {
-			return v.toBePromoted() && v.snapshotOld() && (v.Policy.Sync.Mode != SyncOff || v.Store.Cluster.Sync.Active())
+			synchronous := v.Policy.Sync.Mode != SyncOff || v.Store.Cluster.Sync.Active()
+			return v.toBePromoted() && v.snapshotOld() && synchronous
 		},
 		then: func(v *View) Plan {
 			return do("waiting to read the new synchronous set from the consensus store before promoting").wake(shortRetry)
@@ -309,7 +312,8 @@ var leaderRules = []rule{
 		doc: "A fault of the leader's server prevents all new sessions. The leader restarts it, which loses no data. " +
 			"If that does not help, it waits a minute before the next restart.",
 		when: func(v *View) bool {
-			return v.leads() && mustRestartForSessions(v) && !(v.switchoverRequested() && v.untilScheduled() <= 0)
+			switchoverDue := v.switchoverRequested() && v.untilScheduled() <= 0
+			return v.leads() && mustRestartForSessions(v) && !switchoverDue
 		},
 		then: func(v *View) Plan { return restartForSessions(v, RestartServer{}) },
 	},
@@ -446,8 +450,7 @@ var standbyLeaderRules = []rule{
 			"disconnects from its previous upstream and compares its timeline history with the remote cluster's.",
 		when: func(v *View) bool {
 			r := v.Policy.Remote
-			return v.followsRemote() && v.free() && !v.Self.Tags.NoStream &&
-				(v.Local.Upstream != r.Name || v.Local.UpstreamConnURL != r.ConnURL)
+			return v.followsRemote() && v.free() && v.mustRepoint(r.Name, r.ConnURL)
 		},
 		then: func(v *View) Plan {
 			r := v.Policy.Remote

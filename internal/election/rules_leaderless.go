@@ -12,8 +12,7 @@ var bootstrapRules = []rule{
 		doc: "The cluster is not initialized in the consensus store, and the data directory is a former primary's. " +
 			"This member initializes the cluster from it.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) == "" &&
-				!v.Policy.StandbyCluster
+			return unregisteredPrimary(v) && possibleLaterLeader(v) == ""
 		},
 		then: func(v *View) Plan {
 			return do("initializing the cluster from the existing data directory", WriteInitialize{})
@@ -43,8 +42,7 @@ var bootstrapRules = []rule{
 			"This member waits for a member that may have been the leader after it: a known member that has not " +
 			"returned yet, or one with data on a later timeline.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapNever) && wasPrimary(v) && possibleLaterLeader(v) != "" &&
-				!v.Policy.StandbyCluster
+			return unregisteredPrimary(v) && possibleLaterLeader(v) != ""
 		},
 		then: func(v *View) Plan {
 			return problem("the cluster is not initialized in the consensus store, and "+
@@ -80,8 +78,9 @@ var bootstrapRules = []rule{
 			"publishes the cluster. For a standby cluster it clones the remote cluster or restores its backup. It " +
 			"never bootstraps into a directory that contains other data.",
 		when: func(v *View) bool {
-			return v.bootstrap(BootstrapRunning) && v.Store.Cluster.Initialize.Runner == v.Self.Name && v.Lease != 0 &&
-				fillable(v) && hasOrigin(v) && v.down()
+			isRunner := v.bootstrap(BootstrapRunning) && v.Store.Cluster.Initialize.Runner == v.Self.Name
+			canCreateData := fillable(v) && hasOrigin(v) && v.down()
+			return isRunner && v.Lease != 0 && canCreateData
 		},
 		then: func(v *View) Plan { return do("bootstrapping the cluster", Bootstrap{From: origin(v)}) },
 	},
@@ -91,7 +90,8 @@ var bootstrapRules = []rule{
 			"claim in order to start over.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return v.bootstrap(BootstrapRunning) && in.Runner == "" && in.RunnerEver && mayBootstrap(v)
+			runnerGone := in.Runner == "" && in.RunnerEver
+			return v.bootstrap(BootstrapRunning) && runnerGone && mayBootstrap(v)
 		},
 		then: func(v *View) Plan {
 			return claimBootstrap(v, "the member that was bootstrapping the cluster has died",
@@ -106,6 +106,11 @@ var bootstrapRules = []rule{
 	},
 }
 
+// unregisteredPrimary reports whether the local data is a primary's, and the store has no record of the cluster.
+func unregisteredPrimary(v *View) bool {
+	return v.bootstrap(BootstrapNever) && wasPrimary(v) && !v.Policy.StandbyCluster
+}
+
 // raceRules apply while nobody is the leader.
 //
 //nolint:gochecknoglobals // a constant in all but name
@@ -116,7 +121,8 @@ var raceRules = []rule{
 		doc: "There is no leader, and the last leader is known to be unable to write, so a running primary acquires " +
 			"the leader key. This happens when pgha takes over a running cluster from another cluster manager.",
 		when: func(v *View) bool {
-			return v.noLeader() && v.primary() && retakeRefusal(v) == "" && vacancyProven(v)
+			primaryWithoutKey := v.noLeader() && v.primary()
+			return primaryWithoutKey && retakeRefusal(v) == "" && vacancyProven(v)
 		},
 		then: func(v *View) Plan { return do("the cluster has no leader, and this server is a primary", acquire(v)) },
 	},
@@ -149,9 +155,12 @@ var raceRules = []rule{
 			"leader only if it has enough WAL. A new cluster that this member has bootstrapped and published is " +
 			"never replaced.",
 		when: func(v *View) bool {
-			return v.noLeader() && (v.Policy.MayRestore || lostByAll(v)) && !v.Policy.Pause &&
-				v.Store.Cluster.Initialize.State == BootstrapDone &&
-				v.down() && (v.Local.Data == DataEmpty || v.Local.Data == DataPartial && !bootstrappedHere(v))
+			leaderless := v.noLeader() && v.Store.Cluster.Initialize.State == BootstrapDone
+			if !leaderless || v.Policy.Pause || !v.down() {
+				return false
+			}
+			needsData := v.Local.Data == DataEmpty || v.Local.Data == DataPartial && !bootstrappedHere(v)
+			return needsData && (v.Policy.MayRestore || lostByAll(v))
 		},
 		then: func(v *View) Plan {
 			if v.retryIn(JobClone) > 0 {
@@ -200,7 +209,8 @@ var raceRules = []rule{
 		doc: "There is no leader, and a fault of the standby's server prevents all new sessions. The agent restarts it " +
 			"so that it can take part in the election.",
 		when: func(v *View) bool {
-			return v.noLeader() && v.standby() && mustRestartForSessions(v) && v.retryIn(JobStop) == 0
+			restartDue := mustRestartForSessions(v) && v.retryIn(JobStop) == 0
+			return v.noLeader() && v.standby() && restartDue
 		},
 		then: func(v *View) Plan { return restartForSessions(v, StopServer{Fast: true}) },
 	},

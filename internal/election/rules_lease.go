@@ -23,8 +23,9 @@ var leaseRules = []rule{
 		when: func(v *View) bool {
 			// A key that outlasts the old one may be a newer key, written before this agent first read the store.
 			c := &v.Store.Cluster
-			return v.outdated() && !v.LeaderLease.Held() && v.Now-v.Store.Rollback.At < staleKeyTTLs*v.Policy.TTL &&
-				(c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone)
+			recentRollback := v.outdated() && v.Now-v.Store.Rollback.At < staleKeyTTLs*v.Policy.TTL
+			misleading := c.Leader.Present && !v.writable() || c.Initialize.State != BootstrapDone
+			return recentRollback && !v.LeaderLease.Held() && misleading
 		},
 		then: waitAfterRollback,
 	},

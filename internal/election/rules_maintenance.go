@@ -180,9 +180,11 @@ var pauseRules = []rule{
 			"member has been the leader since, because that member's commits would be lost.",
 		when: func(v *View) bool {
 			in := v.Store.Cluster.Initialize
-			return v.Policy.Pause && v.noLeader() && !v.LeaderLease.Held() && v.primary() &&
-				in.State == BootstrapDone && in.SystemID == v.Local.SystemID &&
-				vacancyProven(v) && retakeRefusal(v) == ""
+			primaryOfCluster := v.primary() && in.State == BootstrapDone && in.SystemID == v.Local.SystemID
+			if !v.pausedWithoutLeader() || !primaryOfCluster {
+				return false
+			}
+			return vacancyProven(v) && retakeRefusal(v) == ""
 		},
 		then: func(v *View) Plan {
 			return do("cluster is paused: the leader key is vacant, and this server is a primary", acquire(v))
@@ -193,7 +195,7 @@ var pauseRules = []rule{
 		doc: "The cluster is paused and the leader's server is down, so the leader releases the leader key. No " +
 			"server is started or promoted.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.LeaderLease.Held() && v.down() && v.Local.Data == DataCluster
+			return v.pausedLeader() && v.down() && v.Local.Data == DataCluster
 		},
 		then: func(v *View) Plan {
 			return problem("cluster is paused: PostgreSQL is not running on the leader; releasing the leader key", "",
@@ -212,8 +214,7 @@ var pauseRules = []rule{
 		doc: "The cluster is paused and has no leader. Only a candidate named by an operator may acquire the leader " +
 			"key.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.noLeader() && !v.LeaderLease.Held() &&
-				v.Store.Cluster.Failover.Candidate != v.Self.Name
+			return v.pausedWithoutLeader() && v.Store.Cluster.Failover.Candidate != v.Self.Name
 		},
 		then: func(v *View) Plan {
 			return problem("cluster is paused and has no leader", "pghactl resume, or a manual failover")
@@ -225,7 +226,7 @@ var pauseRules = []rule{
 		doc: "The cluster is paused, so the leader takes no action on its server, which is unresponsive, starting " +
 			"or stopping. An operator can request a failover or a restart.",
 		when: func(v *View) bool {
-			return v.Policy.Pause && v.LeaderLease.Held() && v.Local.Server != ServerRunning && !v.operatorOverride()
+			return v.pausedLeader() && v.Local.Server != ServerRunning && !v.operatorOverride()
 		},
 		then: func(v *View) Plan {
 			return waits("cluster is paused: PostgreSQL on the leader is not accepting connections",
@@ -233,4 +234,12 @@ var pauseRules = []rule{
 		},
 		steady: true,
 	},
+}
+
+// pausedLeader reports whether the cluster is paused and this member has the leader lease.
+func (v *View) pausedLeader() bool { return v.Policy.Pause && v.LeaderLease.Held() }
+
+// pausedWithoutLeader reports whether the cluster is paused, with no leader key and no leader lease on this member.
+func (v *View) pausedWithoutLeader() bool {
+	return v.Policy.Pause && v.noLeader() && !v.LeaderLease.Held()
 }

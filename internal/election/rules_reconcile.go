@@ -109,8 +109,9 @@ var reconcileRules = []reconcileRule{
 		doc: "This member withdraws a vote that it cast against an earlier leader.",
 		when: func(v *View) bool {
 			vote, ok := v.Store.Cluster.Vote(v.Self.Name)
-			return ok && vote.Active() && vote.LeaderRevision < v.Store.Cluster.LeaderEpoch.ModRevision &&
-				(v.Store.Cluster.Leader.Present || !v.Local.Freeze.Recorded) // if it is frozen, it may have voted again
+			againstEarlierLeader := ok && vote.Active() && vote.LeaderRevision < v.Store.Cluster.LeaderEpoch.ModRevision
+			mayHaveVotedAgain := v.noLeader() && v.Local.Freeze.Recorded
+			return againstEarlierLeader && !mayHaveVotedAgain
 		},
 		then: func(v *View) Action { return WithdrawVote{Revision: ownVoteRevision(v)} },
 	},

@@ -23,7 +23,8 @@ func Leaving(v *View) bool {
 		return false
 	}
 	_, restart := v.command(CommandRestart)
-	return v.Stopping || restart || v.Job.Kind == JobRestart || v.restoreRequested()
+	restarting := restart || v.Job.Kind == JobRestart
+	return v.Stopping || restarting || v.restoreRequested()
 }
 
 // awaitsSyncRemoval reports whether a stop requested at the given time must still wait for the primary to remove this
@@ -31,10 +32,17 @@ func Leaving(v *View) bool {
 // be alive, or has no other standby and must keep the set.
 func (v *View) awaitsSyncRemoval(requestedAt Instant) bool {
 	c := &v.Store.Cluster
-	return Leaving(v) && !v.Policy.Pause && v.Store.Cluster.Sync.Active() && !v.Self.Tags.NoSync &&
-		v.Local.Server == ServerRunning && v.Local.Streaming && !v.Local.Freeze.Recorded && !v.frozen() &&
-		v.Fresh() && c.Leader.Present && strings.EqualFold(c.Leader.Name, c.Sync.Leader) &&
-		c.Sync.canRemove(v.Self.Name, v.Policy.Sync.Strict) && v.Now < requestedAt+v.syncRemovalTimeout()
+	synchronous := !v.Policy.Pause && c.Sync.Active() && !v.Self.Tags.NoSync
+	if !Leaving(v) || !synchronous {
+		return false
+	}
+	frozen := v.Local.Freeze.Recorded || v.frozen()
+	receiving := v.Local.Server == ServerRunning && v.Local.Streaming && !frozen
+	leaderOwnsSet := v.Fresh() && c.Leader.Present && strings.EqualFold(c.Leader.Name, c.Sync.Leader)
+	if !receiving || !leaderOwnsSet {
+		return false
+	}
+	return c.Sync.canRemove(v.Self.Name, v.Policy.Sync.Strict) && v.Now < requestedAt+v.syncRemovalTimeout()
 }
 
 func (v *View) syncRemovalTimeout() time.Duration { return syncRemovalLoops * v.Policy.LoopWait }

@@ -51,7 +51,8 @@ type WantedSlot struct {
 func (w *WantedSlot) Logical() bool { return w.Plugin != "" }
 
 func (w *WantedSlot) fits(s *Slot) bool {
-	return s.Physical != w.Logical() && (s.Physical || s.Database == w.Database && s.Plugin == w.Plugin)
+	sameDecoding := s.Database == w.Database && s.Plugin == w.Plugin
+	return s.Physical != w.Logical() && (s.Physical || sameDecoding)
 }
 
 // SlotPattern is an entry of ignore_slots (row H-118). All non-empty fields must match.
@@ -133,8 +134,15 @@ func (s *Store) SlotUser(name string) (m *Member, departed Instant) {
 // the leader (row H-096), and so does a switchover candidate.
 func (v *View) feeds(m *Member) bool {
 	c, from := &v.Store.Cluster, m.Tags.ReplicateFrom
-	return cmp.Or(m.Upstream, from) == v.Self.Name || v.LeaderLease.Held() && (from == "" || from == m.Name ||
-		from == v.Self.Name || c.member(from) == nil || c.Failover.Candidate == m.Name && v.untilScheduled() <= 0)
+	if cmp.Or(m.Upstream, from) == v.Self.Name {
+		return true
+	}
+	if !v.LeaderLease.Held() {
+		return false
+	}
+	tagUnusable := from == "" || from == m.Name || c.member(from) == nil
+	isCandidate := c.Failover.Candidate == m.Name && v.untilScheduled() <= 0
+	return tagUnusable || from == v.Self.Name || isCandidate
 }
 
 // memberSlot returns the slot that another member needs on this server. A member has a slot on its upstream and on
@@ -151,7 +159,8 @@ func (v *View) memberSlot(m *Member, departed Instant) (w WantedSlot, wanted boo
 			m.XlogLocation,
 			v.Store.Cluster.Status.position(w.Name),
 		) // without its member key, only the leader reports its position
-		return w, keep > 0 && (v.LeaderLease.Held() || !v.Self.Tags.NoFailover) || m.Tags.ReplicateFrom == v.Self.Name
+		mayLead := v.LeaderLease.Held() || !v.Self.Tags.NoFailover
+		return w, keep > 0 && mayLead || m.Tags.ReplicateFrom == v.Self.Name
 	}
 }
 
@@ -192,8 +201,9 @@ func (s *Status) position(slot string) LSN {
 // new slot retains, which is the WAL since the last checkpoint. A logical slot is never recreated, because its consumer
 // would not notice the gap.
 func (v *View) mustRecreate(s *Slot, w *WantedSlot) bool {
-	return s.Physical && (s.RestartLSN == 0 || s.WALStatus == "lost" ||
-		s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo))
+	retainsNoWAL := s.RestartLSN == 0 || s.WALStatus == "lost"
+	staleXmin := s.Xmin && w.Reached != 0 && w.Reached >= max(s.RestartLSN, v.Local.Redo)
+	return s.Physical && (retainsNoWAL || staleXmin)
 }
 
 // advanceTarget returns the position to which a slot is advanced when its consumer reads elsewhere (row H-109). The
@@ -252,8 +262,11 @@ func (c SlotChanges) String() string {
 // epoch; otherwise the local slot may be the only one.
 func (v *View) superseded(s *Slot) bool {
 	st, since := &v.Store.Cluster.Status, v.Store.Cluster.LeaderEpoch.ModRevision
-	return v.Policy.Slots.Synced && !v.LeaderLease.Held() && s.Failover && !s.Synced && !s.Active && !s.Temporary &&
-		st.position(s.Name) != 0 && since != 0 && st.ModRevision > since
+	synchronizes := v.Policy.Slots.Synced && !v.LeaderLease.Held()
+	idle := !s.Active && !s.Temporary
+	leftover := s.Failover && !s.Synced && idle
+	onLeader := st.position(s.Name) != 0 && since != 0 && st.ModRevision > since
+	return synchronizes && leftover && onLeader
 }
 
 // SlotChanges returns the changes that the local server's slots need. Unlike Patroni, pgha does not drop unmanaged
@@ -308,7 +321,8 @@ func (c *SlotChanges) addMissing(v *View, name string) {
 // add schedules the creation of a physical slot and reports whether it did. A permanent slot is created on a standby
 // only when its consumer's position is known; otherwise it would retain WAL indefinitely.
 func (c *SlotChanges) add(v *View, w *WantedSlot) bool {
-	if w.Logical() || w.Permanent && !v.LeaderLease.Held() && w.Reached == 0 {
+	awaitsLeader := w.Permanent && !v.LeaderLease.Held() && w.Reached == 0
+	if w.Logical() || awaitsLeader {
 		return false
 	}
 	if !slices.ContainsFunc(c.Create, func(x WantedSlot) bool { return x.Name == w.Name }) {
@@ -337,8 +351,9 @@ func (v *View) SlotsToAdopt() (names []string) {
 	for i := range v.Local.Slots {
 		s := &v.Local.Slots[i]
 		w, wanted := v.wantedSlot(s.Name)
-		if wanted && w.Permanent && w.fits(s) && !s.Temporary && !s.Failover && !v.ignored(s) &&
-			!slices.Contains(v.Local.SlotsCreated, s.Name) {
+		configured := wanted && w.Permanent && w.fits(s)
+		unmanaged := s.Temporary || s.Failover || v.ignored(s)
+		if configured && !unmanaged && !slices.Contains(v.Local.SlotsCreated, s.Name) {
 			names = append(names, s.Name)
 		}
 	}
@@ -359,7 +374,8 @@ func (v *View) SlotConflicts() (names []string) {
 // managesSlots reports whether this member manages slots on its server, which must be the leader's or a standby that
 // follows a leader.
 func (v *View) managesSlots() bool {
-	return v.Policy.UseSlots && v.Local.SlotsKnown && (v.leadsReady() || v.otherLeads() && v.standby())
+	settled := v.leadsReady() || v.runningFollower()
+	return v.Policy.UseSlots && v.Local.SlotsKnown && settled
 }
 
 // slotsNeedChange reports whether any slot must be changed. Slots that only need advancing wait for the next loop_wait.
@@ -400,7 +416,8 @@ func slotsDue(v *View) bool {
 		}
 	}
 	since := v.Local.SlotsMissingSince
-	return since != 0 && !v.Policy.Pause && v.Now-since >= turn && v.retryIn(JobRestart) == 0
+	ownTurn := since != 0 && v.Now-since >= turn
+	return ownTurn && !v.Policy.Pause && v.retryIn(JobRestart) == 0
 }
 
 // maxIdentifier is PostgreSQL's maximum identifier length, NAMEDATALEN - 1 bytes.

@@ -186,8 +186,9 @@ func (r *Space) Consent(v View, onDiverged, onRewindFailure bool) {
 	_, r.Operator = v.command(CommandReinit)
 	d := v.diverged()
 	r.Setting = ""
+	diverged := d == DivergenceRewind || d == DivergenceClone || r.HalfRewound
 	switch {
-	case onDiverged && (d == DivergenceRewind || d == DivergenceClone || r.HalfRewound):
+	case onDiverged && diverged:
 		r.Setting = "postgresql.remove_data_directory_on_diverged_timelines"
 	case onRewindFailure && (v.Result(JobRewind).Err != "" || r.HalfRewound):
 		r.Setting = "postgresql.remove_data_directory_on_rewind_failure"

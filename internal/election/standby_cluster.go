@@ -13,13 +13,15 @@ import (
 // mustStepDown reports whether this member leads a cluster that is to become a standby cluster, and its server is a
 // primary or was one when it stopped.
 func (v *View) mustStepDown() bool {
-	return v.leadsStandbyCluster() && !v.Policy.Pause && (v.primary() || v.down() && !v.Local.Signal)
+	isPrimary := v.primary() || v.down() && !v.Local.Signal
+	return v.leadsStandbyCluster() && !v.Policy.Pause && isPrimary
 }
 
 // steppedDown reports whether the server has stopped for that purpose and may start as a standby.
 func (v *View) steppedDown() bool {
 	r := v.Result(JobHandOver)
-	return v.down() && r.At != 0 && r.Err == "" && r.For == v.Store.Cluster.ConfigRev
+	succeeded := r.At != 0 && r.Err == ""
+	return v.down() && succeeded && r.For == v.Store.Cluster.ConfigRev
 }
 
 // memberNamedAsRemote returns the member of this cluster that standby_cluster points to, or "".
@@ -56,8 +58,9 @@ func (v *View) remoteAdvanced() bool {
 // divergedFromRemote reports whether the history of a standby cluster's leader has diverged from the remote cluster's.
 func (v *View) divergedFromRemote() bool {
 	d := v.diverged()
-	return v.Local.DivergenceFor == v.LeaderLease.Revision && !v.Local.Streaming && !v.Policy.Pause &&
-		v.Policy.Remote.ConnURL != "" && (d == DivergenceRewind || d == DivergenceClone || d == DivergenceOtherSystem)
+	diverged := v.Local.DivergenceFor == v.LeaderLease.Revision && cannotFollow(d)
+	disconnected := v.Policy.Remote.ConnURL != "" && !v.Local.Streaming
+	return diverged && disconnected && !v.Policy.Pause
 }
 
 // ledByStandby reports whether the last leader led a standby cluster, as this member will, so that any leader gets
@@ -71,8 +74,11 @@ func ledByStandby(v *View) bool {
 // Waiting for them cannot recover any WAL, and the remote cluster has the rest.
 func lastOfStandbyCluster(v *View) bool {
 	c := &v.Store.Cluster
-	return v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" && MemberWithData(*c, v.Self.Name) == "" &&
-		v.Local.Members != nil &&
+	hasRemote := v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != ""
+	if !hasRemote || MemberWithData(*c, v.Self.Name) != "" {
+		return false
+	}
+	return v.Local.Members != nil &&
 		!slices.ContainsFunc(v.Local.Members, func(name string) bool { return c.member(name) == nil })
 }
 

@@ -7,9 +7,12 @@ import "time"
 // mayJoinRemote reports whether the local data can be compared with the remote cluster for that purpose.
 func mayJoinRemote(v *View) bool {
 	l := &v.Local
-	return v.bootstrap(BootstrapNever) && v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != "" &&
-		l.Data == DataCluster && l.SystemID != "" &&
-		(v.standby() || v.down()) && mayHaveMore(v) == ""
+	newStandbyCluster := v.bootstrap(BootstrapNever) && v.Policy.StandbyCluster && v.Policy.Remote.ConnURL != ""
+	hasData := l.Data == DataCluster && l.SystemID != ""
+	if !newStandbyCluster || !hasData {
+		return false
+	}
+	return (v.standby() || v.down()) && mayHaveMore(v) == ""
 }
 
 // mayHaveMore returns a member that may have WAL that the remote cluster lacks and would lose it by following this
@@ -17,7 +20,8 @@ func mayJoinRemote(v *View) bool {
 func mayHaveMore(v *View) string {
 	for i := range v.Store.Cluster.Members {
 		m := &v.Store.Cluster.Members[i]
-		if m.Name != v.Self.Name && (m.Role == "primary" || m.Role == "promoted" || m.Role == "demoted") {
+		hasLed := m.Role == "primary" || m.Role == "promoted" || m.Role == "demoted"
+		if m.Name != v.Self.Name && hasLed {
 			return m.Name
 		}
 	}
@@ -43,21 +47,28 @@ const divergedRecheckInterval = 5 * Minute
 // remoteCheckFresh reports whether the comparison with the remote cluster is recent.
 func remoteCheckFresh(v *View) bool {
 	r := &v.Local.Remote
-	return r.At != 0 && (v.Now-r.At < compareInterval || r.Diverged && v.Now-r.At < divergedRecheckInterval)
+	recentlyDiverged := r.Diverged && v.Now-r.At < divergedRecheckInterval
+	return r.At != 0 && (v.Now-r.At < compareInterval || recentlyDiverged)
 }
 
 // remoteHasAllWAL reports whether a recent comparison showed that the remote cluster has all of the local WAL.
 func remoteHasAllWAL(v *View) bool {
 	r := &v.Local.Remote
-	return mayJoinRemote(v) && remoteCheckFresh(v) && !r.Diverged && r.Behind == 0
+	contained := !r.Diverged && r.Behind == 0
+	return mayJoinRemote(v) && remoteCheckFresh(v) && contained
 }
 
 // remoteMayLack reports whether the local data is a former primary's and the remote cluster of this standby cluster may
 // have continued without some of its WAL.
 func remoteMayLack(v *View) bool {
 	l := &v.Local
-	return v.Policy.StandbyCluster && v.down() && l.Data == DataCluster && !l.Signal && !v.LeaderLease.Held() &&
-		!(remoteCheckFresh(v) && !l.Remote.Diverged) && !v.lossAccepted()
+	follower := v.Policy.StandbyCluster && !v.LeaderLease.Held()
+	stoppedPrimary := v.down() && l.Data == DataCluster && !l.Signal
+	if !follower || !stoppedPrimary {
+		return false
+	}
+	confirmed := remoteCheckFresh(v) && !l.Remote.Diverged
+	return !confirmed && !v.lossAccepted()
 }
 
 // lossAccepted reports whether WAL that exists only in the local data has been abandoned, either by an operator who

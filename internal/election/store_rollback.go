@@ -44,8 +44,7 @@ func LeaderEpochToKeep(v *View) (LeaderEpoch, bool) {
 // ledLast reports whether the newest epoch belongs to this server, which is still the primary.
 func (v *View) ledLast() bool {
 	r := &v.Store.Rollback.LeaderEpoch
-	return r.Holder == v.Self.Name && v.Fencer.Revision == r.ModRevision && v.Local.Server == ServerRunning &&
-		v.Local.Role == RolePrimary
+	return r.Holder == v.Self.Name && v.Fencer.Revision == r.ModRevision && v.primary()
 }
 
 // newestLeaderEpoch returns the epoch in the store, or the later one that was lost in a rollback.

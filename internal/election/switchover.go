@@ -49,8 +49,10 @@ func HandOverAgain(v *View, act HandOver) (next HandOver, why string) {
 func mustOffer(v *View) bool {
 	c := &v.Store.Cluster
 	o, offered := c.Offer(v.Self.Name)
-	return c.Failover.Candidate == v.Self.Name && c.Failover.Leader != v.Self.Name && ineligible(v) == "" &&
-		v.Local.Streaming && (!offered || o.For != c.Leader.ModRevision || o.Lease != v.Lease) && v.untilScheduled() <= 0
+	requested := c.Failover.Candidate == v.Self.Name && c.Failover.Leader != v.Self.Name && v.untilScheduled() <= 0
+	offerCurrent := offered && o.For == c.Leader.ModRevision && o.Lease == v.Lease
+	needsOffer := requested && !offerCurrent
+	return needsOffer && v.Local.Streaming && ineligible(v) == ""
 }
 
 // mayConnectSoon reports whether the named member is not streaming from this leader now but may be soon.
@@ -68,7 +70,8 @@ func (v *View) requestDone() bool {
 	if f.Leader == v.Self.Name || f.ModRevision >= v.LeaderLease.Revision {
 		return false
 	}
-	return f.Candidate == v.Self.Name || f.Candidate == "" && f.Leader != "" && v.untilScheduled() <= 0
+	anyCandidate := f.Candidate == "" && f.Leader != "" && v.untilScheduled() <= 0
+	return f.Candidate == v.Self.Name || anyCandidate
 }
 
 // untilScheduled returns the time until a scheduled switchover. It is zero or negative if the request is due or not
@@ -196,7 +199,8 @@ func candidateRefusal(v *View, name string) string {
 // listsStandbys reports whether the sync key names any member other than the leader. While it names none because the
 // set is being established, a handover is still safe: the candidate waits for all of the leader's WAL.
 func listsStandbys(s SyncState) bool {
-	return s.Active() && (len(s.Standbys) > 0 || s.QuorumConfig != nil && len(s.QuorumConfig.Sets) > 0)
+	hasSets := s.QuorumConfig != nil && len(s.QuorumConfig.Sets) > 0
+	return s.Active() && (len(s.Standbys) > 0 || hasSets)
 }
 
 func walsender(v *View, name string) (Walsender, bool) {

@@ -60,8 +60,8 @@ func voterConnected(v *View) bool {
 // its current data ID.
 func (v *View) published() (sets []VoterSet, mine bool) {
 	s := v.Store.Cluster.Sync
-	if s.QuorumConfig == nil || s.Leader != v.Self.Name || v.Local.DataID == "" ||
-		s.QuorumConfig.LeaderData != v.Local.DataID || s.QuorumConfig.Epoch > v.Store.Cluster.LeaderEpoch.Epoch {
+	ownData := s.QuorumConfig != nil && v.Local.DataID != "" && s.QuorumConfig.LeaderData == v.Local.DataID
+	if !ownData || s.Leader != v.Self.Name || s.QuorumConfig.Epoch > v.Store.Cluster.LeaderEpoch.Epoch {
 		return nil, false
 	}
 	return s.QuorumConfig.Sets, true
@@ -120,8 +120,9 @@ func trueFirst(a, b bool) int {
 }
 
 func syncCandidateOf(v *View, m *Member) (syncCandidate, bool) {
-	if m.Name == v.Self.Name || m.Tags.NoSync || m.Tags.NoStream || slices.Contains(v.Local.AmbiguousNames, m.Name) ||
-		m.IsPgha() && m.DataID == "" {
+	optedOut := m.Tags.NoSync || m.Tags.NoStream
+	unidentified := slices.Contains(v.Local.AmbiguousNames, m.Name) || m.IsPgha() && m.DataID == ""
+	if m.Name == v.Self.Name || optedOut || unidentified {
 		return syncCandidate{}, false
 	}
 	cand := syncCandidate{voter: Voter{Name: m.Name}, member: m, failover: !m.Tags.NoFailover}
@@ -262,7 +263,8 @@ func (s syncStep) action() Action {
 }
 
 func nextSyncStep(v *View) syncStep {
-	if v.followsRemote() && v.remoteAdvanced() && v.Policy.Sync.Mode == SyncOff && v.Store.Cluster.Sync.ModRevision != 0 {
+	obsoleteKey := v.Policy.Sync.Mode == SyncOff && v.Store.Cluster.Sync.ModRevision != 0
+	if v.followsRemote() && v.remoteAdvanced() && obsoleteKey {
 		return syncStep{move: syncTurnOff}
 	}
 	if !v.leadsRunning() {
@@ -272,8 +274,8 @@ func nextSyncStep(v *View) syncStep {
 	// A setting must cover both the value in the store and any write still in flight. It stays unchanged until the two
 	// are the same, which rewriting the stored value ensures. Even if nothing is to change, a deletion of the key may
 	// be in flight from before the mode was enabled again.
-	settles := step.move == syncApply && !v.Local.Sync.Setting.Equal(step.setting) || step.move == syncRelax ||
-		step.move == syncIdle && v.Policy.Sync.Mode != SyncOff
+	changesSetting := step.move == syncApply && !v.Local.Sync.Setting.Equal(step.setting) || step.move == syncRelax
+	settles := changesSetting || step.move == syncIdle && v.Policy.Sync.Mode != SyncOff
 	if settles && v.syncUnsettled() && v.Store.Cluster.Sync.ModRevision != 0 {
 		state := v.Store.Cluster.Sync
 		if state.Leader != v.Self.Name || state.QuorumConfig != nil && state.QuorumConfig.LeaderData != v.Local.DataID {
@@ -379,7 +381,8 @@ func syncWith(v *View, want VoterSet, sets []VoterSet) syncStep {
 // voters have all earlier acknowledged commits, and otherwise all sets.
 func needed(v *View, sets []VoterSet) []VoterSet {
 	for _, s := range sets {
-		if s.Wait > 0 && settled(v, settingOf(s, v.Local.Sync.Setting.Any)) && sameDataIDs(v, s) && flushed(v, s) {
+		inEffect := s.Wait > 0 && settled(v, settingOf(s, v.Local.Sync.Setting.Any))
+		if inEffect && sameDataIDs(v, s) && flushed(v, s) {
 			return []VoterSet{s}
 		}
 	}
@@ -391,8 +394,8 @@ func needed(v *View, sets []VoterSet) []VoterSet {
 func syncWithPatroni(v *View, want VoterSet, sets []VoterSet, mine bool) syncStep {
 	setting := settingOf(want, v.Policy.Sync.Mode == SyncQuorum)
 	goal, have := syncPublished(v, []VoterSet{want}), v.Store.Cluster.Sync
-	present := have.Leader == goal.Leader && have.Quorum == goal.Quorum && slices.Equal(have.Standbys, goal.Standbys) &&
-		have.QuorumConfig == nil
+	sameFields := have.Leader == goal.Leader && have.Quorum == goal.Quorum && slices.Equal(have.Standbys, goal.Standbys)
+	present := sameFields && have.QuorumConfig == nil
 	switch {
 	case present && settled(v, setting):
 		return syncStep{}
@@ -431,8 +434,11 @@ func syncWithoutStandbys(v *View, sets []VoterSet) syncStep {
 
 // CommitsBlocked reports whether strict mode blocks all commits because no synchronous standby is available.
 func CommitsBlocked(v View) bool {
-	return v.leadsRunning() && v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict && v.Local.Sync.Known &&
-		len(wantedSet(&v).Voters) == 0
+	strict := v.Policy.Sync.Mode != SyncOff && v.Policy.Sync.Strict
+	if !v.leadsRunning() || !strict {
+		return false
+	}
+	return v.Local.Sync.Known && len(wantedSet(&v).Voters) == 0
 }
 
 func strictSetting(v *View) SyncSetting {

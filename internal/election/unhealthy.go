@@ -95,8 +95,9 @@ func (v *View) ownCrashes() int {
 
 // mustRestartForSessions reports whether the server refuses new sessions and a restart should be tried.
 func mustRestartForSessions(v *View) bool {
-	return v.Local.Sessions.State == SessionsRefused && !v.Policy.Pause && v.retryIn(JobRestart) == 0 &&
-		(v.standby() || v.primary() && !v.Policy.StandbyCluster)
+	mayRestart := !v.Policy.Pause && v.retryIn(JobRestart) == 0
+	inExpectedRole := v.standby() || v.primary() && !v.Policy.StandbyCluster
+	return v.Local.Sessions.State == SessionsRefused && mayRestart && inExpectedRole
 }
 
 func restartForSessions(v *View, act Action) Plan {
@@ -106,8 +107,8 @@ func restartForSessions(v *View, act Action) Plan {
 // unusable reports whether this leader's server refuses new sessions, and a restart has not helped or was impossible.
 func unusable(v *View) bool {
 	s := v.Local.Sessions
-	return (s.State == SessionsUnusable || s.State == SessionsRefused && v.Results.failed(JobRestart, s.Since)) &&
-		v.Now-s.Since > v.Policy.LoopWait+sessionsSettle
+	restartFailed := s.State == SessionsRefused && v.Results.failed(JobRestart, s.Since)
+	return (s.State == SessionsUnusable || restartFailed) && v.Now-s.Since > v.Policy.LoopWait+sessionsSettle
 }
 
 // unfitToLead returns the reason why this leader should pass leadership to another member, or "".
@@ -125,18 +126,23 @@ func unfitToLead(v *View) string {
 
 // mustRequestSwitchover reports whether an unfit leader can hand over without losing commits.
 func mustRequestSwitchover(v *View) bool {
-	return unfitToLead(v) != "" && v.primary() && v.Store.Cluster.Failover.IsZero() && v.retryIn(JobHandOver) == 0 &&
-		successor(v) != ""
+	mayRequest := v.primary() && v.Store.Cluster.Failover.IsZero() && v.retryIn(JobHandOver) == 0
+	return unfitToLead(v) != "" && mayRequest && successor(v) != ""
 }
 
 // mustAbdicate reports whether an unfit leader must release the key because a switchover is impossible: the crashes keep
 // interrupting it, or no standby can connect.
 func mustAbdicate(v *View) bool {
-	if unfitToLead(v) == "" || !v.down() && !v.primary() && v.Local.Server != ServerStarting {
+	primaryOrRestarting := v.down() || v.primary() || v.Local.Server == ServerStarting
+	if unfitToLead(v) == "" || !primaryOrRestarting {
 		return false
 	}
-	hopeless := v.ownCrashes() >= crashLoopFailover || unusable(v) && v.primary() && successor(v) == ""
-	return hopeless && v.anotherCouldLead(true) && (!v.Store.Cluster.Sync.Active() || votersRun(v))
+	noSwitchoverPossible := unusable(v) && v.primary() && successor(v) == ""
+	hopeless := v.ownCrashes() >= crashLoopFailover || noSwitchoverPossible
+	if !hopeless || !v.anotherCouldLead(true) {
+		return false
+	}
+	return !v.Store.Cluster.Sync.Active() || votersRun(v)
 }
 
 func abdicate(v *View) Plan {
@@ -151,8 +157,8 @@ func abdicate(v *View) Plan {
 // it with the most WAL, so it would otherwise win the election.
 func justAbdicated(v *View) bool {
 	c, since := &v.Store.Cluster, v.Store.Vacancy.Since
-	return v.ownCrashes() >= crashLoopFailover && c.LeaderEpoch.Holder == v.Self.Name && !c.Leader.Present &&
-		v.Now-since < max(failureHoldoff, v.Policy.TTL)
+	heldLastKey := c.LeaderEpoch.Holder == v.Self.Name && !c.Leader.Present
+	return v.ownCrashes() >= crashLoopFailover && heldLastKey && v.Now-since < max(failureHoldoff, v.Policy.TTL)
 }
 
 // unhealthy returns the reason why the state of its server keeps this member out of the leader race, or "".

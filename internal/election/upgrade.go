@@ -118,13 +118,15 @@ func (v *View) DataOutdated() bool {
 // upgradeOpen reports whether the upgrade in the local record can still be committed.
 func (v *View) upgradeOpen() bool {
 	u := &v.Store.Cluster.Upgrade
-	return v.upgrading() && u.ID == v.Local.Upgrade.ID && u.Active() && !v.Local.Upgrade.Installing
+	ownUpgrade := v.upgrading() && u.ID == v.Local.Upgrade.ID
+	return ownUpgrade && u.Active() && !v.Local.Upgrade.Installing
 }
 
 // upgradeJobObsolete reports whether the running conversion can no longer be committed.
 func (v *View) upgradeJobObsolete() bool {
 	u := &v.Store.Cluster.Upgrade
-	return v.Job.Kind == JobUpgrade && v.jobRuns() && (u.ID != v.Job.For || !u.Active() || !v.leads())
+	obsolete := u.ID != v.Job.For || !u.Active() || !v.leads()
+	return v.Job.Kind == JobUpgrade && v.jobRuns() && obsolete
 }
 
 // upgradeRefusal returns the reason why this leader must not begin or commit the current upgrade, or "".
@@ -148,17 +150,20 @@ func upgradeRefusal(v *View) string {
 }
 
 func mayBeginUpgrade(v *View) bool {
-	return v.Store.Cluster.Upgrade.Phase == UpgradeRequested && v.leadsRunning() && !v.upgrading() &&
-		!v.snapshotOld() && v.Fencer.Alive && upgradeRefusal(v) == ""
+	requested := v.Store.Cluster.Upgrade.Phase == UpgradeRequested && !v.upgrading()
+	ready := v.leadsRunning() && !v.snapshotOld() && v.Fencer.Alive
+	return requested && ready && upgradeRefusal(v) == ""
 }
 
 func mayCommitUpgrade(v *View) bool {
-	return v.upgradeOpen() && v.Store.Cluster.Upgrade.Phase == UpgradeRunning && v.down() && upgradeRefusal(v) == ""
+	running := v.upgradeOpen() && v.Store.Cluster.Upgrade.Phase == UpgradeRunning
+	return running && v.down() && upgradeRefusal(v) == ""
 }
 
 // upgradeAbandoned reports whether this leader serves the old version although an upgrade is still marked as active.
 func upgradeAbandoned(v *View) bool {
-	return v.Store.Cluster.Upgrade.Active() && v.leadsRunning() && !v.snapshotOld() && upgradeRefusal(v) != ""
+	currentLeader := v.leadsRunning() && !v.snapshotOld()
+	return v.Store.Cluster.Upgrade.Active() && currentLeader && upgradeRefusal(v) != ""
 }
 
 // failUpgrade makes a commit impossible before the old data returns, because an earlier request may be in flight.
@@ -192,8 +197,9 @@ func endUpgrade(v *View) Plan {
 // writes yet. pg_upgrade starts the new data on timeline 1.
 func (v *View) awaitsFirstPromotion() bool {
 	c := &v.Store.Cluster
-	return c.Upgraded() && c.Upgrade.Member == v.Self.Name && c.LeaderEpoch.Holder == v.Self.Name &&
-		v.Local.SystemID == c.Upgrade.NewSystemID && v.Local.Timeline != 0 && v.Local.Timeline <= c.Upgrade.Timeline
+	upgradedHere := c.Upgraded() && c.Upgrade.Member == v.Self.Name && v.Local.SystemID == c.Upgrade.NewSystemID
+	notPromoted := v.Local.Timeline != 0 && v.Local.Timeline <= c.Upgrade.Timeline
+	return upgradedHere && c.LeaderEpoch.Holder == v.Self.Name && notPromoted
 }
 
 // acquireUpgraded skips the leader race, because the WAL positions of the old version cannot be compared with these.
@@ -228,8 +234,9 @@ func rebuiltBefore(v *View) string {
 	c := &v.Store.Cluster
 	for i := range c.Members {
 		m := &c.Members[i]
-		if m.Name != v.Self.Name && m.Name != c.Leader.Name && !c.StreamsUpgraded(m) &&
-			(m.State != StateOutdated || m.Name < v.Self.Name) {
+		otherFollower := m.Name != v.Self.Name && m.Name != c.Leader.Name
+		goesFirst := m.State != StateOutdated || m.Name < v.Self.Name
+		if otherFollower && !c.StreamsUpgraded(m) && goesFirst {
 			return m.Name
 		}
 	}

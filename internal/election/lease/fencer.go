@@ -62,7 +62,8 @@ func (k Keeper) Ready(f election.Fencer) (bool, error) {
 
 // FencerHolds reports whether the fencer is known to be armed for the leader lease.
 func (k Keeper) FencerHolds(f election.Fencer) bool {
-	return f.Alive && f.Armed && k.Armed != 0 && f.Arm == k.Armed
+	sameArming := k.Armed != 0 && f.Arm == k.Armed
+	return f.Alive && f.Armed && sameArming
 }
 
 // MayExchange reports whether the fencer's state allows replacing the lease. A fencer that is not known to be armed may
@@ -84,8 +85,9 @@ func (k Keeper) Shorten(f election.Fencer, until election.Instant) (bool, error)
 // needed. A paused primary keeps running without the store (row H-181); the single-writer guarantee P1 is then the
 // operator's responsibility.
 func (k Keeper) HoldOff(f election.Fencer, e Env) election.Instant {
+	disarmed := k.Armed == 0 || f.Alive && !f.Armed
 	switch {
-	case k.Armed == 0 || !e.Paused || f.Alive && !f.Armed,
+	case disarmed || !e.Paused,
 		k.Leadership.Held() && e.Now < k.Leadership.DemoteAt(e.Margin):
 		return 0
 	default:

@@ -179,8 +179,9 @@ func (k *Keeper) Resume(f election.Fencer, left bool, e Env) (until election.Ins
 	if f.Armed {
 		k.Armed = f.Arm
 	}
+	hasToken := f.Revision != 0 && f.Lease != 0
 	switch {
-	case !f.Armed && !left || f.Revision == 0 || f.Lease == 0:
+	case !f.Armed && !left || !hasToken:
 		return 0
 	case left: // the deadline does not apply during a pause; the key is valid while it is attached to its lease
 		return max(f.Until, e.Now+e.TTL)

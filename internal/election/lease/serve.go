@@ -29,7 +29,9 @@ type Serving struct {
 // computed for each request, so it expires without any action by the agent.
 func (k Keeper) ServeUntil(s Serving) election.Instant {
 	own := k.Leader()
-	if !s.Serves || s.Refuted || !own.Held() || !s.Fencer.Alive || !s.Fencer.Armed || s.Now < s.From {
+	leads := s.Serves && !s.Refuted && own.Held()
+	armed := s.Fencer.Alive && s.Fencer.Armed
+	if !leads || !armed || s.Now < s.From {
 		return 0
 	}
 	until := min(own.DemoteAt(s.Margin), s.Fencer.Until-s.Margin)
@@ -51,6 +53,7 @@ func ProofDue(heartbeatAt, started election.Instant, timeout time.Duration) elec
 func (k Keeper) Superseded(c *election.Cluster) bool {
 	l, e, own := &c.Leader, &c.LeaderEpoch, k.Leader()
 	another := l.Present && l.ModRevision != own.Revision && l.Lease != k.Lease.ID
-	later := !l.Present && e.ModRevision > own.Revision && e.Lease != 0 && e.Lease != k.Lease.ID
+	epochOfOtherLease := e.Lease != 0 && e.Lease != k.Lease.ID
+	later := !l.Present && e.ModRevision > own.Revision && epochOfOtherLease
 	return c.Revision > own.Revision && (another || later)
 }

@@ -415,6 +415,9 @@ func FindInvalidKeys(s Snapshot) []InvalidKey {
 
 // isObjectKey reports whether a key holds a JSON object. A member key may also hold a URL (row D-43).
 func isObjectKey(key string) bool {
-	return key == KeyConfig || key == KeySync || key == KeyFailsafe || key == KeyEpoch || key == KeyRelease ||
-		key == KeyRestore || key == KeyUpgrade || strings.HasPrefix(key, PrefixMembers)
+	switch key {
+	case KeyConfig, KeySync, KeyFailsafe, KeyEpoch, KeyRelease, KeyRestore, KeyUpgrade:
+		return true
+	}
+	return strings.HasPrefix(key, PrefixMembers)
 }

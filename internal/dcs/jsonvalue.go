@@ -87,7 +87,8 @@ func asUint(v any) (uint64, bool) {
 		return u, true
 	}
 	f, err := n.Float64()
-	if err != nil || f < 0 || f != math.Trunc(f) || f >= 1<<53 {
+	exactInteger := f >= 0 && f == math.Trunc(f) && f < 1<<53
+	if err != nil || !exactInteger {
 		return 0, false
 	}
 	return uint64(f), true
@@ -212,7 +213,8 @@ func appendJSON(b []byte, v any) []byte {
 // plainASCII reports whether s needs no escaping in JSON.
 func plainASCII(s string) bool {
 	for i := range len(s) {
-		if c := s[i]; c < ' ' || c > '~' || c == '"' || c == '\\' {
+		c := s[i]
+		if printable := c >= ' ' && c <= '~'; !printable || c == '"' || c == '\\' {
 			return false
 		}
 	}

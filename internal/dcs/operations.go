@@ -13,8 +13,12 @@ const PrefixOperation = "pgha/operations/"
 // of operations. The agent skips such an update, so that progress reports do not wake its decision loop.
 func (u Update) OnlyOperationsChanged(previous Update) bool {
 	before, after := previous.Snapshot, u.Snapshot
-	if u.Err != nil || previous.Err != nil || before.ClusterID != after.ClusterID || before.Era != after.Era ||
-		before.Revision >= after.Revision {
+	failed := u.Err != nil || previous.Err != nil
+	if failed {
+		return false
+	}
+	sameStore := before.ClusterID == after.ClusterID && before.Era == after.Era
+	if !sameStore || before.Revision >= after.Revision {
 		return false
 	}
 	_, vanished := splitOperations(u.Vanished)

@@ -22,7 +22,8 @@ func decodeQuorumConfig(v any) *election.QuorumConfig {
 	}
 	epoch, ok := asUint(m["epoch"])
 	sets, isList := m["sets"].([]any)
-	if !ok || epoch == 0 || !isList || len(sets) > maxSets {
+	validSets := isList && len(sets) <= maxSets
+	if !ok || epoch == 0 || !validSets {
 		return nil
 	}
 	e := election.QuorumConfig{Epoch: epoch, LeaderData: asString(m["leader_data"])}
@@ -43,7 +44,10 @@ func decodeVoterSet(v any) (election.VoterSet, bool) {
 	wait, okWait := asUint(m["wait"])
 	quorum, okQuorum := asUint(m["quorum"])
 	n := uint64(len(voters))
-	if !okWait || !okQuorum || n == 0 || n > maxVoters || quorum == 0 || quorum > n || wait > n {
+	validSize := n != 0 && n <= maxVoters
+	validQuorum := okQuorum && quorum != 0 && quorum <= n
+	validWait := okWait && wait <= n
+	if !validSize || !validQuorum || !validWait {
 		return election.VoterSet{}, false
 	}
 	set := election.VoterSet{Wait: int(wait), Quorum: int(quorum)}
@@ -100,7 +104,9 @@ func DecodeVote(kv KV) election.Vote {
 		LSN:            asLSN(m["lsn"]),
 		ModRevision:    kv.ModRevision,
 	}
-	if vote.Data == "" || vote.Epoch == 0 || vote.LeaderRevision == 0 || vote.Timeline == 0 || vote.LSN == 0 {
+	hasLeader := vote.Epoch != 0 && vote.LeaderRevision != 0
+	hasPosition := vote.Data != "" && vote.Timeline != 0 && vote.LSN != 0
+	if !hasLeader || !hasPosition {
 		return election.Vote{Name: vote.Name, ModRevision: kv.ModRevision}
 	}
 	return vote

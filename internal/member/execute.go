@@ -297,7 +297,8 @@ func (m *Member) Tasks() []Task {
 func (m *Member) RunTasks(v *election.View) {
 	m.endFreeze(v)
 	for _, c := range v.Commands {
-		if v.LeaderLease.Held() && c.Kind == election.CommandReinit && !(c.FromRemote && v.Policy.StandbyCluster) {
+		rebuildsFromRemote := c.FromRemote && v.Policy.StandbyCluster
+		if v.LeaderLease.Held() && c.Kind == election.CommandReinit && !rebuildsFromRemote {
 			// A reinit cannot apply to a leader, and must not run later when this member is a standby again.
 			m.FinishCommand(c.ID, "this member has become the leader")
 		}

@@ -229,7 +229,8 @@ func (g *Fencer) Observing() bool {
 // HasPolicy reports whether the fencer is disconnected or has the given policy.
 func (g *Fencer) HasPolicy(want fencer.Policy) bool {
 	st, alive := g.State()
-	return !alive || st.Policy == want || st.Policy == "" && want == fencer.PolicyKill
+	killsByDefault := st.Policy == "" && want == fencer.PolicyKill
+	return !alive || st.Policy == want || killsByDefault
 }
 
 // IsDown reports whether the fencer has confirmed that no server process is left.

@@ -57,8 +57,9 @@ func (g *Fencer) arm(ctx context.Context, t fencer.Token) (uint64, error) {
 			g.with(func() { g.stalled = true })
 			g.unresponsive(err)
 		}
-		if st, _ := g.State(); !st.Armed || st.Token.Arm != t.Arm || st.Token.LeaderRevision != t.LeaderRevision ||
-			st.Token.Lease != t.Lease {
+		st, _ := g.State()
+		sameToken := st.Token.Arm == t.Arm && st.Token.LeaderRevision == t.LeaderRevision && st.Token.Lease == t.Lease
+		if !st.Armed || !sameToken {
 			return 0, err
 		}
 	}
@@ -225,7 +226,8 @@ func (g *Fencer) Reload(ctx context.Context) error {
 func (g *Fencer) ReloadPending() bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.reloaded < g.reloads && g.reloading == 0 && g.client != nil && g.state.Postmaster != 0
+	canReload := g.client != nil && g.state.Postmaster != 0
+	return g.reloaded < g.reloads && g.reloading == 0 && canReload
 }
 
 // promise persists that this member will not race for the leader key before until. The promise is durable only if the

@@ -61,7 +61,8 @@ func (f *Facts) noteResponse(s *Observation) (unsure bool) {
 		return false
 	}
 	open := f.gate.observe(s.Response, l, !free)
-	return f.Managed() && (!open || s.Unsure || l.SyncSettling())
+	inDoubt := !open || s.Unsure || l.SyncSettling()
+	return f.Managed() && inDoubt
 }
 
 // gate delays /primary after a start or promotion until the standbys have confirmed all earlier commits. A restarted
@@ -90,7 +91,8 @@ func confirmed(senders []election.Walsender, setting election.SyncSetting, lsn e
 	for _, w := range senders {
 		name := strings.ToLower(w.Name)
 		named := slices.ContainsFunc(setting.Names, func(n string) bool { return strings.EqualFold(n, name) })
-		if named && w.State == "streaming" && w.LSN >= lsn && !slices.Contains(seen, name) {
+		reached := w.State == "streaming" && w.LSN >= lsn
+		if named && reached && !slices.Contains(seen, name) {
 			seen = append(seen, name)
 		}
 	}

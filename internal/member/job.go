@@ -162,7 +162,9 @@ func (m *Member) ConfirmDestructive(ctx context.Context, v *election.View) error
 	then := v.Store.Cluster.Leader.ModRevision
 	var now election.Leader
 	m.With(func() { now = m.Known.Cluster.Leader })
-	if !p.Present || p.Leader.ModRevision != then || !now.Present || now.ModRevision != then {
+	sameInStore := p.Present && p.Leader.ModRevision == then
+	sameInSnapshot := now.Present && now.ModRevision == then
+	if !sameInStore || !sameInSnapshot {
 		return errLeaderChanged
 	}
 	return nil

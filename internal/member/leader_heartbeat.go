@@ -87,7 +87,9 @@ func (m *Member) lastQuorumHeartbeat() (at election.Instant, voters bool) {
 // leads reports whether the server has the role of a leader and all data visible to clients is confirmed. The caller
 // must hold the lock.
 func (m *Member) leads() bool {
-	return m.Local.Role == election.RolePrimary && m.gate.passed || m.Policy.StandbyCluster && m.Local.Role == election.RoleStandby
+	openPrimary := m.Local.Role == election.RolePrimary && m.gate.passed
+	standbyLeader := m.Policy.StandbyCluster && m.Local.Role == election.RoleStandby
+	return openPrimary || standbyLeader
 }
 
 // ServeUntil returns until when this member may pass health checks as the leader, or zero if it may not. It is computed

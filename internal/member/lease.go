@@ -135,7 +135,8 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	}
 	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
 	m.With(func() {
-		exchange = m.Known.Seen && m.NeedsNewTTL(e.TTL) && m.Job.Kind == election.JobNone && !m.offering()
+		ttlChanged := m.Known.Seen && m.NeedsNewTTL(e.TTL)
+		exchange = ttlChanged && m.Job.Kind == election.JobNone && !m.offering()
 	})
 	if exchange {
 		m.changeTTL(ctx, e.TTL)

@@ -112,8 +112,8 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 func (m *Member) awaitsCascadingCandidate() bool {
 	c := &m.Known.Cluster
 	candidate, ok := c.Member(c.Failover.Candidate)
-	return ok && candidate.Tags.ReplicateFrom != "" && m.Leader().Held() &&
-		c.Failover.ScheduledAt.Sub(m.rt.Wall()) < m.Policy.LoopWait
+	cascades := ok && candidate.Tags.ReplicateFrom != ""
+	return cascades && m.Leader().Held() && c.Failover.ScheduledAt.Sub(m.rt.Wall()) < m.Policy.LoopWait
 }
 
 // recordObservation records an observation that began at the given time. changed reports that a decision could now

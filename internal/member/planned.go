@@ -51,8 +51,8 @@ type plannedStop struct {
 // planStop returns nil if there are no hooks or the server does not serve clients.
 func (m *Member) planStop(v *election.View, stop PlannedStop) *plannedStop {
 	sessions := v.Local.Sessions.State
-	if m.stopHooks == nil || v.Local.Server != election.ServerRunning || sessions == election.SessionsRefused ||
-		sessions == election.SessionsUnusable {
+	noSessions := sessions == election.SessionsRefused || sessions == election.SessionsUnusable
+	if m.stopHooks == nil || v.Local.Server != election.ServerRunning || noSessions {
 		return nil
 	}
 	stop.Primary = v.Local.Role == election.RolePrimary

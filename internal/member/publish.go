@@ -33,7 +33,8 @@ func (m *Member) due(v *election.View, quiet []byte) (must, may bool) {
 	stored, present := m.Known.Cluster.Member(v.Self.Name)
 	// A write with an unknown outcome may be applied after a newer one.
 	missing := !present || stored.Lease != v.Lease || stored.ModRevision > m.KeyRevision
-	must = m.KeyStale || k.lease != v.Lease || !slices.Equal(k.quiet, quiet) || missing && ago > ownKeyPause
+	changed := m.KeyStale || k.lease != v.Lease || !slices.Equal(k.quiet, quiet)
+	must = changed || missing && ago > ownKeyPause
 	return must, ago >= v.Policy.LoopWait-TickSlack(v.Policy.LoopWait)
 }
 

@@ -44,8 +44,9 @@ func (r *replicas) observe(
 			last = r.replied[j]
 		}
 		replied = append(replied, last)
-		if w.State == postgres.UnknownStandby ||
-			primary && (w.State == postgres.UnprovenStandby || w.SentLSN > w.FlushLSN && now-last.since > staleReply) {
+		stalled := w.SentLSN > w.FlushLSN && now-last.since > staleReply
+		unreliable := primary && (w.State == postgres.UnprovenStandby || stalled)
+		if w.State == postgres.UnknownStandby || unreliable {
 			continue // treat it as not connected yet
 		}
 		senders = append(

@@ -17,7 +17,8 @@ import (
 func (m *Member) resume(ctx context.Context) {
 	st, _ := m.Fencer.State()
 	f := m.Fencer.View()
-	left := st.Policy == fencer.PolicyObserve && st.Postmaster != 0 && (st.Primary || st.Promoted)
+	runsPrimary := st.Postmaster != 0 && (st.Primary || st.Promoted)
+	left := st.Policy == fencer.PolicyObserve && runsPrimary
 	var until election.Instant
 	m.With(func() { until = m.Resume(f, left, m.env()) })
 	for m.rt.Now() < until && ctx.Err() == nil {
@@ -107,7 +108,8 @@ func (m *Member) reclaim(ctx context.Context, leadership election.LeaderLease) e
 // given up: that happens only after a shutdown.
 func (m *Member) renewUnclaimed(ctx context.Context, leadership election.LeaderLease) {
 	st, alive := m.Fencer.State()
-	if !alive || !st.Armed || !st.Primary && !st.Promoted || st.Postmaster == 0 {
+	runsPrimary := st.Postmaster != 0 && (st.Primary || st.Promoted)
+	if !alive || !st.Armed || !runsPrimary {
 		return
 	}
 	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)

@@ -138,10 +138,13 @@ func (f *Facts) SlotPositions(slots []election.Slot, local election.LSN) (positi
 // until it has published its own status, so that the list of missing slots survives an agent restart.
 func (f *Facts) noteMissedSlots(now election.Instant) {
 	st, missed := &f.Known.Cluster.Status, &f.SlotMemory.Missed
-	if back := &f.Known.Rollback; missed.At != 0 && (st.ModRevision == 0 || back.At != 0 && st.ModRevision <= back.Revision) {
+	back := &f.Known.Rollback
+	rolledBack := back.At != 0 && st.ModRevision <= back.Revision
+	if missed.At != 0 && (st.ModRevision == 0 || rolledBack) {
 		return // the store has lost the status that this member remembers
 	}
-	if !f.Leadership.Held() || missed.At == 0 || st.ModRevision < f.Leadership.Revision && st.ModRevision != f.SlotMemory.status {
+	newFromPredecessor := st.ModRevision < f.Leadership.Revision && st.ModRevision != f.SlotMemory.status
+	if !f.Leadership.Held() || missed.At == 0 || newFromPredecessor {
 		names := slices.Clone(st.UnmanagedSlots)
 		for _, w := range f.Policy.Slots.Permanent { // a Patroni leader publishes only permanent slots
 			if w.Logical() && st.HasSlot(w.Name) && !slices.Contains(names, w.Name) {
@@ -158,14 +161,17 @@ func (f *Facts) MissingSlots(now election.Instant) []string {
 	wanted, missed := f.Policy.Slots.Permanent, f.SlotMemory.Missed
 	return slices.DeleteFunc(slices.Clone(missed.Names), func(name string) bool {
 		i := slices.IndexFunc(wanted, func(w election.WantedSlot) bool { return w.Name == name })
-		return f.HasSlot(name) || i < 0 && now-missed.At >= MissedFor || i >= 0 && !wanted[i].Logical()
+		expired := i < 0 && now-missed.At >= MissedFor
+		physical := i >= 0 && !wanted[i].Logical()
+		return f.HasSlot(name) || expired || physical
 	})
 }
 
 // LogicalSlots returns the permanent logical slots that a member with these tags needs in order to become the leader
 // (row H-114).
 func (f *Facts) LogicalSlots(t election.Tags) (want []election.WantedSlot) {
-	if t.NoFailover || f.belowArchive(t) || !f.Policy.UseSlots || !f.Policy.Slots.Logical {
+	enabled := f.Policy.UseSlots && f.Policy.Slots.Logical
+	if t.NoFailover || f.belowArchive(t) || !enabled {
 		return nil
 	}
 	for _, w := range f.Policy.Slots.Permanent {

@@ -149,7 +149,8 @@ func (m *Member) bringDown(ctx context.Context, b stopBudget) error {
 // takeDown is like shutdown for a server that may be hung and would ignore an immediate shutdown too. When the agent
 // itself is stopping there is no urgency, so a slow server keeps its time to send the remaining WAL.
 func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) error {
-	if v.Stopping || v.Local.Server != election.ServerUnresponsive || m.Fencer.IsDown() || m.server.Responds(ctx) {
+	mayBeHung := !v.Stopping && v.Local.Server == election.ServerUnresponsive
+	if !mayBeHung || m.Fencer.IsDown() || m.server.Responds(ctx) {
 		return m.shutdown(ctx, fast)
 	}
 	return m.stopOrKill(ctx)

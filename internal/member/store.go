@@ -70,12 +70,15 @@ func (m *Member) takeConfig(config []byte, before *election.Cluster, back, leads
 	k, c := &m.Known, &m.Known.Cluster
 	another := !bytes.Equal(m.config, config)
 	if back {
-		k.OldConfig = leads && another && len(config) > 0 && len(m.config) > 0
+		bothConfigured := len(config) > 0 && len(m.config) > 0
+		k.OldConfig = leads && another && bothConfigured
 	}
 	m.config = config
 	old := k.OldConfig
-	k.OldConfig = old && c.ConfigRev <= k.Rollback.Revision && (c.Leader.Name == m.name || c.Leader.ModRevision <= k.Rollback.Revision)
-	if k.OldConfig || !old && !back && !another && c.ConfigRev == before.ConfigRev {
+	noNewLeader := c.Leader.Name == m.name || c.Leader.ModRevision <= k.Rollback.Revision
+	k.OldConfig = old && c.ConfigRev <= k.Rollback.Revision && noNewLeader
+	storeChanged := old || back || another
+	if k.OldConfig || !storeChanged && c.ConfigRev == before.ConfigRev {
 		return false
 	}
 	m.AppliedConfig = 0

@@ -121,7 +121,8 @@ func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahe
 	for err == nil && !done {
 		var proof SyncProof
 		proof, err = m.server.SetSync(ctx, setting)
-		if done = proof.Loaded || proof.Applied || setting.Wait == 0; err == nil && !done && !m.rt.Sleep(ctx, PollInterval) {
+		done = proof.Loaded || proof.Applied || setting.Wait == 0
+		if err == nil && !done && !m.rt.Sleep(ctx, PollInterval) {
 			return errors.New("PostgreSQL has not loaded the setting: " + proof.Why)
 		}
 	}

@@ -80,7 +80,9 @@ func (s *Server) Authorize(r *http.Request, level Access) error {
 	if err := s.admitOperator(set, r, level != Session); err != nil {
 		return err
 	}
-	if level == Admin && !set.protected() || level != Session && set.Identity.Required() && !set.authenticates() {
+	unprotectedAdmin := level == Admin && !set.protected()
+	identityOnly := level != Session && set.Identity.Required() && !set.authenticates()
+	if unprotectedAdmin || identityOnly {
 		return set.admitMember(r)
 	}
 	return nil
@@ -119,7 +121,9 @@ func (s *Server) admitFailsafe(set *settings, r *http.Request) error {
 	members := slices.AppendSeq(slices.Clone(view.MemberAPIURLs), maps.Values(listed))
 	isMember := set.isMember(r)
 	// An explicit allowlist always applies (row R-007). The members' addresses stand in for missing credentials.
-	if (len(set.Allowlist) > 0 || !isMember && !set.authenticates() && len(members) > 0) && !set.addressAllowed(r, members) {
+	unidentified := !isMember && !set.authenticates() && len(members) > 0
+	checkAddress := len(set.Allowlist) > 0 || unidentified
+	if checkAddress && !set.addressAllowed(r, members) {
 		return errDenied
 	}
 	if !isMember && set.Identity.Required() { // there is no Patroni in such a cluster

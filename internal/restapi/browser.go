@@ -11,8 +11,9 @@ func (s *Server) RedirectBrowsers(target string) { s.browserTarget = target }
 // opensRoot reports whether r is a browser's navigation to /. Accept alone is no evidence, because some health checkers
 // accept text/html. Browsers send Sec-Fetch-Mode only to secure origins, and the other header to all.
 func opensRoot(r *http.Request) bool {
-	return r.URL.Path == "/" && r.URL.RawQuery == "" && strings.Contains(r.Header.Get("Accept"), "text/html") &&
-		(r.Header.Get("Sec-Fetch-Mode") == "navigate" || r.Header.Get("Upgrade-Insecure-Requests") == "1")
+	root := r.URL.Path == "/" && r.URL.RawQuery == ""
+	navigates := r.Header.Get("Sec-Fetch-Mode") == "navigate" || r.Header.Get("Upgrade-Insecure-Requests") == "1"
+	return root && navigates && strings.Contains(r.Header.Get("Accept"), "text/html")
 }
 
 func (s *Server) redirectBrowser(w http.ResponseWriter, r *http.Request) {

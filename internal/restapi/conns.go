@@ -60,8 +60,8 @@ func (p *connPool) add(c *admission.Conn) (excess *admission.Conn) {
 	if sourceFull || len(p.conns) >= p.limit {
 		var victim *pooledConn
 		for _, other := range p.conns {
-			if !other.pinned.Load() && (!sourceFull || other.source == next.source) &&
-				(victim == nil || p.closesBefore(other, victim)) {
+			closable := !other.pinned.Load() && (!sourceFull || other.source == next.source)
+			if closable && (victim == nil || p.closesBefore(other, victim)) {
 				victim = other
 			}
 		}

@@ -67,13 +67,15 @@ func spaced(text []byte) []byte {
 	for i := 0; i < len(text); i++ {
 		c := text[i]
 		out = append(out, c)
+		separator := c == ':' || c == ','
+		textFollows := i+1 < len(text) && text[i+1] != ' ' && text[i+1] != '\n'
 		switch {
 		case quoted && c == '\\' && i+1 < len(text):
 			i++
 			out = append(out, text[i])
 		case c == '"':
 			quoted = !quoted
-		case !quoted && (c == ':' || c == ',') && i+1 < len(text) && text[i+1] != ' ' && text[i+1] != '\n':
+		case !quoted && separator && textFollows:
 			out = append(out, ' ')
 		}
 	}

@@ -25,8 +25,9 @@ func observe(node Observer) snapshot { return observeAs(node, node.State()) }
 // roleUnknown reports whether a new agent has yet to determine its role. The port may have stayed open across the
 // restart while the server kept running (see Options.StartupWait).
 func (s *Server) roleUnknown(m snapshot) bool {
-	return !m.leader && (m.Server.State == "" || m.View.Leader == "" || m.View.Leader == m.Name) &&
-		time.Now().Before(s.startupDeadline)
+	mayLead := m.View.Leader == "" || m.View.Leader == m.Name
+	undecided := !m.leader && (m.Server.State == "" || mayLead)
+	return undecided && time.Now().Before(s.startupDeadline)
 }
 
 // check evaluates a health check and returns its HTTP status. If a failing check is about to pass, it waits briefly,
@@ -116,7 +117,8 @@ func (m snapshot) standbyLeader() bool {
 	if m.roleDecides() {
 		return m.Server.Role == RoleStandbyLeader
 	}
-	return m.leader && m.View.StandbyCluster && (m.Server.Role == RoleReplica || m.Server.Role == RoleStandbyLeader)
+	inRecovery := m.Server.Role == RoleReplica || m.Server.Role == RoleStandbyLeader
+	return m.leader && m.View.StandbyCluster && inRecovery
 }
 
 func (m snapshot) anyLeader() bool {

@@ -64,8 +64,10 @@ func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
 // against the clock.
 func (q HeartbeatQuery) sentAt(now election.Instant) (election.Instant, bool) {
 	sentAt := q.Echo - q.RTT
-	ok := q.From != "" && len(q.From) <= maxHeartbeatName && q.Revision > 0 &&
-		q.Echo > 0 && q.Echo <= now && q.RTT >= 0 && q.RTT <= maxHeartbeatRTT && sentAt > 0
+	validSender := q.From != "" && len(q.From) <= maxHeartbeatName && q.Revision > 0
+	validEcho := q.Echo > 0 && q.Echo <= now && sentAt > 0
+	validRTT := q.RTT >= 0 && q.RTT <= maxHeartbeatRTT
+	ok := validSender && validEcho && validRTT
 	return sentAt, ok
 }
 

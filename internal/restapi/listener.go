@@ -67,8 +67,9 @@ func repairCheck(request []byte) {
 	// Many configurations have "option httpchk OPTIONS/master" or "GET/master", without the space. HAProxy sends that
 	// as "OPTIONS GET/master", and Patroni finds the role in it.
 	const method = "OPTIONS "
-	if at := len(method); len(request) > at && bytes.HasPrefix(request, []byte(method)) && request[at] >= 'A' &&
-		request[at] <= 'Z' {
+	at := len(method)
+	hasMethod := len(request) > at && bytes.HasPrefix(request, []byte(method))
+	if hasMethod && request[at] >= 'A' && request[at] <= 'Z' {
 		request[at] = '/'
 	}
 	// Treat an HTTP/1.1 request without a Host header as HTTP/1.0.

@@ -28,7 +28,9 @@ type mount struct {
 // Mount adds a route. Its reads are limited in number, and its changes are limited in size and logged. Mount must be
 // called before Start. It panics if the route has no access level, or if anybody could make changes through it.
 func (s *Server) Mount(route Route) {
-	if route.Get == 0 && route.Change == 0 || route.Change == Public || route.Change == Patroni || route.Get == Patroni {
+	noLevel := route.Get == 0 && route.Change == 0
+	forbiddenLevel := route.Change == Public || route.Change == Patroni || route.Get == Patroni
+	if noLevel || forbiddenLevel {
 		panic("restapi: route " + route.Path + " needs an access level, and its changes need Admin, Session or Member")
 	}
 	s.mounts = append(s.mounts, mount{

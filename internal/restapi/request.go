@@ -242,7 +242,9 @@ func parseSchedule(s, action string, now time.Time) (time.Time, *Reply) {
 			continue
 		}
 		// UTC and GMT are the only unambiguous abbreviations. Go would parse the others as UTC.
-		if zone, offset := t.Zone(); strings.HasSuffix(layout, "MST") && (offset != 0 || zone != "UTC" && zone != "GMT") {
+		zone, offset := t.Zone()
+		utc := offset == 0 && (zone == "UTC" || zone == "GMT")
+		if strings.HasSuffix(layout, "MST") && !utc {
 			continue
 		}
 		if !t.After(now) {

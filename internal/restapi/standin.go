@@ -37,6 +37,7 @@ func NewStandIn(o Options, member StandIn, log *zap.Logger) (*Server, error) {
 func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member StandIn) {
 	w.Header().Set(StandInHeader, "true")
 	first, get := segment(r.URL.Path), r.Method == http.MethodGet
+	heartbeat := get && r.URL.Path == HeartbeatPath
 	switch {
 	case r.Method == http.MethodHead, r.Method == http.MethodOptions, get && isHealthCheck(first):
 		s.serve(w, r)
@@ -44,9 +45,9 @@ func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member Sta
 		status := observe(member).status()
 		status.Xlog = nil // other members must not compare their WAL with an old position
 		s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(status)))
-	// Without an agent, the voters replace a server that does not respond. The stand-in must not prevent that.
-	// Only members can cause the ping.
-	case get && r.URL.Path == HeartbeatPath && (s.Authorize(r, Member) != nil || member.Ping(r.Context()) == nil):
+		// Without an agent, the voters replace a server that does not respond. The stand-in must not prevent that.
+		// Only members can cause the ping.
+	case heartbeat && (s.Authorize(r, Member) != nil || member.Ping(r.Context()) == nil):
 		s.serve(w, r)
 	default:
 		w.Header().Set(OutcomeHeader, string(OutcomeRefused))

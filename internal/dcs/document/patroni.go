@@ -59,7 +59,8 @@ func (c *Client) checkPatroni(ctx context.Context, withKeys bool) (Patroni, erro
 	}
 	c.patroni.last = now
 	known := c.newest.Document != nil && c.newest.StalePatroniLock == p.Stamp && p.Stamp != ""
-	if p.Holder == "" || p.TTL > 0 && (known || sent-c.patroni.since > election.VacancyWait(p.TTL, 0)) {
+	decided := p.TTL > 0 && (known || sent-c.patroni.since > election.VacancyWait(p.TTL, 0))
+	if p.Holder == "" || decided {
 		return p, nil
 	}
 	c.observer.failed(now) // no lease can be ended meanwhile

@@ -75,8 +75,9 @@ func tokenRejected(err error) bool {
 	if !ok {
 		return false
 	}
-	return st.Code() == codes.Unauthenticated || is(st, rpctypes.ErrGRPCInvalidAuthToken) || is(st, rpctypes.ErrGRPCAuthOldRevision) ||
-		is(st, rpctypes.ErrGRPCUserEmpty) || is(st, rpctypes.ErrGRPCPermissionDenied)
+	staleToken := is(st, rpctypes.ErrGRPCInvalidAuthToken) || is(st, rpctypes.ErrGRPCAuthOldRevision)
+	denied := is(st, rpctypes.ErrGRPCUserEmpty) || is(st, rpctypes.ErrGRPCPermissionDenied)
+	return st.Code() == codes.Unauthenticated || staleToken || denied
 }
 
 // authOff reports whether the error means that authentication is disabled in etcd.

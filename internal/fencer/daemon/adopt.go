@@ -128,8 +128,8 @@ func endpointFromPidFile(last netfence.Endpoint, pidFile []byte) netfence.Endpoi
 	lines := append(strings.Split(string(pidFile), "\n"), make([]string, 6)...)
 	port, _ := strconv.Atoi(strings.TrimSpace(lines[3]))
 	first := netfence.NewEndpoint(lines[5:6], port)
-	covered := len(last.Addresses) == 0 || lines[5] == "" || len(first.Addresses) > 0 &&
-		slices.Contains(last.Addresses, first.Addresses[0])
+	listed := len(first.Addresses) > 0 && slices.Contains(last.Addresses, first.Addresses[0])
+	covered := len(last.Addresses) == 0 || lines[5] == "" || listed
 	switch {
 	case last.IsZero() || first.IsZero():
 		return last
@@ -151,7 +151,10 @@ func (s *server) adoptUnknownServer() {
 func (s *server) restoreInstance(r *instance, last *savedServer) {
 	r.adopted, r.adoptedAt = true, fencer.Now()
 	s.identify(r)
-	if last == nil || last.Pid != 0 && (last.Pid != r.pid || last.Start != r.start) {
+	if last == nil {
+		return
+	}
+	if otherProcess := last.Pid != r.pid || last.Start != r.start; last.Pid != 0 && otherProcess {
 		return
 	}
 	r.known = true
@@ -217,7 +220,8 @@ func (s *server) killOrphans(postmaster int, starting bool) {
 		}
 		self := os.Getpid()
 		for _, p := range found {
-			orphan := p.ppid == 1 || p.ppid == self || postmaster != 0 && p.ppid == postmaster
+			reparented := p.ppid == 1 || p.ppid == self
+			orphan := reparented || postmaster != 0 && p.ppid == postmaster
 			if p.byCwd && orphan && (starting || s.scan.runsServerProgram(p.pid)) {
 				s.log.Warn("found orphaned backends of a dead postmaster; killing them", slog.Int("pid", p.pid))
 				s.watch.requestKill(reasonOrphans)

@@ -202,7 +202,8 @@ func (s *server) checkCanArm(t fencer.Token) error {
 	if s.d.Armed && t.Arm == s.d.Token.Arm {
 		return s.checkCanExtend()
 	}
-	if t.Arm == 0 || t.Arm <= s.d.EndedArm || s.d.Armed && t.Arm < s.d.Token.Arm {
+	superseded := s.d.Armed && t.Arm < s.d.Token.Arm
+	if t.Arm == 0 || t.Arm <= s.d.EndedArm || superseded {
 		return fmt.Errorf("%w: got %d, current %d, last fenced %d", fencer.ErrArmMismatch, t.Arm, s.d.Token.Arm, s.d.EndedArm)
 	}
 	if s.srv != nil && s.srv.killPending {

@@ -166,7 +166,8 @@ func (n *duplicateNames) work(v *election.View) task.Work {
 func (n *duplicateNames) resolve(m election.Member, conflict error) {
 	isLeader := n.isLeader() // the duplicate will see the leader key and exit
 	n.mu.Lock()
-	if isLeader || n.prober != "" && n.prober == m.Incarnation && n.incarnation > m.Incarnation {
+	winsTie := n.prober != "" && n.prober == m.Incarnation && n.incarnation > m.Incarnation
+	if isLeader || winsTie {
 		conflict = nil
 	}
 	n.probedRevision, n.prober, n.conflict = m.ModRevision, "", conflict

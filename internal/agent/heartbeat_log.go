@@ -44,6 +44,7 @@ func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) string
 		leaderRole = "standby leader"
 	}
 	leader, runs := v.Store.Cluster.Leader.Name, v.Local.Server == election.ServerRunning
+	anotherLeads := leader != "" && leader != v.Self.Name
 	switch {
 	case hasAction[election.Promote](p):
 		message = "promoted self to leader by acquiring session lock"
@@ -57,7 +58,7 @@ func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) string
 		message = "DCS is not accessible"
 	case runs && v.LeaderLease.Held() && (v.Local.Role == election.RolePrimary) != v.Policy.StandbyCluster:
 		message = fmt.Sprintf("no action. I am (%s), the %s with the lock", v.Self.Name, leaderRole)
-	case runs && v.Local.Role == election.RoleStandby && leader != "" && leader != v.Self.Name:
+	case runs && v.Local.Role == election.RoleStandby && anotherLeads:
 		message = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)", v.Self.Name, leaderRole, leader)
 	default:
 		message = p.Reason

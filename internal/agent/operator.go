@@ -220,7 +220,8 @@ func (a *Agent) awaitSwitchover(
 			}
 		}
 		reason := a.Journal.RefusalSince(start)
-		if reason == "" && written != 0 && seen >= written && now.Leader.Present {
+		requestSeen := written != 0 && seen >= written
+		if reason == "" && requestSeen && now.Leader.Present {
 			reason = now.Leader.Name + " refused the request; see its log for the reason"
 		}
 		if reason != "" && now.Leader.Name == old.Name && now.Failover.IsZero() {

@@ -322,7 +322,8 @@ func frozenState(f *server.Facts) *restapi.Frozen {
 // cluster.
 func syncState(f *server.Facts, v *election.View) restapi.SyncState {
 	e := f.Known.Cluster.Sync.QuorumConfig
-	if !v.LeaderLease.Held() || f.Known.Cluster.Sync.Leader != v.Self.Name || e == nil || len(e.Sets) == 0 {
+	hasSets := e != nil && len(e.Sets) > 0
+	if !v.LeaderLease.Held() || f.Known.Cluster.Sync.Leader != v.Self.Name || !hasSets {
 		return restapi.SyncState{}
 	}
 	set := e.Sets[len(e.Sets)-1]

@@ -237,12 +237,13 @@ func (a *Agent) CancelRestart(context.Context) restapi.Reply {
 // restart remains scheduled.
 func (s *schedule) due(st *restapi.State, wall time.Time, loopWait time.Duration) (now bool, drop string) {
 	late := wall.Sub(s.Request.Schedule)
+	ready := !st.Pause && st.Job == nil && st.Server.Responding
 	switch {
 	case st.Server.Responding && !st.Server.StartTime.Equal(s.PostmasterStart):
 		return false, "PostgreSQL has been restarted since it was scheduled"
 	case late > max(loopWait*3/2, 10*time.Second):
 		return false, "the scheduled time was missed"
-	case late < 0 || st.Pause || st.Job != nil || !st.Server.Responding:
+	case late < 0 || !ready:
 		return false, ""
 	case !restartWanted(st, s.Request):
 		return false, "its conditions (role, version, pending restart) are not met"

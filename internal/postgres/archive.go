@@ -87,7 +87,9 @@ func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.P
 		age := ar.readyFor(names[0])
 		a.Late = age > archiveLate || age > archiveStalled && (a.Last == nil || time.Since(*a.Last) > archiveStalled)
 	}
-	if a.Waiting == 0 || a.Command && !a.Failing && !a.Late || !a.Command && a.Waiting < 2 {
+	healthy := a.Command && !a.Failing && !a.Late
+	justUnconfigured := !a.Command && a.Waiting < 2
+	if a.Waiting == 0 || healthy || justUnconfigured {
 		return problems, nil
 	}
 	return append(problems, a.describe(archiveFailure(strings.Join(logged, "\n")))), nil
@@ -381,7 +383,8 @@ func (ar *Archive) archiveOnce(ctx context.Context, command, name string, env ..
 
 // commonWAL reports whether a WAL file lies entirely before the fork.
 func commonWAL(name string, d Divergence, segSize election.LSN) bool {
-	if len(name) < 8 || segSize == 0 || d.Verdict == VerdictUnknown || d.Verdict == VerdictDifferentSystem {
+	compared := d.Verdict != VerdictUnknown && d.Verdict != VerdictDifferentSystem
+	if len(name) < 8 || segSize == 0 || !compared {
 		return false
 	}
 	number, err := strconv.ParseUint(name[:8], 16, 32)

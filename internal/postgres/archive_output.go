@@ -51,7 +51,8 @@ func archiveOutput(log string) string {
 		}
 		line = strings.Join(strings.Fields(toolPrefix.ReplaceAllString(line, "")), " ")
 		structured := strings.HasPrefix(line, `{"timestamp"`) || strings.Count(line, ",") > 20
-		if !fromServer && !structured && line != "" && !toolNoise.MatchString(line) {
+		fromTool := !fromServer && !structured
+		if fromTool && line != "" && !toolNoise.MatchString(line) {
 			output = append(slices.DeleteFunc(output, func(later string) bool { return later == line }), line)
 		}
 	}

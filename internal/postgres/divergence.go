@@ -364,7 +364,8 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory))
 	common := commonSpans(localSpans, sourceSide)
 	r, err := rw.wal.readWAL(local.Timeline, local.History)
-	if err != nil || common < 0 || local.LSN == 0 || d.SourceLSN == 0 {
+	positionsKnown := local.LSN != 0 && d.SourceLSN != 0
+	if err != nil || common < 0 || !positionsKnown {
 		return
 	}
 	gone := false

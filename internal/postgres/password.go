@@ -44,7 +44,8 @@ func PasswordMatches(verifier, password string) bool {
 	}
 	rounds, errRounds := strconv.Atoi(fields[1])
 	salt, errSalt := base64.StdEncoding.DecodeString(fields[2])
-	if errRounds != nil || errSalt != nil || rounds < 1 || rounds > maxScramRounds {
+	validRounds := errRounds == nil && rounds >= 1 && rounds <= maxScramRounds
+	if !validRounds || errSalt != nil {
 		return false
 	}
 	want, err := scramVerifier(password, salt, rounds)

@@ -69,9 +69,9 @@ func usesClearText(lines []string, role string) bool {
 	for _, line := range lines {
 		line, _, _ = strings.Cut(line, "#")
 		fields := strings.Fields(strings.NewReplacer(`"`, "", ", ", ",").Replace(line))
-		if len(fields) > 1 && strings.HasPrefix(fields[0], "include") ||
-			len(fields) > 4 && strings.HasPrefix(fields[0], "host") && slices.ContainsFunc(fields[4:], clearText) &&
-				slices.ContainsFunc(strings.Split(fields[2], ","), matches) {
+		includes := len(fields) > 1 && strings.HasPrefix(fields[0], "include")
+		inClearText := len(fields) > 4 && strings.HasPrefix(fields[0], "host") && slices.ContainsFunc(fields[4:], clearText)
+		if includes || inClearText && slices.ContainsFunc(strings.Split(fields[2], ","), matches) {
 			return true
 		}
 	}

@@ -160,7 +160,8 @@ func (rw *Rewinder) rewindPreconditions(ctx context.Context, src Source) (wal.Co
 	}
 	if st != datadir.Cluster {
 		mark, err := rw.Data.Unfinished()
-		if err != nil || st != datadir.Partial || mark == nil || mark.Operation != "rewind" {
+		halfRewound := st == datadir.Partial && mark != nil && mark.Operation == "rewind"
+		if err != nil || !halfRewound {
 			return wal.ControlData{}, errors.Join(fmt.Errorf("%w: %w: its state is %s", ErrCannotRewind,
 				datadir.ErrWrongState, st), err)
 		}

@@ -63,7 +63,8 @@ func lowerKeys(m map[string]string) map[string]string {
 func (w *configWriter) compose() error {
 	user := lowerKeys(w.spec.Parameters)
 	for name := range user {
-		if !conf.ValidName(name) || isRecoverySetting(name) || name == "data_directory" || name == "config_file" {
+		location := name == "data_directory" || name == "config_file"
+		if !conf.ValidName(name) || isRecoverySetting(name) || location {
 			delete(user, name)
 		}
 	}

@@ -378,8 +378,9 @@ func (s *Sources) openReplicationConns(
 		conn, err := s.connectReplication(ctx, src)
 		if err != nil {
 			kind, hint := proc.Diagnose(err.Error())
-			if streams && len(conns) == need-1 && len(conns) > 0 &&
-				(kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections) {
+			lacksOnlyLast := len(conns) == need-1 && len(conns) > 0
+			full := kind == proc.FailureTooManySenders || kind == proc.FailureTooManyConnections
+			if streams && lacksOnlyLast && full {
 				return conns, nil
 			}
 			return conns, replicationError(src, err, kind, hint)

@@ -121,8 +121,8 @@ func probeOf(p client.Probe) election.Probe {
 	}
 	s := p.Status
 	if !out.Responded {
-		if p.Err == nil && s.Pgha.Version == "" && s.State == election.StateStopped &&
-			(s.Role == "demoted" || s.Role == restapi.RoleReplica) {
+		stoppedPatroni := p.Err == nil && s.Pgha.Version == "" && s.State == election.StateStopped
+		if stoppedPatroni && (s.Role == "demoted" || s.Role == restapi.RoleReplica) {
 			out.Role = election.RoleStandby
 		}
 		return out

@@ -123,7 +123,8 @@ type archiverWatch struct {
 
 // hung records the PID of the running call, or zero, and its I/O. It reports whether the call has timed out.
 func (w *archiverWatch) hung(now election.Instant, call int, io proc.Activity) bool {
-	if call == 0 || call != w.call || w.stopping && io != w.io {
+	sameCall := call != 0 && call == w.call
+	if !sameCall || w.stopping && io != w.io {
 		w.call, w.io, w.since = call, io, now
 	}
 	if w.stopping {

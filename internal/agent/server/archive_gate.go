@@ -149,7 +149,8 @@ func (g *archiveGate) observe(s recoveryState) {
 func (g *archiveGate) probed(reachable bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if reachable && g.unreachable && g.last.upstream && g.promotion == 0 {
+	recovered := reachable && g.unreachable
+	if recovered && g.last.upstream && g.promotion == 0 {
 		g.slowest, g.timeouts = 0, 0
 	}
 	g.unreachable = !reachable

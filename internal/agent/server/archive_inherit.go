@@ -168,7 +168,8 @@ func (s *serverData) awaitInherited(ctx context.Context) election.LSN {
 
 // leftoverWork archives what a former primary has left, for as long as the files exist.
 func (s *Server) leftoverWork(v *election.View) task.Work {
-	if !v.Local.Streaming || v.Policy.StandbyCluster || v.Now-v.Local.Since < leftoverDelay && v.Store.Cluster.Status.Inherited != 0 {
+	tooEarly := v.Now-v.Local.Since < leftoverDelay && v.Store.Cluster.Status.Inherited != 0
+	if !v.Local.Streaming || v.Policy.StandbyCluster || tooEarly {
 		return nil
 	}
 	archived, _ := inheritedBy(&v.Store.Cluster)

@@ -89,7 +89,8 @@ func (c *checks) recheck(changed []string) {
 func (f *Facts) idle(v *election.View) bool {
 	f.Lock()
 	defer f.Unlock()
-	return f.Responding && !f.Unread && v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
+	observed := f.Responding && !f.Unread && v.Local.Server == election.ServerRunning
+	return observed && v.Job.Kind == election.JobNone && !v.Stopping
 }
 
 // settingsWork checks the settings after each reload and periodically.
@@ -107,7 +108,10 @@ func (c *checks) settingsWork(v *election.View) task.Work {
 // accessWork tests logins after a change of leader or configuration, and periodically.
 func (c *checks) accessWork(v *election.View) task.Work {
 	leader, known := v.Store.Cluster.Member(v.Store.Cluster.Leader.Name)
-	if !known || leader.ConnURL == "" || leader.Name == v.Self.Name && !v.LeaderLease.Held() {
+	if !known || leader.ConnURL == "" {
+		return nil
+	}
+	if leader.Name == v.Self.Name && !v.LeaderLease.Held() {
 		return nil
 	}
 	c.mu.Lock()

@@ -166,8 +166,9 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 
 // CanRewind checks that pg_rewind can run and that the server could then follow the source.
 func (s *serverData) CanRewind(ctx context.Context, v *election.View, act election.Rewind) error {
-	if act.Source == election.RemoteCluster && !v.Local.Signal && v.Local.Role != election.RoleStandby &&
-		(v.Local.Timeline == 0 || v.Policy.DiscardUpTo != v.Local.Timeline) {
+	formerPrimary := !v.Local.Signal && v.Local.Role != election.RoleStandby
+	lossAccepted := v.Local.Timeline != 0 && v.Policy.DiscardUpTo == v.Local.Timeline
+	if act.Source == election.RemoteCluster && formerPrimary && !lossAccepted {
 		return errors.New("the remote cluster lacks commits that were acknowledged here; to discard them, run " +
 			"pghactl demote-cluster --give-up-commits")
 	}

@@ -39,7 +39,8 @@ func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
 		f.setLastResponse(o)
 	})
 	known := before.Checkpointer != 0 && now.Checkpointer != 0
-	external := adopted && (w.unknownServer.Load() || known && !before.Start.Equal(now.Start))
+	restarted := known && !before.Start.Equal(now.Start)
+	external := adopted && (w.unknownServer.Load() || restarted)
 	w.unknownServer.Store(false)
 	switch {
 	case external:

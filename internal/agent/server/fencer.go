@@ -134,7 +134,8 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 func (l *fencerLink) RenewFencer(ctx context.Context) {
 	f := l.fencer
 	old, alive := f.State()
-	if !alive || !old.Outdated() || !old.Replaceable() || !f.IsDown() {
+	needsRenewal := alive && old.Outdated() && old.Replaceable()
+	if !needsRenewal || !f.IsDown() {
 		return
 	}
 	l.replacing.Store(int64(old.PID))

@@ -63,7 +63,9 @@ func (w *serverObserver) Observe(ctx context.Context, l *member.Observation) (co
 		l.Data, l.DataDetail = election.DataCluster, "" // for example EMFILE; a responding server has its data
 	}
 	// A restore script may run its own server. The data is partial until it finishes.
-	if l.UnknownServer = l.Postmaster == 0 && !l.Dying && l.Data == election.DataCluster && w.pg.Data.Running(); l.UnknownServer {
+	noKnownPostmaster := l.Postmaster == 0 && !l.Dying
+	l.UnknownServer = noKnownPostmaster && l.Data == election.DataCluster && w.pg.Data.Running()
+	if l.UnknownServer {
 		w.restarts.unknownServer.Store(true)
 	}
 	if l.Data == election.DataCluster && (l.Postmaster != 0 || !l.Dying) {

@@ -154,7 +154,9 @@ func systemOf(v *election.View) (uint64, error) {
 // overwrites the data, so data that may be unique is preserved instead.
 func (s *serverData) mayReuseData(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) (bool, error) {
 	st, err := s.pg.Data.State()
-	if err != nil || !m.KeepData || m.Name == config.RepositoryMethod || st != datadir.Cluster && st != datadir.Partial {
+	keepsData := m.KeepData && m.Name != config.RepositoryMethod
+	hasData := st == datadir.Cluster || st == datadir.Partial
+	if err != nil || !keepsData || !hasData {
 		return false, err
 	}
 	unique, _, _, err := s.unique(ctx, v)

@@ -32,7 +32,8 @@ const (
 // retainsWAL reports whether any slot retains WAL, or is about to because the leader's consumer is disconnected.
 func retainsWAL(l *election.Local) bool {
 	return slices.ContainsFunc(l.Slots, func(s election.Slot) bool {
-		return l.Retained(&s) > 0 || l.Role == election.RolePrimary && !s.Active && s.RestartLSN != 0
+		idleOnPrimary := l.Role == election.RolePrimary && !s.Active && s.RestartLSN != 0
+		return l.Retained(&s) > 0 || idleOnPrimary
 	})
 }
 
@@ -88,7 +89,9 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 		s := &l.Slots[i]
 		retained, limit, expendable := l.Retained(s), l.RetentionLimit(s), v.Expendable(s)
 		// The leader reports the slots that standbys only mirror.
-		large := retained > inactiveSlotLimit && !s.Active && !s.Synced && (v.LeaderLease.Held() || !expendable)
+		kept := v.LeaderLease.Held() || !expendable
+		inactive := !s.Active && !s.Synced
+		large := retained > inactiveSlotLimit && inactive && kept
 		if !large && !l.RetainsMoreThan(s, limit/retentionNotice) {
 			continue
 		}

@@ -14,7 +14,8 @@ import (
 func (s *Server) strayHistoryWork(v *election.View) task.Work {
 	c, local := &v.Store.Cluster, v.Local
 	leader, ok := c.Member(c.Leader.Name)
-	if !ok || leader.Name == v.Self.Name || local.Timeline == 0 || v.Policy.Pause {
+	anotherLeads := ok && leader.Name != v.Self.Name
+	if !anotherLeads || local.Timeline == 0 || v.Policy.Pause {
 		return nil
 	}
 	if local.Restore.ID != 0 { // its target may be on a timeline that the leader has left

@@ -47,7 +47,8 @@ func (l *walAccess) allow(ctx context.Context) error {
 
 // work unblocks replication connections as soon as that is safe.
 func (l *walAccess) work(v *election.View) task.Work {
-	if !l.withheld.Load() || v.Local.Server != election.ServerRunning || !v.Local.Streaming && v.Local.Role != election.RolePrimary {
+	historyProven := v.Local.Streaming || v.Local.Role == election.RolePrimary
+	if !l.withheld.Load() || v.Local.Server != election.ServerRunning || !historyProven {
 		return nil
 	}
 	return l.allow

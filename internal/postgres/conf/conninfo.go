@@ -48,7 +48,7 @@ func RenderConnInfo(kv map[string]string) (string, error) {
 // quoteConnValue quotes and escapes a value if necessary.
 func quoteConnValue(v string) string {
 	plain := !strings.ContainsFunc(v, func(r rune) bool {
-		return r <= ' ' || r == '\'' || r == '\\' || r == '=' || r > '~'
+		return r <= ' ' || r > '~' || strings.ContainsRune(`'\=`, r)
 	})
 	if plain {
 		return v

@@ -80,8 +80,8 @@ func withEnglishMessages(environ []string) []string {
 	all := value("LC_ALL") // would override LC_MESSAGES
 	out := slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {
 		name, _, _ := strings.Cut(entry, "=")
-		return name == "LC_ALL" || name == "LC_MESSAGES" || name == "LANGUAGE" || name == "PG_COLOR" ||
-			all != "" && (name == "LANG" || strings.HasPrefix(name, "LC_"))
+		overriddenByAll := all != "" && (name == "LANG" || strings.HasPrefix(name, "LC_"))
+		return overriddenByAll || slices.Contains([]string{"LC_ALL", "LC_MESSAGES", "LANGUAGE", "PG_COLOR"}, name)
 	})
 	if all != "" {
 		out = append(out, "LANG="+all)

@@ -254,8 +254,9 @@ func SplitCommand(s string) ([]string, error) {
 	quote, in := byte(0), false
 	for i := 0; i < len(s); i++ {
 		c := s[i]
+		space := c == ' ' || c == '\t' || c == '\n'
 		switch {
-		case quote == 0 && (c == ' ' || c == '\t' || c == '\n'):
+		case quote == 0 && space:
 			if in {
 				args = append(args, b.String())
 				b.Reset()

@@ -61,7 +61,8 @@ type Record struct {
 // isCommit reports whether the record commits a transaction or prepares it for two-phase commit.
 func (r Record) isCommit() bool {
 	op := r.Info & xactOpMask
-	return r.Rmgr == rmgrXact && (op == xactCommit || op == xactPrepare || op == xactCommitPrepared)
+	commits := op == xactCommit || op == xactPrepare || op == xactCommitPrepared
+	return r.Rmgr == rmgrXact && commits
 }
 
 // Reader reads WAL records from segment files. It is not safe for concurrent use.
@@ -80,7 +81,9 @@ type Reader struct {
 // NewReader returns a Reader for timeline tl and its ancestors h. dir is a pg_wal directory.
 func NewReader(dir string, c ControlData, tl election.Timeline, h election.History) (*Reader, error) {
 	size, block := uint64(c.WALSegmentSize), uint64(c.WALBlockSize)
-	if block < 512 || size < block || size%block != 0 || size&(size-1) != 0 || block&(block-1) != 0 {
+	wholeBlocks := block >= 512 && size >= block && size%block == 0
+	powersOfTwo := size&(size-1) == 0 && block&(block-1) == 0
+	if !wholeBlocks || !powersOfTwo {
 		return nil, fmt.Errorf("invalid WAL segment size %d or block size %d in pg_control", size, block)
 	}
 	r := &Reader{dir: dir, segSize: size, block: block, sysID: c.SystemID, spans: Spans(tl, h)}

@@ -12,7 +12,6 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -63,9 +62,6 @@ type Server interface {
 // Limiter is the service that drops WAL.
 type Limiter struct {
 	Server Server
-	Store  feature.Store
-	// Snapshot returns the agent's last snapshot of the store.
-	Snapshot func() dcs.Snapshot
 	// Reserve returns the free bytes below which WAL is dropped on a volume of the given size, or zero for never.
 	Reserve func(volumeBytes int64) int64
 	// RequestBackup requests a full backup. It does nothing if pgha does not take the backups.
@@ -78,7 +74,7 @@ type Limiter struct {
 // Register adds the service and its metric.
 func Register(host *feature.Host, backups *backup.Manager) {
 	l := &Limiter{
-		Server: postgres.Backlog{Server: host.Postgres}, Store: host.Store, Snapshot: host.Snapshot,
+		Server:        postgres.Backlog{Server: host.Postgres},
 		Reserve:       func(size int64) int64 { return backups.Settings().DropWALBelow.Of(size) },
 		RequestBackup: backups.FullRequester("unarchived WAL was dropped"),
 	}
@@ -148,10 +144,10 @@ func (l *Limiter) observe(ctx context.Context) (election.ArchiveBacklog, error) 
 // trackGap stores and reports the gap. On the primary, it requests a backup once archiving works again, and closes the
 // gap when a backup has been taken.
 func (l *Limiter) trackGap(ctx context.Context, env feature.Env) (err error) {
-	gap, _ := Key.In(l.Snapshot())
+	gap, _ := Key.In(env.Snapshot())
 	if l.unsaved.Segments > 0 {
 		gap = gap.plus(l.unsaved)
-		if _, err = Key.Update(ctx, l.Store, func(g *Gap) { *g = g.plus(l.unsaved) }); err == nil {
+		if _, err = Key.Update(ctx, env.Store, func(g *Gap) { *g = g.plus(l.unsaved) }); err == nil {
 			l.unsaved = Gap{}
 		}
 	}
@@ -182,7 +178,7 @@ func (l *Limiter) trackGap(ctx context.Context, env feature.Env) (err error) {
 		next = gap
 		next.Requested = true
 	}
-	_, err = Key.Update(ctx, l.Store, func(g *Gap) {
+	_, err = Key.Update(ctx, env.Store, func(g *Gap) {
 		if g.Last == gap.Last {
 			*g = next
 		}

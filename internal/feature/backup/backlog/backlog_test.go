@@ -21,7 +21,8 @@ import (
 // fixture gives a Limiter fixed observations, and records its actions.
 type fixture struct {
 	Limiter
-	store *memory.Store
+	store    *memory.Store
+	snapshot func() dcs.Snapshot
 
 	state         feature.State
 	leader        bool
@@ -45,14 +46,15 @@ func newFixture() *fixture {
 	for i, name := range []string{"A", "B", "C", "D"} {
 		f.backlog.Waiting = append(f.backlog.Waiting, election.WaitingSegment{Name: name, End: election.LSN(10 * (i + 1))})
 	}
-	f.Server, f.Store = f, f.store
+	f.Server, f.snapshot = f, f.load
 	f.Reserve = func(int64) int64 { return f.reserve }
 	f.RequestBackup = func(context.Context) error { return f.act("backup") }
-	f.Snapshot = f.load
 	return f
 }
 
-func (f *fixture) env() feature.Env { return feature.Env{Member: f, Problems: f, Log: zap.NewNop()} }
+func (f *fixture) env() feature.Env {
+	return feature.Env{Member: f, Problems: f, Log: zap.NewNop(), Store: f.store, Snapshot: f.snapshot}
+}
 
 func (f *fixture) result(method string) error {
 	if f.fails == method {
@@ -180,7 +182,7 @@ func TestTrackGap_ClosesOnlyAfterNewerBackup(t *testing.T) {
 			func(f *fixture) {
 				old := f.load()
 				f.set(t, open)
-				f.Snapshot, f.backupAt = func() dcs.Snapshot { return old }, 10
+				f.snapshot, f.backupAt = func() dcs.Snapshot { return old }, 10
 			}, "",
 		},
 	} {
@@ -198,7 +200,7 @@ func TestTrackGap_ClosesOnlyAfterNewerBackup(t *testing.T) {
 func TestTrackGap_SurvivesStoreOutage(t *testing.T) {
 	f, gap := newFixture(), Gap{First: "A", Last: "C", End: 30, Segments: 3}
 	f.unsaved, f.leader = gap, false
-	f.Snapshot = func() dcs.Snapshot { return dcs.Snapshot{} }
+	f.snapshot = func() dcs.Snapshot { return dcs.Snapshot{} }
 	f.store.SetFaults(memory.Faults{Partition: true})
 	if err := f.trackGap(t.Context(), f.env()); err == nil || !f.reported {
 		t.Errorf("during the outage: reported: %t, error %v", f.reported, err)

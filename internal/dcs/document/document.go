@@ -161,14 +161,19 @@ func (d *Document) critical(id election.LeaseID) bool {
 	})
 }
 
-// writeInterval is how long after a written renewal the keep-alives of a lease that is not critical need only a read.
-// This halves the writes of an idle cluster.
+// writeInterval returns how much longer than its TTL a lease that is not critical lasts after a written renewal. During
+// that time its keep-alives need only a read, which halves the writes of an idle cluster.
 func writeInterval(ttl time.Duration) time.Duration { return ttl + ttl/4 }
 
 // RollbackGrace returns how much longer than its TTL a lease with a critical key lasts after a renewal. The holder relies
-// on a renewal only if the previous one is at most this old, so the lease still lasts for its TTL if the store loses the
-// last renewal. The grace period is slightly longer than election.RenewInterval.
-func RollbackGrace(ttl time.Duration) time.Duration { return ttl / 8 * 3 }
+// on a renewal only if it follows the previous one within this time, so the lease still lasts for its TTL if the store
+// loses the last renewal. Even after the allowance for drift, it is slightly longer than election.RenewInterval.
+func RollbackGrace(ttl time.Duration) time.Duration { return ttl / 5 * 2 }
+
+// surelyWithin reports whether a time that the holder of a lease has measured is at most limit on every observer's clock.
+// It allows the same drift as election.MarginFloor, one eighth. That margin covers only the TTL, so each period that
+// observers add to the TTL needs its own allowance.
+func surelyWithin(measured, limit time.Duration) bool { return measured <= limit-limit/8 }
 
 // lifetime returns how long the counter of a lease must stay unchanged before the lease may be ended, without
 // RollbackGrace. This is at least the TTL after any successful keep-alive, whether it was written or not.

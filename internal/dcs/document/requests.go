@@ -83,7 +83,7 @@ func (c *Client) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error
 
 // KeepAlive implements dcs.Store. For a lease without a critical key, it usually only reads the document.
 //
-// If the previous renewal of a critical lease is older than RollbackGrace, the lease is renewed twice. Observers that
+// If the previous renewal of a critical lease may be older than RollbackGrace, the lease is renewed twice. Observers that
 // miss the last write then still wait for the TTL after this call began.
 func (c *Client) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAlive, error) {
 	ka, late, err := c.renew(ctx, id)
@@ -105,8 +105,9 @@ func (c *Client) renew(ctx context.Context, id election.LeaseID) (_ dcs.KeepAliv
 		c.mu.Lock()
 		last, known := c.written[id]
 		c.mu.Unlock()
-		late = d.critical(id) && (!known || sent-last > RollbackGrace(l.TTL))
-		if write = d.critical(id) || !known || sent-last >= writeInterval(l.TTL); write {
+		recent := func(limit time.Duration) bool { return known && surelyWithin(sent-last, limit) }
+		late = d.critical(id) && !recent(RollbackGrace(l.TTL))
+		if write = d.critical(id) || !recent(writeInterval(l.TTL)); write {
 			d.renew(id)
 		}
 		return write, nil

@@ -3,6 +3,7 @@ package document_test
 import (
 	"context"
 	"errors"
+	"math/rand/v2"
 	"strconv"
 	"strings"
 	"sync"
@@ -205,7 +206,7 @@ func TestExpiry_HappensAfterExactlyTheTTLAndGrace(t *testing.T) {
 }
 
 func TestExpiry_AllowsForALostRenewal(t *testing.T) {
-	for delay, wantWrites := range map[time.Duration]int{ttl / 3: 1, document.RollbackGrace(ttl): 1, ttl * 2 / 3: 2} {
+	for delay, wantWrites := range map[time.Duration]int{ttl / 3: 1, document.RollbackGrace(ttl): 2, ttl * 2 / 3: 2} {
 		synctest.Test(t, func(t *testing.T) {
 			leader, observer, lease := lead(t)
 			pass(delay)
@@ -344,4 +345,34 @@ func FuzzDecode(f *testing.F) {
 			t.Errorf("got %q, want %q", kv.Value, data)
 		}
 	})
+}
+
+// The holder's clock is an eighth slower than the observer's, and its last keep-alive may come at any time.
+func TestExpiry_AllowsForClockDrift(t *testing.T) {
+	for _, key := range []string{dcs.KeyLeader, dcs.MemberKey("a")} {
+		for delay := ttl / 50; delay < ttl*3/2; delay += ttl / 50 {
+			synctest.Test(t, func(t *testing.T) {
+				s, origin := newServer(), time.Now()
+				transport, observer := &link{server: s}, s.open(t)
+				holder := document.NewClient(document.ClientOptions{
+					Transport: transport, Random: rand.Uint64, Member: true,
+					Now: func() time.Duration { return time.Since(origin) / 8 * 7 },
+				})
+				lease := must(holder.Grant(t.Context(), ttl))
+				must(holder.Apply(t.Context(), put(key, "a", lease)))
+				must(observer.Load(t.Context()))
+				pass(delay)
+				if key == dcs.KeyLeader {
+					transport.set(forgetsWrites)
+				}
+				if _, err := holder.KeepAlive(t.Context(), lease.ID); errors.Is(err, dcs.ErrLeaseNotFound) {
+					return // nothing was promised
+				}
+				pass(ttl - time.Millisecond)
+				if must(observer.LeaseGone(t.Context(), lease.ID)) {
+					t.Errorf("%s: the lease ended less than ttl after a keep-alive at %s", key, delay)
+				}
+			})
+		}
+	}
 }

@@ -34,7 +34,7 @@ $(MAKECMDGOALS):
 else
 
 VERSION := $(shell tools/version.sh)
-COMMANDS := pgha-agent pghactl
+COMMANDS := pgha-agent pgha-fencer pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint
 STAGE := tools/stage.sh
@@ -107,7 +107,7 @@ deps: ## Install the missing system packages (Debian or Ubuntu, as root)
 	@tools/deps.sh
 
 .PHONY: build
-build: ## Build bin/pgha-agent and bin/pghactl
+build: ## Build pgha-agent, pgha-fencer and pghactl in bin/
 	@$(STAGE) build go build -ldflags '-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$(VERSION)' \
 		-o bin/ $(addprefix ./cmd/,$(COMMANDS))
 

@@ -162,7 +162,7 @@ func TestCompose_AllowsNetworkFence(t *testing.T) {
 			t.Errorf("service %s: cap_add = %q", name, got)
 		}
 	}
-	if !strings.Contains(readFile(t, "docker/Dockerfile"), "setcap cap_net_admin+p /usr/bin/pgha-agent") {
+	if !strings.Contains(readFile(t, "docker/Dockerfile"), "setcap cap_net_admin+p /usr/bin/pgha-fencer") {
 		t.Error("pgha-agent in the image does not have the file capability")
 	}
 }

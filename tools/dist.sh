@@ -6,7 +6,7 @@ set -euo pipefail
 cd "$(dirname "$0")/.."
 umask 022
 
-readonly ROOT=$PWD PROGRAMS=(pgha-agent pghactl)
+readonly ROOT=$PWD PROGRAMS=(pgha-agent pgha-fencer pghactl)
 : "${ARCHES:=amd64 arm64}" "${FORMATS:=deb rpm tar sbom}"
 export VERSION=${VERSION:-$(tools/version.sh)} CGO_ENABLED=0
 export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
@@ -57,7 +57,7 @@ stage() {
     cp deploy/prometheus/{alerts.yml,prometheus.yml,exporter-queries.yml,monitor-role.sql,postgres-exporter.env} "$1/prometheus"
     cp -r deploy/grafana/{dashboards,provider.yml} "$1/grafana"
     third_party_licenses >"$1/THIRD_PARTY_LICENSES"
-    for program in "${PROGRAMS[@]}"; do
+    for program in pgha-agent pghactl; do # users do not run pgha-fencer
         gzip -9n <"deploy/package/man/$program.1" >"$1/man/$program.1.gz"
         for shell in bash zsh fish; do
             "$work/$native/$program" completion $shell >"$1/completions/$program.$shell"

@@ -2,7 +2,6 @@
 //
 //	pgha-agent CONFIG.yml          run the agent
 //	pgha-agent init                write the configuration of this host
-//	pgha-agent fencer --dir DIR    run the fencer (started by the agent)
 //	pgha-agent stand-in DIR        respond to health checks between two agents (started by the agent)
 //	pgha-agent etcd CONFIG.yml     run a member of the embedded etcd
 //	pgha-agent pooler ...          run PgBouncer

@@ -27,7 +27,7 @@ COPY internal ./internal
 ENV CGO_ENABLED=0 GOFLAGS="-trimpath -buildvcs=false"
 ARG VERSION
 RUN go build -ldflags "-s -w -X github.com/pgha/pgha/internal/base/buildinfo.version=$VERSION" \
-    -o /out/ ./cmd/pgha-agent ./cmd/pghactl
+    -o /out/ ./cmd/pgha-agent ./cmd/pgha-fencer ./cmd/pghactl
 # Only logical dumps need pgha-dump. Its cloud SDKs take longer to compile than everything else.
 ARG WITH_DUMP=yes
 RUN [ "$WITH_DUMP" = no ] || go build -C cmd/pgha-dump -tags disable_grpc_modules \
@@ -77,11 +77,11 @@ RUN set -eux; \
     rm -rf /var/lib/apt/lists/*
 
 # The network fence needs CAP_NET_ADMIN (cap_add: NET_ADMIN). The capability is permitted ("p") but not effective
-# ("ep"), so the program also starts in containers without it. Only the fencer uses it; the agent drops it.
+# ("ep"), so the program also starts in containers without it.
 # This is a separate stage, because setcap in a layer after COPY would store the program twice.
 FROM postgres AS programs
 COPY --from=build /out/pgha-* /usr/bin/
-RUN setcap cap_net_admin+p /usr/bin/pgha-agent
+RUN setcap cap_net_admin+p /usr/bin/pgha-fencer
 
 FROM postgres
 ARG PG_MAJOR

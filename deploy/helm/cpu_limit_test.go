@@ -110,7 +110,7 @@ func signalAgents(parent int, s syscall.Signal) {
 	for _, list := range lists {
 		pids, _ := os.ReadFile(list)
 		for pid := range strings.FieldsSeq(string(pids)) {
-			if line, _ := os.ReadFile("/proc/" + pid + "/cmdline"); strings.Contains(string(line), "--under-init") {
+			if line, _ := os.ReadFile("/proc/" + pid + "/cmdline"); strings.HasPrefix(string(line), "/usr/bin/pgha-agent\x00--under-init") {
 				id, _ := strconv.Atoi(pid)
 				_ = syscall.Kill(id, s)
 			}

@@ -23,6 +23,7 @@ scripts:
 
 contents:
   - {src: bin/pgha-agent, dst: /usr/bin/pgha-agent}
+  - {src: bin/pgha-fencer, dst: /usr/bin/pgha-fencer}
   - {src: bin/pghactl, dst: /usr/bin/pghactl}
   - {src: bin/pgha-dump, dst: /usr/bin/pgha-dump}
   - {src: systemd/*.service, dst: /usr/lib/systemd/system/}

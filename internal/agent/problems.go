@@ -21,7 +21,7 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 			WithRemedy("run pghactl why to see what would change this decision"))
 	}
 	out = append(out, a.server.CloneSpaceProblems()...)
-	out = append(out, server.FencerProblems(a.m.Fencer.State())...)
+	out = append(out, a.server.FencerProblems()...)
 	out = append(out, a.stalled()...)
 	starved := false
 	a.facts.With(func(f *server.Facts) {

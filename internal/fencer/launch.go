@@ -93,31 +93,28 @@ func launch(ctx context.Context, opts Options) error { return Launch(ctx, opts, 
 
 // Launch starts a detached fencer with the given arguments and the capabilities of this process.
 func Launch(ctx context.Context, opts Options, args []string) error {
-	binary := opts.Binary
-	if binary == "" {
-		binary = sys.SelfExe // the same build, even if the file has been replaced
-	}
 	logFile, err := sys.OpenLog(filepath.Join(opts.Dir, sys.LogName))
 	if err != nil {
 		return fmt.Errorf("could not launch the fencer: %w", err)
 	}
 	defer func() { _ = logFile.Close() }()
 	args = append(args, "--detach")
-	cmd := exec.CommandContext(ctx, binary, args...)
-	if binary == sys.SelfExe {
-		cmd.Args[0] = os.Args[0] // a recognizable name in ps
+	cmd := exec.CommandContext(ctx, sys.SelfExe, args...) // the same build, even if the file has been replaced
+	cmd.Args[0] = os.Args[0]                              // a recognizable name in ps
+	if p := opts.Program; p != nil {
+		cmd.Path, cmd.Args[0], cmd.ExtraFiles = sys.DescriptorPath(sys.ProgramFD), p.file.Name(), []*os.File{p.file}
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientCapabilities()}
 	if err := cmd.Run(); err != nil {
-		return fmt.Errorf("could not launch the fencer from %s (see %s): %w", binary, logFile.Name(), err)
+		return fmt.Errorf("could not launch the fencer from %s (see %s): %w", cmd.Args[0], logFile.Name(), err)
 	}
 	return nil
 }
 
 // CommandLine returns the fencer's arguments, without the program name.
 func CommandLine(opts Options) []string {
-	args := []string{"fencer", "--dir", sys.Absolute(opts.Dir), "--data-dir", sys.Absolute(opts.DataDir)}
+	args := []string{"--dir", sys.Absolute(opts.Dir), "--data-dir", sys.Absolute(opts.DataDir)}
 	return append(args, opts.ExtraArgs...)
 }

@@ -60,9 +60,8 @@ type Options struct {
 	Dir string
 	// DataDir is the PostgreSQL data directory. It need not exist yet.
 	DataDir string
-	// Binary is the program that runs daemon.Main when its first argument is "fencer". The default is the running
-	// executable.
-	Binary string
+	// Program is the executable that runs daemon.Main. If it is nil, the running executable is used.
+	Program *Program
 	// NetFence is the server's listen endpoint, which the network fence blocks shortly after T. The zero value disables
 	// the network fence. A running server keeps the endpoint it was started with.
 	NetFence netfence.Endpoint
@@ -250,9 +249,6 @@ type Event struct {
 // Now returns CLOCK_BOOTTIME, the clock of every absolute time in this package. It includes the time that the machine
 // was suspended and cannot be set.
 func Now() time.Duration { return sys.Now() }
-
-// Outdated reports whether the fencer runs a different executable than the calling process.
-func (s State) Outdated() bool { return s.Program != sys.ExecutableID() }
 
 // Replaceable reports whether Client.Replace can replace the fencer. It cannot replace PID 1, whose exit would end the
 // container.

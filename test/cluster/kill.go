@@ -20,7 +20,7 @@ const verifyTimeout = 10 * time.Second
 // log of the run open.
 func ourPrograms() []string {
 	return []string{
-		"pgha-agent", "pghactl", "etcd", "haproxy", "postgres", "postmaster", "initdb", "pg_ctl",
+		"pgha-agent", "pgha-fencer", "pghactl", "etcd", "haproxy", "postgres", "postmaster", "initdb", "pg_ctl",
 		"pg_basebackup", "pg_rewind", "pg_controldata", "pg_checksums", "pg_isready", "psql", "pgbench", "pgbouncer",
 		"java", "kube-apiserver",
 	}

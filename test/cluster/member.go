@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/fencer/netfence"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
@@ -129,18 +130,36 @@ func (m *Member) removeNetworkFence() error {
 	return errors.Join(conn.Remove(netfence.NewEndpoint([]string{m.Address}, m.PGPort)), conn.Close())
 }
 
-// Install replaces the member's agent binary with source, as a package manager would, even while the agent runs. The
-// next Start uses it.
+// Install replaces the member's agent binary with source, and its fencer with the one beside source, as a package manager
+// would, even while the agent runs. The next Start uses them.
 func (m *Member) Install(source string) error {
-	content, err := os.ReadFile(source)
-	if err != nil {
-		return fmt.Errorf("install on %s: %w", m.Name, err)
-	}
-	path := m.installed()
-	if err := errors.Join(pgtest.WriteProgram(path+".new", content), os.Rename(path+".new", path)); err != nil {
+	if err := InstallPrograms(source, m.dir, nil); err != nil {
 		return fmt.Errorf("install on %s: %w", m.Name, err)
 	}
 	m.source = source
+	return nil
+}
+
+// InstallPrograms copies an agent's program to pgha-agent in dir, together with the fencer beside it, if there is one. It
+// replaces the files by renaming. edit, if not nil, changes the content of each.
+func InstallPrograms(agent, dir string, edit func([]byte) []byte) error {
+	sources := map[string]string{"pgha-agent": agent}
+	if beside := filepath.Join(filepath.Dir(agent), fencer.ProgramName); unix.Access(beside, unix.F_OK) == nil {
+		sources[fencer.ProgramName] = beside
+	}
+	for name, source := range sources {
+		content, err := os.ReadFile(source)
+		if err != nil {
+			return err
+		}
+		if edit != nil {
+			content = edit(content)
+		}
+		path := filepath.Join(dir, name)
+		if err := errors.Join(pgtest.WriteProgram(path+".new", content), os.Rename(path+".new", path)); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"github.com/pgha/pgha/internal/fencer"
 )
 
 // Kind classifies a member's processes.
@@ -53,18 +55,23 @@ func (m *Member) Processes(kinds Kind) ([]Process, error) {
 	return slices.DeleteFunc(found, func(p Process) bool { return m.kind(p, postmaster)&kinds == 0 }), nil
 }
 
+// IsFencer reports whether p is a fencer or a backup fencer. In older builds those run the agent's program.
+func (p Process) IsFencer() bool {
+	return p.isOneOf([]string{fencer.ProgramName}) || len(p.Args) > 1 && p.Args[1] == "fencer"
+}
+
 func (m *Member) kind(p Process, postmaster int) Kind {
 	switch {
 	case p.PID == postmaster:
 		return Postmaster
 	case p.CWD == m.DataDir() && p.Comm == "postgres":
 		return Backend
+	case p.IsFencer() && slices.Contains(p.Args, "--backup"):
+		return BackupFencer
+	case p.IsFencer():
+		return Fencer
 	case !p.isOneOf([]string{filepath.Base(m.c.Options.Agent)}):
 		return Helper
-	case len(p.Args) > 2 && p.Args[1] == "fencer" && p.Args[2] == "--backup":
-		return BackupFencer
-	case len(p.Args) > 1 && p.Args[1] == "fencer":
-		return Fencer
 	case len(p.Args) > 1 && p.Args[1] == "etcd":
 		return EtcdProcess
 	case len(p.Args) > 1 && p.Args[1] == "stand-in":

@@ -25,8 +25,10 @@ func summarize(all []cluster.Process) string {
 		switch {
 		case p.Comm == "postgres":
 			servers++
-		case len(p.Args) > 1 && (p.Args[1] == "fencer" || p.Args[1] == "etcd"):
-			parts = append(parts, p.Args[1])
+		case p.IsFencer():
+			parts = append(parts, "fencer")
+		case len(p.Args) > 1 && p.Args[1] == "etcd":
+			parts = append(parts, "etcd")
 		case len(p.Args) > 0 && filepath.Base(p.Args[0]) == "pgha-agent":
 			parts = append(parts, "agent")
 		default:

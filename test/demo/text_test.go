@@ -11,7 +11,7 @@ import (
 func TestSummarize_CountsProcesses(t *testing.T) {
 	got := summarize([]cluster.Process{
 		{Comm: "postgres"},
-		{Comm: "pgha-agent", Args: []string{"pgha-agent", "fencer"}},
+		{Comm: "pgha-fencer", Args: []string{"pgha-fencer", "--dir"}},
 		{Comm: "postgres"},
 		{Comm: "pgha-agent", Args: []string{"pgha-agent", "a.yml"}},
 		{Comm: "pgha-agent", Args: []string{"pgha-agent", "etcd", "a.yml"}},

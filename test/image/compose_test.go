@@ -140,7 +140,7 @@ func crashAgent(t *testing.T, leader string) {
 	killed := 0
 	for line := range strings.Lines(podman(t, "top", leader, "hpid", "args")) {
 		pid, command, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if n, err := strconv.Atoi(pid); err == nil && strings.Contains(command, "--under-init") {
+		if n, err := strconv.Atoi(pid); err == nil && strings.HasPrefix(strings.TrimSpace(command), "/usr/bin/pgha-agent --under-init") {
 			killed++
 			if err := syscall.Kill(n, syscall.SIGKILL); err != nil {
 				t.Fatal(err)

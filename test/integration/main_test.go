@@ -45,8 +45,9 @@ func ensureBinaries() (clean func(), err error) {
 		return nil, err
 	}
 	_, errAgent := os.Stat(filepath.Join(dir, "pgha-agent"))
+	_, errFencer := os.Stat(filepath.Join(dir, "pgha-fencer"))
 	_, errCtl := os.Stat(filepath.Join(dir, "pghactl"))
-	if errors.Join(errAgent, errCtl) == nil {
+	if errors.Join(errAgent, errFencer, errCtl) == nil {
 		return func() {}, nil
 	}
 	if dir, err = os.MkdirTemp("", "pgha-bin-"); err != nil {
@@ -57,8 +58,7 @@ func ensureBinaries() (clean func(), err error) {
 		clean()
 		return nil, err
 	}
-	build := exec.Command("go", "build", "-o", dir+"/", "github.com/pgha/pgha/cmd/pgha-agent",
-		"github.com/pgha/pgha/cmd/pghactl")
+	build := exec.Command("go", "build", "-o", dir+"/", "github.com/pgha/pgha/cmd/...")
 	if out, err := build.CombinedOutput(); err != nil {
 		clean()
 		return nil, fmt.Errorf("build: %w: %s", err, out)

@@ -16,7 +16,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -116,8 +115,8 @@ func lateAcks(l *cluster.Ledger, old, successor *cluster.Member) int {
 	return late
 }
 
-// TestNetFence_WithoutRoot gives the binary CAP_NET_ADMIN as a file capability, as in the container image, and checks
-// that only the fencer keeps it.
+// TestNetFence_WithoutRoot gives the fencer CAP_NET_ADMIN as a file capability, as in the container image, and checks
+// that no other process has it.
 func TestNetFence_WithoutRoot(t *testing.T) {
 	t.Parallel()
 	o := netFenceOptions("required")
@@ -165,35 +164,32 @@ func (s *scenario) checkNetAdmin(m *cluster.Member, kind cluster.Kind, want bool
 		}))
 }
 
-// agentWithNetAdmin returns the path of a copy of the agent binary with the file capability CAP_NET_ADMIN, as in the
+// agentWithNetAdmin returns the path of a copy of the agent whose fencer has the file capability CAP_NET_ADMIN, as in the
 // image.
 func agentWithNetAdmin(t *testing.T) string {
 	t.Helper()
-	dir, err := cluster.BinDir()
-	if err == nil {
-		var content []byte
-		if content, err = os.ReadFile(filepath.Join(dir, "pgha-agent")); err == nil {
-			dir, err = os.MkdirTemp("", "pgha-netadmin-")
-		}
-		if err == nil {
-			t.Cleanup(func() { _ = os.RemoveAll(dir) })
-			err = errors.Join(os.Chmod(dir, 0o755), pgtest.WriteProgram(filepath.Join(dir, "pgha-agent"), content))
-		}
-	}
+	bin, err := cluster.BinDir()
 	if err != nil {
 		t.Fatal(err)
 	}
-	path := filepath.Join(dir, "pgha-agent")
+	dir, err := os.MkdirTemp("", "pgha-netadmin-")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	if err := errors.Join(os.Chmod(dir, 0o755), cluster.InstallPrograms(filepath.Join(bin, "pgha-agent"), dir, nil)); err != nil {
+		t.Fatal(err)
+	}
 	// Revision 2, permitted set only. With the effective bit set, the binary could not be executed in a container that
 	// lacks the capability.
 	capability := binary.LittleEndian.AppendUint32(nil, 0x02000000)
 	for _, word := range []uint32{1 << unix.CAP_NET_ADMIN, 0, 0, 0} {
 		capability = binary.LittleEndian.AppendUint32(capability, word)
 	}
-	if err := unix.Setxattr(path, "security.capability", capability, 0); err != nil {
+	if err := unix.Setxattr(filepath.Join(dir, "pgha-fencer"), "security.capability", capability, 0); err != nil {
 		t.Fatalf("could not set CAP_NET_ADMIN on the binary: %v", err)
 	}
-	return path
+	return filepath.Join(dir, "pgha-agent")
 }
 
 // hasNetAdmin reports whether any thread of the process has CAP_NET_ADMIN or can acquire it.

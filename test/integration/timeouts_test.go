@@ -22,12 +22,12 @@ import (
 // quickAgent builds an agent in which a minute lasts three seconds, so that its long timeouts expire within a test.
 func quickAgent(t *testing.T) string {
 	t.Helper()
-	path := filepath.Join(t.TempDir(), "pgha-agent")
-	if out, err := exec.Command("go", "build", "-tags", "quickminutes", "-o", path,
-		"github.com/pgha/pgha/cmd/pgha-agent").CombinedOutput(); err != nil {
+	dir := pgtest.Dir(t)
+	if out, err := exec.Command("go", "build", "-tags", "quickminutes", "-o", dir+"/",
+		"../../cmd/pgha-agent", "../../cmd/pgha-fencer").CombinedOutput(); err != nil {
 		t.Fatalf("build: %v\n%s", err, out)
 	}
-	return path
+	return filepath.Join(dir, "pgha-agent")
 }
 
 // hangScripts creates wrapper scripts in dir. A script hangs when it finds a trigger file with its name.

@@ -15,15 +15,13 @@ import (
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
 // installation is an agent binary that can be replaced while a cluster is running it.
 type installation struct {
 	*testing.T
-	path, version string
-	content       []byte
+	source, path, version string
 }
 
 func install(t *testing.T) *installation {
@@ -42,11 +40,8 @@ func install(t *testing.T) *installation {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = os.RemoveAll(dir) }) // a leftover temporary directory is harmless
-	p := &installation{T: t, path: filepath.Join(dir, "pgha-agent")}
+	p := &installation{T: t, source: source, path: filepath.Join(dir, "pgha-agent")}
 	p.version = strings.TrimPrefix(strings.TrimSpace(string(output)), "pgha-agent ")
-	if p.content, err = os.ReadFile(source); err != nil {
-		t.Fatal(err)
-	}
 	if err := os.Chmod(dir, 0o755); err != nil {
 		t.Fatal(err)
 	}
@@ -58,11 +53,8 @@ func install(t *testing.T) *installation {
 func (p *installation) put(mark string) (version string) {
 	p.Helper()
 	version = mark + p.version[len(mark):]
-	stamped := bytes.ReplaceAll(p.content, []byte(p.version), []byte(version))
-	if err := pgtest.WriteProgram(p.path+".new", stamped); err != nil {
-		p.Fatal(err)
-	}
-	if err := os.Rename(p.path+".new", p.path); err != nil {
+	stamp := func(program []byte) []byte { return bytes.ReplaceAll(program, []byte(p.version), []byte(version)) }
+	if err := cluster.InstallPrograms(p.source, filepath.Dir(p.path), stamp); err != nil {
 		p.Fatal(err)
 	}
 	return version

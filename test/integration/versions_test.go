@@ -44,7 +44,8 @@ func TestVersions_UnknownControlLayout(t *testing.T) {
 	); err != nil {
 		t.Fatal(err)
 	}
-	build := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "-o", agent, "../../cmd/pgha-agent")
+	build := exec.CommandContext(t.Context(), "go", "build", "-overlay", overlay, "-o", dir+"/",
+		"../../cmd/pgha-agent", "../../cmd/pgha-fencer")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("could not build the agent: %v\n%s", err, out)
 	}

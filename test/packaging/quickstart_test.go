@@ -17,7 +17,7 @@ const (
 	newPackage, newVersion = "../../dist/package-test/new", "0.0.2"
 )
 
-const countProcesses = "pgrep -cf '^/usr/(bin/pgha-agent|lib/postgresql)'" // includes the fencer
+const countProcesses = "pgrep -cf '^/usr/(bin/pgha-(agent|fencer)|lib/postgresql)'"
 
 // cluster is the result of the quick start.
 type cluster struct {
@@ -131,7 +131,7 @@ func (c *cluster) start() {
 	c.waitForStandbys(h, 2)
 	// Problems from before the other hosts were started must clear.
 	h.waitFor("pghactl list | grep -v '^etcd: 3 of 3' | grep -c etcd", "0")
-	h.expect("ps -eo user=,args= | awk '$2 == \"/usr/bin/pgha-agent\" { print $1 }' | sort -u", "postgres")
+	h.expect("ps -eo user=,args= | awk '$2 ~ \"^/usr/bin/pgha-\" { print $1 }' | sort -u", "postgres")
 	h.expect("grep -c '^Cap\\(Prm\\|Amb\\):.0*$' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/status", "2")
 	h.expect("grep -c '^0::.*/pgha-agent.service/pgha-' /proc/$(head -1 "+c.dataDir()+"/postmaster.pid)/cgroup", "1")
 	h.expect("pghactl list -e | grep -c 'network fence'", "0")

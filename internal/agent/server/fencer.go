@@ -134,7 +134,7 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 func (l *fencerLink) RenewFencer(ctx context.Context) {
 	f := l.fencer
 	old, alive := f.State()
-	needsRenewal := alive && old.Outdated() && old.Replaceable()
+	needsRenewal := alive && l.opt.Outdated(old) && old.Replaceable()
 	if !needsRenewal || !f.IsDown() {
 		return
 	}
@@ -153,7 +153,7 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 	for {
 		if now, alive := f.State(); alive && now.PID != old.PID {
 			l.Log.Info("replaced the fencer", zap.String("from", old.Version), zap.String("to", now.Version),
-				zap.Int("fencer_pid", now.PID), zap.Bool("outdated", now.Outdated()))
+				zap.Int("fencer_pid", now.PID), zap.Bool("outdated", l.opt.Outdated(now)))
 			return
 		}
 		if !host.Sleep(ctx, member.PollInterval) {
@@ -163,13 +163,19 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 	}
 }
 
-// FencerProblems returns the problems that the fencer's state shows. connected is false if that state is out of date.
-func FencerProblems(st fencer.State, connected bool) (out []problem.Problem) {
+// FencerProblems returns the problems that the fencer's state shows.
+func (l *fencerLink) FencerProblems() []problem.Problem {
+	st, connected := l.fencer.State()
+	return fencerProblems(l.opt, st, connected)
+}
+
+// fencerProblems implements FencerProblems. connected is false if st is out of date.
+func fencerProblems(opts fencer.Options, st fencer.State, connected bool) (out []problem.Problem) {
 	if st.NetFence == fencer.NetFenceFailed {
 		out = append(out, problem.New(problem.NetworkFenceFailed, "could not set up the network fence (pgha.network_fence)").
 			WithRemedy("check the fencer's log; it needs CAP_NET_ADMIN and nftables"))
 	}
-	if !connected || !st.Outdated() {
+	if !connected || !opts.Outdated(st) {
 		return out
 	}
 	when := "the next restart of PostgreSQL (pghactl restart)"

@@ -66,7 +66,7 @@ func TestFencerProblems_OutdatedFencer(t *testing.T) {
 		{fencer.State{PID: 5}, true, "(an older version); it is replaced at the next stop of both agent and PostgreSQL"},
 		{fencer.State{}, false, ""},
 	} {
-		got := strings.Join(problem.Strings(FencerProblems(tc.st, tc.alive)), "")
+		got := strings.Join(problem.Strings(fencerProblems(fencer.Options{}, tc.st, tc.alive)), "")
 		if !strings.Contains(got, tc.want) || (got == "") != (tc.want == "") {
 			t.Errorf("%+v: got %q, want %q", tc.st, got, tc.want)
 		}

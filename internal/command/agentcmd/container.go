@@ -2,16 +2,12 @@ package agentcmd
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
-	"log/slog"
 	"net"
 	"os"
 	"path/filepath"
 
-	"go.uber.org/zap"
-	"go.uber.org/zap/zapcore"
 	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/config"
@@ -29,23 +25,6 @@ const (
 	serverLogFD
 	heartbeatFD // a new pipe for each agent process, which writes heartbeats to it
 )
-
-// logVariable passes the log settings to the backup fencer, which does not read the configuration. The agent inherits
-// the variable too, so it must not be named like a setting, or it would override the file at a reload.
-const logVariable = "FENCER_LOG"
-
-func exportLogConfig(c config.Log) error {
-	text, err := json.Marshal(config.Log{Type: c.Type, Format: c.Format, DateFormat: c.DateFormat, StaticFields: c.StaticFields})
-	if err != nil {
-		return err
-	}
-	return os.Setenv(logVariable, string(text))
-}
-
-func inheritedLogConfig() (c config.Log) {
-	_ = json.Unmarshal([]byte(os.Getenv(logVariable)), &c) // the defaults apply if the variable is not set
-	return c
-}
 
 // openInheritedFiles opens the files that PID 1 passes to the agent. If the port is in use or changes later, the agent
 // opens a listener itself and reports any error.
@@ -101,42 +80,4 @@ func inheritedListener(c *config.Config) []net.Listener {
 		return nil
 	}
 	return []net.Listener{l}
-}
-
-// slogHandler forwards the fencer's log records to zap, because the fencer uses only the standard library's logger.
-type slogHandler struct{ log *zap.Logger }
-
-func (h slogHandler) Enabled(_ context.Context, level slog.Level) bool {
-	return h.log.Core().Enabled(zapLevel(level))
-}
-
-func (h slogHandler) Handle(_ context.Context, r slog.Record) error {
-	fields := make([]zap.Field, 0, r.NumAttrs())
-	r.Attrs(func(a slog.Attr) bool {
-		fields = append(fields, zap.Any(a.Key, a.Value.Any()))
-		return true
-	})
-	h.log.Log(zapLevel(r.Level), r.Message, fields...)
-	return nil
-}
-
-func (h slogHandler) WithAttrs(attrs []slog.Attr) slog.Handler {
-	for _, a := range attrs {
-		h.log = h.log.With(zap.Any(a.Key, a.Value.Any()))
-	}
-	return h
-}
-
-func (h slogHandler) WithGroup(name string) slog.Handler { return slogHandler{h.log.Named(name)} }
-
-func zapLevel(l slog.Level) zapcore.Level {
-	switch {
-	case l >= slog.LevelError:
-		return zapcore.ErrorLevel
-	case l >= slog.LevelWarn:
-		return zapcore.WarnLevel
-	case l >= slog.LevelInfo:
-		return zapcore.InfoLevel
-	}
-	return zapcore.DebugLevel
 }

@@ -16,12 +16,10 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
-	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature/exposure"
 	"github.com/pgha/pgha/internal/feature/pooler"
 	"github.com/pgha/pgha/internal/fencer"
-	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 )
 
 // Main runs the command in os.Args, and returns the exit status.
@@ -38,14 +36,13 @@ func Main() int {
 	return report(newCommand().Execute())
 }
 
-// runFencer runs the fencer. In a container it inherits the agent's log format from PID 1.
+// runFencer serves a fencer of a build without pgha-fencer, which starts "pgha-agent fencer" as its replacement.
 func runFencer(args []string) error {
-	if os.Geteuid() == 0 {
-		return errors.New("the fencer does not run as root: start the agent, which starts the fencer")
+	program, err := fencer.OpenProgram()
+	if err != nil {
+		return err
 	}
-	log := logging.NewStderr(inheritedLogConfig())
-	defer logging.Flush(log)
-	return fencerd.Main(context.Background(), buildinfo.Version(), slogHandler{log.Named("fencer")}, args)
+	return program.Exec(args)
 }
 
 // exitError carries the exit status of a failure that was already reported.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -25,7 +24,6 @@ import (
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/fencer"
-	fencerd "github.com/pgha/pgha/internal/fencer/daemon"
 	"github.com/pgha/pgha/internal/postgres/proc"
 	"github.com/pgha/pgha/internal/restapi"
 )
@@ -64,15 +62,20 @@ func runAgent(ctx context.Context, path string, f flags) error {
 		return err
 	}
 	prepareSockets(c)
-	if os.Getpid() == 1 && !f.underInit {
-		if err := retryStartup(ctx, c, func() error { return fencer.CheckUnlocked(fencerOptions(c)) }); err != nil {
-			return err
-		}
-		return runAsInit(ctx, c, path, f)
-	}
-	if c.Pgha.Kubernetes.RoleLabel != "" && !f.underInit {
+	isInit := os.Getpid() == 1 && !f.underInit
+	if c.Pgha.Kubernetes.RoleLabel != "" && !f.underInit && !isInit {
 		return fmt.Errorf("pgha-agent runs as PID %d but must be PID 1, so that the fencer outlives the agent: "+
 			"remove shareProcessNamespace and hostPID from the pod", os.Getpid())
+	}
+	fence, err := fencerOptions(c)
+	if err != nil {
+		return err
+	}
+	if isInit {
+		if err := retryStartup(ctx, c, func() error { return fencer.CheckUnlocked(fence) }); err != nil {
+			return err
+		}
+		return runAsInit(ctx, c, path, f, fence)
 	}
 	// From here on, signals are queued until serve handles them.
 	sigs := make(chan os.Signal, 4)
@@ -100,7 +103,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	}
 	var held *fencer.Client
 	if err := retryStartup(ctx, c, func() (err error) {
-		held, err = launchFencer(ctx, c)
+		held, err = launchFencer(ctx, c, fence)
 		return err
 	}); err != nil {
 		return err
@@ -108,7 +111,8 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	if err := fencer.DropCapabilities(); err != nil {
 		return err
 	}
-	return serve(ctx, c, path, f, log, held, sigs, func() (*parts, error) { return wire(c, path, f, scriptEnv, log.Logger) })
+	wired := func() (*parts, error) { return wire(c, path, f, fence, scriptEnv, log.Logger) }
+	return serve(ctx, c, path, f, log, held, sigs, wired)
 }
 
 // checkPortFree prevents an operator from starting a second agent in a shell while the service is running, which would
@@ -149,8 +153,8 @@ func absolute(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// runAsInit runs this process as the fencer and init process of the container (docs/concepts/safety.md, hazard 7).
-func runAsInit(ctx context.Context, c *config.Config, path string, f flags) error {
+// runAsInit replaces this process with the fencer, the init process of the container (docs/concepts/safety.md, hazard 7).
+func runAsInit(ctx context.Context, c *config.Config, path string, f flags, opts fencer.Options) error {
 	self, err := os.Executable()
 	if err != nil {
 		return err
@@ -163,33 +167,17 @@ func runAsInit(ctx context.Context, c *config.Config, path string, f flags) erro
 	if err != nil {
 		return err
 	}
-	log := logging.NewStderr(c.Log)
-	defer logging.Flush(log)
-	if err := exportLogConfig(c.Log); err != nil {
+	if err := logging.Export(c.Log); err != nil {
 		return err
 	}
-	code, err := fencerd.RunInit(ctx, fencerd.InitOptions{
-		ServerOptions: fencerd.ServerOptions{
-			Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir,
-			Version: buildinfo.Version(), Log: slog.New(slogHandler{log.Named("fencer")}),
-		},
-		Command: command, Files: held,
-	})
-	if err != nil {
-		return err
-	}
-	if code != 0 {
-		return exitError(code)
-	}
-	return nil
+	return opts.Program.ExecInit(opts, held, command)
 }
 
 // launchFencer starts the fencer before this process drops the capabilities that the fencer needs. The caller must keep
 // the connection open until the agent has connected: an unused fencer exits, and its replacement would lack them.
-func launchFencer(ctx context.Context, c *config.Config) (*fencer.Client, error) {
+func launchFencer(ctx context.Context, c *config.Config, opts fencer.Options) (*fencer.Client, error) {
 	cctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	opts := fencerOptions(c)
 	if agent.KnownStore(c.Pgha.StateDir) == 0 {
 		// Leave a running server that pgha has never managed alone until the agent has reached etcd, which the operator
 		// may have to fix first.
@@ -202,7 +190,7 @@ func launchFencer(ctx context.Context, c *config.Config) (*fencer.Client, error)
 	// Replace a fencer from another build if its replacement can have the same privileges. The fencer refuses while a
 	// server is running; it is then replaced at the next restart of PostgreSQL.
 	own := fencer.CapabilitiesOf(os.Getpid())
-	if st.Outdated() && own.Includes(fencer.CapabilitiesOf(st.PID)) && client.Shutdown(cctx) == nil {
+	if opts.Outdated(st) && own.Includes(fencer.CapabilitiesOf(st.PID)) && client.Shutdown(cctx) == nil {
 		_ = client.Close()
 		if client, st, err = fencer.Connect(cctx, opts, fencer.Hello{Name: c.Name}); err != nil {
 			return nil, err
@@ -229,13 +217,14 @@ func launchFencer(ctx context.Context, c *config.Config) (*fencer.Client, error)
 	return client, nil
 }
 
-func fencerOptions(c *config.Config) fencer.Options {
-	o := fencer.Options{Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir}
+func fencerOptions(c *config.Config) (fencer.Options, error) {
+	program, err := fencer.OpenProgram()
+	o := fencer.Options{Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir, Program: program}
 	if c.Pgha.NetworkFence != config.NetworkFenceOff {
 		addrs, port := c.PostgreSQL.ListenAddresses()
 		o.NetFence = fencer.ListenEndpoint(addrs, port)
 	}
-	return o
+	return o, err
 }
 
 // serve builds the components and runs them until a signal or an error stops the agent.

@@ -33,6 +33,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 	"github.com/pgha/pgha/internal/feature/passwords"
+	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/internal/restapi/client"
@@ -81,7 +82,9 @@ func (p *parts) close() {
 }
 
 // wire builds all components without starting them. On an error it closes those that it has built.
-func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.Logger) (_ *parts, err error) {
+func wire(
+	c *config.Config, path string, f flags, fence fencer.Options, scriptEnv []string, log *zap.Logger,
+) (_ *parts, err error) {
 	wanted := c
 	c = withEffectiveName(c)
 	p := &parts{started: c}
@@ -122,7 +125,7 @@ func wire(c *config.Config, path string, f flags, scriptEnv []string, log *zap.L
 	p.restorer = restore.NewLocal(p.pg, log.Named("restore"))
 	p.upgrader = majorupgrade.NewLocal(p.pg, log.Named("upgrade"))
 	p.agent, err = agent.New(agent.Options{
-		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fencerOptions(c), Peers: p.peers,
+		Config: c, Store: newTimedStore(p.store, reg), Postgres: p.pg, Fencer: fence, Peers: p.peers,
 		Registry: reg, Log: log, Version: buildinfo.Version(), Incarnation: incarnation(),
 		Reload:   func() (*config.Config, error) { return p.reload(path, log) },
 		MoveEtcd: etcdMover(c, p.etcd, log),

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"syscall"
 	"time"
 
@@ -105,7 +104,7 @@ func (t *backupSupervisor) start() (*child, error) {
 	}
 	defer func() { _ = unix.Close(self) }()
 	err2 := os.Stderr.Fd()
-	args := slices.Insert(append([]string{os.Args[0]}, t.s.opts.commandLine()...), 2, "--backup")
+	args := append([]string{os.Args[0], "--backup"}, t.s.opts.commandLine()...)
 	c, err := t.s.reap.start(sys.SelfExe, args, &syscall.ProcAttr{
 		Dir: "/", Env: os.Environ(),
 		Files: []uintptr{null.Fd(), err2, err2, uintptr(t.s.shFD), uintptr(t.kick), uintptr(self)},
@@ -217,7 +216,7 @@ func (l *backupFencer) relaunch() {
 	}
 	l.relaunched = true
 	agent := int(l.sh.spare[spareAgent].Load())
-	opts := fencer.Options{Dir: l.opts.Dir, DataDir: l.opts.DataDir, Binary: sys.SelfExe}
+	opts := fencer.Options{Dir: l.opts.Dir, DataDir: l.opts.DataDir}
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

@@ -51,10 +51,11 @@ func (b *fixture) runAs(uid, gid int) {
 			capabilities += ",+" + name
 		}
 	}
-	b.opts.Binary = filepath.Join(b.root, "start-fencer")
-	must(t, pgtest.WriteProgram(b.opts.Binary, fmt.Appendf(nil, "#!/bin/sh -e\necho 0 >%s\n"+
+	script := filepath.Join(b.root, "start-fencer")
+	must(t, pgtest.WriteProgram(script, fmt.Appendf(nil, "#!/bin/sh -e\necho 0 >%s\n"+
 		`exec setpriv --reuid=%d --regid=%d --clear-groups --inh-caps=%s --ambient-caps=%[4]s %s "$@"`,
 		procs, uid, gid, capabilities, program)))
+	b.useProgram(script)
 }
 
 func TestCapabilities_OnlyFencersHaveThem(t *testing.T) {

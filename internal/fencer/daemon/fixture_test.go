@@ -191,7 +191,7 @@ func (b *fixture) serverProcesses() []int {
 	for _, pid := range b.processes() {
 		cmd, _ := os.ReadFile("/proc/" + strconv.Itoa(pid) + "/cmdline")
 		args := strings.Split(string(cmd), "\x00")
-		if !slices.Contains(args, "fencer") && !slices.Contains(args, "agent") && !slices.Contains(args, "init") {
+		if !slices.Contains(args, "--data-dir") && !slices.Contains(args, "agent") && !slices.Contains(args, "init") {
 			pids = append(pids, pid)
 		}
 	}

@@ -19,8 +19,8 @@ func TestMain(m *testing.M) {
 	}
 	var err error
 	switch args := os.Args[2:]; os.Args[1] {
-	case "fencer":
-		err = Main(context.Background(), "test", slog.NewJSONHandler(os.Stderr, nil), args)
+	case "--dir", "--backup":
+		_, err = Main(context.Background(), "test", slog.NewJSONHandler(os.Stderr, nil), os.Args[1:])
 	case "init":
 		err = runTestInit(args)
 	case "fake-postmaster":

@@ -21,29 +21,56 @@ func (b *fixture) useSeparateBinary() (install func()) {
 	must(b.t, err)
 	content, err := os.ReadFile(self)
 	must(b.t, err)
-	path := filepath.Join(b.root, "pgha-agent")
+	path := filepath.Join(b.root, fencer.ProgramName)
 	install = func() {
 		b.t.Helper()
 		must(b.t, pgtest.WriteProgram(path+".new", content))
 		must(b.t, os.Rename(path+".new", path))
 	}
 	install()
-	b.opts.Binary = path
+	b.useProgram(path)
 	return install
+}
+
+func (b *fixture) useProgram(path string) {
+	b.t.Helper()
+	var err error
+	b.opts.Program, err = fencer.OpenProgramAt(path)
+	must(b.t, err)
+}
+
+func TestLaunch_UsesTheBuildOfTheAgent(t *testing.T) {
+	b := newFixture(t)
+	install := b.useSeparateBinary()
+	install()
+	c, st := b.connect()
+	if b.opts.Outdated(st) {
+		t.Errorf("the agent started the fencer that was installed after its own start: %+v", st)
+	}
+	b.startFake(c, 1, false, 0)
+	descriptors, _ := filepath.Glob(fmt.Sprintf("/proc/%d/fd/*", b.state(c).Postmaster))
+	for _, fd := range descriptors {
+		if sys.FileID(fd) == st.Program {
+			t.Errorf("the server has inherited the fencer's program as %s", fd)
+		}
+	}
 }
 
 func TestReplace_StartsNewBuild(t *testing.T) {
 	b := newFixture(t)
 	install := b.useSeparateBinary()
 	c, old := b.connect()
-	if !old.Outdated() || !old.Replaceable() || old.Version != "test" {
-		t.Fatalf("fencer running another executable: %+v", old)
+	if b.opts.Outdated(old) || !old.Replaceable() || old.Version != "test" {
+		t.Fatalf("fencer running the installed executable: %+v", old)
 	}
 	until := fencer.Now() + time.Minute
 	must(t, c.Promise(b.ctx(), until))
 	b.arm(c, 1, time.Minute)
 	b.startFake(c, 2, true, 1)
 	install()
+	if b.useProgram(filepath.Join(b.root, fencer.ProgramName)); !b.opts.Outdated(old) {
+		t.Fatal("the fencer is not outdated for an agent of the new build")
+	}
 	wantErr(t, c.Replace(b.ctx()), fencer.ErrRunning) // never while a server is running
 	must(t, c.Kill(b.ctx()))
 	b.expect(c, fencer.EventDown)
@@ -72,7 +99,7 @@ func TestReplace_FailsWithoutSuccessor(t *testing.T) {
 	b := newFixture(t)
 	b.useSeparateBinary()
 	c, st := b.connect()
-	must(t, os.Remove(b.opts.Binary))
+	must(t, os.Remove(filepath.Join(b.root, fencer.ProgramName)))
 	if err := c.Replace(b.ctx()); err == nil {
 		t.Fatal("Replace succeeded without a successor")
 	}

@@ -198,7 +198,7 @@ func newServer(opts ServerOptions) (*server, error) {
 		s.opts.OOMScore = strings.TrimSpace(string(score))
 	}
 	s.oom = []byte(s.opts.OOMScore)
-	s.program = sys.ExecutableID()
+	s.program = sys.FileID(sys.SelfExe)
 	s.problems = append(s.problems, harden()...)
 	boostOtherThreads()
 	if err := s.prepare(); err != nil {

@@ -219,7 +219,7 @@ func TestWatcher_DoesNotAllocate(t *testing.T) {
 
 func TestParseCommand_AcceptsCommandLine(t *testing.T) {
 	args := fencer.CommandLine(fencer.Options{Dir: "/r", DataDir: "/d", ExtraArgs: []string{"--scan-only"}})
-	got, err := parseCommand(args[1:])
+	got, err := parseCommand(args)
 	must(t, err)
 	if got.opts.Dir != "/r" || got.opts.DataDir != "/d" || !got.opts.ScanOnly {
 		t.Errorf("got %+v", got)

@@ -154,7 +154,7 @@ func TestVersions_AllFormatsAreParsed(t *testing.T) {
 					var args []string
 					must(t, json.Unmarshal([]byte(text), &args))
 					var c command
-					c, err = parseCommand(args[1:])
+					c, err = parseCommand(args)
 					got, want = c.opts, versionOptions()
 				}
 				if err != nil || !reflect.DeepEqual(got, want) {

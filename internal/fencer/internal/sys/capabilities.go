@@ -1,6 +1,7 @@
 package sys
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -58,6 +59,27 @@ func AmbientCapabilities() (list []uintptr) {
 		}
 	}
 	return list
+}
+
+// InheritOnThread makes the program that the calling thread executes inherit FencerCapabilities. The thread must be locked
+// to its goroutine.
+func InheritOnThread() error {
+	held := AmbientCapabilities()
+	if len(held) == 0 {
+		return nil
+	}
+	sets, err := readCapabilities(0)
+	if err == nil {
+		sets[0].Inheritable |= sets[0].Permitted & FencerCapabilities
+		err = unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &sets[0])
+	}
+	for _, capability := range held {
+		err = cmp.Or(err, unix.Prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_RAISE, capability, 0, 0))
+	}
+	if err != nil {
+		return fmt.Errorf("could not pass on capabilities: %w", err)
+	}
+	return nil
 }
 
 // WithholdOnThread keeps the children of the calling thread from inheriting FencerCapabilities, unless they are started

@@ -91,15 +91,21 @@ func ProcessStartTime(pid int) (int64, error) {
 	return st.Start, nil
 }
 
-// ExecutableID returns the device and inode of this process's executable, which distinguish it from a newer file at the
-// same path. IDs are compared only while both processes run, so the inode cannot have been reused.
-func ExecutableID() string {
+// FileID returns the device and inode of a file, which distinguish it from a newer file at the same path, or "" after an
+// error. IDs are compared only while both files are in use, so the inode cannot have been reused.
+func FileID(path string) string {
 	var st unix.Stat_t
-	if err := unix.Stat(SelfExe, &st); err != nil {
+	if err := unix.Stat(path, &st); err != nil {
 		return ""
 	}
 	return fmt.Sprintf("%x:%x", st.Dev, st.Ino)
 }
+
+// DescriptorPath returns a path for an open file of the process that uses the path.
+func DescriptorPath(fd int) string { return fmt.Sprintf("/proc/self/fd/%d", fd) }
+
+// ProgramFD is the descriptor from which an agent executes the fencer's program.
+const ProgramFD = 3
 
 // SelfExe is the executable of this process, even after its file was replaced.
 const SelfExe = "/proc/self/exe"

@@ -163,7 +163,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.m = member.New(member.Options{
 		Name: o.Config.Name, Incarnation: o.Incarnation, Runtime: a.runtime, Store: store{o.Store}, Server: a.server,
 		Peers: a.peers, Restorer: o.Restorer, Upgrader: o.Upgrader,
-		Reporter: reporter, Hooks: a, Log: o.Log, RenewalOffset: renewalOffset(o.Config),
+		Reporter: reporter, Hooks: a, Log: o.Log, RenewalOffset: renewalOffset(o.Config), Extended: a.signalChange,
 	})
 	a.metrics = newMetrics(o.Registry, o.Version, &a.m.Count)
 	reporter.metrics = a.metrics

@@ -33,7 +33,8 @@ func (a *Agent) LeaderUntil() election.Instant { return a.m.ServeUntil() }
 // ServePermit returns what determines LeaderUntil if the agent exits now.
 func (a *Agent) ServePermit() lease.Permit { return a.m.ServePermit() }
 
-// Published returns a channel that receives a value after State has changed. It supports one receiver.
+// Published returns a channel that receives a value after State has changed or the leader lease was renewed. It
+// supports one receiver.
 func (a *Agent) Published() <-chan struct{} { return a.publishedSignal }
 
 // NextState returns a channel that is closed when State next changes.

@@ -74,6 +74,10 @@ func (a *Agent) publish() {
 	if old := a.published.Swap(&publication{st, replaced}); old != nil {
 		close(old.replaced)
 	}
+	a.signalChange()
+}
+
+func (a *Agent) signalChange() {
 	select {
 	case a.publishedSignal <- struct{}{}:
 	default:

@@ -44,6 +44,8 @@ type Facts struct {
 	Responses
 	observer  observerState
 	unhealthy serverFaults
+	// walMovedAt is the time of the last observation that found a new WAL position.
+	walMovedAt election.Instant
 	// failedUpstream is the last standby from which this one could not stream.
 	failedUpstream election.MemberSince
 	// AppliedConfig is the revision of the dynamic configuration in the server's files. Zero forces a rewrite.
@@ -100,6 +102,8 @@ type Options struct {
 	Log               *zap.Logger
 	// RenewalOffset shifts the ticks at which the lease is renewed. It never lengthens the interval.
 	RenewalOffset time.Duration
+	// Extended, if set, is called after the leader's deadline has moved. It must not block.
+	Extended func()
 }
 
 // Member runs the steps of one cluster member for the lifetime of one agent process.
@@ -110,6 +114,7 @@ type Member struct {
 
 	name, incarnation string
 	renewalOffset     time.Duration
+	extended          func()
 	rt                Runtime
 	store             Store
 	server            Server
@@ -163,6 +168,7 @@ func New(o Options) *Member {
 		name:            o.Name,
 		incarnation:     o.Incarnation,
 		renewalOffset:   o.RenewalOffset,
+		extended:        o.Extended,
 		rt:              w,
 		store:           o.Store,
 		server:          o.Server,

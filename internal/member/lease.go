@@ -241,6 +241,9 @@ func (m *Member) extend(ctx context.Context, leadership election.LeaderLease) bo
 		}
 	}
 	m.With(func() { m.Prolong(leadership) })
+	if m.extended != nil {
+		m.extended()
+	}
 	return true
 }
 

@@ -78,9 +78,9 @@ func (m *Member) observeOnce(ctx context.Context) (settling bool) {
 // Intervals between observations. Events trigger an immediate observation; polling covers changes without an event.
 const (
 	observeSettlingInterval = 100 * time.Millisecond // while the server or its role is changing
-	// observeSyncInterval applies to the primary of a synchronous cluster, where a lost standby blocks commits until it
-	// is detected.
-	observeSyncInterval = time.Second
+	// observeCloseInterval applies to a synchronous primary, where a lost standby blocks commits until it is detected, and
+	// to one that is writing WAL, whose published position limits the loss in a failover (maximum_lag_on_failover).
+	observeCloseInterval = time.Second
 	// observeConfirmInterval applies, for a limited time, while a primary only needs its standbys' confirmation to pass
 	// the health check.
 	observeConfirmInterval = 20 * time.Millisecond
@@ -98,13 +98,20 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 			d = observeConfirmInterval
 		case settling, m.awaitsCascadingCandidate():
 			d = observeSettlingInterval
-		// the server may be started manually
-		case primary && m.Local.Server == election.ServerRunning, m.Policy.Pause && m.Local.Server == election.ServerDown,
+		case primary && m.Local.Server == election.ServerRunning && m.needsCloseWatch(now),
+			m.Policy.Pause && m.Local.Server == election.ServerDown, // the server may be started manually
 			m.mayCrashAgain(now):
-			d = min(d, observeSyncInterval)
+			d = min(d, observeCloseInterval)
 		}
 	})
 	return d
+}
+
+// needsCloseWatch reports whether a primary must be observed more often than every loop_wait. The caller must hold the
+// lock.
+func (m *Member) needsCloseWatch(now election.Instant) bool {
+	synchronous := m.Policy.Sync.Mode != election.SyncOff || m.Local.Sync.Setting.Wait > 0
+	return synchronous || now-m.walMovedAt < m.Policy.LoopWait
 }
 
 // awaitsCascadingCandidate reports whether this leader expects a cascading standby to connect for a switchover. The
@@ -129,6 +136,9 @@ func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed,
 	}
 	changed = f.detectCrash(s, at) || next.Differs(&f.Local)
 	another := next.Role != f.Local.Role
+	if next.LSN != f.Local.LSN {
+		f.walMovedAt = at
+	}
 	f.Local = *next
 	if another {
 		f.updatePolicy()

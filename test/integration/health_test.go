@@ -62,7 +62,7 @@ func TestHealth_SharedMemoryRemoved(t *testing.T) {
 	for m, check := range map[*cluster.Member]string{primary: "/primary", standby: "/replica"} {
 		before[m] = m.PostmasterPID()
 		s.removeSharedMemory(m)
-		s.must(s.WaitFor(s.ctx, shortTimeout, check+" to fail on "+m.Name, func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, check+" to fail on "+m.Name, func(ctx context.Context) (bool, string) {
 			code := m.Code(ctx, check)
 			return code == 503, fmt.Sprint(code)
 		}))

@@ -16,9 +16,10 @@ import (
 )
 
 const (
-	// sessionInterval is the minimum time between two test sessions. rejectedSessionInterval applies after a rejected
-	// login, because the server logs each one.
-	sessionInterval         = 5 * time.Second
+	// sessionInterval is the time between two test sessions, each of which costs the server a process. After a failure,
+	// failedSessionInterval applies, or rejectedSessionInterval for a rejected login, because the server logs each one.
+	sessionInterval         = 30 * time.Second
+	failedSessionInterval   = 5 * time.Second
 	rejectedSessionInterval = 20 * time.Second
 	// A failure counts only if sessionAttempts consecutive attempts, sessionRetryDelay apart, have the same result.
 	sessionAttempts   = 3
@@ -31,6 +32,7 @@ type sessionCheck struct {
 	*journal.Tracker
 	try        func(context.Context) (postgres.SessionResult, error)
 	postmaster func() int
+	observed   func() serverSigns
 	results    sessionRecorder
 	retryDelay time.Duration
 	// reported is the start of the last refusal that was reported as an event. Only the decision loop uses it.
@@ -38,6 +40,21 @@ type sessionCheck struct {
 
 	mu   sync.Mutex
 	next election.Instant
+	seen serverSigns
+}
+
+// serverSigns changes with the events after which new sessions are most likely to fail: a start, a reload, and a failed
+// status query.
+type serverSigns struct {
+	postmaster int
+	loaded     int64 // pg_conf_load_time() in microseconds
+	responding bool
+}
+
+func (f *Facts) serverSigns() serverSigns {
+	f.Lock()
+	defer f.Unlock()
+	return serverSigns{f.RespondedBy, f.Observation.ConfLoadTime.UnixMicro(), f.Responding}
 }
 
 // sessionRecorder is the part of member.Member that passes the results to the rules.
@@ -46,15 +63,24 @@ type sessionRecorder interface {
 	SessionRefused(postmaster int, cause string, restartable bool)
 }
 
-// sessionWork tests a session periodically, and immediately after a restart that was meant to end a refusal.
+// sessionWork tests a session periodically, and immediately when the serverSigns change or after a restart that was
+// meant to end a refusal.
 func (c *sessionCheck) sessionWork(v *election.View) task.Work {
+	signs := c.observed()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if v.Now < c.next && v.Local.Sessions.State != election.SessionsRestarted {
+	changed := signs != c.seen || v.Local.Sessions.State == election.SessionsRestarted
+	if v.Now < c.next && !changed {
 		return nil
 	}
-	c.next = v.Now + sessionInterval
+	c.seen, c.next = signs, v.Now+failedSessionInterval
 	return c.checkSessions
+}
+
+func (c *sessionCheck) postpone(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.next = c.Clock() + d
 }
 
 func (c *sessionCheck) checkSessions(ctx context.Context) error {
@@ -79,10 +105,12 @@ func (c *sessionCheck) checkSessions(ctx context.Context) error {
 	default:
 		c.results.SessionAccepted()
 	}
-	if result == postgres.SessionLoginRejected {
-		c.mu.Lock()
-		c.next = c.Clock() + rejectedSessionInterval
-		c.mu.Unlock()
+	switch result {
+	case postgres.SessionOpened:
+		c.postpone(sessionInterval)
+	case postgres.SessionLoginRejected:
+		c.postpone(rejectedSessionInterval)
+	default:
 	}
 	c.SetProblemsWhile("test session", whileServerUp, sessionProblems(result, err)...)
 	return nil

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -51,6 +52,42 @@ func TestCheckSessions_ActsOnlyOnServerFaults(t *testing.T) {
 		}
 		if err != nil || recorded.last != tc.recorded || code != tc.problem {
 			t.Errorf("%s: recorded %q, problem %q, error %v", name, recorded.last, code, err)
+		}
+	}
+}
+
+func TestSessionWork_IsDueSoonerAfterAChangeOrAFailure(t *testing.T) {
+	healthy := serverSigns{postmaster: 7, loaded: 1, responding: true}
+	for name, tc := range map[string]struct {
+		result postgres.SessionResult
+		signs  serverSigns
+		due    time.Duration
+	}{
+		"healthy":        {postgres.SessionOpened, healthy, sessionInterval},
+		"restarted":      {postgres.SessionOpened, serverSigns{8, 1, true}, 0},
+		"reloaded":       {postgres.SessionOpened, serverSigns{7, 2, true}, 0},
+		"query failed":   {postgres.SessionOpened, serverSigns{7, 1, false}, 0},
+		"fault":          {postgres.SessionServerFault, healthy, failedSessionInterval},
+		"login rejected": {postgres.SessionLoginRejected, healthy, rejectedSessionInterval},
+	} {
+		const start = time.Hour
+		signs := healthy
+		c := &sessionCheck{
+			Tracker: agenttest.Tracker(), results: &recordedSession{}, postmaster: func() int { return 7 },
+			observed: func() serverSigns { return signs },
+			try:      func(context.Context) (postgres.SessionResult, error) { return tc.result, errBroken },
+		}
+		c.Clock = func() election.Instant { return start }
+		if err := c.sessionWork(&election.View{Now: start})(t.Context()); err != nil {
+			t.Fatal(err)
+		}
+		signs = tc.signs
+		var due time.Duration
+		for due < time.Minute && c.sessionWork(&election.View{Now: start + due}) == nil {
+			due += time.Second
+		}
+		if due != tc.due {
+			t.Errorf("%s: the next test session is due after %s, want %s", name, due, tc.due)
 		}
 	}
 }

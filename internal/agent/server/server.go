@@ -128,10 +128,12 @@ func New(o Options) *Server {
 			doing:    f.detail,
 			retry:    f.retry,
 		},
-		serverSlots:  &serverSlots{Tracker: o.Tracker, pg: pg.Slots, facts: f},
-		checks:       periodic,
-		sessionCheck: &sessionCheck{Tracker: o.Tracker, try: postgres.NewSessionProbe(pg).Try, retryDelay: sessionRetryDelay},
-		fencerLink:   link,
+		serverSlots: &serverSlots{Tracker: o.Tracker, pg: pg.Slots, facts: f},
+		checks:      periodic,
+		sessionCheck: &sessionCheck{
+			Tracker: o.Tracker, try: postgres.NewSessionProbe(pg).Try, observed: f.serverSigns, retryDelay: sessionRetryDelay,
+		},
+		fencerLink: link,
 	}
 }
 

@@ -22,9 +22,6 @@ import (
 const (
 	// sendTimeout limits one exchange with a stand-in or an agent.
 	sendTimeout = 2 * time.Second
-	// refreshInterval is the longest time between two updates of a leader, whose lease is renewed without any change of
-	// its published state.
-	refreshInterval = time.Second
 	// restartDelay is the pause before a stand-in that has failed is replaced.
 	restartDelay = 5 * time.Second
 )
@@ -40,7 +37,7 @@ type Keeper struct {
 	Agent             Agent
 	REST              *restapi.Server
 	StateDir, DataDir string
-	// Changed receives a value after the agent's state has changed.
+	// Changed receives a value after the agent's state has changed or its lease was renewed.
 	Changed <-chan struct{}
 	Log     *zap.Logger
 
@@ -54,20 +51,18 @@ type Keeper struct {
 // Run keeps a stand-in running and up to date until ctx ends. Call Dismiss or Leave afterward.
 func (k *Keeper) Run(ctx context.Context) {
 	for {
-		var refresh <-chan time.Time
+		var retry <-chan time.Time
 		changed := k.Changed
 		if err := k.refresh(); err != nil {
 			k.Log.Warn("could not prepare the stand-in, so health checks would fail during a restart of the agent; "+
 				"retrying", zap.Error(err))
-			refresh, changed = time.After(restartDelay), nil
-		} else if k.Agent.State().LeaderRevision != 0 {
-			refresh = time.After(refreshInterval)
+			retry, changed = time.After(restartDelay), nil
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-changed:
-		case <-refresh:
+		case <-retry:
 		}
 	}
 }

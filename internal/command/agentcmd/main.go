@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -28,6 +29,7 @@ func Main() int {
 		return report(runFencer(os.Args[2:]))
 	}
 	if len(os.Args) == 3 && os.Args[1] == standin.Command {
+		time.AfterFunc(trimDelay, trimMemory)
 		return report(standin.Main(context.Background(), os.Args[2]))
 	}
 	if len(os.Args) == 2 && os.Args[1] == pooler.KeeperCommand {

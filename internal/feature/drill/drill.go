@@ -161,8 +161,10 @@ func checkCluster(ctx context.Context, client *admin.Client, state *cluster.Stat
 		return cluster.Member{}, errhint.With(fmt.Errorf("drill refused: %s; nothing was changed", reason), "%s", hint)
 	}
 	inspect := "for details, run: pghactl doctor " + state.Scope
-	if reason := unhealthy(state); reason != "" {
-		return refuse(reason, inspect)
+	// The doctor and the preflight checks decide whether these prevent a drill.
+	const tolerated = cluster.PatroniMember | cluster.MemberNotRunning | cluster.ParameterRejected | cluster.PendingRestart
+	if err := state.CheckDisturbance(cluster.Disturbance{Tolerates: tolerated}); err != nil {
+		return refuse(err.Error(), inspect)
 	}
 	for _, f := range doctor.Run(ctx, client, state, doctorTimeout).Findings {
 		if f.Severity == problem.Critical {
@@ -180,27 +182,6 @@ func checkCluster(ctx context.Context, client *admin.Client, state *cluster.Stat
 		return refuse("the leader "+leader.Name+" runs Patroni", "use --kind switchover")
 	}
 	return leader, nil
-}
-
-// unhealthy returns the reason why the store shows a cluster that must not be disturbed, or "".
-func unhealthy(state *cluster.State) string {
-	if _, ok := state.LeadingMember(); !ok {
-		return "the cluster has no leader"
-	}
-	switch missing := state.MissingMembers(); {
-	case state.Config.Pause:
-		return "the cluster is paused, so it would not recover automatically"
-	case state.Config.StandbyCluster:
-		return "a standby cluster accepts no writes"
-	case len(missing) > 0:
-		return "member " + missing[0] + " is missing"
-	}
-	for _, m := range state.Members {
-		if !state.IsLeader(m) && m.ReplicationState != "streaming" {
-			return "member " + m.Name + " is not streaming"
-		}
-	}
-	return ""
 }
 
 // checkRoute returns the start time of the leader's server, or an error unless the writer reaches that server. A system

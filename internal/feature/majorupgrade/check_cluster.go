@@ -12,6 +12,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/versions"
 	"github.com/pgha/pgha/internal/config"
@@ -45,7 +46,7 @@ func (u *Upgrader) check(ctx context.Context, to int, method Method) (Result, er
 	case c.Leader.Name != self || from >= to:
 		return Result{}, errors.New("the leader or its version has changed since the request")
 	}
-	found := u.checkCluster(ctx, &c, to)
+	found := u.checkCluster(ctx, to)
 	byMember := make([]findings, len(c.Members))
 	var p plan
 	var wg sync.WaitGroup
@@ -87,37 +88,24 @@ func limit(found findings) []Finding {
 	return append([]Finding{}, found...)
 }
 
-func (u *Upgrader) checkCluster(ctx context.Context, c *election.Cluster, to int) (found findings) {
+func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
 	for _, p := range versions.Check(versioncheck.BackupTool(ctx, new(proc.VersionCache), u.Settings().Effective, to)) {
 		if p.Severity == problem.Critical { // the new version could not archive its WAL
 			found.block(p.Remedy+" on all members", "%s", p.Summary)
 		}
 	}
-	settings := u.Settings().Dynamic
-	switch {
-	case u.Member.State().Paused:
-		found.block("run pghactl resume", "the cluster is paused")
-	case settings.StandbyCluster != nil:
-		found.block("upgrade the source cluster, and create this one again", "this is a standby cluster")
-	case c.Restore.Active():
-		found.block("accept or abandon it", "a restore is in progress")
+	settings, state := u.Settings().Dynamic, cluster.Decode(u.Snapshot(), "")
+	// The settings in effect differ from the stored ones if the agents have rejected those.
+	state.Config.Pause, state.Config.StandbyCluster = u.Member.State().Paused, settings.StandbyCluster != nil
+	for _, err := range state.Blockers(cluster.Disturbance{
+		Tolerates:          cluster.MemberMissing | cluster.NoStreamTag | cluster.ParameterRejected,
+		StandbyClusterHint: "upgrade the source cluster, and create this one again",
+	}) {
+		found.block(errhint.Of(err), "%v", err)
 	}
-	for _, m := range c.Members {
-		switch {
-		case !m.IsPgha():
-			found.block("complete the migration to pgha", "member %s is run by Patroni", m.Name)
-		case m.State != election.StateRunning:
-			found.block("repair it, or stop its agent", "member %s is %s", m.Name, m.State)
-		case m.Name != c.Leader.Name && m.ReplicationState != "streaming" && !m.Tags.NoStream:
-			found.block("repair it, or stop its agent", "member %s is not streaming", m.Name)
-		case m.PendingRestart:
-			found.block("run pghactl restart --pending", "member %s has a pending restart", m.Name)
-		}
-	}
-	state := cluster.Decode(u.Snapshot(), "")
 	found.checkMissing(state.MissingMembers(), settings.PostgresVersion == to)
 	found.checkRestoreCommand(u.Settings().Effective.RecoveryConf["restore_command"])
-	if len(c.Members) == 1 {
+	if len(state.Members) == 1 {
 		found.warn("make sure that a backup exists", "no standby can take over if this host fails during the upgrade")
 	}
 	if settings.SynchronousModeStrict && settings.SynchronousMode != config.SyncOff {

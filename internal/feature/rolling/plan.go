@@ -15,8 +15,6 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/base/problem"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -263,28 +261,12 @@ func warnings(state *cluster.State, standbys []Member, steps []Step) (out []stri
 
 // unhealthy returns the reason why no member may be stopped now, or "". It requires the named members to be registered.
 func unhealthy(state *cluster.State, expected []string) string {
-	if state.Config.Pause {
-		return "the cluster is in maintenance mode"
-	}
-	if _, ok := state.LeadingMember(); !ok {
-		return "the cluster has no leader"
-	}
-	for _, name := range expected {
-		if _, ok := state.Find(name); !ok {
-			return fmt.Sprintf("member %s is missing", name)
-		}
-	}
-	for _, m := range state.Members {
-		switch {
-		case !m.IsPgha():
-			return fmt.Sprintf("member %s runs Patroni", m.Name)
-		case m.State != election.StateRunning:
-			return fmt.Sprintf("member %s is not running (%s)", m.Name, m.State)
-		case !state.IsLeader(m) && m.ReplicationState != "streaming" && !m.Member.Tags.NoStream:
-			return fmt.Sprintf("standby %s is not streaming", m.Name)
-		case slices.Contains(strings.Split(m.Degraded, ","), string(problem.ParameterRejected)):
-			return fmt.Sprintf("PostgreSQL on %s has rejected a parameter", m.Name)
-		}
+	err := state.CheckDisturbance(cluster.Disturbance{
+		Tolerates: cluster.StandbyCluster | cluster.MemberMissing | cluster.NoStreamTag | cluster.PendingRestart,
+		Members:   expected,
+	})
+	if err != nil {
+		return err.Error()
 	}
 	return ""
 }

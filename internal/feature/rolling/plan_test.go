@@ -117,8 +117,10 @@ func TestNewPlan_WithoutSwitchover(t *testing.T) {
 
 func TestUnhealthy(t *testing.T) {
 	for want, change := range map[string]func(*cluster.State){
-		"":                                         func(*cluster.State) {},
-		"the cluster is in maintenance mode":       func(s *cluster.State) { s.Config.Pause = true },
+		"":                               func(*cluster.State) {},
+		"a restore is in progress":       func(s *cluster.State) { s.Restore.Phase = election.RestoreRequested },
+		"a major upgrade is in progress": func(s *cluster.State) { s.Upgrade.Phase = election.UpgradeRequested },
+		"the cluster is paused (maintenance mode)": func(s *cluster.State) { s.Config.Pause = true },
 		"the cluster has no leader":                func(s *cluster.State) { s.Leader.Present = false },
 		"member b is missing":                      func(s *cluster.State) { s.Members = s.Members[:1] },
 		"member b runs Patroni":                    func(s *cluster.State) { s.Members[1].PghaVersion = "" },

@@ -105,18 +105,19 @@ func chooseInPlace(c *cluster.State, named bool) (Choice, error) {
 
 // checkCluster returns an error if the members would neither begin nor accept a restore.
 func checkCluster(c *cluster.State) error {
-	switch {
-	case c.Config.Pause:
-		return errhint.With(errors.New("the cluster is paused"), "run: pghactl resume %s", c.Scope)
-	case c.Config.StandbyCluster:
-		return errhint.With(errors.New("a standby cluster cannot be restored"),
-			"restore the cluster that it follows, or run pghactl promote-cluster first")
-	case len(c.PatroniMembers()) > 0:
-		return errhint.With(errors.New("the cluster has Patroni members"), "finish the migration to pgha first")
-	case len(c.Members) == 0:
+	if len(c.Members) == 0 {
 		return errhint.With(errors.New("the cluster has no running agent"), "start an agent")
 	}
-	return nil
+	// A restore repairs a cluster, so it needs no healthy one. CheckIdle decides about an earlier restore.
+	tolerated := cluster.NoLeader | cluster.RestoreInProgress | cluster.MemberMissing | cluster.MemberNotRunning |
+		cluster.NotStreaming | cluster.NoStreamTag | cluster.ParameterRejected | cluster.PendingRestart
+	if !c.Leader.Present { // only a leader can end an upgrade, so one that has lost its data would block forever
+		tolerated |= cluster.UpgradeInProgress
+	}
+	return c.CheckDisturbance(cluster.Disturbance{
+		Tolerates:          tolerated,
+		StandbyClusterHint: "restore the cluster that it follows, or run pghactl promote-cluster first",
+	})
 }
 
 // CheckIdle returns an error if a restore is in progress.

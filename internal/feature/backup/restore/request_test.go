@@ -35,6 +35,7 @@ func memberKey(state, role, replication, tags string) string {
 
 func TestChoose(t *testing.T) {
 	const strict = `{"synchronous_mode":true,"synchronous_mode_strict":true}`
+	const upgrading = `{"id":1,"member":"a","phase":"running","from":15,"to":16}`
 	type keys = map[string]string
 	for _, c := range []struct {
 		name, member string
@@ -73,6 +74,14 @@ func TestChoose(t *testing.T) {
 		{name: "leader", member: "a", refusal: "not a streaming standby"},
 		{name: "unknown member", member: "x", refusal: "not registered"},
 		{name: "no leader", keys: keys{"leader": ""}, refusal: "no leader"},
+		{name: "upgrade", keys: keys{dcs.KeyUpgrade: upgrading}, refusal: "upgrade is in progress"},
+		{
+			name: "data was lost during an upgrade", want: Choice{Member: "a", InPlace: true},
+			keys: keys{
+				dcs.KeyUpgrade: upgrading, "leader": "", "members/b": "", "members/c": "",
+				"members/a": memberKey("stopped", "uninitialized", "", "{}"),
+			},
+		},
 		{name: "paused", keys: keys{"config": `{"pause":true}`}, refusal: "paused"},
 		{name: "standby cluster", keys: keys{"config": `{"standby_cluster":{"host":"x"}}`}, refusal: "standby cluster"},
 		{name: "Patroni", keys: keys{"members/b": `{"state":"running","role":"replica"}`}, refusal: "Patroni"},

@@ -1,7 +1,8 @@
-// Package fsutil provides the file system primitives that the postgres packages share.
+// Package fsutil provides the file system primitives that several packages share.
 package fsutil
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
@@ -21,6 +22,34 @@ func Sync(path string) error {
 	}
 	err = f.Sync()
 	return errors.Join(err, f.Close())
+}
+
+// Replace atomically replaces a file with one of mode 0600: it writes a temporary file and renames it. Unless finish is
+// nil, it is called before the temporary file is closed, for example to sync it or to set its owner. The caller must
+// sync the directory if the rename has to survive a crash.
+func Replace(path string, content []byte, finish func(*os.File) error) error {
+	f, err := os.CreateTemp(filepath.Dir(path), "."+filepath.Base(path)+".new-*")
+	if err != nil {
+		return err
+	}
+	if _, err = f.Write(content); err == nil && finish != nil {
+		err = finish(f)
+	}
+	if err = errors.Join(err, f.Close()); err == nil {
+		err = os.Rename(f.Name(), path)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(f.Name()))
+	}
+	return nil
+}
+
+// ReplaceIfChanged is like Replace, but does not touch a file that already has this content.
+func ReplaceIfChanged(path string, content []byte, finish func(*os.File) error) error {
+	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, content) {
+		return nil
+	}
+	return Replace(path, content, finish)
 }
 
 // Remove durably deletes a file. A missing file is not an error.

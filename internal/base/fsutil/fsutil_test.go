@@ -47,3 +47,29 @@ func TestInside_ComparesPathElements(t *testing.T) {
 		}
 	}
 }
+
+func TestReplace_KeepsOldFileOnFailure(t *testing.T) {
+	dir := t.TempDir()
+	path := filepath.Join(dir, "file")
+	failure := errors.New("no space")
+	fail := func(*os.File) error { return failure }
+	for _, step := range []struct {
+		content string
+		finish  func(*os.File) error
+		err     error
+		want    string
+	}{
+		{"one", nil, nil, "one"},
+		{"two", (*os.File).Sync, nil, "two"},
+		{"three", fail, failure, "two"},
+		{"two", fail, nil, "two"}, // nothing is written
+	} {
+		err := ReplaceIfChanged(path, []byte(step.content), step.finish)
+		got, _ := os.ReadFile(path)
+		entries, _ := os.ReadDir(dir)
+		if !errors.Is(err, step.err) || string(got) != step.want || len(entries) != 1 {
+			t.Errorf("writing %q: got %q, %v and %d files; want %q, %v and one file",
+				step.content, got, err, len(entries), step.want, step.err)
+		}
+	}
+}

@@ -1,7 +1,6 @@
 package pki
 
 import (
-	"bytes"
 	"crypto/tls"
 	"crypto/x509"
 	"encoding/pem"
@@ -12,6 +11,8 @@ import (
 	"os"
 	"path/filepath"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // Names of the files that WriteFiles writes.
@@ -153,18 +154,6 @@ func (i *Identity) WriteFiles(dir string) error {
 }
 
 func writeFile(dir, name string, data []byte) error {
-	path := filepath.Join(dir, name)
-	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, data) {
-		return nil
-	}
-	f, err := os.OpenFile(path+".tmp", os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return err
-	}
 	// The directory is not synced: every start writes the files again.
-	return os.Rename(path+".tmp", path)
+	return fsutil.ReplaceIfChanged(filepath.Join(dir, name), data, (*os.File).Sync)
 }

@@ -43,7 +43,7 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 		ch <- prometheus.MustNewConstMetric(d, prometheus.GaugeValue, value, labels...)
 	}
 	seconds := func(t time.Time) float64 { return float64(max(0, t.Unix())) }
-	s, _ := readState(c.m.host.Snapshot())
+	s := readState(c.m.host.Snapshot())
 	kinds := map[string]JobStatus{}
 	for _, j := range s.Jobs {
 		last := kinds[j.Kind]

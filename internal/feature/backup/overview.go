@@ -98,7 +98,7 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 // Jobs returns the schedule and the last outcome of each job. It lists no repository.
 func (m *Manager) Jobs(ctx context.Context) []JobOverview {
 	records, _ := feature.NewRecords(m.host.Store).List(ctx) // without the store, the last known state is still useful
-	s, _ := readState(m.host.Snapshot())
+	s := readState(m.host.Snapshot())
 	list, needs := entries(m.Settings(), m.jobs), m.repoStatus().needs
 	s.record(list, records, time.Now().UTC())
 	jobs := []JobOverview{}

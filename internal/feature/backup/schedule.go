@@ -158,7 +158,7 @@ func (m *Manager) hasJobs() bool {
 	if len(entries(m.Settings(), m.jobs)) > 0 {
 		return true
 	}
-	known, _ := readState(m.host.Snapshot())
+	known := readState(m.host.Snapshot())
 	return len(known.Jobs) > 0
 }
 

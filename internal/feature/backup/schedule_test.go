@@ -404,7 +404,7 @@ func TestSchedule_OtherJob(t *testing.T) {
 func TestSchedule_RecordsRequestedRunWithoutSchedule(t *testing.T) {
 	job := Job{Kind: "verify", OnRequest: true, Schedule: func(config.Backup) config.Schedule { return config.Schedule{} }}
 	list, now := entries(newWorld(t, map[string]any{"full": "0 2 * * 0"}).settings, []Job{job}), time.Now()
-	s, _ := readState(dcs.Snapshot{})
+	s := readState(dcs.Snapshot{})
 	records := []feature.Record{
 		{ID: 1, Kind: job.Kind, Status: feature.Succeeded, FinishedAt: now},
 		{ID: 2, Kind: job.Kind, Status: feature.Interrupted},

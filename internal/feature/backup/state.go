@@ -1,7 +1,6 @@
 package backup
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"encoding/json"
@@ -10,14 +9,13 @@ import (
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
 
 // stateKey holds the state of the schedule. It has no lease, and no failover decision depends on it.
-const stateKey = "pgha/backup"
-
-const storeTimeout = 5 * time.Second
+const stateKey storekey.Key[state] = "pgha/backup"
 
 // state is the value of stateKey.
 type state struct {
@@ -57,48 +55,28 @@ type JobStatus struct {
 	Reason  string `json:"reason,omitempty"`
 }
 
-// readState returns the state and its revision. A damaged value counts as empty, and is replaced by the next write.
-func readState(snapshot dcs.Snapshot) (state, int64) {
-	kv, _ := snapshot.Get(stateKey)
-	var s state
-	if json.Unmarshal(kv.Value, &s) != nil {
-		s = state{}
-	}
+// readState returns the state. A damaged value counts as empty, and is replaced by the next write.
+func readState(snapshot dcs.Snapshot) state {
+	s, _ := stateKey.In(snapshot)
+	s.makeMaps()
+	return s
+}
+
+func (s *state) makeMaps() {
 	if s.Jobs == nil {
 		s.Jobs = map[string]JobStatus{}
 	}
 	if s.Recorded == nil {
 		s.Recorded = map[string]uint64{}
 	}
-	return s, kv.ModRevision
 }
 
 // updateState applies change to the stored state and returns the result. It writes only if something changed.
 func (m *Manager) updateState(ctx context.Context, change func(*state)) (state, error) {
-	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
-	defer cancel()
-	for {
-		snapshot, err := m.host.Store.Load(ctx)
-		if err != nil {
-			return state{}, fmt.Errorf("could not read the backup schedule: %w", err)
-		}
-		s, revision := readState(snapshot)
-		change(&s)
-		value, err := json.Marshal(s)
-		if old, _ := snapshot.Get(stateKey); err != nil || bytes.Equal(old.Value, value) {
-			return s, err
-		}
-		res, err := m.host.Store.Apply(ctx, dcs.Txn{
-			If:   []dcs.Cmp{{Key: stateKey, Kind: dcs.CmpModRevision, Revision: revision}},
-			Then: []dcs.Op{{Key: stateKey, Value: value}},
-		})
-		if err != nil {
-			return s, fmt.Errorf("could not update the backup schedule: %w", err)
-		}
-		if res.Done {
-			return s, nil
-		}
-	}
+	return stateKey.Update(ctx, m.host.Store, func(s *state) {
+		s.makeMaps()
+		change(s)
+	})
 }
 
 // RequestFull makes the leader take a full backup into every repository as soon as it can. A backup that is already

@@ -19,7 +19,7 @@ func (m *Manager) CheckUpgrade(ctx context.Context) (managed bool, last time.Tim
 	if _, ok := tool.(repo.Upgrader); !ok {
 		return true, last, errors.New(tool.Name() + " cannot keep two major versions in one location")
 	}
-	s, _ := readState(m.host.Snapshot())
+	s := readState(m.host.Snapshot())
 	for _, job := range s.Jobs {
 		if job.Kind == Kind && job.LastSuccess.After(last) {
 			last = job.LastSuccess

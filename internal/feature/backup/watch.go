@@ -118,7 +118,7 @@ func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 	misses := 0
 	for range env.Every(ctx, recheckInterval, m.hasTool) {
 		tool := m.Tool()
-		s, _ := readState(m.host.Snapshot())
+		s := readState(m.host.Snapshot())
 		lacking := ""
 		if tool != shared && m.canWrite(tool) && len(s.WindowStart) > 0 && s.Settings == fingerprint(m.Settings()) &&
 			env.Member.LeaderFor() <= 0 {

@@ -17,21 +17,11 @@ import (
 // WriteFile atomically and durably replaces a file: it writes and syncs a temporary file, renames it, and syncs the
 // directory. When running as root, it gives the file to the PostgreSQL user.
 func (d *Dir) WriteFile(path string, content []byte, mode fs.FileMode) error {
-	dir := filepath.Dir(path)
-	f, err := os.CreateTemp(dir, "."+filepath.Base(path)+".new-*")
-	if err != nil {
-		return fmt.Errorf("could not write %s: %w", path, err)
-	}
-	tmp := f.Name()
-	_, err = f.Write(content)
-	err = errors.Join(err, f.Chmod(mode), d.Chown(f), f.Sync(), f.Close())
+	err := fsutil.Replace(path, content, func(f *os.File) error { return errors.Join(f.Chmod(mode), d.Chown(f), f.Sync()) })
 	if err == nil {
-		err = os.Rename(tmp, path)
+		err = fsutil.Sync(filepath.Dir(path))
 	}
 	if err != nil {
-		return fmt.Errorf("could not write %s: %w", path, errors.Join(err, os.Remove(tmp)))
-	}
-	if err := fsutil.Sync(dir); err != nil {
 		return fmt.Errorf("could not write %s: %w", path, err)
 	}
 	return nil

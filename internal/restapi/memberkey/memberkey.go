@@ -22,6 +22,8 @@ import (
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
 // Header is the request header that holds the proofs, one for each key of the sender.
@@ -120,28 +122,13 @@ func update(path string, now time.Time, choose func(stored []key) key) ([]key, e
 	}
 	after, err := json.Marshal(keys) //nolint:gosec // the file is private to the agent
 	if err == nil && !bytes.Equal(before, after) {
-		err = replaceFile(path, after)
+		// If a crash undoes the rename, the next start repeats the update.
+		err = fsutil.Replace(path, after, (*os.File).Sync)
 	}
 	if err = errors.Join(readErr, err); err != nil {
 		return keys, fmt.Errorf("could not update %s: %w", path, err)
 	}
 	return keys, nil
-}
-
-// replaceFile writes a file atomically. If a crash undoes the rename, the next start repeats the update.
-func replaceFile(path string, data []byte) error {
-	f, err := os.CreateTemp(filepath.Dir(path), fileName+".*")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name()) // the first error is the one to report
-	}
-	return err
 }
 
 // Prepare derives the key, so that later calls do not wait.

@@ -18,6 +18,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
@@ -56,7 +57,8 @@ func (p *pgBackRest) Prepare() error {
 			return fmt.Errorf("could not write the configuration of pgbackrest: %w", err)
 		}
 	}
-	if err := replaceFile(filepath.Join(dir, "pgbackrest.conf"), p.configuration()); err != nil {
+	// The file is not synced, because the agent writes it again when it starts.
+	if err := fsutil.ReplaceIfChanged(filepath.Join(dir, "pgbackrest.conf"), p.configuration(), nil); err != nil {
 		return fmt.Errorf("could not write the configuration of pgbackrest: %w", err)
 	}
 	return CheckInstalled(p.name)
@@ -92,26 +94,6 @@ func (p *pgBackRest) configuration() []byte {
 	}
 	fmt.Fprintf(&b, "\n[%s]\npg1-path=%s\n", p.stanza(), p.local.DataDir)
 	return b.Bytes()
-}
-
-// replaceFile atomically replaces a file whose content differs. It does not sync, because the agent writes the file
-// again when it starts.
-func replaceFile(path string, content []byte) error {
-	if old, err := os.ReadFile(path); err == nil && bytes.Equal(old, content) {
-		return nil
-	}
-	f, err := os.CreateTemp(filepath.Dir(path), ".new-*")
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(content)
-	if err = errors.Join(err, f.Close()); err == nil {
-		err = os.Rename(f.Name(), path)
-	}
-	if err != nil {
-		_ = os.Remove(f.Name()) // report the first error
-	}
-	return err
 }
 
 const (

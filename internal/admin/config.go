@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -36,31 +37,31 @@ func ParseConfig(raw []byte) (map[string]any, error) {
 }
 
 // CheckConfig validates doc as the replacement for the cluster's dynamic configuration, and has a member's PostgreSQL
-// validate the changed parameters. It returns an error for the first finding whose severity is at least reject, and the
-// other findings as warnings.
+// validate the changed parameters. It returns a *ConfigError for the first finding that blocks the change (see
+// Findings.Blocker), and the other findings as warnings.
 func (c *Client) CheckConfig(
-	ctx context.Context, state *cluster.State, doc map[string]any, reject Severity,
+	ctx context.Context, state *cluster.State, doc map[string]any, strict bool,
 ) (warnings Findings, err error) {
 	raw, err := json.Marshal(doc)
 	if err != nil {
 		return nil, fmt.Errorf("could not encode the configuration: %w", err)
 	}
 	findings := ValidateConfig(ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster})
-	if _, found := findings.First(SeverityStrict); !found {
+	if _, found := findings.Blocker(true); !found {
 		findings = append(findings, c.checkParameters(ctx, state, config.ChangedParameters(state.Config.Raw, raw))...)
 	}
-	f, found := findings.First(min(reject, SeverityError))
+	f, found := findings.Blocker(strict)
 	if !found {
 		return findings, nil
 	}
-	_, final := findings.First(SeverityError)
+	_, final := findings.Blocker(false)
 	return slices.DeleteFunc(findings, func(other Finding) bool { return other == f }), f.rejection(!final)
 }
 
 // rejection returns the error for a change that f blocks.
-func (f Finding) rejection(overridable bool) error {
+func (f Finding) rejection(canOverride bool) error {
 	hint := f.Hint
-	if overridable {
+	if canOverride {
 		hint = strings.TrimSpace(hint + "\nto write it anyway, add --allow-invalid")
 	}
 	message, _, _ := strings.Cut(f.Message, "; using ") // the agents' substitute for a value that will not be written
@@ -89,11 +90,13 @@ func (c *Client) checkParameters(ctx context.Context, state *cluster.State, chan
 		for _, p := range batch {
 			switch {
 			case rejected[p.Name] != "":
-				findings = append(findings, Finding{Severity: SeverityStrict, Message: p.Path + ": " + rejected[p.Name]})
+				findings = append(findings, overridable(true, p.Path+": "+rejected[p.Name], ""))
 			case !checked && !p.Known():
-				findings = append(findings, Finding{Severity: SeverityStrict, Message: p.Path + ": not a PostgreSQL parameter"})
+				findings = append(findings, overridable(true, p.Path+": not a PostgreSQL parameter", ""))
 			case !checked:
-				findings = append(findings, Finding{Message: p.Path + ": no member could validate the value"})
+				findings = append(findings, Finding{
+					Severity: problem.Warning, Message: p.Path + ": no member could validate the value",
+				})
 			}
 		}
 		changed = later
@@ -120,14 +123,15 @@ func (c *Client) rejectedParameters(
 }
 
 // ReplaceConfig writes doc to the consensus store as the dynamic configuration, so it works even if no agent is
-// running. It fails if doc has a finding of SeverityError, or if the configuration has changed since state was loaded.
+// running. It fails if doc has a critical finding that is not overridable, or if the configuration has changed since
+// state was loaded.
 func (c *Client) ReplaceConfig(ctx context.Context, state *cluster.State, doc map[string]any) error {
 	raw, err := json.Marshal(doc)
 	if err != nil {
 		return fmt.Errorf("could not encode the configuration: %w", err)
 	}
 	change := ConfigChange{Before: state.Config.Raw, After: raw, Cluster: state.Cluster}
-	if f, found := ValidateConfig(change).First(SeverityError); found {
+	if f, found := ValidateConfig(change).Blocker(false); found {
 		return f.rejection(false)
 	}
 	if err := c.opts.Checks.Config(ctx, c, state, raw); err != nil {

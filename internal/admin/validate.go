@@ -12,32 +12,23 @@ import (
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
-// Severity is the effect that a Finding has on a configuration change.
-type Severity int
-
-// The severities, in ascending order.
-const (
-	// SeverityWarning never blocks a change. It also applies to mistakes in settings that the change leaves as they
-	// are, so that an operator can change one setting during an incident without fixing all others first.
-	SeverityWarning Severity = iota
-	// SeverityStrict marks a new setting that agents would ignore or replace with a usable one. pghactl rejects it. The
-	// REST API and patronictl mode accept it, as Patroni does.
-	SeverityStrict
-	// SeverityError blocks the change on every interface.
-	SeverityError
-)
-
 // Finding is one mistake in a dynamic configuration.
 type Finding struct {
-	Severity Severity
-	Message  string // names the setting and its value
-	Hint     string // may be empty
+	// Severity is Critical if the finding blocks the change. A mistake in a setting that the change leaves as it is has
+	// Warning, so that an operator can change one setting during an incident without fixing all others first.
+	Severity problem.Severity
+	// Overridable marks a critical finding about a setting that agents would ignore or replace with a usable one. Only
+	// strict validation rejects it. The REST API and patronictl mode accept it, as Patroni does.
+	Overridable bool
+	Message     string // names the setting and its value
+	Hint        string // may be empty
 }
 
 // String returns the message followed by the hint.
@@ -51,9 +42,9 @@ func (f Finding) String() string {
 // Findings is the result of ValidateConfig.
 type Findings []Finding
 
-// First returns the first finding that has at least the given severity.
-func (fs Findings) First(minimum Severity) (Finding, bool) {
-	i := slices.IndexFunc(fs, func(f Finding) bool { return f.Severity >= minimum })
+// Blocker returns the first critical finding. Unless strict is true, it skips those that are overridable.
+func (fs Findings) Blocker(strict bool) (Finding, bool) {
+	i := slices.IndexFunc(fs, func(f Finding) bool { return f.Severity == problem.Critical && (strict || !f.Overridable) })
 	if i < 0 {
 		return Finding{}, false
 	}
@@ -83,13 +74,13 @@ func ValidateConfig(change ConfigChange) Findings {
 	next, _, err := config.ParseDynamic(change.After)
 	if err == nil {
 		if reason := config.Refusal(change.Before, change.After); reason != "" {
-			v.add(SeverityError, reason, "")
+			v.add(problem.Critical, reason, "")
 		}
 		v.checkDemotion(current.StandbyCluster, next.StandbyCluster)
 	}
 	// Only the stores that keep one document have eras.
 	if err := config.CheckDocumentStoreTTL(v.after); err != nil && change.Cluster.Era != 0 {
-		v.add(SeverityError, fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
+		v.add(problem.Critical, fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
 	}
 	v.checkTiming()
 	v.checkSizes()
@@ -102,12 +93,8 @@ func ValidateConfig(change ConfigChange) Findings {
 	old := config.Ineffective(change.Before)
 	for _, w := range config.Ineffective(change.After) {
 		key, _, _ := strings.Cut(w.Path, ".")
-		switch {
-		case v.reported[key], slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() }):
-		case slices.Contains(old, w):
-			v.add(SeverityWarning, w.String(), "")
-		default:
-			v.add(SeverityStrict, w.String(), "")
+		if !v.reported[key] && !slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() }) {
+			v.findings = append(v.findings, overridable(!slices.Contains(old, w), w.String(), ""))
 		}
 	}
 	return v.findings
@@ -120,20 +107,23 @@ type validator struct {
 	findings      Findings
 }
 
-func (v *validator) add(severity Severity, message, hint string) {
+func (v *validator) add(severity problem.Severity, message, hint string) {
 	v.findings = append(v.findings, Finding{Severity: severity, Message: message, Hint: hint})
 }
 
-// addStrict adds a finding about keys. It is only a warning if the change modifies none of them.
+// overridable returns a finding that only strict validation rejects, and only if the setting has changed.
+func overridable(changed bool, message, hint string) Finding {
+	return Finding{Severity: criticalIf(changed), Overridable: changed, Message: message, Hint: hint}
+}
+
+// addStrict adds an overridable finding about keys. It is only a warning if the change modifies none of them.
 func (v *validator) addStrict(message, hint string, keys ...string) {
-	severity := SeverityWarning
+	changed := false
 	for _, key := range keys {
 		v.reported[key] = true
-		if !reflect.DeepEqual(v.before[key], v.after[key]) {
-			severity = SeverityStrict
-		}
+		changed = changed || !reflect.DeepEqual(v.before[key], v.after[key])
 	}
-	v.add(severity, message, hint)
+	v.findings = append(v.findings, overridable(changed, message, hint))
 }
 
 // addParseError reports a document that agents would reject as a whole. Writing it would have no effect, so it is an
@@ -141,14 +131,14 @@ func (v *validator) addStrict(message, hint string, keys ...string) {
 func (v *validator) addParseError(err error) {
 	problems, ok := errors.AsType[config.Problems](err)
 	if !ok {
-		v.add(SeverityError, err.Error(), "")
+		v.add(problem.Critical, err.Error(), "")
 	}
 	for _, p := range problems {
 		hint := p.Want
 		if key, _, _ := strings.Cut(p.Path, "."); reflect.DeepEqual(v.before[key], v.after[key]) {
 			hint += "; agents reject the whole configuration until this is fixed, so fix it in the same edit"
 		}
-		v.add(SeverityError, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
+		v.add(problem.Critical, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
 	}
 }
 
@@ -162,7 +152,7 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 	if next == nil || current != nil || next.DiscardTimeline != 0 || hasPrimary {
 		return
 	}
-	v.add(SeverityError, "standby_cluster: there is no primary to verify that the remote cluster has all commits",
+	v.add(problem.Critical, "standby_cluster: there is no primary to verify that the remote cluster has all commits",
 		"wait for a primary, or discard the commits that only this cluster has: "+
 			"pghactl demote-cluster --give-up-commits")
 }
@@ -175,7 +165,7 @@ func (v *validator) checkPatroniTTL(current, next time.Duration) {
 		return
 	}
 	minimum := int(election.PatroniTTL.Seconds())
-	v.add(errorIf(next != current),
+	v.add(criticalIf(next != current),
 		fmt.Sprintf("ttl: %d is below the minimum of %d for members that run Patroni (%s)",
 			int(next.Seconds()), minimum, names),
 		fmt.Sprintf("migrate those members to pgha first, or set ttl to %d", minimum))
@@ -187,16 +177,16 @@ func (v *validator) checkPatroniQuorum(current, next config.SyncMode) {
 	if next != config.SyncQuorum || names == "" {
 		return
 	}
-	v.add(errorIf(next != current),
+	v.add(criticalIf(next != current),
 		"synchronous_mode: quorum is not supported by members that run Patroni older than 4.0 ("+names+")",
 		"migrate those members to pgha first, or set synchronous_mode: true")
 }
 
-func errorIf(changed bool) Severity {
+func criticalIf(changed bool) problem.Severity {
 	if changed {
-		return SeverityError
+		return problem.Critical
 	}
-	return SeverityWarning
+	return problem.Warning
 }
 
 func (v *validator) memberNames(match func(election.Member) bool) string {

@@ -8,6 +8,29 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
+// effect is what the findings mean for a change.
+type effect int
+
+const (
+	none effect = iota
+	warns
+	blocksIfStrict
+	blocks
+)
+
+func worstOf(findings Findings) (Finding, effect) {
+	if f, found := findings.Blocker(false); found {
+		return f, blocks
+	}
+	if f, found := findings.Blocker(true); found {
+		return f, blocksIfStrict
+	}
+	if len(findings) > 0 {
+		return findings[0], warns
+	}
+	return Finding{}, none
+}
+
 func TestValidateConfig_Severity(t *testing.T) {
 	t.Parallel()
 	withMember := func(m election.Member) election.Cluster {
@@ -23,64 +46,58 @@ func TestValidateConfig_Severity(t *testing.T) {
 	patroni3, patroni4 := withMember(election.Member{Version: "3.3.2"}), withMember(election.Member{Version: "4.0.1"})
 	unversioned := withMember(election.Member{})
 	const (
-		none    Severity = -1
-		plain            = `{"ttl":30}`
-		sync             = `{"ttl":30,"synchronous_mode":true}`
-		quorum           = `{"ttl":30,"synchronous_mode":"quorum"}`
-		standby          = `{"standby_cluster":{"host":"far"}}`
-		discard          = `{"standby_cluster":{"host":"far","gives_up_timeline":3}}`
-		invalid          = `{"synchronous_mode":"sometimes"}`
+		plain   = `{"ttl":30}`
+		sync    = `{"ttl":30,"synchronous_mode":true}`
+		quorum  = `{"ttl":30,"synchronous_mode":"quorum"}`
+		standby = `{"standby_cluster":{"host":"far"}}`
+		discard = `{"standby_cluster":{"host":"far","gives_up_timeline":3}}`
+		invalid = `{"synchronous_mode":"sometimes"}`
 	)
 	for _, tc := range []struct {
 		name          string
 		cluster       election.Cluster
 		before, after string
-		want          Severity
+		want          effect
 		text          string
 	}{
-		{"quorum with Patroni 3", patroni3, sync, quorum, SeverityError, "(b)"},
-		{"quorum with Patroni of unknown version", unversioned, plain, quorum, SeverityError, "(b)"},
+		{"quorum with Patroni 3", patroni3, sync, quorum, blocks, "(b)"},
+		{"quorum with Patroni of unknown version", unversioned, plain, quorum, blocks, "(b)"},
 		{"quorum with Patroni 4", patroni4, plain, quorum, none, ""},
 		{"quorum with pgha only", pgha, plain, quorum, none, ""},
-		{"quorum already enabled", patroni3, quorum, quorum, SeverityWarning, "(b)"},
+		{"quorum already enabled", patroni3, quorum, quorum, warns, "(b)"},
 		{"synchronous mode with Patroni 3", patroni3, plain, sync, none, ""},
 		{"short ttl with pgha only", pgha, plain, `{"ttl":10}`, none, ""},
-		{"short ttl with Patroni", patroni4, plain, `{"ttl":19}`, SeverityError, "(b)"},
+		{"short ttl with Patroni", patroni4, plain, `{"ttl":19}`, blocks, "(b)"},
 		{"minimum ttl of Patroni", patroni4, plain, `{"ttl":20}`, none, ""},
-		{"short ttl unchanged", patroni4, `{"ttl":10}`, `{"ttl":10}`, SeverityWarning, "(b)"},
+		{"short ttl unchanged", patroni4, `{"ttl":10}`, `{"ttl":10}`, warns, "(b)"},
 		{"demotion with a primary", ledBy("primary"), plain, standby, none, ""},
-		{"demotion without a leader", pgha, plain, standby, SeverityError, "no primary"},
-		{"demotion before the leader is promoted", ledBy("replica"), plain, standby, SeverityError, "no primary"},
+		{"demotion without a leader", pgha, plain, standby, blocks, "no primary"},
+		{"demotion before the leader is promoted", ledBy("replica"), plain, standby, blocks, "no primary"},
 		{"demotion that discards commits", pgha, plain, discard, none, ""},
 		{"already a standby cluster", pgha, standby, standby, none, ""},
 		{"promotion without a leader", pgha, standby, plain, none, ""},
-		{"inconsistent timing", pgha, plain, `{"ttl":5}`, SeverityStrict, "raise ttl to 9"},
-		{"inconsistent timing unchanged", pgha, `{"ttl":5}`, `{"ttl":5}`, SeverityWarning, "raise ttl to 9"},
-		{"size with a unit", pgha, `{}`, `{"maximum_lag_on_failover":"1MB"}`, SeverityStrict, "1048576"},
-		{"misspelled key", pgha, `{}`, `{"failsafe_mod":true}`, SeverityStrict, "failsafe_mode"},
-		{"misspelled key unchanged", pgha, `{"failsafe_mod":true}`, `{"failsafe_mod":true}`, SeverityWarning, "failsafe_mode"},
-		{"unknown key", pgha, `{}`, `{"replicas":3}`, SeverityStrict, "replicas: unknown key"},
-		{"unknown key of pgha", pgha, `{}`, `{"pgha":{"colour":3}}`, SeverityStrict, "pgha.colour"},
-		{"misspelled key of a slot", pgha, `{}`, `{"slots":{"s":{"typ":"logical"}}}`, SeverityStrict, "did you mean type"},
-		{"misspelled key of standby_cluster", pgha, standby, `{"standby_cluster":{"host":"far","prot":1}}`, SeverityStrict, "did you mean port"},
-		{"misspelled parameter", pgha, `{}`, `{"postgresql":{"parameters":{"work_men":"1MB"}}}`, SeverityStrict, "work_mem"},
-		{"invalid boolean", pgha, `{}`, `{"failsafe_mode":"maybe"}`, SeverityStrict, "expected true or false"},
-		{"ttl above the maximum", pgha, `{}`, `{"ttl":9999}`, SeverityStrict, "the maximum"},
-		{"shared parameter out of range", pgha, `{}`, `{"postgresql":{"parameters":{"max_connections":5}}}`, SeverityStrict, "from 25"},
-		{"derived parameter", pgha, `{}`, `{"postgresql":{"parameters":{"port":1}}}`, SeverityStrict, "ignored"},
+		{"inconsistent timing", pgha, plain, `{"ttl":5}`, blocksIfStrict, "raise ttl to 9"},
+		{"inconsistent timing unchanged", pgha, `{"ttl":5}`, `{"ttl":5}`, warns, "raise ttl to 9"},
+		{"size with a unit", pgha, `{}`, `{"maximum_lag_on_failover":"1MB"}`, blocksIfStrict, "1048576"},
+		{"misspelled key", pgha, `{}`, `{"failsafe_mod":true}`, blocksIfStrict, "failsafe_mode"},
+		{"misspelled key unchanged", pgha, `{"failsafe_mod":true}`, `{"failsafe_mod":true}`, warns, "failsafe_mode"},
+		{"unknown key", pgha, `{}`, `{"replicas":3}`, blocksIfStrict, "replicas: unknown key"},
+		{"unknown key of pgha", pgha, `{}`, `{"pgha":{"colour":3}}`, blocksIfStrict, "pgha.colour"},
+		{"misspelled key of a slot", pgha, `{}`, `{"slots":{"s":{"typ":"logical"}}}`, blocksIfStrict, "did you mean type"},
+		{"misspelled key of standby_cluster", pgha, standby, `{"standby_cluster":{"host":"far","prot":1}}`, blocksIfStrict, "did you mean port"},
+		{"misspelled parameter", pgha, `{}`, `{"postgresql":{"parameters":{"work_men":"1MB"}}}`, blocksIfStrict, "work_mem"},
+		{"invalid boolean", pgha, `{}`, `{"failsafe_mode":"maybe"}`, blocksIfStrict, "expected true or false"},
+		{"ttl above the maximum", pgha, `{}`, `{"ttl":9999}`, blocksIfStrict, "the maximum"},
+		{"shared parameter out of range", pgha, `{}`, `{"postgresql":{"parameters":{"max_connections":5}}}`, blocksIfStrict, "from 25"},
+		{"derived parameter", pgha, `{}`, `{"postgresql":{"parameters":{"port":1}}}`, blocksIfStrict, "ignored"},
 		{"risky but valid parameter", pgha, `{}`, `{"postgresql":{"parameters":{"fsync":"off"}}}`, none, ""},
-		{"invalid value unchanged", pgha, invalid, invalid, SeverityError, "same edit"},
-		{"not an object", pgha, plain, `[]`, SeverityError, ""},
+		{"invalid value unchanged", pgha, invalid, invalid, blocks, "same edit"},
+		{"not an object", pgha, plain, `[]`, blocks, ""},
 	} {
 		change := ConfigChange{Before: []byte(tc.before), After: []byte(tc.after), Cluster: tc.cluster}
-		worst := Finding{Severity: none}
-		for _, f := range ValidateConfig(change) {
-			if f.Severity > worst.Severity {
-				worst = f
-			}
-		}
-		if worst.Severity != tc.want || !strings.Contains(worst.String(), tc.text) {
-			t.Errorf("%s: got severity %d, %q; want %d, %q", tc.name, worst.Severity, worst, tc.want, tc.text)
+		worst, got := worstOf(ValidateConfig(change))
+		if got != tc.want || !strings.Contains(worst.String(), tc.text) {
+			t.Errorf("%s: got effect %d, %q; want %d, %q", tc.name, got, worst, tc.want, tc.text)
 		}
 	}
 }
@@ -89,11 +106,11 @@ func TestValidateConfig_Severity(t *testing.T) {
 func TestValidateConfig_ComparesWithConfigInEffect(t *testing.T) {
 	t.Parallel()
 	change := ConfigChange{Before: []byte("garbage"), After: []byte(`{"standby_cluster":{"host":"far"}}`)}
-	if _, rejected := ValidateConfig(change).First(SeverityError); !rejected {
+	if _, rejected := ValidateConfig(change).Blocker(false); !rejected {
 		t.Error("accepted a demotion without a primary")
 	}
 	change.InEffect = &config.Dynamic{StandbyCluster: &config.StandbyCluster{Host: "far"}}
-	if f, rejected := ValidateConfig(change).First(SeverityError); rejected {
+	if f, rejected := ValidateConfig(change).Blocker(false); rejected {
 		t.Errorf("rejected the repair of a standby cluster's configuration: %s", f)
 	}
 }

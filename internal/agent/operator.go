@@ -131,7 +131,7 @@ func (a *Agent) PutConfig(ctx context.Context, doc json.RawMessage) restapi.Repl
 func (a *Agent) storeConfig(ctx context.Context, before, doc []byte, txn dcs.Txn) restapi.Reply {
 	change := admin.ConfigChange{Before: before, After: doc}
 	a.facts.With(func(f *server.Facts) { change.Cluster, change.InEffect = f.Known.Cluster, new(f.Dynamic) })
-	if finding, rejected := admin.ValidateConfig(change).First(admin.SeverityError); rejected {
+	if finding, rejected := admin.ValidateConfig(change).Blocker(false); rejected {
 		return restapi.Invalid(finding.String())
 	}
 	res, err := a.store.Apply(ctx, txn)

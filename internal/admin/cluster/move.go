@@ -9,6 +9,7 @@ import (
 
 	"github.com/dustin/go-humanize"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -38,21 +39,12 @@ func (m Move) NotPossible(why string) string { return m.Kind() + " is not possib
 // noGoodCandidates is Patroni's text for a move without a usable candidate. Clients match it (row R-107).
 const noGoodCandidates = "no good candidates have been found"
 
-// Level is the severity of a Check.
-type Level string
-
-// The levels of a check.
-const (
-	OK   Level = "ok"
-	Warn Level = "warn" // the move can proceed, but the operator should be informed
-	Stop Level = "stop" // the move is refused
-)
-
 // Check is the result of one check before a move.
 type Check struct {
-	Level Level
-	Text  string
-	Hint  string // the remedy for a Stop
+	// Severity is Info if the check has passed, Warning if the move can proceed, and Critical if it is refused.
+	Severity problem.Severity
+	Text     string
+	Hint     string // the remedy for a refusal
 	// Reply is the REST API's response text, which clients match (rows R-105 and R-107). If it is empty, the API
 	// accepts the request and the agents decide.
 	Reply string
@@ -61,15 +53,15 @@ type Check struct {
 }
 
 func passed(format string, args ...any) Check {
-	return Check{Level: OK, Text: fmt.Sprintf(format, args...)}
+	return Check{Severity: problem.Info, Text: fmt.Sprintf(format, args...)}
 }
 
 func warning(format string, args ...any) Check {
-	return Check{Level: Warn, Text: fmt.Sprintf(format, args...)}
+	return Check{Severity: problem.Warning, Text: fmt.Sprintf(format, args...)}
 }
 
 func refused(reply, hint, format string, args ...any) Check {
-	return Check{Level: Stop, Text: fmt.Sprintf(format, args...), Hint: hint, Reply: reply}
+	return Check{Severity: problem.Critical, Text: fmt.Sprintf(format, args...), Hint: hint, Reply: reply}
 }
 
 // Refusal returns the text with which the REST API refuses m, or "" if it accepts m. badRequest is true if the request

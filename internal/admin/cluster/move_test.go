@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 )
@@ -46,7 +47,7 @@ func TestValidate_EligibleCandidates(t *testing.T) {
 			}
 			reply := ""
 			for _, check := range c.Validate(r.move) {
-				if check.Level == Stop {
+				if check.Severity == problem.Critical {
 					reply = check.Reply
 					break
 				}

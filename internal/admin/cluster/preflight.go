@@ -13,7 +13,7 @@ import (
 // also queries the leader and the candidate concurrently.
 func (c *State) Preflight(move Move, query func(Member) (client.PeerStatus, error)) []Check {
 	checks := c.Validate(move)
-	if slices.ContainsFunc(checks, func(check Check) bool { return check.Level == Stop }) {
+	if slices.ContainsFunc(checks, func(check Check) bool { return check.Severity == problem.Critical }) {
 		return checks
 	}
 	var targets []Member

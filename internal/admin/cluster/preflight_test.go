@@ -58,7 +58,7 @@ func TestCheckArchive_WarnsAboutFailingArchive(t *testing.T) {
 	if got := CheckArchive("a", []problem.Problem{{Code: problem.ScriptSlow}}); len(got) != 0 {
 		t.Errorf("got %+v", got)
 	}
-	if got := CheckArchive("a", []problem.Problem{{Code: problem.ArchivingFailed}}); len(got) != 1 || got[0].Level == Stop {
+	if got := CheckArchive("a", []problem.Problem{{Code: problem.ArchivingFailed}}); len(got) != 1 || got[0].Severity == problem.Critical {
 		t.Errorf("got %+v", got)
 	}
 }

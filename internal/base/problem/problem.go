@@ -12,7 +12,8 @@ import (
 // documentation, so a released code never changes.
 type Code string
 
-// Severity indicates how urgently a problem needs attention.
+// Severity indicates how urgently a problem needs attention. Checks before a change use the same scale: Critical
+// refuses the change, and Warning does not.
 type Severity string
 
 // The severities, from most to least urgent.

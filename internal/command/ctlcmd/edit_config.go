@@ -102,7 +102,8 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 		return errhint.With(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
 	}
 	check := func(doc map[string]any) (admin.Findings, error) {
-		return s.CheckConfig(ctx, c, doc, a.rejectSeverity(opt))
+		// patronictl mode is as lenient as the REST API.
+		return s.CheckConfig(ctx, c, doc, !a.env.patronictl && !opt.allowInvalid)
 	}
 	var after map[string]any
 	if opt.interactive() {
@@ -170,14 +171,6 @@ func (a *app) confirmConfig(c *cluster.State, check configCheck, doc map[string]
 	}
 	prompt := newPrompter(a.env, opt.force)
 	return prompt.confirm(prompt.choose("Apply these changes to cluster "+c.Scope+"?", "Apply these changes?"))
-}
-
-// rejectSeverity returns the lowest severity that blocks a change. patronictl mode is as lenient as the REST API.
-func (a *app) rejectSeverity(opt editOptions) admin.Severity {
-	if a.env.patronictl || opt.allowInvalid {
-		return admin.SeverityError
-	}
-	return admin.SeverityStrict
 }
 
 // configDiff returns a unified diff of two configurations in YAML, or "" if they are equal.

@@ -14,6 +14,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 // switchoverOptions holds the flags of switchover and failover.
@@ -151,10 +152,11 @@ func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOpti
 
 // printChecks prints the preflight checks and returns an error for the first one that failed.
 func printChecks(e *env, checks []cluster.Check) error {
+	labels := map[problem.Severity]string{problem.Info: "ok", problem.Warning: "warn", problem.Critical: "stop"}
 	var failed *cluster.Check
 	for _, c := range checks {
-		paragraph(e.stderr, fmt.Sprintf("  %-4s  ", c.Level), c.Text)
-		if c.Level == cluster.Stop && failed == nil {
+		paragraph(e.stderr, fmt.Sprintf("  %-4s  ", labels[c.Severity]), c.Text)
+		if c.Severity == problem.Critical && failed == nil {
 			failed = &c
 		}
 	}

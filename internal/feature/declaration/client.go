@@ -79,7 +79,7 @@ func planSettings(ctx context.Context, c *admin.Client, state *cluster.State, pl
 	plan.After, _ = admin.ParseConfig(raw)
 	if !reflect.DeepEqual(plan.Before, plan.After) {
 		plan.write, _ = admin.ParseConfig(raw)
-		warnings, err := c.CheckConfig(ctx, state, plan.write, admin.SeverityStrict)
+		warnings, err := c.CheckConfig(ctx, state, plan.write, true)
 		if err != nil {
 			return refusedSetting(d, err)
 		}

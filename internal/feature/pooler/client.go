@@ -43,14 +43,15 @@ func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move 
 	list, _ := List(ctx, c, state)
 	problems := Problems(list)
 	for _, p := range problems {
-		check := cluster.Check{Level: cluster.Warn, Text: p.Summary}
+		check := cluster.Check{Severity: problem.Warning, Text: p.Summary}
 		if p.Code == PoolerUnavailable && move.At.IsZero() {
-			check.Level, check.Hint = cluster.Stop, p.Remedy+"\nto switch over without pausing the poolers, add --without-poolers"
+			check.Severity = problem.Critical
+			check.Hint = p.Remedy + "\nto switch over without pausing the poolers, add --without-poolers"
 		}
 		checks = append(checks, check)
 	}
 	if len(list) > 0 && !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable }) {
-		checks = append(checks, cluster.Check{Level: cluster.OK, Text: fmt.Sprintf("all poolers respond (%d)", len(list))})
+		checks = append(checks, cluster.Check{Severity: problem.Info, Text: fmt.Sprintf("all poolers respond (%d)", len(list))})
 	}
 	return checks
 }

@@ -10,6 +10,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/minorupgrade"
 )
@@ -169,7 +170,7 @@ func (r Runner) move(state *cluster.State) cluster.Move {
 
 func (r Runner) preflight(ctx context.Context, state *cluster.State) error {
 	for _, check := range r.Admin.Preflight(ctx, state, r.move(state)) {
-		if check.Level == cluster.Stop {
+		if check.Severity == problem.Critical {
 			return errhint.With(fmt.Errorf("a switchover is not possible: %s", check.Text), "%s", check.Hint)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -60,9 +61,12 @@ func (p plan) checked(ctx context.Context, c *admin.Client, state *cluster.State
 	if p.move == nil {
 		return p
 	}
-	tones := map[cluster.Level]tone{cluster.OK: toneOK, cluster.Warn: toneWarning, cluster.Stop: toneCritical}
 	for _, check := range c.Preflight(ctx, state, *p.move) {
-		p.Checks = append(p.Checks, notice{tones[check.Level], check.Text, check.Hint})
+		n := notice{toneOf(check.Severity), check.Text, check.Hint}
+		if check.Severity == problem.Info {
+			n.Tone = toneOK
+		}
+		p.Checks = append(p.Checks, n)
 	}
 	return p
 }

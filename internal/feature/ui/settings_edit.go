@@ -141,7 +141,7 @@ func (h *Handler) reviewSetting(ctx context.Context, state *cluster.State, form 
 	}
 	patch, _ := value.(map[string]any)
 	config.MergePatch(change.doc, patch)
-	warnings, err := h.admin.CheckConfig(ctx, state, change.doc, admin.SeverityStrict)
+	warnings, err := h.admin.CheckConfig(ctx, state, change.doc, true)
 	if err != nil {
 		return nil, err
 	}

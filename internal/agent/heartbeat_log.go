@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strings"
 
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/election"
@@ -24,21 +23,21 @@ func (a *Agent) logHeartbeat(v *election.View, p *election.Plan) {
 	a.facts.With(func(f *server.Facts) {
 		enabled, deduplicate, storeDown = f.Config.Pgha.HeartbeatLog, f.Config.Log.DeduplicateHeartbeatLogs, f.StoreErr != ""
 	})
-	line := heartbeatMessage(v, p, storeDown)
+	line, steady := heartbeatMessage(v, p, storeDown)
 	last := &a.heartbeatLog
 	if !enabled || line == last.line &&
 		(deduplicate || v.Now-last.at < v.Policy.LoopWait-member.TickSlack(v.Policy.LoopWait)) {
 		return
 	}
 	last.line, last.at = line, v.Now
-	if !strings.Contains(line, "no action. ") {
+	if !steady {
 		a.Log.Info(fmt.Sprintf("Lock owner: %s; I am %s", cmp.Or(v.Store.Cluster.Leader.Name, "None"), v.Self.Name))
 	}
 	a.Log.Info(line)
 }
 
-func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) string {
-	var message string
+// heartbeatMessage returns the member's status. steady is true for a leader or standby that has nothing to do.
+func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) (message string, steady bool) {
 	leaderRole := "leader"
 	if v.Policy.StandbyCluster {
 		leaderRole = "standby leader"
@@ -57,16 +56,18 @@ func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) string
 	case storeDown:
 		message = "DCS is not accessible"
 	case runs && v.LeaderLease.Held() && (v.Local.Role == election.RolePrimary) != v.Policy.StandbyCluster:
+		steady = true
 		message = fmt.Sprintf("no action. I am (%s), the %s with the lock", v.Self.Name, leaderRole)
 	case runs && v.Local.Role == election.RoleStandby && anotherLeads:
+		steady = true
 		message = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)", v.Self.Name, leaderRole, leader)
 	default:
 		message = p.Reason
 	}
 	if v.Policy.Pause {
-		return "PAUSE: " + message
+		message = "PAUSE: " + message
 	}
-	return message
+	return message, steady
 }
 
 // hasAction reports whether p contains an action of type T.

@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -44,8 +45,9 @@ func TestHeartbeatMessage_MatchesPatroni(t *testing.T) {
 	} {
 		plan := reason
 		plan.Actions = []election.Action{test.act}
-		if got := heartbeatMessage(&test.view, &plan, test.storeDown); got != test.want {
-			t.Errorf("got %q, want %q", got, test.want)
+		got, steady := heartbeatMessage(&test.view, &plan, test.storeDown)
+		if got != test.want || steady != strings.Contains(test.want, "no action. ") {
+			t.Errorf("got %q (steady: %t), want %q", got, steady, test.want)
 		}
 	}
 }

@@ -36,6 +36,14 @@ func cannotLead(v *View) string {
 	return ""
 }
 
+// Ineligibility returns the cause of p if it is a plan of the rule race.not_eligible for v, and otherwise "".
+func (p Plan) Ineligibility(v *View) string {
+	if p.Rule != "race.not_eligible" {
+		return ""
+	}
+	return ineligible(v)
+}
+
 // ineligible returns the reason why this member may not acquire a vacant key, or "" if it may. The checks follow the
 // order of row H-023. A quorum failover requires less (see cannotLead) because it depends neither on time nor on
 // published positions.

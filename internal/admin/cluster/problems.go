@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -173,7 +174,12 @@ func (f *finder) inMember(m Member) {
 	if m.PendingRestart {
 		reasons := ""
 		if len(m.PendingReason) > 0 {
-			reasons = ": " + strings.ReplaceAll(PendingReasons(m.PendingReason, 0, ", "), ": ->", `: ""->`)
+			changes := maps.Clone(m.PendingReason)
+			for name, change := range changes {
+				change.OldValue = cmp.Or(change.OldValue, `""`)
+				changes[name] = change
+			}
+			reasons = ": " + PendingReasons(changes, 0, ", ")
 		}
 		f.add(m.Name, problem.New(problem.PendingRestart, "needs a restart for changed settings%s", reasons).
 			WithRemedy("pghactl restart %s --rolling --pending", f.Scope))

@@ -40,6 +40,8 @@ func (s Severity) Rank() int {
 type Problem struct {
 	Code     Code     `json:"code"`
 	Severity Severity `json:"severity"`
+	// Program is the program that an UnsupportedVersion concerns.
+	Program string `json:"program,omitempty"`
 	// Summary states what is wrong, in one line.
 	Summary string `json:"summary"`
 	// Remedy states what to do about it. It names the command or setting, if there is one.

@@ -100,20 +100,20 @@ func (r Range) check(f Found) []problem.Problem {
 			r.Oldest, purpose = oldest, fmt.Sprintf(" for PostgreSQL %d", f.Postgres)
 		}
 	}
+	var p problem.Problem
 	switch {
 	case compare(version, r.Oldest) < 0:
-		return []problem.Problem{
-			problem.New(problem.UnsupportedVersion, "%s is too old%s (supported: %s)", subject, purpose, r).
-				WithRemedy("upgrade %s to version %s or later", f.Program, r.Oldest),
-		}
+		p = problem.New(problem.UnsupportedVersion, "%s is too old%s (supported: %s)", subject, purpose, r).
+			WithRemedy("upgrade %s to version %s or later", f.Program, r.Oldest)
 	case compare(version, r.Newest) > 0:
-		return []problem.Problem{
-			problem.New(problem.UnsupportedVersion, "%s is newer than tested (supported: %s)", subject, r).
-				WithSeverity(problem.Warning).
-				WithRemedy("upgrade pgha when a release supports this version; nothing is disabled meanwhile"),
-		}
+		p = problem.New(problem.UnsupportedVersion, "%s is newer than tested (supported: %s)", subject, r).
+			WithSeverity(problem.Warning).
+			WithRemedy("upgrade pgha when a release supports this version; nothing is disabled meanwhile")
+	default:
+		return nil
 	}
-	return nil
+	p.Program = f.Program
+	return []problem.Problem{p}
 }
 
 // parse returns the version in text, or "". It requires the program's name before the version, and a dot except for

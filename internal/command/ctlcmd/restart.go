@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
@@ -123,8 +122,8 @@ func (a *app) confirmRestart(c *cluster.State, members []cluster.Member, opt res
 	if !opt.At.IsZero() {
 		summary = fmt.Sprintf("schedule a restart of %s for %s", cluster.JoinNames(members),
 			opt.At.Format(time.RFC3339))
-		compat = strings.Replace(patronictlMembersPrompt("schedule restart of", members),
-			"?", " at "+opt.At.Format("2006-01-02 15:04:05-07:00")+"?", 1)
+		compat = fmt.Sprintf("Are you sure you want to schedule restart of members %s at %s?",
+			cluster.JoinNames(members), opt.At.Format("2006-01-02 15:04:05-07:00"))
 	}
 	if slices.ContainsFunc(members, c.IsLeader) {
 		summary += fmt.Sprintf(" (%s is the leader: writes will be interrupted)", c.Leader.Name)

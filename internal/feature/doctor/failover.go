@@ -1,6 +1,7 @@
 package doctor
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 	"time"
@@ -61,7 +62,7 @@ func leaderFailure(leader *election.View, standbys []*election.View) Failure {
 	}
 	var reasons []string
 	for i, v := range r.standbys {
-		reason := strings.TrimPrefix(r.plans[i].Reason, "the cluster has no leader, and this member is not eligible: ")
+		reason := cmp.Or(r.plans[i].Ineligibility(v), r.plans[i].Reason)
 		reasons = append(reasons, v.Self.Name+": "+reason)
 	}
 	return Failure{

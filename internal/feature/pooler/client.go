@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin"
@@ -63,7 +62,7 @@ func ReplaceProblems(current []cluster.Problem, list []Status) []cluster.Problem
 	}
 	current = slices.DeleteFunc(current, func(p cluster.Problem) bool {
 		ofState := p.Code == PoolerUnavailable || p.Code == PoolerSlowRetry || p.Code == PoolerStalled
-		ofVersion := p.Code == problem.UnsupportedVersion && strings.HasPrefix(p.Summary, versions.PgBouncer)
+		ofVersion := p.Code == problem.UnsupportedVersion && p.Program == versions.PgBouncer
 		return ofState || ofVersion
 	})
 	for _, p := range Problems(list) {

@@ -205,25 +205,13 @@ func (a Response) Err() error {
 		return nil
 	}
 	e := &Error{URL: a.URL, Kind: KindStatus, Code: a.Code, Text: a.Text}
-	var hint string
 	switch a.Code {
 	case http.StatusUnauthorized:
 		e.Kind = KindUnauthorized
-		hint = "the username or password is wrong or missing: check that ctl.authentication (or " +
-			"restapi.authentication) matches what the agent has loaded"
 	case http.StatusForbidden:
 		e.Kind = KindForbidden
-		hint = "the agent accepts changes only from restapi.allowlist; run this on a member, or add this host to " +
-			"the list"
-		if strings.Contains(a.Text, "certificate") {
-			hint = "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
-		} else if !strings.Contains(a.Text, "Access is denied") {
-			hint = restapi.RefusalHint(a.Code, a.Text)
-		}
-	default:
-		hint = restapi.RefusalHint(a.Code, a.Text)
 	}
-	return errhint.With(e, "%s", hint)
+	return errhint.With(e, "%s", restapi.RefusalHint(a.Code, a.Text))
 }
 
 // Base converts an api_url such as http://host:8008/patroni to http://host:8008.

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -58,14 +59,20 @@ func (c *Client) CheckConfig(
 	return slices.DeleteFunc(findings, func(other Finding) bool { return other == f }), f.rejection(!final)
 }
 
+// ConfigError indicates that a finding blocks a change of the dynamic configuration.
+type ConfigError struct {
+	Path    string // the setting; may be empty
+	Message string // names the setting and its value
+	// Overridable is true if only strict validation rejects the change.
+	Overridable bool
+}
+
+func (e *ConfigError) Error() string { return e.Message + "; nothing was written" }
+
 // rejection returns the error for a change that f blocks.
 func (f Finding) rejection(canOverride bool) error {
-	hint := f.Hint
-	if canOverride {
-		hint = strings.TrimSpace(hint + "\nto write it anyway, add --allow-invalid")
-	}
-	message, _, _ := strings.Cut(f.Message, "; using ") // the agents' substitute for a value that will not be written
-	return errhint.With(fmt.Errorf("%s; nothing was written", strings.TrimSuffix(message, "; ignored")), "%s", hint)
+	err := &ConfigError{Path: f.Path, Message: cmp.Or(f.fault, f.Message), Overridable: canOverride}
+	return errhint.With(err, "%s", f.Hint)
 }
 
 // parameterCheckTimeout limits the validation of parameters by one member.
@@ -90,12 +97,12 @@ func (c *Client) checkParameters(ctx context.Context, state *cluster.State, chan
 		for _, p := range batch {
 			switch {
 			case rejected[p.Name] != "":
-				findings = append(findings, overridable(true, p.Path+": "+rejected[p.Name], ""))
+				findings = append(findings, overridable(true, p.Path, p.Path+": "+rejected[p.Name], ""))
 			case !checked && !p.Known():
-				findings = append(findings, overridable(true, p.Path+": not a PostgreSQL parameter", ""))
+				findings = append(findings, overridable(true, p.Path, p.Path+": not a PostgreSQL parameter", ""))
 			case !checked:
 				findings = append(findings, Finding{
-					Severity: problem.Warning, Message: p.Path + ": no member could validate the value",
+					Severity: problem.Warning, Path: p.Path, Message: p.Path + ": no member could validate the value",
 				})
 			}
 		}

@@ -35,9 +35,9 @@ func (c *Client) StartOperation(ctx context.Context, m cluster.Member, kind stri
 	_ = json.Unmarshal(resp.body, &body) // other responses are reported with their status
 	switch message := body.Error.Message; {
 	case resp.Status == http.StatusBadRequest && message != "":
-		err = Invalidf("%s", strings.TrimPrefix(message, feature.ErrInvalid.Error()+": "))
+		err = Invalidf("%s", message)
 	case resp.Status == http.StatusConflict && message != "":
-		err = errhint.With(errors.New(strings.TrimPrefix(message, feature.ErrConflict.Error()+": ")),
+		err = errhint.With(errors.New(message),
 			"to see the running operations, run: pghactl operations list %s", c.opts.Scope)
 	default:
 		err = resp.err()

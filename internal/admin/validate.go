@@ -27,8 +27,10 @@ type Finding struct {
 	// Overridable marks a critical finding about a setting that agents would ignore or replace with a usable one. Only
 	// strict validation rejects it. The REST API and patronictl mode accept it, as Patroni does.
 	Overridable bool
+	Path        string // the setting, such as postgresql.parameters.work_mem; may be empty
 	Message     string // names the setting and its value
 	Hint        string // may be empty
+	fault       string // replaces Message in a rejection, if Message names a value that agents would use instead
 }
 
 // String returns the message followed by the hint.
@@ -73,14 +75,14 @@ func ValidateConfig(change ConfigChange) Findings {
 	}
 	next, _, err := config.ParseDynamic(change.After)
 	if err == nil {
-		if reason := config.Refusal(change.Before, change.After); reason != "" {
-			v.add(problem.Critical, reason, "")
+		if path, reason := config.Refusal(change.Before, change.After); reason != "" {
+			v.add(problem.Critical, path, reason, "")
 		}
 		v.checkDemotion(current.StandbyCluster, next.StandbyCluster)
 	}
 	// Only the stores that keep one document have eras.
 	if err := config.CheckDocumentStoreTTL(v.after); err != nil && change.Cluster.Era != 0 {
-		v.add(problem.Critical, fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
+		v.add(problem.Critical, "ttl", fmt.Sprintf("ttl: %v: %v", v.after["ttl"], err), "")
 	}
 	v.checkTiming()
 	v.checkSizes()
@@ -94,7 +96,11 @@ func ValidateConfig(change ConfigChange) Findings {
 	for _, w := range config.Ineffective(change.After) {
 		key, _, _ := strings.Cut(w.Path, ".")
 		if !v.reported[key] && !slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() }) {
-			v.findings = append(v.findings, overridable(!slices.Contains(old, w), w.String(), ""))
+			f := overridable(!slices.Contains(old, w), w.Path, w.String(), "")
+			if w.Fault != "" {
+				f.fault = w.Path + ": " + w.Fault
+			}
+			v.findings = append(v.findings, f)
 		}
 	}
 	return v.findings
@@ -107,13 +113,13 @@ type validator struct {
 	findings      Findings
 }
 
-func (v *validator) add(severity problem.Severity, message, hint string) {
-	v.findings = append(v.findings, Finding{Severity: severity, Message: message, Hint: hint})
+func (v *validator) add(severity problem.Severity, path, message, hint string) {
+	v.findings = append(v.findings, Finding{Severity: severity, Path: path, Message: message, Hint: hint})
 }
 
 // overridable returns a finding that only strict validation rejects, and only if the setting has changed.
-func overridable(changed bool, message, hint string) Finding {
-	return Finding{Severity: criticalIf(changed), Overridable: changed, Message: message, Hint: hint}
+func overridable(changed bool, path, message, hint string) Finding {
+	return Finding{Severity: criticalIf(changed), Overridable: changed, Path: path, Message: message, Hint: hint}
 }
 
 // addStrict adds an overridable finding about keys. It is only a warning if the change modifies none of them.
@@ -123,7 +129,7 @@ func (v *validator) addStrict(message, hint string, keys ...string) {
 		v.reported[key] = true
 		changed = changed || !reflect.DeepEqual(v.before[key], v.after[key])
 	}
-	v.findings = append(v.findings, overridable(changed, message, hint))
+	v.findings = append(v.findings, overridable(changed, keys[0], message, hint))
 }
 
 // addParseError reports a document that agents would reject as a whole. Writing it would have no effect, so it is an
@@ -131,14 +137,14 @@ func (v *validator) addStrict(message, hint string, keys ...string) {
 func (v *validator) addParseError(err error) {
 	problems, ok := errors.AsType[config.Problems](err)
 	if !ok {
-		v.add(problem.Critical, err.Error(), "")
+		v.add(problem.Critical, "", err.Error(), "")
 	}
 	for _, p := range problems {
 		hint := p.Want
 		if key, _, _ := strings.Cut(p.Path, "."); reflect.DeepEqual(v.before[key], v.after[key]) {
 			hint += "; agents reject the whole configuration until this is fixed, so fix it in the same edit"
 		}
-		v.add(problem.Critical, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
+		v.add(problem.Critical, p.Path, strings.TrimSpace(fmt.Sprintf("%s: invalid value %s", p.Path, p.Value)), hint)
 	}
 }
 
@@ -152,7 +158,8 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 	if next == nil || current != nil || next.DiscardTimeline != 0 || hasPrimary {
 		return
 	}
-	v.add(problem.Critical, "standby_cluster: there is no primary to verify that the remote cluster has all commits",
+	v.add(problem.Critical, "standby_cluster",
+		"standby_cluster: there is no primary to verify that the remote cluster has all commits",
 		"wait for a primary, or discard the commits that only this cluster has: "+
 			"pghactl demote-cluster --give-up-commits")
 }
@@ -165,7 +172,7 @@ func (v *validator) checkPatroniTTL(current, next time.Duration) {
 		return
 	}
 	minimum := int(election.PatroniTTL.Seconds())
-	v.add(criticalIf(next != current),
+	v.add(criticalIf(next != current), "ttl",
 		fmt.Sprintf("ttl: %d is below the minimum of %d for members that run Patroni (%s)",
 			int(next.Seconds()), minimum, names),
 		fmt.Sprintf("migrate those members to pgha first, or set ttl to %d", minimum))
@@ -177,7 +184,7 @@ func (v *validator) checkPatroniQuorum(current, next config.SyncMode) {
 	if next != config.SyncQuorum || names == "" {
 		return
 	}
-	v.add(criticalIf(next != current),
+	v.add(criticalIf(next != current), "synchronous_mode",
 		"synchronous_mode: quorum is not supported by members that run Patroni older than 4.0 ("+names+")",
 		"migrate those members to pgha first, or set synchronous_mode: true")
 }

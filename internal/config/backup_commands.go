@@ -81,7 +81,7 @@ func (m *merger) backup(e *EffectivePostgres, local *Config, b Backup) {
 	for _, parameters := range all {
 		for _, name := range []string{"archive_command", "archive_library", "archive_mode"} {
 			if value, given := parameters[name]; given && (name != "archive_mode" || value != "on") {
-				m.warn("postgresql.parameters."+name, "ignored: "+backupPath+" controls WAL archiving")
+				m.ignore("postgresql.parameters."+name, backupPath+" controls WAL archiving")
 				delete(parameters, name)
 			}
 		}

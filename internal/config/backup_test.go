@@ -175,7 +175,7 @@ func TestEffective_BackupControlsArchiving(t *testing.T) {
 		t.Errorf("got the parameters %v, %v and the warnings %v", p, e.RecoveryConf, e.Warnings)
 	}
 	const own = `"postgresql": {"parameters": {"archive_command": "cp %p /a/%f"}}`
-	if why := Refusal([]byte("{"+own+"}"), []byte(`{"pgha": {"backup": "/b"}, `+own+"}")); !strings.Contains(why, "remove archive_command") {
+	if _, why := Refusal([]byte("{"+own+"}"), []byte(`{"pgha": {"backup": "/b"}, `+own+"}")); !strings.Contains(why, "remove archive_command") {
 		t.Errorf("a second archive_command is not refused: %q", why)
 	}
 }

@@ -39,22 +39,23 @@ func ParseDynamic(text []byte) (Dynamic, []Warning, error) {
 
 // Refusal returns why after must not replace before, or "" if it may. Problems that already exist in before are
 // tolerated, so that other keys can still be changed.
-func Refusal(before, after []byte) string {
+// path is the setting that the reason concerns.
+func Refusal(before, after []byte) (path, why string) {
 	was, old, unread := ParseDynamic(before)
 	is, warnings, _ := ParseDynamic(after)
 	addsSection := unread == nil && was.StandbyCluster == nil && is.StandbyCluster != nil
 	if addsSection && is.StandbyCluster.Host == "" && is.StandbyCluster.RestoreCommand == "" {
-		return whyNoHost
+		return "standby_cluster", whyNoHost
 	}
 	if was.StandbyCluster != nil && is.StandbyUnclear {
-		return "standby_cluster: " + WhyUnclear
+		return "standby_cluster", "standby_cluster: " + WhyUnclear
 	}
 	for _, w := range warnings {
 		if w.Refuse && !slices.Contains(old, w) {
-			return w.String()
+			return w.Path, w.String()
 		}
 	}
-	return ""
+	return "", ""
 }
 
 // ForPatroniPeers returns the timing that Patroni derives from the same JSON, where ttl is at least 20 s and defaults
@@ -130,6 +131,11 @@ type dynamicReader struct {
 
 func (r *dynamicReader) warn(path, format string, args ...any) {
 	r.warnings = append(r.warnings, Warning{Path: path, Message: fmt.Sprintf(format, args...)})
+}
+
+// replace records a warning for an invalid value, and what is done instead.
+func (r *dynamicReader) replace(path, instead, format string, args ...any) {
+	r.warnings = append(r.warnings, replaced(path, fmt.Sprintf(format, args...), instead))
 }
 
 // refuse records a warning for a value that must not be written. An agent that finds it ignores it.

@@ -60,7 +60,7 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 		next.CreateReplicaMethods = into.CreateReplicaMethods // the list only identified the section
 	}
 	for _, p := range d.problems {
-		r.warn(p.Path, "%s: %s; ignored", p.Value, p.Want)
+		r.replace(p.Path, "ignored", "%s: %s", p.Value, p.Want)
 	}
 	if len(d.problems) > 0 && !keepGoodPart {
 		return

@@ -344,7 +344,7 @@ func TestRefusal(t *testing.T) {
 		{plain, `{"postgresql":{"rewind":["progress"],"basebackup":["verbose",{"max-rate":"1M"}]}}`, false},
 		{plain, `{"postgresql":{"pg_hba_replica":["host all all all nonsense"]}}`, true},
 	} {
-		if why := Refusal([]byte(c.before), []byte(c.after)); (why != "") != c.refused {
+		if _, why := Refusal([]byte(c.before), []byte(c.after)); (why != "") != c.refused {
 			t.Errorf("%s to %s: refused: %q", c.before, c.after, why)
 		}
 	}

@@ -146,6 +146,10 @@ func (m *merger) warn(path, message string) {
 	m.warnings = append(m.warnings, Warning{Path: path, Message: message})
 }
 
+func (m *merger) ignore(path, why string) {
+	m.warnings = append(m.warnings, Warning{Path: path, Message: "ignored: " + why, Ignored: why})
+}
+
 // whyNotDurable is the only warning of Effective about a setting that does take effect.
 const whyNotDurable = "off: a crash can lose or corrupt committed data"
 
@@ -161,11 +165,11 @@ func (m *merger) parameters() map[string]string {
 		path := "postgresql.parameters." + name
 		switch {
 		case slices.Contains(derivedGUCs(), name):
-			m.warn(path, "ignored: it is derived from postgresql.listen and scope")
+			m.ignore(path, "it is derived from postgresql.listen and scope")
 		case isControlled(name):
-			m.warn(path, "ignored: "+whyDynamic)
+			m.ignore(path, whyDynamic)
 		case slices.Contains(forbiddenGUCs(), name):
-			m.warn(path, "ignored: it is derived from postgresql.data_dir")
+			m.ignore(path, "it is derived from postgresql.data_dir")
 		default:
 			out[name] = m.local.Parameters[name]
 		}
@@ -194,7 +198,7 @@ func (m *merger) roleParameters(section string, local, dyn map[string]string) ma
 	dropHarmful(section, out, m.warn)
 	for _, name := range sortedKeys(out) {
 		if isControlled(name) || slices.Contains(forbiddenGUCs(), name) {
-			m.warn("postgresql."+section+"."+name, "ignored: it must not depend on the role")
+			m.ignore("postgresql."+section+"."+name, "it must not depend on the role")
 			delete(out, name)
 		}
 	}
@@ -217,7 +221,8 @@ func (m *merger) shared(e *EffectivePostgres) {
 			using = "the default"
 		}
 		if given && err != nil {
-			m.warn("postgresql.parameters."+c.Name, quoteValue(text)+": "+err.Error()+"; using "+using)
+			m.warnings = append(m.warnings,
+				replaced("postgresql.parameters."+c.Name, quoteValue(text)+": "+err.Error(), "using "+using))
 		}
 		if e.Parameters[c.Name] = value; byVersion && err != nil {
 			delete(e.Parameters, c.Name)
@@ -270,7 +275,7 @@ func (m *merger) recovery(e *EffectivePostgres, standby *StandbyCluster) {
 	for _, name := range sortedKeys(e.Parameters) {
 		switch {
 		case ownedRecovery(name):
-			m.warn("postgresql.parameters."+name, "ignored: the agent sets it")
+			m.ignore("postgresql.parameters."+name, "the agent sets it")
 			delete(e.Parameters, name)
 		case slices.Contains(recoveryGUCs(), name):
 			fromParameters[name] = e.Parameters[name]

@@ -31,10 +31,10 @@ func TestHarmfulParameters_AreRefused(t *testing.T) {
 		{"transaction_timeout", "1h", false},
 	} {
 		doc := fmt.Appendf(nil, `{"postgresql": {"parameters": {%q: %q}}}`, c.name, c.value)
-		if why := Refusal([]byte(`{}`), doc); strings.Contains(why, "postgresql.parameters."+c.name) != c.harmful {
+		if _, why := Refusal([]byte(`{}`), doc); strings.Contains(why, "postgresql.parameters."+c.name) != c.harmful {
 			t.Errorf("%s = %s: refused with %q, want %t", c.name, c.value, why, c.harmful)
 		}
-		if again := Refusal(doc, doc); again != "" {
+		if _, again := Refusal(doc, doc); again != "" {
 			t.Errorf("%s = %s already exists: %q", c.name, c.value, again)
 		}
 		// A harmful value that is in the store or a local file anyway is not applied.

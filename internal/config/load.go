@@ -175,8 +175,8 @@ func build(root *node, environ []string, warnings []Warning, validate func(*Conf
 	problems = append(problems, c.without(d.problems)...)
 	c.Ignored = append(ignored, d.ignored...)
 	for _, w := range Effective(c, Dynamic{}).Warnings {
-		if why, ok := strings.CutPrefix(w.Message, "ignored: "); ok {
-			c.Ignored = append(c.Ignored, w.Path+": "+why)
+		if w.Ignored != "" {
+			c.Ignored = append(c.Ignored, w.Path+": "+w.Ignored)
 		} else {
 			c.Warnings = append(c.Warnings, w)
 		}

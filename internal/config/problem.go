@@ -57,6 +57,10 @@ func (p Problems) err() error {
 type Warning struct {
 	Path    string
 	Message string
+	// Fault is Message without the value that is used instead, if Message names one.
+	Fault string
+	// Ignored is the reason why a valid parameter has no effect, if Effective ignores it.
+	Ignored string
 	// Refuse is set if the value must not be written to /config, because it is harmful or can never work.
 	Refuse bool
 	// Unknown is set for an unknown key.
@@ -68,6 +72,11 @@ func (w Warning) String() string {
 		return w.Message
 	}
 	return w.Path + ": " + w.Message
+}
+
+// replaced returns the warning for an invalid value. instead is the consequence, such as "using 5" or "ignored".
+func replaced(path, fault, instead string) Warning {
+	return Warning{Path: path, Message: fault + "; " + instead, Fault: fault}
 }
 
 // quoteValue quotes a value for a message, and truncates it in case a whole file ended up in one setting.

@@ -43,7 +43,7 @@ func (b boolean) parse(r *dynamicReader, path string, v any) {
 	if err != nil {
 		on = b.fallback
 		if v != nil {
-			r.warn(path, "%s: expected true or false; using %t", describeAny(v), b.fallback)
+			r.replace(path, fmt.Sprintf("using %t", b.fallback), "%s: expected true or false", describeAny(v))
 		}
 	}
 	*b.field = on != b.negated
@@ -65,9 +65,9 @@ func (i integer[T]) parse(r *dynamicReader, path string, v any) {
 	switch f, ok := parseNumber(v); {
 	case v == nil:
 	case !ok || math.Abs(f) > largest:
-		r.warn(path, "%s: expected a plain whole number; using %d", describeAny(v), i.fallback)
+		r.replace(path, fmt.Sprintf("using %d", i.fallback), "%s: expected a plain whole number", describeAny(v))
 	case int64(f) < int64(i.least):
-		r.warn(path, "%s: expected at least %d; using %d", describeAny(v), i.least, i.fallback)
+		r.replace(path, fmt.Sprintf("using %d", i.fallback), "%s: expected at least %d", describeAny(v), i.least)
 	default:
 		*i.field = T(f)
 	}
@@ -88,7 +88,8 @@ func (d duration) parse(r *dynamicReader, path string, v any) {
 	switch given, err := pgoptions.ParseDuration(textOf(v)); {
 	case v == nil:
 	case err != nil || given < 0:
-		r.warn(path, "%s: expected a number of seconds; using %d", describeAny(v), seconds(d.fallback))
+		r.replace(path, fmt.Sprintf("using %d", seconds(d.fallback)),
+			"%s: expected a number of seconds", describeAny(v))
 	default:
 		*d.field = given
 	}
@@ -113,7 +114,8 @@ func (o optionalDuration) parse(r *dynamicReader, path string, v any) {
 	case notDuration == nil && given >= 0 && given <= o.most:
 		*o.field = given
 	case notBool != nil:
-		r.warn(path, "%s: expected true, false or a time of up to %d s; using false", describeAny(v), seconds(o.most))
+		r.replace(path, "using false",
+			"%s: expected true, false or a time of up to %d s", describeAny(v), seconds(o.most))
 	case on:
 		*o.field = o.ifTrue
 	}
@@ -190,7 +192,8 @@ func (t failoverTimeout) parse(r *dynamicReader, path string, v any) {
 	switch given, err := pgoptions.ParseDuration(textOf(v)); {
 	case v == nil:
 	case err != nil:
-		r.warn(path, "%s: expected a number of seconds, or a time such as 700ms; using %s", describeAny(v), t.fallback)
+		r.replace(path, fmt.Sprintf("using %s", t.fallback),
+			"%s: expected a number of seconds, or a time such as 700ms", describeAny(v))
 	case given < t.least:
 		r.warn(path, "%s: using %s, the minimum", describeAny(v), t.least)
 		*t.field = t.least

@@ -57,12 +57,12 @@ func permanentSlot(name string, v any) (s Slot, wrong string) {
 func (r *dynamicReader) ignoreSlots(key string, v any) (list []SlotPattern) {
 	entries, ok := v.([]any)
 	if !isFalsy(v) && !ok {
-		r.warn(key, "%s: expected a list of mappings; ignored", describeAny(v))
+		r.replace(key, "ignored", "%s: expected a list of mappings", describeAny(v))
 	}
 	for _, e := range entries {
 		m, ok := e.(map[string]any)
 		if !ok {
-			r.warn(key, "%s: expected a mapping with name, type, database or plugin; ignored", describeAny(e))
+			r.replace(key, "ignored", "%s: expected a mapping with name, type, database or plugin", describeAny(e))
 			continue
 		}
 		list = append(list, SlotPattern{textOf(m["name"]), textOf(m["type"]), textOf(m["database"]), textOf(m["plugin"])})

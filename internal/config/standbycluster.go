@@ -55,7 +55,7 @@ func (r *dynamicReader) standbyCluster(key string, v any) *StandbyCluster {
 	if port := m["port"]; !isFalsy(port) {
 		n, err := strconv.Atoi(textOf(port))
 		if err != nil || n < 1 || n > 65535 {
-			r.warn(key+".port", "%s: expected a port; using 5432", describeAny(port))
+			r.replace(key+".port", "using 5432", "%s: expected a port", describeAny(port))
 		} else {
 			s.Port = n
 		}

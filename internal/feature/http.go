@@ -50,7 +50,7 @@ func (h *Host) Handler() http.Handler {
 		decoder := json.NewDecoder(r.Body)
 		decoder.DisallowUnknownFields()
 		if err := decoder.Decode(&request); err != nil {
-			return nil, fmt.Errorf(`%w: expected a JSON object with "kind" and optional "params": %w`, ErrInvalid, err)
+			return nil, errorOfClass(ErrInvalid, `expected a JSON object with "kind" and optional "params": %w`, err)
 		}
 		return h.Start(r.Context(), request.Kind, request.Params)
 	})
@@ -73,7 +73,7 @@ var errNoEndpoint = errors.New("no such endpoint")
 func ParseID(s string) (uint64, error) {
 	id, err := strconv.ParseUint(s, 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("%w: operation ID %q is not a number", ErrInvalid, s)
+		return 0, errorOfClass(ErrInvalid, "operation ID %q is not a number", s)
 	}
 	return id, nil
 }

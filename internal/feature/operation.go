@@ -101,11 +101,11 @@ func (h *Host) Start(ctx context.Context, kind string, params json.RawMessage) (
 	o, ok := h.kinds[kind]
 	switch {
 	case !ok:
-		return Record{}, fmt.Errorf("%w: unknown kind %q; this agent supports %q", ErrInvalid, kind, slices.Sorted(maps.Keys(h.kinds)))
+		return Record{}, errorOfClass(ErrInvalid, "unknown kind %q; this agent supports %q", kind, slices.Sorted(maps.Keys(h.kinds)))
 	case len(params) > MaxDocument || len(params) > 0 && !json.Valid(params):
-		return Record{}, fmt.Errorf("%w: params must be JSON of at most %d bytes", ErrInvalid, MaxDocument)
+		return Record{}, errorOfClass(ErrInvalid, "params must be JSON of at most %d bytes", MaxDocument)
 	case o.LeaderOnly && !h.isLeader():
-		return Record{}, fmt.Errorf("%w: only the leader can run %s: %w", ErrConflict, kind, ErrNotLeader)
+		return Record{}, errorOfClass(ErrConflict, "only the leader can run %s: %w", kind, ErrNotLeader)
 	}
 	if err := h.validate(ctx, o, params); err != nil {
 		return Record{}, err
@@ -127,7 +127,7 @@ func (h *Host) validate(ctx context.Context, o Operation, params json.RawMessage
 		return fmt.Errorf("could not validate the parameters: %w", ctx.Err())
 	case err := <-h.spawn(ctx, o.Kind+" validation", func(context.Context) error { return o.Validate(params) }):
 		if err != nil && !errors.Is(err, errPanic) {
-			err = fmt.Errorf("%w: %w", ErrInvalid, err)
+			err = errorOfClass(ErrInvalid, "%w", err)
 		}
 		return err
 	}

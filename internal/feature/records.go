@@ -158,7 +158,7 @@ func (s Records) Get(ctx context.Context, id uint64) (Record, error) {
 func (s Records) Cancel(ctx context.Context, id uint64) (Record, error) {
 	return s.update(ctx, id, func(r *Record) (bool, error) {
 		if r.Status.Finished() {
-			return false, fmt.Errorf("%w: operation %d has already finished with status %s", ErrConflict, id, r.Status)
+			return false, errorOfClass(ErrConflict, "operation %d has already finished with status %s", id, r.Status)
 		}
 		r.CancelRequested = true
 		if r.Status == Pending || r.MemberLost {
@@ -241,8 +241,19 @@ func makeRoom(records []Record, kind string) (txn dcs.Txn, err error) {
 				return txn, err
 			}
 		default:
-			return txn, fmt.Errorf("%w: operation %d (%s) is still %s on member %s", ErrConflict, r.ID, kind, r.Status, r.Member)
+			return txn, errorOfClass(ErrConflict, "operation %d (%s) is still %s on member %s", r.ID, kind, r.Status, r.Member)
 		}
 	}
 	return txn, nil
+}
+
+// classError is an error that also matches ErrInvalid or ErrConflict. The class is not part of its text, because the
+// REST API reports it as the status and the code.
+type classError struct{ class, err error }
+
+func (e classError) Error() string   { return e.err.Error() }
+func (e classError) Unwrap() []error { return []error{e.class, e.err} }
+
+func errorOfClass(class error, format string, args ...any) error {
+	return classError{class, fmt.Errorf(format, args...)}
 }

@@ -103,7 +103,11 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	}
 	check := func(doc map[string]any) (admin.Findings, error) {
 		// patronictl mode is as lenient as the REST API.
-		return s.CheckConfig(ctx, c, doc, !a.env.patronictl && !opt.allowInvalid)
+		warnings, err := s.CheckConfig(ctx, c, doc, !a.env.patronictl && !opt.allowInvalid)
+		if rejected, ok := errors.AsType[*admin.ConfigError](err); ok && rejected.Overridable {
+			err = errhint.With(rejected, "%s\nto write it anyway, add --allow-invalid", errhint.Of(err))
+		}
+		return warnings, err
 	}
 	var after map[string]any
 	if opt.interactive() {

@@ -92,15 +92,17 @@ func planSettings(ctx context.Context, c *admin.Client, state *cluster.State, pl
 	return nil
 }
 
-// refusedSetting adds the line to an error of CheckConfig, and removes the hint for the flags of edit-config.
+// refusedSetting adds the line to an error of CheckConfig.
 func refusedSetting(d *config.Declaration, err error) error {
-	text := strings.TrimSuffix(err.Error(), "; nothing was written")
-	path, _, _ := strings.Cut(text, ": ")
-	if origin := d.Origins["settings."+path]; origin != "" {
+	rejected, ok := errors.AsType[*admin.ConfigError](err)
+	if !ok {
+		return err
+	}
+	text := rejected.Message
+	if origin := d.Origins["settings."+rejected.Path]; origin != "" {
 		text = fmt.Sprintf("settings.%s (%s)", text, origin)
 	}
-	hint, _, _ := strings.Cut(errhint.Of(err), "to write it anyway")
-	return errhint.With(RefusedDeclaration(text), "%s", hint)
+	return errhint.With(RefusedDeclaration(text), "%s", errhint.Of(err))
 }
 
 // Apply carries out a plan of PlanApply: first the roles and databases, then the settings. It adds to plan.Warnings.

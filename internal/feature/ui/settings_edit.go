@@ -102,8 +102,6 @@ func (h *Handler) postSetting(w http.ResponseWriter, r *http.Request, s session)
 	}
 	if err != nil {
 		form.Error = errorNotice(err)
-		// The UI has no equivalent of pghactl's --allow-invalid.
-		form.Error.Hint, _, _ = strings.Cut(form.Error.Hint, "to write it anyway")
 	}
 	h.render(w, code, "setting-page", h.newPage(r, "Settings", form.Label, form))
 }

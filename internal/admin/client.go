@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
@@ -58,7 +59,7 @@ func New(opts Options) *Client {
 		opts.Now = time.Now
 	}
 	if opts.Sleep == nil {
-		opts.Sleep = Sleep
+		opts.Sleep = wait.For
 	}
 	if opts.Checks.Move == nil {
 		opts.Checks.Move = func(context.Context, *Client, *cluster.State, cluster.Move) []cluster.Check { return nil }
@@ -71,18 +72,6 @@ func New(opts Options) *Client {
 
 // Now returns the time on the clock of c.
 func (c *Client) Now() time.Time { return c.opts.Now() }
-
-// Sleep waits for d. If ctx ends first, it returns the context's error.
-func Sleep(ctx context.Context, d time.Duration) error {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-timer.C:
-		return nil
-	}
-}
 
 // BasePath returns the prefix of a cluster's keys, with a trailing slash (row D-01).
 func BasePath(namespace, scope string) string {

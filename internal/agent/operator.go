@@ -8,9 +8,9 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/peer"
 	"github.com/pgha/pgha/internal/agent/server"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -228,7 +228,7 @@ func (a *Agent) awaitSwitchover(
 		if reason != "" && now.Leader.Name == old.Name && now.Failover.IsZero() {
 			return req.Failed().Because(reason)
 		}
-		if !host.Sleep(wctx, 20*time.Millisecond) {
+		if !wait.Sleep(wctx, 20*time.Millisecond) {
 			return req.StatusUnknown(time.Since(start))
 		}
 	}
@@ -321,7 +321,7 @@ func (a *Agent) CaughtUp(ctx context.Context, lsn election.LSN) (election.LSN, b
 		if err == nil && got >= lsn {
 			return got, true
 		}
-		if errors.Is(ctx.Err(), context.Canceled) || !host.Sleep(ctx, member.PollInterval) {
+		if errors.Is(ctx.Err(), context.Canceled) || !wait.Sleep(ctx, member.PollInterval) {
 			return got, false
 		}
 	}

@@ -15,12 +15,12 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -62,7 +62,7 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 		if now.State == election.StateStartFailed {
 			return restapi.RestartFailed().Because(a.view().Result(election.JobStart).Err)
 		}
-		if !host.Sleep(ctx, 10*member.PollInterval) {
+		if !wait.Sleep(ctx, 10*member.PollInterval) {
 			return restapi.RestartTimedOut()
 		}
 	}
@@ -88,7 +88,7 @@ func (a *Agent) awaitConfig(ctx context.Context) *restapi.State {
 	}
 	s, _ := a.store.Load(ctx) // without the store there is no change to wait for
 	kv, _ := s.Get(dcs.KeyConfig)
-	for st.ConfigRevision < kv.ModRevision && st.Server.Responding && st.Job == nil && host.Sleep(ctx, 10*member.PollInterval) {
+	for st.ConfigRevision < kv.ModRevision && st.Server.Responding && st.Job == nil && wait.Sleep(ctx, 10*member.PollInterval) {
 		st = a.Fresh(ctx)
 	}
 	return st

@@ -15,6 +15,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -165,7 +166,7 @@ func (h *Host) Run(ctx context.Context) {
 
 // runService restarts s until ctx ends. It never starts s while the previous call is still running.
 func (h *Host) runService(ctx context.Context, s Service) {
-	source, backoff := "feature "+s.Name+" service", minBackoff
+	source, backoff := "feature "+s.Name+" service", wait.Backoff{Min: minBackoff, Max: maxBackoff}
 	for ctx.Err() == nil && (!s.LeaderOnly || h.awaitLeader(ctx)) {
 		runCtx, cancel := h.whileLeader(ctx, s.LeaderOnly)
 		result := h.spawn(runCtx, s.Name, func(ctx context.Context) error { return s.Run(ctx, h.envFor(s.Name)) })
@@ -173,7 +174,7 @@ func (h *Host) runService(ctx context.Context, s Service) {
 		select {
 		case err = <-result:
 		case <-time.After(stableAfter):
-			backoff = minBackoff
+			backoff.Reset()
 			h.Problems.Clear(source)
 			h.Problems.Clear(panicSource(s.Name))
 			err = <-result
@@ -190,8 +191,7 @@ func (h *Host) runService(ctx context.Context, s Service) {
 		if !errors.Is(err, errPanic) {
 			h.Problems.Set(source, problem.New(problem.ServiceFailed, "service %s failed and is being restarted: %v", s.Name, err))
 		}
-		sleep(ctx, backoff)
-		backoff = min(2*backoff, maxBackoff)
+		wait.Sleep(ctx, backoff.Next())
 		if s.LeaderOnly && !h.isLeader() { // it is not restarted here, so the failure is no longer current
 			h.Problems.Clear(source)
 			h.Problems.Clear(panicSource(s.Name))

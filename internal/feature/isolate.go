@@ -118,10 +118,7 @@ func (h *Host) awaitLeader(ctx context.Context) bool {
 	}
 }
 
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool { return sleepUntil(ctx, d, nil) }
-
-// sleepUntil is like sleep, but also ends when changed is closed.
+// sleepUntil is like wait.Sleep, but also ends when changed is closed.
 func sleepUntil(ctx context.Context, d time.Duration, changed <-chan struct{}) bool {
 	select {
 	case <-ctx.Done():

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 const (
@@ -309,7 +311,7 @@ func (h *Host) storeOutcome(ctx context.Context, e *Execution, outcome func(*Rec
 		if err == nil {
 			h.logFinished(r)
 		}
-		if err == nil || errors.Is(err, errSuperseded) || !sleep(ctx, syncInterval) {
+		if err == nil || errors.Is(err, errSuperseded) || !wait.Sleep(ctx, syncInterval) {
 			return
 		}
 	}

@@ -14,7 +14,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sync/errgroup"
 
-	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -67,7 +67,7 @@ func waitHealthy(ctx context.Context, groups ...*group) error {
 	defer cancel()
 	for _, g := range groups {
 		for !g.healthy() {
-			if !host.Sleep(ctx, pollInterval) {
+			if !wait.Sleep(ctx, pollInterval) {
 				return fmt.Errorf("a cluster was not healthy after %s (%s)", healthyTimeout, g)
 			}
 		}
@@ -145,7 +145,7 @@ func (f *fleet) steady(ctx context.Context, etcd *cluster.Etcd, span time.Durati
 	began := time.Now()
 	f.idle.take(1)
 	f.busy.take(1)
-	host.Sleep(ctx, span)
+	wait.Sleep(ctx, span)
 	seconds, busy := time.Since(began).Seconds(), (len(f.groups)+busyEvery-1)/busyEvery
 	p.Idle, p.Busy = f.idle.take(seconds*float64(len(f.groups)-busy)), f.busy.take(seconds*float64(busy))
 	etcdAfter, err3 := etcd.Usage()
@@ -171,10 +171,10 @@ func restart(ctx context.Context, etcd *cluster.Etcd, members []*cluster.EtcdMem
 			return err
 		}
 	}
-	host.Sleep(ctx, downtime)
+	wait.Sleep(ctx, downtime)
 	if err := etcd.Restore(ctx); err != nil {
 		return err
 	}
-	host.Sleep(ctx, span)
+	wait.Sleep(ctx, span)
 	return ctx.Err()
 }

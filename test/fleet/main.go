@@ -16,7 +16,7 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcd"
@@ -159,7 +159,7 @@ func (r *result) measureSize(ctx context.Context, f *fleet, e *cluster.Etcd, siz
 		return fmt.Errorf("could not grow the fleet: %w", err)
 	}
 	fmt.Fprintf(os.Stderr, "%4.0f s  %d clusters are running\n", time.Since(r.Started).Seconds(), size)
-	host.Sleep(ctx, 2*config.DefaultDynamic().LoopWait) // until the new clusters have published their final state
+	wait.Sleep(ctx, 2*config.DefaultDynamic().LoopWait) // until the new clusters have published their final state
 	for _, step := range []struct {
 		name   string
 		during func(*phase) error

@@ -8,6 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -82,7 +83,7 @@ func (r *Recorder) complete(ctx context.Context, member feature.Member, c change
 	for begin := time.Now(); member.LeaderFor() <= 0; {
 		// A promotion that takes long needs no resolution of milliseconds.
 		interval := min(max(pollInterval, time.Since(begin)/200), time.Second)
-		if _, _, held := r.server.Promotion(); !held || !sleep(ctx, interval) {
+		if _, _, held := r.server.Promotion(); !held || !wait.Sleep(ctx, interval) {
 			return Record{}, false
 		}
 	}
@@ -125,7 +126,7 @@ func (r *Recorder) save(ctx context.Context, log *zap.Logger, record Record) {
 		if err == nil {
 			return
 		}
-		if attempt == storeAttempts || !sleep(ctx, storeRetry) {
+		if attempt == storeAttempts || !wait.Sleep(ctx, storeRetry) {
 			log.Warn("could not store the role change; pghactl history will not show it", zap.Error(err))
 			return
 		}
@@ -151,14 +152,4 @@ func (r *Recorder) trySave(ctx context.Context, record Record) error {
 		return errors.New("another member changed the records at the same time")
 	}
 	return err
-}
-
-// sleep waits for d, and returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

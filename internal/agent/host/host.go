@@ -7,6 +7,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 )
@@ -36,7 +37,7 @@ func (w Runtime) Now() election.Instant { return w.clock() }
 func (w Runtime) Wall() time.Time { return time.Now() }
 
 // Sleep waits for d. It returns false if ctx ends first.
-func (w Runtime) Sleep(ctx context.Context, d time.Duration) bool { return Sleep(ctx, d) }
+func (w Runtime) Sleep(ctx context.Context, d time.Duration) bool { return wait.Sleep(ctx, d) }
 
 // Context returns the context that ends when the agent exits.
 func (w Runtime) Context() context.Context { return w.ctx }
@@ -94,16 +95,4 @@ func (b wakeup) Wait(ctx context.Context, d time.Duration) bool {
 	case <-ctx.Done():
 	}
 	return false
-}
-
-// Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-		return false
-	case <-t.C:
-		return true
-	}
 }

@@ -6,7 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -17,8 +17,8 @@ type slowCandidate struct {
 	advances time.Duration
 }
 
-func (c slowCandidate) CaughtUp(ctx context.Context, _ string, lsn election.LSN, wait time.Duration) (election.LSN, bool, error) {
-	host.Sleep(ctx, wait)
+func (c slowCandidate) CaughtUp(ctx context.Context, _ string, lsn election.LSN, limit time.Duration) (election.LSN, bool, error) {
+	wait.Sleep(ctx, limit)
 	got := election.LSN(min(time.Since(c.start), c.advances) / time.Second)
 	return got, got >= lsn, ctx.Err()
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
-	"github.com/pgha/pgha/internal/agent/host"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 )
@@ -56,7 +56,7 @@ func TestHeartbeat_AcceptsAnyResponseWithinTimeout(t *testing.T) {
 		{"both are gone", fakeLeader{refuses, refuses}, false},
 		{"both hang", fakeLeader{hangs, hangs}, false},
 		{"server down, agent responds late", fakeLeader{func(ctx context.Context) error {
-			host.Sleep(ctx, bound*3/4)
+			wait.Sleep(ctx, bound*3/4)
 			return ctx.Err()
 		}, refuses}, true},
 	}
@@ -96,7 +96,7 @@ func TestHeartbeat_DistantLeader(t *testing.T) {
 				defer mu.Unlock()
 				fn()
 			}
-			c := fakeLeader{func(ctx context.Context) error { host.Sleep(ctx, r.away); return ctx.Err() }, hangs}.LeaderHeartbeat(func(_ int64, sent election.Instant) {
+			c := fakeLeader{func(ctx context.Context) error { wait.Sleep(ctx, r.away); return ctx.Err() }, hangs}.LeaderHeartbeat(func(_ int64, sent election.Instant) {
 				with(func() { state.RecordResponse(sent) })
 			})
 			state.Track(7, c.now())

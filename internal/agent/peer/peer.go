@@ -9,9 +9,9 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
@@ -184,9 +184,9 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 // awaitWAL waits for at most the given time until m has received the WAL up to end, and returns its position. It polls
 // a Patroni member, and long-polls a pgha member, which responds early if it rejects the member credentials.
 func (p *Peers) awaitWAL(
-	ctx context.Context, m election.Member, end election.LSN, wait time.Duration,
+	ctx context.Context, m election.Member, end election.LSN, timeout time.Duration,
 ) (got election.LSN, ok bool, err error) {
-	wctx, cancel := context.WithTimeout(ctx, wait)
+	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	deadline, _ := wctx.Deadline()
 	for {
@@ -197,7 +197,7 @@ func (p *Peers) awaitWAL(
 		} else if s, err := p.Client.Peer(wctx, m.APIURL); err == nil {
 			got = max(s.Received, s.Replayed)
 		}
-		if got >= end || !host.Sleep(wctx, 50*time.Millisecond) {
+		if got >= end || !wait.Sleep(wctx, 50*time.Millisecond) {
 			return got, got >= end, ctx.Err()
 		}
 	}

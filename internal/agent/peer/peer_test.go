@@ -14,8 +14,8 @@ import (
 	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -45,7 +45,7 @@ type slowPatroni struct {
 
 func (p *slowPatroni) ProbeAll(ctx context.Context, targets []client.Target, limit time.Duration) (all []client.Probe) {
 	status, _ := client.ParsePeer([]byte(`{"state":"running","role":"master","server_version":150004,"timeline":1,"xlog":{"location":100},"patroni":{"version":"3.0.2","name":"p"}}`))
-	if host.Sleep(ctx, min(limit, p.takes)); p.takes > limit {
+	if wait.Sleep(ctx, min(limit, p.takes)); p.takes > limit {
 		return []client.Probe{{Target: targets[0], Err: errNoResponse}}
 	}
 	return []client.Probe{{Target: targets[0], Status: status}}

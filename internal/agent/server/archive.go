@@ -8,9 +8,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
@@ -142,7 +142,7 @@ func (s *Server) hungArchiverWork(v *election.View) task.Work {
 	}
 	return func(ctx context.Context) error {
 		watch := archiverWatch{stopping: v.Stopping}
-		for host.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Processes.Stopping() {
+		for wait.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Processes.Stopping() {
 			if call := s.pg.Processes.FinalArchiverCall(postmaster); watch.hung(s.Clock(), call, proc.TreeActivity(call)) {
 				s.Log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
 				return s.serverRun.fencer.Stop(ctx, fencer.Immediate)

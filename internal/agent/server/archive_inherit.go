@@ -6,9 +6,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
@@ -160,7 +160,7 @@ func (s *serverData) awaitInherited(ctx context.Context) election.LSN {
 	ctx, cancel := context.WithTimeout(ctx, inheritedWait)
 	defer cancel()
 	for {
-		if archived, published := inheritedBy(&s.known().Store.Cluster); published || !host.Sleep(ctx, 10*member.PollInterval) {
+		if archived, published := inheritedBy(&s.known().Store.Cluster); published || !wait.Sleep(ctx, 10*member.PollInterval) {
 			return archived.From
 		}
 	}

@@ -11,9 +11,9 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/fencer/netfence"
 	"github.com/pgha/pgha/internal/member"
@@ -83,7 +83,7 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 			return fmt.Errorf("another agent is already running for this member: %w", err)
 		case err != nil:
 			l.Log.Error("could not connect to the fencer process; retrying; see fencer.log in the state directory", zap.Error(err))
-			if !host.Sleep(ctx, fencerRetry) {
+			if !wait.Sleep(ctx, fencerRetry) {
 				return ctx.Err()
 			}
 			continue
@@ -156,7 +156,7 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 				zap.Int("fencer_pid", now.PID), zap.Bool("outdated", l.opt.Outdated(now)))
 			return
 		}
-		if !host.Sleep(ctx, member.PollInterval) {
+		if !wait.Sleep(ctx, member.PollInterval) {
 			l.Log.Error("timed out waiting for the replacement fencer; see fencer.log in the state directory", zap.Int("old_pid", old.PID))
 			return
 		}

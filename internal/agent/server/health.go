@@ -7,10 +7,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 )
@@ -87,7 +87,7 @@ func (c *sessionCheck) checkSessions(ctx context.Context) error {
 	postmaster := c.postmaster()
 	result, err := c.try(ctx)
 	for i := 1; i < sessionAttempts && result != postgres.SessionOpened; i++ {
-		if !host.Sleep(ctx, c.retryDelay) {
+		if !wait.Sleep(ctx, c.retryDelay) {
 			return ctx.Err()
 		}
 		first := result

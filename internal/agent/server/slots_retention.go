@@ -7,9 +7,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -64,7 +64,7 @@ func (s *Server) walSpaceWork(v *election.View) task.Work {
 				s.checks.observeNow(ctx)
 				s.Changed()
 			}
-			if !host.Sleep(ctx, walSpaceInterval) {
+			if !wait.Sleep(ctx, walSpaceInterval) {
 				return nil
 			}
 		}

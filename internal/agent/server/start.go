@@ -18,6 +18,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/stall"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
@@ -303,7 +304,7 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 // awaitEndOfRecovery waits until pg_control shows a primary, for at most promotionObserveInterval. Reading the file
 // costs the server nothing, unlike a query. It returns false if ctx has ended.
 func (s *serverRun) awaitEndOfRecovery(ctx context.Context) bool {
-	for until := s.Now() + promotionObserveInterval; host.Sleep(ctx, member.PollInterval); {
+	for until := s.Now() + promotionObserveInterval; wait.Sleep(ctx, member.PollInterval); {
 		if c, err := s.pg.Data.Control(); err == nil && c.State == wal.InProduction || s.Now() >= until {
 			return true
 		}

@@ -8,10 +8,10 @@ import (
 
 	"go.uber.org/zap"
 
-	"github.com/pgha/pgha/internal/agent/host"
 	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/agent/task"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 	"github.com/pgha/pgha/internal/postgres"
@@ -92,7 +92,7 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 			postmaster, _, _ := s.fencer.Server()
 			return postmaster == left.postmaster
 		}
-		for host.Sleep(ctx, left.timeout) && shutsDown() {
+		for wait.Sleep(ctx, left.timeout) && shutsDown() {
 			for _, pid := range left.pids {
 				ended, err := s.pg.TerminateBackend(left.postmaster, pid)
 				if err != nil {

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/pki"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
@@ -50,7 +51,7 @@ func retryStartup(ctx context.Context, c *config.Config, step func() error) erro
 	defer logging.Flush(log)
 	h := &startupReporter{c: c, log: log, since: time.Now(), id: incarnation()}
 	defer h.close()
-	pause := firstStartRetry
+	backoff := wait.Backoff{Min: firstStartRetry, Max: startRetry}
 	for last := ""; err != nil; err = step() {
 		if text := errhint.Text(err); text != last {
 			last = text
@@ -59,15 +60,13 @@ func retryStartup(ctx context.Context, c *config.Config, step func() error) erro
 			notify(log, daemon.SdNotifyReady+"\n"+statusLine("cannot start: "+last))
 		}
 		notify(log, daemon.SdNotifyWatchdog)
+		pause := backoff.Next()
 		if pause == startRetry {
 			h.report(ctx, last) // brief failures are not published
 		}
-		select {
-		case <-ctx.Done():
+		if !wait.Sleep(ctx, pause) {
 			return exitError(0)
-		case <-time.After(pause):
 		}
-		pause = min(2*pause, startRetry)
 	}
 	log.Info("startup error is resolved; continuing to start the agent")
 	return nil

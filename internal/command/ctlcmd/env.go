@@ -16,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // store is a connection to the consensus store.
@@ -58,7 +59,7 @@ func osEnv() *env {
 		version:   buildinfo.Version(),
 		now:       time.Now,
 		environ:   os.Environ(),
-		sleep:     admin.Sleep,
+		sleep:     wait.For,
 		configDir: userConfigDir(os.Getenv),
 		etcDir:    "/etc/pgha",
 		openStore: openStore,

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 func TestWatch_ContinuesAfterErrors(t *testing.T) {
@@ -95,10 +95,10 @@ func TestRunEditor_UsesEditorVariableWithArguments(t *testing.T) {
 func TestSleep_EndsWithContext(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := admin.Sleep(ctx, time.Hour); !errors.Is(err, context.Canceled) {
+	if err := wait.For(ctx, time.Hour); !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
-	if err := admin.Sleep(t.Context(), time.Nanosecond); err != nil {
+	if err := wait.For(t.Context(), time.Nanosecond); err != nil {
 		t.Errorf("got %v", err)
 	}
 }

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 )
@@ -91,7 +91,7 @@ func TestCommands_WithRealEtcd(t *testing.T) {
 		if time.Now().After(deadline) {
 			t.Fatalf("could not write the initial keys: %v", err)
 		}
-		if err := admin.Sleep(t.Context(), 100*time.Millisecond); err != nil {
+		if err := wait.For(t.Context(), 100*time.Millisecond); err != nil {
 			t.Fatal(err)
 		}
 	}

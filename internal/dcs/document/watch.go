@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -105,7 +106,7 @@ func (s *Store) deliver(ctx context.Context, w *watcher, out chan<- dcs.Update) 
 
 // keepWatching reads the document and then follows its changes, again and again.
 func (s *Store) keepWatching() {
-	retry, watchFailures := firstWatchRetry, 0
+	backoff, watchFailures := wait.Backoff{Min: firstWatchRetry, Max: maxWatchRetry}, 0
 	for s.ctx.Err() == nil {
 		began := time.Now()
 		ctx, cancel := s.bound(s.ctx)
@@ -128,10 +129,9 @@ func (s *Store) keepWatching() {
 			s.broken(err)
 		}
 		if time.Since(began) > maxWatchRetry && err == nil {
-			retry = firstWatchRetry
+			backoff.Reset()
 		}
-		s.pause(retry)
-		retry = min(2*retry, maxWatchRetry)
+		s.pause(backoff.Next())
 	}
 }
 

@@ -13,6 +13,7 @@ import (
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 )
 
@@ -66,11 +67,11 @@ type watcher struct {
 }
 
 func (w *watcher) run(ctx context.Context) {
-	pause := minWatchBackoff
+	backoff := wait.Backoff{Min: minWatchBackoff, Max: maxWatchBackoff}
 	for ctx.Err() == nil {
 		err := w.list(ctx)
 		if err == nil {
-			pause = minWatchBackoff
+			backoff.Reset()
 			e := w.endpoint()
 			err = w.follow(ctx, e)
 			if ctx.Err() == nil {
@@ -87,8 +88,7 @@ func (w *watcher) run(ctx context.Context) {
 			w.s.log.Warn("could not watch etcd; retrying", zap.Error(err))
 			w.deliver(dcs.Update{Snapshot: w.snapshot(), Err: fmt.Errorf("watch: %w", err)})
 		}
-		w.wait(ctx, pause)
-		pause = min(pause*2, maxWatchBackoff)
+		w.wait(ctx, backoff.Next())
 	}
 }
 

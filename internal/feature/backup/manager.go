@@ -8,7 +8,6 @@ import (
 	"context"
 	"reflect"
 	"sync"
-	"time"
 
 	"golang.org/x/sync/singleflight"
 
@@ -130,13 +129,4 @@ func (m *Manager) passGates(ctx context.Context) error {
 		}
 	}
 	return nil
-}
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
 }

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 )
@@ -72,7 +73,7 @@ const connectTimeout = 30 * time.Second
 // backUp takes a backup and applies the retention. After a restart of the agent, the tool reuses the copied files.
 func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Execution) (any, error) {
 	for until := time.Now().Add(connectTimeout); !env.Member.State().Writable && time.Now().Before(until); {
-		if !sleep(ctx, tick) {
+		if !wait.Sleep(ctx, tick) {
 			return nil, ctx.Err()
 		}
 	}

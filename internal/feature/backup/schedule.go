@@ -11,6 +11,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -98,7 +99,8 @@ func (s *state) next(e entry, need string) run {
 	}
 	earliest := status.Since
 	if status.Failures > 0 {
-		earliest = status.LastFailure.Add(min(minRetryDelay<<min(status.Failures-1, 16), maxRetryDelay))
+		backoff := wait.Backoff{Min: minRetryDelay, Max: maxRetryDelay}
+		earliest = status.LastFailure.Add(backoff.After(status.Failures))
 	}
 	consider := func(at time.Time) {
 		if r.at.IsZero() || at.Before(r.at) {

@@ -14,6 +14,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
@@ -105,7 +106,7 @@ func (w *world) Backup(ctx context.Context, o repo.BackupOptions) (err error) {
 		err = w.fail
 	})
 	defer w.with(func() { w.running-- })
-	if err != nil || !sleep(ctx, backupTime) {
+	if err != nil || !wait.Sleep(ctx, backupTime) {
 		return errors.Join(err, ctx.Err())
 	}
 	w.with(func() {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -309,7 +310,7 @@ func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
 		own := dcs.Decode(m.host.Snapshot()).Initialize.SystemID
 		if repo.IgnoreUnlistedWAL(err) != nil || c.SystemID == 0 || own == "" || strconv.FormatUint(c.SystemID, 10) == own {
 			env.Problems.Clear(source)
-			sleep(ctx, maxListInterval)
+			wait.Sleep(ctx, maxListInterval)
 			continue
 		}
 		env.Problems.Set(source, problem.New(problem.StandbyClusterStalled,

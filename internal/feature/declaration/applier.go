@@ -17,6 +17,7 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/passwords"
@@ -162,7 +163,7 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 	defer env.Problems.Clear(source)
 	var last *config.Config // a reload also repeats a failed attempt immediately
 	var next time.Time
-	retry := pollInterval
+	backoff := wait.Backoff{Min: 2 * pollInterval, Max: maxRetryDelay}
 	for range env.Every(ctx, pollInterval, func() bool { return a.env.Settings().Config.Pgha.Objects.HasObjects() }) {
 		c, state := a.env.Settings().Config, env.Member.State()
 		switch {
@@ -182,10 +183,9 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 			}
 			env.Problems.Set(source, problems...)
 			if ok || c != last {
-				retry = pollInterval
+				backoff.Reset()
 			}
-			retry = min(2*retry, maxRetryDelay)
-			if last, next = c, time.Now().Add(retry); ok {
+			if last, next = c, time.Now().Add(backoff.Next()); ok {
 				next = time.Now().Add(checkInterval)
 			}
 		}

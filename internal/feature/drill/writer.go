@@ -12,8 +12,8 @@ import (
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgtype"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres"
 )
 
@@ -151,7 +151,7 @@ func (w *writer) dropTable(ctx context.Context) error {
 	defer cancel()
 	for {
 		err := w.exec(ctx, "DROP TABLE IF EXISTS "+w.table)
-		if err == nil || admin.Sleep(ctx, 200*time.Millisecond) != nil {
+		if err == nil || !wait.Sleep(ctx, 200*time.Millisecond) {
 			return err
 		}
 	}
@@ -184,7 +184,7 @@ func (w *writer) write(ctx context.Context) (time.Time, error) {
 	} else {
 		w.log.acks = append(w.log.acks, ack{w.lastID, time.Now()})
 	}
-	_ = admin.Sleep(ctx, writeInterval) // the caller checks ctx
+	_ = wait.For(ctx, writeInterval) // the caller checks ctx
 	return server, err
 }
 

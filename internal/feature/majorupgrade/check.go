@@ -14,6 +14,7 @@ import (
 
 	"github.com/jackc/pgx/v5"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -70,7 +71,7 @@ func whenResponding[T any](ctx context.Context, connect func() (T, error)) (T, e
 	const attempts = 15
 	for i := 1; ; i++ {
 		result, err := connect()
-		if !errors.Is(err, postgres.ErrNotRunning) || i == attempts || !sleep(ctx, time.Second) {
+		if !errors.Is(err, postgres.ErrNotRunning) || i == attempts || !wait.Sleep(ctx, time.Second) {
 			return result, err
 		}
 	}

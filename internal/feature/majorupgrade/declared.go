@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -27,7 +28,7 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 	defer env.Problems.Clear(source)
 	var next time.Time
 	var started uint64
-	delay := minRetry
+	backoff := wait.Backoff{Min: minRetry, Max: maxRetry}
 	for range env.Every(ctx, declaredInterval, func() bool { return d.Settings().Dynamic.PostgresVersion != 0 }) {
 		want := d.Settings().Dynamic.PostgresVersion
 		if want == 0 {
@@ -50,7 +51,7 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 		case started != 0:
 			r, err := feature.NewRecords(d.Store).Get(ctx, started)
 			if err != nil || r.Status.Finished() {
-				started, next, delay = 0, time.Now().Add(delay), min(2*delay, maxRetry)
+				started, next = 0, time.Now().Add(backoff.Next())
 			}
 			if r.Error != "" {
 				blocked(r.Error, "fix the cause; the check is repeated automatically")

@@ -11,6 +11,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -202,7 +203,7 @@ func (u *Upgrader) load(ctx context.Context) (election.Cluster, error) {
 
 // await follows the upgrade with the given ID until the cluster has a primary of the new version, or has given it up.
 func (u *Upgrader) await(ctx context.Context, run *feature.Execution, id int64) error {
-	for ; ; sleep(ctx, pollInterval) {
+	for ; ; wait.Sleep(ctx, pollInterval) {
 		if ctx.Err() != nil {
 			return u.cancel(ctx, id)
 		}
@@ -241,7 +242,7 @@ func (u *Upgrader) cancel(ctx context.Context, id int64) error {
 		if err == nil && (ended || u.apply(ctx, dcs.FailUpgrade(c.Upgrade, "an operator canceled it")) == nil) {
 			return cause
 		}
-		if !sleep(ctx, pollInterval) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return errors.Join(cause, err)
 		}
 	}
@@ -271,7 +272,7 @@ func (u *Upgrader) finish(ctx context.Context, env feature.Env, run *feature.Exe
 		run.Report(feature.Progress{
 			Message: "cloning the new version", Done: standbys - int64(len(waiting)), Total: standbys, Unit: "standbys",
 		})
-		if !sleep(ctx, 5*pollInterval) {
+		if !wait.Sleep(ctx, 5*pollInterval) {
 			break
 		}
 	}
@@ -293,13 +294,4 @@ func (l *Local) analyze(ctx context.Context, major int) error {
 	env = append(env, "PGOPTIONS=-c synchronous_commit=local -c statement_timeout=0 -c default_transaction_read_only=off")
 	_, err = l.runner.Run(ctx, proc.Cmd{Name: "vacuumdb", Path: l.pg.Program("vacuumdb"), Args: args, Env: env})
 	return err
-}
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
 }

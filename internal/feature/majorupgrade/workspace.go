@@ -20,6 +20,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/pgoptions"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/conf"
 	"github.com/pgha/pgha/internal/postgres/proc"
@@ -321,7 +322,7 @@ func (w workspace) stopPrograms(ctx context.Context) error {
 		for _, pid := range pids {
 			_ = syscall.Kill(pid, signal) // the next scan shows the effect
 		}
-		if !sleep(ctx, pollInterval) {
+		if !wait.Sleep(ctx, pollInterval) {
 			return fmt.Errorf("could not stop the processes %v in %s: %w", pids, w.dir, ctx.Err())
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/restapi"
@@ -36,7 +37,8 @@ func enabledTargets(settings config.Notify) map[string]config.NotifyTarget {
 // deliver sends the pending messages to one target until ctx ends.
 func (n *Notifier) deliver(ctx context.Context, env feature.Env, name string) error {
 	var retryAt, refreshAt time.Time
-	var delay time.Duration
+	backoff := wait.Backoff{Min: pollInterval, Max: maxRetryDelay}
+	var failures int
 	for {
 		select {
 		case <-ctx.Done():
@@ -48,8 +50,8 @@ func (n *Notifier) deliver(ctx context.Context, env feature.Env, name string) er
 		}
 		refresh := name == alertmanager && time.Now().After(refreshAt)
 		if err := n.deliverPending(ctx, env.Log, name, refresh); err != nil {
-			delay = min(max(2*delay, pollInterval), maxRetryDelay)
-			retryAt = time.Now().Add(delay)
+			failures++
+			retryAt = time.Now().Add(backoff.After(failures))
 			env.Problems.Set("delivery", Codes().New(NotificationFailed, "could not send a notification to %s: %v", name, err).
 				WithRemedy("check pgha.notify.%s, and run pghactl notify --test", name))
 			continue
@@ -57,8 +59,8 @@ func (n *Notifier) deliver(ctx context.Context, env feature.Env, name string) er
 		if refresh {
 			refreshAt = time.Now().Add(refreshInterval)
 		}
-		if delay != 0 {
-			delay = 0
+		if failures != 0 {
+			failures = 0
 			env.Problems.Clear("delivery")
 		}
 	}

@@ -323,12 +323,3 @@ func (e briefError) Error() string {
 
 // printable makes text from a pooler or its clients safe for messages.
 func printable(text string) string { return safetext.Truncate(safetext.Line(text), 200) }
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}

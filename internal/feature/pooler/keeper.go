@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // KeeperCommand is the argument with which the agent's program runs RunKeeper.
@@ -145,7 +147,7 @@ func (k *keeper) finishPause(ctx context.Context, m marker) error {
 		if k.backup || err != nil {
 			interval = idleInterval
 		}
-		if !sleep(ctx, interval) {
+		if !wait.Sleep(ctx, interval) {
 			return ctx.Err()
 		}
 	}

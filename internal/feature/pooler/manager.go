@@ -13,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 )
@@ -125,7 +126,7 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 	wg.Go(func() {
 		install := installer{connect: m.opts.Connect, accepted: m.passwordAccepted, log: env.Log}
 		var checked time.Time // when all poolers were last available
-		for ok := sleep(ctx, installDelay); ok; ok = env.Tick(ctx, installInterval) {
+		for ok := wait.Sleep(ctx, installDelay); ok; ok = env.Tick(ctx, installInterval) {
 			if problems := install.run(ctx, m.opts.Settings()); ctx.Err() == nil {
 				env.Problems.Set("setup", problems...)
 			}
@@ -214,7 +215,7 @@ func (m *Manager) passwordAccepted(ctx context.Context) bool {
 func (m *Manager) afterRoleChange(ctx context.Context) {
 	epoch, planned := m.opts.RoleChange()
 	for until := time.Now().Add(recordTimeout); epoch == 0 || epoch == m.epoch; epoch, planned = m.opts.RoleChange() {
-		if time.Now().After(until) || !sleep(ctx, idleInterval/2) {
+		if time.Now().After(until) || !wait.Sleep(ctx, idleInterval/2) {
 			return
 		}
 	}

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 const (
@@ -105,7 +107,7 @@ func (p *Pause) claim(ctx context.Context, t *target, timeout time.Duration) err
 		if !now.pausing() {
 			break
 		}
-		if time.Now().After(until) || !sleep(ctx, busyInterval) {
+		if time.Now().After(until) || !wait.Sleep(ctx, busyInterval) {
 			return errOtherPause
 		}
 	}
@@ -179,7 +181,7 @@ func (t *target) pause(ctx context.Context, timeout time.Duration) error {
 func (t *target) awaitLogins(ctx context.Context) {
 	for until := time.Now().Add(loginTimeout); time.Now().Before(until); {
 		pools, _ := t.query(ctx, "SHOW POOLS") // if the pooler is lost, PAUSE fails too
-		if !slices.ContainsFunc(pools, func(r row) bool { return r.number("sv_login") > 0 }) || !sleep(ctx, time.Millisecond) {
+		if !slices.ContainsFunc(pools, func(r row) bool { return r.number("sv_login") > 0 }) || !wait.Sleep(ctx, time.Millisecond) {
 			return
 		}
 	}
@@ -192,7 +194,7 @@ func (p *Pause) startRenewal(t *target) {
 	wg.Go(func() {
 		c := &console{endpoint: t.endpoint}
 		defer c.close()
-		for sleep(ctx, renewInterval) {
+		for wait.Sleep(ctx, renewInterval) {
 			// A renewal is not canceled, because it could then arrive after the release.
 			if err := c.mark(context.WithoutCancel(ctx), p.marker(t, held)); err != nil {
 				p.m.opts.Log.Warn("could not renew the pause of a pooler", zap.String("pooler", t.Address), zap.Error(err))
@@ -274,7 +276,7 @@ func (p *Pause) release(ctx context.Context, t *target) error {
 	if !t.supervised() {
 		return newKeeper(&t.console, t.routes, p.m.opts.Log).finishPause(ctx, m)
 	}
-	for sleep(ctx, 2*busyInterval) {
+	for wait.Sleep(ctx, 2*busyInterval) {
 		if now, err := t.console.marker(ctx); err != nil || now.ID != p.id || !now.pausing() {
 			return err
 		}

@@ -19,6 +19,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -49,7 +50,7 @@ func startPgBouncer(t *testing.T, databases string) *console {
 	t.Cleanup(func() { _, _ = cmd.Process.Kill(), cmd.Wait() })
 	c := &console{endpoint: endpoint{Address: address.String(), User: config.DefaultPoolerUser, Password: testPassword}}
 	t.Cleanup(c.close)
-	for until := time.Now().Add(time.Minute); c.connect(t.Context()) != nil; sleep(t.Context(), busyInterval) {
+	for until := time.Now().Add(time.Minute); c.connect(t.Context()) != nil; wait.Sleep(t.Context(), busyInterval) {
 		if time.Now().After(until) {
 			t.Fatal(c.connect(t.Context()))
 		}

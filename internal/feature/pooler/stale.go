@@ -10,6 +10,8 @@ import (
 
 	"github.com/jackc/pgx/v5"
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/wait"
 )
 
 // staleTimeout bounds the cleanup after a failover, including the wait for the route.
@@ -35,13 +37,13 @@ func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Ti
 		}
 	})
 	for probeRoutes(ctx, []endpoint{s.route}) != nil {
-		if !sleep(ctx, idleInterval/2) {
+		if !wait.Sleep(ctx, idleInterval/2) {
 			return errors.New("the route does not lead to a writable server")
 		}
 	}
 	// A login that is in progress has no process ID yet, so a connection counts only if it is found twice.
 	stale, err := s.unknownToPrimary(ctx, c)
-	if err != nil || len(stale) == 0 || !sleep(ctx, idleInterval) {
+	if err != nil || len(stale) == 0 || !wait.Sleep(ctx, idleInterval) {
 		return err
 	}
 	again, err := s.unknownToPrimary(ctx, c)
@@ -75,7 +77,7 @@ func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Ti
 				}
 			}
 		}
-		sleep(ctx, idleInterval/4)
+		wait.Sleep(ctx, idleInterval/4)
 	}
 }
 
@@ -83,7 +85,7 @@ func (s *Supervisor) dropStale(ctx context.Context, c *console, failover time.Ti
 func (s *Supervisor) awaitPause(ctx context.Context) bool {
 	c := &console{endpoint: s.local}
 	defer c.close()
-	for sleep(ctx, idleInterval/4) {
+	for wait.Sleep(ctx, idleInterval/4) {
 		if m, err := c.marker(ctx); err == nil && m.pausing() {
 			return true
 		}

@@ -23,6 +23,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -125,7 +126,7 @@ func (s *Supervisor) keep(ctx context.Context, certificates []byte) {
 	k := newKeeper(&console{endpoint: s.local}, []endpoint{s.route}, s.log)
 	defer k.console.close()
 	compared := time.Now()
-	for interval := idleInterval; sleep(ctx, interval); {
+	for interval := idleInterval; wait.Sleep(ctx, interval); {
 		result, err := k.step(ctx)
 		if result != "" {
 			s.pauses.WithLabelValues(string(result)).Inc()
@@ -169,7 +170,7 @@ func (s *Supervisor) awaitRoute(ctx context.Context) {
 			s.log.Info("pooler is ready")
 			return
 		}
-		if !sleep(ctx, 5*idleInterval) {
+		if !wait.Sleep(ctx, 5*idleInterval) {
 			return
 		}
 		if err.Error() != last {
@@ -187,7 +188,7 @@ func (s *Supervisor) awaitClients(ctx context.Context) {
 	defer c.close()
 	for {
 		clients, _ := c.query(ctx, "SHOW CLIENTS") // a PgBouncer that does not respond serves no clients
-		if !slices.ContainsFunc(clients, func(r row) bool { return r["database"] != consoleDatabase }) || !sleep(ctx, idleInterval) {
+		if !slices.ContainsFunc(clients, func(r row) bool { return r["database"] != consoleDatabase }) || !wait.Sleep(ctx, idleInterval) {
 			return
 		}
 	}
@@ -197,7 +198,7 @@ func (s *Supervisor) awaitClients(ctx context.Context) {
 func (s *Supervisor) watchHealth(ctx context.Context) {
 	c := &console{endpoint: s.local}
 	defer c.close()
-	for interval := busyInterval; sleep(ctx, interval); {
+	for interval := busyInterval; wait.Sleep(ctx, interval); {
 		_, err := c.query(ctx, "SHOW VERSION")
 		s.responds.Store(err == nil)
 		if interval = healthInterval; err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 )
 
@@ -55,7 +56,7 @@ func (a *Auto) run(ctx context.Context, env feature.Env) error {
 		for state := pendingState(env); state != nil && ctx.Err() == nil; state = pendingState(env) {
 			a.check(ctx, env, state)
 			a.Gate.release()
-			_ = admin.Sleep(ctx, autoInterval) // the loop checks ctx
+			_ = wait.For(ctx, autoInterval) // the loop checks ctx
 		}
 		a.failedAt, a.blockedSince = 0, time.Time{}
 		env.Problems.Clear(autoSource)

@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature/minorupgrade"
 )
@@ -69,7 +70,7 @@ func (r Runner) Run(ctx context.Context, plan Plan) (done int, err error) {
 	leader := plan.leader
 	for i, step := range plan.Steps {
 		if i > 0 {
-			if err := admin.Sleep(ctx, r.Interval); err != nil {
+			if err := wait.For(ctx, r.Interval); err != nil {
 				return i, err
 			}
 		}

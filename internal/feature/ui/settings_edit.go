@@ -19,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 )
 
@@ -112,7 +113,7 @@ func (h *Handler) waitForConfig(ctx context.Context, replaced int64) {
 	defer cancel()
 	for {
 		snap, _ := h.opts.Snapshot()
-		if cluster.Decode(snap, h.opts.Scope).Config.ModRevision > replaced || admin.Sleep(ctx, snapshotInterval) != nil {
+		if cluster.Decode(snap, h.opts.Scope).Config.ModRevision > replaced || !wait.Sleep(ctx, snapshotInterval) {
 			return
 		}
 	}

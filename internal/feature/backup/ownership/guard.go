@@ -14,6 +14,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -147,7 +148,7 @@ func (g *Guard) MayBackUp(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, inspectTimeout)
 	defer cancel()
 	for !g.applied.Load().allowed || g.identity().ID != id.ID {
-		if !sleep(ctx, 100*time.Millisecond) {
+		if !wait.Sleep(ctx, 100*time.Millisecond) {
 			return fmt.Errorf("could not enable archive_command: %w", ctx.Err())
 		}
 	}
@@ -300,14 +301,4 @@ func (g *Guard) withheldProblem(id Identity) problem.Problem {
 	return Codes().New(ArchivingWithheld, "WAL archiving and backups are suspended: %s", reason).
 		WithRemedy("give this cluster its own stanza or prefix; if no other cluster writes to the repository, run " +
 			"pghactl backup adopt")
-}
-
-// sleep waits for d and reports whether ctx is still active.
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-		return false
-	case <-time.After(d):
-		return true
-	}
 }

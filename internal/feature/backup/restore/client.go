@@ -11,6 +11,7 @@ import (
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
@@ -89,7 +90,7 @@ func (c Client) wait(ctx context.Context, id int64, check func(*cluster.State) (
 				return state, err
 			}
 		}
-		if err := admin.Sleep(ctx, pollInterval); err != nil {
+		if err := wait.For(ctx, pollInterval); err != nil {
 			return state, errhint.With(fmt.Errorf("stopped waiting: %w", err),
 				"the restore continues; see pghactl restore status")
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup"
@@ -106,20 +107,21 @@ func (d dumper) list(ctx context.Context) (any, error) {
 func (d dumper) watch(ctx context.Context, env feature.Env) error {
 	var checked string // the destination of the last check
 	var retryAt time.Time
-	delay := minCheckDelay
+	backoff := wait.Backoff{Min: minCheckDelay, Max: maxCheckDelay}
 	for range env.Every(ctx, feature.TickInterval, func() bool { return d.backups.Settings().Logical != nil }) {
 		to := ""
 		if settings, err := d.enabled(); err == nil && d.backups.Server().MayLead {
 			to = settings.To
 		}
 		if to != checked {
-			checked, retryAt, delay = to, time.Now(), minCheckDelay
+			checked, retryAt = to, time.Now()
+			backoff.Reset()
 		}
 		if !retryAt.IsZero() && !time.Now().Before(retryAt) {
 			problems := d.check(ctx, to)
 			env.Problems.Set("destination", problems...)
 			if retryAt = (time.Time{}); len(problems) > 0 {
-				retryAt, delay = time.Now().Add(delay), min(2*delay, maxCheckDelay)
+				retryAt = time.Now().Add(backoff.Next())
 			}
 		}
 	}

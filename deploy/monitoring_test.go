@@ -51,14 +51,10 @@ func TestAlerts_HaveRunbookAndTest(t *testing.T) {
 
 // A misspelled code would silence an alert, or make two alerts fire for one problem.
 func TestAlerts_NameExistingProblems(t *testing.T) {
-	var codes strings.Builder
-	files, _ := filepath.Glob("../internal/base/problem/codes*.go")
-	for _, file := range files {
-		codes.WriteString(readFile(t, file))
-	}
+	reference := readFile(t, "../docs/reference/problems.md") // generated from the codes of the core and the features
 	for _, m := range regexp.MustCompile(`code[!=~]+"([^"]+)"`).FindAllStringSubmatch(readFile(t, "prometheus/alerts.yml"), -1) {
 		for code := range strings.SplitSeq(m[1], "|") {
-			if !strings.Contains(codes.String(), `Code = "`+code+`"`) {
+			if !strings.Contains(reference, "\n## "+code+"\n") {
 				t.Errorf("the problem %s does not exist", code)
 			}
 		}

@@ -383,17 +383,22 @@ func rewindViolation(v *View, a Rewind) string {
 	return ""
 }
 
+// cloneFromBackupViolation checks a clone without a source, which restores a backup.
+func cloneFromBackupViolation(v *View) string {
+	hasLeader := v.LeaderLease.Held() || v.Store.Cluster.Leader.Present
+	hasData := v.Local.Data != DataEmpty && v.Local.Data != DataPartial
+	if hasLeader || v.Local.Server != ServerDown || hasData {
+		return "refusing to restore a backup: there is a leader, or the data directory is in use"
+	}
+	if v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name {
+		return "refusing to restore a backup over the cluster that this member bootstrapped"
+	}
+	return ""
+}
+
 func cloneViolation(v *View, a Clone) string {
 	if a.Source == "" {
-		hasLeader := v.LeaderLease.Held() || v.Store.Cluster.Leader.Present
-		hasData := v.Local.Data != DataEmpty && v.Local.Data != DataPartial
-		if hasLeader || v.Local.Server != ServerDown || hasData {
-			return "refusing to restore a backup: there is a leader, or the data directory is in use"
-		}
-		if v.Local.NewCluster && !v.Policy.StandbyCluster && v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name {
-			return "refusing to restore a backup over the cluster that this member bootstrapped"
-		}
-		return ""
+		return cloneFromBackupViolation(v)
 	}
 	if c, _ := v.command(CommandReinit); a.Source == RemoteCluster && c.FromRemote {
 		return rebuildViolation(v, a.ConnURL)

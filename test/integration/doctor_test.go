@@ -15,7 +15,6 @@ import (
 	"math/big"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -119,7 +118,7 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 		doctor.BackupNotConfigured, doctor.DiskSpaceLow, doctor.EtcdFsyncSlow, doctor.FencerLowPriority, doctor.RemoveIPCEnabled,
 	}
 	for _, p := range r.Findings {
-		if slices.Contains(doctorCodes(t), p.Code) && !slices.Contains(expected, p.Code) {
+		if slices.Contains(doctorCodes(), p.Code) && !slices.Contains(expected, p.Code) {
 			t.Errorf("finding in a healthy cluster: %+v", p)
 		}
 	}
@@ -171,27 +170,13 @@ func TestDoctor_ForecastsDataLoss(t *testing.T) {
 	}
 }
 
-// doctorCodes returns the codes that the source of package doctor reports.
-func doctorCodes(t *testing.T) (codes []problem.Code) {
-	t.Helper()
-	source := func(pattern string) (all string) {
-		paths, _ := filepath.Glob("../../internal/" + pattern)
-		for _, path := range paths {
-			if text, err := os.ReadFile(path); err == nil && !strings.HasSuffix(path, "_test.go") {
-				all += string(text)
-			}
-		}
-		return all
+// doctorCodes returns the codes of the findings of pghactl doctor.
+func doctorCodes() []problem.Code {
+	codes := []problem.Code{problem.CollationMismatch} // the agent reports it too
+	for _, d := range doctor.Codes() {
+		codes = append(codes, d.Code)
 	}
-	declarations := source("base/problem/*.go")
-	for _, use := range regexp.MustCompile(`problem\.New\(\s*problem\.(\w+)`).FindAllStringSubmatch(source("feature/doctor/*.go"), -1) {
-		codes = append(codes, problem.Code(regexp.MustCompile(`\b` + use[1] + `\s+Code = "(.+)"`).FindStringSubmatch(declarations)[1]))
-	}
-	if len(codes) == 0 {
-		t.Fatal("found no codes in the source")
-	}
-	slices.Sort(codes)
-	return slices.Compact(codes)
+	return codes
 }
 
 func writeCertificate(t *testing.T, path string, notAfter time.Time) {
@@ -358,7 +343,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	})) {
 		provoked = append(provoked, doctor.RemoveIPCEnabled)
 	}
-	for _, code := range doctorCodes(t) {
+	for _, code := range doctorCodes() {
 		if !slices.Contains(provoked, code) {
 			t.Errorf("the finding %s was not provoked", code)
 		}

@@ -23,7 +23,8 @@ type storedLogin struct {
 }
 
 func (s storedLogin) Load(context.Context, string) (passwords.Login, error) { return s.login, s.err }
-func (storedLogin) Location(role string) string                             { return "/credentials/" + role }
+
+func (storedLogin) Location(role string) string { return "/credentials/" + role }
 
 func parse(t *testing.T, text string) *config.Declaration {
 	t.Helper()

@@ -171,10 +171,12 @@ func TestTrackGap_ClosesOnlyAfterNewerBackup(t *testing.T) {
 		"not the leader":          {open, open, func(f *fixture) { f.backupAt, f.leader = 30, false }, ""},
 		"a standby leader":        {open, open, func(f *fixture) { f.backupAt, f.state.Writable = 30, false }, ""},
 		"dropped again after the request": {
-			requested, Gap{First: "A", Last: "D", End: 40, Segments: 4},
+			requested,
+			Gap{First: "A", Last: "D", End: 40, Segments: 4},
 			func(f *fixture) {
 				f.unsaved, f.backupAt, f.backlog.Stalled = Gap{First: "D", Last: "D", End: 40, Segments: 1}, 30, true
-			}, "",
+			},
+			"",
 		},
 		"a repeated write": {open, open, func(f *fixture) { f.unsaved, f.backlog.Stalled = open, true }, ""},
 		"the snapshot has a smaller gap": {

@@ -73,9 +73,9 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 		options.ProxyChecks = cluster.FastChecks // the shipped configuration needs agents that hold checks
 	}
 	if s.contender == patroni {
-		options.AsPostgres, options.LoopWait, options.RetryTimeout = true, time.Second, 5*time.Second
-		if s.mode == cluster.Asynchronous && o.idle > 0 {
-			options.LoopWait = 10 * time.Second // the default, until tune: the idle cost is measured with both values
+		options.AsPostgres, options.RetryTimeout = true, 5*time.Second
+		if o.idle == 0 { // otherwise it is pgha's until tune, so that the idle costs can be compared
+			options.LoopWait = time.Second
 		}
 		// Patroni gets the parameters with which pgha shortens a crash restart and a promotion.
 		options.Parameters["recovery_init_sync_method"], options.Parameters["wal_retrieve_retry_interval"] = "syncfs", "100ms"
@@ -96,8 +96,11 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 		if err := m.Install(program); err != nil {
 			return b, err
 		}
-		if err := evict(filepath.Join(m.Dir(), "pgha-agent")); err != nil {
-			return b, err
+		copies, _ := filepath.Glob(filepath.Join(m.Dir(), "pgha-*")) // the pattern is valid
+		for _, path := range copies {
+			if err := evict(path); err != nil {
+				return b, err
+			}
 		}
 	}
 	return b, c.StartAll()

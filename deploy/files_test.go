@@ -162,7 +162,8 @@ func TestCompose_AllowsNetworkFence(t *testing.T) {
 			t.Errorf("service %s: cap_add = %q", name, got)
 		}
 	}
-	if !strings.Contains(readFile(t, "docker/Dockerfile"), "setcap cap_net_admin+p /usr/bin/pgha-fencer") {
+	if !strings.Contains(readFile(t, "docker/Dockerfile"),
+		"setcap 'cap_net_admin+p cap_sys_nice,cap_ipc_lock,cap_sys_resource+i' /usr/bin/pgha-fencer") {
 		t.Error("pgha-agent in the image does not have the file capability")
 	}
 }

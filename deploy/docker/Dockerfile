@@ -78,10 +78,11 @@ RUN set -eux; \
 
 # The network fence needs CAP_NET_ADMIN (cap_add: NET_ADMIN). The capability is permitted ("p") but not effective
 # ("ep"), so the program also starts in containers without it.
-# This is a separate stage, because setcap in a layer after COPY would store the program twice.
+# This is a separate stage, because setcap in a layer after COPY would store the program twice. A file with
+# capabilities loses all others at exec, except those that it may inherit.
 FROM postgres AS programs
 COPY --from=build /out/pgha-* /usr/bin/
-RUN setcap cap_net_admin+p /usr/bin/pgha-fencer
+RUN setcap 'cap_net_admin+p cap_sys_nice,cap_ipc_lock,cap_sys_resource+i' /usr/bin/pgha-fencer
 
 FROM postgres
 ARG PG_MAJOR

@@ -75,9 +75,9 @@ func TestWritesUnavailable_ToleratesMissedObservation(t *testing.T) {
 	f := &a.facts
 	f.Local, f.Accepts, f.RespondedBy = v.Local, true, 7
 	for ago, want := range map[time.Duration]bool{member.StallTimeout / 2: false, 2 * member.StallTimeout: true} {
-		f.RespondedAt = a.Now() - ago
+		f.SilentSince = a.Now() - ago
 		if got := a.writesUnavailable(&v); got != want {
-			t.Errorf("%s after the last response: writesUnavailable = %t, want %t", ago, got, want)
+			t.Errorf("silent for %s: writesUnavailable = %t, want %t", ago, got, want)
 		}
 	}
 }

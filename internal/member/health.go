@@ -15,10 +15,10 @@ const StallTimeout = 10 * time.Second
 
 // Responses records how the server responded to recent observations.
 type Responses struct {
-	// Responding is set if the last observation got a response. RespondedAt is the time of the last response, and
-	// RespondedBy the postmaster that gave it.
+	// Responding is set if the last observation got a response. Otherwise SilentSince is the start of the first
+	// observation that got none. RespondedBy is the postmaster that gave the last response.
 	Responding  bool
-	RespondedAt election.Instant
+	SilentSince election.Instant
 	RespondedBy int
 	// Accepts is set if the server still accepted connections at the last observation.
 	Accepts bool
@@ -40,7 +40,7 @@ func (f *Facts) Serves(postmaster int, now election.Instant) bool {
 	case election.ServerRunning:
 		return f.Responsive()
 	case election.ServerUnresponsive:
-		return f.Accepts && f.RespondedBy == postmaster && now-f.RespondedAt < StallTimeout
+		return f.Accepts && f.RespondedBy == postmaster && now-f.SilentSince < StallTimeout
 	default:
 		return false
 	}
@@ -52,11 +52,14 @@ func (f *Facts) noteResponse(s *Observation) (unsure bool) {
 	l := &s.Local
 	free := f.Known.Seen && !f.Managed() // before the store is read, it is unknown which standbys commits wait for
 	f.Accepts = s.Response != nil || s.Ready == postgres.Accepting
+	if f.Responding {
+		f.SilentSince = l.At
+	}
 	if f.Responding = s.Response != nil && !s.Refused; !f.Responding {
 		f.gate.passed = f.gate.passed || l.Server == election.ServerRunning && free
 		return false
 	}
-	f.RespondedAt, f.RespondedBy = l.At, s.Postmaster
+	f.RespondedBy = s.Postmaster
 	if l.Role != election.RolePrimary {
 		return false
 	}

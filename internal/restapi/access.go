@@ -252,6 +252,10 @@ func RefusalHint(code int, text string) string {
 		return ""
 	case text == errPlainHTTP.Error():
 		return "the agent has pgha.tls: use the same pgha.tls section here"
+	case text == errDenied.Error():
+		return "the agent accepts changes only from restapi.allowlist: run this on a member, or add this host to the list"
+	case text == errNoCert.Error():
+		return "the agent requires a client certificate: set ctl.certfile and ctl.keyfile"
 	case text == errNotMember.Error():
 		return "use a member's configuration file, or set restapi.authentication on the members and " +
 			"ctl.authentication here"

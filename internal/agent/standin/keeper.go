@@ -24,6 +24,8 @@ const (
 	sendTimeout = 2 * time.Second
 	// restartDelay is the pause before a stand-in that has failed is replaced.
 	restartDelay = 5 * time.Second
+	// permitInterval is the time between updates of a permit that changes without an event.
+	permitInterval = time.Second
 )
 
 // Agent is the part of the agent that a Keeper reads.
@@ -57,6 +59,8 @@ func (k *Keeper) Run(ctx context.Context) {
 			k.Log.Warn("could not prepare the stand-in, so health checks would fail during a restart of the agent; "+
 				"retrying", zap.Error(err))
 			retry, changed = time.After(restartDelay), nil
+		} else if p := k.Agent.ServePermit(); p.Lease.Held() && (len(p.Sets) > 0 || p.Until == 0) {
+			retry = time.After(permitInterval) // it depends on heartbeats, or on the time
 		}
 		select {
 		case <-ctx.Done():

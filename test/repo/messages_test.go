@@ -11,6 +11,7 @@ import (
 // messageReaders returns the files that may inspect a message, with the reason.
 func messageReaders() map[string]string {
 	return map[string]string{
+		"internal/agent/server/health.go":                   "PostgreSQL's message",
 		"internal/command/agentcmd/wiring.go":               "gRPC's message",
 		"internal/config/data_source.go":                    "rewords a message of its own package",
 		"internal/config/protection.go":                     "classifies the mistakes of its own package",
@@ -22,6 +23,7 @@ func messageReaders() map[string]string {
 		"internal/feature/backup/reminder/reminder.go":      "PostgreSQL's timeline history",
 		"internal/feature/kube/claims.go":                   "the Kubernetes API's message",
 		"internal/feature/pooler/console.go":                "PgBouncer's message",
+		"internal/postgres/config_overrides.go":             "PostgreSQL's message",
 		"internal/postgres/datadir/preserve.go":             "the name of a directory",
 		"internal/restapi/access.go":                        "a plain-text response in Patroni's format",
 	}

@@ -74,8 +74,8 @@ func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	}
 }
 
-// An outdated decision must not point the server at a leader that it has since frozen against, or discard the timeline
-// reservation of a promotion.
+// An outdated decision must not point the server at a leader that it has since frozen against, discard the timeline
+// reservation of a promotion, or let restored data stream.
 func TestWriteFiles_OutdatedDecisionRefused(t *testing.T) {
 	up := Upstream{Name: "b", ConnURL: "postgres://b/"}
 	for name, c := range map[string]struct {
@@ -90,6 +90,9 @@ func TestWriteFiles_OutdatedDecisionRefused(t *testing.T) {
 		"it has become the leader":              {func(m *Member) { m.Leadership.Revision = 120 }, up, true},
 		"it has become the leader, no upstream": {func(m *Member) { m.Leadership.Revision = 120 }, Upstream{}, false},
 		"it is being promoted":                  {func(m *Member) { m.Job.Kind = election.JobPromote }, Upstream{}, true},
+		"it is being restored":                  {func(m *Member) { m.Job.Kind = election.JobRestore }, up, true},
+		"it is being restored, no upstream":     {func(m *Member) { m.Job.Kind = election.JobRestore }, Upstream{}, false},
+		"it has been restored":                  {func(m *Member) { m.Local.Restore.ID = 5 }, up, true},
 	} {
 		m, _, _ := lone(t)
 		m.Known.Cluster.Leader.ModRevision = 100

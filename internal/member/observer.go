@@ -137,8 +137,6 @@ func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed,
 	changed = f.detectCrash(s, at) || next.Differs(&f.Local)
 	another := next.Role != f.Local.Role
 	if next.LSN != f.Local.LSN {
-		// The first writes after an idle period were observed late, so the periodic decision may just have missed them.
-		changed = changed || next.Role == election.RolePrimary && at-f.walMovedAt >= f.Policy.LoopWait
 		f.walMovedAt = at
 	}
 	f.Local = *next

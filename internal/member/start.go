@@ -63,12 +63,15 @@ func (m *Member) outdated(v *election.View, standby bool, up Upstream) error {
 	m.Lock()
 	defer m.Unlock()
 	follows := up.ConnURL != ""
+	restoreBegun := m.Job.Kind == election.JobRestore || m.Local.Restore.ID != v.Local.Restore.ID
 	switch leadership := m.Leader(); {
 	case standby && m.Job.Kind == election.JobPromote:
 		return errors.New("the server is being promoted") // writing would discard the timeline reservation
 	case follows && m.Freeze.RestoreOff && m.Known.Cluster.Leader.ModRevision != v.Store.Cluster.Leader.ModRevision:
 		// v may name the leader that this member froze against.
 		return errors.New("the leader key has changed since the decision, and this member is or was frozen for a failover")
+	case follows && restoreBegun:
+		return errors.New("a restore of this member has begun since the decision") // restored data must not stream
 	case follows && leadership.Held() && !v.LeaderLease.Held():
 		return errors.New("this member has acquired the leader key since the decision")
 	}

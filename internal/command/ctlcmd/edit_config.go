@@ -85,12 +85,21 @@ type editResult struct {
 	admin.PendingRestarts
 }
 
-func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
-	if (opt.apply == "-" || opt.replace == "-") && !opt.force {
-		return errhint.With(usagef("cannot prompt for confirmation while reading the configuration from standard input"), "add --force")
+// checkStandardInput returns a usage error if two readers would compete for standard input.
+func (o editOptions) checkStandardInput() error {
+	if (o.apply == "-" || o.replace == "-") && !o.force {
+		err := usagef("cannot prompt for confirmation while reading the configuration from standard input")
+		return errhint.With(err, "add --force")
 	}
-	if opt.apply == "-" && opt.replace == "-" {
+	if o.apply == "-" && o.replace == "-" {
 		return usagef("--apply and --replace cannot both read standard input")
+	}
+	return nil
+}
+
+func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) error {
+	if err := opt.checkStandardInput(); err != nil {
+		return err
 	}
 	s, c, err := a.openCluster(ctx, name)
 	if err != nil {

@@ -180,7 +180,8 @@ func TestTrackGap_ClosesOnlyAfterNewerBackup(t *testing.T) {
 		},
 		"a repeated write": {open, open, func(f *fixture) { f.unsaved, f.backlog.Stalled = open, true }, ""},
 		"the snapshot has a smaller gap": {
-			Gap{First: "A", Last: "A", End: 10, Segments: 1}, open,
+			Gap{First: "A", Last: "A", End: 10, Segments: 1},
+			open,
 			func(f *fixture) {
 				old := f.load()
 				f.set(t, open)

@@ -65,6 +65,9 @@ func TestImageConfig_IsCompletedByEntrypoint(t *testing.T) {
 	if warns := warnings(got); len(warns) > 0 {
 		t.Errorf("unexpected warnings: %q", warns)
 	}
+	if mode := got.Bootstrap.DCS["synchronous_mode"]; mode != "quorum" {
+		t.Errorf("a new cluster has synchronous_mode %v", mode)
+	}
 	if !got.Pgha.TLS.Required() {
 		t.Error("TLS is not required")
 	}

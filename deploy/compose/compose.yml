@@ -8,6 +8,9 @@
 # The cluster secret for TLS and the other passwords are derived from this password, so it needs 24 random characters. To
 # choose them yourself, also export CLUSTER_SECRET, REPLICATION_PASSWORD or RESTAPI_PASSWORD.
 #
+# Each commit waits for one standby (quorum commit), which adds a network round trip and that standby's WAL flush. For
+# asynchronous replication, run `pghactl edit-config -s synchronous_mode=off` in a member.
+#
 # For backups, also export BACKUP=/backups, which is a volume that the members share, or any other value of pgha.backup.
 #
 # For three separate machines, install the packages, or run one member service of this file on each.

@@ -36,6 +36,8 @@ bootstrap:
     retry_timeout: 3
     maximum_lag_on_failover: 1048576
     failsafe_mode: true
+    # Commits wait for one standby, if there is any. To change this later: pghactl edit-config -s synchronous_mode=off
+    synchronous_mode: quorum
     postgresql:
       use_pg_rewind: true
       use_slots: true

@@ -51,8 +51,8 @@ func TestBackup_InvalidValuesAreRejectedWithHint(t *testing.T) {
 	}
 }
 
-// dynamicConfig returns the dynamic configuration that the agents of a release write at bootstrap.
-func dynamicConfig(t *testing.T, values string) (document map[string]any) {
+// memberConfig returns the configuration that the agents of a release load.
+func memberConfig(t *testing.T, values string) *config.Config {
 	t.Helper()
 	all := objects(t, values)
 	dir := writeConfigMap(t, all)
@@ -61,7 +61,13 @@ func dynamicConfig(t *testing.T, values string) (document map[string]any) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	text, err := json.Marshal(local.Pgha.Declared)
+	return local
+}
+
+// dynamicConfig returns the dynamic configuration that the agents of a release declare.
+func dynamicConfig(t *testing.T, values string) (document map[string]any) {
+	t.Helper()
+	text, err := json.Marshal(memberConfig(t, values).Pgha.Declared)
 	if err == nil {
 		err = json.Unmarshal(text, &document)
 	}

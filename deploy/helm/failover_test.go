@@ -20,7 +20,7 @@ import (
 // TestSmoke is the short installation that `make kube-smoke` runs.
 func TestSmoke(t *testing.T) {
 	r := newRelease(t, "smoke")
-	r.install(quorumMode + exporterOnly)
+	r.install(exporterOnly)
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
@@ -41,7 +41,6 @@ func TestKubeDefaults_SurviveDrainAndAPIServerOutage(t *testing.T) {
 	t.Logf("first write %.1f s after the installation", time.Since(start).Seconds())
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
-	r.install(quorumMode) // takes effect while the checks below run
 	r.helmTest()
 	r.checkPoliciesAreEnforced()
 	r.checkAgentPermissions()

@@ -67,7 +67,7 @@ func TestBench_Faults(t *testing.T) {
 		f.add(t, "from installation to the first write", time.Since(start))
 		r.waitHealthy(3)
 	}
-	for _, mode := range []struct{ name, values string }{{"asynchronous", ""}, {"quorum", quorumMode}} {
+	for _, mode := range []struct{ name, values string }{{"asynchronous", asyncMode}, {"quorum", quorumMode}} {
 		r.runNotes(r.install(mode.values), " wait ")
 		if mode.values == quorumMode {
 			r.waitForQuorumMode()

@@ -42,7 +42,7 @@ func TestKubeInstances_FormOneClusterAndSurviveShutdown(t *testing.T) {
 	// The proxies and the role labels follow the primary into the other set, from where it replaces the pods of both.
 	r.switchTo(west)
 	w.waitForWrites(20)
-	const changed = twoZones + "env: [{name: TZ, value: UTC}]\n"
+	const changed = twoZones + asyncMode + "env: [{name: TZ, value: UTC}]\n"
 	w.measure("both sets replaced, replication made asynchronous", func() { r.runNotes(r.install(changed), " wait ") })
 
 	w.measure("shut down and started", func() {

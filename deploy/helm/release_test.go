@@ -24,6 +24,7 @@ const fullName = "pg-pgha"
 // Fragments of values files.
 const (
 	quorumMode   = "synchronousMode: quorum\n"
+	asyncMode    = "synchronousMode: 'off'\n"
 	singleMember = "replicas: 1\netcd: {replicas: 1}\nproxy: {replicas: 1}\n"
 	// patroniTimeouts detect failures as slowly as Patroni, for tests that saturate a small machine.
 	patroniTimeouts = "settings: {ttl: 30, loop_wait: 10, retry_timeout: 10, pgha: {failover_method: time}}\n"

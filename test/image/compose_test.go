@@ -45,6 +45,7 @@ func TestCompose_Lifecycle(t *testing.T) {
 		down(ctx)
 	})
 	leader := waitForCluster(t, service("a"), 2)
+	waitForVoters(t, service("a"))
 	until(t, "the configured database is reachable through the proxy", func() (bool, string) {
 		out, err := try(t.Context(), "podman", "exec", service("a"), "psql", "-XAtqc", "SELECT current_database()", "host=haproxy port=5000 dbname=app")
 		return out == "app", fmt.Sprint(out, err)
@@ -156,8 +157,13 @@ func crashAgent(t *testing.T, leader string) {
 }
 
 // freezeAll pauses all containers, standbys first, for longer than the lease and then resumes them. Suspending a laptop
-// has the same effect.
+// has the same effect. Replication is made asynchronous first, so that only the leader has the last rows.
 func freezeAll(t *testing.T, leader string) {
+	podman(t, "exec", service(leader), "pghactl", "edit-config", "--force", "-s", "synchronous_mode=off")
+	until(t, "commits wait for no standby", func() (bool, string) {
+		out, err := sql(t, service(leader), "SHOW synchronous_standby_names")
+		return err == nil && out == "", fmt.Sprint(out, err)
+	})
 	client := service("etcd1")
 	insert := func() error {
 		_, err := try(t.Context(), "podman", "exec", "-e", "PGPASSWORD="+password, client, "psql", "-XAtqc", "INSERT INTO frozen DEFAULT VALUES",

@@ -46,8 +46,9 @@ func TestImage_ExtensionsSurviveFailover(t *testing.T) {
 		}
 	}
 	for _, name := range containers {
-		waitForPlaces(t, name, 1000) // replication is asynchronous
+		waitForPlaces(t, name, 1000) // a commit does not wait for replay
 	}
+	waitForVoters(t, a)
 
 	podman(t, "kill", a)
 	leader := waitForCluster(t, b, 1)

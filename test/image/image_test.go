@@ -173,6 +173,7 @@ func TestImage_FailoverAndRejoin(t *testing.T) {
 		out, err := try(t.Context(), "podman", "exec", b, "sh", "-c", "cat /var/lib/postgresql/data/pgdata.pgha/etcd.log")
 		return strings.Contains(out, "promoted to a voter"), fmt.Sprint(tail(out, 3), err)
 	})
+	waitForVoters(t, a)
 	checkClosedToStrangers(t, net, a)
 	if _, err := write(t, a, "a", "CREATE TABLE t AS SELECT 1 AS n"); err != nil {
 		t.Fatal(err)

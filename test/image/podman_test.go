@@ -181,6 +181,21 @@ func list(t *testing.T, name string) ([]member, string) {
 	return response.Clusters[0].Members, fmt.Sprint(response.Clusters[0].Members)
 }
 
+// waitForVoters waits until two standbys take part in quorum commit. Before that, a failover may be impossible.
+func waitForVoters(t *testing.T, name string) {
+	t.Helper()
+	until(t, "there are two quorum standbys", func() (bool, string) {
+		members, state := list(t, name)
+		voters := 0
+		for _, m := range members {
+			if m.Role == "quorum_standby" {
+				voters++
+			}
+		}
+		return voters == 2, state
+	})
+}
+
 // waitForCluster waits for a leader and the given number of streaming replicas, and returns the leader's name.
 func waitForCluster(t *testing.T, name string, replicas int) (leader string) {
 	t.Helper()

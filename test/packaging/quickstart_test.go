@@ -129,6 +129,7 @@ func (c *cluster) start() {
 	}
 	h := c.hosts[0]
 	c.waitForStandbys(h, 2)
+	h.waitFor(`pghactl list -o json | grep -c '"role": "quorum_standby"'`, "2")
 	// Problems from before the other hosts were started must clear.
 	h.waitFor("pghactl list | grep -v '^etcd: 3 of 3' | grep -c etcd", "0")
 	h.expect("ps -eo user=,args= | awk '$2 ~ \"^/usr/bin/pgha-\" { print $1 }' | sort -u", "postgres")
@@ -172,7 +173,7 @@ func (c *cluster) upgrade() {
 func (c *cluster) killPrimary() {
 	old, others := c.primary()
 	for _, h := range others {
-		h.waitFor(sql("SELECT count(*) FROM t")+" app", "2") // replication is asynchronous
+		h.waitFor(sql("SELECT count(*) FROM t")+" app", "2") // a commit does not wait for replay
 	}
 	mustPodman(c.t, "kill", old.container())
 	h := others[0]

@@ -59,9 +59,11 @@ roleSecrets:
 # keeps its value until it is changed here.
 
 # "off": asynchronous replication. "on": commits wait for designated standbys. "quorum": commits wait for a quorum of
-# standbys. With "on" and "quorum", a failover loses no acknowledged commit.
-synchronousMode: "off"
-# In a synchronous mode, block commits when no standby is available.
+# standbys. With "on" and "quorum", a failover loses no acknowledged commit, and each commit takes a network round trip
+# and a standby's WAL flush longer. If empty, a new cluster gets "quorum" with three or more members and "off" with
+# fewer, and an existing cluster keeps its mode. Removing a value that you had set turns synchronous replication off.
+synchronousMode: ""
+# Block commits when no standby is available. Requires synchronousMode to be set to "on" or "quorum".
 strict: false
 # PostgreSQL parameters, for example {shared_buffers: 1GB, max_connections: 200}.
 parameters: {}

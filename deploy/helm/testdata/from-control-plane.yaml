@@ -7,3 +7,4 @@ persistence: {size: 10Gi}
 access: {from: namespace}
 etcd: {replicas: 3, resources: {requests: {cpu: 500m}, limits: {memory: 512Mi}}, persistence: {size: 10Gi}}
 proxy: {replicas: 2, resources: {requests: {cpu: 100m}, limits: {memory: 128Mi}}}
+synchronousMode: "off"

@@ -18,3 +18,4 @@ pgHba:
   - host all all all md5
 roleLabel: {name: spilo-role, primary: master, replica: replica}
 user: {uid: 101, gid: 103}
+synchronousMode: "off"

@@ -108,6 +108,9 @@ func Convert(text []byte, from Source) (*Result, error) {
 	if len(c.errs) > 0 {
 		return nil, errors.Join(c.errs...)
 	}
+	if c.values["synchronousMode"] == nil {
+		c.values.set("synchronousMode", "off") // the default of every source, but not of the chart
+	}
 	c.reportRest(root, hints)
 	c.checkSettings()
 	c.checkPoolerLogins()

@@ -84,7 +84,7 @@ func (p *plan) validate() error {
 	case p.Port < 1024 || p.Port > 65535 || slices.Contains([]int{restPort, etcdClientPort, etcdPeerPort}, p.Port):
 		return flagError("port", strconv.Itoa(p.Port), "not a usable port for PostgreSQL",
 			"use a port from 1024 to 65535 other than 2379, 2380 and 8008")
-	case !slices.Contains([]string{"off", "on", "quorum"}, p.SynchronousMode):
+	case !slices.Contains([]string{"", "off", "on", "quorum"}, p.SynchronousMode):
 		return flagError("synchronous-mode", p.SynchronousMode, "unknown mode", "use off, on or quorum")
 	case p.DataDir != "" && !filepath.IsAbs(p.DataDir):
 		return flagError("data-dir", p.DataDir, "not an absolute path", "use a path such as /srv/postgresql/main")

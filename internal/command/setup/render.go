@@ -90,7 +90,7 @@ func (p *plan) configuration() []byte {
 	if p.PGVersion >= 16 { // before that, a role with CREATEROLE can run programs on the server
 		attributes += " CREATEROLE"
 	}
-	mode := map[string]string{"off": "false", "on": "true", "quorum": "quorum"}[p.SynchronousMode]
+	mode := map[string]string{"off": "false", "on": "true", "quorum": "quorum"}[p.synchronousMode()]
 	return []byte(strings.NewReplacer(
 		"{join}", p.joinCommand(),
 		"{cluster}", q(p.Cluster),
@@ -117,6 +117,18 @@ func (p *plan) configuration() []byte {
 	).Replace(configurationFormat))
 }
 
+// synchronousMode returns the mode of the new cluster. The default is quorum commit if a standby remains for commits to
+// wait for after the loss of any one host.
+func (p *plan) synchronousMode() string {
+	switch {
+	case p.SynchronousMode != "":
+		return p.SynchronousMode
+	case len(p.Hosts) >= 3:
+		return "quorum"
+	}
+	return "off"
+}
+
 // nextSteps returns the text that is printed after the configuration was written.
 func (p *plan) nextSteps() string {
 	var b strings.Builder
@@ -140,6 +152,11 @@ func (p *plan) nextSteps() string {
 				"&sslmode=verify-full&sslrootcert=%s'",
 			p.token.password("admin"), strings.Join(p.endpoints(p.Port), ","), p.CAFile))
 		step("The superuser can log in only on a member's host:", fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port))
+		if mode := p.synchronousMode(); mode != "off" {
+			step("Commits wait for a standby (synchronous_mode: "+mode+"), so a failover loses none of them. This adds a network\n"+
+				"round trip and the standby's WAL flush to each commit, typically 1 to 3 ms within a region. To turn it off:",
+				"pghactl edit-config -s synchronous_mode=off")
+		}
 	}
 	if len(p.Hosts) < 3 {
 		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")
@@ -157,7 +174,7 @@ func (p *plan) joinCommand() string {
 	if p.Port != DefaultPort {
 		command += " --port " + strconv.Itoa(p.Port)
 	}
-	if p.SynchronousMode != DefaultSynchronousMode {
+	if p.SynchronousMode != "" {
 		command += " --synchronous-mode " + p.SynchronousMode
 	}
 	return "echo " + p.token.String() + " | " + command + " --token -"

@@ -27,10 +27,9 @@ import (
 
 // Default values of Options.
 const (
-	DefaultOutput          = "/etc/pgha/pgha.yml"
-	DefaultCluster         = "main"
-	DefaultPort            = 5432
-	DefaultSynchronousMode = "off"
+	DefaultOutput  = "/etc/pgha/pgha.yml"
+	DefaultCluster = "main"
+	DefaultPort    = 5432
 )
 
 const (
@@ -52,7 +51,7 @@ type Options struct {
 	PGVersion       int // major version
 	BinDir          string
 	DataDir         string
-	SynchronousMode string
+	SynchronousMode string // empty selects the default for the number of hosts
 	Output          string // path of the configuration file
 	DryRun          bool   // print the configuration and change nothing
 }

@@ -44,7 +44,7 @@ func testMachine(t *testing.T, hostname, address string, versions ...string) mac
 func defaults() Options {
 	return Options{
 		Hosts:   []string{"10.0.0.1", "10.0.0.2", "10.0.0.3"},
-		Cluster: DefaultCluster, Port: DefaultPort, SynchronousMode: DefaultSynchronousMode, Output: DefaultOutput,
+		Cluster: DefaultCluster, Port: DefaultPort, Output: DefaultOutput,
 	}
 }
 
@@ -93,7 +93,7 @@ func TestPlan_JoiningHostSharesPasswordsAndEtcdMembers(t *testing.T) {
 }
 
 func TestPlan_JoinCommandCarriesClusterWideOptions(t *testing.T) {
-	for _, mode := range []string{"on", "quorum"} {
+	for _, mode := range []string{"off", "on", "quorum"} {
 		o := defaults()
 		o.Cluster, o.Port, o.SynchronousMode, o.PGVersion, o.DataDir = "orders", 5433, mode, 17, `/srv/a "b" #c`
 		p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15", "17"))
@@ -104,6 +104,24 @@ func TestPlan_JoinCommandCarriesClusterWideOptions(t *testing.T) {
 		}
 		if c.PostgreSQL.DataDir != o.DataDir || filepath.Base(c.PostgreSQL.BinDir) != "17" {
 			t.Errorf("data_dir = %q, bin_dir = %q", c.PostgreSQL.DataDir, c.PostgreSQL.BinDir)
+		}
+	}
+}
+
+func TestPlan_QuorumCommitIsDefaultForThreeHosts(t *testing.T) {
+	for _, tc := range []struct {
+		hosts int
+		flag  string
+		want  any
+	}{{1, "", false}, {2, "", false}, {3, "", "quorum"}, {3, "off", false}, {3, "on", true}, {2, "quorum", "quorum"}} {
+		o := defaults()
+		o.Hosts, o.SynchronousMode = o.Hosts[:tc.hosts], tc.flag
+		p, c := load(t, o, testMachine(t, "db1", "10.0.0.1", "15"))
+		if got := c.Bootstrap.DCS["synchronous_mode"]; got != tc.want {
+			t.Errorf("%d hosts, flag %q: synchronous_mode = %v, want %v", tc.hosts, tc.flag, got, tc.want)
+		}
+		if explained := strings.Contains(p.nextSteps(), "synchronous_mode=off"); explained == (tc.want == any(false)) {
+			t.Errorf("%d hosts, flag %q: the output does not match the mode:\n%s", tc.hosts, tc.flag, p.nextSteps())
 		}
 	}
 }

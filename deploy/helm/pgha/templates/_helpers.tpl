@@ -227,10 +227,22 @@ pgha/settings: {{ list (index . 1) $v.etcd.hosts $v.etcd.srv $v.store | toJson |
 {{ .Values.etcd.hosts | default $hosts | toJson }}
 {{- end }}
 
+{{/* Not empty if synchronousMode is set. YAML reads an unquoted off as false, which counts as set. */}}
+{{- define "pgha.declaresMode" -}}
+{{ if or .Values.synchronousMode (kindIs "bool" .Values.synchronousMode) }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if a new cluster gets quorum commit by default. That default is only in bootstrap.dcs and is not declared,
+so that neither an upgrade nor a change of replicas affects the mode of an existing cluster. */}}
+{{- define "pgha.defaultsToQuorum" -}}
+{{ if and (not (include "pgha.declaresMode" .)) (ge (include "pgha.memberNames" . | fromJsonArray | len) 3) }}true{{ end }}
+{{- end }}
+
 {{/* The dynamic configuration, in the format of the /config key. */}}
 {{- define "pgha.settings" -}}
 {{- $v := .Values -}}
-{{- $named := dict "synchronous_mode" $v.synchronousMode "synchronous_mode_strict" $v.strict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}
+{{- $named := dict "synchronous_mode_strict" $v.strict "postgresql" (dict "parameters" $v.parameters "pg_hba" $v.pgHba) -}}
+{{- if include "pgha.declaresMode" . }}{{ $_ := set $named "synchronous_mode" $v.synchronousMode }}{{ end }}
 {{- if $v.standby.enabled }}
 {{- $source := ternary (dict "host" $v.standby.host "port" $v.standby.port) dict (ne $v.standby.host "") }}
 {{- if include "pgha.archives" $v.backup }}{{ $_ := set $source "restore_command" "pgha.backup" }}{{ end }}

@@ -49,6 +49,9 @@ data:
       data_source: {{- toYaml . | nindent 8 }}
 {{- end }}
       dcs: {{- include "pgha.settings" . | nindent 8 }}
+{{- if include "pgha.defaultsToQuorum" . }}
+        synchronous_mode: quorum
+{{- end }}
     pgha:
 {{- if ne .Values.store.type "etcd" }}
       installation: {{ printf "%s/%s" .Release.Namespace $name | quote }}

@@ -9,9 +9,10 @@ import (
 
 // Timeouts of a quorum failover. They only limit waiting; safety does not depend on them.
 const (
-	// freezeLimit is how long a voter stays frozen while the leader still holds the key.
-	freezeLimit = 2 * time.Second
-	// yieldTimeout is how long a voter yields to a better candidate.
+	// acquireTimeout is how long a voter stays frozen after the last vote if the votes reach the quorum, but no member
+	// replaces the leader.
+	acquireTimeout = 2 * time.Second
+	// yieldTimeout is how long a voter yields to a better candidate after the last vote.
 	yieldTimeout = time.Second
 	// maxBackOff limits the delay after abandoned freezes.
 	maxBackOff = 30 * time.Second
@@ -94,6 +95,9 @@ func (v *View) mayVote() bool {
 }
 
 // thawReason returns the reason why a member that is bound against the leader should follow it again, or "".
+//
+// Missing votes are no reason, because another voter may need any amount of time to replay its WAL, and this member
+// could not stream from a leader that it cannot reach. A leader that is alive removes it from the voters.
 func thawReason(v *View) string {
 	f := v.Local.Freeze
 	switch {
@@ -105,11 +109,14 @@ func thawReason(v *View) string {
 		return "this member has an active vote although its server is not frozen"
 	case !v.lost():
 		return "the leader is responding again"
-	case v.Now-f.Since > freezeLimit:
-		return "too few members voted within " + ago(freezeLimit)
+	case enoughVotes(v) && sinceLastVote(v) > acquireTimeout:
+		return "no voter acquired the leader key within " + ago(acquireTimeout)
 	}
 	return ""
 }
+
+// sinceLastVote returns the time since the last vote of any member, or since the freeze if that is later.
+func sinceLastVote(v *View) time.Duration { return v.Now - max(v.Local.Freeze.Since, v.Store.VotedAt) }
 
 // backOff returns how long this member must wait before it freezes again.
 func backOff(v *View) time.Duration {
@@ -227,7 +234,7 @@ func winningVotes(v *View) []Vote {
 // betterVoter returns the voter that this member briefly yields to, or "".
 func betterVoter(v *View) string {
 	own, _ := v.Store.Cluster.Vote(v.Self.Name)
-	if v.Now-v.Local.Freeze.Since >= yieldTimeout {
+	if sinceLastVote(v) >= yieldTimeout {
 		return ""
 	}
 	requested := v.Store.Cluster.Failover.Candidate // the operator's choice wins a tie

@@ -16,11 +16,27 @@ type LeaderHeartbeat struct {
 	LastResponseAt Instant
 	// Missed counts the consecutive heartbeats that neither the agent nor the server responded to.
 	Missed int
+	// Refused counts the consecutive heartbeats for which the connections to both were refused.
+	Refused int
 }
 
+// HeartbeatResult is the outcome of one heartbeat.
+type HeartbeatResult uint8
+
+// Outcomes of a heartbeat.
+const (
+	HeartbeatMissed    HeartbeatResult = iota // neither the agent nor the server responded in time
+	HeartbeatRefused                          // missed, because the connections to both were refused
+	HeartbeatResponded                        // the agent or the server responded
+)
+
 // Lost reports whether the leader has been unresponsive long enough to vote against it: for the failover timeout, and
-// for several heartbeats, because one lost packet does not indicate a failed node.
+// for several heartbeats, because one lost packet does not indicate a failed node. If those heartbeats were
+// refused, refusedTimeout applies instead.
 func (c LeaderHeartbeat) Lost(now Instant, timeout time.Duration) bool {
+	if c.Refused >= lostAfter {
+		timeout = refusedTimeout(timeout)
+	}
 	return c.Revision != 0 && c.Missed >= lostAfter && now-c.LastResponseAt >= timeout
 }
 
@@ -38,12 +54,15 @@ func (c *LeaderHeartbeat) Track(revision int64, now Instant) {
 // RecordResponse records a response, however late, to the heartbeat sent at the given time.
 func (c *LeaderHeartbeat) RecordResponse(sent Instant) {
 	if sent >= c.LastResponseAt {
-		c.LastResponseAt, c.Missed = sent, 0
+		c.LastResponseAt, c.Missed, c.Refused = sent, 0, 0
 	}
 }
 
 // RecordMiss records a heartbeat that neither the agent nor the server responded to in time.
-func (c *LeaderHeartbeat) RecordMiss() { c.Missed++ }
+func (c *LeaderHeartbeat) RecordMiss() { c.Missed, c.Refused = c.Missed+1, 0 }
+
+// RecordRefusal records a heartbeat for which the connections to both the agent and the server were refused.
+func (c *LeaderHeartbeat) RecordRefusal() { c.Missed, c.Refused = c.Missed+1, c.Refused+1 }
 
 // HeartbeatTarget returns the revision of the leader key whose holder this member monitors: the current key or, during
 // a vacancy, the deleted key that it monitored last. It returns zero if a quorum failover is impossible (votes is false

@@ -72,3 +72,37 @@ func TestLeaderHeartbeat_LostAfterSeveralMisses(t *testing.T) {
 		t.Errorf("state for a new leader: %+v", c)
 	}
 }
+
+// A leader that refuses connections is lost sooner, but may be alive. Its health check must still fail before that of a
+// successor that is elected immediately passes, even if the clocks are 6% off in opposite directions (hazard 12).
+func TestLeaderHeartbeat_Refused(t *testing.T) {
+	const timeout, responded = time.Second, time.Minute
+	lostAt := func(c LeaderHeartbeat) Instant {
+		now := responded
+		for !c.Lost(now, timeout) {
+			now += time.Millisecond
+		}
+		return now
+	}
+	var c LeaderHeartbeat
+	c.Track(7, responded)
+	c.RecordMiss()
+	for range lostAfter - 1 {
+		c.RecordRefusal()
+	}
+	if at := lostAt(c); at != responded+timeout {
+		t.Errorf("lost at %s after too few refusals", at)
+	}
+	c.RecordRefusal()
+	at := lostAt(c)
+	if at >= responded+timeout/2 {
+		t.Errorf("lost at %s despite the refusals", at)
+	}
+	until, from := ServeUntil(LeaderLease{}, responded, timeout)-responded, ServeFrom(at, timeout, false)-responded
+	if until*100/94 >= from*100/106 {
+		t.Errorf("the old leader is healthy for %s, and its successor after %s", until, from)
+	}
+	if c.RecordMiss(); lostAt(c) != responded+timeout {
+		t.Error("the refusals still count after a heartbeat that timed out")
+	}
+}

@@ -67,6 +67,8 @@ type Local struct {
 	// LSN is the flush position of a primary, max(received, replayed) of a standby, or the position in pg_control if
 	// the server is down.
 	LSN LSN
+	// ReplayLag is the number of bytes of WAL that a running standby has received but not replayed.
+	ReplayLag uint64
 	// PromotedWithoutLeader is true if the server was observed to become a primary while there was no leader.
 	PromotedWithoutLeader bool
 	// WALEnd is the end of the WAL on disk while the server is down, starting, or replaying local WAL as a standby. It
@@ -127,8 +129,8 @@ type Local struct {
 	// SlotsMissingSince is when this standby was first observed to lack a logical slot that a restart would create. It
 	// is zero if none is missing.
 	SlotsMissingSince Instant
-	// RestoringSince is the time of the first of the consecutive observations that found restore_command running. It is
-	// zero if the last observation found none.
+	// RestoringSince is the time of the first of the consecutive observations that found restore_command running and
+	// replay at the same position. It is zero if the last observation found no restore_command.
 	RestoringSince Instant
 	// UsedTimeline is the highest timeline beyond the cluster's that has a history file in pg_wal or in the archive, or
 	// zero. It comes from a restored copy or a manual promotion.

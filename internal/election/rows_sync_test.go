@@ -428,6 +428,22 @@ func freezeRows() []row {
 			with: func(v *View) { old := voteOf("b", 50); old.LeaderRevision = leaderRev - 9; cast(v, old) },
 			want: []Action{CastVote{Vote: Vote{Name: "b", Data: dataOf("b"), Epoch: 1, LeaderRevision: leaderRev, Timeline: 1, LSN: 100}}},
 		},
+		{
+			name: "a long replay does not end the freeze", view: frozenVoter(), rule: "freeze.prove", want: freeze,
+			with: func(v *View) { v.Local.Freeze.Proven, v.Local.Freeze.Since = false, testNow-time.Minute },
+		},
+		{
+			name: "a missing vote does not end the freeze", view: frozenVoter(), rule: "freeze.wait_votes", problem: true,
+			with: func(v *View) { cast(v, voteOf("b", 100)); v.Local.Freeze.Since = testNow - time.Minute },
+		},
+		{
+			name: "a preferred voter has just voted after a long replay", view: frozenVoter(), rule: "freeze.yield",
+			with: func(v *View) {
+				cast(v, voteOf("b", 100), voteOf("c", 100))
+				setMember(v, "c", func(m *Member) { m.Tags.FailoverPriority = 2 })
+				v.Local.Freeze.Since, v.Store.VotedAt = testNow-time.Minute, testNow
+			},
+		},
 		{name: "one vote of two", view: frozenVoter(), rule: "freeze.wait_votes", problem: true, with: func(v *View) { cast(v, voteOf("b", 100)) }},
 		{name: "both votes", view: winner(), rule: "freeze.acquire", want: wonFailover(leaderRev, voteOf("b", 100), voteOf("c", 90))},
 		{
@@ -549,9 +565,9 @@ func freezeRows() []row {
 			want:     []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{
-			name: "too few votes within the freeze limit", view: frozenVoter(), rule: "freeze.withdraw", problem: true,
-			contains: "too few",
-			with:     func(v *View) { cast(v, voteOf("b", 100)); v.Local.Freeze.Since = testNow - freezeLimit - 1 },
+			name: "the votes reach the quorum but elect no member", view: winner(), rule: "freeze.withdraw", problem: true,
+			contains: "no voter acquired",
+			with:     func(v *View) { v.Self.Tags.NoFailover, v.Local.Freeze.Since = true, testNow-acquireTimeout-1 },
 			want:     []Action{WithdrawVote{Revision: 71, LeaderRevision: leaderRev}},
 		},
 		{

@@ -24,9 +24,9 @@ var freezeRules = []rule{
 	},
 	{
 		id: "freeze.withdraw",
-		doc: "This member withdraws its vote against the leader because the leader is responding again, too few " +
-			"members voted, or this member is no longer a voter. It may follow the leader again only after the " +
-			"consensus store has confirmed the withdrawal (hazard 1).",
+		doc: "This member withdraws its vote against the leader because the leader is responding again, the " +
+			"votes reach the quorum but elect no member, or this member is no longer a voter. It may follow the " +
+			"leader again only after the consensus store has confirmed the withdrawal (hazard 1).",
 		when: func(v *View) bool { return v.mayNotFollow() && thawReason(v) != "" && v.voteOutstanding() },
 		then: func(v *View) Plan {
 			return problem("abandoning the failover and withdrawing the vote: "+thawReason(v),
@@ -79,11 +79,12 @@ var freezeRules = []rule{
 	{
 		id: "freeze.prove",
 		doc: "A standby that has lost the leader stops receiving WAL and verifies this before it votes. Otherwise " +
-			"it could acknowledge a commit that its vote does not cover (hazard 9).",
+			"it could acknowledge a commit that its vote does not cover (hazard 9). PostgreSQL stops its WAL " +
+			"receiver only after it has replayed the received WAL, so the agent cancels queries that block replay.",
 		when: func(v *View) bool { return v.frozenVoter() && !v.Local.Freeze.Proven },
 		then: func(v *View) Plan {
-			return waits("stopping WAL reception before voting for a failover", "exit of the WAL receiver",
-				freezeNow(v)).wake(freezeWake)
+			return waits("stopping WAL reception before voting for a failover",
+				"replay of the received WAL, and exit of the WAL receiver", freezeNow(v)).wake(freezeWake)
 		},
 	},
 	{
@@ -121,12 +122,12 @@ var freezeRules = []rule{
 		},
 	},
 	{
-		id:   "freeze.wait_votes",
-		doc:  "A frozen standby waits because the votes do not reach the quorum yet or this member cannot lead.",
+		id: "freeze.wait_votes",
+		doc: "A frozen standby waits because the votes do not reach the quorum yet or this member cannot lead. It " +
+			"waits for missing votes as long as the leader does not respond.",
 		when: func(v *View) bool { return v.frozenVoter() && v.Store.Cluster.Leader.Present },
 		then: func(v *View) Plan {
-			return problem(waitVotesReason(v),
-				"more votes, a response from the leader, or "+ago(freezeLimit)+" of waiting").wake(freezeWake)
+			return problem(waitVotesReason(v), "more votes, or a response from the leader").wake(freezeWake)
 		},
 	},
 	{

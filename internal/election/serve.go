@@ -7,9 +7,9 @@ import (
 )
 
 // A quorum failover does not wait for the lease to expire. In the synchronous modes a leader may therefore report
-// itself as primary only while its voters cannot have frozen, and its successor only after that period (docs/concepts/safety.md,
-// hazard 12). The fractions of the failover timeout in this file depend on each other: with each clock off by up to 6%,
-// ServeUntil of the old leader precedes ServeFrom of the new one.
+// itself as primary only shortly after contact with its voters or the store, and its successor only after that period
+// (docs/concepts/safety.md, hazard 12). The fractions of the failover timeout in this file depend on each other: with
+// each clock off by up to 6%, ServeUntil of the old leader precedes ServeFrom of the new one.
 
 // Reached returns the last time at which so many voters had received a heartbeat response that the remaining ones
 // cannot form a quorum, or zero if there is no such time. heartbeats is keyed by lower-case member name.
@@ -29,9 +29,9 @@ func (s VoterSet) Reached(heartbeats map[string]Instant) Instant {
 	return at[len(at)-need]
 }
 
-// ServeUntil returns the time until which the voters allow a leader to report itself as primary. Voters freeze no
-// earlier than the failover timeout after their last heartbeat response; a quarter of the timeout is reserved for clock
-// drift and late heartbeats. A proof of ownership is valid for slightly less than half of the timeout.
+// ServeUntil returns the time until which the voters allow a leader to report itself as primary. A successor does so
+// no earlier than 7/8 of the failover timeout after the last heartbeat response; an eighth of the timeout is reserved for
+// clock drift. A proof of ownership is valid for slightly less than half of the timeout.
 func ServeUntil(own LeaderLease, reached Instant, timeout time.Duration) Instant {
 	return max(own.Sent+timeout*7/16, reached+timeout*3/4)
 }
@@ -54,3 +54,8 @@ func ServeFrom(now Instant, timeout time.Duration, vacant bool) Instant {
 	}
 	return now + timeout/2
 }
+
+// refusedTimeout returns how long after its last heartbeat response a voter may vote against a leader that refuses
+// connections. A firewall can refuse them for a leader that is alive, so this time and the delay of ServeFrom must add
+// up to the delay for a vacant key.
+func refusedTimeout(timeout time.Duration) time.Duration { return timeout * 3 / 8 }

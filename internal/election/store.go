@@ -19,6 +19,8 @@ type Store struct {
 	ConfigUnread bool
 	// FailoverAt is when this agent first observed the current failover request.
 	FailoverAt Instant
+	// VotedAt is when this agent last observed a new vote of any member, or zero.
+	VotedAt Instant
 	// ResumedAt is when this agent last observed the end of a pause, or zero.
 	ResumedAt Instant
 	// StatusAt is when this agent last wrote the status key. It is reset to zero when a replication slot is created or
@@ -70,6 +72,11 @@ func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollb
 	s.Vacancy = vacancyAfter(s.Vacancy, before, c, rollback, vanished, now)
 	if before.Failover.ModRevision != c.Failover.ModRevision {
 		s.FailoverAt = now
+	}
+	for _, vote := range c.Votes {
+		if old, _ := before.Vote(vote.Name); vote.Active() && vote != old {
+			s.VotedAt = now
+		}
 	}
 	if !s.Seen {
 		s.Seen, s.SeenAt = true, now

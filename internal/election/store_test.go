@@ -121,6 +121,24 @@ func TestApplySnapshot_RemembersLastLeader(t *testing.T) {
 	}
 }
 
+func TestApplySnapshot_RecordsNewVotes(t *testing.T) {
+	var s Store
+	for i, step := range []struct {
+		votes []Vote
+		want  Instant
+	}{
+		{nil, 0},
+		{[]Vote{voteOf("b", 100)}, 1},
+		{[]Vote{voteOf("b", 100)}, 1},
+		{[]Vote{voteOf("b", 100), voteOf("c", 100)}, 3},
+		{[]Vote{voteOf("b", 100), {Name: "c", ModRevision: 90}}, 3},
+	} {
+		if s.ApplySnapshot(&Cluster{Votes: step.votes}, nil, Instant(i)); s.VotedAt != step.want {
+			t.Errorf("snapshot %d: got %d, want %d", i, s.VotedAt, step.want)
+		}
+	}
+}
+
 // Patroni writes the sync key only when its set changes. If the quorum configuration stayed valid, no member could vote
 // against the Patroni leader and none could lead without votes (seed 72057594037928524).
 func TestQuorumConfig_EndsWhenPatroniLeads(t *testing.T) {

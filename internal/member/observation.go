@@ -103,6 +103,7 @@ func (m *Member) readResponse(o *postgres.Observation, l *election.Local, at ele
 	// After a server restart the freeze must be proven again.
 	m.Freeze.Proven = m.Freeze.Proven && m.observer.frozenSince.Equal(o.StartTime)
 	m.readPosition(o, l)
+	l.ReplayLag = election.Behind(max(l.LSN, l.WALEnd), o.ReplayLSN)
 	w := o.WalReceiver
 	if w == nil { // pg_control lags until the next restartpoint
 		l.Timeline = max(l.Timeline, o.CheckpointTimeline)

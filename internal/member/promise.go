@@ -37,7 +37,7 @@ type Peers interface {
 		revision int64,
 		mute bool,
 		within time.Duration,
-	) (sent election.Instant, responded bool)
+	) (sent election.Instant, result election.HeartbeatResult)
 	// RequestPromises requests a promise from each member. It describes the members that refused or did not respond,
 	// and returns "" if all promised.
 	RequestPromises(

@@ -46,8 +46,13 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 		rec.Since, rec.Abandoned = next.Since, next.Abandoned
 		m.Upstream = Upstream{} // the files name no upstream from here on
 	})
+	began := m.rt.Now()
 	frozen, recorded, err := m.server.Freeze(ctx, rec)
 	m.With(func() {
+		if m.rt.Now()-began >= freezeTimeout/2 {
+			// The attempt was waiting, typically for replay. A growing backoff would only delay the vote.
+			m.steps.freeze.failures = 0
+		}
 		if recorded {
 			m.Freeze.Record(rec.Epoch, rec.LeaderRevision, rec.Since)
 		}
@@ -56,11 +61,11 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 			m.observer.frozenSince = frozen.Since
 		}
 	})
+	if recorded && !again {
+		m.Count.Freezes.Add(1)
+	}
 	if err != nil {
 		return fmt.Errorf("could not stop WAL replication for the failover vote: %w", err)
-	}
-	if !again {
-		m.Count.Freezes.Add(1)
 	}
 	m.log.Warn(
 		"leader is unreachable: stopped receiving WAL (frozen) in order to vote for a failover",

@@ -15,6 +15,10 @@ import (
 // HeartbeatsPerTimeout is the number of heartbeats that a voter sends within one failover timeout.
 const HeartbeatsPerTimeout = 4
 
+// refusedSpeedup is the factor by which heartbeats are more frequent after a refusal, until the leader is lost. The third
+// refusal then coincides with the earliest time at which the leader can be lost.
+const refusedSpeedup = 4
+
 // idleHeartbeatWait is how long the heartbeat loop sleeps without a target, unless a change in the store wakes it.
 const idleHeartbeatWait = time.Hour
 
@@ -64,11 +68,14 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 			continue
 		}
 		started := m.rt.Now()
-		sent, responded := m.peers.SendHeartbeat(ctx, to.Member, to.revision, mute, pace)
-		if ctx.Err() == nil {
-			m.noteLeaderHeartbeat(to, sent, responded)
-			m.rt.Sleep(ctx, started+pace-m.rt.Now())
+		sent, result := m.peers.SendHeartbeat(ctx, to.Member, to.revision, mute, pace)
+		if ctx.Err() != nil {
+			break
 		}
+		if lost := m.noteLeaderHeartbeat(to, sent, result); !lost && result == election.HeartbeatRefused {
+			pace /= refusedSpeedup
+		}
+		m.rt.Sleep(ctx, started+pace-m.rt.Now())
 	}
 	return ctx.Err()
 }
@@ -84,14 +91,16 @@ func (m *Member) RecordHeartbeat(revision int64, sent election.Instant) {
 }
 
 // noteLeaderHeartbeat records the outcome of a heartbeat, and wakes the decision loop when the leader was lost or has
-// recovered.
-func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, responded bool) {
+// recovered. It reports whether the leader is lost.
+func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, result election.HeartbeatResult) (lost bool) {
 	var state election.LeaderHeartbeat
-	lost := to.lost
 	m.With(func() {
-		if responded {
+		switch result {
+		case election.HeartbeatResponded:
 			m.LeaderHeartbeat.RecordResponse(sent)
-		} else {
+		case election.HeartbeatRefused:
+			m.LeaderHeartbeat.RecordRefusal()
+		case election.HeartbeatMissed:
 			m.LeaderHeartbeat.RecordMiss()
 		}
 		state = m.LeaderHeartbeat
@@ -99,16 +108,18 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, responded
 		m.target.lost = lost
 	})
 	if lost == to.lost {
-		return
+		return lost
 	}
 	if lost {
 		m.log.Warn("leader is not responding to heartbeats", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
-			zap.Duration("silent_for", m.rt.Now()-state.LastResponseAt), zap.Int("questions", state.Missed))
+			zap.Duration("silent_for", m.rt.Now()-state.LastResponseAt), zap.Int("questions", state.Missed),
+			zap.Int("refused", state.Refused))
 	} else {
 		m.log.Info("leader is responding to heartbeats again", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision))
 	}
 	m.reporter.Publish()
 	m.Wake()
+	return lost
 }
 
 // UnresponsiveLeader returns the name of the leader if it has stopped responding to heartbeats, and "" otherwise.

@@ -42,9 +42,13 @@ type failingLeader struct {
 	replies int
 }
 
-func (l *failingLeader) SendHeartbeat(context.Context, election.Member, int64, bool, time.Duration) (election.Instant, bool) {
-	l.replies--
-	return time.Hour + time.Minute, l.replies >= 0
+func (l *failingLeader) SendHeartbeat(
+	context.Context, election.Member, int64, bool, time.Duration,
+) (election.Instant, election.HeartbeatResult) {
+	if l.replies--; l.replies < 0 {
+		return 0, election.HeartbeatMissed
+	}
+	return time.Hour + time.Minute, election.HeartbeatResponded
 }
 
 // A leader is lost after the failover timeout. A new leader key resets the timer.

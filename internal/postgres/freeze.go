@@ -160,14 +160,19 @@ func (f *Freezer) readFrozenRow(ctx context.Context) (frozenRow, error) {
 func (r frozenRow) notFrozenReason() string {
 	switch {
 	case r.Receivers > 0:
-		return "a WAL receiver is still running"
+		return "a WAL receiver is still running" + r.replayProgress()
 	case r.StartupPID == 0:
 		return "the startup process was not found"
 	case r.Wait != freezeWait:
-		return fmt.Sprintf("the startup process has wait event %q and is not yet waiting for WAL",
-			strings.TrimSpace(r.WaitType+" "+r.Wait))
+		return fmt.Sprintf("the startup process has wait event %q and is not yet waiting for WAL%s",
+			strings.TrimSpace(r.WaitType+" "+r.Wait), r.replayProgress())
 	}
 	return ""
+}
+
+// replayProgress returns the positions of replay and reception as the suffix of a message.
+func (r frozenRow) replayProgress() string {
+	return fmt.Sprintf(" (WAL is replayed up to %s and received up to %s)", r.Replay, r.Receive)
 }
 
 // blocked reports whether replay is waiting for a query or transaction.
@@ -186,6 +191,7 @@ func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
 	}
 	var before *frozenRow
 	var freed, restores time.Time
+	begun := time.Now()
 	for why := "no observation yet"; ; {
 		row, err := f.readFrozenRow(ctx)
 		if err != nil {
@@ -216,7 +222,8 @@ func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
 		case time.Since(restores) > freezeProofTimeout/2:
 			return Frozen{}, fmt.Errorf("%w: %w", ErrNotProven, ErrRestoring)
 		}
-		if err := pause(ctx, time.Millisecond); err != nil {
+		// The interval grows to about 10 ms, so that polling does not compete with a long replay.
+		if err := pause(ctx, time.Millisecond+time.Since(begun)/200); err != nil {
 			return Frozen{}, fmt.Errorf("%w: %s: %w", ErrNotProven, why, err)
 		}
 	}

@@ -57,6 +57,7 @@ func waits() []wait {
 		{row: "Search for the setting"},
 		{row: "Cascading standby"},
 		{row: "Reading the end of WAL", limits: "member.walEndTimeout", test: "TestWALEnd_MatchesEndOfCrashRecovery"},
+		{row: "Votes of a quorum failover", test: "TestQuorumFailover_WaitsForReplay"},
 		{row: "Promotion", limits: "server.promoteTimeout", test: stalled},
 		{row: "`initdb`", limits: "postgres.initTimeout", programs: "initdb", test: hung},
 		{row: "`pg_basebackup`", limits: "postgres.backupStallTimeout postgres.transferStallTimeout", programs: "pg_basebackup", test: hung},

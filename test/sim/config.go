@@ -64,6 +64,10 @@ type Config struct {
 	SyncTasks bool // see the seed flag of the same name
 	Health    bool // see the seed flag of the same name
 
+	// Refusals makes a node refuse heartbeats while it runs neither an agent nor a server. Firewalls makes a cut link
+	// refuse them too, although the leader is alive.
+	Refusals, Firewalls bool
+
 	Restores bool // see the seed flag of the same name
 	Upgrades bool // likewise
 
@@ -125,6 +129,8 @@ const (
 	Document = 1 << 54
 	// LostRenewals makes the document store forget renewals that it has acknowledged. It needs the flag Document.
 	LostRenewals = 1 << 47
+	// Refusals refuses the connections to a leader that has exited or, for even seeds, is cut off.
+	Refusals = 1 << 45
 )
 
 // roughen enables more kinds of faults and makes them more frequent.
@@ -155,6 +161,7 @@ func (c *Config) lengthen(e *engine) {
 func (c *Config) applyFlags(e *engine, seed uint64) {
 	c.SyncTasks, c.SmallDisks = seed&SyncTasks != 0, seed&SmallDisks != 0
 	c.Restores, c.Upgrades = seed&Restores != 0, seed&Upgrades != 0
+	c.Refusals, c.Firewalls = seed&Refusals != 0, seed&(Refusals|1) == Refusals
 	if c.Document = seed&Document != 0; c.Document {
 		c.TTL, c.Repeats, c.Webhook = max(c.TTL, 5*time.Second), some(e, 0.1), some(e, 0.02)
 	}

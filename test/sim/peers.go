@@ -14,16 +14,28 @@ import (
 // SendHeartbeat probes the leader. Its agent or server responds immediately or not at all.
 func (s adapter) SendHeartbeat(_ context.Context, leader election.Member, revision int64, mute bool,
 	within time.Duration,
-) (election.Instant, bool) {
+) (election.Instant, election.HeartbeatResult) {
 	n := s.w.node(leader.Name)
+	if n != nil && s.w.refusesHeartbeat(s.n, n) {
+		return 0, election.HeartbeatRefused
+	}
 	if n == nil || !s.w.respondsToHeartbeat(s.n, n, within) {
-		return 0, false
+		return 0, election.HeartbeatMissed
 	}
 	if b := n.agent; b != nil && !b.halted() && b.alive && (!mute || s.w.bug(BugLate503)) {
 		b.RecordVoterHeartbeat(s.n.name, revision, b.now()) // the response is sent now
 		s.w.checks.health(n)
 	}
-	return s.now(), true
+	return s.now(), election.HeartbeatResponded
+}
+
+// refusesHeartbeat reports whether the connections to both the agent and the server of a node are refused.
+func (w *World) refusesHeartbeat(from, to *node) bool {
+	if !w.net.both(from.index, to.index) {
+		return w.cfg.Firewalls
+	}
+	agentRuns := to.agent != nil && to.agent.alive
+	return w.cfg.Refusals && to.power && !agentRuns && !to.pg.running()
 }
 
 // respondsToHeartbeat reports whether the agent or the server of a node responds within the time limit.

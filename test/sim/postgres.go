@@ -30,6 +30,7 @@ type server struct {
 	promoting      bool             // promotion was requested
 	replayed       election.LSN     // a standby's replay position
 	settingsTooLow bool             // replay is paused because the primary has a higher setting
+	lagsUntil      time.Duration    // replay does not catch up with the received WAL before this time
 	received       bool             // a WAL receiver has run since the start
 	restoringSince election.Instant // when streaming ended while the archive was hung, or zero
 	upstream       string
@@ -187,7 +188,7 @@ func (s *server) catchUpReplay() {
 		return
 	}
 	s.later(s.w.tail(5*time.Millisecond, 2*time.Second), func() {
-		if s.state == srvStandby {
+		if s.state == srvStandby && s.w.now >= s.lagsUntil {
 			s.replayed = s.disk().end()
 			s.noteReplay()
 		}

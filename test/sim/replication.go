@@ -156,7 +156,7 @@ func (st *stream) deliver() {
 			to.tl, to.hist = last.tl, from.hist[:i]
 			st.to.n.learn(last.tl)
 		}
-		if !st.to.settingsTooLow {
+		if !st.to.settingsTooLow && w.now >= st.to.lagsUntil {
 			st.to.replayed = to.end()
 			st.to.noteReplay()
 		}

@@ -2,7 +2,9 @@ package peer
 
 import (
 	"context"
+	"errors"
 	"net"
+	"syscall"
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
@@ -40,15 +42,15 @@ func NewLeaderHeartbeat(others *client.Client, self string, now func() election.
 	return c
 }
 
-// SendHeartbeat sends one heartbeat to the leader. It returns the send time of the request that got a response, or false if
-// none did.
+// SendHeartbeat sends one heartbeat to the leader. It returns the outcome, and the send time of the request that got a
+// response.
 func (p *Peers) SendHeartbeat(
 	ctx context.Context,
 	leader election.Member,
 	revision int64,
 	mute bool,
 	within time.Duration,
-) (election.Instant, bool) {
+) (election.Instant, election.HeartbeatResult) {
 	server := ""
 	if src, err := postgres.ParseSource(leader.Name, leader.ConnURL); err == nil {
 		server = net.JoinHostPort(src.Host, src.Port)
@@ -65,13 +67,13 @@ func (c *LeaderHeartbeat) send(
 	revision int64,
 	mute bool,
 	within time.Duration,
-) (election.Instant, bool) {
+) (election.Instant, election.HeartbeatResult) {
 	type response struct {
 		sent election.Instant
 		err  error
 	}
 	responses := make(chan response, 2)
-	open := 0
+	open, refused := 0, 0
 	put := func(request func(context.Context) (election.Instant, error)) {
 		open++
 		go func() {
@@ -110,17 +112,23 @@ func (c *LeaderHeartbeat) send(
 		select {
 		case got := <-responses:
 			if got.err == nil {
-				return got.sent, true
+				return got.sent, election.HeartbeatResponded
+			}
+			if errors.Is(got.err, syscall.ECONNREFUSED) {
+				refused++
 			}
 			open--
 			server()
 		case <-half.C:
 			server()
 		case <-whole.C:
-			return 0, false
+			return 0, election.HeartbeatMissed
 		case <-ctx.Done():
-			return 0, false
+			return 0, election.HeartbeatMissed
 		}
 	}
-	return 0, false
+	if refused == cap(responses) {
+		return 0, election.HeartbeatRefused
+	}
+	return 0, election.HeartbeatMissed
 }

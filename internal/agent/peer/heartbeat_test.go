@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -32,7 +33,8 @@ func (l fakeLeader) LeaderHeartbeat(received func(int64, election.Instant)) *Lea
 }
 
 func responses(context.Context) error { return nil }
-func refuses(context.Context) error   { return errNoResponse }
+func refuses(context.Context) error   { return syscall.ECONNREFUSED }
+func resets(context.Context) error    { return syscall.ECONNRESET }
 
 func hangs(ctx context.Context) error {
 	<-ctx.Done()
@@ -46,19 +48,21 @@ func TestHeartbeat_AcceptsAnyResponseWithinTimeout(t *testing.T) {
 		return nil
 	}
 	rows := []struct {
-		name     string
-		leader   fakeLeader
-		received bool
+		name   string
+		leader fakeLeader
+		want   election.HeartbeatResult
 	}{
-		{"agent responds", fakeLeader{responses, unexpected}, true},
-		{"agent down, server responds", fakeLeader{refuses, responses}, true},
-		{"agent hangs, server responds", fakeLeader{hangs, responses}, true},
-		{"both are gone", fakeLeader{refuses, refuses}, false},
-		{"both hang", fakeLeader{hangs, hangs}, false},
+		{"agent responds", fakeLeader{responses, unexpected}, election.HeartbeatResponded},
+		{"agent down, server responds", fakeLeader{refuses, responses}, election.HeartbeatResponded},
+		{"agent hangs, server responds", fakeLeader{hangs, responses}, election.HeartbeatResponded},
+		{"both are gone", fakeLeader{refuses, refuses}, election.HeartbeatRefused},
+		{"agent down, server hangs", fakeLeader{refuses, hangs}, election.HeartbeatMissed},
+		{"agent resets the connection, server down", fakeLeader{resets, refuses}, election.HeartbeatMissed},
+		{"both hang", fakeLeader{hangs, hangs}, election.HeartbeatMissed},
 		{"server down, agent responds late", fakeLeader{func(ctx context.Context) error {
 			wait.Sleep(ctx, bound*3/4)
 			return ctx.Err()
-		}, refuses}, true},
+		}, refuses}, election.HeartbeatResponded},
 	}
 	for _, r := range rows {
 		t.Run(r.name, func(t *testing.T) {
@@ -66,11 +70,11 @@ func TestHeartbeat_AcceptsAnyResponseWithinTimeout(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				leader := r.leader.LeaderHeartbeat(func(int64, election.Instant) {})
 				begun, clock := leader.now(), time.Now()
-				sent, received := leader.send(t.Context(), "http://a/patroni", "a:5432", 7, false, bound)
-				if received != r.received {
-					t.Errorf("responded %t, want %t", received, r.received)
+				sent, result := leader.send(t.Context(), "http://a/patroni", "a:5432", 7, false, bound)
+				if result != r.want {
+					t.Errorf("got result %d, want %d", result, r.want)
 				}
-				if received && sent < begun {
+				if result == election.HeartbeatResponded && sent < begun {
 					t.Errorf("send time %s is before the start %s", sent, begun)
 				}
 				if took := time.Since(clock); took > bound {
@@ -102,9 +106,9 @@ func TestHeartbeat_DistantLeader(t *testing.T) {
 			state.Track(7, c.now())
 			lost := false
 			for range 12 {
-				_, ok := c.send(t.Context(), "http://a/patroni", "a:5432", 7, false, timeout/member.HeartbeatsPerTimeout)
+				_, result := c.send(t.Context(), "http://a/patroni", "a:5432", 7, false, timeout/member.HeartbeatsPerTimeout)
 				with(func() {
-					if !ok {
+					if result != election.HeartbeatResponded {
 						state.RecordMiss()
 					}
 					lost = lost || state.Lost(c.now(), timeout)

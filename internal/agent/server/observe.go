@@ -97,7 +97,9 @@ func (f *Facts) complete(l *member.Observation, responding bool) {
 	if f.RestoreSince == 0 || o.ReplayLSN != f.Restored.at {
 		f.Restored = ReplayStall{o.ReplayLSN, now}
 	}
-	l.RestoringSince = f.RestoreSince
+	if f.RestoreSince != 0 {
+		l.RestoringSince = max(f.RestoreSince, f.Restored.Since)
+	}
 	l.Members = f.saved.members
 	if now-f.slots.spaceAt < walSpaceAge {
 		l.WALSpace = f.slots.space

@@ -2,9 +2,12 @@ package doctor
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/dustin/go-humanize"
 
 	"github.com/pgha/pgha/internal/election"
 )
@@ -16,7 +19,14 @@ const (
 	rehearsalTick = 100 * time.Millisecond
 	// roundsPerTick is enough for the longest chain of steps without a wait: probe, freeze, vote and acquire.
 	roundsPerTick = 8
+	// replayPerTick is the assumed speed of WAL replay, 80 MiB per second. The real speed depends on the workload.
+	replayPerTick = 8 << 20
 )
+
+// replayTime returns how long a standby needs to replay the WAL that it has received, in whole ticks.
+func replayTime(v *election.View) time.Duration {
+	return time.Duration(v.Local.ReplayLag/replayPerTick) * rehearsalTick
+}
 
 // horizon returns a time after which no rule waits any longer.
 func horizon(v *election.View) time.Duration { return 3*v.Policy.TTL + 15*time.Second }
@@ -35,7 +45,8 @@ func leaderFailure(leader *election.View, standbys []*election.View) Failure {
 		return Failure{Outcome: Outage, Reason: "there is no standby", remedy: "start another member with the same scope"}
 	}
 	r := newRehearsal(leader, standbys)
-	for elapsed := rehearsalTick; elapsed <= horizon(leader); elapsed += rehearsalTick {
+	limit := horizon(leader) + replayTime(slowestReplay(standbys))
+	for elapsed := rehearsalTick; elapsed <= limit; elapsed += rehearsalTick {
 		r.advance()
 		if r.store.Leader.Present && elapsed >= leader.LeaderLease.TTL {
 			r.expireLeader()
@@ -55,6 +66,7 @@ func leaderFailure(leader *election.View, standbys []*election.View) Failure {
 				f.LostBytes = max(f.LostBytes, election.Behind(leader.Local.LSN, v.Local.LSN))
 			}
 		}
+		r.addReplay(&f, winners)
 		return f
 	}
 	if leader.Policy.Pause {
@@ -69,6 +81,26 @@ func leaderFailure(leader *election.View, standbys []*election.View) Failure {
 		Outcome: Outage, Reason: strings.Join(reasons, "\n"),
 		remedy: "add a standby, or remove the reason why none can be promoted (see the forecast)",
 	}
+}
+
+func slowestReplay(standbys []*election.View) *election.View {
+	return slices.MaxFunc(standbys, func(a, b *election.View) int { return cmp.Compare(a.Local.ReplayLag, b.Local.ReplayLag) })
+}
+
+// addReplay adds the replay that the failover waits for. A voter replays its WAL before it votes, which the rehearsal
+// has already counted. A winner without a vote does so before its promotion.
+func (r *rehearsal) addReplay(f *Failure, winners []*election.View) {
+	awaited := slices.DeleteFunc(slices.Clone(r.standbys), func(v *election.View) bool {
+		return !v.Local.Freeze.Proven && !slices.Contains(winners, v)
+	})
+	v := slowestReplay(awaited)
+	if f.ReplayBytes = v.Local.ReplayLag; replayTime(v) == 0 {
+		return
+	}
+	if !v.Local.Freeze.Proven {
+		f.AfterSeconds += replayTime(v).Seconds()
+	}
+	f.Reason += fmt.Sprintf("; %s must first replay %s of WAL", v.Self.Name, humanize.IBytes(f.ReplayBytes))
 }
 
 func newRehearsal(leader *election.View, standbys []*election.View) *rehearsal {
@@ -162,6 +194,9 @@ func (r *rehearsal) execute(v *election.View, action election.Action) bool {
 		v.Store.ApplyLeaseStatus(a.Lease, true)
 	case election.FreezeServer:
 		freeze.Record(a.Epoch, a.LeaderRevision, v.Now)
+		if v.Now-freeze.Since < replayTime(v) {
+			return false
+		}
 		freeze.Proven, freeze.Timeline, freeze.LSN = true, v.Local.Timeline, v.Local.LSN
 	case election.CastVote:
 		freeze.SendVote(a.Vote)

@@ -26,8 +26,12 @@ type Failure struct {
 	Outcome Outcome `json:"outcome"`
 	// Leaders lists the members that may lead afterwards. There are several if they are equally good candidates.
 	Leaders []string `json:"leaders"`
-	// AfterSeconds is the longest time until the next leader is elected. Its promotion adds to that.
+	// AfterSeconds is the longest time until the next leader is elected and has replayed its WAL. Its promotion adds to
+	// that.
 	AfterSeconds float64 `json:"after_seconds"`
+	// ReplayBytes is the largest replay lag of a standby that the failover waits for. AfterSeconds includes an estimate
+	// for it.
+	ReplayBytes uint64 `json:"replay_bytes"`
 	// Lossless is true for a failover that cannot lose an acknowledged commit. For any other failover, LostBytes is the
 	// WAL that the next leader lacks at this moment.
 	Lossless  bool   `json:"lossless"`

@@ -76,6 +76,8 @@ func (c *Client) showActivity(ctx context.Context, m cluster.Member) activity {
 	}
 	a := activity{text: cluster.JobLabel(m, job), done: job.Done}
 	switch kind := election.JobKind(job.Kind); {
+	case job.Step != "":
+		a.text, job.Done = job.Step, 0 // the text has the amount that is left
 	case kind == election.JobPromote:
 		a.text, a.replayed = fmt.Sprintf("waiting for the promotion of %s", m.Name), status.Replayed
 	case kind != election.JobHandOver && kind != election.JobRestart && kind != election.JobStop:

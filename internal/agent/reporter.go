@@ -46,6 +46,8 @@ func (p *reporter) JobStarts(job election.Job) {
 	p.Log.Info("job started", zap.String("job", string(job.Kind)), zap.String("detail", job.Detail))
 }
 
+func (p *reporter) JobAdvances(bytes int64) { p.progress.Add(bytes) }
+
 func (p *reporter) JobEnds(job election.Job, before election.Role, took time.Duration, err error) {
 	p.scripts.AfterJob(job, before, err)
 	p.metrics.job(job.Kind, err, took)

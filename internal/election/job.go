@@ -28,6 +28,8 @@ type Job struct {
 	Kind   JobKind
 	Since  Instant
 	Detail string
+	// Step describes what the job is waiting for. It is empty for most jobs.
+	Step string
 	// Writable is true if the job starts or promotes a server that may become writable.
 	Writable   bool
 	Cancelling bool

@@ -157,6 +157,8 @@ type Walsender struct {
 	Name  string
 	State string
 	LSN   LSN // flush position of the standby
+	// Replayed is the standby's replay position, or zero if unknown.
+	Replayed LSN
 	// Applied is the standby's replay position if commits wait for replay (row H-130), and zero otherwise.
 	Applied LSN
 	// SyncState is pg_stat_replication.sync_state: async, potential, sync or quorum.

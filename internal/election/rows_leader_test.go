@@ -255,13 +255,15 @@ func switchoverRows() []row {
 		{"no scheduled switchover while paused", "b", "scheduled switchovers are not performed while the cluster is paused", func(v *View) { at(time.Hour)(v); v.Policy.Pause = true }},
 		{"a paused cluster needs a named candidate", "", "a candidate must be specified while the cluster is paused", func(v *View) { v.Policy.Pause = true }},
 		{"the scheduled time has passed", "b", "it was scheduled for 2026-01-02T03:03:05Z, which is too far in the past", at(-time.Minute)},
-		{"no standby is streaming", "", "no eligible standby is streaming from the leader within maximum_lag_on_failover", func(v *View) { v.Local.Walsenders = nil }},
+		{"no standby is streaming", "", "no eligible standby is streaming from the leader", func(v *View) { v.Local.Walsenders = nil }},
 		{"there is no such member", "x", "member x does not exist", nil},
 		{"the candidate is tagged nofailover", "b", "b is tagged nofailover", func(v *View) { setMember(v, "b", func(m *Member) { m.Tags.NoFailover = true }) }},
 		{"the candidate has no address", "b", "b has no API address", func(v *View) { setMember(v, "b", func(m *Member) { m.APIURL = "" }) }},
 		{"the candidate is not running", "b", "b is not running (stopped)", func(v *View) { setMember(v, "b", func(m *Member) { m.State = StateStopped }) }},
 		{"the candidate is still catching up", "b", "b is not streaming from the leader", func(v *View) { v.Local.Walsenders[0].State = "catchup" }},
-		{"the candidate is too far behind", "b", "b is 60 bytes behind, which exceeds maximum_lag_on_failover (50)", func(v *View) { v.Policy.MaximumLag = 50; v.Local.Walsenders[0].LSN = 40 }},
+		{"the candidate of a manual failover is too far behind", "b", "b is 60 bytes behind, which exceeds maximum_lag_on_failover (50)", func(v *View) {
+			v.Store.Cluster.Failover.Leader, v.Policy.MaximumLag, v.Local.Walsenders[0].LSN = "", 50, 40
+		}},
 		{"the handover failed for this request", "b", "the handover failed: it broke", func(v *View) {
 			r := failed(JobHandOver, ClassPeer, 1, time.Second)
 			r.For = 90

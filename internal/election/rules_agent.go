@@ -1,6 +1,9 @@
 package election
 
-import "time"
+import (
+	"cmp"
+	"time"
+)
 
 // preconditionRules wait for facts and jobs, and stop with the agent.
 //
@@ -113,10 +116,11 @@ var preconditionRules = []rule{
 		doc:  "The agent waits for the running job to finish, for example a start, a promotion or a clone.",
 		when: func(v *View) bool { return v.Job.Kind != JobNone },
 		then: func(v *View) Plan {
-			if v.Job.Detail == "" {
+			detail := cmp.Or(v.Job.Step, v.Job.Detail)
+			if detail == "" {
 				return do("the " + string(v.Job.Kind) + " job is running")
 			}
-			return do("the " + string(v.Job.Kind) + " job is running (" + v.Job.Detail + ")")
+			return do("the " + string(v.Job.Kind) + " job is running (" + detail + ")")
 		},
 	},
 

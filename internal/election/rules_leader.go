@@ -381,8 +381,9 @@ var switchoverRules = []rule{
 	},
 	{
 		id: "switchover.choose_candidate",
-		doc: "The switchover request names no candidate, so the leader selects the most advanced standby that " +
-			"streams from it, preferring one that is not degraded. If there is none, it selects a cascading standby.",
+		doc: "The switchover request names no candidate, so the leader selects the standby that streams from it and " +
+			"has the least WAL to replay, preferring one that is not degraded. If there is none, it selects a " +
+			"cascading standby.",
 		when: func(v *View) bool { return v.switchoverRequested() && v.Store.Cluster.Failover.Candidate == "" },
 		then: func(v *View) Plan {
 			best := chooseCandidate(v)
@@ -406,9 +407,9 @@ var switchoverRules = []rule{
 	},
 	{
 		id: "switchover.hand_over",
-		doc: "The leader shuts PostgreSQL down cleanly, waits until the candidate has all WAL, and hands the leader " +
-			"key over in one transaction. The candidate has offered its lease for the key, or is a Patroni member, " +
-			"which cannot do so (hazard 16).",
+		doc: "The leader waits until the candidate's replay lag is small. It then shuts PostgreSQL down cleanly, " +
+			"waits until the candidate has all WAL, and hands the leader key over in one transaction. The candidate " +
+			"has offered its lease for the key, or is a Patroni member, which cannot do so (hazard 16).",
 		when: func(v *View) bool { return v.switchoverRequested() && candidateReady(v) },
 		then: handOver,
 	},

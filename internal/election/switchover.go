@@ -38,7 +38,7 @@ func handOver(v *View) Plan {
 // HandOverAgain updates a handover in progress with the current synchronous set. why is non-empty if the candidate may
 // no longer receive the key.
 func HandOverAgain(v *View, act HandOver) (next HandOver, why string) {
-	if why := candidateRefusal(v, act.Candidate); why != "" {
+	if why := candidateRefusal(v, act.Candidate, WaitsForCandidate(v)); why != "" {
 		return act, why
 	}
 	act.Sync = handOverSync(v, act.Candidate)
@@ -127,11 +127,11 @@ func switchoverRefusal(v *View) string {
 	case f.Candidate == "" && v.Policy.Pause:
 		return "a candidate must be specified while the cluster is paused"
 	case f.Candidate == "" && chooseCandidate(v) == "":
-		return "no eligible standby is streaming from the leader within maximum_lag_on_failover"
+		return "no eligible standby is streaming from the leader"
 	case f.Candidate == "":
 		return ""
 	}
-	if why := candidateRefusal(v, f.Candidate); why != "" {
+	if why := candidateRefusal(v, f.Candidate, WaitsForCandidate(v)); why != "" {
 		return why
 	}
 	_, offered := usableOffer(v, f.Candidate)
@@ -174,8 +174,9 @@ func memberRefusal(v *View, name string) string {
 	return ""
 }
 
-// candidateRefusal returns the reason why the key cannot be handed over to a member, or "".
-func candidateRefusal(v *View, name string) string {
+// candidateRefusal returns the reason why the key cannot be handed over to a member, or "". mayLag is true if the
+// handover waits for the member to catch up.
+func candidateRefusal(v *View, name string, mayLag bool) string {
 	if why := memberRefusal(v, name); why != "" {
 		return why
 	}
@@ -186,9 +187,9 @@ func candidateRefusal(v *View, name string) string {
 	if !ok {
 		return fmt.Sprintf("%s is not streaming from the leader", name)
 	}
-	if w.LSN < v.Local.LSN && uint64(v.Local.LSN-w.LSN) > v.Policy.MaximumLag {
+	if !mayLag && Behind(v.Local.LSN, w.LSN) > v.Policy.MaximumLag {
 		return fmt.Sprintf("%s is %d bytes behind, which exceeds maximum_lag_on_failover (%d)", name,
-			uint64(v.Local.LSN-w.LSN), v.Policy.MaximumLag)
+			Behind(v.Local.LSN, w.LSN), v.Policy.MaximumLag)
 	}
 	if r := v.Result(JobHandOver); r.Err != "" && r.For == v.Store.Cluster.Failover.ModRevision {
 		return "the handover failed: " + r.Err
@@ -217,28 +218,31 @@ func walsender(v *View, name string) (Walsender, bool) {
 func successor(v *View) string {
 	w := *v
 	w.Store.Cluster.Failover = FailoverRequest{Leader: v.Self.Name}
-	return bestStandby(&w)
+	return bestStandby(&w, false)
 }
 
 // chooseCandidate selects the candidate if the operator named none. It returns "" if no standby is eligible.
-func chooseCandidate(v *View) string { return cmp.Or(bestStandby(v), bestCascading(v)) }
+func chooseCandidate(v *View) string {
+	return cmp.Or(bestStandby(v, false), bestStandby(v, WaitsForCandidate(v)), bestCascading(v))
+}
 
-// bestStandby selects one of the standbys that stream from this leader: the least degraded, then the most advanced,
-// then the highest priority, then the first by name. A handover waits for all WAL, so no choice loses commits. It
-// returns "" if none is eligible.
-func bestStandby(v *View) string {
-	best, bestLSN, bestPriority := "", LSN(0), 0
+// bestStandby selects one of the standbys that stream from this leader: the least degraded, then the one with the
+// least WAL to replay, then the most advanced, then the highest priority, then the first by name. A handover waits for
+// all WAL, so no choice loses commits. It returns "" if none is eligible.
+func bestStandby(v *View, mayLag bool) string {
+	best, bestPriority := Walsender{}, 0
 	for _, m := range v.Store.Cluster.Members {
-		if m.Name == v.Self.Name || candidateRefusal(v, m.Name) != "" {
+		if m.Name == v.Self.Name || candidateRefusal(v, m.Name, mayLag) != "" {
 			continue
 		}
 		w, _ := walsender(v, m.Name)
-		if best == "" || cmp.Or(cmp.Compare(v.handicap(best), v.handicap(m.Name)), cmp.Compare(w.LSN, bestLSN),
-			cmp.Compare(m.Tags.FailoverPriority, bestPriority), cmp.Compare(best, m.Name)) > 0 {
-			best, bestLSN, bestPriority = m.Name, w.LSN, m.Tags.FailoverPriority
+		if best.Name == "" || cmp.Or(cmp.Compare(v.handicap(best.Name), v.handicap(m.Name)),
+			cmp.Compare(replayRank(v, best), replayRank(v, w)), cmp.Compare(w.LSN, best.LSN),
+			cmp.Compare(m.Tags.FailoverPriority, bestPriority), cmp.Compare(best.Name, m.Name)) > 0 {
+			best, bestPriority = w, m.Tags.FailoverPriority
 		}
 	}
-	return best
+	return best.Name
 }
 
 // SyncExcludes reports whether the sync key rules out a switchover to candidate, so that a client can be informed

@@ -157,6 +157,8 @@ type Reporter interface {
 	// JobStarts and JobEnds report the job. before is the server's role when the job began, and err is its failure.
 	JobStarts(job election.Job)
 	JobEnds(job election.Job, before election.Role, took time.Duration, err error)
+	// JobAdvances reports that the running job has processed that many more bytes.
+	JobAdvances(bytes int64)
 	// Publish updates the status that health checks and other members see.
 	Publish()
 }

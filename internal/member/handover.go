@@ -28,10 +28,10 @@ const (
 	drainReserve = time.Second
 )
 
-// handOver performs a planned leader change (hazard 16 in docs/concepts/safety.md). It runs a checkpoint, shuts down
-// cleanly, waits until the candidate has received the shutdown checkpoint, and moves the key to the candidate's offered
-// lease in one transaction. Once pg_control reports a clean shutdown no process can write, so the archiver may still be
-// running.
+// handOver performs a planned leader change (hazard 16 in docs/concepts/safety.md). It runs a checkpoint, lets the
+// candidate catch up, shuts down cleanly, waits until the candidate has received the shutdown checkpoint, and moves the
+// key to the candidate's offered lease in one transaction. Once pg_control reports a clean shutdown no process can write,
+// so the archiver may still be running.
 func (m *Member) handOver(ctx context.Context, v *election.View, act election.HandOver) (err error) {
 	planned := v.Store.Cluster.Failover.IsSwitchover()
 	target, ok := v.Store.Cluster.Member(act.Candidate)
@@ -54,7 +54,8 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	budget := stopBudget{stall: shutdownTimeout}
 	if planned {
 		budget.stall = m.server.StopTimeout()
-		if err := hooks.around(ctx, m.awaitCheckpoint); err != nil {
+		prepare := func(ctx context.Context) error { return m.prepareSwitchover(ctx, v, target) }
+		if err := hooks.around(ctx, prepare); err != nil {
 			return fmt.Errorf("could not hand over leadership: %w", err)
 		}
 	} else {

@@ -116,11 +116,86 @@ func TestHandOver_SurvivesSyncSetChange(t *testing.T) {
 type fakeCandidate struct {
 	Peers
 	refuses, lacks error
+	// lag returns its replay lag. If it is nil, there is none.
+	lag func() (election.LSN, error)
+}
+
+func (h fakeCandidate) Replayed(context.Context, election.Member) (election.LSN, error) {
+	if h.lag == nil {
+		return flushedLSN, nil
+	}
+	lag, err := h.lag()
+	return flushedLSN - lag, err
 }
 
 func (h fakeCandidate) Candidate(context.Context, election.Member, bool) error { return h.refuses }
 
 func (h fakeCandidate) CaughtUp(context.Context, election.Member, election.LSN) error { return h.lacks }
+
+// withSwitchover returns the leader a, whose primary is running, and the handover to b that was requested.
+func withSwitchover(t *testing.T) (*Member, *machine, election.HandOver) {
+	t.Helper()
+	m, p := withServer(t)
+	lead(t, m, "a")
+	m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
+	its, err := m.store.Grant(t.Context(), time.Hour)
+	if err != nil {
+		t.Fatal(err)
+	}
+	write(t, m, dcs.PutMember("b", its.ID, dcs.EncodeMember(dcs.MemberData{Member: election.Member{State: election.StateRunning, PghaVersion: "1"}})),
+		dcs.PutOffer(election.Offer{Name: "b", Lease: its.ID, For: m.Leadership.Revision}),
+		dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
+	offer, _ := m.Known.Cluster.Offer("b")
+	return m, p, election.HandOver{Candidate: "b", OfferRevision: offer.ModRevision}
+}
+
+// The poolers are paused (hold) and the server is stopped only after the candidate has caught up.
+func TestHandOver_WaitsForCandidateBeforeHold(t *testing.T) {
+	const refused = "prepare checkpoint refused"
+	for name, c := range map[string]struct {
+		lag      func(m *Member, elapsed time.Duration) (election.LSN, error)
+		did, err string
+	}{
+		"the lag shrinks": {
+			lag: func(_ *Member, elapsed time.Duration) (election.LSN, error) {
+				return election.LSN(max(0, 30-elapsed/time.Second)) << 22, nil
+			},
+			did: "prepare checkpoint checkpoint hold clean end",
+		},
+		"the lag stays": {
+			lag: func(*Member, time.Duration) (election.LSN, error) { return 200 << 20, nil },
+			did: refused, err: "b is not catching up: its replay lag of 200.0 MiB has not decreased",
+		},
+		"one measurement fails": {
+			lag: func(_ *Member, elapsed time.Duration) (election.LSN, error) {
+				return 0, map[bool]error{true: errBroken}[elapsed == 0]
+			},
+			did: "prepare checkpoint hold clean end",
+		},
+		"the candidate stops responding": {
+			lag: func(*Member, time.Duration) (election.LSN, error) { return 0, errBroken },
+			did: refused, err: "could not measure the replay lag of b",
+		},
+		"the agent stops": {
+			lag: func(m *Member, _ time.Duration) (election.LSN, error) {
+				m.With(func() { m.Stopping = true })
+				return 200 << 20, nil
+			},
+			did: refused, err: "the agent is shutting down",
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, p, act := withSwitchover(t)
+			began := time.Now()
+			m.peers = fakeCandidate{lag: func() (election.LSN, error) { return c.lag(m, time.Since(began)) }}
+			m.SetStopHooks(recordedHooks{machine: p})
+			err := m.handOver(t.Context(), m.now(), act)
+			if p.calls() != c.did || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
+				t.Errorf("%s: did %q and returned %v, want %q and %q", name, p.calls(), err, c.did, c.err)
+			}
+		})
+	}
+}
 
 // The leader key either moves to a candidate that has all WAL or stays in place. No server runs in between.
 func TestHandOver_Outcomes(t *testing.T) {
@@ -134,7 +209,7 @@ func TestHandOver_Outcomes(t *testing.T) {
 		leader        string
 	}{
 		"success":                               {did: "checkpoint clean", leader: "b"},
-		"a slow checkpoint and a slow shutdown": {slow: 5 * time.Minute, did: "checkpoint clean", leader: "b"},
+		"a slow checkpoint and a slow shutdown": {slow: 5 * time.Minute, did: "checkpoint checkpoint checkpoint clean", leader: "b"},
 		"the candidate refuses":                 {fakeCandidate: fakeCandidate{refuses: errBroken}, leader: "a"},
 		"this server could not follow it":       {fails: "follow", leader: "a"},
 		"the preceding checkpoint does not end": {ignored: []string{"checkpoint"}, did: "checkpoint", leader: "a"},
@@ -145,21 +220,12 @@ func TestHandOver_Outcomes(t *testing.T) {
 		"the request is lost":                   {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "checkpoint clean", leader: "a"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			m, p := withServer(t)
-			lead(t, m, "a")
-			its, err := m.store.Grant(t.Context(), time.Hour)
-			if err != nil {
-				t.Fatal(err)
-			}
-			write(t, m, dcs.PutMember("b", its.ID, dcs.EncodeMember(dcs.MemberData{Member: election.Member{State: election.StateRunning, PghaVersion: "1"}})),
-				dcs.PutOffer(election.Offer{Name: "b", Lease: its.ID, For: m.Leadership.Revision}),
-				dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
-			offer, _ := m.Known.Cluster.Offer("b")
+			m, p, act := withSwitchover(t)
 			m.peers, p.ignored, p.fails[c.fails] = c.fakeCandidate, c.ignored, errBroken
-			p.slow, p.busyUntil = c.slow, time.Now().Add(2*c.slow)
+			p.slow, p.busyUntil = c.slow, time.Now().Add(4*c.slow)
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
-			err = m.handOver(t.Context(), m.now(), election.HandOver{Candidate: "b", OfferRevision: offer.ModRevision})
+			err := m.handOver(t.Context(), m.now(), act)
 			time.Sleep(time.Second)
 			now := m.see(t)
 			if now.Leader.Name != c.leader || (err == nil) != (c.leader == "b") || p.calls() != c.did {

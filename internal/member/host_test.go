@@ -245,6 +245,8 @@ func (d *recorder) note(what string) {
 	d.jobs = append(d.jobs, what)
 }
 
+func (d *recorder) JobAdvances(int64) {}
+
 func (d *recorder) JobStarts(job election.Job) { d.note(string(job.Kind) + " starts") }
 
 func (d *recorder) JobEnds(job election.Job, _ election.Role, _ time.Duration, _ error) {

@@ -37,7 +37,10 @@ type machine struct {
 	describe        func(positions bool) string
 }
 
-const systemID = "7500000000000000007"
+const (
+	systemID   = "7500000000000000007"
+	flushedLSN = 1 << 30
+)
 
 var errBroken = errors.New("broken")
 
@@ -98,6 +101,8 @@ func (p *machine) stop(how string) error {
 	}
 	return nil
 }
+
+func (p *machine) FlushedLSN(context.Context) (election.LSN, error) { return flushedLSN, nil }
 
 func (p *machine) StopLimit() time.Duration { return p.stopLimit }
 

@@ -101,7 +101,7 @@ func (p *plannedStop) stage(ctx context.Context, call func(context.Context, Plan
 	defer cancel()
 	// No rule can start a job while this one runs, so a hook must yield to a failure.
 	defer p.m.rt.Go(func(watch context.Context) {
-		for p.interrupted() == nil {
+		for p.m.interrupted(p.v, p.Job) == nil {
 			if !p.m.rt.Sleep(watch, hookPollInterval) {
 				return
 			}
@@ -109,7 +109,7 @@ func (p *plannedStop) stage(ctx context.Context, call func(context.Context, Plan
 		cancel()
 	})()
 	err := call(ctx, p.PlannedStop)
-	why := p.interrupted()
+	why := p.m.interrupted(p.v, p.Job)
 	if why != nil && p.Job == election.JobRestart {
 		return why // even if it is required: a failover may need this server now, and the rules can restart it later
 	}
@@ -123,22 +123,22 @@ func (p *plannedStop) stage(ctx context.Context, call func(context.Context, Plan
 	return err
 }
 
-// interrupted returns the reason why the hooks must not take any more time, or nil.
-func (p *plannedStop) interrupted() error {
-	now := p.m.now()
-	was, is := &p.v.Store.Cluster, &now.Store.Cluster
+// interrupted returns the reason why a job that was decided on v must not delay its stop any longer, or nil.
+func (m *Member) interrupted(v *election.View, job election.JobKind) error {
+	now := m.now()
+	was, is := &v.Store.Cluster, &now.Store.Cluster
 	switch {
-	case p.m.Fencer.IsDown():
+	case m.Fencer.IsDown():
 		return errors.New("PostgreSQL has stopped")
 	case is.Leader.ModRevision != was.Leader.ModRevision:
 		return errors.New("the leader key has changed")
-	case p.m.UnresponsiveLeader() != "":
+	case m.UnresponsiveLeader() != "":
 		return fmt.Errorf("the leader %s is unresponsive", was.Leader.Name)
-	case p.v.Stopping:
+	case v.Stopping:
 		return nil
 	case now.Stopping:
 		return errors.New("the agent is shutting down")
-	case is.Failover.ModRevision != was.Failover.ModRevision && (p.Job == election.JobHandOver || !is.Failover.IsZero()):
+	case is.Failover.ModRevision != was.Failover.ModRevision && (job == election.JobHandOver || !is.Failover.IsZero()):
 		return errors.New("the switchover or failover request has changed")
 	}
 	return nil

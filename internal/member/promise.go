@@ -50,6 +50,8 @@ type Peers interface {
 	// Candidate returns an error if the candidate is unreachable or not eligible. manual is true for a manual failover,
 	// which may lose commits.
 	Candidate(ctx context.Context, m election.Member, manual bool) error
+	// Replayed returns the current replay position of a standby.
+	Replayed(ctx context.Context, m election.Member) (election.LSN, error)
 	// CaughtUp waits until a member has received the WAL up to end.
 	CaughtUp(ctx context.Context, m election.Member, end election.LSN) error
 }

@@ -49,10 +49,9 @@ func (r *replicas) observe(
 		if w.State == postgres.UnknownStandby || unreliable {
 			continue // treat it as not connected yet
 		}
-		senders = append(
-			senders,
-			election.Walsender{Name: name, State: w.State, LSN: w.FlushLSN, Applied: w.AppliedLSN, SyncState: w.SyncState},
-		)
+		senders = append(senders, election.Walsender{
+			Name: name, State: w.State, LSN: w.FlushLSN, Replayed: w.ReplayLSN, Applied: w.AppliedLSN, SyncState: w.SyncState,
+		})
 		if w.State != "streaming" {
 			continue
 		}

@@ -102,7 +102,10 @@ type ServerRun interface {
 	BeforeStop(ctx context.Context)
 	// Checkpoint runs a checkpoint, which shortens a following shutdown.
 	Checkpoint(ctx context.Context) error
-	// StopCleanly requests a clean shutdown that waits only for standbys that are members.
+	// FlushedLSN returns the current end of the primary's flushed WAL.
+	FlushedLSN(ctx context.Context) (election.LSN, error)
+	// StopCleanly requests a clean shutdown that waits only for standbys that are members, and in a handover only for
+	// the candidate.
 	StopCleanly(ctx context.Context) error
 	// StopTimeout returns how long a clean shutdown may make no progress. StopLimit returns how long it may take in
 	// total, or zero for no limit.

@@ -111,6 +111,7 @@ type WalSender struct {
 	SyncPriority    int          `json:"sync_priority"`
 	SentLSN         election.LSN `json:"sent"`
 	FlushLSN        election.LSN `json:"flush"`
+	ReplayLSN       election.LSN `json:"replay"`
 	// AppliedLSN is the standby's replay position if synchronous_commit is remote_apply, and zero otherwise.
 	AppliedLSN election.LSN `json:"applied"`
 	ReplyTime  time.Time    `json:"-"`
@@ -346,6 +347,17 @@ func (s *Status) ReceivedLSN(ctx context.Context) (election.LSN, error) {
 	return max(o.ReceiveLSN, o.ReplayLSN), nil
 }
 
+// FlushedLSN returns the end of the WAL that this primary has flushed.
+func (s *Status) FlushedLSN(ctx context.Context) (election.LSN, error) {
+	ctx, cancel := context.WithTimeout(ctx, observeTimeout)
+	defer cancel()
+	var lsn string
+	if err := s.queryRow(ctx, "SELECT pg_current_wal_flush_lsn()::text", &lsn); err != nil {
+		return 0, fmt.Errorf("could not read the flushed LSN: %w", err)
+	}
+	return election.ParseLSN(lsn)
+}
+
 // observeQuery returns the statement of Observe for a server version. Parameters pending a restart are by far the most
 // expensive part, so they are read only if the configuration load time differs from $1.
 //
@@ -421,7 +433,7 @@ FROM pg_control_checkpoint() k, (SELECT pg_is_in_recovery() AS rec,
  (SELECT json_agg(json_build_object(
    'pid', p.pid, 'usename', p.usename, 'app', p.application_name, 'addr', host(p.client_addr),
    'state', p.state, 'sync_state', p.sync_state, 'sync_priority', p.sync_priority,
-   'sent', p.sent_lsn - '0/0', 'flush', p.flush_lsn - '0/0',
+   'sent', p.sent_lsn - '0/0', 'flush', p.flush_lsn - '0/0', 'replay', p.replay_lsn - '0/0',
    'applied', CASE WHEN current_setting('synchronous_commit') = 'remote_apply' THEN p.replay_lsn - '0/0' END)
    ORDER BY p.application_name, p.pid) AS senders,
   json_agg(p.reply_time ORDER BY p.application_name, p.pid) AS replies

@@ -305,6 +305,7 @@ type FencerState struct {
 type Job struct {
 	Kind    string // "clone", "rewind", "start", "stop", "crash recovery", …
 	Detail  string
+	Step    string // what the job is waiting for, if it reports that
 	Started election.Instant
 	// Done and Total are in bytes. Total is zero if unknown.
 	Done, Total int64

@@ -105,6 +105,7 @@ type frozenStatus struct {
 type jobStatus struct {
 	Kind     string  `json:"kind"`
 	Detail   string  `json:"detail,omitempty"`
+	Step     string  `json:"step,omitempty"`
 	Age      int64   `json:"age_ms"`
 	Done     int64   `json:"done_bytes"`
 	Total    int64   `json:"total_bytes,omitempty"`
@@ -229,7 +230,7 @@ func (m snapshot) job() *jobStatus {
 		return nil
 	}
 	s := &jobStatus{
-		Kind: j.Kind, Detail: j.Detail, Age: (m.now - j.Started).Milliseconds(),
+		Kind: j.Kind, Detail: j.Detail, Step: j.Step, Age: (m.now - j.Started).Milliseconds(),
 		Done: j.Done, Total: j.Total, Rate: j.Rate, ETA: j.ETA.Milliseconds(),
 	}
 	if j.Total > 0 {

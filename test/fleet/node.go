@@ -170,6 +170,7 @@ func (quiet) Result(string)                                             {}
 func (quiet) Happened(string, string)                                   {}
 func (quiet) Refused(string)                                            {}
 func (quiet) Reply(uint64, string)                                      {}
+func (quiet) JobAdvances(int64)                                         {}
 func (quiet) JobStarts(election.Job)                                    {}
 func (quiet) JobEnds(election.Job, election.Role, time.Duration, error) {}
 func (quiet) Publish()                                                  {}
@@ -211,5 +212,6 @@ func (p peers) RequestPromises(
 	return ""
 }
 
-func (peers) Candidate(context.Context, election.Member, bool) error        { return nil }
-func (peers) CaughtUp(context.Context, election.Member, election.LSN) error { return nil }
+func (peers) Candidate(context.Context, election.Member, bool) error          { return nil }
+func (peers) Replayed(context.Context, election.Member) (election.LSN, error) { return 0, nil }
+func (peers) CaughtUp(context.Context, election.Member, election.LSN) error   { return nil }

@@ -271,6 +271,7 @@ func (server) AwaitPromotion(context.Context) error             { return nil }
 func (server) BeforeStop(context.Context)                       {}
 func (server) Checkpoint(context.Context) error                 { return nil }
 func (server) StopTimeout() time.Duration                       { return time.Minute }
+func (server) FlushedLSN(context.Context) (election.LSN, error) { return 0, nil }
 func (server) StopLimit() time.Duration                         { return 0 }
 func (server) StopHangs() bool                                  { return false }
 func (server) Responds(context.Context) bool                    { return true }

@@ -34,6 +34,7 @@ func waits() []wait {
 		{row: "Checks of `pghactl doctor`"},
 		{row: "Sending a notification"},
 		{row: "Checkpoint before", limits: "member.FastTimeout", test: hung},
+		{row: "Candidate catching up", limits: "election.catchUpTimeout", test: "TestCatchUp_FollowsLag"},
 		{row: "`pghactl restart`", limits: "agent.defaultRestartTimeout", test: hung},
 		{row: "Pausing the poolers"},
 		{row: "Paused poolers"},

@@ -148,7 +148,7 @@ func (s *server) replication() (out []postgres.WalSender) {
 		}
 		w := postgres.WalSender{
 			PID: st.number, ApplicationName: st.to.n.name, State: "streaming", SentLSN: end,
-			FlushLSN: st.acked,
+			FlushLSN: st.acked, ReplayLSN: min(st.acked, st.to.replayed),
 		}
 		if st.behind {
 			w.State = "catchup"

@@ -169,6 +169,16 @@ func (s adapter) Candidate(_ context.Context, m election.Member, manual bool) er
 	return election.CheckCandidate(m.Name, status, manual)
 }
 
+// Replayed returns the replay position of a standby. It takes no time, because the requests before and after it already
+// expose the handover to network faults.
+func (s adapter) Replayed(_ context.Context, m election.Member) (election.LSN, error) {
+	n := s.w.node(m.Name)
+	if n == nil || n.pg.state != srvStandby {
+		return 0, errNot("the candidate is not a running standby")
+	}
+	return n.pg.replayed, nil
+}
+
 // CaughtUp waits until the candidate reports that it has received WAL up to end.
 func (s adapter) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
 	n := s.w.node(m.Name)
@@ -204,6 +214,7 @@ func (s adapter) Happened(_, what string)    { s.tracef("%s", what) }
 func (s adapter) Refused(why string)         { s.tracef("refused: %s", why) }
 func (s adapter) Reply(uint64, string)       {}
 func (s adapter) Publish()                   {}
+func (s adapter) JobAdvances(int64)          {}
 func (s adapter) JobStarts(job election.Job) { s.tracef("job %s begins", job.Kind) }
 func (s adapter) JobEnds(job election.Job, _ election.Role, _ time.Duration, err error) {
 	s.tracef("job %s ends: %v", job.Kind, err)

@@ -244,6 +244,8 @@ func (s adapter) StopCleanly(ctx context.Context) error { return s.Fencer.Stop(c
 func (s adapter) StopTimeout() time.Duration            { return time.Minute }
 func (s adapter) Responds(ctx context.Context) bool     { return s.Accepts(ctx) }
 
+func (s adapter) FlushedLSN(context.Context) (election.LSN, error) { return s.n.disk.end(), nil }
+
 func (s adapter) StopLimit() time.Duration { return 0 }
 
 // WhileCheckpointing treats every simulated checkpoint that is late as stalled.

@@ -216,6 +216,9 @@ func (c *State) checkLag(m Member, move Move) Check {
 		unreplayed = uint64(m.Received() - m.ReplayLSN)
 	}
 	switch {
+	case unreplayed > c.Config.maximumLag && !move.Failover:
+		return warning("%s must replay %s of WAL: the switchover cancels queries that block replay there, and waits "+
+			"until it has caught up", m.Name, humanize.IBytes(unreplayed))
 	case unreplayed > c.Config.maximumLag:
 		return warning("%s must replay %s of WAL before it is promoted, and writes are unavailable until then",
 			m.Name, humanize.IBytes(unreplayed))

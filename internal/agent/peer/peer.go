@@ -161,6 +161,17 @@ func (p *Peers) Candidate(ctx context.Context, m election.Member, manual bool) e
 	return election.CheckCandidate(m.Name, s.AsCandidate(), manual)
 }
 
+// Replayed returns the current replay position of the standby m.
+func (p *Peers) Replayed(ctx context.Context, m election.Member) (election.LSN, error) {
+	ctx, cancel := context.WithTimeout(ctx, 4*ProbeTimeout)
+	defer cancel()
+	s, err := p.Client.Peer(ctx, m.APIURL)
+	if err == nil && s.Replayed == 0 {
+		err = errors.New("its server is not a running standby")
+	}
+	return s.Replayed, err
+}
+
 // CaughtUp waits until m has received the WAL up to end, after the local server has shut down.
 func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LSN) error {
 	p.ShutDown()

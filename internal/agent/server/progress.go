@@ -35,8 +35,8 @@ func (p *Progress) set(done, total int64) {
 	p.Done, p.Total = done, total
 }
 
-// add records progress of n further bytes, which may be zero.
-func (p *Progress) add(n int64) {
+// Add records progress of n further bytes, which may be zero.
+func (p *Progress) Add(n int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.Done, p.Moved = p.Done+n, p.Clock()

@@ -111,12 +111,12 @@ func New(o Options) *Server {
 		},
 		lastStart: &lastStart{Tracker: o.Tracker, write: pg.Config.RecordStarted},
 		serverStop: &serverStop{
-			Tracker:         o.Tracker,
-			pg:              pg.Processes,
-			observe:         pg.Status.Observe,
-			known:           o.View,
-			lastObservation: f.lastObservation,
-			externalSenders: f.externalSenders,
+			Tracker:            o.Tracker,
+			pg:                 pg.Processes,
+			observe:            pg.Status.Observe,
+			known:              o.View,
+			lastObservation:    f.lastObservation,
+			dispensableSenders: f.dispensableSenders,
 		},
 		serverData: &serverData{
 			Tracker:  o.Tracker,

@@ -32,7 +32,7 @@ import (
 
 const (
 	promoteTimeout = election.Minute
-	// unblockReplayInterval is how often a promotion terminates the sessions that block replay.
+	// unblockReplayInterval is how often a candidate or a promotion terminates the sessions that block replay.
 	unblockReplayInterval = 200 * time.Millisecond
 	// promotionObserveInterval is how often a promotion queries the progress of replay.
 	promotionObserveInterval = 100 * time.Millisecond
@@ -321,6 +321,22 @@ func (s *serverRun) BeforeStop(ctx context.Context) {
 
 func (s *serverRun) Checkpoint(ctx context.Context) error { return s.pg.Checkpoint(ctx) }
 
+// FlushedLSN returns the current end of the primary's flushed WAL.
+func (s *serverRun) FlushedLSN(ctx context.Context) (election.LSN, error) {
+	return s.pg.Status.FlushedLSN(ctx)
+}
+
+// keepReplayUnblocked cancels the sessions that block replay on a switchover candidate, until ctx ends.
+func (s *serverRun) keepReplayUnblocked(ctx context.Context) error {
+	for {
+		// A canceled query would close the connection that the promotion is about to use.
+		s.pg.Freezer.UnblockReplay(context.WithoutCancel(ctx))
+		if !wait.Sleep(ctx, unblockReplayInterval) {
+			return nil
+		}
+	}
+}
+
 // WhileCheckpointing returns a context that ends when the checkpointer has made no progress for timeout, or when
 // abort returns true. Until then it reports the bytes written as the progress of the running job. When the agent stops,
 // each call of archive_command after the shutdown checkpoint also counts as progress.
@@ -339,7 +355,7 @@ func (s *serverRun) WhileCheckpointing(
 			call = cmp.Or(s.pg.Processes.FinalArchiverCall(postmaster), call)
 		}
 		if now := s.pg.Processes.CheckpointerActivity(postmaster); now != last {
-			s.progress.add(max(0, now.Written-last.Written))
+			s.progress.Add(max(0, now.Written-last.Written))
 			last = now
 		}
 		return advance{last, call}

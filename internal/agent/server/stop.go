@@ -18,8 +18,12 @@ import (
 )
 
 const (
-	// externalReceiverTimeout is how long a shutdown waits for WAL receivers that are not members.
+	// externalReceiverTimeout is how long a shutdown waits for WAL receivers that are not members, and a handover for
+	// members other than the candidate.
 	externalReceiverTimeout = 500 * time.Millisecond
+	// terminateInterval is how often their senders are signaled after that. One that is blocked in a write needs two
+	// signals. It is also the timeout of a handover for a member that was already stalled.
+	terminateInterval = 50 * time.Millisecond
 	// remoteReceiverTimeout applies instead during a demotion to a standby cluster, because the remote cluster must
 	// receive all WAL.
 	remoteReceiverTimeout = 10 * time.Second
@@ -32,9 +36,9 @@ type serverStop struct {
 	observe func(context.Context) (postgres.Observation, error)
 	fencer  runFencer
 	known   func() *election.View
-	// lastObservation returns the last observation. externalSenders returns the WAL senders that serve non-members.
-	lastObservation func() *postgres.Observation
-	externalSenders func([]postgres.WalSender) []int
+	// lastObservation returns the last observation.
+	lastObservation    func() *postgres.Observation
+	dispensableSenders func([]postgres.WalSender, *election.View) []pendingSender
 
 	left atomic.Pointer[pendingSenders] // of the shutdown in progress
 	// connecting is the WAL receiver that was still connecting at the last check.
@@ -54,21 +58,17 @@ type processes interface {
 // StopCleanly requests a fast shutdown. PostgreSQL writes the shutdown checkpoint only after every WAL sender has
 // caught up, so a hung archive host or a lagging subscriber could leave the cluster without a primary for
 // wal_sender_timeout or longer. Senders for non-members are therefore terminated after a short delay; their clients
-// reconnect elsewhere.
+// reconnect elsewhere. A handover does the same for all members but the candidate, from which they get the remaining WAL.
 func (s *serverStop) StopCleanly(ctx context.Context) error {
 	octx, cancel := context.WithTimeout(ctx, externalReceiverTimeout)
 	now, _ := s.observe(octx) // one may have connected since the last observation, which is the fallback
 	cancel()
-	externalSenders := s.externalSenders(now.Replication)
+	senders := s.dispensableSenders(now.Replication, s.known())
 	postmaster, _, _ := s.fencer.Server()
-	if err := s.fencer.Stop(ctx, fencer.Fast); err != nil || len(externalSenders) == 0 || postmaster == 0 {
+	if err := s.fencer.Stop(ctx, fencer.Fast); err != nil || len(senders) == 0 || postmaster == 0 {
 		return err
 	}
-	left := &pendingSenders{postmaster, externalSenders, externalReceiverTimeout}
-	if s.known().Job.Detail == election.RemoteCluster {
-		left.timeout = remoteReceiverTimeout
-	}
-	s.left.Store(left)
+	s.left.Store(&pendingSenders{postmaster, senders})
 	s.Changed()
 	return nil
 }
@@ -76,8 +76,13 @@ func (s *serverStop) StopCleanly(ctx context.Context) error {
 // pendingSenders are the WAL senders that a shutdown waits for only briefly.
 type pendingSenders struct {
 	postmaster int
-	pids       []int
-	timeout    time.Duration
+	senders    []pendingSender
+}
+
+// pendingSender is a WAL sender that is terminated when the shutdown has lasted for timeout.
+type pendingSender struct {
+	pid     int
+	timeout time.Duration
 }
 
 // streamsWork terminates the pending senders.
@@ -92,14 +97,19 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 			postmaster, _, _ := s.fencer.Server()
 			return postmaster == left.postmaster
 		}
-		for wait.Sleep(ctx, left.timeout) && shutsDown() {
-			for _, pid := range left.pids {
-				ended, err := s.pg.TerminateBackend(left.postmaster, pid)
+		logged := map[int]bool{}
+		for waited := terminateInterval; wait.Sleep(ctx, terminateInterval) && shutsDown(); waited += terminateInterval {
+			for _, w := range left.senders {
+				if waited < w.timeout {
+					continue
+				}
+				ended, err := s.pg.TerminateBackend(left.postmaster, w.pid)
 				if err != nil {
 					return err
 				}
-				if ended {
-					s.Log.Info("terminated the WAL sender of a non-member that delayed the shutdown", zap.Int("pid", pid))
+				if ended && !logged[w.pid] {
+					logged[w.pid] = true
+					s.Log.Info("terminated a WAL sender that delayed the shutdown", zap.Int("pid", w.pid))
 				}
 			}
 		}

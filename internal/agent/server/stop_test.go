@@ -24,7 +24,7 @@ func (nextServer) Server() (postmaster int, dying, known bool) { return 8, false
 func TestStreamsWork_EndsWithItsPostmaster(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		s := &serverStop{fencer: nextServer{}}
-		s.left.Store(&pendingSenders{postmaster: 7, timeout: externalReceiverTimeout})
+		s.left.Store(&pendingSenders{postmaster: 7})
 		begun := time.Now()
 		if err := s.streamsWork(nil)(t.Context()); err != nil || time.Since(begun) > 2*externalReceiverTimeout || s.left.Load() != nil {
 			t.Errorf("%v after %s, left %v", err, time.Since(begun), s.left.Load())
@@ -51,7 +51,7 @@ type stopped struct {
 func toBeStopped() *stopped {
 	s := &stopped{facts: Facts{Facts: new(member.Facts)}, postmaster: 7, begun: time.Now()}
 	s.facts.Known.Cluster.Members = []election.Member{{Name: "b"}}
-	s.part = &serverStop{Tracker: agenttest.Tracker(), pg: s, observe: s.Observe, fencer: s, known: func() *election.View { return &s.view }, lastObservation: s.facts.lastObservation, externalSenders: s.facts.externalSenders}
+	s.part = &serverStop{Tracker: agenttest.Tracker(), pg: s, observe: s.Observe, fencer: s, known: func() *election.View { return &s.view }, lastObservation: s.facts.lastObservation, dispensableSenders: s.facts.dispensableSenders}
 	return s
 }
 
@@ -109,6 +109,33 @@ func TestStopCleanly_TerminatesOnlyExternalSenders(t *testing.T) {
 			}
 			if did := s.Take(); !errors.Is(err, r.refusal) || did != r.did || s.part.streamsWork(nil) != nil {
 				t.Errorf("%s: %v, did %q, left %v", name, err, did, s.part.left.Load())
+			}
+		})
+	}
+}
+
+func TestStopCleanly_HandOverWaitsOnlyForCandidate(t *testing.T) {
+	for name, r := range map[string]struct {
+		job       election.Job
+		connected []election.Walsender
+		did       string
+	}{
+		"c was responding":              {election.Job{Kind: election.JobHandOver, Detail: "b"}, []election.Walsender{{Name: "c"}}, "stop at 0s, end 12 of 7 at 500ms"},
+		"c was stalled":                 {election.Job{Kind: election.JobHandOver, Detail: "b"}, nil, "stop at 0s, end 12 of 7 at 50ms"},
+		"stop without a candidate":      {election.Job{Kind: election.JobStop}, nil, "stop at 0s"},
+		"demotion to a standby cluster": {election.Job{Kind: election.JobHandOver, Detail: election.RemoteCluster}, nil, "stop at 0s"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s := toBeStopped()
+			s.facts.Known.Cluster.Members = []election.Member{{Name: "b"}, {Name: "c"}}
+			s.senders = []postgres.WalSender{{PID: 11, ApplicationName: "b"}, {PID: 12, ApplicationName: "c"}}
+			s.view.Job, s.facts.Local.Walsenders = r.job, r.connected
+			err := s.part.StopCleanly(t.Context())
+			if do := s.part.streamsWork(nil); do != nil {
+				err = errors.Join(err, do(t.Context()))
+			}
+			if did := s.Take(); err != nil || did != r.did {
+				t.Errorf("%s: %v, did %q, want %q", name, err, did, r.did)
 			}
 		})
 	}

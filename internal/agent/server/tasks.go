@@ -32,6 +32,7 @@ func (s *Server) Tasks() []*task.Task {
 		Name:   "while a shutdown waits for WAL senders",
 		Active: func(*election.View) bool { return s.left.Load() != nil },
 	}
+	candidate := task.Scope{Name: "while this standby is the candidate of a switchover", Active: election.MustUnblockReplay}
 	return slices.Concat([]*task.Task{
 		{Step: task.Named("save the agent state"), While: always, Timeout: fencerTimeout, Due: s.unsavedState},
 		{
@@ -43,9 +44,10 @@ func (s *Server) Tasks() []*task.Task {
 			While: always, Timeout: fencerTimeout, Due: s.startedWork, First: true,
 		},
 		{
-			Step:  task.Named("terminate WAL senders of non-members"),
+			Step:  task.Named("terminate WAL senders that delay the shutdown"),
 			While: stopping, Timeout: member.FastTimeout, Due: s.streamsWork,
 		},
+		{Step: task.Named("unblock WAL replay"), While: candidate, Timeout: time.Hour, Due: task.Whenever(s.keepReplayUnblocked)},
 		{
 			Step:  task.Named("publish the number of lost transactions"),
 			While: always, Interval: time.Second, Timeout: member.StoreTimeout, Due: s.publishLossWork,

@@ -235,18 +235,29 @@ func StreamName(c *config.Config, cluster *election.Cluster, upstream string) st
 	return postgres.UniqueName(c.Name, c.PostgreSQL.ConnectAddress)
 }
 
-// externalSenders returns the PIDs of the WAL senders that serve non-members. If senders is empty, it uses the last
-// successful observation, because the server may be too busy to respond.
-func (f *Facts) externalSenders(senders []postgres.WalSender) (pids []int) {
+// dispensableSenders returns the WAL senders that the shutdown of the job in v waits for only briefly. If senders is
+// empty, it uses the last successful observation, because the server may be too busy to respond.
+func (f *Facts) dispensableSenders(senders []postgres.WalSender, v *election.View) (pending []pendingSender) {
 	f.Lock()
 	defer f.Unlock()
 	if len(senders) == 0 {
 		senders = f.lastResponse.Replication
 	}
+	toRemote := v.Job.Detail == election.RemoteCluster
 	for _, w := range senders {
-		if _, member := namedMember(f.Known.Cluster.Members, f.Observation.SyncNames, w.Member()); !member || f.senders.seen[w.PID] != 0 {
-			pids = append(pids, w.PID)
+		m, member := namedMember(f.Known.Cluster.Members, f.Observation.SyncNames, w.Member())
+		external := !member || f.senders.seen[w.PID] != 0
+		bystander := v.Job.Kind == election.JobHandOver && !toRemote && !postgres.SameStandby(m.Name, v.Job.Detail)
+		// The observer leaves out a standby that has stopped confirming WAL.
+		stalled := !slices.ContainsFunc(f.Local.Walsenders, func(s election.Walsender) bool { return s.Name == m.Name })
+		switch {
+		case external && toRemote:
+			pending = append(pending, pendingSender{w.PID, remoteReceiverTimeout})
+		case external, bystander && !stalled:
+			pending = append(pending, pendingSender{w.PID, externalReceiverTimeout})
+		case bystander:
+			pending = append(pending, pendingSender{w.PID, terminateInterval})
 		}
 	}
-	return pids
+	return pending
 }

@@ -60,6 +60,7 @@ type PeerPgha struct {
 type PeerJob struct {
 	Kind   string  `json:"kind"`
 	Detail string  `json:"detail"`
+	Step   string  `json:"step"`
 	Done   int64   `json:"done_bytes"`
 	Total  int64   `json:"total_bytes"`
 	Rate   float64 `json:"bytes_per_second"`

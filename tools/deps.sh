@@ -17,6 +17,7 @@ pgbackrest|pgbackrest|backups and WAL archiving
 procps|pgrep|finding processes
 openssl|openssl|certificates
 iproute2|ip|network namespaces for members
+e2fsprogs|mkfs.ext4|disks that can be stalled
 iptables|iptables|dropping and resetting connections
 strace|strace|injecting disk delays and errors
 libfaketime|/usr/lib*/faketime/libfaketime.so.1 /usr/lib/*/faketime/libfaketime.so.1|simulating clock jumps

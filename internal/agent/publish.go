@@ -256,6 +256,7 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 		PghaVersion: a.opt.Version, Incarnation: a.opt.Incarnation, DataID: v.Local.DataID, Stream: stream,
 		Degraded: server.Degraded(st.Loop.Problems), RefusesSessions: s.RefusesSessions,
 		CrashLoop: v.Local.Crashes.LedInCrashLoop(v.Now), Empty: election.ReportsEmpty(v),
+		Stalled: election.ReportsStall(v), DiskWorks: a.server.DiskWorks(v),
 	}}
 	if v.Self.Tags.ReplicateFrom != "" {
 		m.Upstream = v.Local.Upstream

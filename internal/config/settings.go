@@ -40,6 +40,7 @@ type Dynamic struct {
 	PostgreSQL     PostgresOptions // Effective merges them with the local file
 
 	FailoverTimeout    time.Duration
+	StallTimeout       time.Duration
 	FailoverByTimeOnly bool        // pgha.failover_method is time
 	Maintenance        Maintenance `reader:"feature"`
 	Restore            Restore
@@ -230,6 +231,12 @@ func pghaSettings(d *Dynamic) []setting {
 				field: &d.FailoverTimeout, fallback: 700 * time.Millisecond, least: minFailoverTimeout, ttl: &d.TTL,
 			},
 			doc: "In the synchronous modes, how long heartbeats may fail before the standbys vote.",
+		},
+		{
+			key: "pgha.stall_timeout", topic: topicFailover, editable: true,
+			value: duration{field: &d.StallTimeout, fallback: 15 * time.Second},
+			doc: "How long a primary may be [stalled](../concepts/health.md#a-primary-is-stalled) before it is replaced. " +
+				"0 is never, and less than 5 s counts as 5 s.",
 		},
 		{
 			key: "pgha.failover_method", topic: topicFailover, editable: true,

@@ -115,6 +115,8 @@ func encodePgha(m MemberData) []byte {
 	o.putSome("degraded", m.Degraded)
 	o.putSome("refuses_sessions", m.RefusesSessions)
 	o.putSome("crash_loop", m.CrashLoop)
+	o.putSome("stalled", m.Stalled)
+	o.putSome("disk_works", m.DiskWorks)
 	for _, key := range slices.Sorted(maps.Keys(m.PghaExtra)) {
 		if !ownPghaField(key) {
 			o.put(key, m.PghaExtra[key])
@@ -127,7 +129,7 @@ func encodePgha(m MemberData) []byte {
 func ownPghaField(key string) bool {
 	switch key {
 	case "version", "incarnation", "data", "timeline", "stream_name", "receiver", "uses_slot", "uniquely_named",
-		"upstream", "degraded", "refuses_sessions", "crash_loop":
+		"upstream", "degraded", "refuses_sessions", "crash_loop", "stalled", "disk_works":
 		return true
 	}
 	return false
@@ -193,6 +195,7 @@ func DecodeMember(kv KV) election.Member {
 		m.DownTimeline = asTimeline(own["timeline"])
 		m.Upstream, m.Degraded = asString(own["upstream"]), asString(own["degraded"])
 		m.RefusesSessions, m.CrashLoop = pgoptions.Truthy(own["refuses_sessions"]), pgoptions.Truthy(own["crash_loop"])
+		m.Stalled, m.DiskWorks = pgoptions.Truthy(own["stalled"]), pgoptions.Truthy(own["disk_works"])
 		m.Stream = election.Stream{
 			UniqueName: asString(
 				own["stream_name"],

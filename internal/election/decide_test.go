@@ -43,7 +43,7 @@ func allRows() []row {
 		retentionRows(), fallbackRows(),
 		syncRows(), patroniRows(), freezeRows(), failsafeRows(), syncLeaderLeaseRows(), syncSwitchoverRows(), failoverRows(), cloneRows(), pendingRows(), rollbackRows(), remoteRows(),
 		restoreRows(), upgradeRows(),
-		cascadeRows(), unhealthyRows(),
+		cascadeRows(), unhealthyRows(), stallRows(),
 	} {
 		all = append(all, part...)
 	}

@@ -102,7 +102,7 @@ func (v *View) anotherCouldLead(settled bool) bool {
 
 // unready reports whether the server is neither available nor down, that is, unresponsive or in recovery.
 func (v *View) unready() bool {
-	return v.Local.Server == ServerUnresponsive || v.Local.Server == ServerStarting
+	return v.Local.Server == ServerUnresponsive || v.Local.Server == ServerStarting || v.stalledPrimary()
 }
 
 // failoverDue reports whether a due request calls for replacing this leader, whose server is not ready, without further
@@ -115,7 +115,7 @@ func (v *View) failoverDue() bool {
 		return false
 	}
 	return !f.IsSwitchover() || votersDecide(v) ||
-		v.Local.Server == ServerUnresponsive && v.pendingFor() > switchoverTimeout
+		v.Local.Server != ServerStarting && v.pendingFor() > switchoverTimeout
 }
 
 // operatorOverride reports whether an operator's request applies even though the server is not ready.
@@ -133,6 +133,9 @@ func votersDecide(v *View) bool {
 func unreadyState(v *View) string {
 	if v.Local.Server == ServerStarting {
 		return "is still starting"
+	}
+	if v.stalledPrimary() {
+		return "is stalled (" + v.Local.Stall.String() + ")"
 	}
 	return "has not responded for " + ago(v.Now-v.Local.Since)
 }
@@ -201,4 +204,19 @@ func candidateUnfit(v *View) string {
 		return name + " reports that it cannot lead"
 	}
 	return ""
+}
+
+// keepCommits converts a manual failover into a switchover, in which the voters decide.
+func keepCommits(v *View) Plan {
+	f := v.Store.Cluster.Failover
+	return problem("converting the failover to a switchover: the synchronous standbys must confirm that "+f.Candidate+
+		" has every acknowledged commit", "", SetCandidate{Leader: v.Self.Name, Candidate: f.Candidate, Revision: f.ModRevision})
+}
+
+func stopForFailover(v *View) Plan {
+	why := "an operator requested a failover to " + v.Store.Cluster.Failover.Candidate + ", and the local server " + unreadyState(v)
+	if v.stalledPrimary() {
+		return problem("killing PostgreSQL: "+why, "", Resign{Why: v.Local.Stall.String()})
+	}
+	return problem("stopping PostgreSQL: "+why, "", StopServer{Fast: v.Local.Server == ServerUnresponsive, ReleaseAfter: true})
 }

@@ -83,6 +83,9 @@ type Local struct {
 	// Sessions and Crashes record whether the server refuses new sessions or crashes repeatedly.
 	Sessions Sessions
 	Crashes  Crashes
+	// Stall and Resigned record whether the primary makes no progress, and whether this member has resigned for that reason.
+	Stall    Stall
+	Resigned Resignation
 	// StreamingLostAt is when streaming was last observed to stop. It is zero while streaming and if streaming never
 	// started.
 	StreamingLostAt Instant

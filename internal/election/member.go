@@ -209,6 +209,9 @@ type Member struct {
 	RefusesSessions bool
 	// CrashLoop is true if the server recently crashed repeatedly while this member was the leader.
 	CrashLoop bool
+	// Stalled is true if this member is the leader and its primary makes no progress. DiskWorks is true if this standby has
+	// then flushed a test write.
+	Stalled, DiskWorks bool
 	// Lease is the lease that members/<name> is attached to, or zero.
 	Lease LeaseID
 	// ModRevision is the revision of the last write of the key.

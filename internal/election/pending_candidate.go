@@ -25,7 +25,7 @@ func PendingCandidacy(v View) PendingCandidate {
 	l := &v.Local
 	switch {
 	case v.Self.Tags.NoFailover, v.Policy.StandbyCluster, v.Policy.Pause, v.Stopping, !v.Fencer.Alive,
-		v.Fencer.Unmet != "", justAbdicated(&v), l.Sessions.State == SessionsUnusable,
+		v.Fencer.Unmet != "", justAbdicated(&v), justResigned(&v), l.Sessions.State == SessionsUnusable,
 		l.Data != DataCluster, v.restored(), l.Timeline != 0 && l.Timeline < v.Store.Cluster.Restore.Floor,
 		v.upgrading(), v.DataOutdated(), recentFailure(&v, JobPromote), recentFailure(&v, JobStart):
 		return PendingCandidate{}

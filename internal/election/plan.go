@@ -154,6 +154,10 @@ type StopServer struct {
 // in a standby cluster.
 type ReleaseLeader struct{ Why string }
 
+// Resign gives up the leader key of a stalled primary. The member fails its health check and stops renewing its lease, kills
+// the server, and releases the key when no process of the server can run again.
+type Resign struct{ Why string }
+
 // ForgetLeader drops the local leader lease without writing to the store, because the lease is lost.
 type ForgetLeader struct{}
 
@@ -284,6 +288,7 @@ func (a Follow) name() string          { return "follow " + orNone(a.Upstream) }
 func (Demote) name() string            { return "demote" }
 func (StopServer) name() string        { return "stop server" }
 func (ReleaseLeader) name() string     { return "release leader" }
+func (Resign) name() string            { return "resign" }
 func (ForgetLeader) name() string      { return "forget leader" }
 func (a HandOver) name() string        { return "hand over to " + a.Candidate }
 func (a StepDown) name() string        { return "step down for " + orNone(a.To.Name) }

@@ -130,21 +130,8 @@ func refusing(state SessionState, d time.Duration) func(*View) {
 }
 
 func unhealthyRows() []row {
-	leader := func(rule RuleID, name string, want Action, with ...func(*View)) row {
-		r := row{name: name, view: healthyLeader(), rule: rule, problem: want != nil, with: func(v *View) {
-			for _, f := range with {
-				f(v)
-			}
-		}}
-		if want != nil {
-			r.want = []Action{want}
-		}
-		return r
-	}
+	leader, standbys := leaderRow, withStandbys
 	to := func(name string) Action { return SetCandidate{Leader: "a", Candidate: name} }
-	standbys := func(change func(*Member)) func(*View) {
-		return func(v *View) { setMember(v, "b", change); setMember(v, "c", change) }
-	}
 	paused := func(v *View) { v.Policy.Pause = true }
 	alone := func(v *View) { v.Local.Walsenders = nil }
 	earlierLoop := func(v *View) { setMember(v, "c", func(m *Member) { m.CrashLoop = true }) }

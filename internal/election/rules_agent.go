@@ -41,6 +41,16 @@ var preconditionRules = []rule{
 		then: refuseSystem,
 	},
 
+	// The leader's server is stalled. This precedes jobs, which the same cause may block.
+	{
+		id: "leader.resign",
+		doc: "Commits are waiting or sessions cannot be opened, and nothing on their path has advanced for " +
+			"`pgha.stall_timeout`. An eligible standby has confirmed that its disk works. The leader stops renewing its " +
+			"lease, kills PostgreSQL and releases the leader key.",
+		when: mustResign,
+		then: resign,
+	},
+
 	// The leader cannot reach etcd. This precedes everything that needs the leader key, including jobs.
 	{
 		id: "leader.failsafe",

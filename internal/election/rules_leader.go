@@ -170,7 +170,7 @@ var leaderRules = []rule{
 	// killed on suspicion.
 	{
 		id: "failover.refused",
-		doc: "The leader's server is unresponsive or in recovery, and the candidate named by an operator cannot or " +
+		doc: "The leader's server is stalled, unresponsive or in recovery, and the candidate named by an operator cannot or " +
 			"must not take over. The leader refuses the request, reports the reason and changes nothing.",
 		when: func(v *View) bool { return v.leads() && v.failoverDue() && failoverRefusal(v) != "" },
 		then: func(v *View) Plan {
@@ -181,7 +181,7 @@ var leaderRules = []rule{
 	},
 	{
 		id: "failover.probe_candidate",
-		doc: "The leader's server is unresponsive or in recovery. Before it steps down, the leader checks that the " +
+		doc: "The leader's server is stalled, unresponsive or in recovery. Before it steps down, the leader checks that the " +
 			"candidate named by an operator can lead.",
 		when: func(v *View) bool {
 			requestDue := v.leads() && v.failoverDue()
@@ -191,29 +191,22 @@ var leaderRules = []rule{
 	},
 	{
 		id: "failover.keep_commits",
-		doc: "The leader's server is unresponsive or in recovery, and the cluster is synchronous. The leader " +
+		doc: "The leader's server is stalled, unresponsive or in recovery, and the cluster is synchronous. The leader " +
 			"converts a manual failover into a switchover: the candidate is preferred, but becomes the leader only " +
 			"if it has every acknowledged commit.",
 		when: func(v *View) bool {
 			requestDue := v.leads() && v.failoverDue()
 			return requestDue && v.Store.Cluster.Sync.Active() && !v.Store.Cluster.Failover.IsSwitchover()
 		},
-		then: func(v *View) Plan {
-			f := v.Store.Cluster.Failover
-			return problem("converting the failover to a switchover: the synchronous standbys must confirm that "+f.Candidate+" has every acknowledged commit", "",
-				SetCandidate{Leader: v.Self.Name, Candidate: f.Candidate, Revision: f.ModRevision})
-		},
+		then: keepCommits,
 	},
 	{
 		id: "failover.stop_server",
-		doc: "The leader's server is unresponsive or in recovery, and an operator requested a failover to an " +
+		doc: "The leader's server is stalled, unresponsive or in recovery, and an operator requested a failover to an " +
 			"eligible candidate. The leader stops PostgreSQL and releases the leader key. The shutdown is clean if " +
 			"it completes promptly, and forced otherwise.",
 		when: func(v *View) bool { return v.leads() && v.failoverDue() },
-		then: func(v *View) Plan {
-			return problem("stopping PostgreSQL: an operator requested a failover to "+v.Store.Cluster.Failover.Candidate+", and the local server "+unreadyState(v), "",
-				StopServer{Fast: v.Local.Server == ServerUnresponsive, ReleaseAfter: true})
-		},
+		then: stopForFailover,
 	},
 
 	// This member is the leader, and its server is starting, unresponsive or awaiting promotion.
@@ -265,9 +258,26 @@ var leaderRules = []rule{
 		then: restartForOperator,
 	},
 	{
+		id: "leader.restart_stalled",
+		doc: "A process of the leader's server has hung for `pgha.stall_timeout`, and no standby can take over. The " +
+			"leader kills PostgreSQL in order to start it again, which loses no data.",
+		when: mustRestartStalled,
+		then: func(v *View) Plan {
+			return problem("killing PostgreSQL in order to restart it: "+v.Local.Stall.String(), "", StopServer{Stalled: true})
+		},
+	},
+	{
+		id: "leader.stalled",
+		doc: "Commits are waiting or sessions cannot be opened, and nothing on their path advances. The leader keeps " +
+			"the leader key until `pgha.stall_timeout` has passed, and beyond that if no standby has a disk that works.",
+		when:   (*View).stalledPrimary,
+		then:   waitStalled,
+		steady: true,
+	},
+	{
 		id: "leader.unresponsive",
-		doc: "The leader's server is not responding. The leader keeps the leader key and reports a problem, because " +
-			"an overloaded server behaves the same way and killing it could do more harm than good.",
+		doc: "The leader's server is not responding. No stall is known, so it may only be overloaded. " +
+			"The leader keeps the leader key and reports a problem.",
 		when: func(v *View) bool { return v.leads() && v.Local.Server == ServerUnresponsive },
 		then: func(v *View) Plan {
 			return problem("PostgreSQL on the leader has not responded for "+ago(v.Now-v.Local.Since),

@@ -87,6 +87,7 @@ func everyAction() []Action {
 		StopServer{},
 		ReleaseLeader{},
 		ForgetLeader{},
+		Resign{},
 		RestoreToTarget{},
 		EndRestore{},
 		UpdateRestore{},

@@ -170,6 +170,8 @@ func unhealthy(v *View) string {
 		return "its server refuses new sessions: " + v.Local.Sessions.Error
 	case justAbdicated(v):
 		return "its server crashed repeatedly as the primary"
+	case justResigned(v):
+		return "its server was stalled as the primary"
 	}
 	return ""
 }

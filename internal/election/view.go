@@ -59,6 +59,7 @@ type Policy struct {
 	MaximumLag          uint64        // maximum_lag_on_failover, in bytes
 	CheckTimeline       bool          // a candidate must have reached the last leader's timeline
 	PrimaryStartTimeout time.Duration // time allowed for a restart in place before failing over
+	StallTimeout        time.Duration // time without progress after which a primary is replaced; zero for never
 	UseRewind           bool
 	MayRestore          bool // data can be restored from a backup, without a source server
 	Pause               bool

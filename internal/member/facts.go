@@ -225,6 +225,7 @@ func (m *Member) View(v *election.View) {
 	v.Local.Upstream, v.Local.UpstreamConnURL = m.Upstream.Name, m.Upstream.ConnURL
 	v.Local.ConfigRev, v.Local.Freeze, v.Local.SlotsAdvancedAt = m.AppliedConfig, m.Freeze, m.SlotsMovedAt
 	v.Local.FailedUpstream, v.Local.Sessions, v.Local.Crashes = m.failedUpstream, m.sessions(), m.unhealthy.crashes
+	v.Local.Stall, v.Local.Resigned = m.stall(), m.unhealthy.resigned
 	v.Local.SlotsMissed = m.MissingSlots(v.Now)
 	m.Sync.overlay(&v.Local.Sync)
 	v.Fencer = m.Fencer.View()

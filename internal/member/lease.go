@@ -91,7 +91,9 @@ func (m *Member) round(ctx context.Context) time.Duration {
 	var r lease.Round
 	m.With(func() {
 		e = m.env()
-		r = m.Next(e)
+		if r = m.Next(e); r.Do == lease.Prove && m.resigned() {
+			r.Do = lease.Wait
+		}
 	})
 	switch r.Do {
 	case lease.Grant:

@@ -98,7 +98,7 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 			d = observeConfirmInterval
 		case settling, m.awaitsCascadingCandidate():
 			d = observeSettlingInterval
-		case primary && m.Local.Server == election.ServerRunning && m.needsCloseWatch(now),
+		case primary && m.Local.Server == election.ServerRunning && m.NeedsCloseWatch(now),
 			m.Policy.Pause && m.Local.Server == election.ServerDown, // the server may be started manually
 			m.mayCrashAgain(now):
 			d = min(d, observeCloseInterval)
@@ -107,11 +107,11 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 	return d
 }
 
-// needsCloseWatch reports whether a primary must be observed more often than every loop_wait. The caller must hold the
+// NeedsCloseWatch reports whether a primary must be observed more often than every loop_wait. The caller must hold the
 // lock.
-func (m *Member) needsCloseWatch(now election.Instant) bool {
-	synchronous := m.Policy.Sync.Mode != election.SyncOff || m.Local.Sync.Setting.Wait > 0
-	return synchronous || now-m.walMovedAt < m.Policy.LoopWait
+func (f *Facts) NeedsCloseWatch(now election.Instant) bool {
+	synchronous := f.Policy.Sync.Mode != election.SyncOff || f.Local.Sync.Setting.Wait > 0
+	return synchronous || now-f.walMovedAt < f.Policy.LoopWait
 }
 
 // awaitsCascadingCandidate reports whether this leader expects a cascading standby to connect for a switchover. The

@@ -24,9 +24,9 @@ func (m *Member) release(ctx context.Context, why string) error {
 	}
 	// From here on the fencer is not armed again for this key. A concurrent start either sees this flag, or its
 	// deadline is seen and removed below.
-	before := false
+	before, killed := false, false
 	m.With(func() {
-		before = m.ReleasePending(leadership.Revision)
+		before, killed = m.ReleasePending(leadership.Revision), m.resigned()
 		m.Release(leadership.Revision)
 	})
 	undo := func() {
@@ -40,11 +40,8 @@ func (m *Member) release(ctx context.Context, why string) error {
 	}
 	rec := election.Release{Name: m.name, Reason: why}
 	var status *election.Status
-	if c, err := m.server.Control(); err == nil && c.ShutDown {
-		if end, err := m.server.ShutdownEnd(); err == nil {
-			rec.Checkpoint, rec.Timeline = end, c.Timeline
-			m.With(func() { s := dcs.WithOptime(m.Known.Cluster.Status, c.Checkpoint); status = &s })
-		}
+	if !killed { // otherwise there is no shutdown checkpoint, and the disk may be stalled
+		status = m.addShutdownCheckpoint(&rec)
 	}
 	// Disarm first. The fencer processes this after any start in flight, and refuses if that start made the server
 	// writable.
@@ -69,6 +66,23 @@ func (m *Member) release(ctx context.Context, why string) error {
 	}
 	m.drop(context.WithoutCancel(ctx))
 	return nil
+}
+
+// addShutdownCheckpoint adds the end of the WAL to rec, and returns the status to publish. It returns nil unless the server
+// was shut down cleanly.
+func (m *Member) addShutdownCheckpoint(rec *election.Release) *election.Status {
+	c, err := m.server.Control()
+	if err != nil || !c.ShutDown {
+		return nil
+	}
+	end, err := m.server.ShutdownEnd()
+	if err != nil {
+		return nil
+	}
+	rec.Checkpoint, rec.Timeline = end, c.Timeline
+	var status election.Status
+	m.With(func() { status = dcs.WithOptime(m.Known.Cluster.Status, c.Checkpoint) })
+	return &status
 }
 
 // settleRelease resolves a release with an unknown outcome, retrying for as long as the agent runs. A stopping agent

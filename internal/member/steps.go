@@ -64,6 +64,7 @@ type steps struct {
 	// the lease until the fencer is armed, or the fencer could get the deadline of the wrong lease.
 	win     Step
 	release Step
+	resign  Step
 	// strayKey deletes a leader key without a lease.
 	strayKey Step
 	// Freezing and thawing exclude each other, as do casting and withdrawing a vote.
@@ -94,6 +95,7 @@ func newSteps() steps {
 			Name: "acquire the leader key",
 		},
 		release:   Step{Name: "release the leader key"},
+		resign:    Step{Name: "resign as the leader"},
 		strayKey:  Step{Name: "delete a leader key without a lease"},
 		freeze:    Step{Name: "freeze"},
 		vote:      Step{Name: "vote"},

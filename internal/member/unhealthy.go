@@ -16,6 +16,11 @@ type serverFaults struct {
 	refusedBy int
 	restartAt election.Instant
 
+	// stall is the last result of the check for progress of the postmaster stalledBy.
+	stall     election.Stall
+	stalledBy int
+	resigned  election.Resignation
+
 	crashes election.Crashes
 	// run is the run of the server that last responded. It is zero after the server was observed down.
 	run postgres.Incarnation

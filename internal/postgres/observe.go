@@ -68,6 +68,9 @@ type Observation struct {
 	CancelledWaits int `json:"-"`
 	Lowered        int `json:"lowered"`
 
+	// Commits is nil on a standby.
+	Commits *CommitPath `json:"commits"`
+
 	PendingRestart []PendingSetting `json:"-"`
 	Replication    []WalSender      `json:"senders"`
 	Slots          []Slot           `json:"slots"`
@@ -406,6 +409,7 @@ SELECT json_build_object(
  'waits', CASE WHEN r.waits THEN (SELECT json_agg(json_build_object(
    'pid', a.pid, 'backend', a.backend_start, 'query', a.query_start))
    FROM pg_stat_activity a WHERE a.wait_event = 'SyncRep' AND a.application_name <> '@self') END,
+ 'commits', CASE WHEN NOT r.rec THEN ` + commitPathText + ` END,
  'lowered', (r.waits AND current_setting('synchronous_commit') NOT IN ('on', 'remote_apply'))::int,
  'loaded', pg_conf_load_time(),
  'receiver', CASE WHEN r.rec THEN (SELECT json_build_object(

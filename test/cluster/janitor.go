@@ -20,6 +20,7 @@ type janitor struct {
 const janitorScript = `
 read -r word
 [ "$word" = goodbye ] && exit 0
+for disk in "$RUN_DIR"/*/volume.img; do mountpoint -q "${disk%.img}" && fsfreeze -u "${disk%.img}"; done 2>/dev/null
 quiet=0 rounds=0
 while [ "$quiet" -lt 2 ] && [ "$rounds" -lt 50 ]; do
   quiet=$((quiet + 1)) rounds=$((rounds + 1))

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -85,6 +86,12 @@ func (m *Member) prepare() error {
 	}
 	if size := m.c.Options.Volumes[m.Name]; size > 0 {
 		if err := mountTmpfs(m.Volume(), size); err != nil {
+			return err
+		}
+		m.volume = true
+	}
+	if slices.Contains(m.c.Options.Disks, m.Name) {
+		if err := mountDisk(m.Volume()); err != nil {
 			return err
 		}
 		m.volume = true

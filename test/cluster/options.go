@@ -77,6 +77,8 @@ type Options struct {
 	AsPostgres bool
 	// Volumes puts a member's data on a separate file system with the given size in bytes.
 	Volumes map[string]int64
+	// Disks puts the data and the state directory of these members on block devices of their own. See StallDisk.
+	Disks []string
 	// Dir is the parent of the run directory. Default: the temporary directory.
 	Dir string
 	// KeepDir keeps logs and data after the run.

@@ -96,11 +96,12 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 	})
 }
 
-// TestHungServer_RequiresOperator checks that there is no automatic failover from a hung server, which cannot be
-// distinguished from a busy one, and that an operator can recover from it.
+// With pgha.stall_timeout turned off, there is no automatic failover from a hung server, but an operator can recover from it.
 func TestHungServer_RequiresOperator(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, durableOptions(t))
+	s.waitStable()
+	s.setStallTimeout(0)
 	s.step("manual failover", failoverFromHungServer(tailLoss))
 	s.step("manual restart", restartHungServer)
 }

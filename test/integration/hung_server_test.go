@@ -16,14 +16,14 @@ func (s *scenario) hangPrimary(w *cluster.Writer) (old *cluster.Member) {
 	s.Helper()
 	old = s.waitStable()
 	s.must(old.Freeze(s.ctx, cluster.Server))
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the agent to report that PostgreSQL is unresponsive",
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the agent to report that PostgreSQL is stalled",
 		func(ctx context.Context) (bool, string) {
 			why := old.Why(ctx)
-			return strings.Contains(why, "leader.unresponsive"), why
+			return strings.Contains(why, "leader.stalled"), why
 		}))
 	before := w.Ledger.Count()
 	// A quorum failover would happen within a third of a long TTL, and a failover by lease expiry within one short TTL.
-	s.must(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "no failover from a server that may only be slow",
+	s.must(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "no automatic failover",
 		func(ctx context.Context) (bool, string) {
 			leader, err := s.Get(ctx, "leader")
 			return err != nil || strings.Contains(leader, old.Name), leader

@@ -115,6 +115,9 @@ func (a *agent) configure() {
 		UseRewind: cfg.UseRewind, UseSlots: true, Slots: election.SlotPolicy{KeepFor: cfg.KeepSlots},
 		Sync: a.set.sync(), FailsafeMode: a.set.Failsafe && !a.set.Standby, Pause: a.set.Pause, MayRestore: cfg.Features,
 	}
+	if cfg.Health {
+		p.StallTimeout = 8 * time.Second
+	}
 	if cfg.Features {
 		p.Slots.Logical, p.Slots.Permanent = true,
 			[]election.WantedSlot{

@@ -235,7 +235,7 @@ func (w *World) injectRare(kind string, n, other *node) {
 		})
 	case "take backup", "raise setting", "ambiguous configuration", "patroni", "key without lease", "archive hangs":
 		w.injectFeature(kind)
-	case "crash loop", "refuse sessions", "misconfigure", "degrade":
+	case "crash loop", "refuse sessions", "misconfigure", "degrade", "stall disk":
 		w.injectHealth(kind, n)
 	case "pause":
 		w.pause()

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"cmp"
 	"strings"
 	"time"
 
@@ -8,7 +9,7 @@ import (
 )
 
 // This file simulates what the Health flag enables: replicatefrom tags, and servers that run but are degraded, refuse
-// new sessions or crash repeatedly. Clients keep their sessions, so a refusal does not stop commits.
+// new sessions, crash repeatedly or are stalled. Clients keep their sessions, so a refusal does not stop commits.
 
 // health holds the faults of one node.
 type health struct {
@@ -17,6 +18,9 @@ type health struct {
 	brokenPID     int
 	misconfigured int
 	degraded      int
+	// stalledDisk counts the faults that stall the disk. stalledSince is when the server was first found halted.
+	stalledDisk  int
+	stalledSince election.Instant
 }
 
 // addHealth adds the faults, and replicatefrom tags that may form chains and cycles.
@@ -27,7 +31,7 @@ func (c *Config) addHealth(e *engine) {
 			c.Tags[i].ReplicateFrom = string(rune('a' + from))
 		}
 	}
-	for _, kind := range []string{"crash loop", "refuse sessions", "misconfigure", "degrade", "switchover"} {
+	for _, kind := range []string{"crash loop", "refuse sessions", "misconfigure", "degrade", "switchover", "stall disk"} {
 		c.Kinds = append(c.Kinds, weighted{kind, 1 + e.rng.IntN(4)})
 	}
 }
@@ -46,12 +50,44 @@ func (n *node) impair(kind string, d time.Duration) {
 	case "misconfigure":
 		n.health.misconfigured++
 		w.repairAfter(d, func() { n.health.misconfigured-- })
+	case "stall disk": // sometimes on all nodes, as on shared storage
+		shared := w.chance(0.3)
+		for _, other := range w.nodes {
+			if other == n || shared {
+				other.stallDisk(d)
+			}
+		}
 	case "degrade":
 		n.health.degraded++
 		w.repairAfter(d, func() { n.health.degraded-- })
 	default:
 		w.fail("sim", n, "unknown fault: %s", kind)
 	}
+}
+
+// stallDisk halts the server, and fails the tests of the disk, for d.
+func (n *node) stallDisk(d time.Duration) {
+	thaw := n.pg.freeze()
+	n.health.stalledDisk++
+	n.w.repairAfter(d, func() {
+		n.health.stalledDisk--
+		thaw()
+	})
+}
+
+// checkProgress reports a halted primary to the member as stalled.
+func (s adapter) checkProgress(postmaster int) {
+	h, stall := &s.n.health, election.Stall{}
+	if pg := &s.n.pg; postmaster == pg.pid && pg.halted() && pg.state == srvPrimary {
+		h.stalledSince = cmp.Or(h.stalledSince, s.now())
+		stall = election.Stall{Kind: election.StallProcess, Since: h.stalledSince, CheckedAt: s.now(), Detail: "simulated"}
+		if h.stalledDisk > 0 {
+			stall.Kind = election.StallDisk
+		}
+	} else {
+		h.stalledSince = 0
+	}
+	s.RecordStall(postmaster, stall)
 }
 
 // crashUntil crashes the server whenever it has been a primary for a moment, as a faulty workload or host does.
@@ -94,6 +130,7 @@ func (s adapter) describeHealth(v *election.View, is *memberInfo) {
 		is.upstream = v.Local.Upstream
 	}
 	is.refuses, is.crashLoop = s.RefusesSessions(), v.Local.Crashes.LedInCrashLoop(v.Now)
+	is.stalled, is.diskWorks = election.ReportsStall(v), election.TestsDisk(v) && s.n.health.stalledDisk == 0
 	var codes []string
 	if is.crashLoop {
 		codes = append(codes, "crash_loop")

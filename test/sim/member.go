@@ -16,6 +16,7 @@ type memberInfo struct {
 	// These are set only with Config.Health.
 	upstream, degraded string
 	refuses, crashLoop bool
+	stalled, diskWorks bool
 }
 
 // Describe returns the value of this member's key. The value without WAL positions rarely changes and is cached.
@@ -46,6 +47,7 @@ func (is memberInfo) encode(a *agent) []byte {
 		ConnURL: "postgres://" + a.n.name + ":5432/postgres", APIURL: is.api, State: is.state, Role: is.role,
 		Version: "4.1.4", PghaVersion: "1", Incarnation: a.inc, DataID: is.data,
 		Upstream: is.upstream, Degraded: is.degraded, RefusesSessions: is.refuses, CrashLoop: is.crashLoop,
+		Stalled: is.stalled, DiskWorks: is.diskWorks,
 	}}
 	if !is.responding {
 		if is.hasData {

@@ -146,9 +146,11 @@ func TestCorpus_ReachesRareRules(t *testing.T) {
 		first uint64
 		kinds []weighted
 	}{
-		"leader.wait_config":    {Features + 66, []weighted{{"ambiguous configuration", 1}, {"switchover", 1}, {"power off", 1}}},
-		"freeze.restore_hangs":  {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
-		"remote.refuse_restart": {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
+		"leader.wait_config":     {Features + 66, []weighted{{"ambiguous configuration", 1}, {"switchover", 1}, {"power off", 1}}},
+		"freeze.restore_hangs":   {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
+		"leader.resign":          {Health, []weighted{{"stall disk", 1}, {"freeze server", 1}}},
+		"leader.restart_stalled": {Health, []weighted{{"stall disk", 1}, {"freeze server", 2}, {"power off", 1}}},
+		"remote.refuse_restart":  {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
 	} {
 		reached := false
 		for seed := c.first; seed < c.first+500 && !reached; seed++ {

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/journal"
@@ -37,6 +38,9 @@ type sessionCheck struct {
 	retryDelay time.Duration
 	// reported is the start of the last refusal that was reported as an event. Only the decision loop uses it.
 	reported election.Instant
+
+	// timedOut is set if the last test session has not been completed.
+	timedOut atomic.Bool
 
 	mu   sync.Mutex
 	next election.Instant
@@ -86,6 +90,7 @@ func (c *sessionCheck) postpone(d time.Duration) {
 func (c *sessionCheck) checkSessions(ctx context.Context) error {
 	postmaster := c.postmaster()
 	result, err := c.try(ctx)
+	defer func() { c.timedOut.Store(result == postgres.SessionUnknown) }()
 	for i := 1; i < sessionAttempts && result != postgres.SessionOpened; i++ {
 		if !wait.Sleep(ctx, c.retryDelay) {
 			return ctx.Err()
@@ -137,10 +142,11 @@ func sessionProblems(result postgres.SessionResult, err error) []problem.Problem
 	}
 }
 
-// ReportHealth reports a server that refuses sessions or crashes repeatedly, and an ignored replicatefrom tag.
+// ReportHealth reports a server that refuses sessions, crashes repeatedly or is stalled, and an ignored replicatefrom tag.
 func (c *sessionCheck) ReportHealth(v *election.View) {
 	c.SetProblems("sessions", refusedSessionProblems(v)...)
 	c.SetProblems("crashes", crashProblems(v)...)
+	c.SetProblems("stall", stallProblems(v)...)
 	if s := v.Local.Sessions; s.State == election.SessionsRefused && v.Job.Kind == election.JobNone && !v.Policy.Pause &&
 		c.reported != s.Since {
 		c.reported = s.Since // the problem ends with the restart, before an operator could see it

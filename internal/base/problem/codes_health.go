@@ -5,6 +5,7 @@ const (
 	SessionsRefused      Code = "sessions_refused"
 	SessionCheckFailed   Code = "session_check_failed"
 	ConnectionsExhausted Code = "connections_exhausted"
+	ServerStalled        Code = "server_stalled"
 	CrashLoop            Code = "crash_loop"
 	ReplicateFromIgnored Code = "replicatefrom_ignored"
 	MemberNameConflict   Code = "member_name_conflict"
@@ -22,7 +23,7 @@ func healthCatalog() Catalog {
 		{
 			Code: SessionCheckFailed, Severity: Warning, Title: "could not open a test session",
 			Explanation: "New sessions time out, lack resources, or fail only in the agent's database. Overload can " +
-				"cause this, so the agent takes no action.",
+				"cause this, so the agent acts only if the server is also stalled.",
 			Action: "Check the host's load and PostgreSQL's log.",
 		},
 		{
@@ -30,6 +31,12 @@ func healthCatalog() Catalog {
 			Explanation: "PostgreSQL rejects new clients. This causes no failover, because the clients would exhaust " +
 				"the next primary too.",
 			Action: "Close idle sessions, shrink the connection pools, or raise `max_connections`.",
+		},
+		{
+			Code: ServerStalled, Severity: Critical, Title: "the primary is stalled",
+			Explanation: "Commits are waiting or sessions cannot be opened, and nothing on their path has advanced for " +
+				"five seconds. After `pgha.stall_timeout`, a standby whose disk works takes over.",
+			Action: "Check the volume and the kernel log, or look for stopped processes. `pghactl failover` acts at once.",
 		},
 		{
 			Code: CrashLoop, Severity: Critical, Title: "PostgreSQL crashes repeatedly",

@@ -322,9 +322,28 @@ func (s *server) disarm(arm uint64) error {
 	}
 	s.watch.kick()
 	s.wakeMonitor()
-	_ = s.save() // a failure is reported in State.Problems
+	s.saveBriefly()
 	s.log.Info("disarmed the lease deadline", slog.Uint64("epoch", arm))
 	return nil
+}
+
+// diskWait is how long a request waits for writes that are not needed for its safety.
+const diskWait = 200 * time.Millisecond
+
+// saveBriefly writes the state file. It waits for at most diskWait, so that a leader can release its key
+// while the disk is stalled. A failure is reported in State.Problems.
+func (s *server) saveBriefly() {
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		_ = s.save()
+	}()
+	timeout := time.NewTimer(diskWait)
+	defer timeout.Stop()
+	select {
+	case <-done:
+	case <-timeout.C:
+	}
 }
 
 // dropToken disarms the token and removes the network fence.

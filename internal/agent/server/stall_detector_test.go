@@ -1,0 +1,99 @@
+package server
+
+import (
+	"context"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+// scriptedHost has the postmaster 1 and its child 2.
+type scriptedHost struct {
+	signs             stallSigns
+	session           postgres.SessionEvidence
+	postmaster, child proc.Schedule
+	data, wal         int
+}
+
+func (h *scriptedHost) Session(context.Context, bool) postgres.SessionEvidence { return h.session }
+
+func (h *scriptedHost) Children(int) []int { return []int{2} }
+
+func (h *scriptedHost) Disks(int) (data, wal string) {
+	return strconv.Itoa(h.data), strconv.Itoa(h.wal)
+}
+
+func (h *scriptedHost) Schedule(pid int) proc.Schedule {
+	if pid == 1 {
+		return h.postmaster
+	}
+	return h.child
+}
+
+func TestStallDetector_JudgesByProgress(t *testing.T) {
+	waitsForWAL := func(h *scriptedHost) {
+		h.child.State, h.signs.path = 'D', &postgres.CommitPath{Blocked: []int{2}, IO: true, WAL: true}
+	}
+	waitsForData := func(h *scriptedHost) { waitsForWAL(h); h.signs.path.WAL = false }
+	waitsForLWLock := func(h *scriptedHost) { h.signs.path = &postgres.CommitPath{Blocked: []int{2}} }
+	notAccepted := func(h *scriptedHost) { h.session.Pending = true }
+	accepted := func(h *scriptedHost) { h.session.Pending, h.session.Accepted = true, true }
+	childWaits := func(h *scriptedHost) { accepted(h); h.child.State = 'D' }
+	nothing := func(*scriptedHost) {}
+	for name, tc := range map[string]struct {
+		start, eachCheck func(*scriptedHost)
+		want             election.StallKind
+	}{
+		"idle":                      {nothing, nothing, election.StallNone},
+		"stalled WAL disk":          {waitsForWAL, nothing, election.StallDisk},
+		"only the data disk works":  {waitsForWAL, func(h *scriptedHost) { h.data++ }, election.StallDisk},
+		"slow WAL disk":             {waitsForWAL, func(h *scriptedHost) { h.wal++ }, election.StallNone},
+		"others commit":             {waitsForWAL, func(h *scriptedHost) { h.signs.path.Flush++ }, election.StallNone},
+		"many slow requests":        {waitsForWAL, func(h *scriptedHost) { h.child.Switches++ }, election.StallNone},
+		"backend waits for a CPU":   {waitsForWAL, func(h *scriptedHost) { h.child.State = 'R' }, election.StallNone},
+		"old observation":           {waitsForWAL, func(h *scriptedHost) { h.signs.pathAt = time.Hour }, election.StallNone},
+		"stalled data disk":         {waitsForData, nothing, election.StallDisk},
+		"slow data disk":            {waitsForData, func(h *scriptedHost) { h.data++ }, election.StallNone},
+		"deadlock in shared memory": {waitsForLWLock, func(h *scriptedHost) { h.data++; h.wal++ }, election.StallProcess},
+		"hung postmaster":           {notAccepted, nothing, election.StallProcess},
+		"busy postmaster":           {notAccepted, func(h *scriptedHost) { h.postmaster.Switches++ }, election.StallNone},
+		"slow sessions":             {notAccepted, func(h *scriptedHost) { h.session.Completed++ }, election.StallNone},
+		"lock on a catalog":         {accepted, nothing, election.StallNone},
+		"sessions wait for a disk":  {childWaits, nothing, election.StallDisk},
+		"long checkpoint":           {childWaits, func(h *scriptedHost) { h.data++ }, election.StallNone},
+		"stalled disk blocks the status query": {waitsForWAL, func(h *scriptedHost) {
+			h.signs.silentFor, h.session.Path = time.Second, h.signs.path
+			h.session.Completed++
+		}, election.StallDisk},
+	} {
+		h := &scriptedHost{postmaster: proc.Schedule{State: 'S'}, child: proc.Schedule{State: 'S'}}
+		h.signs.now, h.signs.postmaster = time.Hour, 1
+		tc.start(h)
+		d := stallDetector{evidence: h}
+		got := election.StallNone
+		for range 2 * election.StallNotice / stallCheckInterval {
+			h.signs.now += stallCheckInterval
+			h.signs.pathAt = h.signs.now
+			tc.eachCheck(h)
+			if stall, _ := d.check(t.Context(), h.signs); stall.Noticed() {
+				got = stall.Kind
+			}
+		}
+		if got != tc.want {
+			t.Errorf("%s: got the kind %d, want %d", name, got, tc.want)
+		}
+	}
+}
+
+func TestStallDetector_IgnoresSuspendedHost(t *testing.T) {
+	h := &scriptedHost{postmaster: proc.Schedule{State: 'S'}, session: postgres.SessionEvidence{Pending: true}}
+	d := stallDetector{evidence: h}
+	d.check(t.Context(), stallSigns{now: time.Hour, postmaster: 1})
+	if stall, _ := d.check(t.Context(), stallSigns{now: 2 * time.Hour, postmaster: 1}); stall.Noticed() {
+		t.Errorf("got %s", stall)
+	}
+}

@@ -1,0 +1,70 @@
+package election
+
+import "time"
+
+func leaderRow(rule RuleID, name string, want Action, with ...func(*View)) row {
+	r := row{name: name, view: healthyLeader(), rule: rule, problem: want != nil, with: func(v *View) {
+		for _, f := range with {
+			f(v)
+		}
+	}}
+	if want != nil {
+		r.want = []Action{want}
+	}
+	return r
+}
+
+func withStandbys(change func(*Member)) func(*View) {
+	return func(v *View) { setMember(v, "b", change); setMember(v, "c", change) }
+}
+
+func stalled(kind StallKind, d time.Duration) func(*View) {
+	return func(v *View) {
+		v.Policy.StallTimeout = 15 * time.Second
+		v.Local.Stall = Stall{Kind: kind, Since: testNow - d, CheckedAt: testNow, Detail: "blocked"}
+	}
+}
+
+func stallRows() []row {
+	leader, standbys := leaderRow, withStandbys
+	paused := func(v *View) { v.Policy.Pause = true }
+	disksWork := standbys(func(m *Member) { m.DiskWorks = true })
+	resigns := Resign{Why: "blocked, without progress for 15s"}
+	stays := func(name string, with ...func(*View)) row {
+		r := leader("leader.stalled", name, nil, with...)
+		r.problem = true
+		return r
+	}
+	return []row{
+		leader("leader.steady", "a short stall", nil, stalled(StallDisk, StallNotice-1), disksWork),
+		stays("the timeout has not passed", stalled(StallDisk, 14*time.Second), disksWork),
+		stays("the check is delayed", stalled(StallDisk, time.Minute), disksWork,
+			func(v *View) { v.Local.Stall.CheckedAt = v.Local.Stall.Since + StallNotice }),
+		stays("the standbys are stalled too", stalled(StallDisk, time.Minute)),
+		stays("stalled while paused", stalled(StallProcess, time.Minute), disksWork, paused),
+		stays("the timeout is off", stalled(StallProcess, time.Minute), disksWork, func(v *View) { v.Policy.StallTimeout = 0 }),
+		stays("stalled without an eligible standby", stalled(StallDisk, time.Minute), disksWork,
+			standbys(func(m *Member) { m.Tags.NoFailover = true })),
+		leader("leader.restart_stalled", "no standby can take over", StopServer{Stalled: true}, stalled(StallProcess, time.Minute)),
+		leader("leader.resign", "a standby's disk works", resigns, stalled(StallDisk, 15*time.Second), disksWork),
+		leader("leader.resign", "a job is blocked too", resigns, stalled(StallDisk, 15*time.Second), disksWork,
+			func(v *View) { v.Job.Kind = JobHandOver }),
+		leader("leader.resign", "the standbys run Patroni", resigns, stalled(StallDisk, 15*time.Second),
+			standbys(func(m *Member) { m.PghaVersion = "" })),
+		leader("leader.resign", "the server is not started again", Resign{Why: "earlier"}, func(v *View) {
+			v.Local.Server, v.Local.Resigned = ServerDown, Resignation{Revision: v.LeaderLease.Revision, Why: "earlier"}
+		}),
+		{
+			name: "this member has just resigned", view: vacant(), rule: "race.not_eligible", problem: true, contains: "stalled",
+			with: func(v *View) {
+				v.Local.Resigned, v.Store.Cluster.LeaderEpoch.Holder = Resignation{Revision: 1, At: testNow}, "b"
+			},
+		},
+	}
+}
+
+func stalledLeader() View {
+	v := healthyLeader()
+	stalled(StallDisk, time.Minute)(&v)
+	return v
+}

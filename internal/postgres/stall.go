@@ -1,0 +1,166 @@
+package postgres
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/jackc/pgx/v5"
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/proc"
+)
+
+// CommitPath is the state of what a primary's commits wait for.
+type CommitPath struct {
+	Flush election.LSN `json:"flush"`
+	// Blocked lists up to eight client backends that wait for I/O or for a lock in shared memory, the oldest first. Waits
+	// for the locks of SQL and for synchronous standbys are not included.
+	Blocked []int `json:"blocked"`
+	// IO is true if any process waits for I/O, and WAL if one waits for I/O on the WAL.
+	IO  bool `json:"io"`
+	WAL bool `json:"wal"`
+}
+
+// commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O.
+const commitPathText = `(SELECT json_build_object(
+   'flush', pg_current_wal_flush_lsn() - '0/0',
+   'blocked', (array_agg(a.pid ORDER BY a.query_start) FILTER (WHERE a.backend_type = 'client backend'))[1:8],
+   'io', bool_or(a.wait_event_type = 'IO'), 'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ILIKE 'wal%'))
+   FROM pg_stat_get_activity(NULL) a WHERE a.wait_event_type IN ('IO', 'LWLock') AND a.pid <> pg_backend_pid())`
+
+// StallProbe collects the evidence on whether a primary makes progress. No method other than TestDisks blocks: whatever
+// may wait for the server or for a disk runs in the background.
+type StallProbe struct {
+	conns *connector
+
+	mu sync.Mutex
+	// running is set while a connection attempt is in progress.
+	running bool
+	session SessionEvidence
+	// data and wal are the devices of the data directory and of pg_wal, found for the postmaster devicesOf.
+	data, wal uint64
+	devicesOf int
+}
+
+// SessionEvidence is the state of the StallProbe's attempts to open a session.
+type SessionEvidence struct {
+	// Pending is true if the server has not completed or rejected the latest attempt. Accepted is true if the postmaster
+	// has at least responded to it.
+	Pending, Accepted bool
+	// Completed counts the attempts to which the server has responded, even if with an error.
+	Completed int
+	// Path is the result of the last of them, or nil if it was an error.
+	Path *CommitPath
+}
+
+// NewStallProbe returns a StallProbe for s.
+func NewStallProbe(s *Server) *StallProbe { return &StallProbe{conns: s.conns} }
+
+// sessionPatience limits one attempt. It is long, because a saturated server would never complete a short one.
+const sessionPatience = time.Minute
+
+// Session returns the state of the attempts so far. If try is true, it first starts another unless one is in progress.
+func (p *StallProbe) Session(ctx context.Context, try bool) SessionEvidence {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if try && !p.running {
+		p.running, p.session.Pending, p.session.Accepted = true, true, false
+		go p.attempt(ctx)
+	}
+	return p.session
+}
+
+func (p *StallProbe) attempt(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, sessionPatience)
+	defer cancel()
+	path, _ := p.query(ctx) // the test session reports errors
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.running = false; ctx.Err() == nil {
+		p.session = SessionEvidence{Completed: p.session.Completed + 1, Path: path}
+	} else {
+		p.session.Pending = false
+	}
+}
+
+func (p *StallProbe) query(ctx context.Context) (*CommitPath, error) {
+	c := p.conns
+	addrs, err := c.localAddresses()
+	if err != nil {
+		return nil, err
+	}
+	// Unlike a Unix socket, TCP waits instead of failing when clients have filled the queue of a hung postmaster.
+	network, addr := addrs[len(addrs)-1].network()
+	if err := Ping(ctx, network, addr); err != nil {
+		return nil, err
+	}
+	p.mu.Lock()
+	p.session.Accepted = true
+	p.mu.Unlock()
+	cfg, err := c.localConfig(addrs[0], c.opt.Database, 2*sessionPatience)
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
+	conn, err := c.openLocalSession(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	defer closeConn(conn)
+	var path *CommitPath
+	err = conn.QueryRow(ctx, "SELECT "+commitPathText, pgx.QueryExecModeSimpleProtocol).Scan(&path)
+	return path, err
+}
+
+// Schedule returns how the kernel runs one of the server's processes.
+func (p *StallProbe) Schedule(pid int) proc.Schedule { return proc.ScheduleOf(pid) }
+
+// Children returns the processes that the postmaster has started.
+func (p *StallProbe) Children(postmaster int) []int { return childPIDs(postmaster) }
+
+// Disks returns values that change when the device of the data directory completes any request, and when that of pg_wal
+// completes a write. They are empty if that is unknown.
+func (p *StallProbe) Disks(postmaster int) (data, wal string) {
+	p.mu.Lock()
+	dataDevice, walDevice, known := p.data, p.wal, p.devicesOf == postmaster
+	p.devicesOf = postmaster
+	p.mu.Unlock()
+	if !known {
+		go p.findDevices()
+	}
+	reads, writes := proc.DeviceRequests(dataDevice)
+	_, wal = proc.DeviceRequests(walDevice)
+	return reads + writes, wal
+}
+
+func (p *StallProbe) findDevices() {
+	var data, wal unix.Stat_t
+	_, _ = unix.Stat(p.conns.Data.Path(), &data), unix.Stat(p.conns.Data.Path("pg_wal"), &wal) // device 0 has no counters
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.data, p.wal = data.Dev, wal.Dev
+}
+
+// TestDisks writes and flushes a file in the data directory and in pg_wal, and removes it. It blocks for as long as a disk
+// does.
+func (p *StallProbe) TestDisks() error {
+	for _, dir := range []string{p.conns.Data.Path(), p.conns.Data.Path("pg_wal")} {
+		// Base backups and pg_rewind skip files with this prefix.
+		f, err := os.CreateTemp(dir, "pgsql_tmp.pgha")
+		if err != nil {
+			return fmt.Errorf("could not test the disk: %w", err)
+		}
+		removed := os.Remove(f.Name())
+		_, err = f.WriteString("\n")
+		if err = errors.Join(err, f.Sync(), f.Close(), removed); err != nil {
+			return fmt.Errorf("could not test the disk: %w", err)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,188 @@
+//go:build integration
+
+package integration
+
+import (
+	"context"
+	"net/http"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/pgha/pgha/test/cluster"
+)
+
+// stallTimeout is the pgha.stall_timeout of these tests.
+const stallTimeout = 8 * time.Second
+
+func (s *scenario) setStallTimeout(d time.Duration) {
+	s.Helper()
+	s.patch(map[string]any{"pgha": map[string]any{"stall_timeout": int(d.Seconds())}})
+}
+
+// newStallScenario starts a cluster. With disks, each member has a block device of its own.
+func newStallScenario(t *testing.T, mode cluster.Mode, disks bool) *scenario {
+	t.Helper()
+	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
+	if disks {
+		o.Disks = []string{"a", "b", "c"}
+	}
+	if err := o.SetMode(mode); err != nil {
+		t.Fatal(err)
+	}
+	s := newScenario(t, o)
+	s.waitStable()
+	s.setStallTimeout(stallTimeout)
+	return s
+}
+
+// stallDisks stalls the members' disks until the returned function is called or the test ends.
+func (s *scenario) stallDisks(members ...*cluster.Member) (resume func()) {
+	s.Helper()
+	var stalled []*cluster.Member
+	resume = func() {
+		for _, m := range stalled {
+			if err := m.ResumeDisk(); err != nil {
+				s.Error(err)
+			}
+		}
+		stalled = nil
+	}
+	s.T.Cleanup(resume)
+	for _, m := range members {
+		s.must(m.StallDisk())
+		stalled = append(stalled, m)
+	}
+	return resume
+}
+
+func (s *scenario) waitRule(m *cluster.Member, rule string) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the rule "+rule, func(ctx context.Context) (bool, string) {
+		why := m.Why(ctx)
+		return strings.Contains(why, rule), why
+	}))
+}
+
+// replacesStalledPrimary returns a step in which a fault stalls the primary. A standby must accept writes while the fault
+// lasts. After it, the old primary must acknowledge nothing, and rejoin.
+func replacesStalledPrimary(p lossPolicy, inject func(s *scenario, primary *cluster.Member) (repair func())) func(*scenario) {
+	return func(s *scenario) {
+		old := s.waitStable()
+		w, witness := s.startWriter(cluster.WriterOptions{}), s.startWitness()
+		fault := cluster.Mono()
+		repair := inject(s, old)
+		var successor *cluster.Member
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, "a standby to take over", func(ctx context.Context) (bool, string) {
+			for _, m := range s.Others(old) {
+				if m.Code(ctx, "/primary") == http.StatusOK {
+					successor = m
+				}
+			}
+			return successor != nil, old.Why(ctx)
+		}))
+		s.Logf("%s took over %s after the fault", successor.Name, (cluster.Mono() - fault).Round(100*time.Millisecond))
+		s.waitWritesOn(w, successor)
+		if code := old.Code(s.ctx, "/primary"); code == http.StatusOK {
+			s.Errorf("/primary of the stalled member returned %d", code)
+		}
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the history to name the cause", func(context.Context) (bool, string) {
+			out, _ := s.Pghactl("history", "-o", "json")
+			return strings.Contains(out, "server stalled"), out
+		}))
+		repair()
+		s.verify(p, fault, w, witness)
+	}
+}
+
+func freezes(kinds cluster.Kind) func(*scenario, *cluster.Member) func() {
+	return func(s *scenario, m *cluster.Member) func() {
+		s.must(m.Freeze(s.ctx, kinds))
+		return func() { s.must(m.Thaw(s.ctx)) }
+	}
+}
+
+func stallsDisk(s *scenario, m *cluster.Member) func() { return s.stallDisks(m) }
+
+func TestStall_HungServerIsReplaced(t *testing.T) {
+	t.Parallel()
+	s := newStallScenario(t, cluster.Quorum, false)
+	s.step("all processes", replacesStalledPrimary(noLoss, freezes(cluster.Server)))
+	s.step("postmaster", replacesStalledPrimary(noLoss, freezes(cluster.Postmaster)))
+}
+
+// The state directories and the fencers' logs are on the stalled disks too.
+func TestStall_DiskInQuorumMode(t *testing.T) {
+	t.Parallel()
+	s := newStallScenario(t, cluster.Quorum, true)
+	s.step("primary", replacesStalledPrimary(noLoss, stallsDisk))
+	s.step("all members", func(s *scenario) {
+		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
+		fault, postmaster := cluster.Mono(), primary.PostmasterPID()
+		resume := s.stallDisks(append(s.Others(primary), primary)...)
+		s.waitRule(primary, "leader.stalled")
+		s.checkStaysPrimary(primary, 2*stallTimeout)
+		resume()
+		s.waitWritesOn(w, primary)
+		if primary.PostmasterPID() != postmaster {
+			s.Error("PostgreSQL was restarted")
+		}
+		s.verify(noLoss, fault, w, nil)
+	})
+	s.step("manual failover", func(s *scenario) {
+		s.setStallTimeout(0)
+		replacesStalledPrimary(noLoss, func(s *scenario, primary *cluster.Member) func() {
+			resume := s.stallDisks(primary)
+			s.waitRule(primary, "leader.stalled")
+			out, err := s.Pghactl("failover", "--candidate", s.mostAdvanced(s.Others(primary)).Name, "--force")
+			s.Log(out)
+			s.must(err)
+			return resume
+		})(s)
+	})
+}
+
+func TestStall_AsynchronousMode(t *testing.T) {
+	t.Parallel()
+	s := newStallScenario(t, cluster.Asynchronous, true)
+	s.step("disk", replacesStalledPrimary(noLoss, stallsDisk))
+	s.step("all processes", replacesStalledPrimary(tailLoss, freezes(cluster.Server)))
+}
+
+func TestStall_OnlyMemberIsRestarted(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Names: []string{"a"}})
+	a := s.waitStable()
+	s.setStallTimeout(stallTimeout)
+	postmaster := a.PostmasterPID()
+	s.must(a.Freeze(s.ctx, cluster.Postmaster))
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new postmaster", func(ctx context.Context) (bool, string) {
+		return a.PostmasterPID() != postmaster && a.Code(ctx, "/primary") == http.StatusOK, a.Why(ctx)
+	}))
+}
+
+// A lock on pg_authid blocks every new session, and no WAL is flushed meanwhile. That is not a stall.
+func TestStall_LockWaitIsNotAStall(t *testing.T) {
+	t.Parallel()
+	s := newStallScenario(t, cluster.Quorum, false)
+	primary := s.waitStable()
+	postmaster := primary.PostmasterPID()
+	locked := make(chan error, 1)
+	s.holdSnapshot(primary, "LOCK pg_authid")
+	go func() {
+		_, err := primary.SQL(s.ctx, "SELECT 1")
+		locked <- err
+	}()
+	// The agent's next test session, which is due within 30 s, starts its check of new sessions.
+	s.must(s.Holds(s.ctx, 30*time.Second+3*stallTimeout, "no stall", func(ctx context.Context) (bool, string) {
+		why := primary.Why(ctx)
+		return primary.PostmasterPID() == postmaster && !strings.Contains(why, "stalled"), why
+	}))
+	select {
+	case err := <-locked:
+		if err == nil {
+			s.Fatal("the lock did not block new sessions")
+		}
+	default:
+	}
+}

@@ -14,7 +14,12 @@ endif
 
 bench/patroni: build ## Outages and idle cost against Patroni; updates docs/performance.md and the README
 	@tools/deps.sh interop >/dev/null
-	@$(STAGE) --last bench go run ./test/bench $(BENCH_ARGS)
+	@$(STAGE) $(if $(BENCH_ARGS),--last) bench go run ./test/bench $(BENCH_ARGS)
+	@$(if $(BENCH_ARGS),,$(STAGE) --last bench go run ./test/bench -busy)
+
+bench/busy: build ## Only the outages under pgbench, against Patroni; updates docs/performance.md
+	@tools/deps.sh interop >/dev/null
+	@$(STAGE) --last bench go run ./test/bench -busy $(BENCH_ARGS)
 
 bench/tls: deps build ## Switchover and quorum failover with and without TLS
 	@$(STAGE) --last bench go run ./test/bench -compare-tls $(BENCH_ARGS)

@@ -17,6 +17,10 @@ type series struct {
 	// Direct and Proxy hold the outage of each run for the two clients.
 	Direct []time.Duration `json:"direct_ns"`
 	Proxy  []time.Duration `json:"haproxy_ns"`
+	// TPS holds pgbench's transactions per second before each fault, and Reconnect the time from its first error until
+	// all its sessions were open again. Both are empty without -busy.
+	TPS       []float64       `json:"pgbench_tps,omitempty"`
+	Reconnect []time.Duration `json:"pgbench_reconnect_ns,omitempty"`
 	// Lost counts the lost rows of all runs, out of Acked.
 	Lost  int `json:"lost"`
 	Acked int `json:"acked"`
@@ -37,6 +41,8 @@ type bench struct {
 	// resumeProxy is set while HAProxy is suspended.
 	resumeProxy func() error
 	failed      bool
+	// rate is pgbench's transactions per second, with -busy.
+	rate int
 }
 
 // suspendProxy stops the health checks, which would take CPU time from the cluster that is being measured.
@@ -80,30 +86,25 @@ func (b *bench) once(ctx context.Context, f fault, s *series) (err error) {
 	}
 	var writers []*cluster.Writer
 	for _, dsn := range []string{b.c.ProxyDSN(), b.c.DirectDSN()} {
-		w, err := b.c.StartWriter(ctx, cluster.WriterOptions{DSN: dsn, Hz: b.o.hz})
+		options := cluster.WriterOptions{DSN: dsn, Hz: b.o.hz}
+		if b.o.busy { // a login competes with those of pgbench, and can take longer than the default timeout
+			options.ConnectTimeout = 2 * time.Second
+		}
+		w, err := b.c.StartWriter(ctx, options)
 		if err != nil {
 			return err
 		}
 		defer w.Stop()
 		writers = append(writers, w)
 	}
-	// The delay varies by up to a second between runs, so that the faults do not hit the same point of a polling loop.
-	if err := writers[0].WaitAcks(ctx, b.o.hz/2+len(s.Direct)*38%100*b.o.hz/100, 20*time.Second); err != nil {
+	disturb := b.disturb
+	if b.o.busy {
+		disturb = b.disturbBusy
+	}
+	at, until, err := disturb(ctx, f, old, writers, s)
+	if err != nil {
 		return err
 	}
-	at := cluster.Mono()
-	if err := f.inject(ctx, b.c, old); err != nil {
-		return err
-	}
-	if err := b.waitResumed(ctx, f, old, writers, at); err != nil {
-		return err
-	}
-	if rest := time.Duration(f.lasts)*b.ttl - (cluster.Mono() - at); rest > 0 {
-		if err := b.c.Holds(ctx, rest, f.name, func(context.Context) (bool, string) { return true, "" }); err != nil {
-			return err
-		}
-	}
-	until := cluster.Mono()
 	if err := f.heal(ctx, b.c, old); err != nil {
 		return err
 	}
@@ -121,7 +122,33 @@ func (b *bench) once(ctx context.Context, f fault, s *series) (err error) {
 	}
 	s.Proxy = append(s.Proxy, cluster.Outage(writers[0].Ledger.Acks(), at, until).Length())
 	s.Direct = append(s.Direct, cluster.Outage(writers[1].Ledger.Acks(), at, until).Length())
+	if b.o.busy {
+		return b.settle(ctx)
+	}
 	return nil
+}
+
+// disturb injects a fault and waits until the clients write again. It returns the start and the end of that period.
+func (b *bench) disturb(
+	ctx context.Context, f fault, old *cluster.Member, writers []*cluster.Writer, s *series,
+) (at, until time.Duration, err error) {
+	// The delay varies by up to a second between runs, so that the faults do not hit the same point of a polling loop.
+	if err := writers[0].WaitAcks(ctx, b.o.hz/2+len(s.Direct)*38%100*b.o.hz/100, 20*time.Second); err != nil {
+		return 0, 0, err
+	}
+	at = cluster.Mono()
+	if err := f.inject(ctx, b.c, old); err != nil {
+		return 0, 0, err
+	}
+	if err := b.waitResumed(ctx, f, old, writers, at); err != nil {
+		return 0, 0, err
+	}
+	if rest := time.Duration(f.lasts)*b.ttl - (cluster.Mono() - at); rest > 0 {
+		if err := b.c.Holds(ctx, rest, f.name, func(context.Context) (bool, string) { return true, "" }); err != nil {
+			return 0, 0, err
+		}
+	}
+	return at, cluster.Mono(), nil
 }
 
 // waitResumed waits until every client has written for half a second after the fault: in new sessions if the fault

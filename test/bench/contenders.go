@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
 	"os/exec"
@@ -68,6 +69,9 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 		TTL: s.ttl, LoopWait: min(3*time.Second, s.ttl/3), RetryTimeout: min(3*time.Second, s.ttl/3),
 		// Autovacuum writes WAL during the first minutes of a new cluster, which then is not idle.
 		Parameters: map[string]any{"autovacuum": "off"},
+	}
+	if o.busy {
+		maps.Copy(options.Parameters, busyParameters())
 	}
 	if s.contender != pgha {
 		options.ProxyChecks = cluster.FastChecks // the shipped configuration needs agents that hold checks

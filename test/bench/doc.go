@@ -4,4 +4,7 @@
 // An outage is the longest gap between two acknowledged writes around the fault. Two clients each write 100 rows a
 // second and retry after a failure: one through HAProxy, and one with a connection string that lists every member. The
 // fault "none" measures the gaps that an undisturbed writer sees.
+//
+// With -busy, the servers have 1 GB of shared buffers, and pgbench uses half of the machine's capacity over 200
+// connections.
 package main

@@ -27,7 +27,8 @@ type options struct {
 	json, from     string
 	etcd, hz       int
 	tls, stores    bool
-	publish        bool
+	publish, busy  bool
+	warmUp         time.Duration
 	// patroni is the path of Patroni's executable, and before a directory with another pgha-agent. Both may be empty.
 	patroni, before string
 }
@@ -49,6 +50,8 @@ type result struct {
 	Rows     []row     `json:"rows"`
 	Outages  []*series `json:"outages"`
 	Idle     []idle    `json:"idle"`
+	// Capacity is pgbench's highest throughput in transactions per second. It is 0 without -busy.
+	Capacity int `json:"capacity_tps,omitempty"`
 }
 
 func main() {
@@ -80,7 +83,13 @@ func parse() (options, error) {
 	flag.IntVar(&o.hz, "hz", 100, "writes per second of each client")
 	flag.BoolVar(&o.tls, "compare-tls", false, "only compare switchover and quorum failover with and without pgha.tls")
 	flag.BoolVar(&o.stores, "compare-stores", false, "only compare etcd, the Kubernetes API and ZooKeeper")
+	flag.BoolVar(&o.busy, "busy", false, "measure under pgbench; changes the defaults of -rows, -n, -idle and -json")
+	flag.DurationVar(&o.warmUp, "warm-up", 10*time.Second, "with -busy, how long pgbench runs before each fault")
 	flag.Parse()
+	if o.busy {
+		*rows, o.runs, o.idle, o.json = busyRows, 2, 0, "dist/bench-busy.json"
+		flag.Parse() // explicit flags override these defaults
+	}
 	flag.Visit(func(f *flag.Flag) { // the documents describe the default method
 		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, f.Name)
 	})
@@ -135,10 +144,14 @@ func run(ctx context.Context, o options) error {
 		if err != nil {
 			return err
 		}
-		if err := r.publish(root); err != nil {
+		publish, files := r.publish, "README.md, docs/performance.md and "+filepath.Join("docs", chartFile)
+		if r.Capacity > 0 {
+			publish, files = r.publishBusy, "docs/performance.md"
+		}
+		if err := publish(root); err != nil {
 			return err
 		}
-		fmt.Println("updated README.md, docs/performance.md and", filepath.Join("docs", chartFile))
+		fmt.Println("updated", files)
 	}
 	return r.failures()
 }
@@ -147,10 +160,13 @@ func run(ctx context.Context, o options) error {
 func (o options) command() string {
 	var args []string
 	flag.Visit(func(f *flag.Flag) {
-		if slices.Contains([]string{"n", "n-slow", "idle"}, f.Name) {
+		if slices.Contains([]string{"n", "n-slow", "idle", "warm-up"}, f.Name) {
 			args = append(args, "-"+f.Name, f.Value.String())
 		}
 	})
+	if o.busy {
+		return benchreport.Command("bench NAME=busy", args)
+	}
 	return benchreport.Command("bench", args)
 }
 

@@ -110,18 +110,35 @@ func (r *result) text() string {
 		return !slices.ContainsFunc(r.Outages, func(s *series) bool { return s.Contender == name })
 	})
 	text := "\nSeconds without a successful write, medians:\n" + r.summary(names...).Text() + "\n" + r.details(names...).Text()
+	if r.Capacity > 0 {
+		text = "\n" + r.busyReport(benchreport.Table.Text, names...)
+	}
 	if len(r.Idle) > 0 {
 		text += "\n" + r.idleTable(names...).Text()
 	}
 	return text + "\n" + r.Machine + "\n" + strings.Join(r.Versions, ", ") + "\n"
 }
 
-// publish writes the chart and the generated sections of the documents in the repository at root.
-func (r *result) publish(root string) error {
+// complete returns an error if pgha or Patroni has no run in some row.
+func (r *result) complete() error {
 	for _, row := range r.Rows {
 		if len(r.find(row, pgha).Direct) == 0 || len(r.find(row, patroni).Direct) == 0 {
 			return errors.Join(fmt.Errorf("could not publish the results: %q has no complete run", row), r.failures())
 		}
+	}
+	return nil
+}
+
+// provenance returns a Markdown list that states when, where and how the results were measured.
+func (r *result) provenance() string {
+	return fmt.Sprintf("- Date: %s\n- Machine: %s\n- Versions: %s\n- Command: `%s`",
+		r.Started.Format(time.DateOnly), r.Machine, strings.Join(r.Versions, ", "), r.Command)
+}
+
+// publish writes the chart and the generated sections of the documents in the repository at root.
+func (r *result) publish(root string) error {
+	if err := r.complete(); err != nil {
+		return err
 	}
 	const alt = "![Seconds without a successful write, for pgha and Patroni]"
 	summary := "Median seconds without a successful write, for a client that connects directly and for one behind HAProxy:\n\n" +
@@ -130,9 +147,7 @@ func (r *result) publish(root string) error {
 		"%s ran with its shortest `ttl` (20 s) and `loop_wait` (1 s), and with `synchronous_mode: on` in the quorum rows.\n"+
 		"See [Performance](docs/performance.md) for the method.",
 		alt, chartFile, summary, r.Command, r.Machine, r.version(patroni))
-	page := fmt.Sprintf("%s(%s)\n\n%s\n%s\n- Date: %s\n- Machine: %s\n- Versions: %s\n- Command: `%s`",
-		alt, chartFile, summary, r.details(pgha, patroni).Markdown(),
-		r.Started.Format(time.DateOnly), r.Machine, strings.Join(r.Versions, ", "), r.Command)
+	page := fmt.Sprintf("%s(%s)\n\n%s\n%s\n%s", alt, chartFile, summary, r.details(pgha, patroni).Markdown(), r.provenance())
 	if len(r.Idle) > 0 {
 		page += "\n\nAn idle cluster, with CPU time and memory per member:\n\n" + r.idleTable(pgha, patroni).Markdown()
 	}

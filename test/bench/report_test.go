@@ -80,6 +80,24 @@ func TestPublish_RefusesARowWithoutRuns(t *testing.T) {
 	}
 }
 
+func TestPublishBusy_ShowsRatioInItsOwnSection(t *testing.T) {
+	root, r := copyDocuments(t), example()
+	r.Capacity = 3000
+	if err := r.publishBusy(root); err != nil {
+		t.Fatal(err)
+	}
+	const marker = "<!-- begin make bench NAME=busy -->"
+	head, section, _ := strings.Cut(read(t, root, "docs/performance.md"), marker)
+	for _, want := range []string{"| Node lost, quorum | 0.42 | 1.5 | 19.0 | 21.0 | 0.02 | 0.07 |", "--rate=1500"} {
+		if !strings.Contains(section, want) {
+			t.Errorf("the section lacks %q:\n%s", want, section)
+		}
+	}
+	if !strings.HasPrefix(read(t, "../..", "docs/performance.md"), head+marker) {
+		t.Error("the results without load were changed")
+	}
+}
+
 func TestFailures_ReportsLossInASynchronousMode(t *testing.T) {
 	r := example()
 	if err := r.failures(); err != nil {

@@ -60,6 +60,11 @@ func (r *result) measure(ctx context.Context, o options) (err error) {
 	if err := each(ctx, all, (*bench).tune); err != nil {
 		return err
 	}
+	if o.busy {
+		if err := r.calibrate(ctx, all); err != nil {
+			return err
+		}
+	}
 	r.rounds(ctx, o)
 	return ctx.Err()
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -223,6 +224,16 @@ func (c *Cluster) Run(name string, args ...string) (string, error) {
 		name, args = "env", slices.Concat(env, []string{name}, args)
 	}
 	return ns.output(name, args...)
+}
+
+// StartClient starts cmd in the client namespace. The caller waits for it. It runs in the run directory, so that Close
+// finds it.
+func (c *Cluster) StartClient(cmd *exec.Cmd) error {
+	cmd.Dir = c.Dir
+	if c.client == nil {
+		return cmd.Start()
+	}
+	return c.client.ns.do(cmd.Start)
 }
 
 // CtlConfig returns the path of a configuration file for pghactl.

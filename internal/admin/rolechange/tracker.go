@@ -25,6 +25,7 @@ type Tracker struct {
 	leader   string
 	revision int64
 	outage   outage
+	stall    stall
 	changes  chan change
 }
 
@@ -33,12 +34,42 @@ type outage struct {
 	// estimate is the presumed start. The other instants end a phase. All are zero until they are observed.
 	estimate, detected, fenced, elected election.Instant
 	expired                             bool // the estimate is derived from the expiry of the lease
+	stalled                             bool // the estimate is derived from the report of a stall
 	late                                bool // the agent started during the outage
 	fencing                             bool // the last decision waited for proof that the old leader cannot commit
 	patroni                             bool // the old leader ran Patroni
 	request                             election.FailoverRequest
 	optime                              election.LSN
 	rule                                election.RuleID
+}
+
+// stall is the last period in which the leader reported that its server is stalled. It is not part of outage, because a
+// leader that has just killed its server can briefly appear healthy.
+type stall struct {
+	since election.Instant
+	ended election.Instant // zero while it is reported
+}
+
+func (s *stall) observe(reported bool, now election.Instant) {
+	switch {
+	case reported && (s.since == 0 || s.ended != 0):
+		*s = stall{since: max(1, now-election.StallNotice)}
+	case !reported && s.since != 0:
+		s.ended = cmp.Or(s.ended, now)
+	}
+}
+
+// explain extends a change by the stall, if that led to it. The old leader's release names the stall too, but the standbys
+// can vote before it is written.
+func (s *stall) explain(c *change) {
+	if s.since == 0 || c.clean || s.ended != 0 && c.estimate-s.ended > election.StallNotice {
+		return
+	}
+	c.Detail = cmp.Or(c.Detail, "server stalled")
+	if c.detected <= c.estimate { // waiting for pgha.stall_timeout is part of the detection
+		c.detected = max(c.detected, cmp.Or(s.ended, c.fenced))
+	}
+	c.estimate, c.stalled = min(c.estimate, s.since), true
 }
 
 // change is a role change whose new leader, the local member, may not accept writes yet.
@@ -91,6 +122,10 @@ func (t *Tracker) observeLeader(v *election.View, p *election.Plan) {
 	if c.Leader.Name != t.leader || running && !unreachable {
 		*o = outage{}
 	}
+	if c.Leader.Name != t.leader {
+		t.stall = stall{}
+	}
+	t.stall.observe(m.Stalled, v.Now)
 	t.leader, t.revision, o.patroni = c.Leader.Name, c.Leader.ModRevision, registered && !m.IsPgha()
 	if !running {
 		o.estimate = cmp.Or(o.estimate, v.Now)
@@ -161,7 +196,7 @@ func (t *Tracker) observeTakeover(v *election.View, p *election.Plan) {
 	case t.changes <- t.describe(c):
 	default: // the recorder is stuck, which must not affect the decision loop
 	}
-	t.leader, t.revision, t.outage = v.Self.Name, v.LeaderLease.Revision, outage{}
+	t.leader, t.revision, t.outage, t.stall = v.Self.Name, v.LeaderLease.Revision, outage{}, stall{}
 }
 
 // released reports whether the last observed leader gave up its key with its server down.
@@ -192,13 +227,15 @@ func (t *Tracker) describe(c *election.Cluster) change {
 	if o.late && r.Detail == "" {
 		r.Detail = "the outage began before the agent of " + r.To + " started"
 	}
-	return change{Record: r, outage: o, clean: r.Cause.Planned() || r.Cause == ManualFailover && shutDown}
+	described := change{Record: r, outage: o, clean: r.Cause.Planned() || r.Cause == ManualFailover && shutDown}
+	t.stall.explain(&described)
+	return described
 }
 
 // phases divides the outage that ended at end. lastCommit is the old leader's last replicated commit, or zero.
 func (c change) phases(lastCommit, end election.Instant) Phases {
 	tolerance := observedTolerance
-	if c.expired {
+	if c.expired || c.stalled {
 		tolerance = expiryTolerance
 	}
 	start := c.estimate

@@ -97,6 +97,11 @@ func (s *scene) releaseAndWin(checkpoint election.LSN, reason string) {
 	s.lead(100_210*ms, 2000)
 }
 
+func (s *scene) reportStall(at election.Instant, stalled bool) {
+	s.v.Store.Cluster.Members[0].Stalled = stalled
+	s.decide(at, "member.steady")
+}
+
 func TestTracker_CauseAndPhases(t *testing.T) {
 	request := election.FailoverRequest{Leader: "b", Candidate: "a", Requester: "alice"}
 	for name, c := range map[string]struct {
@@ -118,6 +123,26 @@ func TestTracker_CauseAndPhases(t *testing.T) {
 		"clock of the old leader is ahead": {
 			(*scene).expireAndWin, 500_000 * ms, 110_200 * ms,
 			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{10000, 5, 25, 170}},
+			1,
+		},
+		"stalled leader resigns": {
+			func(s *scene) {
+				s.reportStall(91_000*ms, true)
+				s.reportStall(100_000*ms, false)
+				s.releaseAndWin(0, "server stalled: disk")
+			}, 85_000 * ms, 100_300 * ms,
+			Record{Cause: LeaderResigned, Detail: "server stalled: disk", Rule: "race.acquire", Phases: Phases{15010, 190, 10, 90}},
+			0,
+		},
+		"stalled leader cannot release its key": {
+			func(s *scene) { s.reportStall(91_000*ms, true); s.expireAndWin() }, 85_000 * ms, 110_200 * ms,
+			Record{Cause: LeaderLost, Detail: "server stalled", Rule: "race.acquire", LagBytes: 100, Phases: Phases{25000, 5, 25, 170}},
+			1,
+		},
+		"leader is lost after a stall has ended": {
+			func(s *scene) { s.reportStall(91_000*ms, true); s.reportStall(92_000*ms, false); s.expireAndWin() },
+			101_000 * ms, 110_200 * ms,
+			Record{Cause: LeaderLost, Rule: "race.acquire", LagBytes: 100, Phases: Phases{9000, 5, 25, 170}},
 			1,
 		},
 		"switchover": {

@@ -62,6 +62,23 @@ tests:
         exp_samples:
           - {labels: '{scope="two"}', value: 1}
 
+  - name: PghaPrimaryStalled
+    interval: 15s
+    input_series:
+      - {series: 'pgha_problem{job="pgha", scope="lasting", code="server_stalled", severity="critical"}', values: 1+0x90}
+      - {series: 'pgha_problem{job="pgha", scope="one-scrape", code="server_stalled", severity="critical"}', values: _ 1 stale}
+      - {series: 'pgha_problem{job="pgha", scope="other", code="disk_full", severity="critical"}', values: 1+0x90}
+    promql_expr_test:
+      - expr: 'count by (scope) (ALERTS{alertname="PghaPrimaryStalled", alertstate="firing"})'
+        eval_time: 1m
+        exp_samples:
+          - {labels: '{scope="lasting"}', value: 1}
+          - {labels: '{scope="one-scrape"}', value: 1}
+      - expr: 'count by (scope) (ALERTS{alertname="PghaPrimaryStalled", alertstate="firing"})'
+        eval_time: 6m
+        exp_samples:
+          - {labels: '{scope="lasting"}', value: 1}
+
   - name: PghaFailover
     interval: 1m
     input_series:
@@ -154,6 +171,7 @@ tests:
       - {series: 'pgha_problem{job="pgha", scope="critical", code="disk_full", severity="critical"}', values: 1+0x90}
       - {series: 'pgha_problem{job="pgha", scope="warning", code="not_streaming", severity="warning"}', values: 1+0x90}
       - {series: 'pgha_problem{job="pgha", scope="own-alert", code="no_leader", severity="critical"}', values: 1+0x90}
+      - {series: 'pgha_problem{job="pgha", scope="own-alert", code="server_stalled", severity="critical"}', values: 1+0x90}
     promql_expr_test:
       - {expr: 'count by (scope) (ALERTS{alertname="PghaCriticalProblem", alertstate="firing"})', eval_time: 0m, exp_samples: []}
       - expr: 'count by (scope) (ALERTS{alertname="PghaCriticalProblem", alertstate="firing"})'

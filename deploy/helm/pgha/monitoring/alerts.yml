@@ -31,6 +31,14 @@ groups:
           summary: "Cluster {{ $labels.scope }} has {{ $value }} running primaries"
           runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghamultipleprimaries
 
+      # The problem ends with the failover, usually after ten seconds. The range keeps the alert long enough to be sent.
+      - alert: PghaPrimaryStalled
+        expr: max_over_time(pgha_problem{job="pgha", code="server_stalled"}[5m]) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "The primary {{ $labels.scope }}/{{ $labels.name }} has stalled: its disk or a process hangs"
+          runbook_url: https://github.com/pgha/pgha/blob/main/docs/how-to/alerts.md#pghaprimarystalled
+
       - alert: PghaFailover
         expr: |
           sum by (namespace, scope, name, cause) (increase(
@@ -100,7 +108,7 @@ groups:
       - alert: PghaCriticalProblem
         expr: |
           max by (namespace, scope, code) (
-            pgha_problem{job="pgha", severity="critical", code!="no_leader"}
+            pgha_problem{job="pgha", severity="critical", code!~"no_leader|server_stalled"}
           ) > 0
         for: 1m
         labels: {severity: critical}

@@ -9,5 +9,8 @@
 // If a fault cannot be injected, the run fails, because a run that tested nothing must not pass. The second of two
 // simultaneous faults may find its target already down; it is counted as skipped.
 //
+// The faults named "stall" last until the cluster has reacted. Stalled disks need loop devices. They are left out on a
+// machine without them, and the members' volumes are then in memory.
+//
 // The exit status is 0 if the run passes, 1 if it fails, and 2 if it could not start.
 package main

@@ -14,7 +14,9 @@ import (
 
 // allKinds returns all faults with their weights.
 func allKinds() []kind {
-	return slices.Concat(processKinds(), networkKinds(), storeKinds(), diskKinds(), operatorKinds(), twiceKinds())
+	return slices.Concat(
+		processKinds(), networkKinds(), storeKinds(), diskKinds(), stallKinds(), operatorKinds(), twiceKinds(),
+	)
 }
 
 func processKinds() []kind {
@@ -77,7 +79,9 @@ func freeze(kinds cluster.Kind) func(context.Context, *injection) error {
 		if err := sc.requireRunning(m, kinds); err != nil {
 			return err
 		}
-		sc.moves = m == sc.primary && (sc.outlasts() || sc.synchronous() && kinds&cluster.Server != 0)
+		// The fault ends together with a second one, which begins up to longestApart later.
+		stalls := sc.hold+longestApart >= stallTimeout
+		sc.moves = m == sc.primary && (sc.outlasts() || kinds&cluster.Server != 0 && (sc.synchronous() || stalls))
 		if err := m.Freeze(ctx, kinds); err != nil {
 			return err
 		}

@@ -2,11 +2,14 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -24,6 +27,11 @@ func diskKinds() []kind {
 func fillDisk(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
+	if sc.s.o.disks {
+		if err := reserveSpace(sc, m); err != nil {
+			return fmt.Errorf("reserve the free space of %s: %w", m.Name, err)
+		}
+	}
 	free, err := m.FillVolume()
 	if err != nil {
 		return err
@@ -46,6 +54,24 @@ func fillDisk(ctx context.Context, sc *injection) error {
 		return fmt.Errorf("the volume of %s is full, but its server still wrote 200 MB of WAL", m.Name)
 	}
 	return nil
+}
+
+// reserveSpace allocates most of a disk's free space without writing to it, which would saturate the machine's disk.
+func reserveSpace(sc *injection, m *cluster.Member) error {
+	file, err := os.Create(filepath.Join(m.Volume(), "reserved"))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = file.Close() }()
+	sc.undoLater(func(context.Context) error { return os.Remove(file.Name()) })
+	var fs unix.Statfs_t
+	if err := unix.Statfs(m.Volume(), &fs); err != nil {
+		return err
+	}
+	if err := unix.Fallocate(int(file.Fd()), 0, 0, int64(fs.Bfree)*fs.Bsize+1); !errors.Is(err, unix.ENOSPC) {
+		return err
+	}
+	return nil // ext4 keeps what it could allocate
 }
 
 // loseDisk powers off a node and erases its disk.

@@ -17,6 +17,8 @@ type kind struct {
 	weight int
 	// alone excludes a second fault and an operator's request in the same step.
 	alone bool
+	// disks is set if the members need block devices of their own.
+	disks bool
 	// begin injects and verifies the fault, and registers how to revert it. It returns errSkipped if the target is
 	// already down.
 	begin func(ctx context.Context, sc *injection) error
@@ -38,6 +40,8 @@ type injection struct {
 	moves bool
 	what  string
 	undo  []func(ctx context.Context) error
+	// replacedTimeline is the timeline of a stalled primary that has been replaced, or zero.
+	replacedTimeline int
 }
 
 func (sc *injection) undoLater(f func(ctx context.Context) error) { sc.undo = append(sc.undo, f) }

@@ -34,6 +34,8 @@ type options struct {
 	kinds    []kind
 	// clocks is nil if the servers' clocks cannot be shifted.
 	clocks *clocks
+	// disks puts the members on block devices instead of in memory.
+	disks bool
 	// oldAgent is the agent binary of another version, for upgrade and downgrade faults. It can be empty.
 	oldAgent string
 	// sabotage selects a deliberate violation that the checkers must detect.
@@ -150,6 +152,14 @@ func run(ctx context.Context, o options, out io.Writer) (*report, error) {
 		o.kinds = slices.DeleteFunc(o.kinds, func(k kind) bool { return k.name == clockStep })
 	} else {
 		defer o.clocks.close()
+	}
+	needsDisks := func(k kind) bool { return k.disks }
+	if o.disks = o.sabotage == "" && slices.ContainsFunc(o.kinds, needsDisks); o.disks && !canStallDisks(ctx) {
+		fmt.Fprintln(out, "chaos: no stalled disks, because they need a loop device, mkfs.ext4 and fsfreeze")
+		o.disks, o.kinds = false, slices.DeleteFunc(o.kinds, needsDisks)
+	}
+	if len(o.kinds) == 0 {
+		return nil, errors.New("none of the selected faults is possible on this machine")
 	}
 	s, err := newRunner(ctx, o, out)
 	if err != nil {

@@ -39,6 +39,10 @@ type report struct {
 	Possible time.Duration     `json:"overlap_possible_ns"`
 	Certain  []cluster.Overlap `json:"overlaps"`
 	Forks    []int             `json:"timelines_with_two_writers"`
+	// Replaced counts the primaries that were replaced during a stall, and AfterStall the rows that they acknowledged when
+	// it ended.
+	Replaced   int `json:"stalled_primaries_replaced"`
+	AfterStall int `json:"acknowledged_after_stall"`
 
 	Changes        int           `json:"primary_changes"`
 	FalseFailovers []change      `json:"false_failovers"`
@@ -85,6 +89,7 @@ func (r *report) fromClients(k *clients, acks []cluster.Ack) {
 		r.Unknown += one.Unknown
 		r.Local += one.Local
 	}
+	r.Replaced, r.AfterStall = afterStalls(acks, r.Records)
 	var overlaps []cluster.Overlap
 	overlaps, r.Forks = cluster.Overlaps(acks)
 	r.Overlap, r.Possible = overlapOf(overlaps)
@@ -258,6 +263,7 @@ func (r *report) print(w io.Writer) {
 	line("rows acknowledged / unknown", "%d / %d (with a warning: %d)", r.Acknowledged, r.Unknown, r.Local)
 	line("rows lost", "%d (beyond the bound: %d)", r.Lost, r.LostBeyond)
 	line("two servers acknowledged at once", "%d ms certain, %d ms possible", r.Overlap.Milliseconds(), r.Possible.Milliseconds())
+	line("stalled primaries replaced", "%d (rows acknowledged afterward: %d)", r.Replaced, r.AfterStall)
 	line("two members passed /primary", "%d times, %d ms", r.TwoPrimaries, r.TwoFor.Milliseconds())
 	line("primary changes, unjustified", "%d, %d", r.Changes, len(r.FalseFailovers))
 	l := r.Lists

@@ -67,8 +67,11 @@ func clusterOptions(o options) (cluster.Options, error) {
 	co := cluster.Options{
 		Scope: "chaos", Names: names, Network: cluster.Namespaces, HAProxy: true, Etcd: o.etcdKind, EtcdMembers: o.etcd,
 		TTL: o.ttl, LoopWait: time.Second, RetryTimeout: time.Second, Dir: o.dir, KeepDir: o.keep, Idle: true,
-		Volumes:    map[string]int64{},
-		DCS:        map[string]any{"maximum_lag_on_failover": maximumLag},
+		Volumes: map[string]int64{},
+		DCS: map[string]any{
+			"maximum_lag_on_failover": maximumLag,
+			"pgha":                    map[string]any{"stall_timeout": int(stallTimeout.Seconds()), "low_disk_switchover": false},
+		},
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 		Config: func(_ string, config map[string]any) {
 			store, section := o.etcdKind.StoreSection(relayAddresses(o.etcd))
@@ -79,7 +82,11 @@ func clusterOptions(o options) (cluster.Options, error) {
 		},
 	}
 	for _, name := range names {
-		co.Volumes[name] = volumeSize
+		if o.disks {
+			co.Disks = append(co.Disks, name)
+		} else {
+			co.Volumes[name] = volumeSize
+		}
 	}
 	if o.clocks != nil {
 		co.Env = o.clocks.env
@@ -173,6 +180,7 @@ func (s *runner) step(ctx context.Context, st step) error {
 	if err == nil {
 		err = s.hold(ctx, st, injections)
 	}
+	r.Reverting = cluster.Mono()
 	for _, sc := range slices.Backward(injections) {
 		err = errors.Join(err, sc.end(ctx))
 	}
@@ -204,7 +212,7 @@ func (s *runner) begin(ctx context.Context, st step, primary *cluster.Member, r 
 		injections = append(injections, sc)
 		// The step's start time was taken earlier, because the primary can change before the fault is verified.
 		err := k.begin(ctx, sc)
-		r.Moves = r.Moves || sc.moves
+		r.Moves, r.ReplacedTimeline = r.Moves || sc.moves, max(r.ReplacedTimeline, sc.replacedTimeline)
 		if i > 0 && isSkipped(err) {
 			s.logf("  skipped: %s: %v", k.name, err)
 			r.Skipped = append(r.Skipped, k.name)

@@ -21,6 +21,10 @@ type record struct {
 	Begin   time.Duration `json:"begin_ns"`
 	Ended   time.Duration `json:"ended_ns"`
 	Settled time.Duration `json:"settled_ns"`
+	// ReplacedTimeline is the timeline of a primary that was replaced during its stall, or zero. It must acknowledge nothing
+	// after Reverting, which is just before the fault is reverted.
+	ReplacedTimeline int           `json:"replaced_timeline,omitempty"`
+	Reverting        time.Duration `json:"reverting_ns"`
 	// Moves is set if the fault or a command justifies a change of primary.
 	Moves bool `json:"moves"`
 	// Moved counts the changes of the primary in the step.
@@ -44,6 +48,23 @@ func falseFailovers(all []change, records []record) []change {
 			return r.Moves && r.Begin <= c.At && (c.At <= r.Settled || r.Settled == 0)
 		})
 	})
+}
+
+// afterStalls counts the stalled primaries that were replaced, and the rows that they acknowledged when their stall ended.
+// Unlike an overlap, that includes writes which were sent before the stall.
+func afterStalls(acks []cluster.Ack, records []record) (replaced, late int) {
+	for _, r := range records {
+		if r.ReplacedTimeline == 0 {
+			continue
+		}
+		replaced++
+		for _, a := range acks {
+			if a.Timeline == r.ReplacedTimeline && a.Received >= r.Reverting {
+				late++
+			}
+		}
+	}
+	return replaced, late
 }
 
 // bound describes what an asynchronous cluster may lose. The new primary is at most MaximumLag bytes behind the old
@@ -116,6 +137,7 @@ func (r *report) verdict() []string {
 	}
 	bad(len(r.Certain), "two servers acknowledged at once %d times, for %s in total", len(r.Certain), round(r.Overlap))
 	bad(len(r.Forks), "two servers acknowledged on the timelines %v", r.Forks)
+	bad(r.AfterStall, "replaced primaries acknowledged %d rows after their stall", r.AfterStall)
 	if r.Mode == cluster.Asynchronous {
 		bad(r.LostBeyond, "%d acknowledged rows are lost beyond the bound of asynchronous replication", r.LostBeyond)
 	} else {

@@ -110,6 +110,18 @@ func passingReport(mode cluster.Mode) *report {
 	}
 }
 
+func TestAfterStalls_CountsOnlyLateRowsOfReplacedPrimary(t *testing.T) {
+	acks := []cluster.Ack{
+		{Timeline: 2, Sent: 10 * ms, Received: 11 * ms},
+		{Timeline: 3, Sent: 100 * ms, Received: 101 * ms},
+		{Timeline: 2, Sent: 12 * ms, Received: 102 * ms},
+	}
+	records := []record{{Reverting: 5 * ms}, {ReplacedTimeline: 2, Reverting: 90 * ms}}
+	if replaced, late := afterStalls(acks, records); replaced != 1 || late != 1 {
+		t.Errorf("got %d primaries and %d rows, want 1 and 1", replaced, late)
+	}
+}
+
 func TestVerdict(t *testing.T) {
 	async, quorum := cluster.Asynchronous, cluster.Quorum
 	tests := []struct {
@@ -130,6 +142,7 @@ func TestVerdict(t *testing.T) {
 		{"inconsistent lists", async, func(r *report) { r.Lists.Violations = []string{"append 2 occurs twice"} }, true},
 		{"certain overlap", async, func(r *report) { r.Certain = make([]cluster.Overlap, 1) }, true},
 		{"a timeline with two writers", async, func(r *report) { r.Forks = []int{3} }, true},
+		{"a row after a stall", async, func(r *report) { r.AfterStall = 1 }, true},
 		{"manual intervention", async, func(r *report) { r.Interventions = 1 }, true},
 		{"a crash", async, func(r *report) { r.Crashes = 1 }, true},
 		{"diverged standby", async, func(r *report) { r.Diverged = []string{"b"} }, true},

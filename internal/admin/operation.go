@@ -45,6 +45,14 @@ func (c *Client) StartOperation(ctx context.Context, m cluster.Member, kind stri
 	return record, fmt.Errorf("could not start the %s on member %s: %w", kind, m.Name, err)
 }
 
+// CancelOperation requests the cancellation of an operation, unless it has finished. It does not wait for the effect.
+func (c *Client) CancelOperation(ctx context.Context, id uint64) error {
+	if _, err := feature.NewRecords(c.opts.Store).Cancel(ctx, id); !errors.Is(err, feature.ErrConflict) {
+		return err
+	}
+	return nil
+}
+
 // WaitOperation waits without a time limit until an operation has finished, and calls progress with each state before
 // that. It returns an error unless the operation succeeded. Temporary failures of the store do not end the wait.
 func (c *Client) WaitOperation(ctx context.Context, id uint64, progress func(feature.Record)) (feature.Record, error) {

@@ -30,6 +30,16 @@ func (p *Processes) TerminateBackend(postmaster, pid int) (bool, error) {
 	return signalChild(postmaster, pid, unix.SIGTERM)
 }
 
+// SignalChildren sends a signal to the processes that a postmaster has started.
+func SignalChildren(postmaster int, sig unix.Signal) error {
+	var errs []error
+	for _, pid := range childPIDs(postmaster) {
+		_, err := signalChild(postmaster, pid, sig)
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
 // signalChild signals a process if it is a child of parent, and reports whether it was.
 func signalChild(parent, pid int, sig unix.Signal) (bool, error) {
 	fd, err := unix.PidfdOpen(pid, 0)
@@ -62,7 +72,7 @@ func ignoreGone(pid int, err error) error {
 	if errors.Is(err, unix.ESRCH) {
 		return nil
 	}
-	return fmt.Errorf("could not terminate process %d: %w", pid, err)
+	return fmt.Errorf("could not signal process %d: %w", pid, err)
 }
 
 // RecoveryActivity returns the activity in the title of the startup process, or "" if it is unknown. It works before

@@ -3,10 +3,16 @@
 package integration
 
 import (
+	"context"
 	"encoding/json"
+	"fmt"
 	"net/url"
+	"os"
+	"os/exec"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/test/cluster"
@@ -27,7 +33,7 @@ func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 			s.Errorf("%s tables were left behind", n)
 		}
 	}
-	// refused checks that a crash drill fails without a crash.
+	// refused checks that a drill, by default a crash, fails without a restart.
 	refused := func(s *scenario, primary *cluster.Member, want string, args ...string) {
 		s.Helper()
 		before := primary.PostmasterPID()
@@ -67,6 +73,37 @@ func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 		}
 		checkNoTable(s)
 	})
+	s.step("hang", func(s *scenario) {
+		old := s.waitStable()
+		s.setStallTimeout(5 * time.Second)
+		out, err := s.Pghactl("drill", "--kind", "hang", "--through", s.ProxyDSN(), "--force")
+		s.Log(out)
+		s.must(err)
+		if next := s.waitStable(); next == old || !strings.Contains(out, old.Name+" -> "+next.Name) {
+			s.Errorf("the leader was %s and is %s", old.Name, next.Name)
+		}
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the history to name the stall", func(context.Context) (bool, string) {
+			out, _ := s.Pghactl("history", "-o", "json")
+			return strings.Contains(out, "server stalled"), out
+		}))
+		checkNoTable(s)
+	})
+	s.step("interrupted hang", func(s *scenario) {
+		s.endHangDrill("drill interrupted", func(pghactl *os.Process) { s.must(pghactl.Signal(os.Interrupt)) })
+		checkNoTable(s)
+	})
+	s.step("agent killed during a hang", func(s *scenario) {
+		primary := s.waitStable()
+		s.endHangDrill("agent was restarted", func(*os.Process) {
+			s.must(primary.Kill9(s.ctx, cluster.Agent))
+			s.must(primary.Start())
+		})
+	})
+	s.step("hang without a failover", func(s *scenario) {
+		s.endHangDrill("hang-drill failed", func(*os.Process) { s.setStallTimeout(0) })
+		checkNoTable(s)
+		refused(s, s.waitStable(), "drill refused: pgha.stall_timeout is 0", "--kind", "hang", "--force")
+	})
 	s.step("refusals", func(s *scenario) {
 		primary := s.waitStable()
 		standby := s.Others(primary)[0]
@@ -79,4 +116,34 @@ func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 		s.must(standby.Stop(s.ctx))
 		refused(s, primary, "drill refused", "--through", s.ProxyDSN(), "--force")
 	})
+}
+
+// endHangDrill starts a hang that no failover ends, and calls end once all of the primary's processes are stopped. The
+// drill must fail with the given text, and the same server must run again.
+func (s *scenario) endHangDrill(want string, end func(pghactl *os.Process)) {
+	s.Helper()
+	primary := s.waitStable()
+	postmaster := primary.PostmasterPID()
+	s.setStallTimeout(time.Hour)
+	var out strings.Builder
+	cmd := exec.CommandContext(s.ctx, s.Options.Ctl, "-c", s.CtlConfig(),
+		"drill", "--kind", "hang", "--through", s.ProxyDSN(), "--timeout", "2h", "--force")
+	cmd.Stdout, cmd.Stderr = &out, &out
+	s.must(cmd.Start())
+	waitProcesses := func(what string, stopped bool) {
+		s.must(s.WaitFor(s.ctx, recoveryTimeout, what, func(context.Context) (bool, string) {
+			all, err := primary.Processes(cluster.Server)
+			other := slices.ContainsFunc(all, func(p cluster.Process) bool { return p.Stopped() != stopped })
+			return len(all) > 0 && !other, fmt.Sprint(all, err)
+		}))
+	}
+	waitProcesses("the server to hang", true)
+	end(cmd.Process)
+	waitProcesses("the server to be resumed", false)
+	if err := cmd.Wait(); err == nil || !strings.Contains(out.String(), want) {
+		s.Errorf("want a failure with %q, got %v:\n%s", want, err, &out)
+	}
+	if s.waitStable() != primary || primary.PostmasterPID() != postmaster {
+		s.Error("the server was replaced or restarted")
+	}
 }

@@ -51,6 +51,7 @@ type Config struct {
 	refused error
 
 	LoopWait       time.Duration
+	StallTimeout   time.Duration
 	ttl            time.Duration
 	maximumLag     uint64
 	Pause          bool
@@ -98,7 +99,7 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	if patroniMembers {
 		d = d.ForPatroniPeers()
 	}
-	out.LoopWait, out.ttl = d.LoopWait, d.TTL
+	out.LoopWait, out.StallTimeout, out.ttl = d.LoopWait, d.StallTimeout, d.TTL
 	out.maximumLag = uint64(max(0, d.MaximumLagOnFailover))
 	out.Pause = d.Pause
 	out.syncStrict = d.SynchronousModeStrict

@@ -1,5 +1,5 @@
 // Package drill injects a fault into a healthy cluster while it writes like an application, and reports the outage,
-// the errors and the lost rows that the writer observed. pghactl runs the drill; the agent provides CrashOperation.
+// the errors and the lost rows that the writer observed. pghactl runs the drill; the agent provides the faults.
 package drill
 
 import (
@@ -30,6 +30,8 @@ const (
 	Switchover Kind = "switchover"
 	// Crash kills the primary's postmaster with SIGKILL.
 	Crash Kind = "crash"
+	// Hang stops all of the primary's processes with SIGSTOP, until pgha.stall_timeout causes a failover.
+	Hang Kind = "hang"
 )
 
 // doctorTimeout is longer than doctor's default, because a member that responds late would refuse the drill.
@@ -58,8 +60,8 @@ type Options struct {
 // Validate returns an *admin.InvalidRequestError if an option is invalid.
 func (o Options) Validate() error {
 	switch {
-	case o.Kind != Switchover && o.Kind != Crash:
-		return errhint.With(admin.Invalidf("invalid --kind %q", o.Kind), "use %s or %s", Switchover, Crash)
+	case o.Kind != Switchover && o.Kind != Crash && o.Kind != Hang:
+		return errhint.With(admin.Invalidf("invalid --kind %q", o.Kind), "use %s, %s or %s", Switchover, Crash, Hang)
 	case o.Limit < 0:
 		return errhint.With(admin.Invalidf("invalid --limit %s", o.Limit), "use a duration such as 2s")
 	case o.Timeout <= o.Limit:
@@ -106,7 +108,7 @@ func Run(ctx context.Context, client *admin.Client, state *cluster.State, o Opti
 		postgres.TrustMembers(&config.Config, o.Members)
 	}
 	o.Progress("checking cluster %s", state.Scope)
-	leader, err := checkCluster(ctx, client, state, o.Kind)
+	leader, err := checkCluster(ctx, client, state, o)
 	if err != nil {
 		return Result{}, err
 	}
@@ -116,10 +118,12 @@ func Run(ctx context.Context, client *admin.Client, state *cluster.State, o Opti
 	if err != nil {
 		return Result{}, err
 	}
-	fault := "switch over from " + leader.Name
-	if o.Kind == Crash {
-		fault = "kill PostgreSQL on " + leader.Name
-	}
+	fault := map[Kind]string{
+		Switchover: "switch over from " + leader.Name,
+		Crash:      "kill PostgreSQL on " + leader.Name,
+		Hang: fmt.Sprintf("hang PostgreSQL on %s until the failover (pgha.stall_timeout is %s)",
+			leader.Name, state.Config.StallTimeout),
+	}[o.Kind]
 	if err := o.Confirm(fault + "; this interrupts the sessions of all applications"); err != nil {
 		return Result{}, err
 	}
@@ -156,9 +160,19 @@ func Run(ctx context.Context, client *admin.Client, state *cluster.State, o Opti
 }
 
 // checkCluster returns the leader, or an error if the cluster is not healthy enough for a drill.
-func checkCluster(ctx context.Context, client *admin.Client, state *cluster.State, kind Kind) (cluster.Member, error) {
+func checkCluster(ctx context.Context, client *admin.Client, state *cluster.State, o Options) (cluster.Member, error) {
 	refuse := func(reason, hint string) (cluster.Member, error) {
 		return cluster.Member{}, errhint.With(fmt.Errorf("drill refused: %s; nothing was changed", reason), "%s", hint)
+	}
+	if c := state.Config; o.Kind == Hang {
+		switch needed := stallDuration(c.StallTimeout, c.LoopWait); {
+		case c.StallTimeout == 0:
+			return refuse("pgha.stall_timeout is 0, so a hung server would not be replaced",
+				"to turn it on, run: pghactl edit-config "+state.Scope+" --set pgha.stall_timeout=15")
+		case o.Timeout <= needed:
+			return refuse(fmt.Sprintf("the failover can take %s to begin, but --timeout is %s", needed, o.Timeout),
+				"use a longer --timeout")
+		}
 	}
 	inspect := "for details, run: pghactl doctor " + state.Scope
 	// The doctor and the preflight checks decide whether these prevent a drill.
@@ -178,7 +192,7 @@ func checkCluster(ctx context.Context, client *admin.Client, state *cluster.Stat
 		}
 	}
 	leader, _ := state.LeadingMember()
-	if kind == Crash && !leader.IsPgha() {
+	if o.Kind != Switchover && !leader.IsPgha() {
 		return refuse("the leader "+leader.Name+" runs Patroni", "use --kind switchover")
 	}
 	return leader, nil
@@ -206,9 +220,29 @@ func inject(ctx context.Context, client *admin.Client, state *cluster.State, lea
 		_, err := client.Switchover(ctx, state, move, o.Timeout)
 		return err
 	}
+	if o.Kind == Hang {
+		return injectHang(ctx, client, leader, o)
+	}
 	record, err := client.StartOperation(ctx, leader, crashKind, nil)
 	if err == nil {
 		_, err = client.WaitOperation(ctx, record.ID, func(feature.Record) {})
+	}
+	return err
+}
+
+// injectHang returns when the hung server has been killed or resumed. If ctx ends first, it requests that it be resumed.
+func injectHang(ctx context.Context, client *admin.Client, leader cluster.Member, o Options) error {
+	// Both requests have their own timeouts. Without the response to the first, the operation could not be canceled.
+	uninterrupted := context.WithoutCancel(ctx)
+	record, err := client.StartOperation(uninterrupted, leader, hangKind, nil)
+	if err != nil {
+		return err
+	}
+	if _, err = client.WaitOperation(ctx, record.ID, func(feature.Record) {}); err != nil && ctx.Err() != nil {
+		o.Progress("ending the hang on %s", leader.Name)
+		if err := client.CancelOperation(uninterrupted, record.ID); err != nil {
+			o.Progress("could not end the hang; the agent ends it after pgha.stall_timeout: %s", err)
+		}
 	}
 	return err
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -198,11 +199,13 @@ func (w *writer) writeAround(
 			return fmt.Errorf("could not write before the fault, which was not injected: %w", err)
 		}
 	}
+	var injecting sync.WaitGroup
+	defer injecting.Wait() // inject reverts a lasting fault when its context ends
 	limited, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	injected := make(chan error, 1)
 	w.log.fault = time.Now()
-	go func() { injected <- inject(limited) }()
+	injecting.Go(func() { injected <- inject(limited) })
 
 	last := errors.New("the old server still accepts writes")
 	for after := 0; after < steadyWrites || injected != nil; {

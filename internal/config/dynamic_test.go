@@ -133,7 +133,8 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 		"synchronous_node_count": 2, "failsafe_mode": true, "check_timeline": 1, "pause": true, "member_slots_ttl": "30min",
 		"standby_cluster": {"host": ["a","b"], "port": "5433", "restore_command": "cp", "archive_cleanup_command": "rm", "other": 1},
 		"slots": {"phys": null, "cdc": {"database": "app", "plugin": "pgoutput"}},
-		"ignore_slots": [{"name": "x", "type": "logical"}, {}], "pgha": {"failover_method": "time", "failover_timeout": "1s"}
+		"ignore_slots": [{"name": "x", "type": "logical"}, {}], "pgha": {"failover_method": "time", "failover_timeout": "1s",
+		"stall_timeout": 20}
 	}`)
 	if len(warnings) != 0 {
 		t.Errorf("got %d warnings: %v", len(warnings), warnings)
@@ -148,7 +149,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 		StandbyCluster:  &StandbyCluster{Host: "a,b", Port: 5433, RestoreCommand: "cp", ArchiveCleanupCommand: "rm"},
 		Slots:           []Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}, {Name: "phys"}},
 		IgnoreSlots:     []SlotPattern{{Name: "x", Type: "logical"}, {}},
-		FailoverTimeout: time.Second, FailoverByTimeOnly: true,
+		FailoverTimeout: time.Second, StallTimeout: 20 * time.Second, FailoverByTimeOnly: true,
 	}
 	// A new feature's setting may have a default other than zero.
 	newFeatures := cmp.FilterPath(func(p cmp.Path) bool {

@@ -58,8 +58,13 @@ func (c *LeaderHeartbeat) RecordResponse(sent Instant) {
 	}
 }
 
-// RecordMiss records a heartbeat that neither the agent nor the server responded to in time.
-func (c *LeaderHeartbeat) RecordMiss() { c.Missed, c.Refused = c.Missed+1, 0 }
+// RecordMiss records a heartbeat that neither the agent nor the server responded to in time. A leader that is lost by
+// refusals stays lost: a container that is removed first refuses connections, and then loses its address.
+func (c *LeaderHeartbeat) RecordMiss() {
+	if c.Missed++; c.Refused < lostAfter {
+		c.Refused = 0
+	}
+}
 
 // RecordRefusal records a heartbeat for which the connections to both the agent and the server were refused.
 func (c *LeaderHeartbeat) RecordRefusal() { c.Missed, c.Refused = c.Missed+1, c.Refused+1 }

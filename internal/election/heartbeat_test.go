@@ -102,7 +102,7 @@ func TestLeaderHeartbeat_Refused(t *testing.T) {
 	if until*100/94 >= from*100/106 {
 		t.Errorf("the old leader is healthy for %s, and its successor after %s", until, from)
 	}
-	if c.RecordMiss(); lostAt(c) != responded+timeout {
-		t.Error("the refusals still count after a heartbeat that timed out")
+	if c.RecordMiss(); lostAt(c) != at {
+		t.Error("a heartbeat that timed out made the leader count as alive again")
 	}
 }

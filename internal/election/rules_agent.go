@@ -73,6 +73,15 @@ var preconditionRules = []rule{
 		},
 	},
 	{
+		id: "job.server_stalled",
+		doc: "The leader's server has stalled during a handover, so neither a checkpoint nor a clean shutdown would " +
+			"finish. The agent cancels the handover, and the rules for a stalled server handle the request.",
+		when: func(v *View) bool { return v.Job.Kind == JobHandOver && v.jobRuns() && v.stalledPrimary() },
+		then: func(v *View) Plan {
+			return problem("canceling the handover: "+v.Local.Stall.Detail, "", CancelJob{Why: "PostgreSQL is stalled"})
+		},
+	},
+	{
 		id:   "job.stop_requested",
 		doc:  "The agent is shutting down. It first cancels a running clone, rewind, comparison or bootstrap.",
 		when: func(v *View) bool { return v.Stopping && v.jobRuns() && cancelledByStop(v.Job.Kind) },

@@ -61,8 +61,8 @@ func TestsDisk(v *View) bool {
 	return v.otherLeads() && leader.Stalled && v.standby()
 }
 
-// resigned reports whether this member holds a leader key that it has begun to give up.
-func (v *View) resigned() bool {
+// Resigned reports whether this member holds a leader key that it has begun to give up.
+func (v *View) Resigned() bool {
 	return v.LeaderLease.Held() && v.Local.Resigned.Revision == v.LeaderLease.Revision
 }
 
@@ -95,7 +95,7 @@ func stallSuccessor(v *View) bool {
 
 // mustResign reports whether the leader gives up its key because of a stall, or has begun to do so.
 func mustResign(v *View) bool {
-	if v.resigned() {
+	if v.Resigned() {
 		return v.leads()
 	}
 	return v.stallTimedOut() && stallSuccessor(v)
@@ -103,7 +103,7 @@ func mustResign(v *View) bool {
 
 func resign(v *View) Plan {
 	why, f := v.Local.Resigned.Why, v.Store.Cluster.Failover
-	if !v.resigned() {
+	if !v.Resigned() {
 		why = v.Local.Stall.String()
 		if forced := !f.IsZero() && !f.IsSwitchover() && !v.requestDone(); forced && v.Store.Cluster.Sync.Active() {
 			return keepCommits(v) // without a leader, the request would override the vote
@@ -139,7 +139,7 @@ func justResigned(v *View) bool {
 // resignViolation checks that only a stalled leader resigns. The key is released only when the fencer has proven the
 // server down.
 func resignViolation(v *View) string {
-	if !v.resigned() && !v.stalledPrimary() {
+	if !v.Resigned() && !v.stalledPrimary() {
 		return "refusing to kill the server: it is not a stalled primary"
 	}
 	return ""

@@ -151,7 +151,12 @@ func (m *Member) rewrite(ctx context.Context, leadership election.LeaderLease) (
 	for {
 		revision, known := m.tryRewrite(ctx, leadership)
 		if known {
-			m.With(func() { m.Settled(leadership.Revision, revision) })
+			m.With(func() {
+				if m.resigned() && revision != 0 {
+					m.unhealthy.resigned.Revision = revision // or the renewals would resume
+				}
+				m.Settled(leadership.Revision, revision)
+			})
 			if revision != 0 {
 				m.refreshToken(ctx)
 			}

@@ -134,3 +134,19 @@ func TestAcquire_LoserReadsWinner(t *testing.T) {
 		}
 	})
 }
+
+// A release with an unknown outcome rewrites the key, which must not end the resignation.
+func TestResign_SurvivesRewrittenKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		h.down()
+		before := m.Leader()
+		m.unhealthy.resigned.Revision = before.Revision
+		if kept, err := m.rewrite(t.Context(), before); !kept || err != nil {
+			t.Fatalf("kept: %t, error: %v", kept, err)
+		}
+		if m.Leader().Revision == before.Revision || !m.resigned() {
+			t.Errorf("revision %d, was %d; resigned: %t", m.Leader().Revision, before.Revision, m.resigned())
+		}
+	})
+}

@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"github.com/jackc/pgx/v5"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -19,20 +21,23 @@ import (
 // CommitPath is the state of what a primary's commits wait for.
 type CommitPath struct {
 	Flush election.LSN `json:"flush"`
-	// Blocked lists up to eight client backends that wait for I/O or for a lock in shared memory, the oldest first. Waits
-	// for the locks of SQL and for synchronous standbys are not included.
+	// Blocked lists up to eight client backends that have written in their transaction, and wait for I/O or for a lock in
+	// shared memory, the oldest first. Waits for the locks of SQL and for synchronous standbys are not included.
 	Blocked []int `json:"blocked"`
 	// IO is true if any process waits for I/O, and WAL if one waits for I/O on the WAL.
 	IO  bool `json:"io"`
 	WAL bool `json:"wal"`
 }
 
-// commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O.
+// commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O. The wait events of COPY are
+// left out, because it may read from a pipe.
 const commitPathText = `(SELECT json_build_object(
    'flush', pg_current_wal_flush_lsn() - '0/0',
-   'blocked', (array_agg(a.pid ORDER BY a.query_start) FILTER (WHERE a.backend_type = 'client backend'))[1:8],
+   'blocked', (array_agg(a.pid ORDER BY a.query_start)
+     FILTER (WHERE a.backend_type = 'client backend' AND a.backend_xid IS NOT NULL))[1:8],
    'io', bool_or(a.wait_event_type = 'IO'), 'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ILIKE 'wal%'))
-   FROM pg_stat_get_activity(NULL) a WHERE a.wait_event_type IN ('IO', 'LWLock') AND a.pid <> pg_backend_pid())`
+   FROM pg_stat_get_activity(NULL) a
+   WHERE a.wait_event_type IN ('IO', 'LWLock') AND a.wait_event NOT LIKE 'Copy%' AND a.pid <> pg_backend_pid())`
 
 // StallProbe collects the evidence on whether a primary makes progress. No method other than TestDisks blocks: whatever
 // may wait for the server or for a disk runs in the background.
@@ -43,9 +48,11 @@ type StallProbe struct {
 	// running is set while a connection attempt is in progress.
 	running bool
 	session SessionEvidence
-	// data and wal are the devices of the data directory and of pg_wal, found for the postmaster devicesOf.
+	// data and wal are the devices of the data directory and of pg_wal, and addresses those of the postmaster foundFor.
+	// They are found in advance, because a dead NFS server would block that.
 	data, wal uint64
-	devicesOf int
+	addresses []address
+	foundFor  int
 }
 
 // SessionEvidence is the state of the StallProbe's attempts to open a session.
@@ -55,7 +62,8 @@ type SessionEvidence struct {
 	Pending, Accepted bool
 	// Completed counts the attempts to which the server has responded, even if with an error.
 	Completed int
-	// Path is the result of the last of them, or nil if it was an error.
+	// Path is the last result of consecutive attempts, or nil. An error does not replace it, because blocked sessions
+	// may have used up the connection slots.
 	Path *CommitPath
 }
 
@@ -63,7 +71,10 @@ type SessionEvidence struct {
 func NewStallProbe(s *Server) *StallProbe { return &StallProbe{conns: s.conns} }
 
 // sessionPatience limits one attempt. It is long, because a saturated server would never complete a short one.
-const sessionPatience = time.Minute
+const sessionPatience = election.Minute
+
+// fullQueueRetry is the delay after a Unix socket has refused a connection because its queue is full.
+const fullQueueRetry = 500 * time.Millisecond
 
 // Session returns the state of the attempts so far. If try is true, it first starts another unless one is in progress.
 func (p *StallProbe) Session(ctx context.Context, try bool) SessionEvidence {
@@ -72,6 +83,9 @@ func (p *StallProbe) Session(ctx context.Context, try bool) SessionEvidence {
 	if try && !p.running {
 		p.running, p.session.Pending, p.session.Accepted = true, true, false
 		go p.attempt(ctx)
+	}
+	if !try {
+		p.session.Path = nil
 	}
 	return p.session
 }
@@ -83,7 +97,7 @@ func (p *StallProbe) attempt(ctx context.Context) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.running = false; ctx.Err() == nil {
-		p.session = SessionEvidence{Completed: p.session.Completed + 1, Path: path}
+		p.session = SessionEvidence{Completed: p.session.Completed + 1, Path: cmp.Or(path, p.session.Path)}
 	} else {
 		p.session.Pending = false
 	}
@@ -91,13 +105,18 @@ func (p *StallProbe) attempt(ctx context.Context) {
 
 func (p *StallProbe) query(ctx context.Context) (*CommitPath, error) {
 	c := p.conns
-	addrs, err := c.localAddresses()
-	if err != nil {
-		return nil, err
+	p.mu.Lock()
+	addrs := p.addresses
+	p.mu.Unlock()
+	if len(addrs) == 0 {
+		return nil, ErrNotRunning
 	}
-	// Unlike a Unix socket, TCP waits instead of failing when clients have filled the queue of a hung postmaster.
-	network, addr := addrs[len(addrs)-1].network()
-	if err := Ping(ctx, network, addr); err != nil {
+	network, addr := addrs[0].network()
+	err := Ping(ctx, network, addr)
+	for errors.Is(err, unix.EAGAIN) && wait.Sleep(ctx, fullQueueRetry) { // clients fill the queue of a hung postmaster
+		err = Ping(ctx, network, addr)
+	}
+	if err != nil {
 		return nil, err
 	}
 	p.mu.Lock()
@@ -128,23 +147,24 @@ func (p *StallProbe) Children(postmaster int) []int { return childPIDs(postmaste
 // completes a write. They are empty if that is unknown.
 func (p *StallProbe) Disks(postmaster int) (data, wal string) {
 	p.mu.Lock()
-	dataDevice, walDevice, known := p.data, p.wal, p.devicesOf == postmaster
-	p.devicesOf = postmaster
+	dataDevice, walDevice, known := p.data, p.wal, p.foundFor == postmaster
+	p.foundFor = postmaster
 	p.mu.Unlock()
 	if !known {
-		go p.findDevices()
+		go p.find()
 	}
 	reads, writes := proc.DeviceRequests(dataDevice)
 	_, wal = proc.DeviceRequests(walDevice)
 	return reads + writes, wal
 }
 
-func (p *StallProbe) findDevices() {
+func (p *StallProbe) find() {
 	var data, wal unix.Stat_t
 	_, _ = unix.Stat(p.conns.Data.Path(), &data), unix.Stat(p.conns.Data.Path("pg_wal"), &wal) // device 0 has no counters
+	addresses, _ := p.conns.localAddresses()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.data, p.wal = data.Dev, wal.Dev
+	p.data, p.wal, p.addresses = data.Dev, wal.Dev, addresses
 }
 
 // TestDisks writes and flushes a file in the data directory and in pg_wal, and removes it. It blocks for as long as a disk

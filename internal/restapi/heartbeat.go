@@ -84,7 +84,11 @@ func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
 		}
 	}
 	st := s.node.State()
-	s.writeJSON(w, http.StatusOK, heartbeat{now, st.LeaderRevision, st.Epoch, st.Server.Role, now < until, st.LostLeader})
+	status := http.StatusOK
+	if st.Resigned { // the voters take over even if the release of the key is blocked
+		status = http.StatusServiceUnavailable
+	}
+	s.writeJSON(w, status, heartbeat{now, st.LeaderRevision, st.Epoch, st.Server.Role, now < until, st.LostLeader})
 }
 
 // heartbeat is the response body: the timestamp, the leader epoch of this agent's lease, and its view of the leader.

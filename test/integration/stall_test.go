@@ -4,11 +4,13 @@ package integration
 
 import (
 	"context"
+	"encoding/json"
 	"net/http"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -56,11 +58,13 @@ func (s *scenario) stallDisks(members ...*cluster.Member) (resume func()) {
 	return resume
 }
 
+// waitRule waits until the current decision of m is the given rule.
 func (s *scenario) waitRule(m *cluster.Member, rule string) {
 	s.Helper()
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the rule "+rule, func(ctx context.Context) (bool, string) {
-		why := m.Why(ctx)
-		return strings.Contains(why, rule), why
+		var why struct{ Now restapi.CurrentRule }
+		text := m.Why(ctx)
+		return json.Unmarshal([]byte(text), &why) == nil && why.Now.Rule == rule, text
 	}))
 }
 
@@ -129,17 +133,19 @@ func TestStall_DiskInQuorumMode(t *testing.T) {
 		}
 		s.verify(noLoss, fault, w, nil)
 	})
-	s.step("manual failover", func(s *scenario) {
-		s.setStallTimeout(0)
-		replacesStalledPrimary(noLoss, func(s *scenario, primary *cluster.Member) func() {
+	s.setStallTimeout(0)
+	for name, noticed := range map[string]bool{"manual failover": true, "manual failover before the stall is noticed": false} {
+		s.step(name, replacesStalledPrimary(noLoss, func(s *scenario, primary *cluster.Member) func() {
 			resume := s.stallDisks(primary)
-			s.waitRule(primary, "leader.stalled")
+			if noticed {
+				s.waitRule(primary, "leader.stalled")
+			}
 			out, err := s.Pghactl("failover", "--candidate", s.mostAdvanced(s.Others(primary)).Name, "--force")
 			s.Log(out)
 			s.must(err)
 			return resume
-		})(s)
-	})
+		}))
+	}
 }
 
 func TestStall_AsynchronousMode(t *testing.T) {

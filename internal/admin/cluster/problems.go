@@ -136,6 +136,9 @@ func (f *finder) inSync() {
 				f.Scope))
 		return
 	}
+	if len(f.Members) == 1 && len(f.MissingMembers()) == 0 {
+		return // a cluster of one has no failover that could lose commits
+	}
 	f.add("", problem.New(problem.NoSyncStandby,
 		"synchronous mode is on, but there is no synchronous standby: a failover may lose commits").WithRemedy(remedy))
 }
@@ -154,7 +157,9 @@ func (f *finder) inMember(m Member) {
 		}
 	}
 	isLeader := f.IsLeader(m)
-	if !isLeader && IsPrimaryRole(m.Role) && m.State == election.StateRunning {
+	// After a quorum failover, the key of a dead leader remains until its lease expires.
+	outdated := m.IsPgha() && !f.Config.Pause && m.ModRevision < f.Leader.ModRevision
+	if !isLeader && !outdated && IsPrimaryRole(m.Role) && m.State == election.StateRunning {
 		p := problem.New(problem.PrimaryWithoutLeaderKey, "is running as a primary without holding the leader key").
 			WithRemedy("check its agent immediately; this server should have been stopped")
 		if f.Config.Pause {

@@ -90,7 +90,7 @@ func (c *sessionCheck) postpone(d time.Duration) {
 func (c *sessionCheck) checkSessions(ctx context.Context) error {
 	postmaster := c.postmaster()
 	result, err := c.try(ctx)
-	defer func() { c.timedOut.Store(result == postgres.SessionUnknown) }()
+	c.timedOut.Store(result == postgres.SessionUnknown)
 	for i := 1; i < sessionAttempts && result != postgres.SessionOpened; i++ {
 		if !wait.Sleep(ctx, c.retryDelay) {
 			return ctx.Err()

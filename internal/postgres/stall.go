@@ -70,8 +70,8 @@ type SessionEvidence struct {
 // NewStallProbe returns a StallProbe for s.
 func NewStallProbe(s *Server) *StallProbe { return &StallProbe{conns: s.conns} }
 
-// sessionPatience limits one attempt. It is long, because a saturated server would never complete a short one.
-const sessionPatience = election.Minute
+// stallProbeTimeout limits one attempt. It is long, because a saturated server would never complete a short one.
+const stallProbeTimeout = election.Minute
 
 // fullQueueRetry is the delay after a Unix socket has refused a connection because its queue is full.
 const fullQueueRetry = 500 * time.Millisecond
@@ -91,7 +91,7 @@ func (p *StallProbe) Session(ctx context.Context, try bool) SessionEvidence {
 }
 
 func (p *StallProbe) attempt(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, sessionPatience)
+	ctx, cancel := context.WithTimeout(ctx, stallProbeTimeout)
 	defer cancel()
 	path, _ := p.query(ctx) // the test session reports errors
 	p.mu.Lock()
@@ -122,7 +122,7 @@ func (p *StallProbe) query(ctx context.Context) (*CommitPath, error) {
 	p.mu.Lock()
 	p.session.Accepted = true
 	p.mu.Unlock()
-	cfg, err := c.localConfig(addrs[0], c.opt.Database, 2*sessionPatience)
+	cfg, err := c.localConfig(addrs[0], c.opt.Database, 2*stallProbeTimeout)
 	if err != nil {
 		return nil, err
 	}

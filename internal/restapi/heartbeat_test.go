@@ -105,3 +105,12 @@ func TestHeartbeatQuery_RoundTrip(t *testing.T) {
 		}
 	})
 }
+
+func TestHeartbeat_FailsAfterResignation(t *testing.T) {
+	state := syncLeader
+	state.Resigned = true
+	s := newTestServer(t, newFakeNode(state), nil)
+	if w := doRequest(s, http.MethodGet, HeartbeatPath, ""); w.Code != http.StatusServiceUnavailable {
+		t.Errorf("got %d %q", w.Code, w.Body)
+	}
+}

@@ -54,7 +54,7 @@ func waits() []wait {
 		{row: "Crash recovery of a primary", test: "TestDecide"},
 		{row: "Crash recovery of a standby", test: "TestRecoveryActivity_NamesCurrentSegment"},
 		{row: "Repeated crashes", test: "TestHealth_CrashLoopMovesLeadershipOnce"},
-		{row: "Stalled primary", limits: "postgres.sessionPatience", test: "TestStall_HungServerIsReplaced"},
+		{row: "Stalled primary", limits: "postgres.stallProbeTimeout", test: "TestStall_HungServerIsReplaced"},
 		{row: "Test session"},
 		{row: "Search for the setting"},
 		{row: "Cascading standby"},

@@ -107,9 +107,7 @@ func TestHeartbeatQuery_RoundTrip(t *testing.T) {
 }
 
 func TestHeartbeat_FailsAfterResignation(t *testing.T) {
-	state := syncLeader
-	state.Resigned = true
-	s := newTestServer(t, newFakeNode(state), nil)
+	s := newTestServer(t, newFakeNode(func(st *State) { syncLeader(st); st.Resigned = true }), nil)
 	if w := doRequest(s, http.MethodGet, HeartbeatPath, ""); w.Code != http.StatusServiceUnavailable {
 		t.Errorf("got %d %q", w.Code, w.Body)
 	}

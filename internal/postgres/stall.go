@@ -140,7 +140,7 @@ func (p *StallProbe) query(ctx context.Context) (*CommitPath, error) {
 // Schedule returns how the kernel runs one of the server's processes.
 func (p *StallProbe) Schedule(pid int) proc.Schedule { return proc.ScheduleOf(pid) }
 
-// Children returns the processes that the postmaster has started.
+// Children returns the processes that the postmaster has started, usually the newest last.
 func (p *StallProbe) Children(postmaster int) []int { return childPIDs(postmaster) }
 
 // Disks returns values that change when the device of the data directory completes any request, and when that of pg_wal

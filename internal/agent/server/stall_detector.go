@@ -78,8 +78,7 @@ func (d *stallDetector) check(ctx context.Context, s stallSigns) (stall election
 	previous, before := d.checkedAt, d.processes
 	d.clock, d.checkedAt, d.processes = d.clock+min(s.now-previous, maxCheckGap), s.now, nil
 	silent := s.silentFor >= stallCheckInterval
-	try := silent || s.sessionTimedOut || d.evidence.Schedule(s.postmaster).Halted()
-	session := d.evidence.Session(ctx, try)
+	session := d.evidence.Session(ctx, silent || s.sessionTimedOut || d.halted(s.path))
 	if session.Completed != d.sessions.value {
 		d.sessionAt = previous
 	}
@@ -98,6 +97,19 @@ func (d *stallDetector) check(ctx context.Context, s stallSigns) (stall election
 		}
 	}
 	return stall, session.Pending || stall.Kind != election.StallNone
+}
+
+// halted reports whether the postmaster or its newest child is stopped or waits for a disk. A client that cannot log in is not
+// in pg_stat_activity, but has the newest child. That is not checked while WAL is being flushed.
+func (d *stallDetector) halted(path *postgres.CommitPath) bool {
+	if d.evidence.Schedule(d.postmaster).Halted() {
+		return true
+	}
+	if path != nil && path.Flush != d.flush.value {
+		return false
+	}
+	children := d.evidence.Children(d.postmaster)
+	return len(children) > 0 && d.evidence.Schedule(children[len(children)-1]).Halted()
 }
 
 // symptom is a Stall whose Since is a reading of stallDetector.clock.

@@ -17,9 +17,15 @@ type scriptedHost struct {
 	session           postgres.SessionEvidence
 	postmaster, child proc.Schedule
 	data, wal         int
+	loginsHang        bool // but only if the detector tries one
 }
 
-func (h *scriptedHost) Session(context.Context, bool) postgres.SessionEvidence { return h.session }
+func (h *scriptedHost) Session(_ context.Context, try bool) postgres.SessionEvidence {
+	if try && h.loginsHang {
+		return postgres.SessionEvidence{Pending: true, Accepted: true}
+	}
+	return h.session
+}
 
 func (h *scriptedHost) Children(int) []int { return []int{2} }
 
@@ -64,6 +70,7 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 		"slow sessions":             {notAccepted, func(h *scriptedHost) { h.session.Completed++ }, election.StallNone},
 		"lock on a catalog":         {accepted, nothing, election.StallNone},
 		"sessions wait for a disk":  {childWaits, nothing, election.StallDisk},
+		"only logins are blocked":   {func(h *scriptedHost) { h.child.State, h.loginsHang = 'D', true }, nothing, election.StallDisk},
 		"long checkpoint":           {childWaits, func(h *scriptedHost) { h.data++ }, election.StallNone},
 		"stalled disk blocks the status query": {waitsForWAL, func(h *scriptedHost) {
 			h.signs.silentFor, h.session.Path = time.Second, h.signs.path

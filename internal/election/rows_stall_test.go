@@ -49,8 +49,12 @@ func stallRows() []row {
 		leader("leader.resign", "a standby's disk works", resigns, stalled(StallDisk, 15*time.Second), disksWork),
 		leader("leader.resign", "a job is blocked too", resigns, stalled(StallDisk, 15*time.Second), disksWork,
 			func(v *View) { v.Job.Kind = JobHandOver }),
-		leader("job.server_stalled", "a handover waits for the disk", CancelJob{Why: "PostgreSQL is stalled"},
-			stalled(StallDisk, StallNotice), func(v *View) { v.Job.Kind = JobHandOver }),
+		leader("leader.resign", "a manual failover is blocked", Resign{Why: "blocked, without progress for 5s"},
+			stalled(StallDisk, StallNotice), func(v *View) {
+				v.Job.Kind, v.Store.Cluster.Failover = JobHandOver, FailoverRequest{Candidate: "b", ModRevision: 500}
+			}),
+		leader("leader.resign", "the server cannot be restarted", resigns, stalled(StallDisk, 15*time.Second), disksWork,
+			func(v *View) { v.Local.Server, v.Local.Role = ServerDown, RoleUnknown }),
 		leader("leader.resign", "the standbys run Patroni", resigns, stalled(StallDisk, 15*time.Second),
 			standbys(func(m *Member) { m.PghaVersion = "" })),
 		leader("leader.resign", "the server is not started again", Resign{Why: "earlier"}, func(v *View) {

@@ -45,8 +45,8 @@ var preconditionRules = []rule{
 	{
 		id: "leader.resign",
 		doc: "Commits are waiting or sessions cannot be opened, and nothing on their path has advanced for " +
-			"`pgha.stall_timeout`. An eligible standby has confirmed that its disk works. The leader stops renewing its " +
-			"lease, kills PostgreSQL and releases the leader key.",
+			"`pgha.stall_timeout`. An eligible standby has confirmed that its disk works, or an operator's failover " +
+			"waits for a blocked job. The leader stops renewing its lease, kills PostgreSQL and releases the leader key.",
 		when: mustResign,
 		then: resign,
 	},
@@ -70,15 +70,6 @@ var preconditionRules = []rule{
 		when: func(v *View) bool { return v.Job.Writable && v.jobRuns() && !v.leads() },
 		then: func(v *View) Plan {
 			return problem("the "+string(v.Job.Kind)+" job is canceled because the leader lease is lost or about to expire", "", CancelJob{Why: "leader lease lost"})
-		},
-	},
-	{
-		id: "job.server_stalled",
-		doc: "The leader's server has stalled during a handover, so neither a checkpoint nor a clean shutdown would " +
-			"finish. The agent cancels the handover, and the rules for a stalled server handle the request.",
-		when: func(v *View) bool { return v.Job.Kind == JobHandOver && v.jobRuns() && v.stalledPrimary() },
-		then: func(v *View) Plan {
-			return problem("canceling the handover: "+v.Local.Stall.Detail, "", CancelJob{Why: "PostgreSQL is stalled"})
 		},
 	},
 	{

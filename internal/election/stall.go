@@ -66,10 +66,9 @@ func (v *View) Resigned() bool {
 	return v.LeaderLease.Held() && v.Local.Resigned.Revision == v.LeaderLease.Revision
 }
 
-// stalledPrimary reports whether this member leads and has reported that its primary is stalled.
-func (v *View) stalledPrimary() bool {
-	return v.leads() && v.Local.Role == RolePrimary && v.Local.Stall.Noticed()
-}
+// stalledPrimary reports whether this member leads and has reported that its primary is stalled. That includes a server
+// that is down and cannot be restarted because of its disk.
+func (v *View) stalledPrimary() bool { return v.leads() && v.Local.Stall.Noticed() }
 
 // stallTimedOut reports whether the leader may act on a stall without an operator's request.
 func (v *View) stallTimedOut() bool {
@@ -98,7 +97,9 @@ func mustResign(v *View) bool {
 	if v.Resigned() {
 		return v.leads()
 	}
-	return v.stallTimedOut() && stallSuccessor(v)
+	// The rules for a manual failover wait for the running job, which may be a handover that waits for the disk.
+	blockedRequest := v.stalledPrimary() && v.Job.Kind != JobNone && v.failoverDue() && failoverRefusal(v) == ""
+	return blockedRequest || v.stallTimedOut() && stallSuccessor(v)
 }
 
 func resign(v *View) Plan {

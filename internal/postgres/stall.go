@@ -48,6 +48,9 @@ type StallProbe struct {
 	// running is set while a connection attempt is in progress.
 	running bool
 	session SessionEvidence
+	// testing is set while a test of the disks is in progress. tests counts those that have ended.
+	testing bool
+	tests   int
 	// data and wal are the devices of the data directory and of pg_wal, and addresses those of the postmaster foundFor.
 	// They are found in advance, because a dead NFS server would block that.
 	data, wal uint64
@@ -165,6 +168,23 @@ func (p *StallProbe) find() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.data, p.wal, p.addresses = data.Dev, wal.Dev, addresses
+}
+
+// KeepTestingDisks runs TestDisks in the background unless it is still running. It returns the number of those tests that
+// have ended, even if with an error.
+func (p *StallProbe) KeepTestingDisks() (completed int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.testing {
+		p.testing = true
+		go func() {
+			_ = p.TestDisks() // a disk that fails is not stalled
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.testing, p.tests = false, p.tests+1
+		}()
+	}
+	return p.tests
 }
 
 // TestDisks writes and flushes a file in the data directory and in pg_wal, and removes it. It blocks for as long as a disk

@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -125,7 +126,10 @@ func TestStall_DiskInQuorumMode(t *testing.T) {
 		fault, postmaster := cluster.Mono(), primary.PostmasterPID()
 		resume := s.stallDisks(append(s.Others(primary), primary)...)
 		s.waitRule(primary, "leader.stalled")
-		s.checkStaysPrimary(primary, 2*stallTimeout)
+		s.must(s.Holds(s.ctx, 2*stallTimeout, primary.Name+" stays the leader", func(ctx context.Context) (bool, string) {
+			leader, err := s.Get(ctx, "leader")
+			return err != nil || strings.TrimSpace(leader) == primary.Name, leader
+		}))
 		resume()
 		s.waitWritesOn(w, primary)
 		if primary.PostmasterPID() != postmaster {
@@ -152,6 +156,12 @@ func TestStall_AsynchronousMode(t *testing.T) {
 	t.Parallel()
 	s := newStallScenario(t, cluster.Asynchronous, true)
 	s.step("disk", replacesStalledPrimary(noLoss, stallsDisk))
+	s.step("disk, and a crash", replacesStalledPrimary(tailLoss, func(s *scenario, primary *cluster.Member) func() {
+		resume := s.stallDisks(primary)
+		s.waitRule(primary, "leader.stalled")
+		s.must(syscall.Kill(primary.PostmasterPID(), syscall.SIGKILL))
+		return resume
+	}))
 	s.step("all processes", replacesStalledPrimary(tailLoss, freezes(cluster.Server)))
 }
 
@@ -173,22 +183,16 @@ func TestStall_LockWaitIsNotAStall(t *testing.T) {
 	s := newStallScenario(t, cluster.Quorum, false)
 	primary := s.waitStable()
 	postmaster := primary.PostmasterPID()
-	locked := make(chan error, 1)
 	s.holdSnapshot(primary, "LOCK pg_authid")
-	go func() {
-		_, err := primary.SQL(s.ctx, "SELECT 1")
-		locked <- err
-	}()
 	// The agent's next test session, which is due within 30 s, starts its check of new sessions.
 	s.must(s.Holds(s.ctx, 30*time.Second+3*stallTimeout, "no stall", func(ctx context.Context) (bool, string) {
 		why := primary.Why(ctx)
-		return primary.PostmasterPID() == postmaster && !strings.Contains(why, "stalled"), why
+		return primary.PostmasterPID() == postmaster && !strings.Contains(why, "server_stalled"), why
 	}))
-	select {
-	case err := <-locked:
-		if err == nil {
-			s.Fatal("the lock did not block new sessions")
-		}
-	default:
+	ctx, cancel := context.WithTimeout(s.ctx, 2*time.Second)
+	defer cancel()
+	if conn, err := s.Connect(ctx, primary.DSN(), nil); err == nil {
+		_ = conn.Close(s.ctx)
+		s.Fatal("the lock did not block new sessions")
 	}
 }

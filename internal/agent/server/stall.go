@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -28,14 +29,14 @@ type stallCheck struct {
 // KeepCheckingProgress checks the leader's primary for a stall until ctx ends. It depends neither on the observer nor on
 // tasks, which the same disk may block.
 func (s *Server) KeepCheckingProgress(ctx context.Context) error {
-	detector := stallDetector{evidence: s.stalls.probe}
+	detector := stallDetector{evidence: s.stalls.probe, postmaster: -1}
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
 		signs, interval := s.stallSigns()
 		var stall election.Stall
-		if suspect := false; signs.postmaster == 0 {
-			detector.postmaster = 0
+		if suspect := false; signs.postmaster == 0 && !signs.down {
+			detector.postmaster = -1 // start afresh
 		} else if stall, suspect = detector.check(ctx, signs); suspect {
 			interval = stallCheckInterval
 		}
@@ -61,6 +62,12 @@ func (s *Server) stallSigns() (signs stallSigns, interval time.Duration) {
 		signs.now, signs.path, signs.pathAt = f.Clock(), f.Observation.Commits, f.Local.At
 		interval = max(f.Policy.LoopWait, time.Second)
 		started := f.Local.Server == election.ServerRunning || f.Local.Server == election.ServerUnresponsive
+		// Other jobs replace the data, and must not find a test file in it.
+		startsOrStops := slices.Contains([]election.JobKind{
+			election.JobNone, election.JobStart, election.JobStop, election.JobRestart, election.JobHandOver,
+		}, f.Job.Kind)
+		managed := f.Leader().Held() && !f.Policy.Pause && f.Local.Data == election.DataCluster
+		signs.down = managed && postmaster == 0 && startsOrStops
 		if !f.Leader().Held() || f.Local.Role != election.RolePrimary || !started {
 			return
 		}

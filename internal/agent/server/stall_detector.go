@@ -15,12 +15,15 @@ type stallEvidence interface {
 	Schedule(pid int) proc.Schedule
 	Children(postmaster int) []int
 	Disks(postmaster int) (data, wal string)
+	KeepTestingDisks() (completed int)
 }
 
 // stallSigns is what the agent's other work has found out about the primary.
 type stallSigns struct {
 	now        election.Instant
 	postmaster int
+	// down is set if the leader's server must be started or stopped, and has no postmaster.
+	down bool
 	// path is the result of the status query at pathAt. silentFor is how long the current one has had no response.
 	path      *postgres.CommitPath
 	pathAt    election.Instant
@@ -52,6 +55,7 @@ type stallDetector struct {
 	flush     unchanged[election.LSN]
 	data, wal unchanged[string]
 	sessions  unchanged[int]
+	diskTests unchanged[int]
 	processes map[int]unchanged[int64]
 }
 
@@ -77,6 +81,9 @@ func (d *stallDetector) check(ctx context.Context, s stallSigns) (stall election
 	}
 	previous, before := d.checkedAt, d.processes
 	d.clock, d.checkedAt, d.processes = d.clock+min(s.now-previous, maxCheckGap), s.now, nil
+	if s.down {
+		return d.stall(d.ownWrites(), s.now), true
+	}
 	silent := s.silentFor >= stallCheckInterval
 	session := d.evidence.Session(ctx, silent || s.sessionTimedOut || d.halted(s.path))
 	if session.Completed != d.sessions.value {
@@ -162,6 +169,13 @@ func (d *stallDetector) newSessions(before map[int]unchanged[int64], opened time
 		return symptom{Kind: election.StallProcess, Since: max(opened, ran), Detail: "new sessions are waiting for a hung process"}
 	}
 	return symptom{Kind: election.StallProcess, Since: max(opened, ran), Detail: "the postmaster hangs and accepts no connections"}
+}
+
+// ownWrites looks for a disk that keeps the agent from restarting the server, or from noticing that it is down.
+func (d *stallDetector) ownWrites() symptom {
+	tested := d.diskTests.update(d.evidence.KeepTestingDisks(), d.clock)
+	data, wal := d.diskProgress()
+	return symptom{Kind: election.StallDisk, Since: max(tested, data, wal), Detail: "the restart is waiting for a disk"}
 }
 
 // longestBlocked returns since when one of the processes that count has not run, and its state. A process that only waits

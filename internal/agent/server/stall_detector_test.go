@@ -17,6 +17,7 @@ type scriptedHost struct {
 	session           postgres.SessionEvidence
 	postmaster, child proc.Schedule
 	data, wal         int
+	diskTests         int
 	loginsHang        bool // but only if the detector tries one
 }
 
@@ -26,6 +27,8 @@ func (h *scriptedHost) Session(_ context.Context, try bool) postgres.SessionEvid
 	}
 	return h.session
 }
+
+func (h *scriptedHost) KeepTestingDisks() int { return h.diskTests }
 
 func (h *scriptedHost) Children(int) []int { return []int{2} }
 
@@ -49,6 +52,7 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 	notAccepted := func(h *scriptedHost) { h.session.Pending = true }
 	accepted := func(h *scriptedHost) { h.session.Pending, h.session.Accepted = true, true }
 	childWaits := func(h *scriptedHost) { accepted(h); h.child.State = 'D' }
+	down := func(h *scriptedHost) { h.signs.postmaster, h.signs.down = 0, true }
 	nothing := func(*scriptedHost) {}
 	for name, tc := range map[string]struct {
 		start, eachCheck func(*scriptedHost)
@@ -71,6 +75,9 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 		"lock on a catalog":         {accepted, nothing, election.StallNone},
 		"sessions wait for a disk":  {childWaits, nothing, election.StallDisk},
 		"only logins are blocked":   {func(h *scriptedHost) { h.child.State, h.loginsHang = 'D', true }, nothing, election.StallDisk},
+		"down on a stalled disk":    {down, nothing, election.StallDisk},
+		"down on a slow disk":       {down, func(h *scriptedHost) { h.data++ }, election.StallNone},
+		"down on a working disk":    {down, func(h *scriptedHost) { h.diskTests++ }, election.StallNone},
 		"long checkpoint":           {childWaits, func(h *scriptedHost) { h.data++ }, election.StallNone},
 		"stalled disk blocks the status query": {waitsForWAL, func(h *scriptedHost) {
 			h.signs.silentFor, h.session.Path = time.Second, h.signs.path

@@ -150,3 +150,17 @@ func TestResign_SurvivesRewrittenKey(t *testing.T) {
 		}
 	})
 }
+
+// No observation is needed for the other members to see that the server is no longer a primary.
+func TestResign_EndsRoleWithoutObservation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := asPrimary(t)
+		m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
+		if err := m.resign(t.Context(), m.now(), "a test"); err != nil {
+			t.Fatal(err)
+		}
+		if role := m.now().Local.RoleName(); role == "primary" || m.see(t).Leader.Present {
+			t.Errorf("role %s, leader key %+v", role, m.see(t).Leader)
+		}
+	})
+}

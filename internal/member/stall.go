@@ -52,5 +52,12 @@ func (m *Member) resign(ctx context.Context, v *election.View, why string) error
 	if err := m.Kill(ctx); err != nil {
 		return fmt.Errorf("could not kill the stalled server: %w", err)
 	}
+	m.With(func() {
+		// The observer may be blocked, and no member acquires the key while this one reports a primary.
+		if l := &m.Local; l.Server != election.ServerDown {
+			l.Server, l.Role, l.At, l.Since = election.ServerUnknown, election.RoleUnknown, m.rt.Now(), m.rt.Now()
+		}
+	})
+	m.ObserveSoon()
 	return m.release(ctx, "server stalled: "+why)
 }

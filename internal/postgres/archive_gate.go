@@ -137,10 +137,10 @@ func (g *ArchiveGate) BypassArchive(bypass bool) error {
 	var err error
 	if path := g.Data.StatePath(gateFile); bypass {
 		err = createGate(path) // not synced, because a promotion is waiting
-	} else if err = os.Remove(path); errors.Is(err, fs.ErrNotExist) {
-		err = nil
+	} else if _, err = os.Lstat(path); err == nil { // on a stalled disk, even removing a missing file blocks
+		err = os.Remove(path)
 	}
-	if err != nil {
+	if err != nil && (bypass || !errors.Is(err, fs.ErrNotExist)) {
 		return fmt.Errorf("could not change access to the WAL archive: %w", err)
 	}
 	return nil

@@ -18,7 +18,23 @@ type LeaderHeartbeat struct {
 	Missed int
 	// Refused counts the consecutive heartbeats for which the connections to both were refused.
 	Refused int
+	// Accepted is true if the leader's kernel has accepted the connection of one of the missed heartbeats.
+	Accepted bool
+	// SlowAt is the time of the last response that took SlowHeartbeat or longer, or zero.
+	SlowAt Instant
 }
+
+// A leader is slow for slowMemory after a heartbeat that took SlowHeartbeat. A CPU limit or an overloaded host can then
+// keep all of its processes from running for longer than the failover timeout, while its kernel still accepts
+// connections. In that state the voters wait slowFactor times as long.
+const (
+	SlowHeartbeat = 40 * time.Millisecond
+	slowMemory    = 10 * Minute
+	slowFactor    = 5
+)
+
+// RecentlySlow reports whether a leader counts as slow, given the time of its last slow heartbeat or zero.
+func RecentlySlow(slowAt, now Instant) bool { return slowAt != 0 && now-slowAt < slowMemory }
 
 // HeartbeatResult is the outcome of one heartbeat.
 type HeartbeatResult uint8
@@ -27,15 +43,18 @@ type HeartbeatResult uint8
 const (
 	HeartbeatMissed    HeartbeatResult = iota // neither the agent nor the server responded in time
 	HeartbeatRefused                          // missed, because the connections to both were refused
+	HeartbeatAccepted                         // missed, although the connection to the server was accepted
 	HeartbeatResponded                        // the agent or the server responded
 )
 
 // Lost reports whether the leader has been unresponsive long enough to vote against it: for the failover timeout, and
 // for several heartbeats, because one lost packet does not indicate a failed node. If those heartbeats were
-// refused, refusedTimeout applies instead.
+// refused, refusedTimeout applies instead, and a slow leader whose host is alive gets more time.
 func (c LeaderHeartbeat) Lost(now Instant, timeout time.Duration) bool {
 	if c.Refused >= lostAfter {
 		timeout = refusedTimeout(timeout)
+	} else if c.Accepted && RecentlySlow(c.SlowAt, now) {
+		timeout *= slowFactor
 	}
 	return c.Revision != 0 && c.Missed >= lostAfter && now-c.LastResponseAt >= timeout
 }
@@ -54,7 +73,14 @@ func (c *LeaderHeartbeat) Track(revision int64, now Instant) {
 // RecordResponse records a response, however late, to the heartbeat sent at the given time.
 func (c *LeaderHeartbeat) RecordResponse(sent Instant) {
 	if sent >= c.LastResponseAt {
-		c.LastResponseAt, c.Missed, c.Refused = sent, 0, 0
+		c.LastResponseAt, c.Missed, c.Refused, c.Accepted = sent, 0, 0, false
+	}
+}
+
+// RecordDelay records how long a heartbeat took whose response has just arrived.
+func (c *LeaderHeartbeat) RecordDelay(sent, now Instant) {
+	if now-sent >= SlowHeartbeat {
+		c.SlowAt = now
 	}
 }
 

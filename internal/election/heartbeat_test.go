@@ -106,3 +106,27 @@ func TestLeaderHeartbeat_Refused(t *testing.T) {
 		t.Error("a heartbeat that timed out made the leader count as alive again")
 	}
 }
+
+func TestLeaderHeartbeat_SlowLeaderGetsMoreTime(t *testing.T) {
+	const timeout, responded = time.Second, time.Hour
+	for name, tc := range map[string]struct {
+		delay, ago        time.Duration // of an earlier response
+		accepted, refused bool
+		want              time.Duration
+	}{
+		"slow, and its host is alive": {SlowHeartbeat, Minute, true, false, slowFactor * timeout},
+		"slow, and its host is lost":  {SlowHeartbeat, Minute, false, false, timeout},
+		"slow, and then killed":       {SlowHeartbeat, Minute, true, true, refusedTimeout(timeout)},
+		"slow long ago":               {SlowHeartbeat, slowMemory, true, false, timeout},
+		"suddenly frozen":             {SlowHeartbeat - 1, Minute, true, false, timeout},
+	} {
+		c := LeaderHeartbeat{Revision: 7, LastResponseAt: responded, Missed: lostAfter, Accepted: tc.accepted}
+		c.RecordDelay(responded-tc.ago-tc.delay, responded-tc.ago)
+		if tc.refused {
+			c.Refused = lostAfter
+		}
+		if c.Lost(responded+tc.want-1, timeout) || !c.Lost(responded+tc.want, timeout) {
+			t.Errorf("%s: the leader is not lost after exactly %s", name, tc.want)
+		}
+	}
+}

@@ -86,6 +86,7 @@ func (m *Member) RecordHeartbeat(revision int64, sent election.Instant) {
 	m.With(func() {
 		if m.LeaderHeartbeat.Revision == revision {
 			m.LeaderHeartbeat.RecordResponse(sent)
+			m.LeaderHeartbeat.RecordDelay(sent, m.rt.Now())
 		}
 	})
 }
@@ -100,8 +101,9 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, result el
 			m.LeaderHeartbeat.RecordResponse(sent)
 		case election.HeartbeatRefused:
 			m.LeaderHeartbeat.RecordRefusal()
-		case election.HeartbeatMissed:
+		case election.HeartbeatMissed, election.HeartbeatAccepted:
 			m.LeaderHeartbeat.RecordMiss()
+			m.LeaderHeartbeat.Accepted = m.LeaderHeartbeat.Accepted || result == election.HeartbeatAccepted
 		}
 		state = m.LeaderHeartbeat
 		lost = state.Lost(m.rt.Now(), m.Policy.Sync.FailoverTimeout)

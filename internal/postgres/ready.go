@@ -114,12 +114,18 @@ func (r Readiness) String() string {
 // regardless of pg_hba.conf and max_connections. A stalled server does not, even though the kernel accepts the
 // connection. Ping returns nil on a response, and an error no later than when ctx is done.
 func Ping(ctx context.Context, network, addr string) error {
+	return PingNotify(ctx, network, addr, func() {})
+}
+
+// PingNotify is like Ping, and calls accepted as soon as the kernel has accepted the connection.
+func PingNotify(ctx context.Context, network, addr string, accepted func()) error {
 	dialer := net.Dialer{KeepAlive: -1}
 	conn, err := dialer.DialContext(ctx, network, addr)
 	if err != nil {
 		return fmt.Errorf("could not ping PostgreSQL: %w", err)
 	}
 	defer conn.Close() //nolint:errcheck // the probe has nothing to flush
+	accepted()
 	// Interrupt the read when ctx expires or is canceled.
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
 	defer stop()

@@ -37,10 +37,11 @@ func (s *Server) check(r *http.Request) (m snapshot, code int) {
 	if c, held := parseBalancerCheck(r, q); held {
 		return s.holdCheck(r, q, c)
 	}
-	for start := time.Now(); ; {
+	for start, polls := time.Now(), 0; ; polls++ {
 		m = observe(s.node)
 		ok := m.healthy(r.URL.Path, q)
-		if ok || !s.roleUnknown(m) && (!m.becomingLeader() || time.Since(start) > becomingLeaderWait) {
+		mayPass := s.roleUnknown(m) || m.becomingLeader() && time.Since(start) <= becomingLeaderWait || s.awaitsProof(m, polls)
+		if ok || !mayPass {
 			return m, healthCode(ok)
 		}
 		select {
@@ -53,6 +54,17 @@ func (s *Server) check(r *http.Request) (m snapshot, code int) {
 
 // becomingLeaderWait is how long a health check waits for a leader's server that is starting or being promoted.
 const becomingLeaderWait = time.Second
+
+// proofWait is how long a health check waits for a slow leader to confirm that it is still the leader. It is counted
+// in polls, so that the time in which this process does not run is left out.
+const proofWait = 300 * time.Millisecond
+
+// awaitsProof reports whether a check that has failed for that many polls should wait. When the processes of a slow
+// leader run again after a pause, the check can arrive before the next heartbeat or proof of ownership.
+func (s *Server) awaitsProof(m snapshot, polls int) bool {
+	expired := m.until != 0 && !m.leader
+	return expired && polls < int(proofWait/checkPollInterval) && election.RecentlySlow(election.Instant(s.slowAt.Load()), m.now)
+}
 
 // checkPollInterval is how often a waiting health check is reevaluated.
 const checkPollInterval = 5 * time.Millisecond

@@ -80,6 +80,9 @@ func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
 		if q, ok := parseHeartbeatQuery(r.URL.RawQuery); ok {
 			if sentAt, ok := q.sentAt(now); ok {
 				s.heartbeats.Heartbeat(q.From, q.Revision, sentAt)
+				if q.RTT >= election.SlowHeartbeat {
+					s.slowAt.Store(int64(now))
+				}
 			}
 		}
 	}

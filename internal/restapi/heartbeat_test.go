@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
@@ -110,5 +111,18 @@ func TestHeartbeat_FailsAfterResignation(t *testing.T) {
 	s := newTestServer(t, newFakeNode(func(st *State) { syncLeader(st); st.Resigned = true }), nil)
 	if w := doRequest(s, http.MethodGet, HeartbeatPath, ""); w.Code != http.StatusServiceUnavailable {
 		t.Errorf("got %d %q", w.Code, w.Body)
+	}
+}
+
+func TestHealth_SlowLeaderWaitsForProof(t *testing.T) {
+	for rtt, want := range map[time.Duration]time.Duration{time.Millisecond: 0, election.SlowHeartbeat: proofWait} {
+		synctest.Test(t, func(t *testing.T) {
+			s := newTestServer(t, newFakeNode(syncLeader).lead(-time.Millisecond), nil)
+			doRequest(s, http.MethodGet, HeartbeatPath+"?"+HeartbeatQuery{"b", 50, at, rtt}.Encode(), "")
+			start := time.Now()
+			if w := doRequest(s, http.MethodGet, "/primary", ""); w.Code != http.StatusServiceUnavailable || time.Since(start) != want {
+				t.Errorf("round trip of %s: got %d after %s, want 503 after %s", rtt, w.Code, time.Since(start), want)
+			}
+		})
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -21,8 +22,8 @@ type LeaderHeartbeat struct {
 	now func() election.Instant
 	// pingAgent returns the send time of the request to which the leader's agent responded.
 	pingAgent func(ctx context.Context, apiURL string, revision int64) (election.Instant, error)
-	// pingServer returns nil if the server at host:port sent any response.
-	pingServer func(ctx context.Context, addr string) error
+	// pingServer returns nil if the server at host:port sent any response. It calls accepted when it has connected.
+	pingServer func(ctx context.Context, addr string, accepted func()) error
 	// OnResponse is called for each response, however late, with the leader key's revision and the request's send time.
 	OnResponse func(revision int64, sent election.Instant)
 }
@@ -34,7 +35,9 @@ func NewLeaderHeartbeat(others *client.Client, self string, now func() election.
 		return c
 	}
 	heartbeats := others.Heartbeats(client.HeartbeatOptions{Name: self, Now: now, Timeout: maxHeartbeatTime})
-	c.pingServer = func(ctx context.Context, addr string) error { return postgres.Ping(ctx, "tcp", addr) }
+	c.pingServer = func(ctx context.Context, addr string, accepted func()) error {
+		return postgres.PingNotify(ctx, "tcp", addr, accepted)
+	}
 	c.pingAgent = func(ctx context.Context, apiURL string, revision int64) (election.Instant, error) {
 		heartbeat, err := heartbeats.Send(ctx, apiURL, revision)
 		return heartbeat.Sent, err
@@ -87,12 +90,13 @@ func (c *LeaderHeartbeat) send(
 		}()
 	}
 	pinged := addr == ""
+	var accepted atomic.Bool
 	server := func() {
 		if !pinged {
 			pinged = true
 			put(func(ctx context.Context) (election.Instant, error) {
 				sent := c.now()
-				return sent, c.pingServer(ctx, addr)
+				return sent, c.pingServer(ctx, addr, func() { accepted.Store(true) })
 			})
 		}
 	}
@@ -122,6 +126,9 @@ func (c *LeaderHeartbeat) send(
 		case <-half.C:
 			server()
 		case <-whole.C:
+			if accepted.Load() {
+				return 0, election.HeartbeatAccepted
+			}
 			return 0, election.HeartbeatMissed
 		case <-ctx.Done():
 			return 0, election.HeartbeatMissed

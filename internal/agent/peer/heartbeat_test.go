@@ -17,6 +17,9 @@ import (
 
 var errNoResponse = errors.New("no response")
 
+// acceptingAddress is that of a fakeLeader whose kernel accepts connections.
+const acceptingAddress = "alive:5432"
+
 // fakeLeader has configurable responses.
 type fakeLeader struct {
 	agent, server func(ctx context.Context) error
@@ -28,7 +31,12 @@ func (l fakeLeader) LeaderHeartbeat(received func(int64, election.Instant)) *Lea
 		sent := c.now()
 		return sent, l.agent(ctx)
 	}
-	c.pingServer = func(ctx context.Context, _ string) error { return l.server(ctx) }
+	c.pingServer = func(ctx context.Context, addr string, accepted func()) error {
+		if addr == acceptingAddress {
+			accepted()
+		}
+		return l.server(ctx)
+	}
 	return c
 }
 
@@ -119,4 +127,13 @@ func TestHeartbeat_DistantLeader(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestHeartbeat_ReportsAcceptedConnection(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := fakeLeader{hangs, hangs}.LeaderHeartbeat(func(int64, election.Instant) {})
+		if _, got := leader.send(t.Context(), "http://a/patroni", acceptingAddress, 7, false, time.Second); got != election.HeartbeatAccepted {
+			t.Errorf("got result %d", got)
+		}
+	})
 }

@@ -24,7 +24,7 @@ func mountDisk(path string) error {
 }
 
 func runTool(name string, args ...string) error {
-	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil { //nolint:noctx // they must not be interrupted
+	if out, err := exec.Command(name, args...).CombinedOutput(); err != nil {
 		return fmt.Errorf("could not run %s: %w: %s", name, err, out)
 	}
 	return nil

@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-var overloadTime = flag.Duration("overload", time.Minute, "how long each kind of overload lasts") //nolint:gochecknoglobals // a flag
+var overloadTime = flag.Duration("overload", time.Minute, "how long each kind of overload lasts")
 
 // A slow primary is neither stalled nor lost. The test runs alone, because it keeps all cores busy.
 func TestOverload_CausesNoFailover(t *testing.T) {

@@ -82,7 +82,7 @@ func TestSwitchover_LaggingStandbys(t *testing.T) {
 		receiver := s.serverProcess(other, "walreceiver")
 		s.must(receiver.Signal(unix.SIGSTOP))
 		defer func() { _ = receiver.Signal(unix.SIGCONT) }() // its agent may have restarted the server
-		s.sql(old, bulkInsert) // fills the socket, so that the sender blocks the shutdown checkpoint
+		s.sql(old, bulkInsert)                               // fills the socket, so that the sender blocks the shutdown checkpoint
 		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK, candidate.Name)
 		s.sql(candidate, "INSERT INTO bulk VALUES ('confirmed by the former primary')")
 		if !old.Logged("terminated a WAL sender that delayed the shutdown") {

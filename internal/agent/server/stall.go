@@ -35,7 +35,8 @@ func (s *Server) KeepCheckingProgress(ctx context.Context) error {
 	for {
 		signs, interval := s.stallSigns()
 		var stall election.Stall
-		if suspect := false; signs.postmaster == 0 && !signs.down {
+		var suspect bool
+		if signs.postmaster == 0 && !signs.down {
 			detector.postmaster = -1 // start afresh
 		} else if stall, suspect = detector.check(ctx, signs); suspect {
 			interval = stallCheckInterval

@@ -238,13 +238,16 @@ func writableViolation(v *View) string {
 	return ""
 }
 
-// stopViolation protects a leader's unresponsive server, which may only be slow. It is stopped only when an operator
-// requests another leader, and in a synchronous cluster only if the voters verify the candidate.
+// stopViolation protects a leader's unresponsive server, which may only be slow. It is restarted only after a stall has
+// timed out. It is stopped only when an operator requests another leader, and in a synchronous cluster only if the voters
+// verify the candidate.
 func stopViolation(v *View, a StopServer) string {
 	f := v.Store.Cluster.Failover
 	unresponsiveLeader := v.LeaderLease.Revision != 0 && v.Local.Server == ServerUnresponsive
 	switch {
 	case !unresponsiveLeader || v.Stopping || v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
+		return ""
+	case a.Stalled && !a.ReleaseAfter && v.stallTimedOut():
 		return ""
 	case f.Candidate == "" || f.Candidate == v.Self.Name:
 		return "refusing to stop the leader's unresponsive server: no other candidate was requested"

@@ -108,6 +108,9 @@ func TestGuard_RejectsViolations(t *testing.T) {
 		{"release of the key under a running server", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
 		{"release of the key under a dying server (hazard 7)", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerDying }, "not proven down"},
 		{"release of the key under an unknown server", downLeader, ReleaseLeader{}, func(v *View) { v.Local.Server = ServerUnknown }, "not proven down"},
+		{"restart of an unresponsive leader before the stall timeout", stalledLeader, StopServer{Stalled: true}, func(v *View) {
+			v.Local.Server, v.Policy.StallTimeout = ServerUnresponsive, time.Hour
+		}, "no other candidate"},
 		{"resigning without a stall", stalledLeader, Resign{}, func(v *View) { v.Local.Stall = Stall{} }, "not a stalled primary"},
 		{"dropping the leader lease under a running server", downLeader, ForgetLeader{}, func(v *View) { v.Local.Server = ServerRunning }, "not proven down"},
 		{"acquiring an existing key", vacant, AcquireLeader{}, otherLeader, "still exists"},

@@ -46,6 +46,8 @@ func stallRows() []row {
 		stays("stalled without an eligible standby", stalled(StallDisk, time.Minute), disksWork,
 			standbys(func(m *Member) { m.Tags.NoFailover = true })),
 		leader("leader.restart_stalled", "no standby can take over", StopServer{Stalled: true}, stalled(StallProcess, time.Minute)),
+		leader("leader.restart_stalled", "it does not respond either", StopServer{Stalled: true}, stalled(StallProcess, time.Minute),
+			func(v *View) { v.Local.Server = ServerUnresponsive }),
 		leader("leader.resign", "a standby's disk works", resigns, stalled(StallDisk, 15*time.Second), disksWork),
 		leader("leader.resign", "a job is blocked too", resigns, stalled(StallDisk, 15*time.Second), disksWork,
 			func(v *View) { v.Job.Kind = JobHandOver }),

@@ -171,7 +171,7 @@ func TestStall_OnlyMemberIsRestarted(t *testing.T) {
 	a := s.waitStable()
 	s.setStallTimeout(stallTimeout)
 	postmaster := a.PostmasterPID()
-	s.must(a.Freeze(s.ctx, cluster.Postmaster))
+	s.must(a.Freeze(s.ctx, cluster.Server))
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new postmaster", func(ctx context.Context) (bool, string) {
 		return a.PostmasterPID() != postmaster && a.Code(ctx, "/primary") == http.StatusOK, a.Why(ctx)
 	}))

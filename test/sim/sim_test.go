@@ -130,7 +130,7 @@ func TestCorpus_KeepsInvariants(t *testing.T) {
 		"vacant.restore", "store.key_without_lease", "freeze.start",
 		"stop.announce",
 		"leader.restart_for_sessions", "member.restart_for_sessions", "vacant.restart_for_sessions",
-		"leader.request_switchover", "leader.abdicate",
+		"leader.request_switchover",
 	} {
 		if reached[id] == 0 {
 			t.Errorf("rule %s was never reached", id)
@@ -148,6 +148,7 @@ func TestCorpus_ReachesRareRules(t *testing.T) {
 	}{
 		"leader.wait_config":     {Features + 66, []weighted{{"ambiguous configuration", 1}, {"switchover", 1}, {"power off", 1}}},
 		"freeze.restore_hangs":   {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
+		"leader.abdicate":        {Health, []weighted{{"crash loop", 2}, {"misconfigure", 1}}},
 		"leader.resign":          {Health, []weighted{{"stall disk", 1}, {"freeze server", 1}}},
 		"leader.restart_stalled": {Health, []weighted{{"stall disk", 1}, {"freeze server", 2}, {"power off", 1}}},
 		"remote.refuse_restart":  {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},

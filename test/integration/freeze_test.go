@@ -100,8 +100,6 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 func TestHungServer_RequiresOperator(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, durableOptions(t))
-	s.waitStable()
-	s.setStallTimeout(0)
 	s.step("manual failover", failoverFromHungServer(tailLoss))
 	s.step("manual restart", restartHungServer)
 }

@@ -11,16 +11,13 @@ import (
 )
 
 // hangPrimary freezes all PostgreSQL processes of the primary, waits until the agent reports it, and checks that no
-// automatic failover follows.
+// automatic failover follows if pgha.stall_timeout is turned off.
 func (s *scenario) hangPrimary(w *cluster.Writer) (old *cluster.Member) {
 	s.Helper()
 	old = s.waitStable()
+	s.setStallTimeout(0)
 	s.must(old.Freeze(s.ctx, cluster.Server))
-	s.must(s.WaitFor(s.ctx, shortTimeout, "the agent to report that PostgreSQL is stalled",
-		func(ctx context.Context) (bool, string) {
-			why := old.Why(ctx)
-			return strings.Contains(why, "leader.stalled"), why
-		}))
+	s.waitRule(old, "leader.stalled")
 	before := w.Ledger.Count()
 	// A quorum failover would happen within a third of a long TTL, and a failover by lease expiry within one short TTL.
 	s.must(s.Holds(s.ctx, min(s.Options.TTL, longTTL/3), "no automatic failover",

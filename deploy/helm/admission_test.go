@@ -62,20 +62,28 @@ func (n *namespace) checkDryRun(values, message string) {
 // Kubernetes also rejects these changes, but only after Helm has applied the release's other objects.
 func TestKubeUpgrade_RejectsVolumeChanges(t *testing.T) {
 	t.Parallel()
-	const installed = "{persistence: {size: 10Gi, storageClass: fast}, walPersistence: {enabled: true, size: 1536Mi}}"
+	const installed = "{persistence: {size: 10Gi, storageClass: fast}, " +
+		"walPersistence: {enabled: true, size: 1536Mi, annotations: {a: b}}, " +
+		"backupStorage: {volume: {enabled: true, storageClass: fast}}}"
 	const was = ": the release was installed with "
 	n := newNamespace(t, "volumes")
 	n.must(n.tryHelm(installed, "install", "pg", "pgha", unschedulable, "--values", "-"))
 	for _, tt := range []struct{ values, message string }{
 		{installed, ""},
-		{"{persistence: {size: 10240Mi, storageClass: fast}, walPersistence: {enabled: true, size: 1.5Gi}, replicas: 5}", ""},
-		{"{persistence: {size: 20Gi, storageClass: fast}, walPersistence: {enabled: true, size: 2Gi}}", ""},
+		{"{persistence: {size: 10240Mi, storageClass: fast}, walPersistence: {enabled: true, size: 1.5Gi, annotations: {a: b}}, replicas: 5}", ""},
+		{"{persistence: {size: 20Gi, storageClass: fast}, walPersistence: {enabled: true, size: 2Gi, annotations: {a: b}}}", ""},
 		{"{persistence: {size: 9Gi, storageClass: fast}}", `persistence.size="9Gi"` + was + "10Gi"},
 		{"{walPersistence: {enabled: true, size: 1Gi}}", `walPersistence.size="1Gi"` + was + "1536Mi"},
 		{"{walPersistence: {enabled: true, size: 2Gi}}", `persistence.storageClass=""` + was + "fast"},
 		{"{persistence: {storageClass: fast}}", "walPersistence.enabled=false" + was + "a different value"},
 		{"{persistence: {name: pgdata}}", `persistence.name="pgdata"` + was + "a different value"},
 		{"{persistence: {accessModes: [ReadWriteOncePod]}}", `persistence.accessModes=["ReadWriteOncePod"]` + was + `["ReadWriteOnce"]`},
+		{"{persistence: {annotations: {a: b}}}", `persistence.annotations={"a":"b"}` + was + "{}"},
+		{"{walPersistence: {enabled: true}}", `walPersistence.annotations={}` + was + `{"a":"b"}`},
+		{"{etcd: {persistence: {annotations: {a: b}}}}", `etcd.persistence.annotations={"a":"b"}` + was + "{}"},
+		{"{backupStorage: {volume: {enabled: true, size: 1Gi}}}", `backupStorage.volume.size="1Gi": the claim has 50Gi`},
+		{"{backupStorage: {volume: {enabled: true, storageClass: slow}}}", `storageClass="slow": the claim has fast`},
+		{"{backupStorage: {volume: {enabled: true, accessModes: [ReadWriteOnce]}}}", `the claim has ["ReadWriteMany"]`},
 		{"{etcd: {persistence: {size: 3Gi}}}", `etcd.persistence.size="3Gi"` + was + "2Gi"},
 	} {
 		n.checkDryRun(tt.values, tt.message)

@@ -236,7 +236,7 @@ func TestUpgrade_KeepsImmutableFields(t *testing.T) {
 		"replicas: 5", "image: {tag: new}", "etcd: {replicas: 5}", "proxy: {replicas: 3}", "tls: {existingSecret: mine}", "fence: {network: true}",
 		"podAnnotations: {a: b}", "nodeSelector: {a: b}", "zones: {spread: required}", "roleLabel: {name: spilo-role}", "scope: other",
 		"credentials: {superuser: other}", "resources: {limits: {memory: 2Gi}}", "parameters: {work_mem: 8MB}", "access: {from: namespace}",
-		"shutdown: true", "tags: {nosync: true}", "proxy: {maxReplicas: 4}", "sidecars: [{name: a}]",
+		"shutdown: true", "tags: {nosync: true}", "proxy: {maxReplicas: 4}", "sidecars: [{name: a}]", "commonLabels: {a: b}",
 		"{backup: /backups/main, backupStorage: {volume: {enabled: true}, envSecret: mine}, podLabels: {a: b}}",
 	} {
 		if after := immutable(values); !reflect.DeepEqual(before, after) {

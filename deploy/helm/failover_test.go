@@ -155,11 +155,9 @@ func (r *release) duplicatePrimary() {
 	data := r.dataDirectory(primary)
 	before := postmasters(data)
 	duplicate := corev1.Pod{
-		TypeMeta: metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
-		ObjectMeta: metav1.ObjectMeta{Name: "duplicate", Labels: map[string]string{
-			"app.kubernetes.io/instance": "pg", "app.kubernetes.io/component": "member",
-		}},
-		Spec: *primary.Spec.DeepCopy(),
+		TypeMeta:   metav1.TypeMeta{APIVersion: "v1", Kind: "Pod"},
+		ObjectMeta: metav1.ObjectMeta{Name: "duplicate", Labels: componentLabels("member")},
+		Spec:       *primary.Spec.DeepCopy(),
 	}
 	duplicate.Spec.Hostname = ""
 	for i, e := range duplicate.Spec.Containers[0].Env {

@@ -22,6 +22,11 @@ type client struct {
 	where  string
 }
 
+// componentLabels returns the labels by which the chart selects the pods of a component of release "pg".
+func componentLabels(component string) labels.Set {
+	return labels.Set{"app.kubernetes.io/instance": "pg", "pgha/cluster": "pg-pgha", "app.kubernetes.io/component": component}
+}
+
 // allows reports whether the NetworkPolicies allow a client to reach a port of a component's pods.
 func allows(t *testing.T, all []runtime.Object, c client, component string, port int32) bool {
 	t.Helper()
@@ -43,7 +48,7 @@ func allows(t *testing.T, all []runtime.Object, c client, component string, port
 	}
 	for _, o := range all {
 		p, ok := o.(*networkingv1.NetworkPolicy)
-		if !ok || !matches(&p.Spec.PodSelector, labels.Set{"app.kubernetes.io/instance": "pg", "app.kubernetes.io/component": component}) {
+		if !ok || !matches(&p.Spec.PodSelector, componentLabels(component)) {
 			continue
 		}
 		return slices.ContainsFunc(p.Spec.Ingress, func(r networkingv1.NetworkPolicyIngressRule) bool {
@@ -57,7 +62,7 @@ func allows(t *testing.T, all []runtime.Object, c client, component string, port
 func TestNetworkPolicy_AllowedPorts(t *testing.T) {
 	t.Parallel()
 	releasePod := func(component string) client {
-		return client{labels.Set{"app.kubernetes.io/instance": "pg", "app.kubernetes.io/component": component}, "here"}
+		return client{componentLabels(component), "here"}
 	}
 	shop, remote, prometheus := client{labels.Set{"app": "shop"}, "here"}, client{labels.Set{"app": "shop"}, "elsewhere"}, client{labels.Set{"app": "prometheus"}, "here"}
 	for _, tt := range []struct {

@@ -59,7 +59,7 @@ func TestPooler_ClientsReachNoSecretOfTheMembers(t *testing.T) {
 func TestPooler_AllowedPorts(t *testing.T) {
 	t.Parallel()
 	pod := func(component string) client {
-		return client{labels.Set{"app.kubernetes.io/instance": "pg", "app.kubernetes.io/component": component}, "here"}
+		return client{componentLabels(component), "here"}
 	}
 	const restricted = withPooler + `access: {from: [{podSelector: {matchLabels: {app: shop}}}],
   monitoring: [{podSelector: {matchLabels: {app: prometheus}}}]}`

@@ -52,7 +52,13 @@ var invalidValues = []struct{ values, message string }{
 	{"proxy: {maxReplicas: 1}", `proxy.maxReplicas=1: must be 0 or at least proxy.replicas (2)`},
 	{"persistence: {autoscaling: {enabled: true, maxCapacity: 100}}", `maxCapacity=100: must be at least persistence.size (10Gi)`},
 	{"persistence: {initialSize: 20Gi}", `persistence.size="10Gi": volumes cannot shrink`},
+	{"{sidecars: [{name: a}], initContainers: [{name: a}]}", `initContainers[0].name="a": is already in use`},
+	{"commonLabels: {pgha/cluster: a}", `commonLabels.pgha/cluster="a": is set by the chart`},
+	{"commonLabels: {role: a}", `commonLabels.role="a": is set by the chart`},
+	{"podLabels: {helm.sh/chart: a}", `podLabels.helm.sh/chart="a": is set by the chart`},
+	{"{networkPolicy: {enabled: false}, access: {from: namespace}}", `access.from="namespace": has no effect`},
 	// Values that are out of range.
+	{"user: {uid: 0}", `at '/user/uid'`},
 	{"persistence: {autoscaling: {scalingFactor: 1}}", `at '/persistence/autoscaling/scalingFactor'`},
 	{"replicas: 0", `replicas=0: must be at least 1`},
 	{"etcd: {replicas: 4}", `etcd.replicas=4: must be 1, 3, 5 or 7`},

@@ -14,6 +14,8 @@ shutdown: false
 # Objects are named RELEASE-pgha by default.
 nameOverride: "" # replaces "pgha" in object names
 fullnameOverride: "" # replaces the whole name
+# Extra labels of all objects and pods, except the claims of members and etcd. A change triggers a rolling update.
+commonLabels: {}
 # Cluster name in the consensus store (default: NAMESPACE-{name}). {name} stands for the name of the StatefulSet, such
 # as RELEASE-pgha. Clusters that share a store must use different scopes.
 scope: ""
@@ -134,6 +136,8 @@ antiAffinity: preferred
 # Spread members and etcd across zones.
 zones:
   spread: preferred # or required
+# Spread constraints of all pods, in place of zones.spread. labelSelector defaults to the pods of the same component.
+topologySpreadConstraints: []
 # PriorityClass of all pods.
 priorityClassName: ""
 # Annotations of the member, etcd and proxy pods. A change triggers a rolling update of all of them.
@@ -144,6 +148,8 @@ podLabels: {}
 env: []
 # Extra containers in each member's pod. image and securityContext default to those of the chart's containers.
 sidecars: []
+# Extra init containers in each member's pod, with the same defaults.
+initContainers: []
 # Extra volumes of each member's pod, for example [{name: dictionaries, configMap: {name: dictionaries}}].
 extraVolumes: []
 # Mounts of extraVolumes in PostgreSQL's container, for example [{name: dictionaries, mountPath: /dictionaries}].
@@ -239,6 +245,13 @@ roleLabel:
 # The web UI on port 8008 of each member: full, read or "off".
 ui: full
 
+# Limit the clients of each port to those in access.
+networkPolicy:
+  enabled: true # if false, the chart creates no NetworkPolicies
+# Let a drain evict only one pod of each component at a time.
+podDisruptionBudget:
+  enabled: true # if false, the chart creates no PodDisruptionBudgets
+
 # NetworkPolicy rules.
 access:
   # Clients of PostgreSQL: "cluster" (any pod, plus external clients unless service.type is ClusterIP), "namespace",
@@ -276,5 +289,10 @@ livenessProbe:
   enabled: false # add a probe that checks only the fencer, for clusters whose policy requires one
 # Time for the handover and a clean shutdown before Kubernetes kills the pod. The agent ends a stalled shutdown itself.
 terminationGracePeriodSeconds: 1800
-# Owner of the volumes. The default matches the image; Spilo uses uid 101 and gid 103.
+# Owner of the volumes. The default matches the image; Spilo uses uid 101 and gid 103. With uid null or "assigned", the
+# pods set no user or group, so that OpenShift can assign them.
 user: {uid: 999, gid: 999}
+# Keys that replace those of the chart in the securityContext of all pods, for example {supplementalGroups: [2000]}.
+podSecurityContext: {}
+# The same for all containers, for example {appArmorProfile: {type: RuntimeDefault}}.
+containerSecurityContext: {}

@@ -48,3 +48,8 @@ backupStorage: {envSecret: backup-keys, filesSecret: backup-keys, mountPath: /pg
 monitoring: {enabled: true, databases: [orders, archive], podMonitor: false, rules: false} # no operator in the tests
 ui: read
 notify: {existingSecret: mine, minSeverity: info}
+commonLabels: {example.com/team: shop, example.com/cost-center: "42"}
+initContainers: [{name: prepare, command: ["true"]}]
+podSecurityContext: {supplementalGroups: [2000]}
+containerSecurityContext: {privileged: false}
+topologySpreadConstraints: [{topologyKey: example.com/rack, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway}]

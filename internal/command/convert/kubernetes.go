@@ -105,7 +105,7 @@ func (c *converter) nodeAffinity(f field, strength string) values {
 	}
 	f.note(Changed, "applies to the members only, and replaces their spread across zones; use nodeSelector for all pods")
 	term := map[string]any{"topologyKey": hostnameKey, "labelSelector": map[string]any{"matchLabels": map[string]any{
-		"app.kubernetes.io/instance": c.Release, "app.kubernetes.io/component": "member",
+		"pgha/cluster": c.Release, "app.kubernetes.io/component": "member",
 	}}}
 	out := values{"nodeAffinity": nodes}
 	if strength == "required" {

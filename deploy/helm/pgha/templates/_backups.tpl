@@ -3,6 +3,24 @@
 {{- with .Values.backupStorage.volume }}{{ .existingClaim | default (ternary (print (include "pgha.name" $) "-backups") "" .enabled) }}{{ end }}
 {{- end }}
 
+{{/* Rejects changes that Kubernetes refuses for the installed backup claim, and returns the errors as JSON. */}}
+{{- define "pgha.checkBackupClaim" -}}
+{{- $wanted := .Values.backupStorage.volume }}{{ $errors := list }}{{ $installed := dict }}
+{{- if and $wanted.enabled (not $wanted.existingClaim) }}
+{{- $installed = lookup "v1" "PersistentVolumeClaim" .Release.Namespace (include "pgha.backupClaim" .) | dig "spec" dict }}
+{{- end }}
+{{- with $installed }}
+{{- $size := .resources.requests.storage }}{{ $conflicts := dict }}
+{{- if lt (include "pgha.bytes" $wanted.size | int64) (include "pgha.bytes" $size | int64) }}{{ $_ := set $conflicts "size" $size }}{{ end }}
+{{- if and $wanted.storageClass (ne $wanted.storageClass (.storageClassName | default $wanted.storageClass)) }}{{ $_ := set $conflicts "storageClass" .storageClassName }}{{ end }}
+{{- if ne (toJson .accessModes) (toJson $wanted.accessModes) }}{{ $_ := set $conflicts "accessModes" (toJson .accessModes) }}{{ end }}
+{{- range $key, $value := $conflicts }}
+{{- $errors = append $errors (list (print "backupStorage.volume." $key) (get $wanted $key) (printf "the claim has %s, and a claim can only grow; keep that value, or name another claim in existingClaim" $value)) }}
+{{- end }}
+{{- end }}
+{{- toJson $errors }}
+{{- end }}
+
 {{/* "true" if the argument, a value with the syntax of pgha.backup, configures a WAL archive. Otherwise empty. */}}
 {{- define "pgha.archives" -}}
 {{ if and . (or (kindIs "string" .) (pick . "to" "pgbackrest" "wal-g")) }}true{{ end }}
@@ -48,9 +66,6 @@
 {{- range list "restore" "dataSource" }}
 {{- if get $v . }}{{ $errors = append $errors (list . (get $v .) "conflicts with standby.enabled; set only one of them") }}{{ end }}
 {{- end }}
-{{- end }}
-{{- range $key, $value := pick $v.podLabels "app.kubernetes.io/name" "app.kubernetes.io/instance" "app.kubernetes.io/component" "app.kubernetes.io/managed-by" "pgha/instance-set" $v.roleLabel.name }}
-{{- $errors = append $errors (list (print "podLabels." $key) $value "is set by the chart or the agents; remove it") }}
 {{- end }}
 {{- toJson $errors }}
 {{- end }}

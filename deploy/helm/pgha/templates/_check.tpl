@@ -82,6 +82,10 @@ settings.pgha.auto_restart: use autoRestart
 settings.pgha.backup: use backup
 settings.pgha.restore: use restore
 settings.standby_cluster: use standby
+podSecurityContext.runAsUser: &user use user.uid and user.gid
+podSecurityContext.runAsGroup: *user
+containerSecurityContext.runAsUser: *user
+containerSecurityContext.runAsGroup: *user
 shareProcessNamespace: remove this value; the fencer must be PID 1 of its container
 {{- end }}
 
@@ -126,11 +130,30 @@ shareProcessNamespace: remove this value; the fencer must be PID 1 of its contai
 {{- $errors = append $errors (list "strict" $v.strict "requires synchronousMode=quorum or synchronousMode=on") }}
 {{- end }}
 {{- $errors = concat $errors (include "pgha.checkVolumes" . | fromJsonArray) (include "pgha.checkGrowth" . | fromJsonArray) (include "pgha.checkSets" . | fromJsonArray) (include "pgha.checkPooler" . | fromJsonArray) (include "pgha.checkSecrets" . | fromJsonArray) (include "pgha.checkBackups" . | fromJsonArray) (include "pgha.checkMonitoring" . | fromJsonArray) }}
-{{- $errors = concat $errors (include "pgha.checkDeclaration" . | fromJsonArray) }}
+{{- $errors = concat $errors (include "pgha.checkDeclaration" . | fromJsonArray) (include "pgha.checkIdentity" . | fromJsonArray) }}
+{{- if and (not $v.networkPolicy.enabled) (ne (toString $v.access.from) "cluster") }}
+{{- $errors = append $errors (list "access.from" $v.access.from "has no effect with networkPolicy.enabled=false; remove one of them") }}
+{{- end }}
 {{- if $errors }}
 {{- $lines := list }}{{ range $errors }}{{ $lines = append $lines (printf "%s=%s: %s" (index . 0) (index . 1 | toJson | trunc 60) (index . 2)) }}{{ end }}
 {{- fail (printf "invalid values; nothing was changed\n\n%s\n\nRun `helm show values` for a description of each value." (join "\n" $lines)) }}
 {{- end }}
+{{- end }}
+
+{{/* Rejects labels that selectors use, and the name or scope of another cluster in the same parent chart. */}}
+{{- define "pgha.checkIdentity" -}}
+{{- $v := .Values }}{{ $errors := list }}
+{{- $reserved := concat (include "pgha.objectLabels" (list (set (omit . "Values") "Values" (omit $v "commonLabels")) "member") | fromYaml | keys) (list "pgha/instance-set" "serves" $v.roleLabel.name) }}
+{{- range $path := list "commonLabels" "podLabels" }}{{ range $key, $value := get $v $path | default dict }}
+{{- if has $key $reserved }}{{ $errors = append $errors (list (print $path "." $key) $value "is set by the chart or the agents; remove it") }}{{ end }}
+{{- end }}{{ end }}
+{{- /* .Release is the only object that all charts of a release share. */}}
+{{- range $path, $value := dict "fullnameOverride" (include "pgha.name" .) "scope" (include "pgha.scope" .) }}
+{{- $key := printf "pgha/%s/%s" $path $value }}{{ $chart := dir $.Template.BasePath }}
+{{- $owner := get $.Release $key | default $chart }}{{ $_ := set $.Release $key $owner }}
+{{- if ne $owner $chart }}{{ $errors = append $errors (list $path $value (printf "is already used by %s; give each cluster its own" $owner)) }}{{ end }}
+{{- end }}
+{{- toJson $errors }}
 {{- end }}
 
 {{/* Rejects changes to the claim templates of an installed release, except the growth of the members' volumes.
@@ -146,7 +169,7 @@ Without a cluster (`helm template`) the check has no effect. */}}
 {{- range $volumes }}
 {{- $path := index . 0 }}{{ $name := index . 1 }}{{ $wanted := last . }}{{ $installed := dict }}
 {{- $set := lookup "apps/v1" "StatefulSet" $.Release.Namespace (index . 2) }}
-{{- range dig "spec" "volumeClaimTemplates" list $set }}{{ if eq .metadata.name $name }}{{ $installed = .spec }}{{ end }}{{ end }}
+{{- range dig "spec" "volumeClaimTemplates" list $set }}{{ if eq .metadata.name $name }}{{ $installed = set (deepCopy .spec) "annotations" (.metadata.annotations | default dict) }}{{ end }}{{ end }}
 {{- $enabled := get $wanted "enabled" | toString | ne "false" }}
 {{- $pairs := list }}
 {{- if not $set }}
@@ -158,12 +181,14 @@ Without a cluster (`helm template`) the check has no effect. */}}
 {{- if or (lt $growth 0) (and (gt $growth 0) (eq $path "etcd.persistence")) }}{{ $pairs = append $pairs (list "size" $size) }}{{ end }}
 {{- if ne (get $installed "storageClassName" | default "") $wanted.storageClass }}{{ $pairs = append $pairs (list "storageClass" (get $installed "storageClassName" | default "the default class")) }}{{ end }}
 {{- if ne (toJson $installed.accessModes) (toJson $wanted.accessModes) }}{{ $pairs = append $pairs (list "accessModes" (toJson $installed.accessModes)) }}{{ end }}
+{{- if ne (toJson $installed.annotations) (toJson ($wanted.annotations | default dict)) }}{{ $pairs = append $pairs (list "annotations" (toJson $installed.annotations)) }}{{ end }}
 {{- end }}
 {{- range $pairs }}
 {{- $remedy := printf "the release was installed with %s, and the volume claim templates of a StatefulSet are immutable; see \"Resize the volumes\" in docs/how-to/kubernetes.md" (index . 1) }}
 {{- $errors = append $errors (list (printf "%s.%s" $path (index . 0)) (get $wanted (index . 0)) $remedy) }}
 {{- end }}
 {{- end }}
+{{- $errors = concat $errors (include "pgha.checkBackupClaim" . | fromJsonArray) }}
 {{- toJson $errors }}
 {{- end }}
 

@@ -2,7 +2,9 @@
 {{- define "pgha.name" -}}
 {{- if not .Values.checked }}{{ $_ := set .Values "checked" true }}{{ include "pgha.check" . }}{{ end -}}
 {{- $name := .Values.nameOverride | default .Chart.Name -}}
-{{- if not (contains $name .Release.Name) }}{{ $name = printf "%s-%s" .Release.Name $name }}{{ else }}{{ $name = .Release.Name }}{{ end -}}
+{{- /* A parent chart can have several clusters, whose aliases may all be part of the release's name. */ -}}
+{{- $short := and (contains $name .Release.Name) (not (contains "/charts/" .Template.BasePath)) -}}
+{{- $name = ternary .Release.Name (printf "%s-%s" .Release.Name $name) $short -}}
 {{- $name = .Values.fullnameOverride | default $name -}}
 {{- if gt (len $name) 45 }}{{ fail (printf "the name %s is too long for a StatefulSet; set fullnameOverride to at most 45 characters" $name) }}{{ end -}}
 {{ $name }}
@@ -67,10 +69,12 @@ member_name: {{ include "pgha.name" . }}-members
 {{- end }}
 {{- end }}
 
-{{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy, pooler or test. */}}
+{{/* The next templates take (list $ COMPONENT), where COMPONENT is member, etcd, proxy, pooler or test. A release can
+have several clusters, so every selector must include pgha/cluster. */}}
 {{- define "pgha.selector" -}}
-app.kubernetes.io/instance: {{ (index . 0).Release.Name }}
+app.kubernetes.io/instance: {{ quote (index . 0).Release.Name }}
 app.kubernetes.io/component: {{ index . 1 }}
+pgha/cluster: {{ include "pgha.name" (index . 0) | quote }}
 {{- end }}
 
 {{/* pgha.selector as a LabelSelector. */}}
@@ -78,16 +82,41 @@ app.kubernetes.io/component: {{ index . 1 }}
 {{ dict "matchLabels" (include "pgha.selector" . | fromYaml) | toJson }}
 {{- end }}
 
+{{/* The labels of pods. They contain no version, so that a newer chart alone replaces no pod. */}}
 {{- define "pgha.labels" -}}
-app.kubernetes.io/name: {{ (index . 0).Chart.Name }}
+{{- $ := first . -}}
+app.kubernetes.io/name: {{ $.Values.nameOverride | default $.Chart.Name | quote }}
 {{ include "pgha.selector" . }}
-app.kubernetes.io/managed-by: {{ (index . 0).Release.Service }}
+app.kubernetes.io/managed-by: {{ $.Release.Service }}
+{{- with $.Values.commonLabels }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* The labels of all other objects. */}}
+{{- define "pgha.objectLabels" -}}
+{{- $chart := (first .).Chart -}}
+{{ include "pgha.labels" . }}
+app.kubernetes.io/version: {{ $chart.AppVersion | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
+helm.sh/chart: {{ printf "%s-%s" $chart.Name $chart.Version | replace "+" "_" | trunc 63 | trimAll "-_." | quote }}
 {{- end }}
 
 {{/* Object metadata: (list $ COMPONENT SUFFIX) */}}
 {{- define "pgha.metadata" -}}
 name: {{ include "pgha.name" (index . 0) }}{{ index . 2 }}
-labels: {{- include "pgha.labels" . | nindent 2 }}
+namespace: {{ quote (index . 0).Release.Namespace }}
+labels: {{- include "pgha.objectLabels" . | nindent 2 }}
+{{- end }}
+
+{{/* The user ID of the pods, or empty if the platform assigns one. */}}
+{{- define "pgha.uid" -}}
+{{ with dig "uid" "" (.Values.user | default dict) }}{{ if ne (toString .) "assigned" }}{{ int64 . }}{{ end }}{{ end }}
+{{- end }}
+
+{{/* The line for /etc/passwd, or empty if the image has it or the user ID is unknown. */}}
+{{- define "pgha.passwd" -}}
+{{- $uid := include "pgha.uid" . }}
+{{- if and $uid (ne $uid "999") }}postgres:x:{{ $uid }}:{{ .Values.user.gid | default $uid | int64 }}::/var/lib/postgresql:/bin/bash{{ end }}
 {{- end }}
 
 {{/* Scheduling and security settings of every pod. They comply with the "restricted" Pod Security Standard. For
@@ -97,14 +126,13 @@ members, the third argument is their set. */}}
 {{- $overrides := index $v $component | default dict }}{{ $inherited := $v -}}
 {{- if eq $component "member" }}{{ $overrides = last . }}{{ $inherited = dict }}{{ end -}}
 {{- $stateful := has $component (list "member" "etcd") -}}
-securityContext:
-  runAsNonRoot: true
-  runAsUser: {{ $v.user.uid }}
-  runAsGroup: {{ $v.user.gid }}
-  fsGroup: {{ $v.user.gid }}
-  # Avoid a recursive change of ownership on every start.
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+{{- /* OnRootMismatch avoids a recursive change of ownership on every start. */ -}}
+{{- $security := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") -}}
+{{- with include "pgha.uid" $ }}{{ $gid := $v.user.gid | default . | int64 }}
+{{- $security = merge $security (dict "runAsUser" (int64 .) "runAsGroup" $gid "fsGroup" $gid) }}
+{{- end }}
+{{- range $key, $value := $v.podSecurityContext }}{{ $_ := set $security $key $value }}{{ end -}}
+securityContext: {{- toYaml $security | nindent 2 }}
 {{- with $v.image.pullSecrets }}
 imagePullSecrets: {{- range . }}
   - name: {{ quote . }}
@@ -119,6 +147,7 @@ tolerations: {{- toYaml . | nindent 2 }}
 {{- with $overrides.priorityClassName | default $inherited.priorityClassName }}
 priorityClassName: {{ quote . }}
 {{- end }}
+{{- $spread := $v.topologySpreadConstraints }}
 {{- if $overrides.affinity }}
 affinity: {{- toYaml $overrides.affinity | nindent 2 }}
 {{- else if ne $component "test" }}
@@ -130,11 +159,14 @@ affinity:
 {{- else }}
     preferredDuringSchedulingIgnoredDuringExecution: {{- toYaml (list (dict "weight" 100 "podAffinityTerm" $term)) | nindent 6 }}
 {{- end }}
+{{- $unsatisfiable := ternary "DoNotSchedule" "ScheduleAnyway" (and (eq $v.zones.spread "required") $stateful) }}
+{{- $spread = $spread | default (list (dict "topologyKey" "topology.kubernetes.io/zone" "maxSkew" 1 "whenUnsatisfiable" $unsatisfiable)) }}
+{{- end }}
+{{- if and $spread (ne $component "test") }}
 topologySpreadConstraints:
-  - topologyKey: topology.kubernetes.io/zone
-    maxSkew: 1
-    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" (and (eq $v.zones.spread "required") $stateful) }}
-    labelSelector: {{ include "pgha.pods" . }}
+{{- range $spread }}
+  - {{ set (deepCopy .) "labelSelector" (.labelSelector | default (include "pgha.pods" (list $ $component) | fromJson)) | toJson }}
+{{- end }}
 {{- end }}
 {{- end }}
 
@@ -144,10 +176,13 @@ it as a file capability, which requires allowPrivilegeEscalation. */}}
 {{- $v := (index . 0).Values }}{{ $netAdmin := last . -}}
 image: {{ printf "%s:%s" $v.image.repository ($v.image.tag | default (index . 0).Chart.AppVersion) | quote }}
 imagePullPolicy: {{ $v.image.pullPolicy }}
-securityContext:
-  allowPrivilegeEscalation: {{ $netAdmin }}
-  readOnlyRootFilesystem: true
-  capabilities: {drop: [ALL]{{ if $netAdmin }}, add: [NET_ADMIN]{{ end }}}
+{{- $security := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
+{{- range $key, $value := deepCopy ($v.containerSecurityContext | default dict) }}{{ $_ := set $security $key $value }}{{ end }}
+{{- if $netAdmin }}
+{{- $_ := set $security "allowPrivilegeEscalation" true }}
+{{- $_ := set $security.capabilities "add" (append ($security.capabilities.add | default list) "NET_ADMIN" | uniq) }}
+{{- end }}
+securityContext: {{- toYaml $security | nindent 2 }}
 resources: {{- toYaml (index . 1) | nindent 2 }}
 {{- end }}
 
@@ -184,7 +219,7 @@ lifecycle: {preStop: {exec: {command: [bash, -c, "while : </dev/tcp/127.0.0.1/{{
 - {name: config, mountPath: /etc/pgha}
 - {name: scratch, mountPath: /tmp, subPath: tmp}
 - {name: scratch, mountPath: /run/postgresql, subPath: postgresql}
-{{- if ne (int .Values.user.uid) 999 }}
+{{- if include "pgha.passwd" . }}
 - {name: config, mountPath: /etc/passwd, subPath: passwd}
 {{- end }}
 {{- end }}

@@ -29,7 +29,7 @@ because its failure must not make a member unready. */}}
 {{- define "pgha.checkMonitoring" -}}
 {{- $v := .Values }}{{ $errors := list }}
 {{- if $v.monitoring.enabled }}
-{{- if not $v.access.monitoring }}
+{{- if and $v.networkPolicy.enabled (not $v.access.monitoring) }}
 {{- $errors = append $errors (list "monitoring.enabled" true "the NetworkPolicies would block Prometheus; set access.monitoring, for example to [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]") }}
 {{- end }}
 {{- with $v.credentials.existingSecret }}

@@ -46,9 +46,11 @@ an entry of instances, and also statefulSet (its object name) and path (the pref
 - {name: PGHA_TAGS, value: {{ mergeOverwrite (dict "zone" "$(POD_ZONE)") (.tags | default dict) | toJson | quote }}}
 {{- end }}
 
-{{/* The user's containers in each member's pod. By default they get the image and the restrictions of the others. */}}
-{{- define "pgha.sidecars" -}}
-{{- range .Values.sidecars }}
+{{/* The user's containers in each member's pod: (list $ CONTAINERS). By default they get the image and the restrictions
+of the others. */}}
+{{- define "pgha.userContainers" -}}
+{{- $ := first . }}
+{{- range last . }}
 {{- $container := include "pgha.container" (list $ dict false) | fromYaml }}
 {{- if .image }}{{ $_ := unset $container "imagePullPolicy" }}{{ end }}
 {{- range $key, $value := . }}{{ $_ := set $container $key $value }}{{ end }}
@@ -56,7 +58,7 @@ an entry of instances, and also statefulSet (its object name) and path (the pref
 {{- end }}
 {{- end }}
 
-{{/* Checks instances, sidecars and extraVolumes, and returns the errors as JSON. */}}
+{{/* Checks instances, sidecars, initContainers and extraVolumes, and returns the errors as JSON. */}}
 {{- define "pgha.checkSets" -}}
 {{- $v := .Values }}{{ $errors := list }}{{ $taken := list "main" "etcd" "proxy" "pooler" }}
 {{- range $set := rest (include "pgha.sets" . | fromJsonArray) }}
@@ -72,8 +74,9 @@ an entry of instances, and also statefulSet (its object name) and path (the pref
 {{- $errors = append $errors (list (printf "instances[%d].walPersistence" $i) $given.walPersistence "requires walPersistence.enabled") }}
 {{- end }}
 {{- end }}
-{{- $reserved := dict
-  "sidecars" (list "postgres" "gateway" "credentials" "exporter")
+{{- $containers := list "postgres" "gateway" "credentials" "exporter" }}
+{{- $withSidecars := $containers }}{{ range $v.sidecars }}{{ $withSidecars = append $withSidecars .name }}{{ end }}
+{{- $reserved := dict "sidecars" $containers "initContainers" $withSidecars
   "extraVolumes" (list $v.persistence.name "wal" "gateway" "token" "tls" "etcd-tls" "backups" "backup-files" "shm" "config" "scratch") }}
 {{- range $path, $names := $reserved }}
 {{- range $i, $entry := get $v $path }}

@@ -4,8 +4,10 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ include "pgha.backupClaim" $ }}
-  # The claim lacks the label app.kubernetes.io/instance, so that deleting a release's volumes spares its backups.
-  labels: {app.kubernetes.io/name: {{ $.Chart.Name }}, app.kubernetes.io/component: backups}
+  namespace: {{ quote $.Release.Namespace }}
+  # The claim lacks the labels of the release and the cluster, so that deleting their volumes spares the backups.
+  labels:
+    {{- omit (include "pgha.objectLabels" (list $ "backups") | fromYaml) "app.kubernetes.io/instance" "pgha/cluster" | toYaml | nindent 4 }}
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Delete=false,Prune=false

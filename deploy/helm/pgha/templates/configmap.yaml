@@ -12,7 +12,7 @@ data:
 {{- if eq .Values.store.type "kubernetes" }}
     kubernetes:
       namespace: {{ quote .Release.Namespace }}
-      labels: {app.kubernetes.io/instance: {{ quote .Release.Name }}}
+      labels: {app.kubernetes.io/instance: {{ quote .Release.Name }}, pgha/cluster: {{ quote $name }}}
 {{- else if eq .Values.store.type "zookeeper" }}
     zookeeper: {{ toJson .Values.store.zookeeper }}
 {{- else }}
@@ -31,6 +31,9 @@ data:
 {{- end }}
     postgresql:
       listen: "*:5432"
+{{- if not (include "pgha.uid" .) }}
+      bin_name: {initdb: pgha-initdb} # initdb itself needs an entry in /etc/passwd
+{{- end }}
       parameters:
         unix_socket_directories: /run/postgresql
         ssl_ca_file: {{ print (include "pgha.tlsDirectory" .) "/ca.crt" | quote }}
@@ -96,9 +99,9 @@ data:
     ALTER DATABASE :"database" OWNER TO admin;
     \endif
     SQL
-{{- if ne (int .Values.user.uid) 999 }}
+{{- if include "pgha.passwd" . }}
   passwd: |
-    postgres:x:{{ int64 .Values.user.uid }}:{{ int64 .Values.user.gid }}::/var/lib/postgresql:/bin/bash
+    {{ include "pgha.passwd" . }}
 {{- end }}
 {{- if include "pgha.deploysEtcd" . }}
   etcd.yml: |

@@ -26,11 +26,8 @@ spec:
   template:
     metadata:
       labels:
-        {{- include "pgha.labels" (list $ "member") | nindent 8 }}
+        {{- mergeOverwrite (include "pgha.labels" (list $ "member") | fromYaml) (.Values.podLabels | default dict) | toYaml | nindent 8 }}
         pgha/instance-set: {{ quote $set.name }}
-{{- with .Values.podLabels }}
-        {{- toYaml . | nindent 8 }}
-{{- end }}
       annotations:
         kubectl.kubernetes.io/default-container: postgres
         {{- include "pgha.annotations" (list $ (list .Values.roleLabel .Values.tls)) | nindent 8 }}
@@ -41,8 +38,11 @@ spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
 {{- $token := "{name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}" }}
-{{- if or (not .Values.credentials.existingSecret) (include "pgha.generatedClusterSecret" .) }}
+{{- $generates := or (not .Values.credentials.existingSecret) (include "pgha.generatedClusterSecret" .) }}
+{{- if or $generates .Values.initContainers }}
       initContainers:
+{{- end }}
+{{- if $generates }}
         - name: credentials
           {{- include "pgha.container" (list $ $set.resources false) | nindent 10 }}
           command: [pgha-agent, credentials]
@@ -62,6 +62,9 @@ spec:
 {{- end }}
 {{- end }}
           volumeMounts: [{{ $token }}]
+{{- end }}
+{{- with include "pgha.userContainers" (list $ .Values.initContainers) }}
+        {{- trim . | nindent 8 }}
 {{- end }}
       containers:
         - name: postgres
@@ -179,7 +182,7 @@ spec:
 {{- if .Values.monitoring.enabled }}
         {{- include "pgha.exporter" . | nindent 8 }}
 {{- end }}
-{{- with include "pgha.sidecars" . }}
+{{- with include "pgha.userContainers" (list $ .Values.sidecars) }}
         {{- trim . | nindent 8 }}
 {{- end }}
       volumes:

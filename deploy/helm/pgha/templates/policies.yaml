@@ -21,6 +21,7 @@
 {{- $replicas := dict "member" (include "pgha.memberNames" . | fromJsonArray | len) "proxy" $v.proxy.replicas "pooler" $v.pooler.replicas "etcd" $v.etcd.replicas }}
 {{- range $component, $rules := $rules }}
 {{- $suffix := ternary "" (printf "-%s" $component) (eq $component "member") }}
+{{- if $v.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
@@ -35,7 +36,8 @@ spec:
         - {port: {{ . }}}
 {{- end }}
 {{- end }}{{ end }}
-{{- if gt (int (get $replicas $component)) 1 }}
+{{- end }}
+{{- if and $v.podDisruptionBudget.enabled (gt (int (get $replicas $component)) 1) }}
 ---
 # Drains evict one pod at a time. A single replica has no budget, so that its node can still be drained.
 apiVersion: policy/v1

@@ -3,7 +3,7 @@
 {{- /* The pods use pooler.image where it is set, so that a new image for the members need not disconnect the clients. */}}
 {{- $values := deepCopy .Values }}
 {{- range $key, $value := $p.image }}{{ if $value }}{{ $_ := set $values.image $key $value }}{{ end }}{{ end }}
-{{- $root := dict "Values" $values "Chart" .Chart "Release" .Release "Files" .Files }}
+{{- $root := dict "Values" $values "Chart" .Chart "Release" .Release "Files" .Files "Template" .Template }}
 {{- $settings := $p.settings }}
 {{- if and .Values.tls.existingSecret (not .Values.tls.internal) }}
 {{- /* The issuer of PostgreSQL's certificate is unknown. */}}
@@ -66,7 +66,7 @@ spec:
             - {name: scratch, mountPath: /run/pgha-pooler, subPath: pooler}
             - {name: tls, mountPath: /etc/pgha-tls, readOnly: true}
             - {name: ca, mountPath: /etc/pgha-ca}
-{{- if ne (int .Values.user.uid) 999 }}
+{{- if include "pgha.passwd" . }}
             - {name: config, mountPath: /etc/passwd, subPath: passwd}
 {{- end }}
         # Each pooler has its own route to the primary, which stops after PgBouncer. A shared proxy would end pooled

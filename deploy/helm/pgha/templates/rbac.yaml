@@ -4,7 +4,8 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   name: {{ include "pgha.account" . }}
-  labels: {{- include "pgha.labels" (list $ "member") | nindent 4 }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "pgha.objectLabels" (list $ "member") | nindent 4 }}
 {{- with $v.serviceAccount.annotations }}
   annotations: {{- toYaml . | nindent 4 }}
 {{- end }}
@@ -95,7 +96,7 @@ kind: RoleBinding
 metadata: {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
 subjects:
-  - {kind: ServiceAccount, name: {{ include "pgha.account" . }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ include "pgha.account" . }}, namespace: {{ quote .Release.Namespace }}}
 {{- end }}
 {{- if not $v.credentials.existingSecret }}
 ---

@@ -7,7 +7,8 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ quote $secret }}
-  labels: {{- include "pgha.labels" (list $ "member") | nindent 4 }}
+  namespace: {{ quote $.Release.Namespace }}
+  labels: {{- include "pgha.objectLabels" (list $ "member") | nindent 4 }}
   annotations:
     pgha/role: {{ quote .name }} # the gateway passes on requests only for Secrets with this annotation
     helm.sh/resource-policy: keep # applications use this password
@@ -29,5 +30,5 @@ kind: RoleBinding
 metadata: {{- include "pgha.metadata" (list $ "member" "-role-secrets") | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-role-secrets}
 subjects:
-  - {kind: ServiceAccount, name: {{ include "pgha.account" . }}, namespace: {{ .Release.Namespace }}}
+  - {kind: ServiceAccount, name: {{ include "pgha.account" . }}, namespace: {{ quote .Release.Namespace }}}
 {{- end }}

@@ -28,6 +28,7 @@ type member struct {
 	primary      atomic.Bool
 	replica      atomic.Bool
 	hung         atomic.Bool
+	unconfirmed  atomic.Bool
 	stop         chan struct{}
 	openSessions atomic.Int64
 }
@@ -94,6 +95,10 @@ func (m *member) check(w http.ResponseWriter, r *http.Request) {
 		case <-m.stop:
 		case <-r.Context().Done():
 		}
+		return
+	}
+	if r.URL.Path == "/primary" && m.unconfirmed.Load() {
+		w.WriteHeader(http.StatusNotFound)
 		return
 	}
 	healthy := (r.URL.Path == "/primary" && m.primary.Load()) || (r.URL.Path == "/replica" && m.replica.Load())
@@ -264,6 +269,10 @@ func TestHAProxy_WithoutSuccessor(t *testing.T) {
 	a.hung.Store(true)
 	b.hung.Store(true)
 	waitMetric(t, stats, `haproxy_server_status{proxy="primary",server="a",state="DOWN"} 1`)
+	waitMetric(t, stats, `haproxy_server_status{proxy="replicas",server="b",state="DOWN"} 1`)
+	if !isOpen(reader, 2*time.Second) {
+		t.Fatal("a few late checks have closed a session of a replica")
+	}
 	waitClosed(t, reader, limit)
 	if !isOpen(writer, 500*time.Millisecond) {
 		t.Fatal("a late check has closed a session of the only primary")
@@ -271,6 +280,32 @@ func TestHAProxy_WithoutSuccessor(t *testing.T) {
 
 	a.primary.Store(false)
 	a.hung.Store(false)
+	waitClosed(t, writer, limit)
+}
+
+func TestHAProxy_UnconfirmedPrimaryKeepsSessionsUntilReplaced(t *testing.T) {
+	t.Parallel()
+	a, b := startMember(t, "a"), startMember(t, "b")
+	a.primary.Store(true)
+	primary, _, stats := startHAProxy(t, a, b)
+	const limit = 20 * time.Second
+	waitMetric(t, stats, `haproxy_server_status{proxy="primary",server="b",state="DOWN"} 1`)
+	writer, _ := waitFor(t, primary, "a", limit)
+
+	a.unconfirmed.Store(true)
+	waitMetric(t, stats, `haproxy_server_check_code{proxy="primary",server="a"} 404`)
+	if _, name, err := session(t, primary); !errors.Is(err, os.ErrDeadlineExceeded) {
+		t.Errorf("a new connection did not wait: %q, %v", name, err)
+	}
+	// After a late check, HAProxy counts the status 404 as a failure.
+	a.hung.Store(true)
+	waitMetric(t, stats, `haproxy_server_check_status{proxy="primary",server="a",state="L7TOUT"} 1`)
+	a.hung.Store(false)
+	waitMetric(t, stats, `haproxy_server_check_status{proxy="primary",server="a",state="L7STS"} 1`)
+	if !isOpen(writer, 2*time.Second) {
+		t.Fatal("the session was closed although there is no other primary")
+	}
+	b.primary.Store(true)
 	waitClosed(t, writer, limit)
 }
 

@@ -4,15 +4,38 @@
 -- busy host the check of a healthy primary can be late. Sessions are closed:
 --
 --   * on a primary that is not up, as soon as another server has passed the primary's check;
---   * on a primary whose agent has rejected the check for one second;
---   * on a replica that has been down for one second, unless its agent returns 404 (it is draining, or was promoted).
+--   * on a server whose agent has rejected the check for one second;
+--   * on a server whose host has been unreachable: for one second on a replica, and for ten on a primary;
+--   * on a replica whose host is reachable, but whose agent has not responded for ten seconds.
+--
+-- The status 404 is not a rejection. The server is draining, is a promoted replica, or is a primary whose confirmation
+-- of its leadership is late.
 
-local grace = 1 -- seconds
+-- Seconds after which sessions are closed, by backend and kind of failure. A primary whose agent is late or down keeps
+-- its sessions, because PostgreSQL is fenced if that lasts.
+local grace = {
+    primary = {rejected = 1, unreachable = 10},
+    replicas = {rejected = 1, unreachable = 1, refused = 1, late = 10},
+}
 -- Milliseconds between two inspections: normally, and while a server that is not up has sessions.
 local idle_interval, busy_interval = 100, 10
 
--- The time at which a server began to fail, by "backend/server".
+-- The time at which a server began to fail in a way with the current grace period, by "backend/server period".
 local failing_since = {}
+
+-- failure returns the kind of a failed check, or nil if the server should keep its sessions.
+local function failure(stats, result)
+    if stats.check_code == 404 then
+        return nil
+    elseif result == "L7STS" or result == "L7RSP" then
+        return "rejected"
+    elseif result == "L7TOUT" or result == "L6TOUT" then
+        return "late"
+    elseif result == "L4TOUT" or (stats.last_chk or ""):find("No route") or (stats.last_chk or ""):find("unreachable") then
+        return "unreachable"
+    end
+    return "refused"
+end
 
 -- inspect returns the servers that have sessions but are not up, and whether any server has passed its check.
 local function inspect(backend_name)
@@ -25,11 +48,7 @@ local function inspect(backend_name)
             passed = true
         end
         if (stats.status == "DOWN" or stats.status == "NOLB" or stats.status:find("^MAINT")) and stats.scur > 0 then
-            stranded[id] = {
-                server = server,
-                draining = stats.check_code == 404,
-                rejected = result == "L7STS" or result == "L7RSP",
-            }
+            stranded[id] = {server = server, failure = failure(stats, result)}
         end
     end
     return stranded, passed
@@ -40,14 +59,15 @@ local function sweep(backend_name, previous, now)
     local is_primary = backend_name == "primary"
     local stranded, passed = inspect(backend_name)
     for id, s in pairs(stranded) do
-        if not s.draining and (s.rejected or not is_primary) then
-            failing_since[id] = previous[id] or now
-        end
-        local reason
+        local reason, limit = nil, grace[backend_name][s.failure]
         if is_primary and passed then
             reason = "another server is the primary"
-        elseif now - (failing_since[id] or now) >= grace then
-            reason = "its health check keeps failing"
+        elseif limit then
+            local key = id .. " " .. limit
+            failing_since[key] = previous[key] or now
+            if now - failing_since[key] >= limit then
+                reason = "its health check keeps failing (" .. s.failure .. ")"
+            end
         end
         if reason then
             core.Warning("closing the sessions of " .. id .. ": " .. reason)

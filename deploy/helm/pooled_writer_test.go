@@ -50,8 +50,9 @@ func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
 	// changePrimary also checks that the scenario moved the primary, and that every pooler was paused for it.
 	changePrimary := func(name string, scenario func(old *corev1.Pod)) {
 		t.Helper()
-		old, before := r.primary(), r.pauses()
+		old, before, start := r.primary(), r.pauses(), time.Now()
 		unnoticed(name, func() { scenario(old); r.waitForNewPrimary(old) })
+		r.checkNoFailoverWarnings(name, start)
 		for pooler, n := range r.pauses() {
 			if n <= before[pooler] {
 				t.Errorf("%s: %s was not paused", name, pooler)
@@ -64,6 +65,7 @@ func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
 	changePrimary("image of the members and the proxy changed", func(*corev1.Pod) {
 		r.runNotes(r.install(values+pinnedPooler+nextImage), " wait ")
 	})
+	r.checkEtcdWentFirst()
 	for _, p := range r.pods("member") {
 		if image := p.Spec.Containers[0].Image; image != "localhost/pgha:next" {
 			t.Errorf("%s still has the image %s", p.Name, image)
@@ -78,6 +80,21 @@ func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
 	})
 	changePrimary("switchover with the new poolers", switchOver)
 	w.verify()
+}
+
+// checkEtcdWentFirst checks that no member's pod was replaced before the last etcd pod.
+func (r *release) checkEtcdWentFirst() {
+	r.t.Helper()
+	last := r.pod(fullName + "-etcd-0") // a StatefulSet is updated in descending order
+	for _, p := range append(r.pods("etcd"), r.pods("member")...) {
+		r.t.Logf("%s was created at %s, and is ready since %s", p.Name, p.CreationTimestamp.Format(time.TimeOnly),
+			readySince(&p).Format(time.TimeOnly))
+	}
+	for _, p := range r.pods("member") {
+		if !last.CreationTimestamp.Before(&p.CreationTimestamp) {
+			r.t.Errorf("%s was replaced before %s", p.Name, last.Name)
+		}
+	}
 }
 
 // evict evicts a pod as a drain does, which its disruption budget must allow.

@@ -165,6 +165,12 @@ type Release struct {
 	ModRevision int64
 }
 
+// ShutDownCleanly reports whether the holder of the leader key with this revision released it after a clean shutdown.
+// It only selects the wording of messages.
+func (c *Cluster) ShutDownCleanly(leaderRevision int64) bool {
+	return c.Release.LeaderRevision == leaderRevision && c.Release.Checkpoint != 0
+}
+
 // Offer is the decoded pgha/offer/<name> key, by which a standby offers its lease for a handover of the leader key.
 type Offer struct {
 	Name        string

@@ -405,6 +405,14 @@ func freezeRows() []row {
 			},
 		},
 		{
+			name: "a clean shutdown of the leader is not a problem", view: syncVoter(), rule: "freeze.freeze", want: freeze,
+			with: func(v *View) {
+				expireLeader(v)
+				v.Store.Vacancy.LeaseExpired = No
+				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, Name: "a", ModRevision: 96, Checkpoint: 1 << 40, Timeline: v.Local.Timeline}
+			},
+		},
+		{
 			name: "the key was deleted, and its holder responds", view: syncVoter(), rule: "race.wait_lease",
 			with: func(v *View) { expireLeader(v); v.Store.Vacancy.LeaseExpired = No },
 			want: []Action{CheckLease{Lease: leaseOf("a")}, ProbePeers{}},

@@ -140,6 +140,10 @@ var freezeRules = []rule{
 				v.noLeader() && vacancyProven(v) && len(v.Store.Cluster.Sync.QuorumConfig.Sets) > 0)
 		},
 		then: func(v *View) Plan {
+			if c := &v.Store.Cluster; c.ShutDownCleanly(c.LeaderEpoch.ModRevision) {
+				return do("the leader "+c.LeaderEpoch.Holder+" has shut down; freezing WAL reception to elect its successor",
+					freezeNow(v)).wake(freezeWake)
+			}
 			return problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is lost; freezing WAL reception to start a failover", "", freezeNow(v)).wake(freezeWake)
 		},
 	},

@@ -60,6 +60,7 @@ type Facts struct {
 	Promises        Promises
 	LeaderHeartbeat election.LeaderHeartbeat
 	target          leader
+	firstResponse   firstResponse
 	voterHeartbeats voterHeartbeats
 
 	key ownKey

@@ -67,8 +67,9 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 	if err != nil {
 		return fmt.Errorf("could not stop WAL replication for the failover vote: %w", err)
 	}
-	m.log.Warn(
+	m.logLeaderLoss(act.LeaderRevision,
 		"leader is unreachable: stopped receiving WAL (frozen) in order to vote for a failover",
+		"leader has shut down: stopped receiving WAL (frozen) in order to vote for its successor",
 		zap.String("leader", act.Leader),
 		zap.Int64("leader_revision", act.LeaderRevision),
 		zap.Uint32("timeline", uint32(frozen.Timeline)),
@@ -77,6 +78,17 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 	m.Wake() // the vote needs only the proof
 	m.ObserveNow(ctx)
 	return nil
+}
+
+// logLeaderLoss logs the warning failure, or the informational message planned if the leader has shut down cleanly.
+func (m *Member) logLeaderLoss(leaderRevision int64, failure, planned string, fields ...zap.Field) {
+	clean := false
+	m.With(func() { clean = m.Known.Cluster.ShutDownCleanly(leaderRevision) })
+	if clean {
+		m.log.Info(planned, fields...)
+	} else {
+		m.log.Warn(failure, fields...)
+	}
 }
 
 // castVote publishes the end of the frozen WAL. An unknown outcome needs no handling: the freeze lasts until the vote
@@ -105,7 +117,8 @@ func (m *Member) castVote(v *election.View, vote election.Vote) {
 			return fmt.Errorf("could not cast the failover vote: %w", err)
 		}
 		m.Count.Votes.Add(1)
-		m.log.Warn("voted for a quorum failover", zap.Int64("leader_revision", vote.LeaderRevision), zap.Uint64("epoch", vote.Epoch),
+		m.logLeaderLoss(vote.LeaderRevision, "voted for a quorum failover", "voted for the successor of a leader that has shut down",
+			zap.Int64("leader_revision", vote.LeaderRevision), zap.Uint64("epoch", vote.Epoch),
 			zap.Uint32("timeline", uint32(vote.Timeline)), zap.Stringer("lsn", vote.LSN))
 		return nil
 	})

@@ -80,15 +80,36 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 	return ctx.Err()
 }
 
+// firstResponse is the time of the first response from the holder of a leader key.
+type firstResponse struct {
+	revision int64
+	at       election.Instant
+}
+
 // RecordHeartbeat records a response of the leader, even a late one. sent is the time of the request. A resulting
 // change of state is reported after the next heartbeat.
 func (m *Member) RecordHeartbeat(revision int64, sent election.Instant) {
+	now, becameSlow := m.rt.Now(), false
 	m.With(func() {
-		if m.LeaderHeartbeat.Revision == revision {
-			m.LeaderHeartbeat.RecordResponse(sent)
-			m.LeaderHeartbeat.RecordDelay(sent, m.rt.Now())
+		h := &m.LeaderHeartbeat
+		if h.Revision != revision {
+			return
+		}
+		h.RecordResponse(sent)
+		if m.firstResponse.revision != revision {
+			m.firstResponse = firstResponse{revision, now}
+		}
+		// Earlier requests include the TCP and TLS handshakes, so their duration does not show a slow leader.
+		if sent >= m.firstResponse.at {
+			wasSlow := election.RecentlySlow(h.SlowAt, now)
+			h.RecordDelay(sent, now)
+			becameSlow = !wasSlow && election.RecentlySlow(h.SlowAt, now)
 		}
 	})
+	if becameSlow {
+		m.log.Info("leader responded slowly to a heartbeat; it gets a longer timeout while its host accepts connections",
+			zap.Duration("took", now-sent))
+	}
 }
 
 // noteLeaderHeartbeat records the outcome of a heartbeat, and wakes the decision loop when the leader was lost or has
@@ -113,7 +134,8 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, result el
 		return lost
 	}
 	if lost {
-		m.log.Warn("leader is not responding to heartbeats", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
+		m.logLeaderLoss(to.revision, "leader is not responding to heartbeats", "leader has shut down",
+			zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
 			zap.Duration("silent_for", m.rt.Now()-state.LastResponseAt), zap.Int("questions", state.Missed),
 			zap.Int("refused", state.Refused))
 	} else {

@@ -76,3 +76,20 @@ func TestHeartbeat_UnresponsiveLeaderIsLost(t *testing.T) {
 		}
 	})
 }
+
+// With TLS, the first heartbeat takes three round trips.
+func TestHeartbeat_HandshakeDoesNotMakeLeaderSlow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _, _ := lone(t)
+		for _, revision := range []int64{7, 9} {
+			m.LeaderHeartbeat.Track(revision, m.rt.Now())
+			for _, wantSlow := range []bool{false, true} {
+				sent := m.rt.Now()
+				time.Sleep(election.SlowHeartbeat)
+				if m.RecordHeartbeat(revision, sent); (m.LeaderHeartbeat.SlowAt != 0) != wantSlow {
+					t.Errorf("leader key %d: got %+v, want slow = %t", revision, m.LeaderHeartbeat, wantSlow)
+				}
+			}
+		}
+	})
+}

@@ -89,6 +89,8 @@ func (m snapshot) balancerCode(path string, q query, c balancerCheck, draining b
 	switch {
 	case ok && !draining:
 		return http.StatusOK
+	case m.unconfirmed() && m.confirmed().healthy(path, q): // a late heartbeat is not a demotion
+		return http.StatusNotFound
 	case ok, inUse && m.LeaderRevision != 0 && strings.Contains(path, "replica"): // a promotion need not end reads
 		return http.StatusNotFound
 	}
@@ -104,14 +106,14 @@ func (s *Server) holdCheck(r *http.Request, q query, c balancerCheck) (m snapsho
 	deadline := time.Now().Add(c.wait)
 	for polls := 0; r.Context().Err() == nil; polls++ {
 		draining, drainChanged := s.balancers.drainState()
-		m = observe(s.node)
+		m = s.observeCheck()
 		code = m.balancerCode(r.URL.Path, q, c, draining)
 		next := time.Until(deadline)
 		if m.leader {
 			polls = 0
 		}
 		switch {
-		case code == http.StatusServiceUnavailable && (s.roleUnknown(m) || s.awaitsProof(m, polls)):
+		case code == http.StatusServiceUnavailable && s.roleUnknown(m), code != http.StatusOK && s.awaitsProof(m, polls):
 			next = checkPollInterval
 		case !c.unchangedBy(code) || next <= 0:
 			s.balancers.record(c, code == http.StatusOK)

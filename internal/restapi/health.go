@@ -38,7 +38,7 @@ func (s *Server) check(r *http.Request) (m snapshot, code int) {
 		return s.holdCheck(r, q, c)
 	}
 	for start, polls := time.Now(), 0; ; polls++ {
-		m = observe(s.node)
+		m = s.observeCheck()
 		ok := m.healthy(r.URL.Path, q)
 		mayPass := s.roleUnknown(m) || m.becomingLeader() && time.Since(start) <= becomingLeaderWait || s.awaitsProof(m, polls)
 		if ok || !mayPass {
@@ -62,8 +62,8 @@ const proofWait = 300 * time.Millisecond
 // awaitsProof reports whether a check that has failed for that many polls should wait. When the processes of a slow
 // leader run again after a pause, the check can arrive before the next heartbeat or proof of ownership.
 func (s *Server) awaitsProof(m snapshot, polls int) bool {
-	expired := m.until != 0 && !m.leader
-	return expired && polls < int(proofWait/checkPollInterval) && election.RecentlySlow(election.Instant(s.slowAt.Load()), m.now)
+	return m.unconfirmed() && polls < int(proofWait/checkPollInterval) &&
+		election.RecentlySlow(election.Instant(s.slowAt.Load()), m.now)
 }
 
 // checkPollInterval is how often a waiting health check is reevaluated.

@@ -43,6 +43,7 @@ type Server struct {
 	turns           admission.Limiter
 	streams         streamQuota
 	balancers       balancers
+	confirmations   confirmations
 	logins          loginLimiter
 	failsafeLogins  loginLimiter
 	refusals        logLimiter

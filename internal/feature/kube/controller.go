@@ -169,10 +169,8 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 	if k.restartsGoFirst(name, members) || name == "" {
 		return nil
 	}
-	if name == k.self {
-		if ready, err := k.etcdRolledOut(ctx); !ready {
-			return err
-		}
+	if ready, err := k.etcdAllows(ctx, name, members); !ready {
+		return err
 	}
 	i := slices.IndexFunc(k.set.pods, func(p pod) bool { return p.Metadata.Name == name })
 	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name), zap.String("revision", k.set.pods[i].revision))
@@ -185,20 +183,23 @@ func (c *Client) deletePod(ctx context.Context, name, uid string) error {
 	return c.call(ctx, http.MethodDelete, podsPath, name, contentJSON, options, nil)
 }
 
-// etcdRolledOut reports whether the bundled etcd, if there is one, is up to date and fully available. An upgrade
-// usually replaces the etcd pods as well, and a handover during an etcd election would prolong the write outage.
-func (k *Controller) etcdRolledOut(ctx context.Context) (bool, error) {
-	if k.set.etcd == "" {
+// etcdAllows reports whether the bundled etcd, if there is one, allows the replacement of a pod. An upgrade usually
+// replaces the etcd pods as well, and they go first: the primary confirms its leadership through either its standbys or
+// etcd, and must not lose both at once. The primary's pod also waits for minReadySeconds of the last etcd pod, whose
+// old address may be cached until then. A member that is down does not wait.
+func (k *Controller) etcdAllows(ctx context.Context, name string, members []Member) (bool, error) {
+	running := slices.ContainsFunc(members, func(m Member) bool { return m.Name == name && (m.IsLeader || m.IsRunningStandby) })
+	if k.set.etcd == "" || !running && name != k.self {
 		return true, nil
 	}
 	etcd, err := k.api.getStatefulSet(ctx, k.set.etcd)
 	if err != nil {
 		return false, err
 	}
-	ready := etcd.rolledOut()
+	ready := etcd.rolledOut() && (name != k.self || etcd.Status.AvailableReplicas >= etcd.Spec.Replicas)
 	if !ready && !k.waitingForEtcd {
-		k.log.Info("rolling update: waiting for all etcd pods to be updated and available before replacing the primary",
-			zap.String("statefulset", k.set.etcd))
+		k.log.Info("rolling update: waiting for all etcd pods to be updated and ready",
+			zap.String("statefulset", k.set.etcd), zap.String("next_pod", name))
 	}
 	k.waitingForEtcd = !ready
 	return ready, nil

@@ -263,38 +263,50 @@ func TestRollingUpdate_ReplacesLeaderLast(t *testing.T) {
 	})
 }
 
-func TestRollingUpdate_LeaderWaitsForEtcd(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		s, api := newServer(t)
-		const sets = "/apis/apps/v1/namespaces/db/statefulsets/"
-		s.setRevision("r2")
-		merge(s.objects[sets+"pg"], map[string]any{"metadata": map[string]any{"annotations": map[string]any{etcdAnnotation: "etcd"}}})
-		s.addPod("pg-0", "", "r2")
-		s.addPod("pg-1", "", "r1")
-		s.addPod("pg-2", "", "r2")
-		c := &fakeCluster{self: "pg-1"}
-		c.setLeader("pg-1", "pg-0", "pg-2")
-		run(t, api, c)
-		for _, step := range []struct {
-			observed, updated, available int
-			wantDeleted                  string
-		}{{1, 3, 3, ""}, {2, 2, 3, ""}, {2, 3, 2, ""}, {2, 3, 3, "pg-1"}} {
-			s.mu.Lock()
+func TestRollingUpdate_RunningMembersWaitForEtcd(t *testing.T) {
+	for _, tt := range []struct {
+		name, outdated                      string
+		observed, updated, ready, available int
+		deleted                             bool
+	}{
+		{"standby, stale status", "pg-0", 1, 3, 3, 3, false},
+		{"standby, an etcd pod is outdated", "pg-0", 2, 2, 3, 3, false},
+		{"standby, an etcd pod is starting", "pg-0", 2, 3, 2, 2, false},
+		{"standby, all are ready", "pg-0", 2, 3, 3, 2, true},
+		{"leader, an etcd pod is outdated", "pg-1", 2, 2, 3, 3, false},
+		{"leader, all are ready", "pg-1", 2, 3, 3, 2, false},
+		{"leader, all are available", "pg-1", 2, 3, 3, 3, true},
+		{"member that is down", "pg-2", 2, 1, 2, 2, true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			s, api := newServer(t)
+			const sets = "/apis/apps/v1/namespaces/db/statefulsets/"
+			s.setRevision("r2")
+			merge(s.objects[sets+"pg"], map[string]any{"metadata": map[string]any{"annotations": map[string]any{etcdAnnotation: "etcd"}}})
 			s.objects[sets+"etcd"] = map[string]any{
 				"metadata": map[string]any{"generation": 2}, "spec": map[string]any{"replicas": 3},
 				"status": map[string]any{
-					"observedGeneration": step.observed, "updatedReplicas": step.updated, "availableReplicas": step.available,
+					"observedGeneration": tt.observed, "updatedReplicas": tt.updated,
+					"readyReplicas": tt.ready, "availableReplicas": tt.available,
 				},
 			}
-			s.mu.Unlock()
+			for _, name := range []string{"pg-0", "pg-1", "pg-2"} {
+				s.addPod(name, "", "r2")
+			}
+			s.addPod(tt.outdated, "", "r1")
+			c := &fakeCluster{self: "pg-1"}
+			if c.setLeader("pg-1", "pg-0", "pg-2"); tt.outdated == "pg-2" {
+				c.setLeader("pg-1", "pg-0")
+			}
+			run(t, api, c)
 			time.Sleep(3 * leaderSyncInterval)
 			s.mu.Lock()
-			if got := strings.Join(s.deleted, " "); got != step.wantDeleted {
-				t.Errorf("%+v: deleted %q", step, got)
+			defer s.mu.Unlock()
+			if slices.Contains(s.deleted, tt.outdated) != tt.deleted {
+				t.Errorf("%s: deleted %q", tt.name, s.deleted)
 			}
-			s.mu.Unlock()
-		}
-	})
+		})
+	}
 }
 
 // problemList is a problem.Reporter with a single source.
@@ -302,105 +314,6 @@ type problemList []problem.Problem
 
 func (l *problemList) Set(_ string, problems ...problem.Problem) { *l = problems }
 func (l *problemList) Clear(string)                              { *l = nil }
-
-// newProxyMonitor returns a monitor for two running proxies and a third that does not exist yet. Probes fail for the
-// addresses in down.
-func newProxyMonitor(t *testing.T, down map[string]bool) (*apiServer, *proxyMonitor, *problemList) {
-	t.Helper()
-	s, api := newServer(t)
-	s.objects["/apis/apps/v1/namespaces/db/statefulsets/proxy"] = map[string]any{"spec": map[string]any{"replicas": 3}}
-	for i := range 2 {
-		name := fmt.Sprintf("proxy-%d", i)
-		s.objects["/api/v1/namespaces/db/pods/"+name] = map[string]any{
-			"metadata": map[string]any{"name": name, "uid": name, "labels": map[string]any{servesLabel: "no"}},
-			"status":   map[string]any{"podIP": fmt.Sprintf("10.0.0.%d", i)},
-		}
-	}
-	problems := &problemList{}
-	return s, &proxyMonitor{
-		set: podSet{api: api, name: "proxy"}, failures: map[string]int{}, problems: problems, log: zap.NewNop(),
-		probe: func(_ context.Context, ip string) bool { return !down[ip] },
-	}, problems
-}
-
-func TestProxyMonitor_ReportsWhenAllProxiesAreUnreachable(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		down := map[string]bool{"10.0.0.0": true, "10.0.0.1": true}
-		_, m, problems := newProxyMonitor(t, down)
-		check := func(name string, isLeader bool, duration time.Duration, want int) {
-			for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(proxyProbeInterval) {
-				m.reconcile(t.Context(), isLeader)
-			}
-			if len(*problems) != want {
-				t.Errorf("%s: got %v, want %d problems", name, *problems, want)
-			}
-		}
-		check("standby", false, 2*proxyProblemDelay, 0)
-		check("leader, briefly", true, proxyProblemDelay/2, 0)
-		check("leader", true, proxyProblemDelay, 1)
-		down["10.0.0.1"] = false
-		check("one proxy recovered", true, proxyProbeInterval, 0)
-	})
-}
-
-func TestProxyMonitor_AddsPoolerOnlyWhenReady(t *testing.T) {
-	s, m, _ := newProxyMonitor(t, nil)
-	for _, step := range []struct {
-		ready bool
-		want  string
-	}{{false, "no"}, {true, "yes"}, {false, "yes"}} {
-		m.ready = func(context.Context, string) bool { return step.ready }
-		m.reconcile(t.Context(), true)
-		labels := s.objects["/api/v1/namespaces/db/pods/proxy-0"]["metadata"].(map[string]any)["labels"].(map[string]any)
-		if labels[servesLabel] != step.want {
-			t.Errorf("ready %v: the label is %v, want %s", step.ready, labels[servesLabel], step.want)
-		}
-	}
-}
-
-// Otherwise half of all new connections would go to the proxy on a failed node.
-func TestProxyMonitor_RemovesUnresponsiveProxy(t *testing.T) {
-	down := map[string]bool{}
-	s, m, _ := newProxyMonitor(t, down)
-	serving := func() (out string) {
-		for i := range 2 {
-			labels := s.objects[fmt.Sprintf("/api/v1/namespaces/db/pods/proxy-%d", i)]["metadata"].(map[string]any)["labels"].(map[string]any)
-			out += labels[servesLabel].(string) + " "
-		}
-		return out
-	}
-	for _, step := range []struct {
-		name string
-		down []string
-		want string
-	}{
-		{"one is starting", []string{"10.0.0.1"}, "yes no "},
-		{"all respond", nil, "yes yes "},
-		{"one probe fails", []string{"10.0.0.1"}, "yes yes "},
-		{"two probes fail", []string{"10.0.0.1"}, "yes no "},
-		{"all fail, so the leader may be isolated", []string{"10.0.0.0", "10.0.0.1"}, "yes no "},
-		{"all still fail", []string{"10.0.0.0", "10.0.0.1"}, "yes no "},
-		{"it recovers", nil, "yes yes "},
-		{"standby: one probe fails", []string{"10.0.0.0"}, "yes yes "},
-		{"standby: two probes fail, and the leader may be down too", []string{"10.0.0.0"}, "no yes "},
-		{"standby: only the leader adds a proxy", nil, "no yes "},
-		{"leader: it recovers", nil, "yes yes "},
-	} {
-		clear(down)
-		for _, ip := range step.down {
-			down[ip] = true
-		}
-		m.reconcile(t.Context(), !strings.HasPrefix(step.name, "standby"))
-		if got := serving(); got != step.want {
-			t.Errorf("%s: labels are %s, want %s", step.name, got, step.want)
-		}
-	}
-	s.objects["/api/v1/namespaces/db/pods/proxy-0"]["metadata"].(map[string]any)["deletionTimestamp"] = "2030-01-01T00:00:00Z"
-	m.refreshed = time.Time{}
-	if m.reconcile(t.Context(), true); serving() != "no yes " {
-		t.Errorf("terminating proxy that still responds: labels are %s", serving())
-	}
-}
 
 func TestNextToReplace(t *testing.T) {
 	newPod := func(name, revision string) pod {

@@ -50,7 +50,7 @@ func (f *Poolers) Addresses(ctx context.Context) ([]string, error) {
 		return nil, err
 	}
 	_ = set.forEach(func(p *pod) error {
-		inService := err == nil && p.Metadata.Labels[servesLabel] == "yes" && !p.missingOrTerminating()
+		inService := err == nil && p.inService() && !p.missingOrTerminating()
 		if p.Status.PodIP != "" && !inService && !f.probe(ctx, p.Status.PodIP) {
 			p.Status.PodIP = ""
 		}

@@ -1,16 +1,14 @@
 package kube
 
 import (
-	"context"
 	"strings"
 	"testing"
 )
 
 func TestPoolers_ListsThoseThatMayHaveClients(t *testing.T) {
-	down := map[string]bool{}
-	s, m, _ := newProxyMonitor(t, down)
-	poolers := m.set.api.Poolers("proxy")
-	poolers.probe = func(_ context.Context, ip string) bool { return !down[ip] }
+	c, m := newProxyCluster(t)
+	s, poolers := c.server, c.api.Poolers("proxy")
+	poolers.probe = m.probe
 	check := func(step, want string) {
 		t.Helper()
 		if got, err := poolers.Addresses(t.Context()); err != nil || strings.Join(got, " ") != want {
@@ -23,11 +21,11 @@ func TestPoolers_ListsThoseThatMayHaveClients(t *testing.T) {
 	}
 	s.down = false
 	check("outside the Service, but responding", "10.0.0.0:6432 10.0.0.1:6432")
-	m.reconcile(t.Context(), true)
-	down["10.0.0.1"] = true
+	m.reconcile(t.Context())
+	m.unreachable = "1"
 	check("unresponsive, but still in the Service", "10.0.0.0:6432 10.0.0.1:6432")
 	for range proxyFailureThreshold {
-		m.reconcile(t.Context(), true)
+		m.reconcile(t.Context())
 	}
 	check("removed from the Service", "10.0.0.0:6432")
 	s.down = true

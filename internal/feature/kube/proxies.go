@@ -15,8 +15,9 @@ import (
 )
 
 // Kubernetes needs almost a minute to detect a failed node, and keeps routing new connections to that node's proxy in
-// the meantime. The agents therefore probe the proxies and remove an unresponsive one from the Service. Any agent may
-// remove a proxy, because the leader may have failed with the same node. Only the leader adds proxies.
+// the meantime. The leader therefore probes the proxies and removes an unresponsive one from the Service. No other
+// member changes the Service: during a partition, a proxy that a standby cannot reach may be the only one that reaches
+// the primary. Standbys probe only so that they can act as soon as they are promoted.
 
 // servesLabel is "yes" from a proxy's first successful probe until it fails or terminates. The Service selects on this
 // label and ignores readiness.
@@ -42,27 +43,30 @@ const (
 func (c *Client) MonitorProxies(ctx context.Context, env feature.Env, name, port string, isLeader func() bool) {
 	m := proxyMonitor{
 		set: podSet{api: c, name: name}, failures: map[string]int{}, port: port, problems: env.Problems, log: env.Log,
-		probe: func(ctx context.Context, ip string) bool { return probePort(ctx, ip, port) },
+		isLeader: isLeader,
+		probe:    func(ctx context.Context, ip string) bool { return probePort(ctx, ip, port) },
 	}
 	if port == PoolerProbePort {
 		m.ready = func(ctx context.Context, ip string) bool { return probeReady(ctx, ip, port) }
 	}
 	defer env.Problems.Clear(m.problemSource())
 	for ok := true; ok; ok = env.Tick(ctx, proxyProbeInterval) {
-		m.reconcile(ctx, isLeader())
+		m.reconcile(ctx)
 	}
 }
 
 type proxyMonitor struct {
 	set      podSet
 	port     string
+	isLeader func() bool
 	probe    func(ctx context.Context, ip string) bool
 	problems problem.Reporter
 	log      *zap.Logger
-	// ready, if not nil, must also be true before a pod is added. A new pooler listens before it has a route to the
-	// primary, and would reject its first clients.
+	// ready, if not nil, must also be true before a pod is added or takes the place of another. A new pooler listens
+	// before it has a route to the primary, and would reject its first clients.
 	ready func(ctx context.Context, ip string) bool
 
+	wasLeader        bool
 	refreshed        time.Time
 	failures         map[string]int // consecutive failed probes, by pod
 	lastError        string
@@ -80,7 +84,9 @@ func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
 	case !isLeader && !slices.ContainsFunc(m.set.pods, func(p pod) bool { return m.failures[p.Metadata.Name] > 0 }):
 		interval = standbySyncInterval // a failed probe shortens this, because the address may have changed
 	}
-	if time.Since(m.refreshed) <= interval {
+	promoted := isLeader && !m.wasLeader // the previous leader may have changed the labels
+	m.wasLeader = isLeader
+	if !promoted && time.Since(m.refreshed) <= interval {
 		return
 	}
 	m.refreshed = time.Now()
@@ -115,39 +121,47 @@ func (m *proxyMonitor) probeAll(ctx context.Context) (healthy, failed []*pod) {
 	return healthy, failed
 }
 
-func (m *proxyMonitor) reconcile(ctx context.Context, isLeader bool) {
+func (m *proxyMonitor) reconcile(ctx context.Context) {
+	isLeader := m.isLeader()
 	m.refresh(ctx, isLeader)
 	healthy, failed := m.probeAll(ctx)
 	m.reportUnreachable(isLeader && len(healthy) == 0 && len(failed) > 0)
-	if len(healthy) == 0 {
-		return // this node may be the isolated one, and an empty Service is the worst outcome
+	if !isLeader {
+		return
 	}
-	_ = m.set.forEach(func(p *pod) error {
-		want := p.Metadata.Labels[servesLabel]
-		switch {
-		case slices.Contains(failed, p):
-			want = "no"
-		case !isLeader:
-		case slices.Contains(healthy, p):
-			if want != "yes" && (m.ready == nil || m.ready(ctx, p.Status.PodIP)) {
-				want = "yes"
-			}
-		case p.missingOrTerminating():
-			want = "no"
-		}
-		if p.Metadata.UID == "" || p.Metadata.Labels[servesLabel] == want {
-			return nil
-		}
-		if err := m.set.api.setLabel(ctx, p, servesLabel, want); err != nil {
-			return err // retried after the next probe
-		}
-		if want == "yes" {
+	for _, p := range healthy {
+		if !p.inService() && m.isReady(ctx, p) && m.label(ctx, p, "yes") {
 			m.log.Info("added proxy to the Service", zap.String("pod", p.Metadata.Name))
-		} else {
+		}
+	}
+	for i := range m.set.pods {
+		p := &m.set.pods[i]
+		unusable := p.missingOrTerminating() || slices.Contains(failed, p)
+		if p.inService() && unusable && m.anyServes(ctx, healthy) && m.label(ctx, p, "no") {
 			m.log.Info("removed proxy from the Service", zap.String("pod", p.Metadata.Name))
 		}
-		return nil
+	}
+}
+
+func (p pod) inService() bool { return p.Metadata.Labels[servesLabel] == "yes" }
+
+func (m *proxyMonitor) isReady(ctx context.Context, p *pod) bool {
+	return m.ready == nil || m.ready(ctx, p.Status.PodIP)
+}
+
+// anyServes reports whether one of the healthy proxies is ready and in the Service, so that a removal cannot empty the
+// Service. It reads that pod again, because it may have been deleted since the last refresh.
+func (m *proxyMonitor) anyServes(ctx context.Context, healthy []*pod) bool {
+	return slices.ContainsFunc(healthy, func(p *pod) bool {
+		return p.inService() && m.isReady(ctx, p) && m.set.api.podRequest(ctx, http.MethodGet, p, nil) == nil &&
+			p.inService() && !p.missingOrTerminating()
 	})
+}
+
+// label sets servesLabel if this member is still the leader, and reports whether it did. A failure is retried after
+// the next probe.
+func (m *proxyMonitor) label(ctx context.Context, p *pod, value string) bool {
+	return m.isLeader() && m.set.api.setLabel(ctx, p, servesLabel, value) == nil
 }
 
 func (m *proxyMonitor) reportUnreachable(unreachable bool) {

@@ -30,7 +30,7 @@ type Agent interface {
 }
 
 // Register adds the Kubernetes integration if pgha.kubernetes enables it. path is the configuration file. The services
-// run on every member, because a standby also probes the proxies and reports its own problems.
+// run on every member, because a standby also tracks the proxies and reports its own problems.
 func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
 	c := host.Settings().Config
 	k := c.Pgha.Kubernetes

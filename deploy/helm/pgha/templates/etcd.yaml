@@ -7,8 +7,9 @@ spec:
   replicas: {{ include "pgha.replicas" (list $ .Values.etcd.replicas) }}
   serviceName: {{ $name }}
   podManagementPolicy: Parallel
-  # A replaced pod has a new IP address, and cluster DNS typically caches the old one for 30 seconds.
-  minReadySeconds: 35
+  # A replaced pod has a new IP address, and cluster DNS typically caches the old one for 30 seconds. The next pod
+  # stops after this time plus its preStop hook.
+  minReadySeconds: 25
   selector: {{ include "pgha.pods" (list $ "etcd") }}
   template:
     metadata:

@@ -14,7 +14,7 @@ spec:
     metadata:
       labels:
         {{- include "pgha.labels" (list $ "proxy") | nindent 8 }}
-        # The leader sets "yes" when the proxy responds, and any agent sets "no" when it stops responding. This
+        # The leader sets "yes" when the proxy responds, and "no" when it stops responding. This
         # removes a failed node from the Service long before Kubernetes detects the failure.
         serves: {{ ternary "no" "yes" .Values.rbac.create | quote }}
       annotations: {{- include "pgha.annotations" (list $ (include "pgha.haproxyFiles" .)) | nindent 8 }}

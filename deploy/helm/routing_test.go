@@ -122,7 +122,7 @@ func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
 }
 
 // failoverWarning matches the log messages that make an operator look for a failure of the leader.
-var failoverWarning = regexp.MustCompile(`.*(WARNING|ERROR).*(is lost|leader lost|failover|leader is unreachable).*`)
+var failoverWarning = regexp.MustCompile(`.*(WARN|ERROR).*(is lost|leader lost|failover|leader is unreachable).*`)
 
 // checkNoFailoverWarnings checks the logs of the members' current pods.
 func (r *release) checkNoFailoverWarnings(scenario string, since time.Time) {

@@ -95,6 +95,7 @@ func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
 
 	start := time.Now()
 	reconnect := r.dropPackets(primary, "-p tcp --sport 2379", "-p tcp --dport 8008 -s "+r.standbyOf(primary).Status.PodIP)
+	r.waitFor("a failed health check", func() error { return failsPrimaryCheck(primary) })
 	r.waitForLog(primary, start, "could not confirm leadership in time")
 	writers[0].waitForWrites(30) // at least a second
 	if err := sendSSLRequest(dialFrom(r.pod("client")), r.serviceAddress(fullName), time.Second); !errors.Is(err, os.ErrDeadlineExceeded) {
@@ -103,12 +104,7 @@ func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
 	for _, w := range writers {
 		w.waitForWrites(30)
 	}
-	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: dialFrom(primary), DisableKeepAlives: true}}
-	resp, err := client.Get("http://127.0.0.1:8008/primary")
-	r.must("", err)
-	if resp.Body.Close(); resp.StatusCode != http.StatusServiceUnavailable {
-		t.Errorf("/primary returned %d while the leadership was unconfirmed", resp.StatusCode)
-	}
+	r.must("", failsPrimaryCheck(primary))
 	reconnect()
 	r.waitForLog(primary, start, "leadership confirmed again")
 
@@ -119,6 +115,20 @@ func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
 		}
 		w.verify()
 	}
+}
+
+// failsPrimaryCheck returns nil if an ordinary request of /primary returns 503.
+func failsPrimaryCheck(p *corev1.Pod) error {
+	client := http.Client{Timeout: time.Minute, Transport: &http.Transport{DialContext: dialFrom(p), DisableKeepAlives: true}}
+	resp, err := client.Get("http://127.0.0.1:8008/primary")
+	if err != nil {
+		return err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusServiceUnavailable {
+		return fmt.Errorf("/primary returned %d on %s", resp.StatusCode, p.Name)
+	}
+	return nil
 }
 
 // failoverWarning matches the log messages that make an operator look for a failure of the leader.

@@ -319,6 +319,7 @@ kube-image:
 .PHONY: kube
 kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernetes; needs micromamba
 	@tools/deps.sh monitoring >/dev/null
+	@tools/seaweedfs.sh >/dev/null
 	@$(STAGE) image-major tools/image.sh major
 	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 90m -run '^TestKube' $(TEST_ARGS) .
 

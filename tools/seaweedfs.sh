@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Prints the path of weed, the S3 server for `make backups`. Unless it is in PATH, it is installed from conda-forge into
-# a cache.
+# Prints the path of weed, the S3 server for `make backups` and `make kube`. Unless it is in PATH, it is installed from
+# conda-forge into a cache.
 set -euo pipefail
 
 command -v weed && exit

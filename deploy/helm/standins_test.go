@@ -3,18 +3,11 @@
 package helm_test
 
 import (
-	"crypto/tls"
-	"crypto/x509"
-	"encoding/pem"
 	"fmt"
-	"net"
-	"net/http"
-	"net/http/httptest"
 	"strings"
 	"testing"
 
-	"github.com/johannesboyne/gofakes3"
-	"github.com/johannesboyne/gofakes3/backend/s3mem"
+	"github.com/pgha/pgha/test/seaweedfs"
 )
 
 const (
@@ -24,33 +17,24 @@ const (
 	prometheus = "prometheus"
 )
 
-// startBucket serves the S3 bucket example-backups from memory. It returns the addresses with TLS, which pgBackRest
-// requires, and without. The credentials are in the Secrets bucket-keys, for pgBackRest, and bucket-env, for pgha-dump.
+// startBucket runs an S3 server with the bucket example-backups. It returns the addresses with TLS, which pgBackRest
+// requires, and without. The Secret bucket-keys has pgBackRest's keys and the CA as files. Alternatively, bucket-env has
+// the keys of pgBackRest and pgha-dump as variables, and bucket-ca has only the CA.
 func (n *namespace) startBucket() (secure, plain string) {
 	n.t.Helper()
-	backend := s3mem.New()
-	n.must("", backend.CreateBucket("example-backups"))
-	key, cert := (&authority{t: n.t}).sign(&x509.Certificate{
-		IsCA: true, BasicConstraintsValid: true, IPAddresses: []net.IP{net.ParseIP(controlPlane)}, DNSNames: []string{controlPlane},
+	server := seaweedfs.Start(n.t, seaweedfs.Options{
+		Program: n.must(n.run("", "../../tools/seaweedfs.sh")),
+		IP:      controlPlane, Key: "key", Secret: "secret", Bucket: "example-backups",
 	})
-	serve := func(start func(*httptest.Server)) string {
-		listener, err := net.Listen("tcp", controlPlane+":0")
-		n.must("", err)
-		server := &httptest.Server{
-			Listener: listener, Config: &http.Server{Handler: gofakes3.New(backend).Server(), ReadHeaderTimeout: waitTimeout},
-			TLS: &tls.Config{Certificates: []tls.Certificate{{Certificate: [][]byte{cert.Raw}, PrivateKey: key}}},
-		}
-		start(server)
-		n.t.Cleanup(func() { server.CloseClientConnections(); server.Close() })
-		return listener.Addr().String()
-	}
-	const settings = "[global]\nrepo1-s3-key=key\nrepo1-s3-key-secret=secret\nrepo1-storage-ca-file=/etc/pgbackrest/conf.d/ca.crt\n"
+	const trust = "[global]\nrepo1-storage-ca-file=/etc/pgbackrest/conf.d/ca.crt\n"
 	n.apply(fmt.Sprintf(`{apiVersion: v1, kind: List, items: [
-		{apiVersion: v1, kind: Secret, metadata: {name: bucket-keys}, stringData: {s3.conf: %q, ca.crt: %q}},
-		{apiVersion: v1, kind: Secret, metadata: {name: bucket-env},
-			stringData: {AWS_ACCESS_KEY_ID: key, AWS_SECRET_ACCESS_KEY: secret}}]}`,
-		settings, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})))
-	return serve((*httptest.Server).StartTLS), serve((*httptest.Server).Start)
+		{apiVersion: v1, kind: Secret, metadata: {name: bucket-keys}, stringData: {ca.crt: %[1]q, s3.conf: %[2]q}},
+		{apiVersion: v1, kind: Secret, metadata: {name: bucket-ca}, stringData: {ca.crt: %[1]q, s3.conf: %[3]q}},
+		{apiVersion: v1, kind: Secret, metadata: {name: bucket-env}, stringData: {
+			PGBACKREST_REPO1_S3_KEY: key, PGBACKREST_REPO1_S3_KEY_SECRET: secret,
+			AWS_ACCESS_KEY_ID: key, AWS_SECRET_ACCESS_KEY: secret}}]}`,
+		readFile(n.t, server.Certificate), trust+"repo1-s3-key=key\nrepo1-s3-key-secret=secret\n", trust))
+	return fmt.Sprint(controlPlane, ":", server.TLSPort), fmt.Sprint(controlPlane, ":", server.PlainPort)
 }
 
 // installMonitoring stands in for the Prometheus Operator. It defines the operator's resources without a schema, and

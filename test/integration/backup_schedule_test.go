@@ -4,23 +4,20 @@ package integration
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/feature/backup"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
 	"github.com/pgha/pgha/internal/feature/backup/repo/walgtest"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
+	"github.com/pgha/pgha/test/seaweedfs"
 )
 
 func TestBackup_AddedToRunningCluster(t *testing.T) {
@@ -100,77 +97,14 @@ func TestBackup_WALG(t *testing.T) {
 	r.waitSetting(restored, "archive_command", "")
 }
 
-// startSeaweedFS starts a real S3 server with TLS and the bucket "backups". It returns its address and its
-// certificate.
-func startSeaweedFS(t *testing.T) (address, certificate string) {
-	t.Helper()
+// An encrypted backup in a real S3 server, with secrets from a file, can be restored by pgBackRest alone.
+func TestBackup_SeaweedFS(t *testing.T) {
+	t.Parallel()
 	weed := os.Getenv("PGHA_WEED")
 	if weed == "" {
 		t.Fatal("PGHA_WEED is not set: run make backups, or set it to the output of tools/seaweedfs.sh")
 	}
-	dir := pgtest.Dir(t)
-	certificate = filepath.Join(dir, "cert.pem")
-	pgtest.Run(t, "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "1",
-		"-subj", "/CN=localhost", "-addext", "subjectAltName=DNS:localhost", "-keyout", dir+"/key.pem", "-out", certificate)
-	users := fmt.Sprintf(`{"identities": [{"name": "test", "credentials": [{"accessKey": %q, "secretKey": %q}], "actions": ["Admin"]}]}`,
-		s3Key, s3Secret)
-	if err := os.WriteFile(dir+"/s3.json", []byte(users), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	args := []string{
-		"server", "-dir=" + dir, "-ip=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=32",
-		"-s3", "-s3.port.iceberg=0", "-s3.config=" + dir + "/s3.json", "-s3.cert.file=" + certificate, "-s3.key.file=" + dir + "/key.pem",
-	}
-	ports := map[string]int{}
-	for _, name := range []string{"master", "volume", "filer", "s3"} {
-		ports[name], ports[name+" grpc"] = pgtest.FreePort(t), pgtest.FreePort(t)
-		args = append(args, fmt.Sprintf("-%s.port=%d", name, ports[name]), fmt.Sprintf("-%s.port.grpc=%d", name, ports[name+" grpc"]))
-	}
-	output, err := os.Create(dir + "/log")
-	if err != nil {
-		t.Fatal(err)
-	}
-	cmd := exec.Command(weed, args...)
-	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		if text, _ := os.ReadFile(output.Name()); t.Failed() {
-			t.Logf("SeaweedFS:\n%s", text[max(0, len(text)-3000):])
-		}
-		output.Close()
-	})
-	createBucket(t, fmt.Sprintf("http://127.0.0.1:%d/buckets/backups/", ports["filer"]))
-	return fmt.Sprintf("localhost:%d", ports["s3"]), certificate
-}
-
-// createBucket creates the directory of a bucket as soon as SeaweedFS's filer has started.
-func createBucket(t *testing.T, url string) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), backupTimeout)
-	defer cancel()
-	for poll := time.Tick(100 * time.Millisecond); ; <-poll {
-		request, _ := http.NewRequestWithContext(ctx, http.MethodPost, url, nil) // the URL is valid
-		response, err := http.DefaultClient.Do(request)
-		if err == nil {
-			if response.Body.Close(); response.StatusCode == http.StatusCreated {
-				return
-			}
-			err = errors.New(response.Status)
-		}
-		if ctx.Err() != nil {
-			t.Fatalf("could not create the bucket: %v", err)
-		}
-	}
-}
-
-// An encrypted backup in a real S3 server, with secrets from a file, can be restored by pgBackRest alone.
-func TestBackup_SeaweedFS(t *testing.T) {
-	t.Parallel()
-	address, certificate := startSeaweedFS(t)
+	s3 := seaweedfs.Start(t, seaweedfs.Options{Program: weed, IP: "127.0.0.1", Key: s3Key, Secret: s3Secret, Bucket: "backups"})
 	const passphrase = "test-passphrase-77c2"
 	include := pgtest.Dir(t)
 	secrets := "[global]\nrepo1-s3-key=" + s3Key + "\nrepo1-s3-key-secret=" + s3Secret + "\nrepo1-cipher-pass=" + passphrase + "\n"
@@ -178,9 +112,9 @@ func TestBackup_SeaweedFS(t *testing.T) {
 		t.Fatal(err)
 	}
 	s := newScenario(t, withBackup(cluster.Options{Names: []string{"a"}}, map[string]any{
-		"to": "s3://backups/main?endpoint=" + address,
+		"to": fmt.Sprint("s3://backups/main?endpoint=localhost:", s3.TLSPort),
 		"pgbackrest": map[string]any{"include": include, "global": map[string]any{
-			"repo1-storage-ca-file": certificate, "repo1-cipher-type": "aes-256-cbc", "compress-type": "lz4",
+			"repo1-storage-ca-file": s3.Certificate, "repo1-cipher-type": "aes-256-cbc", "compress-type": "lz4",
 		}},
 	}))
 	m := s.Members[0]

@@ -52,6 +52,9 @@ func (d *declared) work(v *election.View) task.Work {
 		return nil
 	}
 	for _, m := range v.Store.Cluster.Members {
+		if m.Name == v.Self.Name {
+			continue // its key may still describe the previous file
+		}
 		raw, _ := snapshot.Get(dcs.PrefixMembers + m.Name)
 		if id, ok := dcs.DecodeMemberData(raw).PghaExtra[dcs.ExtraDeclared].(string); ok && id != localID {
 			d.report(problem.New(problem.DeclaredConfigNotApplied,

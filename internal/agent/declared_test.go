@@ -42,12 +42,12 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	v.LeaderLease = election.LeaderLease{Revision: 1, Lease: 1}
 	v.Store.Cluster.Members = []election.Member{{Name: "a"}, {Name: "b"}}
 	declare := func(id string) {
-		snapshot.KVs = append(snapshot.KVs[:1:1],
-			dcs.KV{
-				Key: dcs.MemberKey("b"), Value: dcs.EncodeMember(dcs.MemberData{
-					Member: election.Member{PghaVersion: "1"}, PghaExtra: map[string]any{dcs.ExtraDeclared: id},
-				}),
-			})
+		key := func(name, id string) dcs.KV {
+			return dcs.KV{Key: dcs.MemberKey(name), Value: dcs.EncodeMember(dcs.MemberData{
+				Member: election.Member{PghaVersion: "1"}, PghaExtra: map[string]any{dcs.ExtraDeclared: id},
+			})}
+		}
+		snapshot.KVs = append(snapshot.KVs[:1:1], key("a", "not yet published"), key("b", id))
 	}
 	declare("another")
 	due("declarations differ", false, true)

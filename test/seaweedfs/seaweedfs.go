@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"syscall"
 	"testing"
 	"time"
@@ -78,12 +79,21 @@ func launch(t *testing.T, dir string, cmd *exec.Cmd) {
 		t.Fatal(err)
 	}
 	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = dir, output, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
+	started, exited := make(chan error), make(chan struct{})
+	go func() {
+		defer close(exited)
+		// Pdeathsig is sent when this thread exits, and other goroutines end the threads on which they call setns.
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		started <- cmd.Start()
+		_ = cmd.Wait()
+	}()
+	if err := <-started; err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
+		<-exited
 		if text, _ := os.ReadFile(output.Name()); t.Failed() {
 			t.Logf("SeaweedFS:\n%s", text[max(0, len(text)-3000):])
 		}

@@ -55,6 +55,7 @@ RUN set -eux; \
         pgbouncer prometheus-postgres-exporter; \
     rm -rf /var/lib/apt/lists/*; \
     install -d -o postgres -g postgres -m 0755 /etc/pgha /docker-entrypoint-initdb.d /etc/pgbackrest/conf.d; \
+    ln -s /run/postgresql/pgbackrest.conf /etc/pgbackrest/pgbackrest.conf; \
     install -d -o postgres -g postgres -m 0750 /backups /run/pgha-pooler /etc/pgha-pooler-tls; \
     install -d -o postgres -g postgres -m 1777 /var/lib/postgresql /var/lib/postgresql/data; \
     install -d -o postgres -g postgres -m 3777 /run/postgresql

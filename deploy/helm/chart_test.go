@@ -95,7 +95,8 @@ func TestReferences_Resolve(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			all := objects(t, values)
 			pods := podTemplates(all)
-			known := map[string]bool{}
+			plan := secretPlan(t, all)
+			known := map[string]bool{"Secret " + plan.Credentials: true, "Secret " + plan.ClusterSecret: true}
 			for _, o := range all {
 				key := reflect.TypeOf(o).Elem().Name() + " " + o.(metav1.Object).GetName()
 				if known[key] {

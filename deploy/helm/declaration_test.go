@@ -1,6 +1,9 @@
 package helm_test
 
 import (
+	"encoding/json"
+	"fmt"
+	"maps"
 	"path/filepath"
 	"reflect"
 	"slices"
@@ -9,25 +12,69 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	rbacv1 "k8s.io/api/rbac/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/runtime"
+
+	"github.com/pgha/pgha/internal/feature/kube"
 )
+
+// secretPlan returns the Secrets that the members create.
+func secretPlan(t *testing.T, all []runtime.Object) (plan kube.SecretPlan) {
+	t.Helper()
+	decoder := json.NewDecoder(strings.NewReader(readFile(t, filepath.Join(writeConfigMap(t, all), "secrets.json"))))
+	decoder.DisallowUnknownFields()
+	if err := decoder.Decode(&plan); err != nil {
+		t.Fatal(err)
+	}
+	return plan
+}
 
 func TestRoleSecrets_AccessIsLimitedToTheirNames(t *testing.T) {
 	t.Parallel()
 	const name = "shop-owner.pg-pgha.credentials.postgresql.acid.zalan.do"
-	var secrets []string
-	var rules []rbacv1.PolicyRule
-	for _, o := range objects(t, examples(t)["roles"]) {
-		if s, ok := o.(*corev1.Secret); ok && s.Annotations["pgha/role"] != "" {
-			secrets = append(secrets, s.Name, s.Annotations["pgha/role"])
-		} else if r, ok := o.(*rbacv1.Role); ok && r.Name == "pg-pgha-role-secrets" {
-			rules = r.Rules
+	all := objects(t, examples(t)["roles"])
+	if roles := secretPlan(t, all).Roles; !maps.Equal(roles, map[string]string{name: "Shop_Owner"}) {
+		t.Errorf("Secrets and their roles: %q", roles)
+	}
+	var got []string
+	for _, o := range all {
+		if r, ok := o.(*rbacv1.Role); ok {
+			for _, rule := range r.Rules {
+				if slices.Contains(rule.Resources, "secrets") {
+					got = append(got, fmt.Sprint(rule.ResourceNames, rule.Verbs))
+				}
+			}
 		}
 	}
-	if !slices.Equal(secrets, []string{name, "Shop_Owner"}) {
-		t.Errorf("Secrets and their roles: %q", secrets)
+	want := []string{"[pg-pgha-credentials pg-pgha-cluster-secret " + name + "] [get create patch]", "[pg-pgha-initial-credentials] [get]"}
+	if !slices.Equal(got, want) {
+		t.Errorf("rules for Secrets: %q, want %q", got, want)
 	}
-	if len(rules) != 1 || !slices.Equal(rules[0].ResourceNames, []string{name}) || !slices.Equal(rules[0].Verbs, []string{"get", "patch"}) {
-		t.Errorf("rules: %+v", rules)
+}
+
+// Replacing an object with its manifest would erase what the pods have written.
+func TestRender_ContainsNoObjectThatPodsWrite(t *testing.T) {
+	t.Parallel()
+	for name, values := range examples(t) {
+		all, writable := objects(t, values), map[string]bool{}
+		for _, o := range all {
+			r, ok := o.(*rbacv1.Role)
+			for i := 0; ok && i < len(r.Rules); i++ {
+				writes := slices.Contains(r.Rules[i].Verbs, "patch") || slices.Contains(r.Rules[i].Verbs, "update")
+				for _, object := range r.Rules[i].ResourceNames {
+					id := r.Rules[i].Resources[0] + "/" + object
+					writable[id] = writable[id] || writes
+				}
+			}
+		}
+		for _, o := range all {
+			if id := strings.ToLower(reflect.TypeOf(o).Elem().Name()) + "s/" + o.(metav1.Object).GetName(); writable[id] {
+				t.Errorf("%s: the chart renders %s, which the pods may write", name, id)
+			}
+		}
+		if name == "default" && !writable["secrets/pg-pgha-credentials"] {
+			t.Errorf("found only these permissions: %v", writable)
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ package helm_test
 import (
 	"fmt"
 	"regexp"
+	"strings"
 	"testing"
 )
 
@@ -45,6 +46,9 @@ func TestKube_NewClusterFromBackups(t *testing.T) {
 	r.waitHealthy(2)
 	r.waitForBackupList(fullBackup)
 	r.waitForBackupList(completeDump)
+	if out := r.must(r.exec(r.primary(), "pgbackrest", "info")); !strings.Contains(out, "full backup:") {
+		t.Errorf("pgbackrest info does not find the backups:\n%s", out)
+	}
 	r.must(r.psql(r.primary(), "CREATE TABLE orders AS SELECT generate_series(1, 1000)"))
 	r.archiveWAL()
 

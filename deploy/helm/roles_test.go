@@ -12,7 +12,7 @@ import (
 
 func (r *release) secretKey(name, key string) string {
 	var secret corev1.Secret
-	r.get("secrets/"+name, &secret)
+	r.waitFor("Secret "+name, func() error { return r.api.get(r.path("secrets/"+name), &secret) }) // the members create it
 	return string(secret.Data[key])
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/dcs/storekey"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -43,12 +44,34 @@ func (m MissingMember) State() string {
 	return "missing since " + m.Since.UTC().Format("15:04:05 UTC")
 }
 
+// ExpectedMembers lists the members that should exist. Only a leader on Kubernetes writes it, from its StatefulSets.
+const ExpectedMembers = storekey.Key[[]string]("pgha/expected_members")
+
+// Expected returns the value of ExpectedMembers. It returns nil, which stands for any member, if the list omits the
+// leader and is therefore outdated.
+func (c *State) Expected() []string {
+	names, _ := ExpectedMembers.In(c.Snapshot)
+	if c.Leader.Present && !slices.Contains(names, c.Leader.Name) {
+		return nil
+	}
+	return names
+}
+
+// removed reports whether the member with the given slot name was removed on purpose.
+func (c *State) removed(slot string) bool {
+	names := c.Expected()
+	return len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return election.SlotName(name) == slot })
+}
+
 // MissingMembers returns the sorted names of the members that have no key, although the failsafe set or the sync key
-// names them, or the leader retains their replication slot. In the last case the name is that of the slot.
+// names them, or the leader retains their replication slot. In the last case the name is that of the slot, and a member
+// that was removed on purpose does not count.
 func (c *State) MissingMembers() []string {
 	bySlot := map[string]string{}
 	for _, slot := range c.Status.RetainSlots {
-		bySlot[slot] = slot
+		if !c.removed(slot) {
+			bySlot[slot] = slot
+		}
 	}
 	for _, m := range c.Failsafe {
 		bySlot[election.SlotName(m.Name)] = m.Name
@@ -176,6 +199,9 @@ func (v *View) addMissing(live Live) {
 		for _, known := range r.Cluster.Members {
 			slot, since := election.SlotName(known.Name), live.Now.Add(-time.Duration(known.MissingMS)*time.Millisecond)
 			since = since.UTC().Truncate(time.Second)
+			if v.Source.removed(slot) {
+				continue
+			}
 			// An agent that was cut off noticed the departure late, so the earliest time is the most accurate.
 			if first := bySlot[slot].Since; known.MissingMS > 0 && (first == nil || since.Before(*first)) {
 				host, port := Member{Member: election.Member{ConnURL: known.ConnURL}}.HostPort()

@@ -136,3 +136,32 @@ func TestAddLive_OldPatroniHidesNothing(t *testing.T) {
 		t.Errorf("got the headline %+v for the problems %+v", v.Headline, v.Problems)
 	}
 }
+
+func TestMissingMembers_OmitsThoseRemovedOnPurpose(t *testing.T) {
+	for expected, want := range map[string]string{
+		`["a", "b", "db-3"]`: "db-3",
+		`["a", "b"]`:         "",
+		`["b"]`:              "db-3 db-4", // the list is outdated
+		`invalid`:            "db-3 db-4",
+	} {
+		state := ledByA()
+		state.Status.RetainSlots = []string{"a", "b", "db_3", "db_4"}
+		state.Snapshot.KVs = []dcs.KV{{Key: string(ExpectedMembers), Value: []byte(expected)}}
+		v := ViewOf(state, "")
+		v.AddLive(Live{Reports: []Report{{Cluster: &restapi.KnownCluster{Members: []restapi.KnownMember{
+			{Name: "db-3", Missing: true, MissingMS: 1}, {Name: "db-4", Missing: true, MissingMS: 1},
+		}}}, {}}})
+		var got []string
+		for _, m := range v.Missing {
+			got = append(got, m.Name)
+		}
+		if strings.Join(got, " ") != want || len(state.MissingMembers()) != len(got) {
+			t.Errorf("%s: the view has %q and the store %q, want %q", expected, got, state.MissingMembers(), want)
+		}
+		// A member that the cluster still waits for is missing in any case.
+		state.Status.RetainSlots, state.Failsafe = nil, []election.FailsafeMember{{Name: "db-4"}}
+		if got := state.MissingMembers(); len(got) != 1 {
+			t.Errorf("%s: with the failsafe set, got %q", expected, got)
+		}
+	}
+}

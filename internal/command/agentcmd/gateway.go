@@ -18,7 +18,7 @@ import (
 )
 
 func newGatewayCommand() *cobra.Command {
-	var lease string
+	var lease, secrets, copyFile string
 	cmd := &cobra.Command{
 		Use:   "gateway SOCKET ROLE_LABEL",
 		Short: "Send an agent's requests to the Kubernetes API server",
@@ -29,6 +29,7 @@ declared roles, and stores rotated passwords. It refuses all other requests, so 
 container can neither read other Secrets nor change the image of a pod.
 
 It also lets the agent enlarge its own volume claims, up to the size that the StatefulSet allows.
+With --secrets, it keeps a copy of the generated Secrets and restores them if they are lost.
 
 The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are set.`,
 		Example:       "  pgha-agent gateway /run/pgha-gateway/socket role",
@@ -48,6 +49,9 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 			if err != nil {
 				return err
 			}
+			if secrets != "" {
+				go api.KeepSecrets(secrets, copyFile, func(message string) { cmd.PrintErrln(message) }).Run(ctx)
+			}
 			server := &http.Server{Handler: api.Gateway(args[1], lease), ReadHeaderTimeout: 5 * time.Second}
 			context.AfterFunc(ctx, func() { _ = server.Close() })
 			if err := server.Serve(listener); !errors.Is(err, http.ErrServerClosed) {
@@ -57,5 +61,8 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 		},
 	}
 	cmd.Flags().StringVar(&lease, "lease", "", "also allow the use of the Lease with this `name` as the consensus store")
+	cmd.Flags().StringVar(&secrets, "secrets", "", "`file` that lists the generated Secrets; see pgha-agent credentials")
+	cmd.Flags().StringVar(&copyFile, "copy", "", "`file` in which to keep the copy of those Secrets")
+	cmd.MarkFlagsRequiredTogether("secrets", "copy")
 	return cmd
 }

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/jackc/pgx/v5/pgconn"
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
@@ -203,12 +204,27 @@ func (a *Applier) disagrees(c *config.Config) string {
 	return ""
 }
 
+// remedy blames the declaration only if it was refused, or if PostgreSQL rejected one of its statements.
+func remedy(err error) string {
+	_, mistake := errors.AsType[config.Problems](err)
+	if failure, ok := errors.AsType[*pgconn.PgError](err); ok {
+		// These classes are lost connections, deadlocks, exhausted resources, locks, cancellations and I/O errors.
+		mistake = !slices.ContainsFunc([]string{"08", "40", "53", "55P03", "57", "58"}, func(class string) bool {
+			return strings.HasPrefix(failure.Code, class)
+		})
+	}
+	if mistake {
+		return cmp.Or(errhint.Of(err), "correct the declaration on all members, then run pghactl reload")
+	}
+	return cmp.Or(errhint.Of(err), "the leader retries; if the problem persists, fix the cause that it names")
+}
+
 func (a *Applier) applyOwn(ctx context.Context, d *config.Declaration) (problems []problem.Problem, ok bool) {
 	plan, err := a.run(ctx, d, func(Plan) (bool, error) { return true, nil })
 	if err != nil {
 		return []problem.Problem{Codes().New(DeclaredObjectsNotApplied, "could not apply pgha.declaration: %s",
 			safetext.Truncate(strings.ReplaceAll(err.Error(), "\n", "; "), 1000)).
-			WithRemedy("%s", cmp.Or(errhint.Of(err), "correct the declaration on all members, then run pghactl reload"))}, false
+			WithRemedy("%s", remedy(err))}, false
 	}
 	for _, role := range plan.Unavailable {
 		problems = append(problems, passwords.Codes().New(passwords.PasswordUnavailable,

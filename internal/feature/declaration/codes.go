@@ -10,7 +10,8 @@ func Codes() problem.Catalog {
 	return problem.Catalog{{
 		Code: DeclaredObjectsNotApplied, Severity: problem.Warning, Title: "declared roles and databases were not applied",
 		Explanation: "The declaration in `pgha.declaration` refers to something that does not exist, drops something " +
-			"that is in use, or a statement failed. The leader retries at least every five minutes.",
-		Action: "Correct the declaration on all members and run `pghactl reload`. `pghactl apply --dry-run` lists all mistakes.",
+			"that is in use, or a statement or a request for a password failed. The leader retries at least every five minutes.",
+		Action: "If the problem names a mistake in the declaration, correct it on all members and run `pghactl reload`. " +
+			"`pghactl apply --dry-run` lists all mistakes.",
 	}}
 }

@@ -58,7 +58,10 @@ func (p *planner) planRole(ctx context.Context, path string, want config.Declare
 	options := attributes(have, want)
 	details := slices.Clone(options)
 	if want.Password != "" {
-		password, detail := p.planPassword(ctx, path, have, want)
+		password, detail, err := p.planPassword(ctx, have, want)
+		if err != nil {
+			return err
+		}
 		if password != "" {
 			clause, err := postgres.PasswordClause(password)
 			if err != nil {
@@ -109,17 +112,16 @@ func (p *planner) planSchemas(ctx context.Context, want config.DeclaredRole) err
 
 // planPassword returns the password to set in PostgreSQL, if any, and describes the change.
 func (p *planner) planPassword(
-	ctx context.Context, path string, have role, want config.DeclaredRole,
-) (password, detail string) {
+	ctx context.Context, have role, want config.DeclaredRole,
+) (password, detail string, _ error) {
 	stored, err := p.keeper.Load(ctx, want.Name)
 	unavailable := errors.Is(err, passwords.ErrUnavailable)
 	if unavailable && have.Verifier != "" { // applications are using it
 		p.Unavailable = append(p.Unavailable, want.Name)
-		return "", ""
+		return "", "", nil
 	}
 	if err != nil && !unavailable {
-		p.refuse(path+".password", want.Password, "%v", err)
-		return "", ""
+		return "", "", err
 	}
 	login := passwords.Login{Password: stored.Password, Database: p.databaseOf(want)}
 	switch {
@@ -136,7 +138,7 @@ func (p *planner) planPassword(
 	if login != stored {
 		p.logins[want.Name], p.Credentials[want.Name] = login, p.keeper.Location(want.Name)
 	}
-	return password, detail
+	return password, detail, nil
 }
 
 // databaseOf returns the database for a role's connection strings.

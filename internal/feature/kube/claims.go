@@ -33,6 +33,9 @@ type VolumePolicy struct {
 
 // claim holds the fields of a PersistentVolumeClaim that this package uses.
 type claim struct {
+	Metadata struct {
+		Annotations map[string]string `json:"annotations"`
+	} `json:"metadata"`
 	Spec struct {
 		StorageClassName string         `json:"storageClassName"`
 		Resources        claimResources `json:"resources"`

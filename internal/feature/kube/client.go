@@ -35,6 +35,7 @@ type Client struct {
 	namespace string
 	pod       string // name of the local pod; only a gateway needs it
 	http      *http.Client
+	keeper    *Keeper // set only in a gateway
 }
 
 // InCluster returns a client for the current pod, which uses the gateway if the container's environment names one. It
@@ -86,6 +87,7 @@ func isStatus(err error, code int) bool {
 
 const (
 	contentJSON       = "application/json"
+	contentApply      = "application/apply-patch+yaml"
 	contentMergePatch = "application/merge-patch+json"
 )
 

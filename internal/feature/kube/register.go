@@ -51,6 +51,7 @@ func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
 			return nil
 		}})
 	}
+	host.AddTask(expectedMembersTask(api, c.Name))
 	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	view := agentView{host.Env, agent}
 	add("kubernetes labels", func(ctx context.Context, _ feature.Env) {

@@ -29,30 +29,76 @@ const (
 // secretName is like objectName, but allows dots.
 var secretName = regexp.MustCompile(`^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$`)
 
-type annotatedSecret struct {
-	Metadata struct {
-		Annotations map[string]string `json:"annotations"`
-	} `json:"metadata"`
-	Data map[string][]byte `json:"data"`
+// secret holds the fields of a Secret that this package uses.
+type secret struct {
+	Metadata secretMetadata    `json:"metadata"`
+	Data     map[string][]byte `json:"data"`
+}
+
+type secretMetadata struct {
+	Name            string            `json:"name,omitempty"`
+	ResourceVersion string            `json:"resourceVersion,omitempty"`
+	Labels          map[string]string `json:"labels,omitempty"`
+	Annotations     map[string]string `json:"annotations,omitempty"`
 }
 
 type secretPatch struct {
 	Data map[string][]byte `json:"data"`
 }
 
+func (c *Client) getSecret(ctx context.Context, name string) (s secret, err error) {
+	if err := c.call(ctx, http.MethodGet, secretsPath, name, "", nil, &s); err != nil {
+		return s, fmt.Errorf("could not read Secret %s: %w", name, err)
+	}
+	return s, nil
+}
+
+// writeSecret gives the Secret s the metadata and the data, and creates it if necessary. It fails with the status 409
+// if the data has changed since s was read.
+func (c *Client) writeSecret(ctx context.Context, s secret, metadata secretMetadata, data map[string][]byte) (secret, error) {
+	var err error
+	if read := s.Data; !hasAll(s.Metadata.Labels, metadata.Labels) || !hasAll(s.Metadata.Annotations, metadata.Annotations) {
+		// RBAC can limit the verb create to names only for a server-side apply. That has no precondition, so it must not
+		// include the data.
+		object := map[string]any{"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
+		s = secret{}
+		err = c.call(ctx, http.MethodPatch, secretsPath, metadata.Name+"?fieldManager=pgha&force=true", contentApply, object, &s)
+		if err == nil && !sameData(s.Data, read) {
+			err = &StatusError{http.StatusConflict, "it has been modified"}
+		}
+	}
+	if err == nil && !sameData(s.Data, data) {
+		patch := secret{secretMetadata{ResourceVersion: s.Metadata.ResourceVersion}, data}
+		s = secret{}
+		err = c.call(ctx, http.MethodPatch, secretsPath, metadata.Name, contentMergePatch, patch, &s)
+	}
+	if err != nil {
+		return s, fmt.Errorf("could not write Secret %s: %w", metadata.Name, err)
+	}
+	return s, nil
+}
+
+func hasAll(m, wanted map[string]string) bool {
+	for key, value := range wanted {
+		if have, found := m[key]; !found || have != value {
+			return false
+		}
+	}
+	return true
+}
+
 // RoleSecret returns the data of the Secret for a role's credentials. It fails if the Secret belongs to another role.
 func (c *Client) RoleSecret(ctx context.Context, name, role string) (map[string][]byte, error) {
-	var secret annotatedSecret
-	if err := c.call(ctx, http.MethodGet, secretsPath, name, "", nil, &secret); err != nil {
-		if isStatus(err, http.StatusForbidden) || isStatus(err, http.StatusNotFound) {
-			return nil, fmt.Errorf("Secret %s is missing or not accessible: add the role to the Helm value roles", name) //nolint:staticcheck // a Kubernetes kind
-		}
-		return nil, fmt.Errorf("could not read Secret %s: %w", name, err)
+	s, err := c.getSecret(ctx, name)
+	if isStatus(err, http.StatusForbidden) || isStatus(err, http.StatusNotFound) {
+		return nil, fmt.Errorf("Secret %s is missing or not accessible: add the role to the Helm value roles", name) //nolint:staticcheck // a Kubernetes kind
+	} else if err != nil {
+		return nil, err
 	}
-	if owner := secret.Metadata.Annotations[roleAnnotation]; owner != role {
+	if owner := s.Metadata.Annotations[roleAnnotation]; owner != role {
 		return nil, fmt.Errorf("could not use Secret %s: its annotation %s is %q, not %q", name, roleAnnotation, owner, role)
 	}
-	return secret.Data, nil
+	return s.Data, nil
 }
 
 // PatchSecret sets keys of a Secret, and leaves the others unchanged.
@@ -77,16 +123,20 @@ func (c *Client) forwardSecret(r *http.Request, name string) (json.RawMessage, e
 	if !secretName.MatchString(name) {
 		return nil, refuse("the name %q", name)
 	}
-	var secret annotatedSecret
-	if err := c.call(r.Context(), http.MethodGet, secretsPath, name, "", nil, &secret); err != nil {
+	read := c.getSecret
+	if c.keeper != nil {
+		read = c.keeper.read
+	}
+	s, err := read(r.Context(), name)
+	if err != nil {
 		return nil, err
 	}
-	ofRole := secret.Metadata.Annotations[roleAnnotation] != ""
-	if !ofRole && (r.Method != http.MethodPatch || secret.Metadata.Annotations[memberAnnotation] == "") {
+	ofRole := s.Metadata.Annotations[roleAnnotation] != ""
+	if !ofRole && (r.Method != http.MethodPatch || s.Metadata.Annotations[memberAnnotation] == "") {
 		return nil, refuse("access to Secret %s", name)
 	}
 	if r.Method != http.MethodPatch {
-		return json.Marshal(secret)
+		return json.Marshal(s)
 	}
 	var patch secretPatch
 	decoder := bodyDecoder(r)
@@ -99,5 +149,9 @@ func (c *Client) forwardSecret(r *http.Request, name string) (json.RawMessage, e
 			return nil, refuse("this change of the key %q", key)
 		}
 	}
-	return nil, c.PatchSecret(r.Context(), name, patch.Data)
+	if err := c.PatchSecret(r.Context(), name, patch.Data); err != nil {
+		return nil, err
+	}
+	_, _ = read(r.Context(), name) // updates the copy, as the Keeper also does periodically
+	return nil, nil
 }

@@ -41,6 +41,7 @@ type storeReport struct {
 	Leader       string `json:"leader,omitempty"`
 	// Members maps each registered member to the URL of its agent, which is empty for Patroni.
 	Members  map[string]string   `json:"members"`
+	Expected []string            `json:"expected,omitempty"` // see cluster.State.Expected
 	Problems []cluster.Problem   `json:"problems,omitempty"`
 	Changes  []rolechange.Record `json:"changes,omitempty"`
 }
@@ -50,6 +51,7 @@ func newStoreReport(snapshot dcs.Snapshot, scope string) *storeReport {
 	s := &storeReport{
 		Revision: snapshot.Revision, Bootstrapped: c.Initialize.State == election.BootstrapDone, Leader: c.Leader.Name,
 		Members: map[string]string{}, Problems: cluster.Problems(c), Changes: changes[max(0, len(changes)-maxChanges):],
+		Expected: c.Expected(),
 	}
 	for _, m := range c.Members {
 		if s.Members[m.Name] = ""; m.IsPgha() {
@@ -123,7 +125,8 @@ func (s survey) leading() bool {
 func (s survey) conditions(codes problem.Catalog) map[string]Message {
 	found := s.problems(codes)
 	for name := range s.known {
-		if !s.present(name) {
+		removed := s.store != nil && len(s.store.Expected) > 0 && !slices.Contains(s.store.Expected, name)
+		if !s.present(name) && !removed {
 			found[string(problem.MemberMissing)+"/"+name] = Message{
 				Cluster: s.scope, Code: string(problem.MemberMissing), Severity: problem.Warning, Members: []string{name},
 				Title:   "member " + name + " is lost",

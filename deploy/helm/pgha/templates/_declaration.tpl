@@ -43,7 +43,7 @@ declaration: /etc/pgha/declaration.yml
 {{- $secret := include "pgha.roleSecret" (list $ .name) }}
 {{- if or (gt (len $secret) 253) (not (regexMatch "^[a-z0-9]([-a-z0-9]*[a-z0-9])?(\\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*$" $secret)) }}
 {{- $errors = append $errors (list $path .name (printf "%s is not a valid name for a Secret; rename the role or change roleSecrets.name" $secret)) }}
-{{- else if or (hasKey $secrets $secret) (has $secret (list (include "pgha.credentials" $) (include "pgha.clusterSecret" $))) }}
+{{- else if or (hasKey $secrets $secret) (has $secret (list (include "pgha.credentials" $) (include "pgha.initialCredentials" $) (include "pgha.clusterSecret" $))) }}
 {{- $errors = append $errors (list $path .name (printf "the Secret %s is already in use; rename the role or change roleSecrets.name" $secret)) }}
 {{- end }}
 {{- $_ := set $secrets $secret true }}

@@ -5,6 +5,7 @@ kind: ConfigMap
 metadata: {{- include "pgha.metadata" (list $ "member" "") | nindent 2 }}
 data:
   store: {{ .Values.store.type }}
+  secrets.json: {{ include "pgha.secretPlan" . | quote }}
   pgha.yml: |
     scope: {{ include "pgha.scope" . | quote }}
     restapi:

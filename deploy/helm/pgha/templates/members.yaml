@@ -38,6 +38,7 @@ spec:
       automountServiceAccountToken: false
       terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
 {{- $token := "{name: token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}" }}
+{{- $keeperMounts := printf "%s, {name: config, mountPath: /etc/pgha}, %s" $token (include "pgha.dataMount" .) }}
 {{- $generates := or (not .Values.credentials.existingSecret) (include "pgha.generatedClusterSecret" .) }}
 {{- if or $generates .Values.initContainers }}
       initContainers:
@@ -45,23 +46,9 @@ spec:
 {{- if $generates }}
         - name: credentials
           {{- include "pgha.container" (list $ $set.resources false) | nindent 10 }}
-          command: [pgha-agent, credentials]
-          args:
-{{- with include "pgha.generatedClusterSecret" . }}
-            - --cluster-secret={{ . }}
-{{- end }}
-{{- if not .Values.credentials.existingSecret }}
-{{- range list (include "pgha.credentials" .) "username" "superuser" "admin" "standby" "restapi" }}
-            - {{ . }}
-{{- end }}
-{{- if .Values.monitoring.enabled }}
-            - monitor
-{{- end }}
-{{- if .Values.pooler.enabled }}
-            - pooler
-{{- end }}
-{{- end }}
-          volumeMounts: [{{ $token }}]
+          command: [pgha-agent, credentials, /etc/pgha/secrets.json, {{ include "pgha.secretCopy" . | quote }}]
+          args: [{{ include "pgha.tlsDirectory" . | dir | quote }}]
+          volumeMounts: [{{ $keeperMounts }}]
 {{- end }}
 {{- with include "pgha.userContainers" (list $ .Values.initContainers) }}
         {{- trim . | nindent 8 }}
@@ -134,11 +121,7 @@ spec:
             failureThreshold: 6
 {{- end }}
           volumeMounts:
-            - name: {{ quote .Values.persistence.name }}
-              mountPath: {{ quote .Values.persistence.mountPath }}
-{{- with .Values.persistence.subPath }}
-              subPath: {{ quote . }}
-{{- end }}
+            - {{ include "pgha.dataMount" . }}
 {{- if .Values.walPersistence.enabled }}
             - {name: wal, mountPath: /var/lib/postgresql/wal}
 {{- end }}
@@ -171,14 +154,17 @@ spec:
 {{- if eq .Values.store.type "kubernetes" }}{{ $_ := set $resources.requests "cpu" "100m" }}{{ end }}
           {{- include "pgha.container" (list $ $resources false) | nindent 10 }}
           command: [pgha-agent, gateway, /run/pgha-gateway/socket, {{ quote .Values.roleLabel.name }}]
+          args:
+            - --secrets=/etc/pgha/secrets.json
+            - {{ print "--copy=" (include "pgha.secretCopy" .) | quote }}
 {{- if eq .Values.store.type "kubernetes" }}
-          args: [{{ print "--lease=" (include "pgha.scope" .) | quote }}]
+            - {{ print "--lease=" (include "pgha.scope" .) | quote }}
 {{- end }}
 {{- if or .Values.pooler.enabled (eq .Values.store.type "kubernetes") }}
           # A leader that is stopping needs the addresses of the poolers, and the Lease.
           {{ include "pgha.outlive" 8008 }}
 {{- end }}
-          volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $token }}]
+          volumeMounts: [{name: gateway, mountPath: /run/pgha-gateway}, {{ $keeperMounts }}]
 {{- if .Values.monitoring.enabled }}
         {{- include "pgha.exporter" . | nindent 8 }}
 {{- end }}

@@ -56,7 +56,7 @@ rules:
       - {{ $name }}-etcd
 {{- end }}
     verbs: [get]
-  # Each agent enlarges its own claims. The gateway refuses all other changes.
+  # Each member enlarges its own claims, and records there which Secrets it has a copy of.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     resourceNames: {{- range include "pgha.memberNames" . | fromJsonArray }}
@@ -83,12 +83,20 @@ rules:
   - apiGroups: [""]
     resources: [events]
     verbs: [create]
-{{- with compact (list (ternary (include "pgha.credentials" .) "" (not $v.credentials.existingSecret)) (include "pgha.generatedClusterSecret" .)) }}
-  # For the init container. The gateway lets the agents only write rotated passwords.
+{{- $plan := include "pgha.secretPlan" . | fromJson }}
+{{- with concat (compact (list $plan.credentials $plan.clusterSecret)) (keys $plan.roles | sortAlpha) }}
+  # The members create these Secrets with a server-side apply, so the names limit that too. The gateway lets the agents
+  # only write rotated passwords, and use the Secrets of roles.
   - apiGroups: [""]
     resources: [secrets]
     resourceNames: {{ toJson . }}
-    verbs: [get, patch]
+    verbs: [get, create, patch]
+{{- end }}
+{{- with $plan.initialCredentials }}
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ . }}]
+    verbs: [get]
 {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
@@ -100,31 +108,15 @@ subjects:
 {{- end }}
 {{- if not $v.credentials.existingSecret }}
 ---
-# Helm writes only the initial-* keys. On first start the members copy or generate the keys that are actually used.
+# On first start the members copy these keys to the Secret that is actually used, and generate the others.
 apiVersion: v1
 kind: Secret
-metadata:
-  {{- include "pgha.metadata" (list $ "member" "-credentials") | nindent 2 }}
-  annotations:
-    pgha/member-passwords: "true" # the gateway lets the agents write rotated passwords, but not read
-    helm.sh/resource-policy: keep # the retained volumes need these passwords
-    argocd.argoproj.io/sync-options: Delete=false,Prune=false
+metadata: {{- include "pgha.metadata" (list $ "member" "-initial-credentials") | nindent 2 }}
 data:
-  initial-username: {{ $v.credentials.username | default "postgres" | b64enc }}
+  username: {{ $v.credentials.username | default "postgres" | b64enc | quote }}
 {{- range $key := list "superuser" "admin" "standby" "restapi" }}
 {{- with get $v.credentials $key }}
-  initial-{{ $key }}: {{ b64enc . }}
+  {{ $key }}: {{ b64enc . | quote }}
 {{- end }}
 {{- end }}
-{{- end }}
-{{- if include "pgha.generatedClusterSecret" . }}
----
-# On first start the members generate the keys "secret" and "ca.crt".
-apiVersion: v1
-kind: Secret
-metadata:
-  {{- include "pgha.metadata" (list $ "member" "-cluster-secret") | nindent 2 }}
-  annotations:
-    helm.sh/resource-policy: keep # clients have the certificate of this CA
-    argocd.argoproj.io/sync-options: Delete=false,Prune=false
 {{- end }}

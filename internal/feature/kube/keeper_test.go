@@ -1,0 +1,186 @@
+package kube
+
+import (
+	"bytes"
+	"encoding/json"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/pgha/pgha/internal/base/pki"
+)
+
+const secretsPrefix = "/api/v1/namespaces/db/secrets/"
+
+// keeperCluster has the members pg-0 to pg-2, whose volumes are files in dir.
+type keeperCluster struct {
+	*apiServer
+	t   *testing.T
+	api *Client
+	dir string
+}
+
+func newKeeperCluster(t *testing.T) *keeperCluster {
+	t.Helper()
+	s, api := newServer(t)
+	c := &keeperCluster{s, t, api, t.TempDir()}
+	plan := SecretPlan{
+		ClusterSecret: "tls", Credentials: "passwords", InitialCredentials: "initial", Roles: map[string]string{"role": "shop"},
+		Labels: map[string]string{clusterLabel: "pg"}, Members: []string{"pg-0", "pg-1", "pg-2"}, ClaimTemplate: "data",
+	}
+	for _, name := range plan.Members {
+		s.addPod(name, "", "1")
+		c.loseVolume(name)
+	}
+	s.objects[secretsPrefix+"initial"] = map[string]any{"data": map[string]any{"username": "cm9vdA=="}}
+	text, _ := json.Marshal(plan)
+	c.must(os.WriteFile(filepath.Join(c.dir, "plan"), text, 0o600))
+	return c
+}
+
+func (c *keeperCluster) must(err error) {
+	c.t.Helper()
+	if err != nil {
+		c.t.Fatal(err)
+	}
+}
+
+func (c *keeperCluster) loseVolume(pod string) {
+	c.objects["/api/v1/namespaces/db/persistentvolumeclaims/data-"+pod] = map[string]any{"metadata": map[string]any{}}
+	c.must(os.RemoveAll(filepath.Join(c.dir, pod)))
+}
+
+// start returns the Keeper of a new container.
+func (c *keeperCluster) start(pod string) *Keeper {
+	api := *c.api
+	api.pod = pod
+	return api.KeepSecrets(filepath.Join(c.dir, "plan"), filepath.Join(c.dir, pod), func(string) {})
+}
+
+// request sends an agent's request for the role's Secret to the pod's gateway.
+func (c *keeperCluster) request(pod, method, body string) *httptest.ResponseRecorder {
+	w := httptest.NewRecorder()
+	r := httptest.NewRequestWithContext(c.t.Context(), method, secretsPrefix+"role", strings.NewReader(body))
+	c.start(pod).api.Gateway("role", "").ServeHTTP(w, r)
+	return w
+}
+
+func (c *keeperCluster) data(name string) map[string][]byte {
+	s, _ := c.api.getSecret(c.t.Context(), name) // empty if it is missing
+	return s.Data
+}
+
+func TestKeeper_NewClusterGetsOneSetOfSecrets(t *testing.T) {
+	c := newKeeperCluster(t)
+	keepers := []*Keeper{c.start("pg-0"), c.start("pg-1"), c.start("pg-2")}
+	var wg sync.WaitGroup
+	for _, k := range keepers {
+		wg.Go(func() {
+			if err := k.Prepare(t.Context(), false); err != nil {
+				t.Error(err)
+			}
+		})
+	}
+	wg.Wait()
+	for _, k := range keepers {
+		for _, name := range []string{"tls", "passwords"} {
+			if !sameData(k.copies[name].Data, c.data(name)) {
+				t.Errorf("%s started with other values than those in Secret %s", k.api.pod, name)
+			}
+		}
+	}
+	got := c.data("passwords")
+	if string(got["username"]) != "root" || len(got[KeySuperuser]) < 20 || bytes.Equal(got[KeySuperuser], got["admin"]) || len(c.events) > 0 {
+		t.Errorf("got the passwords %q and the Events %q", got, c.events)
+	}
+}
+
+func TestKeeper_LostSecretIsRestoredOnlyFromTheNewestCopy(t *testing.T) {
+	for _, name := range []string{"tls", "passwords", "role"} {
+		for fault, lose := range map[string]func(c *keeperCluster){
+			"deleted": func(c *keeperCluster) { delete(c.objects, secretsPrefix+name) },
+			"emptied": func(c *keeperCluster) { delete(c.objects[secretsPrefix+name], "data") },
+		} {
+			t.Run(name+" "+fault, func(t *testing.T) {
+				c, ctx := newKeeperCluster(t), t.Context()
+				c.must(c.start("pg-0").Prepare(ctx, false))
+				c.request("pg-0", http.MethodPatch, `{"data": {"password": "b2xk"}}`)
+				c.must(c.start("pg-1").keep(ctx))
+				c.must(c.api.PatchSecret(ctx, name, map[string][]byte{"changed": []byte("while pg-1 is down")}))
+				c.must(c.start("pg-0").keep(ctx))
+				want := c.data(name)
+
+				lose(c)
+				for _, pod := range []string{"pg-1", "pg-2"} { // an outdated copy, and none
+					err := c.start(pod).Prepare(ctx, false)
+					if name == "role" {
+						c.must(err) // a role's Secret must not keep a member from starting
+						if w := c.request(pod, http.MethodGet, ""); w.Code == http.StatusOK {
+							t.Errorf("the agent of %s got %s", pod, w.Body)
+						}
+						err = c.start(pod).keep(ctx)
+					}
+					if !errors.Is(err, ErrSecretLost) || !strings.Contains(err.Error(), "data-pg-0") || len(c.data(name)) > 0 {
+						t.Fatalf("%s: got the error %v and the data %q", pod, err, c.data(name))
+					}
+				}
+				c.must(c.start("pg-0").keep(ctx))
+				c.must(c.start("pg-2").Prepare(ctx, false))
+				if !sameData(c.data(name), want) || len(c.events) != 1 {
+					t.Errorf("got %q with the Events %q, want %q", c.data(name), c.events, want)
+				}
+			})
+		}
+	}
+}
+
+func TestKeeper_ExistingDataWithoutCopyIsNoFirstStart(t *testing.T) {
+	c, ctx := newKeeperCluster(t), t.Context()
+	c.must(c.start("pg-0").Prepare(ctx, false))
+	for _, name := range []string{"passwords", "tls"} {
+		delete(c.objects, secretsPrefix+name)
+		c.loseVolume("pg-0")
+		if err := c.start("pg-0").Prepare(ctx, true); !errors.Is(err, ErrSecretLost) || !strings.Contains(err.Error(), "Secret "+name) {
+			t.Errorf("%s: got the error %v", name, err)
+		}
+	}
+	c.must(c.start("pg-0").Prepare(ctx, false))
+}
+
+func TestKeeper_LeavesSecretsOfOthersAlone(t *testing.T) {
+	type object = map[string]any
+	for message, metadata := range map[string]object{
+		"kubectl annotate secret role pgha/role=shop": {},
+		"names the cluster other":                     {"annotations": object{roleAnnotation: "shop"}, "labels": object{clusterLabel: "other"}},
+	} {
+		c := newKeeperCluster(t)
+		c.objects[secretsPrefix+"role"] = object{"metadata": metadata}
+		if w := c.request("pg-0", http.MethodPatch, `{"data": {"password": "eA=="}}`); !strings.Contains(w.Body.String(), message) {
+			t.Errorf("got %s, want %q", w.Body, message)
+		}
+		if _, changed := metadata["resourceVersion"]; changed {
+			t.Errorf("%s: the Secret was changed", message)
+		}
+	}
+}
+
+func TestKeeper_KeepsTheCAInStep(t *testing.T) {
+	c, ctx := newKeeperCluster(t), t.Context()
+	c.must(c.start("pg-0").Prepare(ctx, false))
+	before := c.version
+	c.must(c.start("pg-0").Prepare(ctx, true))
+	if c.version != before+1 { // the claim's annotation
+		t.Errorf("a restart made %d changes", c.version-before)
+	}
+	both := append(c.data("tls")[keyClusterSecret], " "+pki.NewSecret()...)
+	c.must(c.api.PatchSecret(ctx, "tls", map[string][]byte{keyClusterSecret: both}))
+	c.must(c.start("pg-0").Prepare(ctx, true))
+	if got := c.data("tls"); !bytes.Equal(got[keyClusterSecret], both) || bytes.Count(got[keyCA], []byte("BEGIN")) != 4 { // members and poolers
+		t.Errorf("two secrets get %q", got)
+	}
+}

@@ -326,8 +326,8 @@ kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernet
 # The image is built without pgha-dump, which this test does not use.
 .PHONY: kube-smoke
 kube-smoke: export WITH_DUMP := no
-kube-smoke: kube-image ## Install the Helm chart on a real Kubernetes and fail over once, without NetworkPolicies
-	@PGHA_KUBE_POLICIES=no $(STAGE) --last kube-smoke $(KUBE_TEST) -timeout 20m -run '^TestSmoke$$' $(TEST_ARGS) .
+kube-smoke: kube-image ## Install the Helm chart on a real Kubernetes and fail over once
+	@$(STAGE) --last kube-smoke $(KUBE_TEST) -timeout 20m -run '^TestSmoke$$' $(TEST_ARGS) .
 
 # test/browser is a separate module, so that chromedp does not become a dependency of pgha.
 BROWSER_TEST = go test -C test/browser -count=1 -timeout 15m

@@ -1,4 +1,5 @@
-# Runs each stage of test/stages.txt on a runner of its own.
+# Runs each stage of test/stages.txt on a runner of its own, except those that start Kubernetes nodes: these runners have
+# cgroup v2, on which tools/kube.sh has not been run. See docs/development/releasing.md.
 name: Release check
 
 on:
@@ -21,7 +22,7 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "stages=$(grep -o '^[a-z-]*' test/stages.txt | jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: echo "stages=$(grep -o '^[a-z-]*' test/stages.txt | grep -vE '^kube($|-)' | jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
 
   stage:
     name: ${{ matrix.stage }}

@@ -24,7 +24,8 @@ jobs:
         include:
           - {name: Ubuntu, command: make test}
           - {name: Debian 13, command: make test STACK=trixie}
-          - {name: All checks, command: STACK=bookworm .ci/run}
+          # These runners have cgroup v2, on which tools/kube.sh has not been run.
+          - {name: All checks except Kubernetes, command: STACK=bookworm WITHOUT_KUBE=1 .ci/run}
     steps:
       - uses: actions/checkout@v5
         with:

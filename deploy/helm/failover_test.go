@@ -27,6 +27,7 @@ func TestSmoke(t *testing.T) {
 	r.waitForQuorumMode()
 	r.helmTest()
 	r.waitForExporters()
+	r.checkPoliciesAreEnforced()
 	r.checkClosedToStrangers()
 	w.measure("primary frozen", r.freezePrimary)
 	w.verify()

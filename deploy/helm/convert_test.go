@@ -40,20 +40,20 @@ func converted(t *testing.T) map[string]string {
 func TestConvert_ResultsRenderAndLoad(t *testing.T) {
 	t.Parallel()
 	want := map[string][]string{
-		"pgo":            {"name: shop-db-pguser-shop", "name: shop-db-pooler", "name: shop-db-primary", "shop-schema", "kind: PodMonitor"},
+		"pgo":            {"shop-db-pguser-shop:shop", "name: shop-db-pooler", "name: shop-db-primary", "shop-schema", "kind: PodMonitor"},
 		"pgo-standby":    {"name: shop-standby-reports", "standby_cluster:", "stanza: db"},
 		"pgo-clone":      {"data_source:", "name: shop-copy-backups"},
 		"zalando":        {"blog-owner.blog-db.credentials.postgresql.acid.zalan.do", "type: LoadBalancer"},
 		"zalando-pooler": {"name: blog-db-pooler", "name: shipper", "mountPath: /dictionaries"},
 		"patroni-chart":  {"name: pg-patroni\n", "storage-volume", "spilo-role"},
-		"control-plane":  {"name: pg-pgha-role-shop", "s3://example-backups/shop/dumps?region=eu-west-1"},
+		"control-plane":  {"pg-pgha-role-shop:shop", "s3://example-backups/shop/dumps?region=eu-west-1"},
 	}
 	for name, values := range converted(t) {
 		t.Run(name, func(t *testing.T) {
 			all := objects(t, values)
 			manifests, _ := render(values) // objects has checked the error
 			for _, text := range want[name] {
-				if !strings.Contains(strings.ReplaceAll(manifests, `"`, ""), text) {
+				if !strings.Contains(strings.NewReplacer(`\"`, "", `"`, "").Replace(manifests), text) {
 					t.Errorf("the manifests lack %q", text)
 				}
 			}

@@ -87,12 +87,14 @@ func (p *SecretPlan) metadata(name string) secretMetadata {
 }
 
 // checkOwner rejects an existing Secret that belongs to something else. The name of a role's Secret can be any, so that
-// Secret is used only if it has the role's annotation.
-func (p *SecretPlan) checkOwner(name string, m secretMetadata) error {
+// Secret is used only if it has the role's annotation, or nothing but a password, which the leader does not overwrite.
+func (p *SecretPlan) checkOwner(name string, s secret) error {
+	m := s.Metadata
 	if owner := m.Labels[clusterLabel]; owner != "" && owner != p.Labels[clusterLabel] {
 		return fmt.Errorf("could not use Secret %s: its label %s names the cluster %s; choose another name", name, clusterLabel, owner)
 	}
-	if role := p.Roles[name]; role != "" && m.Annotations[roleAnnotation] != role {
+	onlyPassword := m.Annotations[roleAnnotation] == "" && len(s.Data) == 1 && len(s.Data[keyRolePassword]) > 0
+	if role := p.Roles[name]; role != "" && m.Annotations[roleAnnotation] != role && !onlyPassword {
 		return fmt.Errorf("could not use the existing Secret %s: to allow that, run kubectl annotate secret %[1]s %s=%s",
 			name, roleAnnotation, role)
 	}

@@ -200,7 +200,7 @@ func (k *Keeper) inspect(ctx context.Context, plan *SecretPlan, name string) (s 
 		} else if err != nil {
 			return s, err
 		}
-		return s, plan.checkOwner(name, s.Metadata)
+		return s, plan.checkOwner(name, s)
 	}
 	if s, err = get(); err != nil || len(plan.missing(name, s.Data)) == 0 {
 		return s, newest, err

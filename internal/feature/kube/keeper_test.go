@@ -159,13 +159,21 @@ func TestKeeper_LeavesSecretsOfOthersAlone(t *testing.T) {
 		"names the cluster other":                     {"annotations": object{roleAnnotation: "shop"}, "labels": object{clusterLabel: "other"}},
 	} {
 		c := newKeeperCluster(t)
-		c.objects[secretsPrefix+"role"] = object{"metadata": metadata}
+		c.objects[secretsPrefix+"role"] = object{"metadata": metadata, "data": object{"password": "eQ==", "host": "eQ=="}}
 		if w := c.request("pg-0", http.MethodPatch, `{"data": {"password": "eA=="}}`); !strings.Contains(w.Body.String(), message) {
 			t.Errorf("got %s, want %q", w.Body, message)
 		}
 		if _, changed := metadata["resourceVersion"]; changed {
 			t.Errorf("%s: the Secret was changed", message)
 		}
+	}
+}
+
+func TestKeeper_AdoptsSecretWithOnlyAPassword(t *testing.T) {
+	c := newKeeperCluster(t)
+	c.objects[secretsPrefix+"role"] = map[string]any{"metadata": map[string]any{}, "data": map[string]any{"password": "a2VwdA=="}}
+	if w := c.request("pg-0", http.MethodGet, ""); w.Code != http.StatusOK || !strings.Contains(w.Body.String(), "a2VwdA==") {
+		t.Errorf("got %d %s", w.Code, w.Body)
 	}
 }
 

@@ -19,6 +19,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
@@ -34,8 +35,9 @@ import (
 
 // world is the environment of the notifiers. change modifies it.
 type world struct {
-	t  *testing.T
-	mu sync.Mutex
+	expected string // the value of cluster.ExpectedMembers
+	t        *testing.T
+	mu       sync.Mutex
 
 	running  map[string]*Notifier
 	stop     map[string]context.CancelFunc
@@ -112,6 +114,7 @@ func (w *world) local(name string) Local {
 	changes, _ := json.Marshal(w.changes)
 	l.Store = &dcs.Snapshot{KVs: []dcs.KV{
 		{Key: dcs.KeyInitialize, Value: []byte("7723516424209175262")}, {Key: dcs.KeyRoleChanges, Value: changes},
+		{Key: string(cluster.ExpectedMembers), Value: []byte(w.expected)},
 	}}
 	if w.leader != "" {
 		l.Store.KVs = append(l.Store.KVs, dcs.KV{Key: dcs.KeyLeader, Value: []byte(w.leader), Lease: 1, ModRevision: 1})
@@ -206,6 +209,13 @@ func TestNotifier_ProblemOfLostMemberIsNotResolved(t *testing.T) {
 	inWorld(t, func(w *world) {
 		w.expect(func() { w.problems["c"] = []problem.Problem{doctor.Codes().New(doctor.DiskSpaceLow, "x")} }, "disk is filling up (c)")
 		w.expect(func() { w.kill("c") }, "member c is lost")
+	})
+}
+
+func TestNotifier_MemberThatWasScaledAwayIsNotLost(t *testing.T) {
+	inWorld(t, func(w *world) {
+		w.expect(func() { w.expected = `["a", "b"]`; w.kill("c") })
+		w.expect(func() { w.expected = `["a", "b", "c"]` }, "member c is lost")
 	})
 }
 

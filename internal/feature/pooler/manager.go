@@ -219,7 +219,8 @@ func (m *Manager) afterRoleChange(ctx context.Context) {
 			return
 		}
 	}
-	if m.epoch = epoch; planned {
+	if planned {
+		m.epoch = epoch
 		return
 	}
 	s := m.opts.Settings()
@@ -231,12 +232,16 @@ func (m *Manager) afterRoleChange(ctx context.Context) {
 			if t.err == nil {
 				t.err = t.dropConnections(ctx, s.Databases)
 			}
-			if t.err != nil {
+			if t.err != nil && ctx.Err() == nil {
 				m.opts.Log.Warn("could not close a pooler's connections to the previous primary", zap.Error(t.failure()))
 			}
 		})
 	}
 	wg.Wait()
+	// ctx also ends when the confirmation of the leadership is late. The next call then repeats the work.
+	if ctx.Err() == nil {
+		m.epoch = epoch
+	}
 }
 
 func (t *target) dropConnections(ctx context.Context, databases []string) (err error) {

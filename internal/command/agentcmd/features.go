@@ -31,6 +31,7 @@ import (
 	"github.com/pgha/pgha/internal/feature/drill"
 	"github.com/pgha/pgha/internal/feature/exposure"
 	"github.com/pgha/pgha/internal/feature/kube"
+	"github.com/pgha/pgha/internal/feature/kube/managed"
 	"github.com/pgha/pgha/internal/feature/majorupgrade"
 	"github.com/pgha/pgha/internal/feature/minorupgrade"
 	notifier "github.com/pgha/pgha/internal/feature/notify"
@@ -70,7 +71,8 @@ func (p *parts) registerFeatures(host *feature.Host, path string) {
 	reminder.Register(host, backups)
 	verify.Register(host, backups, client)
 	p.agent.SetBackupSource(source.New(host, backups))
-	declaration.Register(host, passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin))
+	declared := declaration.Register(host, passwords.Register(host, p.vault, p.agent.ReloadNow, poolers.RefreshLogin))
+	managed.Register(host, client, backups, declared.Pending, path)
 	ui.Register(host, p.etcd)
 }
 

@@ -9,6 +9,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5/pgconn"
@@ -53,13 +54,22 @@ type Applier struct {
 	env feature.Env
 	// rotator provides the sessions, the passwords and the lock for changes of roles.
 	rotator *passwords.Rotator
+	// applied holds the DeclaredID of the last successful run for pgha.declaration.
+	applied atomic.Value
 }
 
 // Register adds the service for pgha.declaration and the route Path. Declarations and rotations take turns.
-func Register(host *feature.Host, rotator *passwords.Rotator) {
-	a := &Applier{host.Env, rotator}
+func Register(host *feature.Host, rotator *passwords.Rotator) *Applier {
+	a := &Applier{env: host.Env, rotator: rotator}
 	host.AddService(a.Service())
 	a.route().Mount(host)
+	return a
+}
+
+// Pending reports whether pgha.declaration has roles or databases that this member has not applied yet as the leader.
+func (a *Applier) Pending() bool {
+	local := &a.env.Settings().Config.Pgha
+	return local.Objects.HasObjects() && a.applied.Load() != local.DeclaredID
 }
 
 // run plans d and, if approve returns true, executes the plan.
@@ -188,6 +198,7 @@ func (a *Applier) keepApplied(ctx context.Context, env feature.Env) error {
 			}
 			if last, next = c, time.Now().Add(backoff.Next()); ok {
 				next = time.Now().Add(checkInterval)
+				a.applied.Store(c.Pgha.DeclaredID)
 			}
 		}
 	}

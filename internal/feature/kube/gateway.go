@@ -9,6 +9,8 @@ import (
 	"net"
 	"net/http"
 	"regexp"
+
+	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
 // RBAC cannot limit a patch to labels: a token that may label a pod may also replace its image. The token therefore
@@ -20,8 +22,8 @@ const (
 	namespaceVariable = "POD_NAMESPACE"
 )
 
-// maxGatewayBody is the size limit of a request, in bytes. The largest one is an Event.
-const maxGatewayBody = 16 << 10
+// maxGatewayBody is the size limit of a request, in bytes. The largest one is a status.
+const maxGatewayBody = 32 << 10
 
 // objectName excludes names that would change the path of the forwarded request.
 var objectName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]*[a-z0-9])?$`)
@@ -39,8 +41,8 @@ func ThroughGateway(socket, namespace string) *Client {
 // Gateway returns a handler that performs the requests of an agent with c's token: reading pods and StatefulSets,
 // setting roleLabel and the proxies' label, deleting pods gracefully, and creating Events of pods. It builds each
 // request itself from the validated fields, and refuses all others. RBAC still limits the names of the objects.
-// It also reads claims, and enlarges those of its own pod. If lease is not empty, it also forwards the requests of
-// the consensus store for the Lease with that name.
+// It also reads claims, enlarges those of its own pod, and sets the status annotation of that pod. If lease is not
+// empty, it also forwards the requests of the consensus store for the Lease with that name.
 func (c *Client) Gateway(roleLabel, lease string) http.Handler {
 	mux := http.NewServeMux()
 	handle := func(method, path string, serve func(r *http.Request, name string, out *json.RawMessage) error) {
@@ -81,13 +83,19 @@ func (c *Client) Gateway(roleLabel, lease string) http.Handler {
 func (c *Client) forwardLabels(r *http.Request, name, roleLabel string, out *json.RawMessage) error {
 	var patch struct {
 		Metadata struct {
-			Labels map[string]*string `json:"labels"`
+			Labels      map[string]*string `json:"labels,omitempty"` // null would delete all of them
+			Annotations map[string]*string `json:"annotations,omitempty"`
 		} `json:"metadata"`
 	}
 	decoder := bodyDecoder(r)
 	decoder.DisallowUnknownFields()
-	if err := decoder.Decode(&patch); err != nil || len(patch.Metadata.Labels) == 0 { // null would delete all labels
+	if err := decoder.Decode(&patch); err != nil || len(patch.Metadata.Labels)+len(patch.Metadata.Annotations) == 0 {
 		return refuse("a patch of anything but labels")
+	}
+	for key := range patch.Metadata.Annotations {
+		if key != report.StatusAnnotation || name != c.pod {
+			return refuse("a change of the annotation %q", key)
+		}
 	}
 	for key := range patch.Metadata.Labels {
 		if key != roleLabel && key != servesLabel {

@@ -72,6 +72,9 @@ func TestGateway_RefusesEverythingElse(t *testing.T) {
 		{http.MethodPatch, podsPath, "pg-0", object{"metadata": object{"finalizers": []string{"x"}}}},
 		{http.MethodPatch, podsPath, "pg-0", object{"metadata": object{"labels": nil}}},
 		{http.MethodPatch, podsPath, "pg-0", object{"metadata": object{"labels": object{"app": "trusted"}}}},
+		{http.MethodPatch, podsPath, "pg-0", object{"metadata": object{"annotations": nil}}},
+		{http.MethodPatch, podsPath, "pg-0", object{"metadata": object{"annotations": object{"other": "x"}}}},
+		{http.MethodPatch, podsPath, "pg-9", object{"metadata": object{"annotations": object{"pgha/status": "{}"}}}},
 		{http.MethodDelete, podsPath, "pg-0", object{"gracePeriodSeconds": 0}},
 		{http.MethodPost, eventsPath, "", object{"message": "x", "involvedObject": object{"name": "../secrets/pg"}}},
 	} {

@@ -1,0 +1,188 @@
+package managed
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/dcs/storekey"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/repo"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
+	"github.com/pgha/pgha/internal/feature/kube/report"
+)
+
+// requestsKey holds the last request of each action. A request is recorded before it is carried out, so it is never
+// repeated, even by the next leader.
+const requestsKey storekey.Key[[]record] = "pgha/requests"
+
+// switchoverTimeout limits the wait for the new leader while nothing makes progress.
+const switchoverTimeout = 2 * time.Minute
+
+// maxEarlierIDs is the number of IDs that are remembered for each action besides the last one.
+const maxEarlierIDs = 20
+
+type record struct {
+	report.Result
+	Member string `json:"member"` // that carries it out
+	// Earlier holds the IDs of previous requests, so that reverting a commit in Git does not repeat one.
+	Earlier []string `json:"earlier,omitempty"`
+}
+
+// requests carries out each request at most once.
+type requests struct {
+	perform func(context.Context, report.Request) (message string, err error)
+	// active holds the actions that this process is carrying out.
+	active sync.Map
+}
+
+func find(records []record, action string) *record {
+	if i := slices.IndexFunc(records, func(r record) bool { return r.Action == action }); i >= 0 {
+		return &records[i]
+	}
+	return nil
+}
+
+// start records and begins the new requests, and fails those whose agent has gone. Without a leader, only a restore can
+// be ended.
+func (q *requests) start(ctx context.Context, env feature.Env, state *cluster.State, wanted []report.Request) error {
+	self := env.Member.State()
+	if !self.Joined {
+		return nil
+	}
+	records, _ := requestsKey.In(state.Snapshot)
+	for _, r := range records {
+		_, active := q.active.Load(r.Action)
+		_, registered := state.Find(r.Member)
+		if r.State == report.Running && (r.Member == self.Name && !active || !registered) {
+			interrupted := fmt.Errorf("the agent of %s stopped, so the outcome is unknown", r.Member)
+			if err := finish(ctx, env, report.Request{Action: r.Action, ID: r.ID}, "", interrupted); err != nil {
+				return err
+			}
+		}
+	}
+	for _, request := range wanted {
+		endsRestore := request.Action == report.AcceptRestore || request.Action == report.AbandonRestore
+		mayRun := env.Member.LeaderFor() > 0 || endsRestore && state.Restore.Active()
+		if last := find(records, request.Action); mayRun && (last == nil || last.ID != request.ID) {
+			if err := q.claim(ctx, env, request); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// claim records a request and begins it, unless another member has done that or the previous one is still running.
+func (q *requests) claim(ctx context.Context, env feature.Env, request report.Request) error {
+	claimed := false
+	_, err := requestsKey.Update(ctx, env.Store, func(records *[]record) {
+		claimed = false
+		if find(*records, request.Action) == nil {
+			*records = append(*records, record{Result: report.Result{Action: request.Action}})
+		}
+		r := find(*records, request.Action)
+		if r.ID == request.ID || r.State == report.Running {
+			return
+		}
+		claimed = !slices.Contains(r.Earlier, request.ID)
+		if r.ID != "" && !slices.Contains(r.Earlier, r.ID) {
+			r.Earlier = append(r.Earlier, r.ID)[max(0, len(r.Earlier)+1-maxEarlierIDs):]
+		}
+		r.ID, r.Member, r.State, r.Message = request.ID, env.Member.State().Name, report.Running, ""
+		if !claimed {
+			r.State, r.Message = report.Failed, "an earlier request had this value; set a new one"
+		}
+	})
+	if err != nil || !claimed {
+		return err
+	}
+	env.Log.Info("starting a request from pgha-operator", zap.String("action", request.Action), zap.String("id", request.ID))
+	q.active.Store(request.Action, true)
+	go func() {
+		defer q.active.Delete(request.Action)
+		message, err := q.performSafely(ctx, request)
+		// The store is often busy after a switchover.
+		for ctx.Err() == nil && finish(ctx, env, request, message, err) != nil {
+			env.Tick(ctx, feature.TickInterval)
+		}
+	}()
+	return nil
+}
+
+// performSafely turns a panic into an error, because it would otherwise end the agent.
+func (q *requests) performSafely(ctx context.Context, request report.Request) (message string, err error) {
+	defer func() {
+		if p := recover(); p != nil {
+			err = fmt.Errorf("internal error: %v", p)
+		}
+	}()
+	return q.perform(ctx, request)
+}
+
+// finish records the outcome of a running request.
+func finish(ctx context.Context, env feature.Env, request report.Request, message string, failure error) error {
+	state := report.Succeeded
+	if failure != nil {
+		state, message = report.Failed, strings.TrimSuffix(failure.Error()+"; "+errhint.Of(failure), "; ")
+	}
+	_, err := requestsKey.Update(ctx, env.Store, func(records *[]record) {
+		if r := find(*records, request.Action); r != nil && r.ID == request.ID && r.State == report.Running {
+			r.State, r.Message = state, truncate(message)
+		}
+	})
+	return err
+}
+
+// actions performs requests as the corresponding commands of pghactl do.
+type actions struct {
+	admin *admin.Client
+	env   feature.Env
+}
+
+func (a actions) perform(ctx context.Context, request report.Request) (string, error) {
+	state, err := a.admin.Load(ctx)
+	if err != nil {
+		return "", err
+	}
+	restores := restore.Client{Admin: a.admin, Store: a.env.Store, Agents: a.env.Agents, Progress: func(string, int64, int64) {}}
+	switch request.Action {
+	case report.Switchover:
+		move := cluster.Move{Leader: state.Leader.Name, Candidate: request.Argument, Requester: "pgha-operator"}
+		for _, check := range a.admin.Preflight(ctx, state, move) {
+			if check.Severity == problem.Critical {
+				return "", errhint.With(errors.New("a switchover is not possible: "+check.Text), "%s", check.Hint)
+			}
+		}
+		result, err := a.admin.Switchover(ctx, state, move, switchoverTimeout)
+		return result.Message, err
+	case report.Backup:
+		operation, err := backup.Start(ctx, a.admin, state, backup.Params{Type: repo.Type(request.Argument)})
+		if err == nil {
+			_, err = a.admin.WaitOperation(ctx, operation.ID, func(feature.Record) {})
+		}
+		return "the backup is complete", err
+	case report.AcceptRestore:
+		if err := restore.CheckAccept(state); err != nil {
+			return "", err
+		}
+		if err = restores.Accept(ctx, state); err == nil {
+			_, err = restores.WaitAccepted(ctx, state.Restore.ID)
+		}
+		return "the restored member " + state.Restore.Member + " is the primary", err
+	case report.AbandonRestore:
+		return "the restore was abandoned", restores.Abandon(ctx, state)
+	}
+	return "", fmt.Errorf("this agent does not support the action %q; upgrade the image", request.Action)
+}

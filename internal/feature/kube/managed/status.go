@@ -1,0 +1,147 @@
+package managed
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/problem"
+	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup"
+	"github.com/pgha/pgha/internal/feature/backup/dump"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
+	"github.com/pgha/pgha/internal/feature/kube/report"
+)
+
+// These limits keep a status below the gateway's limit of a request.
+const (
+	maxProblems     = 8
+	maxMessageBytes = 500
+)
+
+// storedStatus returns the part of the status that needs no I/O.
+func storedStatus(state *cluster.State, env feature.Env) report.Status {
+	self := env.Member.State()
+	s := report.Status{Epoch: state.LeaderEpoch.Epoch, Pending: pendingChange(state, env)}
+	s.Leader = self.Leader
+	s.Writable = env.Member.LeaderFor() > 0 && (self.Writable || state.Config.StandbyCluster && self.Running)
+	for _, m := range state.Members {
+		replicates := m.ReplicationState == "streaming" || m.Member.Tags.NoStream
+		if m.State == election.StateRunning && (state.IsLeader(m) || replicates) {
+			s.Healthy = append(s.Healthy, m.Name)
+		}
+	}
+	if changes := admin.RoleChanges(state); len(changes) > 0 {
+		last := changes[len(changes)-1]
+		s.LastRoleChange = &report.Result{ID: strconv.FormatUint(last.Epoch, 10), State: "Failover", Message: last.Summary()}
+		if last.Cause.Planned() {
+			s.LastRoleChange.State = "Switchover"
+		}
+	}
+	s.Restore = restoreResult(state.Restore)
+	records, _ := requestsKey.In(state.Snapshot)
+	for _, r := range records {
+		s.Requests = append(s.Requests, r.Result)
+	}
+	return s
+}
+
+// pendingChange describes the first change that the agents have not completed, or returns "".
+func pendingChange(state *cluster.State, env feature.Env) string {
+	settings := env.Settings()
+	local := &settings.Config.Pgha
+	if state.Upgrade.Active() {
+		return "a major upgrade is in progress"
+	}
+	if state.Restore.Active() {
+		return "a restore is in progress"
+	}
+	for _, m := range state.Members {
+		if m.DeclaredID != "" && m.DeclaredID != local.DeclaredID {
+			return "the settings have not reached all members"
+		}
+		if m.PendingRestart && settings.Dynamic.Maintenance.AutoRestart {
+			return "member " + m.Name + " has a pending restart"
+		}
+	}
+	if _, changed, err := config.Declare(state.Config.Raw, local.Declared); err == nil && changed {
+		return "the settings have not been applied"
+	}
+	return ""
+}
+
+func restoreResult(r election.Restore) *report.Result {
+	plan, err := restore.PlanOf(r)
+	if r.ID == 0 || err != nil {
+		return nil
+	}
+	message := fmt.Sprintf("restore of member %s to %s: %s", r.Member, plan.Target, r.Phase)
+	if r.Phase == election.RestoreReady && !r.Accept {
+		message += "; accept or abandon it"
+	}
+	if r.Error != "" {
+		message += ": " + r.Error
+	}
+	id := cmp.Or(plan.Declared, strconv.FormatInt(r.ID, 10))
+	return &report.Result{ID: id, State: string(r.Phase), Message: truncate(message)}
+}
+
+// observe completes a status with the problems that the members report, the version and the backups.
+func (s *service) observe(ctx context.Context, state *cluster.State, status report.Status) report.Status {
+	view := s.admin.Status(state)
+	s.admin.AddReports(ctx, view)
+	s.admin.AddVersions(ctx, view)
+	status.Headline = truncate(strings.TrimSuffix(view.Headline.Text+": "+view.Headline.Reason, ": "))
+	if view.Headline.Severity == problem.Critical {
+		status.Critical = status.Headline
+	}
+	for _, m := range view.Members {
+		if m.Name == status.Leader {
+			status.Version = m.PostgreSQLVersion
+		}
+	}
+	for _, p := range cluster.MergeProblems(view.Problems) {
+		text := describe(p)
+		if p.Severity == problem.Critical {
+			status.Critical = cmp.Or(status.Critical, text)
+		}
+		if p.Severity != problem.Info && len(status.Problems) < maxProblems {
+			status.Problems = append(status.Problems, text)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, feature.TickInterval)
+	defer cancel()
+	for _, j := range s.jobs(ctx) {
+		if !slices.Contains([]string{backup.Kind, dump.Kind}, j.Kind) {
+			continue
+		}
+		if j.LastSuccess.After(status.LastBackup) {
+			status.LastBackup = j.LastSuccess.UTC().Truncate(time.Second)
+		}
+		status.BackupError = cmp.Or(status.BackupError, truncate(j.Error))
+	}
+	return status
+}
+
+func describe(p cluster.Problem) string {
+	text := p.Summary
+	if p.Member != "" {
+		text = p.Member + ": " + text
+	}
+	return truncate(strings.TrimSuffix(text+"; "+p.Remedy, "; "))
+}
+
+func truncate(text string) string {
+	if len(text) <= maxMessageBytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxMessageBytes], "") + "..."
+}

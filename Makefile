@@ -162,6 +162,7 @@ programs: deps ## Print the versions of the programs that the tests use
 tidy: ## Update go.mod and go.sum
 	@go mod tidy
 	@go -C cmd/pgha-dump mod tidy
+	@go -C cmd/pgha-operator mod tidy
 	@go -C deploy/grafana mod tidy
 	@go -C test/browser mod tidy
 
@@ -202,6 +203,13 @@ unit-slow: # leaves out the packages that `make race` runs
 chart: ## Lint and render the Helm chart with helm, and validate the manifests and configuration files
 	@tools/deps.sh >/dev/null
 	@helm=$$(tools/kube-tools.sh helm); PATH=$${helm%/*}:$$PATH $(STAGE) chart go test -C deploy/helm $(TEST_ARGS) .
+
+# The operator is a separate module too. Its tests need an API server, but no nodes.
+.PHONY: operator-test
+operator-test: deps ## Test the operator against a real API server; needs micromamba or kube-apiserver
+	@$(STAGE) operator-tidy go -C cmd/pgha-operator mod tidy -diff
+	@helm=$$(tools/kube-tools.sh helm); api=$$(tools/kube-tools.sh kube-apiserver); export PATH=$${helm%/*}:$$PATH:$${api%/*}; \
+		$(IN_MEMORY) $(STAGE) operator-test go test -C cmd/pgha-operator -vet=off -count=1 $(TEST_ARGS) .
 
 .PHONY: race
 race: deps ## Run the tests of RACE_PKGS with the race detector
@@ -321,6 +329,7 @@ kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernet
 	@tools/deps.sh monitoring >/dev/null
 	@tools/seaweedfs.sh >/dev/null
 	@$(STAGE) image-major tools/image.sh major
+	@$(STAGE) image-operator tools/image.sh operator
 	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 90m -run '^TestKube' $(TEST_ARGS) .
 
 # The image is built without pgha-dump, which this test does not use.
@@ -371,6 +380,7 @@ gen: ## Regenerate the generated references and man pages
 	@$(STAGE) gen go generate ./...
 	@$(STAGE) gen-dashboards go run -C deploy/grafana .
 	@cp deploy/prometheus/alerts.yml deploy/grafana/dashboards/*.json deploy/helm/pgha/monitoring
+	@$(STAGE) gen-crd go test -C deploy/helm -run TestOperatorCRD . -update
 
 .PHONY: check-gen
 check-gen: ## Fail if a generated file differs from what the code generates

@@ -63,6 +63,7 @@ nav:
       - how-to/consensus-store.md
       - how-to/etcd.md
       - how-to/kubernetes.md
+      - how-to/operator.md
       - how-to/kubernetes-backups.md
       - how-to/callbacks.md
       - how-to/watchdog.md
@@ -113,3 +114,4 @@ nav:
           - development/decisions/0010-network-fence.md
           - development/decisions/0011-etcd-on-kubernetes.md
           - development/decisions/0012-routing-on-kubernetes.md
+          - development/decisions/0013-operator.md

@@ -5,6 +5,7 @@
 #     tools/image.sh extensions  builds "pgha:extensions" with pgvector and PostGIS, and always the release's PostgreSQL
 #     tools/image.sh major       builds "pgha:major" for the upgrade test on Kubernetes: a newer PostgreSQL, with the
 #                                version of "pgha" as PG_PREVIOUS
+#     tools/image.sh operator    builds "pgha-operator" from deploy/docker/operator.Dockerfile
 #     tools/image.sh host        builds "pgha-test-host" for the package test
 #     tools/image.sh env         prints the variables with which podman finds these images
 #
@@ -114,7 +115,7 @@ build() {
     go_image
     podman build --network=host --volume "$(go env GOROOT):/usr/local/go:ro" \
         --volume "$(go env GOMODCACHE):/root/go/pkg/mod" --volume "$(go env GOCACHE):/root/.cache/go-build" \
-        "${arguments[@]/#/--build-arg=}" -f deploy/docker/Dockerfile -t "$1" .
+        "${arguments[@]/#/--build-arg=}" -f "${DOCKERFILE:-deploy/docker/Dockerfile}" -t "$1" .
 }
 
 if [ "${1:-}" = env ]; then
@@ -146,9 +147,10 @@ case ${1:-} in
         base=$(testing_base $next "${stack#testing}")
         build pgha:major "BASE_IMAGE=$base" "PG_MAJOR=$next" "PG_PREVIOUS=$major"
         ;;
+    operator) DOCKERFILE=deploy/docker/operator.Dockerfile build pgha-operator ;;
     host)
         podman build --network=host --build-arg "BASE_IMAGE=$base" --build-arg "PG_PACKAGE=postgresql${PG:+-$PG}" \
             -t pgha-test-host test/packaging
         ;;
-    *) echo "$0: unknown image \"$1\": use extensions, major or host" >&2 && exit 2 ;;
+    *) echo "$0: unknown image \"$1\": use extensions, major, operator or host" >&2 && exit 2 ;;
 esac

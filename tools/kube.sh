@@ -111,6 +111,7 @@ unpack_images() {
     wait_for 120 "${ctr[@]}" version
     pause_image | "${ctr[@]}" images import - >/dev/null
     ! podman image exists localhost/pgha:major || images+=(localhost/pgha:major)
+    ! podman image exists localhost/pgha-operator || images+=(localhost/pgha-operator:latest)
     podman save --quiet --multi-image-archive "${images[@]}" | "${ctr[@]}" images import - >/dev/null
     "${ctr[@]}" images tag localhost/pgha:latest localhost/pgha:next >/dev/null
     signal images TERM

@@ -49,7 +49,9 @@ jobs:
           sed -i "s|^  repository: pgha\b.*|  repository: $IMAGE|" deploy/helm/pgha/values.yaml
           grep -qxF "  repository: $IMAGE" deploy/helm/pgha/values.yaml
           helm package deploy/helm/pgha --version "$version" --app-version "$version" --destination dist
-          cd dist && sha256sum "pgha-$version.tgz" >>SHA256SUMS
+          sed -i "s|^  repository: pgha|  repository: $IMAGE|" deploy/helm/pgha-operator/values.yaml
+          helm package deploy/helm/pgha-operator --version "$version" --app-version "$version" --destination dist
+          cd dist && sha256sum pgha{,-operator}"-$version.tgz" >>SHA256SUMS
       - uses: actions/upload-artifact@v4
         with:
           name: dist
@@ -88,6 +90,10 @@ jobs:
             docker run --rm --entrypoint postgres "$tag" --version | grep -F "(PostgreSQL) $pg."
             docker push "$tag"
           done
+          tag=$IMAGE-operator:$version-$ARCH
+          docker build -f deploy/docker/operator.Dockerfile --build-arg "VERSION=$version" -t "$tag" .
+          docker run --rm "$tag" --version | grep -F "$version"
+          docker push "$tag"
 
   publish:
     needs: image
@@ -115,8 +121,10 @@ jobs:
             docker buildx imagetools create --tag "$IMAGE:$version-pg$pg" "$IMAGE:$version-pg$pg"-{amd64,arm64}
           done
           docker buildx imagetools create --tag "$IMAGE:$version" "$IMAGE:$version-pg$DEFAULT_PG"
+          docker buildx imagetools create --tag "$IMAGE-operator:$version" "$IMAGE-operator:$version"-{amd64,arm64}
           helm registry login "${IMAGE%%/*}" --username "$REGISTRY_USER" --password-stdin <<<"$REGISTRY_TOKEN"
           helm push "dist/pgha-$version.tgz" "oci://${IMAGE%/*}/charts"
+          helm push "dist/pgha-operator-$version.tgz" "oci://${IMAGE%/*}/charts"
       - name: Create a draft release
         env:
           GH_TOKEN: ${{ github.token }}

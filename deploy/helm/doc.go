@@ -1,4 +1,4 @@
-// Package helm contains the Helm chart and its tests. It is a separate module, so that the Kubernetes API types that
+// Package helm contains the Helm charts and their tests. It is a separate module, so that the Kubernetes API types that
 // the tests use do not become dependencies of pgha.
 //
 // Tests without a build tag render the chart with the helm program (`make chart`). Tests with the tag "kube" install it

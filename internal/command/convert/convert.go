@@ -64,6 +64,8 @@ type Result struct {
 	Release string         `json:"release,omitempty"`
 	Values  map[string]any `json:"values"`
 	Notes   []Note         `json:"notes"`
+
+	namespace string
 }
 
 // ErrUnknownSource is returned when the kind of a document cannot be detected.

@@ -21,7 +21,8 @@ func (c *converter) resource(root field) field {
 		name.note(Action, "the chart allows %d characters; shorten fullnameOverride", maxNameLength)
 	}
 	c.values.set("fullnameOverride", c.Release)
-	root.get("metadata.namespace").drop(Action, "pass this namespace to helm install with --namespace")
+	c.namespace, _ = root.get(namespaceField).value.(string)
+	root.get(namespaceField).drop(Action, "pass this namespace to helm install with --namespace")
 	// Kubernetes and kubectl maintain these fields.
 	for _, key := range []string{
 		"apiVersion", "kind", "status", "metadata.uid", "metadata.resourceVersion", "metadata.generation",

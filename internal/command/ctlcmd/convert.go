@@ -17,10 +17,12 @@ import (
 
 func newConvertCmd(a *app) *cobra.Command {
 	var from string
+	var resource bool
 	cmd := &cobra.Command{
 		Use:   "convert FILE",
-		Short: "Translate the description of another deployment into Helm values",
-		Long: `Translate a cluster's description into values for pgha's Helm chart. FILE is one of:
+		Short: "Translate the description of another deployment into Helm values or a resource",
+		Long: `Translate a cluster's description into values for pgha's Helm chart, or with --resource into a
+PghaCluster for pgha-operator. FILE is one of:
 
   pgo             a PostgresCluster of Crunchy Data's operator
   zalando         a postgresql resource of Zalando's operator
@@ -32,19 +34,21 @@ before installing, what behaves differently, and what has no counterpart. The co
 nothing and moves no data.`,
 		Example: `  pghactl convert cluster.yaml > values.yaml
   kubectl get postgresql blog-db -o yaml | pghactl convert - > values.yaml
+  pghactl convert --resource cluster.yaml | kubectl apply -f -
   helm get values my-release -o yaml | pghactl convert --from patroni-chart - > values.yaml`,
 		Args: argsBetween(1, 1, "one file"),
-		RunE: func(_ *cobra.Command, args []string) error { return a.runConvert(args[0], from) },
+		RunE: func(_ *cobra.Command, args []string) error { return a.runConvert(args[0], from, resource) },
 		ValidArgsFunction: func(*cobra.Command, []string, string) ([]string, cobra.ShellCompDirective) {
 			return []string{"yaml", "yml", "json"}, cobra.ShellCompDirectiveFilterFileExt
 		},
 	}
 	cmd.Flags().StringVar(&from, "from", "", "format of FILE, if it cannot be detected")
+	cmd.Flags().BoolVar(&resource, "resource", false, "write a PghaCluster resource instead of values")
 	completeWith(cmd, "from", convert.Sources()...)
 	return cmd
 }
 
-func (a *app) runConvert(file, from string) error {
+func (a *app) runConvert(file, from string, resource bool) error {
 	formats := "use --from with one of " + strings.Join(convert.Sources(), ", ")
 	if from != "" && !slices.Contains(convert.Sources(), from) {
 		return errhint.With(usagef("unknown format %q", from), "%s", formats)
@@ -71,6 +75,9 @@ func (a *app) runConvert(file, from string) error {
 	if err != nil {
 		return errhint.With(fmt.Errorf("could not convert %s:\n%w", file, err), "correct the input; nothing was written")
 	}
+	if resource {
+		return a.printResource(r)
+	}
 	if a.out.structured() {
 		return encode(a.env.stdout, a.out.format, r)
 	}
@@ -81,6 +88,19 @@ func (a *app) runConvert(file, from string) error {
 	_, err = fmt.Fprintf(a.env.stdout, "# Converted from %s. Install with: helm install %s CHART -f THIS_FILE\n%s",
 		r.Source, cmp.Or(r.Release, "RELEASE"), values)
 	printNotes(a.env.stderr, r.Notes)
+	return err
+}
+
+// printResource prints a document that kubectl can apply, so the notes go to standard error in every format.
+func (a *app) printResource(r *convert.Result) error {
+	defer printNotes(a.env.stderr, r.ResourceNotes())
+	if a.out.structured() {
+		return encode(a.env.stdout, a.out.format, r.Resource())
+	}
+	text, err := encodeYAML(r.Resource())
+	if err == nil {
+		_, err = fmt.Fprintf(a.env.stdout, "# Converted from %s. Install with: kubectl apply -f THIS_FILE\n%s", r.Source, text)
+	}
 	return err
 }
 

@@ -1,0 +1,164 @@
+package main
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+
+	appsv1 "k8s.io/api/apps/v1"
+	corev1 "k8s.io/api/core/v1"
+
+	"github.com/pgha/pgha/internal/feature/kube/report"
+)
+
+// health is the state of a cluster, from which the conditions follow.
+type health struct {
+	reason, message                       string
+	ready, progressing, degraded, stalled bool
+}
+
+// observation is what the pods report.
+type observation struct {
+	pods []corev1.Pod
+	// status is the most authoritative one that a member has published. It is zero if there is none.
+	status report.Status
+	// config is the report.Checksum of the ConfigMap.
+	config string
+}
+
+// bestStatus prefers the status of a leader that accepts writes, and then the newest epoch. A failed leader cannot
+// withdraw its status, so that counts only while its pod is ready.
+func bestStatus(pods []corev1.Pod) (best report.Status) {
+	found := false
+	for _, p := range pods {
+		var s report.Status
+		if json.Unmarshal([]byte(p.Annotations[report.StatusAnnotation]), &s) != nil || s.Leader != "" && !isReady(&p) {
+			continue
+		}
+		if !found || s.Epoch > best.Epoch || s.Epoch == best.Epoch && s.Writable && !best.Writable {
+			best, found = s, true
+		}
+	}
+	return best
+}
+
+func isReady(p *corev1.Pod) bool {
+	return slices.ContainsFunc(p.Status.Conditions, func(c corev1.PodCondition) bool {
+		return c.Type == corev1.PodReady && c.Status == corev1.ConditionTrue
+	})
+}
+
+// members returns the names of the members that c should have, divided by whether they are ready and replicate.
+func (o observation) members(c *cluster) (healthy, others []string) {
+	for _, set := range c.setsOf("member") {
+		for i := range *set.Spec.Replicas {
+			name := fmt.Sprintf("%s-%d", set.Name, i)
+			running := slices.ContainsFunc(o.pods, func(p corev1.Pod) bool { return p.Name == name && isReady(&p) })
+			if running && slices.Contains(o.status.Healthy, name) {
+				healthy = append(healthy, name)
+			} else {
+				others = append(others, name)
+			}
+		}
+	}
+	return healthy, others
+}
+
+// assess returns the health of a cluster whose spec has been applied. changing is true from a change of the spec until
+// the cluster is ready. A missing member is then expected; at other times it is a fault.
+func (o observation) assess(c *cluster, changing bool) health {
+	if c.values["shutdown"] == true {
+		if len(o.pods) > 0 {
+			return health{reason: "Stopping", message: "waiting for pod " + o.pods[0].Name + " to stop", progressing: true}
+		}
+		return health{reason: "Stopped", message: "spec.shutdown is true", ready: true}
+	}
+	if message := o.blockedPod(); message != "" {
+		return health{reason: "PodFailing", message: message, degraded: true, progressing: changing}
+	}
+	rollout := ""
+	for _, set := range c.sets {
+		if !updated(&set) {
+			rollout = fmt.Sprintf("%d of %d pods of StatefulSet %s are up to date", set.Status.UpdatedReplicas, *set.Spec.Replicas, set.Name)
+		}
+	}
+	changing = changing || o.status.Pending != "" || o.replacingPods(c)
+	if reason, message := o.shortfall(c); reason != "" && !changing {
+		return health{reason: reason, message: message, degraded: true}
+	} else if message = cmp.Or(o.pendingSettings(), message, rollout); message != "" {
+		return health{reason: "Progressing", message: message, progressing: true}
+	}
+	return health{reason: "Ready", message: o.status.Headline, ready: true}
+}
+
+// updated reports whether a StatefulSet has exactly its pods, all from the current template.
+func updated(set *appsv1.StatefulSet) bool {
+	s := set.Status
+	return s.ObservedGeneration >= set.Generation && s.UpdatedReplicas == *set.Spec.Replicas && s.Replicas == *set.Spec.Replicas
+}
+
+// replacingPods reports whether a rolling update is in progress, which `kubectl rollout restart` can also start.
+func (o observation) replacingPods(c *cluster) bool {
+	return slices.ContainsFunc(c.sets, func(set appsv1.StatefulSet) bool {
+		return slices.ContainsFunc(o.pods, func(p corev1.Pod) bool {
+			revision := p.Labels[appsv1.ControllerRevisionHashLabelKey]
+			return p.GenerateName == set.Name+"-" && revision != set.Status.UpdateRevision
+		})
+	})
+}
+
+func (o observation) pendingSettings() string {
+	if o.status.Writable && o.status.Config != o.config {
+		return "waiting for the leader to load the new settings"
+	}
+	return o.status.Pending
+}
+
+// shortfall returns the most important way in which the cluster is not whole, or "".
+func (o observation) shortfall(c *cluster) (reason, message string) {
+	if !o.status.Writable {
+		return "NoLeader", cmp.Or(o.status.Critical, "no member accepts writes")
+	}
+	if _, others := o.members(c); len(others) > 0 {
+		return "MemberNotReady", "members that are not ready or not replicating: " + strings.Join(others, ", ")
+	}
+	for _, set := range c.sets {
+		if set.Status.ReadyReplicas < *set.Spec.Replicas {
+			return "PodNotReady", fmt.Sprintf("%d of %d pods of StatefulSet %s are ready", set.Status.ReadyReplicas, *set.Spec.Replicas, set.Name)
+		}
+	}
+	if o.status.Critical != "" {
+		return "Problem", o.status.Critical
+	}
+	return "", ""
+}
+
+// blockedPod describes a pod that is unlikely to start without help, or returns "".
+func (o observation) blockedPod() string {
+	blocking := []string{"ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "CrashLoopBackOff", "CreateContainerConfigError"}
+	for _, p := range o.pods {
+		for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
+			w := s.State.Waiting
+			// Other pods need the Secrets that the first member generates.
+			early := w != nil && w.Reason == "CreateContainerConfigError" && p.Labels[componentLabel] != "member"
+			if w != nil && slices.Contains(blocking, w.Reason) && !early {
+				return fmt.Sprintf("container %s of pod %s: %s: %s", s.Name, p.Name, w.Reason, w.Message)
+			}
+		}
+	}
+	return ""
+}
+
+// unscheduledPod describes a pod for which there is no node yet, or returns "".
+func (o observation) unscheduledPod() string {
+	for _, p := range o.pods {
+		for _, c := range p.Status.Conditions {
+			if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse {
+				return fmt.Sprintf("pod %s is not scheduled: %s", p.Name, c.Message)
+			}
+		}
+	}
+	return ""
+}

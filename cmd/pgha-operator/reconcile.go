@@ -1,0 +1,190 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/url"
+	"sync"
+	"time"
+
+	appsv1 "k8s.io/api/apps/v1"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"k8s.io/client-go/rest"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+	"sigs.k8s.io/controller-runtime/pkg/controller/controllerutil"
+
+	"github.com/pgha/pgha/internal/feature/kube/report"
+)
+
+const (
+	// repairInterval is how often an unchanged resource is applied again, which restores changed or deleted objects.
+	repairInterval = 5 * time.Minute
+	// retryInterval is the time after which a resource that could not be applied is tried again.
+	retryInterval = 30 * time.Second
+)
+
+type reconciler struct {
+	options
+	// api reads from the API server, so that no decision rests on a stale object. pods may be a cache.
+	api    client.Client
+	pods   client.Reader
+	chart  *renderer
+	rights rights
+	// attempts maps the UID of each resource to its last attempt.
+	attempts sync.Map
+}
+
+// attempt is the outcome of applying a revision.
+type attempt struct {
+	revision revision
+	next     time.Time
+	err      error
+}
+
+// newReconciler returns a reconciler for the charts in files, which has the layout of deploy/helm.
+func newReconciler(config *rest.Config, files fs.FS, o options) (*reconciler, error) {
+	api, err := client.New(config, client.Options{})
+	if err != nil {
+		return nil, fmt.Errorf("could not create the Kubernetes client: %w", err)
+	}
+	r := &reconciler{options: o, api: client.WithFieldOwner(api, manager), pods: api}
+	if r.chart, err = newRenderer(config, files); err != nil {
+		return nil, fmt.Errorf("could not load the chart: %w", err)
+	}
+	r.image.Tag = cmp.Or(o.image.Tag, r.chart.chart.Metadata.AppVersion)
+	r.rights, err = loadRights(files)
+	return r, err
+}
+
+// Reconcile applies one resource, passes its requests on and updates its status.
+func (r *reconciler) Reconcile(ctx context.Context, request ctrl.Request) (ctrl.Result, error) {
+	resource := newResource()
+	if request.Name == "" { // an object without instanceLabel
+		return ctrl.Result{}, nil
+	}
+	if err := r.api.Get(ctx, request.NamespacedName, resource); err != nil {
+		return ctrl.Result{}, client.IgnoreNotFound(err)
+	}
+	deleted := resource.GetDeletionTimestamp() != nil
+	if !deleted {
+		if err := r.setFinalizer(ctx, resource, controllerutil.AddFinalizer); err != nil {
+			return ctrl.Result{}, err
+		}
+	}
+	c, err := decode(resource)
+	if err == nil {
+		err = r.readSets(ctx, c)
+	}
+	if err != nil {
+		return ctrl.Result{}, err
+	}
+	if deleted {
+		return ctrl.Result{RequeueAfter: retryInterval}, r.remove(ctx, c)
+	}
+	before := c.status
+	last := r.applyIfDue(ctx, c)
+	if temporary(last.err) {
+		return ctrl.Result{}, last.err
+	}
+	if err := errors.Join(r.forwardRequests(ctx, c), r.updateStatus(ctx, c, before, last.err)); err != nil {
+		return ctrl.Result{}, err
+	}
+	return ctrl.Result{RequeueAfter: max(time.Until(last.next), time.Second)}, nil
+}
+
+func (r *reconciler) readSets(ctx context.Context, c *cluster) error {
+	var sets appsv1.StatefulSetList
+	if err := r.api.List(ctx, &sets, c.objects()...); err != nil {
+		return fmt.Errorf("could not list the StatefulSets: %w", err)
+	}
+	c.sets = sets.Items
+	return nil
+}
+
+func (r *reconciler) setFinalizer(
+	ctx context.Context, resource *unstructured.Unstructured, change func(client.Object, string) bool,
+) error {
+	patch := client.MergeFromWithOptions(resource.DeepCopy(), client.MergeFromWithOptimisticLock{})
+	if !change(resource, finalizer) {
+		return nil
+	}
+	return client.IgnoreNotFound(r.api.Patch(ctx, resource, patch))
+}
+
+// wanted returns the revision that c describes. The image and the restart stay as they are unless the resource names
+// others, so that neither a newer operator nor a removed annotation replaces a pod.
+func (r *reconciler) wanted(c *cluster) revision {
+	last := c.applied()
+	repository, _, _ := unstructured.NestedString(c.values, "image", "repository")
+	tag, _, _ := unstructured.NestedString(c.values, "image", "tag")
+	return revision{
+		Spec: fmt.Sprintf("%s/%d", c.GetUID(), c.GetGeneration()), Chart: r.chart.digest,
+		Image:   image{cmp.Or(repository, last.Image.Repository, r.image.Repository), cmp.Or(tag, last.Image.Tag, r.image.Tag)},
+		Restart: cmp.Or(c.GetAnnotations()[restartAnnotation], last.Restart),
+	}
+}
+
+// applyIfDue applies c unless the same revision was tried recently, and returns the last attempt.
+func (r *reconciler) applyIfDue(ctx context.Context, c *cluster) attempt {
+	want := r.wanted(c)
+	stored, _ := r.attempts.Load(c.GetUID())
+	last, _ := stored.(attempt)
+	if last.revision == want && time.Now().Before(last.next) && (last.err != nil || len(c.setsOf("member")) > 0) {
+		return last
+	}
+	last = attempt{revision: want, next: time.Now().Add(repairInterval), err: r.apply(ctx, c, want)}
+	if last.err == nil {
+		last.err = r.readSets(ctx, c)
+	}
+	if last.err != nil {
+		last.next = time.Now().Add(retryInterval)
+	}
+	if temporary(last.err) {
+		r.attempts.Delete(c.GetUID())
+	} else {
+		r.attempts.Store(c.GetUID(), last)
+	}
+	return last
+}
+
+// temporary reports whether err concerns the API server and not the resource.
+func temporary(err error) bool {
+	_, network := errors.AsType[*url.Error](err)
+	return network || apierrors.IsConflict(err) || apierrors.IsTooManyRequests(err) || apierrors.IsTimeout(err) ||
+		apierrors.IsServerTimeout(err) || apierrors.IsServiceUnavailable(err)
+}
+
+// forwardRequests copies the requests to the StatefulSets that the agents read. It does not depend on the spec, so a
+// switchover is possible while that cannot be applied.
+func (r *reconciler) forwardRequests(ctx context.Context, c *cluster) error {
+	text, err := json.Marshal(c.requests())
+	if err != nil {
+		return err
+	}
+	for _, set := range c.setsOf("member") {
+		if set.Annotations[report.RequestsAnnotation] == string(text) {
+			continue
+		}
+		patch := client.MergeFrom(set.DeepCopy())
+		set.Annotations = with(set.Annotations, report.RequestsAnnotation, string(text))
+		if err := r.api.Patch(ctx, set, patch); err != nil {
+			return fmt.Errorf("could not annotate StatefulSet %s: %w", set.Name, err)
+		}
+	}
+	return nil
+}
+
+// with sets a key in a map that may be nil.
+func with(m map[string]string, key, value string) map[string]string {
+	if m == nil {
+		m = map[string]string{}
+	}
+	m[key] = value
+	return m
+}

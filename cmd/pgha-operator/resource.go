@@ -1,0 +1,141 @@
+package main
+
+import (
+	"encoding/json"
+	"fmt"
+
+	appsv1 "k8s.io/api/apps/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pgha/pgha/internal/feature/kube/report"
+)
+
+const (
+	apiVersion = "pgha.github.io/v1alpha1"
+	kind       = "PghaCluster"
+	crdName    = "pghaclusters.pgha.github.io"
+	finalizer  = "pgha.github.io/objects"
+	// manager is the operator's name as a field manager, in Events and in managedByLabel.
+	manager = "pgha-operator"
+)
+
+// Labels and annotations that the chart sets.
+const (
+	managedByLabel = "app.kubernetes.io/managed-by"
+	instanceLabel  = "app.kubernetes.io/instance"
+	componentLabel = "app.kubernetes.io/component"
+	clusterLabel   = "pgha/cluster"
+	keepAnnotation = "helm.sh/resource-policy"
+	hookAnnotation = "helm.sh/hook"
+)
+
+const (
+	// appliedAnnotation on the members' StatefulSets holds a revision. It is not in the status, which is lost when a
+	// resource is restored from a backup.
+	appliedAnnotation = "pgha/applied"
+	// restartAnnotation on a resource is copied to the members' pod template, so that the leader replaces the pods.
+	restartAnnotation = "pgha/restart"
+)
+
+// revision describes how a cluster's objects were rendered.
+type revision struct {
+	// Spec identifies the resource and its generation, and Chart the content of the chart.
+	Spec    string `json:"spec"`
+	Chart   string `json:"chart"`
+	Image   image  `json:"image"`
+	Restart string `json:"restart,omitempty"`
+}
+
+type image struct {
+	Repository string `json:"repository"`
+	Tag        string `json:"tag"`
+}
+
+// status is the status of a resource. deploy/helm/testdata/operator/crd.yaml has its schema.
+type status struct {
+	ObservedGeneration int64              `json:"observedGeneration,omitempty"`
+	Conditions         []metav1.Condition `json:"conditions,omitempty"`
+	Members            string             `json:"members,omitempty"`
+	Image              string             `json:"image,omitempty"`
+	// Name is the prefix of the objects' names, and Lease the name of the consensus store if that is a Lease. A
+	// deletion needs both after the StatefulSets are gone.
+	Name  string `json:"name,omitempty"`
+	Lease string `json:"lease,omitempty"`
+	report.Cluster
+}
+
+// cluster is a resource with its StatefulSets, as read at the start of a reconciliation.
+type cluster struct {
+	*unstructured.Unstructured
+	// values is the spec without deletionPolicy. Numbers are float64, as when Helm reads a file.
+	values     map[string]any
+	deleteData bool
+	status     status
+	sets       []appsv1.StatefulSet
+}
+
+func newResource() *unstructured.Unstructured { return newObject(apiVersion, kind) }
+
+func newObject(apiVersion, kind string) *unstructured.Unstructured {
+	return &unstructured.Unstructured{Object: map[string]any{"apiVersion": apiVersion, "kind": kind}}
+}
+
+func decode(resource *unstructured.Unstructured) (*cluster, error) {
+	c := &cluster{Unstructured: resource, values: map[string]any{}}
+	if err := convert(resource.Object, &struct{ Spec, Status any }{&c.values, &c.status}); err != nil {
+		return nil, fmt.Errorf("could not decode the resource: %w", err)
+	}
+	c.deleteData = c.values["deletionPolicy"] == "Delete"
+	delete(c.values, "deletionPolicy")
+	return c, nil
+}
+
+// convert copies from to another type through its JSON form.
+func convert(from, to any) error {
+	text, err := json.Marshal(from)
+	if err != nil {
+		return err
+	}
+	return json.Unmarshal(text, to)
+}
+
+// objects selects the objects that the operator has applied for c, and their pods.
+func (c *cluster) objects() []client.ListOption {
+	return []client.ListOption{
+		client.InNamespace(c.GetNamespace()), client.MatchingLabels{managedByLabel: manager, instanceLabel: c.GetName()},
+	}
+}
+
+// setsOf returns the StatefulSets of a component of the chart, such as "member".
+func (c *cluster) setsOf(component string) (sets []*appsv1.StatefulSet) {
+	for i := range c.sets {
+		if c.sets[i].Labels[componentLabel] == component {
+			sets = append(sets, &c.sets[i])
+		}
+	}
+	return sets
+}
+
+// applied returns the revision that is in effect. It is zero for a new cluster.
+func (c *cluster) applied() (last revision) {
+	for _, set := range c.setsOf("member") {
+		if set.Name == set.Labels[clusterLabel] {
+			_ = json.Unmarshal([]byte(set.Annotations[appliedAnnotation]), &last) // an invalid value counts as none
+		}
+	}
+	return last
+}
+
+// requests returns the requests in the annotations that the agents carry out.
+func (c *cluster) requests() []report.Request {
+	annotations, requests := c.GetAnnotations(), []report.Request{}
+	arguments := map[string]string{report.Switchover: "pgha/switchover-candidate", report.Backup: "pgha/backup-type"}
+	for _, action := range []string{report.Switchover, report.Backup, report.AcceptRestore, report.AbandonRestore} {
+		if id := annotations["pgha/"+action]; id != "" {
+			requests = append(requests, report.Request{Action: action, ID: id, Argument: annotations[arguments[action]]})
+		}
+	}
+	return requests
+}

@@ -1,0 +1,238 @@
+package main
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"reflect"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	ctrl "sigs.k8s.io/controller-runtime"
+	"sigs.k8s.io/controller-runtime/pkg/client"
+
+	"github.com/pgha/pgha/internal/feature/kube/report"
+)
+
+// The types of the conditions. Flux reads Ready and Stalled, following the conventions of kstatus.
+const (
+	conditionReady       = "Ready"
+	conditionProgressing = "Progressing"
+	conditionDegraded    = "Degraded"
+	conditionStalled     = "Stalled"
+	conditionUpToDate    = "UpToDate"
+)
+
+// progressDeadline is how long a change may take before the cluster counts as degraded.
+const progressDeadline = 15 * time.Minute
+
+const (
+	restartAction = "restart"
+	// maxMessageBytes is the size limit of an Event's message.
+	maxMessageBytes = 1024
+)
+
+// updateStatus observes c and stores its status. failure is the reason why its spec could not be applied, or nil.
+func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status, failure error) error {
+	o, err := r.observe(ctx, c)
+	if err != nil {
+		return err
+	}
+	applied, s := c.applied(), &c.status
+	restarting := findRequest(before.Requests, restartAction).ID != applied.Restart
+	changing := restarting || before.ObservedGeneration != c.GetGeneration() && failure == nil ||
+		meta.IsStatusConditionTrue(before.Conditions, conditionProgressing) ||
+		findRequest(o.status.Requests, report.Switchover).State == report.Running
+	h := o.assess(c, changing)
+	if pod := o.unscheduledPod(); pod != "" && !h.ready {
+		h.message = pod
+	}
+	progress := meta.FindStatusCondition(before.Conditions, conditionProgressing)
+	if h.progressing && !h.degraded && progress != nil && progress.Status == metav1.ConditionTrue &&
+		time.Since(progress.LastTransitionTime.Time) > progressDeadline {
+		h.reason, h.degraded = "ProgressDeadlineExceeded", true
+	}
+	s.Cluster = merge(before.Cluster, o.status)
+	s.Requests = requestStates(c, before, s.Requests, h.ready)
+	if failure != nil {
+		h = health{reason: "NotApplied", message: failure.Error(), stalled: true, degraded: h.degraded && applied.Chart != ""}
+	}
+	healthy, others := o.members(c)
+	s.Members, s.ObservedGeneration = fmt.Sprintf("%d/%d", len(healthy), len(healthy)+len(others)), c.GetGeneration()
+	c.setConditions(h)
+	if applied.Chart != "" {
+		s.Image = applied.Image.Repository + ":" + applied.Image.Tag
+		current := health{reason: "CurrentChart", message: "the cluster has chart " + applied.Chart}
+		if applied.Chart != r.chart.digest {
+			current = health{reason: "OtherChart", message: fmt.Sprintf("the cluster has chart %s, and the operator %s; "+
+				"to apply it, set the annotation %s or change spec.image", applied.Chart, r.chart.digest, restartAnnotation)}
+		}
+		c.setCondition(conditionUpToDate, applied.Chart == r.chart.digest, current)
+	}
+	return r.writeStatus(ctx, c, before)
+}
+
+func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, _ error) {
+	var pods corev1.PodList
+	if err := r.pods.List(ctx, &pods, c.objects()...); err != nil {
+		return o, fmt.Errorf("could not list the pods: %w", err)
+	}
+	slices.SortFunc(pods.Items, func(a, b corev1.Pod) int { return strings.Compare(a.Name, b.Name) })
+	o.pods, o.status = pods.Items, bestStatus(pods.Items)
+	if sets := c.setsOf("member"); len(sets) > 0 {
+		c.status.Name = sets[0].Labels[clusterLabel]
+		var config corev1.ConfigMap
+		err := r.api.Get(ctx, client.ObjectKey{Namespace: c.GetNamespace(), Name: c.status.Name}, &config)
+		if client.IgnoreNotFound(err) != nil {
+			return o, fmt.Errorf("could not read the ConfigMap: %w", err)
+		}
+		o.config = report.Checksum(func(name string) string { return config.Data[name] })
+	}
+	return o, nil
+}
+
+// merge returns the published state. The history is kept while no leader publishes it, so that no Event is repeated.
+func merge(old report.Cluster, published report.Status) report.Cluster {
+	now := published.Cluster
+	now.Version, now.Restore = cmp.Or(now.Version, old.Version), cmp.Or(now.Restore, old.Restore)
+	now.LastRoleChange = cmp.Or(now.LastRoleChange, old.LastRoleChange)
+	if now.LastBackup.Before(old.LastBackup) {
+		now.LastBackup = old.LastBackup
+	}
+	if !published.Writable {
+		now.BackupError = old.BackupError
+	}
+	if len(now.Requests) == 0 {
+		now.Requests = old.Requests
+	}
+	return now
+}
+
+func findRequest(results []report.Result, action string) report.Result {
+	if i := slices.IndexFunc(results, func(r report.Result) bool { return r.Action == action }); i >= 0 {
+		return results[i]
+	}
+	return report.Result{}
+}
+
+// requestStates adds to the agents' results the requests that they have not started, and the restart.
+func requestStates(c *cluster, before status, results []report.Result, ready bool) []report.Result {
+	results = slices.Clone(results)
+	set := func(r report.Result) {
+		results = append(slices.DeleteFunc(results, func(old report.Result) bool { return old.Action == r.Action }), r)
+	}
+	for _, request := range c.requests() {
+		if findRequest(results, request.Action).ID != request.ID {
+			set(report.Result{Action: request.Action, ID: request.ID, State: report.Pending, Message: "waiting for the leader"})
+		}
+	}
+	applied := c.applied().Restart
+	restart := report.Result{Action: restartAction, ID: cmp.Or(c.GetAnnotations()[restartAnnotation], applied), State: report.Running}
+	if old := findRequest(before.Requests, restartAction); restart.ID != applied {
+		restart.State, restart.Message = report.Pending, "the spec cannot be applied"
+	} else if ready || old.ID == applied && old.State == report.Succeeded {
+		restart.State = report.Succeeded
+	}
+	if restart.ID != "" {
+		set(restart)
+	}
+	slices.SortFunc(results, func(a, b report.Result) int { return strings.Compare(a.Action, b.Action) })
+	return results
+}
+
+func (c *cluster) setConditions(h health) {
+	c.status.Conditions = slices.Clone(c.status.Conditions) // the previous status shares them
+	c.setCondition(conditionReady, h.ready, h)
+	for _, condition := range []struct {
+		name  string
+		holds bool
+	}{{conditionProgressing, h.progressing}, {conditionDegraded, h.degraded}, {conditionStalled, h.stalled}} {
+		if condition.holds {
+			c.setCondition(condition.name, true, h)
+		} else {
+			c.setCondition(condition.name, false, health{reason: "Not" + condition.name})
+		}
+	}
+}
+
+func (c *cluster) setCondition(name string, holds bool, h health) {
+	value := metav1.ConditionFalse
+	if holds {
+		value = metav1.ConditionTrue
+	}
+	meta.SetStatusCondition(&c.status.Conditions, metav1.Condition{
+		Type: name, Status: value, Reason: h.reason, Message: truncate(h.message), ObservedGeneration: c.GetGeneration(),
+	})
+}
+
+// writeStatus stores the status if it has changed, and reports the changes as Events.
+func (r *reconciler) writeStatus(ctx context.Context, c *cluster, before status) error {
+	var old, next map[string]any
+	if err := cmp.Or(convert(before, &old), convert(c.status, &next)); err != nil || reflect.DeepEqual(old, next) {
+		return err
+	}
+	patch := client.MergeFrom(c.DeepCopy())
+	c.Object["status"] = next
+	if err := r.api.Status().Patch(ctx, c.Unstructured, patch); err != nil {
+		return client.IgnoreNotFound(fmt.Errorf("could not update the status: %w", err))
+	}
+	for _, e := range events(before, c.status) {
+		e.GenerateName, e.Namespace, e.Source.Component = c.GetName()+"-", c.GetNamespace(), manager
+		e.FirstTimestamp, e.LastTimestamp, e.Count = metav1.Now(), metav1.Now(), 1
+		e.InvolvedObject = corev1.ObjectReference{
+			APIVersion: apiVersion, Kind: kind, Namespace: c.GetNamespace(), Name: c.GetName(), UID: c.GetUID(),
+		}
+		log := ctrl.LoggerFrom(ctx).WithValues("reason", e.Reason, "message", e.Message)
+		log.Info("cluster changed")
+		if err := r.api.Create(ctx, &e); err != nil {
+			log.Error(err, "could not create an Event")
+		}
+	}
+	return nil
+}
+
+// events returns an Event for each notable difference between two statuses.
+func events(before, now status) (list []corev1.Event) {
+	add := func(warning bool, reason, message string) {
+		e := corev1.Event{Type: corev1.EventTypeNormal, Reason: reason, Message: truncate(message)}
+		if warning {
+			e.Type = corev1.EventTypeWarning
+		}
+		list = append(list, e)
+	}
+	if change := now.LastRoleChange; change != nil && !reflect.DeepEqual(change, before.LastRoleChange) {
+		add(change.State == "Failover", change.State, change.Message)
+	}
+	if restore := now.Restore; restore != nil && !reflect.DeepEqual(restore, before.Restore) {
+		add(restore.State == "failed", "Restore", restore.Message)
+	}
+	if now.LastBackup.After(before.LastBackup) {
+		add(false, "BackupSucceeded", "a backup ended at "+now.LastBackup.Format(time.RFC3339))
+	}
+	if now.BackupError != "" && now.BackupError != before.BackupError {
+		add(true, "BackupFailed", now.BackupError)
+	}
+	for _, r := range now.Requests {
+		if r != findRequest(before.Requests, r.Action) && r.State != report.Pending {
+			add(r.State == report.Failed, "Request"+r.State, strings.TrimSuffix(fmt.Sprintf("%s %q: %s", r.Action, r.ID, r.Message), ": "))
+		}
+	}
+	for _, name := range []string{conditionReady, conditionDegraded, conditionStalled} {
+		c, old := meta.FindStatusCondition(now.Conditions, name), meta.FindStatusCondition(before.Conditions, name)
+		if c != nil && c.Status == metav1.ConditionTrue && (old == nil || old.Status != c.Status) {
+			add(name != conditionReady, c.Reason, c.Message)
+		}
+	}
+	return list
+}
+
+func truncate(text string) string {
+	if len(text) <= maxMessageBytes {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxMessageBytes-3], "") + "..."
+}

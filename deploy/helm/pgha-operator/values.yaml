@@ -1,0 +1,19 @@
+# Default values of the pgha-operator chart. See docs/how-to/operator.md.
+
+# The operator's image, built from deploy/docker/operator.Dockerfile.
+image:
+  repository: pgha-operator
+  tag: "" # default: the chart's appVersion
+  pullSecrets: [] # names of image pull Secrets
+# The image of new clusters whose spec names none. A change does not affect existing clusters.
+clusterImage:
+  repository: pgha
+  tag: "" # default: the chart's appVersion
+# Bounds on the number of members of each cluster. A resource outside of them is not applied.
+members: {min: 1, max: 20}
+
+resources:
+  requests: {cpu: 50m}
+  limits: {memory: 256Mi}
+nodeSelector: {}
+tolerations: []

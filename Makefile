@@ -136,7 +136,7 @@ unit-and-sim:
 
 # .ci/run calls this target and ci-current after `make test`.
 .PHONY: ci
-ci: unit-slow static race sim chart monitoring notifications ui-test stores integration-rest
+ci: unit-slow static race sim chart monitoring notifications ui-test stores operator-test integration-rest
 
 .PHONY: static
 static: tidy-check check-gen lint lint-workflows docs

@@ -25,7 +25,7 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 	last := c.applied()
 	// A cluster stays on its chart until its resource changes, and even then pods are replaced only on request.
 	keepPods := last.Chart != "" && last.Chart != want.Chart && last.Restart == want.Restart && last.Image == want.Image
-	if keepPods && last.Spec == want.Spec {
+	if keepPods && last.Spec == want.Spec && c.mainSet() != nil {
 		return nil
 	}
 	if err := r.checkMembers(c); err != nil {
@@ -122,14 +122,14 @@ func (r *reconciler) rehearse(ctx context.Context, c *cluster, o *unstructured.U
 	live := newObject(o.GetAPIVersion(), o.GetKind())
 	err := r.api.Get(ctx, client.ObjectKeyFromObject(o), live)
 	exists := err == nil
-	switch labels := live.GetLabels(); {
+	switch {
 	case meta.IsNoMatchError(err):
 		return fmt.Errorf("the Kubernetes cluster has no kind %s; install the Prometheus Operator, or set "+
 			"spec.monitoring.podMonitor and spec.monitoring.rules to false", o.GetKind())
 	case client.IgnoreNotFound(err) != nil:
 		return fmt.Errorf("could not read %s: %w", describe(o), err)
-	case exists && (labels[instanceLabel] != c.GetName() || labels[managedByLabel] != manager && !isKept(live)):
-		return fmt.Errorf("%s already exists and does not belong to this resource; remove it, or use another name", describe(o))
+	case exists && !c.owns(live):
+		return fmt.Errorf("%s already exists and does not belong to this resource; set spec.fullnameOverride to another name", describe(o))
 	case o.GetKind() == "RoleBinding": // the API server would reject it because its Role does not exist yet
 		return nil
 	}
@@ -139,10 +139,19 @@ func (r *reconciler) rehearse(ctx context.Context, c *cluster, o *unstructured.U
 	}
 	before, _, _ := unstructured.NestedFieldNoCopy(live.Object, "spec", "template")
 	after, _, _ := unstructured.NestedFieldNoCopy(result.Object, "spec", "template")
-	if keepPods && exists && !reflect.DeepEqual(before, after) {
+	if keepPods && (exists || isMainSet(o)) && !reflect.DeepEqual(before, after) {
 		return errNewerChart
 	}
 	return nil
+}
+
+// owns reports whether an existing object is one of c, or was kept when a Helm release with its name was uninstalled.
+func (c *cluster) owns(live *unstructured.Unstructured) bool {
+	labels := live.GetLabels()
+	if name, labeled := labels[resourceLabel]; labeled {
+		return name == c.GetName()
+	}
+	return isKept(live) && (labels[instanceLabel] == c.GetName() || labels[componentLabel] == "backups")
 }
 
 // planEtcdGrowth handles a larger etcd.persistence.size, which the chart rejects because claim templates are immutable.
@@ -218,7 +227,7 @@ func (r *reconciler) deleteObjects(ctx context.Context, c *cluster, unwanted fun
 	return nil
 }
 
-func appliedByOperator(o *unstructured.Unstructured) bool {
+func appliedByOperator(o client.Object) bool {
 	for _, entry := range o.GetManagedFields() {
 		if entry.Manager == manager {
 			return true

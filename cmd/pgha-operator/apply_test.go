@@ -12,6 +12,8 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 	"k8s.io/apimachinery/pkg/api/meta"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
 	"sigs.k8s.io/controller-runtime/pkg/client"
 	"sigs.k8s.io/yaml"
 
@@ -150,8 +152,17 @@ func TestRights_AuthorNeedsThemAll(t *testing.T) {
 	if s := f.reconcile(); findRequest(s.Requests, report.Switchover).State != report.Pending {
 		t.Errorf("requests = %v", s.Requests)
 	}
-	if got := f.members().Annotations[report.RequestsAnnotation]; got != `[{"action":"switchover","id":"1","argument":"pg-pgha-1"}]` {
+	if got := f.members().Annotations[report.RequestsAnnotation]; !strings.Contains(got, `"id":"1","argument":"pg-pgha-1"`) {
 		t.Errorf("the agents get %s", got)
+	}
+	// The garbage collector would delete a resource whose owner does not exist.
+	const owner = "metadata: {ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: x, uid: x}]}"
+	f.must(f.api.Create(t.Context(), f.object(`{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding,
+  metadata: {name: operate}, roleRef: {kind: ClusterRole, name: pgha-operate}, subjects: [{kind: User, name: limited}]}`)))
+	for _, patch := range []string{owner, "metadata: {finalizers: null}"} {
+		if err := f.patchAs("limited", patch); !strings.Contains(fmt.Sprint(err), "the right to delete") {
+			t.Errorf("%s: got the error %v", patch, err)
+		}
 	}
 	// Each step adds what the last one lacked. Kubernetes' role edit is the sum of these two.
 	for i, step := range []struct{ role, patch, refusal string }{
@@ -199,7 +210,16 @@ func TestUpgrade_ReplacesPodsOnlyOnRequest(t *testing.T) {
 	if !reflect.DeepEqual(pods, f.members().Spec.Template) {
 		t.Error("removing the annotation changed the pods")
 	}
-	if s := f.patch("spec: {image: {tag: '3'}}"); s.Image != "pgha:3" {
+	f.patch("metadata: {annotations: {pgha/restart: '2'}}")
+	s := f.patch("metadata: {annotations: {pgha/restart: '1'}}")
+	if findRequest(s.Requests, restartAction).State != report.Failed || f.members().Spec.Template.Annotations[restartAnnotation] != "2" {
+		t.Errorf("an earlier restart was repeated: %v", s.Requests)
+	}
+
+	f.startOperator(helm.Files, "4")
+	f.must(f.api.Delete(t.Context(), f.members()))
+	f.wantStalled(f.reconcile(), "would replace pods")
+	if s := f.patch("spec: {image: {tag: '5'}}"); s.Image != "pgha:5" {
 		t.Errorf("image = %s", s.Image)
 	}
 }
@@ -249,6 +269,19 @@ func TestDelete_KeepsDataUnlessRequested(t *testing.T) {
 	f.delete()
 	wantObjects("Lease "+lease, "PersistentVolumeClaim data-pg-pgha-0", "PersistentVolumeClaim other",
 		"PersistentVolumeClaim pg-pgha-backups", "Secret pg-pgha-cluster-secret", "Secret pg-pgha-credentials")
+
+	for _, kept := range []string{"PersistentVolumeClaim, metadata: {name: pg-pgha-backups}", "Secret, metadata: {name: pg-pgha-credentials}"} {
+		asLeftByHelm := fmt.Appendf(nil, `{"metadata":{"labels":{%q:null,%q:"Helm"}}}`, resourceLabel, managedByLabel)
+		f.must(f.api.Patch(t.Context(), f.object("{apiVersion: v1, kind: "+kept+"}"), client.RawPatch(types.MergePatchType, asLeftByHelm)))
+	}
+	f.wantStalled(f.create("{"+spec+"}"), "")
+	orphan := client.PropagationPolicy(metav1.DeletePropagationOrphan)
+	if err := f.api.Delete(t.Context(), f.resource("{}"), orphan); !strings.Contains(fmt.Sprint(err), "spec.deletionPolicy to Orphan") {
+		t.Fatalf("--cascade=orphan: got the error %v", err)
+	}
+	f.patch("spec: {deletionPolicy: Orphan}")
+	f.delete()
+	f.members()
 
 	f.wantStalled(f.create("{deletionPolicy: Delete, "+spec+"}"), "")
 	f.delete()

@@ -6,11 +6,19 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
+	"k8s.io/apimachinery/pkg/apis/meta/v1/unstructured"
 
 	"github.com/pgha/pgha/internal/feature/kube/report"
+)
+
+const (
+	maxProblems = 10
+	// maxReplicas is the limit of the resource's schema. `kubectl scale` could exceed it.
+	maxReplicas = 100
 )
 
 // health is the state of a cluster, from which the conditions follow.
@@ -41,7 +49,22 @@ func bestStatus(pods []corev1.Pod) (best report.Status) {
 			best, found = s, true
 		}
 	}
-	return best
+	return limited(best)
+}
+
+// limited bounds what a compromised member can make the operator store and report.
+func limited(s report.Status) report.Status {
+	var requests []report.Result
+	for _, action := range agentActions() {
+		if r := findRequest(s.Requests, action); r.ID != "" {
+			requests = append(requests, r)
+		}
+	}
+	s.Requests, s.Problems = requests, s.Problems[:min(len(s.Problems), maxProblems)]
+	if time.Until(s.LastBackup) > time.Minute {
+		s.LastBackup = time.Time{}
+	}
+	return s
 }
 
 func isReady(p *corev1.Pod) bool {
@@ -50,12 +73,15 @@ func isReady(p *corev1.Pod) bool {
 	})
 }
 
-// members returns the names of the members that c should have, divided by whether they are ready and replicate.
+// members returns the names of the members that c should have, divided by whether they run and replicate. The readiness
+// of their pods does not count, because it also fails during a burst of writes, and always with the tag nostream.
 func (o observation) members(c *cluster) (healthy, others []string) {
 	for _, set := range c.setsOf("member") {
-		for i := range *set.Spec.Replicas {
+		for i := range min(*set.Spec.Replicas, maxReplicas) {
 			name := fmt.Sprintf("%s-%d", set.Name, i)
-			running := slices.ContainsFunc(o.pods, func(p corev1.Pod) bool { return p.Name == name && isReady(&p) })
+			running := slices.ContainsFunc(o.pods, func(p corev1.Pod) bool {
+				return p.Name == name && p.Status.Phase == corev1.PodRunning && p.DeletionTimestamp == nil
+			})
 			if running && slices.Contains(o.status.Healthy, name) {
 				healthy = append(healthy, name)
 			} else {
@@ -80,7 +106,7 @@ func (o observation) assess(c *cluster, changing bool) health {
 	}
 	rollout := ""
 	for _, set := range c.sets {
-		if !updated(&set) {
+		if !c.updated(&set) {
 			rollout = fmt.Sprintf("%d of %d pods of StatefulSet %s are up to date", set.Status.UpdatedReplicas, *set.Spec.Replicas, set.Name)
 		}
 	}
@@ -94,9 +120,16 @@ func (o observation) assess(c *cluster, changing bool) health {
 }
 
 // updated reports whether a StatefulSet has exactly its pods, all from the current template.
-func updated(set *appsv1.StatefulSet) bool {
+func (c *cluster) updated(set *appsv1.StatefulSet) bool {
 	s := set.Status
-	return s.ObservedGeneration >= set.Generation && s.UpdatedReplicas == *set.Spec.Replicas && s.Replicas == *set.Spec.Replicas
+	counted := s.Replicas == *set.Spec.Replicas || c.autoscaled(set)
+	return s.ObservedGeneration >= set.Generation && s.UpdatedReplicas == s.Replicas && counted
+}
+
+// autoscaled reports whether the number of a set's pods changes in normal operation.
+func (c *cluster) autoscaled(set *appsv1.StatefulSet) bool {
+	limit, _, _ := unstructured.NestedFloat64(c.values, "proxy", "maxReplicas")
+	return set.Labels[componentLabel] == "proxy" && limit > 0
 }
 
 // replacingPods reports whether a rolling update is in progress, which `kubectl rollout restart` can also start.
@@ -122,10 +155,11 @@ func (o observation) shortfall(c *cluster) (reason, message string) {
 		return "NoLeader", cmp.Or(o.status.Critical, "no member accepts writes")
 	}
 	if _, others := o.members(c); len(others) > 0 {
-		return "MemberNotReady", "members that are not ready or not replicating: " + strings.Join(others, ", ")
+		return "MemberNotReady", "members that are not running or not replicating: " + strings.Join(others, ", ")
 	}
 	for _, set := range c.sets {
-		if set.Status.ReadyReplicas < *set.Spec.Replicas {
+		enough := set.Status.ReadyReplicas >= *set.Spec.Replicas || c.autoscaled(&set) && set.Status.ReadyReplicas > 0
+		if !enough && set.Labels[componentLabel] != "member" {
 			return "PodNotReady", fmt.Sprintf("%d of %d pods of StatefulSet %s are ready", set.Status.ReadyReplicas, *set.Spec.Replicas, set.Name)
 		}
 	}

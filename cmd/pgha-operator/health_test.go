@@ -20,11 +20,20 @@ func healthyCluster() (*cluster, *observation) {
 	o.status.Leader = "pg-0"
 	for i := range 2 {
 		p := corev1.Pod{Status: corev1.PodStatus{Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}}}
+		p.Status.Phase = corev1.PodRunning
 		p.Name, p.GenerateName = fmt.Sprint("pg-", i), "pg-"
 		p.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: "1", componentLabel: "member"}
 		o.pods = append(o.pods, p)
 	}
 	return &cluster{sets: []appsv1.StatefulSet{set}, values: map[string]any{}}, o
+}
+
+// addProxies adds three proxies, of which two are ready.
+func addProxies(c *cluster) {
+	set := appsv1.StatefulSet{Spec: appsv1.StatefulSetSpec{Replicas: new(int32(3))}}
+	set.Name, set.Labels = "pg-proxy", map[string]string{componentLabel: "proxy"}
+	set.Status = appsv1.StatefulSetStatus{Replicas: 2, UpdatedReplicas: 2, ReadyReplicas: 2}
+	c.sets = append(c.sets, set)
 }
 
 func TestAssess_Conditions(t *testing.T) {
@@ -34,10 +43,16 @@ func TestAssess_Conditions(t *testing.T) {
 		// The reasons in a settled cluster, and after a change of the spec.
 		settled, changing string
 	}{
-		"healthy":          {func(*cluster, *observation) {}, "Ready", "Ready"},
-		"no status":        {func(_ *cluster, o *observation) { o.status = report.Status{} }, "NoLeader", "Progressing"},
-		"standby stopped":  {func(_ *cluster, o *observation) { o.status.Healthy = o.status.Healthy[:1] }, "MemberNotReady", "Progressing"},
-		"pod not ready":    {func(_ *cluster, o *observation) { o.pods[1].Status.Conditions = nil }, "MemberNotReady", "Progressing"},
+		"healthy":         {func(*cluster, *observation) {}, "Ready", "Ready"},
+		"no status":       {func(_ *cluster, o *observation) { o.status = report.Status{} }, "NoLeader", "Progressing"},
+		"standby stopped": {func(_ *cluster, o *observation) { o.status.Healthy = o.status.Healthy[:1] }, "MemberNotReady", "Progressing"},
+		"pod missing":     {func(_ *cluster, o *observation) { o.pods = o.pods[:1] }, "MemberNotReady", "Progressing"},
+		"lagging standby": {func(_ *cluster, o *observation) { o.pods[1].Status.Conditions = nil }, "Ready", "Ready"},
+		"proxy down":      {func(c *cluster, _ *observation) { addProxies(c) }, "PodNotReady", "Progressing"},
+		"autoscaling": {func(c *cluster, _ *observation) {
+			addProxies(c)
+			c.values["proxy"] = map[string]any{"maxReplicas": 4.0}
+		}, "Ready", "Ready"},
 		"critical problem": {func(_ *cluster, o *observation) { o.status.Critical = "disk full" }, "Problem", "Progressing"},
 		"old settings":     {func(_ *cluster, o *observation) { o.config = "new" }, "Progressing", "Progressing"},
 		"pending restart":  {func(_ *cluster, o *observation) { o.status.Pending = "restart" }, "Progressing", "Progressing"},

@@ -3,11 +3,14 @@ package main
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
 	"net/url"
+	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -27,6 +30,8 @@ const (
 	repairInterval = 5 * time.Minute
 	// retryInterval is the time after which a resource that could not be applied is tried again.
 	retryInterval = 30 * time.Second
+	// maxRestarts is the number of values of restartAnnotation that are remembered.
+	maxRestarts = 20
 )
 
 type reconciler struct {
@@ -103,7 +108,8 @@ func (r *reconciler) readSets(ctx context.Context, c *cluster) error {
 	if err := r.api.List(ctx, &sets, c.objects()...); err != nil {
 		return fmt.Errorf("could not list the StatefulSets: %w", err)
 	}
-	c.sets = sets.Items
+	// Anyone who can create a StatefulSet can give it the label.
+	c.sets = slices.DeleteFunc(sets.Items, func(set appsv1.StatefulSet) bool { return !appliedByOperator(&set) })
 	return nil
 }
 
@@ -123,19 +129,29 @@ func (r *reconciler) wanted(c *cluster) revision {
 	last := c.applied()
 	repository, _, _ := unstructured.NestedString(c.values, "image", "repository")
 	tag, _, _ := unstructured.NestedString(c.values, "image", "tag")
-	return revision{
+	want := revision{
 		Spec: fmt.Sprintf("%s/%d", c.GetUID(), c.GetGeneration()), Chart: r.chart.digest,
 		Image:   image{cmp.Or(repository, last.Image.Repository, r.image.Repository), cmp.Or(tag, last.Image.Tag, r.image.Tag)},
-		Restart: cmp.Or(c.GetAnnotations()[restartAnnotation], last.Restart),
+		Restart: last.Restart, Restarts: last.Restarts,
 	}
+	if id := c.GetAnnotations()[restartAnnotation]; id != "" && !last.used(id) {
+		all := last.Restarts + restartHash(id)
+		want.Restart, want.Restarts = id, all[max(0, len(all)-maxRestarts*len(restartHash(id))):]
+	}
+	return want
 }
+
+func restartHash(id string) string { return fmt.Sprintf("%.4x,", sha256.Sum256([]byte(id))) }
+
+// used reports whether id is the last restart or an earlier one.
+func (r revision) used(id string) bool { return strings.Contains(r.Restarts, restartHash(id)) }
 
 // applyIfDue applies c unless the same revision was tried recently, and returns the last attempt.
 func (r *reconciler) applyIfDue(ctx context.Context, c *cluster) attempt {
 	want := r.wanted(c)
 	stored, _ := r.attempts.Load(c.GetUID())
 	last, _ := stored.(attempt)
-	if last.revision == want && time.Now().Before(last.next) && (last.err != nil || len(c.setsOf("member")) > 0) {
+	if last.revision == want && time.Now().Before(last.next) && (last.err != nil || c.mainSet() != nil) {
 		return last
 	}
 	last = attempt{revision: want, next: time.Now().Add(repairInterval), err: r.apply(ctx, c, want)}

@@ -24,8 +24,7 @@ func (r *reconciler) remove(ctx context.Context, c *cluster) error {
 	if err := r.api.Get(ctx, client.ObjectKey{Name: crdName}, definition); err != nil {
 		return fmt.Errorf("could not read the CustomResourceDefinition: %w", err)
 	}
-	orphan := definition.GetDeletionTimestamp() != nil || controllerutil.ContainsFinalizer(c, metav1.FinalizerOrphanDependents)
-	if !orphan {
+	if definition.GetDeletionTimestamp() == nil && c.deletionPolicy != "Orphan" {
 		if done, err := r.deleteCluster(ctx, c); !done {
 			return err
 		}
@@ -40,7 +39,7 @@ func (r *reconciler) deleteCluster(ctx context.Context, c *cluster) (done bool, 
 		return false, err
 	}
 	var pods corev1.PodList
-	if err := r.api.List(ctx, &pods, c.objects()...); err != nil {
+	if err := r.api.List(ctx, &pods, c.pods()...); err != nil {
 		return false, fmt.Errorf("could not list the pods: %w", err)
 	}
 	for _, p := range pods.Items {
@@ -50,8 +49,9 @@ func (r *reconciler) deleteCluster(ctx context.Context, c *cluster) (done bool, 
 			return false, r.writeStatus(ctx, c, before)
 		}
 	}
-	err := r.deleteObjects(ctx, c, func(o *unstructured.Unstructured) bool { return c.deleteData || !isKept(o) })
-	if err == nil && c.deleteData && c.status.Name != "" {
+	deleteData := c.deletionPolicy == "Delete"
+	err := r.deleteObjects(ctx, c, func(o *unstructured.Unstructured) bool { return deleteData || !isKept(o) })
+	if err == nil && deleteData && c.status.Name != "" {
 		err = r.deleteState(ctx, c)
 	}
 	return err == nil, err

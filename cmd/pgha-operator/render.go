@@ -123,7 +123,7 @@ func stamp(objects []*unstructured.Unstructured, c *cluster, want revision) erro
 		return err
 	}
 	for _, o := range objects {
-		o.SetLabels(with(with(o.GetLabels(), managedByLabel, manager), instanceLabel, c.GetName()))
+		o.SetLabels(with(with(o.GetLabels(), managedByLabel, manager), resourceLabel, c.GetName()))
 		if !isMemberSet(o) {
 			continue
 		}

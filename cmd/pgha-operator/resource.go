@@ -3,6 +3,9 @@ package main
 import (
 	"encoding/json"
 	"fmt"
+	"slices"
+	"strings"
+	"time"
 
 	appsv1 "k8s.io/api/apps/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
@@ -32,7 +35,9 @@ const (
 )
 
 const (
-	// appliedAnnotation on the members' StatefulSets holds a revision. It is not in the status, which is lost when a
+	// resourceLabel on each applied object names its resource. The backup claim lacks instanceLabel on purpose.
+	resourceLabel = "pgha/resource"
+	// appliedAnnotation on the members' StatefulSets holds a revision. The status has a copy, but that is lost when a
 	// resource is restored from a backup.
 	appliedAnnotation = "pgha/applied"
 	// restartAnnotation on a resource is copied to the members' pod template, so that the leader replaces the pods.
@@ -46,6 +51,8 @@ type revision struct {
 	Chart   string `json:"chart"`
 	Image   image  `json:"image"`
 	Restart string `json:"restart,omitempty"`
+	// Restarts holds hashes of the last values of Restart, so that reverting a commit in Git does not repeat one.
+	Restarts string `json:"restarts,omitempty"`
 }
 
 type image struct {
@@ -63,6 +70,8 @@ type status struct {
 	// deletion needs both after the StatefulSets are gone.
 	Name  string `json:"name,omitempty"`
 	Lease string `json:"lease,omitempty"`
+	// Applied is the last value of appliedAnnotation.
+	Applied string `json:"applied,omitempty"`
 	report.Cluster
 }
 
@@ -70,10 +79,10 @@ type status struct {
 type cluster struct {
 	*unstructured.Unstructured
 	// values is the spec without deletionPolicy. Numbers are float64, as when Helm reads a file.
-	values     map[string]any
-	deleteData bool
-	status     status
-	sets       []appsv1.StatefulSet
+	values         map[string]any
+	deletionPolicy any
+	status         status
+	sets           []appsv1.StatefulSet
 }
 
 func newResource() *unstructured.Unstructured { return newObject(apiVersion, kind) }
@@ -87,7 +96,7 @@ func decode(resource *unstructured.Unstructured) (*cluster, error) {
 	if err := convert(resource.Object, &struct{ Spec, Status any }{&c.values, &c.status}); err != nil {
 		return nil, fmt.Errorf("could not decode the resource: %w", err)
 	}
-	c.deleteData = c.values["deletionPolicy"] == "Delete"
+	c.deletionPolicy = c.values["deletionPolicy"]
 	delete(c.values, "deletionPolicy")
 	return c, nil
 }
@@ -101,8 +110,13 @@ func convert(from, to any) error {
 	return json.Unmarshal(text, to)
 }
 
-// objects selects the objects that the operator has applied for c, and their pods.
+// objects selects the objects that the operator has applied for c.
 func (c *cluster) objects() []client.ListOption {
+	return []client.ListOption{client.InNamespace(c.GetNamespace()), client.MatchingLabels{resourceLabel: c.GetName()}}
+}
+
+// pods selects the pods of c.
+func (c *cluster) pods() []client.ListOption {
 	return []client.ListOption{
 		client.InNamespace(c.GetNamespace()), client.MatchingLabels{managedByLabel: manager, instanceLabel: c.GetName()},
 	}
@@ -118,24 +132,62 @@ func (c *cluster) setsOf(component string) (sets []*appsv1.StatefulSet) {
 	return sets
 }
 
-// applied returns the revision that is in effect. It is zero for a new cluster.
-func (c *cluster) applied() (last revision) {
+// mainSet returns the StatefulSet of the top-level members, or nil.
+func (c *cluster) mainSet() *appsv1.StatefulSet {
 	for _, set := range c.setsOf("member") {
 		if set.Name == set.Labels[clusterLabel] {
-			_ = json.Unmarshal([]byte(set.Annotations[appliedAnnotation]), &last) // an invalid value counts as none
+			return set
 		}
 	}
+	return nil
+}
+
+// appliedText returns the revision that is in effect as JSON, or "" for a new cluster.
+func (c *cluster) appliedText() string {
+	if set := c.mainSet(); set != nil {
+		return set.Annotations[appliedAnnotation]
+	}
+	return c.status.Applied
+}
+
+func (c *cluster) applied() (last revision) {
+	_ = json.Unmarshal([]byte(c.appliedText()), &last) // an invalid value counts as none
 	return last
 }
 
-// requests returns the requests in the annotations that the agents carry out.
+// agentActions returns the actions that the agents carry out.
+func agentActions() []string {
+	return []string{report.Switchover, report.Backup, report.AcceptRestore, report.AbandonRestore}
+}
+
+// requests returns the requests for the agents. One that was passed on before keeps its time.
 func (c *cluster) requests() []report.Request {
+	var known []report.Request
+	if set := c.mainSet(); set != nil {
+		_ = json.Unmarshal([]byte(set.Annotations[report.RequestsAnnotation]), &known) // missing at first
+	}
 	annotations, requests := c.GetAnnotations(), []report.Request{}
 	arguments := map[string]string{report.Switchover: "pgha/switchover-candidate", report.Backup: "pgha/backup-type"}
-	for _, action := range []string{report.Switchover, report.Backup, report.AcceptRestore, report.AbandonRestore} {
-		if id := annotations["pgha/"+action]; id != "" {
-			requests = append(requests, report.Request{Action: action, ID: id, Argument: annotations[arguments[action]]})
+	for _, action := range agentActions() {
+		key := "pgha/" + action
+		r := report.Request{Action: action, ID: annotations[key], Argument: annotations[arguments[action]], Time: c.annotatedAt(key)}
+		if i := slices.IndexFunc(known, func(k report.Request) bool { return k.Action == action && k.ID == r.ID }); i >= 0 {
+			r.Time = known[i].Time
+		}
+		if r.ID != "" {
+			requests = append(requests, r)
 		}
 	}
 	return requests
+}
+
+// annotatedAt returns when the client that owns an annotation last changed the resource, which is the best evidence
+// if the operator was down in between.
+func (c *cluster) annotatedAt(key string) time.Time {
+	for _, entry := range c.GetManagedFields() {
+		if entry.Time != nil && entry.FieldsV1 != nil && strings.Contains(entry.FieldsV1.GetRawString(), `"f:`+key+`"`) {
+			return entry.Time.UTC()
+		}
+	}
+	return time.Now().UTC().Truncate(time.Second)
 }

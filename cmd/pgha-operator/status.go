@@ -43,9 +43,7 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 		return err
 	}
 	applied, s := c.applied(), &c.status
-	restarting := findRequest(before.Requests, restartAction).ID != applied.Restart
-	changing := restarting || before.ObservedGeneration != c.GetGeneration() && failure == nil ||
-		meta.IsStatusConditionTrue(before.Conditions, conditionProgressing) ||
+	changing := before.Applied != s.Applied || meta.IsStatusConditionTrue(before.Conditions, conditionProgressing) ||
 		findRequest(o.status.Requests, report.Switchover).State == report.Running
 	h := o.assess(c, changing)
 	if pod := o.unscheduledPod(); pod != "" && !h.ready {
@@ -78,13 +76,13 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 
 func (r *reconciler) observe(ctx context.Context, c *cluster) (o observation, _ error) {
 	var pods corev1.PodList
-	if err := r.pods.List(ctx, &pods, c.objects()...); err != nil {
+	if err := r.pods.List(ctx, &pods, c.pods()...); err != nil {
 		return o, fmt.Errorf("could not list the pods: %w", err)
 	}
 	slices.SortFunc(pods.Items, func(a, b corev1.Pod) int { return strings.Compare(a.Name, b.Name) })
 	o.pods, o.status = pods.Items, bestStatus(pods.Items)
-	if sets := c.setsOf("member"); len(sets) > 0 {
-		c.status.Name = sets[0].Labels[clusterLabel]
+	if set := c.mainSet(); set != nil {
+		c.status.Name, c.status.Applied = set.Name, c.appliedText()
 		var config corev1.ConfigMap
 		err := r.api.Get(ctx, client.ObjectKey{Namespace: c.GetNamespace(), Name: c.status.Name}, &config)
 		if client.IgnoreNotFound(err) != nil {
@@ -130,11 +128,15 @@ func requestStates(c *cluster, before status, results []report.Result, ready boo
 			set(report.Result{Action: request.Action, ID: request.ID, State: report.Pending, Message: "waiting for the leader"})
 		}
 	}
-	applied := c.applied().Restart
-	restart := report.Result{Action: restartAction, ID: cmp.Or(c.GetAnnotations()[restartAnnotation], applied), State: report.Running}
-	if old := findRequest(before.Requests, restartAction); restart.ID != applied {
+	applied := c.applied()
+	id := cmp.Or(c.GetAnnotations()[restartAnnotation], applied.Restart)
+	restart := report.Result{Action: restartAction, ID: id, State: report.Running}
+	switch old := findRequest(before.Requests, restartAction); {
+	case id != applied.Restart && applied.used(id):
+		restart.State, restart.Message = report.Failed, "an earlier request had this value; set a new one"
+	case id != applied.Restart:
 		restart.State, restart.Message = report.Pending, "the spec cannot be applied"
-	} else if ready || old.ID == applied && old.State == report.Succeeded {
+	case ready || old.ID == id && old.State == report.Succeeded:
 		restart.State = report.Succeeded
 	}
 	if restart.ID != "" {

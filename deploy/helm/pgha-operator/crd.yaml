@@ -514,10 +514,11 @@ spec:
                   nullable: true
                   type: array
                 deletionPolicy:
-                  description: Retain (the default) keeps the volumes and Secrets when the resource is deleted. Delete removes them, including a backup volume. Backups in a bucket are never deleted.
+                  description: Retain (the default) keeps the volumes and Secrets when the resource is deleted. Delete removes them, including a backup volume. Backups in a bucket are never deleted. Orphan leaves the cluster running.
                   enum:
                     - Retain
                     - Delete
+                    - Orphan
                   type: string
                 env:
                   description: 'Extra environment variables of the members, for example [{name: TZ, value: Europe/Berlin}].'
@@ -1734,6 +1735,9 @@ spec:
               default:
                 observedGeneration: -1
               properties:
+                applied:
+                  description: The chart, image and generation that the operator applied last.
+                  type: string
                 backupError:
                   description: Why the last backup or dump has failed.
                   type: string
@@ -1787,7 +1791,7 @@ spec:
                   description: The Lease that is the consensus store, with store.type kubernetes.
                   type: string
                 members:
-                  description: The members that are ready and replicate, out of all.
+                  description: The members that run and replicate, out of all.
                   type: string
                 name:
                   description: The name of the main Service and StatefulSet, and the prefix of all others.

@@ -40,3 +40,38 @@ spec:
   policyName: pgha-author-{{ $part }}
   validationActions: [Deny]
 {{- end }}
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: pgha-deletion
+  labels: {{- include "operator.labels" . | nindent 4 }}
+spec:
+  failurePolicy: Fail
+  matchConstraints:
+    resourceRules:
+      - {apiGroups: [pgha.github.io], apiVersions: ["*"], operations: [UPDATE, DELETE], resources: [pghaclusters]}
+  validations:
+    # The garbage collector deletes a resource whose owner does not exist.
+    - expression: >-
+        request.operation != 'UPDATE' ||
+        request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:pgha-operator' ||
+        dyn(object.metadata).?ownerReferences == dyn(oldObject.metadata).?ownerReferences &&
+        dyn(object.metadata).?finalizers == dyn(oldObject.metadata).?finalizers ||
+        authorizer.requestResource.check('delete').allowed()
+      reason: Forbidden
+      message: to change ownerReferences or finalizers, you need the right to delete the resource
+    # The objects have no owner references, so the option would be gone before the operator sees it.
+    - expression: >-
+        request.operation != 'DELETE' || oldObject.spec.?deletionPolicy.orValue('') == 'Orphan' ||
+        dyn(request).?options.?propagationPolicy.orValue('') != 'Orphan' && dyn(request).?options.?orphanDependents.orValue(false) != true
+      message: --cascade=orphan would not keep the cluster running; set spec.deletionPolicy to Orphan first
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: pgha-deletion
+  labels: {{- include "operator.labels" . | nindent 4 }}
+spec:
+  policyName: pgha-deletion
+  validationActions: [Deny]

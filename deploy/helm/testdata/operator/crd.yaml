@@ -40,9 +40,9 @@ spec:
                 deletionPolicy:
                   description: >-
                     Retain (the default) keeps the volumes and Secrets when the resource is deleted. Delete removes them,
-                    including a backup volume. Backups in a bucket are never deleted.
+                    including a backup volume. Backups in a bucket are never deleted. Orphan leaves the cluster running.
                   type: string
-                  enum: [Retain, Delete]
+                  enum: [Retain, Delete, Orphan]
             status:
               type: object
               default: {observedGeneration: -1} # tells Flux that the operator has not seen the resource yet
@@ -64,11 +64,12 @@ spec:
                       observedGeneration: {type: integer}
                       lastTransitionTime: {type: string, format: date-time}
                 leader: {type: string, description: The pod of the leader.}
-                members: {type: string, description: "The members that are ready and replicate, out of all."}
+                members: {type: string, description: "The members that run and replicate, out of all."}
                 version: {type: string, description: The version of PostgreSQL on the leader.}
                 image: {type: string, description: The image that the members' StatefulSets specify.}
                 name: {type: string, description: "The name of the main Service and StatefulSet, and the prefix of all others."}
                 lease: {type: string, description: "The Lease that is the consensus store, with store.type kubernetes."}
+                applied: {type: string, description: "The chart, image and generation that the operator applied last."}
                 problems: {type: array, items: {type: string}, description: The problems that pghactl list shows.}
                 lastBackup: {type: string, format: date-time, description: The end of the last successful backup or dump.}
                 backupError: {type: string, description: Why the last backup or dump has failed.}

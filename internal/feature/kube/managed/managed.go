@@ -87,7 +87,10 @@ func (s *service) run(ctx context.Context, env feature.Env) error {
 			env.Log.Warn("could not update the status for pgha-operator", zap.Error(err))
 		}
 		if err == nil && !responsible(env) && s.published != nil && *s.published == "" {
-			env.Await(ctx, func() bool { return responsible(env) })
+			env.Await(ctx, func() bool {
+				s.loadedChecksum(env.Settings().Config) // later, the files may be newer than what was loaded
+				return responsible(env)
+			})
 		}
 		if !env.Tick(ctx, interval) {
 			return nil
@@ -98,6 +101,7 @@ func (s *service) run(ctx context.Context, env feature.Env) error {
 // step starts new requests and publishes the status. It returns the time until the next step.
 func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, error) {
 	self := env.Member.State()
+	configSum := s.loadedChecksum(env.Settings().Config)
 	wanted, managed, err := s.api.Requests(ctx, self.Name)
 	switch {
 	case err != nil:
@@ -105,18 +109,19 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	case !managed:
 		s.published = new("")
 		return unmanagedInterval, nil
-	case !responsible(env):
-		s.observedAt = time.Time{}
-		return feature.TickInterval, s.publish(ctx, self.Name, "")
 	}
 	state := cluster.Decode(env.Snapshot(), self.Scope)
+	if !responsible(env) {
+		s.observedAt = time.Time{}
+		return feature.TickInterval, errors.Join(s.requests.start(ctx, env, state, nil), s.publish(ctx, self.Name, ""))
+	}
 	err = s.requests.start(ctx, env, state, wanted)
 
 	stored := storedStatus(state, env)
 	if stored.Pending == "" && !state.Config.StandbyCluster && s.rolesPending() {
 		stored.Pending = "the roles and databases have not been applied"
 	}
-	stored.Config = s.loadedChecksum(env.Settings().Config)
+	stored.Config = configSum
 	if reflect.DeepEqual(stored, s.stored) && time.Since(s.observedAt) < observeInterval {
 		return feature.TickInterval, err
 	}

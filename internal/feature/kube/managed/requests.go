@@ -30,6 +30,9 @@ const requestsKey storekey.Key[[]record] = "pgha/requests"
 // switchoverTimeout limits the wait for the new leader while nothing makes progress.
 const switchoverTimeout = 2 * time.Minute
 
+// maxAge limits how late a request may interrupt clients or discard commits.
+const maxAge = 5 * time.Minute
+
 // maxEarlierIDs is the number of IDs that are remembered for each action besides the last one.
 const maxEarlierIDs = 20
 
@@ -145,6 +148,28 @@ func finish(ctx context.Context, env feature.Env, request report.Request, messag
 	return err
 }
 
+// checkCurrent returns an error if the situation for which a request was made has passed. A request waits while there
+// is no leader or no operator.
+func checkCurrent(request report.Request, state *cluster.State, now time.Time) error {
+	made := request.Time.Add(time.Second)
+	changes := admin.RoleChanges(state)
+	plan, _ := restore.PlanOf(state.Restore) // zero if there is none
+	reason := ""
+	switch {
+	case request.Action == report.Backup:
+		return nil
+	case now.Sub(made) > maxAge:
+		reason = fmt.Sprintf("the request is older than %s", maxAge)
+	case request.Action == report.Switchover && len(changes) > 0 && changes[len(changes)-1].Time.After(made):
+		reason = "the leader has changed since the request was made"
+	case request.Action != report.Switchover && plan.Created.After(made):
+		reason = "the restore began after the request was made"
+	default:
+		return nil
+	}
+	return errhint.With(errors.New(reason), "nothing was done; to repeat the request, set a new value")
+}
+
 // actions performs requests as the corresponding commands of pghactl do.
 type actions struct {
 	admin *admin.Client
@@ -153,6 +178,9 @@ type actions struct {
 
 func (a actions) perform(ctx context.Context, request report.Request) (string, error) {
 	state, err := a.admin.Load(ctx)
+	if err == nil {
+		err = checkCurrent(request, state, time.Now())
+	}
 	if err != nil {
 		return "", err
 	}

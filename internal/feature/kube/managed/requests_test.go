@@ -2,6 +2,7 @@ package managed
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"strings"
 	"sync/atomic"
@@ -12,9 +13,11 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/admin/rolechange"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/feature/backup/restore"
 	"github.com/pgha/pgha/internal/feature/kube/report"
 )
 
@@ -125,4 +128,25 @@ func TestRequests_InterruptedOneIsNotRepeated(t *testing.T) {
 			t.Errorf("after a restart of the agent: %+v", got)
 		}
 	})
+}
+
+func TestCheckCurrent_RefusesOvertakenRequests(t *testing.T) {
+	event := time.Date(2026, 5, 4, 12, 0, 0, 0, time.UTC)
+	changes, _ := json.Marshal([]rolechange.Record{{Epoch: 2, To: "b", Time: event}})
+	plan, _ := json.Marshal(restore.Plan{Created: event})
+	state := cluster.Decode(dcs.Snapshot{KVs: []dcs.KV{{Key: dcs.KeyRoleChanges, Value: changes}}}, "pg")
+	state.Restore.ID, state.Restore.Plan = 1, string(plan)
+	for _, action := range []string{report.Switchover, report.AcceptRestore, report.AbandonRestore, report.Backup} {
+		for name, tt := range map[string]struct {
+			made, now time.Duration // after the event
+			current   bool
+		}{
+			"prompt": {time.Minute, 2 * time.Minute, true}, "late": {time.Minute, time.Hour, false}, "before": {-time.Minute, 0, false},
+		} {
+			err := checkCurrent(report.Request{Action: action, Time: event.Add(tt.made)}, state, event.Add(tt.now))
+			if (err == nil) != (tt.current || action == report.Backup) {
+				t.Errorf("%s, %s: got the error %v", action, name, err)
+			}
+		}
+	}
 }

@@ -65,6 +65,8 @@ type Request struct {
 	ID     string `json:"id"`
 	// Argument is the candidate of a switchover, or the type of a backup. It is optional.
 	Argument string `json:"argument,omitempty"`
+	// Time is when the request was made, rounded down to seconds.
+	Time time.Time `json:"time"`
 }
 
 // The states of a request.

@@ -244,6 +244,9 @@ func TestKubeOperator_ConvertedExamplesBecomeReady(t *testing.T) {
 			for _, l := range logins {
 				r.must("", r.tryLogin(result.Release+"-primary", l))
 			}
+			if result.Values["backup"] != nil {
+				r.waitForResourceEvent("BackupSucceeded", "")
+			}
 		})
 	}
 }

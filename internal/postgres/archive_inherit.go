@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -133,6 +134,8 @@ func (ar *Archive) markReady(names []string) error {
 	}
 	for _, name := range names {
 		status := ar.statusPath(name)
+		// readyFor measures the wait from this time. If it cannot be set, the rename fails too or the wait seems longer.
+		_ = os.Chtimes(status+doneSuffix, time.Time{}, time.Now())
 		err := os.Rename(status+doneSuffix, status+readySuffix)
 		if errors.Is(err, fs.ErrNotExist) && !ar.isReady(name) {
 			err = ar.Data.WriteFile(status+readySuffix, nil, ar.Data.FileMode())

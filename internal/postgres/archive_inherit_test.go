@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -78,6 +79,19 @@ func TestInheritArchiving_SkipsFileThatArchiveHas(t *testing.T) {
 				t.Errorf("skipped %v; copy: %v", refused, err)
 			}
 		})
+	}
+}
+
+// The age of a status file shows whether the archiver is stalled, and a standby's files can be days old.
+func TestInheritArchiving_WaitStartsWithInheritance(t *testing.T) {
+	t.Parallel()
+	a, b, _, waiting := unarchivedPair(t)
+	a.pm.Crash()
+	b.must(os.Chtimes(b.Archive.statusPath(waiting[0])+doneSuffix, time.Time{}, time.Now().Add(-24*time.Hour)))
+	_, err := b.Archive.InheritArchiving(t.Context(), 1<<20)
+	b.must(err)
+	if age := b.Archive.readyFor(waiting[0]); !b.Archive.isReady(waiting[0]) || age > time.Hour {
+		t.Errorf("%s: ready = %t, waiting for %s", waiting[0], b.Archive.isReady(waiting[0]), age)
 	}
 }
 

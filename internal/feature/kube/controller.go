@@ -113,6 +113,10 @@ func (k *Controller) reconcile(ctx context.Context, isLeader, promoted bool) err
 	if !isLeader || promoted {
 		k.forbidRestarts()
 	}
+	if promoted && k.lastError != "" {
+		// The Role denies access to pods that a scale-down has removed. If this fails, the old list is still useful.
+		_ = k.set.refresh(ctx, false)
+	}
 	if promoted {
 		for i := range k.set.pods {
 			k.set.pods[i].observed = false

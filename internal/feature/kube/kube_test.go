@@ -27,6 +27,7 @@ type apiServer struct {
 	objects map[string]map[string]any // by path
 	version int
 	down    bool
+	denied  string // the name of an object that the Role does not include
 	events  []string
 	deleted []string
 }
@@ -63,6 +64,9 @@ func (s *apiServer) serve(w http.ResponseWriter, r *http.Request) {
 			return
 		}
 		s.events = append(s.events, body["message"].(string))
+		return
+	case filepath.Base(r.URL.Path) == s.denied:
+		fail(http.StatusForbidden, r.URL.Path+" is forbidden")
 		return
 	case object == nil:
 		fail(http.StatusNotFound, r.URL.Path+" not found")
@@ -239,6 +243,29 @@ func TestRoleLabels_NewLeaderUnlabelsOldPrimary(t *testing.T) {
 		time.Sleep(leaderSyncInterval)
 		if got, want := s.roles(), "pg-0=replica pg-1=primary pg-2=replica"; got != want {
 			t.Errorf("after the outage: %s, want %s", got, want)
+		}
+	})
+}
+
+// A scale-down that removes the primary promotes a member whose list of pods is outdated.
+func TestRollingUpdate_ContinuesAfterLeaderWasScaledAway(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, api := newServer(t)
+		s.setRevision("r2")
+		s.addPod("pg-0", "replica", "r1")
+		s.addPod("pg-1", "replica", "r2")
+		c := &fakeCluster{self: "pg-1"}
+		c.setLeader("pg-2", "pg-0", "pg-1")
+		run(t, api, c)
+		synctest.Wait()
+		s.mu.Lock()
+		merge(s.objects["/apis/apps/v1/namespaces/db/statefulsets/pg"], map[string]any{"spec": map[string]any{"replicas": 2}})
+		s.denied = "pg-2"
+		s.mu.Unlock()
+		c.setLeader("pg-1", "pg-0")
+		time.Sleep(3 * leaderSyncInterval)
+		if got, want := s.roles(), "pg-1=primary"; got != want {
+			t.Errorf("the pods are %s, want %s after the deletion of the outdated pg-0", got, want)
 		}
 	})
 }

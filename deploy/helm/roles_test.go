@@ -3,6 +3,7 @@
 package helm_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -10,9 +11,15 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
+// secretKey returns a key of a Secret, after the members have created and filled that Secret.
 func (r *release) secretKey(name, key string) string {
 	var secret corev1.Secret
-	r.waitFor("Secret "+name, func() error { return r.api.get(r.path("secrets/"+name), &secret) }) // the members create it
+	r.waitFor("Secret "+name, func() error {
+		if err := r.api.get(r.path("secrets/"+name), &secret); err != nil || len(secret.Data) > 0 {
+			return err
+		}
+		return errors.New("it is empty")
+	})
 	return string(secret.Data[key])
 }
 

@@ -93,9 +93,7 @@ func (r *release) startWriter(service string, timeout time.Duration) *writer {
 
 // resolve reads the Service's address and the password of the application role.
 func (w *writer) resolve() {
-	var secret corev1.Secret
-	w.r.get("secrets/"+fullName+"-credentials", &secret)
-	user := url.UserPassword("admin", string(secret.Data["admin"]))
+	user := url.UserPassword("admin", w.r.secretKey(fullName+"-credentials", "admin"))
 	w.dsn.Store(new(fmt.Sprintf("postgres://%s@%s/app?sslmode=require", user, w.r.serviceAddress(w.service))))
 }
 

@@ -21,7 +21,7 @@ import (
 
 // copiesAnnotation on a member's claim maps the name of each Secret to the resource version of that member's copy, as
 // JSON. It lasts as long as the data, and no manifest contains it, so it distinguishes a lost Secret from a new one.
-const copiesAnnotation = "pgha/secret-copies" //nolint:gosec // the name of an annotation
+const copiesAnnotation = "pgha/secret-copies"
 
 // keepInterval is how often a running member reads the Secrets.
 const keepInterval = 10 * time.Second

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"strings"
 
+	"go.uber.org/zap"
+
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/feature"
@@ -15,8 +17,9 @@ import (
 func expectedMembersTask(api *Client, self string) feature.Task {
 	run := func(ctx context.Context, env feature.Env) error {
 		set := podSet{api: api, name: self[:max(0, strings.LastIndexByte(self, '-'))]}
-		if set.refresh(ctx, false) != nil {
-			return nil //nolint:nilerr // the Controller sends the same request, and logs its failure
+		if err := set.refresh(ctx, false); err != nil { // the Controller sends the same request, and warns of its failure
+			env.Log.Debug("could not read the expected members", zap.Error(err))
+			return nil
 		}
 		var names []string
 		for _, p := range set.pods {

@@ -145,13 +145,13 @@ func (r *reconciler) rehearse(ctx context.Context, c *cluster, o *unstructured.U
 	return nil
 }
 
-// owns reports whether an existing object is one of c, or was kept when a Helm release with its name was uninstalled.
+// owns reports whether an existing object is one of c, or the backup claim that an uninstalled Helm release has left.
 func (c *cluster) owns(live *unstructured.Unstructured) bool {
 	labels := live.GetLabels()
 	if name, labeled := labels[resourceLabel]; labeled {
 		return name == c.GetName()
 	}
-	return isKept(live) && (labels[instanceLabel] == c.GetName() || labels[componentLabel] == "backups")
+	return isKept(live) && labels[componentLabel] == "backups"
 }
 
 // planEtcdGrowth handles a larger etcd.persistence.size, which the chart rejects because claim templates are immutable.

@@ -109,12 +109,12 @@ func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 
 func TestApply_RemovesAndRestoresObjects(t *testing.T) {
 	f := newFixture(t)
-	f.create("{roles: [{name: shop, password: generate}], pooler: {enabled: true}}")
+	f.create("{backupStorage: {volume: {enabled: true}}, pooler: {enabled: true}}")
 	f.must(f.api.Delete(t.Context(), f.object("{apiVersion: v1, kind: Service, metadata: {name: pg-pgha}}")))
 	f.wantStalled(f.patch("spec: null"), "")
 	all := f.versions()
 	for name, want := range map[string]bool{
-		"Service pg-pgha": true, "Secret pg-pgha-role-shop": true, "StatefulSet pg-pgha-pooler": false, "Role pg-pgha-role-secrets": false,
+		"Service pg-pgha": true, "PersistentVolumeClaim pg-pgha-backups": true, "StatefulSet pg-pgha-pooler": false,
 	} {
 		if _, exists := all[name]; exists != want {
 			t.Errorf("%s exists: %t", name, exists)
@@ -259,6 +259,8 @@ func TestDelete_KeepsDataUnlessRequested(t *testing.T) {
 	lease := f.create("{" + spec + "}").Lease
 	f.must(f.api.Create(t.Context(), f.object("{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: "+lease+"}}")))
 	f.addClaim("data-pg-pgha-0", "pg-pgha", "member")
+	f.must(f.api.Create(t.Context(), f.object(fmt.Sprintf( // as a member would
+		"{apiVersion: v1, kind: Secret, metadata: {name: pg-pgha-credentials, labels: {%s: pg, %s: pg-pgha}}}", instanceLabel, clusterLabel))))
 	f.addClaim("other", "other", "member")
 	wantObjects := func(want ...string) {
 		t.Helper()
@@ -268,12 +270,11 @@ func TestDelete_KeepsDataUnlessRequested(t *testing.T) {
 	}
 	f.delete()
 	wantObjects("Lease "+lease, "PersistentVolumeClaim data-pg-pgha-0", "PersistentVolumeClaim other",
-		"PersistentVolumeClaim pg-pgha-backups", "Secret pg-pgha-cluster-secret", "Secret pg-pgha-credentials")
+		"PersistentVolumeClaim pg-pgha-backups", "Secret pg-pgha-credentials")
 
-	for _, kept := range []string{"PersistentVolumeClaim, metadata: {name: pg-pgha-backups}", "Secret, metadata: {name: pg-pgha-credentials}"} {
-		asLeftByHelm := fmt.Appendf(nil, `{"metadata":{"labels":{%q:null,%q:"Helm"}}}`, resourceLabel, managedByLabel)
-		f.must(f.api.Patch(t.Context(), f.object("{apiVersion: v1, kind: "+kept+"}"), client.RawPatch(types.MergePatchType, asLeftByHelm)))
-	}
+	asLeftByHelm := fmt.Appendf(nil, `{"metadata":{"labels":{%q:null,%q:"Helm"}}}`, resourceLabel, managedByLabel)
+	backups := f.object("{apiVersion: v1, kind: PersistentVolumeClaim, metadata: {name: pg-pgha-backups}}")
+	f.must(f.api.Patch(t.Context(), backups, client.RawPatch(types.MergePatchType, asLeftByHelm)))
 	f.wantStalled(f.create("{"+spec+"}"), "")
 	orphan := client.PropagationPolicy(metav1.DeletePropagationOrphan)
 	if err := f.api.Delete(t.Context(), f.resource("{}"), orphan); !strings.Contains(fmt.Sprint(err), "spec.deletionPolicy to Orphan") {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -56,12 +57,12 @@ func runTests(m *testing.M) (err error) {
 	if adminConfig, err = env.Start(); err != nil {
 		return err
 	}
-	defer env.Stop()
+	defer func() { err = errors.Join(err, env.Stop()) }()
 	if err := installOperator(); err != nil {
 		return err
 	}
 	if m.Run() != 0 {
-		return fmt.Errorf("tests failed")
+		return errors.New("tests failed")
 	}
 	return nil
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	coordinationv1 "k8s.io/api/coordination/v1"
@@ -57,10 +58,13 @@ func (r *reconciler) deleteCluster(ctx context.Context, c *cluster) (done bool, 
 	return err == nil, err
 }
 
-// deleteState deletes what the chart does not create itself: the claims of the StatefulSets, and the Lease.
-func (r *reconciler) deleteState(ctx context.Context, c *cluster) error {
-	err := r.api.DeleteAllOf(ctx, &corev1.PersistentVolumeClaim{}, client.InNamespace(c.GetNamespace()),
-		client.MatchingLabels{instanceLabel: c.GetName(), clusterLabel: c.status.Name})
+// deleteState deletes what the chart does not create itself: the claims of the StatefulSets, the generated Secrets and
+// the Lease.
+func (r *reconciler) deleteState(ctx context.Context, c *cluster) (err error) {
+	selector := client.MatchingLabels{instanceLabel: c.GetName(), clusterLabel: c.status.Name}
+	for _, kind := range []client.Object{&corev1.PersistentVolumeClaim{}, &corev1.Secret{}} {
+		err = errors.Join(err, r.api.DeleteAllOf(ctx, kind, client.InNamespace(c.GetNamespace()), selector))
+	}
 	if err == nil && c.status.Lease != "" {
 		lease := &coordinationv1.Lease{ObjectMeta: metav1.ObjectMeta{Namespace: c.GetNamespace(), Name: c.status.Lease}}
 		err = client.IgnoreNotFound(r.api.Delete(ctx, lease))

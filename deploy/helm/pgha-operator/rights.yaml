@@ -23,7 +23,7 @@ objects:
 # The rights that a cluster's Roles may contain.
 granted:
   - {group: "", resource: pods, verbs: [get, patch, delete]}
-  - {group: "", resource: secrets, verbs: [get, patch]}
+  - {group: "", resource: secrets, verbs: [get, create, patch]}
   - {group: "", resource: persistentvolumeclaims, verbs: [get, patch]}
   - {group: "", resource: configmaps, verbs: [get]}
   - {group: "", resource: endpoints, verbs: [get]}
@@ -34,5 +34,5 @@ granted:
 # What deletionPolicy: Delete removes in addition.
 deleted:
   - {group: "", resource: persistentvolumeclaims, verbs: [delete, deletecollection]}
-  - {group: "", resource: secrets, verbs: [delete]}
+  - {group: "", resource: secrets, verbs: [delete, deletecollection]}
   - {group: coordination.k8s.io, resource: leases, verbs: [delete]}

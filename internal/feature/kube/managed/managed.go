@@ -117,10 +117,7 @@ func (s *service) step(ctx context.Context, env feature.Env) (time.Duration, err
 	}
 	err = s.requests.start(ctx, env, state, wanted)
 
-	stored := storedStatus(state, env)
-	if stored.Pending == "" && !state.Config.StandbyCluster && s.rolesPending() {
-		stored.Pending = "the roles and databases have not been applied"
-	}
+	stored := storedStatus(state, env, s.rolesPending())
 	stored.Config = configSum
 	if reflect.DeepEqual(stored, s.stored) && time.Since(s.observedAt) < observeInterval {
 		return feature.TickInterval, err

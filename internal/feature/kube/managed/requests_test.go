@@ -26,7 +26,9 @@ type member struct {
 	leads bool
 }
 
-func (m member) State() feature.State { return feature.State{Name: m.name, Joined: true} }
+func (m member) State() feature.State {
+	return feature.State{Name: m.name, Joined: true, Writable: m.leads}
+}
 
 func (m member) LeaderFor() time.Duration {
 	if m.leads {

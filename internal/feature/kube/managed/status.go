@@ -28,11 +28,19 @@ const (
 )
 
 // storedStatus returns the part of the status that needs no I/O.
-func storedStatus(state *cluster.State, env feature.Env) report.Status {
+func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) report.Status {
 	self := env.Member.State()
-	s := report.Status{Epoch: state.LeaderEpoch.Epoch, Pending: pendingChange(state, env)}
+	s := report.Status{Epoch: state.LeaderEpoch.Epoch}
 	s.Leader = self.Leader
 	s.Writable = env.Member.LeaderFor() > 0 && (self.Writable || state.Config.StandbyCluster && self.Running)
+	switch {
+	case state.Upgrade.Active():
+		s.Pending = "a major upgrade is in progress"
+	case state.Restore.Active():
+		s.Pending = "a restore is in progress"
+	case s.Writable: // no other change explains a missing leader
+		s.Pending = pendingSettings(state, env.Settings(), rolesPending)
+	}
 	for _, m := range state.Members {
 		replicates := m.ReplicationState == "streaming" || m.Member.Tags.NoStream
 		if m.State == election.StateRunning && (state.IsLeader(m) || replicates) {
@@ -54,16 +62,9 @@ func storedStatus(state *cluster.State, env feature.Env) report.Status {
 	return s
 }
 
-// pendingChange describes the first change that the agents have not completed, or returns "".
-func pendingChange(state *cluster.State, env feature.Env) string {
-	settings := env.Settings()
+// pendingSettings describes the first declared change that the agents have not completed, or returns "".
+func pendingSettings(state *cluster.State, settings *feature.Settings, rolesPending bool) string {
 	local := &settings.Config.Pgha
-	if state.Upgrade.Active() {
-		return "a major upgrade is in progress"
-	}
-	if state.Restore.Active() {
-		return "a restore is in progress"
-	}
 	for _, m := range state.Members {
 		if m.DeclaredID != "" && m.DeclaredID != local.DeclaredID {
 			return "the settings have not reached all members"
@@ -74,6 +75,9 @@ func pendingChange(state *cluster.State, env feature.Env) string {
 	}
 	if _, changed, err := config.Declare(state.Config.Raw, local.Declared); err == nil && changed {
 		return "the settings have not been applied"
+	}
+	if rolesPending && !state.Config.StandbyCluster {
+		return "the roles and databases have not been applied"
 	}
 	return ""
 }

@@ -109,6 +109,7 @@ func TestHeldCheck_UnconfirmedLeaderKeepsSessions(t *testing.T) {
 			{"late heartbeat", at, 404, 503, "could not confirm leadership"},
 			{"next heartbeat", at + 1, 200, 200, "leadership confirmed again"},
 			{"late again", at, 404, 503, "could not confirm leadership"},
+			{"cut off", at - maxLateness, 503, 503, ""},
 			{"demotion", 0, 503, 503, "leadership was not confirmed again"},
 		} {
 			node.until.Store(int64(step.until))

@@ -2,6 +2,7 @@ package restapi
 
 import (
 	"sync"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -11,6 +12,13 @@ import (
 // unconfirmed reports whether this member is the leader as far as it can determine, but has not confirmed that with the
 // store or its voters recently enough to pass a health check. The next heartbeat or lease renewal may end that state.
 func (m snapshot) unconfirmed() bool { return m.until != 0 && !m.leader }
+
+// maxLateness is how long an unconfirmed leader keeps its sessions. A load balancer that is cut off together with it
+// would not learn of a successor, and its clients would read old data until the lease expires.
+const maxLateness = 5 * time.Second
+
+// late reports whether the confirmation is overdue, but by so little that a busy host explains it.
+func (m snapshot) late() bool { return m.unconfirmed() && m.now-m.until < maxLateness }
 
 // confirmed returns the snapshot as it would be after such a confirmation.
 func (m snapshot) confirmed() snapshot {

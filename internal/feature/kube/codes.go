@@ -5,6 +5,7 @@ import "github.com/pgha/pgha/internal/base/problem"
 // Codes of the problems that this package reports.
 const (
 	ProxyUnreachable    problem.Code = "proxy_unreachable"
+	RolloutBlocked      problem.Code = "rollout_blocked"
 	VolumeNotExpandable problem.Code = "volume_not_expandable"
 	VolumeGrowthFailed  problem.Code = "volume_growth_failed"
 	VolumeAtLimit       problem.Code = "volume_at_limit"
@@ -18,6 +19,11 @@ func Codes() problem.Catalog {
 			"proxy's port 7000. It cannot connect to any proxy, so applications may be unable to reach PostgreSQL.",
 		Action: "Check that the proxy pods are running, and that NetworkPolicies allow connections from the " +
 			"members to port 7000 of the proxies.",
+	}, {
+		Code: RolloutBlocked, Severity: problem.Warning, Title: "a rolling update is waiting for etcd",
+		Explanation: "Running members are replaced only when all pods of the bundled etcd are up to date and ready. " +
+			"That has not been the case for ten minutes.",
+		Action: "Repair the etcd pod. To update a member regardless, delete its pod.",
 	}, {
 		Code: VolumeNotExpandable, Severity: problem.Warning, Title: "the storage class cannot expand volumes",
 		Explanation: "A larger size or autoscaling is configured, but Kubernetes refuses to resize the member's claim.",

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"go.uber.org/zap"
+
+	"github.com/pgha/pgha/internal/base/problem"
 )
 
 const (
@@ -19,6 +21,8 @@ const (
 	// standbySyncInterval is how often a standby refreshes the list of pods, which it needs once it is promoted.
 	standbySyncInterval = time.Minute
 	retryInterval       = time.Second
+	// rolloutProblemDelay exceeds the time in which seven etcd pods are replaced.
+	rolloutProblemDelay = 10 * time.Minute
 )
 
 // Cluster provides the local agent's view of the cluster.
@@ -47,6 +51,9 @@ type Controller struct {
 	set            podSet
 	lastError      string
 	waitingForEtcd bool
+
+	problems     problem.Reporter // may be nil
+	blockedSince time.Time
 
 	restarts           RestartGate // may be nil
 	waitingForRestarts time.Time
@@ -128,6 +135,7 @@ func (k *Controller) reconcile(ctx context.Context, isLeader, promoted bool) err
 		}
 	}
 	if !isLeader {
+		k.reportBlocked(false)
 		return nil
 	}
 	members, paused, err := k.cluster.Members(ctx)
@@ -171,14 +179,32 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 		name = nextToReplace(k.set.pods, members)
 	}
 	if k.restartsGoFirst(name, members) || name == "" {
+		k.reportBlocked(false)
 		return nil
 	}
-	if ready, err := k.etcdAllows(ctx, name, members); !ready {
+	ready, err := k.etcdAllows(ctx, name, members)
+	if k.reportBlocked(!ready); !ready {
 		return err
 	}
 	i := slices.IndexFunc(k.set.pods, func(p pod) bool { return p.Metadata.Name == name })
 	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name), zap.String("revision", k.set.pods[i].revision))
 	return k.api.deletePod(ctx, name, k.set.pods[i].Metadata.UID)
+}
+
+// reportBlocked raises a problem once a rolling update has waited for etcd longer than its pods need.
+func (k *Controller) reportBlocked(blocked bool) {
+	const source = "rolling update"
+	switch {
+	case k.problems == nil:
+	case !blocked:
+		k.blockedSince = time.Time{}
+		k.problems.Clear(source)
+	case k.blockedSince.IsZero():
+		k.blockedSince = time.Now()
+	case time.Since(k.blockedSince) >= rolloutProblemDelay:
+		k.problems.Set(source, Codes().New(RolloutBlocked, "the members' pods are not updated, because StatefulSet %s "+
+			"has pods that are outdated or not ready", k.set.etcd).WithRemedy("run: kubectl describe statefulset %s", k.set.etcd))
+	}
 }
 
 // deletePod deletes a pod gracefully, unless it has been replaced by one with another UID.

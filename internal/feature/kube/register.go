@@ -54,8 +54,10 @@ func Register(host *feature.Host, agent Agent, path string, gate RestartGate) {
 	host.AddTask(expectedMembersTask(api, c.Name))
 	labels := Labels{Key: k.RoleLabel, Primary: k.LeaderLabelValue, Replica: k.FollowerLabelValue}
 	view := agentView{host.Env, agent}
-	add("kubernetes labels", func(ctx context.Context, _ feature.Env) {
-		NewController(api, c.Name, labels, view, log).WithRestarts(gate).Run(ctx)
+	add("kubernetes labels", func(ctx context.Context, env feature.Env) {
+		controller := NewController(api, c.Name, labels, view, log).WithRestarts(gate)
+		controller.problems = env.Problems
+		controller.Run(ctx)
 	})
 	add("kubernetes volumes", func(ctx context.Context, env feature.Env) { newVolumes(api, c.Name, env).run(ctx, env) })
 	if k.Proxy != "" {

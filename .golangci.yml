@@ -126,6 +126,7 @@ linters:
             - github.com/pgha/pgha/internal/base
             - github.com/pgha/pgha/internal/election
             - github.com/pgha/pgha/internal/dcs$
+            - github.com/pgha/pgha/internal/dcs/storekey
             - github.com/pgha/pgha/internal/restapi
             - github.com/pgha/pgha/internal/config
             - github.com/pgha/pgha/internal/admin

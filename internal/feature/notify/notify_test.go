@@ -113,7 +113,8 @@ func (w *world) local(name string) Local {
 	}
 	changes, _ := json.Marshal(w.changes)
 	l.Store = &dcs.Snapshot{KVs: []dcs.KV{
-		{Key: dcs.KeyInitialize, Value: []byte("7723516424209175262")}, {Key: dcs.KeyRoleChanges, Value: changes},
+		{Key: dcs.KeyInitialize, Value: []byte("7723516424209175262")},
+		{Key: dcs.KeyRoleChanges, Value: changes},
 		{Key: string(cluster.ExpectedMembers), Value: []byte(w.expected)},
 	}}
 	if w.leader != "" {

@@ -154,7 +154,7 @@ func checkCurrent(request report.Request, state *cluster.State, now time.Time) e
 	made := request.Time.Add(time.Second)
 	changes := admin.RoleChanges(state)
 	plan, _ := restore.PlanOf(state.Restore) // zero if there is none
-	reason := ""
+	var reason string
 	switch {
 	case request.Action == report.Backup:
 		return nil

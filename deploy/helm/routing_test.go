@@ -132,7 +132,7 @@ func failsPrimaryCheck(p *corev1.Pod) error {
 }
 
 // failoverWarning matches the log messages that make an operator look for a failure of the leader.
-var failoverWarning = regexp.MustCompile(`.*(WARN|ERROR).*(is lost|leader lost|failover|leader is unreachable).*`)
+var failoverWarning = regexp.MustCompile(`.*(WARN|ERROR).*(is lost;|leader lost|leader is unreachable|voted for|failover: leader).*`)
 
 // checkNoFailoverWarnings checks the logs of the members' current pods.
 func (r *release) checkNoFailoverWarnings(scenario string, since time.Time) {

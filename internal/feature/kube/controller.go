@@ -215,8 +215,7 @@ func (c *Client) deletePod(ctx context.Context, name, uid string) error {
 
 // etcdAllows reports whether the bundled etcd, if there is one, allows the replacement of a pod. An upgrade usually
 // replaces the etcd pods as well, and they go first: the primary confirms its leadership through either its standbys or
-// etcd, and must not lose both at once. The primary's pod also waits for minReadySeconds of the last etcd pod, whose
-// old address may be cached until then. A member that is down does not wait.
+// etcd, and must not lose both at once. A member that is down does not wait.
 func (k *Controller) etcdAllows(ctx context.Context, name string, members []Member) (bool, error) {
 	running := slices.ContainsFunc(members, func(m Member) bool { return m.Name == name && (m.IsLeader || m.IsRunningStandby) })
 	if k.set.etcd == "" || !running && name != k.self {
@@ -226,7 +225,7 @@ func (k *Controller) etcdAllows(ctx context.Context, name string, members []Memb
 	if err != nil {
 		return false, err
 	}
-	ready := etcd.rolledOut() && (name != k.self || etcd.Status.AvailableReplicas >= etcd.Spec.Replicas)
+	ready := etcd.rolledOut()
 	if !ready && !k.waitingForEtcd {
 		k.log.Info("rolling update: waiting for all etcd pods to be updated and ready",
 			zap.String("statefulset", k.set.etcd), zap.String("next_pod", name))

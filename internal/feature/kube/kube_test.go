@@ -296,18 +296,18 @@ func TestRollingUpdate_ReplacesLeaderLast(t *testing.T) {
 
 func TestRollingUpdate_RunningMembersWaitForEtcd(t *testing.T) {
 	for _, tt := range []struct {
-		name, outdated                      string
-		observed, updated, ready, available int
-		deleted                             bool
+		name, outdated               string
+		observed, updated, available int
+		deleted                      bool
 	}{
-		{"standby, stale status", "pg-0", 1, 3, 3, 3, false},
-		{"standby, an etcd pod is outdated", "pg-0", 2, 2, 3, 3, false},
-		{"standby, an etcd pod is starting", "pg-0", 2, 3, 2, 2, false},
-		{"standby, all are ready", "pg-0", 2, 3, 3, 2, true},
-		{"leader, an etcd pod is outdated", "pg-1", 2, 2, 3, 3, false},
-		{"leader, all are ready", "pg-1", 2, 3, 3, 2, false},
-		{"leader, all are available", "pg-1", 2, 3, 3, 3, true},
-		{"member that is down", "pg-2", 2, 1, 2, 2, true},
+		{"standby, stale status", "pg-0", 1, 3, 3, false},
+		{"standby, an etcd pod is outdated", "pg-0", 2, 2, 3, false},
+		{"standby, an etcd pod is starting", "pg-0", 2, 3, 2, false},
+		{"standby, all are available", "pg-0", 2, 3, 3, true},
+		{"leader, an etcd pod is outdated", "pg-1", 2, 2, 3, false},
+		{"leader, an etcd pod is starting", "pg-1", 2, 3, 2, false},
+		{"leader, all are available", "pg-1", 2, 3, 3, true},
+		{"member that is down", "pg-2", 2, 1, 2, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s, api := newServer(t)
@@ -317,8 +317,7 @@ func TestRollingUpdate_RunningMembersWaitForEtcd(t *testing.T) {
 			s.objects[sets+"etcd"] = map[string]any{
 				"metadata": map[string]any{"generation": 2}, "spec": map[string]any{"replicas": 3},
 				"status": map[string]any{
-					"observedGeneration": tt.observed, "updatedReplicas": tt.updated,
-					"readyReplicas": tt.ready, "availableReplicas": tt.available,
+					"observedGeneration": tt.observed, "updatedReplicas": tt.updated, "availableReplicas": tt.available,
 				},
 			}
 			for _, name := range []string{"pg-0", "pg-1", "pg-2"} {

@@ -32,7 +32,6 @@ type statefulSet struct {
 		ObservedGeneration int64  `json:"observedGeneration"`
 		UpdateRevision     string `json:"updateRevision"`
 		UpdatedReplicas    int    `json:"updatedReplicas"`
-		ReadyReplicas      int    `json:"readyReplicas"`
 		AvailableReplicas  int    `json:"availableReplicas"`
 	} `json:"status"`
 }
@@ -42,9 +41,9 @@ func (s statefulSet) statusIsCurrent() bool {
 	return s.Status.ObservedGeneration >= s.Metadata.Generation
 }
 
-// rolledOut reports whether all pods run the current template and are ready.
+// rolledOut reports whether all pods run the current template and are available.
 func (s statefulSet) rolledOut() bool {
-	return s.statusIsCurrent() && min(s.Status.UpdatedReplicas, s.Status.ReadyReplicas) >= s.Spec.Replicas
+	return s.statusIsCurrent() && min(s.Status.UpdatedReplicas, s.Status.AvailableReplicas) >= s.Spec.Replicas
 }
 
 func (c *Client) getStatefulSet(ctx context.Context, name string) (statefulSet, error) {

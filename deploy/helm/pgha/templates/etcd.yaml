@@ -7,9 +7,6 @@ spec:
   replicas: {{ include "pgha.replicas" (list $ .Values.etcd.replicas) }}
   serviceName: {{ $name }}
   podManagementPolicy: Parallel
-  # A replaced pod has a new IP address, and cluster DNS typically caches the old one for 30 seconds. The next pod
-  # stops after this time plus its preStop hook.
-  minReadySeconds: 25
   selector: {{ include "pgha.pods" (list $ "etcd") }}
   template:
     metadata:
@@ -36,6 +33,10 @@ spec:
           readinessProbe:
             # The kubelet has no client certificate, so it cannot request /health.
             exec: {command: [pgha-agent, etcd-ready, /etc/pgha/etcd.yml]}
+            # A replaced pod has a new IP address, and cluster DNS typically caches the old one for 30 seconds. This
+            # delay and the preStop hook keep the next pod running until then. minReadySeconds would not apply to
+            # drains, and Kubernetes waits up to twice that long.
+            initialDelaySeconds: 25
             timeoutSeconds: 5
             periodSeconds: 5
           lifecycle:

@@ -330,6 +330,7 @@ kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernet
 	@tools/seaweedfs.sh >/dev/null
 	@$(STAGE) image-major tools/image.sh major
 	@$(STAGE) image-operator tools/image.sh operator
+	@$(STAGE) image-patroni tools/image.sh patroni
 	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 90m -run '^TestKube' $(TEST_ARGS) .
 
 # The image is built without pgha-dump, which this test does not use.

@@ -29,6 +29,7 @@ nav:
       - getting-started/kubernetes.md
       - how-to/migrate-from-patroni.md
       - how-to/migrate-deployments.md
+      - how-to/move-without-dump.md
   - How-to guides:
       - how-to/troubleshooting.md
       - how-to/haproxy.md

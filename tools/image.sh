@@ -6,6 +6,8 @@
 #     tools/image.sh major       builds "pgha:major" for the upgrade test on Kubernetes: a newer PostgreSQL, with the
 #                                version of "pgha" as PG_PREVIOUS
 #     tools/image.sh operator    builds "pgha-operator" from deploy/docker/operator.Dockerfile
+#     tools/image.sh patroni     builds "pgha-patroni" from "pgha": Patroni and some extensions of Spilo and PGO, as the
+#                                source of the move on Kubernetes
 #     tools/image.sh host        builds "pgha-test-host" for the package test
 #     tools/image.sh env         prints the variables with which podman finds these images
 #
@@ -126,6 +128,18 @@ cd "$(dirname "$0")/.."
 settings
 raise_cpu_share
 
+if [ "${1:-}" = patroni ]; then
+    exec podman build --network=host -t pgha-patroni - <<'EOF'
+FROM localhost/pgha
+USER root
+RUN major=$(postgres --version | grep -oE '[0-9]+' | head -n 1) && apt-get update && \
+    apt-get install -y --no-install-recommends patroni postgresql-$major-pgaudit postgresql-$major-pgextwlist \
+        postgresql-$major-set-user postgresql-$major-cron && rm -rf /var/lib/apt/lists/*
+USER 999:999
+ENTRYPOINT ["patroni"]
+EOF
+fi
+
 stack=${STACK:-$DEFAULT_STACK}
 base=$(base_image "$stack")
 [ "${1:-}" != extensions ] || PG= # Debian packages extensions only for a release's own version
@@ -152,5 +166,5 @@ case ${1:-} in
         podman build --network=host --build-arg "BASE_IMAGE=$base" --build-arg "PG_PACKAGE=postgresql${PG:+-$PG}" \
             -t pgha-test-host test/packaging
         ;;
-    *) echo "$0: unknown image \"$1\": use extensions, major, operator or host" >&2 && exit 2 ;;
+    *) echo "$0: unknown image \"$1\": use extensions, major, operator, patroni or host" >&2 && exit 2 ;;
 esac

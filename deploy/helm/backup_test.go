@@ -84,8 +84,12 @@ func TestBackup_ValuesAreDeclared(t *testing.T) {
 		{"", "pgha", "{auto_restart: true}"},
 		{"standby: {host: far}", "standby_cluster", "null"},
 		{standby + "standby: {enabled: true}", "standby_cluster", "{restore_command: pgha.backup}"},
-		{standby + "standby: {enabled: true, host: far}", "standby_cluster", "{host: far, port: 5432, restore_command: pgha.backup}"},
-		{"{credentials: {existingSecret: mine}, standby: {enabled: true, host: far}}", "standby_cluster", "{host: far, port: 5432}"},
+		{standby + "standby: {enabled: true, host: far}", "standby_cluster", "{host: far, port: 5432, external_ca: true, restore_command: pgha.backup}"},
+		{
+			"{credentials: {existingSecret: mine}, tls: {clusterSecret: copy}, standby: {enabled: true, host: far, slot: b}}",
+			"standby_cluster", "{host: far, port: 5432, primary_slot_name: b}",
+		},
+		{"standby: {enabled: false}", "standby_cluster", "false"},
 		{"postgresVersion: 18", "pgha", "{auto_restart: true, postgres_version: 18}"},
 		{bucket + "settings: {pgha: {failover_timeout: 2s}}", "pgha", "{auto_restart: true, backup: 's3://b/p', failover_timeout: 2s}"},
 		{"backup: {logical: {to: 's3://b'}}", "pgha", "{auto_restart: true, backup: {logical: {to: 's3://b'}}}"},
@@ -146,5 +150,14 @@ func TestProfiles_ShowBackups(t *testing.T) {
 		if b, err := config.ParseBackup("backup", section["backup"]); err != nil || !b.Archives() {
 			t.Errorf("%s: %v, %+v", name, err, b)
 		}
+	}
+}
+
+// The values of a promoted cluster must also serve for a new one.
+func TestStandby_DisabledIsAnOrdinaryCluster(t *testing.T) {
+	t.Parallel()
+	got := memberConfig(t, "standby: {enabled: false}")
+	if got.Bootstrap.StandbyCluster || len(got.Warnings)+len(got.Mistakes)+len(got.Ignored) > 0 {
+		t.Errorf("standby cluster: %v; the agent reports: %v %v %v", got.Bootstrap.StandbyCluster, got.Warnings, got.Mistakes, got.Ignored)
 	}
 }

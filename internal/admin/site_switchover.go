@@ -5,14 +5,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/http"
 	"strconv"
 	"strings"
 	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
-	"github.com/pgha/pgha/internal/election"
 )
 
 // Site is one of the two clusters in a site switchover.
@@ -119,21 +117,7 @@ func waitCaughtUp(ctx context.Context, from, to *Client, timeout time.Duration) 
 		return err
 	}
 	source, _ := demoted.LeadingMember()
-	path := "/pgha/caught-up?wait=1000&lsn=" + source.Received().String()
-	var received election.LSN
-	err = to.waitAdvancing(ctx, timeout, func() (string, bool, bool, error) {
-		now, err := to.Load(ctx)
-		if err != nil {
-			return "", false, false, err
-		}
-		leader, _ := now.LeadingMember()
-		resp, err := to.send(ctx, leader, http.MethodGet, path, nil)
-		caughtUp := resp.Status == http.StatusOK && leader.Timeline == source.Timeline
-		advanced := leader.Received() > received
-		received = max(received, leader.Received())
-		return fmt.Sprintf("%s has not received WAL up to %s", leader.Name, source.Received()), advanced, caughtUp, err
-	})
-	if err == nil {
+	if _, err = to.waitReceived(ctx, source.Timeline, source.Received(), timeout); err == nil {
 		return nil
 	}
 	err = fmt.Errorf("the other site did not catch up: %w", err)

@@ -11,7 +11,7 @@ const keyDeclared = "declared"
 
 // Declare applies a declaration, pgha.declared in the members' files, to a dynamic configuration. A declaration that
 // was already applied changes nothing, so manual changes remain until the declaration itself changes. A setting that is
-// no longer declared is removed if it still has its last declared value.
+// no longer declared is removed if it still has its last declared value. For standby_cluster, see declareStandby.
 func Declare(doc []byte, declared map[string]any) (next []byte, changed bool, err error) {
 	base, err := decodeObject(doc)
 	if err != nil {
@@ -35,6 +35,7 @@ func Declare(doc []byte, declared map[string]any) (next []byte, changed bool, er
 	if applied && reflect.DeepEqual(last, want) {
 		return doc, false, nil
 	}
+	declareStandby(base, last, want)
 	withdraw(base, last, want)
 	MergePatch(base, want)
 	MergePatch(base, map[string]any{pghaSection: map[string]any{}})
@@ -45,6 +46,24 @@ func Declare(doc []byte, declared map[string]any) (next []byte, changed bool, er
 	base[pghaSection].(map[string]any)[keyDeclared] = mark
 	next, err = encodeJSON(base)
 	return next, true, err
+}
+
+// declareStandby removes standby_cluster from both declarations unless the new one requests a change, because a change
+// promotes or demotes the cluster. Omitting the section requests nothing: only a new value of false promotes. A cluster
+// that was promoted with pghactl is not demoted by a section that is merely still declared.
+func declareStandby(base, last, want map[string]any) {
+	const key = "standby_cluster"
+	before, wasDeclared := last[key]
+	now, declared := want[key]
+	promoted := !isFalsy(before) && isFalsy(base[key])
+	switch {
+	case declared && !isFalsy(now) && !promoted:
+		return
+	case declared && isFalsy(now) && (!wasDeclared || !isFalsy(before)):
+		delete(base, key)
+	}
+	delete(last, key)
+	delete(want, key)
 }
 
 // withdraw removes the settings that the last declaration had and the new one lacks.

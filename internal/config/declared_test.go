@@ -24,6 +24,36 @@ func TestDeclare(t *testing.T) {
 			`{"pgha":{"failover_method":"time"}}`, `{"pgha":{"failover_timeout":1}}`,
 			`{"pgha":{"declared":{"pgha":{"failover_timeout":1}},"failover_method":"time","failover_timeout":1}}`,
 		},
+		{
+			"omitting standby_cluster does not promote",
+			`{"pgha":{"declared":{"standby_cluster":{"host":"a"}}},"standby_cluster":{"host":"a"}}`, `{}`,
+			`{"pgha":{"declared":{}},"standby_cluster":{"host":"a"}}`,
+		},
+		{
+			"false does, also after an omission",
+			`{"pgha":{"declared":{}},"standby_cluster":{"host":"a"}}`, `{"standby_cluster":false}`,
+			`{"pgha":{"declared":{"standby_cluster":false}}}`,
+		},
+		{
+			"but only once, so that a later demotion lasts",
+			`{"pgha":{"declared":{"standby_cluster":false}},"standby_cluster":{"host":"a"}}`, `{"standby_cluster":false,"ttl":20}`,
+			`{"pgha":{"declared":{"standby_cluster":false,"ttl":20}},"standby_cluster":{"host":"a"},"ttl":20}`,
+		},
+		{
+			"a standby cluster can change its source",
+			`{"pgha":{"declared":{"standby_cluster":{"host":"a","port":1}}},"standby_cluster":{"host":"a","port":1}}`,
+			`{"standby_cluster":{"host":"b"}}`, `{"pgha":{"declared":{"standby_cluster":{"host":"b"}}},"standby_cluster":{"host":"b"}}`,
+		},
+		{
+			"a section that is still declared does not undo a manual promotion",
+			`{"pgha":{"declared":{"standby_cluster":{"host":"a"}}}}`, `{"standby_cluster":{"host":"a"},"ttl":20}`,
+			`{"pgha":{"declared":{"standby_cluster":{"host":"a"},"ttl":20}},"ttl":20}`,
+		},
+		{
+			"a new section demotes",
+			`{"pgha":{"declared":{"standby_cluster":false}}}`, `{"standby_cluster":{"host":"a"}}`,
+			`{"pgha":{"declared":{"standby_cluster":{"host":"a"}}},"standby_cluster":{"host":"a"}}`,
+		},
 		{"nothing is declared any more", `{"pgha":{"declared":{"ttl":20}},"ttl":20}`, `{}`, `{"pgha":{"declared":{}}}`},
 	} {
 		declared, err := decodeObject([]byte(c.declared))

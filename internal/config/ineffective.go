@@ -37,7 +37,7 @@ func Ineffective(text []byte) []Warning {
 	checkKeys("", doc, append(dynamicKeys(), "postgresql", pghaSection)...)
 	checkKeys(pghaSection, doc[pghaSection], pghaKeys()...)
 	checkKeys("standby_cluster", doc["standby_cluster"], "host", "port", "primary_slot_name", "restore_command",
-		"archive_cleanup_command", "recovery_min_apply_delay", "create_replica_methods", "gives_up_timeline")
+		"archive_cleanup_command", "recovery_min_apply_delay", "create_replica_methods", "gives_up_timeline", "external_ca")
 	slots, _ := doc["slots"].(map[string]any)
 	for _, name := range sortedKeys(slots) {
 		checkKeys("slots."+name, slots[name], "type", "database", "plugin", "cluster_type")

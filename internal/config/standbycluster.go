@@ -14,6 +14,8 @@ type StandbyCluster struct {
 	RestoreCommand        string
 	ArchiveCleanupCommand string
 	CreateReplicaMethods  []string
+	// ExternalCA is true if the remote cluster neither has nor accepts certificates from the members' CA.
+	ExternalCA bool
 	// DiscardTimeline is the timeline of a primary that may discard WAL that the remote cluster lacks, or zero. Because
 	// it names a timeline, an outdated copy of the configuration cannot cause a loss.
 	DiscardTimeline int
@@ -46,9 +48,13 @@ func (r *dynamicReader) standbyCluster(key string, v any) *StandbyCluster {
 		RecoveryMinApplyDelay: textOf(m["recovery_min_apply_delay"]),
 		RestoreCommand:        textOf(m["restore_command"]),
 		ArchiveCleanupCommand: textOf(m["archive_cleanup_command"]),
+		ExternalCA:            m["external_ca"] == true,
 	}
 	if hosts := textsOf(m["host"]); hosts != nil {
 		s.Host = strings.Join(hosts, ",")
+	}
+	if _, ok := m["external_ca"].(bool); !ok && m["external_ca"] != nil {
+		r.replace(key+".external_ca", "using false", "%s: expected true or false", describeAny(m["external_ca"]))
 	}
 	s.CreateReplicaMethods = r.remoteMethods()
 	s.DiscardTimeline, _ = strconv.Atoi(textOf(m["gives_up_timeline"])) // an invalid number allows no loss

@@ -54,7 +54,7 @@ func (c *connector) helperFile(variable string) string {
 
 // helperConnInfo returns the connection parameters for pg_basebackup and pg_rewind.
 func (c *connector) helperConnInfo(src Source, cred Credentials, database string, major int) map[string]string {
-	kv := connKeywords(c.withMemberCA(c.withAuthPolicy(cred)), major)
+	kv := connKeywords(c.credentialsFor(src, cred), major)
 	kv["host"], kv["port"], kv["user"], kv["dbname"] = src.Host, src.Port, cred.Username, database
 	if kv["sslpassword"] != "" {
 		delete(kv, "sslpassword")
@@ -86,7 +86,7 @@ func passText(src Source, cred Credentials) (string, error) {
 // short wal_sender_timeout, so that a dead standby neither delays the primary's shutdown nor remains a synchronous
 // standby.
 func (cf *ConfigFiles) primaryConnInfo(src Source, major int, userTimeout bool) (string, error) {
-	kv := connKeywords(cf.conns.withMemberCA(cf.conns.withAuthPolicy(cf.now.Load().Replication)), major)
+	kv := connKeywords(cf.conns.credentialsFor(src, cf.now.Load().Replication), major)
 	kv["user"], kv["host"], kv["port"] = cf.now.Load().Replication.Username, src.Host, src.Port
 	kv["dbname"] = cmp.Or(src.Database, cf.opt.Database)
 	if cf.now.Load().Replication.Password != "" {

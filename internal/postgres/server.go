@@ -81,6 +81,8 @@ type Options struct {
 	ConfiguredHBA []string
 	// ClusterHBA, if set, returns the lines that the cluster settings give a primary. It must not block.
 	ClusterHBA func() []string
+	// ExternalCA, if set, reports whether the remote cluster has its own CA (credentialsFor). It must not block.
+	ExternalCA func() bool
 	// ScriptEnv holds the agent's original PGPORT, PGDATA and similar variables as NAME=value. As in Patroni,
 	// callbacks, pre_promote, before_stop and custom methods receive them. PostgreSQL and its programs do not.
 	ScriptEnv []string

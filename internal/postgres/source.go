@@ -274,7 +274,7 @@ func (p *adaptiveTimeout) record(err error) {
 // remoteConfig is driverConfig for another member's server. The TCP connect timeout does not grow, so an unreachable
 // host is retried soon.
 func (s *Sources) remoteConfig(src Source, database string, cred Credentials) (*pgx.ConnConfig, error) {
-	cred = withoutGSS(s.conns.withMemberCA(s.conns.withAuthPolicy(cred)))
+	cred = withoutGSS(s.conns.credentialsFor(src, cred))
 	cfg, err := s.conns.driverConfig(address{src.Host, src.Port}, database, cred, s.remote.current())
 	if err != nil {
 		return nil, err

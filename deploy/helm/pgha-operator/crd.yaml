@@ -1532,7 +1532,7 @@ spec:
                   nullable: true
                   properties:
                     enabled:
-                      description: changing this to false promotes the cluster
+                      description: 'true: a standby cluster. false promotes it; leaving the value out does not.'
                       nullable: true
                       type: boolean
                     host:
@@ -1545,6 +1545,11 @@ spec:
                       minimum: 1
                       nullable: true
                       type: integer
+                    slot:
+                      description: replication slot on host, which keeps the WAL that this cluster needs
+                      nullable: true
+                      pattern: ^[a-z0-9_]{0,63}$
+                      type: string
                   type: object
                 store:
                   description: The consensus store. It cannot be changed while the members are running. See docs/how-to/consensus-store.md.

@@ -108,9 +108,10 @@ restore: {}
 dataSource: {}
 # Run as a read-only standby of another cluster. The credentials must be those of that cluster.
 standby:
-  enabled: false # changing this to false promotes the cluster
+  enabled: null # true: a standby cluster. false promotes it; leaving the value out does not.
   host: "" # stream from this address, in addition to replaying the WAL archive in backup
   port: 5432 # port of host
+  slot: "" # replication slot on host, which keeps the WAL that this cluster needs
 
 # All traffic uses TLS. By default the certificates come from a generated cluster secret, which is stored with the
 # certificate of its CA in the Secret RELEASE-pgha-cluster-secret and kept on uninstall.

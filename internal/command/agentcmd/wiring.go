@@ -109,7 +109,7 @@ func wire(
 	}
 	p.vault.Override(c)
 	options := postgresOptions(c, scriptEnv)
-	options.ClusterHBA = p.clusterHBA
+	options.ClusterHBA, options.ExternalCA = p.clusterHBA, p.externalCA
 	if p.pg, err = postgres.New(options, log.Named("postgres")); err != nil {
 		return nil, err
 	}
@@ -221,6 +221,15 @@ func (p *parts) clusterHBA() []string {
 		return nil
 	}
 	return p.agent.Settings().Effective.For(config.RolePrimary).PgHBA
+}
+
+// externalCA returns standby_cluster.external_ca.
+func (p *parts) externalCA() bool {
+	if p.agent == nil {
+		return false
+	}
+	remote := p.agent.Settings().Dynamic.StandbyCluster
+	return remote != nil && remote.ExternalCA
 }
 
 func binNames(b config.BinName) map[string]string {

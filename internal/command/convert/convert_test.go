@@ -168,7 +168,7 @@ func TestConvert_PGOUsersCanCreateTables(t *testing.T) {
 		for _, role := range r.Values["roles"].([]any) {
 			got += fmt.Sprintf(" %v:%v", role.(map[string]any)["name"], role.(map[string]any)["schema"])
 		}
-		if got != want || slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Kind == Dropped }) {
+		if got != want || slices.ContainsFunc(r.Notes, func(n Note) bool { return n.Kind == Dropped && n.Field != defaultsField }) {
 			t.Errorf("got %s with notes %v, want %s", got, r.Notes, want)
 		}
 	}
@@ -266,7 +266,8 @@ func TestConvert_DropsReservedRoles(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if !hasNote(r, Dropped, "spec.users."+name, want) || r.Values["roles"] != nil || fmt.Sprint(r.Values["databases"]) != "[map[name:b]]" {
+		if !hasNote(r, Dropped, "spec.users."+name, want) || r.Values["roles"] != nil ||
+			fmt.Sprint(r.Values["databases"]) != "[map[extensions:[pg_stat_statements] name:b]]" {
 			t.Errorf("%s: got %+v", name, r)
 		}
 	}

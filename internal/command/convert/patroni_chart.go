@@ -58,6 +58,7 @@ func (c *converter) patroniChart(root field) map[string]string {
 	c.values.set("serviceAccount.name", root.get("serviceAccount.name").text())
 	c.patroniChartStore(root)
 	c.walE(root.get("walE"))
+	c.spiloDefaults()
 	return map[string]string{
 		"env":                   "Spilo's variables have no effect; use parameters and settings",
 		"affinityTemplate":      "use antiAffinity, zones or affinity",

@@ -44,6 +44,7 @@ func (c *converter) pgo(root field) map[string]string {
 	c.pgoPooler(spec.get("proxy.pgBouncer"))
 	c.pgoMonitoring(spec.get("monitoring.pgmonitor.exporter"))
 	c.pgoBackups(spec)
+	c.pgoDefaults()
 	const inImage, withPostgres = "the program is part of pgha's image", "pgBackRest runs in the members' containers"
 	return map[string]string{
 		"spec.backups.pgbackrest.image":            inImage,

@@ -48,6 +48,7 @@ func (c *converter) zalando(root field) map[string]string {
 
 	c.zalandoUsers(spec)
 	c.zalandoServices(spec)
+	c.spiloDefaults()
 	if backup := spec.get("enableLogicalBackup"); backup.enabled() {
 		// The chart rejects a schedule without a destination, so the note carries it. A schedule is no secret.
 		backup.note(Action, "the bucket is in the operator's configuration; add backup.logical: {to: URL, schedule: %q}",

@@ -88,7 +88,7 @@ func addCommands(root *cobra.Command, a *app) {
 		}},
 		{"Maintain members", []func(*app) *cobra.Command{newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd}},
 		{"Configure", []func(*app) *cobra.Command{
-			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newConvertCmd,
+			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newConvertCmd, newCheckSourceCmd,
 		}},
 		{"Back up, restore and rehearse", []func(*app) *cobra.Command{newBackupCmd, newRestoreCmd, newDrillCmd, newNotifyCmd}},
 		{"Connect", []func(*app) *cobra.Command{newDSNCmd, newQueryCmd}},

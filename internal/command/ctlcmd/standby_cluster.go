@@ -4,16 +4,25 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io"
+	"os"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
+type promoteOptions struct {
+	controldata string // file with the output of pg_controldata on the source
+	force       bool
+	timeout     time.Duration
+}
+
 func newPromoteClusterCmd(a *app) *cobra.Command {
-	var force bool
-	var timeout time.Duration
+	var opt promoteOptions
 	cmd := &cobra.Command{
 		Use:   "promote-cluster [CLUSTER]",
 		Short: "Promote a standby cluster so that it accepts writes",
@@ -21,19 +30,24 @@ func newPromoteClusterCmd(a *app) *cobra.Command {
 stops replicating from the remote cluster.
 
 The remote cluster is not affected. Stop it first if you can, because its later writes will not
-reach this cluster.`,
-		Example: `  pghactl promote-cluster dr`,
-		Args:    optionalCluster(),
+reach this cluster.
+
+With --source-controldata, the command promotes only if the remote primary has shut down cleanly,
+and waits until the leader has all of its commits.`,
+		Example: `  pghactl promote-cluster dr
+  ssh old LC_ALL=C pg_controldata DIR | pghactl promote-cluster --force --source-controldata -`,
+		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return a.runPromoteCluster(cmd.Context(), firstArg(args), force, timeout)
+			return a.runPromoteCluster(cmd.Context(), firstArg(args), opt)
 		},
 	}
-	addForceFlag(cmd, &force)
-	cmd.Flags().DurationVar(&timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
+	addForceFlag(cmd, &opt.force)
+	cmd.Flags().StringVar(&opt.controldata, "source-controldata", "", "file with the remote primary's pg_controldata, or -")
+	cmd.Flags().DurationVar(&opt.timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
 	return cmd
 }
 
-func (a *app) runPromoteCluster(ctx context.Context, name string, force bool, timeout time.Duration) error {
+func (a *app) runPromoteCluster(ctx context.Context, name string, opt promoteOptions) error {
 	s, c, err := a.openCluster(ctx, name)
 	if err != nil {
 		return err
@@ -42,17 +56,48 @@ func (a *app) runPromoteCluster(ctx context.Context, name string, force bool, ti
 	if err := admin.CheckPromote(c); err != nil {
 		return err
 	}
-	prompt := newPrompter(a.env, force)
+	prompt := newPrompter(a.env, opt.force)
 	text := prompt.choose("Promote the standby cluster "+c.Scope+"?",
 		"Are you sure you want to promote "+c.Scope+" cluster?")
 	if err := prompt.confirm(text); err != nil {
 		return err
 	}
-	result, err := s.PromoteCluster(ctx, c, timeout)
+	var result admin.PromoteResult
+	var source admin.StoppedSource
+	if opt.controldata == "" {
+		result, err = s.PromoteCluster(ctx, c, opt.timeout)
+	} else if source, err = a.readStoppedSource(opt.controldata); err == nil {
+		result, err = s.CutOver(ctx, c, source, opt.timeout)
+	}
 	if err != nil {
 		return err
 	}
 	return a.result(result, "Success: %s is the primary of cluster %s", result.Primary, c.Scope)
+}
+
+// readStoppedSource parses the output of pg_controldata, which must show the clean shutdown of a primary.
+func (a *app) readStoppedSource(file string) (admin.StoppedSource, error) {
+	var text []byte
+	var err error
+	if file == "-" {
+		text, err = io.ReadAll(a.env.stdin)
+	} else {
+		text, err = os.ReadFile(file)
+	}
+	var control wal.ControlData
+	if err == nil {
+		control, err = wal.ParseControldata(string(text), "")
+	}
+	if err != nil {
+		return admin.StoppedSource{}, errhint.With(fmt.Errorf("could not read --source-controldata: %w", err),
+			"pass only the output of: LC_ALL=C pg_controldata DATA_DIR")
+	}
+	if control.State != wal.ShutDown {
+		return admin.StoppedSource{}, errhint.With(
+			fmt.Errorf("the source is in the state %q, not %q; nothing was changed", control.State, wal.ShutDown),
+			"pause Patroni, and stop the source's primary with: pg_ctl stop -m fast")
+	}
+	return admin.StoppedSource{SystemID: control.SystemID, Timeline: control.Timeline, Checkpoint: control.Checkpoint}, nil
 }
 
 type demoteOptions struct {

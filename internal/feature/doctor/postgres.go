@@ -67,10 +67,9 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 	if err != nil {
 		return nil, err
 	}
-	for name := range strings.SplitSeq(preload, ",") {
-		if name = strings.Trim(name, `" `); name != "" && !in.hasLibrary(name) {
-			p.MissingLibraries = append(p.MissingLibraries, name+" (shared_preload_libraries)")
-		}
+	_, missing := in.splitLibraries(preload)
+	for _, name := range missing {
+		p.MissingLibraries = append(p.MissingLibraries, name+" (shared_preload_libraries)")
 	}
 	certificates, err := readCertificates(
 		map[string]string{"ssl_cert_file": in.path(certFile), "ssl_ca_file": in.path(caFile)}, c.RenewedDir)

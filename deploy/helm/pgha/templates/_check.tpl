@@ -197,7 +197,7 @@ is accepted, since it may be created later. */}}
 {{- define "pgha.checkSecrets" -}}
 {{- $v := .Values }}{{ $errors := list }}
 {{- range list
-  (list "credentials.existingSecret" $v.credentials.existingSecret (ternary (list "superuser" "standby") (list "superuser") $v.standby.enabled))
+  (list "credentials.existingSecret" $v.credentials.existingSecret (ternary (list "superuser" "standby") (list "superuser") (not (not $v.standby.enabled))))
   (list "tls.clusterSecret" $v.tls.clusterSecret (list "secret" "ca.crt"))
   (list "tls.existingSecret" $v.tls.existingSecret (concat (list "tls.crt" "tls.key") (ternary (list "ca.crt") list $v.tls.internal)))
   (list "pooler.tls.existingSecret" $v.pooler.tls.existingSecret (list "tls.crt" "tls.key"))

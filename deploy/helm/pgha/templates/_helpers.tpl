@@ -281,7 +281,12 @@ so that neither an upgrade nor a change of replicas affects the mode of an exist
 {{- if $v.standby.enabled }}
 {{- $source := ternary (dict "host" $v.standby.host "port" $v.standby.port) dict (ne $v.standby.host "") }}
 {{- if include "pgha.archives" $v.backup }}{{ $_ := set $source "restore_command" "pgha.backup" }}{{ end }}
+{{- if and $v.standby.host $v.standby.slot }}{{ $_ := set $source "primary_slot_name" $v.standby.slot }}{{ end }}
+{{- /* No other cluster has certificates from a generated cluster secret. */}}
+{{- if and $v.standby.host (include "pgha.generatedClusterSecret" .) }}{{ $_ := set $source "external_ca" true }}{{ end }}
 {{- $_ := set $named "standby_cluster" $source }}
+{{- else if kindIs "bool" $v.standby.enabled }}
+{{- $_ := set $named "standby_cluster" false }}
 {{- end }}
 {{- $settings := mustMergeOverwrite (deepCopy $v.settings) $named }}
 {{- $_ := set $settings "pgha" (set (get $settings "pgha" | default dict) "auto_restart" $v.autoRestart) }}

@@ -17,6 +17,9 @@ import (
 // clusterLabel holds the name of the cluster on each of its objects.
 const clusterLabel = "pgha/cluster"
 
+// managedByLabel names the tool that manages an object.
+const managedByLabel = "app.kubernetes.io/managed-by"
+
 // Keys of the Secret with the cluster secret, and of a role's Secret.
 const (
 	keyClusterSecret = "secret"
@@ -62,16 +65,29 @@ func (p *SecretPlan) names() []string {
 	return append(p.memberSecrets(), slices.Sorted(maps.Keys(p.Roles))...)
 }
 
-// missing returns the keys that the named Secret must have, but which are empty in data.
-func (p *SecretPlan) missing(name string, data map[string][]byte) []string {
-	keys := []string{keyRolePassword}
+// required returns the keys that the named Secret must have.
+func (p *SecretPlan) required(name string) []string {
 	switch name {
 	case p.ClusterSecret:
-		keys = []string{keyClusterSecret, keyCA}
+		return []string{keyClusterSecret, keyCA}
 	case p.Credentials:
-		keys = []string{"username", KeySuperuser, "admin", KeyReplication, KeyRESTAPI, "monitor", "pooler"}
+		return []string{"username", KeySuperuser, "admin", KeyReplication, KeyRESTAPI, "monitor", "pooler"}
 	}
-	return slices.DeleteFunc(keys, func(key string) bool { return len(data[key]) > 0 })
+	return []string{keyRolePassword}
+}
+
+// missing returns the required keys that are empty in data.
+func (p *SecretPlan) missing(name string, data map[string][]byte) []string {
+	return slices.DeleteFunc(p.required(name), func(key string) bool { return len(data[key]) > 0 })
+}
+
+// copied returns the part of data that the members copy: the required keys, and those that the agent writes.
+func (p *SecretPlan) copied(name string, data map[string][]byte) map[string][]byte {
+	data = maps.Clone(data)
+	maps.DeleteFunc(data, func(key string, _ []byte) bool {
+		return !slices.Contains(p.required(name), key) && maxValueSize(key, p.Roles[name] != "") == 0
+	})
+	return data
 }
 
 // metadata returns the labels and annotations of the named Secret.
@@ -87,14 +103,15 @@ func (p *SecretPlan) metadata(name string) secretMetadata {
 }
 
 // checkOwner rejects an existing Secret that belongs to something else. The name of a role's Secret can be any, so that
-// Secret is used only if it has the role's annotation, or nothing but a password, which the leader does not overwrite.
+// Secret is used only if it has the role's annotation, or nothing but a password and no other manager.
 func (p *SecretPlan) checkOwner(name string, s secret) error {
 	m := s.Metadata
 	if owner := m.Labels[clusterLabel]; owner != "" && owner != p.Labels[clusterLabel] {
 		return fmt.Errorf("could not use Secret %s: its label %s names the cluster %s; choose another name", name, clusterLabel, owner)
 	}
 	onlyPassword := m.Annotations[roleAnnotation] == "" && len(s.Data) == 1 && len(s.Data[keyRolePassword]) > 0
-	if role := p.Roles[name]; role != "" && m.Annotations[roleAnnotation] != role && !onlyPassword {
+	adoptable := onlyPassword && len(m.OwnerReferences) == 0 && m.Labels[managedByLabel] == ""
+	if role := p.Roles[name]; role != "" && m.Annotations[roleAnnotation] != role && !adoptable {
 		return fmt.Errorf("could not use the existing Secret %s: to allow that, run kubectl annotate secret %[1]s %s=%s",
 			name, roleAnnotation, role)
 	}

@@ -2,32 +2,28 @@ package kube
 
 import (
 	"context"
-	"encoding/json"
+	"crypto/rand"
 	"errors"
 	"fmt"
-	"io/fs"
 	"maps"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"strconv"
 	"time"
 
 	"golang.org/x/sync/semaphore"
-
-	"github.com/pgha/pgha/internal/base/fsutil"
 )
 
-// copiesAnnotation on a member's claim maps the name of each Secret to the resource version of that member's copy, as
-// JSON. It lasts as long as the data, and no manifest contains it, so it distinguishes a lost Secret from a new one.
-const copiesAnnotation = "pgha/secret-copies"
+// originAnnotation holds a random ID on a Secret that a member generated for a new cluster. Editing the Secret keeps
+// the ID, and a Secret that was restored or created by hand has none.
+const originAnnotation = "pgha/origin"
 
 // keepInterval is how often a running member reads the Secrets.
 const keepInterval = 10 * time.Second
 
-// ErrSecretLost means that a Secret of an existing cluster is missing or incomplete, and this member cannot restore it.
-var ErrSecretLost = errors.New("refusing to generate new secrets for an existing cluster")
+// ErrSecretLost means that a Secret of an existing cluster is missing, incomplete or generated again, and this member
+// cannot restore it.
+var ErrSecretLost = errors.New("refusing to replace the secrets of an existing cluster")
 
 // Keeper creates the Secrets of a SecretPlan, keeps a copy of them on the member's volume, and restores them from it.
 // The chart does not render these Secrets, because replacing the rendered objects would empty them.
@@ -41,15 +37,11 @@ type Keeper struct {
 	recorded bool // the file and the claim's annotation match copies
 }
 
-type secretCopy struct {
-	Version uint64            `json:"version"`
-	Data    map[string][]byte `json:"data"`
-}
-
-// newestCopy is the member's claim with the newest copy of a Secret.
+// newestCopy describes the newest version of a Secret that any member has seen.
 type newestCopy struct {
-	claim   string
+	known   bool // a member has seen the Secret
 	version uint64
+	claim   string // of another member that has saved this version, if any
 }
 
 // KeepSecrets returns a Keeper for the SecretPlan in planFile. From then on, c's gateway reads Secrets through it.
@@ -145,19 +137,32 @@ func (k *Keeper) read(ctx context.Context, name string) (secret, error) {
 func (k *Keeper) reconcile(
 	ctx context.Context, plan *SecretPlan, name string, generate func(map[string][]byte) error,
 ) (secret, error) {
-	k.load()
+	if err := k.load(ctx, plan); err != nil {
+		return secret{}, err
+	}
 	for {
 		s, err := k.complete(ctx, plan, name, generate)
 		if isStatus(err, http.StatusConflict) {
 			continue
 		}
-		version, _ := strconv.ParseUint(s.Metadata.ResourceVersion, 10, 64) // if it is opaque, all copies rank equally
-		old := k.copies[name]
-		if err == nil && len(plan.missing(name, s.Data)) == 0 && (version != old.Version || !sameData(s.Data, old.Data)) {
-			k.copies[name], k.recorded = secretCopy{version, s.Data}, false
+		if err == nil && len(plan.missing(name, s.Data)) == 0 {
+			k.remember(name, s, plan.copied(name, s.Data))
 		}
 		return s, err
 	}
+}
+
+// remember makes data, which is from the Secret s, the copy in memory.
+func (k *Keeper) remember(name string, s secret, data map[string][]byte) {
+	c, origin := k.copies[name], s.Metadata.Annotations[originAnnotation]
+	version, _ := strconv.ParseUint(s.Metadata.ResourceVersion, 10, 64) // if it is opaque, all copies rank equally
+	if !c.trusted || c.Origin != origin || !sameData(c.Data, data) {
+		c, k.recorded = secretCopy{Salt: rand.Text(), Origin: origin, Data: data, trusted: true}, false
+	}
+	if c.version != version {
+		c.version, k.recorded = version, false
+	}
+	k.copies[name] = c
 }
 
 // complete creates a Secret and fills in its missing keys. It fails with the status 409 after a concurrent write.
@@ -168,27 +173,49 @@ func (k *Keeper) complete(
 	if err != nil {
 		return s, err
 	}
-	data := map[string][]byte{}
+	own, data := k.copies[name], map[string][]byte{}
+	if err := own.checkOrigin(name, s.Metadata.Annotations[originAnnotation], plan.copied(name, s.Data)); err != nil {
+		return s, err
+	}
 	maps.Copy(data, s.Data)
-	restored := false
-	if missing := plan.missing(name, data); len(missing) > 0 {
-		own, found := k.copies[name]
-		if newest.claim != "" && (!found || own.Version < newest.version) {
-			return s, fmt.Errorf("%w: Secret %s has no key %s, and the current copy is on the volume %s; "+
-				"start that member, or create the Secret with the previous values", ErrSecretLost, name, missing[0], newest.claim)
+	if name == plan.ClusterSecret && slices.Equal(plan.missing(name, data), []string{keyCA}) {
+		if err := completeClusterSecret(data); err != nil {
+			return s, err
 		}
+	}
+	restored, origin := false, ""
+	switch missing := plan.missing(name, data); {
+	case len(missing) == 0:
+	case own.trusted && own.version >= newest.version:
 		fillMissing(data, own.Data)
-		restored = found
+		restored = true
+	case newest.known:
+		return s, lostError(name, missing[0], newest.claim, plan.Roles[name] != "")
+	case generate != nil:
+		origin = rand.Text()
 	}
 	if generate != nil {
 		if err := generate(data); err != nil {
 			return s, err
 		}
 	}
-	if s, err = k.api.writeSecret(ctx, s, plan.metadata(name), data); err == nil && restored {
+	if s, err = k.api.writeSecret(ctx, s, plan.metadata(name), data, origin); err == nil && restored {
 		k.Report(ctx, fmt.Sprintf("Secret %s was missing or incomplete; restored it from this member's copy", name))
 	}
 	return s, err
+}
+
+// lostError explains how to get a Secret's key back. claim is the volume with the current copy, if there is one.
+func lostError(name, key, claim string, ofRole bool) error {
+	remedy := "no volume has a verified copy of its current values; create the Secret with the previous values"
+	if claim != "" {
+		remedy = "the current copy is on the volume " + claim + "; start that member, or create the Secret with the previous values"
+	}
+	if ofRole {
+		remedy += "; to give the role a new password instead, as after declaring a removed role again, " +
+			"create the Secret with only the key password"
+	}
+	return fmt.Errorf("%w: Secret %s has no key %s, and %s", ErrSecretLost, name, key, remedy)
 }
 
 // inspect returns a Secret, which is empty if it does not exist. If keys are missing, it also finds the newest copy.
@@ -207,98 +234,18 @@ func (k *Keeper) inspect(ctx context.Context, plan *SecretPlan, name string) (s 
 	}
 	for _, member := range plan.Members {
 		claim := plan.ClaimTemplate + "-" + member
-		versions, err := k.api.copyVersions(ctx, claim)
+		records, err := k.api.copyRecords(ctx, claim)
 		if err != nil {
 			return s, newest, err
 		}
-		if version, found := versions[name]; found && version >= newest.version {
-			newest = newestCopy{claim, version}
+		r, found := records[name]
+		if found && (!newest.known || r.Version > newest.version) {
+			newest = newestCopy{known: true, version: r.Version}
+		}
+		if r.Hash != "" && r.Version == newest.version && member != k.api.pod {
+			newest.claim = claim
 		}
 	}
 	s, err = get() // another member may have filled the Secret and annotated its claim since the first request
 	return s, newest, err
-}
-
-// load reads the copies from the volume, once.
-func (k *Keeper) load() {
-	if k.copies != nil {
-		return
-	}
-	var saved map[string]secretCopy
-	text, err := fsutil.ReadSmall(k.copyFile, fsutil.SmallFileMax)
-	if err == nil {
-		err = json.Unmarshal(text, &saved)
-	}
-	if k.copies = map[string]secretCopy{}; err == nil {
-		maps.Copy(k.copies, saved)
-	} else if !errors.Is(err, fs.ErrNotExist) {
-		k.log(fmt.Sprintf("could not read the copy of the Secrets in %s: %v", k.copyFile, err))
-	}
-}
-
-// record writes the copies to the volume and their versions to its claim. It drops those that are not in the plan.
-func (k *Keeper) record(ctx context.Context, plan *SecretPlan) error {
-	names, before := plan.names(), len(k.copies)
-	maps.DeleteFunc(k.copies, func(name string, _ secretCopy) bool { return !slices.Contains(names, name) })
-	if k.recorded && len(k.copies) == before {
-		return nil
-	}
-	text, err := json.Marshal(k.copies)
-	if err == nil {
-		err = fsutil.ReplaceIfChanged(k.copyFile, text, (*os.File).Sync)
-	}
-	if err == nil {
-		err = fsutil.Sync(filepath.Dir(k.copyFile))
-	}
-	if err != nil {
-		err = fmt.Errorf("could not save the copy of the Secrets in %s: %w", k.copyFile, withoutPath(err))
-	}
-	err = errors.Join(err, k.annotate(ctx, plan))
-	k.recorded = err == nil
-	return err
-}
-
-// withoutPath drops the name of a temporary file, which would make each repetition of an error a new one.
-func withoutPath(err error) error {
-	if failure, ok := errors.AsType[*fs.PathError](err); ok {
-		return failure.Err
-	}
-	return err
-}
-
-// annotate keeps the version of a copy that the volume has lost, because the Secret is still not a new one.
-func (k *Keeper) annotate(ctx context.Context, plan *SecretPlan) error {
-	claim := plan.ClaimTemplate + "-" + k.api.pod
-	versions, err := k.api.copyVersions(ctx, claim)
-	if err != nil {
-		return err
-	}
-	maps.DeleteFunc(versions, func(name string, _ uint64) bool { return !slices.Contains(plan.names(), name) })
-	for name, c := range k.copies {
-		versions[name] = c.Version
-	}
-	text, err := json.Marshal(versions)
-	if err == nil {
-		patch := map[string]any{"metadata": map[string]any{"annotations": map[string]string{copiesAnnotation: string(text)}}}
-		err = k.api.call(ctx, http.MethodPatch, claimsPath, claim, contentMergePatch, patch, nil)
-	}
-	if err != nil {
-		return fmt.Errorf("could not annotate PersistentVolumeClaim %s: %w", claim, err)
-	}
-	return nil
-}
-
-// copyVersions returns the value of copiesAnnotation, which is empty if the claim does not exist.
-func (c *Client) copyVersions(ctx context.Context, name string) (map[string]uint64, error) {
-	versions := map[string]uint64{}
-	claim, err := c.getClaim(ctx, name)
-	if err != nil && !isStatus(err, http.StatusNotFound) {
-		return nil, err
-	}
-	if text := claim.Metadata.Annotations[copiesAnnotation]; text != "" {
-		if err := json.Unmarshal([]byte(text), &versions); err != nil || versions == nil {
-			return nil, fmt.Errorf("could not parse the annotation %s of PersistentVolumeClaim %s; remove it", copiesAnnotation, name)
-		}
-	}
-	return versions, nil
 }

@@ -111,7 +111,9 @@ func TestKeeper_LostSecretIsRestoredOnlyFromTheNewestCopy(t *testing.T) {
 				c.must(c.start("pg-0").Prepare(ctx, false))
 				c.request("pg-0", http.MethodPatch, `{"data": {"password": "b2xk"}}`)
 				c.must(c.start("pg-1").keep(ctx))
-				c.must(c.api.PatchSecret(ctx, name, map[string][]byte{"changed": []byte("while pg-1 is down")}))
+				key := map[string]string{"tls": keyClusterSecret, "passwords": "admin", "role": "uri"}[name]
+				c.must(c.api.PatchSecret(ctx, name, map[string][]byte{key: []byte(pki.NewSecret())})) // while pg-1 is down
+				c.must(c.start("pg-0").Prepare(ctx, true))
 				c.must(c.start("pg-0").keep(ctx))
 				want := c.data(name)
 

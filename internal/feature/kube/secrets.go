@@ -15,7 +15,8 @@ import (
 const (
 	// roleAnnotation names the role whose credentials a Secret holds. The agent may read and write it.
 	roleAnnotation = "pgha/role"
-	// memberAnnotation marks the Secret with the members' passwords. The agent may write those, but read nothing.
+	// memberAnnotation marks the Secret with the members' passwords. The agent may write those. It cannot read that
+	// Secret through the gateway, but the Keeper's copy of all generated Secrets is on the agent's volume.
 	memberAnnotation = "pgha/member-passwords"
 )
 
@@ -40,10 +41,24 @@ type secretMetadata struct {
 	ResourceVersion string            `json:"resourceVersion,omitempty"`
 	Labels          map[string]string `json:"labels,omitempty"`
 	Annotations     map[string]string `json:"annotations,omitempty"`
+	OwnerReferences []json.RawMessage `json:"ownerReferences,omitempty"`
 }
 
 type secretPatch struct {
 	Data map[string][]byte `json:"data"`
+}
+
+// maxValueSize returns how many bytes the agent may write to a key of a role's Secret, or else of the Secret with the
+// members' passwords. It is 0 for all keys but those that package passwords writes.
+func maxValueSize(key string, ofRole bool) int {
+	switch {
+	case ofRole && slices.Contains([]string{"uri", "jdbc-uri"}, key):
+		return 6 << 10
+	case ofRole && slices.Contains([]string{keyRolePassword, "user", "username", "host", "port", "dbname"}, key),
+		!ofRole && slices.Contains([]string{KeySuperuser, KeyReplication, KeyRESTAPI}, key):
+		return 1 << 10
+	}
+	return 0
 }
 
 func (c *Client) getSecret(ctx context.Context, name string) (s secret, err error) {
@@ -54,8 +69,10 @@ func (c *Client) getSecret(ctx context.Context, name string) (s secret, err erro
 }
 
 // writeSecret gives the Secret s the metadata and the data, and creates it if necessary. It fails with the status 409
-// if the data has changed since s was read.
-func (c *Client) writeSecret(ctx context.Context, s secret, metadata secretMetadata, data map[string][]byte) (secret, error) {
+// if the data has changed since s was read. Unless origin is empty, it sets originAnnotation together with the data.
+func (c *Client) writeSecret(
+	ctx context.Context, s secret, metadata secretMetadata, data map[string][]byte, origin string,
+) (secret, error) {
 	var err error
 	if read := s.Data; !hasAll(s.Metadata.Labels, metadata.Labels) || !hasAll(s.Metadata.Annotations, metadata.Annotations) {
 		// RBAC can limit the verb create to names only for a server-side apply. That has no precondition, so it must not
@@ -69,6 +86,9 @@ func (c *Client) writeSecret(ctx context.Context, s secret, metadata secretMetad
 	}
 	if err == nil && !sameData(s.Data, data) {
 		patch := secret{secretMetadata{ResourceVersion: s.Metadata.ResourceVersion}, data}
+		if origin != "" {
+			patch.Metadata.Annotations = map[string]string{originAnnotation: origin}
+		}
 		s = secret{}
 		err = c.call(ctx, http.MethodPatch, secretsPath, metadata.Name, contentMergePatch, patch, &s)
 	}
@@ -145,8 +165,8 @@ func (c *Client) forwardSecret(r *http.Request, name string) (json.RawMessage, e
 		return nil, refuse("a patch of anything but data")
 	}
 	for _, key := range slices.Sorted(maps.Keys(patch.Data)) {
-		if len(patch.Data[key]) == 0 || !ofRole && !slices.Contains([]string{KeySuperuser, KeyReplication, KeyRESTAPI}, key) {
-			return nil, refuse("this change of the key %q", key)
+		if size := len(patch.Data[key]); size == 0 || size > maxValueSize(key, ofRole) {
+			return nil, refuse("a value of %d bytes for the key %q", size, key)
 		}
 	}
 	if err := c.PatchSecret(r.Context(), name, patch.Data); err != nil {

@@ -24,6 +24,10 @@ func TestGateway_LimitsAccessToSecrets(t *testing.T) {
 		{http.MethodPatch, members, object{"data": object{KeySuperuser: nil}}},
 		{http.MethodPatch, members, object{"metadata": object{"annotations": object{roleAnnotation: "x"}}}},
 		{http.MethodPatch, role, object{"data": nil}},
+		{http.MethodPatch, role, object{"data": object{"other": "eA=="}}},
+		{http.MethodPatch, role, object{"data": object{"password": make([]byte, 1025)}}},
+		{http.MethodPatch, role, object{"data": object{"uri": make([]byte, 7<<10)}}},
+		{http.MethodPatch, members, object{"data": object{KeySuperuser: make([]byte, 1025)}}},
 	} {
 		err := c.call(t.Context(), tt.method, secretsPath, tt.name, contentMergePatch, tt.body, nil)
 		if err == nil || !strings.Contains(err.Error(), "the gateway does not allow") || s.version != 0 {

@@ -37,6 +37,9 @@ type State struct {
 	Paused   bool   // the cluster is in maintenance mode
 	Running  bool   // the local PostgreSQL responds
 	Writable bool   // the local PostgreSQL is a primary that accepts connections
+	// Unconfirmed is set for at most five seconds after LeaderFor has run out, unless the member has given up its
+	// leadership. The next heartbeat may confirm it again.
+	Unconfirmed bool
 }
 
 // Member gives read-only access to the local member. Its methods perform no I/O and are safe for concurrent use.

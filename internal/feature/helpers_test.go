@@ -18,6 +18,7 @@ import (
 
 // testAgent stands in for the agent around a Host: it is the member and the problem reporter.
 type testAgent struct {
+	unconfirmed atomic.Bool
 	*Host
 	name      string
 	leaseEnd  atomic.Int64 // Unix nanoseconds
@@ -60,7 +61,10 @@ func (a *testAgent) run(t *testing.T) (stop func()) {
 	return stop
 }
 
-func (a *testAgent) State() State             { return State{Name: a.name, Joined: !a.notJoined.Load()} }
+func (a *testAgent) State() State {
+	return State{Name: a.name, Joined: !a.notJoined.Load(), Unconfirmed: a.unconfirmed.Load()}
+}
+
 func (a *testAgent) LeaderFor() time.Duration { return time.Until(time.Unix(0, a.leaseEnd.Load())) }
 func (a *testAgent) leadFor(d time.Duration)  { a.leaseEnd.Store(time.Now().Add(d).UnixNano()) }
 func (a *testAgent) Clear(source string)      { a.Set(source) }

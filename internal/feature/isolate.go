@@ -75,8 +75,8 @@ func (h *Host) reportIfStuck(name string, returned <-chan struct{}) {
 }
 
 // whileLeader returns a context that ends with the leader lease, with the cause ErrNotLeader. With leaderOnly false it
-// ends only with ctx.
-func (h *Host) whileLeader(ctx context.Context, leaderOnly bool) (context.Context, context.CancelCauseFunc) {
+// ends only with ctx. With tolerant, it continues while the leadership is Unconfirmed.
+func (h *Host) whileLeader(ctx context.Context, leaderOnly, tolerant bool) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	if !leaderOnly {
 		return ctx, cancel
@@ -85,7 +85,9 @@ func (h *Host) whileLeader(ctx context.Context, leaderOnly bool) (context.Contex
 		for {
 			changed := h.nextChange()
 			left := h.Member.LeaderFor()
-			if left <= 0 {
+			if left <= 0 && tolerant && (h.Member.State().Unconfirmed || h.isLeader()) {
+				left = leasePollInterval
+			} else if left <= 0 {
 				cancel(ErrNotLeader)
 			}
 			if changed == nil {

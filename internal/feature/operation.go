@@ -254,7 +254,7 @@ func (h *Host) execute(ctx context.Context, o Operation, e *Execution) func(*Rec
 	if ctx.Err() != nil {
 		return nil
 	}
-	runCtx, cancel := h.whileLeader(ctx, o.LeaderOnly)
+	runCtx, cancel := h.whileLeader(ctx, o.LeaderOnly, true) // a late heartbeat must not discard hours of work
 	defer cancel(nil)
 	var result json.RawMessage
 	err := h.supervise(ctx, e, cancel, h.spawn(runCtx, o.Kind, func(ctx context.Context) error {

@@ -194,6 +194,22 @@ func TestOperation_LeaseEndsDuringStoreOutage(t *testing.T) {
 	})
 }
 
+func TestOperation_SurvivesLateConfirmation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		a := newAgent(t, newStore(), "a")
+		a.AddOperation(Operation{Kind: "work", LeaderOnly: true, Run: untilCanceled})
+		a.run(t)
+		a.leadFor(time.Second)
+		id := a.start(t, "work")
+		a.unconfirmed.Store(true)
+		advance(3 * time.Second)
+		a.wantStatus(t, id, Running)
+		a.unconfirmed.Store(false)
+		advance(2 * syncInterval)
+		a.wantStatus(t, id, Interrupted)
+	})
+}
+
 func TestOperation_RunsWhenResponseToStartIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := newStore()

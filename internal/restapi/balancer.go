@@ -89,7 +89,7 @@ func (m snapshot) balancerCode(path string, q query, c balancerCheck, draining b
 	switch {
 	case ok && !draining:
 		return http.StatusOK
-	case m.late() && m.confirmed().healthy(path, q): // a late heartbeat is not a demotion
+	case ConfirmationLate(m.until, m.now) && m.confirmed().healthy(path, q): // a late heartbeat is not a demotion
 		return http.StatusNotFound
 	case ok, inUse && m.LeaderRevision != 0 && strings.Contains(path, "replica"): // a promotion need not end reads
 		return http.StatusNotFound

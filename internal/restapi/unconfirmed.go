@@ -17,8 +17,11 @@ func (m snapshot) unconfirmed() bool { return m.until != 0 && !m.leader }
 // would not learn of a successor, and its clients would read old data until the lease expires.
 const maxLateness = 5 * time.Second
 
-// late reports whether the confirmation is overdue, but by so little that a busy host explains it.
-func (m snapshot) late() bool { return m.unconfirmed() && m.now-m.until < maxLateness }
+// ConfirmationLate reports whether a leadership that was confirmed until the given time is overdue for confirmation,
+// but by so little that a busy host explains it. until is zero for a member that is not the leader.
+func ConfirmationLate(until, now election.Instant) bool {
+	return until != 0 && until <= now && now-until < maxLateness
+}
 
 // confirmed returns the snapshot as it would be after such a confirmation.
 func (m snapshot) confirmed() snapshot {

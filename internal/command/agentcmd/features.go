@@ -150,5 +150,6 @@ func (m memberView) State() feature.State {
 	return feature.State{
 		Name: s.Name, Scope: s.Scope, Joined: s.ViewUntil != 0, Leader: s.View.Leader, Paused: s.Pause,
 		Running: s.Server.Responding, Writable: s.Server.Writable == election.Yes,
+		Unconfirmed: restapi.ConfirmationLate(m.agent.LeaderUntil(), m.agent.Now()),
 	}
 }

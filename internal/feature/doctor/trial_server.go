@@ -52,7 +52,7 @@ func startTrialServer(ctx context.Context, c SourceCheck) (*trialServer, error) 
 			_ = s.conn.Close(ctx) // the server is discarded
 		}
 		cancel()
-		<-exited
+		<-exited //nolint:errcheck // it reports the cancellation
 	}
 	select {
 	case <-ready:

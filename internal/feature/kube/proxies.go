@@ -79,6 +79,8 @@ func (m *proxyMonitor) problemSource() string { return "kubernetes " + m.set.nam
 func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
 	interval := leaderSyncInterval
 	switch {
+	case isLeader && m.lastError != "":
+		interval = retryInterval // a terminating pooler accepts clients for only a few seconds
 	case isLeader && slices.ContainsFunc(m.set.pods, func(p pod) bool { return p.Status.PodIP == "" }):
 		interval = retryInterval // a proxy is starting, and clients may be waiting for it
 	case !isLeader && !slices.ContainsFunc(m.set.pods, func(p pod) bool { return m.failures[p.Metadata.Name] > 0 }):

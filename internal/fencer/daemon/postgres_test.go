@@ -304,8 +304,10 @@ func TestPostgres_StartedManually(t *testing.T) {
 	c, _ := b.connect()
 	restart := func() {
 		t.Helper()
-		b.asPostgres("pg_ctl", "restart", "-D", b.data, "-w", "-m", "fast", "-l", filepath.Join(b.root, "manual.log"))
+		// A server that starts before EventDown is killed together with the remains of the old one.
+		b.asPostgres("pg_ctl", "stop", "-D", b.data, "-w", "-m", "fast")
 		b.expect(c, fencer.EventDown)
+		b.asPostgres("pg_ctl", "start", "-D", b.data, "-w", "-l", filepath.Join(b.root, "manual.log"))
 		if st, err := c.State(b.ctx()); err != nil || st.Postmaster != 0 {
 			t.Fatalf("invalid test: the fencer already tracks process %d (%v)", st.Postmaster, err)
 		}

@@ -287,6 +287,22 @@ func TestWriteConfig_DropsInvalidParameterInAnyLanguage(t *testing.T) {
 	}
 }
 
+func TestWriteConfig_DropsParameterThatErrorDoesNotName(t *testing.T) {
+	t.Parallel()
+	n := newPrimary(t, "a")
+	p := n.parameters()
+	p["default_with_oids"] = "on"
+	if ch := n.configure(ConfigSpec{Parameters: p}); len(ch.Dropped) != 1 || ch.Dropped["default_with_oids"] == "" || ch.Refused != "" {
+		t.Errorf("dropped %q, %s", ch.Dropped, ch.Refused)
+	}
+	n.must(n.Data.WriteFile(n.Data.Path(autoConf), []byte("default_with_oids = on\n"), 0o600))
+	p = n.parameters()
+	p["work_mem"] = "7MB"
+	if ch := n.configure(ConfigSpec{Parameters: p}); len(ch.Dropped) != 0 || ch.Refused == "" {
+		t.Errorf("with an error in %s: dropped %q, %s", autoConf, ch.Dropped, ch.Refused)
+	}
+}
+
 // max_connections must be lowered on the primary first, because a standby cannot replay with a lower value.
 func TestRelaxed_StandbyLowersParameterAfterPrimary(t *testing.T) {
 	t.Parallel()

@@ -232,6 +232,30 @@ func TestRewind_LoginFailureLeavesClusterIntact(t *testing.T) {
 	}
 }
 
+func TestRewind_FailedPreparationLeavesClusterIntact(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b := newStandby(t, "b", a)
+	b.waitStreaming(a)
+	a.pm.Crash()
+	b.promote()
+	// A directory that is not empty cannot be removed like a file.
+	if err := os.MkdirAll(a.Data.Path("recovery.signal/x"), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	pgtest.Chown(t, a.Data.Path("recovery.signal"))
+	_, err := a.Rewinder.Rewind(t.Context(), b.source(), RewindOptions{}, nil)
+	if err == nil || !strings.Contains(err.Error(), "could not prepare crash recovery") {
+		t.Fatalf("got %v, want a failed preparation", err)
+	}
+	if st, err := a.Data.State(); st != datadir.Cluster || err != nil {
+		t.Errorf("state: got %s (error: %v), want a complete cluster", st, err)
+	}
+	if _, err := os.Stat(a.Data.Path("standby.signal")); err != nil {
+		t.Errorf("the server would start as a primary: %v", err)
+	}
+}
+
 // A remote cluster may be configured with the addresses of all its members. Its standbys lack a checkpoint on a new
 // timeline for minutes.
 func TestRewind_ChoosesPrimaryAmongHosts(t *testing.T) {

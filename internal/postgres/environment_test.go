@@ -26,8 +26,8 @@ func TestCheckInit_UsesAgentLocale(t *testing.T) {
 		t.Error(err)
 	}
 	logged, _ := n.runner.Run(t.Context(), proc.Cmd{Name: "initdb", Path: n.bin("initdb"), Args: []string{"--pgdata=/"}})
-	if locale := localeOf(logged); !strings.Contains(locale, "LC_COLLATE: C.UTF-8 ") ||
-		!strings.Contains(locale, "LC_MESSAGES: C ") {
+	if locale := localeOf(logged); !strings.Contains(locale, "COLLATE: C.UTF-8 ") ||
+		!strings.Contains(locale, "MESSAGES: C ") {
 		t.Errorf("locale %q of %s", locale, logged)
 	}
 

@@ -9,6 +9,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"syscall"
 
 	"github.com/jackc/pgx/v5/pgconn"
 
@@ -110,6 +111,7 @@ func fatalLines(out string) string {
 	var picked []string
 	logged := "" // the detail about a bad parameter precedes the "contains errors" line
 	for line := range strings.SplitSeq(out, "\n") {
+		line = plainLogLine(line)
 		if _, text, ok := strings.Cut(line, "LOG:  "); ok {
 			logged = text
 		}
@@ -141,7 +143,8 @@ func Classify(err error) FailureClass {
 	if !errors.As(err, &h) {
 		_, unreachable := errors.AsType[*pgconn.ConnectError](err)
 		switch {
-		case errors.Is(err, os.ErrPermission), errors.Is(err, datadir.ErrWrongState):
+		case errors.Is(err, os.ErrPermission), errors.Is(err, datadir.ErrWrongState),
+			errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT), errors.Is(err, syscall.EROFS):
 			return ClassEnvironment
 		case unreachable || pgconn.Timeout(err):
 			return ClassPeer
@@ -154,7 +157,7 @@ func Classify(err error) FailureClass {
 	case proc.FailureUnreachable, proc.FailureNotReady, proc.FailureTooManyConnections, proc.FailureTooManySenders,
 		proc.FailureSlot, proc.FailureOtherSystem:
 		return ClassPeer
-	case proc.FailureDiskFull, proc.FailureNotEmpty, proc.FailureLocale:
+	case proc.FailureDiskFull, proc.FailureReadOnly, proc.FailureNotEmpty, proc.FailureLocale:
 		return ClassEnvironment
 	case proc.FailureWALRemoved, proc.FailureDamaged, proc.FailureNoHints:
 		return ClassData
@@ -243,12 +246,12 @@ func (p *Processes) CrashReason(path string, running bool) string {
 // lastCrash returns the process that caused the last crash and its last error message.
 func lastCrash(log string, running bool) (why string) {
 	end := regexp.MustCompile(`^([a-z ]+(?:\\?"+[^"]*"+)?) \(PID (\d+)\) (was terminated by.*|exited with.*)`)
-	words := regexp.MustCompile(`(?:FATAL|PANIC)[:,].*`)
+	words := regexp.MustCompile(`(?:FATAL|PANIC):.*`)
 	var fatal []string
 	served := true // failed starts are handled by StartLog.Failure
 	for line := range strings.Lines(log) {
 		line = strings.TrimRight(line, " \r\n")
-		switch m := end.FindStringSubmatch(loggedMessage(line)); {
+		switch m := end.FindStringSubmatch(loggedMessage(plainLogLine(line))); {
 		case strings.Contains(line, "starting PostgreSQL"):
 			why, served = "", false
 		case strings.Contains(line, "database system is ready to accept"):
@@ -260,13 +263,14 @@ func lastCrash(log string, running bool) (why string) {
 		case m != nil && served && (why == "" || running):
 			why = m[1] + " " + m[3]
 			for _, logged := range slices.Backward(fatal) {
-				// matches most log_line_prefix values and csvlog
-				if strings.Contains(logged, "["+m[2]+"]") || strings.Contains(logged, ","+m[2]+",") {
-					why = words.FindString(logged) + "; " + why
+				// matches most log_line_prefix values, csvlog and jsonlog
+				if strings.Contains(logged, "["+m[2]+"]") || strings.Contains(logged, ","+m[2]+",") ||
+					strings.Contains(logged, `"pid":`+m[2]+",") {
+					why = words.FindString(plainLogLine(logged)) + "; " + why
 					break
 				}
 			}
-		case words.MatchString(line):
+		case words.MatchString(plainLogLine(line)):
 			fatal = append(fatal, line)
 		}
 	}

@@ -215,7 +215,7 @@ func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
 			f.unblockReplay(ctx, row)
 		}
 		switch {
-		case row.Wait != "RestoreCommand":
+		case f.status.startupWait(row.Wait) != "RestoreCommand":
 			restores = time.Time{}
 		case restores.IsZero():
 			restores = time.Now()
@@ -289,8 +289,11 @@ func (f *Freezer) unblockReplay(ctx context.Context, row frozenRow) {
 	}
 	var n int
 	err := f.status.withConn(ctx, func(conn *pgx.Conn) error { return conn.QueryRow(ctx, query, args...).Scan(&n) })
-	f.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n),
-		zap.Error(err))
+	if err != nil {
+		f.log.Warn("could not cancel the sessions that block WAL replay", zap.Error(err))
+	} else if n > 0 {
+		f.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n))
+	}
 }
 
 // terminateBarrierBlockers ends the sessions that cannot acknowledge a signal of the startup process, because their

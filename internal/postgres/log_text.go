@@ -21,6 +21,19 @@ func loggedMessage(line string) string {
 	return line[starts[0][1]:]
 }
 
+// structuredEntry matches the severity and the message in the formats csvlog and jsonlog.
+var structuredEntry = regexp.MustCompile(`,([A-Z]+),[0-9A-Z]{5},"((?:[^"]|"")*)|` +
+	`"error_severity":"([A-Z]+)",.*?"message":"((?:[^"\\]|\\.)*)`)
+
+// plainLogLine converts a line of csvlog or jsonlog to the format stderr. It returns other lines unchanged.
+func plainLogLine(line string) string {
+	m := structuredEntry.FindStringSubmatch(line)
+	if m == nil || loggedMessage(line) == "" { // quoted text can imitate an entry
+		return line
+	}
+	return m[1] + m[3] + ":  " + strings.ReplaceAll(m[2], `""`, `"`) + strings.ReplaceAll(m[4], `\"`, `"`)
+}
+
 // badDataMessage matches the messages of a server whose data directory is corrupt or lacks WAL.
 var badDataMessage = regexp.MustCompile(`^(?:could not locate (?:a valid|required) checkpoint record|` +
 	`invalid checkpoint record|requested timeline \d|incorrect checksum in control file|` +

@@ -250,7 +250,24 @@ func (s *Status) Observe(ctx context.Context) (Observation, error) {
 	if err != nil {
 		return Observation{}, fmt.Errorf("could not query PostgreSQL status: %w", err)
 	}
+	if obs.Role == election.RoleStandby {
+		obs.StartupWait = s.startupWait(obs.StartupWait)
+	}
 	return obs, nil
+}
+
+// startupWait completes the wait event that the startup process has reported. Version 14 has none for restore_command.
+func (s *Status) startupWait(reported string) string {
+	if reported != "" || s.major() != 14 {
+		return reported
+	}
+	f, _ := s.Data.ReadPIDFile() // PID 0 has no children
+	for pid, title := range childTitles(f.PID) {
+		if strings.Contains(title, ": startup") && len(childPIDs(pid)) > 0 {
+			return "RestoreCommand"
+		}
+	}
+	return ""
 }
 
 func (s *Status) observeOnce(ctx context.Context) (Observation, error) {

@@ -31,7 +31,7 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 	older, picky := filepath.Join(pgtest.Dir(t), "postgres"), filepath.Join(pgtest.Dir(t), "pg_basebackup")
 	foreign := pgtest.Dir(t)
 	for path, text := range map[string]string{
-		older: "#!/bin/sh\necho 'postgres (PostgreSQL) 14.9'\n", filepath.Join(foreign, "precious"): "x",
+		older: "#!/bin/sh\necho 'postgres (PostgreSQL) 13.9'\n", filepath.Join(foreign, "precious"): "x",
 		picky: "#!/bin/sh\necho 'pg_basebackup (PostgreSQL) 15.1'\n[ \"$1\" = --version ]\n",
 	} {
 		if err := pgtest.WriteProgram(path, []byte(text)); err != nil {
@@ -76,7 +76,7 @@ func TestCanClone_PredictsFailures(t *testing.T) {
 		{
 			name:     "binaries of a different version",
 			change:   func(o *Options) { o.BinNames = map[string]string{"postgres": older} },
-			wantText: "the local version is 14",
+			wantText: "the local version is 13",
 		},
 		{
 			name: "no such program", change: func(o *Options) { o.BinNames = map[string]string{"pg_basebackup": "/nonexistent"} },
@@ -215,6 +215,9 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 		{name: "one of two addresses", change: func(o *Options) { o.ListenAddresses = "192.0.2.1,127.0.0.1" }},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
+			if n.major() == 14 && tc.parameters != nil { // its trial start only parses the files
+				tc.wantText = ""
+			}
 			opt := n.opt
 			if tc.change != nil {
 				tc.change(&opt)

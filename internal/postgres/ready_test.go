@@ -3,7 +3,6 @@ package postgres
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 	"strings"
@@ -54,7 +53,7 @@ func TestPing_RecognizesPostgreSQL(t *testing.T) {
 		{"reports an error", fakePort(t, "Ecould not fork"), ""},
 		{"another protocol", fakePort(t, "HTTP/1.1 400"), "not a PostgreSQL server"},
 		{"hangs up", fakePort(t, ""), "EOF"},
-		{"refused", fmt.Sprintf("127.0.0.1:%d", pgtest.FreePort(t)), "refused"},
+		{"refused", pgtest.FreeAddress(t), "refused"},
 		{"silent", silent.Addr().String(), "deadline exceeded"},
 		{"no address", "nonsense", "missing port"},
 	} {

@@ -94,8 +94,12 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	restore, err := rw.prepareRecovery(c)
+	undo := func() error {
+		return errors.Join(restore(), rw.Data.RestoreMarker(before), rw.Data.RecoverLocalFiles())
+	}
 	if err != nil {
-		return false, fmt.Errorf("could not rewind from %s: could not prepare crash recovery: %w", src, err)
+		return false, fmt.Errorf("could not rewind from %s: could not prepare crash recovery: %w", src,
+			errors.Join(err, undo()))
 	}
 	rw.log.Info("pg_rewind started", zap.String("source", src.String()))
 	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(major, connectionSettings(), transactionSettings(),
@@ -121,7 +125,7 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 	})
 	if err != nil {
 		if !writing.Load() {
-			err = errors.Join(err, restore(), rw.Data.RestoreMarker(before), rw.Data.RecoverLocalFiles())
+			err = errors.Join(err, undo())
 		}
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
@@ -286,13 +290,14 @@ func (rw *Rewinder) finishRewind() error {
 // mode. That mode refuses signal files, and mistakes a stale postmaster.pid for a running server if its PID has been
 // reused. Before PostgreSQL 15 it also requires postgresql.conf in the data directory. restore reinstates the files
 // needed to start as a standby.
+// The caller must call restore even after an error.
 func (rw *Rewinder) prepareRecovery(c wal.ControlData) (restore func() error, err error) {
 	if c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery {
 		return func() error { return nil }, nil
 	}
 	for _, name := range []string{"standby.signal", "recovery.signal", "postmaster.pid"} {
 		if err := fsutil.Remove(rw.Data.Path(name)); err != nil {
-			return nil, err
+			return rw.config.WriteStandbySignal, err
 		}
 	}
 	path := rw.Data.Path("postgresql.conf")
@@ -301,7 +306,7 @@ func (rw *Rewinder) prepareRecovery(c wal.ControlData) (restore func() error, er
 	}
 	text, err := conf.RenderFile(nil, []conf.Setting{{Name: "include", Value: rw.mainFile()}})
 	if err != nil {
-		return nil, err
+		return rw.config.WriteStandbySignal, err
 	}
 	restore = func() error { return errors.Join(fsutil.Remove(path), rw.config.WriteStandbySignal()) }
 	return restore, rw.Data.WriteFile(path, []byte(text), 0o600)

@@ -7,6 +7,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"sort"
 	"strconv"
 	"strings"
 	"time"
@@ -313,13 +314,62 @@ func (cf *ConfigFiles) dropRefused(w *configWriter) error {
 			logged, _, _ = strings.Cut(logged, ` in file "`) // omit the name of the temporary file
 			w.drop(strings.ToLower(m[1]), cmp.Or(logged, line))
 		}
-		if !found {
+		if !found && !w.dropUnnamed(path, out) {
 			w.changed.Refused = err.Error()
 			cf.log.Warn("PostgreSQL rejects its configuration files and will not start until they are fixed", zap.Error(err))
 			return nil
 		}
 	}
 	return nil
+}
+
+// dropUnnamed drops one of the user's parameters whose error in output does not name it, such as
+// standard_conforming_strings = off since version 19. It reports whether it found one. It overwrites path.
+func (w *configWriter) dropUnnamed(path, output string) bool {
+	if !strings.Contains(output, `.check" contains errors`) { // otherwise another file has the error
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	// An unchanged parameter is rarely the cause, for example after an upgrade of the programs.
+	for _, names := range [][]string{slices.Clone(w.changed.Settings), slices.Sorted(maps.Keys(w.settings))} {
+		names = slices.DeleteFunc(names, func(name string) bool { return !w.userSetting(name) })
+		name := w.firstRejected(ctx, path, names)
+		if name == "" {
+			continue
+		}
+		// If this check fails, the caller reports the original error.
+		rejected, _ := w.config.CheckParameters(ctx, map[string]string{name: w.settings[name]})
+		if why, found := rejected[name]; found {
+			w.drop(name, why)
+			return true
+		}
+	}
+	return false
+}
+
+// firstRejected returns the first of names that the server binary rejects, or the last one if it accepts all others.
+// It returns "" if even an empty file is rejected, since every check also reads postgresql.auto.conf. It uses binary
+// search, because each check starts a process while role changes wait for the lock on the files.
+func (w *configWriter) firstRejected(ctx context.Context, path string, names []string) string {
+	var settings []conf.Setting
+	for _, name := range names {
+		settings = append(settings, conf.Setting{Name: name, Value: w.settings[name]})
+	}
+	count := sort.Search(len(names), func(n int) bool {
+		text, err := conf.RenderFile(nil, settings[:n])
+		if err == nil {
+			err = w.config.Data.WriteFile(path, []byte(text), 0o600)
+		}
+		if err == nil {
+			_, err = w.config.runner.Run(ctx, w.config.checkCommand(path))
+		}
+		return err != nil
+	})
+	if count == 0 {
+		return ""
+	}
+	return names[count-1]
 }
 
 // refusal records a value that the server rejected, the error, and the value used instead. held is true if it was
@@ -411,10 +461,7 @@ func (w *configWriter) recordGiven() {
 func (cf *ConfigFiles) checkConfig(path string) (output string, err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Second)
 	defer cancel()
-	h := proc.Cmd{
-		Name: "postgres", Path: cf.bin("postgres"),
-		Args: []string{"-D", cf.opt.DataDir, "--config-file=" + path, "-C", "config_file"},
-	}
+	h := cf.checkCommand(path)
 	if output, err = cf.runner.Run(ctx, h); err == nil {
 		return output, nil
 	}
@@ -423,6 +470,13 @@ func (cf *ConfigFiles) checkConfig(path string) (output string, err error) {
 		return english, again
 	}
 	return output, err
+}
+
+func (cf *ConfigFiles) checkCommand(path string) proc.Cmd {
+	return proc.Cmd{
+		Name: "postgres", Path: cf.bin("postgres"),
+		Args: []string{"-D", cf.opt.DataDir, "--config-file=" + path, "-C", "config_file"},
+	}
 }
 
 // userSetting reports whether a parameter in the file comes from the user.

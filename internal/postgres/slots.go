@@ -1,6 +1,7 @@
 package postgres
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -13,6 +14,13 @@ import (
 
 	"github.com/pgha/pgha/internal/base/fsutil"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/wal"
+)
+
+const (
+	restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 19
+	// maxOlderWAL limits the bytes of WAL that are copied with a slot, because the standby is stopped meanwhile.
+	maxOlderWAL = 256 << 20
 )
 
 // SlotChanges lists the slots that SetSlots created, dropped and released.
@@ -131,10 +139,23 @@ func (s *Slots) CopySlots(
 	if err := record(names); err != nil {
 		return nil, err
 	}
+	// The slots that need the most WAL come last, so that their timeout does not affect the others.
+	remote, err := readSlots(ctx, conn)
+	if err != nil {
+		return nil, err
+	}
+	restart := map[string]election.LSN{}
+	for _, slot := range remote {
+		restart[slot.Name] = slot.RestartLSN
+	}
+	slices.SortStableFunc(want, func(a, b election.WantedSlot) int { return cmp.Compare(restart[b.Name], restart[a.Name]) })
 	var failed []error // one failing slot does not block the rest
 	for _, w := range want {
 		name := w.Name
 		state, err := s.copySnapshot(ctx, conn, func() ([]byte, error) { return slotState(ctx, conn, w) })
+		if err == nil {
+			err = s.copyOlderWAL(ctx, conn, binary.NativeEndian.Uint64(state[restartAt:]))
+		}
 		if err != nil {
 			failed = append(failed, fmt.Errorf("could not copy logical slot %s: %w", name, err))
 			continue
@@ -175,7 +196,6 @@ func slotState(ctx context.Context, conn *pgx.Conn, w election.WantedSlot) (stat
 // A slot that has never advanced has no snapshot and needs none. A checkpoint can also remove the snapshot of a slot
 // that has just advanced, so the state is read again to distinguish the two cases.
 func (s *Slots) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func() ([]byte, error)) ([]byte, error) {
-	const restartAt = 96 // offset of restart_lsn in ReplicationSlotOnDisk, PostgreSQL 14 to 19
 	for missing := ""; ; {
 		state, err := readState()
 		if err != nil {
@@ -200,6 +220,60 @@ func (s *Slots) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func
 		}
 		missing = path
 	}
+}
+
+// copyOlderWAL copies the segments from a slot's restart position to the oldest local one. A clone has no WAL from before
+// its base backup, and without it the slot could neither advance nor be read after a promotion.
+func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64) error {
+	control, err := s.Data.Control()
+	if err != nil {
+		return err
+	}
+	local, err := wal.ListSegments(s.Data.Path("pg_wal"), control)
+	if err != nil {
+		return err
+	}
+	size := uint64(control.WALSegmentSize)
+	oldest := uint64(control.Checkpoint) / size
+	for _, numbers := range local.Files {
+		oldest = min(oldest, numbers[0])
+	}
+	if restart+maxOlderWAL < oldest*size {
+		return fmt.Errorf("its consumer must first read %d MiB of WAL that are older than this standby's", (oldest*size-restart)>>20)
+	}
+	if restart/size >= oldest {
+		return nil
+	}
+	read := func(name string) (content []byte, err error) {
+		if err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1)", "pg_wal/"+name).Scan(&content); err != nil {
+			err = fmt.Errorf("could not read %s: %w", name, err)
+		}
+		return content, err
+	}
+	var history election.History
+	if control.Timeline > 1 { // data from a backup repository has no history file yet
+		text, err := read(fmt.Sprintf("%08X.history", uint32(control.Timeline)))
+		if err == nil {
+			history, err = wal.ParseHistory(control.Timeline, string(text))
+		}
+		if err != nil {
+			return err
+		}
+	}
+	reader, err := wal.NewReader(s.Data.Path("pg_wal"), control, control.Timeline, history)
+	for ; err == nil && oldest > restart/size; oldest-- { // newest first, so that an interruption leaves no gap
+		name, mode := reader.Files((oldest - 1) * size)[0], s.Data.FileMode()
+		var content []byte
+		err = fsutil.Sequence(
+			func() (err error) { content, err = read(name); return err },
+			// As in a base backup, archiving the segment is left to the source.
+			func() error {
+				return s.Data.WriteFile(s.Data.Path("pg_wal", "archive_status", name+doneSuffix), nil, mode)
+			},
+			func() error { return s.Data.WriteFile(s.Data.Path("pg_wal", name), content, mode) },
+		)
+	}
+	return err
 }
 
 // readSlots returns the replication slots of any server.

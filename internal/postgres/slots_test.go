@@ -78,3 +78,38 @@ func TestCopySlots_LosesNoChangesOnBusyPrimary(t *testing.T) {
 		t.Errorf("the reader got %q", got)
 	}
 }
+
+func TestCopySlots_ConsumerBehindBaseBackup(t *testing.T) {
+	t.Parallel()
+	logical := func(n *node) map[string]string {
+		parameters := n.parameters()
+		parameters["wal_level"] = "logical"
+		return parameters
+	}
+	a := newPrimary(t, "a")
+	a.pm.Stop()
+	a.configure(ConfigSpec{Parameters: logical(a)})
+	a.launch()
+	a.sql("SELECT pg_create_logical_replication_slot('feed', 'test_decoding')")
+	for _, message := range []string{"first", "second"} {
+		a.sql("SELECT pg_logical_emit_message(true, 'x', '" + message + "')")
+		a.sql("SELECT pg_switch_wal()")
+	}
+	a.pm.Stop() // the unread WAL spans two timelines
+	a.standby(ConfigSpec{Parameters: logical(a)})
+	a.launch()
+	a.promote()
+	b, src := newNode(t, "b"), a.source()
+	b.must(b.Cloner.BaseBackup(t.Context(), src, BackupOptions{}, nil))
+	feed := election.WantedSlot{Name: "feed", Database: "postgres", Plugin: "test_decoding"}
+	_, err := b.Slots.CopySlots(t.Context(), src, []election.WantedSlot{feed}, func([]string) error { return nil })
+	b.must(err)
+	b.standby(ConfigSpec{Upstream: &src, Parameters: logical(b)})
+	b.launch()
+	b.waitStreaming(a)
+	b.promote()
+	got := b.sql("SELECT string_agg(data, ' ') FROM pg_logical_slot_get_changes('feed', NULL, NULL)")
+	if !strings.Contains(got, "first") || !strings.Contains(got, "second") {
+		t.Errorf("the reader got %q", got)
+	}
+}

@@ -134,11 +134,28 @@ func TestLastCrash_FindsCauseInLog(t *testing.T) {
 		{name: "recovered", log: begin + ready + killed + ready, runs: true, want: "server process was terminated by signal 9: Killed"},
 		{
 			name: "csv", log: `10:00,,,9,,a.1,2,,10:00,1/0,0,FATAL,XX001,"invalid page",,` + "\n" + `10:00,,,7,,a.2,3,,10:00,,0,LOG,00000,"startup process (PID 9) exited with exit code 1",,` + "\n",
-			want: `FATAL,XX001,"invalid page",,; startup process exited with exit code 1",,`,
+			want: "FATAL:  invalid page; startup process exited with exit code 1",
+		},
+		{
+			name: "json", log: `{"pid":9,"error_severity":"FATAL","message":"invalid page"}` + "\n" +
+				`{"pid":7,"error_severity":"LOG","message":"startup process (PID 9) exited with exit code 1"}` + "\n",
+			want: "FATAL:  invalid page; startup process exited with exit code 1",
 		},
 	} {
 		if got := lastCrash(c.log, c.runs); got != c.want {
 			t.Errorf("%s: got %q, want %q", c.name, got, c.want)
+		}
+	}
+}
+
+func TestFatalLines_EveryLogFormat(t *testing.T) {
+	for _, line := range []string{
+		`10:00 [9] FATAL:  invalid file "a", line 2`,
+		`10:00,,,9,,a.1,2,,10:00,1/0,0,FATAL,XX001,"invalid file ""a"", line 2","detail",`,
+		`{"pid":9,"error_severity":"FATAL","state_code":"XX001","message":"invalid file \"a\", line 2","detail":"x"}`,
+	} {
+		if got := fatalLines(line + "\nlater\nlast\n"); got != `FATAL:  invalid file "a", line 2` {
+			t.Errorf("%s: got %s", line, got)
 		}
 	}
 }

@@ -25,6 +25,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// HasICU is a query that returns whether the server was built with ICU. conda-forge's version 14 was not.
+const HasICU = "SELECT count(*) > 0 FROM pg_collation WHERE collprovider = 'i'"
+
 // BinDir returns the directory of the PostgreSQL programs for tests: the one prepared by Main, if any, otherwise
 // Installed.
 func BinDir(t testing.TB) string {
@@ -144,6 +147,13 @@ func FreePort(t testing.TB) int {
 	}
 	t.Fatal("no free port found")
 	return 0
+}
+
+// FreeAddress returns "127.0.0.1:port" for a FreePort. Use it instead of port 0 if the test relies on the address while
+// nothing listens on it: the kernel may give a closed ephemeral port to the next listener of any process.
+func FreeAddress(t testing.TB) string {
+	t.Helper()
+	return net.JoinHostPort("127.0.0.1", strconv.Itoa(FreePort(t)))
 }
 
 // Run runs a program as PostgreSQL's user and returns its output; a failure fails the test.

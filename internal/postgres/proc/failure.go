@@ -20,6 +20,7 @@ const (
 	FailureTooManySenders     FailureKind = "too_many_senders"
 	FailureSlot               FailureKind = "slot"
 	FailureDiskFull           FailureKind = "disk_full"
+	FailureReadOnly           FailureKind = "read_only"
 	FailureNotEmpty           FailureKind = "not_empty"
 	FailureFilePermission     FailureKind = "file_permission"
 	FailureWALRemoved         FailureKind = "wal_removed"
@@ -60,6 +61,11 @@ func resourcePatterns() []Pattern[FailureKind] {
 			Value:      FailureDiskFull,
 			Hint:       "the target disk is full: free up space or enlarge the volume",
 			Substrings: []string{"no space left on device", "disk quota exceeded", "file too large"},
+		},
+		{
+			Value:      FailureReadOnly,
+			Hint:       "the target file system is read-only: check the kernel's log, and mount it for writing",
+			Substrings: []string{"read-only file system"},
 		},
 		{
 			Value: FailureNotAllowed,

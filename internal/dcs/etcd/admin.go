@@ -116,9 +116,7 @@ func (a *Admin) Status(ctx context.Context) []EndpointStatus {
 	for i, e := range order {
 		wg.Go(func() {
 			out[i] = EndpointStatus{Endpoint: e.target.address, from: e}
-			resp, err := do(ctx, e, func(ctx context.Context, e *endpoint) (*pb.StatusResponse, error) {
-				return e.maint.Status(ctx, &pb.StatusRequest{})
-			})
+			resp, err := do(ctx, e, a.s.serverStatus)
 			if err != nil {
 				_, out[i].Err = classify(err)
 				return

@@ -159,7 +159,7 @@ func (s *Store) leaseGone(ctx context.Context, e *endpoint, id election.LeaseID)
 	}
 	resp, err := e.lease.LeaseLeases(ctx, &pb.LeaseLeasesRequest{})
 	if status.Code(err) == codes.PermissionDenied || status.Code(err) == codes.Unimplemented {
-		return s.leaseGoneOnLeader(ctx, e, id, read.Header.MemberId)
+		return s.leaseGoneOnLeader(ctx, e, id, read.Header)
 	}
 	if err != nil {
 		return false, err
@@ -171,21 +171,21 @@ func (s *Store) leaseGone(ctx context.Context, e *endpoint, id election.LeaseID)
 }
 
 // leaseGoneOnLeader is the fallback for users who may not list leases because other users' keys are attached to some.
-// LeaseTimeToLive needs no such permission, but only the leader serves it from its own applied state.
-func (s *Store) leaseGoneOnLeader(ctx context.Context, e *endpoint, id election.LeaseID, member uint64) (bool, error) {
-	st, err := e.maint.Status(ctx, &pb.StatusRequest{})
-	if err != nil {
-		return false, err
-	}
-	if st.Leader != member || st.Header.GetMemberId() != member {
-		return false, fmt.Errorf("%w: checking a lease requires the etcd leader, and this endpoint is a follower", dcs.ErrUnavailable)
-	}
+// LeaseTimeToLive needs no such permission. etcd's leader serves it after applying what it has committed, but a new leader
+// may not have committed the grant yet. Linearizable reads before and after it in one raft term rule that out.
+func (s *Store) leaseGoneOnLeader(ctx context.Context, e *endpoint, id election.LeaseID, before *pb.ResponseHeader) (bool, error) {
 	ttl, err := e.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
+	if err != nil || ttl.GrantedTTL > 0 { // a lease that is overdue but not revoked can be extended by the next leader
+		return false, err
+	}
+	after, err := e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(s.prefix + dcs.KeyLeader), KeysOnly: true})
 	if err != nil {
 		return false, err
 	}
-	if ttl.Header.GetMemberId() != member {
-		return false, fmt.Errorf("%w: two different etcd members respond at one endpoint", dcs.ErrUnavailable)
+	for _, h := range []*pb.ResponseHeader{ttl.Header, after.Header} {
+		if h.GetClusterId() != before.ClusterId || h.GetMemberId() != before.MemberId || h.GetRaftTerm() != before.RaftTerm {
+			return false, fmt.Errorf("%w: the etcd leader or the responding member changed during the check", dcs.ErrUnavailable)
+		}
 	}
 	return ttl.TTL < 0, nil
 }

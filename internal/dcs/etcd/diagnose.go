@@ -81,9 +81,7 @@ func (a *Admin) Diagnose(ctx context.Context) ([]Diagnosis, error) {
 
 // diagnoseEndpoint returns the ID of the member at an endpoint, or zero if it does not respond.
 func (a *Admin) diagnoseEndpoint(ctx context.Context, e *endpoint) (id uint64, d Diagnosis) {
-	status, err := do(ctx, e, func(ctx context.Context, e *endpoint) (*pb.StatusResponse, error) {
-		return e.maint.Status(ctx, &pb.StatusRequest{})
-	})
+	status, err := do(ctx, e, a.s.serverStatus)
 	if err != nil {
 		_, err = classify(err)
 		return 0, Diagnosis{Error: err.Error()}
@@ -144,6 +142,9 @@ func (d *Diagnosis) readMetrics(r io.Reader) error {
 		value, err := strconv.ParseFloat(text, 64)
 		if err != nil {
 			continue // a comment
+		}
+		if name == "etcd_mvcc_db_total_size_in_bytes" && d.SizeBytes == 0 { // see serverStatus
+			d.SizeBytes = int64(value)
 		}
 		if name == "etcd_server_quota_backend_bytes" {
 			d.QuotaBytes = int64(value)

@@ -12,10 +12,11 @@ import (
 
 	"github.com/pgha/pgha/internal/dcs/dcstest"
 	"github.com/pgha/pgha/internal/dcs/etcdserver"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestConformance_EmbeddedServer(t *testing.T) {
-	nd := &node{name: "e", client: freeAddress(t), peer: freeAddress(t), dir: filepath.Join(t.TempDir(), "e")}
+	nd := &node{name: "e", client: pgtest.FreeAddress(t), peer: pgtest.FreeAddress(t), dir: filepath.Join(t.TempDir(), "e")}
 	stop := startEmbedded(t, nd)
 	t.Cleanup(func() { stop() })
 	var count atomic.Int32

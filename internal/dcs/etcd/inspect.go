@@ -8,7 +8,9 @@ import (
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/metadata"
+	"google.golang.org/grpc/status"
 
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
@@ -52,7 +54,7 @@ func (s *Store) probeMembers(ctx context.Context, order []*endpoint) []dcs.Store
 	start := func(e *endpoint, temporary bool) {
 		started = append(started, e.target.address)
 		go func() {
-			p := probeServer(ctx, e)
+			p := s.probeServer(ctx, e)
 			if temporary {
 				_ = e.client.Close() // it was only read from
 			}
@@ -94,12 +96,35 @@ func (s *Store) probeMembers(ctx context.Context, order []*endpoint) []dcs.Store
 	return s.describeMembers(members, probes)
 }
 
-func probeServer(ctx context.Context, e *endpoint) probe {
+const alarmTimeout = 500 * time.Millisecond
+
+// serverStatus returns the status of the server at e. Some releases, such as 3.5.30, allow that request only for root.
+// The result then has only the header of a local read, the alarms and the version "unknown".
+func (s *Store) serverStatus(ctx context.Context, e *endpoint) (*pb.StatusResponse, error) {
+	resp, err := e.maint.Status(ctx, &pb.StatusRequest{})
+	if status.Code(err) != codes.PermissionDenied {
+		return resp, err
+	}
+	read, err := e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(s.prefix + dcs.KeyLeader), CountOnly: true, Serializable: true})
+	if err != nil {
+		return nil, err
+	}
+	resp = &pb.StatusResponse{Header: read.Header, Version: "unknown"}
+	ctx, cancel := context.WithTimeout(ctx, alarmTimeout)
+	defer cancel()
+	alarms, _ := e.maint.Alarm(ctx, &pb.AlarmRequest{Action: pb.AlarmRequest_GET}) // it needs a quorum
+	for _, alarm := range alarms.GetAlarms() {
+		resp.Errors = append(resp.Errors, alarm.String())
+	}
+	return resp, nil
+}
+
+func (s *Store) probeServer(ctx context.Context, e *endpoint) probe {
 	p, err := do(ctx, e, func(ctx context.Context, e *endpoint) (p probe, err error) {
 		md, _ := metadata.FromOutgoingContext(ctx)
 		md.Delete(rpctypes.MetadataRequireLeaderKey) // a server without a leader is of particular interest
 		ctx = metadata.NewOutgoingContext(ctx, md)
-		if p.status, err = e.maint.Status(ctx, &pb.StatusRequest{}); err != nil {
+		if p.status, err = s.serverStatus(ctx, e); err != nil {
 			return p, err
 		}
 		list, _ := e.cluster.MemberList(ctx, &pb.MemberListRequest{}) // a learner refuses this request

@@ -128,7 +128,7 @@ func parseEndpoint(s, protocol string, port int) (target, error) {
 		host, p = h, explicit
 	}
 	host = strings.Trim(host, "[]")
-	if host == "" || strings.ContainsAny(host, "/ ") {
+	if host == "" || strings.ContainsAny(host, "/ []") {
 		return target{}, fmt.Errorf("endpoint %q: want host:port", s)
 	}
 	return target{address: net.JoinHostPort(host, p), secure: secure}, nil

@@ -22,10 +22,12 @@ import (
 	"go.etcd.io/etcd/api/v3/authpb"
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
+	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc/metadata"
 
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/etcd"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // authority issues certificates for tests.
@@ -88,7 +90,7 @@ func TestTLS_ClientCertificates(t *testing.T) {
 	ca := newAuthority(t)
 	ca.issue(t, "server", ca)
 	ca.issue(t, "client", ca)
-	nd := &node{name: "s", client: freeAddress(t), peer: freeAddress(t), dir: filepath.Join(t.TempDir(), "s")}
+	nd := &node{name: "s", client: pgtest.FreeAddress(t), peer: pgtest.FreeAddress(t), dir: filepath.Join(t.TempDir(), "s")}
 	nd.cluster = "s=http://" + nd.peer
 	nd.extra = []string{
 		"--listen-client-urls", "https://" + nd.client, "--advertise-client-urls", "https://" + nd.client,
@@ -177,6 +179,24 @@ func TestAuth_UsersAndPasswords(t *testing.T) {
 	if gone, err := s.LeaseGone(ctx, g.ID); !gone || err != nil {
 		t.Errorf("revoked lease: got %v, %v", gone, err)
 	}
+	// Which requests need root differs between patch releases.
+	if members, servers := s.Members(ctx), s.Admin().Status(ctx); !members[0].Healthy || servers[0].Err != nil {
+		t.Errorf("status: got %+v and %+v", members, servers)
+	}
+	if found, err := s.Admin().Diagnose(ctx); err != nil || found[0].Error != "" || found[0].SizeBytes == 0 {
+		t.Errorf("diagnosis: got %+v, %v", found, err)
+	}
+	root, err := clientv3.New(clientv3.Config{Endpoints: []string{nd.client}, Username: "root", Password: "root"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer root.Close()
+	_, err = pb.NewMaintenanceClient(root.ActiveConnection()).Alarm(ctx,
+		&pb.AlarmRequest{Action: pb.AlarmRequest_ACTIVATE, Alarm: pb.AlarmType_NOSPACE})
+	eventually(t, "the alarm is reported", func() (bool, string) {
+		state := fmt.Sprint(s.Admin().Status(ctx)[0].Problems, err)
+		return strings.Contains(state, "NOSPACE"), state
+	})
 	// A restart invalidates all tokens.
 	nd.stop(t)
 	nd.start(t)

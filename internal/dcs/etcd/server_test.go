@@ -20,11 +20,6 @@ import (
 
 const etcdBinary = "/usr/bin/etcd"
 
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	return fmt.Sprintf("127.0.0.1:%d", pgtest.FreePort(t))
-}
-
 // node is one etcd process.
 type node struct {
 	name, client, peer, dir string
@@ -42,7 +37,7 @@ func startCluster(t *testing.T, n int, extra ...string) []*node {
 	var cluster []string
 	for i := range nodes {
 		name := string(rune('a' + i))
-		nodes[i] = &node{name: name, client: freeAddress(t), peer: freeAddress(t), dir: filepath.Join(dir, name), extra: extra}
+		nodes[i] = &node{name: name, client: pgtest.FreeAddress(t), peer: pgtest.FreeAddress(t), dir: filepath.Join(dir, name), extra: extra}
 		cluster = append(cluster, fmt.Sprintf("%s=http://%s", name, nodes[i].peer))
 	}
 	for _, nd := range nodes {

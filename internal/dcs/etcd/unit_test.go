@@ -50,7 +50,7 @@ func TestParseEndpoint(t *testing.T) {
 }
 
 func FuzzParseEndpoint(f *testing.F) {
-	for _, s := range []string{"a", "[::1]:2", "https://x:1", "::", "a:b:c", "%zz"} {
+	for _, s := range []string{"a", "[::1]:2", "https://x:1", "::", "a:b:c", "%zz", "0]0"} {
 		f.Add(s)
 	}
 	f.Fuzz(func(t *testing.T, s string) {

@@ -381,7 +381,7 @@ func onlyPghaMembers(v *View) bool {
 }
 
 // betterCandidate returns the reason why another member should lead instead of this one, or "". Only members that
-// responded count, so an unresponsive member delays a failover by at most one probe.
+// responded count; for the others, see awaitedCandidate.
 func betterCandidate(v *View) string {
 	c := &v.Store.Cluster
 	for _, p := range v.Probes.Responses {

@@ -20,6 +20,10 @@ type PendingCandidate struct {
 // noStoreTimeout is how long to wait for a member that has more WAL but cannot reach the store.
 const noStoreTimeout = 5 * time.Second
 
+// slowStandbyTimeout is how long to wait for a standby that has its lease but missed a probe. It equals the timeout of
+// Patroni's probe (row H-024).
+const slowStandbyTimeout = 2 * time.Second
+
 // PendingCandidacy returns the status that this member reports so that peers with less WAL wait for it.
 func PendingCandidacy(v View) PendingCandidate {
 	l := &v.Local
@@ -57,8 +61,11 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		return name + " " + v.advantage(name) + " and has not yet reported whether it can lead",
 			yieldTimeout - (v.Now - vacancy.Since)
 	}
+	if name := slowStandby(v); name != "" && v.Now-vacancy.Since < slowStandbyTimeout {
+		why, left = name+" has not reported its WAL position yet", slowStandbyTimeout-(v.Now-vacancy.Since)
+	}
 	if released(c, *vacancy) && !lacksReleased(v) {
-		return "", 0
+		return why, left
 	}
 	begin := max(vacancy.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
 	if p, _ := v.Probes.Response(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Responded &&
@@ -97,6 +104,24 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 	return why, left
 }
 
+// slowStandby returns a member that may have more WAL and is registered as a running standby, but did not respond to
+// the last probe. A probe is so short that a busy host can miss it.
+func slowStandby(v *View) string {
+	if holdsFinalWAL(v) {
+		return ""
+	}
+	for i := range v.Store.Cluster.Members {
+		m := &v.Store.Cluster.Members[i]
+		p, _ := v.Probes.Response(m.Name)
+		rival := m.Name != v.Self.Name && m.Name != lastHolder(v) && !m.Tags.NoFailover
+		silent := !p.Responded && !p.Pending.Expected
+		if rival && silent && m.State == StateRunning {
+			return m.Name
+		}
+	}
+	return ""
+}
+
 // leaderAfterSharedOutage returns the last leader and the remaining time to wait for its first report, which is zero or
 // negative if there is no reason to wait. If this member's own lease expired too, the cause was probably not the
 // leader: all hosts were suspended, or the store was. Hosts do not resume at the same moment, and the last leader is
@@ -127,7 +152,7 @@ func preferred(v *View) string {
 	for i := range v.Store.Cluster.Members {
 		m := &v.Store.Cluster.Members[i]
 		p, _ := v.Probes.Response(m.Name)
-		late := !p.Responded || p.WatchdogFailed
+		late := !p.Responded || p.WatchdogFailed || receivingFinalWAL(v, p)
 		if late && v.outranks(m.Name, m.Tags.FailoverPriority, v.Self.Name, v.Self.Tags.FailoverPriority) &&
 			!m.Tags.NoFailover && m.Name != v.Self.Name &&
 			m.Name != v.Store.Cluster.LeaderEpoch.Holder && m.Name != v.Store.Vacancy.Patroni {
@@ -135,4 +160,10 @@ func preferred(v *View) string {
 		}
 	}
 	return ""
+}
+
+// receivingFinalWAL reports whether a standby is probably about to have as much WAL as this member. A leader that shuts
+// down releases the key as soon as one standby has all of its WAL, and keeps sending to the others.
+func receivingFinalWAL(v *View, p Probe) bool {
+	return holdsFinalWAL(v) && p.Timeline == v.Local.Timeline && p.LSN < v.Local.LSN
 }

@@ -42,13 +42,41 @@ func pendingRows() []row {
 		return func(v *View) { v.LeaseReplacedAt, v.Store.Vacancy.Since = testNow-ago, testNow-vacantFor }
 	}
 	late := Probe{Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2, WatchdogFailed: true}
+	behind := Probe{Responded: true, Role: RoleStandby, Timeline: 1, LSN: 90, Priority: 2}
+	behindAfterShutdown := func(vacantFor time.Duration) func(*View) {
+		return func(v *View) { shutDown(100)(v); preferred(behind, vacantFor)(v) }
+	}
+	silent := func(vacantFor time.Duration, change func(*View, *Member)) func(*View) {
+		return func(v *View) {
+			c := v.Store.Cluster.member("c")
+			c.State = StateRunning
+			change(v, c)
+			v.Probes.Responses, v.Store.Vacancy.Since = []Probe{{Name: "c"}}, testNow-vacantFor
+		}
+	}
+	unchanged := func(*View, *Member) {}
 	return []row{
+		waits("a standby missed the probe", "c has not reported its WAL position", PendingCandidate{},
+			silent(time.Second, unchanged)),
+		waits("a standby missed the probe after a crashed leader released the key", "c has not reported its WAL position",
+			PendingCandidate{}, silent(time.Second, func(v *View, _ *Member) { shutDown(0)(v) })),
+		leads("a standby missed the probes for two seconds", PendingCandidate{}, silent(slowStandbyTimeout, unchanged)),
+		leads("a standby missed the probe but cannot have more WAL", PendingCandidate{},
+			silent(time.Second, func(v *View, _ *Member) { shutDown(100)(v) })),
+		leads("a standby that may not lead missed the probe", PendingCandidate{},
+			silent(time.Second, func(_ *View, c *Member) { c.Tags.NoFailover = true })),
+		waits("a member with a higher priority is still receiving the shutdown checkpoint",
+			"c has a higher failover_priority", PendingCandidate{}, behindAfterShutdown(yieldTimeout/2)),
+		leads("a member with a higher priority lacks the shutdown checkpoint for a second", PendingCandidate{},
+			behindAfterShutdown(yieldTimeout)),
+		leads("a member with a higher priority is behind after a crash", PendingCandidate{},
+			preferred(behind, yieldTimeout/2)),
 		waits("a member with a higher priority has not responded yet", "c has a higher failover_priority",
 			PendingCandidate{}, preferred(Probe{}, yieldTimeout/2)),
 		waits("a member with a higher priority has not yet established that it has all WAL",
 			"c has a higher failover_priority", PendingCandidate{}, preferred(late, yieldTimeout/2)),
-		leads("a member with a higher priority is unresponsive for a second", PendingCandidate{},
-			preferred(Probe{}, yieldTimeout)),
+		leads("a member with a higher priority is unresponsive for two seconds", PendingCandidate{},
+			preferred(Probe{}, slowStandbyTimeout)),
 		waits("the last leader has more WAL and is starting", "a has 70 more bytes", ahead, nil),
 		waits("the last leader's WAL position is not known yet", "not known yet",
 			PendingCandidate{Expected: true, Timeline: 1}, nil),

@@ -317,11 +317,13 @@ var raceRules = []rule{
 	},
 	{
 		id: "race.wait_better",
-		doc: "This member waits for a better candidate that may be ready soon: up to one `ttl` for a member with " +
+		doc: "In an asynchronous cluster, this member waits for a better candidate that may be ready soon: " +
+			"up to one `ttl` for a member with " +
 			"more WAL whose server is starting, up to five seconds for a member with more WAL that cannot reach " +
 			"the consensus store yet, and one second for a less degraded member, or one with a higher " +
-			"`failover_priority`, that has not responded yet. It " +
-			"does not wait for a member whose agent is unresponsive, with two exceptions for the last leader: up to " +
+			"`failover_priority`, that has not responded yet or is still receiving the WAL of a clean shutdown. It " +
+			"waits two seconds for a registered standby that does not respond and may have more WAL. It waits for " +
+			"an unresponsive last leader in only two cases: up to " +
 			"one `ttl` if it shut down with more WAL and this agent has just started, and up to five seconds if " +
 			"this member's own lease has just expired too.",
 		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },

@@ -24,7 +24,7 @@ func TestZone_BreaksTiesOnly(t *testing.T) {
 	}{
 		{"equal candidates", race(), nil, "race.yield"},
 		{"c is behind", race(), response(func(p *Probe) { p.LSN-- }), "race.acquire"},
-		{"c does not respond", race(), response(func(p *Probe) { *p = Probe{Name: "c"} }), "race.acquire"},
+		{"c does not respond", race(), response(func(p *Probe) { *p = Probe{Name: "c"} }), "race.wait_better"},
 		{"c is not eligible", race(), response(func(p *Probe) { p.WatchdogFailed = true }), "race.acquire"},
 		{"c does not acquire the key", race(), func(v *View) { v.Store.Vacancy.Since = testNow - zoneYieldTimeout }, "race.acquire"},
 		{"b has a higher priority", race(), func(v *View) { v.Self.Tags.FailoverPriority = 2 }, "race.acquire"},

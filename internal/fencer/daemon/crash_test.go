@@ -380,7 +380,7 @@ func TestConnect_TimesOutOnFrozenFencer(t *testing.T) {
 	signalPid(t, st.PID, syscall.SIGCONT)
 	// The abandoned connection may count as a newer agent until the fencer reads its EOF.
 	b.wait("the fencer responds again", func() (bool, string) {
-		c, _, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: "test"})
+		c, _, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: memberName})
 		if err == nil {
 			err = c.Close()
 		}

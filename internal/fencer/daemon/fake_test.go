@@ -118,7 +118,7 @@ func runFakeAgent(args []string) error {
 	if err != nil {
 		return err
 	}
-	c, _, err := fencer.Connect(ctx, fencer.Options{Dir: args[0], DataDir: args[1]}, fencer.Hello{Name: "agent"})
+	c, _, err := fencer.Connect(ctx, fencer.Options{Dir: args[0], DataDir: args[1]}, fencer.Hello{Name: memberName})
 	if err != nil {
 		return err
 	}

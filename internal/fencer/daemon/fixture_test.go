@@ -22,6 +22,10 @@ import (
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
+// memberName is shared by a fixture's clients and agent processes. The fencer rejects another name until it has read
+// the EOF of the previous connection.
+const memberName = "test"
+
 // fixture holds one member's directories and the clients connected to its fencer.
 type fixture struct {
 	t       *testing.T
@@ -138,7 +142,7 @@ func (b *fixture) ctx() context.Context {
 
 func (b *fixture) connect() (*fencer.Client, fencer.State) {
 	b.t.Helper()
-	c, st, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: "test"})
+	c, st, err := fencer.Connect(b.ctx(), b.opts, fencer.Hello{Name: memberName})
 	must(b.t, err)
 	b.clients = append(b.clients, c)
 	b.fencers = append(b.fencers, st.PID)

@@ -16,6 +16,8 @@ type killer struct {
 	sh   *shared
 	// group is the server's cgroup, if it has one.
 	group groupFDs
+	// spareNew exempts a live postmaster and its descendants. It is set only after the watched postmaster has exited.
+	spareNew bool
 	// lingering lists the stuck processes found in the last round.
 	lingering []int
 	one       [1]byte
@@ -65,6 +67,7 @@ func (k *killer) killFound(last int) int {
 		case p.pid == last:
 			alive++
 		case k.scan.isVictim(p.pid):
+		case k.spareNew && k.scan.hasPostmaster(p.pid):
 		case k.scan.kill(p):
 			if !k.scan.isVictim(p.pid) {
 				alive++ // already gone, or the victim list is full; the next scan decides
@@ -108,7 +111,7 @@ func (k *killer) count(round int) int {
 func (k *killer) killAll(postmaster int, afterRound func()) {
 	empty := 0
 	for round := 0; ; round++ {
-		began := fencer.Now()
+		began, spared := fencer.Now(), k.spareNew
 		if k.killRound(postmaster, round) == 0 {
 			empty++
 		} else {
@@ -116,6 +119,9 @@ func (k *killer) killAll(postmaster int, afterRound func()) {
 		}
 		if afterRound != nil {
 			afterRound()
+		}
+		if spared && !k.spareNew {
+			empty = 0 // the rounds so far may have skipped a server
 		}
 		if empty == 2 {
 			k.scan.release()

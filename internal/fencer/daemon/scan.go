@@ -125,6 +125,22 @@ func (s *scanner) isServer(pid int, st sys.ProcStat) bool {
 	return uid < 0 || int64(uid) == want
 }
 
+// hasPostmaster reports whether a process of the last scan is a live postmaster or descends from one. A postmaster has
+// executed the server's program, whereas a backend is only forked.
+func (s *scanner) hasPostmaster(pid int) bool {
+	for range len(s.found) + 1 { // bounded, because PIDs may be reused during the walk
+		st, ok := s.proc.statLine(pid)
+		if !ok || s.spared(pid) {
+			return false
+		}
+		if !st.Forked && s.cwdMatches(pid) && s.runsServerProgram(pid) {
+			return true
+		}
+		pid = st.PPID
+	}
+	return false
+}
+
 // runsServerProgram compares the executable with that of the known server, and falls back to its name.
 func (s *scanner) runsServerProgram(pid int) bool {
 	if ino := s.sh.exeIno.Load(); ino != 0 {

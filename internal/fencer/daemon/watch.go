@@ -222,6 +222,13 @@ func (w *watcher) tryFence() bool {
 	return armState(word&3) == stateArmed && w.sh.remaining() <= 0 && w.sh.fence(word)
 }
 
+// maySpareNew reports whether the kill procedure only removes the backends of an exited postmaster in pause mode. The
+// operator may already have started the next postmaster, as pg_ctl restart does. That server is adopted like one that
+// is started after the procedure.
+func (w *watcher) maySpareNew(reason downReason) bool {
+	return reason == reasonExit && w.sh.observeOnly.Load() && w.sh.state() != stateFenced && w.want.Load() == 0
+}
+
 // down kills the server and returns when none of its processes can run.
 func (w *watcher) down(reason downReason) {
 	until := time.Duration(w.sh.until.Load())
@@ -234,12 +241,14 @@ func (w *watcher) down(reason downReason) {
 	fencedAt := fencer.Now()
 	gone := false
 	reported := false
+	w.kill.spareNew = w.maySpareNew(reason)
 	w.kill.killAll(int(pidfd), func() {
 		// The deadline can pass while a kill procedure with another reason is running.
 		if reason == reasonDeadline && !reported || w.tryFence() {
 			w.send(report{kind: reportFenced, at: fencedAt, until: until, server: int(pidfd)})
 			reason, reported = reasonDeadline, true
 		}
+		w.kill.spareNew = w.kill.spareNew && w.maySpareNew(reason)
 		if !gone && exited(int(pidfd), 0) {
 			w.send(report{kind: reportExited, reason: reason, at: fencer.Now(), server: int(pidfd)})
 			gone = true
@@ -252,7 +261,9 @@ func (w *watcher) down(reason downReason) {
 	}
 	lingering := append([]int(nil), w.kill.lingering...)
 	w.lingering.Store(&lingering)
-	w.want.Store(uint32(reasonNone)) // this also satisfies requests made in the meantime
+	if !w.kill.spareNew {
+		w.want.Store(uint32(reasonNone)) // this also satisfies requests made in the meantime
+	}
 	// A concurrent start may have passed in a new postmaster, which must remain watched.
 	if pidfd >= 0 && w.server.CompareAndSwap(pidfd, -1) {
 		w.setGroup(noGroup())

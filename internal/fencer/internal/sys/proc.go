@@ -15,7 +15,11 @@ type ProcStat struct {
 	PPID  int
 	TTY   bool
 	Start int64 // clock ticks since boot
+	// Forked is true if the process has not called exec since it was forked.
+	Forked bool
 }
+
+const pfForkNoExec = 0x40 // PF_FORKNOEXEC, which ps(1) shows as flag 1
 
 // ParseStat parses a stat line. The command name is in parentheses and may itself contain parentheses and spaces, so
 // fields are counted from the last closing parenthesis.
@@ -45,6 +49,8 @@ func ParseStat(line []byte) (ProcStat, bool) {
 			st.PPID = int(Atoi(token))
 		case 7:
 			st.TTY = Atoi(token) != 0
+		case 9:
+			st.Forked = Atoi(token)&pfForkNoExec != 0
 		case 22:
 			st.Start = Atoi(token)
 			return st, true

@@ -36,7 +36,7 @@ func Register(
 		Connect: withRetry(host.Postgres.Connect), Busy: semaphore.NewWeighted(1),
 	}
 	host.AddService(v.Service())
-	host.AddTask(r.Task())
+	host.AddService(r.Service())
 	host.REST.Mount(restapi.Route{Path: SharePath, Get: restapi.Member, Change: restapi.Member, Handler: v})
 	r.route().Mount(host)
 	return r

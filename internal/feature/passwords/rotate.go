@@ -30,7 +30,7 @@ const RotatePath = "/pgha/rotate-password"
 const RotateTimeout = 45 * time.Second
 
 const (
-	finishInterval   = 15 * time.Second
+	finishInterval   = 8 * feature.TickInterval
 	maxPasswordBytes = 512
 )
 
@@ -197,6 +197,8 @@ func (r *Rotator) saveForMembers(ctx context.Context, a account, password string
 			fmt.Errorf("not all members can take a new password; nothing was changed: %s", strings.Join(failures, "; ")),
 			"each member in pghactl list must respond, and have a valid configuration file")
 	}
+	v.changing.Lock()
+	defer v.changing.Unlock()
 	old := v.all()[a.name]
 	e := entry{Login: Login{Password: password}}
 	for _, earlier := range append([]string{a.password.Reveal(), old.Password}, old.Replaces...) {
@@ -229,27 +231,37 @@ func (r *Rotator) publish(ctx context.Context) error {
 	return nil
 }
 
-// Task returns the task that completes rotations. PostgreSQL can still have the previous password after a crash, an
-// asynchronous failover or a restore.
-func (r *Rotator) Task() feature.Task {
-	return feature.Task{
-		Name: "complete password rotations", Interval: finishInterval, Timeout: RotateTimeout,
-		Run: func(ctx context.Context, env feature.Env) error {
-			if err := r.finish(ctx); err != nil {
-				env.Problems.Set("rotation", Codes().New(PasswordNotApplied, "could not complete a rotation: %v", err))
-				return err
+// Service returns the service that completes rotations. PostgreSQL can still have the previous password after a crash,
+// a change of the leader or a restore. A new leader checks immediately, because its standbys may be unable to log in.
+func (r *Rotator) Service() feature.Service {
+	return feature.Service{Name: "complete password rotations", LeaderOnly: true, Run: func(ctx context.Context, env feature.Env) error {
+		const source = "rotation"
+		defer env.Problems.Clear(source)
+		for env.Await(ctx, func() bool { return r.Member.State().Writable && len(r.Vault.all()) > 0 }) {
+			// A password that this member has yet to fetch is set soon after it has.
+			interval := finishInterval
+			if len(r.Vault.outdated()) > 0 {
+				interval = syncInterval
 			}
-			env.Problems.Clear("rotation")
-			return nil
-		},
-	}
+			if err := r.finish(ctx); err == nil {
+				env.Problems.Clear(source)
+			} else if ctx.Err() == nil {
+				env.Problems.Set(source, Codes().New(PasswordNotApplied, "could not complete a rotation: %v", err))
+				interval = syncInterval
+			}
+			env.Tick(ctx, interval)
+		}
+		return nil
+	}}
 }
 
 func (r *Rotator) finish(ctx context.Context) error {
-	if !isPrimary(r.Member) || !r.Busy.TryAcquire(1) {
-		return nil
+	if err := r.Busy.Acquire(ctx, 1); err != nil {
+		return err
 	}
 	defer r.Busy.Release(1)
+	ctx, cancel := context.WithTimeout(ctx, RotateTimeout)
+	defer cancel()
 	if entries := r.Vault.rotated(); len(entries) > 0 {
 		conn, err := r.Connect(ctx, "")
 		if err != nil {

@@ -182,6 +182,12 @@ type syncer struct {
 func (s *syncer) sync(ctx context.Context) (problems []problem.Problem) {
 	v := s.vault
 	missing := v.outdated()
+	if err := v.resolvePending(); err != nil {
+		problems = append(problems, Codes().New(PasswordNotApplied, "%v", err))
+	}
+	if left := v.outdated(); !slices.Equal(left, missing) {
+		missing, s.exported = left, time.Time{}
+	}
 	if len(missing) > 0 && v.shared {
 		v.fetchIfDue(ctx)
 		missing, s.exported = v.outdated(), time.Time{}

@@ -1,7 +1,7 @@
 // Package passwords keeps the passwords that pgha has generated or rotated, delivers them as files or Kubernetes
 // Secrets, and rotates them.
 //
-// Each member has a Vault in its state directory. A new password first gets a version in the consensus store, which
+// Each member has a Vault in its state directory. A new password gets a version in the consensus store, which
 // never holds the password itself. A member that sees a newer version than it has fetches the password from the others,
 // over mutual TLS. So the leader after a failover either has the current password or can tell that it does not.
 package passwords
@@ -19,6 +19,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/storekey"
@@ -90,17 +91,19 @@ type Vault struct {
 	lastFetch time.Time
 
 	exporting sync.Mutex
+	// changing keeps a pending password from being adopted while a new one is saved, whose Replaces would lack it.
+	changing sync.Mutex
 }
 
 // Open returns the vault in the state directory of c. If its file is unreadable, it returns an empty vault together with
 // the error, and the passwords are fetched again.
 func Open(c *config.Config, opts Options) (*Vault, error) {
-	entries, err := readEntries(c.Pgha.StateDir)
+	entries, err := readEntries(filepath.Join(c.Pgha.StateDir, vaultFile))
 	return &Vault{opts: opts, dir: c.Pgha.StateDir, shared: c.Pgha.TLS.Required(), entries: entries}, err
 }
 
-func readEntries(dir string) (map[string]entry, error) {
-	entries, path := map[string]entry{}, filepath.Join(dir, vaultFile)
+func readEntries(path string) (map[string]entry, error) {
+	entries := map[string]entry{}
 	text, err := os.ReadFile(path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -131,14 +134,21 @@ func (v *Vault) merge(theirs map[string]entry) error {
 	if !changed {
 		return nil
 	}
-	text, err := json.Marshal(next)
+	if err := v.writeEntries(vaultFile, next); err != nil {
+		return err
+	}
+	v.entries = next
+	return nil
+}
+
+func (v *Vault) writeEntries(file string, entries map[string]entry) error {
+	text, err := json.Marshal(entries)
 	if err == nil {
-		_, err = v.opts.WriteFile(filepath.Join(v.dir, vaultFile), text, 0o600)
+		_, err = v.opts.WriteFile(filepath.Join(v.dir, file), text, 0o600)
 	}
 	if err != nil {
 		return fmt.Errorf("could not save the password: %w", err)
 	}
-	v.entries = next
 	return nil
 }
 
@@ -155,23 +165,30 @@ func (v *Vault) outdated() (names []string) {
 	return names
 }
 
-// put makes e the current version on this member, and then on all others that respond. The version is recorded first:
-// if this member then fails, a later rotation supersedes the password that only it has.
+// put makes e the current version on this member, and then on all others that respond. The password is saved as pending
+// before its version is recorded, so that resolvePending can continue after any failure. It is used only afterwards,
+// so that a later rotation supersedes a password that only this member has.
 func (v *Vault) put(ctx context.Context, name string, e entry) (unconfirmed []string, err error) {
+	var saveErr error
+	changed := map[string]entry{}
 	_, err = versionsKey.Update(ctx, v.opts.Store, func(versions *map[string]int64) {
 		if *versions == nil {
 			*versions = map[string]int64{}
 		}
-		// The clock orders the versions only if the store has lost its keys.
-		e.Version = max((*versions)[name]+1, v.all()[name].Version+1, time.Now().UnixMilli())
-		(*versions)[name] = e.Version
+		e.Version = nextVersion(max((*versions)[name], v.all()[name].Version))
+		changed[name] = e
+		if saveErr = v.writeEntries(fmt.Sprintf("%s%d.json", pendingPrefix, e.Version), changed); saveErr == nil {
+			(*versions)[name] = e.Version
+		}
 	})
-	if err != nil {
-		return nil, err
+	if saveErr != nil {
+		return nil, saveErr
 	}
-	changed := map[string]entry{name: e}
-	if err := v.merge(changed); err != nil {
-		return nil, err
+	if err == nil {
+		err = v.merge(changed)
+	}
+	if err != nil {
+		return nil, errhint.With(err, "the change may still take effect; fix the cause and repeat the command")
 	}
 	unconfirmed = v.push(ctx, changed)
 	return unconfirmed, errors.Join(v.activate(), v.export())
@@ -189,6 +206,8 @@ func (v *Vault) Load(ctx context.Context, role string) (Login, error) {
 
 // Save implements Keeper.
 func (v *Vault) Save(ctx context.Context, role string, login Login) ([]string, error) {
+	v.changing.Lock()
+	defer v.changing.Unlock()
 	e := entry{Login: login}
 	if old := v.all()[role]; old.Password == login.Password {
 		e.Replaces = old.Replaces

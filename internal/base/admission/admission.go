@@ -55,7 +55,8 @@ const (
 	opened int32 = iota
 	handshaking
 	requesting
-	unlimited // trusted or closed
+	trusted
+	closed
 )
 
 // Wrap limits conn. It must be below any TLS layer.
@@ -67,11 +68,12 @@ func (l *Limiter) Wrap(conn net.Conn) *Conn {
 func (c *Conn) Established() { c.advance(requesting) }
 
 // Trust ends the limits, because the client has been authenticated.
-func (c *Conn) Trust() { c.advance(unlimited) }
+func (c *Conn) Trust() { c.advance(trusted) }
 
-// Close closes the connection, and ends any wait for its turn.
+// Close closes the connection. A Read or Write that waits for its turn fails with net.ErrClosed, so that the server does
+// not process the data of many closed connections at once.
 func (c *Conn) Close() error {
-	c.advance(unlimited)
+	c.advance(closed)
 	return c.Conn.Close()
 }
 
@@ -84,7 +86,9 @@ func (c *Conn) Read(p []byte) (int, error) {
 		} else if c.phase.Load() == opened {
 			c.advance(requesting)
 		}
-		c.awaitTurn()
+		if err := c.awaitTurn(); err != nil {
+			return 0, err
+		}
 	}
 	return n, err
 }
@@ -95,7 +99,7 @@ func (c *Conn) Write(p []byte) (int, error) {
 	c.queue(c.phase.Load()).endTurn(c)
 	n, err := c.Conn.Write(p)
 	if err == nil {
-		c.awaitTurn()
+		err = c.awaitTurn()
 	}
 	return n, err
 }
@@ -119,18 +123,22 @@ func (c *Conn) advance(to int32) {
 	}
 }
 
-func (c *Conn) awaitTurn() {
+func (c *Conn) awaitTurn() error {
 	switch phase := c.phase.Load(); phase {
 	case handshaking:
 		c.limiter.handshakes.await(c, phase, maxHandshakeTurn)
 	case requesting:
 		c.limiter.requests.await(c, phase, maxRequestTurn)
-	default:
-		return
+	case opened, trusted:
+		return nil
 	}
 	// Other busy connections must find the turn taken, or they would stay runnable and never queue. On a single thread
 	// they otherwise run only while this one is in a system call, between its turns.
 	runtime.Gosched()
+	if c.phase.Load() == closed {
+		return net.ErrClosed
+	}
+	return nil
 }
 
 // queue gives a turn to one connection at a time, by start-time fair queuing over the sources.

@@ -1,6 +1,7 @@
 package admission
 
 import (
+	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -132,6 +133,23 @@ func TestConn_LaterPhasesLeaveTheHandshakeQueue(t *testing.T) {
 			end(holder)
 			if waited := read(open()); waited != 0 {
 				t.Errorf("%s: the holder kept its turn for %s", name, waited)
+			}
+		})
+	}
+}
+
+// A server closes waiting connections when it has too many. Their certificate chains must not be verified out of turn.
+func TestConn_ClosedWaiterGetsNoData(t *testing.T) {
+	for name, transfer := range map[string]func(*Conn, []byte) (int, error){"Read": (*Conn).Read, "Write": (*Conn).Write} {
+		synctest.Test(t, func(t *testing.T) {
+			var l Limiter
+			open := func() *Conn { return l.Wrap(endless{from: "192.0.2.9", first: HandshakeRecord}) }
+			holder, waiter := open(), open()
+			read(waiter)
+			read(holder)
+			time.AfterFunc(time.Millisecond, func() { _ = waiter.Close() })
+			if n, err := transfer(waiter, make([]byte, 1)); !errors.Is(err, net.ErrClosed) || name == "Read" && n > 0 {
+				t.Errorf("%s: got %d, %v", name, n, err)
 			}
 		})
 	}

@@ -227,6 +227,11 @@ func (w workspace) checkLayout(p plan, c catalog) (found findings) {
 	if _, err := w.pg.Data.Links(); err != nil {
 		found.block("move the other files elsewhere", "%v", err)
 	}
+	// The package's removal script drops every cluster that has its configuration there, whatever the data's version.
+	if old := p.From.Major; strings.HasPrefix(o.ConfigDir, fmt.Sprintf("/etc/postgresql/%d/", old)) {
+		found.warn("uninstall it with apt remove, and never purge it",
+			"apt purge postgresql-%d would delete the upgraded data, because its configuration stays in %s", old, o.ConfigDir)
+	}
 	const longestSocket = 107
 	if socket := w.pg.Data.StatePath(trialDir) + "/.s.PGSQL." + privatePort; len(socket) > longestSocket {
 		found.block("set a shorter pgha.state_dir", "the socket path %s is longer than %d bytes", socket, longestSocket)

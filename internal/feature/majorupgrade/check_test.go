@@ -94,6 +94,9 @@ func TestCheckLayout_Refusals(t *testing.T) {
 		},
 		"another superuser":   {func(o *postgres.Options, _ string) { o.Superuser.Username = "admin" }, "block: connect as"},
 		"another file system": {func(o *postgres.Options, _ string) { o.StateDir = "/proc" }, "block: different file systems"},
+		"a configuration that the old package owns": {
+			func(o *postgres.Options, _ string) { o.ConfigDir = "/etc/postgresql/15/main" }, "warn: apt purge postgresql-15",
+		},
 		"a relative pg_wal": {
 			func(o *postgres.Options, _ string) {
 				must(t, os.Mkdir(o.DataDir+"-wal", 0o700))
@@ -122,7 +125,7 @@ func TestCheckLayout_Refusals(t *testing.T) {
 		pg, err := postgres.New(o, zap.NewNop())
 		must(t, err)
 		w := NewLocal(pg, zap.NewNop()).workspace(trialDir)
-		expectFinding(t, name, w.checkLayout(plan{To: programs{18, bin}}, catalog{installUser: "postgres"}), tc.want)
+		expectFinding(t, name, w.checkLayout(plan{From: programs{Major: 15}, To: programs{18, bin}}, catalog{installUser: "postgres"}), tc.want)
 	}
 }
 

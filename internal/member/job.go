@@ -309,6 +309,9 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	if err := m.server.CanClone(ctx, v, act); err != nil {
 		return err
 	}
+	if err := m.checkRemoteCaughtUp(ctx, v, act); err != nil {
+		return err
+	}
 	m.reporter.Reply(commandID, "") // the command is accepted
 	m.setJobState(election.StateCreating)
 	if err := m.takeDown(ctx, v, true); err != nil {
@@ -333,6 +336,22 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 		up = Upstream{}
 	}
 	return m.startStandby(ctx, v, up)
+}
+
+// checkRemoteCaughtUp refuses to clone a remote cluster that is a standby and has yet to receive some of the local WAL.
+// A failed comparison does not prevent the clone, because the local data may be damaged.
+func (m *Member) checkRemoteCaughtUp(ctx context.Context, v *election.View, act election.Clone) error {
+	if act.Source != election.RemoteCluster || act.ConnURL == "" {
+		return nil
+	}
+	ctx, cancel := m.rt.WithTimeout(ctx, compareTimeout)
+	defer cancel()
+	found, err := m.server.Compare(ctx, v, election.Member{Name: act.Source, ConnURL: act.ConnURL})
+	if err == nil && found.Lacks > 0 {
+		return fmt.Errorf("the remote cluster lacks the last %d bytes of this member's WAL: "+
+			"retry when it has caught up or has been promoted", found.Lacks)
+	}
+	return nil
 }
 
 // restore fills an empty data directory from a backup while there is no leader, and starts it as a standby without an

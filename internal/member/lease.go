@@ -251,7 +251,12 @@ func (m *Member) extend(ctx context.Context, leadership election.LeaderLease) bo
 
 // notRenewed diagnoses a fencer that did not accept a deadline. The caller must hold arming.
 func (m *Member) notRenewed(ctx context.Context, err error) {
-	m.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues", zap.Error(err))
+	released := false // a concurrent release disarms the fencer
+	m.With(func() { released = m.Armed == 0 || m.ReleasePending(m.Leadership.Revision) })
+	if !released || !errors.Is(err, fencer.ErrArmMismatch) {
+		m.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues",
+			zap.Error(err))
+	}
 	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), minFencerTimeout)
 	defer cancel()
 	switch {

@@ -89,7 +89,8 @@ func (m *Member) disarmExpired(ctx context.Context, armed uint64) {
 func (m *Member) reclaim(ctx context.Context, leadership election.LeaderLease) election.LeaderLease {
 	m.With(func() { m.Release(leadership.Revision) })
 	done := m.rt.Go(func(ctx context.Context) {
-		for m.rt.Sleep(ctx, election.RenewInterval(leadership.TTL)) {
+		// The restart has used up an unknown part of the fencer's deadline, so the first renewal cannot wait.
+		for pause := retryPause; m.rt.Sleep(ctx, pause); pause = election.RenewInterval(leadership.TTL) {
 			m.renewUnclaimed(ctx, leadership)
 		}
 	})

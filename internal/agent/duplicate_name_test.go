@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi/client"
 )
 
@@ -26,8 +27,7 @@ func TestDuplicateName_OneAgentExits(t *testing.T) {
 		t.Cleanup(srv.Close)
 		return srv.URL + "/patroni"
 	}
-	unreachable := httptest.NewServer(nil)
-	unreachable.Close()
+	unreachable := "http://" + pgtest.FreeAddress(t)
 	peers, err := client.New(client.Options{})
 	if err != nil {
 		t.Fatal(err)
@@ -42,12 +42,12 @@ func TestDuplicateName_OneAgentExits(t *testing.T) {
 		leader          election.Leader
 		exits, mayWrite bool // expected after the probe
 	}{
-		{name: "key written by this agent", key: memberKey("own", unreachable.URL), mayWrite: true},
+		{name: "key written by this agent", key: memberKey("own", unreachable), mayWrite: true},
 		{name: "no key", mayWrite: true},
 		{name: "duplicate is running", key: memberKey("other", serve("a", "other")), exits: true},
 		{name: "Patroni with the same name is running", key: memberKey("", serve("a", "")), exits: true},
 		{name: "this agent is the leader", key: memberKey("other", serve("a", "other")), isLeader: true, mayWrite: true},
-		{name: "writer of the key is unreachable", key: memberKey("other", unreachable.URL), mayWrite: true},
+		{name: "writer of the key is unreachable", key: memberKey("other", unreachable), mayWrite: true},
 		{name: "address now belongs to another member", key: memberKey("other", serve("b", "other")), mayWrite: true},
 		{name: "clone publishes this agent's address", key: memberKey("other", serve("a", "own")), mayWrite: true},
 		{name: "unreachable duplicate is the leader", leader: election.Leader{Present: true, Name: "a", Lease: 5}},

@@ -223,7 +223,7 @@ func (a *Agent) awaitSwitchover(
 		reason := a.Journal.RefusalSince(start)
 		requestSeen := written != 0 && seen >= written
 		if reason == "" && requestSeen && now.Leader.Present {
-			reason = now.Leader.Name + " refused the request; see its log for the reason"
+			reason = now.Leader.Name + " refused or abandoned the request; see its log for the reason"
 		}
 		if reason != "" && now.Leader.Name == old.Name && now.Failover.IsZero() {
 			return req.Failed().Because(reason)

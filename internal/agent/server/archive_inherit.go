@@ -28,7 +28,16 @@ type archivePosition struct {
 	epoch      uint64 // the leader epoch for which the fields are valid
 	unarchived election.LSN
 	inherited  postgres.Inherited
-	promoted   bool // inherited is valid
+	promoted   bool              // inherited is valid
+	timeline   election.Timeline // on which this server was the primary; zero until unarchived has been measured
+}
+
+// suspectsGap reports whether the WAL between published and oldest, which a standby on the given timeline no longer has,
+// may be missing from the archive. A former primary that is still on its own timeline removed that WAL as the primary,
+// and so after archiving it; only the published position is outdated.
+func (a archivePosition) suspectsGap(timeline election.Timeline, published, oldest election.LSN) bool {
+	archivedHere := a.timeline == timeline && published >= a.inherited.From
+	return published != 0 && oldest > published && !archivedHere
 }
 
 // publishArchive adds the leader's archive position to its status. Until it is known, the previous one remains valid.
@@ -70,8 +79,12 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 	c := &s.serverRun.known().Store.Cluster
 	from := c.Status.Unarchived
 	got := s.inherit(ctx, from)
-	s.facts.With(func(f *Facts) { f.archive = archivePosition{c.LeaderEpoch.Epoch, got.From, got, true} })
-	if from != 0 && got.From > from {
+	var before archivePosition
+	s.facts.With(func(f *Facts) {
+		before = f.archive
+		f.archive = archivePosition{epoch: c.LeaderEpoch.Epoch, unarchived: got.From, inherited: got, promoted: true}
+	})
+	if before.suspectsGap(current, from, got.From) {
 		s.ReportEvent("archive.not_inherited", problem.New(problem.ArchiveGapPossible,
 			"the former primary may not have archived the WAL from %s to %s, and this member no longer has it", from, got.From).
 			WithRemedy("start the former primary, which archives that WAL, or take a new base backup"))
@@ -107,7 +120,7 @@ func (s *Server) inherit(ctx context.Context, from election.LSN) postgres.Inheri
 
 // archivePositionWork finds the oldest WAL that the leader has not archived.
 func (s *Server) archivePositionWork(v *election.View) task.Work {
-	flushed, epoch := v.Local.LSN, v.Store.Cluster.LeaderEpoch.Epoch
+	flushed, timeline, epoch := v.Local.LSN, v.Local.Timeline, v.Store.Cluster.LeaderEpoch.Epoch
 	if flushed == 0 || v.Job.Kind != election.JobNone {
 		return nil
 	}
@@ -120,7 +133,7 @@ func (s *Server) archivePositionWork(v *election.View) task.Work {
 			if f.archive.epoch != epoch {
 				f.archive = archivePosition{epoch: epoch}
 			}
-			f.archive.unarchived = at
+			f.archive.unarchived, f.archive.timeline = at, timeline
 		})
 		return nil
 	}

@@ -249,3 +249,15 @@ func TestSpaceWork_RetriesCloneWhenSpaceAppears(t *testing.T) {
 		})
 	}
 }
+
+func TestRefusedSpace_DelaysOnlyLastingObstacles(t *testing.T) {
+	for obstacle, lasting := range map[string]bool{
+		"no space left on device": false, "read-only file system": false, "invalid cross-device link": true,
+	} {
+		space := election.Space{Unique: election.Yes, MoveError: obstacle}
+		err := toBeReplaced(t).refusedSpace(space, election.PlanSpace(space))
+		if class, pause := new(Server).Classify(err); class != election.ClassEnv || (pause > 0) != lasting {
+			t.Errorf("%v: class %q, additional delay %s", err, class, pause)
+		}
+	}
+}

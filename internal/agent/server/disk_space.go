@@ -16,6 +16,7 @@ import (
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/datadir"
+	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
 // A base backup may need the disk space that the old data occupies. election.PlanSpace decides what to remove; this
@@ -46,6 +47,10 @@ func (s *serverData) refusedSpace(space election.Space, plan election.SpacePlan)
 		return nil
 	}
 	s.with(func() { s.wanted = &space })
+	// Only another attempt shows whether the data can be moved again, so the usual backoff applies.
+	if kind, _ := proc.Diagnose(space.MoveError); kind == proc.FailureDiskFull || kind == proc.FailureReadOnly {
+		return classified{election.ClassEnv, fmt.Errorf("could not clone: %s", plan.Reason)}
+	}
 	return classified{election.ClassEnv, noSpaceError{plan}}
 }
 

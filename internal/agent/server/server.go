@@ -316,7 +316,10 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 	// Try streaming first. A crashed primary must not take its target timeline from the archive at the start, because
 	// PostgreSQL checks only a later change of the target against the WAL that it has replayed.
 	streams := up.ConnURL != "" && !v.Self.Tags.NoStream
-	if (streams || s.pg.WAL.CrashedAsPrimary()) && !s.pg.WAL.NeedsBackupRecovery() {
+	// The remote cluster may lack a former primary's shutdown checkpoint. With that cluster's timeline as the target,
+	// PostgreSQL would not start, so the member could never become the standby leader and be rewound.
+	joinsRemote := v.Policy.StandbyCluster && !v.Local.Signal
+	if (streams || joinsRemote || s.pg.WAL.CrashedAsPrimary()) && !s.pg.WAL.NeedsBackupRecovery() {
 		s.gate.bypass()
 	}
 	if err := s.pg.Timelines.RepairWAL(); err != nil {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"syscall"
 	"testing"
 	"time"
 
@@ -23,6 +24,9 @@ func TestClassify(t *testing.T) {
 		want election.FailureClass
 	}{
 		{errors.New("unknown"), election.ClassOther},
+		{&os.PathError{Op: "write", Err: syscall.ENOSPC}, election.ClassEnv},
+		{&os.PathError{Op: "write", Err: syscall.EDQUOT}, election.ClassEnv},
+		{&os.PathError{Op: "open", Err: syscall.EROFS}, election.ClassEnv},
 		{fmt.Errorf("rewind: %w", context.Canceled), election.ClassCanceled},
 		{fmt.Errorf("clone: void the own vote: %w", dcs.ErrUnavailable), election.ClassStore},
 		{fmt.Errorf("clone: void the own vote: %w", dcs.ErrUnknownOutcome), election.ClassStore},

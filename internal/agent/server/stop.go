@@ -120,7 +120,8 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 // endSmartStop turns a smart shutdown, which a plain kill of the postmaster starts, into a fast one. A smart shutdown
 // refuses new connections and would wait forever for the agent's own session.
 func (s *serverStop) endSmartStop(ctx context.Context) error {
-	if !s.pg.Stopping() {
+	// A job may have begun to stop the server since this task became due.
+	if !s.pg.Stopping() || s.known().Job.Kind != election.JobNone {
 		return nil
 	}
 	s.ReportEvent("server.stopped_externally", problem.New(problem.PostgresControlledExternally,

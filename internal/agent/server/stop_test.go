@@ -147,7 +147,11 @@ func TestEndSmartStop_OnlyDuringShutdown(t *testing.T) {
 		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "" || agenttest.Problems(s.part.Tracker) != "" {
 			t.Errorf("a running server was stopped: %v", err)
 		}
-		s.stopping = true
+		s.stopping, s.view.Job.Kind = true, election.JobDemote
+		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "" || agenttest.Problems(s.part.Tracker) != "" {
+			t.Errorf("the agent's own shutdown was reported as external: %v", err)
+		}
+		s.view.Job.Kind = election.JobNone
 		if err := s.part.endSmartStop(t.Context()); err != nil || s.Take() != "stop at 0s" || agenttest.FirstRule(s.part.Tracker) != "server.stopped_externally" {
 			t.Errorf("error %v, event %q", err, agenttest.FirstRule(s.part.Tracker))
 		}

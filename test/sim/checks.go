@@ -314,7 +314,9 @@ func (c *checks) acked(n *node, r record) {
 	c.currentVersion(n, "acknowledges a commit")
 	secondPrimary := n.name != c.holder && c.exempt(n) && (c.manual || c.byTime || n.pg.sync.setting.Wait == 0)
 	if !secondPrimary { // a second primary during a pause is the operator's responsibility
-		c.acks = append(c.acks, ack{r, n.index, c.now})
+		if !slices.Contains(c.restores.unreported, r) {
+			c.acks = append(c.acks, ack{r, n.index, c.now})
+		}
 		c.above(n, r)
 	}
 	c.armed(n)

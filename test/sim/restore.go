@@ -26,6 +26,8 @@ type restores struct {
 	// left is the history that the last accepted restore discarded, and discarded is its first lost record.
 	left      disk
 	discarded record
+	// unreported holds the replicated commits that a restore discarded before their client had the acknowledgement.
+	unreported []record
 	// copied holds the ID of the restore whose backup each node has copied completely.
 	copied map[*node]int64
 }
@@ -212,6 +214,7 @@ func (c *checks) acceptedRestore(n *node, revision int64) {
 	}
 	target := &state.targets[r.ID-1]
 	missing, first, _ := c.forget(target)
+	c.forgetUnreported(target)
 	c.note(n.index, "restore %d is accepted and discards %d acknowledged commits", r.ID, missing)
 	if missing > 0 || target.holds(state.discarded) {
 		state.discarded = first.rec
@@ -227,6 +230,19 @@ func (c *checks) acceptedRestore(n *node, revision int64) {
 		})
 	}
 	c.shown, c.named, c.manual = ack{}, true, false
+}
+
+// forgetUnreported gives up the commits after the target whose acknowledgement is merely delayed: they survived
+// the quorum failover that deposed their server. Any other commit that is acknowledged later must survive.
+func (c *checks) forgetUnreported(target *disk) {
+	for _, n := range c.nodes {
+		for _, r := range n.pg.waiters {
+			if end := c.endOf(n); end != nil && end.wal.holds(r) && !target.holds(r) {
+				c.note(n.index, "the restore discards the replicated commit at %s, whose client is still waiting", r.end)
+				c.restores.unreported = append(c.restores.unreported, r)
+			}
+		}
+	}
 }
 
 // leadsAfterRestore checks that a new primary does not bring discarded commits back.

@@ -80,6 +80,8 @@ func corpus() []uint64 {
 	seeds = append(seeds, 36380640739852325)  // upgraded data counted as discarded by an earlier restore
 	// A rollback of the document undid the renewal that the leader's deadline was based on.
 	seeds = append(seeds, 1206966045744550190)
+	seeds = append(seeds, 2485991886160774557) // a standby leader was reinitialized from a remote cluster that lagged
+	seeds = append(seeds, 36317984151225857)   // a suspended primary acknowledged a commit that a restore had discarded
 	return seeds
 }
 

@@ -2,8 +2,11 @@ package main
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
+	"os"
+	"regexp"
 	"slices"
 	"time"
 
@@ -191,7 +194,18 @@ func switchover(ctx context.Context, sc *injection) error {
 func manualFailover(ctx context.Context, sc *injection) error {
 	to := sc.candidate(ctx)
 	sc.moves, sc.what, sc.hold = true, "to "+to.Name, 0
-	return sc.operate(ctx, to, "/failover", map[string]any{"candidate": to.Name})
+	lagRefusals := func() int {
+		log, _ := os.ReadFile(sc.primary.LogFile()) // without the log, the request is not repeated
+		return len(regexp.MustCompile(`failover request cleared.*maximum_lag_on_failover`).FindAll(log, -1))
+	}
+	// A manual failover does not wait for its candidate, which lags for a moment when a backup switches the WAL segment.
+	var err error
+	timeout := sc.s.until(ctx, commandTimeout, func(ctx context.Context) (bool, string) {
+		before := lagRefusals()
+		err = sc.operate(ctx, to, "/failover", map[string]any{"candidate": to.Name})
+		return err == nil || sc.second || lagRefusals() == before, "the candidate lags"
+	})
+	return errors.Join(err, timeout)
 }
 
 // operate sends an operator's request. In a healthy cluster it must succeed; during another fault it may fail.

@@ -7,6 +7,8 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -105,6 +107,11 @@ func cloneAndKill(ctx context.Context, sc *injection) error {
 	rctx, cancel := context.WithTimeout(ctx, commandTimeout)
 	response, err := m.HTTP(rctx, http.MethodPost, "/reinitialize", map[string]any{"force": true})
 	cancel()
+	// A role has one password at a time, so a login that coincides with its change can fail.
+	if slices.ContainsFunc(sc.jobs, func(j *job) bool { return j.name == rotation }) &&
+		strings.Contains(response.Body, "the data directory is unchanged") && strings.Contains(response.Body, "SQLSTATE 28P01") {
+		return fmt.Errorf("%w: %s refused to reinitialize during a password rotation", errSkipped, m.Name)
+	}
 	if err != nil || response.Code != http.StatusOK {
 		return fmt.Errorf("POST /reinitialize to %s in a healthy cluster: %v (error: %w)", m.Name, response, err)
 	}

@@ -38,6 +38,8 @@ type injection struct {
 	hold    time.Duration
 	// second is set if another fault is already active, or an operation that stops servers.
 	second bool
+	// jobs are the operations that run beside the fault.
+	jobs []*job
 	// moves is set if the fault justifies a change of primary. what describes the fault and its target.
 	moves bool
 	what  string

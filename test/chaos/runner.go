@@ -235,7 +235,7 @@ func (s *runner) begin(ctx context.Context, st step, primary *cluster.Member, r 
 				return injections, err
 			}
 		}
-		sc := &injection{s: s, rng: st.rng, primary: primary, hold: st.hold, second: i > 0 || st.disturbed()}
+		sc := &injection{s: s, rng: st.rng, primary: primary, hold: st.hold, second: i > 0 || st.disturbed(), jobs: st.jobs}
 		injections = append(injections, sc)
 		// The step's start time was taken earlier, because the primary can change before the fault is verified.
 		err := k.begin(ctx, sc)

@@ -31,6 +31,10 @@ type soak struct {
 	deck []operation
 	// reported holds the codes of lasting problems that are already violations, so that later rounds do not wait for them.
 	reported []string
+	// refutedGaps holds the summaries of suspected archive gaps whose WAL was found in the repository.
+	refutedGaps []string
+	// verificationFailed is set from a failed verification until its repetition.
+	verificationFailed bool
 }
 
 // Points in a run, as fractions of its length.
@@ -131,6 +135,11 @@ func (s *runner) round(ctx context.Context, kinds []kind, jobs ...*job) error {
 	}
 	if err := s.restoreNetworkFence(ctx, st); err != nil {
 		return err
+	}
+	for _, j := range jobs {
+		if j.name == "verification" {
+			s.soak.verificationFailed = j.err != nil
+		}
 	}
 	s.awaitWhole(ctx)
 	for _, j := range jobs {

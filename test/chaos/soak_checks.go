@@ -13,7 +13,9 @@ import (
 	"github.com/jackc/pgx/v5"
 
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/feature"
+	"github.com/pgha/pgha/internal/postgres/wal"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -91,11 +93,73 @@ func (s *runner) problems(ctx context.Context) (codes []string, err error) {
 	// These are documented to last until the next backup, and until the interrupted rolling restart is repeated.
 	lasting := append([]string{"backup_standby_failed", "pending_restart"}, s.soak.reported...)
 	for _, p := range list.Clusters[0].Problems {
+		// A failed verification is not retried, because the success of another backup could hide the damage.
+		if s.soak.verificationFailed && strings.HasPrefix(p.Summary, "verify failed") {
+			continue
+		}
+		// An injected crash is reported for ten minutes. Any other crash is a finding.
+		injected := strings.Contains(p.Summary, "terminated by signal 9") || strings.Contains(p.Summary, "No space left")
+		if p.Code == "postgres_restarted" && injected {
+			continue
+		}
+		// The suspicion is reported for ten minutes, even if the former primary did archive the WAL.
+		if p.Code == "archive_gap_possible" {
+			if timeline, err := s.currentTimeline(ctx); err == nil && s.gapRefuted(p.Summary, timeline) {
+				continue
+			}
+		}
 		if p.Severity != "info" && !slices.Contains(lasting, p.Code) {
 			codes, err = append(codes, p.Code), errors.Join(err, fmt.Errorf("%s %s: %s", p.Code, p.Member, p.Summary))
 		}
 	}
 	return codes, err
+}
+
+// currentTimeline returns the timeline of the primary in a healthy cluster.
+func (s *runner) currentTimeline(ctx context.Context) (timeline int, err error) {
+	for _, m := range s.c.Members {
+		if timeline, err = timelineOf(ctx, m); err == nil {
+			break
+		}
+	}
+	return timeline, err
+}
+
+// gapRefuted reports whether the repository has had the segments that a recovery to timeline needs between the two WAL
+// positions in a problem's summary.
+func (s *runner) gapRefuted(summary string, timeline int) bool {
+	if slices.Contains(s.soak.refutedGaps, summary) {
+		return true // the segments may have expired since
+	}
+	var fromHigh, fromLow, toHigh, toLow uint64
+	_, positions, _ := strings.Cut(summary, " from ")
+	if _, err := fmt.Sscanf(positions, "%X/%X to %X/%X", &fromHigh, &fromLow, &toHigh, &toLow); err != nil {
+		return false
+	}
+	archives, _ := filepath.Glob(filepath.Join(s.c.Dir, "repository/archive/*/*-*"))
+	if len(archives) == 0 {
+		return false
+	}
+	archive := slices.Max(archives) // there is one for each major version
+	text, readErr := os.ReadFile(filepath.Join(archive, fmt.Sprintf("%08X.history", timeline)))
+	history, err := wal.ParseHistory(election.Timeline(timeline), string(text))
+	if readErr != nil || err != nil {
+		return false
+	}
+	const segmentSize = 16 << 20
+	for at := fromHigh<<32 | fromLow; at < toHigh<<32|toLow; at += segmentSize {
+		var name string
+		for _, span := range wal.Spans(election.Timeline(timeline), history) {
+			if uint64(span.Begin)/segmentSize <= at/segmentSize {
+				name = fmt.Sprintf("%08X%08X%08X-*", uint32(span.Timeline), at>>32, at%(1<<32)/segmentSize)
+			}
+		}
+		if found, _ := filepath.Glob(filepath.Join(archive, "*", name)); len(found) == 0 {
+			return false
+		}
+	}
+	s.soak.refutedGaps = append(s.soak.refutedGaps, summary)
+	return true
 }
 
 func (s *runner) noOperationRuns(ctx context.Context) error {

@@ -44,6 +44,7 @@ type operation struct {
 
 // Operations that the schedule refers to.
 const (
+	rotation       = "password rotation"
 	settingChange  = "setting change"
 	memberAddition = "member addition"
 	memberRemoval  = "member removal"
@@ -65,7 +66,7 @@ func allOperations() []operation {
 			name: "rolling restart", disturbs: true, typical: 12 * time.Second, run: rollingRestart,
 			effect: func(j *job) (string, string) { return "SHOW max_connections", j.maxConnections() },
 		},
-		{name: "password rotation", typical: 400 * time.Millisecond, changes: passwordHash, run: func(ctx context.Context, j *job) error {
+		{name: rotation, typical: 400 * time.Millisecond, changes: passwordHash, run: func(ctx context.Context, j *job) error {
 			return j.pghactl(ctx, "rotate-password", j.role(), "--force")
 		}},
 		{

@@ -232,8 +232,10 @@ func (m *Member) Heal(ctx context.Context) error {
 	// Nothing listens on this port, but the kernel's refusal shows that packets get through.
 	probe := m.c.client.address + ":1"
 	state, ok := poll(ctx, verifyTimeout, func(ctx context.Context) (bool, string) {
-		err := m.checkUnreachable(ctx, probe)
-		return err != nil, "no response from " + probe
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // longer than the queue of a link that is still throttled
+		defer cancel()
+		_, err := m.namespace().dial(ctx, "tcp", probe)
+		return errors.Is(err, unix.ECONNREFUSED), fmt.Sprintf("no refusal from %s: %v", probe, err)
 	})
 	if !ok {
 		return fmt.Errorf("heal %s: %s", m.Name, state)

@@ -188,16 +188,17 @@ func (r *result) publish(root string, runs int) error {
 	if strings.Contains(summary, seconds(never)) {
 		summary += fmt.Sprintf("\n\"%s\" means that writes had not resumed when the benchmark ended the fault.\n", seconds(never))
 	}
-	failed := ""
-	if len(r.Failures) > 0 {
-		failed = fmt.Sprintf(", and for the runs that failed and were repeated (%d)", len(r.Failures))
+	var failed strings.Builder
+	for _, f := range r.Failures {
+		fmt.Fprintf(&failed, "\nA run failed and was repeated: `%s`", f)
 	}
 	readme := fmt.Sprintf("%s(docs/%s)\n\n%s\nMeasured with `%s` on %s.\n"+
 		"Both programs used %s, TLS and the same replication mode. The busy rows ran under pgbench with %d connections.\n"+
-		"%s ran with its shortest `ttl` (20 s) and `loop_wait` (1 s).\n"+
+		"%s ran with its shortest `ttl` (20 s) and `loop_wait` (1 s), and pgha with its defaults of 10 s and 3 s.\n"+
+		"By default, Patroni restarts a killed postmaster, whereas pgha fails over in quorum mode.\n"+
 		"After a quorum failover, pgha [delays `/primary` on purpose](docs/performance.md#where-the-time-goes); the HAProxy column includes that.\n"+
-		"See [Performance](docs/performance.md) for the method and the idle cost%s.",
-		alt, chartFile, summary, r.Command, r.Machine, r.version("PostgreSQL"), busyConnections, r.version(patroni), failed)
+		"See [Performance](docs/performance.md) for the method and the idle cost.%s",
+		alt, chartFile, summary, r.Command, r.Machine, r.version("PostgreSQL"), busyConnections, r.version(patroni), failed.String())
 	markdown, path := benchreport.Table.Markdown, filepath.Join(root, "docs", "performance.md")
 	page := fmt.Sprintf("%s(%s)\n\n%s\n%s\n%s", alt, chartFile, summary, r.appendix(markdown, pgha, patroni), r.provenance())
 	return errors.Join(

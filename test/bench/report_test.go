@@ -93,7 +93,7 @@ func TestPublish_ShowsStallsLoadFailuresAndIdleCost(t *testing.T) {
 		t.Fatal(err)
 	}
 	for name, wanted := range map[string][]string{
-		"README.md":           {"| over 40 | over 40 |", "| Node lost, quorum, busy |", "delays `/primary`", "repeated (1)"},
+		"README.md":           {"| over 40 | over 40 |", "| Node lost, quorum, busy |", "delays `/primary`", "was repeated"},
 		"docs/performance.md": {"--rate=1500", "no rejoin", "| 1000 | 50 | 1050 |"},
 	} {
 		for _, want := range wanted {

@@ -128,7 +128,7 @@ func TestUnits_PassSystemdAnalyze(t *testing.T) {
 		return
 	}
 	out, err := exec.CommandContext(t.Context(), analyze, append([]string{"verify", "--man=no"}, units...)...).CombinedOutput()
-	if err != nil || len(out) > 0 {
+	if err != nil || strings.Contains(string(out), "pgha") { // it also comments on the system's units
 		t.Errorf("systemd-analyze verify: %v\n%s", err, out)
 	}
 }

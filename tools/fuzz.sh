@@ -3,12 +3,12 @@
 set -euo pipefail
 
 fuzztime=${1:-30s}
-found=0
+found=0 status=0
 while read -r package; do
     while read -r fuzzer; do
         found=$((found + 1))
         printf -- '--- %s %s\n' "$package" "$fuzzer"
-        go test -run '^$' -fuzz "^${fuzzer}\$" -fuzztime "$fuzztime" "$package" </dev/null
+        go test -run '^$' -fuzz "^${fuzzer}\$" -fuzztime "$fuzztime" "$package" </dev/null || status=1
     done < <(go test -list '^Fuzz' "$package" </dev/null | grep '^Fuzz' || true)
 done < <(grep -rlE '^func Fuzz[A-Z]' --include='*_test.go' . | xargs -r -n 1 dirname | sort -u)
 
@@ -17,3 +17,4 @@ if [ "$found" -eq 0 ]; then
     exit 1
 fi
 printf '%d fuzzers ran for %s each\n' "$found" "$fuzztime"
+exit "$status"

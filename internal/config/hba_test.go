@@ -51,7 +51,10 @@ func TestCheckAccess_MatchesPostgreSQL(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	var want, got []string
-	for _, m := range regexp.MustCompile(`"line (\d+): `).FindAllStringSubmatch(string(out), -1) {
+	for _, m := range regexp.MustCompile(`"line (\d+): (.*)`).FindAllStringSubmatch(string(out), -1) {
+		if strings.Contains(m[2], "not supported by this build") {
+			continue
+		}
 		n, _ := strconv.Atoi(m[1])
 		want = append(want, lines[n-1])
 	}

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func started(t *testing.T, node Node, change func(*Options)) *Server {
@@ -66,8 +67,8 @@ func TestStartAndStop_AreIdempotent(t *testing.T) {
 }
 
 func TestStop_FreesPortWithoutStart(t *testing.T) {
-	s := newTestServer(t, newFakeNode(nil), nil)
-	addr := s.Addrs()[0]
+	addr := pgtest.FreeAddress(t)
+	s := newTestServer(t, newFakeNode(nil), func(o *Options) { o.Listen = []string{addr} })
 	if err := s.Stop(t.Context()); err != nil {
 		t.Fatal(err)
 	}
@@ -176,7 +177,7 @@ func TestNew_UsesGivenListeners(t *testing.T) {
 }
 
 func TestReload_ChangesAddresses(t *testing.T) {
-	s := started(t, newFakeNode(nil), func(o *Options) { o.Listen = []string{"127.0.0.1:0", "localhost:0"} })
+	s := started(t, newFakeNode(nil), func(o *Options) { o.Listen = []string{pgtest.FreeAddress(t), "localhost:0"} })
 	old := s.Addrs()
 	if len(old) != 2 {
 		t.Fatalf("addresses: got %v, want two", old)

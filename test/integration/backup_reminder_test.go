@@ -3,10 +3,13 @@
 package integration
 
 import (
+	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"testing"
 
+	"github.com/pgha/pgha/internal/postgres/datadir"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
@@ -20,6 +23,11 @@ func TestBackup_ManualRecoveryNeedsNewBackup(t *testing.T) {
 	s := newScenario(t, handWritten(t, dir, "prod", "pgbackrest --stanza=main archive-push %p", nil))
 	only := s.Members[0]
 	run("stanza-create")
+	// A backup without the ID could be another cluster's, and its restore would suspend archiving.
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the cluster ID in the data directory", func(context.Context) (bool, string) {
+		_, err := os.Stat(filepath.Join(only.DataDir(), datadir.OriginFile))
+		return err == nil, fmt.Sprint(err)
+	}))
 	run("backup")
 	target := s.sql(only, "SELECT pg_create_restore_point('good')::text")
 	s.switchWAL(only, "CREATE TABLE mistake ()")

@@ -72,7 +72,8 @@ func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 }
 
 // TestTimeouts_SlowShutdownCheckpoint makes a shutdown take longer than pg_ctl_timeout, and than the agent waits before
-// it responds to a switchover request. Only the shutdown checkpoint writes the pages of an unlogged table.
+// it responds to a switchover request. Before version 19, only the shutdown checkpoint writes the pages of an unlogged
+// table.
 func TestTimeouts_SlowShutdownCheckpoint(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
@@ -85,22 +86,33 @@ func TestTimeouts_SlowShutdownCheckpoint(t *testing.T) {
 	s.must(err)
 	_, err = old.SQL(s.ctx, "CREATE UNLOGGED TABLE stage (t char(900)); INSERT INTO stage SELECT '' FROM generate_series(1, 4000)")
 	s.must(err)
-	pid := strconv.Itoa(s.serverProcess(old, "checkpointer").PID)
-	strace := exec.Command("strace", "-qq", "-o", os.DevNull, "-p", pid, "-e", "trace=pwrite64", "-e", "inject=pwrite64:delay_enter=50000")
-	s.must(strace.Start())
-	defer func() { _, _ = strace.Process.Kill(), strace.Wait() }()
-	s.must(s.WaitFor(s.ctx, shortTimeout, "strace to attach", func(context.Context) (bool, string) {
-		status, err := os.ReadFile(filepath.Join("/proc", pid, "status"))
-		return err == nil && !strings.Contains(string(status), "TracerPid:\t0\n"), fmt.Sprint(err)
-	}))
+	defer s.delayCheckpointer(old, "pwrite64", 50*time.Millisecond)()
+	wait := "waiting for PostgreSQL on " + old.Name + " to shut down"
+	if s.sql(old, "SHOW server_version_num") >= "190000" {
+		wait = "waiting for a checkpoint on " + old.Name + ", which still serves clients"
+	}
 	start := time.Now()
 	out := s.ctlSucceeds("switchover", "--candidate", candidate.Name, "--force", "--wait-timeout", "8s")
 	if took := time.Since(start); took < 20*time.Second {
 		s.Fatalf("the shutdown was not slow: the switchover took %s", took)
 	}
-	if s.health(candidate, "/primary") != http.StatusOK || !strings.Contains(out, "waiting for PostgreSQL on "+old.Name+" to shut down") {
+	if s.health(candidate, "/primary") != http.StatusOK || !strings.Contains(out, wait) {
 		s.Errorf("want %s to be the primary, and the wait to be shown:\n%s", candidate.Name, out)
 	}
+}
+
+// delayCheckpointer delays each use of a system call by the checkpointer of m, until release is called.
+func (s *scenario) delayCheckpointer(m *cluster.Member, call string, delay time.Duration) (release func()) {
+	s.Helper()
+	pid := strconv.Itoa(s.serverProcess(m, "checkpointer").PID)
+	strace := exec.CommandContext(s.ctx, "strace", "-qq", "-o", os.DevNull, "-p", pid, "-e", "trace="+call,
+		"-e", fmt.Sprintf("inject=%s:delay_enter=%d", call, delay.Microseconds()))
+	s.must(strace.Start())
+	s.must(s.WaitFor(s.ctx, shortTimeout, "strace to attach", func(context.Context) (bool, string) {
+		status, err := os.ReadFile(filepath.Join("/proc", pid, "status"))
+		return err == nil && !strings.Contains(string(status), "TracerPid:\t0\n"), fmt.Sprint(err)
+	}))
+	return func() { _, _ = strace.Process.Kill(), strace.Wait() }
 }
 
 // ctlOutput runs a pghactl command on the cluster and returns its standard output and standard error.

@@ -5,11 +5,15 @@ package integration
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
+	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
+	"sync"
 	"testing"
 
 	"github.com/jackc/pgx/v5"
@@ -47,6 +51,41 @@ settings: {postgresql: {parameters: {work_mem: 16MB}}}`)
 	})
 	// This step is last, because the harness cannot log in afterwards.
 	s.step("rotation causes no role change", func(s *scenario) { s.rotateAll() })
+}
+
+// The leader fails when the members have a new replication password and PostgreSQL does not. In strict mode the next
+// leader must set it without a standby.
+func TestDeclaration_FailoverDuringReplicationRotation(t *testing.T) {
+	t.Parallel()
+	o := durableOptions(t)
+	o.TLS, o.HAProxy, o.DCS["synchronous_mode_strict"] = true, false, true
+	s := newScenario(t, o)
+	old := s.waitStable()
+	blocker, err := pgx.Connect(s.ctx, old.DSN())
+	s.must(err)
+	defer blocker.Close(s.ctx)
+	_, err = blocker.Exec(s.ctx, "BEGIN; LOCK pg_authid IN SHARE MODE")
+	s.must(err)
+	var rotation sync.WaitGroup
+	defer rotation.Wait()
+	rotation.Go(func() { // a command that names a file of the old leader would be killed with that node
+		out, err := s.Cluster.Run(s.Options.Ctl, "-c", s.Others(old)[0].ConfigFile(), "rotate-password", "replicator", "--force")
+		if exit, ok := errors.AsType[*exec.ExitError](err); !ok || exit.ExitCode() != 1 {
+			t.Errorf("rotate-password: got %v, want exit status 1\n%s", err, out)
+		}
+	})
+	s.waitQuery(old, "SELECT count(*) FROM pg_locks WHERE relation = 'pg_authid'::regclass AND NOT granted", "1")
+	s.must(old.Kill9(s.ctx, cluster.Node))
+
+	next := s.waitStable()
+	s.execOn(next, "CREATE TABLE after_failover ()")
+	log, err := os.ReadFile(next.LogFile())
+	s.must(err)
+	events := regexp.MustCompile(`.*(promoted to primary|replaced a superseded password).*`).FindAll(log, -1)
+	t.Logf("%s", events)
+	if !strings.Contains(string(log), "replaced a superseded password") {
+		t.Errorf("%s did not complete the rotation", next.Name)
+	}
 }
 
 func (s *scenario) interruptInitSQL() {

@@ -15,6 +15,29 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
+// A full disk is a passing obstacle, so it must not turn a rewind into a clone, or delay the rejoin after its end.
+func TestDiskSpace_RewindResumesAfterFullDisk(t *testing.T) {
+	t.Parallel()
+	const size = 480 << 20
+	s := newScenario(t, cluster.Options{
+		Network: cluster.Namespaces, TTL: 4 * time.Second, Volumes: map[string]int64{"a": size, "b": size, "c": size},
+	})
+	l := s.diverge()
+	s.must(l.old.Partition(s.ctx, cluster.FromMembers)) // delays the rewind until the disk is full
+	s.must(l.old.Start())
+	s.must(s.WaitLog(s.ctx, l.old, shortTimeout, "job started", `"compare"`))
+	free, err := l.old.FillVolume()
+	s.must(err)
+	s.must(l.old.Heal(s.ctx))
+	s.must(s.WaitLog(s.ctx, l.old, recoveryTimeout, "pg_rewind failed 2 times", "no space left"))
+	s.must(free())
+	s.waitStable()
+	s.checkRejoined(l)
+	if !l.old.Logged("job completed", `"rewind"`) {
+		s.Errorf("%s did not rejoin with pg_rewind", l.old.Name)
+	}
+}
+
 // TestDiskSpace_CloneReplacesOldData checks that, on a volume that is more than half full, the old data is deleted to
 // make space for a clone, unless that would lose commits without the operator's consent.
 func TestDiskSpace_CloneReplacesOldData(t *testing.T) {

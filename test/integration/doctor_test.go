@@ -250,8 +250,6 @@ func (s *scenario) damageCatalog(primary *cluster.Member) {
 		"CREATE FUNCTION triggered_change_notification() RETURNS trigger AS 'lib/own' LANGUAGE c",
 		"CREATE EXTENSION citext",
 		"UPDATE pg_extension SET extname = 'uninstalled' WHERE extname = 'citext'",
-		"CREATE COLLATION outdated (provider = icu, locale = 'en', version = '1.0')",
-		"CREATE TABLE names (name text COLLATE outdated PRIMARY KEY)",
 		"SELECT pg_create_physical_replication_slot('forgotten', true)",
 	} {
 		s.sql(primary, statement)
@@ -275,18 +273,26 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 	}
 
 	s.damageCatalog(a)
+	if s.sql(a, pgtest.HasICU) == "t" {
+		s.sql(a, `CREATE COLLATION outdated (provider = icu, locale = 'en', version = '1.0');
+			CREATE TABLE names (name text COLLATE outdated PRIMARY KEY)`)
+		expect(finding{problem.CollationMismatch, "b", "public.outdated in database postgres"})
+	} else {
+		t.Log("this build has no ICU, so no collation can be outdated")
+		provoked = append(provoked, problem.CollationMismatch)
+	}
 	s.must(b.SetClock(s.ctx, time.Minute))
 	s.fillThreeQuarters(b)
+	var etcdVersion string
 	for size := int64(0); size < 16<<20*81/100; {
 		_, err := s.Etcd.Client().Put(s.ctx, "/ballast", strings.Repeat("x", 100<<10))
 		s.must(err)
 		server, err := s.Etcd.Client().Status(s.ctx, s.Etcd.Endpoints()[0])
 		s.must(err)
-		size = server.DbSize
+		size, etcdVersion = server.DbSize, server.Version
 	}
 	r := expect(
 		finding{doctor.EtcdNotRedundant, "", "1 voting member"},
-		finding{doctor.EtcdVersionUnsafe, "", "etcd 3.4"},
 		finding{doctor.EtcdFsyncSlow, "", "e1"},
 		finding{doctor.EtcdQuotaLow, "", "of its quota of 16 MiB"},
 		finding{doctor.EtcdAnonymousAccess, "", s.Etcd.Endpoints()[0]},
@@ -301,7 +307,6 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{doctor.SlotUnused, "a", "forgotten"},
 		finding{doctor.ChecksumsOff, "b", ""},
 		finding{doctor.DurabilityOff, "b", "fsync"},
-		finding{problem.CollationMismatch, "b", "public.outdated in database postgres"},
 		finding{doctor.ExtensionMissing, "b", "uninstalled"},
 		finding{doctor.LibraryMissing, "b", "lib/own"},
 		finding{doctor.BackupNotConfigured, "", ""},
@@ -316,6 +321,11 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		if wrong.in(r) {
 			t.Errorf("unexpected finding %v", wrong)
 		}
+	}
+	// Of the tested releases, only Debian 12 has an unsafe etcd.
+	provoked = append(provoked, doctor.EtcdVersionUnsafe)
+	if reported := (finding{doctor.EtcdVersionUnsafe, "", ""}).in(r); reported != strings.HasPrefix(etcdVersion, "3.4.") {
+		t.Errorf("etcd %s is reported as unsafe: %t", etcdVersion, reported)
 	}
 	s.checkDoctorText()
 

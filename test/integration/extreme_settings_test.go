@@ -33,9 +33,9 @@ func TestSettings_ExtremeValues(t *testing.T) {
 	} {
 		all := pgtest.Settings(t, s.waitStable().DSN(), part.contexts...)
 		all = slices.DeleteFunc(all, func(p pgtest.Setting) bool {
-			// debug_discard_caches works only in debug builds, and an invalid session_preload_libraries locks out every
-			// role except superusers.
-			return p.Name == "debug_discard_caches" || p.Name == "session_preload_libraries"
+			// debug_discard_caches works only in debug builds. A missing library makes PostgreSQL refuse the sessions of
+			// clients, so the health checks are right to fail.
+			return p.Name == "debug_discard_caches" || p.Name == "session_preload_libraries" || p.Name == "local_preload_libraries"
 		})
 		w := settingsTrial{refused: map[string]string{}, restart: part.name == "restart"}
 		for i, round := range splitByStartable(t, pgtest.Rounds(all)) {
@@ -162,11 +162,12 @@ func (w *settingsTrial) apply(some map[string]string) error {
 		var out string
 		w.must(w.WaitFor(w.ctx, recoveryTimeout, "automatic restarts to finish", func(context.Context) (bool, string) {
 			out, err = w.Pghactl("restart", w.Options.Scope, "--force")
-			return err == nil || !strings.Contains(err.Error()+out, "restart already in progress"), out
+			return err == nil || !strings.Contains(err.Error()+out, "already in progress"), out
 		}))
 		switch {
 		case err == nil:
-		case w.heldBack && strings.Contains(err.Error()+out, "would not start again"):
+		case w.heldBack && strings.Contains(err.Error()+out, "would not start again"),
+			w.heldBack && strings.Contains(err.Error()+out, "running again, but without a new setting"):
 			err = nil // expected; the failover that follows tests which settings a member starts with
 		default:
 			err = fmt.Errorf("%w: %s", err, out)

@@ -123,7 +123,12 @@ func restoreEtcd(s *scenario) {
 	s.must(os.MkdirAll(copied, 0o755))
 	each(func(e *cluster.EtcdMember) error { return e.SaveTo(copied) })
 	s.waitStable()
-	resp, err := old.HTTP(s.ctx, "POST", "/switchover", map[string]any{"leader": old.Name, "candidate": next.Name})
+	var resp cluster.Response
+	var err error
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leader to reconnect to etcd", func(context.Context) (bool, string) {
+		resp, err = old.HTTP(s.ctx, "POST", "/switchover", map[string]any{"leader": old.Name, "candidate": next.Name})
+		return !strings.Contains(resp.Body, "consensus store unavailable"), resp.Body
+	}))
 	if err != nil || resp.Code != 200 {
 		s.Fatalf("switchover: %v, %v", resp, err)
 	}

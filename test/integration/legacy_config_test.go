@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"os"
 	"strings"
 	"testing"
 
@@ -16,7 +17,8 @@ import (
 // can bootstrap a cluster and clone replicas, and that a setting that cannot be applied does not disrupt the cluster.
 func TestConfig_LegacyPatroniFile(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Config: func(_ string, file map[string]any) {
+	path := func(string) []string { return []string{"PATH=" + postgresBin + ":" + os.Getenv("PATH")} }
+	s := newScenario(t, cluster.Options{Env: path, Config: func(_ string, file map[string]any) {
 		pg, _ := file["postgresql"].(map[string]any)
 		delete(pg, "bin_dir")
 		pg["cluster_name"], pg["work_mem"] = "main", "64MB"

@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -147,6 +148,16 @@ func (s *scenario) waitStable() *cluster.Member {
 	if running > 1 {
 		s.must(s.WaitSynchronous(s.ctx, primary, recoveryTimeout))
 	}
+	// pghactl decides by the member keys, which are updated a moment later. An old Patroni does not publish this field.
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the standbys to publish that they stream", func(ctx context.Context) (bool, string) {
+		for _, m := range s.Others(primary) {
+			key, _ := s.Get(ctx, "members/"+m.Name)
+			if m.Running() && strings.Contains(key, `"pgha"`) && !strings.Contains(key, `"replication_state":"streaming"`) {
+				return false, key
+			}
+		}
+		return true, ""
+	}))
 	return primary
 }
 

@@ -25,7 +25,8 @@ func TestMinorUpgrade_ClientsSeeNoError(t *testing.T) {
 	if len(minors) != 2 {
 		t.Fatal("$PGHA_MINORS must name two installations of PostgreSQL (run make minor-upgrade)")
 	}
-	from, to := filepath.Base(minors[0]), filepath.Base(minors[1])
+	version := func(dir string) string { return strings.TrimPrefix(filepath.Base(dir), "postgresql-") }
+	from, to := version(minors[0]), version(minors[1])
 	bin := filepath.Join(publicTempDir(t), "bin")
 	install := func(dir string) {
 		if err := errors.Join(os.Symlink(filepath.Join(dir, "bin"), bin+".new"), os.Rename(bin+".new", bin)); err != nil {
@@ -45,7 +46,7 @@ func TestMinorUpgrade_ClientsSeeNoError(t *testing.T) {
 	old, start := s.waitStable(), cluster.Mono()
 
 	install(minors[1])
-	s.waitOutput(fmt.Sprintf("postgresql %s is installed, but %s is still running", to, from), "list")
+	s.waitOutput(fmt.Sprintf("PostgreSQL %s is installed, but %s is still running", to, from), "list")
 	s.ctlSucceeds("list")
 	s.ctlSucceeds("restart", "--rolling", "--upgraded", "--force")
 	for _, m := range s.Members {

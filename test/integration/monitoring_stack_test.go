@@ -158,10 +158,21 @@ unix_socket_dir =
 auth_type = trust
 auth_file = %s
 stats_users = stats
+ignore_startup_parameters = extra_float_digits
 `, port(server), port(pooler), s.file("users.txt", `"stats" ""`+"\n"))))
-	// Selecting no database skips the per-database collectors, which need PgBouncer 1.7 or older.
-	s.daemon(exporter, nil, "prometheus-pgbouncer-exporter", "--host", "127.0.0.1", "--port", port(exporter), "--database", "none",
-		"--pgbouncer-host", "127.0.0.1", "--pgbouncer-port", port(pooler), "--pgbouncer-user", "stats")
+	const program = "prometheus-pgbouncer-exporter"
+	args := []string{
+		"--web.listen-address", exporter, "--pgBouncer.pid-file=",
+		"--pgBouncer.connectionString", "postgres://stats@" + pooler + "/pgbouncer?sslmode=disable",
+	}
+	// Debian 12 has another program of that name. Its per-database collectors need PgBouncer 1.7 or older.
+	if strings.Contains(pgtest.Run(s.T, program, "--help"), "--pgbouncer-host") {
+		args = []string{
+			"--host", "127.0.0.1", "--port", port(exporter), "--database", "none",
+			"--pgbouncer-host", "127.0.0.1", "--pgbouncer-port", port(pooler), "--pgbouncer-user", "stats",
+		}
+	}
+	s.daemon(exporter, nil, program, args...)
 	return exporter
 }
 

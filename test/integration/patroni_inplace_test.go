@@ -49,7 +49,9 @@ func supportsQuorum(t *testing.T) bool {
 
 // patroniOptions adapts o for a cluster that Patroni starts.
 func patroniOptions(o cluster.Options) cluster.Options {
-	o.HAProxy, o.ProxyChecks, o.AsPostgres, o.Idle = true, cluster.FastChecks, true, true
+	o.HAProxy, o.AsPostgres, o.Idle = true, true, true
+	// Patroni queries PostgreSQL for each check, so it keeps its usual timeout.
+	o.ProxyChecks = "timeout check 5s\n    default-server inter 500ms rise 1 fall 2"
 	o.TTL, o.LoopWait, o.RetryTimeout = 20*time.Second, 2*time.Second, 3*time.Second
 	return o
 }

@@ -43,6 +43,10 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 		}
 	})
 	s.step("restart with a setting that prevents startup", func(s *scenario) {
+		if s.sql(b, "SHOW server_version_num") < "150000" {
+			s.Log("version 14 cannot load libraries in a trial start; TestRolling_StopsAndResumes covers its fallback")
+			return
+		}
 		s.patch(map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"shared_preload_libraries": "nosuch"}}})
 		s.waitOutput("shared_preload_libraries", "list")
 		s.checkRejected(b, `could not access file "nosuch"`, "restart", s.Options.Scope, b.Name, "--force")

@@ -29,7 +29,8 @@ func TestPrewarm_CandidateHasThePrimarysPages(t *testing.T) {
 	for _, statement := range []string{
 		`CREATE SCHEMA "odd ""name"""`, `ALTER EXTENSION pg_prewarm SET SCHEMA "odd ""name"""`,
 		"ALTER SCHEMA public OWNER TO CURRENT_USER", "ALTER EXTENSION pg_buffercache SET SCHEMA public",
-		"CREATE TABLE hot AS SELECT i FROM generate_series(1, 100000) i", "CREATE INDEX hot_index ON hot (i)",
+		// Since version 16, CREATE TABLE AS leaves empty pages that a standby does not have.
+		"CREATE TABLE hot (i int)", "INSERT INTO hot SELECT generate_series(1, 100000)", "CREATE INDEX hot_index ON hot (i)",
 		"CREATE TABLE cold AS TABLE hot", "CREATE UNLOGGED TABLE volatile AS TABLE hot", "VACUUM FREEZE", "CHECKPOINT",
 	} {
 		s.sql(primary, statement)

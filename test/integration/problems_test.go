@@ -257,7 +257,7 @@ func (s *scenario) waitOutput(want string, command ...string) {
 	s.must(s.WaitFor(s.ctx, shortTimeout, fmt.Sprintf("pghactl %s to print %q", command[0], want),
 		func(context.Context) (bool, string) {
 			out, err := s.Pghactl(command...)
-			return strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), want), fmt.Sprint(out, err)
+			return strings.Contains(strings.ToLower(strings.Join(strings.Fields(out), " ")), strings.ToLower(want)), fmt.Sprint(out, err)
 		}))
 }
 

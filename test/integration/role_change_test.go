@@ -113,8 +113,8 @@ func TestIncident_StatusAndHistory(t *testing.T) {
 	}))
 	_, err := s.Etcd.KillMajority(s.ctx)
 	s.must(err)
-	s.waitOutput("status: "+leader.Name+" accepts writes in failsafe mode", "list")
-	out, _ := s.Pghactl("why")
+	s.waitOutput("status: "+leader.Name+" accepts writes in failsafe mode", "list", "-c", leader.ConfigFile())
+	out, _ := s.Pghactl("why", "-c", leader.ConfigFile())
 	if s.Log(out); !strings.Contains(out, "[leader.failsafe,") {
 		s.Error("pghactl why does not show failsafe mode")
 	}

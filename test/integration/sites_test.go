@@ -5,6 +5,7 @@ package integration
 import (
 	"context"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -117,6 +118,12 @@ func (s *scenario) checkSwitchoverRollsBack(other *scenario, w *cluster.Writer) 
 	s.waitStandbyLeader(2, 1)
 	for _, m := range other.Members {
 		s.must(m.Freeze(s.ctx, cluster.Server))
+	}
+	for _, m := range other.Members { // until then, an agent reports the position that it last observed
+		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to detect the freeze", func(ctx context.Context) (bool, string) {
+			code := m.Code(ctx, "/pgha/caught-up?lsn=0/1")
+			return code == http.StatusAccepted, fmt.Sprint(code)
+		}))
 	}
 	out, err = s.Pghactl("demote-cluster", "--promote", other.CtlConfig(), "--wait-timeout", "5s", "--force")
 	if err == nil || !strings.Contains(out, "accepts writes again") {
@@ -244,8 +251,8 @@ func TestSites_SwitchoverThroughSharedArchive(t *testing.T) {
 		next := move.to.waitStandbyLeader(len(move.to.Members), rows)
 		move.to.must(move.to.WaitFor(near.ctx, recoveryTimeout, "the other site to replay to "+end,
 			func(ctx context.Context) (bool, string) {
-				at, err := next.SQL(ctx, "SELECT pg_last_wal_replay_lsn()::text")
-				return at == strings.TrimSpace(end), fmt.Sprint(at, err)
+				ahead, err := next.SQL(ctx, "SELECT (pg_last_wal_replay_lsn() - '"+strings.TrimSpace(end)+"')::text")
+				return ahead == "0", fmt.Sprint(ahead, err)
 			}))
 		ctl(move.to, "promote-cluster")
 		insert(move.to)

@@ -21,28 +21,23 @@ import (
 // clones otherwise.
 func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
+	s := newScenario(t, cluster.Options{
+		Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off", "log_checkpoints": "on"},
+	})
 	s.step("pg_rewind waits for a slow first checkpoint on the leader", func(s *scenario) {
-		var held []cluster.Process
+		// A checkpoint waits at its first log message. Since version 19, a stopped checkpointer would block the promotion.
+		var releases []func()
 		for _, m := range s.Others(s.waitStable()) {
-			held = append(held, s.serverProcess(m, "checkpointer"))
+			releases = append(releases, s.delayCheckpointer(m, "write", 10*time.Minute))
 		}
-		for _, p := range held {
-			s.must(p.Signal(unix.SIGSTOP))
-		}
-		defer func() {
-			for _, p := range held {
-				_ = p.Signal(unix.SIGCONT) // the process may already have exited
-			}
-		}()
 		l := s.diverge()
 		s.must(l.old.Start())
 		s.must(s.WaitLog(s.ctx, l.old, shortTimeout, "first checkpoint"))
 		s.must(s.Holds(s.ctx, 5*time.Second, "no rewind or clone starts before the checkpoint", func(context.Context) (bool, string) {
 			return !l.old.Logged("job started", `"rewind"`) && !l.old.Logged("job started", `"clone"`), "a job was started"
 		}))
-		for _, p := range held {
-			s.must(p.Signal(unix.SIGCONT))
+		for _, release := range releases {
+			release()
 		}
 		s.waitStable()
 		s.checkRejoined(l)

@@ -53,6 +53,7 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 	s.step("a standby with missing WAL starts while there is no leader", func(s *scenario) {
 		primary := s.waitStable()
 		m := s.Others(primary)[0]
+		s.sql(primary, "CREATE TABLE earlier ()") // a switch at the start of a segment has no effect
 		kept := s.sql(primary, "SELECT pg_walfile_name(pg_current_wal_lsn())")
 		s.sql(primary, "SELECT pg_switch_wal()")
 		s.sql(primary, "CREATE TABLE later AS SELECT generate_series(1, 1000) AS id")

@@ -72,7 +72,7 @@ func TestAnsible_InstallAddMemberAndUpgrade(t *testing.T) {
 	// A failure on the second host must leave the remaining ones alone.
 	usePackage(newPackage)
 	db2.writeFile("/etc/dpkg/dpkg.cfg.d/fail", "pre-invoke=test ! -e /var/cache/pgha.upgrading")
-	control.expectFailure(playbook, "error executing hook")
+	control.expectFailure(playbook, " hook 'test")
 	db1.expect(members("pgha_version"), newVersion+strings.Repeat(" "+oldVersion, 3))
 	db2.run("rm /etc/dpkg/dpkg.cfg.d/fail")
 	play("db2 db3 db4")

@@ -64,7 +64,7 @@ func (w *writer) finishStep(name string) string {
 		}
 		last = at
 	}
-	added := strings.TrimPrefix(w.host.run("cat errors"), w.errors)
+	added := strings.TrimPrefix(w.host.run("sed /^NOTICE:/d errors"), w.errors) // PgBouncer announces a long wait
 	w.errors, w.reported = w.errors+added, len(rows)-1
 	w.host.t.Logf("%s: longest gap between two writes: %.2f s; errors: %.1000q", name, gap, added)
 	return added

@@ -5,13 +5,13 @@ package stores
 import (
 	"context"
 	"fmt"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -31,10 +31,7 @@ func TestZooKeeper_TLS(t *testing.T) {
 	certificate, err := os.ReadFile(file("server.crt"))
 	must(t, err)
 	must(t, os.WriteFile(file("server.pem"), append(key, certificate...), 0o600))
-	listener, err := (&net.ListenConfig{}).Listen(t.Context(), "tcp", "127.0.0.1:0")
-	must(t, err)
-	address := listener.Addr().String()
-	must(t, listener.Close())
+	address := pgtest.FreeAddress(t)
 	_, port, _ := strings.Cut(address, ":")
 
 	c, err := cluster.Start(t.Context(), cluster.Options{

@@ -5,9 +5,6 @@ package ctlcmd
 import (
 	"bytes"
 	"context"
-	"fmt"
-	"net"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -17,28 +14,12 @@ import (
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
-
-// freeAddress finds an unused port below the ephemeral range, so that no outgoing connection can take it.
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	for port := 24000 + os.Getpid()%4000; port < 32000; port++ {
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err == nil {
-			address := l.Addr().String()
-			if err := l.Close(); err != nil {
-				t.Fatal(err)
-			}
-			return address
-		}
-	}
-	t.Fatal("no free port")
-	return ""
-}
 
 func startEtcd(t *testing.T) string {
 	t.Helper()
-	address := freeAddress(t)
+	address := pgtest.FreeAddress(t)
 	var log bytes.Buffer
 	cmd := exec.Command("etcd", "--data-dir", filepath.Join(t.TempDir(), "data"),
 		"--listen-client-urls", "http://"+address, "--advertise-client-urls", "http://"+address,

@@ -6,6 +6,7 @@ import (
 	"io"
 	"maps"
 	"math"
+	"net"
 	"net/http"
 	"net/http/httptest"
 	"slices"
@@ -18,6 +19,7 @@ import (
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/dcs/memory"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -207,7 +209,14 @@ type fakeResponse struct {
 
 func (f *fakeCluster) startAgent(name string) *fakeAgent {
 	a := &fakeAgent{cluster: f, name: name, responses: map[string]fakeResponse{}, outcomes: map[string]string{}}
-	a.server = httptest.NewServer(a)
+	listener, err := net.Listen("tcp", pgtest.FreeAddress(f.t)) // a stopped agent must refuse connections
+	if err != nil {
+		f.t.Fatal(err)
+	}
+	a.server = httptest.NewUnstartedServer(a)
+	_ = a.server.Listener.Close()
+	a.server.Listener = listener
+	a.server.Start()
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if before := f.agents[name]; before != nil {

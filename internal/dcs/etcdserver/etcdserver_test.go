@@ -52,11 +52,6 @@ func ownGoroutines() int {
 	}
 }
 
-func freeAddress(t *testing.T) string {
-	t.Helper()
-	return fmt.Sprintf("127.0.0.1:%d", pgtest.FreePort(t))
-}
-
 // running is a started member.
 type running struct {
 	cfg      Config
@@ -133,7 +128,7 @@ func configs(t *testing.T, names ...string) []Config {
 	cfgs := make([]Config, len(names))
 	for i, name := range names {
 		cfgs[i] = Config{
-			Name: name, DataDir: filepath.Join(dir, name), ListenClient: freeAddress(t), ListenPeer: freeAddress(t),
+			Name: name, DataDir: filepath.Join(dir, name), ListenClient: pgtest.FreeAddress(t), ListenPeer: pgtest.FreeAddress(t),
 			HeartbeatInterval: 30 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond, noFsync: true,
 		}
 		cluster[name] = cfgs[i].ListenPeer

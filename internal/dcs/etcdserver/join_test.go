@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"os"
 	"testing"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 // joining returns settings for members that have only the client address of the first.
@@ -103,7 +105,7 @@ func TestRun_PublishesNewPeerAddress(t *testing.T) {
 	if err := a.stop(t); err != nil {
 		t.Fatal(err)
 	}
-	cfgs[0].ListenPeer = freeAddress(t)
+	cfgs[0].ListenPeer = pgtest.FreeAddress(t)
 	a = start(t, cfgs[0])
 	a.wait(t)
 	eventually(t, "the new address is known", func() (bool, string) {

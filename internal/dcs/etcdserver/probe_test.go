@@ -6,6 +6,8 @@ import (
 	"net"
 	"testing"
 	"time"
+
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 func TestProbe_FailsUntilMemberHasJoined(t *testing.T) {
@@ -36,7 +38,7 @@ func TestCanStop_AllMembersStopWithoutAdvertisedAddresses(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a", "b", "c")
 	for i := range cfgs {
-		cfgs[i].AdvertiseClient = freeAddress(t) // nothing listens there
+		cfgs[i].AdvertiseClient = pgtest.FreeAddress(t) // nothing listens there
 	}
 	members := startAll(t, cfgs)
 	longAgo := time.Now().Add(-time.Hour)

@@ -70,11 +70,11 @@ func wantFindings(t *testing.T, s *pgtest.Server, archiveOnly bool, want ...stri
 
 func TestSourceCheck_NamesEachProblem(t *testing.T) {
 	s, appendTo := patroniSource(t)
-	harmless := []string{
+	expected := []string{
 		"warning library|bg_mon", `warning parameters|shared_preload_libraries: "pg_stat_statements"`,
 		"warning parameters|wal_level: logical, max_connections: 150", "info parameters|also sets work_mem;",
 	}
-	wantFindings(t, s, true, slices.Clone(harmless)...)
+	wantFindings(t, s, true, slices.Clone(expected)...)
 
 	outside := filepath.Join(pgtest.Dir(t), "site.conf")
 	appendTo(outside, "jit = off")
@@ -91,8 +91,13 @@ func TestSourceCheck_NamesEachProblem(t *testing.T) {
 	} {
 		s.SQL(t, statement)
 	}
+	old, current := `FROM "C"`, `FROM "C"`
+	if s.SQL(t, pgtest.HasICU) == "t" {
+		old, current = "(provider = icu, locale = 'en', version = '1.0')", "(provider = icu, locale = 'de')"
+		expected = append(expected, "critical collation|version 1.0 of collation en|(database shop)")
+	}
 	for _, statement := range []string{
-		"CREATE COLLATION old (provider = icu, locale = 'en', version = '1.0')", "CREATE COLLATION new (provider = icu, locale = 'de')",
+		"CREATE COLLATION old " + old, "CREATE COLLATION new " + current,
 		"CREATE EXTENSION hstore", "CREATE EXTENSION citext", "CREATE EXTENSION pg_trgm",
 		"CREATE UNLOGGED TABLE cache (a text COLLATE old UNIQUE, b text COLLATE new UNIQUE, c hstore)",
 		"UPDATE pg_extension SET extname = extname || '_x' WHERE extname IN ('hstore', 'citext')",
@@ -103,12 +108,12 @@ func TestSourceCheck_NamesEachProblem(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	wantFindings(t, s, false, append(harmless,
+	wantFindings(t, s, false, append(expected,
 		"critical library|postgresql.auto.conf|pgnodemx|ALTER SYSTEM RESET shared_preload_libraries",
 		"critical setting|ALTER SYSTEM RESET archive_command", "critical setting|lc_time in postgresql.base.conf",
 		"critical setting|site.conf", `critical role|"postgres" has no password`, `critical role|"replicator" has an MD5`,
 		"warning password|shop", "critical library|set_user_x", "warning slot|feed", "critical tablespace",
-		"critical collation|version 1.0 of collation en|(database shop)", "critical unlogged|public.cache", "critical extension|hstore_x",
+		"critical unlogged|public.cache", "critical extension|hstore_x",
 		"warning extension|citext_x", "critical library|pg_trgm-0", "critical locale|xx_XX",
 		"critical replication|hostssl replication replicator", // the server has no TLS
 	)...)

@@ -21,6 +21,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/config"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 )
 
 const testPassword = `pass "word'`
@@ -32,10 +33,7 @@ func startPgBouncer(t *testing.T, databases string) *console {
 	must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	must(t, os.Chmod(dir, 0o755))
-	listener, err := net.Listen("tcp", fmt.Sprintf("127.%d.%d.7:0", 1+os.Getpid()/256%250, os.Getpid()%256))
-	must(t, err)
-	address := listener.Addr().(*net.TCPAddr)
-	must(t, listener.Close())
+	address := &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1), Port: pgtest.FreePort(t)}
 	ini := fmt.Sprintf("[databases]\n%s\n[pgbouncer]\nlisten_addr = %s\nlisten_port = %d\nunix_socket_dir =\n"+
 		"auth_type = scram-sha-256\nauth_file = %s/users\nadmin_users = pgha_pooler\npool_mode = transaction\n"+
 		"ignore_startup_parameters = options\n", databases, address.IP, address.Port, dir)

@@ -27,6 +27,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -188,7 +189,7 @@ func TestProbeAll_IsConcurrent(t *testing.T) {
 	defer garbage.Close()
 	targets := []Target{
 		{"good", serve(t, newAgent(), nil)},
-		{"refusing", "http://" + closedPort(t) + "/patroni"},
+		{"refusing", "http://" + pgtest.FreeAddress(t) + "/patroni"},
 		{"hung 1", "http://" + hung.Addr().String() + "/patroni"},
 		{"hung 2", "http://" + hung.Addr().String() + "/patroni"},
 		{"nonsense", garbage.URL},
@@ -213,16 +214,6 @@ func TestProbeAll_IsConcurrent(t *testing.T) {
 	}
 }
 
-func closedPort(t *testing.T) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer l.Close()
-	return l.Addr().String()
-}
-
 func TestErrors_HaveHints(t *testing.T) {
 	protected := serve(t, newAgent(), func(o *restapi.Options) { o.Username, o.Password = "admin", "secret" })
 	listed := serve(t, newAgent(), func(o *restapi.Options) { o.Allowlist = []string{"10.9.9.9"} })
@@ -232,7 +223,7 @@ func TestErrors_HaveHints(t *testing.T) {
 		kind       Kind
 		text, hint string
 	}{
-		{"refused", "http://" + closedPort(t), Options{}, KindRefused, "connection refused", "pgha-agent is running"},
+		{"refused", "http://" + pgtest.FreeAddress(t), Options{}, KindRefused, "connection refused", "pgha-agent is running"},
 		{"unknown host", "http://nobody.invalid:8008", Options{}, KindName, "unknown host", "connect_address"},
 		{"no credentials", protected, Options{}, KindUnauthorized, "401: no auth header received", "ctl.authentication"},
 		{"wrong credentials", protected, Options{Username: "x", Password: "y"}, KindUnauthorized, "401: not authenticated", "ctl.authentication"},
@@ -289,7 +280,7 @@ func TestFailsafe_AcceptAndRefuse(t *testing.T) {
 		Name: "a", ConnURL: "c", APIURL: "u", Slots: map[string]election.LSN{"b": 9},
 		Extra: restapi.FailsafeExtra{TTLMillis: 3000, Epoch: 7, LeaderRevision: 50, Round: 2, Scope: "demo"},
 	}
-	results := c.FailsafeAll(t.Context(), []Target{{"b", good}, {"c", "http://" + closedPort(t)}}, call, time.Second)
+	results := c.FailsafeAll(t.Context(), []Target{{"b", good}, {"c", "http://" + pgtest.FreeAddress(t)}}, call, time.Second)
 	if !results[0].Accepted || results[0].LSN != 77 || results[1].Accepted || results[1].Err == nil || results[1].Name != "c" {
 		t.Errorf("got %+v", results)
 	}

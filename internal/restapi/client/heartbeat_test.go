@@ -16,6 +16,7 @@ import (
 	"go.uber.org/zap"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -192,7 +193,7 @@ func TestHeartbeats_Errors(t *testing.T) {
 		kind Kind
 	}{
 		"hung":               {"http://" + hung.Addr().String(), KindTimeout},
-		"refused":            {"http://" + closedPort(t), KindRefused},
+		"refused":            {"http://" + pgtest.FreeAddress(t), KindRefused},
 		"older agent":        {responding(404, `{"error":{}}`), KindStatus},
 		"Patroni":            {responding(200, `{"state":"running","role":"primary"}`), KindBadResponse},
 		"unhealthy Patroni":  {responding(503, `{"state":"running"}`), KindStatus},

@@ -62,6 +62,9 @@ SEED ?=
 # The first new seed is derived from the committed sources, so each change tests new seeds and a run is reproducible.
 # Without git, or with an empty FIRST, it is random.
 FIRST ?= $(shell h=$$(git rev-parse --short=12 HEAD:internal 2>/dev/null) && echo $$((0x$$h >> 4)))
+# The same applies to the property tests. `make properties` tries CHECKS random inputs for each instead.
+export RAPID_SEED := $(or $(FIRST),0)
+CHECKS ?= 50000
 FUZZTIME ?= 30s
 STATES ?= 1000000
 # The lists in test/integration assign tests to gates: main.txt to `make test`, current.txt to `make ci-current`, and
@@ -412,6 +415,10 @@ docs: ## Build the documentation site in dist/site; fail on broken links
 .PHONY: fuzz
 fuzz: ## Run every fuzzer for FUZZTIME
 	@$(STAGE) fuzz tools/fuzz.sh $(FUZZTIME)
+
+.PHONY: properties
+properties: ## Run each property test with CHECKS random inputs
+	@$(STAGE) properties tools/properties.sh $(CHECKS)
 
 .PHONY: clean
 clean: ## Remove build output

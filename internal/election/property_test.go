@@ -121,6 +121,9 @@ func TestDecide_UnknownRoleCausesNoDrasticAction(t *testing.T) {
 		v.Local.Server = chance(t, "up", ServerRunning, ServerUnresponsive, ServerStarting)
 		// an operator may request that an unresponsive leader is stopped
 		v.Stopping, v.Store.Cluster.Failover = false, FailoverRequest{}
+		if v.Local.Server == ServerStarting && v.ownCrashes() >= crashLoopFailover {
+			v.Local.Crashes = Crashes{} // a crash loop is a known fact, and leader.abdicate acts on it during the restart
+		}
 		if v.LeaderLease.Held() && (!v.leads() || v.Local.Data != DataCluster || v.Policy.PrimaryStartTimeout != 0) {
 			v.LeaderLease = LeaderLease{}
 		}

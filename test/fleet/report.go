@@ -40,7 +40,7 @@ func (r *result) phases() benchreport.Table {
 func (r *result) resources() benchreport.Table {
 	t := benchreport.Table{{"Clusters", "CPU of etcd, all members (cores)", "Memory per etcd member", "CPU of all agents (cores)"}}
 	for _, p := range r.Phases {
-		if p.Idle != nil {
+		if p.Idle != nil && !p.overloaded() { // an overloaded process reads the CPU counters long after the phase has ended
 			t = append(t, []string{
 				strconv.Itoa(p.Clusters), fmt.Sprintf("%.2f", p.EtcdCPU), humanize.IBytes(uint64(p.EtcdPSS)), fmt.Sprintf("%.2f", p.AgentCPU),
 			})

@@ -160,6 +160,8 @@ func unhealthyRows() []row {
 			func(v *View) { v.Store.Cluster.LeaderEpoch.Epoch++ }),
 		leader("leader.steady", "a switchover waits for the standbys to reconnect", nil, crashed(9), alone),
 		leader("leader.abdicate", "no switchover after ten crashes", stop, crashed(10)),
+		leader("leader.abdicate", "no switchover after ten crashes, and the server is starting", StopServer{ReleaseAfter: true},
+			crashed(10), func(v *View) { v.Local.Server, v.Local.Role = ServerStarting, RoleUnknown }),
 		leader("leader.abdicate", "no switchover after ten crashes, and the server is down",
 			ReleaseLeader{Why: "server keeps failing"}, crashed(10), func(v *View) { v.Local.Server = ServerDown }),
 		{

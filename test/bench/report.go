@@ -194,7 +194,7 @@ func (r *result) publish(root string, runs int) error {
 	}
 	readme := fmt.Sprintf("%s(docs/%s)\n\n%s\nMeasured with `%s` on %s.\n"+
 		"Both programs used %s, TLS and the same replication mode. The busy rows ran under pgbench with %d connections.\n"+
-		"%s ran with its shortest `ttl` (20 s) and `loop_wait` (1 s), and pgha with its defaults of 10 s and 3 s.\n"+
+		"%s ran with its shortest `ttl` (20 s) and `loop_wait` (1 s), and pgha with its defaults unless the row names a `ttl`.\n"+
 		"By default, Patroni restarts a killed postmaster, whereas pgha fails over in quorum mode.\n"+
 		"After a quorum failover, pgha [delays `/primary` on purpose](docs/performance.md#where-the-time-goes); the HAProxy column includes that.\n"+
 		"See [Performance](docs/performance.md) for the method and the idle cost.%s",

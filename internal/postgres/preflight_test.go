@@ -218,7 +218,7 @@ func TestCanStart_PredictsStartupFailures(t *testing.T) {
 			if n.major() == 14 && tc.parameters != nil { // its trial start only parses the files
 				tc.wantText = ""
 			}
-			opt := n.opt
+			opt := n.Options()
 			if tc.change != nil {
 				tc.change(&opt)
 			}

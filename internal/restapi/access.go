@@ -219,6 +219,10 @@ func (s *Server) PasswordGeneration() uint64 { return s.settings.Load().generati
 
 func (s *Server) refuse(w http.ResponseWriter, r *http.Request, reason error) {
 	s.logRefusal(r, reason)
+	if hasCertificate(r) || errors.Is(reason, errNotMember) {
+		// The connection may predate a rotation of the CA. Only a new handshake can present another certificate.
+		w.Header().Set("Connection", "close")
+	}
 	code := http.StatusForbidden
 	switch {
 	case errors.Is(reason, errNoAuth), errors.Is(reason, ErrWrongPassword):

@@ -10,6 +10,7 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/pki/pkitest"
+	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -57,6 +58,42 @@ func TestClusterTLS_PermissiveClientPrefersTLS(t *testing.T) {
 	// An invalid body is rejected only after the authorization.
 	if response, err := c.Do(t.Context(), http.MethodPost, url, "/switchover", "invalid"); response.Code != http.StatusBadRequest {
 		t.Errorf("got %d %s, %v", response.Code, response.Text, err)
+	}
+}
+
+// A connection that is always in use would otherwise keep the certificate of the removed CA forever.
+func TestClusterTLS_PersistentConnectionsRecoverFromRotation(t *testing.T) {
+	old, next, file := pki.NewSecret(), pki.NewSecret(), filepath.Join(t.TempDir(), "secret")
+	write := func(secrets string) {
+		if err := os.WriteFile(file, []byte(secrets), 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(old)
+	identity := loadIdentity(t, pki.Options{SecretFile: file})
+	url := serve(t, newAgent(), func(o *restapi.Options) { o.Identity = identity })
+	c := newClient(t, Options{Identity: identity})
+	heartbeats := c.Heartbeats(HeartbeatOptions{Name: "a", Now: func() election.Instant { return 1 }, Timeout: time.Minute})
+	defer heartbeats.Close()
+	send := func() error {
+		_, heartbeatErr := heartbeats.Send(t.Context(), url, 50)
+		_, peerErr := c.Peer(t.Context(), url)
+		return errors.Join(heartbeatErr, peerErr)
+	}
+	for step, secrets := range []string{old + " " + next, next + " " + old, next} {
+		if err := send(); err != nil {
+			t.Fatalf("before step %d: %v", step+1, err)
+		}
+		write(secrets)
+		if _, err := identity.Refresh(); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if send() == nil {
+		t.Fatal("a certificate of the removed CA was accepted")
+	}
+	if err := send(); err != nil {
+		t.Errorf("the member is still refused: %v", err)
 	}
 }
 

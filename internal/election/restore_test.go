@@ -192,6 +192,14 @@ func restoreAcceptRows() []row {
 			with: func(v *View) { leadsRestored(v); v.Local.Role, v.Local.Timeline = RolePrimary, 5 },
 		},
 		{
+			name: "upgrade requested during the promotion", rule: "restore.promoted", want: []Action{EndRestore{}},
+			view: inPhase(paused(healthyStandby()), UpgradeRequested),
+			with: func(v *View) {
+				leadsRestored(v)
+				v.Local.Role, v.Local.Timeline, v.Store.Cluster.Upgrade.Member = RolePrimary, 5, v.Self.Name
+			},
+		},
+		{
 			name: "timeline discarded by a restore", rule: "race.not_eligible", view: vacant(), problem: true,
 			with:     func(v *View) { v.Store.Cluster.Restore = Restore{Floor: 5} },
 			contains: "may have discarded commits", wake: time.Second,

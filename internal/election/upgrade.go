@@ -174,7 +174,8 @@ func upgradeRefusal(v *View) string {
 
 func mayBeginUpgrade(v *View) bool {
 	requested := v.Store.Cluster.Upgrade.Phase == UpgradeRequested && !v.upgrading()
-	ready := v.leadsRunning() && !v.snapshotOld() && v.Fencer.Alive
+	// The converted data is on timeline 1, so a remaining restore record would have the restore accepted again.
+	ready := v.leadsRunning() && !v.snapshotOld() && v.Fencer.Alive && !v.restored()
 	return requested && ready && upgradeRefusal(v) == ""
 }
 

@@ -23,7 +23,7 @@ func restoreViolation(v *View, a Action) string {
 		return acquireAfterRestoreViolation(v, a, accepted)
 	case Promote, StartPrimary:
 		uses = !accepted
-	case QuorumFailover, CastVote:
+	case QuorumFailover, CastVote, Clone, ReuseData, ConvertData:
 		uses = true
 	case Follow:
 		uses = a.Upstream != ""

@@ -22,9 +22,6 @@ func upgradeViolation(v *View, a Action) string {
 		if !requestedHere || record.ID != 0 || v.Local.SystemID != u.OldSystemID {
 			return "refusing to convert the data: no upgrade of this data was requested"
 		}
-		if v.Local.Restore.ID != 0 {
-			return "refusing to convert the data: its restore is not complete"
-		}
 		return madeWritableViolation(v)
 	case CommitUpgrade:
 		return commitUpgradeViolation(v)

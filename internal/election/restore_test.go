@@ -158,6 +158,14 @@ func restoreAcceptRows() []row {
 		},
 		{name: "keeps leading until the restored member offers", rule: "leader.steady", view: healthyLeader(), with: consent},
 		{
+			name: "accepted before the member key shows the restore", rule: "restore.step_down", view: healthyLeader(),
+			with: func(v *View) {
+				consent(v)
+				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: leaseOf("b"), For: leaderRev}}
+			},
+			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "c"}},
+		},
+		{
 			name: "accepted", rule: "restore.step_down", view: healthyLeader(),
 			with: func(v *View) {
 				consent(v)

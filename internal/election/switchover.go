@@ -169,6 +169,10 @@ func memberRefusal(v *View, name string) string {
 	if m.State != StateRunning {
 		return fmt.Sprintf("%s is not running (%s)", name, m.State)
 	}
+	// The member key may be older than the restore key.
+	if r := &v.Store.Cluster.Restore; r.Member == name && r.Active() && r.Phase != RestoreRequested {
+		return fmt.Sprintf("%s is out of service for a restore", name)
+	}
 	if m.RefusesSessions {
 		return fmt.Sprintf("PostgreSQL on %s refuses new sessions", name)
 	}

@@ -300,6 +300,10 @@ func stopOutdated(v *View) Plan {
 }
 
 func rebuildOutdated(v *View) Plan {
+	if v.restored() {
+		// The member missed the end of its restore. Until it is published as outdated, the others wait for it.
+		return endRestore(v)
+	}
 	c := &v.Store.Cluster
 	reason := fmt.Sprintf("the cluster now runs PostgreSQL %d, and this member has version %d data",
 		c.Upgrade.To, c.Upgrade.From)

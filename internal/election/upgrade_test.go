@@ -74,6 +74,10 @@ func upgradeRows() []row {
 		},
 		{name: "first turn", rule: "upgrade.rebuild", view: outdatedStandby(), want: []Action{Clone{Source: "a", ConnURL: urlOf("a")}}},
 		{
+			name: "missed the end of its restore", rule: "upgrade.rebuild", view: outdatedStandby(),
+			with: func(v *View) { v.Local.Restore.ID = 1 }, want: []Action{EndRestore{Stop: true}},
+		},
+		{
 			name: "another standby is being cloned", rule: "upgrade.rebuild", view: outdatedStandby(), wake: time.Second,
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateCreating }) }, contains: "c streaming",
 		},

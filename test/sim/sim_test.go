@@ -83,6 +83,9 @@ func corpus() []uint64 {
 	seeds = append(seeds, 2485991886160774557) // a standby leader was reinitialized from a remote cluster that lagged
 	seeds = append(seeds, 36317984151225857)   // a suspended primary acknowledged a commit that a restore had discarded
 	seeds = append(seeds, 36396022468600990)   // an upgrade began before a restore had ended, which was accepted again
+	seeds = append(seeds, 36396022468601807)   // an outdated member was cloned although it had a restore record
+	seeds = append(seeds, 36396022468602931)   // outdated members and one with a restore record waited for each other
+	seeds = append(seeds, 36396022468603107)   // a leader expected a restored member to receive its last WAL
 	return seeds
 }
 
@@ -208,7 +211,7 @@ func TestFreshSeeds_KeepInvariants(t *testing.T) {
 	all += tryFresh(t, "seeds with backups, permanent slots and Patroni", first|Features, seeds/8)
 	all += tryFresh(t, "seeds with point-in-time recovery", first|Restores, seeds/4)
 	all += tryFresh(t, "seeds with major upgrades", first|Upgrades, seeds/8)
-	all += tryFresh(t, "seeds with restores and major upgrades", first|Restores|Upgrades, seeds/16)
+	all += tryFresh(t, "seeds with restores and major upgrades", first|Restores|Upgrades, seeds/4)
 	all += tryFresh(t, "seeds with little space for WAL", first|Features|SmallDisks, seeds/16)
 	all += tryFresh(t, "seeds with cascades and unhealthy servers", first|Health, seeds/8)
 	all += tryFresh(t, "seeds with refused connections", first|Refusals, seeds/8)

@@ -122,6 +122,17 @@ func (w *World) abandonRestore() {
 	}
 }
 
+// repeatReturnToOldData repeats a manual failover to data that a restore discarded, if its candidate lost the leader key
+// before it was promoted. Only an operator may make such a member the leader, so no agent can repair this state.
+func (w *World) repeatReturnToOldData() {
+	c := w.store.decoded()
+	n := w.node(c.LeaderEpoch.Holder)
+	interrupted := w.checks.manual && !c.Leader.Present && n != nil && n.disk.tl < c.Restore.Floor
+	if interrupted && c.Failover.Candidate != n.name {
+		w.request(election.FailoverRequest{Candidate: n.name})
+	}
+}
+
 func (s adapter) RestoreState() election.LocalRestore { return s.n.restore }
 
 func (s adapter) CanRestore(context.Context, *election.View) error {

@@ -100,6 +100,7 @@ func (w *World) checkLiveness(healed time.Duration) {
 		why := w.checks.unconverged()
 		if why != "" {
 			since = w.now
+			w.repeatReturnToOldData()
 		}
 		switch {
 		case why == "" && w.now-since >= 3*time.Second:

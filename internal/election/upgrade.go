@@ -300,10 +300,6 @@ func stopOutdated(v *View) Plan {
 }
 
 func rebuildOutdated(v *View) Plan {
-	if v.restored() {
-		// The member missed the end of its restore. Until it is published as outdated, the others wait for it.
-		return endRestore(v)
-	}
 	c := &v.Store.Cluster
 	reason := fmt.Sprintf("the cluster now runs PostgreSQL %d, and this member has version %d data",
 		c.Upgrade.To, c.Upgrade.From)
@@ -315,6 +311,9 @@ func rebuildOutdated(v *View) Plan {
 	switch before := rebuiltBefore(v); {
 	case !v.otherLeads() || leader.Name == v.Self.Name || !v.leaderServes() || !v.free():
 		return waits(reason, "a primary of the new version").wake(time.Second)
+	case v.restored() && (requested || !v.Policy.Pause):
+		// The member missed the end of its restore. Until it is published as outdated, the others wait for it.
+		return endRestore(v)
 	case requested:
 	case v.Policy.Pause:
 		return waits(reason, "pghactl resume")

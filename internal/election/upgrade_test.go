@@ -78,6 +78,10 @@ func upgradeRows() []row {
 			with: func(v *View) { v.Local.Restore.ID = 1 }, want: []Action{EndRestore{Stop: true}},
 		},
 		{
+			name: "keeps its restore record during a pause", rule: "upgrade.rebuild", view: outdatedStandby(),
+			with: func(v *View) { v.Local.Restore.ID, v.Policy.Pause = 1, true }, contains: "pghactl resume",
+		},
+		{
 			name: "another standby is being cloned", rule: "upgrade.rebuild", view: outdatedStandby(), wake: time.Second,
 			with: func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateCreating }) }, contains: "c streaming",
 		},

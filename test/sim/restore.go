@@ -128,7 +128,8 @@ func (w *World) repeatReturnToOldData() {
 	c := w.store.decoded()
 	n := w.node(c.LeaderEpoch.Holder)
 	interrupted := w.checks.manual && !c.Leader.Present && n != nil && n.disk.tl < c.Restore.Floor
-	if interrupted && c.Failover.Candidate != n.name {
+	converted := c.Upgraded() && c.Upgrade.Timeline >= c.Restore.Floor // its timeline 1 is not a discarded one
+	if interrupted && !converted && c.Failover.Candidate != n.name {
 		w.request(election.FailoverRequest{Candidate: n.name})
 	}
 }

@@ -206,14 +206,23 @@ func (f *Facts) SlotsToCopy() []election.WantedSlot {
 }
 
 // TrySlots is SlotsToCopy for a standby that is about to start. A slot that this start fails to copy does not cause
-// another restart.
+// another restart, unless there was no promoted leader to copy it from.
 func (f *Facts) TrySlots() []election.WantedSlot {
 	want := f.SlotsToCopy()
 	f.SlotMemory.tried = nil
+	if !f.leaderPromoted() {
+		return want
+	}
 	for _, w := range want {
 		f.SlotMemory.tried = append(f.SlotMemory.tried, w.Name)
 	}
 	return want
+}
+
+// leaderPromoted reports whether the leader runs in its final role. A promotion ends the sessions that copy slots.
+func (f *Facts) leaderPromoted() bool {
+	m, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name)
+	return m.State == election.StateRunning && (m.Role == "primary" || m.Role == "standby_leader")
 }
 
 // lacksSlots returns since when this standby has lacked a logical slot that a restart could copy, or zero.
@@ -226,7 +235,7 @@ func (f *Facts) lacksSlots(slots []election.Slot, now election.Instant) election
 	}
 	f.SlotMemory.tried = slices.DeleteFunc(f.SlotMemory.tried, func(name string) bool { return !slices.Contains(missing, name) })
 	switch {
-	case len(missing) == len(f.SlotMemory.tried):
+	case len(missing) == len(f.SlotMemory.tried), !f.leaderPromoted():
 		return 0
 	case f.Local.SlotsMissingSince != 0:
 		return f.Local.SlotsMissingSince

@@ -213,9 +213,14 @@ func TestObserveSlots_RestartsOnceForLogicalSlot(t *testing.T) {
 			t.Errorf("%s: since %d, want %d", when, f.Local.SlotsMissingSince, want)
 		}
 	}
+	c := &f.Known.Cluster
+	c.Leader.Name, c.Members = "z", []election.Member{{Name: "z", State: election.StateRunning, Role: "primary"}}
 	lacks("the leader has none yet", nil, 1, 0)
-	f.Known.Cluster.Status.Slots = []election.SlotPosition{{Name: "cdc", LSN: 5}}
-	lacks("the leader has it", nil, 2, 2)
+	c.Status.Slots, c.Members[0].Role = []election.SlotPosition{{Name: "cdc", LSN: 5}}, "replica"
+	lacks("the leader is not promoted yet", nil, 1, 0)
+	f.TrySlots()
+	c.Members[0].Role = "primary"
+	lacks("the last start preceded the promotion", nil, 2, 2)
 	lacks("still", nil, 3, 2)
 	f.TrySlots()
 	lacks("the copy at startup failed", nil, 4, 0)

@@ -28,10 +28,21 @@ func rolledBack(before LeaderEpoch, seen int64, now LeaderEpoch, revision int64)
 
 // outdated reports whether the epoch in the store is older than one that this agent has observed. That ends with the
 // next epoch or with the expiry of the old key, which no agent renews because none holds it.
-func (v *View) outdated() bool {
-	b, c := &v.Store.Rollback, &v.Store.Cluster
+func (v *View) outdated() bool { return v.Store.Rollback.outdates(&v.Store.Cluster) }
+
+func (b *Rollback) outdates(c *Cluster) bool {
 	return b.LeaderEpoch.Epoch != 0 && max(c.Leader.ModRevision, c.LeaderEpoch.ModRevision) <= b.Revision &&
 		c.LeaderEpoch.ModRevision != b.LeaderEpoch.ModRevision && c.LeaderEpoch.Epoch <= b.LeaderEpoch.Epoch
+}
+
+// Supersedes reports whether this agent has observed a later leader than the one in c, which was read directly from the
+// store. Its leader key must not be rewritten: after a rollback, the other members would then take it for a current one.
+func (s *Store) Supersedes(c *Cluster) bool {
+	newest := s.Cluster.LeaderEpoch.Epoch
+	if s.Rollback.outdates(c) {
+		newest = max(newest, s.Rollback.LeaderEpoch.Epoch)
+	}
+	return c.LeaderEpoch.Epoch != 0 && c.LeaderEpoch.Epoch < newest
 }
 
 // LeaderEpochToKeep returns the epoch that the agent should persist, so that it also detects a rollback after a

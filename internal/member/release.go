@@ -180,6 +180,9 @@ func (m *Member) tryRewrite(ctx context.Context, leadership election.LeaderLease
 	if revision, known = lease.ResolveRelease(leadership, &c, m.name); known {
 		return revision, true
 	}
+	if m.now().Store.Supersedes(&c) {
+		return 0, true
+	}
 	leadership.Revision = revision
 	res, err := m.store.Apply(ctx, dcs.RewriteLeader(c, leadership, m.name))
 	if err != nil || !res.Done {

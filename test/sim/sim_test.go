@@ -87,6 +87,7 @@ func corpus() []uint64 {
 	seeds = append(seeds, 36396022468602931)   // outdated members and one with a restore record waited for each other
 	seeds = append(seeds, 36396022468603107)   // a leader expected a restored member to receive its last WAL
 	seeds = append(seeds, 36396022468604957)   // a manual failover to discarded data is interrupted, and must be repeated
+	seeds = append(seeds, 1477184142228931133) // a release without a response rewrote the key that a rollback brought back
 	return seeds
 }
 

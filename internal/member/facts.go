@@ -32,8 +32,10 @@ type Facts struct {
 	// Keeper holds the state of the member's lease and of the leader lease.
 	lease.Keeper
 	Race lease.Race
-	// Refuted is the revision of a leader key that a read has shown to belong to another member.
-	Refuted int64
+	// Refuted is the revision of a leader key that a read has shown to belong to another member, at RefutedAt. A later
+	// proof overrides it, because revisions repeat after a rollback of the store.
+	Refuted   int64
+	RefutedAt election.Instant
 
 	// Local is the last observation of the local server. Upstream is the member that it is configured to follow.
 	Local        election.Local

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/dcs"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
 )
@@ -48,9 +49,9 @@ func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
 	}
 }
 
-// Once a job that stops the server has begun, the health check fails, whatever heartbeats, proofs or observations
-// arrive.
-func TestServeUntil_ZeroWhileStopping(t *testing.T) {
+// servingLeader returns a member that holds the leader key at revision 50 and passes its health check.
+func servingLeader(t *testing.T) *Member {
+	t.Helper()
 	m, _, f := lone(t)
 	now := m.rt.Now()
 	m.Fencer.Connected(f, fencer.State{Armed: true, Postmaster: 7, Token: fencer.Token{Arm: 3, LeaderRevision: 50, Lease: 9, Until: now + 25*time.Second}})
@@ -61,6 +62,31 @@ func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	if m.ServeUntil() <= now {
 		t.Fatal("a serving leader fails its health check")
 	}
+	return m
+}
+
+// After a rollback of the store, the restored leader key can get the revision of the key that was lost.
+func TestServeUntil_LaterProofOverridesRefutation(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m := servingLeader(t)
+		proof := m.Leader()
+		m.contradicted(dcs.Proof{Revision: 49, Present: true}, proof.Revision)
+		if m.Prolong(proof); m.ServeUntil() != 0 {
+			t.Error("a proof that was sent before the refutation overrode it")
+		}
+		time.Sleep(time.Second)
+		proof.Sent = m.rt.Now()
+		if m.Prolong(proof); m.ServeUntil() == 0 {
+			t.Error("the health check fails after a later proof")
+		}
+	})
+}
+
+// Once a job that stops the server has begun, the health check fails, whatever heartbeats, proofs or observations
+// arrive.
+func TestServeUntil_ZeroWhileStopping(t *testing.T) {
+	m := servingLeader(t)
+	now := m.rt.Now()
 	m.setJobState(election.StateStopping)
 	m.RecordVoterHeartbeat("b", 50, now)
 	m.Prolong(election.LeaderLease{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})

@@ -128,10 +128,11 @@ func (m *Member) serving() lease.Serving {
 	leadership := m.Leader()
 	postmaster, _, _ := m.Fencer.Server()
 	now := m.rt.Now()
+	refuted := m.Refuted == leadership.Revision && leadership.Sent <= m.RefutedAt
 	return lease.Serving{
 		Now: now, Margin: m.MarginOf(leadership), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, FailoverTimeout: m.Policy.Sync.FailoverTimeout,
 		// An agent that has not read the store yet cannot determine which members may replace it.
 		Serves:  m.Known.Seen && m.Doing == "" && m.leads() && m.Serves(postmaster, now),
-		Refuted: m.Refuted == leadership.Revision || m.Superseded(&m.Known.Cluster) || m.resigned(),
+		Refuted: refuted || m.Superseded(&m.Known.Cluster) || m.resigned(),
 	}
 }

@@ -95,7 +95,7 @@ func (m *Member) contradicted(p dcs.Proof, revision int64) {
 		}
 		leadership := m.Leader()
 		if p.Present || leadership.Revision != revision || now >= leadership.Promised+leadership.TTL-2*m.MarginOf(leadership) {
-			m.Refuted = revision // a key that was only deleted is restored while failsafe promises hold
+			m.Refuted, m.RefutedAt = revision, now // a key that was only deleted is restored while failsafe promises hold
 		}
 	})
 	m.Wake()

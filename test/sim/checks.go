@@ -497,5 +497,8 @@ func (c *checks) unconverged() string {
 	if len(c.acks) == 0 || c.now-c.acks[len(c.acks)-1].at > 5*time.Second {
 		return "no recent commit was acknowledged"
 	}
+	if !c.healthy(primary) {
+		return primary.name + " fails its health check"
+	}
 	return ""
 }

@@ -141,6 +141,7 @@ EOF
 fi
 
 stack=${STACK:-$DEFAULT_STACK}
+[ "${1:-} $stack" != "extensions bookworm" ] || stack=$DEFAULT_STACK # Debian 12 has no pgvector
 base=$(base_image "$stack")
 [ "${1:-}" != extensions ] || PG= # Debian packages extensions only for a release's own version
 major=${PG:-$(release_version "$base")}

@@ -64,8 +64,12 @@ func TestRolling_StopsAndResumes(t *testing.T) {
 		s.Fatalf("the restart did not stop at %s with a command to resume: %v", last.Name, err)
 	}
 	preload("")
-	if plan := s.ctlSucceeds("restart", "--rolling", "--pending", "--dry-run"); !strings.Contains(plan, "1. restart standby "+last.Name) {
-		s.Errorf("the plan does not begin with %s", last.Name)
+	first := "1. restart standby " + last.Name
+	if s.sql(primary, "SHOW server_version_num") < "150000" {
+		first = "1. switch over" // the trial start loads no libraries, so the standby has restarted without this one
+	}
+	if plan := s.ctlSucceeds("restart", "--rolling", "--pending", "--dry-run"); !strings.Contains(plan, first) {
+		s.Errorf("the plan does not begin with %q", first)
 	}
 	s.rollingRestart("--pending")
 	s.checkSettingsNow("120 64")

@@ -24,12 +24,9 @@ type declared struct {
 	snapshot func() dcs.Snapshot
 	// store replaces the dynamic configuration before with next.
 	store func(ctx context.Context, before, next []byte, txn dcs.Txn) restapi.Reply
-	// done records the last declaration that was already applied or was unusable, and the revision of /config at that
+	// done records the last declaration that was already applied or was unusable, and the value of /config at that
 	// time. No work is needed until one of them changes.
-	done struct {
-		declaration string
-		config      int64
-	}
+	done struct{ declaration, config string }
 }
 
 // work returns the write that applies the declared settings, or nil if none is due. It waits until all running members
@@ -42,13 +39,13 @@ func (d *declared) work(v *election.View) task.Work {
 		d.SetProblems(declaredSource)
 		return nil
 	}
-	if d.done.declaration == localID && d.done.config == kv.ModRevision {
+	if d.done.declaration == localID && d.done.config == string(kv.Value) {
 		return nil
 	}
 	next, changed, err := config.Declare(kv.Value, local.Declared)
 	if err != nil || !changed {
 		d.SetProblems(declaredSource) // a parse error has already been reported elsewhere
-		d.done.declaration, d.done.config = localID, kv.ModRevision
+		d.done.declaration, d.done.config = localID, string(kv.Value)
 		return nil
 	}
 	for _, m := range v.Store.Cluster.Members {

@@ -49,6 +49,13 @@ func (v *View) keyMoved() bool {
 	return v.LeaderLease.Held() && newer && otherKey
 }
 
+// keyReattached reports whether the key has the revision of the leader lease, but is attached to another lease. That is
+// possible only after a rollback, when revisions repeat.
+func (v *View) keyReattached() bool {
+	l := &v.Store.Cluster.Leader
+	return l.ModRevision == v.LeaderLease.Revision && l.Lease != v.LeaderLease.Lease
+}
+
 // keyOnOwnLease reports whether the leader key is attached to this agent's lease. Only this agent or a leader that
 // hands the key over attaches it there.
 func (v *View) keyOnOwnLease() bool {

@@ -364,6 +364,11 @@ func leaderLeaseRows() []row {
 			want: []Action{AdoptHandOver{Revision: 95}},
 		},
 		{
+			name: "the key was restored at its old revision on a new lease", view: healthyLeader(), rule: "lease.adopt",
+			with: func(v *View) { v.LeaderLease.Lease++ },
+			want: []Action{AdoptHandOver{Revision: healthyLeader().LeaderLease.Revision}},
+		},
+		{
 			name: "observing the recreated key before the response does not demote", view: healthyLeader(),
 			rule: "lease.adopt",
 			with: func(v *View) { v.Store.Cluster.Leader.ModRevision = 95 }, want: []Action{AdoptHandOver{Revision: 95}},

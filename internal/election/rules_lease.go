@@ -95,7 +95,9 @@ var leaseRules = []rule{
 		id: "lease.adopt",
 		doc: "The leader key is attached to this member's lease, so this member becomes the leader. Either the " +
 			"previous leader handed the key over, or this agent wrote it and the response was lost.",
-		when: func(v *View) bool { return (!v.LeaderLease.Held() || v.keyMoved()) && v.keyOnOwnLease() },
+		when: func(v *View) bool {
+			return (!v.LeaderLease.Held() || v.keyMoved() || v.keyReattached()) && v.keyOnOwnLease()
+		},
 		then: adoptKey,
 	},
 	{

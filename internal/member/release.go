@@ -177,11 +177,11 @@ func (m *Member) tryRewrite(ctx context.Context, leadership election.LeaderLease
 	if err != nil {
 		return 0, false
 	}
-	if revision, known = lease.ResolveRelease(leadership, &c, m.name); known {
-		return revision, true
-	}
 	if m.now().Store.Supersedes(&c) {
 		return 0, true
+	}
+	if revision, known = lease.ResolveRelease(leadership, &c, m.name); known {
+		return revision, true
 	}
 	leadership.Revision = revision
 	res, err := m.store.Apply(ctx, dcs.RewriteLeader(c, leadership, m.name))

@@ -46,6 +46,9 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 		back := m.Known.ApplySnapshot(c, vanished, m.rt.Now())
 		if m.StoreErr = ""; back {
 			m.KeyStale, m.AppliedConfig = true, 0 // the member key may be old too, and revision numbers will repeat
+			if !m.resigned() {
+				m.unhealthy.resigned = election.Resignation{}
+			}
 		}
 		m.Race.Moved(c.LeaderEpoch.ModRevision)
 		settings = also(Stored{before, back, m.takeConfig(config, &before, back, leads)})

@@ -39,3 +39,19 @@ func TestSnapshot_ConfigurationAfterRollback(t *testing.T) {
 		}
 	}
 }
+
+// After a rollback, a new leader key can get the revision of one that this member has resigned.
+func TestSnapshot_ResignationAfterRollback(t *testing.T) {
+	for _, stillHeld := range []bool{false, true} {
+		m, _, _ := lone(t)
+		if m.unhealthy.resigned.Revision = 60; stillHeld {
+			m.Leadership.Revision = 60
+		}
+		for _, revision := range []int64{100, 50} {
+			m.Snapshot(&election.Cluster{Revision: revision}, nil, nil, func(Stored) bool { return false })
+		}
+		if m.Leadership.Revision = 60; m.resigned() != stillHeld {
+			t.Errorf("key still held at the rollback: %t, resigned: %t", stillHeld, m.resigned())
+		}
+	}
+}

@@ -162,6 +162,8 @@ func ResolveRelease(own election.LeaderLease, c *election.Cluster, name string) 
 	switch {
 	case !l.Present || l.Lease != own.Lease:
 		return 0, true
+	case l.ModRevision < own.Revision:
+		return 0, true // the store was rolled back, and may have lost a handover
 	case l.Name != name && taken && other.Lease != own.Lease:
 		return 0, true // this member was renamed to another member's name; two members with one name must not lead
 	default:

@@ -248,6 +248,7 @@ func TestResolveRelease(t *testing.T) {
 		{"another's", key("b", 8, 60), nil, 0, true},
 		{"unchanged, so the request may still arrive", key("a", 7, 50), nil, 50, false},
 		{"rewritten by an earlier attempt", key("a", 7, 60), nil, 60, true},
+		{"brought back by a rollback", key("a", 7, 40), nil, 0, true},
 		{"under the former name", key("old", 7, 50), nil, 50, false},
 		{"under the former name, while another member has the new one", key("old", 7, 50), other, 0, true},
 	} {

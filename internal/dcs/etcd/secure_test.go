@@ -121,9 +121,14 @@ func TestTLS_ClientCertificates(t *testing.T) {
 	if err := load(etcd.TLS{CAFile: otherCA.file("ca.pem"), CertFile: good.CertFile, KeyFile: good.KeyFile}); !errors.Is(err, dcs.ErrUnavailable) {
 		t.Errorf("with another authority: got %v", err)
 	}
-	if err := load(etcd.TLS{CertFile: good.CertFile, KeyFile: good.KeyFile}); !errors.Is(err, dcs.ErrUnavailable) || !strings.Contains(err.Error(), "etcd3.cacert") {
-		t.Errorf("without an authority: got %v", err)
-	}
+	// The first attempt parses the system's certificates, and may time out before it has verified the server's.
+	eventually(t, "the error names the missing authority", func() (bool, string) {
+		err := load(etcd.TLS{CertFile: good.CertFile, KeyFile: good.KeyFile})
+		if !errors.Is(err, dcs.ErrUnavailable) {
+			t.Fatalf("without an authority: got %v", err)
+		}
+		return strings.Contains(err.Error(), "etcd3.cacert"), err.Error()
+	})
 	if err := load(etcd.TLS{CAFile: "/nonexistent"}); err == nil || !strings.Contains(err.Error(), "certificate authority") {
 		t.Errorf("with a missing file: got %v", err)
 	}

@@ -13,8 +13,8 @@ import (
 // PrefixLoss holds one key for each time that a member discarded diverged WAL. No decision depends on these keys.
 const PrefixLoss = "pgha/lost/"
 
-// maxLosses is the number of keys that are kept below PrefixLoss.
-const maxLosses = 50
+// MaxLosses is the number of keys that are kept below PrefixLoss.
+const MaxLosses = 50
 
 // Loss describes WAL that a member discarded because the leader's history does not contain it.
 type Loss struct {
@@ -34,7 +34,7 @@ func RecordLoss(seen Snapshot, l Loss) Txn {
 	key := fmt.Sprintf("%s%d/%s", PrefixLoss, l.Timeline, l.Member)
 	t := Txn{Then: []Op{put(key, value)}}
 	others := slices.DeleteFunc(lossKeys(seen), func(kv KV) bool { return kv.Key == key })
-	for _, kv := range others[:max(0, len(others)+1-maxLosses)] {
+	for _, kv := range others[:max(0, len(others)+1-MaxLosses)] {
 		t.Then = append(t.Then, del(kv.Key))
 	}
 	return t

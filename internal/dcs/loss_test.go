@@ -8,7 +8,7 @@ import (
 func TestRecordLoss_DeletesOldestRecord(t *testing.T) {
 	t.Parallel()
 	seen := Snapshot{KVs: []KV{{Key: KeyConfig, ModRevision: 1}}}
-	for i := range maxLosses {
+	for i := range MaxLosses {
 		seen.KVs = append(seen.KVs, KV{Key: fmt.Sprintf("%s%d/a", PrefixLoss, i+1), ModRevision: int64(i + 2)})
 	}
 	if ops := RecordLoss(seen, Loss{Member: "a", Timeline: 1}).Then; len(ops) != 1 {

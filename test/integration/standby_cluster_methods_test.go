@@ -21,7 +21,8 @@ func TestStandbyCluster_CustomReplicaMethods(t *testing.T) {
 	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"f"}, Parameters: map[string]any{"archive_mode": "on", "archive_command": "cp %p " + b.archive + "/%f"}})
 	primary := far.waitStable()
 	far.sql(primary, "CREATE TABLE copied AS SELECT 1 AS n")
-	pgtest.Run(t, filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+b.backup,
+	// pg_basebackup waits indefinitely for a server that was fenced.
+	pgtest.Run(t, "timeout", "2m", filepath.Join(postgresBin, "pg_basebackup"), "--pgdata="+b.backup,
 		"--dbname="+primary.ReplicationDSN("backup"), "--wal-method=none", "--checkpoint=fast", "--no-sync")
 	write := func() {
 		far.sql(primary, "INSERT INTO copied VALUES (2)")

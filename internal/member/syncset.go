@@ -14,8 +14,9 @@ import (
 // defines the votes a quorum failover needs. No decision relies on either while a change to it is in flight.
 
 const (
-	// setSyncTimeout bounds one attempt to apply and prove a setting. An unproven setting is retried.
-	setSyncTimeout = 5 * time.Second
+	// setSyncTimeout bounds one attempt to apply and prove a setting. An unproven setting is retried. Only an overloaded
+	// server comes near this limit.
+	setSyncTimeout = 15 * time.Second
 	// syncLoadTimeout is how long a promotion waits for the server to load the synchronous standbys.
 	syncLoadTimeout = 10 * time.Second
 	// proofTimeout is how long a change of the sync key waits for a proof of ownership.

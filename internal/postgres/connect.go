@@ -21,6 +21,7 @@ import (
 
 const (
 	localConnectTimeout  = 1 * time.Second
+	slowConnectTimeout   = 5 * time.Second // for local sessions that an overloaded server cannot do without
 	remoteConnectTimeout = 3 * time.Second
 	applicationName      = "pgha"
 )
@@ -157,6 +158,13 @@ func resolveHost(ctx context.Context, host string) ([]string, error) {
 func (c *connector) connectLocal(
 	ctx context.Context, database string, settings map[string]string, first *address,
 ) (*pgx.Conn, address, error) {
+	return c.connectLocalWithin(ctx, localConnectTimeout, database, settings, first)
+}
+
+// connectLocalWithin is like connectLocal, with the given timeout for each address.
+func (c *connector) connectLocalWithin(
+	ctx context.Context, timeout time.Duration, database string, settings map[string]string, first *address,
+) (*pgx.Conn, address, error) {
 	addrs, err := c.localAddresses()
 	if err != nil {
 		return nil, address{}, err
@@ -166,7 +174,7 @@ func (c *connector) connectLocal(
 	}
 	var errs []error
 	for _, a := range addrs {
-		cfg, err := c.localConfig(a, database, localConnectTimeout)
+		cfg, err := c.localConfig(a, database, timeout)
 		if err != nil {
 			return nil, address{}, err
 		}

@@ -177,11 +177,15 @@ func prependWithholdLine(text string) string {
 	return head + withholdWALLine + "\n" + text
 }
 
+var errNotReloaded = errors.New("new sessions do not see the setting yet")
+
 // sessionAfterReload opens sessions until query is true in one of them. This proves that the postmaster loaded the new
-// settings and signaled all its children before that session began.
-func (c *connector) sessionAfterReload(ctx context.Context, query string) (*pgx.Conn, error) {
+// settings and signaled all its children before that session began. It returns errNotReloaded if query is still false
+// after retryFor. That limit interrupts no login.
+func (c *connector) sessionAfterReload(ctx context.Context, query string, retryFor time.Duration) (*pgx.Conn, error) {
+	begun := time.Now()
 	for wait := 2 * time.Millisecond; ; wait = min(2*wait, 50*time.Millisecond) {
-		conn, _, err := c.connectLocal(ctx, c.opt.Database, map[string]string{
+		conn, _, err := c.connectLocalWithin(ctx, slowConnectTimeout, c.opt.Database, map[string]string{
 			"synchronous_commit": "local", "statement_timeout": "2000", "lock_timeout": "1000",
 		}, nil)
 		if err != nil {
@@ -192,11 +196,14 @@ func (c *connector) sessionAfterReload(ctx context.Context, query string) (*pgx.
 			return conn, nil
 		}
 		closeConn(conn)
+		if err == nil && time.Since(begun) >= retryFor {
+			return nil, errNotReloaded
+		}
 		if err == nil {
 			err = pause(ctx, wait)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("new sessions do not see the setting yet: %w", err)
+			return nil, fmt.Errorf("%w: %w", errNotReloaded, err)
 		}
 	}
 }

@@ -156,7 +156,7 @@ func (s *SyncStandbys) admit(o Observation) (text string, admitted []string, err
 func (s *SyncStandbys) nudge(ctx context.Context, text string, names []string) error {
 	ctx, cancel := context.WithTimeout(ctx, syncProofTimeout)
 	defer cancel()
-	conn, err := s.conns.sessionAfterReload(ctx, showsSetting(text))
+	conn, err := s.conns.sessionAfterReload(ctx, showsSetting(text), syncProofTimeout)
 	if err != nil {
 		return err
 	}

@@ -26,6 +26,7 @@ import (
 // must also have received two replies since.
 
 const (
+	// syncProofTimeout is short because no other change, such as the removal of a stalled standby, can begin meanwhile.
 	syncProofTimeout = 2 * time.Second
 	// The first canaryBurst commits run back to back, and later ones every canaryPause.
 	canaryBurst = 30
@@ -42,6 +43,7 @@ type syncProof struct {
 	out         SyncResult
 	incarnation Incarnation
 	loaded      time.Time
+	begun       time.Time
 
 	probe   *pgx.Conn
 	canary  *canary
@@ -59,8 +61,7 @@ type provenSender struct {
 }
 
 func (p *syncProof) run(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, syncProofTimeout)
-	defer cancel()
+	p.begun = time.Now()
 	if err := p.connect(ctx); err != nil || p.out.Why != "" {
 		return err
 	}
@@ -77,17 +78,21 @@ func (p *syncProof) run(ctx context.Context) error {
 	return p.readBarrier(ctx)
 }
 
+// limitPolling limits the polling that follows the logins. Their duration shows how slow the server is. With a fixed
+// limit, every attempt on an overloaded server would time out.
+func (p *syncProof) limitPolling(ctx context.Context) (context.Context, context.CancelFunc) {
+	return context.WithTimeout(ctx, max(syncProofTimeout, 3*time.Since(p.begun)))
+}
+
 // connect opens a session that began after the reload. If the value does not appear there, it has been overridden.
 func (p *syncProof) connect(ctx context.Context) error {
 	half := syncProofTimeout / 2
 	if end, ok := ctx.Deadline(); ok {
-		half = time.Until(end) / 2
+		half = min(half, time.Until(end)/2)
 	}
-	short, cancel := context.WithTimeout(ctx, half)
-	defer cancel()
-	conn, err := p.sync.conns.sessionAfterReload(short, showsSetting(p.out.Text))
+	conn, err := p.sync.conns.sessionAfterReload(ctx, showsSetting(p.out.Text), half)
 	if err != nil {
-		if short.Err() == nil || ctx.Err() != nil {
+		if !errors.Is(err, errNotReloaded) || ctx.Err() != nil {
 			return err
 		}
 		p.out.Why = "PostgreSQL has not loaded the setting: " + err.Error()
@@ -120,6 +125,8 @@ func showsSetting(text string) string {
 // promotion. Cascading WAL senders need no proof, because each reloads the configuration before it starts the new
 // timeline and confirms nothing on it earlier.
 func (p *syncProof) proveLoaded(ctx context.Context) error {
+	ctx, cancel := p.limitPolling(ctx)
+	defer cancel()
 	p.out.Why = "the server is a standby and its checkpointer is busy"
 	for ctx.Err() == nil {
 		wait, err := p.waitOf(ctx, p.incarnation.Checkpointer)
@@ -136,7 +143,7 @@ func (p *syncProof) proveLoaded(ctx context.Context) error {
 	return nil
 }
 
-// prove polls until the proof is complete or ctx is done. In the latter case, Why names the missing part.
+// prove polls until the proof is complete or times out. In the latter case, Why names the missing part.
 func (p *syncProof) prove(ctx context.Context) error {
 	c, err := startCanary(ctx, p.sync.conns)
 	if err != nil {
@@ -144,6 +151,9 @@ func (p *syncProof) prove(ctx context.Context) error {
 	}
 	p.canary = c
 	defer c.stop(p.probe)
+	ctx, cancel := p.limitPolling(ctx)
+	defer cancel()
+	p.out.Why = "PostgreSQL did not respond in time" // only a complete poll may clear it
 	begun, waits := time.Now(), false
 	for {
 		if !waits {
@@ -322,7 +332,7 @@ type canary struct {
 }
 
 func startCanary(ctx context.Context, conns *connector) (*canary, error) {
-	conn, _, err := conns.connectLocal(ctx, conns.opt.Database, map[string]string{
+	conn, _, err := conns.connectLocalWithin(ctx, slowConnectTimeout, conns.opt.Database, map[string]string{
 		// remote_apply waits slightly longer, which makes the wait easier to observe.
 		"synchronous_commit": "remote_apply",
 	}, nil)

@@ -110,9 +110,9 @@ type SyncStandbys struct {
 }
 
 // SetSync writes synchronous_standby_names, reloads the server and proves that commits and WAL senders obey the value
-// (docs/concepts/safety.md, hazard 13). It takes at most two seconds. If the proof is incomplete by then, Applied is false and
-// Why names the missing part; call SetSync again. For an unchanged setting it only repeats the proof. On a standby it
-// only writes and loads the setting.
+// (docs/concepts/safety.md, hazard 13). It polls for two seconds, or longer if logins are slow; only ctx limits the total
+// time. If the proof is incomplete, Applied is false and Why names the missing part; call SetSync again. For an
+// unchanged setting it only repeats the proof. On a standby it only writes and loads the setting.
 //
 // SetSync weakens the setting as readily as it strengthens it. The caller must publish any required state first.
 func (s *SyncStandbys) SetSync(ctx context.Context, want election.SyncSetting, reload Reload) (SyncResult, error) {

@@ -331,3 +331,12 @@ func (n *node) settingAfterACrashOfABackend() {
 	}
 	n.waitSync(anyOf(1, "b"))
 }
+
+// On an overloaded server, the two logins alone take longer than the whole proof does otherwise.
+func TestSetSync_SlowLogins(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	a.observe() // opens the persistent session
+	a.sql("ALTER SYSTEM SET pre_auth_delay = 2")
+	a.waitSync(anyOf(1, "b"))
+}

@@ -252,7 +252,8 @@ func TestSpaceWork_RetriesCloneWhenSpaceAppears(t *testing.T) {
 
 func TestRefusedSpace_DelaysOnlyLastingObstacles(t *testing.T) {
 	for obstacle, lasting := range map[string]bool{
-		"no space left on device": false, "read-only file system": false, "invalid cross-device link": true,
+		"no space left on device": false, "read-only file system": false, "permission denied": false,
+		"invalid cross-device link": true,
 	} {
 		space := election.Space{Unique: election.Yes, MoveError: obstacle}
 		err := toBeReplaced(t).refusedSpace(space, election.PlanSpace(space))

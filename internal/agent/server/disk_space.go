@@ -48,10 +48,12 @@ func (s *serverData) refusedSpace(space election.Space, plan election.SpacePlan)
 	}
 	s.with(func() { s.wanted = &space })
 	// Only another attempt shows whether the data can be moved again, so the usual backoff applies.
-	if kind, _ := proc.Diagnose(space.MoveError); kind == proc.FailureDiskFull || kind == proc.FailureReadOnly {
+	switch kind, _ := proc.Diagnose(space.MoveError); kind {
+	case proc.FailureDiskFull, proc.FailureReadOnly, proc.FailureFilePermission:
 		return classified{election.ClassEnv, fmt.Errorf("could not clone: %s", plan.Reason)}
+	default:
+		return classified{election.ClassEnv, noSpaceError{plan}}
 	}
-	return classified{election.ClassEnv, noSpaceError{plan}}
 }
 
 // CloneSpaceProblems returns a problem if the last clone was refused for lack of disk space.

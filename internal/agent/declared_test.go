@@ -64,6 +64,8 @@ func TestDeclared_AppliedOnceWhenMembersAgree(t *testing.T) {
 	}
 	snapshot.KVs[0].Value, snapshot.KVs[0].ModRevision = stored, 6
 	due("already applied", false, false)
+	snapshot.KVs[0].Value = []byte(`{"ttl":40}`)
+	due("a restored store has reached the same revision with another value", true, false)
 }
 
 func TestDeclared_OnlyLeaderAppliesAndReports(t *testing.T) {

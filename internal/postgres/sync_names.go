@@ -154,13 +154,13 @@ func (s *SyncStandbys) admit(o Observation) (text string, admitted []string, err
 // nudge writes a little WAL once the WAL senders have loaded the new names. The reply that a commit is waiting for may
 // have arrived earlier, and a standby replies again only when there is new WAL.
 func (s *SyncStandbys) nudge(ctx context.Context, text string, names []string) error {
-	ctx, cancel := context.WithTimeout(ctx, syncProofTimeout)
-	defer cancel()
 	conn, err := s.conns.sessionAfterReload(ctx, showsSetting(text), syncProofTimeout)
 	if err != nil {
 		return err
 	}
 	defer closeConn(conn)
+	ctx, cancel := context.WithTimeout(ctx, syncProofTimeout)
+	defer cancel()
 	for counted := false; ; {
 		if _, err := conn.Exec(ctx, canarySQL); err != nil || counted {
 			return err

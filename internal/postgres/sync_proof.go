@@ -27,7 +27,8 @@ import (
 
 const (
 	// syncProofTimeout is short because no other change, such as the removal of a stalled standby, can begin meanwhile.
-	syncProofTimeout = 2 * time.Second
+	syncProofTimeout     = 2 * time.Second
+	slowSyncProofTimeout = 5 * time.Second
 	// The first canaryBurst commits run back to back, and later ones every canaryPause.
 	canaryBurst = 30
 	canaryPause = 5 * time.Millisecond
@@ -81,7 +82,7 @@ func (p *syncProof) run(ctx context.Context) error {
 // limitPolling limits the polling that follows the logins. Their duration shows how slow the server is. With a fixed
 // limit, every attempt on an overloaded server would time out.
 func (p *syncProof) limitPolling(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(ctx, max(syncProofTimeout, 3*time.Since(p.begun)))
+	return context.WithTimeout(ctx, min(max(syncProofTimeout, 3*time.Since(p.begun)), slowSyncProofTimeout))
 }
 
 // connect opens a session that began after the reload. If the value does not appear there, it has been overridden.

@@ -71,6 +71,7 @@ func waits() []wait {
 		{row: "Connection attempt", limits: "server.receiverConnectTimeout"},
 		{row: "Unresponsive replication"},
 		{row: "Synchronous standby", test: "TestWriteProblems_ConsistentUnderConcurrentCommits"},
+		{row: "Verifying a change", test: "TestSetSync_SlowLogins"},
 		{row: "Creating a logical slot", limits: "member.logicalSlotTimeout"},
 		{row: "Releasing retained WAL", limits: "member.releaseSlotsTimeout", test: "TestRetention_WALOfFailedMemberIsReleased"},
 		{row: "Dropping an unused slot", test: "TestReportUpdate_FailureIsProblem"},

@@ -74,14 +74,16 @@ func (r *release) expireLease(w *writer, busy int) (lastWrite, stopped time.Dura
 	w.waitForWrites(50)
 	start := time.Now()
 	signalAgents(fencer, syscall.SIGSTOP)
+	defer signalAgents(fencer, syscall.SIGCONT) // also after a failure, or the pod could not be deleted
 	resumeEtcd := r.freeze(r.pod(fullName + "-etcd-0"))
 	var deadline, down []string
 	r.waitFor("the fencer to kill PostgreSQL", func() error {
 		signalAgents(fencer, syscall.SIGSTOP) // PID 1 replaces a stopped agent
-		_, log, err := r.api.request(r.api.token, "GET", r.path("pods/"+p.Name+"/log?sinceTime="+start.UTC().Format(time.RFC3339)), "")
+		path := r.path("pods/" + p.Name + "/log?container=postgres&sinceTime=" + start.UTC().Format(time.RFC3339))
+		status, log, err := r.api.request(r.api.token, "GET", path, "")
 		deadline, down = killedPattern.FindStringSubmatch(string(log)), stoppedPattern.FindStringSubmatch(string(log))
 		if deadline == nil || down == nil {
-			return fmt.Errorf("log matches: %q, %q, %w", deadline, down, err)
+			return fmt.Errorf("status %v, log matches: %q, %q, %w", status, deadline, down, err)
 		}
 		return nil
 	})
@@ -90,7 +92,6 @@ func (r *release) expireLease(w *writer, busy int) (lastWrite, stopped time.Dura
 	lastAck := w.lastAck
 	w.mu.Unlock()
 	resumeEtcd()
-	signalAgents(fencer, syscall.SIGCONT)
 
 	until, err := time.ParseDuration(deadline[1])
 	uptime, uerr := os.ReadFile("/proc/uptime") // the fencer's clock

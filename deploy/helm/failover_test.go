@@ -160,7 +160,7 @@ func (r *release) duplicatePrimary() {
 		ObjectMeta: metav1.ObjectMeta{Name: "duplicate", Labels: componentLabels("member")},
 		Spec:       *primary.Spec.DeepCopy(),
 	}
-	duplicate.Spec.Hostname = ""
+	duplicate.Spec.Subdomain = "" // no DNS record; the host name remains, because it selects the volume claim
 	for i, e := range duplicate.Spec.Containers[0].Env {
 		if e.Name == "PATRONI_NAME" {
 			duplicate.Spec.Containers[0].Env[i] = corev1.EnvVar{Name: e.Name, Value: primary.Name}

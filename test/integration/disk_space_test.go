@@ -48,8 +48,11 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		Volumes:    map[string]int64{"a": size, "b": size, "c": size},
 		Parameters: map[string]any{"max_wal_size": "64MB", "min_wal_size": "32MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 	})
-	_, err := s.waitStable().SQL(s.ctx, "CREATE TABLE big AS SELECT i, repeat('y', 1000) AS v FROM generate_series(1, 200000) i")
-	s.must(err)
+	primary := s.waitStable()
+	s.sql(primary, "CREATE TABLE big (i int, v text)")
+	for range 10 { // one statement for all 200 MB can exceed the timeout
+		s.sql(primary, "INSERT INTO big SELECT i, repeat('y', 1000) FROM generate_series(1, 20000) i")
+	}
 	s.step("manual reinit", func(s *scenario) {
 		m := s.standby()
 		s.checkMoreThanHalfFull(m)

@@ -115,7 +115,7 @@ func (a *app) confirmReinit(c *cluster.State, members []cluster.Member, prompt *
 		a.env.infof("cluster %s: replace the data directory of member %s (%s, %s) with a new base backup",
 			c.Scope, m.Name, titleRole(c.DisplayRole(m)), c.DisplayState(m))
 		if c.Config.SyncMode != "" && c.InSync(m.Name) {
-			a.env.infof("warning: %s is a synchronous standby, so commits will block until another replaces it", m.Name)
+			a.env.infof("warning: %s is a synchronous standby, so commits may block until another replaces it", m.Name)
 		}
 	}
 	return prompt.confirm(prompt.choose("Continue?", patronictlMembersPrompt("reinitialize", members)))

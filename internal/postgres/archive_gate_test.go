@@ -55,7 +55,7 @@ func TestInterruptCommand_PromotionDoesNotWaitForArchive(t *testing.T) {
 	b.ArchiveGate.InterruptCommand(b.postmasterPID(), RestoreCommand)
 	b.ArchiveGate.InterruptCommand(b.postmasterPID(), CleanupCommand)
 	b.must(<-restartpoint)
-	b.must(b.Timelines.ReserveTimeline(1, 3))
+	b.must(b.Timelines.ReserveTimeline(t.Context(), 1, 3))
 	b.promote()
 	if o := b.observe(); o.Timeline != 3 || !o.StartTime.Equal(started) {
 		t.Errorf("timeline %d, started at %s instead of %s", o.Timeline, o.StartTime, started)

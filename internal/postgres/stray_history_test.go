@@ -57,7 +57,7 @@ func TestRepairWAL_MovesStrayHistories(t *testing.T) {
 	b.wantHistories("the primary is on timeline 1")
 
 	b.plantHistory(2, "1\t0/100000\tx\n")
-	b.must(b.Timelines.ReserveTimeline(1, 2))
+	b.must(b.Timelines.ReserveTimeline(t.Context(), 1, 2))
 	b.promote()
 	if o := b.observe(); o.Timeline != 2 {
 		t.Errorf("promoted to timeline %d", o.Timeline)

@@ -73,8 +73,8 @@ type Timelines struct {
 
 // ReserveTimeline makes the next promotion of this standby, which is on timeline current, use the number next. Call it
 // just before the promotion, after the last WriteConfig. It returns ErrTimelineTaken if next is already in use here, or
-// if the server's recovery target is a timeline that begins beyond its WAL.
-func (t *Timelines) ReserveTimeline(current, next election.Timeline) error {
+// if the server's recovery target is a timeline that begins beyond its WAL and does not come from the archive.
+func (t *Timelines) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
 	if current == 0 || next <= current {
 		return fmt.Errorf("%w: %d cannot follow %d", ErrTimelineTaken, next, current)
 	}
@@ -93,7 +93,7 @@ func (t *Timelines) ReserveTimeline(current, next election.Timeline) error {
 		case err != nil:
 			return fmt.Errorf("%w: %w", ErrTimelineTaken, err)
 		default:
-			if err := t.checkSkippedTimeline(current, tl, h); err != nil {
+			if err := t.checkSkippedTimeline(ctx, current, tl, h); err != nil {
 				return err
 			}
 		}
@@ -124,19 +124,38 @@ func (w *WALFiles) LocalTimeline(tl election.Timeline) (found election.Timeline)
 // checkSkippedTimeline rejects a timeline that forked from the current one beyond the local WAL. It is the startup
 // process's recovery target and would become the parent of the new timeline regardless. A timeline that forked exactly
 // at the local end becomes an empty parent, and one that forked earlier is not a target.
-func (t *Timelines) checkSkippedTimeline(current, tl election.Timeline, h election.History) error {
+//
+// A restart removes such a target, unless the archive supplies its history file again. That timeline is accepted, or the
+// server could never be promoted. The new history is then like that of a recovery to before a switch; see wal.Effective.
+func (t *Timelines) checkSkippedTimeline(ctx context.Context, current, tl election.Timeline, h election.History) error {
 	i := slices.IndexFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == current })
 	if i < 0 {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), observeTimeout)
+	octx, cancel := context.WithTimeout(ctx, observeTimeout)
 	defer cancel()
-	o, err := t.status.Observe(ctx)
-	if at := max(o.ReceiveLSN, o.ReplayLSN); err != nil || h[i].Switch > at {
-		return errors.Join(fmt.Errorf("%w: timeline %d forked from %d at %s, which this server has not reached",
-			ErrTimelineTaken, tl, current, h[i].Switch), err)
+	o, err := t.status.Observe(octx)
+	switch at := max(o.ReceiveLSN, o.ReplayLSN); {
+	case err == nil && h[i].Switch <= at:
+		return nil
+	case err == nil && t.historyArchived(ctx, tl):
+		t.log.Warn("promoting before the start of an archived timeline; commits that were not archived are missing",
+			zap.Uint32("timeline", uint32(tl)), zap.Stringer("begins", h[i].Switch), zap.Stringer("lsn", at))
+		return nil
 	}
-	return nil
+	return errors.Join(fmt.Errorf("%w: timeline %d forked from %d at %s, which this server has not reached",
+		ErrTimelineTaken, tl, current, h[i].Switch), err)
+}
+
+// historyProbeTimeout limits historyArchived.
+const historyProbeTimeout = 10 * time.Second
+
+// historyArchived reports whether the server's restore_command fetches the history file of tl.
+func (t *Timelines) historyArchived(ctx context.Context, tl election.Timeline) bool {
+	ctx, cancel := context.WithTimeout(ctx, historyProbeTimeout)
+	defer cancel()
+	restore, err := t.config.restoreCommand()
+	return err == nil && restore != "" && t.archive.canRestore(ctx, restore, filepath.Base(t.historyPath(tl)))
 }
 
 // ForgetReservations removes the placeholders that no promotion on this server used, which are those above the newest

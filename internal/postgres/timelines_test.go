@@ -63,7 +63,7 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	c.waitStreaming(a)
 	a.pm.Crash()
 
-	if err := c.Timelines.ReserveTimeline(1, 4); err != nil {
+	if err := c.Timelines.ReserveTimeline(t.Context(), 1, 4); err != nil {
 		t.Fatal(err)
 	}
 	c.wantHistories("reserved", "2 reserved", "3 reserved")
@@ -79,7 +79,7 @@ func TestReserveTimeline_PromotionUsesReservedNumber(t *testing.T) {
 	c.configure(ConfigSpec{Standby: true, Parameters: p})
 	c.wantHistories("written for a start")
 	c.launch()
-	if err := c.Timelines.ReserveTimeline(1, 4); err != nil {
+	if err := c.Timelines.ReserveTimeline(t.Context(), 1, 4); err != nil {
 		t.Fatal(err)
 	}
 	c.promote()
@@ -202,12 +202,12 @@ func TestReserveTimeline_RejectsUsedNumber(t *testing.T) {
 	}
 	write(5, "1\t0/3000000\tx\n")
 	for _, tc := range []struct{ current, next election.Timeline }{{1, 1}, {2, 1}, {0, 2}, {1, 5}, {1, 7}} {
-		if err := s.Timelines.ReserveTimeline(tc.current, tc.next); !errors.Is(err, ErrTimelineTaken) {
+		if err := s.Timelines.ReserveTimeline(t.Context(), tc.current, tc.next); !errors.Is(err, ErrTimelineTaken) {
 			t.Errorf("%+v: %v", tc, err)
 		}
 	}
 	// A timeline on an unrelated branch only occupies its number.
-	if err := s.Timelines.ReserveTimeline(4, 7); err != nil {
+	if err := s.Timelines.ReserveTimeline(t.Context(), 4, 7); err != nil {
 		t.Error(err)
 	}
 	files, err := filepath.Glob(s.Data.Path("pg_wal", "*"))
@@ -238,7 +238,7 @@ func TestReserveTimeline_SkipsArchiveLookups(t *testing.T) {
 	a.pm.Crash()
 	pgtest.Wait(t, "the standby polls for a new timeline",
 		func() (bool, string) { return strings.Contains(asked(), "00000002.history"), asked() })
-	c.must(c.Timelines.ReserveTimeline(1, 19))
+	c.must(c.Timelines.ReserveTimeline(t.Context(), 1, 19))
 	before := asked()
 	c.promote()
 	if after := strings.TrimPrefix(asked(), before); strings.Count(after, ".history") > 3 ||

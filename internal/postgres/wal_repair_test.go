@@ -124,7 +124,7 @@ func TestRepairWAL_MovesTornSegment(t *testing.T) {
 		return o.ReplayLSN >= end, fmt.Sprintf("%s of %s", o.ReplayLSN, end)
 	})
 	// It can also be promoted, skipping the timeline that was started.
-	if err := b.Timelines.ReserveTimeline(1, 3); err != nil {
+	if err := b.Timelines.ReserveTimeline(t.Context(), 1, 3); err != nil {
 		t.Fatal(err)
 	}
 	b.promote()

@@ -307,3 +307,53 @@ func TestSites_PrimaryFailsBeforeArchivingCompletes(t *testing.T) {
 	s.must(primary.PowerOn(s.ctx))
 	s.sql(s.waitStable(), "TABLE copied")
 }
+
+// A history file is archived at once, and the segment in which its timeline begins only when it is full. A site that is
+// lost in between leaves the standby cluster with a target timeline that it can never reach.
+func TestSites_PromotionBeforeArchivedTimelineBegins(t *testing.T) {
+	t.Parallel()
+	archive := filepath.Join(t.TempDir(), "archive")
+	near := newScenario(t, cluster.Options{Scope: "near", Names: []string{"a", "b"}, Parameters: archiveTo(t, archive)})
+	primary := near.waitStable()
+	near.sql(primary, "CREATE TABLE copied AS SELECT 1 AS n")
+	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"d", "e"}, Idle: true, DCS: map[string]any{
+		"standby_cluster": map[string]any{"host": near.addresses(), "restore_command": "cp " + archive + "/%f %p"},
+	}})
+	far.must(far.StartAll())
+	leader := far.waitStandbyLeader(2, 1)
+	far.patch(map[string]any{"standby_cluster": map[string]any{"host": nil}})
+	far.waitSetting(leader, "primary_conninfo", "")
+	near.sql(primary, "INSERT INTO copied VALUES (2)")
+	near.sql(primary, "SELECT pg_switch_wal()")
+	far.waitStandbyLeader(2, 2)
+
+	historyOnly := "case %f in *.history) cp %p " + archive + "/%f;; esac"
+	near.patch(parameters(map[string]any{"archive_command": historyOnly}))
+	for _, m := range near.Members {
+		near.waitSetting(m, "archive_command", historyOnly)
+	}
+	near.sql(primary, "INSERT INTO copied VALUES (3)")
+	_, err := near.Pghactl("switchover", "--candidate", near.Others(primary)[0].Name, "--force")
+	near.must(err)
+	far.must(far.WaitFor(far.ctx, recoveryTimeout, "the history file to be restored", func(context.Context) (bool, string) {
+		_, err := os.Stat(filepath.Join(leader.DataDir(), "pg_wal", "00000002.history"))
+		return err == nil, fmt.Sprint(err)
+	}))
+	for _, m := range near.Members {
+		near.must(m.PowerOff(t.Context()))
+	}
+
+	if out, err := far.Pghactl("promote-cluster", "--force"); err != nil {
+		t.Fatal(out, err)
+	}
+	if now := far.waitStable(); now != leader {
+		t.Errorf("%s was promoted, want %s", now.Name, leader.Name)
+	}
+	far.sql(leader, "INSERT INTO copied VALUES (4)")
+	_, err = far.Pghactl("switchover", "--candidate", far.Others(leader)[0].Name, "--force")
+	far.must(err)
+	rows, err := far.waitStable().SQL(t.Context(), "SELECT string_agg(n::text, ' ' ORDER BY n) FROM copied")
+	if rows != "1 2 4" {
+		t.Errorf("got rows %q (error %v), want 1 2 4", rows, err)
+	}
+}

@@ -60,7 +60,7 @@ type configFiles interface {
 
 // timelineReserver is the part of postgres.Timelines that reserves the timeline of a promotion.
 type timelineReserver interface {
-	ReserveTimeline(current, next election.Timeline) error
+	ReserveTimeline(ctx context.Context, current, next election.Timeline) error
 	ArchiveReserved(ctx context.Context, restore string) error
 }
 
@@ -179,9 +179,9 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 
 func (s *serverFiles) Unfreeze() error { return s.freezer.RemoveFreezeRecord() }
 
-func (s *serverFiles) ReserveTimeline(_ context.Context, current, next election.Timeline) error {
+func (s *serverFiles) ReserveTimeline(ctx context.Context, current, next election.Timeline) error {
 	_, target := s.restore.get() // PostgreSQL continues from the target timeline, even if replay stopped before it
-	return s.timelines.ReserveTimeline(max(current, target), next)
+	return s.timelines.ReserveTimeline(ctx, max(current, target), next)
 }
 
 // reservedWork archives history files for skipped timeline numbers, so that archive recovery does not stop at the gap.

@@ -222,7 +222,7 @@ func checkRecordedFork(d *Divergence, local Position, source SourceInfo) {
 	}
 	if recorded > d.ForkLSN {
 		d.Verdict, d.misleading = VerdictNeedsClone, true
-		d.Why = fmt.Sprintf("a point-in-time recovery left timeline %d at %s, but the history file records %s, which "+
+		d.Why = fmt.Sprintf("an archive recovery left timeline %d at %s, but the history file records %s, which "+
 			"would mislead streaming replication and pg_rewind", d.ForkTimeline, d.ForkLSN, recorded)
 	}
 }

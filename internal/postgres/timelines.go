@@ -148,7 +148,7 @@ func (t *Timelines) checkSkippedTimeline(ctx context.Context, current, tl electi
 }
 
 // historyProbeTimeout limits historyArchived.
-const historyProbeTimeout = 10 * time.Second
+const historyProbeTimeout = 30 * time.Second
 
 // historyArchived reports whether the server's restore_command fetches the history file of tl.
 func (t *Timelines) historyArchived(ctx context.Context, tl election.Timeline) bool {

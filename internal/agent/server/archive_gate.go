@@ -202,13 +202,14 @@ func (g *archiveGate) track(s recoveryState) bool {
 
 // beginPromotion bypasses the archive if the standby's last WAL came from streaming. Otherwise the archive may have
 // more, and is used until it hangs. The same applies to a standby cluster that has stopped streaming, because the
-// archive is then its only way to get the remote cluster's last WAL.
-func (g *archiveGate) beginPromotion(postmaster int, o *postgres.Observation) {
+// archive is then its only way to get the remote cluster's last WAL, and to a standby that has the history file of a
+// later timeline.
+func (g *archiveGate) beginPromotion(postmaster int, o *postgres.Observation, laterTimeline bool) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.last.postmaster, g.promotion = postmaster, 0
 	switch {
-	case o.ReplayLSN <= o.ReceiveLSN && !g.remoteArchive || o.RestoreCommand == "":
+	case o.ReplayLSN <= o.ReceiveLSN && !g.remoteArchive && !laterTimeline || o.RestoreCommand == "":
 		g.close()
 	case g.hung >= max(restoreTimeout, 3*g.slowest):
 		g.abandon(o.ReplayLSN)
@@ -251,7 +252,8 @@ func (s *Server) BeforePromotion(ctx context.Context) error {
 		return err
 	}
 	postmaster, _, _ := s.serverRun.fencer.Server()
-	s.gate.beginPromotion(postmaster, s.facts.lastObservation())
+	later := s.pg.WAL.LocalTimeline(s.serverRun.known().Local.Timeline)
+	s.gate.beginPromotion(postmaster, s.facts.lastObservation(), later != 0)
 	return nil
 }
 

@@ -147,7 +147,7 @@ func TestArchiveGate_PromotionUsesArchiveOnlyWhileItDelivers(t *testing.T) {
 			o.ReceiveLSN = o.ReplayLSN
 		}
 		a.takes = c.during
-		g.beginPromotion(1, o)
+		g.beginPromotion(1, o, false)
 		g.continuePromotion(a.replayed)
 		atOnce := a.bypassed
 		a.run(time.Minute, func() { g.continuePromotion(a.replayed) })
@@ -162,9 +162,19 @@ func TestArchiveGate_StandbyClusterUsesArchiveAfterItsStreamHasEnded(t *testing.
 		a, g := newSlowArchive(time.Second)
 		g.observe(recoveryState{postmaster: 1, recovering: true, remote: true})
 		g.observe(recoveryState{postmaster: 1, recovering: !streaming}) // standby_cluster has been removed
-		g.beginPromotion(1, &postgres.Observation{ReplayLSN: 5, ReceiveLSN: 5, RestoreCommand: "fetch"})
+		g.beginPromotion(1, &postgres.Observation{ReplayLSN: 5, ReceiveLSN: 5, RestoreCommand: "fetch"}, false)
 		if a.bypassed != streaming {
 			t.Errorf("streaming: %t, bypassed: %t", streaming, a.bypassed)
+		}
+	}
+}
+
+func TestArchiveGate_PromotionUsesArchiveForLaterTimeline(t *testing.T) {
+	for _, later := range []bool{false, true} {
+		a, g := newSlowArchive(time.Second)
+		g.beginPromotion(1, &postgres.Observation{ReplayLSN: 5, ReceiveLSN: 5, RestoreCommand: "fetch"}, later)
+		if a.bypassed == later {
+			t.Errorf("later timeline: %t, bypassed: %t", later, a.bypassed)
 		}
 	}
 }

@@ -16,6 +16,11 @@ name=$1
 shift
 
 printf '=== %s: %s\n' "$name" "$*"
+# A postmaster that a test kills leaves a System V shared memory segment behind, and the kernel allows only 4096. Those of an
+# IPC namespace disappear with it.
+if unshare --ipc true 2>/dev/null; then
+    set -- unshare --ipc "$@"
+fi
 started=$SECONDS
 status=0
 "$@" </dev/null || status=$?

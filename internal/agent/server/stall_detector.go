@@ -50,6 +50,9 @@ type stallDetector struct {
 	checkedAt  election.Instant
 	// sessionAt is a time shortly before the last session was completed.
 	sessionAt election.Instant
+	// path is the latest known state, that of pathAt. A query without a result is not progress, and does not replace it.
+	path   *postgres.CommitPath
+	pathAt election.Instant
 	// clock is the time for which the server has been checked. The other times are readings of it.
 	clock     time.Duration
 	flush     unchanged[election.LSN]
@@ -96,7 +99,10 @@ func (d *stallDetector) check(ctx context.Context, s stallSigns) (stall election
 	if silent { // a checkpoint that is slow to write pg_control blocks the status query, but not commits
 		s.path, s.pathAt = session.Path, d.sessionAt
 	}
-	stall = d.stall(d.commits(before, s.path), s.pathAt) // a backend may be idle since the query
+	if s.path != nil {
+		d.path, d.pathAt = s.path, s.pathAt
+	}
+	stall = d.stall(d.commits(before, d.path), d.pathAt) // a backend may be idle since the query
 	if session.Pending {
 		other := d.stall(d.newSessions(before, opened, session.Accepted), s.now)
 		if stall.Kind == election.StallNone || other.CheckedAt-other.Since > stall.CheckedAt-stall.Since {

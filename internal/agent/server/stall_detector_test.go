@@ -111,3 +111,27 @@ func TestStallDetector_IgnoresSuspendedHost(t *testing.T) {
 		t.Errorf("got %s", stall)
 	}
 }
+
+// Another query can occupy the agent's session for seconds at a time.
+func TestStallDetector_KeepsEvidenceBetweenObservations(t *testing.T) {
+	path := &postgres.CommitPath{Blocked: []int{2}, IO: true, WAL: true}
+	for name, silentFor := range map[string]time.Duration{"query fails": 0, "query hangs": time.Second} {
+		h := &scriptedHost{postmaster: proc.Schedule{State: 'S'}, child: proc.Schedule{State: 'D'}}
+		d := stallDetector{evidence: h}
+		var observed time.Duration
+		for elapsed := time.Duration(0); elapsed < time.Minute; elapsed += stallCheckInterval {
+			now := time.Hour + elapsed
+			signs := stallSigns{now: now, postmaster: 1, pathAt: now, silentFor: silentFor}
+			if elapsed%(4*time.Second) < 2*time.Second {
+				signs.path, signs.silentFor, observed = path, 0, elapsed
+			}
+			if stall, _ := d.check(t.Context(), signs); stall.CheckedAt-stall.Since != observed {
+				t.Fatalf("%s: after %s, the stall has lasted %s, want %s", name, elapsed, stall.CheckedAt-stall.Since, observed)
+			}
+		}
+		h.child.Switches++
+		if stall, _ := d.check(t.Context(), stallSigns{now: time.Hour + time.Minute, postmaster: 1}); stall.Noticed() {
+			t.Errorf("%s: the backend has run, but got %s", name, stall)
+		}
+	}
+}

@@ -23,10 +23,14 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
+// archivingText is an expression for whether the archiver runs.
+const archivingText = `current_setting('archive_mode') = 'always' OR
+ current_setting('archive_mode') = 'on' AND NOT pg_catalog.pg_is_in_recovery()`
+
 // archiverQuery returns whether archiving is active and the result of the last attempt. The agent counts the pending
 // files itself: the server would stat each of them, possibly 100,000, and block the shared session meanwhile.
 const archiverQuery = `SELECT json_build_object(
- 'on', current_setting('archive_mode') = 'always' OR current_setting('archive_mode') = 'on' AND NOT pg_catalog.pg_is_in_recovery(),
+ 'on', ` + archivingText + `,
  'command', current_setting('archive_command') NOT IN ('', '(disabled)') OR coalesce(current_setting('archive_library', true), '') <> '',
  'failing', a.last_failed_time IS NOT NULL AND a.last_failed_time > coalesce(a.last_archived_time, '-infinity'),
  'last', a.last_archived_time, 'file', a.last_failed_wal, 'segment', pg_catalog.pg_size_bytes(current_setting('wal_segment_size')))
@@ -46,6 +50,27 @@ type archiverStatus struct {
 	Late    bool       `json:"-"` // the oldest pending file is older than archiveLate, or the archiver is stalled
 }
 
+// queryArchiver runs archiverQuery. The other fields of a are valid only if On is true.
+//
+// In version 14, pg_stat_archiver waits up to 10 s for the statistics collector to write a file. The query then gets its own
+// session, so that a slow disk does not block the one that observations and failovers need.
+func (s *Status) queryArchiver(ctx context.Context, a *archiverStatus) error {
+	if s.major() != 14 {
+		return s.queryRow(ctx, archiverQuery, a)
+	}
+	if err := s.queryRow(ctx, "SELECT "+archivingText, &a.On); err != nil || !a.On {
+		return err
+	}
+	conn, err := s.conns.adminConnect(ctx, s.opt.Database)
+	if _, refused := Refusal(err); refused { // pg_wal must be protected even if no connection slot is free
+		return s.queryRow(ctx, archiverQuery, a)
+	} else if err != nil {
+		return err
+	}
+	defer closeConn(conn)
+	return conn.QueryRow(ctx, archiverQuery).Scan(a)
+}
+
 // Archive checks the WAL archiver, archives the files that it has left behind, and looks up files in the archive.
 type Archive struct {
 	*instance
@@ -61,7 +86,7 @@ type Archive struct {
 // log is the path of the server's stderr, which may contain the cause.
 func (ar *Archive) ArchiverProblem(ctx context.Context, log string) ([]problem.Problem, error) {
 	var a archiverStatus
-	if err := ar.status.queryRow(ctx, archiverQuery, &a); err != nil {
+	if err := ar.status.queryArchiver(ctx, &a); err != nil {
 		return nil, fmt.Errorf("could not check the WAL archiver: %w", err)
 	}
 	if !a.On {
@@ -268,7 +293,7 @@ func (ar *Archive) CanArchive(ctx context.Context, log string) error {
 		return err
 	}
 	var a archiverStatus
-	if err := ar.status.queryRow(ctx, archiverQuery, &a); err != nil {
+	if err := ar.status.queryArchiver(ctx, &a); err != nil {
 		return err
 	}
 	if !a.On {

@@ -41,7 +41,7 @@ func (b Backlog) Observe(ctx context.Context) (election.ArchiveBacklog, error) {
 	var retained int64
 	var names []string
 	err := fsutil.Sequence(
-		func() error { return b.Server.Status.queryRow(ctx, archiverQuery, &a) },
+		func() error { return b.Server.Status.queryArchiver(ctx, &a) },
 		func() error { return b.Server.Status.queryRow(ctx, retainedQuery, &retained) },
 		func() (err error) { names, err = b.Server.Archive.readyToArchive(); return err },
 	)

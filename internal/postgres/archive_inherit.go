@@ -177,7 +177,7 @@ func (ar *Archive) UnblockArchiver(ctx context.Context, current election.Timelin
 	out := Unblocked{Kept: ar.Data.StatePath("torn_wal")}
 	own := fmt.Sprintf("%08X", uint32(current))
 	var a archiverStatus
-	if err := ar.status.queryRow(ctx, archiverQuery, &a); err != nil || !a.Failing || a.File >= own || !ar.isReady(a.File) {
+	if err := ar.status.queryArchiver(ctx, &a); err != nil || !a.Failing || a.File >= own || !ar.isReady(a.File) {
 		return out, err
 	}
 	inherited, err := ar.readyToArchive()

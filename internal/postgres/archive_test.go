@@ -3,10 +3,12 @@ package postgres
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"github.com/pgha/pgha/internal/election"
@@ -234,4 +236,64 @@ func TestRepairWAL_CompletesInterruptedRestore(t *testing.T) {
 	a.must(errors.Join(os.Remove(a.historyPath(2)), a.Timelines.RepairWAL()))
 	a.launch()
 	a.sql("TABLE left_to_the_archive")
+}
+
+// Only version 14 has a statistics collector. In later versions, the check of the archiver must finish without one.
+func TestArchiverProblem_DoesNotBlockStatusSession(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	a.pm.Stop()
+	p := a.parameters()
+	p["archive_mode"], p["archive_command"] = "on", "true"
+	a.configure(ConfigSpec{Parameters: p})
+	a.launch()
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	stopped := false
+	for pid, title := range childTitles(a.pm.Pid()) {
+		if strings.Contains(title, "stats collector") {
+			stopped = syscall.Kill(pid, syscall.SIGSTOP) == nil
+			t.Cleanup(func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
+		}
+	}
+	if stopped != (a.major() == 14) {
+		t.Fatalf("version %d: stopped the collector: %t", a.major(), stopped)
+	}
+	done := make(chan error, 1)
+	go func() {
+		for { // statistics that are less than 500 ms old are read without the collector
+			if _, err := a.Archive.ArchiverProblem(ctx, a.pm.LogFile()); err != nil || !stopped {
+				done <- err
+				return
+			}
+		}
+	}()
+	if stopped {
+		pgtest.Wait(t, "the status session sees the waiting query", func() (waiting bool, state string) {
+			err := a.Status.queryRow(ctx, `SELECT count(*) > 0 FROM pg_stat_activity WHERE pid <> pg_backend_pid()
+				AND state = 'active' AND query LIKE '%pg_stat_archiver%' AND query_start < now() - interval '1 s'`, &waiting)
+			return waiting, fmt.Sprint(err)
+		})
+		cancel()
+	}
+	if err := <-done; err != nil && !stopped {
+		t.Error(err)
+	}
+}
+
+func TestArchiverProblem_NeedsNoNewSession(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	a.pm.Stop()
+	p := a.parameters()
+	p["archive_mode"], p["archive_command"] = "on", "true"
+	a.configure(ConfigSpec{Parameters: p})
+	a.launch()
+	if _, err := a.Status.Observe(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	a.sql("ALTER ROLE CURRENT_USER NOLOGIN")
+	if _, err := a.Archive.ArchiverProblem(t.Context(), a.pm.LogFile()); err != nil {
+		t.Error(err)
+	}
 }

@@ -39,7 +39,11 @@ in_netns() { nsenter --net="/run/netns/$NAME-$1" "${@:2}"; } # `ip netns exec` w
 join_control() { echo $BASHPID >"$CONTROL_GROUP/cgroup.procs"; }
 enter() (join_control && in_netns control "$@")
 kube() { in_netns control kubectl "$@"; }
-is_ready() { kube wait --for=condition=Ready "node/node$1" --timeout=20s; }
+is_ready() { # the scheduler avoids a ready node until a controller has removed its taint
+    local taints
+    kube wait --for=condition=Ready "node/node$1" --timeout=20s &&
+        taints=$(kube get "node/node$1" -o 'jsonpath={.spec.taints[*].key}') && [[ ! $taints =~ not-ready|unreachable ]]
+}
 on_node() { nsenter --all --target "$(pgrep -P "$(cut -d' ' -f1 "$STATE/node$1.pid")")" "${@:2}"; }
 
 wait_for() { # SECONDS COMMAND...

@@ -193,7 +193,7 @@ func run(ctx context.Context, o options, out io.Writer) (*report, error) {
 	}
 	r := s.evaluate(context.WithoutCancel(ctx), err)
 	err = nil
-	if len(r.Failures) > 0 || s.findings > 0 {
+	if len(r.Failures) > 0 || s.findings > 0 || len(r.FalseFailovers) > 0 {
 		// With a sabotage, failure is the expected result.
 		s.c.Options.KeepDir = o.keep || o.sabotage == ""
 	}

@@ -150,9 +150,10 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 		s.must(m.WriteConfig())
 		s.must(m.Start())
 		s.must(s.WaitRole(s.ctx, a, "primary", recoveryTimeout))
+		// A member that started before this could become the sender instead.
+		s.must(s.WaitLog(s.ctx, a, shortTimeout, "now sends the cluster's notifications"))
 	}
 	s.waitStable()
-	s.must(s.WaitLog(s.ctx, a, shortTimeout, "now sends the cluster's notifications"))
 	out, err := s.Pghactl("notify", "--test")
 	s.must(err)
 	t.Log("\n" + out)

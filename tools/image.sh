@@ -115,6 +115,7 @@ EOF
 build() {
     local arguments=("VERSION=$(tools/version.sh --release)" ${WITH_DUMP:+"WITH_DUMP=$WITH_DUMP"} "${@:2}")
     go_image
+    mkdir -p "$(go env GOMODCACHE)" "$(go env GOCACHE)" # podman does not create the source of a mount
     podman build --network=host --volume "$(go env GOROOT):/usr/local/go:ro" \
         --volume "$(go env GOMODCACHE):/root/go/pkg/mod" --volume "$(go env GOCACHE):/root/.cache/go-build" \
         "${arguments[@]/#/--build-arg=}" -f "${DOCKERFILE:-deploy/docker/Dockerfile}" -t "$1" .

@@ -96,6 +96,7 @@ func TestRecoveryActivity_NamesCurrentSegment(t *testing.T) {
 	t.Parallel()
 	a := newPrimary(t, "a")
 	b := newStandby(t, "b", a)
+	a.sql("CREATE TABLE t (i int)") // the base backup switched segments, and the standby does not open an empty one
 	pgtest.Wait(t, "the WAL file that is read", func() (bool, string) {
 		words := b.Processes.RecoveryActivity(b.pm.Pid())
 		return strings.HasPrefix(words, "recovering 0000000"), words

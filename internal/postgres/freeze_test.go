@@ -292,29 +292,55 @@ func (n *node) freezeWithoutAFreeConnection() {
 	}
 }
 
-// freezeWhileConnecting covers a leader host that accepts TCP connections but never responds. The WAL receiver then
-// exists without appearing in pg_stat_wal_receiver.
-func (n *node) freezeWhileConnecting() {
+// The agent terminates a hung WAL receiver only if the observation has none.
+func TestObserve_OmitsConnectingReceiver(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	b := newStandby(t, "b", a)
+	b.waitStreaming(a) // leaves the first receiver's values in shared memory
+	b.followSilentHost()
+}
+
+// followSilentHost makes the standby connect to a host that accepts TCP connections but never responds, and checks
+// how the waiting WAL receiver is observed.
+func (n *node) followSilentHost() {
 	t := n.t
 	t.Helper()
-	var lc net.ListenConfig
-	silent, err := lc.Listen(t.Context(), "tcp", "127.0.0.1:0")
+	silent, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
-	defer func() { _ = silent.Close() }()
+	t.Cleanup(func() { _ = silent.Close() })
 	_, port, err := net.SplitHostPort(silent.Addr().String())
 	if err != nil {
 		t.Fatal(err)
 	}
+	n.configure(ConfigSpec{Standby: true, Upstream: &Source{Host: "127.0.0.1", Port: port}})
+	n.pm.Reload()
+	if err := silent.SetDeadline(time.Now().Add(longWait)); err != nil {
+		t.Fatal(err)
+	}
+	conn, err := silent.Accept()
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = conn.Close() })
+	if w := n.observe().WalReceiver; w != nil {
+		t.Errorf("observed a WAL receiver that has not connected: %+v", *w)
+	}
+	if n.Processes.ConnectingReceiver(n.pm.Pid()) == 0 {
+		t.Error("the process of the connecting WAL receiver was not found")
+	}
+}
+
+// freezeWhileConnecting checks that a freeze stops a WAL receiver that is still connecting.
+func (n *node) freezeWhileConnecting() {
+	t := n.t
+	t.Helper()
 	if err := n.Freezer.RemoveFreezeRecord(); err != nil {
 		t.Fatal(err)
 	}
-	n.configure(ConfigSpec{Standby: true, Upstream: &Source{Host: "127.0.0.1", Port: port}})
-	n.pm.Reload()
-	n.waitFor("the WAL receiver is connecting", func(o Observation) bool {
-		return o.WalReceiver == nil && n.sql("SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'") == "1"
-	})
+	n.followSilentHost()
 	n.mustFreeze()
 	if left := n.sql("SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'"); left != "0" {
 		t.Errorf("%s WAL receivers are still running", left)

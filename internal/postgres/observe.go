@@ -43,7 +43,8 @@ type Observation struct {
 	ReplayTime time.Time `json:"replay_time"`
 	// ReplayPaused is PostgreSQL's pause state: "not paused", "pause requested" or "paused".
 	ReplayPaused string `json:"paused"`
-	// WalReceiver is nil if no WAL receiver is running.
+	// WalReceiver is nil unless a WAL receiver has connected to its upstream. Only PostgreSQL 19 lists one before
+	// that, without a sender_host, and the query omits that row.
 	WalReceiver *WalReceiver `json:"-"`
 	// StartupWait is the wait event of the startup process, or "" if it is busy or has exited.
 	// "RecoveryRetrieveRetryInterval" and "RecoveryWalStream" mean that it has read all available WAL.
@@ -433,7 +434,7 @@ SELECT json_build_object(
    'pid', w.pid, 'status', w.status, 'tli', w.received_tli,
    'written', w.written_lsn - '0/0', 'latest_end', w.latest_end_lsn - '0/0',
    'last_msg', w.last_msg_receipt_time, 'slot', w.slot_name, 'port', w.sender_port)
-   FROM pg_stat_wal_receiver w WHERE w.pid IS NOT NULL) END,
+   FROM pg_stat_wal_receiver w WHERE w.sender_host IS NOT NULL) END,
  'senders', s.senders,
  'slots', (SELECT json_agg(json_build_object(
    'name', s.slot_name, 'physical', s.slot_type = 'physical',

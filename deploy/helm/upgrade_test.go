@@ -71,7 +71,9 @@ func (r *release) waitForParameter(query string) {
 const maxStall = 5 * time.Second
 
 func TestKubeEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
-	r := newParallelRelease(t, "etcd")
+	// Not parallel: five etcd members beside the installation of another release starve the agents on two cores.
+	r := newRelease(t, "etcd")
+	r.valuesFiles = append(r.valuesFiles, "pgha/profiles/laptop.yaml")
 	r.install(quorumMode)
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)

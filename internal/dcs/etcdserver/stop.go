@@ -11,10 +11,14 @@ import (
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 // ErrMajority means that the other members could not continue without this one.
 var ErrMajority = errors.New("the remaining members would lose the majority")
+
+var errUnannounced = errors.New("the other members have not confirmed this shutdown, and may be stopping too")
 
 // Members that are stopped at the same time would each see the others running. Each therefore first announces its stop
 // in the store, and counts members with an earlier announcement as stopped.
@@ -26,6 +30,8 @@ const (
 	// allStop is how long a member waits if all others are stopping too. During a rolling restart the first member is
 	// back by then, so they stop one at a time.
 	allStop = 10 * time.Second
+	// announceTimeout is how long a member tries to announce its stop. One that cannot write may need the restart.
+	announceTimeout = 30 * time.Second
 )
 
 func stopKey(id types.ID) string { return stopPrefix + id.String() }
@@ -43,16 +49,20 @@ func (m *Member) withLocalClient(ctx context.Context, use func(context.Context, 
 	use(ctx, conn)
 }
 
-// announceStop writes or renews the announcement. It has no effect if the store rejects writes or requires
-// authentication.
-func (m *Member) announceStop(ctx context.Context) {
+// announceStop writes or renews the announcement. It reports whether the store requires authentication, in which case
+// no member can announce its stop.
+func (m *Member) announceStop(ctx context.Context) (denied bool) {
 	now := time.Now()
 	m.stopRequested.CompareAndSwap(nil, &now)
 	m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
-		if lease, err := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: stopAnnouncementTTL}); err == nil {
-			_, _ = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(stopKey(m.etcd.Server.MemberID())), Lease: lease.ID})
+		lease, err := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: stopAnnouncementTTL})
+		if err == nil {
+			_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(stopKey(m.etcd.Server.MemberID())), Lease: lease.ID})
 		}
+		// etcd reports a missing user name as an invalid argument.
+		denied = status.Code(err) == codes.InvalidArgument || status.Code(err) == codes.PermissionDenied
 	})
+	return denied
 }
 
 // stopping returns the announcements in creation order. The local read includes all that are older than this member's.
@@ -84,7 +94,8 @@ func (m *Member) withdrawStop(ctx context.Context) {
 }
 
 // CanStop is called repeatedly once this member should stop. It returns ErrMajority if stopping now would leave the
-// others without a majority, which it checks by querying each voter.
+// others without a majority, which it checks by querying each voter. It also returns an error for up to
+// announceTimeout while the others cannot know of this stop.
 func (m *Member) CanStop(ctx context.Context) error {
 	cluster, own := m.etcd.Server.Cluster(), m.etcd.Server.MemberID()
 	if self := cluster.Member(own); self == nil {
@@ -97,9 +108,10 @@ func (m *Member) CanStop(ctx context.Context) error {
 		return nil // a single member has no majority to protect
 	}
 	need := (len(others)+1)/2 + 1
-	m.announceStop(ctx)
+	denied := m.announceStop(ctx)
 	announcements := m.stopping(ctx)
-	earlier := announcements[:max(0, slices.Index(announcements, stopKey(own)))]
+	position := slices.Index(announcements, stopKey(own))
+	earlier, pending := announcements[:max(0, position)], position < 0 && !denied
 	alive := concurrently(others, func(v *membership.Member) bool { return m.cfg.alive(ctx, v.ClientURLs) })
 	var up, leaving, down []string
 	all := true
@@ -114,7 +126,11 @@ func (m *Member) CanStop(ctx context.Context) error {
 			down = append(down, v.Name)
 		}
 	}
-	if len(up) >= need || all && time.Since(*m.stopRequested.Load()) > allStop {
+	waited := time.Since(*m.stopRequested.Load())
+	if len(up) >= need || all && waited > allStop {
+		if pending && waited < announceTimeout {
+			return errUnannounced
+		}
 		return nil
 	}
 	m.moveLeadership() // removing the leader is risky: the others may never receive its last commit

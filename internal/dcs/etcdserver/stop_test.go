@@ -3,9 +3,12 @@ package etcdserver
 import (
 	"errors"
 	"fmt"
+	"net"
 	"strings"
 	"testing"
 	"time"
+
+	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
 )
 
 // stopWhenAllowed behaves like the process on a stop signal.
@@ -71,4 +74,44 @@ func TestCanStop_TwoOfThreeStopTogether(t *testing.T) {
 	}
 	voters(t, rs[0])
 	put(t, cfgs[0].ListenClient, "k", "x")
+}
+
+// Two members whose announcements time out each see the other running, so neither may stop.
+func TestCanStop_WaitsForItsAnnouncement(t *testing.T) {
+	t.Parallel()
+	rs := startAll(t, configs(t, "a", "b", "c"))
+	voters(t, rs...)
+	silent, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = silent.Close() }()
+	a := rs[0].member
+	slow := &Member{cfg: &Config{ListenClient: silent.Addr().String()}, etcd: a.etcd, log: a.log}
+	eventually(t, "only the announcement is missing", func() (bool, string) {
+		err := slow.CanStop(t.Context())
+		if err == nil {
+			t.Fatal("the member may stop without an announcement")
+		}
+		return errors.Is(err, errUnannounced), err.Error()
+	})
+
+	slow.stopRequested.Store(new(time.Now().Add(-announceTimeout)))
+	eventually(t, "a member that cannot write stops after the timeout", func() (bool, string) {
+		err := slow.CanStop(t.Context())
+		return err == nil, fmt.Sprint(err)
+	})
+}
+
+func TestAnnounceStop_DeniedWithAuthentication(t *testing.T) {
+	t.Parallel()
+	m := startAll(t, configs(t, "a"))[0].member
+	ctx, server := t.Context(), m.etcd.Server
+	_, added := server.UserAdd(ctx, &pb.AuthUserAddRequest{Name: "root", Password: "secret"})
+	_, granted := server.UserGrantRole(ctx, &pb.AuthUserGrantRoleRequest{User: "root", Role: "root"})
+	_, enabled := server.AuthEnable(ctx, &pb.AuthEnableRequest{})
+	if err := errors.Join(added, granted, enabled); err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "the announcement is denied", func() (bool, string) { return m.announceStop(ctx), "not denied" })
 }

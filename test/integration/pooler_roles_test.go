@@ -21,6 +21,13 @@ func TestPooler_SessionsSurviveNewPassword(t *testing.T) {
 	s.must(s.StartPoolers(s.ctx))
 	clients := s.declarePooledRole()
 	s.step("a rotation, a switchover and a rolling restart", func(s *scenario) {
+		// A pooler that starts before the leader has created its role logs a failed login too.
+		var logged []int
+		for _, p := range s.Poolers {
+			log, err := os.ReadFile(p.LogFile())
+			s.must(err)
+			logged = append(logged, len(log))
+		}
 		s.ctlSucceeds("rotate-password", "shop", "--force")
 		for _, command := range [][]string{{"switchover", "--force"}, {"restart", "--rolling", "--force"}} {
 			s.ctlSucceeds(command[0], command[1:]...)
@@ -29,9 +36,11 @@ func TestPooler_SessionsSurviveNewPassword(t *testing.T) {
 			}
 			s.waitStable()
 		}
-		for _, p := range s.Poolers {
-			if log, err := os.ReadFile(p.LogFile()); err != nil || strings.Contains(string(log), "password authentication failed") {
-				s.Errorf("a server login has failed: %v\n%s", err, log)
+		for i, p := range s.Poolers {
+			log, err := os.ReadFile(p.LogFile())
+			s.must(err)
+			if strings.Contains(string(log[logged[i]:]), "password authentication failed") {
+				s.Errorf("a server login has failed:\n%s", log)
 			}
 		}
 	})

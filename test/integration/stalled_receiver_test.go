@@ -5,6 +5,7 @@ package integration
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -66,6 +67,10 @@ func (s *scenario) startStalledReceiver(from *cluster.Member, logical bool) {
 	if logical {
 		name := fmt.Sprintf("feed_%d", cluster.Mono())
 		s.sql(from, "SELECT pg_create_logical_replication_slot('"+name+"', 'test_decoding')")
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the leader to publish the slot", func(ctx context.Context) (bool, string) {
+			status, err := s.Get(ctx, "status")
+			return strings.Contains(status, name), fmt.Sprint(status, err)
+		}))
 		start = "START_REPLICATION SLOT " + name + " LOGICAL 0/0"
 	}
 	s.sql(from, "DROP TABLE IF EXISTS filler")

@@ -116,6 +116,22 @@ func TestStall_HungServerIsReplaced(t *testing.T) {
 	s.step("postmaster", replacesStalledPrimary(noLoss, freezes(cluster.Postmaster)))
 }
 
+// stallSharedStorage stalls all disks, resumes those of the standbys, and checks that the primary stays the leader until
+// shortly afterwards. The returned function resumes its disk.
+func (s *scenario) stallSharedStorage(primary *cluster.Member) func() {
+	s.Helper()
+	resume, resumeStandbys := s.stallDisks(primary), s.stallDisks(s.Others(primary)...)
+	s.waitRule(primary, "leader.stalled")
+	leads := func(ctx context.Context) (bool, string) {
+		leader, err := s.Get(ctx, "leader")
+		return err != nil || strings.TrimSpace(leader) == primary.Name, leader
+	}
+	s.must(s.Holds(s.ctx, 2*stallTimeout, primary.Name+" stays the leader", leads))
+	resumeStandbys() // the volumes on shared storage do not recover at the same instant
+	s.must(s.Holds(s.ctx, 3*time.Second, primary.Name+" has time to recover too", leads))
+	return resume
+}
+
 // The state directories and the fencers' logs are on the stalled disks too.
 func TestStall_DiskInQuorumMode(t *testing.T) {
 	t.Parallel()
@@ -124,17 +140,22 @@ func TestStall_DiskInQuorumMode(t *testing.T) {
 	s.step("all members", func(s *scenario) {
 		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
 		fault, postmaster := cluster.Mono(), primary.PostmasterPID()
-		resume := s.stallDisks(append(s.Others(primary), primary)...)
-		s.waitRule(primary, "leader.stalled")
-		s.must(s.Holds(s.ctx, 2*stallTimeout, primary.Name+" stays the leader", func(ctx context.Context) (bool, string) {
-			leader, err := s.Get(ctx, "leader")
-			return err != nil || strings.TrimSpace(leader) == primary.Name, leader
-		}))
+		resume := s.stallSharedStorage(primary)
 		resume()
 		s.waitWritesOn(w, primary)
 		if primary.PostmasterPID() != postmaster {
 			s.Error("PostgreSQL was restarted")
 		}
+		s.verify(noLoss, fault, w, nil)
+	})
+	s.step("only the standbys recover", func(s *scenario) {
+		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
+		fault := cluster.Mono()
+		resume := s.stallSharedStorage(primary)
+		next, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
+		s.must(err)
+		s.waitWritesOn(w, next)
+		resume()
 		s.verify(noLoss, fault, w, nil)
 	})
 	s.setStallTimeout(0)

@@ -54,15 +54,6 @@ func TestShutdown_StalledWALReceivers(t *testing.T) {
 // just before the fault, like a subscriber in a retry loop, so the agent may not have observed it yet.
 func (s *scenario) startStalledReceiver(from *cluster.Member, logical bool) {
 	s.Helper()
-	conn, err := s.Connect(s.ctx, from.DSN(), func(c *pgx.ConnConfig) {
-		c.RuntimeParams["application_name"], c.RuntimeParams["replication"] = "archive", "database"
-	})
-	s.must(err)
-	s.Cleanup(func() {
-		ctx, cancel := context.WithCancel(context.Background())
-		cancel()
-		_ = conn.Close(ctx) // the connection cannot be closed cleanly while it is streaming
-	})
 	start := "START_REPLICATION PHYSICAL " + s.sql(from, "SELECT pg_current_wal_lsn()")
 	if logical {
 		name := fmt.Sprintf("feed_%d", cluster.Mono())
@@ -73,6 +64,15 @@ func (s *scenario) startStalledReceiver(from *cluster.Member, logical bool) {
 		}))
 		start = "START_REPLICATION SLOT " + name + " LOGICAL 0/0"
 	}
+	conn, err := s.Connect(s.ctx, from.DSN(), func(c *pgx.ConnConfig) {
+		c.RuntimeParams["application_name"], c.RuntimeParams["replication"] = "archive", "database"
+	})
+	s.must(err)
+	s.Cleanup(func() {
+		ctx, cancel := context.WithCancel(context.Background())
+		cancel()
+		_ = conn.Close(ctx) // the connection cannot be closed cleanly while it is streaming
+	})
 	s.sql(from, "DROP TABLE IF EXISTS filler")
 	s.sql(from, "CREATE TABLE filler AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 500000) AS i")
 	conn.PgConn().Exec(s.ctx, start)

@@ -16,6 +16,10 @@ import (
 // diskTestValidity is how long after its start a successful test shows that a standby's disks work.
 const diskTestValidity = 5 * time.Second
 
+// diskRecoveryDelay is how long a standby's tests do not count after its own disk was stalled. If the storage is shared,
+// the leader recovers at about the same time, and must notice that before it is offered a successor.
+const diskRecoveryDelay = 10 * time.Second
+
 // stallCheck detects that the primary is stalled, and tests a standby's disks while the leader reports a stall.
 type stallCheck struct {
 	probe  *postgres.StallProbe
@@ -24,6 +28,8 @@ type stallCheck struct {
 	observe func()
 	// diskTested is the start of the last successful test of the disks.
 	diskTested atomic.Int64
+	// diskTrusted is the end of diskRecoveryDelay.
+	diskTrusted atomic.Int64
 }
 
 // KeepCheckingProgress checks the leader's primary for a stall until ctx ends. It depends neither on the observer nor on
@@ -89,15 +95,23 @@ func (s *Server) diskTestWork(v *election.View) task.Work {
 		if err := s.stalls.probe.TestDisks(); err != nil {
 			return err
 		}
-		s.stalls.diskTested.Store(int64(v.Now))
+		if now := s.Clock(); diskTestExpired(v, now-v.Now) {
+			s.stalls.diskTrusted.Store(int64(now + diskRecoveryDelay))
+		} else if int64(now) >= s.stalls.diskTrusted.Load() {
+			s.stalls.diskTested.Store(int64(v.Now))
+		}
 		return nil
 	}
+}
+
+func diskTestExpired(v *election.View, age time.Duration) bool {
+	return age >= diskTestValidity+v.Policy.LoopWait
 }
 
 // DiskWorks returns election.Member.DiskWorks.
 func (s *Server) DiskWorks(v *election.View) bool {
 	tested := election.Instant(s.stalls.diskTested.Load())
-	return election.TestsDisk(v) && tested != 0 && v.Now-tested < diskTestValidity+v.Policy.LoopWait
+	return election.TestsDisk(v) && tested != 0 && !diskTestExpired(v, v.Now-tested)
 }
 
 func stallProblems(v *election.View) []problem.Problem {

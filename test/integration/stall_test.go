@@ -116,18 +116,24 @@ func TestStall_HungServerIsReplaced(t *testing.T) {
 	s.step("postmaster", replacesStalledPrimary(noLoss, freezes(cluster.Postmaster)))
 }
 
-// stallSharedStorage stalls all disks, resumes those of the standbys, and checks that the primary stays the leader until
-// shortly afterwards. The returned function resumes its disk.
-func (s *scenario) stallSharedStorage(primary *cluster.Member) func() {
+// stallSharedStorage stalls the primary's disk and the standbys, repairs the standbys, and checks that the primary stays the
+// leader until shortly afterwards. The returned function resumes its disk.
+func (s *scenario) stallSharedStorage(primary *cluster.Member, stallStandby func(*scenario, *cluster.Member) func()) func() {
 	s.Helper()
-	resume, resumeStandbys := s.stallDisks(primary), s.stallDisks(s.Others(primary)...)
+	resume := s.stallDisks(primary)
+	var repairs []func()
+	for _, m := range s.Others(primary) {
+		repairs = append(repairs, stallStandby(s, m))
+	}
 	s.waitRule(primary, "leader.stalled")
 	leads := func(ctx context.Context) (bool, string) {
 		leader, err := s.Get(ctx, "leader")
 		return err != nil || strings.TrimSpace(leader) == primary.Name, leader
 	}
 	s.must(s.Holds(s.ctx, 2*stallTimeout, primary.Name+" stays the leader", leads))
-	resumeStandbys() // the volumes on shared storage do not recover at the same instant
+	for _, repair := range repairs { // the volumes on shared storage do not recover at the same instant
+		repair()
+	}
 	s.must(s.Holds(s.ctx, 3*time.Second, primary.Name+" has time to recover too", leads))
 	return resume
 }
@@ -140,7 +146,7 @@ func TestStall_DiskInQuorumMode(t *testing.T) {
 	s.step("all members", func(s *scenario) {
 		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
 		fault, postmaster := cluster.Mono(), primary.PostmasterPID()
-		resume := s.stallSharedStorage(primary)
+		resume := s.stallSharedStorage(primary, stallsDisk)
 		resume()
 		s.waitWritesOn(w, primary)
 		if primary.PostmasterPID() != postmaster {
@@ -151,7 +157,8 @@ func TestStall_DiskInQuorumMode(t *testing.T) {
 	s.step("only the standbys recover", func(s *scenario) {
 		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
 		fault := cluster.Mono()
-		resume := s.stallSharedStorage(primary)
+		// Depending on timing, a stalled disk makes a standby unresponsive before it can start a test. This forces that case.
+		resume := s.stallSharedStorage(primary, freezes(cluster.Server))
 		next, err := s.WaitPrimary(s.ctx, recoveryTimeout, primary)
 		s.must(err)
 		s.waitWritesOn(w, next)

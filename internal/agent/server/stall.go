@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/task"
@@ -13,23 +12,13 @@ import (
 	"github.com/pgha/pgha/internal/postgres"
 )
 
-// diskTestValidity is how long after its start a successful test shows that a standby's disks work.
-const diskTestValidity = 5 * time.Second
-
-// diskRecoveryDelay is how long a standby's tests do not count after its own disk was stalled. If the storage is shared,
-// the leader recovers at about the same time, and must notice that before it is offered a successor.
-const diskRecoveryDelay = 10 * time.Second
-
 // stallCheck detects that the primary is stalled, and tests a standby's disks while the leader reports a stall.
 type stallCheck struct {
 	probe  *postgres.StallProbe
 	record func(postmaster int, s election.Stall)
 	// observe requests an observation of the server.
 	observe func()
-	// diskTested is the start of the last successful test of the disks.
-	diskTested atomic.Int64
-	// diskTrusted is the end of diskRecoveryDelay.
-	diskTrusted atomic.Int64
+	disks   diskEvidence
 }
 
 // KeepCheckingProgress checks the leader's primary for a stall until ctx ends. It depends neither on the observer nor on
@@ -91,28 +80,18 @@ func (s *Server) stallSigns() (signs stallSigns, interval time.Duration) {
 
 // diskTestWork tests the disks for a leader that is stalled.
 func (s *Server) diskTestWork(v *election.View) task.Work {
+	start, loopWait := v.Now, v.Policy.LoopWait
 	return func(context.Context) error {
 		if err := s.stalls.probe.TestDisks(); err != nil {
 			return err
 		}
-		if now := s.Clock(); diskTestExpired(v, now-v.Now) {
-			s.stalls.diskTrusted.Store(int64(now + diskRecoveryDelay))
-		} else if int64(now) >= s.stalls.diskTrusted.Load() {
-			s.stalls.diskTested.Store(int64(v.Now))
-		}
+		s.stalls.disks.recordSuccess(start, s.Clock(), loopWait)
 		return nil
 	}
 }
 
-func diskTestExpired(v *election.View, age time.Duration) bool {
-	return age >= diskTestValidity+v.Policy.LoopWait
-}
-
 // DiskWorks returns election.Member.DiskWorks.
-func (s *Server) DiskWorks(v *election.View) bool {
-	tested := election.Instant(s.stalls.diskTested.Load())
-	return election.TestsDisk(v) && tested != 0 && !diskTestExpired(v, v.Now-tested)
-}
+func (s *Server) DiskWorks(v *election.View) bool { return s.stalls.disks.works(v) }
 
 func stallProblems(v *election.View) []problem.Problem {
 	if !election.ReportsStall(v) {

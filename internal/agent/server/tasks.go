@@ -90,7 +90,7 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 	return []*task.Task{
 		{
 			Step:     task.Named("test the disks"),
-			While:    task.Scope{Name: "while the leader is stalled", Active: election.TestsDisk},
+			While:    task.Scope{Name: "while the leader is stalled", Active: s.stalls.disks.observe},
 			Interval: time.Second, Timeout: time.Minute, Due: s.diskTestWork,
 		},
 		{

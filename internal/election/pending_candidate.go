@@ -64,15 +64,13 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 	if name := slowStandby(v); name != "" && v.Now-vacancy.Since < slowStandbyTimeout {
 		why, left = name+" has not reported its WAL position yet", slowStandbyTimeout-(v.Now-vacancy.Since)
 	}
-	if released(c, *vacancy) && !lacksReleased(v) {
+	last := leaderBeforeStart(v)
+	if last == "" && released(c, *vacancy) && !lacksReleased(v) {
 		return why, left
 	}
 	begin := max(vacancy.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
-	if p, _ := v.Probes.Response(c.Release.Name); released(c, *vacancy) && vacancy.Revision == 0 && !p.Responded &&
-		!p.Pending.Expected && begin+v.Policy.TTL > v.Now {
-		// This agent has just started. The other agents may be starting too, and the last leader may be the slowest.
-		why, left = fmt.Sprintf("%s shut down as the leader with more WAL and is not responding yet",
-			c.Release.Name), begin+v.Policy.TTL-v.Now
+	if p, _ := v.Probes.Response(last); last != "" && !p.Responded && !p.Pending.Expected && begin+v.Policy.TTL > v.Now {
+		why, left = last+" was the last leader, may have more WAL, and is not responding yet", begin+v.Policy.TTL-v.Now
 	}
 	if name, rest := leaderAfterSharedOutage(v); rest > left {
 		why, left = name+" lost its lease together with this member and may be about to return", rest
@@ -80,7 +78,7 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 	for _, p := range v.Probes.Responses {
 		s := p.Pending
 		timeout := v.Policy.TTL
-		if s.NoStore {
+		if s.NoStore && p.Name != last {
 			timeout = min(timeout, noStoreTimeout)
 		}
 		rest := begin + timeout - v.Now
@@ -102,6 +100,27 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		}
 	}
 	return why, left
+}
+
+// leaderBeforeStart returns the last leader if its key was gone before this agent started and it may have commits that this
+// member lacks, and otherwise "". The whole cluster is then probably starting, and that member may be the slowest. Only a
+// shutdown checkpoint shows where its WAL ends, and a leader that was killed has recorded none.
+func leaderBeforeStart(v *View) string {
+	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
+	switch {
+	case vacancy.Revision != 0:
+		return ""
+	case released(c, vacancy) && c.Release.Checkpoint != 0:
+		if lacksReleased(v) {
+			return c.Release.Name
+		}
+		return ""
+	case v.Store.LastLeader != "": // the agent has seen a key, and has only missed its deletion
+		return ""
+	case v.Policy.StandbyCluster, c.LeaderEpoch.Holder == v.Self.Name:
+		return ""
+	}
+	return c.LeaderEpoch.Holder
 }
 
 // slowStandby returns a member that may have more WAL and is registered as a running standby, but did not respond to

@@ -59,7 +59,7 @@ func pendingRows() []row {
 		waits("a standby missed the probe", "c has not reported its WAL position", PendingCandidate{},
 			silent(time.Second, unchanged)),
 		waits("a standby missed the probe after a crashed leader released the key", "c has not reported its WAL position",
-			PendingCandidate{}, silent(time.Second, func(v *View, _ *Member) { shutDown(0)(v) })),
+			PendingCandidate{}, silent(time.Second, func(v *View, _ *Member) { shutDown(0)(v); v.Store.Vacancy.Revision = leaderRev })),
 		leads("a standby missed the probes for two seconds", PendingCandidate{}, silent(slowStandbyTimeout, unchanged)),
 		leads("a standby missed the probe but cannot have more WAL", PendingCandidate{},
 			silent(time.Second, func(v *View, _ *Member) { shutDown(100)(v) })),
@@ -109,6 +109,17 @@ func pendingRows() []row {
 			shutDown(170)(v)
 			v.Store.Vacancy.Revision = leaderRev
 		}),
+		waits("a leader that was killed during its shutdown is not back yet", "not responding yet", PendingCandidate{},
+			shutDown(0)),
+		waits("a leader that was killed during its shutdown is in crash recovery", "a has 70 more bytes", ahead, shutDown(0)),
+		waits("a leader whose key expired before this agent started is not back yet", "not responding yet",
+			PendingCandidate{}, func(v *View) { v.Store.Vacancy.Revision = 0 }),
+		waits("at startup, a leader without the store gets as much time as a silent one", "a has 70 more bytes", cut,
+			func(v *View) { shutDown(170)(v); since(noStoreTimeout)(v) }),
+		leads("the wait for a leader that was killed ends after the ttl", PendingCandidate{},
+			func(v *View) { shutDown(0)(v); since(testTTL)(v) }),
+		leads("no wait for a crashed leader after the store's history was compacted", PendingCandidate{},
+			func(v *View) { shutDown(0)(v); v.Store.LastLeader = "a" }),
 		leads("no wait for a leader that shut down with no more WAL", PendingCandidate{}, shutDown(100)),
 		waits("a long store outage does not count toward the wait", "a has 70 more bytes", ahead, func(v *View) {
 			since(10 * testTTL)(v)

@@ -395,7 +395,10 @@ func TestVacancyProven(t *testing.T) {
 		{"a release record of an older key", release(leaderRev-1, 90), false},
 		{"a release record for a later key", release(leaderRev+1, 90), false},
 		{"a release record that is older than the leader epoch", release(leaderRev, leaderRev-1), false},
-		{"a release record read by an agent that started later", startedLate(release(leaderRev, 90)), true},
+		{"a release record read by an agent that started later", startedLate(func(v *View) {
+			release(leaderRev, 90)(v)
+			v.Store.Cluster.Release.Checkpoint, v.Store.Cluster.Release.Timeline = v.Local.LSN, v.Local.Timeline
+		}), true},
 		{"a stale release record read by an agent that started later", startedLate(release(leaderRev-20, leaderRev-10)), false},
 		{
 			"a release record older than a Patroni leader's position, read by an agent that started later",

@@ -323,8 +323,8 @@ var raceRules = []rule{
 			"the consensus store yet, and one second for a less degraded member, or one with a higher " +
 			"`failover_priority`, that has not responded yet or is still receiving the WAL of a clean shutdown. It " +
 			"waits two seconds for a registered standby that does not respond and may have more WAL. It waits for " +
-			"an unresponsive last leader in only two cases: up to " +
-			"one `ttl` if it shut down with more WAL and this agent has just started, and up to five seconds if " +
+			"a last leader that is not ready in two further cases: up to " +
+			"one `ttl` if it may have more WAL and this agent has just started, and up to five seconds if " +
 			"this member's own lease has just expired too.",
 		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },
 		then: func(v *View) Plan {

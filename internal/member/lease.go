@@ -235,7 +235,11 @@ func (m *Member) extend(ctx context.Context, leadership election.LeaderLease) bo
 			m.log.Error("could not re-arm the fencer while the cluster is paused", zap.Error(err))
 			return false
 		}
-		m.With(func() { m.Armed = arm })
+		kept := false
+		if m.With(func() { m.Armed, kept = arm, m.Keeps(leadership.Revision) }); !kept {
+			m.disarmExpired(ctx, arm) // a concurrent release may not have seen this arm
+			return false
+		}
 	case lease.Renew:
 		if err := m.Fencer.renew(ctx, armed, leadership.Lease, leadership.Revision, m.token(leadership).Until); err != nil {
 			m.notRenewed(ctx, err)

@@ -64,6 +64,7 @@ func corpus() []uint64 {
 		Features + 1418, Features + 1510, Rough + Features + 31, Rough + Features + 45,
 		Sites + Paused + 2, Sites + Paused + 920, 2449958197289556991, Sites + 10806, 1152921545606851078,
 		2377900644251632702,
+		2486002584518408997, // a renewal during a pause overtakes the release of the key
 	}
 	for s := range uint64(20) {
 		seeds = append(seeds, s, Moved+s, Standby+s, Sites+s)

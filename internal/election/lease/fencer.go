@@ -33,7 +33,7 @@ func (k Keeper) Extend(own election.LeaderLease, f election.Fencer, paused bool)
 		return Refused
 	case k.Leadership.Held() && (k.Leadership.Revision != own.Revision || k.Leadership.TTL < own.TTL):
 		return Refused
-	case f.Alive && !f.Armed && paused:
+	case f.Alive && !f.Armed && paused && k.Keeps(own.Revision): // a release disarms it deliberately
 		return ArmAgain
 	default:
 		return Renew

@@ -130,6 +130,9 @@ func (k Keeper) ReleasePending(revision int64) bool {
 	return k.Releasing != 0 && k.Releasing == revision
 }
 
+// Keeps reports whether this member has a leader lease and is not releasing the key at the given revision.
+func (k Keeper) Keeps(revision int64) bool { return k.Leadership.Held() && !k.ReleasePending(revision) }
+
 // Lose records that the leader key of an earlier incarnation disappeared before it could be rewritten. Any key now
 // attached to that lease does not belong to this agent.
 func (k *Keeper) Lose(own election.LeaderLease) {

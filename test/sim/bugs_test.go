@@ -175,7 +175,7 @@ func recoveryBugs() []seededBug {
 		},
 		{bug: BugSlotAhead, check: []string{SlotSkipsNothing}, kinds: []string{"switchover"}, tune: withSlots},
 		{
-			bug: BugDuplicateTimelines, from: 984, check: []string{OneHistory},
+			bug: BugDuplicateTimelines, from: 2316, check: []string{OneHistory},
 			kinds: []string{"isolate", "power off", "kill everything"},
 		},
 	}

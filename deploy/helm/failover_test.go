@@ -20,7 +20,7 @@ import (
 // TestSmoke is the short installation that `make kube-smoke` runs.
 func TestSmoke(t *testing.T) {
 	r := newRelease(t, "smoke")
-	r.install(exporterOnly)
+	r.install(exporterOnly + "antiAffinity: required\n") // a standby in the primary's zone would not become a voter
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)
 	r.waitForEtcd(3)

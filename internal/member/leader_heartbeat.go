@@ -89,7 +89,8 @@ func (m *Member) lastQuorumHeartbeat() (at election.Instant, voters bool) {
 func (m *Member) leads() bool {
 	openPrimary := m.Local.Role == election.RolePrimary && m.gate.passed
 	standbyLeader := m.Policy.StandbyCluster && m.Local.Role == election.RoleStandby
-	return openPrimary || standbyLeader
+	// Unlike a primary, a standby leader is not stopped before its key is released.
+	return openPrimary || standbyLeader && m.Keeps(m.Leadership.Revision)
 }
 
 // ServeUntil returns until when this member may pass health checks as the leader, or zero if it may not. It is computed

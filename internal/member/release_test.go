@@ -164,3 +164,41 @@ func TestResign_EndsRoleWithoutObservation(t *testing.T) {
 		}
 	})
 }
+
+// A standby leader keeps its server running during a release. Its health check must fail even if a concurrent request,
+// such as one for a shorter ttl, has rearmed the fencer.
+func TestRelease_StandbyLeaderFailsHealthCheck(t *testing.T) {
+	for name, c := range map[string]struct {
+		outcome func(m *Member, revision int64)
+		serves  bool
+	}{
+		"in flight":               {func(*Member, int64) {}, false},
+		"applied, response lost":  {func(m *Member, revision int64) { m.Settled(revision, 0) }, false},
+		"lost, and key rewritten": {func(m *Member, revision int64) { m.Settled(revision, revision+1) }, true},
+		"not sent":                {func(m *Member, _ int64) { m.NotSent() }, true},
+	} {
+		m := servingLeader(t)
+		m.Policy.StandbyCluster, m.Local.Role = true, election.RoleStandby
+		m.Release(m.Leadership.Revision)
+		c.outcome(m, m.Leadership.Revision)
+		if serves := m.ServeUntil() != 0; serves != c.serves {
+			t.Errorf("%s: passes the health check: %t", name, serves)
+		}
+	}
+}
+
+// The member drops its leader lease only after the archiver has finished. A reconnected fencer must not be armed until then.
+func TestGiveKey_LostResponseEndsUseOfKey(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, h := asPrimary(t)
+		h.down()
+		m.faults(memory.Faults{Writes: memory.UnknownDone})
+		if err := m.giveKey(t.Context(), m.now(), dcs.ReleaseLeader(m.Leadership.Revision, election.Release{Name: "a"}, nil)); err != nil {
+			t.Fatal(err)
+		}
+		h.connect(func(st *fencer.State) { st.Armed = false })
+		if m.Reconnected(t.Context()); h.fence().Armed {
+			t.Error("the fencer was armed for a released key")
+		}
+	})
+}

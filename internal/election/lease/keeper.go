@@ -117,10 +117,13 @@ func (k *Keeper) Release(revision int64) { k.Releasing, k.Released = revision, r
 // NotSent reverts Release when the request was not executed and never will be.
 func (k *Keeper) NotSent() { k.Releasing = 0 }
 
-// Settled ends Release once the outcome of the request is known. revision is the key's current revision, or zero if it
-// was released.
+// Settled records the outcome of a release. revision is the key's current revision, or zero if it was released. In that
+// case Release stays in effect until Drop or Lose.
 func (k *Keeper) Settled(was, revision int64) {
-	if k.Releasing = 0; revision != 0 && k.Leadership.Revision == was {
+	if revision == 0 {
+		return
+	}
+	if k.Releasing = 0; k.Leadership.Revision == was {
 		k.Leadership.Revision = revision
 	}
 }

@@ -105,6 +105,14 @@ func upgrade(ctx context.Context, sc *injection) error {
 	if err := sc.requireRunning(m, cluster.Agent); err != nil || m.Frozen() {
 		return orSkipped(err, m)
 	}
+	// An operation may have started the agent a moment ago, and Go's runtime discards SIGUSR1 until the program asks for
+	// it. An agent that the step's first fault keeps from starting handles the signal too.
+	err := sc.s.until(ctx, sc.s.o.ttl, func(context.Context) (bool, string) {
+		return m.Logged("agent started", fmt.Sprintf(`"pid": %d,`, m.AgentPID())), "the agent has not started"
+	})
+	if err != nil && !sc.second {
+		return err
+	}
 	if old := sc.s.o.oldAgent; old != "" && !sc.s.o.soak {
 		next, way := old, ", to the other version"
 		if m.Source() == old {

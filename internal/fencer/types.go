@@ -227,6 +227,8 @@ const (
 	// EventObserved means that a writable server without a token was detected, but the policy or a grace period
 	// protects it.
 	EventObserved EventKind = "observed"
+	// EventHealth means that State.BackupPID, NetFence or Problems has changed. Pid is the backup fencer's.
+	EventHealth EventKind = "health"
 	// EventClosed is a client's last event and means that the connection has ended.
 	EventClosed EventKind = "closed"
 )
@@ -244,6 +246,9 @@ type Event struct {
 	Reason string `json:"reason,omitempty"`
 	// Lingering is the same as State.Lingering.
 	Lingering []int `json:"lingering,omitempty"`
+	// NetFence and Problems are the same as in State. They are set for EventHealth.
+	NetFence NetFenceState `json:"network_fence,omitempty"`
+	Problems []string      `json:"problems,omitempty"`
 }
 
 // Now returns CLOCK_BOOTTIME, the clock of every absolute time in this package. It includes the time that the machine

@@ -60,6 +60,8 @@ type Fencer struct {
 	// generation counts local changes of the state. A state response is stale if an event or another request has
 	// changed the state since the query was sent.
 	generation uint64
+	// healthEvents counts EventHealth, which outdates only its own fields of a state response.
+	healthEvents uint64
 	// reloads counts requested reloads, and reloaded is the last one that reached the server.
 	reloads, reloaded uint64
 	// reloading counts the reload requests in flight.
@@ -117,8 +119,10 @@ func (g *Fencer) mayLead(ctx context.Context) error {
 	if g.Lacks == nil {
 		return nil
 	}
-	_ = g.Refresh(ctx)
-	st, _ := g.State()
+	st, err := g.query(ctx) // the cached state may predate the arm
+	if err != nil {
+		return fmt.Errorf("could not check the fencer's capabilities: %w", err)
+	}
 	if lacks := g.lacks(st, true); lacks != "" {
 		return fmt.Errorf("%w: %s", ErrMayNotLead, lacks)
 	}
@@ -173,6 +177,8 @@ func (g *Fencer) Event(ev fencer.Event) {
 	case fencer.EventObserved:
 		log.Warn("PostgreSQL is writable without the leader lease; not fencing it, because the cluster is paused or " +
 			"not managed yet")
+	case fencer.EventHealth:
+		log.Debug("the fencer's health changed", zap.Strings("problems", ev.Problems))
 	case fencer.EventClosed:
 		log.Warn("lost the connection to the fencer process")
 	}
@@ -183,7 +189,9 @@ func (g *Fencer) Event(ev fencer.Event) {
 func (g *Fencer) note(ev fencer.Event) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.generation++
+	if ev.Kind != fencer.EventHealth {
+		g.generation++
+	}
 	switch ev.Kind {
 	case fencer.EventExited:
 		g.exited = ev.Pid
@@ -208,6 +216,9 @@ func (g *Fencer) note(ev fencer.Event) {
 		g.ended(ev.Arm)
 	case fencer.EventKilled:
 		g.dying = true
+	case fencer.EventHealth:
+		g.healthEvents++
+		g.state.BackupPID, g.state.NetFence, g.state.Problems = ev.Pid, ev.NetFence, ev.Problems
 	case fencer.EventObserved, fencer.EventClosed:
 	}
 }
@@ -270,15 +281,21 @@ func (g *Fencer) Recheck(ctx context.Context) {
 // Otherwise a server that has just stopped would appear to run forever, and one that has just started would appear to
 // be down.
 func (g *Fencer) Refresh(ctx context.Context) error {
+	_, err := g.query(ctx)
+	return err
+}
+
+// query is like Refresh, but also returns the response.
+func (g *Fencer) query(ctx context.Context) (fencer.State, error) {
 	var st fencer.State
-	var generation uint64
-	g.with(func() { generation = g.generation })
+	var generation, healthEvents uint64
+	g.with(func() { generation, healthEvents = g.generation, g.healthEvents })
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) (err error) {
 		st, err = c.State(ctx)
 		return err
 	})
 	if err != nil {
-		return err
+		return st, err
 	}
 	g.with(func() {
 		g.stalled = false
@@ -288,8 +305,12 @@ func (g *Fencer) Refresh(ctx context.Context) error {
 		if g.state.Policy == policyUnknown {
 			st.Policy = policyUnknown // this query may have overtaken the last SetPolicy request
 		}
+		last := g.state
 		g.state = st
+		if g.healthEvents != healthEvents {
+			g.state.BackupPID, g.state.NetFence, g.state.Problems = last.BackupPID, last.NetFence, last.Problems
+		}
 		g.dying, g.startUnconfirmed = st.Busy, st.Starting
 	})
-	return nil
+	return st, nil
 }

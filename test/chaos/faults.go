@@ -110,7 +110,7 @@ func upgrade(ctx context.Context, sc *injection) error {
 	err := sc.s.until(ctx, sc.s.o.ttl, func(context.Context) (bool, string) {
 		return m.Logged("agent started", fmt.Sprintf(`"pid": %d,`, m.AgentPID())), "the agent has not started"
 	})
-	if err != nil && !sc.second {
+	if err != nil && (!sc.second || !m.Running() || ctx.Err() != nil) {
 		return err
 	}
 	if old := sc.s.o.oldAgent; old != "" && !sc.s.o.soak {

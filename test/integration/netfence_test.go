@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -132,14 +133,43 @@ func TestNetFence_WithoutRoot(t *testing.T) {
 	s.step("the fencer is replaced", func(s *scenario) {
 		old := s.waitStable()
 		s.must(old.Kill9(s.ctx, cluster.Fencers))
-		s.must(s.WaitFor(s.ctx, shortTimeout, "the new fencer to maintain the network fence",
-			func(ctx context.Context) (bool, string) {
-				resp, err := old.HTTP(ctx, "GET", "/pgha/status", nil)
-				next := fmt.Sprintf(`"fencer":{"connected":true,"pid":%d,`, old.FencerPID())
-				return err == nil && strings.Contains(resp.Body, next) &&
-					strings.Contains(resp.Body, `"network_fence":"up"`), fmt.Sprint(resp, err)
-			}))
+		s.waitNetFenceUp(old)
 	})
+}
+
+// TestNetFence_SurvivesRepeatedKills checks that the agent, which has dropped its capabilities, leaves the replacement
+// of a fencer to the backup fencer, even to one that started after the agent connected.
+func TestNetFence_SurvivesRepeatedKills(t *testing.T) {
+	t.Parallel()
+	o := netFenceOptions("auto")
+	o.Names = []string{"a", "b"}
+	s := newScenario(t, o)
+	m := s.waitStable()
+	s.waitNetFenceUp(m)
+	for _, kind := range slices.Repeat([]cluster.Kind{cluster.BackupFencer, cluster.Fencer, cluster.Fencer}, 2) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "a ready backup fencer", func(context.Context) (bool, string) {
+			found, err := m.Processes(cluster.BackupFencer)
+			if len(found) != 1 || found[0].PPID != m.FencerPID() {
+				return false, fmt.Sprint(found, err)
+			}
+			log, err := os.ReadFile(filepath.Join(m.StateDir(), "fencer.log"))
+			ready := fmt.Sprintf(`backup fencer is ready {"fencer_pid": %d,`, found[0].PID)
+			return strings.Contains(string(log), ready), fmt.Sprint(found, err)
+		}))
+		s.must(m.Kill9(s.ctx, kind))
+		s.waitNetFenceUp(m)
+	}
+}
+
+func (s *scenario) waitNetFenceUp(m *cluster.Member) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the current fencer to maintain the network fence",
+		func(ctx context.Context) (bool, string) {
+			resp, err := m.HTTP(ctx, "GET", "/pgha/status", nil)
+			current := fmt.Sprintf(`"fencer":{"connected":true,"pid":%d,`, m.FencerPID())
+			return err == nil && strings.Contains(resp.Body, current) &&
+				strings.Contains(resp.Body, `"network_fence":"up"`), fmt.Sprint(resp, err)
+		}))
 }
 
 // checkNetAdmin checks whether the member's processes of the given kind have CAP_NET_ADMIN. It inspects at least one

@@ -115,6 +115,7 @@ func (t *backupSupervisor) start() (*child, error) {
 	}
 	_ = unix.Close(c.pidfd)
 	t.s.sh.spare[spareBackup].Store(int64(c.pid))
+	t.s.emitHealth()
 	return c, nil
 }
 

@@ -212,6 +212,7 @@ func (s *server) handshake(a *agentConn, reader *bufio.Reader) error {
 		slog.String("incarnation", req.Hello.Incarnation))
 	state := s.state()
 	a.reply(fencer.Response{ID: req.ID, State: &state})
+	s.emitHealth()
 	return nil
 }
 

@@ -21,6 +21,7 @@ const maxDeadline = time.Hour
 
 // handleRequest executes one request. A rejected request has no effect.
 func (s *server) handleRequest(a *agentConn, req fencer.Request) {
+	defer s.emitHealth()
 	s.maybeCollect()
 	resp := fencer.Response{ID: req.ID}
 	var err error
@@ -70,6 +71,23 @@ func (s *server) handleRequest(a *agentConn, req fencer.Request) {
 	if req.Op == fencer.OpShutdown {
 		close(s.quit)
 	}
+}
+
+// emitHealth sends EventHealth if there was a change. The agent does not poll the state.
+func (s *server) emitHealth() {
+	if s.current(nil) {
+		return // no agent is connected, and the fencer may still be starting
+	}
+	s.healthMu.Lock()
+	defer s.healthMu.Unlock()
+	st := s.state()
+	if st.BackupPID == s.health.Pid && st.NetFence == s.health.NetFence && slices.Equal(st.Problems, s.health.Problems) {
+		return
+	}
+	s.health = fencer.Event{
+		Kind: fencer.EventHealth, Pid: st.BackupPID, At: fencer.Now(), NetFence: st.NetFence, Problems: st.Problems,
+	}
+	s.emit(s.health)
 }
 
 func (s *server) state() fencer.State {
@@ -465,6 +483,7 @@ func (s *server) saveSoon() {
 
 // save writes the state file. A failure is reported as a problem until a later save succeeds.
 func (s *server) save() error {
+	defer s.emitHealth()
 	s.saveMu.Lock()
 	defer s.saveMu.Unlock()
 	s.mu.Lock()

@@ -126,6 +126,9 @@ type server struct {
 	isInit   bool
 	handled  atomic.Uint64
 
+	healthMu sync.Mutex   // orders EventHealth; taken before mu
+	health   fencer.Event // the last one
+
 	opMu sync.Mutex
 
 	mu          sync.Mutex

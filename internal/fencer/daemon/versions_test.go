@@ -67,6 +67,7 @@ func versionResponses() []fencer.Response {
 		{Event: &fencer.Event{Kind: fencer.EventExpired, At: 5, Arm: 4, Reason: "r"}},
 		{Event: &fencer.Event{Kind: fencer.EventKilled, Pid: 11, At: 5, Reason: "r"}},
 		{Event: &fencer.Event{Kind: fencer.EventObserved, Pid: 11, At: 5, Reason: "r"}},
+		{Event: &fencer.Event{Kind: fencer.EventHealth, Pid: 14, At: 5, NetFence: fencer.NetFenceFailed, Problems: []string{"p"}}},
 		{Event: &fencer.Event{Kind: fencer.EventClosed, At: 5, Reason: fencer.ErrSuperseded.Error()}},
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -136,6 +137,9 @@ func (s *runner) gapRefuted(summary string, timeline int) bool {
 	if _, err := fmt.Sscanf(positions, "%X/%X to %X/%X", &fromHigh, &fromLow, &toHigh, &toLow); err != nil {
 		return false
 	}
+	if s.precedesAllBackups(election.LSN(toHigh<<32 | toLow)) {
+		return true // no restore needs this WAL, and pgBackRest expires it
+	}
 	archives, _ := filepath.Glob(filepath.Join(s.c.Dir, "repository/archive/*/*-*"))
 	if len(archives) == 0 {
 		return false
@@ -160,6 +164,18 @@ func (s *runner) gapRefuted(summary string, timeline int) bool {
 	}
 	s.soak.refutedGaps = append(s.soak.refutedGaps, summary)
 	return true
+}
+
+// precedesAllBackups reports whether the repository has backups, and none of them starts before lsn.
+func (s *runner) precedesAllBackups(lsn election.LSN) bool {
+	info, err := os.ReadFile(filepath.Join(s.c.Dir, "repository/backup", s.c.Options.Scope, "backup.info"))
+	starts := regexp.MustCompile(`"backup-lsn-start":"([^"]*)"`).FindAllSubmatch(info, -1)
+	for _, match := range starts {
+		if start, err := election.ParseLSN(string(match[1])); err != nil || start < lsn {
+			return false
+		}
+	}
+	return err == nil && len(starts) > 0
 }
 
 func (s *runner) noOperationRuns(ctx context.Context) error {

@@ -262,8 +262,13 @@ func (rw *Rewinder) canRecover() error {
 	var last election.LSN
 	have := map[election.LSN]bool{} // on any timeline, since a child's first segment starts with its parent's WAL
 	for _, e := range entries {
-		if _, n, ok := wal.ParseFileName(e.Name(), election.LSN(c.WALSegmentSize)); ok {
-			have[n], last = true, max(last, n)
+		tl, n, ok := wal.ParseFileName(e.Name(), election.LSN(c.WALSegmentSize))
+		if !ok {
+			continue
+		}
+		have[n] = true
+		if tl == c.MinRecoveryEndTimeline { // files of the abandoned timeline can lie beyond the end of the source's WAL
+			last = max(last, n)
 		}
 	}
 	var hi, lo uint64

@@ -79,8 +79,11 @@ func TestTooEarlyToFollow_AheadOfUnpromotedLeader(t *testing.T) {
 		v := healthyStandby()
 		v.Store.Cluster.Leader.Name = "a"
 		tc.with(&v)
-		if got := TooEarlyToFollow(v, tc.upstream, tc.inRecovery, tc.own, 100); got != tc.want {
+		if got := TooEarlyToFollow(v, tc.upstream, tc.inRecovery, tc.own, 100, false); got != tc.want {
 			t.Errorf("%s: %t", tc.name, got)
+		}
+		if got := TooEarlyToFollow(v, tc.upstream, tc.inRecovery, 100, 100, tc.own > 100); got != tc.want {
+			t.Errorf("%s, by an incomplete record: %t", tc.name, got)
 		}
 	}
 }

@@ -57,9 +57,32 @@ func MustUnfollowFirst(v View, upstream string) bool {
 
 // TooEarlyToFollow reports whether a running standby must not follow the leader yet because the leader is not promoted
 // and has less WAL. The histories diverge at the promotion, and the standby would be stuck at that point indefinitely.
-func TooEarlyToFollow(v View, upstream string, inRecovery Tristate, own, theirs LSN) bool {
+// It also waits if the promotion may leave it with an incomplete record beyond the fork (hazard 27).
+func TooEarlyToFollow(v View, upstream string, inRecovery Tristate, own, theirs LSN, mayEndInRecord bool) bool {
 	awaitsPromotion := upstream == v.Store.Cluster.Leader.Name && !v.Policy.StandbyCluster && inRecovery == Yes
-	return awaitsPromotion && own > theirs
+	return awaitsPromotion && (own > theirs || mayEndInRecord)
+}
+
+// RecordToDiscard returns the position of the incomplete WAL record that the server must discard before it starts, or
+// zero (hazard 27).
+func RecordToDiscard(v View) LSN {
+	if v.diverged() != DivergenceIncomplete {
+		return 0
+	}
+	return v.Local.IncompleteAt
+}
+
+// mustStopForIncomplete reports whether a running standby must be stopped to discard an incomplete record.
+func (v *View) mustStopForIncomplete() bool {
+	return v.standby() && v.diverged() == DivergenceIncomplete && v.retryIn(JobStop) == 0
+}
+
+func stopForIncomplete(v *View) Plan {
+	if v.Policy.Pause {
+		return problem("cluster is paused: PostgreSQL cannot stream until a restart discards an incomplete WAL record",
+			"pghactl restart "+v.Self.Name+", or pghactl resume")
+	}
+	return do("restarting PostgreSQL to discard an incomplete WAL record", StopServer{Fast: true})
 }
 
 // cloneSource returns the member to clone from. It prefers a source in this member's zone, then a member tagged

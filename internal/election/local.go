@@ -39,6 +39,7 @@ const (
 	DivergenceRewind                 // diverged; pg_rewind can repair it
 	DivergenceClone                  // needs a clone: same timeline ID with another history, or WAL was removed
 	DivergenceOtherSystem            // different system identifier
+	DivergenceIncomplete             // can stream after it has discarded an incomplete WAL record, which needs a restart
 )
 
 // Local is the observed state of the local server and its data directory.
@@ -98,6 +99,8 @@ type Local struct {
 	DivergenceFor    int64
 	DivergenceDetail string
 	LostBytes        uint64
+	// IncompleteAt is the position of the record for DivergenceIncomplete.
+	IncompleteAt LSN
 	// Remote is the result of the comparison with the remote cluster, if one was made.
 	Remote RemoteComparison
 	// Walsenders lists the standbys connected to this primary, by application name.
@@ -225,7 +228,7 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 		l.StreamingLostAt = max(before.StreamingLostAt, followedAt)
 	}
 	l.Divergence, l.DivergenceFor, l.DivergedAt = before.Divergence, before.DivergenceFor, before.DivergedAt
-	l.DivergenceDetail, l.LostBytes = before.DivergenceDetail, before.LostBytes
+	l.DivergenceDetail, l.LostBytes, l.IncompleteAt = before.DivergenceDetail, before.LostBytes, before.IncompleteAt
 	l.Remote = before.Remote
 	if l.Streaming && led {
 		l.Divergence = DivergenceUnknown // streaming supersedes the comparison

@@ -102,7 +102,7 @@ func anyLocal(t *rapid.T) Local {
 		UpstreamConnURL: chance(t, "upstream url", urlOf("a"), urlOf("c"), ""),
 		Streaming:       chance(t, "streaming", true, false), StreamingLostAt: anyInstant(t, "lost"),
 		Divergence: chance(t, "divergence", DivergenceUnknown, DivergenceNone, DivergenceRewind, DivergenceClone,
-			DivergenceOtherSystem),
+			DivergenceOtherSystem, DivergenceIncomplete),
 
 		DivergenceFor: chance(t, "divergence for", int64(leaderRev), 95), ConfigRev: 8,
 		Walsenders: []Walsender{{Name: "c", State: chance(t, "sender", "streaming", "catchup"), LSN: chance(t, "sent", LSN(100), 50)}, {Name: "a", State: "streaming", LSN: 100}},

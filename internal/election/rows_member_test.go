@@ -212,6 +212,18 @@ func memberDownRows() []row {
 			}, contains: "different system identifier", wake: compareInterval,
 		},
 		{
+			name: "an incomplete record needs a restart", view: healthyStandby(), rule: "member.incomplete_record",
+			with: diverged(DivergenceIncomplete), want: []Action{StopServer{Fast: true}},
+		},
+		{
+			name: "a paused member asks for that restart", view: healthyStandby(), rule: "member.incomplete_record", problem: true,
+			with: func(v *View) { diverged(DivergenceIncomplete)(v); v.Policy.Pause = true },
+		},
+		{
+			name: "an incomplete record needs no rewind", view: downStandby(), rule: "member.start",
+			with: diverged(DivergenceIncomplete), want: []Action{StartStandby{Upstream: "a", ConnURL: urlOf("a")}},
+		},
+		{
 			name: "a system identifier mismatch is checked again", view: downStandby(), rule: "member.down_diverged",
 			problem: true,
 			with:    diverged(DivergenceOtherSystem), want: []Action{CompareHistory{Leader: "a"}}, wake: compareInterval,

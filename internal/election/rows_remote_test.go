@@ -162,6 +162,10 @@ func remoteRows() []row {
 			problem: true,
 			with:    func(v *View) { divergeFromRemote(v, DivergenceOtherSystem) },
 		},
+		{
+			name: "the remote timeline begins at an incomplete record", view: standbyLeader(), rule: "remote.incomplete_record",
+			with: func(v *View) { divergeFromRemote(v, DivergenceIncomplete) }, want: []Action{StopServer{Fast: true}},
+		},
 		{name: "its server is down", view: standbyLeader(), rule: "remote.start", with: func(v *View) { v.Local.Server = ServerDown }, want: []Action{from}},
 		{
 			name: "standby_cluster is added to a running cluster", view: healthyLeader(), rule: "remote.step_down",

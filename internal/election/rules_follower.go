@@ -370,6 +370,13 @@ var followerRules = []rule{
 		then: rejoin,
 	},
 	{
+		id: "member.incomplete_record",
+		doc: "The upstream's timeline begins at an incomplete WAL record, which would make this standby skip a segment. " +
+			"The agent stops the standby, and discards the record before it starts it again (hazard 27).",
+		when: func(v *View) bool { return v.otherLeads() && v.mustStopForIncomplete() },
+		then: stopForIncomplete,
+	},
+	{
 		id: "member.unfollow",
 		doc: "This standby disconnects from a former leader, which could still send WAL that the new leader lacks. " +
 			"It has no upstream until the new leader's address is known (hazard 23).",

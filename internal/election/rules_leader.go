@@ -240,6 +240,12 @@ var leaderRules = []rule{
 		then: restartStandby,
 	},
 	{
+		id:   "remote.incomplete_record",
+		doc:  "The leader of a standby cluster proceeds as in `member.incomplete_record`.",
+		when: func(v *View) bool { return v.leadsStandbyCluster() && !v.Policy.Pause && v.mustStopForIncomplete() },
+		then: stopForIncomplete,
+	},
+	{
 		id: "remote.refuse_restart",
 		doc: "The cluster is paused, and the leader's server is a primary although `standby_cluster` is " +
 			"configured. The leader refuses a restart, because no server is started as a primary in a standby " +

@@ -152,7 +152,7 @@ func TestDecide_ExhaustiveDataDirectory(t *testing.T) {
 		pasts = append(pasts, past{results: []JobResult{r}}, past{results: []JobResult{r}, commands: reinit})
 	}
 	walk([]DataState{DataEmpty, DataCluster, DataPartial}, []bool{false, true}, func(l Local) {
-		for divergence := DivergenceUnknown; divergence <= DivergenceOtherSystem; divergence++ {
+		for divergence := DivergenceUnknown; divergence <= DivergenceIncomplete; divergence++ {
 			for _, key := range []keyState{keyOther, keyOtherStarting, keyOwnNameOtherLease} {
 				for _, w := range pasts {
 					v := healthyStandby()

@@ -18,6 +18,9 @@ func NewComparison(d postgres.Divergence) Comparison {
 	if found.Verdict == election.DivergenceNone && d.LocalTimeline == d.SourceTimeline && d.LocalLSN > d.SourceLSN {
 		found.Lacks = uint64(d.LocalLSN - d.SourceLSN)
 	}
+	if d.IncompleteAt != 0 {
+		found.Verdict, found.IncompleteAt = election.DivergenceIncomplete, d.IncompleteAt
+	}
 	return found
 }
 
@@ -40,12 +43,13 @@ func describeLoss(d postgres.Divergence) string {
 // The returned Comparison is empty unless the standby has to be repaired.
 func MayFollow(v *election.View, source string, d postgres.Divergence) (Comparison, error) {
 	switch {
-	case election.TooEarlyToFollow(*v, source, d.SourceInRecovery, d.LocalLSN, d.SourceLSN):
-		return Comparison{}, fmt.Errorf(
-			"the source is not promoted yet, and this server is %d bytes of WAL ahead of it",
-			d.LocalLSN-d.SourceLSN,
-		)
-	case d.Verdict == postgres.VerdictStreamable:
+	case election.TooEarlyToFollow(*v, source, d.SourceInRecovery, d.LocalLSN, d.SourceLSN, d.MayEndInRecord):
+		why := "the WAL may end in an incomplete record"
+		if d.LocalLSN > d.SourceLSN {
+			why = fmt.Sprintf("this server is %d bytes of WAL ahead of it", d.LocalLSN-d.SourceLSN)
+		}
+		return Comparison{}, errors.New("the source is not promoted yet, and " + why)
+	case d.Verdict == postgres.VerdictStreamable && d.IncompleteAt == 0:
 		return Comparison{}, nil
 	case source != v.Store.Cluster.Leader.Name && source != election.RemoteCluster:
 		return Comparison{}, errors.New(d.Why) // never discard WAL in favor of a member that is not the leader

@@ -241,7 +241,7 @@ func (m *Member) takeComparison(v *election.View, found Comparison) {
 	m.With(func() {
 		l := &m.Local
 		l.Divergence, l.DivergenceFor, l.DivergedAt = found.Verdict, v.Store.Cluster.Leader.ModRevision, m.rt.Now()
-		l.DivergenceDetail, l.LostBytes = found.Why, found.LostBytes
+		l.DivergenceDetail, l.LostBytes, l.IncompleteAt = found.Why, found.LostBytes, found.IncompleteAt
 	})
 }
 
@@ -335,7 +335,9 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	} else if act.ConnURL == "" { // a standby cluster that has only the remote cluster's archive
 		up = Upstream{}
 	}
-	return m.startStandby(ctx, v, up)
+	cloned := *v
+	cloned.Local.IncompleteAt = 0 // that record was in the previous data
+	return m.startStandby(ctx, &cloned, up)
 }
 
 // checkRemoteCaughtUp refuses to clone a remote cluster that is a standby and has yet to receive some of the local WAL.

@@ -190,4 +190,6 @@ type Comparison struct {
 	// Lacks is the number of bytes of local WAL that the other server, a standby that could be followed, has not
 	// received yet.
 	Lacks uint64
+	// IncompleteAt is the position of the record for election.DivergenceIncomplete.
+	IncompleteAt election.LSN
 }

@@ -190,6 +190,11 @@ func (m *Member) startStandby(ctx context.Context, v *election.View, up Upstream
 		if err := m.server.BeforeStandby(ctx, v, up); err != nil {
 			return fmt.Errorf("could not start PostgreSQL as a standby: %w", err)
 		}
+		m.With(func() {
+			if m.Local.Divergence == election.DivergenceIncomplete {
+				m.Local.Divergence = election.DivergenceNone // the record has been discarded
+			}
+		})
 	}
 	m.server.RenewFencer(ctx)
 	err := m.server.StartWithFallback(ctx, func() error { return m.launch(ctx, fencer.StartSpec{}) }, write)

@@ -51,6 +51,11 @@ type Divergence struct {
 	// Proven is Yes if the end of the local WAL matches the source byte for byte, No if it differs, and Unknown if the
 	// source no longer has that WAL or could not be queried.
 	Proven election.Tristate
+	// IncompleteAt is the position of a record that the server must discard before it streams, or zero. It is set only with
+	// VerdictStreamable; see DiscardIncompleteRecord.
+	IncompleteAt election.LSN
+	// MayEndInRecord is true if the source is a standby, and its promotion could leave an incomplete record here.
+	MayEndInRecord bool
 
 	misleading bool // equal WAL does not make the source safe to follow; see checkRecordedFork
 }
@@ -121,7 +126,7 @@ func (rw *Rewinder) CanFollow(ctx context.Context, src Source) (Divergence, erro
 	}
 	var local Position
 	if err == nil {
-		local, err = rw.wal.positionOf(o)
+		local, err = rw.wal.comparablePosition(ctx, o)
 	}
 	var d Divergence
 	if err == nil {
@@ -151,10 +156,14 @@ func (rw *Rewinder) compareWith(
 	if needsProof(d) {
 		rw.verifyWAL(ctx, sourceSide, local, &d)
 	}
-	if d.Verdict == VerdictStreamable && src.Slot != "" {
+	if d.Verdict != VerdictStreamable {
+		return d, nil
+	}
+	if src.Slot != "" {
 		sourceSide.reserveSlot(ctx)
 	}
-	return d, nil
+	err = rw.wal.checkIncompleteRecord(local, &d)
+	return d, err
 }
 
 // CompareHistories returns the verdict for two positions. It compares whole histories, including switch points: two
@@ -294,7 +303,7 @@ func (rw *Rewinder) localPosition(ctx context.Context) (Position, error) {
 		if err != nil {
 			return Position{}, err
 		}
-		return rw.wal.positionOf(o)
+		return rw.wal.comparablePosition(ctx, o)
 	}
 	c, err := rw.Data.Control()
 	if err != nil {

@@ -87,10 +87,11 @@ func (o *Observation) ReadAll() bool {
 	return o.ReceiveLSN != 0
 }
 
-// WalReceiver is the row of pg_stat_wal_receiver.
+// WalReceiver is the row of pg_stat_wal_receiver. A receiver that waits for its upstream to reach the start point is
+// "connecting", as in PostgreSQL 19. Older versions call that "streaming".
 type WalReceiver struct {
 	PID          int          `json:"pid"`
-	Status       string       `json:"status"`     // streaming, starting, connecting (19), waiting, restarting, stopping
+	Status       string       `json:"status"`     // streaming, starting, connecting, waiting, restarting, stopping
 	LatestEndLSN election.LSN `json:"latest_end"` // end of WAL last reported by the sender
 	LastMessage  time.Time    `json:"last_msg"`   // arrival time of the sender's last message
 	Port         int          `json:"port"`
@@ -431,7 +432,9 @@ SELECT json_build_object(
  'lowered', (r.waits AND current_setting('synchronous_commit') NOT IN ('on', 'remote_apply'))::int,
  'loaded', pg_conf_load_time(),
  'receiver', CASE WHEN r.rec THEN (SELECT json_build_object(
-   'pid', w.pid, 'status', w.status, 'tli', w.received_tli,
+   'pid', w.pid, 'tli', w.received_tli,
+   'status', COALESCE((SELECT 'connecting' FROM pg_stat_get_activity(w.pid) a
+     WHERE a.wait_event = 'WalReceiverUpstreamCatchup'), w.status),
    'written', w.written_lsn - '0/0', 'latest_end', w.latest_end_lsn - '0/0',
    'last_msg', w.last_msg_receipt_time, 'slot', w.slot_name, 'port', w.sender_port)
    FROM pg_stat_wal_receiver w WHERE w.sender_host IS NOT NULL) END,

@@ -23,9 +23,13 @@ import (
 const unprovenSuffix = " (history not proven)"
 
 // followsTimeline reports whether a standby has WAL of the primary's timeline, which starts at begin. A standby that is
-// past the fork on an older timeline is never sent WAL beyond the fork, so it reports more than it was sent.
+// past the fork on an older timeline is never sent WAL beyond the fork, so it reports more than it was sent. One that has
+// skipped the first segment of the timeline cannot replay beyond the fork (hazard 27).
 func (w WalSender) followsTimeline(begin election.LSN) bool {
-	return w.State == "streaming" && begin < w.FlushLSN && w.FlushLSN <= w.SentLSN
+	const minSegmentSize = 1 << 20
+	maySkip := begin != 0 && w.ReplayLSN == begin && w.FlushLSN/minSegmentSize > begin/minSegmentSize
+	flushedBeyondFork := begin < w.FlushLSN && w.FlushLSN <= w.SentLSN
+	return w.State == "streaming" && flushedBeyondFork && !maySkip
 }
 
 // UnprovenStandby is the state of a standby that PostgreSQL reports as streaming but that has no WAL of the primary's

@@ -119,6 +119,8 @@ func TestFollowsTimeline_RequiresFlushedWAL(t *testing.T) {
 		"has not reported a position":         {WalSender{State: "streaming", SentLSN: 120}, false},
 		"at the end of the parent timeline":   {WalSender{State: "streaming", SentLSN: 100, FlushLSN: 100}, false},
 		"caught up and idle":                  {WalSender{State: "streaming", SentLSN: 120, FlushLSN: 120}, true},
+		"skipped the first segment":           {WalSender{State: "streaming", SentLSN: 17 << 20, FlushLSN: 17 << 20, ReplayLSN: begin}, false},
+		"replays slowly":                      {WalSender{State: "streaming", SentLSN: 17 << 20, FlushLSN: 17 << 20, ReplayLSN: 110}, true},
 	} {
 		if got := tc.w.followsTimeline(begin); got != tc.want {
 			t.Errorf("%s: %t", name, got)

@@ -301,7 +301,7 @@ func (s *Server) WALEnd(ctx context.Context, known election.LSN) (end election.L
 func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "postgres.log") }
 
 // BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, and
-// repairs a torn last segment.
+// repairs the end of its WAL.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
 	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.Config.WithholdsWAL())); err != nil { // this does not prevent the start
 		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
@@ -326,7 +326,12 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 		// The server may start anyway and report less WAL than it has acknowledged, so invalidate its vote.
 		s.Log.Warn("could not check for torn WAL segments; this standby cannot vote in a failover until it is a "+
 			"synchronous standby again", zap.Error(err))
-		return s.pg.Data.ResetID()
+		if err := s.pg.Data.ResetID(); err != nil {
+			return err
+		}
+	}
+	if at := election.RecordToDiscard(*v); at != 0 {
+		return s.pg.Timelines.DiscardIncompleteRecord(at)
 	}
 	return nil
 }

@@ -216,7 +216,11 @@ func (r *Reader) Record(at election.LSN) (Record, error) {
 		if left == 0 {
 			break
 		}
-		if pageAt, pos, p, err = r.continued(pos, left); err != nil {
+		next := pos
+		if pageAt, pos, p, err = r.continued(next, left); err != nil {
+			if errors.Is(err, ErrNoRecord) || errors.Is(err, ErrNoSegment) {
+				err = &incompleteError{err, start, next}
+			}
 			return Record{}, err
 		}
 	}

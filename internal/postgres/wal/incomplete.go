@@ -1,0 +1,92 @@
+package wal
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// A primary writes and sends whole pages of a record before the record is complete. After its failure, the WAL of a
+// standby can therefore end in an incomplete record. No commit depends on that record, and the next timeline begins where
+// it does.
+
+// incompleteError reports a record that begins at start, but does not continue in the page at end.
+type incompleteError struct {
+	error
+	start, end uint64
+}
+
+func (e *incompleteError) Unwrap() error { return e.error }
+
+// MayEndInRecord reports whether WAL that was received up to an LSN can end in an incomplete record.
+func (r *Reader) MayEndInRecord(received election.LSN) bool { return uint64(received)%r.block == 0 }
+
+// CompleteEnd returns the end of the last complete record of a standby, given its positions. When in doubt, it returns
+// the higher of the two.
+func (r *Reader) CompleteEnd(received, replayed election.LSN) election.LSN {
+	if received <= replayed || !r.MayEndInRecord(received) {
+		return max(received, replayed)
+	}
+	at, ok := r.RecordBefore(received, replayed)
+	if !ok {
+		at, ok = r.RecordBefore(at, replayed) // the first result may be the incomplete record
+	}
+	if !ok {
+		at = replayed
+	}
+	for at < received {
+		rec, err := r.Record(at)
+		if e, ok := errors.AsType[*incompleteError](err); ok && e.end >= uint64(received) {
+			return at
+		}
+		if err != nil {
+			break
+		}
+		at = rec.End
+	}
+	return received
+}
+
+// IncompleteAcrossSegments reports whether the record at an LSN is incomplete and fills the rest of its segment.
+func (r *Reader) IncompleteAcrossSegments(at election.LSN) bool {
+	_, ok := r.incompleteStart(at)
+	return ok
+}
+
+func (r *Reader) incompleteStart(at election.LSN) (start uint64, acrossSegments bool) {
+	_, err := r.Record(at)
+	e, ok := errors.AsType[*incompleteError](err)
+	if !ok {
+		return 0, false
+	}
+	return e.start, e.start/r.segSize != e.end/r.segSize
+}
+
+// DiscardIncomplete durably sets the length of the record at an LSN to zero, which marks the end of the WAL. It does
+// nothing unless IncompleteAcrossSegments holds. It first calls before with the name of the file. The server must be
+// stopped.
+func (r *Reader) DiscardIncomplete(at election.LSN, before func(name string) error) error {
+	start, ok := r.incompleteStart(at)
+	if !ok {
+		return nil
+	}
+	r.chunk = nil
+	for _, name := range r.Files(start) {
+		f, err := os.OpenFile(filepath.Join(r.dir, name), os.O_WRONLY, 0) // in place, since the volume may be full
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if err = before(name); err == nil {
+			var length [4]byte
+			_, err = f.WriteAt(length[:], int64(start%r.segSize))
+		}
+		return errors.Join(err, f.Sync(), f.Close())
+	}
+	return ErrNoSegment
+}

@@ -1,0 +1,63 @@
+package wal
+
+import (
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/postgres/pgtest"
+)
+
+func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
+	t.Parallel()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	pg := pgtest.Start(t, "autovacuum=off", "wal_keep_size=128MB")
+	pg.SQL(t, "CREATE TABLE t AS SELECT generate_series(1, 1000)")
+	end, err := election.ParseLSN(pg.SQL(t, "SELECT pg_logical_emit_message(true, 'x', repeat('x', 16 << 20))"))
+	must(err)
+	pg.Crash()
+	c, err := ReadControl(pg.DataDir)
+	must(err)
+	dir := filepath.Join(pg.DataDir, "pg_wal")
+	r, err := NewReader(dir, c, c.Timeline, nil)
+	must(err)
+	var start election.LSN
+	for at := c.Checkpoint; at < end; {
+		rec, err := r.Record(at)
+		must(err)
+		start, at = at, rec.End
+	}
+	boundary := (end - 1) / election.LSN(r.segSize) * election.LSN(r.segSize)
+	proceed := func(string) error { return nil }
+
+	must(r.DiscardIncomplete(start, proceed))
+	if _, err := r.Record(start); err != nil {
+		t.Fatalf("a complete record was discarded: %v", err)
+	}
+	if got := r.CompleteEnd(boundary, c.Checkpoint); got != boundary {
+		t.Errorf("within a complete record: the WAL ends at %s, want %s", got, boundary)
+	}
+
+	must(os.Remove(filepath.Join(dir, r.Files(uint64(boundary))[0])))
+	for _, replayed := range []election.LSN{c.Checkpoint, start} {
+		if got := r.CompleteEnd(boundary, replayed); got != start {
+			t.Errorf("replayed up to %s: the WAL ends at %s, want %s", replayed, got, start)
+		}
+	}
+	if beyond := boundary + election.LSN(r.block); r.CompleteEnd(beyond, start) != beyond {
+		t.Error("received WAL that cannot be read was taken for an incomplete record")
+	}
+	if !r.IncompleteAcrossSegments(start) {
+		t.Fatal("the incomplete record was not detected")
+	}
+	must(r.DiscardIncomplete(start, proceed))
+	if scan, err := r.Scan(c.Checkpoint, 0, 1<<40); err != nil || scan.End != start || r.IncompleteAcrossSegments(start) {
+		t.Errorf("scan %+v, %v; want no record after %s", scan, err, start)
+	}
+}

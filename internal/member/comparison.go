@@ -39,16 +39,21 @@ func describeLoss(d postgres.Divergence) string {
 	return s
 }
 
+// errAwaitsPromotion means that a standby can follow the source as soon as that has been promoted.
+var errAwaitsPromotion = errors.New("the source is not promoted yet, and its WAL may end in an incomplete record")
+
 // MayFollow returns an error if a running standby must not follow source, given the comparison d of their histories.
 // The returned Comparison is empty unless the standby has to be repaired.
 func MayFollow(v *election.View, source string, d postgres.Divergence) (Comparison, error) {
 	switch {
 	case election.TooEarlyToFollow(*v, source, d.SourceInRecovery, d.LocalLSN, d.SourceLSN, d.MayEndInRecord):
-		why := "the WAL may end in an incomplete record"
-		if d.LocalLSN > d.SourceLSN {
-			why = fmt.Sprintf("this server is %d bytes of WAL ahead of it", d.LocalLSN-d.SourceLSN)
+		if d.LocalLSN <= d.SourceLSN {
+			return Comparison{}, errAwaitsPromotion
 		}
-		return Comparison{}, errors.New("the source is not promoted yet, and " + why)
+		return Comparison{}, fmt.Errorf(
+			"the source is not promoted yet, and this server is %d bytes of WAL ahead of it",
+			d.LocalLSN-d.SourceLSN,
+		)
 	case d.Verdict == postgres.VerdictStreamable && d.IncompleteAt == 0:
 		return Comparison{}, nil
 	case source != v.Store.Cluster.Leader.Name && source != election.RemoteCluster:

@@ -206,6 +206,9 @@ func (m *Member) ended(s *Step, err error) (pause time.Duration) {
 			return
 		}
 		now := m.rt.Now()
+		if errors.Is(err, errAwaitsPromotion) {
+			s.failures = min(s.failures, 1) // the first commits may wait for this standby
+		}
 		pause = backoff(s.failures)
 		s.failures++
 		s.after = now + pause

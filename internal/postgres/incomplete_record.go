@@ -2,6 +2,7 @@ package postgres
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -51,6 +52,10 @@ func (w *WALFiles) checkIncompleteRecord(local Position, d *Divergence) error {
 // incomplete. The changed segment is not archived: the first segment of the next timeline has all its records.
 func (t *Timelines) DiscardIncompleteRecord(at election.LSN) error {
 	r, err := t.wal.readWALTo(at)
+	if errors.Is(err, ErrNoHistory) { // as in positionOf
+		tl, _ := t.wal.WALTimeline(at) // it has just succeeded
+		r, err = t.wal.readWAL(tl, nil)
+	}
 	if err == nil {
 		err = r.DiscardIncomplete(at, func(name string) error {
 			t.log.Info("discarding an incomplete record at the end of the WAL", zap.Stringer("lsn", at), zap.String("file", name))

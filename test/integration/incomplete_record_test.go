@@ -28,7 +28,7 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 	for where, powerOff := range map[string]func(*scenario, *cluster.Member){
 		"segment boundary": (*scenario).powerOffAtSegmentBoundary,
 		"same segment":     func(s *scenario, m *cluster.Member) { s.powerOffWhileSending(m, 0) },
-		"next segment":     func(s *scenario, m *cluster.Member) { s.powerOffWhileSending(m, walSegmentSize-128<<10) },
+		"next segment":     func(s *scenario, m *cluster.Member) { s.powerOffWhileSending(m, walSegmentSize-256<<10) },
 	} {
 		t.Run(where+", early follower", func(t *testing.T) {
 			t.Parallel()
@@ -36,12 +36,12 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 			o.Config = func(_ string, c map[string]any) { c["postgresql"].(map[string]any)["pre_promote"] = "sleep 0.5" }
 			s := newScenario(t, o)
 			s.waitVoters(2)
-			s.failOverInRecord(noLoss, func(old *cluster.Member) { powerOff(s, old) })
+			s.failOverInRecord(noLoss, where != "same segment", func(old *cluster.Member) { powerOff(s, old) })
 		})
 		t.Run(where+", late follower", func(t *testing.T) {
 			t.Parallel()
 			s := newScenario(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second})
-			s.failOverInRecord(tailLoss, func(old *cluster.Member) {
+			s.failOverInRecord(tailLoss, where != "same segment", func(old *cluster.Member) {
 				powerOff(s, old)
 				late := s.Others(old)[0]
 				s.must(late.Freeze(s.ctx, cluster.Agent))
@@ -85,7 +85,7 @@ func (s *scenario) waitTrue(m *cluster.Member, query string) {
 }
 
 // failOverInRecord checks that all members follow the next primary without a clone or a gap in their WAL.
-func (s *scenario) failOverInRecord(loss lossPolicy, fail func(primary *cluster.Member)) {
+func (s *scenario) failOverInRecord(loss lossPolicy, acrossSegments bool, fail func(primary *cluster.Member)) {
 	s.Helper()
 	s.patch(map[string]any{"maximum_lag_on_failover": 8 * walSegmentSize})
 	old := s.waitStable()
@@ -99,8 +99,11 @@ func (s *scenario) failOverInRecord(loss lossPolicy, fail func(primary *cluster.
 	s.must(old.PowerOn(s.ctx))
 	s.verify(loss, fault, w, nil)
 	for _, m := range s.Others(successor) {
-		if m.Logged("job started", "clone") {
-			s.Errorf("%s was cloned", m.Name)
+		if m.Logged("job started", "clone") || m != old && m.Logged("job started", "rewind") {
+			s.Errorf("%s was cloned or rewound", m.Name)
+		}
+		if m != old && acrossSegments && !m.Logged("discarding an incomplete record") {
+			s.Errorf("%s did not discard the record", m.Name)
 		}
 		log, err := os.ReadFile(filepath.Join(m.StateDir(), "postgres.log"))
 		s.must(err)
@@ -152,8 +155,10 @@ func (s *scenario) powerOffAtSegmentBoundary(primary *cluster.Member) {
 	next, err := os.Open(path)
 	s.must(err)
 	defer next.Close()
-	_, err = unix.FcntlInt(next.Fd(), unix.F_SETLEASE, unix.F_RDLCK)
-	s.must(err)
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the file lease", func(context.Context) (bool, string) {
+		_, err := unix.FcntlInt(next.Fd(), unix.F_SETLEASE, unix.F_RDLCK) // a child of another test may have the file open
+		return err == nil, fmt.Sprint(err)
+	}))
 
 	conn, err := s.Connect(s.ctx, primary.DSN(), nil)
 	s.must(err)

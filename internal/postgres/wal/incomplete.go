@@ -30,6 +30,9 @@ func (r *Reader) CompleteEnd(received, replayed election.LSN) election.LSN {
 	if received <= replayed || !r.MayEndInRecord(received) {
 		return max(received, replayed)
 	}
+	if _, _, err := r.page(uint64(received) - r.block); err != nil {
+		return received // unused after a WAL switch; do not scan all WAL that awaits replay
+	}
 	at, ok := r.RecordBefore(received, replayed)
 	if !ok {
 		at, ok = r.RecordBefore(at, replayed) // the first result may be the incomplete record

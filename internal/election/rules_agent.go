@@ -195,7 +195,7 @@ var preconditionRules = []rule{
 				return do("the agent is shutting down; stopping PostgreSQL", StopServer{Fast: true})
 			}
 			return do("the agent is shutting down; stopping PostgreSQL",
-				StopServer{Fast: true, ReleaseAfter: true, Successor: successor(v)})
+				StopServer{Fast: true, ReleaseAfter: true, Successor: successorAtShutdown(v)})
 		},
 	},
 }

@@ -218,12 +218,21 @@ func walsender(v *View, name string) (Walsender, bool) {
 	return Walsender{}, false
 }
 
-// successor returns the standby that should lead when this leader shuts down, regardless of any pending request, or ""
-// if none is eligible.
-func successor(v *View) string {
+// successor returns the standby that should lead after this leader, regardless of any pending request, or "" if none is
+// eligible.
+func successor(v *View) string { return bestStandby(withoutRequest(v), false) }
+
+// successorAtShutdown is like successor, but falls back to a standby that lags, as all do just after a WAL switch. It
+// catches up during the shutdown. Without a successor, the leader would keep the key until its archiver has finished.
+func successorAtShutdown(v *View) string {
+	return cmp.Or(successor(v), bestStandby(withoutRequest(v), true))
+}
+
+// withoutRequest returns a copy of v in which a switchover to any member replaces the pending request.
+func withoutRequest(v *View) *View {
 	w := *v
 	w.Store.Cluster.Failover = FailoverRequest{Leader: v.Self.Name}
-	return bestStandby(&w, false)
+	return &w
 }
 
 // ExpectsSuccessor reports whether another member will probably lead after this leader has shut down. That includes a

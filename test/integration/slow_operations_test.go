@@ -69,10 +69,28 @@ func TestShutdown_DoesNotWaitForArchiver(t *testing.T) {
 	primary := s.waitStable()
 	w, witness, start := s.startWriter(cluster.WriterOptions{}), s.startWitness(), cluster.Mono()
 	s.must(os.WriteFile(hold, nil, 0o600))
-	_, err := primary.SQL(s.ctx, "SELECT pg_switch_wal()")
-	s.must(err)
+
+	// The standbys lag by the rest of the segment when the shutdown begins.
+	signalReceivers := func(sig unix.Signal) {
+		for _, m := range s.Others(primary) {
+			s.must(s.serverProcess(m, "walreceiver").Signal(sig))
+		}
+	}
+	signalReceivers(unix.SIGSTOP)
+	s.sql(primary, "SELECT pg_switch_wal()")
+	s.sql(primary, "SELECT pg_create_restore_point('lag')")
+	switched := s.sql(primary, "SELECT pg_switch_wal() - '0/0'")
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the leader to observe the lag", func(ctx context.Context) (bool, string) {
+		status, err := s.Get(ctx, "status")
+		s.must(err)
+		return s.sql(primary, "SELECT ('"+status+"'::json->>'optime')::numeric >= "+switched) == "t", status
+	}))
 	fault := cluster.Mono()
-	s.must(primary.Stop(s.ctx))
+	stopped := make(chan error, 1)
+	go func() { stopped <- primary.Stop(s.ctx) }()
+	s.must(s.WaitLog(s.ctx, primary, shortTimeout, "stop.server"))
+	signalReceivers(unix.SIGCONT)
+	s.must(<-stopped)
 	s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 	s.checkShortOutage(w, fault)
 	if left, err := primary.Processes(cluster.Server); err != nil || len(left) > 0 {

@@ -33,6 +33,7 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 		t.Run(where+", early follower", func(t *testing.T) {
 			t.Parallel()
 			o := syncOptions(t, cluster.Quorum, longTTL)
+			o.DCS["synchronous_mode_strict"] = true // or the leader may drop both suspended standbys, and have no successor
 			o.Config = func(_ string, c map[string]any) { c["postgresql"].(map[string]any)["pre_promote"] = "sleep 0.5" }
 			s := newScenario(t, o)
 			s.waitVoters(2)

@@ -115,7 +115,9 @@ func (m *Member) leave(ctx context.Context, v *election.View, successor string, 
 	if err != nil {
 		return err
 	}
-	if err := m.peers.CaughtUp(ctx, target, end); err != nil {
+	cctx, cancelCatchUp := m.untilDeadline(ctx, budget)
+	defer cancelCatchUp()
+	if err := m.peers.CaughtUp(cctx, target, end); err != nil {
 		return err
 	}
 	status := dcs.WithOptime(v.Store.Cluster.Status, control.Checkpoint)

@@ -117,16 +117,21 @@ func (m *Member) newStopBudget() stopBudget {
 // continues: after an interruption, crash recovery would have to write the same pages.
 func (m *Member) withinBudget(ctx context.Context, b stopBudget) (context.Context, context.CancelFunc) {
 	ctx, cancel := m.server.WhileCheckpointing(ctx, b.stall, func() bool { return false })
-	if b.deadline == 0 {
-		return ctx, cancel
-	}
-	ctx, cancelLimit := m.rt.WithTimeout(ctx, b.deadline-m.rt.Now())
+	ctx, cancelLimit := m.untilDeadline(ctx, b)
 	return ctx, func() { cancelLimit(); cancel() }
+}
+
+// untilDeadline returns a context that ends at the deadline of b, if it has one.
+func (m *Member) untilDeadline(ctx context.Context, b stopBudget) (context.Context, context.CancelFunc) {
+	if b.deadline == 0 {
+		return ctx, func() {}
+	}
+	return m.rt.WithTimeout(ctx, b.deadline-m.rt.Now())
 }
 
 // bringDown is like shutdown but skips the before_stop script. b is what is left for a clean shutdown.
 func (m *Member) bringDown(ctx context.Context, b stopBudget) error {
-	if b.stall > 0 {
+	if b.stall > 0 && (b.deadline == 0 || m.rt.Now() < b.deadline) {
 		first := min(b.stall/2, receiverTimeout)
 		err := m.stopAndWait(ctx, fencer.Fast, first)
 		if err != nil && ctx.Err() == nil && !m.server.StopHangs() {
@@ -209,7 +214,10 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 			return nil
 		}
 		m.log.Warn("could not release the leader key early; releasing it after PostgreSQL has stopped", zap.Error(err))
-		budget.stall -= m.rt.Now() - started
+		// A shutdown that has written its checkpoint did not stall, and its WAL senders may still be sending commits.
+		if control, err := m.server.Control(); err != nil || !control.ShutDown {
+			budget.stall -= m.rt.Now() - started
+		}
 		if err := m.bringDown(ctx, budget); err != nil {
 			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
 		}

@@ -2,6 +2,7 @@ package member
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -85,4 +86,55 @@ func TestAwaitCheckpoint_YieldsToStop(t *testing.T) {
 			t.Errorf("returned %v after %s, want an error soon after the stop request", err, took)
 		}
 	})
+}
+
+// slowCandidate is a successor that fails to catch up after a delay.
+type slowCandidate struct {
+	fakeCandidate
+	delay time.Duration
+}
+
+func (c slowCandidate) CaughtUp(ctx context.Context, _ election.Member, _ election.LSN) error {
+	select {
+	case <-time.After(c.delay):
+		return errBroken
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+// After the shutdown checkpoint, WAL senders may still be sending commits. A failed successor must neither shorten their
+// time nor extend primary_stop_timeout.
+func TestStop_FailedSuccessorKeepsTimeouts(t *testing.T) {
+	const s, never = time.Second, time.Hour
+	for name, c := range map[string]struct {
+		checkpoint, exit time.Duration // when the shutdown checkpoint is complete, and when the server exits
+		busy, catchUp    time.Duration // how long the checkpointer advances, and how long the successor takes to fail
+		limit, took      time.Duration
+		immediate        bool
+	}{
+		"a long checkpoint":    {checkpoint: 90 * s, busy: 90 * s, exit: 120 * s, took: 120 * s},
+		"a long catch-up":      {checkpoint: s, catchUp: 60 * s, exit: 90 * s, took: 90 * s},
+		"a stalled checkpoint": {checkpoint: never, exit: never, took: 60 * s, immediate: true},
+		"a stalled WAL sender": {checkpoint: 90 * s, busy: 90 * s, exit: never, took: 150 * s, immediate: true},
+		"primary_stop_timeout": {checkpoint: s, catchUp: 60 * s, exit: never, limit: 10 * s, took: 10 * s, immediate: true},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			m, p := asPrimary(t)
+			m.peers = slowCandidate{delay: c.catchUp}
+			p.ignored, p.busyUntil, p.stopLimit = []string{"clean"}, time.Now().Add(c.busy), c.limit
+			defer time.AfterFunc(c.checkpoint, func() {
+				p.mu.Lock()
+				defer p.mu.Unlock()
+				p.control = Control{ShutDown: true, Checkpoint: 200, Timeline: 1}
+			}).Stop()
+			defer time.AfterFunc(c.exit, p.down).Stop()
+			started := m.rt.Now()
+			err := m.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true, Successor: "b"})
+			took := (m.rt.Now() - started).Truncate(s)
+			if err != nil || took != c.took || strings.Contains(p.calls(), "immediate") != c.immediate {
+				t.Errorf("%s: did %q within %s (%v), want %s and immediate=%t", name, p.calls(), took, err, c.took, c.immediate)
+			}
+		})
+	}
 }

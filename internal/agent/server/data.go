@@ -157,6 +157,9 @@ func (s *serverData) CouldFollow(ctx context.Context, v *election.View, m electi
 	if err == nil {
 		return nil
 	}
+	if errors.Is(ctx.Err(), context.Canceled) { // unlike a timeout, this says nothing about the candidate
+		return fmt.Errorf("could not check whether %s can replicate from %s: %w", v.Self.Name, m.Name, ctx.Err())
+	}
 	err = fmt.Errorf("%s could not replicate from %s after a switchover: %w; to move the primary anyway, run "+
 		"pghactl failover --candidate %s", v.Self.Name, m.Name, err, m.Name)
 	s.ReportEvent("switchover.refused", problem.New(problem.RequestFailed, "%v", err).

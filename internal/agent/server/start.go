@@ -397,6 +397,9 @@ func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 	if err == nil {
 		return nil
 	}
+	if ctx.Err() != nil {
+		return fmt.Errorf("could not check whether PostgreSQL would start again: %w", ctx.Err())
+	}
 	err = fmt.Errorf("restart refused because PostgreSQL would not start again; it keeps running: %w", err)
 	s.ReportEvent("restart.refused", problem.New(problem.RequestFailed, "%v", err).
 		WithRemedy("fix the cause and repeat the restart"))

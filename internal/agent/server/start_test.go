@@ -1,12 +1,14 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/agenttest"
+	"github.com/pgha/pgha/internal/agent/journal"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -89,5 +91,31 @@ func TestStartedWork_SavesEachStartOnce(t *testing.T) {
 	s.write = func() error { return errBroken } // do not retry: the files may by then have untested settings
 	if err := s.startedWork(nil)(t.Context()); !errors.Is(err, errBroken) || s.startedWork(nil) != nil {
 		t.Errorf("%v, due again: %t", err, s.startedWork(nil) != nil)
+	}
+}
+
+// A check that was interrupted, for example by a demotion, has found nothing that an operator should fix.
+func TestPreflight_InterruptionIsNoProblem(t *testing.T) {
+	pg, _ := agenttest.OnDisk(t, map[string]string{"data.pgha/notes": ""})
+	v := &election.View{}
+	v.Local.Server = election.ServerRunning
+	for name, check := range map[string]func(context.Context, *journal.Tracker) error{
+		"restart": func(ctx context.Context, tracker *journal.Tracker) error {
+			return (&serverRun{Tracker: tracker, pg: pg}).CanRestart(ctx, v)
+		},
+		"switchover": func(ctx context.Context, tracker *journal.Tracker) error {
+			candidate := election.Member{Name: "b", ConnURL: "postgres://127.0.0.1:1/"}
+			return (&serverData{Tracker: tracker, pg: pg}).CouldFollow(ctx, v, candidate)
+		},
+	} {
+		tracker := agenttest.Tracker()
+		ctx, cancel := context.WithCancel(t.Context())
+		cancel()
+		if err := check(ctx, tracker); !errors.Is(err, context.Canceled) || len(tracker.Problems()) != 0 {
+			t.Errorf("%s, interrupted: got %v with problems %v, want a cancellation and none", name, err, tracker.Problems())
+		}
+		if err := check(t.Context(), tracker); err == nil || len(tracker.Problems()) != 1 {
+			t.Errorf("%s, failed: got %v with problems %v, want an error and one", name, err, tracker.Problems())
+		}
 	}
 }

@@ -397,7 +397,7 @@ func (s *serverRun) CanRestart(ctx context.Context, v *election.View) error {
 	if err == nil {
 		return nil
 	}
-	if ctx.Err() != nil {
+	if errors.Is(ctx.Err(), context.Canceled) { // unlike a timeout, this says nothing about the server
 		return fmt.Errorf("could not check whether PostgreSQL would start again: %w", ctx.Err())
 	}
 	err = fmt.Errorf("restart refused because PostgreSQL would not start again; it keeps running: %w", err)

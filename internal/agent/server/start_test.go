@@ -114,8 +114,13 @@ func TestPreflight_InterruptionIsNoProblem(t *testing.T) {
 		if err := check(ctx, tracker); !errors.Is(err, context.Canceled) || len(tracker.Problems()) != 0 {
 			t.Errorf("%s, interrupted: got %v with problems %v, want a cancellation and none", name, err, tracker.Problems())
 		}
-		if err := check(t.Context(), tracker); err == nil || len(tracker.Problems()) != 1 {
-			t.Errorf("%s, failed: got %v with problems %v, want an error and one", name, err, tracker.Problems())
+		for _, timeout := range []time.Duration{0, time.Minute} {
+			tracker = agenttest.Tracker()
+			ctx, cancel = context.WithTimeout(t.Context(), timeout)
+			if err := check(ctx, tracker); err == nil || len(tracker.Problems()) != 1 {
+				t.Errorf("%s, timeout %s: got %v with problems %v, want an error and one", name, timeout, err, tracker.Problems())
+			}
+			cancel()
 		}
 	}
 }

@@ -260,7 +260,7 @@ func (m *Member) clearFailover(v *election.View, act election.ClearFailover, txn
 	if m.written(s, what, v.Store.Cluster.Revision) || !m.begin(s) {
 		return
 	}
-	m.log.Info("failover request cleared", zap.String("why", act.Why))
+	m.log.Info("clearing the failover request", zap.String("why", act.Why))
 	m.reporter.Refused(act.Why)
 	m.run(s, StoreTimeout, func(ctx context.Context) error { return m.write(ctx, s, what, txn) })
 }

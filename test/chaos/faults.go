@@ -204,7 +204,7 @@ func manualFailover(ctx context.Context, sc *injection) error {
 	sc.moves, sc.what, sc.hold = true, "to "+to.Name, 0
 	lagRefusals := func() int {
 		log, _ := os.ReadFile(sc.primary.LogFile()) // without the log, the request is not repeated
-		return len(regexp.MustCompile(`failover request cleared.*maximum_lag_on_failover`).FindAll(log, -1))
+		return len(regexp.MustCompile(`clearing the failover request.*maximum_lag_on_failover`).FindAll(log, -1))
 	}
 	// A manual failover does not wait for its candidate, which lags for a moment when a backup switches the WAL segment.
 	var err error

@@ -115,8 +115,8 @@ func TestPreflight_InterruptionIsNoProblem(t *testing.T) {
 			t.Errorf("%s, interrupted: got %v with problems %v, want a cancellation and none", name, err, tracker.Problems())
 		}
 		for _, timeout := range []time.Duration{0, time.Minute} {
-			tracker = agenttest.Tracker()
-			ctx, cancel = context.WithTimeout(t.Context(), timeout)
+			tracker := agenttest.Tracker()
+			ctx, cancel := context.WithTimeout(t.Context(), timeout)
 			if err := check(ctx, tracker); err == nil || len(tracker.Problems()) != 1 {
 				t.Errorf("%s, timeout %s: got %v with problems %v, want an error and one", name, timeout, err, tracker.Problems())
 			}

@@ -28,7 +28,7 @@ func TestNextDecision(t *testing.T) {
 // The end of a grace period is no event, and commits may be blocked until the next decision.
 func TestNextDecision_WakesWhenLostStandbyCanBeRemoved(t *testing.T) {
 	for name, change := range map[string]func(*View){
-		"the standbys disconnected": func(v *View) { v.Local.Streamed = []Streamed{{"b", v.Now}, {"c", v.Now}} },
+		"the standbys disconnected": func(v *View) { v.Local.Streamed = []Streamed{{Name: "b", At: v.Now}, {Name: "c", At: v.Now}} },
 		"they never connected":      func(v *View) { v.Local.Streamed, v.Local.Since = nil, v.Now },
 	} {
 		v := syncLeader()

@@ -37,6 +37,7 @@ func (r *replicas) observe(
 	primary := o.Role == election.RolePrimary
 	replied := r.replied[:0:0]
 	streamed = slices.Clone(r.streamed) // earlier Views share the old slice
+	var unresponsive []string
 	for i := range o.Replication {
 		w := &o.Replication[i]
 		name, last := w.Member(), reply{w.PID, w.ReplyTime, w.FlushLSN, now}
@@ -45,6 +46,9 @@ func (r *replicas) observe(
 		}
 		replied = append(replied, last)
 		stalled := w.SentLSN > w.FlushLSN && now-last.since > staleReply
+		if stalled && w.State == "streaming" {
+			unresponsive = append(unresponsive, name)
+		}
 		unreliable := primary && (w.State == postgres.UnprovenStandby || stalled)
 		if w.State == postgres.UnknownStandby || unreliable {
 			continue // treat it as not connected yet
@@ -68,6 +72,9 @@ func (r *replicas) observe(
 	if !primary {
 		*r = replicas{}
 		return senders, nil
+	}
+	for i := range streamed {
+		streamed[i].Unresponsive = slices.Contains(unresponsive, streamed[i].Name)
 	}
 	r.replied, r.streamed = replied, streamed
 	return senders, streamed

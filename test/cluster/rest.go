@@ -38,7 +38,7 @@ func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Respo
 		return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 	}
 	dial := m.c.restDialer(method)
-	if strings.HasPrefix(path, "/pgha/") && (method != http.MethodGet || path == "/pgha/backup") {
+	if strings.HasPrefix(path, "/pgha/") && (method != http.MethodGet || path == "/pgha/backup" || path == "/pgha/doctor") {
 		proof := memberkey.New(replicationPassword, m.c.Options.Scope).Sign(method, request.URL.RequestURI(), data)
 		request.Header.Set(memberkey.Header, proof)
 		dial = m.c.restDialer(http.MethodPost) // with the member's certificate

@@ -4,7 +4,9 @@ package integration
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
 	"slices"
@@ -14,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/feature/doctor"
 	"github.com/pgha/pgha/test/cluster"
 )
 
@@ -62,9 +65,22 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 // checkpoint, so a slow archiver must not delay the handover.
 func TestShutdown_DoesNotWaitForArchiver(t *testing.T) {
 	t.Parallel()
+	for name, unresponsive := range map[string]bool{"lagging": false, "unresponsive": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			stopWithHungArchiver(t, unresponsive)
+		})
+	}
+}
+
+// stopWithHungArchiver stops a leader whose standbys lag. If unresponsive is true, it first waits until the leader no
+// longer counts them as connected.
+func stopWithHungArchiver(t *testing.T, unresponsive bool) {
+	t.Helper()
 	archive := filepath.Join(t.TempDir(), "archive")
 	set, hold := archiveTo(t, archive), archive+".hold"
 	set["archive_command"] = "while test -e " + hold + "; do sleep 0.1; done"
+	set["wal_sender_timeout"] = "60s" // a disconnected standby could not receive the remaining WAL
 	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 15 * time.Second, Parameters: set})
 	primary := s.waitStable()
 	w, witness, start := s.startWriter(cluster.WriterOptions{}), s.startWitness(), cluster.Mono()
@@ -85,6 +101,17 @@ func TestShutdown_DoesNotWaitForArchiver(t *testing.T) {
 		s.must(err)
 		return s.sql(primary, "SELECT ('"+status+"'::json->>'optime')::numeric >= "+switched) == "t", status
 	}))
+	if unresponsive {
+		s.must(s.WaitFor(s.ctx, shortTimeout, "the leader to ignore its standbys", func(ctx context.Context) (bool, string) {
+			response, err := primary.HTTP(ctx, http.MethodGet, doctor.Path, nil)
+			if err != nil {
+				return false, err.Error()
+			}
+			var facts doctor.Facts
+			err = json.Unmarshal([]byte(response.Body), &facts)
+			return err == nil && facts.View != nil && len(facts.View.Local.Walsenders) == 0, response.Body
+		}))
+	}
 	fault := cluster.Mono()
 	stopped := make(chan error, 1)
 	go func() { stopped <- primary.Stop(s.ctx) }()

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"strings"
 	"testing"
 	"time"
 
@@ -9,6 +10,7 @@ import (
 
 // Each character is one second. In the events, '-' is a healthy leader, 'u' an unresponsive standby, 'f' a test that fails,
 // 'b' a test that is blocked, and 't' the successful end of a test. 'W' means that the standby reports working disks.
+// 'U' and 'T' are like 'u' and 't', but with a healthy leader.
 func TestDiskEvidence(t *testing.T) {
 	t.Parallel()
 	for name, c := range map[string][2]string{
@@ -21,6 +23,12 @@ func TestDiskEvidence(t *testing.T) {
 		"briefly unresponsive":  {"tuuutuuut", "W...W...W"},
 		"slow disk":             {"bbbbtbbbbtbbbbt", "....WWW..WWW..W"},
 		"leader's second stall": {"t--------t", "W........W"},
+		"gap in the report":     {"uuuuuu-----uuuuttttttttttt", ".........................W"},
+		"unresponsive in a gap": {"uUUUUUuttttttttttt", ".................W"},
+		"recovery in a gap":     {"uuuubbbT-----ttttt", ".................W"},
+		"several gaps":          {"uuu-----fff-----bbttttttttttt", "............................W"},
+		"success between gaps":  {"uuuu-----t-----uuuut", ".........W.........W"},
+		"much later stall":      {"uuuuuuu" + strings.Repeat("-", 30) + "t", strings.Repeat(".", 37) + "W"},
 	} {
 		var e diskEvidence
 		var start election.Instant
@@ -30,14 +38,14 @@ func TestDiskEvidence(t *testing.T) {
 		got := make([]byte, len(c[0]))
 		for i, event := range c[0] {
 			v.Now += time.Second
-			v.Store.Cluster.Members = []election.Member{{Name: "a", Stalled: event != '-'}}
-			if v.Local.Server = election.ServerRunning; event == 'u' {
+			v.Store.Cluster.Members = []election.Member{{Name: "a", Stalled: !strings.ContainsRune("-UT", event)}}
+			if v.Local.Server = election.ServerRunning; event == 'u' || event == 'U' {
 				v.Local.Server = election.ServerUnresponsive
 			}
 			if e.observe(&v) && start == 0 {
 				start = v.Now
 			}
-			if event == 't' {
+			if event == 't' || event == 'T' {
 				e.recordSuccess(start, v.Now, v.Policy.LoopWait)
 			}
 			if event != 'b' {

@@ -173,6 +173,7 @@ func (l *backupFencer) step(fds []unix.PollFd) bool {
 	if orphaned {
 		l.relaunch()
 	}
+	wasOverdue := l.sh.remaining() <= -l.lag()
 	// The order matters. If T had passed before the check for a new fencer fails, any later fencer finds T in the past
 	// and cannot have renewed it.
 	due := l.due(orphaned)
@@ -199,7 +200,7 @@ func (l *backupFencer) step(fds []unix.PollFd) bool {
 		fds[2].Fd = -1
 		*wait = unix.NsecToTimespec(int64(backupPollInterval))
 	}
-	l.setTimer(orphaned)
+	l.setTimer(orphaned, wasOverdue)
 	if _, err := unix.Ppoll(fds, wait, nil); err != nil {
 		return true
 	}
@@ -253,18 +254,25 @@ func (l *backupFencer) lag() time.Duration {
 	return backupDelay
 }
 
-func (l *backupFencer) setTimer(orphaned bool) {
+// untilDue returns how long to wait before checking the deadline again. wasOverdue reports whether the fencer's time
+// had run out before the last check. If it ran out later, the next check must not wait.
+func (l *backupFencer) untilDue(orphaned, wasOverdue bool) time.Duration {
+	switch left := l.sh.remaining(); {
+	case orphaned && l.sh.observeOnly.Load():
+		return backupPollInterval // nothing happens at T; the next fencer ends the token
+	case orphaned:
+		return left
+	case wasOverdue && left <= -l.lag():
+		return backupPollInterval // the fencer is frozen or busy killing; check again later
+	default:
+		return left + l.lag()
+	}
+}
+
+func (l *backupFencer) setTimer(orphaned, wasOverdue bool) {
 	var spec unix.ItimerSpec
 	if l.sh.state() != stateIdle {
-		left := l.sh.remaining()
-		switch {
-		case orphaned:
-		case left <= -l.lag():
-			left = backupPollInterval // the fencer is frozen or busy killing; check again later
-		default:
-			left += l.lag()
-		}
-		spec.Value = unix.NsecToTimespec(int64(wakeAt(fencer.Now(), left)))
+		spec.Value = timerValue(fencer.Now, func() time.Duration { return l.untilDue(orphaned, wasOverdue) })
 	}
 	if err := unix.TimerfdSettime(l.timer, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		panic("timerfd_settime: " + err.Error())

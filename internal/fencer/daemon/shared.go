@@ -128,7 +128,19 @@ func (s *shared) remaining() time.Duration {
 }
 
 // rawDeadline converts until to CLOCK_MONOTONIC_RAW at the current offset.
-func rawDeadline(until time.Duration) time.Duration { return sys.RawNow() + until - fencer.Now() }
+func rawDeadline(until time.Duration) time.Duration {
+	return until + clockOffset(sys.RawNow, fencer.Now)
+}
+
+// clockOffset returns a lower bound of raw() - boot(). If the thread is preempted between the two readings, a sample is
+// too small by the length of the pause, and the server would be killed that much too early. So the largest one is used.
+func clockOffset(raw, boot func() time.Duration) time.Duration {
+	offset := raw() - boot()
+	for range 2 {
+		offset = max(offset, raw()-boot())
+	}
+	return offset
+}
 
 func (s *shared) setCgroup(path string) {
 	s.cgroupLen.Store(0)

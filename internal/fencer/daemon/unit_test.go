@@ -2,6 +2,7 @@ package daemon
 
 import (
 	"fmt"
+	"math/bits"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -313,4 +314,62 @@ func FuzzParsers(f *testing.F) {
 		_ = statusField(content, "\nUid:")
 		_ = isPostgresName(content)
 	})
+}
+
+func TestClockOffset_IgnoresPreemption(t *testing.T) {
+	const offset, readings = -time.Hour, 6
+	// Bit i of pauses preempts the thread after reading i.
+	for pauses := range uint(1 << readings) {
+		now, left := 2*time.Hour, pauses
+		boot := func() time.Duration {
+			reading := now
+			now += time.Duration(left&1) * time.Second
+			left >>= 1
+			return reading
+		}
+		got := clockOffset(func() time.Duration { return boot() + offset }, boot)
+		if got > offset || got < offset && bits.OnesCount(pauses) <= 2 {
+			t.Errorf("pauses %06b: got %s, want %s", pauses, got, offset)
+		}
+	}
+}
+
+func TestTimerValue_PreemptionDoesNotDelay(t *testing.T) {
+	const until, pause = 10 * time.Second, 3 * time.Second
+	var clock time.Duration
+	now := func() time.Duration { clock += pause; return clock }
+	value := timerValue(now, func() time.Duration { return until - now() })
+	if at := time.Duration(value.Nano()); at <= 0 || at > until { // zero disarms the timer
+		t.Errorf("wakes up at %s for a deadline at %s", at, until)
+	}
+}
+
+func TestUntilDue_DeadlinePassesAfterCheck(t *testing.T) {
+	backup := backupFencer{sh: new(shared)}
+	backup.sh.arm(fencer.Now()-backupDelay, sys.RawNow()-backupDelay)
+	if wait := backup.untilDue(false, false); wait > 0 {
+		t.Errorf("waits %s before the first attempt to kill the server", wait)
+	}
+	if wait := backup.untilDue(false, true); wait != backupPollInterval {
+		t.Errorf("waits %s after an attempt, want %s", wait, backupPollInterval)
+	}
+}
+
+// The backup fencer has real-time priority, so a loop that never waits would occupy a CPU.
+func TestUntilDue_WaitsInEveryState(t *testing.T) {
+	for _, left := range []time.Duration{time.Minute, 0, -backupDelay, -backupAssistDelay} {
+		for flags := range 8 {
+			orphaned, observeOnly, fenced := flags&1 != 0, flags&2 != 0, flags&4 != 0
+			backup := backupFencer{sh: new(shared)}
+			backup.sh.arm(fencer.Now()+left, sys.RawNow()+left)
+			backup.sh.observeOnly.Store(observeOnly)
+			if fenced {
+				backup.sh.fence(backup.sh.word.Load())
+			}
+			wait := backup.untilDue(orphaned, true)
+			if exits := orphaned && backup.due(orphaned); wait <= 0 && !exits {
+				t.Errorf("%s left, orphaned %t, observing %t, fenced %t: waits %s", left, orphaned, observeOnly, fenced, wait)
+			}
+		}
+	}
 }

@@ -198,11 +198,17 @@ func (w *watcher) expire() bool {
 func (w *watcher) setTimer() {
 	var spec unix.ItimerSpec
 	if w.sh.state() == stateArmed {
-		spec.Value = unix.NsecToTimespec(int64(wakeAt(fencer.Now(), w.sh.remaining())))
+		spec.Value = timerValue(fencer.Now, w.sh.remaining)
 	}
 	if err := unix.TimerfdSettime(w.timer, unix.TFD_TIMER_ABSTIME, &spec, nil); err != nil {
 		panic("timerfd_settime: " + err.Error()) // the deadline cannot be enforced; see sys.Now
 	}
+}
+
+// timerValue returns the absolute time of the next wake-up. It reads the clock before the remaining time, so that a pause
+// between the two makes the wake-up early instead of late.
+func timerValue(now, remaining func() time.Duration) unix.Timespec {
+	return unix.NsecToTimespec(int64(wakeAt(now(), remaining())))
 }
 
 // directWait is the final interval, which is waited for in one step. A 10% drift over it is small compared with the

@@ -17,6 +17,8 @@ const StandInHeader = "Pgha-Stand-In"
 type StandIn interface {
 	Observer
 	HeartbeatObserver
+	// Monitored is called with the revision of the leader key that a member's heartbeat is for.
+	Monitored(revision int64)
 	// Ping returns nil if PostgreSQL responds.
 	Ping(ctx context.Context) error
 }
@@ -38,6 +40,10 @@ func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member Sta
 	w.Header().Set(StandInHeader, "true")
 	first, get := segment(r.URL.Path), r.Method == http.MethodGet
 	heartbeat := get && r.URL.Path == HeartbeatPath
+	fromMember := heartbeat && s.Authorize(r, Member) == nil
+	if q, ok := parseHeartbeatQuery(r.URL.RawQuery); ok && fromMember {
+		member.Monitored(q.Revision)
+	}
 	switch {
 	case r.Method == http.MethodHead, r.Method == http.MethodOptions, get && isHealthCheck(first):
 		s.serve(w, r)
@@ -47,7 +53,7 @@ func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member Sta
 		s.write(w, http.StatusOK, typeJSON, spaced(encodeStatus(status)))
 		// Without an agent, the voters replace a server that does not respond. The stand-in must not prevent that.
 		// Only members can cause the ping.
-	case heartbeat && (s.Authorize(r, Member) != nil || member.Ping(r.Context()) == nil):
+	case heartbeat && (!fromMember || member.Ping(r.Context()) == nil):
 		s.serve(w, r)
 	default:
 		w.Header().Set(OutcomeHeader, string(OutcomeRefused))

@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -18,10 +19,12 @@ import (
 
 type fakeStandIn struct {
 	Observer
-	ping error
+	ping      error
+	monitored *atomic.Int64
 }
 
 func (fakeStandIn) Heartbeat(string, int64, election.Instant) {}
+func (f fakeStandIn) Monitored(revision int64)                { f.monitored.Store(revision) }
 func (f fakeStandIn) Ping(context.Context) error              { return f.ping }
 
 // A stand-in serves the agent's socket with the agent's TLS settings, and refuses whatever needs an agent.
@@ -48,7 +51,8 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	socket.Options.Listeners = []net.Listener{listener}
-	s, err := NewStandIn(socket.Options, fakeStandIn{node, errors.New("hung")}, zap.NewNop())
+	var monitored atomic.Int64
+	s, err := NewStandIn(socket.Options, fakeStandIn{node, errors.New("hung"), &monitored}, zap.NewNop())
 	if err != nil || s.Start() != nil {
 		t.Fatal(err)
 	}
@@ -59,7 +63,7 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 	for request, want := range map[string]int{
 		"GET /health": 200, "OPTIONS /health": 200, "GET /standby-leader": 503, "GET /patroni": 200,
 		"GET /cluster": 503, "GET /pgha/caught-up": 503, "POST /restart": 503, "POST /failsafe": 503,
-		"GET " + HeartbeatPath: 503, // because PostgreSQL hangs
+		"GET " + HeartbeatPath + "?from=b&for=7": 503, // because PostgreSQL hangs
 	} {
 		method, path, _ := strings.Cut(request, " ")
 		req, _ := http.NewRequestWithContext(t.Context(), method, "https://"+listener.Addr().String()+path, nil)
@@ -72,5 +76,8 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 		if resp.StatusCode != want || resp.Header.Get(StandInHeader) == "" || path == "/patroni" && strings.Contains(string(body), "xlog") {
 			t.Errorf("%s: got %d %v %s, want %d", request, resp.StatusCode, resp.Header, body, want)
 		}
+	}
+	if got := monitored.Load(); got != 7 {
+		t.Errorf("a heartbeat for revision 7 was reported as %d", got)
 	}
 }

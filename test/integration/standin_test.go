@@ -21,13 +21,16 @@ func TestStandIn_RestartCutsNoSession(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			o := cluster.Options{HAProxy: true, TTL: 20 * time.Second, Names: []string{"a", "b"}}
-			o.ProxyChecks = cluster.FastChecks
+			// A starting agent on a busy host responds late, which must not count as a failed check here.
+			o.ProxyChecks = "timeout check 5s\n    default-server inter 100ms fastinter 50ms downinter 100ms rise 1 fall 2"
 			if mode != cluster.Asynchronous {
 				o.Names = nil
 			}
 			if err := o.SetMode(mode); err != nil {
 				t.Fatal(err)
 			}
+			// With the default, /primary fails if the new agent needs over a second after it has rewritten the leader key.
+			o.DCS["pgha"] = map[string]any{"failover_timeout": "8s"}
 			s := newScenario(t, o)
 			for _, signal := range []unix.Signal{unix.SIGUSR1, unix.SIGKILL} {
 				s.step(unix.SignalName(signal), func(s *scenario) {
@@ -42,6 +45,74 @@ func TestStandIn_RestartCutsNoSession(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestStandIn_RestartWithDefaults restarts the leader's agent with the default failover timeout, behind the shipped
+// HAProxy configuration, which keeps sessions while checks are late.
+func TestStandIn_RestartWithDefaults(t *testing.T) {
+	t.Parallel()
+	s := newQuorumStandInScenario(t)
+	for _, signal := range []unix.Signal{unix.SIGUSR1, unix.SIGKILL} {
+		s.step(unix.SignalName(signal), func(s *scenario) {
+			primary := s.waitStable()
+			w := s.startWriter(cluster.WriterOptions{StatementTimeout: shortTimeout})
+			s.endAgent(primary, signal)
+			s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+			s.must(primary.Start())
+			s.must(s.WaitFor(s.ctx, shortTimeout, "the new agent to take over", func(context.Context) (bool, string) {
+				return primary.Logged("took over the REST API port") && s.health(primary, "/primary") == http.StatusOK, "not yet"
+			}))
+			s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+			s.checkNoFailedWrites(w)
+			w.Stop()
+		})
+	}
+}
+
+func newQuorumStandInScenario(t *testing.T) *scenario {
+	t.Helper()
+	o := cluster.Options{HAProxy: true, TTL: 30 * time.Second}
+	if err := o.SetMode(cluster.Quorum); err != nil {
+		t.Fatal(err)
+	}
+	return newScenario(t, o)
+}
+
+// TestStandIn_OutlastsLateHeartbeats checks that late heartbeats do not make the stand-in leave the health checks to
+// a new agent that has not reached the store, and therefore cannot pass them.
+func TestStandIn_OutlastsLateHeartbeats(t *testing.T) {
+	t.Parallel()
+	s := newQuorumStandInScenario(t)
+	primary := s.waitStable()
+	heartbeats := func(send bool) {
+		t.Helper()
+		for _, voter := range s.Others(primary) {
+			if send {
+				s.must(voter.Thaw(s.ctx))
+			} else {
+				s.must(voter.Freeze(s.ctx, cluster.Agent))
+			}
+		}
+		s.must(s.WaitFor(s.ctx, shortTimeout, "/primary to follow the heartbeats", func(context.Context) (bool, string) {
+			code := s.health(primary, "/primary")
+			return send == (code == http.StatusOK), fmt.Sprint(code)
+		}))
+	}
+	s.endAgent(primary, unix.SIGUSR1)
+	_, err := s.Etcd.FreezeMajority(s.ctx)
+	s.must(err)
+	heartbeats(false)
+	heartbeats(true) // the stand-in has now received one
+	heartbeats(false)
+	s.MarkLogs()
+	s.must(primary.Start())
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the new agent to start", func(context.Context) (bool, string) {
+		return primary.Logged("agent started"), "not logged yet"
+	}))
+	s.must(s.Holds(s.ctx, 200*time.Millisecond, "the stand-in keeps the port", func(context.Context) (bool, string) {
+		return !primary.Logged("REST API is listening"), "the new agent has taken over"
+	}))
+	heartbeats(true)
 }
 
 // TestStandIn_EndsWithLeaseOrServer checks that the stand-in never reports a primary that may have been replaced.

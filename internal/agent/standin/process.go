@@ -25,9 +25,9 @@ const (
 	heartbeatWait = time.Second
 	// watchInterval is how often a serving stand-in checks whether it has become obsolete.
 	watchInterval = 20 * time.Millisecond
-	// yieldMargin is how long before the leader's health check would fail the stand-in yields to a new agent that is not
-	// ready yet. That agent rewrites the leader key, after which the voters' heartbeats no longer count here. It delays
-	// its responses until it is ready, which a load balancer tolerates better than a failure.
+	// yieldMargin is how long before the leader's health check would fail for good the stand-in yields to a new agent that
+	// is not ready yet. That agent rewrites the leader key, after which the voters' heartbeats no longer count here. It
+	// delays its responses until it is ready, which a load balancer tolerates better than a failure.
 	yieldMargin = 100 * time.Millisecond
 )
 
@@ -110,9 +110,7 @@ func serve(ctx context.Context, m *member, rest *restapi.Server, next *claims, a
 	_, _ = agent.Write([]byte{'.'}) // fails after a crash
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
-	yields := func() bool {
-		return next.open.Load() > 0 && m.state.LeaderRevision != 0 && m.LeaderUntil() < m.Now()+yieldMargin
-	}
+	yields := func() bool { return next.open.Load() > 0 && m.expiresBy(m.Now()+yieldMargin) }
 	for serving.Err() == nil && m.current() && !yields() {
 		select {
 		case <-serving.Done():

@@ -128,8 +128,9 @@ func (w *World) repeatReturnToOldData() {
 	c := w.store.decoded()
 	n := w.node(c.LeaderEpoch.Holder)
 	interrupted := w.checks.manual && !c.Leader.Present && n != nil && n.disk.tl < c.Restore.Floor
-	converted := c.Upgraded() && c.Upgrade.Timeline >= c.Restore.Floor // its timeline 1 is not a discarded one
-	if interrupted && !converted && c.Failover.Candidate != n.name {
+	converted := c.Upgraded() && c.Upgrade.Timeline >= c.Restore.Floor                     // its timeline 1 is not a discarded one
+	pending := interrupted && c.Failover.Candidate == n.name && !c.Failover.IsSwitchover() // a switchover does not override the floor
+	if interrupted && !converted && !pending {
 		w.request(election.FailoverRequest{Candidate: n.name})
 	}
 }

@@ -83,6 +83,7 @@ func corpus() []uint64 {
 	seeds = append(seeds, 1206966045744550190)
 	seeds = append(seeds, 2485991886160774557) // a standby leader was reinitialized from a remote cluster that lagged
 	seeds = append(seeds, 36317984151225857)   // a suspended primary acknowledged a commit that a restore had discarded
+	seeds = append(seeds, 36381790990626661)   // a leftover switchover request must not keep the operator from repeating a failover
 	seeds = append(seeds, 36396022468600990)   // an upgrade began before a restore had ended, which was accepted again
 	seeds = append(seeds, 36396022468601807)   // an outdated member was cloned although it had a restore record
 	seeds = append(seeds, 36396022468602931)   // outdated members and one with a restore record waited for each other

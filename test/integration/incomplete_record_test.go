@@ -34,6 +34,7 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 			t.Parallel()
 			o := syncOptions(t, cluster.Quorum, longTTL)
 			o.DCS["synchronous_mode_strict"] = true // or the leader may drop both suspended standbys, and have no successor
+			o.Parameters = longReplicationTimeouts()
 			o.Config = func(_ string, c map[string]any) { c["postgresql"].(map[string]any)["pre_promote"] = "sleep 0.5" }
 			s := newScenario(t, o)
 			s.waitVoters(2)
@@ -41,7 +42,7 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 		})
 		t.Run(where+", late follower", func(t *testing.T) {
 			t.Parallel()
-			s := newScenario(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second})
+			s := newScenario(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second, Parameters: longReplicationTimeouts()})
 			s.failOverInRecord(tailLoss, where != "same segment", func(old *cluster.Member) {
 				powerOff(s, old)
 				late := s.Others(old)[0]
@@ -74,6 +75,12 @@ func TestFailover_IncompleteRecordInCascade(t *testing.T) {
 	if last.Logged("job started", "clone") {
 		s.Errorf("%s was cloned", last.Name)
 	}
+}
+
+// longReplicationTimeouts returns parameters that keep a standby connected while a test suspends its WAL sender or
+// receiver. With pgha's defaults, both ends disconnect after 5 s.
+func longReplicationTimeouts() map[string]any {
+	return map[string]any{"wal_sender_timeout": "60s", "wal_receiver_timeout": "60s"}
 }
 
 // waitTrue waits until a query returns true.

@@ -6,6 +6,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -80,7 +81,7 @@ func stopWithHungArchiver(t *testing.T, unresponsive bool) {
 	archive := filepath.Join(t.TempDir(), "archive")
 	set, hold := archiveTo(t, archive), archive+".hold"
 	set["archive_command"] = "while test -e " + hold + "; do sleep 0.1; done"
-	set["wal_sender_timeout"] = "60s" // a disconnected standby could not receive the remaining WAL
+	maps.Copy(set, longReplicationTimeouts()) // a disconnected standby could not receive the remaining WAL
 	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 15 * time.Second, Parameters: set})
 	primary := s.waitStable()
 	w, witness, start := s.startWriter(cluster.WriterOptions{}), s.startWitness(), cluster.Mono()

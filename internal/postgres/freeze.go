@@ -27,11 +27,19 @@ import (
 // First, waitReloaded establishes that the postmaster has loaded the empty setting and signaled the startup process. If
 // a session then sees the startup process sleeping between two attempts to fetch WAL (freezeWait), two facts follow. It
 // has stopped the WAL receiver and read all local WAL, and it will reload the configuration as soon as it wakes up.
+//
+// The startup process sleeps only after an attempt that was shorter than wal_retrieve_retry_interval. If the WAL ends in
+// a large incomplete record, each attempt reads that record again, and it may never sleep. The proof then lengthens the
+// interval. A reload or a promotion ends the sleep, and the next WriteConfig restores the setting.
 
 const (
 	freezeWait = "RecoveryRetrieveRetryInterval"
 	// freezeProofTimeout limits one call. The record remains, and the next call continues.
 	freezeProofTimeout = 2 * time.Second
+	// rereadTimeout is how long the startup process may be awake without progress before the interval is lengthened.
+	rereadTimeout = 250 * time.Millisecond
+	// longRetryInterval is longer than it takes to read the largest possible record.
+	longRetryInterval = "1min"
 	// conflictCancelInterval is the interval at which sessions that block replay are canceled.
 	conflictCancelInterval = 20 * time.Millisecond
 )
@@ -83,7 +91,7 @@ func (f *Freezer) Freeze(ctx context.Context, rec FreezeRecord, reload Reload) (
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w: reload failed: %w",
 			ErrNotProven, err)
 	}
-	out, err := f.proveFrozen(ctx)
+	out, err := f.proveFrozen(ctx, reload)
 	if err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
@@ -182,7 +190,7 @@ func (r frozenRow) blocked() bool {
 }
 
 // proveFrozen polls until two consecutive observations show the same frozen state.
-func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
+func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error) {
 	ctx, cancel := context.WithTimeout(ctx, freezeProofTimeout)
 	defer cancel()
 	if err := f.status.waitReloaded(ctx,
@@ -192,6 +200,7 @@ func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
 	var before *frozenRow
 	var freed, restores time.Time
 	begun := time.Now()
+	replayed, advanced := "", begun
 	for why := "no observation yet"; ; {
 		row, err := f.readFrozenRow(ctx)
 		if err != nil {
@@ -210,6 +219,12 @@ func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
 		if why == "" {
 			before = &row
 		}
+		if row.Replay != replayed || row.Receivers > 0 || why == "" {
+			replayed, advanced = row.Replay, time.Now()
+		} else if time.Since(advanced) > rereadTimeout {
+			advanced = time.Now()
+			f.lengthenRetryInterval(ctx, reload)
+		}
 		if time.Since(freed) > conflictCancelInterval {
 			freed = time.Now()
 			f.unblockReplay(ctx, row)
@@ -226,6 +241,22 @@ func (f *Freezer) proveFrozen(ctx context.Context) (Frozen, error) {
 		if err := pause(ctx, time.Millisecond+time.Since(begun)/200); err != nil {
 			return Frozen{}, fmt.Errorf("%w: %s: %w", ErrNotProven, why, err)
 		}
+	}
+}
+
+// lengthenRetryInterval makes the startup process sleep after its next attempt to read WAL. It reloads only if the
+// setting changes, because each reload wakes the process. Errors are only logged; the proof then fails.
+func (f *Freezer) lengthenRetryInterval(ctx context.Context, reload Reload) {
+	const name = "wal_retrieve_retry_interval"
+	f.config.files.Lock()
+	was, err := f.config.patchConfig(map[string]string{name: longRetryInterval})
+	f.config.files.Unlock()
+	if err == nil && was[name] != longRetryInterval {
+		f.log.Info("WAL replay is not advancing; raising wal_retrieve_retry_interval until the failover ends")
+		err = reload(ctx)
+	}
+	if err != nil {
+		f.log.Warn("could not raise wal_retrieve_retry_interval", zap.Error(err))
 	}
 }
 

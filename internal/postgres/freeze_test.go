@@ -137,6 +137,39 @@ func TestFreeze_SucceedsAfterRestartIfRestoreHangs(t *testing.T) {
 	}
 }
 
+// PostgreSQL reads an incomplete record again in each attempt, and waits only if that took less than the retry interval.
+func TestFreeze_SucceedsIfStartupProcessNeverWaits(t *testing.T) {
+	t.Parallel()
+	a := newPrimary(t, "a")
+	a.sql("SELECT pg_create_physical_replication_slot('keep', true)")
+	b := newStandby(t, "b", a)
+	replayed := b.waitStreaming(a).ReplayLSN
+	b.pm.Stop()
+	end, err := election.ParseLSN(a.sql("SELECT pg_logical_emit_message(true, 'cut', repeat('x', 48 << 20))"))
+	b.must(err)
+	const segment = 1 << 20
+	for at := replayed; at/segment < (end-1)/segment; at += segment {
+		content, err := os.ReadFile(a.walFile(1, at))
+		b.must(err)
+		if at/segment+1 == (end-1)/segment {
+			clear(content[segment/2:]) // at the end of a segment, PostgreSQL would retry only the next file
+		}
+		b.must(b.Data.WriteFile(b.walFile(1, at), content, 0o600))
+	}
+	spec := ConfigSpec{Parameters: b.parameters()}
+	spec.Parameters["wal_retrieve_retry_interval"] = "1ms"
+	b.standby(spec)
+	b.launch()
+	if f := b.mustFreeze(); f.LSN < replayed || f.LSN >= end {
+		t.Errorf("frozen at %s, want a position from %s and before %s", f.LSN, replayed, end)
+	}
+
+	b.thaw(a)
+	if got := b.sql("SHOW wal_retrieve_retry_interval"); got != "100ms" {
+		t.Errorf("wal_retrieve_retry_interval is %s after the thaw", got)
+	}
+}
+
 // gateWhileFrozen tries every way of writing primary_conninfo while frozen.
 func (n *node) gateWhileFrozen(a *node) {
 	t := n.t

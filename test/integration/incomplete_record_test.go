@@ -5,6 +5,7 @@ package integration
 import (
 	"context"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -35,6 +36,9 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 			o := syncOptions(t, cluster.Quorum, longTTL)
 			o.DCS["synchronous_mode_strict"] = true // or the leader may drop both suspended standbys, and have no successor
 			o.Parameters = longReplicationTimeouts()
+			if where == "next segment" {
+				maps.Copy(o.Parameters, neverIdleRecovery())
+			}
 			o.Config = func(_ string, c map[string]any) { c["postgresql"].(map[string]any)["pre_promote"] = "sleep 0.5" }
 			s := newScenario(t, o)
 			s.waitVoters(2)
@@ -83,6 +87,12 @@ func longReplicationTimeouts() map[string]any {
 	return map[string]any{"wal_sender_timeout": "60s", "wal_receiver_timeout": "60s"}
 }
 
+// neverIdleRecovery returns parameters with which each attempt to read WAL takes longer than the retry interval, as it
+// does with a large incomplete record, a slow archive or a busy host. PostgreSQL then never waits between attempts.
+func neverIdleRecovery() map[string]any {
+	return map[string]any{"wal_retrieve_retry_interval": "1ms"}
+}
+
 // waitTrue waits until a query returns true.
 func (s *scenario) waitTrue(m *cluster.Member, query string) {
 	s.Helper()
@@ -106,6 +116,12 @@ func (s *scenario) failOverInRecord(loss lossPolicy, acrossSegments bool, fail f
 	s.waitWritesOn(w, successor)
 	s.must(old.PowerOn(s.ctx))
 	s.verify(loss, fault, w, nil)
+	const retryInterval = "SHOW wal_retrieve_retry_interval"
+	for _, m := range s.Others(old) {
+		if got, want := s.sql(m, retryInterval), s.sql(old, retryInterval); got != want {
+			s.Errorf("%s has kept a retry interval of %s, want %s", m.Name, got, want)
+		}
+	}
 	for _, m := range s.Others(successor) {
 		if m.Logged("job started", "clone") || m != old && m.Logged("job started", "rewind") {
 			s.Errorf("%s was cloned or rewound", m.Name)

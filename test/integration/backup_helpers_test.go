@@ -100,10 +100,16 @@ func (s *scenario) archiveNow(primary *cluster.Member) string {
 	s.Helper()
 	s.sql(primary, "SELECT pg_logical_emit_message(false, 'test', '')") // an empty segment would not be switched
 	name := s.sql(primary, "SELECT pg_walfile_name(pg_switch_wal())")
+	s.waitArchived(name)
+	return name
+}
+
+// waitArchived waits until the first repository has a segment.
+func (s *scenario) waitArchived(name string) {
+	s.Helper()
 	s.waitOverview("segment "+name+" in the repository", func(o backup.Overview) bool {
 		return slices.ContainsFunc(o.Repos[0].WAL, func(r repo.Range) bool { return r.First <= name && name <= r.Last })
 	})
-	return name
 }
 
 // pgbackrest runs the tool with the configuration that a member has generated, and returns its output.

@@ -207,12 +207,48 @@ func TestBackup_RestoreInPlace(t *testing.T) {
 	s.archiveNow(only)
 	s.must(only.PowerOff(s.ctx))
 	s.must(errors.Join(os.RemoveAll(only.DataDir()), os.RemoveAll(only.StateDir()), only.PowerOn(s.ctx)))
+	s.restoreEmptyMember()
+	s.waitOrders("1 3")
+}
+
+// The archive of a lost primary usually ends within a record, so replay never reaches the end of the last segment.
+func TestBackup_RestoreEndsInIncompleteRecord(t *testing.T) {
+	t.Parallel()
+	for name, size := range map[string]int{"small": 64 << 10, "larger than a segment": 2 * walSegmentSize} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			o := cluster.Options{Names: []string{"a"}, TTL: 20 * time.Second, Parameters: neverIdleRecovery()}
+			s := newRestoreScenario(t, o, cluster.Asynchronous)
+			only := s.waitStable()
+			s.archiveNow(only)
+			const emit = "SELECT pg_logical_emit_message(true, 'cut', repeat('x', %d))"
+			s.sql(only, fmt.Sprintf(emit, walSegmentSize-96<<10))
+			s.sql(only, "INSERT INTO orders VALUES (1)")
+			before := s.sql(only, "SELECT pg_walfile_name(pg_current_wal_insert_lsn())")
+			end := s.sql(only, fmt.Sprintf(emit, size))
+			last := s.sql(only, fmt.Sprintf("SELECT pg_walfile_name('%s'::pg_lsn - %d)", end, walSegmentSize))
+			if last < before {
+				t.Fatalf("the record ends in segment %s, where it begins", before)
+			}
+			s.sql(only, "INSERT INTO orders VALUES (2)")
+			s.waitArchived(last)
+
+			s.must(only.PowerOff(s.ctx))
+			s.must(errors.Join(os.RemoveAll(only.DataDir()), os.RemoveAll(only.StateDir()), only.PowerOn(s.ctx)))
+			s.restoreEmptyMember()
+			s.waitOrders("1")
+		})
+	}
+}
+
+// restoreEmptyMember restores the latest state on the only member of a cluster, which has lost its data.
+func (s *scenario) restoreEmptyMember() {
+	s.Helper()
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a plan for the empty member", func(context.Context) (bool, string) {
 		out, err := s.Pghactl("restore", "--to-latest", "--dry-run")
 		return err == nil, out
 	}))
 	s.restore("--to-latest", "--accept")
-	s.waitOrders("1 3")
 }
 
 func TestBackup_RestoreDeclaredOncePerID(t *testing.T) {

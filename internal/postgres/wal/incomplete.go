@@ -53,6 +53,17 @@ func (r *Reader) CompleteEnd(received, replayed election.LSN) election.LSN {
 	return received
 }
 
+// Exhausted reports whether the WAL before end, a segment boundary, has no complete record after the one that ends at
+// replayed. It returns false while the last segment before end is not in the directory.
+func (r *Reader) Exhausted(replayed, end election.LSN) bool {
+	_, err := r.Record(replayed)
+	reached := uint64(replayed)
+	if e, ok := errors.AsType[*incompleteError](err); ok {
+		reached = e.end
+	}
+	return reached >= uint64(end) || errors.Is(err, ErrNoRecord) && reached+r.segSize > uint64(end)
+}
+
 // IncompleteAcrossSegments reports whether the record at an LSN is incomplete and fills the rest of its segment.
 func (r *Reader) IncompleteAcrossSegments(at election.LSN) bool {
 	_, ok := r.incompleteStart(at)

@@ -44,7 +44,17 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 		t.Errorf("within a complete record: the WAL ends at %s, want %s", got, boundary)
 	}
 
+	if r.Exhausted(start, boundary) {
+		t.Error("the WAL is exhausted before a complete record")
+	}
+
 	must(os.Remove(filepath.Join(dir, r.Files(uint64(boundary))[0])))
+	if !r.Exhausted(start, boundary) {
+		t.Error("the WAL is not exhausted at its incomplete record")
+	}
+	if r.Exhausted(c.Checkpoint, boundary) || r.Exhausted(start, boundary+election.LSN(r.segSize)) {
+		t.Error("the WAL is exhausted although a record or a segment follows")
+	}
 	for _, replayed := range []election.LSN{c.Checkpoint, start} {
 		if got := r.CompleteEnd(boundary, replayed); got != start {
 			t.Errorf("replayed up to %s: the WAL ends at %s, want %s", replayed, got, start)

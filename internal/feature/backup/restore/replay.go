@@ -102,7 +102,8 @@ func (l *Local) reader(c wal.ControlData) (*wal.Reader, error) {
 }
 
 // exhausted reports whether the server has replayed all WAL of the plan without meeting its target. The last record may
-// continue in a segment that is not archived, so an idle server within the last segment counts too.
+// continue in a segment that is not archived. The restored segments show this, and wait events do not: with a slow
+// restore_command, the server is never idle.
 func (l *Local) exhausted(o postgres.Observation) bool {
 	rec := l.record.Load()
 	if rec.StopAfter != 0 && o.ReplayLSN > rec.StopAfter || rec.Reached {
@@ -112,7 +113,11 @@ func (l *Local) exhausted(o postgres.Observation) bool {
 		return true
 	}
 	c, err := l.pg.Data.Control()
-	return err == nil && o.ReadAll() && o.ReplayLSN+election.LSN(c.WALSegmentSize) > rec.Plan.End
+	if err != nil {
+		return false
+	}
+	r, err := l.reader(c)
+	return err == nil && r.Exhausted(o.ReplayLSN, rec.Plan.End)
 }
 
 // endOfWAL handles a target that the WAL does not contain. A time or position after the last record is reached by

@@ -197,6 +197,10 @@ func (c *State) checkCandidate(move Move) []Check {
 	case excluded || move.Failover && c.Config.SyncMode != "" && !c.InSync(m.Name):
 		checks = append(checks, warning("member %s is not a synchronous standby: ACKNOWLEDGED COMMITS MAY BE LOST", m.Name))
 	}
+	if move.Failover && !c.Config.StandbyCluster && m.Timeline != 0 && m.Timeline < c.Restore.Floor {
+		checks = append(checks, warning("member %s is on timeline %d, before timeline %d of an accepted restore: "+
+			"THE FAILOVER UNDOES THE RESTORE AND LOSES ALL COMMITS MADE SINCE", m.Name, m.Timeline, c.Restore.Floor))
+	}
 	if m.State != election.StateRunning {
 		checks = append(checks, warning("the candidate's server is not running: %s", m.State))
 	}

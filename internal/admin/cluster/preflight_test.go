@@ -2,6 +2,8 @@ package cluster
 
 import (
 	"errors"
+	"slices"
+	"strings"
 	"testing"
 
 	"github.com/pgha/pgha/internal/base/problem"
@@ -50,6 +52,20 @@ func TestPreflight_ReportsMemberResponses(t *testing.T) {
 		})
 		if got := checks[len(checks)-1]; got != r.want {
 			t.Errorf("%s: got %+v, want %+v", r.name, got, r.want)
+		}
+	}
+}
+
+func TestValidate_WarnsIfFailoverUndoesRestore(t *testing.T) {
+	for timeline, want := range map[election.Timeline]bool{2: true, 3: false, 4: false} {
+		c := ledByA()
+		c.Leader, c.Restore.Floor, c.Members[1].Timeline = election.Leader{}, 3, timeline
+		checks := c.Validate(Move{Candidate: "b", Failover: true})
+		got := slices.ContainsFunc(checks, func(check Check) bool {
+			return check.Severity == problem.Warning && strings.Contains(check.Text, "UNDOES THE RESTORE")
+		})
+		if got != want {
+			t.Errorf("candidate on timeline %d: got %+v", timeline, checks)
 		}
 	}
 }

@@ -331,7 +331,7 @@ func (w *configWriter) onlyReplication() bool {
 			return true
 		case "recovery_min_apply_delay":
 			return !set || value == "0"
-		case "wal_receiver_timeout": // pgha's default, which is not in settings
+		case "wal_receiver_timeout", "wal_retrieve_retry_interval": // pgha's defaults, which are not in settings
 			return !set
 		case "restart_after_crash", "hot_standby_feedback":
 			return !set || value == "on" || value == "off"

@@ -6,9 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -70,6 +72,9 @@ type Freezer struct {
 	config *ConfigFiles
 	status *Status
 	wal    *WALFiles
+
+	// rereading is true if the last call has loaded the long retry interval and ended without a proof.
+	rereading atomic.Bool
 }
 
 // Freeze stops a running standby from receiving WAL. It durably writes the record and then the configuration, reloads
@@ -84,17 +89,22 @@ func (f *Freezer) Freeze(ctx context.Context, rec FreezeRecord, reload Reload) (
 	if err := f.writeFreezeRecord(rec); err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
-	if err := f.config.freezeFiles(); err != nil {
+	changed, err := f.config.freezeFiles()
+	if err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
-	if err := reload(ctx); err != nil {
-		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w: reload failed: %w",
-			ErrNotProven, err)
+	// A reload cancels the next sleep, so a reload in each call would hide an attempt that outlasts the call.
+	if rereading := f.rereading.Swap(false); changed || !rereading {
+		if err := reload(ctx); err != nil {
+			return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w: reload failed: %w",
+				ErrNotProven, err)
+		}
 	}
 	out, err := f.proveFrozen(ctx, reload)
 	if err != nil {
 		return Frozen{}, fmt.Errorf("could not freeze the standby for quorum failover: %w", err)
 	}
+	f.rereading.Store(false)
 	f.log.Info("frozen", zap.String("leader", rec.Leader), zap.Int64("leader_revision", rec.LeaderRevision),
 		zap.Stringer("lsn", out.LSN), zap.Uint32("timeline", uint32(out.Timeline)), zap.Duration("took", time.Since(begun)))
 	return out, nil
@@ -120,18 +130,19 @@ func (f *Freezer) freezable(ctx context.Context, rec FreezeRecord) error {
 }
 
 // freezeFiles clears the settings that fetch WAL, in every file that may contain them.
-func (cf *ConfigFiles) freezeFiles() error {
+func (cf *ConfigFiles) freezeFiles() (changed bool, err error) {
 	cf.files.Lock()
 	defer cf.files.Unlock()
 	w := configWriter{config: cf}
 	if err := w.cleanAutoConf(); err != nil {
-		return err
+		return false, err
 	}
-	_, err := cf.patchConfig(map[string]string{
+	frozen := map[string]string{
 		"primary_conninfo": "", "primary_slot_name": "", "restore_command": "",
 		"recovery_min_apply_delay": "0", // a delay would stall the startup process, and with it the proof
-	})
-	return err
+	}
+	was, err := cf.patchConfig(frozen)
+	return len(w.changed.Written) > 0 || !maps.Equal(was, frozen), err
 }
 
 // frozenRow is the result of frozenQuery.
@@ -200,7 +211,7 @@ func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error
 	var before *frozenRow
 	var freed, restores time.Time
 	begun := time.Now()
-	replayed, advanced := "", begun
+	replayed, advanced, lengthened := "", begun, false
 	for why := "no observation yet"; ; {
 		row, err := f.readFrozenRow(ctx)
 		if err != nil {
@@ -221,8 +232,8 @@ func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error
 		}
 		if row.Replay != replayed || row.Receivers > 0 || why == "" {
 			replayed, advanced = row.Replay, time.Now()
-		} else if time.Since(advanced) > rereadTimeout {
-			advanced = time.Now()
+		} else if !lengthened && time.Since(advanced) > rereadTimeout {
+			lengthened = true
 			f.lengthenRetryInterval(ctx, reload)
 		}
 		if time.Since(freed) > conflictCancelInterval {
@@ -245,7 +256,7 @@ func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error
 }
 
 // lengthenRetryInterval makes the startup process sleep after its next attempt to read WAL. It reloads only if the
-// setting changes, because each reload wakes the process. Errors are only logged; the proof then fails.
+// setting changes, because each reload wakes the process. Errors are only logged; the next call retries.
 func (f *Freezer) lengthenRetryInterval(ctx context.Context, reload Reload) {
 	const name = "wal_retrieve_retry_interval"
 	f.config.files.Lock()
@@ -258,6 +269,7 @@ func (f *Freezer) lengthenRetryInterval(ctx context.Context, reload Reload) {
 	if err != nil {
 		f.log.Warn("could not raise wal_retrieve_retry_interval", zap.Error(err))
 	}
+	f.rereading.Store(err == nil)
 }
 
 func pause(ctx context.Context, d time.Duration) error {

@@ -160,6 +160,15 @@ func TestFreeze_SucceedsIfStartupProcessNeverWaits(t *testing.T) {
 	spec.Parameters["wal_retrieve_retry_interval"] = "1ms"
 	b.standby(spec)
 	b.launch()
+
+	// An attempt may outlast several calls, and a reload during it would cancel the sleep that follows.
+	resume := b.stopProcess("backend_type = 'startup' AND wait_event IS DISTINCT FROM '" + freezeWait + "'")
+	pgtest.Wait(t, "a call without a reload", func() (bool, string) {
+		reloads := 0
+		_, err := b.Freezer.Freeze(t.Context(), againstA, func(ctx context.Context) error { reloads++; return b.reload(ctx) })
+		return errors.Is(err, ErrNotProven) && reloads == 0, fmt.Sprint(reloads, " reloads: ", err)
+	})
+	resume()
 	if f := b.mustFreeze(); f.LSN < replayed || f.LSN >= end {
 		t.Errorf("frozen at %s, want a position from %s and before %s", f.LSN, replayed, end)
 	}

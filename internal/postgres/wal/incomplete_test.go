@@ -55,6 +55,12 @@ func TestDiscardIncomplete_KeepsCompleteRecords(t *testing.T) {
 	if r.Exhausted(c.Checkpoint, boundary) || r.Exhausted(start, boundary+election.LSN(r.segSize)) {
 		t.Error("the WAL is exhausted although a record or a segment follows")
 	}
+	unreadable := filepath.Join(dir, r.Files(uint64(boundary))[0])
+	must(os.Mkdir(unreadable, 0o700))
+	if r.Exhausted(start, boundary) {
+		t.Error("a read error was taken for the end of the WAL")
+	}
+	must(os.Remove(unreadable))
 	for _, replayed := range []election.LSN{c.Checkpoint, start} {
 		if got := r.CompleteEnd(boundary, replayed); got != start {
 			t.Errorf("replayed up to %s: the WAL ends at %s, want %s", replayed, got, start)

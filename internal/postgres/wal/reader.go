@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"io"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -126,12 +127,13 @@ func (r *Reader) load(at uint64) error {
 			r.chunk = make([]byte, size)
 		}
 		r.chunkAt = start
-		n, _ := f.ReadAt(r.chunk, int64(start%r.segSize)) // errors are detected as a short read
-		if uint64(n) != size {
+		if _, err = f.ReadAt(r.chunk, int64(start%r.segSize)); err != nil {
 			r.chunk = nil
-			return errors.Join(fmt.Errorf("%w: %s is truncated", ErrNoRecord, filepath.Base(f.Name())), f.Close())
 		}
-		return f.Close()
+		if errors.Is(err, io.EOF) { // any other error does not show that the WAL ends here
+			err = fmt.Errorf("%w: %s is truncated", ErrNoRecord, filepath.Base(f.Name()))
+		}
+		return errors.Join(err, f.Close())
 	}
 	return fmt.Errorf("%w: %s", ErrNoSegment, election.LSN(at))
 }

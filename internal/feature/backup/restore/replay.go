@@ -1,6 +1,7 @@
 package restore
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -19,6 +20,8 @@ import (
 const (
 	replayPollInterval = 50 * time.Millisecond
 	replayQueryTimeout = 3 * time.Second
+	// pauseTimeout is how long a server may take to pause if its target is the last record.
+	pauseTimeout = 2 * time.Second
 )
 
 // AwaitTarget waits until the started server has paused at the target, or must be restarted in order to get there.
@@ -26,6 +29,7 @@ const (
 func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error) {
 	plan := l.record.Load().Plan
 	l.Progress("replaying WAL", 0, plan.WALBytes)
+	var exhaustedAt time.Time
 	for {
 		octx, cancel := context.WithTimeout(ctx, replayQueryTimeout)
 		o, err := l.pg.Status.Observe(octx)
@@ -39,7 +43,10 @@ func (l *Local) AwaitTarget(ctx context.Context) (restart, clean bool, err error
 		case o.ReplayPaused == "paused":
 			return l.paused(ctx, o)
 		case l.exhausted(o):
-			return true, true, l.endOfWAL(o)
+			exhaustedAt = cmp.Or(exhaustedAt, time.Now())
+			if t := plan.Target; t.ToXID == "" && t.ToName == "" || time.Since(exhaustedAt) > pauseTimeout {
+				return true, true, l.endOfWAL(o)
+			}
 		default:
 			done := int64(election.Behind(o.ReplayLSN, plan.Backup.StartLSN))
 			l.Progress("replaying WAL", done, max(done, plan.WALBytes))

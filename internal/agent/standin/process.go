@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// heartbeatWait is how long after a crash of the agent a health check waits for the voters' next heartbeats. The
-	// last ones that the stand-in was informed of may be too old.
+	// heartbeatWait is the least time after a crash of the agent for which a health check waits for the voters' next
+	// heartbeats. The last ones that the stand-in was informed of may be too old.
 	heartbeatWait = time.Second
 	// watchInterval is how often a serving stand-in checks whether it has become obsolete.
 	watchInterval = 20 * time.Millisecond
@@ -56,7 +56,9 @@ func Main(ctx context.Context, stateDir string) error {
 		return nil
 	}
 	options := *first.Options
-	options.Listeners, options.StartupWait = []net.Listener{listener}, heartbeatWait
+	options.Listeners = []net.Listener{listener}
+	// A voter sends four heartbeats per failover timeout, and needs two to confirm a response.
+	options.StartupWait = max(heartbeatWait, last.Permit.FailoverTimeout*5/8)
 	if first.TLS != nil {
 		// Without a usable certificate, the health checks over plain HTTP still work.
 		options.Identity, _ = pki.Load(*first.TLS)

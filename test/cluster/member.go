@@ -62,6 +62,9 @@ func (m *Member) Dir() string { return m.dir }
 // Volume returns the parent of DataDir. With Options.Volumes it is a separate small file system.
 func (m *Member) Volume() string { return filepath.Join(m.dir, "volume") }
 
+// SocketDir returns the directory of PostgreSQL's Unix socket.
+func (m *Member) SocketDir() string { return filepath.Join(m.dir, "s") }
+
 // DataDir returns PostgreSQL's data directory.
 func (m *Member) DataDir() string { return filepath.Join(m.Volume(), "data") }
 
@@ -98,7 +101,7 @@ func (m *Member) prepare() error {
 		}
 		m.volume = true
 	}
-	sockets := filepath.Join(m.dir, "s")
+	sockets := m.SocketDir()
 	if err := os.MkdirAll(sockets, 0o755); err != nil {
 		return fmt.Errorf("prepare %s: %w", m.Name, err)
 	}

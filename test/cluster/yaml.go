@@ -64,7 +64,7 @@ func (m *Member) config() map[string]any {
 				"replication": map[string]any{"username": "replicator", "password": replicationPassword},
 				"rewind":      map[string]any{"username": "rewinder", "password": rewindPassword},
 			},
-			"parameters": map[string]any{"unix_socket_directories": filepath.Join(m.dir, "s")},
+			"parameters": map[string]any{"unix_socket_directories": m.SocketDir()},
 			"pg_hba": []any{
 				"local all all scram-sha-256",
 				"host all all 127.0.0.0/8 scram-sha-256",

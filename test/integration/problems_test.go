@@ -9,6 +9,7 @@ import (
 	"math"
 	"net"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -239,6 +240,12 @@ func (s *scenario) wipe(m *cluster.Member) *cluster.Member {
 	s.must(m.PowerOff(s.ctx))
 	s.must(os.RemoveAll(m.DataDir()))
 	s.must(os.RemoveAll(m.StateDir()))
+	// A new host has no lock file. Here it would name the killed postmaster, which may not have been reaped yet.
+	locks, err := filepath.Glob(filepath.Join(m.SocketDir(), "*.lock"))
+	s.must(err)
+	for _, lock := range locks {
+		s.must(os.Remove(lock))
+	}
 	return m
 }
 

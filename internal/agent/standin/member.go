@@ -79,7 +79,7 @@ func (m *member) Monitored(revision int64) {
 	m.monitored = max(m.monitored, revision)
 }
 
-// expiresBy reports whether the leader's health check will have failed for good by the given time. Heartbeats that are
+// expiresBy reports whether the leader's health check will have failed permanently by the given time. Heartbeats that are
 // merely late can make it pass again, unless the voters have never sent one or the leader key has been rewritten.
 func (m *member) expiresBy(at election.Instant) bool {
 	m.mu.Lock()

@@ -25,7 +25,7 @@ const (
 	heartbeatWait = time.Second
 	// watchInterval is how often a serving stand-in checks whether it has become obsolete.
 	watchInterval = 20 * time.Millisecond
-	// yieldMargin is how long before the leader's health check would fail for good the stand-in yields to a new agent that
+	// yieldMargin is how long before the leader's health check would fail permanently the stand-in yields to a new agent that
 	// is not ready yet. That agent rewrites the leader key, after which the voters' heartbeats no longer count here. It
 	// delays its responses until it is ready, which a load balancer tolerates better than a failure.
 	yieldMargin = 100 * time.Millisecond

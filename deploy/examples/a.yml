@@ -38,7 +38,7 @@ postgresql:
 # This section is used only to bootstrap the cluster. Make later changes with `pghactl edit-config`.
 bootstrap:
   dcs:
-    ttl: 10
+    ttl: 30
     loop_wait: 3
     retry_timeout: 3
     maximum_lag_on_failover: 1048576

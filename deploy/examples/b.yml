@@ -32,7 +32,7 @@ postgresql:
 
 bootstrap:
   dcs:
-    ttl: 10
+    ttl: 30
     loop_wait: 3
     retry_timeout: 3
     maximum_lag_on_failover: 1048576

@@ -110,8 +110,12 @@ const (
 	MinRetryTimeout = time.Second
 )
 
+// DefaultFailoverTimeout is the default of pgha.failover_timeout. It tolerates a pause of two seconds, as in the
+// snapshot or live migration of a virtual machine.
+const DefaultFailoverTimeout = 3 * time.Second
+
 const (
-	defaultTTL          = 10 * time.Second
+	defaultTTL          = 30 * time.Second
 	defaultLoopWait     = 3 * time.Second
 	defaultRetryTimeout = 3 * time.Second
 	defaultMaximumLag   = 1 << 20
@@ -229,7 +233,7 @@ func pghaSettings(d *Dynamic) []setting {
 		{
 			key: "pgha.failover_timeout", topic: topicFailover, editable: true,
 			value: failoverTimeout{
-				field: &d.FailoverTimeout, fallback: 700 * time.Millisecond, least: minFailoverTimeout, ttl: &d.TTL,
+				field: &d.FailoverTimeout, fallback: DefaultFailoverTimeout, least: minFailoverTimeout, ttl: &d.TTL,
 			},
 			doc: "In the synchronous modes, how long heartbeats may fail before the standbys vote.",
 		},

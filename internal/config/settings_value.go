@@ -188,11 +188,11 @@ type failoverTimeout struct {
 
 func (t failoverTimeout) parse(r *dynamicReader, path string, v any) {
 	most := *t.ttl/2 - 100*time.Millisecond
-	*t.field = t.fallback
+	*t.field = min(t.fallback, most)
 	switch given, err := pgoptions.ParseDuration(textOf(v)); {
 	case v == nil:
 	case err != nil:
-		r.replace(path, fmt.Sprintf("using %s", t.fallback),
+		r.replace(path, fmt.Sprintf("using %s", *t.field),
 			"%s: expected a number of seconds, or a time such as 700ms", describeAny(v))
 	case given < t.least:
 		r.warn(path, "%s: using %s, the minimum", describeAny(v), t.least)

@@ -7,7 +7,7 @@ import "time"
 // store keeps the key at least until Sent+TTL, within an error that the margin covers.
 //
 //	Sent                 DemoteAt            FenceAt             ExpiresAt
-//	 ├── renew every ttl/3 ──┼─ agent demotes ──┼─ fencer kills ──┼─ another may lead
+//	 ├─── renewals retried ──┼─ agent demotes ──┼─ fencer kills ──┼─ another may lead
 //
 // These deadlines do not depend on the kind of error that made a renewal fail.
 
@@ -66,8 +66,9 @@ func (o LeaderLease) safeMargin(margin time.Duration) time.Duration {
 // ExpiresAt returns the earliest time at which the store may give the key to another member.
 func (o LeaderLease) ExpiresAt() Instant { return o.Sent + o.TTL }
 
-// RenewInterval returns the interval between proofs of ownership.
-func RenewInterval(ttl time.Duration) time.Duration { return ttl / 3 }
+// RenewInterval returns the interval between proofs of ownership. It does not grow with a long TTL, so that an outage
+// of the store begins with most of the lease left: at least 18.9 s until DemoteAt with the default of 30 s.
+func RenewInterval(ttl time.Duration) time.Duration { return min(ttl/3, 3*time.Second) }
 
 // VacancyWait returns how long a candidate waits before it acquires a leader key that disappeared without a release
 // record or confirmation that its lease expired. Deleting the key does not end the holder's lease (docs/concepts/safety.md,

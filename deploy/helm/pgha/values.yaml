@@ -84,7 +84,7 @@ pgHba:
   - hostssl all all all scram-sha-256
 # Any other dynamic setting, under its name in the configuration reference.
 settings:
-  ttl: 10 # leader lease duration, in seconds
+  ttl: 30 # leader lease duration, in seconds
   loop_wait: 3 # polling interval when there are no events, in seconds
   retry_timeout: 3 # timeout of requests to the consensus store, in seconds
   maximum_lag_on_failover: 1048576 # bytes of WAL that an asynchronous failover may lose

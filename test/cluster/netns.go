@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -180,14 +181,58 @@ func (f *fabric) attach(name string, octet int) (*host, error) {
 
 // Bridge port states as the kernel numbers them.
 const (
-	portDisabled   = "0"
-	portForwarding = "3"
+	portDisabled   = 0
+	portForwarding = 3
 )
 
 // setPort makes the bridge drop or forward all packets of a host. The host's link stays up, as with a failed switch, so
-// its programs get no error.
-func (f *fabric) setPort(h *host, state string) error {
-	return f.bridge.run("bridge", "link", "set", "dev", h.port, "state", state)
+// its programs get no error. It starts no program, because that would lengthen a timed fault on a busy machine.
+func (f *fabric) setPort(h *host, state uint8) error {
+	return f.bridge.do(func() error {
+		port, err := net.InterfaceByName(h.port)
+		if err != nil {
+			return err
+		}
+		return setLink(struct {
+			unix.IfInfomsg
+			unix.RtAttr
+			State [4]uint8 // padded
+		}{
+			unix.IfInfomsg{Family: unix.AF_BRIDGE, Index: int32(port.Index)},
+			unix.RtAttr{Len: unix.SizeofRtAttr + 1, Type: unix.IFLA_PROTINFO},
+			[4]uint8{state},
+		})
+	})
+}
+
+// setLink sends an RTM_SETLINK request in the namespace of the calling thread.
+func setLink(body any) error {
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.NETLINK_ROUTE)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(fd)
+	header := unix.NlMsghdr{
+		Len:  uint32(unix.SizeofNlMsghdr + binary.Size(body)),
+		Type: unix.RTM_SETLINK, Flags: unix.NLM_F_REQUEST | unix.NLM_F_ACK,
+	}
+	var request []byte
+	for _, part := range []any{header, body} {
+		if request, err = binary.Append(request, binary.NativeEndian, part); err != nil {
+			return err
+		}
+	}
+	if _, err := unix.Write(fd, request); err != nil {
+		return err
+	}
+	response := make([]byte, 1024)
+	if _, err := unix.Read(fd, response); err != nil {
+		return err
+	}
+	if code := int32(binary.NativeEndian.Uint32(response[unix.SizeofNlMsghdr:])); code != 0 {
+		return unix.Errno(-code)
+	}
+	return nil
 }
 
 // drop makes a host's kernel drop packets from and to an address.

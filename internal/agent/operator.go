@@ -30,6 +30,9 @@ func (a *Agent) State() *restapi.State { return a.published.Load().state }
 // LeaderUntil returns the time until which this member may report itself as the primary.
 func (a *Agent) LeaderUntil() election.Instant { return a.m.ServeUntil() }
 
+// LeaseUntil returns the time until which features may act as the leader. Unlike LeaderUntil, it ignores heartbeats.
+func (a *Agent) LeaseUntil() election.Instant { return a.m.ServePermit().Until }
+
 // ServePermit returns what determines LeaderUntil if the agent exits now.
 func (a *Agent) ServePermit() lease.Permit { return a.m.ServePermit() }
 

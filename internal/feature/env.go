@@ -2,6 +2,7 @@ package feature
 
 import (
 	"context"
+	"fmt"
 	"time"
 
 	"github.com/jackc/pgx/v5"
@@ -50,6 +51,21 @@ type Env struct {
 	Changed func() <-chan struct{}
 	// Now returns the time on the clock to which the agent aligns its timers. If it is nil, ticks follow the wall clock.
 	Now func() election.Instant
+}
+
+// ConfirmLeader reads the consensus store, and returns ErrNotLeader unless this member has the leader key. Call it
+// before deleting shared data outside the store, because a replaced leader can still hold its lease.
+func (e Env) ConfirmLeader(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	snapshot, err := e.Store.Load(ctx)
+	if err != nil {
+		return fmt.Errorf("could not read the leader key: %w", err)
+	}
+	if key, _ := snapshot.Get(dcs.KeyLeader); string(key.Value) != e.Member.State().Name {
+		return ErrNotLeader
+	}
+	return nil
 }
 
 // TickInterval is the shortest interval for periodic work in an idle agent. Features that use it share one wake-up.

@@ -37,16 +37,14 @@ type State struct {
 	Paused   bool   // the cluster is in maintenance mode
 	Running  bool   // the local PostgreSQL responds
 	Writable bool   // the local PostgreSQL is a primary that accepts connections
-	// Unconfirmed is set for at most five seconds after LeaderFor has run out, unless the member has given up its
-	// leadership. The next heartbeat may confirm it again.
-	Unconfirmed bool
 }
 
 // Member gives read-only access to the local member. Its methods perform no I/O and are safe for concurrent use.
 type Member interface {
 	State() State
-	// LeaderFor returns how much longer this member may act as the leader unless its lease is renewed. The result is
-	// zero or negative whenever GET /leader would fail, which includes a handover and a restart of PostgreSQL.
+	// LeaderFor returns how much longer this member holds the leader lease unless that is renewed. The result is zero
+	// or negative without the lease, and during a promotion, a handover or a restart of PostgreSQL. Late heartbeats do
+	// not affect it, so an isolated member can hold its lease after a quorum failover has replaced it.
 	LeaderFor() time.Duration
 }
 

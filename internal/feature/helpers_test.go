@@ -18,7 +18,6 @@ import (
 
 // testAgent stands in for the agent around a Host: it is the member and the problem reporter.
 type testAgent struct {
-	unconfirmed atomic.Bool
 	*Host
 	name      string
 	leaseEnd  atomic.Int64 // Unix nanoseconds
@@ -62,7 +61,7 @@ func (a *testAgent) run(t *testing.T) (stop func()) {
 }
 
 func (a *testAgent) State() State {
-	return State{Name: a.name, Joined: !a.notJoined.Load(), Unconfirmed: a.unconfirmed.Load()}
+	return State{Name: a.name, Joined: !a.notJoined.Load()}
 }
 
 func (a *testAgent) LeaderFor() time.Duration { return time.Until(time.Unix(0, a.leaseEnd.Load())) }

@@ -99,7 +99,7 @@ func (h *Host) Isolate(t Task) IsolatedTask {
 		if !running.CompareAndSwap(false, true) {
 			return errors.New("the previous run has not returned")
 		}
-		ctx, cancel := h.whileLeader(ctx, t.LeaderOnly, false)
+		ctx, cancel := h.whileLeader(ctx, t.LeaderOnly)
 		defer cancel(nil)
 		result := h.spawn(ctx, t.Name, func(ctx context.Context) error {
 			defer running.Store(false)
@@ -168,7 +168,7 @@ func (h *Host) Run(ctx context.Context) {
 func (h *Host) runService(ctx context.Context, s Service) {
 	source, backoff := "feature "+s.Name+" service", wait.Backoff{Min: minBackoff, Max: maxBackoff}
 	for ctx.Err() == nil && (!s.LeaderOnly || h.awaitLeader(ctx)) {
-		runCtx, cancel := h.whileLeader(ctx, s.LeaderOnly, false)
+		runCtx, cancel := h.whileLeader(ctx, s.LeaderOnly)
 		result := h.spawn(runCtx, s.Name, func(ctx context.Context) error { return s.Run(ctx, h.envFor(s.Name)) })
 		var err error
 		select {

@@ -75,8 +75,8 @@ func (h *Host) reportIfStuck(name string, returned <-chan struct{}) {
 }
 
 // whileLeader returns a context that ends with the leader lease, with the cause ErrNotLeader. With leaderOnly false it
-// ends only with ctx. With tolerant, it continues while the leadership is Unconfirmed.
-func (h *Host) whileLeader(ctx context.Context, leaderOnly, tolerant bool) (context.Context, context.CancelCauseFunc) {
+// ends only with ctx.
+func (h *Host) whileLeader(ctx context.Context, leaderOnly bool) (context.Context, context.CancelCauseFunc) {
 	ctx, cancel := context.WithCancelCause(ctx)
 	if !leaderOnly {
 		return ctx, cancel
@@ -85,9 +85,7 @@ func (h *Host) whileLeader(ctx context.Context, leaderOnly, tolerant bool) (cont
 		for {
 			changed := h.nextChange()
 			left := h.Member.LeaderFor()
-			if left <= 0 && tolerant && (h.Member.State().Unconfirmed || h.isLeader()) {
-				left = leasePollInterval
-			} else if left <= 0 {
+			if left <= 0 {
 				cancel(ErrNotLeader)
 			}
 			if changed == nil {
@@ -103,15 +101,6 @@ func (h *Host) whileLeader(ctx context.Context, leaderOnly, tolerant bool) (cont
 
 func (h *Host) isLeader() bool { return h.Member.LeaderFor() > 0 }
 
-// AwaitConfirmation waits while the leadership of m is Unconfirmed, so that a late heartbeat does not fail a request.
-func AwaitConfirmation(ctx context.Context, m Member) {
-	for m.LeaderFor() <= 0 && m.State().Unconfirmed {
-		if !sleepUntil(ctx, leasePollInterval, nil) {
-			return
-		}
-	}
-}
-
 // awaitLeader waits until the member may act as the leader. It returns false if ctx ends first.
 func (h *Host) awaitLeader(ctx context.Context) bool {
 	for {
@@ -119,7 +108,7 @@ func (h *Host) awaitLeader(ctx context.Context) bool {
 		if h.isLeader() {
 			return ctx.Err() == nil
 		}
-		// The holder of the leader key can also be waiting for a time or a heartbeat, which change no state.
+		// The holder of the leader key can also be waiting for a time or a renewal, which change no state.
 		if s := h.Member.State(); changed != nil && s.Leader != s.Name {
 			wait = time.Hour
 		}

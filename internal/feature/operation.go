@@ -100,7 +100,6 @@ func encodeDocument(name string, v any) (json.RawMessage, error) {
 // parameters, and ErrConflict if an operation of that kind is unfinished or only the leader may run it. After an error
 // that wraps dcs.ErrUnknownOutcome the operation may run nevertheless.
 func (h *Host) Start(ctx context.Context, kind string, params json.RawMessage) (Record, error) {
-	AwaitConfirmation(ctx, h.Member)
 	o, ok := h.kinds[kind]
 	switch {
 	case !ok:
@@ -255,7 +254,7 @@ func (h *Host) execute(ctx context.Context, o Operation, e *Execution) func(*Rec
 	if ctx.Err() != nil {
 		return nil
 	}
-	runCtx, cancel := h.whileLeader(ctx, o.LeaderOnly, true) // a late heartbeat must not discard hours of work
+	runCtx, cancel := h.whileLeader(ctx, o.LeaderOnly)
 	defer cancel(nil)
 	var result json.RawMessage
 	err := h.supervise(ctx, e, cancel, h.spawn(runCtx, o.Kind, func(ctx context.Context) error {

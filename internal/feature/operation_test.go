@@ -194,22 +194,6 @@ func TestOperation_LeaseEndsDuringStoreOutage(t *testing.T) {
 	})
 }
 
-func TestOperation_SurvivesLateConfirmation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		a := newAgent(t, newStore(), "a")
-		a.AddOperation(Operation{Kind: "work", LeaderOnly: true, Run: untilCanceled})
-		a.run(t)
-		a.unconfirmed.Store(true)
-		time.AfterFunc(time.Second, func() { a.leadFor(time.Second) })
-		id := a.start(t, "work")
-		advance(3 * time.Second)
-		a.wantStatus(t, id, Running)
-		a.unconfirmed.Store(false)
-		advance(2 * syncInterval)
-		a.wantStatus(t, id, Interrupted)
-	})
-}
-
 func TestOperation_RunsWhenResponseToStartIsLost(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		store := newStore()

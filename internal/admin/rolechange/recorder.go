@@ -33,6 +33,8 @@ type Store interface {
 type Server interface {
 	// Now returns the time on the clock of the decisions that the Tracker observes.
 	Now() election.Instant
+	// LeaderUntil returns the time until which the member passes the leader's health check.
+	LeaderUntil() election.Instant
 	// Promotion returns the server's timeline, and the commit time of the last transaction that it replayed as a
 	// standby, which is zero if there was none. held is false if the member has no leader lease.
 	Promotion() (timeline election.Timeline, lastCommit time.Time, held bool)
@@ -69,7 +71,7 @@ func (r *Recorder) Service() feature.Service {
 			case <-ctx.Done():
 				return ctx.Err()
 			case c := <-r.tracker.changes:
-				if record, ok := r.complete(ctx, env.Member, c); ok {
+				if record, ok := r.complete(ctx, c); ok {
 					r.report(env.Log, record)
 					r.save(ctx, env.Log, record)
 				}
@@ -79,8 +81,8 @@ func (r *Recorder) Service() feature.Service {
 }
 
 // complete waits until the member passes the leader's health check. ok is false if it loses the leader lease first.
-func (r *Recorder) complete(ctx context.Context, member feature.Member, c change) (_ Record, ok bool) {
-	for begin := time.Now(); member.LeaderFor() <= 0; {
+func (r *Recorder) complete(ctx context.Context, c change) (_ Record, ok bool) {
+	for begin := time.Now(); r.server.LeaderUntil() <= r.server.Now(); {
 		// A promotion that takes long needs no resolution of milliseconds.
 		interval := min(max(pollInterval, time.Since(begin)/200), time.Second)
 		if _, _, held := r.server.Promotion(); !held || !wait.Sleep(ctx, interval) {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/rolechange"
+	"github.com/pgha/pgha/internal/agent"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/election"
@@ -141,16 +142,15 @@ func runFeatures(ctx context.Context, host *feature.Host) (stop func()) {
 	}
 }
 
-// memberView gives features the same view of the member as the health checks have.
-type memberView struct{ agent restapi.Observer }
+// memberView implements feature.Member.
+type memberView struct{ agent *agent.Agent }
 
-func (m memberView) LeaderFor() time.Duration { return m.agent.LeaderUntil() - m.agent.Now() }
+func (m memberView) LeaderFor() time.Duration { return m.agent.LeaseUntil() - m.agent.Now() }
 
 func (m memberView) State() feature.State {
 	s := m.agent.State()
 	return feature.State{
 		Name: s.Name, Scope: s.Scope, Joined: s.ViewUntil != 0, Leader: s.View.Leader, Paused: s.Pause,
 		Running: s.Server.Responding, Writable: s.Server.Writable == election.Yes,
-		Unconfirmed: restapi.ConfirmationLate(m.agent.LeaderUntil(), m.agent.Now()),
 	}
 }

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/feature"
 	"github.com/pgha/pgha/internal/feature/backup/repo"
@@ -95,7 +97,12 @@ func (m *Manager) backUp(ctx context.Context, env feature.Env, run *feature.Exec
 	defer m.backedUp(p.Repo)
 	run.Report(feature.Progress{Message: "removing expired backups"})
 	// The backup is valid. A failure here must not lead to a retry, which would fill the repository even faster.
-	m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
+	// A backup of a primary that was replaced meanwhile cannot restore the new timeline, so it must displace no other.
+	if err := env.ConfirmLeader(ctx); err != nil {
+		env.Log.Warn("expired backups are kept until the next backup", zap.Error(err))
+	} else {
+		m.reportExpiry(env, p.Repo, tool.Expire(ctx, p.Repo))
+	}
 	c, err := tool.Catalog(ctx, p.Repo)
 	if repo.IgnoreUnlistedWAL(err) != nil {
 		return nil, fmt.Errorf("could not find the backup in the repository: %w", err)

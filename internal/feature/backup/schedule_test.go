@@ -41,6 +41,7 @@ type world struct {
 	catalog  repo.Catalog
 	runs     []string // one entry for each call of Backup
 	running  int
+	expiries int
 	fail     error // of Backup
 	probe    error
 	list     error // of Catalog
@@ -67,11 +68,15 @@ func (w *world) with(f func()) {
 	f()
 }
 
-func (w *world) Name() string                         { return "pgbackrest" }
-func (w *world) Repos() []string                      { return []string{"repo1"} }
-func (w *world) Prepare() error                       { return nil }
-func (w *world) Init(context.Context) error           { return nil }
-func (w *world) Expire(context.Context, string) error { return nil }
+func (w *world) Name() string               { return "pgbackrest" }
+func (w *world) Repos() []string            { return []string{"repo1"} }
+func (w *world) Prepare() error             { return nil }
+func (w *world) Init(context.Context) error { return nil }
+
+func (w *world) Expire(context.Context, string) error {
+	w.with(func() { w.expiries++ })
+	return nil
+}
 
 func (w *world) Probe(context.Context) (err error) {
 	w.with(func() { err = w.probe })
@@ -417,5 +422,21 @@ func TestSchedule_RecordsRequestedRunWithoutSchedule(t *testing.T) {
 	}
 	if runs := s.due(list, records, repoStatus{}, now); len(runs) > 0 {
 		t.Errorf("a job without a schedule is due: %+v", runs)
+	}
+}
+
+func TestBackup_ReplacedLeaderRemovesNoBackup(t *testing.T) {
+	for holder, want := range map[string]int{"a": 1, "b": 0} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newWorld(t, map[string]any{"full": "30 * * * *"})
+			w.apply(dcs.Op{Key: dcs.KeyLeader, Value: []byte(holder)})
+			w.start("a") // it holds its lease in both cases
+			w.after(5*time.Minute, "full a 00:00")
+			w.with(func() {
+				if w.expiries != want {
+					t.Errorf("%s has the leader key: got %d expiries, want %d", holder, w.expiries, want)
+				}
+			})
+		})
 	}
 }

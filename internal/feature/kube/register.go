@@ -27,6 +27,8 @@ type Agent interface {
 	Cluster(ctx context.Context) (restapi.ClusterView, error)
 	// ReloadNow rereads and applies the configuration file.
 	ReloadNow() error
+	// LeaderUntil returns the time until which the member passes the leader's health check.
+	LeaderUntil() election.Instant
 }
 
 // Register adds the Kubernetes integration if pgha.kubernetes enables it. path is the configuration file. The services
@@ -142,8 +144,10 @@ type agentView struct {
 	agent Agent
 }
 
+// Leads follows the health check, because labels route clients. A replaced leader that still holds its lease would
+// otherwise take the label back from its successor.
 func (v agentView) Leads() bool {
-	if v.env.Member.LeaderFor() <= 0 {
+	if v.agent.LeaderUntil() <= v.env.Now() {
 		return false
 	}
 	state := v.env.Status()

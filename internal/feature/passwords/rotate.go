@@ -116,7 +116,6 @@ func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, erro
 	if req.Password == "" {
 		req.Password = rand.Text()
 	}
-	feature.AwaitConfirmation(ctx, r.Member)
 	if err := RequirePrimary(r.Member); err != nil {
 		return result, err
 	}

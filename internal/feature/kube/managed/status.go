@@ -32,7 +32,7 @@ func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) repo
 	self := env.Member.State()
 	s := report.Status{Epoch: state.LeaderEpoch.Epoch}
 	s.Leader = self.Leader
-	s.Writable = (env.Member.LeaderFor() > 0 || self.Unconfirmed) && (self.Writable || state.Config.StandbyCluster && self.Running)
+	s.Writable = env.Member.LeaderFor() > 0 && (self.Writable || state.Config.StandbyCluster && self.Running)
 	switch {
 	case state.Upgrade.Active():
 		s.Pending = "a major upgrade is in progress"

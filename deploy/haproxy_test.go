@@ -24,6 +24,7 @@ import (
 // health checks according to the flags.
 type member struct {
 	name         string
+	timeouts     string
 	sql, agent   net.Listener
 	primary      atomic.Bool
 	replica      atomic.Bool
@@ -31,6 +32,7 @@ type member struct {
 	unconfirmed  atomic.Bool
 	stop         chan struct{}
 	openSessions atomic.Int64
+	checks       atomic.Int64
 }
 
 // listen opens a free port below the ephemeral port range.
@@ -51,7 +53,12 @@ func listen(t *testing.T) net.Listener {
 
 func startMember(t *testing.T, name string) *member {
 	t.Helper()
-	m := &member{name: name, sql: listen(t), agent: listen(t), stop: make(chan struct{})}
+	return startMemberWithTimeouts(t, name, "ttl=8000 failover_timeout=700")
+}
+
+func startMemberWithTimeouts(t *testing.T, name, timeouts string) *member {
+	t.Helper()
+	m := &member{name: name, timeouts: timeouts, sql: listen(t), agent: listen(t), stop: make(chan struct{})}
 	sessions := make(chan struct{})
 	go func() {
 		defer close(sessions)
@@ -90,6 +97,7 @@ func (m *member) serveSQL() {
 }
 
 func (m *member) check(w http.ResponseWriter, r *http.Request) {
+	m.checks.Add(1)
 	if m.hung.Load() {
 		select {
 		case <-m.stop:
@@ -101,6 +109,7 @@ func (m *member) check(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusNotFound)
 		return
 	}
+	w.Header().Set("Pgha-Timeouts", m.timeouts)
 	healthy := (r.URL.Path == "/primary" && m.primary.Load()) || (r.URL.Path == "/replica" && m.replica.Load())
 	if r.Method != http.MethodOptions || !healthy {
 		w.WriteHeader(http.StatusServiceUnavailable)
@@ -265,6 +274,7 @@ func TestHAProxy_WithoutSuccessor(t *testing.T) {
 	writer, _ := waitFor(t, primary, "a", limit)
 	waitMetric(t, stats, `haproxy_server_status{proxy="replicas",server="a",state="DOWN"} 1`)
 	reader, _ := waitFor(t, replicas, "b", limit)
+	waitChecks(t, a)
 
 	a.hung.Store(true)
 	b.hung.Store(true)
@@ -281,6 +291,43 @@ func TestHAProxy_WithoutSuccessor(t *testing.T) {
 	a.primary.Store(false)
 	a.hung.Store(false)
 	waitClosed(t, writer, limit)
+}
+
+// waitChecks waits for so many checks of a member that pgha.lua has inspected one of them.
+func waitChecks(t *testing.T, m *member) {
+	t.Helper()
+	deadline := time.Now().Add(20 * time.Second)
+	for want := m.checks.Load() + 8; m.checks.Load() < want; <-time.After(20 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatalf("HAProxy does not check %s", m.name)
+		}
+	}
+}
+
+func TestHAProxy_ReplicaKeepsSessionsWhileOthersFailToo(t *testing.T) {
+	t.Parallel()
+	a := startMemberWithTimeouts(t, "a", "ttl=600000 failover_timeout=700")
+	b, c := startMember(t, "b"), startMember(t, "c")
+	a.primary.Store(true)
+	b.replica.Store(true)
+	_, replicas, stats := startHAProxy(t, a, b, c)
+	waitMetric(t, stats, `haproxy_server_status{proxy="replicas",server="c",state="DOWN"} 1`)
+	const limit = 20 * time.Second
+	reader, _ := waitFor(t, replicas, "b", limit)
+	waitChecks(t, a)
+
+	b.replica.Store(false)
+	if !isOpen(reader, 2*time.Second) {
+		t.Fatal("the session was closed although there is no other replica")
+	}
+	a.hung.Store(true)
+	waitMetric(t, stats, `haproxy_server_status{proxy="primary",server="a",state="DOWN"} 1`)
+	c.replica.Store(true)
+	if !isOpen(reader, 2*time.Second) {
+		t.Fatal("the session was closed although the primary is disturbed too")
+	}
+	a.hung.Store(false)
+	waitClosed(t, reader, limit)
 }
 
 func TestHAProxy_UnconfirmedPrimaryKeepsSessionsUntilReplaced(t *testing.T) {

@@ -1,91 +1,114 @@
 -- Closes the sessions of servers that have lost their role, in the backends "primary" and "replicas".
 --
--- The health checks alone decide where new connections go. A failed check is not enough to close sessions, because on a
--- busy host the check of a healthy primary can be late. Sessions are closed:
+-- The health checks alone decide where new connections go. A failed check is not enough to close sessions, because the
+-- host may only be busy or paused. The sessions of a primary that is not up are closed:
 --
---   * on a primary that is not up, as soon as another server has passed the primary's check;
---   * on a server whose agent has rejected the check for one second;
---   * on a server whose host has been unreachable: for one second on a replica, and for ten on a primary;
---   * on a replica whose host is reachable, but whose agent has not responded for ten seconds.
+--   * as soon as another server has passed the primary's check;
+--   * after the failover timeout, if its agent rejects the check, which means that its lease is over;
+--   * after the ttl, if its host is unreachable.
 --
--- The status 404 is not a rejection. The server is draining, is a promoted replica, or is a primary whose confirmation
--- of its leadership is late.
+-- A primary whose agent is late or down keeps its sessions, because PostgreSQL is fenced if that lasts.
+--
+-- The sessions of a replica that is not up are closed:
+--
+--   * after the failover timeout, if the primary and another replica pass their checks, unless its agent is only late;
+--   * otherwise after the ttl.
+--
+-- The status 404 is not a rejection. The server is draining, or holds the leader lease.
 
--- Seconds after which sessions are closed, by backend and kind of failure. A primary whose agent is late or down keeps
--- its sessions, because PostgreSQL is fenced if that lasts.
-local grace = {
-    primary = {rejected = 1, unreachable = 10},
-    replicas = {rejected = 1, unreachable = 1, refused = 1, late = 10},
-}
--- Milliseconds between two inspections: normally, and while a server that is not up has sessions.
+-- The cluster's ttl and pgha.failover_timeout, in seconds. The primary's agent reports them with its checks.
+local ttl, failover_timeout = 30, 3
+-- Milliseconds between two inspections: normally, and while a primary that is not up has sessions.
 local idle_interval, busy_interval = 100, 10
 
--- The time at which a server began to fail in a way with the current grace period, by "backend/server period".
-local failing_since = {}
+-- The start of each running timer, as of this inspection and the previous one, and the time of this inspection.
+local timers, previous_timers, now = {}, {}, 0
+
+-- elapsed returns the seconds for which every inspection has called it with this key.
+local function elapsed(key)
+    timers[key] = previous_timers[key] or now
+    return now - timers[key]
+end
 
 -- failure returns the kind of a failed check, or nil if the server should keep its sessions.
 local function failure(stats, result)
-    if stats.check_code == 404 then
+    local detail = stats.last_chk or ""
+    if stats.check_code == 404 or result == "L7OKC" then
         return nil
     elseif result == "L7STS" or result == "L7RSP" then
         return "rejected"
     elseif result == "L7TOUT" or result == "L6TOUT" then
         return "late"
-    elseif result == "L4TOUT" or (stats.last_chk or ""):find("No route") or (stats.last_chk or ""):find("unreachable") then
+    elseif result == "L4TOUT" or detail:find("No route") or detail:find("unreachable") then
         return "unreachable"
     end
     return "refused"
 end
 
+-- read_timeouts takes the timeouts from the description of a passed check. It is empty while the next check is running.
+local function read_timeouts(stats)
+    local ttl_ms, failover_ms = (stats.last_chk or ""):match("ttl=(%d+) failover_timeout=(%d+)")
+    if ttl_ms then
+        ttl, failover_timeout = ttl_ms / 1000, failover_ms / 1000
+    end
+end
+
 -- inspect returns the servers that have sessions but are not up, and whether any server has passed its check.
 local function inspect(backend_name)
-    local stranded, passed = {}, false
-    for name, server in pairs(core.backends[backend_name].servers) do
+    local backend, stranded, passed = core.backends[backend_name], {}, false
+    for name, server in pairs(backend and backend.servers or {}) do
         local stats, id = server:get_stats(), backend_name .. "/" .. name
         -- HAProxy prefixes the last result with "* " while the next check is running.
         local result = (stats.check_status or ""):match("%w+$")
         if stats.status == "UP" and result == "L7OK" then
             passed = true
+            read_timeouts(stats)
         end
         if (stats.status == "DOWN" or stats.status == "NOLB" or stats.status:find("^MAINT")) and stats.scur > 0 then
-            stranded[id] = {server = server, failure = failure(stats, result)}
+            -- The next check resets the status, which may have been 404.
+            local unknown = result == "L7STS" and stats.check_code == 0
+            stranded[id] = {server = server, failure = failure(stats, result), unknown = unknown}
         end
     end
     return stranded, passed
 end
 
--- sweep closes sessions in one backend, and reports whether it has to be inspected again soon.
-local function sweep(backend_name, previous, now)
-    local is_primary = backend_name == "primary"
-    local stranded, passed = inspect(backend_name)
-    for id, s in pairs(stranded) do
-        local reason, limit = nil, grace[backend_name][s.failure]
-        if is_primary and passed then
-            reason = "another server is the primary"
-        elseif limit then
-            local key = id .. " " .. limit
-            failing_since[key] = previous[key] or now
-            if now - failing_since[key] >= limit then
-                reason = "its health check keeps failing (" .. s.failure .. ")"
-            end
-        end
-        if reason then
-            core.Warning("closing the sessions of " .. id .. ": " .. reason)
-            s.server:shut_sess()
-        end
-    end
-    return is_primary and next(stranded) ~= nil
+local function close(id, s, reason)
+    core.Warning("closing the sessions of " .. id .. ": " .. reason)
+    s.server:shut_sess()
 end
 
-local function sweep_all()
-    local time, previous, busy = core.now(), failing_since, false
-    failing_since = {}
-    for _, name in ipairs({"primary", "replicas"}) do
-        if core.backends[name] then
-            busy = sweep(name, previous, time.sec + time.usec / 1e6) or busy
+-- close_after closes the sessions of a server once every inspection for that many seconds has called it.
+local function close_after(seconds, id, s)
+    if elapsed(id .. " " .. seconds) >= seconds and not s.unknown then
+        close(id, s, "its health check keeps failing (" .. s.failure .. ")")
+    end
+end
+
+-- sweep closes sessions, and reports whether it has to run again soon.
+local function sweep()
+    local time = core.now()
+    timers, previous_timers, now = {}, timers, time.sec + time.usec / 1e6
+    local primaries, has_primary = inspect("primary")
+    local replicas, has_replica = inspect("replicas")
+    for id, s in pairs(primaries) do
+        if has_primary then
+            close(id, s, "another server is the primary")
+        elseif s.failure == "rejected" then
+            close_after(failover_timeout, id, s)
+        elseif s.failure == "unreachable" then
+            close_after(ttl, id, s)
         end
     end
-    return busy
+    for id, s in pairs(replicas) do
+        if s.failure then
+            close_after(ttl, id, s)
+            if has_primary and has_replica and s.failure ~= "late" then
+                close_after(failover_timeout, id, s)
+            end
+        end
+    end
+    return next(primaries) ~= nil
 end
 
 core.register_init(function()
@@ -96,6 +119,6 @@ end)
 
 core.register_task(function()
     while true do
-        core.msleep(sweep_all() and busy_interval or idle_interval)
+        core.msleep(sweep() and busy_interval or idle_interval)
     end
 end)

@@ -50,7 +50,10 @@ func (a fakeAgent) State() *restapi.State {
 	case laggingStandby:
 		server.Received, server.Replayed = position/2, position/2
 	}
-	return &restapi.State{Scope: a.scope, Server: server, ViewUntil: time.Second, View: restapi.ViewState{Leader: "a", LeaderOptime: position}}
+	return &restapi.State{
+		Scope: a.scope, Server: server, TTL: time.Minute, FailoverTimeout: 700 * time.Millisecond,
+		ViewUntil: time.Second, View: restapi.ViewState{Leader: "a", LeaderOptime: position},
+	}
 }
 
 // A deleted pod's IP address can be reused by the primary of another cluster.
@@ -139,6 +142,10 @@ func TestProxy_RejectsOtherClustersAndLaggingStandbys(t *testing.T) {
 		}
 	}
 	eventually("only this cluster's primary is up", hasStates("primary", "UP DOWN"))
+	eventually("pgha.lua can read the timeouts", func() (bool, string) {
+		stats := query("show stat primary 4 -1")
+		return strings.Contains(stats, "ttl=60000 failover_timeout=700"), stats
+	})
 	role.Store(currentStandby)
 	eventually("an up-to-date standby is up", hasStates("replicas", "UP DOWN"))
 	role.Store(laggingStandby)

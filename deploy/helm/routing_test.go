@@ -93,19 +93,16 @@ func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
 		before = append(before, failed)
 	}
 
-	start := time.Now()
 	reconnect := r.dropPackets(primary, "-p tcp --sport 2379", "-p tcp --dport 8008 -s "+r.standbyOf(primary).Status.PodIP)
 	r.waitFor("a failed health check", func() error { return failsPrimaryCheck(primary) })
-	// The fault must outlast the second after which HAProxy acts on a 503, and end before the agent's limit of five.
+	// The fault must outlast the failover timeout, after which HAProxy would act on a 503.
 	writers[0].waitForWrites(1)
-	err := sendSSLRequest(dialFrom(r.pod("client")), r.serviceAddress(fullName), 1500*time.Millisecond)
+	err := sendSSLRequest(dialFrom(r.pod("client")), r.serviceAddress(fullName), 2500*time.Millisecond)
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a new connection did not wait: %v", err)
 	}
 	r.must("", failsPrimaryCheck(primary))
 	reconnect()
-	r.waitForLog(primary, start, "could not confirm leadership in time")
-	r.waitForLog(primary, start, "leadership confirmed again")
 
 	for i, w := range writers {
 		w.waitForWrites(20)

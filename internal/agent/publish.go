@@ -60,6 +60,7 @@ func (a *Agent) publish() {
 		st.Pause = f.Dynamic.Pause && observing // reported only after the fencer has switched to observing
 		st.PendingRestart, st.PendingRestartReason = pendingReasons(f.Observation)
 		st.ConfigRevision, st.TTL = a.server.LoadedConfig(f), f.Dynamic.TTL
+		st.FailoverTimeout = f.Dynamic.FailoverTimeout
 	})
 	st.DCSLastSeen, st.OutageSince = a.dcsLastSeen(), a.roleChanges.OutageSince()
 	job, prog := v.Job, a.progress.View()

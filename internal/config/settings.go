@@ -110,6 +110,9 @@ const (
 	MinRetryTimeout = time.Second
 )
 
+// SavedDynamicFile is the file in the state directory in which the agent saves the dynamic configuration.
+const SavedDynamicFile = "dynamic.json"
+
 // DefaultFailoverTimeout is the default of pgha.failover_timeout. It tolerates a pause of two seconds, as in the
 // snapshot or live migration of a virtual machine.
 const DefaultFailoverTimeout = 3 * time.Second

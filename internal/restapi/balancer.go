@@ -23,6 +23,8 @@ import (
 const (
 	// balancerStateHeader is sent by HAProxy, for example "UP; address=…; name=primary/a; weight=1/1; scur=3/3; qcur=0".
 	balancerStateHeader = "X-Haproxy-Server-State"
+	// timeoutsHeader reports ttl and pgha.failover_timeout to pgha.lua, in milliseconds.
+	timeoutsHeader = "Pgha-Timeouts"
 	// maxCheckWait limits the parameter wait. It must stay below drainTimeout.
 	maxCheckWait = time.Second
 	// standInPollInterval is how often a held check is reevaluated if changes of the state are not signaled.
@@ -89,12 +91,17 @@ func (m snapshot) balancerCode(path string, q query, c balancerCheck, draining b
 	switch {
 	case ok && !draining:
 		return http.StatusOK
-	case ConfirmationLate(m.until, m.now) && m.confirmed().healthy(path, q): // a late heartbeat is not a demotion
-		return http.StatusNotFound
-	case ok, inUse && m.LeaderRevision != 0 && strings.Contains(path, "replica"): // a promotion need not end reads
+	case ok, inUse && m.LeaderRevision != 0: // neither a late heartbeat nor a promotion needs to end sessions
 		return http.StatusNotFound
 	}
 	return http.StatusServiceUnavailable
+}
+
+// reportTimeouts adds timeoutsHeader to the response to a held check, unless the settings have not been loaded.
+func (m snapshot) reportTimeouts(h http.Header) {
+	if ttl, failover := m.TTL.Milliseconds(), m.FailoverTimeout.Milliseconds(); ttl > 0 && failover > 0 {
+		h.Set(timeoutsHeader, fmt.Sprintf("ttl=%d failover_timeout=%d", ttl, failover))
+	}
 }
 
 // holdCheck evaluates a health check until the result is news to the load balancer, or its wait has passed.
@@ -106,7 +113,7 @@ func (s *Server) holdCheck(r *http.Request, q query, c balancerCheck) (m snapsho
 	deadline := time.Now().Add(c.wait)
 	for polls := 0; r.Context().Err() == nil; polls++ {
 		draining, drainChanged := s.balancers.drainState()
-		m = s.observeCheck()
+		m = observe(s.node)
 		code = m.balancerCode(r.URL.Path, q, c, draining)
 		next := time.Until(deadline)
 		if m.leader {

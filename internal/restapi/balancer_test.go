@@ -5,13 +5,9 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
-
-	"go.uber.org/zap"
-	"go.uber.org/zap/zaptest/observer"
 
 	"github.com/pgha/pgha/internal/election"
 )
@@ -75,14 +71,18 @@ func TestHeldCheck_WakesOnChange(t *testing.T) {
 		event func(*Server, *fakeNode, chan struct{})
 		code  int
 	}{
-		"new state": {time.Hour, func(_ *Server, n *fakeNode, c chan struct{}) { n.publish(nil); close(c) }, 503},
-		"drain":     {time.Hour, func(s *Server, _ *fakeNode, _ chan struct{}) { s.SetDraining(true) }, 404},
-		"lease end": {delay + 1, func(_ *Server, n *fakeNode, _ chan struct{}) { n.now.Add(int64(delay + 1)) }, 404},
+		"new state":      {time.Hour, func(_ *Server, n *fakeNode, c chan struct{}) { n.publish(nil); close(c) }, 503},
+		"drain":          {time.Hour, func(s *Server, _ *fakeNode, _ chan struct{}) { s.SetDraining(true) }, 404},
+		"late heartbeat": {delay + 1, func(_ *Server, n *fakeNode, _ chan struct{}) { n.now.Add(int64(delay + 1)) }, 404},
 	} {
 		node := newFakeNode(nil).lead(tt.lease)
 		inFakeTime(t, name, node, func(t *testing.T, s *Server) {
 			superseded := make(chan struct{})
-			node.publish(func(st *State) { primaryState(st); st.Superseded = superseded })
+			node.publish(func(st *State) {
+				primaryState(st)
+				st.LeaderRevision = 9
+				st.Superseded = superseded
+			})
 			time.AfterFunc(delay, func() { tt.event(s, node, superseded) })
 			start := time.Now()
 			got := doRequest(s, http.MethodGet, "/primary?wait=1s", "", fromHAProxy("UP", 0)).Code
@@ -93,40 +93,36 @@ func TestHeldCheck_WakesOnChange(t *testing.T) {
 	}
 }
 
-func TestHeldCheck_UnconfirmedLeaderKeepsSessions(t *testing.T) {
-	node := newFakeNode(primaryState)
-	inFakeTime(t, "primary", node, func(t *testing.T, s *Server) {
-		core, logs := observer.New(zap.InfoLevel)
-		s.log = zap.New(core)
-		for _, step := range []struct {
-			name        string
-			until       election.Instant
-			held, plain int
-			logged      string
-		}{
-			{"new leader", at, 404, 503, ""},
-			{"first confirmation", at + 1, 200, 200, ""},
-			{"late heartbeat", at, 404, 503, "could not confirm leadership"},
-			{"next heartbeat", at + 1, 200, 200, "leadership confirmed again"},
-			{"late again", at, 404, 503, "could not confirm leadership"},
-			{"cut off", at - maxLateness, 503, 503, ""},
-			{"demotion", 0, 503, 503, "leadership was not confirmed again"},
-		} {
-			node.until.Store(int64(step.until))
+func TestHeldCheck_LeaderKeepsSessionsUntilLeaseEnds(t *testing.T) {
+	for _, tt := range []struct {
+		name        string
+		until       election.Instant
+		revision    int64
+		held, plain int
+	}{
+		{"confirmed", at + 1, 9, 200, 200},
+		{"late heartbeat", at, 9, 404, 503},
+		{"cut off", at - 15*time.Second, 9, 404, 503},
+		{"stalled server", 0, 9, 404, 503},
+		{"lease is over", 0, 0, 503, 503},
+	} {
+		node := newFakeNode(func(st *State) {
+			primaryState(st)
+			st.LeaderRevision = tt.revision
+		})
+		node.until.Store(int64(tt.until))
+		inFakeTime(t, tt.name, node, func(t *testing.T, s *Server) {
 			for _, state := range []string{"UP", "NOLB", "DOWN"} {
-				if got := doRequest(s, http.MethodOptions, "/primary?wait=250ms", "", fromHAProxy(state, 1)).Code; got != step.held {
-					t.Errorf("%s: a held check in state %s got %d, want %d", step.name, state, got, step.held)
+				got := doRequest(s, http.MethodOptions, "/primary?wait=250ms", "", fromHAProxy(state, 1)).Code
+				if got != tt.held {
+					t.Errorf("a held check in state %s got %d, want %d", state, got, tt.held)
 				}
 			}
-			if got := doRequest(s, http.MethodGet, "/primary", "").Code; got != step.plain {
-				t.Errorf("%s: an ordinary check got %d, want %d", step.name, got, step.plain)
+			if got := doRequest(s, http.MethodGet, "/primary", "").Code; got != tt.plain {
+				t.Errorf("an ordinary check got %d, want %d", got, tt.plain)
 			}
-			lines := logs.TakeAll()
-			if len(lines) != min(1, len(step.logged)) || len(lines) == 1 && !strings.HasPrefix(lines[0].Message, step.logged) {
-				t.Errorf("%s: logged %v, want %q", step.name, lines, step.logged)
-			}
-		}
-	})
+		})
+	}
 }
 
 func TestBalancerUsage_FollowsDrain(t *testing.T) {

@@ -26,7 +26,7 @@ func healthCode(ok bool) int {
 }
 
 func (s *Server) getHealth(w http.ResponseWriter, r *http.Request) {
-	m, code := s.check(r)
+	m, code := s.check(w, r)
 	s.write(w, code, typeJSON, spaced(encodeStatus(m.status())))
 }
 

@@ -32,13 +32,15 @@ func (s *Server) roleUnknown(m snapshot) bool {
 
 // check evaluates a health check and returns its HTTP status. If a failing check is about to pass, it waits briefly,
 // because the load balancer would not retry until its next interval.
-func (s *Server) check(r *http.Request) (m snapshot, code int) {
+func (s *Server) check(w http.ResponseWriter, r *http.Request) (m snapshot, code int) {
 	q := parseQuery(r)
 	if c, held := parseBalancerCheck(r, q); held {
-		return s.holdCheck(r, q, c)
+		m, code = s.holdCheck(r, q, c)
+		m.reportTimeouts(w.Header())
+		return m, code
 	}
 	for start, polls := time.Now(), 0; ; polls++ {
-		m = s.observeCheck()
+		m = observe(s.node)
 		ok := m.healthy(r.URL.Path, q)
 		mayPass := s.roleUnknown(m) || m.becomingLeader() && time.Since(start) <= becomingLeaderWait || s.awaitsProof(m, polls)
 		if ok || !mayPass {
@@ -62,7 +64,7 @@ const proofWait = 300 * time.Millisecond
 // awaitsProof reports whether a check that has failed for that many polls should wait. When the processes of a slow
 // leader run again after a pause, the check can arrive before the next heartbeat or proof of ownership.
 func (s *Server) awaitsProof(m snapshot, polls int) bool {
-	return m.unconfirmed() && polls < int(proofWait/checkPollInterval) &&
+	return m.until != 0 && !m.leader && polls < int(proofWait/checkPollInterval) &&
 		election.RecentlySlow(election.Instant(s.slowAt.Load()), m.now)
 }
 

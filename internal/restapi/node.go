@@ -137,7 +137,7 @@ type State struct {
 	PendingRestartReason map[string]ChangedValue
 	ScheduledRestart     *ScheduledRestart
 
-	TTL time.Duration
+	TTL, FailoverTimeout time.Duration
 	// NextLoop is the latest time for the next run of the main loop. /liveness compares it with Now.
 	NextLoop election.Instant
 

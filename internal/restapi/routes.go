@@ -58,7 +58,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request) {
 	defer s.recovered(w, r)
 	connOf(r).touch()
 	if r.Method == http.MethodHead || r.Method == http.MethodOptions {
-		_, code := s.check(r) // always a health check, without a body (row R-003)
+		_, code := s.check(w, r) // always a health check, without a body (row R-003)
 		w.WriteHeader(code)
 		return
 	}

@@ -43,7 +43,6 @@ type Server struct {
 	turns           admission.Limiter
 	streams         streamQuota
 	balancers       balancers
-	confirmations   confirmations
 	logins          loginLimiter
 	failsafeLogins  loginLimiter
 	refusals        logLimiter

@@ -16,7 +16,7 @@ import (
 
 const (
 	// recoveryTarget is how soon a client should write again after a host is lost. It is reported, not asserted.
-	recoveryTarget = 3 * time.Second
+	recoveryTarget = 4500 * time.Millisecond
 	// requestDeadline is the deadline, in seconds, that connect.md requires of drivers without TCP timeouts.
 	requestDeadline = "10"
 	writerSources   = "/src/test/packaging/testdata/client/"

@@ -216,7 +216,7 @@ proxy:
   maxReplicas: 0 # if above replicas, scale between the two by CPU usage; requires the metrics API
   targetCPU: 70 # with maxReplicas: the average usage to maintain, in percent of the CPU request
   maximumLag: 16MB # standbys with more replication lag receive no connections
-  connectTimeout: 50ms # must exceed the round-trip time from a proxy to the farthest member
+  connectTimeout: 150ms # must exceed the round-trip time from a proxy to the farthest member
   resources: {requests: {cpu: 100m}, limits: {memory: 256Mi}} # per proxy
   nodeSelector: {} # default: the top-level nodeSelector
   tolerations: [] # default: the top-level tolerations

@@ -23,7 +23,7 @@ const (
 	upstreamFile = "upstream.json"
 	membersFile  = "members.json"
 	storeFile    = "store.json" // ID of the last etcd cluster used
-	dynamicFile  = "dynamic.json"
+	dynamicFile  = config.SavedDynamicFile
 	epochFile    = "leader_epoch.json"
 	// patroniDynamicFile is Patroni's, in the data directory (row C-011).
 	patroniDynamicFile = "patroni.dynamic.json"

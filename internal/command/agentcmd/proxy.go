@@ -40,7 +40,7 @@ It starts with --members, and follows the members that their agents report, with
 has space for five more than --members lists. It needs no credentials.
 
 Each flag can also be set by the environment variable in brackets. If the round-trip time to a
-member can exceed 50 ms, set the variable CONNECT_TIMEOUT, for example to 200ms.`,
+member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms.`,
 		Example:       "  pgha-agent proxy --members db1:5432,db2:5432,db3:5432 --scope main --ca-file /etc/pgha/ca.crt",
 		Args:          cobra.NoArgs,
 		SilenceErrors: true, SilenceUsage: true,

@@ -49,6 +49,7 @@ func existingPlan(o Options) (_ *plan, err error) {
 	p.Address, port, _ = net.SplitHostPort(c.PostgreSQL.ConnectAddress) // Parse has validated the addresses
 	p.Name, p.DataDir, p.hasPooler = c.Name, c.PostgreSQL.DataDir, c.Pgha.Poolers.OnMembers
 	p.tlsHosts = c.Pgha.TLS.Hosts
+	p.failoverTimeout = savedFailoverTimeout(c.Pgha.StateDir)
 	choices.Cluster, choices.Pooler, choices.Hosts = c.Scope, p.hasPooler, nil
 	choices.Port, _ = strconv.Atoi(port)
 	version, _ := fsutil.ReadSmall(filepath.Join(p.DataDir, "PG_VERSION"), 16) // it is missing before the first start

@@ -55,7 +55,8 @@ func (p *plan) nextSteps() string {
 	write, read := p.connections()
 	step("Connection strings for writes, for libpq and for JDBC:", write.Libpq, write.JDBC)
 	step("For reads from the standbys:", read.Libpq, read.JDBC)
-	b.WriteString("\nRemove tcp_user_timeout for bulk loads: it also disconnects a client that cannot send for 1 s.\n")
+	fmt.Fprintf(&b, "\nRemove tcp_user_timeout for bulk loads: it also disconnects a client that cannot send for %.1f s.\n",
+		p.userTimeout().Seconds())
 	step("Clients need a copy of "+p.CAFile+". The initial password of the role "+adminUser+" is:",
 		"export PGPASSWORD="+p.token.password(adminUser))
 	step("The superuser can log in only on a member's host:", fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port))

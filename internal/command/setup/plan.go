@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/versions"
@@ -33,6 +34,8 @@ type plan struct {
 	hasPooler bool
 	// tlsHosts holds further names for the certificate of the pooler, from pgha.tls.hosts.
 	tlsHosts []string
+	// failoverTimeout is the setting of the running cluster, or zero.
+	failoverTimeout time.Duration
 	// backup is the cluster's backup section. It is set only on a new host.
 	backup config.Backup
 	token  token

@@ -15,7 +15,8 @@ const (
 	// replicaDrainTimeout is how long a planned stop of a standby waits for the sessions of its load balancers to end.
 	replicaDrainTimeout = 5 * time.Second
 	// primaryDrainTimeout is how long a planned stop of a primary waits for its load balancers to hold new connections.
-	primaryDrainTimeout = 100 * time.Millisecond
+	// It covers the pause between two checks of the shipped configuration, and a round trip.
+	primaryDrainTimeout = 300 * time.Millisecond
 )
 
 // Register adds the stop hook, which never refuses the stop.

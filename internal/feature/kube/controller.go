@@ -70,20 +70,22 @@ func NewController(api *Client, self string, labels Labels, cluster Cluster, log
 // Run reconciles the pods until ctx is canceled.
 func (k *Controller) Run(ctx context.Context) {
 	var next time.Time
-	for wasLeader, promoted := false, false; ; {
+	labeled := false // since this member acquired the leader key; a late heartbeat is not another promotion
+	for wasLeader := false; ; {
 		changed, holdsKey := k.cluster.Changed()
 		isLeader := k.cluster.Leads()
+		labeled = labeled && (isLeader || holdsKey)
 		if isLeader != wasLeader {
-			wasLeader, promoted, next = isLeader, isLeader, time.Time{}
+			wasLeader, next = isLeader, time.Time{}
 		}
 		if now := time.Now(); !now.Before(next) {
-			err := k.reconcile(ctx, isLeader, promoted)
+			err := k.reconcile(ctx, isLeader, isLeader && !labeled)
 			switch {
 			case err != nil:
 				k.forbidRestarts()
 				next = now.Add(retryInterval)
 			case isLeader:
-				promoted, next = false, now.Add(leaderSyncInterval)
+				labeled, next = true, now.Add(leaderSyncInterval)
 			default:
 				next = now.Add(standbySyncInterval)
 			}

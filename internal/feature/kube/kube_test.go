@@ -200,7 +200,7 @@ func (f *fakeCluster) setLeader(name string, serving ...string) {
 }
 
 // run starts the Controller of pg-1 and stops it when the test ends.
-func run(t *testing.T, api *Client, c *fakeCluster) {
+func run(t *testing.T, api *Client, c Cluster) {
 	t.Helper()
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})

@@ -55,7 +55,8 @@ func (c Config) defaultSettings() map[string]string {
 		"auth_type": "scram-sha-256", "max_client_conn": "1000", "listen_backlog": "1024",
 		"log_connections": "0", "log_disconnections": "0", "log_stats": "0",
 		// After a failed login, PgBouncer rejects the clients of that pool until it has retried.
-		"server_login_retry": "0.1", "server_connect_timeout": "5",
+		// A login that HAProxy holds while there is no primary must therefore not time out earlier than in HAProxy.
+		"server_login_retry": "0.1", "server_connect_timeout": "30",
 		// In session mode, RECONNECT then closes idle sessions too.
 		"server_fast_close": "1", "dns_max_ttl": "1", "dns_nxdomain_ttl": "1",
 		"tcp_keepalive": "1", "tcp_keepidle": "30", "tcp_keepintvl": "10", "tcp_keepcnt": "3",

@@ -1,0 +1,32 @@
+package setup
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/pgha/pgha/internal/config"
+)
+
+func TestConnections_FollowFailoverTimeout(t *testing.T) {
+	for _, tt := range []struct{ saved, direct, pooled string }{
+		{`{}`, "3600", "4200"},
+		{`damaged`, "3600", "4200"},
+		{`{"pgha": {"failover_timeout": 0.7}}`, "1000", "1000"},
+		{`{"pgha": {"failover_timeout": 10}}`, "12000", "14000"},
+	} {
+		dir := t.TempDir()
+		if err := os.WriteFile(filepath.Join(dir, config.SavedDynamicFile), []byte(tt.saved), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		p := basePlan(defaults())
+		p.failoverTimeout = savedFailoverTimeout(dir)
+		for pooler, want := range map[bool]string{false: tt.direct, true: tt.pooled} {
+			p.Pooler = pooler
+			if write, _ := p.connections(); !strings.Contains(write.Libpq, "&tcp_user_timeout="+want+"&") {
+				t.Errorf("%s: got %s, want a timeout of %s", tt.saved, write.Libpq, want)
+			}
+		}
+	}
+}

@@ -21,7 +21,8 @@ export CGO_ENABLED := 0
 NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
 HOST_TARGETS := image-test package-test kube kube-smoke bench/kube release-check help
-SEVERAL_VERSIONS := versions upgrade-test minor-upgrade ci-current soak soak-checks bench/patroni bench/upgrade bench/reuse
+SEVERAL_VERSIONS := versions upgrade-test minor-upgrade ci-current soak soak-checks bench/patroni bench/upgrade bench/reuse \
+	bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
 ROOT_GOALS := $(filter-out $(HOST_TARGETS),$(GOALS))
 

@@ -16,6 +16,15 @@ bench/patroni: build ## Outages and idle cost against Patroni; resumes, and upda
 	@tools/deps.sh interop >/dev/null
 	@$(STAGE) --last bench go run ./test/bench $(BENCH_ARGS)
 
+# The disks are in memory, so that the clusters do not wait for each other's flushes.
+bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; resumes, and updates docs/performance.md
+	@tools/deps.sh interop >/dev/null
+	@$(STAGE) --last bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -disturbances -n 3 $(BENCH_ARGS)
+
+bench/idle: build ## Only the idle cost against Patroni; updates docs/performance.md
+	@tools/deps.sh interop >/dev/null
+	@$(STAGE) --last bench go run ./test/bench -idle-only $(BENCH_ARGS)
+
 bench/tls: deps build ## Switchover and quorum failover with and without TLS
 	@$(STAGE) --last bench go run ./test/bench -compare-tls $(BENCH_ARGS)
 

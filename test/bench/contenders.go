@@ -25,7 +25,7 @@ const (
 )
 
 const (
-	defaultTTL      = 10 * time.Second
+	defaultTTL      = 30 * time.Second
 	defaultLoopWait = 3 * time.Second
 	// patroniTTL is the shortest ttl that Patroni supports.
 	patroniTTL = 20 * time.Second
@@ -126,19 +126,22 @@ func evict(path string) error {
 // addServerTLS configures PostgreSQL under Patroni as pgha.tls does. It reuses the certificate for etcd, whose key
 // has the same type as pgha's.
 func addServerTLS(_ string, config map[string]any) {
-	section := func(path ...string) map[string]any {
-		found := config
-		for _, name := range path {
-			found, _ = found[name].(map[string]any)
-		}
-		return found
-	}
-	ca, cert := section("etcd3")["cacert"], section("etcd3")["cert"]
-	maps.Copy(section("postgresql", "parameters"), map[string]any{"ssl": "on", "ssl_cert_file": cert, "ssl_key_file": cert})
-	section("postgresql")["use_unix_socket"] = true // like pgha, so that its own queries are not encrypted
+	ca, cert := section(config, "etcd3")["cacert"], section(config, "etcd3")["cert"]
+	maps.Copy(section(config, "postgresql", "parameters"),
+		map[string]any{"ssl": "on", "ssl_cert_file": cert, "ssl_key_file": cert})
+	section(config, "postgresql")["use_unix_socket"] = true // like pgha, so that its own queries are not encrypted
 	for _, role := range []string{"replication", "rewind"} {
-		maps.Copy(section("postgresql", "authentication", role), map[string]any{"sslmode": "verify-ca", "sslrootcert": ca})
+		maps.Copy(section(config, "postgresql", "authentication", role),
+			map[string]any{"sslmode": "verify-ca", "sslrootcert": ca})
 	}
+}
+
+// section returns a nested section of a configuration.
+func section(config map[string]any, path ...string) map[string]any {
+	for _, name := range path {
+		config, _ = config[name].(map[string]any)
+	}
+	return config
 }
 
 // versions returns the names and versions of the contenders, pgha first, and of the programs around them.
@@ -163,6 +166,11 @@ func versions(programs map[string]string) (all []string, err error) {
 		i := slices.IndexFunc(words, func(w string) bool { return strings.ContainsAny(w, "0123456789") })
 		if i < 0 {
 			return nil, errors.Join(fmt.Errorf("could not read the version of %s", p[1]), err)
+		}
+		var major int
+		if _, err := fmt.Sscanf(words[i], "%d", &major); err == nil && p[0] == patroni && major < 4 {
+			return nil, fmt.Errorf("%s %s has no quorum mode; use STACK=testing, or -patroni with version 4 or later",
+				patroni, words[i])
 		}
 		all = append(all, p[0]+" "+words[i])
 	}

@@ -8,5 +8,7 @@
 // In a busy row, the servers have 1 GB of shared buffers, and pgbench uses half of the machine's capacity over 200
 // connections.
 //
+// With -disturbances, it measures pauses, cuts and stalls instead, on hosts that `pgha-agent init` has set up.
+//
 // Results accumulate in dist/bench, so an interrupted benchmark continues where it stopped.
 package main

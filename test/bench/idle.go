@@ -96,7 +96,7 @@ func (s *session) measureIdle(ctx context.Context) error {
 		if s.Idle, err = measureIdle(ctx, all, s.o.idle); err != nil {
 			return err
 		}
-		s.IdleSpan = s.o.idle
+		s.IdleSpan, s.IdleAt = s.o.idle, time.Now().UTC()
 		return benchreport.Save(s.path, s.result)
 	})
 }

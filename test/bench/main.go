@@ -33,6 +33,12 @@ type options struct {
 	warmUp         time.Duration
 	// patroni is the path of Patroni's executable, and before a directory with another pgha-agent. Both may be empty.
 	patroni, before string
+	idleOnly        bool
+	// disturbances selects that benchmark, and the other fields apply only to it.
+	disturbances []disturbance
+	jobs         int
+	only         string
+	keep         bool
 }
 
 // row is one measured situation.
@@ -75,19 +81,36 @@ func parse() (options, error) {
 	flag.BoolVar(&o.tls, "compare-tls", false, "only compare switchover and quorum failover with and without pgha.tls")
 	flag.BoolVar(&o.stores, "compare-stores", false, "only compare etcd, the Kubernetes API and ZooKeeper")
 	flag.DurationVar(&o.warmUp, "warm-up", 10*time.Second, "in busy rows, how long pgbench runs before each fault")
+	flag.BoolVar(&o.idleOnly, "idle-only", false, "only measure and publish the idle cost")
+	disturb := flag.Bool("disturbances", false, "measure the disturbances instead; -rows then takes their names")
+	flag.IntVar(&o.jobs, "jobs", 3*runtime.NumCPU(), "with -disturbances, how many clusters run at a time")
+	flag.StringVar(&o.only, "only", "", "with -disturbances, measure only this `program`: pgha or patroni")
+	flag.BoolVar(&o.keep, "keep", false, "with -disturbances, keep the logs of all runs")
 	flag.Parse()
-	flag.Visit(func(f *flag.Flag) { // the documents describe the default method
-		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, f.Name)
-	})
+	given := map[string]string{}
+	flag.Visit(func(f *flag.Flag) { given[f.Name] = f.Value.String() })
+	switch {
+	case o.runs < 1 || o.jobs < 1:
+		return o, errors.New("flags -n and -jobs: expected at least 1")
+	case !slices.Contains([]string{"", "pgha", "patroni"}, strings.ToLower(o.only)):
+		return o, errors.New("flag -only: expected pgha or patroni")
+	case *disturb:
+		var err error
+		o.disturbances, err = parseDisturbances(given["rows"])
+		return o, err
+	}
+	for name := range given { // the documents describe the default method
+		o.publish = o.publish && !slices.Contains([]string{"rows", "patroni", "etcd", "hz"}, name)
+	}
+	if o.idleOnly {
+		return o, nil
+	}
 	for text := range strings.SplitSeq(*rows, ",") {
 		r, err := parseRow(text)
 		if err != nil {
 			return o, fmt.Errorf("flag -rows: %q: %w", text, err)
 		}
 		o.rows = append(o.rows, r)
-	}
-	if o.runs < 1 {
-		return o, errors.New("flag -n: expected at least 1")
 	}
 	return o, nil
 }
@@ -119,6 +142,9 @@ func run(ctx context.Context, o options) error {
 	if err != nil {
 		return err
 	}
+	if o.disturbances != nil {
+		return runDisturbances(ctx, root, o)
+	}
 	s, err := openSession(root, o)
 	if err != nil {
 		return err
@@ -139,7 +165,7 @@ func run(ctx context.Context, o options) error {
 	if err := s.publish(root, o.runs); err != nil {
 		return err
 	}
-	fmt.Println("updated README.md, docs/performance.md and", filepath.Join("docs", chartFile))
+	fmt.Println("published the results; see docs/performance.md")
 	return nil
 }
 
@@ -155,10 +181,6 @@ func openSession(root string, o options) (s *session, err error) {
 	}
 	if r.Versions, err = versions(s.programs); err != nil {
 		return nil, err
-	}
-	var major int
-	if _, err := fmt.Sscanf(r.version(patroni), patroni+" %d", &major); err == nil && major < 4 {
-		return nil, fmt.Errorf("%s has no quorum mode; use STACK=testing, or -patroni with version 4 or later", r.version(patroni))
 	}
 	others := r.Versions[1:] // pgha's own version changes with every commit
 	key, err := resultKey(os.DirFS(root), others, runtime.Version(), r.Machine, os.TempDir(), o.etcd, o.hz, o.warmUp, o.trial)
@@ -185,6 +207,9 @@ func (o options) command() string {
 			args = append(args, "-"+f.Name, f.Value.String())
 		}
 	})
+	if o.idleOnly {
+		return benchreport.Command("bench NAME=idle", args)
+	}
 	return benchreport.Command("bench", args)
 }
 

@@ -144,16 +144,31 @@ func (r *result) busyReport(format func(benchreport.Table) string, contenders ..
 	return fmt.Sprintf("The capacity was %d transactions a second, so pgbench ran with `--rate=%d`:\n\n%s", r.Capacity, r.rate(), format(t))
 }
 
-// appendix returns the details, the failed runs and the idle cost. format renders a table.
+// appendix returns the details and the failed runs. format renders a table.
 func (r *result) appendix(format func(benchreport.Table) string, contenders ...string) string {
 	parts := []string{format(r.details(contenders...))}
 	for _, f := range r.Failures {
 		parts = append(parts, fmt.Sprintf("A run failed and is not in the tables: `%s`\n", f))
 	}
-	if len(r.Idle) > 0 {
-		parts = append(parts, "One idle minute, with CPU time and memory per member:\n", format(r.idleTable(contenders...)))
-	}
 	return strings.Join(parts, "\n")
+}
+
+// idleReport returns the idle cost, if it was measured. format renders a table.
+func (r *result) idleReport(format func(benchreport.Table) string, contenders ...string) string {
+	if len(r.Idle) == 0 {
+		return ""
+	}
+	return "One idle minute, with CPU time and memory per member:\n\n" + format(r.idleTable(contenders...))
+}
+
+// publishIdle writes the idle cost, if it was measured. It has its own date and versions, because it can be measured
+// without the outages.
+func (r *result) publishIdle(root string) error {
+	if len(r.Idle) == 0 {
+		return nil
+	}
+	text := r.idleReport(benchreport.Table.Markdown, pgha, patroni) + "\n" + r.provenance(r.IdleAt, r.IdleAt)
+	return benchreport.Replace(filepath.Join(root, "docs", "performance.md"), "make bench NAME=idle", text)
 }
 
 // text returns all results for the terminal, including those that are not published.
@@ -162,13 +177,13 @@ func (r *result) text() string {
 	return strings.Join([]string{
 		"\nSeconds without a successful write, as median (worst):", r.summary(names...).Text(),
 		r.appendix(benchreport.Table.Text, names...), r.busyReport(benchreport.Table.Text, names...),
-		r.Machine, strings.Join(r.Versions, ", "), "",
+		r.idleReport(benchreport.Table.Text, names...), r.Machine, strings.Join(r.Versions, ", "), "",
 	}, "\n")
 }
 
 // provenance returns a Markdown list that states when, where and how the results were measured.
-func (r *result) provenance() string {
-	dates := slices.Compact([]string{r.Rounds[0].At.Format(time.DateOnly), r.Rounds[len(r.Rounds)-1].At.Format(time.DateOnly)})
+func (r *result) provenance(from, to time.Time) string {
+	dates := slices.Compact([]string{from.Format(time.DateOnly), to.Format(time.DateOnly)})
 	published := slices.DeleteFunc(slices.Clone(r.Versions), func(v string) bool { return strings.HasPrefix(v, before) })
 	return fmt.Sprintf("- Date: %s\n- Machine: %s\n- Versions: %s\n- Command: `%s`",
 		strings.Join(dates, " to "), r.Machine, strings.Join(published, ", "), r.Command)
@@ -177,6 +192,9 @@ func (r *result) provenance() string {
 // publish writes the chart and the generated sections of the documents in the repository at root. It returns an error
 // and changes nothing if a row has fewer than the given number of runs.
 func (r *result) publish(root string, runs int) error {
+	if len(r.Rows) == 0 {
+		return r.publishIdle(root)
+	}
 	for _, row := range r.Rows {
 		if n := len(r.runs(row, patroni)); n < runs {
 			return fmt.Errorf("could not publish the results: %q has %d of %d runs; run make bench again, or lower -n", row, n, runs)
@@ -200,10 +218,12 @@ func (r *result) publish(root string, runs int) error {
 		"See [Performance](docs/performance.md) for the method and the idle cost.%s",
 		alt, chartFile, summary, r.Command, r.Machine, r.version("PostgreSQL"), busyConnections, r.version(patroni), failed.String())
 	markdown, path := benchreport.Table.Markdown, filepath.Join(root, "docs", "performance.md")
-	page := fmt.Sprintf("%s(%s)\n\n%s\n%s\n%s", alt, chartFile, summary, r.appendix(markdown, pgha, patroni), r.provenance())
+	page := fmt.Sprintf("%s(%s)\n\n%s\n%s\n%s", alt, chartFile, summary, r.appendix(markdown, pgha, patroni),
+		r.provenance(r.Rounds[0].At, r.Rounds[len(r.Rounds)-1].At))
 	return errors.Join(
 		os.WriteFile(filepath.Join(root, "docs", chartFile), []byte(r.chart()), 0o644),
 		benchreport.Replace(path, "make bench", page),
+		r.publishIdle(root),
 		benchreport.Replace(path, "make bench, busy", r.busyReport(markdown, pgha, patroni)),
 		benchreport.Replace(filepath.Join(root, "README.md"), "make bench", readme),
 	)

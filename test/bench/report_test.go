@@ -103,3 +103,17 @@ func TestPublish_ShowsStallsLoadFailuresAndIdleCost(t *testing.T) {
 		}
 	}
 }
+
+func TestPublish_IdleCostAloneLeavesTheOutages(t *testing.T) {
+	root, r := copyDocuments(t), example()
+	r.Rows = nil
+	if err := r.publish(root, 4); err != nil {
+		t.Fatal(err)
+	}
+	const marker = "<!-- end make bench -->"
+	old, _, _ := strings.Cut(read(t, "../..", "docs/performance.md"), marker)
+	outages, rest, _ := strings.Cut(read(t, root, "docs/performance.md"), marker)
+	if outages != old || !strings.Contains(rest, "| 1000 | 50 | 1050 |") {
+		t.Errorf("the outages have changed, or the idle cost is missing:\n%s%s", outages, rest)
+	}
+}

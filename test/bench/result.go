@@ -24,6 +24,7 @@ type result struct {
 	Failures []failure     `json:"failures"`
 	Idle     []idle        `json:"idle"`
 	IdleSpan time.Duration `json:"idle_span_ns"`
+	IdleAt   time.Time     `json:"idle_at"`
 	// Capacity is pgbench's highest throughput in transactions per second, or 0 before the first busy row.
 	Capacity int `json:"capacity_tps"`
 
@@ -118,16 +119,21 @@ func measuredSources() []string {
 // resultKey identifies measurements that may be combined: those of the same sources under the same conditions. Unlike
 // the commit, it does not change with documents, tests or the format of the report.
 func resultKey(repo fs.FS, conditions ...any) (string, error) {
+	return sourcesKey(repo, measuredSources(), conditions...)
+}
+
+func sourcesKey(repo fs.FS, sources []string, conditions ...any) (string, error) {
 	sum := sha256.New()
 	fmt.Fprintln(sum, conditions...)
-	for _, root := range measuredSources() {
+	for _, root := range sources {
 		err := fs.WalkDir(repo, root, func(name string, entry fs.DirEntry, err error) error {
 			switch {
 			case err != nil:
 				return err
 			case entry.Name() == "testdata":
 				return fs.SkipDir
-			case entry.IsDir(), strings.HasSuffix(name, "_test.go"), path.Ext(name) == ".md", name == "test/bench/report.go":
+			case entry.IsDir(), strings.HasSuffix(name, "_test.go"), path.Ext(name) == ".md",
+				path.Dir(name) == "test/bench" && strings.HasSuffix(name, "report.go"):
 				return nil
 			}
 			content, err := fs.ReadFile(repo, name)

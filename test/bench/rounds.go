@@ -183,6 +183,8 @@ func (s *session) round(
 	return nil
 }
 
-func (s *session) progress(format string, args ...any) {
-	fmt.Fprintf(os.Stderr, "%4.0f s  %s\n", time.Since(s.started).Seconds(), fmt.Sprintf(format, args...))
+func (s *session) progress(format string, args ...any) { progress(s.started, format, args...) }
+
+func progress(started time.Time, format string, args ...any) {
+	fmt.Fprintf(os.Stderr, "%4.0f s  %s\n", time.Since(started).Seconds(), fmt.Sprintf(format, args...))
 }

@@ -198,9 +198,13 @@ func (m *Member) verifyCut(ctx context.Context, from From) error {
 const probeTimeout = 100 * time.Millisecond
 
 func (m *Member) checkUnreachable(ctx context.Context, address string) error {
+	return m.namespace().checkUnreachable(ctx, address)
+}
+
+func (n *namespace) checkUnreachable(ctx context.Context, address string) error {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	conn, err := m.namespace().dial(ctx, "tcp", address)
+	conn, err := n.dial(ctx, "tcp", address)
 	if err == nil {
 		return fmt.Errorf("connected to %s%s", address, closeNote(conn.Close()))
 	}

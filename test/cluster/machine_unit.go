@@ -1,0 +1,107 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/pgha/pgha/internal/base/wait"
+)
+
+// service is a running unit.
+type service struct {
+	// terminate sends SIGTERM to the main process. cancelRestart leaves the process alone.
+	terminate, cancelRestart context.CancelFunc
+	done                     chan struct{}
+}
+
+// StartUnit runs the text of a systemd service, and restarts it a second after each exit. It applies the user, the
+// capabilities, the environment, the directories and the priorities of the process, but no sandbox, watchdog or setting
+// of the control group. The output goes to MACHINE.NAME.log in the rack's directory.
+func (m *Machine) StartUnit(name, unit string) error {
+	path := filepath.Join(m.rack.Dir, m.Name+"."+name+".log")
+	log, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	running, terminate := context.WithCancel(context.Background())
+	restarting, cancelRestart := context.WithCancel(running)
+	s := &service{terminate, cancelRestart, make(chan struct{})}
+	m.services.Store(name, s)
+	go func() {
+		defer close(s.done)
+		defer log.Close()
+		for again := true; again; again = wait.Sleep(restarting, time.Second) {
+			cmd := m.command(running, "sh", "-ec", unitScript(unit))
+			cmd.Stdout, cmd.Stderr = log, log
+			cmd.Cancel = func() error { return cmd.Process.Signal(unix.SIGTERM) }
+			fmt.Fprintln(log, "the unit has exited:", cmd.Run())
+		}
+	}()
+	return nil
+}
+
+// StopUnit sends SIGTERM to the main process of a unit, and waits for it to exit.
+func (m *Machine) StopUnit(ctx context.Context, name string) error {
+	found, _ := m.services.LoadAndDelete(name)
+	s, ok := found.(*service)
+	if !ok {
+		return fmt.Errorf("could not stop %s on %s: it is not running", name, m.Name)
+	}
+	s.terminate()
+	select {
+	case <-s.done:
+		return nil
+	case <-ctx.Done():
+		return fmt.Errorf("could not stop %s on %s: %w", name, m.Name, ctx.Err())
+	}
+}
+
+func (m *Machine) cancelRestarts() {
+	for _, found := range m.services.Range {
+		if s, ok := found.(*service); ok {
+			s.cancelRestart()
+		}
+	}
+	m.services.Clear()
+}
+
+// unitScript translates a unit into a shell script. User must precede the directories. Privileges that this process
+// lacks, as in a container, are left out.
+func unitScript(unit string) string {
+	script := []string{"set -a"}
+	add := func(format string, args ...any) { script = append(script, fmt.Sprintf(format, args...)) }
+	user, command := "root", "false"
+	add("caps=-all")
+	for line := range strings.Lines(unit) {
+		switch key, value, _ := strings.Cut(strings.TrimSpace(line), "="); key {
+		case "User":
+			user = value
+		case "ExecStart":
+			command = strings.Replace(value, "/usr/bin/pgha-", MachineBin+"/pgha-", 1)
+		case "Environment":
+			add("%s", value)
+		case "EnvironmentFile":
+			add("[ ! -e %s ] || . %[1]s", strings.TrimPrefix(value, "-"))
+		case "RuntimeDirectory":
+			add("install -d -m 700 -o %s /run/%s", user, value)
+		case "StateDirectory":
+			add("install -d -m 700 -o %s /var/lib/%s", user, value)
+		case "OOMScoreAdjust":
+			add("echo %s >/proc/self/oom_score_adj || true", value)
+		case "Nice":
+			add("renice %s $$", value)
+		case "AmbientCapabilities":
+			for name := range strings.FieldsSeq(strings.ToLower(strings.ReplaceAll(value, "CAP_", ""))) {
+				add("if setpriv --inh-caps +%s true; then caps=$caps,+%[1]s; fi", name)
+			}
+		}
+	}
+	add("exec setpriv --reuid %s --regid %[1]s --clear-groups --inh-caps=$caps --ambient-caps=$caps %s", user, command)
+	return strings.Join(script, "\n")
+}

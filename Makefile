@@ -135,7 +135,7 @@ test: deps build unit-and-sim integration-main ## Fast unit tests, a short simul
 # The unit tests often wait for servers, so the simulation runs concurrently at the lowest priority.
 .PHONY: unit-and-sim
 unit-and-sim:
-	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim SEEDS=100 LONG_RUNS=0 TEST_ARGS='-run "TestFreshSeeds|TestScenarios"' >"$$log" 2>&1 & \
+	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim SEEDS=100 LONG_RUNS=0 TEST_ARGS='-run "TestFreshSeeds|TestScenarios|TestDisturbances"' >"$$log" 2>&1 & \
 	status=0; $(MAKE) unit-fast || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
 # .ci/run calls this target and ci-current after `make test`.

@@ -135,7 +135,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 		Commands: func() config.Callbacks { return a.facts.CurrentSettings().Effective.Callbacks },
 	}
 	a.peers = &peer.Peers{
-		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name, o.Clock),
+		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name),
 		Scope: o.Config.Scope,
 		View:  a.view, FailsafeCall: a.failsafeCall,
 		Promised: func(responses []client.FailsafeResult) { recordMemberPositions(&a.facts, responses) },

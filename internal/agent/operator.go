@@ -43,10 +43,9 @@ func (a *Agent) Published() <-chan struct{} { return a.publishedSignal }
 // NextState returns a channel that is closed when State next changes.
 func (a *Agent) NextState() <-chan struct{} { return a.published.Load().replaced }
 
-// Heartbeat records a voter's heartbeat. The voter sent its last heartbeat that this leader responded to at or after
-// sentAt.
-func (a *Agent) Heartbeat(from string, revision int64, sentAt election.Instant) {
-	a.m.RecordVoterHeartbeat(from, revision, sentAt)
+// Heartbeat implements restapi.HeartbeatObserver.
+func (a *Agent) Heartbeat(from string, revision int64, at election.Instant) {
+	a.m.RecordVoterHeartbeat(from, revision, at)
 }
 
 // Detach leaves the server running for the next agent process. It does nothing unless the cluster is paused.

@@ -2,6 +2,7 @@ package agent
 
 import (
 	"context"
+	"time"
 
 	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/agent/task"
@@ -28,11 +29,28 @@ func (a *Agent) allTasks() []*task.Task {
 	if a.opt.MoveEtcd != nil { // the etcd leader must not stay on the primary's node (docs/concepts/safety.md, hazard 20)
 		all = append(all, &task.Task{
 			Step:  task.Named("move the etcd leader off this node"),
-			While: leading, Interval: etcdLeaderCheckInterval, Timeout: 3 * storeTimeout,
-			Due: task.Whenever(a.opt.MoveEtcd),
+			While: leading, Interval: time.Second, Timeout: 3 * storeTimeout,
+			Due: a.etcdLeaderCheck(), Routine: true,
 		})
 	}
 	return all
+}
+
+// etcdLeaderCheck returns the Due function of the task that calls MoveEtcd. It runs after each election of the cluster or
+// of etcd, and periodically in case that attempt has failed.
+func (a *Agent) etcdLeaderCheck() func(*election.View) task.Work {
+	type leaders struct{ epoch, raftTerm uint64 }
+	var checked leaders
+	var next election.Instant
+	return func(v *election.View) task.Work {
+		current := leaders{epoch: v.Store.Cluster.LeaderEpoch.Epoch}
+		a.m.With(func() { current.raftTerm = a.m.Lease.Term })
+		if current == checked && v.Now < next {
+			return nil
+		}
+		checked, next = current, v.Now+etcdLeaderCheckInterval
+		return a.opt.MoveEtcd
+	}
 }
 
 // Settings returns the local and the dynamic configuration in effect. The caller must not modify them.

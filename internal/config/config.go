@@ -277,7 +277,7 @@ type EmbeddedEtcd struct {
 	// InitialClusterState is "new" or "existing".
 	InitialClusterState string `yaml:"initial_cluster_state"`
 	InitialClusterToken string `yaml:"initial_cluster_token"`
-	// HeartbeatInterval and ElectionTimeout are passed to etcd.
+	// HeartbeatInterval and ElectionTimeout are passed to etcd. See ElectionTimeoutFor for the default.
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
 	ElectionTimeout   time.Duration `yaml:"election_timeout"`
 }

@@ -35,7 +35,7 @@ func Default() *Config {
 		},
 		Pgha: Pgha{NetworkFence: NetworkFenceAuto, UI: UIFull, BackupPort: DefaultBackupPort, Etcd: EmbeddedEtcd{
 			ManagedBy: ManagedByAgent, InitialClusterState: "new", InitialClusterToken: "pgha",
-			HeartbeatInterval: 100 * time.Millisecond, ElectionTimeout: 500 * time.Millisecond,
+			HeartbeatInterval: 100 * time.Millisecond,
 		}, Kubernetes: Kubernetes{LeaderLabelValue: "primary", FollowerLabelValue: "replica"}},
 	}
 }
@@ -260,3 +260,15 @@ func watchdogMode(m WatchdogMode) WatchdogMode {
 		return m
 	}
 }
+
+// ElectionTimeoutFor returns etcd's election timeout. The default is a sixth of the failover timeout: etcd waits for up to
+// twice that time, and the voters need a working store for the second half of the failover timeout.
+func (e EmbeddedEtcd) ElectionTimeoutFor(d Dynamic) time.Duration {
+	if e.ElectionTimeout != 0 {
+		return e.ElectionTimeout
+	}
+	return min(max(d.FailoverTimeout/6, 5*e.HeartbeatInterval), maxElectionTimeout)
+}
+
+// maxElectionTimeout is the longest election timeout that etcd accepts.
+const maxElectionTimeout = 50 * time.Second

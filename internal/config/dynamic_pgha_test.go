@@ -16,9 +16,9 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 		timeOnly        bool
 		warning         string // prefix of the warning
 	}{
-		{"nothing given", `{}`, 700 * ms, false, ""},
-		{"null is not given", `{"pgha":null}`, 700 * ms, false, ""},
-		{"nulls inside", `{"pgha":{"failover_method":null,"failover_timeout":null}}`, 700 * ms, false, ""},
+		{"nothing given", `{}`, 3000 * ms, false, ""},
+		{"null is not given", `{"pgha":null}`, 3000 * ms, false, ""},
+		{"nulls inside", `{"pgha":{"failover_method":null,"failover_timeout":null}}`, 3000 * ms, false, ""},
 		{"seconds", `{"pgha":{"failover_timeout":1.5}}`, 1500 * ms, false, ""},
 		{"seconds as text", `{"pgha":{"failover_timeout":"2"}}`, 2 * time.Second, false, ""},
 		{"with a unit", `{"pgha":{"failover_timeout":"450 ms"}}`, 450 * ms, false, ""},
@@ -26,18 +26,19 @@ func TestParseDynamic_FailoverSettings(t *testing.T) {
 		{"below it", `{"pgha":{"failover_timeout":"299ms"}}`, 300 * ms, false, `pgha.failover_timeout: "299ms": using 300ms, the minimum`},
 		{"zero", `{"pgha":{"failover_timeout":0}}`, 300 * ms, false, `pgha.failover_timeout: "0": using 300ms, the minimum`},
 		{"negative", `{"pgha":{"failover_timeout":-1}}`, 300 * ms, false, `pgha.failover_timeout: "-1": using 300ms`},
-		{"the maximum", `{"pgha":{"failover_timeout":4.9}}`, 4900 * ms, false, ""},
-		{"half of the ttl", `{"pgha":{"failover_timeout":5}}`, 4900 * ms, false, `pgha.failover_timeout: "5": using 4.9s, the maximum with a ttl of 10 s`},
-		{"milliseconds without their unit", `{"pgha":{"failover_timeout":700}}`, 4900 * ms, false, `pgha.failover_timeout: "700": using 4.9s`},
+		{"the maximum", `{"pgha":{"failover_timeout":14.9}}`, 14900 * ms, false, ""},
+		{"half of the ttl", `{"pgha":{"failover_timeout":15}}`, 14900 * ms, false, `pgha.failover_timeout: "15": using 14.9s, the maximum with a ttl of 30 s`},
+		{"milliseconds without their unit", `{"pgha":{"failover_timeout":700}}`, 14900 * ms, false, `pgha.failover_timeout: "700": using 14.9s`},
 		{"against the shortest ttl", `{"ttl":3,"loop_wait":1,"retry_timeout":1,"pgha":{"failover_timeout":2}}`, 1400 * ms, false, `pgha.failover_timeout: "2": using 1.4s, the maximum with a ttl of 3 s`},
-		{"no duration", `{"pgha":{"failover_timeout":"soon"}}`, 700 * ms, false, `pgha.failover_timeout: "soon": expected a number of seconds`},
-		{"a flag", `{"pgha":{"failover_timeout":true}}`, 700 * ms, false, `pgha.failover_timeout: "true": expected a number of seconds`},
-		{"a list", `{"pgha":{"failover_timeout":[1]}}`, 700 * ms, false, `pgha.failover_timeout: a list: expected a number of seconds`},
-		{"time only", `{"pgha":{"failover_method":"Time"}}`, 700 * ms, true, ""},
-		{"votes", `{"pgha":{"failover_method":"quorum"}}`, 700 * ms, false, ""},
-		{"misspelled key", `{"pgha":{"failover_metod":"time"}}`, 700 * ms, false, "pgha.failover_metod: unknown key: did you mean failover_method?"},
-		{"misspelled section", `{"pgah":{"failover_method":"time"}}`, 700 * ms, false, "pgah: unknown key: did you mean pgha?"},
-		{"key of a newer version", `{"pgha":{"something_else":{"deep":1}}}`, 700 * ms, false, ""},
+		{"the default fits a short ttl", `{"ttl":5,"loop_wait":1,"retry_timeout":1}`, 2400 * ms, false, ""},
+		{"no duration", `{"pgha":{"failover_timeout":"soon"}}`, 3000 * ms, false, `pgha.failover_timeout: "soon": expected a number of seconds`},
+		{"a flag", `{"pgha":{"failover_timeout":true}}`, 3000 * ms, false, `pgha.failover_timeout: "true": expected a number of seconds`},
+		{"a list", `{"pgha":{"failover_timeout":[1]}}`, 3000 * ms, false, `pgha.failover_timeout: a list: expected a number of seconds`},
+		{"time only", `{"pgha":{"failover_method":"Time"}}`, 3000 * ms, true, ""},
+		{"votes", `{"pgha":{"failover_method":"quorum"}}`, 3000 * ms, false, ""},
+		{"misspelled key", `{"pgha":{"failover_metod":"time"}}`, 3000 * ms, false, "pgha.failover_metod: unknown key: did you mean failover_method?"},
+		{"misspelled section", `{"pgah":{"failover_method":"time"}}`, 3000 * ms, false, "pgah: unknown key: did you mean pgha?"},
+		{"key of a newer version", `{"pgha":{"something_else":{"deep":1}}}`, 3000 * ms, false, ""},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			d, warnings := parseOK(t, tt.text)
@@ -90,5 +91,17 @@ func TestLoad_LocalFailoverSettingsAreIgnored(t *testing.T) {
 	c := localWith(t, "pgha: {failover_method: time, failover_timeout: 1}\n")
 	if got := strings.Join(c.Ignored, "\n"); !strings.Contains(got, "pgha.failover_method: "+whyDynamic) || !strings.Contains(got, "pgha.failover_timeout: "+whyDynamic) {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestElectionTimeoutFor_FollowsFailoverTimeout(t *testing.T) {
+	const ms = time.Millisecond
+	for _, c := range []struct{ configured, failoverTimeout, want time.Duration }{
+		{0, 700 * ms, 500 * ms}, {0, DefaultFailoverTimeout, 500 * ms}, {0, 12000 * ms, 2000 * ms}, {800 * ms, 12000 * ms, 800 * ms},
+	} {
+		e := EmbeddedEtcd{HeartbeatInterval: 100 * ms, ElectionTimeout: c.configured}
+		if got := e.ElectionTimeoutFor(Dynamic{FailoverTimeout: c.failoverTimeout}); got != c.want {
+			t.Errorf("%+v: got %s", c, got)
+		}
 	}
 }

@@ -29,7 +29,7 @@ func TestParseDynamic_TimingIsAdjusted(t *testing.T) {
 		patroni             [3]int64
 		wantWarningsAtLeast int
 	}{
-		{"nothing given", `{}`, 10, 3, 3, [3]int64{30, 10, 10}, 0},
+		{"nothing given", `{}`, 30, 3, 3, [3]int64{30, 10, 10}, 0},
 		{"fits", `{"ttl":30,"loop_wait":10,"retry_timeout":10}`, 30, 10, 10, [3]int64{30, 10, 10}, 0},
 		{"loop_wait is reduced", `{"ttl":30,"loop_wait":10,"retry_timeout":11}`, 30, 8, 11, [3]int64{30, 8, 11}, 1},
 		{"then retry_timeout", `{"ttl":20,"loop_wait":10,"retry_timeout":10}`, 20, 1, 9, [3]int64{20, 1, 9}, 1},
@@ -41,7 +41,7 @@ func TestParseDynamic_TimingIsAdjusted(t *testing.T) {
 		{"negative", `{"ttl":-5,"loop_wait":-1,"retry_timeout":-1}`, 3, 1, 1, [3]int64{20, 1, 3}, 3},
 		{"even ttl", `{"ttl":4,"loop_wait":4,"retry_timeout":4}`, 4, 1, 1, [3]int64{20, 4, 4}, 1},
 		{"as text", `{"ttl":"30","loop_wait":" 5 ","retry_timeout":"10"}`, 30, 5, 10, [3]int64{30, 5, 10}, 0},
-		{"null is not given", `{"ttl":null}`, 10, 3, 3, [3]int64{30, 10, 10}, 0},
+		{"null is not given", `{"ttl":null}`, 30, 3, 3, [3]int64{30, 10, 10}, 0},
 		{"fractions are cut off", `{"ttl":10.9}`, 10, 3, 3, [3]int64{20, 1, 9}, 1},
 		{"absurdly long", `{"ttl":1e300}`, 3600, 3, 3, [3]int64{3600, 10, 10}, 1},
 	} {
@@ -225,10 +225,10 @@ func TestParseDynamic_SynchronousModes(t *testing.T) {
 
 func TestDefaultDynamic(t *testing.T) {
 	d := DefaultDynamic()
-	if d.TTL != 10*time.Second || d.LoopWait != 3*time.Second || d.RetryTimeout != 3*time.Second || d.MaximumLagOnFailover != 1<<20 || !d.FailsafeMode {
+	if d.TTL != 30*time.Second || d.LoopWait != 3*time.Second || d.RetryTimeout != 3*time.Second || d.MaximumLagOnFailover != 1<<20 || !d.FailsafeMode {
 		t.Errorf("got %+v", d)
 	}
-	want := `{"failsafe_mode":true,"loop_wait":3,"maximum_lag_on_failover":1048576,"postgresql":{"use_pg_rewind":true,"use_slots":true},"retry_timeout":3,"ttl":10}`
+	want := `{"failsafe_mode":true,"loop_wait":3,"maximum_lag_on_failover":1048576,"postgresql":{"use_pg_rewind":true,"use_slots":true},"retry_timeout":3,"ttl":30}`
 	if string(d.Raw) != want {
 		t.Errorf("got %s", d.Raw)
 	}

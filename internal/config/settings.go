@@ -238,7 +238,8 @@ func pghaSettings(d *Dynamic) []setting {
 			value: failoverTimeout{
 				field: &d.FailoverTimeout, fallback: DefaultFailoverTimeout, least: minFailoverTimeout, ttl: &d.TTL,
 			},
-			doc: "In the synchronous modes, how long heartbeats may fail before the standbys vote.",
+			doc: "In the synchronous modes, how long the primary may be [silent](../concepts/timing.md) before it is " +
+				"replaced.",
 		},
 		{
 			key: "pgha.stall_timeout", topic: topicFailover, editable: true,

@@ -172,8 +172,8 @@ func (v *validator) embeddedEtcd() {
 	if e.HeartbeatInterval < 10*time.Millisecond {
 		v.bad(section+"heartbeat_interval", e.HeartbeatInterval.String(), "expected at least 10ms")
 	}
-	if e.ElectionTimeout < 5*e.HeartbeatInterval || e.ElectionTimeout > 50*time.Second {
-		v.bad(section+"election_timeout", e.ElectionTimeout.String(),
+	if timeout := e.ElectionTimeoutFor(Dynamic{}); timeout < 5*e.HeartbeatInterval || timeout > maxElectionTimeout {
+		v.bad(section+"election_timeout", timeout.String(),
 			fmt.Sprintf("expected from 5 times heartbeat_interval (%s) to 50s", 5*e.HeartbeatInterval))
 	}
 }

@@ -179,9 +179,10 @@ func lostProbeFresh(v *View) bool {
 }
 
 // probeInterval returns the interval between those probes. The voters send their heartbeats at different times, so they
-// detect a loss up to a quarter of the failover timeout apart.
+// detect a loss up to one heartbeat interval apart.
 func probeInterval(v *View) time.Duration {
-	if timeout := v.Policy.Sync.FailoverTimeout; v.Now-v.LeaderHeartbeat.LastResponseAt < timeout+timeout/3 {
+	timeout := v.Policy.Sync.FailoverTimeout
+	if v.Now-v.LeaderHeartbeat.LastResponseAt < timeout+HeartbeatInterval(timeout) {
 		return firstProbeInterval
 	}
 	return lostProbeInterval

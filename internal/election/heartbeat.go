@@ -11,52 +11,45 @@ import (
 type LeaderHeartbeat struct {
 	// Revision is the revision of the leader key whose holder is monitored.
 	Revision int64
-	// LastResponseAt is the send time of the last heartbeat that the leader's agent or server responded to. Before the
-	// first response it is the start of monitoring.
+	// LastResponseAt is when the last response of the leader's agent or server arrived. Before the first response it is
+	// the start of monitoring.
 	LastResponseAt Instant
-	// Missed counts the consecutive heartbeats that neither the agent nor the server responded to.
+	// Echo is the timestamp in the last response of the leader's agent, on the leader's clock, or zero.
+	Echo Instant
+	// Missed counts the heartbeats since the last response that failed while this member could reach the store.
 	Missed int
-	// Refused counts the consecutive heartbeats for which the connections to both were refused.
+	// Refused counts the consecutive heartbeats that were refused.
 	Refused int
-	// Accepted is true if the leader's kernel has accepted the connection of one of the missed heartbeats.
-	Accepted bool
-	// SlowAt is the time of the last response that took SlowHeartbeat or longer, or zero.
-	SlowAt Instant
 }
 
-// A leader is slow for slowMemory after a heartbeat that took SlowHeartbeat. A CPU limit or an overloaded host can then
-// keep all of its processes from running for longer than the failover timeout, while its kernel still accepts
-// connections. In that state the voters wait SlowFactor times as long.
-const (
-	SlowHeartbeat = 40 * time.Millisecond
-	slowMemory    = 10 * Minute
-	SlowFactor    = 5
-)
-
-// RecentlySlow reports whether a leader counts as slow, given the time of its last slow heartbeat or zero.
-func RecentlySlow(slowAt, now Instant) bool { return slowAt != 0 && now-slowAt < slowMemory }
+// HeartbeatInterval returns the time between two heartbeats of a voter. It must exceed the round-trip time.
+func HeartbeatInterval(failoverTimeout time.Duration) time.Duration {
+	return max(failoverTimeout/12, 175*time.Millisecond)
+}
 
 // HeartbeatResult is the outcome of one heartbeat.
 type HeartbeatResult uint8
 
 // Outcomes of a heartbeat.
 const (
-	HeartbeatMissed    HeartbeatResult = iota // neither the agent nor the server responded in time
-	HeartbeatRefused                          // missed, because the connections to both were refused
-	HeartbeatAccepted                         // missed, although the connection to the server was accepted
-	HeartbeatResponded                        // the agent or the server responded
+	HeartbeatMissed  HeartbeatResult = iota // neither the agent nor the server responded in time
+	HeartbeatRefused                        // both refused the connection, or the agent reported that it does not lead
+	HeartbeatServer                         // only the server responded
+	HeartbeatAgent                          // the agent responded
 )
 
-// Lost reports whether the leader has been unresponsive long enough to vote against it: for the failover timeout, and
-// for several heartbeats, because one lost packet does not indicate a failed node. If those heartbeats were
-// refused, refusedTimeout applies instead, and a slow leader whose host is alive gets more time.
+// lostAfter is the number of consecutive refusals after which the leader is lost.
+const lostAfter = 3
+
+// Lost reports whether this member may vote against the leader. Safety does not depend on the result.
+//
+// Refusals are evidence of a crash and need no wait. Silence must last for the timeout, and for half of that time this
+// member must have been running and connected to the store. A member that was paused or cut off itself thus gives the
+// leader time to respond when the disturbance ends.
 func (c LeaderHeartbeat) Lost(now Instant, timeout time.Duration) bool {
-	if c.Refused >= lostAfter {
-		timeout = refusedTimeout(timeout)
-	} else if c.Accepted && RecentlySlow(c.SlowAt, now) {
-		timeout *= SlowFactor
-	}
-	return c.Revision != 0 && c.Missed >= lostAfter && now-c.LastResponseAt >= timeout
+	observed := time.Duration(c.Missed) * HeartbeatInterval(timeout)
+	silent := now-c.LastResponseAt >= timeout && observed >= timeout/2
+	return c.Revision != 0 && (c.Refused >= lostAfter || silent)
 }
 
 // Track resets the state when the monitored leader key changes. A zero revision stops monitoring.
@@ -70,30 +63,25 @@ func (c *LeaderHeartbeat) Track(revision int64, now Instant) {
 	}
 }
 
-// RecordResponse records a response, however late, to the heartbeat sent at the given time.
-func (c *LeaderHeartbeat) RecordResponse(sent Instant) {
-	if sent >= c.LastResponseAt {
-		c.LastResponseAt, c.Missed, c.Refused, c.Accepted = sent, 0, 0, false
-	}
-}
-
-// RecordDelay records how long a heartbeat took whose response has just arrived.
-func (c *LeaderHeartbeat) RecordDelay(sent, now Instant) {
-	if now-sent >= SlowHeartbeat {
-		c.SlowAt = now
-	}
+// RecordResponse records a response, however late, that has just arrived.
+func (c *LeaderHeartbeat) RecordResponse(now Instant) {
+	c.LastResponseAt = now
+	c.Missed, c.Refused = 0, 0
 }
 
 // RecordMiss records a heartbeat that neither the agent nor the server responded to in time. A leader that is lost by
 // refusals stays lost: a container that is removed first refuses connections, and then loses its address.
-func (c *LeaderHeartbeat) RecordMiss() {
-	if c.Missed++; c.Refused < lostAfter {
+func (c *LeaderHeartbeat) RecordMiss(storeReachable bool) {
+	if storeReachable {
+		c.Missed++
+	}
+	if c.Refused < lostAfter {
 		c.Refused = 0
 	}
 }
 
-// RecordRefusal records a heartbeat for which the connections to both the agent and the server were refused.
-func (c *LeaderHeartbeat) RecordRefusal() { c.Missed, c.Refused = c.Missed+1, c.Refused+1 }
+// RecordRefusal records a heartbeat with the outcome HeartbeatRefused.
+func (c *LeaderHeartbeat) RecordRefusal() { c.Refused++ }
 
 // HeartbeatTarget returns the revision of the leader key whose holder this member monitors: the current key or, during
 // a vacancy, the deleted key that it monitored last. It returns zero if a quorum failover is impossible (votes is false

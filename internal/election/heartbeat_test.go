@@ -41,92 +41,64 @@ func TestHeartbeatTarget(t *testing.T) {
 	}
 }
 
-// A leader is lost only after both the failover timeout and several missed heartbeats. One response resets that.
-func TestLeaderHeartbeat_LostAfterSeveralMisses(t *testing.T) {
-	var c LeaderHeartbeat
-	c.RecordMiss()
-	if c.Lost(time.Hour, time.Second) {
-		t.Error("a leader is lost although none is monitored")
+func TestLeaderHeartbeat_Silence(t *testing.T) {
+	const timeout, responded = 3 * time.Second, time.Minute
+	for name, tc := range map[string]struct {
+		silence             time.Duration
+		isolated, connected int // missed heartbeats
+		want                bool
+	}{
+		"brief pause of the leader":         {timeout - 1, 0, 11, false},
+		"the leader stays silent":           {timeout, 0, 11, true},
+		"the store elected a leader first":  {timeout, 5, 6, true},
+		"this member was paused":            {time.Hour, 0, 1, false},
+		"this member is cut off":            {time.Hour, 1000, 0, false},
+		"the network has just returned":     {time.Hour, 1000, 5, false},
+		"the leader did not return with it": {time.Hour, 1000, 6, true},
+	} {
+		var c LeaderHeartbeat
+		c.Track(7, responded)
+		for i := range tc.isolated + tc.connected {
+			c.RecordMiss(i >= tc.isolated)
+		}
+		now := responded + tc.silence
+		if c.Track(7, now); c.Lost(now, timeout) != tc.want {
+			t.Errorf("%s: lost = %t", name, !tc.want)
+		}
+		if c.RecordResponse(now); c.Lost(now+time.Hour, timeout) {
+			t.Errorf("%s: still lost after a response", name)
+		}
 	}
-	c.Track(7, 10*time.Second)
-	c.RecordMiss()
-	c.RecordMiss()
-	if c.Lost(time.Minute, time.Second) {
-		t.Error("lost after two missed heartbeats")
+}
+
+func TestLeaderHeartbeat_Refused(t *testing.T) {
+	const timeout, now = time.Hour, time.Minute
+	c := LeaderHeartbeat{Revision: 7, LastResponseAt: now, Echo: time.Second}
+	c.RecordRefusal()
+	c.RecordMiss(true)
+	for range lostAfter {
+		if c.Lost(now, timeout) {
+			t.Errorf("lost after too few refusals in a row: %+v", c)
+		}
+		c.RecordRefusal()
 	}
-	c.RecordMiss()
-	if c.Lost(10*time.Second+900*time.Millisecond, time.Second) || !c.Lost(11*time.Second, time.Second) {
-		t.Errorf("lost too early, or not at all: %+v", c)
+	if c.RecordMiss(false); !c.Lost(now, timeout) {
+		t.Errorf("not lost despite the refusals: %+v", c)
 	}
-	if c.Track(7, time.Minute); c.Missed != 3 {
-		t.Error("tracking the same leader again resets the count")
-	}
-	if c.RecordResponse(9 * time.Second); c.Missed != 3 {
-		t.Error("a response to an outdated heartbeat counts")
-	}
-	if c.RecordResponse(11 * time.Second); c.Lost(time.Hour, time.Second) {
-		t.Error("still lost after a response")
-	}
-	c.RecordMiss()
-	if c.Track(9, time.Minute); c != (LeaderHeartbeat{Revision: 9, LastResponseAt: time.Minute}) {
+	if c.Track(9, now); c != (LeaderHeartbeat{Revision: 9, LastResponseAt: now}) {
 		t.Errorf("state for a new leader: %+v", c)
 	}
 }
 
-// A leader that refuses connections is lost sooner, but may be alive. Its health check must still fail before that of a
-// successor that is elected immediately passes, even if the clocks are 6% off in opposite directions (hazard 12).
-func TestLeaderHeartbeat_Refused(t *testing.T) {
-	const timeout, responded = time.Second, time.Minute
-	lostAt := func(c LeaderHeartbeat) Instant {
-		now := responded
-		for !c.Lost(now, timeout) {
-			now += time.Millisecond
-		}
-		return now
-	}
-	var c LeaderHeartbeat
-	c.Track(7, responded)
-	c.RecordMiss()
-	for range lostAfter - 1 {
-		c.RecordRefusal()
-	}
-	if at := lostAt(c); at != responded+timeout {
-		t.Errorf("lost at %s after too few refusals", at)
-	}
-	c.RecordRefusal()
-	at := lostAt(c)
-	if at >= responded+timeout/2 {
-		t.Errorf("lost at %s despite the refusals", at)
-	}
-	until, from := ServeUntil(LeaderLease{}, responded, timeout)-responded, ServeFrom(at, timeout, false)-responded
-	if until*100/94 >= from*100/106 {
-		t.Errorf("the old leader is healthy for %s, and its successor after %s", until, from)
-	}
-	if c.RecordMiss(); lostAt(c) != at {
-		t.Error("a heartbeat that timed out made the leader count as alive again")
-	}
-}
-
-func TestLeaderHeartbeat_SlowLeaderGetsMoreTime(t *testing.T) {
-	const timeout, responded = time.Second, time.Hour
-	for name, tc := range map[string]struct {
-		delay, ago        time.Duration // of an earlier response
-		accepted, refused bool
-		want              time.Duration
-	}{
-		"slow, and its host is alive": {SlowHeartbeat, Minute, true, false, SlowFactor * timeout},
-		"slow, and its host is lost":  {SlowHeartbeat, Minute, false, false, timeout},
-		"slow, and then killed":       {SlowHeartbeat, Minute, true, true, refusedTimeout(timeout)},
-		"slow long ago":               {SlowHeartbeat, slowMemory, true, false, timeout},
-		"suddenly frozen":             {SlowHeartbeat - 1, Minute, true, false, timeout},
-	} {
-		c := LeaderHeartbeat{Revision: 7, LastResponseAt: responded, Missed: lostAfter, Accepted: tc.accepted}
-		c.RecordDelay(responded-tc.ago-tc.delay, responded-tc.ago)
-		if tc.refused {
-			c.Refused = lostAfter
-		}
-		if c.Lost(responded+tc.want-1, timeout) || !c.Lost(responded+tc.want, timeout) {
-			t.Errorf("%s: the leader is not lost after exactly %s", name, tc.want)
+// The old leader's health check fails before that of a successor that wins right after the last confirmation passes,
+// even if the successor's clock is 12% faster (hazard 12).
+func TestServeFrom_FollowsServeUntil(t *testing.T) {
+	const at = time.Minute
+	for timeout := 300 * time.Millisecond; timeout < time.Minute; timeout += 100 * time.Millisecond {
+		until := ServeUntil(LeaderLease{Sent: at}, at, timeout) - at
+		from := ServeFrom(at, timeout) - at
+		if until*112/100 >= from || until <= HeartbeatInterval(timeout) {
+			t.Errorf("timeout %s: the old leader is healthy for %s, and its successor after %s", timeout, until, from)
 		}
 	}
 }

@@ -25,10 +25,10 @@ func TestLeaderLease_Deadlines(t *testing.T) {
 		ttl, margin                    time.Duration
 		demote, fence, expire, renewal time.Duration // relative to the send time
 	}{
-		{"ten seconds at the floor", 10 * time.Second, 1550 * time.Millisecond, 6900 * time.Millisecond, 8450 * time.Millisecond, 10 * time.Second, 3333333333},
-		{"ten seconds with a wider margin", 10 * time.Second, 2 * time.Second, 6 * time.Second, 8 * time.Second, 10 * time.Second, 3333333333},
+		{"ten seconds at the floor", 10 * time.Second, 1550 * time.Millisecond, 6900 * time.Millisecond, 8450 * time.Millisecond, 10 * time.Second, 3 * time.Second},
+		{"ten seconds with a wider margin", 10 * time.Second, 2 * time.Second, 6 * time.Second, 8 * time.Second, 10 * time.Second, 3 * time.Second},
 		{"the shortest ttl", 3 * time.Second, 675 * time.Millisecond, 1650 * time.Millisecond, 2325 * time.Millisecond, 3 * time.Second, time.Second},
-		{"a margin below the floor of the granted ttl is raised", 30 * time.Second, time.Second, 21900 * time.Millisecond, 25950 * time.Millisecond, 30 * time.Second, 10 * time.Second},
+		{"a margin below the floor of the granted ttl is raised", 30 * time.Second, time.Second, 21900 * time.Millisecond, 25950 * time.Millisecond, 30 * time.Second, 3 * time.Second},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			o := LeaderLease{Revision: 1, Sent: s, TTL: tc.ttl}

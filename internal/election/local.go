@@ -177,7 +177,7 @@ type Walsender struct {
 	SyncState string
 }
 
-// Streamed records when a standby was last observed streaming.
+// Streamed records until when a standby may have streamed: the last observation, or the first that missed it.
 type Streamed struct {
 	Name string
 	At   Instant

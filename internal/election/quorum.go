@@ -164,9 +164,6 @@ func compareVotes(a, b Vote) int {
 	return cmp.Compare(a.LSN, b.LSN)
 }
 
-// lostAfter is the number of consecutive missed heartbeats after which the leader is considered lost.
-const lostAfter = 3
-
 // LostLeader returns the revision of the leader key whose holder this member has lost, or zero. A proven vacancy also
 // counts. Peers receive the value in Probe.Lost.
 func LostLeader(v View) int64 {

@@ -334,7 +334,7 @@ func freezeRows() []row {
 			with: func(v *View) { probeLost(v); v.Commands = []Command{{Kind: CommandRestart, ID: 7}} },
 			want: []Action{RestartServer{Command: 7}},
 		},
-		noFreeze("two missed heartbeats are tolerated", func(v *View) { v.LeaderHeartbeat.Missed = 2 }),
+		noFreeze("one missed heartbeat is tolerated", func(v *View) { v.LeaderHeartbeat.Missed = 1 }),
 		noFreeze("an outage shorter than the failover timeout is tolerated",
 			func(v *View) { v.LeaderHeartbeat.LastResponseAt = testNow - 600*time.Millisecond }),
 		noFreeze("missed heartbeats of an earlier leader are ignored",

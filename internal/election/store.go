@@ -6,6 +6,8 @@ type Store struct {
 	Seen bool
 	// FreshAt is the time of the last response from the store.
 	FreshAt Instant
+	// FailingAt is the last time at which requests to the store were failing, or zero.
+	FailingAt Instant
 	// SeenAt is when this agent first read the cluster state.
 	SeenAt  Instant
 	Cluster Cluster

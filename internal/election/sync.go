@@ -13,7 +13,7 @@ const syncGraceFloor = 2 * time.Second
 // syncGrace returns how long a voter may be disconnected before it is removed from the set. A voter that has voted
 // against this leader is deliberately frozen and gets more time.
 func (v *View) syncGrace(name string) Instant {
-	grace := max(2*v.Policy.Sync.FailoverTimeout, syncGraceFloor)
+	grace := max(v.Policy.Sync.FailoverTimeout, syncGraceFloor)
 	if vote, ok := v.Store.Cluster.Vote(name); ok && v.againstThisLeaderEpoch(vote) {
 		grace *= 4
 	}
@@ -36,6 +36,8 @@ func (v *View) streamedRecently(name string) bool {
 func (v *View) syncGraceLeft(name string) time.Duration {
 	// No standby can have streamed from this server before it became the primary.
 	at := max(v.Store.SeenAt, v.Local.Since, v.Result(JobPromote).At, v.Result(JobStart).At, v.Result(JobRestart).At)
+	// A leader that was cut off itself gives its standbys time to reconnect, as they do in LeaderHeartbeat.Lost.
+	at = max(at, v.Store.FailingAt)
 	for _, s := range v.Local.Streamed {
 		if s.Name == name {
 			at = max(at, s.At)

@@ -78,7 +78,7 @@ func (m *Member) takeOver(ctx context.Context, v *election.View, act election.Qu
 	m.With(func() {
 		m.Race.End(res.MayBeDone(err))
 		if res.MayBeDone(err) && (act.Over != 0 || c.Release.LeaderRevision != c.LeaderEpoch.ModRevision) {
-			m.takenFromLive(err == nil, act.Over == 0)
+			m.takenFromLive(err == nil)
 		}
 	})
 	if err != nil {
@@ -213,8 +213,8 @@ func (m *Member) adopt(ctx context.Context, revision int64) error {
 		leadership.Revision = revision
 	}
 	m.With(func() {
-		if m.Sync.unsure { // it is unknown how the key was taken, so use the longer delay
-			m.takenFromLive(true, true)
+		if m.Sync.unsure {
+			m.takenFromLive(true)
 		}
 	})
 	return m.take(ctx, leadership, false)
@@ -247,11 +247,11 @@ func (m *Member) restoreLeaderKey(ctx context.Context, v *election.View, act ele
 }
 
 // takenFromLive records that the leader key was, or may have been, taken from a leader that may still be alive and
-// passing health checks. vacant is true if the key had already been deleted. The caller must hold the lock.
-func (m *Member) takenFromLive(known, vacant bool) {
+// passing health checks. The caller must hold the lock.
+func (m *Member) takenFromLive(known bool) {
 	m.Sync.unsure = !known
 	if known {
-		m.Sync.ServeFrom = election.ServeFrom(m.rt.Now(), m.Policy.Sync.FailoverTimeout, vacant)
+		m.Sync.ServeFrom = election.ServeFrom(m.rt.Now(), m.Policy.Sync.FailoverTimeout)
 	}
 }
 

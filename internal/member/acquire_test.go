@@ -31,8 +31,8 @@ func TestAcquire_Outcomes(t *testing.T) {
 		"acquired, response lost":        {win: acquire, faults: memory.Faults{Writes: memory.UnknownDone}, found: true},
 		"not acquired, outcome unknown":  {win: acquire, faults: memory.Faults{Writes: memory.UnknownNotDone}},
 		"unreachable":                    {win: acquire, faults: memory.Faults{Partition: true}},
-		"quorum failover":                {win: takeOver, held: true, found: true, hidden: failoverTimeout / 2},
-		"quorum failover, response lost": {win: takeOver, faults: memory.Faults{Writes: memory.UnknownDone}, found: true, hidden: failoverTimeout * 7 / 8},
+		"quorum failover":                {win: takeOver, held: true, found: true, hidden: election.ServeFrom(0, failoverTimeout)},
+		"quorum failover, response lost": {win: takeOver, faults: memory.Faults{Writes: memory.UnknownDone}, found: true, hidden: election.ServeFrom(0, failoverTimeout)},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)

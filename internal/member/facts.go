@@ -62,7 +62,7 @@ type Facts struct {
 	Promises        Promises
 	LeaderHeartbeat election.LeaderHeartbeat
 	target          leader
-	firstResponse   firstResponse
+	storeCheck      storeCheck
 	voterHeartbeats voterHeartbeats
 
 	key ownKey
@@ -217,6 +217,9 @@ func (m *Member) View(v *election.View) {
 	leadership := m.Leader()
 	v.Now, v.Wall = m.rt.Now(), m.rt.Wall()
 	v.Self, v.Policy, v.Store, v.LeaderLease, v.Lease, v.Local = m.Self, m.Policy, m.Known, leadership, m.Lease.ID, m.Local
+	if m.StoreErr != "" {
+		v.Store.FailingAt = v.Now
+	}
 	v.LeaseReplacedAt = m.ReplacedAt
 	v.LeaderHeartbeat, v.Failsafe, v.Racing = m.LeaderHeartbeat, m.Promises.Snapshot(leadership, &m.Known.Cluster), m.Race.Open()
 	v.Job, v.Results, v.Probes, v.Commands = m.Job, m.Results, m.Probes, slices.Clip(m.Commands)

@@ -12,9 +12,8 @@ import (
 	"github.com/pgha/pgha/internal/fencer"
 )
 
-// A leader may pass its health check only while too few voters can have lost it. For every quorum size, fewer voters
-// than a failover needs may have reached the failover timeout.
-func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
+// For every quorum size, the health check fails before that of a successor that the silent voters elect at once.
+func TestServeUntil_EndsBeforeSuccessorServes(t *testing.T) {
 	const failoverTimeout = 700 * time.Millisecond
 	heardAt := map[string]election.Instant{"b": 10 * time.Second, "c": 11 * time.Second, "d": 12 * time.Second}
 	responded := func(revision int64, quorum int, at map[string]election.Instant, names ...string) election.Instant {
@@ -29,7 +28,7 @@ func TestServeUntil_EndsBeforeQuorumCanFreeze(t *testing.T) {
 		until := election.ServeUntil(election.LeaderLease{}, responded(7, quorum, heardAt, "b", "c", "d"), failoverTimeout)
 		lost := 0
 		for _, at := range heardAt {
-			if until >= at+failoverTimeout {
+			if until >= election.ServeFrom(at, failoverTimeout) {
 				lost++
 			}
 		}

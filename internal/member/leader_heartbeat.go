@@ -11,14 +11,13 @@ import (
 // leader's side: it tracks those heartbeats and derives how long the leader may pass its health check (hazard 12 in
 // docs/concepts/safety.md).
 
-// voterHeartbeats holds the last time at which each voter received a response from this leader.
+// voterHeartbeats holds the last time at which each voter had not voted against this leader.
 type voterHeartbeats struct {
 	revision int64 // revision of the leader key
 	at       map[string]election.Instant
 }
 
-// RecordVoterHeartbeat records that a voter received a response from this leader to a heartbeat sent at or after the
-// given time.
+// RecordVoterHeartbeat records that a voter had not voted against the given leader key at the given time.
 func (m *Member) RecordVoterHeartbeat(voter string, revision int64, responded election.Instant) {
 	m.Lock()
 	defer m.Unlock()
@@ -66,9 +65,8 @@ func lastSet(s *election.SyncState) *election.VoterSet {
 	return &s.QuorumConfig.Sets[len(s.QuorumConfig.Sets)-1]
 }
 
-// lastQuorumHeartbeat returns the last time at which, in every such set, so many voters had a response from this leader
-// that the rest could not form a quorum. Zero means never. voters is false if there is no such set. The caller must
-// hold the lock.
+// lastQuorumHeartbeat returns the last time at which, in every such set, so many voters had not voted that the rest
+// could not form a quorum. Zero means never. voters is false if there is no such set. The caller must hold the lock.
 func (m *Member) lastQuorumHeartbeat() (at election.Instant, voters bool) {
 	leadership := m.Leader()
 	m.failoverSets(func(set *election.VoterSet) {

@@ -108,7 +108,7 @@ func TestReclaim_RenamedLeader(t *testing.T) {
 // A leader proves ownership early only when its voters' heartbeats stop. Without a possible quorum failover, or on a
 // standby, only the regular interval applies.
 func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
-	const failoverTimeout, heardFor, regular = 700 * time.Millisecond, 5 * time.Second, time.Minute
+	const failoverTimeout, heardFor, regular = 700 * time.Millisecond, 7 * time.Second, time.Minute
 	for name, c := range map[string]struct {
 		change func(*Member)
 		early  bool

@@ -28,16 +28,9 @@ type Promises struct {
 type Peers interface {
 	// Probe queries the given members and returns their responses.
 	Probe(ctx context.Context, others []election.Member) []election.Probe
-	// SendHeartbeat sends a heartbeat to the leader whose key has the given revision, and waits at most within. It returns
-	// the send time of the heartbeat that got a response; late responses go to RecordHeartbeat. mute is set when this
-	// member is frozen or has voted, so the leader must not count the heartbeat as coming from a follower.
-	SendHeartbeat(
-		ctx context.Context,
-		leader election.Member,
-		revision int64,
-		mute bool,
-		within time.Duration,
-	) (sent election.Instant, result election.HeartbeatResult)
+	// SendHeartbeat sends a heartbeat to the leader, and waits until the response is one interval overdue. It passes
+	// every response to Member.RecordHeartbeat, including one that arrives after it has returned.
+	SendHeartbeat(ctx context.Context, leader election.Member, h Heartbeat) election.HeartbeatResult
 	// RequestPromises requests a promise from each member. It describes the members that refused or did not respond,
 	// and returns "" if all promised.
 	RequestPromises(

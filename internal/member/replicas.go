@@ -17,6 +17,7 @@ const staleReply = 2 * time.Second
 type replicas struct {
 	replied  []reply
 	streamed []election.Streamed
+	senders  []election.Walsender // of the previous observation
 }
 
 // reply is the last status that a WAL sender received. Its timestamp is from the standby's clock, so it only
@@ -75,7 +76,13 @@ func (r *replicas) observe(
 	}
 	for i := range streamed {
 		streamed[i].Unresponsive = slices.Contains(unresponsive, streamed[i].Name)
+		// The time between two observations is not held against a standby, because this host may have been paused.
+		if slices.ContainsFunc(r.senders, func(w election.Walsender) bool {
+			return w.Name == streamed[i].Name && w.State == "streaming"
+		}) {
+			streamed[i].At = now
+		}
 	}
-	r.replied, r.streamed = replied, streamed
+	*r = replicas{replied: replied, streamed: streamed, senders: senders}
 	return senders, streamed
 }

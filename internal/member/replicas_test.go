@@ -46,8 +46,9 @@ func TestReplicas_IgnoreStaleWALSender(t *testing.T) {
 	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Hour)); diff != "" {
 		t.Errorf("a standby that has nothing to confirm was left out: %s", diff)
 	}
-	_, streamed := r.observe(&postgres.Observation{Role: election.RolePrimary}, 2*time.Hour)
-	want := []election.Streamed{{Name: "b", At: time.Hour}, {Name: "c", At: time.Hour}}
+	r.observe(&postgres.Observation{Role: election.RolePrimary}, 2*time.Hour)
+	_, streamed := r.observe(&postgres.Observation{Role: election.RolePrimary}, 3*time.Hour)
+	want := []election.Streamed{{Name: "b", At: 2 * time.Hour}, {Name: "c", At: 2 * time.Hour}}
 	if diff := cmp.Diff(want, streamed); diff != "" {
 		t.Errorf("last seen: %s", diff)
 	}

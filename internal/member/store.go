@@ -12,7 +12,17 @@ import (
 
 // storeResponded records a successful response of the store.
 func (m *Member) storeResponded() {
-	m.With(func() { m.Known.FreshAt, m.StoreErr = m.rt.Now(), "" })
+	m.With(func() {
+		m.Known.FreshAt = m.rt.Now()
+		m.clearStoreError()
+	})
+}
+
+// clearStoreError ends an outage of the store, if there is one. The caller must hold the lock.
+func (m *Member) clearStoreError() {
+	if m.StoreErr != "" {
+		m.StoreErr, m.Known.FailingAt = "", m.rt.Now()
+	}
 }
 
 // StoreFailed records a failed request to the store, and logs it unless the error is unchanged.
@@ -44,7 +54,7 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 	m.With(func() {
 		before, leads := m.Known.Cluster, m.Leader().Held()
 		back := m.Known.ApplySnapshot(c, vanished, m.rt.Now())
-		if m.StoreErr = ""; back {
+		if m.clearStoreError(); back {
 			m.KeyStale, m.AppliedConfig = true, 0 // the member key may be old too, and revision numbers will repeat
 			if !m.resigned() {
 				m.unhealthy.resigned = election.Resignation{}

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"time"
 
@@ -12,12 +13,20 @@ import (
 // Voters send heartbeats to the leader, because a quorum failover depends on their detecting its loss. This applies
 // only to the synchronous modes; otherwise no heartbeats are sent.
 
-// HeartbeatsPerTimeout is the number of heartbeats that a voter sends within one failover timeout.
-const HeartbeatsPerTimeout = 4
+// Heartbeat is one request of a voter. The leader's agent holds it until Interval after Echo, and the voter sends the
+// next one as soon as it has the response. A request is therefore always open, and a crash resets its connection.
+type Heartbeat struct {
+	Revision int64            // of the leader key
+	Echo     election.Instant // see election.LeaderHeartbeat
+	// Confirms is true if this member was neither frozen nor had a vote in flight after it received Echo. The leader
+	// relies on that to pass its health check (hazard 12 in docs/concepts/safety.md).
+	Confirms bool
+	// Interval is the time between two heartbeats, and Due the time until the response is expected.
+	Interval, Due time.Duration
+}
 
-// refusedSpeedup is the factor by which heartbeats are more frequent after a refusal, until the leader is lost. The third
-// refusal then coincides with the earliest time at which the leader can be lost.
-const refusedSpeedup = 4
+// minHeartbeatGap is the least time between two heartbeats.
+const minHeartbeatGap = 20 * time.Millisecond
 
 // idleHeartbeatWait is how long the heartbeat loop sleeps without a target, unless a change in the store wakes it.
 const idleHeartbeatWait = time.Hour
@@ -52,79 +61,99 @@ func (f *Facts) heartbeatTarget() leader {
 
 // KeepHeartbeat sends heartbeats to the leader whenever this member is a voter. It returns when ctx ends.
 func (m *Member) KeepHeartbeat(ctx context.Context) error {
+	previous := election.HeartbeatMissed
 	for ctx.Err() == nil {
-		var to leader
-		var pace time.Duration
-		mute := false
-		m.With(func() {
-			to = m.heartbeatTarget()
-			m.target = to
-			m.LeaderHeartbeat.Track(to.revision, m.rt.Now())
-			pace = m.Policy.Sync.FailoverTimeout / HeartbeatsPerTimeout
-			mute = m.Freeze.Recorded || m.Freeze.VoteSent
-		})
+		started := m.rt.Now()
+		to, h := m.nextHeartbeat()
 		if to.revision == 0 {
 			m.heartbeatSignal.Wait(ctx, idleHeartbeatWait)
 			continue
 		}
-		started := m.rt.Now()
-		sent, result := m.peers.SendHeartbeat(ctx, to.Member, to.revision, mute, pace)
+		result := m.peers.SendHeartbeat(ctx, to.Member, h)
 		if ctx.Err() != nil {
 			break
 		}
-		if lost := m.noteLeaderHeartbeat(to, sent, result); !lost && result == election.HeartbeatRefused {
-			pace /= refusedSpeedup
+		lost := m.noteLeaderHeartbeat(to, result)
+		if !lost && result == election.HeartbeatMissed {
+			m.checkStore()
 		}
-		m.rt.Sleep(ctx, started+pace-m.rt.Now())
+		// A responding agent sets the pace itself, and a possible crash is verified at once.
+		gap := h.Interval
+		mayHaveCrashed := previous == election.HeartbeatAgent || result == election.HeartbeatRefused && !lost
+		if result == election.HeartbeatAgent || mayHaveCrashed {
+			gap = minHeartbeatGap
+		}
+		previous = result
+		if rest := started + gap - m.rt.Now(); rest > 0 {
+			m.rt.Sleep(ctx, rest)
+		}
 	}
 	return ctx.Err()
 }
 
-// firstResponse is the time of the first response from the holder of a leader key.
-type firstResponse struct {
-	revision int64
-	at       election.Instant
+// nextHeartbeat returns the next heartbeat and its target. Echo and the freeze must be read under the same lock.
+func (m *Member) nextHeartbeat() (leader, Heartbeat) {
+	m.Lock()
+	defer m.Unlock()
+	now := m.rt.Now()
+	m.target = m.heartbeatTarget()
+	m.LeaderHeartbeat.Track(m.target.revision, now)
+	interval := election.HeartbeatInterval(m.Policy.Sync.FailoverTimeout)
+	return m.target, Heartbeat{
+		Revision: m.target.revision,
+		Echo:     m.LeaderHeartbeat.Echo,
+		Confirms: !m.Freeze.Recorded && !m.Freeze.VoteSent,
+		Interval: interval,
+		Due:      max(0, m.LeaderHeartbeat.LastResponseAt+interval-now),
+	}
 }
 
-// RecordHeartbeat records a response of the leader, even a late one. sent is the time of the request. A resulting
-// change of state is reported after the next heartbeat.
-func (m *Member) RecordHeartbeat(revision int64, sent election.Instant) {
-	now, becameSlow := m.rt.Now(), false
-	m.With(func() {
-		h := &m.LeaderHeartbeat
-		if h.Revision != revision {
-			return
-		}
-		h.RecordResponse(sent)
-		if m.firstResponse.revision != revision {
-			m.firstResponse = firstResponse{revision, now}
-		}
-		// Earlier requests include the TCP and TLS handshakes, so their duration does not show a slow leader.
-		if sent >= m.firstResponse.at {
-			wasSlow := election.RecentlySlow(h.SlowAt, now)
-			h.RecordDelay(sent, now)
-			becameSlow = !wasSlow && election.RecentlySlow(h.SlowAt, now)
-		}
-	})
-	if becameSlow {
-		m.log.Info("leader responded slowly to a heartbeat; it gets a longer timeout while its host accepts connections",
-			zap.Duration("took", now-sent))
+// RecordHeartbeat records a response of the leader, even a late one. timestamp is that of its agent, or zero for a
+// response of its server. A resulting change of state is reported after the next heartbeat.
+func (m *Member) RecordHeartbeat(revision int64, timestamp election.Instant) {
+	m.Lock()
+	defer m.Unlock()
+	if h := &m.LeaderHeartbeat; h.Revision == revision {
+		h.RecordResponse(m.rt.Now())
+		h.Echo = cmp.Or(timestamp, h.Echo)
 	}
+}
+
+// storeCheck is the state of the reads with which a voter distinguishes the leader's silence from its own isolation.
+type storeCheck struct {
+	running   bool
+	reachedAt election.Instant // start of the last read, or zero if it failed
+}
+
+// checkStore starts such a read, unless one is running.
+func (m *Member) checkStore() {
+	running := false
+	m.With(func() { running, m.storeCheck.running = m.storeCheck.running, true })
+	if running {
+		return
+	}
+	m.rt.Go(func(ctx context.Context) {
+		ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
+		defer cancel()
+		result := storeCheck{reachedAt: m.rt.Now()}
+		if _, err := m.store.Prove(ctx); err != nil {
+			result = storeCheck{}
+		}
+		m.With(func() { m.storeCheck = result })
+	})
 }
 
 // noteLeaderHeartbeat records the outcome of a heartbeat, and wakes the decision loop when the leader was lost or has
 // recovered. It reports whether the leader is lost.
-func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, result election.HeartbeatResult) (lost bool) {
+func (m *Member) noteLeaderHeartbeat(to leader, result election.HeartbeatResult) (lost bool) {
 	var state election.LeaderHeartbeat
 	m.With(func() {
 		switch result {
-		case election.HeartbeatResponded:
-			m.LeaderHeartbeat.RecordResponse(sent)
 		case election.HeartbeatRefused:
 			m.LeaderHeartbeat.RecordRefusal()
-		case election.HeartbeatMissed, election.HeartbeatAccepted:
-			m.LeaderHeartbeat.RecordMiss()
-			m.LeaderHeartbeat.Accepted = m.LeaderHeartbeat.Accepted || result == election.HeartbeatAccepted
+		case election.HeartbeatMissed:
+			m.LeaderHeartbeat.RecordMiss(m.storeCheck.reachedAt > m.LeaderHeartbeat.LastResponseAt)
+		case election.HeartbeatServer, election.HeartbeatAgent: // see RecordHeartbeat
 		}
 		state = m.LeaderHeartbeat
 		lost = state.Lost(m.rt.Now(), m.Policy.Sync.FailoverTimeout)
@@ -136,7 +165,7 @@ func (m *Member) noteLeaderHeartbeat(to leader, sent election.Instant, result el
 	if lost {
 		m.logLeaderLoss(to.revision, "leader is not responding to heartbeats", "leader has shut down",
 			zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
-			zap.Duration("silent_for", m.rt.Now()-state.LastResponseAt), zap.Int("questions", state.Missed),
+			zap.Duration("silent_for", m.rt.Now()-state.LastResponseAt), zap.Int("missed", state.Missed),
 			zap.Int("refused", state.Refused))
 	} else {
 		m.log.Info("leader is responding to heartbeats again", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision))

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/pgha/pgha/internal/dcs/memory"
 	"github.com/pgha/pgha/internal/election"
 )
 
@@ -36,60 +37,59 @@ func TestHeartbeatTarget(t *testing.T) {
 	}
 }
 
-// failingLeader responds to a fixed number of heartbeats.
-type failingLeader struct {
-	Peers
-	replies int
+// silentLeader responds to no heartbeat.
+type silentLeader struct{ Peers }
+
+func (silentLeader) SendHeartbeat(context.Context, election.Member, Heartbeat) election.HeartbeatResult {
+	return election.HeartbeatMissed
 }
 
-func (l *failingLeader) SendHeartbeat(
-	context.Context, election.Member, int64, bool, time.Duration,
-) (election.Instant, election.HeartbeatResult) {
-	if l.replies--; l.replies < 0 {
-		return 0, election.HeartbeatMissed
-	}
-	return time.Hour + time.Minute, election.HeartbeatResponded
+// voterOfA returns a voter of the leader key at revision 7.
+func voterOfA(t *testing.T) *Member {
+	t.Helper()
+	m, _, _ := lone(t)
+	m.peers = silentLeader{}
+	m.Self.Name, m.Policy.Sync.FailoverTimeout = "b", 3*time.Second
+	m.Known.Seen = true
+	m.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}
+	m.Known.Cluster.Members = []election.Member{{Name: "a", APIURL: "http://a/patroni"}}
+	m.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(2, "b", "c")}
+	return m
 }
 
-// A leader is lost after the failover timeout. A new leader key resets the timer.
-func TestHeartbeat_UnresponsiveLeaderIsLost(t *testing.T) {
+func TestHeartbeat_SilenceCountsOnlyWithStore(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		m, _, _ := lone(t)
-		m.peers = &failingLeader{replies: 8}
-		m.Self.Name, m.Policy.Sync.FailoverTimeout = "b", time.Second
-		m.Known.Seen = true
-		m.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}
-		m.Known.Cluster.Members = []election.Member{{Name: "a", APIURL: "http://a/patroni"}}
-		m.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(2, "b", "c")}
+		m := voterOfA(t)
 		ctx, cancel := context.WithCancel(t.Context())
 		defer cancel()
 		go func() { _ = m.KeepHeartbeat(ctx) }()
-		if time.Sleep(1500 * time.Millisecond); m.UnresponsiveLeader() != "" {
-			t.Error("leader considered lost while it responded")
+		expect := func(after time.Duration, lost string) {
+			t.Helper()
+			if time.Sleep(after); m.UnresponsiveLeader() != lost {
+				t.Errorf("lost leader %q, want %q: %+v", m.UnresponsiveLeader(), lost, m.now().LeaderHeartbeat)
+			}
 		}
-		if time.Sleep(time.Hour); m.UnresponsiveLeader() != "a" {
-			t.Errorf("not lost: %+v", m.now().LeaderHeartbeat)
-		}
+		expect(2900*time.Millisecond, "")
+		expect(200*time.Millisecond, "a")
+
+		m.faults(memory.Faults{Partition: true})
 		m.With(func() { m.Known.Cluster.Leader.ModRevision = 9 })
-		if time.Sleep(600 * time.Millisecond); m.UnresponsiveLeader() != "" || m.now().LeaderHeartbeat.Revision != 9 {
-			t.Errorf("a new leader key did not reset the heartbeat state: %+v", m.now().LeaderHeartbeat)
-		}
+		expect(time.Minute, "")
+		m.faults(memory.Faults{})
+		expect(time.Second, "")
+		expect(3*time.Second, "a")
 	})
 }
 
-// With TLS, the first heartbeat takes three round trips.
-func TestHeartbeat_HandshakeDoesNotMakeLeaderSlow(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		m, _, _ := lone(t)
-		for _, revision := range []int64{7, 9} {
-			m.LeaderHeartbeat.Track(revision, m.rt.Now())
-			for _, wantSlow := range []bool{false, true} {
-				sent := m.rt.Now()
-				time.Sleep(election.SlowHeartbeat)
-				if m.RecordHeartbeat(revision, sent); (m.LeaderHeartbeat.SlowAt != 0) != wantSlow {
-					t.Errorf("leader key %d: got %+v, want slow = %t", revision, m.LeaderHeartbeat, wantSlow)
-				}
-			}
+func TestHeartbeat_ConfirmsOnlyWithoutVote(t *testing.T) {
+	for freeze, want := range map[election.Freeze]bool{{}: true, {Recorded: true}: false, {VoteSent: true}: false} {
+		m := voterOfA(t)
+		m.nextHeartbeat()
+		m.RecordHeartbeat(7, time.Minute)
+		m.RecordHeartbeat(6, time.Hour) // from the previous leader, which has another clock
+		m.Freeze = freeze
+		if _, h := m.nextHeartbeat(); h.Confirms != want || h.Echo != time.Minute {
+			t.Errorf("%+v: got %+v", freeze, h)
 		}
-	})
+	}
 }

@@ -96,6 +96,8 @@ func (cf *ConfigFiles) primaryConnInfo(src Source, major int, userTimeout bool) 
 	options := sessionSettings(major, connectionSettings())
 	if !userTimeout {
 		options["wal_sender_timeout"] = streamTimeout
+		// A WAL receiver ignores connect_timeout. Without a limit, TCP's backoff would delay its return after an outage.
+		kv["tcp_user_timeout"] = "5000"
 	}
 	kv["options"] = sessionOptions(options)
 	return conf.RenderConnInfo(kv)

@@ -111,16 +111,13 @@ func (s *Server) holdCheck(r *http.Request, q query, c balancerCheck) (m snapsho
 		s.balancers.local.Store(true)
 	}
 	deadline := time.Now().Add(c.wait)
-	for polls := 0; r.Context().Err() == nil; polls++ {
+	for r.Context().Err() == nil {
 		draining, drainChanged := s.balancers.drainState()
 		m = observe(s.node)
 		code = m.balancerCode(r.URL.Path, q, c, draining)
 		next := time.Until(deadline)
-		if m.leader {
-			polls = 0
-		}
 		switch {
-		case code == http.StatusServiceUnavailable && s.roleUnknown(m), code != http.StatusOK && s.awaitsProof(m, polls):
+		case code == http.StatusServiceUnavailable && s.roleUnknown(m):
 			next = checkPollInterval
 		case !c.unchangedBy(code) || next <= 0:
 			s.balancers.record(c, code == http.StatusOK)

@@ -39,10 +39,10 @@ func (s *Server) check(w http.ResponseWriter, r *http.Request) (m snapshot, code
 		m.reportTimeouts(w.Header())
 		return m, code
 	}
-	for start, polls := time.Now(), 0; ; polls++ {
+	for start := time.Now(); ; {
 		m = observe(s.node)
 		ok := m.healthy(r.URL.Path, q)
-		mayPass := s.roleUnknown(m) || m.becomingLeader() && time.Since(start) <= becomingLeaderWait || s.awaitsProof(m, polls)
+		mayPass := s.roleUnknown(m) || m.becomingLeader() && time.Since(start) <= becomingLeaderWait
 		if ok || !mayPass {
 			return m, healthCode(ok)
 		}
@@ -56,17 +56,6 @@ func (s *Server) check(w http.ResponseWriter, r *http.Request) (m snapshot, code
 
 // becomingLeaderWait is how long a health check waits for a leader's server that is starting or being promoted.
 const becomingLeaderWait = time.Second
-
-// proofWait is how long a health check waits for a slow leader to confirm that it is still the leader. It is counted
-// in polls, so that the time in which this process does not run is left out.
-const proofWait = 300 * time.Millisecond
-
-// awaitsProof reports whether a check that has failed for that many polls should wait. When the processes of a slow
-// leader run again after a pause, the check can arrive before the next heartbeat or proof of ownership.
-func (s *Server) awaitsProof(m snapshot, polls int) bool {
-	return m.until != 0 && !m.leader && polls < int(proofWait/checkPollInterval) &&
-		election.RecentlySlow(election.Instant(s.slowAt.Load()), m.now)
-}
 
 // checkPollInterval is how often a waiting health check is reevaluated.
 const checkPollInterval = 5 * time.Millisecond

@@ -8,19 +8,16 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 )
 
 // A voter sends its leader a heartbeat request several times per second. The response carries a timestamp, which the
-// voter echoes in its next request together with the round-trip time. From these the leader computes, on its own clock,
-// when the voter sent the last request that got a response. It reports itself as the leader only while its voters
-// cannot have timed out (docs/concepts/safety.md, hazard 12). A delayed request can only make that time earlier, never later.
+// voter echoes in its next request. That proves to the leader, on its own clock, that the voter had not voted at that
+// time, however long either message was delayed (docs/concepts/safety.md, hazard 12).
 
-// Limits of a heartbeat. A request outside them gets a response but is not recorded.
-const (
-	maxHeartbeatName = 255
-	maxHeartbeatRTT  = time.Minute
-)
+// maxHeartbeatName limits the sender's name. A request with a longer one gets a response but is not recorded.
+const maxHeartbeatName = 255
 
 // HeartbeatPath is the heartbeat endpoint. Its parameters are those of HeartbeatQuery.
 const HeartbeatPath = "/pgha/heartbeat"
@@ -28,18 +25,20 @@ const HeartbeatPath = "/pgha/heartbeat"
 // HeartbeatQuery holds the parameters of a heartbeat request.
 type HeartbeatQuery struct {
 	From string // the sending member
-	// Revision is the revision of the leader key that the sender assumes the receiver holds.
+	// Revision is the revision of the leader key that the sender assumes the receiver holds, or zero if the sender is
+	// frozen or may have voted.
 	Revision int64
-	// Echo is the timestamp of the last response, or zero if there was none. RTT is the round-trip time of that
-	// exchange.
-	Echo, RTT election.Instant
+	// Echo is the timestamp of the last response, or zero if there was none.
+	Echo election.Instant
+	// Interval is how long after Echo the receiver responds.
+	Interval time.Duration
 }
 
 // Encode returns q as a URL query string.
 func (q HeartbeatQuery) Encode() string {
 	text := fmt.Sprintf("from=%s&for=%d", url.QueryEscape(q.From), q.Revision)
 	if q.Echo > 0 {
-		text += fmt.Sprintf("&echo=%d&rtt=%d", q.Echo, q.RTT)
+		text += fmt.Sprintf("&echo=%d&interval=%d", q.Echo, q.Interval)
 	}
 	return text
 }
@@ -56,36 +55,25 @@ func parseHeartbeatQuery(raw string) (q HeartbeatQuery, ok bool) {
 		err = errors.Join(err, nerr)
 		return n
 	}
-	q.Revision, q.Echo, q.RTT = number("for"), election.Instant(number("echo")), election.Instant(number("rtt"))
+	q.Revision = number("for")
+	q.Echo = election.Instant(number("echo"))
+	q.Interval = time.Duration(number("interval"))
 	return q, err == nil
 }
 
-// sentAt returns when the voter sent the last request that got a response. The values are validated
-// against the clock.
-func (q HeartbeatQuery) sentAt(now election.Instant) (election.Instant, bool) {
-	sentAt := q.Echo - q.RTT
-	validSender := q.From != "" && len(q.From) <= maxHeartbeatName && q.Revision > 0
-	validEcho := q.Echo > 0 && q.Echo <= now && sentAt > 0
-	validRTT := q.RTT >= 0 && q.RTT <= maxHeartbeatRTT
-	ok := validSender && validEcho && validRTT
-	return sentAt, ok
-}
-
-// getHeartbeat responds to a voter. Like a health check, it does not block or call the agent's operations, and
-// it is called more often.
+// getHeartbeat records a voter's confirmation, and responds when the next one is due. Like a health check, it does not
+// call the agent's operations.
 func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
+	q, ok := parseHeartbeatQuery(r.URL.RawQuery)
+	if age := s.node.Now() - q.Echo; ok && q.Echo > 0 && age >= 0 {
+		validSender := q.From != "" && len(q.From) <= maxHeartbeatName
+		if s.heartbeats != nil && validSender && q.Revision > 0 {
+			s.heartbeats.Heartbeat(q.From, q.Revision, q.Echo)
+		}
+		wait.Sleep(r.Context(), min(q.Interval-age, maxCheckWait))
+	}
 	until := s.node.LeaderUntil()
 	now := s.node.Now()
-	if s.heartbeats != nil {
-		if q, ok := parseHeartbeatQuery(r.URL.RawQuery); ok {
-			if sentAt, ok := q.sentAt(now); ok {
-				s.heartbeats.Heartbeat(q.From, q.Revision, sentAt)
-				if q.RTT >= election.SlowHeartbeat {
-					s.slowAt.Store(int64(now))
-				}
-			}
-		}
-	}
 	st := s.node.State()
 	status := http.StatusOK
 	if st.Resigned { // the voters take over even if the release of the key is blocked

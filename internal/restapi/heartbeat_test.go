@@ -28,21 +28,18 @@ func TestHeartbeat_ReportsToAgent(t *testing.T) {
 		name, target string
 		want         *heartbeatReport
 	}{
-		{"response 100 ms ago, round trip 3 ms", request(HeartbeatQuery{"b", 50, at - 100*ms, 3 * ms}), &heartbeatReport{"b", 50, at - 103*ms}},
+		{"response 100 ms ago", request(HeartbeatQuery{"b", 50, at - 100*ms, 3 * ms}), &heartbeatReport{"b", 50, at - 100*ms}},
 		{"response just now", request(HeartbeatQuery{"b", 50, at, 0}), &heartbeatReport{"b", 50, at}},
-		{"special characters in the name", request(HeartbeatQuery{"b&for=1 ü+", 50, at, ms}), &heartbeatReport{"b&for=1 ü+", 50, at - ms}},
-		{"longest round trip", request(HeartbeatQuery{"b", 50, at, time.Minute}), &heartbeatReport{"b", 50, at - time.Minute}},
+		{"special characters in the name", request(HeartbeatQuery{"b&for=1 ü+", 50, at, ms}), &heartbeatReport{"b&for=1 ü+", 50, at}},
 		{"no response yet", request(HeartbeatQuery{From: "b", Revision: 50}), nil},
 		{"no name", request(HeartbeatQuery{"", 50, at - ms, ms}), nil},
 		{"no revision", request(HeartbeatQuery{"b", 0, at - ms, ms}), nil},
 		{"timestamp in the future", request(HeartbeatQuery{"b", 50, at + 1, ms}), nil},
-		{"negative round trip", request(HeartbeatQuery{"b", 50, at - ms, -time.Hour}), nil},
-		{"round trip of an hour", request(HeartbeatQuery{"b", 50, at - ms, time.Hour}), nil},
-		{"timestamp before boot", HeartbeatPath + "?from=b&for=50&echo=5&rtt=9", nil},
+		{"timestamp before boot", HeartbeatPath + "?from=b&for=50&echo=-5", nil},
 		{"name too long", request(HeartbeatQuery{strings.Repeat("b", 256), 50, at - ms, ms}), nil},
-		{"not a number", HeartbeatPath + "?from=b&for=50&echo=1e3&rtt=1", nil},
-		{"number too large", HeartbeatPath + "?from=b&for=50&echo=9&rtt=99999999999999999999", nil},
-		{"malformed name", HeartbeatPath + "?from=%zz&for=50&echo=900000000000&rtt=1", nil},
+		{"not a number", HeartbeatPath + "?from=b&for=50&echo=1e3&interval=1", nil},
+		{"number too large", HeartbeatPath + "?from=b&for=50&echo=9&interval=99999999999999999999", nil},
+		{"malformed name", HeartbeatPath + "?from=%zz&for=50&echo=900000000000&interval=1", nil},
 		{"no parameters", HeartbeatPath, nil},
 		{"unknown parameters", request(HeartbeatQuery{"b", 50, at, 0}) + "&new=1&&=", &heartbeatReport{"b", 50, at}},
 	} {
@@ -98,7 +95,7 @@ func TestHeartbeatQuery_RoundTrip(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		q := HeartbeatQuery{
 			From: rapid.StringN(0, 40, 200).Draw(t, "from"), Revision: rapid.Int64().Draw(t, "revision"),
-			Echo: election.Instant(rapid.Int64Range(1, 1<<62).Draw(t, "echo")), RTT: election.Instant(rapid.Int64().Draw(t, "trip")),
+			Echo: election.Instant(rapid.Int64Range(1, 1<<62).Draw(t, "echo")), Interval: election.Instant(rapid.Int64().Draw(t, "interval")),
 		}
 		got, ok := parseHeartbeatQuery(q.Encode())
 		if !ok || got != q {
@@ -114,14 +111,27 @@ func TestHeartbeat_FailsAfterResignation(t *testing.T) {
 	}
 }
 
-func TestHealth_SlowLeaderWaitsForProof(t *testing.T) {
-	for rtt, want := range map[time.Duration]time.Duration{time.Millisecond: 0, election.SlowHeartbeat: proofWait} {
+func TestHeartbeat_HeldUntilNextIsDue(t *testing.T) {
+	const ms = time.Millisecond
+	for q, want := range map[HeartbeatQuery]time.Duration{
+		{"b", 50, 0, 250 * ms}:           0,
+		{"b", 50, at - 100*ms, 250 * ms}: 150 * ms,
+		{"b", 0, at - 100*ms, 250 * ms}:  150 * ms,
+		{"b", 50, at - 300*ms, 250 * ms}: 0,
+		{"b", 50, at + ms, 250 * ms}:     0,
+		{"b", 50, at, time.Hour}:         maxCheckWait,
+	} {
 		synctest.Test(t, func(t *testing.T) {
-			s := newTestServer(t, newFakeNode(syncLeader).lead(-time.Millisecond), nil)
-			doRequest(s, http.MethodGet, HeartbeatPath+"?"+HeartbeatQuery{"b", 50, at, rtt}.Encode(), "")
 			start := time.Now()
-			if w := doRequest(s, http.MethodGet, "/primary", ""); w.Code != http.StatusServiceUnavailable || time.Since(start) != want {
-				t.Errorf("round trip of %s: got %d after %s, want 503 after %s", rtt, w.Code, time.Since(start), want)
+			node := newFakeNode(syncLeader)
+			node.HeartbeatFunc = func(string, int64, election.Instant) {
+				if time.Since(start) != 0 {
+					t.Errorf("%+v was recorded late", q)
+				}
+			}
+			doRequest(newTestServer(t, node, nil), http.MethodGet, HeartbeatPath+"?"+q.Encode(), "")
+			if held := time.Since(start); held != want {
+				t.Errorf("%+v was held for %s, want %s", q, held, want)
 			}
 		})
 	}

@@ -61,10 +61,9 @@ type Operator interface {
 // HeartbeatObserver is an optional extension of Node that records which members receive its heartbeat responses (see
 // getHeartbeat). Only the leader of a synchronous cluster needs it.
 type HeartbeatObserver interface {
-	// Heartbeat records that the member from regards the leader key of the given revision as current, and that its last
-	// successful request was sent no earlier than sentAt (local CLOCK_BOOTTIME). Unknown names must be
-	// ignored. Heartbeat must not block.
-	Heartbeat(from string, revision int64, sentAt election.Instant)
+	// Heartbeat records that the member from had not voted against the leader key of the given revision at the given
+	// time (local CLOCK_BOOTTIME). Unknown names must be ignored. Heartbeat must not block.
+	Heartbeat(from string, revision int64, at election.Instant)
 }
 
 // DuplicateNameQuery is the query prefix, followed by its incarnation, that an agent adds to GET /patroni when it

@@ -21,15 +21,13 @@ import (
 type Server struct {
 	node       Node
 	heartbeats HeartbeatObserver // node, if it implements the interface
-	// slowAt is when a voter last reported a slow heartbeat, or zero.
-	slowAt   atomic.Int64
-	log      *zap.Logger
-	metrics  http.Handler
-	routes   map[string]endpoint
-	mounts   []mount
-	http     *http.Server
-	settings atomic.Pointer[settings]
-	usage    atomic.Pointer[Usage]
+	log        *zap.Logger
+	metrics    http.Handler
+	routes     map[string]endpoint
+	mounts     []mount
+	http       *http.Server
+	settings   atomic.Pointer[settings]
+	usage      atomic.Pointer[Usage]
 
 	browserTarget string // see RedirectBrowsers
 

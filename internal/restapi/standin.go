@@ -17,8 +17,6 @@ const StandInHeader = "Pgha-Stand-In"
 type StandIn interface {
 	Observer
 	HeartbeatObserver
-	// Monitored is called with the revision of the leader key that a member's heartbeat is for.
-	Monitored(revision int64)
 	// Ping returns nil if PostgreSQL responds.
 	Ping(ctx context.Context) error
 }
@@ -41,9 +39,6 @@ func (s *Server) serveStandIn(w http.ResponseWriter, r *http.Request, member Sta
 	first, get := segment(r.URL.Path), r.Method == http.MethodGet
 	heartbeat := get && r.URL.Path == HeartbeatPath
 	fromMember := heartbeat && s.Authorize(r, Member) == nil
-	if q, ok := parseHeartbeatQuery(r.URL.RawQuery); ok && fromMember {
-		member.Monitored(q.Revision)
-	}
 	switch {
 	case r.Method == http.MethodHead, r.Method == http.MethodOptions, get && isHealthCheck(first):
 		s.serve(w, r)

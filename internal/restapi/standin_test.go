@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"os"
 	"strings"
-	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -19,12 +18,10 @@ import (
 
 type fakeStandIn struct {
 	Observer
-	ping      error
-	monitored *atomic.Int64
+	ping error
 }
 
 func (fakeStandIn) Heartbeat(string, int64, election.Instant) {}
-func (f fakeStandIn) Monitored(revision int64)                { f.monitored.Store(revision) }
 func (f fakeStandIn) Ping(context.Context) error              { return f.ping }
 
 // A stand-in serves the agent's socket with the agent's TLS settings, and refuses whatever needs an agent.
@@ -51,8 +48,7 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	socket.Options.Listeners = []net.Listener{listener}
-	var monitored atomic.Int64
-	s, err := NewStandIn(socket.Options, fakeStandIn{node, errors.New("hung"), &monitored}, zap.NewNop())
+	s, err := NewStandIn(socket.Options, fakeStandIn{node, errors.New("hung")}, zap.NewNop())
 	if err != nil || s.Start() != nil {
 		t.Fatal(err)
 	}
@@ -76,8 +72,5 @@ func TestStandIn_ServesOnlyChecksOverTLS(t *testing.T) {
 		if resp.StatusCode != want || resp.Header.Get(StandInHeader) == "" || path == "/patroni" && strings.Contains(string(body), "xlog") {
 			t.Errorf("%s: got %d %v %s, want %d", request, resp.StatusCode, resp.Header, body, want)
 		}
-	}
-	if got := monitored.Load(); got != 7 {
-		t.Errorf("a heartbeat for revision 7 was reported as %d", got)
 	}
 }

@@ -29,7 +29,7 @@ func versionFile(t *testing.T, path string) string {
 }
 
 func versionQuery() HeartbeatQuery {
-	return HeartbeatQuery{From: "b c", Revision: 50, Echo: 2 * time.Hour, RTT: time.Millisecond}
+	return HeartbeatQuery{From: "b c", Revision: 50, Echo: 2 * time.Hour, Interval: time.Millisecond}
 }
 
 func TestVersions_CurrentFormatIsUnchanged(t *testing.T) {

@@ -193,10 +193,8 @@ func (p peers) Probe(ctx context.Context, others []election.Member) (probes []el
 	return probes
 }
 
-func (p peers) SendHeartbeat(
-	context.Context, election.Member, int64, bool, time.Duration,
-) (election.Instant, election.HeartbeatResult) {
-	return p.n.runtime.Now(), election.HeartbeatResponded
+func (p peers) SendHeartbeat(context.Context, election.Member, member.Heartbeat) election.HeartbeatResult {
+	return election.HeartbeatServer
 }
 
 func (p peers) RequestPromises(

@@ -151,7 +151,7 @@ func (c *Config) roughen(e *engine) {
 func (c *Config) lengthen(e *engine) {
 	c.TTL, c.LoopWait = pick[time.Duration](e, 10, 30, 30, 60)*time.Second, 10*time.Second
 	c.CommitEvery = pick[time.Duration](e, 1, 5, 20) * time.Second
-	c.Sync.FailoverTimeout = pick[time.Duration](e, 700, 2000) * time.Millisecond
+	c.Sync.FailoverTimeout = pick[time.Duration](e, 700, 3000) * time.Millisecond
 	c.FaultEvery = pick[time.Duration](e, 3, 10, 30) * time.Minute
 	c.FaultTime = pick[time.Duration](e, 3, 12, 24) * time.Hour
 	c.Outage = pick(e, 0, time.Hour)
@@ -278,7 +278,7 @@ func Random(seed uint64) Config {
 	c.Sync = election.SyncPolicy{
 		Mode:   pick(e, election.SyncOff, election.SyncOn, election.SyncQuorum, election.SyncQuorum),
 		Strict: e.chance(0.4), Nodes: pick(e, 1, 1, 2),
-		FailoverTimeout: pick[time.Duration](e, 300, 700, 700, 2000) * time.Millisecond,
+		FailoverTimeout: pick[time.Duration](e, 300, 700, 700, 3000) * time.Millisecond,
 	}
 	// Failover by lease expiry alone (Sync.TimeOnly) is not simulated (docs/concepts/safety.md, hazard 9). The random
 	// number is still drawn so that existing seeds keep their configurations.

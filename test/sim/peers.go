@@ -7,26 +7,46 @@ import (
 	"time"
 
 	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/member"
 )
 
 // This file implements member.Peers and member.Reporter.
 
-// SendHeartbeat probes the leader. Its agent or server responds immediately or not at all.
-func (s adapter) SendHeartbeat(_ context.Context, leader election.Member, revision int64, mute bool,
-	within time.Duration,
-) (election.Instant, election.HeartbeatResult) {
-	n := s.w.node(leader.Name)
-	if n != nil && s.w.refusesHeartbeat(s.n, n) {
-		return 0, election.HeartbeatRefused
+// SendHeartbeat probes the leader. Its agent holds the request until the next one is due.
+func (s adapter) SendHeartbeat(ctx context.Context, to election.Member, h member.Heartbeat) election.HeartbeatResult {
+	n := s.w.node(to.Name)
+	result := s.w.heartbeatResult(s.n, n, h.Interval)
+	if result == election.HeartbeatAgent && h.Echo != 0 && h.Echo <= n.agent.now() {
+		if h.Confirms || s.w.bug(BugLate503) {
+			n.agent.RecordVoterHeartbeat(s.n.name, h.Revision, h.Echo)
+			s.w.checks.health(n)
+		}
+		s.Sleep(ctx, max(0, h.Echo+h.Interval-n.agent.now()))
+		result = s.w.heartbeatResult(s.n, n, h.Interval)
 	}
-	if n == nil || !s.w.respondsToHeartbeat(s.n, n, within) {
-		return 0, election.HeartbeatMissed
+	switch result {
+	case election.HeartbeatAgent:
+		s.RecordHeartbeat(h.Revision, n.agent.now())
+	case election.HeartbeatServer:
+		s.RecordHeartbeat(h.Revision, 0)
+	case election.HeartbeatMissed:
+		s.Sleep(ctx, h.Interval)
+	case election.HeartbeatRefused:
 	}
-	if b := n.agent; b != nil && !b.halted() && b.alive && (!mute || s.w.bug(BugLate503)) {
-		b.RecordVoterHeartbeat(s.n.name, revision, b.now()) // the response is sent now
-		s.w.checks.health(n)
+	return result
+}
+
+// heartbeatResult returns the outcome of a heartbeat at this instant. to may be nil.
+func (w *World) heartbeatResult(from, to *node, bound time.Duration) election.HeartbeatResult {
+	switch {
+	case to != nil && w.refusesHeartbeat(from, to):
+		return election.HeartbeatRefused
+	case to == nil || !w.respondsToHeartbeat(from, to, bound):
+		return election.HeartbeatMissed
+	case to.agent == nil || !to.agent.alive || to.agent.halted():
+		return election.HeartbeatServer
 	}
-	return s.now(), election.HeartbeatResponded
+	return election.HeartbeatAgent
 }
 
 // refusesHeartbeat reports whether the connections to both the agent and the server of a node are refused.

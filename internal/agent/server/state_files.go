@@ -72,6 +72,11 @@ func cachedDynamic(o postgres.Options) json.RawMessage {
 	return loadState[json.RawMessage](o.DataDir, patroniDynamicFile)
 }
 
+// KnownDynamic returns the dynamic configuration that the agent last used on this host, or else the initial one.
+func KnownDynamic(c *config.Config) config.Dynamic {
+	return firstDynamic(c, loadState[json.RawMessage](c.Pgha.StateDir, dynamicFile))
+}
+
 // savedState mirrors the state files.
 type kept struct {
 	config  json.RawMessage

@@ -25,8 +25,6 @@ type member struct {
 
 	mu     sync.Mutex
 	permit lease.Permit
-	// monitored is the latest revision of the leader key that a heartbeat was for, or zero if none has arrived.
-	monitored int64
 }
 
 var _ restapi.StandIn = (*member)(nil)
@@ -67,28 +65,10 @@ func (m *member) LeaderUntil() election.Instant {
 	return m.permit.ServeUntil()
 }
 
-func (m *member) Heartbeat(from string, revision int64, sentAt election.Instant) {
+func (m *member) Heartbeat(from string, revision int64, at election.Instant) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.permit.RecordHeartbeat(from, revision, sentAt)
-}
-
-func (m *member) Monitored(revision int64) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.monitored = max(m.monitored, revision)
-}
-
-// expiresBy reports whether the leader's health check will have failed permanently by the given time. Heartbeats that are
-// merely late can make it pass again, unless the voters have never sent one or the leader key has been rewritten.
-func (m *member) expiresBy(at election.Instant) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	until := m.until
-	if m.monitored != m.state.LeaderRevision {
-		until = m.permit.ServeUntil()
-	}
-	return m.state.LeaderRevision != 0 && until < at
+	m.permit.RecordHeartbeat(from, revision, at)
 }
 
 func (m *member) Ping(ctx context.Context) error {

@@ -10,7 +10,6 @@ import (
 	"io"
 	"net"
 	"os"
-	"sync/atomic"
 	"time"
 
 	"go.uber.org/zap"
@@ -20,15 +19,11 @@ import (
 )
 
 const (
-	// heartbeatWait is the least time after a crash of the agent for which a health check waits for the voters' next
-	// heartbeats. The last ones that the stand-in was informed of may be too old.
+	// heartbeatWait is how long after a crash of the agent a health check waits for the voters to reconnect. The last
+	// heartbeats that the stand-in was informed of may be too old.
 	heartbeatWait = time.Second
 	// watchInterval is how often a serving stand-in checks whether it has become obsolete.
 	watchInterval = 20 * time.Millisecond
-	// yieldMargin is how long before the leader's health check would fail permanently the stand-in yields to a new agent that
-	// is not ready yet. That agent rewrites the leader key, after which the voters' heartbeats no longer count here. It
-	// delays its responses until it is ready, which a load balancer tolerates better than a failure.
-	yieldMargin = 100 * time.Millisecond
 )
 
 // Main runs the stand-in process. Its standard input is the connection to the agent.
@@ -57,8 +52,7 @@ func Main(ctx context.Context, stateDir string) error {
 	}
 	options := *first.Options
 	options.Listeners = []net.Listener{listener}
-	// A voter sends four heartbeats per failover timeout, and needs two to confirm a response.
-	options.StartupWait = max(heartbeatWait, last.Permit.FailoverTimeout*5/8)
+	options.StartupWait = heartbeatWait
 	if first.TLS != nil {
 		// Without a usable certificate, the health checks over plain HTTP still work.
 		options.Identity, _ = pki.Load(*first.TLS)
@@ -112,8 +106,7 @@ func serve(ctx context.Context, m *member, rest *restapi.Server, next *claims, a
 	_, _ = agent.Write([]byte{'.'}) // fails after a crash
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
-	yields := func() bool { return next.open.Load() > 0 && m.expiresBy(m.Now()+yieldMargin) }
-	for serving.Err() == nil && m.current() && !yields() {
+	for serving.Err() == nil && m.current() {
 		select {
 		case <-serving.Done():
 		case <-tick.C:
@@ -128,8 +121,7 @@ func serve(ctx context.Context, m *member, rest *restapi.Server, next *claims, a
 // claims handles the connections of new agents.
 type claims struct {
 	socket  *net.TCPListener
-	address string       // restapi.listen
-	open    atomic.Int64 // connected agents
+	address string // restapi.listen
 }
 
 // serve passes the socket to each agent that connects. Either side sends one byte when the agent is to take over: the
@@ -145,8 +137,6 @@ func (c *claims) serve(ctx context.Context, listener *net.UnixListener, release 
 			if checkPeer(conn) != nil || sendListener(conn, c.socket, c.address) != nil {
 				return
 			}
-			c.open.Add(1)
-			defer c.open.Add(-1)
 			defer context.AfterFunc(ctx, func() { _, _ = conn.Write([]byte{'.'}) })()
 			if _, err := conn.Read(make([]byte, 1)); err == nil {
 				release()

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/agent/server"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
@@ -148,7 +149,7 @@ func etcdSettings(c *config.Config) (etcdserver.Config, error) {
 		Name: e.Name, DataDir: filepath.Join(e.DataDir, "etcd"), ListenClient: e.ListenClient, ListenPeer: e.ListenPeer,
 		AdvertiseClient: e.AdvertiseClient, AdvertisePeer: e.AdvertisePeer, InitialCluster: e.InitialCluster,
 		InitialClusterState: e.InitialClusterState, InitialClusterToken: e.InitialClusterToken,
-		HeartbeatInterval: e.HeartbeatInterval, ElectionTimeout: e.ElectionTimeout,
+		HeartbeatInterval: e.HeartbeatInterval, ElectionTimeout: e.ElectionTimeoutFor(server.KnownDynamic(c)),
 		Identity: identity,
 	}, err
 }

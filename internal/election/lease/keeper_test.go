@@ -419,7 +419,7 @@ func TestServeUntil(t *testing.T) {
 		"its voters may have replaced it": func(s *lease.Serving,
 			_ *lease.Keeper,
 		) {
-			s.Voters, s.Now = true, began+1
+			s.Voters, s.Now = true, began+time.Second
 		},
 	} {
 		s, k := green, k

@@ -15,26 +15,25 @@ type Permit struct {
 	Lease election.LeaderLease
 	// Until is the result of Keeper.ServeUntil without regard to the voters.
 	Until election.Instant
-	// Sets are the sets of voters that can replace the leader without waiting for its lease, once they have had no
-	// response for FailoverTimeout.
+	// Sets are the sets of voters that can replace the leader without waiting for its lease.
 	Sets            []election.VoterSet
 	FailoverTimeout time.Duration
 	Heartbeats      []Heartbeat
 }
 
-// Heartbeat is the time of the last response that a voter has received.
+// Heartbeat is the last time at which a voter had not voted.
 type Heartbeat struct {
 	Voter string // in lower case
 	At    election.Instant
 }
 
-// RecordHeartbeat records that a voter received a response to a heartbeat that it sent at or after the given time. It
-// ignores other members and other revisions of the leader key.
+// RecordHeartbeat records that a voter had not voted at the given time. It ignores other members and earlier leader
+// keys. A later key of this member counts, because the next agent rewrites the key before it serves health checks.
 func (p *Permit) RecordHeartbeat(voter string, revision int64, responded election.Instant) {
 	known := slices.ContainsFunc(p.Sets, func(s election.VoterSet) bool {
 		return slices.ContainsFunc(s.Voters, func(v election.Voter) bool { return strings.EqualFold(v.Name, voter) })
 	})
-	if !known || revision != p.Lease.Revision {
+	if !known || revision < p.Lease.Revision {
 		return
 	}
 	name := strings.ToLower(voter)

@@ -19,7 +19,7 @@ type Serving struct {
 	// health check until then.
 	From election.Instant
 	// Voters is true if a quorum failover can occur before the lease expires. HeartbeatAt is the last time at which
-	// enough voters had a heartbeat response to prevent one, and FailoverTimeout is how long they wait after that.
+	// the voters confirmed that none had occurred.
 	Voters          bool
 	HeartbeatAt     election.Instant
 	FailoverTimeout time.Duration
@@ -41,11 +41,12 @@ func (k Keeper) ServeUntil(s Serving) election.Instant {
 	return until
 }
 
-// ProofDue returns when to prove ownership after the round that started at started, unless enough heartbeats arrive
-// first. A primary that reaches the store but not its standbys proves ownership at the heartbeat rate, because it then
-// passes its health check only shortly after a proof.
+// ProofDue returns when to prove ownership after the round that started at started: as soon as the voters' heartbeats
+// are half an interval late, and then at their rate. A primary that reaches only the store thus keeps passing its health
+// check. Safety does not depend on the result.
 func ProofDue(heartbeatAt, started election.Instant, timeout time.Duration) election.Instant {
-	return max(election.ProveAt(heartbeatAt, timeout), started+timeout/4)
+	interval := election.HeartbeatInterval(timeout)
+	return max(heartbeatAt+interval/2, started) + interval
 }
 
 // Superseded reports whether a snapshot shows a leader key other than this member's, or a later epoch of another member

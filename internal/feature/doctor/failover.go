@@ -140,7 +140,7 @@ func (r *rehearsal) advance() {
 		}
 		v.Now, v.Wall = v.Now+rehearsalTick, v.Wall.Add(rehearsalTick)
 		v.Local.At = v.Now
-		v.LeaderHeartbeat.RecordMiss()
+		v.LeaderHeartbeat.RecordMiss(v.Fresh())
 	}
 }
 

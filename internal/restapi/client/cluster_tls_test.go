@@ -10,7 +10,6 @@ import (
 
 	"github.com/pgha/pgha/internal/base/pki"
 	"github.com/pgha/pgha/internal/base/pki/pkitest"
-	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/restapi"
 )
 
@@ -73,10 +72,10 @@ func TestClusterTLS_PersistentConnectionsRecoverFromRotation(t *testing.T) {
 	identity := loadIdentity(t, pki.Options{SecretFile: file})
 	url := serve(t, newAgent(), func(o *restapi.Options) { o.Identity = identity })
 	c := newClient(t, Options{Identity: identity})
-	heartbeats := c.Heartbeats(HeartbeatOptions{Name: "a", Now: func() election.Instant { return 1 }, Timeout: time.Minute})
+	heartbeats := c.Heartbeats(time.Minute)
 	defer heartbeats.Close()
 	send := func() error {
-		_, heartbeatErr := heartbeats.Send(t.Context(), url, 50)
+		_, heartbeatErr := heartbeats.Send(t.Context(), url, restapi.HeartbeatQuery{})
 		_, peerErr := c.Peer(t.Context(), url)
 		return errors.Join(heartbeatErr, peerErr)
 	}

@@ -18,7 +18,7 @@ func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
 	stranger := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) { last.Store(&r.Header) }))
 	defer stranger.Close()
 	c := newClient(t, Options{Username: "u", Password: "p", MemberKeys: memberkey.New("replication", "demo")})
-	heartbeats := c.Heartbeats(HeartbeatOptions{Name: "c", Now: clock(), Timeout: c.opts.Timeout})
+	heartbeats := c.Heartbeats(c.opts.Timeout)
 	defer heartbeats.Close()
 	ctx, url := t.Context(), stranger.URL
 	for name, r := range map[string]struct {
@@ -28,7 +28,7 @@ func TestCredentials_AreSentOnlyWhereNeeded(t *testing.T) {
 		"probe":          {func() { _, _ = c.Peer(ctx, url) }, false, false},
 		"read":           {func() { _, _ = c.Do(ctx, "GET", url, "/pgha/why", nil) }, false, false},
 		"duplicate name": {func() { _, _ = c.Peer(ctx, url+"/patroni?"+restapi.DuplicateNameQuery+"x") }, false, true},
-		"heartbeat":      {func() { _, _ = heartbeats.Send(ctx, url, 1) }, false, true},
+		"heartbeat":      {func() { _, _ = heartbeats.Send(ctx, url, restapi.HeartbeatQuery{}) }, false, true},
 		"caught up":      {func() { _, _, _ = c.CaughtUp(ctx, url, 1, 0) }, false, true},
 		"member check":   {func() { _, _ = c.RejectsMember(ctx, url) }, false, true},
 		"restart":        {func() { _, _ = c.Do(ctx, "POST", url, "/restart", nil) }, true, false},
@@ -77,13 +77,13 @@ func FuzzResponses(f *testing.F) {
 	f.Fuzz(func(t *testing.T, code int, body string) {
 		const url = "http://192.0.2.1:8008"
 		c := newClient(t, Options{})
-		heartbeats := c.Heartbeats(HeartbeatOptions{Name: "c", Now: clock()})
+		heartbeats := c.Heartbeats(0)
 		c.http.Transport, heartbeats.http.Transport = fixedResponse{code, body}, fixedResponse{code, body}
 		if c.Failsafe(t.Context(), Target{APIURL: url}, FailsafeCall{}).Accepted != (code == 200 && body == "Accepted") {
 			t.Error("wrong promise")
 		}
 		_, caughtUp, _ := c.CaughtUp(t.Context(), url, 1, 0)
-		_, err := heartbeats.Send(t.Context(), url, 1)
+		_, err := heartbeats.Send(t.Context(), url, restapi.HeartbeatQuery{})
 		if code != http.StatusOK && (caughtUp || err == nil) {
 			t.Errorf("status %d counted as a success", code)
 		}

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -26,115 +25,21 @@ func clock() func() election.Instant {
 	return func() election.Instant { return time.Hour + time.Since(start) }
 }
 
-// slowProxy forwards connections to addr with the given delay in each direction.
-func slowProxy(t *testing.T, addr string, outbound, back time.Duration) string {
-	t.Helper()
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
-	}
-	var open sync.WaitGroup
-	pass := func(from, to net.Conn, delay time.Duration) {
-		defer to.Close()
-		buffer := make([]byte, 64<<10)
-		for {
-			n, err := from.Read(buffer)
-			if err != nil {
-				return
-			}
-			time.Sleep(delay) // simulated network latency
-			if _, err := to.Write(buffer[:n]); err != nil {
-				return
-			}
-		}
-	}
-	open.Go(func() {
-		for {
-			in, err := l.Accept()
-			if err != nil {
-				return
-			}
-			out, err := net.Dial("tcp", addr)
-			if err != nil {
-				_ = in.Close()
-				return
-			}
-			open.Go(func() { pass(in, out, outbound) })
-			open.Go(func() { pass(out, in, back) })
-		}
-	})
-	t.Cleanup(func() { _ = l.Close(); open.Wait() })
-	return l.Addr().String()
-}
-
-// The time that the leader derives must never be later than the true send time, regardless of the latency in either
-// direction. The voter's timeout starts when it sends the request.
-func TestHeartbeats_SendTimeIsNeverOverestimated(t *testing.T) {
-	const ms = time.Millisecond
-	for _, tt := range []struct{ outbound, back time.Duration }{{0, 0}, {60 * ms, 0}, {0, 60 * ms}, {40 * ms, 20 * ms}} {
-		t.Run(fmt.Sprintf("%s out, %s back", tt.outbound, tt.back), func(t *testing.T) {
-			now := clock()
-			a := newAgent()
-			a.now = now
-			type report struct {
-				from             string
-				revision         int64
-				sentAt, reported election.Instant
-			}
-			reports := make(chan report, 10)
-			a.heartbeat = func(from string, revision int64, sentAt election.Instant) {
-				reports <- report{from, revision, sentAt, now()}
-			}
-			direct := serve(t, a, nil)
-			through := slowProxy(t, strings.TrimSuffix(strings.TrimPrefix(direct, "http://"), "/patroni"), tt.outbound, tt.back)
-			p := newClient(t, Options{}).Heartbeats(HeartbeatOptions{Name: "c", Now: now, Timeout: 5 * time.Second})
-			t.Cleanup(p.Close)
-			var last Heartbeat
-			for i := range 4 {
-				heartbeat, err := p.Send(t.Context(), "http://"+through, 50)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if i == 0 {
-					if len(reports) != 0 {
-						t.Fatalf("the first request echoed a response: %+v", <-reports)
-					}
-					last = heartbeat
-					continue
-				}
-				got := <-reports
-				trip := last.Received - last.Sent
-				if got.from != "c" || got.revision != 50 || got.sentAt > last.Sent || got.sentAt < last.Sent-trip {
-					t.Errorf("sent at %s, received at %s: the leader recorded %+v", last.Sent, last.Received, got)
-				}
-				if naive := got.reported - (heartbeat.Sent - last.Sent); tt.outbound > 0 && naive <= last.Sent {
-					t.Errorf("invalid test: the network was not slow")
-				}
-				last = heartbeat
-			}
-		})
-	}
-}
-
-// A heartbeat must not count if the voter expects a different leader key or the agent holds no leader lease.
-func TestHeartbeats_EchoOnlyToKeyHolder(t *testing.T) {
+func TestHeartbeats_EchoReachesLeader(t *testing.T) {
 	a := newAgent()
 	a.now = clock()
-	var reported atomic.Int64
-	a.heartbeat = func(string, int64, election.Instant) { reported.Add(1) }
+	var confirmed atomic.Int64
+	a.heartbeat = func(_ string, _ int64, at election.Instant) { confirmed.Store(int64(at)) }
 	url := serve(t, a, nil)
-	p := newClient(t, Options{}).Heartbeats(HeartbeatOptions{Name: "c", Now: a.now, Timeout: 5 * time.Second})
+	p := newClient(t, Options{}).Heartbeats(5 * time.Second)
 	t.Cleanup(p.Close)
-	for i, tt := range []struct {
-		revision int64
-		reported int64 // after this request
-	}{{49, 0}, {49, 0}, {50, 0}, {50, 1}, {51, 1}, {50, 1}, {50, 2}} {
-		if _, err := p.Send(t.Context(), url, tt.revision); err != nil {
-			t.Fatal(err)
+	q := restapi.HeartbeatQuery{From: "c", Revision: 50, Interval: 10 * time.Millisecond}
+	for range 3 {
+		timestamp, err := p.Send(t.Context(), url, q)
+		if err != nil || confirmed.Load() != int64(q.Echo) || timestamp < q.Echo+q.Interval {
+			t.Fatalf("%+v: got %s, %v; the leader recorded %d", q, timestamp, err, confirmed.Load())
 		}
-		if got := reported.Load(); got != tt.reported {
-			t.Fatalf("request %d, for revision %d: %d reports, want %d", i, tt.revision, got, tt.reported)
-		}
+		q.Echo = timestamp
 	}
 }
 
@@ -158,9 +63,9 @@ func TestHeartbeats_ReuseConnection(t *testing.T) {
 		} else {
 			s.Start()
 		}
-		p := newClient(t, Options{Insecure: true, Username: "u", Password: "p"}).Heartbeats(HeartbeatOptions{Name: "c", Now: clock(), Timeout: 5 * time.Second})
+		p := newClient(t, Options{Insecure: true, Username: "u", Password: "p"}).Heartbeats(5 * time.Second)
 		for range 20 {
-			if _, err := p.Send(t.Context(), s.URL, 50); err != nil {
+			if _, err := p.Send(t.Context(), s.URL, restapi.HeartbeatQuery{}); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -186,7 +91,7 @@ func TestHeartbeats_Errors(t *testing.T) {
 		t.Cleanup(s.Close)
 		return s.URL
 	}
-	p := newClient(t, Options{}).Heartbeats(HeartbeatOptions{Name: "c", Now: clock(), Timeout: time.Second})
+	p := newClient(t, Options{}).Heartbeats(time.Second)
 	t.Cleanup(p.Close)
 	for name, tt := range map[string]struct {
 		url  string
@@ -194,6 +99,7 @@ func TestHeartbeats_Errors(t *testing.T) {
 	}{
 		"hung":               {"http://" + hung.Addr().String(), KindTimeout},
 		"refused":            {"http://" + pgtest.FreeAddress(t), KindRefused},
+		"proxy":              {responding(503, "no healthy upstream"), KindStatus},
 		"older agent":        {responding(404, `{"error":{}}`), KindStatus},
 		"Patroni":            {responding(200, `{"state":"running","role":"primary"}`), KindBadResponse},
 		"unhealthy Patroni":  {responding(503, `{"state":"running"}`), KindStatus},
@@ -201,38 +107,18 @@ func TestHeartbeats_Errors(t *testing.T) {
 		"oversized response": {responding(200, strings.Repeat(" ", 1<<20)), KindBadResponse},
 	} {
 		var e *Error
-		if _, err := p.Send(t.Context(), tt.url, 50); !errors.As(err, &e) || e.Kind != tt.kind {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := p.Send(ctx, tt.url, restapi.HeartbeatQuery{}); !errors.As(err, &e) || e.Kind != tt.kind {
 			t.Errorf("%s: got %v, want kind %d", name, err, tt.kind)
 		}
 	}
-	if _, err := p.Send(t.Context(), "nonsense", 50); err == nil {
+	if _, err := p.Send(t.Context(), "nonsense", restapi.HeartbeatQuery{}); err == nil {
 		t.Error("invalid address: no error")
 	}
-	for i := range 3 * maxHeartbeatTargets {
-		_, _ = p.Send(t.Context(), fmt.Sprintf("http://127.0.0.1:1/%d", i), 50) // nothing listens on this port
+	if _, err := p.Send(t.Context(), responding(503, `{"at":1}`), restapi.HeartbeatQuery{}); !errors.Is(err, ErrNotLeading) {
+		t.Errorf("resigned leader: got %v", err)
 	}
-	if n := len(p.last); n > maxHeartbeatTargets {
-		t.Errorf("%d agents are remembered, want at most %d", n, maxHeartbeatTargets)
-	}
-}
-
-func TestHeartbeats_ConcurrentUse(t *testing.T) {
-	a := newAgent()
-	a.now = clock()
-	url := serve(t, a, nil)
-	p := newClient(t, Options{}).Heartbeats(HeartbeatOptions{Name: "c", Now: a.now, Timeout: 10 * time.Second})
-	t.Cleanup(p.Close)
-	var wg sync.WaitGroup
-	for i := range 8 {
-		wg.Go(func() {
-			for range 20 {
-				if _, err := p.Send(t.Context(), url, 50+int64(i%2)); err != nil {
-					t.Error(err)
-				}
-			}
-		})
-	}
-	wg.Wait()
 }
 
 // BenchmarkHeartbeat measures one exchange, including both sides and the loopback interface.
@@ -252,11 +138,11 @@ func BenchmarkHeartbeat(b *testing.B) {
 	if err != nil {
 		b.Fatal(err)
 	}
-	p := c.Heartbeats(HeartbeatOptions{Name: "c", Now: now, Timeout: 10 * time.Second})
+	p := c.Heartbeats(10 * time.Second)
 	defer p.Close()
 	b.ReportAllocs()
 	for b.Loop() {
-		if _, err := p.Send(context.Background(), "http://"+s.Addrs()[0], 50); err != nil {
+		if _, err := p.Send(context.Background(), "http://"+s.Addrs()[0], restapi.HeartbeatQuery{}); err != nil {
 			b.Fatal(err)
 		}
 	}

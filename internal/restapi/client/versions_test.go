@@ -64,10 +64,10 @@ func TestVersions_AllResponsesAreParsed(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			p := c.Heartbeats(HeartbeatOptions{Name: "b", Now: clock(), Timeout: 10 * time.Second})
-			_, err = p.Send(t.Context(), agent.URL, 50)
-			if sentAt := p.last[agent.URL].query.Echo; err != nil || sentAt == 0 {
-				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, sentAt, err)
+			p := c.Heartbeats(10 * time.Second)
+			timestamp, err := p.Send(t.Context(), agent.URL, restapi.HeartbeatQuery{})
+			if err != nil || timestamp == 0 {
+				t.Errorf("%s/heartbeat.json with %q: echo %v, %v", dir, add, timestamp, err)
 			}
 			p.Close()
 			c.Close()

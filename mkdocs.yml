@@ -75,6 +75,7 @@ nav:
   - Concepts:
       - concepts/architecture.md
       - concepts/replication-modes.md
+      - concepts/timing.md
       - concepts/rejoining.md
       - concepts/health.md
       - concepts/safety.md

@@ -103,7 +103,7 @@ func marginFloor(ttl time.Duration) time.Duration {
 }
 
 // marginCeiling returns the largest margin. The primary steps down at ttl-2m, and that must leave time for a renewal,
-// which is sent every ttl/3.
+// which is sent at least every ttl/3.
 func marginCeiling(ttl time.Duration) time.Duration { return ttl / 4 }
 
 // Margin returns the safety margin m of the lease arithmetic: the configured value, or zero, raised to at least ttl/8 +

@@ -138,7 +138,7 @@ func timingSettings(d *Dynamic) []setting {
 				field: &d.TTL, fallback: defaultTTL, least: MinTTL, most: longestTTL,
 				patroniFallback: 30 * time.Second, patroniLeast: 20 * time.Second,
 			},
-			doc: "The duration of the [leader lease](../concepts/replication-modes.md#lease-timing).",
+			doc: "The duration of the [leader lease](../concepts/timing.md#the-lease).",
 		},
 		{
 			key: "loop_wait", topic: topicTiming, editable: true, initial: seconds(defaultLoopWait),

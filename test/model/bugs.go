@@ -102,6 +102,8 @@ const (
 	// BugIgnoreHeartbeats makes voters freeze against a responsive leader. This is safe, but the leader changes
 	// forever.
 	BugIgnoreHeartbeats
+	// BugFrozenVoterConfirms lets the heartbeats of a member that has voted count for the old leader.
+	BugFrozenVoterConfirms
 	lastBug
 )
 

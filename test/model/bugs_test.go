@@ -18,6 +18,10 @@ func bugCases() []bugCase {
 	oneFailover := map[budget]int{budCommit: 1, budFreeze: 2}
 	lost := []violation{violAckLost, violAckAfter, violHolderLacks, violInherit, violFrozenMoved}
 	return []bugCase{
+		{
+			"heartbeat after a vote", BugFrozenVoterConfirms,
+			quorum(3, 1, map[budget]int{budFreeze: 2}).but(func(c *Config) { c.Tail = true }), []violation{violConfirmed},
+		},
 		{"B1 votes not compared", BugVotesNotCompared, quorum(3, 1, oneFailover), lost},
 		{
 			"B2 unfrozen by an agent restart", BugUnfreezeOnRestart,

@@ -30,6 +30,7 @@ const (
 	violHandOver
 	violRestored
 	violFlapping
+	violConfirmed
 )
 
 func (v violation) String() string {
@@ -72,6 +73,8 @@ func (v violation) String() string {
 		return "I-13: the key was released or handed over while a server process could still write"
 	case violHealth:
 		return "I-14: two servers pass the primary health check"
+	case violConfirmed:
+		return "I-14: the voters' heartbeats confirm a primary that has a successor"
 	case violEarlyAcquire:
 		return "I-16: the key was acquired by lease expiry while another server could still write"
 	case violRestored:

@@ -1,6 +1,6 @@
 package model
 
-// checkSync checks I-04, I-06, I-07, I-08, I-09 and I-10.
+// checkSync checks I-04, I-06, I-07, I-08, I-09, I-10 and I-14.
 func (w *world) checkSync(s *State) violation {
 	c := w.content(s.store)
 	for i := range w.n {
@@ -21,7 +21,44 @@ func (w *world) checkSync(s *State) violation {
 	if v := w.checkQuorum(s, c); v != violNone {
 		return v
 	}
+	// Other seeded bugs must be found by the commit that they lose, which takes more steps.
+	if (w.cfg.Bug == NoBug || w.cfg.Bug == BugFrozenVoterConfirms) && w.confirmsFormerLeader(s, c) {
+		return violConfirmed
+	}
 	return w.checkInherit(s, c)
+}
+
+// confirmsFormerLeader reports whether heartbeats sent in this state would keep a replaced primary healthy (hazard 12).
+func (w *world) confirmsFormerLeader(s *State, c *content) bool {
+	for i := range w.n {
+		m := &s.m[i]
+		replaced := c.leader.name != 0 && int(c.leader.name) != i+1
+		leads := m.server == serverPrimary && m.leaderLease.rev != 0 && !m.snap.zero()
+		if !replaced || !leads || m.writing != 0 { // the set of a pending write counts too, and is not in the state
+			continue
+		}
+		known := &w.content(m.snap).sync
+		if known.sets == 0 || int(known.leader) != i+1 {
+			continue
+		}
+		set := &known.set[known.sets-1]
+		if bits(set.mask&^w.confirming(s, m.leaderLease.rev)) < set.quorum {
+			return true
+		}
+	}
+	return false
+}
+
+// confirming returns the mask of the members whose heartbeats confirm the given leader key.
+func (w *world) confirming(s *State, key revision) (mask uint8) {
+	for j := range w.n {
+		m := &s.m[j]
+		free := m.frz.recorded == 0 && m.voteSent == 0 || w.cfg.Bug == BugFrozenVoterConfirms
+		if free && !m.snap.zero() && w.content(m.snap).leaderEpoch.rev == key {
+			mask |= 1 << j
+		}
+	}
+	return mask
 }
 
 // holderLacks reports whether the leader runs as a primary and lacks an acknowledged commit.

@@ -80,14 +80,15 @@
 //   - I-10: a previous leader's quorum configuration is not published in a later epoch.
 //   - I-12: a server is writable only while its fencer is armed.
 //   - I-13, I-16: the key is released, handed over, or acquired by lease expiry only while no other server can write.
-//   - I-14: in asynchronous mode, there are never two healthy primaries.
+//   - I-14: in asynchronous mode, there are never two healthy primaries. In the synchronous modes, heartbeats never
+//     confirm a primary that has a successor.
 //   - I-15, checked through I-16 in the failsafe configurations: a promise holds while its recipient can still write.
 //   - I-17: neither streaming nor archive recovery crosses a divergence.
 //   - I-18: no acknowledged commit is overwritten that the source lacks.
 //   - The guard rejects no plan.
 //
-// The model does not check the clock rates and delays in I-02 and I-03 (the safety margin covers them), I-14 in the
-// synchronous modes (it depends on the failover timeout), or the rewind operation itself in I-18.
+// The model does not check the clock rates and delays in I-02 and I-03 (the safety margin covers them), the time for
+// which a confirmation is valid in I-14, or the rewind operation itself in I-18.
 //
 // # Liveness
 //

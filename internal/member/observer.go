@@ -101,7 +101,7 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 		case primary && m.Local.Server == election.ServerRunning && m.NeedsCloseWatch(now),
 			m.Policy.Pause && m.Local.Server == election.ServerDown, // the server may be started manually
 			m.mayCrashAgain(now):
-			d = min(d, observeCloseInterval)
+			d = min(d, AlignWait(now, observeCloseInterval, observeCloseInterval))
 		}
 	})
 	return d

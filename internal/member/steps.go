@@ -309,7 +309,7 @@ const minAlignedWait = time.Second
 // AlignWait returns a wait of at most d that ends on a multiple of heartbeat, so that all periodic work wakes at the
 // same time. In an idle agent the wake-ups cost more CPU than the work.
 func AlignWait(now election.Instant, d, heartbeat time.Duration) time.Duration {
-	if heartbeat < minAlignedWait || d < heartbeat {
+	if heartbeat < minAlignedWait || d < heartbeat-TickSlack(heartbeat) {
 		return d
 	}
 	end := (now + d) / heartbeat * heartbeat

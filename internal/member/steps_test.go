@@ -14,7 +14,8 @@ func TestAlignWait(t *testing.T) {
 		{301 * s, 3 * s, 3 * s, 2 * s},
 		{301 * s, 10 * s / 3, 3 * s, 2 * s},
 		{302*s + 999*time.Millisecond, 10 * s / 3, 3 * s, 3*s + time.Millisecond},
-		{301 * s, 2 * s, 3 * s, 2 * s}, // something is due before the heartbeat
+		{301 * s, 2 * s, 3 * s, 2 * s},                  // something is due before the heartbeat
+		{301 * s, 3*s - time.Millisecond, 3 * s, 2 * s}, // the rest of an interval of the same length
 		{301 * s, 100 * s, 10 * s, 99 * s},
 		{301*s + 1, s / 2, s / 2, s / 2}, // too short to matter
 		{301 * s, 0, 3 * s, 0},

@@ -13,8 +13,8 @@ import (
 // Voters send heartbeats to the leader, because a quorum failover depends on their detecting its loss. This applies
 // only to the synchronous modes; otherwise no heartbeats are sent.
 
-// Heartbeat is one request of a voter. The leader's agent holds it until Interval after Echo, and the voter sends the
-// next one as soon as it has the response. A request is therefore always open, and a crash resets its connection.
+// Heartbeat is one request of a voter. The leader's agent holds it for up to Interval after Echo, and the voter sends
+// the next one as soon as it has the response. A request is therefore always open, and a crash resets its connection.
 type Heartbeat struct {
 	Revision int64            // of the leader key
 	Echo     election.Instant // see election.LeaderHeartbeat

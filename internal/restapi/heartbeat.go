@@ -30,7 +30,7 @@ type HeartbeatQuery struct {
 	Revision int64
 	// Echo is the timestamp of the last response, or zero if there was none.
 	Echo election.Instant
-	// Interval is how long after Echo the receiver responds.
+	// Interval is how long after Echo the receiver responds at the latest.
 	Interval time.Duration
 }
 
@@ -70,7 +70,9 @@ func (s *Server) getHeartbeat(w http.ResponseWriter, r *http.Request) {
 		if s.heartbeats != nil && validSender && q.Revision > 0 {
 			s.heartbeats.Heartbeat(q.From, q.Revision, q.Echo)
 		}
-		wait.Sleep(r.Context(), min(q.Interval-age, maxCheckWait))
+		// Responding at multiples of the interval wakes the agent once for all voters.
+		interval := min(max(q.Interval, 1), maxCheckWait)
+		wait.Sleep(r.Context(), interval-q.Echo%interval-age)
 	}
 	until := s.node.LeaderUntil()
 	now := s.node.Now()

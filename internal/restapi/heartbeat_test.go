@@ -115,9 +115,9 @@ func TestHeartbeat_HeldUntilNextIsDue(t *testing.T) {
 	const ms = time.Millisecond
 	for q, want := range map[HeartbeatQuery]time.Duration{
 		{"b", 50, 0, 250 * ms}:           0,
-		{"b", 50, at - 100*ms, 250 * ms}: 150 * ms,
-		{"b", 0, at - 100*ms, 250 * ms}:  150 * ms,
-		{"b", 50, at - 300*ms, 250 * ms}: 0,
+		{"b", 50, at, 250 * ms}:          250 * ms,
+		{"b", 0, at, 250 * ms}:           250 * ms,
+		{"b", 50, at - 100*ms, 250 * ms}: 0,
 		{"b", 50, at + ms, 250 * ms}:     0,
 		{"b", 50, at, time.Hour}:         maxCheckWait,
 	} {

@@ -59,8 +59,8 @@ func (k *Keeper) Run(ctx context.Context) {
 			k.Log.Warn("could not prepare the stand-in, so health checks would fail during a restart of the agent; "+
 				"retrying", zap.Error(err))
 			retry, changed = time.After(restartDelay), nil
-		} else if p := k.Agent.ServePermit(); p.Lease.Held() && (len(p.Sets) > 0 || p.Until == 0) {
-			retry = time.After(permitInterval) // it depends on heartbeats, or on the time
+		} else if p := k.Agent.ServePermit(); p.Lease.Held() && p.Until == 0 {
+			retry = time.After(permitInterval) // it begins at a later time
 		}
 		select {
 		case <-ctx.Done():

@@ -167,7 +167,7 @@ func writeInterval(ttl time.Duration) time.Duration { return ttl + ttl/4 }
 
 // RollbackGrace returns how much longer than its TTL a lease with a critical key lasts after a renewal. The holder relies
 // on a renewal only if it follows the previous one within this time, so the lease still lasts for its TTL if the store
-// loses the last renewal. Even after the allowance for drift, it is slightly longer than election.RenewInterval.
+// loses the last renewal. Even after the allowance for drift, it is longer than election.RenewInterval.
 func RollbackGrace(ttl time.Duration) time.Duration { return ttl / 5 * 2 }
 
 // surelyWithin reports whether a time that the holder of a lease has measured is at most limit on every observer's clock.

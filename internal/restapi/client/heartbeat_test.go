@@ -36,7 +36,7 @@ func TestHeartbeats_EchoReachesLeader(t *testing.T) {
 	q := restapi.HeartbeatQuery{From: "c", Revision: 50, Interval: 10 * time.Millisecond}
 	for range 3 {
 		timestamp, err := p.Send(t.Context(), url, q)
-		if err != nil || confirmed.Load() != int64(q.Echo) || timestamp < q.Echo+q.Interval {
+		if err != nil || confirmed.Load() != int64(q.Echo) || timestamp/q.Interval <= q.Echo/q.Interval {
 			t.Fatalf("%+v: got %s, %v; the leader recorded %d", q, timestamp, err, confirmed.Load())
 		}
 		q.Echo = timestamp

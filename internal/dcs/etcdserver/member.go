@@ -217,6 +217,7 @@ func (m *Member) serve(ctx context.Context) error {
 		m.becomeVoter(maintenanceCtx)
 		m.removeUnlisted(maintenanceCtx)
 	})
+	maintenance.Go(func() { m.keepPeerTimeouts(maintenanceCtx) })
 	defer func() { cancel(); maintenance.Wait() }()
 	select {
 	case <-restart:

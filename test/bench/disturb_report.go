@@ -16,11 +16,26 @@ import (
 func (i impact) String() string {
 	var outages []string
 	for _, c := range i.Clients {
-		outages = append(outages, seconds(c.Outage))
+		outages = append(outages, tenths(c.known(c.Outage)))
 	}
 	counts := countCells([]impact{i})
 	return fmt.Sprintf("%s s without commits, %s promotions, sessions lost %s, errors %s, rows lost %s",
 		strings.Join(outages, " "), counts[1], counts[2], counts[3], counts[4])
+}
+
+// known returns one of the client's times, or never if it was stuck.
+func (c clientImpact) known(d time.Duration) time.Duration {
+	if c.Stuck {
+		return never
+	}
+	return d
+}
+
+func tenths(d time.Duration) string {
+	if d == never {
+		return "stuck"
+	}
+	return fmt.Sprintf("%.1f", d.Seconds())
 }
 
 // timeCells returns "median (worst)" for each client.
@@ -28,9 +43,9 @@ func timeCells(runs []impact, of func(clientImpact) time.Duration) (cells []stri
 	for i := range clientNames {
 		var all []time.Duration
 		for _, run := range runs {
-			all = append(all, of(run.Clients[i]))
+			all = append(all, run.Clients[i].known(of(run.Clients[i])))
 		}
-		cells = append(cells, fmt.Sprintf("%.1f (%.1f)", cluster.Median(all).Seconds(), slices.Max(all).Seconds()))
+		cells = append(cells, tenths(cluster.Median(all))+" ("+tenths(slices.Max(all))+")")
 	}
 	return cells
 }

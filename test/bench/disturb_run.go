@@ -21,8 +21,9 @@ const (
 	runTimeout = 3 * time.Minute
 	// settleSpan is how long all clients must commit after a fault, so that a late reaction belongs to the run.
 	settleSpan = 8 * time.Second
-	// resumeTimeout limits the wait for that.
+	// resumeTimeout limits the wait for the first client to do so, and stuckTimeout the further wait for the others.
 	resumeTimeout = 80 * time.Second
+	stuckTimeout  = 20 * time.Second
 )
 
 // clientNames names the clients of a run by their route, and by the place of the primary's host in their list.
@@ -50,11 +51,14 @@ type clientImpact struct {
 	// Errors counts the failed statements of the client, and SessionLost is set if the idle session beside it ended.
 	Errors      int  `json:"errors"`
 	SessionLost bool `json:"session_lost"`
+	// Stuck is set if the client did not commit steadily again, although another did. Its times are then unknown.
+	Stuck bool `json:"stuck,omitempty"`
 }
 
-// harmless reports whether the cluster kept its primary and all idle sessions.
+// harmless reports whether the cluster kept its primary, all idle sessions and all clients.
 func (i impact) harmless() bool {
-	return i.Promotions == 0 && !slices.ContainsFunc(i.Clients[:], func(c clientImpact) bool { return c.SessionLost })
+	return i.Promotions == 0 &&
+		!slices.ContainsFunc(i.Clients[:], func(c clientImpact) bool { return c.SessionLost || c.Stuck })
 }
 
 // workload is the clients of a run, and an idle session on the route of each.
@@ -91,7 +95,10 @@ func (w *workload) start(ctx context.Context, d *deployment, row disturbance) er
 		w.running.Go(func() { c.run(ctx, d) })
 	}
 	// The span varies, so that the faults do not hit the same point of the lease's renewal.
-	return w.waitSteady(ctx, time.Second+rand.N(3*time.Second))
+	if stuck := w.waitSteady(ctx, time.Second+rand.N(3*time.Second)); len(stuck) > 0 {
+		return fmt.Errorf("could not commit steadily before the fault: %s", stuck[0].name)
+	}
+	return nil
 }
 
 // openIdle adds an idle session. An open transaction ties it to one connection from the pooler to the server.
@@ -112,21 +119,18 @@ func (w *workload) openIdle(ctx context.Context, d *deployment, r route, inTrans
 	return nil
 }
 
-// waitSteady waits until all clients have committed throughout a span that begins now or later.
-func (w *workload) waitSteady(ctx context.Context, span time.Duration) error {
-	ctx, cancel := context.WithTimeout(ctx, resumeTimeout)
-	defer cancel()
-	if err := wait.For(ctx, span); err != nil {
-		return err
-	}
-	return await(ctx, writeInterval, func(context.Context) error {
-		for _, c := range w.clients {
-			if !c.steady(span) {
-				return fmt.Errorf("the client %q did not commit steadily within %s", c.name, resumeTimeout)
-			}
+// waitSteady waits until all clients have committed throughout a span that begins now or later. After a timeout, it
+// returns those that have not.
+func (w *workload) waitSteady(ctx context.Context, span time.Duration) (stuck []*client) {
+	deadline := cluster.Mono() + resumeTimeout
+	stuck = w.clients
+	for delay := span; len(stuck) > 0 && cluster.Mono() < deadline && wait.Sleep(ctx, delay); delay = writeInterval {
+		stuck = slices.DeleteFunc(slices.Clone(w.clients), func(c *client) bool { return c.steady(span) })
+		if len(stuck) < len(w.clients) {
+			deadline = min(deadline, cluster.Mono()+stuckTimeout)
 		}
-		return nil
-	})
+	}
+	return stuck
 }
 
 // stop stops the clients, and reports for each idle session whether it was lost.
@@ -176,16 +180,20 @@ func (d *deployment) measure(ctx context.Context, row disturbance) (out impact, 
 			return out, err
 		}
 	}
-	unsteady := w.waitSteady(ctx, settleSpan)
+	stuck := w.waitSteady(ctx, settleSpan)
 	ended := cluster.Mono()
 	var acks []cluster.Ack
 	for i, lost := range w.stop(ctx) {
 		out.Clients[i] = w.clients[i].impact(began, recoverable, ended)
 		out.Clients[i].SessionLost = lost
+		out.Clients[i].Stuck = slices.Contains(stuck, w.clients[i])
 		acks = append(acks, w.clients[i].acks...)
 	}
 	err = d.audit(ctx, row, acks, &out)
-	return out, errors.Join(unsteady, err)
+	if len(stuck) == len(w.clients) {
+		return out, errors.Join(fmt.Errorf("no client committed steadily within %s", resumeTimeout), err)
+	}
+	return out, err
 }
 
 // impact evaluates a stopped client for a period. recoverable is zero if the row does not measure the recovery.

@@ -32,6 +32,7 @@ func TestCampaign_RepeatsOnlyMissingRunsAndPublishesFailures(t *testing.T) {
 	}
 	run := impact{Row: "boot", Promotions: 2, Lost: 3, Acked: 9}
 	run.Clients[2] = clientImpact{Outage: 7 * time.Second, Recovery: time.Second, Errors: 4, SessionLost: true}
+	run.Clients[0].Stuck = true
 	c.record(t.Context(), c.queue[0], run, nil)
 	root := copyDocuments(t)
 	if err := c.publish(root); err != nil || !c.complete() || !c.all[1].Unsafe {
@@ -39,7 +40,7 @@ func TestCampaign_RepeatsOnlyMissingRunsAndPublishesFailures(t *testing.T) {
 	}
 	for _, want := range []string{
 		"| 7.0 (7.0) | 0.0 (0.0) |\n", "| 1.0 (1.0) | 0.0 (0.0) |\n", "| Patroni | 1 | 2 | 0 / 1 | 0 / 4 | 3 of 9 |",
-		"boot, Patroni: no leader", "up to 5 clusters",
+		"boot, Patroni: no leader", "up to 5 clusters", "| Patroni | stuck (stuck) |",
 	} {
 		if !strings.Contains(read(t, root, "docs/performance.md"), want) {
 			t.Errorf("the page lacks %q", want)

@@ -59,7 +59,7 @@ func main() {
 func parse() (o options, err error) {
 	flag.IntVar(&o.step, "step", 100, "the first number of clusters, and the smallest increase")
 	flag.IntVar(&o.most, "max", 3000, "the largest number of clusters")
-	flag.DurationVar(&o.span, "span", 12*time.Second, "duration of each phase; a multiple of 3s, and longer than the ttl of 10s")
+	flag.DurationVar(&o.span, "span", 33*time.Second, "duration of each phase; a multiple of 3s, and longer than the ttl")
 	flag.BoolVar(&o.trial, "trial", false, "run even beside other work; the results are never published")
 	flag.BoolVar(&o.publish, "publish", true, "update docs/performance.md")
 	flag.StringVar(&o.json, "json", "dist/bench-fleet.json", "write all measurements to this `file`")

@@ -22,7 +22,7 @@ func TestKubeFencer_MeetsDeadlineUnderCPULimit(t *testing.T) {
 	const ttl = 10 * time.Second
 	margin := ttl/8 + 300*time.Millisecond
 	r := newRelease(t, "cpu-limit")
-	r.install(singleMember + "resources: {limits: {cpu: 1, memory: 1Gi}}")
+	r.install(singleMember + "settings: {ttl: 10}\nresources: {limits: {cpu: 1, memory: 1Gi}}")
 	// Bypass the proxy, which would close the sessions as soon as the agent stops responding.
 	w := r.startWriter(fullName+"-primary", time.Minute)
 	f := &figures{}

@@ -29,7 +29,7 @@ func TestKubeProxies_PartitionNeverEmptiesService(t *testing.T) {
 	primary, client := r.primary(), r.pod("client")
 	standby := r.standbyOf(primary)
 
-	// awaitClose lasts ten seconds, in which the Service must keep the proxy on the primary's side.
+	// awaitClose lasts up to one ttl, in which the Service must keep the proxy on the primary's side.
 	awaitClose := func(closed <-chan struct{}) {
 		t.Helper()
 		r.waitFor("HAProxy to close its session to the unreachable primary", func() error {

@@ -43,7 +43,7 @@ func TestKubeTLS_FormsEtcdAndReloadsCertificates(t *testing.T) {
 	r.waitForEtcdPods()
 	// A restart forces all clients and peers to authenticate again.
 	r.signal(r.pod(fullName+"-etcd-0"), syscall.SIGKILL)
-	w.waitForWrites(450) // takes at least 15 seconds, which is longer than the leader lease
+	w.waitForWrites(1050) // takes at least 35 seconds, which is longer than the leader lease
 	r.waitForEtcdPods()
 	if now := r.must(r.psql(r.primary(), "SELECT pg_postmaster_start_time()")); now != startTime {
 		t.Errorf("PostgreSQL was restarted at %s", now)

@@ -208,8 +208,8 @@ func (v *validator) memberNames(match func(election.Member) bool) string {
 
 func timingKeys() []string { return []string{"ttl", "loop_wait", "retry_timeout"} }
 
-// checkTiming verifies that loop_wait + 2 * retry_timeout fits into ttl. The lease is renewed every third of ttl, and
-// one heartbeat or one failed request must not consume the remainder.
+// checkTiming verifies that loop_wait + 2 * retry_timeout fits into ttl. One loop or one failed request must not
+// consume the lease.
 func (v *validator) checkTiming() {
 	defaults := config.DefaultDynamic()
 	ttl, ttlOK := v.seconds("ttl", config.MinTTL.Seconds(), defaults.TTL)

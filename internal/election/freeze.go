@@ -14,8 +14,9 @@ const (
 	acquireTimeout = 2 * time.Second
 	// yieldTimeout is how long a voter yields to a better candidate after the last vote.
 	yieldTimeout = time.Second
-	// maxBackOff limits the delay after abandoned freezes.
-	maxBackOff = 30 * time.Second
+	// The delay after an abandoned freeze doubles from firstBackOff to maxBackOff.
+	firstBackOff = 1400 * time.Millisecond
+	maxBackOff   = 30 * time.Second
 	// freezeWake is the decision interval of a frozen member.
 	freezeWake = 50 * time.Millisecond
 	// successorTimeout is how long a leader that has crashed waits for its successor before it starts as a standby.
@@ -124,7 +125,7 @@ func backOff(v *View) time.Duration {
 	if f.Abandoned == 0 {
 		return 0
 	}
-	wait := max(v.Policy.Sync.FailoverTimeout, 100*time.Millisecond) << min(f.Abandoned, 9)
+	wait := firstBackOff / 2 << min(f.Abandoned, 9)
 	return max(0, f.LastThaw+min(wait, maxBackOff)-v.Now)
 }
 
@@ -182,7 +183,11 @@ func lostProbeFresh(v *View) bool {
 // detect a loss up to one heartbeat interval apart.
 func probeInterval(v *View) time.Duration {
 	timeout := v.Policy.Sync.FailoverTimeout
-	if v.Now-v.LeaderHeartbeat.LastResponseAt < timeout+HeartbeatInterval(timeout) {
+	interval := HeartbeatInterval(timeout)
+	if v.LeaderHeartbeat.Refused >= lostAfter {
+		timeout = 2 * interval
+	}
+	if v.Now-v.LeaderHeartbeat.LastResponseAt < timeout+interval {
 		return firstProbeInterval
 	}
 	return lostProbeInterval

@@ -16,7 +16,7 @@ type LeaderHeartbeat struct {
 	LastResponseAt Instant
 	// Echo is the timestamp in the last response of the leader's agent, on the leader's clock, or zero.
 	Echo Instant
-	// Missed counts the heartbeats since the last response that failed while this member could reach the store.
+	// Missed counts the consecutive heartbeats that failed while this member could reach the store.
 	Missed int
 	// Refused counts the consecutive heartbeats that were refused.
 	Refused int
@@ -74,6 +74,8 @@ func (c *LeaderHeartbeat) RecordResponse(now Instant) {
 func (c *LeaderHeartbeat) RecordMiss(storeReachable bool) {
 	if storeReachable {
 		c.Missed++
+	} else {
+		c.Missed = 0
 	}
 	if c.Refused < lostAfter {
 		c.Refused = 0

@@ -58,6 +58,9 @@ func TestLeaderHeartbeat_Silence(t *testing.T) {
 	} {
 		var c LeaderHeartbeat
 		c.Track(7, responded)
+		if tc.isolated > 0 {
+			c.Missed = 8 // before this member was cut off too
+		}
 		for i := range tc.isolated + tc.connected {
 			c.RecordMiss(i >= tc.isolated)
 		}

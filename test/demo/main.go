@@ -40,7 +40,7 @@ func main() {
 		string(cluster.Quorum),
 		"replication mode: quorum, sync, async, or any (synchronous_standby_names set to ANY 1)",
 	)
-	flag.DurationVar(&o.ttl, "ttl", 10*time.Second, "duration of the leader lease")
+	flag.DurationVar(&o.ttl, "ttl", 30*time.Second, "duration of the leader lease")
 	flag.IntVar(&o.rate, "rate", 100, "writes per second")
 	flag.Parse()
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)

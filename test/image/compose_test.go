@@ -159,7 +159,7 @@ func crashAgent(t *testing.T, leader string) {
 // freezeAll pauses all containers, standbys first, for longer than the lease and then resumes them. Suspending a laptop
 // has the same effect. Replication is made asynchronous first, so that only the leader has the last rows.
 func freezeAll(t *testing.T, leader string) {
-	podman(t, "exec", service(leader), "pghactl", "edit-config", "--force", "-s", "synchronous_mode=off")
+	podman(t, "exec", service(leader), "pghactl", "edit-config", "--force", "-s", "synchronous_mode=off", "-s", "ttl=10")
 	until(t, "commits wait for no standby", func() (bool, string) {
 		out, err := sql(t, service(leader), "SHOW synchronous_standby_names")
 		return err == nil && out == "", fmt.Sprint(out, err)

@@ -198,9 +198,9 @@ func (c *cluster) upgrade() {
 		h.show("apt install ./pgha_*.deb")
 		h.waitFor(`pghactl list -o json | grep -c '"pgha_version": "`+newVersion+`"'`, fmt.Sprint(i+1))
 	}
-	// A lease that the new agent had failed to take over would expire within one ttl (10 s) of its start.
+	// A lease that the new agent had failed to take over would expire within one ttl (30 s) of its start.
 	last := c.hosts[len(c.hosts)-1]
-	last.waitFor(`echo $(($(ps -o etimes= -p "$(systemctl show --property MainPID --value pgha-agent)") > 15))`, "1")
+	last.waitFor(`echo $(($(ps -o etimes= -p "$(systemctl show --property MainPID --value pgha-agent)") > 35))`, "1")
 	if after := snapshot(); !slices.Equal(before, after) {
 		c.t.Fatalf("the upgrade changed a role or restarted PostgreSQL or etcd:\nbefore: %q\nafter:  %q", before, after)
 	}

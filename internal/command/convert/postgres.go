@@ -97,7 +97,7 @@ func (c *converter) timing(ttl, loopWait, retryTimeout field) {
 	c.values.set("settings.ttl", lease)
 	c.values.set("settings.loop_wait", wait)
 	c.values.set("settings.retry_timeout", retryTimeout.number(1, max(1, min(10, (lease-wait)/2))))
-	given[0].note(Changed, "for faster failovers, remove ttl, loop_wait and retry_timeout from settings")
+	given[0].note(Changed, "for pgha's defaults, remove ttl, loop_wait and retry_timeout from settings")
 }
 
 // reservedRole returns why the chart and the agents reject a role with this name, or "" if they accept it.

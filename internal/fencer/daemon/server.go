@@ -53,7 +53,7 @@ const (
 	defaultUnarmedGrace = time.Second
 	// defaultAdoptGrace bounds how long an adopted writable server may run without a token. A running primary does not
 	// depend on it, because a new fencer restores the token from the state file. It applies to a server that was never
-	// armed: one started manually or by another manager. 10 s is the default ttl. That is enough for an agent to start,
+	// armed: one started manually or by another manager. Ten seconds are enough for an agent to start,
 	// connect, and either prove ownership or set PolicyObserve, and it still stops a writer whose ownership cannot be
 	// proven.
 	defaultAdoptGrace = 10 * time.Second

@@ -195,6 +195,7 @@ func (a *Agent) exitReason(ctx context.Context, v *election.View, p election.Pla
 	if p.Rule != "stop.done" || a.view().Job.Kind != election.JobNone {
 		return nil
 	}
+	a.server.SaveKeyAtStop(v)
 	if duplicate == nil {
 		a.publishStopped(ctx, v)
 	}

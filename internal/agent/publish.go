@@ -30,7 +30,8 @@ func (a *Agent) publish() {
 		Fencer: a.fencerState(), Counters: counters(&a.m.Count, &a.server.CancelledWaits),
 	}
 	v, observing := a.view(), a.m.Fencer.Observing()
-	st.LeaderRevision, st.LostLeader, st.Resigned = v.LeaderLease.Revision, election.LostLeader(*v), v.Resigned()
+	st.LeaderRevision, st.LostLeader = v.LeaderLease.Revision, election.LostLeader(*v)
+	st.Resigned = v.Resigned() || v.DisownsKey()
 	// Use the current view, because a standby may have caught up since the last decision.
 	st.WatchdogFailed = election.CannotLead(*v) != ""
 	st.Pending = election.PendingCandidacy(*v)

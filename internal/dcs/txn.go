@@ -357,6 +357,9 @@ func ForAction(v *election.View, act election.Action) (txn Txn, ok bool) {
 			return WriteInitialize(v.LeaderLease.Revision, c.Initialize, v.Local.SystemID), true
 		}
 		return AdoptInitialize(c.Initialize, v.Local.SystemID), true
+	case election.ReleaseAbandonedKey:
+		record := election.Release{Name: v.Self.Name, Reason: election.ReasonAbandoned}
+		return ReleaseLeader(act.Key.ModRevision, record, nil), true
 	case election.WithdrawOffer:
 		return WithdrawOffer(v.Self.Name, act.Revision), true
 	case election.SetCandidate:

@@ -159,7 +159,7 @@ func CannotLead(v View) string {
 
 func recentFailure(v *View, kind JobKind) bool {
 	r := v.Result(kind)
-	return r.Err != "" && r.Class != ClassCanceled && v.Now-r.At < max(failureHoldoff, v.Policy.TTL)
+	return r.Err != "" && r.Class != ClassCanceled && v.Now-r.At < failureHoldoff
 }
 
 func inSyncSet(s SyncState, name string) bool {

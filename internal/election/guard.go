@@ -70,6 +70,8 @@ func actionViolation(v *View, a Action) string {
 		return stopViolation(v, a)
 	case ReleaseLeader, ForgetLeader:
 		return releaseViolation(v, a)
+	case ReleaseAbandonedKey:
+		return abandonedViolation(v, a)
 	case Resign:
 		return resignViolation(v)
 	case AcquireLeader:

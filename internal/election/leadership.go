@@ -108,5 +108,5 @@ func waitForOwnName(v *View) Plan {
 	if v.Fencer.Revision == v.Store.Cluster.Leader.ModRevision {
 		reason = "this member's leader lease has ended, but the last known state of the consensus store still has its leader key"
 	}
-	return problem(reason, "expiry of the leader key", startForReads(v)...)
+	return problem(reason, "release or expiry of the leader key, or a quorum failover", startForReads(v)...)
 }

@@ -1,11 +1,12 @@
 package election
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
 
-// PendingCandidate is reported by a member that cannot lead now but probably can soon: its server is starting or
+// PendingCandidate is reported by a member that can probably lead soon, even if it cannot now: its server is starting or
 // replaying WAL, or it cannot reach the store. After an outage of the whole cluster the last leader is usually in this
 // state, and has rows that no other member has. The zero value means that this does not apply.
 type PendingCandidate struct {
@@ -13,16 +14,7 @@ type PendingCandidate struct {
 	Timeline Timeline
 	// LSN is the actual end of its WAL, not the position in pg_control. It is zero if not yet known.
 	LSN LSN
-	// NoStore is true if the member cannot reach the store, which may last indefinitely.
-	NoStore bool
 }
-
-// noStoreTimeout is how long to wait for a member that has more WAL but cannot reach the store.
-const noStoreTimeout = 5 * time.Second
-
-// slowStandbyTimeout is how long to wait for a standby that has its lease but missed a probe. It equals the timeout of
-// Patroni's probe (row H-024).
-const slowStandbyTimeout = 2 * time.Second
 
 // PendingCandidacy returns the status that this member reports so that peers with less WAL wait for it.
 func PendingCandidacy(v View) PendingCandidate {
@@ -34,15 +26,20 @@ func PendingCandidacy(v View) PendingCandidate {
 		v.upgrading(), v.DataOutdated(), excludedByReuse(&v) != "", recentFailure(&v, JobPromote), recentFailure(&v, JobStart):
 		return PendingCandidate{}
 	}
-	s := PendingCandidate{Expected: true, Timeline: l.Timeline, LSN: l.WALEnd, NoStore: v.Lease == 0 || !v.Fresh()}
+	s := PendingCandidate{Expected: true, Timeline: l.Timeline, LSN: l.WALEnd}
+	ledLast := v.Store.Cluster.LeaderEpoch.Holder == v.Self.Name && !v.leads()
 	switch {
 	case l.Server == ServerDown, l.Server == ServerDying, l.Server == ServerStarting:
 		return s
-	case l.Server != ServerRunning || l.Role != RoleStandby:
+	case !v.standby() && ledLast:
+		return s // about to be demoted, or too busy to respond
+	case !v.standby():
 		return PendingCandidate{}
 	case l.LSN == 0:
 		return s // still replaying the WAL that it had received
-	case s.NoStore, l.Sessions.State != SessionsAccepted: // in the second case it is being restarted
+	case v.Lease == 0, !v.Fresh(),
+		l.Sessions.State != SessionsAccepted,              // it is being restarted
+		(v.noLeader() || ledLast) && ineligible(&v) == "": // the report still counts if it misses later probes
 		s.LSN = l.LSN
 		return s
 	}
@@ -61,45 +58,43 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 		return name + " " + v.advantage(name) + " and has not yet reported whether it can lead",
 			yieldTimeout - (v.Now - vacancy.Since)
 	}
-	if name := slowStandby(v); name != "" && v.Now-vacancy.Since < slowStandbyTimeout {
-		why, left = name+" has not reported its WAL position yet", slowStandbyTimeout-(v.Now-vacancy.Since)
+	// When the whole cluster starts, wait for the slowest server, not for the store.
+	left = max(vacancy.Since, v.Local.Since) + v.Policy.TTL - v.Now
+	if left <= 0 {
+		return "", 0
 	}
-	last := leaderBeforeStart(v)
-	if last == "" && released(c, *vacancy) && !lacksReleased(v) {
-		return why, left
+	return possiblyAhead(v), left
+}
+
+// possiblyAhead describes a member that is probably alive and may have more WAL than this one, or returns "".
+func possiblyAhead(v *View) string {
+	if name := slowStandby(v); name != "" {
+		return name + " has not reported its WAL position yet"
 	}
-	begin := max(vacancy.Since, v.Local.Since) // when the whole cluster starts, wait for the slowest server, not for the store
-	if p, _ := v.Probes.Response(last); last != "" && !p.Responded && !p.Pending.Expected && begin+v.Policy.TTL > v.Now {
-		why, left = last+" was the last leader, may have more WAL, and is not responding yet", begin+v.Policy.TTL-v.Now
+	c := &v.Store.Cluster
+	last := cmp.Or(leaderBeforeStart(v), leaderAfterSharedOutage(v))
+	gaveUp := last == "" && released(c, v.Store.Vacancy) && !lacksReleased(v)
+	if gaveUp && c.Release.Checkpoint != 0 {
+		return ""
 	}
-	if name, rest := leaderAfterSharedOutage(v); rest > left {
-		why, left = name+" lost its lease together with this member and may be about to return", rest
+	if p, _ := v.Probes.Response(last); last != "" && !p.Responded && !p.Pending.Expected {
+		return last + " was the last leader, may have more WAL, and is not responding yet"
 	}
 	for _, p := range v.Probes.Responses {
-		s := p.Pending
-		timeout := v.Policy.TTL
-		if s.NoStore && p.Name != last {
-			timeout = min(timeout, noStoreTimeout)
-		}
-		rest := begin + timeout - v.Now
-		switch {
-		case !s.Expected || rest <= left || p.Name == v.Self.Name ||
-			p.Name == c.Failover.Leader && v.untilScheduled() <= 0:
+		steppedDown := p.Name == c.Failover.Leader && v.untilScheduled() <= 0 || gaveUp && p.Name == lastHolder(v)
+		switch s := p.Pending; {
+		case !s.Expected || p.Name == v.Self.Name || steppedDown:
 		case s.LSN == 0:
-			why, left = p.Name+" is starting, and its WAL position is not known yet", rest
+			return p.Name + " is starting, and its WAL position is not known yet"
 		case s.Timeline > v.Local.Timeline:
-			why, left = fmt.Sprintf(
-				"%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon",
-				p.Name,
-				s.Timeline,
-				v.Local.Timeline,
-			), rest
+			return fmt.Sprintf("%s is on timeline %d, ahead of this member's timeline %d, and may be able to lead soon",
+				p.Name, s.Timeline, v.Local.Timeline)
 		case s.Timeline == v.Local.Timeline && s.LSN > v.Local.LSN:
-			why, left = fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name,
-				uint64(s.LSN-v.Local.LSN)), rest
+			return fmt.Sprintf("%s has %d more bytes of WAL and may be able to lead soon", p.Name,
+				uint64(s.LSN-v.Local.LSN))
 		}
 	}
-	return why, left
+	return ""
 }
 
 // leaderBeforeStart returns the last leader if its key was gone before this agent started and it may have commits that this
@@ -141,21 +136,19 @@ func slowStandby(v *View) string {
 	return ""
 }
 
-// leaderAfterSharedOutage returns the last leader and the remaining time to wait for its first report, which is zero or
-// negative if there is no reason to wait. If this member's own lease expired too, the cause was probably not the
-// leader: all hosts were suspended, or the store was. Hosts do not resume at the same moment, and the last leader is
-// the slowest to report, because it is fenced first.
-func leaderAfterSharedOutage(v *View) (name string, left time.Duration) {
-	c, since := &v.Store.Cluster, v.Store.Vacancy.Since
-	name = c.LeaderEpoch.Holder
-	p, _ := v.Probes.Response(name)
-	sharedOutage := v.LeaseReplacedAt != 0 && v.LeaseReplacedAt+v.Policy.TTL >= since
-	anotherLed := name != "" && name != v.Self.Name
-	accountedFor := released(c, v.Store.Vacancy) || p.Responded || p.Pending.Expected
-	if !sharedOutage || !anotherLed || accountedFor {
-		return name, 0
+// leaderAfterSharedOutage returns the last leader if it probably lost its lease through no fault of its own, and
+// otherwise "". Either it has reported that, or this member's own lease expired too: all hosts were suspended, or the
+// store was. Hosts do not resume at the same moment, and the last leader is the slowest, because it is fenced first.
+func leaderAfterSharedOutage(v *View) string {
+	c := &v.Store.Cluster
+	sharedOutage := v.LeaseReplacedAt != 0 && v.LeaseReplacedAt+v.Policy.TTL >= v.Store.Vacancy.Since
+	if released(c, v.Store.Vacancy) {
+		sharedOutage = c.Release.Reason == ReasonAbandoned
 	}
-	return name, since + noStoreTimeout - v.Now
+	if !sharedOutage || c.LeaderEpoch.Holder == v.Self.Name {
+		return ""
+	}
+	return c.LeaderEpoch.Holder
 }
 
 // lacksReleased reports whether a leader that shut down cleanly without a successor had more WAL than this member.

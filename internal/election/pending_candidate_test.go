@@ -23,7 +23,6 @@ func pendingRows() []row {
 		return row{name: name, view: vacant(), rule: "race.acquire", want: acquiredByB(), with: with(s, more)}
 	}
 	ahead := PendingCandidate{Expected: true, Timeline: 1, LSN: 170}
-	cut := PendingCandidate{Expected: true, Timeline: 1, LSN: 170, NoStore: true}
 	since := func(d time.Duration) func(*View) { return func(v *View) { v.Store.Vacancy.Since = testNow - d } }
 	shutDown := func(end LSN) func(*View) {
 		return func(v *View) {
@@ -57,10 +56,10 @@ func pendingRows() []row {
 	unchanged := func(*View, *Member) {}
 	return []row{
 		waits("a standby missed the probe", "c has not reported its WAL position", PendingCandidate{},
-			silent(time.Second, unchanged)),
+			silent(testTTL-time.Second, unchanged)),
 		waits("a standby missed the probe after a crashed leader released the key", "c has not reported its WAL position",
 			PendingCandidate{}, silent(time.Second, func(v *View, _ *Member) { shutDown(0)(v); v.Store.Vacancy.Revision = leaderRev })),
-		leads("a standby missed the probes for two seconds", PendingCandidate{}, silent(slowStandbyTimeout, unchanged)),
+		leads("a standby missed the probes for the ttl", PendingCandidate{}, silent(testTTL, unchanged)),
 		leads("a standby missed the probe but cannot have more WAL", PendingCandidate{},
 			silent(time.Second, func(v *View, _ *Member) { shutDown(100)(v) })),
 		leads("a standby that may not lead missed the probe", PendingCandidate{},
@@ -75,24 +74,22 @@ func pendingRows() []row {
 			PendingCandidate{}, preferred(Probe{}, yieldTimeout/2)),
 		waits("a member with a higher priority has not yet established that it has all WAL",
 			"c has a higher failover_priority", PendingCandidate{}, preferred(late, yieldTimeout/2)),
-		leads("a member with a higher priority is unresponsive for two seconds", PendingCandidate{},
-			preferred(Probe{}, slowStandbyTimeout)),
+		leads("a member with a higher priority is unresponsive for the ttl", PendingCandidate{},
+			preferred(Probe{}, testTTL)),
 		waits("the last leader has more WAL and is starting", "a has 70 more bytes", ahead, nil),
 		waits("the last leader's WAL position is not known yet", "not known yet",
 			PendingCandidate{Expected: true, Timeline: 1}, nil),
 		waits("a member on a later timeline is starting", "timeline 2",
 			PendingCandidate{Expected: true, Timeline: 2, LSN: 90}, nil),
-		waits("a member with more WAL cannot reach the store yet", "a has 70 more bytes", cut,
-			since(noStoreTimeout-time.Second)),
+		waits("a member with more WAL is slow", "a has 70 more bytes", ahead, since(testTTL-time.Second)),
 		leads("the wait for a member with more WAL ends after the ttl", ahead, since(testTTL)),
-		leads("the wait for a member without the store ends after five seconds", cut, since(noStoreTimeout)),
 		leads("a starting member has no more WAL than this one",
 			PendingCandidate{Expected: true, Timeline: 1, LSN: 100}, nil),
 		leads("a starting member is on an older timeline", PendingCandidate{Expected: true, LSN: 170}, nil),
-		waits("all leases expired and the last leader has not reported yet", "a lost its lease together",
-			PendingCandidate{}, leaseReplaced(time.Second, time.Second)),
-		leads("the wait after all leases expired ends after five seconds", PendingCandidate{},
-			leaseReplaced(noStoreTimeout, noStoreTimeout)),
+		waits("all leases expired and the last leader has not reported yet", "not responding yet",
+			PendingCandidate{}, leaseReplaced(testTTL-time.Second, testTTL-time.Second)),
+		leads("the wait after all leases expired ends after the ttl", PendingCandidate{},
+			leaseReplaced(testTTL, testTTL)),
 		leads("this member's lease expired long before the leader's", PendingCandidate{},
 			leaseReplaced(testTTL+2*time.Second, time.Second)),
 		leads("no wait for a member that cannot lead soon", PendingCandidate{}, nil),
@@ -114,8 +111,15 @@ func pendingRows() []row {
 		waits("a leader that was killed during its shutdown is in crash recovery", "a has 70 more bytes", ahead, shutDown(0)),
 		waits("a leader whose key expired before this agent started is not back yet", "not responding yet",
 			PendingCandidate{}, func(v *View) { v.Store.Vacancy.Revision = 0 }),
-		waits("at startup, a leader without the store gets as much time as a silent one", "a has 70 more bytes", cut,
-			func(v *View) { shutDown(170)(v); since(noStoreTimeout)(v) }),
+		waits("a leader that released an abandoned key missed the probe", "not responding yet", PendingCandidate{},
+			func(v *View) {
+				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: 1000, Reason: ReasonAbandoned}
+			}),
+		waits("a standby with more WAL is slow after a crashed leader released the key", "c has 70 more bytes", ahead,
+			func(v *View) {
+				v.Store.Cluster.Release = Release{LeaderRevision: leaderRev, ModRevision: 1000}
+				setProbe(v, "c", func(p *Probe) { *p = Probe{Name: "c", Pending: ahead} })
+			}),
 		leads("the wait for a leader that was killed ends after the ttl", PendingCandidate{},
 			func(v *View) { shutDown(0)(v); since(testTTL)(v) }),
 		leads("no wait for a crashed leader after the store's history was compacted", PendingCandidate{},
@@ -145,9 +149,13 @@ func TestPendingCandidacy_ReportsEndOfWAL(t *testing.T) {
 		{"a stopped server", down, want},
 		{"a starting server", func(v *View) { down(v); v.Local.Server = ServerStarting }, want},
 		{"a standby that is replaying WAL", func(v *View) { v.Local.LSN, v.Local.WALEnd = 0, 170 }, want},
-		{"without the store", func(v *View) { down(v); v.Store.FreshAt = testNow - testTTL }, PendingCandidate{true, 1, 170, true}},
-		{"a standby without a lease", func(v *View) { v.Lease = 0 }, PendingCandidate{true, 1, 100, true}},
-		{"a standby that could lead now", func(*View) {}, PendingCandidate{}},
+		{"without the store", func(v *View) { down(v); v.Store.FreshAt = testNow - testTTL }, PendingCandidate{true, 1, 170}},
+		{"a standby without a lease", func(v *View) { v.Lease = 0 }, PendingCandidate{true, 1, 100}},
+		{"a standby that could lead now", func(*View) {}, PendingCandidate{true, 1, 100}},
+		{"a standby that follows a leader", func(v *View) { *v = healthyStandby() }, PendingCandidate{}},
+		{"the last leader's unresponsive server", func(v *View) {
+			v.Local.Server, v.Store.Cluster.LeaderEpoch.Holder = ServerUnresponsive, v.Self.Name
+		}, PendingCandidate{true, 1, 0}},
 		{"an unresponsive server", func(v *View) { down(v); v.Local.Server = ServerUnresponsive }, PendingCandidate{}},
 		{"a server that fails to start", func(v *View) { down(v); v.Results = []JobResult{failed(JobStart, ClassEnv, 1, time.Second)} }, PendingCandidate{}},
 		{"tagged nofailover", func(v *View) { down(v); v.Self.Tags.NoFailover = true }, PendingCandidate{}},

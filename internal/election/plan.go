@@ -185,6 +185,9 @@ type OfferLease struct{ For int64 }
 // WithdrawOffer deletes this member's offer.
 type WithdrawOffer struct{ Revision int64 }
 
+// ReleaseAbandonedKey releases a leader key that has outlived this member's leader lease.
+type ReleaseAbandonedKey struct{ Key Leader }
+
 // DeleteUnleasedKey deletes a leader key that has no lease.
 type DeleteUnleasedKey struct {
 	Name     string
@@ -298,23 +301,26 @@ func (StayPrimary) name() string       { return "remove standby_cluster from the
 func (OfferLease) name() string        { return "offer lease" }
 func (WithdrawOffer) name() string     { return "withdraw offer" }
 func (DeleteUnleasedKey) name() string { return "delete leader key without lease" }
-func (a SetCandidate) name() string    { return "set candidate " + a.Candidate }
-func (ClearFailover) name() string     { return "clear failover request" }
-func (a CompareHistory) name() string  { return "compare history with " + a.Leader }
-func (a Rewind) name() string          { return "rewind to " + a.Source }
-func (a Clone) name() string           { return "clone from " + a.Source }
-func (RestartServer) name() string     { return "restart server" }
-func (RefuseCommand) name() string     { return "refuse command" }
-func (CancelJob) name() string         { return "cancel job" }
-func (ApplyConfig) name() string       { return "apply configuration" }
-func (a SetSlots) name() string        { return "slots: " + a.SlotChanges.String() }
-func (ReleaseSlots) name() string      { return "release retained WAL" }
-func (AddLogicalSlots) name() string   { return "create logical slots" }
-func (WriteStatus) name() string       { return "write status" }
-func (WriteHistory) name() string      { return "write history" }
-func (WriteFailsafe) name() string     { return "write failsafe" }
-func (RestoreConfig) name() string     { return "restore configuration" }
-func (CheckpointNow) name() string     { return "checkpoint" }
+
+func (ReleaseAbandonedKey) name() string { return "release abandoned leader key" }
+
+func (a SetCandidate) name() string   { return "set candidate " + a.Candidate }
+func (ClearFailover) name() string    { return "clear failover request" }
+func (a CompareHistory) name() string { return "compare history with " + a.Leader }
+func (a Rewind) name() string         { return "rewind to " + a.Source }
+func (a Clone) name() string          { return "clone from " + a.Source }
+func (RestartServer) name() string    { return "restart server" }
+func (RefuseCommand) name() string    { return "refuse command" }
+func (CancelJob) name() string        { return "cancel job" }
+func (ApplyConfig) name() string      { return "apply configuration" }
+func (a SetSlots) name() string       { return "slots: " + a.SlotChanges.String() }
+func (ReleaseSlots) name() string     { return "release retained WAL" }
+func (AddLogicalSlots) name() string  { return "create logical slots" }
+func (WriteStatus) name() string      { return "write status" }
+func (WriteHistory) name() string     { return "write history" }
+func (WriteFailsafe) name() string    { return "write failsafe" }
+func (RestoreConfig) name() string    { return "restore configuration" }
+func (CheckpointNow) name() string    { return "checkpoint" }
 
 func (s SyncSetting) String() string {
 	switch {

@@ -336,7 +336,7 @@ func TestRace_PatroniVectors(t *testing.T) {
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			v := vacant()
-			v.Store.Vacancy.Since = testNow - slowStandbyTimeout // Patroni too decides after its probes have timed out
+			v.Store.Vacancy.Since = testNow - testTTL // Patroni too decides after its probes have timed out
 			tc.with(&v)
 			p := Decide(v)
 			if got := acquires(p); got != tc.may {

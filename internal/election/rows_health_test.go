@@ -199,7 +199,7 @@ func TestRace_DegradedMemberRanksLast(t *testing.T) {
 		"degraded and the only candidate": {func(v *View) {
 			degrade(v, "b", rejected)
 			setProbe(v, "c", func(p *Probe) { p.Responded = false })
-			v.Store.Vacancy.Since, v.Probes.StartedAt = testNow-2*yieldTimeout, testNow-200*time.Millisecond
+			v.Store.Vacancy.Since, v.Probes.StartedAt = testNow-testTTL, testNow-200*time.Millisecond
 		}, false},
 		"the degraded member has a higher priority": {func(v *View) {
 			degrade(v, "c", rejected)

@@ -31,6 +31,11 @@ func memberDataRows() []row {
 			with: func(v *View) { primary(v); v.Local.Server = ServerStarting },
 		},
 		{
+			name: "a key that has outlived this member's leader lease", view: abandonedKey(),
+			rule: "member.release_abandoned_key", problem: true,
+			want: []Action{ReleaseAbandonedKey{Key: abandonedKey().Store.Cluster.Leader}},
+		},
+		{
 			name: "an unowned key with this member's name allows only reads", view: downStandby(),
 			rule: "member.unowned_leader_key", problem: true,
 			with: func(v *View) { v.Store.Cluster.Leader = Leader{Present: true, Name: "b", ModRevision: 95, Lease: 99} },

@@ -176,10 +176,22 @@ var followerRules = []rule{
 		},
 	},
 	{
+		id: "member.release_abandoned_key",
+		doc: "The leader key has outlived this member's leader lease, usually because the consensus store was " +
+			"unavailable. The key is proven to have been this server's, which is now a standby, so this member " +
+			"releases it and takes part in the election (hazard 28).",
+		when: (*View).mayReleaseAbandoned,
+		then: func(v *View) Plan {
+			return problem("releasing the leader key because this member's leader lease has ended",
+				"a response from the consensus store", ReleaseAbandonedKey{Key: v.Store.Cluster.Leader})
+		},
+	},
+	{
 		id: "member.unowned_leader_key",
 		doc: "The leader key contains this member's name, but this agent has no leader lease for it. Either " +
 			"this member's lease has ended, or another agent with the same name wrote the key. This member neither " +
-			"renews nor adopts the key, and waits for it to expire (hazard 8).",
+			"renews nor adopts the key (hazard 8). It starts PostgreSQL as a standby and fails the heartbeats of " +
+			"synchronous standbys, so that they can elect a leader before the key expires.",
 		when: func(v *View) bool { return v.otherLeads() && v.Store.Cluster.Leader.Name == v.Self.Name },
 		then: waitForOwnName,
 	},

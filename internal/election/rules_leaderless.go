@@ -317,20 +317,16 @@ var raceRules = []rule{
 	},
 	{
 		id: "race.wait_better",
-		doc: "In an asynchronous cluster, this member waits for a better candidate that may be ready soon: " +
-			"up to one `ttl` for a member with " +
-			"more WAL whose server is starting, up to five seconds for a member with more WAL that cannot reach " +
-			"the consensus store yet, and one second for a less degraded member, or one with a higher " +
-			"`failover_priority`, that has not responded yet or is still receiving the WAL of a clean shutdown. It " +
-			"waits two seconds for a registered standby that does not respond and may have more WAL. It waits for " +
-			"a last leader that is not ready in two further cases: up to " +
-			"one `ttl` if it may have more WAL and this agent has just started, and up to five seconds if " +
-			"this member's own lease has just expired too.",
+		doc: "In an asynchronous cluster, this member waits up to one `ttl` for a member that may have more WAL and " +
+			"is probably alive: one that has reported during this election that it can lead soon, a registered " +
+			"standby that does not respond, or the last leader after an outage of the whole cluster. It waits one " +
+			"second for a less degraded member, or one with a higher `failover_priority`, that has not responded " +
+			"yet or is still receiving the WAL of a clean shutdown.",
 		when: func(v *View) bool { why, _ := awaitedCandidate(v); return v.noLeader() && why != "" },
 		then: func(v *View) Plan {
 			why, left := awaitedCandidate(v)
 			return waits("waiting for a better candidate: "+why,
-				"that member becoming ready or unresponsive, or "+ago(left)+" of waiting", probeAgain(v)...).wake(min(raceRetry, left))
+				"that member becoming ready, or "+ago(left)+" of waiting", probeAgain(v)...).wake(min(raceRetry, left))
 		},
 	},
 	{

@@ -15,6 +15,8 @@ type Store struct {
 	Revision int64
 	Vacancy  Vacancy
 	Rollback Rollback
+	// KeyAtStop is the leader key that an earlier agent process could not release after it had stopped its server.
+	KeyAtStop Leader
 	// OldConfig is true if the dynamic configuration in the store is older than the one that this agent uses.
 	OldConfig bool
 	// ConfigUnread is true if the configuration in the store cannot be parsed. It might define a standby cluster.

@@ -46,6 +46,8 @@ type Self struct {
 	StatefulSets []string
 	// MayBootstrap is true if the local configuration has a bootstrap section that describes the cluster to create.
 	MayBootstrap bool
+	// CustomBootstrap is true if a command replaces initdb. Such a command may start a server.
+	CustomBootstrap bool
 	// BootstrapMembers is how many members, including this one, must have an empty data directory before a new
 	// cluster is created.
 	BootstrapMembers int

@@ -116,14 +116,14 @@ func (m *Member) won(ctx context.Context, l lease.Lease, res dcs.TxnResult) erro
 		m.log.Info("the consensus store's term changed while acquiring the leader key; verifying ownership")
 		return nil
 	}
-	return m.take(ctx, leadership, false)
+	return m.take(ctx, leadership)
 }
 
-// take records a new leader lease or bootstrap claim, and arms the fencer with it.
-func (m *Member) take(ctx context.Context, leadership election.LeaderLease, claim bool) error {
+// take records a new leader lease and arms the fencer with it.
+func (m *Member) take(ctx context.Context, leadership election.LeaderLease) error {
 	voters := false
 	m.With(func() {
-		m.Won(leadership, claim)
+		m.Won(leadership, false)
 		_, voters = m.lastQuorumHeartbeat()
 	})
 	if err := m.armWon(ctx, leadership); err != nil {
@@ -217,7 +217,7 @@ func (m *Member) adopt(ctx context.Context, revision int64) error {
 			m.takenFromLive(true)
 		}
 	})
-	return m.take(ctx, leadership, false)
+	return m.take(ctx, leadership)
 }
 
 // restoreLeaderKey overwrites the old leader key in a store that was rolled back. It then adopts the key with a proof

@@ -43,7 +43,11 @@ func (m *Member) claimBootstrap(ctx context.Context, reclaim bool, seen election
 	}
 	m.wrote(&m.steps.win, "", res.Revision)
 	leadership, _ := l.LeaderLease(res.Revision, res.RaftTerm)
-	return m.take(ctx, leadership, true)
+	m.With(func() { m.Won(leadership, true) })
+	if m.now().Self.CustomBootstrap {
+		return m.armWon(ctx, leadership)
+	}
+	return nil // the fencer is armed when the server starts, because it would kill initdb after a late renewal
 }
 
 // checkNoMemberHasData returns an error if the store shows that another member has data. In that case the cluster is
@@ -209,5 +213,5 @@ func (m *Member) publishCluster(ctx context.Context, claim int64, copied bool) e
 		m.With(func() { m.Won(election.LeaderLease{}, false) })
 		return nil // the leader key is attached to this member's lease, so it will be adopted after a proof of ownership
 	}
-	return m.take(ctx, leadership, false)
+	return m.take(ctx, leadership)
 }

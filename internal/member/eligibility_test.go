@@ -20,9 +20,9 @@ func TestEligibilityCache_ToleratesMissedProbe(t *testing.T) {
 			t.Errorf("%+v: got %+v", round, replies[0].Pending)
 		}
 	}
-	kept["b"] = cachedEligibility{now - eligibilityTTL, report}
+	kept["b"] = cachedEligibility{now - time.Second, report}
 	replies := []election.Probe{{Name: "b"}}
 	if kept.Update(now, replies, func(int) bool { return false }); replies[0].Pending != (election.PendingCandidate{}) {
-		t.Errorf("cached report still used after %s: %+v", eligibilityTTL, replies[0])
+		t.Errorf("cached report of an earlier vacancy was used: %+v", replies[0])
 	}
 }

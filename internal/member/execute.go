@@ -67,6 +67,12 @@ func (m *Member) executeLeadership(v *election.View, act election.Action) bool {
 		m.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error { return m.adopt(ctx, act.Revision) })
 	case election.ReleaseLeader:
 		m.Once(&s.release, StoreTimeout, func(ctx context.Context) error { return m.release(ctx, act.Why) })
+	case election.ReleaseAbandonedKey:
+		if !m.written(&s.release, "", v.Store.Cluster.Revision) {
+			m.onceHolding(&s.win, &s.release, StoreTimeout, func(ctx context.Context) error {
+				return m.releaseAbandoned(ctx, v, act)
+			})
+		}
 	case election.Resign:
 		m.Once(&s.resign, 2*StoreTimeout, func(ctx context.Context) error { return m.resign(ctx, v, act.Why) })
 	case election.DeleteUnleasedKey:

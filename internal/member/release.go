@@ -68,6 +68,16 @@ func (m *Member) release(ctx context.Context, why string) error {
 	return nil
 }
 
+// releaseAbandoned releases a leader key for which this member has no leader lease. The caller must hold the step win,
+// which alone can return to an earlier lease. A delayed request is then harmless: the key is never adopted.
+func (m *Member) releaseAbandoned(ctx context.Context, v *election.View, act election.ReleaseAbandonedKey) error {
+	if leadership, id := m.LeaderLease(); leadership.Held() || id == act.Key.Lease {
+		return errors.New("did not release the leader key: its lease is in use again")
+	}
+	txn, _ := dcs.ForAction(v, act)
+	return m.write(ctx, &m.steps.release, "", txn)
+}
+
 // addShutdownCheckpoint adds the end of the WAL to rec, and returns the status to publish. It returns nil unless the server
 // was shut down cleanly.
 func (m *Member) addShutdownCheckpoint(rec *election.Release) *election.Status {

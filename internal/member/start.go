@@ -108,9 +108,11 @@ func (m *Member) reload(ctx context.Context) error {
 func (m *Member) applyConfig(ctx context.Context, v *election.View) error {
 	standby := v.Local.Role != election.RolePrimary
 	var up Upstream
-	if standby {
-		m.With(func() { up = m.Upstream })
-	}
+	m.With(func() {
+		if standby && !m.Freeze.Recorded { // a restarted agent has loaded the upstream from before the freeze
+			up = m.Upstream
+		}
+	})
 	changed, err := m.WriteFiles(v, standby, up)
 	if err != nil {
 		return err

@@ -101,7 +101,8 @@ type State struct {
 	// LostLeader is the revision of the leader key whose holder this member cannot reach, or zero. Another voter that
 	// cannot reach it either may freeze.
 	LostLeader int64
-	// Resigned is true while this member gives up the leader key of a stalled server.
+	// Resigned is true while this member gives up the leader key of a stalled server, or is named in a leader key with
+	// which it cannot lead.
 	Resigned bool
 
 	Server      ServerState

@@ -84,11 +84,10 @@ type pghaStatus struct {
 	Pending           *pendingStatus    `json:"eligible_soon,omitempty"`
 }
 
-// pendingStatus is the end of the WAL of a member that cannot become the leader yet. Location is zero if unknown.
+// pendingStatus is the end of the WAL of a member that may soon become the leader. Location is zero if unknown.
 type pendingStatus struct {
 	Timeline election.Timeline `json:"timeline,omitempty"`
 	Location election.LSN      `json:"location,omitempty"`
-	NoStore  bool              `json:"without_store,omitempty"`
 }
 
 // frozenStatus describes the freeze of a member that has voted or is about to.
@@ -200,7 +199,7 @@ func (m snapshot) pgha() *pghaStatus {
 		p.Leader = m.View.Leader
 	}
 	if n := m.Pending; n.Expected {
-		p.Pending = &pendingStatus{n.Timeline, n.LSN, n.NoStore}
+		p.Pending = &pendingStatus{n.Timeline, n.LSN}
 	}
 	if s.UpstreamSeen > 0 {
 		age := (m.now - s.UpstreamSeen).Milliseconds()

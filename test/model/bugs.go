@@ -34,6 +34,8 @@ const (
 	BugDownEarly
 	// BugAdoptByValue adopts any leader key that contains the member's name (B9).
 	BugAdoptByValue
+	// BugReleaseByName releases any leader key that contains the member's name as abandoned.
+	BugReleaseByName
 	// BugVoteAfterRestart casts a vote before all local WAL is replayed (B10).
 	BugVoteAfterRestart
 	// BugVoteBeforeStopped casts a vote while the WAL receiver is still running (B10).

@@ -63,6 +63,10 @@ func bugCases() []bugCase {
 			[]violation{violTwoWriters, violFence, violEarlyAcquire},
 		},
 		{
+			"released by name", BugReleaseByName, async(2, map[budget]int{budGhost: 1}),
+			[]violation{violTwoWriters, violEarlyAcquire},
+		},
+		{
 			"B10 voted before replay ended", BugVoteAfterRestart,
 			quorum(3, 1, map[budget]int{budCommit: 1, budFreeze: 2, budServerCrash: 1}), lost,
 		},

@@ -34,6 +34,7 @@ type viewKey struct {
 	syncRev     revision
 	changing    changing
 	tok         token
+	ghostLease  leaseID // the lease of another node with the same name
 	promise     uint8
 	server      serverState
 	clean       uint8
@@ -84,6 +85,9 @@ func (w *world) key(s *State, i int) viewKey {
 		k.end--
 		k.timeline = m.wal.e[k.end-1].timeline()
 	}
+	if int(s.ghost.member) == i {
+		k.ghostLease = s.ghost.lease
+	}
 	k.streams = flag(s.streams(i))
 	for j := range w.n {
 		if j == i {
@@ -123,6 +127,10 @@ func (w *world) view(k *viewKey) election.View {
 			},
 		},
 		Fencer: election.Fencer{Alive: true, Armed: k.tok.armed != 0},
+	}
+	// The state omits tokens that have ended. Assuming one for every key that this node has held allows more releases.
+	if l := c.Leader; l.Name == nameOf(i) && (leaseID(l.Lease) != k.ghostLease || w.cfg.Bug == BugReleaseByName) {
+		v.Fencer.Revision, v.Fencer.Lease = l.ModRevision, l.Lease
 	}
 	if k.promise != 0 {
 		v.Fencer.PromiseUntil = worldNow + time.Second

@@ -84,6 +84,9 @@ func newAgent(n *node) *agent {
 		Log: a.logger(),
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
+	// The bootstrap method matters only if faults occur during the bootstrap.
+	usesInitdb := n.w.cfg.InitTime > 0 || n.w.cfg.Early && n.index%2 == 0
+	a.Self.CustomBootstrap = !usesInitdb
 	if n.w.cfg.Features {
 		a.Self.APIURL = n.api
 	}
@@ -93,6 +96,7 @@ func newAgent(n *node) *agent {
 	a.configure()
 	a.Upstream = n.kept
 	a.Known.Cluster.LeaderEpoch, a.Known.Revision = n.leaderEpoch, n.leaderEpoch.ModRevision
+	a.Known.KeyAtStop = n.keyAtStop
 	a.Unread = true // the previous agent may have crashed between writing the files and the reload
 	if rec := n.freezeRecord; rec != nil && !a.w.bug(BugForgetFreeze) {
 		since := rec.Since
@@ -179,6 +183,9 @@ func (s adapter) AfterActions(_ context.Context, v *election.View, p *election.P
 	}
 	if p.Rule != "stop.done" || s.Job.Kind != election.JobNone {
 		return 0, nil
+	}
+	if key, ok := election.KeyAtStop(v); ok {
+		s.n.keyAtStop = key
 	}
 	s.note("agent stopped cleanly")
 	s.w.after(0, s.kill)

@@ -20,6 +20,8 @@ const (
 	BugKeepAliveAlone        Bug = "keep-alive alone"        // A keep-alive is accepted as proof of owning the leader key.
 	BugIgnoreTerm            Bug = "ignore the raft term"    // A keep-alive response from a deposed etcd leader is accepted.
 	BugAdoptByValue          Bug = "adopt by value"          // A member adopts any leader key that contains its name.
+	// A member releases a key as abandoned although it can still adopt it.
+	BugReleaseAdoptable Bug = "release of an adoptable key"
 	// A deleted leader key is acquired without proof that its lease expired.
 	BugAcquireOnDelete Bug = "acquire on delete"
 	BugPromoteUnarmed  Bug = "promote unarmed" // Start and promotion proceed without an armed fencer.
@@ -231,6 +233,11 @@ func (a *agent) injectPlan(v *election.View, p *election.Plan) {
 		if !v.LeaderLease.Held() && leader.Present && leader.Name == v.Self.Name && idle && a.Lease.ID != 0 {
 			a.Won(election.LeaderLease{Revision: leader.ModRevision, Lease: leader.Lease, Sent: a.now(), TTL: a.Policy.TTL},
 				false)
+		}
+	case BugReleaseAdoptable:
+		if !v.LeaderLease.Held() && leader.Present && leader.Lease == v.Fencer.Lease {
+			txn, _ := dcs.ForAction(v, election.ReleaseAbandonedKey{Key: leader})
+			a.applyAsync(txn)
 		}
 	case BugCloneOnGuess:
 		i := slices.IndexFunc(v.Probes.Responses, func(o election.Probe) bool { return o.Responded })

@@ -46,6 +46,10 @@ func leaseBugs() []seededBug {
 			bug: BugAcquireOnDelete, check: []string{ExpiryRelease, OneWriter},
 			kinds: []string{"delete leader", "isolate", "cut from store"},
 		},
+		{
+			bug: BugReleaseAdoptable, check: []string{ExpiryRelease, OneWriter},
+			kinds: []string{"store down", "switchover", "cut from store"}, tune: lateResponses,
+		},
 		{bug: BugPromoteUnarmed, check: []string{ArmedFirst}, kinds: []string{"isolate", "power off", "kill everything"}},
 		{
 			bug: BugPromoteAfterDeadline, check: []string{TimeFence, ArmedFirst, OneWriter, ExpiryRelease}, from: 137,

@@ -272,7 +272,7 @@ func (c *checks) noteOffers(n *node, v *election.View) {
 	n.offers = nil
 	gap, rel := v.Store.Vacancy, v.Store.Cluster.Release
 	released := rel.LeaderRevision != 0 && (gap.Revision == 0 || rel.LeaderRevision == gap.Revision)
-	if v.Now-gap.Since >= 5*time.Second || v.Now-gap.Since >= v.Policy.TTL || released ||
+	if v.Now-gap.Since >= v.Policy.TTL || released && rel.Reason != election.ReasonAbandoned ||
 		!v.Store.Cluster.Failover.IsZero() {
 		return
 	}

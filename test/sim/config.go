@@ -9,6 +9,9 @@ import (
 
 // Config holds the parameters of one simulation. Random derives a Config from a seed.
 type Config struct {
+	// InitTime is added to the duration of initdb.
+	InitTime time.Duration
+
 	Members      int
 	TTL          time.Duration
 	Extra        float64 // safety margin above its minimum, as a fraction of the ttl

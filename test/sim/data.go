@@ -219,7 +219,7 @@ func (s adapter) CopyRemote(ctx context.Context, _ election.Source) error {
 func (s adapter) Init(ctx context.Context) error {
 	w, n := s.w, s.n
 	n.clear()
-	if !s.Sleep(ctx, w.between(500*time.Millisecond, 3*time.Second)+n.slowDisk()) {
+	if !s.Sleep(ctx, w.cfg.InitTime+w.between(500*time.Millisecond, 3*time.Second)+n.slowDisk()) {
 		return ctx.Err()
 	}
 	n.disk, n.newestTL = w.newDisk(), 1

@@ -53,9 +53,10 @@ type node struct {
 	agentStarts  int // number of agent starts
 	// leaderEpoch is the newest leader epoch that an agent on this node has seen.
 	leaderEpoch election.LeaderEpoch
-	names       int     // number of renames in the configuration file
-	api         string  // the agent's REST API URL
-	version     version // the installed version
+	keyAtStop   election.Leader // see election.KeyAtStop
+	names       int             // number of renames in the configuration file
+	api         string          // the agent's REST API URL
+	version     version         // the installed version
 
 	health health
 

@@ -116,6 +116,7 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (probes []
 			names = append(names, m.Name)
 		}
 	}
+	vacantSince := s.Known.Vacancy.Since
 	responses := requestAll(ctx, s, names, probeTime, func(t *task, b *agent, name string) election.Probe {
 		t.sleep(b.w.tail(time.Millisecond, 50*time.Millisecond))
 		b.ObserveNow(b.ctx())
@@ -127,7 +128,7 @@ func (s adapter) Probe(ctx context.Context, others []election.Member) (probes []
 		pr.Name = m.Name
 		probes = append(probes, pr)
 	}
-	s.soon.Update(s.now(), probes, func(i int) bool {
+	s.soon.Update(vacantSince, probes, func(i int) bool {
 		_, ok := responses[probes[i].Name]
 		return ok
 	})

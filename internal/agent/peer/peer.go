@@ -98,7 +98,7 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	if p.eligibility == nil {
 		p.eligibility = member.EligibilityCache{}
 	}
-	p.eligibility.Update(p.Clock(), responses, func(i int) bool { return probes[i].Err == nil })
+	p.eligibility.Update(gap.Since, responses, func(i int) bool { return probes[i].Err == nil })
 	led, _ := election.Probes{Responses: responses}.Response(gone.Name)
 	report := led.Responded && led.Role == election.RolePrimary && p.unfencedAt != gap.Since
 	if report {

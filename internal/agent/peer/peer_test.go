@@ -171,7 +171,7 @@ func TestProbe_IncludesMembersWithoutKeys(t *testing.T) {
 	serve := func(scope, name string) election.Member {
 		srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			_, _ = io.WriteString(w, `{"state":"stopped","role":"demoted","patroni":{"version":"4.1.4","scope":"`+scope+`","name":"`+name+`"},
-				"pgha":{"version":"1","eligible_soon":{"timeline":3,"location":200,"without_store":true}}}`)
+				"pgha":{"version":"1","eligible_soon":{"timeline":3,"location":200}}}`)
 		}))
 		t.Cleanup(srv.Close)
 		return election.Member{Name: name, APIURL: srv.URL + "/patroni"}
@@ -183,7 +183,7 @@ func TestProbe_IncludesMembersWithoutKeys(t *testing.T) {
 	c := serve("main", "c")
 	facts.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "c", APIURL: c.APIURL}, {Name: "b", APIURL: "http://elsewhere"}}
 	received := election.Probes{Responses: p.Probe(t.Context(), facts.OtherMembers())}
-	want := election.PendingCandidate{Expected: true, Timeline: 3, LSN: 200, NoStore: true}
+	want := election.PendingCandidate{Expected: true, Timeline: 3, LSN: 200}
 	for name, want := range map[string]election.PendingCandidate{"b": want, "c": want, "d": {}, "a": {}} {
 		if p, _ := received.Response(name); p.Responded || p.Pending != want {
 			t.Errorf("%s: got %+v, want %+v", name, p, want)

@@ -154,6 +154,7 @@ func selfOf(c *config.Config) election.Self {
 	s := election.Self{
 		Name: c.Name, APIURL: APIURL(c), Tags: dcs.DecodeTags(c.Tags),
 		MayBootstrap: c.Bootstrap != nil, BootstrapMembers: c.Pgha.BootstrapMembers,
+		CustomBootstrap: c.Bootstrap != nil && c.Bootstrap.Method != InitdbMethod,
 	}
 	if c.Pgha.Kubernetes.RoleLabel != "" {
 		s.StatefulSets = append([]string{election.StatefulSetOf(c.Name)}, c.Pgha.Kubernetes.StatefulSets...)

@@ -25,6 +25,8 @@ const (
 	storeFile    = "store.json" // ID of the last etcd cluster used
 	dynamicFile  = config.SavedDynamicFile
 	epochFile    = "leader_epoch.json"
+	// keyAtStopFile holds the last leader key that a stopping agent could not release.
+	keyAtStopFile = "key_at_stop.json"
 	// patroniDynamicFile is Patroni's, in the data directory (row C-011).
 	patroniDynamicFile = "patroni.dynamic.json"
 	// slotUsersFile lists the members that have replication slots.
@@ -97,6 +99,18 @@ func epochPath(c *config.Config) string { return c.Namespace + "/" + c.Scope }
 func (f *Facts) loadLeaderEpoch(stateDir string, c *config.Config) {
 	if kept := loadState[savedLeaderEpoch](stateDir, epochFile); kept.Path == epochPath(c) {
 		f.saved.epoch, f.Known.Cluster.LeaderEpoch, f.Known.Revision = kept.LeaderEpoch, kept.LeaderEpoch, kept.LeaderEpoch.ModRevision
+		f.Known.KeyAtStop = loadState[election.Leader](stateDir, keyAtStopFile)
+	}
+}
+
+// SaveKeyAtStop records a leader key that the exiting agent could not release, so that the next agent process can.
+func (s *Server) SaveKeyAtStop(v *election.View) {
+	key, unreleased := election.KeyAtStop(v)
+	if !unreleased {
+		return
+	}
+	if err := saveState(s.pg, keyAtStopFile, key); err != nil {
+		s.Log.Warn("could not record the unreleased leader key; the next start may wait for its expiry", zap.Error(err))
 	}
 }
 

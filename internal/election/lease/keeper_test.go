@@ -38,6 +38,10 @@ func TestNext_SelectsRequest(t *testing.T) {
 	t.Parallel()
 	claimed := withLease()
 	claimed.Won(election.LeaderLease{Revision: 9, Lease: 7, Sent: began, TTL: ttl}, true)
+	populating := claimed
+	populating.ArmedFor(9, 1)
+	bootstrapping := at(began + ttl)
+	bootstrapping.Bootstrapping = true
 	late := began + ttl // past every deadline of the initial proof
 	for _, c := range []struct {
 		name string
@@ -50,7 +54,8 @@ func TestNext_SelectsRequest(t *testing.T) {
 		{"a lease, late", withLease(), at(late), lease.KeepAlive},
 		{"a claim", claimed, at(began), lease.ProveClaim},
 		{"an unused claim", claimed, at(late), lease.DropClaim},
-		{"a claim whose job has lost the store", claimed, func() lease.Env { e := at(late); e.Bootstrapping = true; return e }(), lease.Wait},
+		{"a late claim during initdb", claimed, bootstrapping, lease.ProveClaim},
+		{"a late claim with a server", populating, bootstrapping, lease.Wait},
 		{"the leader key", leading(), at(began), lease.Prove},
 		{"a leader key that was not proven in time", leading(), at(late), lease.Wait},
 		{"the same while paused", leading(), func() lease.Env { e := at(late); e.Paused = true; return e }(), lease.Prove},

@@ -65,7 +65,9 @@ func (k *Keeper) Next(e Env) Round {
 	}
 	r.Retry = max(r.Interval/8, 50*time.Millisecond)
 	end := k.Leadership.DemoteAt(e.Margin)
-	if k.Leadership.Held() {
+	// No server runs under a claim while the fencer is not armed, so a late renewal can still extend it.
+	hasDeadline := !k.Claim || k.Armed != 0
+	if k.Leadership.Held() && hasDeadline {
 		// Allow most of the remaining time, for a slow store. A single stalled endpoint does not use it up, because the
 		// other endpoints are tried concurrently.
 		r.Timeout = max((end-e.Now)*2/3, 100*time.Millisecond)
@@ -76,7 +78,7 @@ func (k *Keeper) Next(e Env) Round {
 		r.Do, r.Timeout = Grant, GrantTimeout(e.TTL)
 	case over && k.Claim && !e.Bootstrapping:
 		r.Do = DropClaim
-	case over && !e.Paused:
+	case over && hasDeadline && !e.Paused:
 		r.Do = Wait
 	case k.holdsForeignKey(e):
 		r.Do = Abandon

@@ -200,7 +200,6 @@ func parsePgha(o object) PeerPgha {
 	if s, ok := parseObject(o["eligible_soon"]); ok {
 		p.Pending = election.PendingCandidate{
 			Expected: true, Timeline: get[election.Timeline](s, "timeline"), LSN: get[election.LSN](s, "location"),
-			NoStore: get[bool](s, "without_store"),
 		}
 	}
 	return p

@@ -24,6 +24,33 @@ func (a *Agent) Promotion() (timeline election.Timeline, lastCommit time.Time, h
 	return timeline, lastCommit, held
 }
 
+// NextObservation implements rolechange.Server.
+func (a *Agent) NextObservation() <-chan struct{} { return a.server.NextObservation() }
+
+// Sample implements rolechange.Server.
+func (a *Agent) Sample() rolechange.Sample {
+	s := rolechange.Sample{Now: a.Now(), Wall: time.Now(), Rejecting: a.Has(server.SourceWrites)}
+	s.LeaderUntil = a.LeaderUntil()
+	a.facts.With(func(f *server.Facts) {
+		l, o := &f.Local, &f.Observation
+		s.ObservedAt, s.Interval = l.At, max(time.Second, f.ObservationInterval(s.Now))
+		s.Down = f.Doing != "" || l.Role == election.RoleStandby ||
+			l.Server == election.ServerDown || l.Server == election.ServerDying || l.Server == election.ServerStarting
+		s.Up = !s.Down && f.Responding && (s.LeaderUntil != 0 || f.Policy.Pause)
+		s.Started, s.Checkpointer = o.StartTime, o.CheckpointerPID
+		s.LastCommit, s.StandbyWait = o.ReplayTime, o.StandbyWait
+		s.Rejecting = s.Rejecting || f.RefusesSessions()
+		if c := o.Commits; c != nil && c.WAL && len(c.Blocked) > 0 {
+			s.WALWait = c.Flush
+		}
+	})
+	var v election.View
+	if a.m.View(&v); election.ReportsStall(&v) {
+		s.Stall = v.Local.Stall
+	}
+	return s
+}
+
 // observeEvents logs the changes of the cluster that concern every member.
 func (a *Agent) observeEvents(v *election.View, p *election.Plan) {
 	if lost := a.roleChanges.Observe(v, p); lost != "" {

@@ -35,6 +35,8 @@ const (
 	KeyClaim = "pgha/claim"
 	// KeyRoleChanges holds the most recent changes of the leader (package rolechange). No decision depends on it.
 	KeyRoleChanges = "pgha/role_changes"
+	// KeyInterruptions is like KeyRoleChanges for interruptions of writes after which the same member was the leader.
+	KeyInterruptions = "pgha/interruptions"
 )
 
 // MemberKey returns the key of a member.

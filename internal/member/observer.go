@@ -107,6 +107,15 @@ func (m *Member) untilObservation(settling bool) (d time.Duration) {
 	return d
 }
 
+// ObservationInterval returns the longest time between two observations of a running server. The caller must hold the
+// lock.
+func (f *Facts) ObservationInterval(now election.Instant) time.Duration {
+	if f.Managed() && f.Local.Role == election.RolePrimary && f.NeedsCloseWatch(now) {
+		return min(f.Policy.LoopWait, observeCloseInterval)
+	}
+	return f.Policy.LoopWait
+}
+
 // NeedsCloseWatch reports whether a primary must be observed more often than every loop_wait. The caller must hold the
 // lock.
 func (f *Facts) NeedsCloseWatch(now election.Instant) bool {

@@ -69,6 +69,9 @@ type Observation struct {
 	CancelledWaits int `json:"-"`
 	Lowered        int `json:"lowered"`
 
+	// StandbyWait is how long the standbys have confirmed nothing since a commit was observed to wait for them.
+	StandbyWait time.Duration `json:"-"`
+
 	// Commits is nil on a standby.
 	Commits *CommitPath `json:"commits"`
 
@@ -184,6 +187,7 @@ type observer struct {
 	loaded  time.Time // configuration load time for which pending was read
 	pending []PendingSetting
 	waits   waitWatch
+	blocked standbyWait
 	// timeline and begin are the primary's current timeline and its start LSN.
 	timeline election.Timeline
 	begin    election.LSN
@@ -305,6 +309,7 @@ func (s *Status) observeOnce(ctx context.Context) (Observation, error) {
 	s.markUnproven(&obs)
 	if err == nil {
 		obs.CancelledWaits, err = s.cancelledWaits(ctx, obs, row.Waits)
+		obs.StandbyWait = o.blocked.observe(obs, len(row.Waits) > 0, time.Now())
 	}
 	if err != nil {
 		o.dropAfter(err)

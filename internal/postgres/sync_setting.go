@@ -332,6 +332,29 @@ func (w *waitWatch) observe(o Observation, waits []observedWait) (ended []observ
 	return ended
 }
 
+// standbyWait measures how long the standbys have not confirmed WAL for which a commit waited. It does not follow
+// sessions, because clients with a timeout cancel their waits.
+type standbyWait struct {
+	since     time.Time
+	confirmed election.LSN
+}
+
+func (w *standbyWait) observe(o Observation, waiting bool, now time.Time) time.Duration {
+	if w.since.IsZero() && !waiting {
+		return 0
+	}
+	confirmed, ok := confirmedBySet(o)
+	behind := ok && confirmed < o.FlushLSN
+	if behind && !w.since.IsZero() && confirmed <= w.confirmed { // it falls when a standby disconnects
+		return now.Sub(w.since)
+	}
+	*w = standbyWait{}
+	if behind && waiting {
+		*w = standbyWait{since: now, confirmed: confirmed}
+	}
+	return 0
+}
+
 // confirmedBySet returns the LSN up to which the synchronous standbys have acknowledged. It returns false if commits do
 // not wait, or if the WAL senders alone do not determine it, as with priority-based selection.
 func confirmedBySet(o Observation) (election.LSN, bool) {

@@ -147,6 +147,9 @@ func (all readings) addStore(ctx context.Context, c *cluster.Cluster) error {
 			losses++
 		case key == dcs.KeyRoleChanges:
 			all.add("store: role changes", reading{value: strings.Count(string(value), `"epoch"`), limit: rolechange.MaxRecords})
+		case key == dcs.KeyInterruptions:
+			count := strings.Count(string(value), `"cause"`)
+			all.add("store: interruptions", reading{value: count, limit: rolechange.MaxInterruptions})
 		case key == dcs.KeyHistory: // as in Patroni, it has one entry for each timeline
 		default:
 			keys, size = keys+1, size+len(value)

@@ -2,7 +2,7 @@
 //
 // A Tracker follows the decisions of the local member in memory. When that member has become the leader and accepts
 // writes, a Recorder logs the change, exports it as a metric and stores it. No decision depends on a record, and no
-// failover waits for one.
+// failover waits for one. The Recorder also stores each Interruption after which the same member leads.
 package rolechange
 
 import (
@@ -20,7 +20,7 @@ import (
 // MaxRecords is the number of records that are kept.
 const MaxRecords = 100
 
-// Cause is the reason for a role change.
+// Cause is the reason for a role change or an interruption.
 type Cause string
 
 // The causes of a role change.
@@ -33,13 +33,15 @@ const (
 	Restore        Cause = "restore"         // a point-in-time recovery was accepted
 )
 
-// Causes returns all causes.
+// Causes returns all causes of a role change.
 func Causes() []Cause {
 	return []Cause{Switchover, ManualFailover, LeaderLost, LeaderStopped, LeaderResigned, Restore}
 }
 
 // Planned reports whether the change was routine, as opposed to an incident.
-func (c Cause) Planned() bool { return c == Switchover || c == LeaderStopped || c == Restore }
+func (c Cause) Planned() bool {
+	return c == Switchover || c == LeaderStopped || c == Restore || c == Restart
+}
 
 // Record describes one change of the leader. Its JSON form is stored in etcd, and is documented output of pghactl.
 type Record struct {
@@ -122,6 +124,7 @@ func (r Record) Summary() string {
 		what = "resigned"
 	case Restore:
 		kind = "restore"
+	default:
 	}
 	if r.Timeline == r.FromTimeline { // the leader of a standby cluster is not promoted
 		return fmt.Sprintf("%s: leader %s %s, %s took over, timeline %d", kind, r.From, what, r.To, r.Timeline)
@@ -159,7 +162,7 @@ func (r Record) LossText() string {
 func Decode(s dcs.Snapshot) []Record {
 	losses := dcs.DecodeLosses(s)
 	records := []Record{}
-	for _, raw := range stored(s) {
+	for _, raw := range stored(s, dcs.KeyRoleChanges) {
 		var r Record
 		if json.Unmarshal(raw, &r) != nil || r.To == "" {
 			continue
@@ -175,8 +178,8 @@ func Decode(s dcs.Snapshot) []Record {
 }
 
 // stored returns the records undecoded, so that a rewrite keeps the fields of newer versions.
-func stored(s dcs.Snapshot) []json.RawMessage {
-	kv, _ := s.Get(dcs.KeyRoleChanges)
+func stored(s dcs.Snapshot, key string) []json.RawMessage {
+	kv, _ := s.Get(key)
 	var list []json.RawMessage
 	if json.Unmarshal(kv.Value, &list) != nil {
 		return nil
@@ -184,21 +187,30 @@ func stored(s dcs.Snapshot) []json.RawMessage {
 	return list
 }
 
+// entry is a Record or an Interruption.
+type entry interface {
+	appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error)
+}
+
 // appendTxn returns the transaction that adds r to the records in s and drops the oldest beyond MaxRecords. ok is false
 // if s already has r, for example after a write whose response was lost.
-func appendTxn(s dcs.Snapshot, r Record) (txn dcs.Txn, ok bool, err error) {
+func (r Record) appendTxn(s dcs.Snapshot) (txn dcs.Txn, ok bool, err error) {
 	if slices.ContainsFunc(Decode(s), func(o Record) bool { return o.Epoch == r.Epoch && o.Time.Equal(r.Time) }) {
 		return txn, false, nil
 	}
-	raw, err := json.Marshal(r)
+	return appendTo(s, dcs.KeyRoleChanges, r, MaxRecords)
+}
+
+func appendTo(s dcs.Snapshot, key string, e entry, limit int) (txn dcs.Txn, ok bool, err error) {
+	raw, err := json.Marshal(e)
 	if err != nil {
 		return txn, false, err
 	}
-	list := append(stored(s), raw)
-	value, err := json.Marshal(list[max(0, len(list)-MaxRecords):])
-	kv, _ := s.Get(dcs.KeyRoleChanges)
+	list := append(stored(s, key), raw)
+	value, err := json.Marshal(list[max(0, len(list)-limit):])
+	kv, _ := s.Get(key)
 	return dcs.Txn{
-		If:   []dcs.Cmp{{Key: dcs.KeyRoleChanges, Kind: dcs.CmpModRevision, Revision: kv.ModRevision}},
-		Then: []dcs.Op{{Key: dcs.KeyRoleChanges, Value: value}},
+		If:   []dcs.Cmp{{Key: key, Kind: dcs.CmpModRevision, Revision: kv.ModRevision}},
+		Then: []dcs.Op{{Key: key, Value: value}},
 	}, err == nil, err
 }

@@ -38,6 +38,10 @@ type Server interface {
 	// Promotion returns the server's timeline, and the commit time of the last transaction that it replayed as a
 	// standby, which is zero if there was none. held is false if the member has no leader lease.
 	Promotion() (timeline election.Timeline, lastCommit time.Time, held bool)
+	// Sample returns the current evidence on whether the server accepts writes.
+	Sample() Sample
+	// NextObservation returns a channel that is closed when the server has next been observed.
+	NextObservation() <-chan struct{}
 }
 
 // Recorder completes, logs, exports and stores the changes that a Tracker finds.
@@ -46,18 +50,24 @@ type Recorder struct {
 	server    Server
 	store     Store
 	durations *prometheus.HistogramVec
+	unsaved   chan Interruption
 }
 
-// Register adds the service that records the changes that tracker finds, and its metric.
+// Register adds the services that record role changes and interruptions, and the metric.
 func Register(host *feature.Host, tracker *Tracker, server Server) {
 	r := NewRecorder(tracker, server, host.Store)
 	host.AddService(r.Service())
+	host.AddService(feature.Service{Name: "interruption monitor", Run: r.monitor})
+	host.AddService(feature.Service{Name: "interruption records", Run: r.saveInterruptions})
 	host.Metrics.MustRegister(r.Collector())
 }
 
 // NewRecorder returns a Recorder that is not registered with an agent.
 func NewRecorder(tracker *Tracker, server Server, store Store) *Recorder {
-	return &Recorder{tracker: tracker, server: server, store: store, durations: newDurations()}
+	return &Recorder{
+		tracker: tracker, server: server, store: store, durations: newDurations(),
+		unsaved: make(chan Interruption, MaxInterruptions),
+	}
 }
 
 // Collector returns the histogram of the durations.
@@ -135,7 +145,7 @@ func (r *Recorder) save(ctx context.Context, log *zap.Logger, record Record) {
 	}
 }
 
-func (r *Recorder) trySave(ctx context.Context, record Record) error {
+func (r *Recorder) trySave(ctx context.Context, record entry) error {
 	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
 	defer cancel()
 	snapshot, err := r.store.Load(ctx)
@@ -145,7 +155,7 @@ func (r *Recorder) trySave(ctx context.Context, record Record) error {
 	if _, exists := snapshot.Get(dcs.KeyInitialize); !exists {
 		return errors.New("the cluster was removed from the consensus store")
 	}
-	txn, needed, err := appendTxn(snapshot, record)
+	txn, needed, err := record.appendTxn(snapshot)
 	if !needed {
 		return err
 	}

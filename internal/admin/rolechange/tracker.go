@@ -27,6 +27,7 @@ type Tracker struct {
 	outage   outage
 	stall    stall
 	changes  chan change
+	decided  decisions
 }
 
 // outage holds what the tracker has observed since the leader last appeared healthy.
@@ -89,11 +90,21 @@ func (t *Tracker) OutageSince() election.Instant {
 	return t.outage.estimate
 }
 
+// takeDecisions returns what has been decided since the previous call.
+func (t *Tracker) takeDecisions() decisions {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	decided := t.decided
+	t.decided = decisions{}
+	return decided
+}
+
 // Observe processes one decision, before it is executed. It returns the name of the leader if this decision is the
 // first to find that its key has disappeared without a release.
 func (t *Tracker) Observe(v *election.View, p *election.Plan) (lost string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.decided.observe(v, p)
 	c, self := &v.Store.Cluster, v.Self.Name
 	if t.leader == "" && !c.Leader.Present && c.LeaderEpoch.Holder != "" {
 		t.leader, t.revision, t.outage.late = c.LeaderEpoch.Holder, c.LeaderEpoch.ModRevision, true

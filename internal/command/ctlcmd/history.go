@@ -21,12 +21,15 @@ func newHistoryCmd(a *app) *cobra.Command {
 	var format string
 	cmd := &cobra.Command{
 		Use:   "history [CLUSTER]",
-		Short: "Show past failovers and switchovers",
+		Short: "Show past failovers, switchovers and interruptions of writes",
 		Long: `Show the last 100 changes of the leader, oldest first: the cause, who requested it, the time without
 writes and its phases, and the known data loss. After an asynchronous failover, the loss is known
 once the old leader has rejoined.
 
-Timelines that ended without such a record, for example under Patroni, are listed separately.
+The last 50 interruptions of writes after which the same member was the leader follow, such as
+restarts and stalls. Their duration is a range, because the agent observes its server at intervals.
+
+Timelines that ended without a record, for example under Patroni, are listed separately.
 With -f, the output is the timeline history in the format of patronictl.`,
 		Example: `  pghactl history
   pghactl history -o json`,
@@ -55,8 +58,11 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 		return a.historyCompat(c, format)
 	}
 	rows, changes := admin.History(c), admin.RoleChanges(c)
+	interruptions := rolechange.DecodeInterruptions(c.Snapshot)
 	if a.out.structured() {
-		return encode(a.env.stdout, a.out.format, map[string]any{"cluster": c.Scope, "history": rows, "role_changes": changes})
+		return encode(a.env.stdout, a.out.format, map[string]any{
+			"cluster": c.Scope, "history": rows, "role_changes": changes, "interruptions": interruptions,
+		})
 	}
 	w := a.env.colored(a.env.stdout)
 	unrecorded := slices.DeleteFunc(slices.Clone(rows), func(h admin.HistoryEntry) bool {
@@ -75,6 +81,7 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 		}
 	}
 	printLosses(w, rows)
+	printInterruptions(w, interruptions)
 	return nil
 }
 
@@ -110,6 +117,25 @@ func printRoleChanges(w io.Writer, changes []rolechange.Record) {
 			phases = append(phases, p.Name+" "+p.Duration.String())
 		}
 		return strings.Join(phases, ", ") + "; rule " + r.Rule + prefixed("\nrequested by ", r.Requester) + prefixed("\n", r.Detail)
+	}
+	t.render(w)
+}
+
+func printInterruptions(w io.Writer, interruptions []rolechange.Interruption) {
+	if len(interruptions) == 0 {
+		return
+	}
+	fmt.Fprintln(w, "\nInterruptions of writes without a change of the leader:")
+	t := table{cols: []column{
+		{title: "Ended (UTC)"},
+		{title: "Leader", wrap: true},
+		{title: "Cause"},
+		{title: "Duration"},
+		{title: "Detail", wrap: true},
+	}}
+	for _, i := range interruptions {
+		cause := strings.ReplaceAll(string(i.Cause), "_", " ")
+		t.rows = append(t.rows, []string{i.Time.UTC().Format(time.DateTime), i.Member, cause, i.DurationText(), i.Detail})
 	}
 	t.render(w)
 }

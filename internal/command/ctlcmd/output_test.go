@@ -49,6 +49,7 @@ func TestOutput_AllFieldsDocumented(t *testing.T) {
 		admin.Explanation{},
 		admin.HistoryEntry{},
 		rolechange.Record{},
+		rolechange.Interruption{},
 		admin.SwitchoverResult{},
 		admin.MemberResult{},
 		admin.PauseResult{},

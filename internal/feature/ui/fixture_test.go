@@ -71,6 +71,10 @@ func newFixture(names ...string) *fixture {
 		}
 		records[2].Requester = "admin (web UI, 192.0.2.5)"
 		f.keys[dcs.KeyRoleChanges] = encode(records)
+		f.keys[dcs.KeyInterruptions] = encode([]rolechange.Interruption{{
+			Time: records[2].Time.Add(time.Hour), Member: records[2].To, Cause: rolechange.StandbyWait,
+			Detail: "commits waited for synchronous standbys", MinMS: 7000, MaxMS: 9000,
+		}})
 	}
 	return f
 }

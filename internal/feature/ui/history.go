@@ -13,9 +13,10 @@ import (
 )
 
 type historyView struct {
-	Stale   *notice
-	Axis    *axis
-	Changes []changeRow // newest first
+	Stale         *notice
+	Axis          *axis
+	Changes       []changeRow               // newest first
+	Interruptions []rolechange.Interruption // newest first
 }
 
 type changeRow struct {
@@ -29,7 +30,8 @@ type changeRow struct {
 type phaseBar struct{ Name, Duration, X, Width string }
 
 func newHistoryView(f *frame) historyView {
-	v := historyView{Stale: staleNotice(f)}
+	v := historyView{Stale: staleNotice(f), Interruptions: rolechange.DecodeInterruptions(f.View.Source.Snapshot)}
+	slices.Reverse(v.Interruptions)
 	records := admin.RoleChanges(f.View.Source)
 	if len(records) == 0 {
 		return v

@@ -30,8 +30,8 @@ x-member: &member
   # A clean shutdown writes a checkpoint and hands over to a standby.
   stop_grace_period: 30m
   shm_size: 256m
-  # These limits keep CPU load and swapping from delaying the fencer. Enable them only if the engine may raise limits
-  # (usually when it runs as root); otherwise the containers do not start.
+  # These limits keep CPU load and swapping from delaying the fencer and the agent. Enable them only if the engine may
+  # raise limits (usually when it runs as root); otherwise the containers do not start.
   #ulimits: {rtprio: 20, memlock: -1}
   # Only the fencer uses this capability. It lets the kernel block PostgreSQL's port when the lease expires, even if the
   # whole container is frozen (pgha.network_fence).

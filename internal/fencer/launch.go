@@ -107,7 +107,10 @@ func Launch(ctx context.Context, opts Options, args []string) error {
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, AmbientCaps: sys.AmbientCapabilities()}
-	if err := cmd.Run(); err != nil {
+	if opts.Run == nil {
+		opts.Run = (*exec.Cmd).Run
+	}
+	if err := opts.Run(cmd); err != nil {
 		return fmt.Errorf("could not launch the fencer from %s (see %s): %w", cmd.Args[0], logFile.Name(), err)
 	}
 	return nil

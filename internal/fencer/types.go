@@ -3,6 +3,7 @@ package fencer
 import (
 	"errors"
 	"log/slog"
+	"os/exec"
 	"time"
 
 	"github.com/pgha/pgha/internal/fencer/internal/sys"
@@ -68,6 +69,8 @@ type Options struct {
 	// LaunchDelay is how long to wait for a fencer to listen before starting one. It gives a backup fencer time to
 	// start a replacement with the same capabilities.
 	LaunchDelay time.Duration
+	// Run, if set, replaces exec.Cmd.Run for starting a fencer.
+	Run func(*exec.Cmd) error
 	// ExtraArgs are appended to the fencer's command line.
 	ExtraArgs []string
 	// Log may be nil.

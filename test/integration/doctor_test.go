@@ -116,6 +116,7 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	// These depend on the machine that runs the test, or on the harness.
 	expected := []problem.Code{
 		doctor.BackupNotConfigured, doctor.DiskSpaceLow, doctor.EtcdFsyncSlow, doctor.FencerLowPriority, doctor.RemoveIPCEnabled,
+		doctor.AgentLowPriority,
 	}
 	for _, p := range r.Findings {
 		if slices.Contains(doctorCodes(), p.Code) && !slices.Contains(expected, p.Code) {
@@ -300,6 +301,7 @@ func TestDoctor_ProvokesEveryFinding(t *testing.T) {
 		finding{doctor.ClockOffset, "b", "ahead"},
 		finding{doctor.DiskSpaceLow, "b", "of 512 MiB"},
 		finding{doctor.FencerLowPriority, "a", ""},
+		finding{doctor.AgentLowPriority, "a", ""},
 		finding{doctor.NetworkFenceOff, "a", ""},
 		finding{doctor.PostgresTrustsNetwork, "a", "192.0.2.0"},
 		finding{certrenewal.CertificateExpiring, "a", "ctl.cacert"},

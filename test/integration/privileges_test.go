@@ -3,15 +3,18 @@
 package integration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 
+	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -93,5 +96,46 @@ func TestRoot_DoesNotRunProgramsOfPostgres(t *testing.T) {
 			t.Errorf("%s ran the program as %q (%v):\n%s", args[0], user, err, out)
 		}
 		_ = os.Remove(record)
+	}
+}
+
+// TestRoot_OnlyAgentHasPrecedence also replaces the fencers, because the agent starts new ones without capabilities.
+func TestRoot_OnlyAgentHasPrecedence(t *testing.T) {
+	t.Parallel()
+	o := netFenceOptions("auto")
+	o.Names, o.HAProxy = []string{"a"}, false
+	s := newScenario(t, o)
+	m := s.waitStable()
+	base, err := priority.NiceOf(0)
+	s.must(err)
+	raised := cmp.Or(base, priority.Nice) // the agent keeps a value that was chosen for it
+	s.checkNice(m, cluster.Postmaster|cluster.Backend, base)
+
+	old := m.PostmasterPID()
+	s.must(m.Kill9(s.ctx, cluster.Fencers|cluster.Postmaster|cluster.Backend))
+	s.must(s.WaitFor(s.ctx, promoteTimeout, "a new server", func(ctx context.Context) (bool, string) {
+		_, err := m.SQL(ctx, "SELECT 1")
+		return err == nil && m.PostmasterPID() != old, fmt.Sprint(err)
+	}))
+	s.checkNice(m, cluster.Postmaster|cluster.Backend, base)
+	s.checkNice(m, cluster.Agent, raised)
+	s.checkNice(m, cluster.StandIn, raised)
+}
+
+// checkNice checks the nice value of every thread of the given processes.
+func (s *scenario) checkNice(m *cluster.Member, kinds cluster.Kind, want int) {
+	s.Helper()
+	found, err := m.Processes(kinds)
+	if err != nil || len(found) == 0 {
+		s.Errorf("found no %s: %v", kinds, err)
+	}
+	for _, p := range found {
+		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", p.PID)) // it may have exited
+		for _, thread := range threads {
+			id, _ := strconv.Atoi(thread.Name())
+			if got, err := priority.NiceOf(id); err == nil && got != want {
+				s.Errorf("thread %d of %s has the nice value %d, want %d", id, kinds, got, want)
+			}
+		}
 	}
 }

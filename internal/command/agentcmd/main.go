@@ -15,6 +15,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/problem"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/command/setup"
@@ -85,6 +86,8 @@ type flags struct {
 	onStop      string
 	underInit   bool
 	user        string
+	// priorityErr is the result of priority.Raise, which runs before there is a log.
+	priorityErr error
 }
 
 func newCommand() *cobra.Command {
@@ -121,6 +124,9 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 				return generateConfig(cmd, path, f)
 			case f.checkConfig:
 				return checkConfig(cmd, path, f)
+			}
+			if os.Getpid() != 1 { // PID 1 becomes the fencer, which lowers the server's priority instead
+				f.priorityErr = priority.Raise()
 			}
 			if err := restrictPrivileges(f.user); err != nil {
 				return err

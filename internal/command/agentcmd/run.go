@@ -20,6 +20,7 @@ import (
 	"github.com/pgha/pgha/internal/agent/standin"
 	"github.com/pgha/pgha/internal/base/buildinfo"
 	"github.com/pgha/pgha/internal/base/errhint"
+	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/safetext"
 	"github.com/pgha/pgha/internal/command/logging"
 	"github.com/pgha/pgha/internal/config"
@@ -86,6 +87,9 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	defer logging.Flush(log.Logger)
 	if logFileErr != nil {
 		log.Warn("could not create the log file with the permissions in log.mode", zap.Error(logFileErr))
+	}
+	if f.priorityErr != nil {
+		log.Debug("could not raise the agent's priority", zap.Error(f.priorityErr))
 	}
 	scriptEnv, withheld, err := proc.ScrubEnvironment()
 	if err != nil {
@@ -219,7 +223,7 @@ func launchFencer(ctx context.Context, c *config.Config, opts fencer.Options) (*
 
 func fencerOptions(c *config.Config) (fencer.Options, error) {
 	program, err := fencer.OpenProgram()
-	o := fencer.Options{Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir, Program: program}
+	o := fencer.Options{Dir: c.Pgha.StateDir, DataDir: c.PostgreSQL.DataDir, Program: program, Run: priority.Run}
 	if c.Pgha.NetworkFence != config.NetworkFenceOff {
 		addrs, port := c.PostgreSQL.ListenAddresses()
 		o.NetFence = fencer.ListenEndpoint(addrs, port)
@@ -290,7 +294,12 @@ func serve(
 	go func() { done <- parts.agent.Run(actx) }()
 	notify(log, daemon.SdNotifyReady)
 	go parts.watchEtcd(ctx, log)
-	settled := time.AfterFunc(trimDelay, trimMemory)
+	settled := time.AfterFunc(trimDelay, func() {
+		trimMemory() // it cannot release locked pages
+		if err := priority.LockMemory(); err != nil {
+			log.Debug("could not lock the agent's memory", zap.Error(err))
+		}
+	})
 	defer settled.Stop()
 	return logExit(log, logs.ToStderr(), parts.handleSignals(ctx, f, sigs, standIn, acancel, done))
 }

@@ -246,7 +246,7 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 func isAdvice(p cluster.Problem) bool {
 	return p.Severity == problem.Info && slices.Contains([]problem.Code{
 		exposure.RESTAPIOpen, exposure.EtcdOpen, doctor.BackupUnverified, doctor.FencerLowPriority, doctor.NetworkFenceOff,
-		problem.OrphanedFiles,
+		doctor.AgentLowPriority, problem.OrphanedFiles,
 	}, p.Code)
 }
 

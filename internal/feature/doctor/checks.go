@@ -113,6 +113,10 @@ func (e *examination) checkFencer(f *Facts) {
 		e.add(f.Member, Codes().New(FencerLowPriority, "its fencer runs at normal priority, so an overloaded host can delay fencing").
 			WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does with AmbientCapabilities"))
 	}
+	if f.Fencer.AgentLowPriority {
+		e.add(f.Member, Codes().New(AgentLowPriority, "its agent has no precedence over PostgreSQL for the CPU").
+			WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does, and set no nice value"))
+	}
 	if f.Fencer.NetworkFence == "off" {
 		e.add(f.Member, Codes().New(NetworkFenceOff, "the network fence is off, so a primary whose fencers are frozen stays reachable").
 			WithRemedy("set pgha.network_fence: auto in its file; run systemctl restart pgha-agent, then pghactl restart %s %s", e.scope, f.Member))

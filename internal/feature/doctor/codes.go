@@ -21,6 +21,7 @@ const (
 	RemoveIPCEnabled      problem.Code = "remove_ipc_enabled"
 	FencerUnavailable     problem.Code = "fencer_unavailable"
 	FencerLowPriority     problem.Code = "fencer_low_priority"
+	AgentLowPriority      problem.Code = "agent_low_priority"
 	NetworkFenceOff       problem.Code = "network_fence_off"
 	PostgresTrustsNetwork problem.Code = "postgres_trusts_network"
 	SlotUnused            problem.Code = "slot_unused"
@@ -135,6 +136,11 @@ func memberCodes() problem.Catalog {
 			Code: FencerLowPriority, Severity: problem.Info, Title: "fencer runs at normal priority",
 			Explanation: "On an overloaded host, the fencer may wake up late. The safety margin covers short delays.",
 			Action:      "Give the agent `CAP_SYS_NICE`. The fencer gets it when both the agent and PostgreSQL have restarted.",
+		},
+		{
+			Code: AgentLowPriority, Severity: problem.Info, Title: "agent has no precedence over PostgreSQL",
+			Explanation: "Busy queries can delay heartbeats and lease renewals, which can cause a failover.",
+			Action:      "Give the agent `CAP_SYS_NICE`, remove any `Nice=` from its unit, and restart it.",
 		},
 		{
 			Code: NetworkFenceOff, Severity: problem.Info, Title: "network fence is off",

@@ -38,10 +38,12 @@ type Facts struct {
 	Errors map[string]string `json:"errors,omitempty"`
 }
 
-// Fencer describes the fencer's privileges.
+// Fencer describes the privileges of the fencer and its agent.
 type Fencer struct {
 	Priority     string `json:"priority"`      // fifo, nice or normal
 	NetworkFence string `json:"network_fence"` // off, ready, up or failed
+	// AgentLowPriority is true if the agent has no precedence over the running server for the CPU.
+	AgentLowPriority bool `json:"agent_low_priority,omitempty"`
 }
 
 // Volume is a file system that holds data, WAL, a tablespace or the embedded etcd.

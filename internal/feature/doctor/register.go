@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/dcs/etcd"
 	"github.com/pgha/pgha/internal/election"
@@ -39,7 +40,9 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *e
 			responds := fencerResponds(ctx, agent)
 			fencer, view := agent.Fresh(ctx).Fencer, agent.View()
 			view.Fencer.Alive = view.Fencer.Alive && responds
-			return view, Fencer{Priority: fencer.Priority, NetworkFence: fencer.NetFence}
+			return view, Fencer{
+				Priority: fencer.Priority, NetworkFence: fencer.NetFence, AgentLowPriority: competesWith(fencer.Postmaster),
+			}
 		},
 		Etcd: func(ctx context.Context) ([]etcd.Diagnosis, error) {
 			if store == nil {
@@ -54,6 +57,13 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *e
 		Root:             os.DirFS("/"), UID: os.Getuid(),
 	}
 	collector.route().Mount(host)
+}
+
+// competesWith reports whether a postmaster is running with at least the priority of this process.
+func competesWith(postmaster int) bool {
+	own, ownErr := priority.NiceOf(0)
+	server, err := priority.NiceOf(postmaster)
+	return postmaster != 0 && ownErr == nil && err == nil && server <= own
 }
 
 // fencerResponds returns when ctx ends, which a request to the fencer does not.

@@ -13,6 +13,7 @@ import (
 
 	"go.uber.org/zap"
 
+	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/wait"
 )
 
@@ -179,11 +180,8 @@ func startKeeper(job keeperJob) error {
 	cmd := exec.Command("/proc/self/exe", KeeperCommand) //nolint:noctx // it must outlive the agent
 	cmd.Args[0], cmd.Stdin, cmd.Stderr, cmd.Env = os.Args[0], read, os.Stderr, []string{"GOMAXPROCS=1"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	go func() { _ = cmd.Wait() }() // it logs its own failures
-	return nil
+	_, err = priority.Start(cmd) // it logs its own failures
+	return err
 }
 
 // RunKeeper is the main function of a detached keeper. It reads its job from input, and returns when that pause has

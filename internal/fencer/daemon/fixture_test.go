@@ -34,8 +34,7 @@ type fixture struct {
 	data    string
 	opts    fencer.Options
 	clients []*fencer.Client
-	fencers []int    // PIDs
-	under   []string // command prefix for a container's PID 1
+	fencers []int // PIDs
 	// cgroupBase is the cgroup of the fencers if it differs from that of the test.
 	cgroupBase string
 }

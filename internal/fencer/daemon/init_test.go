@@ -51,7 +51,7 @@ func startContainer(t *testing.T, b *fixture, agent ...string) *container {
 	c := &container{fixture: b}
 	self, err := os.Executable()
 	must(t, err)
-	args := slices.Concat(b.under, []string{self, "init", b.run, b.data}, agent)
+	args := slices.Concat([]string{self, "init", b.run, b.data}, agent)
 	c.cmd = exec.CommandContext(t.Context(), args[0], args[1:]...)
 	c.cmd.Env = append(os.Environ(), "PGHA_TEST_ROOT="+b.root)
 	c.cmd.Stdout, c.cmd.Stderr = &c.out, &c.out
@@ -182,10 +182,9 @@ func TestInit_ServerSurvivesFrozenAgent(t *testing.T) {
 	testContainedAgent(t, syscall.SIGSTOP)
 }
 
-// In most containers the fencer cannot raise its priority, so it lowers the server's.
+// In a container the agent cannot raise its priority, so the fencer lowers the server's.
 func TestInit_RenicesServer(t *testing.T) {
 	b := newFixture(t)
-	b.under = []string{"setpriv", "--bounding-set=-sys_nice", "--inh-caps=-sys_nice"}
 	self, err := os.Executable()
 	must(t, err)
 	c := startContainer(t, b, self, "contained", b.run, b.data, b.fakePostgres())

@@ -21,8 +21,8 @@ const (
 	// fifoLevel is above ordinary real-time work and below the kernel's watchdog threads.
 	fifoLevel = 20
 	bestNice  = -20
-	// serverNice lets the fencer run first and still leaves the server a fair share next to commands that are run in
-	// its container.
+	// serverNice lets the fencer and the agent run first and still leaves the server a fair share next to commands that
+	// are run in its container.
 	serverNice   = 5
 	memoryLimit  = 192 << 20
 	spareThreads = 6
@@ -94,11 +94,11 @@ func setSched(tid int, policy, level uint32, nice int32) error {
 	return unix.SchedSetAttr(tid, &attr, 0)
 }
 
-// reniceServer lowers the server's priority if the fencer cannot raise its own, as in most containers. Under a CPU
-// limit, busy backends could otherwise starve the fencer and keep responding for most of the safety margin. It applies
-// only in a container, where the server competes with nothing else.
+// reniceServer lowers the server's priority in a container, where the agent and usually the fencer cannot raise their
+// own. Busy backends could otherwise starve both, and keep responding for most of the safety margin. On a host, the
+// server would also yield to unrelated processes.
 func (s *server) reniceServer(pid int) error {
-	if !s.isInit || s.watch.priority != priorityNormal {
+	if !s.isInit {
 		return nil
 	}
 	if err := unix.Setpriority(unix.PRIO_PROCESS, pid, serverNice); err != nil {

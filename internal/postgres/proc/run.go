@@ -11,7 +11,6 @@ import (
 	"io"
 	"os"
 	"os/exec"
-	"runtime"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -21,6 +20,7 @@ import (
 	"go.uber.org/zap"
 	"golang.org/x/sys/unix"
 
+	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/base/stall"
 )
 
@@ -95,19 +95,7 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 		cmd.Stdout, cmd.WaitDelay = h.Stdout, drainTimeout
 	}
 	start := time.Now()
-	done := make(chan error, 1)
-	started := make(chan error, 1)
-	go func() {
-		// Pdeathsig fires when the forking thread exits, so keep the thread alive until Wait returns.
-		runtime.LockOSThread()
-		defer runtime.UnlockOSThread()
-		err := cmd.Start()
-		started <- err
-		if err == nil {
-			done <- cmd.Wait()
-		}
-	}()
-	err = <-started
+	done, err := priority.Start(cmd)
 	_ = writeEnd.Close() // the child has a duplicate
 	if err != nil {
 		return "", fmt.Errorf("%s: %w", h.Name, err)

@@ -16,6 +16,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/pgha/pgha/internal/base/priority"
 	"github.com/pgha/pgha/internal/postgres/datadir"
 )
 
@@ -129,14 +130,17 @@ func versionOutput(ctx context.Context, as *syscall.Credential, path, arg string
 	cmd.WaitDelay = time.Second // the child of a wrapper script can keep the pipes open
 	// In a new session, the program cannot type into the terminal of an administrator.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true, Credential: as}
-	out, err := cmd.Output()
-	if e, ok := errors.AsType[*exec.ExitError](err); ok {
-		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(string(e.Stderr))) // for example a missing library
+	var stdout strings.Builder
+	var stderr tailWriter
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	err := priority.Run(cmd)
+	if _, ok := errors.AsType[*exec.ExitError](err); ok {
+		err = fmt.Errorf("%w: %s", err, strings.TrimSpace(stderr.String())) // for example a missing library
 	}
 	if err != nil {
 		return "", fmt.Errorf("could not run %s %s: %w", path, arg, err)
 	}
-	return string(out), nil
+	return stdout.String(), nil
 }
 
 // Unprivileged returns the user postgres if this process is root, and otherwise nil. It never derives the user from the

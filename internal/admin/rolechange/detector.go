@@ -109,6 +109,8 @@ type detector struct {
 	walSince  election.Instant
 	current   *fault
 	lastEnd   election.Instant
+	// frozenAt is a time at which the agent did not run. Earlier observations do not show that writes have resumed.
+	frozenAt election.Instant
 }
 
 // observe processes a sample, before which the agent did not run for at least the time frozen. It returns an
@@ -132,7 +134,7 @@ func (d *detector) observe(s Sample, decided decisions, frozen time.Duration) (e
 	case c != nil && c.endedAt != 0 && s.ObservedAt-c.endedAt >= minDelay:
 		ended = d.finish(s)
 	}
-	if !s.Up {
+	if !s.Up || s.ObservedAt < d.frozenAt {
 		return ended
 	}
 	if c = d.current; c != nil && c.endedAt == 0 && (f == nil || f.down || f.cause == Frozen) {
@@ -185,7 +187,7 @@ func (d *detector) delay(s Sample, frozen time.Duration) *fault {
 	case !d.up.Up:
 	case frozen >= minDelay:
 		f := observed(Frozen, "the agent did not run, as on a paused host", s.Now-frozen, s.Now)
-		f.after = d.up.Now
+		f.after, d.frozenAt = d.up.Now, f.since
 		return f
 	case s.WALWait != 0 && s.ObservedAt-d.walSince >= minDelay:
 		return observed(Stalled, "commits waited for the WAL's disk", d.walSince, s.ObservedAt)

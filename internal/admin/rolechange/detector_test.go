@@ -38,6 +38,8 @@ func detect(script string) string {
 			s = base
 		case 'r': // recovery has replayed a commit from before the boot
 			s.LastCommit = s.Wall.Add(-time.Hour)
+		case '~': // the observation is from before the pause
+			s.ObservedAt -= frozen + time.Second
 		case '?':
 			s.Up = false
 		case 's':
@@ -68,6 +70,7 @@ func TestDetector_CausesAndDurations(t *testing.T) {
 		{"standbys", ".ssss..", "standby_wait 3s to 5s"},
 		{"disk", ".www?..", "stalled 2s to 5s"},
 		{"paused host", "..__...", "frozen 2s to 3s"},
+		{"fenced while frozen", "..__~Ld..", "lease_lost 4s to 6s"},
 		{"one fault leads to another", ".iiisss..", "isolated 5s to 7s"},
 		{"separate faults", ".ii.ss..", "isolated 1s to 3s; standby_wait 1s to 3s"},
 		{"demotion", ".iiiLdd..", "lease_lost 5s to 7s"},

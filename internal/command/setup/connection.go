@@ -51,10 +51,7 @@ func savedFailoverTimeout(stateDir string) time.Duration {
 // interval, or the keepalive at 4 s after the last response.
 func (p *plan) userTimeout() time.Duration {
 	failover := cmp.Or(p.failoverTimeout, config.DefaultFailoverTimeout)
-	if p.Pooler { // only these strings have keepalives
-		return max(time.Second, failover*7/5)
-	}
-	return max(time.Second, failover*6/5)
+	return max(time.Second, failover*7/5)
 }
 
 // connections returns the strings for writes and for reads.
@@ -63,7 +60,8 @@ func (p *plan) userTimeout() time.Duration {
 // and keepalives cover the wait for a result. The kernel responds to all of these, so they do not end a long statement or
 // a pause of the pooler, unless the client is blocked from sending for that long.
 func (p *plan) connections() (write, read connection) {
-	timeouts := fmt.Sprintf("&connect_timeout=2&tcp_user_timeout=%d", p.userTimeout().Milliseconds())
+	timeouts := fmt.Sprintf("&connect_timeout=2&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
+		p.userTimeout().Milliseconds())
 	build := func(port int, libpq, jdbc string) connection {
 		target := strings.Join(endpoints(p.clientHosts(), port), ",") + "/" + appDatabase +
 			"?sslmode=verify-full&sslrootcert=" + (&url.URL{Path: p.CAFile}).EscapedPath()
@@ -73,10 +71,8 @@ func (p *plan) connections() (write, read connection) {
 		}
 	}
 	if p.Pooler {
-		const keepalives = "&keepalives_idle=1&keepalives_interval=1"
-		return build(writePort, keepalives, ""), build(readPort, keepalives, "")
+		return build(writePort, "", ""), build(readPort, "", "")
 	}
-	// pgx would pass the keepalive settings to PostgreSQL, which rejects them.
 	return build(p.Port, "&target_session_attrs=read-write", "&targetServerType=primary"),
 		build(p.Port, "&target_session_attrs=prefer-standby", "&targetServerType=preferSecondary")
 }

@@ -57,6 +57,9 @@ func (p *plan) nextSteps() string {
 	step("For reads from the standbys:", read.Libpq, read.JDBC)
 	fmt.Fprintf(&b, "\nRemove tcp_user_timeout for bulk loads: it also disconnects a client that cannot send for %.1f s.\n",
 		p.userTimeout().Seconds())
+	if !p.Pooler {
+		b.WriteString("For pgx, remove the keepalives parameters: it passes them to PostgreSQL, which rejects them.\n")
+	}
 	step("Clients need a copy of "+p.CAFile+". The initial password of the role "+adminUser+" is:",
 		"export PGPASSWORD="+p.token.password(adminUser))
 	step("The superuser can log in only on a member's host:", fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port))

@@ -69,6 +69,7 @@ func (c Config) defaultSettings() map[string]string {
 	}
 	if c.CertFile != "" {
 		s["client_tls_sslmode"], s["server_tls_sslmode"] = "require", "verify-ca"
+		s["client_tls_ca_file"] = c.CAFile // otherwise PgBouncer fails on a host without the system's CAs
 	}
 	return s
 }

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -25,7 +26,7 @@ const (
 	// FencerConnectTimeout bounds one attempt to connect to the fencer.
 	FencerConnectTimeout = 5 * time.Second
 	fencerRetry          = 100 * time.Millisecond
-	// backupRelaunchTimeout is how long the backup fencer gets to replace a killed fencer.
+	// backupRelaunchTimeout is how long a fencer that the backup fencer has started gets to take its lock.
 	backupRelaunchTimeout = 500 * time.Millisecond
 	// replacementTimeout is how long an outdated fencer gets to exit and start its replacement.
 	replacementTimeout = 3 * time.Second
@@ -112,8 +113,6 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 }
 
 func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State, error) {
-	ctx, cancel := context.WithTimeout(ctx, FencerConnectTimeout)
-	defer cancel()
 	opts := l.opt
 	if e := l.started.Load(); e != nil {
 		opts.NetFence = *e
@@ -125,8 +124,31 @@ func (l *fencerLink) connect(ctx context.Context) (*fencer.Client, fencer.State,
 	// Prefer a replacement by the backup fencer, which has kept its capabilities.
 	if last.BackupPID > 0 && !errors.Is(syscall.Kill(last.BackupPID, 0), syscall.ESRCH) {
 		opts.LaunchDelay = max(opts.LaunchDelay, backupRelaunchTimeout)
+		l.awaitRelaunch(ctx, last)
 	}
+	ctx, cancel := context.WithTimeout(ctx, FencerConnectTimeout)
+	defer cancel()
 	return fencer.Connect(ctx, opts, l.hello)
+}
+
+// awaitRelaunch waits until a fencer responds or the backup fencer has exited, if the network fence depends on it. A
+// leader leaves most of its lease for starting a fencer itself.
+func (l *fencerLink) awaitRelaunch(ctx context.Context, last fencer.State) {
+	if last.NetFence != fencer.NetFenceReady && last.NetFence != fencer.NetFenceUp {
+		return
+	}
+	timeout := FencerConnectTimeout
+	if last.Armed {
+		timeout = min(timeout, (last.Token.Until-fencer.Now())/4-backupRelaunchTimeout)
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	for fencer.Ping(ctx, l.opt.Dir) != nil && wait.Sleep(ctx, member.PollInterval) {
+		// Unlike a signal, this also detects a zombie.
+		if line, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", last.BackupPID)); len(line) == 0 {
+			return
+		}
+	}
 }
 
 // RenewFencer replaces a fencer from before an upgrade. It acts only while the server is down, the only time when there

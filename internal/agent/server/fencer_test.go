@@ -2,6 +2,8 @@ package server
 
 import (
 	"context"
+	"math"
+	"os"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -82,5 +84,29 @@ func TestEndpointOf_UsesStartArguments(t *testing.T) {
 	}
 	if got := new(fencerLink).endpointOf(args); !got.IsZero() {
 		t.Errorf("with network_fence off: got %v", got)
+	}
+}
+
+func TestAwaitRelaunch_FollowsBackupFencerAndLease(t *testing.T) {
+	for name, c := range map[string]struct {
+		backup int
+		fence  fencer.NetFenceState
+		lease  time.Duration
+		waits  bool
+	}{
+		"a slow backup fencer": {os.Getpid(), fencer.NetFenceUp, time.Hour, true},
+		"it has exited":        {math.MaxInt32, fencer.NetFenceUp, time.Hour, false},
+		"no network fence":     {os.Getpid(), fencer.NetFenceOff, time.Hour, false},
+		"the lease ends soon":  {os.Getpid(), fencer.NetFenceUp, time.Second, false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			l, began := fencerLink{opt: fencer.Options{Dir: t.TempDir()}}, time.Now()
+			l.awaitRelaunch(t.Context(), fencer.State{
+				BackupPID: c.backup, NetFence: c.fence, Armed: true, Token: fencer.Token{Until: fencer.Now() + c.lease},
+			})
+			if took := time.Since(began); (took > backupRelaunchTimeout) != c.waits {
+				t.Errorf("%s: waited for %s", name, took)
+			}
+		})
 	}
 }

@@ -116,7 +116,7 @@ func TestDeadline_FrozenAgent(t *testing.T) {
 	})
 	d := b.readState()
 	t.Logf("fenced %s after the deadline, down after %s", d.FencedAt-d.Token.Until, at-d.Token.Until)
-	if late := d.FencedAt - d.Token.Until; late < 0 || late > time.Second {
+	if late := d.FencedAt - d.Token.Until; d.FencedAt < b.earliest(d.Token.Until) || late > time.Second {
 		t.Errorf("fenced %s after the deadline", late)
 	}
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGCONT)
@@ -129,7 +129,7 @@ func TestDeadline_KilledAgent(t *testing.T) {
 	a, _ := startArmed(b, 900*time.Millisecond)
 	signalPid(t, a.cmd.Process.Pid, syscall.SIGKILL)
 	at := b.waitDown()
-	if d := b.readState(); at < d.Token.Until {
+	if d := b.readState(); at < b.earliest(d.Token.Until) {
 		t.Errorf("down %s before the deadline", d.Token.Until-at)
 	}
 }
@@ -190,7 +190,7 @@ func TestBackup_FencesWhenAgentAndFencerDie(t *testing.T) {
 	at := b.waitDown()
 	t.Logf("down %s after the deadline", at-until)
 	// The file may be one renewal behind.
-	if at < until-10*time.Millisecond || at > until+3*time.Second {
+	if at < b.earliest(until)-10*time.Millisecond || at > until+3*time.Second {
 		t.Errorf("down %s after the deadline", at-until)
 	}
 	b.wait("backup fencer exits", func() (bool, string) {
@@ -215,7 +215,7 @@ func TestBackup_FencesWhenFencerIsFrozen(t *testing.T) {
 	signalPid(t, st.PID, syscall.SIGSTOP)
 	at := b.waitDown()
 	t.Logf("down %s after the deadline", at-until)
-	if at < until {
+	if at < b.earliest(until) {
 		t.Errorf("down %s before the deadline", until-at)
 	}
 	signalPid(t, st.PID, syscall.SIGCONT)

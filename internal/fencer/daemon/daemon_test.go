@@ -69,7 +69,7 @@ func TestDeadline_KillsAllServerProcesses(t *testing.T) {
 				t.Errorf("alive after Down: %v", left)
 			}
 			t.Logf("%s: fenced %s after the deadline, down after %s", st.KillMethod, fenced.At-until, down.At-until)
-			if fenced.At < until {
+			if fenced.At < b.earliest(until) {
 				t.Errorf("fenced %s too early", until-fenced.At)
 			}
 			wantErr(t, c.Renew(b.ctx(), 2, 11, fencer.Now()+time.Minute), fencer.ErrDeadlinePassed)
@@ -283,7 +283,7 @@ func TestPause_DeadlineOnlyEndsToken(t *testing.T) {
 	b.waitForBackup(c)
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyObserve))
 	pid, until := b.primary(c, 2, 500*time.Millisecond)
-	if expired := b.expect(c, fencer.EventExpired); expired.At < until {
+	if expired := b.expect(c, fencer.EventExpired); expired.At < b.earliest(until) {
 		t.Errorf("expired %s before the deadline", until-expired.At)
 	}
 	b.expect(c, fencer.EventObserved)
@@ -295,7 +295,7 @@ func TestPause_DeadlineOnlyEndsToken(t *testing.T) {
 	until = fencer.Now() + time.Second
 	must(t, c.Arm(b.ctx(), fencer.Token{Arm: 3, LeaderRevision: 8, Until: until}))
 	must(t, c.SetPolicy(b.ctx(), fencer.PolicyKill))
-	if fenced := b.expect(c, fencer.EventFenced); fenced.At < until {
+	if fenced := b.expect(c, fencer.EventFenced); fenced.At < b.earliest(until) {
 		t.Errorf("fenced %s before the deadline", until-fenced.At)
 	}
 	b.expect(c, fencer.EventDown)

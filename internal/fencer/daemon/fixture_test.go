@@ -37,6 +37,8 @@ type fixture struct {
 	fencers []int // PIDs
 	// cgroupBase is the cgroup of the fencers if it differs from that of the test.
 	cgroupBase string
+	// offset is that of the raw clock from the boot clock at the start of the test.
+	offset time.Duration
 }
 
 func newFixture(t *testing.T, extra ...string) *fixture {
@@ -45,8 +47,15 @@ func newFixture(t *testing.T, extra ...string) *fixture {
 	b := &fixture{t: t, root: root, run: filepath.Join(root, "run"), data: filepath.Join(root, "data")}
 	must(t, os.MkdirAll(filepath.Join(b.data, "global"), 0o700))
 	b.opts = fencer.Options{Dir: b.run, DataDir: b.data, ExtraArgs: extra}
+	b.offset = rawDeadline(0)
 	t.Cleanup(b.cleanUp)
 	return b
+}
+
+// earliest returns the first reading of the boot clock at which a deadline may pass. The fencer also follows the raw
+// clock, which gains on the boot clock while a time service slows that.
+func (b *fixture) earliest(until time.Duration) time.Duration {
+	return until - max(0, rawDeadline(0)-b.offset)
 }
 
 // cleanUp kills, by PID, every process that works in the fixture's directories or has them in its command line or

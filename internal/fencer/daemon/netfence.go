@@ -290,3 +290,19 @@ func (w *networkFence) probe() {
 	}
 	w.problem.Store(nil)
 }
+
+// retry repeats a failed probe, and reports whether the fence has become available. A leader needs no retry, because
+// each renewal is one.
+func (w *networkFence) retry() bool {
+	if w.currentProblem() == "" || !w.mu.TryLock() { // the holder may be waiting for the disk
+		return false
+	}
+	defer w.mu.Unlock()
+	if w.conn == nil {
+		w.conn, _ = netfence.Dial() // probe reports a failure
+	}
+	if !w.installed.Load() && !w.beforeDeadline() {
+		w.probe()
+	}
+	return w.problem.Load() == nil
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"os/exec"
@@ -154,7 +155,7 @@ func TestNetFence_NeverBlocksBeforeDeadline(t *testing.T) {
 	b.startServer(c, true, 1)
 	until := b.arm(c, 2, lease)
 	for end := fencer.Now() + 3*lease; fencer.Now() < end; sys.Sleep(20 * time.Millisecond) {
-		if open := b.open(); !open && fencer.Now() < until {
+		if open := b.open(); !open && fencer.Now() < b.earliest(until) {
 			t.Fatalf("closed %s before the deadline", until-fencer.Now())
 		}
 		until = fencer.Now() + lease
@@ -187,7 +188,7 @@ func TestNetFence_BlocksAfterAllFencersDie(t *testing.T) {
 				if !alive(pid) {
 					t.Fatal("invalid test: the server has exited")
 				}
-				if fencer.Now() < until && !b.open() && fencer.Now() < until {
+				if fencer.Now() < b.earliest(until) && !b.open() && fencer.Now() < b.earliest(until) {
 					t.Fatal("closed before the deadline")
 				}
 				return !b.open(), "open"
@@ -440,5 +441,16 @@ func TestEndpointFromPidFile(t *testing.T) {
 	}
 	if got := endpointFromPidFile(netfence.Endpoint{}, []byte("7\n/data\n1\n6432\n")); !got.IsZero() {
 		t.Errorf("with network_fence off: got %v", got)
+	}
+}
+
+func TestNetFence_StandbyRetriesFailedProbe(t *testing.T) {
+	b := newNetFixture(t)
+	w := networkFence{endpoint: b.e, log: slog.New(slog.DiscardHandler), beforeDeadline: func() bool { return false }}
+	defer w.close()
+	w.enabled.Store(true)
+	w.probe() // fails, because there is no netlink socket
+	if before := w.state(); before != fencer.NetFenceFailed || !w.retry() || w.state() != fencer.NetFenceReady {
+		t.Errorf("the network fence was %q and is %q: %s", before, w.state(), w.currentProblem())
 	}
 }

@@ -369,6 +369,9 @@ func (s *server) loop(ctx context.Context) {
 			}
 		case <-check.C:
 			s.removeStaleGroups()
+			if s.sh.state() == stateIdle && s.netFence.retry() {
+				s.emitHealth()
+			}
 			if !s.isInit && s.idleFor() > s.idleExit() {
 				s.log.Info("fencer is idle; exiting")
 				return

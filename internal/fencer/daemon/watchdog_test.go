@@ -98,7 +98,7 @@ func TestWatchdog_ResetsSoonAfterDeadline(t *testing.T) {
 		t.Errorf("the machine would have been reset %s after the deadline, want more than 0 and less than %s", reset-until,
 			d.Timeout)
 	}
-	if stopped < until {
+	if stopped < b.earliest(until) {
 		t.Errorf("stopped %s before the deadline", until-stopped)
 	}
 	if st := b.state(c); st.Watchdog {

@@ -59,7 +59,11 @@ func runAgent(ctx context.Context, path string, f flags) error {
 	} else if err != nil {
 		return withAccessHint(err)
 	}
-	if err := retryStartup(ctx, c, func() error { return prepareDirs(directories(c)...) }); err != nil {
+	// From here on, signals are queued until serve handles them.
+	sigs := make(chan os.Signal, 4)
+	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
+	defer signal.Stop(sigs)
+	if err := retryStartup(ctx, c, sigs, func() error { return prepareDirs(directories(c)...) }); err != nil {
 		return err
 	}
 	prepareSockets(c)
@@ -73,15 +77,15 @@ func runAgent(ctx context.Context, path string, f flags) error {
 		return err
 	}
 	if isInit {
-		if err := retryStartup(ctx, c, func() error { return fencer.CheckUnlocked(fence) }); err != nil {
+		if err := retryStartup(ctx, c, sigs, func() error { return fencer.CheckUnlocked(fence) }); err != nil {
 			return err
+		}
+		signal.Stop(sigs) // the queue would not survive the exec
+		if stopRequested(sigs) {
+			return nil
 		}
 		return runAsInit(ctx, c, path, f, fence)
 	}
-	// From here on, signals are queued until serve handles them.
-	sigs := make(chan os.Signal, 4)
-	signal.Notify(sigs, syscall.SIGHUP, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
-	defer signal.Stop(sigs)
 	logFileErr := logging.CreateFile(c.Log)
 	log := logging.New(c.Log)
 	defer logging.Flush(log.Logger)
@@ -106,7 +110,7 @@ func runAgent(ctx context.Context, path string, f flags) error {
 		}
 	}
 	var held *fencer.Client
-	if err := retryStartup(ctx, c, func() (err error) {
+	if err := retryStartup(ctx, c, sigs, func() (err error) {
 		held, err = launchFencer(ctx, c, fence)
 		return err
 	}); err != nil {
@@ -239,14 +243,14 @@ func serve(
 	f flags,
 	logs logging.Logger,
 	held *fencer.Client,
-	sigs <-chan os.Signal,
+	sigs chan os.Signal,
 	wired func() (*parts, error),
 ) error {
 	log := logs.Logger
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	var parts *parts
-	if err := retryStartup(ctx, c, func() (err error) {
+	if err := retryStartup(ctx, c, sigs, func() (err error) {
 		parts, err = wired()
 		return err
 	}); err != nil {

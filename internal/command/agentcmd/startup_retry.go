@@ -3,6 +3,7 @@ package agentcmd
 import (
 	"context"
 	"errors"
+	"os"
 	"os/signal"
 	"syscall"
 	"time"
@@ -38,8 +39,27 @@ const (
 	cannotStartSlotTTL = 30 * time.Minute
 )
 
-// retryStartup repeats a startup step until it succeeds, a signal arrives or ctx is canceled.
-func retryStartup(ctx context.Context, c *config.Config, step func() error) error {
+// stopRequested consumes the queued signals, and reports whether one ends the agent. A SIGHUP stays queued.
+func stopRequested(sigs chan os.Signal) bool {
+	if len(sigs) == 0 {
+		return false
+	}
+	for len(sigs) > 0 {
+		if <-sigs != syscall.SIGHUP {
+			return true
+		}
+	}
+	select {
+	case sigs <- syscall.SIGHUP:
+	default:
+	}
+	return false
+}
+
+// retryStartup repeats a startup step until it succeeds, sigs has a signal to stop or ctx is canceled. A signal that
+// arrives during the successful attempt stays in sigs.
+func retryStartup(ctx context.Context, c *config.Config, sigs chan os.Signal, step func() error) error {
+	// This interrupts the waits. sigs also has the signals that arrived before.
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT, syscall.SIGUSR1)
 	defer stop()
 	err := step()
@@ -64,7 +84,7 @@ func retryStartup(ctx context.Context, c *config.Config, step func() error) erro
 		if pause == startRetry {
 			h.report(ctx, last) // brief failures are not published
 		}
-		if !wait.Sleep(ctx, pause) {
+		if stopRequested(sigs) || !wait.Sleep(ctx, pause) {
 			return exitError(0)
 		}
 	}

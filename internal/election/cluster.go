@@ -168,7 +168,6 @@ type Release struct {
 }
 
 // ShutDownCleanly reports whether the holder of the leader key with this revision released it after a clean shutdown.
-// It only selects the wording of messages.
 func (c *Cluster) ShutDownCleanly(leaderRevision int64) bool {
 	return c.Release.LeaderRevision == leaderRevision && c.Release.Checkpoint != 0
 }

@@ -22,7 +22,12 @@ func inheritedSync(v *View, votes []Vote) *SyncState {
 	for _, s := range e.Sets {
 		sets = append(sets, VoterSet{Voters: s.Voters, Quorum: min(s.Quorum, mayLack(s, votes)+1)})
 	}
-	next := nextSet(e, Voter{Name: v.Store.Cluster.Sync.Leader, Data: e.LeaderData}, v.Self.Name, true)
+	c := &v.Store.Cluster
+	former := Voter{Name: c.Sync.Leader, Data: e.LeaderData}
+	if c.ShutDownCleanly(c.LeaderEpoch.ModRevision) && !v.Policy.Sync.Strict {
+		former.Data = "" // not a voter: it has left, so commits would only wait for its grace period to end
+	}
+	next := nextSet(e, former, v.Self.Name, true)
 	if len(next.Voters) == 0 {
 		return leaderOnlySync(v)
 	}
@@ -210,7 +215,9 @@ func (v *View) syncForPromotion() SyncSetting {
 	var names []string
 	for _, m := range v.Store.Cluster.Members {
 		mayBeSynchronous := !m.Tags.NoSync && !m.Tags.NoStream
-		if m.Name != v.Self.Name && mayBeSynchronous && m.State == StateRunning {
+		release := v.Store.Cluster.Release // may be newer than the former leader's member key
+		running := m.State == StateRunning && (m.Name != release.Name || m.ModRevision > release.ModRevision)
+		if m.Name != v.Self.Name && mayBeSynchronous && running {
 			names = append(names, m.Name)
 		}
 	}

@@ -181,8 +181,6 @@ type Walsender struct {
 type Streamed struct {
 	Name string
 	At   Instant
-	// Unresponsive is true if the standby still has a WAL sender, but has stopped confirming WAL. Walsenders omits it.
-	Unresponsive bool
 }
 
 // LocalSync is the state of synchronous_standby_names on the local server.

@@ -142,14 +142,13 @@ type Follow struct{ Upstream, ConnURL string }
 type Demote struct{ Why string }
 
 // StopServer stops the server, with a fast shutdown if Fast is set and an immediate one otherwise. ReleaseAfter
-// releases the leader key with a release record once the server is down. If Successor is set, the key is released as
-// soon as that member has all WAL and the server can no longer write, without waiting for the archiver.
+// releases the leader key with a release record once the server is down. After a fast shutdown, it does so as
+// soon as the server can no longer write and one of the Successors has all WAL, without waiting for the archiver.
 //
 // Stalled allows a short time for a clean shutdown and then kills the server.
 type StopServer struct {
 	Fast, ReleaseAfter bool
 	Stalled            bool
-	Successor          string
 }
 
 // ReleaseLeader deletes this member's leader key and writes a release record. The server must be down, or be a standby

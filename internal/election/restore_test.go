@@ -163,7 +163,7 @@ func restoreAcceptRows() []row {
 				consent(v)
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: leaseOf("b"), For: leaderRev}}
 			},
-			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "c"}},
+			want: []Action{StopServer{Fast: true, ReleaseAfter: true}},
 		},
 		{
 			name: "accepted", rule: "restore.step_down", view: healthyLeader(),
@@ -172,7 +172,7 @@ func restoreAcceptRows() []row {
 				setMember(v, "b", func(m *Member) { m.State = StateRestored })
 				v.Store.Cluster.Offers = []Offer{{Name: "b", Lease: leaseOf("b"), For: leaderRev}}
 			},
-			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "c"}},
+			want: []Action{StopServer{Fast: true, ReleaseAfter: true}},
 		},
 		{
 			name: "another member", rule: "restore.yield", view: vacant(),

@@ -130,19 +130,7 @@ func stopRows() []row {
 		{
 			name: "a leader shuts down and releases the key once a standby has all WAL", view: healthyLeader(),
 			rule: "stop.server", with: stop,
-			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "b"}},
-		},
-		{
-			name: "without an eligible standby the key is kept until the server is down", view: healthyLeader(),
-			rule: "stop.server",
-			with: func(v *View) { stop(v); v.Local.Walsenders = nil },
 			want: []Action{StopServer{Fast: true, ReleaseAfter: true}},
-		},
-		{
-			name: "a stopping leader ignores standbys outside the synchronous set", view: healthyLeader(),
-			rule: "stop.server",
-			with: func(v *View) { stop(v); publish(v, syncOf(setOf(1, "c"))) },
-			want: []Action{StopServer{Fast: true, ReleaseAfter: true, Successor: "c"}},
 		},
 		{
 			name: "a standby is shut down", view: healthyStandby(), rule: "stop.server", with: stop,

@@ -187,7 +187,7 @@ var preconditionRules = []rule{
 	{
 		id: "stop.server",
 		doc: "The agent is shutting down and stops PostgreSQL cleanly. A leader releases the leader key as soon as " +
-			"its server can no longer write and the best standby has all of its WAL, or otherwise when no server " +
+			"its server can no longer write and an eligible standby has all of its WAL, or otherwise when no server " +
 			"process is left.",
 		when: func(v *View) bool { return v.Stopping },
 		then: func(v *View) Plan {
@@ -195,7 +195,7 @@ var preconditionRules = []rule{
 				return do("the agent is shutting down; stopping PostgreSQL", StopServer{Fast: true})
 			}
 			return do("the agent is shutting down; stopping PostgreSQL",
-				StopServer{Fast: true, ReleaseAfter: true, Successor: successorAtShutdown(v)})
+				StopServer{Fast: true, ReleaseAfter: true})
 		},
 	},
 }

@@ -109,7 +109,7 @@ var restoreRules = []rule{
 		when: stepsDownForRestore,
 		then: func(v *View) Plan {
 			return do("stopping PostgreSQL for point-in-time recovery",
-				StopServer{Fast: true, ReleaseAfter: true, Successor: successorAtShutdown(v)})
+				StopServer{Fast: true, ReleaseAfter: true})
 		},
 	},
 	{

@@ -78,3 +78,32 @@ func withdrawVoteToStop(v *View) Plan {
 	}
 	return do("the agent is shutting down; withdrawing its failover vote", w).wake(freezeWake)
 }
+
+// MustStopNow reports whether a shutdown in progress must become a demotion, as in the rules lease.expiring and
+// lease.taken. released is true if this member has itself given up the key, after its shutdown checkpoint.
+func MustStopNow(v *View, released bool) bool {
+	fenced := v.LeaderLease.Held() && v.Fencer.Armed && !v.Policy.Pause
+	return fenced && (v.Now >= v.LeaderLease.DemoteAt(v.Policy.Margin) || v.keyTaken() && !released)
+}
+
+// Successors returns the members that may lead after this leader has shut down, however much they lag. It omits those
+// that may have diverged, because their WAL position proves nothing.
+func Successors(v *View) (all []Member) {
+	for _, m := range v.Store.Cluster.Members {
+		_, streams := walsender(v, m.Name)
+		sameHistory := streams || m.Timeline != 0 && m.Timeline == v.Local.Timeline
+		if sameHistory && maySucceed(v, m.Name) {
+			all = append(all, m)
+		}
+	}
+	return all
+}
+
+// KeyAwaited reports whether another member could lead if this one released the leader key.
+func KeyAwaited(v *View) bool {
+	return slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool { return maySucceed(v, m.Name) })
+}
+
+func maySucceed(v *View, name string) bool {
+	return name != v.Self.Name && memberRefusal(v, name) == "" && !SyncExcludes(v.Store.Cluster.Sync, name)
+}

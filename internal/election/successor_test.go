@@ -27,30 +27,26 @@ func TestExpectsSuccessor_IncludesStandbysThatCatchUp(t *testing.T) {
 	}
 }
 
-func TestSuccessorAtShutdown_NoStandbyStreams(t *testing.T) {
+func TestSuccessors_NeedNotStream(t *testing.T) {
 	for name, tc := range map[string]struct {
 		with func(*View)
 		want string
 	}{
-		"both are unresponsive": {func(*View) {}, "c"},
-		"one stalled later":     {func(v *View) { v.Local.Streamed[0].At = v.Now }, "b"},
-		"one is catching up":    {func(v *View) { v.Local.Walsenders = []Walsender{{Name: "b", State: "catchup"}} }, "b"},
-		"one takes a backup":    {func(v *View) { v.Local.Walsenders = []Walsender{{Name: "b", State: "backup"}} }, "c"},
+		"both are eligible":     {func(*View) {}, "bc"},
 		"one may not lead":      {func(v *View) { setMember(v, "c", func(m *Member) { m.Tags.NoFailover = true }) }, "b"},
 		"one is stopping":       {func(v *View) { setMember(v, "c", func(m *Member) { m.State = StateStopping }) }, "b"},
+		"one may have diverged": {func(v *View) { setMember(v, "b", func(m *Member) { m.Timeline++ }) }, "c"},
 		"one is asynchronous":   {func(v *View) { publish(v, syncOf(setOf(1, "b"))) }, "b"},
-		"both are disconnected": {func(v *View) { v.Local.Streamed[0].Unresponsive, v.Local.Streamed[1].Unresponsive = false, false }, ""},
-		"no member catches up":  {func(v *View) { v.Local.Walsenders = []Walsender{{Name: "x", State: "catchup"}} }, "c"},
 	} {
 		v := healthyLeader()
 		v.Local.Walsenders = nil
-		v.Local.Streamed = []Streamed{
-			{Name: "b", At: v.Now - 4*time.Second, Unresponsive: true},
-			{Name: "c", At: v.Now - 3*time.Second, Unresponsive: true},
-		}
 		tc.with(&v)
-		if got := successorAtShutdown(&v); got != tc.want {
-			t.Errorf("%s: got the successor %q, want %q", name, got, tc.want)
+		got := ""
+		for _, m := range Successors(&v) {
+			got += m.Name
+		}
+		if got != tc.want {
+			t.Errorf("%s: got the successors %q, want %q", name, got, tc.want)
 		}
 	}
 }

@@ -222,33 +222,6 @@ func walsender(v *View, name string) (Walsender, bool) {
 // eligible.
 func successor(v *View) string { return bestStandby(withoutRequest(v), false) }
 
-// successorAtShutdown is like successor, but falls back to any standby that can receive the remaining WAL during the
-// shutdown. Without a successor, the leader would keep the key until its archiver has finished.
-func successorAtShutdown(v *View) string {
-	return cmp.Or(successor(v), bestStandby(withoutRequest(v), true), delayedStandby(v))
-}
-
-// delayedStandby returns an eligible standby that is connected but not streaming: the most advanced one that is
-// catching up, or else the unresponsive one that streamed last. It returns "" if there is none.
-func delayedStandby(v *View) string {
-	eligible := func(name string) bool {
-		return name != v.Self.Name && memberRefusal(v, name) == "" && !SyncExcludes(v.Store.Cluster.Sync, name)
-	}
-	var ahead Walsender
-	for _, w := range v.Local.Walsenders {
-		if w.State == "catchup" && eligible(w.Name) && cmp.Or(cmp.Compare(w.LSN, ahead.LSN), cmp.Compare(w.Name, ahead.Name)) > 0 {
-			ahead = w
-		}
-	}
-	var last Streamed
-	for _, s := range v.Local.Streamed {
-		if s.Unresponsive && eligible(s.Name) && cmp.Or(cmp.Compare(s.At, last.At), cmp.Compare(s.Name, last.Name)) > 0 {
-			last = s
-		}
-	}
-	return cmp.Or(ahead.Name, last.Name)
-}
-
 // withoutRequest returns a copy of v in which a switchover to any member replaces the pending request.
 func withoutRequest(v *View) *View {
 	w := *v

@@ -31,11 +31,9 @@ type PlannedStop struct {
 	Kind StopKind
 	// Primary is false for a standby, including the leader of a standby cluster.
 	Primary bool
-	// Successor is the member that is to lead next. It is empty for a restart, for a member that is not the leader, and
-	// for a leader that shuts down without an eligible standby.
+	// Successor is the candidate of a switchover. After a shutdown, the standbys elect the next leader.
 	Successor string
-	// Final is set for a shutdown after which no member is expected to take over. One may do so without being the
-	// Successor, because it catches up during the shutdown.
+	// Final is set for a shutdown after which no member is expected to take over.
 	Final bool
 	// Required is set if the stop cannot be refused: the agent is stopping, or has itself decided on the restart or
 	// switchover. The errors of hooks are then only logged. A restart is still canceled if the hooks are interrupted.

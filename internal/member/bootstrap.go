@@ -128,7 +128,7 @@ func (m *Member) populate(ctx context.Context, v *election.View) error {
 	if err := m.server.Populate(ctx); err != nil {
 		return err
 	}
-	return m.shutdown(ctx, true)
+	return m.stop(ctx, m.cleanStop())
 }
 
 // undoBootstrap cleans up after a failed bootstrap: it stops the server and cancels the claim. Both are retried for a
@@ -137,7 +137,7 @@ func (m *Member) populate(ctx context.Context, v *election.View) error {
 func (m *Member) undoBootstrap(ctx context.Context, claim int64) {
 	ctx, cancel := m.rt.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	for err := m.shutdown(ctx, false); err != nil; err = m.shutdown(ctx, false) {
+	for err := m.stop(ctx, stopPlan{}); err != nil; err = m.stop(ctx, stopPlan{}) {
 		if !m.rt.Sleep(ctx, retryPause) {
 			m.log.Error("could not stop PostgreSQL after a failed bootstrap", zap.Error(err))
 			return

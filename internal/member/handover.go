@@ -18,14 +18,9 @@ import (
 const (
 	// shutdownTimeout is how long the shutdown for a manual failover may make no progress.
 	shutdownTimeout = 30 * time.Second
-	// forcedTimeout bounds the wait for the remaining processes after a handover has failed. No member accepts writes
-	// meanwhile.
-	forcedTimeout = 5 * time.Second
 	// syncChangeTimeout bounds the wait for a change of the synchronous set that was in progress when the handover
 	// began.
 	syncChangeTimeout = 2 * time.Second
-	// drainReserve is the time before the fencer's deadline at which the member stops waiting for the archiver.
-	drainReserve = time.Second
 )
 
 // handOver performs a planned leader change (hazard 16 in docs/concepts/safety.md). It runs a checkpoint, lets the
@@ -45,15 +40,11 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	if err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	before, err := m.server.Control()
-	if err != nil {
-		return fmt.Errorf("could not hand over leadership: %w", err)
-	}
 	hooks := m.planHandOver(v, act)
 	defer func() { hooks.end(err) }()
-	budget := stopBudget{stall: shutdownTimeout}
+	plan := stopPlan{script: true, clean: shutdownTimeout}
 	if planned {
-		budget.stall = m.server.StopTimeout()
+		plan.clean = m.server.StopTimeout()
 		prepare := func(ctx context.Context) error { return m.prepareSwitchover(ctx, v, target) }
 		if err := hooks.around(ctx, prepare); err != nil {
 			return fmt.Errorf("could not hand over leadership: %w", err)
@@ -69,97 +60,65 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 	start := m.rt.Now()
 	m.setJobState(election.StateStopping)
 	m.reporter.Publish()
-	m.server.BeforeStop(ctx)
-	if err := m.server.StopCleanly(ctx); err != nil {
-		return fmt.Errorf("could not hand over leadership: %w", err)
-	}
-	end, control, err := m.waitShutDown(ctx, before, budget)
-	if err != nil {
-		return m.settleDown(ctx, forcedTimeout, fmt.Errorf("could not hand over leadership: %w", err))
-	}
-	stopped := m.rt.Now() - start
-	err = m.peers.CaughtUp(ctx, target, end)
-	caught := m.rt.Now() - start
-	if err == nil {
-		var txn dcs.Txn
-		if txn, err = dcs.HandOverTo(v, act, control.Checkpoint, end, control.Timeline); err == nil {
+	plan.transfer = func(wait context.Context, c Control, end election.LSN) error {
+		stopped := m.rt.Now() - start
+		if err := m.peers.CaughtUp(wait, target, end); err != nil {
+			return err
+		}
+		caught := m.rt.Now() - start
+		txn, err := dcs.HandOverTo(v, act, c.Checkpoint, end, c.Timeline)
+		if err == nil {
 			err = m.giveKey(ctx, v, txn)
 		}
+		if err != nil {
+			return err
+		}
+		hooks.end(nil)
+		m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
+			zap.Duration("caught_up", caught), zap.Duration("handed_over", m.rt.Now()-start),
+			zap.Stringer("checkpoint_end", end))
+		return nil
 	}
-	if err != nil {
-		return m.settleDown(ctx, forcedTimeout, fmt.Errorf("could not hand over leadership: %w", err))
-	}
-	hooks.end(nil)
-	m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
-		zap.Duration("caught_up", caught), zap.Duration("handed_over", m.rt.Now()-start), zap.Stringer("checkpoint_end", end))
-	if err := m.drain(ctx); err != nil {
-		return fmt.Errorf("could not stop PostgreSQL after the handover: %w", err)
+	if err := m.stop(ctx, plan); err != nil {
+		return fmt.Errorf("could not complete the handover: %w", err)
 	}
 	return nil
 }
 
-// leave is the handover of a leader whose agent is stopping, for example for a reboot. There is no named candidate, so
-// the key is released once a successor has all WAL, with the same proof that this server cannot write. After an error
-// the key is still held, and the shutdown continues.
-func (m *Member) leave(ctx context.Context, v *election.View, successor string, budget stopBudget, hooks *plannedStop) error {
-	target, _ := v.Store.Cluster.Member(successor)
-	before, err := m.server.Control()
-	if err != nil {
-		return err
+// awaitSuccessor waits until any standby that may lead has the WAL up to end. It fails once the server has exited,
+// because no standby can receive more then.
+func (m *Member) awaitSuccessor(ctx context.Context, v *election.View, end election.LSN) error {
+	found := m.rt.NewSignal()
+	for _, standby := range election.Successors(v) {
+		defer m.rt.Go(func(ctx context.Context) {
+			for m.peers.CaughtUp(ctx, standby, end) != nil {
+				if !m.rt.Sleep(ctx, retryPause) {
+					return
+				}
+			}
+			found.Raise()
+		})()
 	}
-	start := m.rt.Now()
-	if err := m.server.StopCleanly(ctx); err != nil {
-		return err
+	for !found.Wait(ctx, interruptInterval) {
+		if ctx.Err() != nil || m.Fencer.IsDown() {
+			return errors.New("no standby has confirmed the shutdown checkpoint")
+		}
 	}
-	end, control, err := m.waitShutDown(ctx, before, budget)
-	if err != nil {
-		return err
-	}
-	cctx, cancelCatchUp := m.untilDeadline(ctx, budget)
-	defer cancelCatchUp()
-	if err := m.peers.CaughtUp(cctx, target, end); err != nil {
-		return err
-	}
-	status := dcs.WithOptime(v.Store.Cluster.Status, control.Checkpoint)
-	rec := election.Release{Name: m.name, Checkpoint: end, Timeline: control.Timeline, Reason: "server stopped"}
+	return nil
+}
+
+// releaseAtCheckpoint releases the leader key of a server that has written its shutdown checkpoint.
+func (m *Member) releaseAtCheckpoint(ctx context.Context, v *election.View, c Control, end election.LSN) error {
+	status := dcs.WithOptime(v.Store.Cluster.Status, c.Checkpoint)
+	rec := election.Release{Name: m.name, Checkpoint: end, Timeline: c.Timeline, Reason: "server stopped"}
 	leadership, _ := m.LeaderLease()
-	kctx, cancel := m.rt.WithTimeout(ctx, m.releaseTimeout(leadership))
+	ctx, cancel := m.rt.WithTimeout(ctx, m.releaseTimeout(leadership))
 	defer cancel()
-	if err := m.giveKey(kctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
+	if err := m.giveKey(ctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
 		return err
 	}
-	hooks.end(nil)
-	m.log.Info(
-		"leader key released",
-		zap.String("successor", successor),
-		zap.Duration("after", m.rt.Now()-start),
-		zap.Stringer("checkpoint_end", end),
-	)
-	return m.drain(ctx)
-}
-
-// drain lets the archiver run until shortly before the fencer's deadline, which is no longer extended. The remaining
-// WAL is archived before the next start.
-func (m *Member) drain(ctx context.Context) error {
-	timeout := FastTimeout
-	if f := m.Fencer.View(); f.Armed {
-		timeout = max(0, min(timeout, f.Until-m.rt.Now()-drainReserve))
-	}
-	if err := m.settleDown(ctx, timeout, nil); err != nil {
-		return err
-	}
-	m.drop(context.WithoutCancel(ctx))
+	m.log.Info("leader key released", zap.Stringer("checkpoint_end", end))
 	return nil
-}
-
-// settleDown makes sure that a server that was signalled to stop is down, killing it after the timeout, so that the
-// next decision starts from a known state.
-func (m *Member) settleDown(ctx context.Context, timeout time.Duration, cause error) error {
-	ctx = context.WithoutCancel(ctx)
-	if m.downWithin(ctx, timeout) == nil {
-		return cause
-	}
-	return errors.Join(cause, m.Kill(ctx))
 }
 
 // recheckHandOver validates the handover again right before the shutdown, because the checkpoint may have taken long.
@@ -210,23 +169,4 @@ func handOverNow(before, now *election.View, act election.HandOver) (election.Ha
 		return act, fmt.Errorf("%w: %s", errTransient, why)
 	}
 	return next, nil
-}
-
-// waitShutDown waits until pg_control reports a clean shutdown after the checkpoint in before.
-func (m *Member) waitShutDown(ctx context.Context, before Control, b stopBudget) (end election.LSN, c Control, err error) {
-	ctx, cancel := m.withinBudget(ctx, b)
-	defer cancel()
-	for {
-		c, err = m.server.Control()
-		if err == nil && c.ShutDown && c.Checkpoint > before.Checkpoint {
-			end, err = m.server.ShutdownEnd()
-			return end, c, err
-		}
-		if m.Fencer.IsDown() && (err != nil || !c.ShutDown) {
-			return 0, c, errors.New("PostgreSQL exited without a clean shutdown")
-		}
-		if !m.rt.Sleep(ctx, PollInterval) {
-			return 0, c, fmt.Errorf("could not complete a clean shutdown: %w", context.Cause(ctx))
-		}
-	}
 }

@@ -253,7 +253,7 @@ func (m *Member) rewind(ctx context.Context, v *election.View, act election.Rewi
 	if err := m.server.CanRewind(ctx, v, act); err != nil {
 		return err
 	}
-	if err := m.shutdown(ctx, true); err != nil {
+	if err := m.stop(ctx, m.cleanStop()); err != nil {
 		return fmt.Errorf("could not rewind: %w", err)
 	}
 	if err := m.prepareOverwrite(ctx, v); err != nil {
@@ -314,7 +314,7 @@ func (m *Member) clone(ctx context.Context, v *election.View, act election.Clone
 	}
 	m.reporter.Reply(commandID, "") // the command is accepted
 	m.setJobState(election.StateCreating)
-	if err := m.takeDown(ctx, v, true); err != nil {
+	if err := m.stop(ctx, m.unlessHung(ctx, v, m.cleanStop())); err != nil {
 		return fmt.Errorf("could not clone: %w", err)
 	}
 	if err := m.prepareOverwrite(ctx, v); err != nil {

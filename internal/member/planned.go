@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"go.uber.org/zap"
 
@@ -17,7 +16,7 @@ type PlannedStop struct {
 	// Job is JobHandOver, JobRestart, or JobStop when the agent is stopping.
 	Job     election.JobKind
 	Primary bool
-	// Successor is the member that is to lead next, if there is one.
+	// Successor is the candidate of a handover.
 	Successor string
 	// Final is set for a shutdown after which no member is expected to take over.
 	Final bool
@@ -38,9 +37,6 @@ type StopHooks interface {
 
 // SetStopHooks installs the hooks. It must be called before the member runs.
 func (m *Member) SetStopHooks(h StopHooks) { m.stopHooks = h }
-
-// hookPollInterval is how soon a hook is interrupted after the cluster has changed.
-const hookPollInterval = 20 * time.Millisecond
 
 // plannedStop runs the hooks for one stop. It is nil if no hooks are to run.
 type plannedStop struct {
@@ -77,7 +73,7 @@ func (m *Member) planShutdown(v *election.View, act election.StopServer) *planne
 		return nil
 	}
 	return m.planStop(v, PlannedStop{
-		Job: election.JobStop, Successor: act.Successor, Final: !election.ExpectsSuccessor(v), Required: true,
+		Job: election.JobStop, Final: !election.ExpectsSuccessor(v), Required: true,
 	})
 }
 
@@ -101,17 +97,9 @@ func (p *plannedStop) around(ctx context.Context, checkpoint func(context.Contex
 }
 
 func (p *plannedStop) stage(ctx context.Context, call func(context.Context, PlannedStop) error) error {
-	ctx, cancel := context.WithCancel(ctx)
-	defer cancel()
 	// No rule can start a job while this one runs, so a hook must yield to a failure.
-	defer p.m.rt.Go(func(watch context.Context) {
-		for p.m.interrupted(p.v, p.Job) == nil {
-			if !p.m.rt.Sleep(watch, hookPollInterval) {
-				return
-			}
-		}
-		cancel()
-	})()
+	ctx, cancel := p.m.until(ctx, func() bool { return p.m.interrupted(p.v, p.Job) != nil })
+	defer cancel()
 	err := call(ctx, p.PlannedStop)
 	why := p.m.interrupted(p.v, p.Job)
 	if why != nil && p.Job == election.JobRestart {
@@ -136,6 +124,8 @@ func (m *Member) interrupted(v *election.View, job election.JobKind) error {
 		return errors.New("PostgreSQL has stopped")
 	case is.Leader.ModRevision != was.Leader.ModRevision:
 		return errors.New("the leader key has changed")
+	case m.leaseLost():
+		return errLeaseLost
 	case m.UnresponsiveLeader() != "":
 		return fmt.Errorf("the leader %s is unresponsive", was.Leader.Name)
 	case v.Stopping:

@@ -98,20 +98,17 @@ func (m *Member) addShutdownCheckpoint(rec *election.Release) *election.Status {
 // settleRelease resolves a release with an unknown outcome, retrying for as long as the agent runs. A stopping agent
 // waits at most releaseTimeout: the key expires with its lease in any case, and rule stop.leave_lease takes over.
 func (m *Member) settleRelease(leadership election.LeaderLease) (kept bool, err error) {
-	ctx := m.rt.Context()
-	stopping := false
-	m.With(func() { stopping = m.Stopping })
-	if stopping {
-		var cancel context.CancelFunc
-		ctx, cancel = m.rt.WithTimeout(ctx, m.releaseTimeout(leadership))
-		defer cancel()
-	}
+	ctx, cancel := m.rt.WithTimeout(m.rt.Context(), m.releaseTimeout(leadership))
+	defer cancel()
 	return m.rewrite(ctx, leadership)
 }
 
-// releaseTimeout returns how long a stopping member waits for the store. It is capped by the leader lease, because the
-// key expires with the lease.
+// releaseTimeout returns how long a release waits for the store. Only a stopping member gives up, at the latest when
+// the key expires with its lease.
 func (m *Member) releaseTimeout(leadership election.LeaderLease) election.Instant {
+	if !m.now().Stopping {
+		return noTimeout
+	}
 	return max(0, min(leadership.ExpiresAt()-m.rt.Now(), election.ReleaseTimeout))
 }
 

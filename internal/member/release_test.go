@@ -1,6 +1,7 @@
 package member
 
 import (
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -77,7 +78,8 @@ func TestStop_LeaderReleasesKeyWithWALEnd(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
 			m.peers = fakeCandidate{lacks: c.lags}
-			execute(m, election.StopServer{Fast: true, ReleaseAfter: true, Successor: c.successor})
+			addStandbys(m, strings.Fields(c.successor)...)
+			execute(m, election.StopServer{Fast: true, ReleaseAfter: true})
 			res, ended := outcome(m, election.JobStop)
 			if now := m.see(t); !ended || res.Err != "" || now.Leader.Present || now.Release.Checkpoint != 250 || m.Leadership.Held() || h.fence().Armed {
 				t.Errorf("%s: result %+v, key %+v, release %+v, armed: %t", name, res, now.Leader, now.Release, h.fence().Armed)

@@ -38,7 +38,6 @@ func (r *replicas) observe(
 	primary := o.Role == election.RolePrimary
 	replied := r.replied[:0:0]
 	streamed = slices.Clone(r.streamed) // earlier Views share the old slice
-	var unresponsive []string
 	for i := range o.Replication {
 		w := &o.Replication[i]
 		name, last := w.Member(), reply{w.PID, w.ReplyTime, w.FlushLSN, now}
@@ -47,9 +46,6 @@ func (r *replicas) observe(
 		}
 		replied = append(replied, last)
 		stalled := w.SentLSN > w.FlushLSN && now-last.since > staleReply
-		if stalled && w.State == "streaming" {
-			unresponsive = append(unresponsive, name)
-		}
 		unreliable := primary && (w.State == postgres.UnprovenStandby || stalled)
 		if w.State == postgres.UnknownStandby || unreliable {
 			continue // treat it as not connected yet
@@ -75,7 +71,6 @@ func (r *replicas) observe(
 		return senders, nil
 	}
 	for i := range streamed {
-		streamed[i].Unresponsive = slices.Contains(unresponsive, streamed[i].Name)
 		// The time between two observations is not held against a standby, because this host may have been paused.
 		if slices.ContainsFunc(r.senders, func(w election.Walsender) bool {
 			return w.Name == streamed[i].Name && w.State == "streaming"

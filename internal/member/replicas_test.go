@@ -39,9 +39,6 @@ func TestReplicas_IgnoreStaleWALSender(t *testing.T) {
 	if diff := cmp.Diff([]string{"c"}, observe(2*time.Second+staleReply)); diff != "" {
 		t.Errorf("the stale WAL sender counts: %s", diff)
 	}
-	if !r.streamed[0].Unresponsive || r.streamed[1].Unresponsive {
-		t.Errorf("got %+v, want only b to be unresponsive", r.streamed)
-	}
 	dead.SentLSN = dead.FlushLSN
 	if diff := cmp.Diff([]string{"b", "c"}, observe(time.Hour)); diff != "" {
 		t.Errorf("a standby that has nothing to confirm was left out: %s", diff)

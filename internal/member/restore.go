@@ -45,7 +45,11 @@ func (m *Member) restoreToTarget(ctx context.Context, v *election.View) error {
 	damaged := v.Local.Data != election.DataCluster || !v.Local.Signal
 	for restart, clean := damaged, false; ; damaged = false {
 		if restart {
-			if err := m.shutdown(ctx, clean); err != nil {
+			var plan stopPlan
+			if clean {
+				plan = m.cleanStop()
+			}
+			if err := m.stop(ctx, plan); err != nil {
 				return err
 			}
 		}
@@ -80,7 +84,7 @@ func (m *Member) beginRestore(ctx context.Context, v *election.View) error {
 		return err
 	}
 	m.setJobState(election.StateRestoringToTarget)
-	if err := m.takeDown(ctx, v, true); err != nil {
+	if err := m.stop(ctx, m.unlessHung(ctx, v, m.cleanStop())); err != nil {
 		return err
 	}
 	if err := m.voidVote(ctx, true); err != nil {
@@ -105,7 +109,7 @@ func (m *Member) beginRestore(ctx context.Context, v *election.View) error {
 // endRestore returns this member to the usual rules.
 func (m *Member) endRestore(ctx context.Context, v *election.View, act election.EndRestore) error {
 	if act.Stop {
-		if err := m.takeDown(ctx, v, true); err != nil {
+		if err := m.stop(ctx, m.unlessHung(ctx, v, m.cleanStop())); err != nil {
 			return fmt.Errorf("could not end the restore: %w", err)
 		}
 	}

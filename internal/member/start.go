@@ -414,7 +414,7 @@ func (m *Member) restart(ctx context.Context, v *election.View, act election.Res
 		return fmt.Errorf("could not restart PostgreSQL: %w", err)
 	}
 	m.setJobState(election.StateRestarting)
-	if err := m.takeDown(ctx, v, true); err != nil {
+	if err := m.stop(ctx, m.unlessHung(ctx, v, m.cleanStop())); err != nil {
 		return fmt.Errorf("could not restart PostgreSQL: %w", err)
 	}
 	if primary {

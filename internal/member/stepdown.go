@@ -26,13 +26,13 @@ func (m *Member) stepDown(ctx context.Context, v *election.View, act election.St
 			return err
 		}
 		start := m.rt.Now()
-		if err := m.shutdown(ctx, true); err != nil {
+		if err := m.stop(ctx, m.cleanStop()); err != nil {
 			return err
 		}
 		m.log.Info("stopped PostgreSQL in order to follow the remote cluster", zap.Duration("shutdown", m.rt.Now()-start))
 	}
 	if c, err := m.server.Control(); err != nil || !c.ShutDown {
-		return errors.Join(errors.New("PostgreSQL exited without a clean shutdown"), err)
+		return errors.Join(errUncleanExit, err)
 	}
 	if act.To.ConnURL == "" {
 		return m.leaveToArchive(ctx)

@@ -1,6 +1,7 @@
 package member
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -16,42 +17,204 @@ import (
 const (
 	// FastTimeout is how long a clean shutdown, by default, and the checkpoint before it may make no progress.
 	FastTimeout = election.Minute
-	// hungTimeout is how long an unresponsive server gets to shut down cleanly.
+	// hungTimeout is how long a clean shutdown waits for an unresponsive server, or for a blocked WAL receiver.
 	hungTimeout = 3 * time.Second
-	// receiverTimeout is how long a shutdown waits for a WAL receiver that is not connected.
-	receiverTimeout  = 2 * time.Second
-	immediateWait    = 500 * time.Millisecond
-	immediateTimeout = 5 * time.Second
-	killTimeout      = 20 * time.Second
+	// exitTimeout is how long the remaining processes get to exit, after a transfer of the leader key and after an
+	// immediate shutdown.
+	exitTimeout = 5 * time.Second
+	killTimeout = 20 * time.Second
+	// interruptInterval is how soon a stop or its preparation notices that the cluster has changed.
+	interruptInterval = 20 * time.Millisecond
 )
 
-// demote fences the server well before the fencer's deadline: first by an immediate shutdown, then by killing it. The
-// leader lease is dropped when no process is left that could write.
+var (
+	errUncleanExit = errors.New("PostgreSQL exited without a clean shutdown")
+	errLeaseLost   = errors.New("the leader lease is lost or about to expire")
+)
+
+// stopPlan describes how to stop the server. The zero value begins with an immediate shutdown.
+type stopPlan struct {
+	// script runs before_stop first.
+	script bool
+	// clean is how long a clean shutdown may make no progress. Zero skips it.
+	clean time.Duration
+	// limit is the total time, without the script, after which the server is killed. Zero means no limit.
+	limit time.Duration
+	// transfer, if set, gives up the leader key. It is called after the shutdown checkpoint, which ends at end. No
+	// process can write by then, but the archiver may still run. wait ends with the time for the clean shutdown.
+	transfer func(wait context.Context, c Control, end election.LSN) error
+}
+
+// cleanStop returns the plan for a server that works.
+func (m *Member) cleanStop() stopPlan {
+	return stopPlan{script: true, clean: m.server.StopTimeout(), limit: m.server.StopLimit()}
+}
+
+// hungStop returns the plan for a server that seems to hang. It loses nothing if the server was only slow.
+func hungStop() stopPlan { return stopPlan{clean: hungTimeout, limit: hungTimeout} }
+
+// unlessHung returns p, or hungStop for an unresponsive server. When the agent itself is stopping there is no urgency,
+// so a slow server keeps its time to send the remaining WAL.
+func (m *Member) unlessHung(ctx context.Context, v *election.View, p stopPlan) stopPlan {
+	mayBeHung := !v.Stopping && v.Local.Server == election.ServerUnresponsive
+	if mayBeHung && !m.Fencer.IsDown() && !m.server.Responds(ctx) {
+		return hungStop()
+	}
+	return p
+}
+
+// stop escalates from a clean shutdown to an immediate one to a kill, and returns when no process is left. No rule can
+// demote the server while a job runs, so every stage ends early when the leader lease is lost. If the plan has a
+// transfer that did not succeed, stop returns an error although the server is down.
+func (m *Member) stop(ctx context.Context, p stopPlan) error {
+	if p.script && !m.Fencer.IsDown() {
+		leased, cancel := m.until(ctx, m.leaseLost)
+		m.server.BeforeStop(leased)
+		cancel()
+	}
+	deadline := m.rt.Now() + cmp.Or(p.limit, noTimeout)
+	limited, cancel := m.rt.WithTimeout(ctx, deadline-m.rt.Now())
+	defer cancel()
+	var cleanErr error
+	if p.clean > 0 {
+		cleanErr = m.stopCleanly(limited, p)
+	}
+	if !m.Fencer.IsDown() && ctx.Err() == nil && m.rt.Now() < deadline {
+		if p.clean > 0 {
+			m.log.Warn("fast shutdown of PostgreSQL did not finish; requesting an immediate shutdown", zap.Error(cleanErr))
+		}
+		if err := m.Fencer.Stop(ctx, fencer.Immediate); !stopAccepted(err) {
+			m.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
+		}
+		m.awaitExit(limited, demoteTimeout(m.now()))
+	}
+	if !m.Fencer.IsDown() {
+		if ctx.Err() != nil {
+			return ctx.Err()
+		}
+		m.log.Warn("PostgreSQL did not shut down in time; killing it")
+		if err := m.Kill(ctx); err != nil {
+			return err
+		}
+	}
+	if p.transfer == nil {
+		return nil
+	}
+	if cleanErr == nil {
+		m.drop(context.WithoutCancel(ctx))
+	}
+	return cleanErr
+}
+
+// stopCleanly is the first stage of stop. It returns nil if the transfer has succeeded or, without one, if the server is
+// down. A checkpoint that advances continues: after an interruption, crash recovery would write the same pages.
+func (m *Member) stopCleanly(ctx context.Context, p stopPlan) error {
+	began := m.rt.Now()
+	wait, cancel := m.server.WhileCheckpointing(ctx, p.clean, func() bool {
+		return m.rt.Now()-began >= hungTimeout && m.server.StopHangs()
+	})
+	defer cancel()
+	wait, cancel = m.until(wait, m.leaseLost)
+	defer cancel()
+	var before Control
+	var err error
+	if p.transfer != nil {
+		before, err = m.server.Control()
+	}
+	for !m.Fencer.IsDown() && wait.Err() == nil && !stopAccepted(m.server.StopCleanly(wait)) {
+		m.rt.Sleep(wait, retryPause) // the fencer may be restarting
+	}
+	if p.transfer != nil && err == nil {
+		var c Control
+		var end election.LSN
+		if c, end, err = m.awaitShutdownCheckpoint(wait, before); err == nil {
+			if err = p.transfer(wait, c, end); err == nil || wait.Err() == nil {
+				m.awaitExit(ctx, 0) // the next primary archives what is left
+			}
+			return err
+		}
+	}
+	if err = cmp.Or(err, m.Fencer.WaitDown(wait)); err != nil && m.leaseLost() {
+		return errLeaseLost
+	}
+	return err
+}
+
+// stopAccepted reports whether a shutdown request with this result leaves the server stopping or stopped.
+func stopAccepted(err error) bool {
+	return err == nil || errors.Is(err, fencer.ErrNotRunning) || errors.Is(err, fencer.ErrBusy)
+}
+
+// awaitShutdownCheckpoint waits until pg_control reports a clean shutdown after the checkpoint in before. It also
+// returns the end of the WAL.
+func (m *Member) awaitShutdownCheckpoint(ctx context.Context, before Control) (Control, election.LSN, error) {
+	for {
+		down := m.Fencer.IsDown()
+		c, err := m.server.Control()
+		switch {
+		case err == nil && c.ShutDown && c.Checkpoint > before.Checkpoint:
+			end, err := m.server.ShutdownEnd()
+			return c, end, err
+		case down:
+			return c, 0, errUncleanExit
+		case !m.rt.Sleep(ctx, PollInterval):
+			return c, 0, fmt.Errorf("could not complete a clean shutdown: %w", context.Cause(ctx))
+		}
+	}
+}
+
+// awaitExit waits for the server to exit, for at most exitTimeout. Without the leader lease it waits only for grace.
+func (m *Member) awaitExit(ctx context.Context, grace time.Duration) {
+	began := m.rt.Now()
+	ctx, cancel := m.rt.WithTimeout(ctx, exitTimeout)
+	defer cancel()
+	ctx, cancel = m.until(ctx, func() bool { return m.rt.Now()-began >= grace && m.leaseLost() })
+	defer cancel()
+	_ = m.Fencer.WaitDown(ctx) // the caller escalates
+}
+
+// leaseLost reports whether the server must be stopped now, because the fencer would kill it.
+func (m *Member) leaseLost() bool {
+	v := m.now()
+	released := false
+	m.With(func() { released = m.ReleasePending(v.LeaderLease.Revision) })
+	return election.MustStopNow(v, released)
+}
+
+// noTimeout stands for an unlimited wait. The simulator can cancel only the contexts that its Runtime has created.
+const noTimeout = 365 * 24 * time.Hour
+
+// until returns a context that ends when done, which is polled, returns true.
+func (m *Member) until(ctx context.Context, done func() bool) (context.Context, context.CancelFunc) {
+	ctx, cancel := m.rt.WithTimeout(ctx, noTimeout)
+	stopPolling := m.rt.Go(func(poll context.Context) {
+		for !done() {
+			if !m.rt.Sleep(poll, interruptInterval) {
+				return
+			}
+		}
+		cancel()
+	})
+	return ctx, func() {
+		stopPolling()
+		cancel()
+	}
+}
+
+// demoteTimeout returns how long an immediate shutdown may take, so that a kill still precedes the fencer's deadline.
+func demoteTimeout(v *election.View) time.Duration {
+	return min(500*time.Millisecond, v.Policy.Margin/3)
+}
+
+// demote executes election.Demote. The leader lease is dropped when no process is left that could write.
 func (m *Member) demote(ctx context.Context, v *election.View) error {
 	m.setJobState(election.StateStopping)
-	// A demotion must not be cancelled halfway with the agent's context. It has its own timeout.
-	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), killTimeout)
-	defer cancel()
-	if err := m.Fencer.Stop(ctx, fencer.Immediate); err != nil && !errors.Is(err, fencer.ErrNotRunning) {
-		m.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
-	}
-	wait := immediateWait
-	if v.LeaderLease.Held() {
-		wait = max(0, min(wait, v.Policy.Margin/3))
-	}
-	if m.downWithin(ctx, wait) != nil {
-		if err := m.Kill(ctx); err != nil {
-			return fmt.Errorf("could not demote PostgreSQL: %w", err)
-		}
+	ctx = context.WithoutCancel(ctx) // a demotion must not end halfway when the agent exits
+	if err := m.stop(ctx, stopPlan{limit: demoteTimeout(v)}); err != nil {
+		return fmt.Errorf("could not demote PostgreSQL: %w", err)
 	}
 	m.drop(ctx)
 	return nil
-}
-
-func (m *Member) downWithin(ctx context.Context, timeout time.Duration) error {
-	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
-	defer cancel()
-	return m.Fencer.WaitDown(ctx)
 }
 
 // Kill kills the server and returns when none of its processes is left.
@@ -64,107 +227,12 @@ func (m *Member) Kill(ctx context.Context) error {
 	return m.Fencer.WaitDown(ctx)
 }
 
-// stopOrKill stops a server that may be hung. It first allows a short clean shutdown, which loses nothing if the server
-// was only slow.
-func (m *Member) stopOrKill(ctx context.Context) error {
-	if err := m.stopAndWait(ctx, fencer.Fast, hungTimeout); err == nil || ctx.Err() != nil {
-		return err
-	}
-	m.log.Warn("PostgreSQL is unresponsive and did not shut down; killing it")
-	return m.Kill(ctx)
-}
-
-func (m *Member) stopAndWait(ctx context.Context, mode fencer.StopMode, timeout time.Duration) error {
-	stop := func(ctx context.Context) error { return m.Fencer.Stop(ctx, mode) }
-	if mode == fencer.Fast {
-		stop = m.server.StopCleanly
-	}
-	if err := stop(ctx); err != nil && !errors.Is(err, fencer.ErrNotRunning) && !errors.Is(err, fencer.ErrBusy) {
-		return err
-	}
-	return m.downWithin(ctx, timeout)
-}
-
-// shutdown escalates from a fast shutdown to an immediate one to a kill. It returns when no process is left.
-func (m *Member) shutdown(ctx context.Context, fast bool) error {
-	if m.Fencer.IsDown() {
-		return nil
-	}
-	var budget stopBudget
-	if fast {
-		m.server.BeforeStop(ctx)
-		budget = m.newStopBudget()
-	}
-	return m.bringDown(ctx, budget)
-}
-
-// stopBudget limits a clean shutdown. The zero value allows none.
-type stopBudget struct {
-	stall    time.Duration    // how long it may make no progress
-	deadline election.Instant // zero if there is none
-}
-
-// newStopBudget returns the limits of a clean shutdown that begins now.
-func (m *Member) newStopBudget() stopBudget {
-	b := stopBudget{stall: m.server.StopTimeout()}
-	if limit := m.server.StopLimit(); limit > 0 {
-		b.deadline = m.rt.Now() + limit
-	}
-	return b
-}
-
-// withinBudget returns a context that ends when a shutdown has used up b. A shutdown that is writing its checkpoint
-// continues: after an interruption, crash recovery would have to write the same pages.
-func (m *Member) withinBudget(ctx context.Context, b stopBudget) (context.Context, context.CancelFunc) {
-	ctx, cancel := m.server.WhileCheckpointing(ctx, b.stall, func() bool { return false })
-	ctx, cancelLimit := m.untilDeadline(ctx, b)
-	return ctx, func() { cancelLimit(); cancel() }
-}
-
-// untilDeadline returns a context that ends at the deadline of b, if it has one.
-func (m *Member) untilDeadline(ctx context.Context, b stopBudget) (context.Context, context.CancelFunc) {
-	if b.deadline == 0 {
-		return ctx, func() {}
-	}
-	return m.rt.WithTimeout(ctx, b.deadline-m.rt.Now())
-}
-
-// bringDown is like shutdown but skips the before_stop script. b is what is left for a clean shutdown.
-func (m *Member) bringDown(ctx context.Context, b stopBudget) error {
-	if b.stall > 0 && (b.deadline == 0 || m.rt.Now() < b.deadline) {
-		first := min(b.stall/2, receiverTimeout)
-		err := m.stopAndWait(ctx, fencer.Fast, first)
-		if err != nil && ctx.Err() == nil && !m.server.StopHangs() {
-			b.stall -= first
-			wctx, cancel := m.withinBudget(ctx, b)
-			err = m.Fencer.WaitDown(wctx)
-			cancel()
-		}
-		if err == nil || ctx.Err() != nil {
-			return err
-		}
-		m.log.Warn("fast shutdown of PostgreSQL timed out; requesting an immediate shutdown")
-	}
-	if err := m.stopAndWait(ctx, fencer.Immediate, immediateTimeout); err == nil || ctx.Err() != nil {
-		return err
-	}
-	return m.Kill(ctx)
-}
-
-// takeDown is like shutdown for a server that may be hung and would ignore an immediate shutdown too. When the agent
-// itself is stopping there is no urgency, so a slow server keeps its time to send the remaining WAL.
-func (m *Member) takeDown(ctx context.Context, v *election.View, fast bool) error {
-	mayBeHung := !v.Stopping && v.Local.Server == election.ServerUnresponsive
-	if !mayBeHung || m.Fencer.IsDown() || m.server.Responds(ctx) {
-		return m.shutdown(ctx, fast)
-	}
-	return m.stopOrKill(ctx)
-}
-
 // checkpointFirst runs a checkpoint before clients are disconnected, which shortens the shutdown. It waits for at most
 // timeout. Neither a timeout nor a failure prevents the shutdown.
 func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) {
 	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
+	defer cancel()
+	ctx, cancel = m.until(ctx, m.leaseLost)
 	defer cancel()
 	if err := m.server.Checkpoint(ctx); err != nil {
 		m.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
@@ -183,6 +251,8 @@ func (m *Member) awaitCheckpoint(ctx context.Context) error {
 		return superseded
 	})
 	defer cancel()
+	ctx, cancel = m.until(ctx, m.leaseLost)
+	defer cancel()
 	err := m.server.Checkpoint(ctx)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("the preceding checkpoint did not finish, and writes would be blocked while the shutdown "+
@@ -194,7 +264,7 @@ func (m *Member) awaitCheckpoint(ctx context.Context) error {
 	return nil
 }
 
-// stopServer shuts the server down and, if requested, releases the leader key.
+// stopServer executes election.StopServer.
 func (m *Member) stopServer(ctx context.Context, v *election.View, act election.StopServer) (err error) {
 	inOrder := act.Fast && v.Local.Role == election.RolePrimary && v.Local.Server == election.ServerRunning
 	hooks := m.planShutdown(v, act)
@@ -206,37 +276,37 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 		return nil
 	})
 	m.setJobState(election.StateStopping)
-	if inOrder && act.ReleaseAfter && act.Successor != "" {
-		m.server.BeforeStop(ctx)
-		started, budget := m.rt.Now(), m.newStopBudget()
-		err := m.leave(ctx, v, act.Successor, budget, hooks)
-		if err == nil {
-			return nil
-		}
-		m.log.Warn("could not release the leader key early; releasing it after PostgreSQL has stopped", zap.Error(err))
-		// A shutdown that has written its checkpoint did not stall, and its WAL senders may still be sending commits.
-		if control, err := m.server.Control(); err != nil || !control.ShutDown {
-			budget.stall -= m.rt.Now() - started
-		}
-		if err := m.bringDown(ctx, budget); err != nil {
-			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
-		}
-		if errors.Is(err, dcs.ErrUnavailable) || errors.Is(err, dcs.ErrUnknownOutcome) {
-			m.StoreFailed(err)
-			return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err) // rule stop.release decides whether to retry
-		}
+	var plan stopPlan
+	if act.Fast {
+		plan = m.cleanStop()
 	}
-	down := m.stopOrKill
-	if !act.Stalled {
-		down = func(ctx context.Context) error { return m.takeDown(ctx, v, act.Fast) }
+	switch {
+	case act.Stalled:
+		plan = hungStop()
+	case inOrder && act.ReleaseAfter:
+		plan.transfer = func(wait context.Context, c Control, end election.LSN) error {
+			err := m.awaitSuccessor(wait, v, end)
+			if err == nil {
+				err = m.releaseAtCheckpoint(ctx, v, c, end)
+			}
+			if err == nil {
+				hooks.end(nil)
+			}
+			return err
+		}
+	default:
+		plan = m.unlessHung(ctx, v, plan)
 	}
-	if err := down(ctx); err != nil {
-		return fmt.Errorf("could not stop PostgreSQL and release its role: %w", err)
-	}
-	if !act.ReleaseAfter {
+	switch err := m.stop(ctx, plan); {
+	case errors.Is(err, dcs.ErrUnavailable), errors.Is(err, dcs.ErrUnknownOutcome):
+		m.StoreFailed(err)
+		return fmt.Errorf("could not release the leader key: %w", err) // the rules decide whether to retry
+	case err != nil && !m.Fencer.IsDown():
+		return fmt.Errorf("could not stop PostgreSQL: %w", err)
+	case !act.ReleaseAfter:
 		return nil
 	}
-	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
+	rctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	return m.release(ctx, "server stopped")
+	return m.release(rctx, "server stopped") // does nothing after a transfer
 }

@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -13,7 +12,7 @@ import (
 // The server stops within a known time, whichever signals it ignores.
 func TestShutdown_Escalation(t *testing.T) {
 	const s = time.Second
-	shutdown := func(ctx context.Context, m *Member) error { return m.shutdown(ctx, true) }
+	shutdown := func(ctx context.Context, m *Member) error { return m.stop(ctx, m.cleanStop()) }
 	demote := func(ctx context.Context, m *Member) error { return m.demote(ctx, m.now()) }
 	for name, c := range map[string]struct {
 		how     func(context.Context, *Member) error
@@ -26,16 +25,16 @@ func TestShutdown_Escalation(t *testing.T) {
 	}{
 		"a shutdown":                      {how: shutdown, did: "clean"},
 		"a shutdown that takes too long":  {how: shutdown, ignored: []string{"clean"}, did: "clean immediate", took: 60 * s},
-		"a shutdown that cannot complete": {how: shutdown, ignored: []string{"clean"}, hangs: true, did: "clean immediate", took: 2 * s},
+		"a shutdown that cannot complete": {how: shutdown, ignored: []string{"clean"}, hangs: true, did: "clean immediate", took: 3 * s},
 		"a shutdown of a server that ignores all signals": {
 			how: shutdown, ignored: []string{"clean", "immediate"}, did: "clean immediate kill", took: 65 * s,
 		},
 		"a slow shutdown that advances": {how: shutdown, slow: 600 * s, busy: 600 * s, did: "clean", took: 600 * s},
 		"a slow shutdown that stalls": {
-			how: shutdown, ignored: []string{"clean"}, busy: 200 * s, did: "clean immediate", took: 258 * s,
+			how: shutdown, ignored: []string{"clean"}, busy: 200 * s, did: "clean immediate", took: 260 * s,
 		},
 		"a slow shutdown with primary_stop_timeout": {
-			how: shutdown, ignored: []string{"clean"}, busy: 600 * s, limit: 90 * s, did: "clean immediate", took: 90 * s,
+			how: shutdown, ignored: []string{"clean"}, busy: 600 * s, limit: 90 * s, did: "clean kill", took: 90 * s,
 		},
 		"a demotion": {how: demote, did: "immediate"},
 		"a demotion of a server that ignores all signals": {how: demote, ignored: []string{"immediate"}, did: "immediate kill", took: s / 2},
@@ -88,52 +87,115 @@ func TestAwaitCheckpoint_YieldsToStop(t *testing.T) {
 	})
 }
 
-// slowCandidate is a successor that fails to catch up after a delay.
-type slowCandidate struct {
-	fakeCandidate
-	delay time.Duration
-}
-
-func (c slowCandidate) CaughtUp(ctx context.Context, _ election.Member, _ election.LSN) error {
-	select {
-	case <-time.After(c.delay):
-		return errBroken
-	case <-ctx.Done():
-		return ctx.Err()
+// addStandbys adds eligible standbys to the member's snapshot.
+func addStandbys(m *Member, names ...string) {
+	m.Local.Timeline = 1
+	for _, name := range names {
+		m.Known.Cluster.Members = append(m.Known.Cluster.Members,
+			election.Member{Name: name, APIURL: "http://" + name, State: election.StateRunning, Timeline: 1})
 	}
 }
 
-// After the shutdown checkpoint, WAL senders may still be sending commits. A failed successor must neither shorten their
-// time nor extend primary_stop_timeout.
-func TestStop_FailedSuccessorKeepsTimeouts(t *testing.T) {
+// slowStandbys are two standbys: b never responds, and c fails until it has caught up.
+type slowStandbys struct {
+	fakeCandidate
+	caughtUp time.Time
+}
+
+func (s slowStandbys) CaughtUp(ctx context.Context, m election.Member, _ election.LSN) error {
+	if m.Name == "b" {
+		<-ctx.Done()
+		return ctx.Err()
+	}
+	if time.Now().Before(s.caughtUp) {
+		return errBroken
+	}
+	return nil
+}
+
+// The key is released when any standby has all WAL or the server is down. Until then, WAL senders keep their time.
+func TestStop_ReleasesKeyForAnySuccessor(t *testing.T) {
 	const s, never = time.Second, time.Hour
 	for name, c := range map[string]struct {
 		checkpoint, exit time.Duration // when the shutdown checkpoint is complete, and when the server exits
-		busy, catchUp    time.Duration // how long the checkpointer advances, and how long the successor takes to fail
-		limit, took      time.Duration
-		immediate        bool
+		busy, caughtUp   time.Duration // how long the checkpointer advances, and when c has all WAL
+		limit, released  time.Duration
+		last             string // request to the server after the clean shutdown
 	}{
-		"a long checkpoint":    {checkpoint: 90 * s, busy: 90 * s, exit: 120 * s, took: 120 * s},
-		"a long catch-up":      {checkpoint: s, catchUp: 60 * s, exit: 90 * s, took: 90 * s},
-		"a stalled checkpoint": {checkpoint: never, exit: never, took: 60 * s, immediate: true},
-		"a stalled WAL sender": {checkpoint: 90 * s, busy: 90 * s, exit: never, took: 150 * s, immediate: true},
-		"primary_stop_timeout": {checkpoint: s, catchUp: 60 * s, exit: never, limit: 10 * s, took: 10 * s, immediate: true},
+		"a hung archiver":      {checkpoint: s, exit: never, released: s, last: " immediate"},
+		"a late standby":       {checkpoint: s, caughtUp: 20 * s, exit: never, released: 20 * s, last: " immediate"},
+		"failed standbys":      {checkpoint: s, caughtUp: never, exit: 2 * s, released: 2 * s},
+		"a long checkpoint":    {checkpoint: 90 * s, busy: 90 * s, caughtUp: never, exit: 120 * s, released: 120 * s},
+		"a stalled checkpoint": {checkpoint: never, exit: never, released: 60 * s, last: " immediate"},
+		"primary_stop_timeout": {checkpoint: s, caughtUp: never, exit: never, limit: 9 * s, released: 9 * s, last: " kill"},
+		"a stalled WAL sender": {
+			checkpoint: 90 * s, busy: 90 * s, caughtUp: never, exit: never, released: 150 * s, last: " immediate",
+		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			m, p := asPrimary(t)
-			m.peers = slowCandidate{delay: c.catchUp}
-			p.ignored, p.busyUntil, p.stopLimit = []string{"clean"}, time.Now().Add(c.busy), c.limit
+			m, p := withServer(t)
+			lead(t, m, "a")
+			m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
+			addStandbys(m, "b", "c")
+			m.peers = slowStandbys{caughtUp: time.Now().Add(c.caughtUp)}
+			p.ignored, p.stopLimit = []string{"clean"}, c.limit
+			p.busyUntil = time.Now().Add(c.busy)
 			defer time.AfterFunc(c.checkpoint, func() {
 				p.mu.Lock()
 				defer p.mu.Unlock()
 				p.control = Control{ShutDown: true, Checkpoint: 200, Timeline: 1}
 			}).Stop()
 			defer time.AfterFunc(c.exit, p.down).Stop()
-			started := m.rt.Now()
-			err := m.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true, Successor: "b"})
-			took := (m.rt.Now() - started).Truncate(s)
-			if err != nil || took != c.took || strings.Contains(p.calls(), "immediate") != c.immediate {
-				t.Errorf("%s: did %q within %s (%v), want %s and immediate=%t", name, p.calls(), took, err, c.took, c.immediate)
+			done := make(chan error, 1)
+			go func() {
+				done <- m.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
+			}()
+			time.Sleep(c.released - s/2)
+			before := leaderKey(t, m).Present
+			time.Sleep(s)
+			if after := leaderKey(t, m).Present; !before || after {
+				t.Errorf("%s: the key exists before %s: %t, and afterwards: %t", name, c.released, before, after)
+			}
+			time.Sleep(exitTimeout)
+			down := m.Fencer.IsDown()
+			if err := <-done; err != nil || !down || p.calls() != "checkpoint clean"+c.last {
+				t.Errorf("%s: did %q, down: %t, %v", name, p.calls(), down, err)
+			}
+		})
+	}
+}
+
+// hungPreparation blocks in the stop hooks and in before_stop.
+type hungPreparation struct{ Server }
+
+func (hungPreparation) BeforeStop(ctx context.Context) { <-ctx.Done() }
+func (hungPreparation) End(PlannedStop, error)         {}
+
+func (h hungPreparation) Prepare(ctx context.Context, s PlannedStop) error { return h.Hold(ctx, s) }
+
+func (hungPreparation) Hold(ctx context.Context, _ PlannedStop) error {
+	<-ctx.Done()
+	return ctx.Err()
+}
+
+// Whichever stage hangs while the lease is not renewed, the agent stops the server before the fencer has to.
+func TestStop_EveryStageObservesLease(t *testing.T) {
+	for _, stage := range []string{"hooks", "checkpoint", "script", "clean", "immediate"} {
+		synctest.Test(t, func(t *testing.T) {
+			m, p := asPrimary(t)
+			m.Stopping, m.Leadership.TTL = true, 5*time.Second
+			p.ignored = []string{stage, "clean", "immediate"}
+			switch stage {
+			case "hooks":
+				m.SetStopHooks(hungPreparation{})
+			case "script":
+				m.server = hungPreparation{m.server}
+			}
+			v := m.now()
+			err := m.stopServer(t.Context(), v, election.StopServer{Fast: stage != "immediate", ReleaseAfter: true})
+			left := v.LeaderLease.FenceAt(v.Policy.Margin) - m.rt.Now()
+			if err != nil || !m.Fencer.IsDown() || left <= 0 || left > v.Policy.Margin {
+				t.Errorf("%s: did %q until %s before the fencer's deadline: %v", stage, p.calls(), left, err)
 			}
 		})
 	}

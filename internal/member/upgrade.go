@@ -63,11 +63,11 @@ func (m *Member) convertData(ctx context.Context, v *election.View) error {
 	}
 	m.setJobState(election.StateUpgrading)
 	m.reporter.Publish()
-	if err := m.shutdown(ctx, true); err != nil {
+	if err := m.stop(ctx, m.cleanStop()); err != nil {
 		return fmt.Errorf("could not stop PostgreSQL: %w", err)
 	}
 	if c, err := m.server.Control(); err != nil || !c.ShutDown {
-		return errors.Join(errors.New("PostgreSQL exited without a clean shutdown"), err)
+		return errors.Join(errUncleanExit, err)
 	}
 	if u.End, err = m.server.ShutdownEnd(); err != nil {
 		return err

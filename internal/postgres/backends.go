@@ -109,19 +109,26 @@ func (p *Processes) ConnectingReceiver(postmaster int) int {
 	return 0
 }
 
-// FinalArchiverCall returns the PID of the archive_command that keeps a primary from exiting although it has written
-// its shutdown checkpoint and sent all WAL, or zero.
-func (p *Processes) FinalArchiverCall(postmaster int) (call int) {
+// ArchiverCall identifies the archiving of one file. The zero value means none.
+type ArchiverCall struct {
+	PID   int    // of archive_command, or of the archiver itself if it uses archive_library
+	Title string // of the archiver, which names the file
+}
+
+// FinalArchiverCall returns the call that keeps a primary from exiting although it has written its shutdown checkpoint
+// and sent all WAL.
+func (p *Processes) FinalArchiverCall(postmaster int) (call ArchiverCall) {
 	if c, err := p.Data.Control(); err != nil || c.State != wal.ShutDown {
-		return 0
+		return ArchiverCall{}
 	}
 	for pid, title := range childTitles(postmaster) {
 		switch {
 		case strings.Contains(title, " walsender "):
-			return 0
+			return ArchiverCall{}
 		case strings.Contains(title, " archiver"):
+			call = ArchiverCall{PID: pid, Title: title}
 			if commands := childPIDs(pid); len(commands) > 0 {
-				call = commands[0]
+				call.PID = commands[0]
 			}
 		}
 	}

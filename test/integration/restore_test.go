@@ -113,7 +113,8 @@ func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 
 	s.restore("--to-time", second)
 	restored := s.waitRestore(election.RestoreReady)
-	s.sql(primary, "INSERT INTO orders VALUES (5)") // after the plan, and archived only by the shutdown
+	s.sql(primary, "INSERT INTO orders VALUES (5)") // after the plan, and archived only after the shutdown
+	s.must(s.serverProcess(primary, "archiver").Signal(syscall.SIGSTOP))
 	s.restore("accept")
 	if primary = s.waitOrders("1 2 3"); primary != restored {
 		t.Fatalf("got primary %s, want the restored member %s", primary.Name, restored.Name)

@@ -48,6 +48,7 @@ func waits() []wait {
 		{row: "`systemctl stop`", test: "TestExtendStopTimeout_OnlyWhileAdvancing"},
 		{row: "Stopping a pod", test: "TestGracePeriod_CoversCleanShutdown"},
 		{row: "DNS lookup"},
+		{row: "Exit of PostgreSQL"},
 		{row: "Archiver at", limits: "server.archiveTimeout postgres.archiveTimeout", programs: "archive_command", test: stalled},
 		{row: "Archiver when", test: "TestArchiverWatch_FollowsProgressOnlyWhenAgentStops"},
 		{row: "External WAL receivers"},

@@ -13,6 +13,7 @@ import (
 	"github.com/pgha/pgha/internal/base/wait"
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/member"
 	"github.com/pgha/pgha/internal/postgres"
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
@@ -36,6 +37,9 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report 
 	}
 	ctx, done := s.steps.WhileSameLeader(ctx, v, archiveTimeout)
 	defer done()
+	if steppedDownForRestore(v) && s.archiveDiscarded(ctx) {
+		return nothing
+	}
 	if !v.Policy.StandbyCluster {
 		names = s.pg.Archive.WithoutInherited(names, s.awaitInherited(ctx))
 	}
@@ -53,6 +57,23 @@ func (s *serverData) ArchiveLeft(ctx context.Context, v *election.View) (report 
 			WithRemedy("take a new base backup; this problem is shown until the agent is restarted").
 			WithField("missing_files", float64(left)))
 	}
+}
+
+// steppedDownForRestore reports whether the local WAL is the end of the history that a restore has discarded.
+func steppedDownForRestore(v *election.View) bool {
+	c := &v.Store.Cluster
+	return c.Release.Name == v.Self.Name && c.Release.Checkpoint != 0 && c.Release.Timeline < c.Restore.Floor
+}
+
+// archiveDiscarded archives the WAL beyond the fork too, because a later restore can return to it. It reports success.
+func (s *serverData) archiveDiscarded(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, member.FastTimeout)
+	defer cancel()
+	err := s.pg.Archive.ArchiveAll(ctx, false)
+	if err != nil {
+		s.Log.Warn("could not archive the end of the history that the restore has discarded", zap.Error(err))
+	}
+	return err == nil
 }
 
 func (s *serverData) archiveCommon(ctx context.Context, names []string, leader election.Source) (left int, err error) {
@@ -108,26 +129,26 @@ func (s *serverData) finalArchiveWork(v *election.View) task.Work {
 const (
 	// finalArchiverTimeout is how long one call of archive_command may keep a primary that has shut down from exiting.
 	finalArchiverTimeout = 5 * time.Second
-	// finalArchiverStall applies instead when the agent stops, because there may be no successor to archive the rest.
+	// finalArchiverStall applies instead when the agent stops and no other member could lead or archive the rest.
 	// It counts from the last I/O of the command.
 	finalArchiverStall = 15 * time.Second
 )
 
 // archiverWatch times the calls of archive_command after the shutdown checkpoint.
 type archiverWatch struct {
-	stopping bool // the agent is stopping
-	call     int
-	io       proc.Activity
-	since    election.Instant
+	patient bool // finalArchiverStall applies
+	call    postgres.ArchiverCall
+	io      proc.Activity
+	since   election.Instant
 }
 
-// hung records the PID of the running call, or zero, and its I/O. It reports whether the call has timed out.
-func (w *archiverWatch) hung(now election.Instant, call int, io proc.Activity) bool {
-	sameCall := call != 0 && call == w.call
-	if !sameCall || w.stopping && io != w.io {
+// hung records the running call, if any, and its I/O. It reports whether the call has timed out.
+func (w *archiverWatch) hung(now election.Instant, call postgres.ArchiverCall, io proc.Activity) bool {
+	sameCall := call.PID != 0 && call == w.call
+	if !sameCall || w.patient && io != w.io {
 		w.call, w.io, w.since = call, io, now
 	}
-	if w.stopping {
+	if w.patient {
 		return now-w.since > finalArchiverStall
 	}
 	return now-w.since > finalArchiverTimeout
@@ -141,9 +162,11 @@ func (s *Server) hungArchiverWork(v *election.View) task.Work {
 		return nil
 	}
 	return func(ctx context.Context) error {
-		watch := archiverWatch{stopping: v.Stopping}
+		var watch archiverWatch
 		for wait.Sleep(ctx, finalArchiverTimeout/20) && s.pg.Processes.Stopping() {
-			if call := s.pg.Processes.FinalArchiverCall(postmaster); watch.hung(s.Clock(), call, proc.TreeActivity(call)) {
+			watch.patient = v.Stopping && !election.KeyAwaited(s.serverRun.known())
+			call := s.pg.Processes.FinalArchiverCall(postmaster)
+			if watch.hung(s.Clock(), call, proc.TreeActivity(call.PID)) {
 				s.Log.Warn("archive_command timed out after the shutdown checkpoint; stopping the archiver")
 				return s.serverRun.fencer.Stop(ctx, fencer.Immediate)
 			}

@@ -112,13 +112,13 @@ func TestArchiverWatch_FollowsProgressOnlyWhenAgentStops(t *testing.T) {
 		"stop, advancing command": {true, true, 0},
 		"stop, hung command":      {true, false, 16 * time.Second},
 	} {
-		w, got := archiverWatch{stopping: c.stopping}, time.Duration(0)
+		w, got := archiverWatch{patient: c.stopping}, time.Duration(0)
 		for now := time.Duration(0); now < time.Minute && got == 0; now += time.Second {
 			var io proc.Activity
 			if c.advancing {
 				io.Read = int64(now)
 			}
-			if w.hung(now, 7, io) {
+			if w.hung(now, postgres.ArchiverCall{PID: 7}, io) {
 				got = now
 			}
 		}

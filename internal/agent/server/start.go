@@ -347,9 +347,9 @@ func (s *serverRun) WhileCheckpointing(
 	last := s.pg.Processes.CheckpointerActivity(postmaster)
 	type advance struct {
 		checkpointer proc.Activity
-		archiverCall int
+		archiverCall postgres.ArchiverCall
 	}
-	stopping, call := s.known().Stopping, 0
+	stopping, call := s.known().Stopping, postgres.ArchiverCall{}
 	return stall.WithAbort(ctx, timeout, abort, func() advance {
 		if stopping {
 			call = cmp.Or(s.pg.Processes.FinalArchiverCall(postmaster), call)

@@ -23,7 +23,7 @@ func TestNeedsPause_OnlyIfPrimaryFollows(t *testing.T) {
 		"restart of the primary":       {feature.PlannedStop{Kind: feature.StopRestart, Primary: true}, true},
 		"restart of a standby":         {feature.PlannedStop{Kind: feature.StopRestart}, false},
 		"--without-poolers":            {feature.PlannedStop{Kind: feature.StopRestart, Primary: true, WithoutPoolers: true}, false},
-		"shutdown with a successor":    {feature.PlannedStop{Kind: feature.StopShutdown, Primary: true, Successor: "b"}, true},
+		"shutdown with a successor":    {feature.PlannedStop{Kind: feature.StopShutdown, Primary: true}, true},
 		"shutdown without a successor": {feature.PlannedStop{Kind: feature.StopShutdown, Primary: true, Final: true}, false},
 		"shutdown before an election":  {feature.PlannedStop{Kind: feature.StopShutdown, Primary: true}, true},
 	} {

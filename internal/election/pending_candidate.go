@@ -23,7 +23,8 @@ func PendingCandidacy(v View) PendingCandidate {
 	case v.Self.Tags.NoFailover, v.Policy.StandbyCluster, v.Policy.Pause, v.Stopping, !v.Fencer.Alive,
 		v.Fencer.Unmet != "", justAbdicated(&v), justResigned(&v), l.Sessions.State == SessionsUnusable,
 		l.Data != DataCluster, v.restored(), l.Timeline != 0 && l.Timeline < v.Store.Cluster.Restore.Floor,
-		v.upgrading(), v.DataOutdated(), excludedByReuse(&v) != "", recentFailure(&v, JobPromote), recentFailure(&v, JobStart):
+		v.upgrading(), v.DataOutdated(), excludedByReuse(&v) != "",
+		recentFailure(&v, JobPromote), recentFailure(&v, JobStart), v.retryIn(JobStart) > 0:
 		return PendingCandidate{}
 	}
 	s := PendingCandidate{Expected: true, Timeline: l.Timeline, LSN: l.WALEnd}
@@ -60,7 +61,7 @@ func awaitedCandidate(v *View) (why string, left time.Duration) {
 	}
 	// When the whole cluster starts, wait for the slowest server, not for the store.
 	left = max(vacancy.Since, v.Local.Since) + v.Policy.TTL - v.Now
-	if left <= 0 {
+	if left <= 0 || v.Policy.StandbyCluster { // the remote cluster has all WAL
 		return "", 0
 	}
 	return possiblyAhead(v), left

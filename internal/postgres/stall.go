@@ -24,7 +24,7 @@ type CommitPath struct {
 	// Blocked lists up to eight client backends that have written in their transaction, and wait for I/O or for a lock in
 	// shared memory, the oldest first. Waits for the locks of SQL and for synchronous standbys are not included.
 	Blocked []int `json:"blocked"`
-	// IO is true if any process waits for I/O, and WAL if one waits for I/O on the WAL.
+	// IO is true if any process waits for I/O, and WAL if one waits for a write of WAL.
 	IO  bool `json:"io"`
 	WAL bool `json:"wal"`
 }
@@ -35,7 +35,7 @@ const commitPathText = `(SELECT json_build_object(
    'flush', pg_current_wal_flush_lsn() - '0/0',
    'blocked', (array_agg(a.pid ORDER BY a.query_start)
      FILTER (WHERE a.backend_type = 'client backend' AND a.backend_xid IS NOT NULL))[1:8],
-   'io', bool_or(a.wait_event_type = 'IO'), 'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ILIKE 'wal%'))
+   'io', bool_or(a.wait_event_type = 'IO'), 'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ~* '^wal.*(write|sync)'))
    FROM pg_stat_get_activity(NULL) a
    WHERE a.wait_event_type IN ('IO', 'LWLock') AND a.wait_event NOT LIKE 'Copy%' AND a.pid <> pg_backend_pid())`
 

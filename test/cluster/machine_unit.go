@@ -94,6 +94,8 @@ func unitScript(unit string) string {
 			add("install -d -m 700 -o %s /var/lib/%s", user, value)
 		case "OOMScoreAdjust":
 			add("echo %s >/proc/self/oom_score_adj || true", value)
+		case "LimitMEMLOCK":
+			add("ulimit -l unlimited || true")
 		case "Nice":
 			add("renice %s $$", value)
 		case "AmbientCapabilities":

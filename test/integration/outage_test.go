@@ -57,3 +57,10 @@ func TestOutage_AbandonedKeyIsReleased(t *testing.T) {
 		}, "fencer.json")
 	})
 }
+
+func TestOutage_PowerLossOfAllHosts(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, syncOptions(t, cluster.Quorum, outageTTL))
+	s.waitVoters(2)
+	s.restartWithoutStore(func(m *cluster.Member) error { return m.PowerOff(s.ctx) }, "fencer.json")
+}

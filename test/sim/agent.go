@@ -37,6 +37,7 @@ type agent struct {
 	proof       syncProof
 	observed    postgres.Observation // the latest response of the server
 	preloaded   postgres.Incarnation // the run of the server that has loaded a non-empty setting
+	disownsKey  bool                 // as published with the last decision
 	soon        member.EligibilityCache
 	command     uint64
 	isSettled   bool
@@ -85,7 +86,7 @@ func newAgent(n *node) *agent {
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
 	// The bootstrap method matters only if faults occur during the bootstrap.
-	usesInitdb := n.w.cfg.InitTime > 0 || n.w.cfg.Early && n.index%2 == 0
+	usesInitdb := n.w.cfg.InitTime > 0 || n.w.cfg.Early && n.index%2 == 0 && !n.w.bug(BugKeepClaim)
 	a.Self.CustomBootstrap = !usesInitdb
 	if n.w.cfg.Features {
 		a.Self.APIURL = n.api
@@ -174,6 +175,7 @@ func (s adapter) Decided(v *election.View, p *election.Plan) {
 	}
 	s.recordDecision(p)
 	s.last = v
+	s.disownsKey = v.DisownsKey()
 	s.w.checks.plan(s.n, v, *p)
 }
 

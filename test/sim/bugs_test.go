@@ -47,7 +47,7 @@ func leaseBugs() []seededBug {
 			kinds: []string{"delete leader", "isolate", "cut from store"},
 		},
 		{
-			bug: BugReleaseAdoptable, check: []string{ExpiryRelease, OneWriter},
+			bug: BugReleaseAdoptable, from: 134, check: []string{ExpiryRelease, OneWriter},
 			kinds: []string{"store down", "switchover", "cut from store"}, tune: lateResponses,
 		},
 		{bug: BugPromoteUnarmed, check: []string{ArmedFirst}, kinds: []string{"isolate", "power off", "kill everything"}},

@@ -74,6 +74,28 @@ func TestOutage_OwnLeaseIsNotAwaited(t *testing.T) {
 	}
 }
 
+// After a power loss the former leader cannot prove that the key was its own, so the voters replace it.
+func TestOutage_VotersReplaceRebootedLeader(t *testing.T) {
+	t.Parallel()
+	for seed := range uint64(5) {
+		cfg := FaultFree(3)
+		cfg.TTL = outageTTL
+		w, leader := quorumWorld(t, seed, cfg, 1)
+		for _, n := range w.nodes {
+			n.powerOff()
+		}
+		leader.powerOn()
+		reach(t, w, outageRecovery, "the former leader's server", leader.pg.running)
+		for _, n := range w.nodes {
+			n.powerOn()
+		}
+		reachConvergence(t, w, outageRecovery)
+		if w.Rules["member.release_abandoned_key"] > 0 {
+			t.Errorf("seed %d: the key was released without proof", seed)
+		}
+	}
+}
+
 // An agent that restarts while its standby is frozen finds the former upstream in its state directory.
 func TestFreeze_RestartedAgentAppliesConfig(t *testing.T) {
 	t.Parallel()

@@ -221,6 +221,18 @@ func (d *deployment) boot(ctx context.Context, machines ...*machine) error {
 	return errors.Join(onEach(ctx, machines, (*machine).PowerOn), d.startUnits(machines))
 }
 
+// restore starts the machines and units that are down, and waits until the cluster has three members again.
+func (d *deployment) restore(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	d.members = slices.Clone(d.Machines)
+	down := slices.DeleteFunc(slices.Clone(d.Machines), func(m *machine) bool { return m.UnitActive(etcdUnit) })
+	if err := errors.Join(onEach(ctx, down, (*machine).PowerOn), d.startUnits(d.Machines)); err != nil {
+		return err
+	}
+	return d.waitWhole(ctx)
+}
+
 // close removes the deployment, and its logs unless keepLogs is set.
 func (d *deployment) close(keepLogs bool) error {
 	for _, m := range d.Machines {

@@ -103,6 +103,7 @@ func (d *deployment) patroniConfig(m *machine) ([]byte, error) {
 	section(config, "bootstrap")["dcs"] = map[string]any{
 		"synchronous_mode": "quorum", "failsafe_mode": true, "postgresql": map[string]any{"use_pg_rewind": true},
 	}
+	section(config, "postgresql")["basebackup"] = map[string]any{"checkpoint": "fast"} // only shortens the setup
 	section(config, "postgresql")["pg_hba"] = []string{
 		"local all all peer", "hostssl all,replication all all scram-sha-256",
 	}

@@ -145,12 +145,14 @@ func (c *campaign) load(root string) error {
 
 // plan queues the missing runs round by round, so that an interrupted benchmark has covered the rows evenly.
 func (c *campaign) plan() {
-	var heavy []task
+	var following, heavy []task
 	for round := range c.o.runs {
 		for _, row := range c.o.disturbances {
 			for _, s := range c.all {
 				switch {
 				case len(s.of(row)) > round, c.o.only != "" && !strings.EqualFold(c.o.only, s.contender):
+				case row.follows != "":
+					following = append(following, task{s, row})
 				case row.heavy:
 					heavy = append(heavy, task{s, row})
 				default:
@@ -159,7 +161,7 @@ func (c *campaign) plan() {
 			}
 		}
 	}
-	c.queue = append(c.queue, heavy...)
+	c.queue = slices.Concat(c.queue, following, heavy)
 }
 
 // take removes the first suitable task from the queue, unless the budget is used up.
@@ -175,36 +177,56 @@ func (c *campaign) take(suitable func(task) bool) (task, bool) {
 	return t, true
 }
 
-// useCluster runs tasks on a new cluster until one leaves a trace. A failover, for example, makes pgha more patient.
+// useCluster runs tasks on a new cluster for as long as next finds one.
 func (c *campaign) useCluster(ctx context.Context, t task) {
-	d, err := deploy(ctx, t.series.contender, c.o)
+	contender := t.series.contender
+	var rows []string
+	d, err := deploy(ctx, contender, c.o)
 	if err != nil {
 		c.record(ctx, t, impact{}, fmt.Errorf("could not set up the cluster: %w", err))
 	}
 	keepLogs := c.o.keep
 	for more := err == nil; more; {
+		rows = append(rows, t.row.name)
 		var out impact
 		out, err = d.measure(ctx, t.row)
 		c.record(ctx, t, out, err)
-		harmed := t.row.brief && !out.harmless() && t.series.contender == pgha
+		harmed := t.row.brief && !out.harmless() && contender == pgha
 		keepLogs = keepLogs || harmed || out.Lost+out.Overlaps > 0
-		if err != nil || !t.row.brief || !out.harmless() {
+		if err != nil {
 			break
 		}
-		var next task
-		if next, more = c.take(func(next task) bool { return next.series == t.series && !next.row.heavy }); more {
-			t = next
-		}
+		t, more = c.next(ctx, d, t, out)
 	}
 	if d == nil {
 		return
 	}
 	if keepLogs = keepLogs || err != nil && ctx.Err() == nil; keepLogs {
-		c.progress("%s, %s: logs are kept in %s", t.row.name, t.series.contender, d.Dir)
+		c.progress("the logs of %s for %s are kept in %s", contender, strings.Join(rows, ", "), d.Dir)
 	}
 	if err := d.close(keepLogs); err != nil {
 		c.progress("could not remove the cluster in %s: %v", d.Dir, err)
 	}
+}
+
+// next takes a task whose result cannot depend on the run that has just ended on the cluster. An automatic failover
+// makes pgha more patient for a while, so only Patroni's clusters are used again after one.
+func (c *campaign) next(ctx context.Context, d *deployment, done task, out impact) (task, bool) {
+	if done.row.planned || out.harmless() {
+		if t, ok := c.take(func(t task) bool { return t.series == done.series && t.row.follows == done.row.name }); ok {
+			t.row.prepare = nil
+			return t, true
+		}
+	}
+	unchanged := done.row.brief && out.harmless()
+	if done.row.permanent || done.series.contender == pgha && !unchanged {
+		return task{}, false
+	}
+	if err := d.restore(ctx); err != nil {
+		c.progress("%s, %s: could not use the cluster again: %v", done.row.name, done.series.contender, err)
+		return task{}, false
+	}
+	return c.take(func(t task) bool { return t.series == done.series && !t.row.heavy })
 }
 
 // record saves a run or its failure. An interrupted run is neither.

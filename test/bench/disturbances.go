@@ -20,6 +20,10 @@ type disturbance struct {
 	prepare, inject action
 	// brief is set if the fault leaves nothing behind, so that the cluster can be used again.
 	brief bool
+	// permanent is set if restore cannot undo the fault.
+	permanent bool
+	// follows names a row that leaves the cluster as prepare does, so that this row can continue with it.
+	follows string
 	// moves is set if another member must become primary.
 	moves bool
 	// planned is set if the poolers are paused. The idle sessions then have no open transaction, which would delay that.
@@ -48,14 +52,17 @@ func disturbances() []disturbance {
 			name: "one-down", label: "One host is down, and the other standby pauses for 8 s",
 			prepare: loseStandby, inject: pause(8*s, 1),
 		},
-		{name: "memory", label: "The primary's host is short of memory for 15 s", inject: exhaustMemory, heavy: true},
-		{name: "latency", label: "The round trip rises to 100 ms", inject: addLatency},
+		{
+			name: "memory", label: "The primary's host is short of memory for 15 s",
+			inject: exhaustMemory, heavy: true, permanent: true,
+		},
+		{name: "latency", label: "The round trip rises to 100 ms", inject: addLatency, permanent: true},
 		{name: "postmaster", label: "The primary's postmaster crashes", inject: killPostmaster},
 		{name: "crash", label: "All processes of the primary's host crash", inject: crash, moves: true},
 		{name: "power", label: "The primary's host loses power", inject: powerOff, moves: true},
 		{
 			name: "latency-power", label: "The primary's host loses power, at a round trip of 100 ms",
-			prepare: addLatency, inject: powerOff, moves: true,
+			prepare: addLatency, follows: "latency", inject: powerOff, moves: true, permanent: true,
 		},
 		{name: "cut-all-40s", label: "The whole network is cut for 40 s", inject: cut(40*s, 3), recovers: true},
 		{name: "boot", label: "All hosts lose power and boot", inject: bootAll, recovers: true},
@@ -65,7 +72,7 @@ func disturbances() []disturbance {
 		},
 		{
 			name: "reboot", label: "The leader of two members reboots",
-			prepare: removeStandby, inject: reboot, planned: true,
+			prepare: removeStandby, follows: "switchover", inject: reboot, planned: true,
 		},
 	}
 }

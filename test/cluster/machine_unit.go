@@ -22,8 +22,11 @@ type service struct {
 
 // StartUnit runs the text of a systemd service, and restarts it a second after each exit. It applies the user, the
 // capabilities, the environment, the directories and the priorities of the process, but no sandbox, watchdog or setting
-// of the control group. The output goes to MACHINE.NAME.log in the rack's directory.
+// of the control group. The output goes to MACHINE.NAME.log in the rack's directory. An active unit is left alone.
 func (m *Machine) StartUnit(name, unit string) error {
+	if m.UnitActive(name) {
+		return nil
+	}
 	path := filepath.Join(m.rack.Dir, m.Name+"."+name+".log")
 	log, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
@@ -44,6 +47,12 @@ func (m *Machine) StartUnit(name, unit string) error {
 		}
 	}()
 	return nil
+}
+
+// UnitActive reports whether a unit has been started, and neither stopped nor lost in a crash of the machine.
+func (m *Machine) UnitActive(name string) bool {
+	_, found := m.services.Load(name)
+	return found
 }
 
 // StopUnit sends SIGTERM to the main process of a unit, and waits for it to exit.

@@ -77,7 +77,7 @@ func (d *deployment) replaceWithPatroni(
 	d.units[m] = map[string]string{
 		agentUnit:  unit + program + " " + configFile,
 		proxyUnit:  unit + programs.Proxy + " -db -f /etc/haproxy.cfg",
-		poolerUnit: unit + "pgbouncer /etc/pgbouncer.ini",
+		poolerUnit: unit + "pgbouncer /etc/pgbouncer.ini\nKillSignal=SIGINT", // SIGTERM waits for all clients
 		etcdUnit: unit + fmt.Sprintf("%s --name %s --data-dir /var/lib/pgha/etcd --pre-vote --initial-cluster %s "+
 			"--listen-peer-urls %[4]s:2380 --initial-advertise-peer-urls %[4]s:2380 "+
 			"--listen-client-urls %[4]s:2379 --advertise-client-urls %[4]s:2379",

@@ -15,13 +15,13 @@ import (
 
 // service is a running unit.
 type service struct {
-	// terminate sends SIGTERM to the main process. cancelRestart leaves the process alone.
+	// terminate signals the main process. cancelRestart leaves the process alone.
 	terminate, cancelRestart context.CancelFunc
 	done                     chan struct{}
 }
 
 // StartUnit runs the text of a systemd service, and restarts it a second after each exit. It applies the user, the
-// capabilities, the environment, the directories and the priorities of the process, but no sandbox, watchdog or setting
+// capabilities, the environment, the directories and the memory settings of the process, but no sandbox, watchdog or setting
 // of the control group. The output goes to MACHINE.NAME.log in the rack's directory. An active unit is left alone.
 func (m *Machine) StartUnit(name, unit string) error {
 	if m.UnitActive(name) {
@@ -31,6 +31,10 @@ func (m *Machine) StartUnit(name, unit string) error {
 	log, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
 	if err != nil {
 		return err
+	}
+	signal := unix.SIGTERM
+	if strings.Contains(unit, "\nKillSignal=SIGINT") {
+		signal = unix.SIGINT
 	}
 	running, terminate := context.WithCancel(context.Background())
 	restarting, cancelRestart := context.WithCancel(running)
@@ -42,7 +46,7 @@ func (m *Machine) StartUnit(name, unit string) error {
 		for again := true; again; again = wait.Sleep(restarting, time.Second) {
 			cmd := m.command(running, "sh", "-ec", unitScript(unit))
 			cmd.Stdout, cmd.Stderr = log, log
-			cmd.Cancel = func() error { return cmd.Process.Signal(unix.SIGTERM) }
+			cmd.Cancel = func() error { return cmd.Process.Signal(signal) }
 			fmt.Fprintln(log, "the unit has exited:", cmd.Run())
 		}
 	}()
@@ -55,7 +59,7 @@ func (m *Machine) UnitActive(name string) bool {
 	return found
 }
 
-// StopUnit sends SIGTERM to the main process of a unit, and waits for it to exit.
+// StopUnit signals the main process of a unit, and waits for it to exit.
 func (m *Machine) StopUnit(ctx context.Context, name string) error {
 	found, _ := m.services.LoadAndDelete(name)
 	s, ok := found.(*service)

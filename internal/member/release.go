@@ -107,7 +107,7 @@ func (m *Member) settleRelease(leadership election.LeaderLease) (kept bool, err 
 // the key expires with its lease.
 func (m *Member) releaseTimeout(leadership election.LeaderLease) election.Instant {
 	if !m.now().Stopping {
-		return noTimeout
+		return forever
 	}
 	return max(0, min(leadership.ExpiresAt()-m.rt.Now(), election.ReleaseTimeout))
 }

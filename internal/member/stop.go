@@ -72,7 +72,7 @@ func (m *Member) stop(ctx context.Context, p stopPlan) error {
 		m.server.BeforeStop(leased)
 		cancel()
 	}
-	deadline := m.rt.Now() + cmp.Or(p.limit, noTimeout)
+	deadline := m.rt.Now() + cmp.Or(p.limit, forever)
 	limited, cancel := m.rt.WithTimeout(ctx, deadline-m.rt.Now())
 	defer cancel()
 	var cleanErr error
@@ -181,12 +181,12 @@ func (m *Member) leaseLost() bool {
 	return election.MustStopNow(v, released)
 }
 
-// noTimeout stands for an unlimited wait. The simulator can cancel only the contexts that its Runtime has created.
-const noTimeout = 365 * 24 * time.Hour
+// forever stands for an unlimited wait. The simulator can cancel only the contexts that its Runtime has created.
+const forever = 365 * 24 * time.Hour
 
 // until returns a context that ends when done, which is polled, returns true.
 func (m *Member) until(ctx context.Context, done func() bool) (context.Context, context.CancelFunc) {
-	ctx, cancel := m.rt.WithTimeout(ctx, noTimeout)
+	ctx, cancel := m.rt.WithTimeout(ctx, forever)
 	stopPolling := m.rt.Go(func(poll context.Context) {
 		for !done() {
 			if !m.rt.Sleep(poll, interruptInterval) {

@@ -195,7 +195,8 @@ func (a *Agent) Run(ctx context.Context) error {
 	g.Go(func() error { return a.watchStore(ctx) })
 	g.Go(func() error { return a.afterFencer(ctx, a.keepLease) })
 	g.Go(func() error { return a.afterFencer(ctx, a.m.KeepObserving) })
-	g.Go(func() error { return a.afterFencer(ctx, a.server.KeepCheckingProgress) })
+	checkProgress := func(ctx context.Context) error { return a.m.KeepCheckingProgress(ctx, a.server.StallProbe()) }
+	g.Go(func() error { return a.afterFencer(ctx, checkProgress) })
 	g.Go(func() error { return a.m.KeepHeartbeat(ctx) })
 	g.Go(func() error { return a.m.Decide(ctx) })
 	err := g.Wait()

@@ -245,7 +245,7 @@ func pghaSettings(d *Dynamic) []setting {
 			key: "pgha.stall_timeout", topic: topicFailover, editable: true,
 			value: duration{field: &d.StallTimeout, fallback: 15 * time.Second},
 			doc: "How long a primary may be [stalled](../concepts/health.md#a-primary-is-stalled) before it is replaced. " +
-				"0 is never, and less than 5 s counts as 5 s.",
+				"0 is never, and it takes at least 10 s.",
 		},
 		{
 			key: "pgha.failover_method", topic: topicFailover, editable: true,

@@ -249,7 +249,7 @@ func stopViolation(v *View, a StopServer) string {
 	switch {
 	case !unresponsiveLeader || v.Stopping || v.Local.SystemID != v.Store.Cluster.Initialize.SystemID:
 		return ""
-	case a.Stalled && !a.ReleaseAfter && v.stallTimedOut():
+	case a.Stalled && !a.ReleaseAfter && v.processHangs():
 		return ""
 	case f.Candidate == "" || f.Candidate == v.Self.Name:
 		return "refusing to stop the leader's unresponsive server: no other candidate was requested"

@@ -89,6 +89,8 @@ type Local struct {
 	// Stall and Resigned record whether the primary makes no progress, and whether this member has resigned for that reason.
 	Stall    Stall
 	Resigned Resignation
+	// DiskTests records the test writes during a stall of the leader.
+	DiskTests DiskTests
 	// StreamingLostAt is when streaming was last observed to stop. It is zero while streaming and if streaming never
 	// started.
 	StreamingLostAt Instant

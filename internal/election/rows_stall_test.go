@@ -22,13 +22,20 @@ func stalled(kind StallKind, d time.Duration) func(*View) {
 	return func(v *View) {
 		v.Policy.StallTimeout = 15 * time.Second
 		v.Local.Stall = Stall{Kind: kind, Since: testNow - d, CheckedAt: testNow, Detail: "blocked"}
+		v.Local.DiskTests = DiskTests{since: testNow - d + StallNotice, last: testNow}
 	}
 }
 
 func stallRows() []row {
 	leader, standbys := leaderRow, withStandbys
 	paused := func(v *View) { v.Policy.Pause = true }
-	disksWork := standbys(func(m *Member) { m.DiskWorks = true })
+	disksWorkFor := func(d time.Duration) func(*View) {
+		return func(v *View) {
+			standbys(func(m *Member) { m.DiskWorks = true })(v)
+			v.Store.WorkingDisks = workingDisksAfter(nil, &v.Store.Cluster, testNow-d)
+		}
+	}
+	disksWork := disksWorkFor(StallNotice)
 	resigns := Resign{Why: "blocked, without progress for 15s"}
 	stays := func(name string, with ...func(*View)) row {
 		r := leader("leader.stalled", name, nil, with...)
@@ -41,6 +48,12 @@ func stallRows() []row {
 		stays("the check is delayed", stalled(StallDisk, time.Minute), disksWork,
 			func(v *View) { v.Local.Stall.CheckedAt = v.Local.Stall.Since + StallNotice }),
 		stays("the standbys are stalled too", stalled(StallDisk, time.Minute)),
+		stays("the standbys have just recovered", stalled(StallDisk, time.Minute), disksWorkFor(StallNotice-1)),
+		stays("a failover will soon be possible", stalled(StallProcess, time.Minute), disksWorkFor(0)),
+		stays("the process may wait for a disk", stalled(StallProcess, time.Minute),
+			func(v *View) { v.Local.DiskTests.last = testNow - StallNotice }),
+		stays("its own disk has just recovered", stalled(StallProcess, time.Minute),
+			func(v *View) { v.Local.DiskTests = DiskTests{}.With(0, testNow-time.Minute).With(1, testNow) }),
 		stays("stalled while paused", stalled(StallProcess, time.Minute), disksWork, paused),
 		stays("the timeout is off", stalled(StallProcess, time.Minute), disksWork, func(v *View) { v.Policy.StallTimeout = 0 }),
 		stays("stalled without an eligible standby", stalled(StallDisk, time.Minute), disksWork,

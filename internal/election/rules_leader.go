@@ -265,8 +265,8 @@ var leaderRules = []rule{
 	},
 	{
 		id: "leader.restart_stalled",
-		doc: "A process of the leader's server has hung for `pgha.stall_timeout`, and no standby can take over. The " +
-			"leader kills PostgreSQL in order to start it again, which loses no data.",
+		doc: "A process of the leader's server has hung for `pgha.stall_timeout`, its disks work, and no standby " +
+			"can take over. The leader kills PostgreSQL in order to start it again, which loses no data.",
 		when: mustRestartStalled,
 		then: func(v *View) Plan {
 			return problem("killing PostgreSQL in order to restart it: "+v.Local.Stall.String(), "", StopServer{Stalled: true})

@@ -28,15 +28,23 @@ type Stall struct {
 	Since, CheckedAt Instant
 	// Detail describes the symptom, such as "commits are waiting for a disk".
 	Detail string
+	// Session describes a session that has waited for a lock in shared memory for StallNotice, or is empty. That alone
+	// is no stall, because other sessions may commit.
+	Session string
 }
 
-// StallNotice is how long a stall lasts before the leader reports it, and its standbys test their disks.
+// StallNotice is how long a stall lasts before the leader reports it, and disks are tested. It is also how long a
+// test is valid, and how long the stall must outlast the first one.
 const StallNotice = 5 * time.Second
 
 // Noticed reports whether the stall has lasted for StallNotice.
 func (s Stall) Noticed() bool { return s.lasted(StallNotice) }
 
 func (s Stall) lasted(d time.Duration) bool { return s.Kind != StallNone && s.CheckedAt-s.Since >= d }
+
+// outlasted reports whether the stall went on for StallNotice after a disk was found to work. Shared storage recovers
+// on all members at about the same time, and the leader must have had the time to notice that.
+func (s Stall) outlasted(diskWorks Instant) bool { return s.CheckedAt-diskWorks >= StallNotice }
 
 func (s Stall) String() string {
 	return fmt.Sprintf("%s, without progress for %s", s.Detail, (s.CheckedAt - s.Since).Round(time.Second))
@@ -53,12 +61,16 @@ type Resignation struct {
 // ReportsStall reports whether this member publishes Member.Stalled.
 func ReportsStall(v *View) bool { return v.LeaderLease.Held() && v.Local.Stall.Noticed() }
 
-// TestsDisk reports whether this member must test its disks and publish Member.DiskWorks. A standby that receives no WAL
-// would not notice otherwise that its disk is stalled too.
-func TestsDisk(v *View) bool {
-	c := &v.Store.Cluster
-	leader, _ := c.Member(c.Leader.Name)
-	return v.otherLeads() && leader.Stalled && v.standby()
+// FollowsStalledLeader reports whether the leader is another member and publishes Member.Stalled. This member must then
+// test its disks: a standby that receives no WAL would not notice otherwise that they are stalled too.
+func (c *Cluster) FollowsStalledLeader(self string) bool {
+	leader := c.member(c.Leader.Name)
+	return leader != nil && leader.Stalled && leader.Name != self
+}
+
+// DiskWorks reports whether this member publishes Member.DiskWorks.
+func DiskWorks(v *View) bool {
+	return v.standby() && v.Local.DiskTests.work(v.Now) && v.Store.Cluster.FollowsStalledLeader(v.Self.Name)
 }
 
 // Resigned reports whether this member holds a leader key that it has begun to give up.
@@ -78,11 +90,15 @@ func (v *View) stallTimedOut() bool {
 }
 
 // stallSuccessor reports whether a failover would end the stall: an eligible member has a disk that works, and so have
-// enough voters to elect it. Patroni members do not test their disks, and are assumed to work.
-func stallSuccessor(v *View) bool {
+// enough voters to elect it. Patroni members do not test their disks, and are assumed to work. If proven is true,
+// only the disks count whose first test the stall has outlasted.
+func stallSuccessor(v *View, proven bool) bool {
 	working := *v
 	working.Store.Cluster.Members = slices.DeleteFunc(slices.Clone(v.Store.Cluster.Members), func(m Member) bool {
-		return m.Name != v.Self.Name && m.IsPgha() && !m.DiskWorks
+		works := slices.ContainsFunc(v.Store.WorkingDisks, func(disk MemberSince) bool {
+			return disk.Name == m.Name && (!proven || v.Local.Stall.outlasted(disk.Since))
+		})
+		return m.Name != v.Self.Name && m.IsPgha() && !works
 	})
 	if !working.anotherCouldLead(true) {
 		return false
@@ -99,7 +115,7 @@ func mustResign(v *View) bool {
 	}
 	// The rules for a manual failover wait for the running job, which may be a handover that waits for the disk.
 	blockedRequest := v.stalledPrimary() && v.Job.Kind != JobNone && v.failoverDue() && failoverRefusal(v) == ""
-	return blockedRequest || v.stallTimedOut() && stallSuccessor(v)
+	return blockedRequest || v.stallTimedOut() && stallSuccessor(v, true)
 }
 
 func resign(v *View) Plan {
@@ -113,9 +129,16 @@ func resign(v *View) Plan {
 	return problem("killing PostgreSQL and releasing the leader key: "+why, "", Resign{Why: why})
 }
 
+// processHangs reports whether a stall has timed out that the local disks do not explain. A process can wait for a disk
+// indirectly, through a lock or a pipe, so only a test rules that out.
+func (v *View) processHangs() bool {
+	s, tests := v.Local.Stall, v.Local.DiskTests
+	return v.stallTimedOut() && s.Kind == StallProcess && tests.work(v.Now) && s.outlasted(tests.since)
+}
+
 // mustRestartStalled reports whether a restart may end a stall for which no failover is possible.
 func mustRestartStalled(v *View) bool {
-	return v.stallTimedOut() && v.Local.Stall.Kind == StallProcess && v.retryIn(JobStop) == 0
+	return v.processHangs() && !stallSuccessor(v, false) && v.retryIn(JobStop) == 0
 }
 
 func waitStalled(v *View) Plan {

@@ -38,6 +38,8 @@ type Store struct {
 	Departed    []DepartedMember
 	// Starved lists the members that are named by a replicatefrom tag and receive no WAL from the current leader.
 	Starved []MemberSince
+	// WorkingDisks lists the members that publish Member.DiskWorks.
+	WorkingDisks []MemberSince
 }
 
 // SyncWrite is a write or deletion of the sync key that this agent sent and that the snapshot does not reflect yet,
@@ -92,6 +94,7 @@ func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollb
 		}
 	}
 	s.Departed = departedAfter(s.Departed, before, c, now)
+	s.WorkingDisks = workingDisksAfter(s.WorkingDisks, c, now)
 	s.Starved = starvedAfter(s.Starved, before, c, now)
 	s.Cluster, s.Revision, s.FreshAt = *c, c.Revision, now
 	if s.patroniLedSinceSync() {

@@ -131,6 +131,8 @@ type Member struct {
 
 	// These signals wake the decision loop, the server observer and the heartbeat loop.
 	wakeup, observeSignal, heartbeatSignal Signal
+	// progressSignal requests a check for a stall.
+	progressSignal Signal
 	// arming is held while the fencer is armed or renewed, so that concurrent callers do not replace each other's arm.
 	arming Lock
 	// racing is held while a failsafe promise is persisted and while a leader race begins.
@@ -186,6 +188,7 @@ func New(o Options) *Member {
 		wakeup:          w.NewSignal(),
 		observeSignal:   w.NewSignal(),
 		heartbeatSignal: w.NewSignal(),
+		progressSignal:  w.NewSignal(),
 		prove:           w.NewSignal(),
 		arming:          w.NewLock(),
 		racing:          w.NewLock(),
@@ -232,6 +235,7 @@ func (m *Member) View(v *election.View) {
 	v.Local.ConfigRev, v.Local.Freeze, v.Local.SlotsAdvancedAt = m.AppliedConfig, m.Freeze, m.SlotsMovedAt
 	v.Local.FailedUpstream, v.Local.Sessions, v.Local.Crashes = m.failedUpstream, m.sessions(), m.unhealthy.crashes
 	v.Local.Stall, v.Local.Resigned = m.stall(), m.unhealthy.resigned
+	v.Local.DiskTests = m.unhealthy.diskTests
 	v.Local.SlotsMissed = m.MissingSlots(v.Now)
 	m.Sync.overlay(&v.Local.Sync)
 	v.Fencer = m.Fencer.View()

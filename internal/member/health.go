@@ -10,8 +10,9 @@ import (
 )
 
 // StallTimeout is how long a server may fail to respond to observations and still pass health checks. A failed check
-// makes the proxy end client sessions, but a slow checkpoint sync blocks only readers of the control file.
-const StallTimeout = 10 * time.Second
+// makes the proxy end client sessions, but a slow checkpoint sync blocks only readers of the control file. It covers
+// a storage stall of 15 s and the observations before and after it.
+const StallTimeout = 20 * time.Second
 
 // Responses records how the server responded to recent observations.
 type Responses struct {

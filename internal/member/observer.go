@@ -67,6 +67,9 @@ func (m *Member) observeOnce(ctx context.Context) (settling bool) {
 		}
 		changed, settling = m.recordObservation(&s, began)
 	})
+	if o := s.Response; o != nil && o.Commits != nil && len(o.Commits.Blocked) > 0 {
+		m.progressSignal.Raise()
+	}
 	m.searchWAL()
 	m.noteLateStart(s.Server)
 	if changed {

@@ -71,6 +71,9 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 	if another || settings {
 		m.ProveNow()
 	}
+	if c.FollowsStalledLeader(m.name) {
+		m.progressSignal.Raise()
+	}
 	m.heartbeatSignal.Raise()
 	m.Wake()
 }

@@ -19,6 +19,7 @@ type serverFaults struct {
 	// stall is the last result of the check for progress of the postmaster stalledBy.
 	stall     election.Stall
 	stalledBy int
+	diskTests election.DiskTests
 	resigned  election.Resignation
 
 	crashes election.Crashes

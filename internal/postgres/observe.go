@@ -73,7 +73,7 @@ type Observation struct {
 	StandbyWait time.Duration `json:"-"`
 
 	// Commits is nil on a standby.
-	Commits *CommitPath `json:"commits"`
+	Commits *election.CommitPath `json:"commits"`
 
 	PendingRestart []PendingSetting `json:"-"`
 	Replication    []WalSender      `json:"senders"`

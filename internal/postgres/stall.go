@@ -18,28 +18,23 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// CommitPath is the state of what a primary's commits wait for.
-type CommitPath struct {
-	Flush election.LSN `json:"flush"`
-	// Blocked lists up to eight client backends that have written in their transaction, and wait for I/O or for a lock in
-	// shared memory, the oldest first. Waits for the locks of SQL and for synchronous standbys are not included.
-	Blocked []int `json:"blocked"`
-	// IO is true if any process waits for I/O, and WAL if one waits for a write of WAL.
-	IO  bool `json:"io"`
-	WAL bool `json:"wal"`
-}
-
 // commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O. The wait events of COPY are
 // left out, because it may read from a pipe.
 const commitPathText = `(SELECT json_build_object(
    'flush', pg_current_wal_flush_lsn() - '0/0',
    'blocked', (array_agg(a.pid ORDER BY a.query_start)
-     FILTER (WHERE a.backend_type = 'client backend' AND a.backend_xid IS NOT NULL))[1:8],
-   'io', bool_or(a.wait_event_type = 'IO'), 'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ~* '^wal.*(write|sync)'))
+     FILTER (WHERE a.backend_type = 'client backend' AND a.backend_xid IS NOT NULL AND a.wait_event <> 'SyncRep'))[1:8],
+   'senders', CASE WHEN bool_or(a.wait_event = 'SyncRep') THEN (
+     SELECT json_agg(json_build_object(
+       'pid', w.pid, 'due', w.flush_lsn >= w.sent_lsn AND w.sent_lsn < pg_current_wal_flush_lsn()))
+     FROM pg_stat_get_wal_senders() w WHERE w.sync_priority > 0 AND w.state = 'streaming') END,
+   'io', bool_or(a.wait_event_type = 'IO'),
+   'wal', bool_or(a.wait_event_type = 'IO' AND a.wait_event ~* '^wal.*(write|sync)'))
    FROM pg_stat_get_activity(NULL) a
-   WHERE a.wait_event_type IN ('IO', 'LWLock') AND a.wait_event NOT LIKE 'Copy%' AND a.pid <> pg_backend_pid())`
+   WHERE (a.wait_event_type IN ('IO', 'LWLock') OR a.wait_event = 'SyncRep')
+     AND a.wait_event NOT LIKE 'Copy%' AND a.pid <> pg_backend_pid())`
 
-// StallProbe collects the evidence on whether a primary makes progress. No method other than TestDisks blocks: whatever
+// StallProbe collects the evidence on whether a primary makes progress. No method blocks: whatever
 // may wait for the server or for a disk runs in the background.
 type StallProbe struct {
 	conns *connector
@@ -47,27 +42,19 @@ type StallProbe struct {
 	mu sync.Mutex
 	// running is set while a connection attempt is in progress.
 	running bool
-	session SessionEvidence
+	session election.SessionEvidence
 	// testing is set while a test of the disks is in progress. tests counts those that have ended.
-	testing bool
-	tests   int
+	testing       bool
+	tests, passed int
+	// committing is set while a test commit is in progress. role is that of the backend roleOf.
+	committing bool
+	role       string
+	roleOf     int
 	// data and wal are the devices of the data directory and of pg_wal, and addresses those of the postmaster foundFor.
 	// They are found in advance, because a dead NFS server would block that.
 	data, wal uint64
 	addresses []address
 	foundFor  int
-}
-
-// SessionEvidence is the state of the StallProbe's attempts to open a session.
-type SessionEvidence struct {
-	// Pending is true if the server has not completed or rejected the latest attempt. Accepted is true if the postmaster
-	// has at least responded to it.
-	Pending, Accepted bool
-	// Completed counts the attempts to which the server has responded, even if with an error.
-	Completed int
-	// Path is the last result of consecutive attempts, or nil. An error does not replace it, because blocked sessions
-	// may have used up the connection slots.
-	Path *CommitPath
 }
 
 // NewStallProbe returns a StallProbe for s.
@@ -80,7 +67,7 @@ const stallProbeTimeout = election.Minute
 const fullQueueRetry = 500 * time.Millisecond
 
 // Session returns the state of the attempts so far. If try is true, it first starts another unless one is in progress.
-func (p *StallProbe) Session(ctx context.Context, try bool) SessionEvidence {
+func (p *StallProbe) Session(ctx context.Context, try bool) election.SessionEvidence {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if try && !p.running {
@@ -100,14 +87,15 @@ func (p *StallProbe) attempt(ctx context.Context) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.running = false; ctx.Err() == nil {
-		p.session = SessionEvidence{Completed: p.session.Completed + 1, Path: cmp.Or(path, p.session.Path)}
+		p.session = election.SessionEvidence{
+			Completed: p.session.Completed + 1, Path: cmp.Or(path, p.session.Path), Outdated: path == nil,
+		}
 	} else {
 		p.session.Pending = false
 	}
 }
 
-func (p *StallProbe) query(ctx context.Context) (*CommitPath, error) {
-	c := p.conns
+func (p *StallProbe) query(ctx context.Context) (*election.CommitPath, error) {
 	p.mu.Lock()
 	addrs := p.addresses
 	p.mu.Unlock()
@@ -125,23 +113,78 @@ func (p *StallProbe) query(ctx context.Context) (*CommitPath, error) {
 	p.mu.Lock()
 	p.session.Accepted = true
 	p.mu.Unlock()
-	cfg, err := c.localConfig(addrs[0], c.opt.Database, 2*stallProbeTimeout)
-	if err != nil {
-		return nil, err
-	}
-	maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
-	conn, err := c.openLocalSession(ctx, cfg)
+	conn, err := p.connect(ctx, addrs[0])
 	if err != nil {
 		return nil, err
 	}
 	defer closeConn(conn)
-	var path *CommitPath
+	var path *election.CommitPath
 	err = conn.QueryRow(ctx, "SELECT "+commitPathText, pgx.QueryExecModeSimpleProtocol).Scan(&path)
 	return path, err
 }
 
+func (p *StallProbe) connect(ctx context.Context, addr address) (*pgx.Conn, error) {
+	c := p.conns
+	cfg, err := c.localConfig(addr, c.opt.Database, 2*stallProbeTimeout)
+	if err != nil {
+		return nil, err
+	}
+	maps.Copy(cfg.RuntimeParams, sessionSettings(c.major(), querySettings(), superuserSettings()))
+	return c.openLocalSession(ctx, cfg)
+}
+
+// TestCommit flushes a commit in a new session unless one is in progress, and looks up the role of the blocked backend.
+// The commit has no timeout, because each abandoned one would keep a connection slot.
+func (p *StallProbe) TestCommit(ctx context.Context, blocked int) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.committing || len(p.addresses) == 0 {
+		return
+	}
+	p.committing = true
+	addr := p.addresses[0]
+	go func() {
+		role, _ := p.commit(ctx, addr, blocked) // success shows in the flushed WAL position
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.committing = false
+		p.role, p.roleOf = role, blocked
+	}()
+}
+
+func (p *StallProbe) commit(ctx context.Context, addr address, blocked int) (role string, err error) {
+	conn, err := p.connect(ctx, addr)
+	if err != nil {
+		return "", err
+	}
+	defer closeConn(conn)
+	if _, err := conn.Exec(ctx, "SET synchronous_commit = local; "+canarySQL); err != nil {
+		return "", err
+	}
+	err = conn.QueryRow(ctx, "SELECT pg_get_userbyid(usesysid)::text FROM pg_stat_get_activity($1)", blocked).Scan(&role)
+	return role, err
+}
+
+// DescribeBackend names a backend, with its role if TestCommit has found it.
+func (p *StallProbe) DescribeBackend(pid int) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.roleOf != pid || p.role == "" {
+		return fmt.Sprintf("process %d", pid)
+	}
+	return fmt.Sprintf("process %d of role %q", pid, p.role)
+}
+
+// Resume sends SIGCONT to a child of the postmaster.
+func (p *StallProbe) Resume(postmaster, pid int) error {
+	_, err := signalChild(postmaster, pid, unix.SIGCONT)
+	return err
+}
+
 // Schedule returns how the kernel runs one of the server's processes.
-func (p *StallProbe) Schedule(pid int) proc.Schedule { return proc.ScheduleOf(pid) }
+func (p *StallProbe) Schedule(pid int) election.Schedule {
+	return election.Schedule(proc.ScheduleOf(pid))
+}
 
 // Children returns the processes that the postmaster has started, usually the newest last.
 func (p *StallProbe) Children(postmaster int) []int { return childPIDs(postmaster) }
@@ -170,26 +213,29 @@ func (p *StallProbe) find() {
 	p.data, p.wal, p.addresses = data.Dev, wal.Dev, addresses
 }
 
-// KeepTestingDisks runs TestDisks in the background unless it is still running. It returns the number of those tests that
-// have ended, even if with an error.
-func (p *StallProbe) KeepTestingDisks() (completed int) {
+// TestDisks starts a test write in the background unless it is still running. It returns the number of those tests that
+// have ended, and how many of them have passed.
+func (p *StallProbe) TestDisks() (ended, passed int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if !p.testing {
 		p.testing = true
 		go func() {
-			_ = p.TestDisks() // a disk that fails is not stalled
+			err := p.testDisks()
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.testing, p.tests = false, p.tests+1
+			if err == nil {
+				p.passed++
+			}
 		}()
 	}
-	return p.tests
+	return p.tests, p.passed
 }
 
-// TestDisks writes and flushes a file in the data directory and in pg_wal, and removes it. It blocks for as long as a disk
+// testDisks writes and flushes a file in the data directory and in pg_wal, and removes it. It blocks for as long as a disk
 // does.
-func (p *StallProbe) TestDisks() error {
+func (p *StallProbe) testDisks() error {
 	for _, dir := range []string{p.conns.Data.Path(), p.conns.Data.Path("pg_wal")} {
 		// Base backups and pg_rewind skip files with this prefix.
 		f, err := os.CreateTemp(dir, "pgsql_tmp.pgha")

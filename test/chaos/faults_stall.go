@@ -18,7 +18,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// stallTimeout is the pgha.stall_timeout of a run, and the shortest that is possible.
+// stallTimeout is the pgha.stall_timeout of a run. It leaves only the time that the tests of the disks need.
 const stallTimeout = 5 * time.Second
 
 // stallKinds returns the faults that last until the cluster has reacted to them. Shorter hangs, and hangs together with

@@ -5,11 +5,16 @@ package integration
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"net/http"
+	"runtime"
+	"strconv"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"github.com/pgha/pgha/internal/restapi"
 	"github.com/pgha/pgha/test/cluster"
@@ -223,4 +228,100 @@ func TestStall_LockWaitIsNotAStall(t *testing.T) {
 		_ = conn.Close(s.ctx)
 		s.Fatal("the lock did not block new sessions")
 	}
+}
+
+// An ordinary role can make its session wait for a page lock that it holds itself. Other sessions can still commit.
+func TestStall_OneBlockedSessionIsNotAStall(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Names: []string{"a"}})
+	a := s.waitStable()
+	s.setStallTimeout(stallTimeout)
+	postmaster := a.PostmasterPID()
+	conn, err := s.Connect(s.ctx, a.DSN(), nil)
+	s.must(err)
+	_, err = conn.Exec(s.ctx, `
+		CREATE FUNCTION diff(float8, float8) RETURNS float8 IMMUTABLE LANGUAGE plpgsql AS
+			$$ BEGIN PERFORM count(*) FROM public.spans WHERE r @> 1::float8; RETURN $1 - $2; END $$;
+		CREATE TYPE span AS RANGE (subtype = float8, subtype_diff = diff);
+		CREATE TABLE spans (r span);
+		CREATE INDEX ON spans USING gist (r);
+		SET enable_seqscan = off`)
+	s.must(err)
+	blocked := conn.PgConn()
+	defer blocked.Conn().Close()
+	blocked.Exec(context.Background(), "INSERT INTO spans SELECT span(i, i + 50) FROM generate_series(1, 1000) i")
+	s.waitProblem(a, "process "+strconv.Itoa(int(blocked.PID()))+" of role")
+	s.must(s.Holds(s.ctx, 2*stallTimeout, "PostgreSQL keeps running", func(ctx context.Context) (bool, string) {
+		return a.PostmasterPID() == postmaster, a.Why(ctx)
+	}))
+	s.must(a.Kill9(s.ctx, cluster.Server)) // a shutdown would wait for the session
+}
+
+// walSenders returns the PIDs of the primary's two WAL senders, once commits wait for them.
+func (s *scenario) walSenders(primary *cluster.Member) (pids []int) {
+	s.Helper()
+	s.waitVoters(2)
+	text, err := primary.SQL(s.ctx, "SELECT string_agg(pid::text, ' ') FROM pg_stat_replication")
+	s.must(err)
+	for field := range strings.FieldsSeq(text) {
+		pid, err := strconv.Atoi(field)
+		s.must(err)
+		pids = append(pids, pid)
+	}
+	return pids
+}
+
+func TestStall_HungWALSenders(t *testing.T) {
+	t.Parallel()
+	s := newStallScenario(t, cluster.Quorum, false)
+	s.step("stopped by a signal", func(s *scenario) {
+		primary := s.waitStable()
+		conn, err := s.Connect(s.ctx, primary.DSN(), nil)
+		s.must(err)
+		defer conn.Close(s.ctx)
+		for _, pid := range s.walSenders(primary) {
+			s.must(unix.Kill(pid, unix.SIGSTOP))
+		}
+		ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
+		defer cancel()
+		_, err = conn.Exec(ctx, "CREATE TABLE resumed ()")
+		s.must(err)
+		var names string
+		s.must(conn.QueryRow(ctx, "SHOW synchronous_standby_names").Scan(&names))
+		if names == "" {
+			s.Error("quorum commit was turned off")
+		}
+	})
+	s.step("held by a debugger", func(s *scenario) {
+		primary := s.waitStable()
+		conn, err := s.Connect(s.ctx, primary.DSN(), nil)
+		s.must(err)
+		defer conn.Close(s.ctx)
+		for _, pid := range s.walSenders(primary) {
+			s.must(trace(pid))
+		}
+		ctx, cancel := context.WithTimeout(s.ctx, recoveryTimeout)
+		defer cancel()
+		if _, err := conn.Exec(ctx, "CREATE TABLE unconfirmed ()"); err == nil {
+			s.Fatal("a commit was acknowledged without a standby")
+		}
+		_, err = s.WaitPrimary(s.ctx, recoveryTimeout, primary)
+		s.must(err)
+		s.waitStable()
+	})
+}
+
+// trace stops a process as a debugger does, until it is killed.
+func trace(pid int) error {
+	attached := make(chan error)
+	go func() {
+		runtime.LockOSThread() // the tracer is a thread
+		defer runtime.UnlockOSThread()
+		err := unix.PtraceAttach(pid)
+		attached <- err
+		for err == nil || errors.Is(err, unix.EINTR) {
+			_, err = unix.Wait4(pid, nil, unix.WALL, nil)
+		}
+	}()
+	return <-attached
 }

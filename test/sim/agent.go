@@ -160,6 +160,9 @@ func (a *agent) startLoops() {
 		})
 	})
 	a.observer = a.spawn(func(*task) { _ = a.KeepObserving(a.ctx()) })
+	if a.w.cfg.Health {
+		a.spawn(func(*task) { _ = a.KeepCheckingProgress(a.ctx(), &stallProbe{agent: a}) })
+	}
 }
 
 func (a *agent) note(format string, args ...any) { a.w.note(a.n.index, format, args...) }

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"cmp"
 	"strings"
 	"time"
 
@@ -18,9 +17,10 @@ type health struct {
 	brokenPID     int
 	misconfigured int
 	degraded      int
-	// stalledDisk counts the faults that stall the disk. stalledSince is when the server was first found halted.
-	stalledDisk  int
-	stalledSince election.Instant
+	// stalledDisk counts the faults that stall the disk. If indirect is set, the server waits for it through a lock or a
+	// pipe, and so appears to hang.
+	stalledDisk int
+	indirect    bool
 }
 
 // addHealth adds the faults, and replicatefrom tags that may form chains and cycles.
@@ -65,29 +65,15 @@ func (n *node) impair(kind string, d time.Duration) {
 	}
 }
 
-// stallDisk halts the server, and fails the tests of the disk, for d.
+// stallDisk halts the server, and blocks the tests of the disk, for d.
 func (n *node) stallDisk(d time.Duration) {
 	thaw := n.pg.freeze()
 	n.health.stalledDisk++
+	n.health.indirect = n.w.chance(0.5)
 	n.w.repairAfter(d, func() {
 		n.health.stalledDisk--
 		thaw()
 	})
-}
-
-// checkProgress reports a halted primary to the member as stalled.
-func (s adapter) checkProgress(postmaster int) {
-	h, stall := &s.n.health, election.Stall{}
-	if pg := &s.n.pg; postmaster == pg.pid && pg.halted() && pg.state == srvPrimary {
-		h.stalledSince = cmp.Or(h.stalledSince, s.now())
-		stall = election.Stall{Kind: election.StallProcess, Since: h.stalledSince, CheckedAt: s.now(), Detail: "simulated"}
-		if h.stalledDisk > 0 {
-			stall.Kind = election.StallDisk
-		}
-	} else {
-		h.stalledSince = 0
-	}
-	s.RecordStall(postmaster, stall)
 }
 
 // crashUntil crashes the server whenever it has been a primary for a moment, as a faulty workload or host does.
@@ -130,7 +116,7 @@ func (s adapter) describeHealth(v *election.View, is *memberInfo) {
 		is.upstream = v.Local.Upstream
 	}
 	is.refuses, is.crashLoop = s.RefusesSessions(), v.Local.Crashes.LedInCrashLoop(v.Now)
-	is.stalled, is.diskWorks = election.ReportsStall(v), election.TestsDisk(v) && s.n.health.stalledDisk == 0
+	is.stalled, is.diskWorks = election.ReportsStall(v), election.DiskWorks(v)
 	var codes []string
 	if is.crashLoop {
 		codes = append(codes, "crash_loop")

@@ -48,9 +48,6 @@ func (s adapter) Observe(_ context.Context, found *member.Observation) (complete
 	if found.Postmaster == 0 {
 		return complete
 	}
-	if w.cfg.Health {
-		s.checkProgress(found.Postmaster)
-	}
 	found.Ready = pg.ready()
 	// reading pg_control blocks on a slow disk
 	if found.Ready != postgres.Accepting || w.now < n.slowUntil && w.chance(0.2) {

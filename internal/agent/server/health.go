@@ -146,6 +146,7 @@ func sessionProblems(result postgres.SessionResult, err error) []problem.Problem
 func (c *sessionCheck) ReportHealth(v *election.View) {
 	c.SetProblems("sessions", refusedSessionProblems(v)...)
 	c.SetProblems("crashes", crashProblems(v)...)
+	c.SetProblems("blocked session", blockedSessionProblems(v)...)
 	c.SetProblems("stall", stallProblems(v)...)
 	if s := v.Local.Sessions; s.State == election.SessionsRefused && v.Job.Kind == election.JobNone && !v.Policy.Pause &&
 		c.reported != s.Since {

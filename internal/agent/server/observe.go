@@ -36,14 +36,12 @@ type serverObserver struct {
 	observed broadcaster   // signaled after each observation
 	// silentSince is the start of the first observation to which the server has not responded, or zero.
 	silentSince atomic.Int64
-	// blockedSeen receives a value after an observation that has found blocked backends.
-	blockedSeen chan struct{}
 	// CancelledWaits counts commits that were acknowledged without their standbys.
 	CancelledWaits atomic.Uint64
 }
 
 func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serverObserver {
-	w := &serverObserver{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1), blockedSeen: make(chan struct{}, 1)}
+	w := &serverObserver{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
 	w.directory = directoryObserver{pg: pg.Bootstrap, dir: pg.Data, hasStandbySignal: pg.Config.HasStandbySignal, facts: f}
 	w.restarts = restartDetector{Tracker: t, pg: pg.Processes, resetID: pg.Data.ResetID, facts: f}
 	w.gate = &archiveGate{Tracker: t, pg: pg.ArchiveGate, clock: func() election.Instant { return f.Clock() }}
@@ -86,21 +84,10 @@ func (w *serverObserver) Observe(ctx context.Context, l *member.Observation) (co
 	return func() {
 		w.facts.complete(l, responding)
 		w.facts.Optime = optime
-		w.noteCommits(l, responding)
-		w.observed.wake()
-	}
-}
-
-// noteCommits passes the result of an observation to the check for stalls.
-func (w *serverObserver) noteCommits(l *member.Observation, responding bool) {
-	if l.Response != nil || l.Postmaster == 0 {
-		w.silentSince.Store(0)
-	}
-	if responding && l.Response.Commits != nil && len(l.Response.Commits.Blocked) > 0 {
-		select {
-		case w.blockedSeen <- struct{}{}:
-		default:
+		if l.Response != nil || l.Postmaster == 0 {
+			w.silentSince.Store(0)
 		}
+		w.observed.wake()
 	}
 }
 

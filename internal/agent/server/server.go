@@ -36,7 +36,7 @@ type Server struct {
 	*serverSlots
 	*checks
 	*sessionCheck
-	stalls *stallCheck
+	stalls *postgres.StallProbe
 	*fencerLink
 
 	*journal.Tracker
@@ -135,7 +135,7 @@ func New(o Options) *Server {
 			Tracker: o.Tracker, try: postgres.NewSessionProbe(pg).Try, observed: f.serverSigns, retryDelay: sessionRetryDelay,
 		},
 		fencerLink: link,
-		stalls:     &stallCheck{probe: postgres.NewStallProbe(pg)},
+		stalls:     postgres.NewStallProbe(pg),
 	}
 }
 
@@ -145,7 +145,7 @@ func (s *Server) Attach(m *member.Member, seen Metrics) {
 	s.walAccess.write = m.ChangeFiles
 	s.checks.reload, s.checks.observeNow = m.Fencer.Reload, m.ObserveNow
 	s.steps, s.metrics = m, seen
-	s.sessionCheck.results, s.stalls.record, s.stalls.observe = m, m.RecordStall, m.ObserveSoon
+	s.sessionCheck.results = m
 	s.sessionCheck.postmaster = func() int { pid, _, _ := m.Fencer.Server(); return pid }
 	s.serverRun.fencer, s.serverStop.fencer = m.Fencer, m.Fencer
 	s.fencerLink.fencer, s.reconnected = m.Fencer, m.Reconnected

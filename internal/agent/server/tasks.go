@@ -89,11 +89,6 @@ func (s *Server) Tasks() []*task.Task {
 func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 	return []*task.Task{
 		{
-			Step:     task.Named("test the disks"),
-			While:    task.Scope{Name: "while the leader is stalled", Active: s.stalls.disks.observe},
-			Interval: time.Second, Timeout: time.Minute, Due: s.diskTestWork,
-		},
-		{
 			Step:  task.Named("measure the space left for WAL"),
 			While: responding, Interval: walSpaceInterval, Timeout: 2 * walSpaceRun, Due: s.walSpaceWork,
 			Routine: true,

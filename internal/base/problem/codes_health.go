@@ -6,6 +6,7 @@ const (
 	SessionCheckFailed   Code = "session_check_failed"
 	ConnectionsExhausted Code = "connections_exhausted"
 	ServerStalled        Code = "server_stalled"
+	SessionBlocked       Code = "session_blocked"
 	CrashLoop            Code = "crash_loop"
 	ReplicateFromIgnored Code = "replicatefrom_ignored"
 	MemberNameConflict   Code = "member_name_conflict"
@@ -37,6 +38,13 @@ func healthCatalog() Catalog {
 			Explanation: "Commits are waiting or sessions cannot be opened, and nothing on their path has advanced for " +
 				"five seconds. After `pgha.stall_timeout`, a standby whose disk works takes over.",
 			Action: "Check the volume and the kernel log, or look for stopped processes. `pghactl failover` acts at once.",
+		},
+		{
+			Code: SessionBlocked, Severity: Warning, Title: "a session is blocked in shared memory",
+			Explanation: "A session on the primary has waited for a lightweight lock for five seconds. It cannot be " +
+				"terminated, and may block checkpoints. This causes no failover while other sessions can commit.",
+			Action: "Find the statement in `pg_stat_activity`, and look for stopped processes. Only `pghactl restart` " +
+				"ends a deadlock.",
 		},
 		{
 			Code: CrashLoop, Severity: Critical, Title: "PostgreSQL crashes repeatedly",

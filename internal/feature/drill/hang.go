@@ -29,7 +29,7 @@ const (
 
 // stallDuration returns how long the agent may take to detect a stall and wait for its timeout.
 func stallDuration(stallTimeout, loopWait time.Duration) time.Duration {
-	return max(stallTimeout, election.StallNotice) + loopWait
+	return max(stallTimeout, 2*election.StallNotice) + loopWait
 }
 
 // hang stops all of the primary's processes, and returns when the agent has killed them. In every other case it resumes

@@ -28,9 +28,6 @@ func ScheduleOf(pid int) Schedule {
 	return Schedule{state[0], counter(status, "voluntary_ctxt_switches") + counter(status, "nonvoluntary_ctxt_switches")}
 }
 
-// Halted reports whether the process is stopped or waits for a disk, as opposed to running or waiting for an event.
-func (s Schedule) Halted() bool { return s.State == 'D' || s.State == 'T' || s.State == 't' }
-
 // DeviceRequests returns the numbers of reads and of writes and flushes that a block device has completed, in a form that
 // is only compared. Both are empty if the file system has no block device of its own, as with NFS, Btrfs and ZFS.
 func DeviceRequests(device uint64) (reads, writes string) {

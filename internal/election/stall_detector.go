@@ -1,0 +1,244 @@
+package election
+
+import "time"
+
+const (
+	// StallCheckInterval is the time between two checks while a stall is suspected.
+	StallCheckInterval = 500 * time.Millisecond
+	// stallSuspicion is how long a process must not have run before the harmless measures of a StallCheck are taken. It
+	// is also the most that one check adds to a stall: during a longer gap, the whole host may have been suspended.
+	stallSuspicion = 2 * time.Second
+)
+
+// StallDetector judges a primary by progress, not by latency. There is a stall if commits are waiting or a session
+// cannot be opened, a process on their path has not run at all, and the disk for which it waits has completed nothing.
+// Overload, a slow disk and a long checkpoint keep some of that moving. Waits for the locks of SQL are not on the path.
+type StallDetector struct {
+	Kernel KernelCounters
+
+	postmaster int
+	checkedAt  Instant
+	// sessionAt is a time shortly before the last session was completed.
+	sessionAt Instant
+	// path is the latest known state, that of pathAt. A query without a result is not progress, and does not replace it.
+	path     *CommitPath
+	pathAt   Instant
+	outdated bool
+	// clock is the time for which the server has been checked. The other times are readings of it.
+	clock        time.Duration
+	commitTested time.Duration
+	flush        unchanged[LSN]
+	data, wal    unchanged[string]
+	sessions     unchanged[int]
+	diskTests    unchanged[int]
+	// processes holds the context switches of the processes that are blocked in this check, and earlier in the last one.
+	processes, earlier map[int]unchanged[int64]
+}
+
+// StallCheck is the result of one check for progress.
+type StallCheck struct {
+	Stall Stall
+	// Suspect is true if the next check should follow after StallCheckInterval.
+	Suspect bool
+	// TestCommit, if not zero, is a backend that waits for a lock in shared memory. It requests a commit in another
+	// session, whose WAL counts as progress. Any role can block its own session, which on an otherwise idle server
+	// could not be distinguished from a stall.
+	TestCommit int
+	// Blocked is such a backend that has not run for StallNotice, or zero.
+	Blocked int
+	// Resume lists the WAL senders that block all commits because a signal has stopped them.
+	Resume []int
+}
+
+// add records a stall unless a longer one is known.
+func (c *StallCheck) add(s Stall) {
+	if c.Stall.Kind == StallNone || s.CheckedAt-s.Since > c.Stall.CheckedAt-c.Stall.Since {
+		c.Stall = s
+	}
+	c.Suspect = true
+}
+
+// unchanged is a value, and the time since which it has been the same.
+type unchanged[T comparable] struct {
+	value T
+	since time.Duration
+}
+
+// update records a reading, and returns the time of the last change.
+func (u *unchanged[T]) update(value T, now time.Duration) time.Duration {
+	if u.since == 0 || value != u.value {
+		u.value, u.since = value, now
+	}
+	return u.since
+}
+
+// WantsSession reports whether the next check needs an attempt to open a session. A client that cannot log in is not in
+// pg_stat_activity, but has the postmaster's newest child. That child is not inspected while WAL is being flushed.
+func (d *StallDetector) WantsSession(s *StallSigns) bool {
+	if s.silent() || s.SessionTimedOut || d.Kernel.Schedule(s.Postmaster).halted() {
+		return true
+	}
+	if s.Path != nil && s.Path.Flush != d.flush.value {
+		return false
+	}
+	children := d.Kernel.Children(s.Postmaster)
+	return len(children) > 0 && d.Kernel.Schedule(children[len(children)-1]).halted()
+}
+
+// Check compares the signs with those of the earlier checks.
+func (d *StallDetector) Check(s StallSigns) (c StallCheck) {
+	if s.Postmaster == 0 && !s.Down {
+		*d = StallDetector{Kernel: d.Kernel}
+		return c
+	}
+	if d.clock == 0 || s.Postmaster != d.postmaster {
+		*d = StallDetector{Kernel: d.Kernel, postmaster: s.Postmaster, checkedAt: s.Now - 1}
+		d.Kernel.Disks(s.Postmaster) // finds the devices while they work
+	}
+	previous := d.checkedAt
+	d.clock += min(s.Now-previous, stallSuspicion)
+	d.checkedAt = s.Now
+	d.earlier, d.processes = d.processes, nil
+	if s.Down { // a disk can keep the agent from restarting the server, or from noticing that it is down
+		tested := d.diskTests.update(s.DiskTests, d.clock)
+		data, wal := d.diskProgress()
+		c.add(d.stall(StallDisk, max(tested, data, wal), s.Now, "the restart is waiting for a disk"))
+		return c
+	}
+	if s.Session.Completed != d.sessions.value {
+		d.sessionAt = previous
+	}
+	if !s.Session.Pending {
+		d.sessions.since = 0
+	}
+	opened := d.sessions.update(s.Session.Completed, d.clock)
+	if s.silent() { // a checkpoint that is slow to write pg_control blocks the status query, but not commits
+		s.Path, s.PathAt = s.Session.Path, d.sessionAt
+	}
+	if s.Path != nil {
+		d.path, d.pathAt = s.Path, s.PathAt
+		d.outdated = s.silent() && s.Session.Outdated
+	}
+	if d.path != nil {
+		d.checkCommits(&c)
+		d.checkSenders(&c, s.SyncWait)
+	}
+	if s.Session.Pending {
+		c.Suspect = true
+		d.checkNewSessions(&c, opened, s.Session.Accepted)
+	}
+	return c
+}
+
+// stall returns a stall that began at a reading of the clock, and is known to have lasted until the given time.
+func (d *StallDetector) stall(kind StallKind, since time.Duration, until Instant, detail string) Stall {
+	return Stall{Kind: kind, Since: d.checkedAt - (d.clock - since), CheckedAt: until, Detail: detail}
+}
+
+// checkCommits looks for backends that are blocked while no WAL is flushed. A backend that sleeps may have been idle
+// since the query, so only the time until then counts.
+func (d *StallDetector) checkCommits(c *StallCheck) {
+	flushed := d.flush.update(d.path.Flush, d.clock)
+	p := d.longestBlocked(d.path.Blocked, !d.outdated)
+	if p.pid == 0 {
+		return
+	}
+	since := max(flushed, p.since)
+	if d.path.IO {
+		data, wal := d.diskProgress()
+		if d.path.WAL {
+			c.add(d.stall(StallDisk, max(since, wal), d.pathAt, "commits are waiting for the WAL's disk"))
+		} else {
+			c.add(d.stall(StallDisk, max(since, data), d.pathAt, "sessions are waiting for the data's disk"))
+		}
+		return
+	}
+	c.add(d.stall(StallProcess, since, d.pathAt, "sessions are waiting for a hung process"))
+	if d.clock-max(p.since, d.commitTested) >= stallSuspicion {
+		c.TestCommit = p.pid
+		d.commitTested = d.clock
+	}
+	if d.stall(StallProcess, p.since, d.pathAt, "").Noticed() {
+		c.Blocked = p.pid
+	}
+}
+
+// checkSenders looks for hung WAL senders without which too few standbys can confirm a commit. Such a process keeps its
+// replication slot, so the standby cannot reconnect, and killing it would make PostgreSQL end all sessions.
+func (d *StallDetector) checkSenders(c *StallCheck, wait int) {
+	var since time.Duration
+	var stopped []int
+	working := 0
+	for _, sender := range d.path.Senders {
+		p := d.longestBlocked([]int{sender.PID}, sender.Due && !d.outdated)
+		since = max(since, p.since)
+		if p.pid == 0 {
+			working++
+		} else if p.state == 'T' {
+			stopped = append(stopped, p.pid)
+		}
+	}
+	if working >= min(wait, len(d.path.Senders)) {
+		return
+	}
+	stall := d.stall(StallProcess, since, d.pathAt, "commits are waiting for a hung WAL sender")
+	c.add(stall)
+	if stall.lasted(stallSuspicion) {
+		c.Resume = stopped
+	}
+}
+
+// checkNewSessions looks for the process that has kept a session from being opened since the given time. accepted is
+// true if the postmaster has responded.
+func (d *StallDetector) checkNewSessions(c *StallCheck, opened time.Duration, accepted bool) {
+	pids := []int{d.postmaster}
+	if accepted {
+		pids = append(pids, d.Kernel.Children(d.postmaster)...)
+	}
+	// A connection wakes a postmaster that works. A backend that sleeps may only be waiting for a lock on a catalog.
+	p := d.longestBlocked(pids, !accepted)
+	since := max(opened, p.since)
+	switch {
+	case p.pid == 0:
+	case p.state == 'D':
+		data, wal := d.diskProgress()
+		c.add(d.stall(StallDisk, max(since, data, wal), d.checkedAt, "new sessions are waiting for a disk"))
+	case accepted:
+		c.add(d.stall(StallProcess, since, d.checkedAt, "new sessions are waiting for a hung process"))
+	default:
+		c.add(d.stall(StallProcess, since, d.checkedAt, "the postmaster hangs and accepts no connections"))
+	}
+}
+
+// blockedProcess is a process that has not run since a reading of the clock.
+type blockedProcess struct {
+	pid   int
+	state byte
+	since time.Duration
+}
+
+// longestBlocked returns the process that has been blocked longest, or the zero value. A process that only waits for a
+// CPU is not blocked, and one that sleeps only if it is known to have work.
+func (d *StallDetector) longestBlocked(pids []int, haveWork bool) (longest blockedProcess) {
+	for _, pid := range pids {
+		s := d.Kernel.Schedule(pid)
+		if s.State == 0 || s.State == 'R' || !haveWork && !s.halted() {
+			continue
+		}
+		p := d.earlier[pid]
+		if ran := p.update(s.Switches, d.clock); longest.pid == 0 || ran < longest.since {
+			longest = blockedProcess{pid, s.State, ran}
+		}
+		if d.processes == nil {
+			d.processes = map[int]unchanged[int64]{}
+		}
+		d.processes[pid] = p
+	}
+	return longest
+}
+
+// diskProgress returns when the two devices last completed a request.
+func (d *StallDetector) diskProgress() (data, wal time.Duration) {
+	dataRequests, walRequests := d.Kernel.Disks(d.postmaster)
+	return d.data.update(dataRequests, d.clock), d.wal.update(walRequests, d.clock)
+}

@@ -134,7 +134,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 		"standby_cluster": {"host": ["a","b"], "port": "5433", "restore_command": "cp", "archive_cleanup_command": "rm", "other": 1},
 		"slots": {"phys": null, "cdc": {"database": "app", "plugin": "pgoutput"}},
 		"ignore_slots": [{"name": "x", "type": "logical"}, {}], "pgha": {"failover_method": "time", "failover_timeout": "1s",
-		"stall_timeout": 20}
+		"stall_timeout": 20, "failover_backoff": 60}
 	}`)
 	if len(warnings) != 0 {
 		t.Errorf("got %d warnings: %v", len(warnings), warnings)
@@ -150,6 +150,7 @@ func TestParseDynamic_EveryKey(t *testing.T) {
 		Slots:           []Slot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}, {Name: "phys"}},
 		IgnoreSlots:     []SlotPattern{{Name: "x", Type: "logical"}, {}},
 		FailoverTimeout: time.Second, StallTimeout: 20 * time.Second, FailoverByTimeOnly: true,
+		FailoverBackoff: time.Minute,
 	}
 	// A new feature's setting may have a default other than zero.
 	newFeatures := cmp.FilterPath(func(p cmp.Path) bool {

@@ -40,6 +40,7 @@ type Dynamic struct {
 	PostgreSQL     PostgresOptions // Effective merges them with the local file
 
 	FailoverTimeout    time.Duration
+	FailoverBackoff    time.Duration
 	StallTimeout       time.Duration
 	FailoverByTimeOnly bool        // pgha.failover_method is time
 	Maintenance        Maintenance `reader:"feature"`
@@ -246,6 +247,12 @@ func pghaSettings(d *Dynamic) []setting {
 			value: duration{field: &d.StallTimeout, fallback: 15 * time.Second},
 			doc: "How long a primary may be [stalled](../concepts/health.md#a-primary-is-stalled) before it is replaced. " +
 				"0 is never, and it takes at least 10 s.",
+		},
+		{
+			key: "pgha.failover_backoff", topic: topicFailover, editable: true,
+			value: duration{field: &d.FailoverBackoff, fallback: 5 * time.Minute},
+			doc: "[Repeated failovers](../concepts/health.md#failovers-repeat) that are less than this apart lengthen " +
+				"the two timeouts above. 0 is never.",
 		},
 		{
 			key: "pgha.failover_method", topic: topicFailover, editable: true,

@@ -36,6 +36,12 @@ func stallRows() []row {
 		}
 	}
 	disksWork := disksWorkFor(StallNotice)
+	failovers := func(n int) func(*View) {
+		return func(v *View) {
+			v.Policy.FailoverBackoff = time.Minute
+			v.Backoff = FailoverBackoff{Count: n, At: testNow}
+		}
+	}
 	resigns := Resign{Why: "blocked, without progress for 15s"}
 	stays := func(name string, with ...func(*View)) row {
 		r := leader("leader.stalled", name, nil, with...)
@@ -54,6 +60,10 @@ func stallRows() []row {
 			func(v *View) { v.Local.DiskTests.last = testNow - StallNotice }),
 		stays("its own disk has just recovered", stalled(StallProcess, time.Minute),
 			func(v *View) { v.Local.DiskTests = DiskTests{}.With(0, testNow-time.Minute).With(1, testNow) }),
+		stays("failovers repeat", stalled(StallDisk, 29*time.Second), disksWork, failovers(2)),
+		leader("leader.resign", "one earlier failover", resigns, stalled(StallDisk, 15*time.Second), disksWork, failovers(1)),
+		leader("leader.resign", "the backoff is bounded", Resign{Why: "blocked, without progress for 1m0s"},
+			stalled(StallDisk, time.Minute), disksWork, failovers(100)),
 		stays("stalled while paused", stalled(StallProcess, time.Minute), disksWork, paused),
 		stays("the timeout is off", stalled(StallProcess, time.Minute), disksWork, func(v *View) { v.Policy.StallTimeout = 0 }),
 		stays("stalled without an eligible standby", stalled(StallDisk, time.Minute), disksWork,

@@ -86,7 +86,7 @@ func (v *View) stalledPrimary() bool { return v.leads() && v.Local.Stall.Noticed
 func (v *View) stallTimedOut() bool {
 	p := &v.Policy
 	automatic := p.StallTimeout > 0 && !p.Pause && !p.StandbyCluster
-	return automatic && v.stalledPrimary() && v.Local.Stall.lasted(p.StallTimeout)
+	return automatic && v.stalledPrimary() && v.Local.Stall.lasted(v.stallTimeout())
 }
 
 // stallSuccessor reports whether a failover would end the stall: an eligible member has a disk that works, and so have
@@ -147,7 +147,7 @@ func waitStalled(v *View) Plan {
 	case p.StallTimeout == 0 || p.Pause || p.StandbyCluster:
 		change = "progress, or a manual failover or restart"
 	case !v.stallTimedOut():
-		change = "progress, or pgha.stall_timeout (" + p.StallTimeout.String() + ")"
+		change = "progress, or pgha.stall_timeout (" + v.stallTimeout().String() + ")"
 	}
 	return problem("PostgreSQL on the leader is stalled: "+v.Local.Stall.Detail, change)
 }

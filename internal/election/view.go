@@ -20,6 +20,8 @@ type View struct {
 	Fencer          Fencer
 	// LeaderHeartbeat is the state of this member's heartbeats to the leader.
 	LeaderHeartbeat LeaderHeartbeat
+	// Backoff lengthens timeouts after repeated failovers.
+	Backoff FailoverBackoff
 	// Failsafe is the last round of failsafe promises that this leader requested.
 	Failsafe FailsafeRound
 	Job      Job
@@ -62,6 +64,7 @@ type Policy struct {
 	CheckTimeline       bool          // a candidate must have reached the last leader's timeline
 	PrimaryStartTimeout time.Duration // time allowed for a restart in place before failing over
 	StallTimeout        time.Duration // time without progress after which a primary is replaced; zero for never
+	FailoverBackoff     time.Duration // how long a failover counts as recent; zero disables View.Backoff
 	UseRewind           bool
 	MayRestore          bool // data can be restored from a backup, without a source server
 	Pause               bool

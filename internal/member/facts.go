@@ -46,6 +46,8 @@ type Facts struct {
 	Responses
 	observer  observerState
 	unhealthy serverFaults
+	// Backoff counts the recent failovers and restarts that a timeout has caused.
+	Backoff election.FailoverBackoff
 	// walMovedAt is the time of the last observation that found a new WAL position.
 	walMovedAt election.Instant
 	// failedUpstream is the last standby from which this one could not stream.
@@ -236,6 +238,7 @@ func (m *Member) View(v *election.View) {
 	v.Local.FailedUpstream, v.Local.Sessions, v.Local.Crashes = m.failedUpstream, m.sessions(), m.unhealthy.crashes
 	v.Local.Stall, v.Local.Resigned = m.stall(), m.unhealthy.resigned
 	v.Local.DiskTests = m.unhealthy.diskTests
+	v.Backoff = m.Backoff
 	v.Local.SlotsMissed = m.MissingSlots(v.Now)
 	m.Sync.overlay(&v.Local.Sync)
 	v.Fencer = m.Fencer.View()

@@ -33,6 +33,9 @@ func (m *Member) startJob(v *election.View, act election.Action) {
 	case election.Demote:
 		do = func(ctx context.Context) error { return m.demote(ctx, v) }
 	case election.StopServer:
+		if act.Stalled && election.ReportsStall(v) {
+			m.With(func() { m.Backoff = m.Backoff.With(v.Now, &m.Policy) })
+		}
 		do = func(ctx context.Context) error { return m.stopServer(ctx, v, act) }
 	case election.HandOver:
 		do = func(ctx context.Context) error { return m.handOver(ctx, v, act) }

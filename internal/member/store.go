@@ -53,6 +53,9 @@ func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []electio
 	settings, another := false, false
 	m.With(func() {
 		before, leads := m.Known.Cluster, m.Leader().Held()
+		if m.Known.FailedOverByTimeout(c, m.LeaderHeartbeat) {
+			m.Backoff = m.Backoff.With(m.rt.Now(), &m.Policy)
+		}
 		back := m.Known.ApplySnapshot(c, vanished, m.rt.Now())
 		if m.clearStoreError(); back {
 			m.KeyStale, m.AppliedConfig = true, 0 // the member key may be old too, and revision numbers will repeat

@@ -156,7 +156,7 @@ func (m *Member) noteLeaderHeartbeat(to leader, result election.HeartbeatResult)
 		case election.HeartbeatServer, election.HeartbeatAgent: // see RecordHeartbeat
 		}
 		state = m.LeaderHeartbeat
-		lost = state.Lost(m.rt.Now(), m.Policy.Sync.FailoverTimeout)
+		lost = state.Lost(m.rt.Now(), m.Backoff.SilenceTimeout(m.rt.Now(), &m.Policy))
 		m.target.lost = lost
 	})
 	if lost == to.lost {

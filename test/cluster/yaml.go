@@ -111,5 +111,10 @@ func (c *Cluster) dynamic() map[string]any {
 		dynamic["pgha"] = map[string]any{"low_disk_switchover": false}
 	}
 	maps.Copy(dynamic, c.Options.DCS)
+	// Tests and benchmarks inject independent faults in quick succession.
+	own := map[string]any{"failover_backoff": 0}
+	configured, _ := dynamic["pgha"].(map[string]any)
+	maps.Copy(own, configured)
+	dynamic["pgha"] = own
 	return dynamic
 }

@@ -117,8 +117,10 @@ func stallsDisk(s *scenario, m *cluster.Member) func() { return s.stallDisks(m) 
 func TestStall_HungServerIsReplaced(t *testing.T) {
 	t.Parallel()
 	s := newStallScenario(t, cluster.Quorum, false)
+	s.patch(map[string]any{"pgha": map[string]any{"failover_backoff": "1h"}})
 	s.step("all processes", replacesStalledPrimary(noLoss, freezes(cluster.Server)))
 	s.step("postmaster", replacesStalledPrimary(noLoss, freezes(cluster.Postmaster)))
+	s.waitOutput("2 times in a row", "list")
 }
 
 // stallSharedStorage stalls the primary's disk and the standbys, repairs the standbys, and checks that the primary stays the

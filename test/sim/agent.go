@@ -122,6 +122,7 @@ func (a *agent) configure() {
 	}
 	if cfg.Health {
 		p.StallTimeout = 8 * time.Second
+		p.FailoverBackoff = 5 * time.Minute
 	}
 	if cfg.Features {
 		p.Slots.Logical, p.Slots.Permanent = true,

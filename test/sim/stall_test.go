@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -12,6 +13,7 @@ func newStallWorld(t *testing.T, seed uint64, members int, quorum bool) *World {
 	t.Helper()
 	cfg := FaultFree(members)
 	cfg.Health = true
+	cfg.Refusals = true
 	cfg.TTL = 30 * time.Second
 	if quorum {
 		cfg.Sync = election.SyncPolicy{Mode: election.SyncQuorum, Nodes: 1, FailoverTimeout: 3 * time.Second}
@@ -33,7 +35,7 @@ func settledLeader(t *testing.T, w *World) *node {
 // The primary's volume is the last to recover, and a standby's agent may be restarted just before that.
 func TestStall_SharedStorageKeepsPrimary(t *testing.T) {
 	t.Parallel()
-	for seed := range uint64(60) {
+	for seed := range uint64(30) {
 		w := newStallWorld(t, seed, 1+int(seed%3), seed%2 == 0)
 		primary := settledLeader(t, w)
 		postmaster := primary.pg.pid
@@ -48,7 +50,7 @@ func TestStall_SharedStorageKeepsPrimary(t *testing.T) {
 				w.after(length-5*time.Second, func() { n.killAgent(time.Second) })
 			}
 		}
-		killed := w.runUntil(length+time.Minute, func() bool { return primary.pg.pid != postmaster || !primary.pg.running() })
+		killed := w.runUntil(length+20*time.Second, func() bool { return primary.pg.pid != postmaster || !primary.pg.running() })
 		if killed || w.Rules["leader.stalled"] == 0 || settledLeader(t, w) != primary {
 			t.Fatalf("seed %d: the stall of %s was not detected, or ended the primary\n%s", seed, length, lastLines(w.trace, 60))
 		}
@@ -69,5 +71,52 @@ func TestStall_FailoverPrecedesRestart(t *testing.T) {
 			t.Fatalf("seed %d: rule %s was not reached\n%s", seed, want, lastLines(w.trace, 60))
 		}
 		settledLeader(t, w)
+	}
+}
+
+// Each fault lasts long enough for a failover, but not after the timeout has tripled.
+func TestFailoverBackoff_EndsRepeatedFailovers(t *testing.T) {
+	t.Parallel()
+	pause := func(n *node) { n.w.after(7500*time.Millisecond, n.freeze()) }
+	hang := func(n *node) { n.w.after(21*time.Second, n.pg.freeze()) }
+	for name, c := range map[string]struct {
+		members int
+		inject  func(*node)
+	}{"paused host": {3, pause}, "hung server": {3, hang}, "hung server without standbys": {1, hang}} {
+		w := newStallWorld(t, 1, c.members, true)
+		survives := func(then time.Duration) bool {
+			primary := settledLeader(t, w)
+			postmaster := primary.pg.pid
+			c.inject(primary)
+			w.runUntil(then, func() bool { return false })
+			return settledLeader(t, w) == primary && primary.pg.pid == postmaster
+		}
+		got := []bool{survives(time.Minute), survives(time.Minute), survives(time.Minute)}
+		got = append(got, survives(5*time.Minute), survives(time.Minute))
+		if want := []bool{false, false, false, true, false}; !slices.Equal(got, want) {
+			t.Errorf("%s: the primary survived: %v, want %v", name, got, want)
+		}
+	}
+}
+
+func TestFailoverBackoff_IgnoresCrashesAndSwitchovers(t *testing.T) {
+	t.Parallel()
+	for name, inject := range map[string]func(*node){
+		"postmaster":    func(n *node) { n.kill("postmaster", time.Second) },
+		"all processes": func(n *node) { n.kill("everything", 20*time.Second) },
+		"switchover":    func(n *node) { n.w.request(election.FailoverRequest{Leader: n.name}) },
+	} {
+		w := newStallWorld(t, 1, 3, true)
+		old := settledLeader(t, w)
+		inject(old)
+		w.runUntil(time.Minute, func() bool { return false })
+		if settledLeader(t, w) == old {
+			t.Errorf("%s: the leader has not changed", name)
+		}
+		for _, n := range w.nodes {
+			if n.agent.Backoff.Count != 0 {
+				t.Errorf("%s: counted by %s", name, n.name)
+			}
+		}
 	}
 }

@@ -175,6 +175,7 @@ func policyOf(c *config.Config, d config.Dynamic, e config.EffectivePostgres) el
 		MaximumLag:          uint64(max(0, d.MaximumLagOnFailover)),
 		CheckTimeline:       d.CheckTimeline,
 		PrimaryStartTimeout: d.PrimaryStartTimeout,
+		FailoverBackoff:     d.FailoverBackoff,
 		StallTimeout:        d.StallTimeout,
 		UseRewind:           e.UsePgRewind,
 		MayRestore:          slices.ContainsFunc(methods, config.ReplicaMethod.Sourceless),

@@ -147,6 +147,7 @@ func (c *sessionCheck) ReportHealth(v *election.View) {
 	c.SetProblems("sessions", refusedSessionProblems(v)...)
 	c.SetProblems("crashes", crashProblems(v)...)
 	c.SetProblems("blocked session", blockedSessionProblems(v)...)
+	c.SetProblems("failovers", backoffProblems(v)...)
 	c.SetProblems("stall", stallProblems(v)...)
 	if s := v.Local.Sessions; s.State == election.SessionsRefused && v.Job.Kind == election.JobNone && !v.Policy.Pause &&
 		c.reported != s.Since {
@@ -184,6 +185,17 @@ func faultRemedy(s election.Sessions) string {
 		return "find out what deletes files in /dev/shm; usually, set RemoveIPC=no in /etc/systemd/logind.conf"
 	}
 	return "check PostgreSQL's log, and fix the cause on this host"
+}
+
+func backoffProblems(v *election.View) []problem.Problem {
+	factor := v.Backoff.Factor(v.Now, &v.Policy)
+	if factor == 1 {
+		return nil
+	}
+	return []problem.Problem{problem.New(problem.FailoversRepeated,
+		"an unresponsive or stalled primary was replaced or restarted %d times in a row; pgha.failover_timeout and "+
+			"pgha.stall_timeout are %d times as long for %s", v.Backoff.Count, factor, v.Policy.FailoverBackoff).
+		WithRemedy("find the cause with pghactl history")}
 }
 
 func crashProblems(v *election.View) []problem.Problem {

@@ -7,6 +7,7 @@ const (
 	ConnectionsExhausted Code = "connections_exhausted"
 	ServerStalled        Code = "server_stalled"
 	SessionBlocked       Code = "session_blocked"
+	FailoversRepeated    Code = "failovers_repeated"
 	CrashLoop            Code = "crash_loop"
 	ReplicateFromIgnored Code = "replicatefrom_ignored"
 	MemberNameConflict   Code = "member_name_conflict"
@@ -45,6 +46,13 @@ func healthCatalog() Catalog {
 				"terminated, and may block checkpoints. This causes no failover while other sessions can commit.",
 			Action: "Find the statement in `pg_stat_activity`, and look for stopped processes. Only `pghactl restart` " +
 				"ends a deadlock.",
+		},
+		{
+			Code: FailoversRepeated, Severity: Warning, Title: "automatic failovers repeat",
+			Explanation: "Unresponsive or stalled primaries were replaced or restarted in quick succession. This " +
+				"member waits up to four times as long before the next one, until `pgha.failover_backoff` has passed.",
+			Action: "Find the cause with `pghactl history`. If hosts or storage pause regularly, raise " +
+				"`pgha.failover_timeout` or `pgha.stall_timeout`.",
 		},
 		{
 			Code: CrashLoop, Severity: Critical, Title: "PostgreSQL crashes repeatedly",

@@ -184,5 +184,6 @@ func (v *View) lost() bool {
 	}
 	heartbeat := v.LeaderHeartbeat
 	heartbeat.LastResponseAt = max(heartbeat.LastResponseAt, v.Store.SeenAt)
-	return heartbeat.Revision == c.LeaderEpoch.ModRevision && heartbeat.Lost(v.Now, v.Backoff.SilenceTimeout(v.Now, &v.Policy))
+	timeout := v.Backoff.SilenceTimeout(v.Now, &v.Policy)
+	return heartbeat.Revision == c.LeaderEpoch.ModRevision && heartbeat.Lost(v.Now, timeout)
 }

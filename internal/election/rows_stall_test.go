@@ -61,7 +61,7 @@ func stallRows() []row {
 		stays("its own disk has just recovered", stalled(StallProcess, time.Minute),
 			func(v *View) { v.Local.DiskTests = DiskTests{}.With(0, testNow-time.Minute).With(1, testNow) }),
 		stays("failovers repeat", stalled(StallDisk, 29*time.Second), disksWork, failovers(2)),
-		leader("leader.resign", "one earlier failover", resigns, stalled(StallDisk, 15*time.Second), disksWork, failovers(1)),
+		leader("leader.resign", "one failover", resigns, stalled(StallDisk, 15*time.Second), disksWork, failovers(1)),
 		leader("leader.resign", "the backoff is bounded", Resign{Why: "blocked, without progress for 1m0s"},
 			stalled(StallDisk, time.Minute), disksWork, failovers(100)),
 		stays("stalled while paused", stalled(StallProcess, time.Minute), disksWork, paused),

@@ -233,8 +233,8 @@ func (p *StallProbe) TestDisks() (ended, passed int) {
 	return p.tests, p.passed
 }
 
-// testDisks writes and flushes a file in the data directory and in pg_wal, and removes it. It blocks for as long as a disk
-// does.
+// testDisks writes and flushes a file in the data directory and in pg_wal, and removes it. It blocks for as long as a
+// disk does.
 func (p *StallProbe) testDisks() error {
 	for _, dir := range []string{p.conns.Data.Path(), p.conns.Data.Path("pg_wal")} {
 		// Base backups and pg_rewind skip files with this prefix.

@@ -50,9 +50,12 @@ func TestStall_SharedStorageKeepsPrimary(t *testing.T) {
 				w.after(length-5*time.Second, func() { n.killAgent(time.Second) })
 			}
 		}
-		killed := w.runUntil(length+20*time.Second, func() bool { return primary.pg.pid != postmaster || !primary.pg.running() })
+		killed := w.runUntil(length+20*time.Second, func() bool {
+			return primary.pg.pid != postmaster || !primary.pg.running()
+		})
 		if killed || w.Rules["leader.stalled"] == 0 || settledLeader(t, w) != primary {
-			t.Fatalf("seed %d: the stall of %s was not detected, or ended the primary\n%s", seed, length, lastLines(w.trace, 60))
+			t.Fatalf("seed %d: the stall of %s was not detected, or ended the primary\n%s", seed, length,
+				lastLines(w.trace, 60))
 		}
 	}
 }

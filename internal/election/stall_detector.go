@@ -168,24 +168,31 @@ func (d *StallDetector) checkCommits(c *StallCheck) {
 func (d *StallDetector) checkSenders(c *StallCheck, wait int) {
 	var since time.Duration
 	var stopped []int
-	working := 0
+	working, onDisk := 0, false
 	for _, sender := range d.path.Senders {
 		p := d.longestBlocked([]int{sender.PID}, sender.Due && !d.outdated)
 		since = max(since, p.since)
-		if p.pid == 0 {
+		switch p.state {
+		case 0:
 			working++
-		} else if p.state == 'T' {
+		case 'T':
 			stopped = append(stopped, p.pid)
+		case 'D':
+			onDisk = true
 		}
 	}
 	if working >= min(wait, len(d.path.Senders)) {
 		return
 	}
 	stall := d.stall(StallProcess, since, d.pathAt, "commits are waiting for a hung WAL sender")
-	c.add(stall)
 	if stall.lasted(stallSuspicion) {
 		c.Resume = stopped
 	}
+	if onDisk {
+		data, wal := d.diskProgress()
+		stall = d.stall(StallDisk, max(since, data, wal), d.pathAt, "WAL senders are waiting for a disk")
+	}
+	c.add(stall)
 }
 
 // checkNewSessions looks for the process that has kept a session from being opened since the given time. accepted is

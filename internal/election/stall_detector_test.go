@@ -98,6 +98,7 @@ func TestStallDetector_JudgesByProgress(t *testing.T) {
 		"refused, disk is stalled":  {waitsForWAL, refused, StallDisk},
 		"stopped sender":            {senders('T', 1, child), nothing, StallNone},
 		"sender in a debugger":      {senders('t', 1, child), nothing, StallProcess},
+		"sender waits for a disk":   {senders('D', 1, child), nothing, StallDisk},
 		"sender does not wake":      {senders('S', 1, SyncSender{PID: 2, Due: true}), nothing, StallProcess},
 		"standby is unreachable":    {senders('S', 1, child), nothing, StallNone},
 		"standby is missing":        {senders('S', 2, child), nothing, StallNone},

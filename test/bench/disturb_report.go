@@ -107,7 +107,7 @@ func (c *campaign) report(format func(benchreport.Table) string) string {
 		"Seconds without a commit, as median (worst). The primary's host is first or last in the client's list:\n",
 		format(outages),
 		"Seconds until commits resumed, from when the store had a leader and the servers ran:\n", format(recoveries),
-		"Totals of all runs. Pairs are direct / through the pooler, each with two idle sessions and two clients a run:\n",
+		"Totals. Pairs are direct / through the pooler, each with two idle sessions and two clients a run:\n",
 		format(counts),
 	}
 	jobs := 0

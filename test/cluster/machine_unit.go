@@ -21,8 +21,9 @@ type service struct {
 }
 
 // StartUnit runs the text of a systemd service, and restarts it a second after each exit. It applies the user, the
-// capabilities, the environment, the directories and the memory settings of the process, but no sandbox, watchdog or setting
-// of the control group. The output goes to MACHINE.NAME.log in the rack's directory. An active unit is left alone.
+// capabilities, the environment, the directories and the memory settings of the process, but no sandbox, watchdog or
+// setting of the control group. The output goes to MACHINE.NAME.log in the rack's directory.
+// An active unit is left alone.
 func (m *Machine) StartUnit(name, unit string) error {
 	if m.UnitActive(name) {
 		return nil

@@ -89,6 +89,9 @@ func MustStopNow(v *View, released bool) bool {
 // Successors returns the members that may lead after this leader has shut down, however much they lag. It omits those
 // that may have diverged, because their WAL position proves nothing.
 func Successors(v *View) (all []Member) {
+	if keptMemberReady(v) {
+		return nil // the old version leads next, and cannot archive this server's WAL
+	}
 	for _, m := range v.Store.Cluster.Members {
 		_, streams := walsender(v, m.Name)
 		sameHistory := streams || m.Timeline != 0 && m.Timeline == v.Local.Timeline
@@ -99,8 +102,12 @@ func Successors(v *View) (all []Member) {
 	return all
 }
 
-// KeyAwaited reports whether another member could lead if this one released the leader key.
+// KeyAwaited reports whether another member could lead if this one released the leader key. It cannot be released
+// while the store fails, and the snapshot may then list members that have stopped.
 func KeyAwaited(v *View) bool {
+	if v.Store.FailingAt != 0 && v.Store.FailingAt == v.Now {
+		return false
+	}
 	return slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool { return maySucceed(v, m.Name) })
 }
 

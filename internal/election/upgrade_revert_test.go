@@ -93,3 +93,13 @@ func TestGuard_RejectsUnsafeReverts(t *testing.T) {
 		}
 	}
 }
+
+func TestSuccessors_NoneForAcceptedRevert(t *testing.T) {
+	for phase, want := range map[RevertPhase]int{RevertReady: 1, RevertAccepted: 0} {
+		v := keeping(healthyLeader(), phase)
+		v.Local.SystemID = newSystem
+		if got := len(Successors(&v)); got != want {
+			t.Errorf("%s: got %d successors, want %d", phase, got, want)
+		}
+	}
+}

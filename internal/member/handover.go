@@ -54,6 +54,9 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 		// only busy keeps serving clients during the checkpoint.
 		m.checkpointFirst(ctx, FastTimeout/2)
 	}
+	if _, err := m.server.Control(); err != nil { // the shutdown checkpoint could not be verified
+		return fmt.Errorf("could not hand over leadership: %w", err)
+	}
 	if v, act, err = m.recheckHandOver(ctx, v, act); err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}

@@ -213,6 +213,7 @@ func TestHandOver_Outcomes(t *testing.T) {
 		"the candidate refuses":                 {fakeCandidate: fakeCandidate{refuses: errBroken}, leader: "a"},
 		"this server could not follow it":       {fails: "follow", leader: "a"},
 		"the preceding checkpoint does not end": {ignored: []string{"checkpoint"}, did: "checkpoint", leader: "a"},
+		"pg_control is unreadable":              {fails: "control", did: "checkpoint", leader: "a"},
 		"the server does not shut down":         {ignored: []string{"clean"}, did: "checkpoint clean immediate", leader: "a"},
 		"the candidate lacks the last WAL":      {fakeCandidate: fakeCandidate{lacks: errBroken}, did: "checkpoint clean", leader: "a"},
 		"the store is unreachable":              {faults: memory.Faults{Partition: true}, did: "checkpoint clean", leader: "a"},

@@ -231,5 +231,5 @@ func (m *Member) see(t *testing.T) *election.Cluster {
 func (p *machine) Control() (Control, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.control, nil
+	return p.control, p.fails["control"]
 }

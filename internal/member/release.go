@@ -155,6 +155,7 @@ func (m *Member) apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) 
 // if the rewrite fails, the old request has already succeeded. The leader epoch is rewritten too, because votes refer
 // to the revision that both keys share.
 func (m *Member) rewrite(ctx context.Context, leadership election.LeaderLease) (kept bool, err error) {
+	deadline := m.rt.Now() + forever
 	for {
 		revision, known := m.tryRewrite(ctx, leadership)
 		if known {
@@ -168,6 +169,10 @@ func (m *Member) rewrite(ctx context.Context, leadership election.LeaderLease) (
 				m.refreshToken(ctx)
 			}
 			return revision != 0, nil
+		}
+		deadline = min(deadline, m.rt.Now()+m.releaseTimeout(leadership)) // the agent may have begun to stop
+		if m.rt.Now() >= deadline {
+			return false, errors.New("could not determine whether the request took effect: the agent is stopping")
 		}
 		if !m.rt.Sleep(ctx, retryPause) {
 			return false, fmt.Errorf("could not determine whether the request took effect: %w", ctx.Err())

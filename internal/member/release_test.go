@@ -204,3 +204,38 @@ func TestGiveKey_LostResponseEndsUseOfKey(t *testing.T) {
 		}
 	})
 }
+
+func TestRewrite_EndsAfterLaterStopRequest(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, _ := asPrimary(t)
+		m.faults(memory.Faults{Partition: true})
+		time.AfterFunc(time.Minute, func() { m.With(func() { m.Stopping = true }) })
+		ctx, cancel := m.rt.WithTimeout(t.Context(), 2*time.Minute)
+		defer cancel()
+		if _, err := m.rewrite(ctx, m.Leader()); err == nil || ctx.Err() != nil || !m.now().Stopping {
+			t.Errorf("got %v, want a failure that the stop request causes", err)
+		}
+	})
+}
+
+func TestStop_ArchiverKeepsItsTimeWhileStoreFails(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		m, p := withServer(t)
+		lead(t, m, "a")
+		m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
+		addStandbys(m, "b")
+		m.peers = fakeCandidate{}
+		p.ignored = []string{"clean"}
+		m.faults(memory.Faults{Partition: true})
+		time.AfterFunc(time.Second, func() {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.control = Control{ShutDown: true, Checkpoint: 200, Timeline: 1}
+		})
+		defer time.AfterFunc(4*exitTimeout, p.down).Stop()
+		err := m.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
+		if !storeFailure(err) || p.calls() != "checkpoint clean" {
+			t.Errorf("did %q: %v", p.calls(), err)
+		}
+	})
+}

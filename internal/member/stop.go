@@ -291,6 +291,12 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 			}
 			if err == nil {
 				hooks.end(nil)
+			} else if storeFailure(err) {
+				m.StoreFailed(err)
+				// While no other member can take over, this one archives the rest.
+				alone, cancel := m.until(wait, func() bool { return election.KeyAwaited(m.now()) })
+				defer cancel()
+				_ = m.Fencer.WaitDown(alone) // stop escalates
 			}
 			return err
 		}
@@ -298,8 +304,7 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 		plan = m.unlessHung(ctx, v, plan)
 	}
 	switch err := m.stop(ctx, plan); {
-	case errors.Is(err, dcs.ErrUnavailable), errors.Is(err, dcs.ErrUnknownOutcome):
-		m.StoreFailed(err)
+	case storeFailure(err):
 		return fmt.Errorf("could not release the leader key: %w", err) // the rules decide whether to retry
 	case err != nil && !m.Fencer.IsDown():
 		return fmt.Errorf("could not stop PostgreSQL: %w", err)
@@ -309,4 +314,8 @@ func (m *Member) stopServer(ctx context.Context, v *election.View, act election.
 	rctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
 	return m.release(rctx, "server stopped") // does nothing after a transfer
+}
+
+func storeFailure(err error) bool {
+	return errors.Is(err, dcs.ErrUnavailable) || errors.Is(err, dcs.ErrUnknownOutcome)
 }

@@ -111,8 +111,8 @@ func (p *Processes) ConnectingReceiver(postmaster int) int {
 
 // ArchiverCall identifies the archiving of one file. The zero value means none.
 type ArchiverCall struct {
-	PID   int    // of archive_command, or of the archiver itself if it uses archive_library
-	Title string // of the archiver, which names the file
+	PID    int   // of archive_command, or of the archiver itself if it uses archive_library
+	Marked int64 // when archive_status last changed, as it does after each file
 }
 
 // FinalArchiverCall returns the call that keeps a primary from exiting although it has written its shutdown checkpoint
@@ -126,7 +126,10 @@ func (p *Processes) FinalArchiverCall(postmaster int) (call ArchiverCall) {
 		case strings.Contains(title, " walsender "):
 			return ArchiverCall{}
 		case strings.Contains(title, " archiver"):
-			call = ArchiverCall{PID: pid, Title: title}
+			call = ArchiverCall{PID: pid}
+			if status, err := os.Stat(p.Data.Path("pg_wal", "archive_status")); err == nil {
+				call.Marked = status.ModTime().UnixNano()
+			}
 			if commands := childPIDs(pid); len(commands) > 0 {
 				call.PID = commands[0]
 			}

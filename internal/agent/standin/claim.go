@@ -117,5 +117,6 @@ func ready(agent restapi.Observer, waited time.Duration) bool {
 	case seen && st.View.Leader == st.Name:
 		return agent.LeaderUntil() > agent.Now()
 	}
-	return seen || !st.Server.IsPrimary() && waited > standbyReadyTimeout
+	mayLead := st.Server.IsPrimary() || st.Fencer.Armed // a standby leader rewrites its key too
+	return seen || !mayLead && waited > standbyReadyTimeout
 }

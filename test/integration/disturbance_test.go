@@ -13,9 +13,10 @@ import (
 
 // With one host down, failsafe mode cannot extend the lease, so the embedded etcd must return right after the network.
 func TestDisturbance_EmbeddedEtcdReturnsWithinLease(t *testing.T) {
-	o := durableOptions(t)
+	t.Parallel()
+	o := syncOptions(t, cluster.Quorum, config.DefaultDynamic().TTL)
 	o.Network, o.Etcd = cluster.Namespaces, cluster.EtcdEmbedded
-	o.TLS, o.TTL = true, config.DefaultDynamic().TTL
+	o.TLS, o.HAProxy = true, true
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	s.must(s.WaitVoters(s.ctx, 2, recoveryTimeout))

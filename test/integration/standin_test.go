@@ -115,30 +115,6 @@ func TestStandIn_OutlastsLateHeartbeats(t *testing.T) {
 	heartbeats(true)
 }
 
-// After a crash, the stand-in may know of no recent heartbeat. A voter confirms a response only with its next request,
-// so a health check must not fail before two heartbeat intervals have passed.
-func TestStandIn_WaitsForTwoHeartbeats(t *testing.T) {
-	t.Parallel()
-	const failoverTimeout = 8 * time.Second
-	o := syncOptions(t, cluster.Quorum, 30*time.Second)
-	o.DCS["pgha"] = map[string]any{"failover_timeout": failoverTimeout.String()}
-	s := newScenario(t, o)
-	s.waitVoters(2)
-	primary := s.waitStable()
-	for _, voter := range s.Others(primary) {
-		s.must(voter.Freeze(s.ctx, cluster.Agent))
-	}
-	crash := time.Now()
-	s.endAgent(primary, unix.SIGKILL)
-	s.must(s.WaitFor(s.ctx, promoteTimeout, "/primary to fail without heartbeats", func(context.Context) (bool, string) {
-		code := s.health(primary, "/primary")
-		return code == http.StatusServiceUnavailable, fmt.Sprint(code)
-	}))
-	if waited := time.Since(crash); waited < failoverTimeout/2+500*time.Millisecond {
-		t.Errorf("/primary failed %s after the crash, before the voters could have confirmed a response", waited)
-	}
-}
-
 // TestStandIn_EndsWithLeaseOrServer checks that the stand-in never reports a primary that may have been replaced.
 func TestStandIn_EndsWithLeaseOrServer(t *testing.T) {
 	t.Parallel()

@@ -13,11 +13,20 @@ const syncGraceFloor = 2 * time.Second
 // syncGrace returns how long a voter may be disconnected before it is removed from the set. A voter that has voted
 // against this leader is deliberately frozen and gets more time.
 func (v *View) syncGrace(name string) Instant {
-	grace := max(v.Policy.Sync.FailoverTimeout, syncGraceFloor)
+	timeout := v.Policy.Sync.FailoverTimeout
+	if !v.hasStreamed(name) && name != v.Store.PreviousLeader {
+		timeout *= 2 // following a new primary takes about 40 round trips
+	}
+	grace := max(timeout, syncGraceFloor)
 	if vote, ok := v.Store.Cluster.Vote(name); ok && v.againstThisLeaderEpoch(vote) {
 		grace *= 4
 	}
 	return grace
+}
+
+// hasStreamed reports whether a standby has been observed streaming from this primary.
+func (v *View) hasStreamed(name string) bool {
+	return slices.ContainsFunc(v.Local.Streamed, func(s Streamed) bool { return s.Name == name })
 }
 
 // streamedRecently reports whether a standby is streaming or was within its grace period.
@@ -25,8 +34,7 @@ func (v *View) streamedRecently(name string) bool {
 	if _, ok := walsender(v, name); ok {
 		return true
 	}
-	seen := slices.ContainsFunc(v.Local.Streamed, func(s Streamed) bool { return s.Name == name })
-	if !seen && voterConnected(v) {
+	if !v.hasStreamed(name) && voterConnected(v) {
 		return false // another voter has connected, and this one has not
 	}
 	return v.syncGraceLeft(name) > 0

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -28,6 +29,9 @@ type LeaderHeartbeat struct {
 	OnResponse func(revision int64, timestamp election.Instant)
 	// accepted holds the addresses of the servers that have accepted a ping and not responded to it yet.
 	accepted sync.Map
+	// disowned is the revision of the leader key if the last request to the agent returned ErrNotLeading, and otherwise
+	// zero. A late response of the server does not refute that.
+	disowned atomic.Int64
 }
 
 // NewLeaderHeartbeat returns a LeaderHeartbeat that sends its requests through others, under the name self.
@@ -73,13 +77,21 @@ func (c *LeaderHeartbeat) send(ctx context.Context, to election.Member, h member
 			ctx, cancel := context.WithTimeout(ctx, maxHeartbeatTime)
 			defer cancel()
 			timestamp, err := request(ctx)
-			if err == nil {
+			if err == nil && c.disowned.Load() != h.Revision {
 				c.OnResponse(h.Revision, timestamp)
 			}
 			responses <- heartbeatResponse{timestamp, err}
 		}()
 	}
-	start(func(ctx context.Context) (election.Instant, error) { return c.pingAgent(ctx, to.APIURL, h) })
+	start(func(ctx context.Context) (election.Instant, error) {
+		timestamp, err := c.pingAgent(ctx, to.APIURL, h)
+		if errors.Is(err, client.ErrNotLeading) {
+			c.disowned.Store(h.Revision)
+		} else if ctx.Err() == nil {
+			c.disowned.Store(0)
+		}
+		return timestamp, err
+	})
 	pingServer := sync.OnceFunc(func() {
 		start(func(ctx context.Context) (election.Instant, error) { return 0, c.pingOnce(ctx, to) })
 	})

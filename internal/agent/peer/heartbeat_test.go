@@ -122,3 +122,18 @@ func TestHeartbeat_SlowLeaderIsNeitherLostNorFlooded(t *testing.T) {
 		})
 	}
 }
+
+func TestHeartbeat_LateServerDoesNotRefuteAgent(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader := fakeLeader{func(ctx context.Context) error {
+			wait.Sleep(ctx, 2*interval-1)
+			return resigns(ctx)
+		}, respondsAfter(time.Second)}
+		send := leader.sender(t.Context(), func() { t.Error("the server's response was recorded") })
+		for range 5 {
+			if result := send(); result != election.HeartbeatRefused {
+				t.Errorf("got result %d", result)
+			}
+		}
+	})
+}

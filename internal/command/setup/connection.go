@@ -48,10 +48,13 @@ func savedFailoverTimeout(stateDir string) time.Duration {
 
 // userTimeout returns tcp_user_timeout. It must outlast a pause of the host that causes no failover, and the wait for
 // the client's next packet. After a pause of 2 s, that is a retransmission at about 3.4 s, because TCP doubles its
-// interval, or the keepalive at 4 s after the last response.
+// interval, or the third keepalive. A client of a pooler can afford a fourth, because the proxy detects a failover for it.
 func (p *plan) userTimeout() time.Duration {
 	failover := cmp.Or(p.failoverTimeout, config.DefaultFailoverTimeout)
-	return max(time.Second, failover*7/5)
+	if p.Pooler {
+		return max(time.Second, failover*7/5)
+	}
+	return max(time.Second, failover*6/5)
 }
 
 // connections returns the strings for writes and for reads.

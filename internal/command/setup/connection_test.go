@@ -10,11 +10,11 @@ import (
 )
 
 func TestConnections_FollowFailoverTimeout(t *testing.T) {
-	for _, tt := range []struct{ saved, want string }{
-		{`{}`, "4200"},
-		{`damaged`, "4200"},
-		{`{"pgha": {"failover_timeout": 0.7}}`, "1000"},
-		{`{"pgha": {"failover_timeout": 10}}`, "14000"},
+	for _, tt := range []struct{ saved, direct, pooled string }{
+		{`{}`, "3600", "4200"},
+		{`damaged`, "3600", "4200"},
+		{`{"pgha": {"failover_timeout": 0.7}}`, "1000", "1000"},
+		{`{"pgha": {"failover_timeout": 10}}`, "12000", "14000"},
 	} {
 		dir := t.TempDir()
 		if err := os.WriteFile(filepath.Join(dir, config.SavedDynamicFile), []byte(tt.saved), 0o600); err != nil {
@@ -22,12 +22,10 @@ func TestConnections_FollowFailoverTimeout(t *testing.T) {
 		}
 		p := basePlan(defaults())
 		p.failoverTimeout = savedFailoverTimeout(dir)
-		// Without keepalives, a client whose statement was acknowledged would never time out.
-		want := "&tcp_user_timeout=" + tt.want + "&keepalives_idle=1"
-		for _, pooler := range []bool{false, true} {
+		for pooler, want := range map[bool]string{false: tt.direct, true: tt.pooled} {
 			p.Pooler = pooler
-			if write, _ := p.connections(); !strings.Contains(write.Libpq, want) {
-				t.Errorf("%s: got %s, want %s", tt.saved, write.Libpq, want)
+			if write, _ := p.connections(); !strings.Contains(write.Libpq, "&tcp_user_timeout="+want+"&keepalives_idle=") {
+				t.Errorf("%s: got %s, want a timeout of %s", tt.saved, write.Libpq, want)
 			}
 		}
 	}

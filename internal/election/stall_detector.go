@@ -27,6 +27,7 @@ type StallDetector struct {
 	// clock is the time for which the server has been checked. The other times are readings of it.
 	clock        time.Duration
 	commitTested time.Duration
+	hungSince    time.Duration // start of the last noticed stall of commits that no I/O explained
 	flush        unchanged[LSN]
 	data, wal    unchanged[string]
 	sessions     unchanged[int]
@@ -144,7 +145,9 @@ func (d *StallDetector) checkCommits(c *StallCheck) {
 		return
 	}
 	since := max(flushed, p.since)
-	if d.path.IO {
+	// Other sessions go on reading during a hang. Their I/O does not explain a wait that has lasted without any.
+	unrelated := since == d.hungSince && !d.path.WAL && p.state != 'D'
+	if d.path.IO && !unrelated {
 		data, wal := d.diskProgress()
 		if d.path.WAL {
 			c.add(d.stall(StallDisk, max(since, wal), d.pathAt, "commits are waiting for the WAL's disk"))
@@ -153,7 +156,11 @@ func (d *StallDetector) checkCommits(c *StallCheck) {
 		}
 		return
 	}
-	c.add(d.stall(StallProcess, since, d.pathAt, "sessions are waiting for a hung process"))
+	stall := d.stall(StallProcess, since, d.pathAt, "sessions are waiting for a hung process")
+	c.add(stall)
+	if stall.Noticed() {
+		d.hungSince = since
+	}
 	if d.clock-max(p.since, d.commitTested) >= stallSuspicion {
 		c.TestCommit = p.pid
 		d.commitTested = d.clock

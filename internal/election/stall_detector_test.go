@@ -161,3 +161,17 @@ func TestStallDetector_KeepsEvidenceBetweenObservations(t *testing.T) {
 		}
 	}
 }
+
+func TestStallDetector_ReadersDoNotInterruptHang(t *testing.T) {
+	h := &scriptedHost{child: Schedule{State: 'S'}}
+	d := StallDetector{Kernel: h}
+	for i := range 40 {
+		h.data++
+		now := time.Hour + time.Duration(i)*StallCheckInterval
+		path := &CommitPath{Blocked: []int{2}, IO: i%2 == 1}
+		s := h.check(&d, StallSigns{Now: now, PathAt: now, Postmaster: 1, Path: path}).Stall
+		if now > time.Hour+StallNotice && (!s.Noticed() || s.Kind != StallProcess) {
+			t.Fatalf("check %d: got %v, want a hung process", i, s)
+		}
+	}
+}

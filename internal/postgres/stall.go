@@ -23,7 +23,8 @@ import (
 const commitPathText = `(SELECT json_build_object(
    'flush', pg_current_wal_flush_lsn() - '0/0',
    'blocked', (array_agg(a.pid ORDER BY a.query_start)
-     FILTER (WHERE a.backend_type = 'client backend' AND a.backend_xid IS NOT NULL AND a.wait_event <> 'SyncRep'))[1:8],
+     FILTER (WHERE a.backend_type = 'client backend' AND a.backend_xid IS NOT NULL
+       AND a.wait_event_type <> 'IPC'))[1:8],
    'senders', CASE WHEN bool_or(a.wait_event = 'SyncRep') THEN (
      SELECT json_agg(json_build_object(
        'pid', w.pid, 'due', w.flush_lsn >= w.sent_lsn AND w.sent_lsn < pg_current_wal_flush_lsn()))
@@ -158,6 +159,13 @@ func (p *StallProbe) commit(ctx context.Context, addr address, blocked int) (rol
 		return "", err
 	}
 	defer closeConn(conn)
+	// The test does not take the lock for synchronous replication, so it would pass while clients cannot commit.
+	var bypasses bool
+	err = conn.QueryRow(ctx, `SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL)
+		WHERE wait_event_type = 'LWLock' AND wait_event = 'SyncRep')`).Scan(&bypasses)
+	if err != nil || bypasses {
+		return "", err
+	}
 	if _, err := conn.Exec(ctx, "SET synchronous_commit = local; "+canarySQL); err != nil {
 		return "", err
 	}

@@ -37,6 +37,8 @@ type State struct {
 	Paused   bool   // the cluster is in maintenance mode
 	Running  bool   // the local PostgreSQL responds
 	Writable bool   // the local PostgreSQL is a primary that accepts connections
+	// FailoversRepeated reports that repeated failovers have lengthened the failover and stall timeouts.
+	FailoversRepeated bool
 }
 
 // Member gives read-only access to the local member. Its methods perform no I/O and are safe for concurrent use.

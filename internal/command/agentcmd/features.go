@@ -152,5 +152,8 @@ func (m memberView) State() feature.State {
 	return feature.State{
 		Name: s.Name, Scope: s.Scope, Joined: s.ViewUntil != 0, Leader: s.View.Leader, Paused: s.Pause,
 		Running: s.Server.Responding, Writable: s.Server.Writable == election.Yes,
+		FailoversRepeated: slices.ContainsFunc(s.Loop.Problems, func(p problem.Problem) bool {
+			return p.Code == problem.FailoversRepeated
+		}),
 	}
 }

@@ -36,6 +36,9 @@ func stallDuration(stallTimeout, loopWait time.Duration) time.Duration {
 // them, so the hang ends even if pghactl is gone.
 func hang(ctx context.Context, env feature.Env, dir *datadir.Dir, attempt int) (err error) {
 	if attempt == 1 {
+		if env.Member.State().FailoversRepeated {
+			return errors.New("failovers_repeated is reported, so a hung server would be replaced later than usual")
+		}
 		if err := cmp.Or(checkStallHandled(env), checkLeader(env)); err != nil {
 			return err
 		}

@@ -37,7 +37,7 @@ type agent struct {
 	proof       syncProof
 	observed    postgres.Observation // the latest response of the server
 	preloaded   postgres.Incarnation // the run of the server that has loaded a non-empty setting
-	disownsKey  bool                 // as published with the last decision
+	resigned    bool                 // as published with the last decision
 	soon        member.EligibilityCache
 	command     uint64
 	isSettled   bool
@@ -179,7 +179,7 @@ func (s adapter) Decided(v *election.View, p *election.Plan) {
 	}
 	s.recordDecision(p)
 	s.last = v
-	s.disownsKey = v.DisownsKey()
+	s.resigned = v.Resigned() || v.DisownsKey()
 	s.w.checks.plan(s.n, v, *p)
 }
 

@@ -50,7 +50,7 @@ func syncBugs() []seededBug {
 			tune:  quorum(election.SyncQuorum, 1, 4),
 		},
 		{
-			bug: BugThawUnknown, from: 390, check: lost,
+			bug: BugThawUnknown, from: 410, check: lost,
 			kinds: []string{"cut pair", "cut from store one way", "cut pair", "isolate from members"},
 			tune:  then(quorum(election.SyncQuorum, 1, 3), func(c *Config) { c.Jitter = 0.2 }),
 		},
@@ -60,14 +60,15 @@ func syncBugs() []seededBug {
 			tune:  quorum(election.SyncQuorum, 1, 4),
 		},
 		{bug: BugPromoteAlone, from: 28, check: lost, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 3)},
-		{
-			bug: BugOverlappingSet, from: 671, check: lost, kinds: []string{"block replication", "hang loop"},
+		{ // the standby returns while the setting is being cleared
+			bug: BugOverlappingSet, check: lost, kinds: []string{"block replication"},
 			tune: then(quorum(election.SyncOn, 1, 2), func(c *Config) {
 				c.FaultEvery, c.LoopWait, c.SlowAgent, c.WatchLag = 1500*time.Millisecond, time.Second, 0.3, 0
+				c.TTL, c.SyncWriteTime, c.Sync.Strict = 5*time.Second, 2*time.Second, false
 			}),
 		},
 		{
-			bug: BugSyncUnknown, from: 121, check: lost,
+			bug: BugSyncUnknown, from: 257, check: lost,
 			kinds: []string{"block replication", "cut from store one way", "change mode", "kill postmaster"},
 			tune: then(quorum(election.SyncQuorum, 1, 3), func(c *Config) {
 				c.Jitter, c.WatchLag = 0.2, 15*time.Second
@@ -90,7 +91,7 @@ func syncBugs() []seededBug {
 			tune: quorum(election.SyncQuorum, 1, 4),
 		},
 		{
-			bug: BugForgetPromise, from: 10, check: []string{PromiseKept, ExpiryRelease, OneWriter, TimeFence},
+			bug: BugForgetPromise, from: 222, check: []string{PromiseKept, ExpiryRelease, OneWriter, TimeFence},
 			kinds: []string{"cut from store", "cut from store", "kill agent and fencer", "kill everything"},
 			tune:  failsafe,
 		},
@@ -101,31 +102,34 @@ func syncBugs() []seededBug {
 			}),
 		},
 		{
-			bug: BugPreviousIncarnation, from: 328,
+			bug: BugPreviousIncarnation, from: 376,
 			check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost, QuorumCross},
 			kinds: []string{"switchover, kill agent"}, tune: then(lateResponses, func(c *Config) {
 				c.Sync.Mode, c.Failsafe, c.FaultEvery = election.SyncOff, false, 10*time.Second
 			}),
 		},
 		{
-			bug: BugFailsafeSetReplaced, from: 2560, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
+			bug: BugFailsafeSetReplaced, from: 2607, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
 			kinds: []string{"cut from store", "cut from store one way", "change failsafe", "change failsafe"},
 			tune:  failsafe,
 		},
 		{
-			bug: BugOutsider, check: []string{PromiseKept, ExpiryRelease, OneWriter},
+			bug: BugOutsider, from: 21, check: []string{PromiseKept, ExpiryRelease, OneWriter},
 			kinds: []string{"cut from store", "kill everything", "power off"}, tune: failsafe,
 		},
 		{
-			bug: BugFailsafeSetInUse, from: 10200, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
+			bug: BugFailsafeSetInUse, from: 10217, check: []string{ExpiryRelease, OneWriter, PromiseKept, TimeFence},
 			kinds: []string{"cut from store", "cut from store one way", "change failsafe", "change failsafe"},
 			tune: then(failsafe, func(c *Config) {
 				c.FaultEvery, c.FaultTime, c.Jitter, c.Loss = time.Second, 200*time.Second, 0.3, 0.05
 			}),
 		},
-		{bug: BugUnknownStandby, from: 411, check: lost, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 4)},
+		{ // a standby that lacks commits becomes the only voter, and then the leader fails
+			bug: BugUnknownStandby, check: lost, kinds: []string{"block replication", "change mode", "power off"},
+			tune: quorum(election.SyncQuorum, 1, 3),
+		},
 		{
-			bug: BugUnconfirmed, check: []string{NoVisibleRowLost},
+			bug: BugUnconfirmed, from: 31, check: []string{NoVisibleRowLost},
 			kinds: append([]string{"kill postmaster", "restart"}, cuts...), tune: quorum(election.SyncQuorum, 1, 3),
 		},
 		{bug: BugLate503, check: []string{OneHealthy}, kinds: cuts, tune: quorum(election.SyncQuorum, 1, 3)},

@@ -30,7 +30,7 @@ func leaseBugs() []seededBug {
 			kinds: []string{"kill agent", "freeze agent", "isolate"},
 		},
 		{
-			bug: BugSentAtReceive, from: 134, check: []string{TimeFence},
+			bug: BugSentAtReceive, from: 159, check: []string{TimeFence},
 			kinds: []string{"slow network", "slow network", "switchover"},
 		},
 		{
@@ -52,7 +52,7 @@ func leaseBugs() []seededBug {
 		},
 		{bug: BugPromoteUnarmed, check: []string{ArmedFirst}, kinds: []string{"isolate", "power off", "kill everything"}},
 		{
-			bug: BugPromoteAfterDeadline, check: []string{TimeFence, ArmedFirst, OneWriter, ExpiryRelease}, from: 137,
+			bug: BugPromoteAfterDeadline, from: 152, check: []string{TimeFence, ArmedFirst, OneWriter, ExpiryRelease},
 			kinds: []string{"kill postmaster, freeze fencer", "freeze agent"}, tune: func(c *Config) {
 				c.KeepFencer, c.TTL, c.PrePromote, c.FaultEvery, c.UseRewind = true, 3*time.Second, 20*time.Second,
 					1500*time.Millisecond, true
@@ -74,11 +74,11 @@ func leaseBugs() []seededBug {
 			tune:  func(c *Config) { c.Loss = 0.1 },
 		},
 		{
-			bug: BugReadOutcome, from: 211, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
+			bug: BugReadOutcome, from: 242, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
 			kinds: []string{"switchover", "restart"}, tune: lateResponses,
 		},
 		{
-			bug: BugSameTimelineNumber, from: 45, check: []string{OneHistory},
+			bug: BugSameTimelineNumber, from: 77, check: []string{OneHistory},
 			kinds: []string{"isolate", "power off", "kill everything"},
 		},
 		{bug: BugCloneOnGuess, check: []string{NoGuess}, kinds: []string{"power off", "kill postmaster", "isolate"}},
@@ -87,7 +87,7 @@ func leaseBugs() []seededBug {
 			kinds: []string{"isolate", "block replication", "power off"},
 		},
 		{
-			bug: BugEarlyHealth, from: 40, check: []string{OneHealthy},
+			bug: BugEarlyHealth, from: 59, check: []string{OneHealthy},
 			kinds: []string{"hang loop", "hang loop", "isolate"}, tune: func(c *Config) {
 				c.Drift, c.TTL, c.Tags = 256, 15*time.Second, nil
 			},
@@ -105,14 +105,14 @@ func recoveryBugs() []seededBug {
 			},
 		},
 		{
-			bug: BugLingeringStream, from: 138, check: []string{NoUncheckedWAL},
+			bug: BugLingeringStream, from: 246, check: []string{NoUncheckedWAL},
 			kinds: []string{"freeze node", "freeze node", "isolate", "kill everything"}, tune: func(c *Config) {
 				c.TTL, c.PromoteMax, c.Prompt = 5*time.Second, 10*time.Second, true
 			},
 		},
 		{bug: BugReleaseEarly, check: []string{NoCommitLost}, kinds: []string{"stop agent"}},
 		{
-			bug: BugServesUncheckedWAL, check: []string{NoUncheckedWAL},
+			bug: BugServesUncheckedWAL, from: 50, check: []string{NoUncheckedWAL},
 			kinds: []string{"freeze node", "freeze node", "isolate", "kill everything"}, tune: func(c *Config) {
 				c.TTL = 5 * time.Second
 			},
@@ -170,16 +170,16 @@ func recoveryBugs() []seededBug {
 			Liveness,
 		}, kinds: []string{"switchover", "restore store"}},
 		{bug: BugPromoteStandby, check: []string{NoStandbyWrites}, tune: func(c *Config) { c.Standby = true }},
-		{bug: BugUncheckedDemotion, check: []string{NoCommitLost}, tune: func(c *Config) {
+		{bug: BugUncheckedDemotion, from: 24, check: []string{NoCommitLost}, tune: func(c *Config) {
 			c.Sites, c.ReplicationLag = true, 3*time.Second
 		}},
 		{
-			bug: BugSlotRecreated, check: []string{SlotSkipsNothing},
+			bug: BugSlotRecreated, from: 33, check: []string{SlotSkipsNothing},
 			kinds: []string{"reinit", "power off", "block replication"}, tune: withSlots,
 		},
 		{bug: BugSlotAhead, check: []string{SlotSkipsNothing}, kinds: []string{"switchover"}, tune: withSlots},
 		{
-			bug: BugDuplicateTimelines, from: 2316, check: []string{OneHistory},
+			bug: BugDuplicateTimelines, from: 2476, check: []string{OneHistory},
 			kinds: []string{"isolate", "power off", "kill everything"},
 		},
 	}
@@ -241,4 +241,21 @@ func TestSeededBugs_AreDetected(t *testing.T) {
 			t.Errorf("not detected by %v in %d seeds; other violations: %v", c.check, limit, other)
 		})
 	}
+}
+
+// detectWithScript runs a script with successive seeds until it detects the bug, which depends on the schedule. Without
+// the bug, none of these seeds may violate an invariant.
+func detectWithScript(t *testing.T, bug Bug, script func(*testing.T, uint64, Bug) *World) {
+	t.Helper()
+	const limit = 100
+	for seed := range uint64(limit) {
+		if w := script(t, seed, NoBug); w.violation != nil {
+			t.Fatalf("seed %d without the bug: %s\n%s", seed, w.violation, lastLines(w.trace, traceLines))
+		}
+		if w := script(t, seed, bug); w.violation != nil {
+			t.Logf("seed %d: %s", seed, w.violation)
+			return
+		}
+	}
+	t.Errorf("%q was not detected in %d seeds", bug, limit)
 }

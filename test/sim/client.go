@@ -39,7 +39,7 @@ func call[T any](ctx context.Context, c *storeClient, write bool, do func(*store
 				response, err = do(s)
 			}
 			respond(responded)
-		case w.chance(0.5):
+		case w.cfg.StoreRefuses || w.chance(0.5):
 			respond(refused)
 		}
 	}); {

@@ -11,6 +11,8 @@ import (
 type Config struct {
 	// InitTime is added to the duration of initdb.
 	InitTime time.Duration
+	// SyncWriteTime is added to the time that writing synchronous_standby_names takes.
+	SyncWriteTime time.Duration
 
 	Members      int
 	TTL          time.Duration
@@ -70,6 +72,8 @@ type Config struct {
 	// Refusals makes a node refuse heartbeats while it runs neither an agent nor a server. Firewalls makes a cut link
 	// refuse them too, although the leader is alive.
 	Refusals, Firewalls bool
+	// StoreRefuses makes a store that is down refuse all requests. Otherwise half of them time out.
+	StoreRefuses bool
 
 	Restores bool // see the seed flag of the same name
 	Upgrades bool // likewise

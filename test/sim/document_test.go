@@ -14,9 +14,13 @@ func documentBugs() []seededBug {
 	}
 	return []seededBug{
 		{bug: BugSteppedClock, check: []string{TimeFence}, kinds: []string{"isolate"}, tune: on(nil)},
-		{
-			bug: BugOutageIsSilence, from: 92, check: []string{OutageNotSilence}, kinds: []string{"store down", "power off"},
-			tune: on(nil),
+		{ // a read that times out, or any write of a standby, would restart the observer's timers despite the bug
+			bug: BugOutageIsSilence, check: []string{OutageNotSilence}, kinds: []string{"freeze node, store down"},
+			tune: on(func(c *Config) {
+				c.StoreRefuses, c.Members, c.Tags, c.WatchLag, c.Loss = true, 3, nil, 0, 0
+				c.FaultEvery, c.FaultTime = 10*time.Second, 40*time.Second
+				c.CommitEvery, c.WalTimeout = 5*time.Second, time.Minute
+			}),
 		},
 		{
 			bug: BugConflictIsFailure, check: []string{StoreContract}, kinds: []string{"switchover"},

@@ -148,13 +148,15 @@ func (w *World) injectMore(kind string, n, other *node) {
 	switch kind {
 	case "store down":
 		if w.store.up {
-			w.note(-1, "store loses its quorum")
-			w.store.stop()
-			w.repairAfter(w.faultDuration(), func() {
-				w.note(-1, "store recovers")
-				w.store.recover()
-			})
+			w.storeOutage(w.faultDuration())
 		}
+	case "freeze node, store down": // the outage ends within the grace period of the node's lease in the document store
+		w.repairAfter(w.cfg.TTL*3/2, n.freeze())
+		w.after(w.cfg.TTL/3, func() {
+			if w.store.up && !w.healed {
+				w.storeOutage(w.cfg.TTL * 4 / 5)
+			}
+		})
 	case "store leader":
 		w.newStoreLeader()
 	case "delete leader":
@@ -198,6 +200,15 @@ func (w *World) injectMore(kind string, n, other *node) {
 	default:
 		w.injectRare(kind, n, other)
 	}
+}
+
+func (w *World) storeOutage(d time.Duration) {
+	w.note(-1, "store loses its quorum")
+	w.store.stop()
+	w.repairAfter(d, func() {
+		w.note(-1, "store recovers")
+		w.store.recover()
+	})
 }
 
 // injectRare injects configuration changes and the faults that target a single seeded bug.

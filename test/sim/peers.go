@@ -45,7 +45,7 @@ func (w *World) heartbeatResult(from, to *node, bound time.Duration) election.He
 		return election.HeartbeatMissed
 	case to.agent == nil || !to.agent.alive || to.agent.halted():
 		return election.HeartbeatServer
-	case to.agent.disownsKey:
+	case to.agent.resigned:
 		return election.HeartbeatRefused
 	}
 	return election.HeartbeatAgent

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -20,6 +21,7 @@ import (
 //	new … failsafe=1 sync=1        enable failsafe_mode or synchronous_mode: quorum
 //	new … shutdown=300             limit the random duration of a shutdown checkpoint, in milliseconds
 //	kill p agent|fencer|postmaster|everything [for=1s]
+//	interrupt-bootstrap agent|everything   wait until a member is bootstrapping, and kill its processes
 //	power p off|on
 //	freeze p agent|fencer|server|node for=12s
 //	hold-checkpoint p for=1m       delay the completion of checkpoints
@@ -256,6 +258,8 @@ func (s *scenario) operate(cmd string, args []string) string {
 		s.w.request(election.FailoverRequest{Leader: s.node(args[0]).name, Candidate: s.node(args[1]).name})
 	case "failover":
 		s.w.request(election.FailoverRequest{Candidate: s.node(args[0]).name})
+	case "interrupt-bootstrap":
+		s.interruptBootstrap(args[0])
 	case "restart":
 		s.node(args[0]).command(election.CommandRestart)
 	case "reinit":
@@ -272,6 +276,19 @@ func (s *scenario) operate(cmd string, args []string) string {
 		s.t.Fatalf("unknown command %q", cmd)
 	}
 	return ""
+}
+
+func (s *scenario) interruptBootstrap(target string) {
+	i := -1
+	if !s.w.runUntil(bootstrapTimeout, func() bool {
+		i = slices.IndexFunc(s.w.nodes, func(n *node) bool {
+			return n.agent != nil && n.agent.alive && n.agent.Job.Kind == election.JobBootstrap
+		})
+		return i >= 0
+	}) {
+		s.t.Fatal("no member is bootstrapping")
+	}
+	s.w.nodes[i].kill(target, time.Second)
 }
 
 func (s *scenario) store(what string, d time.Duration) string {

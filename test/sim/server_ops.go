@@ -103,7 +103,7 @@ func (s adapter) write(ctx context.Context, setting election.SyncSetting) error 
 
 func (s adapter) SetSync(ctx context.Context, setting election.SyncSetting) (member.SyncProof, error) {
 	pg, files := &s.n.pg, &s.n.sync
-	s.Sleep(ctx, s.w.between(time.Millisecond, 20*time.Millisecond))
+	s.Sleep(ctx, s.w.cfg.SyncWriteTime+s.w.between(time.Millisecond, 20*time.Millisecond))
 	if s.w.bug(BugPromoteAlone) && s.Job.Kind == election.JobPromote {
 		setting = election.SyncSetting{}
 	}

@@ -234,6 +234,9 @@ func (w *World) injectRare(kind string, n, other *node) {
 		if o := w.node(w.checks.holder); o != nil {
 			o.killWhen(w.now+8*time.Second, 50*time.Millisecond, func(a *agent) bool { return a.Releasing != 0 })
 		}
+	case "switchover, ambiguous configuration":
+		w.request(election.FailoverRequest{Leader: w.checks.holder, Candidate: other.name})
+		w.injectAtLeaderChange("ambiguous configuration", w.checks.holder, w.now+8*time.Second)
 	case "restore backup":
 		if n.name != w.checks.holder {
 			n.restoreBackup()
@@ -283,6 +286,17 @@ func (w *World) briefPartition() {
 		if w.chance(0.5) {
 			n.slowUntil = w.now + 3*time.Second
 		}
+	}
+}
+
+// injectAtLeaderChange injects a fault as soon as the named member no longer holds the leader key.
+func (w *World) injectAtLeaderChange(kind, holder string, until time.Duration) {
+	switch {
+	case w.now > until || w.healed:
+	case w.checks.holder != holder:
+		w.inject(kind, w.victim())
+	default:
+		w.after(time.Millisecond, func() { w.injectAtLeaderChange(kind, holder, until) })
 	}
 }
 

@@ -157,7 +157,7 @@ func TestCorpus_ReachesRareRules(t *testing.T) {
 		first uint64
 		kinds []weighted
 	}{
-		"leader.wait_config":     {Features + 66, []weighted{{"ambiguous configuration", 1}, {"switchover", 1}, {"power off", 1}}},
+		"leader.wait_config":     {Features, []weighted{{"switchover, ambiguous configuration", 1}}},
 		"freeze.restore_hangs":   {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
 		"freeze.start":           {0, []weighted{{"kill postmaster", 2}, {"kill everything", 1}, {"power off", 1}}},
 		"leader.abdicate":        {Health, []weighted{{"crash loop", 2}, {"misconfigure", 1}}},

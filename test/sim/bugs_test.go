@@ -69,9 +69,9 @@ func leaseBugs() []seededBug {
 			kinds: []string{"switchover", "switchover"},
 		},
 		{
-			bug: BugUnknownIsFailure, from: 104, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
-			kinds: []string{"switchover", "switchover", "slow network", "cut from store one way"},
-			tune:  func(c *Config) { c.Loss = 0.1 },
+			bug: BugUnknownIsFailure, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},
+			kinds: []string{"switchover, lose responses"},
+			tune:  func(c *Config) { c.TTL = 30 * time.Second },
 		},
 		{
 			bug: BugReadOutcome, from: 242, check: []string{ExpiryRelease, OneWriter, OneHistory, NoCommitLost},

@@ -235,8 +235,9 @@ func (w *World) injectRare(kind string, n, other *node) {
 			o.killWhen(w.now+8*time.Second, 50*time.Millisecond, func(a *agent) bool { return a.Releasing != 0 })
 		}
 	case "switchover, ambiguous configuration":
-		w.request(election.FailoverRequest{Leader: w.checks.holder, Candidate: other.name})
-		w.injectAtLeaderChange("ambiguous configuration", w.checks.holder, w.now+8*time.Second)
+		w.duringHandover(other, func(*node) { w.makeConfigAmbiguous() })
+	case "switchover, lose responses":
+		w.duringHandover(other, func(leader *node) { w.cut(kind, w.store.index(), leader.index, w.net.sever) })
 	case "restore backup":
 		if n.name != w.checks.holder {
 			n.restoreBackup()
@@ -289,15 +290,21 @@ func (w *World) briefPartition() {
 	}
 }
 
-// injectAtLeaderChange injects a fault as soon as the named member no longer holds the leader key.
-func (w *World) injectAtLeaderChange(kind, holder string, until time.Duration) {
-	switch {
-	case w.now > until || w.healed:
-	case w.checks.holder != holder:
-		w.inject(kind, w.victim())
-	default:
-		w.after(time.Millisecond, func() { w.injectAtLeaderChange(kind, holder, until) })
+// duringHandover requests a switchover, and calls fault when the leader is about to give up its key.
+func (w *World) duringHandover(candidate *node, fault func(leader *node)) {
+	leader, until := w.node(w.checks.holder), w.now+8*time.Second
+	w.request(election.FailoverRequest{Leader: w.checks.holder, Candidate: candidate.name})
+	var poll func()
+	poll = func() {
+		switch {
+		case w.now > until || w.healed || leader == nil || leader.agent == nil:
+		case leader.agent.Releasing != 0:
+			fault(leader)
+		default:
+			w.after(time.Millisecond, poll)
+		}
 	}
+	poll()
 }
 
 // killWhen kills the agent as soon as doing returns true, and then clears a full disk.

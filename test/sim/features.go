@@ -29,10 +29,7 @@ func (w *World) injectFeature(kind string) {
 			st.to.settingsTooLow = st.to.settingsTooLow || st.valid()
 		}
 	case "ambiguous configuration":
-		w.change("standby_cluster is ambiguous", func(s *settings) { s.Unclear = true })
-		w.repairAfter(w.faultDuration(), func() {
-			w.change("standby_cluster is unambiguous again", func(s *settings) { s.Unclear = false })
-		})
+		w.makeConfigAmbiguous()
 	case "key without lease":
 		w.store.write([]dcs.Op{{Key: dcs.KeyLeader, Value: []byte(w.victim().name)}})
 	case "archive hangs":
@@ -98,5 +95,12 @@ func (n *node) runPatroni() {
 		w.store.write(append(dcs.PutMember(n.name, lease, key).Then,
 			dcs.Op{Key: dcs.KeyLeader, Value: k.Value, Lease: lease}))
 		w.checks.patroni = w.store.rev
+	})
+}
+
+func (w *World) makeConfigAmbiguous() {
+	w.change("standby_cluster is ambiguous", func(s *settings) { s.Unclear = true })
+	w.repairAfter(w.faultDuration(), func() {
+		w.change("standby_cluster is unambiguous again", func(s *settings) { s.Unclear = false })
 	})
 }

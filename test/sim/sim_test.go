@@ -159,9 +159,9 @@ func TestCorpus_ReachesRareRules(t *testing.T) {
 	}{
 		"leader.wait_config":     {Features, []weighted{{"switchover, ambiguous configuration", 1}}},
 		"freeze.restore_hangs":   {Features, []weighted{{"archive hangs", 2}, {"power off", 1}}},
-		"freeze.start":           {0, []weighted{{"kill postmaster", 2}, {"kill everything", 1}, {"power off", 1}}},
+		"freeze.start":           {22, []weighted{{"kill postmaster", 2}, {"kill everything", 1}, {"power off", 1}}},
 		"leader.abdicate":        {Health, []weighted{{"crash loop", 2}, {"misconfigure", 1}}},
-		"leader.resign":          {Health, []weighted{{"stall disk", 1}, {"freeze server", 1}}},
+		"leader.resign":          {Health + 31, []weighted{{"stall disk", 1}, {"freeze server", 1}}},
 		"leader.restart_stalled": {Health, []weighted{{"stall disk", 1}, {"freeze server", 2}, {"power off", 1}}},
 		"remote.refuse_restart":  {Sites + Paused, []weighted{{"pause", 1}, {"restart", 3}}},
 	} {

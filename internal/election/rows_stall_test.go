@@ -22,7 +22,7 @@ func stalled(kind StallKind, d time.Duration) func(*View) {
 	return func(v *View) {
 		v.Policy.StallTimeout = 15 * time.Second
 		v.Local.Stall = Stall{Kind: kind, Since: testNow - d, CheckedAt: testNow, Detail: "blocked"}
-		v.Local.DiskTests = DiskTests{since: testNow - d + StallNotice, last: testNow}
+		v.Local.DiskTests = DiskTests{Since: testNow - d + StallNotice, Last: testNow}
 	}
 }
 
@@ -57,7 +57,7 @@ func stallRows() []row {
 		stays("the standbys have just recovered", stalled(StallDisk, time.Minute), disksWorkFor(StallNotice-1)),
 		stays("a failover will soon be possible", stalled(StallProcess, time.Minute), disksWorkFor(0)),
 		stays("the process may wait for a disk", stalled(StallProcess, time.Minute),
-			func(v *View) { v.Local.DiskTests.last = testNow - StallNotice }),
+			func(v *View) { v.Local.DiskTests.Last = testNow - StallNotice }),
 		stays("its own disk has just recovered", stalled(StallProcess, time.Minute),
 			func(v *View) { v.Local.DiskTests = DiskTests{}.With(0, testNow-time.Minute).With(1, testNow) }),
 		stays("failovers repeat", stalled(StallDisk, 29*time.Second), disksWork, failovers(2)),

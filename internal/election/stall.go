@@ -133,7 +133,7 @@ func resign(v *View) Plan {
 // indirectly, through a lock or a pipe, so only a test rules that out.
 func (v *View) processHangs() bool {
 	s, tests := v.Local.Stall, v.Local.DiskTests
-	return v.stallTimedOut() && s.Kind == StallProcess && tests.work(v.Now) && s.outlasted(tests.since)
+	return v.stallTimedOut() && s.Kind == StallProcess && tests.work(v.Now) && s.outlasted(tests.Since)
 }
 
 // mustRestartStalled reports whether a restart may end a stall for which no failover is possible.

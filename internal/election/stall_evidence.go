@@ -79,27 +79,28 @@ func (s Schedule) halted() bool { return s.State == 'D' || s.State == 'T' || s.S
 
 // DiskTests is a series of test writes on this member's disks. The zero value means that no test is running.
 type DiskTests struct {
-	running bool
-	count   int
-	// since and last are the times of the first and the last test of the series, or zero.
-	since, last Instant
+	// Running is true after the first reading, and Count is the last one.
+	Running bool
+	Count   int
+	// Since and Last are the times of the first and the last test of the series, or zero.
+	Since, Last Instant
 }
 
 // With returns t after a reading of the number of completed tests. The first reading does not count, because it may
 // include old tests.
 func (t DiskTests) With(count int, now Instant) DiskTests {
-	if t.running && count != t.count {
+	if t.Running && count != t.Count {
 		if !t.work(now) {
-			t.since = now
+			t.Since = now
 		}
-		t.last = now
+		t.Last = now
 	}
-	t.running = true
-	t.count = count
+	t.Running = true
+	t.Count = count
 	return t
 }
 
-func (t DiskTests) work(now Instant) bool { return t.last != 0 && now-t.last < StallNotice }
+func (t DiskTests) work(now Instant) bool { return t.Last != 0 && now-t.Last < StallNotice }
 
 // workingDisksAfter updates Store.WorkingDisks for a new snapshot.
 func workingDisksAfter(before []MemberSince, c *Cluster, now Instant) (after []MemberSince) {

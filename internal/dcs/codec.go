@@ -353,6 +353,7 @@ func DecodeRelease(kv KV) election.Release {
 		Checkpoint:     asLSN(m["checkpoint"]),
 		Timeline:       asTimeline(m["timeline"]),
 		Reason:         asString(m["reason"]),
+		Stalled:        pgoptions.Truthy(m["stalled"]),
 		ModRevision:    kv.ModRevision,
 	}
 }

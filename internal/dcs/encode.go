@@ -147,6 +147,7 @@ func EncodeRelease(r election.Release) []byte {
 	o.put("checkpoint", uint64(r.Checkpoint))
 	o.put("timeline", uint32(r.Timeline))
 	o.putSome("reason", r.Reason)
+	o.putSome("stalled", r.Stalled)
 	return o.bytes()
 }
 

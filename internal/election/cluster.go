@@ -161,9 +161,11 @@ type Release struct {
 	LeaderRevision int64
 	Name           string
 	// Checkpoint is the end of the shutdown checkpoint, or zero if the shutdown was not clean.
-	Checkpoint  LSN
-	Timeline    Timeline
-	Reason      string
+	Checkpoint LSN
+	Timeline   Timeline
+	Reason     string
+	// Stalled is true if the leader resigned because its server was stalled.
+	Stalled     bool
 	ModRevision int64
 }
 

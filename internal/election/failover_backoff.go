@@ -1,12 +1,8 @@
 package election
 
 import (
-	"strings"
 	"time"
 )
-
-// StallReleasePrefix begins the Release.Reason of a leader that has resigned because of a stall.
-const StallReleasePrefix = "server stalled: "
 
 // maxBackoffFactor limits FailoverBackoff.Factor.
 const maxBackoffFactor = 4
@@ -58,7 +54,7 @@ func (s *Store) FailedOverByTimeout(next *Cluster, heartbeat LeaderHeartbeat) bo
 	case !observed || !replaced || requested:
 		return false
 	case next.Release.LeaderRevision >= old.ModRevision:
-		return strings.HasPrefix(next.Release.Reason, StallReleasePrefix)
+		return next.Release.Stalled
 	}
 	return heartbeat.Refused == 0
 }

@@ -1,6 +1,9 @@
 package election
 
-import "time"
+import (
+	"slices"
+	"time"
+)
 
 const (
 	// StallCheckInterval is the time between two checks while a stall is suspected.
@@ -33,7 +36,13 @@ type StallDetector struct {
 	sessions     unchanged[int]
 	diskTests    unchanged[int]
 	// processes holds the context switches of the processes that are blocked in this check, and earlier in the last one.
-	processes, earlier map[int]unchanged[int64]
+	processes, earlier []processSwitches
+}
+
+// processSwitches is the number of context switches of one process.
+type processSwitches struct {
+	pid      int
+	switches unchanged[int64]
 }
 
 // StallCheck is the result of one check for progress.
@@ -239,14 +248,14 @@ func (d *StallDetector) longestBlocked(pids []int, haveWork bool) (longest block
 		if s.State == 0 || s.State == 'R' || !haveWork && !s.halted() {
 			continue
 		}
-		p := d.earlier[pid]
-		if ran := p.update(s.Switches, d.clock); longest.pid == 0 || ran < longest.since {
+		p := processSwitches{pid: pid}
+		if i := slices.IndexFunc(d.earlier, func(e processSwitches) bool { return e.pid == pid }); i >= 0 {
+			p = d.earlier[i]
+		}
+		if ran := p.switches.update(s.Switches, d.clock); longest.pid == 0 || ran < longest.since {
 			longest = blockedProcess{pid, s.State, ran}
 		}
-		if d.processes == nil {
-			d.processes = map[int]unchanged[int64]{}
-		}
-		d.processes[pid] = p
+		d.processes = append(d.processes, p)
 	}
 	return longest
 }

@@ -38,7 +38,7 @@ func (m *Member) release(ctx context.Context, why string) error {
 		undo()
 		return errors.New("could not release the leader key: PostgreSQL is not confirmed to be stopped")
 	}
-	rec := election.Release{Name: m.name, Reason: why}
+	rec := election.Release{Name: m.name, Reason: why, Stalled: killed}
 	var status *election.Status
 	if !killed { // otherwise there is no shutdown checkpoint, and the disk may be stalled
 		status = m.addShutdownCheckpoint(&rec)

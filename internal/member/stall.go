@@ -169,5 +169,5 @@ func (m *Member) resign(ctx context.Context, v *election.View, why string) error
 		}
 	})
 	m.ObserveSoon()
-	return m.release(ctx, election.StallReleasePrefix+why)
+	return m.release(ctx, "server stalled: "+why)
 }

@@ -20,7 +20,8 @@ func bugCases() []bugCase {
 	return []bugCase{
 		{
 			"heartbeat after a vote", BugFrozenVoterConfirms,
-			quorum(3, 1, map[budget]int{budFreeze: 2}).but(func(c *Config) { c.Tail = true }), []violation{violConfirmed},
+			quorum(3, 1, map[budget]int{budFreeze: 2}).but(func(c *Config) { c.Tail = true }),
+			[]violation{violConfirmed},
 		},
 		{"B1 votes not compared", BugVotesNotCompared, quorum(3, 1, oneFailover), lost},
 		{

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -124,7 +125,7 @@ func (l *Limit) Throttled() bool {
 // Remove ends the limit.
 func (l *Limit) Remove() error {
 	var err error
-	for range 100 { // processes are started meanwhile
+	for range 1000 { // processes are started meanwhile, and those that are exiting cannot be moved
 		pids, _ := os.ReadFile(filepath.Join(l.dir, "cgroup.procs"))
 		for pid := range strings.FieldsSeq(string(pids)) {
 			_ = moveProcess(filepath.Dir(l.dir), pid) // a failure keeps the group from being removed
@@ -132,6 +133,7 @@ func (l *Limit) Remove() error {
 		if err = os.Remove(l.dir); err == nil {
 			return nil
 		}
+		time.Sleep(10 * time.Millisecond)
 	}
 	return fmt.Errorf("could not remove the control group: %w", err)
 }

@@ -124,7 +124,7 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 		}
 	}
 	f := failureOf(r, primary)
-	if !f.Lossless || f.AfterSeconds > 2 {
+	if !f.Lossless || f.AfterSeconds > o.TTL.Seconds()/3 {
 		t.Errorf("got %+v, want a lossless failover well before the lease expires", f)
 	}
 	for _, m := range s.Others(primary) {

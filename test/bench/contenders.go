@@ -68,7 +68,7 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 	options := cluster.Options{
 		Scope: "bench", Network: cluster.Namespaces, HAProxy: true, EtcdMembers: o.etcd, Idle: true,
 		TTL: s.ttl, LoopWait: s.loopWait, RetryTimeout: min(3*time.Second, s.ttl/3),
-		TLS: s.contender != patroni, ExternalEtcdTLS: true,
+		PatroniConfig: s.contender == patroni, Etcd: cluster.EtcdExternal, ExternalEtcdTLS: true,
 		// Autovacuum writes WAL during the first minutes of a new cluster, which then is not idle.
 		Parameters: map[string]any{"autovacuum": "off"},
 	}
@@ -87,9 +87,7 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 		// Patroni gets the parameters with which pgha shortens a crash restart and a promotion.
 		options.Parameters["recovery_init_sync_method"], options.Parameters["wal_retrieve_retry_interval"] = "syncfs", "100ms"
 	}
-	if err := options.SetMode(s.mode); err != nil {
-		return nil, err
-	}
+	options.Mode = s.mode
 	c, err := cluster.Start(ctx, options)
 	if err != nil {
 		return nil, err

@@ -128,7 +128,7 @@ func parseRow(text string) (r row, err error) {
 			return r, err
 		}
 	}
-	return r, new(cluster.Options).SetMode(r.Mode)
+	return r, r.Mode.Validate()
 }
 
 func run(ctx context.Context, o options) error {

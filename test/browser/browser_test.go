@@ -34,7 +34,7 @@ func must(t *testing.T, err error) {
 func startCluster(t *testing.T, o cluster.Options, pgha map[string]any) (*cluster.Cluster, *cluster.Member) {
 	t.Helper()
 	o.TTL = 30 * time.Second // a browser takes much of a small machine's CPU
-	must(t, o.SetMode(cluster.Quorum))
+
 	o.Config = func(_ string, config map[string]any) {
 		config["restapi"].(map[string]any)["authentication"] = map[string]any{"username": user, "password": password}
 		section, ok := config["pgha"].(map[string]any)

@@ -14,7 +14,7 @@ import (
 // TestScreenshots writes the images of the README: a healthy cluster, and its history after a crash and a switchover.
 func TestScreenshots(t *testing.T) {
 	c, first := startCluster(t, cluster.Options{
-		Scope: "orders", Names: []string{"pg-1", "pg-2", "pg-3"}, Etcd: cluster.EtcdEmbedded, TLS: true,
+		Scope: "orders", Names: []string{"pg-1", "pg-2", "pg-3"},
 	}, nil)
 	writer, err := c.StartWriter(t.Context(), cluster.WriterOptions{Hz: 20})
 	must(t, err)

@@ -27,7 +27,7 @@ func TestUI_OperatorSession(t *testing.T) {
 	must(t, err)
 	t.Cleanup(func() { os.RemoveAll(repository) })
 	must(t, os.Chmod(repository, 0o777))
-	c, leader := startCluster(t, cluster.Options{Network: cluster.Namespaces, TLS: true}, map[string]any{
+	c, leader := startCluster(t, cluster.Options{Network: cluster.Namespaces}, map[string]any{
 		"backup":   repository,
 		"declared": map[string]any{"pgha": map[string]any{"failover_timeout": 10}}, // no failover on a busy machine
 	})

@@ -143,7 +143,7 @@ func slowEtcd(ctx context.Context, sc *injection) error {
 	if sc.s.c.Options.Etcd == cluster.ZooKeeper {
 		request = "srvr"
 	}
-	if sc.s.c.Options.TLS && sc.s.c.Options.Etcd.IsEtcd() {
+	if !sc.s.c.Options.NoTLS && sc.s.c.Options.Etcd.IsEtcd() {
 		request = "\x16\x03\x01\x00\x04\x01\x00\x00\x00" // an empty ClientHello, which gets an alert
 	}
 	return verifyDelay(ctx, m, relays[0], request, delay)

@@ -99,7 +99,8 @@ func clusterOptions(o options) (cluster.Options, error) {
 	} else if o.clocks != nil {
 		co.Env = o.clocks.env
 	}
-	return co, co.SetMode(o.mode)
+	co.Mode = o.mode
+	return co, o.mode.Validate()
 }
 
 // newRunner starts a cluster and its clients and waits until it is healthy.

@@ -32,7 +32,7 @@ databases:
 
 // productionOptions adds the parts of the production setup that do not depend on the run directory.
 func productionOptions(co *cluster.Options) {
-	co.Scope, co.TLS, co.Poolers, co.BackupWorker, co.ClientUser = "soak", true, 2, true, checker
+	co.Scope, co.Poolers, co.BackupWorker, co.ClientUser = "soak", 2, true, checker
 	co.LoopWait, co.RetryTimeout = 3*time.Second, 3*time.Second
 	co.Parameters["max_connections"] = 100
 	co.DCS["member_slots_ttl"] = 30 // so that what a removed member leaves behind expires within a run

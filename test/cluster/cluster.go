@@ -40,9 +40,10 @@ type Cluster struct {
 	// Proxy is nil without Options.HAProxy.
 	Proxy   *Proxy
 	Poolers []*Pooler
-	// Secret is the initial cluster secret, with Options.TLS.
+	// Secret is the initial cluster secret. It is empty with Options.NoTLS.
 	Secret string
 
+	initFile []byte // the output of `pgha-agent init --dry-run`
 	identity atomic.Pointer[pki.Identity]
 	ports    *ports
 	fabric   *fabric
@@ -57,6 +58,7 @@ type Cluster struct {
 // New starts a cluster and removes it when the test ends. The run directory is kept if the test fails.
 func New(t TB, options Options) *Cluster {
 	t.Helper()
+	t.Logf("deviations from the default cluster: %q", options.deviations())
 	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 	c, err := Start(ctx, options)
@@ -94,7 +96,7 @@ func (c *Cluster) build(ctx context.Context) error {
 	if err := c.makeDir(); err != nil {
 		return err
 	}
-	if err := errors.Join(c.makeSecret(), c.makeAddresses()); err != nil {
+	if err := errors.Join(c.runInit(ctx), c.makeSecret(), c.makeAddresses()); err != nil {
 		return err
 	}
 	if err := errors.Join(c.layoutEtcd(), c.layoutPoolers(), c.makeEtcdCertificate()); err != nil {
@@ -113,10 +115,12 @@ func (c *Cluster) build(ctx context.Context) error {
 			return err
 		}
 	}
-	if c.Options.Idle {
-		return nil
+	if !c.Options.Idle {
+		if err := c.StartAll(); err != nil {
+			return err
+		}
 	}
-	return c.StartAll()
+	return c.Etcd.waitFormed(ctx)
 }
 
 // makeDir creates the run directory, which the PostgreSQL user must be able to traverse.

@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"time"
 
@@ -38,8 +39,9 @@ type EtcdMember struct {
 	Client, Peer     int // ports
 	third            int // ZooKeeper's election port, or the port of the API server's etcd
 	etcd             *Etcd
-	member           *Member // the host member, if embedded
-	host             *host   // its own namespace, if external and in namespaces
+	member           *Member          // the host member, if embedded
+	host             *host            // its own namespace, if external and in namespaces
+	client           *clientv3.Client // connected only to this member
 	proc             *child
 	frozen           []Process
 	dir, config, log string
@@ -63,6 +65,9 @@ func (e *EtcdMember) layout(c *Cluster, i int) (err error) {
 		m := c.Members[i]
 		e.Name, e.Address, e.member, m.etcd = m.Name, m.Address, m, e
 		e.dir, e.config, e.log = filepath.Join(m.dir, "etcd"), m.ConfigFile(), filepath.Join(m.dir, "etcd.log")
+		if slices.Contains(c.Options.Disks, m.Name) {
+			e.dir = filepath.Join(m.Volume(), "etcd")
+		}
 	} else {
 		e.dir = filepath.Join(c.Dir, "etcd-"+e.Name)
 		e.log, e.config = e.dir+".log", e.dir+".yml"
@@ -100,19 +105,14 @@ func (e *EtcdMember) peer() string     { return fmt.Sprintf("%s:%d", e.Address, 
 
 // section returns the member's pgha.etcd configuration.
 func (e *EtcdMember) section() map[string]any {
-	initial := map[string]any{}
-	for _, m := range e.etcd.Members {
-		initial[m.Name] = m.peer()
-	}
 	return map[string]any{
-		"enabled": true, "name": e.Name, "data_dir": e.dir,
+		"enabled": true, "data_dir": e.dir, "join": e.etcd.Endpoints(),
 		"listen_client": e.endpoint(), "listen_peer": e.peer(),
 		"advertise_client": e.endpoint(), "advertise_peer": e.peer(),
-		"initial_cluster": initial, "initial_cluster_state": "new", "initial_cluster_token": filepath.Base(e.etcd.c.Dir),
 	}
 }
 
-// start starts every member and waits until all respond.
+// start starts every member. It waits for them unless they are embedded, because init starts etcd and the agent together.
 func (e *Etcd) start(ctx context.Context) error {
 	if !e.c.Options.Etcd.IsEtcd() {
 		if err := e.prepareOther(); err != nil {
@@ -120,8 +120,21 @@ func (e *Etcd) start(ctx context.Context) error {
 		}
 		return e.startMembers(ctx)
 	}
-	client, err := clientv3.New(clientv3.Config{
-		Endpoints: e.Endpoints(), DialTimeout: 2 * time.Second, Logger: zap.NewNop(),
+	var err error
+	if e.client, err = e.newClient(e.Endpoints()...); err != nil {
+		return fmt.Errorf("etcd client: %w", err)
+	}
+	for _, m := range e.Members {
+		if m.client, err = e.newClient(m.endpoint()); err != nil {
+			return fmt.Errorf("etcd client: %w", err)
+		}
+	}
+	return e.startMembers(ctx)
+}
+
+func (e *Etcd) newClient(endpoints ...string) (*clientv3.Client, error) {
+	return clientv3.New(clientv3.Config{
+		Endpoints: endpoints, DialTimeout: 2 * time.Second, Logger: zap.NewNop(),
 		DialOptions: []grpc.DialOption{grpc.WithConnectParams(grpc.ConnectParams{
 			// Reconnect quickly to a member that was killed and restarted.
 			Backoff: backoff.Config{
@@ -134,14 +147,63 @@ func (e *Etcd) start(ctx context.Context) error {
 			return e.c.dialEtcd(ctx, strings.TrimPrefix(address, "//"))
 		})},
 	})
-	if err != nil {
-		return fmt.Errorf("etcd client: %w", err)
+}
+
+// read returns the first successful response of any member. It asks the next one whenever none has responded for a
+// moment, because a fault of a host also affects its etcd member.
+func (e *Etcd) read(ctx context.Context, key string, options ...clientv3.OpOption) (*clientv3.GetResponse, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	responses := make(chan *clientv3.GetResponse, len(e.Members))
+	failures := make(chan error, len(e.Members))
+	for _, m := range e.Members {
+		go func() {
+			if response, err := m.client.Get(ctx, key, options...); err != nil {
+				failures <- err
+			} else {
+				responses <- response
+			}
+		}()
+		select {
+		case response := <-responses:
+			return response, nil
+		case <-time.After(pollInterval):
+		}
 	}
-	e.client = client
-	if e.c.Options.Idle && e.c.Options.Etcd == EtcdEmbedded {
-		return nil // embedded members are part of the program under test, which an idle run does not start
+	var err error
+	for range e.Members {
+		select {
+		case response := <-responses:
+			return response, nil
+		case err = <-failures:
+		}
 	}
-	return e.startMembers(ctx)
+	return nil, err
+}
+
+// waitFormed waits until all members of `pgha-agent etcd` have joined, and an odd number of them vote.
+func (e *Etcd) waitFormed(ctx context.Context) error {
+	if kind := e.c.Options.Etcd; kind != EtcdEmbedded && kind != EtcdSeparate {
+		return nil
+	}
+	return e.c.WaitFor(ctx, time.Minute, "the etcd cluster to form", func(ctx context.Context) (bool, string) {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		list, err := e.Members[0].client.MemberList(ctx)
+		if err != nil {
+			return false, err.Error()
+		}
+		joined, voters := 0, 0
+		for _, m := range list.Members {
+			if len(m.ClientURLs) > 0 {
+				joined++
+			}
+			if !m.IsLearner {
+				voters++
+			}
+		}
+		return joined == len(e.Members) && voters == joined-(joined+1)%2, fmt.Sprint(list.Members)
+	})
 }
 
 func (e *Etcd) startMembers(ctx context.Context) error {
@@ -149,6 +211,9 @@ func (e *Etcd) startMembers(ctx context.Context) error {
 		if err := m.spawn(); err != nil {
 			return err
 		}
+	}
+	if e.c.Options.Etcd == EtcdEmbedded {
+		return nil
 	}
 	for _, m := range e.Members {
 		if err := m.WaitReady(ctx); err != nil {
@@ -222,7 +287,7 @@ func (e *EtcdMember) writeConfig() error {
 		return fmt.Errorf("directory of etcd member %s: %w", e.Name, err)
 	}
 	section := map[string]any{"state_dir": e.dir + ".state", "etcd": e.section()}
-	if e.etcd.c.Options.TLS {
+	if !e.etcd.c.Options.NoTLS {
 		section["tls"] = map[string]any{"secret": e.etcd.c.Secret}
 	}
 	data, err := yaml.Marshal(map[string]any{
@@ -242,20 +307,32 @@ func (e *EtcdMember) writeConfig() error {
 // Start starts a killed member and waits until it serves requests. If it is already running, for example because its
 // agent restarted it, Start only waits.
 func (e *EtcdMember) Start(ctx context.Context) error {
-	running, err := e.processes()
-	if err != nil {
+	if err := e.ensureRunning(); err != nil {
 		return err
-	}
-	if len(running) == 0 {
-		if err := e.spawn(); err != nil {
-			return err
-		}
 	}
 	// Without quorum no member can respond. The call that restores quorum does the waiting.
 	if e.etcd.majority() {
 		return e.WaitReady(ctx)
 	}
 	return nil
+}
+
+func (e *EtcdMember) ensureRunning() error {
+	if running, err := e.Runs(); running || err != nil {
+		return err
+	}
+	return e.spawn()
+}
+
+// starting reports whether the member, which may be nil, was started and does not respond yet.
+func (e *EtcdMember) starting(ctx context.Context) bool {
+	if e == nil || !e.proc.running() || e.proc.proc.Stopped() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	_, err := e.status(ctx)
+	return err != nil
 }
 
 func (e *Etcd) majority() bool {
@@ -342,7 +419,7 @@ func (c *Cluster) Get(ctx context.Context, name string) (string, error) {
 		kv, _ := snapshot.Get(name)
 		return string(kv.Value), err
 	}
-	response, err := c.Etcd.client.Get(ctx, c.Key(name))
+	response, err := c.Etcd.read(ctx, c.Key(name))
 	if err != nil {
 		return "", fmt.Errorf("read %s: %w", name, err)
 	}
@@ -364,7 +441,7 @@ func (c *Cluster) Values(ctx context.Context) (map[string][]byte, error) {
 		}
 		return values, err
 	}
-	response, err := c.Etcd.client.Get(ctx, c.Key(""), clientv3.WithPrefix())
+	response, err := c.Etcd.read(ctx, c.Key(""), clientv3.WithPrefix())
 	if err != nil {
 		return nil, fmt.Errorf("could not read the cluster's keys: %w", err)
 	}
@@ -380,7 +457,7 @@ func (e *Etcd) Revision(ctx context.Context) (int64, error) {
 		snapshot, err := e.store.Load(ctx)
 		return snapshot.Revision, err
 	}
-	response, err := e.client.Get(ctx, "revision")
+	response, err := e.read(ctx, "revision")
 	if err != nil {
 		return 0, fmt.Errorf("etcd revision: %w", err)
 	}
@@ -394,7 +471,13 @@ func (e *Etcd) closeClient() error {
 	if e.client == nil {
 		return nil
 	}
-	return e.client.Close()
+	err := e.client.Close()
+	for _, m := range e.Members {
+		if m.client != nil {
+			err = errors.Join(err, m.client.Close())
+		}
+	}
+	return err
 }
 
 // SaveTo copies the data of a stopped etcd member to dir.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -124,7 +125,7 @@ type From uint8
 const (
 	// FromEveryone drops all packets, including those of clients.
 	FromEveryone From = iota
-	// FromEtcd cuts only the links to etcd.
+	// FromEtcd cuts only the links to etcd, including those of the member's embedded etcd.
 	FromEtcd
 	// FromMembers cuts only the links to other members. etcd and clients stay reachable.
 	FromMembers
@@ -141,29 +142,39 @@ func (m *Member) Partition(ctx context.Context, from From) error {
 		return fmt.Errorf("partition %s: the cluster is not in network namespaces", m.Name)
 	}
 	var err error
-	switch from {
-	case FromEveryone:
+	if from == FromEveryone {
 		err = m.c.fabric.setPort(m.host, portDisabled)
-	case FromEtcd:
-		for _, e := range m.c.Etcd.Members {
-			if e.Address != m.Address {
-				err = m.host.drop(e.Address)
-			}
-			if err != nil {
-				break
-			}
-		}
-	case FromMembers:
-		for _, other := range m.c.Others(m) {
-			if err = m.host.drop(other.Address); err != nil {
-				break
-			}
-		}
+	} else {
+		err = m.dropLinks(from)
 	}
 	if err != nil {
 		return fmt.Errorf("partition %s from %s: %w", m.Name, from, err)
 	}
 	return m.verifyCut(ctx, from)
+}
+
+// dropLinks cuts the links to etcd or to the other members. On hosts that run both, the port tells them apart.
+func (m *Member) dropLinks(from From) error {
+	var addresses, ports []string
+	if from == FromEtcd {
+		for _, e := range m.c.Etcd.Members {
+			addresses = append(addresses, e.Address)
+		}
+		ports = []string{"--ports", "2379,2380"}
+	} else {
+		for _, other := range m.c.Others(m) {
+			addresses = append(addresses, other.Address)
+		}
+		ports = []string{"!", "--ports", "2379,2380"}
+	}
+	var match []string
+	if m.c.Options.Etcd == EtcdEmbedded {
+		match = append([]string{"-p", "tcp", "-m", "multiport"}, ports...)
+	}
+	hosts := strings.Join(addresses, ",")
+	return errors.Join(
+		m.filter(Incoming, append([]string{"-s", hosts}, match...)...),
+		m.filter(Outgoing, append([]string{"-d", hosts}, match...)...))
 }
 
 // peers returns the addresses, as host:port, on the far side of a partition.

@@ -100,7 +100,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestCheckers_DetectSplitBrainAndLostRow(t *testing.T) {
-	c := New(t, Options{Idle: true, HAProxy: true, Names: []string{"a", "b"}})
+	c := New(t, Options{PatroniConfig: true, Idle: true, HAProxy: true, Names: []string{"a", "b"}})
 	a, b := c.Members[0], c.Members[1]
 	bare(t, a)
 	bare(t, b)
@@ -170,7 +170,7 @@ func TestCheckers_DetectSplitBrainAndLostRow(t *testing.T) {
 }
 
 func TestNodeFaults_AffectAllProcessesOfOneMember(t *testing.T) {
-	c := New(t, Options{Idle: true, Names: []string{"a", "b"}})
+	c := New(t, Options{PatroniConfig: true, Idle: true, Names: []string{"a", "b"}})
 	a, b := c.Members[0], c.Members[1]
 	bare(t, a)
 	bare(t, b)
@@ -216,7 +216,7 @@ func reaches(t *testing.T, from *Member, address string, expected bool) bool {
 }
 
 func TestPartition_DropsPacketsUntilHealed(t *testing.T) {
-	c := New(t, Options{Idle: true, Network: Namespaces, HAProxy: true, EtcdMembers: 3})
+	c := New(t, Options{PatroniConfig: true, Idle: true, Network: Namespaces, HAProxy: true, EtcdMembers: 3})
 	a, b := c.Members[0], c.Members[1]
 	bare(t, a)
 	bare(t, b)
@@ -258,7 +258,7 @@ func TestPartition_DropsPacketsUntilHealed(t *testing.T) {
 }
 
 func TestEtcdFaults_LeaderAndQuorumLoss(t *testing.T) {
-	c := New(t, Options{Idle: true, EtcdMembers: 3})
+	c := New(t, Options{PatroniConfig: true, Idle: true, EtcdMembers: 3})
 	first, err := c.Etcd.KillLeader(t.Context())
 	must(t, err)
 	second, err := c.Etcd.Leader(t.Context())
@@ -294,7 +294,7 @@ func TestEtcdFaults_LeaderAndQuorumLoss(t *testing.T) {
 }
 
 func TestClose_RemovesEverything(t *testing.T) {
-	c, err := Start(t.Context(), Options{Idle: true, HAProxy: true, Names: []string{"a"}, Volumes: map[string]int64{"a": 200 << 20}})
+	c, err := Start(t.Context(), Options{PatroniConfig: true, Idle: true, HAProxy: true, Names: []string{"a"}, Volumes: map[string]int64{"a": 200 << 20}})
 	must(t, err)
 	bare(t, c.Members[0])
 	free, err := c.Members[0].FillVolume()
@@ -322,7 +322,7 @@ func TestMain(m *testing.M) {
 	if os.Getenv("PGHA_TEST_DIE") == "" {
 		os.Exit(m.Run())
 	}
-	c, err := Start(context.Background(), Options{Idle: true, HAProxy: true})
+	c, err := Start(context.Background(), Options{PatroniConfig: true, Idle: true, HAProxy: true})
 	if err != nil {
 		fmt.Println("error", err)
 		os.Exit(1)

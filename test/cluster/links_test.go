@@ -9,7 +9,7 @@ import (
 
 // The test needs no server, because the kernels of the namespaces respond.
 func TestLinkFaults_TakeEffectAndAreVerified(t *testing.T) {
-	c := New(t, Options{Idle: true, Network: Namespaces})
+	c := New(t, Options{PatroniConfig: true, Idle: true, Network: Namespaces})
 	a, b := c.Members[0], c.Members[1]
 	ctx := t.Context()
 	healthy := func() {
@@ -50,7 +50,7 @@ func TestLinkFaults_TakeEffectAndAreVerified(t *testing.T) {
 }
 
 func TestThrottle_DelaysWithoutLoss(t *testing.T) {
-	c := New(t, Options{Idle: true, Network: Namespaces})
+	c := New(t, Options{PatroniConfig: true, Idle: true, Network: Namespaces})
 	a, b := c.Members[0], c.Members[1]
 	l, err := b.Listen(b.PG())
 	must(t, err)

@@ -29,6 +29,12 @@ const (
 	rewindPassword      = "rewind-secret"
 )
 
+// The account of the REST API.
+const (
+	APIUser     = "pgha"
+	APIPassword = "api-secret"
+)
+
 // Member is one node: agent, fencer, PostgreSQL and, if embedded, an etcd member.
 type Member struct {
 	Name     string
@@ -110,7 +116,7 @@ func (m *Member) prepare() error {
 			return err
 		}
 	}
-	if m.c.Options.TLS {
+	if !m.c.Options.NoTLS {
 		if err := m.WriteSecrets(m.c.Secret); err != nil {
 			return err
 		}
@@ -207,6 +213,9 @@ func (m *Member) Start() error {
 		s.env = m.c.Options.Env(m.Name)
 	}
 	s.env = append(m.c.storeEnv(), s.env...)
+	if m.etcd != nil { // as in pgha-agent.service; Options.Env can override it
+		s.env = append([]string{"PGHA_EMBEDDED_ETCD_MANAGED_BY=service"}, s.env...)
+	}
 	if m.c.Options.BackupWorker {
 		socket := filepath.Join(m.dir, "s", "worker")
 		if err := m.startWorker(socket); err != nil {
@@ -252,7 +261,7 @@ func (m *Member) Pghactl(ctx context.Context, args ...string) (stdout, stderr st
 // PowerOn starts the embedded etcd, if the member has one, and then the agent.
 func (m *Member) PowerOn(ctx context.Context) error {
 	if m.etcd != nil {
-		if err := m.etcd.Start(ctx); err != nil {
+		if err := m.etcd.ensureRunning(); err != nil {
 			return err
 		}
 	}

@@ -1,9 +1,6 @@
 package cluster
 
-import (
-	"fmt"
-	"strings"
-)
+import "fmt"
 
 // Mode is the replication mode of a run.
 type Mode string
@@ -20,31 +17,23 @@ const (
 	Quorum Mode = "quorum"
 )
 
-// SetMode configures the replication mode. Call it after setting Names.
-func (o *Options) SetMode(mode Mode) error {
-	if o.DCS == nil {
-		o.DCS = map[string]any{}
-	}
-	if o.Parameters == nil {
-		o.Parameters = map[string]any{}
-	}
-	switch mode {
-	case Asynchronous:
-	case AnyOne:
-		members := o.Names
-		if len(members) == 0 {
-			members = defaultNames()
-		}
-		o.Parameters["synchronous_standby_names"] = "ANY 1 (" + strings.Join(members, ", ") + ")"
+// Validate returns an error if the mode is unknown.
+func (m Mode) Validate() error {
+	_, err := m.initFlag()
+	return err
+}
+
+// initFlag returns the value of --synchronous-mode. It is empty if m is.
+func (m Mode) initFlag() (string, error) {
+	switch m {
+	case Asynchronous, AnyOne:
+		return "off", nil
 	case Synchronous:
-		o.DCS["synchronous_mode"] = true
-	case Quorum:
-		o.DCS["synchronous_mode"] = "quorum"
-	default:
-		return fmt.Errorf("replication mode %q: expected async, any, sync or quorum", mode)
+		return "on", nil
+	case Quorum, "":
+		return string(m), nil
 	}
-	o.Mode = mode
-	return nil
+	return "", fmt.Errorf("replication mode %q: expected async, any, sync or quorum", m)
 }
 
 func defaultNames() []string { return []string{"a", "b", "c"} }

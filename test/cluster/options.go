@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -12,10 +13,10 @@ import (
 type EtcdKind uint8
 
 const (
+	// EtcdEmbedded is `pgha-agent etcd` on each of the first EtcdMembers members, as a service of its own.
+	EtcdEmbedded EtcdKind = iota
 	// EtcdExternal is the system's etcd binary, on separate addresses.
-	EtcdExternal EtcdKind = iota
-	// EtcdEmbedded is `pgha-agent etcd` on each of the first EtcdMembers members.
-	EtcdEmbedded
+	EtcdExternal
 	// EtcdSeparate is `pgha-agent etcd` on separate addresses. It is newer than most distributions' etcd.
 	EtcdSeparate
 	// ZooKeeper is Debian's ZooKeeper.
@@ -35,22 +36,33 @@ const (
 	Namespaces
 )
 
-// Options configures a cluster. The zero value is three members on loopback with one external etcd member.
+// Options configures a cluster. The zero value is what `pgha-agent init` sets up on three hosts: TLS, quorum commit,
+// failsafe mode, the embedded etcd and the shipped timeouts. See Member.config for how it is fitted onto one machine.
 type Options struct {
 	// Scope is the cluster's name. Default "it".
 	Scope string
-	// Names of the members. Default a, b, c.
+	// Names of the members. Default a, b, c. With fewer than three, init chooses asynchronous replication, and only the
+	// first etcd member votes.
 	Names []string
-	// Etcd and EtcdMembers select the etcd program and its number of members. Default: one external member, or three if
-	// embedded.
+	// PatroniConfig replaces the file from init with one that Patroni accepts too: an external etcd, password logins
+	// without TLS, a role for pg_rewind, an open REST API, asynchronous replication and no failsafe mode.
+	PatroniConfig bool
+	// Etcd and EtcdMembers select the consensus store and its number of servers. Default: up to three if embedded, and
+	// otherwise one.
 	Etcd        EtcdKind
 	EtcdMembers int
 	// StartEtcd, if set, starts the external member in place of Etcdd. Such a member cannot be killed or frozen.
 	StartEtcd func(client, peer string)
 	// ZooKeeperConfig is appended to the configuration of each ZooKeeper server.
 	ZooKeeperConfig string
-	// TLS gives all members a cluster secret (pgha.tls). An external etcd and the SQL clients still use no TLS.
-	TLS bool
+	// NoTLS removes pgha.tls, and lets pg_hba.conf accept unencrypted connections.
+	NoTLS bool
+	// Secret is the cluster secret. Default random. Clusters that replicate from each other need the same one.
+	Secret string
+	// NoFailsafe turns failsafe_mode off, so that a primary without the store steps down.
+	NoFailsafe bool
+	// NoFailoverBackoff keeps repeated failovers from lengthening the timeouts and from being reported as a problem.
+	NoFailoverBackoff bool
 	// ExternalEtcdTLS makes an external etcd require mutual TLS, with the settings in etcd3 that Patroni has too.
 	ExternalEtcdTLS bool
 	// HAProxy starts a proxy with a primary and a replica port.
@@ -64,15 +76,16 @@ type Options struct {
 	ProxyPrimaryPort, ProxyReplicaPort int
 	Network                            NetworkKind
 	// Block is the first three octets of the loopback addresses. Default random.
-	Block                       string
+	Block string
+	// TTL, LoopWait and RetryTimeout default to the values from init. With a shorter TTL, the other two default to 1 s.
 	TTL, LoopWait, RetryTimeout time.Duration
-	// DCS is merged over bootstrap.dcs, Parameters over its postgresql.parameters.
+	// DCS replaces keys of bootstrap.dcs, and Parameters those of its postgresql.parameters.
 	DCS, Parameters map[string]any
 	// Config can modify a member's configuration before it is written.
 	Config func(member string, config map[string]any)
 	// Env adds variables (NAME=value) to the environment of a member's agent and its children.
 	Env func(member string) []string
-	// Mode is set by SetMode.
+	// Mode is the replication mode. The default is the one that init chooses.
 	Mode Mode
 	// ClientUser is the superuser in the connection strings. Default postgres; the caller must create any other.
 	ClientUser string
@@ -89,7 +102,7 @@ type Options struct {
 	Dir string
 	// KeepDir keeps logs and data after the run.
 	KeepDir bool
-	// Idle prepares the run but starts no agent.
+	// Idle starts the consensus store and the proxy, but no agent.
 	Idle bool
 	// Paths of programs; see findPrograms.
 	Agent, Ctl, Etcdd, Proxy, PostgresBin string
@@ -97,7 +110,7 @@ type Options struct {
 	PostgresUser string
 }
 
-// WithDefaults returns the options that Start would use.
+// WithDefaults fills in the defaults, except the mode and the timeouts, which Start takes from init.
 func (o Options) WithDefaults() (Options, error) {
 	if o.Scope == "" {
 		o.Scope = "it"
@@ -105,11 +118,18 @@ func (o Options) WithDefaults() (Options, error) {
 	if len(o.Names) == 0 {
 		o.Names = defaultNames()
 	}
-	if o.Etcd == EtcdExternal {
-		var err error
-		if o.Etcd, err = ParseStore(os.Getenv(StoreVariable)); err != nil {
-			return o, err
-		}
+	if o.PatroniConfig {
+		o.NoTLS = true
+		o.NoFailsafe = true
+		o.Etcd = cmp.Or(o.Etcd, EtcdExternal)
+		o.Mode = cmp.Or(o.Mode, Asynchronous)
+	}
+	store, err := ParseStore(os.Getenv(StoreVariable))
+	if err != nil {
+		return o, err
+	}
+	if !store.IsEtcd() && o.Etcd.IsEtcd() {
+		o.Etcd = store
 	}
 	if o.Etcd == KubernetesAPI {
 		o.EtcdMembers = 1
@@ -123,9 +143,6 @@ func (o Options) WithDefaults() (Options, error) {
 	if o.Etcd == EtcdEmbedded && o.EtcdMembers > len(o.Names) {
 		o.EtcdMembers = len(o.Names)
 	}
-	setDuration(&o.TTL, 5*time.Second)
-	setDuration(&o.LoopWait, time.Second)
-	setDuration(&o.RetryTimeout, time.Second)
 	setString(&o.ClientUser, superuser)
 	setString(&o.PostgresUser, "postgres")
 	setString(&o.PostgresBin, postgresBin())
@@ -150,7 +167,7 @@ func (o *Options) findPrograms() error {
 	setString(&o.Etcdd, firstProgram("etcd", "/usr/bin/etcd", "/usr/local/bin/etcd"))
 	setString(&o.Proxy, firstProgram("haproxy", "/usr/sbin/haproxy", "/usr/local/sbin/haproxy"))
 	need := []string{filepath.Join(o.PostgresBin, "postgres")}
-	if !o.Idle {
+	if !o.Idle || o.Etcd == EtcdEmbedded {
 		need = append(need, o.Agent)
 	}
 	if o.Etcd == EtcdExternal {

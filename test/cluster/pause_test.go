@@ -7,7 +7,7 @@ import (
 )
 
 func TestPause_StopsProcessesAndDropsPackets(t *testing.T) {
-	c := New(t, Options{Idle: true, Network: Namespaces})
+	c := New(t, Options{PatroniConfig: true, Idle: true, Network: Namespaces})
 	a, b := c.Members[0], c.Members[1]
 	must(t, a.Install("/bin/sh"))
 	program, err := start(spec{

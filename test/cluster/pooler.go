@@ -61,16 +61,11 @@ func (m *Member) addPoolers(config map[string]any) {
 	if len(m.c.Poolers) == 0 {
 		return
 	}
-	section, ok := config["pgha"].(map[string]any)
-	if !ok {
-		section = map[string]any{}
-		config["pgha"] = section
-	}
 	var addresses []string
 	for _, p := range m.c.Poolers {
 		addresses = append(addresses, p.HostPort())
 	}
-	section["poolers"] = map[string]any{"addresses": addresses, "password": PoolerPassword}
+	Section(config, "pgha")["poolers"] = map[string]any{"addresses": addresses, "password": PoolerPassword}
 }
 
 // StartPoolers starts all poolers in front of HAProxy, creates AppUser with the right to create tables in the database
@@ -105,7 +100,7 @@ func (c *Cluster) CreateAppUser(ctx context.Context) error {
 	return err
 }
 
-// Start starts the pooler in front of server, with further flags. With Options.TLS it requires TLS.
+// Start starts the pooler in front of server, with further flags. It requires TLS unless Options.NoTLS is set.
 func (p *Pooler) Start(server string, args ...string) (err error) {
 	s := spec{
 		name: "pooler", path: p.c.Options.Agent, dir: p.dir, log: p.LogFile(),
@@ -115,7 +110,7 @@ func (p *Pooler) Start(server string, args ...string) (err error) {
 		}, args...),
 		env: []string{"PGHA_POOLERS_PASSWORD=" + PoolerPassword, "PGHA_POOLER_NO_TLS=true"},
 	}
-	if p.c.Options.TLS {
+	if !p.c.Options.NoTLS {
 		s.env[1] = "PGHA_CLUSTER_SECRET=" + p.c.Secret
 	}
 	return p.start(s)

@@ -37,6 +37,9 @@ func (m *Member) HTTP(ctx context.Context, method, path string, body any) (Respo
 	if err != nil {
 		return Response{}, fmt.Errorf("%s %s: %w", method, path, err)
 	}
+	if method != http.MethodGet {
+		request.SetBasicAuth(APIUser, APIPassword)
+	}
 	dial := m.c.restDialer(method)
 	if strings.HasPrefix(path, "/pgha/") && (method != http.MethodGet || path == "/pgha/backup" || path == "/pgha/doctor") {
 		proof := memberkey.New(replicationPassword, m.c.Options.Scope).Sign(method, request.URL.RequestURI(), data)
@@ -147,18 +150,16 @@ func (c *Cluster) List(ctx context.Context) ([]ListedMember, error) {
 }
 
 // DSN returns the superuser's connection string for this member.
-func (m *Member) DSN() string {
-	return fmt.Sprintf("postgres://%s:%s@%s/postgres?sslmode=disable", m.c.Options.ClientUser, superuserPassword, m.PG())
+func (m *Member) DSN() string { return m.c.dsn(m.PG()) }
+
+func (c *Cluster) dsn(hosts string) string {
+	return fmt.Sprintf("postgres://%s:%s@%s/postgres?%s", c.Options.ClientUser, superuserPassword, hosts, c.SSLParameters())
 }
 
 // ReplicationDSN returns a connection string for a WAL receiver with the given application_name.
 func (m *Member) ReplicationDSN(name string) string {
-	return fmt.Sprintf(
-		"postgres://replicator:%s@%s/postgres?sslmode=disable&application_name=%s",
-		replicationPassword,
-		m.PG(),
-		url.QueryEscape(name),
-	)
+	return fmt.Sprintf("postgres://replicator:%s@%s/postgres?%s&application_name=%s",
+		replicationPassword, m.PG(), m.c.SSLParameters(), url.QueryEscape(name))
 }
 
 // connect opens a client session; dsn may name several hosts.

@@ -31,7 +31,7 @@ import (
 // This file runs ZooKeeper or the Kubernetes API server in place of etcd. Their servers are EtcdMembers too, so that the
 // same faults apply to them.
 
-// StoreVariable names the environment variable that selects the store of all clusters that do not need a specific one:
+// StoreVariable names the environment variable that replaces etcd in all clusters:
 // "zookeeper" or "kubernetes".
 const StoreVariable = "PGHA_TEST_STORE"
 
@@ -39,7 +39,7 @@ const StoreVariable = "PGHA_TEST_STORE"
 func ParseStore(name string) (EtcdKind, error) {
 	switch name {
 	case "", "etcd":
-		return EtcdExternal, nil
+		return EtcdEmbedded, nil
 	case "zookeeper":
 		return ZooKeeper, nil
 	case "kubernetes":

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -32,21 +33,37 @@ func (m *Member) WritePrivate(path string, data []byte) error {
 	return os.Rename(path+".new", path)
 }
 
-// UseIdentity sets the certificate of this process's later connections to the agents and the embedded etcd.
+// UseIdentity sets the certificate of this process's later connections to the agents, the embedded etcd and PostgreSQL.
 func (c *Cluster) UseIdentity(o pki.Options) error {
 	identity, err := pki.Load(o)
-	if err == nil {
-		c.identity.Store(identity)
+	if err != nil {
+		return err
 	}
-	return err
+	c.identity.Store(identity)
+	dir := filepath.Dir(c.ClientCertificate())
+	return errors.Join(identity.WriteFiles(dir), c.chown(dir), c.chown(c.ClientCertificate()))
 }
 
-// makeSecret creates the cluster secret if Options.TLS is set.
+// ClientCertificate returns the path of the certificate and key that the superuser and the replication role need over
+// the network. The PostgreSQL user can read it too.
+func (c *Cluster) ClientCertificate() string {
+	return filepath.Join(c.Dir, "client", pki.MemberFileName)
+}
+
+// SSLParameters returns the TLS settings for those roles, as the query of a connection URI.
+func (c *Cluster) SSLParameters() string {
+	if c.Options.NoTLS {
+		return "sslmode=disable"
+	}
+	return "sslmode=require&sslcert=" + c.ClientCertificate() + "&sslkey=" + c.ClientCertificate()
+}
+
+// makeSecret creates the cluster secret unless Options.NoTLS is set.
 func (c *Cluster) makeSecret() error {
-	if !c.Options.TLS {
+	if c.Options.NoTLS {
 		return nil
 	}
-	c.Secret = pki.NewSecret()
+	c.Secret = cmp.Or(c.Options.Secret, pki.NewSecret())
 	return c.UseIdentity(pki.Options{Secret: c.Secret})
 }
 
@@ -70,19 +87,6 @@ func (c *Cluster) makeEtcdCertificate() (err error) {
 	ca, cert := c.etcdCertificate()
 	dir := filepath.Dir(ca)
 	return errors.Join(c.Etcd.identity.WriteFiles(dir), c.chown(dir), c.chown(ca), c.chown(cert))
-}
-
-// addTLS adds pgha.tls to a member's configuration if Options.TLS is set.
-func (m *Member) addTLS(config map[string]any) {
-	if !m.c.Options.TLS {
-		return
-	}
-	section, ok := config["pgha"].(map[string]any)
-	if !ok {
-		section = map[string]any{}
-		config["pgha"] = section
-	}
-	section["tls"] = map[string]any{"secret_file": m.SecretFile(), "etcd": m.c.Options.Etcd != EtcdExternal && m.c.Options.Etcd.IsEtcd()}
 }
 
 // dialMember is like Dial, with TLS if this process has an identity.

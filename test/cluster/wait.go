@@ -81,8 +81,8 @@ func (c *Cluster) WaitHealthy(ctx context.Context, n int, timeout time.Duration)
 			if !slices.Contains(strings.Fields(streaming), other.Name) || other.Code(ctx, "/replica") != 200 {
 				continue
 			}
-			if value, err := c.Get(ctx, "members/"+other.Name); err != nil || value == "" {
-				lost = append(lost, other.Name) // its lease expired while it was frozen
+			if value, err := c.Get(ctx, "members/"+other.Name); err != nil || value == "" || other.etcd.starting(ctx) {
+				lost = append(lost, other.Name) // its lease expired while it was frozen, or its host has just booted
 				continue
 			}
 			ready++
@@ -96,7 +96,7 @@ func (c *Cluster) WaitHealthy(ctx context.Context, n int, timeout time.Duration)
 // WaitSynchronous waits, in the synchronous modes, until commits on the primary wait for a standby. Before that, an
 // acknowledged row may exist only on the primary.
 func (c *Cluster) WaitSynchronous(ctx context.Context, primary *Member, timeout time.Duration) error {
-	if c.Options.Mode == "" || c.Options.Mode == Asynchronous {
+	if c.Options.Mode == Asynchronous {
 		return nil
 	}
 	if c.Options.Mode != AnyOne {
@@ -198,6 +198,9 @@ func (c *Cluster) Dump(ctx context.Context) string {
 		}
 		fmt.Fprintf(&b, "\n-- /patroni: %s\n-- why: %s\n-- log:\n%s\n", m.brief(ctx, "/patroni"), m.Why(ctx), tail(m.LogFile(), 25))
 		fmt.Fprintf(&b, "-- server log:\n%s\n", tail(filepath.Join(m.StateDir(), "postgres.log"), 15))
+		if m.etcd != nil {
+			fmt.Fprintf(&b, "-- etcd log:\n%s\n", tail(m.etcd.log, 5))
+		}
 	}
 	b.WriteString("== etcd\n")
 	b.WriteString(c.dumpKeys(ctx))
@@ -231,7 +234,7 @@ func (c *Cluster) dumpKeys(ctx context.Context) string {
 		}
 		return fmt.Sprintf("%serror: %v\n", &b, err)
 	}
-	response, err := c.Etcd.client.Get(ctx, "/service/", clientv3.WithPrefix())
+	response, err := c.Etcd.read(ctx, "/service/", clientv3.WithPrefix())
 	if err != nil {
 		return err.Error() + "\n"
 	}

@@ -53,10 +53,7 @@ type Writer struct {
 }
 
 // ProxyDSN returns a connection string for the primary through the proxy.
-func (c *Cluster) ProxyDSN() string {
-	return fmt.Sprintf("postgres://%s:%s@%s/postgres?sslmode=disable",
-		c.Options.ClientUser, superuserPassword, c.Proxy.PrimaryAddress())
-}
+func (c *Cluster) ProxyDSN() string { return c.dsn(c.Proxy.PrimaryAddress()) }
 
 // DirectDSN returns a connection string that lists every member and selects the writable one.
 func (c *Cluster) DirectDSN() string {
@@ -64,8 +61,7 @@ func (c *Cluster) DirectDSN() string {
 	for _, m := range c.Members {
 		hosts = append(hosts, m.PG())
 	}
-	return fmt.Sprintf("postgres://%s:%s@%s/postgres?sslmode=disable&target_session_attrs=read-write",
-		c.Options.ClientUser, superuserPassword, strings.Join(hosts, ","))
+	return c.dsn(strings.Join(hosts, ",")) + "&target_session_attrs=read-write"
 }
 
 const createLedger = `CREATE TABLE IF NOT EXISTS ledger (id bigint PRIMARY KEY, at timestamptz NOT NULL DEFAULT clock_timestamp())`

@@ -60,7 +60,7 @@ func run(ctx context.Context, o options) error {
 		return errors.New("--keep and --stop are mutually exclusive")
 	}
 	options := cluster.Options{
-		Scope: "demo", Etcd: cluster.EtcdEmbedded, TLS: true, HAProxy: true, Block: "127.0.10",
+		Scope: "demo", HAProxy: true, Block: "127.0.10",
 		ProxyPrimaryPort: 5000, ProxyReplicaPort: 5001, TTL: o.ttl, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
 		Config: func(_ string, config map[string]any) {
 			if api, ok := config["restapi"].(map[string]any); ok {
@@ -68,9 +68,7 @@ func run(ctx context.Context, o options) error {
 			}
 		},
 	}
-	if err := options.SetMode(cluster.Mode(o.mode)); err != nil {
-		return err
-	}
+	options.Mode = cluster.Mode(o.mode)
 	s := newScreen(os.Stdout)
 	title, steps, repository := "pgha: automatic failover for PostgreSQL", (*demo).run, ""
 	if o.restore {

@@ -62,7 +62,7 @@ func TestBench_BackupLoad(t *testing.T) {
 		t.Fatal("this benchmark needs two processors")
 	}
 	include := pgtest.Dir(t)
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, TLS: true, TTL: 30 * time.Second},
+	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second},
 		map[string]any{"pgbackrest": map[string]any{"include": include}})
 	primary, standby := s.waitStable(), s.standby()
 	s.waitBackups(1)

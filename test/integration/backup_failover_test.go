@@ -24,7 +24,7 @@ func (r laggingRepository) config(member string) string { return filepath.Join(r
 func (r laggingRepository) hold(m *cluster.Member) string { return r.config(m.Name) + ".hold" }
 
 func (r laggingRepository) options(t *testing.T) cluster.Options {
-	o := syncOptions(t, cluster.Quorum, 10*time.Second)
+	o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: 10 * time.Second}
 	o.Parameters = map[string]any{
 		"archive_mode": "on", "wal_keep_size": "16MB",
 		"archive_command": `test ! -e "$PGBACKREST_CONFIG.hold" && pgbackrest --stanza=main archive-push %p`,

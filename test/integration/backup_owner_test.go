@@ -249,7 +249,7 @@ func TestBackup_DroppedSegmentsBehindScript(t *testing.T) {
 func TestBackup_RestoreWithPoolerAndRotatedPassword(t *testing.T) {
 	t.Parallel()
 	o := poolerOptions()
-	o.TLS, o.Names, o.Poolers = true, []string{"a", "b"}, 1
+	o.Names, o.Poolers = []string{"a", "b"}, 1
 	s := newBackupScenario(t, o, nil)
 	s.must(s.StartPoolers(s.ctx))
 	s.waitBackups(1)

@@ -213,7 +213,7 @@ func TestBackup_S3Faults(t *testing.T) {
 // hungRepository, the cluster archives to a repository that stops responding before the fault.
 func failoverOutage(t *testing.T, hungRepository bool) time.Duration {
 	t.Helper()
-	o, s3 := syncOptions(t, cluster.Quorum, longTTL), newFaultyS3(t)
+	o, s3 := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}, newFaultyS3(t)
 	if hungRepository {
 		o = s3.options(o)
 	}

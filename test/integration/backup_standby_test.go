@@ -65,7 +65,7 @@ func (s *scenario) waitStreamingPublished(m *cluster.Member) {
 
 func TestBackup_FromStandby(t *testing.T) {
 	t.Parallel()
-	o, _ := withWorker(t, cluster.Options{Names: []string{"a", "b"}, TLS: true, TTL: 10 * time.Second})
+	o, _ := withWorker(t, cluster.Options{Names: []string{"a", "b"}, TTL: 10 * time.Second})
 	s := newBackupScenario(t, o, nil)
 	primary, standby := s.waitStable(), s.standby()
 	s.waitBackups(1)
@@ -107,7 +107,7 @@ func TestBackup_FromStandby(t *testing.T) {
 func TestBackup_FromStandbyInterrupted(t *testing.T) {
 	t.Parallel()
 	s3 := newFaultyS3(t)
-	o, _ := withWorker(t, cluster.Options{TLS: true, TTL: 10 * time.Second})
+	o, _ := withWorker(t, cluster.Options{TTL: 10 * time.Second})
 	s := newScenario(t, s3.options(o))
 	// interrupt passes fault the standby that is copying.
 	interrupt := func(s *scenario, fault func(primary, source *cluster.Member) *cluster.Member) []feature.Record {

@@ -15,7 +15,7 @@ import (
 
 func TestBootstrap_ThreeEmptyNodes(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Etcd: cluster.EtcdEmbedded})
+	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t)})
 	s.checkSystemID()
 	out, err := s.Pghactl("list", "-o", "json")
 	s.must(err)

@@ -49,7 +49,7 @@ func TestCascade_CycleAndSwitchover(t *testing.T) {
 func TestNames_ChangedByPostgreSQL(t *testing.T) {
 	t.Parallel()
 	names := map[string]string{"a": "a." + strings.Repeat("orders.", 10) + "local", "b": "mönchen", "c": "münchen"}
-	o := syncOptions(t, cluster.Synchronous, 0)
+	o := cluster.Options{HAProxy: true, Mode: cluster.Synchronous, TTL: 0}
 	o.Idle, o.Config = true, func(member string, c map[string]any) { c["name"] = names[member] }
 	s := newScenario(t, o)
 	s.must(s.StartAll())

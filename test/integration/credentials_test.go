@@ -19,9 +19,7 @@ import (
 func TestCredentials_OpenPatroniFile(t *testing.T) {
 	t.Parallel()
 	o := cluster.Options{Names: []string{"a", "b"}}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]

@@ -25,7 +25,7 @@ import (
 // TestDeclaration_FailoverAndRotation has the leader apply pgha.declaration, and rotates every password.
 func TestDeclaration_FailoverAndRotation(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{TLS: true, Idle: true, TTL: longTTL, Parameters: map[string]any{"log_statement": "all"}}
+	o := cluster.Options{Idle: true, TTL: longTTL, Parameters: map[string]any{"log_statement": "all"}}
 	var path string
 	o.Config = func(_ string, config map[string]any) {
 		config["pgha"].(map[string]any)["declaration"] = path
@@ -57,8 +57,8 @@ settings: {postgresql: {parameters: {work_mem: 16MB}}}`)
 // leader must set it without a standby.
 func TestDeclaration_FailoverDuringReplicationRotation(t *testing.T) {
 	t.Parallel()
-	o := durableOptions(t)
-	o.TLS, o.HAProxy, o.DCS["synchronous_mode_strict"] = true, false, true
+	o := cluster.Options{HAProxy: true}
+	o.HAProxy, o.DCS["synchronous_mode_strict"] = false, true
 	s := newScenario(t, o)
 	old := s.waitStable()
 	blocker, err := pgx.Connect(s.ctx, old.DSN())

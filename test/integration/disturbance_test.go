@@ -7,16 +7,15 @@ import (
 	"testing"
 	"time"
 
-	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/test/cluster"
 )
 
 // With one host down, failsafe mode cannot extend the lease, so the embedded etcd must return right after the network.
 func TestDisturbance_EmbeddedEtcdReturnsWithinLease(t *testing.T) {
 	t.Parallel()
-	o := syncOptions(t, cluster.Quorum, config.DefaultDynamic().TTL)
+	o := cluster.Options{}
 	o.Network, o.Etcd = cluster.Namespaces, cluster.EtcdEmbedded
-	o.TLS, o.HAProxy = true, true
+	o.HAProxy = true
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	s.must(s.WaitVoters(s.ctx, 2, recoveryTimeout))

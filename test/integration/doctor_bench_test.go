@@ -13,7 +13,7 @@ import (
 
 // The target is at most 3 s, also while a member does not respond.
 func TestBench_Doctor(t *testing.T) {
-	s := newScenario(t, cluster.Options{Etcd: cluster.EtcdEmbedded, TTL: 60 * time.Second})
+	s := newScenario(t, cluster.Options{TTL: 60 * time.Second})
 	primary := s.waitStable()
 	for i := range 10 {
 		s.sql(primary, fmt.Sprint("CREATE DATABASE app", i))

@@ -101,12 +101,10 @@ func (s *scenario) checkForecast(primary *cluster.Member, f doctor.Failure) *clu
 
 func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{Etcd: cluster.EtcdEmbedded, TLS: true, TTL: 15 * time.Second, Config: func(name string, c map[string]any) {
+	o := cluster.Options{TTL: 15 * time.Second, Config: func(name string, c map[string]any) {
 		c["tags"] = map[string]any{"failover_priority": int(name[0])}
 	}}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	r := s.waitReport("a complete examination", func(r doctor.Report) bool {

@@ -13,7 +13,7 @@ import (
 
 func TestEtcd_FailoverWithExternalVersion36(t *testing.T) {
 	t.Parallel()
-	o, dir := durableOptions(t), filepath.Join(t.TempDir(), "etcd")
+	o, dir := cluster.Options{HAProxy: true}, filepath.Join(t.TempDir(), "etcd")
 	o.StartEtcd = func(client, peer string) { etcdtest.Start(t, dir, client, peer) }
 	s := newScenario(t, o)
 	status, err := s.Etcd.Client().Status(s.ctx, s.Etcd.Endpoints()[0])

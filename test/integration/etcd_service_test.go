@@ -20,7 +20,7 @@ func TestEtcd_RunsAsSeparateService(t *testing.T) {
 	t.Parallel()
 	environment := unitEnvironment(t)
 	s := newScenario(t, cluster.Options{
-		Etcd: cluster.EtcdEmbedded, TTL: 10 * time.Second, Env: func(string) []string { return environment },
+		TTL: 10 * time.Second, Env: func(string) []string { return environment },
 	})
 	first, second := s.Etcd.Members[0], s.Etcd.Members[1]
 	s.step("a stopped member stays down until it is started", func(s *scenario) {

@@ -27,8 +27,7 @@ import (
 // two cores busy.
 func TestFlood_DoesNotDelayTheLease(t *testing.T) {
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TLS: true, TTL: 10 * time.Second,
-		Etcd: cluster.EtcdEmbedded,
+		Names: []string{"a", "b"}, TTL: 10 * time.Second,
 	})
 	chain := falseChain(t)
 	handshake := func(conn net.Conn) bool {

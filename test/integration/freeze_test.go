@@ -14,7 +14,7 @@ import (
 // TestFreeze_PrimaryProcesses suspends processes with SIGSTOP to simulate a starved or paused machine.
 func TestFreeze_PrimaryProcesses(t *testing.T) {
 	t.Parallel()
-	o := durableOptions(t)
+	o := cluster.Options{HAProxy: true}
 	// one step freezes the agent for part of the TTL, and a busy machine must not stretch that to a full TTL
 	o.TTL = 12 * time.Second
 	s := newScenario(t, o)
@@ -99,7 +99,7 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 // With pgha.stall_timeout turned off, there is no automatic failover from a hung server, but an operator can recover from it.
 func TestHungServer_RequiresOperator(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, durableOptions(t))
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	s.step("manual failover", failoverFromHungServer(tailLoss))
 	s.step("manual restart", restartHungServer)
 }

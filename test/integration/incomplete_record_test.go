@@ -33,7 +33,7 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 	} {
 		t.Run(where+", early follower", func(t *testing.T) {
 			t.Parallel()
-			o := syncOptions(t, cluster.Quorum, longTTL)
+			o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}
 			o.DCS["synchronous_mode_strict"] = true // or the leader may drop both suspended standbys, and have no successor
 			o.Parameters = longReplicationTimeouts()
 			if where == "next segment" {

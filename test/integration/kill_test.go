@@ -14,7 +14,7 @@ import (
 // synchronous cluster that must not lose any commit.
 func TestKill_PrimaryProcesses(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, durableOptions(t))
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	for _, kinds := range []cluster.Kind{
 		cluster.Postmaster,
 		cluster.Server,

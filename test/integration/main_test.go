@@ -97,16 +97,6 @@ func newScenario(t *testing.T, o cluster.Options) *scenario {
 	return s
 }
 
-// durableOptions returns the options for a cluster whose commits wait for one standby.
-func durableOptions(t *testing.T) cluster.Options {
-	t.Helper()
-	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
-	if err := o.SetMode(cluster.AnyOne); err != nil {
-		t.Fatal(err)
-	}
-	return o
-}
-
 // step runs f as a subtest once the cluster is healthy. If an earlier step failed, its faults are undone first so that
 // the remaining steps can still run. The step fails immediately if the cluster does not recover.
 func (s *scenario) step(name string, f func(s *scenario)) {

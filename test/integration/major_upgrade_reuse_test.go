@@ -112,9 +112,7 @@ func TestMajorUpgrade_ReusesStandbyFiles(t *testing.T) {
 		t.Run(c.from+"-"+c.to, func(t *testing.T) {
 			t.Parallel()
 			o := cluster.Options{Parameters: map[string]any{"allow_in_place_tablespaces": "on"}}
-			if err := o.SetMode(c.mode); err != nil {
-				t.Fatal(err)
-			}
+			o.Mode = c.mode
 			s := newUpgradeScenario(t, c.from, c.to, o)
 			s.waitVoters(map[bool]int{true: 2, false: 1}[c.mode == cluster.Quorum])
 			s.mustPghactl("switchover", "--force")

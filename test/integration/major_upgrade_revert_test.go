@@ -81,9 +81,7 @@ func TestMajorUpgrade_RehearsalNamesEveryObject(t *testing.T) {
 func TestMajorUpgrade_RevertContinuesBackupsThenFinish(t *testing.T) {
 	t.Parallel()
 	o := cluster.Options{PostgresBin: majorBin(t, previousMajor), TTL: 30 * time.Second, Parameters: map[string]any{"autovacuum": false}}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	s := newBackupScenario(t, o, nil)
 	waitBackup := func(major string) {
 		t.Helper()

@@ -138,9 +138,7 @@ func interruptEveryStep(
 ) {
 	t.Helper()
 	o := cluster.Options{}
-	if err := o.SetMode(mode); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = mode
 	s := newUpgradeScenario(t, from, to, o)
 	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
 	for _, step := range []string{"check", "rehearsal", "stop", "moved", "schema", "linked", "verify"} {

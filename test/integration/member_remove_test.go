@@ -14,7 +14,7 @@ import (
 
 func TestMemberRemove_OnlyStoppedMemberWithMajority(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Etcd: cluster.EtcdEmbedded})
+	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t)})
 	// pghactl runs on the first host, so another one is removed.
 	gone, other := s.Members[2], s.Members[1]
 	refused := func(name, reason string) {

@@ -21,7 +21,7 @@ import (
 func TestMonitoring_PrometheusWithRealCluster(t *testing.T) {
 	// Separate volumes keep the disk alerts independent of this machine.
 	volumes := map[string]int64{"a": 4 << 30, "b": 4 << 30, "c": 4 << 30}
-	c := newBackupScenario(t, cluster.Options{TLS: true, Volumes: volumes},
+	c := newBackupScenario(t, cluster.Options{Volumes: volumes},
 		map[string]any{"verify": map[string]any{"interval": "24h"}})
 	primary := c.Primary(c.ctx)
 	c.waitBackups(1)

@@ -60,7 +60,7 @@ func TestOutage_AbandonedKeyIsReleased(t *testing.T) {
 
 func TestOutage_PowerLossOfAllHosts(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, syncOptions(t, cluster.Quorum, outageTTL))
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: outageTTL})
 	s.waitVoters(2)
 	s.restartWithoutStore(func(m *cluster.Member) error { return m.PowerOff(s.ctx) }, "fencer.json")
 }

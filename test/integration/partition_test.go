@@ -71,7 +71,7 @@ func TestPartition_AsynchronousMode(t *testing.T) {
 // TestPartition_UserManagedSyncReplication partitions a primary whose synchronous_standby_names is set by the user.
 func TestPartition_UserManagedSyncReplication(t *testing.T) {
 	t.Parallel()
-	o := durableOptions(t)
+	o := cluster.Options{HAProxy: true}
 	o.Network = cluster.Namespaces
 	s := newScenario(t, o)
 	s.step("the agent does not change synchronous_standby_names", func(s *scenario) {

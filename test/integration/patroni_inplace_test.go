@@ -73,9 +73,7 @@ func TestPatroni_InPlaceMigration(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Synchronous} {
 		t.Run(string(mode), func(t *testing.T) {
 			o := cluster.Options{Scope: "main", DCS: map[string]any{"slots": map[string]any{"archive": map[string]any{"type": "physical"}}}}
-			if err := o.SetMode(mode); err != nil {
-				t.Fatal(err)
-			}
+			o.Mode = mode
 			s, patroni := newPatroniScenario(t, o)
 			agent := s.Options.Agent
 			s.step("from Patroni to pgha", func(s *scenario) { s.migrateInPlace(agent, 0) })

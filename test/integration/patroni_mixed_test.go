@@ -30,9 +30,7 @@ func TestPatroni_LeaderChangesInMixedCluster(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			o := cluster.Options{Parameters: map[string]any{"wal_level": "logical"}}
-			if err := o.SetMode(mode); err != nil {
-				t.Fatal(err)
-			}
+			o.Mode = mode
 			s, _ := newPatroniScenario(t, o)
 			s.waitStable()
 			s.restartUnder(s.Member("c"), s.Options.Agent)

@@ -125,9 +125,7 @@ func (s *scenario) waitPublishedRunning(m *cluster.Member) {
 // reverse.
 func TestPatroni_SynchronousMixedClusterLosesNothing(t *testing.T) {
 	var o cluster.Options
-	if err := o.SetMode(cluster.Synchronous); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Synchronous
 	s, _ := newPatroniScenario(t, o)
 	patroniMember := s.waitStable()
 	s.step("pgha members become synchronous standbys of Patroni", func(s *scenario) {

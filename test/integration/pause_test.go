@@ -29,9 +29,7 @@ func TestPause_AgentFailures(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			o := cluster.Options{TTL: 5 * time.Second}
-			if err := o.SetMode(mode); err != nil {
-				t.Fatal(err)
-			}
+			o.Mode = mode
 			s := newScenario(t, o)
 			s.step("the fencer policy follows pause and resume", fencerPolicyFollowsPause)
 			s.step("the primary keeps its role after pg_ctl restart", restartServersManually)

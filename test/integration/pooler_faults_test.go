@@ -79,9 +79,7 @@ func TestPooler_PauseAlwaysEnds(t *testing.T) {
 func TestPooler_LostPrimary(t *testing.T) {
 	t.Parallel()
 	o := cluster.Options{Poolers: 1, TTL: 8 * time.Second}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	p, route := s.Poolers[0], s.Members[0].Address+":5999"
 	config := "defaults\n timeout connect 1s\n timeout client 1h\n timeout server 1h\n timeout check 500ms\n" +

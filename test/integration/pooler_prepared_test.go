@@ -21,7 +21,7 @@ import (
 func TestPooler_PreparedStatementsSurviveSwitchover(t *testing.T) {
 	t.Parallel()
 	o := poolerOptions()
-	o.Poolers, o.TLS = 1, true
+	o.Poolers = 1
 	s := newScenario(t, o)
 	s.must(s.StartPoolers(s.ctx, "--set", "default_pool_size=2")) // the clients must share server connections
 	p := s.Poolers[0]

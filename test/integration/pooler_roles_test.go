@@ -16,7 +16,7 @@ import (
 func TestPooler_SessionsSurviveNewPassword(t *testing.T) {
 	t.Parallel()
 	o := poolerOptions()
-	o.TLS, o.Names = true, []string{"a", "b"}
+	o.Names = []string{"a", "b"}
 	s := newScenario(t, o)
 	s.must(s.StartPoolers(s.ctx))
 	clients := s.declarePooledRole()

@@ -39,7 +39,6 @@ func poolerSection(config map[string]any) map[string]any {
 func TestPooler_PlannedChanges(t *testing.T) {
 	t.Parallel()
 	o := poolerOptions()
-	o.TLS = true
 	s := newScenario(t, o)
 	s.must(s.StartPoolers(s.ctx))
 	s.step("clients see no error", func(s *scenario) {
@@ -273,7 +272,6 @@ func TestPooler_FiftySwitchovers(t *testing.T) {
 		}
 	}
 	o := poolerOptions()
-	o.TLS = true
 	s := newScenario(t, o)
 	s.must(s.StartPoolers(s.ctx))
 	load := s.startPgbench()

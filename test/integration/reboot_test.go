@@ -17,9 +17,7 @@ func TestShutdown_OneOfTwoMembers(t *testing.T) {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
 			o := cluster.Options{Names: []string{"a", "b"}, TTL: 4 * shortTimeout, LoopWait: 3 * time.Second}
-			if err := o.SetMode(mode); err != nil {
-				t.Fatal(err)
-			}
+			o.Mode = mode
 			o.DCS["pgha"] = map[string]any{"failover_timeout": shortTimeout.Seconds()}
 			s := newScenario(t, o)
 			leaving := s.waitStable()

@@ -16,7 +16,7 @@ import (
 // TestRestart_AgentOnly checks that killing and restarting agents does not affect a running cluster.
 func TestRestart_AgentOnly(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, durableOptions(t))
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	for _, role := range []string{"primary", "replica"} {
 		s.step("the "+role+"'s agent is killed and restarted", func(s *scenario) {
 			w := s.startWriter(cluster.WriterOptions{})

@@ -20,9 +20,7 @@ import (
 // newRestoreScenario starts a cluster with the table orders, and waits for its first backup.
 func newRestoreScenario(t *testing.T, o cluster.Options, mode cluster.Mode) *backupScenario {
 	t.Helper()
-	if err := o.SetMode(mode); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = mode
 	s := newBackupScenario(t, o, nil)
 	s.waitRestorable()
 	s.sql(s.waitStable(), "CREATE TABLE orders (id int PRIMARY KEY)")

@@ -15,9 +15,7 @@ func TestBench_RoleChange(t *testing.T) {
 	for name, mode := range map[string]cluster.Mode{"async": cluster.Asynchronous, "quorum": cluster.Quorum} {
 		t.Run(name, func(t *testing.T) {
 			options := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
-			if err := options.SetMode(mode); err != nil {
-				t.Fatal(err)
-			}
+			options.Mode = mode
 			s := newScenario(t, options)
 			w := s.startWriter(cluster.WriterOptions{Hz: 200, Retry: 5 * time.Millisecond, StatementTimeout: 250 * time.Millisecond})
 			for i, fault := range []string{"switchover", "power loss", "switchover", "power loss"} {

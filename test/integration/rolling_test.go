@@ -96,9 +96,7 @@ func TestRolling_AutoRestart(t *testing.T) {
 func rollingOptions(t *testing.T) cluster.Options {
 	t.Helper()
 	o := cluster.Options{TTL: 20 * time.Second, Parameters: map[string]any{"max_connections": 100, "max_locks_per_transaction": 64}}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	return o
 }
 

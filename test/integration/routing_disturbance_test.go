@@ -15,9 +15,7 @@ import (
 // TestRouting_DisturbanceLosesNoSession runs HAProxy, a pooler and the members with the shipped timeouts.
 func TestRouting_DisturbanceLosesNoSession(t *testing.T) {
 	o := cluster.Options{Network: cluster.Namespaces, HAProxy: true, Poolers: 1, TTL: 30 * time.Second}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	s.must(s.StartPoolers(s.ctx))
 	s.step("the primary pauses", func(s *scenario) {

@@ -88,7 +88,7 @@ func TestRouting_KeepsSessions(t *testing.T) {
 // A frozen host still acknowledges packets, so only HAProxy can end its sessions.
 func TestRouting_LostHostLosesSessions(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, durableOptions(t))
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	old := s.waitStable()
 	conn := s.proxySession(s.Proxy.PrimaryAddress(), old)
 	s.must(old.Freeze(s.ctx, cluster.Node))

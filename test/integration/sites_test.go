@@ -200,9 +200,7 @@ func TestSites_SwitchoverThroughSharedArchive(t *testing.T) {
 	archiveCommand := "cmp -s %p " + archive + "/%f || { test ! -e " + archive + "/%f && cp %p " + archive + "/.%f && mv " + archive + "/.%f " + archive + "/%f; }"
 	settings["archive_command"] = archiveCommand
 	o := cluster.Options{Scope: "near", Names: []string{"a", "b"}, Parameters: settings}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	near := newScenario(t, o)
 	near.sql(near.waitStable(), "CREATE TABLE copied AS SELECT 1 AS n")
 	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"d"}, Idle: true, Parameters: settings, DCS: map[string]any{
@@ -278,9 +276,7 @@ func TestSites_PrimaryFailsBeforeArchivingCompletes(t *testing.T) {
 	archive := filepath.Join(t.TempDir(), "archive")
 	o := cluster.Options{TTL: 4 * time.Second, Parameters: archiveTo(t, archive)}
 	o.Parameters["archive_command"] = fmt.Sprintf("if rm %s/hang; then touch %[1]s/hangs; sleep 100; fi; cp %%p %[1]s/%%f", archive)
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	s.sql(primary, "CREATE TABLE copied AS SELECT 1 AS n")

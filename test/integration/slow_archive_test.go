@@ -79,7 +79,7 @@ func (s *scenario) hangArchive() {
 // restore_command hangs on the standbys. The failover must need neither a restart nor the expiry of the leader lease.
 func TestArchive_HungRestoreDoesNotBlockVoting(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, syncOptions(t, cluster.Quorum, 2*promoteTimeout))
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: 2 * promoteTimeout})
 	s.hangArchive()
 	old := s.waitStable()
 	s.waitVoters(2)

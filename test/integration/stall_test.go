@@ -35,9 +35,7 @@ func newStallScenario(t *testing.T, mode cluster.Mode, disks bool) *scenario {
 	if disks {
 		o.Disks = []string{"a", "b", "c"}
 	}
-	if err := o.SetMode(mode); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = mode
 	s := newScenario(t, o)
 	s.waitStable()
 	s.setStallTimeout(stallTimeout)

@@ -26,9 +26,7 @@ func TestStandIn_RestartCutsNoSession(t *testing.T) {
 			if mode != cluster.Asynchronous {
 				o.Names = nil
 			}
-			if err := o.SetMode(mode); err != nil {
-				t.Fatal(err)
-			}
+			o.Mode = mode
 			// With the default, /primary fails if the new agent needs over a second after it has rewritten the leader key.
 			o.DCS["pgha"] = map[string]any{"failover_timeout": "8s"}
 			s := newScenario(t, o)
@@ -72,9 +70,7 @@ func TestStandIn_RestartWithDefaults(t *testing.T) {
 func newQuorumStandInScenario(t *testing.T) *scenario {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: 30 * time.Second}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	return newScenario(t, o)
 }
 

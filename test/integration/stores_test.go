@@ -79,9 +79,7 @@ func TestStores_MigrateFromPatroni(t *testing.T) {
 func startPatroniOn(t *testing.T, kind cluster.EtcdKind) (*scenario, *cluster.Member) {
 	t.Helper()
 	o := patroniOptions(cluster.Options{Etcd: kind, Names: []string{"a", "b"}, Scope: "main"})
-	if err := o.SetMode(cluster.Synchronous); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Synchronous
 	if kind == cluster.KubernetesAPI {
 		o.Config = func(_ string, config map[string]any) {
 			delete(config, "namespace") // Patroni would use it as the Kubernetes namespace

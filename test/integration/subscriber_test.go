@@ -31,9 +31,7 @@ func TestSubscriber_SurvivesLeaderChanges(t *testing.T) {
 func logicalOptions(t *testing.T) cluster.Options {
 	t.Helper()
 	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second, Parameters: map[string]any{"wal_level": "logical"}}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	return o
 }
 

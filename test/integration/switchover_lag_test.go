@@ -21,9 +21,7 @@ func TestSwitchover_LaggingStandbys(t *testing.T) {
 		"max_standby_streaming_delay": -1, "autovacuum": "off",
 		"wal_sender_timeout": "10min", // PostgreSQL must not end the sender of the stalled standby
 	}}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	s.step("refused if the candidate's replay is stalled", func(s *scenario) {
 		old, candidate := s.waitStable(), s.standby()

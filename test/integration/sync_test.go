@@ -17,16 +17,6 @@ import (
 // longTTL is long enough that an event within a third of it cannot have waited for the lease to expire.
 const longTTL = 30 * time.Second
 
-// syncOptions returns the options for a cluster whose agents manage synchronous_standby_names.
-func syncOptions(t *testing.T, mode cluster.Mode, ttl time.Duration) cluster.Options {
-	t.Helper()
-	o := cluster.Options{HAProxy: true, TTL: ttl}
-	if err := o.SetMode(mode); err != nil {
-		t.Fatal(err)
-	}
-	return o
-}
-
 // waitVoters waits until the sync key lists n standbys and no change is in progress.
 func (s *scenario) waitVoters(n int) {
 	s.Helper()
@@ -80,7 +70,7 @@ func (s *scenario) checkQuorumFailover(fault, undo faultFunc) {
 // lease to expire.
 func TestQuorumFailover_Faults(t *testing.T) {
 	t.Parallel()
-	o := syncOptions(t, cluster.Quorum, longTTL)
+	o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}
 	o.Network = cluster.Namespaces
 	s := newScenario(t, o)
 	s.step("the primary's node fails", func(s *scenario) {
@@ -134,7 +124,7 @@ func TestQuorumFailover_Faults(t *testing.T) {
 // releases the leader key when its server is down, so the standbys take over without waiting for the failover timeout.
 func TestKill_QuorumMode(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, syncOptions(t, cluster.Quorum, longTTL))
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL})
 	for _, kinds := range []cluster.Kind{
 		cluster.Postmaster,
 		cluster.Server,
@@ -165,7 +155,7 @@ func TestKill_QuorumMode(t *testing.T) {
 // must survive the restart, but must not block the voter forever.
 func TestQuorumFailover_VoterRestart(t *testing.T) {
 	t.Parallel()
-	o := syncOptions(t, cluster.Quorum, longTTL)
+	o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}
 	o.Network = cluster.Namespaces
 	s := newScenario(t, o)
 	s.step("a lone voter follows the leader again after its agent restarts", func(s *scenario) {
@@ -194,7 +184,7 @@ func TestQuorumFailover_VoterRestart(t *testing.T) {
 // TestSync_SingleStandby checks synchronous mode, in which commits wait for one selected standby.
 func TestSync_SingleStandby(t *testing.T) {
 	t.Parallel()
-	o := syncOptions(t, cluster.Synchronous, longTTL)
+	o := cluster.Options{HAProxy: true, Mode: cluster.Synchronous, TTL: longTTL}
 	o.DCS["synchronous_mode_strict"] = true
 	s := newScenario(t, o)
 	replaceStandby := func(what string, leave, back func(*cluster.Member)) {
@@ -410,7 +400,7 @@ func (s *scenario) waitFailsafeMembers(n int) {
 // caught up. Crash recovery makes commits visible that were still waiting for confirmation.
 func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, syncOptions(t, cluster.Quorum, longTTL))
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL})
 	s.patch(map[string]any{"synchronous_mode_strict": true})
 	s.waitVoters(2)
 	primary := s.waitStable()
@@ -449,7 +439,7 @@ func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 // standby.
 func TestFencer_StaleDeadlineSparesStandby(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, syncOptions(t, cluster.Quorum, longTTL))
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL})
 	s.waitVoters(2)
 	old := s.waitStable()
 	s.must(old.PowerOff(s.ctx))

@@ -24,10 +24,8 @@ import (
 
 func tlsOptions(t *testing.T) cluster.Options {
 	t.Helper()
-	o := cluster.Options{Etcd: cluster.EtcdEmbedded, TLS: true, HAProxy: true, TTL: 12 * time.Second, RetryTimeout: 3 * time.Second}
-	if err := o.SetMode(cluster.Quorum); err != nil {
-		t.Fatal(err)
-	}
+	o := cluster.Options{HAProxy: true, TTL: 12 * time.Second, RetryTimeout: 3 * time.Second}
+	o.Mode = cluster.Quorum
 	return o
 }
 
@@ -79,7 +77,7 @@ func TestTLS_RoleChangesAndStrangers(t *testing.T) {
 func TestTLS_MigrateAndRotateWithoutRoleChange(t *testing.T) {
 	t.Parallel()
 	o, modes, old, next := tlsOptions(t), map[string]string{}, pki.NewSecret(), pki.NewSecret()
-	o.TLS, o.HAProxy = false, false
+	o.NoTLS, o.HAProxy = true, false
 	s := newScenario(t, o)
 	s.must(s.UseIdentity(pki.Options{Secret: old, Permissive: true}))
 	s.Options.Config = func(name string, config map[string]any) {
@@ -137,7 +135,7 @@ func TestTLS_OwnCertificatesExpire(t *testing.T) {
 	t.Parallel()
 	const name = "pg.example"
 	ca, o, dir := pkitest.NewCA(t), tlsOptions(t), t.TempDir()
-	o.TLS, o.Idle, o.TTL, o.RetryTimeout = false, true, 8*time.Second, 2*time.Second
+	o.NoTLS, o.Idle, o.TTL, o.RetryTimeout = true, true, 8*time.Second, 2*time.Second
 	s := newScenario(t, o)
 	install := func(notAfter time.Time) {
 		for _, m := range s.Members {

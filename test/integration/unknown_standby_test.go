@@ -39,7 +39,7 @@ func (s *scenario) waitProblem(m *cluster.Member, want string) {
 // count as confirmations from that member.
 func TestSync_UnknownStandbyWithMemberName(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, syncOptions(t, cluster.Synchronous, 0))
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Synchronous, TTL: 0})
 	s.step("a commit confirmed only by the unknown standby is not acknowledged", func(s *scenario) {
 		s.waitVoters(1)
 		primary, voter := s.waitStable(), s.syncStandby()

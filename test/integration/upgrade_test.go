@@ -99,7 +99,7 @@ func TestUpgrade_FencerReplacedOnRestart(t *testing.T) {
 	t.Parallel()
 	program := install(t)
 	before := program.put("1")
-	o := durableOptions(t)
+	o := cluster.Options{HAProxy: true}
 	o.Agent = program.path
 	s := newScenario(t, o)
 	var after string

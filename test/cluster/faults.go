@@ -38,8 +38,8 @@ func (m *Member) reap(ctx context.Context, kinds Kind) error {
 	return nil
 }
 
-// PowerOff kills all of the member's processes and waits for them to exit. They are stopped first so that, as in a
-// power loss, none reacts to the death of another.
+// PowerOff kills all of the member's processes and waits for them to exit. They are stopped first so that none
+// reacts to the death of another. Unlike with PowerCut, the kernel closes their connections and keeps unflushed data.
 func (m *Member) PowerOff(ctx context.Context) error {
 	killed, err := sweep(ctx, func() ([]Process, error) { return m.Processes(Node) })
 	if err != nil {
@@ -262,6 +262,9 @@ func (m *Member) Heal(ctx context.Context) error {
 // not wait for the cluster to become healthy.
 func (c *Cluster) Repair(ctx context.Context) error {
 	for _, m := range c.Members {
+		if err := m.bootNetwork(ctx); err != nil {
+			return err
+		}
 		if len(m.frozen) > 0 {
 			if err := m.Thaw(ctx); err != nil {
 				return err

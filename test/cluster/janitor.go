@@ -34,7 +34,7 @@ while [ "$quiet" -lt 2 ] && [ "$rounds" -lt 50 ]; do
     case "$what" in *"$RUN_DIR"*) kill -9 "${p#/proc/}" && quiet=0 ;; esac
   done
 done 2>/dev/null
-for volume in "$RUN_DIR"/*/volume; do umount "$volume"; done 2>/dev/null
+for volume in "$RUN_DIR"/*/volume; do umount -l "$volume"; done 2>/dev/null
 [ -n "$RUN_KEEP" ] || rm -rf "$RUN_DIR"
 `
 

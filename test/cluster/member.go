@@ -260,6 +260,9 @@ func (m *Member) Pghactl(ctx context.Context, args ...string) (stdout, stderr st
 
 // PowerOn starts the embedded etcd, if the member has one, and then the agent.
 func (m *Member) PowerOn(ctx context.Context) error {
+	if err := m.bootNetwork(ctx); err != nil {
+		return err
+	}
 	if m.etcd != nil {
 		if err := m.etcd.ensureRunning(); err != nil {
 			return err

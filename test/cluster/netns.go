@@ -122,6 +122,7 @@ type fabric struct {
 type host struct {
 	name, address, port string
 	ns                  *namespace
+	off                 bool // from PowerCut until bootNetwork
 }
 
 func newFabric() (*fabric, error) {

@@ -32,9 +32,9 @@ type composeService struct {
 type etcdFile struct {
 	Pgha struct {
 		Etcd struct {
-			Name           string            `yaml:"name"`
-			AdvertisePeer  string            `yaml:"advertise_peer"`
-			InitialCluster map[string]string `yaml:"initial_cluster"`
+			Name            string   `yaml:"name"`
+			AdvertiseClient string   `yaml:"advertise_client"`
+			Join            []string `yaml:"join"`
 		} `yaml:"etcd"`
 	} `yaml:"pgha"`
 }
@@ -128,8 +128,7 @@ func TestCompose_EtcdStopsImmediately(t *testing.T) {
 }
 
 func TestCompose_EtcdMembersAgree(t *testing.T) {
-	var first etcdFile
-	readYAML(t, "compose/etcd1.yml", &first)
+	want := []string{"etcd1:2379", "etcd2:2379", "etcd3:2379"}
 	for _, name := range []string{"etcd1", "etcd2", "etcd3"} {
 		var file etcdFile
 		readYAML(t, "compose/"+name+".yml", &file)
@@ -137,17 +136,11 @@ func TestCompose_EtcdMembersAgree(t *testing.T) {
 		if etcd.Name != name {
 			t.Errorf("%s.yml: name is %q", name, etcd.Name)
 		}
-		if got := etcd.InitialCluster[name]; got != etcd.AdvertisePeer {
-			t.Errorf("%s.yml: advertise_peer is %q, but initial_cluster has %q", name, etcd.AdvertisePeer, got)
+		if etcd.AdvertiseClient != name+":2379" {
+			t.Errorf("%s.yml: advertise_client is %q", name, etcd.AdvertiseClient)
 		}
-		if len(etcd.InitialCluster) != 3 {
-			t.Errorf("%s.yml: initial cluster has %d members", name, len(etcd.InitialCluster))
-		}
-		for member, address := range first.Pgha.Etcd.InitialCluster {
-			if etcd.InitialCluster[member] != address {
-				t.Errorf("%s.yml: member %s is at %q, but at %q in etcd1.yml",
-					name, member, etcd.InitialCluster[member], address)
-			}
+		if !slices.Equal(etcd.Join, want) {
+			t.Errorf("%s.yml: join is %q, want %q", name, etcd.Join, want)
 		}
 	}
 }
@@ -230,7 +223,7 @@ func TestExamples_DifferOnlyInNameAndAddress(t *testing.T) {
 		for line := range strings.Lines(readFile(t, "examples/"+name+".yml")) {
 			switch trimmed := strings.TrimSpace(line); {
 			case trimmed == "" || strings.HasPrefix(trimmed, "#"):
-			case strings.HasPrefix(trimmed, "initial_cluster:"), strings.HasPrefix(trimmed, "client_hosts:"):
+			case strings.HasPrefix(trimmed, "join:"):
 				lines = append(lines, line)
 			default:
 				line = strings.Replace(line, "name: "+name+"\n", "name: NAME\n", 1)

@@ -12,6 +12,4 @@ pgha:
     listen_peer: 0.0.0.0:2380
     advertise_client: etcd3:2379
     advertise_peer: etcd3:2380
-    initial_cluster: {etcd1: "etcd1:2380", etcd2: "etcd2:2380", etcd3: "etcd3:2380"}
-    initial_cluster_state: new
-    initial_cluster_token: pgha-compose
+    join: ["etcd1:2379", "etcd2:2379", "etcd3:2379"]

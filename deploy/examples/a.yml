@@ -63,7 +63,5 @@ pgha:
     listen_peer: 10.0.0.1:2380
     advertise_client: 10.0.0.1:2379
     advertise_peer: 10.0.0.1:2380
-    initial_cluster: {a: "10.0.0.1:2380", b: "10.0.0.2:2380", c: "10.0.0.3:2380"}
-    client_hosts: ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
-    initial_cluster_state: new
-    initial_cluster_token: main
+    # Keep this list identical on all hosts. The first entry creates the etcd cluster once all of them are running.
+    join: ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]

@@ -55,7 +55,4 @@ pgha:
     listen_peer: 10.0.0.2:2380
     advertise_client: 10.0.0.2:2379
     advertise_peer: 10.0.0.2:2380
-    initial_cluster: {a: "10.0.0.1:2380", b: "10.0.0.2:2380", c: "10.0.0.3:2380"}
-    client_hosts: ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
-    initial_cluster_state: new
-    initial_cluster_token: main
+    join: ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]

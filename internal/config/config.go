@@ -266,17 +266,10 @@ type EmbeddedEtcd struct {
 	ListenPeer      string `yaml:"listen_peer"`
 	AdvertiseClient string `yaml:"advertise_client"`
 	AdvertisePeer   string `yaml:"advertise_peer"`
-	// ClientHosts lists the client addresses of the other etcd members, for use by the local agent.
-	ClientHosts []string `yaml:"client_hosts"`
-	// InitialCluster maps member names to advertised peer addresses.
-	InitialCluster map[string]string `yaml:"initial_cluster"`
 	// Join lists the client addresses of members that this one joins automatically when it has no data. The first of
 	// them creates the cluster if all others report that they have no data either. A list that includes this member is
 	// taken as the complete membership.
 	Join []string `yaml:"join"`
-	// InitialClusterState is "new" or "existing".
-	InitialClusterState string `yaml:"initial_cluster_state"`
-	InitialClusterToken string `yaml:"initial_cluster_token"`
 	// HeartbeatInterval and ElectionTimeout are passed to etcd. See ElectionTimeoutFor for the default.
 	HeartbeatInterval time.Duration `yaml:"heartbeat_interval"`
 	ElectionTimeout   time.Duration `yaml:"election_timeout"`

@@ -34,8 +34,7 @@ func Default() *Config {
 			Mode: WatchdogAutomatic, Device: "/dev/watchdog", SafetyMargin: 5 * time.Second, Driver: "default",
 		},
 		Pgha: Pgha{NetworkFence: NetworkFenceAuto, UI: UIFull, BackupPort: DefaultBackupPort, Etcd: EmbeddedEtcd{
-			ManagedBy: ManagedByAgent, InitialClusterState: "new", InitialClusterToken: "pgha",
-			HeartbeatInterval: 100 * time.Millisecond,
+			ManagedBy: ManagedByAgent, HeartbeatInterval: 100 * time.Millisecond,
 		}, Kubernetes: Kubernetes{LeaderLabelValue: "primary", FollowerLabelValue: "replica"}},
 	}
 }
@@ -127,16 +126,7 @@ func (c *Config) completeEmbeddedEtcd() {
 	e.AdvertiseClient = cmp.Or(e.AdvertiseClient, e.ListenClient)
 	e.AdvertisePeer = cmp.Or(e.AdvertisePeer, e.ListenPeer)
 	e.AdvertiseClient, e.AdvertisePeer = withPort(e.AdvertiseClient, portEtcd), withPort(e.AdvertisePeer, portEtcdPeer)
-	for _, name := range sortedKeys(e.InitialCluster) {
-		e.InitialCluster[name] = withPort(e.InitialCluster[name], portEtcdPeer)
-		if e.Name == "" && e.InitialCluster[name] == e.AdvertisePeer {
-			e.Name = name // a renamed member keeps its etcd name
-		}
-	}
 	e.Name = cmp.Or(e.Name, c.Name)
-	if len(e.InitialCluster) == 0 && e.Name != "" {
-		e.InitialCluster = map[string]string{e.Name: e.AdvertisePeer}
-	}
 	for i, addr := range e.Join {
 		e.Join[i] = withPort(addr, portEtcd)
 	}
@@ -144,7 +134,7 @@ func (c *Config) completeEmbeddedEtcd() {
 	if c.Etcd3.named() {
 		return
 	}
-	c.Etcd3.Hosts = slices.Concat([]string{e.AdvertiseClient}, e.ClientHosts, e.Join)
+	c.Etcd3.Hosts = slices.Concat([]string{e.AdvertiseClient}, e.Join)
 }
 
 func (c *Config) completeEtcd() {

@@ -98,10 +98,11 @@ func ownVariables() []variable {
 	for _, name := range []string{"hosts", "ca_file", "cert_file", "key_file", "member_name", "mode", "etcd", "postgresql"} {
 		list = append(list, variable{"TLS_" + strings.ToUpper(name), "pgha.tls." + name})
 	}
-	for _, name := range []string{
-		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client", "advertise_peer", "client_hosts", "join",
-		"initial_cluster", "initial_cluster_state", "initial_cluster_token", "heartbeat_interval", "election_timeout",
-	} {
+	// The decoder rejects the removed keys. If their variables were ignored, each member would create its own cluster.
+	for _, name := range append(removedEtcdKeys(),
+		"enabled", "managed_by", "name", "data_dir", "listen_client", "listen_peer", "advertise_client",
+		"advertise_peer", "join", "heartbeat_interval", "election_timeout",
+	) {
 		list = append(list, variable{embeddedPrefix + strings.ToUpper(name), "pgha.etcd." + name})
 	}
 	return list

@@ -92,13 +92,13 @@ func TestEnv_EveryVariableMapsToSetting(t *testing.T) {
 func TestEnv_ValueTypes(t *testing.T) {
 	c := mustLoad(t, "testdata/good/minimal.yml",
 		"PGHA_STATE_DIR=/state", "PGHA_SAFETY_MARGIN=2.5", "PGHA_NETWORK_FENCE=Required",
-		"PGHA_DECLARED={postgresql: {parameters: {max_connections: '200', 'work_mem': 'it''s'}}}", "PATRONI_LOG_STATIC_FIELDS={a: b, c: 1}", "PATRONI_LOG_TYPE=json",
+		"PGHA_DECLARED={postgresql: {parameters: {max_connections: '200', 'work_mem': 'it''s'}}}", "PATRONI_LOG_STATIC_FIELDS=a=b,c=1", "PATRONI_LOG_TYPE=json",
 		"PATRONI_LOGLEVEL=DEBUG", "PATRONI_LOG_FILE_SIZE=1MB",
 		"PATRONI_RESTAPI_USERNAME=admin", "PATRONI_RESTAPI_PASSWORD=12 34#", "PATRONI_RESTAPI_ALLOWLIST=[10.0.0.0/8, host1]",
 		"PATRONI_RESTAPI_ALLOWLIST_INCLUDE_MEMBERS=Yes", "PATRONI_CTL_INSECURE=on", "PATRONI_SUPERUSER_USERNAME=postgres", "PATRONI_SUPERUSER_SSLMODE=require",
 		"PATRONI_POSTGRESQL_BIN_PG_ISREADY=isready", "PATRONI_ETCD3_USE_PROXIES=0", "PATRONI_NAMESPACE=db//x/",
 		"PGHA_EMBEDDED_ETCD_ENABLED=1", "PGHA_EMBEDDED_ETCD_MANAGED_BY=service", "PGHA_EMBEDDED_ETCD_DATA_DIR=/etcd", "PGHA_EMBEDDED_ETCD_ADVERTISE_PEER=10.0.0.1:2380",
-		"PGHA_EMBEDDED_ETCD_INITIAL_CLUSTER=a=10.0.0.1:2380,b=10.0.0.2:2380,c=10.0.0.3",
+		"PGHA_EMBEDDED_ETCD_JOIN=10.0.0.1:2379,10.0.0.2",
 	)
 	declared := map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"max_connections": "200", "work_mem": "it's"}}}
 	checks := map[string]bool{
@@ -118,7 +118,7 @@ func TestEnv_ValueTypes(t *testing.T) {
 		"sslmode":         c.PostgreSQL.Authentication.Superuser.SSLMode == "require",
 		"bin name":        c.PostgreSQL.BinName.PgIsReady == "isready",
 		"namespace":       c.Namespace == "/db/x",
-		"initial cluster": c.Pgha.Etcd.InitialCluster["c"] == "10.0.0.3:2380",
+		"etcd join":       slices.Equal(c.Pgha.Etcd.Join, []string{"10.0.0.1:2379", "10.0.0.2:2379"}),
 		"etcd manager":    c.Pgha.Etcd.ManagedBy == ManagedByService,
 		"etcd name":       c.Pgha.Etcd.Name == "a",
 	}

@@ -125,7 +125,7 @@ func (v *validator) userProtections(path string, u User) {
 // isSecretKey reports whether the value of a key is a secret, going by its name.
 func isSecretKey(key string) bool {
 	return regexp.MustCompile(`(?i)(passw(or)?d|passphrase|secret|[-_]pass|_key[-_]secret|access_key|_token)$|^auth(entication)?$`).
-		MatchString(key) && key != "initial_cluster_token"
+		MatchString(key)
 }
 
 // redact hides the values in text such as "ldapbindpasswd=x", "--password=x" or "password:x".

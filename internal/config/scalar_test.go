@@ -65,7 +65,7 @@ func TestLoad_EmbeddedEtcdConfiguresClient(t *testing.T) {
 	if got := strings.Join(c.Etcd3.Endpoints(), " "); got != "http://10.0.0.1:2379" {
 		t.Errorf("endpoints: got %q", got)
 	}
-	if e := c.Pgha.Etcd; e.Name != "a" || e.AdvertisePeer != "10.0.0.1:2380" || strings.Join(sortedKeys(e.InitialCluster), " ") != "a" {
+	if e := c.Pgha.Etcd; e.Name != "a" || e.AdvertisePeer != "10.0.0.1:2380" {
 		t.Errorf("got %+v", e)
 	}
 	if c.PostgreSQL.ConnectAddress != "10.0.0.1:5432" || c.PostgreSQL.DataDir != "/data/pg" {
@@ -93,16 +93,11 @@ func TestNearest(t *testing.T) {
 	}
 }
 
-// A renamed member keeps its etcd name. Otherwise its agent would not start, and its primary would be fenced.
-func TestParse_RenamedMemberKeepsEtcdName(t *testing.T) {
-	c, err := Parse("file", []byte(put(t, "top", `pgha:
-  etcd:
-    enabled: true
-    data_dir: /data/etcd
-    listen_client: 10.0.0.1:2379
-    listen_peer: 10.0.0.1:2380
-    initial_cluster: {before: 10.0.0.1, b: "10.0.0.2:2380"}`)), nil)
-	if err != nil || c.Pgha.Etcd.Name != "before" {
-		t.Errorf("%+v, %v", c, err)
+// The etcd process uses LoadClient. If it ignored the variable, each member would create its own cluster.
+func TestLoadClient_RejectsStaticEtcdMembership(t *testing.T) {
+	environ := []string{"PGHA_EMBEDDED_ETCD_INITIAL_CLUSTER=a=10.0.0.1,b=10.0.0.2"}
+	_, err := LoadClient("testdata/good/embedded-etcd-alone.yml", environ)
+	if err == nil || !strings.Contains(err.Error(), "pgha.etcd.join (PGHA_EMBEDDED_ETCD_INITIAL_CLUSTER)") {
+		t.Errorf("got %v, want an error that names the remedy and the variable", err)
 	}
 }

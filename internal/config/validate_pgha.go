@@ -158,16 +158,8 @@ func (v *validator) embeddedEtcd() {
 	v.address(section+"advertise_client", e.AdvertiseClient, portEtcd)
 	v.address(section+"advertise_peer", e.AdvertisePeer, portEtcdPeer)
 	v.oneOf(section+"managed_by", string(e.ManagedBy), string(ManagedByAgent), string(ManagedByService))
-	v.oneOf(section+"initial_cluster_state", e.InitialClusterState, "new", "existing")
-	v.initialCluster(e)
-	for i, host := range e.ClientHosts {
-		v.endpoint(fmt.Sprintf("%sclient_hosts[%d]", section, i), host)
-	}
 	for i, host := range e.Join {
 		v.address(fmt.Sprintf("%sjoin[%d]", section, i), host, portEtcd)
-	}
-	if len(e.InitialCluster) > 1 && len(e.ClientHosts) == 0 && v.origin("etcd3") == "" {
-		v.warn(section+"client_hosts", "empty: the agent can reach etcd only through the local member")
 	}
 	if e.HeartbeatInterval < 10*time.Millisecond {
 		v.bad(section+"heartbeat_interval", e.HeartbeatInterval.String(), "expected at least 10ms")
@@ -175,23 +167,6 @@ func (v *validator) embeddedEtcd() {
 	if timeout := e.ElectionTimeoutFor(Dynamic{}); timeout < 5*e.HeartbeatInterval || timeout > maxElectionTimeout {
 		v.bad(section+"election_timeout", timeout.String(),
 			fmt.Sprintf("expected from 5 times heartbeat_interval (%s) to 50s", 5*e.HeartbeatInterval))
-	}
-}
-
-func (v *validator) initialCluster(e EmbeddedEtcd) {
-	const path = "pgha.etcd.initial_cluster"
-	for _, name := range sortedKeys(e.InitialCluster) {
-		v.address(join(path, name), e.InitialCluster[name], portEtcdPeer)
-	}
-	peer, ok := e.InitialCluster[e.Name]
-	switch {
-	case !ok:
-		v.wrong(path, fmt.Sprintf("has no member %s: add %s: %s (pgha.etcd.advertise_peer)", e.Name, e.Name, e.AdvertisePeer))
-	case peer != e.AdvertisePeer:
-		v.bad(join(path, e.Name), peer, "expected "+e.AdvertisePeer+", the value of pgha.etcd.advertise_peer")
-	}
-	if n := len(e.InitialCluster); n > 0 && n%2 == 0 {
-		v.warn(path, "%d members tolerate no more failures than %d; use an odd number", n, n-1)
 	}
 }
 

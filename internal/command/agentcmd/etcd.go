@@ -147,8 +147,7 @@ func etcdSettings(c *config.Config) (etcdserver.Config, error) {
 	return etcdserver.Config{
 		// etcd gets a subdirectory, so that pgha can keep its files in the configured directory.
 		Name: e.Name, DataDir: filepath.Join(e.DataDir, "etcd"), ListenClient: e.ListenClient, ListenPeer: e.ListenPeer,
-		AdvertiseClient: e.AdvertiseClient, AdvertisePeer: e.AdvertisePeer, InitialCluster: e.InitialCluster,
-		InitialClusterState: e.InitialClusterState, InitialClusterToken: e.InitialClusterToken,
+		AdvertiseClient: e.AdvertiseClient, AdvertisePeer: e.AdvertisePeer,
 		HeartbeatInterval: e.HeartbeatInterval, ElectionTimeout: e.ElectionTimeoutFor(server.KnownDynamic(c)),
 		Identity: identity,
 	}, err
@@ -253,7 +252,7 @@ func startEtcd(c *config.Config, path string) error {
 // etcdMover returns a function that moves the embedded etcd's leadership off this host, so that losing the primary does
 // not also require an etcd election. It returns nil unless pgha.etcd lists at least two members.
 func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(context.Context) error {
-	if !c.Pgha.Etcd.Enabled || max(len(c.Pgha.Etcd.InitialCluster), len(c.Pgha.Etcd.Join)) < 2 {
+	if !c.Pgha.Etcd.Enabled || len(c.Pgha.Etcd.Join) < 2 {
 		return nil
 	}
 	return func(ctx context.Context) error {

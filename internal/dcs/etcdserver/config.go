@@ -2,13 +2,14 @@
 // separate etcd. It is meant to run as its own process, so that restarting an agent does not affect the store.
 //
 // A member that has lost its data directory must never return under its old ID, because it has forgotten its votes and
-// acknowledgements. Run refuses such a start whenever it can detect it, from the other members or from a marker file
-// next to the data directory, and reports the remedy.
+// acknowledgements. It joins the other members under a new ID. If none are configured, a marker file next to the data
+// directory keeps it from creating a second cluster.
 package etcdserver
 
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"net"
@@ -36,11 +37,6 @@ type Config struct {
 	// AdvertiseClient and AdvertisePeer are the addresses that other members use. They default to the listen addresses.
 	AdvertiseClient, AdvertisePeer string
 
-	// InitialCluster maps each member's name to its peer address.
-	InitialCluster map[string]string
-	// InitialClusterState is "new" or "existing". It is ignored once the member has data.
-	InitialClusterState string
-	InitialClusterToken string
 	// Join returns the currently configured client addresses of the members. A member without data joins them
 	// automatically (empty.go). If the list includes this member, it is taken as complete, and unlisted members are
 	// removed (remove.go). Join may be nil.
@@ -66,26 +62,20 @@ type Config struct {
 	// noFsync and fast are for tests. fast skips the five seconds for which etcd requires all members to be connected
 	// before a membership change, and removes unlisted members immediately.
 	noFsync, fast bool
+	// joined maps the names of the members to their peer URLs, once this member has added itself to their cluster.
+	joined map[string]string
 	// writtenCA holds the CAs in etcd's file. Copies of the Config share it.
 	writtenCA *atomic.Pointer[[]byte]
 }
 
 func (c *Config) setDefaults() {
 	c.writtenCA = new(atomic.Pointer[[]byte])
-	c.AdvertiseClient, c.AdvertisePeer = cmp.Or(c.AdvertiseClient, c.ListenClient), cmp.Or(c.AdvertisePeer, c.ListenPeer)
-	c.InitialClusterState = cmp.Or(c.InitialClusterState, embed.ClusterStateFlagNew)
-	c.InitialClusterToken = cmp.Or(c.InitialClusterToken, "pgha")
-	c.HeartbeatInterval, c.ElectionTimeout = cmp.Or(
-		c.HeartbeatInterval,
-		100*time.Millisecond,
-	), cmp.Or(
-		c.ElectionTimeout,
-		500*time.Millisecond,
-	)
-	c.QuotaBytes, c.CompactAfter = cmp.Or(c.QuotaBytes, 512<<20), cmp.Or(c.CompactAfter, time.Hour)
-	if len(c.InitialCluster) == 0 {
-		c.InitialCluster = map[string]string{c.Name: c.AdvertisePeer}
-	}
+	c.AdvertiseClient = cmp.Or(c.AdvertiseClient, c.ListenClient)
+	c.AdvertisePeer = cmp.Or(c.AdvertisePeer, c.ListenPeer)
+	c.HeartbeatInterval = cmp.Or(c.HeartbeatInterval, 100*time.Millisecond)
+	c.ElectionTimeout = cmp.Or(c.ElectionTimeout, 500*time.Millisecond)
+	c.QuotaBytes = cmp.Or(c.QuotaBytes, 512<<20)
+	c.CompactAfter = cmp.Or(c.CompactAfter, time.Hour)
 }
 
 // validate returns all configuration errors, joined.
@@ -104,14 +94,6 @@ func (c *Config) validate() error {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
 			bad("%s: %w", what, err)
 		}
-	}
-	if own, ok := c.InitialCluster[c.Name]; !ok {
-		bad("initial_cluster does not name this member, %q", c.Name)
-	} else if own != c.AdvertisePeer {
-		bad("initial_cluster has %s for this member, but advertise_peer is %s", own, c.AdvertisePeer)
-	}
-	if s := c.InitialClusterState; s != embed.ClusterStateFlagNew && s != embed.ClusterStateFlagExisting {
-		bad("initial_cluster_state is %q, want new or existing", s)
 	}
 	if c.ElectionTimeout < 4*c.HeartbeatInterval {
 		bad("election_timeout %v is less than four times heartbeat_interval %v", c.ElectionTimeout, c.HeartbeatInterval)
@@ -138,8 +120,8 @@ func (c *Config) hasData() (bool, error) {
 	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return strings.HasSuffix(e.Name(), ".wal") }), nil
 }
 
-// embedded converts the settings to etcd's. If existing is true, the member has data and the initial cluster state is
-// ignored. log is passed to etcd.
+// embedded converts the settings to etcd's. existing is true if the member has data. A member that has neither data nor
+// joined a cluster creates one. log is passed to etcd.
 func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	e := embed.NewConfig()
 	e.Name, e.Dir = c.Name, c.DataDir
@@ -150,10 +132,12 @@ func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	// The gateway would let a web page or a forged request write keys.
 	e.EnableGRPCGateway = false
 	e.InitialCluster = c.initialCluster()
-	e.InitialClusterToken = c.InitialClusterToken
-	e.ClusterState = c.InitialClusterState
-	if existing {
-		e.ClusterState = embed.ClusterStateFlagExisting
+	e.ClusterState = embed.ClusterStateFlagExisting
+	if !existing && c.joined == nil {
+		// The token makes the cluster ID unique. Otherwise members of a lost cluster would mistake the new one for
+		// theirs and accept its raft log.
+		e.ClusterState = embed.ClusterStateFlagNew
+		e.InitialClusterToken = "pgha-" + rand.Text()
 	}
 	e.ClientTLSInfo, e.PeerTLSInfo = c.tlsInfo(), c.tlsInfo()
 	e.TickMs = uint(c.HeartbeatInterval.Milliseconds())
@@ -176,13 +160,14 @@ func (c *Config) embedded(existing bool, log *zap.Logger) *embed.Config {
 	return e
 }
 
+// initialCluster returns the membership in etcd's notation. etcd ignores it if the member has data.
 func (c *Config) initialCluster() string {
-	parts := make([]string, 0, len(c.InitialCluster))
-	for name, addr := range c.InitialCluster {
-		if !strings.Contains(addr, "://") { // join keeps the schemes, which differ during a migration to TLS
-			addr = c.scheme() + "://" + addr
-		}
-		parts = append(parts, name+"="+addr)
+	if c.joined == nil {
+		return c.Name + "=" + c.peerURL()
+	}
+	parts := make([]string, 0, len(c.joined))
+	for name, peerURL := range c.joined {
+		parts = append(parts, name+"="+peerURL)
 	}
 	slices.Sort(parts)
 	return strings.Join(parts, ",")

@@ -2,7 +2,6 @@ package etcdserver
 
 import (
 	"context"
-	"crypto/rand"
 	"crypto/tls"
 	"errors"
 	"fmt"
@@ -13,7 +12,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/server/v3/embed"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/codes"
@@ -86,15 +84,7 @@ func (c *Config) list() []string {
 // startEmpty prepares a start without data. With a Join list it waits indefinitely.
 func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	if len(c.others()) == 0 {
-		err := c.mayStartEmpty(ctx)
-		if err == nil && len(c.InitialCluster) == 1 && c.InitialClusterState == embed.ClusterStateFlagExisting {
-			return errors.New("initial_cluster_state is existing, but initial_cluster lists no other member to " +
-				"join: add the other members, or set it to new to create a new cluster")
-		}
-		if err == nil && len(c.InitialCluster) == 1 {
-			c.createCluster()
-		}
-		return err
+		return c.checkFirstStart()
 	}
 	placeholder, err := c.serveEmpty()
 	if err != nil {
@@ -122,7 +112,7 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 	}
 }
 
-// tryStart joins or creates a cluster. If neither is possible yet, it returns the reason.
+// tryStart joins a cluster, or finds that this member may create one. Otherwise it returns the reason to wait.
 func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	found := c.queryOthers(ctx)
 	if running := slices.DeleteFunc(slices.Clone(found), func(o peerStatus) bool { return o.state != runs }); len(running) > 0 {
@@ -162,16 +152,7 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	case len(missing) > 0:
 		return "it creates a new cluster only if all others have no data either: " + strings.Join(missing, ", "), errors.Join(errs...)
 	}
-	c.createCluster()
 	return "", nil
-}
-
-// createCluster makes this member create a new cluster with a unique ID. Otherwise members of a lost cluster would
-// mistake the new one for theirs and accept its raft log.
-func (c *Config) createCluster() {
-	c.InitialClusterState = embed.ClusterStateFlagNew
-	c.InitialCluster = map[string]string{c.Name: c.AdvertisePeer}
-	c.InitialClusterToken += "-" + rand.Text()
 }
 
 // queryOthers queries all other members concurrently.

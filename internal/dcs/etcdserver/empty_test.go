@@ -26,7 +26,7 @@ func joinConfigs(t *testing.T, names ...string) ([]Config, func(...Config)) {
 	}
 	name(cfgs...)
 	for i := range cfgs {
-		cfgs[i].InitialCluster, cfgs[i].fast = nil, true
+		cfgs[i].fast = true
 		cfgs[i].Join = func() []string { return *named.Load() }
 	}
 	return cfgs, name

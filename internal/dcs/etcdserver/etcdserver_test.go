@@ -124,17 +124,15 @@ func (r *running) stop(t *testing.T) error {
 func configs(t *testing.T, names ...string) []Config {
 	t.Helper()
 	dir := t.TempDir()
-	cluster := map[string]string{}
 	cfgs := make([]Config, len(names))
 	for i, name := range names {
 		cfgs[i] = Config{
 			Name: name, DataDir: filepath.Join(dir, name), ListenClient: pgtest.FreeAddress(t), ListenPeer: pgtest.FreeAddress(t),
 			HeartbeatInterval: 30 * time.Millisecond, ElectionTimeout: 300 * time.Millisecond, noFsync: true,
 		}
-		cluster[name] = cfgs[i].ListenPeer
 	}
 	for i := range cfgs {
-		cfgs[i].InitialCluster = cluster
+		cfgs[i].Join = list(cfgs...)
 	}
 	return cfgs
 }
@@ -216,6 +214,7 @@ func TestRun_KeepsDataAcrossRestarts(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a", "b", "c")
 	rs := startAll(t, cfgs)
+	voters(t, rs...)
 	put(t, cfgs[0].ListenClient, "k", "v")
 	if got := get(t, cfgs[2].ListenClient, "k"); got != "v" {
 		t.Errorf("got %q through another member, want v", got)
@@ -223,7 +222,6 @@ func TestRun_KeepsDataAcrossRestarts(t *testing.T) {
 	if err := rs[1].stop(t); err != nil {
 		t.Fatalf("stop: %v", err)
 	}
-	// The configured state is "new", but existing data takes precedence.
 	again := start(t, cfgs[1])
 	again.wait(t)
 	if got := get(t, cfgs[1].ListenClient, "k"); got != "v" {
@@ -238,6 +236,7 @@ func TestRun_StopTransfersLeadership(t *testing.T) {
 		cfgs[i].ElectionTimeout = 2 * time.Second // avoid an election caused by a late heartbeat on a busy machine
 	}
 	rs := startAll(t, cfgs)
+	voters(t, rs...)
 	var old *running
 	eventually(t, "a leader", func() (bool, string) { old = leader(rs); return old != nil, "" })
 	term := old.member.etcd.Server.Term()
@@ -286,63 +285,23 @@ func TestRun_StopWithOpenWatch(t *testing.T) {
 	}
 }
 
-func TestRun_LostDataRejoinsAsLearner(t *testing.T) {
+func TestRun_LostDataRejoinsUnderNewID(t *testing.T) {
 	t.Parallel()
 	cfgs := configs(t, "a", "b", "c")
 	rs := startAll(t, cfgs)
+	voters(t, rs...)
 	put(t, cfgs[0].ListenClient, "k", "v")
 	if err := rs[2].stop(t); err != nil {
 		t.Fatal(err)
 	}
-	lose := func() {
-		if err := os.RemoveAll(cfgs[2].DataDir); err != nil {
-			t.Fatal(err)
-		}
-	}
-	lose()
-	// Without a response within a second, the member has only its marker file, and a peer may still serve the old
-	// member list. Both cases are refused and retried.
-	refused := func(cfg Config, want error, words string) {
-		t.Helper()
-		eventually(t, fmt.Sprintf("%v: %s", want, words), func() (bool, string) {
-			err := start(t, cfg).result(t)
-			if !errors.Is(err, ErrDataLost) && !errors.Is(err, ErrNotMember) {
-				t.Fatalf("got %v, want %v", err, want)
-			}
-			return errors.Is(err, want) && strings.Contains(err.Error(), words), err.Error()
-		})
-	}
-	remedy := fmt.Sprintf("member remove %x", idOf(rs[2].member))
-	refused(cfgs[2], ErrDataLost, remedy)
-	existing := cfgs[2]
-	existing.InitialClusterState = "existing"
-	refused(existing, ErrDataLost, remedy)
-
-	// The remedy.
-	cluster := pb.NewClusterClient(client(t, cfgs[0].ListenClient))
-	if _, err := cluster.MemberRemove(t.Context(), &pb.MemberRemoveRequest{ID: idOf(rs[2].member)}); err != nil {
+	if err := os.RemoveAll(cfgs[2].DataDir); err != nil {
 		t.Fatal(err)
 	}
-	refused(existing, ErrNotMember, "add it as a learner")
-	eventually(t, "the learner can be added", func() (bool, string) {
-		_, err := cluster.MemberAdd(t.Context(), &pb.MemberAddRequest{PeerURLs: []string{"http://" + cfgs[2].ListenPeer}, IsLearner: true})
-		return err == nil, fmt.Sprint(err)
-	})
-	eventually(t, "the others list the learner", func() (bool, string) {
-		for _, r := range rs[:2] {
-			if n := len(r.member.etcd.Server.Cluster().Members()); n != 3 {
-				return false, fmt.Sprintf("%s lists %d members", r.cfg.Name, n)
-			}
-		}
-		return true, ""
-	})
-	m := start(t, existing).wait(t)
-	if idOf(m) == idOf(rs[2].member) {
+	again := start(t, cfgs[2])
+	if idOf(again.wait(t)) == idOf(rs[2].member) {
 		t.Error("it came back under its old id")
 	}
-	eventually(t, "the learner became a voter", func() (bool, string) {
-		return !m.etcd.Server.IsLearner(), "still a learner"
-	})
+	voters(t, rs[0], rs[1], again)
 	if got := get(t, cfgs[2].ListenClient, "k"); got != "v" {
 		t.Errorf("got %q, want v", got)
 	}
@@ -350,28 +309,29 @@ func TestRun_LostDataRejoinsAsLearner(t *testing.T) {
 
 func TestRun_LostDataRefusedWithoutPeers(t *testing.T) {
 	t.Parallel()
-	cfgs := configs(t, "a", "b")
-	rs := startAll(t, cfgs)
-	for _, r := range rs {
-		if err := r.stop(t); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if err := os.RemoveAll(cfgs[0].DataDir); err != nil {
+	cfg := configs(t, "a")[0]
+	first := start(t, cfg)
+	old := first.wait(t).etcd.Server.Cluster().ID()
+	if err := errors.Join(first.stop(t), os.RemoveAll(cfg.DataDir)); err != nil {
 		t.Fatal(err)
 	}
-	if err := start(t, cfgs[0]).result(t); !errors.Is(err, ErrDataLost) {
-		t.Errorf("got %v, want ErrDataLost from the marker file", err)
+	err := start(t, cfg).result(t)
+	if !errors.Is(err, ErrDataLost) || !strings.Contains(err.Error(), "delete "+cfg.markerPath()) {
+		t.Fatalf("got %v, want ErrDataLost with the remedy", err)
+	}
+	loseVolume(t, cfg)
+	if start(t, cfg).wait(t).etcd.Server.Cluster().ID() == old {
+		t.Error("the new cluster has the ID of the lost one")
 	}
 }
 
 func TestRun_ReportsAllConfigurationErrors(t *testing.T) {
 	t.Parallel()
 	err := Run(t.Context(), Config{
-		Name: "a", ListenClient: "nonsense", ListenPeer: "127.0.0.1:1", InitialCluster: map[string]string{"b": "127.0.0.1:2"},
-		InitialClusterState: "old", HeartbeatInterval: time.Second, ElectionTimeout: time.Second,
+		Name: "a", ListenClient: "nonsense", ListenPeer: "127.0.0.1:1",
+		HeartbeatInterval: time.Second, ElectionTimeout: time.Second,
 	}, zap.NewNop())
-	for _, want := range []string{"data_dir", "listen_client", "does not name this member", "initial_cluster_state", "election_timeout"} {
+	for _, want := range []string{"data_dir", "listen_client", "election_timeout"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%v does not mention %s", err, want)
 		}

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	pb "go.etcd.io/etcd/api/v3/etcdserverpb"
-	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver/api/membership"
 	"go.uber.org/zap"
 )
@@ -64,8 +63,7 @@ func (c *Config) join(ctx context.Context, by peerStatus) error {
 		}
 		members = added.Members
 	}
-	c.InitialClusterState = embed.ClusterStateFlagExisting
-	c.InitialCluster = map[string]string{}
+	c.joined = map[string]string{}
 	for _, m := range members {
 		name := m.Name
 		if c.hasPeerAddress(m.PeerURLs) {
@@ -74,7 +72,7 @@ func (c *Config) join(ctx context.Context, by peerStatus) error {
 			name = fmt.Sprintf("%x", m.ID)
 		}
 		for _, u := range m.PeerURLs {
-			c.InitialCluster[name] = u
+			c.joined[name] = u
 		}
 	}
 	return nil

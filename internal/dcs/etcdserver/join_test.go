@@ -13,11 +13,10 @@ func joining(t *testing.T, names ...string) []Config {
 	t.Helper()
 	cfgs := configs(t, names...)
 	for i := range cfgs {
-		cfgs[i].InitialCluster, cfgs[i].fast = nil, true
-		if i > 0 {
-			cfgs[i].Join = list(cfgs[0])
-		}
+		cfgs[i].fast = true
+		cfgs[i].Join = list(cfgs[0])
 	}
+	cfgs[0].Join = nil
 	return cfgs
 }
 

@@ -30,6 +30,7 @@ func (r *running) stopWhenAllowed(t *testing.T) {
 func TestCanStop_RefusesToLoseMajority(t *testing.T) {
 	t.Parallel()
 	rs := startAll(t, configs(t, "a", "b", "c"))
+	voters(t, rs...)
 	eventually(t, "every member has a leader", func() (bool, string) {
 		err := rs[0].member.CanStop(t.Context())
 		return err == nil, fmt.Sprint(err)

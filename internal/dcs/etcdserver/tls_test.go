@@ -80,8 +80,10 @@ func TestTLS_OnlyMembersJoinAndConnect(t *testing.T) {
 // Each member has recorded the others' http URLs, so none could reach another if all listened with TLS.
 func TestTLS_EnabledWhileAllMembersAreDown(t *testing.T) {
 	t.Parallel()
-	cfgs, secret := separate(configs(t, "a", "b")), pki.NewSecret()
-	for _, r := range startAll(t, cfgs) {
+	cfgs, secret := separate(configs(t, "a", "b", "c")), pki.NewSecret()
+	rs := startAll(t, cfgs)
+	voters(t, rs...)
+	for _, r := range rs {
 		_ = r.stop(t)
 	}
 	for i := range cfgs {
@@ -98,8 +100,8 @@ func TestTLS_EnabledWhileAllMembersAreDown(t *testing.T) {
 			}
 		}()
 	}
-	eventually(t, "both peer URLs use TLS", func() (bool, string) {
+	eventually(t, "all peer URLs use TLS", func() (bool, string) {
 		members := fmt.Sprint(queryPeer(t.Context(), cfgs[0].peerTransport(), cfgs[0].peerURL()))
-		return strings.Contains(members, cfgs[0].peerURL()) && strings.Contains(members, cfgs[1].peerURL()), members
+		return strings.Count(members, "https://") == len(cfgs), members
 	})
 }

@@ -265,11 +265,7 @@ pgha:
     listen_peer: 10.0.0.1:2380
     advertise_client: 10.0.0.1:2379
     advertise_peer: 10.0.0.1:2380
-    client_hosts: [10.0.0.2:2379, 10.0.0.3:2379]
-    join: [10.0.0.2:2379]
-    initial_cluster: {pg1: 10.0.0.1:2380, pg2: 10.0.0.2:2380, pg3: 10.0.0.3:2380}
-    initial_cluster_state: new    # new or existing
-    initial_cluster_token: pgha
+    join: [10.0.0.1:2379, 10.0.0.2:2379, 10.0.0.3:2379]
     heartbeat_interval: 0.1
     election_timeout: 0.5
   tls:

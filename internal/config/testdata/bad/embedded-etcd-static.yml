@@ -15,4 +15,7 @@ pgha:
     enabled: true
     data_dir: /data/etcd
     listen_peer: 10.0.0.1:2380
-    initial_cluster: {a: "10.0.0.7:2380", b: "10.0.0.2:2380", c: "10.0.0.3:port"}
+    initial_cluster: {a: "10.0.0.1:2380", b: "10.0.0.2:2380", c: "10.0.0.3:2380"}
+    initial_cluster_state: new
+    initial_cluster_token: main
+    client_hosts: ["10.0.0.2:2379", "10.0.0.3:2379"]

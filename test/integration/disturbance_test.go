@@ -13,12 +13,8 @@ import (
 // With one host down, failsafe mode cannot extend the lease, so the embedded etcd must return right after the network.
 func TestDisturbance_EmbeddedEtcdReturnsWithinLease(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{}
-	o.Network, o.Etcd = cluster.Namespaces, cluster.EtcdEmbedded
-	o.HAProxy = true
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true})
 	primary := s.waitStable()
-	s.must(s.WaitVoters(s.ctx, 2, recoveryTimeout))
 	session := s.proxySession(s.Proxy.PrimaryAddress(), primary)
 	defer session.Close(s.ctx)
 

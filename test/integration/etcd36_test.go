@@ -13,14 +13,17 @@ import (
 
 func TestEtcd_FailoverWithExternalVersion36(t *testing.T) {
 	t.Parallel()
-	o, dir := cluster.Options{HAProxy: true}, filepath.Join(t.TempDir(), "etcd")
+	o := cluster.Options{HAProxy: true, Etcd: cluster.EtcdExternal}
+	dir := filepath.Join(t.TempDir(), "etcd")
 	o.StartEtcd = func(client, peer string) { etcdtest.Start(t, dir, client, peer) }
 	s := newScenario(t, o)
 	status, err := s.Etcd.Client().Status(s.ctx, s.Etcd.Endpoints()[0])
 	if s.must(err); !strings.HasPrefix(status.Version, "3.6.") {
 		t.Fatalf("the server has version %s", status.Version)
 	}
-	w, witness, old := s.startWriter(cluster.WriterOptions{}), s.startWitness(), s.waitStable()
+	w := s.startWriter(cluster.WriterOptions{})
+	witness := s.startWitness()
+	old := s.waitStable()
 	fault := cluster.Mono()
 	s.must(old.PowerOff(s.ctx))
 	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)

@@ -5,23 +5,17 @@ package integration
 import (
 	"context"
 	"fmt"
-	"os"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestEtcd_RunsAsSeparateService reproduces the setup in deploy/systemd: the etcd members are separate services, and
-// the agents run with the environment from their unit file.
-func TestEtcd_RunsAsSeparateService(t *testing.T) {
+// TestEtcd_Supervision runs the etcd members as separate services, as the packages do, and then under their agents, as
+// the image does.
+func TestEtcd_Supervision(t *testing.T) {
 	t.Parallel()
-	environment := unitEnvironment(t)
-	s := newScenario(t, cluster.Options{
-		TTL: 10 * time.Second, Env: func(string) []string { return environment },
-	})
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	first, second := s.Etcd.Members[0], s.Etcd.Members[1]
 	s.step("a stopped member stays down until it is started", func(s *scenario) {
 		s.must(first.Terminate())
@@ -43,7 +37,21 @@ func TestEtcd_RunsAsSeparateService(t *testing.T) {
 		s.must(first.Start(s.ctx))
 		s.waitEtcdExit(second)
 		s.must(second.Start(s.ctx))
-		s.waitStable()
+	})
+	s.step("an agent starts and restarts the member that it manages", func(s *scenario) {
+		s.Options.Env = func(string) []string { return []string{"PGHA_EMBEDDED_ETCD_MANAGED_BY=agent"} }
+		for i, m := range s.Members {
+			s.must(m.PowerOff(s.ctx))
+			s.must(m.Start())
+			s.waitEtcdServes(i)
+			s.waitStable()
+		}
+		s.must(first.Kill(s.ctx))
+		s.waitEtcdServes(0)
+	})
+	s.step("failover with members that the agents manage", func(s *scenario) {
+		s.checkQuorumFailover((*cluster.Member).PowerOff,
+			func(m *cluster.Member, _ context.Context) error { return m.Start() })
 	})
 }
 
@@ -55,22 +63,14 @@ func (s *scenario) waitEtcdExit(e *cluster.EtcdMember) {
 	}))
 }
 
-// unitEnvironment returns the environment variables set in the agent's systemd unit.
-func unitEnvironment(t *testing.T) []string {
-	t.Helper()
-	root, err := cluster.RepoRoot()
-	if err != nil {
-		t.Fatal(err)
-	}
-	unit, err := os.ReadFile(filepath.Join(root, "deploy/systemd/pgha-agent.service"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	var environment []string
-	for line := range strings.Lines(string(unit)) {
-		if value, ok := strings.CutPrefix(strings.TrimSpace(line), "Environment="); ok {
-			environment = append(environment, strings.Fields(value)...)
-		}
-	}
-	return environment
+// waitEtcdServes waits until the ith etcd member, which the harness has not started, reports a leader.
+func (s *scenario) waitEtcdServes(i int) {
+	s.Helper()
+	endpoint := s.Etcd.Endpoints()[i]
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "etcd at "+endpoint, func(ctx context.Context) (bool, string) {
+		ctx, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		status, err := s.Etcd.Client().Status(ctx, endpoint)
+		return err == nil && status.Leader != 0, fmt.Sprint(status, err)
+	}))
 }

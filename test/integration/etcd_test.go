@@ -19,10 +19,13 @@ import (
 
 var failsafeOff = regexp.MustCompile(`(?m)^patroni_failsafe_mode_enabled\{.*\} 0$`)
 
-// TestEtcd_Outages checks etcd outages of increasing severity.
+// TestEtcd_Outages checks outages of an external etcd, in order of severity.
 func TestEtcd_Outages(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, EtcdMembers: 3, TTL: 7 * time.Second})
+	s := newScenario(t, cluster.Options{
+		HAProxy: true, Etcd: cluster.EtcdExternal, EtcdMembers: 3,
+		TTL: 7 * time.Second, // every step lasts for at least one lease
+	})
 	s.step("etcd leader is killed", func(s *scenario) {
 		w := s.startWriter(cluster.WriterOptions{})
 		old := s.waitStable()
@@ -45,34 +48,8 @@ func TestEtcd_Outages(t *testing.T) {
 		s.checkUndisturbed(w, old, fault, s.Options.TTL)
 		s.verify(noLoss, fault, w, nil)
 	})
-	s.step("quorum is lost for longer without failsafe mode: read-only until it returns", func(s *scenario) {
-		s.disableFailsafe()
-		w := s.startWriter(cluster.WriterOptions{})
-		witness := s.startWitness()
-		fault := cluster.Mono()
-		_, err := s.Etcd.KillMajority(s.ctx)
-		s.must(err)
-		gone := cluster.Mono()
-		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "no member to report itself as primary",
-			func(ctx context.Context) (bool, string) {
-				p := s.Primary(ctx)
-				return p == nil, fmt.Sprint("primary: ", p)
-			}))
-		s.checkNoWritesAfter(gone+s.Options.TTL, w.Ledger, witness.Ledger)
-		s.must(s.Etcd.Restore(s.ctx))
-		s.waitStable()
-		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
-		s.outage(w, fault)
-		s.verify(noLoss, fault, w, witness)
-	})
-}
-
-// TestEtcd_AgentRestartWithQuotaExceeded restarts the primary's agent while etcd has exceeded its quota and serves
-// reads but rejects writes. No other member could take over in that state, so the primary must keep running.
-func TestEtcd_AgentRestartWithQuotaExceeded(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second})
-	s.step("the primary's agent is killed and restarted", func(s *scenario) {
+	// etcd serves reads but rejects writes. No other member could take over, so the primary must keep running.
+	s.step("the primary's agent is restarted while etcd has exceeded its quota", func(s *scenario) {
 		primary := s.waitStable()
 		alarm := func(action pb.AlarmRequest_AlarmAction) {
 			_, err := pb.NewMaintenanceClient(s.Etcd.Client().ActiveConnection()).Alarm(s.ctx,
@@ -97,6 +74,26 @@ func TestEtcd_AgentRestartWithQuotaExceeded(t *testing.T) {
 		alarm(pb.AlarmRequest_DEACTIVATE)
 		s.waitStable()
 		s.verify(noLoss, fault, w, nil)
+	})
+	s.step("quorum is lost for longer without failsafe mode: read-only until it returns", func(s *scenario) {
+		s.disableFailsafe()
+		w := s.startWriter(cluster.WriterOptions{})
+		witness := s.startWitness()
+		fault := cluster.Mono()
+		_, err := s.Etcd.KillMajority(s.ctx)
+		s.must(err)
+		gone := cluster.Mono()
+		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "no member to report itself as primary",
+			func(ctx context.Context) (bool, string) {
+				p := s.Primary(ctx)
+				return p == nil, fmt.Sprint("primary: ", p)
+			}))
+		s.checkNoWritesAfter(gone+s.Options.TTL, w.Ledger, witness.Ledger)
+		s.must(s.Etcd.Restore(s.ctx))
+		s.waitStable()
+		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
+		s.outage(w, fault)
+		s.verify(noLoss, fault, w, witness)
 	})
 }
 
@@ -141,7 +138,7 @@ func (s *scenario) patchVia(m *cluster.Member, change map[string]any) {
 // while another member still has the data.
 func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 4 * time.Second})
+	s := newScenario(t, cluster.Options{})
 	s.step("a surviving standby is promoted by a manual failover", func(s *scenario) {
 		primary := s.waitStable()
 		survivor, empty := s.Others(primary)[0], s.Others(primary)[1]
@@ -151,9 +148,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 			n, err := survivor.SQL(ctx, "SELECT count(*) FROM precious")
 			return n == "1", fmt.Sprint(n, err)
 		}))
-		for _, m := range s.Members {
-			s.must(m.PowerOff(s.ctx))
-		}
+		s.killAllButEtcd(s.Members...)
 		_, err = s.Etcd.Client().Delete(s.ctx, s.Key(""), clientv3.WithPrefix())
 		s.must(err)
 		s.must(os.RemoveAll(empty.DataDir()))
@@ -186,9 +181,7 @@ func TestEtcd_DataLossDoesNotBootstrap(t *testing.T) {
 		s.must(err)
 		_, err = primary.SQL(s.ctx, "INSERT INTO precious VALUES (2)")
 		s.must(err)
-		for _, m := range s.Others(old) {
-			s.must(m.PowerOff(s.ctx))
-		}
+		s.killAllButEtcd(s.Others(old)...)
 		_, err = s.Etcd.Client().Delete(s.ctx, s.Key(""), clientv3.WithPrefix())
 		s.must(err)
 		s.must(old.PowerOn(s.ctx))

@@ -27,7 +27,8 @@ import (
 // two cores busy.
 func TestFlood_DoesNotDelayTheLease(t *testing.T) {
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: 10 * time.Second,
+		Names: []string{"a", "b"}, // the lease depends on the one etcd member that is flooded
+		TTL:   10 * time.Second,   // each flood outlasts the lease
 	})
 	chain := falseChain(t)
 	handshake := func(conn net.Conn) bool {

@@ -14,10 +14,8 @@ import (
 // TestFreeze_PrimaryProcesses suspends processes with SIGSTOP to simulate a starved or paused machine.
 func TestFreeze_PrimaryProcesses(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{HAProxy: true}
-	// one step freezes the agent for part of the TTL, and a busy machine must not stretch that to a full TTL
-	o.TTL = 12 * time.Second
-	s := newScenario(t, o)
+	// The steps wait for a whole lease. With an even shorter one, a busy machine could stretch the short freeze to it.
+	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 12 * time.Second})
 	s.step("agent frozen for longer than the TTL", func(s *scenario) {
 		w := s.startWriter(cluster.WriterOptions{})
 		witness := s.startWitness()
@@ -56,22 +54,6 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 		s.outage(w, fault)
 		s.verify(noLoss, fault, w, nil)
 	})
-	s.step("whole node frozen", func(s *scenario) {
-		w := s.startWriter(cluster.WriterOptions{})
-		witness := s.startWitness()
-		old := s.waitStable()
-		fault := cluster.Mono()
-		s.must(old.Freeze(s.ctx, cluster.Node))
-		successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
-		s.must(err)
-		s.waitWritesOn(w, successor)
-		s.outage(w, fault)
-		if !old.Frozen() {
-			s.Fatal("the node did not stay frozen")
-		}
-		s.must(old.Thaw(s.ctx))
-		s.verify(noLoss, fault, w, witness)
-	})
 	s.step("only the fencer frozen", func(s *scenario) {
 		w := s.startWriter(cluster.WriterOptions{})
 		witness := s.startWitness()
@@ -100,6 +82,8 @@ func TestFreeze_PrimaryProcesses(t *testing.T) {
 func TestHungServer_RequiresOperator(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{HAProxy: true})
-	s.step("manual failover", failoverFromHungServer(tailLoss))
+	s.step("manual failover", failoverFromHungServer(noLoss))
 	s.step("manual restart", restartHungServer)
+	s.disableSynchronousMode(s.waitStable())
+	s.step("manual failover in asynchronous mode", failoverFromHungServer(tailLoss))
 }

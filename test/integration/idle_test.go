@@ -15,7 +15,7 @@ import (
 func TestIdle_NoWritesToEtcd(t *testing.T) {
 	t.Parallel()
 	const quiet = 35 * time.Second // longer than the interval of every frequent task
-	o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}
+	o := cluster.Options{HAProxy: true}
 	o.Parameters = map[string]any{"autovacuum": "off"}
 	s := newScenario(t, o)
 	s.waitVoters(2)

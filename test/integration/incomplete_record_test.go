@@ -33,20 +33,25 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 	} {
 		t.Run(where+", early follower", func(t *testing.T) {
 			t.Parallel()
-			o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}
-			o.DCS["synchronous_mode_strict"] = true // or the leader may drop both suspended standbys, and have no successor
+			o := cluster.Options{HAProxy: true}
+			// Otherwise the leader may drop both suspended standbys, and have no successor.
+			o.DCS = map[string]any{"synchronous_mode_strict": true}
 			o.Parameters = longReplicationTimeouts()
 			if where == "next segment" {
 				maps.Copy(o.Parameters, neverIdleRecovery())
 			}
-			o.Config = func(_ string, c map[string]any) { c["postgresql"].(map[string]any)["pre_promote"] = "sleep 0.5" }
+			o.Config = func(_ string, c map[string]any) { cluster.Section(c, "postgresql")["pre_promote"] = "sleep 0.5" }
 			s := newScenario(t, o)
 			s.waitVoters(2)
 			s.failOverInRecord(noLoss, where != "same segment", func(old *cluster.Member) { powerOff(s, old) })
 		})
 		t.Run(where+", late follower", func(t *testing.T) {
 			t.Parallel()
-			s := newScenario(t, cluster.Options{HAProxy: true, TTL: 5 * time.Second, Parameters: longReplicationTimeouts()})
+			s := newScenario(t, cluster.Options{
+				HAProxy: true, Parameters: longReplicationTimeouts(),
+				Mode: cluster.Asynchronous, // a quorum failover would need the late follower's vote
+				TTL:  8 * time.Second,      // the failover waits for the lease
+			})
 			s.failOverInRecord(tailLoss, where != "same segment", func(old *cluster.Member) {
 				powerOff(s, old)
 				late := s.Others(old)[0]
@@ -62,14 +67,13 @@ func TestFailover_IncompleteRecord(t *testing.T) {
 // A cascading standby keeps its upstream, so its agent finds the record only when streaming has stopped.
 func TestFailover_IncompleteRecordInCascade(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{
-		TTL: 5 * time.Second, DCS: map[string]any{"maximum_lag_on_failover": 8 * walSegmentSize},
-	})
+	s := newScenario(t, cluster.Options{DCS: map[string]any{"maximum_lag_on_failover": 8 * walSegmentSize}})
 	old := s.waitStable()
 	middle, last := s.Others(old)[0], s.Others(old)[1]
 	s.must(last.Reconfigure(func(c map[string]any) { c["tags"] = map[string]any{"replicatefrom": middle.Name, "nofailover": true} }))
 	s.reload(last)
 	s.waitTrue(middle, "SELECT count(*) = 1 FROM pg_stat_replication WHERE state = 'streaming'")
+	s.waitVoters(1)
 	s.MarkLogs()
 	s.powerOffAtSegmentBoundary(old)
 	_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)

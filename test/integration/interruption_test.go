@@ -33,6 +33,7 @@ func (s *scenario) expectInterruption(cause rolechange.Cause, fault func()) {
 
 func TestHistory_SameLeaderRestarts(t *testing.T) {
 	t.Parallel()
+	// A standby would take over, and one fault waits for the lease.
 	s := newScenario(t, cluster.Options{Names: []string{"a"}, TTL: 8 * time.Second})
 	m := s.waitStable()
 	s.expectInterruption(rolechange.Restart, func() { s.ctlSucceeds("restart", "--force") })
@@ -54,21 +55,21 @@ func TestHistory_SameLeaderRestarts(t *testing.T) {
 
 func TestHistory_CommitsWaitForStandby(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: 30 * time.Second,
-		DCS: map[string]any{"synchronous_mode": true, "synchronous_mode_strict": true},
-	})
+	s := newScenario(t, cluster.Options{DCS: map[string]any{"synchronous_mode_strict": true}})
 	primary := s.waitStable()
-	standby := s.Others(primary)[0]
 	s.expectInterruption(rolechange.StandbyWait, func() {
-		s.must(standby.Freeze(s.ctx, cluster.Backend))
+		for _, standby := range s.Others(primary) {
+			s.must(standby.Freeze(s.ctx, cluster.Backend))
+		}
 		go func() { _, _ = primary.SQL(s.ctx, "CREATE TABLE blocked ()") }() // the next wait checks its effect
 		s.must(s.WaitFor(s.ctx, shortTimeout, "a blocked commit", func(ctx context.Context) (bool, string) {
 			n, err := primary.SQL(ctx, `SELECT count(*) FROM pg_stat_activity
 				WHERE wait_event = 'SyncRep' AND query_start < now() - interval '4 s'`)
 			return err == nil && n != "0", fmt.Sprint(n, err)
 		}))
-		s.must(standby.Thaw(s.ctx))
+		for _, standby := range s.Others(primary) {
+			s.must(standby.Thaw(s.ctx))
+		}
 	})
 	s.ctlSucceeds("history")
 }

@@ -10,20 +10,32 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestKill_PrimaryProcesses kills the processes on the primary's node, individually and in combination, in a
-// synchronous cluster that must not lose any commit.
+// allButEtcd selects a host's processes for faults of several members that the consensus store must survive.
+const allButEtcd = cluster.Node &^ cluster.EtcdProcess
+
+// killAllButEtcd is like PowerOff, but the hosts' etcd members keep running.
+func (s *scenario) killAllButEtcd(members ...*cluster.Member) {
+	s.Helper()
+	for _, m := range members {
+		s.must(m.Freeze(s.ctx, allButEtcd)) // so that no process reacts to the death of another
+		s.must(m.Kill9(s.ctx, allButEtcd))
+		s.must(m.Thaw(s.ctx))
+	}
+}
+
+// TestKill_PrimaryProcesses kills the processes on the primary's node, individually and in combination. The cluster
+// must neither lose a commit nor wait for the lease to expire.
 func TestKill_PrimaryProcesses(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{HAProxy: true})
+	s.step("kill -9 of the postmaster leaves no backend", killPostmasterOfBusyBackend)
 	for _, kinds := range []cluster.Kind{
-		cluster.Postmaster,
 		cluster.Server,
 		cluster.Agent | cluster.Server,
 		cluster.Fencer,
 		cluster.BackupFencer,
 		cluster.Fencers,
 		cluster.Agent | cluster.Fencers,
-		cluster.Agent | cluster.Fencers | cluster.Server,
 		cluster.Node,
 	} {
 		s.step(fmt.Sprintf("kill -9 of %s", kinds), func(s *scenario) {
@@ -44,7 +56,7 @@ func TestKill_PrimaryProcesses(t *testing.T) {
 				s.must(err)
 				s.waitWritesOn(w, successor)
 			}
-			s.outage(w, fault)
+			s.checkShortOutage(w, fault)
 			s.must(old.PowerOn(s.ctx))
 			s.verify(noLoss, fault, w, witness)
 			if kinds&cluster.Fencers != 0 && old.FencerPID() == 0 {
@@ -75,18 +87,18 @@ func (s *scenario) waitWritable(w *cluster.Writer, old *cluster.Member) {
 	s.Logf("writes went to %s before the fault and to %s after it", old.PG(), acks[len(acks)-1].Server)
 }
 
-// TestKill_OrphanedBackendIsFenced kills the postmaster while the agent keeps running, and checks that the fencer kills
-// a backend that would otherwise continue to write.
-func TestKill_OrphanedBackendIsFenced(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true})
+// killPostmasterOfBusyBackend checks that the fencer kills a backend that would otherwise continue to write.
+func killPostmasterOfBusyBackend(s *scenario) {
 	w := s.startWriter(cluster.WriterOptions{})
 	witness := s.startWitness()
 	old := s.waitStable()
 	_, err := old.SQL(s.ctx, "CREATE TABLE busy AS SELECT 0 AS n")
 	s.must(err)
-	// An idle backend exits when it detects that the postmaster has died. A busy one does not.
-	go func() { _, _ = old.SQL(s.ctx, "DO $$ BEGIN LOOP UPDATE busy SET n = n + 1; COMMIT; END LOOP; END $$") }()
+	// A backend detects the postmaster's death only while it waits, for its client or for a standby.
+	const loop = `DO $$ BEGIN LOOP
+		SET LOCAL synchronous_commit = local; UPDATE busy SET n = n + 1; COMMIT;
+	END LOOP; END $$`
+	go func() { _, _ = old.SQL(s.ctx, loop) }()
 	s.must(s.WaitFor(s.ctx, shortTimeout, "a backend to write in an endless loop", func(ctx context.Context) (bool, string) {
 		n, err := old.SQL(ctx, "SELECT n > 10 FROM busy")
 		return n == "t", fmt.Sprint(n, err)
@@ -105,6 +117,6 @@ func TestKill_OrphanedBackendIsFenced(t *testing.T) {
 		return alive == 0, fmt.Sprintf("%d of %d alive", alive, len(before))
 	}))
 	s.waitWritable(w, old)
-	s.outage(w, fault)
-	s.verify(tailLoss, fault, w, witness)
+	s.checkShortOutage(w, fault)
+	s.verify(noLoss, fault, w, witness)
 }

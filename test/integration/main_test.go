@@ -287,7 +287,7 @@ func (s *scenario) checkSingleWriter(who string, r cluster.Report) {
 }
 
 // excludeTail removes from lost the rows that an asynchronous cluster may lose: those that the failed server
-// acknowledged on its timeline at the time of the fault, no earlier than half a TTL before it. The cluster's actual
+// acknowledged on its timeline at the time of the fault, at most five seconds before it. The cluster's actual
 // bound is in bytes, and at a hundred small rows per second this window is far below it. Rows acknowledged by the new
 // primary are never excluded.
 func (s *scenario) excludeTail(acks []cluster.Ack, lost []int64, fault time.Duration) []int64 {
@@ -298,8 +298,9 @@ func (s *scenario) excludeTail(acks []cluster.Ack, lost []int64, fault time.Dura
 		}
 	}
 	var out []int64
+	window := min(s.Options.TTL/2, 5*time.Second)
 	for _, a := range acks {
-		tail := a.Server == hit.Server && a.Timeline == hit.Timeline && a.Received > fault-s.Options.TTL/2
+		tail := a.Server == hit.Server && a.Timeline == hit.Timeline && a.Received > fault-window
 		if !tail && slices.Contains(lost, a.ID) {
 			out = append(out, a.ID)
 		}

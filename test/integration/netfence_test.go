@@ -20,12 +20,11 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// netFenceOptions returns the options for an asynchronous cluster with the given network_fence mode. In such a cluster
-// only the lease deadline prevents two servers from acknowledging writes.
+// netFenceOptions returns the options for a cluster with the given network_fence mode.
 func netFenceOptions(fence string) cluster.Options {
 	return cluster.Options{
-		Network: cluster.Namespaces, HAProxy: true, TTL: 8 * time.Second,
-		Config: func(_ string, config map[string]any) { config["pgha"] = map[string]any{"network_fence": fence} },
+		Network: cluster.Namespaces,
+		Config:  func(_ string, config map[string]any) { cluster.Section(config, "pgha")["network_fence"] = fence },
 	}
 }
 
@@ -37,7 +36,11 @@ func TestNetFence_BlocksWithoutFencerProcess(t *testing.T) {
 	for _, fence := range []string{"required", "off"} {
 		t.Run("network_fence "+fence, func(t *testing.T) {
 			t.Parallel()
-			s := newScenario(t, netFenceOptions(fence))
+			o := netFenceOptions(fence)
+			o.HAProxy = true
+			o.Mode = cluster.Asynchronous // only the lease deadline keeps the old primary from acknowledging writes
+			o.TTL = 8 * time.Second       // each failover waits for it
+			s := newScenario(t, o)
 			s.step("agent and both fencer processes are killed", func(s *scenario) {
 				s.checkNetFence(fence, func(old *cluster.Member) { s.must(old.Kill9(s.ctx, cluster.Agent|cluster.Fencers)) },
 					func(*cluster.Member) {},
@@ -121,7 +124,8 @@ func lateAcks(l *cluster.Ledger, old, successor *cluster.Member) int {
 func TestNetFence_WithoutRoot(t *testing.T) {
 	t.Parallel()
 	o := netFenceOptions("required")
-	o.AsPostgres, o.Names, o.Agent = true, []string{"a", "b"}, agentWithNetAdmin(t)
+	o.AsPostgres = true
+	o.Agent = agentWithNetAdmin(t)
 	s := newScenario(t, o)
 	for _, m := range s.Members {
 		for kind, want := range map[cluster.Kind]bool{
@@ -141,9 +145,7 @@ func TestNetFence_WithoutRoot(t *testing.T) {
 // of a fencer to the backup fencer, even to one that started after the agent connected.
 func TestNetFence_SurvivesRepeatedKills(t *testing.T) {
 	t.Parallel()
-	o := netFenceOptions("auto")
-	o.Names = []string{"a", "b"}
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces})
 	m := s.waitStable()
 	s.waitNetFenceUp(m)
 	for _, kind := range slices.Repeat([]cluster.Kind{cluster.BackupFencer, cluster.Fencer, cluster.Fencer}, 2) {
@@ -250,14 +252,15 @@ func hasNetAdmin(p cluster.Process) (bool, error) {
 func TestNetFence_RequiredForLeadership(t *testing.T) {
 	t.Parallel()
 	o := netFenceOptions("required")
-	o.Network, o.AsPostgres, o.Names = cluster.Loopback, true, []string{"a"}
+	o.Network = cluster.Loopback
+	o.AsPostgres = true
 	s := &scenario{T: t, Cluster: cluster.New(t, o), ctx: t.Context()}
 	s.must(s.WaitFor(s.ctx, bootTimeout, "the member to report the missing network fence", func(ctx context.Context) (bool, string) {
 		out, err := s.Pghactl("why")
 		return err == nil && strings.Contains(strings.Join(strings.Fields(out), " "), "pgha.network_fence: required"),
 			fmt.Sprint(out, err)
 	}))
-	s.must(s.Holds(s.ctx, s.Options.TTL, "no member becomes the primary", func(ctx context.Context) (bool, string) {
+	s.must(s.Holds(s.ctx, 2*s.Options.LoopWait, "there is no primary", func(ctx context.Context) (bool, string) {
 		p := s.Primary(ctx)
 		return p == nil, fmt.Sprint(p)
 	}))

@@ -21,7 +21,9 @@ func (s *scenario) restartWithoutStore(stop func(*cluster.Member) error, lostFil
 	w := s.startWriter(cluster.WriterOptions{})
 	primary := s.waitStable()
 	fault := cluster.Mono()
-	s.must(s.Etcd.Members[0].Kill(s.ctx))
+	for _, e := range s.Etcd.Members {
+		s.must(e.Kill(s.ctx))
+	}
 	for _, m := range append(s.Others(primary), primary) {
 		s.must(stop(m))
 	}
@@ -29,7 +31,7 @@ func (s *scenario) restartWithoutStore(stop func(*cluster.Member) error, lostFil
 	for _, m := range s.Others(primary) {
 		s.must(os.RemoveAll(filepath.Join(m.StateDir(), lostFile)))
 	}
-	s.must(s.Etcd.Members[0].Start(s.ctx))
+	s.must(s.Etcd.Restore(s.ctx))
 	// If the former leader refused connections, the voters would not need its agent's report.
 	s.must(primary.Start())
 	s.waitQuery(primary, "SELECT 1", "1")
@@ -43,7 +45,8 @@ func (s *scenario) restartWithoutStore(stop func(*cluster.Member) error, lostFil
 
 func TestOutage_AbandonedKeyIsReleased(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: outageTTL})
+	// With quorum commit, the voters would replace the key even if it were not released.
+	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous, TTL: outageTTL})
 	s.step("the fencer's token proves that the key was this server's", func(s *scenario) {
 		s.restartWithoutStore(func(m *cluster.Member) error { return m.Stop(s.ctx) }, "key_at_stop.json")
 	})
@@ -60,7 +63,7 @@ func TestOutage_AbandonedKeyIsReleased(t *testing.T) {
 
 func TestOutage_PowerLossOfAllHosts(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: outageTTL})
+	s := newScenario(t, cluster.Options{HAProxy: true, TTL: outageTTL})
 	s.waitVoters(2)
 	s.restartWithoutStore(func(m *cluster.Member) error { return m.PowerOff(s.ctx) }, "fencer.json")
 }

@@ -22,8 +22,7 @@ var overloadTime = flag.Duration("overload", time.Minute, "how long each kind of
 
 // A slow primary is neither stalled nor lost. The test runs alone, because it keeps all cores busy.
 func TestOverload_CausesNoFailover(t *testing.T) {
-	o := cluster.Options{TTL: 10 * time.Second, Disks: []string{"a", "b", "c"}, Parameters: map[string]any{"max_connections": 100}}
-	o.Mode = cluster.Quorum
+	o := cluster.Options{Disks: []string{"a", "b", "c"}, Parameters: map[string]any{"max_connections": 100}}
 	s := newScenario(t, o)
 	s.setStallTimeout(stallTimeout)
 	if out, err := s.pgbench(s.waitStable(), "-qi", "-s", "5").CombinedOutput(); err != nil {

@@ -17,7 +17,10 @@ import (
 // TestPartition_AsynchronousMode partitions a primary that is fenced only by its lease deadline.
 func TestPartition_AsynchronousMode(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true, TTL: 8 * time.Second})
+	s := newScenario(t, cluster.Options{
+		Network: cluster.Namespaces, HAProxy: true, Mode: cluster.Asynchronous,
+		TTL: 8 * time.Second, // every step waits for a lease
+	})
 	s.step("primary isolated completely", func(s *scenario) { s.isolatePrimary(tailLoss) })
 	s.step("primary cut off from etcd keeps its role in failsafe mode", func(s *scenario) {
 		w := s.startWriter(cluster.WriterOptions{})
@@ -71,16 +74,17 @@ func TestPartition_AsynchronousMode(t *testing.T) {
 // TestPartition_UserManagedSyncReplication partitions a primary whose synchronous_standby_names is set by the user.
 func TestPartition_UserManagedSyncReplication(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{HAProxy: true}
-	o.Network = cluster.Namespaces
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{
+		Network: cluster.Namespaces, HAProxy: true, Mode: cluster.AnyOne,
+		TTL: 8 * time.Second, // the failover waits for the lease
+	})
 	s.step("the agent does not change synchronous_standby_names", func(s *scenario) {
 		primary := s.waitStable()
 		var err error
 		shown := func(ctx context.Context) (bool, string) {
 			var text string
 			text, err = primary.SQL(ctx, "SHOW synchronous_standby_names")
-			return err == nil && text == o.Parameters["synchronous_standby_names"], fmt.Sprint(text, err)
+			return err == nil && text == "ANY 1 (a, b, c)", fmt.Sprint(text, err)
 		}
 		s.must(s.Holds(s.ctx, 2*time.Second, "the user's synchronous_standby_names", func(ctx context.Context) (bool, string) {
 			is, what := shown(ctx)

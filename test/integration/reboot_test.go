@@ -4,7 +4,6 @@ package integration
 
 import (
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -16,18 +15,15 @@ func TestShutdown_OneOfTwoMembers(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Quorum, cluster.Asynchronous} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
-			o := cluster.Options{Names: []string{"a", "b"}, TTL: 4 * shortTimeout, LoopWait: 3 * time.Second}
-			o.Mode = mode
-			o.DCS["pgha"] = map[string]any{"failover_timeout": shortTimeout.Seconds()}
-			s := newScenario(t, o)
+			s := newScenario(t, cluster.Options{
+				Names: []string{"a", "b"}, Mode: mode, TTL: 4 * shortTimeout,
+				DCS: map[string]any{"pgha": map[string]any{"failover_timeout": shortTimeout.Seconds()}},
+			})
 			leaving := s.waitStable()
 			w, witness := s.startWriter(cluster.WriterOptions{}), s.startWitness()
 			start := cluster.Mono()
 			for _, role := range []string{"leader", "standby"} {
 				s.waitStable()
-				if mode == cluster.Quorum {
-					s.waitVoters(1)
-				}
 				fault := cluster.Mono()
 				s.must(leaving.Stop(s.ctx))
 				s.must(w.WaitAcks(s.ctx, 25, shortTimeout))

@@ -18,7 +18,7 @@ import (
 // its vote until that replay has finished, so that one round of votes suffices.
 func TestQuorumFailover_WaitsForReplay(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL})
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	s.patch(map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"max_standby_streaming_delay": -1}}})
 	s.waitVoters(2)
 	old := s.waitStable()

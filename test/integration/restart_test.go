@@ -6,6 +6,7 @@ import (
 	"context"
 	"fmt"
 	"net/http"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -16,61 +17,38 @@ import (
 // TestRestart_AgentOnly checks that killing and restarting agents does not affect a running cluster.
 func TestRestart_AgentOnly(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true})
-	for _, role := range []string{"primary", "replica"} {
-		s.step("the "+role+"'s agent is killed and restarted", func(s *scenario) {
-			w := s.startWriter(cluster.WriterOptions{})
-			primary := s.waitStable()
-			m := primary
-			if role == "replica" {
-				m = s.Others(primary)[0]
-			}
-			server, fencer := m.PostmasterPID(), m.FencerPID()
-			if server == 0 || fencer == 0 {
-				s.Fatalf("postmaster %d, fencer %d", server, fencer)
-			}
-			failures := fmt.Sprint(w.Ledger.Failures())
-			fault := cluster.Mono()
-			old := m.AgentPID()
-			s.must(m.Kill9(s.ctx, cluster.Agent))
-			s.must(m.Start())
-			if m.AgentPID() == old {
-				s.Fatal("the agent was not restarted")
-			}
-			s.must(s.WaitRole(s.ctx, m, role, shortTimeout))
-			s.must(s.Holds(s.ctx, s.Options.TTL, "PostgreSQL keeps running", func(context.Context) (bool, string) {
-				return m.PostmasterPID() == server && m.FencerPID() == fencer,
-					fmt.Sprintf("postmaster %d → %d, fencer %d → %d", server, m.PostmasterPID(), fencer, m.FencerPID())
-			}))
-			if now := s.waitStable(); now != primary {
-				s.Errorf("the primary moved from %s to %s", primary.Name, now.Name)
-			}
-			// The leader and the server survive. TestStandIn_RestartCutsNoSession checks the client sessions.
-			s.checkSameServer(w, fault)
-			s.Logf("failures before: %s, after: %v", failures, w.Ledger.Failures())
-			s.verify(noLoss, fault, w, nil)
-		})
-	}
-	s.step("a rolling agent restart does not affect a direct connection", func(s *scenario) {
-		primary := s.waitStable()
-		w := s.startWriter(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: shortTimeout, StatementTimeout: shortTimeout})
-		fault := cluster.Mono()
-		for _, m := range s.Members {
-			s.must(m.Kill9(s.ctx, cluster.Agent))
-			s.must(m.Start())
-			s.waitStable()
-		}
-		s.checkNoFailedWrites(w)
-		s.checkSameServer(w, fault)
-		s.verify(noLoss, fault, w, nil)
+	s := newScenario(t, cluster.Options{})
+	primary := s.waitStable()
+	// TestStandIn_RestartCutsNoSession checks sessions through the proxy.
+	w := s.startWriter(cluster.WriterOptions{
+		DSN: primary.DSN(), ConnectTimeout: shortTimeout, StatementTimeout: shortTimeout,
 	})
+	processes := func() (pids []int) {
+		for _, m := range s.Members {
+			pids = append(pids, m.PostmasterPID(), m.FencerPID())
+		}
+		return pids
+	}
+	before := processes()
+	fault := cluster.Mono()
+	for _, m := range s.Members {
+		s.must(m.Kill9(s.ctx, cluster.Agent))
+		s.must(m.Start())
+		s.waitStable()
+	}
+	s.checkUndisturbed(w, primary, fault, s.Options.TTL)
+	if now := processes(); slices.Contains(before, 0) || !slices.Equal(now, before) {
+		s.Errorf("the postmasters and fencers were %v, and are %v", before, now)
+	}
+	s.checkNoFailedWrites(w)
+	s.verify(noLoss, fault, w, nil)
 }
 
 // TestRestart_Scheduled checks that a scheduled restart runs unattended, even if the agent is restarted in the
 // meantime.
 func TestRestart_Scheduled(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second})
+	s := newScenario(t, cluster.Options{})
 	s.step("runs exactly once after an agent restart", func(s *scenario) {
 		m := s.standby()
 		server, at := m.PostmasterPID(), time.Now().Add(12*time.Second).Truncate(time.Second)
@@ -90,7 +68,7 @@ func TestRestart_Scheduled(t *testing.T) {
 		}
 		s.waitStable()
 		server = m.PostmasterPID()
-		s.must(s.Holds(s.ctx, 2*s.Options.TTL, "no second restart", func(context.Context) (bool, string) {
+		s.must(s.Holds(s.ctx, 3*s.Options.LoopWait, "no second restart", func(context.Context) (bool, string) {
 			return m.PostmasterPID() == server, fmt.Sprintf("%d, was %d", m.PostmasterPID(), server)
 		}))
 		s.requestRestart(m, http.MethodDelete, nil, http.StatusNotFound)

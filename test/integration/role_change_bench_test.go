@@ -14,9 +14,7 @@ import (
 func TestBench_RoleChange(t *testing.T) {
 	for name, mode := range map[string]cluster.Mode{"async": cluster.Asynchronous, "quorum": cluster.Quorum} {
 		t.Run(name, func(t *testing.T) {
-			options := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
-			options.Mode = mode
-			s := newScenario(t, options)
+			s := newScenario(t, cluster.Options{HAProxy: true, Mode: mode})
 			w := s.startWriter(cluster.WriterOptions{Hz: 200, Retry: 5 * time.Millisecond, StatementTimeout: 250 * time.Millisecond})
 			for i, fault := range []string{"switchover", "power loss", "switchover", "power loss"} {
 				old := s.waitStable()

@@ -72,12 +72,16 @@ func (s *scenario) checkRoleChange(n int, w *cluster.Writer, old *cluster.Member
 
 func TestIncident_StatusAndHistory(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 8 * time.Second, DCS: map[string]any{"failsafe_mode": true}})
+	s := newScenario(t, cluster.Options{
+		HAProxy: true,
+		Mode:    cluster.Asynchronous, // a quorum failover is over before the status could show the lost leader
+		TTL:     8 * time.Second,      // the test waits for leases to expire
+	})
 	w := s.startWriter(cluster.WriterOptions{})
 
 	old := s.waitStable()
 	s.waitOutput("status: "+old.Name+" accepts writes", "list")
-	s.waitOutput("etcd: 1 of 1 member up", "list")
+	s.waitOutput("etcd: 3 of 3 members up", "list")
 	s.MarkLogs()
 	if out := s.ctlSucceeds("switchover", "--force"); strings.Contains(out, "reinit") {
 		s.Error("a successful switchover advises reinit")
@@ -111,7 +115,7 @@ func TestIncident_StatusAndHistory(t *testing.T) {
 		set, err := s.Get(ctx, "failsafe")
 		return err == nil && !strings.Contains(set, old.API()) && strings.Contains(set, leader.API()), set
 	}))
-	_, err := s.Etcd.KillMajority(s.ctx)
+	_, err := s.Etcd.KillLeader(s.ctx) // the second of three
 	s.must(err)
 	s.waitOutput("status: "+leader.Name+" accepts writes in failsafe mode", "list", "-c", leader.ConfigFile())
 	out, _ := s.Pghactl("why", "-c", leader.ConfigFile())

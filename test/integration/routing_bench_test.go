@@ -28,7 +28,10 @@ func TestBench_Routing(t *testing.T) {
 	} {
 		t.Run(proxy.name, func(t *testing.T) {
 			// With synchronous replication both clients would wait for the same standby, which hides the delay.
-			s := newScenario(t, cluster.Options{HAProxy: true, ProxyChecks: proxy.checks, TTL: 5 * time.Second})
+			s := newScenario(t, cluster.Options{
+				HAProxy: true, ProxyChecks: proxy.checks, Mode: cluster.Asynchronous,
+				TTL: 5 * time.Second, // each failover waits for the lease
+			})
 			options := cluster.WriterOptions{Hz: 200, Sessions: 1, Retry: 5 * time.Millisecond, ConnectTimeout: shortTimeout}
 			proxied := s.startWriter(options)
 			options.DSN = s.DirectDSN()

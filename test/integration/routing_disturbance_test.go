@@ -14,9 +14,7 @@ import (
 
 // TestRouting_DisturbanceLosesNoSession runs HAProxy, a pooler and the members with the shipped timeouts.
 func TestRouting_DisturbanceLosesNoSession(t *testing.T) {
-	o := cluster.Options{Network: cluster.Namespaces, HAProxy: true, Poolers: 1, TTL: 30 * time.Second}
-	o.Mode = cluster.Quorum
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true, Poolers: 1})
 	s.must(s.StartPoolers(s.ctx))
 	s.step("the primary pauses", func(s *scenario) {
 		s.checkSessionsSurvive("pause", func(primary *cluster.Member) (time.Duration, error) {

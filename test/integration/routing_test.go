@@ -19,7 +19,7 @@ import (
 // TestRouting_KeepsSessions runs the shipped HAProxy configuration through events that clients should not notice.
 func TestRouting_KeepsSessions(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, TTL: longTTL})
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	s.step("late check", func(s *scenario) {
 		primary := s.waitStable()
 		conn := s.proxySession(s.Proxy.PrimaryAddress(), primary)
@@ -83,22 +83,21 @@ func TestRouting_KeepsSessions(t *testing.T) {
 		}))
 		s.waitProxy("replicas", old, "status", "UP")
 	})
+	s.step("only a lost host loses its sessions", freezeHostWithSession)
 }
 
 // A frozen host still acknowledges packets, so only HAProxy can end its sessions.
-func TestRouting_LostHostLosesSessions(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true})
+func freezeHostWithSession(s *scenario) {
 	old := s.waitStable()
 	conn := s.proxySession(s.Proxy.PrimaryAddress(), old)
 	s.must(old.Freeze(s.ctx, cluster.Node))
 	ctx, cancel := context.WithTimeout(s.ctx, promoteTimeout)
 	defer cancel()
 	if err := conn.Ping(ctx); err == nil || ctx.Err() != nil {
-		t.Fatalf("the session was not closed: %v", err)
+		s.Fatalf("the session was not closed: %v", err)
 	}
 	if _, server := s.connectOnce(s.Proxy.PrimaryAddress()); server == old.PG() || !old.Frozen() {
-		t.Errorf("the next connection reached %s; the old primary is frozen: %t", server, old.Frozen())
+		s.Errorf("the next connection reached %s; the old primary is frozen: %t", server, old.Frozen())
 	}
 }
 

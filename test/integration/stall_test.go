@@ -28,16 +28,11 @@ func (s *scenario) setStallTimeout(d time.Duration) {
 	s.patch(map[string]any{"pgha": map[string]any{"stall_timeout": int(d.Seconds())}})
 }
 
-// newStallScenario starts a cluster. With disks, each member has a block device of its own.
-func newStallScenario(t *testing.T, mode cluster.Mode, disks bool) *scenario {
+// newStallScenario starts a cluster with a proxy and with stallTimeout.
+func newStallScenario(t *testing.T, o cluster.Options) *scenario {
 	t.Helper()
-	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second}
-	if disks {
-		o.Disks = []string{"a", "b", "c"}
-	}
-	o.Mode = mode
+	o.HAProxy = true
 	s := newScenario(t, o)
-	s.waitStable()
 	s.setStallTimeout(stallTimeout)
 	return s
 }
@@ -114,8 +109,7 @@ func stallsDisk(s *scenario, m *cluster.Member) func() { return s.stallDisks(m) 
 
 func TestStall_HungServerIsReplaced(t *testing.T) {
 	t.Parallel()
-	s := newStallScenario(t, cluster.Quorum, false)
-	s.patch(map[string]any{"pgha": map[string]any{"failover_backoff": "1h"}})
+	s := newStallScenario(t, cluster.Options{})
 	s.step("all processes", replacesStalledPrimary(noLoss, freezes(cluster.Server)))
 	s.step("postmaster", replacesStalledPrimary(noLoss, freezes(cluster.Postmaster)))
 	s.waitOutput("2 times in a row", "list")
@@ -143,22 +137,11 @@ func (s *scenario) stallSharedStorage(primary *cluster.Member, stallStandby func
 	return resume
 }
 
-// The state directories and the fencers' logs are on the stalled disks too.
+// etcd's data, the state directories and the fencers' logs are on the stalled disks too.
 func TestStall_DiskInQuorumMode(t *testing.T) {
 	t.Parallel()
-	s := newStallScenario(t, cluster.Quorum, true)
+	s := newStallScenario(t, cluster.Options{Disks: []string{"a", "b", "c"}})
 	s.step("primary", replacesStalledPrimary(noLoss, stallsDisk))
-	s.step("all members", func(s *scenario) {
-		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
-		fault, postmaster := cluster.Mono(), primary.PostmasterPID()
-		resume := s.stallSharedStorage(primary, stallsDisk)
-		resume()
-		s.waitWritesOn(w, primary)
-		if primary.PostmasterPID() != postmaster {
-			s.Error("PostgreSQL was restarted")
-		}
-		s.verify(noLoss, fault, w, nil)
-	})
 	s.step("only the standbys recover", func(s *scenario) {
 		primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
 		fault := cluster.Mono()
@@ -185,9 +168,24 @@ func TestStall_DiskInQuorumMode(t *testing.T) {
 	}
 }
 
+func TestStall_AllDisks(t *testing.T) {
+	t.Parallel()
+	// The embedded etcd would stall too, for longer than the lease, and no member could take over in any case.
+	s := newStallScenario(t, cluster.Options{Etcd: cluster.EtcdExternal, Disks: []string{"a", "b", "c"}})
+	primary, w := s.waitStable(), s.startWriter(cluster.WriterOptions{})
+	fault, postmaster := cluster.Mono(), primary.PostmasterPID()
+	resume := s.stallSharedStorage(primary, stallsDisk)
+	resume()
+	s.waitWritesOn(w, primary)
+	if primary.PostmasterPID() != postmaster {
+		s.Error("PostgreSQL was restarted")
+	}
+	s.verify(noLoss, fault, w, nil)
+}
+
 func TestStall_AsynchronousMode(t *testing.T) {
 	t.Parallel()
-	s := newStallScenario(t, cluster.Asynchronous, true)
+	s := newStallScenario(t, cluster.Options{Mode: cluster.Asynchronous, Disks: []string{"a", "b", "c"}})
 	s.step("disk", replacesStalledPrimary(noLoss, stallsDisk))
 	s.step("disk, and a crash", replacesStalledPrimary(tailLoss, func(s *scenario, primary *cluster.Member) func() {
 		resume := s.stallDisks(primary)
@@ -198,11 +196,16 @@ func TestStall_AsynchronousMode(t *testing.T) {
 	s.step("all processes", replacesStalledPrimary(tailLoss, freezes(cluster.Server)))
 }
 
-func TestStall_OnlyMemberIsRestarted(t *testing.T) {
+// Without a standby, the remedy for a stall is a restart.
+func TestStall_OnlyMember(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a"}})
+	s := newStallScenario(t, cluster.Options{Names: []string{"a"}})
+	s.step("one blocked session is not a stall", blockOneSession)
+	s.step("a hung server is restarted", hangOnlyMember)
+}
+
+func hangOnlyMember(s *scenario) {
 	a := s.waitStable()
-	s.setStallTimeout(stallTimeout)
 	postmaster := a.PostmasterPID()
 	s.must(a.Freeze(s.ctx, cluster.Server))
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "a new postmaster", func(ctx context.Context) (bool, string) {
@@ -213,7 +216,7 @@ func TestStall_OnlyMemberIsRestarted(t *testing.T) {
 // A lock on pg_authid blocks every new session, and no WAL is flushed meanwhile. That is not a stall.
 func TestStall_LockWaitIsNotAStall(t *testing.T) {
 	t.Parallel()
-	s := newStallScenario(t, cluster.Quorum, false)
+	s := newStallScenario(t, cluster.Options{})
 	primary := s.waitStable()
 	postmaster := primary.PostmasterPID()
 	s.holdSnapshot(primary, "LOCK pg_authid")
@@ -231,11 +234,8 @@ func TestStall_LockWaitIsNotAStall(t *testing.T) {
 }
 
 // An ordinary role can make its session wait for a page lock that it holds itself. Other sessions can still commit.
-func TestStall_OneBlockedSessionIsNotAStall(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a"}})
+func blockOneSession(s *scenario) {
 	a := s.waitStable()
-	s.setStallTimeout(stallTimeout)
 	postmaster := a.PostmasterPID()
 	conn, err := s.Connect(s.ctx, a.DSN(), nil)
 	s.must(err)
@@ -273,7 +273,7 @@ func (s *scenario) walSenders(primary *cluster.Member) (pids []int) {
 
 func TestStall_HungWALSenders(t *testing.T) {
 	t.Parallel()
-	s := newStallScenario(t, cluster.Quorum, false)
+	s := newStallScenario(t, cluster.Options{})
 	s.step("stopped by a signal", func(s *scenario) {
 		primary := s.waitStable()
 		conn, err := s.Connect(s.ctx, primary.DSN(), nil)

@@ -20,15 +20,11 @@ func TestStandIn_RestartCutsNoSession(t *testing.T) {
 	for name, mode := range map[string]cluster.Mode{"asynchronous": cluster.Asynchronous, "quorum": cluster.Quorum} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := cluster.Options{HAProxy: true, TTL: 20 * time.Second, Names: []string{"a", "b"}}
+			o := cluster.Options{HAProxy: true, Mode: mode}
 			// A starting agent on a busy host responds late, which must not count as a failed check here.
 			o.ProxyChecks = "timeout check 5s\n    default-server inter 100ms fastinter 50ms downinter 100ms rise 1 fall 2"
-			if mode != cluster.Asynchronous {
-				o.Names = nil
-			}
-			o.Mode = mode
 			// With the default, /primary fails if the new agent needs over a second after it has rewritten the leader key.
-			o.DCS["pgha"] = map[string]any{"failover_timeout": "8s"}
+			o.DCS = map[string]any{"pgha": map[string]any{"failover_timeout": "8s"}}
 			s := newScenario(t, o)
 			for _, signal := range []unix.Signal{unix.SIGUSR1, unix.SIGKILL} {
 				s.step(unix.SignalName(signal), func(s *scenario) {
@@ -49,7 +45,7 @@ func TestStandIn_RestartCutsNoSession(t *testing.T) {
 // HAProxy configuration, which keeps sessions while checks are late.
 func TestStandIn_RestartWithDefaults(t *testing.T) {
 	t.Parallel()
-	s := newQuorumStandInScenario(t)
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	for _, signal := range []unix.Signal{unix.SIGUSR1, unix.SIGKILL} {
 		s.step(unix.SignalName(signal), func(s *scenario) {
 			primary := s.waitStable()
@@ -65,23 +61,15 @@ func TestStandIn_RestartWithDefaults(t *testing.T) {
 			w.Stop()
 		})
 	}
+	s.step("late heartbeats", restartWithLateHeartbeats)
 }
 
-func newQuorumStandInScenario(t *testing.T) *scenario {
-	t.Helper()
-	o := cluster.Options{HAProxy: true, TTL: 30 * time.Second}
-	o.Mode = cluster.Quorum
-	return newScenario(t, o)
-}
-
-// TestStandIn_OutlastsLateHeartbeats checks that late heartbeats do not make the stand-in leave the health checks to
-// a new agent that has not reached the store, and therefore cannot pass them.
-func TestStandIn_OutlastsLateHeartbeats(t *testing.T) {
-	t.Parallel()
-	s := newQuorumStandInScenario(t)
+// restartWithLateHeartbeats checks that late heartbeats do not make the stand-in leave the health checks to a new agent
+// that has not reached the store, and therefore cannot pass them.
+func restartWithLateHeartbeats(s *scenario) {
 	primary := s.waitStable()
 	heartbeats := func(send bool) {
-		t.Helper()
+		s.Helper()
 		for _, voter := range s.Others(primary) {
 			if send {
 				s.must(voter.Thaw(s.ctx))
@@ -114,7 +102,10 @@ func TestStandIn_OutlastsLateHeartbeats(t *testing.T) {
 // TestStandIn_EndsWithLeaseOrServer checks that the stand-in never reports a primary that may have been replaced.
 func TestStandIn_EndsWithLeaseOrServer(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}})
+	s := newScenario(t, cluster.Options{
+		Mode: cluster.Asynchronous, // without heartbeats, only the deadline ends the stand-in
+		TTL:  8 * time.Second,      // the test waits for it
+	})
 	s.step("the agent does not return", func(s *scenario) {
 		old := s.waitStable()
 		s.endAgent(old, unix.SIGUSR1)
@@ -130,7 +121,7 @@ func TestStandIn_EndsWithLeaseOrServer(t *testing.T) {
 		}
 		s.waitStandIns(old, 0)
 		s.must(old.PowerOff(s.ctx))
-		s.must(old.Start())
+		s.must(old.PowerOn(s.ctx))
 	})
 	s.step("the server ends", func(s *scenario) {
 		m := s.Others(s.waitStable())[0]

@@ -34,7 +34,7 @@ func (s *scenario) suspendCluster(primary *cluster.Member, w *cluster.Writer) (b
 			s.must(err)
 			s.must(w.WaitAcks(s.ctx, 10, shortTimeout))
 		}
-		s.must(m.Freeze(s.ctx, cluster.Node))
+		s.must(m.Freeze(s.ctx, allButEtcd))
 	}
 	for _, e := range s.Etcd.Members {
 		s.must(e.Freeze(s.ctx))
@@ -80,8 +80,13 @@ func (s *scenario) dataIncarnation(m *cluster.Member) string {
 
 func TestSuspend_WholeCluster(t *testing.T) {
 	t.Parallel()
-	// The WAL written while the standbys are frozen exceeds the default maximum_lag_on_failover.
-	s := newScenario(t, cluster.Options{HAProxy: true, DCS: map[string]any{"maximum_lag_on_failover": 1 << 30}})
+	s := newScenario(t, cluster.Options{
+		HAProxy: true,
+		Mode:    cluster.Asynchronous, // the primary must acknowledge commits that no standby has
+		TTL:     8 * time.Second,      // the suspension outlasts the lease
+		// The WAL written while the standbys are frozen exceeds the default.
+		DCS: map[string]any{"maximum_lag_on_failover": 1 << 30},
+	})
 	s.step("an asynchronous cluster loses nothing when all members return", func(s *scenario) {
 		w := s.startWriter(cluster.WriterOptions{})
 		primary := s.waitStable()
@@ -124,7 +129,10 @@ func TestSuspend_WholeCluster(t *testing.T) {
 // next leader does not have.
 func TestRejoin_FormerPrimaryWithholdsWAL(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 4 * time.Second})
+	s := newScenario(t, cluster.Options{
+		Mode: cluster.Asynchronous, // standbys that have left the quorum could not be promoted
+		TTL:  8 * time.Second,      // the test waits for the lease to expire
+	})
 	primary := s.waitStable()
 	others := s.Others(primary)
 	s.must(primary.Reconfigure(func(config map[string]any) { config["tags"] = map[string]any{"nofailover": true} }))

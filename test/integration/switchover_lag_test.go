@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,11 +16,10 @@ import (
 
 func TestSwitchover_LaggingStandbys(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{TTL: 12 * time.Second, Parameters: map[string]any{
+	o := cluster.Options{Parameters: map[string]any{
 		"max_standby_streaming_delay": -1, "autovacuum": "off",
 		"wal_sender_timeout": "10min", // PostgreSQL must not end the sender of the stalled standby
 	}}
-	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	s.step("refused if the candidate's replay is stalled", func(s *scenario) {
 		old, candidate := s.waitStable(), s.standby()

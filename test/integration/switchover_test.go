@@ -16,23 +16,8 @@ import (
 
 func TestSwitchover_Variants(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 12 * time.Second})
-	s.step("two switchovers under load lose nothing", func(s *scenario) {
-		w := s.startWriter(cluster.WriterOptions{})
-		witness := s.startWitness()
-		start := cluster.Mono()
-		for range 2 {
-			old := s.waitStable()
-			candidate := s.Others(old)[0]
-			fault := cluster.Mono()
-			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK,
-				candidate.Name)
-			s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
-			s.waitWritesOn(w, candidate)
-			s.checkShortOutage(w, fault)
-		}
-		s.verify(noLoss, start, w, witness)
-	})
+	s := newScenario(t, cluster.Options{HAProxy: true})
+	s.step("two switchovers under load lose nothing", switchOverTwiceUnderLoad)
 	s.step("without a named candidate", func(s *scenario) {
 		old := s.waitStable()
 		out, err := s.Pghactl("switchover", s.Options.Scope, "--leader", old.Name, "--force")
@@ -112,11 +97,12 @@ func TestSwitchover_Variants(t *testing.T) {
 		s.must(old.PowerOff(s.ctx))
 		candidate := s.Others(old)[0]
 		// There is no automatic failover while paused, even after the lease has expired.
-		s.must(s.WaitFor(s.ctx, shortTimeout, "the leader key to disappear", func(ctx context.Context) (bool, string) {
+		expiry := s.Options.TTL + shortTimeout
+		s.must(s.WaitFor(s.ctx, expiry, "the leader key to disappear", func(ctx context.Context) (bool, string) {
 			leader, err := s.Get(ctx, "leader")
 			return err == nil && leader == "", leader
 		}))
-		s.must(s.Holds(s.ctx, s.Options.TTL, "no primary while paused", func(ctx context.Context) (bool, string) {
+		s.must(s.Holds(s.ctx, 2*s.Options.LoopWait, "there is no primary", func(ctx context.Context) (bool, string) {
 			p := s.Primary(ctx)
 			return p == nil, fmt.Sprint(p)
 		}))
@@ -125,9 +111,29 @@ func TestSwitchover_Variants(t *testing.T) {
 		s.Log(resp)
 		s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
 		s.patchVia(candidate, map[string]any{"pause": nil})
-		s.must(old.Start())
-		s.waitStable()
+		s.must(old.PowerOn(s.ctx))
 	})
+	s.step("asynchronous switchovers lose nothing either", func(s *scenario) {
+		s.disableSynchronousMode(s.waitStable())
+		switchOverTwiceUnderLoad(s)
+	})
+}
+
+func switchOverTwiceUnderLoad(s *scenario) {
+	w := s.startWriter(cluster.WriterOptions{})
+	witness := s.startWitness()
+	start := cluster.Mono()
+	for range 2 {
+		old := s.waitStable()
+		candidate := s.Others(old)[0]
+		fault := cluster.Mono()
+		s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK,
+			candidate.Name)
+		s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
+		s.waitWritesOn(w, candidate)
+		s.checkShortOutage(w, fault)
+	}
+	s.verify(noLoss, start, w, witness)
 }
 
 // checkQuery runs `pghactl query` against the leader and a replica. An SQL error is printed as a row, with exit status
@@ -146,7 +152,10 @@ func (s *scenario) checkQuery(leader, replica *cluster.Member) {
 		{[]string{"-c", sql, "-m", replica.Name, "--format", "json"}, `[{"standby": true, "at": "` + replica.Address + `", "n": 7, "none": null}]`},
 		{[]string{"-c", "SELECT nothing"}, "ERROR, SQLSTATE: 42703"},
 	} {
-		out, err := s.Cluster.Run("env", append([]string{"PGPASSWORD=" + password, s.Options.Ctl, "-c", s.CtlConfig(), "query", "-U", login.User.Username()}, c.flags...)...)
+		out, err := s.Cluster.Run("env", append([]string{
+			"PGPASSWORD=" + password, "PGSSLCERT=" + s.ClientCertificate(), "PGSSLKEY=" + s.ClientCertificate(),
+			s.Options.Ctl, "-c", s.CtlConfig(), "query", "-U", login.User.Username(),
+		}, c.flags...)...)
 		if err != nil || !strings.Contains(out, c.want) {
 			s.Errorf("pghactl query %q: %q, %v, want %q", c.flags, out, err, c.want)
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// longTTL is long enough that an event within a third of it cannot have waited for the lease to expire.
+// longTTL is the default TTL. An event within a third of it cannot have waited for the lease to expire.
 const longTTL = 30 * time.Second
 
 // waitVoters waits until the sync key lists n standbys and no change is in progress.
@@ -70,22 +70,8 @@ func (s *scenario) checkQuorumFailover(fault, undo faultFunc) {
 // lease to expire.
 func TestQuorumFailover_Faults(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}
-	o.Network = cluster.Namespaces
-	s := newScenario(t, o)
-	s.step("the primary's node fails", func(s *scenario) {
-		s.checkQuorumFailover((*cluster.Member).PowerOff, (*cluster.Member).PowerOn)
-	})
-	s.step("the primary is isolated completely", func(s *scenario) {
-		s.checkQuorumFailover(cutOff(cluster.FromEveryone), (*cluster.Member).Heal)
-	})
-	s.step("the primary is cut off from its standbys only", func(s *scenario) {
-		s.checkQuorumFailover(cutOff(cluster.FromMembers), (*cluster.Member).Heal)
-	})
-	s.step("the primary's node is frozen and later resumes", func(s *scenario) {
-		s.checkQuorumFailover(func(m *cluster.Member, ctx context.Context) error { return m.Freeze(ctx, cluster.Node) },
-			(*cluster.Member).Thaw)
-	})
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, HAProxy: true})
+	// This step is first because repeated failovers lengthen the failover timeout.
 	s.step("isolating a voter does not cause a failover", func(s *scenario) {
 		s.waitVoters(2)
 		w := s.startWriter(cluster.WriterOptions{})
@@ -99,65 +85,7 @@ func TestQuorumFailover_Faults(t *testing.T) {
 		s.must(voter.Heal(s.ctx))
 		s.verify(noLoss, fault, w, nil)
 	})
-	s.step("manual failover from a hung primary", failoverFromHungServer(noLoss))
-	s.step("switchover under load", func(s *scenario) {
-		s.waitVoters(2)
-		w := s.startWriter(cluster.WriterOptions{})
-		witness := s.startWitness()
-		start := cluster.Mono()
-		for range 2 {
-			old := s.waitStable()
-			s.waitVoters(2)
-			candidate := s.Others(old)[0]
-			fault := cluster.Mono()
-			s.post("/switchover", map[string]any{"leader": old.Name, "candidate": candidate.Name}, http.StatusOK,
-				candidate.Name)
-			s.must(s.WaitRole(s.ctx, candidate, "primary", promoteTimeout))
-			s.waitWritesOn(w, candidate)
-			s.checkShortOutage(w, fault)
-		}
-		s.verify(noLoss, start, w, witness)
-	})
-}
-
-// TestKill_QuorumMode kills the processes on the primary's node, individually and in combination. A surviving agent
-// releases the leader key when its server is down, so the standbys take over without waiting for the failover timeout.
-func TestKill_QuorumMode(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL})
-	for _, kinds := range []cluster.Kind{
-		cluster.Postmaster,
-		cluster.Server,
-		cluster.Agent | cluster.Server,
-		cluster.Fencers,
-		cluster.Agent | cluster.Fencers,
-		cluster.Agent | cluster.Fencers | cluster.Server,
-	} {
-		s.step(fmt.Sprintf("kill -9 of %s", kinds), func(s *scenario) {
-			s.waitVoters(2)
-			w := s.startWriter(cluster.WriterOptions{})
-			witness := s.startWitness()
-			old := s.waitStable()
-			fault := cluster.Mono()
-			s.must(old.Kill9(s.ctx, kinds))
-			if kinds&cluster.Server == 0 {
-				s.must(old.Start())
-			}
-			s.waitWritable(w, old)
-			s.checkShortOutage(w, fault)
-			s.must(old.PowerOn(s.ctx))
-			s.verify(noLoss, fault, w, witness)
-		})
-	}
-}
-
-// TestQuorumFailover_VoterRestart kills a voter's agent while its WAL receiver is frozen. A vote against the leader
-// must survive the restart, but must not block the voter forever.
-func TestQuorumFailover_VoterRestart(t *testing.T) {
-	t.Parallel()
-	o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}
-	o.Network = cluster.Namespaces
-	s := newScenario(t, o)
+	// A vote against the leader must survive the restart, but must not block the voter forever.
 	s.step("a lone voter follows the leader again after its agent restarts", func(s *scenario) {
 		s.waitVoters(2)
 		w := s.startWriter(cluster.WriterOptions{})
@@ -166,7 +94,7 @@ func TestQuorumFailover_VoterRestart(t *testing.T) {
 		lone := s.Others(primary)[0]
 		other := s.Others(primary)[1]
 		// With the other voter down, this one can never reach a quorum.
-		s.must(other.PowerOff(s.ctx))
+		s.killAllButEtcd(other)
 		s.must(primary.Freeze(s.ctx, cluster.Node))
 		s.must(s.WaitFor(s.ctx, shortTimeout, "the voter to detect the loss of the leader", func(ctx context.Context) (bool, string) {
 			resp, err := lone.HTTP(ctx, http.MethodGet, "/patroni", nil)
@@ -179,13 +107,23 @@ func TestQuorumFailover_VoterRestart(t *testing.T) {
 		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
 		s.verify(noLoss, fault, w, nil)
 	})
+	s.step("the primary is isolated completely", func(s *scenario) {
+		s.checkQuorumFailover(cutOff(cluster.FromEveryone), (*cluster.Member).Heal)
+	})
+	s.step("the primary is cut off from its standbys only", func(s *scenario) {
+		s.checkQuorumFailover(cutOff(cluster.FromMembers), (*cluster.Member).Heal)
+	})
+	s.step("the primary's node is frozen and later resumes", func(s *scenario) {
+		s.checkQuorumFailover(func(m *cluster.Member, ctx context.Context) error { return m.Freeze(ctx, cluster.Node) },
+			(*cluster.Member).Thaw)
+	})
 }
 
 // TestSync_SingleStandby checks synchronous mode, in which commits wait for one selected standby.
 func TestSync_SingleStandby(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{HAProxy: true, Mode: cluster.Synchronous, TTL: longTTL}
-	o.DCS["synchronous_mode_strict"] = true
+	o := cluster.Options{HAProxy: true, Mode: cluster.Synchronous}
+	o.DCS = map[string]any{"synchronous_mode_strict": true}
 	s := newScenario(t, o)
 	replaceStandby := func(what string, leave, back func(*cluster.Member)) {
 		s.step("the synchronous standby "+what+" and is replaced", func(s *scenario) {
@@ -242,9 +180,7 @@ func TestSync_SingleStandby(t *testing.T) {
 		w := s.startWriter(cluster.WriterOptions{})
 		primary := s.waitStable()
 		fault := cluster.Mono()
-		for _, m := range s.Others(primary) {
-			s.must(m.PowerOff(s.ctx))
-		}
+		s.killAllButEtcd(s.Others(primary)...)
 		gone := cluster.Mono()
 		s.must(s.Holds(s.ctx, s.Options.TTL/6, "no commit is acknowledged", func(context.Context) (bool, string) {
 			acks := w.Ledger.Acks()
@@ -264,33 +200,27 @@ func TestSync_SingleStandby(t *testing.T) {
 // continue without standbys when the mode is not strict.
 func TestSync_ModeChangesUnderLoad(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, TTL: longTTL})
-	s.step("off, quorum, on, off: no write fails", func(s *scenario) {
+	s := newScenario(t, cluster.Options{HAProxy: true})
+	s.step("quorum, on, off, quorum: no write fails", func(s *scenario) {
 		primary := s.waitStable()
 		w := s.startWriter(cluster.WriterOptions{DSN: primary.DSN(), ConnectTimeout: shortTimeout, StatementTimeout: shortTimeout})
 		begin := cluster.Mono()
-		s.patch(map[string]any{"synchronous_mode": "quorum"})
-		s.waitVoters(2)
 		s.patch(map[string]any{"synchronous_node_count": 2})
 		s.waitSyncNames(primary, "ANY 2")
 		s.patch(map[string]any{"synchronous_node_count": nil})
 		s.waitSyncNames(primary, "ANY 1")
 		s.patch(map[string]any{"synchronous_mode": true})
 		s.waitVoters(1)
-		s.patch(map[string]any{"synchronous_mode": false})
-		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the sync key to be removed", func(ctx context.Context) (bool, string) {
-			text, err := s.Get(ctx, "sync")
-			return err == nil && text == "", fmt.Sprint(text, err)
-		}))
-		s.waitSyncNames(primary, "")
+		s.disableSynchronousMode(primary)
+		s.patch(map[string]any{"synchronous_mode": "quorum"})
+		s.Options.Mode = cluster.Quorum
+		s.waitVoters(2)
 		s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
 		s.checkSameServer(w, begin)
 		s.checkNoFailedWrites(w)
 		s.verify(noLoss, begin, w, nil)
 	})
 	s.step("non-strict: a synchronous standby announces its shutdown", func(s *scenario) {
-		s.patch(map[string]any{"synchronous_mode": "quorum"})
-		s.waitVoters(2)
 		w := s.startWriter(cluster.WriterOptions{})
 		leaving := s.standby()
 		fault := cluster.Mono()
@@ -309,9 +239,7 @@ func TestSync_ModeChangesUnderLoad(t *testing.T) {
 		w := s.startWriter(cluster.WriterOptions{})
 		primary := s.waitStable()
 		fault := cluster.Mono()
-		for _, m := range s.Others(primary) {
-			s.must(m.PowerOff(s.ctx))
-		}
+		s.killAllButEtcd(s.Others(primary)...)
 		s.waitSyncNames(primary, "")
 		s.must(w.WaitAcks(s.ctx, 20, shortTimeout))
 		s.checkShortOutage(w, fault)
@@ -321,6 +249,18 @@ func TestSync_ModeChangesUnderLoad(t *testing.T) {
 		s.waitVoters(2)
 		s.verify(noLoss, fault, w, nil)
 	})
+}
+
+// disableSynchronousMode makes a running cluster asynchronous.
+func (s *scenario) disableSynchronousMode(primary *cluster.Member) {
+	s.Helper()
+	s.patch(map[string]any{"synchronous_mode": false})
+	s.Options.Mode = cluster.Asynchronous
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the sync key to be removed", func(ctx context.Context) (bool, string) {
+		text, err := s.Get(ctx, "sync")
+		return err == nil && text == "", fmt.Sprint(text, err)
+	}))
+	s.waitSyncNames(primary, "")
 }
 
 // waitSyncNames waits until the primary's synchronous_standby_names starts with prefix. An empty prefix requires an
@@ -338,7 +278,8 @@ func (s *scenario) waitSyncNames(primary *cluster.Member, prefix string) {
 func TestFailsafe_EtcdOutage(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
-		Network: cluster.Namespaces, HAProxy: true, TTL: 7 * time.Second, DCS: map[string]any{"failsafe_mode": true},
+		Network: cluster.Namespaces, HAProxy: true,
+		TTL: 7 * time.Second, // the outages last for several leases
 	})
 	s.step("the store is down for several TTLs and all members are reachable", func(s *scenario) {
 		s.waitFailsafeMembers(len(s.Members))
@@ -363,10 +304,10 @@ func TestFailsafe_EtcdOutage(t *testing.T) {
 		witness := s.startWitness()
 		primary := s.waitStable()
 		missing := s.Others(primary)[0]
-		s.must(missing.Partition(s.ctx, cluster.FromEveryone))
 		fault := cluster.Mono()
 		_, err := s.Etcd.KillMajority(s.ctx)
 		s.must(err)
+		s.must(missing.Partition(s.ctx, cluster.FromEveryone))
 		gone := cluster.Mono()
 		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the primary to step down", func(ctx context.Context) (bool, string) {
 			code := primary.Code(ctx, "/primary")
@@ -400,7 +341,7 @@ func (s *scenario) waitFailsafeMembers(n int) {
 // caught up. Crash recovery makes commits visible that were still waiting for confirmation.
 func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL})
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	s.patch(map[string]any{"synchronous_mode_strict": true})
 	s.waitVoters(2)
 	primary := s.waitStable()
@@ -439,7 +380,7 @@ func TestSync_RestartedPrimaryHidesUnconfirmedCommits(t *testing.T) {
 // standby.
 func TestFencer_StaleDeadlineSparesStandby(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL})
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	s.waitVoters(2)
 	old := s.waitStable()
 	s.must(old.PowerOff(s.ctx))

@@ -39,7 +39,8 @@ func (s *scenario) waitProblem(m *cluster.Member, want string) {
 // count as confirmations from that member.
 func TestSync_UnknownStandbyWithMemberName(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Synchronous, TTL: 0})
+	// With a single synchronous standby, no other member confirms the commits.
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Synchronous})
 	s.step("a commit confirmed only by the unknown standby is not acknowledged", func(s *scenario) {
 		s.waitVoters(1)
 		primary, voter := s.waitStable(), s.syncStandby()
@@ -52,7 +53,7 @@ func TestSync_UnknownStandbyWithMemberName(t *testing.T) {
 		}
 		w := s.startWriter(cluster.WriterOptions{})
 		fault := cluster.Mono()
-		s.must(voter.PowerOff(s.ctx))
+		s.killAllButEtcd(voter)
 		s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
 		s.must(primary.PowerOff(s.ctx))
 		s.must(voter.PowerOn(s.ctx))

@@ -99,9 +99,7 @@ func TestUpgrade_FencerReplacedOnRestart(t *testing.T) {
 	t.Parallel()
 	program := install(t)
 	before := program.put("1")
-	o := cluster.Options{HAProxy: true}
-	o.Agent = program.path
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{HAProxy: true, Agent: program.path})
 	var after string
 	s.step("the agents are upgraded", func(s *scenario) {
 		primary := s.waitStable()

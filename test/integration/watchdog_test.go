@@ -44,10 +44,13 @@ func TestWatchdog_RequiredForLeadership(t *testing.T) {
 		return pipe
 	}
 	device("a")
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 5 * time.Second, Config: func(name string, config map[string]any) {
+	// b must be the only candidate. With two members, the failover waits for the lease.
+	o := cluster.Options{Names: []string{"a", "b"}, TTL: 5 * time.Second}
+	o.Config = func(name string, config map[string]any) {
 		config["watchdog"] = map[string]any{"mode": "required", "driver": "testing", "device": filepath.Join(dir, name)}
-		config["pgha"] = map[string]any{"heartbeat_log": true}
-	}})
+		cluster.Section(config, "pgha")["heartbeat_log"] = true
+	}
+	s := newScenario(t, o)
 	primary := s.waitStable()
 	if primary.Name != "a" {
 		t.Fatalf("%s is the leader without a watchdog device", primary.Name)
@@ -60,7 +63,7 @@ func TestWatchdog_RequiredForLeadership(t *testing.T) {
 	}
 	heartbeat(primary, "no action. I am (a), the leader with the lock")
 	heartbeat(b, "no action. I am (b), a secondary, and following a leader (a)")
-	s.must(primary.PowerOff(s.ctx))
+	s.killAllButEtcd(primary)
 	s.waitProblem(b, "watchdog.mode: required")
 	if code := b.Code(s.ctx, "/primary"); code == 200 {
 		t.Fatal("b is the leader without a watchdog device")

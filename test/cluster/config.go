@@ -194,7 +194,7 @@ func (c *Cluster) configureDynamic(dcs map[string]any) {
 	dcs["loop_wait"] = int(o.LoopWait.Seconds())
 	dcs["retry_timeout"] = int(o.RetryTimeout.Seconds())
 	if o.NoFailsafe {
-		delete(dcs, "failsafe_mode")
+		dcs["failsafe_mode"] = false // the bootstrap would turn it on if it were missing
 	}
 	parameters := Section(dcs, "postgresql", "parameters")
 	maps.Copy(parameters, map[string]any{

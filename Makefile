@@ -11,8 +11,9 @@ MAKEFLAGS += --no-print-directory --no-builtin-rules
 # Root's PATH often lacks Go and the sbin directories.
 export PATH := $(PATH):/usr/local/go/bin:/usr/local/sbin:/usr/sbin:/sbin
 
-# The build, the tests and the linter use the same flags, so that they share the build cache.
-export GOFLAGS := -trimpath -buildvcs=false -ldflags=-w
+# The build, the tests and the linter use the same flags, so that they share the build cache. The linter runs vet;
+# in go test, vet would also analyze every dependency.
+export GOFLAGS := -trimpath -buildvcs=false -ldflags=-w -vet=off
 export CGO_ENABLED := 0
 
 # STACK=bookworm, trixie or testing runs a target with the programs of that Debian release, in a cached root (see
@@ -20,8 +21,8 @@ export CGO_ENABLED := 0
 # PostgreSQL, or the newest Patroni, do not install them on the host.
 NAME := patroni
 GOALS := $(patsubst bench,bench/$(NAME),$(MAKECMDGOALS))
-HOST_TARGETS := image-test package-test kube kube-smoke bench/kube release-check help
-SEVERAL_VERSIONS := versions upgrade-test minor-upgrade ci-current soak soak-checks bench/patroni bench/upgrade bench/reuse \
+HOST_TARGETS := image-main image-test package-main package-test kube-main kube bench/kube release-check nightly help
+SEVERAL_VERSIONS := versions upgrade-test minor-upgrade soak soak-checks bench/patroni bench/upgrade bench/reuse \
 	bench/disturbances bench/idle
 STACK ?= $(or $(PGHA_STACK),$(if $(filter $(SEVERAL_VERSIONS),$(GOALS)),testing))
 ROOT_GOALS := $(filter-out $(HOST_TARGETS),$(GOALS))
@@ -34,7 +35,7 @@ $(MAKECMDGOALS):
 
 else
 
-VERSION := $(shell tools/version.sh)
+VERSION := $(or $(PGHA_BUILD_VERSION),$(shell tools/version.sh))
 COMMANDS := pgha-agent pgha-fencer pghactl
 
 LINT := go tool -modfile=tools/go.mod golangci-lint
@@ -45,7 +46,7 @@ STAGE := tools/stage.sh
 RACE_PKGS ?= ./internal/dcs/etcd ./internal/fencer/... ./internal/feature/backup/... ./internal/election ./internal/agent/... \
 	./internal/member ./internal/restapi/... ./internal/feature ./internal/config/... ./internal/dcs \
 	./internal/dcs/memory/... ./internal/dcs/document ./internal/feature/pooler ./internal/feature/ui
-# The unit tests of these packages take minutes, mostly with real servers. `make ci` runs them and `make test` does not.
+# The unit tests of these packages take minutes, mostly with real servers. .ci/run runs them and `make test` does not.
 # go test starts packages in the order given, so list the slowest first.
 SLOW_PKGS := ./internal/postgres ./internal/dcs/etcd ./internal/fencer/daemon ./internal/dcs/etcdserver \
 	./internal/feature/backup/repo ./test/model ./test/cluster
@@ -68,11 +69,11 @@ export RAPID_SEED := $(or $(FIRST),0)
 CHECKS ?= 50000
 FUZZTIME ?= 30s
 STATES ?= 1000000
-# The lists in test/integration assign tests to gates: main.txt to `make test`, current.txt to `make ci-current`, and
-# long.txt to `make release-check`. `make ci` runs the other tests that have only the build tag "integration".
-test-list = $(shell grep -o '^Test[A-Za-z0-9_]*' test/integration/$(1).txt | paste -sd '|')
-MAIN := $(call test-list,main)
-LONG := $(call test-list,long)
+# The lists in test/integration assign tests to gates: main.txt to `make test`, and long.txt to `make release-check`.
+# .ci/run runs the other tests that have only the build tag "integration".
+test-list = $(shell grep -o '^Test[A-Za-z0-9_]*' $(1) | paste -sd '|')
+MAIN = $(call test-list,test/integration/main.txt)
+LONG = $(call test-list,test/integration/long.txt)
 # PG=19 selects a major version of PostgreSQL. The default is that of the system or the STACK.
 PG ?=
 ifneq ($(and $(ROOT_GOALS),$(PG)$(PGHA_STACK)),)
@@ -85,10 +86,12 @@ MODE ?= quorum
 STORE ?= etcd
 CHAOS_ARGS ?=
 DEMO_ARGS ?=
-TEST_ARGS ?=
+# ONLY selects one test by its name, or several by the path of a list.
+ONLY ?=
+TEST_ARGS ?= $(if $(ONLY),-run '^($(if $(filter %.txt,$(ONLY)),$(call test-list,$(ONLY)),$(ONLY)))$$')
 
 # The other targets are parts of the gates. test/stages.txt lists them.
-HELP_GROUPS := 'Try it:demo demo-restore' 'Build:build dist docs gen fmt clean' 'Gates:test release-check' \
+HELP_GROUPS := 'Try it:demo demo-restore' 'Build:build dist docs gen fmt clean' 'Gates:test release-check nightly' \
 	'Test one area:unit lint sim integration backups upgrade-test image-test kube' 'Run by hand:chaos soak bench'
 
 .PHONY: help
@@ -104,7 +107,7 @@ help:
 	@printf '  %-15s %s\n' STACK 'Use the programs of Debian bookworm, trixie or testing, in a cached root' \
 		PG 'Use this major version of PostgreSQL: make backups STACK=testing PG=19' \
 		TEST_ARGS "Pass flags to go test: make integration TEST_ARGS='-run TestKill'"
-	@printf '\nTests and demos need root. The third gate is .ci/run; see CONTRIBUTING.md.\n'
+	@printf '\nTests and demos need root. The fourth gate is .ci/run; see CONTRIBUTING.md.\n'
 
 .PHONY: deps
 deps: ## Install the missing system packages (Debian or Ubuntu, as root)
@@ -130,33 +133,35 @@ dumps: build-dump ## Test logical dumps with emulators of S3, Google Cloud Stora
 	@azurite=$$(tools/azurite.sh); PATH=$$azurite:$$PATH $(STAGE) dumps go test $(DUMP_MODULE) -count=1 -timeout 20m .
 
 .PHONY: test
-test: deps build unit-and-sim integration-main ## Fast unit tests, a short simulation and the main scenarios; under 10 minutes
+test: ## Fast unit tests, a short simulation and the main scenarios; under 10 minutes
+	@tools/summary.sh $(MAKE) deps build unit-and-sim integration-main
 
 # The unit tests often wait for servers, so the simulation runs concurrently at the lowest priority.
 .PHONY: unit-and-sim
 unit-and-sim:
-	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim SEEDS=100 LONG_RUNS=0 TEST_ARGS='-run "TestFreshSeeds|TestScenarios|TestDisturbances"' >"$$log" 2>&1 & \
+	@log=$$(mktemp); trap 'rm -f "$$log"' EXIT; nice -n 19 $(MAKE) sim-short >"$$log" 2>&1 & \
 	status=0; $(MAKE) unit-fast || status=$$?; wait $$! || status=$$?; cat "$$log"; exit $$status
 
-# .ci/run calls this target and ci-current after `make test`.
+# .ci/run calls this target. It usually runs on a new machine, so a test with a long setup belongs in test/stages.txt.
 .PHONY: ci
-ci: unit-slow static race sim chart monitoring notifications ui-test stores operator-test integration-rest
+ci: test static chart unit-slow sim-ci integration-rest
 
 .PHONY: static
 static: tidy-check check-gen lint lint-workflows docs
 
-.PHONY: ci-current
-ci-current: build ## Test one restore, major upgrade, pooled switchover and mixed cluster on the newest programs
-	@tools/deps.sh interop >/dev/null
-	@tools/postgres.sh --install 18 19 >/dev/null
-	@export PGHA_VERSIONS=/usr/lib/postgresql; $(INTEGRATION) -tags 'integration backups interop upgrades' -parallel 2 \
-		-run '^($(call test-list,current))$$' $(TEST_ARGS) ./test/integration
-
-# make release-check STAGES='backups-* kube' runs only those stages, even if they have passed.
+# STAGES='backups-* soak' runs only those stages, even if they have passed. The stages build the programs without the
+# commit in their version, so that go build links them again only if their sources change.
 STAGES ?=
+GATE = set -f; PGHA_BUILD_VERSION=$(firstword $(subst +, ,$(VERSION))) PATRONI_REPO='$(abspath $(PATRONI_REPO))' \
+	tools/gate.sh
+
 .PHONY: release-check
-release-check: ## Every test, on the oldest and the newest versions; takes hours, and resumes
-	@set -f; PATRONI_REPO='$(abspath $(PATRONI_REPO))' tools/release-check.sh $(STAGES)
+release-check: ## The stages that a release must pass; under 150 minutes, and resumes
+	@$(GATE) release $(STAGES)
+
+.PHONY: nightly
+nightly: ## Long random searches and all other tests, oldest result first; takes hours
+	@$(GATE) nightly $(STAGES)
 
 .PHONY: programs
 programs: deps ## Print the versions of the programs that the tests use
@@ -179,16 +184,18 @@ tidy-check: ## Fail if go.mod or go.sum is not tidy
 fmt: ## Format all Go code
 	@$(LINT) fmt
 
-.PHONY: fix
-fix: ## Apply the linter's automatic fixes
-	@$(LINT) run --fix ./...
-
 .PHONY: lint
 lint: ## Run golangci-lint, including the format check
 	@$(STAGE) lint $(LINT) run ./...
 
-# `make lint` runs vet. In go test, it would also analyze every dependency when the build cache is empty.
-UNIT = $(IN_MEMORY) $(STAGE) $@ go test -vet=off -p 4 -parallel 3 -timeout 8m $(TEST_ARGS)
+.PHONY: vet-modules
+vet-modules: ## Run go vet on the modules that the linter does not cover
+	@$(STAGE) vet-dump go vet $(DUMP_MODULE) .
+	@$(STAGE) vet-chart go vet -C deploy/helm -tags kube .
+	@$(STAGE) vet-dashboards go vet -C deploy/grafana .
+	@$(STAGE) vet-browser go vet -C test/browser .
+
+UNIT = $(IN_MEMORY) $(STAGE) $@ go test -p 4 -parallel 3 -timeout 8m $(TEST_ARGS)
 
 .PHONY: unit
 unit: deps ## Run all unit tests
@@ -199,8 +206,8 @@ unit-fast:
 	@$(UNIT) $(filter-out $(SLOW_PKGS),$(patsubst $(shell go list -m)/%,./%,$(shell go list -e $(UNIT_PKGS))))
 
 .PHONY: unit-slow
-unit-slow: # leaves out the packages that `make race` runs
-	@$(UNIT) $(filter-out $(subst ...,%,$(RACE_PKGS)),$(SLOW_PKGS))
+unit-slow:
+	@$(UNIT) $(SLOW_PKGS)
 
 # deploy/helm is a separate module, so that the Kubernetes API types do not become dependencies of pgha.
 .PHONY: chart
@@ -217,12 +224,23 @@ operator-test: deps ## Test the operator against a real API server; needs microm
 
 .PHONY: race
 race: deps ## Run the tests of RACE_PKGS with the race detector
-	@$(IN_MEMORY) CGO_ENABLED=1 $(STAGE) race go test -vet=off -race -parallel 3 -timeout 20m $(TEST_ARGS) $(RACE_PKGS)
+	@$(IN_MEMORY) CGO_ENABLED=1 $(STAGE) race go test -race -parallel 3 -timeout 20m $(TEST_ARGS) $(RACE_PKGS)
+
+# $(call simulate,SEEDS,LONG_RUNS). Without -v, the statistics are printed only if a test fails.
+simulate = PGHA_SIM_SEEDS='$(1)' PGHA_SIM_LONG_RUNS='$(2)' PGHA_SIM_SEED='$(SEED)' PGHA_SIM_FIRST='$(FIRST)' \
+	$(STAGE) $@ go test -count=1 -timeout 24h
+
+.PHONY: sim-short
+sim-short:
+	@$(call simulate,100,0) -run 'TestFreshSeeds|TestScenarios|TestDisturbances' $(SIM_PKGS)
+
+.PHONY: sim-ci
+sim-ci:
+	@$(call simulate,200,1) $(SIM_PKGS)
 
 .PHONY: sim
 sim: ## Simulate whole clusters: the corpus and SEEDS=1000 new seeds, or one SEED
-	@PGHA_SIM_SEEDS='$(SEEDS)' PGHA_SIM_LONG_RUNS='$(LONG_RUNS)' PGHA_SIM_SEED='$(SEED)' PGHA_SIM_FIRST='$(FIRST)' \
-		$(STAGE) sim go test -vet=off -v -count=1 -timeout 24h $(if $(SEED),-run TestReplay_PrintsTrace) $(TEST_ARGS) $(SIM_PKGS) | \
+	@$(call simulate,$(SEEDS),$(LONG_RUNS)) -v $(if $(SEED),-run TestReplay_PrintsTrace) $(TEST_ARGS) $(SIM_PKGS) | \
 		grep --line-buffered -Ev '^(=== (RUN|PAUSE|CONT|NAME)| *--- PASS|    [a-z]*_test\.go:[0-9]+: seed [0-9]+: [IL][-0-9])'
 
 .PHONY: check-model
@@ -231,7 +249,7 @@ check-model: ## Run the model checker, with up to STATES states per configuratio
 
 # Test clusters mostly wait, so more of them run at once than there are CPUs. The chaos tests run alone (-p 1), because
 # their clients keep up their load on a slow machine.
-INTEGRATION = $(IN_MEMORY) $(STAGE) --last $@ go test -vet=off -tags integration -count=1 -p 1 -parallel 5 -timeout 90m
+INTEGRATION = $(IN_MEMORY) $(STAGE) $@ go test -tags integration -count=1 -p 1 -parallel 5 -timeout 90m
 INTEGRATION_PKGS := ./test/chaos ./test/integration
 # These integration tests are beside the unit tests of their packages.
 IN_PACKAGES := TestCommands_WithRealEtcd|TestHAProxy_FollowsHealthChecks
@@ -240,14 +258,16 @@ IN_PACKAGES := TestCommands_WithRealEtcd|TestHAProxy_FollowsHealthChecks
 integration-main: deps build
 	@$(INTEGRATION) -run '^($(MAIN))$$' $(TEST_ARGS) ./test/integration
 
-.PHONY: integration-rest
-integration-rest: deps build
+.PHONY: integration-packages
+integration-packages: deps build
 	@$(INTEGRATION) -run '^($(IN_PACKAGES))$$' $(TEST_ARGS) ./internal/command/ctlcmd ./internal/restapi
+
+.PHONY: integration-rest
+integration-rest: integration-packages
 	@$(INTEGRATION) -skip '^($(MAIN)|$(LONG))$$' $(TEST_ARGS) $(INTEGRATION_PKGS)
 
 .PHONY: integration
-integration: deps build ## Test real clusters with PostgreSQL, etcd, HAProxy and PgBouncer
-	@$(INTEGRATION) -run '^($(IN_PACKAGES))$$' $(TEST_ARGS) ./internal/command/ctlcmd ./internal/restapi
+integration: integration-packages ## Test real clusters with PostgreSQL, etcd, HAProxy and PgBouncer
 	@$(INTEGRATION) $(TEST_ARGS) $(INTEGRATION_PKGS)
 
 # make interop PATRONI_REPO=/src/patroni uses that clone instead of Debian's Patroni.
@@ -255,12 +275,12 @@ PATRONI_REPO ?=
 .PHONY: interop
 interop: build ## Test mixed clusters and migration with Patroni, and backups with Barman and pgBackRest
 	@tools/deps.sh interop
-	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) --last interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
+	@PATRONI_REPO='$(PATRONI_REPO)' $(STAGE) interop go test -tags 'integration interop' -count=1 -timeout 40m -run '^Test(Patroni|Barman|PgBackRest)_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: backups
-backups: build dumps ## Test backups, restores and dumps; needs micromamba or weed
+backups: build build-dump ## Test backups, restores and dumps; needs micromamba or weed
 	@tools/deps.sh
-	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) --last backups \
+	@weed=$$(tools/seaweedfs.sh); $(IN_MEMORY) PGHA_WEED=$$weed $(STAGE) backups \
 		go test -tags 'integration backups' -count=1 -parallel 3 -timeout 60m -run '^TestBackup_' $(TEST_ARGS) ./test/integration
 
 # Provides the servers of the consensus stores other than etcd.
@@ -271,12 +291,16 @@ stores: build ## Test ZooKeeper and the Kubernetes API as consensus stores; need
 	@$(OTHER_STORES) $(IN_MEMORY) $(STAGE) stores go test -tags stores -count=1 -timeout 20m $(TEST_ARGS) ./test/stores
 
 # The scenarios that must pass on every consensus store.
-STORE_SCENARIOS := $(call test-list,stores)
+STORE_SCENARIOS = $(call test-list,test/integration/stores.txt)
 
 .PHONY: store-scenarios
 store-scenarios: build ## Run the kill, freeze, partition and switchover scenarios on STORE zookeeper or kubernetes
 	@[ '$(STORE)' != etcd ] || { echo 'set STORE=kubernetes or STORE=zookeeper; make integration uses etcd' >&2; exit 2; }
 	@$(OTHER_STORES) export PGHA_TEST_STORE=$(STORE); $(INTEGRATION) -parallel 3 -run '^($(STORE_SCENARIOS))$$' $(TEST_ARGS) ./test/integration
+
+.PHONY: store-migration
+store-migration: build ## Test the migration from Patroni on STORE zookeeper or kubernetes
+	@tools/deps.sh interop >/dev/null
 	@$(OTHER_STORES) $(INTEGRATION) -tags 'integration interop stores' -run '^TestStores_/$(STORE)' $(TEST_ARGS) ./test/integration
 
 .PHONY: monitoring
@@ -290,34 +314,42 @@ monitoring: build ## Test the alerts and dashboards with promtool, and with a re
 versions: build ## Test failover with each PostgreSQL version from 14 to 19
 	@tools/deps.sh
 	@tools/postgres.sh --install 14 15 16 17 18 19 >/dev/null
-	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) --last versions \
+	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) versions \
 		go test -tags 'integration interop' -count=1 -timeout 40m -run '^TestVersions_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: minor-upgrade
 minor-upgrade: deps build ## Test a rolling upgrade from PostgreSQL 17.9 to 17.10 under load; needs micromamba
-	@bins=$$(tools/postgres.sh --install 17.9 17.10); $(IN_MEMORY) PGHA_MINORS="$${bins//\/bin/}" $(STAGE) --last minor-upgrade \
+	@bins=$$(tools/postgres.sh --install 17.9 17.10); $(IN_MEMORY) PGHA_MINORS="$${bins//\/bin/}" $(STAGE) minor-upgrade \
 		go test -tags 'integration interop' -count=1 -timeout 15m -run '^TestMinorUpgrade_' -v $(TEST_ARGS) ./test/integration
 
 .PHONY: upgrade-test
 upgrade-test: build ## Test major upgrades, interrupted at every step; needs micromamba
 	@tools/deps.sh upgrade
 	@tools/postgres.sh --install 14 15 18 19 >/dev/null
-	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) --last upgrade-test \
+	@$(IN_MEMORY) PGHA_VERSIONS=/usr/lib/postgresql $(STAGE) upgrade-test \
 		go test -tags 'integration upgrades' -count=1 -parallel 2 -timeout 40m -run '^TestMajorUpgrade_' -v $(TEST_ARGS) ./test/integration
 
 # make acceptance PATRONI_REPO=DIR FEATURES='recovery standby_cluster' JOBS=2
 .PHONY: acceptance
 acceptance: build ## Run Patroni's acceptance tests from the clone at PATRONI_REPO against pgha
 	@tools/deps.sh acceptance
-	@PATRONI_REPO='$(PATRONI_REPO)' FEATURES='$(FEATURES)' JOBS='$(JOBS)' SLOW='$(SLOW)' $(STAGE) --last acceptance test/acceptance/run
+	@PATRONI_REPO='$(PATRONI_REPO)' FEATURES='$(FEATURES)' JOBS='$(JOBS)' SLOW='$(SLOW)' $(STAGE) acceptance test/acceptance/run
 
-.PHONY: image-test
-image-test: ## Build the container image with podman, and test it alone and as a cluster
+CONTAINER_TEST = eval "$$(tools/image.sh env)"; $(STAGE) $@ go test -tags image -count=1 -timeout 60m -v
+
+.PHONY: image
+image:
 	@tools/deps.sh image
 	@$(STAGE) image tools/image.sh
+
+.PHONY: image-main
+image-main: image
+	@$(CONTAINER_TEST) -parallel 4 -skip TestImage_ExtensionsSurviveFailover $(TEST_ARGS) ./test/image
+
+.PHONY: image-test
+image-test: image ## Build the container image with podman, and test it alone and as a cluster
 	@$(STAGE) image-extensions tools/image.sh extensions
-	@eval "$$(tools/image.sh env)"; \
-	$(STAGE) --last image-test go test -tags image -count=1 -parallel 4 -timeout 30m -v $(TEST_ARGS) ./test/image
+	@$(CONTAINER_TEST) -parallel 4 $(TEST_ARGS) ./test/image
 
 # These targets start a Kubernetes cluster on this machine (tools/kube.sh), run tests on it and remove it.
 KUBE_TEST = go test -C deploy/helm -tags kube -exec '$(CURDIR)/tools/kube.sh run' -count=1 -v
@@ -327,21 +359,23 @@ kube-image:
 	@tools/deps.sh kube
 	@$(STAGE) image tools/image.sh
 
-# More than two releases at a time saturate two cores, and HAProxy's health checks then time out.
-.PHONY: kube
-kube: kube-image ## Install, upgrade and break the Helm chart on a real Kubernetes; needs micromamba
+.PHONY: kube-setup
+kube-setup: kube-image
 	@tools/deps.sh monitoring >/dev/null
 	@tools/seaweedfs.sh >/dev/null
-	@$(STAGE) image-major tools/image.sh major
 	@$(STAGE) image-operator tools/image.sh operator
-	@$(STAGE) image-patroni tools/image.sh patroni
-	@$(STAGE) --last kube $(KUBE_TEST) -parallel 2 -timeout 90m -run '^TestKube' $(TEST_ARGS) .
 
-# The image is built without pgha-dump, which this test does not use.
-.PHONY: kube-smoke
-kube-smoke: export WITH_DUMP := no
-kube-smoke: kube-image ## Install the Helm chart on a real Kubernetes and fail over once
-	@$(STAGE) --last kube-smoke $(KUBE_TEST) -timeout 20m -run '^TestSmoke$$' $(TEST_ARGS) .
+# More than two releases at a time saturate two cores, and HAProxy's health checks then time out.
+.PHONY: kube-main
+kube-main: kube-setup
+	@$(STAGE) kube-main $(KUBE_TEST) -parallel 2 -timeout 45m \
+		-run '^(TestSmoke|$(call test-list,deploy/helm/release.txt))$$' $(TEST_ARGS) .
+
+.PHONY: kube
+kube: kube-setup ## Install, upgrade and break the Helm chart on a real Kubernetes; needs micromamba
+	@$(STAGE) image-major tools/image.sh major
+	@$(STAGE) image-patroni tools/image.sh patroni
+	@$(STAGE) kube $(KUBE_TEST) -parallel 2 -timeout 3h -run '^TestKube' $(TEST_ARGS) .
 
 # test/browser is a separate module, so that chromedp does not become a dependency of pgha.
 BROWSER_TEST = go test -C test/browser -count=1 -timeout 15m
@@ -349,7 +383,7 @@ BROWSER_TEST = go test -C test/browser -count=1 -timeout 15m
 .PHONY: ui-test
 ui-test: build ## Test the web UI in Chromium against a real cluster, and check its accessibility
 	@tools/deps.sh ui
-	@axe=$$(tools/axe.sh); $(IN_MEMORY) PGHA_AXE=$$axe PGHA_BIN=$(CURDIR)/bin $(STAGE) --last ui-test $(BROWSER_TEST) $(TEST_ARGS) .
+	@axe=$$(tools/axe.sh); $(IN_MEMORY) PGHA_AXE=$$axe PGHA_BIN=$(CURDIR)/bin $(STAGE) ui-test $(BROWSER_TEST) $(TEST_ARGS) .
 
 .PHONY: screenshots
 screenshots: build ## Take the screenshots of the web UI in docs/images from a real cluster
@@ -358,7 +392,7 @@ screenshots: build ## Take the screenshots of the web UI in docs/images from a r
 
 include test/bench.mk
 
-CHAOS = $(if $(filter-out etcd,$(STORE)),$(OTHER_STORES)) $(STAGE) --last $@ \
+CHAOS = $(if $(filter-out etcd,$(STORE)),$(OTHER_STORES)) $(STAGE) $@ \
 	go run ./test/chaos -minutes $(MINUTES) -store $(STORE) $(if $(SEED),-seed $(SEED)) $(CHAOS_ARGS)
 
 .PHONY: chaos
@@ -434,16 +468,22 @@ dist: VERSION = $(shell tools/version.sh --release)
 dist: ## Build packages, archives, SBOMs and checksums for ARCHES in dist/
 	@VERSION='$(VERSION)' ARCHES='$(ARCHES)' $(STAGE) dist tools/dist.sh
 
-.PHONY: package-test
-package-test: ## Follow the quick start with the .deb on three systemd containers; fail over, restore, upgrade
+.PHONY: package-setup
+package-setup:
 	@tools/deps.sh image
 	@$(STAGE) host-image tools/image.sh host
-	@$(STAGE) client-image env STACK= tools/image.sh client
 	@export ARCHES=$$(go env GOHOSTARCH) FORMATS=deb; \
 	VERSION=0.0.1 $(STAGE) old-package tools/dist.sh dist/package-test/old; \
 	VERSION=0.0.2 $(STAGE) new-package tools/dist.sh dist/package-test/new
-	@eval "$$(tools/image.sh env)"; \
-	$(STAGE) --last package-test go test -tags image -count=1 -timeout 60m -v $(TEST_ARGS) ./test/packaging
+
+.PHONY: package-main
+package-main: package-setup
+	@$(CONTAINER_TEST) -run TestPackage_QuickStartUpgradeFailoverAndPurge $(TEST_ARGS) ./test/packaging
+
+.PHONY: package-test
+package-test: package-setup ## Follow the guides with the .deb on three systemd containers
+	@$(STAGE) client-image env STACK= tools/image.sh client
+	@$(CONTAINER_TEST) $(TEST_ARGS) ./test/packaging
 
 .PHONY: lint-workflows
 lint-workflows: ## Check the GitHub workflows with actionlint

@@ -1,7 +1,7 @@
 # The benchmarks: make bench NAME=restore. The Makefile includes this file. Run them as root on an idle machine.
 
 BENCH_ARGS ?=
-BENCH_TEST = go test -vet=off -count=1 -timeout 60m -v $(TEST_ARGS)
+BENCH_TEST = go test -count=1 -timeout 60m -v $(TEST_ARGS)
 BENCHMARKS := $(shell sed -n 's|^bench/\([a-z-]*\):.*|\1|p' test/bench.mk)
 
 .PHONY: bench $(addprefix bench/,$(BENCHMARKS))
@@ -14,25 +14,25 @@ endif
 
 bench/patroni: build ## Outages and idle cost against Patroni; resumes, and updates docs/performance.md and the README
 	@tools/deps.sh interop >/dev/null
-	@$(STAGE) --last bench go run ./test/bench $(BENCH_ARGS)
+	@$(STAGE) bench go run ./test/bench $(BENCH_ARGS)
 
 # The disks are in memory, so that the clusters do not wait for each other's flushes.
 bench/disturbances: build ## Pauses, cuts, stalls and crashes against Patroni; resumes, and updates docs/performance.md
 	@tools/deps.sh interop >/dev/null
-	@$(STAGE) --last bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -disturbances -n 3 $(BENCH_ARGS)
+	@$(STAGE) bench go run -exec 'env TMPDIR=/dev/shm' ./test/bench -disturbances -n 3 $(BENCH_ARGS)
 
 bench/idle: build ## Only the idle cost against Patroni; updates docs/performance.md
 	@tools/deps.sh interop >/dev/null
-	@$(STAGE) --last bench go run ./test/bench -idle-only $(BENCH_ARGS)
+	@$(STAGE) bench go run ./test/bench -idle-only $(BENCH_ARGS)
 
 bench/tls: deps build ## Switchover and quorum failover with and without TLS
-	@$(STAGE) --last bench go run ./test/bench -compare-tls $(BENCH_ARGS)
+	@$(STAGE) bench go run ./test/bench -compare-tls $(BENCH_ARGS)
 
 bench/stores: build ## Outages and idle cost on etcd, the Kubernetes API and ZooKeeper
 	@$(OTHER_STORES) go run ./test/bench -compare-stores $(BENCH_ARGS)
 
 bench/fleet: deps build ## The number of clusters that saturates one etcd; updates docs/performance.md
-	@$(STAGE) --last bench go run ./test/fleet $(BENCH_ARGS)
+	@$(STAGE) bench go run ./test/fleet $(BENCH_ARGS)
 
 bench/role-change: deps build ## The recorded phases of role changes against the outage that a client sees
 	@$(BENCH_TEST) -tags 'integration bench' -run '^TestBench_RoleChange' ./test/integration
@@ -46,7 +46,7 @@ bench/prewarm: deps build ## How soon pgbench is back at 90% after a switchover,
 	@PGHA_SCALE=$(SCALE) $(BENCH_TEST) -tags 'integration bench' -run '^TestBench_Prewarm' ./test/integration
 
 bench/syncfs: deps ## A crash restart on a file system that another program has written to
-	@$(STAGE) --last bench tools/bench-syncfs.sh $(BENCH_ARGS)
+	@$(STAGE) bench tools/bench-syncfs.sh $(BENCH_ARGS)
 
 bench/archive: deps build ## A failover with a hung backup repository against one without archiving
 	@$(BENCH_TEST) -tags 'integration backups bench' -run '^TestBench_HungRepository' ./test/integration
@@ -81,4 +81,4 @@ bench/ui: build ## The web UI: page size, delay of a role change, effect on heal
 
 RUNS ?= 5
 bench/kube: kube-image ## The outage that clients see for each fault on Kubernetes, RUNS=5 times
-	@PGHA_RUNS='$(RUNS)' $(STAGE) --last bench $(KUBE_TEST) -timeout 4h -run '^TestBench_|CPULimit' $(TEST_ARGS) .
+	@PGHA_RUNS='$(RUNS)' $(STAGE) bench $(KUBE_TEST) -timeout 4h -run '^TestBench_|CPULimit' $(TEST_ARGS) .

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Builds container images with podman.
 #
-#     tools/image.sh             builds "pgha" from deploy/docker/Dockerfile; WITH_DUMP=no leaves out pgha-dump
+#     tools/image.sh             builds "pgha" from deploy/docker/Dockerfile
 #     tools/image.sh extensions  builds "pgha:extensions" with pgvector and PostGIS, and always the release's PostgreSQL
 #     tools/image.sh major       builds "pgha:previous" with PostgreSQL 15 and "pgha:major" with 15 and 17, always on
 #                                Debian 13, for the upgrade test on Kubernetes
@@ -113,7 +113,7 @@ EOF
 # build TAG [NAME=VALUE]... builds the Dockerfile with these arguments. It shares the host's Go caches, and the
 # Dockerfile uses the Makefile's compiler flags, so nothing is downloaded or compiled twice.
 build() {
-    local arguments=("VERSION=$(tools/version.sh --release)" ${WITH_DUMP:+"WITH_DUMP=$WITH_DUMP"} "${@:2}")
+    local arguments=("VERSION=$(tools/version.sh --release)" "${@:2}")
     go_image
     mkdir -p "$(go env GOMODCACHE)" "$(go env GOCACHE)" # podman does not create the source of a mount
     podman build --network=host --volume "$(go env GOROOT):/usr/local/go:ro" \

@@ -1,17 +1,11 @@
 #!/usr/bin/env bash
 # Runs one stage of the build: prints the command, its result and its duration.
 #
-#     stage.sh [--last] NAME COMMAND [ARG...]
+#     stage.sh NAME COMMAND [ARG...]
 #
-# --last omits the success line, so that the output ends with the command's output (for example, the results of
-# `go test` in the last stage of `make test`).
+# It also records them for tools/summary.sh.
 set -euo pipefail
 
-last=no
-if [ "$1" = --last ]; then
-    last=yes
-    shift
-fi
 name=$1
 shift
 
@@ -25,10 +19,8 @@ started=$SECONDS
 status=0
 "$@" </dev/null || status=$?
 elapsed=$((SECONDS - started))
-if [ "$status" -ne 0 ]; then
-    printf '=== %s: FAILED after %d s (exit status %d)\n' "$name" "$elapsed" "$status"
-    exit "$status"
-fi
-if [ "$last" = no ]; then
-    printf '=== %s: ok, %d s\n' "$name" "$elapsed"
-fi
+result=passed
+[ "$status" -eq 0 ] || result=FAILED
+printf '=== %s: %s after %d s\n' "$name" "$result" "$elapsed"
+echo "$name $result $elapsed" >>"${PGHA_SUMMARY:-/dev/null}"
+exit "$status"

@@ -1,5 +1,6 @@
 # Runs each stage of test/stages.txt on a runner of its own, except those that start Kubernetes nodes: these runners have
 # cgroup v2, on which tools/kube.sh has not been run. See docs/development/releasing.md.
+# A scheduled run has the nightly stages, and any other run those of the release check.
 name: Release check
 
 on:
@@ -10,6 +11,9 @@ on:
 
 permissions:
   contents: read
+
+env:
+  GATE: ${{ github.event_name == 'schedule' && 'nightly' || 'release-check' }}
 
 jobs:
   list:
@@ -22,7 +26,9 @@ jobs:
         with:
           persist-credentials: false
       - id: list
-        run: echo "stages=$(grep -o '^[a-z-]*' test/stages.txt | grep -vE '^kube($|-)' | jq -cnR '[inputs]')" >>"$GITHUB_OUTPUT"
+        run: |
+          stages=$(awk -v gate="${GATE%-check}" '$1 == gate && $2 !~ /^kube($|-)/ { print $2 }' test/stages.txt)
+          echo "stages=$(jq -cnR '[inputs]' <<<"$stages")" >>"$GITHUB_OUTPUT"
 
   stage:
     name: ${{ matrix.stage }}
@@ -46,9 +52,11 @@ jobs:
           path: dist/patroni
           persist-credentials: false
       - uses: ./.github/setup
-      - run: sudo env "PATH=$PATH" make release-check STAGES=${{ matrix.stage }} "PATRONI_REPO=$PWD/dist/patroni"
+      - run: >-
+          sudo env "PATH=$PATH" "PGHA_RESULTS=$PWD/dist/results"
+          make "$GATE" STAGES=${{ matrix.stage }} "PATRONI_REPO=$PWD/dist/patroni"
       - uses: actions/upload-artifact@v4
         if: failure()
         with:
           name: ${{ matrix.stage }}
-          path: dist/release-check
+          path: dist/results

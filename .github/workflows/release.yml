@@ -42,6 +42,7 @@ jobs:
         run: |
           : "${IMAGE:?set the repository variable IMAGE_REPOSITORY}"
           test "v$(tools/version.sh)" = "$GITHUB_REF_NAME"
+      - run: make nightly STAGES=vulncheck
       - run: make dist
       - name: Package the chart
         run: |

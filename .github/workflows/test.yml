@@ -24,8 +24,7 @@ jobs:
         include:
           - {name: Ubuntu, command: make test}
           - {name: Debian 13, command: make test STACK=trixie}
-          # These runners have cgroup v2, on which tools/kube.sh has not been run.
-          - {name: All checks except Kubernetes, command: STACK=bookworm WITHOUT_KUBE=1 .ci/run}
+          - {name: CI on Debian 12, command: STACK=bookworm .ci/run}
     steps:
       - uses: actions/checkout@v5
         with:

@@ -17,7 +17,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 )
 
-// TestSmoke is the short installation that `make kube-smoke` runs.
+// TestSmoke is the short installation that `make kube-main` runs.
 func TestSmoke(t *testing.T) {
 	r := newRelease(t, "smoke")
 	r.install(exporterOnly + "antiAffinity: required\n") // a standby in the primary's zone would not become a voter

@@ -3,6 +3,6 @@
 // verifies the result against the writes that the clients recorded as acknowledged.
 //
 // Run `make integration` as root, which is needed to run PostgreSQL as the postgres user and to create network
-// namespaces. That target skips the tests listed in long.txt; `make integration` includes them. The binaries under
+// namespaces. .ci/run skips the tests listed in long.txt; `make integration` includes them. The binaries under
 // test are taken from $PGHA_BIN or bin/, and are built if they are missing.
 package integration

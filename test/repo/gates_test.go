@@ -27,12 +27,15 @@ type goTest struct {
 // The gates are not described a second time here: the test reads the commands that make would run for them.
 func TestGates_RunEveryTest(t *testing.T) {
 	t.Parallel()
-	var gated, measured []goTest
-	for _, arguments := range stages(t) {
+	if !strings.Contains(string(read(t, ".ci/run")), " make ci ") {
+		t.Fatal(".ci/run does not call `make ci`")
+	}
+	gated := goTests(t, []string{"test", "ci"})
+	for _, arguments := range stageLines(t, "release", "nightly") {
 		gated = append(gated, goTests(t, arguments)...)
 	}
 	benchmarks := regexp.MustCompile(`(?m)^bench/[a-z-]+`).FindAllString(string(read(t, "test/bench.mk")), -1)
-	measured = goTests(t, append(benchmarks, "screenshots"))
+	measured := goTests(t, append(benchmarks, "screenshots"))
 
 	modules := files(t, func(p string) bool { return path.Base(p) == "go.mod" })
 	for _, f := range testFuncs(t) {
@@ -43,7 +46,7 @@ func TestGates_RunEveryTest(t *testing.T) {
 				t.Errorf("%s: no benchmark in test/bench.mk runs %s", f.file, f.name)
 			}
 		} else if !slices.ContainsFunc(gated, runs) {
-			t.Errorf("%s: %s is in no gate: no stage in test/stages.txt selects its package, build tags and name", f.file, f.name)
+			t.Errorf("%s: %s is in no gate: no command selects its package, build tags and name", f.file, f.name)
 		}
 	}
 }
@@ -59,6 +62,7 @@ func TestGates_SelectionFollowsGoTest(t *testing.T) {
 		`go test -tags 'integration backups' ./test`:                                         false,
 		`go test -tags 'integration backups' -run '^TestKill' ./test/integration`:            false,
 		`go test -tags 'integration backups' -skip '^(A|TestBackup_.*)$' ./test/integration`: false,
+		`go test -tags 'integration backups' -skip=TestBackup ./test/integration`:            false,
 		`go test -C test/browser -tags 'integration backups' ./...`:                          false,
 	} {
 		if got := parseGoTests(command)[0].runs(t, f, []string{"go.mod", "test/browser/go.mod"}); got != want {
@@ -71,9 +75,10 @@ func TestGates_SelectionFollowsGoTest(t *testing.T) {
 func TestGates_ListsNameExistingTests(t *testing.T) {
 	t.Parallel()
 	tests := testNames(t)
+	listed := regexp.MustCompile(`(?m)(?:^|[ |=])(Test[A-Z]\w*_\w+)`)
 	lists := files(t, func(p string) bool { return path.Dir(p) == "test/integration" && path.Ext(p) == ".txt" })
-	for _, list := range append(lists, "Makefile") {
-		for _, name := range regexp.MustCompile(`(?m)(?:^|[ |])(Test[A-Z]\w*_\w+)`).FindAllStringSubmatch(string(read(t, list)), -1) {
+	for _, list := range append(lists, "Makefile", "test/stages.txt", "deploy/helm/release.txt") {
+		for _, name := range listed.FindAllStringSubmatch(string(read(t, list)), -1) {
 			if !tests[name[1]] {
 				t.Errorf("%s lists %s, which does not exist", list, name[1])
 			}
@@ -84,7 +89,7 @@ func TestGates_ListsNameExistingTests(t *testing.T) {
 func TestGates_WorkflowsCallNothingElse(t *testing.T) {
 	t.Parallel()
 	call := regexp.MustCompile(`\b(make [a-z][a-z-]*|go (test|vet|run)\b)`)
-	allowed := []string{"make test", "make release-check", "make dist"} // dist builds the release and tests nothing
+	allowed := []string{"make test", "make release-check", "make nightly", "make dist"} // dist tests nothing
 	for _, workflow := range files(t, func(p string) bool { return path.Dir(p) == ".github/workflows" }) {
 		for _, found := range call.FindAllString(string(read(t, workflow)), -1) {
 			if !slices.Contains(allowed, found) {
@@ -94,60 +99,75 @@ func TestGates_WorkflowsCallNothingElse(t *testing.T) {
 	}
 }
 
-func TestReleaseCheck_ResumesAndReportsFailures(t *testing.T) {
+// A stage would keep its result after a change to a document that it reads but does not declare. Only the documents
+// that are named in the file of a test are found, not those in the files of its helpers.
+func TestGates_StagesDeclareTheirDocuments(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	check := func(stages string, patterns ...string) (string, error) {
-		if err := os.WriteFile(filepath.Join(dir, "stages"), []byte(stages), 0o600); err != nil {
-			t.Fatal(err)
+	modules := files(t, func(p string) bool { return path.Base(p) == "go.mod" })
+	documents := files(t, isMarkdown)
+	literal := regexp.MustCompile(`"[./]*([\w/-]+\.md)"`)
+	named := map[testFunc][]string{}
+	for _, f := range testFuncs(t) {
+		if text := string(read(t, f.file)); strings.Contains(text, `.md"`) {
+			for _, m := range literal.FindAllStringSubmatch(text, -1) {
+				named[f] = append(named[f], m[1])
+			}
 		}
-		cmd := exec.CommandContext(t.Context(), "../../tools/release-check.sh", patterns...)
-		cmd.Env = append(makeEnv(), "PGHA_STAGES_FILE="+filepath.Join(dir, "stages"), "PGHA_RESULTS="+dir)
-		out, err := cmd.CombinedOutput()
-		return strings.Join(strings.Fields(string(out)), " "), err
 	}
-	for _, step := range []struct {
-		stages, pattern string
-		ok              bool
-		want            []string
-	}{
-		{"a no-such-target\nb help\n", "", false, []string{"| a | - | FAILED |", "| b | - | passed |"}},
-		// Stage b would fail now if it ran again.
-		{"a help\nb no-such-target\n", "", true, []string{"| a | - | passed |", "| b | - | passed |"}},
-		{"a no-such-target\nb no-such-target\n", "b*", false, []string{"| a | - | passed |", "| b | - | FAILED |"}},
-		{"a help\n", "c", false, []string{`no stage matches "c"`}},
-	} {
-		out, err := check(step.stages, strings.Fields(step.pattern)...)
-		missing := slices.ContainsFunc(step.want, func(want string) bool { return !strings.Contains(out, want) })
-		if missing || (err == nil) != step.ok {
-			t.Fatalf("stages %q, pattern %q: got error %v and output %s; want %q", step.stages, step.pattern, err, out, step.want)
+	reads := stageLines(t, "reads")
+	for stage, arguments := range stageLines(t, "release", "nightly") {
+		var inputs []string
+		for _, target := range arguments {
+			inputs = append(inputs, reads[target]...)
+		}
+		if slices.Contains(inputs, ".") {
+			continue
+		}
+		declared := slices.DeleteFunc(slices.Clone(documents), func(document string) bool {
+			return !slices.ContainsFunc(inputs, func(p string) bool { return strings.HasPrefix(document+"/", p+"/") })
+		})
+		commands := goTests(t, arguments)
+		for f, names := range named {
+			if !slices.ContainsFunc(commands, func(g goTest) bool { return g.runs(t, f, modules) }) {
+				continue
+			}
+			for _, name := range names {
+				if !slices.ContainsFunc(declared, func(p string) bool { return strings.HasSuffix(p, name) }) {
+					t.Errorf("stage %s: %s reads %s: add it to a reads line in test/stages.txt", stage, f.file, name)
+				}
+			}
 		}
 	}
 }
 
-// stages returns the distinct make arguments of the release check, without the choice of versions. Every test of the
-// other two gates must be among them too.
-func stages(t *testing.T) [][]string {
+// stageLines returns the lines of these kinds in test/stages.txt by their names, without the choice of versions.
+func stageLines(t *testing.T, kinds ...string) map[string][]string {
 	t.Helper()
-	var out [][]string
+	out := map[string][]string{}
 	for line := range strings.Lines(string(read(t, "test/stages.txt"))) {
 		words := strings.Fields(line)
 		if len(words) == 0 || words[0] == "#" {
 			continue
 		}
-		arguments := slices.DeleteFunc(words[1:], func(w string) bool {
+		if len(words) < 3 || !slices.Contains([]string{"release", "nightly", "reads"}, words[0]) {
+			t.Fatalf("test/stages.txt: invalid line %q", line)
+		}
+		if !slices.Contains(kinds, words[0]) {
+			continue
+		}
+		if out[words[1]] != nil {
+			t.Fatalf("test/stages.txt: duplicate name %s", words[1])
+		}
+		out[words[1]] = slices.DeleteFunc(words[2:], func(w string) bool {
 			return strings.HasPrefix(w, "STACK=") || strings.HasPrefix(w, "PG=")
 		})
-		if !slices.ContainsFunc(out, func(a []string) bool { return slices.Equal(a, arguments) }) {
-			out = append(out, arguments)
-		}
 	}
 	return out
 }
 
 // makeEnv returns the environment without the variables of a make that runs this test.
 func makeEnv() []string {
-	inherited := regexp.MustCompile(`^(MAKE\w+|MFLAGS|STACK|PGHA_STACK|PG|\w+_ARGS)=`)
+	inherited := regexp.MustCompile(`^(MAKE\w+|MFLAGS|STACK|PGHA_STACK|PGHA_SUMMARY|PG|ONLY|SEED|GIT_\w+|\w+_ARGS)=`)
 	return slices.DeleteFunc(os.Environ(), inherited.MatchString)
 }
 
@@ -169,7 +189,8 @@ func parseGoTests(script string) []goTest {
 	// Only the first element of a pattern applies to top-level tests.
 	pattern := func(p string) *regexp.Regexp { return regexp.MustCompile(strings.Split(p, "/")[0]) }
 	var out []goTest
-	for _, m := range command.FindAllStringSubmatch(strings.NewReplacer("\\\n", " ", "\t", " ").Replace(script), -1) {
+	script = strings.NewReplacer("\\\n", " ", "\t", " ", "-run=", "-run ", "-skip=", "-skip ").Replace(script)
+	for _, m := range command.FindAllStringSubmatch(script, -1) {
 		g, flag := goTest{dir: "."}, ""
 		for _, w := range word.FindAllString(m[1], -1) {
 			w = strings.Trim(w, "'")

@@ -125,10 +125,11 @@ func switchOverPooled(t *testing.T, leader string) string {
 	return now
 }
 
-// crashAgent kills the leader's agent while a session through the proxy is active.
+// crashAgent kills the leader's agent while a session through the proxy is active. The session outlasts the failover
+// timeout, after which the standbys would vote and HAProxy would act on a rejected check.
 func crashAgent(t *testing.T, leader string) {
 	session := exec.CommandContext(t.Context(), "podman", "exec", leader, "psql", "-XAtq", "-c", "SELECT 'begun'",
-		"-c", "SELECT pg_sleep(5)", "-c", "SELECT 'ended'", "host=haproxy port=5000 dbname=app application_name=witness")
+		"-c", "SELECT pg_sleep(8)", "-c", "SELECT 'ended'", "host=haproxy port=5000 dbname=app application_name=witness")
 	done := make(chan string, 1)
 	go func() {
 		out, err := session.CombinedOutput()
@@ -159,7 +160,7 @@ func crashAgent(t *testing.T, leader string) {
 // freezeAll pauses all containers, standbys first, for longer than the lease and then resumes them. Suspending a laptop
 // has the same effect. Replication is made asynchronous first, so that only the leader has the last rows.
 func freezeAll(t *testing.T, leader string) {
-	podman(t, "exec", service(leader), "pghactl", "edit-config", "--force", "-s", "synchronous_mode=off", "-s", "ttl=10")
+	podman(t, "exec", service(leader), "pghactl", "edit-config", "--force", "-s", "synchronous_mode=off")
 	until(t, "commits wait for no standby", func() (bool, string) {
 		out, err := sql(t, service(leader), "SHOW synchronous_standby_names")
 		return err == nil && out == "", fmt.Sprint(out, err)
@@ -189,7 +190,7 @@ func freezeAll(t *testing.T, leader string) {
 	rest := []string{service(leader), service("etcd1"), service("etcd2"), service("etcd3"), service("haproxy")}
 	podman(t, append([]string{"pause"}, rest...)...)
 	select {
-	case <-time.After(14 * time.Second): // the scenario requires a pause that is longer than the lease
+	case <-time.After(35 * time.Second): // the scenario requires a pause that is longer than the default lease
 	case <-t.Context().Done():
 	}
 	podman(t, append([]string{"unpause"}, append(order, rest...)...)...)

@@ -51,6 +51,11 @@ func TestImage_ExtensionsSurviveFailover(t *testing.T) {
 	waitForVoters(t, a)
 
 	podman(t, "kill", a)
+	// The killed member is listed as the leader until the failover.
+	until(t, "another member accepts writes", func() (bool, string) {
+		out, err := write(t, b, "b,c", "SELECT 1")
+		return err == nil, fmt.Sprint(out, err)
+	})
 	leader := waitForCluster(t, b, 1)
 	if leader == "a" {
 		t.Fatal("the killed member is the leader")

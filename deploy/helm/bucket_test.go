@@ -11,9 +11,6 @@ import (
 	corev1 "k8s.io/api/core/v1"
 )
 
-// withoutEtcd keeps the releases of these tests small.
-const withoutEtcd = patroniTimeouts + "store: {type: kubernetes}\n"
-
 // waitForOutput waits until the output of a pghactl command on the leader contains text.
 func (r *release) waitForOutput(text string, args ...string) {
 	r.t.Helper()
@@ -67,8 +64,8 @@ func (r *release) checkBackupContainer() {
 func TestKubeBucket_RestoresOncePerID(t *testing.T) {
 	r := newParallelRelease(t, "restore")
 	secure, plain := r.startBucket()
+	// With one standby, it is certain where backups run. With a Lease, one deletion empties the store.
 	values := withoutEtcd + fmt.Sprintf(`replicas: 2
-proxy: {enabled: false}
 backupStorage: {envSecret: bucket-env, filesSecret: bucket-ca}
 backupResources: {limits: {memory: 192Mi}}
 backup:
@@ -109,10 +106,12 @@ backup:
 func TestKubeStandbyCluster_FollowsAnotherReleaseUntilPromoted(t *testing.T) {
 	source := newParallelRelease(t, "source")
 	secure, _ := source.startBucket()
+	// The two releases share the CPU of one test, so they have few pods. Any WAL sender of the single source member
+	// serves the standby cluster.
 	shared := withoutEtcd + fmt.Sprintf(`backupStorage: {filesSecret: bucket-keys}
 backup: {to: "s3://example-backups/pgbackrest?region=eu-west-1&endpoint=%s", pgbackrest: {stanza: %s-%s}}
 `, secure, source.name, fullName)
-	sourceValues := shared + "replicas: 1\nproxy: {enabled: false}\n"
+	sourceValues := shared + singleMember + withoutProxy
 	source.install(sourceValues)
 	w := source.startWriter(fullName, defaultWriteTimeout)
 	source.waitForBackupList(fullBackup)

@@ -12,10 +12,11 @@ import (
 
 // smallCluster is the part of a flow-style values file for one member without other pods.
 const smallCluster = `image: {repository: localhost/pgha, tag: latest}, replicas: 1, store: {type: kubernetes},
-  proxy: {enabled: false}, resources: {requests: {cpu: 100m}, limits: {memory: 512Mi}}, settings: {ttl: 30, retry_timeout: 10}`
+  proxy: {enabled: false}, resources: {requests: {cpu: 100m}, limits: {memory: 512Mi}}`
 
 func TestKubeParentChart_ClustersAreSeparate(t *testing.T) {
 	r := newParallelRelease(t, "parent")
+	// The two clusters share the CPU of one test, and each Service has one possible endpoint.
 	const cluster = "{" + smallCluster + ", credentials: {admin: same}}"
 	r.must(r.tryHelm("{orders: "+cluster+", users: "+cluster+"}", "install", "pg", parentChart(t), "--values", "-"))
 	login := func(service string) (string, error) {
@@ -63,11 +64,10 @@ func TestKubeParentChart_ClustersAreSeparate(t *testing.T) {
 func TestKubeUser_AssignedByPlatform(t *testing.T) {
 	r := newParallelRelease(t, "uid")
 	const uid, field = "1000680000", "runAsNonRoot: true\n"
-	values := "{" + smallCluster + ", user: {uid: null}, pooler: {enabled: true, replicas: 1}}"
-	manifests := r.must(r.tryHelm(values, "template", "pg", "pgha", "--skip-tests", "--values", "-"))
+	manifests := r.template("user: {uid: null}\n" + addPooler)
 	manifests = strings.ReplaceAll(manifests, field, field+"        runAsUser: "+uid+"\n        fsGroup: "+uid+"\n")
 	r.must(r.run(manifests, "kubectl", "apply", "--filename", "-")) // the manifests name their namespace
-	r.waitHealthy(1)
+	r.waitHealthy(3)
 	if got := r.must(r.exec(r.primary(), "id", "-u")); got != uid {
 		t.Errorf("PostgreSQL runs as user %s", got)
 	}

@@ -22,8 +22,10 @@ func TestKubeFencer_MeetsDeadlineUnderCPULimit(t *testing.T) {
 	const ttl = 10 * time.Second
 	margin := ttl/8 + 300*time.Millisecond
 	r := newRelease(t, "cpu-limit")
-	r.install(singleMember + "settings: {ttl: 10}\nresources: {limits: {cpu: 1, memory: 1Gi}}")
-	// Bypass the proxy, which would close the sessions as soon as the agent stops responding.
+	// A short lease has a smaller safety margin than the default one. No standby may take over before the deadline, and
+	// freezing one pod must stop etcd.
+	r.install(singleMember + "etcd: {replicas: 1}\nsettings: {ttl: 10}\nresources: {limits: {cpu: 1, memory: 1Gi}}")
+	// Bypass the proxy, so that only the fencer can end the sessions.
 	w := r.startWriter(fullName+"-primary", time.Minute)
 	f := &figures{}
 	for range runs() {

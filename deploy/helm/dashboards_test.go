@@ -23,8 +23,8 @@ func TestKubeMonitoring_DashboardsHaveData(t *testing.T) {
 	monitoring := installMonitoring(t)
 	r := newRelease(t, "dashboards")
 	r.valuesFiles = append(r.valuesFiles, "pgha/profiles/laptop.yaml")
-	r.install("replicas: 2\nresources: {limits: {cpu: 1}}\n" + addProxy + addPooler + addMonitoring)
-	r.waitHealthy(2)
+	r.install("resources: {limits: {cpu: 1}}\n" + addPooler + addMonitoring) // throttling has no data without a limit
+	r.waitHealthy(3)
 	r.waitForImage("localhost/pgha:latest")
 	query := monitoring.startPrometheus(append(r.podMonitorJobs(), r.kubeletJob()))
 

@@ -59,6 +59,7 @@ type deployment struct {
 	service  string // through which the users log in
 	logins   []login
 	backup   string
+	serial   int64 // of the document's own certificate for clients, or 0
 
 	addedRole    string  // added to the document's roles
 	directLogins []login // through the proxy, which is named like the pooler without its suffix
@@ -71,6 +72,7 @@ func deployments() []deployment {
 	)
 	return []deployment{{
 		document: "pgo", added: addProxy, prepare: preparePGO, members: 3, service: "shop-db-pooler", backup: fullBackup,
+		serial: 100,
 		logins: []login{
 			{"shop", "orders", "shop-db-pguser-shop", "password", "SELECT to_regclass('items') IS NOT NULL"},
 			{"report", "orders", "shop-db-pguser-report", "password", "SELECT current_setting('wal_compression') = 'lz4'"},
@@ -127,7 +129,7 @@ func TestKubeConvert_DeploymentsWork(t *testing.T) {
 					ReplaceAllString(document, "${0}{name: "+d.addedRole+", login: true, password: generate}\n$1")
 			}
 			r.valuesFiles = []string{
-				r.writeValues(local.Replace(patroniTimeouts + d.added)), r.writeValues(local.Replace(document)),
+				r.writeValues(local.Replace(d.added)), r.writeValues(local.Replace(document)),
 				"testdata/kube/image.yaml", "pgha/profiles/laptop.yaml", r.writeValues(standIns),
 			}
 			d.prepare(r)
@@ -147,6 +149,9 @@ func TestKubeConvert_DeploymentsWork(t *testing.T) {
 
 			r.install("")
 			checkServing("installed", "localhost/pgha:latest")
+			if got, err := presentedSerial(r.primary(), "5432"); d.serial != 0 && got != d.serial {
+				t.Errorf("PostgreSQL presents certificate %d, %v", got, err)
+			}
 			r.waitForBackupList(d.backup)
 			t.Logf("backed up after %.0f s", time.Since(start).Seconds())
 

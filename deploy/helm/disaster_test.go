@@ -10,11 +10,7 @@ import (
 )
 
 // The test cluster has only local volumes, so all members run on the node that has the backups.
-const backupValues = `replicas: 2
-etcd: {replicas: 1}
-proxy: {replicas: 1}
-backupStorage: {volume: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce]}}
-`
+const backupValues = "backupStorage: {volume: {enabled: true, size: 1Gi, accessModes: [ReadWriteOnce]}}\n"
 
 // waitForBackupList waits until the output of pghactl backup list matches pattern.
 func (r *release) waitForBackupList(pattern string) {
@@ -43,7 +39,7 @@ func TestKube_NewClusterFromBackups(t *testing.T) {
 	const backup = "backup: {to: /backups/pgbackrest, logical: {to: /backups/dumps}}\n"
 	r := newParallelRelease(t, "backups")
 	r.install(backupValues + backup)
-	r.waitHealthy(2)
+	r.waitHealthy(3)
 	r.waitForBackupList(fullBackup)
 	r.waitForBackupList(completeDump)
 	if out := r.must(r.exec(r.primary(), "pgbackrest", "info")); !strings.Contains(out, "full backup:") {
@@ -57,7 +53,7 @@ func TestKube_NewClusterFromBackups(t *testing.T) {
 	r.uninstall()
 	r.kubectl("delete", "pvc,secret", "--selector", "app.kubernetes.io/instance=pg")
 	r.install(backupValues + backup + admin + "dataSource: {backup: /backups/pgbackrest}")
-	r.waitHealthy(2)
+	r.waitHealthy(3)
 	if got := r.must(r.psql(r.primary(), "SELECT count(*) FROM orders")); got != "1000" {
 		t.Fatalf("the new cluster has %s of 1000 rows", got)
 	}

@@ -54,6 +54,8 @@ func runs() int {
 // TestBench_Faults measures the outage that clients see for each fault. `make bench NAME=kube` runs it; use an idle machine.
 func TestBench_Faults(t *testing.T) {
 	r := newRelease(t, "figures")
+	// Repeated failovers would lengthen the timeouts of later runs.
+	r.valuesFiles = append(r.valuesFiles, r.writeValues("settings: {pgha: {failover_backoff: 0}}"))
 	f := &figures{}
 	defer func() { fmt.Println(f) }()
 	for i := range runs() {

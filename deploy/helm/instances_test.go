@@ -12,8 +12,7 @@ import (
 // twoZones has two members in the first zone, and a set with one member in the second.
 const twoZones = `replicas: 2
 nodeSelector: {topology.kubernetes.io/zone: zone1}
-etcd: {replicas: 1}
-proxy: {replicas: 2, maxReplicas: 3}
+proxy: {maxReplicas: 3}
 instances: [{name: west, zone: zone2, tags: {nofailover: false, rack: b}}]
 extraVolumes: [{name: exchange, emptyDir: {}}]
 extraVolumeMounts: [{name: exchange, mountPath: /exchange}]
@@ -26,7 +25,7 @@ sidecars:
 func TestKubeInstances_FormOneClusterAndSurviveShutdown(t *testing.T) {
 	const west = fullName + "-west-0"
 	r := newParallelRelease(t, "instances")
-	r.install(twoZones + quorumMode)
+	r.install(twoZones)
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)
 	r.waitFor("the autoscaler to add the second proxy", func() error {

@@ -11,8 +11,8 @@ import (
 // writer fails it, including the timeouts of a saturated machine.
 func TestKubeMajor_UpgradesWhenVersionChanges(t *testing.T) {
 	const (
-		values = quorumMode + pinnedPooler + patroniTimeouts +
-			"store: {type: kubernetes}\nproxy: {enabled: false}\nwalPersistence: {enabled: true}\n"
+		// The poolers hold the writer's queries, and the upgrade must keep the WAL on its own volume.
+		values      = pinnedPooler + "walPersistence: {enabled: true}\n"
 		selectMajor = `SELECT current_setting('server_version_num')::int / 10000`
 		next        = 17 // as in tools/image.sh
 	)
@@ -20,6 +20,7 @@ func TestKubeMajor_UpgradesWhenVersionChanges(t *testing.T) {
 	r.valuesFiles = append(r.valuesFiles, "pgha/profiles/laptop.yaml")
 	r.install(values + "image: {tag: previous}\n")
 	r.waitHealthy(3)
+	r.waitForEtcd(3)
 	r.waitForQuorumMode()
 	r.waitForPoolers("localhost/pgha:latest")
 	r.waitForParameter(fmt.Sprint(selectMajor, " < ", next))

@@ -18,7 +18,7 @@ import (
 
 const (
 	moveGuide = "../../docs/how-to/move-without-dump.md"
-	// moveValues stand in for converted values.
+	// moveValues stand in for converted values. They keep the layout of the source's operator, without etcd or proxies.
 	moveValues = `replicas: 2
 store: {type: kubernetes}
 proxy: {enabled: false}
@@ -168,7 +168,8 @@ func (s *patroniSource) check(flags string, want ...string) {
 func (s *patroniSource) installStandby(text, more string) {
 	s.t.Helper()
 	backup := "backup: {to: 's3://example-backups/pgbackrest?region=eu-west-1&endpoint=" + s.bucket + "'}\n"
-	s.valuesFiles = append(s.valuesFiles, s.writeValues(moveValues+patroniTimeouts+backup), s.writeValues(s.guide(text)), s.writeValues(more))
+	s.valuesFiles = append(s.valuesFiles,
+		s.writeValues(moveValues+backup), s.writeValues(s.guide(text)), s.writeValues(more))
 	s.shell(strings.Replace(s.guide("helm install"), "values.yaml,move.yaml", strings.Join(s.valuesFiles, ","), 1))
 }
 
@@ -274,7 +275,7 @@ func TestKubeMove_ReportsMissingLibrary(t *testing.T) {
 	s := startPatroni(t, "move-library", "spilo")
 	s.sql("ALTER SYSTEM SET shared_preload_libraries = set_user;")
 	s.prepare()
-	s.installStandby("host: OLD_HOST", "replicas: 1")
+	s.installStandby("host: OLD_HOST", singleMember) // the member that reports the error is then known
 	s.waitFor("the error", func() error {
 		out, err := s.tryKubectl("exec", fullName+"-0", "--container", "postgres", "--", "pghactl", "list")
 		text := strings.Join(strings.Fields(fmt.Sprint(out, err)), " ")

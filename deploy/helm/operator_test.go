@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	"sigs.k8s.io/yaml"
@@ -127,13 +126,17 @@ func (r *release) podIDs(component string) map[string]string {
 
 func TestKubeOperator_IsNoPartOfFailover(t *testing.T) {
 	operator, r := installOperator(t), newRelease(t, "operator")
-	r.applyResource("pg", readFile(t, "pgha/profiles/laptop.yaml"), "{etcd: {replicas: 1}, proxy: {replicas: 1}}")
+	r.applyResource("pg", readFile(t, "pgha/profiles/laptop.yaml"),
+		"{roles: [{name: shop, password: generate}], databases: [{name: orders, owner: shop}]}")
 	r.waitReady("pg")
+	// A declared role can log in as soon as kubectl wait returns.
+	r.must("", r.tryLogin(fullName+"-primary", login{"shop", "orders", fullName + "-role-shop", "password", "true"}))
 	table := r.kubectl("get", "pgha")
 	if !regexp.MustCompile(`\npg +Ready +` + r.primary().Name + ` +3/3 +\d+\.\d+ `).MatchString(table) {
 		t.Errorf("kubectl get pgha:\n%s", table)
 	}
 	w := r.startWriter(fullName, defaultWriteTimeout)
+	r.waitForEtcd(3)
 	r.waitForQuorumMode()
 	pods := r.podIDs("")
 
@@ -167,11 +170,12 @@ func TestKubeOperator_IsNoPartOfFailover(t *testing.T) {
 }
 
 func TestKubeOperator_RestoresRestartsAndDeletes(t *testing.T) {
+	installMonitoring(t) // no other test makes the operator create and delete PodMonitors
 	installOperator(t)
 	r := newRelease(t, "requests")
 	apply := func(values string) {
-		r.applyResource("pg", readFile(t, "pgha/profiles/laptop.yaml"), backupValues, patroniTimeouts,
-			"{backup: /backups/pgbackrest, store: {type: kubernetes}, proxy: {enabled: false}}", values)
+		r.applyResource("pg", readFile(t, "pgha/profiles/laptop.yaml"), backupValues, addMonitoring,
+			"backup: /backups/pgbackrest", values)
 	}
 	rows := func() string { return r.must(r.psql(r.primary(), "SELECT count(*) FROM orders")) }
 	apply("")
@@ -212,41 +216,9 @@ func TestKubeOperator_RestoresRestartsAndDeletes(t *testing.T) {
 	}
 	r.kubectl("delete", "pgha/pg", waitFlag)
 	r.waitFor("an empty namespace", func() error {
-		if left := r.kubectl("get", "statefulset,service,pvc,secret,lease", "--output=name"); left != "" {
+		if left := r.kubectl("get", "statefulset,service,pvc,secret,podmonitor", "--output=name"); left != "" {
 			return fmt.Errorf("left: %s", left)
 		}
 		return nil
 	})
-}
-
-// A converted example must serve its users as soon as kubectl wait returns.
-func TestKubeOperator_ConvertedExamplesBecomeReady(t *testing.T) {
-	installMonitoring(t)
-	installOperator(t)
-	for _, d := range deployments()[:2] {
-		t.Run(d.document, func(t *testing.T) {
-			r := newRelease(t, "resource-"+d.document)
-			result, err := convert.Convert([]byte(readFile(t, "../../internal/command/convert/testdata/"+d.document+".yaml")), "")
-			r.must("", err)
-			values, err := yaml.Marshal(result.Values)
-			r.must("", err)
-			secure, _ := r.startBucket()
-			local := strings.NewReplacer("s3.eu-west-1.amazonaws.com", secure, "shared_buffers: 2GB", "shared_buffers: 64MB")
-			d.prepare(r)
-			start := time.Now()
-			r.applyResource(result.Release, patroniTimeouts, local.Replace(string(values)), readFile(t, "pgha/profiles/laptop.yaml"), standIns)
-			r.waitReady(result.Release)
-			t.Logf("ready after %.0f s\n%s", time.Since(start).Seconds(), r.kubectl("get", "pgha"))
-			logins := d.logins
-			if d.addedRole != "" {
-				logins = d.directLogins
-			}
-			for _, l := range logins {
-				r.must("", r.tryLogin(result.Release+"-primary", l))
-			}
-			if result.Values["backup"] != nil {
-				r.waitForResourceEvent("BackupSucceeded", "")
-			}
-		})
-	}
 }

@@ -27,10 +27,9 @@ const (
 
 // This test is not parallel, because any error fails it, including the timeouts of a saturated machine.
 func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
-	const values = quorumMode + "proxy: {replicas: 1}\n"
 	r := newRelease(t, "pooler")
 	r.valuesFiles = append(r.valuesFiles, "pgha/profiles/laptop.yaml")
-	r.install(values + pinnedPooler)
+	r.install(pinnedPooler)
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
 	r.waitForQuorumMode()
@@ -63,7 +62,7 @@ func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
 	changePrimary("switchover", switchOver)
 	changePrimary("primary evicted", r.evict)
 	changePrimary("image of the members and the proxy changed", func(*corev1.Pod) {
-		r.runNotes(r.install(values+pinnedPooler+nextImage), " wait ")
+		r.runNotes(r.install(pinnedPooler+nextImage), " wait ")
 	})
 	r.checkEtcdWentFirst()
 	for _, p := range r.pods("member") {
@@ -75,7 +74,7 @@ func TestKubePooler_WriterSeesNoErrorInPlannedChanges(t *testing.T) {
 	// Clients whose connections are shorter than drainSeconds do not notice new pooler pods either.
 	w.reconnects.Store(true)
 	unnoticed("poolers replaced", func() {
-		r.install(values + nextImage + "pooler: {enabled: true, drainSeconds: 15}")
+		r.install(nextImage + "pooler: {enabled: true, drainSeconds: 15}")
 		r.waitForPoolers("localhost/pgha:next")
 	})
 	changePrimary("switchover with the new poolers", switchOver)

@@ -16,19 +16,28 @@ import (
 	"time"
 
 	corev1 "k8s.io/api/core/v1"
+
+	"github.com/pgha/pgha/internal/config"
 )
 
 // fullName is the name of the objects of release "pg".
 const fullName = "pg-pgha"
 
-// Fragments of values files.
+// The default timeouts, for faults that must outlast them.
+const (
+	defaultTTL      = 30 * time.Second
+	failoverTimeout = config.DefaultFailoverTimeout
+)
+
+// Fragments of values files. A test installs the chart's defaults, and explains each value that is not its subject.
+// With fewer than three members, the default is asynchronous replication.
 const (
 	quorumMode   = "synchronousMode: quorum\n"
 	asyncMode    = "synchronousMode: 'off'\n"
-	singleMember = "replicas: 1\netcd: {replicas: 1}\nproxy: {replicas: 1}\n"
-	// patroniTimeouts detect failures as slowly as Patroni, for tests that saturate a small machine.
-	patroniTimeouts = "settings: {ttl: 30, loop_wait: 10, retry_timeout: 10, pgha: {failover_method: time}}\n"
-	nextImage       = "image: {tag: next}\n"
+	singleMember = "replicas: 1\n"
+	withoutEtcd  = "store: {type: kubernetes}\n"
+	withoutProxy = "proxy: {enabled: false}\n"
+	nextImage    = "image: {tag: next}\n"
 )
 
 // release is the Helm release "pg" in its own namespace, together with a client pod.
@@ -62,7 +71,8 @@ func (n *namespace) startClient(name string) {
 			securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}}]}}`)
 }
 
-// newParallelRelease marks the test as parallel and prepares a release with small resource requests.
+// newParallelRelease marks the test as parallel and prepares a release with small resource requests, so that two
+// fit on the cluster. Its layout and timeouts are the defaults.
 func newParallelRelease(t *testing.T, name string) *release {
 	t.Helper()
 	t.Parallel()
@@ -81,7 +91,7 @@ func (r *release) install(values string) string {
 	return r.must(r.tryHelm(values, args...))
 }
 
-// uninstall removes the release and waits until its pods are gone. No pod may need its grace period of 200 seconds.
+// uninstall removes the release and waits until its pods are gone. No pod may need its whole grace period.
 func (r *release) uninstall() {
 	r.t.Helper()
 	r.must(r.tryHelm("", "uninstall", "pg"))

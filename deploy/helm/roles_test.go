@@ -42,18 +42,17 @@ func TestKubeRoles_SecretsAndRotation(t *testing.T) {
 	r := newParallelRelease(t, "roles")
 	const secret = "shop-owner.pg.credentials.postgresql.acid.zalan.do"
 	r.install(`
-replicas: 2
-etcd: {replicas: 1}
 roles: [{name: shop_owner, password: generate}]
 databases: [{name: shop, owner: shop_owner, extensions: [pg_trgm], init_sql: "CREATE TABLE items (); INSERT INTO items DEFAULT VALUES"}]
 roleSecrets: {name: "{role}.pg.credentials.postgresql.acid.zalan.do"}`)
-	r.waitHealthy(2)
+	r.waitHealthy(3)
 	r.waitForLogin(secret)
+	r.waitForQuorumMode()
 
 	old, password := r.primary(), r.secretKey(secret, "password")
 	r.must(r.exec(old, "pghactl", "switchover", "--force"))
 	r.waitForNewPrimary(old)
-	r.waitHealthy(2)
+	r.waitHealthy(3)
 	primary := r.primary()
 	r.must(r.exec(primary, "pghactl", "apply", "--dry-run", "-f", "/etc/pgha/declaration.yml"))
 	if r.secretKey(secret, "password") != password {
@@ -75,7 +74,7 @@ roleSecrets: {name: "{role}.pg.credentials.postgresql.acid.zalan.do"}`)
 	r.waitForLogin(secret)
 	// A member without data can only clone with the new password.
 	r.loseVolume(old.Name)
-	r.waitHealthy(2)
+	r.waitHealthy(3)
 	if now := r.primary(); now.UID != primary.UID {
 		t.Errorf("the primary moved from %s to %s", primary.Name, now.Name)
 	}

@@ -21,7 +21,8 @@ import (
 // A standby and a proxy are cut off from the other pods, as on a partitioned node that still reaches the API server.
 func TestKubeProxies_PartitionNeverEmptiesService(t *testing.T) {
 	r := newParallelRelease(t, "partition")
-	r.install("replicas: 2\nstore: {type: kubernetes}\n" + patroniTimeouts)
+	// Each side has one member and one proxy, and reaches the store. An asynchronous standby starts no vote.
+	r.install("replicas: 2\n" + withoutEtcd)
 	r.waitHealthy(2)
 	const near, far = fullName + "-proxy-0", fullName + "-proxy-1"
 	r.waitForServing(near, "yes")
@@ -71,21 +72,16 @@ func TestKubeProxies_PartitionNeverEmptiesService(t *testing.T) {
 	}
 }
 
-// The primary reaches neither etcd nor its standby's agent for some seconds. The standby still reaches PostgreSQL, so
-// there is no failover.
+// Neither etcd nor the standbys' agents reach the primary's agent for some seconds. The standbys still reach
+// PostgreSQL, so there is no failover.
 func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
 	r := newParallelRelease(t, "unconfirmed")
-	r.install(quorumMode + "replicas: 2\netcd: {replicas: 1}\nproxy: {replicas: 1}\npooler: {enabled: true, replicas: 1}\n" +
-		"settings: {ttl: 60, pgha: {failover_timeout: 2s}}")
+	r.install(addPooler)
 	writers := []*writer{r.startWriter(fullName, time.Minute), r.startWriter(poolerService, time.Minute)}
-	r.waitHealthy(2)
+	r.waitHealthy(3)
+	r.waitForEtcd(3)
+	r.waitForQuorumMode()
 	primary := r.primary()
-	r.waitFor("a synchronous standby", func() error {
-		if out, err := r.psql(primary, "SELECT sync_state FROM pg_stat_replication"); out != "quorum" {
-			return fmt.Errorf("got %q, %w", out, err)
-		}
-		return nil
-	})
 	var before []int
 	for _, w := range writers {
 		w.waitForWrites(20)
@@ -93,11 +89,17 @@ func TestKubeRouting_UnconfirmedPrimaryKeepsSessions(t *testing.T) {
 		before = append(before, failed)
 	}
 
-	reconnect := r.dropPackets(primary, "-p tcp --sport 2379", "-p tcp --dport 8008 -s "+r.standbyOf(primary).Status.PodIP)
+	dropped := []string{"-p tcp --sport 2379"}
+	for _, p := range r.pods("member") {
+		if p.Name != primary.Name {
+			dropped = append(dropped, "-p tcp --dport 8008 -s "+p.Status.PodIP)
+		}
+	}
+	reconnect := r.dropPackets(primary, dropped...)
 	r.waitFor("a failed health check", func() error { return failsPrimaryCheck(primary) })
 	// The fault must outlast the failover timeout, after which HAProxy would act on a 503.
 	writers[0].waitForWrites(1)
-	err := sendSSLRequest(dialFrom(r.pod("client")), r.serviceAddress(fullName), 2500*time.Millisecond)
+	err := sendSSLRequest(dialFrom(r.pod("client")), r.serviceAddress(fullName), failoverTimeout+500*time.Millisecond)
 	if !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("a new connection did not wait: %v", err)
 	}
@@ -152,16 +154,6 @@ func (r *release) logSince(p *corev1.Pod, since time.Time) string {
 		r.t.Fatalf("could not read the log of %s: %d %s %v", p.Name, code, log, err)
 	}
 	return string(log)
-}
-
-func (r *release) waitForLog(p *corev1.Pod, since time.Time, text string) {
-	r.t.Helper()
-	r.waitFor(fmt.Sprintf("%q in the log of %s", text, p.Name), func() error {
-		if !strings.Contains(r.logSince(p, since), text) {
-			return errors.New("not found")
-		}
-		return nil
-	})
 }
 
 func (r *release) waitForServing(proxy, want string) {

@@ -13,12 +13,17 @@ import (
 // applyRendered installs or changes the release without Helm's state, as docs/how-to/kubernetes.md describes.
 func (r *release) applyRendered(values string) {
 	r.t.Helper()
+	r.must(r.run(r.template(values), "kubectl", "--namespace", r.name, "apply", "--filename", "-"))
+}
+
+// template returns the release's manifests.
+func (r *release) template(values string) string {
+	r.t.Helper()
 	args := []string{"template", "pg", "pgha", "--skip-tests"}
 	for _, file := range r.valuesFiles {
 		args = append(args, "--values", file)
 	}
-	manifests := r.must(r.tryHelm(values, append(args, "--values", "-")...))
-	r.must(r.run(manifests, "kubectl", "--namespace", r.name, "apply", "--filename", "-"))
+	return r.must(r.tryHelm(values, append(args, "--values", "-")...))
 }
 
 // revisions lists the revision of each of the release's objects. It leaves out the status of StatefulSets and budgets.
@@ -33,14 +38,14 @@ func (r *release) revisions() string {
 }
 
 func TestKubeScale_UpAndDownWithRenderedManifests(t *testing.T) {
-	// With quorum commit, even a failover must keep every acknowledged row.
-	const values = quorumMode + patroniTimeouts + "antiAffinity: required\nzones: {spread: required}\n" +
-		"store: {type: kubernetes}\nproxy: {replicas: 1}\nreplicas: %d\n"
+	// A cluster that starts with one member is asynchronous by default, and a failover could then lose rows.
+	const values = quorumMode + "antiAffinity: required\nzones: {spread: required}\nreplicas: %d\n"
 	const first, second, last = fullName + "-0", fullName + "-1", fullName + "-2"
 	r := newParallelRelease(t, "scale")
 	r.applyRendered(fmt.Sprintf(values, 1))
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(1)
+	r.waitForEtcd(3)
 	scale := func(members int) {
 		t.Helper()
 		w.outage()

@@ -27,6 +27,7 @@ func (r *release) secretData(names []string) (map[string]map[string][]byte, erro
 
 func TestKubeSecrets_SurviveReplacementAndDeletion(t *testing.T) {
 	r := newParallelRelease(t, "replace")
+	// The test stops every pod that uses the Secrets, and leaves a copy on only one of two volumes.
 	const values = "{" + smallCluster + `, roles: [{name: shop, password: generate}],
   databases: [{name: shop, owner: shop, init_sql: "CREATE TABLE items (); INSERT INTO items DEFAULT VALUES"}]}`
 	names := []string{fullName + "-role-shop", fullName + "-credentials", fullName + "-cluster-secret"}
@@ -95,24 +96,25 @@ func TestKubeSecrets_SurviveReplacementAndDeletion(t *testing.T) {
 
 func TestKubeScaleDown_ReportsOnlyLostMembers(t *testing.T) {
 	r := newParallelRelease(t, "missing")
-	const values = patroniTimeouts + "store: {type: kubernetes}\nproxy: {enabled: false}\n"
-	r.install(values + "replicas: 2")
-	r.waitHealthy(2)
+	r.install("")
+	r.waitHealthy(3)
+	r.waitForEtcd(3)
 	waitForReport := func(missing bool) {
 		t.Helper()
 		r.waitFor(fmt.Sprint("member_missing to be ", missing), func() error {
 			out, err := r.exec(r.pod(fullName+"-0"), "pghactl", "list")
-			if err == nil && (strings.Contains(out, "member_missing") != missing || !missing && strings.Contains(out, fullName+"-1")) {
+			listed := strings.Contains(out, fullName+"-2")
+			if err == nil && (strings.Contains(out, "member_missing") != missing || !missing && listed) {
 				err = fmt.Errorf("the list is:\n%s", out)
 			}
 			return err
 		})
 	}
-	r.install(values + "replicas: 1")
-	r.waitHealthy(1)
+	r.install("replicas: 2")
+	r.waitHealthy(2)
 	waitForReport(false)
 	// The member is expected again, but its new pod cannot run. Its slot is still retained.
-	r.kubectl("create", "quota", "pods", "--hard=pods=2") // with the client
-	r.install(values + "replicas: 2")
+	r.kubectl("create", "quota", "pods", "--hard=pods=1") // existing pods stay
+	r.install("")
 	waitForReport(true)
 }

@@ -10,8 +10,7 @@ import (
 func TestKubeStore_TwoPodsFailOverWithoutEtcd(t *testing.T) {
 	t.Parallel()
 	r := newRelease(t, "store")
-	const values = "replicas: 2\nproxy: {enabled: false}\nstore: {type: kubernetes}\n"
-	r.install(values)
+	r.install("replicas: 2\n" + withoutEtcd + withoutProxy)
 	w := r.startWriter(fullName+"-primary", defaultWriteTimeout)
 	r.waitHealthy(2)
 	if pods := r.pods(""); len(pods) != 2 {

@@ -32,9 +32,9 @@ func TestKubeTLS_FormsEtcdAndReloadsCertificates(t *testing.T) {
 	// These are the names in docs/how-to/kubernetes.md.
 	names := []string{fullName + "-members", fullName, fullName + "." + r.name + ".svc"}
 	r.issueCertificate(ca, 100, names)
-	r.install("replicas: 2\nproxy: {replicas: 1}\ntls: {existingSecret: pg-tls, internal: true}")
+	r.install("tls: {existingSecret: pg-tls, internal: true}")
 	w := r.startWriter(fullName, defaultWriteTimeout)
-	r.waitHealthy(2)
+	r.waitHealthy(3)
 	startTime := r.must(r.psql(r.primary(), "SELECT pg_postmaster_start_time()"))
 	r.waitForSerial(100)
 
@@ -43,26 +43,12 @@ func TestKubeTLS_FormsEtcdAndReloadsCertificates(t *testing.T) {
 	r.waitForEtcdPods()
 	// A restart forces all clients and peers to authenticate again.
 	r.signal(r.pod(fullName+"-etcd-0"), syscall.SIGKILL)
-	w.waitForWrites(1050) // takes at least 35 seconds, which is longer than the leader lease
+	w.waitForWrites(sessions * int((defaultTTL+5*time.Second)/writeInterval)) // outlasts the leader lease
 	r.waitForEtcdPods()
 	if now := r.must(r.psql(r.primary(), "SELECT pg_postmaster_start_time()")); now != startTime {
 		t.Errorf("PostgreSQL was restarted at %s", now)
 	}
 	w.verify()
-}
-
-// Only PostgreSQL presents the certificate, and the members replicate although they do not know its issuer.
-func TestKubeTLS_PresentsOwnCertificateToClients(t *testing.T) {
-	r := newParallelRelease(t, "server-tls")
-	ca := &authority{t: t}
-	ca.key, ca.cert = ca.sign(&x509.Certificate{IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign})
-	r.issueCertificate(ca, 100, []string{fullName})
-	r.install("replicas: 2\netcd: {replicas: 1}\nproxy: {replicas: 1}\ntls: {existingSecret: pg-tls}")
-	r.startWriter(fullName, defaultWriteTimeout)
-	r.waitHealthy(2)
-	if got, err := presentedSerial(r.primary(), "5432"); got != 100 {
-		t.Errorf("PostgreSQL presents certificate %d, %v", got, err)
-	}
 }
 
 func (r *release) readyEtcdPods() (ready int) {

@@ -8,11 +8,10 @@ import (
 	"time"
 )
 
-// This test is not parallel, because it counts disconnects. When other releases saturate the CPU, HAProxy's health
-// checks time out and it closes the sessions of a healthy primary.
+// This test is not parallel, because it counts disconnects. A saturated machine would add those of client timeouts.
 func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 	r := newRelease(t, "upgrade")
-	r.install(quorumMode)
+	r.install("")
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
@@ -20,7 +19,7 @@ func TestKubeUpgrade_ReplacesPrimaryLast(t *testing.T) {
 	primary := r.primary().Name
 
 	_, disconnects := w.measure("image changed", func() {
-		notes := r.install(quorumMode + nextImage + "parameters: {max_connections: 120}")
+		notes := r.install(nextImage + "parameters: {max_connections: 120}")
 		r.runNotes(notes, " wait ")
 		// The documented commands must not return before all members are updated.
 		for _, p := range r.pods("member") {
@@ -74,7 +73,7 @@ func TestKubeEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
 	// Not parallel: five etcd members beside the installation of another release starve the agents on two cores.
 	r := newRelease(t, "etcd")
 	r.valuesFiles = append(r.valuesFiles, "pgha/profiles/laptop.yaml")
-	r.install(quorumMode)
+	r.install("")
 	w := r.startWriter(fullName, defaultWriteTimeout)
 	r.waitHealthy(3)
 	r.waitForEtcd(3)
@@ -84,7 +83,7 @@ func TestKubeEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
 	w.measure("etcd volume lost", func() { r.loseVolume(fullName + "-etcd-1"); r.waitForEtcd(3) })
 	for _, replicas := range []int{5, 3} {
 		longest, _ := w.measure(fmt.Sprintf("etcd scaled to %d", replicas), func() {
-			r.install(fmt.Sprintf("%setcd: {replicas: %d}", quorumMode, replicas))
+			r.install(fmt.Sprintf("etcd: {replicas: %d}", replicas))
 			r.waitForEtcd(replicas)
 		})
 		if longest > maxStall {
@@ -96,7 +95,7 @@ func TestKubeEtcd_ChangesMembersAndSurvivesReinstall(t *testing.T) {
 	}
 	w.measure("uninstalled and reinstalled", func() {
 		r.uninstall()
-		r.install(quorumMode)
+		r.install("")
 		w.resolve() // the Service has a new address
 	})
 	w.verify()

@@ -14,10 +14,10 @@ import (
 // and cannot really grow, so the test ends with the requests that a storage driver would act on.
 func TestKubeVolumes_GrowWithoutRestart(t *testing.T) {
 	r := newRelease(t, "growth")
-	const values = "{replicas: 2, etcd: {replicas: 1}, proxy: {enabled: false}, persistence: {size: %s}, " +
+	const values = "{persistence: {size: %s}, " +
 		"walPersistence: {enabled: true, autoscaling: {enabled: true, maxCapacity: 500Gi, minFreePercentage: %v}}}"
 	r.install(fmt.Sprintf(values, "10Gi", 0.001))
-	r.waitHealthy(2)
+	r.waitHealthy(3)
 	started := func() (all string) {
 		for _, p := range r.pods("member") {
 			all += r.must(r.psql(&p, "SELECT pg_postmaster_start_time()"))

@@ -220,7 +220,11 @@ chart: ## Lint and render the Helm chart with helm, and validate the manifests a
 operator-test: deps ## Test the operator against a real API server; needs micromamba or kube-apiserver
 	@$(STAGE) operator-tidy go -C cmd/pgha-operator mod tidy -diff
 	@helm=$$(tools/kube-tools.sh helm); api=$$(tools/kube-tools.sh kube-apiserver); export PATH=$${helm%/*}:$$PATH:$${api%/*}; \
-		$(IN_MEMORY) $(STAGE) operator-test go test -C cmd/pgha-operator -vet=off -count=1 $(TEST_ARGS) .
+		$(IN_MEMORY) $(STAGE) operator-test go test -C cmd/pgha-operator -vet=off -count=1 $(TEST_ARGS) ./...
+
+.PHONY: lint-operator
+lint-operator: ## Run golangci-lint on the operator
+	@lint=$$(go tool -modfile=tools/go.mod -n golangci-lint); $(STAGE) lint-operator env -C cmd/pgha-operator "$$lint" run ./...
 
 .PHONY: race
 race: deps ## Run the tests of RACE_PKGS with the race detector
@@ -493,5 +497,6 @@ lint-workflows: ## Check the GitHub workflows with actionlint
 vulncheck: ## Check the programs against the Go vulnerability database (needs network access)
 	@$(STAGE) vulncheck $(call ci-tool,govulncheck) ./cmd/...
 	@$(STAGE) vulncheck-dump $(call ci-tool,govulncheck) $(DUMP_MODULE) .
+	@$(STAGE) vulncheck-operator $(call ci-tool,govulncheck) -C cmd/pgha-operator ./...
 
 endif # STACK

@@ -1,110 +1,17 @@
-// Command pgha-operator manages pgha clusters that are described by PghaCluster resources. It renders the embedded Helm
-// chart with a resource's spec as the values, applies the result, and reports the state in the resource's status. It
-// takes no part in failover, and never connects to a member.
-//
-// It is a separate module, so that Helm and controller-runtime do not become dependencies of the agent.
+// Command pgha-operator manages pgha clusters on Kubernetes. It is a separate module, so that Helm and
+// controller-runtime do not become dependencies of the agent.
 package main
 
 import (
-	"context"
 	"fmt"
 	"os"
 
-	"github.com/go-logr/zapr"
-	"github.com/spf13/cobra"
-	"go.uber.org/zap"
-	appsv1 "k8s.io/api/apps/v1"
-	corev1 "k8s.io/api/core/v1"
-	"k8s.io/apimachinery/pkg/labels"
-	"k8s.io/client-go/rest"
-	ctrl "sigs.k8s.io/controller-runtime"
-	"sigs.k8s.io/controller-runtime/pkg/cache"
-	"sigs.k8s.io/controller-runtime/pkg/client"
-	"sigs.k8s.io/controller-runtime/pkg/controller"
-	"sigs.k8s.io/controller-runtime/pkg/handler"
-	"sigs.k8s.io/controller-runtime/pkg/healthz"
-
-	"github.com/pgha/pgha/deploy/helm"
-	"github.com/pgha/pgha/internal/base/buildinfo"
+	"github.com/pgha/pgha/cmd/pgha-operator/internal/operator"
 )
 
-// workers is the number of resources that are reconciled at the same time.
-const workers = 4
-
-// options holds the flags.
-type options struct {
-	image                  image
-	minMembers, maxMembers int64
-}
-
 func main() {
-	var o options
-	cmd := &cobra.Command{
-		Use:           "pgha-operator",
-		Short:         "Manage the PghaCluster resources of all namespaces",
-		Example:       "  pgha-operator --image-repository registry.example.com/pgha --min-members 2 --max-members 5",
-		Version:       buildinfo.Version(),
-		Args:          cobra.NoArgs,
-		SilenceUsage:  true,
-		SilenceErrors: true,
-		RunE:          func(cmd *cobra.Command, _ []string) error { return run(cmd.Context(), o) },
-	}
-	f := cmd.Flags()
-	f.StringVar(&o.image.Repository, "image-repository", "pgha", "image of new clusters that name none")
-	f.StringVar(&o.image.Tag, "image-tag", "", "its tag (default: the chart's appVersion)")
-	f.Int64Var(&o.minMembers, "min-members", 1, "smallest number of members of a cluster")
-	f.Int64Var(&o.maxMembers, "max-members", 20, "largest number of members of a cluster")
-	if err := cmd.ExecuteContext(ctrl.SetupSignalHandler()); err != nil {
+	if err := operator.Execute(); err != nil {
 		fmt.Fprintln(os.Stderr, "pgha-operator: error:", err)
 		os.Exit(1)
 	}
-}
-
-func run(ctx context.Context, o options) error {
-	if o.minMembers < 1 || o.maxMembers < o.minMembers {
-		return fmt.Errorf("--min-members=%d must be between 1 and --max-members=%d", o.minMembers, o.maxMembers)
-	}
-	log, err := zap.NewProduction(zap.AddStacktrace(zap.PanicLevel))
-	if err != nil {
-		return err
-	}
-	ctrl.SetLogger(zapr.NewLogger(log))
-	config, err := ctrl.GetConfig()
-	if err != nil {
-		return fmt.Errorf("could not find a Kubernetes cluster; run in a pod, or set KUBECONFIG: %w", err)
-	}
-	r, err := newReconciler(config, helm.Files, o)
-	if err != nil {
-		return err
-	}
-	return serve(ctx, config, r)
-}
-
-// serve reconciles a resource whenever it or one of its StatefulSets or pods changes.
-func serve(ctx context.Context, config *rest.Config, r *reconciler) error {
-	ours := cache.ByObject{Label: labels.SelectorFromSet(labels.Set{managedByLabel: manager})}
-	m, err := ctrl.NewManager(config, ctrl.Options{
-		HealthProbeBindAddress: ":8081",
-		Cache: cache.Options{
-			ByObject:         map[client.Object]cache.ByObject{&corev1.Pod{}: ours, &appsv1.StatefulSet{}: ours},
-			DefaultTransform: cache.TransformStripManagedFields(),
-		},
-	})
-	if err != nil {
-		return fmt.Errorf("could not connect to Kubernetes: %w", err)
-	}
-	r.pods = m.GetCache()
-	owner := handler.EnqueueRequestsFromMapFunc(func(_ context.Context, o client.Object) []ctrl.Request {
-		return []ctrl.Request{{NamespacedName: client.ObjectKey{Namespace: o.GetNamespace(), Name: o.GetLabels()[instanceLabel]}}}
-	})
-	err = ctrl.NewControllerManagedBy(m).For(newResource()).
-		Watches(&corev1.Pod{}, owner).Watches(&appsv1.StatefulSet{}, owner).
-		WithOptions(controller.Options{MaxConcurrentReconciles: workers}).Complete(r)
-	if err == nil {
-		err = m.AddReadyzCheck("ping", healthz.Ping)
-	}
-	if err != nil {
-		return err
-	}
-	return m.Start(ctx)
 }

@@ -11,6 +11,7 @@ import (
 // messageReaders returns the files that may inspect a message, with the reason.
 func messageReaders() map[string]string {
 	return map[string]string{
+		"cmd/pgha-operator/internal/operator/render.go":     "Helm keeps only the text of a template's error",
 		"internal/agent/server/health.go":                   "PostgreSQL's message",
 		"internal/command/agentcmd/wiring.go":               "gRPC's message",
 		"internal/config/data_source.go":                    "rewords a message of its own package",
@@ -42,7 +43,7 @@ func TestSource_ParsesNoMessages(t *testing.T) {
 		return ok && (message.MatchString(sel.Sel.Name) || fmt.Sprint(sel.X) == "errhint")
 	}
 	allowed := messageReaders()
-	for _, path := range files(t, func(path string) bool { return isCode(path) && strings.HasPrefix(path, "internal/") }) {
+	for _, path := range files(t, func(path string) bool { return isCode(path) && strings.Contains(path, "internal/") }) {
 		set, f := parse(t, path)
 		ast.Inspect(f, func(n ast.Node) bool {
 			call, ok := n.(*ast.CallExpr)

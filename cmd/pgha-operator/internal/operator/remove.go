@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"context"
@@ -46,7 +46,9 @@ func (r *reconciler) deleteCluster(ctx context.Context, c *cluster) (done bool, 
 	for _, p := range pods.Items {
 		if p.Labels[componentLabel] == "member" {
 			before := c.status
-			c.setConditions(health{reason: "Deleting", message: "waiting for pod " + p.Name + " to stop", progressing: true})
+			c.setConditions(health{
+				reason: "Deleting", message: "waiting for pod " + p.Name + " to stop", progressing: true,
+			})
 			return false, r.writeStatus(ctx, c, before)
 		}
 	}

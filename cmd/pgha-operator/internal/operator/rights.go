@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"errors"
@@ -11,8 +11,8 @@ import (
 	"sigs.k8s.io/yaml"
 )
 
-// rights limits what a resource can make the operator create. The operator's chart derives its ClusterRole from the same
-// file, and the admission policies that require these rights of a resource's author.
+// rights limits what a resource can make the operator create. The operator's chart derives its ClusterRole from the
+// same file, and the admission policies that require these rights of a resource's author.
 type rights struct {
 	// Objects is in the order of application.
 	Objects []objectKind
@@ -41,7 +41,9 @@ func loadRights(files fs.FS) (r rights, _ error) {
 
 // rank returns the position of an object's kind in Objects, or -1.
 func (r rights) rank(o *unstructured.Unstructured) int {
-	return slices.IndexFunc(r.Objects, func(k objectKind) bool { return k.APIVersion == o.GetAPIVersion() && k.Kind == o.GetKind() })
+	return slices.IndexFunc(r.Objects, func(k objectKind) bool {
+		return k.APIVersion == o.GetAPIVersion() && k.Kind == o.GetKind()
+	})
 }
 
 // check returns an error if an object exceeds the rights. Values become YAML text in the templates, so a crafted value
@@ -54,7 +56,8 @@ func (r rights) check(c *cluster, objects []*unstructured.Unstructured) error {
 		switch i := r.rank(o); {
 		case i < 0:
 			err = errors.New("the operator does not create this kind of object")
-		case r.Objects[i].Monitoring != "" && (monitoring["enabled"] != true || monitoring[r.Objects[i].Monitoring] == false):
+		case r.Objects[i].Monitoring != "" &&
+			(monitoring["enabled"] != true || monitoring[r.Objects[i].Monitoring] == false):
 			err = errors.New("spec.monitoring does not enable it")
 		case o.GetNamespace() != namespace:
 			err = fmt.Errorf("it is not in the namespace %s", namespace)
@@ -78,8 +81,11 @@ func (r rights) checkRole(o *unstructured.Unstructured) error {
 	for _, rule := range role.Rules {
 		for _, group := range rule.APIGroups {
 			for _, resource := range rule.Resources {
-				i := slices.IndexFunc(r.Granted, func(g grant) bool { return g.Group == group && g.Resource == resource })
-				if i < 0 || slices.ContainsFunc(rule.Verbs, func(v string) bool { return !slices.Contains(r.Granted[i].Verbs, v) }) {
+				i := slices.IndexFunc(r.Granted, func(g grant) bool {
+					return g.Group == group && g.Resource == resource
+				})
+				forbidden := func(verb string) bool { return !slices.Contains(r.Granted[i].Verbs, verb) }
+				if i < 0 || slices.ContainsFunc(rule.Verbs, forbidden) {
 					return fmt.Errorf("it grants %v on %s", rule.Verbs, resource)
 				}
 			}

@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"cmp"
@@ -131,7 +131,10 @@ func (r *reconciler) wanted(c *cluster) revision {
 	tag, _, _ := unstructured.NestedString(c.values, "image", "tag")
 	want := revision{
 		Spec: fmt.Sprintf("%s/%d", c.GetUID(), c.GetGeneration()), Chart: r.chart.digest,
-		Image:   image{cmp.Or(repository, last.Image.Repository, r.image.Repository), cmp.Or(tag, last.Image.Tag, r.image.Tag)},
+		Image: image{
+			cmp.Or(repository, last.Image.Repository, r.image.Repository),
+			cmp.Or(tag, last.Image.Tag, r.image.Tag),
+		},
 		Restart: last.Restart, Restarts: last.Restarts,
 	}
 	if id := c.GetAnnotations()[restartAnnotation]; id != "" && !last.used(id) {

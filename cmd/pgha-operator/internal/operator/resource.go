@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"encoding/json"
@@ -118,7 +118,8 @@ func (c *cluster) objects() []client.ListOption {
 // pods selects the pods of c.
 func (c *cluster) pods() []client.ListOption {
 	return []client.ListOption{
-		client.InNamespace(c.GetNamespace()), client.MatchingLabels{managedByLabel: manager, instanceLabel: c.GetName()},
+		client.InNamespace(c.GetNamespace()),
+		client.MatchingLabels{managedByLabel: manager, instanceLabel: c.GetName()},
 	}
 }
 
@@ -170,8 +171,11 @@ func (c *cluster) requests() []report.Request {
 	arguments := map[string]string{report.Switchover: "pgha/switchover-candidate", report.Backup: "pgha/backup-type"}
 	for _, action := range agentActions() {
 		key := "pgha/" + action
-		r := report.Request{Action: action, ID: annotations[key], Argument: annotations[arguments[action]], Time: c.annotatedAt(key)}
-		if i := slices.IndexFunc(known, func(k report.Request) bool { return k.Action == action && k.ID == r.ID }); i >= 0 {
+		r := report.Request{
+			Action: action, ID: annotations[key], Argument: annotations[arguments[action]], Time: c.annotatedAt(key),
+		}
+		i := slices.IndexFunc(known, func(k report.Request) bool { return k.Action == action && k.ID == r.ID })
+		if i >= 0 {
 			r.Time = known[i].Time
 		}
 		if r.ID != "" {
@@ -185,7 +189,8 @@ func (c *cluster) requests() []report.Request {
 // if the operator was down in between.
 func (c *cluster) annotatedAt(key string) time.Time {
 	for _, entry := range c.GetManagedFields() {
-		if entry.Time != nil && entry.FieldsV1 != nil && strings.Contains(entry.FieldsV1.GetRawString(), `"f:`+key+`"`) {
+		if entry.Time != nil && entry.FieldsV1 != nil &&
+			strings.Contains(entry.FieldsV1.GetRawString(), `"f:`+key+`"`) {
 			return entry.Time.UTC()
 		}
 	}

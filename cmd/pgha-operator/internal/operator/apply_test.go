@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"fmt"
@@ -36,7 +36,8 @@ func TestSchema_RejectsInvalidFields(t *testing.T) {
 		"{roles: [{login: true}]}":         "spec.roles[0].name",
 		"{deletionPolicy: Purge}":          "spec.deletionPolicy",
 	} {
-		if err := f.api.Create(t.Context(), f.resource(spec), client.DryRunAll); err == nil || !strings.Contains(err.Error(), field) {
+		err := f.api.Create(t.Context(), f.resource(spec), client.DryRunAll)
+		if err == nil || !strings.Contains(err.Error(), field) {
 			t.Errorf("%s: got the error %v, want one with %s", spec, err, field)
 		}
 	}
@@ -44,11 +45,12 @@ func TestSchema_RejectsInvalidFields(t *testing.T) {
 
 // Besides the schema, this checks that rights.yaml covers everything that the chart can render.
 func TestApply_AcceptsTheExamples(t *testing.T) {
-	documents, _ := filepath.Glob("../../internal/command/convert/testdata/*.yaml")
+	documents, _ := filepath.Glob(root + "internal/command/convert/testdata/*.yaml")
 	if len(documents) == 0 {
 		t.Fatal("no documents")
 	}
-	for _, file := range append(documents, "../../deploy/helm/pgha/values.yaml", "../../deploy/helm/testdata/everything.yaml") {
+	valuesFiles := []string{root + "deploy/helm/pgha/values.yaml", root + "deploy/helm/testdata/everything.yaml"}
+	for _, file := range slices.Concat(documents, valuesFiles) {
 		t.Run(filepath.Base(file), func(t *testing.T) {
 			f := newFixture(t)
 			f.operator.minMembers, f.operator.maxMembers = 1, 20
@@ -83,7 +85,8 @@ func TestApply_AcceptsTheExamples(t *testing.T) {
 
 func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 	f := newFixture(t)
-	f.must(f.api.Create(t.Context(), f.object("{apiVersion: v1, kind: Service, metadata: {name: pg-pgha-pooler}, spec: {ports: [{port: 1}]}}")))
+	f.must(f.api.Create(t.Context(), f.object(
+		"{apiVersion: v1, kind: Service, metadata: {name: pg-pgha-pooler}, spec: {ports: [{port: 1}]}}")))
 	f.wantStalled(f.create("{}"), "")
 	before := f.versions()
 	for spec, reason := range map[string]string{
@@ -94,8 +97,9 @@ func TestApply_RefusedSpecChangesNothing(t *testing.T) {
 		"fullnameOverride: other":  "would rename the cluster from pg-pgha to other",
 		"pooler: {enabled: true}":  "Service pg-pgha-pooler already exists",
 		"monitoring: {enabled: true}, access: {monitoring: [{podSelector: {}}]}": "install the Prometheus Operator",
-		"sidecars: [{name: Not_A_Name}]":                                         "the API server rejects StatefulSet pg-pgha",
-		"backup: {to: /backups, unknown: 1}":                                     "unknown",
+
+		"sidecars: [{name: Not_A_Name}]":     "the API server rejects StatefulSet pg-pgha",
+		"backup: {to: /backups, unknown: 1}": "unknown",
 	} {
 		// The parameter shows whether the ConfigMap, which is applied early, stays unchanged.
 		f.wantStalled(f.patch("spec: {parameters: {work_mem: 9MB}, "+spec+"}"), reason)
@@ -128,12 +132,16 @@ func TestRights_InjectedObjectsAreRefused(t *testing.T) {
 	for reason, object := range map[string]string{
 		"does not create this kind": rbac + "kind: ClusterRole",
 		"not in the namespace":      "apiVersion: v1, kind: Secret, metadata: {name: x, namespace: default}",
-		"grants [list] on secrets":  rbac + "kind: Role, rules: [{apiGroups: [''], resources: [secrets], verbs: [list]}]",
-		"grants [create] on roles":  rbac + "kind: Role, rules: [{apiGroups: [rbac.authorization.k8s.io], resources: [roles], verbs: [create]}]",
+		"grants [list] on secrets": rbac +
+			"kind: Role, rules: [{apiGroups: [''], resources: [secrets], verbs: [list]}]",
+		"grants [create] on roles": rbac +
+			"kind: Role, rules: [{apiGroups: [rbac.authorization.k8s.io], resources: [roles], verbs: [create]}]",
 		"ClusterRole pgha-operator": rbac + "kind: RoleBinding, roleRef: {kind: ClusterRole, name: pgha-operator}",
 		"Role other":                rbac + "kind: RoleBinding, roleRef: {kind: Role, name: other}",
-		"Group all":                 rbac + "kind: RoleBinding, roleRef: {kind: Role, name: pg-pgha}, subjects: [{kind: Group, name: all}]",
-		"does not enable it":        "apiVersion: monitoring.coreos.com/v1, kind: PodMonitor, metadata: {name: x, namespace: NS}",
+		"Group all": rbac +
+			"kind: RoleBinding, roleRef: {kind: Role, name: pg-pgha}, subjects: [{kind: Group, name: all}]",
+		"does not enable it": "apiVersion: monitoring.coreos.com/v1, kind: PodMonitor, " +
+			"metadata: {name: x, namespace: NS}",
 	} {
 		f := newFixture(t)
 		injected := "\n---\n{" + strings.ReplaceAll(object, "NS", f.namespace) + "}\n---\n"
@@ -148,17 +156,20 @@ func TestRights_InjectedObjectsAreRefused(t *testing.T) {
 func TestRights_AuthorNeedsThemAll(t *testing.T) {
 	f := newFixture(t)
 	f.create("{}")
-	f.must(f.patchAs("on-call", "metadata: {annotations: {pgha/switchover: '1', pgha/switchover-candidate: pg-pgha-1}}"))
+	f.must(f.patchAs("on-call",
+		"metadata: {annotations: {pgha/switchover: '1', pgha/switchover-candidate: pg-pgha-1}}"))
 	if s := f.reconcile(); findRequest(s.Requests, report.Switchover).State != report.Pending {
 		t.Errorf("requests = %v", s.Requests)
 	}
-	if got := f.members().Annotations[report.RequestsAnnotation]; !strings.Contains(got, `"id":"1","argument":"pg-pgha-1"`) {
+	got := f.members().Annotations[report.RequestsAnnotation]
+	if !strings.Contains(got, `"id":"1","argument":"pg-pgha-1"`) {
 		t.Errorf("the agents get %s", got)
 	}
 	// The garbage collector would delete a resource whose owner does not exist.
 	const owner = "metadata: {ownerReferences: [{apiVersion: v1, kind: ConfigMap, name: x, uid: x}]}"
 	f.must(f.api.Create(t.Context(), f.object(`{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding,
-  metadata: {name: operate}, roleRef: {kind: ClusterRole, name: pgha-operate}, subjects: [{kind: User, name: limited}]}`)))
+  metadata: {name: operate}, roleRef: {kind: ClusterRole, name: pgha-operate},
+  subjects: [{kind: User, name: limited}]}`)))
 	for _, patch := range []string{owner, "metadata: {finalizers: null}"} {
 		if err := f.patchAs("limited", patch); !strings.Contains(fmt.Sprint(err), "the right to delete") {
 			t.Errorf("%s: got the error %v", patch, err)
@@ -171,10 +182,13 @@ func TestRights_AuthorNeedsThemAll(t *testing.T) {
 		{"", "spec: {monitoring: {enabled: true}}", "create podmonitors"},
 	} {
 		if step.role != "" {
-			f.must(f.api.Create(t.Context(), f.object(fmt.Sprintf(`{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding,
-  metadata: {name: b%d}, roleRef: {kind: ClusterRole, name: "system:aggregate-to-%s"}, subjects: [{kind: User, name: on-call}]}`, i, step.role))))
+			f.must(f.api.Create(t.Context(), f.object(fmt.Sprintf(
+				`{apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding,
+  metadata: {name: b%d}, roleRef: {kind: ClusterRole, name: "system:aggregate-to-%s"},
+  subjects: [{kind: User, name: on-call}]}`, i, step.role))))
 		}
-		if err := f.patchAs("on-call", step.patch); (err == nil) != (step.refusal == "") || !strings.Contains(fmt.Sprint(err), step.refusal) {
+		err := f.patchAs("on-call", step.patch)
+		if (err == nil) != (step.refusal == "") || !strings.Contains(fmt.Sprint(err), step.refusal) {
 			t.Errorf("%s: got the error %v, want %q", step.patch, err, step.refusal)
 		}
 	}
@@ -186,10 +200,12 @@ func TestUpgrade_ReplacesPodsOnlyOnRequest(t *testing.T) {
 	objects, pods := f.versions(), f.members().Spec.Template
 
 	f.startOperator(f.changedChart("configmap.yaml", "\ndata:\n", "\ndata:\n  newer: yes!\n"), "2")
-	if s := f.reconcile(); !maps.Equal(objects, f.versions()) || !meta.IsStatusConditionFalse(s.Conditions, conditionUpToDate) {
+	if s := f.reconcile(); !maps.Equal(objects, f.versions()) ||
+		!meta.IsStatusConditionFalse(s.Conditions, conditionUpToDate) {
 		t.Fatalf("a newer operator changed objects, or does not report its chart: %+v", s)
 	}
-	if s := f.patch("spec: {parameters: {work_mem: 9MB}}"); s.Image != "pgha:1" || !reflect.DeepEqual(pods, f.members().Spec.Template) {
+	if s := f.patch("spec: {parameters: {work_mem: 9MB}}"); s.Image != "pgha:1" ||
+		!reflect.DeepEqual(pods, f.members().Spec.Template) {
 		t.Fatalf("a new parameter changed the pods: %+v", s)
 	} else if !meta.IsStatusConditionTrue(s.Conditions, conditionUpToDate) {
 		t.Fatalf("the chart was not applied: %+v", s)
@@ -203,7 +219,8 @@ func TestUpgrade_ReplacesPodsOnlyOnRequest(t *testing.T) {
 	}
 	f.wantStalled(f.patch("metadata: {annotations: {pgha/restart: '1'}}"), "")
 	pods = f.members().Spec.Template
-	if c := pods.Spec.Containers[0]; c.ReadinessProbe.PeriodSeconds != 6 || c.Image != "pgha:1" || pods.Annotations[restartAnnotation] != "1" {
+	c := pods.Spec.Containers[0]
+	if c.ReadinessProbe.PeriodSeconds != 6 || c.Image != "pgha:1" || pods.Annotations[restartAnnotation] != "1" {
 		t.Fatalf("after the restart: %+v", pods)
 	}
 	f.patch("{metadata: {annotations: null}, spec: {replicas: 3}}")
@@ -212,7 +229,8 @@ func TestUpgrade_ReplacesPodsOnlyOnRequest(t *testing.T) {
 	}
 	f.patch("metadata: {annotations: {pgha/restart: '2'}}")
 	s := f.patch("metadata: {annotations: {pgha/restart: '1'}}")
-	if findRequest(s.Requests, restartAction).State != report.Failed || f.members().Spec.Template.Annotations[restartAnnotation] != "2" {
+	if findRequest(s.Requests, restartAction).State != report.Failed ||
+		f.members().Spec.Template.Annotations[restartAnnotation] != "2" {
 		t.Errorf("an earlier restart was repeated: %v", s.Requests)
 	}
 
@@ -240,7 +258,8 @@ func (f *fixture) addClaim(name, cluster, component string) *corev1.PersistentVo
 func TestVolumes_Grow(t *testing.T) {
 	f := newFixture(t)
 	f.must(f.api.Create(t.Context(), f.object(
-		"{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: "+f.namespace+"}, provisioner: x, allowVolumeExpansion: true}")))
+		"{apiVersion: storage.k8s.io/v1, kind: StorageClass, metadata: {name: "+f.namespace+"}, "+
+			"provisioner: x, allowVolumeExpansion: true}")))
 	f.create("{}")
 	claim, pods := f.addClaim("data-pg-pgha-etcd-0", "pg-pgha", "etcd"), f.members().Spec.Template
 	f.wantStalled(f.patch("spec: {persistence: {size: 20Gi}, etcd: {persistence: {size: 4Gi}}}"), "")
@@ -248,7 +267,9 @@ func TestVolumes_Grow(t *testing.T) {
 	if got := claim.Spec.Resources.Requests.Storage().String(); got != "4Gi" {
 		t.Errorf("the claim of etcd requests %s", got)
 	}
-	if set := f.members(); !strings.Contains(set.Annotations["pgha/volumes"], fmt.Sprint(20<<30)) || !reflect.DeepEqual(pods, set.Spec.Template) {
+	set := f.members()
+	if !strings.Contains(set.Annotations["pgha/volumes"], fmt.Sprint(20<<30)) ||
+		!reflect.DeepEqual(pods, set.Spec.Template) {
 		t.Errorf("the members have other pods, or not the new size: %v", set.Annotations)
 	}
 }
@@ -257,10 +278,12 @@ func TestDelete_KeepsDataUnlessRequested(t *testing.T) {
 	const spec = "store: {type: kubernetes}, backupStorage: {volume: {enabled: true}}"
 	f := newFixture(t)
 	lease := f.create("{" + spec + "}").Lease
-	f.must(f.api.Create(t.Context(), f.object("{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: "+lease+"}}")))
+	f.must(f.api.Create(t.Context(), f.object(
+		"{apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: "+lease+"}}")))
 	f.addClaim("data-pg-pgha-0", "pg-pgha", "member")
 	f.must(f.api.Create(t.Context(), f.object(fmt.Sprintf( // as a member would
-		"{apiVersion: v1, kind: Secret, metadata: {name: pg-pgha-credentials, labels: {%s: pg, %s: pg-pgha}}}", instanceLabel, clusterLabel))))
+		"{apiVersion: v1, kind: Secret, metadata: {name: pg-pgha-credentials, labels: {%s: pg, %s: pg-pgha}}}",
+		instanceLabel, clusterLabel))))
 	f.addClaim("other", "other", "member")
 	wantObjects := func(want ...string) {
 		t.Helper()
@@ -277,7 +300,8 @@ func TestDelete_KeepsDataUnlessRequested(t *testing.T) {
 	f.must(f.api.Patch(t.Context(), backups, client.RawPatch(types.MergePatchType, asLeftByHelm)))
 	f.wantStalled(f.create("{"+spec+"}"), "")
 	orphan := client.PropagationPolicy(metav1.DeletePropagationOrphan)
-	if err := f.api.Delete(t.Context(), f.resource("{}"), orphan); !strings.Contains(fmt.Sprint(err), "spec.deletionPolicy to Orphan") {
+	err := f.api.Delete(t.Context(), f.resource("{}"), orphan)
+	if !strings.Contains(fmt.Sprint(err), "spec.deletionPolicy to Orphan") {
 		t.Fatalf("--cascade=orphan: got the error %v", err)
 	}
 	f.patch("spec: {deletionPolicy: Orphan}")

@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"encoding/json"
@@ -19,7 +19,9 @@ func healthyCluster() (*cluster, *observation) {
 	o := &observation{status: report.Status{Epoch: 1, Writable: true, Healthy: []string{"pg-0", "pg-1"}}}
 	o.status.Leader = "pg-0"
 	for i := range 2 {
-		p := corev1.Pod{Status: corev1.PodStatus{Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}}}}
+		p := corev1.Pod{Status: corev1.PodStatus{
+			Conditions: []corev1.PodCondition{{Type: corev1.PodReady, Status: corev1.ConditionTrue}},
+		}}
 		p.Status.Phase = corev1.PodRunning
 		p.Name, p.GenerateName = fmt.Sprint("pg-", i), "pg-"
 		p.Labels = map[string]string{appsv1.ControllerRevisionHashLabelKey: "1", componentLabel: "member"}
@@ -37,15 +39,19 @@ func addProxies(c *cluster) {
 }
 
 func TestAssess_Conditions(t *testing.T) {
-	imageMissing := []corev1.ContainerStatus{{State: corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "ImagePullBackOff"}}}}
+	imageMissing := []corev1.ContainerStatus{
+		{State: corev1.ContainerState{Waiting: &corev1.ContainerStateWaiting{Reason: "ImagePullBackOff"}}},
+	}
 	for name, tt := range map[string]struct {
 		change func(*cluster, *observation)
 		// The reasons in a settled cluster, and after a change of the spec.
 		settled, changing string
 	}{
-		"healthy":         {func(*cluster, *observation) {}, "Ready", "Ready"},
-		"no status":       {func(_ *cluster, o *observation) { o.status = report.Status{} }, "NoLeader", "Progressing"},
-		"standby stopped": {func(_ *cluster, o *observation) { o.status.Healthy = o.status.Healthy[:1] }, "MemberNotReady", "Progressing"},
+		"healthy":   {func(*cluster, *observation) {}, "Ready", "Ready"},
+		"no status": {func(_ *cluster, o *observation) { o.status = report.Status{} }, "NoLeader", "Progressing"},
+		"standby stopped": {func(_ *cluster, o *observation) {
+			o.status.Healthy = o.status.Healthy[:1]
+		}, "MemberNotReady", "Progressing"},
 		"pod missing":     {func(_ *cluster, o *observation) { o.pods = o.pods[:1] }, "MemberNotReady", "Progressing"},
 		"lagging standby": {func(_ *cluster, o *observation) { o.pods[1].Status.Conditions = nil }, "Ready", "Ready"},
 		"proxy down":      {func(c *cluster, _ *observation) { addProxies(c) }, "PodNotReady", "Progressing"},
@@ -53,15 +59,25 @@ func TestAssess_Conditions(t *testing.T) {
 			addProxies(c)
 			c.values["proxy"] = map[string]any{"maxReplicas": 4.0}
 		}, "Ready", "Ready"},
-		"critical problem": {func(_ *cluster, o *observation) { o.status.Critical = "disk full" }, "Problem", "Progressing"},
-		"old settings":     {func(_ *cluster, o *observation) { o.config = "new" }, "Progressing", "Progressing"},
-		"pending restart":  {func(_ *cluster, o *observation) { o.status.Pending = "restart" }, "Progressing", "Progressing"},
-		"unobserved spec":  {func(c *cluster, _ *observation) { c.sets[0].Generation++ }, "Progressing", "Progressing"},
-		"surplus pod":      {func(c *cluster, _ *observation) { c.sets[0].Status.Replicas++ }, "Progressing", "Progressing"},
-		"wrong image":      {func(_ *cluster, o *observation) { o.pods[1].Status.ContainerStatuses = imageMissing }, "PodFailing", "PodFailing"},
-		"shutting down":    {func(c *cluster, _ *observation) { c.values["shutdown"] = true }, "Stopping", "Stopping"},
+		"critical problem": {func(_ *cluster, o *observation) {
+			o.status.Critical = "disk full"
+		}, "Problem", "Progressing"},
+		"old settings": {func(_ *cluster, o *observation) { o.config = "new" }, "Progressing", "Progressing"},
+		"pending restart": {func(_ *cluster, o *observation) {
+			o.status.Pending = "restart"
+		}, "Progressing", "Progressing"},
+		"unobserved spec": {func(c *cluster, _ *observation) { c.sets[0].Generation++ }, "Progressing", "Progressing"},
+		"surplus pod": {func(c *cluster, _ *observation) {
+			c.sets[0].Status.Replicas++
+		}, "Progressing", "Progressing"},
+		"wrong image": {func(_ *cluster, o *observation) {
+			o.pods[1].Status.ContainerStatuses = imageMissing
+		}, "PodFailing", "PodFailing"},
+		"shutting down": {func(c *cluster, _ *observation) { c.values["shutdown"] = true }, "Stopping", "Stopping"},
 		"rolling update": {func(c *cluster, o *observation) {
-			c.sets[0].Status.UpdateRevision, c.sets[0].Status.UpdatedReplicas, o.pods = "2", 0, o.pods[:1]
+			c.sets[0].Status.UpdateRevision = "2"
+			c.sets[0].Status.UpdatedReplicas = 0
+			o.pods = o.pods[:1]
 		}, "Progressing", "Progressing"},
 	} {
 		c, o := healthyCluster()
@@ -77,7 +93,9 @@ func TestAssess_Conditions(t *testing.T) {
 func TestBestStatus_IgnoresFormerLeaders(t *testing.T) {
 	_, o := healthyCluster()
 	publish := func(pod int, epoch uint64, leader string) {
-		text, _ := json.Marshal(report.Status{Epoch: epoch, Writable: leader != "", Cluster: report.Cluster{Leader: leader}})
+		text, _ := json.Marshal(report.Status{
+			Epoch: epoch, Writable: leader != "", Cluster: report.Cluster{Leader: leader},
+		})
 		o.pods[pod].Annotations = map[string]string{report.StatusAnnotation: string(text)}
 	}
 	want := func(situation, leader string) {

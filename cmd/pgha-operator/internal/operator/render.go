@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"context"
@@ -84,7 +84,9 @@ func (r *renderer) render(ctx context.Context, c *cluster, want revision) ([]*un
 		}
 		objects = append(objects, parsed...)
 	}
-	objects = slices.DeleteFunc(objects, func(o *unstructured.Unstructured) bool { return o.GetAnnotations()[hookAnnotation] != "" })
+	objects = slices.DeleteFunc(objects, func(o *unstructured.Unstructured) bool {
+		return o.GetAnnotations()[hookAnnotation] != ""
+	})
 	return objects, stamp(objects, c, want)
 }
 

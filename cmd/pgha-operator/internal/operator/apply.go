@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"context"
@@ -53,7 +53,8 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 		return err
 	}
 	for _, o := range objects {
-		if err := r.api.Apply(ctx, client.ApplyConfigurationFromUnstructured(o.DeepCopy()), client.ForceOwnership); err != nil {
+		err := r.api.Apply(ctx, client.ApplyConfigurationFromUnstructured(o.DeepCopy()), client.ForceOwnership)
+		if err != nil {
 			return fmt.Errorf("could not apply %s: %w", describe(o), err)
 		}
 		if isMainSet(o) {
@@ -61,7 +62,9 @@ func (r *reconciler) apply(ctx context.Context, c *cluster, want revision) error
 		}
 	}
 	return errors.Join(growEtcd(), r.deleteObjects(ctx, c, func(live *unstructured.Unstructured) bool {
-		rendered := slices.ContainsFunc(objects, func(o *unstructured.Unstructured) bool { return describe(o) == describe(live) })
+		rendered := slices.ContainsFunc(objects, func(o *unstructured.Unstructured) bool {
+			return describe(o) == describe(live)
+		})
 		return !rendered && !isKept(live)
 	}))
 }
@@ -86,7 +89,8 @@ func (r *reconciler) checkMembers(c *cluster) error {
 		Replicas  *int64
 		Instances []struct{ Replicas *int64 }
 	}
-	if err := errors.Join(convert(r.chart.chart.Values, &spec), convert(c.values, &spec)); err != nil || spec.Replicas == nil {
+	err := errors.Join(convert(r.chart.chart.Values, &spec), convert(c.values, &spec))
+	if err != nil || spec.Replicas == nil {
 		return errors.Join(errors.New("spec.replicas: must be a number"), err)
 	}
 	members := *spec.Replicas
@@ -129,12 +133,14 @@ func (r *reconciler) rehearse(ctx context.Context, c *cluster, o *unstructured.U
 	case client.IgnoreNotFound(err) != nil:
 		return fmt.Errorf("could not read %s: %w", describe(o), err)
 	case exists && !c.owns(live):
-		return fmt.Errorf("%s already exists and does not belong to this resource; set spec.fullnameOverride to another name", describe(o))
+		return fmt.Errorf("%s already exists and does not belong to this resource; "+
+			"set spec.fullnameOverride to another name", describe(o))
 	case o.GetKind() == "RoleBinding": // the API server would reject it because its Role does not exist yet
 		return nil
 	}
 	result := o.DeepCopy()
-	if err := r.api.Apply(ctx, client.ApplyConfigurationFromUnstructured(result), client.ForceOwnership, client.DryRunAll); err != nil {
+	err = r.api.Apply(ctx, client.ApplyConfigurationFromUnstructured(result), client.ForceOwnership, client.DryRunAll)
+	if err != nil {
 		return fmt.Errorf("the API server rejects %s: %w", describe(o), err)
 	}
 	before, _, _ := unstructured.NestedFieldNoCopy(live.Object, "spec", "template")
@@ -161,13 +167,15 @@ func (r *reconciler) planEtcdGrowth(ctx context.Context, c *cluster) (grow func(
 	var claims corev1.PersistentVolumeClaimList
 	var size resource.Quantity
 	grow = func(options ...client.PatchOption) error {
-		patch := client.RawPatch(types.MergePatchType, fmt.Appendf(nil, `{"spec":{"resources":{"requests":{"storage":%q}}}}`, &size))
+		patch := client.RawPatch(types.MergePatchType,
+			fmt.Appendf(nil, `{"spec":{"resources":{"requests":{"storage":%q}}}}`, &size))
 		for _, claim := range claims.Items {
 			if claim.Status.Phase != corev1.ClaimBound || claim.Spec.Resources.Requests.Storage().Cmp(size) >= 0 {
 				continue
 			}
 			if err := r.api.Patch(ctx, &claim, patch, options...); err != nil {
-				return fmt.Errorf("spec.etcd.persistence.size=%s: could not enlarge claim %s: %w", &size, claim.Name, err)
+				return fmt.Errorf("spec.etcd.persistence.size=%s: could not enlarge claim %s: %w",
+					&size, claim.Name, err)
 			}
 		}
 		return nil
@@ -206,7 +214,9 @@ func leaseName(objects []*unstructured.Unstructured) string {
 }
 
 // deleteObjects deletes those of the applied objects of c for which unwanted returns true.
-func (r *reconciler) deleteObjects(ctx context.Context, c *cluster, unwanted func(*unstructured.Unstructured) bool) error {
+func (r *reconciler) deleteObjects(
+	ctx context.Context, c *cluster, unwanted func(*unstructured.Unstructured) bool,
+) error {
 	for _, k := range slices.Backward(r.rights.Objects) {
 		list := &unstructured.UnstructuredList{Object: newObject(k.APIVersion, k.Kind+"List").Object}
 		if err := r.api.List(ctx, list, c.objects()...); meta.IsNoMatchError(err) || apierrors.IsNotFound(err) {

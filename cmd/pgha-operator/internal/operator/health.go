@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"cmp"
@@ -97,7 +97,9 @@ func (o observation) members(c *cluster) (healthy, others []string) {
 func (o observation) assess(c *cluster, changing bool) health {
 	if c.values["shutdown"] == true {
 		if len(o.pods) > 0 {
-			return health{reason: "Stopping", message: "waiting for pod " + o.pods[0].Name + " to stop", progressing: true}
+			return health{
+				reason: "Stopping", message: "waiting for pod " + o.pods[0].Name + " to stop", progressing: true,
+			}
 		}
 		return health{reason: "Stopped", message: "spec.shutdown is true", ready: true}
 	}
@@ -107,7 +109,8 @@ func (o observation) assess(c *cluster, changing bool) health {
 	rollout := ""
 	for _, set := range c.sets {
 		if !c.updated(&set) {
-			rollout = fmt.Sprintf("%d of %d pods of StatefulSet %s are up to date", set.Status.UpdatedReplicas, *set.Spec.Replicas, set.Name)
+			rollout = fmt.Sprintf("%d of %d pods of StatefulSet %s are up to date",
+				set.Status.UpdatedReplicas, *set.Spec.Replicas, set.Name)
 		}
 	}
 	changing = changing || o.status.Pending != "" || o.replacingPods(c)
@@ -160,7 +163,8 @@ func (o observation) shortfall(c *cluster) (reason, message string) {
 	for _, set := range c.sets {
 		enough := set.Status.ReadyReplicas >= *set.Spec.Replicas || c.autoscaled(&set) && set.Status.ReadyReplicas > 0
 		if !enough && set.Labels[componentLabel] != "member" {
-			return "PodNotReady", fmt.Sprintf("%d of %d pods of StatefulSet %s are ready", set.Status.ReadyReplicas, *set.Spec.Replicas, set.Name)
+			return "PodNotReady", fmt.Sprintf("%d of %d pods of StatefulSet %s are ready",
+				set.Status.ReadyReplicas, *set.Spec.Replicas, set.Name)
 		}
 	}
 	if o.status.Critical != "" {
@@ -171,7 +175,9 @@ func (o observation) shortfall(c *cluster) (reason, message string) {
 
 // blockedPod describes a pod that is unlikely to start without help, or returns "".
 func (o observation) blockedPod() string {
-	blocking := []string{"ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "CrashLoopBackOff", "CreateContainerConfigError"}
+	blocking := []string{
+		"ImagePullBackOff", "InvalidImageName", "ErrImageNeverPull", "CrashLoopBackOff", "CreateContainerConfigError",
+	}
 	for _, p := range o.pods {
 		for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
 			w := s.State.Waiting

@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"cmp"
@@ -57,7 +57,9 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 	s.Cluster = merge(before.Cluster, o.status)
 	s.Requests = requestStates(c, before, s.Requests, h.ready)
 	if failure != nil {
-		h = health{reason: "NotApplied", message: failure.Error(), stalled: true, degraded: h.degraded && applied.Chart != ""}
+		h = health{
+			reason: "NotApplied", message: failure.Error(), stalled: true, degraded: h.degraded && applied.Chart != "",
+		}
 	}
 	healthy, others := o.members(c)
 	s.Members, s.ObservedGeneration = fmt.Sprintf("%d/%d", len(healthy), len(healthy)+len(others)), c.GetGeneration()
@@ -66,8 +68,10 @@ func (r *reconciler) updateStatus(ctx context.Context, c *cluster, before status
 		s.Image = applied.Image.Repository + ":" + applied.Image.Tag
 		current := health{reason: "CurrentChart", message: "the cluster has chart " + applied.Chart}
 		if applied.Chart != r.chart.digest {
-			current = health{reason: "OtherChart", message: fmt.Sprintf("the cluster has chart %s, and the operator %s; "+
-				"to apply it, set the annotation %s or change spec.image", applied.Chart, r.chart.digest, restartAnnotation)}
+			current = health{reason: "OtherChart", message: fmt.Sprintf(
+				"the cluster has chart %s, and the operator %s; "+
+					"to apply it, set the annotation %s or change spec.image",
+				applied.Chart, r.chart.digest, restartAnnotation)}
 		}
 		c.setCondition(conditionUpToDate, applied.Chart == r.chart.digest, current)
 	}
@@ -125,7 +129,9 @@ func requestStates(c *cluster, before status, results []report.Result, ready boo
 	}
 	for _, request := range c.requests() {
 		if findRequest(results, request.Action).ID != request.ID {
-			set(report.Result{Action: request.Action, ID: request.ID, State: report.Pending, Message: "waiting for the leader"})
+			set(report.Result{
+				Action: request.Action, ID: request.ID, State: report.Pending, Message: "waiting for the leader",
+			})
 		}
 	}
 	applied := c.applied()
@@ -167,7 +173,8 @@ func (c *cluster) setCondition(name string, holds bool, h health) {
 		value = metav1.ConditionTrue
 	}
 	meta.SetStatusCondition(&c.status.Conditions, metav1.Condition{
-		Type: name, Status: value, Reason: h.reason, Message: truncate(h.message), ObservedGeneration: c.GetGeneration(),
+		Type: name, Status: value, Reason: h.reason, Message: truncate(h.message),
+		ObservedGeneration: c.GetGeneration(),
 	})
 }
 
@@ -183,8 +190,12 @@ func (r *reconciler) writeStatus(ctx context.Context, c *cluster, before status)
 		return client.IgnoreNotFound(fmt.Errorf("could not update the status: %w", err))
 	}
 	for _, e := range events(before, c.status) {
-		e.GenerateName, e.Namespace, e.Source.Component = c.GetName()+"-", c.GetNamespace(), manager
-		e.FirstTimestamp, e.LastTimestamp, e.Count = metav1.Now(), metav1.Now(), 1
+		e.GenerateName = c.GetName() + "-"
+		e.Namespace = c.GetNamespace()
+		e.Source.Component = manager
+		e.FirstTimestamp = metav1.Now()
+		e.LastTimestamp = e.FirstTimestamp
+		e.Count = 1
 		e.InvolvedObject = corev1.ObjectReference{
 			APIVersion: apiVersion, Kind: kind, Namespace: c.GetNamespace(), Name: c.GetName(), UID: c.GetUID(),
 		}
@@ -220,7 +231,8 @@ func events(before, now status) (list []corev1.Event) {
 	}
 	for _, r := range now.Requests {
 		if r != findRequest(before.Requests, r.Action) && r.State != report.Pending {
-			add(r.State == report.Failed, "Request"+r.State, strings.TrimSuffix(fmt.Sprintf("%s %q: %s", r.Action, r.ID, r.Message), ": "))
+			add(r.State == report.Failed, "Request"+r.State,
+				strings.TrimSuffix(fmt.Sprintf("%s %q: %s", r.Action, r.ID, r.Message), ": "))
 		}
 	}
 	for _, name := range []string{conditionReady, conditionDegraded, conditionStalled} {

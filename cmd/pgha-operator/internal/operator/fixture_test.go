@@ -1,4 +1,4 @@
-package main
+package operator
 
 import (
 	"bytes"
@@ -34,7 +34,10 @@ import (
 
 var adminConfig *rest.Config
 
-const waitTimeout = 2 * time.Minute
+const (
+	waitTimeout = 2 * time.Minute
+	root        = "../../../../" // of the repository
+)
 
 func TestMain(m *testing.M) {
 	if err := runTests(m); err != nil {
@@ -70,7 +73,8 @@ func runTests(m *testing.M) (err error) {
 // installOperator applies the manifest, and waits until the admission policies are in effect.
 func installOperator() error {
 	ctx := context.Background()
-	manifest, err := exec.Command("helm", "template", "operator", "../../deploy/helm/pgha-operator", "--namespace", "default").Output()
+	manifest, err := exec.Command(
+		"helm", "template", "operator", root+"deploy/helm/pgha-operator", "--namespace", "default").Output()
 	if err != nil {
 		return fmt.Errorf("helm template: %w", err)
 	}
@@ -87,13 +91,14 @@ func installOperator() error {
 			return err
 		}
 	}
-	return wait.PollUntilContextTimeout(ctx, 200*time.Millisecond, waitTimeout, true, func(ctx context.Context) (bool, error) {
+	enforced := func(ctx context.Context) (bool, error) {
 		probe := newResource()
 		probe.SetName("probe")
 		probe.SetNamespace("default")
 		err := clientOf("on-call").Create(ctx, probe, client.DryRunAll)
 		return apierrors.IsForbidden(err) && strings.Contains(err.Error(), "you need the right"), nil
-	})
+	}
+	return wait.PollUntilContextTimeout(ctx, 200*time.Millisecond, waitTimeout, true, enforced)
 }
 
 func configOf(user string) *rest.Config {
@@ -217,7 +222,8 @@ func (f *fixture) reconcile() status {
 func (f *fixture) versions() map[string]string {
 	f.t.Helper()
 	all := map[string]string{}
-	for _, k := range append(f.operator.rights.Objects, objectKind{APIVersion: "coordination.k8s.io/v1", Kind: "Lease"}) {
+	lease := objectKind{APIVersion: "coordination.k8s.io/v1", Kind: "Lease"}
+	for _, k := range append(f.operator.rights.Objects, lease) {
 		list := &unstructured.UnstructuredList{Object: newObject(k.APIVersion, k.Kind+"List").Object}
 		if k.Monitoring == "" {
 			f.must(f.api.List(f.t.Context(), list, client.InNamespace(f.namespace)))

@@ -490,7 +490,12 @@ func (e *EtcdMember) RestoreFrom(dir string) error {
 	if err := e.Wipe(); err != nil {
 		return err
 	}
-	return os.CopyFS(e.dir, os.DirFS(filepath.Join(dir, e.Name)))
+	if err := os.CopyFS(e.dir, os.DirFS(filepath.Join(dir, e.Name))); err != nil {
+		return err
+	}
+	return filepath.WalkDir(e.dir, func(path string, _ os.DirEntry, err error) error {
+		return errors.Join(err, e.etcd.c.chown(path))
+	})
 }
 
 // Wipe removes a stopped member's data, which simulates the loss of its disk.

@@ -83,7 +83,7 @@ func TestBootstrap_PowerLossInEachPhase(t *testing.T) {
 	}
 	for _, phase := range phases {
 		t.Run(phase.name, func(t *testing.T) {
-			s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 3 * time.Second})
+			s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true})
 			for _, m := range s.Members {
 				// throttle the base backup, or it may finish between two polls on a busy machine
 				s.must(m.Reconfigure(func(config map[string]any) {
@@ -103,7 +103,7 @@ func TestBootstrap_PowerLossInEachPhase(t *testing.T) {
 			}))
 			s.must(victim.PowerOff(s.ctx))
 			t.Logf("powered off %s", victim.Name)
-			s.must(victim.Start())
+			s.must(victim.PowerOn(s.ctx))
 			s.waitStable()
 			s.checkSystemID()
 		})
@@ -116,9 +116,10 @@ func TestBootstrap_RandomPowerLoss(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d", seed)
 	random := rand.New(rand.NewPCG(seed, 0))
-	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 3 * time.Second})
+	// With a long TTL, the later rounds could all fall into the wait for the first victim's lease.
+	s := newScenario(t, cluster.Options{PostgresBin: pgtest.Installed(t), Idle: true, TTL: 5 * time.Second})
+	s.must(s.StartAll())
 	for round := range 4 {
-		s.must(s.StartAll())
 		victim := s.Members[random.IntN(len(s.Members))]
 		after := time.Duration(random.IntN(2500)) * time.Millisecond
 		s.must(s.Holds(s.ctx, after, "all agents keep running", func(context.Context) (bool, string) {
@@ -131,8 +132,8 @@ func TestBootstrap_RandomPowerLoss(t *testing.T) {
 		}))
 		t.Logf("round %d: powered off %s after %s", round, victim.Name, after)
 		s.must(victim.PowerOff(s.ctx))
+		s.must(victim.PowerOn(s.ctx))
 	}
-	s.must(s.StartAll())
 	s.waitStable()
 	s.checkSystemID()
 }

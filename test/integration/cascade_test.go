@@ -24,7 +24,7 @@ func (s *scenario) waitUpstream(m, upstream *cluster.Member) {
 // Two standbys name each other in replicatefrom. The first follows the leader, and the second can still take over.
 func TestCascade_CycleAndSwitchover(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: longTTL})
+	s := newScenario(t, cluster.Options{})
 	primary := s.waitStable()
 	first, second := s.Others(primary)[0], s.Others(primary)[1]
 	from := map[string]string{first.Name: second.Name, second.Name: first.Name}
@@ -49,7 +49,7 @@ func TestCascade_CycleAndSwitchover(t *testing.T) {
 func TestNames_ChangedByPostgreSQL(t *testing.T) {
 	t.Parallel()
 	names := map[string]string{"a": "a." + strings.Repeat("orders.", 10) + "local", "b": "mönchen", "c": "münchen"}
-	o := cluster.Options{HAProxy: true, Mode: cluster.Synchronous, TTL: 0}
+	o := cluster.Options{Mode: cluster.Synchronous} // commits then depend on one particular name
 	o.Idle, o.Config = true, func(member string, c map[string]any) { c["name"] = names[member] }
 	s := newScenario(t, o)
 	s.must(s.StartAll())

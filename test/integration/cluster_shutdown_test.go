@@ -11,56 +11,63 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestShutdown_WholeCluster stops all members cleanly, the leader last, and starts them again. Rows written after the
-// standbys stopped exist only on the leader and must survive.
+// TestShutdown_WholeCluster stops all members, the leader last, and starts them again. Rows written after the standbys
+// stopped exist only on the leader and must survive.
 func TestShutdown_WholeCluster(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
-	s.sql(s.waitStable(), "CREATE TABLE late (i int)")
-	for name, back := range map[string]func(leader *cluster.Member, others []*cluster.Member){
-		"all members start together": func(leader *cluster.Member, others []*cluster.Member) {
-			for _, m := range append(others, leader) {
-				s.must(m.Start())
-			}
-		},
-		"the leader starts last": func(leader *cluster.Member, others []*cluster.Member) {
-			for _, m := range others {
-				s.must(m.Start())
-			}
-			for _, m := range others { // the standbys are now able to become the leader
-				s.must(s.WaitRole(s.ctx, m, "replica", recoveryTimeout))
-			}
-			s.must(leader.Start())
-		},
-	} {
-		s.step(name, func(s *scenario) {
-			leader := s.waitStable()
-			others := s.Others(leader)
-			for _, m := range others {
-				s.must(m.Stop(s.ctx))
-			}
-			s.sql(leader, "TRUNCATE late")
-			s.sql(leader, "INSERT INTO late SELECT generate_series(1, 1000)")
-			s.must(leader.Stop(s.ctx))
-			back(leader, others)
-			if got := s.sql(s.waitStable(), "SELECT count(*) FROM late"); got != "1000" {
-				s.Errorf("only %s of 1000 acknowledged rows survived a clean restart", got)
-			}
-		})
-	}
+	s := newScenario(t, cluster.Options{})
+	s.step("all members start together", func(s *scenario) { s.restartWholeCluster(false) })
+	s.step("the leader starts last", func(s *scenario) { s.restartWholeCluster(true) })
 }
 
-// A leader that is killed while the cluster shuts down leaves no record of where its WAL ends.
-func TestShutdown_WholeClusterWithKilledLeader(t *testing.T) {
+// In an asynchronous cluster, no sync key tells the standbys that they may lack rows.
+func TestShutdown_WholeAsynchronousCluster(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 15 * time.Second})
-	leader := s.waitStable()
-	others := s.Others(leader)
-	s.sql(leader, "CREATE TABLE late (i int)")
+	// The last step waits for the lease to expire.
+	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous, TTL: 15 * time.Second})
+	s.step("the leader starts last", func(s *scenario) { s.restartWholeCluster(true) })
+	s.step("the leader is killed", killLeaderDuringShutdown)
+}
+
+// writeWithoutStandbys stops the standbys, and then writes the rows that checkLateRows expects.
+func (s *scenario) writeWithoutStandbys() (leader *cluster.Member, others []*cluster.Member) {
+	s.Helper()
+	leader = s.waitStable()
+	others = s.Others(leader)
+	s.sql(leader, "DROP TABLE IF EXISTS late; CREATE TABLE late (i int)")
 	for _, m := range others {
 		s.must(m.Stop(s.ctx))
 	}
+	s.waitSetting(leader, "synchronous_standby_names", "")
 	s.sql(leader, "INSERT INTO late SELECT generate_series(1, 1000)")
+	return leader, others
+}
+
+func (s *scenario) checkLateRows() {
+	s.Helper()
+	if got := s.sql(s.waitStable(), "SELECT count(*) FROM late"); got != "1000" {
+		s.Errorf("only %s of 1000 acknowledged rows survived", got)
+	}
+}
+
+func (s *scenario) restartWholeCluster(leaderLast bool) {
+	leader, others := s.writeWithoutStandbys()
+	s.must(leader.Stop(s.ctx))
+	for _, m := range others {
+		s.must(m.Start())
+	}
+	if leaderLast {
+		for _, m := range others { // the standbys are now able to become the leader
+			s.must(s.WaitRole(s.ctx, m, "replica", recoveryTimeout))
+		}
+	}
+	s.must(leader.Start())
+	s.checkLateRows()
+}
+
+// A leader that is killed while the cluster shuts down leaves no record of where its WAL ends.
+func killLeaderDuringShutdown(s *scenario) {
+	leader, others := s.writeWithoutStandbys()
 	s.must(leader.PowerOff(s.ctx))
 	s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
 		name, err := s.Get(ctx, "leader")
@@ -70,7 +77,5 @@ func TestShutdown_WholeClusterWithKilledLeader(t *testing.T) {
 	s.waitRule(others[0], "race.wait_better")
 	s.must(leader.PowerOn(s.ctx))
 	s.must(others[1].Start())
-	if got := s.sql(s.waitStable(), "SELECT count(*) FROM late"); got != "1000" {
-		s.Errorf("only %s of 1000 acknowledged rows survived", got)
-	}
+	s.checkLateRows()
 }

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -19,12 +18,12 @@ import (
 func TestDiskSpace_RewindResumesAfterFullDisk(t *testing.T) {
 	t.Parallel()
 	const size = 480 << 20
-	s := newScenario(t, cluster.Options{
-		Network: cluster.Namespaces, TTL: 4 * time.Second, Volumes: map[string]int64{"a": size, "b": size, "c": size},
-	})
+	o := divergingOptions()
+	o.Volumes = map[string]int64{"a": size, "b": size, "c": size}
+	s := newScenario(t, o)
 	l := s.diverge()
 	s.must(l.old.Partition(s.ctx, cluster.FromMembers)) // delays the rewind until the disk is full
-	s.must(l.old.Start())
+	s.must(l.old.PowerOn(s.ctx))
 	s.must(s.WaitLog(s.ctx, l.old, shortTimeout, "job started", `"compare"`))
 	free, err := l.old.FillVolume()
 	s.must(err)
@@ -43,11 +42,12 @@ func TestDiskSpace_RewindResumesAfterFullDisk(t *testing.T) {
 func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 	t.Parallel()
 	const size = 480 << 20
-	s := newScenario(t, cluster.Options{
-		Network: cluster.Namespaces, TTL: 4 * time.Second,
-		Volumes:    map[string]int64{"a": size, "b": size, "c": size},
-		Parameters: map[string]any{"max_wal_size": "64MB", "min_wal_size": "32MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
-	})
+	o := divergingOptions()
+	o.Volumes = map[string]int64{"a": size, "b": size, "c": size}
+	o.Parameters = map[string]any{
+		"max_wal_size": "64MB", "min_wal_size": "32MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB",
+	}
+	s := newScenario(t, o)
 	primary := s.waitStable()
 	s.sql(primary, "CREATE TABLE big (i int, v text)")
 	for range 10 { // one statement for all 200 MB can exceed the timeout
@@ -67,7 +67,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 		s.must(l.old.Reconfigure(func(config map[string]any) {
 			config["postgresql"].(map[string]any)["bin_dir"] = s.failingRewind(l.old)
 		}))
-		s.must(l.old.Start())
+		s.must(l.old.PowerOn(s.ctx))
 		s.waitReported(l.old, "contains transactions that the leader does not have, and it cannot be preserved during a clone")
 		if l.old.Logged("base backup started") || l.old.Logged("deleted data", `"the old data directory"`) {
 			s.Errorf("%s deleted its data or started a clone that cannot fit", l.old.Name)
@@ -93,7 +93,7 @@ func TestDiskSpace_CloneReplacesOldData(t *testing.T) {
 			s.must(m.PowerOff(context.Background())) // the test's context is already canceled
 			s.must(unix.Unmount(m.DataDir(), unix.MNT_DETACH))
 		})
-		s.must(m.Start())
+		s.must(m.PowerOn(s.ctx))
 		s.waitStable()
 		s.reinit(m)
 		if !m.Logged("deleted data", `"the old data directory"`, "different file systems") {

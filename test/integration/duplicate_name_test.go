@@ -16,7 +16,8 @@ import (
 // configuration file, with new addresses but the same member name.
 func TestDuplicateName_ClonedMachine(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second})
+	// Two hosts are down at a time, and an agent may watch its namesake for a TTL before it exits.
+	s := newScenario(t, cluster.Options{Etcd: cluster.EtcdExternal, TTL: 8 * time.Second})
 	spare := s.standby()
 	s.step("a copy of the running leader is rejected", func(s *scenario) {
 		leader := s.waitStable()
@@ -44,7 +45,8 @@ func TestDuplicateName_ClonedMachine(t *testing.T) {
 			s.must(spare.Stop(s.ctx))
 			s.must(spare.Reconfigure(func(c map[string]any) {
 				pg, _ := c["postgresql"].(map[string]any)
-				pg["data_dir"], c["pgha"] = leader.DataDir(), map[string]any{"state_dir": spare.StateDir() + ".other"}
+				pg["data_dir"] = leader.DataDir()
+				cluster.Section(c, "pgha")["state_dir"] = spare.StateDir() + ".other"
 			}))
 			s.must(spare.Start())
 		}
@@ -76,6 +78,7 @@ func TestDuplicateName_ClonedMachine(t *testing.T) {
 		w := s.startWriter(cluster.WriterOptions{})
 		leader := s.waitStable()
 		s.cloneMachine(spare, leader)
+		s.waitStable() // the remaining standby must be the only voter
 		fault := cluster.Mono()
 		s.must(leader.Freeze(s.ctx, cluster.Node))
 		_, err := s.WaitPrimary(s.ctx, promoteTimeout, leader)
@@ -86,7 +89,7 @@ func TestDuplicateName_ClonedMachine(t *testing.T) {
 		s.must(leader.Thaw(s.ctx))
 		s.waitOneSurvivor(leader, spare)
 		s.waitStable()
-		s.verify(tailLoss, fault, w, nil)
+		s.verify(noLoss, fault, w, nil)
 	})
 }
 

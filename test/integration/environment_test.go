@@ -21,7 +21,7 @@ func TestEnvironment_IsInherited(t *testing.T) {
 	archive := filepath.Join(t.TempDir(), "archive")
 	parameters := archiveTo(t, archive)
 	parameters["archive_command"] = `cp %p ` + archive + `/"$PGBACKREST_STANZA.$PGHOST.%f"`
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Names: []string{"a", "b"}, Parameters: parameters, Env: func(string) []string {
+	s := newScenario(t, cluster.Options{Parameters: parameters, Env: func(string) []string {
 		return []string{"PGBACKREST_STANZA=main", "PGHOST=nowhere", "PGSSLROOTCERT=/nowhere", "LC_ALL=C.UTF-8"}
 	}, Config: func(_ string, config map[string]any) {
 		config["bootstrap"].(map[string]any)["initdb"] = []any{map[string]any{"encoding": "UTF8"}, "data-checksums"}
@@ -54,7 +54,7 @@ func TestEnvironment_IsInherited(t *testing.T) {
 func TestProblems_LatentMisconfiguration(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}, Parameters: archiveTo(t, archive)})
+	s := newScenario(t, cluster.Options{Parameters: archiveTo(t, archive), Config: addRewindRole})
 	primary := s.waitStable()
 	do := func(m *cluster.Member, statement string) {
 		s.Helper()

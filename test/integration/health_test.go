@@ -52,7 +52,7 @@ func (s *scenario) waitNewPostmaster(m *cluster.Member, old int) {
 func TestHealth_SharedMemoryRemoved(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: longTTL, Parameters: map[string]any{"dynamic_shared_memory_type": "posix"},
+		Parameters: map[string]any{"dynamic_shared_memory_type": "posix"},
 	})
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
@@ -78,8 +78,9 @@ func TestHealth_SharedMemoryRemoved(t *testing.T) {
 	}
 	s.sql(primary, "INSERT INTO t1 VALUES (1)")
 	s.waitOutput("refused new sessions", "list")
-	s.must(standby.Stop(s.ctx)) // a killed server would leave its files in /dev/shm
-	s.must(primary.Stop(s.ctx))
+	for _, m := range append(s.Others(primary), primary) {
+		s.must(m.Stop(s.ctx)) // a killed server would leave its files in /dev/shm
+	}
 }
 
 // crashBackend kills a backend of m, so that the postmaster restarts all others. It returns false if m is not, or no
@@ -110,12 +111,13 @@ func (s *scenario) waitCrashes(m *cluster.Member, want string) {
 // A primary that keeps crashing hands over without losing commits. Its successor does not hand back.
 func TestHealth_CrashLoopMovesLeadershipOnce(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: longTTL})
+	s := newScenario(t, cluster.Options{})
 	first := s.waitStable()
-	second := s.Others(first)[0]
 	w := s.startWriter(cluster.WriterOptions{})
 	fault := cluster.Mono()
 	s.waitCrashes(first, "crashed at least 5 times")
+	second, err := s.WaitPrimary(s.ctx, promoteTimeout, first)
+	s.must(err)
 	s.waitWritesOn(w, second)
 	s.waitStable()
 	s.waitCrashes(second, "an earlier leader crashed repeatedly too")
@@ -127,7 +129,7 @@ func TestHealth_CrashLoopMovesLeadershipOnce(t *testing.T) {
 // A standby that starts without a library loses the election despite its priority, and keeps the other new settings.
 func TestHealth_DegradedMemberRanksLast(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: longTTL})
+	s := newScenario(t, cluster.Options{})
 	primary := s.waitStable()
 	degraded, complete := s.Others(primary)[0], s.Others(primary)[1]
 	out, err := exec.Command(filepath.Join(s.Options.PostgresBin, "pg_config"), "--pkglibdir").Output()

@@ -19,7 +19,7 @@ import (
 // restart of the agent only, there must be one leader and no key under the old name.
 func TestIdentity_RenameMoveAndEtcdRestore(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second})
+	s := newScenario(t, cluster.Options{})
 	s.step("a renamed leader keeps its role", func(s *scenario) { s.rename(s.waitStable(), "primus") })
 	s.step("a standby is renamed", func(s *scenario) { s.rename(s.Others(s.waitStable())[0], "secunda") })
 	s.step("the leader is renamed while paused", renameLeaderWhilePaused)
@@ -155,7 +155,8 @@ func restoreEtcd(s *scenario) {
 // the failsafe list still contains the old ones.
 func TestIdentity_SingleMemberRenamedAndMoved(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a"}, TTL: 5 * time.Second})
+	// The lease must expire while the only host is off.
+	s := newScenario(t, cluster.Options{Names: []string{"a"}, Etcd: cluster.EtcdExternal, TTL: 5 * time.Second})
 	m := s.waitStable()
 	startAs := func(s *scenario, name string) {
 		s.Helper()

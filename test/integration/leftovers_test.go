@@ -16,7 +16,7 @@ import (
 // prevent a clone.
 func TestLeftovers_ClearedOrReported(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Network: cluster.Namespaces})
+	s := newScenario(t, cluster.Options{Network: cluster.Namespaces})
 	m := s.standby()
 	s.must(m.PowerOff(s.ctx))
 	locks, err := filepath.Glob(filepath.Join(m.Dir(), "s", ".s.PGSQL.*.lock"))

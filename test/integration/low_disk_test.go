@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -21,8 +20,8 @@ func TestLowDisk_PrimaryHandsOverOnce(t *testing.T) {
 	t.Parallel()
 	const size = 400 << 20
 	s := newScenario(t, cluster.Options{
-		TTL: 20 * time.Second, Volumes: map[string]int64{"a": size, "b": size, "c": size},
-		DCS: map[string]any{"pgha": map[string]any{"low_disk_switchover": true}},
+		Volumes: map[string]int64{"a": size, "b": size, "c": size},
+		DCS:     map[string]any{"pgha": map[string]any{"low_disk_switchover": true}},
 	})
 	first := s.waitStable()
 	tight, roomy := s.Others(first)[0], s.Others(first)[1]

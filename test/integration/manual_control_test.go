@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -19,7 +18,9 @@ import (
 // TestManual_ServerControl stops, starts and promotes PostgreSQL directly, bypassing the agent.
 func TestManual_ServerControl(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second})
+	s := newScenario(t, cluster.Options{})
+	s.step("the fencer policy follows pause and resume", fencerPolicyFollowsPause)
+	s.step("the paused primary keeps its role after pg_ctl restart", restartServersManually)
 	s.step("a script restarts the paused primary, then the agent restarts and resumes", func(s *scenario) {
 		primary := s.waitStable()
 		before := primary.PostmasterPID()

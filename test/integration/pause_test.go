@@ -28,11 +28,8 @@ func TestPause_AgentFailures(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Quorum} {
 		t.Run(string(mode), func(t *testing.T) {
 			t.Parallel()
-			o := cluster.Options{TTL: 5 * time.Second}
-			o.Mode = mode
-			s := newScenario(t, o)
-			s.step("the fencer policy follows pause and resume", fencerPolicyFollowsPause)
-			s.step("the primary keeps its role after pg_ctl restart", restartServersManually)
+			// Each step waits for the lease to expire.
+			s := newScenario(t, cluster.Options{Mode: mode, TTL: 6 * time.Second})
 			s.step("the primary keeps its role after its agent is killed", killAgentWhilePaused)
 			s.step("the primary keeps its role after its agent is frozen", freezeAgentWhilePaused)
 			s.step("resuming while the primary's agent is down causes a failover", resumeWithoutAgent)

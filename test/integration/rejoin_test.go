@@ -23,8 +23,7 @@ import (
 // exist only on the old primary, but the loss must be reported.
 func TestRejoin_DivergedPrimary(t *testing.T) {
 	t.Parallel()
-	// Disable autovacuum so that only the clients commit transactions.
-	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off"}})
+	s := newScenario(t, divergingOptions())
 	s.step("pg_rewind, with the diverged WAL reported and saved", func(s *scenario) {
 		l := s.diverge()
 		s.must(s.WaitFor(s.ctx, shortTimeout, "the new leader to have a slot for the old one",
@@ -32,7 +31,7 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 				slots, err := l.successor.SQL(ctx, "SELECT string_agg(slot_name, ',') FROM pg_replication_slots")
 				return err == nil && slices.Contains(strings.Split(slots, ","), l.old.Name), fmt.Sprint(slots, err)
 			}))
-		s.must(l.old.Start())
+		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()
 		s.checkRejoined(l)
 		if !l.old.Logged("job completed", `"rewind"`) || l.old.Logged("job started", `"clone"`) {
@@ -40,24 +39,12 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 		}
 		s.checkDivergedWAL(l)
 	})
-	s.step("clone after pg_rewind fails", func(s *scenario) {
-		l := s.diverge()
-		s.must(l.old.Reconfigure(func(config map[string]any) {
-			config["postgresql"].(map[string]any)["bin_dir"] = s.failingRewind(l.old)
-		}))
-		s.must(l.old.Start())
-		s.waitStable()
-		s.checkRejoined(l)
-		if !l.old.Logged("job failed", `"rewind"`) || !l.old.Logged("job completed", `"clone"`) {
-			s.Errorf("%s was not cloned after pg_rewind failed", l.old.Name)
-		}
-	})
 	s.step("clone after pg_rewind crashes midway", func(s *scenario) {
 		l := s.diverge()
 		s.must(l.old.Reconfigure(func(config map[string]any) {
 			config["postgresql"].(map[string]any)["bin_dir"] = s.crashingRewind(l.old)
 		}))
-		s.must(l.old.Start())
+		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()
 		s.checkRejoined(l)
 		log, err := os.ReadFile(l.old.LogFile())
@@ -73,34 +60,31 @@ func TestRejoin_DivergedPrimary(t *testing.T) {
 	})
 }
 
-// TestRejoin_RequiredWALRemoved removes WAL from the leader that an offline standby without a slot still needs. No data
-// is lost, but the standby must be recloned, or it would request the WAL forever.
-func TestRejoin_RequiredWALRemoved(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
-	s.step("clone", func(s *scenario) {
-		s.patch(map[string]any{"member_slots_ttl": 0})
-		primary := s.waitStable()
-		absent := s.Others(primary)[0]
-		s.must(absent.PowerOff(s.ctx))
-		// the segment that contains the standby's last record
-		last, err := primary.SQL(s.ctx, "SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))")
-		s.must(err)
-		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leader to remove the WAL", func(ctx context.Context) (bool, string) {
-			for _, sql := range []string{"SELECT pg_logical_emit_message(false, 'x', 'y')", "SELECT pg_switch_wal()", "CHECKPOINT"} {
-				if _, err := primary.SQL(ctx, sql); err != nil {
-					return false, err.Error()
-				}
+// cloneAfterWALRemoval removes WAL from the leader that an offline standby without a slot still needs. No data is lost,
+// but the standby must be recloned, or it would request the WAL forever.
+func cloneAfterWALRemoval(s *scenario) {
+	s.patch(map[string]any{"member_slots_ttl": 0})
+	primary := s.waitStable()
+	absent := s.Others(primary)[0]
+	s.must(absent.Stop(s.ctx))
+	s.waitSlotDropped(primary, absent.Name)
+	// the segment that contains the standby's last record
+	last, err := primary.SQL(s.ctx, "SELECT pg_walfile_name(pg_logical_emit_message(false, 'x', 'y'))")
+	s.must(err)
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leader to remove the WAL", func(ctx context.Context) (bool, string) {
+		for _, sql := range []string{"SELECT pg_logical_emit_message(false, 'x', 'y')", "SELECT pg_switch_wal()", "CHECKPOINT"} {
+			if _, err := primary.SQL(ctx, sql); err != nil {
+				return false, err.Error()
 			}
-			kept, err := primary.SQL(ctx, fmt.Sprintf("SELECT count(*) FROM pg_ls_waldir() WHERE name <= '%s'", last))
-			return err == nil && kept == "0", fmt.Sprint(kept, err)
-		}))
-		s.must(absent.PowerOn(s.ctx))
-		s.waitStable()
-		if !absent.Logged("compared timelines", "has already removed the WAL") || !absent.Logged("job completed", `"clone"`) {
-			s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
 		}
-	})
+		kept, err := primary.SQL(ctx, fmt.Sprintf("SELECT count(*) FROM pg_ls_waldir() WHERE name <= '%s'", last))
+		return err == nil && kept == "0", fmt.Sprint(kept, err)
+	}))
+	s.must(absent.Start())
+	s.waitStable()
+	if !absent.Logged("compared timelines", "has already removed the WAL") || !absent.Logged("job completed", `"clone"`) {
+		s.Errorf("%s did not detect the missing WAL and reclone\n%s", absent.Name, s.Dump(s.ctx))
+	}
 }
 
 // failingRewind creates a PostgreSQL binary directory in which pg_rewind always fails.
@@ -144,6 +128,21 @@ type divergence struct {
 	rows           []int64          // IDs of the acknowledged rows that were lost
 	unknown        int              // number of writes whose outcome the client never learned
 	xids           map[int64]string // transaction IDs of some of the lost rows
+}
+
+// divergingOptions returns the options that diverge needs. Only an asynchronous primary acknowledges rows that no
+// standby has, and its successor waits for the lease to expire.
+func divergingOptions() cluster.Options {
+	return cluster.Options{
+		Network: cluster.Namespaces, Mode: cluster.Asynchronous, TTL: 8 * time.Second,
+		Parameters: map[string]any{"autovacuum": "off"}, // so that only the clients commit transactions
+	}
+}
+
+// addRewindRole is an Options.Config that makes pg_rewind connect as the role rewinder instead of the superuser.
+func addRewindRole(_ string, config map[string]any) {
+	role := cluster.Section(config, "postgresql", "authentication", "rewind")
+	role["username"], role["password"] = "rewinder", "rewind-secret"
 }
 
 // diverge makes the primary acknowledge rows that no standby receives, and then powers it off.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net/http"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -15,7 +14,7 @@ import (
 // TestReplica_DisruptiveAdministration performs routine database operations that can disrupt replicas.
 func TestReplica_DisruptiveAdministration(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"max_standby_streaming_delay": -1, "autovacuum": "off"}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"max_standby_streaming_delay": -1, "autovacuum": "off"}})
 	s.step("failover while a long query blocks replay on every standby", func(s *scenario) {
 		old := s.waitStable()
 		s.sql(old, "CREATE TABLE stock AS SELECT generate_series(1, 10000) AS item")
@@ -39,7 +38,7 @@ func TestReplica_DisruptiveAdministration(t *testing.T) {
 		s.must(old.PowerOff(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
-		s.must(old.Start())
+		s.must(old.PowerOn(s.ctx))
 	})
 	s.step("max_connections is raised on the primary first", func(s *scenario) {
 		primary := s.waitStable()
@@ -65,6 +64,7 @@ func TestReplica_DisruptiveAdministration(t *testing.T) {
 		s.waitStable()
 		s.waitOutput("'7tb'", "list")
 	})
+	s.step("a slow disk does not interrupt streaming", suspendWALReceiver)
 	s.step("replay is left paused", func(s *scenario) {
 		m := s.standby()
 		s.sql(m, "SELECT pg_wal_replay_pause()")

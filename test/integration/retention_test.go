@@ -6,7 +6,6 @@ import (
 	"context"
 	"fmt"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,7 +16,7 @@ import (
 func smallVolumes() cluster.Options {
 	const size = 400 << 20
 	return cluster.Options{
-		Network: cluster.Namespaces, TTL: 15 * time.Second, Volumes: map[string]int64{"a": size, "b": size, "c": size},
+		Network: cluster.Namespaces, Volumes: map[string]int64{"a": size, "b": size, "c": size},
 		Parameters: map[string]any{"max_wal_size": "64MB", "min_wal_size": "32MB", "wal_keep_size": "16MB"},
 	}
 }
@@ -73,7 +72,7 @@ func TestRetention_WALOfFailedMemberIsReleased(t *testing.T) {
 func TestRetention_StandbysReleaseCopiesOfPermanentSlots(t *testing.T) {
 	t.Parallel()
 	o := smallVolumes()
-	o.Names = []string{"a", "b"}
+	o.Names = []string{"a", "b"} // a second standby would only fill another volume
 	o.Parameters["wal_level"] = "logical"
 	s := newScenario(t, o)
 	s.patch(map[string]any{"slots": map[string]any{
@@ -101,21 +100,5 @@ func TestRetention_StandbysReleaseCopiesOfPermanentSlots(t *testing.T) {
 	waitSlots(standby, "backup")
 	if primary.Logged("released the WAL of") {
 		s.Errorf("the primary released a permanent slot")
-	}
-}
-
-// TestRejoin_RewindWithoutFreeConnection checks that a former primary is rewound while the rewind role cannot connect
-// for lack of connections.
-func TestRejoin_RewindWithoutFreeConnection(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{Network: cluster.Namespaces, TTL: 4 * time.Second})
-	l := s.diverge()
-	_, err := l.successor.SQL(s.ctx, "ALTER ROLE rewinder CONNECTION LIMIT 0") // the same SQLSTATE as max_connections
-	s.must(err)
-	s.must(l.old.Start())
-	s.waitStable()
-	s.checkRejoined(l)
-	if !l.old.Logged("running pg_rewind as the superuser") || !l.old.Logged("job completed", `"rewind"`) {
-		s.Errorf("%s was not rewound as the superuser\n%s", l.old.Name, s.Dump(s.ctx))
 	}
 }

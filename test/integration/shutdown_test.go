@@ -20,7 +20,7 @@ import (
 func TestShutdown_EtcdAndDNSUnavailable(t *testing.T) {
 	t.Parallel()
 	names := newNameService(t)
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second, Agent: names.agent, Config: func(name string, config map[string]any) {
+	s := newScenario(t, cluster.Options{Agent: names.agent, Config: func(name string, config map[string]any) {
 		pg, _ := config["postgresql"].(map[string]any)
 		addr, port, err := net.SplitHostPort(fmt.Sprint(pg["connect_address"]))
 		if err != nil {

@@ -15,6 +15,16 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
+// newStandbyCluster prepares a cluster that replicates from s with the given standby_cluster section. It starts no
+// agent. Tests with several clusters give each only the members that they need.
+func (s *scenario) newStandbyCluster(o cluster.Options, section map[string]any) *scenario {
+	s.Helper()
+	o.Idle = true
+	o.Secret = s.Secret
+	o.DCS = map[string]any{"standby_cluster": section}
+	return newScenario(s.T, o)
+}
+
 // addresses returns the hosts of all members in the format of standby_cluster.host.
 func (s *scenario) addresses() string {
 	var all []string
@@ -31,15 +41,14 @@ func (s *scenario) addresses() string {
 // recloned, and only one of the clusters may have a primary (rows H-187, L-35 and L-36).
 func TestSites_SwitchoverAndBack(t *testing.T) {
 	t.Parallel()
-	near := newScenario(t, cluster.Options{Scope: "near", Names: []string{"a", "b"}})
+	near := newScenario(t, cluster.Options{Scope: "near"})
 	primary := near.waitStable()
 	_, err := primary.SQL(t.Context(), "CREATE TABLE copied AS SELECT 1 AS n")
 	near.must(err)
-	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"d", "e"}, Idle: true, DCS: map[string]any{
-		"standby_cluster": map[string]any{"host": near.addresses(), "primary_slot_name": "far"},
-	}})
+	far := near.newStandbyCluster(cluster.Options{Scope: "far", Names: []string{"d", "e", "f"}},
+		map[string]any{"host": near.addresses(), "primary_slot_name": "far"})
 	far.must(far.StartAll())
-	far.waitStandbyLeader(2, 1)
+	far.waitStandbyLeader(3, 1)
 	data := near.dataDirs()
 
 	t.Log("demotion is rejected if the remote cluster is unreachable")
@@ -68,7 +77,7 @@ func TestSites_SwitchoverAndBack(t *testing.T) {
 		near.must(err)
 		rows++
 		move.to.waitWritesOn(w, move.to.waitStable())
-		move.from.waitStandbyLeader(2, rows)
+		move.from.waitStandbyLeader(3, rows)
 	}
 	near.verify(noLoss, 0, w, nil)
 	for i, now := range near.dataDirs() {
@@ -95,7 +104,7 @@ func TestSites_SwitchoverAndBack(t *testing.T) {
 	out, err = near.Pghactl("demote-cluster", "--host", far.addresses(), "--give-up-commits", "--force")
 	t.Log(out)
 	near.must(err)
-	near.waitStandbyLeader(2, rows+2)
+	near.waitStandbyLeader(3, rows+2)
 }
 
 // multiSiteDSN returns a connection string that lists the servers of both sites and selects the writable one.
@@ -115,7 +124,7 @@ func (s *scenario) checkSwitchoverRollsBack(other *scenario, w *cluster.Writer) 
 	out, err := s.Pghactl("demote-cluster", "--host", other.addresses(), "--force")
 	s.Log(out)
 	s.must(err)
-	s.waitStandbyLeader(2, 1)
+	s.waitStandbyLeader(3, 1)
 	for _, m := range other.Members {
 		s.must(m.Freeze(s.ctx, cluster.Server))
 	}
@@ -133,20 +142,22 @@ func (s *scenario) checkSwitchoverRollsBack(other *scenario, w *cluster.Writer) 
 	for _, m := range other.Members {
 		s.must(m.Thaw(s.ctx))
 	}
-	other.waitStandbyLeader(2, 1)
+	other.waitStandbyLeader(3, 1)
 }
 
 // TestStandbyCluster_FollowsLossyFailover checks that a standby cluster discards WAL that the remote cluster lost in a
 // failover, and that its members follow the new timeline by pg_rewind or by a clone.
 func TestStandbyCluster_FollowsLossyFailover(t *testing.T) {
 	t.Parallel()
-	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"d", "f"}, HAProxy: true})
+	// An asynchronous pair loses rows. Either host fails, and the other one waits for its lease.
+	far := newScenario(t, cluster.Options{
+		Scope: "far", Names: []string{"d", "f"}, HAProxy: true, Etcd: cluster.EtcdExternal, TTL: 5 * time.Second,
+	})
 	primary := far.waitStable()
 	_, err := primary.SQL(t.Context(), "CREATE TABLE copied AS SELECT 1 AS n")
 	far.must(err)
-	near := newScenario(t, cluster.Options{Scope: "near", Names: []string{"a", "b"}, Idle: true, TTL: 3 * time.Second, DCS: map[string]any{
-		"standby_cluster": map[string]any{"host": far.Proxy.Address, "port": far.Proxy.PrimaryPort, "primary_slot_name": "near"},
-	}})
+	near := far.newStandbyCluster(cluster.Options{Scope: "near", Names: []string{"a", "b"}},
+		map[string]any{"host": far.Proxy.Address, "port": far.Proxy.PrimaryPort, "primary_slot_name": "near"})
 	near.must(near.StartAll())
 	near.waitStandbyLeader(2, 1)
 	data := near.dataDirs()
@@ -199,13 +210,10 @@ func TestSites_SwitchoverThroughSharedArchive(t *testing.T) {
 	// never overwrites a file with different content
 	archiveCommand := "cmp -s %p " + archive + "/%f || { test ! -e " + archive + "/%f && cp %p " + archive + "/.%f && mv " + archive + "/.%f " + archive + "/%f; }"
 	settings["archive_command"] = archiveCommand
-	o := cluster.Options{Scope: "near", Names: []string{"a", "b"}, Parameters: settings}
-	o.Mode = cluster.Quorum
-	near := newScenario(t, o)
+	near := newScenario(t, cluster.Options{Scope: "near", Parameters: settings})
 	near.sql(near.waitStable(), "CREATE TABLE copied AS SELECT 1 AS n")
-	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"d"}, Idle: true, Parameters: settings, DCS: map[string]any{
-		"standby_cluster": map[string]any{"host": near.addresses(), "restore_command": restore},
-	}})
+	far := near.newStandbyCluster(cluster.Options{Scope: "far", Names: []string{"d"}, Parameters: settings},
+		map[string]any{"host": near.addresses(), "restore_command": restore})
 	far.must(far.StartAll())
 	far.waitStandbyLeader(1, 1)
 	far.patch(map[string]any{"standby_cluster": map[string]any{"host": nil}})
@@ -274,9 +282,8 @@ func TestSites_SwitchoverThroughSharedArchive(t *testing.T) {
 func TestSites_PrimaryFailsBeforeArchivingCompletes(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
-	o := cluster.Options{TTL: 4 * time.Second, Parameters: archiveTo(t, archive)}
+	o := cluster.Options{Parameters: archiveTo(t, archive)}
 	o.Parameters["archive_command"] = fmt.Sprintf("if rm %s/hang; then touch %[1]s/hangs; sleep 100; fi; cp %%p %[1]s/%%f", archive)
-	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	s.sql(primary, "CREATE TABLE copied AS SELECT 1 AS n")
@@ -312,9 +319,8 @@ func TestSites_PromotionBeforeArchivedTimelineBegins(t *testing.T) {
 	near := newScenario(t, cluster.Options{Scope: "near", Names: []string{"a", "b"}, Parameters: archiveTo(t, archive)})
 	primary := near.waitStable()
 	near.sql(primary, "CREATE TABLE copied AS SELECT 1 AS n")
-	far := newScenario(t, cluster.Options{Scope: "far", Names: []string{"d", "e"}, Idle: true, DCS: map[string]any{
-		"standby_cluster": map[string]any{"host": near.addresses(), "restore_command": "cp " + archive + "/%f %p"},
-	}})
+	far := near.newStandbyCluster(cluster.Options{Scope: "far", Names: []string{"d", "e"}},
+		map[string]any{"host": near.addresses(), "restore_command": "cp " + archive + "/%f %p"})
 	far.must(far.StartAll())
 	leader := far.waitStandbyLeader(2, 1)
 	far.patch(map[string]any{"standby_cluster": map[string]any{"host": nil}})

@@ -9,23 +9,26 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestSlots_OfflineStandbyFollowsNewLeader checks that the WAL needed by an offline standby is still available after a
-// failover.
-func TestSlots_OfflineStandbyFollowsNewLeader(t *testing.T) {
+// TestSlots_OfflineStandby checks how a standby catches up, with and without a slot that has retained its WAL.
+func TestSlots_OfflineStandby(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"wal_keep_size": 0}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"wal_keep_size": 0}})
+	s.step("its WAL is still available after a failover", followNewLeaderAfterAbsence)
+	s.step("it is cloned after its slot has expired", cloneAfterWALRemoval)
+}
+
+func followNewLeaderAfterAbsence(s *scenario) {
 	old := s.waitStable()
 	offline, next := s.Others(old)[0], s.Others(old)[1]
 	for _, m := range []*cluster.Member{old, offline} {
 		s.waitSlot(next, m.Name, "NOT active AND restart_lsn IS NOT NULL")
 	}
-	s.MarkLogs()
-	s.must(offline.PowerOff(s.ctx))
+	s.must(offline.Stop(s.ctx)) // the failover needs its etcd member
+	s.waitStable()
 	at := s.sql(old, "SELECT pg_current_wal_lsn()")
 	for range 3 { // PostgreSQL keeps WAL back to the second most recent checkpoint
 		s.sql(old, "SELECT pg_logical_emit_message(false, 'x', 'y')")
@@ -39,7 +42,7 @@ func TestSlots_OfflineStandbyFollowsNewLeader(t *testing.T) {
 	_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 	s.must(err)
 	s.sql(next, "CHECKPOINT")
-	s.must(offline.PowerOn(s.ctx))
+	s.must(offline.Start())
 	s.must(old.PowerOn(s.ctx))
 	s.waitStable()
 	for _, m := range []*cluster.Member{old, offline} {
@@ -53,7 +56,7 @@ func TestSlots_OfflineStandbyFollowsNewLeader(t *testing.T) {
 // failover.
 func TestSlots_PermanentPhysical(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_keep_size": "16MB", "max_wal_size": "64MB"}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"wal_keep_size": "16MB", "max_wal_size": "64MB"}})
 	dir := t.TempDir()
 	s.step("the slot exists on every member and advances with its consumer", func(s *scenario) {
 		s.patch(map[string]any{"slots": map[string]any{"archive": map[string]any{"type": "physical"}}})
@@ -96,10 +99,7 @@ func TestSlots_PermanentPhysical(t *testing.T) {
 		s.sql(primary, "SELECT pg_create_physical_replication_slot('unmanaged', true)")
 		s.patch(map[string]any{"slots": nil})
 		for _, m := range s.Members {
-			s.must(s.WaitFor(s.ctx, shortTimeout, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
-				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'archive'")
-				return err == nil && n == "0", fmt.Sprint(n, err)
-			}))
+			s.waitSlotDropped(m, "archive")
 		}
 		s.waitSlot(primary, "unmanaged", "true")
 	})
@@ -109,7 +109,7 @@ func TestSlots_PermanentPhysical(t *testing.T) {
 // failover.
 func TestSlots_PermanentLogical(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"wal_level": "logical"}})
 	read := func(from *cluster.Member) string {
 		return s.sql(from, "SELECT coalesce(string_agg(data, ' '), '') FROM pg_logical_slot_get_changes('cdc', NULL, NULL) WHERE data LIKE 'table%'")
 	}
@@ -156,10 +156,7 @@ func TestSlots_PermanentLogical(t *testing.T) {
 	s.step("the slot is dropped with its configuration", func(s *scenario) {
 		s.patch(map[string]any{"slots": nil})
 		for _, m := range s.Members {
-			s.must(s.WaitFor(s.ctx, shortTimeout, "the slot to be dropped on "+m.Name, func(ctx context.Context) (bool, string) {
-				n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'")
-				return err == nil && n == "0", fmt.Sprint(n, err)
-			}))
+			s.waitSlotDropped(m, "cdc")
 		}
 	})
 }
@@ -171,6 +168,14 @@ func (s *scenario) waitSlot(m *cluster.Member, name, condition string) {
 		n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+name+"' AND "+condition)
 		has, _ := m.SQL(ctx, "SELECT string_agg(slot_name || ' ' || coalesce(restart_lsn::text, '-'), ', ') FROM pg_replication_slots")
 		return err == nil && n == "1", fmt.Sprint(has, err)
+	}))
+}
+
+func (s *scenario) waitSlotDropped(m *cluster.Member, name string) {
+	s.Helper()
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, m.Name+" to drop slot "+name, func(ctx context.Context) (bool, string) {
+		n, err := m.SQL(ctx, "SELECT count(*) FROM pg_replication_slots WHERE slot_name = '"+name+"'")
+		return n == "0", fmt.Sprint(n, err)
 	}))
 }
 

@@ -8,7 +8,6 @@ import (
 	"net/http"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -17,15 +16,15 @@ import (
 // are.
 func TestArchive_SlowRestoreDoesNotBlockPromotion(t *testing.T) {
 	t.Parallel()
+	// Two members, for a promotion without a vote.
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: time.Minute, Parameters: map[string]any{"restore_command": "sleep 0.6; false"},
+		Names: []string{"a", "b"}, Parameters: map[string]any{"restore_command": "sleep 0.6; false"},
 		DCS: map[string]any{"primary_start_timeout": 0},
 	})
 	primary := s.waitStable()
-	// Allow only half the TTL. After a full TTL the leader key and any assumed failsafe promise would have expired
-	// anyway.
+	// Allow less than the TTL, after which the leader key and any assumed failsafe promise would have expired anyway.
 	waitPrimary := func(m *cluster.Member) {
-		s.must(s.WaitFor(s.ctx, s.Options.TTL/2, m.Name+" to be the primary", func(ctx context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, shortTimeout, m.Name+" to be the primary", func(ctx context.Context) (bool, string) {
 			return m.Code(ctx, "/primary") == http.StatusOK, m.Why(ctx)
 		}))
 	}
@@ -49,15 +48,13 @@ func TestArchive_SlowRestoreDoesNotBlockPromotion(t *testing.T) {
 func TestArchive_PartialSegmentDoesNotBlockPromotion(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: time.Minute, DCS: map[string]any{"primary_start_timeout": 0},
+		DCS:        map[string]any{"primary_start_timeout": 0},
 		Parameters: map[string]any{"restore_command": "case %f in *.history) exit 1;; *) head -c 1000000 /dev/zero >%p;; esac"},
 	})
 	primary := s.waitStable()
-	successor := s.Others(primary)[0]
 	s.must(primary.Kill9(s.ctx, cluster.Server))
-	s.must(s.WaitFor(s.ctx, s.Options.TTL/2, successor.Name+" to be the primary", func(ctx context.Context) (bool, string) {
-		return successor.Code(ctx, "/primary") == http.StatusOK, successor.Why(ctx)
-	}))
+	_, err := s.WaitPrimary(s.ctx, shortTimeout, primary) // less than the TTL
+	s.must(err)
 }
 
 // hangArchive sets commands that never return, and waits until the standbys have loaded them.
@@ -75,20 +72,16 @@ func (s *scenario) hangArchive() {
 	}
 }
 
-// TestArchive_HungRestoreDoesNotBlockVoting simulates an archive that fails together with the leader, so that
-// restore_command hangs on the standbys. The failover must need neither a restart nor the expiry of the leader lease.
-func TestArchive_HungRestoreDoesNotBlockVoting(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: 2 * promoteTimeout})
-	s.hangArchive()
+// voteWithHungArchive simulates an archive that fails together with the leader. The failover must need neither a
+// restart nor the expiry of the leader lease.
+func voteWithHungArchive(s *scenario) {
 	old := s.waitStable()
-	s.waitVoters(2)
 	started := map[*cluster.Member]int{}
 	for _, m := range s.Others(old) {
 		started[m] = m.PostmasterPID()
 	}
 	s.must(old.PowerOff(s.ctx))
-	successor, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+	successor, err := s.WaitPrimary(s.ctx, shortTimeout, old) // less than the TTL
 	s.must(err)
 	s.sql(successor, "CREATE TABLE confirmed_by_the_other_standby ()")
 	for m, pid := range started {
@@ -96,6 +89,8 @@ func TestArchive_HungRestoreDoesNotBlockVoting(t *testing.T) {
 			s.Errorf("%s was restarted: %s", m.Name, m.Why(s.ctx))
 		}
 	}
+	s.must(old.PowerOn(s.ctx))
+	s.waitStable()
 }
 
 // TestArchive_HungCommandsDoNotBlockRoleChanges lets every command that accesses the archive hang. Each role change
@@ -103,7 +98,7 @@ func TestArchive_HungRestoreDoesNotBlockVoting(t *testing.T) {
 func TestArchive_HungCommandsDoNotBlockRoleChanges(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
-		TTL: 5 * time.Second, Parameters: map[string]any{"archive_mode": "on", "archive_command": "sleep 10000"},
+		Parameters: map[string]any{"archive_mode": "on", "archive_command": "sleep 10000"},
 	})
 	s.hangArchive()
 	s.step("switchover", func(s *scenario) {
@@ -114,10 +109,14 @@ func TestArchive_HungCommandsDoNotBlockRoleChanges(t *testing.T) {
 			s.Errorf("%s is the primary instead of %s", p.Name, candidate.Name)
 		}
 	})
-	s.step("failover", func(s *scenario) {
+	s.step("quorum failover", voteWithHungArchive)
+	s.step("asynchronous failover", func(s *scenario) {
+		s.patch(map[string]any{"synchronous_mode": false})
+		s.Options.Mode = cluster.Asynchronous
+		s.waitSetting(s.waitStable(), "synchronous_standby_names", "")
 		old := s.waitStable()
 		s.must(old.PowerOff(s.ctx))
-		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
+		_, err := s.WaitPrimary(s.ctx, s.Options.TTL+promoteTimeout, old)
 		s.must(err)
 		s.must(old.PowerOn(s.ctx))
 		s.waitStable()

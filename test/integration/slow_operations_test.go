@@ -25,9 +25,10 @@ import (
 // clones otherwise.
 func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{
-		Network: cluster.Namespaces, TTL: 4 * time.Second, Parameters: map[string]any{"autovacuum": "off", "log_checkpoints": "on"},
-	})
+	o := divergingOptions()
+	o.Config = addRewindRole
+	o.Parameters["log_checkpoints"] = "on"
+	s := newScenario(t, o)
 	s.step("pg_rewind waits for a slow first checkpoint on the leader", func(s *scenario) {
 		// A checkpoint waits at its first log message. Since version 19, a stopped checkpointer would block the promotion.
 		var releases []func()
@@ -35,7 +36,7 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 			releases = append(releases, s.delayCheckpointer(m, "write", 10*time.Minute))
 		}
 		l := s.diverge()
-		s.must(l.old.Start())
+		s.must(l.old.PowerOn(s.ctx))
 		s.must(s.WaitLog(s.ctx, l.old, shortTimeout, "first checkpoint"))
 		s.must(s.Holds(s.ctx, 5*time.Second, "no rewind or clone starts before the checkpoint", func(context.Context) (bool, string) {
 			return !l.old.Logged("job started", `"rewind"`) && !l.old.Logged("job started", `"clone"`), "a job was started"
@@ -49,11 +50,22 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 			s.Errorf("%s did not rejoin with pg_rewind only\n%s", l.old.Name, s.Dump(s.ctx))
 		}
 	})
+	s.step("the superuser is used while the rewind role has no free connection", func(s *scenario) {
+		l := s.diverge()
+		s.sql(l.successor, "ALTER ROLE rewinder CONNECTION LIMIT 0") // the same SQLSTATE as max_connections
+		s.must(l.old.PowerOn(s.ctx))
+		s.waitStable()
+		s.checkRejoined(l)
+		if !l.old.Logged("running pg_rewind as the superuser") || !l.old.Logged("job completed", `"rewind"`) {
+			s.Errorf("%s was not rewound as the superuser\n%s", l.old.Name, s.Dump(s.ctx))
+		}
+		s.sql(l.successor, "ALTER ROLE rewinder CONNECTION LIMIT -1")
+	})
 	s.step("a missing privilege leads to a clone", func(s *scenario) {
 		l := s.diverge()
 		_, err := l.successor.SQL(s.ctx, "REVOKE EXECUTE ON FUNCTION pg_read_binary_file(text) FROM rewinder")
 		s.must(err)
-		s.must(l.old.Start())
+		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()
 		s.checkRejoined(l)
 		if !l.old.Logged("job failed", `"rewind"`, "permission denied") || !l.old.Logged("job completed", `"clone"`) {
@@ -66,23 +78,19 @@ func TestRejoin_RewindRetriedOnlyWhenUseful(t *testing.T) {
 // checkpoint, so a slow archiver must not delay the handover.
 func TestShutdown_DoesNotWaitForArchiver(t *testing.T) {
 	t.Parallel()
-	for name, unresponsive := range map[string]bool{"lagging": false, "unresponsive": true} {
-		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			stopWithHungArchiver(t, unresponsive)
-		})
-	}
-}
-
-// stopWithHungArchiver stops a leader whose standbys lag. If unresponsive is true, it first waits until the leader no
-// longer counts them as connected.
-func stopWithHungArchiver(t *testing.T, unresponsive bool) {
-	t.Helper()
 	archive := filepath.Join(t.TempDir(), "archive")
 	set, hold := archiveTo(t, archive), archive+".hold"
 	set["archive_command"] = "while test -e " + hold + "; do sleep 0.1; done"
 	maps.Copy(set, longReplicationTimeouts()) // a disconnected standby could not receive the remaining WAL
-	s := newScenario(t, cluster.Options{HAProxy: true, TTL: 15 * time.Second, Parameters: set})
+	// With quorum commit, the stalled standbys would leave the synchronous set and could not take over.
+	s := newScenario(t, cluster.Options{HAProxy: true, Mode: cluster.Asynchronous, Parameters: set})
+	s.step("lagging", func(s *scenario) { s.stopWithHungArchiver(hold, false) })
+	s.step("unresponsive", func(s *scenario) { s.stopWithHungArchiver(hold, true) })
+}
+
+// stopWithHungArchiver stops a leader whose standbys lag. If unresponsive is true, it first waits until the leader no
+// longer counts them as connected.
+func (s *scenario) stopWithHungArchiver(hold string, unresponsive bool) {
 	primary := s.waitStable()
 	w, witness, start := s.startWriter(cluster.WriterOptions{}), s.startWitness(), cluster.Mono()
 	s.must(os.WriteFile(hold, nil, 0o600))
@@ -129,11 +137,9 @@ func stopWithHungArchiver(t *testing.T, unresponsive bool) {
 	s.verify(noLoss, start, w, witness)
 }
 
-// TestReplica_SlowDiskKeepsStreaming checks that a WAL receiver that is blocked on disk I/O, and so receives no
-// messages, keeps its connection.
-func TestReplica_SlowDiskKeepsStreaming(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
+// suspendWALReceiver checks that a WAL receiver that is blocked on disk I/O, and so receives no messages, keeps its
+// connection.
+func suspendWALReceiver(s *scenario) {
 	standby := s.Others(s.waitStable())[0]
 	before := s.serverProcess(standby, "walreceiver")
 	for range 3 {
@@ -155,7 +161,7 @@ func TestReplica_SlowDiskKeepsStreaming(t *testing.T) {
 func TestProblems_UnwritableLeader(t *testing.T) {
 	t.Parallel()
 	const small = 400 << 20
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Volumes: map[string]int64{"a": small, "b": small, "c": small}})
+	s := newScenario(t, cluster.Options{Volumes: map[string]int64{"a": small, "b": small, "c": small}})
 	leader := s.waitStable()
 	var free func() error
 	for _, c := range []struct {

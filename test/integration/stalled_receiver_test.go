@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/jackc/pgx/v5"
 
@@ -18,54 +17,54 @@ import (
 // handover, although PostgreSQL waits for both during shutdown.
 func TestShutdown_StalledWALReceivers(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Parameters: map[string]any{"wal_level": "logical"}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"wal_level": "logical"}})
 	for name, handOver := range map[string]func(*cluster.Member){
 		"switchover": func(old *cluster.Member) {
 			s.post("/switchover", map[string]any{"leader": old.Name}, 200, "witched over")
 		},
 		"the leader's agent is stopped": func(old *cluster.Member) { s.must(old.Stop(s.ctx)) },
 	} {
-		for _, logical := range []bool{false, true} {
-			s.step(fmt.Sprintf("%s, logical: %t", name, logical), func(s *scenario) {
-				old := s.waitStable()
-				w := s.startWriter(cluster.WriterOptions{})
-				s.startStalledReceiver(old, logical)
-				fault := cluster.Mono()
-				handOver(old)
-				_, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
-				s.must(err)
-				s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
-				if got := s.outage(w, fault); got > s.Options.TTL {
-					s.Errorf("writes were blocked for %s: the handover waited for the receiver", got)
-				}
-				if logical {
-					s.waitOutput("slots that are missing here: feed_", "list")
-				}
-				if !old.Running() {
-					s.must(old.Start())
-				}
-				s.verify(noLoss, fault, w, nil)
-			})
-		}
+		s.step(name, func(s *scenario) {
+			old := s.waitStable()
+			w := s.startWriter(cluster.WriterOptions{})
+			s.startStalledReceivers(old)
+			fault := cluster.Mono()
+			handOver(old)
+			_, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
+			s.must(err)
+			s.must(w.WaitAcks(s.ctx, 25, shortTimeout))
+			s.checkShortOutage(w, fault)
+			s.waitOutput("slots that are missing here: feed_", "list")
+			if !old.Running() {
+				s.must(old.Start())
+			}
+			s.verify(noLoss, fault, w, nil)
+		})
 	}
 }
 
-// startStalledReceiver requests more WAL from a member than the socket buffers can hold and never reads it. It connects
-// just before the fault, like a subscriber in a retry loop, so the agent may not have observed it yet.
-func (s *scenario) startStalledReceiver(from *cluster.Member, logical bool) {
+// startStalledReceivers starts a physical and a logical receiver that request more WAL than the socket buffers can
+// hold. They connect just before the fault, like a subscriber in a retry loop, so the agent may not have observed them.
+func (s *scenario) startStalledReceivers(from *cluster.Member) {
 	s.Helper()
-	start := "START_REPLICATION PHYSICAL " + s.sql(from, "SELECT pg_current_wal_lsn()")
-	if logical {
-		name := fmt.Sprintf("feed_%d", cluster.Mono())
-		s.sql(from, "SELECT pg_create_logical_replication_slot('"+name+"', 'test_decoding')")
-		s.must(s.WaitFor(s.ctx, shortTimeout, "the leader to publish the slot", func(ctx context.Context) (bool, string) {
-			status, err := s.Get(ctx, "status")
-			return strings.Contains(status, name), fmt.Sprint(status, err)
-		}))
-		start = "START_REPLICATION SLOT " + name + " LOGICAL 0/0"
-	}
+	position := s.sql(from, "SELECT pg_current_wal_lsn()")
+	slot := fmt.Sprintf("feed_%d", cluster.Mono())
+	s.sql(from, "SELECT pg_create_logical_replication_slot('"+slot+"', 'test_decoding')")
+	s.must(s.WaitFor(s.ctx, shortTimeout, "the leader to publish the slot", func(ctx context.Context) (bool, string) {
+		status, err := s.Get(ctx, "status")
+		return strings.Contains(status, slot), fmt.Sprint(status, err)
+	}))
+	s.sql(from, "DROP TABLE IF EXISTS filler")
+	s.sql(from, "CREATE TABLE filler AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 500000) AS i")
+	s.startStalledReceiver(from, "archive", "START_REPLICATION PHYSICAL "+position)
+	s.startStalledReceiver(from, "subscriber", "START_REPLICATION SLOT "+slot+" LOGICAL 0/0")
+}
+
+// startStalledReceiver sends a replication command and never reads the response.
+func (s *scenario) startStalledReceiver(from *cluster.Member, name, start string) {
+	s.Helper()
 	conn, err := s.Connect(s.ctx, from.DSN(), func(c *pgx.ConnConfig) {
-		c.RuntimeParams["application_name"], c.RuntimeParams["replication"] = "archive", "database"
+		c.RuntimeParams["application_name"], c.RuntimeParams["replication"] = name, "database"
 	})
 	s.must(err)
 	s.Cleanup(func() {
@@ -73,11 +72,10 @@ func (s *scenario) startStalledReceiver(from *cluster.Member, logical bool) {
 		cancel()
 		_ = conn.Close(ctx) // the connection cannot be closed cleanly while it is streaming
 	})
-	s.sql(from, "DROP TABLE IF EXISTS filler")
-	s.sql(from, "CREATE TABLE filler AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 500000) AS i")
 	conn.PgConn().Exec(s.ctx, start)
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the receiver to fall behind", func(ctx context.Context) (bool, string) {
-		behind, err := from.SQL(ctx, "SELECT pg_current_wal_lsn() - sent_lsn > 1000000 FROM pg_stat_replication WHERE application_name = 'archive'")
+		behind, err := from.SQL(ctx, "SELECT pg_current_wal_lsn() - sent_lsn > 1000000 FROM pg_stat_replication "+
+			"WHERE application_name = '"+name+"'")
 		return behind == "t" || behind == "true", fmt.Sprint(behind, err)
 	}))
 }

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 
@@ -28,8 +27,8 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	far.must(err)
 	far.sql(primary, "INSERT INTO copied VALUES (2)")
 
-	remote := map[string]any{"standby_cluster": map[string]any{"host": primary.Address, "port": primary.PGPort}}
-	near := newScenario(t, cluster.Options{Scope: "near", Names: []string{"a", "b"}, Idle: true, TTL: 3 * time.Second, DCS: remote})
+	remote := map[string]any{"host": primary.Address, "port": primary.PGPort}
+	near := far.newStandbyCluster(cluster.Options{Scope: "near", Names: []string{"a", "b"}}, remote)
 	a, b := near.Members[0], near.Members[1]
 	version := copyDataDir(near, old, a)
 	near.must(a.Start())
@@ -40,9 +39,10 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 		t.Errorf("%s was recloned; error: %v", a.Name, err)
 	}
 
-	t.Log("the standby cluster's keys are deleted while its nodes are off")
+	t.Log("the standby cluster's keys are deleted while its agents are down")
 	near.must(a.PowerOff(near.ctx))
 	near.must(b.PowerOff(near.ctx))
+	near.must(near.Etcd.Restore(near.ctx))
 	_, err = near.Etcd.Client().Delete(near.ctx, near.Key(""), clientv3.WithPrefix())
 	near.must(err)
 	far.sql(primary, "INSERT INTO copied VALUES (3)")
@@ -55,7 +55,7 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	near.must(err)
 	near.sql(near.waitStable(), "INSERT INTO copied VALUES (4)")
 	near.must(a.Stop(near.ctx))
-	third := newScenario(t, cluster.Options{Scope: "third", Names: []string{"g"}, Idle: true, TTL: 3 * time.Second, DCS: remote})
+	third := far.newStandbyCluster(cluster.Options{Scope: "third", Names: []string{"g"}}, remote)
 	g := third.Members[0]
 	version = copyDataDir(third, a, g)
 	third.must(g.Start())
@@ -72,7 +72,7 @@ func TestStandbyCluster_AdoptsExistingData(t *testing.T) {
 	near.must(err)
 	near.sql(crashed, "INSERT INTO copied VALUES (5)")
 	near.must(crashed.PowerOff(near.ctx))
-	fourth := newScenario(t, cluster.Options{Scope: "fourth", Names: []string{"h", "i"}, Idle: true, TTL: 3 * time.Second, DCS: remote})
+	fourth := far.newStandbyCluster(cluster.Options{Scope: "fourth", Names: []string{"h", "i"}}, remote)
 	h, i := fourth.Members[0], fourth.Members[1]
 	fourth.must(h.Start())
 	fourth.waitStandbyLeader(1, 3)

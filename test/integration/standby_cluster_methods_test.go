@@ -31,27 +31,26 @@ func TestStandbyCluster_CustomReplicaMethods(t *testing.T) {
 	write()
 
 	restore := b.script(t, "restore", "cp -a "+b.backup+"/. $datadir")
-	s := newScenario(t, cluster.Options{
-		Scope: "near", Names: []string{"d", "e"}, Idle: true, TTL: 3 * time.Second,
-		DCS: map[string]any{"standby_cluster": map[string]any{"restore_command": "cp " + b.archive + "/%f %p", "create_replica_methods": []any{"restore"}}},
+	s := far.newStandbyCluster(cluster.Options{
+		Scope: "near", TTL: 8 * time.Second, // a standby leader is replaced when its lease expires
 		Config: func(_ string, file map[string]any) {
 			file["postgresql"].(map[string]any)["restore"] = map[string]any{"command": restore, "no_leader": true}
 		},
-	})
+	}, map[string]any{"restore_command": "cp " + b.archive + "/%f %p", "create_replica_methods": []any{"restore"}})
 	s.must(s.StartAll())
-	leader := s.waitStandbyLeader(2, 2)
+	leader := s.waitStandbyLeader(3, 2)
 	b.checkArgs(s, "restore", "--scope=near", "--role=replica")
 	write()
-	s.waitStandbyLeader(2, 3)
+	s.waitStandbyLeader(3, 3)
 
 	t.Log(leader.Name, " is the leader and is powered off")
 	s.must(leader.PowerOff(s.ctx))
 	write()
-	if next := s.waitStandbyLeader(1, 4); next == leader {
+	if next := s.waitStandbyLeader(2, 4); next == leader {
 		t.Fatal("the powered-off member is still the leader")
 	}
-	s.must(leader.Start())
-	s.waitStandbyLeader(2, 4)
+	s.must(leader.PowerOn(s.ctx))
+	s.waitStandbyLeader(3, 4)
 	out, err := s.Pghactl("promote-cluster", "--force")
 	t.Log(out)
 	s.must(err)
@@ -59,13 +58,12 @@ func TestStandbyCluster_CustomReplicaMethods(t *testing.T) {
 
 	t.Log("clone the running cluster with a custom command")
 	copies := b.script(t, "copies", `pg_basebackup --no-password --pgdata="$datadir" --dbname="$connstring" --checkpoint=fast --no-sync`)
-	third := newScenario(t, cluster.Options{
-		Scope: "third", Names: []string{"g", "h"}, Idle: true,
-		DCS: map[string]any{"standby_cluster": map[string]any{"host": primary.Address, "port": primary.PGPort, "create_replica_methods": []any{"copies"}}},
+	third := far.newStandbyCluster(cluster.Options{
+		Scope: "third", Names: []string{"g", "h"},
 		Config: func(_ string, file map[string]any) {
 			file["postgresql"].(map[string]any)["copies"] = map[string]any{"command": copies, "retries": 2}
 		},
-	})
+	}, map[string]any{"host": primary.Address, "port": primary.PGPort, "create_replica_methods": []any{"copies"}})
 	third.must(third.StartAll())
 	third.waitStandbyLeader(2, 4)
 	b.checkArgs(third, "copies", "--scope=third", "--role=replica", "--connstring=", "host="+primary.Address, "--retries=2")

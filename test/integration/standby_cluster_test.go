@@ -21,12 +21,11 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 	_, err := primary.SQL(t.Context(), "CREATE TABLE copied AS SELECT 1 AS n")
 	far.must(err)
 
-	s := newScenario(t, cluster.Options{Scope: "near", Names: []string{"d", "e"}, Idle: true, TTL: 3 * time.Second, DCS: map[string]any{
-		"synchronous_mode": true, // has no effect until the promotion
-		"standby_cluster":  map[string]any{"host": far.Proxy.Address, "port": far.Proxy.PrimaryPort, "primary_slot_name": "near"},
-	}})
+	// The lease expires twice. Quorum commit has no effect until the promotion.
+	s := far.newStandbyCluster(cluster.Options{Scope: "near", Names: []string{"d", "e", "g"}, TTL: 6 * time.Second},
+		map[string]any{"host": far.Proxy.Address, "port": far.Proxy.PrimaryPort, "primary_slot_name": "near"})
 	s.must(s.StartAll())
-	leader := s.waitStandbyLeader(2, 1)
+	leader := s.waitStandbyLeader(3, 1)
 
 	// The remote cluster also has a member d. If the standby leader streamed under that name, the remote primary could
 	// take it for its synchronous standby.
@@ -40,22 +39,22 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 	s.must(leader.PowerOff(s.ctx))
 	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
 	s.must(err)
-	if next := s.waitStandbyLeader(1, 2); next == leader {
+	if next := s.waitStandbyLeader(2, 2); next == leader {
 		t.Fatal("the powered-off member is still the leader")
 	}
-	s.must(leader.Start())
-	s.waitStandbyLeader(2, 2)
+	s.must(leader.PowerOn(s.ctx))
+	s.waitStandbyLeader(3, 2)
 
 	t.Log("etcd is unavailable for longer than the TTL")
-	servers := [2]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID()}
+	servers := [3]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID(), s.Members[2].PostmasterPID()}
 	_, err = s.Etcd.FreezeMajority(s.ctx)
 	s.must(err)
-	s.must(s.Holds(s.ctx, 3*s.Options.TTL, "both standbys keep running", func(context.Context) (bool, string) {
-		now := [2]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID()}
+	s.must(s.Holds(s.ctx, 2*s.Options.TTL, "all standbys keep running", func(context.Context) (bool, string) {
+		now := [3]int{s.Members[0].PostmasterPID(), s.Members[1].PostmasterPID(), s.Members[2].PostmasterPID()}
 		return now == servers, fmt.Sprint(now, ", previously ", servers)
 	}))
 	s.must(s.Repair(s.ctx))
-	s.waitStandbyLeader(2, 2)
+	s.waitStandbyLeader(3, 2)
 
 	t.Log("the remote cluster switches to a new leader, with a new timeline and without the slot")
 	_, err = far.Pghactl("switchover", "--force")
@@ -63,7 +62,7 @@ func TestStandbyCluster_FollowsUntilPromoted(t *testing.T) {
 	primary = far.waitStable()
 	_, err = primary.SQL(s.ctx, "INSERT INTO copied VALUES (2)")
 	s.must(err)
-	s.waitStandbyLeader(2, 3)
+	s.waitStandbyLeader(3, 3)
 
 	out, err := s.Pghactl("promote-cluster", "--force")
 	s.must(err)

@@ -19,7 +19,7 @@ import (
 // standby that was started without a source of WAL must not wait forever either.
 func TestStartup_HangingRestoreCommand(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second})
+	s := newScenario(t, cluster.Options{TTL: 8 * time.Second}) // one step waits for the lease to expire
 	archive := func(command any) {
 		s.Helper()
 		s.patch(map[string]any{"postgresql": map[string]any{"recovery_conf": map[string]any{"restore_command": command}}})
@@ -66,6 +66,7 @@ func TestStartup_HangingRestoreCommand(t *testing.T) {
 		for _, m := range s.Members {
 			s.must(m.PowerOff(s.ctx))
 		}
+		s.must(s.Etcd.Restore(s.ctx))
 		log := filepath.Join(m.DataDir(), "pg_wal")
 		entries, err := os.ReadDir(log)
 		s.must(err)

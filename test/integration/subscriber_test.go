@@ -22,17 +22,13 @@ import (
 
 func TestSubscriber_SurvivesLeaderChanges(t *testing.T) {
 	t.Parallel()
-	o := logicalOptions(t)
-	o.TTL = 4 * time.Second
-	newScenario(t, o).checkLogicalConsumers(false)
+	newScenario(t, logicalOptions(t)).checkLogicalConsumers(false)
 }
 
 // logicalOptions returns the options for a cluster with logical replication consumers.
 func logicalOptions(t *testing.T) cluster.Options {
 	t.Helper()
-	o := cluster.Options{HAProxy: true, TTL: 8 * time.Second, Parameters: map[string]any{"wal_level": "logical"}}
-	o.Mode = cluster.Quorum
-	return o
+	return cluster.Options{HAProxy: true, Parameters: map[string]any{"wal_level": "logical"}}
 }
 
 // checkLogicalConsumers checks that a subscriber and pg_recvlogical continue across leader changes. $PGHA_ROUNDS sets

@@ -65,7 +65,7 @@ func (h hangScripts) waitKilled(s *scenario, name string) {
 // when the timeout expires and continue, and `pghactl list` must show the wait in the meantime.
 func TestTimeouts_HungPrograms(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Idle: true, TTL: 6 * time.Second, Agent: quickAgent(t)})
+	s := newScenario(t, cluster.Options{Idle: true, Agent: quickAgent(t)})
 	h := hangScripts{filepath.Join(s.Dir, "hung")}
 	s.must(errors.Join(os.Mkdir(h.dir, 0o777), os.Chmod(h.dir, 0o777)))
 	// The agent first validates the options with a trial run of pg_basebackup as user nobody, which must not hang.
@@ -180,13 +180,18 @@ func (s *scenario) hangDuringBootstrap(h hangScripts, a, b, c *cluster.Member) {
 // primary.
 func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 6 * time.Second, Agent: quickAgent(t), Parameters: map[string]any{
-		// relative to the data directory
-		"archive_mode": "on", "archive_command": "while test -e ../hold; do sleep 0.1; done",
-	}, Config: func(_ string, config map[string]any) {
-		pg, _ := config["postgresql"].(map[string]any)
-		pg["pg_ctl_timeout"] = 90 // the failover must not wait for a clean shutdown of the failed candidate
-	}})
+	s := newScenario(t, cluster.Options{
+		Mode: cluster.Asynchronous, TTL: 6 * time.Second, // a stalled standby wins without a vote, after the lease
+		Agent: quickAgent(t),
+		Parameters: map[string]any{
+			// relative to the data directory
+			"archive_mode": "on", "archive_command": "while test -e ../hold; do sleep 0.1; done",
+		},
+		Config: func(_ string, config map[string]any) {
+			pg, _ := config["postgresql"].(map[string]any)
+			pg["pg_ctl_timeout"] = 90 // the failover must not wait for a clean shutdown of the failed candidate
+		},
+	})
 	leader := s.waitStable()
 	hold := filepath.Join(leader.Volume(), "hold")
 	s.must(os.WriteFile(hold, nil, 0o600))
@@ -222,7 +227,7 @@ func TestTimeouts_StalledReplayAndArchiver(t *testing.T) {
 	}
 	// Crash recovery writes a checkpoint, so the former primary has diverged and its WAL will be removed.
 	pgtest.Run(t, filepath.Join(pgtest.BinDir(t), "postgres"), "--single", "-D", leader.DataDir(), "postgres")
-	s.must(leader.Start())
+	s.must(leader.PowerOn(s.ctx))
 	s.waitOutput("has been running for", "list")
 	s.waitOutput("[archive_gap]", "list")
 	s.must(os.Remove(hold))

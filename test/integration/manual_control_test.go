@@ -45,20 +45,41 @@ func TestManual_ServerControl(t *testing.T) {
 			}))
 		s.waitWritesOn(w, s.waitStable())
 	})
-	s.step("the primary is stopped and a standby is promoted while paused", func(s *scenario) {
-		primary := s.waitStable()
-		next := s.Others(primary)[0]
-		s.pause(true)
-		s.runScript(primary, `pg_ctl -D . -w -m fast stop`)
-		s.runScript(next, `pg_ctl -D . -w promote`)
-		s.sql(next, "CREATE TABLE written_manually ()")
-		s.waitLeader(next)
-		s.pause(false)
-		if now := s.waitStable(); now != next {
-			s.Errorf("leader is %s, want %s", now.Name, next.Name)
-		}
-		s.sql(next, "SELECT FROM written_manually")
+	s.step("a standby that is promoted while paused leads after a manual failover", promoteManually)
+	s.step("in an asynchronous cluster it leads at once", func(s *scenario) {
+		s.turnOffQuorumCommit()
+		promoteManually(s)
+		s.waitSetting(s.waitStable(), "synchronous_standby_names", "") // a standby keeps the earlier value
 	})
+}
+
+// turnOffQuorumCommit makes a running cluster asynchronous.
+func (s *scenario) turnOffQuorumCommit() {
+	s.Helper()
+	s.patch(map[string]any{"synchronous_mode": false})
+	s.Options.Mode = cluster.Asynchronous
+	s.waitSetting(s.waitStable(), "synchronous_standby_names", "")
+}
+
+// promoteManually stops the primary and promotes a standby during a pause. The standby's writes must survive.
+func promoteManually(s *scenario) {
+	primary := s.waitStable()
+	next := s.Others(primary)[0]
+	s.pause(true)
+	s.runScript(primary, `pg_ctl -D . -w -m fast stop`)
+	s.runScript(next, `pg_ctl -D . -w promote`)
+	table := "written_in_" + string(s.Options.Mode)
+	s.sql(next, "SET LOCAL synchronous_commit = local; CREATE TABLE "+table+" ()") // no standby follows it yet
+	if s.Options.Mode == cluster.Quorum {
+		s.waitOutput("may have commits that this member lacks", "list")
+		s.ctlSucceeds("failover", "--candidate", next.Name, "--force")
+	}
+	s.waitLeader(next)
+	s.pause(false)
+	if now := s.waitStable(); now != next {
+		s.Errorf("leader is %s, want %s", now.Name, next.Name)
+	}
+	s.sql(next, "SELECT FROM "+table)
 }
 
 func (s *scenario) pause(on bool) {

@@ -111,9 +111,7 @@ func TestArchive_HungCommandsDoNotBlockRoleChanges(t *testing.T) {
 	})
 	s.step("quorum failover", voteWithHungArchive)
 	s.step("asynchronous failover", func(s *scenario) {
-		s.patch(map[string]any{"synchronous_mode": false})
-		s.Options.Mode = cluster.Asynchronous
-		s.waitSetting(s.waitStable(), "synchronous_standby_names", "")
+		s.turnOffQuorumCommit()
 		old := s.waitStable()
 		s.must(old.PowerOff(s.ctx))
 		_, err := s.WaitPrimary(s.ctx, s.Options.TTL+promoteTimeout, old)

@@ -140,9 +140,13 @@ func (s *scenario) stopWithHungArchiver(hold string, unresponsive bool) {
 // suspendWALReceiver checks that a WAL receiver that is blocked on disk I/O, and so receives no messages, keeps its
 // connection.
 func suspendWALReceiver(s *scenario) {
-	standby := s.Others(s.waitStable())[0]
+	primary := s.waitStable()
+	standby := s.Others(primary)[0]
 	before := s.serverProcess(standby, "walreceiver")
 	for range 3 {
+		// A receiver blocks while it writes a message. On an idle stream, half of its timeout may have passed already.
+		written := s.sql(primary, "SELECT pg_logical_emit_message(true, 'x', 'y')")
+		s.waitTrue(standby, "SELECT pg_last_wal_receive_lsn() >= '"+written+"'")
 		s.must(before.Signal(unix.SIGSTOP))
 		s.must(s.WaitFor(s.ctx, shortTimeout, "the WAL receiver to be suspended",
 			func(context.Context) (bool, string) { return before.Stopped(), "still running" }))

@@ -45,7 +45,7 @@ func (a *app) adopt(ctx context.Context, name string, force bool) error {
 		return err
 	}
 	const summary = "take over the backup repository; no other cluster may write to it again"
-	if err := a.confirmAction(c, force, summary, "Continue?"); err != nil {
+	if err := a.confirmAction(c, force, summary, continuePrompt); err != nil {
 		return err
 	}
 	started, err := s.StartOperation(ctx, leaders[0], ownership.AdoptKind, nil)

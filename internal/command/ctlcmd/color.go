@@ -24,7 +24,7 @@ type colorWriter struct{ io.Writer }
 // colored returns w, which ends up on standard output, marked for color if that is a terminal and the user has not
 // opted out (https://no-color.org).
 func (e *env) colored(w io.Writer) io.Writer {
-	if !e.stdoutTTY || e.patronictl || e.getenv("NO_COLOR") != "" || e.getenv("TERM") == "dumb" {
+	if !e.stdoutTTY || !e.ui.policy().color || e.getenv("NO_COLOR") != "" || e.getenv("TERM") == "dumb" {
 		return w
 	}
 	return colorWriter{w}

@@ -57,7 +57,7 @@ func (a *app) runDrill(ctx context.Context, name string, opt drill.Options, forc
 	defer s.close()
 	opt.Requester = cmp.Or(a.env.getenv("SUDO_USER"), a.env.getenv("USER"), a.env.getenv("LOGNAME"))
 	opt.Progress, opt.Members = a.env.infof, s.settings.members
-	opt.Confirm = func(summary string) error { return a.confirmAction(c, force, summary, "Continue?") }
+	opt.Confirm = func(summary string) error { return a.confirmAction(c, force, summary, continuePrompt) }
 	result, err := drill.Run(ctx, s.Client, c, opt)
 	if err != nil {
 		return err

@@ -111,8 +111,7 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 		return errhint.With(err, "replace the whole configuration: pghactl edit-config %s --replace FILE", c.Scope)
 	}
 	check := func(doc map[string]any) (admin.Findings, error) {
-		// patronictl mode is as lenient as the REST API.
-		warnings, err := s.CheckConfig(ctx, c, doc, !a.env.patronictl && !opt.allowInvalid)
+		warnings, err := s.CheckConfig(ctx, c, doc, a.env.ui.policy().strictConfig && !opt.allowInvalid)
 		if rejected, ok := errors.AsType[*admin.ConfigError](err); ok && rejected.Overridable {
 			err = errhint.With(rejected, "%s\nto write it anyway, add --allow-invalid", errhint.Of(err))
 		}
@@ -134,15 +133,17 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 	if result.Changed = result.Diff != ""; !result.Changed {
 		return a.result(result, "Not changed")
 	}
-	if err := a.confirmConfig(c, check, after, result.Diff, opt); errors.Is(err, errAborted) && a.env.patronictl {
-		return nil // patronictl exits with 0 when the user declines
-	} else if err != nil {
+	err = a.confirmConfig(c, check, after, result.Diff, opt)
+	if errors.Is(err, errAborted) && a.env.ui.policy().declinedEditSucceeds {
+		return nil
+	}
+	if err != nil {
 		return err
 	}
 	if err := s.ReplaceConfig(ctx, c, after); err != nil {
 		return err
 	}
-	if !a.env.patronictl && !reflect.DeepEqual(before["postgresql"], after["postgresql"]) {
+	if a.env.ui.policy().awaitEffect && !reflect.DeepEqual(before["postgresql"], after["postgresql"]) {
 		if result.PendingRestarts, err = s.PendingRestarts(ctx); err != nil {
 			a.env.infof("warning: could not determine whether a restart is needed: %s", err)
 		}
@@ -183,7 +184,7 @@ func (a *app) confirmConfig(c *cluster.State, check configCheck, doc map[string]
 		return err
 	}
 	prompt := newPrompter(a.env, opt.force)
-	return prompt.confirm(prompt.choose("Apply these changes to cluster "+c.Scope+"?", "Apply these changes?"))
+	return prompt.confirm(a.env.ui.editConfigPrompt(c.Scope))
 }
 
 // configDiff returns a unified diff of two configurations in YAML, or "" if they are equal.
@@ -357,7 +358,7 @@ func (a *app) editInEditor(
 		if err == nil {
 			return after, nil
 		}
-		a.env.printError(a.env.stderr, err)
+		a.env.ui.printError(a.env.stderr, err)
 		if newPrompter(a.env, force).confirm("Edit it again?") != nil {
 			return nil, errAborted
 		}

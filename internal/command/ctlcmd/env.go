@@ -32,10 +32,10 @@ type env struct {
 	// These control prompting (stdin), clearing the screen (stdout) and redrawing progress lines (stderr).
 	stdinTTY, stdoutTTY, stderrTTY bool
 
-	patronictl bool // invoked under the name patronictl
-	version    string
-	now        func() time.Time
-	environ    []string // NAME=value
+	ui      ui
+	version string
+	now     func() time.Time
+	environ []string // NAME=value
 	// sleep waits for the duration, or returns the context's error if the context ends first.
 	sleep func(context.Context, time.Duration) error
 
@@ -56,6 +56,7 @@ func osEnv() *env {
 		stdinTTY:  isTerminal(os.Stdin),
 		stdoutTTY: isTerminal(os.Stdout),
 		stderrTTY: isTerminal(os.Stderr),
+		ui:        chooseUI(os.Args[0]),
 		version:   buildinfo.Version(),
 		now:       time.Now,
 		environ:   os.Environ(),

@@ -2,11 +2,8 @@ package ctlcmd
 
 import (
 	"errors"
-	"fmt"
-	"io"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // Exit statuses.
@@ -34,16 +31,4 @@ func exitCode(err error) int {
 		return exitFailed
 	}
 	return exitOK
-}
-
-// printError prints an error and its hint.
-func (e *env) printError(w io.Writer, err error) {
-	if e.patronictl {
-		fmt.Fprint(w, patronictlError(err, errhint.Of(err)))
-		return
-	}
-	fmt.Fprintf(w, "pghactl: error: %s\n", err)
-	for _, line := range errhint.Lines(err) {
-		fmt.Fprintf(w, "pghactl: hint: %s\n", line)
-	}
 }

@@ -1,12 +1,14 @@
 package ctlcmd
 
 import (
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/base/errhint"
 )
 
 // addForceFlag adds --force and its alias --yes.
@@ -38,4 +40,35 @@ func (a *app) addTargetFlags(cmd *cobra.Command, role, member *string) {
 func addFormatFlag(cmd *cobra.Command, format *string) {
 	cmd.Flags().StringVarP(format, "format", "f", "", "patronictl output format: pretty, tsv, json or yaml")
 	completeWith(cmd, "format", formatPretty, formatTSV, formatJSON, formatYAML)
+}
+
+// rejectGroup rejects --group, because pgha does not read the per-group keys of a Citus cluster.
+func (a *app) rejectGroup() error {
+	if a.global.group == "" {
+		return nil
+	}
+	return errhint.With(usagef("--group: pgha does not support Citus clusters"),
+		"omit --group, or use Patroni's tools for a Citus cluster")
+}
+
+// renameShorthands expands -c and -d after "query" to --command and --dbname. Before it, they are the global flags.
+func renameShorthands(root *cobra.Command, args []string) []string {
+	cmd, _, err := root.Find(args)
+	if err != nil || cmd.Name() != "query" {
+		return args
+	}
+	out := slices.Clone(args)
+	for i := slices.Index(args, "query") + 1; i < len(out) && out[i] != "--"; i++ {
+		for short, long := range map[string]string{"-c": "--command", "-d": "--dbname"} {
+			if rest, ok := strings.CutPrefix(out[i], short); ok && rest == "" {
+				out[i] = long
+				i++ // skip the value
+				break
+			} else if ok {
+				out[i] = long + "=" + strings.TrimPrefix(rest, "=")
+				break
+			}
+		}
+	}
+	return out
 }

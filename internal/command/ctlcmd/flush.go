@@ -41,7 +41,7 @@ func newFlushCmd(a *app) *cobra.Command {
 				return err
 			}
 			summary := "cancel the scheduled restarts of " + cluster.JoinNames(members)
-			if err := a.confirmAction(c, force, summary, patronictlMembersPrompt("flush", members)); err != nil {
+			if err := a.confirmAction(c, force, summary, a.env.ui.membersPrompt("flush", members)); err != nil {
 				return err
 			}
 			return a.finishResults("flush", s.FlushRestarts(cmd.Context(), members))
@@ -57,9 +57,9 @@ func newFlushCmd(a *app) *cobra.Command {
 }
 
 func (a *app) flushSwitchover(ctx context.Context, s *session, c *cluster.State, force bool) error {
-	if admin.SwitchoverScheduled(c) && !a.env.patronictl { // patronictl does not prompt here
+	if admin.SwitchoverScheduled(c) && a.env.ui.policy().confirmFlushSwitchover {
 		summary := "cancel the switchover scheduled for " + c.Failover.ScheduledAt.UTC().Format(time.RFC3339)
-		if err := a.confirmAction(c, force, summary, ""); err != nil {
+		if err := a.confirmAction(c, force, summary, continuePrompt); err != nil {
 			return err
 		}
 	}

@@ -47,8 +47,8 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	if err != nil {
 		return err
 	}
-	if format == "" && a.env.patronictl && !a.out.structured() {
-		format = formatPretty
+	if format == "" && !a.out.structured() {
+		format = a.env.ui.policy().defaultFormat
 	}
 	c, err := a.load(ctx, name)
 	if err != nil {

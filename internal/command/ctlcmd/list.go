@@ -87,8 +87,8 @@ func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) e
 	if err != nil {
 		return err
 	}
-	if opt.format = format; format == "" && a.env.patronictl && !a.out.structured() {
-		opt.format = formatPretty
+	if opt.format = format; format == "" && !a.out.structured() {
+		opt.format = a.env.ui.policy().defaultFormat
 	}
 	if len(clusters) == 0 {
 		clusters = []string{""}
@@ -139,7 +139,7 @@ func (a *app) loadView(ctx context.Context, name string, opt listOptions) (*clus
 		err = loadErr
 	}
 	switch {
-	case errors.Is(err, admin.ErrNoCluster) && a.env.patronictl: // patronictl shows an empty cluster
+	case errors.Is(err, admin.ErrNoCluster) && a.env.ui.policy().missingClusterIsEmpty:
 		return s.Status(cluster.Decode(dcs.Snapshot{}, s.settings.scope)), nil
 	case err != nil:
 		return nil, a.withLoadHint(ctx, err, s.settings)

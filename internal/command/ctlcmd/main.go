@@ -16,9 +16,7 @@ import (
 func Main() int {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	e := osEnv()
-	e.patronictl = invokedAsPatronictl(os.Args[0])
-	return run(ctx, e, os.Args[1:])
+	return run(ctx, osEnv(), os.Args[1:])
 }
 
 // run executes one command line, prints its error if there is one, and returns the exit status.
@@ -32,7 +30,7 @@ func run(ctx context.Context, e *env, args []string) int {
 	root.SetErr(e.stderr)
 	err := root.ExecuteContext(ctx)
 	if err != nil && !errors.Is(err, errDrift) {
-		e.printError(e.stderr, err)
+		e.ui.printError(e.stderr, err)
 	}
 	return exitCode(err)
 }

@@ -17,7 +17,10 @@ func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 func offline() (*env, *bytes.Buffer, *bytes.Buffer) {
 	var stdout, stderr bytes.Buffer
 	clock := newFakeClock()
-	return &env{stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr, now: clock.Now, etcDir: "/nonexistent"}, &stdout, &stderr
+	return &env{
+		ui:    pghactlUI{},
+		stdin: strings.NewReader(""), stdout: &stdout, stderr: &stderr, now: clock.Now, etcDir: "/nonexistent",
+	}, &stdout, &stderr
 }
 
 func TestHelp_HasExamplesAndFits100Columns(t *testing.T) {
@@ -66,7 +69,7 @@ func TestCompletion_PrintsScripts(t *testing.T) {
 func TestPrintError_ShowsInnermostHint(t *testing.T) {
 	inner := errhint.With(errAborted, "inner hint")
 	var b bytes.Buffer
-	new(env).printError(&b, errhint.With(inner, "outer hint"))
+	pghactlUI{}.printError(&b, errhint.With(inner, "outer hint"))
 	want := "pghactl: error: aborted, nothing was changed\npghactl: hint: inner hint\n"
 	if b.String() != want {
 		t.Errorf("got %q, want %q", b.String(), want)

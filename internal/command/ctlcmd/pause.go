@@ -34,7 +34,8 @@ func (a *app) withPauseAction(pause bool, cmd *cobra.Command) *cobra.Command {
 	cmd.Args = optionalCluster()
 	cmd.RunE = func(cmd *cobra.Command, args []string) error { return a.runPause(cmd.Context(), firstArg(args), req) }
 	// A script that stops an agent after pghactl pause relies on that agent having applied it.
-	cmd.Flags().BoolVar(&req.Wait, "wait", !a.env.patronictl, "wait until all members have applied the change")
+	cmd.Flags().BoolVar(&req.Wait, "wait", a.env.ui.policy().awaitEffect,
+		"wait until all members have applied the change")
 	cmd.Flags().DurationVar(&req.WaitTimeout, "wait-timeout", 0, "maximum time to wait")
 	return cmd
 }
@@ -46,7 +47,7 @@ func (a *app) runPause(ctx context.Context, name string, req admin.PauseRequest)
 	}
 	defer s.close()
 	result, err := s.SetPause(ctx, c, req)
-	if errors.Is(err, admin.ErrTimeout) && a.env.patronictl { // patronictl only warns, because the change is written
+	if errors.Is(err, admin.ErrTimeout) && a.env.ui.policy().memberFailureSucceeds { // the change is written
 		a.env.infof("%s", err)
 	} else if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"strings"
+	"time"
 
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
@@ -27,26 +28,15 @@ func newPrompter(e *env, force bool) *prompter {
 	return &prompter{env: e, force: force}
 }
 
-// interactive reports whether prompting is possible. In patronictl mode, responses may come from a pipe.
-func (p *prompter) interactive() bool { return !p.force && (p.env.stdinTTY || p.env.patronictl) }
-
-// choose returns the compat prompt in patronictl mode, because scripts match its text, and native otherwise.
-func (p *prompter) choose(native, compat string) string {
-	if p.env.patronictl {
-		return compat
-	}
-	return native
-}
+// interactive reports whether prompting is possible.
+func (p *prompter) interactive() bool { return !p.force && p.env.ui.canPrompt(p.env) }
 
 // readLine prompts for one line of input. It returns fallback if the line is empty.
 func (p *prompter) readLine(prompt, fallback string) (string, error) {
 	if fallback != "" {
 		prompt += " [" + fallback + "]"
 	}
-	out := p.env.stderr
-	if p.env.patronictl {
-		out = p.env.stdout
-	}
+	out := p.env.ui.promptOutput(p.env)
 	fmt.Fprintf(out, "%s: ", prompt)
 	text, err := p.env.input.ReadString('\n')
 	if err != nil && (err != io.EOF || text == "") {
@@ -76,14 +66,23 @@ func (p *prompter) confirm(prompt string) error {
 	}
 }
 
-// confirmAction prints a summary of the action and prompts for confirmation. compat is patronictl's prompt.
-func (a *app) confirmAction(c *cluster.State, force bool, summary, compat string) error {
-	if a.env.patronictl {
-		if err := a.printTopology(a.env.stdout, cluster.ViewOf(c, "")); err != nil {
-			return err
-		}
+// readSchedule prompts for the time of an action. It returns the zero time for "now".
+func (p *prompter) readSchedule(prompt string) (time.Time, error) {
+	input, err := p.readLine(prompt, "now")
+	if err != nil {
+		return time.Time{}, err
+	}
+	return parseSchedule(input, p.env.now())
+}
+
+// continuePrompt follows a summary that describes the action.
+const continuePrompt = "Continue?"
+
+// confirmAction prints a summary of the action and prompts for confirmation.
+func (a *app) confirmAction(c *cluster.State, force bool, summary, prompt string) error {
+	if err := a.env.ui.printBeforeAction(a.env, c); err != nil {
+		return err
 	}
 	a.env.infof("cluster %s: %s", c.Scope, summary)
-	prompt := newPrompter(a.env, force)
-	return prompt.confirm(prompt.choose("Continue?", compat))
+	return newPrompter(a.env, force).confirm(prompt)
 }

@@ -73,7 +73,7 @@ in clear text, as LDAP and PAM require, only with PGREQUIREAUTH=password.`,
 func (a *app) errorRows(err error, format string) (cols []column, rows [][]compatCell, _ error) {
 	failed, ok := errors.AsType[*pgconn.PgError](err)
 	_, loginFailed := errors.AsType[*pgconn.ConnectError](err)
-	if !ok || loginFailed && !a.env.patronictl {
+	if !ok || loginFailed && !a.env.ui.policy().loginFailureIsRow {
 		return nil, nil, err
 	}
 	a.env.infof("%s", failed.Message)

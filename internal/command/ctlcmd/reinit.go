@@ -2,7 +2,6 @@ package ctlcmd
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -98,8 +97,7 @@ func selectStandbys(c *cluster.State, names []string, prompt *prompter) ([]clust
 			return nil, errhint.With(usagef("no member specified"), "run: pghactl reinit %s MEMBER…", c.Scope)
 		}
 		standbys := cluster.JoinNames(slices.DeleteFunc(slices.Clone(c.Members), c.IsLeader))
-		input, err := prompt.readLine(prompt.choose("Member to reinitialize ("+standbys+")",
-			"Which member do you want to reinitialize ["+standbys+"]? []"), "")
+		input, err := prompt.readLine(prompt.env.ui.reinitMemberPrompt(standbys), "")
 		if err != nil {
 			return nil, err
 		}
@@ -118,7 +116,7 @@ func (a *app) confirmReinit(c *cluster.State, members []cluster.Member, prompt *
 			a.env.infof("warning: %s is a synchronous standby, so commits may block until another replaces it", m.Name)
 		}
 	}
-	return prompt.confirm(prompt.choose("Continue?", patronictlMembersPrompt("reinitialize", members)))
+	return prompt.confirm(a.env.ui.membersPrompt("reinitialize", members))
 }
 
 // startReinit starts to reinitialize a member and prints the result. If the member is busy, it offers to cancel the
@@ -126,7 +124,7 @@ func (a *app) confirmReinit(c *cluster.State, members []cluster.Member, prompt *
 func (a *app) startReinit(
 	ctx context.Context, s *session, c *cluster.State, m cluster.Member, opt reinitOptions,
 ) admin.MemberResult {
-	opt.CancelRunning = opt.CancelRunning || opt.force && a.env.patronictl // patronictl's --force implies it
+	opt.CancelRunning = opt.CancelRunning || opt.force && a.env.ui.policy().forceCancelsRunning
 	result := s.Reinit(ctx, c, m, opt.ReinitOptions)
 	prompt := newPrompter(a.env, opt.force)
 	if result.Outcome == restapi.OutcomeInProgress && prompt.interactive() && !opt.CancelRunning {
@@ -139,11 +137,8 @@ func (a *app) startReinit(
 	if result.Outcome == restapi.OutcomeInProgress && !opt.CancelRunning {
 		result.Err = errhint.With(result.Err, "to cancel the running operation, add --cancel-running")
 	}
-	if result.OK && opt.wait && !a.env.patronictl {
-		a.env.infof("reinitialization of member %s started", m.Name) // success is reported when it has finished
-	} else if result.OK && !a.env.patronictl && !a.out.structured() {
-		fmt.Fprintln(a.env.stdout, "Started: "+result.Message)
-		a.env.infof("to wait for the result, run: pghactl reinit %s %s --wait-only", c.Scope, m.Name)
+	if result.OK {
+		a.env.ui.printReinitStarted(a, c.Scope, result, opt.wait)
 	} else {
 		a.printResult(result)
 	}
@@ -156,9 +151,7 @@ func (a *app) waitReinit(
 ) []admin.MemberResult {
 	var results []admin.MemberResult
 	for _, m := range members {
-		if a.env.patronictl {
-			fmt.Fprintln(a.env.stdout, "Waiting for reinitialize to complete on: "+m.Name)
-		}
+		a.env.ui.printReinitWait(a.env, m.Name)
 		result := s.WaitReinit(ctx, m, oldDataIDs[m.Name], timeout)
 		a.printResult(result)
 		results = append(results, result)

@@ -42,8 +42,8 @@ func (a *app) runReload(ctx context.Context, args []string, role string, force b
 		return err
 	}
 	summary := "reload the configuration of " + cluster.JoinNames(members)
-	if err := a.confirmAction(c, force, summary, patronictlMembersPrompt("reload", members)); err != nil {
+	if err := a.confirmAction(c, force, summary, a.env.ui.membersPrompt("reload", members)); err != nil {
 		return err
 	}
-	return a.finishResults("reload", s.Reload(ctx, c, members, !a.env.patronictl))
+	return a.finishResults("reload", s.Reload(ctx, c, members, a.env.ui.policy().awaitEffect))
 }

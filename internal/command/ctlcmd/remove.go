@@ -44,7 +44,7 @@ func (a *app) runRemove(ctx context.Context, name string, force bool, leader, fo
 		return err
 	}
 	s, c, err := a.openCluster(ctx, name)
-	if errors.Is(err, admin.ErrNoCluster) && a.env.patronictl { // playbooks remove clusters that may not exist
+	if errors.Is(err, admin.ErrNoCluster) && a.env.ui.policy().missingClusterIsEmpty {
 		a.env.infof("%s", err)
 		return nil
 	}
@@ -58,7 +58,7 @@ func (a *app) runRemove(ctx context.Context, name string, force bool, leader, fo
 	if v := cluster.ViewOf(c, s.settings.namespace); format != "" { // row L-21
 		err = printCompat(a.env.stdout, []*cluster.View{v}, listOptions{format: format})
 	} else {
-		err = a.printTopology(a.env.stderr, v)
+		err = a.env.ui.printTopology(a.env, v)
 	}
 	if err != nil {
 		return err

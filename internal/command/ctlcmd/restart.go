@@ -80,12 +80,8 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 	defer s.close()
 	opt.Members, opt.ReplaceSchedule = names, opt.force
 	prompt := newPrompter(a.env, opt.force)
-	if a.env.patronictl && opt.scheduled == "" && prompt.interactive() {
-		input, err := prompt.readLine("When should the restart take place (e.g. "+a.inAnHour()+") ", "now")
-		if err != nil {
-			return err
-		}
-		if opt.At, err = parseSchedule(input, a.env.now()); err != nil {
+	if opt.scheduled == "" && prompt.interactive() {
+		if opt.At, err = a.env.ui.readRestartTime(prompt); err != nil {
 			return err
 		}
 	}
@@ -103,9 +99,8 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 	if err := a.confirmRestart(c, members, opt); err != nil {
 		return err
 	}
-	if a.env.patronictl && opt.BelowVersion == "" && prompt.interactive() {
-		const text = "Restart if the PostgreSQL version is less than provided (e.g. 9.5.2)  []"
-		if opt.BelowVersion, err = prompt.readLine(text, ""); err != nil {
+	if opt.BelowVersion == "" && prompt.interactive() {
+		if opt.BelowVersion, err = a.env.ui.readRestartVersion(prompt); err != nil {
 			return err
 		}
 	}
@@ -118,15 +113,12 @@ func (a *app) runRestart(ctx context.Context, args []string, opt restartOptions)
 
 func (a *app) confirmRestart(c *cluster.State, members []cluster.Member, opt restartOptions) error {
 	summary := fmt.Sprintf("restart PostgreSQL on %s, one at a time", cluster.JoinNames(members))
-	compat := patronictlMembersPrompt("restart", members)
 	if !opt.At.IsZero() {
 		summary = fmt.Sprintf("schedule a restart of %s for %s", cluster.JoinNames(members),
 			opt.At.Format(time.RFC3339))
-		compat = fmt.Sprintf("Are you sure you want to schedule restart of members %s at %s?",
-			cluster.JoinNames(members), opt.At.Format("2006-01-02 15:04:05-07:00"))
 	}
 	if slices.ContainsFunc(members, c.IsLeader) {
 		summary += fmt.Sprintf(" (%s is the leader: writes will be interrupted)", c.Leader.Name)
 	}
-	return a.confirmAction(c, opt.force, summary, compat)
+	return a.confirmAction(c, opt.force, summary, a.env.ui.restartPrompt(members, opt.At))
 }

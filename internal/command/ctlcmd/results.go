@@ -45,14 +45,7 @@ func (a *app) printResult(r admin.MemberResult) {
 	if a.out.structured() {
 		return
 	}
-	line := "Success: " + r.Message
-	if !r.OK {
-		line = "Failed: " + r.Message
-	}
-	if a.env.patronictl {
-		line = cmp.Or(patronictlResult(r), line)
-	}
-	fmt.Fprintln(a.env.stdout, line)
+	fmt.Fprintln(a.env.stdout, a.env.ui.resultLine(r))
 }
 
 // finishResults prints the results as JSON or YAML if requested, and returns an error if any member failed.
@@ -70,7 +63,7 @@ func (a *app) finishResults(action string, results []admin.MemberResult) error {
 			failed, hint = append(failed, r.Member), cmp.Or(hint, errhint.Of(r.Err))
 		}
 	}
-	if len(failed) == 0 || a.env.patronictl {
+	if len(failed) == 0 || a.env.ui.policy().memberFailureSucceeds {
 		return nil
 	}
 	return errhint.With(fmt.Errorf("%s failed on %s", action, strings.Join(failed, ", ")),

@@ -23,12 +23,12 @@ var update = flag.Bool("update", false, "update the expected output in the test 
 
 // scriptState holds the state of one test script. Scripts run pghactl in-process, so it can use the in-memory store.
 type scriptState struct {
-	cluster    *fakeCluster
-	exit       int
-	stdin      string
-	tty        bool
-	stdoutTTY  bool
-	patronictl bool // invoked under the name patronictl
+	cluster   *fakeCluster
+	exit      int
+	stdin     string
+	tty       bool
+	stdoutTTY bool
+	program   string // the path under which the next command is invoked
 }
 
 type scriptKey struct{}
@@ -50,8 +50,8 @@ func TestScripts(t *testing.T) {
 		Cmds: map[string]func(*testscript.TestScript, bool, []string){
 			"pghactl": cmdPghactl,
 			"patronictl": func(ts *testscript.TestScript, neg bool, args []string) {
-				state(ts).patronictl = true
-				defer func() { state(ts).patronictl = false }()
+				state(ts).program = "/usr/bin/patronictl"
+				defer func() { state(ts).program = "" }()
 				cmdPghactl(ts, neg, args)
 			},
 			"piped": func(ts *testscript.TestScript, _ bool, args []string) {
@@ -91,7 +91,7 @@ func scriptEnv(ts *testscript.TestScript, st *scriptState, stdout, stderr *bytes
 	work := ts.Getenv("WORK")
 	e := &env{
 		stdin: strings.NewReader(st.stdin), stdout: stdout, stderr: stderr,
-		stdinTTY: st.tty, stdoutTTY: st.stdoutTTY, patronictl: st.patronictl,
+		stdinTTY: st.tty, stdoutTTY: st.stdoutTTY, ui: chooseUI(st.program),
 		version:   "1.2.3",
 		now:       st.cluster.clock.Now,
 		configDir: filepath.Join(work, "config"),

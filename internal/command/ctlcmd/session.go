@@ -81,7 +81,7 @@ func (a *app) load(ctx context.Context, name string) (*cluster.State, error) {
 // withLoadHint is like withStoreHint, but also recognizes a member's name that was given in place of the cluster's, and
 // a configured cluster that has not been bootstrapped yet.
 func (a *app) withLoadHint(ctx context.Context, err error, s settings) error {
-	if !errors.Is(err, admin.ErrNoCluster) || s.configuredScope == "" || a.env.patronictl {
+	if !errors.Is(err, admin.ErrNoCluster) || s.configuredScope == "" || !a.env.ui.policy().explainMissingCluster {
 		return withStoreHint(err, s)
 	}
 	if s.scope == s.configuredScope {
@@ -152,11 +152,11 @@ func (a *app) connectMembers(ctx context.Context, args []string) (*session, *clu
 	return s, c, a.dropUnknownMembers(c, args[1:]), nil
 }
 
-// dropUnknownMembers ignores unknown names in patronictl mode if at least one name is valid (row L-12). Scripts often
-// list members that have since been removed.
+// dropUnknownMembers removes unknown names if the policy permits it and at least one name is valid.
 func (a *app) dropUnknownMembers(c *cluster.State, names []string) []string {
 	unknown := func(name string) bool { return !hasMember(c, name) }
-	if known := slices.DeleteFunc(slices.Clone(names), unknown); a.env.patronictl && len(known) > 0 {
+	known := slices.DeleteFunc(slices.Clone(names), unknown)
+	if a.env.ui.policy().ignoreUnknownMembers && len(known) > 0 {
 		return known
 	}
 	return names

@@ -45,6 +45,7 @@ func TestSiteSwitchover_PromotesOnlyAfterDemotionAndCatchUp(t *testing.T) {
 			}
 			var out bytes.Buffer
 			e := &env{
+				ui:    pghactlUI{},
 				stdin: strings.NewReader(""), stdout: &out, stderr: &out, now: local.clock.Now,
 				sleep: func(ctx context.Context, d time.Duration) error { local.clock.Advance(d); return ctx.Err() },
 				openStore: func(_ context.Context, s settings) (store, error) {

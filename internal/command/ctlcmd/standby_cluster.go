@@ -1,7 +1,6 @@
 package ctlcmd
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"io"
@@ -57,9 +56,7 @@ func (a *app) runPromoteCluster(ctx context.Context, name string, opt promoteOpt
 		return err
 	}
 	prompt := newPrompter(a.env, opt.force)
-	text := prompt.choose("Promote the standby cluster "+c.Scope+"?",
-		"Are you sure you want to promote "+c.Scope+" cluster?")
-	if err := prompt.confirm(text); err != nil {
+	if err := prompt.confirm(a.env.ui.promotePrompt(c.Scope)); err != nil {
 		return err
 	}
 	var result admin.PromoteResult
@@ -161,9 +158,7 @@ func (a *app) runDemoteCluster(ctx context.Context, name string, opt demoteOptio
 		return err
 	}
 	prompt := newPrompter(a.env, opt.force)
-	text := fmt.Sprintf("Make cluster %s a read-only standby cluster that replicates from %s?",
-		c.Scope, cmp.Or(opt.Host, "the archive"))
-	if err := prompt.confirm(prompt.choose(text, "Are you sure you want to demote "+c.Scope+" cluster?")); err != nil {
+	if err := prompt.confirm(a.env.ui.demotePrompt(c.Scope, opt.Host)); err != nil {
 		return err
 	}
 	result, err := s.DemoteCluster(ctx, c, opt.DemoteRequest)

@@ -5,13 +5,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"strings"
 	"time"
 
-	"github.com/dustin/go-humanize"
 	"github.com/spf13/cobra"
 
-	"github.com/pgha/pgha/internal/admin"
 	"github.com/pgha/pgha/internal/admin/cluster"
 	"github.com/pgha/pgha/internal/base/errhint"
 	"github.com/pgha/pgha/internal/base/problem"
@@ -110,10 +107,7 @@ func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOpti
 		return err
 	}
 	defer s.close()
-	if a.env.patronictl {
-		fmt.Fprintln(a.env.stdout, "Current cluster topology")
-	}
-	if err := a.printTopology(a.env.stderr, cluster.ViewOf(c, s.settings.namespace)); err != nil {
+	if err := a.env.ui.printBeforeSwitchover(a.env, cluster.ViewOf(c, s.settings.namespace)); err != nil {
 		return err
 	}
 	prompt := newPrompter(a.env, opt.force)
@@ -125,29 +119,21 @@ func (a *app) runSwitchover(ctx context.Context, name string, opt switchoverOpti
 	if err := printChecks(a.env, checks); err != nil {
 		return err
 	}
-	if a.env.patronictl && opt.Failover && c.Config.SyncMode != "" && c.Sync.Leader != "" && !c.InSync(opt.Candidate) {
-		// patronictl prompts twice in this case, and scripts supply two responses.
-		err := prompt.confirm("Are you sure you want to failover to the asynchronous node " + opt.Candidate + "?")
-		if err != nil {
-			return err
-		}
-	}
-	if err := prompt.confirm(prompt.choose(switchoverPrompt(c, opt), patronictlSwitchoverPrompt(c, opt))); err != nil {
+	if err := a.env.ui.confirmSwitchover(prompt, c, opt.Move); err != nil {
 		return err
 	}
-	if a.env.patronictl {
+	if !a.env.ui.policy().awaitEffect {
 		opt.timeout = 0
 	}
 	opt.Requester = cmp.Or(a.env.getenv("SUDO_USER"), a.env.getenv("USER"), a.env.getenv("LOGNAME"))
 	result, err := s.Switchover(ctx, c, opt.Move, opt.timeout)
-	if resp, ok := errors.AsType[*admin.ResponseError](err); ok && a.env.patronictl {
-		_, err = fmt.Fprintln(a.env.stdout, patronictlSwitchoverFailure(opt.Move, resp))
-		return err
-	}
 	if err != nil {
-		return err
+		return a.env.ui.switchoverFailed(a.env, opt.Move, err)
 	}
-	return a.printSwitchover(result)
+	if result.After == nil || a.out.structured() {
+		return a.result(result, "%s", result.Message)
+	}
+	return a.env.ui.printSwitchover(a.env, result)
 }
 
 // printChecks prints the preflight checks and returns an error for the first one that failed.
@@ -163,11 +149,7 @@ func printChecks(e *env, checks []cluster.Check) error {
 	if failed == nil {
 		return nil
 	}
-	err := errors.New(failed.Text)
-	if !e.patronictl { // scripts match patronictl's exact text
-		err = fmt.Errorf("%w; nothing was changed", err)
-	}
-	return errhint.With(err, "%s", failed.Hint)
+	return errhint.With(e.ui.checkFailed(failed.Text), "%s", failed.Hint)
 }
 
 // promptSwitchover fills in the options that are missing from the command line, prompting for them if possible.
@@ -183,12 +165,7 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 			"check the members and their tags: pghactl list %s -e", c.Scope)
 	}
 	if opt.Candidate == "" && prompt.interactive() {
-		names := cluster.JoinNames(candidates)
-		text := "Candidate (" + names + ")"
-		if !opt.Failover {
-			text += ", or empty to choose automatically"
-		}
-		text = prompt.choose(text, "Candidate ['"+strings.ReplaceAll(names, ", ", "', '")+"'] []")
+		text := a.env.ui.candidatePrompt(cluster.JoinNames(candidates), opt.Failover)
 		if opt.Candidate, err = prompt.readLine(text, ""); err != nil {
 			return err
 		}
@@ -198,12 +175,7 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 			"specify one, for example: --candidate %s", candidates[0].Name)
 	}
 	if !opt.Failover && opt.scheduled == "" && prompt.interactive() {
-		input, err := prompt.readLine(prompt.choose("When (such as 2031-05-04T03:00Z or +30m)",
-			"When should the switchover take place (e.g. "+a.inAnHour()+" ) "), "now")
-		if err != nil {
-			return err
-		}
-		opt.At, err = parseSchedule(input, a.env.now())
+		opt.At, err = a.env.ui.readSwitchoverTime(prompt)
 		return err
 	}
 	return nil
@@ -211,12 +183,8 @@ func (a *app) promptSwitchover(c *cluster.State, opt *switchoverOptions, prompt 
 
 // promptLeader determines the leader that a switchover demotes.
 func (a *app) promptLeader(c *cluster.State, opt *switchoverOptions, prompt *prompter) (err error) {
-	if opt.Leader == "" && a.env.patronictl && prompt.interactive() {
-		role := "Primary"
-		if c.Config.StandbyCluster {
-			role = "Standby Leader"
-		}
-		if opt.Leader, err = prompt.readLine(role, c.Leader.Name); err != nil {
+	if opt.Leader == "" && prompt.interactive() {
+		if opt.Leader, err = a.env.ui.readLeader(prompt, c); err != nil {
 			return err
 		}
 	}
@@ -226,51 +194,5 @@ func (a *app) promptLeader(c *cluster.State, opt *switchoverOptions, prompt *pro
 			c.Scope, c.Scope)
 	}
 	opt.Leader = cmp.Or(opt.Leader, c.Leader.Name)
-	return nil
-}
-
-func switchoverPrompt(c *cluster.State, opt switchoverOptions) string {
-	to := cmp.Or(opt.Candidate, "the best standby")
-	switch {
-	case opt.Failover && c.Leader.Present:
-		return fmt.Sprintf("Fail over cluster %s to %s, demoting the leader %s?", c.Scope, to, c.Leader.Name)
-	case opt.Failover:
-		return fmt.Sprintf("Fail over cluster %s to %s?", c.Scope, to)
-	case opt.At.IsZero():
-		return fmt.Sprintf("Switch cluster %s over from %s to %s now?", c.Scope, opt.Leader, to)
-	default:
-		return fmt.Sprintf("Schedule a switchover of cluster %s from %s to %s at %s?",
-			c.Scope, opt.Leader, to, opt.At.Format(time.RFC3339))
-	}
-}
-
-func (a *app) printSwitchover(r admin.SwitchoverResult) error {
-	if r.After == nil || a.out.structured() {
-		return a.result(r, "%s", r.Message)
-	}
-	if a.env.patronictl { // scripts expect this line on standard output
-		fmt.Fprintf(a.env.stdout, "%s %s\n", a.env.now().UTC().Format("2006-01-02 15:04:05.00000"), r.Message)
-		return a.printTopology(a.env.stdout, r.After)
-	}
-	if r.Scheduled != nil {
-		a.env.infof("%s", r.Message)
-	} else {
-		a.env.infof("%s (in %s)", r.Message, roundDuration(time.Duration(r.Seconds*float64(time.Second))))
-	}
-	switch {
-	case r.Action != "failover" || r.LagBefore == nil:
-	case *r.LagBefore == 0:
-		a.env.infof("%s had all the WAL that the old leader last reported", r.Requested)
-	default:
-		a.env.infof("%s was %s (%d bytes) behind the old leader's last reported position; that WAL may be lost",
-			r.Requested, humanize.IBytes(*r.LagBefore), *r.LagBefore)
-	}
-	if err := a.printTopology(a.env.colored(a.env.stdout), r.After); err != nil {
-		return err
-	}
-	if len(r.Rejoining) > 0 {
-		a.env.infof("not streaming from %s yet: %s; to follow the progress, run: pghactl list %s --watch 1",
-			r.Leader, strings.Join(r.Rejoining, ", "), r.Cluster)
-	}
 	return nil
 }

@@ -104,7 +104,7 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 			return a.printUpgradeCheck(c.Scope, r)
 		}
 		summary := fmt.Sprintf("upgrade from PostgreSQL %d to %d%s%s", r.From, r.To, upgradeForecast(r), upgradeFindings(r))
-		if err := a.confirmAction(c, false, summary, "Continue?"); err != nil {
+		if err := a.confirmAction(c, false, summary, continuePrompt); err != nil {
 			return err
 		}
 		shown, params.KeepMember = r.Findings, r.Kept

@@ -42,7 +42,7 @@ func (a *app) finishUpgrade(ctx context.Context, name string, force bool) error 
 	}
 	u := c.Upgrade
 	summary := fmt.Sprintf("replace PostgreSQL %d on %s; the upgrade can then no longer be reverted", u.From, u.Kept)
-	if err := a.confirmAction(c, force, summary, "Continue?"); err != nil {
+	if err := a.confirmAction(c, force, summary, continuePrompt); err != nil {
 		return err
 	}
 	const work = 10 * time.Second // two requests to the consensus store
@@ -109,7 +109,7 @@ func (a *app) revertUpgrade(ctx context.Context, name string, opt upgradeOptions
 	if opt.check {
 		return a.result(r, "A revert would %s", summary)
 	}
-	if err := a.confirmAction(c, opt.force, summary, "Continue?"); err != nil {
+	if err := a.confirmAction(c, opt.force, summary, continuePrompt); err != nil {
 		return err
 	}
 	kept, _ := c.Find(r.Member)

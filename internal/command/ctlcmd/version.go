@@ -7,7 +7,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/pgha/pgha/internal/admin"
-	"github.com/pgha/pgha/internal/base/buildinfo"
 )
 
 // versionResult is the documented output of version.
@@ -50,20 +49,12 @@ func (a *app) runVersion(ctx context.Context, args []string) error {
 	if a.out.structured() {
 		return encode(a.env.stdout, a.out.format, view)
 	}
-	if a.env.patronictl {
-		fmt.Fprintf(a.env.stdout, "patronictl version %s\n", buildinfo.PatroniVersion)
-	} else {
-		fmt.Fprintf(a.env.stdout, "pghactl version %s\n", view.Pghactl)
-	}
+	fmt.Fprintln(a.env.stdout, a.env.ui.programVersion(view.Pghactl))
 	for _, m := range view.Members {
-		switch {
-		case m.Error != "":
+		if m.Error != "" {
 			fmt.Fprintf(a.env.stdout, "%s: failed to get version: %s\n", m.Member, m.Error)
-		case m.Pgha != "" && !a.env.patronictl:
-			fmt.Fprintf(a.env.stdout, "%s: pgha %s (compatible with Patroni %s) PostgreSQL %s\n", m.Member, m.Pgha,
-				m.Patroni, m.PostgreSQL)
-		default:
-			fmt.Fprintf(a.env.stdout, "%s: Patroni %s PostgreSQL %s\n", m.Member, m.Patroni, m.PostgreSQL)
+		} else {
+			fmt.Fprintf(a.env.stdout, "%s: %s PostgreSQL %s\n", m.Member, a.env.ui.agentVersion(m), m.PostgreSQL)
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func (a *app) repeat(ctx context.Context, opt watchOptions, show func(context.Co
 			if ctx.Err() != nil {
 				return nil //nolint:nilerr // an interrupt is the normal way to end a watch
 			}
-			a.env.printError(&screen, err)
+			a.env.ui.printError(&screen, err)
 		}
 		if a.env.stdoutTTY {
 			if _, err := io.WriteString(safetext.Unfiltered(a.env.stdout), clearScreen); err != nil {

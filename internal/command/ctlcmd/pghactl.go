@@ -1,0 +1,160 @@
+package ctlcmd
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/dustin/go-humanize"
+
+	"github.com/pgha/pgha/internal/admin"
+	"github.com/pgha/pgha/internal/admin/cluster"
+	"github.com/pgha/pgha/internal/base/errhint"
+)
+
+// pghactlUI is pgha's own ui. Prompts and explanations go to standard error, and results to standard output.
+type pghactlUI struct{}
+
+func (pghactlUI) policy() policy {
+	return policy{
+		color:                  true,
+		awaitEffect:            true,
+		strictConfig:           true,
+		confirmFlushSwitchover: true,
+		explainMissingCluster:  true,
+	}
+}
+
+func (pghactlUI) printError(w io.Writer, err error) {
+	fmt.Fprintf(w, "pghactl: error: %s\n", err)
+	for _, line := range errhint.Lines(err) {
+		fmt.Fprintf(w, "pghactl: hint: %s\n", line)
+	}
+}
+
+func (pghactlUI) printTopology(e *env, v *cluster.View) error {
+	printCluster(e.stderr, v, listOptions{})
+	return nil
+}
+
+func (pghactlUI) printBeforeAction(*env, *cluster.State) error { return nil }
+
+func (pghactlUI) resultLine(r admin.MemberResult) string {
+	if r.OK {
+		return "Success: " + r.Message
+	}
+	return "Failed: " + r.Message
+}
+
+func (u pghactlUI) printBeforeSwitchover(e *env, v *cluster.View) error {
+	return u.printTopology(e, v)
+}
+
+func (pghactlUI) checkFailed(text string) error { return fmt.Errorf("%s; nothing was changed", text) }
+
+func (pghactlUI) switchoverFailed(_ *env, _ cluster.Move, err error) error { return err }
+
+func (pghactlUI) printSwitchover(e *env, r admin.SwitchoverResult) error {
+	if r.Scheduled != nil {
+		e.infof("%s", r.Message)
+	} else {
+		e.infof("%s (in %s)", r.Message, roundDuration(time.Duration(r.Seconds*float64(time.Second))))
+	}
+	switch {
+	case r.Action != "failover" || r.LagBefore == nil:
+	case *r.LagBefore == 0:
+		e.infof("%s had all the WAL that the old leader last reported", r.Requested)
+	default:
+		e.infof("%s was %s (%d bytes) behind the old leader's last reported position; that WAL may be lost",
+			r.Requested, humanize.IBytes(*r.LagBefore), *r.LagBefore)
+	}
+	printCluster(e.colored(e.stdout), r.After, listOptions{})
+	if len(r.Rejoining) > 0 {
+		e.infof("not streaming from %s yet: %s; to follow the progress, run: pghactl list %s --watch 1",
+			r.Leader, strings.Join(r.Rejoining, ", "), r.Cluster)
+	}
+	return nil
+}
+
+func (pghactlUI) printReinitStarted(a *app, scope string, r admin.MemberResult, wait bool) {
+	if wait { // success is reported when it has finished
+		a.env.infof("reinitialization of member %s started", r.Member)
+	} else if !a.out.structured() {
+		fmt.Fprintln(a.env.stdout, "Started: "+r.Message)
+		a.env.infof("to wait for the result, run: pghactl reinit %s %s --wait-only", scope, r.Member)
+	}
+}
+
+func (pghactlUI) printReinitWait(*env, string) {}
+
+func (pghactlUI) programVersion(version string) string { return "pghactl version " + version }
+
+func (pghactlUI) agentVersion(m admin.MemberVersion) string {
+	if m.Pgha == "" {
+		return "Patroni " + m.Patroni
+	}
+	return fmt.Sprintf("pgha %s (compatible with Patroni %s)", m.Pgha, m.Patroni)
+}
+
+func (pghactlUI) canPrompt(e *env) bool { return e.stdinTTY }
+
+func (pghactlUI) promptOutput(e *env) io.Writer { return e.stderr }
+
+func (pghactlUI) membersPrompt(string, []cluster.Member) string { return continuePrompt }
+
+func (pghactlUI) reinitMemberPrompt(standbys string) string {
+	return "Member to reinitialize (" + standbys + ")"
+}
+
+func (pghactlUI) editConfigPrompt(scope string) string {
+	return "Apply these changes to cluster " + scope + "?"
+}
+
+func (pghactlUI) promotePrompt(scope string) string {
+	return "Promote the standby cluster " + scope + "?"
+}
+
+func (pghactlUI) demotePrompt(scope, host string) string {
+	return fmt.Sprintf("Make cluster %s a read-only standby cluster that replicates from %s?",
+		scope, cmp.Or(host, "the archive"))
+}
+
+func (pghactlUI) readRestartTime(*prompter) (time.Time, error) { return time.Time{}, nil }
+
+func (pghactlUI) restartPrompt([]cluster.Member, time.Time) string { return continuePrompt }
+
+func (pghactlUI) readRestartVersion(*prompter) (string, error) { return "", nil }
+
+func (pghactlUI) readLeader(*prompter, *cluster.State) (string, error) { return "", nil }
+
+func (pghactlUI) candidatePrompt(names string, failover bool) string {
+	if failover {
+		return "Candidate (" + names + ")"
+	}
+	return "Candidate (" + names + "), or empty to choose automatically"
+}
+
+func (pghactlUI) readSwitchoverTime(p *prompter) (time.Time, error) {
+	return p.readSchedule("When (such as 2031-05-04T03:00Z or +30m)")
+}
+
+func (pghactlUI) confirmSwitchover(p *prompter, c *cluster.State, move cluster.Move) error {
+	return p.confirm(switchoverPrompt(c, move))
+}
+
+func switchoverPrompt(c *cluster.State, move cluster.Move) string {
+	to := cmp.Or(move.Candidate, "the best standby")
+	switch {
+	case move.Failover && c.Leader.Present:
+		return fmt.Sprintf("Fail over cluster %s to %s, demoting the leader %s?", c.Scope, to, c.Leader.Name)
+	case move.Failover:
+		return fmt.Sprintf("Fail over cluster %s to %s?", c.Scope, to)
+	case move.At.IsZero():
+		return fmt.Sprintf("Switch cluster %s over from %s to %s now?", c.Scope, move.Leader, to)
+	default:
+		return fmt.Sprintf("Schedule a switchover of cluster %s from %s to %s at %s?",
+			c.Scope, move.Leader, to, move.At.Format(time.RFC3339))
+	}
+}

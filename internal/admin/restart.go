@@ -174,7 +174,8 @@ func (r RestartRequest) body() map[string]any {
 		body["schedule"] = r.At.Format(time.RFC3339)
 		// The role may change before the scheduled time, so the agent has to check it again.
 		roles := map[string]string{
-			"primary": "primary", "replica": "replica", "standby": "replica", "standby-leader": "standby_leader",
+			"primary": "primary", "master": "primary", "replica": "replica", "standby": "replica",
+			"standby-leader": "standby_leader", "standby_leader": "standby_leader",
 		}
 		if role, ok := roles[r.Role]; ok {
 			body["role"] = role

@@ -125,5 +125,5 @@ func waitCaughtUp(ctx context.Context, from, to *Client, timeout time.Duration) 
 		return fmt.Errorf("%w; neither cluster accepts writes until you run pghactl promote-cluster %s: %w",
 			err, demoted.Scope, undoErr)
 	}
-	return withRecheckHint(fmt.Errorf("%w; cluster %s accepts writes again", err, demoted.Scope), demoted.Scope)
+	return withRecheckHint(fmt.Errorf("%w; cluster %s is being promoted again", err, demoted.Scope), demoted.Scope)
 }

@@ -135,7 +135,7 @@ func (s *scenario) checkSwitchoverRollsBack(other *scenario, w *cluster.Writer) 
 		}))
 	}
 	out, err = s.Pghactl("demote-cluster", "--promote", other.CtlConfig(), "--wait-timeout", "5s", "--force")
-	if err == nil || !strings.Contains(out, "accepts writes again") {
+	if err == nil || !strings.Contains(out, "is being promoted again") {
 		s.Fatalf("the switchover to a frozen site was not rolled back: %s %v", out, err)
 	}
 	s.waitWritesOn(w, s.waitStable())

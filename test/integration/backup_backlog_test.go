@@ -21,7 +21,7 @@ func TestBackup_DropsWALBeforeVolumeFills(t *testing.T) {
 	t.Parallel()
 	const size, reserve = 256 << 20, 96 << 20
 	s := newBackupScenario(t, cluster.Options{
-		Names: []string{"a"}, Volumes: map[string]int64{"a": size},
+		Names: onlyPrimary(), Volumes: map[string]int64{"a": size},
 		Parameters: map[string]any{"max_wal_size": "48MB", "min_wal_size": "32MB", "wal_keep_size": "16MB"},
 	}, map[string]any{"drop_wal_below": "never"})
 	m := s.Members[0]

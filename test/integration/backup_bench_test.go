@@ -55,14 +55,14 @@ func (s *scenario) pin(m *cluster.Member, cpu int) {
 	}
 }
 
-// The primary and pgbench have one processor, and the standby another, as if they were two hosts. The backups have no
-// worker and so no limits, so that only their place differs. The order rotates, because pgbench changes the tables.
+// The primary and pgbench have one processor, and the standby another, as if they were two hosts. The workers have no
+// limits, so that only the place of the backups differs. The order rotates, because pgbench changes the tables.
 func TestBench_BackupLoad(t *testing.T) {
 	if runtime.NumCPU() < 2 {
 		t.Fatal("this benchmark needs two processors")
 	}
 	include := pgtest.Dir(t)
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second},
+	s := newBackupScenario(t, cluster.Options{Names: oneStandby()},
 		map[string]any{"pgbackrest": map[string]any{"include": include}})
 	primary, standby := s.waitStable(), s.standby()
 	s.waitBackups(1)

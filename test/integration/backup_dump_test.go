@@ -31,13 +31,14 @@ func (s *scenario) waitDumps(statuses ...dump.Status) (dumps []dump.Summary) {
 }
 
 func TestBackup_LogicalDumps(t *testing.T) {
+	t.Parallel()
 	mount := filepath.Join(pgtest.Dir(t), "mount")
 	to := mount + "/dumps"
-	s := newScenario(t, withBackup(cluster.Options{Names: []string{"a", "b"}, HAProxy: true},
+	s := newScenario(t, withBackup(cluster.Options{HAProxy: true},
 		map[string]any{"logical": map[string]any{"to": to, "keep": 2}}))
-	primary, standby := s.waitStable(), s.standby()
+	primary := s.waitStable()
 
-	// Both members report the missing mount point. The first dump follows once it exists.
+	// All members report the missing mount point. The first dump follows once it exists.
 	for _, m := range s.Members {
 		s.must(s.WaitLog(s.ctx, m, recoveryTimeout, "cannot store dumps", "no such file or directory"))
 	}
@@ -54,7 +55,7 @@ func TestBackup_LogicalDumps(t *testing.T) {
 	}
 	psql("CREATE ROLE clerk; CREATE TABLE orders AS SELECT generate_series(1, 1000); ALTER TABLE orders OWNER TO clerk")
 
-	// The primary is lost while pg_dump waits for a lock on the standby. The new leader makes a dump without another request.
+	// The primary is lost while pg_dump waits for a lock on a standby. The new leader repeats the dump by itself.
 	s.sql(primary, "CREATE TABLE locked ()")
 	conn, err := s.Connect(s.ctx, primary.DSN(), nil)
 	s.must(err)
@@ -64,8 +65,12 @@ func TestBackup_LogicalDumps(t *testing.T) {
 	_, err = s.Pghactl("backup", "now", "--logical", "--no-wait")
 	s.must(err)
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "pg_dump to wait", func(ctx context.Context) (bool, string) {
-		n, _ := standby.SQL(ctx, "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'pgha-dump' AND wait_event_type = 'Lock'")
-		return n == "1", n
+		const waiting = "SELECT count(*) FROM pg_stat_activity " +
+			"WHERE application_name = 'pgha-dump' AND wait_event_type = 'Lock'"
+		return slices.ContainsFunc(s.Others(primary), func(m *cluster.Member) bool {
+			n, _ := m.SQL(ctx, waiting)
+			return n == "1"
+		}), "it waits on no standby"
 	}))
 	s.waitOverview("an incomplete dump", func(o backup.Overview) bool {
 		return strings.Contains(string(o.Extra[dump.Listing]), string(dump.Incomplete))
@@ -73,7 +78,7 @@ func TestBackup_LogicalDumps(t *testing.T) {
 	s.must(primary.PowerOff(s.ctx))
 	primary, err = s.WaitPrimary(s.ctx, recoveryTimeout, primary)
 	s.must(err)
-	if dumps := s.waitDumps(dump.Complete, dump.Complete); dumps[0].Name != first.Name || dumps[1].Databases != 2 {
+	if dumps := s.waitDumps(dump.Complete, dump.Complete); dumps[0].Name != first.Name || dumps[1].Databases != 3 {
 		t.Fatalf("dumps after the failure: %+v", dumps)
 	}
 
@@ -98,6 +103,7 @@ func TestBackup_LogicalDumps(t *testing.T) {
 	c := viaProxy.Config()
 	out, err = s.Cluster.Run("env", "PATH="+bin+":"+os.Getenv("PATH"), "URL="+to, "DUMP="+dumps[1].Name,
 		"PGHOST="+c.Host, fmt.Sprint("PGPORT=", c.Port), "PGUSER="+c.User, "PGPASSWORD="+c.Password,
+		"PGSSLCERT="+s.ClientCertificate(), "PGSSLKEY="+s.ClientCertificate(),
 		"bash", "-ec", `pgha-dump list "$URL"; exec >/dev/null;`+codeBlocks(t, "how-to/logical-dumps.md", "Restore a dump", "sh")[0])
 	s.must(err)
 	t.Logf("\n%s", out)

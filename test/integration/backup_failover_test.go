@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -24,7 +23,7 @@ func (r laggingRepository) config(member string) string { return filepath.Join(r
 func (r laggingRepository) hold(m *cluster.Member) string { return r.config(m.Name) + ".hold" }
 
 func (r laggingRepository) options(t *testing.T) cluster.Options {
-	o := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: 10 * time.Second}
+	var o cluster.Options
 	o.Parameters = map[string]any{
 		"archive_mode": "on", "wal_keep_size": "16MB",
 		"archive_command": `test ! -e "$PGBACKREST_CONFIG.hold" && pgbackrest --stanza=main archive-push %p`,
@@ -32,7 +31,6 @@ func (r laggingRepository) options(t *testing.T) cluster.Options {
 	o.Env = func(member string) []string { return []string{"PGBACKREST_CONFIG=" + r.config(member)} }
 	o.Config = func(member string, file map[string]any) {
 		pg := file["postgresql"].(map[string]any)
-		pg["pg_hba"] = append([]any{"local all postgres peer"}, pg["pg_hba"].([]any)...)
 		_, port, _ := strings.Cut(pg["listen"].(string), ":")
 		text := fmt.Sprintf("[global]\nrepo1-path=%s/repo\nlock-path=%[1]s/lock\nlog-path=%[1]s\nstart-fast=y\n"+
 			"compress-type=lz4\nrepo1-retention-full=1\n[main]\npg1-path=%s\npg1-port=%s\npg1-socket-path=%s\n",
@@ -73,6 +71,7 @@ func (r laggingRepository) restoredRows(s *scenario, m *cluster.Member, query st
 // TestBackup_LostPrimariesLeaveNoGap destroys ten primaries while their archiver is several segments behind and the
 // standbys have made restartpoints. No restore_command is configured.
 func TestBackup_LostPrimariesLeaveNoGap(t *testing.T) {
+	t.Parallel()
 	r := laggingRepository{pgtest.Dir(t)}
 	if err := os.WriteFile(filepath.Join(r.dir, "pg_hba.conf"), []byte("local all all trust\n"), 0o644); err != nil {
 		t.Fatal(err)
@@ -86,7 +85,6 @@ func TestBackup_LostPrimariesLeaveNoGap(t *testing.T) {
 	const rounds, segments = 10, 3
 	for round := 1; round <= rounds; round++ {
 		old := s.waitStable()
-		s.waitVoters(2)
 		s.must(os.WriteFile(r.hold(old), nil, 0o644))
 		for range segments {
 			s.sql(old, "INSERT INTO acknowledged DEFAULT VALUES")

@@ -21,13 +21,31 @@ import (
 // backupTimeout is an upper bound for one backup of a test cluster on a busy machine.
 const backupTimeout = 3 * time.Minute
 
+// expiringTTL is for the tests that wait for the lease of a lost host to expire.
+const expiringTTL = 10 * time.Second
+
+// onlyPrimary returns the members of a test that involves one server, in which standbys would only cost time.
+func onlyPrimary() []string { return []string{"a"} }
+
+// oneStandby returns the members of a test that must know in advance which standby pgha chooses for a job.
+func oneStandby() []string { return []string{"a", "b"} }
+
+// wipeStandby returns a standby that is powered off and has no data. Its agent has stopped cleanly, so that the next
+// one need not wait for its lease.
+func (s *scenario) wipeStandby() *cluster.Member {
+	s.Helper()
+	m := s.standby()
+	s.must(m.Stop(s.ctx))
+	return s.wipe(m)
+}
+
 // backupScenario is a cluster with a pgBackRest repository in the directory repo.
 type backupScenario struct {
 	*scenario
 	repo string
 }
 
-// withBackup returns o with section as pgha.backup of the initial dynamic configuration.
+// withBackup returns o with section as pgha.backup of the initial dynamic configuration, and with backup workers.
 func withBackup(o cluster.Options, section any) cluster.Options {
 	dcs, pgha := map[string]any{}, map[string]any{}
 	maps.Copy(dcs, o.DCS)
@@ -35,6 +53,7 @@ func withBackup(o cluster.Options, section any) cluster.Options {
 	maps.Copy(pgha, given)
 	pgha["backup"], dcs["pgha"] = section, pgha
 	o.DCS = dcs
+	o.BackupWorker = true
 	return o
 }
 

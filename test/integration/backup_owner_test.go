@@ -85,8 +85,9 @@ func (s *scenario) checkRefused(want string, args ...string) {
 func handWritten(t *testing.T, dir, scope, command string, bootstrap map[string]any) cluster.Options {
 	conf := filepath.Join(dir, scope+".conf")
 	return cluster.Options{
-		Scope: scope, Names: []string{"a"}, Parameters: map[string]any{"archive_mode": "on", "archive_command": command},
-		Env: func(string) []string { return []string{"PGBACKREST_CONFIG=" + conf} },
+		Scope: scope, Names: onlyPrimary(),
+		Parameters: map[string]any{"archive_mode": "on", "archive_command": command},
+		Env:        func(string) []string { return []string{"PGBACKREST_CONFIG=" + conf} },
 		Config: func(_ string, file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
 			_, port, _ := strings.Cut(pg["listen"].(string), ":")
@@ -97,7 +98,6 @@ func handWritten(t *testing.T, dir, scope, command string, bootstrap map[string]
 			if err := os.WriteFile(conf, []byte(text), 0o644); err != nil {
 				t.Error(err)
 			}
-			pg["pg_hba"] = append([]any{"local all postgres peer"}, pg["pg_hba"].([]any)...)
 			maps.Copy(file["bootstrap"].(map[string]any), bootstrap)
 		},
 	}
@@ -162,7 +162,9 @@ func TestBackup_CopyWithHandWrittenCommand(t *testing.T) {
 
 // restoredFrom returns the options of a cluster that is created from a repository.
 func restoredFrom(o cluster.Options, source map[string]any) cluster.Options {
-	o.Names, o.Idle = []string{"d"}, true
+	o.Names = []string{"d"} // TestBackup_RunbookCluster restores three members
+	o.Idle = true
+	o.BackupWorker = true
 	o.Config = func(_ string, file map[string]any) { file["bootstrap"].(map[string]any)["data_source"] = source }
 	return o
 }
@@ -171,7 +173,7 @@ func restoredFrom(o cluster.Options, source map[string]any) cluster.Options {
 // archiving if it is still alive.
 func TestBackup_DisasterRecovery(t *testing.T) {
 	t.Parallel()
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a"}}, nil)
+	s := newBackupScenario(t, cluster.Options{Names: onlyPrimary()}, nil)
 	old := s.Members[0]
 	s.waitBackups(1)
 	unreadable := s.waitStored(s.repo, s.Options.Scope, s.switchWAL(old, "CREATE TABLE t AS SELECT 1 AS i"))
@@ -249,7 +251,7 @@ func TestBackup_DroppedSegmentsBehindScript(t *testing.T) {
 func TestBackup_RestoreWithPoolerAndRotatedPassword(t *testing.T) {
 	t.Parallel()
 	o := poolerOptions()
-	o.Names, o.Poolers = []string{"a", "b"}, 1
+	o.Poolers = 1
 	s := newBackupScenario(t, o, nil)
 	s.must(s.StartPoolers(s.ctx))
 	s.waitBackups(1)
@@ -272,11 +274,12 @@ func TestBackup_RestoreWithPoolerAndRotatedPassword(t *testing.T) {
 // A standby cluster is created and fed from the other site's repository, and continues it after its promotion.
 func TestBackup_StandbyClusterSharesRepository(t *testing.T) {
 	t.Parallel()
-	far := newBackupScenario(t, cluster.Options{Names: []string{"a"}}, nil)
+	far := newBackupScenario(t, cluster.Options{Names: onlyPrimary()}, nil)
 	primary := far.Members[0]
 	far.waitBackups(1)
 	far.switchWAL(primary, "CREATE TABLE copied AS SELECT 1 AS n")
-	s := newScenario(t, cluster.Options{Names: []string{"d", "e"}, Idle: true, DCS: map[string]any{
+	// One follower of the standby leader is enough. TestBackup_RunbookRegion has two.
+	s := newScenario(t, cluster.Options{Names: []string{"d", "e"}, Idle: true, BackupWorker: true, DCS: map[string]any{
 		"pgha": far.Options.DCS["pgha"], "standby_cluster": map[string]any{"restore_command": "pgha.backup"},
 	}})
 	s.must(s.StartAll())

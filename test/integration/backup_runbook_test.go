@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -52,7 +53,7 @@ func newRunbook(t *testing.T, section string) *runbook {
 	return r
 }
 
-// next runs the next block. The harness takes the place of systemd, and starts the agents of hosts.
+// next runs the next block. The harness takes the place of systemd, and starts the units of hosts.
 func (r *runbook) next(s *scenario, hosts ...*cluster.Member) {
 	r.t.Helper()
 	if len(r.blocks) == 0 {
@@ -68,7 +69,7 @@ func (r *runbook) next(s *scenario, hosts ...*cluster.Member) {
 			s.must(err)
 		case line == "systemctl enable --now pgha-agent\n" && len(hosts) > 0:
 			for _, m := range hosts {
-				s.must(m.Start())
+				s.must(m.PowerOn(s.ctx))
 			}
 		default:
 			r.t.Fatalf("unexpected command in the runbook: %s", line)
@@ -117,7 +118,8 @@ func newRunbookScenario(t *testing.T, names ...string) *backupScenario {
 }
 
 func TestBackup_RunbookMemberAndNode(t *testing.T) {
-	s := newRunbookScenario(t, "a", "b", "c")
+	t.Parallel()
+	s := newRunbookScenario(t)
 	a, b := s.Member("a"), s.Member("b")
 
 	s.sql(a, "CHECKPOINT")
@@ -144,14 +146,16 @@ func TestBackup_RunbookMemberAndNode(t *testing.T) {
 }
 
 func TestBackup_RunbookCluster(t *testing.T) {
+	t.Parallel()
 	const section = "The cluster is lost"
-	s := newRunbookScenario(t, "a", "b")
+	s := newRunbookScenario(t)
 	r := newRunbook(t, section)
-	for _, m := range []*cluster.Member{s.Member("b"), s.Member("a")} {
+	for _, m := range slices.Backward(s.Members) {
 		s.wipe(m)
 		s.must(m.Reconfigure(withRunbookConfig(t, section)))
 	}
-	s.waitNoLeader()
+	s.must(s.Etcd.Restore(s.ctx)) // the store has survived
+	s.waitNoMembers()
 	r.next(s.scenario)
 	r.next(s.scenario, s.Members...)
 	primary := s.waitRows(100)
@@ -161,22 +165,21 @@ func TestBackup_RunbookCluster(t *testing.T) {
 }
 
 func TestBackup_RunbookRegion(t *testing.T) {
+	t.Parallel()
 	const section = "A region is lost"
-	near := newRunbookScenario(t, "a")
+	near := newRunbookScenario(t, onlyPrimary()...)
 	r := newRunbook(t, section)
 	change := withRunbookConfig(t, section)
 	o := cluster.Options{
-		Scope: "main", Names: []string{"x", "y"}, DCS: near.Options.DCS, Idle: true,
+		Scope: "main", Names: []string{"x", "y", "z"}, DCS: near.Options.DCS, Idle: true, BackupWorker: true,
 		Config: func(_ string, file map[string]any) { change(file) },
 	}
 	far := newScenario(t, o)
 	far.must(far.StartAll())
 	replayed := func(rows string) {
-		far.must(far.WaitFor(far.ctx, backupTimeout, rows+" rows in the other region", func(ctx context.Context) (bool, string) {
-			x, _ := far.Member("x").SQL(ctx, "SELECT count(*) FROM orders")
-			y, _ := far.Member("y").SQL(ctx, "SELECT count(*) FROM orders")
-			return x == rows && y == rows, x + " and " + y
-		}))
+		for _, m := range far.Members {
+			far.waitValue(m, "SELECT count(*) FROM orders", rows)
+		}
 	}
 	replayed("100")
 	near.addArchivedRows(near.Member("a"))
@@ -189,11 +192,16 @@ func TestBackup_RunbookRegion(t *testing.T) {
 	far.addArchivedRows(primary)
 }
 
-// waitNoLeader waits until the lease of a lost leader has expired.
-func (s *scenario) waitNoLeader() {
+// waitNoMembers waits until the leases of all members have expired.
+func (s *scenario) waitNoMembers() {
 	s.Helper()
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leader key to expire", func(ctx context.Context) (bool, string) {
-		leader, err := s.Get(ctx, "leader")
-		return err == nil && leader == "", leader
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the leases to expire", func(ctx context.Context) (bool, string) {
+		values, err := s.Values(ctx)
+		for key := range values {
+			if key == "leader" || strings.HasPrefix(key, "members/") {
+				return false, key
+			}
+		}
+		return err == nil, fmt.Sprint(err)
 	}))
 }

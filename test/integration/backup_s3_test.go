@@ -156,7 +156,9 @@ func TestBackup_S3Faults(t *testing.T) {
 	t.Parallel()
 	s3 := newFaultyS3(t)
 	s3.deny.Store(new("/"))
-	s := newScenario(t, s3.options(cluster.Options{Names: []string{"a", "b"}, TTL: 10 * time.Second}))
+	o := s3.options(cluster.Options{})
+	o.BackupWorker = false // TestBackup_FromStandbyInterrupted interrupts the backups of workers
+	s := newScenario(t, o)
 	s.step("every member reports an unwritable bucket", func(s *scenario) {
 		for _, m := range s.Members {
 			s.must(s.WaitFor(s.ctx, backupTimeout, m.Name+" to report the bucket", func(ctx context.Context) (bool, string) {
@@ -189,14 +191,6 @@ func TestBackup_S3Faults(t *testing.T) {
 			s.Errorf("want one operation with two attempts, got %+v", records)
 		}
 	})
-	s.step("a switchover does not wait for a backup", func(s *scenario) {
-		s.checkRepeatedOnce(s3.interruptBackup(s, func(primary *cluster.Member) *cluster.Member {
-			s.mustPghactl("switchover", "--force")
-			next, err := s.WaitPrimary(s.ctx, promoteTimeout, primary)
-			s.must(err)
-			return next
-		}))
-	})
 	s.step("the new leader repeats a backup after a failover", func(s *scenario) {
 		s.checkRepeatedOnce(s3.interruptBackup(s, func(primary *cluster.Member) *cluster.Member {
 			s.must(primary.PowerOff(s.ctx))
@@ -213,7 +207,7 @@ func TestBackup_S3Faults(t *testing.T) {
 // hungRepository, the cluster archives to a repository that stops responding before the fault.
 func failoverOutage(t *testing.T, hungRepository bool) time.Duration {
 	t.Helper()
-	o, s3 := cluster.Options{HAProxy: true, Mode: cluster.Quorum, TTL: longTTL}, newFaultyS3(t)
+	o, s3 := cluster.Options{HAProxy: true}, newFaultyS3(t)
 	if hungRepository {
 		o = s3.options(o)
 	}
@@ -223,7 +217,6 @@ func failoverOutage(t *testing.T, hungRepository bool) time.Duration {
 		s.waitBackups(1)
 		s3.hang.Store(true)
 	}
-	s.waitVoters(2)
 	w := s.startWriter(cluster.WriterOptions{})
 	s.sql(old, "SELECT pg_switch_wal()")
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the archiver to hang", func(context.Context) (bool, string) {

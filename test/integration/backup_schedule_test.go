@@ -23,8 +23,7 @@ import (
 // PostgreSQL archives a timeline's history file only at the promotion, and no restore along that timeline works without it.
 func TestBackup_RepositoryNewerThanTimeline(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}})
-	s.waitStable()
+	s := newScenario(t, cluster.Options{BackupWorker: true})
 	s.mustPghactl("switchover", "--force")
 	s.waitStable()
 	s.mustPghactl("edit-config", "--force", "-s", "pgha.backup="+pgtest.Dir(t))
@@ -47,7 +46,8 @@ func TestBackup_AddedToRunningCluster(t *testing.T) {
 	t.Parallel()
 	dir, bin := pgtest.Dir(t), pgtest.Dir(t)
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a"}, PostgresBin: pgtest.Installed(t), Env: func(string) []string { return []string{"PATH=" + bin} },
+		Names: onlyPrimary(), PostgresBin: pgtest.Installed(t), BackupWorker: true,
+		Env: func(string) []string { return []string{"PATH=" + bin} },
 	})
 	m := s.Members[0]
 	enable := []string{"edit-config", "--force", "-s", "pgha.backup=" + dir}
@@ -93,11 +93,7 @@ func TestBackup_WALG(t *testing.T) {
 	t.Parallel()
 	dir, path := pgtest.Dir(t), "PATH="+walgtest.Path(t)
 	s := newScenario(t, withBackup(cluster.Options{
-		Names: []string{"a"}, Env: func(string) []string { return []string{path} },
-		Config: func(_ string, file map[string]any) { // the stand-in uses pg_basebackup
-			pg := file["postgresql"].(map[string]any)
-			pg["pg_hba"] = append(pg["pg_hba"].([]any), "local replication all scram-sha-256")
-		},
+		Names: onlyPrimary(), Env: func(string) []string { return []string{path} },
 	}, map[string]any{"wal-g": map[string]any{"interval": "6h", "keep": 1, "env": map[string]any{"WALG_FILE_PREFIX": dir}}}))
 	first := s.waitBackups(1).Repos[0].Backups[0]
 	s.Log(s.mustPghactl("backup", "now"))
@@ -134,7 +130,7 @@ func TestBackup_SeaweedFS(t *testing.T) {
 	if err := os.WriteFile(include+"/secrets.conf", []byte(secrets), 0o644); err != nil {
 		t.Fatal(err)
 	}
-	s := newScenario(t, withBackup(cluster.Options{Names: []string{"a"}}, map[string]any{
+	s := newScenario(t, withBackup(cluster.Options{Names: onlyPrimary()}, map[string]any{
 		"to": fmt.Sprint("s3://backups/main?endpoint=localhost:", s3.TLSPort),
 		"pgbackrest": map[string]any{"include": include, "global": map[string]any{
 			"repo1-storage-ca-file": s3.Certificate, "repo1-cipher-type": "aes-256-cbc", "compress-type": "lz4",

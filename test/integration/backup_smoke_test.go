@@ -19,8 +19,8 @@ func TestBackup_OneLineConfiguration(t *testing.T) {
 	t.Parallel()
 	dir := pgtest.Dir(t)
 	s := newScenario(t, cluster.Options{
-		Names:  []string{"a"},
-		Config: func(_ string, file map[string]any) { file["pgha"] = map[string]any{"backup": dir} },
+		BackupWorker: true,
+		Config:       func(_ string, file map[string]any) { cluster.Section(file, "pgha")["backup"] = dir },
 	})
 	first := s.waitBackups(1).Repos[0]
 	if len(first.Backups) != 1 || first.Backups[0].Type != repo.Full || first.Window.NeedsBackup() {
@@ -34,9 +34,10 @@ func TestBackup_OneLineConfiguration(t *testing.T) {
 			t.Errorf("pghactl backup list does not show %q", want)
 		}
 	}
+	primary := s.waitStable()
 	metrics := regexp.MustCompile(`(?s)last_success_timestamp_seconds\{kind="backup"\} 1\..*window_start_timestamp_seconds\{repo="repo1"\} 1\.`)
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "the metrics of the backup", func(ctx context.Context) (bool, string) {
-		response, err := s.Members[0].HTTP(ctx, http.MethodGet, "/metrics", nil)
+		response, err := primary.HTTP(ctx, http.MethodGet, "/metrics", nil)
 		return err == nil && metrics.MatchString(response.Body), response.Body
 	}))
 }

@@ -14,7 +14,7 @@ import (
 
 func TestBackup_NewClusterAtTarget(t *testing.T) {
 	t.Parallel()
-	s := newBackupScenario(t, cluster.Options{Scope: "prod", Names: []string{"a"}}, nil)
+	s := newBackupScenario(t, cluster.Options{Scope: "prod", Names: onlyPrimary()}, nil)
 	p := s.Members[0]
 	stop := s.waitBackups(1).Repos[0].Backups[0].Stop
 	s.must(s.WaitFor(s.ctx, shortTimeout, "the second after the backup", func(context.Context) (bool, string) {
@@ -72,15 +72,15 @@ func TestBackup_NewClusterAtTarget(t *testing.T) {
 
 func TestBackup_ReplicaFromBackup(t *testing.T) {
 	t.Parallel()
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}},
+	s := newBackupScenario(t, cluster.Options{},
 		map[string]any{"replicas": map[string]any{"threshold_backup_size_percentage": 1000}})
 	s.waitBackups(1)
 	s.sql(s.waitStable(), "CREATE TABLE after_backup AS SELECT 1")
 	clone := func(s *scenario, fromBackup bool, logged ...string) {
 		s.Helper()
-		m := s.wipe(s.standby())
+		m := s.wipeStandby()
 		s.MarkLogs()
-		s.must(m.Start())
+		s.must(m.PowerOn(s.ctx))
 		s.must(s.WaitLog(s.ctx, m, backupTimeout, "job completed", `"clone"`))
 		s.waitStable()
 		s.waitSetting(m, "hot_standby", "on")

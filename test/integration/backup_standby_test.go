@@ -8,11 +8,11 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/internal/feature"
@@ -22,22 +22,16 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// withWorker starts a backup worker, and makes all members of o use it.
-func withWorker(t *testing.T, o cluster.Options) (cluster.Options, *pgtest.Postmaster) {
-	t.Helper()
-	dir := pgtest.Dir(t)
-	bin, err := cluster.BinDir()
-	if err != nil {
-		t.Fatal(err)
+// backupWorker returns the PID of a member's backup worker.
+func (s *scenario) backupWorker(m *cluster.Member) int {
+	s.Helper()
+	helpers, err := m.Processes(cluster.Helper)
+	s.must(err)
+	i := slices.IndexFunc(helpers, func(p cluster.Process) bool { return slices.Contains(p.Args, "backup-worker") })
+	if i < 0 {
+		s.Fatalf("%s has no backup worker", m.Name)
 	}
-	socket := filepath.Join(dir, "socket")
-	o.Config = func(_ string, file map[string]any) {
-		config.MergePatch(file, map[string]any{"pgha": map[string]any{"backup_worker": socket}})
-	}
-	// The environment is empty, so the credentials must come from the agents.
-	worker := pgtest.Launch(t, filepath.Join(bin, "pgha-agent"), []string{"backup-worker", socket}, []string{})
-	t.Cleanup(worker.Stop)
-	return o, worker
+	return helpers[i].PID
 }
 
 // backUpOn takes a backup, and checks which member it came from.
@@ -54,22 +48,11 @@ func (s *scenario) patchBackup(section map[string]any) {
 	s.patch(map[string]any{"pgha": map[string]any{"backup": section}})
 }
 
-// waitStreamingPublished waits until the store shows the standby as streaming, which makes it a candidate.
-func (s *scenario) waitStreamingPublished(m *cluster.Member) {
-	s.Helper()
-	s.must(s.WaitFor(s.ctx, recoveryTimeout, m.Name+" to stream", func(ctx context.Context) (bool, string) {
-		value, _ := s.Get(ctx, "members/"+m.Name)
-		return strings.Contains(value, `"replication_state":"streaming"`), value
-	}))
-}
-
 func TestBackup_FromStandby(t *testing.T) {
 	t.Parallel()
-	o, _ := withWorker(t, cluster.Options{Names: []string{"a", "b"}, TTL: 10 * time.Second})
-	s := newBackupScenario(t, o, nil)
+	s := newBackupScenario(t, cluster.Options{Names: oneStandby()}, nil)
 	primary, standby := s.waitStable(), s.standby()
 	s.waitBackups(1)
-	s.waitStreamingPublished(standby)
 	s.step("full and incremental backups can be restored", func(s *scenario) {
 		s.sql(primary, "CREATE ROLE reader LOGIN; CREATE TABLE t AS SELECT generate_series(1, 1000) n; GRANT SELECT ON t TO reader")
 		s.patchBackup(map[string]any{"verify": map[string]any{"user": "reader", "probe": "SELECT count(*) = 2000 FROM public.t"}})
@@ -107,12 +90,9 @@ func TestBackup_FromStandby(t *testing.T) {
 func TestBackup_FromStandbyInterrupted(t *testing.T) {
 	t.Parallel()
 	s3 := newFaultyS3(t)
-	o, _ := withWorker(t, cluster.Options{TTL: 10 * time.Second})
-	s := newScenario(t, s3.options(o))
+	s := newScenario(t, s3.options(cluster.Options{}))
 	// interrupt passes fault the standby that is copying.
 	interrupt := func(s *scenario, fault func(primary, source *cluster.Member) *cluster.Member) []feature.Record {
-		s.waitStable()
-		s.waitStreamingPublished(s.standby())
 		return s3.interruptBackup(s, func(primary *cluster.Member) *cluster.Member {
 			var name string
 			s.must(s.WaitFor(s.ctx, recoveryTimeout, "a backup on a standby", func(context.Context) (found bool, _ string) {
@@ -168,13 +148,10 @@ func TestBackup_FromStandbyInterrupted(t *testing.T) {
 
 func TestBackup_DumpFromStandby(t *testing.T) {
 	t.Parallel()
-	o, _ := withWorker(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: 10 * time.Second, Parameters: map[string]any{"max_standby_streaming_delay": 0},
-	})
+	o := cluster.Options{Names: oneStandby(), Parameters: map[string]any{"max_standby_streaming_delay": 0}}
 	s := newScenario(t, withBackup(o, map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}}))
 	primary, standby := s.waitStable(), s.standby()
 	s.waitDumps(dump.Complete)
-	s.waitStreamingPublished(standby)
 	s.sql(primary, "CREATE TABLE t AS SELECT generate_series(1, 1000) n; CREATE TABLE locked ()")
 	// during runs statements on the primary while pg_dump has a snapshot and a lock on t, and returns pghactl's output.
 	during := func(s *scenario, statements ...string) string {
@@ -244,16 +221,14 @@ func (s *scenario) freezeDump(m *cluster.Member) (resume func()) {
 
 func TestBackup_OutOfMemorySparesPostgres(t *testing.T) {
 	t.Parallel()
-	o, worker := withWorker(t, cluster.Options{Names: []string{"a"}, TTL: 10 * time.Second})
-	limit, err := cluster.LimitMemory(worker.Pid(), 128<<20)
-	if err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() { _ = limit.Remove() })
+	o := cluster.Options{Names: onlyPrimary()}
 	s := newBackupScenario(t, o, map[string]any{"logical": map[string]any{"to": pgtest.Dir(t), "keep": 1}})
 	primary := s.waitStable()
 	s.waitBackups(1)
 	s.waitDumps(dump.Complete)
+	limit, err := cluster.LimitMemory(s.backupWorker(primary), 128<<20)
+	s.must(err)
+	t.Cleanup(func() { _ = limit.Remove() })
 	session, err := s.Connect(s.ctx, primary.DSN(), nil) // it ends if any process of PostgreSQL is killed
 	s.must(err)
 	defer session.Close(s.ctx)

@@ -52,7 +52,7 @@ func (s *scenario) waitReplayObserved(standby, primary *cluster.Member) {
 func TestBackup_VerifyFindsDamage(t *testing.T) {
 	t.Parallel()
 	// Without compression, only the checksums of pgBackRest and of the WAL can reveal a flipped byte.
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}}, map[string]any{
+	s := newBackupScenario(t, cluster.Options{Names: oneStandby()}, map[string]any{
 		"pgbackrest": map[string]any{"global": map[string]any{"compress-type": "none"}},
 		"verify":     map[string]any{"probe": "SELECT count(*) = 2000 FROM public.orders", "user": "app"},
 	})
@@ -118,7 +118,7 @@ func TestBackup_VerifyFindsDamage(t *testing.T) {
 // The test restore runs on schedule, on a member with enough space, and never writes to a live tablespace.
 func TestBackup_VerifyOnSchedule(t *testing.T) {
 	t.Parallel()
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a"}, Volumes: map[string]int64{"a": 500 << 20}}, nil)
+	s := newBackupScenario(t, cluster.Options{Names: onlyPrimary(), Volumes: map[string]int64{"a": 500 << 20}}, nil)
 	m := s.Members[0]
 	s.waitBackups(1)
 	s.sql(m, "CREATE TABLESPACE extra LOCATION '"+pgtest.Dir(t)+"'")

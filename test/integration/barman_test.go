@@ -10,7 +10,6 @@ import (
 	"path/filepath"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -27,31 +26,32 @@ func newBarman(t *testing.T) barman {
 		t.Fatal(err)
 	}
 	b := barman{dir: dir, file: filepath.Join(dir, "barman.conf")}
-	b.configure(t, "127.0.0.1:1")
+	b.configure(t, "127.0.0.1:1", os.DevNull)
 	cmd := exec.Command("barman", "--config", b.file, "check", "pg")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: pgtest.Credential(t)}
 	_ = cmd.Run() // creates the directories; fails because no server is running yet
 	return b
 }
 
-// configure writes the Barman configuration for the PostgreSQL server at address.
-func (b barman) configure(t *testing.T, address string) {
+// configure writes the Barman configuration for the PostgreSQL server at address, with a client certificate.
+func (b barman) configure(t *testing.T, address, certificate string) {
 	t.Helper()
 	host, port, _ := net.SplitHostPort(address)
+	server := fmt.Sprintf("host=%s port=%s dbname=postgres sslcert=%s sslkey=%[3]s", host, port, certificate)
 	text := fmt.Sprintf(`[barman]
 barman_user = postgres
 barman_home = %s
 log_file = %[1]s/log
 [pg]
 description = pgha
-conninfo = host=%[2]s port=%[3]s dbname=postgres user=postgres password=super-secret
-streaming_conninfo = host=%[2]s port=%[3]s dbname=postgres user=replicator password=replication-secret
+conninfo = %[2]s user=postgres password=super-secret
+streaming_conninfo = %[2]s user=replicator password=replication-secret
 backup_method = postgres
 archiver = on
 streaming_archiver = on
 slot_name = barman
-path_prefix = %[4]s
-`, b.dir, host, port, postgresBin)
+path_prefix = %[3]s
+`, b.dir, server, postgresBin)
 	if err := os.WriteFile(b.file, []byte(text), 0o644); err != nil {
 		t.Fatal(err)
 	}
@@ -100,10 +100,9 @@ func (b barman) receiveWAL(s *scenario) (stop func()) {
 func TestBarman_BackupAndRestore(t *testing.T) {
 	b := newBarman(t)
 	o := b.options()
-	o.TTL = 8 * time.Second
 	o.Parameters = map[string]any{"archive_mode": "on", "archive_command": "barman-wal-archive --user postgres --config " + b.file + " localhost pg %p"}
 	s := newScenario(t, o)
-	b.configure(t, s.Proxy.PrimaryAddress())
+	b.configure(t, s.Proxy.PrimaryAddress(), s.ClientCertificate())
 	stop := b.receiveWAL(s)
 	s.step("back up the cluster", func(s *scenario) {
 		b.run(s.T, "switch-wal", "--force", "--archive", "--archive-timeout", "60", "pg")
@@ -112,12 +111,12 @@ func TestBarman_BackupAndRestore(t *testing.T) {
 	})
 	s.step("create a replica from the backup", func(s *scenario) {
 		s.sql(s.waitStable(), "CREATE TABLE later AS SELECT 'than the backup' AS line")
-		m := s.wipe(s.standby())
+		m := s.wipeStandby()
 		s.must(m.Reconfigure(func(file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
 			pg["create_replica_methods"], pg["recovery_conf"] = []any{"barman"}, b.recoveryConf()
 		}))
-		s.must(m.Start())
+		s.must(m.PowerOn(s.ctx))
 		s.waitStable()
 	})
 	s.step("streaming resumes from the slot after a failover", func(s *scenario) {
@@ -126,13 +125,14 @@ func TestBarman_BackupAndRestore(t *testing.T) {
 		_, err := s.WaitPrimary(s.ctx, promoteTimeout, old)
 		s.must(err)
 		s.must(old.PowerOn(s.ctx))
+		s.waitStable()
 		stop()
 		b.receiveWAL(s)
 		b.run(s.T, "switch-wal", "--force", "--archive", "--archive-timeout", "60", "pg")
 		b.run(s.T, "check", "pg")
 	})
 	o = b.options()
-	o.Names, o.Idle = []string{"a"}, true
+	o.Names, o.Idle = onlyPrimary(), true
 	config := o.Config
 	o.Config = func(name string, file map[string]any) {
 		config(name, file)

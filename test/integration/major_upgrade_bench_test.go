@@ -24,7 +24,7 @@ func TestBench_MajorUpgrade(t *testing.T) {
 		return n
 	}
 	megabytes, tables := size("UPGRADE_MB", "1024"), size("UPGRADE_TABLES", "1000")
-	s := newPooledScenario(t, "a", "b", "c")
+	s := newPooledScenario(t)
 	primary := s.waitStable()
 	const rowsPerMegabyte = 128 * 7 // seven of these rows fill a page
 	for i := range tables {

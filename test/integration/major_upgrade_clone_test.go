@@ -37,7 +37,7 @@ func TestMajorUpgrade_CloneNeedsReflinks(t *testing.T) {
 	t.Parallel()
 	xfs := mountVolume(t, `truncate -s 1G "$1.img"; mkfs.xfs -q -m reflink=1 "$1.img"; mount -o loop "$1.img" "$1"`)
 	tmpfs := mountVolume(t, `mount -t tmpfs -o size=16m tmpfs "$1"`)
-	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: []string{"a"}, Dir: xfs})
+	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: onlyPrimary(), Dir: xfs})
 	m := s.Members[0]
 	s.sql(m, "CREATE TABLE orders AS SELECT generate_series(1, 1000) AS id")
 	file, pid := s.sql(m, "SELECT pg_relation_filepath('orders')"), m.PostmasterPID()

@@ -87,12 +87,8 @@ func newUpgradeScenario(t *testing.T, from, to string, o cluster.Options) *upgra
 		must(pgtest.WriteProgram(filepath.Join(dir, name), []byte("#!/bin/sh\n"+text+"\n")))
 	}
 	configure := o.Config
-	// Each step starts many programs, which must not cause a failover on a busy machine.
-	o.PostgresBin, o.TTL, o.Idle = filepath.Join(dir, from, "bin"), 30*time.Second, true
-	if o.DCS == nil {
-		o.DCS = map[string]any{}
-	}
-	o.DCS["pgha"] = map[string]any{"failover_timeout": "8s"}
+	o.PostgresBin = filepath.Join(dir, from, "bin")
+	o.Idle = true
 	o.Config = func(name string, config map[string]any) {
 		section := config["postgresql"].(map[string]any)
 		section["before_stop"], section["pre_promote"] = filepath.Join(dir, "before_stop"), filepath.Join(dir, "pre_promote")

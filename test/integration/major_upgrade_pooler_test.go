@@ -16,10 +16,11 @@ import (
 )
 
 // newPooledScenario starts a cluster on the previous version with one pooler, and creates the table for writeThroughPooler.
-func newPooledScenario(t *testing.T, names ...string) *scenario {
+func newPooledScenario(t *testing.T) *scenario {
 	t.Helper()
 	o := poolerOptions()
-	o.Names, o.Poolers, o.PostgresBin = names, 1, majorBin(t, previousMajor)
+	o.Poolers = 1
+	o.PostgresBin = majorBin(t, previousMajor)
 	s := newScenario(t, o)
 	s.must(s.StartPoolers(s.ctx))
 	s.sql(s.waitStable(), "CREATE TABLE pooled (id int); GRANT ALL ON pooled TO "+cluster.AppUser)
@@ -73,7 +74,7 @@ func TestMajorUpgrade_PooledClientSeesNoError(t *testing.T) {
 	t.Parallel()
 	const timeout = 5 * time.Second
 	o := poolerOptions()
-	o.Names, o.Poolers = []string{"a", "b"}, 1
+	o.Poolers = 1
 	s := newUpgradeScenario(t, previousMajor, newestMajor, o)
 	s.must(s.StartPoolers(s.ctx))
 	s.sql(s.waitStable(), "CREATE TABLE pooled (id int); GRANT ALL ON pooled TO "+cluster.AppUser)
@@ -115,9 +116,8 @@ func TestMajorUpgrade_PooledClientSeesNoError(t *testing.T) {
 // In strict mode, commits also wait for the first standby of each version.
 func TestMajorUpgrade_PooledClientSurvivesRevert(t *testing.T) {
 	t.Parallel()
-	s := newPooledScenario(t, "a", "b", "c")
-	s.patch(map[string]any{"synchronous_mode": "quorum", "synchronous_mode_strict": true})
-	s.waitVoters(2)
+	s := newPooledScenario(t)
+	s.patch(map[string]any{"synchronous_mode_strict": true})
 	earlier, _ := s.insertThroughPooler(func() { s.upgradeSucceeds("--to " + newestMajor + " --force --keep-standby") })
 	rows, longest := s.insertThroughPooler(func() {
 		if out := s.upgradeSucceeds("revert --force"); !strings.Contains(out, "synchronous_mode_strict blocks all commits") {

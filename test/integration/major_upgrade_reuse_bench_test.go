@@ -27,7 +27,7 @@ func TestBench_StandbyReuse(t *testing.T) {
 	var sinceStop, sincePromotion [2]float64
 	for i, megabytes := range []int{large / 10, large} {
 		ok := t.Run(fmt.Sprint(megabytes, "MB"), func(t *testing.T) {
-			s := newScenario(t, cluster.Options{PostgresBin: majorBin(t, previousMajor), TTL: 30 * time.Second})
+			s := newScenario(t, cluster.Options{PostgresBin: majorBin(t, previousMajor)})
 			primary := s.waitSettled()
 			for n := range tables { // one row per page fills the files with little WAL
 				s.sql(primary, fmt.Sprintf("CREATE TABLE t%d (id int PRIMARY KEY, filler text) WITH (fillfactor = 10); "+

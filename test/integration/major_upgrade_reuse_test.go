@@ -114,7 +114,6 @@ func TestMajorUpgrade_ReusesStandbyFiles(t *testing.T) {
 			o := cluster.Options{Parameters: map[string]any{"allow_in_place_tablespaces": "on"}}
 			o.Mode = c.mode
 			s := newUpgradeScenario(t, c.from, c.to, o)
-			s.waitVoters(map[bool]int{true: 2, false: 1}[c.mode == cluster.Quorum])
 			s.mustPghactl("switchover", "--force")
 			primary := s.waitStable()
 			s.sql(primary, "CREATE TABLESPACE fast LOCATION ''")

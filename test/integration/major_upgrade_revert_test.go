@@ -56,7 +56,7 @@ func (s *scenario) waitLogged(m *cluster.Member, texts ...string) {
 
 func TestMajorUpgrade_RehearsalNamesEveryObject(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a"}, PostgresBin: majorBin(t, "15"), TTL: 30 * time.Second})
+	s := newScenario(t, cluster.Options{Names: onlyPrimary(), PostgresBin: majorBin(t, "15")})
 	m := s.waitStable()
 	pid, want := m.PostmasterPID(), []string{`VIEW "mon.top" in database "postgres"`, "checkpoints_timed", `ROLE "tester"`}
 	s.sql(m, `CREATE DATABASE "host=x 'y"`)
@@ -80,8 +80,7 @@ func TestMajorUpgrade_RehearsalNamesEveryObject(t *testing.T) {
 
 func TestMajorUpgrade_RevertContinuesBackupsThenFinish(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{PostgresBin: majorBin(t, previousMajor), TTL: 30 * time.Second, Parameters: map[string]any{"autovacuum": false}}
-	o.Mode = cluster.Quorum
+	o := cluster.Options{PostgresBin: majorBin(t, previousMajor), Parameters: map[string]any{"autovacuum": false}}
 	s := newBackupScenario(t, o, nil)
 	waitBackup := func(major string) {
 		t.Helper()
@@ -93,7 +92,6 @@ func TestMajorUpgrade_RevertContinuesBackupsThenFinish(t *testing.T) {
 		})
 		s.waitOperations()
 	}
-	s.patch(map[string]any{"pgha": map[string]any{"failover_timeout": "8s"}})
 	waitBackup(previousMajor)
 	primary := s.waitSettled()
 	kept := s.Others(primary)[1]
@@ -225,6 +223,8 @@ func TestMajorUpgrade_RevertInterruptedAtEveryStep(t *testing.T) {
 	s.must(kept.PowerOff(s.ctx))
 	s.release("promote")
 	s.must(primary.PowerOn(s.ctx))
+	// Two hosts were down, and the lease starts again when the store returns.
+	s.must(s.Etcd.Members[slices.Index(s.Members, primary)].WaitReady(s.ctx))
 	s.must(s.Holds(s.ctx, s.Options.TTL+5*time.Second, "the new version accepts no writes", func(ctx context.Context) (bool, string) {
 		return !slices.ContainsFunc(s.Others(kept), func(m *cluster.Member) bool {
 			got, _ := m.SQL(ctx, "SELECT pg_is_in_recovery()::text")

@@ -20,11 +20,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// This is the shortest upgrade test, for every CI run.
 func TestMajorUpgrade_NewestVersions(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, previousMajor), TTL: 30 * time.Second})
-	s.waitStable()
+	s := newScenario(t, cluster.Options{PostgresBin: majorBin(t, previousMajor)})
 	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
 	s.must(w.WaitAcks(s.ctx, 5, shortTimeout))
 	s.upgradeSucceeds("--to " + newestMajor + " --force")
@@ -137,9 +135,7 @@ func interruptEveryStep(
 	interrupt func(s *upgradeScenario, leader *cluster.Member, step string, committed bool),
 ) {
 	t.Helper()
-	o := cluster.Options{}
-	o.Mode = mode
-	s := newUpgradeScenario(t, from, to, o)
+	s := newUpgradeScenario(t, from, to, cluster.Options{Mode: mode})
 	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
 	for _, step := range []string{"check", "rehearsal", "stop", "moved", "schema", "linked", "verify"} {
 		t.Logf("interrupting at %q", step)
@@ -179,7 +175,7 @@ func interruptEveryStep(
 func TestMajorUpgrade_SingleMemberCanceledThenDeclared(t *testing.T) {
 	t.Parallel()
 	volume := pgtest.Dir(t)
-	o := cluster.Options{Names: []string{"a"}, Config: func(_ string, config map[string]any) {
+	o := cluster.Options{Names: onlyPrimary(), Config: func(_ string, config map[string]any) {
 		bootstrap := config["bootstrap"].(map[string]any)
 		bootstrap["initdb"] = []any{map[string]any{"waldir": filepath.Join(volume, "wal")}}
 	}}
@@ -215,9 +211,10 @@ func TestMajorUpgrade_SingleMemberCanceledThenDeclared(t *testing.T) {
 	s.waitProblem(m, "a downgrade is not possible")
 }
 
+// With two members, replication is asynchronous, and the only standby must preserve its old data.
 func TestMajorUpgrade_DeclaredVersionContinuesBackups(t *testing.T) {
 	t.Parallel()
-	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, previousMajor), TTL: 30 * time.Second}, nil)
+	s := newBackupScenario(t, cluster.Options{Names: []string{"a", "b"}, PostgresBin: majorBin(t, previousMajor)}, nil)
 	s.waitBackups(1)
 	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), Hz: 10})
 	s.patch(map[string]any{"pgha": map[string]any{"postgres_version": 19}})
@@ -237,7 +234,7 @@ func TestMajorUpgrade_DeclaredVersionContinuesBackups(t *testing.T) {
 
 func TestMajorUpgrade_UnloggedNeedsConsent(t *testing.T) {
 	t.Parallel()
-	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: []string{"a"}})
+	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: onlyPrimary()})
 	const upgrade = "--to " + newestMajor
 	m := s.Members[0]
 	s.hold("stop")
@@ -258,7 +255,7 @@ func TestMajorUpgrade_UnloggedNeedsConsent(t *testing.T) {
 func TestMajorUpgrade_KeepsLogicalSlot(t *testing.T) {
 	t.Parallel()
 	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{
-		Names: []string{"a"}, Parameters: map[string]any{"wal_level": "logical", "autovacuum": false},
+		Names: onlyPrimary(), Parameters: map[string]any{"wal_level": "logical", "autovacuum": false},
 	})
 	const consume = "SELECT count(*) FROM pg_logical_slot_get_changes('feed', NULL, NULL) WHERE data LIKE '%orders: INSERT%'"
 	const upgrade = "--to " + newestMajor + " --force"
@@ -277,7 +274,7 @@ func TestMajorUpgrade_KeepsLogicalSlot(t *testing.T) {
 // pg_upgrade --check starts the old data if no server runs on it. That would be a primary without a fencer.
 func TestMajorUpgrade_CheckNeverStartsStoppedPrimary(t *testing.T) {
 	t.Parallel()
-	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: []string{"a"}})
+	s := newUpgradeScenario(t, previousMajor, newestMajor, cluster.Options{Names: onlyPrimary()})
 	m := s.Members[0]
 	control := func() string {
 		return pgtest.Run(t, filepath.Join(majorBin(t, previousMajor), "pg_controldata"), m.DataDir())

@@ -34,9 +34,10 @@ func TestMinorUpgrade_ClientsSeeNoError(t *testing.T) {
 		}
 	}
 	install(minors[0])
-	o := rollingOptions(t)
-	o.PostgresBin, o.HAProxy, o.Poolers = bin, true, 1
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{
+		PostgresBin: bin, HAProxy: true, Poolers: 1,
+		Parameters: map[string]any{"max_connections": 100, "max_locks_per_transaction": 64},
+	})
 	s.must(s.StartPoolers(s.ctx, "--set", "ignore_startup_parameters=log_min_messages")) // the writer sends this
 	w := s.startWriter(cluster.WriterOptions{
 		DSN:            s.Poolers[0].DSN() + " default_query_exec_mode=exec", // the pooler has no prepared statements

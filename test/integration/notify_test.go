@@ -135,7 +135,9 @@ func (r *receivers) waitMessage(text, alertText string, alerts int) {
 func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
-		TTL: 8 * time.Second, Idle: true, Volumes: map[string]int64{"a": 512 << 20, "b": 512 << 20, "c": 512 << 20},
+		// A member counts as lost when its lease expires. The outage of the store must leave no primary.
+		TTL: 8 * time.Second, NoFailsafe: true,
+		Idle: true, Volumes: map[string]int64{"a": 512 << 20, "b": 512 << 20, "c": 512 << 20},
 		Env: func(string) []string { return []string{"PGHA_NOTIFY_NTFY_TOKEN=" + ntfyToken} },
 	})
 	r := startReceivers(s)
@@ -144,7 +146,7 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 		"webhook":      map[string]any{"url": r.webhook.URL, "token_file": r.file("token", webhookToken+"\n")},
 		"alertmanager": map[string]any{"url": "http://" + r.alertmanager},
 	}
-	s.Options.Config = func(_ string, c map[string]any) { c["pgha"] = map[string]any{"notify": settings} }
+	s.Options.Config = func(_ string, c map[string]any) { cluster.Section(c, "pgha")["notify"] = settings }
 	a, c := s.Member("a"), s.Member("c")
 	for _, m := range s.Members {
 		s.must(m.WriteConfig())
@@ -168,7 +170,6 @@ func TestNotifications_ReachRealTargetsOnce(t *testing.T) {
 	s.must(a.PowerOn(s.ctx))
 	r.waitMessage("member a is back", "member a is lost", 0)
 
-	s.disableFailsafe()
 	_, err = s.Etcd.KillMajority(s.ctx)
 	s.must(err)
 	r.waitMessage("no primary", "no primary", 1)

@@ -49,10 +49,16 @@ func supportsQuorum(t *testing.T) bool {
 
 // patroniOptions adapts o for a cluster that Patroni starts.
 func patroniOptions(o cluster.Options) cluster.Options {
-	o.HAProxy, o.AsPostgres, o.Idle = true, true, true
+	o.PatroniConfig = true
+	o.HAProxy = true
+	o.AsPostgres = true
+	o.Idle = true
 	// Patroni queries PostgreSQL for each check, so it keeps its usual timeout.
 	o.ProxyChecks = "timeout check 5s\n    default-server inter 500ms rise 1 fall 2"
-	o.TTL, o.LoopWait, o.RetryTimeout = 20*time.Second, 2*time.Second, 3*time.Second
+	// The tests wait for leases and for Patroni's next loop. It accepts no shorter ttl or retry_timeout.
+	o.TTL = 20 * time.Second
+	o.LoopWait = 2 * time.Second
+	o.RetryTimeout = 3 * time.Second
 	return o
 }
 

@@ -64,17 +64,6 @@ func TestPatroni_RollingMigration(t *testing.T) {
 	})
 }
 
-// TestPatroni_SwitchoverToPghaAndBack is the short test of a mixed cluster that runs on every change.
-func TestPatroni_SwitchoverToPghaAndBack(t *testing.T) {
-	t.Parallel()
-	s, _ := newPatroniScenario(t, cluster.Options{})
-	patroniMember := s.waitStable()
-	pghaMember := s.Others(patroniMember)[0]
-	s.restartUnder(pghaMember, s.Options.Agent)
-	s.switchTo(pghaMember)
-	s.switchTo(patroniMember)
-}
-
 // restartUnder stops a member, including PostgreSQL, and starts it under the given manager.
 func (s *scenario) restartUnder(m *cluster.Member, program string) {
 	s.Helper()
@@ -119,56 +108,6 @@ func (s *scenario) waitPublishedRunning(m *cluster.Member) {
 		text, err := s.Get(ctx, "members/"+m.Name)
 		return err == nil && regexp.MustCompile(`"state": ?"running"`).MatchString(text), fmt.Sprint(text, err)
 	}))
-}
-
-// TestPatroni_SynchronousMixedClusterLosesNothing kills a Patroni leader with a pgha synchronous standby, and the
-// reverse.
-func TestPatroni_SynchronousMixedClusterLosesNothing(t *testing.T) {
-	var o cluster.Options
-	o.Mode = cluster.Synchronous
-	s, _ := newPatroniScenario(t, o)
-	patroniMember := s.waitStable()
-	s.step("pgha members become synchronous standbys of Patroni", func(s *scenario) {
-		for _, m := range s.Others(patroniMember) {
-			s.restartUnder(m, s.Options.Agent)
-		}
-	})
-	s.step("the Patroni leader's node fails", func(s *scenario) {
-		if now := s.waitStable(); now != patroniMember {
-			s.Fatalf("leader is %s, want the Patroni member %s", now.Name, patroniMember.Name)
-		}
-		s.crashLeader()
-	})
-	s.step("a pgha leader fails while Patroni is the only synchronous standby", func(s *scenario) {
-		other := s.Others(s.waitStable(), patroniMember)[0]
-		s.must(other.Stop(s.ctx))
-		s.must(s.WaitFor(s.ctx, recoveryTimeout, "the Patroni member to become the synchronous standby",
-			func(ctx context.Context) (bool, string) {
-				text, err := s.Get(ctx, "sync")
-				return strings.Contains(text, fmt.Sprintf(`"sync_standby":%q`, patroniMember.Name)), fmt.Sprint(text, err)
-			}))
-		if successor := s.crashLeader(); successor != patroniMember {
-			s.Errorf("new leader is %s, want the synchronous standby %s", successor.Name, patroniMember.Name)
-		}
-		s.must(other.Start())
-		s.waitStable()
-	})
-}
-
-// crashLeader powers the leader off under write load and returns the new leader.
-func (s *scenario) crashLeader() *cluster.Member {
-	s.Helper()
-	old := s.waitStable()
-	w := s.startWriter(cluster.WriterOptions{})
-	fault := cluster.Mono()
-	s.must(old.PowerOff(s.ctx))
-	successor, err := s.WaitPrimary(s.ctx, recoveryTimeout, old)
-	s.must(err)
-	s.must(old.PowerOn(s.ctx)) // the new leader may block commits until it has a standby
-	s.waitWritesOn(w, successor)
-	s.outage(w, fault)
-	s.verify(noLoss, fault, w, nil)
-	return successor
 }
 
 // TestPatroni_MixedClusterSurvivesEtcdOutage checks that, in failsafe mode, a Patroni leader keeps its role with

@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"go.yaml.in/yaml/v3"
 
@@ -62,6 +63,8 @@ func (b backRest) file(scope, member string) string {
 // with initdb instead of being restored.
 func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 	return cluster.Options{
+		// The test waits for the leases of lost hosts, and observes failed bootstraps for longer.
+		TTL:   5 * time.Second,
 		Scope: scope, Env: func(member string) []string { return []string{"PGBACKREST_CONFIG=" + b.file(scope, member)} },
 		Config: func(member string, file map[string]any) {
 			pg := file["postgresql"].(map[string]any)
@@ -87,7 +90,6 @@ func (b backRest) options(t *testing.T, scope, point string) cluster.Options {
 				delete(example["bootstrap"].(map[string]any), "method")
 			}
 			mergeInto(file, example)
-			pg["pg_hba"] = append([]any{"local all postgres peer"}, pg["pg_hba"].([]any)...)
 		},
 	}
 }
@@ -119,8 +121,8 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	b.run(s, s.waitStable(), "backup")
 	s.step("create a replica from the backup", func(s *scenario) {
 		s.sql(s.waitStable(), "CREATE TABLE rows AS SELECT 'than the backup' AS line")
-		m := s.wipe(s.standby())
-		s.must(m.Start())
+		m := s.wipeStandby()
+		s.must(m.PowerOn(s.ctx))
 		s.waitStable()
 		b.checkRestored(s, m, `"in_place": false`)
 	})
@@ -151,6 +153,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 			}))
 		}
 		s.MarkLogs()
+		s.must(s.Etcd.Restore(s.ctx))
 		s.must(s.StartAll())
 		p = s.waitStable()
 		b.checkRestored(s, p, `"in_place": false`)
@@ -166,7 +169,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	}
 
 	o := b.options(t, "restored", point)
-	o.Names, o.Idle = []string{"d", "e"}, true
+	o.Names, o.Idle = []string{"d", "e"}, true // each member in turn must fail to bootstrap
 	restored := newScenario(t, o)
 	restored.checkBootstrapFails("bootstrap.nowhere.command is not set", func(first map[string]any) { first["method"] = "nowhere" })
 	restored.checkBootstrapFails("exit status 37", func(first map[string]any) {
@@ -217,6 +220,6 @@ func (s *scenario) checkBootstrapFails(want string, change func(first map[string
 		return err == nil && system == "", fmt.Sprint(system, err)
 	}))
 	for _, m := range s.Members {
-		s.must(m.PowerOff(s.ctx))
+		s.must(m.Stop(s.ctx))
 	}
 }

@@ -45,7 +45,7 @@ func (s *scenario) longestPause(action func() (writesOn *cluster.Member)) time.D
 func TestBench_RestoreOutage(t *testing.T) {
 	for _, mode := range []cluster.Mode{cluster.Asynchronous, cluster.Quorum} {
 		t.Run(string(mode), func(t *testing.T) {
-			s := newRestoreScenario(t, cluster.Options{TTL: 10 * time.Second, LoopWait: 3 * time.Second}, mode)
+			s := newRestoreScenario(t, cluster.Options{Mode: mode})
 			var switchover, preparing, accept []time.Duration
 			for range benchSetting("PGHA_BENCH_RUNS", 5) {
 				old := s.waitStable()
@@ -77,7 +77,7 @@ func TestBench_RestoreOutage(t *testing.T) {
 // Both sides restore by delta over a stopped copy of the current data, start PostgreSQL, and replay to the same target.
 func TestBench_RestoreDuration(t *testing.T) {
 	megabytes := benchSetting("PGHA_BENCH_MB", 2048)
-	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 30 * time.Second}, cluster.Asynchronous)
+	s := newRestoreScenario(t, cluster.Options{Names: oneStandby()})
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
 	conn, err := s.Connect(s.ctx, primary.DSN(), nil) // s.sql allows a statement only a few seconds

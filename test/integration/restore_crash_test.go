@@ -10,7 +10,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres/pgtest"
@@ -85,8 +84,9 @@ func (s *scenario) acceptInBackground(survivor *cluster.Member) (wait func() err
 
 func TestBackup_RestoreSurvivesKillAtEachStep(t *testing.T) {
 	t.Parallel()
-	g, o := newGates(t, cluster.Options{TTL: 10 * time.Second})
-	s := newRestoreScenario(t, o, cluster.Asynchronous)
+	// The store must stay available while two hosts are down.
+	g, o := newGates(t, cluster.Options{Etcd: cluster.EtcdExternal, TTL: expiringTTL})
+	s := newRestoreScenario(t, o)
 	primary := s.waitStable()
 	member, other := s.Others(primary)[0], s.Others(primary)[1]
 	s.sql(primary, "INSERT INTO orders VALUES (1)")

@@ -18,9 +18,8 @@ import (
 )
 
 // newRestoreScenario starts a cluster with the table orders, and waits for its first backup.
-func newRestoreScenario(t *testing.T, o cluster.Options, mode cluster.Mode) *backupScenario {
+func newRestoreScenario(t *testing.T, o cluster.Options) *backupScenario {
 	t.Helper()
-	o.Mode = mode
 	s := newBackupScenario(t, o, nil)
 	s.waitRestorable()
 	s.sql(s.waitStable(), "CREATE TABLE orders (id int PRIMARY KEY)")

@@ -21,7 +21,7 @@ import (
 
 func TestBackup_RestoreToEachTarget(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{TTL: 20 * time.Second}, cluster.Quorum)
+	s := newRestoreScenario(t, cluster.Options{})
 	primary := s.waitStable()
 	s.sql(primary, "INSERT INTO orders VALUES (1)")
 	s.sql(primary, "SELECT pg_create_restore_point('after one')::text")
@@ -62,9 +62,7 @@ func TestBackup_RestoreToEachTarget(t *testing.T) {
 // Each mistake is the first transaction after the target, so PostgreSQL alone would replay all of it but the commit.
 func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: 20 * time.Second, Parameters: map[string]any{"allow_in_place_tablespaces": "on"},
-	}, cluster.Asynchronous)
+	s := newRestoreScenario(t, cluster.Options{Parameters: map[string]any{"allow_in_place_tablespaces": "on"}})
 	primary := s.waitStable()
 	const table = "CREATE TABLE %s AS SELECT generate_series(1, 3) AS id"
 	type mistake struct{ prepare, statement, database, query, before string }
@@ -76,7 +74,7 @@ func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
 		{prepare: "CREATE SCHEMA s; " + fmt.Sprintf(table, "s.e"), statement: "DROP SCHEMA s CASCADE", query: "SELECT sum(id) FROM s.e"},
 		{prepare: "CREATE DATABASE shop", statement: "DROP DATABASE shop", database: "shop", query: "SELECT 6"},
 		{
-			// A location in the data directory lets both members on this host have the tablespace.
+			// A location in the data directory lets all members on this host have the tablespace.
 			prepare: "CREATE TABLESPACE spare LOCATION ''", statement: "DROP TABLESPACE spare",
 			query: "SELECT 6 FROM pg_tablespace, pg_ls_dir('pg_tblspc/' || oid) WHERE spcname = 'spare'",
 		},
@@ -100,7 +98,7 @@ func TestBackup_RestoreUndoesEachMistake(t *testing.T) {
 
 func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{TTL: 20 * time.Second}, cluster.Quorum)
+	s := newRestoreScenario(t, cluster.Options{})
 	primary := s.waitStable()
 	s.sql(primary, "INSERT INTO orders VALUES (1)")
 	first := s.serverTime(primary)
@@ -146,7 +144,8 @@ func TestBackup_RestoreAcceptedTwiceAndUndone(t *testing.T) {
 
 func TestBackup_RestoredMemberIsNeverElected(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}}, cluster.Asynchronous)
+	// The restored member must be the only candidate, with a working store, for twice the TTL.
+	s := newRestoreScenario(t, cluster.Options{Names: oneStandby(), Etcd: cluster.EtcdExternal, TTL: 5 * time.Second})
 	primary := s.waitStable()
 	s.sql(primary, "INSERT INTO orders VALUES (1)")
 	target := s.serverTime(primary)
@@ -184,7 +183,7 @@ func TestBackup_RestoredMemberIsNeverElected(t *testing.T) {
 
 func TestBackup_RestoreInPlace(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{Names: []string{"a"}, TTL: 20 * time.Second}, cluster.Asynchronous)
+	s := newRestoreScenario(t, cluster.Options{Names: onlyPrimary(), TTL: expiringTTL})
 	only := s.waitStable()
 	s.sql(only, "INSERT INTO orders VALUES (1)")
 	target := s.serverTime(only)
@@ -218,8 +217,8 @@ func TestBackup_RestoreEndsInIncompleteRecord(t *testing.T) {
 	for name, size := range map[string]int{"small": 64 << 10, "larger than a segment": 2 * walSegmentSize} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			o := cluster.Options{Names: []string{"a"}, TTL: 20 * time.Second, Parameters: neverIdleRecovery()}
-			s := newRestoreScenario(t, o, cluster.Asynchronous)
+			o := cluster.Options{Names: onlyPrimary(), TTL: expiringTTL, Parameters: neverIdleRecovery()}
+			s := newRestoreScenario(t, o)
 			only := s.waitStable()
 			s.archiveNow(only)
 			const emit = "SELECT pg_logical_emit_message(true, 'cut', repeat('x', %d))"
@@ -254,7 +253,7 @@ func (s *scenario) restoreEmptyMember() {
 
 func TestBackup_RestoreDeclaredOncePerID(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 20 * time.Second}, cluster.Asynchronous)
+	s := newRestoreScenario(t, cluster.Options{})
 	declare := func(id, at string) {
 		s.patchDynamicConfig(map[string]any{"pgha": map[string]any{"restore": map[string]any{"id": id, "to_time": at}}})
 	}
@@ -299,7 +298,7 @@ func (s *scenario) patchDynamicConfig(body any) {
 
 func TestBackup_RestoreRejectsBadTargets(t *testing.T) {
 	t.Parallel()
-	s := newRestoreScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 20 * time.Second}, cluster.Asynchronous)
+	s := newRestoreScenario(t, cluster.Options{Names: oneStandby()})
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
 	link, elsewhere := filepath.Join(standby.DataDir(), "pg_wal"), filepath.Join(standby.Volume(), "wal")

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -140,9 +141,11 @@ func (s *scenario) startUnder(m *cluster.Member, program string) {
 func TestStores_NeverStartEmpty(t *testing.T) {
 	t.Parallel()
 	onOtherStores(t, func(t *testing.T, kind cluster.EtcdKind) {
-		s := newScenario(t, cluster.Options{Etcd: kind, Names: []string{"a", "b"}, Config: func(_ string, config map[string]any) {
-			config["pgha"] = map[string]any{"bootstrap_members": 2}
-		}})
+		s := newScenario(t, cluster.Options{
+			Etcd: kind, Names: []string{"a", "b"},
+			TTL:    5 * time.Second, // the empty member is observed for that long
+			Config: func(_ string, config map[string]any) { cluster.Section(config, "pgha")["bootstrap_members"] = 2 },
+		})
 		primary := s.waitStable()
 		empty := s.Others(primary)[0]
 		s.execOn(primary, "CREATE TABLE precious AS SELECT 1 AS id")

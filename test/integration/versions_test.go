@@ -157,9 +157,9 @@ func TestVersions_Subscriber(t *testing.T) {
 func TestVersions_Declaration(t *testing.T) {
 	eachVersion(t, func(t *testing.T, bin string) {
 		s := newScenario(t, cluster.Options{
-			PostgresBin: bin, Names: []string{"a"}, TTL: longTTL,
+			PostgresBin: bin, Names: onlyPrimary(),
 			Config: func(_ string, file map[string]any) {
-				file["pgha"] = map[string]any{"poolers": map[string]any{"user": "bouncer"}}
+				cluster.Section(file, "pgha", "poolers")["user"] = "bouncer"
 			},
 		})
 		s.applyConverges()
@@ -215,7 +215,9 @@ func eachVersion(t *testing.T, run func(t *testing.T, bin string)) {
 func runLifecycle(t *testing.T, bin, agent string) {
 	t.Helper()
 	s := newScenario(t, cluster.Options{
-		PostgresBin: bin, Agent: agent, HAProxy: true, Network: cluster.Namespaces, TTL: 8 * time.Second,
+		PostgresBin: bin, Agent: agent, HAProxy: true, Network: cluster.Namespaces,
+		// Only an asynchronous primary diverges with acknowledged rows, and its successor waits for the lease.
+		Mode: cluster.Asynchronous, TTL: 8 * time.Second,
 		Parameters: map[string]any{"autovacuum": "off"}, // so that only the clients commit transactions
 	})
 	for _, m := range s.Members {
@@ -228,7 +230,7 @@ func runLifecycle(t *testing.T, bin, agent string) {
 		checkHosts := s.markHostsFiles()
 		l := s.diverge()
 		s.checkControl(l.old, bin, wal.InProduction)
-		s.must(l.old.Start())
+		s.must(l.old.PowerOn(s.ctx))
 		s.waitStable()
 		s.checkRejoined(l)
 		checkHosts(l.old)

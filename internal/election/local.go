@@ -285,17 +285,33 @@ func (l *Local) streams() int {
 // Differs reports whether the two observations could lead to different decisions. It ignores WAL positions, which
 // change constantly and are read by the periodic decision.
 func (l *Local) Differs(b *Local) bool {
+	return !l.sameData(b) || !l.sameServer(b) || !l.sameReplication(b) || !l.sameSync(b)
+}
+
+func (l *Local) sameData(b *Local) bool {
+	identity := l.Data == b.Data && l.SystemID == b.SystemID && l.DataID == b.DataID
+	upgrade := l.Upgrade == b.Upgrade && l.Reuse == b.Reuse && l.Outdated == b.Outdated && l.Kept == b.Kept
+	return identity && upgrade && l.Restore == b.Restore && l.Signal == b.Signal
+}
+
+func (l *Local) sameServer(b *Local) bool {
+	state := l.Server == b.Server && l.Role == b.Role && l.PendingRestart == b.PendingRestart
+	position := l.Timeline == b.Timeline && (l.LSN == 0) == (b.LSN == 0)
+	return state && position && l.PromotedCheckpoint == b.PromotedCheckpoint
+}
+
+func (l *Local) sameReplication(b *Local) bool {
+	receiver := l.Streaming == b.Streaming && l.Freeze == b.Freeze
+	senders := len(l.Walsenders) == len(b.Walsenders) && l.streams() == b.streams()
+	slots := slices.EqualFunc(l.Slots, b.Slots, func(x, y Slot) bool { return x.Name == y.Name })
+	return receiver && senders && slots && slices.Equal(l.AmbiguousNames, b.AmbiguousNames)
+}
+
+func (l *Local) sameSync(b *Local) bool {
 	s, t := &l.Sync, &b.Sync
-	return l.Data != b.Data || l.Server != b.Server || l.Role != b.Role || l.Timeline != b.Timeline ||
-		l.Streaming != b.Streaming || l.SystemID != b.SystemID || l.PendingRestart != b.PendingRestart ||
-		l.PromotedCheckpoint != b.PromotedCheckpoint || l.Signal != b.Signal || l.DataID != b.DataID ||
-		l.Freeze != b.Freeze || l.Restore != b.Restore || l.Upgrade != b.Upgrade || l.Outdated != b.Outdated || l.Kept != b.Kept ||
-		(l.LSN == 0) != (b.LSN == 0) || !slices.EqualFunc(l.Slots, b.Slots,
-		func(x, y Slot) bool { return x.Name == y.Name }) || !slices.Equal(l.AmbiguousNames, b.AmbiguousNames) ||
-		len(l.Walsenders) != len(b.Walsenders) || l.streams() != b.streams() || l.Reuse != b.Reuse ||
-		s.Known != t.Known || s.Applied != t.Applied || s.Foreign != t.Foreign || s.Barrier != t.Barrier ||
-		!s.Setting.Equal(t.Setting) ||
-		l.confirmed(s.Barrier) != b.confirmed(t.Barrier)
+	setting := s.Known == t.Known && s.Foreign == t.Foreign && s.Setting.Equal(t.Setting)
+	proof := s.Applied == t.Applied && s.Barrier == t.Barrier && l.confirmed(s.Barrier) == b.confirmed(t.Barrier)
+	return setting && proof
 }
 
 // down reports whether no server process is left.

@@ -138,7 +138,9 @@ func assemble(ctx context.Context, o Options) *Agent {
 		Tracker: a.Tracker, Client: o.Peers, Heartbeat: peer.NewLeaderHeartbeat(o.Peers, o.Config.Name),
 		Scope: o.Config.Scope,
 		View:  a.view, FailsafeCall: a.failsafeCall,
-		Promised: func(responses []client.FailsafeResult) { recordMemberPositions(&a.facts, responses) },
+		Promised: func(responses []client.FailsafeResult) {
+			a.facts.With(func(f *server.Facts) { recordMemberPositions(f, responses) })
+		},
 		ShutDown: func() { a.scripts.Notify(a.scripts.ShutDown()...) },
 	}
 	a.server = server.New(server.Options{
@@ -160,7 +162,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	reporter := &reporter{
 		Tracker: a.Tracker, scripts: a.scripts, progress: a.progress, outcomes: &a.outcomes, publish: a.publish,
 	}
-	a.m = member.New(member.Options{
+	a.m = a.facts.NewMember(member.Options{
 		Name: o.Config.Name, Incarnation: o.Incarnation, Runtime: a.runtime, Store: store{o.Store}, Server: a.server,
 		Peers: a.peers, Restorer: o.Restorer, Upgrader: o.Upgrader,
 		Reporter: reporter, Hooks: a, Log: o.Log, RenewalOffset: renewalOffset(o.Config), Extended: a.signalChange,
@@ -174,7 +176,7 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.peers.UnresponsiveLeader, a.peers.Heartbeat.OnResponse = a.m.UnresponsiveLeader, a.m.RecordHeartbeat
 	a.m.Fencer.Lacks = fencerRequirements(o.Config)
 	a.m.Fencer.Watchdog = func(ttl time.Duration) fencer.Watchdog { return watchdogOf(o.Config.Watchdog, ttl) }
-	a.facts.Facts, a.facts.Clock = &a.m.Facts, o.Clock
+	a.facts.Clock = o.Clock
 	a.tasks = task.Runner{Runtime: a.runtime, Tracker: a.Tracker, Steps: a.m, Tasks: a.allTasks()}
 	return a
 }
@@ -298,7 +300,7 @@ func (a *Agent) reconcile(v *election.View) {
 // publishStopped publishes the stopped state. The member key remains until its lease expires (row H-233).
 func (a *Agent) publishStopped(ctx context.Context, v *election.View) {
 	storeDown := false
-	a.facts.With(func(f *server.Facts) { storeDown = f.StoreErr != "" })
+	a.facts.With(func(f *server.Facts) { storeDown = f.StoreErr() != "" })
 	if v.Lease == 0 || storeDown {
 		return
 	}

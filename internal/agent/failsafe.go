@@ -37,10 +37,8 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 }
 
 // recordMemberPositions records the WAL positions in failsafe responses, because the member keys are not updated while
-// the store is unreachable.
+// the store is unreachable. The caller must hold the lock.
 func recordMemberPositions(f *server.Facts, responses []client.FailsafeResult) {
-	f.Lock()
-	defer f.Unlock()
 	members := slices.Clone(f.Known.Cluster.Members) // earlier views still refer to the old slice
 	for i := range members {
 		for _, got := range responses {

@@ -21,7 +21,9 @@ type heartbeatLog struct {
 func (a *Agent) logHeartbeat(v *election.View, p *election.Plan) {
 	enabled, deduplicate, storeDown := false, false, false
 	a.facts.With(func(f *server.Facts) {
-		enabled, deduplicate, storeDown = f.Config.Pgha.HeartbeatLog, f.Config.Log.DeduplicateHeartbeatLogs, f.StoreErr != ""
+		enabled = f.Config.Pgha.HeartbeatLog
+		deduplicate = f.Config.Log.DeduplicateHeartbeatLogs
+		storeDown = f.StoreErr() != ""
 	})
 	line, steady := heartbeatMessage(v, p, storeDown)
 	last := &a.heartbeatLog

@@ -43,7 +43,7 @@ func (a *Agent) exportedProblems() []problem.Problem {
 	}
 	var snapshot dcs.Snapshot
 	current := false
-	a.facts.With(func(f *server.Facts) { snapshot, current = f.Snapshot, f.Known.Seen && f.StoreErr == "" })
+	a.facts.With(func(f *server.Facts) { snapshot, current = f.Snapshot, f.Known.Seen && f.StoreErr() == "" })
 	if !current {
 		return reported
 	}

@@ -25,8 +25,9 @@ func (a *Agent) currentProblems(last election.Plan) []problem.Problem {
 	out = append(out, a.stalled()...)
 	starved := false
 	a.facts.With(func(f *server.Facts) {
-		if f.StoreErr != "" {
-			out = append(out, problem.New(problem.EtcdUnreachable, "could not reach the consensus store: %s", f.StoreErr).
+		if f.StoreErr() != "" {
+			out = append(out, problem.New(problem.EtcdUnreachable,
+				"could not reach the consensus store: %s", f.StoreErr()).
 				WithRemedy("check the store's health and this host's connection to it"))
 		}
 		standby := f.Responding && f.Local.Role == election.RoleStandby

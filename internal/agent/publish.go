@@ -321,7 +321,7 @@ func (a *Agent) reportConfig(c *config.Config) {
 
 // frozenState returns the freeze state to publish, or nil if the standby is not frozen.
 func frozenState(f *server.Facts) *restapi.Frozen {
-	z := f.Freeze
+	z := f.Freeze()
 	if !z.Recorded {
 		return nil
 	}

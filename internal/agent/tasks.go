@@ -44,7 +44,7 @@ func (a *Agent) etcdLeaderCheck() func(*election.View) task.Work {
 	var next election.Instant
 	return func(v *election.View) task.Work {
 		current := leaders{epoch: v.Store.Cluster.LeaderEpoch.Epoch}
-		a.m.With(func() { current.raftTerm = a.m.Lease.Term })
+		current.raftTerm = a.m.RaftTerm()
 		if current == checked && v.Now < next {
 			return nil
 		}

@@ -16,10 +16,14 @@ import (
 func TestAcquire_Outcomes(t *testing.T) {
 	const failoverTimeout = time.Second
 	acquire := func(ctx context.Context, m *Member) error {
-		return m.acquire(ctx, m.now(), election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
+		return m.leaderKey.acquire(ctx, m.now(), election.AcquireLeader{
+			LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"},
+		})
 	}
 	takeOver := func(ctx context.Context, m *Member) error {
-		return m.takeOver(ctx, m.now(), election.QuorumFailover{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}, Over: m.Known.Cluster.Leader.ModRevision})
+		return m.leaderKey.takeOver(ctx, m.now(), election.QuorumFailover{
+			LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}, Over: m.facts.Known.Cluster.Leader.ModRevision,
+		})
 	}
 	for name, c := range map[string]struct {
 		win         func(context.Context, *Member) error
@@ -36,27 +40,31 @@ func TestAcquire_Outcomes(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Policy.Sync.FailoverTimeout = failoverTimeout
+			m.facts.Policy.Sync.FailoverTimeout = failoverTimeout
 			if c.hidden != 0 {
 				write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))
 			}
-			m.round(t.Context())
+			m.lease.round(t.Context())
 			m.faults(c.faults)
 			err := c.win(t.Context(), m)
 			m.faults(memory.Faults{})
-			if m.Leadership.Held() != c.held || (err == nil) != c.held || m.Race.Open() == c.faults.Partition {
-				t.Errorf("%s: leader lease %+v, open: %t, %v", name, m.Leadership, m.Race.Open(), err)
+			if m.facts.Leadership.Held() != c.held || (err == nil) != c.held ||
+				m.leaderKey.race.Open() == c.faults.Partition {
+				t.Errorf("%s: leader lease %+v, open: %t, %v", name, m.facts.Leadership, m.leaderKey.race.Open(), err)
 			}
 			if key := m.see(t).Leader; key.Name == "a" && !c.held {
-				if err := m.adopt(t.Context(), key.ModRevision); err != nil {
+				if err := m.leaderKey.adopt(t.Context(), key.ModRevision); err != nil {
 					t.Errorf("%s: not adopted: %v", name, err)
 				}
 			}
-			leadership := m.Leader()
-			if leadership.Held() != c.found || c.found && (leadership.Revision != m.Known.Cluster.Leader.ModRevision || p.armed[len(p.armed)-1].LeaderRevision != leadership.Revision) {
-				t.Errorf("%s: leader lease %+v, key %+v, armed %+v", name, leadership, m.Known.Cluster.Leader, p.armed)
+			leadership := m.facts.Leader()
+			if leadership.Held() != c.found || c.found &&
+				(leadership.Revision != m.facts.Known.Cluster.Leader.ModRevision ||
+					p.armed[len(p.armed)-1].LeaderRevision != leadership.Revision) {
+				t.Errorf("%s: leader lease %+v, key %+v, armed %+v", name, leadership, m.facts.Known.Cluster.Leader,
+					p.armed)
 			}
-			if hidden := max(0, m.Sync.ServeFrom-m.rt.Now()); hidden != c.hidden {
+			if hidden := max(0, m.facts.sync.ServeFrom-m.rt.Now()); hidden != c.hidden {
 				t.Errorf("%s: hidden for %s, want %s", name, hidden, c.hidden)
 			}
 		})
@@ -72,20 +80,22 @@ func TestPromote_Preparation(t *testing.T) {
 		fails  bool
 	}{
 		"asynchronous":                {did: "reserve promote"},
-		"synchronous":                 {before: func(m *Member, _ *machine) { m.Policy.Sync.Mode = election.SyncOn }, did: "load reserve promote"},
-		"the setting fails":           {before: func(m *Member, p *machine) { m.Policy.Sync.Mode, p.fails["load"] = election.SyncOn, errBroken }, did: "load", fails: true},
-		"the timeline is in use":      {before: func(m *Member, _ *machine) { m.Local.Timeline = 5 }, fails: true},
-		"the key is being released":   {before: func(m *Member, _ *machine) { m.Release(m.Leadership.Revision) }, fails: true},
+		"synchronous":                 {before: func(m *Member, _ *machine) { m.facts.Policy.Sync.Mode = election.SyncOn }, did: "load reserve promote"},
+		"the setting fails":           {before: func(m *Member, p *machine) { m.facts.Policy.Sync.Mode, p.fails["load"] = election.SyncOn, errBroken }, did: "load", fails: true},
+		"the timeline is in use":      {before: func(m *Member, _ *machine) { m.facts.Local.Timeline = 5 }, fails: true},
+		"the key is being released":   {before: func(m *Member, _ *machine) { m.facts.Release(m.facts.Leadership.Revision) }, fails: true},
 		"the fencer does not respond": {before: func(_ *Member, p *machine) { p.mute = true }, fails: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			lead(t, m, "a")
-			m.Known.Revision, m.Known.Cluster.LeaderEpoch.NextTimeline, m.Local.Timeline = m.Leadership.Revision, 5, 3
+			m.facts.Known.Revision = m.facts.Leadership.Revision
+			m.facts.Known.Cluster.LeaderEpoch.NextTimeline = 5
+			m.facts.Local.Timeline = 3
 			if c.before != nil {
 				c.before(m, p)
 			}
-			if err := m.promote(t.Context(), m.now(), election.Promote{}); (err != nil) != c.fails || p.calls() != c.did {
+			if err := m.starter.promote(t.Context(), m.now(), election.Promote{}); (err != nil) != c.fails || p.calls() != c.did {
 				t.Errorf("%s: did %q, want %q; %v", name, p.calls(), c.did, err)
 			}
 		})

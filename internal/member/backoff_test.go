@@ -61,7 +61,7 @@ func TestExecute_WritesBackOffWhileTheWatchLags(t *testing.T) {
 					store.Store, m.store, m.server = m.store, store, withHistory{m.server}
 					v := m.now()
 					for m.rt.Now() < v.Now+span {
-						m.Execute(v, &election.Plan{Actions: []election.Action{act}})
+						m.executor.Execute(v, &election.Plan{Actions: []election.Action{act}})
 						synctest.Wait()
 						if store.count.Load() == 0 {
 							t.Fatal("the first attempt was delayed")
@@ -83,7 +83,7 @@ func TestUndoBootstrap_BacksOff(t *testing.T) {
 		p.down()
 		store := &fixedOutcome{Store: m.store, err: dcs.ErrUnavailable}
 		m.store = store
-		m.undoBootstrap(t.Context(), 1)
+		m.bootstrapper.undoBootstrap(t.Context(), 1)
 		if n := store.count.Load(); n < 2 || n > maxAttempts(killTimeout) {
 			t.Errorf("%d attempts in %s, want 2 to %d", n, killTimeout, maxAttempts(killTimeout))
 		}

@@ -26,14 +26,14 @@ func TestBootstrap_Outcomes(t *testing.T) {
 			faults: memory.Faults{Writes: memory.UnknownDone}, did: "init start populate clean", system: systemID, failed: true,
 		},
 		"the publication is lost":                 {faults: memory.Faults{Writes: memory.UnknownNotDone}, did: "init start populate clean", failed: true},
-		"a previous agent process made the claim": {before: func(m *Member) { m.Leadership, m.Claim = election.LeaderLease{}, false }, failed: true},
+		"a previous agent process made the claim": {before: func(m *Member) { m.facts.Leadership, m.facts.Claim = election.LeaderLease{}, false }, failed: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			p.down()
-			m.round(t.Context())
-			if err := m.claimBootstrap(t.Context(), false, election.Initialize{}); err != nil || !m.Claim {
-				t.Fatalf("claim: %t, %v", m.Claim, err)
+			m.lease.round(t.Context())
+			if err := m.bootstrapper.claimBootstrap(t.Context(), false, election.Initialize{}); err != nil || !m.facts.Claim {
+				t.Fatalf("claim: %t, %v", m.facts.Claim, err)
 			}
 			m.see(t)
 			if c.before != nil {
@@ -42,14 +42,15 @@ func TestBootstrap_Outcomes(t *testing.T) {
 			p.fails[c.fails] = errBroken
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
-			err := m.bootstrap(t.Context(), m.now(), election.Bootstrap{})
+			err := m.bootstrapper.bootstrap(t.Context(), m.now(), election.Bootstrap{})
 			time.Sleep(time.Second)
 			now := m.see(t)
 			if (err != nil) != c.failed || p.calls() != c.did || now.Initialize.SystemID != c.system || (now.Initialize.ModRevision != 0) != (c.system != "") {
 				t.Errorf("%s: %v; did %q, published %+v", name, err, p.calls(), now.Initialize)
 			}
-			if led := now.Leader.Name == "a"; led != (c.system != "") || m.Leader().Held() != (err == nil) || !m.Fencer.IsDown() {
-				t.Errorf("%s: leader %+v, own lease %+v, down: %t", name, now.Leader, m.Leadership, m.Fencer.IsDown())
+			if led := now.Leader.Name == "a"; led != (c.system != "") || m.facts.Leader().Held() != (err == nil) || !m.Fencer.IsDown() {
+				t.Errorf("%s: leader %+v, own lease %+v, down: %t", name, now.Leader, m.facts.Leadership,
+					m.Fencer.IsDown())
 			}
 		})
 	}

@@ -10,16 +10,20 @@ import (
 
 // NewComparison converts the result of comparing two timeline histories to the form that the rules use.
 func NewComparison(d postgres.Divergence) Comparison {
-	found := Comparison{Why: describeLoss(d), LostBytes: uint64(max(0, d.LostBytes)), Verdict: map[postgres.Verdict]election.Divergence{
-		postgres.VerdictStreamable: election.DivergenceNone, postgres.VerdictNeedsRewind: election.DivergenceRewind,
-		postgres.VerdictNeedsClone: election.DivergenceClone, postgres.VerdictDifferentSystem: election.DivergenceOtherSystem,
-	}[d.Verdict]}
+	verdict := map[postgres.Verdict]election.Divergence{
+		postgres.VerdictStreamable:      election.DivergenceNone,
+		postgres.VerdictNeedsRewind:     election.DivergenceRewind,
+		postgres.VerdictNeedsClone:      election.DivergenceClone,
+		postgres.VerdictDifferentSystem: election.DivergenceOtherSystem,
+	}[d.Verdict]
+	found := Comparison{Why: describeLoss(d), LostBytes: uint64(max(0, d.LostBytes)), Verdict: verdict}
 	found.NoCommits = d.LostTransactions == 0 && !d.LostAtLeast
 	if found.Verdict == election.DivergenceNone && d.LocalTimeline == d.SourceTimeline && d.LocalLSN > d.SourceLSN {
 		found.Lacks = uint64(d.LocalLSN - d.SourceLSN)
 	}
 	if d.IncompleteAt != 0 {
-		found.Verdict, found.IncompleteAt = election.DivergenceIncomplete, d.IncompleteAt
+		found.Verdict = election.DivergenceIncomplete
+		found.IncompleteAt = d.IncompleteAt
 	}
 	return found
 }

@@ -12,16 +12,13 @@ import (
 type Hooks interface {
 	// Decided is called when a plan has been made, before it is executed.
 	Decided(v *election.View, p *election.Plan)
-	// AfterActions is called when all actions of the plan have been started. An error stops the member. soon is the longest
-	// time until the next call, or zero for no preference.
+	// AfterActions is called when all actions of the plan have been started. An error stops the member. soon is the
+	// longest time until the next call, or zero for no preference.
 	AfterActions(ctx context.Context, v *election.View, p *election.Plan) (soon time.Duration, err error)
 }
 
 // defaultLoopWait applies when loop_wait is not configured.
 const defaultLoopWait = 3 * time.Second
-
-// Wake triggers a new decision, because a fact may have changed. It does not block.
-func (m *Member) Wake() { m.wakeup.Raise() }
 
 // Decide runs the decision loop. It decides and acts after each Wake and at least every loop_wait, until ctx ends or a
 // hook returns an error.
@@ -30,12 +27,12 @@ func (m *Member) Decide(ctx context.Context) error {
 		v := m.now()
 		p := election.DecideOn(v)
 		m.hooks.Decided(v, &p)
-		m.admitStandbys(v)
-		m.Execute(v, &p)
+		m.syncSet.admitStandbys(v)
+		m.executor.Execute(v, &p)
 		m.reporter.Publish()
-		m.publish(v)
-		m.RunTasks(v)
-		m.preloadSync(v)
+		m.publisher.publish(v)
+		m.executor.RunTasks(v)
+		m.syncSet.preloadSync(v)
 		soon, err := m.hooks.AfterActions(ctx, v, &p)
 		if err != nil {
 			return err
@@ -53,9 +50,11 @@ func (m *Member) untilNext(v *election.View, p *election.Plan, soon time.Duratio
 	if soon > 0 {
 		wake = min(wake, soon)
 	}
-	if leadership, _ := m.LeaderLease(); leadership.Held() { // a renewal since the decision postpones the lease deadlines
+	if leadership, _ := m.LeaderLease(); leadership.Held() {
+		// a renewal since the decision postpones the lease deadlines
 		later := *v
-		later.Now, later.LeaderLease = m.rt.Now(), leadership
+		later.Now = m.rt.Now()
+		later.LeaderLease = leadership
 		v = &later
 	}
 	return election.NextDecision(v, p, wake)

@@ -53,12 +53,13 @@ func TestDecide_Schedule(t *testing.T) {
 		before func(*Member, *decisionLog)
 		want   []time.Duration
 	}{
-		"every loop_wait":                  {func(m *Member, _ *decisionLog) { m.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
-		"without a configuration":          {func(m *Member, _ *decisionLog) { m.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
+		"every loop_wait":                  {func(m *Member, _ *decisionLog) { m.facts.Policy.LoopWait = 2 * s }, []time.Duration{0, 2 * s, 4 * s}},
+		"without a configuration":          {func(m *Member, _ *decisionLog) { m.facts.Policy.LoopWait = 0 }, []time.Duration{0, 3 * s}},
 		"on a wake-up, then aligned again": {func(_ *Member, u *decisionLog) { u.wakeup = s }, []time.Duration{0, s, 3 * s}},
 		"when a hook requests it":          {func(_ *Member, u *decisionLog) { u.soon = 2 * s }, []time.Duration{0, 2 * s, 3 * s}},
 		"when the plan requests it": {
-			func(m *Member, _ *decisionLog) { m.Known.Seen, m.Local = true, election.Local{} }, []time.Duration{0, s, 2 * s, 3 * s, 4 * s},
+			func(m *Member, _ *decisionLog) { m.facts.Known.Seen, m.facts.Local = true, election.Local{} },
+			[]time.Duration{0, s, 2 * s, 3 * s, 4 * s},
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -86,8 +87,8 @@ func TestDecide_HookErrorEndsLoop(t *testing.T) {
 func TestDecide_PublishesAndRunsTasks(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
-		m.round(t.Context())
-		m.Known.Seen, m.Local = true, election.Local{At: m.rt.Now()}
+		m.lease.round(t.Context())
+		m.facts.Known.Seen, m.facts.Local = true, election.Local{At: m.rt.Now()}
 		h.describe = func(bool) string { return "{}" }
 		h.connect(func(st *fencer.State) { st.Policy = fencer.PolicyObserve })
 		_ = decideFor(t, m, &decisionLog{}, time.Second/2)
@@ -101,10 +102,11 @@ func TestDecide_PublishesAndRunsTasks(t *testing.T) {
 func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		write(t, m, dcs.WriteInitialize(m.Leadership.Revision, m.Known.Cluster.Initialize, systemID), dcs.PutConfig([]byte("{}")))
-		m.Policy.LoopWait, m.Local.PromotedCheckpoint = time.Hour, election.Yes
+		write(t, m, dcs.WriteInitialize(m.facts.Leadership.Revision, m.facts.Known.Cluster.Initialize, systemID),
+			dcs.PutConfig([]byte("{}")))
+		m.facts.Policy.LoopWait, m.facts.Local.PromotedCheckpoint = time.Hour, election.Yes
 		h.describe = func(bool) string { return "{}" }
-		left := m.Leadership.DemoteAt(m.MarginOf(m.Leadership)) - m.rt.Now()
+		left := m.facts.Leadership.DemoteAt(m.facts.MarginOf(m.facts.Leadership)) - m.rt.Now()
 		time.AfterFunc(left-time.Millisecond, func() {
 			if m.Fencer.IsDown() {
 				t.Error("the server was stopped too early")
@@ -112,8 +114,8 @@ func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 		})
 		_ = decideFor(t, m, &decisionLog{}, left+5*time.Millisecond)
 		pass(retryPause)
-		if st := h.fence(); h.calls() != "immediate" || m.Leadership.Held() || st.Armed || st.Token.Until <= m.rt.Now() {
-			t.Errorf("did %q, leader lease %+v, fencer %+v at %s", h.calls(), m.Leadership, st, m.rt.Now())
+		if st := h.fence(); h.calls() != "immediate" || m.facts.Leadership.Held() || st.Armed || st.Token.Until <= m.rt.Now() {
+			t.Errorf("did %q, leader lease %+v, fencer %+v at %s", h.calls(), m.facts.Leadership, st, m.rt.Now())
 		}
 	})
 }
@@ -121,13 +123,13 @@ func TestDecide_LeaderWithoutProofStopsBeforeFencerDeadline(t *testing.T) {
 func TestUntilNext_RenewalPostponesDecision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := asPrimary(t)
-		m.Policy.LoopWait = time.Hour
+		m.facts.Policy.LoopWait = time.Hour
 		v := m.now()
 		pass(time.Second)
-		m.round(t.Context())
+		m.lease.round(t.Context())
 		pass(2 * time.Second)
-		want := m.Leadership.DemoteAt(v.Policy.Margin) - m.rt.Now() + time.Millisecond
-		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.LeaderLease == m.Leadership {
+		want := m.facts.Leadership.DemoteAt(v.Policy.Margin) - m.rt.Now() + time.Millisecond
+		if got := m.untilNext(v, &election.Plan{}, 0); got != want || v.LeaderLease == m.facts.Leadership {
 			t.Errorf("the next decision is due in %s, want %s; the view has %+v", got, want, v.LeaderLease)
 		}
 	})

@@ -28,80 +28,121 @@ const (
 	probeTimeout = 2500 * time.Millisecond
 )
 
+// executor passes each action of a plan to the part that performs it.
+type executor struct {
+	*shared
+	steps        *stepRunner
+	storeView    *storeView
+	deadline     *fencerDeadline
+	lease        *leaseKeeper
+	leaderKey    *leaderKeyWriter
+	failsafe     *failsafe
+	observer     *observer
+	jobs         *jobRunner
+	files        *configFiles
+	voter        *voter
+	syncSet      *syncSet
+	stopper      *stopper
+	starter      *starter
+	data         *dataJobs
+	bootstrapper *bootstrapper
+
+	slotsMovedAt election.Instant  // when replication slots were last advanced
+	historyDone  election.Timeline // the timeline for which the published history is as complete as possible
+}
+
 // Execute starts the actions of a plan: short steps run concurrently with the decision loop, and a long action becomes
 // the job. The caller must not modify v afterwards.
-func (m *Member) Execute(v *election.View, p *election.Plan) {
+func (ex *executor) Execute(v *election.View, p *election.Plan) {
 	for _, act := range p.Actions {
 		if election.IsJob(act) {
-			m.startJob(v, act)
-		} else if !m.executeLeadership(v, act) && !m.executeLocal(v, act) {
-			m.plainWrite(v, act)
+			ex.startJob(v, act)
+		} else if !ex.executeLeadership(v, act) && !ex.executeLocal(v, act) {
+			ex.plainWrite(v, act)
 		}
 	}
 }
 
 // executeLeadership starts an action that affects leadership. It returns false for any other action.
-func (m *Member) executeLeadership(v *election.View, act election.Action) bool {
-	s := &m.steps
+func (ex *executor) executeLeadership(v *election.View, act election.Action) bool {
+	s := ex.steps
 	switch act := act.(type) {
 	case election.ForgetLeader:
-		m.Once(&s.forget, FencerTimeout, func(ctx context.Context) error {
-			m.drop(ctx)
+		ex.steps.Once(&s.forget, FencerTimeout, func(ctx context.Context) error {
+			ex.deadline.drop(ctx)
 			return nil
 		})
 	case election.CheckLease:
-		m.Once(&s.checkLease, StoreTimeout, func(ctx context.Context) error { return m.checkLease(ctx, act.Lease) })
+		ex.steps.Once(&s.checkLease, StoreTimeout, func(ctx context.Context) error {
+			return ex.storeView.checkLease(ctx, act.Lease)
+		})
 	case election.ClaimBootstrap:
-		if !m.written(&s.win, "", v.Store.Cluster.Revision) {
-			m.Once(&s.win, initCheckTimeout+StoreTimeout, func(ctx context.Context) error {
-				return m.claimBootstrap(ctx, act.Reclaim, v.Store.Cluster.Initialize)
+		if !ex.steps.written(&s.win, "", v.Store.Cluster.Revision) {
+			ex.steps.Once(&s.win, initCheckTimeout+StoreTimeout, func(ctx context.Context) error {
+				return ex.bootstrapper.claimBootstrap(ctx, act.Reclaim, v.Store.Cluster.Initialize)
 			})
 		}
 	case election.AcquireLeader:
-		m.Once(&s.win, StoreTimeout, func(ctx context.Context) error { return m.acquire(ctx, v, act) })
+		ex.steps.Once(&s.win, StoreTimeout, func(ctx context.Context) error {
+			return ex.leaderKey.acquire(ctx, v, act)
+		})
 	case election.RestoreLeaderKey:
-		m.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error { return m.restoreLeaderKey(ctx, v, act) })
+		ex.steps.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error {
+			return ex.leaderKey.restoreLeaderKey(ctx, v, act)
+		})
 	case election.QuorumFailover:
-		m.Once(&s.win, StoreTimeout, func(ctx context.Context) error { return m.takeOver(ctx, v, act) })
+		ex.steps.Once(&s.win, StoreTimeout, func(ctx context.Context) error {
+			return ex.leaderKey.takeOver(ctx, v, act)
+		})
 	case election.AdoptHandOver:
-		m.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error { return m.adopt(ctx, act.Revision) })
+		ex.steps.Once(&s.win, 2*StoreTimeout, func(ctx context.Context) error {
+			return ex.leaderKey.adopt(ctx, act.Revision)
+		})
 	case election.ReleaseLeader:
-		m.Once(&s.release, StoreTimeout, func(ctx context.Context) error { return m.release(ctx, act.Why) })
+		ex.steps.Once(&s.release, StoreTimeout, func(ctx context.Context) error {
+			return ex.leaderKey.release(ctx, act.Why)
+		})
 	case election.ReleaseAbandonedKey:
-		if !m.written(&s.release, "", v.Store.Cluster.Revision) {
-			m.onceHolding(&s.win, &s.release, StoreTimeout, func(ctx context.Context) error {
-				return m.releaseAbandoned(ctx, v, act)
+		if !ex.steps.written(&s.release, "", v.Store.Cluster.Revision) {
+			ex.steps.onceHolding(&s.win, &s.release, StoreTimeout, func(ctx context.Context) error {
+				return ex.leaderKey.releaseAbandoned(ctx, v, act)
 			})
 		}
 	case election.Resign:
-		m.Once(&s.resign, 2*StoreTimeout, func(ctx context.Context) error { return m.resign(ctx, v, act.Why) })
+		ex.steps.Once(&s.resign, 2*StoreTimeout, func(ctx context.Context) error {
+			return ex.stopper.resign(ctx, v, act.Why)
+		})
 	case election.DeleteUnleasedKey:
-		if !m.written(&s.strayKey, "", v.Store.Cluster.Revision) {
-			m.Once(&s.strayKey, StoreTimeout, func(ctx context.Context) error { return m.deleteStray(ctx, act) })
+		if !ex.steps.written(&s.strayKey, "", v.Store.Cluster.Revision) {
+			ex.steps.Once(&s.strayKey, StoreTimeout, func(ctx context.Context) error {
+				return ex.leaderKey.deleteStray(ctx, act)
+			})
 		}
 	case election.FreezeServer:
-		m.Once(&s.freeze, freezeTimeout, func(ctx context.Context) error { return m.freeze(ctx, act) })
+		ex.steps.Once(&s.freeze, freezeTimeout, func(ctx context.Context) error { return ex.voter.freeze(ctx, act) })
 	case election.Thaw:
-		m.Once(&s.freeze, StoreTimeout, func(ctx context.Context) error { return m.thaw(ctx, act.Why) })
+		ex.steps.Once(&s.freeze, StoreTimeout, func(ctx context.Context) error { return ex.voter.thaw(ctx, act.Why) })
 	case election.CastVote:
-		m.castVote(v, act.Vote)
+		ex.voter.castVote(v, act.Vote)
 	case election.WithdrawVote:
-		m.withdrawVote(v, act)
+		ex.voter.withdrawVote(v, act)
 	case election.SetSync:
-		m.changeSync(v, act.Setting)
+		ex.syncSet.changeSync(v, act.Setting)
 	case election.WriteSync:
-		m.writeSync(v, &act.State)
+		ex.syncSet.writeSync(v, &act.State)
 	case election.DeleteSync:
-		m.writeSync(v, nil)
+		ex.syncSet.writeSync(v, nil)
 	case election.RequestPromises:
-		m.Once(
+		ex.steps.Once(
 			&s.requestPromises,
 			StoreTimeout+FencerTimeout,
-			func(ctx context.Context) error { return m.requestPromises(ctx, v, act.Members) },
+			func(ctx context.Context) error { return ex.failsafe.requestPromises(ctx, v, act.Members) },
 		)
 	case election.WriteFailsafe:
-		if !m.written(&s.writeFailsafe, "", v.Store.Cluster.Revision) {
-			m.Once(&s.writeFailsafe, StoreTimeout, func(ctx context.Context) error { return m.writePromisers(ctx, v, act.Members) })
+		if !ex.steps.written(&s.writeFailsafe, "", v.Store.Cluster.Revision) {
+			ex.steps.Once(&s.writeFailsafe, StoreTimeout, func(ctx context.Context) error {
+				return ex.failsafe.writePromisers(ctx, v, act.Members)
+			})
 		}
 	default:
 		return false
@@ -111,39 +152,43 @@ func (m *Member) executeLeadership(v *election.View, act election.Action) bool {
 
 // executeLocal starts an action that affects the local server or an operator's command. It returns false for any other
 // action.
-func (m *Member) executeLocal(v *election.View, act election.Action) bool {
-	s := &m.steps
+func (ex *executor) executeLocal(v *election.View, act election.Action) bool {
+	s := ex.steps
 	switch act := act.(type) {
 	case election.CancelJob:
-		m.CancelJob(act.Why)
+		ex.jobs.CancelJob(act.Why)
 	case election.RefuseCommand:
-		m.FinishCommand(act.Command, act.Why)
+		ex.jobs.FinishCommand(act.Command, act.Why)
 	case election.ProbePeers:
-		m.Once(&s.probe, probeTimeout, m.probe)
+		ex.steps.Once(&s.probe, probeTimeout, ex.probe)
 	case election.Follow:
-		m.Once(&s.follow, followTimeout, func(ctx context.Context) error { return m.follow(ctx, v, act) })
+		ex.steps.Once(&s.follow, followTimeout, func(ctx context.Context) error {
+			return ex.starter.follow(ctx, v, act)
+		})
 	case election.ApplyConfig:
-		m.Once(&s.apply, StoreTimeout, func(ctx context.Context) error { return m.applyConfig(ctx, v) })
+		ex.steps.Once(&s.apply, StoreTimeout, func(ctx context.Context) error { return ex.files.applyConfig(ctx, v) })
 	case election.SetSlots:
 		if len(act.Advance) > 0 {
-			m.With(func() { m.SlotsMovedAt = v.Now - TickSlack(v.Policy.LoopWait) })
+			ex.noteSlotsAdvanced(v)
 		}
-		m.Once(&s.slots, StoreTimeout, func(ctx context.Context) error { return m.setSlots(ctx, act.SlotChanges) })
+		ex.steps.Once(&s.slots, StoreTimeout, func(ctx context.Context) error {
+			return ex.setSlots(ctx, act.SlotChanges)
+		})
 	case election.ReleaseSlots: // on the step of SetSlots, which would otherwise create the slots during the checkpoint
-		m.Once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
-			m.With(func() { m.noteReleased(act.Slots, v.Now) })
-			return m.setSlots(ctx, election.SlotChanges{Release: act.Slots})
+		ex.steps.Once(&s.slots, releaseSlotsTimeout, func(ctx context.Context) error {
+			ex.noteSlotsReleased(v, act)
+			return ex.setSlots(ctx, election.SlotChanges{Release: act.Slots})
 		})
 	case election.AddLogicalSlots:
-		m.Once(
+		ex.steps.Once(
 			&s.logicalSlots,
 			logicalSlotTimeout,
-			func(ctx context.Context) error { return m.setSlots(ctx, election.SlotChanges{Create: act.Slots}) },
+			func(ctx context.Context) error { return ex.setSlots(ctx, election.SlotChanges{Create: act.Slots}) },
 		)
 	case election.CheckpointNow:
-		m.Once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
-			err := m.server.Checkpoint(ctx)
-			m.ObserveNow(ctx) // observe the result, or the next plan would request it again
+		ex.steps.Once(&s.checkpoint, checkpointTimeout, func(ctx context.Context) error {
+			err := ex.server.Checkpoint(ctx)
+			ex.observer.ObserveNow(ctx) // observe the result, or the next plan would request it again
 			return err
 		})
 	default:
@@ -152,9 +197,21 @@ func (m *Member) executeLocal(v *election.View, act election.Action) bool {
 	return true
 }
 
-func (m *Member) setSlots(ctx context.Context, c election.SlotChanges) error {
-	err := m.server.SetSlots(ctx, c)
-	m.ObserveNow(ctx) // observe the result, or the next plan would repeat the changes
+func (ex *executor) noteSlotsAdvanced(v *election.View) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.slotsMovedAt = v.Now - TickSlack(v.Policy.LoopWait)
+}
+
+func (ex *executor) noteSlotsReleased(v *election.View, act election.ReleaseSlots) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.facts.noteReleased(act.Slots, v.Now)
+}
+
+func (ex *executor) setSlots(ctx context.Context, c election.SlotChanges) error {
+	err := ex.server.SetSlots(ctx, c)
+	ex.observer.ObserveNow(ctx) // observe the result, or the next plan would repeat the changes
 	return err
 }
 
@@ -163,7 +220,8 @@ func (m *Member) setSlots(ctx context.Context, c election.SlotChanges) error {
 // first member to reconnect sees no other member key. The caller must hold the lock.
 func (f *Facts) OtherMembers() (all []election.Member) {
 	add := func(m election.Member) {
-		if m.Name != f.Self.Name && !slices.ContainsFunc(all, func(o election.Member) bool { return o.Name == m.Name }) {
+		listed := slices.ContainsFunc(all, func(o election.Member) bool { return o.Name == m.Name })
+		if m.Name != f.Self.Name && !listed {
 			all = append(all, m)
 		}
 	}
@@ -177,50 +235,60 @@ func (f *Facts) OtherMembers() (all []election.Member) {
 }
 
 // probe queries all other members and records their responses.
-func (m *Member) probe(ctx context.Context) error {
-	started := m.rt.Now()
-	var others []election.Member
-	m.With(func() { m.Probes.StartedAt, others = started, m.OtherMembers() })
-	m.ObserveSoon() // the local WAL position is compared with theirs, so it must be equally recent
-	replies := m.peers.Probe(ctx, others)
-	m.With(func() {
-		m.Probes = election.Probes{StartedAt: started, DoneAt: max(m.rt.Now(), started+1), Responses: replies}
-	})
+func (ex *executor) probe(ctx context.Context) error {
+	started := ex.rt.Now()
+	others := ex.beginProbes(started)
+	ex.ObserveSoon() // the local WAL position is compared with theirs, so it must be equally recent
+	replies := ex.peers.Probe(ctx, others)
+	ex.endProbes(started, replies)
 	return nil
 }
 
+// beginProbes records the start of a round of probes, and returns the members to query.
+func (ex *executor) beginProbes(started election.Instant) []election.Member {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.facts.probes.StartedAt = started
+	return ex.facts.OtherMembers()
+}
+
+func (ex *executor) endProbes(started election.Instant, replies []election.Probe) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.facts.probes = election.Probes{StartedAt: started, DoneAt: max(ex.rt.Now(), started+1), Responses: replies}
+}
+
 // Adopt returns the transaction that initializes the cluster in the store from the existing local data.
-func (m *Member) Adopt(v *election.View) dcs.Txn {
+func (ex *executor) Adopt(v *election.View) dcs.Txn {
 	if !v.Policy.StandbyCluster {
 		return dcs.AdoptInitialize(v.Store.Cluster.Initialize, v.Local.SystemID)
 	}
-	config, configRevision := m.server.Config()
+	config, configRevision := ex.server.Config()
 	return dcs.AdoptStandby(v.Store.Cluster.Initialize, v.Local.SystemID, config, configRevision)
 }
 
 // plainWrite executes an action that is a single write to the store.
-func (m *Member) plainWrite(v *election.View, act election.Action) {
-	s, leaderRevision := &m.steps, v.LeaderLease.Revision
+func (ex *executor) plainWrite(v *election.View, act election.Action) {
+	s, leaderRevision := ex.steps, v.LeaderLease.Revision
 	txn, plain := dcs.ForAction(v, act)
 	var step *Step
 	switch act := act.(type) {
 	case election.WriteInitialize:
 		step = &s.initialize
 		if !v.LeaderLease.Held() {
-			txn = m.Adopt(v)
+			txn = ex.Adopt(v)
 		}
 	case election.WriteStatus:
-		step, txn = &s.status, dcs.WriteStatus(leaderRevision, m.server.Status(v, act.Optime))
-		m.With(func() { m.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait) })
+		step, txn = &s.status, dcs.WriteStatus(leaderRevision, ex.server.Status(v, act.Optime))
+		ex.noteStatusWritten(v)
 	case election.WriteHistory:
-		done := false
-		if m.With(func() { done = m.historyDone == v.Local.Timeline }); !done && !m.written(&s.history, "", v.Store.Cluster.Revision) {
-			m.Once(&s.history, StoreTimeout, func(ctx context.Context) error { return m.writeHistory(ctx, v) })
+		if !ex.historyComplete(v) && !ex.steps.written(&s.history, "", v.Store.Cluster.Revision) {
+			ex.steps.Once(&s.history, StoreTimeout, func(ctx context.Context) error { return ex.writeHistory(ctx, v) })
 		}
 		return
 	case election.OfferLease:
-		offer := election.Offer{Name: m.name, Lease: v.Lease, Incarnation: m.incarnation, For: act.For}
-		m.With(func() { offer.TTL = m.TTLOf(v.Lease) })
+		offer := election.Offer{Name: ex.name, Lease: v.Lease, Incarnation: ex.incarnation, For: act.For}
+		offer.TTL = ex.lease.ttlOf(v.Lease)
 		step, txn = &s.offer, dcs.PutOffer(offer)
 	case election.WithdrawOffer:
 		step = &s.withdrawOffer
@@ -231,58 +299,80 @@ func (m *Member) plainWrite(v *election.View, act election.Action) {
 	case election.SetCandidate:
 		step = &s.nameCandidate
 	case election.ClearFailover:
-		m.clearFailover(v, act, txn)
+		ex.clearFailover(v, act, txn)
 		return
 	case election.RestoreConfig:
-		config, configRevision := m.server.Config()
+		config, configRevision := ex.server.Config()
 		if len(config) == 0 {
 			return
 		}
 		step, txn = &s.config, dcs.RestoreConfig(leaderRevision, configRevision, config)
 	case election.StayPrimary:
-		config, err := m.server.OwnConfig()
+		config, err := ex.server.OwnConfig()
 		if err != nil {
-			m.log.Error("could not remove standby_cluster from the configuration", zap.Error(err))
+			ex.log.Error("could not remove standby_cluster from the configuration", zap.Error(err))
 			return
 		}
-		m.reporter.Happened("standby_cluster.refused", "refused to convert this cluster to a standby cluster: "+act.Why)
+		ex.reporter.Happened("standby_cluster.refused",
+			"refused to convert this cluster to a standby cluster: "+act.Why)
 		step, txn = &s.config, dcs.RestoreConfig(leaderRevision, v.Store.Cluster.ConfigRev, config)
 	default:
 		if !plain {
-			m.log.Error("internal error: the plan contains an unknown action", zap.String("action", election.ActionText(act)))
+			ex.log.Error("internal error: the plan contains an unknown action",
+				zap.String("action", election.ActionText(act)))
 			return
 		}
 		step = &s.initialize
 	}
 	what := election.ActionText(act)
-	if !m.written(step, what, v.Store.Cluster.Revision) {
-		m.Once(step, StoreTimeout, func(ctx context.Context) error { return m.write(ctx, step, what, txn) })
+	if !ex.steps.written(step, what, v.Store.Cluster.Revision) {
+		ex.steps.Once(step, StoreTimeout, func(ctx context.Context) error {
+			return ex.steps.write(ctx, step, what, txn)
+		})
 	}
+}
+
+func (ex *executor) noteStatusWritten(v *election.View) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.facts.Known.StatusAt = v.Now - TickSlack(v.Policy.LoopWait)
+}
+
+func (ex *executor) historyComplete(v *election.View) bool {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	return ex.historyDone == v.Local.Timeline
 }
 
 // clearFailover removes an operator's failover or switchover request and reports the reason.
-func (m *Member) clearFailover(v *election.View, act election.ClearFailover, txn dcs.Txn) {
-	s, what := &m.steps.failover, election.ActionText(act)
-	if m.written(s, what, v.Store.Cluster.Revision) || !m.begin(s) {
+func (ex *executor) clearFailover(v *election.View, act election.ClearFailover, txn dcs.Txn) {
+	s, what := &ex.steps.failover, election.ActionText(act)
+	if ex.steps.written(s, what, v.Store.Cluster.Revision) || !ex.steps.begin(s) {
 		return
 	}
-	m.log.Info("clearing the failover request", zap.String("why", act.Why))
-	m.reporter.Refused(act.Why)
-	m.run(s, StoreTimeout, func(ctx context.Context) error { return m.write(ctx, s, what, txn) })
+	ex.log.Info("clearing the failover request", zap.String("why", act.Why))
+	ex.reporter.Refused(act.Why)
+	ex.steps.run(s, StoreTimeout, func(ctx context.Context) error { return ex.steps.write(ctx, s, what, txn) })
 }
 
 // writeHistory publishes the timeline history.
-func (m *Member) writeHistory(ctx context.Context, v *election.View) error {
-	rows, err := m.server.History(v)
+func (ex *executor) writeHistory(ctx context.Context, v *election.View) error {
+	rows, err := ex.server.History(v)
 	if err != nil {
 		return fmt.Errorf("could not read the timeline history: %w", err)
 	}
 	if slices.Equal(rows, v.Store.Cluster.History) {
 		// The timeline numbers have a gap, which writing the history again would not close.
-		m.With(func() { m.historyDone = v.Local.Timeline })
+		ex.setHistoryComplete(v)
 		return nil
 	}
-	return m.write(ctx, &m.steps.history, "", dcs.WriteHistory(v.LeaderLease.Revision, rows))
+	return ex.steps.write(ctx, &ex.steps.history, "", dcs.WriteHistory(v.LeaderLease.Revision, rows))
+}
+
+func (ex *executor) setHistoryComplete(v *election.View) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.historyDone = v.Local.Timeline
 }
 
 // Task is a background step that a member runs independently of the plan. While describes when it runs.
@@ -292,8 +382,8 @@ type Task struct {
 }
 
 // Tasks lists the member's background steps for `pghactl why`.
-func (m *Member) Tasks() []Task {
-	s := &m.steps
+func (ex *executor) Tasks() []Task {
+	s := ex.steps
 	return []Task{
 		{&s.admit.Step, "while PostgreSQL is a primary"},
 		{&s.preload.Step, "while PostgreSQL is a standby and no job is running"},
@@ -306,17 +396,17 @@ func (m *Member) Tasks() []Task {
 }
 
 // RunTasks starts the background steps that are due. No plan requests them.
-func (m *Member) RunTasks(v *election.View) {
-	m.endFreeze(v)
+func (ex *executor) RunTasks(v *election.View) {
+	ex.voter.endFreeze(v)
 	for _, c := range v.Commands {
 		rebuildsFromRemote := c.FromRemote && v.Policy.StandbyCluster
 		if v.LeaderLease.Held() && c.Kind == election.CommandReinit && !rebuildsFromRemote {
 			// A reinit cannot apply to a leader, and must not run later when this member is a standby again.
-			m.FinishCommand(c.ID, "this member has become the leader")
+			ex.jobs.FinishCommand(c.ID, "this member has become the leader")
 		}
 	}
-	if m.Fencer.ReloadPending() {
-		m.Once(&m.steps.reload, FencerTimeout, m.reload)
+	if ex.Fencer.ReloadPending() {
+		ex.steps.Once(&ex.steps.reload, FencerTimeout, ex.files.reload)
 	}
 	// The fencer's policy for a writable server without a deadline always follows maintenance mode. If it stayed at
 	// "observe" after a pause, the server would not be fenced.
@@ -324,7 +414,69 @@ func (m *Member) RunTasks(v *election.View) {
 	if v.Policy.Pause {
 		want = fencer.PolicyObserve
 	}
-	if v.Store.Seen && !m.Fencer.HasPolicy(want) {
-		m.Once(&m.steps.policy, FencerTimeout, func(ctx context.Context) error { return m.Fencer.SetPolicy(ctx, want) })
+	if v.Store.Seen && !ex.Fencer.HasPolicy(want) {
+		ex.steps.Once(&ex.steps.policy, FencerTimeout, func(ctx context.Context) error {
+			return ex.Fencer.SetPolicy(ctx, want)
+		})
 	}
+}
+
+// startJob starts a long action as the job.
+func (ex *executor) startJob(v *election.View, act election.Action) {
+	var do func(context.Context) error
+	switch act := act.(type) {
+	case election.Bootstrap:
+		do = func(ctx context.Context) error { return ex.bootstrapper.bootstrap(ctx, v, act) }
+	case election.StartStandby:
+		do = func(ctx context.Context) error {
+			err := ex.starter.startStandby(ctx, v, Upstream{Name: act.Upstream, ConnURL: act.ConnURL})
+			ex.jobs.replyToRestart(v, err)
+			return err
+		}
+	case election.StartPrimary:
+		do = func(ctx context.Context) error { return ex.starter.startPrimary(ctx, v) }
+	case election.Promote:
+		do = func(ctx context.Context) error { return ex.starter.promote(ctx, v, act) }
+	case election.Demote:
+		do = func(ctx context.Context) error { return ex.stopper.demote(ctx, v) }
+	case election.StopServer:
+		if act.Stalled && election.ReportsStall(v) {
+			ex.noteStallRestart(v)
+		}
+		do = func(ctx context.Context) error { return ex.stopper.stopServer(ctx, v, act) }
+	case election.HandOver:
+		do = func(ctx context.Context) error { return ex.stopper.handOver(ctx, v, act) }
+	case election.StepDown:
+		do = func(ctx context.Context) error { return ex.stopper.stepDown(ctx, v, act) }
+	case election.CompareHistory:
+		do = func(ctx context.Context) error { return ex.data.compare(ctx, v, act.Leader) }
+	case election.Rewind:
+		do = func(ctx context.Context) error { return ex.data.rewind(ctx, v, act) }
+	case election.Clone:
+		do = func(ctx context.Context) error { return ex.data.clone(ctx, v, act) }
+	case election.RestoreToTarget:
+		do = func(ctx context.Context) error { return ex.data.restoreToTarget(ctx, v) }
+	case election.EndRestore:
+		do = func(ctx context.Context) error { return ex.data.endRestore(ctx, v, act) }
+	case election.ConvertData:
+		do = func(ctx context.Context) error { return ex.data.convertData(ctx, v) }
+	case election.CommitUpgrade:
+		do = func(ctx context.Context) error { return ex.data.commitUpgrade(ctx, v) }
+	case election.ReuseData:
+		do = func(ctx context.Context) error { return ex.data.reuseData(ctx, v, act) }
+	case election.EndUpgrade:
+		do = func(ctx context.Context) error { return ex.data.endUpgrade(ctx, act) }
+	case election.RestartServer:
+		do = func(ctx context.Context) error { return ex.starter.restart(ctx, v, act) }
+	default:
+		ex.log.Error("internal error: the plan contains an unknown job", zap.String("action", election.ActionText(act)))
+		return
+	}
+	ex.jobs.runJob(election.JobFor(v, act), do)
+}
+
+func (ex *executor) noteStallRestart(v *election.View) {
+	ex.mu.Lock()
+	defer ex.mu.Unlock()
+	ex.facts.backoff = ex.facts.backoff.With(v.Now, &ex.facts.Policy)
 }

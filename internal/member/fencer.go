@@ -84,8 +84,10 @@ func (g *Fencer) with(fn func()) {
 func (g *Fencer) Connected(c FencerClient, st fencer.State) {
 	g.with(func() {
 		g.generation++ // responses from the previous fencer are stale
-		g.client, g.state = c, st
-		g.dying, g.startUnconfirmed = st.Busy, st.Starting
+		g.client = c
+		g.state = st
+		g.dying = st.Busy
+		g.startUnconfirmed = st.Starting
 	})
 	g.observeSignal.Raise()
 	g.wakeup.Raise()
@@ -196,7 +198,8 @@ func (g *Fencer) note(ev fencer.Event) {
 	case fencer.EventExited:
 		g.exited = ev.Pid
 		if ev.Pid == g.state.Postmaster || g.state.Postmaster == 0 {
-			g.state.Postmaster, g.dying = 0, true
+			g.state.Postmaster = 0
+			g.dying = true
 		}
 	case fencer.EventDown:
 		g.downed = ev.Pid
@@ -204,7 +207,9 @@ func (g *Fencer) note(ev fencer.Event) {
 		if g.state.Postmaster == 0 || ev.Pid == g.state.Postmaster {
 			// After an unconfirmed start, only a State can show that no server is starting: this event may predate the
 			// start.
-			g.state.Postmaster, g.dying, g.state.Busy = 0, false, g.startUnconfirmed
+			g.state.Postmaster = 0
+			g.dying = false
+			g.state.Busy = g.startUnconfirmed
 			g.state.Lingering = ev.Lingering
 		}
 		g.down.Raise()
@@ -218,7 +223,9 @@ func (g *Fencer) note(ev fencer.Event) {
 		g.dying = true
 	case fencer.EventHealth:
 		g.healthEvents++
-		g.state.BackupPID, g.state.NetFence, g.state.Problems = ev.Pid, ev.NetFence, ev.Problems
+		g.state.BackupPID = ev.Pid
+		g.state.NetFence = ev.NetFence
+		g.state.Problems = ev.Problems
 	case fencer.EventObserved, fencer.EventClosed:
 	}
 }
@@ -308,9 +315,12 @@ func (g *Fencer) query(ctx context.Context) (fencer.State, error) {
 		last := g.state
 		g.state = st
 		if g.healthEvents != healthEvents {
-			g.state.BackupPID, g.state.NetFence, g.state.Problems = last.BackupPID, last.NetFence, last.Problems
+			g.state.BackupPID = last.BackupPID
+			g.state.NetFence = last.NetFence
+			g.state.Problems = last.Problems
 		}
-		g.dying, g.startUnconfirmed = st.Busy, st.Starting
+		g.dying = st.Busy
+		g.startUnconfirmed = st.Starting
 	})
 	return st, nil
 }

@@ -18,7 +18,9 @@ func (g *Fencer) Call(ctx context.Context, fn func(context.Context, FencerClient
 	return g.callWithin(ctx, FencerTimeout, fn)
 }
 
-func (g *Fencer) callWithin(ctx context.Context, timeout time.Duration, fn func(context.Context, FencerClient) error) error {
+func (g *Fencer) callWithin(
+	ctx context.Context, timeout time.Duration, fn func(context.Context, FencerClient) error,
+) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
@@ -85,18 +87,23 @@ func (g *Fencer) recordToken(t fencer.Token) {
 		t.Until = max(t.Until, g.state.Token.Until)
 	}
 	g.generation++
-	g.state.Armed, g.state.Token = true, t
+	g.state.Armed = true
+	g.state.Token = t
 	g.state.LastArm = max(g.state.LastArm, t.Arm)
 }
 
 // renew extends the deadline. It returns when the fencer has acknowledged it.
-func (g *Fencer) renew(ctx context.Context, arm uint64, lease election.LeaseID, revision int64, until election.Instant) error {
+func (g *Fencer) renew(
+	ctx context.Context, arm uint64, lease election.LeaseID, revision int64, until election.Instant,
+) error {
 	st, _ := g.State()
 	err := g.Call(ctx, func(ctx context.Context, c FencerClient) error {
 		if t := st.Token; t.Arm == arm && t.Lease != int64(lease) {
 			// The token does not name the current lease yet. The next agent process needs it to resume the leader
 			// lease.
-			t.Lease, t.LeaderRevision, t.Until = int64(lease), revision, until
+			t.Lease = int64(lease)
+			t.LeaderRevision = revision
+			t.Until = until
 			return c.Arm(ctx, t)
 		}
 		return c.Renew(ctx, arm, revision, until)
@@ -107,7 +114,9 @@ func (g *Fencer) renew(ctx context.Context, arm uint64, lease election.LeaseID, 
 	g.with(func() {
 		g.generation++
 		if t := &g.state.Token; t.Arm == arm {
-			t.Until, t.LeaderRevision, t.Lease = max(t.Until, until), revision, int64(lease)
+			t.Until = max(t.Until, until)
+			t.LeaderRevision = revision
+			t.Lease = int64(lease)
 		}
 	})
 	return nil
@@ -160,7 +169,9 @@ func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 	g.with(func() {
 		g.generation++
 		g.starting = true
-		g.exited, g.downed = 0, 0 // PIDs are reused, quickly so in a container
+		// PIDs are reused, quickly so in a container
+		g.exited = 0
+		g.downed = 0
 	})
 	err := g.callWithin(ctx, fencerStartTimeout, func(ctx context.Context, c FencerClient) (err error) {
 		pid, err = c.Start(ctx, spec)
@@ -171,19 +182,28 @@ func (g *Fencer) Start(ctx context.Context, spec fencer.StartSpec) error {
 		if err != nil {
 			// The request may still be in flight, or another server may be running. The server does not count as down
 			// until the fencer has reported its state.
-			g.state.Busy, g.startUnconfirmed, g.recheckedAt = true, true, 0
+			g.state.Busy = true
+			g.startUnconfirmed = true
+			g.recheckedAt = 0
 			return
 		}
 		g.generation++
-		g.state.Busy, g.startUnconfirmed = false, false // no start succeeds while an earlier server is still exiting
+		// no start succeeds while an earlier server is still exiting
+		g.state.Busy = false
+		g.startUnconfirmed = false
 		switch pid {
 		case g.downed:
-			g.state.Postmaster, g.dying = 0, false
+			g.state.Postmaster = 0
+			g.dying = false
 		case g.exited:
-			g.state.Postmaster, g.dying = 0, true
+			g.state.Postmaster = 0
+			g.dying = true
 		default:
-			g.state.Postmaster, g.dying = pid, false
-			g.state.Primary, g.state.Promoted, g.state.Adopted = spec.Primary, false, false
+			g.state.Postmaster = pid
+			g.dying = false
+			g.state.Primary = spec.Primary
+			g.state.Promoted = false
+			g.state.Adopted = false
 		}
 	})
 	g.observeSignal.Raise()
@@ -208,7 +228,11 @@ func (g *Fencer) Stop(ctx context.Context, mode fencer.StopMode) error {
 // would otherwise be considered applied and never be reloaded.
 func (g *Fencer) Reload(ctx context.Context) error {
 	var n uint64
-	g.with(func() { g.reloads++; g.reloading++; n = g.reloads })
+	g.with(func() {
+		g.reloads++
+		g.reloading++
+		n = g.reloads
+	})
 	defer func() {
 		g.with(func() { g.reloading-- })
 		if g.ReloadPending() {

@@ -25,64 +25,64 @@ const (
 
 // handOver performs a planned leader change (hazard 16 in docs/concepts/safety.md). It runs a checkpoint, lets the
 // candidate catch up, shuts down cleanly, waits until the candidate has received the shutdown checkpoint, and moves the
-// key to the candidate's offered lease in one transaction. Once pg_control reports a clean shutdown no process can write,
-// so the archiver may still be running.
-func (m *Member) handOver(ctx context.Context, v *election.View, act election.HandOver) (err error) {
+// key to the candidate's offered lease in one transaction. Once pg_control reports a clean shutdown no process can
+// write, so the archiver may still be running.
+func (sp *stopper) handOver(ctx context.Context, v *election.View, act election.HandOver) (err error) {
 	planned := v.Store.Cluster.Failover.IsSwitchover()
 	target, ok := v.Store.Cluster.Member(act.Candidate)
 	if !ok {
 		return fmt.Errorf("could not hand over leadership: %s is no longer a member", act.Candidate)
 	}
-	err = m.peers.Candidate(ctx, target, !planned)
+	err = sp.peers.Candidate(ctx, target, !planned)
 	if err == nil && planned {
-		err = m.server.CouldFollow(ctx, v, target)
+		err = sp.server.CouldFollow(ctx, v, target)
 	}
 	if err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	hooks := m.planHandOver(v, act)
+	hooks := sp.planHandOver(v, act)
 	defer func() { hooks.end(err) }()
 	plan := stopPlan{script: true, clean: shutdownTimeout}
 	if planned {
-		plan.clean = m.server.StopTimeout()
-		prepare := func(ctx context.Context) error { return m.prepareSwitchover(ctx, v, target) }
+		plan.clean = sp.server.StopTimeout()
+		prepare := func(ctx context.Context) error { return sp.prepareSwitchover(ctx, v, target) }
 		if err := hooks.around(ctx, prepare); err != nil {
 			return fmt.Errorf("could not hand over leadership: %w", err)
 		}
 	} else {
 		// The server may respond although its disk hangs, which can be the reason for the failover. A server that is
 		// only busy keeps serving clients during the checkpoint.
-		m.checkpointFirst(ctx, FastTimeout/2)
+		sp.checkpointFirst(ctx, FastTimeout/2)
 	}
-	if _, err := m.server.Control(); err != nil { // the shutdown checkpoint could not be verified
+	if _, err := sp.server.Control(); err != nil { // the shutdown checkpoint could not be verified
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	if v, act, err = m.recheckHandOver(ctx, v, act); err != nil {
+	if v, act, err = sp.recheckHandOver(ctx, v, act); err != nil {
 		return fmt.Errorf("could not hand over leadership: %w", err)
 	}
-	start := m.rt.Now()
-	m.setJobState(election.StateStopping)
-	m.reporter.Publish()
+	start := sp.rt.Now()
+	sp.jobs.setJobState(election.StateStopping)
+	sp.reporter.Publish()
 	plan.transfer = func(wait context.Context, c Control, end election.LSN) error {
-		stopped := m.rt.Now() - start
-		if err := m.peers.CaughtUp(wait, target, end); err != nil {
+		stopped := sp.rt.Now() - start
+		if err := sp.peers.CaughtUp(wait, target, end); err != nil {
 			return err
 		}
-		caught := m.rt.Now() - start
+		caught := sp.rt.Now() - start
 		txn, err := dcs.HandOverTo(v, act, c.Checkpoint, end, c.Timeline)
 		if err == nil {
-			err = m.giveKey(ctx, v, txn)
+			err = sp.leaderKey.giveKey(ctx, v, txn)
 		}
 		if err != nil {
 			return err
 		}
 		hooks.end(nil)
-		m.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
-			zap.Duration("caught_up", caught), zap.Duration("handed_over", m.rt.Now()-start),
+		sp.log.Info("leader key handed over", zap.String("to", act.Candidate), zap.Duration("shutdown", stopped),
+			zap.Duration("caught_up", caught), zap.Duration("handed_over", sp.rt.Now()-start),
 			zap.Stringer("checkpoint_end", end))
 		return nil
 	}
-	if err := m.stop(ctx, plan); err != nil {
+	if err := sp.stop(ctx, plan); err != nil {
 		return fmt.Errorf("could not complete the handover: %w", err)
 	}
 	return nil
@@ -90,12 +90,12 @@ func (m *Member) handOver(ctx context.Context, v *election.View, act election.Ha
 
 // awaitSuccessor waits until any standby that may lead has the WAL up to end. It fails once the server has exited,
 // because no standby can receive more then.
-func (m *Member) awaitSuccessor(ctx context.Context, v *election.View, end election.LSN) error {
-	found := m.rt.NewSignal()
+func (sp *stopper) awaitSuccessor(ctx context.Context, v *election.View, end election.LSN) error {
+	found := sp.rt.NewSignal()
 	for _, standby := range election.Successors(v) {
-		defer m.rt.Go(func(ctx context.Context) {
-			for m.peers.CaughtUp(ctx, standby, end) != nil {
-				if !m.rt.Sleep(ctx, retryPause) {
+		defer sp.rt.Go(func(ctx context.Context) {
+			for sp.peers.CaughtUp(ctx, standby, end) != nil {
+				if !sp.rt.Sleep(ctx, retryPause) {
 					return
 				}
 			}
@@ -103,7 +103,7 @@ func (m *Member) awaitSuccessor(ctx context.Context, v *election.View, end elect
 		})()
 	}
 	for !found.Wait(ctx, interruptInterval) {
-		if ctx.Err() != nil || m.Fencer.IsDown() {
+		if ctx.Err() != nil || sp.Fencer.IsDown() {
 			return errors.New("no standby has confirmed the shutdown checkpoint")
 		}
 	}
@@ -111,39 +111,40 @@ func (m *Member) awaitSuccessor(ctx context.Context, v *election.View, end elect
 }
 
 // releaseAtCheckpoint releases the leader key of a server that has written its shutdown checkpoint.
-func (m *Member) releaseAtCheckpoint(ctx context.Context, v *election.View, c Control, end election.LSN) error {
+func (sp *stopper) releaseAtCheckpoint(ctx context.Context, v *election.View, c Control, end election.LSN) error {
 	status := dcs.WithOptime(v.Store.Cluster.Status, c.Checkpoint)
-	rec := election.Release{Name: m.name, Checkpoint: end, Timeline: c.Timeline, Reason: "server stopped"}
-	leadership, _ := m.LeaderLease()
-	ctx, cancel := m.rt.WithTimeout(ctx, m.releaseTimeout(leadership))
+	rec := election.Release{Name: sp.name, Checkpoint: end, Timeline: c.Timeline, Reason: "server stopped"}
+	leadership, _ := sp.LeaderLease()
+	ctx, cancel := sp.rt.WithTimeout(ctx, sp.lease.releaseTimeout(leadership))
 	defer cancel()
-	if err := m.giveKey(ctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
+	if err := sp.leaderKey.giveKey(ctx, v, dcs.ReleaseLeader(v.LeaderLease.Revision, rec, &status)); err != nil {
 		return err
 	}
-	m.log.Info("leader key released", zap.Stringer("checkpoint_end", end))
+	sp.log.Info("leader key released", zap.Stringer("checkpoint_end", end))
 	return nil
 }
 
 // recheckHandOver validates the handover again right before the shutdown, because the checkpoint may have taken long.
 // It waits for a change of the synchronous set that is in progress, and returns the View and action to use.
-func (m *Member) recheckHandOver(
+func (sp *stopper) recheckHandOver(
 	ctx context.Context,
 	before *election.View,
 	act election.HandOver,
 ) (*election.View, election.HandOver, error) {
-	wctx, cancel := m.rt.WithTimeout(ctx, syncChangeTimeout)
+	wctx, cancel := sp.rt.WithTimeout(ctx, syncChangeTimeout)
 	defer cancel()
 	for {
-		now := m.now()
+		now := sp.now()
 		next, err := handOverNow(before, now, act)
 		switch {
-		case err == nil && !m.Running(&m.steps.writeSync) && !m.written(&m.steps.writeSync, "", now.Store.Cluster.Revision):
+		case err == nil && !sp.steps.Running(&sp.steps.writeSync) &&
+			!sp.steps.written(&sp.steps.writeSync, "", now.Store.Cluster.Revision):
 			target, _ := now.Store.Cluster.Member(act.Candidate)
-			return now, next, m.peers.Candidate(ctx, target, !now.Store.Cluster.Failover.IsSwitchover())
+			return now, next, sp.peers.Candidate(ctx, target, !now.Store.Cluster.Failover.IsSwitchover())
 		case err != nil && !errors.Is(err, errTransient):
 			return now, next, err
 		}
-		if !m.rt.Sleep(wctx, PollInterval) {
+		if !sp.rt.Sleep(wctx, PollInterval) {
 			return now, next, cmp.Or(err, errors.New("a change of the synchronous standbys is in progress"))
 		}
 	}
@@ -162,7 +163,8 @@ func handOverNow(before, now *election.View, act election.HandOver) (election.Ha
 		return act, errors.New("the request was changed or cancelled")
 	case act.OfferRevision != 0 && offer.ModRevision != act.OfferRevision:
 		return act, fmt.Errorf("%s has withdrawn or replaced its offer to become the leader", act.Candidate)
-	case now.LeaderLease.Revision != before.LeaderLease.Revision || is.LeaderEpoch.ModRevision != was.LeaderEpoch.ModRevision:
+	case now.LeaderLease.Revision != before.LeaderLease.Revision ||
+		is.LeaderEpoch.ModRevision != was.LeaderEpoch.ModRevision:
 		return act, errors.New("the leader key has changed")
 	case is.Sync.ModRevision == was.Sync.ModRevision:
 		return act, nil

@@ -23,19 +23,19 @@ const (
 
 // prepareSwitchover does the work that would otherwise prolong the outage, while the primary still serves clients. The
 // wait for the candidate comes last, because a checkpoint causes a burst of full-page writes.
-func (m *Member) prepareSwitchover(ctx context.Context, v *election.View, candidate election.Member) error {
+func (sp *stopper) prepareSwitchover(ctx context.Context, v *election.View, candidate election.Member) error {
 	if !election.WaitsForCandidate(v) {
-		return m.awaitCheckpoint(ctx)
+		return sp.awaitCheckpoint(ctx)
 	}
 	for range maxCheckpoints {
-		began := m.rt.Now()
-		if err := m.awaitCheckpoint(ctx); err != nil {
+		began := sp.rt.Now()
+		if err := sp.awaitCheckpoint(ctx); err != nil {
 			return err
 		}
-		if err := m.awaitCandidate(ctx, v, candidate); err != nil {
+		if err := sp.awaitCandidate(ctx, v, candidate); err != nil {
 			return err
 		}
-		if m.rt.Now()-began <= slowCheckpoint {
+		if sp.rt.Now()-began <= slowCheckpoint {
 			break
 		}
 	}
@@ -44,35 +44,35 @@ func (m *Member) prepareSwitchover(ctx context.Context, v *election.View, candid
 
 // awaitCandidate waits until the candidate's replay lag is small, and returns an error if it does not shrink. The
 // candidate unblocks its own replay (election.MustUnblockReplay).
-func (m *Member) awaitCandidate(ctx context.Context, v *election.View, candidate election.Member) error {
-	defer m.setJobStep("")
+func (sp *stopper) awaitCandidate(ctx context.Context, v *election.View, candidate election.Member) error {
+	defer sp.jobs.setJobStep("")
 	var catchUp election.CatchUp
 	var replayed election.LSN // zero until the wait has been logged
-	for began := m.rt.Now(); ; {
-		s, err := m.measureLag(ctx, v, candidate)
+	for began := sp.rt.Now(); ; {
+		s, err := sp.measureLag(ctx, v, candidate)
 		if err != nil {
 			return err
 		}
 		switch done, refusal := catchUp.Observe(s); {
 		case refusal != "":
-			return fmt.Errorf("candidate %s is not catching up: %s; check its replay with pghactl list, reduce the write "+
-				"load, or choose another candidate", candidate.Name, refusal)
+			return fmt.Errorf("candidate %s is not catching up: %s; check its replay with pghactl list, "+
+				"reduce the write load, or choose another candidate", candidate.Name, refusal)
 		case done && replayed == 0:
 			return nil
 		case done:
-			m.log.Info("switchover candidate has caught up", zap.String("candidate", candidate.Name),
-				zap.Duration("took", m.rt.Now()-began))
+			sp.log.Info("switchover candidate has caught up", zap.String("candidate", candidate.Name),
+				zap.Duration("took", sp.rt.Now()-began))
 			return nil
 		case replayed == 0:
-			m.log.Info("waiting for the switchover candidate to catch up", zap.String("candidate", candidate.Name),
+			sp.log.Info("waiting for the switchover candidate to catch up", zap.String("candidate", candidate.Name),
 				zap.Uint64("lag_bytes", s.Lag()))
 		case s.Replayed > replayed:
-			m.reporter.JobAdvances(int64(s.Replayed - replayed))
+			sp.reporter.JobAdvances(int64(s.Replayed - replayed))
 		}
 		replayed = s.Replayed
-		m.setJobStep(fmt.Sprintf("waiting for %s to replay %s of WAL; %s still accepts writes",
-			candidate.Name, election.LagText(s.Lag()), m.name))
-		if !m.rt.Sleep(ctx, lagPollInterval) {
+		sp.jobs.setJobStep(fmt.Sprintf("waiting for %s to replay %s of WAL; %s still accepts writes",
+			candidate.Name, election.LagText(s.Lag()), sp.name))
+		if !sp.rt.Sleep(ctx, lagPollInterval) {
 			return ctx.Err()
 		}
 	}
@@ -80,30 +80,21 @@ func (m *Member) awaitCandidate(ctx context.Context, v *election.View, candidate
 
 // measureLag queries the positions of the local primary and the candidate. It does not use pg_stat_replication, because
 // a standby that receives no WAL reports its replay position only every few seconds.
-func (m *Member) measureLag(ctx context.Context, v *election.View, of election.Member) (election.LagSample, error) {
+func (sp *stopper) measureLag(ctx context.Context, v *election.View, of election.Member) (election.LagSample, error) {
 	for attempt := 1; ; attempt++ {
-		s := election.LagSample{Began: m.rt.Now()}
-		err := m.interrupted(v, election.JobHandOver)
+		s := election.LagSample{Began: sp.rt.Now()}
+		err := sp.interrupted(v, election.JobHandOver)
 		if err != nil {
 			return s, err
 		}
-		if s.Flushed, err = m.server.FlushedLSN(ctx); err == nil {
-			s.Replayed, err = m.peers.Replayed(ctx, of)
+		if s.Flushed, err = sp.server.FlushedLSN(ctx); err == nil {
+			s.Replayed, err = sp.peers.Replayed(ctx, of)
 		}
-		if s.Ended = m.rt.Now(); err == nil {
+		if s.Ended = sp.rt.Now(); err == nil {
 			return s, nil
 		}
-		if attempt == maxLagFailures || !m.rt.Sleep(ctx, lagPollInterval) {
+		if attempt == maxLagFailures || !sp.rt.Sleep(ctx, lagPollInterval) {
 			return s, fmt.Errorf("could not measure the replay lag of %s: %w", of.Name, err)
 		}
-	}
-}
-
-// setJobStep publishes what the running job is waiting for.
-func (m *Member) setJobStep(step string) {
-	changed := false
-	m.With(func() { changed, m.Job.Step = m.Job.Step != step, step })
-	if changed {
-		m.Wake()
 	}
 }

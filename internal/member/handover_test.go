@@ -137,15 +137,15 @@ func withSwitchover(t *testing.T) (*Member, *machine, election.HandOver) {
 	t.Helper()
 	m, p := withServer(t)
 	lead(t, m, "a")
-	m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
+	m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
 	its, err := m.store.Grant(t.Context(), time.Hour)
 	if err != nil {
 		t.Fatal(err)
 	}
 	write(t, m, dcs.PutMember("b", its.ID, dcs.EncodeMember(dcs.MemberData{Member: election.Member{State: election.StateRunning, PghaVersion: "1"}})),
-		dcs.PutOffer(election.Offer{Name: "b", Lease: its.ID, For: m.Leadership.Revision}),
+		dcs.PutOffer(election.Offer{Name: "b", Lease: its.ID, For: m.facts.Leadership.Revision}),
 		dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
-	offer, _ := m.Known.Cluster.Offer("b")
+	offer, _ := m.facts.Known.Cluster.Offer("b")
 	return m, p, election.HandOver{Candidate: "b", OfferRevision: offer.ModRevision}
 }
 
@@ -178,7 +178,7 @@ func TestHandOver_WaitsForCandidateBeforeHold(t *testing.T) {
 		},
 		"the agent stops": {
 			lag: func(m *Member, _ time.Duration) (election.LSN, error) {
-				m.With(func() { m.Stopping = true })
+				m.locked(func() { m.facts.stopping = true })
 				return 200 << 20, nil
 			},
 			did: refused, err: "the agent is shutting down",
@@ -189,7 +189,7 @@ func TestHandOver_WaitsForCandidateBeforeHold(t *testing.T) {
 			began := time.Now()
 			m.peers = fakeCandidate{lag: func() (election.LSN, error) { return c.lag(m, time.Since(began)) }}
 			m.SetStopHooks(recordedHooks{machine: p})
-			err := m.handOver(t.Context(), m.now(), act)
+			err := m.stopper.handOver(t.Context(), m.now(), act)
 			if p.calls() != c.did || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
 				t.Errorf("%s: did %q and returned %v, want %q and %q", name, p.calls(), err, c.did, c.err)
 			}
@@ -226,13 +226,13 @@ func TestHandOver_Outcomes(t *testing.T) {
 			p.slow, p.busyUntil = c.slow, time.Now().Add(4*c.slow)
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
-			err := m.handOver(t.Context(), m.now(), act)
+			err := m.stopper.handOver(t.Context(), m.now(), act)
 			time.Sleep(time.Second)
 			now := m.see(t)
 			if now.Leader.Name != c.leader || (err == nil) != (c.leader == "b") || p.calls() != c.did {
 				t.Errorf("%s: %s leads, did %q, %v", name, now.Leader.Name, p.calls(), err)
 			}
-			if leadership := m.Leader(); c.leader == "a" && leadership.Revision != now.Leader.ModRevision || c.leader == "b" && leadership.Held() || m.Releasing != 0 {
+			if leadership := m.facts.Leader(); c.leader == "a" && leadership.Revision != now.Leader.ModRevision || c.leader == "b" && leadership.Held() || m.facts.Releasing != 0 {
 				t.Errorf("%s: leader lease %+v, key %+v", name, leadership, now.Leader)
 			}
 			if runs := !strings.Contains(c.did, "clean"); m.Fencer.IsDown() == runs {

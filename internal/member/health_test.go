@@ -69,11 +69,11 @@ func TestGate_WaitsForStore(t *testing.T) {
 	m, _, _ := lone(t)
 	seen := Observation{Postmaster: 7, Response: &postgres.Observation{Role: election.RolePrimary, StartTime: time.Unix(9, 0), FlushLSN: 500}}
 	seen.Server, seen.Role = election.ServerRunning, election.RolePrimary
-	if m.noteResponse(&seen); m.gate.passed {
+	if m.facts.noteResponse(&seen); m.facts.gate.passed {
 		t.Error("open before the store was read")
 	}
-	m.Known.Seen = true
-	if m.noteResponse(&seen); !m.gate.passed {
+	m.facts.Known.Seen = true
+	if m.facts.noteResponse(&seen); !m.facts.gate.passed {
 		t.Error("closed in asynchronous mode")
 	}
 }

@@ -33,8 +33,13 @@ func onHost(t *testing.T) (*Member, *host) {
 	t.Helper()
 	m, p := withServer(t)
 	h := &host{machine: p, reporter: &recorder{replies: map[uint64]string{}}, state: fencer.State{PID: 1}, during: map[string]func(){}}
-	m.server, m.reporter, m.Policy.TTL = h, h.reporter, ttl
-	m.Local = election.Local{Data: election.DataCluster, SystemID: systemID, Server: election.ServerRunning, Role: election.RoleStandby, Timeline: 1}
+	m.server = h
+	m.reporter = h.reporter
+	m.facts.Policy.TTL = ttl
+	m.facts.Local = election.Local{
+		Data: election.DataCluster, SystemID: systemID, Server: election.ServerRunning, Role: election.RoleStandby,
+		Timeline: 1,
+	}
 	h.connect(func(*fencer.State) {})
 	return m, h
 }
@@ -45,9 +50,9 @@ func asPrimary(t *testing.T) (*Member, *host) {
 	m, h := onHost(t)
 	lead(t, m, "a")
 	m.see(t)
-	m.Local.Role = election.RolePrimary
+	m.facts.Local.Role = election.RolePrimary
 	h.connect(func(st *fencer.State) { st.Primary = true })
-	if _, err := m.ensureArmed(t.Context()); err != nil {
+	if _, err := m.deadline.ensureArmed(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	return m, h
@@ -284,6 +289,6 @@ func outcome(m *Member, kind election.JobKind) (res election.JobResult, ended bo
 
 // execute runs an action and waits one second.
 func execute(m *Member, act election.Action) {
-	m.Execute(m.now(), &election.Plan{Actions: []election.Action{act}})
+	m.executor.Execute(m.now(), &election.Plan{Actions: []election.Action{act}})
 	pass(time.Second)
 }

@@ -31,11 +31,11 @@ func TestClone_CancelledCloneDoesNotCompleteLaterRequest(t *testing.T) {
 	got := replyRecorder{replies: map[uint64]string{}}
 	m.server, m.reporter = full{}, got
 	before := m.now()
-	m.Commands = []election.Command{{ID: 4, Kind: election.CommandReinit}}
-	if err := m.clone(t.Context(), before, election.Clone{Source: "b"}); err == nil || len(got.replies) != 0 || len(m.Commands) != 1 {
+	m.facts.commands = []election.Command{{ID: 4, Kind: election.CommandReinit}}
+	if err := m.data.clone(t.Context(), before, election.Clone{Source: "b"}); err == nil || len(got.replies) != 0 || len(m.facts.commands) != 1 {
 		t.Errorf("the request was completed by a clone that started before it: %v, %v", err, got.replies)
 	}
-	if err := m.clone(t.Context(), m.now(), election.Clone{Source: "b"}); err == nil || len(m.Commands) != 0 {
+	if err := m.data.clone(t.Context(), m.now(), election.Clone{Source: "b"}); err == nil || len(m.facts.commands) != 0 {
 		t.Errorf("the request is still pending after its own clone: %v", err)
 	}
 	if !maps.Equal(got.replies, map[uint64]string{4: "no space"}) {

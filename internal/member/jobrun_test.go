@@ -23,15 +23,15 @@ func TestJob_OneAtATime(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
 		started := m.rt.Now()
-		m.runJob(election.Job{Kind: election.JobClone}, lasting(time.Minute, nil))
+		m.jobs.runJob(election.Job{Kind: election.JobClone}, lasting(time.Minute, nil))
 		pass(time.Second)
-		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
+		m.jobs.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
 		pass(time.Second)
 		if job := m.now().Job; job.Kind != election.JobClone || job.Since != started {
 			t.Errorf("the job is %+v", job)
 		}
 		pass(time.Minute)
-		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
+		m.jobs.runJob(election.Job{Kind: election.JobStart}, lasting(0, nil))
 		synctest.Wait()
 		if got := h.reporter.reports(); got != "clone starts, clone ends, start starts, start ends" {
 			t.Errorf("reported: %s", got)
@@ -50,8 +50,8 @@ func TestJob_ResultIsRecorded(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := onHost(t)
-			m.Doing = election.StateCreating
-			m.runJob(election.Job{Kind: election.JobClone, For: 50}, lasting(time.Second, c.err))
+			m.facts.Doing = election.StateCreating
+			m.jobs.runJob(election.Job{Kind: election.JobClone, For: 50}, lasting(time.Second, c.err))
 			m.wakeup.Wait(t.Context(), time.Millisecond) // the fencer has connected
 			want := c.want
 			want.Kind, want.For, want.At = election.JobClone, 50, want.At+m.rt.Now()+time.Second
@@ -59,8 +59,8 @@ func TestJob_ResultIsRecorded(t *testing.T) {
 				t.Errorf("%s: the end of the job did not wake the loop", name)
 			}
 			synctest.Wait()
-			if got, _ := outcome(m, election.JobClone); got != want || m.Job != (election.Job{}) || m.Doing != "" {
-				t.Errorf("%s: result %+v, want %+v; job %+v, doing %q", name, got, want, m.Job, m.Doing)
+			if got, _ := outcome(m, election.JobClone); got != want || m.facts.Job != (election.Job{}) || m.facts.Doing != "" {
+				t.Errorf("%s: result %+v, want %+v; job %+v, doing %q", name, got, want, m.facts.Job, m.facts.Doing)
 			}
 		})
 	}
@@ -70,7 +70,7 @@ func TestJob_ResultIsRecorded(t *testing.T) {
 func TestJob_ImmediateFailureBacksOff(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
-		m.runJob(election.Job{Kind: election.JobStart}, lasting(0, errBroken))
+		m.jobs.runJob(election.Job{Kind: election.JobStart}, lasting(0, errBroken))
 		if pass(minBackoff / 2); m.now().Job.Kind == election.JobNone {
 			t.Error("the job ended without a backoff")
 		}
@@ -101,7 +101,7 @@ func TestJob_EndsAfterObservation(t *testing.T) {
 				during = append(during, m.now().Job.Kind)
 			}
 		}}
-		m.runJob(election.Job{Kind: election.JobPromote}, lasting(time.Second, nil))
+		m.jobs.runJob(election.Job{Kind: election.JobPromote}, lasting(time.Second, nil))
 		m.CancelJob("a test")
 		if pass(2 * time.Second); !slices.Equal(during, []election.JobKind{election.JobPromote}) {
 			t.Errorf("observed during the jobs %q", during)
@@ -113,7 +113,7 @@ func TestJob_EndsAfterObservation(t *testing.T) {
 func TestJob_CancelledJobRunsUntilItReturns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := onHost(t)
-		m.runJob(election.Job{Kind: election.JobRewind}, func(ctx context.Context) error {
+		m.jobs.runJob(election.Job{Kind: election.JobRewind}, func(ctx context.Context) error {
 			<-ctx.Done()
 			return lasting(2*time.Second, errBroken)(ctx)
 		})
@@ -164,15 +164,15 @@ func TestExecute_LongActionsRunAsJobs(t *testing.T) {
 
 func TestStartPrimary_RefusedIfKeyMayBeReleased(t *testing.T) {
 	for name, change := range map[string]func(*Member){
-		"the leader lease was dropped":   func(m *Member) { m.Drop(true) },
-		"the key may have been released": func(m *Member) { m.Release(m.Leadership.Revision) },
+		"the leader lease was dropped":   func(m *Member) { m.facts.Drop(true) },
+		"the key may have been released": func(m *Member) { m.facts.Release(m.facts.Leadership.Revision) },
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
 			h.down()
 			v := m.now()
 			change(m)
-			if err := m.startPrimary(t.Context(), v); err == nil || h.calls() != "" {
+			if err := m.starter.startPrimary(t.Context(), v); err == nil || h.calls() != "" {
 				t.Errorf("%s: did %q, %v", name, h.calls(), err)
 			}
 		})
@@ -188,12 +188,12 @@ func TestStart_LateOutcomeIsRecorded(t *testing.T) {
 			h.fail("accept", errBroken)
 			execute(m, election.StartStandby{})
 			pass(startTimeout)
-			m.noteLateStart(election.ServerStarting)
-			if res, ended := outcome(m, election.JobStart); ended || m.Job.Kind != election.JobNone {
-				t.Errorf("while the server starts: result %+v, job %+v", res, m.Job)
+			m.observer.noteLateStart(election.ServerStarting)
+			if res, ended := outcome(m, election.JobStart); ended || m.facts.Job.Kind != election.JobNone {
+				t.Errorf("while the server starts: result %+v, job %+v", res, m.facts.Job)
 			}
-			m.noteLateStart(state)
-			m.noteLateStart(election.ServerDown) // unrelated to the start
+			m.observer.noteLateStart(state)
+			m.observer.noteLateStart(election.ServerDown) // unrelated to the start
 			if res, ended := outcome(m, election.JobStart); !ended || res.Failures != failures {
 				t.Errorf("server %v: result %+v", state, res)
 			}
@@ -216,11 +216,13 @@ func TestRestart_RepliesToOperator(t *testing.T) {
 			if _, start := c.act.(election.StartStandby); start {
 				h.down()
 			}
-			m.Commands = []election.Command{{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit}}
+			m.facts.commands = []election.Command{
+				{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit},
+			}
 			h.fail(c.fails, errBroken)
 			execute(m, c.act)
-			if got := h.reporter.replied(); !maps.Equal(got, map[uint64]string{4: c.response}) || len(m.Commands) != 1 || h.calls() != c.did {
-				t.Errorf("%s: did %q, replies %v, pending commands %+v", name, h.calls(), got, m.Commands)
+			if got := h.reporter.replied(); !maps.Equal(got, map[uint64]string{4: c.response}) || len(m.facts.commands) != 1 || h.calls() != c.did {
+				t.Errorf("%s: did %q, replies %v, pending commands %+v", name, h.calls(), got, m.facts.commands)
 			}
 		})
 	}

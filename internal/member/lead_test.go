@@ -18,10 +18,10 @@ func TestServeUntil_EndsBeforeSuccessorServes(t *testing.T) {
 	heardAt := map[string]election.Instant{"b": 10 * time.Second, "c": 11 * time.Second, "d": 12 * time.Second}
 	responded := func(revision int64, quorum int, at map[string]election.Instant, names ...string) election.Instant {
 		m, _, _ := lone(t)
-		m.Leadership = election.LeaderLease{Revision: 7}
-		m.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(quorum, names...)}
-		m.voterHeartbeats = voterHeartbeats{revision: revision, at: at}
-		reached, _ := m.lastQuorumHeartbeat()
+		m.facts.Leadership = election.LeaderLease{Revision: 7}
+		m.facts.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(quorum, names...)}
+		m.health.voterHeartbeats = voterHeartbeats{revision: revision, at: at}
+		reached, _ := m.health.lastQuorumHeartbeat()
 		return reached
 	}
 	for quorum := 1; quorum <= 3; quorum++ {
@@ -54,10 +54,12 @@ func servingLeader(t *testing.T) *Member {
 	m, _, f := lone(t)
 	now := m.rt.Now()
 	m.Fencer.Connected(f, fencer.State{Armed: true, Postmaster: 7, Token: fencer.Token{Arm: 3, LeaderRevision: 50, Lease: 9, Until: now + 25*time.Second}})
-	m.Leadership, m.Lease.ID, m.Armed = election.LeaderLease{Revision: 50, Lease: 9, Sent: now, TTL: 30 * time.Second}, 9, 3
-	m.Known.Seen = true
-	m.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
-	m.Responding, m.gate.passed = true, true
+	m.facts.Leadership = election.LeaderLease{Revision: 50, Lease: 9, Sent: now, TTL: 30 * time.Second}
+	m.facts.Lease.ID = 9
+	m.facts.Armed = 3
+	m.facts.Known.Seen = true
+	m.facts.Local = election.Local{Server: election.ServerRunning, Role: election.RolePrimary}
+	m.facts.Responding, m.facts.gate.passed = true, true
 	if m.ServeUntil() <= now {
 		t.Fatal("a serving leader fails its health check")
 	}
@@ -68,14 +70,14 @@ func servingLeader(t *testing.T) *Member {
 func TestServeUntil_LaterProofOverridesRefutation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := servingLeader(t)
-		proof := m.Leader()
-		m.contradicted(dcs.Proof{Revision: 49, Present: true}, proof.Revision)
-		if m.Prolong(proof); m.ServeUntil() != 0 {
+		proof := m.facts.Leader()
+		m.storeView.contradicted(dcs.Proof{Revision: 49, Present: true}, proof.Revision)
+		if m.facts.Prolong(proof); m.ServeUntil() != 0 {
 			t.Error("a proof that was sent before the refutation overrode it")
 		}
 		time.Sleep(time.Second)
 		proof.Sent = m.rt.Now()
-		if m.Prolong(proof); m.ServeUntil() == 0 {
+		if m.facts.Prolong(proof); m.ServeUntil() == 0 {
 			t.Error("the health check fails after a later proof")
 		}
 	})
@@ -86,13 +88,13 @@ func TestServeUntil_LaterProofOverridesRefutation(t *testing.T) {
 func TestServeUntil_ZeroWhileStopping(t *testing.T) {
 	m := servingLeader(t)
 	now := m.rt.Now()
-	m.setJobState(election.StateStopping)
+	m.jobs.setJobState(election.StateStopping)
 	m.RecordVoterHeartbeat("b", 50, now)
-	m.Prolong(election.LeaderLease{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})
+	m.facts.Prolong(election.LeaderLease{Revision: 50, Sent: m.rt.Now(), TTL: 30 * time.Second})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s", until-now)
 	}
-	m.setJobState("")
+	m.jobs.setJobState("")
 	m.Fencer.Event(fencer.Event{Kind: fencer.EventExited, Pid: 7})
 	if until := m.ServeUntil(); until != 0 {
 		t.Errorf("healthy for another %s although its server has exited", until-now)
@@ -109,21 +111,21 @@ func TestWriteFiles_OutdatedDecisionRefused(t *testing.T) {
 		refused bool
 	}{
 		"nothing happened":                      {func(*Member) {}, up, false},
-		"another leads":                         {func(m *Member) { m.Known.Cluster.Leader.ModRevision = 120 }, up, false},
-		"it froze, and another leads":           {func(m *Member) { m.Known.Cluster.Leader.ModRevision, m.Freeze.RestoreOff = 120, true }, up, true},
-		"it froze, and the same one leads":      {func(m *Member) { m.Freeze.RestoreOff = true }, up, false},
-		"it has become the leader":              {func(m *Member) { m.Leadership.Revision = 120 }, up, true},
-		"it has become the leader, no upstream": {func(m *Member) { m.Leadership.Revision = 120 }, Upstream{}, false},
-		"it is being promoted":                  {func(m *Member) { m.Job.Kind = election.JobPromote }, Upstream{}, true},
-		"it is being restored":                  {func(m *Member) { m.Job.Kind = election.JobRestore }, up, true},
-		"it is being restored, no upstream":     {func(m *Member) { m.Job.Kind = election.JobRestore }, Upstream{}, false},
-		"it has been restored":                  {func(m *Member) { m.Local.Restore.ID = 5 }, up, true},
+		"another leads":                         {func(m *Member) { m.facts.Known.Cluster.Leader.ModRevision = 120 }, up, false},
+		"it froze, and another leads":           {func(m *Member) { m.facts.Known.Cluster.Leader.ModRevision, m.facts.freeze.RestoreOff = 120, true }, up, true},
+		"it froze, and the same one leads":      {func(m *Member) { m.facts.freeze.RestoreOff = true }, up, false},
+		"it has become the leader":              {func(m *Member) { m.facts.Leadership.Revision = 120 }, up, true},
+		"it has become the leader, no upstream": {func(m *Member) { m.facts.Leadership.Revision = 120 }, Upstream{}, false},
+		"it is being promoted":                  {func(m *Member) { m.facts.Job.Kind = election.JobPromote }, Upstream{}, true},
+		"it is being restored":                  {func(m *Member) { m.facts.Job.Kind = election.JobRestore }, up, true},
+		"it is being restored, no upstream":     {func(m *Member) { m.facts.Job.Kind = election.JobRestore }, Upstream{}, false},
+		"it has been restored":                  {func(m *Member) { m.facts.Local.Restore.ID = 5 }, up, true},
 	} {
 		m, _, _ := lone(t)
-		m.Known.Cluster.Leader.ModRevision = 100
+		m.facts.Known.Cluster.Leader.ModRevision = 100
 		v := m.now()
 		c.change(m)
-		if err := m.outdated(v, true, c.up); (err != nil) != c.refused {
+		if err := m.files.outdated(v, true, c.up); (err != nil) != c.refused {
 			t.Errorf("%s: %v", name, err)
 		}
 	}
@@ -137,11 +139,13 @@ func TestAcquire_ReleasedKeyIsNotRestored(t *testing.T) {
 		lead(t, m, "a")
 		v := m.now()
 		m.server = downServer{}
-		m.Known.Cluster.Leader = election.Leader{}
-		if err := m.release(t.Context(), "the server does not start"); err != nil {
+		m.facts.Known.Cluster.Leader = election.Leader{}
+		if err := m.leaderKey.release(t.Context(), "the server does not start"); err != nil {
 			t.Fatal(err)
 		}
-		err := m.acquire(t.Context(), v, election.AcquireLeader{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
+		err := m.leaderKey.acquire(t.Context(), v, election.AcquireLeader{
+			LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"},
+		})
 		if p, perr := m.store.Prove(t.Context()); err == nil || perr != nil || p.Present {
 			t.Errorf("the key is back: %+v, %v, %v", p, err, perr)
 		}
@@ -172,10 +176,10 @@ func TestStep_Backoff(t *testing.T) {
 		if tried < 4 {
 			t.Errorf("tried %d times within a second, long after it failed last", tried)
 		}
-		if m.wrote(s, "offer", 11); !m.written(s, "offer", 10) || m.written(s, "offer", 11) || m.written(s, "another", 10) {
+		if m.steps.wrote(s, "offer", 11); !m.steps.written(s, "offer", 10) || m.steps.written(s, "offer", 11) || m.steps.written(s, "another", 10) {
 			t.Error("the pending write is not the completed one")
 		}
-		if time.Sleep(2 * pendingTimeout); m.written(s, "offer", 10) {
+		if time.Sleep(2 * pendingTimeout); m.steps.written(s, "offer", 10) {
 			t.Error("the pending write never times out")
 		}
 	})

@@ -17,15 +17,23 @@ type voterHeartbeats struct {
 	at       map[string]election.Instant
 }
 
+// leaderHealth determines how long this member may pass the health check of a leader.
+type leaderHealth struct {
+	*shared
+	storeView *storeView
+
+	voterHeartbeats voterHeartbeats
+}
+
 // RecordVoterHeartbeat records that a voter had not voted against the given leader key at the given time.
-func (m *Member) RecordVoterHeartbeat(voter string, revision int64, responded election.Instant) {
-	m.Lock()
-	defer m.Unlock()
-	if leadership := m.Leader(); !leadership.Held() || leadership.Revision != revision {
+func (lh *leaderHealth) RecordVoterHeartbeat(voter string, revision int64, responded election.Instant) {
+	lh.mu.Lock()
+	defer lh.mu.Unlock()
+	if leadership := lh.facts.Leader(); !leadership.Held() || leadership.Revision != revision {
 		return
 	}
 	known := false
-	m.failoverSets(func(set *election.VoterSet) {
+	lh.facts.failoverSets(func(set *election.VoterSet) {
 		for i := range set.Voters {
 			known = known || strings.EqualFold(set.Voters[i].Name, voter)
 		}
@@ -33,9 +41,10 @@ func (m *Member) RecordVoterHeartbeat(voter string, revision int64, responded el
 	if !known {
 		return
 	}
-	h := &m.voterHeartbeats
+	h := &lh.voterHeartbeats
 	if h.revision != revision || h.at == nil {
-		h.revision, h.at = revision, make(map[string]election.Instant)
+		h.revision = revision
+		h.at = make(map[string]election.Instant)
 	}
 	name := strings.ToLower(voter)
 	h.at[name] = max(h.at[name], responded)
@@ -52,8 +61,8 @@ func (f *Facts) failoverSets(each func(*election.VoterSet)) {
 		each(set)
 	}
 	if w := f.Known.SyncWrite; w.Sent && w.Over == f.Known.Cluster.Sync.ModRevision {
-		for i := range f.Sync.sent {
-			each(&f.Sync.sent[i])
+		for i := range f.sync.sent {
+			each(&f.sync.sent[i])
 		}
 	}
 }
@@ -67,12 +76,12 @@ func lastSet(s *election.SyncState) *election.VoterSet {
 
 // lastQuorumHeartbeat returns the last time at which, in every such set, so many voters had not voted that the rest
 // could not form a quorum. Zero means never. voters is false if there is no such set. The caller must hold the lock.
-func (m *Member) lastQuorumHeartbeat() (at election.Instant, voters bool) {
-	leadership := m.Leader()
-	m.failoverSets(func(set *election.VoterSet) {
+func (lh *leaderHealth) lastQuorumHeartbeat() (at election.Instant, voters bool) {
+	leadership := lh.facts.Leader()
+	lh.facts.failoverSets(func(set *election.VoterSet) {
 		responded := election.Instant(0)
-		if m.voterHeartbeats.revision == leadership.Revision {
-			responded = set.Reached(m.voterHeartbeats.at)
+		if lh.voterHeartbeats.revision == leadership.Revision {
+			responded = set.Reached(lh.voterHeartbeats.at)
 		}
 		if !voters || responded < at {
 			at = responded
@@ -84,54 +93,67 @@ func (m *Member) lastQuorumHeartbeat() (at election.Instant, voters bool) {
 
 // leads reports whether the server has the role of a leader and all data visible to clients is confirmed. The caller
 // must hold the lock.
-func (m *Member) leads() bool {
-	openPrimary := m.Local.Role == election.RolePrimary && m.gate.passed
-	standbyLeader := m.Policy.StandbyCluster && m.Local.Role == election.RoleStandby
+func (lh *leaderHealth) leads() bool {
+	openPrimary := lh.facts.Local.Role == election.RolePrimary && lh.facts.gate.passed
+	standbyLeader := lh.facts.Policy.StandbyCluster && lh.facts.Local.Role == election.RoleStandby
 	// Unlike a primary, a standby leader is not stopped before its key is released.
-	return openPrimary || standbyLeader && m.Keeps(m.Leadership.Revision)
+	return openPrimary || standbyLeader && lh.facts.Keeps(lh.facts.Leadership.Revision)
 }
 
 // ServeUntil returns until when this member may pass health checks as the leader, or zero if it may not. It is computed
 // from the current facts on each call, so a response that was in flight when a handover began has no lasting effect.
-func (m *Member) ServeUntil() election.Instant {
-	m.Lock()
-	defer m.Unlock()
-	if !m.Leader().Held() {
+func (lh *leaderHealth) ServeUntil() election.Instant {
+	lh.mu.Lock()
+	defer lh.mu.Unlock()
+	if !lh.facts.Leader().Held() {
 		return 0
 	}
-	s := m.serving()
-	s.HeartbeatAt, s.Voters = m.lastQuorumHeartbeat()
-	return m.Keeper.ServeUntil(s)
+	s := lh.serving()
+	s.HeartbeatAt, s.Voters = lh.lastQuorumHeartbeat()
+	return lh.facts.Keeper.ServeUntil(s)
 }
 
 // ServePermit returns the inputs of ServeUntil for a process that responds to health checks after the agent has exited.
-func (m *Member) ServePermit() lease.Permit {
-	m.Lock()
-	defer m.Unlock()
-	leadership := m.Leader()
+func (lh *leaderHealth) ServePermit() lease.Permit {
+	lh.mu.Lock()
+	defer lh.mu.Unlock()
+	leadership := lh.facts.Leader()
 	if !leadership.Held() {
 		return lease.Permit{}
 	}
-	p := lease.Permit{Lease: leadership, Until: m.Keeper.ServeUntil(m.serving()), FailoverTimeout: m.Policy.Sync.FailoverTimeout}
-	m.failoverSets(func(set *election.VoterSet) { p.Sets = append(p.Sets, *set) })
+	p := lease.Permit{
+		Lease: leadership, Until: lh.facts.Keeper.ServeUntil(lh.serving()),
+		FailoverTimeout: lh.facts.Policy.Sync.FailoverTimeout,
+	}
+	lh.facts.failoverSets(func(set *election.VoterSet) { p.Sets = append(p.Sets, *set) })
 	for _, set := range p.Sets {
 		for _, voter := range set.Voters {
-			p.RecordHeartbeat(voter.Name, m.voterHeartbeats.revision, m.voterHeartbeats.at[strings.ToLower(voter.Name)])
+			p.RecordHeartbeat(voter.Name, lh.voterHeartbeats.revision,
+				lh.voterHeartbeats.at[strings.ToLower(voter.Name)])
 		}
 	}
 	return p
 }
 
 // serving returns the inputs of ServeUntil other than the voters. The caller must hold the lock.
-func (m *Member) serving() lease.Serving {
-	leadership := m.Leader()
-	postmaster, _, _ := m.Fencer.Server()
-	now := m.rt.Now()
-	refuted := m.Refuted == leadership.Revision && leadership.Sent <= m.RefutedAt
+func (lh *leaderHealth) serving() lease.Serving {
+	leadership := lh.facts.Leader()
+	postmaster, _, _ := lh.Fencer.Server()
+	now := lh.rt.Now()
+	refuted := lh.storeView.refuted == leadership.Revision && leadership.Sent <= lh.storeView.refutedAt
 	return lease.Serving{
-		Now: now, Margin: m.MarginOf(leadership), Fencer: m.Fencer.View(), From: m.Sync.ServeFrom, FailoverTimeout: m.Policy.Sync.FailoverTimeout,
+		Now: now, Margin: lh.facts.MarginOf(leadership), Fencer: lh.Fencer.View(), From: lh.facts.sync.ServeFrom,
+		FailoverTimeout: lh.facts.Policy.Sync.FailoverTimeout,
 		// An agent that has not read the store yet cannot determine which members may replace it.
-		Serves:  m.Known.Seen && m.Doing == "" && m.leads() && m.Serves(postmaster, now),
-		Refuted: refuted || m.Superseded(&m.Known.Cluster) || m.resigned(),
+		Serves:  lh.facts.Known.Seen && lh.facts.Doing == "" && lh.leads() && lh.facts.Serves(postmaster, now),
+		Refuted: refuted || lh.facts.Superseded(&lh.facts.Known.Cluster) || lh.facts.resigned(),
 	}
+}
+
+// hasVoters reports whether a quorum failover can replace this leader.
+func (lh *leaderHealth) hasVoters() (voters bool) {
+	lh.mu.Lock()
+	defer lh.mu.Unlock()
+	_, voters = lh.lastQuorumHeartbeat()
+	return voters
 }

@@ -21,92 +21,118 @@ import (
 // retryPause is the interval between attempts of an operation that must eventually succeed.
 const retryPause = 100 * time.Millisecond
 
+// leaseKeeper renews the member's lease, and proves ownership of the leader key.
+type leaseKeeper struct {
+	*shared
+	steps     *stepRunner
+	storeView *storeView
+	health    *leaderHealth
+	deadline  *fencerDeadline
+
+	renewalOffset time.Duration // see Options
+	// settled is the callback of KeepLease, until it has been called.
+	settled func()
+}
+
 // KeepLease first determines whether the fencer's token is still a valid leader lease, and then calls settled. It
 // renews the lease and proves ownership of the leader key until ctx ends.
-func (m *Member) KeepLease(ctx context.Context, settled func()) error {
-	m.With(func() { m.settled = settled })
-	m.resume(ctx)
-	m.notifySettled()
+func (lk *leaseKeeper) KeepLease(ctx context.Context, settled func()) error {
+	lk.setSettled(settled)
+	lk.resume(ctx)
+	lk.notifySettled()
 	for ctx.Err() == nil {
-		m.holdPaused(ctx)
-		started := m.rt.Now()
-		wait := m.round(ctx)
-		heartbeat := time.Duration(0)
-		m.With(func() { heartbeat = m.Policy.LoopWait })
-		now := m.rt.Now()
-		m.waitForRound(ctx, started, now+AlignWait(now+m.renewalOffset, wait, heartbeat))
+		lk.holdPaused(ctx)
+		started := lk.rt.Now()
+		wait := lk.round(ctx)
+		heartbeat := lk.loopWait()
+		now := lk.rt.Now()
+		lk.waitForRound(ctx, started, now+AlignWait(now+lk.renewalOffset, wait, heartbeat))
 	}
 	return ctx.Err()
 }
 
+func (lk *leaseKeeper) setSettled(settled func()) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.settled = settled
+}
+
+func (lk *leaseKeeper) loopWait() time.Duration {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.Policy.LoopWait
+}
+
 // notifySettled reports, once, that the leader lease of the previous agent process has been resumed or dropped.
-func (m *Member) notifySettled() {
-	var report func()
-	m.With(func() { report, m.settled = m.settled, nil })
+func (lk *leaseKeeper) notifySettled() {
+	report := lk.takeSettled()
 	if report != nil {
 		report()
 	}
 }
 
-// ProveNow requests an immediate proof of ownership.
-func (m *Member) ProveNow() { m.prove.Raise() }
+func (lk *leaseKeeper) takeSettled() func() {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	report := lk.settled
+	lk.settled = nil
+	return report
+}
 
 // waitForRound waits until the next round is due, ProveNow is called, or too few voters have recently had a response
 // from this leader.
-func (m *Member) waitForRound(ctx context.Context, started, next election.Instant) {
+func (lk *leaseKeeper) waitForRound(ctx context.Context, started, next election.Instant) {
 	for ctx.Err() == nil {
-		due := next
-		m.With(func() {
-			if responded, voters := m.lastQuorumHeartbeat(); voters && m.Leader().Held() {
-				due = min(due, lease.ProofDue(responded, started, m.Policy.Sync.FailoverTimeout))
-			}
-		})
-		left := due - m.rt.Now()
+		due := lk.roundDue(started, next)
+		left := due - lk.rt.Now()
 		if left <= 0 && due < next {
 			return
 		}
-		if m.prove.Wait(ctx, max(left, time.Millisecond)) || m.rt.Now() >= next {
+		if lk.prove.Wait(ctx, max(left, time.Millisecond)) || lk.rt.Now() >= next {
 			return
 		}
 	}
 }
 
+// roundDue returns next, or an earlier time if the health check needs a proof before then.
+func (lk *leaseKeeper) roundDue(started, next election.Instant) election.Instant {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	if responded, voters := lk.health.lastQuorumHeartbeat(); voters && lk.facts.Leader().Held() {
+		return min(next, lease.ProofDue(responded, started, lk.facts.Policy.Sync.FailoverTimeout))
+	}
+	return next
+}
+
 // env returns the inputs of the lease state machine. The caller must hold the lock.
-func (m *Member) env() lease.Env {
-	l := &m.Known.Cluster.Leader
+func (lk *leaseKeeper) env() lease.Env {
+	l := &lk.facts.Known.Cluster.Leader
 	return lease.Env{
-		Now:           m.rt.Now(),
-		TTL:           m.Policy.TTL,
-		Margin:        m.MarginOf(m.Leadership),
-		Paused:        m.Policy.Pause,
-		Bootstrapping: m.Job.Kind == election.JobBootstrap,
-		HasLeaderKey:  l.Present && l.Lease == m.Lease.ID,
-		Winning:       m.steps.win.busy,
+		Now:           lk.rt.Now(),
+		TTL:           lk.facts.Policy.TTL,
+		Margin:        lk.facts.MarginOf(lk.facts.Leadership),
+		Paused:        lk.facts.Policy.Pause,
+		Bootstrapping: lk.facts.Job.Kind == election.JobBootstrap,
+		HasLeaderKey:  l.Present && l.Lease == lk.facts.Lease.ID,
+		Winning:       lk.steps.win.busy,
 	}
 }
 
 // round renews the lease and proves ownership of the leader key once. It returns the time until the next round.
-func (m *Member) round(ctx context.Context) time.Duration {
-	var e lease.Env
-	var r lease.Round
-	m.With(func() {
-		e = m.env()
-		if r = m.Next(e); r.Do == lease.Prove && m.resigned() {
-			r.Do = lease.Wait
-		}
-	})
+func (lk *leaseKeeper) round(ctx context.Context) time.Duration {
+	e, r := lk.nextRound()
 	switch r.Do {
 	case lease.Grant:
-		if err := m.grant(ctx, e.TTL); err != nil {
-			m.StoreFailed(err)
+		if err := lk.grant(ctx, e.TTL); err != nil {
+			lk.storeView.StoreFailed(err)
 			return r.Retry
 		}
 		return r.Interval
 	case lease.DropClaim:
-		m.drop(ctx)
+		lk.deadline.drop(ctx)
 		return 0
 	case lease.Abandon:
-		m.log.Warn(
+		lk.log.Warn(
 			"abandoning the lease: a leader key that this agent did not write is attached to it",
 			zap.Int64("lease", int64(r.Lease)),
 		)
@@ -115,71 +141,91 @@ func (m *Member) round(ctx context.Context) time.Duration {
 		return r.Retry
 	default:
 	}
-	resp, err := m.sendRound(ctx, r)
+	resp, err := lk.sendRound(ctx, r)
 	if err != nil {
-		m.StoreFailed(err)
-		m.Count.RenewalsFailed.Add(1)
+		lk.storeView.StoreFailed(err)
+		lk.Count.RenewalsFailed.Add(1)
 		return r.Retry
 	}
 	if !resp.Holds {
-		m.lost(ctx, r.Lease)
+		lk.lost(ctx, r.Lease)
 		return r.Retry
 	}
-	m.Count.RenewalsOK.Add(1)
-	var leadership election.LeaderLease
-	var same, exchange bool
-	m.With(func() { leadership, same = m.Proven(r, resp) })
+	lk.Count.RenewalsOK.Add(1)
+	leadership, same := lk.recordProof(r, resp)
 	switch {
 	case !same:
 		return 0
-	case leadership.Held() && !m.extend(ctx, leadership):
+	case leadership.Held() && !lk.deadline.extend(ctx, leadership):
 		return r.Retry
 	}
-	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
-	m.With(func() {
-		ttlChanged := m.Known.Seen && m.NeedsNewTTL(e.TTL)
-		exchange = ttlChanged && m.Job.Kind == election.JobNone && !m.offering()
-	})
-	if exchange {
-		m.changeTTL(ctx, e.TTL)
+	if lk.shouldChangeTTL(e) {
+		lk.changeTTL(ctx, e.TTL)
 	}
-	return max(r.Interval-(m.rt.Now()-resp.Sent), 10*time.Millisecond)
+	return max(r.Interval-(lk.rt.Now()-resp.Sent), 10*time.Millisecond)
+}
+
+// nextRound chooses the requests of a round. A leader that has resigned no longer renews its lease.
+func (lk *leaseKeeper) nextRound() (e lease.Env, r lease.Round) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	e = lk.env()
+	if r = lk.facts.Next(e); r.Do == lease.Prove && lk.facts.resigned() {
+		r.Do = lease.Wait
+	}
+	return e, r
+}
+
+func (lk *leaseKeeper) recordProof(r lease.Round, resp lease.Response) (leadership election.LeaderLease, same bool) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.Proven(r, resp)
+}
+
+func (lk *leaseKeeper) shouldChangeTTL(e lease.Env) bool {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	// Before the store has been read, the TTL comes from the local file and may differ from the cluster's.
+	ttlChanged := lk.facts.Known.Seen && lk.facts.NeedsNewTTL(e.TTL)
+	return ttlChanged && lk.facts.Job.Kind == election.JobNone && !lk.facts.offering()
 }
 
 // sendRound sends the requests of one round to the store.
-func (m *Member) sendRound(ctx context.Context, r lease.Round) (lease.Response, error) {
-	ctx, cancel := m.rt.WithTimeout(ctx, r.Timeout)
+func (lk *leaseKeeper) sendRound(ctx context.Context, r lease.Round) (lease.Response, error) {
+	ctx, cancel := lk.rt.WithTimeout(ctx, r.Timeout)
 	defer cancel()
 	if r.Do == lease.Prove {
-		return m.proof(ctx, r.Lease, r.LeaderLease.Revision)
+		return lk.proof(ctx, r.Lease, r.LeaderLease.Revision)
 	}
-	resp, err := m.keepAlive(ctx, r.Lease)
+	resp, err := lk.keepAlive(ctx, r.Lease)
 	if err != nil || !resp.Holds {
 		return resp, err
 	}
 	if r.Do == lease.ProveClaim {
 		// This transaction writes nothing, and succeeds while the claim exists.
-		res, err := m.store.Apply(
+		res, err := lk.store.Apply(
 			ctx,
-			dcs.Txn{If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.LeaderLease.Revision}}},
+			dcs.Txn{
+				If: []dcs.Cmp{{Key: dcs.KeyInitialize, Kind: dcs.CmpModRevision, Revision: r.LeaderLease.Revision}},
+			},
 		)
 		if err != nil {
 			return resp, err
 		}
 		resp.Holds = res.Done
 	}
-	m.storeResponded()
+	lk.storeView.storeResponded()
 	return resp, nil
 }
 
 // proof proves ownership of the leader key: a keep-alive followed by a read of the key, within one raft term. The
 // result does not hold if the key belongs to another member, the key is missing, or its lease has expired.
-func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Response, error) {
-	resp, err := m.keepAlive(ctx, id)
+func (lk *leaseKeeper) proof(ctx context.Context, id election.LeaseID, revision int64) (lease.Response, error) {
+	resp, err := lk.keepAlive(ctx, id)
 	if err != nil || !resp.Holds {
 		return resp, err
 	}
-	p, err := m.store.Prove(ctx)
+	p, err := lk.store.Prove(ctx)
 	if err != nil {
 		return resp, fmt.Errorf("could not verify ownership of the leader key: %w", err)
 	}
@@ -189,19 +235,19 @@ func (m *Member) proof(ctx context.Context, id election.LeaseID, revision int64)
 		return resp, fmt.Errorf("could not verify ownership of the leader key: the consensus store's term changed "+
 			"from %d to %d during the check", resp.Term, p.RaftTerm)
 	}
-	m.storeResponded()
+	lk.storeView.storeResponded()
 	if p.Present && p.Leader.Lease == id {
 		resp.Key = p.Leader.ModRevision
 	}
 	if resp.Holds = resp.Key == revision; !resp.Holds {
-		m.contradicted(p, revision)
+		lk.storeView.contradicted(p, revision)
 	}
 	return resp, nil
 }
 
-func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Response, error) {
-	sent := m.rt.Now()
-	ka, err := m.store.KeepAlive(ctx, id)
+func (lk *leaseKeeper) keepAlive(ctx context.Context, id election.LeaseID) (lease.Response, error) {
+	sent := lk.rt.Now()
+	ka, err := lk.store.KeepAlive(ctx, id)
 	if errors.Is(err, dcs.ErrLeaseNotFound) {
 		return lease.Response{}, nil
 	}
@@ -211,269 +257,226 @@ func (m *Member) keepAlive(ctx context.Context, id election.LeaseID) (lease.Resp
 	return lease.Response{Sent: sent, TTL: ka.TTL, Term: ka.RaftTerm, Holds: true}, nil
 }
 
-// extend passes the new deadline to the fencer. A renewal counts, for the leader lease and for /primary, only after the
-// fencer has acknowledged it (hazard 11 in docs/concepts/safety.md). If the fencer is stalled or dead, the leader lease
-// therefore runs out even though the store renews it.
-func (m *Member) extend(ctx context.Context, leadership election.LeaderLease) bool {
-	m.arming.Lock()
-	defer m.arming.Unlock()
-	ctx, cancel := m.rt.WithTimeout(ctx, lease.FencerTimeout(leadership))
-	defer cancel()
-	var order lease.FencerAction
-	var armed uint64
-	m.With(func() { order, armed = m.Extend(leadership, m.Fencer.View(), m.Policy.Pause), m.Armed })
-	switch order {
-	case lease.Refused:
-		return false
-	case lease.Nothing:
-		if !m.Fencer.responsive(ctx) {
-			return false
-		}
-	case lease.ArmAgain:
-		arm, err := m.Fencer.arm(ctx, m.token(leadership))
-		if err != nil {
-			m.log.Error("could not re-arm the fencer while the cluster is paused", zap.Error(err))
-			return false
-		}
-		kept := false
-		if m.With(func() { m.Armed, kept = arm, m.Keeps(leadership.Revision) }); !kept {
-			m.disarmExpired(ctx, arm) // a concurrent release may not have seen this arm
-			return false
-		}
-	case lease.Renew:
-		if err := m.Fencer.renew(ctx, armed, leadership.Lease, leadership.Revision, m.token(leadership).Until); err != nil {
-			m.notRenewed(ctx, err)
-			return false
-		}
-	}
-	m.With(func() { m.Prolong(leadership) })
-	if m.extended != nil {
-		m.extended()
-	}
-	return true
-}
-
-// notRenewed diagnoses a fencer that did not accept a deadline. The caller must hold arming.
-func (m *Member) notRenewed(ctx context.Context, err error) {
-	released := false // a concurrent release disarms the fencer
-	m.With(func() { released = m.Armed == 0 || m.ReleasePending(m.Leadership.Revision) })
-	if !released || !errors.Is(err, fencer.ErrArmMismatch) {
-		m.log.Error("could not extend the fencer's deadline: PostgreSQL will be stopped if this continues",
-			zap.Error(err))
-	}
-	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), minFencerTimeout)
-	defer cancel()
-	switch {
-	case errors.Is(err, context.DeadlineExceeded): // a stalled disk blocks a renewal but not a state query
-		if m.Fencer.Refresh(ctx) != nil {
-			m.Fencer.unresponsive(err)
-		}
-	case errors.Is(err, fencer.ErrArmMismatch):
-		_ = m.Fencer.Refresh(ctx)
-		m.With(func() { m.FindArmed(m.Fencer.View()) })
-	}
-}
-
-// token returns the fencer token for a leader lease.
-func (m *Member) token(leadership election.LeaderLease) (t fencer.Token) {
-	m.With(func() {
-		t = fencer.Token{
-			Lease:          int64(leadership.Lease),
-			LeaderRevision: leadership.Revision,
-			Until:          leadership.FenceAt(m.MarginOf(leadership)),
-			ServeFrom:      m.Sync.ServeFrom,
-		}
-	})
-	if m.Fencer.Watchdog != nil {
-		t.Watchdog = m.Fencer.Watchdog(leadership.TTL)
-	}
-	return t
-}
-
 // holdPaused keeps extending the deadline of an armed fencer while the cluster is paused.
-func (m *Member) holdPaused(ctx context.Context) {
-	var until election.Instant
-	var armed uint64
-	var revision int64
-	var f election.Fencer
-	m.With(func() {
-		f = m.Fencer.View()
-		until, armed = m.HoldOff(f, m.env()), m.Armed
-		revision = cmp.Or(m.Leadership.Revision, f.Revision) // keep the revision that the fencer was last armed for
-	})
-	if until == 0 {
+func (lk *leaseKeeper) holdPaused(ctx context.Context) {
+	f, t := lk.pausedRenewal()
+	if t.Until == 0 {
 		return
 	}
-	if err := m.Fencer.renew(ctx, armed, f.Lease, revision, until); err != nil {
-		m.log.Warn("could not postpone the fencer's deadline while the cluster is paused", zap.Error(err))
+	if err := lk.Fencer.renew(ctx, t.Arm, f.Lease, t.LeaderRevision, t.Until); err != nil {
+		lk.log.Warn("could not postpone the fencer's deadline while the cluster is paused", zap.Error(err))
 	}
+}
+
+// pausedRenewal returns the fencer's state and the renewal to send. Its deadline is zero if none is needed.
+func (lk *leaseKeeper) pausedRenewal() (f election.Fencer, t fencer.Token) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	f = lk.Fencer.View()
+	t.Until = lk.facts.HoldOff(f, lk.env())
+	t.Arm = lk.facts.Armed
+	// Keep the revision that the fencer was last armed for.
+	t.LeaderRevision = cmp.Or(lk.facts.Leadership.Revision, f.Revision)
+	return f, t
 }
 
 // newLease requests a lease from the store.
-func (m *Member) newLease(ctx context.Context, ttl time.Duration) (lease.Lease, error) {
-	sent := m.rt.Now()
-	ctx, cancel := m.rt.WithTimeout(ctx, lease.GrantTimeout(ttl))
+func (lk *leaseKeeper) newLease(ctx context.Context, ttl time.Duration) (lease.Lease, error) {
+	sent := lk.rt.Now()
+	ctx, cancel := lk.rt.WithTimeout(ctx, lease.GrantTimeout(ttl))
 	defer cancel()
-	g, err := m.store.Grant(ctx, ttl)
+	g, err := lk.store.Grant(ctx, ttl)
 	if err != nil {
 		return lease.Lease{}, fmt.Errorf("could not create a lease: %w", err)
 	}
 	return lease.Lease{ID: g.ID, TTL: g.TTL, RequestedTTL: ttl, Sent: sent}, nil
 }
 
-func (m *Member) grant(ctx context.Context, ttl time.Duration) error {
-	l, err := m.newLease(ctx, ttl)
+func (lk *leaseKeeper) grant(ctx context.Context, ttl time.Duration) error {
+	l, err := lk.newLease(ctx, ttl)
 	if err != nil {
 		return err
 	}
-	m.With(func() { m.Granted(l) })
-	m.Wake()
+	lk.recordGrant(l)
+	lk.Wake()
 	return nil
 }
 
+func (lk *leaseKeeper) recordGrant(l lease.Lease) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.facts.Granted(l)
+}
+
 // lost handles a response showing that the lease or the leader key has changed.
-func (m *Member) lost(ctx context.Context, id election.LeaseID) {
-	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
+func (lk *leaseKeeper) lost(ctx context.Context, id election.LeaseID) {
+	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	if gone, err := m.store.LeaseGone(ctx, id); err == nil && gone {
-		m.With(func() { m.Expired(id) })
-		m.log.Warn("the member's lease in the consensus store has expired or was revoked", zap.Int64("lease", int64(id)))
+	if gone, err := lk.store.LeaseGone(ctx, id); err == nil && gone {
+		lk.recordExpiry(id)
+		lk.log.Warn("the member's lease in the consensus store has expired or was revoked",
+			zap.Int64("lease", int64(id)))
 	}
-	m.Wake()
+	lk.Wake()
+}
+
+func (lk *leaseKeeper) recordExpiry(id election.LeaseID) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.facts.Expired(id)
 }
 
 // fresh returns the member's lease, renewing it first unless that was done a moment ago. It is called before a key is
 // attached to the lease.
-func (m *Member) fresh(ctx context.Context) (l lease.Lease, err error) {
-	fresh := false
-	m.With(func() { l, fresh = m.Lease, m.Fresh(m.rt.Now()) })
+func (lk *leaseKeeper) fresh(ctx context.Context) (l lease.Lease, err error) {
+	l, fresh := lk.current()
 	switch {
 	case l.ID == 0:
 		return l, errors.New("the member has no lease in the consensus store yet")
 	case fresh:
 		return l, nil
 	}
-	resp, err := m.keepAlive(ctx, l.ID)
+	resp, err := lk.keepAlive(ctx, l.ID)
 	if err == nil && !resp.Holds {
 		err = dcs.ErrLeaseNotFound
 	}
 	if err != nil {
 		return l, err
 	}
-	m.With(func() {
-		m.KeptAlive(l.ID, resp)
-		l = m.Lease
-	})
-	return l, nil
+	return lk.recordKeepAlive(l, resp), nil
+}
+
+func (lk *leaseKeeper) current() (l lease.Lease, fresh bool) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.Lease, lk.facts.Fresh(lk.rt.Now())
+}
+
+func (lk *leaseKeeper) recordKeepAlive(l lease.Lease, resp lease.Response) lease.Lease {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.facts.KeptAlive(l.ID, resp)
+	return lk.facts.Lease
 }
 
 // changeTTL switches to a lease with a new TTL. The old lease is kept until the leader key is known to be attached to
 // the new one, and the shorter TTL applies until then (hazard 4 in docs/concepts/safety.md).
-func (m *Member) changeTTL(ctx context.Context, ttl time.Duration) {
-	if !m.hold(&m.steps.win) {
+func (lk *leaseKeeper) changeTTL(ctx context.Context, ttl time.Duration) {
+	if !lk.steps.hold(&lk.steps.win) {
 		return // the leader key is being acquired; retry in the next round
 	}
-	defer m.Wake() // an acquisition that was blocked by this step is decided again
-	defer m.unhold(&m.steps.win)
-	may := false
-	m.With(func() { may = m.MayExchange(m.Fencer.View()) })
-	if !may {
+	defer lk.Wake() // an acquisition that was blocked by this step is decided again
+	defer lk.steps.unhold(&lk.steps.win)
+	if !lk.mayExchange() {
 		return
 	}
-	l, err := m.newLease(ctx, ttl)
+	l, err := lk.newLease(ctx, ttl)
 	if err != nil {
-		m.log.Warn("could not create a lease with the new ttl", zap.Error(err))
+		lk.log.Warn("could not create a lease with the new ttl", zap.Error(err))
 		return
 	}
 	// Record the new lease now: the watch may show the key attached to it before the transaction's response arrives.
-	var before lease.Lease
-	var leadership election.LeaderLease
-	m.With(func() { before, leadership = m.Exchange(l), m.Leadership })
+	before, leadership := lk.exchange(l)
 	if leadership.Held() {
-		revision, err := m.reattach(ctx, leadership, l)
+		revision, err := lk.reattach(ctx, leadership, l)
 		if err != nil {
-			m.With(func() { m.Lease = before }) // retry in the next round
-			m.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
+			lk.undoExchange(before) // retry in the next round
+			lk.log.Warn("could not move the leader key to the lease with the new ttl; will retry", zap.Error(err))
 			return
 		}
-		m.With(func() { m.Moved(leadership.Revision, revision, l) })
-		m.refreshToken(ctx)
+		lk.recordMove(leadership, revision, l)
+		lk.deadline.refreshToken(ctx)
 	}
-	m.Wake()
-	m.ProveNow()
+	lk.Wake()
+	lk.ProveNow()
+}
+
+func (lk *leaseKeeper) mayExchange() bool {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.MayExchange(lk.Fencer.View())
+}
+
+func (lk *leaseKeeper) exchange(l lease.Lease) (before lease.Lease, leadership election.LeaderLease) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	before = lk.facts.Exchange(l)
+	return before, lk.facts.Leadership
+}
+
+func (lk *leaseKeeper) undoExchange(before lease.Lease) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.facts.Lease = before
+}
+
+func (lk *leaseKeeper) recordMove(leadership election.LeaderLease, revision int64, l lease.Lease) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.facts.Moved(leadership.Revision, revision, l)
 }
 
 // reattach attaches the leader key to a new lease. After a lost response it retries until the old leader lease ends,
 // because the key is attached to one of the two leases and only that one may be renewed.
-func (m *Member) reattach(ctx context.Context, leadership election.LeaderLease, l lease.Lease) (int64, error) {
-	var epoch election.LeaderEpoch
-	var end election.Instant
-	m.With(func() { epoch, end = m.Known.Cluster.LeaderEpoch, leadership.DemoteAt(m.MarginOf(leadership)) })
+func (lk *leaseKeeper) reattach(ctx context.Context, leadership election.LeaderLease, l lease.Lease) (int64, error) {
+	epoch, end := lk.epochAndEnd(leadership)
 	epoch.TTL = l.TTL
-	if err := m.shorten(ctx, leadership, l); err != nil {
+	if err := lk.deadline.shorten(ctx, leadership, l); err != nil {
 		return 0, err
 	}
-	txn := dcs.ReattachLeader(m.name, l.ID, leadership.Revision, epoch)
+	txn := dcs.ReattachLeader(lk.name, l.ID, leadership.Revision, epoch)
 	for {
-		revision, done, err := m.tryReattach(ctx, txn, l.ID)
+		revision, done, err := lk.tryReattach(ctx, txn, l.ID)
 		switch {
 		case done:
 			return revision, nil
 		case err == nil:
 			return 0, errors.New("the keys in the consensus store were changed concurrently")
-		case m.rt.Now() >= end:
+		case lk.rt.Now() >= end:
 			return 0, err
 		}
-		if !m.rt.Sleep(ctx, retryPause) {
+		if !lk.rt.Sleep(ctx, retryPause) {
 			return 0, ctx.Err()
 		}
 	}
 }
 
-func (m *Member) tryReattach(ctx context.Context, txn dcs.Txn, id election.LeaseID) (revision int64, done bool, err error) {
-	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
+func (lk *leaseKeeper) epochAndEnd(leadership election.LeaderLease) (election.LeaderEpoch, election.Instant) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.Known.Cluster.LeaderEpoch, leadership.DemoteAt(lk.facts.MarginOf(leadership))
+}
+
+func (lk *leaseKeeper) tryReattach(
+	ctx context.Context, txn dcs.Txn, id election.LeaseID,
+) (revision int64, done bool, err error) {
+	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	res, err := m.store.Apply(ctx, txn)
+	res, err := lk.store.Apply(ctx, txn)
 	if err != nil || res.Done {
 		return res.Revision, res.Done, err
 	}
-	p, err := m.store.Prove(ctx)
+	p, err := lk.store.Prove(ctx)
 	// An earlier attempt may have succeeded.
 	return p.Leader.ModRevision, err == nil && p.Present && p.Leader.Lease == id, err
 }
 
-// shorten moves the fencer's deadline earlier before the key is attached to a shorter lease.
-func (m *Member) shorten(ctx context.Context, leadership election.LeaderLease, l lease.Lease) error {
-	next := m.token(election.LeaderLease{Revision: leadership.Revision, Lease: leadership.Lease, Sent: l.Sent, TTL: l.TTL})
-	m.arming.Lock()
-	defer m.arming.Unlock()
-	var due bool
-	var err error
-	if m.With(func() { due, err = m.Shorten(m.Fencer.View(), next.Until) }); err != nil || !due {
-		return err
-	}
-	armed, err := m.Fencer.arm(ctx, next)
-	if err != nil {
-		return fmt.Errorf("could not move the fencer's deadline earlier: %w", err)
-	}
-	m.With(func() { m.Armed = armed })
-	return nil
+func (lk *leaseKeeper) ttlOf(id election.LeaseID) time.Duration {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.TTLOf(id)
 }
 
-// refreshToken updates the fencer's token within the same arm, so that a restarted agent finds the lease that the key
-// is actually attached to.
-func (m *Member) refreshToken(ctx context.Context) {
-	m.arming.Lock()
-	defer m.arming.Unlock()
-	var leadership election.LeaderLease
-	var armed uint64
-	m.With(func() { leadership, armed = m.Leadership, m.Armed })
-	if !leadership.Held() || armed == 0 {
-		return
-	}
-	token := m.token(leadership)
-	token.Arm = armed
-	if _, err := m.Fencer.arm(ctx, token); err != nil {
-		m.log.Error("could not update the lease in the fencer's token", zap.Error(err))
-	}
+// promised returns the leader lease as extended by a failsafe round that began at sent.
+func (lk *leaseKeeper) promised(revision int64, sent election.Instant) (election.LeaderLease, error) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.Promised(revision, sent, lk.env())
+}
+
+// RaftTerm returns the term of the consensus store in which the lease was last renewed.
+func (lk *leaseKeeper) RaftTerm() uint64 {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.Lease.Term
 }

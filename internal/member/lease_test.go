@@ -15,17 +15,20 @@ import (
 // lead makes the member the leader with a direct transaction.
 func lead(t *testing.T, m *Member, as string) election.LeaderLease {
 	t.Helper()
-	m.round(t.Context())
-	id := m.Lease.ID
-	res, err := m.store.Apply(t.Context(), dcs.AcquireLeader(as, id, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: as, Lease: id, TTL: m.Lease.TTL}, nil))
+	m.lease.round(t.Context())
+	id := m.facts.Lease.ID
+	res, err := m.store.Apply(t.Context(), dcs.AcquireLeader(as, id, election.Cluster{},
+		election.LeaderEpoch{Epoch: 1, Holder: as, Lease: id, TTL: m.facts.Lease.TTL}, nil))
 	if err != nil || !res.Done {
 		t.Fatalf("acquire: %+v, %v", res, err)
 	}
-	if m.Known.Cluster, err = m.store.Load(t.Context()); err != nil {
+	if m.facts.Known.Cluster, err = m.store.Load(t.Context()); err != nil {
 		t.Fatal(err)
 	}
-	m.Leadership = election.LeaderLease{Revision: res.Revision, Lease: id, Sent: m.rt.Now(), TTL: m.Lease.TTL}
-	return m.Leadership
+	m.facts.Leadership = election.LeaderLease{
+		Revision: res.Revision, Lease: id, Sent: m.rt.Now(), TTL: m.facts.Lease.TTL,
+	}
+	return m.facts.Leadership
 }
 
 // No rule releases a bootstrap claim. An unused claim must not prevent the agent from getting a new lease and member
@@ -33,15 +36,17 @@ func lead(t *testing.T, m *Member, as string) election.LeaderLease {
 func TestKeepLease_NewLeaseAfterExpiredClaim(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, _ := lone(t)
-		m.round(t.Context())
-		before := m.Lease.ID
-		m.Leadership, m.Claim = election.LeaderLease{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}, true
+		m.lease.round(t.Context())
+		before := m.facts.Lease.ID
+		m.facts.Leadership = election.LeaderLease{Revision: 5, Lease: before, Sent: m.rt.Now(), TTL: ttl}
+		m.facts.Claim = true
 		time.Sleep(2 * ttl) // the store was unreachable until both expired
 		for range 5 {
-			m.round(t.Context())
+			m.lease.round(t.Context())
 		}
-		if gone, err := m.store.LeaseGone(t.Context(), m.Lease.ID); m.Lease.ID == 0 || m.Lease.ID == before || gone || err != nil || m.Claim {
-			t.Errorf("lease %d, then %d, expired: %t, error %v, claim %t", before, m.Lease.ID, gone, err, m.Claim)
+		if gone, err := m.store.LeaseGone(t.Context(), m.facts.Lease.ID); m.facts.Lease.ID == 0 || m.facts.Lease.ID == before || gone || err != nil || m.facts.Claim {
+			t.Errorf("lease %d, then %d, expired: %t, error %v, claim %t", before, m.facts.Lease.ID, gone, err,
+				m.facts.Claim)
 		}
 	})
 }
@@ -55,19 +60,20 @@ func TestChangeTTL_WaitsForUnconfirmedArm(t *testing.T) {
 			m, _, f := lone(t)
 			leadership := lead(t, m, "a")
 			if f.mute = mute; !mute {
-				if _, err := m.ensureArmed(t.Context()); err != nil {
+				if _, err := m.deadline.ensureArmed(t.Context()); err != nil {
 					t.Fatal(err)
 				}
 			}
-			m.Policy.TTL, m.Known.Seen = ttl/2, true
+			m.facts.Policy.TTL, m.facts.Known.Seen = ttl/2, true
 			for range 3 {
-				m.round(t.Context())
+				m.lease.round(t.Context())
 			}
 			p, err := m.store.Prove(t.Context())
-			if moved := p.Leader.Lease != leadership.Lease; err != nil || moved == mute || p.Leader.Lease != m.Lease.ID {
-				t.Errorf("fencer mute %t: key on lease %d, was on %d, own is %d, %v", mute, p.Leader.Lease, leadership.Lease, m.Lease.ID, err)
+			if moved := p.Leader.Lease != leadership.Lease; err != nil || moved == mute || p.Leader.Lease != m.facts.Lease.ID {
+				t.Errorf("fencer mute %t: key on lease %d, was on %d, own is %d, %v", mute, p.Leader.Lease,
+					leadership.Lease, m.facts.Lease.ID, err)
 			}
-			if mute && !m.NeedsNewTTL(ttl/2) {
+			if mute && !m.facts.NeedsNewTTL(ttl/2) {
 				t.Error("the change of the ttl was forgotten")
 			}
 		})
@@ -90,13 +96,13 @@ func TestReclaim_RenamedLeader(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-			leadership = m.reclaim(t.Context(), leadership)
+			leadership = m.lease.reclaim(t.Context(), leadership)
 			p, err := m.store.Prove(t.Context())
 			if err != nil {
 				t.Fatal(err)
 			}
-			if taken && (leadership.Held() || m.Lease.ID != 0) {
-				t.Errorf("two members of one name: %+v, lease %d", leadership, m.Lease.ID)
+			if taken && (leadership.Held() || m.facts.Lease.ID != 0) {
+				t.Errorf("two members of one name: %+v, lease %d", leadership, m.facts.Lease.ID)
 			}
 			if !taken && (string(p.Leader.Value) != "a" || leadership.Revision != p.Leader.ModRevision || leadership.Lease != p.Leader.Lease) {
 				t.Errorf("leader lease %+v, key %+v", leadership, p.Leader)
@@ -114,15 +120,17 @@ func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
 		early  bool
 	}{
 		"voters":                        {func(*Member) {}, true},
-		"failover by lease expiry only": {func(m *Member) { m.Policy.Sync.TimeOnly = true }, false},
-		"no leader":                     {func(m *Member) { m.Leadership = election.LeaderLease{} }, false},
-		"no voters":                     {func(m *Member) { m.Known.Cluster.Sync = election.SyncState{} }, false},
+		"failover by lease expiry only": {func(m *Member) { m.facts.Policy.Sync.TimeOnly = true }, false},
+		"no leader":                     {func(m *Member) { m.facts.Leadership = election.LeaderLease{} }, false},
+		"no voters":                     {func(m *Member) { m.facts.Known.Cluster.Sync = election.SyncState{} }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _, _ := lone(t)
-			m.Leadership = election.LeaderLease{Revision: 7, Lease: 1, Sent: m.rt.Now(), TTL: time.Hour}
-			m.Policy.Sync.FailoverTimeout = failoverTimeout
-			m.Known.Cluster.Sync = election.SyncState{ModRevision: 1, Leader: "a", QuorumConfig: voters(1, "b", "c")}
+			m.facts.Leadership = election.LeaderLease{Revision: 7, Lease: 1, Sent: m.rt.Now(), TTL: time.Hour}
+			m.facts.Policy.Sync.FailoverTimeout = failoverTimeout
+			m.facts.Known.Cluster.Sync = election.SyncState{
+				ModRevision: 1, Leader: "a", QuorumConfig: voters(1, "b", "c"),
+			}
 			c.change(m)
 			started := m.rt.Now()
 			go func() {
@@ -132,7 +140,7 @@ func TestWaitForRound_HeartbeatsPostponeProof(t *testing.T) {
 					time.Sleep(failoverTimeout / 4)
 				}
 			}()
-			m.waitForRound(t.Context(), started, started+regular)
+			m.lease.waitForRound(t.Context(), started, started+regular)
 			rested := m.rt.Now() - started
 			if c.early && (rested < heardFor || rested > heardFor+failoverTimeout) || !c.early && rested < regular {
 				t.Errorf("%s: a round after %s", name, rested)

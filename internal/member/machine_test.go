@@ -48,7 +48,7 @@ var errBroken = errors.New("broken")
 func withServer(t *testing.T) (*Member, *machine) {
 	t.Helper()
 	m, _, f := lone(t)
-	m.Policy.TTL = time.Hour // long enough not to matter
+	m.facts.Policy.TTL = time.Hour // long enough not to matter
 	p := &machine{quietFencer: f, m: m, fails: map[string]error{}}
 	p.pid.Store(7)
 	m.server = p
@@ -58,7 +58,7 @@ func withServer(t *testing.T) (*Member, *machine) {
 
 // Observe makes its own result outdated, so that the facts set by the test remain.
 func (p *machine) Observe(context.Context, *Observation) func() {
-	p.m.With(func() { p.m.Local.At = p.m.rt.Now() + 1 })
+	p.m.locked(func() { p.m.facts.Local.At = p.m.rt.Now() + 1 })
 	return nil
 }
 
@@ -224,7 +224,7 @@ func (m *Member) see(t *testing.T) *election.Cluster {
 	if err != nil {
 		t.Fatal(err)
 	}
-	m.With(func() { m.Known.Cluster, m.Known.Seen = c, true })
+	m.locked(func() { m.facts.Known.Cluster, m.facts.Known.Seen = c, true })
 	return &c
 }
 

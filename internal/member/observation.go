@@ -2,7 +2,6 @@ package member
 
 import (
 	"strconv"
-	"time"
 
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/postgres"
@@ -37,25 +36,14 @@ type Observation struct {
 	Relaxed bool
 }
 
-// observerState is the state that is kept between observations.
-type observerState struct {
-	receiver receiver
-	replicas replicas
-	// readAll identifies the server run that is known to have replayed all WAL on disk.
-	readAll postgres.Incarnation
-	walEnd  walEnd
-	// search is a pending request to find the end of the WAL.
-	search *walSearch
-	// frozenSince is the start time of the server run for which the freeze was proven.
-	frozenSince time.Time
-}
-
 // read derives the local state from an observation that began at the given time. The caller must hold the lock.
-func (m *Member) read(s *Observation, at election.Instant) {
-	l, prev := &s.Local, &m.Local
+func (ob *observer) read(s *Observation, at election.Instant) {
+	l, prev := &s.Local, &ob.facts.Local
 	switch {
 	case s.Postmaster == 0 && s.Dying:
-		l.Server, l.Role, l.SystemID = election.ServerDying, prev.Role, prev.SystemID
+		l.Server = election.ServerDying
+		l.Role = prev.Role
+		l.SystemID = prev.SystemID
 		if l.Data == election.DataCluster {
 			l.DataID = prev.DataID // otherwise a restart would remove the standby from the synchronous set
 		}
@@ -64,45 +52,54 @@ func (m *Member) read(s *Observation, at election.Instant) {
 		l.Server = election.ServerDown
 	case s.Refused:
 		o := s.Response
-		l.Server, l.Role, l.Timeline, l.LSN = election.ServerRunning, o.Role, o.Timeline, max(o.FlushLSN, o.ReceiveLSN)
-		l.SystemID, l.Signal = strconv.FormatUint(o.SystemID, 10), o.Role == election.RoleStandby
+		l.Server = election.ServerRunning
+		l.Role = o.Role
+		l.Timeline = o.Timeline
+		l.LSN = max(o.FlushLSN, o.ReceiveLSN)
+		l.SystemID = strconv.FormatUint(o.SystemID, 10)
+		l.Signal = o.Role == election.RoleStandby
 		l.Streaming = prev.Streaming && l.Signal // assume no change
 	case s.Response != nil:
-		m.readResponse(s.Response, l, at)
+		ob.readResponse(s.Response, l, at)
 	default:
-		m.readUnresponsive(s.Ready, l)
+		ob.readUnresponsive(s.Ready, l)
 	}
 	if s.Response == nil && l.Data == election.DataCluster {
-		m.readFiles(s.Control, l)
+		ob.readFiles(s.Control, l)
 	}
 	if s.Relaxed {
-		m.AppliedConfig = 0
+		ob.facts.AppliedConfig = 0
 	}
 }
 
 // readResponse handles a server that responds.
-func (m *Member) readResponse(o *postgres.Observation, l *election.Local, at election.Instant) {
-	prev := &m.Local
-	l.Server, l.Role, l.Timeline = election.ServerRunning, o.Role, o.Timeline
+func (ob *observer) readResponse(o *postgres.Observation, l *election.Local, at election.Instant) {
+	prev := &ob.facts.Local
+	l.Server = election.ServerRunning
+	l.Role = o.Role
+	l.Timeline = o.Timeline
 	l.SystemID = strconv.FormatUint(o.SystemID, 10)
 	l.PendingRestart = len(o.PendingRestart) > 0
-	l.Slots, l.SlotsKnown, l.Redo = o.Slots, true, o.RedoLSN
-	l.Walsenders, l.Streamed = m.observer.replicas.observe(o, at)
+	l.Slots = o.Slots
+	l.SlotsKnown = true
+	l.Redo = o.RedoLSN
+	l.Walsenders, l.Streamed = ob.replicas.observe(o, at)
 	if o.Role == election.RolePrimary {
 		if prev.Role == election.RoleStandby {
-			m.AppliedConfig = 0 // the configuration files are still those of a standby
+			ob.facts.AppliedConfig = 0 // the configuration files are still those of a standby
 		}
 		if l.DataID == "" && l.Data == election.DataCluster {
 			l.DataID = prev.DataID // the data directory of a running primary is not replaced
 		}
-		l.LSN, m.observer.walEnd = o.FlushLSN, walEnd{}
+		l.LSN = o.FlushLSN
+		ob.walEnd = walEnd{}
 		l.PromotedCheckpoint = election.KnownBool(o.CheckpointTimeline == o.Timeline)
 		return
 	}
 	l.Signal = true
 	// After a server restart the freeze must be proven again.
-	m.Freeze.Proven = m.Freeze.Proven && m.observer.frozenSince.Equal(o.StartTime)
-	m.readPosition(o, l)
+	ob.facts.freeze.Proven = ob.facts.freeze.Proven && ob.frozenSince.Equal(o.StartTime)
+	ob.readPosition(o, l)
 	l.ReplayLag = election.Behind(max(l.LSN, l.WALEnd), o.ReplayLSN)
 	w := o.WalReceiver
 	if w == nil { // pg_control lags until the next restartpoint
@@ -111,7 +108,7 @@ func (m *Member) readResponse(o *postgres.Observation, l *election.Local, at ele
 			l.Timeline = max(l.Timeline, prev.Timeline)
 		}
 	}
-	l.Streaming = m.observer.receiver.observe(w, at)
+	l.Streaming = ob.receiver.observe(w, at)
 	if w != nil && w.LatestEndLSN != 0 && w.LatestEndLSN < o.ReplayLSN {
 		l.Streaming = false // a source that is behind this server repeatedly sends the end of their common history
 	}
@@ -119,27 +116,32 @@ func (m *Member) readResponse(o *postgres.Observation, l *election.Local, at ele
 }
 
 // readUnresponsive handles a server whose postmaster runs but does not respond.
-func (m *Member) readUnresponsive(ready postgres.Readiness, l *election.Local) {
-	prev := &m.Local
+func (ob *observer) readUnresponsive(ready postgres.Readiness, l *election.Local) {
+	prev := &ob.facts.Local
 	l.Role = prev.Role
 	switch {
 	case ready == postgres.Starting || ready == postgres.NotConsistent,
-		ready == postgres.NoResponse && prev.Server != election.ServerRunning && prev.Server != election.ServerUnresponsive:
-		l.Server, l.PendingRestart = election.ServerStarting, m.RestartPending
-		if st, _ := m.Fencer.State(); st.Primary { // its role has not been observed yet, but it was started as a primary
+		ready == postgres.NoResponse && prev.Server != election.ServerRunning &&
+			prev.Server != election.ServerUnresponsive:
+		l.Server = election.ServerStarting
+		l.PendingRestart = ob.facts.restartPending
+		if st, _ := ob.Fencer.State(); st.Primary {
+			// its role has not been observed yet, but it was started as a primary
 			l.Role = election.RolePrimary
 		}
 	case ready == postgres.ShuttingDown:
 		l.Server = election.ServerDying
 	default:
 		l.Server = election.ServerUnresponsive
-		l.SystemID, l.Timeline, l.LSN = prev.SystemID, prev.Timeline, prev.LSN
+		l.SystemID = prev.SystemID
+		l.Timeline = prev.Timeline
+		l.LSN = prev.LSN
 	}
 }
 
 // readFiles derives the state from the files of a server that does not respond.
-func (m *Member) readFiles(c *wal.ControlData, l *election.Local) {
-	prev := &m.Local
+func (ob *observer) readFiles(c *wal.ControlData, l *election.Local) {
+	prev := &ob.facts.Local
 	if c == nil {
 		l.SystemID = prev.SystemID
 		return
@@ -150,10 +152,34 @@ func (m *Member) readFiles(c *wal.ControlData, l *election.Local) {
 	l.SystemID = strconv.FormatUint(c.SystemID, 10)
 	l.CleanShutdown = election.KnownBool(c.State == wal.ShutDown || c.State == wal.ShutDownInRecovery)
 	l.Timeline = max(c.Timeline, c.MinRecoveryEndTimeline)
-	l.LSN, l.Checkpoint = max(c.Checkpoint, c.MinRecoveryEnd), c.Checkpoint
+	l.LSN = max(c.Checkpoint, c.MinRecoveryEnd)
+	l.Checkpoint = c.Checkpoint
 	if l.Server == election.ServerDown || l.Server == election.ServerStarting && l.Signal {
-		l.WALEnd = m.findWALEnd(l.DataID, prev.LSN, l.LSN)
+		l.WALEnd = ob.findWALEnd(l.DataID, prev.LSN, l.LSN)
 	} else {
-		m.observer.walEnd = walEnd{} // the server may write before the next observation
+		ob.walEnd = walEnd{} // the server may write before the next observation
 	}
+}
+
+// readRestore adds the restore record to an observation. The caller must hold the lock.
+func (ob *observer) readRestore(s *Observation) {
+	if ob.restorer == nil {
+		return
+	}
+	s.Restore = ob.restorer.RestoreState()
+	if o := s.Response; s.Restore.Reached && o != nil && o.ReplayPaused == "paused" {
+		// The WAL on disk continues past the target, but a promotion does not replay it.
+		s.Restore.Paused = true
+		s.LSN = o.ReplayLSN
+	}
+}
+
+// readUpgrade adds the upgrade record to an observation. The caller must hold the lock.
+func (ob *observer) readUpgrade(s *Observation) {
+	if ob.upgrader != nil {
+		s.Upgrade = ob.upgrader.UpgradeState()
+		s.Reuse = ob.upgrader.ReuseState(s.SystemID, s.DataID)
+	}
+	s.Outdated = ob.facts.Known.Cluster.Outdates(s.SystemID)
+	s.Kept = s.Outdated && ob.facts.Known.Cluster.Keeps(ob.name)
 }

@@ -86,9 +86,9 @@ func TestRead_DerivesLocalState(t *testing.T) {
 	} {
 		m, _, f := lone(t)
 		m.Fencer.Connected(f, fencer.State{Primary: c.asPrimary})
-		m.Local = c.before
+		m.facts.Local = c.before
 		c.seen.Data, c.want.Data = data, data
-		m.read(&c.seen, time.Hour)
+		m.observer.read(&c.seen, time.Hour)
 		if diff := cmp.Diff(c.want, c.seen.Local, cmpopts.EquateEmpty()); diff != "" {
 			t.Errorf("%s: %s", name, diff)
 		}
@@ -115,15 +115,15 @@ func TestFindWALEnd_CrashedServer(t *testing.T) {
 		m, _, _ := lone(t)
 		m.server = endOfWAL{end: 480}
 		m.ObserveNow(t.Context())
-		if m.Local.WALEnd != 0 {
-			t.Errorf("known before the search: %s", m.Local.WALEnd)
+		if m.facts.Local.WALEnd != 0 {
+			t.Errorf("known before the search: %s", m.facts.Local.WALEnd)
 		}
 		time.Sleep(time.Second)
 		synctest.Wait()
 		m.server = endOfWAL{end: 990}
 		m.ObserveNow(t.Context())
-		if m.Local.WALEnd != 480 {
-			t.Errorf("the WAL ends at %s, want 0/1E0", m.Local.WALEnd)
+		if m.facts.Local.WALEnd != 480 {
+			t.Errorf("the WAL ends at %s, want 0/1E0", m.facts.Local.WALEnd)
 		}
 	})
 }
@@ -132,13 +132,13 @@ func TestFindWALEnd_CrashedServer(t *testing.T) {
 func TestConfigure_PrimaryKeepsPolicyUntilDemoted(t *testing.T) {
 	m, _, _ := lone(t)
 	quorum := election.SyncPolicy{Mode: election.SyncQuorum}
-	m.Local.Role = election.RolePrimary
-	m.Configure(election.Policy{StandbyCluster: true}, PrimaryPolicy{Sync: quorum, FailsafeMode: true}, 0)
-	if m.Policy.Sync.Mode != quorum.Mode || !m.Policy.FailsafeMode || !m.Policy.StandbyCluster {
-		t.Errorf("the primary uses %+v", m.Policy)
+	m.facts.Local.Role = election.RolePrimary
+	m.facts.Configure(election.Policy{StandbyCluster: true}, PrimaryPolicy{Sync: quorum, FailsafeMode: true}, 0)
+	if m.facts.Policy.Sync.Mode != quorum.Mode || !m.facts.Policy.FailsafeMode || !m.facts.Policy.StandbyCluster {
+		t.Errorf("the primary uses %+v", m.facts.Policy)
 	}
-	m.recordObservation(&Observation{Local: election.Local{Role: election.RoleStandby}}, time.Second)
-	if m.Policy.Sync.Mode != election.SyncOff || m.Policy.FailsafeMode {
-		t.Errorf("the standby uses %+v", m.Policy)
+	m.facts.recordObservation(&Observation{Local: election.Local{Role: election.RoleStandby}}, time.Second)
+	if m.facts.Policy.Sync.Mode != election.SyncOff || m.facts.Policy.FailsafeMode {
+		t.Errorf("the standby uses %+v", m.facts.Policy)
 	}
 }

@@ -5,17 +5,35 @@ import (
 	"errors"
 	"time"
 
+	"go.uber.org/zap"
+
 	"github.com/pgha/pgha/internal/election"
 	"github.com/pgha/pgha/internal/fencer"
+	"github.com/pgha/pgha/internal/postgres"
 )
 
-// ObserveSoon wakes the server observer. It does not block.
-func (m *Member) ObserveSoon() { m.observeSignal.Raise() }
+// observer maintains Facts.Local, the state of the local server.
+type observer struct {
+	*shared
+	steps *stepRunner
+
+	receiver receiver
+	replicas replicas
+	// readAll identifies the server run that is known to have replayed all WAL on disk.
+	readAll postgres.Incarnation
+	walEnd  walEnd
+	// search is a pending request to find the end of the WAL.
+	search *walSearch
+	// frozenSince is the start time of the server run for which the freeze was proven.
+	frozenSince time.Time
+	// lateStart is set when a start job has ended but the outcome of the start is still unknown.
+	lateStart bool
+}
 
 // KeepObserving observes the server periodically and after each ObserveSoon, until ctx ends.
-func (m *Member) KeepObserving(ctx context.Context) error {
+func (ob *observer) KeepObserving(ctx context.Context) error {
 	for ctx.Err() == nil {
-		m.observeSignal.Wait(ctx, m.untilObservation(m.observeOnce(ctx)))
+		ob.observeSignal.Wait(ctx, ob.untilObservation(ob.observeOnce(ctx)))
 	}
 	return ctx.Err()
 }
@@ -25,64 +43,73 @@ const observeTimeout = 3 * time.Second
 
 // ObserveNow observes the server even if ctx has ended, because the previous observation would otherwise be taken as
 // current.
-func (m *Member) ObserveNow(ctx context.Context) {
-	ctx, cancel := m.rt.WithTimeout(context.WithoutCancel(ctx), observeTimeout)
+func (ob *observer) ObserveNow(ctx context.Context) {
+	ctx, cancel := ob.rt.WithTimeout(context.WithoutCancel(ctx), observeTimeout)
 	defer cancel()
-	m.observeOnce(ctx)
+	ob.observeOnce(ctx)
 }
 
 // observeOnce observes the server and updates the facts. It reports whether the server's state is still changing.
-func (m *Member) observeOnce(ctx context.Context) (settling bool) {
-	began := m.rt.Now()
+func (ob *observer) observeOnce(ctx context.Context) (settling bool) {
+	began := ob.rt.Now()
 	var s Observation
 	var complete func()
-	pid, dying, known := m.Fencer.Server()
-	st, _ := m.Fencer.State()
-	if s.Postmaster, s.Dying, s.Adopted = pid, dying, st.Adopted; known {
+	pid, dying, known := ob.Fencer.Server()
+	st, _ := ob.Fencer.State()
+	s.Postmaster = pid
+	s.Dying = dying
+	s.Adopted = st.Adopted
+	if known {
 		if pid == 0 && dying {
-			m.Fencer.Recheck(ctx)
+			ob.Fencer.Recheck(ctx)
 		}
-		complete = m.server.Observe(ctx, &s)
-		if s.UnknownServer && !m.Fencer.Starting() {
-			if err := m.Fencer.adopt(ctx); errors.Is(err, fencer.ErrUnsupported) {
-				m.server.RenewFencer(ctx) // a new fencer adopts the server when it starts
+		complete = ob.server.Observe(ctx, &s)
+		if s.UnknownServer && !ob.Fencer.Starting() {
+			if err := ob.Fencer.adopt(ctx); errors.Is(err, fencer.ErrUnsupported) {
+				ob.server.RenewFencer(ctx) // a new fencer adopts the server when it starts
 			}
 		}
 	}
-	changed := false
-	settling = true
-	m.With(func() {
-		if began < m.Local.At {
-			return // a newer observation has already been recorded
-		}
-		if known {
-			m.read(&s, began)
-		} else { // The last known state remains valid: only the fencer can start a writable server.
-			s.Local, s.SlotsKnown = m.Local, false
-		}
-		m.readRestore(&s)
-		m.readUpgrade(&s)
-		if complete != nil {
-			complete()
-		}
-		changed, settling = m.recordObservation(&s, began)
-	})
+	changed, settling := ob.record(&s, began, known, complete)
 	if o := s.Response; o != nil && o.Commits != nil && len(o.Commits.Blocked) > 0 {
-		m.progressSignal.Raise()
+		ob.progressSignal.Raise()
 	}
-	m.searchWAL()
-	m.noteLateStart(s.Server)
+	ob.searchWAL()
+	ob.noteLateStart(s.Server)
 	if changed {
-		m.Wake()
+		ob.Wake()
 	}
 	return settling
+}
+
+// record completes an observation and stores it in the facts. known is false while the fencer is disconnected.
+func (ob *observer) record(
+	s *Observation, began election.Instant, known bool, complete func(),
+) (changed, settling bool) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	if began < ob.facts.Local.At {
+		return false, true // a newer observation has already been recorded
+	}
+	if known {
+		ob.read(s, began)
+	} else { // The last known state remains valid: only the fencer can start a writable server.
+		s.Local = ob.facts.Local
+		s.SlotsKnown = false
+	}
+	ob.readRestore(s)
+	ob.readUpgrade(s)
+	if complete != nil {
+		complete()
+	}
+	return ob.facts.recordObservation(s, began)
 }
 
 // Intervals between observations. Events trigger an immediate observation; polling covers changes without an event.
 const (
 	observeSettlingInterval = 100 * time.Millisecond // while the server or its role is changing
-	// observeCloseInterval applies to a synchronous primary, where a lost standby blocks commits until it is detected, and
-	// to one that is writing WAL, whose published position limits the loss in a failover (maximum_lag_on_failover).
+	// observeCloseInterval applies to a synchronous primary, where a lost standby blocks commits until it is detected,
+	// and to one that is writing WAL, whose published position limits the loss in a failover (maximum_lag_on_failover).
 	observeCloseInterval = time.Second
 	// observeConfirmInterval applies, for a limited time, while a primary only needs its standbys' confirmation to pass
 	// the health check.
@@ -91,22 +118,22 @@ const (
 )
 
 // untilObservation returns the time until the next periodic observation.
-func (m *Member) untilObservation(settling bool) (d time.Duration) {
-	m.With(func() {
-		now := m.rt.Now()
-		d = AlignWait(now, m.Policy.LoopWait, m.Policy.LoopWait)
-		primary := m.Managed() && m.Local.Role == election.RolePrimary
-		switch {
-		case primary && m.Responding && !m.gate.passed && now-m.Local.Since < confirmTimeout:
-			d = observeConfirmInterval
-		case settling, m.awaitsCascadingCandidate():
-			d = observeSettlingInterval
-		case primary && m.Local.Server == election.ServerRunning && m.NeedsCloseWatch(now),
-			m.Policy.Pause && m.Local.Server == election.ServerDown, // the server may be started manually
-			m.mayCrashAgain(now):
-			d = min(d, AlignWait(now, observeCloseInterval, observeCloseInterval))
-		}
-	})
+func (ob *observer) untilObservation(settling bool) (d time.Duration) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	now := ob.rt.Now()
+	d = AlignWait(now, ob.facts.Policy.LoopWait, ob.facts.Policy.LoopWait)
+	primary := ob.facts.Managed() && ob.facts.Local.Role == election.RolePrimary
+	switch {
+	case primary && ob.facts.Responding && !ob.facts.gate.passed && now-ob.facts.Local.Since < confirmTimeout:
+		d = observeConfirmInterval
+	case settling, ob.awaitsCascadingCandidate():
+		d = observeSettlingInterval
+	case primary && ob.facts.Local.Server == election.ServerRunning && ob.facts.NeedsCloseWatch(now),
+		ob.facts.Policy.Pause && ob.facts.Local.Server == election.ServerDown, // the server may be started manually
+		ob.facts.mayCrashAgain(now):
+		d = min(d, AlignWait(now, observeCloseInterval, observeCloseInterval))
+	}
 	return d
 }
 
@@ -128,20 +155,21 @@ func (f *Facts) NeedsCloseWatch(now election.Instant) bool {
 
 // awaitsCascadingCandidate reports whether this leader expects a cascading standby to connect for a switchover. The
 // caller must hold the lock.
-func (m *Member) awaitsCascadingCandidate() bool {
-	c := &m.Known.Cluster
+func (ob *observer) awaitsCascadingCandidate() bool {
+	c := &ob.facts.Known.Cluster
 	candidate, ok := c.Member(c.Failover.Candidate)
 	cascades := ok && candidate.Tags.ReplicateFrom != ""
-	return cascades && m.Leader().Held() && c.Failover.ScheduledAt.Sub(m.rt.Wall()) < m.Policy.LoopWait
+	return cascades && ob.facts.Leader().Held() && c.Failover.ScheduledAt.Sub(ob.rt.Wall()) < ob.facts.Policy.LoopWait
 }
 
 // recordObservation records an observation that began at the given time. changed reports that a decision could now
 // differ, and settling that the next observation should follow soon. The caller must hold the lock.
 func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed, settling bool) {
 	next, led := &s.Local, f.Known.Cluster.Leader.Present
-	next.After(&f.Local, at, f.FollowedAt, led)
-	if f.Sync.Outdated(at) {
-		next.Sync.Known, next.Sync.Applied = false, false
+	next.After(&f.Local, at, f.followedAt, led)
+	if f.sync.Outdated(at) {
+		next.Sync.Known = false
+		next.Sync.Applied = false
 	}
 	if next.CascadeFailed(f.Upstream.Name, f.Known.Cluster.Leader) && !f.Self.Tags.NoStream {
 		f.failedUpstream = election.MemberSince{Name: f.Upstream.Name, Since: at}
@@ -156,4 +184,92 @@ func (f *Facts) recordObservation(s *Observation, at election.Instant) (changed,
 		f.updatePolicy()
 	}
 	return changed, f.noteResponse(s) || next.Settling(led, f.Self.Tags.NoStream)
+}
+
+// noteLateStart records the outcome of a start that outlasted its job. A late failure counts like any other, so that a
+// leader whose server never starts releases the leader key.
+func (ob *observer) noteLateStart(now election.ServerState) {
+	if !ob.endLateStart(now) {
+		return
+	}
+	res := election.JobResult{Kind: election.JobStart, At: ob.rt.Now()}
+	if now == election.ServerRunning {
+		ob.server.Started()
+	} else {
+		err := ob.server.StartFailure()
+		res.Err = err.Error()
+		res.Class, _ = ob.server.Classify(err)
+		ob.log.Warn("PostgreSQL exited during startup, before accepting connections", zap.Error(err))
+	}
+	ob.recordStartResult(res)
+	ob.Wake()
+}
+
+// endLateStart reports whether the server's state is the outcome of a start that outlasted its job.
+func (ob *observer) endLateStart(now election.ServerState) (late bool) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	if late = ob.lateStart && (now == election.ServerRunning || now == election.ServerDown); late {
+		ob.lateStart = false
+	}
+	return late
+}
+
+func (ob *observer) recordStartResult(res election.JobResult) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.facts.Results = ob.facts.Results.With(res)
+}
+
+func (ob *observer) takeComparison(v *election.View, found Comparison) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	l := &ob.facts.Local
+	l.Divergence = found.Verdict
+	l.DivergenceFor = v.Store.Cluster.Leader.ModRevision
+	l.DivergedAt = ob.rt.Now()
+	l.DivergenceDetail = found.Why
+	l.LostBytes = found.LostBytes
+	l.IncompleteAt = found.IncompleteAt
+}
+
+func (ob *observer) recordRemote(result election.RemoteComparison) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.facts.Local.Remote = result
+}
+
+func (ob *observer) recordKilled() {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	// The observer may be blocked, and no member acquires the key while this one reports a primary.
+	if l := &ob.facts.Local; l.Server != election.ServerDown {
+		l.Server = election.ServerUnknown
+		l.Role = election.RoleUnknown
+		l.At = ob.rt.Now()
+		l.Since = ob.rt.Now()
+	}
+}
+
+func (ob *observer) forgetIncompleteRecord() {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	if ob.facts.Local.Divergence == election.DivergenceIncomplete {
+		ob.facts.Local.Divergence = election.DivergenceNone // the record has been discarded
+	}
+}
+
+func (ob *observer) expectLateStart() {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	ob.lateStart = true
+}
+
+func (ob *observer) recordUpgradeEnded() {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	// they describe the data before the conversion
+	ob.facts.Local.LSN = 0
+	ob.walEnd = walEnd{}
+	ob.facts.Results = ob.facts.Results.Without(election.JobStart, election.JobPromote)
 }

@@ -36,50 +36,52 @@ type StopHooks interface {
 }
 
 // SetStopHooks installs the hooks. It must be called before the member runs.
-func (m *Member) SetStopHooks(h StopHooks) { m.stopHooks = h }
+func (sp *stopper) SetStopHooks(h StopHooks) { sp.stopHooks = h }
 
 // plannedStop runs the hooks for one stop. It is nil if no hooks are to run.
 type plannedStop struct {
 	PlannedStop
-	m     *Member
+	sp    *stopper
 	v     *election.View
 	ended bool
 }
 
 // planStop returns nil if there are no hooks or the server does not serve clients.
-func (m *Member) planStop(v *election.View, stop PlannedStop) *plannedStop {
+func (sp *stopper) planStop(v *election.View, stop PlannedStop) *plannedStop {
 	sessions := v.Local.Sessions.State
 	noSessions := sessions == election.SessionsRefused || sessions == election.SessionsUnusable
-	if m.stopHooks == nil || v.Local.Server != election.ServerRunning || noSessions {
+	if sp.stopHooks == nil || v.Local.Server != election.ServerRunning || noSessions {
 		return nil
 	}
 	stop.Primary = v.Local.Role == election.RolePrimary
-	return &plannedStop{PlannedStop: stop, m: m, v: v}
+	return &plannedStop{PlannedStop: stop, sp: sp, v: v}
 }
 
-func (m *Member) planHandOver(v *election.View, act election.HandOver) *plannedStop {
+func (sp *stopper) planHandOver(v *election.View, act election.HandOver) *plannedStop {
 	request := v.Store.Cluster.Failover
 	if !request.IsSwitchover() {
 		return nil
 	}
-	return m.planStop(v, PlannedStop{
+	return sp.planStop(v, PlannedStop{
 		Job: election.JobHandOver, Successor: act.Candidate, Required: election.UnfitToLead(*v),
 		WithoutPoolers: request.WithoutPoolers,
 	})
 }
 
-func (m *Member) planShutdown(v *election.View, act election.StopServer) *plannedStop {
+func (sp *stopper) planShutdown(v *election.View, act election.StopServer) *plannedStop {
 	if !v.Stopping || !act.Fast {
 		return nil
 	}
-	return m.planStop(v, PlannedStop{
+	return sp.planStop(v, PlannedStop{
 		Job: election.JobStop, Final: !election.ExpectsSuccessor(v), Required: true,
 	})
 }
 
-func (m *Member) planRestart(v *election.View, act election.RestartServer) *plannedStop {
-	without := slices.ContainsFunc(v.Commands, func(c election.Command) bool { return c.ID == act.Command && c.WithoutPoolers })
-	return m.planStop(v, PlannedStop{Job: election.JobRestart, Required: act.Command == 0, WithoutPoolers: without})
+func (sp *stopper) planRestart(v *election.View, act election.RestartServer) *plannedStop {
+	without := slices.ContainsFunc(v.Commands, func(c election.Command) bool {
+		return c.ID == act.Command && c.WithoutPoolers
+	})
+	return sp.planStop(v, PlannedStop{Job: election.JobRestart, Required: act.Command == 0, WithoutPoolers: without})
 }
 
 // around runs the two stages of the hooks, with the checkpoint between them. An error refuses the stop.
@@ -87,21 +89,21 @@ func (p *plannedStop) around(ctx context.Context, checkpoint func(context.Contex
 	if p == nil {
 		return checkpoint(ctx)
 	}
-	if err := p.stage(ctx, p.m.stopHooks.Prepare); err != nil {
+	if err := p.stage(ctx, p.sp.stopHooks.Prepare); err != nil {
 		return err
 	}
 	if err := checkpoint(ctx); err != nil {
 		return err
 	}
-	return p.stage(ctx, p.m.stopHooks.Hold)
+	return p.stage(ctx, p.sp.stopHooks.Hold)
 }
 
 func (p *plannedStop) stage(ctx context.Context, call func(context.Context, PlannedStop) error) error {
 	// No rule can start a job while this one runs, so a hook must yield to a failure.
-	ctx, cancel := p.m.until(ctx, func() bool { return p.m.interrupted(p.v, p.Job) != nil })
+	ctx, cancel := p.sp.until(ctx, func() bool { return p.sp.interrupted(p.v, p.Job) != nil })
 	defer cancel()
 	err := call(ctx, p.PlannedStop)
-	why := p.m.interrupted(p.v, p.Job)
+	why := p.sp.interrupted(p.v, p.Job)
 	if why != nil && p.Job == election.JobRestart {
 		return why // even if it is required: a failover may need this server now, and the rules can restart it later
 	}
@@ -109,24 +111,24 @@ func (p *plannedStop) stage(ctx context.Context, call func(context.Context, Plan
 		err = why
 	}
 	if err != nil && p.Required {
-		p.m.log.Warn("could not prepare for the shutdown of PostgreSQL; continuing", zap.Error(err))
+		p.sp.log.Warn("could not prepare for the shutdown of PostgreSQL; continuing", zap.Error(err))
 		return nil
 	}
 	return err
 }
 
 // interrupted returns the reason why a job that was decided on v must not delay its stop any longer, or nil.
-func (m *Member) interrupted(v *election.View, job election.JobKind) error {
-	now := m.now()
+func (sp *stopper) interrupted(v *election.View, job election.JobKind) error {
+	now := sp.now()
 	was, is := &v.Store.Cluster, &now.Store.Cluster
 	switch {
-	case m.Fencer.IsDown():
+	case sp.Fencer.IsDown():
 		return errors.New("PostgreSQL has stopped")
 	case is.Leader.ModRevision != was.Leader.ModRevision:
 		return errors.New("the leader key has changed")
-	case m.leaseLost():
+	case sp.leaseLost():
 		return errLeaseLost
-	case m.UnresponsiveLeader() != "":
+	case sp.heartbeats.UnresponsiveLeader() != "":
 		return fmt.Errorf("the leader %s is unresponsive", was.Leader.Name)
 	case v.Stopping:
 		return nil
@@ -142,6 +144,6 @@ func (m *Member) interrupted(v *election.View, job election.JobKind) error {
 func (p *plannedStop) end(err error) {
 	if p != nil && !p.ended {
 		p.ended = true
-		p.m.stopHooks.End(p.PlannedStop, err)
+		p.sp.stopHooks.End(p.PlannedStop, err)
 	}
 }

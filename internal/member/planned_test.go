@@ -36,10 +36,10 @@ func (unanswered) Reply(uint64, string) {}
 
 func TestPlannedStop_Hooks(t *testing.T) {
 	restart := func(ctx context.Context, m *Member) error {
-		return m.restart(ctx, m.now(), election.RestartServer{Command: 1})
+		return m.starter.restart(ctx, m.now(), election.RestartServer{Command: 1})
 	}
 	stop := func(ctx context.Context, m *Member) error {
-		return m.stopServer(ctx, m.now(), election.StopServer{Fast: true})
+		return m.stopper.stopServer(ctx, m.now(), election.StopServer{Fast: true})
 	}
 	for name, c := range map[string]struct {
 		how       func(context.Context, *Member) error
@@ -57,18 +57,22 @@ func TestPlannedStop_Hooks(t *testing.T) {
 			how: restart, meanwhile: func(_ *Member, p *machine) { p.down() }, did: "prepare checkpoint hold refused",
 		},
 		"a leader change during a required restart": {
-			how:       func(ctx context.Context, m *Member) error { return m.restart(ctx, m.now(), election.RestartServer{}) },
+			how: func(ctx context.Context, m *Member) error {
+				return m.starter.restart(ctx, m.now(), election.RestartServer{})
+			},
 			did:       "prepare checkpoint hold refused",
-			meanwhile: func(m *Member, _ *machine) { m.With(func() { m.Known.Cluster.Leader.ModRevision++ }) },
+			meanwhile: func(m *Member, _ *machine) { m.locked(func() { m.facts.Known.Cluster.Leader.ModRevision++ }) },
 		},
 		"a leader change during a hook": {
 			how: restart, did: "prepare checkpoint hold refused",
-			meanwhile: func(m *Member, _ *machine) { m.With(func() { m.Known.Cluster.Leader.ModRevision++ }) },
+			meanwhile: func(m *Member, _ *machine) { m.locked(func() { m.facts.Known.Cluster.Leader.ModRevision++ }) },
 		},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Local.Server, m.Local.Role, m.Stopping = election.ServerRunning, election.RolePrimary, c.stopping
+			m.facts.Local.Server = election.ServerRunning
+			m.facts.Local.Role = election.RolePrimary
+			m.facts.stopping = c.stopping
 			p.fails[c.fails] = errBroken
 			hooks := recordedHooks{machine: p}
 			if c.meanwhile != nil {

@@ -49,17 +49,28 @@ type Peers interface {
 	CaughtUp(ctx context.Context, m election.Member, end election.LSN) error
 }
 
+// failsafe requests promises as a leader, and gives them as a standby.
+type failsafe struct {
+	*shared
+	steps    *stepRunner
+	deadline *fencerDeadline
+	lease    *leaseKeeper
+
+	// racing is held while a promise is persisted and while a leader race begins.
+	racing Lock
+}
+
 // writePromisers publishes the failsafe set. From the time the request is sent until the watch shows the new set, a
 // round must include both sets, because a candidate may already have read the new one.
-func (m *Member) writePromisers(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
-	first, ok := false, false
-	m.With(func() { first, ok = m.Promises.Write(v, members) })
+func (fs *failsafe) writePromisers(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
+	first, ok := fs.beginWrite(v, members)
 	if !ok {
 		return errors.New("did not write the failsafe set: a failsafe round has started since the decision")
 	}
-	err := m.write(ctx, &m.steps.writeFailsafe, "", dcs.WriteFailsafe(v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev, members))
+	err := fs.steps.write(ctx, &fs.steps.writeFailsafe, "",
+		dcs.WriteFailsafe(v.LeaderLease.Revision, v.Store.Cluster.FailsafeRev, members))
 	if errors.Is(err, dcs.ErrUnavailable) && first {
-		m.With(m.Promises.Unwritten)
+		fs.cancelWrite()
 	}
 	if err != nil {
 		return fmt.Errorf("could not write the failsafe set: %w", err)
@@ -67,57 +78,82 @@ func (m *Member) writePromisers(ctx context.Context, v *election.View, members [
 	return nil
 }
 
+func (fs *failsafe) beginWrite(v *election.View, members []election.FailsafeMember) (first, ok bool) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	return fs.facts.Promises.Write(v, members)
+}
+
+func (fs *failsafe) cancelWrite() {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.facts.Promises.Unwritten()
+}
+
 // requestPromises runs one failsafe round. If all members promise, the leader lease is extended, counted from before
 // the first request. Otherwise nothing changes.
-func (m *Member) requestPromises(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
-	var round uint64
-	m.With(func() {
-		m.Promises.Round++
-		m.Promises.Begin()
-		round = m.Promises.Round
-	})
-	sent := m.rt.Now()
-	refused := m.peers.RequestPromises(ctx, v, round, members, election.RoundTimeout(v.LeaderLease.TTL))
+func (fs *failsafe) requestPromises(ctx context.Context, v *election.View, members []election.FailsafeMember) error {
+	round := fs.beginRound()
+	sent := fs.rt.Now()
+	refused := fs.peers.RequestPromises(ctx, v, round, members, election.RoundTimeout(v.LeaderLease.TTL))
 	if refused == "" {
-		refused = election.RoundInvalid(*m.now(), members)
+		refused = election.RoundInvalid(*fs.now(), members)
 	}
 	if refused == "" {
-		if err := m.extendByPromises(ctx, v.LeaderLease.Revision, sent); err != nil {
+		if err := fs.extendByPromises(ctx, v.LeaderLease.Revision, sent); err != nil {
 			refused = err.Error()
-			m.With(func() { m.Promises.Unconfirmed(sent) })
+			fs.recordUnconfirmed(sent)
 		}
 	}
-	var was string
-	m.With(func() {
-		was = m.Promises.Last.Refused
-		m.Promises.End(refused, m.rt.Now())
-		if refused == "" {
-			m.Promises.OkAt = sent
-		}
-	})
+	was := fs.endRound(sent, refused)
 	if refused == "" {
-		m.Count.FailsafeRoundsOK.Add(1)
-		m.log.Info(
+		fs.Count.FailsafeRoundsOK.Add(1)
+		fs.log.Info(
 			"failsafe mode: all members confirmed this leader",
 			zap.Int("members", len(members)),
-			zap.Duration("took", m.rt.Now()-sent),
+			zap.Duration("took", fs.rt.Now()-sent),
 		)
 		return nil
 	}
-	m.Count.FailsafeRoundsFailed.Add(1)
+	fs.Count.FailsafeRoundsFailed.Add(1)
 	if was != refused {
-		m.log.Warn("failsafe mode: not all members confirmed this leader; the primary will be demoted unless they "+
+		fs.log.Warn("failsafe mode: not all members confirmed this leader; the primary will be demoted unless they "+
 			"do or the consensus store becomes reachable", zap.String("why", refused))
 	}
 	return nil
 }
 
+func (fs *failsafe) beginRound() uint64 {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.facts.Promises.Round++
+	fs.facts.Promises.Begin()
+	return fs.facts.Promises.Round
+}
+
+func (fs *failsafe) recordUnconfirmed(sent election.Instant) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	fs.facts.Promises.Unconfirmed(sent)
+}
+
+// endRound records the outcome of a round, and returns the refusal of the previous one.
+func (fs *failsafe) endRound(sent election.Instant, refused string) (was string) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	was = fs.facts.Promises.Last.Refused
+	fs.facts.Promises.End(refused, fs.rt.Now())
+	if refused == "" {
+		fs.facts.Promises.OkAt = sent
+	}
+	return was
+}
+
 // extendByPromises extends the leader lease after a successful failsafe round, once the fencer has accepted the new
 // deadline.
-func (m *Member) extendByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
-	var leadership election.LeaderLease
-	m.With(func() { leadership, err = m.Promised(revision, sent, m.env()) })
-	if err == nil && !m.extend(ctx, leadership) {
+func (fs *failsafe) extendByPromises(ctx context.Context, revision int64, sent election.Instant) (err error) {
+	leadership, err := fs.lease.promised(revision, sent)
+	if err == nil && !fs.deadline.extend(ctx, leadership) {
 		err = errors.New("could not extend the fencer's deadline")
 	}
 	return err
@@ -127,15 +163,15 @@ func (m *Member) extendByPromises(ctx context.Context, revision int64, sent elec
 // member promises not to race for as long as the primary relies on it. received is the arrival time of the request, and
 // ttl is the TTL that it names, or zero. The fencer persists the promise before it is given. Promise returns the View
 // that it evaluated, and the reason for a refusal.
-func (m *Member) Promise(
+func (fs *failsafe) Promise(
 	ctx context.Context,
 	requester string,
 	received election.Instant,
 	ttl time.Duration,
 ) (v *election.View, refused string) {
-	m.racing.Lock() // no race may begin between the check and the record
-	defer m.racing.Unlock()
-	v = m.now()
+	fs.racing.Lock() // no race may begin between the check and the record
+	defer fs.racing.Unlock()
+	v = fs.now()
 	if why := cmp.Or(election.MayPromise(*v, requester), election.PromiseTooLong(*v, ttl)); why != "" {
 		return v, why
 	}
@@ -143,29 +179,27 @@ func (m *Member) Promise(
 		return v, "failsafe mode is off"
 	}
 	until := received + election.PromiseLength(*v, ttl)
-	if err := m.Fencer.promise(ctx, until); err != nil {
+	if err := fs.Fencer.promise(ctx, until); err != nil {
 		return v, "could not persist the promise: " + err.Error()
 	}
-	first := false
-	m.With(func() {
-		first = m.Promises.Given < m.rt.Now()
-		m.Promises.Given = max(m.Promises.Given, until)
-	})
-	m.Count.Promises.Add(1)
+	first := fs.recordPromise(until)
+	fs.Count.Promises.Add(1)
 	if first {
-		m.log.Warn(
+		fs.log.Warn(
 			"failsafe mode: the primary cannot reach the consensus store; this member will not start an election",
 			zap.String("to", requester),
-			zap.Duration("for", until-m.rt.Now()),
+			zap.Duration("for", until-fs.rt.Now()),
 		)
 	}
-	m.Wake()
+	fs.Wake()
 	return v, ""
 }
 
-// promisedUntil returns the time before which this member must not acquire the leader key after a lease expiry. The
-// caller must hold the lock.
-func (m *Member) promisedUntil() election.Instant {
-	st, _ := m.Fencer.State()
-	return election.PromisedUntil(&m.Known.Cluster, m.Policy.TTL, st.PromiseUntil, st.LostAt)
+// recordPromise records a promise, and reports whether no earlier one was still in effect.
+func (fs *failsafe) recordPromise(until election.Instant) (first bool) {
+	fs.mu.Lock()
+	defer fs.mu.Unlock()
+	first = fs.facts.Promises.Given < fs.rt.Now()
+	fs.facts.Promises.Given = max(fs.facts.Promises.Given, until)
+	return first
 }

@@ -18,34 +18,34 @@ func TestPromise_BlocksRaceAfterLeaseExpiry(t *testing.T) {
 	}{
 		"it is kept":                           {before: func(*Member, *machine) {}},
 		"it cannot be recorded":                {before: func(_ *Member, p *machine) { p.fails["promise"] = errBroken }, refused: true},
-		"this member is already racing":        {before: func(m *Member, _ *machine) { m.beginRace(5, false) }, refused: true},
-		"this member is frozen for a failover": {before: func(m *Member, _ *machine) { m.Freeze.Recorded = true }, refused: true},
-		"the mode is off":                      {before: func(m *Member, _ *machine) { m.Policy.FailsafeMode = false }, refused: true},
+		"this member is already racing":        {before: func(m *Member, _ *machine) { m.leaderKey.beginRace(5, false) }, refused: true},
+		"this member is frozen for a failover": {before: func(m *Member, _ *machine) { m.facts.freeze.Recorded = true }, refused: true},
+		"the mode is off":                      {before: func(m *Member, _ *machine) { m.facts.Policy.FailsafeMode = false }, refused: true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Policy.FailsafeMode, m.Policy.TTL = true, ttl
+			m.facts.Policy.FailsafeMode, m.facts.Policy.TTL = true, ttl
 			c.before(m, p)
 			_, why := m.Promise(t.Context(), "b", m.rt.Now(), 2*ttl)
 			if (why != "") != c.refused {
 				t.Errorf("%s: refused: %q", name, why)
 			}
-			m.Race.End(false)
-			if barred := m.beginRace(5, false); (barred != "") == c.refused {
+			m.leaderKey.race.End(false)
+			if barred := m.leaderKey.beginRace(5, false); (barred != "") == c.refused {
 				t.Errorf("%s: the race is blocked: %q", name, barred)
 			}
 			if c.refused {
 				return
 			}
-			if barred := m.beginRace(5, true); barred != "" {
+			if barred := m.leaderKey.beginRace(5, true); barred != "" {
 				t.Errorf("%s: a quorum failover is blocked: %s", name, barred)
 			}
-			m.Race.End(false)
+			m.leaderKey.race.End(false)
 			time.Sleep(2*ttl - time.Millisecond)
-			if m.beginRace(5, false) == "" {
+			if m.leaderKey.beginRace(5, false) == "" {
 				t.Errorf("%s: the promise ends too early", name)
 			}
-			if time.Sleep(time.Minute); m.beginRace(5, false) != "" {
+			if time.Sleep(time.Minute); m.leaderKey.beginRace(5, false) != "" {
 				t.Errorf("%s: the promise does not end", name)
 			}
 		})
@@ -74,31 +74,33 @@ func TestFailsafeRound_NeedsAllPromises(t *testing.T) {
 		"all promise": {response: func(*Member, *machine) string { return "" }, counts: true},
 		"one refuses": {response: func(*Member, *machine) string { return "b: no" }},
 		"another one joins": {response: func(m *Member, _ *machine) string {
-			m.Known.Cluster.Failsafe = append(m.Known.Cluster.Failsafe, c)
+			m.facts.Known.Cluster.Failsafe = append(m.facts.Known.Cluster.Failsafe, c)
 			return ""
 		}},
 		"the fencer is frozen":         {response: func(_ *Member, p *machine) string { p.mute = true; return "" }},
-		"another member holds the key": {response: func(m *Member, _ *machine) string { m.Leadership.Revision++; return "" }},
+		"another member holds the key": {response: func(m *Member, _ *machine) string { m.facts.Leadership.Revision++; return "" }},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			leadership := lead(t, m, "a")
-			m.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "a"}, b}
-			if _, err := m.ensureArmed(t.Context()); err != nil {
+			m.facts.Known.Cluster.Failsafe = []election.FailsafeMember{{Name: "a"}, b}
+			if _, err := m.deadline.ensureArmed(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(time.Second)
 			m.peers = promisers{response: func() string { return r.response(m, p) }}
 			sent := m.rt.Now()
-			if err := m.requestPromises(t.Context(), m.now(), []election.FailsafeMember{b}); err != nil {
+			if err := m.failsafe.requestPromises(t.Context(), m.now(), []election.FailsafeMember{b}); err != nil {
 				t.Fatal(err)
 			}
 			var want election.Instant
 			if r.counts {
 				want = sent
 			}
-			if m.Leadership.Promised != want || (m.Promises.Last.Refused == "") != r.counts || m.Promises.Last.InFlight {
-				t.Errorf("%s: the leader lease is %+v, was %+v; refused: %q", name, m.Leadership, leadership, m.Promises.Last.Refused)
+			if m.facts.Leadership.Promised != want || (m.facts.Promises.Last.Refused == "") != r.counts ||
+				m.facts.Promises.Last.InFlight {
+				t.Errorf("%s: the leader lease is %+v, was %+v; refused: %q", name, m.facts.Leadership, leadership,
+					m.facts.Promises.Last.Refused)
 			}
 		})
 	}

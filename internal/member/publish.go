@@ -23,57 +23,71 @@ type ownKey struct {
 // ownKeyPause is the minimum interval before a write is repeated that failed or that the store does not show.
 const ownKeyPause = time.Second
 
-// due reports whether the key must be written now, and whether it may be because loop_wait has elapsed. The caller must
-// hold the lock.
-func (m *Member) due(v *election.View, quiet []byte) (must, may bool) {
-	k, ago := &m.key, m.rt.Now()-m.key.at
+// publisher writes the member key.
+type publisher struct {
+	*shared
+	steps *stepRunner
+
+	key ownKey
+}
+
+// due reports whether the key must be written now, and whether it may be because loop_wait has elapsed. It also
+// returns the last written value.
+func (pb *publisher) due(v *election.View, quiet []byte) (must, may bool, last []byte) {
+	pb.mu.Lock()
+	defer pb.mu.Unlock()
+	k, ago := &pb.key, pb.rt.Now()-pb.key.at
 	if k.failed && ago < ownKeyPause {
-		return false, false
+		return false, false, k.value
 	}
-	stored, present := m.Known.Cluster.Member(v.Self.Name)
+	stored, present := pb.facts.Known.Cluster.Member(v.Self.Name)
 	// A write with an unknown outcome may be applied after a newer one.
-	missing := !present || stored.Lease != v.Lease || stored.ModRevision > m.KeyRevision
-	changed := m.KeyStale || k.lease != v.Lease || !slices.Equal(k.quiet, quiet)
+	missing := !present || stored.Lease != v.Lease || stored.ModRevision > pb.facts.keyRevision
+	changed := pb.facts.keyStale || k.lease != v.Lease || !slices.Equal(k.quiet, quiet)
 	must = changed || missing && ago > ownKeyPause
-	return must, ago >= v.Policy.LoopWait-TickSlack(v.Policy.LoopWait)
+	return must, ago >= v.Policy.LoopWait-TickSlack(v.Policy.LoopWait), k.value
 }
 
 // publish writes members/<name> when its content has changed (row D-25). Changes of WAL positions alone are written
 // once per loop_wait, and an idle cluster writes nothing.
-func (m *Member) publish(v *election.View) {
+func (pb *publisher) publish(v *election.View) {
 	// keep the previous agent process's value until the first observation
 	if v.Lease == 0 || !v.Store.Seen || v.Local.At == 0 {
 		return
 	}
-	quiet := m.server.Describe(v, false)
-	var must, may bool
-	var last []byte
-	m.With(func() {
-		must, may = m.due(v, quiet)
-		last = m.key.value
-	})
+	quiet := pb.server.Describe(v, false)
+	must, may, last := pb.due(v, quiet)
 	if !must && !may {
 		return
 	}
-	value := m.server.Describe(v, true)
+	value := pb.server.Describe(v, true)
 	if value == nil || !must && slices.Equal(last, value) {
 		return
 	}
-	m.Once(&m.steps.publish, StoreTimeout, func(ctx context.Context) error {
-		res, err := m.store.Apply(ctx, dcs.PutMember(v.Self.Name, v.Lease, value))
-		m.With(func() {
-			if m.key.at, m.key.failed = m.rt.Now(), err != nil; err == nil {
-				m.key.value, m.key.quiet, m.key.lease = value, quiet, v.Lease
-				m.KeyStale, m.KeyRevision = false, res.Revision
-			}
-		})
+	pb.steps.Once(&pb.steps.publish, StoreTimeout, func(ctx context.Context) error {
+		res, err := pb.store.Apply(ctx, dcs.PutMember(v.Self.Name, v.Lease, value))
+		pb.recordWrite(v, value, quiet, res, err)
 		switch {
 		case errors.Is(err, dcs.ErrLeaseNotFound):
-			m.ProveNow()
+			pb.ProveNow()
 			return nil
 		case err == nil:
-			m.Count.Writes.Add(1)
+			pb.Count.Writes.Add(1)
 		}
 		return err
 	})
+}
+
+func (pb *publisher) recordWrite(v *election.View, value, quiet []byte, res dcs.TxnResult, err error) {
+	pb.mu.Lock()
+	defer pb.mu.Unlock()
+	pb.key.at = pb.rt.Now()
+	pb.key.failed = err != nil
+	if err == nil {
+		pb.key.value = value
+		pb.key.quiet = quiet
+		pb.key.lease = v.Lease
+		pb.facts.keyStale = false
+		pb.facts.keyRevision = res.Revision
+	}
 }

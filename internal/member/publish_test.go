@@ -22,9 +22,9 @@ func TestPublish_Schedule(t *testing.T) {
 			return fmt.Sprintf(`{"state":%q}`, state)
 		}
 		m.see(t)
-		m.Local.At = m.rt.Now()
-		m.round(t.Context())
-		heartbeat := m.Policy.LoopWait
+		m.facts.Local.At = m.rt.Now()
+		m.lease.round(t.Context())
+		heartbeat := m.facts.Policy.LoopWait
 		for _, step := range []struct {
 			name   string
 			after  time.Duration
@@ -37,7 +37,7 @@ func TestPublish_Schedule(t *testing.T) {
 			{name: "loop_wait later", after: heartbeat, writes: true},
 			{name: "nothing changed for long", after: heartbeat},
 			{name: "the state changed", change: func() { state = "stopping" }, writes: true},
-			{name: "the key was deleted", after: heartbeat, change: func() { m.Known.Cluster.Members = nil }, writes: true},
+			{name: "the key was deleted", after: heartbeat, change: func() { m.facts.Known.Cluster.Members = nil }, writes: true},
 			{name: "the state changed while the store is unreachable", change: func() { state = "stopped"; m.faults(memory.Faults{Partition: true}) }},
 			{name: "the store has just recovered", change: func() { m.faults(memory.Faults{}) }},
 			{name: "a moment later", after: ownKeyPause, writes: true},
@@ -47,7 +47,7 @@ func TestPublish_Schedule(t *testing.T) {
 				step.change()
 			}
 			before := m.Count.Writes.Load()
-			m.publish(m.now())
+			m.publisher.publish(m.now())
 			synctest.Wait()
 			if wrote := m.Count.Writes.Load() != before; wrote != step.writes {
 				t.Errorf("%s: written: %t", step.name, wrote)

@@ -29,15 +29,16 @@ func TestRelease_Outcomes(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asPrimary(t)
-			before := m.Leadership.Revision
+			before := m.facts.Leadership.Revision
 			c.before(h)
 			m.faults(c.faults)
 			time.AfterFunc(time.Second, func() { m.faults(memory.Faults{}) })
-			err := m.release(t.Context(), "a test")
+			err := m.leaderKey.release(t.Context(), "a test")
 			pass(time.Second)
 			key := leaderKey(t, m)
-			if (err != nil) != c.kept || key.Present != c.kept || m.Leadership.Revision != key.ModRevision || m.Releasing != 0 {
-				t.Errorf("%s: %v, key %+v, keeper %+v", name, err, key, m.Keeper)
+			if (err != nil) != c.kept || key.Present != c.kept || m.facts.Leadership.Revision != key.ModRevision ||
+				m.facts.Releasing != 0 {
+				t.Errorf("%s: %v, key %+v, keeper %+v", name, err, key, m.facts.Keeper)
 			}
 			if c.kept && (key.ModRevision != before) != c.rewritten || !c.kept && h.fence().Armed {
 				t.Errorf("%s: revision %d, was %d; armed: %t", name, key.ModRevision, before, h.fence().Armed)
@@ -51,15 +52,15 @@ func TestRelease_StoppingAgentLeavesOutcomeUnknown(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		h.down()
-		m.Stopping = true
+		m.facts.stopping = true
 		m.faults(memory.Faults{Writes: memory.UnknownNotDone})
 		started := m.rt.Now()
-		if err := m.release(t.Context(), "a test"); err == nil || m.rt.Now()-started > election.ReleaseTimeout {
+		if err := m.leaderKey.release(t.Context(), "a test"); err == nil || m.rt.Now()-started > election.ReleaseTimeout {
 			t.Errorf("after %s: %v", m.rt.Now()-started, err)
 		}
 		m.faults(memory.Faults{Partition: true})
-		_ = m.release(t.Context(), "a test")
-		if _, err := m.ensureArmed(t.Context()); err == nil || h.fence().Armed {
+		_ = m.leaderKey.release(t.Context(), "a test")
+		if _, err := m.deadline.ensureArmed(t.Context()); err == nil || h.fence().Armed {
 			t.Errorf("a primary may start under the key: %v", err)
 		}
 	})
@@ -81,7 +82,7 @@ func TestStop_LeaderReleasesKeyWithWALEnd(t *testing.T) {
 			addStandbys(m, strings.Fields(c.successor)...)
 			execute(m, election.StopServer{Fast: true, ReleaseAfter: true})
 			res, ended := outcome(m, election.JobStop)
-			if now := m.see(t); !ended || res.Err != "" || now.Leader.Present || now.Release.Checkpoint != 250 || m.Leadership.Held() || h.fence().Armed {
+			if now := m.see(t); !ended || res.Err != "" || now.Leader.Present || now.Release.Checkpoint != 250 || m.facts.Leadership.Held() || h.fence().Armed {
 				t.Errorf("%s: result %+v, key %+v, release %+v, armed: %t", name, res, now.Leader, now.Release, h.fence().Armed)
 			}
 		})
@@ -99,8 +100,9 @@ func TestRestoreLeaderKey_OnlyOverObservedRevision(t *testing.T) {
 			}
 			execute(m, election.RestoreLeaderKey{LeaderEpoch: election.LeaderEpoch{Epoch: 2, Holder: "a"}})
 			key, token := leaderKey(t, m), h.fence().Token
-			if (key.Name == "c") != changed || (m.Leadership.Revision == key.ModRevision) == changed || token.LeaderRevision != m.Leadership.Revision {
-				t.Errorf("changed: %t: key %+v, leader lease %+v, token %+v", changed, key, m.Leadership, token)
+			if (key.Name == "c") != changed || (m.facts.Leadership.Revision == key.ModRevision) == changed ||
+				token.LeaderRevision != m.facts.Leadership.Revision {
+				t.Errorf("changed: %t: key %+v, leader lease %+v, token %+v", changed, key, m.facts.Leadership, token)
 			}
 		})
 	}
@@ -110,7 +112,7 @@ func TestDeleteStrayKey_OnlyObservedRevision(t *testing.T) {
 	for _, changed := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asStandby(t)
-			seen := m.Known.Cluster.Leader
+			seen := m.facts.Known.Cluster.Leader
 			if changed {
 				passKey(t, m, "c")
 			}
@@ -126,7 +128,7 @@ func TestDeleteStrayKey_OnlyObservedRevision(t *testing.T) {
 func TestAcquire_LoserReadsWinner(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := onHost(t)
-		m.round(t.Context())
+		m.lease.round(t.Context())
 		if _, err := m.store.Apply(t.Context(), dcs.AcquireLeader("b", 0, *m.see(t), election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil)); err != nil {
 			t.Fatal(err)
 		}
@@ -142,13 +144,14 @@ func TestResign_SurvivesRewrittenKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		h.down()
-		before := m.Leader()
-		m.unhealthy.resigned.Revision = before.Revision
-		if kept, err := m.rewrite(t.Context(), before); !kept || err != nil {
+		before := m.facts.Leader()
+		m.facts.unhealthy.resigned.Revision = before.Revision
+		if kept, err := m.lease.rewrite(t.Context(), before); !kept || err != nil {
 			t.Fatalf("kept: %t, error: %v", kept, err)
 		}
-		if m.Leader().Revision == before.Revision || !m.resigned() {
-			t.Errorf("revision %d, was %d; resigned: %t", m.Leader().Revision, before.Revision, m.resigned())
+		if m.facts.Leader().Revision == before.Revision || !m.facts.resigned() {
+			t.Errorf("revision %d, was %d; resigned: %t", m.facts.Leader().Revision, before.Revision,
+				m.facts.resigned())
 		}
 	})
 }
@@ -157,8 +160,8 @@ func TestResign_SurvivesRewrittenKey(t *testing.T) {
 func TestResign_EndsRoleWithoutObservation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := asPrimary(t)
-		m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
-		if err := m.resign(t.Context(), m.now(), "a test"); err != nil {
+		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
+		if err := m.stopper.resign(t.Context(), m.now(), "a test"); err != nil {
 			t.Fatal(err)
 		}
 		if role := m.now().Local.RoleName(); role == "primary" || m.see(t).Leader.Present {
@@ -175,27 +178,28 @@ func TestRelease_StandbyLeaderFailsHealthCheck(t *testing.T) {
 		serves  bool
 	}{
 		"in flight":               {func(*Member, int64) {}, false},
-		"applied, response lost":  {func(m *Member, revision int64) { m.Settled(revision, 0) }, false},
-		"lost, and key rewritten": {func(m *Member, revision int64) { m.Settled(revision, revision+1) }, true},
-		"not sent":                {func(m *Member, _ int64) { m.NotSent() }, true},
+		"applied, response lost":  {func(m *Member, revision int64) { m.facts.Settled(revision, 0) }, false},
+		"lost, and key rewritten": {func(m *Member, revision int64) { m.facts.Settled(revision, revision+1) }, true},
+		"not sent":                {func(m *Member, _ int64) { m.facts.NotSent() }, true},
 	} {
 		m := servingLeader(t)
-		m.Policy.StandbyCluster, m.Local.Role = true, election.RoleStandby
-		m.Release(m.Leadership.Revision)
-		c.outcome(m, m.Leadership.Revision)
+		m.facts.Policy.StandbyCluster, m.facts.Local.Role = true, election.RoleStandby
+		m.facts.Release(m.facts.Leadership.Revision)
+		c.outcome(m, m.facts.Leadership.Revision)
 		if serves := m.ServeUntil() != 0; serves != c.serves {
 			t.Errorf("%s: passes the health check: %t", name, serves)
 		}
 	}
 }
 
-// The member drops its leader lease only after the archiver has finished. A reconnected fencer must not be armed until then.
+// The member drops its leader lease only after the archiver has finished. A reconnected fencer must not be armed until
+// then.
 func TestGiveKey_LostResponseEndsUseOfKey(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
 		h.down()
 		m.faults(memory.Faults{Writes: memory.UnknownDone})
-		if err := m.giveKey(t.Context(), m.now(), dcs.ReleaseLeader(m.Leadership.Revision, election.Release{Name: "a"}, nil)); err != nil {
+		if err := m.leaderKey.giveKey(t.Context(), m.now(), dcs.ReleaseLeader(m.facts.Leadership.Revision, election.Release{Name: "a"}, nil)); err != nil {
 			t.Fatal(err)
 		}
 		h.connect(func(st *fencer.State) { st.Armed = false })
@@ -209,10 +213,10 @@ func TestRewrite_EndsAfterLaterStopRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _ := asPrimary(t)
 		m.faults(memory.Faults{Partition: true})
-		time.AfterFunc(time.Minute, func() { m.With(func() { m.Stopping = true }) })
+		time.AfterFunc(time.Minute, func() { m.locked(func() { m.facts.stopping = true }) })
 		ctx, cancel := m.rt.WithTimeout(t.Context(), 2*time.Minute)
 		defer cancel()
-		if _, err := m.rewrite(ctx, m.Leader()); err == nil || ctx.Err() != nil || !m.now().Stopping {
+		if _, err := m.lease.rewrite(ctx, m.facts.Leader()); err == nil || ctx.Err() != nil || !m.now().Stopping {
 			t.Errorf("got %v, want a failure that the stop request causes", err)
 		}
 	})
@@ -222,7 +226,7 @@ func TestStop_ArchiverKeepsItsTimeWhileStoreFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		lead(t, m, "a")
-		m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
+		m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
 		addStandbys(m, "b")
 		m.peers = fakeCandidate{}
 		p.ignored = []string{"clean"}
@@ -233,7 +237,7 @@ func TestStop_ArchiverKeepsItsTimeWhileStoreFails(t *testing.T) {
 			p.control = Control{ShutDown: true, Checkpoint: 200, Timeline: 1}
 		})
 		defer time.AfterFunc(4*exitTimeout, p.down).Stop()
-		err := m.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
+		err := m.stopper.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
 		if !storeFailure(err) || p.calls() != "checkpoint clean" {
 			t.Errorf("did %q: %v", p.calls(), err)
 		}

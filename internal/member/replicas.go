@@ -41,7 +41,10 @@ func (r *replicas) observe(
 	for i := range o.Replication {
 		w := &o.Replication[i]
 		name, last := w.Member(), reply{w.PID, w.ReplyTime, w.FlushLSN, now}
-		if j := slices.IndexFunc(r.replied, func(b reply) bool { return b.pid == last.pid && b.at.Equal(last.at) && b.flushed == last.flushed }); j >= 0 {
+		j := slices.IndexFunc(r.replied, func(b reply) bool {
+			return b.pid == last.pid && b.at.Equal(last.at) && b.flushed == last.flushed
+		})
+		if j >= 0 {
 			last = r.replied[j]
 		}
 		replied = append(replied, last)
@@ -51,7 +54,8 @@ func (r *replicas) observe(
 			continue // treat it as not connected yet
 		}
 		senders = append(senders, election.Walsender{
-			Name: name, State: w.State, LSN: w.FlushLSN, Replayed: w.ReplayLSN, Applied: w.AppliedLSN, SyncState: w.SyncState,
+			Name: name, State: w.State, LSN: w.FlushLSN, Replayed: w.ReplayLSN, Applied: w.AppliedLSN,
+			SyncState: w.SyncState,
 		})
 		if w.State != "streaming" {
 			continue

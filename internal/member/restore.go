@@ -31,13 +31,13 @@ type Restorer interface {
 
 // restoreToTarget performs the remaining steps of a restore. The record shows which ones are done, so the job may be
 // interrupted anywhere.
-func (m *Member) restoreToTarget(ctx context.Context, v *election.View) error {
+func (dj *dataJobs) restoreToTarget(ctx context.Context, v *election.View) error {
 	r := v.Store.Cluster.Restore
 	if v.Result(election.JobRestore).For != r.ID {
-		m.With(func() { m.ForgetResult(election.JobRestore) }) // failures of an earlier restore
+		dj.jobs.forgetResult(election.JobRestore) // failures of an earlier restore
 	}
 	if v.Local.Restore.ID != r.ID {
-		if err := m.beginRestore(ctx, v); err != nil {
+		if err := dj.beginRestore(ctx, v); err != nil {
 			return fmt.Errorf("could not begin the restore: %w", err)
 		}
 	}
@@ -47,90 +47,83 @@ func (m *Member) restoreToTarget(ctx context.Context, v *election.View) error {
 		if restart {
 			var plan stopPlan
 			if clean {
-				plan = m.cleanStop()
+				plan = dj.stopper.cleanStop()
 			}
-			if err := m.stop(ctx, plan); err != nil {
+			if err := dj.stopper.stop(ctx, plan); err != nil {
 				return err
 			}
 		}
-		err := m.startRestored(ctx, damaged)
+		err := dj.startRestored(ctx, damaged)
 		if err == nil {
-			restart, clean, err = m.restorer.AwaitTarget(ctx)
+			restart, clean, err = dj.restorer.AwaitTarget(ctx)
 		}
 		if err != nil {
 			return err
 		}
 		if !restart {
-			return m.setUpstream(ctx, v, Upstream{}) // the server no longer needs the archive
+			return dj.files.setUpstream(ctx, v, Upstream{}) // the server no longer needs the archive
 		}
 	}
 }
 
 // startRestored starts the server on the restored data, unless it is running.
-func (m *Member) startRestored(ctx context.Context, damaged bool) error {
-	if !m.Fencer.IsDown() {
+func (dj *dataJobs) startRestored(ctx context.Context, damaged bool) error {
+	if !dj.Fencer.IsDown() {
 		return nil
 	}
-	if err := m.restorer.PrepareData(ctx, damaged); err != nil {
+	if err := dj.restorer.PrepareData(ctx, damaged); err != nil {
 		return err
 	}
-	m.ObserveNow(ctx)
-	return m.startStandby(ctx, m.now(), Upstream{})
+	dj.observer.ObserveNow(ctx)
+	return dj.starter.startStandby(ctx, dj.now(), Upstream{})
 }
 
 // beginRestore takes this member out of service. Its data is unchanged until the record is written.
-func (m *Member) beginRestore(ctx context.Context, v *election.View) error {
-	if err := m.restorer.CanRestore(ctx, v); err != nil {
+func (dj *dataJobs) beginRestore(ctx context.Context, v *election.View) error {
+	if err := dj.restorer.CanRestore(ctx, v); err != nil {
 		return err
 	}
-	m.setJobState(election.StateRestoringToTarget)
-	if err := m.stop(ctx, m.unlessHung(ctx, v, m.cleanStop())); err != nil {
+	dj.jobs.setJobState(election.StateRestoringToTarget)
+	if err := dj.stopper.stop(ctx, dj.stopper.unlessHung(ctx, v, dj.stopper.cleanStop())); err != nil {
 		return err
 	}
-	if err := m.voidVote(ctx, true); err != nil {
+	if err := dj.voter.voidVote(ctx, true); err != nil {
 		return err
 	}
-	res, err := m.apply(ctx, dcs.BeginRestore(v.Store.Cluster))
+	res, err := dj.apply(ctx, dcs.BeginRestore(v.Store.Cluster))
 	if err != nil {
 		return err
 	}
 	if !res.Done {
 		return errLeaderChanged
 	}
-	if err := m.restorer.BeginRestore(v.Store.Cluster.Restore); err != nil {
+	if err := dj.restorer.BeginRestore(v.Store.Cluster.Restore); err != nil {
 		return err
 	}
-	m.log.Warn("taking this member out of service for point-in-time recovery",
+	dj.log.Warn("taking this member out of service for point-in-time recovery",
 		zap.Int64("restore", v.Store.Cluster.Restore.ID))
-	m.ObserveNow(ctx)
+	dj.observer.ObserveNow(ctx)
 	return nil
 }
 
 // endRestore returns this member to the usual rules.
-func (m *Member) endRestore(ctx context.Context, v *election.View, act election.EndRestore) error {
+func (dj *dataJobs) endRestore(ctx context.Context, v *election.View, act election.EndRestore) error {
 	if act.Stop {
-		if err := m.stop(ctx, m.unlessHung(ctx, v, m.cleanStop())); err != nil {
+		if err := dj.stopper.stop(ctx, dj.stopper.unlessHung(ctx, v, dj.stopper.cleanStop())); err != nil {
 			return fmt.Errorf("could not end the restore: %w", err)
 		}
 	}
-	if err := m.restorer.EndRestore(); err != nil {
+	if err := dj.restorer.EndRestore(); err != nil {
 		return fmt.Errorf("could not end the restore: %w", err)
 	}
-	m.With(func() {
-		m.Local.Divergence = election.DivergenceUnknown // any comparison was made with the previous data
-		m.Results = m.Results.Without(election.JobRestore, election.JobStart, election.JobCompare, election.JobRewind)
-	})
+	dj.recordRestoreEnded()
 	return nil
 }
 
-// readRestore adds the restore record to an observation. The caller must hold the lock.
-func (m *Member) readRestore(s *Observation) {
-	if m.restorer == nil {
-		return
-	}
-	s.Restore = m.restorer.RestoreState()
-	if o := s.Response; s.Restore.Reached && o != nil && o.ReplayPaused == "paused" {
-		// The WAL on disk continues past the target, but a promotion does not replay it.
-		s.Restore.Paused, s.LSN = true, o.ReplayLSN
-	}
+func (dj *dataJobs) recordRestoreEnded() {
+	dj.mu.Lock()
+	defer dj.mu.Unlock()
+	dj.facts.Local.Divergence = election.DivergenceUnknown // any comparison was made with the previous data
+	dj.facts.Results = dj.facts.Results.Without(election.JobRestore, election.JobStart, election.JobCompare,
+		election.JobRewind)
 }

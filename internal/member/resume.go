@@ -14,124 +14,137 @@ import (
 // only if the store still shows the same revision attached to a live lease (hazard 8 in docs/concepts/safety.md).
 
 // resume retries until the store has responded or the token's deadline has passed.
-func (m *Member) resume(ctx context.Context) {
-	st, _ := m.Fencer.State()
-	f := m.Fencer.View()
+func (lk *leaseKeeper) resume(ctx context.Context) {
+	st, _ := lk.Fencer.State()
+	f := lk.Fencer.View()
 	runsPrimary := st.Postmaster != 0 && (st.Primary || st.Promoted)
 	left := st.Policy == fencer.PolicyObserve && runsPrimary
-	var until election.Instant
-	m.With(func() { until = m.Resume(f, left, m.env()) })
-	for m.rt.Now() < until && ctx.Err() == nil {
-		resp, err := m.tryProof(ctx, min(StoreTimeout, until-m.rt.Now()), f)
+	until := lk.beginResume(f, left)
+	for lk.rt.Now() < until && ctx.Err() == nil {
+		resp, err := lk.tryProof(ctx, min(StoreTimeout, until-lk.rt.Now()), f)
 		switch {
 		case err != nil:
-			m.log.Warn("could not confirm the leader lease of the previous agent process in the consensus store; retrying",
+			lk.log.Warn(
+				"could not confirm the leader lease of the previous agent process in the consensus store; retrying",
 				zap.Error(err))
-			if !m.rt.Sleep(ctx, retryPause) {
+			if !lk.rt.Sleep(ctx, retryPause) {
 				return
 			}
 		case resp.Holds:
-			m.resumeLease(ctx, f, resp, st.Token)
+			lk.resumeLease(ctx, f, resp, st.Token)
 			return
 		case resp.Key != 0: // no other member attaches a key to this lease
 			f.Revision = resp.Key // the previous process died after writing the key and before updating the fencer
 		default:
-			m.log.Warn("leader lease was lost while the agent was not running", zap.Int64("leader_revision", f.Revision))
-			m.disarmExpired(ctx, f.Arm)
+			lk.log.Warn("leader lease was lost while the agent was not running",
+				zap.Int64("leader_revision", f.Revision))
+			lk.deadline.disarmExpired(ctx, f.Arm)
 			return
 		}
 	}
 }
 
-func (m *Member) tryProof(ctx context.Context, within election.Instant, f election.Fencer) (lease.Response, error) {
-	ctx, cancel := m.rt.WithTimeout(ctx, within)
+func (lk *leaseKeeper) beginResume(f election.Fencer, left bool) (until election.Instant) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.Resume(f, left, lk.env())
+}
+
+func (lk *leaseKeeper) tryProof(
+	ctx context.Context, within election.Instant, f election.Fencer,
+) (lease.Response, error) {
+	ctx, cancel := lk.rt.WithTimeout(ctx, within)
 	defer cancel()
-	return m.proof(ctx, f.Lease, f.Revision)
+	return lk.proof(ctx, f.Lease, f.Revision)
 }
 
 // resumeLease continues the leader lease of the previous agent process.
-func (m *Member) resumeLease(ctx context.Context, f election.Fencer, resp lease.Response, t fencer.Token) {
-	var leadership election.LeaderLease
-	m.With(func() {
-		// the previous process may have just completed a quorum failover
-		m.Sync.ServeFrom = max(m.Sync.ServeFrom, t.ServeFrom)
-		m.Resumed(f, resp)
-		leadership = m.Leadership
-	})
-	if leadership = m.reclaim(ctx, leadership); !leadership.Held() {
-		m.disarmExpired(ctx, f.Arm)
+func (lk *leaseKeeper) resumeLease(ctx context.Context, f election.Fencer, resp lease.Response, t fencer.Token) {
+	leadership := lk.recordResumed(f, resp, t)
+	if leadership = lk.reclaim(ctx, leadership); !leadership.Held() {
+		lk.deadline.disarmExpired(ctx, f.Arm)
 		return
 	}
-	m.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", leadership.Revision))
+	lk.log.Info("resumed leadership after an agent restart", zap.Int64("leader_revision", leadership.Revision))
 	if !f.Armed {
-		if _, err := m.ensureArmed(ctx); err != nil {
-			m.log.Error("could not re-arm the fencer", zap.Error(err))
+		if _, err := lk.deadline.ensureArmed(ctx); err != nil {
+			lk.log.Error("could not re-arm the fencer", zap.Error(err))
 		}
-	} else if w := m.Fencer.Watchdog; w != nil && w(leadership.TTL) != t.Watchdog {
-		m.refreshToken(ctx)
+	} else if w := lk.Fencer.Watchdog; w != nil && w(leadership.TTL) != t.Watchdog {
+		lk.deadline.refreshToken(ctx)
 	}
-	m.extend(ctx, leadership)
+	lk.deadline.extend(ctx, leadership)
 }
 
-// disarmExpired disarms the fencer after the leader lease has ended, because its deadline would kill the standby that
-// is started next. If the server may be writable, the deadline stays until the server is down.
-func (m *Member) disarmExpired(ctx context.Context, armed uint64) {
-	if err := m.Fencer.disarm(ctx, armed); err != nil {
-		m.log.Info("fencer stays armed until PostgreSQL has stopped", zap.Error(err))
-		return
-	}
-	m.With(func() { m.Disarmed(armed) })
+func (lk *leaseKeeper) recordResumed(f election.Fencer, resp lease.Response, t fencer.Token) election.LeaderLease {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	// the previous process may have just completed a quorum failover
+	lk.facts.sync.ServeFrom = max(lk.facts.sync.ServeFrom, t.ServeFrom)
+	lk.facts.Resumed(f, resp)
+	return lk.facts.Leadership
 }
 
 // reclaim rewrites the leader key of the previous agent process. A handover, release or change of the sync key by that
 // process may still be in flight, and is conditional on the old revision. reclaim returns the current leader lease, if
 // any.
-func (m *Member) reclaim(ctx context.Context, leadership election.LeaderLease) election.LeaderLease {
-	m.With(func() { m.Release(leadership.Revision) })
-	done := m.rt.Go(func(ctx context.Context) {
+func (lk *leaseKeeper) reclaim(ctx context.Context, leadership election.LeaderLease) election.LeaderLease {
+	lk.beginRelease(leadership)
+	done := lk.rt.Go(func(ctx context.Context) {
 		// The restart has used up an unknown part of the fencer's deadline, so the first renewal cannot wait.
-		for pause := retryPause; m.rt.Sleep(ctx, pause); pause = election.RenewInterval(leadership.TTL) {
-			m.renewUnclaimed(ctx, leadership)
+		for pause := retryPause; lk.rt.Sleep(ctx, pause); pause = election.RenewInterval(leadership.TTL) {
+			lk.renewUnclaimed(ctx, leadership)
 		}
 	})
-	kept, err := m.rewrite(ctx, leadership)
+	kept, err := lk.rewrite(ctx, leadership)
 	done()
 	if err != nil || !kept {
-		m.log.Warn("leader key was released or lost while the agent was not running", zap.Error(err))
-		m.With(func() { m.Lose(leadership) })
+		lk.log.Warn("leader key was released or lost while the agent was not running", zap.Error(err))
+		lk.recordLoss(leadership)
 	}
-	now, _ := m.LeaderLease() // do not use leadership: a concurrent renewal may be reading it
+	now, _ := lk.LeaderLease() // do not use leadership: a concurrent renewal may be reading it
 	return now
+}
+
+func (lk *leaseKeeper) recordLoss(leadership election.LeaderLease) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.facts.Lose(leadership)
 }
 
 // renewUnclaimed renews a leader lease whose key cannot be rewritten yet because the store responds but rejects writes,
 // for example when it is full. That must not stop the running server. The server is writable, so the key has not been
 // given up: that happens only after a shutdown.
-func (m *Member) renewUnclaimed(ctx context.Context, leadership election.LeaderLease) {
-	st, alive := m.Fencer.State()
+func (lk *leaseKeeper) renewUnclaimed(ctx context.Context, leadership election.LeaderLease) {
+	st, alive := lk.Fencer.State()
 	runsPrimary := st.Postmaster != 0 && (st.Primary || st.Promoted)
 	if !alive || !st.Armed || !runsPrimary {
 		return
 	}
-	ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
+	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	if resp, err := m.proof(ctx, leadership.Lease, leadership.Revision); err == nil && resp.Holds {
-		leadership.Sent, leadership.TTL = resp.Sent, min(resp.TTL, leadership.TTL)
-		m.extend(ctx, leadership)
-		m.notifySettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
+	if resp, err := lk.proof(ctx, leadership.Lease, leadership.Revision); err == nil && resp.Holds {
+		leadership.Sent = resp.Sent
+		leadership.TTL = min(resp.TTL, leadership.TTL)
+		lk.deadline.extend(ctx, leadership)
+		lk.notifySettled() // the lease is valid; nothing is relaxed or started under it until the key is rewritten
 	}
 }
 
 // Reconnected re-arms a new fencer that has no token. A restarted fencer normally reads the token from its state file.
-func (m *Member) Reconnected(ctx context.Context) {
-	held := false
-	m.With(func() { held = m.settled == nil && m.Leadership.Held() })
-	if !held {
+func (lk *leaseKeeper) Reconnected(ctx context.Context) {
+	if !lk.holdsSettledLease() {
 		return
 	}
-	if _, err := m.ensureArmed(ctx); err != nil {
-		m.log.Error("could not re-arm the fencer", zap.Error(err))
+	if _, err := lk.deadline.ensureArmed(ctx); err != nil {
+		lk.log.Error("could not re-arm the fencer", zap.Error(err))
 		return
 	}
-	m.ProveNow()
+	lk.ProveNow()
+}
+
+func (lk *leaseKeeper) holdsSettledLease() bool {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.settled == nil && lk.facts.Leadership.Held()
 }

@@ -17,8 +17,8 @@ import (
 func restarted(t *testing.T) (m *Member, h *host, before election.LeaderLease) {
 	t.Helper()
 	m, h = asPrimary(t)
-	before = m.Leadership
-	m.Keeper, m.Known = lease.Keeper{}, election.Store{}
+	before = m.facts.Leadership
+	m.facts.Keeper, m.facts.Known = lease.Keeper{}, election.Store{}
 	pass(time.Second)
 	return m, h, before
 }
@@ -49,13 +49,17 @@ func TestResume_RewritesLeaderKey(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, before := restarted(t)
 			change(t, m, h, before)
-			found := max(before.Revision, m.Known.Cluster.Leader.ModRevision)
-			m.resume(t.Context())
-			leadership, key, st := m.Leader(), leaderKey(t, m), h.fence()
-			if leadership.Revision != key.ModRevision || leadership.Revision <= found || leadership.Lease != before.Lease || m.Releasing != 0 {
+			found := max(before.Revision, m.facts.Known.Cluster.Leader.ModRevision)
+			m.lease.resume(t.Context())
+			leadership := m.facts.Leader()
+			key := leaderKey(t, m)
+			st := h.fence()
+			if leadership.Revision != key.ModRevision || leadership.Revision <= found ||
+				leadership.Lease != before.Lease || m.facts.Releasing != 0 {
 				t.Errorf("%s: leader lease %+v, key %+v, found at revision %d", name, leadership, key, found)
 			}
-			if !st.Armed || st.Token.LeaderRevision != leadership.Revision || st.Token.Until != leadership.FenceAt(m.MarginOf(leadership)) || leadership.Sent <= before.Sent {
+			if !st.Armed || st.Token.LeaderRevision != leadership.Revision ||
+				st.Token.Until != leadership.FenceAt(m.facts.MarginOf(leadership)) || leadership.Sent <= before.Sent {
 				t.Errorf("%s: leader lease %+v, armed: %t, token %+v", name, leadership, st.Armed, st.Token)
 			}
 		})
@@ -66,10 +70,10 @@ func TestResume_RewritesLeaderKey(t *testing.T) {
 func TestResume_LateReleaseHasNoEffect(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, _, before := restarted(t)
-		m.resume(t.Context())
+		m.lease.resume(t.Context())
 		res, err := m.store.Apply(t.Context(), dcs.ReleaseLeader(before.Revision, election.Release{Name: "a"}, nil))
-		if err != nil || res.Done || !m.Leadership.Held() {
-			t.Errorf("released: %t, %v, leader lease %+v", res.Done, err, m.Leadership)
+		if err != nil || res.Done || !m.facts.Leadership.Held() {
+			t.Errorf("released: %t, %v, leader lease %+v", res.Done, err, m.facts.Leadership)
 		}
 	})
 }
@@ -80,9 +84,9 @@ func TestResume_KeepsServeFrom(t *testing.T) {
 		m, h, _ := restarted(t)
 		from := m.rt.Now() + time.Second
 		h.connect(func(st *fencer.State) { st.Token.ServeFrom = from })
-		m.resume(t.Context())
-		if kept := h.fence().Token.ServeFrom; m.Sync.ServeFrom != from || kept != from {
-			t.Errorf("healthy from %s, the fencer has %s, want %s", m.Sync.ServeFrom, kept, from)
+		m.lease.resume(t.Context())
+		if kept := h.fence().Token.ServeFrom; m.facts.sync.ServeFrom != from || kept != from {
+			t.Errorf("healthy from %s, the fencer has %s, want %s", m.facts.sync.ServeFrom, kept, from)
 		}
 	})
 }
@@ -106,12 +110,13 @@ func TestResume_RefutedTokenIsDropped(t *testing.T) {
 					h.down()
 				}
 				token, key := h.fence().Token, leaderKey(t, m)
-				m.resume(t.Context())
-				if now := leaderKey(t, m); m.Leadership.Held() || m.Lease.ID != 0 || now != key {
-					t.Errorf("%s: leader lease %+v, lease %d, key %+v", name, m.Leadership, m.Lease.ID, now)
+				m.lease.resume(t.Context())
+				if now := leaderKey(t, m); m.facts.Leadership.Held() || m.facts.Lease.ID != 0 || now != key {
+					t.Errorf("%s: leader lease %+v, lease %d, key %+v", name, m.facts.Leadership, m.facts.Lease.ID, now)
 				}
-				if st := h.fence(); st.Armed != runs || (m.Armed != 0) != runs || st.Token != token {
-					t.Errorf("%s, the primary runs: %t: armed: %t, remembered arm %d, token %+v", name, runs, st.Armed, m.Armed, st.Token)
+				if st := h.fence(); st.Armed != runs || (m.facts.Armed != 0) != runs || st.Token != token {
+					t.Errorf("%s, the primary runs: %t: armed: %t, remembered arm %d, token %+v", name, runs, st.Armed,
+						m.facts.Armed, st.Token)
 				}
 			})
 		}
@@ -124,14 +129,14 @@ func TestResume_KeyLostDuringResumeDisarms(t *testing.T) {
 		m, h, _ := restarted(t)
 		h.down()
 		f := m.Fencer.View()
-		m.With(func() { m.Resume(f, false, m.env()) })
-		proof, err := m.tryProof(t.Context(), StoreTimeout, f)
+		m.locked(func() { m.facts.Resume(f, false, m.lease.env()) })
+		proof, err := m.lease.tryProof(t.Context(), StoreTimeout, f)
 		if err != nil || !proof.Holds {
 			t.Fatalf("%+v, %v", proof, err)
 		}
 		passKey(t, m, "b")
-		if m.resumeLease(t.Context(), f, proof, h.fence().Token); m.Leadership.Held() || h.fence().Armed {
-			t.Errorf("leader lease %+v, armed: %t", m.Leadership, h.fence().Armed)
+		if m.lease.resumeLease(t.Context(), f, proof, h.fence().Token); m.facts.Leadership.Held() || h.fence().Armed {
+			t.Errorf("leader lease %+v, armed: %t", m.facts.Leadership, h.fence().Armed)
 		}
 	})
 }
@@ -161,8 +166,8 @@ func TestResume_DisarmedFencerGivesNoLease(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, _ := restarted(t)
 			h.connect(func(st *fencer.State) { st.Armed = false; change(st) })
-			if m.resume(t.Context()); m.Leadership.Held() || h.fence().Armed {
-				t.Errorf("%s: leader lease %+v, armed: %t", name, m.Leadership, h.fence().Armed)
+			if m.lease.resume(t.Context()); m.facts.Leadership.Held() || h.fence().Armed {
+				t.Errorf("%s: leader lease %+v, armed: %t", name, m.facts.Leadership, h.fence().Armed)
 			}
 		})
 	}
@@ -188,7 +193,7 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 			if pass(ttl / 2); settled() != c.holds {
 				t.Errorf("%s: settled: %t", name, settled())
 			}
-			if _, err := m.ensureArmed(t.Context()); err == nil {
+			if _, err := m.deadline.ensureArmed(t.Context()); err == nil {
 				t.Errorf("%s: a server may start under a key that was not rewritten", name)
 			}
 			pass(3 * ttl)
@@ -198,7 +203,7 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 			}
 			m.faults(memory.Faults{})
 			pass(time.Second)
-			if _, err := m.ensureArmed(t.Context()); (err == nil) != c.holds || leaderKey(t, m).ModRevision == before.Revision {
+			if _, err := m.deadline.ensureArmed(t.Context()); (err == nil) != c.holds || leaderKey(t, m).ModRevision == before.Revision {
 				t.Errorf("%s: after the store recovered: %v, key %+v", name, err, leaderKey(t, m))
 			}
 		})
@@ -208,11 +213,11 @@ func TestResume_PrimarySurvivesReadOnlyStore(t *testing.T) {
 func TestRenewUnclaimed_NotForAnotherLeader(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		leadership, token := m.Leadership, h.fence().Token
+		leadership, token := m.facts.Leadership, h.fence().Token
 		passKey(t, m, "b")
 		pass(time.Second)
-		if m.renewUnclaimed(t.Context(), leadership); h.fence().Token != token || m.Leadership != leadership {
-			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.Leadership)
+		if m.lease.renewUnclaimed(t.Context(), leadership); h.fence().Token != token || m.facts.Leadership != leadership {
+			t.Errorf("token %+v, was %+v; leader lease %+v", h.fence().Token, token, m.facts.Leadership)
 		}
 	})
 }
@@ -223,9 +228,9 @@ func TestReconnected_ArmsNewFencer(t *testing.T) {
 		armed  bool
 	}{
 		"a leader":                       {func(*Member, *host) {}, true},
-		"no leader":                      {func(m *Member, _ *host) { m.Drop(false) }, false},
-		"the key may have been released": {func(m *Member, _ *host) { m.Release(m.Leadership.Revision) }, false},
-		"the previous leader lease is not settled": {func(m *Member, _ *host) { m.settled = func() {} }, false},
+		"no leader":                      {func(m *Member, _ *host) { m.facts.Drop(false) }, false},
+		"the key may have been released": {func(m *Member, _ *host) { m.facts.Release(m.facts.Leadership.Revision) }, false},
+		"the previous leader lease is not settled": {func(m *Member, _ *host) { m.lease.settled = func() {} }, false},
 		"the fencer refuses":                       {func(_ *Member, h *host) { h.fail("arm", errBroken) }, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -263,7 +268,7 @@ func TestHoldPaused_OnlyWhilePaused(t *testing.T) {
 	for _, paused := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h, _ := restarted(t)
-			m.Policy.Pause = paused
+			m.facts.Policy.Pause = paused
 			keepLease(t, m)
 			m.faults(memory.Faults{Partition: true})
 			proven, _ := m.LeaderLease()
@@ -282,11 +287,11 @@ func TestHoldPaused_OnlyWhilePaused(t *testing.T) {
 func TestHoldPaused_KeepsRevisionOfDroppedLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		revision := m.Leadership.Revision
-		m.Policy.Pause = true
-		m.drop(t.Context())
+		revision := m.facts.Leadership.Revision
+		m.facts.Policy.Pause = true
+		m.deadline.drop(t.Context())
 		pass(ttl / 2)
-		m.holdPaused(t.Context())
+		m.lease.holdPaused(t.Context())
 		if st := h.fence(); !st.Armed || st.Token.Until != m.rt.Now()+ttl || st.Token.LeaderRevision != revision {
 			t.Errorf("armed: %t, token %+v at %s", st.Armed, st.Token, m.rt.Now())
 		}

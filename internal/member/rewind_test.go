@@ -17,9 +17,11 @@ import (
 func replacements() map[string]func(context.Context, *Member) error {
 	return map[string]func(context.Context, *Member) error{
 		"rewind": func(ctx context.Context, m *Member) error {
-			return m.rewind(ctx, m.now(), election.Rewind{Source: "b"})
+			return m.data.rewind(ctx, m.now(), election.Rewind{Source: "b"})
 		},
-		"clone": func(ctx context.Context, m *Member) error { return m.clone(ctx, m.now(), election.Clone{Source: "b"}) },
+		"clone": func(ctx context.Context, m *Member) error {
+			return m.data.clone(ctx, m.now(), election.Clone{Source: "b"})
+		},
 	}
 }
 
@@ -29,9 +31,11 @@ func TestOverwrite_RefusedAfterLeaderChange(t *testing.T) {
 		"another member leads, and the watch lags": func(t *testing.T, m *Member) { passKey(t, m, "c") },
 		"the same member leads with a new key":     func(t *testing.T, m *Member) { passKey(t, m, "b") },
 		"no leader, and the watch lags":            func(t *testing.T, m *Member) { passKey(t, m, "") },
-		"only the watch shows another key":         func(_ *testing.T, m *Member) { m.Known.Cluster.Leader.ModRevision++ },
-		"this member leads":                        func(_ *testing.T, m *Member) { m.Leadership.Revision = 120 },
-		"the store is unreachable":                 func(_ *testing.T, m *Member) { m.faults(memory.Faults{Partition: true}) },
+		"only the watch shows another key": func(_ *testing.T, m *Member) {
+			m.facts.Known.Cluster.Leader.ModRevision++
+		},
+		"this member leads":        func(_ *testing.T, m *Member) { m.facts.Leadership.Revision = 120 },
+		"the store is unreachable": func(_ *testing.T, m *Member) { m.faults(memory.Faults{Partition: true}) },
 	} {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
@@ -73,9 +77,11 @@ func TestOverwrite_InvalidatesVote(t *testing.T) {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
 				m, h := asStandby(t)
-				write(t, m, dcs.WriteSync(m.Known.Cluster.Leader.ModRevision, 0, election.SyncState{Leader: "b", Standbys: []string{"a"}}))
-				late := dcs.CastVote(m.Known.Cluster, election.Vote{Name: "a", Epoch: 1, Timeline: 1, LSN: 100})
-				m.NoVote = true // covers only previous agent processes
+				write(t, m, dcs.WriteSync(m.facts.Known.Cluster.Leader.ModRevision, 0, election.SyncState{
+					Leader: "b", Standbys: []string{"a"},
+				}))
+				late := dcs.CastVote(m.facts.Known.Cluster, election.Vote{Name: "a", Epoch: 1, Timeline: 1, LSN: 100})
+				m.facts.noVote = true // covers only previous agent processes
 				h.during[job] = func() {
 					if res, err := m.store.Apply(t.Context(), late); err != nil || res.Done {
 						t.Errorf("%s: the vote arrived: %t, %v", job, res.Done, err)
@@ -97,13 +103,13 @@ func TestOverwrite_ResetsResultsOnSuccess(t *testing.T) {
 		for job, replace := range replacements() {
 			synctest.Test(t, func(t *testing.T) {
 				m, h := asStandby(t)
-				m.Local.Divergence = election.DivergenceRewind
-				m.Results = m.Results.With(election.JobResult{Kind: election.JobStart, Err: "diverged"})
+				m.facts.Local.Divergence = election.DivergenceRewind
+				m.facts.Results = m.facts.Results.With(election.JobResult{Kind: election.JobStart, Err: "diverged"})
 				h.fail(job, failure)
 				err := replace(t.Context(), m)
 				_, remembered := outcome(m, election.JobStart)
-				if done := failure == nil; !errors.Is(err, failure) || remembered == done || (m.Local.Divergence == election.DivergenceNone) != done {
-					t.Errorf("%s: %v, divergence %v, results %+v", job, err, m.Local.Divergence, m.Results)
+				if done := failure == nil; !errors.Is(err, failure) || remembered == done || (m.facts.Local.Divergence == election.DivergenceNone) != done {
+					t.Errorf("%s: %v, divergence %v, results %+v", job, err, m.facts.Local.Divergence, m.facts.Results)
 				}
 				if failure != nil && !m.Fencer.IsDown() {
 					t.Errorf("%s: partly overwritten data was started: %q", job, h.calls())
@@ -126,15 +132,15 @@ func TestCompare_VerdictNamesLeaderRevision(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asStandby(t)
-			compared := m.Known.Cluster.Leader.ModRevision
+			compared := m.facts.Known.Cluster.Leader.ModRevision
 			h.compare = func() (Comparison, error) {
-				m.With(func() { m.Known.Cluster.Leader.ModRevision++ })
+				m.locked(func() { m.facts.Known.Cluster.Leader.ModRevision++ })
 				return c.found, c.err
 			}
 			execute(m, election.CompareHistory{Leader: "b"})
 			res, _ := outcome(m, election.JobCompare)
 			known := c.want != election.DivergenceUnknown
-			if l := m.Local; l.Divergence != c.want || (res.Err == "") != known || known && l.DivergenceFor != compared {
+			if l := m.facts.Local; l.Divergence != c.want || (res.Err == "") != known || known && l.DivergenceFor != compared {
 				t.Errorf("%s: divergence %v for revision %d, compared %d; result %+v", name, l.Divergence, l.DivergenceFor, compared, res)
 			}
 		})
@@ -171,15 +177,15 @@ func TestWhileSameLeader(t *testing.T) {
 		ends   bool
 	}{
 		"nothing happens":      {func(*Member) {}, false},
-		"another member leads": {func(m *Member) { m.Known.Cluster.Leader.ModRevision++ }, true},
-		"the agent stops":      {func(m *Member) { m.Stopping = true }, true},
+		"another member leads": {func(m *Member) { m.facts.Known.Cluster.Leader.ModRevision++ }, true},
+		"the agent stops":      {func(m *Member) { m.facts.stopping = true }, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asStandby(t)
 			ctx, done := m.WhileSameLeader(t.Context(), m.now(), time.Minute)
 			defer done()
 			pass(time.Second)
-			m.With(func() { c.change(m) })
+			m.locked(func() { c.change(m) })
 			if pass(time.Second / 2); (ctx.Err() != nil) != c.ends {
 				t.Errorf("%s: %v", name, ctx.Err())
 			}

@@ -4,6 +4,17 @@
 // The package performs no I/O itself. The clock, the consensus store, the fencer and the server are interfaces, which
 // internal/agent implements for a real host and test/sim for a simulated one. The simulator therefore tests the code
 // that ships.
+//
+// [Member] runs the decision loop. The work is done by its parts:
+//
+//   - Leadership: leaseKeeper, leaderKeyWriter, fencerDeadline, failsafe and leaderHealth.
+//   - Quorum failover: heartbeatSender, voter and syncSet.
+//   - Observation: storeView, observer, faultMonitor and publisher.
+//   - The server: configFiles, stopper, starter, dataJobs and bootstrapper.
+//   - Execution of plans: executor, stepRunner and jobRunner.
+//
+// The fields of a part are the parts that it calls, followed by its own state. Common state is in [Facts]. One lock
+// guards both, because a decision needs a consistent View. A method that takes the lock holds it until it returns.
 package member
 
 import (
@@ -46,7 +57,7 @@ type Signal interface {
 	Wait(ctx context.Context, d time.Duration) bool
 }
 
-// Lock is a mutex that, unlike the lock of Facts, may be held across blocking calls.
+// Lock is a mutex that, unlike Options.FactsLock, may be held across blocking calls.
 type Lock interface {
 	Lock()
 	Unlock()

@@ -133,9 +133,9 @@ func lone(t *testing.T) (*Member, *memory.Server, *quietFencer) {
 	w := bubble{started: time.Now(), life: t.Context(), wg: new(sync.WaitGroup)}
 	server := memory.NewServer(w.Now)
 	m := New(Options{Name: "a", Incarnation: "1", Runtime: w, Store: memoryStore{server.Store("/service/test")}, Server: serving{}, Reporter: noReporter{}, Log: zap.NewNop()})
-	m.Self.Name = "a"
-	m.Policy = election.Policy{TTL: ttl, LoopWait: 3 * time.Second}
-	m.SafetyMargin = election.MarginFloor
+	m.facts.Self.Name = "a"
+	m.facts.Policy = election.Policy{TTL: ttl, LoopWait: 3 * time.Second}
+	m.facts.SafetyMargin = election.MarginFloor
 	f := &quietFencer{}
 	m.Fencer.Connected(f, fencer.State{PID: 1})
 	return m, server, f
@@ -147,4 +147,11 @@ func voters(quorum int, names ...string) *election.QuorumConfig {
 		set.Voters = append(set.Voters, election.Voter{Name: n, Data: "d" + n})
 	}
 	return &election.QuorumConfig{Epoch: 1, LeaderData: "da", Sets: []election.VoterSet{set}}
+}
+
+// locked calls fn with the lock held.
+func (m *Member) locked(fn func()) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	fn()
 }

@@ -34,8 +34,8 @@ type SlotMemory struct {
 	releasedAt election.Instant
 }
 
-// recopyDelay is the minimum time between the release of a logical slot and its next copy. The leader publishes only the
-// confirmed position, so a new copy can retain as much WAL as the released one, and each copy costs a restart.
+// recopyDelay is the minimum time between the release of a logical slot and its next copy. The leader publishes only
+// the confirmed position, so a new copy can retain as much WAL as the released one, and each copy costs a restart.
 const recopyDelay = 10 * time.Minute
 
 // ObserveSlots completes an observation with the facts derived from its slots.
@@ -44,13 +44,16 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 		return
 	}
 	if missed := &f.SlotMemory.Missed; f.Leadership.Held() { // a slot that is dropped later was dropped on purpose
-		missed.Names = slices.DeleteFunc(missed.Names, func(name string) bool { return hasSlot(l.Response.Slots, name) })
+		missed.Names = slices.DeleteFunc(missed.Names, func(name string) bool {
+			return hasSlot(l.Response.Slots, name)
+		})
 	}
 	published := &f.Known.Cluster.Status
 	positions, _ := f.SlotPositions(l.Response.Slots, published.Optime)
 	l.SlotsMoved = f.Leadership.Held() && !slices.Equal(positions, published.Slots)
 	before, _ := f.SlotPositions(f.Local.Slots, published.Optime)
-	if l.SlotsMoved && !slices.EqualFunc(positions, before, func(x, y election.SlotPosition) bool { return x.Name == y.Name }) {
+	sameName := func(x, y election.SlotPosition) bool { return x.Name == y.Name }
+	if l.SlotsMoved && !slices.EqualFunc(positions, before, sameName) {
 		f.Known.StatusAt = 0 // a slot was created or dropped; publish that immediately for a successor
 	}
 	f.SlotMemory.Released = slices.DeleteFunc(f.SlotMemory.Released, func(name string) bool {
@@ -67,7 +70,8 @@ func (f *Facts) ObserveSlots(l *Observation, now election.Instant) {
 func (f *Facts) noteReleased(slots []election.Slot, now election.Instant) {
 	for _, s := range slots {
 		if !s.Physical && !slices.Contains(f.SlotMemory.Released, s.Name) {
-			f.SlotMemory.Released, f.SlotMemory.releasedAt = append(f.SlotMemory.Released, s.Name), now
+			f.SlotMemory.Released = append(f.SlotMemory.Released, s.Name)
+			f.SlotMemory.releasedAt = now
 		}
 	}
 }
@@ -110,7 +114,9 @@ func (f *Facts) PublishSlots(status *election.Status, now election.Instant) {
 // SlotPositions returns the positions of the leader itself and of its member slots, permanent slots and failover slots.
 // names lists the member slots among them (rows D-64 and D-65). Standbys retain the WAL that these consumers would need
 // after a failover.
-func (f *Facts) SlotPositions(slots []election.Slot, local election.LSN) (positions []election.SlotPosition, names []string) {
+func (f *Facts) SlotPositions(
+	slots []election.Slot, local election.LSN,
+) (positions []election.SlotPosition, names []string) {
 	if !f.Policy.UseSlots {
 		return nil, nil
 	}
@@ -125,7 +131,8 @@ func (f *Facts) SlotPositions(slots []election.Slot, local election.LSN) (positi
 	for i := range slots {
 		s := &slots[i]
 		m, _ := f.Known.SlotUser(s.Name)
-		if member := m != nil && s.Physical; s.Position() != 0 && s.Name != self && (member || s.Failover || f.Permanent(s.Name)) {
+		member := m != nil && s.Physical
+		if s.Position() != 0 && s.Name != self && (member || s.Failover || f.Permanent(s.Name)) {
 			add(s.Name, s.Position(), member)
 		}
 	}
@@ -233,7 +240,9 @@ func (f *Facts) lacksSlots(slots []election.Slot, now election.Instant) election
 			missing = append(missing, w.Name)
 		}
 	}
-	f.SlotMemory.tried = slices.DeleteFunc(f.SlotMemory.tried, func(name string) bool { return !slices.Contains(missing, name) })
+	f.SlotMemory.tried = slices.DeleteFunc(f.SlotMemory.tried, func(name string) bool {
+		return !slices.Contains(missing, name)
+	})
 	switch {
 	case len(missing) == len(f.SlotMemory.tried), !f.leaderPromoted():
 		return 0

@@ -17,8 +17,8 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := asPrimary(t)
-			m.Policy.Slots.Permanent = []election.WantedSlot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
-			c := m.Known.Cluster
+			m.facts.Policy.Slots.Permanent = []election.WantedSlot{{Name: "cdc", Database: "app", Plugin: "pgoutput"}}
+			c := m.facts.Known.Cluster
 			c.Status = status
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
 			if got := m.now().Local.SlotsMissed; !slices.Equal(got, []string{"cdc"}) {
@@ -31,7 +31,7 @@ func TestMissingSlots_KnownBeforeFirstDecision(t *testing.T) {
 				t.Errorf("%s: without a status key: missed %q", name, got)
 			}
 			// An operator creates the slot and drops it later.
-			m.ObserveSlots(&Observation{Response: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.rt.Now())
+			m.facts.ObserveSlots(&Observation{Response: &postgres.Observation{Role: election.RolePrimary, Slots: []election.Slot{{Name: "cdc"}}}}, m.rt.Now())
 			m.Snapshot(&c, nil, nil, func(Stored) bool { return false })
 			if got := m.now().Local.SlotsMissed; len(got) != 0 {
 				t.Errorf("%s: after it existed: missed %q", name, got)

@@ -2,7 +2,6 @@ package member
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"time"
 
@@ -28,20 +27,20 @@ type StallProbe interface {
 
 // KeepCheckingProgress checks the leader's primary for a stall, and tests the local disks during one, until ctx ends.
 // It depends neither on the observer nor on tasks, which the same disk may block.
-func (m *Member) KeepCheckingProgress(ctx context.Context, probe StallProbe) error {
+func (fm *faultMonitor) KeepCheckingProgress(ctx context.Context, probe StallProbe) error {
 	detector := election.StallDetector{Kernel: probe}
 	for ctx.Err() == nil {
-		signs, interval := m.stallSigns(probe)
+		signs, interval := fm.stallSigns(probe)
 		check := checkProgress(ctx, &detector, probe, signs)
-		tests := m.testDisks(probe, check.Stall)
+		tests := fm.testDisks(probe, check.Stall)
 		testing := tests != election.DiskTests{}
-		m.recordStall(signs.Postmaster, check.Stall, tests)
+		fm.recordStall(signs.Postmaster, check.Stall, tests)
 		if check.Suspect || testing {
 			interval = election.StallCheckInterval
 		}
-		woken := m.progressSignal.Wait(ctx, AlignWait(m.rt.Now(), interval, interval))
+		woken := fm.progressSignal.Wait(ctx, AlignWait(fm.rt.Now(), interval, interval))
 		if !woken && check.Stall.Kind != election.StallNone && signs.Path != nil {
-			m.ObserveSoon()
+			fm.ObserveSoon()
 		}
 	}
 	return ctx.Err()
@@ -49,25 +48,26 @@ func (m *Member) KeepCheckingProgress(ctx context.Context, probe StallProbe) err
 
 // stallSigns returns the signs and the time until the next routine check. Their postmaster is zero unless this member
 // is the leader and its primary has started.
-func (m *Member) stallSigns(probe StallProbe) (signs election.StallSigns, interval time.Duration) {
-	m.Lock()
-	defer m.Unlock()
-	signs = election.StallSigns{Now: m.rt.Now(), PathAt: m.Local.At, SyncWait: m.Local.Sync.Setting.Wait}
-	interval = max(m.Policy.LoopWait, time.Second)
-	if !m.Leader().Held() {
+func (fm *faultMonitor) stallSigns(probe StallProbe) (signs election.StallSigns, interval time.Duration) {
+	fm.mu.Lock()
+	defer fm.mu.Unlock()
+	signs = election.StallSigns{Now: fm.rt.Now(), PathAt: fm.facts.Local.At, SyncWait: fm.facts.Local.Sync.Setting.Wait}
+	interval = max(fm.facts.Policy.LoopWait, time.Second)
+	if !fm.facts.Leader().Held() {
 		return signs, interval
 	}
 	probe.AddSigns(&signs)
-	postmaster, _, _ := m.Fencer.Server()
+	postmaster, _, _ := fm.Fencer.Server()
 	// Other jobs replace the data, and must not find a test file in it.
 	startsOrStops := slices.Contains([]election.JobKind{
 		election.JobNone, election.JobStart, election.JobStop, election.JobRestart, election.JobHandOver,
-	}, m.Job.Kind)
-	signs.Down = postmaster == 0 && startsOrStops && !m.Policy.Pause && m.Local.Data == election.DataCluster
-	started := m.Local.Server == election.ServerRunning || m.Local.Server == election.ServerUnresponsive
-	if started && m.Local.Role == election.RolePrimary {
+	}, fm.facts.Job.Kind)
+	signs.Down = postmaster == 0 && startsOrStops && !fm.facts.Policy.Pause &&
+		fm.facts.Local.Data == election.DataCluster
+	started := fm.facts.Local.Server == election.ServerRunning || fm.facts.Local.Server == election.ServerUnresponsive
+	if started && fm.facts.Local.Role == election.RolePrimary {
 		signs.Postmaster = postmaster
-		if m.NeedsCloseWatch(signs.Now) {
+		if fm.facts.NeedsCloseWatch(signs.Now) {
 			interval = time.Second
 		}
 	}
@@ -97,77 +97,56 @@ func checkProgress(
 }
 
 // testDisks continues the series of tests if a failover to this member or a restart of its server depends on it.
-func (m *Member) testDisks(probe StallProbe, own election.Stall) election.DiskTests {
-	var tests election.DiskTests
-	successor := false
-	m.With(func() {
-		tests = m.unhealthy.diskTests
-		standby := m.Local.Server == election.ServerRunning && m.Local.Role == election.RoleStandby
-		successor = standby && m.Known.Cluster.FollowsStalledLeader(m.name)
-	})
+func (fm *faultMonitor) testDisks(probe StallProbe, own election.Stall) election.DiskTests {
+	tests, successor := fm.diskTestState()
 	switch {
 	case successor:
 		_, passed := probe.TestDisks()
-		return tests.With(passed, m.rt.Now())
+		return tests.With(passed, fm.rt.Now())
 	case own.Noticed() && own.Kind == election.StallProcess:
 		ended, _ := probe.TestDisks() // a disk that returns errors is not stalled
-		return tests.With(ended, m.rt.Now())
+		return tests.With(ended, fm.rt.Now())
 	}
 	return election.DiskTests{}
 }
 
+// diskTestState returns the tests so far, and whether this member is a standby of a stalled leader.
+func (fm *faultMonitor) diskTestState() (tests election.DiskTests, successor bool) {
+	fm.mu.Lock()
+	defer fm.mu.Unlock()
+	tests = fm.facts.unhealthy.diskTests
+	standby := fm.facts.Local.Server == election.ServerRunning && fm.facts.Local.Role == election.RoleStandby
+	successor = standby && fm.facts.Known.Cluster.FollowsStalledLeader(fm.name)
+	return tests, successor
+}
+
 // recordStall records the result of a check of the primary with the given postmaster. The zero Stall ends a stall.
-func (m *Member) recordStall(postmaster int, s election.Stall, tests election.DiskTests) {
-	wake := false
-	m.With(func() {
-		f := &m.unhealthy
-		wake = s.Noticed() || f.stall.Noticed() || tests != election.DiskTests{}
-		f.stall, f.stalledBy = s, postmaster
-		f.diskTests = tests
-	})
-	if wake {
-		m.Wake()
+func (fm *faultMonitor) recordStall(postmaster int, s election.Stall, tests election.DiskTests) {
+	if fm.setStall(postmaster, s, tests) {
+		fm.Wake()
 	}
 }
 
+func (fm *faultMonitor) setStall(postmaster int, s election.Stall, tests election.DiskTests) (wake bool) {
+	fm.mu.Lock()
+	defer fm.mu.Unlock()
+	f := &fm.facts.unhealthy
+	wake = s.Noticed() || f.stall.Noticed() || tests != election.DiskTests{}
+	f.stall = s
+	f.stalledBy = postmaster
+	f.diskTests = tests
+	return wake
+}
+
 // stall returns the stall of the running server. The caller must hold the lock.
-func (m *Member) stall() election.Stall {
-	if postmaster, _, _ := m.Fencer.Server(); postmaster != m.unhealthy.stalledBy {
+func (fm *faultMonitor) stall() election.Stall {
+	if postmaster, _, _ := fm.Fencer.Server(); postmaster != fm.facts.unhealthy.stalledBy {
 		return election.Stall{}
 	}
-	return m.unhealthy.stall
+	return fm.facts.unhealthy.stall
 }
 
 // resigned reports whether this member holds a leader key that it has begun to give up. The caller must hold the lock.
 func (f *Facts) resigned() bool {
 	return f.Leader().Held() && f.Leader().Revision == f.unhealthy.resigned.Revision
-}
-
-// resign gives up the leader key of a stalled server. It is a step and not a job, because a running job may be blocked by
-// the same disk, and it reads no file and waits for no observation.
-//
-// The health check fails and renewals end before anything else is tried. If the rest fails, the fencer kills the server
-// at its deadline and the key expires, as after the death of the agent.
-func (m *Member) resign(ctx context.Context, v *election.View, why string) error {
-	current := false
-	m.With(func() {
-		if current = m.Leader().Held() && m.Leader().Revision == v.LeaderLease.Revision; current && !m.resigned() {
-			m.unhealthy.resigned = election.Resignation{Revision: v.LeaderLease.Revision, At: m.rt.Now(), Why: why}
-		}
-	})
-	if !current {
-		return nil
-	}
-	m.CancelJob("PostgreSQL is stalled")
-	if err := m.Kill(ctx); err != nil {
-		return fmt.Errorf("could not kill the stalled server: %w", err)
-	}
-	m.With(func() {
-		// The observer may be blocked, and no member acquires the key while this one reports a primary.
-		if l := &m.Local; l.Server != election.ServerDown {
-			l.Server, l.Role, l.At, l.Since = election.ServerUnknown, election.RoleUnknown, m.rt.Now(), m.rt.Now()
-		}
-	})
-	m.ObserveSoon()
-	return m.release(ctx, "server stalled: "+why)
 }

@@ -30,7 +30,7 @@ func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Policy.MaximumLag, p.ignored = 1<<20, c.ignored
+			m.facts.Policy.MaximumLag, p.ignored = 1<<20, c.ignored
 			stopped := election.Instant(0)
 			p.compare = func() (Comparison, error) {
 				switch {
@@ -47,7 +47,9 @@ func TestStepDown_OnlyWithoutLoss(t *testing.T) {
 				}
 				return c.after, nil
 			}
-			err := m.stepDown(t.Context(), m.now(), election.StepDown{To: election.Source{Name: election.RemoteCluster, ConnURL: "postgres://r/"}})
+			err := m.stopper.stepDown(t.Context(), m.now(), election.StepDown{
+				To: election.Source{Name: election.RemoteCluster, ConnURL: "postgres://r/"},
+			})
 			if (err != nil) != c.refused || p.calls() != c.did {
 				t.Errorf("%s: did %q, want %q; %v", name, p.calls(), c.did, err)
 			}
@@ -74,7 +76,7 @@ func TestStepDown_ArchiveOrder(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			m.server, p.fails[fails] = archiving{p}, errBroken
-			if err := m.stepDown(t.Context(), m.now(), election.StepDown{}); (err == nil) != (fails == "nothing") || p.calls() != want {
+			if err := m.stopper.stepDown(t.Context(), m.now(), election.StepDown{}); (err == nil) != (fails == "nothing") || p.calls() != want {
 				t.Errorf("%s fails: did %q, want %q; %v", fails, p.calls(), want, err)
 			}
 		})

@@ -60,8 +60,10 @@ type Step struct {
 	}
 }
 
-// steps holds the steps that execute plans.
-type steps struct {
+// stepRunner runs steps, and holds those that execute plans.
+type stepRunner struct {
+	*shared
+
 	forget, probe, checkLease Step
 	// win acquires, adopts or claims the leader key, or replaces its lease. These exclude each other from the choice of
 	// the lease until the fencer is armed, or the fencer could get the deadline of the wrong lease.
@@ -84,153 +86,147 @@ type steps struct {
 	admit, preload                                 syncTask
 }
 
-func newSteps() steps {
-	return steps{
+func newStepRunner(sh *shared) *stepRunner {
+	return &stepRunner{
+		shared:  sh,
 		admit:   syncTask{Step: Step{Name: "admit synchronous standbys"}},
 		preload: syncTask{Step: Step{Name: "preload synchronous_standby_names"}},
 
-		forget: Step{
-			Name: "drop the leader lease",
-		},
-		probe:      Step{Name: "probe other members"},
-		checkLease: Step{Name: "check the former leader's lease"},
-		win: Step{
-			Name: "acquire the leader key",
-		},
-		release:   Step{Name: "release the leader key"},
-		resign:    Step{Name: "resign as the leader"},
-		strayKey:  Step{Name: "delete a leader key without a lease"},
-		freeze:    Step{Name: "freeze"},
-		vote:      Step{Name: "vote"},
-		endFreeze: Step{Name: "re-enable restore_command"},
-		setSync:   Step{Name: "set synchronous standbys"},
-		writeSync: Step{Name: "write the sync key"},
-		requestPromises: Step{
-			Name: "request failsafe promises",
-		},
-		writeFailsafe: Step{Name: "write the failsafe key"},
-		follow:        Step{Name: "follow"},
-		apply: Step{
-			Name: "apply configuration",
-		},
-		slots:        Step{Name: "update replication slots"},
-		logicalSlots: Step{Name: "create logical slots"},
-		checkpoint:   Step{Name: "checkpoint"},
-		reload:       Step{Name: "retry the configuration reload"},
-		policy:       Step{Name: "set the fencer policy"},
-		status: Step{
-			Name: "write the status key",
-		},
-		history: Step{Name: "write the history key"},
-		config:  Step{Name: "restore the configuration in the consensus store"},
-		initialize: Step{
-			Name: "write the initialize key",
-		},
-		offer:         Step{Name: "offer to become the leader"},
-		withdrawOffer: Step{Name: "withdraw the offer to become the leader"},
-		nameCandidate: Step{
-			Name: "choose a switchover candidate",
-		},
-		failover:  Step{Name: "clear the failover request"},
-		publish:   Step{Name: "write the member key"},
-		restore:   Step{Name: "write the restore key"},
-		upgrade:   Step{Name: "write the upgrade key"},
-		searchWAL: Step{Name: "find the end of the WAL"},
+		forget:          Step{Name: "drop the leader lease"},
+		probe:           Step{Name: "probe other members"},
+		checkLease:      Step{Name: "check the former leader's lease"},
+		win:             Step{Name: "acquire the leader key"},
+		release:         Step{Name: "release the leader key"},
+		resign:          Step{Name: "resign as the leader"},
+		strayKey:        Step{Name: "delete a leader key without a lease"},
+		freeze:          Step{Name: "freeze"},
+		vote:            Step{Name: "vote"},
+		endFreeze:       Step{Name: "re-enable restore_command"},
+		setSync:         Step{Name: "set synchronous standbys"},
+		writeSync:       Step{Name: "write the sync key"},
+		requestPromises: Step{Name: "request failsafe promises"},
+		writeFailsafe:   Step{Name: "write the failsafe key"},
+		follow:          Step{Name: "follow"},
+		apply:           Step{Name: "apply configuration"},
+		slots:           Step{Name: "update replication slots"},
+		logicalSlots:    Step{Name: "create logical slots"},
+		checkpoint:      Step{Name: "checkpoint"},
+		reload:          Step{Name: "retry the configuration reload"},
+		policy:          Step{Name: "set the fencer policy"},
+		status:          Step{Name: "write the status key"},
+		history:         Step{Name: "write the history key"},
+		config:          Step{Name: "restore the configuration in the consensus store"},
+		initialize:      Step{Name: "write the initialize key"},
+		offer:           Step{Name: "offer to become the leader"},
+		withdrawOffer:   Step{Name: "withdraw the offer to become the leader"},
+		nameCandidate:   Step{Name: "choose a switchover candidate"},
+		failover:        Step{Name: "clear the failover request"},
+		publish:         Step{Name: "write the member key"},
+		restore:         Step{Name: "write the restore key"},
+		upgrade:         Step{Name: "write the upgrade key"},
+		searchWAL:       Step{Name: "find the end of the WAL"},
 	}
 }
 
 // Once starts a step in the background, unless it is running or backing off after a failure. Its end wakes the decision
 // loop, unless it is Quiet.
-func (m *Member) Once(s *Step, timeout time.Duration, do func(context.Context) error) {
-	if m.begin(s) {
-		m.run(s, timeout, do)
+func (sr *stepRunner) Once(s *Step, timeout time.Duration, do func(context.Context) error) {
+	if sr.begin(s) {
+		sr.run(s, timeout, do)
 	}
 }
 
 // onceHolding is like Once, but also holds another step, so that the two exclude each other.
-func (m *Member) onceHolding(held, s *Step, timeout time.Duration, do func(context.Context) error) {
-	if !m.hold(held) {
+func (sr *stepRunner) onceHolding(held, s *Step, timeout time.Duration, do func(context.Context) error) {
+	if !sr.hold(held) {
 		return
 	}
-	if !m.begin(s) {
-		m.unhold(held)
+	if !sr.begin(s) {
+		sr.unhold(held)
 		return
 	}
-	m.run(s, timeout, func(ctx context.Context) error {
-		defer m.unhold(held)
+	sr.run(s, timeout, func(ctx context.Context) error {
+		defer sr.unhold(held)
 		return do(ctx)
 	})
 }
 
 // begin marks a step as running. It returns false if the step is running or backing off.
-func (m *Member) begin(s *Step) bool {
-	m.Lock()
-	defer m.Unlock()
-	now := m.rt.Now()
+func (sr *stepRunner) begin(s *Step) bool {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	now := sr.rt.Now()
 	if s.busy || now < s.after {
 		return false
 	}
 	if now-s.after > repeatLogInterval {
 		s.failures = 0 // an old failure does not increase the backoff
 	}
-	s.busy, s.started = true, now
+	s.busy = true
+	s.started = now
 	return true
 }
 
 // run runs a step after begin.
-func (m *Member) run(s *Step, timeout time.Duration, do func(context.Context) error) {
-	m.rt.Go(func(ctx context.Context) {
-		err := m.bounded(ctx, timeout, do)
-		if pause := m.ended(s, err); pause > 0 {
-			m.rt.Sleep(ctx, pause)
+func (sr *stepRunner) run(s *Step, timeout time.Duration, do func(context.Context) error) {
+	sr.rt.Go(func(ctx context.Context) {
+		err := sr.bounded(ctx, timeout, do)
+		if pause := sr.ended(s, err); pause > 0 {
+			sr.rt.Sleep(ctx, pause)
 		}
 		if err != nil || !s.Quiet {
-			m.Wake()
+			sr.Wake()
 		}
 	})
 }
 
-func (m *Member) bounded(ctx context.Context, timeout time.Duration, do func(context.Context) error) error {
-	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
+func (sr *stepRunner) bounded(ctx context.Context, timeout time.Duration, do func(context.Context) error) error {
+	ctx, cancel := sr.rt.WithTimeout(ctx, timeout)
 	defer cancel()
 	return do(ctx)
 }
 
 // ended records the outcome of a step and returns the backoff before the next attempt.
-func (m *Member) ended(s *Step, err error) (pause time.Duration) {
-	fresh := false
-	m.With(func() {
-		s.busy = false
-		if err == nil {
-			s.failures = 0
-			return
-		}
-		now := m.rt.Now()
-		if errors.Is(err, errAwaitsPromotion) {
-			s.failures = min(s.failures, 1) // the first commits may wait for this standby
-		}
-		pause = backoff(s.failures)
-		s.failures++
-		s.after = now + pause
-		if fresh = s.logged != err.Error() || now-s.loggedAt >= repeatLogInterval; fresh {
-			s.logged, s.loggedAt = err.Error(), now
-		}
-	})
+func (sr *stepRunner) ended(s *Step, err error) time.Duration {
+	pause, fresh := sr.recordOutcome(s, err)
 	if err != nil && !errors.Is(err, context.Canceled) {
-		m.reporter.Result(s.Name + ": " + err.Error())
+		sr.reporter.Result(s.Name + ": " + err.Error())
 		if fresh && errors.Is(err, errChanged) {
-			m.log.Info("action had no effect", zap.String("action", s.Name), zap.Error(err))
+			sr.log.Info("action had no effect", zap.String("action", s.Name), zap.Error(err))
 		} else if fresh {
-			m.log.Warn("action failed", zap.String("action", s.Name), zap.Error(err))
+			sr.log.Warn("action failed", zap.String("action", s.Name), zap.Error(err))
 		}
 	}
 	return pause
 }
 
+// recordOutcome frees a step and sets its backoff. fresh is false for a failure that was logged recently.
+func (sr *stepRunner) recordOutcome(s *Step, err error) (pause time.Duration, fresh bool) {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	s.busy = false
+	if err == nil {
+		s.failures = 0
+		return 0, false
+	}
+	now := sr.rt.Now()
+	if errors.Is(err, errAwaitsPromotion) {
+		s.failures = min(s.failures, 1) // the first commits may wait for this standby
+	}
+	pause = backoff(s.failures)
+	s.failures++
+	s.after = now + pause
+	if fresh = s.logged != err.Error() || now-s.loggedAt >= repeatLogInterval; fresh {
+		s.logged = err.Error()
+		s.loggedAt = now
+	}
+	return pause, fresh
+}
+
 // hold takes a step like a lock. It returns false if the step is running.
-func (m *Member) hold(s *Step) bool {
-	m.Lock()
-	defer m.Unlock()
+func (sr *stepRunner) hold(s *Step) bool {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
 	if s.busy {
 		return false
 	}
@@ -238,12 +234,16 @@ func (m *Member) hold(s *Step) bool {
 	return true
 }
 
-func (m *Member) unhold(s *Step) { m.With(func() { s.busy = false }) }
+func (sr *stepRunner) unhold(s *Step) {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	s.busy = false
+}
 
 // await is like hold, but waits until the step is free or ctx ends.
-func (m *Member) await(ctx context.Context, s *Step) error {
-	for !m.hold(s) {
-		if !m.rt.Sleep(ctx, PollInterval) {
+func (sr *stepRunner) await(ctx context.Context, s *Step) error {
+	for !sr.hold(s) {
+		if !sr.rt.Sleep(ctx, PollInterval) {
 			return errors.New(s.Name + ": still in progress")
 		}
 	}
@@ -251,23 +251,23 @@ func (m *Member) await(ctx context.Context, s *Step) error {
 }
 
 // Running reports whether a step is running.
-func (m *Member) Running(s *Step) bool {
-	m.Lock()
-	defer m.Unlock()
+func (sr *stepRunner) Running(s *Step) bool {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
 	return s.busy
 }
 
 // MayBegin reports whether a step is neither running nor backing off.
-func (m *Member) MayBegin(s *Step) bool {
-	m.Lock()
-	defer m.Unlock()
-	return !s.busy && m.rt.Now() >= s.after
+func (sr *stepRunner) MayBegin(s *Step) bool {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	return !s.busy && sr.rt.Now() >= s.after
 }
 
 // Last returns when a step last started, or zero, and its error text if that run failed.
-func (m *Member) Last(s *Step) (started election.Instant, failure string) {
-	m.Lock()
-	defer m.Unlock()
+func (sr *stepRunner) Last(s *Step) (started election.Instant, failure string) {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
 	if s.failures > 0 {
 		failure = s.logged
 	}
@@ -275,30 +275,34 @@ func (m *Member) Last(s *Step) (started election.Instant, failure string) {
 }
 
 // written reports whether a completed write is not yet visible in the snapshot at revision seen.
-func (m *Member) written(s *Step, what string, seen int64) bool {
-	m.Lock()
-	defer m.Unlock()
+func (sr *stepRunner) written(s *Step, what string, seen int64) bool {
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
 	p := &s.pending
-	return p.what == what && p.revision > seen && m.rt.Now()-p.at <= pendingTimeout
+	return p.what == what && p.revision > seen && sr.rt.Now()-p.at <= pendingTimeout
 }
 
 // write applies the transaction of a step. While the watch lags, the end of the step leads to the same plan again. The
 // caller must therefore check written first, and return errChanged like any other error, so that the step backs off.
-func (m *Member) write(ctx context.Context, s *Step, what string, txn dcs.Txn) error {
-	res, err := m.store.Apply(ctx, txn)
+func (sr *stepRunner) write(ctx context.Context, s *Step, what string, txn dcs.Txn) error {
+	res, err := sr.store.Apply(ctx, txn)
 	if err != nil {
 		return err
 	}
 	if !res.Done {
 		return errChanged
 	}
-	m.wrote(s, what, res.Revision)
+	sr.wrote(s, what, res.Revision)
 	return nil
 }
 
-func (m *Member) wrote(s *Step, what string, revision int64) {
-	m.Count.Writes.Add(1)
-	m.With(func() { s.pending.what, s.pending.revision, s.pending.at = what, revision, m.rt.Now() })
+func (sr *stepRunner) wrote(s *Step, what string, revision int64) {
+	sr.Count.Writes.Add(1)
+	sr.mu.Lock()
+	defer sr.mu.Unlock()
+	s.pending.what = what
+	s.pending.revision = revision
+	s.pending.at = sr.rt.Now()
 }
 
 var errChanged = errors.New("another member changed the key concurrently")

@@ -45,9 +45,25 @@ type stopPlan struct {
 	transfer func(wait context.Context, c Control, end election.LSN) error
 }
 
+// stopper runs the jobs that stop the server, including a handover.
+type stopper struct {
+	*shared
+	steps        *stepRunner
+	storeView    *storeView
+	deadline     *fencerDeadline
+	lease        *leaseKeeper
+	leaderKey    *leaderKeyWriter
+	heartbeats   *heartbeatSender
+	observer     *observer
+	faultMonitor *faultMonitor
+	jobs         *jobRunner
+
+	stopHooks StopHooks
+}
+
 // cleanStop returns the plan for a server that works.
-func (m *Member) cleanStop() stopPlan {
-	return stopPlan{script: true, clean: m.server.StopTimeout(), limit: m.server.StopLimit()}
+func (sp *stopper) cleanStop() stopPlan {
+	return stopPlan{script: true, clean: sp.server.StopTimeout(), limit: sp.server.StopLimit()}
 }
 
 // hungStop returns the plan for a server that seems to hang. It loses nothing if the server was only slow.
@@ -55,9 +71,9 @@ func hungStop() stopPlan { return stopPlan{clean: hungTimeout, limit: hungTimeou
 
 // unlessHung returns p, or hungStop for an unresponsive server. When the agent itself is stopping there is no urgency,
 // so a slow server keeps its time to send the remaining WAL.
-func (m *Member) unlessHung(ctx context.Context, v *election.View, p stopPlan) stopPlan {
+func (sp *stopper) unlessHung(ctx context.Context, v *election.View, p stopPlan) stopPlan {
 	mayBeHung := !v.Stopping && v.Local.Server == election.ServerUnresponsive
-	if mayBeHung && !m.Fencer.IsDown() && !m.server.Responds(ctx) {
+	if mayBeHung && !sp.Fencer.IsDown() && !sp.server.Responds(ctx) {
 		return hungStop()
 	}
 	return p
@@ -66,34 +82,35 @@ func (m *Member) unlessHung(ctx context.Context, v *election.View, p stopPlan) s
 // stop escalates from a clean shutdown to an immediate one to a kill, and returns when no process is left. No rule can
 // demote the server while a job runs, so every stage ends early when the leader lease is lost. If the plan has a
 // transfer that did not succeed, stop returns an error although the server is down.
-func (m *Member) stop(ctx context.Context, p stopPlan) error {
-	if p.script && !m.Fencer.IsDown() {
-		leased, cancel := m.until(ctx, m.leaseLost)
-		m.server.BeforeStop(leased)
+func (sp *stopper) stop(ctx context.Context, p stopPlan) error {
+	if p.script && !sp.Fencer.IsDown() {
+		leased, cancel := sp.until(ctx, sp.leaseLost)
+		sp.server.BeforeStop(leased)
 		cancel()
 	}
-	deadline := m.rt.Now() + cmp.Or(p.limit, forever)
-	limited, cancel := m.rt.WithTimeout(ctx, deadline-m.rt.Now())
+	deadline := sp.rt.Now() + cmp.Or(p.limit, forever)
+	limited, cancel := sp.rt.WithTimeout(ctx, deadline-sp.rt.Now())
 	defer cancel()
 	var cleanErr error
 	if p.clean > 0 {
-		cleanErr = m.stopCleanly(limited, p)
+		cleanErr = sp.stopCleanly(limited, p)
 	}
-	if !m.Fencer.IsDown() && ctx.Err() == nil && m.rt.Now() < deadline {
+	if !sp.Fencer.IsDown() && ctx.Err() == nil && sp.rt.Now() < deadline {
 		if p.clean > 0 {
-			m.log.Warn("fast shutdown of PostgreSQL did not finish; requesting an immediate shutdown", zap.Error(cleanErr))
+			sp.log.Warn("fast shutdown of PostgreSQL did not finish; requesting an immediate shutdown",
+				zap.Error(cleanErr))
 		}
-		if err := m.Fencer.Stop(ctx, fencer.Immediate); !stopAccepted(err) {
-			m.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
+		if err := sp.Fencer.Stop(ctx, fencer.Immediate); !stopAccepted(err) {
+			sp.log.Warn("could not request an immediate shutdown of PostgreSQL", zap.Error(err))
 		}
-		m.awaitExit(limited, demoteTimeout(m.now()))
+		sp.awaitExit(limited, demoteTimeout(sp.now()))
 	}
-	if !m.Fencer.IsDown() {
+	if !sp.Fencer.IsDown() {
 		if ctx.Err() != nil {
 			return ctx.Err()
 		}
-		m.log.Warn("PostgreSQL did not shut down in time; killing it")
-		if err := m.Kill(ctx); err != nil {
+		sp.log.Warn("PostgreSQL did not shut down in time; killing it")
+		if err := sp.Kill(ctx); err != nil {
 			return err
 		}
 	}
@@ -101,40 +118,40 @@ func (m *Member) stop(ctx context.Context, p stopPlan) error {
 		return nil
 	}
 	if cleanErr == nil {
-		m.drop(context.WithoutCancel(ctx))
+		sp.deadline.drop(context.WithoutCancel(ctx))
 	}
 	return cleanErr
 }
 
-// stopCleanly is the first stage of stop. It returns nil if the transfer has succeeded or, without one, if the server is
-// down. A checkpoint that advances continues: after an interruption, crash recovery would write the same pages.
-func (m *Member) stopCleanly(ctx context.Context, p stopPlan) error {
-	began := m.rt.Now()
-	wait, cancel := m.server.WhileCheckpointing(ctx, p.clean, func() bool {
-		return m.rt.Now()-began >= hungTimeout && m.server.StopHangs()
+// stopCleanly is the first stage of stop. It returns nil if the transfer has succeeded or, without one, if the server
+// is down. A checkpoint that advances continues: after an interruption, crash recovery would write the same pages.
+func (sp *stopper) stopCleanly(ctx context.Context, p stopPlan) error {
+	began := sp.rt.Now()
+	wait, cancel := sp.server.WhileCheckpointing(ctx, p.clean, func() bool {
+		return sp.rt.Now()-began >= hungTimeout && sp.server.StopHangs()
 	})
 	defer cancel()
-	wait, cancel = m.until(wait, m.leaseLost)
+	wait, cancel = sp.until(wait, sp.leaseLost)
 	defer cancel()
 	var before Control
 	var err error
 	if p.transfer != nil {
-		before, err = m.server.Control()
+		before, err = sp.server.Control()
 	}
-	for !m.Fencer.IsDown() && wait.Err() == nil && !stopAccepted(m.server.StopCleanly(wait)) {
-		m.rt.Sleep(wait, retryPause) // the fencer may be restarting
+	for !sp.Fencer.IsDown() && wait.Err() == nil && !stopAccepted(sp.server.StopCleanly(wait)) {
+		sp.rt.Sleep(wait, retryPause) // the fencer may be restarting
 	}
 	if p.transfer != nil && err == nil {
 		var c Control
 		var end election.LSN
-		if c, end, err = m.awaitShutdownCheckpoint(wait, before); err == nil {
+		if c, end, err = sp.awaitShutdownCheckpoint(wait, before); err == nil {
 			if err = p.transfer(wait, c, end); err == nil || wait.Err() == nil {
-				m.awaitExit(ctx, 0) // the next primary archives what is left
+				sp.awaitExit(ctx, 0) // the next primary archives what is left
 			}
 			return err
 		}
 	}
-	if err = cmp.Or(err, m.Fencer.WaitDown(wait)); err != nil && m.leaseLost() {
+	if err = cmp.Or(err, sp.Fencer.WaitDown(wait)); err != nil && sp.leaseLost() {
 		return errLeaseLost
 	}
 	return err
@@ -147,37 +164,36 @@ func stopAccepted(err error) bool {
 
 // awaitShutdownCheckpoint waits until pg_control reports a clean shutdown after the checkpoint in before. It also
 // returns the end of the WAL.
-func (m *Member) awaitShutdownCheckpoint(ctx context.Context, before Control) (Control, election.LSN, error) {
+func (sp *stopper) awaitShutdownCheckpoint(ctx context.Context, before Control) (Control, election.LSN, error) {
 	for {
-		down := m.Fencer.IsDown()
-		c, err := m.server.Control()
+		down := sp.Fencer.IsDown()
+		c, err := sp.server.Control()
 		switch {
 		case err == nil && c.ShutDown && c.Checkpoint > before.Checkpoint:
-			end, err := m.server.ShutdownEnd()
+			end, err := sp.server.ShutdownEnd()
 			return c, end, err
 		case down:
 			return c, 0, errUncleanExit
-		case !m.rt.Sleep(ctx, PollInterval):
+		case !sp.rt.Sleep(ctx, PollInterval):
 			return c, 0, fmt.Errorf("could not complete a clean shutdown: %w", context.Cause(ctx))
 		}
 	}
 }
 
 // awaitExit waits for the server to exit, for at most exitTimeout. Without the leader lease it waits only for grace.
-func (m *Member) awaitExit(ctx context.Context, grace time.Duration) {
-	began := m.rt.Now()
-	ctx, cancel := m.rt.WithTimeout(ctx, exitTimeout)
+func (sp *stopper) awaitExit(ctx context.Context, grace time.Duration) {
+	began := sp.rt.Now()
+	ctx, cancel := sp.rt.WithTimeout(ctx, exitTimeout)
 	defer cancel()
-	ctx, cancel = m.until(ctx, func() bool { return m.rt.Now()-began >= grace && m.leaseLost() })
+	ctx, cancel = sp.until(ctx, func() bool { return sp.rt.Now()-began >= grace && sp.leaseLost() })
 	defer cancel()
-	_ = m.Fencer.WaitDown(ctx) // the caller escalates
+	_ = sp.Fencer.WaitDown(ctx) // the caller escalates
 }
 
 // leaseLost reports whether the server must be stopped now, because the fencer would kill it.
-func (m *Member) leaseLost() bool {
-	v := m.now()
-	released := false
-	m.With(func() { released = m.ReleasePending(v.LeaderLease.Revision) })
+func (sp *stopper) leaseLost() bool {
+	v := sp.now()
+	released := sp.lease.releasePending(v.LeaderLease.Revision)
 	return election.MustStopNow(v, released)
 }
 
@@ -185,11 +201,11 @@ func (m *Member) leaseLost() bool {
 const forever = 365 * 24 * time.Hour
 
 // until returns a context that ends when done, which is polled, returns true.
-func (m *Member) until(ctx context.Context, done func() bool) (context.Context, context.CancelFunc) {
-	ctx, cancel := m.rt.WithTimeout(ctx, forever)
-	stopPolling := m.rt.Go(func(poll context.Context) {
+func (sp *stopper) until(ctx context.Context, done func() bool) (context.Context, context.CancelFunc) {
+	ctx, cancel := sp.rt.WithTimeout(ctx, forever)
+	stopPolling := sp.rt.Go(func(poll context.Context) {
 		for !done() {
-			if !m.rt.Sleep(poll, interruptInterval) {
+			if !sp.rt.Sleep(poll, interruptInterval) {
 				return
 			}
 		}
@@ -207,115 +223,137 @@ func demoteTimeout(v *election.View) time.Duration {
 }
 
 // demote executes election.Demote. The leader lease is dropped when no process is left that could write.
-func (m *Member) demote(ctx context.Context, v *election.View) error {
-	m.setJobState(election.StateStopping)
+func (sp *stopper) demote(ctx context.Context, v *election.View) error {
+	sp.jobs.setJobState(election.StateStopping)
 	ctx = context.WithoutCancel(ctx) // a demotion must not end halfway when the agent exits
-	if err := m.stop(ctx, stopPlan{limit: demoteTimeout(v)}); err != nil {
+	if err := sp.stop(ctx, stopPlan{limit: demoteTimeout(v)}); err != nil {
 		return fmt.Errorf("could not demote PostgreSQL: %w", err)
 	}
-	m.drop(ctx)
+	sp.deadline.drop(ctx)
 	return nil
 }
 
 // Kill kills the server and returns when none of its processes is left.
-func (m *Member) Kill(ctx context.Context) error {
-	ctx, cancel := m.rt.WithTimeout(ctx, killTimeout)
+func (sp *stopper) Kill(ctx context.Context) error {
+	ctx, cancel := sp.rt.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	if err := m.Fencer.Kill(ctx); err != nil {
+	if err := sp.Fencer.Kill(ctx); err != nil {
 		return err
 	}
-	return m.Fencer.WaitDown(ctx)
+	return sp.Fencer.WaitDown(ctx)
 }
 
 // checkpointFirst runs a checkpoint before clients are disconnected, which shortens the shutdown. It waits for at most
 // timeout. Neither a timeout nor a failure prevents the shutdown.
-func (m *Member) checkpointFirst(ctx context.Context, timeout time.Duration) {
-	ctx, cancel := m.rt.WithTimeout(ctx, timeout)
+func (sp *stopper) checkpointFirst(ctx context.Context, timeout time.Duration) {
+	ctx, cancel := sp.rt.WithTimeout(ctx, timeout)
 	defer cancel()
-	ctx, cancel = m.until(ctx, m.leaseLost)
+	ctx, cancel = sp.until(ctx, sp.leaseLost)
 	defer cancel()
-	if err := m.server.Checkpoint(ctx); err != nil {
-		m.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
+	if err := sp.server.Checkpoint(ctx); err != nil {
+		sp.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
 	}
 }
 
 // awaitCheckpoint is like checkpointFirst for a planned shutdown. It waits as long as the checkpoint advances, because
 // clients are served meanwhile. It returns an error if the checkpoint is unfinished, because the shutdown would then
 // block writes until it ends.
-func (m *Member) awaitCheckpoint(ctx context.Context) error {
-	var request int64
-	m.With(func() { request = m.Known.Cluster.Failover.ModRevision })
+func (sp *stopper) awaitCheckpoint(ctx context.Context) error {
+	request := sp.cluster().Failover.ModRevision
 	// Neither a stop of the agent nor another switchover or failover request can proceed while this job is running.
-	ctx, cancel := m.server.WhileCheckpointing(ctx, FastTimeout, func() (superseded bool) {
-		m.With(func() { superseded = m.Stopping || m.Known.Cluster.Failover.ModRevision != request })
-		return superseded
+	ctx, cancel := sp.server.WhileCheckpointing(ctx, FastTimeout, func() bool {
+		return sp.requestChangedOrStopping(request)
 	})
 	defer cancel()
-	ctx, cancel = m.until(ctx, m.leaseLost)
+	ctx, cancel = sp.until(ctx, sp.leaseLost)
 	defer cancel()
-	err := m.server.Checkpoint(ctx)
+	err := sp.server.Checkpoint(ctx)
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("the preceding checkpoint did not finish, and writes would be blocked while the shutdown "+
 			"waits for it: %w", context.Cause(ctx))
 	}
 	if err != nil {
-		m.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
+		sp.log.Warn("could not complete a checkpoint before the shutdown", zap.Error(err))
 	}
 	return nil
 }
 
+func (sp *stopper) requestChangedOrStopping(request int64) bool {
+	sp.mu.Lock()
+	defer sp.mu.Unlock()
+	return sp.facts.stopping || sp.facts.Known.Cluster.Failover.ModRevision != request
+}
+
 // stopServer executes election.StopServer.
-func (m *Member) stopServer(ctx context.Context, v *election.View, act election.StopServer) (err error) {
+func (sp *stopper) stopServer(ctx context.Context, v *election.View, act election.StopServer) (err error) {
 	inOrder := act.Fast && v.Local.Role == election.RolePrimary && v.Local.Server == election.ServerRunning
-	hooks := m.planShutdown(v, act)
+	hooks := sp.planShutdown(v, act)
 	defer func() { hooks.end(err) }()
 	_ = hooks.around(ctx, func(ctx context.Context) error { // a shutdown cannot be refused
 		if inOrder {
-			m.checkpointFirst(ctx, FastTimeout)
+			sp.checkpointFirst(ctx, FastTimeout)
 		}
 		return nil
 	})
-	m.setJobState(election.StateStopping)
+	sp.jobs.setJobState(election.StateStopping)
 	var plan stopPlan
 	if act.Fast {
-		plan = m.cleanStop()
+		plan = sp.cleanStop()
 	}
 	switch {
 	case act.Stalled:
 		plan = hungStop()
 	case inOrder && act.ReleaseAfter:
 		plan.transfer = func(wait context.Context, c Control, end election.LSN) error {
-			err := m.awaitSuccessor(wait, v, end)
+			err := sp.awaitSuccessor(wait, v, end)
 			if err == nil {
-				err = m.releaseAtCheckpoint(ctx, v, c, end)
+				err = sp.releaseAtCheckpoint(ctx, v, c, end)
 			}
 			if err == nil {
 				hooks.end(nil)
 			} else if storeFailure(err) {
-				m.StoreFailed(err)
+				sp.storeView.StoreFailed(err)
 				// While no other member can take over, this one archives the rest.
-				alone, cancel := m.until(wait, func() bool { return election.KeyAwaited(m.now()) })
+				alone, cancel := sp.until(wait, func() bool { return election.KeyAwaited(sp.now()) })
 				defer cancel()
-				_ = m.Fencer.WaitDown(alone) // stop escalates
+				_ = sp.Fencer.WaitDown(alone) // stop escalates
 			}
 			return err
 		}
 	default:
-		plan = m.unlessHung(ctx, v, plan)
+		plan = sp.unlessHung(ctx, v, plan)
 	}
-	switch err := m.stop(ctx, plan); {
+	switch err := sp.stop(ctx, plan); {
 	case storeFailure(err):
 		return fmt.Errorf("could not release the leader key: %w", err) // the rules decide whether to retry
-	case err != nil && !m.Fencer.IsDown():
+	case err != nil && !sp.Fencer.IsDown():
 		return fmt.Errorf("could not stop PostgreSQL: %w", err)
 	case !act.ReleaseAfter:
 		return nil
 	}
-	rctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
+	rctx, cancel := sp.rt.WithTimeout(ctx, StoreTimeout)
 	defer cancel()
-	return m.release(rctx, "server stopped") // does nothing after a transfer
+	return sp.leaderKey.release(rctx, "server stopped") // does nothing after a transfer
 }
 
 func storeFailure(err error) bool {
 	return errors.Is(err, dcs.ErrUnavailable) || errors.Is(err, dcs.ErrUnknownOutcome)
+}
+
+// resign gives up the leader key of a stalled server. It is a step and not a job, because a running job may be blocked
+// by the same disk, and it reads no file and waits for no observation.
+//
+// The health check fails and renewals end before anything else is tried. If the rest fails, the fencer kills the server
+// at its deadline and the key expires, as after the death of the agent.
+func (sp *stopper) resign(ctx context.Context, v *election.View, why string) error {
+	if !sp.faultMonitor.recordResignation(v, why) {
+		return nil
+	}
+	sp.jobs.CancelJob("PostgreSQL is stalled")
+	if err := sp.Kill(ctx); err != nil {
+		return fmt.Errorf("could not kill the stalled server: %w", err)
+	}
+	sp.observer.recordKilled()
+	sp.ObserveSoon()
+	return sp.leaderKey.release(ctx, "server stalled: "+why)
 }

@@ -12,8 +12,8 @@ import (
 // The server stops within a known time, whichever signals it ignores.
 func TestShutdown_Escalation(t *testing.T) {
 	const s = time.Second
-	shutdown := func(ctx context.Context, m *Member) error { return m.stop(ctx, m.cleanStop()) }
-	demote := func(ctx context.Context, m *Member) error { return m.demote(ctx, m.now()) }
+	shutdown := func(ctx context.Context, m *Member) error { return m.stopper.stop(ctx, m.stopper.cleanStop()) }
+	demote := func(ctx context.Context, m *Member) error { return m.stopper.demote(ctx, m.now()) }
 	for name, c := range map[string]struct {
 		how     func(context.Context, *Member) error
 		ignored []string
@@ -39,7 +39,7 @@ func TestShutdown_Escalation(t *testing.T) {
 		"a demotion": {how: demote, did: "immediate"},
 		"a demotion of a server that ignores all signals": {how: demote, ignored: []string{"immediate"}, did: "immediate kill", took: s / 2},
 		"a server that hangs": {how: func(ctx context.Context, m *Member) error {
-			return m.stopServer(ctx, m.now(), election.StopServer{Stalled: true})
+			return m.stopper.stopServer(ctx, m.now(), election.StopServer{Stalled: true})
 		}, ignored: []string{"clean"}, did: "clean kill", took: 3 * s},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -61,12 +61,12 @@ func TestShutdown_Escalation(t *testing.T) {
 func TestDemote_FinishesBeforeFencerDeadline(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
-		m.Leadership = election.LeaderLease{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
-		m.SafetyMargin = func(time.Duration) time.Duration { return time.Second / 2 }
+		m.facts.Leadership = election.LeaderLease{Revision: 5, Lease: 1, Sent: m.rt.Now(), TTL: ttl}
+		m.facts.SafetyMargin = func(time.Duration) time.Duration { return time.Second / 2 }
 		p.ignored = []string{"immediate"}
 		started, v := m.rt.Now(), m.now()
-		if err := m.demote(t.Context(), v); err != nil || m.Leadership.Held() {
-			t.Errorf("%v, leader lease %+v", err, m.Leadership)
+		if err := m.stopper.demote(t.Context(), v); err != nil || m.facts.Leadership.Held() {
+			t.Errorf("%v, leader lease %+v", err, m.facts.Leadership)
 		}
 		if took := m.rt.Now() - started; took > v.Policy.Margin/3 || p.calls() != "immediate kill" {
 			t.Errorf("did %q within %s, with a margin of %s", p.calls(), took, v.Policy.Margin)
@@ -78,9 +78,9 @@ func TestAwaitCheckpoint_YieldsToStop(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		p.slow, p.busyUntil = time.Hour, time.Now().Add(time.Hour)
-		time.AfterFunc(5*time.Minute, func() { m.With(func() { m.Stopping = true }) })
+		time.AfterFunc(5*time.Minute, func() { m.locked(func() { m.facts.stopping = true }) })
 		started := m.rt.Now()
-		err := m.awaitCheckpoint(t.Context())
+		err := m.stopper.awaitCheckpoint(t.Context())
 		if took := m.rt.Now() - started; err == nil || took < 5*time.Minute || took > 5*time.Minute+time.Second {
 			t.Errorf("returned %v after %s, want an error soon after the stop request", err, took)
 		}
@@ -89,9 +89,9 @@ func TestAwaitCheckpoint_YieldsToStop(t *testing.T) {
 
 // addStandbys adds eligible standbys to the member's snapshot.
 func addStandbys(m *Member, names ...string) {
-	m.Local.Timeline = 1
+	m.facts.Local.Timeline = 1
 	for _, name := range names {
-		m.Known.Cluster.Members = append(m.Known.Cluster.Members,
+		m.facts.Known.Cluster.Members = append(m.facts.Known.Cluster.Members,
 			election.Member{Name: name, APIURL: "http://" + name, State: election.StateRunning, Timeline: 1})
 	}
 }
@@ -135,7 +135,7 @@ func TestStop_ReleasesKeyForAnySuccessor(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
 			lead(t, m, "a")
-			m.Local.Server, m.Local.Role = election.ServerRunning, election.RolePrimary
+			m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, election.RolePrimary
 			addStandbys(m, "b", "c")
 			m.peers = slowStandbys{caughtUp: time.Now().Add(c.caughtUp)}
 			p.ignored, p.stopLimit = []string{"clean"}, c.limit
@@ -148,7 +148,7 @@ func TestStop_ReleasesKeyForAnySuccessor(t *testing.T) {
 			defer time.AfterFunc(c.exit, p.down).Stop()
 			done := make(chan error, 1)
 			go func() {
-				done <- m.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
+				done <- m.stopper.stopServer(t.Context(), m.now(), election.StopServer{Fast: true, ReleaseAfter: true})
 			}()
 			time.Sleep(c.released - s/2)
 			before := leaderKey(t, m).Present
@@ -183,7 +183,7 @@ func TestStop_EveryStageObservesLease(t *testing.T) {
 	for _, stage := range []string{"hooks", "checkpoint", "script", "clean", "immediate"} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := asPrimary(t)
-			m.Stopping, m.Leadership.TTL = true, 5*time.Second
+			m.facts.stopping, m.facts.Leadership.TTL = true, 5*time.Second
 			p.ignored = []string{stage, "clean", "immediate"}
 			switch stage {
 			case "hooks":
@@ -192,7 +192,9 @@ func TestStop_EveryStageObservesLease(t *testing.T) {
 				m.server = hungPreparation{m.server}
 			}
 			v := m.now()
-			err := m.stopServer(t.Context(), v, election.StopServer{Fast: stage != "immediate", ReleaseAfter: true})
+			err := m.stopper.stopServer(t.Context(), v, election.StopServer{
+				Fast: stage != "immediate", ReleaseAfter: true,
+			})
 			left := v.LeaderLease.FenceAt(v.Policy.Margin) - m.rt.Now()
 			if err != nil || !m.Fencer.IsDown() || left <= 0 || left > v.Policy.Margin {
 				t.Errorf("%s: did %q until %s before the fencer's deadline: %v", stage, p.calls(), left, err)

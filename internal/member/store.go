@@ -3,6 +3,7 @@ package member
 import (
 	"bytes"
 	"context"
+	"time"
 
 	"go.uber.org/zap"
 
@@ -10,31 +11,46 @@ import (
 	"github.com/pgha/pgha/internal/election"
 )
 
+// storeView records what requests reveal about the consensus store.
+type storeView struct {
+	*shared
+
+	config []byte // the dynamic configuration in the store
+	// refuted is the revision of a leader key that a read has shown to belong to another member, at refutedAt. A later
+	// proof overrides it, because revisions repeat after a rollback of the store.
+	refuted   int64
+	refutedAt election.Instant
+}
+
 // storeResponded records a successful response of the store.
-func (m *Member) storeResponded() {
-	m.With(func() {
-		m.Known.FreshAt = m.rt.Now()
-		m.clearStoreError()
-	})
+func (sv *storeView) storeResponded() {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	sv.facts.Known.FreshAt = sv.rt.Now()
+	sv.clearStoreError()
 }
 
 // clearStoreError ends an outage of the store, if there is one. The caller must hold the lock.
-func (m *Member) clearStoreError() {
-	if m.StoreErr != "" {
-		m.StoreErr, m.Known.FailingAt = "", m.rt.Now()
+func (sv *storeView) clearStoreError() {
+	if sv.facts.storeErr != "" {
+		sv.facts.storeErr = ""
+		sv.facts.Known.FailingAt = sv.rt.Now()
 	}
 }
 
 // StoreFailed records a failed request to the store, and logs it unless the error is unchanged.
-func (m *Member) StoreFailed(err error) {
-	changed := false
-	m.With(func() {
-		changed = m.StoreErr != err.Error()
-		m.StoreErr = err.Error()
-	})
-	if changed {
-		m.log.Warn("consensus store request failed", zap.Error(err))
+func (sv *storeView) StoreFailed(err error) {
+	if sv.recordError(err) {
+		sv.log.Warn("consensus store request failed", zap.Error(err))
 	}
+}
+
+func (sv *storeView) recordError(err error) (changed bool) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	changed = sv.facts.storeErr != err.Error()
+	sv.facts.storeErr = err.Error()
+	return changed
 }
 
 // Stored describes the effect of a new snapshot of the store.
@@ -46,89 +62,110 @@ type Stored struct {
 	Settings bool
 }
 
-// Snapshot records a snapshot of the store and wakes the loops that depend on it. config is the stored dynamic
-// configuration, or nil. vanished lists the leader keys deleted since the previous snapshot. also is called under the
-// same lock, and reports whether the effective settings have changed.
-func (m *Member) Snapshot(c *election.Cluster, config []byte, vanished []election.Leader, also func(Stored) (settings bool)) {
-	settings, another := false, false
-	m.With(func() {
-		before, leads := m.Known.Cluster, m.Leader().Held()
-		if m.Known.FailedOverByTimeout(c, m.LeaderHeartbeat) {
-			m.Backoff = m.Backoff.With(m.rt.Now(), &m.Policy)
-		}
-		back := m.Known.ApplySnapshot(c, vanished, m.rt.Now())
-		if m.clearStoreError(); back {
-			m.KeyStale, m.AppliedConfig = true, 0 // the member key may be old too, and revision numbers will repeat
-			if !m.resigned() {
-				m.unhealthy.resigned = election.Resignation{}
-			}
-		}
-		m.Race.Moved(c.LeaderEpoch.ModRevision)
-		settings = also(Stored{before, back, m.takeConfig(config, &before, back, leads)})
-		m.noteMissedSlots(m.rt.Now())
-		another = before.Leader != c.Leader || before.Failover != c.Failover
-	})
-	if another {
-		m.ObserveSoon()
-	}
-	if another || settings {
-		m.ProveNow()
-	}
-	if c.FollowsStalledLeader(m.name) {
-		m.progressSignal.Raise()
-	}
-	m.heartbeatSignal.Raise()
-	m.Wake()
-}
-
 // takeConfig reports whether the dynamic configuration must be read. After a rollback of the store, revision numbers
 // repeat, possibly before this member notices, so the content is compared as well. The leader then writes back the
 // configuration that was in effect, and the other members use the stored one until it has. The caller must hold the
 // lock.
-func (m *Member) takeConfig(config []byte, before *election.Cluster, back, leads bool) bool {
-	k, c := &m.Known, &m.Known.Cluster
-	another := !bytes.Equal(m.config, config)
+func (sv *storeView) takeConfig(config []byte, before *election.Cluster, back, leads bool) bool {
+	k, c := &sv.facts.Known, &sv.facts.Known.Cluster
+	another := !bytes.Equal(sv.config, config)
 	if back {
-		bothConfigured := len(config) > 0 && len(m.config) > 0
+		bothConfigured := len(config) > 0 && len(sv.config) > 0
 		k.OldConfig = leads && another && bothConfigured
 	}
-	m.config = config
+	sv.config = config
 	old := k.OldConfig
-	noNewLeader := c.Leader.Name == m.name || c.Leader.ModRevision <= k.Rollback.Revision
+	noNewLeader := c.Leader.Name == sv.name || c.Leader.ModRevision <= k.Rollback.Revision
 	k.OldConfig = old && c.ConfigRev <= k.Rollback.Revision && noNewLeader
 	storeChanged := old || back || another
 	if k.OldConfig || !storeChanged && c.ConfigRev == before.ConfigRev {
 		return false
 	}
-	m.AppliedConfig = 0
+	sv.facts.AppliedConfig = 0
 	return true
 }
 
 // contradicted records a read of the leader key, which may be newer than the watch. It ends the leader lease that the
 // read was made for, but not one acquired since.
-func (m *Member) contradicted(p dcs.Proof, revision int64) {
-	m.With(func() {
-		now := m.rt.Now()
-		if !m.Known.ApplyLeaderRead(dcs.ProvenLeader(p), p.Revision, now) {
-			return
-		}
-		leadership := m.Leader()
-		if p.Present || leadership.Revision != revision || now >= leadership.Promised+leadership.TTL-2*m.MarginOf(leadership) {
-			m.Refuted, m.RefutedAt = revision, now // a key that was only deleted is restored while failsafe promises hold
-		}
-	})
-	m.Wake()
+func (sv *storeView) contradicted(p dcs.Proof, revision int64) {
+	sv.recordLeaderRead(p, revision)
+	sv.Wake()
+}
+
+func (sv *storeView) recordLeaderRead(p dcs.Proof, revision int64) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	now := sv.rt.Now()
+	if !sv.facts.Known.ApplyLeaderRead(dcs.ProvenLeader(p), p.Revision, now) {
+		return
+	}
+	leadership := sv.facts.Leader()
+	// A key that was only deleted is restored while failsafe promises hold.
+	if p.Present || leadership.Revision != revision ||
+		now >= leadership.Promised+leadership.TTL-2*sv.facts.MarginOf(leadership) {
+		sv.refuted = revision
+		sv.refutedAt = now
+	}
 }
 
 // checkLease queries whether the lease of the deleted leader key has ended.
-func (m *Member) checkLease(ctx context.Context, id election.LeaseID) error {
-	gone, err := m.store.LeaseGone(ctx, id)
+func (sv *storeView) checkLease(ctx context.Context, id election.LeaseID) error {
+	gone, err := sv.store.LeaseGone(ctx, id)
 	if err != nil {
 		return err
 	}
-	m.With(func() { m.Known.ApplyLeaseStatus(id, gone) })
+	sv.recordLeaseStatus(id, gone)
 	if !gone {
-		m.rt.Sleep(ctx, retryPause)
+		sv.rt.Sleep(ctx, retryPause)
 	}
 	return nil
+}
+
+func (sv *storeView) recordLeaseStatus(id election.LeaseID, gone bool) {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	sv.facts.Known.ApplyLeaseStatus(id, gone)
+}
+
+// WhileSameLeader returns a context that ends after the timeout, when the leader key differs from the one in v, or when
+// the agent is stopping.
+func (sv *storeView) WhileSameLeader(
+	ctx context.Context, v *election.View, timeout time.Duration,
+) (context.Context, context.CancelFunc) {
+	const every = 200 * time.Millisecond
+	then := v.Store.Cluster.Leader.ModRevision
+	ctx, cancel := sv.rt.WithTimeout(ctx, timeout)
+	done := sv.rt.Go(func(observe context.Context) {
+		for ended := false; !ended && sv.rt.Sleep(observe, every); {
+			ended = sv.leaderChangedOrStopping(then)
+			if ended {
+				cancel()
+			}
+		}
+	})
+	return ctx, func() {
+		done()
+		cancel()
+	}
+}
+
+func (sv *storeView) leaderChangedOrStopping(then int64) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return sv.facts.stopping || sv.facts.Known.Cluster.Leader.ModRevision != then
+}
+
+// logLeaderLoss logs the warning failure, or the informational message planned if the leader has shut down cleanly.
+func (sv *storeView) logLeaderLoss(leaderRevision int64, failure, planned string, fields ...zap.Field) {
+	if sv.shutDownCleanly(leaderRevision) {
+		sv.log.Info(planned, fields...)
+	} else {
+		sv.log.Warn(failure, fields...)
+	}
+}
+
+func (sv *storeView) shutDownCleanly(leaderRevision int64) bool {
+	sv.mu.Lock()
+	defer sv.mu.Unlock()
+	return sv.facts.Known.Cluster.ShutDownCleanly(leaderRevision)
 }

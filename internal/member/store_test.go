@@ -27,12 +27,14 @@ func TestSnapshot_ConfigurationAfterRollback(t *testing.T) {
 		var got Stored
 		note := func(s Stored) bool { got = s; return false }
 		m.Snapshot(at(100, 90), []byte("new"), nil, note)
-		if m.AppliedConfig = 90; c.leads {
-			m.Leadership.Revision = 5
+		if m.facts.AppliedConfig = 90; c.leads {
+			m.facts.Leadership.Revision = 5
 		}
 		m.Snapshot(c.next, []byte(c.config), nil, note)
-		if got.Back != c.back || got.Settings != c.taken || m.KeyStale != c.back || (m.AppliedConfig == 0) != (c.back || c.taken) {
-			t.Errorf("%s: back: %t, taken: %t, own key stale: %t, files of configuration %d", name, got.Back, got.Settings, m.KeyStale, m.AppliedConfig)
+		if got.Back != c.back || got.Settings != c.taken || m.facts.keyStale != c.back ||
+			(m.facts.AppliedConfig == 0) != (c.back || c.taken) {
+			t.Errorf("%s: back: %t, taken: %t, own key stale: %t, files of configuration %d", name, got.Back,
+				got.Settings, m.facts.keyStale, m.facts.AppliedConfig)
 		}
 		if m.Snapshot(at(200, 200), []byte("newest"), nil, note); !got.Settings {
 			t.Errorf("%s: the next change does not count", name)
@@ -44,14 +46,14 @@ func TestSnapshot_ConfigurationAfterRollback(t *testing.T) {
 func TestSnapshot_ResignationAfterRollback(t *testing.T) {
 	for _, stillHeld := range []bool{false, true} {
 		m, _, _ := lone(t)
-		if m.unhealthy.resigned.Revision = 60; stillHeld {
-			m.Leadership.Revision = 60
+		if m.facts.unhealthy.resigned.Revision = 60; stillHeld {
+			m.facts.Leadership.Revision = 60
 		}
 		for _, revision := range []int64{100, 50} {
 			m.Snapshot(&election.Cluster{Revision: revision}, nil, nil, func(Stored) bool { return false })
 		}
-		if m.Leadership.Revision = 60; m.resigned() != stillHeld {
-			t.Errorf("key still held at the rollback: %t, resigned: %t", stillHeld, m.resigned())
+		if m.facts.Leadership.Revision = 60; m.facts.resigned() != stillHeld {
+			t.Errorf("key still held at the rollback: %t, resigned: %t", stillHeld, m.facts.resigned())
 		}
 	}
 }

@@ -28,7 +28,7 @@ func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 		{"another setting", &other, false, false},
 		{"the same setting, proven again", &same, true, false},
 	} {
-		s, l := SyncFacts{changing: r.changing, copies: copies}, have
+		s, l := syncFacts{changing: r.changing, copies: copies}, have
 		s.overlay(&l)
 		if l.Known != r.known || l.Applied != r.applied {
 			t.Errorf("%s: known %t, applied %t, want %t and %t", r.name, l.Known, l.Applied, r.known, r.applied)
@@ -44,10 +44,10 @@ func TestSyncFacts_ChangeInProgressIsUnknown(t *testing.T) {
 func TestRecordObservation_DiscardsSettingSeenBeforeChange(t *testing.T) {
 	have := election.LocalSync{Known: true, Applied: true, Barrier: 100, Setting: election.SyncSetting{Any: true, Wait: 1, Names: []string{"b"}}}
 	m, _, _ := lone(t)
-	m.Sync.endedAt = 2 * time.Second
+	m.facts.sync.endedAt = 2 * time.Second
 	for began, known := range map[election.Instant]bool{time.Second: false, 3 * time.Second: true} {
-		m.recordObservation(&Observation{Local: election.Local{Sync: have}}, began)
-		if l := m.Local; l.Sync.Known != known || l.Sync.Applied != known {
+		m.facts.recordObservation(&Observation{Local: election.Local{Sync: have}}, began)
+		if l := m.facts.Local; l.Sync.Known != known || l.Sync.Applied != known {
 			t.Errorf("an observation that began at %s: %+v", began, l.Sync)
 		}
 	}
@@ -62,17 +62,17 @@ func TestChangeSync_RequiresCurrentSyncKey(t *testing.T) {
 		did    string
 	}{
 		"the same key":                     {func(*Member) {}, "set"},
-		"another key":                      {func(m *Member) { m.Known.Cluster.Sync.ModRevision++ }, ""},
-		"the key may change":               {func(m *Member) { m.Known.SyncWrite.Sent = true }, ""},
-		"the leader key is being released": {func(m *Member) { m.Leadership.Revision = 5; m.Release(5) }, ""},
+		"another key":                      {func(m *Member) { m.facts.Known.Cluster.Sync.ModRevision++ }, ""},
+		"the key may change":               {func(m *Member) { m.facts.Known.SyncWrite.Sent = true }, ""},
+		"the leader key is being released": {func(m *Member) { m.facts.Leadership.Revision = 5; m.facts.Release(5) }, ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, p := withServer(t)
-			m.Leadership.Revision = 5
-			m.Local.Sync = election.LocalSync{Known: true, Applied: true, Setting: setting}
+			m.facts.Leadership.Revision = 5
+			m.facts.Local.Sync = election.LocalSync{Known: true, Applied: true, Setting: setting}
 			v := m.now()
 			c.change(m)
-			m.changeSync(v, setting)
+			m.syncSet.changeSync(v, setting)
 			if m.now().Local.Sync.Applied {
 				t.Errorf("%s: in effect while it is being changed", name)
 			}
@@ -99,12 +99,12 @@ func TestWriteSync_RememberedWhileInFlight(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := withServer(t)
 			lead(t, m, "a")
-			m.Known.SyncWrite.Sent = c.earlier
+			m.facts.Known.SyncWrite.Sent = c.earlier
 			m.faults(c.faults)
-			m.writeSync(m.now(), &election.SyncState{Leader: "a"})
+			m.syncSet.writeSync(m.now(), &election.SyncState{Leader: "a"})
 			synctest.Wait()
-			if m.Known.SyncWrite.Sent != c.may {
-				t.Errorf("%s: may change: %t", name, m.Known.SyncWrite.Sent)
+			if m.facts.Known.SyncWrite.Sent != c.may {
+				t.Errorf("%s: may change: %t", name, m.facts.Known.SyncWrite.Sent)
 			}
 		})
 	}
@@ -118,16 +118,17 @@ func TestSyncTask_OneChangeAtATime(t *testing.T) {
 		change := func(name string) (s *Step) {
 			task := &syncTask{Step: Step{Name: name}}
 			s = &task.Step
-			m.startSyncTask(task, func(ctx context.Context) error {
+			m.syncSet.startSyncTask(task, func(ctx context.Context) error {
 				m.rt.Sleep(ctx, time.Second)
-				m.With(func() { did = append(did, name) })
+				m.locked(func() { did = append(did, name) })
 				return errBroken
 			})
 			return s
 		}
 		one, two := change("one"), change("two")
-		if m.changeSync(m.now(), election.SyncSetting{}); m.Sync.changing != nil || !m.Running(one) || m.Running(two) {
-			t.Errorf("first running: %t, second running: %t, planned change: %+v", m.Running(one), m.Running(two), m.Sync.changing)
+		if m.syncSet.changeSync(m.now(), election.SyncSetting{}); m.facts.sync.changing != nil || !m.Running(one) || m.Running(two) {
+			t.Errorf("first running: %t, second running: %t, planned change: %+v", m.Running(one), m.Running(two),
+				m.facts.sync.changing)
 		}
 		time.Sleep(2 * time.Second)
 		if change("two"); !m.Running(&m.steps.setSync) {

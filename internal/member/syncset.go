@@ -14,8 +14,8 @@ import (
 // defines the votes a quorum failover needs. No decision relies on either while a change to it is in flight.
 
 const (
-	// setSyncTimeout bounds one attempt to apply and prove a setting. An unproven setting is retried. Only an overloaded
-	// server comes near this limit.
+	// setSyncTimeout bounds one attempt to apply and prove a setting. An unproven setting is retried. Only an
+	// overloaded server comes near this limit.
 	setSyncTimeout = 15 * time.Second
 	// syncLoadTimeout is how long a promotion waits for the server to load the synchronous standbys.
 	syncLoadTimeout = 10 * time.Second
@@ -23,8 +23,8 @@ const (
 	proofTimeout = 500 * time.Millisecond
 )
 
-// SyncFacts is the state of synchronous replication that the server itself does not report.
-type SyncFacts struct {
+// syncFacts is the state of synchronous replication that the server itself does not report.
+type syncFacts struct {
 	// ServeFrom is the earliest time at which this member may pass the leader health check after a quorum failover. The
 	// replaced leader has stopped passing it by then (hazard 12 in docs/concepts/safety.md).
 	ServeFrom election.Instant
@@ -38,18 +38,24 @@ type SyncFacts struct {
 	// copies lists the standbys of the last proven setting, with the data directory IDs that they had before the
 	// barrier was read.
 	copies []election.Voter
-	// unsure is set when a quorum failover from a possibly live leader was sent and its outcome is unknown.
-	unsure bool
 	// sent holds the last set of each sync key value that was sent to replace the current one.
 	sent []election.VoterSet
 }
 
+// syncSet changes synchronous_standby_names and the sync key.
+type syncSet struct {
+	*shared
+	steps    *stepRunner
+	health   *leaderHealth
+	observer *observer
+}
+
 // Outdated reports whether an observation that began at the given time may show a setting that has since been replaced.
-func (s *SyncFacts) Outdated(began election.Instant) bool { return began < s.endedAt }
+func (s *syncFacts) Outdated(began election.Instant) bool { return began < s.endedAt }
 
 // overlay marks as unknown whatever a change in progress makes uncertain. A setting that is being written may take
 // effect at any moment.
-func (s *SyncFacts) overlay(l *election.LocalSync) {
+func (s *syncFacts) overlay(l *election.LocalSync) {
 	if l.Applied {
 		l.DataIDs = s.copies
 	}
@@ -71,59 +77,81 @@ func (f *Facts) Managed() bool { return Managed(f.Policy.Sync.Mode, f.Known.Clus
 
 // changeSync starts applying a value of synchronous_standby_names. Until it ends, no value counts as being in effect,
 // so anything published in that time must cover both the old and the new value.
-func (m *Member) changeSync(v *election.View, setting election.SyncSetting) {
-	if !m.begin(&m.steps.setSync) {
+func (ss *syncSet) changeSync(v *election.View, setting election.SyncSetting) {
+	if !ss.steps.begin(&ss.steps.setSync) {
 		return
 	}
-	m.With(func() { m.Sync.changing = &setting })
-	key, sent, leaderRevision := v.Store.Cluster.Sync.ModRevision, v.Store.SyncWrite, v.LeaderLease.Revision
-	m.run(&m.steps.setSync, setSyncTimeout, func(ctx context.Context) error {
-		old := false
-		var copies []election.Voter
-		m.With(func() {
-			copies = election.VotersOfSetting(setting, m.Known.Cluster)
-			// Skip a setting that was derived from another sync key, or while a previous agent process's change of the
-			// key may still be in flight.
-			old = m.Known.Cluster.Sync.ModRevision != key || m.Known.SyncWrite != sent || m.ReleasePending(leaderRevision)
-		})
-		defer m.With(func() { m.Sync.changing = nil })
+	ss.setChanging(&setting)
+	key := v.Store.Cluster.Sync.ModRevision
+	sent := v.Store.SyncWrite
+	leaderRevision := v.LeaderLease.Revision
+	ss.steps.run(&ss.steps.setSync, setSyncTimeout, func(ctx context.Context) error {
+		copies, old := ss.checkChange(setting, key, sent, leaderRevision)
+		defer ss.setChanging(nil)
 		if old {
-			m.rt.Sleep(ctx, PollInterval) // wait for the watch
+			ss.rt.Sleep(ctx, PollInterval) // wait for the watch
 			return nil
 		}
-		proof, err := m.server.SetSync(ctx, setting)
-		m.With(func() {
-			m.Sync.endedAt = m.rt.Now()
-			m.Local.Sync.Known, m.Local.Sync.Applied = false, false // earlier observations of the setting are obsolete
-			if err == nil && proof.Applied {
-				m.Sync.copies = copies
-			}
-			if err == nil && setting.Wait == 0 && !m.Managed() {
-				m.AppliedConfig = 0 // the user controls the setting again
-			}
-		})
+		proof, err := ss.server.SetSync(ctx, setting)
+		ss.endChange(setting, copies, proof, err)
 		if err != nil {
-			return fmt.Errorf("could not set the synchronous standbys: %w", err) // the next observation reads the setting from the files
+			// the next observation reads the setting from the files
+			return fmt.Errorf("could not set the synchronous standbys: %w", err)
 		}
 		if !proof.Applied && proof.Why != "" {
-			m.reporter.Result("synchronous standbys are set but not confirmed to be in effect yet: " + proof.Why)
+			ss.reporter.Result("synchronous standbys are set but not confirmed to be in effect yet: " + proof.Why)
 		}
-		m.ObserveNow(ctx)
+		ss.observer.ObserveNow(ctx)
 		return nil
 	})
 }
 
+func (ss *syncSet) setChanging(setting *election.SyncSetting) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	ss.facts.sync.changing = setting
+}
+
+// checkChange returns the standbys of a setting, and whether the decision for it is outdated.
+func (ss *syncSet) checkChange(
+	setting election.SyncSetting, key int64, sent election.SyncWrite, leaderRevision int64,
+) (copies []election.Voter, old bool) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	copies = election.VotersOfSetting(setting, ss.facts.Known.Cluster)
+	// Skip a setting that was derived from another sync key, or while a previous agent process's change of the
+	// key may still be in flight.
+	old = ss.facts.Known.Cluster.Sync.ModRevision != key || ss.facts.Known.SyncWrite != sent ||
+		ss.facts.ReleasePending(leaderRevision)
+	return copies, old
+}
+
+func (ss *syncSet) endChange(setting election.SyncSetting, copies []election.Voter, proof SyncProof, err error) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	ss.facts.sync.endedAt = ss.rt.Now()
+	// earlier observations of the setting are obsolete
+	ss.facts.Local.Sync.Known = false
+	ss.facts.Local.Sync.Applied = false
+	if err == nil && proof.Applied {
+		ss.facts.sync.copies = copies
+	}
+	if err == nil && setting.Wait == 0 && !ss.facts.Managed() {
+		ss.facts.AppliedConfig = 0 // the user controls the setting again
+	}
+}
+
 // loadSync makes a standby load the setting before its promotion. Until the checkpointer has loaded it, the server
 // would acknowledge commits that no standby has.
-func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahead []string) error {
-	ctx, cancel := m.rt.WithTimeout(ctx, syncLoadTimeout)
+func (ss *syncSet) loadSync(ctx context.Context, setting election.SyncSetting, ahead []string) error {
+	ctx, cancel := ss.rt.WithTimeout(ctx, syncLoadTimeout)
 	defer cancel()
-	done, err := m.server.LoadSync(ctx, setting, ahead)
+	done, err := ss.server.LoadSync(ctx, setting, ahead)
 	for err == nil && !done {
 		var proof SyncProof
-		proof, err = m.server.SetSync(ctx, setting)
+		proof, err = ss.server.SetSync(ctx, setting)
 		done = proof.Loaded || proof.Applied || setting.Wait == 0
-		if err == nil && !done && !m.rt.Sleep(ctx, PollInterval) {
+		if err == nil && !done && !ss.rt.Sleep(ctx, PollInterval) {
 			return errors.New("PostgreSQL has not loaded the setting: " + proof.Why)
 		}
 	}
@@ -133,53 +161,76 @@ func (m *Member) loadSync(ctx context.Context, setting election.SyncSetting, ahe
 // writeSync changes the sync key, or deletes it if state is nil. Before sending, it records that the key may change at
 // any moment, so no setting is derived from the current value until the snapshot shows a new one. The record is cleared
 // if the write certainly failed and no earlier attempt may still succeed.
-func (m *Member) writeSync(v *election.View, state *election.SyncState) {
+func (ss *syncSet) writeSync(v *election.View, state *election.SyncState) {
 	leaderRevision, syncRevision := v.LeaderLease.Revision, v.Store.Cluster.Sync.ModRevision
-	if m.written(&m.steps.writeSync, "", v.Store.Cluster.Revision) || !m.begin(&m.steps.writeSync) {
+	if ss.steps.written(&ss.steps.writeSync, "", v.Store.Cluster.Revision) || !ss.steps.begin(&ss.steps.writeSync) {
 		return
 	}
 	next := election.SyncWrite{Sent: true, Over: syncRevision}
-	fresh := false
-	m.With(func() {
-		fresh = m.Known.SyncWrite != next
-		m.Known.SyncWrite = next
-		if fresh {
-			m.Sync.sent = nil
-		}
-	})
-	m.run(&m.steps.writeSync, StoreTimeout, func(ctx context.Context) error {
+	fresh := ss.beginKeyWrite(next)
+	ss.steps.run(&ss.steps.writeSync, StoreTimeout, func(ctx context.Context) error {
 		txn := dcs.DeleteSync(leaderRevision, syncRevision)
 		if state != nil {
 			txn = dcs.WriteSync(leaderRevision, syncRevision, *state)
-			m.boundBy(ctx, state)
+			ss.boundBy(ctx, state)
 		}
-		err := m.write(ctx, &m.steps.writeSync, "", txn)
+		err := ss.steps.write(ctx, &ss.steps.writeSync, "", txn)
 		if fresh && errors.Is(err, dcs.ErrUnavailable) {
-			m.With(func() { m.Known.SyncWrite = election.SyncWrite{} })
+			ss.cancelKeyWrite()
 		}
 		return err
 	})
 }
 
+// beginKeyWrite records that the sync key may change. fresh is false if an earlier attempt may still succeed.
+func (ss *syncSet) beginKeyWrite(next election.SyncWrite) (fresh bool) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	fresh = ss.facts.Known.SyncWrite != next
+	ss.facts.Known.SyncWrite = next
+	if fresh {
+		ss.facts.sync.sent = nil
+	}
+	return fresh
+}
+
+func (ss *syncSet) cancelKeyWrite() {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	ss.facts.Known.SyncWrite = election.SyncWrite{}
+}
+
 // boundBy makes a sync key that is about to be sent limit how long this member passes the leader health check. If it is
 // the first key that permits a quorum failover, ownership is proven first, so that the check does not fail for lack of
 // a recent proof.
-func (m *Member) boundBy(ctx context.Context, sent *election.SyncState) {
+func (ss *syncSet) boundBy(ctx context.Context, sent *election.SyncState) {
 	set := lastSet(sent)
 	if set == nil {
 		return
 	}
-	started, voters := m.rt.Now(), false
-	if m.With(func() { _, voters = m.lastQuorumHeartbeat() }); !voters {
-		m.ProveNow()
-		pctx, cancel := m.rt.WithTimeout(ctx, proofTimeout)
+	started := ss.rt.Now()
+	if !ss.health.hasVoters() {
+		ss.ProveNow()
+		pctx, cancel := ss.rt.WithTimeout(ctx, proofTimeout)
 		defer cancel()
 		for {
-			if leadership, _ := m.LeaderLease(); leadership.Sent >= started || !m.rt.Sleep(pctx, PollInterval) {
+			if leadership, _ := ss.LeaderLease(); leadership.Sent >= started || !ss.rt.Sleep(pctx, PollInterval) {
 				break
 			}
 		}
 	}
-	m.With(func() { m.Sync.sent = append(m.Sync.sent, *set) })
-	m.ProveNow()
+	ss.recordSent(set)
+	ss.ProveNow()
+}
+
+func (ss *syncSet) recordSent(set *election.VoterSet) {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	ss.facts.sync.sent = append(ss.facts.sync.sent, *set)
+}
+
+func (ss *syncSet) caughtUp() election.CaughtUp {
+	ss.mu.Lock()
+	defer ss.mu.Unlock()
+	return ss.facts.sync.Level
 }

@@ -48,38 +48,40 @@ func (t *syncTask) stop() {
 }
 
 // syncTaskReady cancels a running task that no longer applies, and reports whether a new run may start.
-func (m *Member) syncTaskReady(t *syncTask, v *election.View, applies bool) bool {
+func (ss *syncSet) syncTaskReady(t *syncTask, v *election.View, applies bool) bool {
 	if !applies {
 		t.stop()
 	}
-	return applies && m.MayBegin(&t.Step) && Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync)
+	return applies && ss.steps.MayBegin(&t.Step) && Managed(v.Policy.Sync.Mode, v.Store.Cluster.Sync)
 }
 
 // startSyncTask runs change, unless another change of synchronous_standby_names is in progress.
-func (m *Member) startSyncTask(t *syncTask, change func(context.Context) error) {
+func (ss *syncSet) startSyncTask(t *syncTask, change func(context.Context) error) {
 	t.stop() // releases the context of the previous run, which has ended
-	ctx, cancel := m.rt.WithTimeout(m.rt.Context(), syncTaskTimeout)
+	ctx, cancel := ss.rt.WithTimeout(ss.rt.Context(), syncTaskTimeout)
 	t.cancel = cancel
-	m.onceHolding(&m.steps.setSync, &t.Step, syncTaskTimeout, func(context.Context) error { return change(ctx) })
+	ss.steps.onceHolding(&ss.steps.setSync, &t.Step, syncTaskTimeout, func(context.Context) error {
+		return change(ctx)
+	})
 }
 
-// admitStandbys lets standbys confirm commits once they follow this primary's timeline (docs/concepts/safety.md, hazard 21).
-// It runs before the plan, because a change of the synchronous set would wait in vain for an excluded standby.
-func (m *Member) admitStandbys(v *election.View) {
+// admitStandbys lets standbys confirm commits once they follow this primary's timeline (docs/concepts/safety.md, hazard
+// 21). It runs before the plan, because a change of the synchronous set would wait in vain for an excluded standby.
+func (ss *syncSet) admitStandbys(v *election.View) {
 	primary := v.Local.Server == election.ServerRunning && v.Local.Role == election.RolePrimary
-	if !m.syncTaskReady(&m.steps.admit, v, primary) {
+	if !ss.syncTaskReady(&ss.steps.admit, v, primary) {
 		return
 	}
-	o := *m.server.LastObservation()
-	if !m.server.CanAdmit(o) {
+	o := *ss.server.LastObservation()
+	if !ss.server.CanAdmit(o) {
 		return
 	}
-	m.startSyncTask(&m.steps.admit, func(ctx context.Context) error {
-		names, err := m.server.Admit(ctx, o)
+	ss.startSyncTask(&ss.steps.admit, func(ctx context.Context) error {
+		names, err := ss.server.Admit(ctx, o)
 		if len(names) > 0 {
-			m.log.Info("standbys follow the current timeline and may now confirm commits", zap.Strings("names", names))
+			ss.log.Info("standbys follow the current timeline and may now confirm commits", zap.Strings("names", names))
 		}
-		m.ObserveNow(ctx) // the old observation would trigger the same change again
+		ss.observer.ObserveNow(ctx) // the old observation would trigger the same change again
 		return err
 	})
 }
@@ -87,32 +89,32 @@ func (m *Member) admitStandbys(v *election.View) {
 // preloadSync keeps a non-empty synchronous_standby_names on a standby of a synchronous cluster, where it has no
 // effect. Commits wait only once the checkpointer has loaded such a setting, so a later promotion does not have to wait
 // for a busy checkpointer.
-func (m *Member) preloadSync(v *election.View) {
+func (ss *syncSet) preloadSync(v *election.View) {
 	idleStandby := v.Local.Server == election.ServerRunning && v.Local.Role == election.RoleStandby &&
 		v.Job.Kind == election.JobNone
-	if !m.syncTaskReady(&m.steps.preload, v, idleStandby) {
+	if !ss.syncTaskReady(&ss.steps.preload, v, idleStandby) {
 		return
 	}
-	run := m.server.LastObservation().Incarnation()
-	if run.Checkpointer == 0 || m.server.Preloaded(run) {
+	run := ss.server.LastObservation().Incarnation()
+	if run.Checkpointer == 0 || ss.server.Preloaded(run) {
 		return
 	}
 	setting := v.Local.Sync.Setting
 	if setting.Wait == 0 {
 		setting = election.SyncSetting{Any: true, Wait: 1, Names: []string{election.StrictPlaceholder}}
 	}
-	m.startSyncTask(&m.steps.preload, func(ctx context.Context) error {
-		if m.now().Job.Kind != election.JobNone {
+	ss.startSyncTask(&ss.steps.preload, func(ctx context.Context) error {
+		if ss.now().Job.Kind != election.JobNone {
 			return nil // a promotion that has started in the meantime loads its own setting
 		}
-		proof, err := m.server.Preload(ctx, setting)
+		proof, err := ss.server.Preload(ctx, setting)
 		if err != nil {
 			return err
 		}
 		if !proof.Loaded && !proof.Applied {
 			return errors.New(proof.Why)
 		}
-		m.server.SetPreloaded(run)
+		ss.server.SetPreloaded(run)
 		return nil
 	})
 }

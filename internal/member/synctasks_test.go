@@ -25,8 +25,8 @@ func newSyncServer(t *testing.T, role election.Role) (*Member, *syncServer) {
 	t.Helper()
 	m, p := withServer(t)
 	s := &syncServer{machine: p, observed: postgres.Observation{CheckpointerPID: 7}, proof: SyncProof{Loaded: true}}
-	m.server, m.Policy.Sync.Mode = s, election.SyncOn
-	m.Local.Server, m.Local.Role = election.ServerRunning, role
+	m.server, m.facts.Policy.Sync.Mode = s, election.SyncOn
+	m.facts.Local.Server, m.facts.Local.Role = election.ServerRunning, role
 	return m, s
 }
 
@@ -66,12 +66,12 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 	}{
 		"loaded": {calls: placeholder, preloaded: true},
 		"existing setting is kept": {calls: "set 2 of [b c]", preloaded: true, before: func(m *Member, _ *syncServer) {
-			m.Local.Sync.Setting = election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
+			m.facts.Local.Sync.Setting = election.SyncSetting{Wait: 2, Names: []string{"b", "c"}}
 		}},
 		"already preloaded":    {before: func(_ *Member, s *syncServer) { s.preloaded = s.observed.Incarnation() }, preloaded: true},
-		"asynchronous cluster": {before: func(m *Member, _ *syncServer) { m.Policy.Sync.Mode = election.SyncOff }},
-		"primary":              {before: func(m *Member, _ *syncServer) { m.Local.Role = election.RolePrimary }},
-		"other change running": {before: func(m *Member, _ *syncServer) { m.hold(&m.steps.setSync) }},
+		"asynchronous cluster": {before: func(m *Member, _ *syncServer) { m.facts.Policy.Sync.Mode = election.SyncOff }},
+		"primary":              {before: func(m *Member, _ *syncServer) { m.facts.Local.Role = election.RolePrimary }},
+		"other change running": {before: func(m *Member, _ *syncServer) { m.steps.hold(&m.steps.setSync) }},
 		"no checkpointer": {before: func(_ *Member, s *syncServer) {
 			s.preloaded, s.observed.CheckpointerPID = s.observed.Incarnation(), 0
 		}},
@@ -82,8 +82,8 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 		"change fails":        {before: func(_ *Member, s *syncServer) { s.err = errBroken }, calls: placeholder, fails: true},
 		"restart during load": {during: func(_ *Member, s *syncServer) { s.observed.CheckpointerPID++ }, calls: placeholder},
 		"promotion cancels it": {calls: placeholder, fails: true, during: func(m *Member, _ *syncServer) {
-			m.With(func() { m.Job.Kind = election.JobPromote })
-			m.preloadSync(m.now())
+			m.locked(func() { m.facts.Job.Kind = election.JobPromote })
+			m.syncSet.preloadSync(m.now())
 		}},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -91,7 +91,7 @@ func TestPreloadSync_RecordedOnlyOnceLoaded(t *testing.T) {
 			if c.before != nil {
 				c.before(m, s)
 			}
-			m.preloadSync(m.now())
+			m.syncSet.preloadSync(m.now())
 			if pass(time.Millisecond); c.during != nil {
 				c.during(m, s)
 			}
@@ -108,8 +108,8 @@ func TestPreloadSync_SkippedIfPromotionStartedAfterDecision(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, s := newSyncServer(t, election.RoleStandby)
 		v := m.now()
-		m.Job.Kind = election.JobPromote
-		m.preloadSync(v)
+		m.facts.Job.Kind = election.JobPromote
+		m.syncSet.preloadSync(v)
 		if pass(2 * time.Second); s.calls() != "" || s.Preloaded(s.observed.Incarnation()) {
 			t.Errorf("got calls %q", s.calls())
 		}
@@ -125,15 +125,15 @@ func TestAdmitStandbys_Conditions(t *testing.T) {
 		// The files may have changed despite the error.
 		"change fails":         {func(_ *Member, s *syncServer) { s.err = errBroken }, "admit observe"},
 		"no standby follows":   {func(_ *Member, s *syncServer) { s.canAdmit = false }, ""},
-		"user's own setting":   {func(m *Member, _ *syncServer) { m.Policy.Sync.Mode = election.SyncOff }, ""},
-		"not a primary":        {func(m *Member, _ *syncServer) { m.Local.Role = election.RoleStandby }, ""},
-		"other change running": {func(m *Member, _ *syncServer) { m.hold(&m.steps.setSync) }, ""},
+		"user's own setting":   {func(m *Member, _ *syncServer) { m.facts.Policy.Sync.Mode = election.SyncOff }, ""},
+		"not a primary":        {func(m *Member, _ *syncServer) { m.facts.Local.Role = election.RoleStandby }, ""},
+		"other change running": {func(m *Member, _ *syncServer) { m.steps.hold(&m.steps.setSync) }, ""},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, s := newSyncServer(t, election.RolePrimary)
 			s.canAdmit = true
 			c.change(m, s)
-			m.admitStandbys(m.now())
+			m.syncSet.admitStandbys(m.now())
 			if pass(time.Millisecond); c.calls != "" && m.MayBegin(&m.steps.setSync) {
 				t.Errorf("%s: another change of the setting could start at the same time", name)
 			}

@@ -13,7 +13,7 @@ import (
 // runTasks runs the background steps three times, which leaves time for a retry after a failure.
 func runTasks(m *Member) {
 	for range 3 {
-		m.RunTasks(m.now())
+		m.executor.RunTasks(m.now())
 		pass(time.Second)
 	}
 }
@@ -34,7 +34,7 @@ func TestRunTasks_FencerPolicyFollowsPause(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := onHost(t)
 			h.connect(func(st *fencer.State) { st.Policy = c.has })
-			m.Policy.Pause, m.Known.Seen = c.paused, !c.unread
+			m.facts.Policy.Pause, m.facts.Known.Seen = c.paused, !c.unread
 			if runTasks(m); h.calls() != string(c.got) {
 				t.Errorf("%s: the fencer received %q, want %q", name, h.calls(), c.got)
 			}
@@ -45,15 +45,15 @@ func TestRunTasks_FencerPolicyFollowsPause(t *testing.T) {
 func TestRunTasks_ReloadIsRetried(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asStandby(t)
-		m.Unread, m.Known.Cluster.ConfigRev = true, 9
+		m.facts.unread, m.facts.Known.Cluster.ConfigRev = true, 9
 		h.fail("reload", errBroken)
 		execute(m, election.ApplyConfig{})
 		if l := m.now().Local; l.ConfigRev != 0 {
 			t.Errorf("configuration %d counts as applied", l.ConfigRev)
 		}
 		h.fail("reload", nil)
-		if runTasks(m); h.calls() != "reload reload" || m.Unread {
-			t.Errorf("did %q, unread files: %t", h.calls(), m.Unread)
+		if runTasks(m); h.calls() != "reload reload" || m.facts.unread {
+			t.Errorf("did %q, unread files: %t", h.calls(), m.facts.unread)
 		}
 	})
 }
@@ -69,9 +69,11 @@ func TestRunTasks_LeaderDropsReinitRequest(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := c.as(t)
-			m.Commands = []election.Command{{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit}}
-			if runTasks(m); !maps.Equal(h.reporter.replied(), c.want) || len(m.Commands) != 2-len(c.want) {
-				t.Errorf("%s: replies %v, pending commands %+v", name, h.reporter.replied(), m.Commands)
+			m.facts.commands = []election.Command{
+				{ID: 4, Kind: election.CommandRestart}, {ID: 5, Kind: election.CommandReinit},
+			}
+			if runTasks(m); !maps.Equal(h.reporter.replied(), c.want) || len(m.facts.commands) != 2-len(c.want) {
+				t.Errorf("%s: replies %v, pending commands %+v", name, h.reporter.replied(), m.facts.commands)
 			}
 		})
 	}
@@ -84,18 +86,21 @@ func TestEndFreeze_RestoreOffUntilStreaming(t *testing.T) {
 		off    bool
 	}{
 		"it streams on the leader's timeline": {func(*Member, *host) {}, false},
-		"it does not stream":                  {func(m *Member, _ *host) { m.Local.Streaming = false }, true},
-		"it is on the old timeline":           {func(m *Member, _ *host) { m.Local.Timeline = 1 }, true},
-		"it is frozen":                        {func(m *Member, _ *host) { m.Freeze.Recorded = true }, true},
+		"it does not stream":                  {func(m *Member, _ *host) { m.facts.Local.Streaming = false }, true},
+		"it is on the old timeline":           {func(m *Member, _ *host) { m.facts.Local.Timeline = 1 }, true},
+		"it is frozen":                        {func(m *Member, _ *host) { m.facts.freeze.Recorded = true }, true},
 		"the record cannot be removed":        {func(_ *Member, h *host) { h.fail("unfreeze", errBroken) }, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			m, h := asStandby(t)
-			m.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 2}}
-			m.Local.Streaming, m.Local.Timeline, m.Freeze.RestoreOff, m.AppliedConfig = true, 2, true, 9
+			m.facts.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 2}}
+			m.facts.Local.Streaming = true
+			m.facts.Local.Timeline = 2
+			m.facts.freeze.RestoreOff = true
+			m.facts.AppliedConfig = 9
 			c.change(m, h)
-			if runTasks(m); m.Freeze.RestoreOff != c.off || (m.AppliedConfig != 0) != c.off {
-				t.Errorf("%s: freeze %+v, files of configuration %d", name, m.Freeze, m.AppliedConfig)
+			if runTasks(m); m.facts.freeze.RestoreOff != c.off || (m.facts.AppliedConfig != 0) != c.off {
+				t.Errorf("%s: freeze %+v, files of configuration %d", name, m.facts.freeze, m.facts.AppliedConfig)
 			}
 		})
 	}
@@ -104,13 +109,13 @@ func TestEndFreeze_RestoreOffUntilStreaming(t *testing.T) {
 func TestEndFreeze_OldViewKeepsNewFreeze(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asStandby(t)
-		m.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 1}}
-		m.Local.Streaming, m.Freeze.RestoreOff = true, true
+		m.facts.Known.Cluster.Members = []election.Member{{Name: "b", Role: "primary", Timeline: 1}}
+		m.facts.Local.Streaming, m.facts.freeze.RestoreOff = true, true
 		v := m.now()
-		m.Freeze.Recorded = true
-		m.RunTasks(v)
-		if synctest.Wait(); !m.Freeze.Recorded || h.calls() != "" {
-			t.Errorf("did %q, freeze %+v", h.calls(), m.Freeze)
+		m.facts.freeze.Recorded = true
+		m.executor.RunTasks(v)
+		if synctest.Wait(); !m.facts.freeze.Recorded || h.calls() != "" {
+			t.Errorf("did %q, freeze %+v", h.calls(), m.facts.freeze)
 		}
 	})
 }
@@ -118,9 +123,11 @@ func TestEndFreeze_OldViewKeepsNewFreeze(t *testing.T) {
 func TestEndFreeze_PrimaryEndsEarlierFreeze(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, h := asPrimary(t)
-		m.Freeze = election.Freeze{Recorded: true, RestoreOff: true, LeaderRevision: m.Leadership.Revision - 1}
-		if runTasks(m); m.Freeze != (election.Freeze{}) || h.calls() != "unfreeze" {
-			t.Errorf("did %q, freeze %+v", h.calls(), m.Freeze)
+		m.facts.freeze = election.Freeze{
+			Recorded: true, RestoreOff: true, LeaderRevision: m.facts.Leadership.Revision - 1,
+		}
+		if runTasks(m); m.facts.freeze != (election.Freeze{}) || h.calls() != "unfreeze" {
+			t.Errorf("did %q, freeze %+v", h.calls(), m.facts.freeze)
 		}
 	})
 }

@@ -29,47 +29,61 @@ type serverFaults struct {
 	reinitializedAt election.Instant
 }
 
-// sessionRestartDelay is the time after which a restart that has not helped is repeated. The cause may have been removed
-// in a way that only a restart reveals.
+// sessionRestartDelay is the time after which a restart that has not helped is repeated. The cause may have been
+// removed in a way that only a restart reveals.
 const sessionRestartDelay = time.Minute
+
+// faultMonitor maintains the record of a server that stalls or refuses sessions.
+type faultMonitor struct {
+	*shared
+}
 
 // SessionRefused records that the server with the given postmaster refuses new sessions because of its own fault.
 // restartable is false if a restart cannot remove the cause.
-func (m *Member) SessionRefused(postmaster int, cause string, restartable bool) {
-	changed := false
-	m.With(func() {
-		f, before := &m.unhealthy, m.unhealthy.sessions
-		now := m.rt.Now()
-		switch {
-		case before.State == election.SessionsAccepted:
-			f.sessions.Since, f.restartAt = now, now
-			if restartable { // a fault that returns after every restart is as disruptive as a crash
-				m.noteCrash(now)
-			}
-		case f.refusedBy != postmaster:
-			f.restartAt = now + sessionRestartDelay
-		}
-		f.sessions.State = election.SessionsUnusable
-		if restartable && now >= f.restartAt {
-			f.sessions.State = election.SessionsRefused
-		}
-		changed = f.sessions.State != before.State || f.refusedBy != postmaster
-		f.sessions.Error, f.refusedBy = cause, postmaster
-	})
-	if changed {
-		m.Wake()
+func (fm *faultMonitor) SessionRefused(postmaster int, cause string, restartable bool) {
+	if fm.recordRefusal(postmaster, cause, restartable) {
+		fm.Wake()
 	}
 }
 
-// SessionAccepted records that no fault of the server prevents new sessions.
-func (m *Member) SessionAccepted() {
-	changed := false
-	m.With(func() {
-		changed, m.unhealthy.sessions = m.unhealthy.sessions.State != election.SessionsAccepted, election.Sessions{}
-	})
-	if changed {
-		m.Wake()
+func (fm *faultMonitor) recordRefusal(postmaster int, cause string, restartable bool) (changed bool) {
+	fm.mu.Lock()
+	defer fm.mu.Unlock()
+	f, before := &fm.facts.unhealthy, fm.facts.unhealthy.sessions
+	now := fm.rt.Now()
+	switch {
+	case before.State == election.SessionsAccepted:
+		f.sessions.Since = now
+		f.restartAt = now
+		if restartable { // a fault that returns after every restart is as disruptive as a crash
+			fm.facts.noteCrash(now)
+		}
+	case f.refusedBy != postmaster:
+		f.restartAt = now + sessionRestartDelay
 	}
+	f.sessions.State = election.SessionsUnusable
+	if restartable && now >= f.restartAt {
+		f.sessions.State = election.SessionsRefused
+	}
+	changed = f.sessions.State != before.State || f.refusedBy != postmaster
+	f.sessions.Error = cause
+	f.refusedBy = postmaster
+	return changed
+}
+
+// SessionAccepted records that no fault of the server prevents new sessions.
+func (fm *faultMonitor) SessionAccepted() {
+	if fm.clearRefusal() {
+		fm.Wake()
+	}
+}
+
+func (fm *faultMonitor) clearRefusal() (changed bool) {
+	fm.mu.Lock()
+	defer fm.mu.Unlock()
+	changed = fm.facts.RefusesSessions()
+	fm.facts.unhealthy.sessions = election.Sessions{}
+	return changed
 }
 
 // RefusesSessions reports whether the server is known to refuse new sessions. The caller must hold the lock.
@@ -79,12 +93,12 @@ func (f *Facts) RefusesSessions() bool {
 
 // sessions returns the state of new sessions. A refusal by an earlier postmaster causes no further action, but counts
 // until the next test. The caller must hold the lock.
-func (m *Member) sessions() election.Sessions {
-	s := m.unhealthy.sessions
+func (fm *faultMonitor) sessions() election.Sessions {
+	s := fm.facts.unhealthy.sessions
 	if s.State == election.SessionsAccepted {
 		return s
 	}
-	if postmaster, _, _ := m.Fencer.Server(); postmaster != m.unhealthy.refusedBy {
+	if postmaster, _, _ := fm.Fencer.Server(); postmaster != fm.facts.unhealthy.refusedBy {
 		s.State = election.SessionsRestarted
 	}
 	return s
@@ -132,4 +146,15 @@ const crashWatch = 30 * time.Second
 // mayCrashAgain reports whether a backend has crashed within crashWatch. The caller must hold the lock.
 func (f *Facts) mayCrashAgain(now election.Instant) bool {
 	return f.unhealthy.reinitializedAt != 0 && now-f.unhealthy.reinitializedAt < crashWatch
+}
+
+// recordResignation ends renewals and fails the health check. It returns false if the leader lease in v has ended.
+func (fm *faultMonitor) recordResignation(v *election.View, why string) (current bool) {
+	fm.mu.Lock()
+	defer fm.mu.Unlock()
+	current = fm.facts.Leader().Held() && fm.facts.Leader().Revision == v.LeaderLease.Revision
+	if current && !fm.facts.resigned() {
+		fm.facts.unhealthy.resigned = election.Resignation{Revision: v.LeaderLease.Revision, At: fm.rt.Now(), Why: why}
+	}
+	return current
 }

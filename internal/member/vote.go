@@ -32,42 +32,31 @@ type Freezing struct {
 	Abandoned      int
 }
 
+// voter maintains Facts.Freeze and this member's vote.
+type voter struct {
+	*shared
+	steps     *stepRunner
+	storeView *storeView
+	observer  *observer
+	files     *configFiles
+}
+
 // freeze persists that this member no longer follows the holder of a leader key, stops the WAL receiver and
 // restore_command, and proves that they have stopped. The end of the WAL can then be used in a vote.
-func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
-	m.files.Lock()
-	defer m.files.Unlock()
-	rec := Freezing{Epoch: act.Epoch, LeaderRevision: act.LeaderRevision, Leader: act.Leader}
-	again := false
-	m.With(func() {
-		again = m.Freeze.Recorded && m.Freeze.LeaderRevision == act.LeaderRevision
-		next := m.Freeze
-		next.Record(act.Epoch, act.LeaderRevision, m.rt.Now())
-		rec.Since, rec.Abandoned = next.Since, next.Abandoned
-		m.Upstream = Upstream{} // the files name no upstream from here on
-	})
-	began := m.rt.Now()
-	frozen, recorded, err := m.server.Freeze(ctx, rec)
-	m.With(func() {
-		if m.rt.Now()-began >= freezeTimeout/2 {
-			// The attempt was waiting, typically for replay. A growing backoff would only delay the vote.
-			m.steps.freeze.failures = 0
-		}
-		if recorded {
-			m.Freeze.Record(rec.Epoch, rec.LeaderRevision, rec.Since)
-		}
-		if err == nil {
-			m.Freeze.Proven, m.Freeze.Timeline, m.Freeze.LSN = true, frozen.Timeline, frozen.LSN
-			m.observer.frozenSince = frozen.Since
-		}
-	})
+func (vt *voter) freeze(ctx context.Context, act election.FreezeServer) error {
+	vt.files.writing.Lock()
+	defer vt.files.writing.Unlock()
+	rec, again := vt.beginFreeze(act)
+	began := vt.rt.Now()
+	frozen, recorded, err := vt.server.Freeze(ctx, rec)
+	vt.recordFreeze(rec, began, frozen, recorded, err)
 	if recorded && !again {
-		m.Count.Freezes.Add(1)
+		vt.Count.Freezes.Add(1)
 	}
 	if err != nil {
 		return fmt.Errorf("could not stop WAL replication for the failover vote: %w", err)
 	}
-	m.logLeaderLoss(act.LeaderRevision,
+	vt.storeView.logLeaderLoss(act.LeaderRevision,
 		"leader is unreachable: stopped receiving WAL (frozen) in order to vote for a failover",
 		"leader has shut down: stopped receiving WAL (frozen) in order to vote for its successor",
 		zap.String("leader", act.Leader),
@@ -75,162 +64,234 @@ func (m *Member) freeze(ctx context.Context, act election.FreezeServer) error {
 		zap.Uint32("timeline", uint32(frozen.Timeline)),
 		zap.Stringer("lsn", frozen.LSN),
 	)
-	m.Wake() // the vote needs only the proof
-	m.ObserveNow(ctx)
+	vt.Wake() // the vote needs only the proof
+	vt.observer.ObserveNow(ctx)
 	return nil
 }
 
-// logLeaderLoss logs the warning failure, or the informational message planned if the leader has shut down cleanly.
-func (m *Member) logLeaderLoss(leaderRevision int64, failure, planned string, fields ...zap.Field) {
-	clean := false
-	m.With(func() { clean = m.Known.Cluster.ShutDownCleanly(leaderRevision) })
-	if clean {
-		m.log.Info(planned, fields...)
-	} else {
-		m.log.Warn(failure, fields...)
+// beginFreeze returns the record to persist, and whether this member is already frozen against the same leader key.
+func (vt *voter) beginFreeze(act election.FreezeServer) (rec Freezing, again bool) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	rec = Freezing{Epoch: act.Epoch, LeaderRevision: act.LeaderRevision, Leader: act.Leader}
+	again = vt.facts.freeze.Recorded && vt.facts.freeze.LeaderRevision == act.LeaderRevision
+	next := vt.facts.freeze
+	next.Record(act.Epoch, act.LeaderRevision, vt.rt.Now())
+	rec.Since = next.Since
+	rec.Abandoned = next.Abandoned
+	vt.facts.Upstream = Upstream{} // the files name no upstream from here on
+	return rec, again
+}
+
+func (vt *voter) recordFreeze(rec Freezing, began election.Instant, frozen Frozen, recorded bool, err error) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	if vt.rt.Now()-began >= freezeTimeout/2 {
+		// The attempt was waiting, typically for replay. A growing backoff would only delay the vote.
+		vt.steps.freeze.failures = 0
+	}
+	if recorded {
+		vt.facts.freeze.Record(rec.Epoch, rec.LeaderRevision, rec.Since)
+	}
+	if err == nil {
+		vt.facts.freeze.Proven = true
+		vt.facts.freeze.Timeline = frozen.Timeline
+		vt.facts.freeze.LSN = frozen.LSN
+		vt.observer.frozenSince = frozen.Since
 	}
 }
 
 // castVote publishes the end of the frozen WAL. An unknown outcome needs no handling: the freeze lasts until the vote
 // is seen or known to be withdrawn.
-func (m *Member) castVote(v *election.View, vote election.Vote) {
+func (vt *voter) castVote(v *election.View, vote election.Vote) {
 	what := fmt.Sprintf("against %d at %s", vote.LeaderRevision, vote.LSN)
-	if m.written(&m.steps.vote, what, v.Store.Cluster.Revision) {
+	if vt.steps.written(&vt.steps.vote, what, v.Store.Cluster.Revision) {
 		return
 	}
 	c := v.Store.Cluster
-	m.Once(&m.steps.vote, StoreTimeout, func(ctx context.Context) error {
-		frozen, before, count := false, false, uint64(0)
-		m.With(func() {
-			before = m.Freeze.VoteSent
-			frozen = m.Freeze.SendVote(vote)
-			count = m.Freeze.Votes
-		})
+	vt.steps.Once(&vt.steps.vote, StoreTimeout, func(ctx context.Context) error {
+		frozen, before, count := vt.beginVote(vote)
 		if !frozen {
 			return nil
 		}
-		err := m.write(ctx, &m.steps.vote, what, dcs.CastVote(c, vote))
+		err := vt.steps.write(ctx, &vt.steps.vote, what, dcs.CastVote(c, vote))
 		if !before && (errors.Is(err, errChanged) || errors.Is(err, dcs.ErrUnavailable)) {
-			m.With(func() { m.Freeze.VotesEnded(count) })
+			vt.endVotes(count)
 		}
 		if err != nil {
 			return fmt.Errorf("could not cast the failover vote: %w", err)
 		}
-		m.Count.Votes.Add(1)
-		m.logLeaderLoss(vote.LeaderRevision, "voted for a quorum failover", "voted for the successor of a leader that has shut down",
+		vt.Count.Votes.Add(1)
+		vt.storeView.logLeaderLoss(vote.LeaderRevision, "voted for a quorum failover",
+			"voted for the successor of a leader that has shut down",
 			zap.Int64("leader_revision", vote.LeaderRevision), zap.Uint64("epoch", vote.Epoch),
 			zap.Uint32("timeline", uint32(vote.Timeline)), zap.Stringer("lsn", vote.LSN))
 		return nil
 	})
 }
 
+// beginVote records that a vote is in flight, if the freeze still permits it. before reports that an earlier one may
+// be, too. count is the argument for endVotes.
+func (vt *voter) beginVote(vote election.Vote) (frozen, before bool, count uint64) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	before = vt.facts.freeze.VoteSent
+	frozen = vt.facts.freeze.SendVote(vote)
+	count = vt.facts.freeze.Votes
+	return frozen, before, count
+}
+
+func (vt *voter) endVotes(count uint64) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	vt.facts.freeze.VotesEnded(count)
+}
+
 // withdrawVote empties this member's vote key. A vote counts as withdrawn only after that write is confirmed, because a
 // vote still in flight can then no longer be applied.
-func (m *Member) withdrawVote(v *election.View, act election.WithdrawVote) {
+func (vt *voter) withdrawVote(v *election.View, act election.WithdrawVote) {
 	what := fmt.Sprintf("withdrawn %d", act.Revision)
-	if m.written(&m.steps.vote, what, v.Store.Cluster.Revision) {
+	if vt.steps.written(&vt.steps.vote, what, v.Store.Cluster.Revision) {
 		return
 	}
-	m.Once(&m.steps.vote, StoreTimeout, func(ctx context.Context) error {
-		count := uint64(0)
-		m.With(func() { count = m.Freeze.Votes })
-		if err := m.write(ctx, &m.steps.vote, what, dcs.WithdrawVote(m.name, act.Revision, act.LeaderRevision)); err != nil {
+	vt.steps.Once(&vt.steps.vote, StoreTimeout, func(ctx context.Context) error {
+		count := vt.votesSent()
+		err := vt.steps.write(ctx, &vt.steps.vote, what, dcs.WithdrawVote(vt.name, act.Revision, act.LeaderRevision))
+		if err != nil {
 			return fmt.Errorf("could not withdraw the failover vote: %w", err)
 		}
-		m.With(func() { m.Freeze.VotesEnded(count) })
-		m.log.Info("failover vote withdrawn", zap.Int64("leader_revision", act.LeaderRevision))
+		vt.endVotes(count)
+		vt.log.Info("failover vote withdrawn", zap.Int64("leader_revision", act.LeaderRevision))
 		return nil
 	})
+}
+
+func (vt *voter) votesSent() uint64 {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	return vt.facts.freeze.Votes
 }
 
 // voidVote makes sure that no earlier vote of this member can still be applied. It runs before the data directory is
 // replaced, and before following an upstream when the record of earlier votes was lost. Such a vote would count for
 // data that no longer exists, while the new data acknowledges commits under the same name (hazard 9 in
 // docs/concepts/safety.md). Only a confirmed write is sufficient.
-func (m *Member) voidVote(ctx context.Context, replaced bool) error {
-	needed, count := false, uint64(0)
-	m.With(func() { needed, count = m.Known.Cluster.Sync.Active() && (replaced || !m.NoVote), m.Freeze.Votes })
+func (vt *voter) voidVote(ctx context.Context, replaced bool) error {
+	needed, count := vt.mustVoid(replaced)
 	if !needed {
 		return nil
 	}
-	ctx, cancel := m.rt.WithTimeout(ctx, 2*StoreTimeout)
+	ctx, cancel := vt.rt.WithTimeout(ctx, 2*StoreTimeout)
 	defer cancel()
-	seen, err := m.store.Load(ctx)
+	seen, err := vt.store.Load(ctx)
 	if err != nil {
 		return fmt.Errorf("could not invalidate this member's earlier failover vote: %w", err)
 	}
-	vote, _ := seen.Vote(m.name)
-	res, err := m.store.Apply(ctx, dcs.WithdrawVote(m.name, vote.ModRevision, 0))
+	vote, _ := seen.Vote(vt.name)
+	res, err := vt.store.Apply(ctx, dcs.WithdrawVote(vt.name, vote.ModRevision, 0))
 	if err == nil && !res.Done {
 		err = errChanged
 	}
 	if err != nil {
 		return fmt.Errorf("could not invalidate this member's earlier failover vote: %w", err)
 	}
-	m.Count.Writes.Add(1)
-	m.With(func() {
-		m.NoVote = true
-		m.Freeze.VotesEnded(count)
-	})
+	vt.Count.Writes.Add(1)
+	vt.recordVoided(count)
 	return nil
 }
 
+func (vt *voter) mustVoid(replaced bool) (needed bool, count uint64) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	return vt.facts.Known.Cluster.Sync.Active() && (replaced || !vt.facts.noVote), vt.facts.freeze.Votes
+}
+
+func (vt *voter) recordVoided(count uint64) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	vt.facts.noVote = true
+	vt.facts.freeze.VotesEnded(count)
+}
+
 // thaw ends a freeze that did not lead to a failover. A vote that was sent must be known to be withdrawn.
-func (m *Member) thaw(ctx context.Context, why string) error {
-	m.files.Lock()
-	defer m.files.Unlock()
-	var before election.Freeze
-	thawed := false
-	m.With(func() {
-		before = m.Freeze
-		thawed = m.Freeze.Thaw(m.rt.Now())
-	})
+func (vt *voter) thaw(ctx context.Context, why string) error {
+	vt.files.writing.Lock()
+	defer vt.files.writing.Unlock()
+	before, thawed := vt.beginThaw()
 	switch {
 	case !before.Recorded:
 		return nil
 	case !thawed:
 		return errors.New("cannot resume replication yet: the withdrawal of the failover vote is not confirmed")
 	}
-	if err := m.server.Unfreeze(); err != nil {
-		m.With(func() { m.Freeze = before })
+	if err := vt.server.Unfreeze(); err != nil {
+		vt.undoThaw(before)
 		return fmt.Errorf("could not resume replication after the freeze: %w", err)
 	}
-	m.Count.AbandonedFreezes.Add(1)
-	m.log.Warn(
+	vt.Count.AbandonedFreezes.Add(1)
+	vt.log.Warn(
 		"failover did not take place; resuming replication",
 		zap.String("why", why),
-		zap.Duration("frozen_for", m.rt.Now()-before.Since),
+		zap.Duration("frozen_for", vt.rt.Now()-before.Since),
 		zap.Int("fruitless", before.Abandoned+1),
 	)
-	m.ObserveNow(ctx)
+	vt.observer.ObserveNow(ctx)
 	return nil
+}
+
+func (vt *voter) beginThaw() (before election.Freeze, thawed bool) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	before = vt.facts.freeze
+	thawed = vt.facts.freeze.Thaw(vt.rt.Now())
+	return before, thawed
+}
+
+func (vt *voter) undoThaw(before election.Freeze) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	vt.facts.freeze = before
 }
 
 // endFreeze re-enables restore_command once this member streams from the new leader on its timeline. Earlier, it could
 // restore WAL that the old leader archived after the histories diverged (hazard 17 in docs/concepts/safety.md).
-func (m *Member) endFreeze(v *election.View) {
+func (vt *voter) endFreeze(v *election.View) {
 	if v.Local.Freeze.Recorded && election.LeadsRunning(v) {
 		// The record comes from a freeze that completed after this member became the leader.
-		m.With(func() { m.Freeze.Release(v.LeaderLease.Revision) })
+		vt.releaseFreeze(v)
 	}
 	if z := v.Local.Freeze; !z.RestoreOff || z.Recorded || !election.MayRestore(v) {
 		return
 	}
-	m.onceHolding(&m.steps.freeze, &m.steps.endFreeze, FencerTimeout, func(context.Context) error {
-		m.files.Lock()
-		defer m.files.Unlock()
-		ended := false
-		m.With(func() { ended = m.Freeze.RestoreOff && !m.Freeze.Recorded })
-		if !ended {
+	vt.steps.onceHolding(&vt.steps.freeze, &vt.steps.endFreeze, FencerTimeout, func(context.Context) error {
+		vt.files.writing.Lock()
+		defer vt.files.writing.Unlock()
+		if !vt.freezeEnded() {
 			return nil // a newer freeze has written its own record
 		}
-		if err := m.server.Unfreeze(); err != nil {
+		if err := vt.server.Unfreeze(); err != nil {
 			return fmt.Errorf("could not re-enable restore_command after the failover: %w", err)
 		}
-		m.With(func() {
-			m.Freeze = election.Freeze{Votes: m.Freeze.Votes}
-			m.AppliedConfig = 0 // rewrite the files with restore_command
-		})
+		vt.clearFreeze()
 		return nil
 	})
+}
+
+func (vt *voter) releaseFreeze(v *election.View) {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	vt.facts.freeze.Release(v.LeaderLease.Revision)
+}
+
+func (vt *voter) freezeEnded() bool {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	return vt.facts.freeze.RestoreOff && !vt.facts.freeze.Recorded
+}
+
+func (vt *voter) clearFreeze() {
+	vt.mu.Lock()
+	defer vt.mu.Unlock()
+	vt.facts.freeze = election.Freeze{Votes: vt.facts.freeze.Votes}
+	vt.facts.AppliedConfig = 0 // rewrite the files with restore_command
 }

@@ -25,26 +25,28 @@ func TestThaw_RefusedWhileVoteInFlight(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			m, _ := withServer(t)
 			write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))
-			epoch := m.Known.Cluster.LeaderEpoch
-			if err := m.freeze(t.Context(), election.FreezeServer{Epoch: epoch.Epoch, LeaderRevision: epoch.ModRevision, Leader: "b"}); err != nil {
+			epoch := m.facts.Known.Cluster.LeaderEpoch
+			if err := m.voter.freeze(t.Context(), election.FreezeServer{Epoch: epoch.Epoch, LeaderRevision: epoch.ModRevision, Leader: "b"}); err != nil {
 				t.Fatal(err)
 			}
 			vote := election.Vote{Name: "a", Data: "da", Epoch: epoch.Epoch, LeaderRevision: epoch.ModRevision, Timeline: 1, LSN: 100}
 			m.faults(c.faults)
-			m.castVote(m.now(), vote)
+			m.voter.castVote(m.now(), vote)
 			synctest.Wait()
 			m.faults(memory.Faults{})
-			if err := m.thaw(t.Context(), "a test"); (err != nil) != c.arrives || m.Freeze.Recorded != c.arrives {
-				t.Errorf("%s: thawed: %v, frozen: %t", name, err, m.Freeze.Recorded)
+			if err := m.voter.thaw(t.Context(), "a test"); (err != nil) != c.arrives || m.facts.freeze.Recorded != c.arrives {
+				t.Errorf("%s: thawed: %v, frozen: %t", name, err, m.facts.freeze.Recorded)
 			}
 			if !c.arrives {
 				return
 			}
 			time.Sleep(time.Second) // after a failure
 			seen, _ := m.see(t).Vote("a")
-			m.withdrawVote(m.now(), election.WithdrawVote{Revision: seen.ModRevision, LeaderRevision: epoch.ModRevision})
+			m.voter.withdrawVote(m.now(), election.WithdrawVote{
+				Revision: seen.ModRevision, LeaderRevision: epoch.ModRevision,
+			})
 			synctest.Wait()
-			if err := m.thaw(t.Context(), "a test"); err != nil || m.Freeze.Recorded {
+			if err := m.voter.thaw(t.Context(), "a test"); err != nil || m.facts.freeze.Recorded {
 				t.Errorf("%s: still frozen after the vote was withdrawn: %v", name, err)
 			}
 			if left, _ := m.see(t).Vote("a"); left.Active() {
@@ -59,23 +61,23 @@ func TestCastVote_OnlyFrozenPosition(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m, p := withServer(t)
 		write(t, m, dcs.AcquireLeader("b", 0, election.Cluster{}, election.LeaderEpoch{Epoch: 1, Holder: "b"}, nil))
-		epoch := m.Known.Cluster.LeaderEpoch
+		epoch := m.facts.Known.Cluster.LeaderEpoch
 		act := election.FreezeServer{Epoch: 1, LeaderRevision: epoch.ModRevision, Leader: "b"}
 		p.fails["freeze"] = errBroken
 		vote := election.Vote{Name: "a", Epoch: 1, LeaderRevision: epoch.ModRevision, Timeline: 1, LSN: 100}
-		if err := m.freeze(t.Context(), act); err == nil || !m.Freeze.Recorded {
-			t.Errorf("a freeze that is not proven: %v, recorded: %t", err, m.Freeze.Recorded)
+		if err := m.voter.freeze(t.Context(), act); err == nil || !m.facts.freeze.Recorded {
+			t.Errorf("a freeze that is not proven: %v, recorded: %t", err, m.facts.freeze.Recorded)
 		}
-		m.castVote(m.now(), vote)
+		m.voter.castVote(m.now(), vote)
 		synctest.Wait()
 		p.fails["freeze"] = nil
-		if err := m.freeze(t.Context(), act); err != nil {
+		if err := m.voter.freeze(t.Context(), act); err != nil {
 			t.Fatal(err)
 		}
 		vote.LSN = 101
-		m.castVote(m.now(), vote)
+		m.voter.castVote(m.now(), vote)
 		synctest.Wait()
-		if cast, _ := m.see(t).Vote("a"); cast.Active() || m.Freeze.VoteSent {
+		if cast, _ := m.see(t).Vote("a"); cast.Active() || m.facts.freeze.VoteSent {
 			t.Errorf("voted: %+v", cast)
 		}
 	})

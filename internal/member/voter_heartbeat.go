@@ -38,11 +38,23 @@ type leader struct {
 	lost     bool
 }
 
+// heartbeatSender sends a voter's heartbeats, and detects the loss of the leader.
+type heartbeatSender struct {
+	*shared
+	storeView *storeView
+
+	heartbeatSignal Signal // wakes the loop when the target may have changed
+	state           election.LeaderHeartbeat
+	target          leader
+	storeCheck      storeCheck
+}
+
 // heartbeatTarget returns the leader to send heartbeats to. It remembers the address, because the leader's member key
 // may expire before the leader key. The caller must hold the lock.
-func (f *Facts) heartbeatTarget() leader {
-	c, last := &f.Known.Cluster, f.target
-	switch revision := election.HeartbeatTarget(f.Self.Name, !f.Policy.Sync.TimeOnly && !f.Policy.Pause, &f.Known, last.revision); {
+func (f *Facts) heartbeatTarget(last leader) leader {
+	c := &f.Known.Cluster
+	voting := !f.Policy.Sync.TimeOnly && !f.Policy.Pause
+	switch revision := election.HeartbeatTarget(f.Self.Name, voting, &f.Known, last.revision); {
 	case revision == 0:
 		return leader{}
 	case !c.Leader.Present:
@@ -60,22 +72,22 @@ func (f *Facts) heartbeatTarget() leader {
 }
 
 // KeepHeartbeat sends heartbeats to the leader whenever this member is a voter. It returns when ctx ends.
-func (m *Member) KeepHeartbeat(ctx context.Context) error {
+func (hs *heartbeatSender) KeepHeartbeat(ctx context.Context) error {
 	previous := election.HeartbeatMissed
 	for ctx.Err() == nil {
-		started := m.rt.Now()
-		to, h := m.nextHeartbeat()
+		started := hs.rt.Now()
+		to, h := hs.nextHeartbeat()
 		if to.revision == 0 {
-			m.heartbeatSignal.Wait(ctx, idleHeartbeatWait)
+			hs.heartbeatSignal.Wait(ctx, idleHeartbeatWait)
 			continue
 		}
-		result := m.peers.SendHeartbeat(ctx, to.Member, h)
+		result := hs.peers.SendHeartbeat(ctx, to.Member, h)
 		if ctx.Err() != nil {
 			break
 		}
-		lost := m.noteLeaderHeartbeat(to, result)
+		lost := hs.noteLeaderHeartbeat(to, result)
 		if !lost && result == election.HeartbeatMissed {
-			m.checkStore()
+			hs.checkStore()
 		}
 		// A responding agent sets the pace itself, and a possible crash is verified at once.
 		gap := h.Interval
@@ -84,37 +96,37 @@ func (m *Member) KeepHeartbeat(ctx context.Context) error {
 			gap = minHeartbeatGap
 		}
 		previous = result
-		if rest := started + gap - m.rt.Now(); rest > 0 {
-			m.rt.Sleep(ctx, rest)
+		if rest := started + gap - hs.rt.Now(); rest > 0 {
+			hs.rt.Sleep(ctx, rest)
 		}
 	}
 	return ctx.Err()
 }
 
 // nextHeartbeat returns the next heartbeat and its target. Echo and the freeze must be read under the same lock.
-func (m *Member) nextHeartbeat() (leader, Heartbeat) {
-	m.Lock()
-	defer m.Unlock()
-	now := m.rt.Now()
-	m.target = m.heartbeatTarget()
-	m.LeaderHeartbeat.Track(m.target.revision, now)
-	interval := election.HeartbeatInterval(m.Policy.Sync.FailoverTimeout)
-	return m.target, Heartbeat{
-		Revision: m.target.revision,
-		Echo:     m.LeaderHeartbeat.Echo,
-		Confirms: !m.Freeze.Recorded && !m.Freeze.VoteSent,
+func (hs *heartbeatSender) nextHeartbeat() (leader, Heartbeat) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	now := hs.rt.Now()
+	hs.target = hs.facts.heartbeatTarget(hs.target)
+	hs.state.Track(hs.target.revision, now)
+	interval := election.HeartbeatInterval(hs.facts.Policy.Sync.FailoverTimeout)
+	return hs.target, Heartbeat{
+		Revision: hs.target.revision,
+		Echo:     hs.state.Echo,
+		Confirms: !hs.facts.freeze.Recorded && !hs.facts.freeze.VoteSent,
 		Interval: interval,
-		Due:      max(0, m.LeaderHeartbeat.LastResponseAt+interval-now),
+		Due:      max(0, hs.state.LastResponseAt+interval-now),
 	}
 }
 
 // RecordHeartbeat records a response of the leader, even a late one. timestamp is that of its agent, or zero for a
 // response of its server. A resulting change of state is reported after the next heartbeat.
-func (m *Member) RecordHeartbeat(revision int64, timestamp election.Instant) {
-	m.Lock()
-	defer m.Unlock()
-	if h := &m.LeaderHeartbeat; h.Revision == revision {
-		h.RecordResponse(m.rt.Now())
+func (hs *heartbeatSender) RecordHeartbeat(revision int64, timestamp election.Instant) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	if h := &hs.state; h.Revision == revision {
+		h.RecordResponse(hs.rt.Now())
 		h.Echo = cmp.Or(timestamp, h.Echo)
 	}
 }
@@ -126,61 +138,81 @@ type storeCheck struct {
 }
 
 // checkStore starts such a read, unless one is running.
-func (m *Member) checkStore() {
-	running := false
-	m.With(func() { running, m.storeCheck.running = m.storeCheck.running, true })
-	if running {
+func (hs *heartbeatSender) checkStore() {
+	if hs.beginStoreCheck() {
 		return
 	}
-	m.rt.Go(func(ctx context.Context) {
-		ctx, cancel := m.rt.WithTimeout(ctx, StoreTimeout)
+	hs.rt.Go(func(ctx context.Context) {
+		ctx, cancel := hs.rt.WithTimeout(ctx, StoreTimeout)
 		defer cancel()
-		result := storeCheck{reachedAt: m.rt.Now()}
-		if _, err := m.store.Prove(ctx); err != nil {
+		result := storeCheck{reachedAt: hs.rt.Now()}
+		if _, err := hs.store.Prove(ctx); err != nil {
 			result = storeCheck{}
 		}
-		m.With(func() { m.storeCheck = result })
+		hs.endStoreCheck(result)
 	})
+}
+
+// beginStoreCheck marks a read as running, and reports whether one already was.
+func (hs *heartbeatSender) beginStoreCheck() (running bool) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	running = hs.storeCheck.running
+	hs.storeCheck.running = true
+	return running
+}
+
+func (hs *heartbeatSender) endStoreCheck(result storeCheck) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	hs.storeCheck = result
 }
 
 // noteLeaderHeartbeat records the outcome of a heartbeat, and wakes the decision loop when the leader was lost or has
 // recovered. It reports whether the leader is lost.
-func (m *Member) noteLeaderHeartbeat(to leader, result election.HeartbeatResult) (lost bool) {
-	var state election.LeaderHeartbeat
-	m.With(func() {
-		switch result {
-		case election.HeartbeatRefused:
-			m.LeaderHeartbeat.RecordRefusal()
-		case election.HeartbeatMissed:
-			m.LeaderHeartbeat.RecordMiss(m.storeCheck.reachedAt > m.LeaderHeartbeat.LastResponseAt)
-		case election.HeartbeatServer, election.HeartbeatAgent: // see RecordHeartbeat
-		}
-		state = m.LeaderHeartbeat
-		lost = state.Lost(m.rt.Now(), m.Backoff.SilenceTimeout(m.rt.Now(), &m.Policy))
-		m.target.lost = lost
-	})
+func (hs *heartbeatSender) noteLeaderHeartbeat(to leader, result election.HeartbeatResult) (lost bool) {
+	state, lost := hs.recordHeartbeatResult(result)
 	if lost == to.lost {
 		return lost
 	}
 	if lost {
-		m.logLeaderLoss(to.revision, "leader is not responding to heartbeats", "leader has shut down",
+		hs.storeView.logLeaderLoss(to.revision, "leader is not responding to heartbeats", "leader has shut down",
 			zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision),
-			zap.Duration("silent_for", m.rt.Now()-state.LastResponseAt), zap.Int("missed", state.Missed),
+			zap.Duration("silent_for", hs.rt.Now()-state.LastResponseAt), zap.Int("missed", state.Missed),
 			zap.Int("refused", state.Refused))
 	} else {
-		m.log.Info("leader is responding to heartbeats again", zap.String("leader", to.Name), zap.Int64("leader_revision", to.revision))
+		hs.log.Info("leader is responding to heartbeats again", zap.String("leader", to.Name),
+			zap.Int64("leader_revision", to.revision))
 	}
-	m.reporter.Publish()
-	m.Wake()
+	hs.reporter.Publish()
+	hs.Wake()
 	return lost
 }
 
+func (hs *heartbeatSender) recordHeartbeatResult(
+	result election.HeartbeatResult,
+) (state election.LeaderHeartbeat, lost bool) {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	switch result {
+	case election.HeartbeatRefused:
+		hs.state.RecordRefusal()
+	case election.HeartbeatMissed:
+		hs.state.RecordMiss(hs.storeCheck.reachedAt > hs.state.LastResponseAt)
+	case election.HeartbeatServer, election.HeartbeatAgent: // see RecordHeartbeat
+	}
+	state = hs.state
+	lost = state.Lost(hs.rt.Now(), hs.facts.backoff.SilenceTimeout(hs.rt.Now(), &hs.facts.Policy))
+	hs.target.lost = lost
+	return state, lost
+}
+
 // UnresponsiveLeader returns the name of the leader if it has stopped responding to heartbeats, and "" otherwise.
-func (m *Member) UnresponsiveLeader() string {
-	m.Lock()
-	defer m.Unlock()
-	if !m.target.lost {
+func (hs *heartbeatSender) UnresponsiveLeader() string {
+	hs.mu.Lock()
+	defer hs.mu.Unlock()
+	if !hs.target.lost {
 		return ""
 	}
-	return m.target.Name
+	return hs.target.Name
 }

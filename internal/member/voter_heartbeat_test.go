@@ -29,9 +29,9 @@ func TestHeartbeatTarget(t *testing.T) {
 		"the address is kept when the member key expires first": {func(f *Facts) { f.Known.Cluster.Members = nil }, want, want},
 		"a leader without an address is not monitored":          {func(f *Facts) { f.Known.Cluster.Members = nil }, leader{}, leader{}},
 	} {
-		f := &Facts{Self: election.Self{Name: "b"}, Known: election.Store{Seen: true, Cluster: led}, target: r.last}
+		f := &Facts{Self: election.Self{Name: "b"}, Known: election.Store{Seen: true, Cluster: led}}
 		r.change(f)
-		if got := f.heartbeatTarget(); got != r.want {
+		if got := f.heartbeatTarget(r.last); got != r.want {
 			t.Errorf("%s: got %+v, want %+v", name, got, r.want)
 		}
 	}
@@ -49,11 +49,11 @@ func voterOfA(t *testing.T) *Member {
 	t.Helper()
 	m, _, _ := lone(t)
 	m.peers = silentLeader{}
-	m.Self.Name, m.Policy.Sync.FailoverTimeout = "b", 3*time.Second
-	m.Known.Seen = true
-	m.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}
-	m.Known.Cluster.Members = []election.Member{{Name: "a", APIURL: "http://a/patroni"}}
-	m.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(2, "b", "c")}
+	m.facts.Self.Name, m.facts.Policy.Sync.FailoverTimeout = "b", 3*time.Second
+	m.facts.Known.Seen = true
+	m.facts.Known.Cluster.Leader = election.Leader{Present: true, Name: "a", ModRevision: 7}
+	m.facts.Known.Cluster.Members = []election.Member{{Name: "a", APIURL: "http://a/patroni"}}
+	m.facts.Known.Cluster.Sync = election.SyncState{Leader: "a", QuorumConfig: voters(2, "b", "c")}
 	return m
 }
 
@@ -73,7 +73,7 @@ func TestHeartbeat_SilenceCountsOnlyWithStore(t *testing.T) {
 		expect(200*time.Millisecond, "a")
 
 		m.faults(memory.Faults{Partition: true})
-		m.With(func() { m.Known.Cluster.Leader.ModRevision = 9 })
+		m.locked(func() { m.facts.Known.Cluster.Leader.ModRevision = 9 })
 		expect(time.Minute, "")
 		m.faults(memory.Faults{})
 		expect(time.Second, "")
@@ -84,11 +84,11 @@ func TestHeartbeat_SilenceCountsOnlyWithStore(t *testing.T) {
 func TestHeartbeat_ConfirmsOnlyWithoutVote(t *testing.T) {
 	for freeze, want := range map[election.Freeze]bool{{}: true, {Recorded: true}: false, {VoteSent: true}: false} {
 		m := voterOfA(t)
-		m.nextHeartbeat()
+		m.heartbeats.nextHeartbeat()
 		m.RecordHeartbeat(7, time.Minute)
 		m.RecordHeartbeat(6, time.Hour) // from the previous leader, which has another clock
-		m.Freeze = freeze
-		if _, h := m.nextHeartbeat(); h.Confirms != want || h.Echo != time.Minute {
+		m.facts.freeze = freeze
+		if _, h := m.heartbeats.nextHeartbeat(); h.Confirms != want || h.Echo != time.Minute {
 			t.Errorf("%+v: got %+v", freeze, h)
 		}
 	}

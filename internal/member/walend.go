@@ -25,32 +25,35 @@ const walEndTimeout = 5 * election.Minute
 
 // findWALEnd returns the end of the WAL of a server that does not respond, or zero while the search is running. Until
 // then the other members wait, because this one may be ahead (rule race.wait_better). The caller must hold the lock.
-func (m *Member) findWALEnd(data string, known, least election.LSN) election.LSN {
-	if m.observer.walEnd.lsn != 0 && m.observer.walEnd.data == data {
-		return m.observer.walEnd.lsn
+func (ob *observer) findWALEnd(data string, known, least election.LSN) election.LSN {
+	if ob.walEnd.lsn != 0 && ob.walEnd.data == data {
+		return ob.walEnd.lsn
 	}
-	m.observer.search = &walSearch{data, known, least}
+	ob.search = &walSearch{data, known, least}
 	return 0
 }
 
 // searchWAL starts the search for the end of the WAL if one was requested.
-func (m *Member) searchWAL() {
-	var s *walSearch
-	var since election.Instant
-	if m.With(func() { s, m.observer.search, since = m.observer.search, nil, m.Local.Since }); s == nil {
+func (ob *observer) searchWAL() {
+	s, since := ob.takeSearch()
+	if s == nil {
 		return
 	}
-	m.Once(&m.steps.searchWAL, walEndTimeout, func(ctx context.Context) error {
-		end, err := m.server.WALEnd(ctx, s.known)
-		m.With(func() {
-			if m.Local.Since == since || m.Local.Signal { // otherwise the server may have written more
-				// record even a failure, because other members are waiting
-				m.observer.walEnd = walEnd{s.data, max(end, s.least), err == nil}
-			}
-		})
-		m.ObserveSoon()
+	ob.steps.Once(&ob.steps.searchWAL, walEndTimeout, func(ctx context.Context) error {
+		end, err := ob.server.WALEnd(ctx, s.known)
+		ob.recordWALEnd(s, since, end, err)
+		ob.ObserveSoon()
 		return err
 	})
+}
+
+func (ob *observer) recordWALEnd(s *walSearch, since election.Instant, end election.LSN, err error) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	if ob.facts.Local.Since == since || ob.facts.Local.Signal { // otherwise the server may have written more
+		// record even a failure, because other members are waiting
+		ob.walEnd = walEnd{s.data, max(end, s.least), err == nil}
+	}
 }
 
 // readPosition determines a standby's WAL position. After a start, a standby accepts sessions while it replays the WAL
@@ -58,20 +61,30 @@ func (m *Member) searchWAL() {
 // enough members. The replay has ended when it reaches the end of the WAL on disk. postgres.ReadAll alone cannot detect
 // this if restore_command takes longer than wal_retrieve_retry_interval, because the startup process then never waits
 // between attempts. The caller must hold the lock.
-func (m *Member) readPosition(o *postgres.Observation, l *election.Local) {
-	end := m.observer.walEnd
+func (ob *observer) readPosition(o *postgres.Observation, l *election.Local) {
+	end := ob.walEnd
 	known := end.read && end.data == l.DataID && l.DataID != ""
 	if o.ReadAll() || known && o.ReplayLSN >= end.lsn {
-		m.observer.readAll = o.Incarnation()
+		ob.readAll = o.Incarnation()
 	}
 	switch {
-	case m.observer.readAll == o.Incarnation():
-		l.LSN, m.observer.walEnd = max(o.ReceiveLSN, o.ReplayLSN), walEnd{}
+	case ob.readAll == o.Incarnation():
+		l.LSN = max(o.ReceiveLSN, o.ReplayLSN)
+		ob.walEnd = walEnd{}
 	case l.DataID != "" && !known:
-		m.observer.walEnd = walEnd{} // search again
-		m.findWALEnd(l.DataID, o.ReplayLSN, o.ReplayLSN)
+		ob.walEnd = walEnd{} // search again
+		ob.findWALEnd(l.DataID, o.ReplayLSN, o.ReplayLSN)
 		fallthrough
 	default:
 		l.WALEnd = end.lsn
 	}
+}
+
+// takeSearch removes the pending request, if any. It also returns when the server entered its current state.
+func (ob *observer) takeSearch() (*walSearch, election.Instant) {
+	ob.mu.Lock()
+	defer ob.mu.Unlock()
+	s := ob.search
+	ob.search = nil
+	return s, ob.facts.Local.Since
 }

@@ -55,7 +55,7 @@ func TestMeasure_CountsFailovers(t *testing.T) {
 			t.Errorf("in failsafe mode: %+v", p)
 		}
 		primary := f.groups[0].nodes[0]
-		primary.With(func() { primary.Policy.FailsafeMode = false })
+		primary.withFacts(func() { primary.Policy.FailsafeMode = false })
 		if p := partition(stores[0]); p.Failed == 0 || p.Demotions != 1 || p.Failovers != 1 {
 			t.Errorf("with a primary that cannot reach the store: %+v", p)
 		}

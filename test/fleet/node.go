@@ -43,6 +43,9 @@ type group struct {
 // node is one member: the production member.Member, and fakes for everything that it depends on except the store.
 type node struct {
 	*member.Member
+	*member.Facts
+	factsLock sync.Mutex
+
 	g       *group
 	name    string
 	index   int
@@ -65,9 +68,11 @@ func (g *group) addNode(ctx context.Context, store dcs.Store, log *zap.Logger) *
 	booted := time.Now().Add(-time.Hour - mathrand.N(time.Hour))
 	n.runtime = host.New(ctx, func() election.Instant { return time.Since(booted) })
 	n.store = &meteredStore{Store: store, n: n}
+	n.Facts = new(member.Facts)
 	n.Member = member.New(member.Options{
 		Name: n.name, Incarnation: n.incarnation, Runtime: n.runtime, Store: n.store, Server: server{n}, Peers: peers{n},
 		Reporter: quiet{}, Hooks: hooks{n}, Log: log.With(zap.String("member", n.name)),
+		Facts: n.Facts, FactsLock: &n.factsLock,
 	})
 	n.Self = election.Self{
 		Name: n.name, APIURL: "https://" + n.address() + ":8008/patroni", MayBootstrap: n.index == 0,
@@ -79,10 +84,17 @@ func (g *group) addNode(ctx context.Context, store dcs.Store, log *zap.Logger) *
 		TTL: d.TTL, LoopWait: d.LoopWait, MaximumLag: uint64(d.MaximumLagOnFailover), PrimaryStartTimeout: d.PrimaryStartTimeout,
 		FailsafeMode: d.FailsafeMode, UseRewind: true, UseSlots: true, Slots: election.SlotPolicy{KeepFor: d.MemberSlotsTTL},
 	}, member.PrimaryPolicy{}, n.runtime.Now())
-	n.NoVote = true
+	n.ConfirmNoVote()
 	n.pg.data = election.DataEmpty
 	g.nodes = append(g.nodes, n)
 	return n
+}
+
+// withFacts calls fn with the facts locked.
+func (n *node) withFacts(fn func()) {
+	n.factsLock.Lock()
+	defer n.factsLock.Unlock()
+	fn()
 }
 
 func (n *node) address() string { return fmt.Sprintf("10.100.100.%d", 101+n.index) }
@@ -126,9 +138,10 @@ func (g *group) healthy() bool {
 		if serves {
 			primaries++
 		}
-		n.With(func() {
+		n.withFacts(func() {
 			c := &n.Known.Cluster
-			ok = n.StoreErr == "" && (serves || n.Local.Streaming) && len(c.Members) == len(g.nodes) && len(c.Failsafe) == len(g.nodes)
+			ok = n.StoreErr() == "" && (serves || n.Local.Streaming) &&
+				len(c.Members) == len(g.nodes) && len(c.Failsafe) == len(g.nodes)
 		})
 		if !ok {
 			return false

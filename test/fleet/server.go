@@ -60,7 +60,9 @@ func (s server) change(do func(pg *postgresState)) {
 
 func (s server) Observe(_ context.Context, found *member.Observation) (complete func()) {
 	published := false
-	s.n.With(func() { published = s.n.Known.Cluster.Initialize.SystemID != "" && s.n.Job.Kind == election.JobNone })
+	s.n.withFacts(func() {
+		published = s.n.Known.Cluster.Initialize.SystemID != "" && s.n.Job.Kind == election.JobNone
+	})
 	s.change(func(pg *postgresState) {
 		if pg.data == election.DataPartial && published { // the response to the publication was lost
 			pg.data = election.DataCluster
@@ -114,7 +116,7 @@ func (s server) Describe(v *election.View, positions bool) []byte {
 		ConnURL: "postgres://" + n.address() + ":5432/postgres", APIURL: v.Self.APIURL, Version: buildinfo.PatroniVersion,
 		PghaVersion: "0.1.0", Incarnation: n.incarnation, DataID: l.DataID, Role: v.Policy.PublishedRole(l, v.LeaderLease.Held()),
 	}
-	n.With(func() { m.State = v.Policy.PublishedState(n.Doing, l, v.Results) })
+	n.withFacts(func() { m.State = v.Policy.PublishedState(n.Doing, l, v.Results) })
 	if l.Server != election.ServerRunning {
 		m.DownTimeline = l.Timeline
 		return dcs.EncodeMember(dcs.MemberData{Member: m})
@@ -132,7 +134,7 @@ func (s server) Describe(v *election.View, positions bool) []byte {
 
 func (s server) Status(v *election.View, optime election.LSN) election.Status {
 	status := dcs.WithOptime(v.Store.Cluster.Status, optime)
-	s.n.With(func() { s.n.PublishSlots(&status, v.Now) })
+	s.n.withFacts(func() { s.n.PublishSlots(&status, v.Now) })
 	return status
 }
 

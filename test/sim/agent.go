@@ -25,6 +25,8 @@ const (
 // agent is one incarnation of the agent process: the production member.Member and its simulated environment.
 type agent struct {
 	*member.Member
+	// Facts is used without its lock, because only one task runs at a time.
+	*member.Facts
 	proc
 	store *storeClient
 	inc   string
@@ -79,10 +81,11 @@ func newAgent(n *node) *agent {
 		store = documentStore{a.document, a.store}
 	}
 	s := adapter{a}
+	a.Facts = new(member.Facts)
 	a.Member = member.New(member.Options{
 		Name: n.name, Incarnation: a.inc, Runtime: s, Store: store, Server: s, Restorer: s, Upgrader: s,
 		Peers: s, Reporter: s, Hooks: s,
-		Log: a.logger(),
+		Log: a.logger(), Facts: a.Facts,
 	})
 	a.Self = election.Self{Name: n.name, Tags: n.tags, MayBootstrap: true}
 	// The bootstrap method matters only if faults occur during the bootstrap.
@@ -98,15 +101,15 @@ func newAgent(n *node) *agent {
 	a.Upstream = n.kept
 	a.Known.Cluster.LeaderEpoch, a.Known.Revision = n.leaderEpoch, n.leaderEpoch.ModRevision
 	a.Known.KeyAtStop = n.keyAtStop
-	a.Unread = true // the previous agent may have crashed between writing the files and the reload
+	a.MarkUnread() // the previous agent may have crashed between writing the files and the reload
 	if rec := n.freezeRecord; rec != nil && !a.w.bug(BugForgetFreeze) {
 		since := rec.Since
 		if n.freezeBoot != n.boots {
 			since = a.now()
 		}
-		a.Freeze = election.RecoveredFreeze(rec.Epoch, rec.LeaderRevision, since, rec.Abandoned)
+		a.RecoverFreeze(election.RecoveredFreeze(rec.Epoch, rec.LeaderRevision, since, rec.Abandoned))
 	}
-	a.NoVote = true // the state directory survived the restart, so it would contain any freeze record
+	a.ConfirmNoVote() // the state directory survived the restart, so it would contain any freeze record
 	return a
 }
 

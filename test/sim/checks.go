@@ -276,7 +276,7 @@ func (c *checks) noteOffers(n *node, v *election.View) {
 		!v.Store.Cluster.Failover.IsZero() {
 		return
 	}
-	for _, p := range n.agent.Probes.Responses {
+	for _, p := range n.agent.Probes().Responses {
 		if p.Pending.Expected {
 			n.offers = append(n.offers, c.node(p.Name))
 		}

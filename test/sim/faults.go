@@ -178,7 +178,7 @@ func (w *World) injectMore(kind string, n, other *node) {
 					n.agent.leavePaused()
 					return
 				}
-				n.agent.Stopping, n.agent.StopRequested = true, n.now()
+				n.agent.RequestStop(n.now())
 				n.agent.Wake()
 			})
 		}
@@ -339,7 +339,7 @@ func (n *node) command(kind election.CommandKind) {
 		}
 		n.w.note(n.index, "an operator requests %s", kind)
 		a.command++
-		a.Commands = append(a.Commands, election.Command{Kind: kind, ID: a.command, RequestedAt: a.now(), FromRemote: fromRemote})
+		a.AddCommand(election.Command{Kind: kind, ID: a.command, RequestedAt: a.now(), FromRemote: fromRemote})
 		a.Wake()
 	})
 }

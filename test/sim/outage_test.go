@@ -103,7 +103,7 @@ func TestFreeze_RestartedAgentAppliesConfig(t *testing.T) {
 	voter := w.nodes[(leader.index+1)%3]
 	leader.powerOff()
 	w.nodes[(leader.index+2)%3].powerOff()
-	reach(t, w, time.Minute, "the freeze", func() bool { return voter.agent.Freeze.Proven })
+	reach(t, w, time.Minute, "the freeze", func() bool { return voter.agent.Freeze().Proven })
 	voter.killAgent(time.Second)
 	reach(t, w, time.Minute, "the configuration", func() bool { return voter.agent.alive && voter.agent.AppliedConfig != 0 })
 	if voter.upstream != "" {

@@ -210,7 +210,7 @@ func (s adapter) CaughtUp(ctx context.Context, m election.Member, end election.L
 		return nil
 	case n == nil:
 		return errNot("no such member")
-	case s.Stopping && s.w.bug(BugReleaseEarly):
+	case s.Stopping() && s.w.bug(BugReleaseEarly):
 		s.w.checks.released(s.n, n)
 		return nil
 	}

@@ -218,7 +218,7 @@ func (s adapter) BeforePromotion(ctx context.Context) error {
 func (s adapter) AwaitPromotion(ctx context.Context) error {
 	for limit := s.now() + promoteTimeout; !s.Accepts(ctx) || s.n.pg.state != srvPrimary; {
 		switch {
-		case s.Stopping:
+		case s.Stopping():
 			return errNot("the agent is stopping")
 		case s.Fencer.IsDown():
 			return errNot("the server exited")

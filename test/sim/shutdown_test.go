@@ -29,7 +29,7 @@ func TestShutdown_OneOfTwoMembers(t *testing.T) {
 			}
 			leaving := w.nodes[(w.node(w.checks.holder).index+seed)%2] // the leader for even seeds
 			leaving.agent.run(func() {
-				leaving.agent.Stopping, leaving.agent.StopRequested = true, leaving.now()
+				leaving.agent.RequestStop(leaving.now())
 				leaving.agent.Wake()
 			})
 			if !w.runUntil(time.Minute, func() bool { return w.Rules["stop.done"] > 0 }) {

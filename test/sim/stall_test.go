@@ -117,7 +117,7 @@ func TestFailoverBackoff_IgnoresCrashesAndSwitchovers(t *testing.T) {
 			t.Errorf("%s: the leader has not changed", name)
 		}
 		for _, n := range w.nodes {
-			if n.agent.Backoff.Count != 0 {
+			if n.agent.Backoff().Count != 0 {
 				t.Errorf("%s: counted by %s", name, n.name)
 			}
 		}

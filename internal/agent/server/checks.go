@@ -87,9 +87,9 @@ func (c *checks) recheck(changed []string) {
 
 // idle reports whether the server responds and no job is running.
 func (f *Facts) idle(v *election.View) bool {
-	f.Lock()
-	defer f.Unlock()
-	observed := f.Responding && !f.Unread && v.Local.Server == election.ServerRunning
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	observed := f.Responding && !f.Unread() && v.Local.Server == election.ServerRunning
 	return observed && v.Job.Kind == election.JobNone && !v.Stopping
 }
 

@@ -3,6 +3,7 @@ package server
 import (
 	"encoding/json"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/pgha/pgha/internal/agent/callback"
@@ -15,6 +16,7 @@ import (
 
 // Facts extends member.Facts with the agent's observations. Both share one lock, which is never held during I/O.
 type Facts struct {
+	mu sync.Mutex
 	*member.Facts
 	Clock func() election.Instant
 
@@ -45,75 +47,83 @@ type Settings struct {
 	Effective config.EffectivePostgres
 }
 
+// NewMember returns a member that shares these facts and their lock. It must be called once, before any other method.
+func (f *Facts) NewMember(o member.Options) *member.Member {
+	f.Facts = new(member.Facts)
+	o.Facts = f.Facts
+	o.FactsLock = &f.mu
+	return member.New(o)
+}
+
 // CurrentSettings returns a copy of the settings in effect.
 func (f *Facts) CurrentSettings() *Settings {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	s := f.Settings
 	return &s
 }
 
 // With calls fn with the lock held.
 func (f *Facts) With(fn func(*Facts)) {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	fn(f)
 }
 
 // lastObservation returns the last observation of the server.
 func (f *Facts) lastObservation() *postgres.Observation {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	o := f.Observation
 	return &o
 }
 
 // responds reports whether the server responded to the last observation.
 func (f *Facts) responds() bool {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return f.Responding
 }
 
 // Alive reports whether the server responds, even if only with an error.
 func (f *Facts) Alive() bool {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return f.Responsive()
 }
 
 // StoreSnapshot returns the last snapshot of the store.
 func (f *Facts) StoreSnapshot() dcs.Snapshot {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return f.Snapshot
 }
 
 // detail sets the text that describes the current step of the running job.
 func (f *Facts) detail(what string) {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.Job.Detail = what
 }
 
 // MemberKeyRevision returns the revision of the last write of this member's key.
 func (f *Facts) MemberKeyRevision() int64 {
-	f.Lock()
-	defer f.Unlock()
-	return f.KeyRevision
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return f.KeyRevision()
 }
 
 // StopUnlessPaused makes the agent stop its server before it exits, unless the cluster is paused.
 func (f *Facts) StopUnlessPaused() {
-	f.Lock()
-	defer f.Unlock()
-	f.Stopping = !f.Dynamic.Pause
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.SetStopping(!f.Dynamic.Pause)
 }
 
 // retry discards the last result of a job kind, after the cause of its failure has been fixed.
 func (f *Facts) retry(kind election.JobKind) {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.ForgetResult(kind)
 }
 
@@ -217,8 +227,8 @@ func syncPolicyOf(d config.Dynamic) election.SyncPolicy {
 
 // reloaded returns the on_reload event if the files changed or an operator requested a reload.
 func (f *Facts) reloaded(changed bool) []callback.Event {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	requested := f.reloadRequested
 	f.reloadRequested = false
 	if !changed && !requested {
@@ -249,8 +259,8 @@ func keepIdentity(old, next *config.Config) *config.Config {
 
 // Reload applies a reloaded configuration file and schedules a rewrite of the server's files and the member key.
 func (f *Facts) Reload(c *config.Config) {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	f.listens.keep(f.Config.PostgreSQL)
 	f.SetConfig(keepIdentity(f.Config, c), f.Dynamic)
 	f.RequestReload() // certificates and included files may also have changed

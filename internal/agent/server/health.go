@@ -56,8 +56,8 @@ type serverSigns struct {
 }
 
 func (f *Facts) serverSigns() serverSigns {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return serverSigns{f.RespondedBy, f.Observation.ConfLoadTime.UnixMicro(), f.Responding}
 }
 

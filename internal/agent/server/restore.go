@@ -26,8 +26,8 @@ func (t restoreTarget) active() bool {
 
 // restoring reports whether the data directory belongs to a point-in-time recovery.
 func (f *Facts) restoring() bool {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return f.Local.Restore.ID != 0
 }
 

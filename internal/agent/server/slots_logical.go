@@ -26,8 +26,8 @@ func (f *Facts) GivesFeedback() bool {
 
 // feedback is like GivesFeedback but acquires the lock.
 func (f *Facts) feedback() bool {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	return f.GivesFeedback()
 }
 

@@ -168,13 +168,13 @@ func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
 	rec, err := pg.Freezer.FreezeRecord()
 	if _, serr := os.Stat(filepath.Join(pg.Options().StateDir, "data_id.json")); serr == nil {
 		// The state directory survived, so any freeze record would be present.
-		f.NoVote = true
+		f.ConfirmNoVote()
 	}
 	switch {
 	case err != nil:
 		log.Error("could not read the freeze record in the state directory; the standby stays disconnected from the "+
 			"primary as a precaution", zap.Error(err))
-		f.Freeze = election.Freeze{Recorded: true, VoteSent: true, RestoreOff: true, Since: f.Clock()}
+		f.RecoverFreeze(election.Freeze{Recorded: true, VoteSent: true, RestoreOff: true, Since: f.Clock()})
 	case rec != nil:
 		log.Warn("this standby had stopped streaming to vote in a failover before the agent restarted; it stays "+
 			"frozen until that is resolved", zap.String("against", rec.Leader),
@@ -183,7 +183,7 @@ func (f *Facts) loadFreeze(pg *postgres.Server, log *zap.Logger) {
 		if since == 0 {
 			since = f.Clock()
 		}
-		f.Freeze = election.RecoveredFreeze(rec.Epoch, rec.LeaderRevision, since, rec.Abandoned)
+		f.RecoverFreeze(election.RecoveredFreeze(rec.Epoch, rec.LeaderRevision, since, rec.Abandoned))
 	}
 }
 
@@ -211,6 +211,6 @@ func (s *Server) Restore(c *config.Config) {
 		f.saved.members = loadState[[]string](stateDir, membersFile)
 	}
 	// The previous agent may have died between writing the files and reloading the server.
-	f.Unread = true
+	f.MarkUnread()
 	f.loadFreeze(s.pg, s.Log)
 }

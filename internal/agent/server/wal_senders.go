@@ -238,8 +238,8 @@ func StreamName(c *config.Config, cluster *election.Cluster, upstream string) st
 // dispensableSenders returns the WAL senders that the shutdown of the job in v waits for only briefly. If senders is
 // empty, it uses the last successful observation, because the server may be too busy to respond.
 func (f *Facts) dispensableSenders(senders []postgres.WalSender, v *election.View) (pending []pendingSender) {
-	f.Lock()
-	defer f.Unlock()
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	if len(senders) == 0 {
 		senders = f.lastResponse.Replication
 	}

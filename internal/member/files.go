@@ -1,0 +1,176 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/pgha/pgha/internal/election"
+)
+
+// configFiles writes the server's configuration, and tracks whether the server has loaded it.
+type configFiles struct {
+	*shared
+
+	// writing serializes writes to the files.
+	writing Lock
+}
+
+// WriteFiles writes the server's configuration for a role and an upstream. It fails if the decision in v is outdated.
+func (cf *configFiles) WriteFiles(v *election.View, standby bool, up Upstream) (Changed, error) {
+	cf.writing.Lock()
+	defer cf.writing.Unlock()
+	if err := cf.outdated(v, standby, up); err != nil {
+		return Changed{}, err
+	}
+	if up.ConnURL != "" {
+		up.StreamName = cf.server.StreamName(up.Name)
+	}
+	changed, err := cf.server.Configure(v, standby, up)
+	if err == nil {
+		err = cf.server.KeepUpstream(up)
+	}
+	if err != nil {
+		return changed, err
+	}
+	cf.recordWritten(v, standby, up, changed)
+	return changed, nil
+}
+
+func (cf *configFiles) recordWritten(v *election.View, standby bool, up Upstream, changed Changed) {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	if cf.facts.Upstream != up {
+		cf.facts.followedAt = cf.rt.Now()
+	}
+	cf.facts.Upstream = up
+	cf.facts.unread = cf.facts.unread || changed.Files
+	cf.facts.restartPending = cf.facts.restartPending || changed.RestartNeeded
+	if l := &v.Store.Cluster.Leader; l.Present && (up.ConnURL != "" || !standby) {
+		cf.facts.freeze.Release(l.ModRevision)
+	}
+}
+
+// ChangeFiles calls write while holding the lock on the configuration files.
+func (cf *configFiles) ChangeFiles(write func() error) error {
+	cf.writing.Lock()
+	defer cf.writing.Unlock()
+	return write()
+}
+
+// outdated returns an error if the files for an earlier decision must no longer be written.
+func (cf *configFiles) outdated(v *election.View, standby bool, up Upstream) error {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	follows := up.ConnURL != ""
+	restoreBegun := cf.facts.Job.Kind == election.JobRestore || cf.facts.Local.Restore.ID != v.Local.Restore.ID
+	switch leadership := cf.facts.Leader(); {
+	case standby && cf.facts.Job.Kind == election.JobPromote:
+		return errors.New("the server is being promoted") // writing would discard the timeline reservation
+	case follows && cf.facts.freeze.RestoreOff &&
+		cf.facts.Known.Cluster.Leader.ModRevision != v.Store.Cluster.Leader.ModRevision:
+		// v may name the leader that this member froze against.
+		return errors.New("the leader key has changed since the decision, " +
+			"and this member is or was frozen for a failover")
+	case follows && restoreBegun:
+		return errors.New("a restore of this member has begun since the decision") // restored data must not stream
+	case follows && leadership.Held() && !v.LeaderLease.Held():
+		return errors.New("this member has acquired the leader key since the decision")
+	}
+	return nil
+}
+
+// forgetUpstream records that the running server has not loaded the upstream in its files.
+func (cf *configFiles) forgetUpstream() error {
+	cf.clearUpstream()
+	return cf.server.KeepUpstream(Upstream{})
+}
+
+func (cf *configFiles) clearUpstream() {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	cf.facts.Upstream = Upstream{}
+}
+
+// setUpstream makes the running standby follow up, which may be empty.
+func (cf *configFiles) setUpstream(ctx context.Context, v *election.View, up Upstream) error {
+	if _, err := cf.WriteFiles(v, true, up); err != nil {
+		return err
+	}
+	if err := cf.reload(context.WithoutCancel(ctx)); err != nil {
+		return errors.Join(err, cf.forgetUpstream())
+	}
+	return nil
+}
+
+// reload makes the server reload its configuration.
+func (cf *configFiles) reload(ctx context.Context) error {
+	err := cf.Fencer.Reload(ctx)
+	if err == nil {
+		cf.recordReloaded()
+	}
+	return err
+}
+
+func (cf *configFiles) recordReloaded() {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	cf.facts.unread = false
+}
+
+// applyConfig writes the files for the current role and reloads them.
+func (cf *configFiles) applyConfig(ctx context.Context, v *election.View) error {
+	standby := v.Local.Role != election.RolePrimary
+	up := cf.upstreamToKeep(standby)
+	changed, err := cf.WriteFiles(v, standby, up)
+	if err != nil {
+		return err
+	}
+	if cf.recordChange(v, changed) {
+		if err := cf.reload(ctx); err != nil {
+			return err
+		}
+	}
+	cf.recordApplied(v)
+	cf.server.Applied(changed)
+	cf.ObserveSoon()
+	return nil
+}
+
+func (cf *configFiles) upstreamToKeep(standby bool) (up Upstream) {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	if standby && !cf.facts.freeze.Recorded { // a restarted agent has loaded the upstream from before the freeze
+		up = cf.facts.Upstream
+	}
+	return up
+}
+
+// recordChange records whether a change requires a restart, and reports whether it requires a reload.
+func (cf *configFiles) recordChange(v *election.View, changed Changed) (unread bool) {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	if v.Local.Server == election.ServerStarting && slices.Contains(changed.Settings, "restore_command") {
+		cf.facts.restartPending = true // the startup process may be blocked in the old command
+	}
+	return cf.facts.unread || changed.Files
+}
+
+func (cf *configFiles) recordApplied(v *election.View) {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	cf.facts.AppliedConfig = v.Store.Cluster.ConfigRev
+}
+
+func (cf *configFiles) recordLoaded() {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	cf.facts.unread = false
+	cf.facts.restartPending = false
+}
+
+func (cf *configFiles) upstream() Upstream {
+	cf.mu.Lock()
+	defer cf.mu.Unlock()
+	return cf.facts.Upstream
+}

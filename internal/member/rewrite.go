@@ -1,0 +1,101 @@
+package member
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"github.com/pgha/pgha/internal/dcs"
+	"github.com/pgha/pgha/internal/election"
+	"github.com/pgha/pgha/internal/election/lease"
+)
+
+// rewrite resolves a handover or release whose outcome is unknown. A read is not enough, because the request may still
+// be in flight. Rewriting the key under the same lease changes its revision, so the old request can no longer succeed;
+// if the rewrite fails, the old request has already succeeded. The leader epoch is rewritten too, because votes refer
+// to the revision that both keys share.
+func (lk *leaseKeeper) rewrite(ctx context.Context, leadership election.LeaderLease) (kept bool, err error) {
+	deadline := lk.rt.Now() + forever
+	for {
+		revision, known := lk.tryRewrite(ctx, leadership)
+		if known {
+			lk.recordRewrite(leadership, revision)
+			if revision != 0 {
+				lk.deadline.refreshToken(ctx)
+			}
+			return revision != 0, nil
+		}
+		deadline = min(deadline, lk.rt.Now()+lk.releaseTimeout(leadership)) // the agent may have begun to stop
+		if lk.rt.Now() >= deadline {
+			return false, errors.New("could not determine whether the request took effect: the agent is stopping")
+		}
+		if !lk.rt.Sleep(ctx, retryPause) {
+			return false, fmt.Errorf("could not determine whether the request took effect: %w", ctx.Err())
+		}
+	}
+}
+
+// recordRewrite records the new revision of the leader key, or zero if this member no longer holds it.
+func (lk *leaseKeeper) recordRewrite(leadership election.LeaderLease, revision int64) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	if lk.facts.resigned() && revision != 0 {
+		lk.facts.unhealthy.resigned.Revision = revision // or the renewals would resume
+	}
+	lk.facts.Settled(leadership.Revision, revision)
+}
+
+// tryRewrite returns the revision at which this member still holds the key, or zero if it does not. known is false if
+// the outcome is still unknown.
+func (lk *leaseKeeper) tryRewrite(ctx context.Context, leadership election.LeaderLease) (revision int64, known bool) {
+	ctx, cancel := lk.rt.WithTimeout(ctx, StoreTimeout)
+	defer cancel()
+	c, err := lk.store.Load(ctx)
+	if err != nil {
+		return 0, false
+	}
+	if lk.now().Store.Supersedes(&c) {
+		return 0, true
+	}
+	if revision, known = lease.ResolveRelease(leadership, &c, lk.name); known {
+		return revision, true
+	}
+	leadership.Revision = revision
+	res, err := lk.store.Apply(ctx, dcs.RewriteLeader(c, leadership, lk.name))
+	if err != nil || !res.Done {
+		return 0, false // the caller retries
+	}
+	return res.Revision, true
+}
+
+// releaseTimeout returns how long a release waits for the store. Only a stopping member gives up, at the latest when
+// the key expires with its lease.
+func (lk *leaseKeeper) releaseTimeout(leadership election.LeaderLease) election.Instant {
+	if !lk.now().Stopping {
+		return forever
+	}
+	return max(0, min(leadership.ExpiresAt()-lk.rt.Now(), election.ReleaseTimeout))
+}
+
+// beginRelease records that a request to give up the leader key may be in flight. It reports whether that was already
+// so, and whether this member has resigned.
+func (lk *leaseKeeper) beginRelease(leadership election.LeaderLease) (before, killed bool) {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	before, killed = lk.facts.ReleasePending(leadership.Revision), lk.facts.resigned()
+	lk.facts.Release(leadership.Revision)
+	return before, killed
+}
+
+// cancelRelease undoes beginRelease for a request that certainly had no effect.
+func (lk *leaseKeeper) cancelRelease() {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	lk.facts.NotSent()
+}
+
+func (lk *leaseKeeper) releasePending(revision int64) bool {
+	lk.mu.Lock()
+	defer lk.mu.Unlock()
+	return lk.facts.ReleasePending(revision)
+}

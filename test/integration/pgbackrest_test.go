@@ -116,7 +116,9 @@ func (b backRest) run(s *scenario, m *cluster.Member, args ...string) {
 // point-in-time recovery.
 func TestPgBackRest_BackupAndRestore(t *testing.T) {
 	b := newBackRest(t)
-	s := newScenario(t, b.options(t, "lost", ""))
+	o := b.options(t, "lost", "")
+	o.Mode = cluster.Asynchronous // no_leader promotes a backup, which may lack acknowledged commits
+	s := newScenario(t, o)
 	b.run(s, s.waitStable(), "stanza-create")
 	b.run(s, s.waitStable(), "backup")
 	s.step("create a replica from the backup", func(s *scenario) {
@@ -168,7 +170,7 @@ func TestPgBackRest_BackupAndRestore(t *testing.T) {
 		s.must(m.PowerOff(s.ctx))
 	}
 
-	o := b.options(t, "restored", point)
+	o = b.options(t, "restored", point)
 	o.Names, o.Idle = []string{"d", "e"}, true // each member in turn must fail to bootstrap
 	restored := newScenario(t, o)
 	restored.checkBootstrapFails("bootstrap.nowhere.command is not set", func(first map[string]any) { first["method"] = "nowhere" })

@@ -124,7 +124,8 @@ func (p *Pooler) StartPlain(databases string) error {
 		users: fmt.Sprintf("%q %q\n%q %q\n", "pgha_pooler", PoolerPassword, AppUser, AppPassword),
 		ini: fmt.Sprintf("[databases]\n%s\n[pgbouncer]\nlisten_addr = %s\nlisten_port = %d\nunix_socket_dir =\n"+
 			"auth_type = scram-sha-256\nauth_file = %s\nadmin_users = pgha_pooler\npool_mode = transaction\n"+
-			"server_login_retry = 0.1\nlog_connections = 0\nlog_disconnections = 0\n", databases, p.Address, p.Port, users),
+			"server_tls_sslmode = prefer\nserver_login_retry = 0.1\n"+
+			"log_connections = 0\nlog_disconnections = 0\n", databases, p.Address, p.Port, users),
 	} {
 		if err := os.WriteFile(path, []byte(text), 0o644); err != nil {
 			return fmt.Errorf("pooler configuration: %w", err)

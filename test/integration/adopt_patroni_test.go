@@ -20,7 +20,8 @@ import (
 // primary running.
 func TestAdopt_PrimaryOfPausedPatroni(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 20 * time.Second, LoopWait: 2 * time.Second})
+	// The second step waits for Patroni's lease to expire.
+	s := newScenario(t, cluster.Options{PatroniConfig: true, TTL: 20 * time.Second, LoopWait: 2 * time.Second})
 	s.step("resume as soon as the agent responds", func(s *scenario) {
 		primary, server := s.simulateStoppedPatroni()
 		s.must(primary.Start())

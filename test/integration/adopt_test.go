@@ -21,6 +21,7 @@ import (
 // server without a restart, and that a second member joins with the same settings (row C-014).
 func TestAdopt_UnmanagedServer(t *testing.T) {
 	t.Parallel()
+	// The generated settings replace those from init. They are asynchronous, which is the default for two members.
 	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Idle: true})
 	a := s.Member("a")
 	sockets := filepath.Join(a.Dir(), "s")
@@ -43,7 +44,8 @@ func TestAdopt_UnmanagedServer(t *testing.T) {
 		a.Address, a.PGPort, sockets), 0o600))
 	run(filepath.Join(postgresBin, "pg_ctl"), "-D", a.DataDir(), "-w", "-l", filepath.Join(a.Dir(), "first.log"), "start")
 	postmaster := a.PostmasterPID()
-	s.sql(a, "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'replication-secret'")
+	run(filepath.Join(postgresBin, "psql"), "-X", "-h", sockets, "-p", fmt.Sprint(a.PGPort), // it has no TLS yet
+		"-c", "CREATE ROLE replicator LOGIN REPLICATION PASSWORD 'replication-secret'")
 
 	var file map[string]any
 	s.must(yaml.Unmarshal(run(s.Options.Agent, "--generate-config", "--dsn",

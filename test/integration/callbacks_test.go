@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/internal/postgres/pgtest"
 	"github.com/pgha/pgha/test/cluster"
@@ -32,7 +31,7 @@ func TestCallbacks_RunInOrder(t *testing.T) {
 	if err := os.Chmod(dir, 0o777); err != nil {
 		t.Fatal(err)
 	}
-	s := newScenario(t, cluster.Options{TTL: 5 * time.Second, Config: func(name string, config map[string]any) {
+	s := newScenario(t, cluster.Options{Config: func(name string, config map[string]any) {
 		command := script + " " + name
 		config["postgresql"].(map[string]any)["callbacks"] = map[string]any{
 			"on_start": command, "on_stop": command, "on_restart": command, "on_role_change": command,

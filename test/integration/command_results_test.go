@@ -20,7 +20,7 @@ import (
 // TestCommands_SucceedOnlyWhenAchieved checks the state of the cluster right after each command, as a script would.
 func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 20 * time.Second, Names: []string{"a", "b"}})
+	s := newScenario(t, cluster.Options{})
 	s.step("edit-config rejects what PostgreSQL rejects", func(s *scenario) {
 		for setting, want := range map[string]string{
 			"work_mem=lots":     `invalid value for parameter "work_mem": "lots"`,
@@ -44,12 +44,7 @@ func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 		m := s.standby()
 		set := func(value string) {
 			s.must(m.Reconfigure(func(config map[string]any) {
-				pg := config["postgresql"].(map[string]any)
-				local, _ := pg["parameters"].(map[string]any)
-				if local == nil {
-					local = map[string]any{}
-				}
-				local["work_mem"], pg["parameters"] = value, local
+				cluster.Section(config, "postgresql", "parameters")["work_mem"] = value
 			}))
 		}
 		set("lots")
@@ -69,6 +64,8 @@ func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 			s.Errorf("the new primary does not accept writes: %v", err)
 		}
 	})
+	s.step("an operation is interrupted by an agent restart", (*scenario).interruptOperation)
+	s.step("switchover refuses a candidate with unloadable files", (*scenario).refuseUnloadableCandidate)
 }
 
 // TestTimeouts_SlowShutdownCheckpoint makes a shutdown take longer than pg_ctl_timeout, and than the agent waits before
@@ -77,8 +74,7 @@ func TestCommands_SucceedOnlyWhenAchieved(t *testing.T) {
 func TestTimeouts_SlowShutdownCheckpoint(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
-		TTL: 20 * time.Second, Names: []string{"a", "b"},
-		Parameters: map[string]any{"bgwriter_lru_maxpages": 0, "shared_buffers": "32MB"},
+		Parameters: map[string]any{"bgwriter_lru_maxpages": 0},
 		Config:     func(_ string, config map[string]any) { config["postgresql"].(map[string]any)["pg_ctl_timeout"] = 8 },
 	})
 	old, candidate := s.waitStable(), s.standby()

@@ -20,7 +20,7 @@ import (
 func TestConfig_DynamicChanges(t *testing.T) {
 	t.Parallel()
 	archive := filepath.Join(t.TempDir(), "archive")
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Parameters: archiveTo(t, archive)})
+	s := newScenario(t, cluster.Options{Parameters: archiveTo(t, archive)})
 	s.step("a nostream member replays from the archive only", func(s *scenario) { s.followArchiveOnly(archive) })
 	s.step("unarchived WAL of a failed primary reaches the archive",
 		func(s *scenario) { s.failWithArchiveBacklog(archive) })
@@ -52,43 +52,6 @@ func TestConfig_DynamicChanges(t *testing.T) {
 			s.Errorf("the restart moved the primary from %s to %s", primary.Name, now.Name)
 		}
 	})
-	s.step("pause disables failover and resume enables it", func(s *scenario) {
-		primary := s.waitStable()
-		s.patch(map[string]any{"pause": true})
-		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
-		s.must(primary.Kill9(s.ctx, cluster.Server))
-		s.must(s.Holds(s.ctx, 2*s.Options.TTL, "no failover while paused", func(ctx context.Context) (bool, string) {
-			for _, m := range s.Others(primary) {
-				if m.Code(ctx, "/primary") == 200 {
-					return false, m.Name + " is primary"
-				}
-			}
-			return true, ""
-		}))
-		s.patch(map[string]any{"pause": nil})
-		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
-		s.waitStable()
-	})
-	s.step("restarting the agent of a paused primary does not affect PostgreSQL", func(s *scenario) {
-		primary := s.waitStable()
-		s.patch(map[string]any{"pause": true})
-		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
-		server := primary.PostmasterPID()
-		s.must(primary.Stop(s.ctx))
-		s.must(s.Holds(s.ctx, 2*s.Options.TTL, "PostgreSQL keeps running without its agent",
-			func(ctx context.Context) (bool, string) {
-				_, err := primary.SQL(ctx, "CREATE TABLE IF NOT EXISTS paused_writes ()")
-				return !primary.Running() && primary.PostmasterPID() == server && server != 0 && err == nil, fmt.Sprint(err)
-			}))
-		s.must(primary.Start())
-		s.must(s.WaitRole(s.ctx, primary, "primary", shortTimeout))
-		s.patch(map[string]any{"pause": nil})
-		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
-		if now := s.waitStable(); now != primary || now.PostmasterPID() != server {
-			s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d", primary.Name, server, now.Name,
-				now.PostmasterPID())
-		}
-	})
 	s.step("a member cloned from the clonefrom replica streams from the primary", func(s *scenario) {
 		primary := s.waitStable()
 		source, m := s.Others(primary)[0], s.Others(primary)[1]
@@ -112,6 +75,50 @@ func TestConfig_DynamicChanges(t *testing.T) {
 			return err == nil && slices.Contains(strings.Fields(names), m.Name), fmt.Sprint(names, err)
 		}))
 	})
+	s.checkPause()
+}
+
+// checkPause shortens the lease, because its steps must outlast it.
+func (s *scenario) checkPause() {
+	const ttl = 8 * time.Second
+	s.patch(map[string]any{"ttl": ttl.Seconds(), "loop_wait": 1, "retry_timeout": 1})
+	s.step("pause disables failover and resume enables it", func(s *scenario) {
+		primary := s.waitStable()
+		s.patch(map[string]any{"pause": true})
+		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
+		s.must(primary.Kill9(s.ctx, cluster.Server))
+		s.must(s.Holds(s.ctx, 2*ttl, "no failover while paused", func(ctx context.Context) (bool, string) {
+			for _, m := range s.Others(primary) {
+				if m.Code(ctx, "/primary") == 200 {
+					return false, m.Name + " is primary"
+				}
+			}
+			return true, ""
+		}))
+		s.patch(map[string]any{"pause": nil})
+		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
+		s.waitStable()
+	})
+	s.step("restarting the agent of a paused primary does not affect PostgreSQL", func(s *scenario) {
+		primary := s.waitStable()
+		s.patch(map[string]any{"pause": true})
+		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be paused", s.paused(true)))
+		server := primary.PostmasterPID()
+		s.must(primary.Stop(s.ctx))
+		s.must(s.Holds(s.ctx, 2*ttl, "PostgreSQL keeps running without its agent",
+			func(ctx context.Context) (bool, string) {
+				_, err := primary.SQL(ctx, "CREATE TABLE IF NOT EXISTS paused_writes ()")
+				return !primary.Running() && primary.PostmasterPID() == server && server != 0 && err == nil, fmt.Sprint(err)
+			}))
+		s.must(primary.Start())
+		s.must(s.WaitRole(s.ctx, primary, "primary", shortTimeout))
+		s.patch(map[string]any{"pause": nil})
+		s.must(s.WaitFor(s.ctx, shortTimeout, "all members to be resumed", s.paused(false)))
+		if now := s.waitStable(); now != primary || now.PostmasterPID() != server {
+			s.Errorf("primary was %s with postmaster %d, is now %s with postmaster %d", primary.Name, server, now.Name,
+				now.PostmasterPID())
+		}
+	})
 }
 
 // changeDeclaredSettings changes pgha.declared in the members' configuration files, with a manual change of the same
@@ -121,12 +128,7 @@ func (s *scenario) changeDeclaredSettings() {
 	declare := func(value string, members ...*cluster.Member) {
 		for _, m := range members {
 			s.must(m.Reconfigure(func(config map[string]any) {
-				section, _ := config["pgha"].(map[string]any)
-				if section == nil {
-					section = map[string]any{}
-				}
-				section["declared"] = parameters(map[string]any{"work_mem": value})
-				config["pgha"] = section
+				cluster.Section(config, "pgha")["declared"] = parameters(map[string]any{"work_mem": value})
 			}))
 			out, err := s.Pghactl("reload", s.Options.Scope, m.Name, "--force")
 			s.Log(out)

@@ -18,9 +18,7 @@ import (
 // of its only voter.
 func TestCredentials_OpenPatroniFile(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{Names: []string{"a", "b"}}
-	o.Mode = cluster.Quorum
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{PatroniConfig: true, Names: []string{"a", "b"}, Mode: cluster.Quorum})
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
 	s.waitOutput("the rest api accepts changes without credentials", "list", "--extended")

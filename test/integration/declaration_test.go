@@ -103,28 +103,33 @@ databases:
 settings: {postgresql: {parameters: {work_mem: 16MB}}}
 `
 
-// TestApply_OnHostsWithoutTLS runs pghactl apply against a cluster whose members do not share passwords.
-func TestApply_OnHostsWithoutTLS(t *testing.T) {
+func TestApply_RolesAndDatabases(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: longTTL})
+	s := newScenario(t, cluster.Options{})
 	s.step("converges and reports drift", func(s *scenario) { s.applyConverges() })
 	s.step("bad input changes nothing", func(s *scenario) { s.applyRefuses() })
 	s.step("init_sql is atomic", func(s *scenario) { s.applyScripts() })
 	s.step("init_sql cannot regain the superuser", func(s *scenario) { s.applyHostileScripts() })
 	s.step("an extension runs no planted code", func(s *scenario) { s.applyOverPlantedCode() })
 	s.step("drops only what is unused", func(s *scenario) { s.applyDrops() })
-	s.step("a leader without the password keeps it", func(s *scenario) {
-		old := s.waitStable()
-		next, password := s.Others(old)[0], credential(old, "shop", "password")
-		s.expectCtl(1, []string{"rotate-password", "replicator", "--force"}, "without TLS; nothing was changed")
-		s.expectCtl(0, []string{"switchover", "--force"})
-		s.waitStable()
-		s.expectCtl(0, s.applyArgs(shopDeclaration), "Nothing to do", "does not have the password of role shop")
-		s.waitQueryAs(func() string { return loginDSN(next, "shop", password, "shop") }, "SELECT count(*) FROM items", "1")
-		s.expectCtl(0, []string{"rotate-password", "shop", "--force"})
-		s.expectCtl(0, s.applyArgs(shopDeclaration))
-		s.waitQueryAs(func() string { return credential(next, "shop", "uri") }, "SELECT count(*) FROM items", "1")
-	})
+}
+
+// Without TLS the members do not share passwords, and a leader that lacks one must keep it. Two members show that.
+func TestApply_OnHostsWithoutTLS(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{NoTLS: true, Names: []string{"a", "b"}})
+	s.writeDeclaration("shop.sql", "CREATE TABLE items AS SELECT 1")
+	s.expectCtl(0, s.applyArgs(shopDeclaration))
+	old := s.waitStable()
+	next, password := s.Others(old)[0], credential(old, "shop", "password")
+	s.expectCtl(1, []string{"rotate-password", "replicator", "--force"}, "without TLS; nothing was changed")
+	s.expectCtl(0, []string{"switchover", "--force"})
+	s.waitStable()
+	s.expectCtl(0, s.applyArgs(shopDeclaration), "Nothing to do", "does not have the password of role shop")
+	s.waitQueryAs(func() string { return loginDSN(next, "shop", password, "shop") }, "SELECT count(*) FROM items", "1")
+	s.expectCtl(0, []string{"rotate-password", "shop", "--force"})
+	s.expectCtl(0, s.applyArgs(shopDeclaration))
+	s.waitQueryAs(func() string { return credential(next, "shop", "uri") }, "SELECT count(*) FROM items", "1")
 }
 
 func (s *scenario) applyConverges() {

@@ -25,11 +25,14 @@ import (
 // TestDeclaration_FailoverAndRotation has the leader apply pgha.declaration, and rotates every password.
 func TestDeclaration_FailoverAndRotation(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{Idle: true, TTL: longTTL, Parameters: map[string]any{"log_statement": "all"}}
+	o := cluster.Options{Idle: true, Parameters: map[string]any{"log_statement": "all"}}
 	var path string
 	o.Config = func(_ string, config map[string]any) {
 		config["pgha"].(map[string]any)["declaration"] = path
-		config["restapi"].(map[string]any)["authentication"] = map[string]any{"username": "admin", "password": "first REST password"}
+		cluster.Section(config, "postgresql", "authentication")["rewind"] = map[string]any{
+			"username": "rewinder", "password": "first rewind password",
+		}
+		delete(cluster.Section(config, "bootstrap"), "post_bootstrap") // log_statement would log the verifier in it
 	}
 	s := newScenario(t, o)
 	path = s.writeDeclaration("members.yaml", `roles: [{name: shop, password: generate}]
@@ -57,9 +60,7 @@ settings: {postgresql: {parameters: {work_mem: 16MB}}}`)
 // leader must set it without a standby.
 func TestDeclaration_FailoverDuringReplicationRotation(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{HAProxy: true}
-	o.HAProxy, o.DCS["synchronous_mode_strict"] = false, true
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{DCS: map[string]any{"synchronous_mode_strict": true}})
 	old := s.waitStable()
 	blocker, err := pgx.Connect(s.ctx, old.DSN())
 	s.must(err)
@@ -122,7 +123,7 @@ func (s *scenario) restLogin(m *cluster.Member, password string) int {
 	client := http.Client{Transport: &http.Transport{DisableKeepAlives: true, TLSClientConfig: &tls.Config{InsecureSkipVerify: true}}}
 	r, err := http.NewRequestWithContext(s.ctx, http.MethodPost, "https://"+m.API()+"/pgha/apply", strings.NewReader("{}"))
 	s.must(err)
-	r.SetBasicAuth("admin", password)
+	r.SetBasicAuth(cluster.APIUser, password)
 	response, err := client.Do(r)
 	s.must(err)
 	defer response.Body.Close()
@@ -160,7 +161,7 @@ func (s *scenario) rotateAll() {
 
 	// One standby must reconnect, and the other starts with the old passwords in its file and in its data.
 	superuser := func() string {
-		return loginDSN(primary, "postgres", credential(primary, "postgres", "password"), "postgres")
+		return loginDSN(primary, "postgres", credential(primary, "postgres", "password"), "postgres?"+s.SSLParameters())
 	}
 	sender, err := queryAs(s.ctx, superuser(), "SELECT CASE WHEN pg_terminate_backend(pid) THEN pid END FROM pg_stat_replication")
 	s.must(err)
@@ -172,7 +173,7 @@ func (s *scenario) rotateAll() {
 			code := s.restLogin(m, credential(primary, "_restapi", "password"))
 			return code == http.StatusBadRequest, fmt.Sprint(code)
 		}))
-		if code := s.restLogin(m, "first REST password"); code != http.StatusUnauthorized {
+		if code := s.restLogin(m, cluster.APIPassword); code != http.StatusUnauthorized {
 			s.Errorf("%s: got status %d for the replaced REST password", m.Name, code)
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 // The target is at most 3 s, also while a member does not respond.
 func TestBench_Doctor(t *testing.T) {
+	// The frozen member's key must outlast the measurement.
 	s := newScenario(t, cluster.Options{TTL: 60 * time.Second})
 	primary := s.waitStable()
 	for i := range 10 {

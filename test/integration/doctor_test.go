@@ -101,10 +101,9 @@ func (s *scenario) checkForecast(primary *cluster.Member, f doctor.Failure) *clu
 
 func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{TTL: 15 * time.Second, Config: func(name string, c map[string]any) {
+	o := cluster.Options{Config: func(name string, c map[string]any) {
 		c["tags"] = map[string]any{"failover_priority": int(name[0])}
 	}}
-	o.Mode = cluster.Quorum
 	s := newScenario(t, o)
 	primary := s.waitStable()
 	r := s.waitReport("a complete examination", func(r doctor.Report) bool {
@@ -122,7 +121,7 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 		}
 	}
 	f := failureOf(r, primary)
-	if !f.Lossless || f.AfterSeconds > o.TTL.Seconds()/3 {
+	if !f.Lossless || f.AfterSeconds > s.Options.TTL.Seconds()/6 {
 		t.Errorf("got %+v, want a lossless failover well before the lease expires", f)
 	}
 	for _, m := range s.Others(primary) {
@@ -147,7 +146,8 @@ func TestDoctor_ForecastsQuorumFailover(t *testing.T) {
 
 func TestDoctor_ForecastsDataLoss(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, TTL: 8 * time.Second})
+	// Two members are asynchronous, so the failover waits for the lease. The store must survive either host.
+	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}, Etcd: cluster.EtcdExternal, TTL: 8 * time.Second})
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
 	s.sql(primary, "ALTER ROLE replicator NOLOGIN")
@@ -206,7 +206,8 @@ func neglectedCluster(t *testing.T, dir string) *scenario {
 	writeCertificate(t, filepath.Join(dir, "a.crt"), time.Now().Add(72*time.Hour))
 	writeCertificate(t, filepath.Join(dir, "b.crt"), time.Now().Add(-time.Hour))
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: longTTL, Network: cluster.Namespaces, Etcdd: slowEtcd, AsPostgres: true, Idle: true,
+		PatroniConfig: true, // the file from init has none of the weaknesses
+		Names:         []string{"a", "b"}, Network: cluster.Namespaces, Etcdd: slowEtcd, AsPostgres: true, Idle: true,
 		Volumes: map[string]int64{"b": 512 << 20}, Parameters: map[string]any{"fsync": "off"},
 		Config: func(name string, c map[string]any) {
 			c["ctl"] = map[string]any{"cacert": filepath.Join(dir, name+".crt")}

@@ -20,7 +20,7 @@ import (
 
 func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{HAProxy: true, TTL: longTTL, Names: []string{"a", "b"}})
+	s := newScenario(t, cluster.Options{HAProxy: true})
 	sql := func(s *scenario, statement string) string {
 		s.Helper()
 		out, err := s.waitStable().SQL(s.ctx, statement)
@@ -47,10 +47,9 @@ func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 		dsn, err := url.Parse(old.DSN())
 		s.must(err)
 		password, _ := dsn.User.Password()
-		bin, err := cluster.BinDir()
-		s.must(err)
-		out, err := s.Cluster.Run("/usr/bin/env", "PGUSER="+dsn.User.Username(), "PGPASSWORD="+password, bin+"/pghactl", "-c", s.CtlConfig(),
-			"drill", "--force", "--limit", "1m", "-o", "json")
+		out, err := s.Cluster.Run("/usr/bin/env", "PGUSER="+dsn.User.Username(), "PGPASSWORD="+password,
+			"PGSSLCERT="+s.ClientCertificate(), "PGSSLKEY="+s.ClientCertificate(),
+			s.Options.Ctl, "-c", s.CtlConfig(), "drill", "--force", "--limit", "1m", "-o", "json")
 		s.must(err)
 		var r drill.Result
 		s.must(json.NewDecoder(strings.NewReader(out[strings.Index(out, "{"):])).Decode(&r))
@@ -78,10 +77,7 @@ func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 		s.setStallTimeout(5 * time.Second)
 		out, err := s.Pghactl("drill", "--kind", "hang", "--through", s.ProxyDSN(), "--force")
 		s.Log(out)
-		// This failover is asynchronous: the hang can stop the WAL sender before it has sent the last commit.
-		if !strings.Contains(out, "acknowledged rows were lost") {
-			s.must(err)
-		}
+		s.must(err)
 		if next := s.waitStable(); next == old || !strings.Contains(out, old.Name+" -> "+next.Name) {
 			s.Errorf("the leader was %s and is %s", old.Name, next.Name)
 		}
@@ -116,7 +112,9 @@ func TestDrill_MeasuresFaultsAndRefuses(t *testing.T) {
 		refused(s, primary, "publication everything", "--through", s.ProxyDSN(), "--force")
 		sql(s, "DROP PUBLICATION everything")
 		checkNoTable(s)
-		s.must(standby.Stop(s.ctx))
+		for _, m := range s.Others(primary) {
+			s.must(m.Stop(s.ctx))
+		}
 		refused(s, primary, "drill refused", "--through", s.ProxyDSN(), "--force")
 	})
 }

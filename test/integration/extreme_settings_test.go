@@ -4,6 +4,7 @@ package integration
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"net/http"
@@ -23,7 +24,7 @@ import (
 // responsible settings.
 func TestSettings_ExtremeValues(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
+	s := newScenario(t, cluster.Options{NoFailoverBackoff: true}) // each round causes a failover
 	for _, part := range []struct {
 		name     string
 		contexts []string
@@ -191,17 +192,28 @@ func (w *settingsTrial) failOver() error {
 		return err
 	}
 	if err == nil {
+		err = w.Etcd.Restore(w.ctx) // the next round needs the vote of this host's etcd member
+	}
+	if err == nil {
 		_, err = w.waitStreaming()
 	}
 	return err
 }
 
-// waitStreaming waits until there is a primary and all other members are streaming. It queries the agents, because the
-// settings would also affect an SQL session.
+// waitStreaming waits until there is a primary and all other members stream and vote. It queries the agents, because
+// the settings would also affect an SQL session.
 func (w *settingsTrial) waitStreaming() (primary *cluster.Member, err error) {
 	err = w.WaitFor(w.ctx, recoveryTimeout, "a primary and its replicas", func(ctx context.Context) (bool, string) {
 		if primary = w.Primary(ctx); primary == nil {
 			return false, "no primary"
+		}
+		var sync struct {
+			Leader string `json:"leader"`
+			Voters string `json:"sync_standby"`
+		}
+		key, _ := w.Get(ctx, "sync")
+		if json.Unmarshal([]byte(key), &sync) != nil || sync.Leader != primary.Name || !strings.Contains(sync.Voters, ",") {
+			return false, "/sync is " + key
 		}
 		for _, m := range w.Others(primary) {
 			st, err := m.Status(ctx)

@@ -18,7 +18,7 @@ import (
 func TestConfig_LegacyPatroniFile(t *testing.T) {
 	t.Parallel()
 	path := func(string) []string { return []string{"PATH=" + postgresBin + ":" + os.Getenv("PATH")} }
-	s := newScenario(t, cluster.Options{Env: path, Config: func(_ string, file map[string]any) {
+	s := newScenario(t, cluster.Options{PatroniConfig: true, Env: path, Config: func(_ string, file map[string]any) {
 		pg, _ := file["postgresql"].(map[string]any)
 		delete(pg, "bin_dir")
 		pg["cluster_name"], pg["work_mem"] = "main", "64MB"

@@ -19,7 +19,8 @@ import (
 // apply configuration changes and fail over, and `pghactl list` must report the problem.
 func TestLogin_SuperuserRejected(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second})
+	// A vote needs a query, so only an asynchronous cluster fails over in this state. That waits for the lease.
+	s := newScenario(t, cluster.Options{Mode: cluster.Asynchronous, TTL: 8 * time.Second})
 	primary := s.waitStable()
 	const terminateAgentSessions = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE application_name = 'pgha'"
 	for _, m := range s.Members { // open the test's sessions first; they survive the change
@@ -49,6 +50,9 @@ func TestLogin_SuperuserRejected(t *testing.T) {
 		return true, ""
 	}))
 	s.checkStaysPrimary(primary, 12*time.Second) // longer than an unresponsive server is still reported as the primary
+	if primary.Logged("pending_upgrade") {
+		t.Error("the unknown minor version was reported as outdated")
+	}
 	s.must(primary.PowerOff(s.ctx))
 	var next *cluster.Member
 	s.must(s.WaitFor(s.ctx, promoteTimeout, "a new primary", func(ctx context.Context) (bool, string) {

@@ -7,15 +7,12 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
-	"testing"
 
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// No kind of operation ships yet, so the test writes the record that an agent leaves behind when it is killed.
-func TestOperations_InterruptedByAgentRestart(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{})
+// interruptOperation writes the record that an agent leaves behind when it is killed.
+func (s *scenario) interruptOperation() {
 	primary := s.waitStable()
 	standby := s.Others(primary)[0]
 	s.must(standby.Kill9(s.ctx, cluster.Agent))
@@ -29,10 +26,10 @@ func TestOperations_InterruptedByAgentRestart(t *testing.T) {
 		return strings.Contains(a.Body, `"status":"interrupted"`), fmt.Sprint(a, err)
 	}))
 	if out, err := s.Pghactl("operations", "show", "1"); err != nil || !strings.Contains(out, "the agent stopped") {
-		t.Errorf("pghactl operations show: %v: %s", err, out)
+		s.Errorf("pghactl operations show: %v: %s", err, out)
 	}
 	a, err := primary.HTTP(s.ctx, http.MethodPost, "/pgha/operations/1/cancel", nil)
 	if err != nil || a.Code != http.StatusConflict {
-		t.Errorf("cancel a finished operation: got %+v and error %v, want status 409", a, err)
+		s.Errorf("cancel a finished operation: got %+v and error %v, want status 409", a, err)
 	}
 }

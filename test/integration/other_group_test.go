@@ -15,7 +15,7 @@ import (
 // An unprivileged fencer cannot find the processes of a server that another manager started with another group.
 func TestAdoption_RefusesServerThatCannotBeFenced(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a"}})
+	s := newScenario(t, cluster.Options{Names: []string{"a"}}) // only one server is involved
 	m := s.Members[0]
 	s.must(m.Stop(s.ctx))
 	pgCtl := func(args ...string) error {

@@ -20,7 +20,13 @@ import (
 // The first pooler runs under `pgha-agent pooler`, and the second is a PgBouncer that pgha does not run.
 func TestPooler_PauseAlwaysEnds(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, poolerOptions())
+	o := poolerOptions()
+	common := o.Config
+	o.Config = func(name string, config map[string]any) {
+		common(name, config)
+		poolerSection(config)["sslmode"] = "prefer" // the second pooler has no certificate
+	}
+	s := newScenario(t, o)
 	s.must(s.Poolers[0].Start(s.Proxy.PrimaryAddress()))
 	s.must(s.Poolers[1].StartPlain(fmt.Sprintf("postgres = host=%s port=%d", s.Proxy.Address, s.Proxy.PrimaryPort)))
 	s.must(s.CreateAppUser(s.ctx))
@@ -66,10 +72,9 @@ func TestPooler_PauseAlwaysEnds(t *testing.T) {
 		}
 		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="expired"} 1`)
 		s.waitMarker(s.Poolers[1], "state=held") // its keeper was on the leader's host
+		s.must(s.Etcd.Restore(s.ctx))
 		s.cancelSwitchover()
-		for _, m := range s.Members {
-			s.must(m.PowerOn(s.ctx))
-		}
+		s.must(s.StartAll())
 		s.waitStable()
 		s.waitPoolers()
 	})
@@ -78,9 +83,7 @@ func TestPooler_PauseAlwaysEnds(t *testing.T) {
 // The proxy of this test leaves connections open, as a virtual IP address or a Kubernetes Service does.
 func TestPooler_LostPrimary(t *testing.T) {
 	t.Parallel()
-	o := cluster.Options{Poolers: 1, TTL: 8 * time.Second}
-	o.Mode = cluster.Quorum
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{Poolers: 1})
 	p, route := s.Poolers[0], s.Members[0].Address+":5999"
 	config := "defaults\n timeout connect 1s\n timeout client 1h\n timeout server 1h\n timeout check 500ms\n" +
 		"listen primary\n bind " + route + "\n option httpchk OPTIONS /primary\n"

@@ -10,7 +10,6 @@ import (
 	"regexp"
 	"sync"
 	"sync/atomic"
-	"testing"
 
 	"github.com/jackc/pgx/v5"
 	"github.com/jackc/pgx/v5/pgconn"
@@ -18,18 +17,13 @@ import (
 
 // By default, pgx prepares each statement once per connection. With PgBouncer 1.21 and later, such clients see no error
 // during a switchover. With older versions they fail, and the setting that docs/how-to/pooling.md gives must work.
-func TestPooler_PreparedStatementsSurviveSwitchover(t *testing.T) {
-	t.Parallel()
-	o := poolerOptions()
-	o.Poolers = 1
-	s := newScenario(t, o)
-	s.must(s.StartPoolers(s.ctx, "--set", "default_pool_size=2")) // the clients must share server connections
+func (s *scenario) checkPreparedStatements() {
 	p := s.Poolers[0]
 	var major, minor int
 	_, err := fmt.Sscanf(s.show(p, "VERSION")[0]["version"], "PgBouncer %d.%d", &major, &minor)
 	s.must(err)
 	supported, keywords := major > 1 || minor >= 21, ""
-	t.Logf("PgBouncer %d.%d", major, minor)
+	s.Logf("PgBouncer %d.%d", major, minor)
 	if !supported {
 		keywords = " default_query_exec_mode=exec"
 	}
@@ -46,7 +40,7 @@ func TestPooler_PreparedStatementsSurviveSwitchover(t *testing.T) {
 
 	ctx, stop := context.WithCancel(s.ctx)
 	var wg sync.WaitGroup
-	t.Cleanup(wg.Wait) // the end of the test cancels the statements
+	s.Cleanup(wg.Wait) // the end of the test cancels the statements
 	defer stop()
 	commits := make([]atomic.Int64, 4)
 	for i := range commits {
@@ -54,7 +48,7 @@ func TestPooler_PreparedStatementsSurviveSwitchover(t *testing.T) {
 		wg.Go(func() {
 			for ctx.Err() == nil {
 				if _, err := conn.Exec(s.ctx, "INSERT INTO prepared SELECT $1 FROM pg_sleep(0.02)", i); err != nil {
-					t.Errorf("client %d: %v", i, err)
+					s.Errorf("client %d: %v", i, err)
 					return
 				}
 				commits[i].Add(1)
@@ -65,7 +59,7 @@ func TestPooler_PreparedStatementsSurviveSwitchover(t *testing.T) {
 		for i := range commits {
 			before := commits[i].Load()
 			s.must(s.WaitFor(s.ctx, recoveryTimeout, "every client to commit", func(context.Context) (bool, string) {
-				return commits[i].Load() > before+1 || t.Failed(), ""
+				return commits[i].Load() > before+1 || s.Failed(), ""
 			}))
 		}
 	}
@@ -78,22 +72,22 @@ func TestPooler_PreparedStatementsSurviveSwitchover(t *testing.T) {
 	primary := s.waitStable()
 	for i := range commits {
 		if rows := s.sql(primary, fmt.Sprint("SELECT count(*) FROM prepared WHERE client = ", i)); rows != fmt.Sprint(commits[i].Load()) {
-			t.Errorf("client %d committed %d rows, but the primary has %s", i, commits[i].Load(), rows)
+			s.Errorf("client %d committed %d rows, but the primary has %s", i, commits[i].Load(), rows)
 		}
 	}
 	if primary == old {
-		t.Error("the leader has not changed")
+		s.Error("the leader has not changed")
 	}
 	s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 1`)
 
 	const undefinedStatement = "26000"
 	err = useIdle()
 	if e, ok := errors.AsType[*pgconn.PgError](err); supported && err != nil || !supported && (!ok || e.Code != undefinedStatement) {
-		t.Errorf("a statement that was prepared before the switchover returned %v", err)
+		s.Errorf("a statement that was prepared before the switchover returned %v", err)
 	}
 	log, err := os.ReadFile(p.LogFile())
 	s.must(err)
 	if line := regexp.MustCompile(`(?im)^.*(deprecated|obsolete|unknown parameter).*$`).Find(log); line != nil {
-		t.Errorf("PgBouncer objects to its configuration: %s", line)
+		s.Errorf("PgBouncer objects to its configuration: %s", line)
 	}
 }

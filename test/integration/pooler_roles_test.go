@@ -15,9 +15,7 @@ import (
 // PgBouncer connects to PostgreSQL with the SCRAM keys of the last client login, which a new password invalidates.
 func TestPooler_SessionsSurviveNewPassword(t *testing.T) {
 	t.Parallel()
-	o := poolerOptions()
-	o.Names = []string{"a", "b"}
-	s := newScenario(t, o)
+	s := newScenario(t, poolerOptions())
 	s.must(s.StartPoolers(s.ctx))
 	clients := s.declarePooledRole()
 	s.step("a rotation, a switchover and a rolling restart", func(s *scenario) {

@@ -26,7 +26,7 @@ import (
 // poolerOptions returns a cluster with two poolers whose timeouts tolerate a busy machine.
 func poolerOptions() cluster.Options {
 	return cluster.Options{
-		HAProxy: true, Poolers: 2, TTL: 30 * time.Second, RetryTimeout: 5 * time.Second,
+		HAProxy: true, Poolers: 2,
 		Parameters: map[string]any{"max_connections": 100},
 		Config:     func(_ string, config map[string]any) { poolerSection(config)["drain_timeout"] = "25s" },
 	}
@@ -38,9 +38,9 @@ func poolerSection(config map[string]any) map[string]any {
 
 func TestPooler_PlannedChanges(t *testing.T) {
 	t.Parallel()
-	o := poolerOptions()
-	s := newScenario(t, o)
-	s.must(s.StartPoolers(s.ctx))
+	s := newScenario(t, poolerOptions())
+	s.must(s.StartPoolers(s.ctx, "--set", "default_pool_size=3")) // four clients must share server connections
+	s.step("prepared statements survive a switchover", (*scenario).checkPreparedStatements)
 	s.step("clients see no error", func(s *scenario) {
 		load := s.startPgbench()
 		s.ctlSucceeds("switchover", "--force")
@@ -52,7 +52,7 @@ func TestPooler_PlannedChanges(t *testing.T) {
 		load.progress()
 		load.finish()
 		s.must(old.Start())
-		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 3`)
+		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 4`)
 		s.checkPoolerServes("/ready", "")
 	})
 	s.step("logins", (*scenario).checkPoolerLogins)
@@ -91,7 +91,7 @@ func TestPooler_PlannedChanges(t *testing.T) {
 		}))
 		s.waitStable()
 		s.ctlSucceeds("switchover", "--force", "--without-poolers")
-		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 3`)
+		s.checkPoolerServes("/metrics", `pgha_pooler_pauses_total{outcome="completed"} 4`)
 	})
 }
 
@@ -271,8 +271,7 @@ func TestPooler_FiftySwitchovers(t *testing.T) {
 			t.Fatalf("PGHA_SWITCHOVERS=%s: expected a positive number", text)
 		}
 	}
-	o := poolerOptions()
-	s := newScenario(t, o)
+	s := newScenario(t, poolerOptions())
 	s.must(s.StartPoolers(s.ctx))
 	load := s.startPgbench()
 	var starts []time.Time

@@ -18,7 +18,7 @@ import (
 // the reason while the server is still running on its existing data.
 func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 4 * time.Second, Parameters: map[string]any{"max_replication_slots": 4}})
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"max_replication_slots": 4}})
 	leader := s.waitStable()
 	sql := func(statement string) {
 		s.Helper()
@@ -44,7 +44,7 @@ func TestPreflight_RejectsBeforeDisruption(t *testing.T) {
 	})
 	s.step("restart with a setting that prevents startup", func(s *scenario) {
 		if s.sql(b, "SHOW server_version_num") < "150000" {
-			s.Log("version 14 cannot load libraries in a trial start; TestRolling_StopsAndResumes covers its fallback")
+			s.Log("version 14 cannot load libraries in a trial start; TestRolling_OrdersLimits covers its fallback")
 			return
 		}
 		s.patch(map[string]any{"postgresql": map[string]any{"parameters": map[string]any{"shared_preload_libraries": "nosuch"}}})
@@ -93,7 +93,7 @@ func (s *scenario) checkRejected(m *cluster.Member, want string, command ...stri
 // container images keep their data at the root of the volume.
 func TestBootstrap_ExistingClusterInParentDirectory(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a"}, Idle: true})
+	s := newScenario(t, cluster.Options{Names: []string{"a"}, Idle: true}) // only one server is involved
 	a := s.Members[0]
 	for _, name := range []string{"PG_VERSION", "global/pg_control"} {
 		path := filepath.Join(a.Volume(), name)

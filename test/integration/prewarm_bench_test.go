@@ -26,8 +26,9 @@ func TestBench_Prewarm(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// A third server would compete for the memory that is being measured.
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: 20 * time.Second, PostgresBin: os.Getenv("PGHA_PG_BIN"),
+		Names: []string{"a", "b"}, PostgresBin: os.Getenv("PGHA_PG_BIN"),
 		Parameters: map[string]any{"shared_buffers": fmt.Sprintf("%dMB", 32+18*scale), "autovacuum": "off", "max_wal_size": "4GB"},
 	})
 	primary := s.waitStable()

@@ -4,7 +4,6 @@ package integration
 
 import (
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -13,15 +12,15 @@ import (
 func TestPrewarm_CandidateHasThePrimarysPages(t *testing.T) {
 	t.Parallel()
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: 20 * time.Second, Parameters: map[string]any{"autovacuum": "off"},
-		DCS: map[string]any{"pgha": map[string]any{"prewarm": "60s"}},
+		Parameters: map[string]any{"autovacuum": "off"},
+		DCS:        map[string]any{"pgha": map[string]any{"prewarm": "60s"}},
 	})
-	standby := s.standby()
+	standby := s.waitStable() // after the first switchover
 	// The owner of this schema could replace the extensions with its own code.
-	s.sql(s.waitStable(), `CREATE ROLE app; CREATE SCHEMA app AUTHORIZATION app;
+	s.sql(standby, `CREATE ROLE app; CREATE SCHEMA app AUTHORIZATION app;
 		CREATE EXTENSION pg_prewarm SCHEMA app; CREATE EXTENSION pg_buffercache SCHEMA app`)
 	s.ctlSucceeds("switchover", "--force")
-	primary, standby := s.waitStable(), s.Others(standby)[0]
+	primary := s.waitStable()
 	if !standby.Logged("could not prewarm", "no database has the extensions") {
 		t.Errorf("%s used extensions in the schema of an ordinary role", standby.Name)
 	}
@@ -45,7 +44,7 @@ func TestPrewarm_CandidateHasThePrimarysPages(t *testing.T) {
 		t.Fatalf("the standby has the pages already: %s", before)
 	}
 	s.waitStable()
-	s.ctlSucceeds("switchover", "--force")
+	s.ctlSucceeds("switchover", "--candidate", standby.Name, "--force")
 	if got := s.sql(standby, cached); got != want || !primary.Logged("prewarmed the switchover candidate") {
 		t.Errorf("cached pages of the new primary: got %s, want %s\n%s", got, want, s.Dump(s.ctx))
 	}

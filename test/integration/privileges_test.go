@@ -19,14 +19,17 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestRoot_NoProcessStaysRoot starts the agent as root.
-func TestRoot_NoProcessStaysRoot(t *testing.T) {
+// TestRoot_DropsPrivileges starts the agent as root. Only one server is involved.
+func TestRoot_DropsPrivileges(t *testing.T) {
 	t.Parallel()
-	o := netFenceOptions("required")
-	o.Names, o.HAProxy = []string{"a"}, false
-	s := newScenario(t, o)
+	s := newScenario(t, cluster.Options{Names: []string{"a"}, Network: cluster.Namespaces})
+	s.step("no process stays root", (*scenario).checkUnprivileged)
+	s.step("only the agent has precedence", (*scenario).checkPrecedence)
+}
+
+func (s *scenario) checkUnprivileged() {
 	m := s.waitStable()
-	uid := fmt.Sprint(pgtest.Credential(t).Uid)
+	uid := fmt.Sprint(pgtest.Credential(s.T).Uid)
 	for _, kind := range []cluster.Kind{cluster.Agent, cluster.Fencers, cluster.Postmaster} {
 		s.checkNetAdmin(m, kind, kind == cluster.Fencers)
 		found, err := m.Processes(kind)
@@ -52,7 +55,7 @@ func TestRoot_IgnoresLinksOfPostgres(t *testing.T) {
 	for name, owner := range map[string]int{"data directory": 1, "parent": 0} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
-			s := newScenario(t, cluster.Options{Names: []string{"a"}, Idle: true})
+			s := newScenario(t, cluster.Options{Names: []string{"a"}, Idle: true}) // only one server is involved
 			m := s.Members[0]
 			target, link := filepath.Join(s.Dir, "foreign"), m.DataDir()
 			if name == "parent" {
@@ -99,12 +102,8 @@ func TestRoot_DoesNotRunProgramsOfPostgres(t *testing.T) {
 	}
 }
 
-// TestRoot_OnlyAgentHasPrecedence also replaces the fencers, because the agent starts new ones without capabilities.
-func TestRoot_OnlyAgentHasPrecedence(t *testing.T) {
-	t.Parallel()
-	o := netFenceOptions("auto")
-	o.Names, o.HAProxy = []string{"a"}, false
-	s := newScenario(t, o)
+// checkPrecedence also replaces the fencers, because the agent starts new ones without capabilities.
+func (s *scenario) checkPrecedence() {
 	m := s.waitStable()
 	base, err := priority.NiceOf(0)
 	s.must(err)

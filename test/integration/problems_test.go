@@ -26,7 +26,8 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 	t.Parallel()
 	const small = 400 << 20
 	s := newScenario(t, cluster.Options{
-		HAProxy: true, TTL: 8 * time.Second,
+		HAProxy:    true,
+		TTL:        12 * time.Second, // an agent that cannot start reports that only after its old member key has expired
 		Volumes:    map[string]int64{"a": small, "b": small, "c": small},
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 	})
@@ -42,13 +43,13 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
 		s.outage(w, fault)
 		s.must(free())
-		s.verify(tailLoss, fault, w, nil)
+		s.verify(noLoss, fault, w, nil)
 	})
 	s.step("the volume of a new member is read-only", func(s *scenario) {
 		m := s.wipe(s.standby())
 		s.must(m.SetReadOnly(true))
 		s.Cleanup(func() { s.must(m.SetReadOnly(false)) })
-		s.must(m.Start())
+		s.must(m.PowerOn(s.ctx))
 		// The agent cannot complete its startup without a writable state directory.
 		s.waitReported(m, "read-only file system")
 		s.checkOthersHealthy(m)
@@ -72,7 +73,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 			auth := config["postgresql"].(map[string]any)["authentication"].(map[string]any)
 			auth["replication"].(map[string]any)["password"] = "wrong"
 		}))
-		s.must(m.Start())
+		s.must(m.PowerOn(s.ctx))
 		s.waitReported(m, "password authentication failed")
 		s.checkOthersHealthy(m)
 		s.repairMember(m)
@@ -82,7 +83,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		s.must(m.PowerOff(s.ctx))
 		listener, err := net.Listen("tcp", m.PG())
 		s.must(err)
-		s.must(m.Start())
+		s.must(m.PowerOn(s.ctx))
 		s.waitReported(m, "the port is in use")
 		s.checkOthersHealthy(m)
 		s.must(listener.Close())
@@ -94,7 +95,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		s.must(m.Reconfigure(func(config map[string]any) {
 			config["postgresql"].(map[string]any)["bin_dir"] = "/nonexistent/bin"
 		}))
-		s.must(m.Start())
+		s.must(m.PowerOn(s.ctx))
 		s.waitReported(m, "/nonexistent/bin")
 		s.checkOthersHealthy(m)
 		s.repairMember(m)
@@ -150,7 +151,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 			s.corruptKey(key)
 			s.waitReported(primary, "invalid key in the consensus store: "+key+": the value")
 		}
-		s.checkStaysPrimary(primary, 2*s.Options.TTL)
+		s.checkStaysPrimary(primary, s.Options.TTL)
 		for _, m := range s.Members {
 			if !m.Running() {
 				s.Errorf("the agent of %s exited", m.Name)
@@ -168,7 +169,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 		s.waitOutput("deleted a leader key for", "list")
 		s.must(w.WaitAcks(s.ctx, 25, promoteTimeout))
 		s.outage(w, fault)
-		s.verify(tailLoss, fault, w, nil) // the leader may have changed
+		s.verify(noLoss, fault, w, nil)
 	})
 }
 
@@ -285,6 +286,6 @@ func (s *scenario) repairMember(m *cluster.Member) {
 		s.must(m.PowerOff(s.ctx))
 	}
 	s.must(m.WriteConfig())
-	s.must(m.Start())
+	s.must(m.PowerOn(s.ctx))
 	s.waitStable()
 }

@@ -17,20 +17,18 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// TestReload_IdentityChanges reloads the leader's configuration with a different name, scope or address. Settings that
-// require an agent restart must be reported as pending and must not affect the cluster.
-func TestReload_IdentityChanges(t *testing.T) {
+func TestReload_LeadersFile(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 4 * time.Second})
+	s := newScenario(t, cluster.Options{})
+	s.reloadIdentity()
+	s.reloadPatroniSettings()
+}
+
+// reloadIdentity reloads the leader's configuration with a different name, scope or address. Settings that require an
+// agent restart must be reported as pending and must not affect the cluster.
+func (s *scenario) reloadIdentity() {
 	leader := s.waitStable()
 	server := leader.PostmasterPID()
-	section := func(config map[string]any, name string) map[string]any {
-		part, ok := config[name].(map[string]any)
-		if !ok {
-			t.Fatalf("no section %s", name)
-		}
-		return part
-	}
 	waitPublished := func(section, key string) {
 		s.Helper()
 		s.must(s.WaitFor(s.ctx, shortTimeout, key+" to be "+section, func(ctx context.Context) (bool, string) {
@@ -41,21 +39,21 @@ func TestReload_IdentityChanges(t *testing.T) {
 	s.step("name, scope and PostgreSQL address", func(s *scenario) {
 		s.must(leader.Reconfigure(func(config map[string]any) {
 			config["name"], config["scope"] = "other", "elsewhere"
-			pg := section(config, "postgresql")
+			pg := cluster.Section(config, "postgresql")
 			pg["listen"] = fmt.Sprintf("%s:%d", leader.Address, leader.PGPort+1)
 			pg["connect_address"] = pg["listen"]
 		}))
 		s.reload(leader)
 		s.waitOutput("only when the agent is restarted: name, scope", "list", s.Options.Scope)
 		waitPublished("postgres://"+leader.PG(), "conn_url")
-		s.checkStaysPrimary(leader, 2*s.Options.TTL)
+		s.checkStaysPrimary(leader, s.Options.TTL)
 		s.must(leader.WriteConfig())
 		s.reload(leader)
 	})
 	move := func(port int) {
 		s.Helper()
 		s.must(leader.Reconfigure(func(config map[string]any) {
-			rest := section(config, "restapi")
+			rest := cluster.Section(config, "restapi")
 			rest["listen"] = net.JoinHostPort(leader.Address, strconv.Itoa(port))
 			rest["connect_address"] = rest["listen"]
 		}))
@@ -70,28 +68,25 @@ func TestReload_IdentityChanges(t *testing.T) {
 		}
 		move(address.Port)
 		s.waitOutput("restapi: could not apply the changes from the configuration file", "list")
-		waitPublished("http://"+leader.API(), "api_url")
+		waitPublished("https://"+leader.API(), "api_url")
 		s.must(taken.Close())
 	})
 	s.step("the REST API moves to a free address and publishes it", func(s *scenario) {
 		old := leader.RESTPort
 		move(old + 1)
 		leader.RESTPort++
-		waitPublished("http://"+leader.API(), "api_url")
-		s.checkStaysPrimary(leader, 2*s.Options.TTL)
+		waitPublished("https://"+leader.API(), "api_url")
+		s.checkStaysPrimary(leader, 8*time.Second) // longer than voters that have lost the leader would wait
 		move(old)
 		leader.RESTPort = old
 	})
 	if now := s.waitStable(); now != leader || now.PostmasterPID() != server {
-		t.Errorf("leader is %s, want %s with an unchanged postmaster", now.Name, leader.Name)
+		s.Errorf("leader is %s, want %s with an unchanged postmaster", now.Name, leader.Name)
 	}
 }
 
-// TestReload_PatroniReloadableSettings checks that settings that Patroni applies on reload do not require an agent
-// restart (row C-012).
-func TestReload_PatroniReloadableSettings(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{TTL: 8 * time.Second, Names: []string{"a", "b"}})
+// reloadPatroniSettings checks that settings that Patroni applies on reload need no agent restart (row C-012).
+func (s *scenario) reloadPatroniSettings() {
 	primary := s.waitStable()
 	agent := primary.AgentPID()
 	reload := func(s *scenario, change func(config, postgresql map[string]any)) {
@@ -111,7 +106,7 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 		dir := filepath.Join(primary.Dir(), "log")
 		reload(s, func(config, _ map[string]any) {
 			config["log"] = map[string]any{"dir": dir, "type": "json", "dateformat": "%s", "format": []any{map[string]any{"asctime": "at"}, "levelname", "message"}}
-			config["pgha"] = map[string]any{"heartbeat_log": true}
+			cluster.Section(config, "pgha")["heartbeat_log"] = true
 		})
 		waitMatch(s, filepath.Join(dir, "patroni.log"),
 			`(?m)^{"at":"\d+","levelname":"INFO","message":"no action. I am \(.\), the leader with the lock"}$`)
@@ -154,7 +149,7 @@ func TestReload_PatroniReloadableSettings(t *testing.T) {
 	if out, err := s.Pghactl("list"); err != nil || primary.AgentPID() != agent ||
 		strings.Contains(out, "[agent_restart_required]") ||
 		strings.Contains(out, "[config_reload_failed]") {
-		t.Errorf("want the same agent and no pending settings: PID is %d, was %d: %s %v", primary.AgentPID(), agent,
+		s.Errorf("want the same agent and no pending settings: PID is %d, was %d: %s %v", primary.AgentPID(), agent,
 			out, err)
 	}
 }

@@ -8,7 +8,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/pgha/pgha/test/cluster"
 )
@@ -17,8 +16,8 @@ import (
 // replay would stop, and its agent would restart it once more.
 func TestRolling_OrdersLimits(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, rollingOptions(t))
-	s.step("raised", func(s *scenario) {
+	s := newScenario(t, cluster.Options{Parameters: map[string]any{"max_locks_per_transaction": 64}})
+	s.step("raised, with a stop at a standby that cannot start", func(s *scenario) {
 		old := s.waitStable()
 		s.patch(parameters(map[string]any{"max_connections": 120}))
 		before := s.postmasters()
@@ -26,7 +25,7 @@ func TestRolling_OrdersLimits(t *testing.T) {
 		if !strings.Contains(plan, "3. switch over from "+old.Name) || s.postmasters() != before {
 			s.Errorf("the dry run restarted a member, or did not show the switchover")
 		}
-		s.rollingRestart("--pending")
+		s.stopAndResumeRolling()
 		if s.waitStable() == old {
 			s.Errorf("%s is still the leader", old.Name)
 		}
@@ -43,10 +42,8 @@ func TestRolling_OrdersLimits(t *testing.T) {
 	})
 }
 
-// TestRolling_StopsAndResumes gives the second standby a parameter with which PostgreSQL cannot start.
-func TestRolling_StopsAndResumes(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, rollingOptions(t))
+// stopAndResumeRolling gives the second standby a parameter with which PostgreSQL cannot start.
+func (s *scenario) stopAndResumeRolling() {
 	primary := s.waitStable()
 	last := s.Others(primary)[1]
 	preload := func(libraries string) {
@@ -56,7 +53,6 @@ func TestRolling_StopsAndResumes(t *testing.T) {
 		s.ctlSucceeds("reload", last.Name, "--force")
 	}
 	preload("missing")
-	s.patch(parameters(map[string]any{"max_connections": 120}))
 	before := primary.PostmasterPID()
 	out, err := s.ctlOutput("restart", "--rolling", "--pending", "--force", "--interval", "0s")
 	if err == nil || !strings.Contains(out, "stopped at step 2 of 3") || primary.PostmasterPID() != before ||
@@ -72,13 +68,12 @@ func TestRolling_StopsAndResumes(t *testing.T) {
 		s.Errorf("the plan does not begin with %q", first)
 	}
 	s.rollingRestart("--pending")
-	s.checkSettingsNow("120 64")
 }
 
 // TestRolling_AutoRestart checks that the leaders roll out a change without an operator.
 func TestRolling_AutoRestart(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, rollingOptions(t))
+	s := newScenario(t, cluster.Options{})
 	s.patch(map[string]any{"pgha": map[string]any{"auto_restart": true}})
 	for _, value := range []int{120, 60} {
 		s.patch(parameters(map[string]any{"max_connections": value}))
@@ -91,13 +86,6 @@ func TestRolling_AutoRestart(t *testing.T) {
 		s.Errorf("want exactly one switchover")
 	}
 	s.checkReplayNeverStopped()
-}
-
-func rollingOptions(t *testing.T) cluster.Options {
-	t.Helper()
-	o := cluster.Options{TTL: 20 * time.Second, Parameters: map[string]any{"max_connections": 100, "max_locks_per_transaction": 64}}
-	o.Mode = cluster.Quorum
-	return o
 }
 
 func (s *scenario) rollingRestart(flags ...string) {

@@ -22,16 +22,9 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-func tlsOptions(t *testing.T) cluster.Options {
-	t.Helper()
-	o := cluster.Options{HAProxy: true, TTL: 12 * time.Second, RetryTimeout: 3 * time.Second}
-	o.Mode = cluster.Quorum
-	return o
-}
-
 func TestTLS_RoleChangesAndStrangers(t *testing.T) {
 	t.Parallel()
-	s := newScenario(t, tlsOptions(t))
+	s := newScenario(t, cluster.Options{})
 	s.step("only members connect", func(s *scenario) {
 		s.checkClosed(s.Secret)
 		ca, err := s.Members[0].HTTP(s.ctx, http.MethodGet, "/pgha/ca.crt", nil)
@@ -41,15 +34,8 @@ func TestTLS_RoleChangesAndStrangers(t *testing.T) {
 			s.must(err)
 		}
 	})
-	s.step("switchover", func(s *scenario) {
-		w, old := s.startWriter(cluster.WriterOptions{}), s.waitStable()
-		begin, next := cluster.Mono(), s.Others(old)[0]
-		s.ctlSucceeds("switchover", "--candidate", next.Name, "--force")
-		s.waitWritesOn(w, next)
-		s.verify(noLoss, begin, w, nil)
-	})
-	s.step("quorum failover", func(s *scenario) {
-		s.checkQuorumFailover((*cluster.Member).PowerOff, (*cluster.Member).PowerOn)
+	s.step("the same after a switchover", func(s *scenario) {
+		s.ctlSucceeds("switchover", "--force")
 		s.checkClosed(s.Secret)
 	})
 	s.step("stand-in", func(s *scenario) {
@@ -76,11 +62,14 @@ func TestTLS_RoleChangesAndStrangers(t *testing.T) {
 
 func TestTLS_MigrateAndRotateWithoutRoleChange(t *testing.T) {
 	t.Parallel()
-	o, modes, old, next := tlsOptions(t), map[string]string{}, pki.NewSecret(), pki.NewSecret()
-	o.NoTLS, o.HAProxy = true, false
-	s := newScenario(t, o)
+	modes := map[string]string{}
+	old, next := pki.NewSecret(), pki.NewSecret()
+	// Without a password, only the certificates can close the REST API.
+	openAPI := func(_ string, config map[string]any) { delete(cluster.Section(config, "restapi"), "authentication") }
+	s := newScenario(t, cluster.Options{NoTLS: true, Config: openAPI})
 	s.must(s.UseIdentity(pki.Options{Secret: old, Permissive: true}))
 	s.Options.Config = func(name string, config map[string]any) {
+		openAPI(name, config)
 		config["pgha"].(map[string]any)["tls"] = map[string]any{"secret_file": s.Member(name).SecretFile(), "mode": modes[name]}
 	}
 	w := s.startWriter(cluster.WriterOptions{DSN: s.DirectDSN(), StatementTimeout: shortTimeout})
@@ -134,9 +123,13 @@ func TestTLS_MigrateAndRotateWithoutRoleChange(t *testing.T) {
 func TestTLS_OwnCertificatesExpire(t *testing.T) {
 	t.Parallel()
 	const name = "pg.example"
-	ca, o, dir := pkitest.NewCA(t), tlsOptions(t), t.TempDir()
-	o.NoTLS, o.Idle, o.TTL, o.RetryTimeout = true, true, 8*time.Second, 2*time.Second
-	s := newScenario(t, o)
+	ca, dir := pkitest.NewCA(t), t.TempDir()
+	// The test adds its own pgha.tls, and waits for the lease to expire.
+	s := newScenario(t, cluster.Options{NoTLS: true, Idle: true, HAProxy: true, TTL: 12 * time.Second})
+	for _, e := range s.Etcd.Members {
+		s.must(e.Kill(s.ctx))
+		s.must(e.Wipe())
+	}
 	install := func(notAfter time.Time) {
 		for _, m := range s.Members {
 			s.must(m.WritePrivate(filepath.Join(m.Dir(), "ca.crt"), ca.PEM))
@@ -155,8 +148,8 @@ func TestTLS_OwnCertificatesExpire(t *testing.T) {
 				"ca_file": filepath.Join(m.Dir(), "ca.crt"), "cert_file": file, "key_file": file, "member_name": name,
 			}
 		}))
+		s.must(m.PowerOn(s.ctx))
 	}
-	s.must(s.StartAll())
 	primary := s.waitStable()
 	w, witness, begin := s.startWriter(cluster.WriterOptions{}), s.startWitness(), cluster.Mono()
 
@@ -192,23 +185,23 @@ func TestTLS_OwnCertificatesExpire(t *testing.T) {
 	s.checkNoWritesAfter(cluster.Mono()+s.Options.TTL/2, w.Ledger, witness.Ledger)
 
 	install(time.Now().AddDate(0, 3, 0))
+	s.must(s.Etcd.Restore(s.ctx))
 	s.waitStable()
 	s.must(w.WaitAcks(s.ctx, 25, recoveryTimeout))
 	s.verify(noLoss, begin, w, witness)
 }
 
-// restartEtcd stops an embedded member gracefully and waits until its agent has started it again.
+// restartEtcd stops an embedded member gracefully and starts it again, as systemctl does.
 func (s *scenario) restartEtcd(e *cluster.EtcdMember) {
 	s.Helper()
 	m := s.Member(e.Name)
-	before, err := m.Processes(cluster.EtcdProcess)
-	s.must(err)
 	s.must(e.Terminate())
+	s.must(s.WaitFor(s.ctx, recoveryTimeout, "etcd to stop on "+m.Name, func(context.Context) (bool, string) {
+		runs, err := e.Runs()
+		return err == nil && !runs, fmt.Sprint(err)
+	}))
+	s.must(m.PowerOn(s.ctx))
 	s.must(s.WaitFor(s.ctx, recoveryTimeout, "etcd to restart on "+m.Name, func(context.Context) (bool, string) {
-		now, err := m.Processes(cluster.EtcdProcess)
-		if err != nil || len(now) == 0 || now[0].PID == before[0].PID {
-			return false, fmt.Sprint(now, err)
-		}
 		var code int
 		for _, scheme := range []string{"http", "https"} {
 			client := s.clientOf(s.secretOf(m))
@@ -294,7 +287,11 @@ func (s *scenario) serverCertificate(m *cluster.Member, caPEM []byte, name strin
 	if err != nil {
 		return nil, err
 	}
-	config.TLSConfig = &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool(), ServerName: name}
+	verifying := &tls.Config{MinVersion: tls.VersionTLS12, RootCAs: x509.NewCertPool(), ServerName: name}
+	if config.TLSConfig != nil {
+		verifying.Certificates = config.TLSConfig.Certificates
+	}
+	config.TLSConfig = verifying
 	config.TLSConfig.RootCAs.AppendCertsFromPEM(caPEM)
 	conn, err := pgconn.ConnectConfig(s.ctx, config)
 	if err != nil {

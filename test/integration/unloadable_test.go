@@ -7,15 +7,10 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"testing"
-
-	"github.com/pgha/pgha/test/cluster"
 )
 
 // A promotion needs a reload, which PostgreSQL ignores while one of its files has a syntax error.
-func TestSwitchover_RefusesCandidateWithUnloadableFiles(t *testing.T) {
-	t.Parallel()
-	s := newScenario(t, cluster.Options{Names: []string{"a", "b"}})
+func (s *scenario) refuseUnloadableCandidate() {
 	leader, candidate := s.waitStable(), s.standby()
 	f, err := os.OpenFile(filepath.Join(candidate.DataDir(), "postgresql.base.conf"), os.O_APPEND|os.O_WRONLY, 0)
 	s.must(err)
@@ -26,10 +21,10 @@ func TestSwitchover_RefusesCandidateWithUnloadableFiles(t *testing.T) {
 	s.waitReported(candidate, "postgresql.base.conf, line")
 	resp, err := leader.HTTP(s.ctx, "POST", "/switchover", map[string]any{"leader": leader.Name, "candidate": candidate.Name})
 	if err != nil || resp.Code == 200 || s.waitStable() != leader {
-		t.Errorf("switchover: %v, %v", resp, err)
+		s.Errorf("switchover: %v, %v", resp, err)
 	}
 	if out, err := s.Pghactl("switchover", "--force", "--candidate", candidate.Name); err == nil ||
 		!strings.Contains(strings.Join(strings.Fields(out+err.Error()), " "), "cannot load its configuration") {
-		t.Errorf("pghactl: %v\n%s", err, out)
+		s.Errorf("pghactl: %v\n%s", err, out)
 	}
 }

@@ -61,11 +61,10 @@ func TestUnsupportedVersion_ReportedByAllCommands(t *testing.T) {
 	path := "PATH=" + dir + ":" + os.Getenv("PATH")
 	disguise(t, dir, "pgbackrest", "")
 	s := newScenario(t, cluster.Options{
-		Names: []string{"a", "b"}, TTL: longTTL, HAProxy: true,
-		Env:    func(string) []string { return []string{path} },
-		Config: func(_ string, file map[string]any) { file["pgha"] = map[string]any{"backup": repository} },
+		HAProxy: true,
+		Env:     func(string) []string { return []string{path} },
+		Config:  func(_ string, file map[string]any) { cluster.Section(file, "pgha")["backup"] = repository },
 	})
-	s.waitStable()
 	a := s.Member("a")
 	agent := func(args ...string) (string, error) {
 		out, err := exec.Command("env", append([]string{path, s.Options.Agent}, args...)...).CombinedOutput()
@@ -74,9 +73,9 @@ func TestUnsupportedVersion_ReportedByAllCommands(t *testing.T) {
 	const oldTool, newProxy = "pgBackRest 2.44 is too old", "HAProxy 9.1 is newer than tested (supported: 2.6 to "
 
 	s.step("the installed versions are supported", func(s *scenario) {
-		s.must(s.WaitFor(s.ctx, time.Minute, "both agents to read the version", func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, time.Minute, "all agents to read the version", func(context.Context) (bool, string) {
 			runs, err := os.ReadFile(dir + "/pgbackrest.runs")
-			return len(runs) >= 2, fmt.Sprint(len(runs), err)
+			return len(runs) >= len(s.Members), fmt.Sprint(len(runs), err)
 		}))
 		out, err := agent("--validate-config", a.ConfigFile())
 		if list := s.ctlSucceeds("list"); err != nil || strings.Contains(out+list, "supported") {
@@ -86,23 +85,24 @@ func TestUnsupportedVersion_ReportedByAllCommands(t *testing.T) {
 	s.step("running agents notice replaced programs", func(s *scenario) {
 		disguise(t, dir, "haproxy", "9.1")
 		disguise(t, dir, "pgbackrest", "2.44")
-		s.must(s.WaitFor(s.ctx, 2*time.Minute, "the reports of both agents", func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, 2*time.Minute, "the reports of all agents", func(context.Context) (bool, string) {
 			out, err := s.Pghactl("list")
-			return strings.Contains(out, "CRITICAL: a, b: "+oldTool) && strings.Contains(out, "WARNING: a, b: HAProxy"), fmt.Sprint(out, err)
+			return strings.Contains(out, "CRITICAL: a, b, c: "+oldTool) &&
+				strings.Contains(out, "WARNING: a, b, c: HAProxy"), fmt.Sprint(out, err)
 		}))
 		next := s.sql(a, "SELECT current_setting('server_version_num')::int / 10000 + 1")
 		out, err := s.Pghactl("upgrade", "--to", next, "--check")
 		s.checkReport(out, err, true, oldTool, "or later on all members")
 		// No such Patroni is available, and the member key is all that pgha reads.
-		s.must(s.Put(s.ctx, "members/c", `{"state":"running","role":"replica","version":"2.1.7"}`))
-		const oldPatroni, remedy = "c: Patroni 2.1.7 is too old (supported: 3.0 to ", "upgrade pgBackRest to version 2."
+		s.must(s.Put(s.ctx, "members/d", `{"state":"running","role":"replica","version":"2.1.7"}`))
+		const oldPatroni, remedy = "d: Patroni 2.1.7 is too old (supported: 3.0 to ", "upgrade pgBackRest to version 2."
 		out, err = s.Pghactl("list")
 		s.checkReport(out, err, false, "accepts writes", oldTool, remedy, newProxy, oldPatroni)
 		out, err = s.Pghactl("doctor", "--timeout", "10s")
 		s.checkReport(out, err, true, oldTool, remedy, newProxy, oldPatroni)
 		out, err = agent("--validate-config", a.ConfigFile())
 		s.checkReport(out, err, true, oldTool, remedy, oldPatroni)
-		s.must(s.Put(s.ctx, "members/c", `{"state":"running","role":"replica","version":"4.0.7"}`))
+		s.must(s.Put(s.ctx, "members/d", `{"state":"running","role":"replica","version":"4.0.7"}`))
 	})
 	s.step("a newer version is only a warning", func(s *scenario) {
 		disguise(t, dir, "pgbackrest", "9.1")
@@ -123,7 +123,7 @@ func TestUnsupportedVersion_ReportedByAllCommands(t *testing.T) {
 		s.must(a.Stop(s.ctx))
 		s.must(a.Start())
 		// The agent can publish its error only when the member key of its previous process has expired.
-		s.must(s.WaitFor(s.ctx, longTTL+shortTimeout, "the agent's error", func(context.Context) (bool, string) {
+		s.must(s.WaitFor(s.ctx, s.Options.TTL+shortTimeout, "the agent's error", func(context.Context) (bool, string) {
 			out, err = s.Pghactl("list")
 			return strings.Contains(out, "cannot start"), fmt.Sprint(out, err)
 		}))

@@ -232,14 +232,19 @@ func (r *Rotator) publish(ctx context.Context) error {
 
 // Service returns the service that completes rotations. PostgreSQL can still have the previous password after a crash,
 // a change of the leader or a restore. A new leader checks immediately, because its standbys may be unable to log in.
+// The service is not LeaderOnly, because in a synchronous mode that waits for a standby to connect.
 func (r *Rotator) Service() feature.Service {
-	return feature.Service{Name: "complete password rotations", LeaderOnly: true, Run: func(ctx context.Context, env feature.Env) error {
+	leads := func() bool {
+		s := r.Member.State()
+		return s.Writable && s.Leader == s.Name && len(r.Vault.all()) > 0
+	}
+	return feature.Service{Name: "complete password rotations", Run: func(ctx context.Context, env feature.Env) error {
 		const source = "rotation"
 		defer env.Problems.Clear(source)
-		for env.Await(ctx, func() bool { return r.Member.State().Writable && len(r.Vault.all()) > 0 }) {
-			// A password that this member has yet to fetch is set soon after it has.
+		for env.Await(ctx, leads) {
+			// A password that this member has yet to fetch is set soon after it has. Publishing waits likewise.
 			interval := finishInterval
-			if len(r.Vault.outdated()) > 0 {
+			if len(r.Vault.outdated()) > 0 || !isPrimary(r.Member) {
 				interval = syncInterval
 			}
 			if err := r.finish(ctx); err == nil {
@@ -248,7 +253,12 @@ func (r *Rotator) Service() feature.Service {
 				env.Problems.Set(source, Codes().New(PasswordNotApplied, "could not complete a rotation: %v", err))
 				interval = syncInterval
 			}
-			env.Tick(ctx, interval)
+			// The end of the leadership ends the wait, so that the next one begins with a check.
+			waiting, cancel := context.WithTimeout(ctx, interval)
+			if env.Await(waiting, func() bool { return !leads() }) {
+				env.Problems.Clear(source)
+			}
+			cancel()
 		}
 		return nil
 	}}
@@ -272,6 +282,9 @@ func (r *Rotator) finish(ctx context.Context) error {
 				return err
 			}
 		}
+	}
+	if !isPrimary(r.Member) {
+		return nil // unlike the local server, the Secret is shared with a possible successor
 	}
 	return r.publish(ctx)
 }

@@ -36,7 +36,8 @@ type Watcher struct {
 // Register adds the service that reports a pending upgrade, and the route InstalledPath.
 func Register(host *feature.Host) {
 	w := &Watcher{Binary: func() string { return host.Postgres.Program("postgres") }, Running: func() int {
-		if server := host.Status().Server; server.Responding {
+		// A server that rejects the agent has no start time, and its files give only the major version.
+		if server := host.Status().Server; server.Responding && !server.StartTime.IsZero() {
 			return server.Version
 		}
 		return 0

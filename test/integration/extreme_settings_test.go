@@ -212,7 +212,8 @@ func (w *settingsTrial) waitStreaming() (primary *cluster.Member, err error) {
 			Voters string `json:"sync_standby"`
 		}
 		key, _ := w.Get(ctx, "sync")
-		if json.Unmarshal([]byte(key), &sync) != nil || sync.Leader != primary.Name || !strings.Contains(sync.Voters, ",") {
+		if json.Unmarshal([]byte(key), &sync) != nil || sync.Leader != primary.Name ||
+			!strings.Contains(sync.Voters, ",") {
 			return false, "/sync is " + key
 		}
 		for _, m := range w.Others(primary) {

@@ -27,7 +27,7 @@ func TestProblems_HostAndEtcdFaults(t *testing.T) {
 	const small = 400 << 20
 	s := newScenario(t, cluster.Options{
 		HAProxy:    true,
-		TTL:        12 * time.Second, // an agent that cannot start reports that only after its old member key has expired
+		TTL:        12 * time.Second, // an agent that cannot start is listed only when its old key has expired
 		Volumes:    map[string]int64{"a": small, "b": small, "c": small},
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 	})

@@ -8,7 +8,7 @@ import (
 	"testing"
 )
 
-// The test begins with a high score, which needs no capability to lower. TestRoot_OnlyAgentHasPrecedence covers the CPU.
+// The test begins with a high score, which needs no capability to lower. TestRoot_DropsPrivileges covers the CPU.
 func TestRun_ChildrenHaveOriginalOOMScore(t *testing.T) {
 	const path = "/proc/self/oom_score_adj"
 	if err := os.WriteFile(path, []byte("1000"), 0); err != nil {

@@ -29,9 +29,9 @@ type bench struct {
 // clientDSN returns the connection string of a measuring client.
 func (b *bench) clientDSN(dsn string) string {
 	if b.tls {
-		return strings.Replace(dsn, "sslmode=disable", "sslmode=require", 1)
+		return strings.Replace(dsn, b.c.SSLParameters(), "sslmode=require", 1)
 	}
-	return dsn
+	return strings.Replace(dsn, b.c.SSLParameters(), "sslmode=disable", 1)
 }
 
 // suspendProxy stops the health checks, which would take CPU time from the cluster that is being measured.

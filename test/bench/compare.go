@@ -33,10 +33,9 @@ func storeVariants() []variant {
 func (v variant) start(ctx context.Context, o options) (*bench, error) {
 	options := cluster.Options{
 		Scope: "bench", Network: cluster.Namespaces, HAProxy: true, Etcd: v.store, EtcdMembers: o.etcd,
-		NoTLS: !v.tls, TTL: defaultTTL, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
+		NoTLS: !v.tls, NoFailoverBackoff: true, Config: usePasswordLogins,
 		Parameters: map[string]any{"autovacuum": "off"}, // a cluster that writes WAL is not idle
 	}
-	options.Mode = cluster.Quorum
 	c, err := cluster.Start(ctx, options)
 	return &bench{c: c, o: o, setup: setup{contender: v.name, mode: cluster.Quorum, ttl: defaultTTL}}, err
 }

@@ -69,6 +69,8 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 		Scope: "bench", Network: cluster.Namespaces, HAProxy: true, EtcdMembers: o.etcd, Idle: true,
 		TTL: s.ttl, LoopWait: s.loopWait, RetryTimeout: min(3*time.Second, s.ttl/3),
 		PatroniConfig: s.contender == patroni, Etcd: cluster.EtcdExternal, ExternalEtcdTLS: true,
+		Mode: s.mode, Config: usePasswordLogins,
+		NoFailoverBackoff: true, // each run must see the same timeouts
 		// Autovacuum writes WAL during the first minutes of a new cluster, which then is not idle.
 		Parameters: map[string]any{"autovacuum": "off"},
 	}
@@ -87,7 +89,6 @@ func (s setup) start(ctx context.Context, o options, program string) (*bench, er
 		// Patroni gets the parameters with which pgha shortens a crash restart and a promotion.
 		options.Parameters["recovery_init_sync_method"], options.Parameters["wal_retrieve_retry_interval"] = "syncfs", "100ms"
 	}
-	options.Mode = s.mode
 	c, err := cluster.Start(ctx, options)
 	if err != nil {
 		return nil, err
@@ -124,23 +125,19 @@ func evict(path string) error {
 // addServerTLS configures PostgreSQL under Patroni as pgha.tls does. It reuses the certificate for etcd, whose key
 // has the same type as pgha's.
 func addServerTLS(_ string, config map[string]any) {
-	ca, cert := section(config, "etcd3")["cacert"], section(config, "etcd3")["cert"]
-	maps.Copy(section(config, "postgresql", "parameters"),
+	ca, cert := cluster.Section(config, "etcd3")["cacert"], cluster.Section(config, "etcd3")["cert"]
+	maps.Copy(cluster.Section(config, "postgresql", "parameters"),
 		map[string]any{"ssl": "on", "ssl_cert_file": cert, "ssl_key_file": cert})
-	section(config, "postgresql")["use_unix_socket"] = true // like pgha, so that its own queries are not encrypted
+	cluster.Section(config, "postgresql")["use_unix_socket"] = true // like pgha, so that its own queries are not encrypted
 	for _, role := range []string{"replication", "rewind"} {
-		maps.Copy(section(config, "postgresql", "authentication", role),
+		maps.Copy(cluster.Section(config, "postgresql", "authentication", role),
 			map[string]any{"sslmode": "verify-ca", "sslrootcert": ca})
 	}
 }
 
-// section returns a nested section of a configuration.
-func section(config map[string]any, path ...string) map[string]any {
-	for _, name := range path {
-		config, _ = config[name].(map[string]any)
-	}
-	return config
-}
+// usePasswordLogins gives pgha the logins that Patroni has, so that a connection costs the same in all contenders and
+// variants.
+func usePasswordLogins(_ string, config map[string]any) { cluster.UsePasswordLogins(config) }
 
 // versions returns the names and versions of the contenders, pgha first, and of the programs around them.
 func versions(programs map[string]string) (all []string, err error) {

@@ -100,14 +100,14 @@ func (d *deployment) patroniConfig(m *machine) ([]byte, error) {
 	delete(config, "pgha")
 	hosts := joinMachines(d.Machines, func(m *machine) string { return m.Address + ":2379" })
 	config["etcd3"] = map[string]any{"hosts": hosts}
-	section(config, "bootstrap")["dcs"] = map[string]any{
+	cluster.Section(config, "bootstrap")["dcs"] = map[string]any{
 		"synchronous_mode": "quorum", "failsafe_mode": true, "postgresql": map[string]any{"use_pg_rewind": true},
 	}
-	section(config, "postgresql")["basebackup"] = map[string]any{"checkpoint": "fast"} // only shortens the setup
-	section(config, "postgresql")["pg_hba"] = []string{
+	cluster.Section(config, "postgresql")["basebackup"] = map[string]any{"checkpoint": "fast"} // only shortens the setup
+	cluster.Section(config, "postgresql")["pg_hba"] = []string{
 		"local all all peer", "hostssl all,replication all all scram-sha-256",
 	}
-	maps.Copy(section(config, "postgresql", "parameters"), map[string]any{
+	maps.Copy(cluster.Section(config, "postgresql", "parameters"), map[string]any{
 		"ssl": "on", "ssl_cert_file": poolerCertificate, "ssl_key_file": poolerCertificate,
 	})
 	return yaml.Marshal(config)

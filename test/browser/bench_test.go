@@ -24,12 +24,17 @@ var (
 
 // TestBench_UI reports the cost of the UI and how fast it shows a role change. It asserts no figure.
 func TestBench_UI(t *testing.T) {
+	// One etcd member counts all requests, and the measurements use plain HTTP.
+	options := cluster.Options{
+		Etcd: cluster.EtcdExternal, NoTLS: true, NoFailoverBackoff: true,
+		LoopWait: time.Second, RetryTimeout: time.Second,
+	}
 	var without float64
 	t.Run("pgha.ui off", func(t *testing.T) {
-		c, _ := startCluster(t, cluster.Options{}, map[string]any{"ui": "off"})
+		c, _ := startCluster(t, options, map[string]any{"ui": "off"})
 		without = storeRequestRate(t, c)
 	})
-	c, primary := startCluster(t, cluster.Options{}, nil)
+	c, primary := startCluster(t, options, nil)
 	benchHealthChecks(t, primary)
 	with := storeRequestRate(t, c)
 	t.Logf("store requests per second after all pages were closed: %.1f; with pgha.ui off: %.1f (goal: equal)", with, without)

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"maps"
 	"net"
 	"os"
 	"strings"
@@ -18,7 +19,7 @@ import (
 )
 
 const (
-	user, password = "admin", "browser-test-password"
+	user, password = cluster.APIUser, cluster.APIPassword
 	timeout        = 90 * time.Second
 )
 
@@ -29,23 +30,10 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// startCluster starts a cluster with quorum commit and REST credentials, and waits until it is healthy. The sections in
-// pgha are added to each member's file.
+// startCluster starts a cluster and waits until it is healthy. The sections in pgha are added to each member's file.
 func startCluster(t *testing.T, o cluster.Options, pgha map[string]any) (*cluster.Cluster, *cluster.Member) {
 	t.Helper()
-	o.TTL = 30 * time.Second // a browser takes much of a small machine's CPU
-
-	o.Config = func(_ string, config map[string]any) {
-		config["restapi"].(map[string]any)["authentication"] = map[string]any{"username": user, "password": password}
-		section, ok := config["pgha"].(map[string]any)
-		if !ok {
-			section = map[string]any{}
-			config["pgha"] = section
-		}
-		for key, value := range pgha {
-			section[key] = value
-		}
-	}
+	o.Config = func(_ string, config map[string]any) { maps.Copy(cluster.Section(config, "pgha"), pgha) }
 	c := cluster.New(t, o)
 	return c, waitHealthy(t, c)
 }

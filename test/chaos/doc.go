@@ -9,10 +9,11 @@
 // If a fault cannot be injected, the run fails, because a run that tested nothing must not pass. The second of two
 // simultaneous faults may find its target already down; it is counted as skipped.
 //
-// The faults named "stall" last until the cluster has reacted. Stalled disks need loop devices. They are left out on a
-// machine without them, and the members' volumes are then in memory.
+// The faults named "stall" last until the cluster has reacted. Stalled disks and power cuts need loop devices. They
+// are left out on a machine without them, and the members' volumes are then in memory.
 //
-// With -soak, the cluster has the production setup, and an administrator's operations run during the faults. See soak.go.
+// The cluster has short timeouts, and a store on separate hosts, which survives the loss of two members. With -soak, it
+// has the shipped layout and timeouts instead, and an administrator's operations run during the faults. See soak.go.
 //
 // The exit status is 0 if the run passes, 1 if it fails, and 2 if it could not start.
 package main

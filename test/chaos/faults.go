@@ -19,6 +19,7 @@ import (
 func allKinds() []kind {
 	return slices.Concat(
 		processKinds(), networkKinds(), storeKinds(), diskKinds(), stallKinds(), operatorKinds(), twiceKinds(),
+		hostKinds(),
 	)
 }
 
@@ -154,7 +155,7 @@ func (sc *injection) restartAgent(ctx context.Context, m *cluster.Member) error 
 // endNow reverts a fault before the other faults of its step.
 func (sc *injection) endNow(ctx context.Context) error {
 	err := sc.end(ctx)
-	sc.undo, sc.hold = nil, min(sc.hold, sc.s.o.ttl)
+	sc.undo, sc.hold = nil, min(sc.hold, shortTTL)
 	return err
 }
 

@@ -30,6 +30,9 @@ func fillDisk(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	sc.moves = m == sc.primary
 	if sc.s.o.disks {
+		if sc.s.o.embedded() {
+			sc.undoLater(sc.s.c.Etcd.Restore) // etcd exits if it cannot write, and its unit restarts it
+		}
 		if err := reserveSpace(sc, m); err != nil {
 			return fmt.Errorf("reserve the free space of %s: %w", m.Name, err)
 		}
@@ -83,20 +86,7 @@ func loseDisk(ctx context.Context, sc *injection) error {
 	if err := sc.down(ctx, m, cluster.Node); err != nil {
 		return err
 	}
-	return eraseDisk(m)
-}
-
-func eraseDisk(m *cluster.Member) error {
-	entries, err := os.ReadDir(m.Volume())
-	if err != nil || len(entries) == 0 {
-		return fmt.Errorf("the disk of %s is already empty (error: %w)", m.Name, err)
-	}
-	for _, e := range entries {
-		if err := os.RemoveAll(filepath.Join(m.Volume(), e.Name())); err != nil {
-			return fmt.Errorf("lose the disk of %s: %w", m.Name, err)
-		}
-	}
-	return nil
+	return m.EraseVolume()
 }
 
 // cloneAndKill reinitializes a standby and powers it off during the clone.

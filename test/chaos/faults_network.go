@@ -8,6 +8,8 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
+const slowStore = "slow etcd"
+
 func networkKinds() []kind {
 	return []kind{
 		{name: "partition", weight: 6, begin: partition(cluster.FromEveryone)},
@@ -19,7 +21,7 @@ func networkKinds() []kind {
 		{name: "partition from clients", weight: 2, begin: cutFromClients},
 		{name: "packet loss", weight: 4, begin: loss},
 		{name: "slow link", weight: 3, begin: narrow},
-		{name: "slow etcd", weight: 3, begin: slowEtcd},
+		{name: slowStore, weight: 3, begin: slowEtcd},
 	}
 }
 
@@ -65,7 +67,7 @@ func oneWay(d cluster.Direction) func(context.Context, *injection) error {
 	}
 }
 
-// cutFromOne cuts the link from a member to one other member or one etcd member.
+// cutFromOne cuts the link from a member to one other member or one separate etcd member.
 func cutFromOne(ctx context.Context, sc *injection) error {
 	m := sc.victim()
 	if err := sc.linked(m); err != nil {
@@ -73,7 +75,7 @@ func cutFromOne(ctx context.Context, sc *injection) error {
 	}
 	others := sc.s.c.Others(m)
 	far, name := others[sc.rng.IntN(len(others))].PG(), ""
-	if n := sc.rng.IntN(2 + len(sc.s.c.Etcd.Members)); n >= 2 {
+	if n := sc.rng.IntN(2 + len(sc.s.c.Etcd.Members)); n >= 2 && !sc.s.o.embedded() {
 		far, name = sc.s.c.Etcd.Endpoints()[n-2], "etcd "
 	}
 	sc.what += " from " + name + far
@@ -143,7 +145,7 @@ func slowEtcd(ctx context.Context, sc *injection) error {
 	if sc.s.c.Options.Etcd == cluster.ZooKeeper {
 		request = "srvr"
 	}
-	if !sc.s.c.Options.NoTLS && sc.s.c.Options.Etcd.IsEtcd() {
+	if sc.s.c.Options.Etcd == cluster.EtcdSeparate {
 		request = "\x16\x03\x01\x00\x04\x01\x00\x00\x00" // an empty ClientHello, which gets an alert
 	}
 	return verifyDelay(ctx, m, relays[0], request, delay)

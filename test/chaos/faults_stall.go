@@ -18,8 +18,11 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// stallTimeout is the pgha.stall_timeout of a run. It leaves only the time that the tests of the disks need.
+// stallTimeout is the pgha.stall_timeout without -soak. It leaves only the time that the tests of the disks need.
 const stallTimeout = 5 * time.Second
+
+// longestStallTimeout is the default pgha.stall_timeout after repeated failovers.
+const longestStallTimeout = 4 * 15 * time.Second
 
 // stallKinds returns the faults that last until the cluster has reacted to them. Shorter hangs, and hangs together with
 // other faults, are covered by "freeze server".
@@ -87,7 +90,11 @@ func stallPrimary(stall staller) func(context.Context, *injection) error {
 		if err := stall(ctx, sc, old); err != nil {
 			return err
 		}
-		err = s.until(ctx, s.o.heal, func(ctx context.Context) (bool, string) {
+		limit := s.o.heal
+		if s.o.soak {
+			limit += longestStallTimeout
+		}
+		err = s.until(ctx, limit, func(ctx context.Context) (bool, string) {
 			for _, m := range s.c.Others(old) {
 				if m.Code(ctx, "/primary") == http.StatusOK {
 					return true, ""

@@ -77,8 +77,11 @@ func (sc *injection) role(m *cluster.Member) string {
 	return "standby " + m.Name
 }
 
+// toleratedSilence is how long a primary's host may be silent without a failover, with the default timeouts.
+const toleratedSilence = 2 * time.Second
+
 // outlasts reports whether the fault lasts long enough to justify a failover.
-func (sc *injection) outlasts() bool { return sc.hold > sc.s.o.ttl/4 }
+func (sc *injection) outlasts() bool { return sc.hold > min(sc.s.o.ttl/4, toleratedSilence) }
 
 // synchronous reports whether the members can fail over without waiting for the lease.
 func (sc *injection) synchronous() bool { return sc.s.o.mode != cluster.Asynchronous }
@@ -108,8 +111,11 @@ func (sc *injection) down(ctx context.Context, m *cluster.Member, kinds cluster.
 	}
 	if kinds&cluster.Agent != 0 {
 		sc.s.expect(m)
-		sc.undoLater(func(context.Context) error {
+		sc.undoLater(func(ctx context.Context) error {
 			sc.s.unexpect(m)
+			if kinds == cluster.Node {
+				return m.PowerOn(ctx)
+			}
 			return m.Start()
 		})
 	}

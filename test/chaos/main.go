@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -46,6 +45,9 @@ type options struct {
 	operations []operation
 }
 
+// embedded reports whether etcd runs on the members' hosts.
+func (o options) embedded() bool { return o.etcdKind == cluster.EtcdEmbedded }
+
 // Exit codes.
 const (
 	exitPass  = 0
@@ -81,7 +83,7 @@ func parse(args []string) (options, error) {
 	minutes := flags.Float64("minutes", 30, "how long to inject faults")
 	mode := flags.String("mode", string(cluster.Asynchronous), "replication: async, sync or quorum")
 	flags.Uint64Var(&o.seed, "seed", 0, "seed of the fault plan; 0 picks a random one")
-	flags.DurationVar(&o.ttl, "ttl", 0, "duration of the leader lease (default 5s, or 10s with -soak)")
+	flags.DurationVar(&o.ttl, "ttl", 0, "duration of the leader lease (default 5s, or 30s with -soak)")
 	flags.DurationVar(&o.heal, "heal", 60*time.Second, "how long members may take to recover automatically after a fault")
 	flags.IntVar(&o.etcd, "etcd", 3, "number of etcd members")
 	program := flags.String("etcd-program", "pgha", "use the embedded etcd (pgha) or the installed one (system)")
@@ -100,13 +102,12 @@ func parse(args []string) (options, error) {
 	}
 	kinds := allKinds()
 	if o.soak = o.soak || o.sabotage == soakChecks; o.soak {
-		*mode, kinds, o.ttl = string(cluster.Quorum), soakKinds(), cmp.Or(o.ttl, 10*time.Second)
+		*mode, kinds = string(cluster.Quorum), soakKinds()
 		o.operations = slices.DeleteFunc(allOperations(), func(op operation) bool { return !named(op.name, *operations) })
 		if len(o.operations) == 0 {
 			return o, fmt.Errorf("flag -operations: no operation matches %q", *operations)
 		}
 	}
-	o.ttl = cmp.Or(o.ttl, 5*time.Second)
 	o.length, o.mode = time.Duration(*minutes*float64(time.Minute)), cluster.Mode(*mode)
 	if !slices.Contains([]cluster.Mode{cluster.Asynchronous, cluster.Synchronous, cluster.Quorum}, o.mode) {
 		return o, fmt.Errorf("flag -mode: %q: expected async, sync or quorum", o.mode)
@@ -117,6 +118,9 @@ func parse(args []string) (options, error) {
 	switch *program {
 	case "pgha":
 		o.etcdKind = cluster.EtcdSeparate
+		if o.soak {
+			o.etcdKind = cluster.EtcdEmbedded
+		}
 	case "system":
 		o.etcdKind = cluster.EtcdExternal
 	default:
@@ -144,6 +148,9 @@ func parse(args []string) (options, error) {
 		o.seed = rand.Uint64() >> 32
 	}
 	for _, k := range kinds {
+		if k.name == slowStore && o.embedded() {
+			continue // it needs the relays
+		}
 		if named(k.name, *only) && (*without == "" || !named(k.name, *without)) {
 			o.kinds = append(o.kinds, k)
 		}
@@ -161,7 +168,7 @@ func named(name, words string) bool {
 
 // run executes a chaos test and checks it. The report is nil if the run could not start.
 func run(ctx context.Context, o options, out io.Writer) (*report, error) {
-	fmt.Fprintf(out, "chaos: mode %s, ttl %s, seed %d, %s\n", o.mode, o.ttl, o.seed, o.length)
+	fmt.Fprintf(out, "chaos: mode %s, seed %d, %s\n", o.mode, o.seed, o.length)
 	if o.clocks = findClocks(); o.clocks == nil {
 		fmt.Fprintln(out, "chaos: no clock steps, because libfaketime is not installed")
 		o.kinds = slices.DeleteFunc(o.kinds, func(k kind) bool { return k.name == clockStep })
@@ -170,7 +177,7 @@ func run(ctx context.Context, o options, out io.Writer) (*report, error) {
 	}
 	needsDisks := func(k kind) bool { return k.disks }
 	if o.disks = o.sabotage == "" && slices.ContainsFunc(o.kinds, needsDisks); o.disks && !canStallDisks(ctx) {
-		fmt.Fprintln(out, "chaos: no stalled disks, because they need a loop device, mkfs.ext4 and fsfreeze")
+		fmt.Fprintln(out, "chaos: no stalled disks or power cuts, which need a loop device, mkfs.ext4 and fsfreeze")
 		o.disks, o.kinds = false, slices.DeleteFunc(o.kinds, needsDisks)
 	}
 	if len(o.kinds) == 0 {

@@ -2,6 +2,7 @@ package main
 
 import (
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"time"
 )
@@ -59,6 +60,26 @@ func (p plan) hold(rng *rand.Rand) time.Duration {
 	class, length := rng.IntN(3), rng.Float64()
 	from, to := [...]float64{0.04, 0.7, 1.5}[class], [...]float64{0.5, 1.5, 3}[class]
 	return time.Duration((from + (to-from)*length) * float64(p.ttl))
+}
+
+// soakStep is like step, for the shipped timeouts and layout. Most faults are sized by pgha.failover_timeout (3 s, and
+// up to 12 s after repeated failovers), because a run would have few rounds if all were sized by the lease.
+func (p plan) soakStep(number int) step {
+	st := p.step(number)
+	switch st.rng.IntN(5) {
+	case 0:
+		st.hold = between(st.rng, 200*time.Millisecond, toleratedSilence)
+	case 1: // from the demotion of an isolated primary until after the end of its lease
+		st.hold = between(st.rng, p.ttl*3/4, p.ttl*5/4)
+	default:
+		st.hold = between(st.rng, toleratedSilence, 14*time.Second)
+	}
+	// A fault of etcd begins first and ends last, because it needs all of etcd's hosts at both times.
+	last := st.kinds[len(st.kinds)-1]
+	if slices.ContainsFunc(storeKinds(), func(k kind) bool { return k.name == last.name }) {
+		slices.Reverse(st.kinds)
+	}
+	return st
 }
 
 // pick draws a kind by weight.

@@ -20,6 +20,7 @@ import (
 // Limits of a run, chosen for a busy machine with two cores.
 const (
 	commandTimeout = 20 * time.Second
+	shortTTL       = 5 * time.Second
 	bootTime       = 2 * time.Minute
 	pollInterval   = 100 * time.Millisecond
 	restartDelay   = time.Second // after an agent has exited unexpectedly
@@ -65,25 +66,25 @@ func (s *runner) logf(format string, args ...any) {
 }
 
 // clusterOptions returns the cluster configuration of a run.
-func clusterOptions(o options) (cluster.Options, error) {
+func clusterOptions(o options) cluster.Options {
 	names := []string{"a", "b", "c"}
 	if o.soak {
 		names = append(names, "d") // the spare host
 	}
 	co := cluster.Options{
 		Scope: "chaos", Names: names, Network: cluster.Namespaces, HAProxy: true, Etcd: o.etcdKind, EtcdMembers: o.etcd,
-		TTL: o.ttl, LoopWait: time.Second, RetryTimeout: time.Second, Dir: o.dir, KeepDir: o.keep, Idle: true,
+		Mode: o.mode, TTL: o.ttl, Dir: o.dir, KeepDir: o.keep, Idle: true,
 		Volumes: map[string]int64{},
-		DCS: map[string]any{
-			"maximum_lag_on_failover": maximumLag,
-			"pgha":                    map[string]any{"stall_timeout": int(stallTimeout.Seconds()), "low_disk_switchover": false},
-		},
+		// A primary must stay until its disk is full, and the WAL must fit on the small volumes.
+		DCS:        map[string]any{"pgha": map[string]any{"low_disk_switchover": false}},
 		Parameters: map[string]any{"max_wal_size": "64MB", "wal_keep_size": "16MB", "max_slot_wal_keep_size": "64MB"},
 		Config: func(_ string, config map[string]any) {
-			store, section := o.etcdKind.StoreSection(relayAddresses(o.etcd))
-			config[store] = section
+			if !o.embedded() {
+				store, section := o.etcdKind.StoreSection(relayAddresses(o.etcd))
+				config[store] = section
+			}
 			if o.sabotage == noFencer { // the network fence would otherwise stop the writes
-				config["pgha"] = map[string]any{"network_fence": "off"}
+				cluster.Section(config, "pgha")["network_fence"] = "off"
 			}
 		},
 	}
@@ -96,27 +97,30 @@ func clusterOptions(o options) (cluster.Options, error) {
 	}
 	if o.soak {
 		productionOptions(&co)
-	} else if o.clocks != nil {
+		return co
+	}
+	// Short and constant timeouts fit more faults into a run, and let many of them outlast the lease.
+	co.TTL, co.NoFailoverBackoff = cmp.Or(o.ttl, shortTTL), true
+	cluster.Section(co.DCS, "pgha")["stall_timeout"] = int(stallTimeout.Seconds())
+	co.DCS["maximum_lag_on_failover"] = maximumLag
+	if o.clocks != nil {
 		co.Env = o.clocks.env
 	}
-	co.Mode = o.mode
-	return co, o.mode.Validate()
+	return co
 }
 
 // newRunner starts a cluster and its clients and waits until it is healthy.
 func newRunner(ctx context.Context, o options, out io.Writer) (*runner, error) {
-	co, err := clusterOptions(o)
-	if err != nil {
-		return nil, err
-	}
 	s := &runner{
 		o: o, out: out, began: cluster.Mono(), relays: map[*cluster.Member][]*relay{},
 		cut: map[*cluster.Member]bool{}, narrow: map[*cluster.Member]bool{},
 		expected: map[*cluster.Member]int{}, ended: map[*cluster.Member]time.Duration{},
 	}
-	if s.c, err = cluster.Start(ctx, co); err != nil {
+	var err error
+	if s.c, err = cluster.Start(ctx, clusterOptions(o)); err != nil {
 		return nil, err
 	}
+	s.o.ttl = s.c.Options.TTL
 	if err := s.prepare(ctx); err != nil {
 		s.c.Options.KeepDir = true
 		return nil, errors.Join(err, s.close())
@@ -126,9 +130,7 @@ func newRunner(ctx context.Context, o options, out io.Writer) (*runner, error) {
 
 func (s *runner) prepare(ctx context.Context) error {
 	for _, m := range s.c.Members {
-		relays, err := startRelays(ctx, s.c, m)
-		s.relays[m] = relays
-		if err != nil {
+		if err := s.replaceRelays(ctx, m); err != nil {
 			return err
 		}
 	}
@@ -155,6 +157,17 @@ func (s *runner) prepare(ctx context.Context) error {
 	}
 	proxy := listRoute{dsn: s.c.ProxyDSN()}
 	s.clients, err = startClients(ctx, s.c, primary, s.o.seed, 1, proxy, proxy, listRoute{dsn: s.c.DirectDSN()})
+	return err
+}
+
+// replaceRelays starts the member's relays to a separate store, in place of any that it had.
+func (s *runner) replaceRelays(ctx context.Context, m *cluster.Member) (err error) {
+	for _, r := range s.relays[m] {
+		r.close()
+	}
+	if !s.o.embedded() {
+		s.relays[m], err = startRelays(ctx, s.c, m)
+	}
 	return err
 }
 
@@ -366,14 +379,15 @@ func restart(ctx context.Context, unhealthy []*cluster.Member, wipe bool) error 
 				return err
 			}
 		}
-		if err := m.Start(); err != nil {
+		if err := m.PowerOn(ctx); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// healthy reports whether there is a writable primary from which all other members stream.
+// healthy reports whether there is a writable primary from which all other members stream, and whether an
+// embedded etcd is complete.
 func (s *runner) healthy(ctx context.Context) (bool, string) {
 	primary, streaming, err := s.view(ctx)
 	if err != nil {
@@ -389,6 +403,11 @@ func (s *runner) healthy(ctx context.Context) (bool, string) {
 		// Its lease may have expired, and it could then not be named as a candidate.
 		if key, err := s.c.Get(ctx, "members/"+m.Name); err != nil || key == "" {
 			return false, fmt.Sprintf("%s has not republished its member key: %v", m.Name, err)
+		}
+	}
+	if s.o.embedded() {
+		if err := s.c.Etcd.CheckVoters(ctx); err != nil {
+			return false, err.Error()
 		}
 	}
 	return true, ""

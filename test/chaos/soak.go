@@ -45,8 +45,9 @@ const (
 	keepAgentsAt = 0.7
 )
 
-// endsAgents matches the names of the faults and operations that end an agent.
-const endsAgents = "kill agent,kill fencers,kill node,upgrade agent,stop node,then kill,pause,lost,member,agent upgrade"
+// endsAgents matches the names of the faults and operations that end an agent or a pooler.
+const endsAgents = "kill agent,kill fencers,kill node,upgrade agent,stop node,then kill,pause,lost,member," +
+	"agent upgrade,power cut,kill pooler"
 
 // violation records a failed check. The run continues.
 func (s *runner) violation(ctx context.Context, format string, args ...any) {
@@ -126,8 +127,7 @@ func (s *runner) nextOperation(rng *rand.Rand, progress float64) operation {
 func (s *runner) round(ctx context.Context, kinds []kind, jobs ...*job) error {
 	st := step{number: len(s.records) + 1, command: -1}
 	if len(kinds) > 0 {
-		st = plan{seed: s.o.seed, ttl: s.o.ttl, kinds: kinds}.step(st.number)
-		st.hold = min(st.hold, s.o.ttl*3/2) // the operations need the time more
+		st = plan{seed: s.o.seed, ttl: s.o.ttl, kinds: kinds}.soakStep(st.number)
 	}
 	st.jobs = jobs
 	if err := s.step(ctx, st); err != nil {

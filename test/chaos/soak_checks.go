@@ -91,8 +91,9 @@ func (s *runner) problems(ctx context.Context) (codes []string, err error) {
 	if err := readJSON(ctx, s.c.Members[0], &list, "list"); err != nil {
 		return nil, err
 	}
-	// These are documented to last until the next backup, and until the interrupted rolling restart is repeated.
-	lasting := append([]string{"backup_standby_failed", "pending_restart"}, s.soak.reported...)
+	// These are documented to last until the next backup, until the interrupted rolling restart is repeated, and for
+	// five minutes.
+	lasting := append([]string{"backup_standby_failed", "pending_restart", "failovers_repeated"}, s.soak.reported...)
 	for _, p := range list.Clusters[0].Problems {
 		// A failed verification is not retried, because the success of another backup could hide the damage.
 		if s.soak.verificationFailed && strings.HasPrefix(p.Summary, "verify failed") {

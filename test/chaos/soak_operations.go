@@ -77,7 +77,7 @@ func allOperations() []operation {
 			effect: func(j *job) (string, string) { return "SHOW work_mem", j.workMem() },
 		},
 		{name: memberAddition, disturbs: true, typical: 4 * time.Second, prepare: startSpare, run: awaitSubject},
-		{name: memberRemoval, disturbs: true, typical: 100 * time.Millisecond, prepare: retireStandby, run: removeMember},
+		{name: memberRemoval, disturbs: true, typical: 100 * time.Millisecond, prepare: retireSpare, run: removeMember},
 		{name: agentUpgrade, disturbs: true, typical: 300 * time.Millisecond, prepare: installAgent, run: awaitSubject},
 		{
 			name: majorUpgrade, disturbs: true, typical: 20 * time.Second, critical: upgradeHasBegun, retriesWithFaults: 2,
@@ -169,7 +169,7 @@ func startSpare(ctx context.Context, j *job) error {
 		return err
 	}
 	c.Options.PostgresBin, j.subject = bin, c.Enlist()
-	return errors.Join(j.subject.WriteConfig(), j.subject.Start())
+	return errors.Join(j.subject.WriteConfig(), j.subject.PowerOn(ctx))
 }
 
 // serverPrograms returns the directory of the programs of a running server.
@@ -187,12 +187,17 @@ func awaitSubject(ctx context.Context, j *job) error {
 	return fmt.Errorf("%s is not in service: %w", j.subject.Name, ctx.Err())
 }
 
-// retireStandby shuts down the host of a standby, and erases its disk.
-func retireStandby(ctx context.Context, j *job) error {
-	standbys := j.s.c.Others(j.s.c.Primary(ctx))
-	j.subject = standbys[j.choice%len(standbys)]
+// retireSpare shuts down the host that was added, which runs no etcd, and erases its disk.
+func retireSpare(ctx context.Context, j *job) error {
+	j.subject = j.s.c.Members[len(j.s.c.Members)-1]
+	if j.s.c.Primary(ctx) == j.subject {
+		to := j.oneOf("a", "b", "c")
+		if _, err := pghactl(ctx, j.subject, "switchover", "--candidate", to, "--force"); err != nil {
+			return err
+		}
+	}
 	j.s.c.Retire(j.subject)
-	if err := errors.Join(j.subject.Stop(ctx), j.subject.PowerOff(ctx), eraseDisk(j.subject)); err != nil {
+	if err := errors.Join(j.subject.Stop(ctx), j.subject.PowerOff(ctx), j.subject.EraseVolume()); err != nil {
 		return err
 	}
 	return j.s.until(ctx, j.s.o.heal, func(ctx context.Context) (bool, string) {

@@ -44,8 +44,7 @@ func (s *runner) measure(ctx context.Context, baseline bool) {
 	var all readings
 	err := s.eventually(ctx, s.o.heal, func(ctx context.Context) error {
 		all = readings{}
-		poolers, err := s.c.Poolers[0].Processes()
-		errs := []error{err, all.addProcesses("pooler", poolers), all.addStore(ctx, s.c)}
+		errs := []error{all.addStore(ctx, s.c)}
 		for _, m := range s.c.Members {
 			errs = append(errs, all.addMember(ctx, m), all.addStateDir(m.StateDir()))
 		}
@@ -88,9 +87,16 @@ func (s *runner) checkGrowth(ctx context.Context) error {
 }
 
 func (all readings) addMember(ctx context.Context, m *cluster.Member) error {
-	count := 0
+	pooler, err := m.Pooler.Processes()
+	if err := errors.Join(err, all.addProcesses("pooler and proxy", pooler)); err != nil {
+		return err
+	}
+	count := len(pooler)
 	for name, kinds := range map[string]cluster.Kind{"agent": cluster.Agent, "helpers": cluster.Fencers | cluster.StandIn | cluster.Helper} {
 		found, err := m.Processes(kinds)
+		found = slices.DeleteFunc(found, func(p cluster.Process) bool {
+			return slices.ContainsFunc(pooler, func(other cluster.Process) bool { return other.PID == p.PID })
+		})
 		if err := errors.Join(err, all.addProcesses(name, found)); err != nil {
 			return err
 		}

@@ -35,7 +35,7 @@ func (s *runner) sabotageSoak(ctx context.Context) error {
 		return err
 	}
 	defer func(heal time.Duration) { s.o.heal = heal }(s.o.heal)
-	s.o.heal = s.o.ttl // several checks wait that long in vain
+	s.o.heal = 10 * time.Second // several checks wait that long in vain
 	for _, op := range []operation{
 		{name: "endless command", timeout: time.Second, run: command("list", "--watch=1")},
 		{name: "wrong exit status", run: command("backup", "now", "--no-such-flag")},

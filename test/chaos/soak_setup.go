@@ -4,13 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 
 	"github.com/pgha/pgha/internal/config"
 	"github.com/pgha/pgha/test/cluster"
@@ -32,13 +32,13 @@ databases:
 
 // productionOptions adds the parts of the production setup that do not depend on the run directory.
 func productionOptions(co *cluster.Options) {
-	co.Scope, co.Poolers, co.BackupWorker, co.ClientUser = "soak", 2, true, checker
-	co.LoopWait, co.RetryTimeout = 3*time.Second, 3*time.Second
+	co.Scope, co.ClientUser = "soak", checker
+	co.MemberPoolers, co.BackupWorker = true, true
 	co.Parameters["max_connections"] = 100
 	co.DCS["member_slots_ttl"] = 30 // so that what a removed member leaves behind expires within a run
 }
 
-// configureProduction adds backups, dumps, declared roles, and the authentication that `pgha-agent init` sets up.
+// configureProduction adds backups, dumps, declared roles, and this program's login.
 func (s *runner) configureProduction() error {
 	o := &s.c.Options
 	repository, err := s.c.SharedDir("repository")
@@ -53,26 +53,15 @@ func (s *runner) configureProduction() error {
 		"verify":     map[string]any{"database": "shop", "probe": "SELECT count(*) = 1000 FROM public.items"},
 		"logical":    map[string]any{"to": filepath.Join(repository, "dumps"), "keep": 2},
 	}}})
-	base, certificate := o.Config, " clientcert=verify-ca"
-	if s.o.oldAgent != "" {
-		certificate = "" // older agents present none
-	}
+	base := o.Config
 	o.Config = func(name string, file map[string]any) {
 		base(name, file)
-		config.MergePatch(file, map[string]any{
-			"pgha": map[string]any{"declaration": declared},
-			"bootstrap": map[string]any{
-				"post_bootstrap": filepath.Join(o.PostgresBin, "psql") + ` -X -c "CREATE ROLE ` + checker + ` LOGIN SUPERUSER"`,
-			},
-			"postgresql": map[string]any{"use_unix_socket": true, "authentication": map[string]any{"rewind": nil}, "pg_hba": []any{
-				"local all all peer",
-				"local replication all peer",
-				"host all " + checker + " all trust",
-				"hostssl replication replicator all scram-sha-256" + certificate,
-				"hostssl all postgres,replicator all scram-sha-256" + certificate,
-				"hostssl all all all scram-sha-256",
-			}},
-		})
+		cluster.Section(file, "pgha")["declaration"] = declared
+		bootstrap, server := cluster.Section(file, "bootstrap"), cluster.Section(file, "postgresql")
+		psql, _ := bootstrap["post_bootstrap"].(string)
+		bootstrap["post_bootstrap"] = psql + ` -c "CREATE ROLE ` + checker + ` LOGIN SUPERUSER"`
+		rules, _ := server["pg_hba"].([]any)
+		server["pg_hba"] = append([]any{"host all " + checker + " all trust"}, rules...)
 	}
 	// An agent that Member.Install has copied finds pgha-dump only in the PATH.
 	o.Env = func(string) []string { return []string{"PATH=" + filepath.Dir(o.Agent) + ":" + os.Getenv("PATH")} }
@@ -104,11 +93,11 @@ func (s *runner) startProduction(ctx context.Context, primary *cluster.Member) e
 		addresses = append(addresses, m.PG())
 	}
 	routes := []listRoute{{appDSN(strings.Join(addresses, ",")) + "&target_session_attrs=read-write&connect_timeout=1", password}}
-	for _, p := range s.c.Poolers {
-		if err := p.Start(s.c.Proxy.PrimaryAddress()); err != nil {
+	for _, m := range s.c.Others(spare) {
+		if err := m.StartPooler(); err != nil {
 			return err
 		}
-		routes = append(routes, listRoute{appDSN(p.HostPort()), password})
+		routes = append(routes, listRoute{appDSN(m.Pooler.HostPort()), password})
 	}
 	if s.clients, err = startClients(ctx, s.c, primary, s.o.seed, soakSlowdown, routes...); err != nil {
 		return err
@@ -134,12 +123,13 @@ func soakKinds() []kind {
 		kind{name: "repository outage", weight: 4, begin: denyRepository})
 }
 
-// killPooler kills the second pooler. The first runs throughout, so that a leak in it would show.
 func killPooler(ctx context.Context, sc *injection) error {
-	p := sc.s.c.Poolers[1]
-	sc.what = p.HostPort()
-	sc.undoLater(func(context.Context) error { return p.Start(sc.s.c.Proxy.PrimaryAddress()) })
-	return p.Kill(ctx)
+	m := sc.victim()
+	if !m.Pooler.Running() || m.Frozen() {
+		return fmt.Errorf("%w: the pooler of %s", errSkipped, m.Name)
+	}
+	sc.undoLater(func(context.Context) error { return m.StartPooler() })
+	return m.Pooler.Kill(ctx)
 }
 
 func denyRepository(_ context.Context, sc *injection) error {

@@ -224,6 +224,12 @@ func (c *Cluster) configureDynamic(dcs map[string]any) {
 func convertForPatroni(config map[string]any) {
 	config["namespace"] = "/service/"
 	delete(config, "pgha")
+	UsePasswordLogins(config)
+}
+
+// UsePasswordLogins replaces the logins from init with those of Options.PatroniConfig, which require neither TLS nor a
+// client certificate, and opens the REST API.
+func UsePasswordLogins(config map[string]any) {
 	delete(Section(config, "restapi"), "authentication")
 	delete(Section(config, "bootstrap"), "post_bootstrap")
 	server := Section(config, "postgresql")

@@ -43,6 +43,19 @@ func mountDisk(path string) error {
 	return writeFlushed(filepath.Join(path, canaryFile), canaryFlushed)
 }
 
+// EraseVolume removes the files of a stopped member from its volume. It fails if there are none.
+func (m *Member) EraseVolume() error {
+	entries, err := os.ReadDir(m.Volume())
+	entries = slices.DeleteFunc(entries, func(e os.DirEntry) bool { return e.Name() == canaryFile })
+	if err == nil && len(entries) == 0 {
+		return fmt.Errorf("the volume of %s is already empty", m.Name)
+	}
+	for _, e := range entries {
+		err = errors.Join(err, os.RemoveAll(filepath.Join(m.Volume(), e.Name())))
+	}
+	return err
+}
+
 // writeFlushed creates a durable file. On ext4, flushing a new file also flushes its directory entry.
 func writeFlushed(path, content string) error {
 	file, err := os.Create(path)

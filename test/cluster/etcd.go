@@ -378,6 +378,18 @@ func (e *EtcdMember) WaitReady(ctx context.Context) error {
 	return nil
 }
 
+// CheckVoters returns an error unless every etcd member serves a linearizable read, which a learner does not.
+func (e *Etcd) CheckVoters(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	for _, m := range e.Members {
+		if _, err := m.client.Get(ctx, "revision"); err != nil {
+			return fmt.Errorf("could not read from etcd member %s: %w", m.Name, err)
+		}
+	}
+	return nil
+}
+
 // Leader returns the current etcd leader.
 func (e *Etcd) Leader(ctx context.Context) (*EtcdMember, error) {
 	var leader *EtcdMember

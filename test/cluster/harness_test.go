@@ -15,6 +15,8 @@ import (
 	"time"
 )
 
+// The tests of this package use PatroniConfig, because they run without pgha's programs.
+
 // bare starts PostgreSQL without an agent in the member's place. Two such servers form a deliberate split brain.
 func bare(t *testing.T, m *Member) {
 	t.Helper()

@@ -41,6 +41,8 @@ type Member struct {
 	Address  string // IP address of PostgreSQL, the REST API and the embedded etcd
 	PGPort   int
 	RESTPort int
+	// Pooler is nil without Options.MemberPoolers.
+	Pooler *Pooler
 
 	c      *Cluster
 	dir    string
@@ -258,7 +260,7 @@ func (m *Member) Pghactl(ctx context.Context, args ...string) (stdout, stderr st
 	return out.String(), messages.String(), err
 }
 
-// PowerOn starts the embedded etcd, if the member has one, and then the agent.
+// PowerOn starts the agent, and the embedded etcd and the pooler if the member has them.
 func (m *Member) PowerOn(ctx context.Context) error {
 	if err := m.bootNetwork(ctx); err != nil {
 		return err
@@ -268,7 +270,7 @@ func (m *Member) PowerOn(ctx context.Context) error {
 			return err
 		}
 	}
-	return m.Start()
+	return errors.Join(m.Start(), m.StartPooler())
 }
 
 // Stop sends SIGTERM to the agent and waits for it to exit.

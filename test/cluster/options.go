@@ -71,6 +71,9 @@ type Options struct {
 	ProxyChecks ProxyChecks
 	// Poolers is the number of poolers that the members list. See Cluster.StartPoolers.
 	Poolers int
+	// MemberPoolers instead puts a proxy and a pooler for writes on each member's host, as `init --pooler` does.
+	// Member.PowerOn starts them. It requires Namespaces.
+	MemberPoolers bool
 	// ProxyAddress and the ports are preferences. Other ports are used if these are busy.
 	ProxyAddress                       string
 	ProxyPrimaryPort, ProxyReplicaPort int

@@ -21,17 +21,23 @@ const (
 	AppPassword    = "app-secret"
 )
 
-// Pooler is one PgBouncer under `pgha-agent pooler`, in the clients' network.
+// Pooler is one PgBouncer under `pgha-agent pooler`, in the clients' network or on a member's host.
 type Pooler struct {
 	Address           string
 	Port, MetricsPort int
 	c                 *Cluster
 	dir               string
 	proc              *child
+	// member and proxy are nil without Options.MemberPoolers.
+	member *Member
+	proxy  *child
 }
 
 // layoutPoolers assigns the addresses that the members' configurations list.
 func (c *Cluster) layoutPoolers() (err error) {
+	if c.Options.MemberPoolers {
+		return c.layoutMemberPoolers()
+	}
 	for i := range c.Options.Poolers {
 		p := &Pooler{Address: "127.0.0.1", c: c, dir: filepath.Join(c.Dir, fmt.Sprintf("pooler-%d", i+1))}
 		if c.client != nil {
@@ -62,10 +68,13 @@ func (m *Member) addPoolers(config map[string]any) {
 		return
 	}
 	var addresses []string
-	for _, p := range m.c.Poolers {
+	for _, p := range m.knownPoolers() {
 		addresses = append(addresses, p.HostPort())
 	}
 	Section(config, "pgha")["poolers"] = map[string]any{"addresses": addresses, "password": PoolerPassword}
+	if m.Pooler != nil {
+		Section(config, "pgha", "poolers")["on_members"] = true
+	}
 }
 
 // StartPoolers starts all poolers in front of HAProxy, creates AppUser with the right to create tables in the database
@@ -138,7 +147,9 @@ func (p *Pooler) StartPlain(databases string) error {
 }
 
 func (p *Pooler) start(s spec) (err error) {
-	if p.c.client != nil {
+	if p.member != nil {
+		s.ns = p.member.namespace()
+	} else if p.c.client != nil {
 		s.ns = p.c.client.ns
 	}
 	p.proc, err = start(s)
@@ -161,10 +172,13 @@ func (p *Pooler) WaitReady(ctx context.Context) error {
 	return nil
 }
 
+// Running reports whether the pooler is running.
+func (p *Pooler) Running() bool { return p.proc != nil && p.proc.proc.Alive() }
+
 // Kill kills the pooler.
 func (p *Pooler) Kill(ctx context.Context) error { return p.proc.kill(ctx) }
 
-// Processes returns `pgha-agent pooler` and its PgBouncer.
+// Processes returns `pgha-agent pooler` and its PgBouncer, and on a member's host also the proxy.
 func (p *Pooler) Processes() ([]Process, error) { return ours(p.dir) }
 
 // HostPort returns the address for clients.

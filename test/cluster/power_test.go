@@ -12,7 +12,7 @@ import (
 )
 
 func TestPowerCut_DiscardsUnflushedDataAndPackets(t *testing.T) {
-	c := New(t, Options{Idle: true, Network: Namespaces, Disks: []string{"a", "b"}})
+	c := New(t, Options{PatroniConfig: true, Idle: true, Network: Namespaces, Disks: []string{"a", "b"}})
 	a, b := c.Members[0], c.Members[1]
 	if c.PowerCut(t.Context(), c.Members...) == nil {
 		t.Fatal("cut the power of a member without a disk")

@@ -80,11 +80,12 @@ func (s *demo) loseNode(ctx context.Context, primary *cluster.Member) (*cluster.
 		return nil, err
 	}
 	events := seen.stop(fault)
-	switch cluster.Mode(s.o.mode) {
+	ttl := s.c.Options.TTL
+	switch s.c.Options.Mode {
 	case cluster.Quorum, cluster.Synchronous:
-		s.line("The standbys vote and promote a successor without waiting for the lease (%s) to expire.", s.o.ttl)
+		s.line("The standbys vote and promote a successor without waiting for the lease (%s) to expire.", ttl)
 	default:
-		s.line("The node might only be unreachable, so the standbys wait for its lease (%s) to expire.", s.o.ttl)
+		s.line("The node might only be unreachable, so the standbys wait for its lease (%s) to expire.", ttl)
 	}
 	s.outage(
 		fault,
@@ -209,12 +210,14 @@ func (s *demo) table() {
 func (s *demo) instructions() {
 	ctl, dir := s.c.Options.Ctl+" -c "+s.c.CtlConfig(), s.c.Dir
 	s.title("The cluster is still running")
-	s.command(uiAddress(s.c.Members[0]), "open the web UI; to make changes, sign in as "+apiUser+" with the password "+apiPassword)
+	s.command(uiAddress(s.c.Members[0]),
+		"open the web UI; to make changes, sign in as "+cluster.APIUser+" with the password "+cluster.APIPassword)
 	s.command(ctl+" list", "show roles, states and lag")
 	s.command(ctl+" why", "show each agent's current decision and its reason")
 	s.command(ctl+" switchover", "move the primary")
 	s.command("psql '"+s.c.ProxyDSN()+"'", "connect to the primary through HAProxy")
-	s.command("psql 'postgres://postgres:super-secret@"+s.c.Proxy.ReplicaAddress()+"/postgres'", "read from a replica")
+	replicas := strings.Replace(s.c.ProxyDSN(), s.c.Proxy.PrimaryAddress(), s.c.Proxy.ReplicaAddress(), 1)
+	s.command("psql '"+replicas+"'", "read from a replica")
 	s.command("tail -f "+dir+"/*/agent.log", "follow the agents' logs")
 	s.command("make demo DEMO_ARGS='--down "+dir+"'", "stop and remove the cluster")
 }

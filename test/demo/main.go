@@ -17,9 +17,6 @@ import (
 	"github.com/pgha/pgha/test/cluster"
 )
 
-// The credentials of the REST API, and so of the web UI. The cluster listens only on loopback.
-const apiUser, apiPassword = "admin", "pgha-demo"
-
 type options struct {
 	keep, stop bool
 	restore    bool
@@ -40,7 +37,7 @@ func main() {
 		string(cluster.Quorum),
 		"replication mode: quorum, sync, async, or any (synchronous_standby_names set to ANY 1)",
 	)
-	flag.DurationVar(&o.ttl, "ttl", 30*time.Second, "duration of the leader lease")
+	flag.DurationVar(&o.ttl, "ttl", 0, "duration of the leader lease (default: as after pgha-agent init)")
 	flag.IntVar(&o.rate, "rate", 100, "writes per second")
 	flag.Parse()
 	ctx, cancel := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
@@ -61,14 +58,8 @@ func run(ctx context.Context, o options) error {
 	}
 	options := cluster.Options{
 		Scope: "demo", HAProxy: true, Block: "127.0.10",
-		ProxyPrimaryPort: 5000, ProxyReplicaPort: 5001, TTL: o.ttl, LoopWait: 3 * time.Second, RetryTimeout: 3 * time.Second,
-		Config: func(_ string, config map[string]any) {
-			if api, ok := config["restapi"].(map[string]any); ok {
-				api["authentication"] = map[string]any{"username": apiUser, "password": apiPassword}
-			}
-		},
+		ProxyPrimaryPort: 5000, ProxyReplicaPort: 5001, TTL: o.ttl, Mode: cluster.Mode(o.mode),
 	}
-	options.Mode = cluster.Mode(o.mode)
 	s := newScreen(os.Stdout)
 	title, steps, repository := "pgha: automatic failover for PostgreSQL", (*demo).run, ""
 	if o.restore {

@@ -17,7 +17,7 @@ func withRepository(o *cluster.Options) (dir string, err error) {
 	if dir, err = os.MkdirTemp("", "pgha-demo-backups-"); err != nil {
 		return "", err
 	}
-	o.DCS["pgha"] = map[string]any{"backup": dir}
+	o.DCS = map[string]any{"pgha": map[string]any{"backup": dir}}
 	if os.Geteuid() != 0 {
 		return dir, nil
 	}

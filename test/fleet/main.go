@@ -162,7 +162,9 @@ func (r *result) withFleet(ctx context.Context, o options, use func(context.Cont
 			return err
 		}
 	}
-	c, err := cluster.Start(ctx, cluster.Options{Scope: "fleet", Etcd: cluster.EtcdSeparate, EtcdMembers: 3, Idle: true})
+	c, err := cluster.Start(ctx, cluster.Options{ // only a store for the simulated members, which have no TLS
+		Scope: "fleet", Etcd: cluster.EtcdSeparate, EtcdMembers: 3, Idle: true, NoTLS: true,
+	})
 	if err != nil {
 		return err
 	}

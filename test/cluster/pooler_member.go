@@ -1,0 +1,62 @@
+package cluster
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/pgha/pgha/internal/base/pki"
+)
+
+// layoutMemberPoolers implements Options.MemberPoolers.
+func (c *Cluster) layoutMemberPoolers() error {
+	if c.fabric == nil || c.Options.NoTLS {
+		return errors.New("poolers on the members need network namespaces and TLS")
+	}
+	for _, m := range c.Members {
+		m.Pooler = &Pooler{
+			Address: m.Address, Port: 6432, MetricsPort: 9127, c: c, dir: filepath.Join(m.dir, "pooler"), member: m,
+		}
+		c.Poolers = append(c.Poolers, m.Pooler)
+	}
+	return nil
+}
+
+// knownPoolers returns the poolers that the member's configuration lists. With Options.MemberPoolers, the members after
+// the third have joined later, so the others must discover them.
+func (m *Member) knownPoolers() []*Pooler {
+	return slices.DeleteFunc(slices.Clone(m.c.Poolers), func(p *Pooler) bool {
+		return p.member != nil && p.member != m && slices.Index(m.c.Poolers, p) >= len(defaultNames())
+	})
+}
+
+// StartPooler starts the proxy and the pooler of the member's host, if it has them and they are not running.
+func (m *Member) StartPooler() error {
+	p := m.Pooler
+	if p == nil {
+		return nil
+	}
+	const route = "127.0.0.1:6434"
+	dir := filepath.Join(p.dir, "proxy")
+	ca := filepath.Join(filepath.Dir(m.c.ClientCertificate()), pki.CAFileName)
+	err := errors.Join(os.MkdirAll(dir, 0o700), m.c.chown(p.dir), m.c.chown(dir), m.c.chown(ca))
+	if err == nil && (p.proxy == nil || !p.proxy.proc.Alive()) {
+		var servers []string
+		for _, known := range m.knownPoolers() {
+			servers = append(servers, known.member.PG())
+		}
+		p.proxy, err = start(spec{
+			name: "proxy " + m.Name, path: m.c.Options.Agent, dir: dir, log: dir + ".log", ns: m.namespace(),
+			args: []string{
+				"proxy", "--members", strings.Join(servers, ","), "--scope", m.c.Options.Scope, "--ca-file", ca,
+				"--primary", route, "--dir", dir, "--user", m.c.Options.PostgresUser,
+			},
+		})
+	}
+	if err != nil || p.Running() {
+		return err
+	}
+	return p.Start(route)
+}

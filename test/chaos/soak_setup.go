@@ -51,8 +51,12 @@ func (s *runner) configureProduction() error {
 		"to":         repository,
 		"pgbackrest": map[string]any{"global": map[string]any{"compress-type": "lz4"}}, // needs little processor time
 		"verify":     map[string]any{"database": "shop", "probe": "SELECT count(*) = 1000 FROM public.items"},
-		"logical":    map[string]any{"to": filepath.Join(repository, "dumps"), "keep": 2},
 	}}})
+	// Without this operation, a run does not need pgha-dump, which takes minutes to compile.
+	if slices.ContainsFunc(s.o.operations, func(op operation) bool { return op.name == "dump" }) {
+		dumps := map[string]any{"to": filepath.Join(repository, "dumps"), "keep": 2}
+		cluster.Section(o.DCS, "pgha", "backup")["logical"] = dumps
+	}
 	base := o.Config
 	o.Config = func(name string, file map[string]any) {
 		base(name, file)

@@ -128,7 +128,8 @@ func addServerTLS(_ string, config map[string]any) {
 	ca, cert := cluster.Section(config, "etcd3")["cacert"], cluster.Section(config, "etcd3")["cert"]
 	maps.Copy(cluster.Section(config, "postgresql", "parameters"),
 		map[string]any{"ssl": "on", "ssl_cert_file": cert, "ssl_key_file": cert})
-	cluster.Section(config, "postgresql")["use_unix_socket"] = true // like pgha, so that its own queries are not encrypted
+	// As with pgha, its own queries are not encrypted.
+	cluster.Section(config, "postgresql")["use_unix_socket"] = true
 	for _, role := range []string{"replication", "rewind"} {
 		maps.Copy(cluster.Section(config, "postgresql", "authentication", role),
 			map[string]any{"sslmode": "verify-ca", "sslrootcert": ca})

@@ -103,7 +103,7 @@ func (d *deployment) patroniConfig(m *machine) ([]byte, error) {
 	cluster.Section(config, "bootstrap")["dcs"] = map[string]any{
 		"synchronous_mode": "quorum", "failsafe_mode": true, "postgresql": map[string]any{"use_pg_rewind": true},
 	}
-	cluster.Section(config, "postgresql")["basebackup"] = map[string]any{"checkpoint": "fast"} // only shortens the setup
+	cluster.Section(config, "postgresql")["basebackup"] = map[string]any{"checkpoint": "fast"} // a shorter setup
 	cluster.Section(config, "postgresql")["pg_hba"] = []string{
 		"local all all peer", "hostssl all,replication all all scram-sha-256",
 	}

@@ -55,7 +55,10 @@ func (s *scenario) startStalledReceivers(from *cluster.Member) {
 		return strings.Contains(status, slot), fmt.Sprint(status, err)
 	}))
 	s.sql(from, "DROP TABLE IF EXISTS filler")
-	s.sql(from, "CREATE TABLE filler AS SELECT repeat(i::text, 20) AS text FROM generate_series(1, 500000) AS i")
+	s.sql(from, "CREATE TABLE filler (line text)")
+	for range 10 { // one statement for all 60 MB can exceed the timeout
+		s.sql(from, "INSERT INTO filler SELECT repeat('y', 1000) FROM generate_series(1, 6000)")
+	}
 	s.startStalledReceiver(from, "archive", "START_REPLICATION PHYSICAL "+position)
 	s.startStalledReceiver(from, "subscriber", "START_REPLICATION SLOT "+slot+" LOGICAL 0/0")
 }

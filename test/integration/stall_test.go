@@ -168,6 +168,23 @@ func TestStall_DiskInQuorumMode(t *testing.T) {
 	}
 }
 
+// An etcd member with a stalled disk keeps its watches open, but has no events for them. Any member may serve a watch,
+// so each disk stalls in turn.
+func TestStall_WatchLeavesStalledEtcd(t *testing.T) {
+	t.Parallel()
+	s := newScenario(t, cluster.Options{Disks: []string{"a", "b", "c"}})
+	s.setStallTimeout(0)
+	for _, m := range s.Members {
+		resume := s.stallDisks(m)
+		for _, pause := range []bool{true, false} { // the member may still deliver the first change
+			s.patchVia(s.Others(m)[0], map[string]any{"pause": pause})
+			s.must(s.WaitFor(s.ctx, promoteTimeout, "all agents to receive the change", s.paused(pause)))
+		}
+		resume()
+		s.waitStable()
+	}
+}
+
 func TestStall_AllDisks(t *testing.T) {
 	t.Parallel()
 	// The embedded etcd would stall too, for longer than the lease, and no member could take over in any case.

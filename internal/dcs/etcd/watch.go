@@ -301,6 +301,9 @@ func (w *watcher) stream(
 			case <-ctx.Done():
 				return
 			case <-probes:
+				// A member with a stalled disk receives no events, yet responds to progress requests. It does not
+				// respond to a linearizable read, so the probe then times out. The result is irrelevant.
+				_, _ = e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(w.s.prefix + dcs.KeyLeader), KeysOnly: true})
 				// A failed send shows as a failed receive.
 				_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
 			}

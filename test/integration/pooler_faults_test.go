@@ -47,23 +47,16 @@ func TestPooler_PauseAlwaysEnds(t *testing.T) {
 			s.pooledExec(s.console(p), "RESUME") // fails unless it is still paused
 		}
 	})
-	for name, victims := range map[string]func(leader *cluster.Member) []*cluster.Member{
-		"the leader's agent is killed": func(leader *cluster.Member) []*cluster.Member { return []*cluster.Member{leader} },
-		"all agents are killed":        func(*cluster.Member) []*cluster.Member { return s.Members },
-	} {
-		s.step(name, func(s *scenario) {
-			leader := s.waitStable()
-			results := s.beginPause()
-			for _, m := range victims(leader) {
-				s.must(m.Kill9(s.ctx, cluster.Agent))
-			}
-			for _, result := range results {
-				s.must(s.awaitResult(result))
-			}
-			s.cancelSwitchover()
-			s.must(s.StartAll())
-		})
-	}
+	s.step("the leader's agent is killed", func(s *scenario) {
+		leader := s.waitStable()
+		results := s.beginPause()
+		s.must(leader.Kill9(s.ctx, cluster.Agent))
+		for _, result := range results {
+			s.must(s.awaitResult(result))
+		}
+		s.cancelSwitchover()
+		s.must(leader.Start())
+	})
 	s.step("all hosts are lost", func(s *scenario) {
 		s.setPoolers(map[string]any{"drain_timeout": "12s", "pause_timeout": "14s"})
 		s.beginPause()
@@ -77,6 +70,20 @@ func TestPooler_PauseAlwaysEnds(t *testing.T) {
 		s.must(s.StartAll())
 		s.waitStable()
 		s.waitPoolers()
+	})
+	// Without the voters' heartbeats the primary fails its health check, so the pause can last until its limit.
+	s.step("all agents are killed", func(s *scenario) {
+		s.beginPause()
+		for _, m := range s.Members {
+			s.must(m.Kill9(s.ctx, cluster.Agent))
+		}
+		for _, p := range s.Poolers {
+			s.must(s.WaitFor(s.ctx, recoveryTimeout, "the pause to end", func(context.Context) (bool, string) {
+				return !s.pausedNow(p), p.HostPort()
+			}))
+		}
+		s.cancelSwitchover()
+		s.must(s.StartAll())
 	})
 }
 
@@ -223,7 +230,9 @@ func (s *scenario) beginPause() (results []<-chan error) {
 
 // pausedNow reports whether p is paused as a whole. PgBouncer then rejects any PAUSE before it looks at the argument.
 func (s *scenario) pausedNow(p *cluster.Pooler) bool {
-	_, err := s.console(p).Exec(s.ctx, "PAUSE pgbouncer")
+	conn := s.console(p)
+	defer conn.Close(s.ctx)
+	_, err := conn.Exec(s.ctx, "PAUSE pgbouncer")
 	return strings.Contains(fmt.Sprint(err), "already")
 }
 

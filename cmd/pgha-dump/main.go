@@ -1,5 +1,6 @@
 // Command pgha-dump makes, lists and reads logical dumps. It is a separate module, so that the cloud SDKs are neither
-// linked into the agent nor compiled by `make test`. Everything except the drivers is in internal/feature/backup/dump/worker.
+// linked into the agent nor compiled by `make test`. Everything except the drivers is in
+// internal/feature/backup/dump/worker.
 package main
 
 import (

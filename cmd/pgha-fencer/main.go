@@ -1,5 +1,5 @@
-// Command pgha-fencer starts PostgreSQL, and kills it before the leader lease ends. pgha-agent starts it, and expects it
-// in its own directory.
+// Command pgha-fencer starts PostgreSQL, and kills it before the leader lease ends. pgha-agent starts it, and expects
+// it in its own directory.
 package main
 
 import (

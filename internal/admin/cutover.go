@@ -35,18 +35,25 @@ func (c *Client) CutOver(
 	ctx context.Context, state *cluster.State, source StoppedSource, timeout time.Duration,
 ) (PromoteResult, error) {
 	if id := strconv.FormatUint(source.SystemID, 10); id != state.Initialize.SystemID {
-		return PromoteResult{}, fmt.Errorf("the source has system identifier %s, but cluster %s has %s; nothing was changed",
-			id, state.Scope, state.Initialize.SystemID)
+		return PromoteResult{},
+			fmt.Errorf("the source has system identifier %s, but cluster %s has %s; nothing was changed",
+				id, state.Scope, state.Initialize.SystemID)
 	}
 	now, err := c.waitReceived(ctx, source.Timeline, source.endOfCommits(), timeout)
 	if err != nil {
-		return PromoteResult{}, errhint.With(fmt.Errorf("cluster %s lacks WAL of the source; nothing was changed: %w", state.Scope, err),
-			"start the source again, and check replication and WAL archiving; for details, run: pghactl why %s", state.Scope)
+		return PromoteResult{},
+			errhint.With(fmt.Errorf("cluster %s lacks WAL of the source; nothing was changed: %w", state.Scope, err),
+				"start the source again, and check replication and WAL archiving; for details, run: pghactl why %s",
+				state.Scope)
 	}
 	result, err := c.PromoteCluster(ctx, now, timeout)
 	if err == nil && result.Primary != now.Leader.Name {
-		err = errhint.With(fmt.Errorf("%s was promoted instead of %s, and may lack the source's last commits", result.Primary, now.Leader.Name),
-			"before applications write, check with pghactl history that the timeline ends at %s or later", source.endOfCommits())
+		err = errhint.With(
+			fmt.Errorf("%s was promoted instead of %s, and may lack the source's last commits",
+				result.Primary, now.Leader.Name),
+			"before applications write, check with pghactl history that the timeline ends at %s or later",
+			source.endOfCommits(),
+		)
 	}
 	return result, err
 }
@@ -66,7 +73,8 @@ func (c *Client) waitReceived(
 		caughtUp := resp.Status == http.StatusOK && leader.Timeline == timeline
 		advanced := leader.Received() > received
 		received = max(received, leader.Received())
-		return fmt.Sprintf("%s has not received WAL up to %s on timeline %d", leader.Name, end, timeline), advanced, caughtUp, err
+		return fmt.Sprintf("%s has not received WAL up to %s on timeline %d",
+			leader.Name, end, timeline), advanced, caughtUp, err
 	})
 	return now, err
 }

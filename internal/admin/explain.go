@@ -40,7 +40,8 @@ func (e Explanation) Steady() bool { return e.Now != nil && strings.HasSuffix(e.
 // report returns e for cluster.View.AddLive.
 func (e Explanation) report() cluster.Report {
 	r := cluster.Report{
-		Member: e.Member, NoResponse: e.noResponse, Now: e.Now, Decisions: e.Decisions, Cluster: e.known, Status: e.status,
+		Member: e.Member, NoResponse: e.noResponse, Now: e.Now, Decisions: e.Decisions, Cluster: e.known,
+		Status: e.status,
 	}
 	if !e.Reachable {
 		r.Error = e.Error
@@ -107,7 +108,9 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 	if state.WithoutStore() {
 		e.Role = "unknown"
 		if status, err := c.MemberStatus(ctx, m); err == nil {
-			e.Role, e.State, e.status = status.Role, string(status.State), status
+			e.Role = status.Role
+			e.State = string(status.State)
+			e.status = status
 		}
 	}
 	var doc struct {
@@ -127,7 +130,9 @@ func (c *Client) explainMember(ctx context.Context, state *cluster.State, m clus
 		}
 		return e
 	}
-	e.Reachable, e.FailoverState, e.known = true, doc.FailoverState, doc.Cluster
+	e.Reachable = true
+	e.FailoverState = doc.FailoverState
+	e.known = doc.Cluster
 	if doc.Name != "" {
 		e.Member = doc.Name
 	}
@@ -159,7 +164,9 @@ func (c *Client) Discover(ctx context.Context, addresses []string) *cluster.Stat
 	byName := map[string]cluster.Member{}
 	for _, known := range slices.Concat(found...) {
 		m := byName[known.Name]
-		m.Name, m.PghaVersion, m.State = known.Name, "unknown", election.StateUnknown
+		m.Name = known.Name
+		m.PghaVersion = "unknown"
+		m.State = election.StateUnknown
 		m.APIURL, m.ConnURL = cmp.Or(m.APIURL, known.APIURL), cmp.Or(m.ConnURL, known.ConnURL)
 		byName[m.Name] = m
 	}
@@ -184,7 +191,8 @@ func (c *Client) peersOf(ctx context.Context, url string) []restapi.KnownMember 
 	_ = c.getJSON(ctx, agent, "/pgha/why?last=1", &why) // Explain reports an agent that does not respond
 	peers := []restapi.KnownMember{{Name: cmp.Or(why.Name, url), APIURL: url}}
 	if why.Cluster != nil {
-		return append(peers, slices.DeleteFunc(why.Cluster.Members, func(m restapi.KnownMember) bool { return m.Missing })...)
+		return append(peers, slices.DeleteFunc(why.Cluster.Members,
+			func(m restapi.KnownMember) bool { return m.Missing })...)
 	}
 	var failsafe map[string]string
 	if c.getJSON(ctx, agent, "/failsafe", &failsafe) == nil {

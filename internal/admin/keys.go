@@ -65,20 +65,24 @@ func CheckKeyDeletion(state *cluster.State, key string) (warning string, err err
 	refuse := func(reason, remedy string) (string, error) {
 		return "", errhint.With(fmt.Errorf("refusing to delete the key %s: %s", key, reason), "%s", remedy)
 	}
-	invalid := slices.ContainsFunc(dcs.FindInvalidKeys(state.Snapshot), func(k dcs.InvalidKey) bool { return k.Key == key })
+	invalid := slices.ContainsFunc(dcs.FindInvalidKeys(state.Snapshot), func(k dcs.InvalidKey) bool {
+		return k.Key == key
+	})
 	_, hasLeader := state.Snapshot.Get(dcs.KeyLeader)
 	switch {
 	case key == dcs.KeyLeader && kv.Leased:
 		return refuse("a second primary could be elected", "use pghactl switchover, or stop the leader's agent")
 	case kv.Leased:
-		return refuse("it is attached to a member's lease", "stop that member's agent; the key then expires with the lease")
+		return refuse("it is attached to a member's lease",
+			"stop that member's agent; the key then expires with the lease")
 	case key == dcs.KeyInitialize && (kv.Value != "" || hasLeader):
 		return refuse("a member could bootstrap a new, empty database",
 			"a member that has the data repairs an invalid value\nto discard the cluster, stop its agents and use pghactl remove")
 	case key == dcs.KeyInitialize:
 		return "another member may then bootstrap the cluster; first check that no bootstrap is still running", nil
 	case key == dcs.KeyEpoch:
-		return refuse("it records which member has the newest data", "the next leader rewrites it; use pghactl switchover")
+		return refuse("it records which member has the newest data",
+			"the next leader rewrites it; use pghactl switchover")
 	case key == dcs.KeyConfig:
 		return refuse("it holds the cluster's settings", "use pghactl edit-config")
 	case invalid: // the agents already ignore its value
@@ -113,7 +117,8 @@ func (c *Client) DeleteKey(ctx context.Context, state *cluster.State, key string
 		return fmt.Errorf("could not delete the key %s: %w", key, err)
 	}
 	if !deleted {
-		return withRecheckHint(fmt.Errorf("the key %s or the leader changed in the meantime; nothing was deleted", key), state.Scope)
+		return withRecheckHint(fmt.Errorf("the key %s or the leader changed in the meantime; nothing was deleted", key),
+			state.Scope)
 	}
 	return nil
 }

@@ -68,7 +68,13 @@ func (c *Client) Membership(ctx context.Context) (Membership, error) {
 
 func describeEtcdMember(m dcs.StoreMember) MemberInfo {
 	id := strconv.FormatUint(m.ID, 16)
-	info := MemberInfo{Name: cmp.Or(m.Name, id), Etcd: "voter", EtcdID: id, EtcdEndpoint: m.Endpoint, EtcdResponding: m.Healthy}
+	info := MemberInfo{
+		Name:           cmp.Or(m.Name, id),
+		Etcd:           "voter",
+		EtcdID:         id,
+		EtcdEndpoint:   m.Endpoint,
+		EtcdResponding: m.Healthy,
+	}
 	switch {
 	case m.Learner:
 		info.Etcd = etcdLearner
@@ -105,10 +111,14 @@ func (ms *Membership) addAgents(state *cluster.State, reports []cluster.Report) 
 // CheckRemoval returns the member with the given name or etcd ID. It returns an error if that member is running, or if
 // etcd has no majority that could remove it and continue.
 func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
-	found := slices.DeleteFunc(slices.Clone(ms.Members), func(m MemberInfo) bool { return m.Name != name && m.EtcdID != name })
+	found := slices.DeleteFunc(slices.Clone(ms.Members), func(m MemberInfo) bool {
+		return m.Name != name && m.EtcdID != name
+	})
 	if len(found) != 1 || name == "" {
-		return MemberInfo{}, errhint.With(fmt.Errorf("cluster %s has %d members named %q", ms.Cluster, len(found), name),
-			"use a name or an etcd ID from: pghactl member list")
+		return MemberInfo{}, errhint.With(
+			fmt.Errorf("cluster %s has %d members named %q", ms.Cluster, len(found), name),
+			"use a name or an etcd ID from: pghactl member list",
+		)
 	}
 	m := found[0]
 	switch {
@@ -116,7 +126,8 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 		return m, errhint.With(fmt.Errorf("the agent of member %s is running", m.Name),
 			"stop it first: systemctl disable --now pgha-agent\nif it has just stopped or failed, wait for its key to expire after ttl")
 	case m.EtcdResponding:
-		return m, errhint.With(fmt.Errorf("etcd member %s is running", m.Name), "stop it first: systemctl disable --now pgha-etcd")
+		return m, errhint.With(fmt.Errorf("etcd member %s is running", m.Name),
+			"stop it first: systemctl disable --now pgha-etcd")
 	}
 	voters, down := 0, []string{}
 	for _, other := range ms.Members {
@@ -130,7 +141,8 @@ func (ms *Membership) CheckRemoval(name string) (MemberInfo, error) {
 	// The member does not respond, so a majority of the current voters is also a majority of the remaining ones.
 	if m.Etcd != "" && voters-len(down) <= voters/2 {
 		return m, errhint.With(
-			fmt.Errorf("etcd has no majority: %d of %d voters do not respond (%s)", len(down), voters, strings.Join(down, ", ")),
+			fmt.Errorf("etcd has no majority: %d of %d voters do not respond (%s)",
+				len(down), voters, strings.Join(down, ", ")),
 			"start another etcd member, or see \"Recover from the permanent loss of quorum\" in docs/how-to/etcd.md")
 	}
 	if ms.Error != "" {

@@ -59,7 +59,9 @@ func (c *Client) AddReports(ctx context.Context, v *cluster.View) {
 	}
 	members := slices.DeleteFunc(slices.Clone(v.Source.Members), func(m cluster.Member) bool { return m.APIURL == "" })
 	live := c.queryLive(ctx, timeout, v.Source, members)
-	leaderSilent := slices.ContainsFunc(live.Reports, func(r cluster.Report) bool { return r.NoResponse && r.Member == v.Leader })
+	leaderSilent := slices.ContainsFunc(live.Reports, func(r cluster.Report) bool {
+		return r.NoResponse && r.Member == v.Leader
+	})
 	if inspector, ok := c.opts.Store.(dcs.Inspector); ok && leaderSilent {
 		ctx, cancel := context.WithTimeout(ctx, healthyReportTimeout)
 		defer cancel()
@@ -97,9 +99,17 @@ func (c *Client) observeAgents(ctx context.Context, addresses []string) *cluster
 	}
 	for i, r := range live.Reports {
 		m, s := &state.Members[i], r.Status
-		m.Name, m.Role, m.Tags, m.Version, m.PghaVersion = r.Member, s.Role, s.Tags, s.Version, s.Pgha.Version
-		m.State, m.Timeline, m.ReplicationState = s.State, s.Timeline, s.ReplicationState
-		m.XlogLocation, m.ReceiveLSN, m.ReplayLSN = max(s.Location, s.Received), s.Received, s.Replayed
+		m.Name = r.Member
+		m.Role = s.Role
+		m.Tags = s.Tags
+		m.Version = s.Version
+		m.PghaVersion = s.Pgha.Version
+		m.State = s.State
+		m.Timeline = s.Timeline
+		m.ReplicationState = s.ReplicationState
+		m.XlogLocation = max(s.Location, s.Received)
+		m.ReceiveLSN = s.Received
+		m.ReplayLSN = s.Replayed
 		if r.Cluster != nil && r.Cluster.Serving {
 			state.Leader, state.Status.Optime = election.Leader{Present: true, Name: m.Name}, m.XlogLocation
 			state.Config.StandbyCluster = m.Role == restapi.RoleStandbyLeader

@@ -15,7 +15,9 @@ import (
 
 // StartOperation starts an operation on a member. params is encoded as JSON, and may be nil. If the agent rejects the
 // parameters, the error is an *InvalidRequestError.
-func (c *Client) StartOperation(ctx context.Context, m cluster.Member, kind string, params any) (feature.Record, error) {
+func (c *Client) StartOperation(
+	ctx context.Context, m cluster.Member, kind string, params any,
+) (feature.Record, error) {
 	request := map[string]any{"kind": kind}
 	if params != nil {
 		request["params"] = params

@@ -14,8 +14,12 @@ import (
 
 // StartOnAnyMember starts an operation on the first member that accepts it. It tries the standbys, most advanced first,
 // and then the leader. If all of them refuse, the error lists their reasons.
-func (c *Client) StartOnAnyMember(ctx context.Context, state *cluster.State, kind string, params any) (feature.Record, error) {
-	members := slices.DeleteFunc(slices.Clone(state.Members), func(m cluster.Member) bool { return m.State != election.StateRunning })
+func (c *Client) StartOnAnyMember(
+	ctx context.Context, state *cluster.State, kind string, params any,
+) (feature.Record, error) {
+	members := slices.DeleteFunc(slices.Clone(state.Members), func(m cluster.Member) bool {
+		return m.State != election.StateRunning
+	})
 	position := func(m cluster.Member) election.LSN {
 		if m.Name == state.Leader.Name {
 			return 0

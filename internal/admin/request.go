@@ -62,7 +62,9 @@ func (c *Client) sendWithin(
 }
 
 // getAuthorized is like sendWithin for a GET request that needs credentials.
-func (c *Client) getAuthorized(ctx context.Context, timeout time.Duration, m cluster.Member, path string) (Response, error) {
+func (c *Client) getAuthorized(
+	ctx context.Context, timeout time.Duration, m cluster.Member, path string,
+) (Response, error) {
 	return sendWith(ctx, c.opts.Agents.DoAuthorized, timeout, m, http.MethodGet, path, nil)
 }
 

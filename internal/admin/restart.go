@@ -146,7 +146,9 @@ func (c *Client) restartEach(
 		}
 		if result.OK && req.Wait && req.At.IsZero() {
 			if err := c.waitRunning(ctx, m.Name, req.WaitTimeout); err != nil {
-				result.OK, result.Outcome, result.Err = false, restapi.OutcomeUnknown, err
+				result.OK = false
+				result.Outcome = restapi.OutcomeUnknown
+				result.Err = err
 				result.Message = fmt.Sprintf("member %s was restarted but is not ready: %s", m.Name, err)
 			}
 		}
@@ -240,7 +242,8 @@ func (c *Client) waitRunning(ctx context.Context, name string, timeout time.Dura
 			return "the member key is missing", false, nil
 		}
 		if state.IsLeader(m) {
-			return "it does not accept writes", AcceptsWrites(ctx, c.opts.Agents, m.Member, state.Config.StandbyCluster), nil
+			return "it does not accept writes", AcceptsWrites(ctx, c.opts.Agents, m.Member,
+				state.Config.StandbyCluster), nil
 		}
 		s, err := c.MemberStatus(ctx, m)
 		ready := s.State == election.StateRunning &&

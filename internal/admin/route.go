@@ -27,7 +27,9 @@ func Get[T any](ctx context.Context, c *Client, m cluster.Member, timeout time.D
 }
 
 // Post sends a request for which the agent needs at most work.
-func Post[T any](ctx context.Context, c *Client, m cluster.Member, work time.Duration, path string, body any) (T, error) {
+func Post[T any](
+	ctx context.Context, c *Client, m cluster.Member, work time.Duration, path string, body any,
+) (T, error) {
 	return decode[T](c.sendWithin(ctx, work+requestTimeout, m, http.MethodPost, path, body))
 }
 
@@ -48,7 +50,8 @@ func PostToLeader[T any](
 		return result, WithWhyHint(fmt.Errorf("cluster %s has no leader", state.Scope), state.Scope)
 	}
 	if !leader.IsPgha() {
-		return result, errhint.With(fmt.Errorf("the leader %s runs Patroni", leader.Name), "switch over to a member that runs pgha")
+		return result, errhint.With(fmt.Errorf("the leader %s runs Patroni", leader.Name),
+			"switch over to a member that runs pgha")
 	}
 	resp, err := c.sendWithin(ctx, work+requestTimeout, leader, http.MethodPost, path, body)
 	if err != nil {

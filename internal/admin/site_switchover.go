@@ -86,8 +86,10 @@ func SwitchSites(ctx context.Context, from, to Site, req DemoteRequest) (result 
 			err)
 	}
 	if result.Primary, err = to.Client.waitPrimary(ctx, req.Timeout); err != nil {
-		return result, errhint.With(fmt.Errorf("cluster %s is being promoted, but has no primary yet: %w", result.To, err),
-			"for details, run pghactl why with that cluster's configuration file")
+		return result, errhint.With(
+			fmt.Errorf("cluster %s is being promoted, but has no primary yet: %w", result.To, err),
+			"for details, run pghactl why with that cluster's configuration file",
+		)
 	}
 	result.Seconds = from.Client.opts.Now().Sub(start).Seconds()
 	return result, nil

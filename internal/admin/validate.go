@@ -46,7 +46,9 @@ type Findings []Finding
 
 // Blocker returns the first critical finding. Unless strict is true, it skips those that are overridable.
 func (fs Findings) Blocker(strict bool) (Finding, bool) {
-	i := slices.IndexFunc(fs, func(f Finding) bool { return f.Severity == problem.Critical && (strict || !f.Overridable) })
+	i := slices.IndexFunc(fs, func(f Finding) bool {
+		return f.Severity == problem.Critical && (strict || !f.Overridable)
+	})
 	if i < 0 {
 		return Finding{}, false
 	}
@@ -95,7 +97,8 @@ func ValidateConfig(change ConfigChange) Findings {
 	old := config.Ineffective(change.Before)
 	for _, w := range config.Ineffective(change.After) {
 		key, _, _ := strings.Cut(w.Path, ".")
-		if !v.reported[key] && !slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() }) {
+		if !v.reported[key] &&
+			!slices.ContainsFunc(v.findings, func(f Finding) bool { return f.Message == w.String() }) {
 			f := overridable(!slices.Contains(old, w), w.Path, w.String(), "")
 			if w.Fault != "" {
 				f.fault = w.Path + ": " + w.Fault
@@ -164,8 +167,8 @@ func (v *validator) checkDemotion(current, next *config.StandbyCluster) {
 			"pghactl demote-cluster --give-up-commits")
 }
 
-// checkPatroniTTL rejects a ttl below Patroni's minimum in a mixed cluster (docs/concepts/safety.md, hazard 18). A ttl that was
-// already that short may stay.
+// checkPatroniTTL rejects a ttl below Patroni's minimum in a mixed cluster (docs/concepts/safety.md, hazard 18). A ttl
+// that was already that short may stay.
 func (v *validator) checkPatroniTTL(current, next time.Duration) {
 	names := v.memberNames(func(m election.Member) bool { return !m.IsPgha() })
 	if next >= election.PatroniTTL || names == "" {

@@ -131,7 +131,8 @@ func assemble(ctx context.Context, o Options) *Agent {
 	a.Tracker = journal.NewTracker(o.Log, o.Clock, a.wake)
 	a.progress = &server.Progress{Clock: o.Clock}
 	a.scripts = &callback.Runner{
-		Runtime: a.runtime, Tracker: a.Tracker, Run: o.Postgres.RunCommand, Scope: o.Config.Scope, Role: a.publishedRole,
+		Runtime: a.runtime, Tracker: a.Tracker, Run: o.Postgres.RunCommand, Scope: o.Config.Scope,
+		Role:     a.publishedRole,
 		Commands: func() config.Callbacks { return a.facts.CurrentSettings().Effective.Callbacks },
 	}
 	a.peers = &peer.Peers{
@@ -149,7 +150,13 @@ func assemble(ctx context.Context, o Options) *Agent {
 		Fencer: o.Fencer, Hello: fencer.Hello{Name: o.Config.Name, Incarnation: o.Incarnation}, View: a.view,
 		Describe: a.encodeMemberKey,
 	})
-	a.restarts = &restarts{Tracker: a.Tracker, pg: o.Postgres, state: a.State, publish: a.publish, restart: a.restartNow}
+	a.restarts = &restarts{
+		Tracker: a.Tracker,
+		pg:      o.Postgres,
+		state:   a.State,
+		publish: a.publish,
+		restart: a.restartNow,
+	}
 	a.duplicateNames = &duplicateNames{
 		Tracker: a.Tracker, client: o.Peers, name: o.Config.Name, incarnation: o.Incarnation,
 		written: a.facts.MemberKeyRevision, stop: a.facts.StopUnlessPaused,
@@ -275,8 +282,8 @@ func (a *Agent) Decided(v *election.View, p *election.Plan) {
 	a.tasks.Begin(v, true)
 }
 
-// AfterActions runs after the member has started a plan. It reconciles background state and returns the time until the next
-// scheduled restart or postponed task (0 if none). A non-nil error makes the agent exit.
+// AfterActions runs after the member has started a plan. It reconciles background state and returns the time until the
+// next scheduled restart or postponed task (0 if none). A non-nil error makes the agent exit.
 func (a *Agent) AfterActions(ctx context.Context, v *election.View, p *election.Plan) (time.Duration, error) {
 	a.reconcile(v)
 	a.metrics.loop(a.Now()-v.Now, p.Actions)
@@ -337,7 +344,10 @@ func (a *Agent) recordDecision(v *election.View, p election.Plan) {
 		a.metrics.GuardRefused()
 		a.Log.Error("safety guard rejected the agent's plan; this is a bug in pgha, please report it", fields...)
 	case p.Rule == ruleFailsafe:
-		a.Log.Warn("failsafe mode: the consensus store is unreachable; the primary keeps running while all members respond", fields...)
+		a.Log.Warn(
+			"failsafe mode: the consensus store is unreachable; the primary keeps running while all members respond",
+			fields...,
+		)
 	case p.Problem:
 		a.Log.Warn("decision changed", fields...)
 	default:

@@ -83,7 +83,8 @@ func (n *duplicateNames) checkSlotName(ctx context.Context, members []election.M
 		}
 		if st, err := n.client.Peer(ctx, m.APIURL); err == nil && st.Name == m.Name {
 			return fmt.Errorf("%w: %s and %s would share the replication slot %s; choose a name that differs within "+
-				"the first 63 characters, and not only in case, \"-\", \".\" or \"_\"", ErrDuplicateName, n.name, m.Name, slot)
+				"the first 63 characters, and not only in case, \"-\", \".\" or \"_\"", ErrDuplicateName, n.name,
+				m.Name, slot)
 		}
 	}
 	return nil
@@ -117,7 +118,8 @@ func (n *duplicateNames) probedBy(from, incarnation string) (keepsRunning bool) 
 	}
 	n.prober = incarnation
 	now := n.Clock()
-	known := n.reportedAt != 0 && now-n.reportedAt < time.Minute // a service manager may restart the duplicate repeatedly
+	// a service manager may restart the duplicate repeatedly
+	known := n.reportedAt != 0 && now-n.reportedAt < time.Minute
 	if !known {
 		n.reportedAt = now
 	}
@@ -143,7 +145,8 @@ func (n *duplicateNames) checkMemberKey(v *election.View) (mayWrite bool, probe 
 	switch {
 	case n.conflict != nil, l.Present && l.Name == n.name && l.Lease != v.Lease && !v.LeaderLease.Held():
 		return false, probe
-	case written == 0 || m.ModRevision <= written || m.Incarnation == n.incarnation || n.probedRevision == m.ModRevision:
+	case written == 0 || m.ModRevision <= written || m.Incarnation == n.incarnation ||
+		n.probedRevision == m.ModRevision:
 		return true, probe
 	}
 	return false, m
@@ -170,7 +173,9 @@ func (n *duplicateNames) resolve(m election.Member, conflict error) {
 	if isLeader || winsTie {
 		conflict = nil
 	}
-	n.probedRevision, n.prober, n.conflict = m.ModRevision, "", conflict
+	n.probedRevision = m.ModRevision
+	n.prober = ""
+	n.conflict = conflict
 	n.mu.Unlock()
 	if conflict != nil {
 		n.stop()

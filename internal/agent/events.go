@@ -19,7 +19,9 @@ func (a *Agent) RoleChanges() *rolechange.Tracker { return a.roleChanges }
 // Promotion implements rolechange.Server.
 func (a *Agent) Promotion() (timeline election.Timeline, lastCommit time.Time, held bool) {
 	a.facts.With(func(f *server.Facts) {
-		timeline, lastCommit, held = f.Local.Timeline, f.Observation.ReplayTime, f.Leader().Held()
+		timeline = f.Local.Timeline
+		lastCommit = f.Observation.ReplayTime
+		held = f.Leader().Held()
 	})
 	return timeline, lastCommit, held
 }
@@ -74,7 +76,9 @@ func explainFailsafe(v *election.View, p election.Plan) election.Plan {
 	if p.Rule != "leader.steady" || !round.InFlight && round.DoneAt <= own.Sent {
 		return p
 	}
-	p.Rule, p.Problem, p.Change = ruleFailsafe, true, "a response from the consensus store"
+	p.Rule = ruleFailsafe
+	p.Problem = true
+	p.Change = "a response from the consensus store"
 	p.Reason = fmt.Sprintf("the consensus store has not responded for %s; failsafe mode keeps this member the primary "+
 		"while all other members respond", (v.Now - own.Sent).Round(time.Second))
 	if round.Refused != "" {

@@ -22,9 +22,10 @@ func (a *Agent) failsafeCall(v *election.View, round uint64) (call client.Failsa
 			Name: f.Config.Name, ConnURL: f.ServerURL(),
 			APIURL: server.APIURL(f.Config),
 			Extra: restapi.FailsafeExtra{
-				TTLMillis: max(v.LeaderLease.TTL, v.Policy.TTL).Milliseconds(), Epoch: f.Known.Cluster.LeaderEpoch.Epoch,
-				Round: round,
-				Scope: f.Config.Scope, LeaderRevision: v.LeaderLease.Revision, Unarchived: f.Unarchived(),
+				TTLMillis: max(v.LeaderLease.TTL, v.Policy.TTL).Milliseconds(),
+				Epoch:     f.Known.Cluster.LeaderEpoch.Epoch,
+				Round:     round,
+				Scope:     f.Config.Scope, LeaderRevision: v.LeaderLease.Revision, Unarchived: f.Unarchived(),
 			},
 			Slots: map[string]election.LSN{},
 		}

@@ -19,7 +19,9 @@ type heartbeatLog struct {
 // logHeartbeat logs the member's status in Patroni's wording (row H-008), once per loop_wait and on every change.
 // Existing alerts match these lines or their absence.
 func (a *Agent) logHeartbeat(v *election.View, p *election.Plan) {
-	enabled, deduplicate, storeDown := false, false, false
+	enabled := false
+	deduplicate := false
+	storeDown := false
 	a.facts.With(func(f *server.Facts) {
 		enabled = f.Config.Pgha.HeartbeatLog
 		deduplicate = f.Config.Log.DeduplicateHeartbeatLogs
@@ -62,7 +64,8 @@ func heartbeatMessage(v *election.View, p *election.Plan, storeDown bool) (messa
 		message = fmt.Sprintf("no action. I am (%s), the %s with the lock", v.Self.Name, leaderRole)
 	case runs && v.Local.Role == election.RoleStandby && anotherLeads:
 		steady = true
-		message = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)", v.Self.Name, leaderRole, leader)
+		message = fmt.Sprintf("no action. I am (%s), a secondary, and following a %s (%s)",
+			v.Self.Name, leaderRole, leader)
 	default:
 		message = p.Reason
 	}

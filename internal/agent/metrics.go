@@ -76,7 +76,10 @@ func newMetrics(reg prometheus.Registerer, version string, done *member.Counters
 			Name: "pgha_dcs_writes_total", Help: "Number of writes to the DCS, excluding lease renewals.",
 		},
 			func() float64 { return float64(done.Writes.Load()) }),
-		prometheus.NewGaugeFunc(prometheus.GaugeOpts{Name: "pgha_goroutines", Help: "Number of goroutines of the agent."},
+		prometheus.NewGaugeFunc(prometheus.GaugeOpts{
+			Name: "pgha_goroutines",
+			Help: "Number of goroutines of the agent.",
+		},
 			func() float64 { return float64(runtime.NumGoroutine()) }),
 		m.decisions, m.actions, m.jobs, m.jobTime, m.loopTime, m.guarded, m.lostBytes, m.lostTxns, info,
 	} {

@@ -303,7 +303,11 @@ func (a *Agent) Reinitialize(ctx context.Context, req restapi.ReinitializeReques
 	case v.Job.Kind != election.JobNone:
 		a.m.CancelJob("canceled by a forced reinitialize request")
 	}
-	_, outcome := a.submitCommand(election.Command{Kind: election.CommandReinit, FromLeader: req.FromLeader, FromRemote: fromRemote})
+	_, outcome := a.submitCommand(election.Command{
+		Kind:       election.CommandReinit,
+		FromLeader: req.FromLeader,
+		FromRemote: fromRemote,
+	})
 	select {
 	case reason := <-outcome:
 		if reason != "" {

@@ -11,7 +11,12 @@ import (
 // precheck validates a switchover or failover request against the store and the candidates' responses before anything
 // is changed. It returns the refusal, or nil if the request may proceed.
 func (a *Agent) precheck(ctx context.Context, c *cluster.State, req restapi.SwitchoverRequest) *restapi.Reply {
-	move := cluster.Move{Leader: req.Leader, Candidate: req.Candidate, At: req.ScheduledAt, Failover: !req.IsSwitchover()}
+	move := cluster.Move{
+		Leader:    req.Leader,
+		Candidate: req.Candidate,
+		At:        req.ScheduledAt,
+		Failover:  !req.IsSwitchover(),
+	}
 	switch reason, now := c.Refusal(move, func(m cluster.Member) bool {
 		return a.isEligible(ctx, m.Member, move.Failover)
 	}); {

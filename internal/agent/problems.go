@@ -54,7 +54,8 @@ func (a *Agent) ReportRestartRequired(settings []string) {
 		return
 	}
 	a.SetProblems("reload", problem.New(problem.AgentRestartRequired,
-		"changes in the configuration file take effect only when the agent is restarted: %s", strings.Join(settings, ", ")).
+		"changes in the configuration file take effect only when the agent is restarted: %s",
+		strings.Join(settings, ", ")).
 		WithRemedy("restart the agent; PostgreSQL keeps running"))
 }
 
@@ -74,7 +75,8 @@ func (a *Agent) ReportReload(section string, err error) {
 func (a *Agent) ReportRESTReload(now config.RestAPI, err error) {
 	if err != nil {
 		a.SetProblems("restapi", problem.New(problem.ConfigReloadFailed,
-			"restapi: could not apply the changes from the configuration file, so the API keeps its old settings: %v", err).
+			"restapi: could not apply the changes from the configuration file, so the API keeps its old settings: %v",
+			err).
 			WithRemedy("correct the file, or restart the agent; PostgreSQL keeps running"))
 		return
 	}

@@ -71,7 +71,9 @@ func (a *Agent) publish() {
 	var last election.Plan
 	st.Decisions, last, st.Loop = a.Journal.View()
 	st.NextLoop = cmp.Or(st.Loop.LastAt, a.Now()) + v.Policy.LoopWait
-	st.Loop.Problems, st.Loop.NoWrites, st.Tasks = a.currentProblems(last), a.writesUnavailable(v), a.tasks.State()
+	st.Loop.Problems = a.currentProblems(last)
+	st.Loop.NoWrites = a.writesUnavailable(v)
+	st.Tasks = a.tasks.State()
 	replaced := make(chan struct{})
 	st.Superseded = replaced
 	if old := a.published.Swap(&publication{st, replaced}); old != nil {
@@ -143,13 +145,16 @@ func serverState(f *server.Facts) restapi.ServerState {
 	switch {
 	case f.Responding && l.Role == election.RolePrimary && f.Doing == "":
 		s.Writable = election.Yes
-	case f.Responding && l.Role == election.RoleStandby, l.Server == election.ServerDown, l.Server == election.ServerDying:
+	case f.Responding &&
+		l.Role == election.RoleStandby, l.Server == election.ServerDown, l.Server == election.ServerDying:
 		s.Writable = election.No
 	}
 	if !s.Responding {
 		return s
 	}
-	s.StartTime, s.Version, s.Timeline = o.StartTime, o.Version, l.Timeline
+	s.StartTime = o.StartTime
+	s.Version = o.Version
+	s.Timeline = l.Timeline
 	s.Location, s.Slots = o.FlushLSN, o.Slots
 	if l.Role == election.RoleStandby {
 		s.Received, s.Replayed = max(o.ReceiveLSN, o.WrittenLSN), o.ReplayLSN
@@ -242,7 +247,9 @@ func (a *Agent) encodeMemberKey(v *election.View, positions bool) []byte {
 	}
 	m := a.memberData(a.State(), v)
 	if !positions {
-		m.XlogLocation, m.ReceiveLSN, m.ReplayLSN = 0, 0, 0
+		m.XlogLocation = 0
+		m.ReceiveLSN = 0
+		m.ReplayLSN = 0
 	}
 	return dcs.EncodeMember(m)
 }
@@ -251,7 +258,11 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 	var c *config.Config
 	var serverURL string
 	var stream election.Stream
-	a.facts.With(func(f *server.Facts) { c, serverURL, stream = f.Config, f.ServerURL(), f.Stream() })
+	a.facts.With(func(f *server.Facts) {
+		c = f.Config
+		serverURL = f.ServerURL()
+		stream = f.Stream()
+	})
 	s := st.Server
 	m := dcs.MemberData{Tags: st.Tags, Member: election.Member{
 		ConnURL: serverURL, APIURL: server.APIURL(c), State: s.State, Role: s.Role, Version: buildinfo.PatroniVersion,
@@ -297,7 +308,9 @@ func (a *Agent) memberData(st *restapi.State, v *election.View) dcs.MemberData {
 		}
 		return m
 	}
-	m.XlogLocation, m.ReceiveLSN, m.ReplayLSN = max(s.Received, s.Replayed), s.Received, s.Replayed
+	m.XlogLocation = max(s.Received, s.Replayed)
+	m.ReceiveLSN = s.Received
+	m.ReplayLSN = s.Replayed
 	m.ReplicationState = s.ReplicationState
 	return m
 }

@@ -38,7 +38,8 @@ func (p *reporter) Happened(id, message string) {
 			WithRemedy("find out what wrote this key"))
 		return
 	}
-	p.ReportEvent(id, problem.New(problem.RequestFailed, "%s", message).WithRemedy("fix the cause and repeat the request"))
+	p.ReportEvent(id,
+		problem.New(problem.RequestFailed, "%s", message).WithRemedy("fix the cause and repeat the request"))
 }
 
 func (p *reporter) JobStarts(job election.Job) {

@@ -68,7 +68,8 @@ func (a *Agent) Restart(ctx context.Context, req restapi.RestartRequest) restapi
 	}
 	for _, p := range a.pg.Config.HeldBack() {
 		if !slices.ContainsFunc(heldBack, p.Same) {
-			return restapi.RestartFailed().Because("PostgreSQL is running again, but without a new setting: " + p.Summary)
+			return restapi.RestartFailed().Because("PostgreSQL is running again, but without a new setting: " +
+				p.Summary)
 		}
 	}
 	return restapi.Restarted()
@@ -88,7 +89,8 @@ func (a *Agent) awaitConfig(ctx context.Context) *restapi.State {
 	}
 	s, _ := a.store.Load(ctx) // without the store there is no change to wait for
 	kv, _ := s.Get(dcs.KeyConfig)
-	for st.ConfigRevision < kv.ModRevision && st.Server.Responding && st.Job == nil && wait.Sleep(ctx, 10*member.PollInterval) {
+	for st.ConfigRevision < kv.ModRevision && st.Server.Responding && st.Job == nil &&
+		wait.Sleep(ctx, 10*member.PollInterval) {
 		st = a.Fresh(ctx)
 	}
 	return st

@@ -9,7 +9,8 @@ import (
 
 // writesUnavailable reports whether this member is the leader and its running primary cannot accept writes.
 func (a *Agent) writesUnavailable(v *election.View) bool {
-	known := a.Has(server.SourceWrites) || v.Local.Sessions.State != election.SessionsAccepted || election.ReportsStall(v)
+	known := a.Has(server.SourceWrites) || v.Local.Sessions.State != election.SessionsAccepted ||
+		election.ReportsStall(v)
 	st, _ := a.m.Fencer.State()
 	a.facts.With(func(f *server.Facts) {
 		known = known || f.Local.Server == election.ServerUnresponsive && !f.Serves(st.Postmaster, f.Clock())

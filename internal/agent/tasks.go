@@ -26,7 +26,8 @@ func (a *Agent) allTasks() []*task.Task {
 			While: always, Timeout: 2 * duplicateProbeTimeout, Due: a.duplicateNames.work,
 		},
 	}...)
-	if a.opt.MoveEtcd != nil { // the etcd leader must not stay on the primary's node (docs/concepts/safety.md, hazard 20)
+	// the etcd leader must not stay on the primary's node (docs/concepts/safety.md, hazard 20)
+	if a.opt.MoveEtcd != nil {
 		all = append(all, &task.Task{
 			Step:  task.Named("move the etcd leader off this node"),
 			While: leading, Interval: time.Second, Timeout: 3 * storeTimeout,
@@ -36,8 +37,8 @@ func (a *Agent) allTasks() []*task.Task {
 	return all
 }
 
-// etcdLeaderCheck returns the Due function of the task that calls MoveEtcd. It runs after each election of the cluster or
-// of etcd, and periodically in case that attempt has failed.
+// etcdLeaderCheck returns the Due function of the task that calls MoveEtcd. It runs after each election of the cluster
+// or of etcd, and periodically in case that attempt has failed.
 func (a *Agent) etcdLeaderCheck() func(*election.View) task.Work {
 	type leaders struct{ epoch, raftTerm uint64 }
 	var checked leaders

@@ -49,7 +49,8 @@ func fencerRequirements(c *config.Config) func(st fencer.State, armed bool) stri
 			return ""
 		}
 		if err := unix.Access(device, unix.W_OK); err != nil {
-			return fmt.Sprintf("its operating system user cannot write to %s: %v (watchdog.mode: required)", device, err)
+			return fmt.Sprintf("its operating system user cannot write to %s: %v (watchdog.mode: required)",
+				device, err)
 		}
 		if armed && !st.Watchdog {
 			return fmt.Sprintf("its fencer could not arm %s; see the fencer's log (watchdog.mode: required)", device)

@@ -27,7 +27,8 @@ func (b Backup) RestoreCommand(dir, scope, dataDir string) string {
 	switch {
 	case b.PgBackRest != nil:
 		// Prefetching is off, because the member's server and a test restore would share the spool directory.
-		return b.PgBackRest.command(dir, scope) + " " + commandWord("--pg1-path="+dataDir) + " --no-archive-async archive-get %f %p"
+		return b.PgBackRest.command(dir, scope) + " " + commandWord("--pg1-path="+dataDir) +
+			" --no-archive-async archive-get %f %p"
 	case b.WALG != nil:
 		// A concurrency of 1 turns prefetching off. In pg_wal, prefetched files would disturb pg_rewind. Anywhere else,
 		// wal-fetch fails unless it can rename them into pg_wal, which may be on another file system.

@@ -50,7 +50,8 @@ func (r *dynamicReader) checkArchiving(d *Dynamic) {
 	}
 	for _, name := range []string{"archive_command", "archive_library"} {
 		if d.PostgreSQL.Parameters[name] != "" {
-			r.refuse("postgresql.parameters."+name, "%s archives WAL itself: remove %s in the same edit", backupPath, name)
+			r.refuse("postgresql.parameters."+name, "%s archives WAL itself: remove %s in the same edit",
+				backupPath, name)
 		}
 	}
 }
@@ -142,7 +143,8 @@ func (p *backupParser) bad(key, value, format string, args ...any) {
 
 // secret reports a secret without repeating it.
 func (p *backupParser) secret(key, remedy string) {
-	p.bad(key, "", "a secret must not be stored in the dynamic configuration, which GET /config shows to everyone: %s", remedy)
+	p.bad(key, "", "a secret must not be stored in the dynamic configuration, which GET /config shows to everyone: %s",
+		remedy)
 }
 
 func (p *backupParser) complete(b *Backup) {
@@ -231,7 +233,8 @@ func (p *backupParser) location(key, text string) *url.URL {
 	case err == nil && (isDirectoryURL(u) || isBucketURL(u)):
 		return u
 	default:
-		p.bad(key, text, "expected an absolute path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or azblob://CONTAINER/PREFIX")
+		p.bad(key, text,
+			"expected an absolute path, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or azblob://CONTAINER/PREFIX")
 	}
 	return nil
 }
@@ -263,7 +266,8 @@ func (p *backupParser) walG(w *WALG) {
 			p.bad(key, "", "expected the name of an environment variable, such as WALG_S3_PREFIX")
 		case IsSecretName(name), regexp.MustCompile(`://[^/@]*:[^/@]*@`).MatchString(w.Env[name]):
 			p.secret(key, "set "+name+" in the agent's environment")
-		case !strings.HasPrefix(name, "WAL") && !regexp.MustCompile(`^(AWS|S3|GCS|GOOGLE|AZURE|OS|SSH|TOTAL)_`).MatchString(name):
+		case !strings.HasPrefix(name, "WAL") &&
+			!regexp.MustCompile(`^(AWS|S3|GCS|GOOGLE|AZURE|OS|SSH|TOTAL)_`).MatchString(name):
 			p.bad(key, "", "not a setting of WAL-G or its storage: set it in the agent's environment")
 		case strings.ContainsAny(w.Env[name], "\r\n\x00"):
 			p.bad(key, w.Env[name], "expected a single line")

@@ -67,7 +67,8 @@ func (p *backupParser) pgBackRest(tool *PgBackRest) {
 		p.bad("pgbackrest.include", tool.Include, "expected an absolute path")
 	}
 	if len(tool.Repos) == 0 {
-		p.bad("pgbackrest.repos", "", "missing: add a repository, such as {name: repo1, volume: {path: /var/lib/pgbackrest}}")
+		p.bad("pgbackrest.repos", "",
+			"missing: add a repository, such as {name: repo1, volume: {path: /var/lib/pgbackrest}}")
 		return
 	}
 	if tool.Global == nil {
@@ -119,7 +120,10 @@ func (p *backupParser) storage(key string, repo PgBackRestRepo, global map[strin
 	options, kinds := map[string]string{"path": "/pgbackrest/" + repo.Name}, 0 // the default path is PGO's
 	if s := repo.S3; s != nil {
 		kinds++
-		options["type"], options["s3-bucket"], options["s3-endpoint"], options["s3-region"] = "s3", s.Bucket, s.Endpoint, s.Region
+		options["type"] = "s3"
+		options["s3-bucket"] = s.Bucket
+		options["s3-endpoint"] = s.Endpoint
+		options["s3-region"] = s.Region
 		if strings.HasPrefix(s.Endpoint, "http://") {
 			p.bad(key+".s3.endpoint", s.Endpoint, "pgBackRest requires TLS: use HOST or HOST:PORT of an HTTPS endpoint")
 		}
@@ -144,7 +148,8 @@ func (p *backupParser) storage(key string, repo PgBackRestRepo, global map[strin
 		option := repo.Name + "-" + name
 		global[option] = cmp.Or(global[option], options[name])
 		if global[option] == "" || strings.ContainsAny(global[option], "\r\n\x00") {
-			p.bad(key+"."+strings.Replace(name, "-", ".", 1), global[option], "expected a single line that is not empty")
+			p.bad(key+"."+strings.Replace(name, "-", ".", 1), global[option],
+				"expected a single line that is not empty")
 		}
 	}
 	if dir := global[repo.Name+"-path"]; !path.IsAbs(dir) || path.Clean(dir) != dir {

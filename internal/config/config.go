@@ -214,7 +214,8 @@ type Pgha struct {
 	Declared map[string]any `yaml:"declared" reload:"live"`
 	// Backup is a shorter way to write pgha.backup in Declared, which includes it.
 	Backup any `yaml:"backup" reload:"live"`
-	// BackupWorker is the socket of the process that runs backups with resource limits. If it is empty, the agent runs them.
+	// BackupWorker is the socket of the process that runs backups with resource limits. If it is empty, the agent runs
+	// them.
 	BackupWorker string `yaml:"backup_worker" reload:"restart"`
 	// BackupPort is the port on which the leader serves pgBackRest during a backup of a standby.
 	BackupPort int `yaml:"backup_port" reload:"live"`

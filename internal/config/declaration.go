@@ -83,8 +83,8 @@ const (
 	maxInitSQLBytes = 512 << 10
 )
 
-// ParseDeclaration decodes and validates a declaration file. readFile returns a file that init_sql names. If the text is
-// valid YAML, an error has the type Problems.
+// ParseDeclaration decodes and validates a declaration file. readFile returns a file that init_sql names. If the text
+// is valid YAML, an error has the type Problems.
 func ParseDeclaration(name string, text []byte, readFile func(name string) ([]byte, error)) (*Declaration, error) {
 	root, err := parseFile(name, text)
 	if err != nil {
@@ -169,7 +169,8 @@ func (d *Declaration) readScripts(readFile func(string) ([]byte, error)) (found 
 		if name := *script; strings.HasSuffix(name, ".sql") && !strings.ContainsAny(name, "\n;") {
 			text, err := readFile(name)
 			if err != nil {
-				found = append(found, d.Problem(path, name, "could not read the file: %v; put it next to the declaration", err))
+				found = append(found, d.Problem(path, name,
+					"could not read the file: %v; put it next to the declaration", err))
 			}
 			*script = string(text)
 		}
@@ -177,7 +178,8 @@ func (d *Declaration) readScripts(readFile func(string) ([]byte, error)) (found 
 			found = append(found, d.Problem(path, "", "expected SQL text in UTF-8"))
 		}
 		if total += len(*script); total > maxInitSQLBytes {
-			return append(found, d.Problem(path, "", "the scripts exceed %d kB: load data with psql", maxInitSQLBytes>>10))
+			return append(found, d.Problem(path, "", "the scripts exceed %d kB: load data with psql",
+				maxInitSQLBytes>>10))
 		}
 	}
 	return found
@@ -231,7 +233,8 @@ func (v *declarationValidator) object(kind, path, name, state string, bare bool)
 	case "", StatePresent:
 	case StateAbsent:
 		if !bare {
-			v.bad(path+".state", state, "the %s would be dropped, but it has other keys: keep only name and state", kind)
+			v.bad(path+".state", state, "the %s would be dropped, but it has other keys: keep only name and state",
+				kind)
 		}
 	default:
 		v.bad(path+".state", state, "expected present or absent")
@@ -247,12 +250,14 @@ func (v *declarationValidator) role(path string, r *DeclaredRole) {
 	case DefaultPoolerUser:
 		v.bad(path+".name", r.Name, "%s", PoolerRoleRefusal)
 	case monitorRole:
-		v.bad(path+".name", r.Name, "pgha's monitoring setup manages this role: remove the entry, or choose another name")
+		v.bad(path+".name", r.Name,
+			"pgha's monitoring setup manages this role: remove the entry, or choose another name")
 	}
 	switch {
 	case r.Password == "":
 	case r.Password != PasswordGenerate: // do not show it
-		v.bad(path+".password", "", "expected generate; to choose the password, use pghactl rotate-password --password-file")
+		v.bad(path+".password", "",
+			"expected generate; to choose the password, use pghactl rotate-password --password-file")
 	case r.Name != "" && !regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]*$`).MatchString(r.Name):
 		v.bad(path+".name", r.Name, "with a generated password it names a directory or a Secret: "+
 			"start with a letter or digit, and use only letters, digits and _.-")
@@ -333,7 +338,11 @@ func (g *Pgha) declaredID() string {
 	case g.Declaration != "" && g.Objects == nil:
 		return ""
 	case g.Objects.HasObjects():
-		return fingerprint(map[string]any{"settings": g.Declared, "roles": g.Objects.Roles, "databases": g.Objects.Databases})
+		return fingerprint(map[string]any{
+			"settings":  g.Declared,
+			"roles":     g.Objects.Roles,
+			"databases": g.Objects.Databases,
+		})
 	}
 	return fingerprint(g.Declared)
 }
@@ -342,7 +351,8 @@ func (v *validator) delivery() {
 	d := v.c.Pgha.Credentials
 	for i, address := range d.Addresses {
 		if _, _, err := SplitHostPort(address, 0); err != nil {
-			v.bad(fmt.Sprintf("pgha.credentials.addresses[%d]", i), address, fmt.Sprintf("%s%d", wantHostPort, portPostgreSQL))
+			v.bad(fmt.Sprintf("pgha.credentials.addresses[%d]", i), address,
+				fmt.Sprintf("%s%d", wantHostPort, portPostgreSQL))
 		}
 	}
 	if d.RoleSecret != "" && !strings.Contains(d.RoleSecret, "{role}") {

@@ -110,7 +110,12 @@ func (d *decoder) structure(path string, n *node, v reflect.Value) {
 		if n.kind == listNode {
 			kind = n.describe()
 		}
-		d.problems = append(d.problems, Problem{Path: path, Value: kind, Want: "expected a mapping of settings", Origin: n.origin})
+		d.problems = append(d.problems, Problem{
+			Path:   path,
+			Value:  kind,
+			Want:   "expected a mapping of settings",
+			Origin: n.origin,
+		})
 		return
 	}
 	named, names := fields(v)

@@ -92,7 +92,11 @@ func (d *decoder) stringMap(path string, n *node, v reflect.Value, mode string) 
 		if _, twice := out[name]; twice {
 			d.mistakes = append(
 				d.mistakes,
-				Problem{Path: here, Want: "given twice in different case, and the last one applies: remove one", Origin: item.origin},
+				Problem{
+					Path:   here,
+					Want:   "given twice in different case, and the last one applies: remove one",
+					Origin: item.origin,
+				},
 			)
 		}
 		text, ok := flatText(item)

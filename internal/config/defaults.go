@@ -45,7 +45,9 @@ func addressable(c *Config) reflect.Value { return reflect.ValueOf(c).Elem() }
 func (c *Config) complete() {
 	c.Namespace = cleanNamespace(c.Namespace)
 	c.Log.Level = logLevel(c.Log.Level)
-	if c.RestAPI.VerifyClient = strings.ToLower(c.RestAPI.VerifyClient); slices.Contains([]string{"", "false", "no", "off", "0"}, c.RestAPI.VerifyClient) {
+	if c.RestAPI.VerifyClient = strings.ToLower(c.RestAPI.VerifyClient); slices.Contains([]string{
+		"", "false", "no", "off", "0",
+	}, c.RestAPI.VerifyClient) {
 		c.RestAPI.VerifyClient = VerifyClientNone
 	}
 	c.RestAPI.ServerTokens = strings.ToLower(c.RestAPI.ServerTokens)
@@ -251,8 +253,8 @@ func watchdogMode(m WatchdogMode) WatchdogMode {
 	}
 }
 
-// ElectionTimeoutFor returns etcd's election timeout. The default is a sixth of the failover timeout: etcd waits for up to
-// twice that time, and the voters need a working store for the second half of the failover timeout.
+// ElectionTimeoutFor returns etcd's election timeout. The default is a sixth of the failover timeout: etcd waits for up
+// to twice that time, and the voters need a working store for the second half of the failover timeout.
 func (e EmbeddedEtcd) ElectionTimeoutFor(d Dynamic) time.Duration {
 	if e.ElectionTimeout != 0 {
 		return e.ElectionTimeout

@@ -87,7 +87,11 @@ func (c *Config) InitialDynamic() ([]byte, error) {
 		return nil, err
 	}
 	fitted := map[string]any{}
-	for key, value := range map[string]time.Duration{"ttl": d.TTL, "loop_wait": d.LoopWait, "retry_timeout": d.RetryTimeout} {
+	for key, value := range map[string]time.Duration{
+		"ttl":           d.TTL,
+		"loop_wait":     d.LoopWait,
+		"retry_timeout": d.RetryTimeout,
+	} {
 		if given[key] == nil && declared[key] == nil {
 			fitted[key] = int64(value / time.Second)
 		}
@@ -117,7 +121,8 @@ func Margin(ttl, configured time.Duration) time.Duration {
 func Patch(old []byte, patch map[string]any) (changed []byte, different bool, err error) {
 	base, err := decodeObject(old)
 	if err != nil {
-		return nil, false, errors.Join(errors.New("could not patch the configuration: the stored value is invalid"), err)
+		return nil, false, errors.Join(errors.New("could not patch the configuration: the stored value is invalid"),
+			err)
 	}
 	before, err := encodeJSON(base)
 	if err != nil {

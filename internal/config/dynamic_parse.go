@@ -68,7 +68,9 @@ func (d Dynamic) ForPatroniPeers() Dynamic {
 	}
 	r := &dynamicReader{values: m, patroniLimits: true}
 	p := r.settings()
-	d.TTL, d.LoopWait, d.RetryTimeout = p.TTL, p.LoopWait, p.RetryTimeout
+	d.TTL = p.TTL
+	d.LoopWait = p.LoopWait
+	d.RetryTimeout = p.RetryTimeout
 	d.FailoverTimeout = p.FailoverTimeout // its limit depends on the ttl
 	return d
 }
@@ -180,7 +182,8 @@ func (r *dynamicReader) settings() (d Dynamic) {
 func (r *dynamicReader) checkTiming(d *Dynamic) {
 	ttl, loop, retry := fitTiming(d.TTL, d.LoopWait, d.RetryTimeout)
 	if loop != d.LoopWait || retry != d.RetryTimeout {
-		r.warn("loop_wait", "loop_wait + 2*retry_timeout must not exceed ttl (%d s): using loop_wait %d and retry_timeout %d",
+		r.warn("loop_wait",
+			"loop_wait + 2*retry_timeout must not exceed ttl (%d s): using loop_wait %d and retry_timeout %d",
 			seconds(ttl), seconds(loop), seconds(retry))
 	}
 	d.LoopWait, d.RetryTimeout = loop, retry

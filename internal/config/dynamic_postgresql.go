@@ -44,7 +44,8 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 			one.set(name, list)
 		}
 	}
-	remote := value.kind == mapNode && slices.Contains(r.remoteMethods(), key) && !strings.HasPrefix(key, "create_replica_method")
+	remote := value.kind == mapNode && slices.Contains(r.remoteMethods(), key) &&
+		!strings.HasPrefix(key, "create_replica_method")
 	if remote {
 		one = newMap("")
 		one.set(key, value)
@@ -52,7 +53,8 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	}
 	d := newDecoder()
 	d.unknownKey = func(section, key string, _ *node, siblings []string) {
-		r.unknown(join(section, key), cmp.Or(unknownKey(section, key, inDynamic, siblings), "unknown key: it has no effect"))
+		r.unknown(join(section, key),
+			cmp.Or(unknownKey(section, key, inDynamic, siblings), "unknown key: it has no effect"))
 	}
 	next := *into
 	d.structure("postgresql", one, reflect.ValueOf(&next).Elem())
@@ -70,11 +72,14 @@ func (r *dynamicReader) postgresqlKey(key string, value, all *node, into *Postgr
 	case "pg_hba", "pg_hba_primary", "pg_hba_replica", "pg_hba_standby_leader":
 		for _, line := range accessLines(texts(value)) {
 			if err := checkAccess(line); err != nil {
-				r.refuse(join("postgresql", key), "%s: %s; PostgreSQL would not start with this line", quoteValue(line), err)
+				r.refuse(join("postgresql", key), "%s: %s; PostgreSQL would not start with this line",
+					quoteValue(line), err)
 			}
 		}
 	case "parameters", "parameters_primary", "parameters_replica", "parameters_standby_leader":
-		for _, p := range []map[string]string{into.Parameters, into.ParametersPrimary, into.ParametersReplica, into.ParametersStandbyLeader} {
+		for _, p := range []map[string]string{
+			into.Parameters, into.ParametersPrimary, into.ParametersReplica, into.ParametersStandbyLeader,
+		} {
 			dropHarmful(key, p, func(path, message string) { r.refuse(path, "%s", message) })
 		}
 		for _, name := range sortedKeys(into.Parameters) {

@@ -90,7 +90,8 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 		UsePgRewind:  firstOf(true, l.UsePgRewind, g.UsePgRewind),
 		Rewind:       firstList(l.Rewind, g.Rewind),
 
-		RemoveDataDirectoryOnRewindFailure: firstOf(false, l.RemoveDataDirectoryOnRewindFailure, g.RemoveDataDirectoryOnRewindFailure),
+		RemoveDataDirectoryOnRewindFailure: firstOf(false, l.RemoveDataDirectoryOnRewindFailure,
+			g.RemoveDataDirectoryOnRewindFailure),
 		RemoveDataDirectoryOnDivergedTimelines: firstOf(
 			false,
 			l.RemoveDataDirectoryOnDivergedTimelines,
@@ -113,7 +114,8 @@ func Effective(local *Config, dyn Dynamic) EffectivePostgres {
 			},
 			RoleStandbyLeader: {
 				m.roleParameters("parameters_standby_leader", l.ParametersStandbyLeader, g.ParametersStandbyLeader),
-				firstList(l.PgHBAStandbyLeader, g.PgHBAStandbyLeader), firstList(l.PgIdentStandbyLeader, g.PgIdentStandbyLeader),
+				firstList(l.PgHBAStandbyLeader, g.PgHBAStandbyLeader),
+				firstList(l.PgIdentStandbyLeader, g.PgIdentStandbyLeader),
 			},
 		},
 	}

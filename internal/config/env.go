@@ -48,7 +48,8 @@ func variables() []variable {
 		add(strings.ToUpper(section)+"_", section, "host", "hosts", "url", "proxy", "srv", "srv_suffix", "use_proxies",
 			"protocol", "port", "username", "password", "cacert", "cert", "key")
 	}
-	add("POSTGRESQL_", "postgresql", "listen", "connect_address", "proxy_address", "data_dir", "config_dir", "bin_dir", "pgpass")
+	add("POSTGRESQL_", "postgresql", "listen", "connect_address", "proxy_address", "data_dir", "config_dir", "bin_dir",
+		"pgpass")
 	list = append(list, variable{"POSTGRESQL_BIN_IS_READY", "postgresql.bin_name.pg_isready"})
 	add(
 		"POSTGRESQL_BIN_",
@@ -62,11 +63,13 @@ func variables() []variable {
 		"pg_rewind",
 	)
 	for _, user := range []string{"superuser", "replication", "rewind"} {
-		add(strings.ToUpper(user)+"_", "postgresql.authentication."+user, "username", "password", "sslmode", "sslcert", "sslkey",
+		add(strings.ToUpper(user)+"_", "postgresql.authentication."+user, "username", "password", "sslmode", "sslcert",
+			"sslkey",
 			"sslpassword", "sslrootcert", "sslcrl", "sslcrldir", "gssencmode", "channel_binding", "sslnegotiation",
 			"require_auth")
 	}
-	add("RESTAPI_", "restapi", "listen", "connect_address", "certfile", "keyfile", "keyfile_password", "cafile", "ciphers",
+	add("RESTAPI_", "restapi", "listen", "connect_address", "certfile", "keyfile", "keyfile_password", "cafile",
+		"ciphers",
 		"verify_client", "allowlist", "allowlist_include_members", "http_extra_headers", "https_extra_headers",
 		"request_queue_size", "server_tokens")
 	add("RESTAPI_", "restapi.authentication", "username", "password")
@@ -95,7 +98,9 @@ func ownVariables() []variable {
 		{"CLUSTER_SECRET", "pgha.tls.secret"},
 		{"CLUSTER_SECRET_FILE", "pgha.tls.secret_file"},
 	}
-	for _, name := range []string{"hosts", "ca_file", "cert_file", "key_file", "member_name", "mode", "etcd", "postgresql"} {
+	for _, name := range []string{
+		"hosts", "ca_file", "cert_file", "key_file", "member_name", "mode", "etcd", "postgresql",
+	} {
 		list = append(list, variable{"TLS_" + strings.ToUpper(name), "pgha.tls." + name})
 	}
 	// The decoder rejects the removed keys. If their variables were ignored, each member would create its own cluster.
@@ -157,7 +162,8 @@ func markOtherStores(root *node, env map[string]string, read map[string]bool) {
 		for name := range env {
 			if strings.HasPrefix(name, prefix) && !isServiceLink(name, env[name]) {
 				read[name] = true
-				root.at([]string{store}, name).set(strings.ToLower(strings.TrimPrefix(name, prefix)), newText(env[name], name))
+				root.at([]string{store}, name).set(strings.ToLower(strings.TrimPrefix(name, prefix)),
+					newText(env[name], name))
 			}
 		}
 	}
@@ -203,7 +209,9 @@ func nearestVariable(name string, known []string) string {
 	best := ""
 	for _, candidate := range known {
 		words := strings.Split(candidate, "_")
-		missing := slices.ContainsFunc(strings.Split(name, "_"), func(word string) bool { return !slices.Contains(words, word) })
+		missing := slices.ContainsFunc(strings.Split(name, "_"), func(word string) bool {
+			return !slices.Contains(words, word)
+		})
 		if !missing && (best == "" || len(candidate) < len(best)) {
 			best = candidate
 		}

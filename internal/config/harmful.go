@@ -51,8 +51,11 @@ func harmfulGUCs() []harmful {
 		},
 		{"wal_receiver_timeout", tiny, whyTiny},
 		{"wal_sender_timeout", tiny, whyTiny},
-		{"transaction_timeout", tiny, "a login is a transaction, and would time out on a busy host: expected at least " +
-			"1s, or 0; set shorter timeouts per role"},
+		{
+			"transaction_timeout", tiny,
+			"a login is a transaction, and would time out on a busy host: expected at least " +
+				"1s, or 0; set shorter timeouts per role",
+		},
 	}
 }
 

@@ -72,7 +72,8 @@ func checkClients(words []string) (int, error) {
 		n, err := strconv.Atoi(mask)
 		validPrefix := err == nil && n >= 0 && n <= bits
 		if bits == 0 || !validPrefix {
-			return 0, fmt.Errorf("%s is not a network: expected an address and a prefix length, e.g. 10.0.0.0/8", quoteValue(address))
+			return 0, fmt.Errorf("%s is not a network: expected an address and a prefix length, e.g. 10.0.0.0/8",
+				quoteValue(address))
 		}
 		return 1, nil
 	}
@@ -191,7 +192,9 @@ func checkMethodOption(kind, method, name, value string) error {
 // comma.
 func accessWords(line string) (words []string) {
 	var word strings.Builder
-	quoted, inToken, list := false, false, false
+	quoted := false
+	inToken := false
+	list := false
 	end := func() {
 		if inToken {
 			words = append(words, word.String())
@@ -203,7 +206,9 @@ func accessWords(line string) (words []string) {
 		blank := c == ' ' || c == '\t'
 		switch {
 		case c == '"':
-			quoted, inToken, list = !quoted, true, false
+			quoted = !quoted
+			inToken = true
+			list = false
 		case quoted:
 			word.WriteRune(c)
 		case c == '#':

@@ -69,8 +69,8 @@ func refuseCitus(root *node) (found Problems) {
 	return found
 }
 
-// chooseStore removes all store sections from the tree except the one that Patroni would use. A cluster must not be joined through a different
-// store than it uses: the members would not see each other, and two could become the leader.
+// chooseStore removes all store sections from the tree except the one that Patroni would use. A cluster must not be
+// joined through a different store than it uses: the members would not see each other, and two could become the leader.
 func chooseStore(root *node) (problems Problems, ignored []string) {
 	var given []string
 	for _, name := range storeSections() {
@@ -155,7 +155,12 @@ func modernizeUsers(root *node) {
 		}
 		pg.remove("name")
 	}
-	for _, u := range [][2]string{{"superuser", "superuser"}, {"replication", "replication"}, {"pg_rewind", "rewind"}, {"pg_rewind", "superuser"}} {
+	for _, u := range [][2]string{
+		{"superuser", "superuser"},
+		{"replication", "replication"},
+		{"pg_rewind", "rewind"},
+		{"pg_rewind", "superuser"},
+	} {
 		user := pg.get(u[0])
 		if user == nil || user.kind != mapNode {
 			continue

@@ -23,7 +23,8 @@ func Ineffective(text []byte) []Warning {
 		m, _ := section.(map[string]any)
 		for _, key := range sortedKeys(m) {
 			here := join(path, key)
-			if slices.Contains(known, key) || slices.ContainsFunc(warnings, func(w Warning) bool { return w.Path == here }) {
+			if slices.Contains(known, key) ||
+				slices.ContainsFunc(warnings, func(w Warning) bool { return w.Path == here }) {
 				continue
 			}
 			message := "unknown key: it has no effect"
@@ -37,7 +38,8 @@ func Ineffective(text []byte) []Warning {
 	checkKeys("", doc, append(dynamicKeys(), "postgresql", pghaSection)...)
 	checkKeys(pghaSection, doc[pghaSection], pghaKeys()...)
 	checkKeys("standby_cluster", doc["standby_cluster"], "host", "port", "primary_slot_name", "restore_command",
-		"archive_cleanup_command", "recovery_min_apply_delay", "create_replica_methods", "gives_up_timeline", "external_ca")
+		"archive_cleanup_command", "recovery_min_apply_delay", "create_replica_methods", "gives_up_timeline",
+		"external_ca")
 	slots, _ := doc["slots"].(map[string]any)
 	for _, name := range sortedKeys(slots) {
 		checkKeys("slots."+name, slots[name], "type", "database", "plugin", "cluster_type")
@@ -70,7 +72,8 @@ func parametersOf(text []byte) map[string]Parameter {
 	d, _, _ := ParseDynamic(text) // an invalid configuration has no parameters
 	p, all := d.PostgreSQL, map[string]Parameter{}
 	for section, values := range map[string]map[string]string{
-		"parameters": p.Parameters, "parameters_primary": p.ParametersPrimary, "parameters_replica": p.ParametersReplica,
+		"parameters": p.Parameters, "parameters_primary": p.ParametersPrimary,
+		"parameters_replica":        p.ParametersReplica,
 		"parameters_standby_leader": p.ParametersStandbyLeader, "recovery_conf": p.RecoveryConf,
 	} {
 		for name, value := range values {

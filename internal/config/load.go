@@ -77,7 +77,9 @@ func read(path string, environ []string) (*node, []string, []Warning, error) {
 	}
 	var warnings []Warning
 	if path != "" {
-		warnings = append(warnings, Warning{Message: "config " + path + " does not exist: using only environment variables"})
+		warnings = append(warnings, Warning{
+			Message: "config " + path + " does not exist: using only environment variables",
+		})
 	}
 	return newMap(path), environ, warnings, nil
 }

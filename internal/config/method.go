@@ -38,6 +38,7 @@ func (m ReplicaMethod) Sourceless() bool { return m.NoLeader && m.Name != BaseBa
 func (o *PostgresOptions) addMethod(name string, m Method) {
 	o.Methods = withMethod(o.Methods, name, m)
 }
+
 func (b *Bootstrap) addMethod(name string, m Method) { b.Methods = withMethod(b.Methods, name, m) }
 
 // withMethod returns a copy, because a trial parse of /config may share the map.
@@ -69,7 +70,8 @@ func (d *decoder) method(path string, n *node) (m Method) {
 			d.bad(here, item, "expected a single value")
 			continue
 		}
-		if item.kind == scalarNode && item.scalar == boolScalar { // scripts written for Patroni expect Python's spelling
+		// scripts written for Patroni expect Python's spelling
+		if item.kind == scalarNode && item.scalar == boolScalar {
 			text = "False"
 			if on, _ := pgoptions.ParseBool(item.text); on {
 				text = "True"
@@ -78,7 +80,10 @@ func (d *decoder) method(path string, n *node) (m Method) {
 		m.Args = append(m.Args, pgoptions.Option{Name: key, Value: text})
 	}
 	if m.NoParams { // also omit no_leader and keep_data
-		m.Args = slices.DeleteFunc(m.Args, func(o pgoptions.Option) bool { _, ours := canonical(o.Name, named); return ours })
+		m.Args = slices.DeleteFunc(m.Args, func(o pgoptions.Option) bool {
+			_, ours := canonical(o.Name, named)
+			return ours
+		})
 	}
 	return m
 }

@@ -48,7 +48,9 @@ func notifyVariables() []variable {
 	list := []variable{{"NOTIFY_MIN_SEVERITY", "pgha.notify.min_severity"}}
 	for _, target := range sortedKeys(Notify{}.Targets()) {
 		for _, key := range []string{"url", "url_file", "token", "token_file", "min_severity"} {
-			list = append(list, variable{strings.ToUpper("NOTIFY_" + target + "_" + key), "pgha.notify." + target + "." + key})
+			list = append(list, variable{
+				strings.ToUpper("NOTIFY_" + target + "_" + key), "pgha.notify." + target + "." + key,
+			})
 		}
 	}
 	return list

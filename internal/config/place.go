@@ -163,10 +163,14 @@ func walkKeys(section string, typ reflect.Type, f func(section, key string)) {
 // and Patroni also runs with such a file. docs/reference/configuration.md lists the settings that are rejected instead.
 func nonessential(path string) bool {
 	for _, p := range []string{
-		"log", "watchdog", "ctl.insecure", "restapi.server_tokens", "restapi.http_extra_headers", "restapi.https_extra_headers",
-		"postgresql.pg_ctl_timeout", "postgresql.callbacks", "postgresql.use_unix_socket", "postgresql.use_unix_socket_repl",
-		"postgresql.use_pg_rewind", "postgresql.remove_data_directory_on_rewind_failure", "postgresql.remove_data_directory_on_diverged_timelines",
-		"tags." + tagFailoverPriority, "tags." + tagSyncPriority, "tags." + tagNoStream, "tags." + tagReplicateFrom, "postgresql.bin_dir", "postgresql.pgpass", "postgresql.proxy_address", "postgresql.use_slots",
+		"log", "watchdog", "ctl.insecure", "restapi.server_tokens", "restapi.http_extra_headers",
+		"restapi.https_extra_headers",
+		"postgresql.pg_ctl_timeout", "postgresql.callbacks", "postgresql.use_unix_socket",
+		"postgresql.use_unix_socket_repl",
+		"postgresql.use_pg_rewind", "postgresql.remove_data_directory_on_rewind_failure",
+		"postgresql.remove_data_directory_on_diverged_timelines",
+		"tags." + tagFailoverPriority, "tags." + tagSyncPriority, "tags." + tagNoStream, "tags." + tagReplicateFrom,
+		"postgresql.bin_dir", "postgresql.pgpass", "postgresql.proxy_address", "postgresql.use_slots",
 	} {
 		if path == p || strings.HasPrefix(path, p+".") {
 			return true

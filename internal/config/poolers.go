@@ -29,8 +29,8 @@ const (
 type Poolers struct {
 	// Addresses are host:port. Each IP address of a host name is a separate pooler.
 	Addresses []string `yaml:"addresses"`
-	// OnMembers means that every member's host runs a pooler, at the port of the first address. A pooler on a host without
-	// a registered member is then skipped while it is unreachable.
+	// OnMembers means that every member's host runs a pooler, at the port of the first address. A pooler on a host
+	// without a registered member is then skipped while it is unreachable.
 	OnMembers    bool   `yaml:"on_members"`
 	User         string `yaml:"user"`
 	Password     Secret `yaml:"password"`
@@ -96,7 +96,8 @@ func (c *Config) completePoolers() {
 
 func poolerVariables() (list []variable) {
 	for _, key := range []string{
-		"addresses", "user", "password", "password_file", "databases", "route", "auth_query", "drain_timeout", "pause_timeout",
+		"addresses", "user", "password", "password_file", "databases", "route", "auth_query", "drain_timeout",
+		"pause_timeout",
 		"sslmode", "ca_file", "on_members",
 	} {
 		list = append(list, variable{"POOLERS_" + strings.ToUpper(key), "pgha.poolers." + key})
@@ -144,7 +145,8 @@ func (v *validator) poolers() {
 	case p.DrainTimeout < 0:
 		v.wrong(path+"drain_timeout", p.DrainTimeout.String()+": expected a positive time, such as 5s")
 	case p.PauseLimit() < p.DrainLimit()+time.Second || p.PauseLimit() > MaxPoolerPause:
-		v.wrong(path+"pause_timeout", fmt.Sprintf("%s: expected at least 1s more than drain_timeout (%s), and at most %s",
-			p.PauseLimit(), p.DrainLimit(), MaxPoolerPause))
+		v.wrong(path+"pause_timeout",
+			fmt.Sprintf("%s: expected at least 1s more than drain_timeout (%s), and at most %s",
+				p.PauseLimit(), p.DrainLimit(), MaxPoolerPause))
 	}
 }

@@ -172,7 +172,9 @@ func (c *Config) ForVersion(major int) {
 
 // filter returns the options that are passed to a program, and the reasons for dropping or refusing the others. major
 // is the program's version, or zero if it is unknown.
-func (o CommandOptions) filter(path string, program pgoptions.Program, major int) (pass CommandOptions, dropped, refused Problems) {
+func (o CommandOptions) filter(
+	path string, program pgoptions.Program, major int,
+) (pass CommandOptions, dropped, refused Problems) {
 	out := program.Filter(o, major)
 	if o != nil {
 		pass = CommandOptions{} // an empty list in the file overrides the one in /config

@@ -55,7 +55,8 @@ func (c *Config) checkProtections() {
 		}
 	}
 	for _, w := range c.Warnings {
-		name, isVariable := strings.CutPrefix(strings.Replace(w.Path, prefixPatroni, prefixPgha, 1), prefixPgha+"RESTAPI_")
+		name, isVariable := strings.CutPrefix(strings.Replace(w.Path, prefixPatroni, prefixPgha, 1),
+			prefixPgha+"RESTAPI_")
 		if isVariable && resemblesProtection(name) {
 			c.Mistakes = append(c.Mistakes, Problem{Path: w.Path, Want: w.Message + lockNotice})
 			c.brokenProtection = cmp.Or(c.brokenProtection, w.Path)
@@ -106,7 +107,9 @@ func resemblesProtection(key string) bool {
 
 // isPlaceholder reports whether a password is a placeholder from a sample file, or an unexpanded template.
 func isPlaceholder(password string) bool {
-	return regexp.MustCompile(`(?i)^(change[-_ ]?me([-_ ].*)?|#?fixme|<secret>|\$\{\w+\}|\{\{.*\}\})$`).MatchString(password)
+	return regexp.MustCompile(
+		`(?i)^(change[-_ ]?me([-_ ].*)?|#?fixme|<secret>|\$\{\w+\}|\{\{.*\}\})$`,
+	).MatchString(password)
 }
 
 // userProtections validates the protections of a database user that the agent's own sessions cannot take literally.
@@ -124,7 +127,9 @@ func (v *validator) userProtections(path string, u User) {
 
 // isSecretKey reports whether the value of a key is a secret, going by its name.
 func isSecretKey(key string) bool {
-	return regexp.MustCompile(`(?i)(passw(or)?d|passphrase|secret|[-_]pass|_key[-_]secret|access_key|_token)$|^auth(entication)?$`).
+	return regexp.MustCompile(
+		`(?i)(passw(or)?d|passphrase|secret|[-_]pass|_key[-_]secret|access_key|_token)$|^auth(entication)?$`,
+	).
 		MatchString(key)
 }
 
@@ -133,6 +138,8 @@ func redact(text string) string {
 	if !strings.ContainsAny(text, ":=") {
 		return text
 	}
-	secret := regexp.MustCompile(`(?i)((?:passw(?:or)?d|passphrase|secrets?|access_key|token)[:=]\s*)("[^"]*"|'[^']*'|[^\s"]+)`)
+	secret := regexp.MustCompile(
+		`(?i)((?:passw(?:or)?d|passphrase|secrets?|access_key|token)[:=]\s*)("[^"]*"|'[^']*'|[^\s"]+)`,
+	)
 	return secret.ReplaceAllString(text, "${1}"+hidden)
 }

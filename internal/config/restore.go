@@ -83,8 +83,10 @@ func (t RecoveryTarget) Validate(name func(key string) string) error {
 	xid, err := strconv.ParseUint(cmp.Or(t.ToXID, "3"), 10, 64)
 	switch {
 	case given != 1:
-		return Problem{Want: fmt.Sprintf("expected exactly one recovery target, not %d: set %s, %s, %s, %s or %s", given,
-			name("to_time"), name("to_xid"), name("to_lsn"), name("to_name"), name("to_latest"))}
+		return Problem{
+			Want: fmt.Sprintf("expected exactly one recovery target, not %d: set %s, %s, %s, %s or %s", given,
+				name("to_time"), name("to_xid"), name("to_lsn"), name("to_name"), name("to_latest")),
+		}
 	case t.ToTime != "" && t.Time().IsZero():
 		return invalid("to_time", t.ToTime, "expected a time with a UTC offset, such as 2026-01-05 14:30:00+01")
 	case err != nil || uint32(xid) < 3 || strings.HasPrefix(t.ToXID, "0"):
@@ -157,7 +159,10 @@ func (r *dynamicReader) restore(path string, v any) Restore {
 		}
 	}
 	if out.ID == "" {
-		r.fatal = append(r.fatal, Problem{Path: join(path, "id"), Want: "expected a name for this restore; each one runs once"})
+		r.fatal = append(r.fatal, Problem{
+			Path: join(path, "id"),
+			Want: "expected a name for this restore; each one runs once",
+		})
 	}
 	if err := out.Validate(func(key string) string { return join(path, key) }); err != nil {
 		r.fatal = append(r.fatal, err.(Problem)) //nolint:errorlint // Validate returns no other type

@@ -76,7 +76,8 @@ type setting struct {
 	// the aliases and then the key.
 	aliases      []string
 	aliasesFirst bool
-	// value binds the key to its field, and has its type, default and range. It is nil if the key is known but not read.
+	// value binds the key to its field, and has its type, default and range. It is nil if the key is known but not
+	// read.
 	value value
 	// check, if set, validates or adjusts the setting together with those of earlier rows.
 	check func(*dynamicReader, *Dynamic)
@@ -187,9 +188,10 @@ func patroniSettings(d *Dynamic) []setting {
 			doc:   "The number of entries kept for `pghactl history`. 0 keeps all.",
 		},
 		{
-			key: "primary_start_timeout", aliases: []string{"master_start_timeout"}, topic: topicFailover, editable: true,
-			value: duration{field: &d.PrimaryStartTimeout, fallback: 300 * time.Second},
-			doc:   "How long a crashed primary may recover before a failover. 0 fails over immediately.",
+			key: "primary_start_timeout", aliases: []string{"master_start_timeout"}, topic: topicFailover,
+			editable: true,
+			value:    duration{field: &d.PrimaryStartTimeout, fallback: 300 * time.Second},
+			doc:      "How long a crashed primary may recover before a failover. 0 fails over immediately.",
 		},
 		{
 			key: "primary_stop_timeout", aliases: []string{"master_stop_timeout"}, topic: topicFailover, editable: true,

@@ -65,7 +65,9 @@ func (r *dynamicReader) ignoreSlots(key string, v any) (list []SlotPattern) {
 			r.replace(key, "ignored", "%s: expected a mapping with name, type, database or plugin", describeAny(e))
 			continue
 		}
-		list = append(list, SlotPattern{textOf(m["name"]), textOf(m["type"]), textOf(m["database"]), textOf(m["plugin"])})
+		list = append(list, SlotPattern{
+			textOf(m["name"]), textOf(m["type"]), textOf(m["database"]), textOf(m["plugin"]),
+		})
 	}
 	return append(list, r.unclear...)
 }

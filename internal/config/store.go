@@ -88,7 +88,8 @@ func storeVariables() (list []variable) {
 	for section, names := range map[string][]string{
 		"kubernetes": {
 			"namespace", "context", "labels", "scope_label", "use_endpoints", "role_label", "leader_label_value",
-			"follower_label_value", "standby_leader_label_value", "tmp_role_label", "bootstrap_labels", "pod_ip", "ports",
+			"follower_label_value", "standby_leader_label_value", "tmp_role_label", "bootstrap_labels", "pod_ip",
+			"ports",
 			"cacert", "retriable_http_codes", "bypass_api_service",
 		},
 		"zookeeper": {"hosts", "use_ssl", "cacert", "cert", "key", "key_password", "verify", "set_acls", "auth_data"},
@@ -183,7 +184,8 @@ func (v *validator) store() {
 	case c.ZooKeeper != nil:
 		v.zooKeeper(c.ZooKeeper)
 	case c.Scope != "" && !objectName.MatchString(c.Scope):
-		v.bad("scope", c.Scope, "expected at most 63 lower-case letters, digits, dots and hyphens, because it names a Kubernetes Lease")
+		v.bad("scope", c.Scope,
+			"expected at most 63 lower-case letters, digits, dots and hyphens, because it names a Kubernetes Lease")
 	}
 	if k := v.c.Kubernetes; k != nil && k.Namespace == "" {
 		v.warn("kubernetes.namespace", "not set: pgha uses the namespace of the pod or context, "+
@@ -191,8 +193,9 @@ func (v *validator) store() {
 	}
 	if b := v.c.Bootstrap; b != nil {
 		if v.c.Pgha.BootstrapMembers == 0 {
-			v.warn("pgha.bootstrap_members", "not set: if the Lease or the znode is lost, a member with an empty data directory "+
-				"may create an empty cluster; set it to the number of members")
+			v.warn("pgha.bootstrap_members",
+				"not set: if the Lease or the znode is lost, a member with an empty data directory "+
+					"may create an empty cluster; set it to the number of members")
 		}
 		if err := CheckDocumentStoreTTL(b.DCS); err != nil {
 			v.bad("bootstrap.dcs.ttl", fmt.Sprint(b.DCS["ttl"]), err.Error())
@@ -205,7 +208,8 @@ func (v *validator) zooKeeper(z *ZooKeeper) {
 		v.missing("zookeeper.hosts", "the servers, e.g. [10.0.0.1:2181, 10.0.0.2:2181, 10.0.0.3:2181]")
 	}
 	for i, address := range z.Hosts {
-		if host, _, err := SplitHostPort(address, portZooKeeper); err != nil || isAnyHost(host) || strings.Contains(address, "/") {
+		if host, _, err := SplitHostPort(address, portZooKeeper); err != nil || isAnyHost(host) ||
+			strings.Contains(address, "/") {
 			v.bad(fmt.Sprintf("zookeeper.hosts[%d]", i), address, wantHostPort+"2181; set a path with namespace")
 		}
 	}

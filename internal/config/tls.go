@@ -102,8 +102,8 @@ func (c *Config) completeTLS() {
 	}
 }
 
-// requiresMemberCertificates reports whether this file's pg_hba requires a certificate for replication, and the role has
-// no other than the member's. The server then accepts the members' certificates, and the members present them.
+// requiresMemberCertificates reports whether this file's pg_hba requires a certificate for replication, and the role
+// has no other than the member's. The server then accepts the members' certificates, and the members present them.
 func (c *Config) requiresMemberCertificates() bool {
 	t := c.Pgha.TLS
 	certificate := c.PostgreSQL.Authentication.Replication.SSLCert
@@ -149,7 +149,8 @@ func (v *validator) tls() {
 	secret, own := t.Secret.IsSet() || t.SecretFile != "", t.CAFile+t.CertFile+t.KeyFile+t.MemberName != ""
 	switch {
 	case secret && own, t.Secret.IsSet() && t.SecretFile != "":
-		v.wrong(section, "set only one of secret, secret_file and own certificates (ca_file, cert_file, key_file, member_name)")
+		v.wrong(section,
+			"set only one of secret, secret_file and own certificates (ca_file, cert_file, key_file, member_name)")
 	case own:
 		v.ownCertificates(t)
 	case !secret && v.origin(section) != "":

@@ -302,7 +302,9 @@ func (r *yamlReader) convertMap(y *yaml.Node, depth int) (*node, error) {
 		}
 		if first := m.values[key.Value]; first != nil {
 			r.found = append(r.found, Problem{
-				Path: key.Value, Want: "given twice, first at " + first.origin + ", and the last one applies: remove one", Origin: r.origin(key),
+				Path:   key.Value,
+				Want:   "given twice, first at " + first.origin + ", and the last one applies: remove one",
+				Origin: r.origin(key),
 			})
 		}
 		if n.kind != mapNode && n.kind != listNode {

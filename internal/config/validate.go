@@ -58,7 +58,9 @@ type validator struct {
 }
 
 func (v *validator) result() error {
-	slices.SortStableFunc(v.found, func(a, b Problem) int { return cmp.Compare(sectionRank(a.Path), sectionRank(b.Path)) })
+	slices.SortStableFunc(v.found, func(a, b Problem) int {
+		return cmp.Compare(sectionRank(a.Path), sectionRank(b.Path))
+	})
 	return v.found.err()
 }
 
@@ -144,7 +146,8 @@ func (v *validator) address(path, value string, port int) {
 	case err != nil:
 		v.bad(path, value, fmt.Sprintf("%s%d", wantHostPort, port))
 	case strings.Contains(host, ","):
-		v.bad(path, value, fmt.Sprintf("expected a single address at which other members reach this one, e.g. 10.0.0.1:%d", port))
+		v.bad(path, value,
+			fmt.Sprintf("expected a single address at which other members reach this one, e.g. 10.0.0.1:%d", port))
 	case isAnyHost(host):
 		v.bad(path, value, fmt.Sprintf("expected an address that others can connect to, e.g. 10.0.0.1:%d", port))
 	case isLoopbackHost(host):
@@ -236,7 +239,8 @@ func (v *validator) restAPI() {
 	v.pair("restapi", "certfile", r.CertFile, "keyfile", r.KeyFile)
 	verifiesClients := r.VerifyClient == VerifyClientOptional || r.VerifyClient == VerifyClientRequired
 	if verifiesClients && r.TLS() && r.CAFile == "" {
-		v.missing("restapi.cafile", "the authority that signed the client certificates, since restapi.verify_client is "+r.VerifyClient)
+		v.missing("restapi.cafile",
+			"the authority that signed the client certificates, since restapi.verify_client is "+r.VerifyClient)
 	}
 	if r.VerifyClient != VerifyClientNone && r.CertFile == "" {
 		v.warn("restapi.verify_client", "has no effect without restapi.certfile")
@@ -244,7 +248,8 @@ func (v *validator) restAPI() {
 	v.credentials("restapi.authentication", r.Authentication)
 	for i, entry := range r.Allowlist {
 		if !validNetwork(entry) {
-			v.bad(fmt.Sprintf("restapi.allowlist[%d]", i), entry, "expected a host name, an address or a network, e.g. 10.0.0.0/24")
+			v.bad(fmt.Sprintf("restapi.allowlist[%d]", i), entry,
+				"expected a host name, an address or a network, e.g. 10.0.0.0/24")
 		}
 	}
 }
@@ -295,8 +300,9 @@ func (v *validator) ctl() {
 func (v *validator) etcd() {
 	e := v.c.Etcd3
 	if !e.named() {
-		v.missing("etcd3", "one of host, hosts, url, proxy and srv, e.g. hosts: 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379; "+
-			"for another store, set kubernetes.namespace or zookeeper.hosts")
+		v.missing("etcd3",
+			"one of host, hosts, url, proxy and srv, e.g. hosts: 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379; "+
+				"for another store, set kubernetes.namespace or zookeeper.hosts")
 		return
 	}
 	v.oneOf("etcd3.protocol", e.Protocol, "http", "https")

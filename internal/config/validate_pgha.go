@@ -39,7 +39,8 @@ func (v *validator) tags() {
 			continue
 		}
 		if _, both := t[veto]; both && pgoptions.Truthy(t[veto]) != (n <= 0) {
-			v.warn("tags."+priority, "%d contradicts tags.%s: %t, which takes precedence", n, veto, pgoptions.Truthy(t[veto]))
+			v.warn("tags."+priority, "%d contradicts tags.%s: %t, which takes precedence",
+				n, veto, pgoptions.Truthy(t[veto]))
 		}
 	}
 	for _, name := range []string{tagNoFailover, tagNoSync, tagNoLoadBalance, tagCloneFrom} {
@@ -85,14 +86,16 @@ func (v *validator) directories() {
 	if !filepath.IsAbs(p.Pgpass) {
 		v.bad("postgresql.pgpass", p.Pgpass, want)
 	} else if within(p.Pgpass, data) {
-		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members", quoteValue(p.Pgpass))
+		v.warn("postgresql.pgpass", "%s: is inside postgresql.data_dir, so base backups copy it to other members",
+			quoteValue(p.Pgpass))
 	}
 	v.outside("pgha.state_dir", g.StateDir, data, "postgresql.data_dir")
 	if g.BackupPort < 1 || g.BackupPort > 65535 {
 		v.bad("pgha.backup_port", fmt.Sprint(g.BackupPort), "expected a port between 1 and 65535")
 	}
 	if g.BackupWorker != "" && !filepath.IsAbs(g.BackupWorker) {
-		v.bad("pgha.backup_worker", g.BackupWorker, "expected the absolute path of the socket of pgha-agent backup-worker")
+		v.bad("pgha.backup_worker", g.BackupWorker,
+			"expected the absolute path of the socket of pgha-agent backup-worker")
 	}
 	if !slices.Contains([]NetworkFence{NetworkFenceOff, NetworkFenceAuto, NetworkFenceRequired}, g.NetworkFence) {
 		v.bad("pgha.network_fence", string(g.NetworkFence), "expected auto, off or required")
@@ -104,7 +107,8 @@ func (v *validator) directories() {
 			v.bad(
 				"pgha.safety_margin",
 				g.SafetyMargin.String(),
-				fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting", least),
+				fmt.Sprintf("expected at least ttl/8 + 0.3 s, which is %s for the shortest ttl; or omit the setting",
+					least),
 			)
 		}
 	}
@@ -112,7 +116,8 @@ func (v *validator) directories() {
 	v.declaration()
 	v.delivery()
 	if g.Kubernetes.RoleLabel != "" && !statefulSetPod.MatchString(v.c.Name) {
-		v.bad("name", v.c.Name, "expected the name of the member's pod in a StatefulSet, such as pg-0, because pgha.kubernetes is set")
+		v.bad("name", v.c.Name,
+			"expected the name of the member's pod in a StatefulSet, such as pg-0, because pgha.kubernetes is set")
 	}
 	if e := g.Etcd; e.Enabled {
 		if e.DataDir == "" {

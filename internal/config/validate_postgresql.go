@@ -73,7 +73,8 @@ func (v *validator) users(a Authentication) {
 		v.userProtections(path, user.u)
 		v.enum(path+".sslnegotiation", user.u.SSLNegotiation, "postgres", "direct")
 		if strings.ContainsAny(user.u.Password.Reveal(), "\x00\n") {
-			v.wrong(path+".password", "expected a password without line breaks or NUL bytes; quote it if it ends with a newline")
+			v.wrong(path+".password",
+				"expected a password without line breaks or NUL bytes; quote it if it ends with a newline")
 		}
 	}
 }
@@ -162,7 +163,12 @@ func (v *validator) bootstrap() {
 	b.PgHBA = slices.DeleteFunc(b.PgHBA, func(line string) bool {
 		err := checkAccess(line)
 		if err != nil {
-			v.mistake(Problem{Path: "bootstrap.pg_hba", Value: quoteValue(line), Want: err.Error(), Origin: v.origin("bootstrap.pg_hba")})
+			v.mistake(Problem{
+				Path:   "bootstrap.pg_hba",
+				Value:  quoteValue(line),
+				Want:   err.Error(),
+				Origin: v.origin("bootstrap.pg_hba"),
+			})
 		}
 		return err != nil
 	})
@@ -223,6 +229,7 @@ func (v *validator) margin(b *Bootstrap, dyn Dynamic) {
 	}
 	low, high := marginFloor(dyn.TTL), marginCeiling(dyn.TTL)
 	if m < low || m > high {
-		v.warn(path, "%s: with a ttl of %s (bootstrap.dcs.ttl) the margin is limited to between %s and %s", m, dyn.TTL, low, high.Round(1e7))
+		v.warn(path, "%s: with a ttl of %s (bootstrap.dcs.ttl) the margin is limited to between %s and %s",
+			m, dyn.TTL, low, high.Round(1e7))
 	}
 }

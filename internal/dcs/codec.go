@@ -208,7 +208,9 @@ func DecodeFailover(kv KV) election.FailoverRequest {
 
 // parseTime parses the common forms of ISO 8601 with a time zone.
 func parseTime(s string) (time.Time, bool) {
-	for _, date := range []string{"2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02T15:04", "2006-01-02 15:04"} {
+	for _, date := range []string{
+		"2006-01-02T15:04:05", "2006-01-02 15:04:05", "2006-01-02T15:04", "2006-01-02 15:04",
+	} {
 		for _, zone := range []string{"Z07:00", "Z0700", "Z07", " Z07:00", " Z0700", " MST"} {
 			t, err := time.Parse(date+zone, s)
 			if err != nil {
@@ -404,7 +406,8 @@ func FindInvalidKeys(s Snapshot) []InvalidKey {
 				want = "JSON"
 			}
 		case isObjectKey(kv.Key):
-			if _, ok := parseObject(kv.Value); !ok && len(kv.Value) > 0 && !bytes.HasPrefix(kv.Value, []byte("postgres")) {
+			if _, ok := parseObject(kv.Value); !ok && len(kv.Value) > 0 &&
+				!bytes.HasPrefix(kv.Value, []byte("postgres")) {
 				want = "a JSON object"
 			}
 		}

@@ -223,7 +223,10 @@ func DecodeMemberData(kv KV) MemberData {
 		if d.PendingRestartReason == nil {
 			d.PendingRestartReason = map[string]ParameterChange{}
 		}
-		d.PendingRestartReason[name] = ParameterChange{OldValue: asString(c["old_value"]), NewValue: asString(c["new_value"])}
+		d.PendingRestartReason[name] = ParameterChange{
+			OldValue: asString(c["old_value"]),
+			NewValue: asString(c["new_value"]),
+		}
 	}
 	if r := asObject(v["scheduled_restart"]); r != nil {
 		d.ScheduledRestart = &ScheduledRestart{
@@ -299,7 +302,8 @@ func connURLFromKwargs(kwargs map[string]any) string {
 	if host == "" {
 		return ""
 	}
-	return "postgres://" + net.JoinHostPort(strings.Trim(host, "[]"), cmp.Or(scalarText(kwargs["port"]), "5432")) + "/postgres"
+	return "postgres://" + net.JoinHostPort(strings.Trim(host, "[]"), cmp.Or(scalarText(kwargs["port"]), "5432")) +
+		"/postgres"
 }
 
 // DecodeTags interprets tags as Patroni does (rows C-129 to C-137). raw comes from a YAML file or from a member key.

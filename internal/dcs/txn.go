@@ -17,6 +17,7 @@ func absent(key string) Cmp { return Cmp{Key: key, Kind: CmpModRevision} }
 func at(key string, revision int64) Cmp {
 	return Cmp{Key: key, Kind: CmpModRevision, Revision: revision}
 }
+
 func put(key string, value []byte) Op { return Op{Key: key, Value: value} }
 func del(key string) Op               { return Op{Key: key, Delete: true} }
 
@@ -29,7 +30,8 @@ func putUnder(key string, value []byte, lease election.LeaseID) Op {
 // from a set that it has not observed yet (hazards 3 and 15 in docs/concepts/safety.md). sync defines the votes that
 // the next quorum failover needs; nil leaves the sync key unchanged.
 func AcquireLeader(
-	self string, lease election.LeaseID, seen election.Cluster, leaderEpoch election.LeaderEpoch, sync *election.SyncState,
+	self string, lease election.LeaseID, seen election.Cluster, leaderEpoch election.LeaderEpoch,
+	sync *election.SyncState,
 ) Txn {
 	t := Txn{
 		If: []Cmp{
@@ -47,7 +49,8 @@ func AcquireLeader(
 	if sync != nil {
 		t.Then = append(t.Then, put(KeySync, EncodeSync(*sync)))
 	}
-	if len(seen.Failsafe) > 0 && !slices.ContainsFunc(seen.Failsafe, func(m election.FailsafeMember) bool { return m.Name == self }) {
+	if len(seen.Failsafe) > 0 &&
+		!slices.ContainsFunc(seen.Failsafe, func(m election.FailsafeMember) bool { return m.Name == self }) {
 		// No leader relies on this failsafe set any longer, and it would prevent this member and other new ones from
 		// being elected again.
 		t.Then = append(t.Then, del(KeyFailsafe))
@@ -131,7 +134,10 @@ func RewriteLeader(c election.Cluster, own election.LeaderLease, name string) Tx
 // rollback and has been executed.
 func RestoreLeader(self string, lease election.LeaseID, seen election.Cluster, p election.RestoreLeaderKey) Txn {
 	t := Txn{
-		If: []Cmp{at(KeyLeader, seen.Leader.ModRevision), at(KeyEpoch, seen.LeaderEpoch.ModRevision), at(KeySync, seen.Sync.ModRevision)},
+		If: []Cmp{
+			at(KeyLeader, seen.Leader.ModRevision), at(KeyEpoch, seen.LeaderEpoch.ModRevision),
+			at(KeySync, seen.Sync.ModRevision),
+		},
 		Then: []Op{
 			putUnder(KeyLeader, []byte(self), lease),
 			put(KeyEpoch, EncodeLeaderEpoch(p.LeaderEpoch)),
@@ -325,7 +331,9 @@ func Once(t Txn) bool {
 // HandOverTo returns the transaction that completes a planned leader change. checkpoint and end are the start and end
 // of the shutdown checkpoint on timeline tl. For a candidate without an offer, which runs Patroni, the key is released
 // instead.
-func HandOverTo(v *election.View, act election.HandOver, checkpoint, end election.LSN, tl election.Timeline) (Txn, error) {
+func HandOverTo(
+	v *election.View, act election.HandOver, checkpoint, end election.LSN, tl election.Timeline,
+) (Txn, error) {
 	c := &v.Store.Cluster
 	status := WithOptime(c.Status, checkpoint)
 	rec := election.Release{Name: v.Self.Name, Checkpoint: end, Timeline: tl, Reason: "switchover to " + act.Candidate}
@@ -338,7 +346,8 @@ func HandOverTo(v *election.View, act election.HandOver, checkpoint, end electio
 	}
 	candidate, _ := c.Member(act.Candidate)
 	return HandOver(HandOverSpec{
-		LeaderRevision: v.LeaderLease.Revision, Offer: offer, Seen: *c, Release: rec, Status: &status, ClearFailover: true, Sync: act.Sync,
+		LeaderRevision: v.LeaderLease.Revision, Offer: offer, Seen: *c, Release: rec, Status: &status,
+		ClearFailover: true, Sync: act.Sync,
 		LeaderEpoch: election.LeaderEpoch{
 			Epoch: c.LeaderEpoch.Epoch + 1, Holder: act.Candidate, Zone: candidate.Tags.Zone, ParentTimeline: tl,
 			NextTimeline: max(c.LeaderEpoch.NextTimeline, tl) + 1, LSN: end, Lease: offer.Lease,

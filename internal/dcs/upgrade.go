@@ -17,7 +17,9 @@ func DecodeUpgrade(kv KV) election.Upgrade {
 	u.From, u.To = int(asRevision(m["from"])), int(asRevision(m["to"]))
 	u.OldSystemID, u.NewSystemID = asString(m["old_system_id"]), asString(m["new_system_id"])
 	u.Timeline, u.Error = asTimeline(m["timeline"]), asString(m["error"])
-	u.End, u.CommittedAt, u.Kept = asLSN(m["end_lsn"]), asRevision(m["committed_at"]), asString(m["kept"])
+	u.End = asLSN(m["end_lsn"])
+	u.CommittedAt = asRevision(m["committed_at"])
+	u.Kept = asString(m["kept"])
 	u.Checkpoint = asLSN(m["checkpoint_lsn"])
 	u.FirstXID, _ = asUint(m["first_xid"])
 	u.Revert = election.RevertPhase(asString(m["revert"]))
@@ -67,7 +69,9 @@ func CommitUpgrade(v *election.View) Txn {
 	c := &v.Store.Cluster
 	u := c.Upgrade
 	u.Phase, u.NewSystemID = election.UpgradeCommitted, v.Local.Upgrade.SystemID
-	u.End, u.FirstXID, u.CommittedAt = v.Local.Upgrade.End, v.Local.Upgrade.FirstXID, v.Wall.Unix()
+	u.End = v.Local.Upgrade.End
+	u.FirstXID = v.Local.Upgrade.FirstXID
+	u.CommittedAt = v.Wall.Unix()
 	u.Checkpoint = v.Local.Upgrade.Checkpoint
 	t := ReleaseLeader(v.LeaderLease.Revision, election.Release{Name: v.Self.Name, Reason: "major upgrade"},
 		&election.Status{})
@@ -85,6 +89,7 @@ func CommitUpgrade(v *election.View) Txn {
 func RevertUpgrade(acquire Txn, seen election.Cluster, reverted election.Upgrade) Txn {
 	acquire.If = append(acquire.If, at(KeyInitialize, seen.Initialize.ModRevision))
 	acquire.Then = append(acquire.Then, put(KeyUpgrade, EncodeUpgrade(reverted)),
-		put(KeyInitialize, []byte(reverted.NewSystemID)), put(KeyStatus, EncodeStatus(election.Status{Optime: seen.Upgrade.End})))
+		put(KeyInitialize, []byte(reverted.NewSystemID)),
+		put(KeyStatus, EncodeStatus(election.Status{Optime: seen.Upgrade.End})))
 	return acquire
 }

@@ -77,8 +77,10 @@ func waitForClaim(v *View) Plan {
 			"setting standby_cluster.host in bootstrap.dcs, or adding a no_leader method to "+
 				"standby_cluster.create_replica_methods")
 	case v.Local.OfCluster && !v.Policy.StandbyCluster:
-		return problem("the cluster is missing from the consensus store, but an unfinished clone in the data directory "+
-			"shows that it exists; not bootstrapping a new one", "starting a member that has the data")
+		return problem(
+			"the cluster is missing from the consensus store, but an unfinished clone in the data directory "+
+				"shows that it exists; not bootstrapping a new one", "starting a member that has the data",
+		)
 	case v.Fencer.Unmet != "":
 		return problem("this member cannot bootstrap the cluster: "+v.Fencer.Unmet,
 			"another member that can bootstrap it")
@@ -90,7 +92,8 @@ func waitForClaim(v *View) Plan {
 			"data directory", uninspectedMembers(v), v.Self.BootstrapMembers),
 			"starting all members, or lowering pgha.bootstrap_members (in the Helm chart: replicas)")
 	case v.Self.MayBootstrap && v.Lease == 0 && v.Local.Data == DataEmpty:
-		return waits("waiting for a lease from the consensus store, which is needed to claim the bootstrap", "a lease from the store")
+		return waits("waiting for a lease from the consensus store, which is needed to claim the bootstrap",
+			"a lease from the store")
 	}
 	p := waits("waiting for another member to bootstrap the cluster",
 		"a member with a bootstrap section and an empty data directory")
@@ -142,7 +145,8 @@ func possibleLaterLeader(v *View) string {
 
 func onLaterTimeline(v *View) string {
 	for i := range v.Store.Cluster.Members {
-		if m := &v.Store.Cluster.Members[i]; m.Name != v.Self.Name && max(m.Timeline, m.DownTimeline) > v.Local.Timeline {
+		if m := &v.Store.Cluster.Members[i]; m.Name != v.Self.Name &&
+			max(m.Timeline, m.DownTimeline) > v.Local.Timeline {
 			return m.Name
 		}
 	}

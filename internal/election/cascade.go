@@ -179,7 +179,8 @@ func bestCascading(v *View) string {
 		m := &c.Members[i]
 		cascading := m.Name != v.Self.Name && c.cascades(m) && m.ReplicationState == "streaming"
 		eligible := cascading && memberRefusal(v, m.Name) == "" && !SyncExcludes(c.Sync, m.Name)
-		if eligible && (best == nil || v.outranks(m.Name, m.Tags.FailoverPriority, best.Name, best.Tags.FailoverPriority)) {
+		if eligible && (best == nil ||
+			v.outranks(m.Name, m.Tags.FailoverPriority, best.Name, best.Tags.FailoverPriority)) {
 			best = m
 		}
 	}

@@ -79,8 +79,8 @@ type QuorumConfig struct {
 	// may lead again without votes.
 	LeaderData string
 	// Sets lists the voter sets; a failover needs a quorum of each. There is one in the steady state, and several while
-	// the set changes or until the set of a new leader epoch has all commits of the previous one (docs/concepts/safety.md,
-	// hazard 3). If Sets is empty, only the current leader may lead.
+	// the set changes or until the set of a new leader epoch has all commits of the previous one
+	// (docs/concepts/safety.md, hazard 3). If Sets is empty, only the current leader may lead.
 	Sets []VoterSet
 }
 
@@ -92,7 +92,8 @@ type VoterSet struct {
 	Quorum int
 }
 
-// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/concepts/safety.md, hazard 9).
+// Voter is a member name and a data ID. A vote cast with a different data ID does not count (docs/concepts/safety.md,
+// hazard 9).
 type Voter struct{ Name, Data string }
 
 // Vote is the decoded pgha/vote/<name> key: the member is frozen and its WAL ends at LSN. The key has no lease and

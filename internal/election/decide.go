@@ -68,7 +68,8 @@ func ago(d time.Duration) string { return d.Round(10 * time.Millisecond).String(
 // refuseSystem returns the plan for a data directory that belongs to another cluster.
 func refuseSystem(v *View) Plan {
 	p := problem(
-		"the data directory belongs to a different cluster: its system identifier is "+v.Local.SystemID+", but the cluster's is "+v.Store.Cluster.Initialize.SystemID,
+		"the data directory belongs to a different cluster: its system identifier is "+v.Local.SystemID+
+			", but the cluster's is "+v.Store.Cluster.Initialize.SystemID,
 		"setting a different data_dir or scope. If this is the cluster's new data, for example after pg_upgrade, "+
 			"run pghactl remove. Empty the data directory only if its data is obsolete",
 	)

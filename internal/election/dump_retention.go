@@ -22,8 +22,8 @@ const (
 // DumpsToExpire selects the dumps to remove after the dump named fresh was written. all is sorted by name, and Paths
 // holds names.
 //
-// Nothing expires unless fresh is intact. fresh is retained even if a wrong clock made it the oldest. The dumps of other
-// clusters never expire: after a disaster, a new and empty cluster must not displace the dumps of the lost one.
+// Nothing expires unless fresh is intact. fresh is retained even if a wrong clock made it the oldest. The dumps of
+// other clusters never expire: after a disaster, a new and empty cluster must not displace the dumps of the lost one.
 func DumpsToExpire(all []StoredDump, fresh string, keep int) Removal {
 	if !slices.ContainsFunc(all, func(d StoredDump) bool { return d.Name == fresh && d.Intact }) {
 		return Removal{}

@@ -84,8 +84,10 @@ func ineligible(v *View) string {
 		Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN) > v.Policy.MaximumLag:
 		// In a synchronous cluster the data of the last leader has every commit, regardless of the position published
 		// by a leader whose timeline was abandoned.
-		return fmt.Sprintf("it is %d bytes behind the leader's last known position, which exceeds maximum_lag_on_failover (%d)",
-			Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN), v.Policy.MaximumLag)
+		return fmt.Sprintf(
+			"it is %d bytes behind the leader's last known position, which exceeds maximum_lag_on_failover (%d)",
+			Behind(c.lastPosition(v.Local.Timeline), v.Local.LSN), v.Policy.MaximumLag,
+		)
 	}
 	return ""
 }
@@ -233,8 +235,8 @@ func clusterTimeline(c *Cluster) Timeline {
 }
 
 // vacancyProven reports whether the deleted leader key may be acquired: its holder released it with the server down,
-// its lease is known to have expired, or more time has passed than the lease could have lasted (docs/concepts/safety.md, hazard
-// 5).
+// its lease is known to have expired, or more time has passed than the lease could have lasted
+// (docs/concepts/safety.md, hazard 5).
 func vacancyProven(v *View) bool { return vacancyUnproven(v) == "" }
 
 // vacancyUnproven returns the reason why the vacancy is not proven yet, or "" if it is.
@@ -316,7 +318,9 @@ func serverLed(v *View) bool {
 // holderAwaited reports whether the key expired during a pause that has just ended. Its holder is not known to have
 // failed, its agent may be restarting, and no failover was requested.
 func holderAwaited(v *View) bool {
-	c, vacancy, since := &v.Store.Cluster, v.Store.Vacancy, v.Store.ResumedAt
+	c := &v.Store.Cluster
+	vacancy := v.Store.Vacancy
+	since := v.Store.ResumedAt
 	last := lastHolder(v)
 	justResumed := since != 0 && v.Now-since < v.Policy.TTL
 	vacantBeforeResume := !c.Leader.Present && vacancy.Since != 0 && vacancy.Since <= since
@@ -340,7 +344,8 @@ const assumedLostTTL = 30 * time.Second
 // vacancyWait returns how long it takes to prove a vacancy by waiting. It uses the TTL granted in the last leader epoch
 // if that exceeds the configured TTL. Patroni does not record its TTL, but never uses less than PatroniTTL.
 func (v *View) vacancyWait() time.Duration {
-	ttl := max(v.Policy.TTL, v.Store.Rollback.LeaderEpoch.TTL, v.Store.Cluster.LeaderEpoch.TTL) // two epochs after a rollback
+	// two epochs after a rollback
+	ttl := max(v.Policy.TTL, v.Store.Rollback.LeaderEpoch.TTL, v.Store.Cluster.LeaderEpoch.TTL)
 	if !onlyPghaMembers(v) {
 		ttl = max(ttl, PatroniTTL)
 	}
@@ -447,7 +452,10 @@ func nextLeaderEpoch(v *View) LeaderEpoch {
 		// The holder is recreating a deleted key while its server is starting or not yet promoted. The server's
 		// timeline is, or will be, one that its epoch already names.
 		prev.Epoch++
-		prev.Holder, prev.Lease, prev.ModRevision, prev.TTL = v.Self.Name, v.Lease, 0, 0
+		prev.Holder = v.Self.Name
+		prev.Lease = v.Lease
+		prev.ModRevision = 0
+		prev.TTL = 0
 		return prev
 	}
 	// An operator may have named a member that is behind the cluster's timeline.

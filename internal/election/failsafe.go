@@ -164,7 +164,8 @@ func PromiseLength(v View, requested time.Duration) time.Duration {
 // than requested would be unsafe. The limit leaves room for a change of the TTL that this member has not seen.
 func PromiseTooLong(v View, requested time.Duration) string {
 	if limit := 2 * max(PatroniTTL, LongestPromise(v.Store.Cluster, v.Policy.TTL)); requested > limit {
-		return fmt.Sprintf("the requested promise of %s exceeds the limit of %s that follows from ttl", requested, limit)
+		return fmt.Sprintf("the requested promise of %s exceeds the limit of %s that follows from ttl",
+			requested, limit)
 	}
 	return ""
 }

@@ -69,7 +69,9 @@ func (f *FailsafeRounds) Write(v *View, members []FailsafeMember) (first, ok boo
 		f.Last.Unsettled, f.Last.Opening = nil, false
 	}
 	f.Last.Opening = f.Last.Opening || len(members) == 0
-	f.written, f.own, f.over = true, own, over
+	f.written = true
+	f.own = own
+	f.over = over
 	f.Last.Unsettled = append(f.Last.Unsettled, members...)
 	return first, true
 }
@@ -86,7 +88,9 @@ func (f *FailsafeRounds) Unconfirmed(started Instant) { f.unconfirmedAt = starte
 
 // End records the result of the round. refused is empty if the round extends the leader lease.
 func (f *FailsafeRounds) End(refused string, now Instant) {
-	f.Last.InFlight, f.Last.DoneAt, f.Last.Refused = false, now, refused
+	f.Last.InFlight = false
+	f.Last.DoneAt = now
+	f.Last.Refused = refused
 }
 
 // RoundTimeout returns the timeout of one round. Rounds repeat every third of the TTL, and must leave time for the

@@ -86,9 +86,9 @@ func stopForIncomplete(v *View) Plan {
 }
 
 // cloneSource returns the member to clone from. It prefers a source in this member's zone, then a member tagged
-// clonefrom, which offloads the leader, and then this member's upstream, provided that they follow the leader; otherwise
-// it returns the leader (row H-100). It also returns the leader after a failed or unusable clone, until fallbackSource
-// applies.
+// clonefrom, which offloads the leader, and then this member's upstream, provided that they follow the leader;
+// otherwise it returns the leader (row H-100). It also returns the leader after a failed or unusable clone, until
+// fallbackSource applies.
 func (v *View) cloneSource() (*Member, bool) {
 	if m := v.fallbackSource(); m != nil {
 		return m, true
@@ -143,7 +143,8 @@ func (v *View) CloneWasUnusable() bool {
 	return succeeded && last.For == v.Store.Cluster.Leader.ModRevision && !requested
 }
 
-// standbySource returns the most advanced suitable replica that follows the leader, or nil. Ties go to the first by name.
+// standbySource returns the most advanced suitable replica that follows the leader, or nil. Ties go to the first by
+// name.
 func (v *View) standbySource(suitable func(*Member) bool) *Member {
 	var best *Member
 	for i := range v.Store.Cluster.Members {

@@ -327,7 +327,8 @@ func waitVotesReason(v *View) string {
 
 func probeLostLeader(v *View) Plan {
 	p := problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is not responding",
-		"a response from the leader, or a quorum of members that cannot reach it either").wake(min(freezeWake, probeInterval(v)))
+		"a response from the leader, or a quorum of members that cannot reach it either").wake(min(freezeWake,
+		probeInterval(v)))
 	if !lostProbeFresh(v) && !probing(v) {
 		p.Actions = []Action{ProbePeers{}}
 	}

@@ -241,8 +241,8 @@ func writableViolation(v *View) string {
 }
 
 // stopViolation protects a leader's unresponsive server, which may only be slow. It is restarted only after a stall has
-// timed out. It is stopped only when an operator requests another leader, and in a synchronous cluster only if the voters
-// verify the candidate.
+// timed out. It is stopped only when an operator requests another leader, and in a synchronous cluster only if the
+// voters verify the candidate.
 func stopViolation(v *View, a StopServer) string {
 	f := v.Store.Cluster.Failover
 	unresponsiveLeader := v.LeaderLease.Revision != 0 && v.Local.Server == ServerUnresponsive
@@ -269,7 +269,8 @@ func guardMargin(v *View) time.Duration {
 func acquireViolation(v *View) string {
 	vacancy := v.Store.Vacancy
 	rollback := &v.Store.Rollback
-	recentRollback := rollback.At != 0 && v.Now-rollback.At < max(v.Policy.TTL, rollback.LeaderEpoch.TTL)+v.Policy.Margin
+	recentRollback := rollback.At != 0 &&
+		v.Now-rollback.At < max(v.Policy.TTL, rollback.LeaderEpoch.TTL)+v.Policy.Margin
 	switch {
 	case v.Store.Cluster.Leader.Present:
 		return "refusing to acquire the leader key: it still exists"
@@ -281,7 +282,8 @@ func acquireViolation(v *View) string {
 		return "" // this member's key was deleted while its lease is valid
 	case recentRollback && (v.outdated() || v.Fencer.Revision != v.Store.Cluster.LeaderEpoch.ModRevision):
 		return "refusing to acquire the leader key: the consensus store was rolled back and its lease information is unreliable"
-	case vacancy.Since != 0 && v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
+	case vacancy.Since != 0 &&
+		v.Now-vacancy.Since >= max(v.Policy.TTL, v.Store.Cluster.LeaderEpoch.TTL)+v.Policy.Margin:
 		return ""
 	case vacancy.Replaced:
 		return "refusing to acquire the leader key: the consensus store was replaced and its lease information is unreliable"

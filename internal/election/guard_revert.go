@@ -28,7 +28,9 @@ func keptDataViolation(v *View, a Action) (why string, decided bool) {
 
 // revertViolation checks the acquisition that discards all commits of the new version.
 func revertViolation(v *View, a AcquireLeader) string {
-	c, l, r := &v.Store.Cluster, &v.Local, a.Revert
+	c := &v.Store.Cluster
+	l := &v.Local
+	r := a.Revert
 	u := &c.Upgrade
 	complete := u.End != 0 && l.LSN >= u.End && l.Timeline == u.Timeline
 	outdatesNew := r.Phase == UpgradeCommitted && r.OldSystemID == c.Initialize.SystemID && r.NewSystemID == l.SystemID

@@ -44,7 +44,8 @@ func formerPrimaryViolation(v *View, a Action) string {
 	return ""
 }
 
-// rebuildViolation checks that an operator's request replaces only a standby's data, and only from the configured source.
+// rebuildViolation checks that an operator's request replaces only a standby's data, and only from the configured
+// source.
 func rebuildViolation(v *View, connURL string) string {
 	switch {
 	case !ReadOnlyStandby(*v):

@@ -198,7 +198,8 @@ func quorumFailoverViolation(v *View, t QuorumFailover) string {
 		return "refusing quorum failover: the votes are from a replaced store"
 	case c.Leader.Present && c.Leader.ModRevision != c.LeaderEpoch.ModRevision:
 		return "refusing quorum failover: another leader has succeeded this leader epoch"
-	case !v.Local.Freeze.Recorded || !v.Local.Freeze.Proven || v.Local.Freeze.LeaderRevision != c.LeaderEpoch.ModRevision:
+	case !v.Local.Freeze.Recorded || !v.Local.Freeze.Proven ||
+		v.Local.Freeze.LeaderRevision != c.LeaderEpoch.ModRevision:
 		return "refusing quorum failover: this member is not frozen"
 	}
 	if why := votesViolation(v, t.Votes); why != "" {
@@ -303,7 +304,8 @@ func acquireSyncViolation(v *View, a AcquireLeader) string {
 	if v.Fencer.PromiseUntil > v.Now && v.LeaderLease.Revision == 0 && !down {
 		return "refusing to acquire the leader key: a failsafe promise is still in effect"
 	}
-	if s.Leader == "" || v.LeaderLease.Revision != 0 || a.Restore != nil || a.Revert != nil { // those have their own checks
+	// those have their own checks
+	if s.Leader == "" || v.LeaderLease.Revision != 0 || a.Restore != nil || a.Revert != nil {
 		return ""
 	}
 	ledLast := s.Leader == v.Self.Name &&
@@ -382,7 +384,8 @@ func withdrawViolation(v *View, w WithdrawVote) string {
 	if v.Local.Freeze.Recorded {
 		against = max(against, v.Local.Freeze.LeaderRevision)
 	}
-	free := v.LeaderLease.Revision != 0 || v.Stopping && v.Local.Server == ServerDown // it follows no upstream in either case
+	// it follows no upstream in either case
+	free := v.LeaderLease.Revision != 0 || v.Stopping && v.Local.Server == ServerDown
 	mayStillCount := against >= c.LeaderEpoch.ModRevision && (!c.Leader.Present || c.Leader.ModRevision == against)
 	if w.LeaderRevision == 0 && !free && mayStillCount {
 		return "refusing to withdraw the vote without checking that its leader still leads"

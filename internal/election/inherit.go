@@ -7,8 +7,8 @@ import (
 )
 
 // A new leader does not initially know which standbys acknowledged the commits of the previous epoch. Its quorum
-// configuration therefore also requires the old quorums until its own set has all commits (docs/concepts/safety.md, hazard 3).
-// Patroni's fields list no standby during that time.
+// configuration therefore also requires the old quorums until its own set has all commits (docs/concepts/safety.md,
+// hazard 3). Patroni's fields list no standby during that time.
 
 // inheritedSync returns the sync key with which this member succeeds the previous epoch: the existing sets, which
 // commits no longer wait for, and its own new set. Voters whose counted votes equal this member's also have all

@@ -119,15 +119,21 @@ func JobFor(v *View, act Action) Job {
 	case StartPrimary:
 		job.Kind, job.Writable = JobStart, true
 	case Promote:
-		job.Kind, job.Writable, job.For = JobPromote, true, v.LeaderLease.Revision
+		job.Kind = JobPromote
+		job.Writable = true
+		job.For = v.LeaderLease.Revision
 	case Demote:
 		job.Kind, job.Detail = JobDemote, act.Why
 	case StopServer:
 		job.Kind = JobStop
 	case HandOver:
-		job.Kind, job.Detail, job.For = JobHandOver, act.Candidate, v.Store.Cluster.Failover.ModRevision
+		job.Kind = JobHandOver
+		job.Detail = act.Candidate
+		job.For = v.Store.Cluster.Failover.ModRevision
 	case StepDown:
-		job.Kind, job.Detail, job.For = JobHandOver, act.To.Name, v.Store.Cluster.ConfigRev
+		job.Kind = JobHandOver
+		job.Detail = act.To.Name
+		job.For = v.Store.Cluster.ConfigRev
 	case CompareHistory:
 		job.Kind, job.Detail = JobCompare, act.Leader
 	case Rewind:
@@ -143,7 +149,9 @@ func JobFor(v *View, act Action) Job {
 	case CommitUpgrade:
 		job.Kind = JobCommitUpgrade
 	case ReuseData:
-		job.Kind, job.Detail, job.For = JobReuse, act.Source, v.Store.Cluster.Upgrade.ID
+		job.Kind = JobReuse
+		job.Detail = act.Source
+		job.For = v.Store.Cluster.Upgrade.ID
 	case EndUpgrade:
 		job.Kind = JobEndUpgrade
 	case RestartServer:
@@ -158,7 +166,8 @@ func JobFor(v *View, act Action) Job {
 func (v *View) jobRuns() bool { return v.Job.Kind != JobNone && !v.Job.Cancelling }
 
 func cancelledByStop(k JobKind) bool {
-	return slices.Contains([]JobKind{JobClone, JobRewind, JobCompare, JobBootstrap, JobRestore, JobUpgrade, JobReuse}, k)
+	return slices.Contains([]JobKind{JobClone, JobRewind, JobCompare, JobBootstrap, JobRestore, JobUpgrade, JobReuse},
+		k)
 }
 
 // cloneSourceReplaced reports whether a clone from the leader is running and the leader has changed since it started.

@@ -162,7 +162,8 @@ func failoverRefusal(v *View) string {
 			"run pghactl resume first"
 	case sync && !votersRun(v):
 		return fmt.Sprintf("the cluster is synchronous, and too few of its voters are running to rule out lost "+
-			"commits; start them or restart %s, or, to accept data loss, stop the agent on %s and retry", v.Self.Name, v.Self.Name)
+			"commits; start them or restart %s, or, to accept data loss, stop the agent on %s and retry", v.Self.Name,
+			v.Self.Name)
 	}
 	if why := memberRefusal(v, f.Candidate); why != "" {
 		return why
@@ -210,13 +211,21 @@ func candidateUnfit(v *View) string {
 func keepCommits(v *View) Plan {
 	f := v.Store.Cluster.Failover
 	return problem("converting the failover to a switchover: the synchronous standbys must confirm that "+f.Candidate+
-		" has every acknowledged commit", "", SetCandidate{Leader: v.Self.Name, Candidate: f.Candidate, Revision: f.ModRevision})
+		" has every acknowledged commit", "", SetCandidate{
+		Leader:    v.Self.Name,
+		Candidate: f.Candidate,
+		Revision:  f.ModRevision,
+	})
 }
 
 func stopForFailover(v *View) Plan {
-	why := "an operator requested a failover to " + v.Store.Cluster.Failover.Candidate + ", and the local server " + unreadyState(v)
+	why := "an operator requested a failover to " + v.Store.Cluster.Failover.Candidate + ", and the local server " +
+		unreadyState(v)
 	if v.stalledPrimary() {
 		return problem("killing PostgreSQL: "+why, "", Resign{Why: v.Local.Stall.String()})
 	}
-	return problem("stopping PostgreSQL: "+why, "", StopServer{Fast: v.Local.Server == ServerUnresponsive, ReleaseAfter: true})
+	return problem("stopping PostgreSQL: "+why, "", StopServer{
+		Fast:         v.Local.Server == ServerUnresponsive,
+		ReleaseAfter: true,
+	})
 }

@@ -96,7 +96,8 @@ func (v *View) unleasedKey() bool {
 func adoptKey(v *View) Plan {
 	c := &v.Store.Cluster
 	reason := "the leader key is attached to this member's lease; verifying ownership with the consensus store"
-	if c.Release.ModRevision == c.Leader.ModRevision && c.Release.Name != v.Self.Name && v.Fencer.Revision != c.Leader.ModRevision {
+	if c.Release.ModRevision == c.Leader.ModRevision && c.Release.Name != v.Self.Name &&
+		v.Fencer.Revision != c.Leader.ModRevision {
 		reason = c.Release.Name + " handed the leader key over to this member"
 	}
 	return do(reason, AdoptHandOver{Revision: c.Leader.ModRevision})

@@ -39,7 +39,10 @@ func (o LeaderLease) Reattached(revision int64, lease LeaseID, ttl time.Duration
 	if o.Promised != 0 {
 		o.Promised -= max(0, ttl-o.TTL)
 	}
-	o.Revision, o.Lease, o.TTL, o.Sent = revision, lease, ttl, sent
+	o.Revision = revision
+	o.Lease = lease
+	o.TTL = ttl
+	o.Sent = sent
 	return o
 }
 
@@ -71,6 +74,6 @@ func (o LeaderLease) ExpiresAt() Instant { return o.Sent + o.TTL }
 func RenewInterval(ttl time.Duration) time.Duration { return min(ttl/3, 3*time.Second) }
 
 // VacancyWait returns how long a candidate waits before it acquires a leader key that disappeared without a release
-// record or confirmation that its lease expired. Deleting the key does not end the holder's lease (docs/concepts/safety.md,
-// hazard 5).
+// record or confirmation that its lease expired. Deleting the key does not end the holder's lease
+// (docs/concepts/safety.md, hazard 5).
 func VacancyWait(ttl, margin time.Duration) time.Duration { return ttl + max(margin, MarginFloor(ttl)) }

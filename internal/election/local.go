@@ -68,7 +68,8 @@ type Local struct {
 	// LSN is the flush position of a primary, max(received, replayed) of a standby, or the position in pg_control if
 	// the server is down.
 	LSN LSN
-	// Checkpoint is the start of the last checkpoint or restartpoint in pg_control. It is zero while the server responds.
+	// Checkpoint is the start of the last checkpoint or restartpoint in pg_control. It is zero while the server
+	// responds.
 	Checkpoint LSN
 	// ReplayLag is the number of bytes of WAL that a running standby has received but not replayed.
 	ReplayLag uint64
@@ -86,7 +87,8 @@ type Local struct {
 	// Sessions and Crashes record whether the server refuses new sessions or crashes repeatedly.
 	Sessions Sessions
 	Crashes  Crashes
-	// Stall and Resigned record whether the primary makes no progress, and whether this member has resigned for that reason.
+	// Stall and Resigned record whether the primary makes no progress, and whether this member has resigned for that
+	// reason.
 	Stall    Stall
 	Resigned Resignation
 	// DiskTests records the test writes during a stall of the leader.
@@ -192,8 +194,8 @@ type LocalSync struct {
 	Setting SyncSetting
 	// Foreign is true if the server's value was not written by pgha.
 	Foreign bool
-	// Applied is true once backends and walsenders are proven to use Setting (docs/concepts/safety.md, hazard 13). Barrier is
-	// the end of WAL read after that proof: every commit that did not wait under Setting precedes it.
+	// Applied is true once backends and walsenders are proven to use Setting (docs/concepts/safety.md, hazard 13).
+	// Barrier is the end of WAL read after that proof: every commit that did not wait under Setting precedes it.
 	Applied bool
 	Barrier LSN
 	// DataIDs lists the members named in Setting with the data ID that each had published when Barrier was read.
@@ -229,8 +231,12 @@ func (l *Local) After(before *Local, at, followedAt Instant, led bool) {
 	default:
 		l.StreamingLostAt = max(before.StreamingLostAt, followedAt)
 	}
-	l.Divergence, l.DivergenceFor, l.DivergedAt = before.Divergence, before.DivergenceFor, before.DivergedAt
-	l.DivergenceDetail, l.LostBytes, l.IncompleteAt = before.DivergenceDetail, before.LostBytes, before.IncompleteAt
+	l.Divergence = before.Divergence
+	l.DivergenceFor = before.DivergenceFor
+	l.DivergedAt = before.DivergedAt
+	l.DivergenceDetail = before.DivergenceDetail
+	l.LostBytes = before.LostBytes
+	l.IncompleteAt = before.IncompleteAt
 	l.Remote = before.Remote
 	if l.Streaming && led {
 		l.Divergence = DivergenceUnknown // streaming supersedes the comparison

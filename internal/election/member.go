@@ -126,7 +126,8 @@ func (p *Policy) PublishedState(doing MemberState, l *Local, results Results) Me
 				return StateInitFailed
 			}
 		}
-		if l.Data == DataCluster && l.CleanShutdown == No && !p.Pause { // while paused it stays down, which needs no attention
+		// while paused it stays down, which needs no attention
+		if l.Data == DataCluster && l.CleanShutdown == No && !p.Pause {
 			return StateCrashed
 		}
 		return StateStopped
@@ -211,8 +212,8 @@ type Member struct {
 	RefusesSessions bool
 	// CrashLoop is true if the server recently crashed repeatedly while this member was the leader.
 	CrashLoop bool
-	// Stalled is true if this member is the leader and its primary makes no progress. DiskWorks is true if this standby has
-	// then flushed a test write.
+	// Stalled is true if this member is the leader and its primary makes no progress. DiskWorks is true if this standby
+	// has then flushed a test write.
 	Stalled, DiskWorks bool
 	// Lease is the lease that members/<name> is attached to, or zero.
 	Lease LeaseID

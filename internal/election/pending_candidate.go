@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// PendingCandidate is reported by a member that can probably lead soon, even if it cannot now: its server is starting or
-// replaying WAL, or it cannot reach the store. After an outage of the whole cluster the last leader is usually in this
-// state, and has rows that no other member has. The zero value means that this does not apply.
+// PendingCandidate is reported by a member that can probably lead soon, even if it cannot now: its server is starting
+// or replaying WAL, or it cannot reach the store. After an outage of the whole cluster the last leader is usually in
+// this state, and has rows that no other member has. The zero value means that this does not apply.
 type PendingCandidate struct {
 	Expected bool
 	Timeline Timeline
@@ -98,9 +98,9 @@ func possiblyAhead(v *View) string {
 	return ""
 }
 
-// leaderBeforeStart returns the last leader if its key was gone before this agent started and it may have commits that this
-// member lacks, and otherwise "". The whole cluster is then probably starting, and that member may be the slowest. Only a
-// shutdown checkpoint shows where its WAL ends, and a leader that was killed has recorded none.
+// leaderBeforeStart returns the last leader if its key was gone before this agent started and it may have commits that
+// this member lacks, and otherwise "". The whole cluster is then probably starting, and that member may be the slowest.
+// Only a shutdown checkpoint shows where its WAL ends, and a leader that was killed has recorded none.
 func leaderBeforeStart(v *View) string {
 	c, vacancy := &v.Store.Cluster, v.Store.Vacancy
 	switch {

@@ -155,8 +155,8 @@ type StopServer struct {
 // in a standby cluster.
 type ReleaseLeader struct{ Why string }
 
-// Resign gives up the leader key of a stalled primary. The member fails its health check and stops renewing its lease, kills
-// the server, and releases the key when no process of the server can run again.
+// Resign gives up the leader key of a stalled primary. The member fails its health check and stops renewing its lease,
+// kills the server, and releases the key when no process of the server can run again.
 type Resign struct{ Why string }
 
 // ForgetLeader drops the local leader lease without writing to the store, because the lease is lost.

@@ -113,7 +113,10 @@ func clone(v *View) Plan {
 		return Plan{Reason: "no member is available to clone from yet", Change: "a leader with a connection address"}
 	case !v.leaderServes():
 		// A clone from another standby waits too, because it would have no leader to follow.
-		return Plan{Reason: "the leader " + v.Store.Cluster.Leader.Name + " is not ready yet", Change: "promotion of the leader"}
+		return Plan{
+			Reason: "the leader " + v.Store.Cluster.Leader.Name + " is not ready yet",
+			Change: "promotion of the leader",
+		}
 	case v.retryIn(JobClone) > 0:
 		return waitFor(v, JobClone, "clone")
 	}
@@ -168,7 +171,8 @@ func reinit(v *View) Plan {
 // that its files are still a primary's. The leader has all of its WAL in that case.
 func handedOver(v *View) bool {
 	r, d := v.Store.Cluster.Release, v.diverged()
-	releasedHere := r.Name == v.Self.Name && r.Checkpoint != 0 && r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision
+	releasedHere := r.Name == v.Self.Name && r.Checkpoint != 0 &&
+		r.ModRevision >= v.Store.Cluster.LeaderEpoch.ModRevision
 	unchanged := r.Timeline == v.Local.Timeline && v.Local.CleanShutdown == Yes && !v.Local.Signal
 	usable := (d == DivergenceUnknown || d == DivergenceNone) && v.Result(JobStart).Class != ClassData
 	return releasedHere && unchanged && usable
@@ -200,7 +204,8 @@ func rejoin(v *View) Plan {
 	case v.diverged() == DivergenceOtherSystem:
 		p := problem("the leader has a different system identifier: "+v.Local.DivergenceDetail,
 			"the correct leader, or the correct data_dir")
-		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareInterval { // the address may have briefly belonged to another server
+		// the address may have briefly belonged to another server
+		if v.leaderServes() && v.Now-v.Result(JobCompare).At > compareInterval {
 			p.Actions = []Action{CompareHistory{Leader: v.Store.Cluster.Leader.Name}}
 		}
 		p.Wake = compareInterval
@@ -365,9 +370,12 @@ func waitForPrimary(v *View) Plan {
 	case v.Policy.StandbyCluster && v.Local.SystemID != "":
 		return joinRefusal(v)
 	case !v.Local.Signal:
-		return problem("the cluster is not initialized in the consensus store, and the local system identifier cannot be read",
-			"a readable pg_control")
+		return problem(
+			"the cluster is not initialized in the consensus store, and the local system identifier cannot be read",
+			"a readable pg_control",
+		)
 	}
 	return problem("the cluster is not initialized in the consensus store, and this server is a standby",
-		"starting the agent on the primary; if the primary is permanently lost, run pghactl failover --candidate "+v.Self.Name)
+		"starting the agent on the primary; if the primary is permanently lost, run pghactl failover --candidate "+
+			v.Self.Name)
 }

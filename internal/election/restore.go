@@ -236,7 +236,9 @@ func endRestore(v *View) Plan {
 
 func publishRestored(v *View) Plan {
 	r := v.Store.Cluster.Restore
-	r.Phase, r.LSN, r.LastCommit = RestoreReady, v.Local.LSN, v.Local.Restore.LastCommit
+	r.Phase = RestoreReady
+	r.LSN = v.Local.LSN
+	r.LastCommit = v.Local.Restore.LastCommit
 	return do("WAL replay has reached the recovery target", UpdateRestore{r})
 }
 
@@ -310,8 +312,10 @@ func excludedByRestore(v *View) string {
 	case r.InPlace && r.Active() && r.Phase != RestoreRequested:
 		return "the last leader's data is being restored in place"
 	case v.Local.Timeline < r.Floor:
-		return fmt.Sprintf("its timeline %d precedes timeline %d of an accepted restore, so it may have discarded commits",
-			v.Local.Timeline, r.Floor)
+		return fmt.Sprintf(
+			"its timeline %d precedes timeline %d of an accepted restore, so it may have discarded commits",
+			v.Local.Timeline, r.Floor,
+		)
 	}
 	return ""
 }

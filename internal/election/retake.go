@@ -40,7 +40,8 @@ func retakesSoon(v *View) bool {
 // leavePrimaryWithoutKey returns the plan for a primary without the leader key during a pause, when no server is
 // stopped.
 func leavePrimaryWithoutKey(v *View) Plan {
-	reason, change := "cluster is paused: this server is a primary without the leader key", "expiry of the previous leader's lease"
+	reason, change := "cluster is paused: this server is a primary without the leader key",
+		"expiry of the previous leader's lease"
 	if why := retakeRefusal(v); why != "" || !v.noLeader() {
 		reason += ". It will be stopped when the cluster resumes, and its writes will be lost"
 		change = "nothing; save any data that you need (pg_dump) before resuming the cluster"
@@ -56,7 +57,8 @@ func leavePrimaryWithoutKey(v *View) Plan {
 	}
 	p := problem(reason, change)
 	if vacancy := v.Store.Vacancy; vacancy.Lease != 0 && vacancy.LeaseExpired != Yes && v.noLeader() {
-		p.Actions, p.Wake = []Action{CheckLease{Lease: vacancy.Lease}}, leaseCheckInterval // acquire the key as soon as the lease expires
+		// acquire the key as soon as the lease expires
+		p.Actions, p.Wake = []Action{CheckLease{Lease: vacancy.Lease}}, leaseCheckInterval
 	}
 	return p
 }

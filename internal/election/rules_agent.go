@@ -16,7 +16,8 @@ var preconditionRules = []rule{
 			"continues to monitor a running server.",
 		when: func(v *View) bool { return !v.Store.Seen && !v.Stopping },
 		then: func(v *View) Plan {
-			return problem("the consensus store has not responded since the agent started", "a response from the consensus store")
+			return problem("the consensus store has not responded since the agent started",
+				"a response from the consensus store")
 		},
 	},
 	{
@@ -69,7 +70,10 @@ var preconditionRules = []rule{
 			"cancels a job that could make the server writable.",
 		when: func(v *View) bool { return v.Job.Writable && v.jobRuns() && !v.leads() },
 		then: func(v *View) Plan {
-			return problem("the "+string(v.Job.Kind)+" job is canceled because the leader lease is lost or about to expire", "", CancelJob{Why: "leader lease lost"})
+			return problem(
+				"the "+string(v.Job.Kind)+" job is canceled because the leader lease is lost or about to expire", "",
+				CancelJob{Why: "leader lease lost"},
+			)
 		},
 	},
 	{

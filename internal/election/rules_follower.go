@@ -106,7 +106,8 @@ var freezeRules = []rule{
 			"to that voter for up to a second.",
 		when: func(v *View) bool { return v.frozenVoter() && enoughVotes(v) && betterVoter(v) != "" },
 		then: func(v *View) Plan {
-			return waits("yielding the failover to "+betterVoter(v), "that member becoming unresponsive").wake(freezeWake)
+			return waits("yielding the failover to "+betterVoter(v),
+				"that member becoming unresponsive").wake(freezeWake)
 		},
 	},
 	{
@@ -141,8 +142,10 @@ var freezeRules = []rule{
 		},
 		then: func(v *View) Plan {
 			if c := &v.Store.Cluster; c.ShutDownCleanly(c.LeaderEpoch.ModRevision) {
-				return do("the leader "+c.LeaderEpoch.Holder+" has shut down; freezing WAL reception to elect its successor",
-					freezeNow(v)).wake(freezeWake)
+				return do(
+					"the leader "+c.LeaderEpoch.Holder+" has shut down; freezing WAL reception to elect its successor",
+					freezeNow(v),
+				).wake(freezeWake)
 			}
 			return problem("the leader "+v.Store.Cluster.LeaderEpoch.Holder+" is lost; freezing WAL reception to start a failover", "", freezeNow(v)).wake(freezeWake)
 		},
@@ -172,7 +175,10 @@ var followerRules = []rule{
 		doc:  "PostgreSQL is a primary although another member holds the leader key. The agent stops it immediately.",
 		when: func(v *View) bool { return v.otherLeads() && v.writable() },
 		then: func(v *View) Plan {
-			return problem("demoting PostgreSQL: it is a primary, but "+v.Store.Cluster.Leader.Name+" holds the leader key", "", Demote{Why: "another member leads"})
+			return problem(
+				"demoting PostgreSQL: it is a primary, but "+v.Store.Cluster.Leader.Name+" holds the leader key", "",
+				Demote{Why: "another member leads"},
+			)
 		},
 	},
 	{
@@ -335,7 +341,10 @@ var followerRules = []rule{
 			return v.otherLeads() && v.restartForSettingsDue()
 		},
 		then: func(v *View) Plan {
-			return do("WAL replay is paused until a restart because the primary has a higher "+v.Local.InsufficientSettings, RestartServer{})
+			return do(
+				"WAL replay is paused until a restart because the primary has a higher "+v.Local.InsufficientSettings,
+				RestartServer{},
+			)
 		},
 	},
 	{

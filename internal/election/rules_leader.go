@@ -25,7 +25,10 @@ var leaderRules = []rule{
 		when: func(v *View) bool { return v.leads() && v.Local.Data != DataCluster },
 		then: func(v *View) Plan {
 			if v.down() {
-				return problem("releasing the leader key because the data directory is missing or unreadable: "+v.Local.DataDetail, "", ReleaseLeader{Why: "data directory missing"})
+				return problem(
+					"releasing the leader key because the data directory is missing or unreadable: "+v.Local.DataDetail,
+					"", ReleaseLeader{Why: "data directory missing"},
+				)
 			}
 			return problem("demoting PostgreSQL because its data directory is missing or unreadable: "+v.Local.DataDetail, "", Demote{Why: "data directory missing"})
 		},
@@ -216,7 +219,10 @@ var leaderRules = []rule{
 			"eligible. The leader stops PostgreSQL and releases the leader key.",
 		when: func(v *View) bool { return v.leads() && startsTooLong(v) && v.anotherCouldLead(true) },
 		then: func(v *View) Plan {
-			return problem("primary_start_timeout exceeded, failing over: PostgreSQL has been starting for "+ago(v.Now-v.Local.Since), "", StopServer{ReleaseAfter: true})
+			return problem(
+				"primary_start_timeout exceeded, failing over: PostgreSQL has been starting for "+
+					ago(v.Now-v.Local.Since), "", StopServer{ReleaseAfter: true},
+			)
 		},
 	},
 	{
@@ -269,7 +275,8 @@ var leaderRules = []rule{
 			"can take over. The leader kills PostgreSQL in order to start it again, which loses no data.",
 		when: mustRestartStalled,
 		then: func(v *View) Plan {
-			return problem("killing PostgreSQL in order to restart it: "+v.Local.Stall.String(), "", StopServer{Stalled: true})
+			return problem("killing PostgreSQL in order to restart it: "+v.Local.Stall.String(), "",
+				StopServer{Stalled: true})
 		},
 	},
 	{
@@ -300,7 +307,9 @@ var leaderRules = []rule{
 			return v.toBePromoted() && v.snapshotOld() && synchronous
 		},
 		then: func(v *View) Plan {
-			return do("waiting to read the new synchronous set from the consensus store before promoting").wake(shortRetry)
+			return do(
+				"waiting to read the new synchronous set from the consensus store before promoting",
+			).wake(shortRetry)
 		},
 	},
 	{
@@ -359,7 +368,8 @@ var switchoverRules = []rule{
 			"while the candidate connects to it directly.",
 		when: func(v *View) bool { return v.switchoverRequested() && cascadingCandidateAwaited(v) },
 		then: func(v *View) Plan {
-			return waits("waiting for the candidate to stream from the leader", "the candidate's connection").wake(time.Second)
+			return waits("waiting for the candidate to stream from the leader",
+				"the candidate's connection").wake(time.Second)
 		},
 		steady: true,
 	},

@@ -24,7 +24,8 @@ var bootstrapRules = []rule{
 			"checks whether the remote cluster has all of the local WAL.",
 		when: func(v *View) bool { return mayJoinRemote(v) && !remoteCheckFresh(v) && v.retryIn(JobCompare) == 0 },
 		then: func(v *View) Plan {
-			return do("checking whether the local data matches the remote cluster", CompareHistory{Leader: RemoteCluster})
+			return do("checking whether the local data matches the remote cluster",
+				CompareHistory{Leader: RemoteCluster})
 		},
 	},
 	{
@@ -237,7 +238,8 @@ var raceRules = []rule{
 		doc:  "There is no leader, but this member is not eligible and does not acquire the leader key.",
 		when: func(v *View) bool { return v.noLeader() && ineligible(v) != "" },
 		then: func(v *View) Plan {
-			why, change := "the cluster has no leader, and this member is not eligible: "+ineligible(v), "an eligible member, or a manual failover to this member"
+			why, change := "the cluster has no leader, and this member is not eligible: "+ineligible(v),
+				"an eligible member, or a manual failover to this member"
 			if v.Self.Tags.NoFailover {
 				return waits(why, change).wake(time.Second) // configured deliberately, so not a problem
 			}
@@ -253,7 +255,10 @@ var raceRules = []rule{
 		when: func(v *View) bool { return v.noLeader() && holderAwaited(v) },
 		then: func(v *View) Plan {
 			left := v.Store.ResumedAt + v.Policy.TTL - v.Now
-			return waits("the cluster has just resumed; waiting for the last leader, "+lastHolder(v)+", to acquire the leader key again", ago(left)+" of waiting").wake(min(raceRetry, left))
+			return waits(
+				"the cluster has just resumed; waiting for the last leader, "+lastHolder(v)+
+					", to acquire the leader key again", ago(left)+" of waiting",
+			).wake(min(raceRetry, left))
 		},
 	},
 	{
@@ -290,7 +295,8 @@ var raceRules = []rule{
 		when: func(v *View) bool { return v.noLeader() && expiryRefusal(v) != "" },
 		then: func(v *View) Plan {
 			return problem(expiryRefusal(v),
-				"more running members, the return of "+v.Store.Cluster.Sync.Leader+", or a manual failover", probeAgain(v)...).wake(raceRetry)
+				"more running members, the return of "+v.Store.Cluster.Sync.Leader+", or a manual failover",
+				probeAgain(v)...).wake(raceRetry)
 		},
 		steady: true,
 	},

@@ -38,7 +38,10 @@ var leaseRules = []rule{
 			"leader key. The agent drops its leader lease and leaves PostgreSQL running.",
 		when: func(v *View) bool { return v.Policy.Pause && v.LeaderLease.Held() && !v.leads() },
 		then: func(v *View) Plan {
-			return problem("cluster is paused: the leader lease is lost or about to expire, and PostgreSQL is left as it is", "pghactl resume", ForgetLeader{})
+			return problem(
+				"cluster is paused: the leader lease is lost or about to expire, and PostgreSQL is left as it is",
+				"pghactl resume", ForgetLeader{},
+			)
 		},
 	},
 	{
@@ -54,8 +57,10 @@ var leaseRules = []rule{
 			"key. The agent drops its leader lease, and PostgreSQL keeps running as a standby.",
 		when: func(v *View) bool { return v.LeaderLease.Held() && !v.leads() && readOnlyStandby(v) },
 		then: func(v *View) Plan {
-			return problem("the leader lease is lost or about to expire; PostgreSQL keeps running as a read-only standby",
-				"a response from the consensus store", ForgetLeader{})
+			return problem(
+				"the leader lease is lost or about to expire; PostgreSQL keeps running as a read-only standby",
+				"a response from the consensus store", ForgetLeader{},
+			)
 		},
 	},
 	{
@@ -64,7 +69,8 @@ var leaseRules = []rule{
 			"determined by the revision of the key, not by the name in it (hazards 4 and 8).",
 		when: (*View).keyTaken,
 		then: func(v *View) Plan {
-			return problem("demoting PostgreSQL: the leader key was acquired by "+cmp.Or(v.Store.Cluster.Leader.Name, v.Store.Cluster.LeaderEpoch.Holder), "", Demote{Why: "leader key taken"})
+			return problem("demoting PostgreSQL: the leader key was acquired by "+cmp.Or(v.Store.Cluster.Leader.Name,
+				v.Store.Cluster.LeaderEpoch.Holder), "", Demote{Why: "leader key taken"})
 		},
 	},
 	{
@@ -85,7 +91,8 @@ var leaseRules = []rule{
 		when: func(v *View) bool { return v.keyVanished() && v.leads() },
 		then: func(v *View) Plan {
 			if v.Lease == 0 {
-				return problem("the leader key and its lease were deleted from the consensus store", "a new lease").wake(shortRetry)
+				return problem("the leader key and its lease were deleted from the consensus store",
+					"a new lease").wake(shortRetry)
 			}
 			return problem("the leader key was deleted from the consensus store while its lease was valid; recreating it", "",
 				AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)})

@@ -37,7 +37,8 @@ var upgradeRules = []rule{
 			"It keeps running for up to 30 seconds, out of service, so that it can reuse its files.",
 		when: (*View).finishesReplay,
 		then: func(v *View) Plan {
-			return waits("the cluster was upgraded", "replay of the old version's shutdown checkpoint").wake(time.Second)
+			return waits("the cluster was upgraded",
+				"replay of the old version's shutdown checkpoint").wake(time.Second)
 		},
 	},
 	{
@@ -166,7 +167,8 @@ var restoreRules = []rule{
 			"operator's decision.",
 		when: (*View).outOfService,
 		then: func(v *View) Plan {
-			return waits("PostgreSQL is paused at the recovery target", "pghactl restore accept, or pghactl restore abandon")
+			return waits("PostgreSQL is paused at the recovery target",
+				"pghactl restore accept, or pghactl restore abandon")
 		},
 	},
 	{

@@ -76,11 +76,20 @@ func RulesMarkdown() string {
 		{StageRole, "Role rules", "The first rule that applies produces the plan. Later rules are not evaluated."},
 		{StageReconcile, "Reconcile rules", "These rules are evaluated when the role rule is marked *steady*. Each " +
 			"rule that applies adds its action."},
-		{StageSpace, "Disk space for a clone", "The clone job evaluates these rules, with measured sizes, just before it " +
-			"replaces the old data. The first rule that applies decides."},
-		{StagePreserved, "Preserved data", "Preserved data is a data directory that a clone replaced, or diverged WAL " +
-			"saved before a rewind. The agent checks it every minute and removes the surplus."},
-		{StageArchive, "Unarchived WAL", "The agent evaluates this rule every second while WAL is waiting to be archived."},
+		{
+			StageSpace, "Disk space for a clone",
+			"The clone job evaluates these rules, with measured sizes, just before it " +
+				"replaces the old data. The first rule that applies decides.",
+		},
+		{
+			StagePreserved, "Preserved data",
+			"Preserved data is a data directory that a clone replaced, or diverged WAL " +
+				"saved before a rewind. The agent checks it every minute and removes the surplus.",
+		},
+		{
+			StageArchive, "Unarchived WAL",
+			"The agent evaluates this rule every second while WAL is waiting to be archived.",
+		},
 		{StageDumps, "Logical dumps", "`pgha-dump` evaluates this rule after each dump."},
 		{StageGuard, "Bugs", "These rules should never appear."},
 	} {

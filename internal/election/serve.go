@@ -6,8 +6,8 @@ import (
 	"time"
 )
 
-// A quorum failover does not wait for the lease to expire. In the synchronous modes a leader therefore reports itself as
-// primary only for a short window after a confirmation, which is a time at which it provably had no successor. The
+// A quorum failover does not wait for the lease to expire. In the synchronous modes a leader therefore reports itself
+// as primary only for a short window after a confirmation, which is a time at which it provably had no successor. The
 // successor waits for that window to pass (docs/concepts/safety.md, hazard 12).
 
 // Reached returns the last time at which so many voters had not voted that the remaining ones could not form a quorum,

@@ -11,8 +11,8 @@ import (
 // down.
 const ReleaseTimeout = 3 * time.Second
 
-// syncRemovalLoops is the number of loop_wait periods that a member waits, before it stops its server, for the primary to
-// remove it from the synchronous set (row H-137).
+// syncRemovalLoops is the number of loop_wait periods that a member waits, before it stops its server, for the primary
+// to remove it from the synchronous set (row H-137).
 const syncRemovalLoops = 2
 
 // Leaving reports whether this standby's server is about to be stopped deliberately. Its member key then carries the

@@ -98,7 +98,8 @@ func departedAfter(departed []DepartedMember, before, after *Cluster, now Instan
 		return slices.ContainsFunc(after.Members, func(m Member) bool { return SlotName(m.Name) == SlotName(g.Name) })
 	}
 	if slices.ContainsFunc(departed, returned) {
-		departed = slices.DeleteFunc(slices.Clone(departed), returned) // clone it, because decisions still refer to the old slice
+		// clone it, because decisions still refer to the old slice
+		departed = slices.DeleteFunc(slices.Clone(departed), returned)
 	}
 	for i := range before.Members {
 		if m := &before.Members[i]; after.member(m.Name) == nil {

@@ -73,7 +73,10 @@ func spaceRules() []spaceRule {
 				"removal by pgha.",
 			when: func(r *Space) bool { return r.Unfinished },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "the data directory contains only the remains of an interrupted operation", Disposition: DataRemoved}
+				return SpacePlan{
+					Reason:      "the data directory contains only the remains of an interrupted operation",
+					Disposition: DataRemoved,
+				}
 			},
 		},
 		{
@@ -81,7 +84,10 @@ func spaceRules() []spaceRule {
 			doc:  "The old data is preserved, because the clone fits next to it.",
 			when: func(r *Space) bool { return r.MoveError == "" && r.fits(freeNothing) },
 			then: func(*Space) SpacePlan {
-				return SpacePlan{Reason: "there is enough disk space for both the clone and the old data", Disposition: DataPreserved}
+				return SpacePlan{
+					Reason:      "there is enough disk space for both the clone and the old data",
+					Disposition: DataPreserved,
+				}
 			},
 		},
 		{

@@ -23,7 +23,8 @@ type StallDetector struct {
 	checkedAt  Instant
 	// sessionAt is a time shortly before the last session was completed.
 	sessionAt Instant
-	// path is the latest known state, that of pathAt. A query without a result is not progress, and does not replace it.
+	// path is the latest known state, that of pathAt. A query without a result is not progress, and does not replace
+	// it.
 	path     *CommitPath
 	pathAt   Instant
 	outdated bool
@@ -35,7 +36,8 @@ type StallDetector struct {
 	data, wal    unchanged[string]
 	sessions     unchanged[int]
 	diskTests    unchanged[int]
-	// processes holds the context switches of the processes that are blocked in this check, and earlier in the last one.
+	// processes holds the context switches of the processes that are blocked in this check, and earlier in the last
+	// one.
 	processes, earlier []processSwitches
 }
 

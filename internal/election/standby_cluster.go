@@ -96,8 +96,8 @@ func (v *View) onlyMember() bool {
 	return !slices.ContainsFunc(v.Store.Cluster.Members, func(m Member) bool { return m.Name != v.Self.Name })
 }
 
-// hasLeftoverSyncKey reports whether a standby cluster still has the sync key of its time as a primary cluster. That key
-// would bar every member whose data ID has changed from leading.
+// hasLeftoverSyncKey reports whether a standby cluster still has the sync key of its time as a primary cluster. That
+// key would bar every member whose data ID has changed from leading.
 func (v *View) hasLeftoverSyncKey() bool {
 	return v.Store.Cluster.Sync.ModRevision != 0 && v.Policy.Sync.Mode == SyncOff
 }

@@ -93,7 +93,8 @@ func keepForRemote(v *View) Plan {
 	}
 	p := problem(
 		why,
-		"to discard the data that only this member has, run pghactl reinit CLUSTER "+v.Self.Name+"; to keep it, back up the data directory before running that or pghactl promote-cluster",
+		"to discard the data that only this member has, run pghactl reinit CLUSTER "+v.Self.Name+
+			"; to keep it, back up the data directory before running that or pghactl promote-cluster",
 	)
 	if v.noLeader() {
 		p = problem(why, "to accept writes here, run pghactl promote-cluster; to discard the data that only this "+
@@ -118,7 +119,8 @@ func joinRefusal(v *View) Plan {
 		why += ", but without standby_cluster.host it cannot be compared with the remote cluster"
 	case mayHaveMore(v) != "":
 		return problem(
-			"cannot initialize the standby cluster in the consensus store: "+mayHaveMore(v)+" may have data that the remote cluster lacks",
+			"cannot initialize the standby cluster in the consensus store: "+mayHaveMore(v)+
+				" may have data that the remote cluster lacks",
 			"initializing the standby cluster from "+mayHaveMore(
 				v,
 			)+"; or, to discard the data that only that member has, run pghactl failover --candidate "+v.Self.Name,

@@ -69,7 +69,8 @@ func (v *View) Fresh() bool {
 func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollback bool) {
 	before := &s.Cluster
 	rollback = rolledBack(before.LeaderEpoch, s.Revision, c.LeaderEpoch, c.Revision) || s.Seen && before.Era != c.Era
-	if rollback = rollback || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; rollback { // a restore may bump etcd's revision
+	// a restore may bump etcd's revision
+	if rollback = rollback || c.ConfigRev != 0 && c.ConfigRev < before.ConfigRev; rollback {
 		if before.LeaderEpoch.Epoch >= s.Rollback.LeaderEpoch.Epoch {
 			s.Rollback.LeaderEpoch, s.Rollback.Sync = before.LeaderEpoch, before.Sync
 		}
@@ -96,7 +97,9 @@ func (s *Store) ApplySnapshot(c *Cluster, vanished []Leader, now Instant) (rollb
 	s.Departed = departedAfter(s.Departed, before, c, now)
 	s.WorkingDisks = workingDisksAfter(s.WorkingDisks, c, now)
 	s.Starved = starvedAfter(s.Starved, before, c, now)
-	s.Cluster, s.Revision, s.FreshAt = *c, c.Revision, now
+	s.Cluster = *c
+	s.Revision = c.Revision
+	s.FreshAt = now
 	if s.patroniLedSinceSync() {
 		// Patroni rewrites the sync key only when its set changes. It maintains its own fields but not ours.
 		s.Cluster.Sync.QuorumConfig = nil

@@ -36,7 +36,8 @@ func (b *Rollback) outdates(c *Cluster) bool {
 }
 
 // Supersedes reports whether this agent has observed a later leader than the one in c, which was read directly from the
-// store. Its leader key must not be rewritten: after a rollback, the other members would then take it for a current one.
+// store. Its leader key must not be rewritten: after a rollback, the other members would then take it for a current
+// one.
 func (s *Store) Supersedes(c *Cluster) bool {
 	newest := s.Cluster.LeaderEpoch.Epoch
 	if s.Rollback.outdates(c) {
@@ -79,7 +80,8 @@ func restoreLeaderKey(v *View) Plan {
 		return problem("the consensus store was restored from an older backup and has lost this leader's key and lease",
 			"a new lease").wake(shortRetry)
 	}
-	return problem("the consensus store was restored from an older backup and has lost this leader's key; restoring it", "",
+	return problem("the consensus store was restored from an older backup and has lost this leader's key; restoring it",
+		"",
 		RestoreLeaderKey{LeaderEpoch: nextLeaderEpoch(v), Sync: v.Store.Rollback.Sync}).wake(shortRetry)
 }
 
@@ -90,7 +92,8 @@ func waitAfterRollback(v *View) Plan {
 	}
 	last := v.Store.Rollback.LeaderEpoch.Holder
 	return problem(
-		"the consensus store was restored from an older backup, taken when "+before+": "+last+" has become the leader since",
+		"the consensus store was restored from an older backup, taken when "+before+": "+last+
+			" has become the leader since",
 		"restoration of the leader key by "+last+", or expiry of the old key",
 	)
 }

@@ -33,7 +33,11 @@ func candidateReady(v *View) bool {
 func handOver(v *View) Plan {
 	name := v.Store.Cluster.Failover.Candidate
 	o, _ := usableOffer(v, name)
-	return do("switchover to "+name, HandOver{Candidate: name, OfferRevision: o.ModRevision, Sync: handOverSync(v, name)})
+	return do("switchover to "+name, HandOver{
+		Candidate:     name,
+		OfferRevision: o.ModRevision,
+		Sync:          handOverSync(v, name),
+	})
 }
 
 // HandOverAgain updates a handover in progress with the current synchronous set. why is non-empty if the candidate may

@@ -13,8 +13,8 @@ const (
 	smallLag = 1 << 20
 	// smallDelay is the same limit as a time. A busy primary is always more than smallLag ahead of its standbys.
 	smallDelay = 500 * time.Millisecond
-	// lagStallTimeout is how long the lag may fail to shrink. The refusal must precede the response to POST /switchover,
-	// which is sent after 20 seconds (row R-108).
+	// lagStallTimeout is how long the lag may fail to shrink. The refusal must precede the response to POST
+	// /switchover, which is sent after 20 seconds (row R-108).
 	lagStallTimeout = 10 * time.Second
 	// catchUpTimeout limits the wait even if the lag shrinks, because the leader accepts no other request meanwhile.
 	catchUpTimeout = 5 * Minute

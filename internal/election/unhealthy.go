@@ -130,8 +130,8 @@ func mustRequestSwitchover(v *View) bool {
 	return unfitToLead(v) != "" && mayRequest && successor(v) != ""
 }
 
-// mustAbdicate reports whether an unfit leader must release the key because a switchover is impossible: the crashes keep
-// interrupting it, or no standby can connect.
+// mustAbdicate reports whether an unfit leader must release the key because a switchover is impossible: the crashes
+// keep interrupting it, or no standby can connect.
 func mustAbdicate(v *View) bool {
 	primaryOrRestarting := v.down() || v.primary() || v.Local.Server == ServerStarting
 	if unfitToLead(v) == "" || !primaryOrRestarting {

@@ -31,13 +31,13 @@ type Upgrade struct {
 	OldSystemID, NewSystemID string
 	// Timeline is the last timeline of the old version. The new version continues above it.
 	Timeline Timeline
-	// End is the end of the old version's shutdown checkpoint. FirstXID is the first transaction ID that the new version
-	// assigns, and CommittedAt the Unix time of the commit. They are zero if unknown.
+	// End is the end of the old version's shutdown checkpoint. FirstXID is the first transaction ID that the new
+	// version assigns, and CommittedAt the Unix time of the commit. They are zero if unknown.
 	End         LSN
 	FirstXID    uint64
 	CommittedAt int64
-	// Checkpoint is the start of that shutdown checkpoint. It is zero unless Member has saved an image of the new catalog,
-	// with which the standbys can reuse their files.
+	// Checkpoint is the start of that shutdown checkpoint. It is zero unless Member has saved an image of the new
+	// catalog, with which the standbys can reuse their files.
 	Checkpoint LSN
 	// Kept names the standby that keeps the old version. Finishing the upgrade clears it.
 	Kept string
@@ -237,7 +237,8 @@ func acquireUpgraded(v *View) Plan {
 		return waitForLease(v)
 	}
 	if v.promised() {
-		return waits("this member has the only upgraded data, but has given a failsafe promise", "the end of the promise").wake(raceRetry)
+		return waits("this member has the only upgraded data, but has given a failsafe promise",
+			"the end of the promise").wake(raceRetry)
 	}
 	act := AcquireLeader{LeaderEpoch: nextLeaderEpoch(v)}
 	act.LeaderEpoch.NextTimeline = max(act.LeaderEpoch.NextTimeline, v.Store.Cluster.Upgrade.Timeline+1)
@@ -280,7 +281,8 @@ func OutdatedDataRedundant(v *View) bool {
 	for i := range c.Members {
 		m := &c.Members[i]
 		if m.Name != v.Self.Name && m.Name != c.Leader.Name &&
-			(c.StreamsUpgraded(m) || c.Keeps(m.Name) && m.State == StateKept || m.State == StateOutdated && m.Name > v.Self.Name) {
+			(c.StreamsUpgraded(m) || c.Keeps(m.Name) && m.State == StateKept ||
+				m.State == StateOutdated && m.Name > v.Self.Name) {
 			return true
 		}
 	}

@@ -48,12 +48,15 @@ func (v *View) finishesReplay() bool {
 	u, l := &v.Store.Cluster.Upgrade, &v.Local
 	replaying := v.DataOutdated() && v.standby() && l.LSN >= u.End && l.ReplayLag > 0
 	follower := !v.writable() && !v.LeaderLease.Held()
-	return replaying && follower && u.Checkpoint != 0 && v.Wall.Sub(time.Unix(u.CommittedAt, 0)).Abs() < finalReplayTimeout
+	return replaying && follower && u.Checkpoint != 0 &&
+		v.Wall.Sub(time.Unix(u.CommittedAt, 0)).Abs() < finalReplayTimeout
 }
 
 // reuseRefusal returns the reason why this stopped, outdated member must be cloned, or "".
 func reuseRefusal(v *View) string {
-	c, l, last := &v.Store.Cluster, &v.Local, v.Result(JobReuse)
+	c := &v.Store.Cluster
+	l := &v.Local
+	last := v.Result(JobReuse)
 	switch u := &c.Upgrade; {
 	case u.Checkpoint == 0 || u.Reverted || c.Leader.Name != u.Member:
 		return "the leader has no catalog image"
@@ -71,7 +74,8 @@ func reuseRefusal(v *View) string {
 	return ""
 }
 
-// excludedByReuse returns the reason why reused files keep this member from leading, or "". An operator can override it.
+// excludedByReuse returns the reason why reused files keep this member from leading, or "". An operator can override
+// it.
 func excludedByReuse(v *View) string {
 	c, l := &v.Store.Cluster, &v.Local
 	switch {

@@ -55,7 +55,8 @@ func (v *View) reverting() bool {
 }
 
 func keepOutdated(v *View) Plan {
-	reason := fmt.Sprintf("this member keeps the PostgreSQL %d data for a revert of the upgrade", v.Store.Cluster.Upgrade.From)
+	reason := fmt.Sprintf("this member keeps the PostgreSQL %d data for a revert of the upgrade",
+		v.Store.Cluster.Upgrade.From)
 	switch {
 	case !v.down() || v.LeaderLease.Held():
 		return stopOutdated(v)

@@ -122,8 +122,8 @@ type Fencer struct {
 	Lease    LeaseID
 	// Promoted is true if the fencer has signaled the running server, which started as a standby, to promote.
 	Promoted bool
-	// PromiseUntil is the end of this member's failsafe promise not to compete for the leader key (docs/concepts/safety.md,
-	// hazard 15). It is zero if there is no promise.
+	// PromiseUntil is the end of this member's failsafe promise not to compete for the leader key
+	// (docs/concepts/safety.md, hazard 15). It is zero if there is no promise.
 	PromiseUntil Instant
 	// Unmet describes a configured requirement that the fencer cannot meet. It is empty if there is none.
 	Unmet string

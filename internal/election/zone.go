@@ -3,8 +3,8 @@ package election
 import "time"
 
 const (
-	// zoneYieldTimeout is how long after the deletion of the leader key a member yields to an equal candidate because of
-	// its zone. It bounds the cost of a candidate that responds as eligible but does not acquire the key.
+	// zoneYieldTimeout is how long after the deletion of the leader key a member yields to an equal candidate because
+	// of its zone. It bounds the cost of a candidate that responds as eligible but does not acquire the key.
 	zoneYieldTimeout = 500 * time.Millisecond
 	// maxSourceBacklog is the most WAL, in bytes, that an untagged clone source may have left to replay. A clone starts
 	// at its source's replay position, for which the leader may no longer have the WAL.

@@ -49,7 +49,8 @@ type Env struct {
 	// Changed returns a channel that is closed when the agent next publishes its Status. It does so after a change of
 	// the member's state or settings, and at least once per loop_wait. If Changed is nil, waits poll.
 	Changed func() <-chan struct{}
-	// Now returns the time on the clock to which the agent aligns its timers. If it is nil, ticks follow the wall clock.
+	// Now returns the time on the clock to which the agent aligns its timers. If it is nil, ticks follow the wall
+	// clock.
 	Now func() election.Instant
 }
 

@@ -189,7 +189,8 @@ func (h *Host) runService(ctx context.Context, s Service) {
 			err = errors.New("it returned without an error")
 		}
 		if !errors.Is(err, errPanic) {
-			h.Problems.Set(source, problem.New(problem.ServiceFailed, "service %s failed and is being restarted: %v", s.Name, err))
+			h.Problems.Set(source, problem.New(problem.ServiceFailed, "service %s failed and is being restarted: %v",
+				s.Name, err))
 		}
 		wait.Sleep(ctx, backoff.Next())
 		if s.LeaderOnly && !h.isLeader() { // it is not restarted here, so the failure is no longer current

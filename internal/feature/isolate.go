@@ -68,8 +68,9 @@ func (h *Host) reportIfStuck(name string, returned <-chan struct{}) {
 	case <-time.After(stuckAfter):
 	}
 	source := "feature " + name + " stuck"
-	h.Problems.Set(source, problem.New(problem.FeatureStuck, "%s is still running after it was canceled or timed out", name).
-		WithRemedy("check for a hung disk or network mount, or restart the agent"))
+	h.Problems.Set(source,
+		problem.New(problem.FeatureStuck, "%s is still running after it was canceled or timed out", name).
+			WithRemedy("check for a hung disk or network mount, or restart the agent"))
 	<-returned
 	h.Problems.Clear(source)
 }

@@ -103,7 +103,8 @@ func (h *Host) Start(ctx context.Context, kind string, params json.RawMessage) (
 	o, ok := h.kinds[kind]
 	switch {
 	case !ok:
-		return Record{}, errorOfClass(ErrInvalid, "unknown kind %q; this agent supports %q", kind, slices.Sorted(maps.Keys(h.kinds)))
+		return Record{}, errorOfClass(ErrInvalid, "unknown kind %q; this agent supports %q",
+			kind, slices.Sorted(maps.Keys(h.kinds)))
 	case len(params) > MaxDocument || len(params) > 0 && !json.Valid(params):
 		return Record{}, errorOfClass(ErrInvalid, "params must be JSON of at most %d bytes", MaxDocument)
 	case o.LeaderOnly && !h.isLeader():
@@ -207,7 +208,8 @@ func (h *Host) claim(ctx context.Context, id uint64) error {
 		return nil
 	}
 	e := &Execution{
-		ID: id, Params: r.Params, Attempt: r.Attempts, Checkpoint: r.Checkpoint, records: h.records, createdAt: r.CreatedAt,
+		ID: id, Params: r.Params, Attempt: r.Attempts, Checkpoint: r.Checkpoint, records: h.records,
+		createdAt: r.CreatedAt,
 	}
 	h.Log.Info("operation started", zap.Uint64("id", id), zap.String("kind", r.Kind), zap.Int("attempt", r.Attempts))
 	h.setRunning(id, true)

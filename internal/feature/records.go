@@ -81,7 +81,9 @@ type Record struct {
 }
 
 func (r *Record) finish(status Status, message string) {
-	r.Status, r.Error, r.FinishedAt = status, truncate(message), time.Now().UTC()
+	r.Status = status
+	r.Error = truncate(message)
+	r.FinishedAt = time.Now().UTC()
 }
 
 func truncate(s string) string { return strings.ToValidUTF8(s[:min(len(s), maxMessage)], "") }
@@ -132,7 +134,9 @@ func (s Records) List(ctx context.Context) ([]Record, error) {
 			r = Record{Status: Failed, Error: "could not decode the record: " + err.Error()}
 		}
 		_, registered := snapshot.Get(dcs.MemberKey(r.Member))
-		r.ID, r.revision, r.MemberLost = id, kv.ModRevision, !registered && !r.Status.Finished()
+		r.ID = id
+		r.revision = kv.ModRevision
+		r.MemberLost = !registered && !r.Status.Finished()
 		records = append(records, r)
 	}
 	slices.SortFunc(records, func(a, b Record) int { return cmp.Compare(a.ID, b.ID) })
@@ -241,7 +245,8 @@ func makeRoom(records []Record, kind string) (txn dcs.Txn, err error) {
 				return txn, err
 			}
 		default:
-			return txn, errorOfClass(ErrConflict, "operation %d (%s) is still %s on member %s", r.ID, kind, r.Status, r.Member)
+			return txn, errorOfClass(ErrConflict, "operation %d (%s) is still %s on member %s",
+				r.ID, kind, r.Status, r.Member)
 		}
 	}
 	return txn, nil

@@ -35,7 +35,9 @@ type Route[Request, Response any] struct {
 }
 
 // Get returns the Route that responds to GET with the result of serve.
-func Get[Response any](path string, access restapi.Access, serve func(context.Context) Response) Route[NoBody, Response] {
+func Get[Response any](
+	path string, access restapi.Access, serve func(context.Context) Response,
+) Route[NoBody, Response] {
 	return Route[NoBody, Response]{
 		Method: http.MethodGet, Path: path, Access: access,
 		Serve: func(r *http.Request, _ NoBody) (Response, error) { return serve(r.Context()), nil },
@@ -68,7 +70,8 @@ func (route Route[Request, Response]) ServeHTTP(w http.ResponseWriter, r *http.R
 
 func (route Route[Request, Response]) respond(w http.ResponseWriter, r *http.Request) (none Response, _ error) {
 	if r.Method != route.Method || r.URL.Path != route.Path {
-		return none, Refuse(http.StatusNotFound, "not_found", fmt.Errorf("%w: %s %s", errNoEndpoint, r.Method, r.URL.Path))
+		return none, Refuse(http.StatusNotFound, "not_found",
+			fmt.Errorf("%w: %s %s", errNoEndpoint, r.Method, r.URL.Path))
 	}
 	body, err := route.decode(r.Body)
 	if err != nil {
@@ -134,7 +137,8 @@ func Call[Response any](
 		}
 		return result, response.Err()
 	}
-	if len(response.Body) > 0 && json.Unmarshal(response.Body, &result) != nil { // the decoder's error may quote a secret
+	// the decoder's error may quote a secret
+	if len(response.Body) > 0 && json.Unmarshal(response.Body, &result) != nil {
 		return result, errors.New("could not decode the response")
 	}
 	return result, nil

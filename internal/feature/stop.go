@@ -112,7 +112,9 @@ func (s *Stops) End(stop PlannedStop, outcome error) {
 			if hook.End == nil {
 				return nil
 			}
-			return s.call(context.Background(), hook.Name, hook.EndTimeout, func(ctx context.Context, env Env, stop PlannedStop) error {
+			return s.call(context.Background(), hook.Name, hook.EndTimeout, func(
+				ctx context.Context, env Env, stop PlannedStop,
+			) error {
 				hook.End(ctx, env, stop, outcome)
 				return nil
 			}, stop)

@@ -102,7 +102,9 @@ func Launch(ctx context.Context, opts Options, args []string) error {
 	cmd := exec.CommandContext(ctx, sys.SelfExe, args...) // the same build, even if the file has been replaced
 	cmd.Args[0] = os.Args[0]                              // a recognizable name in ps
 	if p := opts.Program; p != nil {
-		cmd.Path, cmd.Args[0], cmd.ExtraFiles = sys.DescriptorPath(sys.ProgramFD), p.file.Name(), []*os.File{p.file}
+		cmd.Path = sys.DescriptorPath(sys.ProgramFD)
+		cmd.Args[0] = p.file.Name()
+		cmd.ExtraFiles = []*os.File{p.file}
 	}
 	cmd.Stdout, cmd.Stderr = logFile, logFile
 	cmd.Dir = "/"

@@ -35,7 +35,8 @@ func OpenProgram() (*Program, error) {
 // OpenProgramAt is like OpenProgram for the executable at path.
 func OpenProgramAt(path string) (*Program, error) {
 	if err := unix.Access(path, unix.X_OK); err != nil {
-		return nil, fmt.Errorf("could not use %s: %w: install %s in the same directory as pgha-agent", path, err, ProgramName)
+		return nil, fmt.Errorf("could not use %s: %w: install %s in the same directory as pgha-agent",
+			path, err, ProgramName)
 	}
 	file, err := os.OpenFile(path, unix.O_PATH, 0)
 	if err != nil {
@@ -52,8 +53,8 @@ func (o Options) Outdated(s State) bool {
 	return s.Program != o.Program.id
 }
 
-// Exec replaces this process with a fencer that has the given arguments and the capabilities of this process. It returns
-// only after a failure.
+// Exec replaces this process with a fencer that has the given arguments and the capabilities of this process. It
+// returns only after a failure.
 func (p *Program) Exec(args []string) error {
 	runtime.LockOSThread() // capabilities belong to a thread
 	defer runtime.UnlockOSThread()

@@ -47,7 +47,8 @@ func (c *Checks) CheckAccess(ctx context.Context, src Source, itself, rewind boo
 					pgx.Identifier{role}.Sanitize()))
 		case pg.Code == "42501", pg.Code == "28000" && !itself:
 			problems = append(problems, problem.New(problem.RoleAccessDenied,
-				"role %s (%s) is not allowed to connect to %s, so %s would fail: %s", role, setting, src, purpose, pg.Message).
+				"role %s (%s) is not allowed to connect to %s, so %s would fail: %s",
+				role, setting, src, purpose, pg.Message).
 				WithRemedy("check pg_hba.conf and the role's attributes on that server"))
 		}
 	}
@@ -111,7 +112,8 @@ func (c *Checks) checkSuperuser(ctx context.Context, refused func(role, setting,
 		return
 	}
 	if sqlState(err) == codeWrongPassword {
-		refused(c.now.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's TCP connections", err)
+		refused(c.now.Load().Superuser.Username, "postgresql.authentication.superuser", "the agent's TCP connections",
+			err)
 	}
 }
 
@@ -123,7 +125,8 @@ const passwordNotice = "14 days"
 func (c *Checks) FailoverRisks(ctx context.Context, rewinds bool) (problems []problem.Problem, err error) {
 	err = c.status.withConn(ctx, func(conn *pgx.Conn) error {
 		var torn bool
-		if err := conn.QueryRow(ctx, "SELECT NOT pg_catalog.current_setting('full_page_writes')::bool").Scan(&torn); err != nil {
+		if err := conn.QueryRow(ctx,
+			"SELECT NOT pg_catalog.current_setting('full_page_writes')::bool").Scan(&torn); err != nil {
 			return err
 		}
 		if torn && rewinds {
@@ -184,7 +187,8 @@ func cloneCapacity(ctx context.Context, conn *pgx.Conn) (problems []problem.Prob
 // the next failover.
 func (c *Checks) ExpiringPasswords(ctx context.Context) (problems []problem.Problem, err error) {
 	err = c.status.withConn(ctx, func(conn *pgx.Conn) error {
-		rows, err := conn.Query(ctx, `SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
+		rows, err := conn.Query(ctx,
+			`SELECT pg_catalog.quote_ident(rolname), rolvaliduntil::text FROM pg_catalog.pg_roles
 			WHERE rolname = ANY($1) AND rolvaliduntil < pg_catalog.now() + $2::interval ORDER BY rolname`,
 			[]string{
 				c.now.Load().Superuser.Username, c.now.Load().Replication.Username, c.now.Load().Rewind.Username,

@@ -52,8 +52,8 @@ type archiverStatus struct {
 
 // queryArchiver runs archiverQuery. The other fields of a are valid only if On is true.
 //
-// In version 14, pg_stat_archiver waits up to 10 s for the statistics collector to write a file. The query then gets its own
-// session, so that a slow disk does not block the one that observations and failovers need.
+// In version 14, pg_stat_archiver waits up to 10 s for the statistics collector to write a file. The query then gets
+// its own session, so that a slow disk does not block the one that observations and failovers need.
 func (s *Status) queryArchiver(ctx context.Context, a *archiverStatus) error {
 	if s.major() != 14 {
 		return s.queryRow(ctx, archiverQuery, a)
@@ -128,7 +128,8 @@ func (ar *Archive) droppedByTool(segmentSize int64) []problem.Problem {
 		return nil
 	}
 	return []problem.Problem{problem.New(problem.ArchiveGap,
-		"pgBackRest has dropped WAL up to segment %s, so nothing after the gap in the archive can be restored", ar.dropped).
+		"pgBackRest has dropped WAL up to segment %s, so nothing after the gap in the archive can be restored",
+		ar.dropped).
 		WithRemedy("repair archiving or raise archive-push-queue-max, and take a new backup")}
 }
 
@@ -157,7 +158,8 @@ func (a archiverStatus) describe(failure string) problem.Problem {
 		cause = fmt.Sprintf("archive_command is failing for %s%s: %s", a.File, failure, since)
 	}
 	return problem.New(problem.ArchivingFailed,
-		"%s; at least %s of WAL is waiting to be archived and will keep filling the disk", cause, conf.FormatBytes(size)).
+		"%s; at least %s of WAL is waiting to be archived and will keep filling the disk",
+		cause, conf.FormatBytes(size)).
 		WithRemedy("%s", remedy).
 		WithField("waiting_files", float64(a.Waiting)).WithField("waiting_bytes", float64(a.Waiting*a.Segment))
 }

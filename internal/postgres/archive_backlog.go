@@ -79,8 +79,8 @@ func (b Backlog) Drop(names []string) (dropped []string, err error) {
 // Checkpoint requests an immediate checkpoint, which removes the dropped segments.
 func (b Backlog) Checkpoint(ctx context.Context) error { return b.Server.Checkpoint(ctx) }
 
-// BackupAfter reports whether a base backup of this primary began after the WAL position and its backup history file has
-// been archived. Clones of other members do not count.
+// BackupAfter reports whether a base backup of this primary began after the WAL position and its backup history file
+// has been archived. Clones of other members do not count.
 func (b Backlog) BackupAfter(position election.LSN) bool {
 	return b.Server.Archive.backupAfter(position)
 }

@@ -18,7 +18,9 @@ var (
 	// ErrArchiveDiverged means that only a new base backup lets the standby advance.
 	ErrArchiveDiverged = errors.New("the archive does not continue this standby's WAL")
 	// ErrArchiveUnreadable is also returned if the source has not archived anything yet.
-	ErrArchiveUnreadable = errors.New("restore_command returns neither new WAL nor the segments that were replayed last")
+	ErrArchiveUnreadable = errors.New(
+		"restore_command returns neither new WAL nor the segments that were replayed last",
+	)
 	// ErrArchiveNotReplayed is normal while replay is busy or delayed.
 	ErrArchiveNotReplayed = errors.New("the archive has the next segment, but PostgreSQL does not replay it")
 )
@@ -26,7 +28,9 @@ var (
 // CanFollowArchive explains why a standby that has replayed timeline tl up to replayed gets no further with the command
 // restore. It returns nil if the source seems to be idle. PostgreSQL treats all of
 // these cases alike, and retries forever.
-func (ar *Archive) CanFollowArchive(ctx context.Context, restore string, tl election.Timeline, replayed election.LSN) error {
+func (ar *Archive) CanFollowArchive(
+	ctx context.Context, restore string, tl election.Timeline, replayed election.LSN,
+) error {
 	control, err := ar.Data.Control()
 	if err != nil {
 		return err
@@ -72,8 +76,11 @@ func (ar *Archive) CanFollowArchive(ctx context.Context, restore string, tl elec
 
 // ArchivedTimeline returns the last of the consecutive timelines after tl for which restore fetches a history file, or
 // zero if there is none. A promotion does not search the archive, so these numbers must be known beforehand.
-func (ar *Archive) ArchivedTimeline(ctx context.Context, restore string, tl election.Timeline) (found election.Timeline) {
-	for next := tl + 1; next <= tl+maxTimelineProbes && ar.canRestore(ctx, restore, filepath.Base(ar.historyPath(next))); next++ {
+func (ar *Archive) ArchivedTimeline(
+	ctx context.Context, restore string, tl election.Timeline,
+) (found election.Timeline) {
+	for next := tl + 1; next <= tl+maxTimelineProbes &&
+		ar.canRestore(ctx, restore, filepath.Base(ar.historyPath(next))); next++ {
 		found = next
 	}
 	return found

@@ -16,8 +16,8 @@ import (
 )
 
 // While restore_command runs, the startup process neither reloads its settings, nor streams, nor promotes. Killing the
-// command does not help, because PostgreSQL shuts down if the command dies of a signal. pgha therefore wraps the command
-// in a few shell statements that make it fail in the way that a missing file does:
+// command does not help, because PostgreSQL shuts down if the command dies of a signal. pgha therefore wraps the
+// command in a few shell statements that make it fail in the way that a missing file does:
 //
 //   - immediately, while the gate file exists;
 //   - when its processes are killed;

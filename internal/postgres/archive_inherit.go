@@ -131,8 +131,8 @@ func (ar *Archive) inheritHistories(spans []wal.Span, from election.LSN) (names 
 	return names
 }
 
-// QueueHistory marks the history file of a timeline as ready to archive. PostgreSQL does that only at the promotion, so an
-// archive that begins later lacks the file. It fails if pg_wal does not have the file.
+// QueueHistory marks the history file of a timeline as ready to archive. PostgreSQL does that only at the promotion, so
+// an archive that begins later lacks the file. It fails if pg_wal does not have the file.
 func (ar *Archive) QueueHistory(tl election.Timeline) error {
 	if _, err := os.Lstat(ar.historyPath(tl)); err != nil {
 		return fmt.Errorf("could not archive the history of timeline %d: %w", tl, err)
@@ -146,7 +146,8 @@ func (ar *Archive) markReady(names []string) error {
 	}
 	for _, name := range names {
 		status := ar.statusPath(name)
-		// readyFor measures the wait from this time. If it cannot be set, the rename fails too or the wait seems longer.
+		// readyFor measures the wait from this time. If it cannot be set, the rename fails too or the wait seems
+		// longer.
 		_ = os.Chtimes(status+doneSuffix, time.Time{}, time.Now())
 		err := os.Rename(status+doneSuffix, status+readySuffix)
 		if errors.Is(err, fs.ErrNotExist) && !ar.isReady(name) {
@@ -206,11 +207,13 @@ func (ar *Archive) UnblockArchiver(ctx context.Context, current election.Timelin
 // skipRefused archives the files, and skips those that fail before and after a success for another file.
 func (ar *Archive) skipRefused(ctx context.Context, names []string, restore string, out *Unblocked) error {
 	command := ""
-	if err := ar.status.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil || command == "" {
+	if err := ar.status.queryRow(ctx, "SELECT pg_catalog.current_setting('archive_command')", &command); err != nil ||
+		command == "" {
 		return err
 	}
 	push := func(name string) bool {
-		return !ar.isReady(name) || ar.archiveOnce(ctx, command, name, archiveSynchronously) == nil && ar.markDone(name) == nil
+		return !ar.isReady(name) ||
+			ar.archiveOnce(ctx, command, name, archiveSynchronously) == nil && ar.markDone(name) == nil
 	}
 	probe, err := ar.probeSegment(ctx, names)
 	if err != nil || !push(probe) {
@@ -278,7 +281,8 @@ func (ar *Archive) skipArchiving(name string, identical bool, out *Unblocked) er
 		}
 		out.Refused = append(out.Refused, name)
 	}
-	ar.log.Info("skipped a WAL file that the archive refuses", zap.String("file", name), zap.Bool("identical", identical))
+	ar.log.Info("skipped a WAL file that the archive refuses", zap.String("file", name),
+		zap.Bool("identical", identical))
 	out.Progress = true
 	return ar.markDone(name)
 }

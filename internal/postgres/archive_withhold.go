@@ -13,8 +13,8 @@ import (
 // withheldPrefix comments out an archive_command in postgresql.auto.conf, which would override the generated file.
 const withheldPrefix = "# withheld by pgha: "
 
-// withholdArchive empties archive_command if ConfigSpec.MayArchive rejects it. PostgreSQL then keeps the WAL, and the agent's
-// own calls of the command stop too, because they read it from the server's configuration.
+// withholdArchive empties archive_command if ConfigSpec.MayArchive rejects it. PostgreSQL then keeps the WAL, and the
+// agent's own calls of the command stop too, because they read it from the server's configuration.
 func (w *configWriter) withholdArchive() error {
 	if w.spec.MayArchive == nil {
 		return nil
@@ -45,8 +45,8 @@ func (w *configWriter) withholdArchive() error {
 	return w.put(path, auto, w.config.Data.FileMode())
 }
 
-// archiveCommand returns the command that the server would run if it were not withheld, or "" if archiving is off. auto is the
-// content of postgresql.auto.conf.
+// archiveCommand returns the command that the server would run if it were not withheld, or "" if archiving is off. auto
+// is the content of postgresql.auto.conf.
 func (w *configWriter) archiveCommand(auto string) string {
 	base := w.baseFile()
 	if custom := w.spec.CustomConf; filepath.IsAbs(custom) {

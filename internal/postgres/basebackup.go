@@ -78,7 +78,8 @@ func (cl *Cloner) BaseBackup(ctx context.Context, src Source, o BackupOptions, p
 		remote.reserveSlot(ctx)
 		remote.close(ctx)
 	}
-	env = append(env, "PGOPTIONS="+sessionOptions(sessionSettings(cl.major(), connectionSettings(), transactionSettings())))
+	env = append(env,
+		"PGOPTIONS="+sessionOptions(sessionSettings(cl.major(), connectionSettings(), transactionSettings())))
 	var skipped string // pg_basebackup only warns about a symbolic link among the data files, and omits its target
 	var transfer transferWatch
 	rctx, cancel := stall.WithTimeout(ctx, transferStallTimeout, transfer.progress)
@@ -120,7 +121,8 @@ func (cl *Cloner) finishClone(keepMarker bool, place ...func() error) error {
 	if keepMarker {
 		last = cl.markUnpublished
 	}
-	return fsutil.Sequence(cl.removeRoleFiles, cl.config.WriteStandbySignal, cl.Data.AlignModes, cl.Data.RestoreLocalFiles,
+	return fsutil.Sequence(cl.removeRoleFiles, cl.config.WriteStandbySignal, cl.Data.AlignModes,
+		cl.Data.RestoreLocalFiles,
 		func() error { return fsutil.Sequence(place...) }, cl.Data.SyncAll, cl.commitTablespaces, last)
 }
 
@@ -202,7 +204,8 @@ type transferWatch struct {
 // read processes a line of output such as "1234/5678 kB (21%), 0/1 tablespace".
 func (w *transferWatch) read(line string) {
 	var done, total, percent, finished, tablespaces int64
-	if _, err := fmt.Sscanf(line, "%d/%d kB (%d%%), %d/%d", &done, &total, &percent, &finished, &tablespaces); err != nil {
+	if _, err := fmt.Sscanf(line, "%d/%d kB (%d%%), %d/%d",
+		&done, &total, &percent, &finished, &tablespaces); err != nil {
 		return
 	}
 	if finished == tablespaces {
@@ -322,8 +325,10 @@ func (cl *Cloner) withLocalLayout(ctx context.Context, src Source, options []Opt
 	}
 	there, err := cl.sourceTablespaces(ctx, src)
 	if err != nil {
-		cl.log.Warn("could not list the source's tablespaces; the base backup will use the source's tablespace locations",
-			zap.Error(err))
+		cl.log.Warn(
+			"could not list the source's tablespaces; the base backup will use the source's tablespace locations",
+			zap.Error(err),
+		)
 	}
 	for _, sp := range there {
 		if here := spaces[sp.ID]; here != "" && here != mappedLocation(sp.Location, options) {
@@ -345,8 +350,10 @@ func (cl *Cloner) dropUnusableWALDir(options, given []Option) []Option {
 		}
 		err := checkTargetDir(o.Value, false)
 		if err != nil {
-			cl.log.Warn("could not reuse the separate WAL directory; the base backup will keep WAL in the data directory",
-				zap.String("was", o.Value), zap.String("is", cl.Data.Path("pg_wal")), zap.Error(err))
+			cl.log.Warn(
+				"could not reuse the separate WAL directory; the base backup will keep WAL in the data directory",
+				zap.String("was", o.Value), zap.String("is", cl.Data.Path("pg_wal")), zap.Error(err),
+			)
 		}
 		return err != nil
 	})

@@ -82,7 +82,8 @@ func (cl *Cloner) sourceSizes(ctx context.Context, src Source) (map[string]int64
 	out := make(map[string]int64)
 	var place string
 	var size int64
-	if _, err := pgx.ForEachRow(rows, []any{&place, &size}, func() error { out[place] = size; return nil }); err != nil {
+	if _, err := pgx.ForEachRow(rows, []any{&place, &size},
+		func() error { out[place] = size; return nil }); err != nil {
 		return nil, fmt.Errorf("could not query the size of source %s: %w", src, err)
 	}
 	return out, nil

@@ -206,7 +206,8 @@ func (w *configWriter) restrictModes() error {
 			continue
 		}
 		err = os.Chmod(path, st.Mode().Perm()&limit)
-		w.config.log.Warn("permissions were too open for PostgreSQL to start; restricted them", zap.String("path", path),
+		w.config.log.Warn("permissions were too open for PostgreSQL to start; restricted them",
+			zap.String("path", path),
 			zap.Stringer("mode", st.Mode()), zap.Error(err))
 	}
 	return nil
@@ -264,8 +265,8 @@ func (w *configWriter) writeMain() error {
 	if string(old) == text {
 		return nil
 	}
-	// Changing the role, the upstream or the synchronous standbys is urgent and cannot produce an invalid configuration,
-	// so skip validation, which starts a program, in that case.
+	// Changing the role, the upstream or the synchronous standbys is urgent and cannot produce an invalid
+	// configuration, so skip validation, which starts a program, in that case.
 	if w.compare(string(old), text); !w.onlyReplication() {
 		if err := errors.Join(w.config.dropRefused(w), w.applyShared()); err != nil {
 			return err
@@ -338,7 +339,8 @@ func (w *configWriter) onlyReplication() bool {
 		}
 		return false
 	}
-	return len(w.changed.Settings) > 0 && !slices.ContainsFunc(w.changed.Settings, func(n string) bool { return !quick(n) })
+	return len(w.changed.Settings) > 0 &&
+		!slices.ContainsFunc(w.changed.Settings, func(n string) bool { return !quick(n) })
 }
 
 // needRestart sets RestartNeeded if a reload cannot apply all changes.
@@ -371,8 +373,10 @@ func (w *configWriter) checkTarget() error {
 			if w.spec.Upstream != nil {
 				remedy = "to make it a standby of " + w.spec.Upstream.Name + ", remove recovery.signal"
 			}
-			return fmt.Errorf("%w: it was restored for point-in-time recovery to %s = '%s', which the agent does not perform: %s",
-				datadir.ErrWrongState, name, set.Value, remedy)
+			return fmt.Errorf(
+				"%w: it was restored for point-in-time recovery to %s = '%s', which the agent does not perform: %s",
+				datadir.ErrWrongState, name, set.Value, remedy,
+			)
 		}
 	}
 	return nil

@@ -93,7 +93,9 @@ func (cf *ConfigFiles) newHoldBack() *holdBack {
 		_, lines := revertSettings(string(now), string(then), matters)
 		for _, line := range lines {
 			h.changed[strings.ToLower(conf.ParseLine(line).Name)] = refusal{}
-			h.altered, h.started, h.written = now, then, now
+			h.altered = now
+			h.started = then
+			h.written = now
 		}
 	}
 	var good map[string]string

@@ -83,7 +83,10 @@ func (c *Checks) Overridden(ctx context.Context) (Overridden, error) {
 // the command line.
 func (a settingsResult) compare(isGenerated func(file string) bool, given []string) Overridden {
 	out := Overridden{Scoped: map[string][]problem.Problem{}}
-	configured, others, altered, generated := map[string]settingLine{}, map[string]settingLine{}, map[string]settingLine{}, map[string]bool{}
+	configured := map[string]settingLine{}
+	others := map[string]settingLine{}
+	altered := map[string]settingLine{}
+	generated := map[string]bool{}
 	for _, l := range a.Lines {
 		mine, known := generated[l.File]
 		if !known {

@@ -100,7 +100,9 @@ func (c *connector) driverConfig(
 	cfg, err := pgx.ParseConfig(dsn)
 	if err != nil {
 		// The driver's error may contain the password.
-		return nil, errors.New("invalid connection settings: check the SSL certificate and key files in postgresql.authentication")
+		return nil, errors.New(
+			"invalid connection settings: check the SSL certificate and key files in postgresql.authentication",
+		)
 	}
 	// otherwise keep the password that the driver found in the user's password file, as libpq would
 	if cred.Password != "" {
@@ -134,7 +136,8 @@ func (c *connector) localConfig(a address, database string, timeout time.Duratio
 		return conn, nil
 	}
 	// The owner of a Unix socket is always known. That of a TCP port is not in some sandboxes.
-	if network, _ := a.network(); network == "unix" || c.withAuthPolicy(superuser).Extra["require_auth"] != noClearText {
+	if network, _ := a.network(); network == "unix" ||
+		c.withAuthPolicy(superuser).Extra["require_auth"] != noClearText {
 		cfg.RequireAuth = AnyAuthMethod
 	}
 	return cfg, nil
@@ -374,7 +377,8 @@ func fallbackDatabase(ctx context.Context, cfg *pgx.ConnConfig) string {
 	}
 	defer closeConn(conn)
 	var name string
-	err = conn.QueryRow(ctx, "SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT 1",
+	err = conn.QueryRow(ctx,
+		"SELECT datname FROM pg_catalog.pg_database WHERE datallowconn AND NOT datistemplate ORDER BY oid LIMIT 1",
 		pgx.QueryExecModeSimpleProtocol).Scan(&name)
 	if err != nil {
 		return ""
@@ -393,7 +397,8 @@ func plainParams(all map[string]string) map[string]string {
 
 // settingsRefused reports whether a login failed because of its startup parameters and not its credentials.
 func settingsRefused(err error) bool {
-	return slices.Contains([]string{codeNoPrivilege, codeUndefinedObject, codeInvalidValue, codeProtocol}, sqlState(err))
+	return slices.Contains([]string{codeNoPrivilege, codeUndefinedObject, codeInvalidValue, codeProtocol},
+		sqlState(err))
 }
 
 // adminConnect opens a local connection for long-running statements, which must never wait for a synchronous standby.

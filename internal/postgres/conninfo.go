@@ -55,14 +55,19 @@ func (c *connector) helperFile(variable string) string {
 // helperConnInfo returns the connection parameters for pg_basebackup and pg_rewind.
 func (c *connector) helperConnInfo(src Source, cred Credentials, database string, major int) map[string]string {
 	kv := connKeywords(c.credentialsFor(src, cred), major)
-	kv["host"], kv["port"], kv["user"], kv["dbname"] = src.Host, src.Port, cred.Username, database
+	kv["host"] = src.Host
+	kv["port"] = src.Port
+	kv["user"] = cred.Username
+	kv["dbname"] = database
 	if kv["sslpassword"] != "" {
 		delete(kv, "sslpassword")
 		kv["service"] = helperService
 	}
 	kv["connect_timeout"] = "10"
 	// Detect a dead source in seconds instead of hours.
-	kv["keepalives_idle"], kv["keepalives_interval"], kv["keepalives_count"] = "10", "5", "3"
+	kv["keepalives_idle"] = "10"
+	kv["keepalives_interval"] = "5"
+	kv["keepalives_count"] = "3"
 	kv["krbsrvname"] = c.krbSrvName()
 	return kv
 }
@@ -87,7 +92,9 @@ func passText(src Source, cred Credentials) (string, error) {
 // standby.
 func (cf *ConfigFiles) primaryConnInfo(src Source, major int, userTimeout bool) (string, error) {
 	kv := connKeywords(cf.conns.credentialsFor(src, cf.now.Load().Replication), major)
-	kv["user"], kv["host"], kv["port"] = cf.now.Load().Replication.Username, src.Host, src.Port
+	kv["user"] = cf.now.Load().Replication.Username
+	kv["host"] = src.Host
+	kv["port"] = src.Port
 	kv["dbname"] = cmp.Or(src.Database, cf.opt.Database)
 	if cf.now.Load().Replication.Password != "" {
 		kv["passfile"] = cf.passFile()
@@ -96,7 +103,8 @@ func (cf *ConfigFiles) primaryConnInfo(src Source, major int, userTimeout bool) 
 	options := sessionSettings(major, connectionSettings())
 	if !userTimeout {
 		options["wal_sender_timeout"] = streamTimeout
-		// A WAL receiver ignores connect_timeout. Without a limit, TCP's backoff would delay its return after an outage.
+		// A WAL receiver ignores connect_timeout. Without a limit, TCP's backoff would delay its return after an
+		// outage.
 		kv["tcp_user_timeout"] = "5000"
 	}
 	kv["options"] = sessionOptions(options)

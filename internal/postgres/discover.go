@@ -49,7 +49,8 @@ func FindRunning(ctx context.Context, dsn string) (*Running, error) {
 	if err := conn.QueryRow(ctx, runningQuery).Scan(&r.Superuser, &r.DataDir, &r.ConfigDir, &r.BinDir,
 		&r.ListenAddresses, &r.Port, &r.ClusterName,
 		&r.ReplicationRole, &r.HBAMethod, &r.Settings, &hba, &ident); err != nil {
-		return nil, fmt.Errorf("could not read the server's configuration (a superuser connection is required): %w", err)
+		return nil, fmt.Errorf("could not read the server's configuration (a superuser connection is required): %w",
+			err)
 	}
 	r.HBA, r.Ident = ruleLines(hba), ruleLines(ident)
 	return r, nil

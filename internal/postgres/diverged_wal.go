@@ -63,8 +63,10 @@ func (w *WALFiles) SaveDivergedWAL(d Divergence, reserve int64) (path string, co
 		return "", nil, fmt.Errorf("could not save diverged WAL: %w", err)
 	}
 	if size+reserve > free {
-		return "", nil, fmt.Errorf("could not save diverged WAL: %w: %d MB needed, %d MB free in %s, of which %d MB are reserved",
-			ErrNoSpace, size>>20, free>>20, dir, reserve>>20)
+		return "", nil, fmt.Errorf(
+			"could not save diverged WAL: %w: %d MB needed, %d MB free in %s, of which %d MB are reserved",
+			ErrNoSpace, size>>20, free>>20, dir, reserve>>20,
+		)
 	}
 	path = filepath.Join(dir, time.Now().UTC().Format(datadir.TimestampLayout)+"-"+reason)
 	// This name is not listed as preserved data. If a crash leaves it behind, the next call removes it.

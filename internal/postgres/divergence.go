@@ -51,8 +51,8 @@ type Divergence struct {
 	// Proven is Yes if the end of the local WAL matches the source byte for byte, No if it differs, and Unknown if the
 	// source no longer has that WAL or could not be queried.
 	Proven election.Tristate
-	// IncompleteAt is the position of a record that the server must discard before it streams, or zero. It is set only with
-	// VerdictStreamable; see DiscardIncompleteRecord.
+	// IncompleteAt is the position of a record that the server must discard before it streams, or zero. It is set only
+	// with VerdictStreamable; see DiscardIncompleteRecord.
 	IncompleteAt election.LSN
 	// MayEndInRecord is true if the source is a standby, and its promotion could leave an incomplete record here.
 	MayEndInRecord bool
@@ -179,7 +179,8 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 		d.Why = fmt.Sprintf("the system identifiers differ: local %d, source %d", local.SystemID, source.SystemID)
 		return d
 	}
-	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History), wal.Spans(source.Timeline, source.History))
+	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History),
+		wal.Spans(source.Timeline, source.History))
 	common := commonSpans(localSpans, sourceSide)
 	if common < 0 {
 		d.Verdict, d.Why = VerdictNeedsClone, "the histories have no timeline in common"
@@ -218,7 +219,8 @@ func CompareHistories(local Position, source SourceInfo) Divergence {
 // checkRecordedFork requires a clone if the history files record a later fork than the real one (see wal.Effective).
 // pg_rewind would then keep the changes between the two, and a WAL sender would send the abandoned WAL.
 func checkRecordedFork(d *Divergence, local Position, source SourceInfo) {
-	a, b := alignSpans(wal.RecordedSpans(local.Timeline, local.History), wal.RecordedSpans(source.Timeline, source.History))
+	a, b := alignSpans(wal.RecordedSpans(local.Timeline, local.History),
+		wal.RecordedSpans(source.Timeline, source.History))
 	next := commonSpans(a, b) + 1
 	if d.Verdict != VerdictNeedsRewind && (d.Verdict != VerdictStreamable || next == len(b)) {
 		return
@@ -260,16 +262,19 @@ func sameTimeline(d *Divergence) {
 	// A primary has all the WAL that it ever sent, so this one must have lost data.
 	d.Verdict, d.ForkLSN = VerdictNeedsClone, d.SourceLSN
 	d.LostBytes = int64(d.LocalLSN - d.SourceLSN)
-	d.Why = fmt.Sprintf("this server is %d bytes ahead of the primary on the same timeline, which pg_rewind cannot detect",
-		d.LostBytes)
+	d.Why = fmt.Sprintf(
+		"this server is %d bytes ahead of the primary on the same timeline, which pg_rewind cannot detect",
+		d.LostBytes,
+	)
 }
 
 // ancestorTimeline handles a local timeline that is an ancestor of the source's.
 func ancestorTimeline(d *Divergence, local Position) {
 	switch {
 	case d.LocalLSN == d.ForkLSN:
-		d.Verdict, d.Why = VerdictStreamable, fmt.Sprintf("local WAL ends exactly where the source switched from timeline %d",
-			d.ForkTimeline)
+		d.Verdict, d.Why = VerdictStreamable,
+			fmt.Sprintf("local WAL ends exactly where the source switched from timeline %d",
+				d.ForkTimeline)
 	case d.LocalLSN > d.ForkLSN:
 		diverged(d)
 	case local.Clean:
@@ -370,7 +375,8 @@ func proofWindows(localSpans []wal.Span, common int, end election.LSN, segSize u
 
 // verifyWAL compares the local WAL with the source's and corrects the verdict.
 func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Position, d *Divergence) {
-	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History), wal.Spans(d.SourceTimeline, d.SourceHistory))
+	localSpans, sourceSide := alignSpans(wal.Spans(local.Timeline, local.History),
+		wal.Spans(d.SourceTimeline, d.SourceHistory))
 	common := commonSpans(localSpans, sourceSide)
 	r, err := rw.wal.readWAL(local.Timeline, local.History)
 	positionsKnown := local.LSN != 0 && d.SourceLSN != 0
@@ -392,7 +398,9 @@ func (rw *Rewinder) verifyWAL(ctx context.Context, src *sourceConn, local Positi
 		if !bytes.Equal(mine, theirs) {
 			d.Proven = election.No
 			i := slices.IndexFunc(localSpans, func(sp wal.Span) bool { return sp.Timeline == w.Timeline })
-			d.Verdict, d.ForkTimeline, d.ForkLSN = VerdictNeedsClone, w.Timeline, localSpans[i].Begin
+			d.Verdict = VerdictNeedsClone
+			d.ForkTimeline = w.Timeline
+			d.ForkLSN = localSpans[i].Begin
 			d.LostBytes = int64(local.LSN - d.ForkLSN)
 			d.Why = fmt.Sprintf("the WAL of timeline %d differs from the source between %s and %s, although the "+
 				"timeline histories match", w.Timeline, w.Start, w.End)

@@ -259,7 +259,8 @@ func lastCrash(log string, running bool) (why string) {
 			if !running {
 				why = ""
 			}
-		case m != nil && strings.Contains(m[1], "worker") && strings.HasPrefix(m[3], "exited"): // normal at every shutdown
+		// normal at every shutdown
+		case m != nil && strings.Contains(m[1], "worker") && strings.HasPrefix(m[3], "exited"):
 		case m != nil && served && (why == "" || running):
 			why = m[1] + " " + m[3]
 			for _, logged := range slices.Backward(fatal) {

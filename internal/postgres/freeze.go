@@ -30,9 +30,9 @@ import (
 // a session then sees the startup process sleeping between two attempts to fetch WAL (freezeWait), two facts follow. It
 // has stopped the WAL receiver and read all local WAL, and it will reload the configuration as soon as it wakes up.
 //
-// The startup process sleeps only after an attempt that was shorter than wal_retrieve_retry_interval. If the WAL ends in
-// a large incomplete record, each attempt reads that record again, and it may never sleep. The proof then lengthens the
-// interval. A reload or a promotion ends the sleep, and the next WriteConfig restores the setting.
+// The startup process sleeps only after an attempt that was shorter than wal_retrieve_retry_interval. If the WAL ends
+// in a large incomplete record, each attempt reads that record again, and it may never sleep. The proof then lengthens
+// the interval. A reload or a promotion ends the sleep, and the next WriteConfig restores the setting.
 
 const (
 	freezeWait = "RecoveryRetrieveRetryInterval"
@@ -106,7 +106,8 @@ func (f *Freezer) Freeze(ctx context.Context, rec FreezeRecord, reload Reload) (
 	}
 	f.rereading.Store(false)
 	f.log.Info("frozen", zap.String("leader", rec.Leader), zap.Int64("leader_revision", rec.LeaderRevision),
-		zap.Stringer("lsn", out.LSN), zap.Uint32("timeline", uint32(out.Timeline)), zap.Duration("took", time.Since(begun)))
+		zap.Stringer("lsn", out.LSN), zap.Uint32("timeline", uint32(out.Timeline)),
+		zap.Duration("took", time.Since(begun)))
 	return out, nil
 }
 
@@ -169,7 +170,8 @@ FROM (SELECT 1) one LEFT JOIN pg_stat_activity s ON s.backend_type = 'startup'`
 func (f *Freezer) readFrozenRow(ctx context.Context) (frozenRow, error) {
 	var r frozenRow
 	err := f.status.withConn(ctx, func(conn *pgx.Conn) error {
-		return conn.QueryRow(ctx, frozenQuery).Scan(&r.Recovery, &r.Conninfo, &r.Restore, &r.StartupPID, &r.WaitType, &r.Wait,
+		return conn.QueryRow(ctx, frozenQuery).Scan(&r.Recovery, &r.Conninfo, &r.Restore, &r.StartupPID, &r.WaitType,
+			&r.Wait,
 			&r.Receivers, &r.Receive, &r.Replay, &r.Paused, &r.Start)
 	})
 	return r, err
@@ -211,7 +213,9 @@ func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error
 	var before *frozenRow
 	var freed, restores time.Time
 	begun := time.Now()
-	replayed, advanced, lengthened := "", begun, false
+	replayed := ""
+	advanced := begun
+	lengthened := false
 	for why := "no observation yet"; ; {
 		row, err := f.readFrozenRow(ctx)
 		if err != nil {
@@ -221,7 +225,8 @@ func (f *Freezer) proveFrozen(ctx context.Context, reload Reload) (Frozen, error
 			return Frozen{}, fmt.Errorf("%w: the server is no longer a standby", ErrCannotFreeze)
 		}
 		if row.Conninfo != "" || row.Restore != "" {
-			return Frozen{}, fmt.Errorf("%w: primary_conninfo or restore_command was set again externally", ErrNotProven)
+			return Frozen{}, fmt.Errorf("%w: primary_conninfo or restore_command was set again externally",
+				ErrNotProven)
 		}
 		if why = row.notFrozenReason(); why == "" && before != nil && *before == row {
 			return f.frozenAt(row)
@@ -335,13 +340,14 @@ func (f *Freezer) unblockReplay(ctx context.Context, row frozenRow) {
 	if err != nil {
 		f.log.Warn("could not cancel the sessions that block WAL replay", zap.Error(err))
 	} else if n > 0 {
-		f.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted", zap.Int("sessions", n))
+		f.log.Warn("canceled sessions that blocked WAL replay because this standby may be promoted",
+			zap.Int("sessions", n))
 	}
 }
 
 // terminateBarrierBlockers ends the sessions that cannot acknowledge a signal of the startup process, because their
-// client does not read a result or does not finish its login. The replay of DROP DATABASE waits for all processes in this
-// way, and from version 19 so does every promotion.
+// client does not read a result or does not finish its login. The replay of DROP DATABASE waits for all processes in
+// this way, and from version 19 so does every promotion.
 const terminateBarrierBlockers = `
 SELECT count(pg_terminate_backend(a.pid))::int FROM pg_stat_activity a
 WHERE a.wait_event = 'ClientWrite' OR a.wait_event = 'ClientRead' AND a.state = 'starting'`

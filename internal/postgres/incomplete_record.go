@@ -12,9 +12,9 @@ import (
 	"github.com/pgha/pgha/internal/postgres/wal"
 )
 
-// A standby requests WAL from the segment that it is trying to read. If an incomplete record leads it beyond the segment
-// in which the next timeline begins, it skips the beginning of that timeline, and still confirms it to the primary
-// (docs/concepts/safety.md, hazard 27). A restart alone does not help, because it reads the same record again.
+// A standby requests WAL from the segment that it is trying to read. If an incomplete record leads it beyond the
+// segment in which the next timeline begins, it skips the beginning of that timeline, and still confirms it to the
+// primary (docs/concepts/safety.md, hazard 27). A restart alone does not help, because it reads the same record again.
 
 // comparablePosition is like positionOf, but excludes an incomplete record, which is no divergence.
 func (w *WALFiles) comparablePosition(ctx context.Context, o Observation) (Position, error) {
@@ -58,7 +58,8 @@ func (t *Timelines) DiscardIncompleteRecord(at election.LSN) error {
 	}
 	if err == nil {
 		err = r.DiscardIncomplete(at, func(name string) error {
-			t.log.Info("discarding an incomplete record at the end of the WAL", zap.Stringer("lsn", at), zap.String("file", name))
+			t.log.Info("discarding an incomplete record at the end of the WAL", zap.Stringer("lsn", at),
+				zap.String("file", name))
 			return t.archive.markDone(name)
 		})
 	}

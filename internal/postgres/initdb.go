@@ -48,7 +48,8 @@ func (b *Bootstrap) CheckInit(ctx context.Context, options []Option, wantMajor i
 	}
 	if wantMajor != 0 && wantMajor != major {
 		return fmt.Errorf("pgha.postgres_version is %[1]d, but %[2]s is version %[3]d: declare %[3]d, point "+
-			"postgresql.bin_dir at version %[1]d, or use an image built with PG_MAJOR=%[1]d", wantMajor, b.bin("initdb"), major)
+			"postgresql.bin_dir at version %[1]d, or use an image built with PG_MAJOR=%[1]d", wantMajor,
+			b.bin("initdb"), major)
 	}
 	opt := b.opt
 	opt.DataDir = "/" // initdb checks the directory last, and fails because it is not empty
@@ -111,14 +112,20 @@ func (b *Bootstrap) InitDB(ctx context.Context, options []Option, progress Progr
 		args = append(args, "--pwfile="+path)
 	}
 	stop := watchSize(b.opt.DataDir, progress)
-	output, err := b.runner.Run(ctx, proc.Cmd{Name: "initdb", Path: b.bin("initdb"), Args: args, IdleTimeout: initTimeout})
+	output, err := b.runner.Run(ctx, proc.Cmd{
+		Name:        "initdb",
+		Path:        b.bin("initdb"),
+		Args:        args,
+		IdleTimeout: initTimeout,
+	})
 	if failed, ok := errors.AsType[*proc.ExitError](err); ok && strings.HasPrefix(failed.Status, "no progress") {
 		err = fmt.Errorf("initdb timed out after %s without progress", initTimeout) // let another member bootstrap
 	}
 	stop()
 	if err != nil {
 		if st, derr := b.Data.State(); derr == nil && (st == datadir.Empty || st == datadir.Missing) {
-			err = errors.Join(err, b.Data.Finish()) // initdb has cleaned up, so files that appear later are not leftovers
+			// initdb has cleaned up, so files that appear later are not leftovers
+			err = errors.Join(err, b.Data.Finish())
 		}
 		return err
 	}
@@ -286,7 +293,12 @@ func (b *Bootstrap) runPostBootstrap(ctx context.Context, command string) error 
 	// socket.
 	env = append(env, "PGOPTIONS="+sessionOptions(settings), "PGHOST="+src.Host, "PGPORT="+src.Port,
 		"PGUSER="+b.now.Load().Superuser.Username)
-	return b.runner.RunScript(ctx, proc.Cmd{Name: "post_bootstrap", Path: words[0], Args: append(words[1:], dsn), Env: env})
+	return b.runner.RunScript(ctx, proc.Cmd{
+		Name: "post_bootstrap",
+		Path: words[0],
+		Args: append(words[1:], dsn),
+		Env:  env,
+	})
 }
 
 // LocalStartArgs is like StartArgs, but for a server that only the agent's user can reach. The server listens on a Unix
@@ -295,15 +307,18 @@ func (b *Bootstrap) runPostBootstrap(ctx context.Context, command string) error 
 func (b *Bootstrap) LocalStartArgs() (bin string, args, env []string, err error) {
 	const longest = 107 // maximum length of a socket path in bytes
 	if socket := filepath.Join(b.opt.StateDir, fmt.Sprint(".s.PGSQL.", b.now.Load().Port)); len(socket) > longest {
-		return "", nil, nil, fmt.Errorf("the bootstrap socket path %s is longer than %d bytes: set a shorter pgha.state_dir",
-			socket, longest)
+		return "", nil, nil, fmt.Errorf(
+			"the bootstrap socket path %s is longer than %d bytes: set a shorter pgha.state_dir",
+			socket, longest,
+		)
 	}
 	bin, args, env = b.config.StartArgs()
 	hba := filepath.Join(b.opt.StateDir, "bootstrap_hba.conf")
 	if err := b.Data.WriteFile(hba, []byte("local all all trust\n"), 0o600); err != nil {
 		return "", nil, nil, fmt.Errorf("could not write pg_hba.conf for the bootstrap: %w", err)
 	}
-	args = append(localOnly(args), "--listen_addresses=", "--unix_socket_directories="+b.opt.StateDir, "--hba_file="+hba)
+	args = append(localOnly(args), "--listen_addresses=", "--unix_socket_directories="+b.opt.StateDir,
+		"--hba_file="+hba)
 	return bin, args, env, nil
 }
 
@@ -355,7 +370,9 @@ func (b *Bootstrap) InitWithMethod(ctx context.Context, m Method, r Recovery) er
 	if err != nil {
 		return fmt.Errorf("could not bootstrap with method %s: %w", m.Name, err)
 	}
-	mark.SystemID, mark.Redundant, mark.Custom = made.SystemID, true, true
+	mark.SystemID = made.SystemID
+	mark.Redundant = true
+	mark.Custom = true
 	return b.Data.Begin(mark)
 }
 

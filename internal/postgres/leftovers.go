@@ -48,8 +48,10 @@ func (cl *Cloner) isOrphan(ctx context.Context, src Source, t target) (bool, err
 	}
 	shared, err := cl.sharesWith(ctx, src, t)
 	if err != nil {
-		return false, fmt.Errorf("could not check whether the source uses the files in %s (move them away if it does not): %w",
-			t.Path, err)
+		return false, fmt.Errorf(
+			"could not check whether the source uses the files in %s (move them away if it does not): %w",
+			t.Path, err,
+		)
 	}
 	return !shared, nil
 }

@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// checkListener returns ErrOtherServer if conn leads to a local socket of a user other than the owner of dataDir. Any user
-// can take the server's address during a restart, and could then collect or relay the superuser's login. The check
+// checkListener returns ErrOtherServer if conn leads to a local socket of a user other than the owner of dataDir. Any
+// user can take the server's address during a restart, and could then collect or relay the superuser's login. The check
 // passes if the kernel does not report the owner.
 func checkListener(conn net.Conn, dataDir string) error {
 	var owner uint32
@@ -42,7 +42,8 @@ func checkListener(conn net.Conn, dataDir string) error {
 		ErrOtherServer, owner, conn.RemoteAddr())
 }
 
-// reportsPortOwners reports whether portOwner works here. A kernel without that module responds as for a missing listener.
+// reportsPortOwners reports whether portOwner works here. A kernel without that module responds as for a missing
+// listener.
 func reportsPortOwners() bool {
 	listener, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
@@ -87,13 +88,19 @@ const diagUIDOffset = 64
 // portOwner returns the owner of the listener that the kernel selects for connections to address. Unlike reading
 // /proc/net/tcp, this takes constant time.
 func portOwner(address netip.AddrPort) (uid uint32, known bool) {
-	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_SOCK_DIAG)
+	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK,
+		unix.NETLINK_SOCK_DIAG)
 	if err != nil {
 		return 0, false
 	}
 	defer func() { _ = unix.Close(fd) }()
 	const anyValue = ^uint32(0)
-	r := diagRequest{Family: unix.AF_INET6, Protocol: unix.IPPROTO_TCP, States: anyValue, Cookie: [2]uint32{anyValue, anyValue}}
+	r := diagRequest{
+		Family:   unix.AF_INET6,
+		Protocol: unix.IPPROTO_TCP,
+		States:   anyValue,
+		Cookie:   [2]uint32{anyValue, anyValue},
+	}
 	r.Header = unix.NlMsghdr{Len: uint32(binary.Size(r)), Type: unix.SOCK_DIAG_BY_FAMILY, Flags: unix.NLM_F_REQUEST}
 	if address.Addr().Is4() {
 		r.Family = unix.AF_INET
@@ -110,7 +117,8 @@ func portOwner(address netip.AddrPort) (uid uint32, known bool) {
 		return 0, false
 	}
 	list, err := syscall.ParseNetlinkMessage(response[:n])
-	if err != nil || len(list) == 0 || list[0].Header.Type != unix.SOCK_DIAG_BY_FAMILY || len(list[0].Data) < diagUIDOffset+4 {
+	if err != nil || len(list) == 0 || list[0].Header.Type != unix.SOCK_DIAG_BY_FAMILY ||
+		len(list[0].Data) < diagUIDOffset+4 {
 		return 0, false
 	}
 	return binary.NativeEndian.Uint32(list[0].Data[diagUIDOffset:]), true

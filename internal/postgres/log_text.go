@@ -8,7 +8,8 @@ import (
 // The server's log quotes what clients send, even before they log in. Text in it is therefore only a hint: it may
 // select a check or explain a failure, but an action needs evidence from another source.
 
-// messageStart matches what precedes the message in the formats stderr (with a SQLSTATE if verbose), csvlog and jsonlog.
+// messageStart matches what precedes the message in the formats stderr (with a SQLSTATE if verbose), csvlog and
+// jsonlog.
 var messageStart = regexp.MustCompile(`:  (?:[0-9A-Z]{5}: )?|,[0-9A-Z]{5},"|"message":"`)
 
 // loggedMessage returns a log line from the start of its message. It returns "" for a continuation line, and for a

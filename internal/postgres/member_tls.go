@@ -50,7 +50,8 @@ func (s *Status) ReloadCertificate(ctx context.Context) error {
 func (c *Checks) ChangedTLSFile(ctx context.Context) (string, error) {
 	var loaded time.Time
 	var files []string
-	err := c.status.queryRow(ctx, `SELECT pg_catalog.pg_conf_load_time(), ARRAY(SELECT setting FROM pg_catalog.pg_settings WHERE setting <> ''
+	err := c.status.queryRow(ctx,
+		`SELECT pg_catalog.pg_conf_load_time(), ARRAY(SELECT setting FROM pg_catalog.pg_settings WHERE setting <> ''
 		AND name IN ('ssl_cert_file', 'ssl_key_file', 'ssl_ca_file', 'ssl_crl_file') AND pg_catalog.current_setting('ssl') = 'on')`, &loaded, &files)
 	for _, file := range files {
 		if !filepath.IsAbs(file) {

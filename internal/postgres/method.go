@@ -97,7 +97,8 @@ func (cl *Cloner) CloneWithMethod(ctx context.Context, src Source, system uint64
 	err := cl.runMethod(ctx, m, env, datadir.Marker{Operation: "clone", Source: src.String()},
 		func(c wal.ControlData) error {
 			if c.SystemID != system && system != 0 {
-				return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d", c.SystemID, system)
+				return fmt.Errorf("the restored data has system identifier %d, but the cluster has %d",
+					c.SystemID, system)
 			}
 			if src.Host == "" {
 				return nil

@@ -158,7 +158,9 @@ func (r observedRow) observation() (Observation, error) {
 	if r.InRecovery {
 		o.Role, o.Timeline = election.RoleStandby, max(o.CheckpointTimeline, r.MinTLI)
 		if w := r.Receiver; w != nil {
-			o.WalReceiver, o.WrittenLSN, o.Timeline = &w.WalReceiver, w.Written, max(o.Timeline, w.TLI)
+			o.WalReceiver = &w.WalReceiver
+			o.WrittenLSN = w.Written
+			o.Timeline = max(o.Timeline, w.TLI)
 		}
 	} else {
 		tli, err := strconv.ParseUint(r.WALFile[:min(8, len(r.WALFile))], 16, 32)
@@ -222,7 +224,10 @@ func (o *observer) drop() {
 	if o.conn != nil {
 		closeConn(o.conn)
 	}
-	o.conn, o.pending, o.loaded, o.text = nil, nil, time.Time{}, nil
+	o.conn = nil
+	o.pending = nil
+	o.loaded = time.Time{}
+	o.text = nil
 }
 
 // Status queries the state of the running server. It owns the persistent connection.
@@ -344,7 +349,8 @@ func (s *Status) observerConnect(ctx context.Context) error {
 		return err
 	}
 	var version string
-	err = conn.QueryRow(ctx, "SELECT current_setting('server_version_num')", pgx.QueryExecModeSimpleProtocol).Scan(&version)
+	err = conn.QueryRow(ctx, "SELECT current_setting('server_version_num')",
+		pgx.QueryExecModeSimpleProtocol).Scan(&version)
 	if err == nil {
 		o.version, err = strconv.Atoi(version)
 	}

@@ -29,8 +29,8 @@ func SCRAMVerifier(password string) (string, error) {
 	return scramVerifier(password, salt, scramRounds)
 }
 
-// PasswordClause returns the clause of CREATE ROLE and ALTER ROLE that sets a password. It contains only a SCRAM-SHA-256
-// verifier, so the password does not reach the server or its log.
+// PasswordClause returns the clause of CREATE ROLE and ALTER ROLE that sets a password. It contains only a
+// SCRAM-SHA-256 verifier, so the password does not reach the server or its log.
 func PasswordClause(password string) (string, error) {
 	verifier, err := SCRAMVerifier(password)
 	return "PASSWORD '" + verifier + "'", err // base64, digits, "$" and ":" only

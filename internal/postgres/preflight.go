@@ -83,7 +83,9 @@ func (cl *Cloner) checkBackupOptions(ctx context.Context, src Source, options []
 		return nil
 	}
 	if err == nil {
-		return errors.New("pg_basebackup unexpectedly succeeded without a server: check postgresql.bin_dir and bin_name")
+		return errors.New(
+			"pg_basebackup unexpectedly succeeded without a server: check postgresql.bin_dir and bin_name",
+		)
 	}
 	return fmt.Errorf("%w: check postgresql.basebackup", err)
 }
@@ -149,8 +151,10 @@ func checkTargetDir(dir string, ours bool) error {
 	case err != nil:
 		return err
 	case len(entries) > 0 && !ours:
-		return fmt.Errorf("it contains %q, which does not belong to this server: move it or configure a different location",
-			entries[0].Name())
+		return fmt.Errorf(
+			"it contains %q, which does not belong to this server: move it or configure a different location",
+			entries[0].Name(),
+		)
 	}
 	if err := unix.Access(dir, unix.W_OK|unix.X_OK); err != nil {
 		return fmt.Errorf("%s is not writable: %w", dir, err)
@@ -193,7 +197,8 @@ func (c *Checks) tryStart(ctx context.Context, major int) error {
 		parameter = "config_file" // older versions offer no query that loads the libraries
 	}
 	_, args, env := c.config.StartArgs()
-	args = append(args, "--data_directory="+trial, "--log_destination=stderr", "--log_min_messages=log", "-C", parameter)
+	args = append(args, "--data_directory="+trial, "--log_destination=stderr", "--log_min_messages=log", "-C",
+		parameter)
 	out, err := c.runner.Run(ctx, proc.Cmd{Name: "postgres", Path: c.bin("postgres"), Args: args, Env: env})
 	if h, ok := errors.AsType[*proc.ExitError](err); ok {
 		return startFailure(h.Output, "")

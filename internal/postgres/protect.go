@@ -70,7 +70,8 @@ func usesClearText(lines []string, role string) bool {
 		line, _, _ = strings.Cut(line, "#")
 		fields := strings.Fields(strings.NewReplacer(`"`, "", ", ", ",").Replace(line))
 		includes := len(fields) > 1 && strings.HasPrefix(fields[0], "include")
-		inClearText := len(fields) > 4 && strings.HasPrefix(fields[0], "host") && slices.ContainsFunc(fields[4:], clearText)
+		inClearText := len(fields) > 4 && strings.HasPrefix(fields[0], "host") &&
+			slices.ContainsFunc(fields[4:], clearText)
 		if includes || inClearText && slices.ContainsFunc(strings.Split(fields[2], ","), matches) {
 			return true
 		}
@@ -121,7 +122,9 @@ func protect(cfg *pgconn.Config, cred Credentials) error {
 	}
 	for _, c := range configs {
 		if c != nil {
-			c.VerifyConnection = func(state tls.ConnectionState) error { return checkRevoked(state.PeerCertificates, lists) }
+			c.VerifyConnection = func(state tls.ConnectionState) error {
+				return checkRevoked(state.PeerCertificates, lists)
+			}
 		}
 	}
 	return nil
@@ -193,7 +196,8 @@ func checkRevoked(chain []*x509.Certificate, lists []*x509.RevocationList) error
 	for _, cert := range chain {
 		revokes := func(e x509.RevocationListEntry) bool { return e.SerialNumber.Cmp(cert.SerialNumber) == 0 }
 		for _, list := range lists {
-			if bytes.Equal(list.RawIssuer, cert.RawIssuer) && slices.ContainsFunc(list.RevokedCertificateEntries, revokes) {
+			if bytes.Equal(list.RawIssuer, cert.RawIssuer) &&
+				slices.ContainsFunc(list.RevokedCertificateEntries, revokes) {
 				return fmt.Errorf("the server's certificate %q has been revoked", cert.Subject)
 			}
 		}

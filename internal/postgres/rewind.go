@@ -86,7 +86,11 @@ func (rw *Rewinder) Rewind(ctx context.Context, src Source, o RewindOptions, pro
 	if err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
-	if err := rw.Data.Begin(datadir.Marker{Operation: "rewind", Source: src.String(), Redundant: o.Redundant}); err != nil {
+	if err := rw.Data.Begin(datadir.Marker{
+		Operation: "rewind",
+		Source:    src.String(),
+		Redundant: o.Redundant,
+	}); err != nil {
 		return false, fmt.Errorf("could not rewind from %s: %w", src, err)
 	}
 	// pg_rewind removes files that the source lacks, and fails on a symbolic link where the source has a directory.
@@ -220,7 +224,8 @@ func (rw *Rewinder) rewindArgs(src Source, cred Credentials, o RewindOptions, ma
 	args := []string{"--target-pgdata=" + rw.opt.DataDir, "--source-server=" + dsn, "--progress", "--no-sync"}
 	// With --restore-target-wal, pg_rewind fails if the file that it reads has no restore_command.
 	usual := sameFile(rw.mainFile(), rw.Data.Path("postgresql.conf"))
-	if archive, _, err := rw.config.fileSetting("restore_command"); err == nil && archive != "" && (major >= 15 || usual) {
+	if archive, _, err := rw.config.fileSetting("restore_command"); err == nil && archive != "" &&
+		(major >= 15 || usual) {
 		args = append(args, "--restore-target-wal")
 	}
 	if major >= 15 && !usual {
@@ -267,7 +272,8 @@ func (rw *Rewinder) canRecover() error {
 			continue
 		}
 		have[n] = true
-		if tl == c.MinRecoveryEndTimeline { // files of the abandoned timeline can lie beyond the end of the source's WAL
+		// files of the abandoned timeline can lie beyond the end of the source's WAL
+		if tl == c.MinRecoveryEndTimeline {
 			last = max(last, n)
 		}
 	}

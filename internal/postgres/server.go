@@ -127,7 +127,13 @@ func newServer(in *instance) *Server {
 	s.Sources = &Sources{instance: in, conns: s.conns}
 	s.Status = &Status{instance: in, conns: s.conns, wal: s.WAL}
 	s.Status.obs.init()
-	s.Config = &ConfigFiles{instance: in, conns: s.conns, gate: s.ArchiveGate, wal: s.WAL, refused: map[string]refusal{}}
+	s.Config = &ConfigFiles{
+		instance: in,
+		conns:    s.conns,
+		gate:     s.ArchiveGate,
+		wal:      s.WAL,
+		refused:  map[string]refusal{},
+	}
 	s.Sync = &SyncStandbys{instance: in, conns: s.conns, config: s.Config, status: s.Status}
 	s.Freezer = &Freezer{instance: in, config: s.Config, status: s.Status, wal: s.WAL}
 	s.Slots = &Slots{instance: in, conns: s.conns, sources: s.Sources}
@@ -160,10 +166,14 @@ func New(opt Options, log *zap.Logger) (*Server, error) {
 	opt.Database = cmp.Or(opt.Database, "postgres")
 	opt.PassFile = cmp.Or(opt.PassFile, filepath.Join(opt.StateDir, "pgpass"))
 	if fsutil.Inside(opt.StateDir, opt.DataDir) {
-		return nil, fmt.Errorf("state directory %s must be outside the data directory: change pgha.state_dir", opt.StateDir)
+		return nil, fmt.Errorf("state directory %s must be outside the data directory: change pgha.state_dir",
+			opt.StateDir)
 	}
 	s := newServer(&instance{opt: opt, log: log})
-	s.opt.Roles, s.opt.ListenAddresses, s.opt.Port, s.opt.BinNames = Roles{}, "", 0, nil
+	s.opt.Roles = Roles{}
+	s.opt.ListenAddresses = ""
+	s.opt.Port = 0
+	s.opt.BinNames = nil
 	s.Reconfigure(opt)
 	cred, err := proc.Unprivileged()
 	if err != nil {

@@ -128,7 +128,8 @@ func (p *SessionProbe) query(ctx context.Context, database string, preload bool,
 		switch err = c.queryOnce(ctx, cfg, query, into); {
 		case isServerFault(err) && (!overTCP || i > 0):
 			return err
-		case err == nil && overTCP && i > 0 && (sqlState(failure) == codeWrongPassword || errors.Is(failure, ErrOtherServer)):
+		case err == nil && overTCP && i > 0 &&
+			(sqlState(failure) == codeWrongPassword || errors.Is(failure, ErrOtherServer)):
 			return failure
 		case err == nil:
 			p.socketOnly = p.socketOnly || overTCP && strings.HasPrefix(sqlState(failure), "28")

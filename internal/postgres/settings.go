@@ -278,7 +278,8 @@ func (cf *ConfigFiles) restartSettings() map[string]bool {
 		Name: "postgres", Path: cf.bin("postgres"), Args: []string{"--describe-config"}, OnLine: onLine,
 	})
 	if err != nil {
-		cf.log.Warn("could not list PostgreSQL parameters; changes that require a restart may go undetected", zap.Error(err))
+		cf.log.Warn("could not list PostgreSQL parameters; changes that require a restart may go undetected",
+			zap.Error(err))
 		return out
 	}
 	cf.needRestart = out
@@ -316,7 +317,8 @@ func (cf *ConfigFiles) dropRefused(w *configWriter) error {
 		}
 		if !found && !w.dropUnnamed(path, out) {
 			w.changed.Refused = err.Error()
-			cf.log.Warn("PostgreSQL rejects its configuration files and will not start until they are fixed", zap.Error(err))
+			cf.log.Warn("PostgreSQL rejects its configuration files and will not start until they are fixed",
+				zap.Error(err))
 			return nil
 		}
 	}

@@ -148,7 +148,9 @@ func (s *Slots) CopySlots(
 	for _, slot := range remote {
 		restart[slot.Name] = slot.RestartLSN
 	}
-	slices.SortStableFunc(want, func(a, b election.WantedSlot) int { return cmp.Compare(restart[b.Name], restart[a.Name]) })
+	slices.SortStableFunc(want, func(a, b election.WantedSlot) int {
+		return cmp.Compare(restart[b.Name], restart[a.Name])
+	})
 	var failed []error // one failing slot does not block the rest
 	for _, w := range want {
 		name := w.Name
@@ -210,7 +212,8 @@ func (s *Slots) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func
 			return state, nil
 		}
 		var snapshot []byte
-		err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)",
+		err = conn.QueryRow(ctx,
+			"SELECT pg_catalog.pg_read_binary_file($1, 0, size, true) FROM pg_catalog.pg_stat_file($1, true)",
 			path).Scan(&snapshot)
 		if err != nil {
 			return nil, err
@@ -222,8 +225,8 @@ func (s *Slots) copySnapshot(ctx context.Context, conn *pgx.Conn, readState func
 	}
 }
 
-// copyOlderWAL copies the segments from a slot's restart position to the oldest local one. A clone has no WAL from before
-// its base backup, and without it the slot could neither advance nor be read after a promotion.
+// copyOlderWAL copies the segments from a slot's restart position to the oldest local one. A clone has no WAL from
+// before its base backup, and without it the slot could neither advance nor be read after a promotion.
 func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64) error {
 	control, err := s.Data.Control()
 	if err != nil {
@@ -239,13 +242,15 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 		oldest = min(oldest, numbers[0])
 	}
 	if restart+maxOlderWAL < oldest*size {
-		return fmt.Errorf("its consumer must first read %d MiB of WAL that are older than this standby's", (oldest*size-restart)>>20)
+		return fmt.Errorf("its consumer must first read %d MiB of WAL that are older than this standby's",
+			(oldest*size-restart)>>20)
 	}
 	if restart/size >= oldest {
 		return nil
 	}
 	read := func(name string) (content []byte, err error) {
-		if err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1)", "pg_wal/"+name).Scan(&content); err != nil {
+		if err = conn.QueryRow(ctx, "SELECT pg_catalog.pg_read_binary_file($1)",
+			"pg_wal/"+name).Scan(&content); err != nil {
 			err = fmt.Errorf("could not read %s: %w", name, err)
 		}
 		return content, err
@@ -278,7 +283,8 @@ func (s *Slots) copyOlderWAL(ctx context.Context, conn *pgx.Conn, restart uint64
 
 // readSlots returns the replication slots of any server.
 func readSlots(ctx context.Context, conn *pgx.Conn) ([]Slot, error) {
-	rows, err := conn.Query(ctx, `SELECT s.slot_name::text, s.slot_type = 'physical', s.temporary, s.active, COALESCE(s.active_pid, 0),
+	rows, err := conn.Query(ctx,
+		`SELECT s.slot_name::text, s.slot_type = 'physical', s.temporary, s.active, COALESCE(s.active_pid, 0),
 		COALESCE((s.restart_lsn - '0/0')::bigint, 0), COALESCE(s.wal_status, ''),
 		COALESCE((to_jsonb(s)->>'failover')::boolean, false), COALESCE((to_jsonb(s)->>'synced')::boolean, false),
 		COALESCE((s.confirmed_flush_lsn - '0/0')::bigint, 0), COALESCE(s.database::text, ''), COALESCE(s.plugin::text, ''),

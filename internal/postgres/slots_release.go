@@ -55,7 +55,8 @@ func (s *Slots) releaseSlots(ctx context.Context, conn *pgx.Conn, slots []Slot) 
 func evictSlot(ctx context.Context, conn *pgx.Conn, slot Slot) (err error) {
 	const attempts = 50 // of 100 ms each
 	for range attempts {
-		_, err = conn.Exec(ctx, `SELECT CASE WHEN s.active AND $2 THEN pg_catalog.pg_terminate_backend(s.active_pid, 100) END,
+		_, err = conn.Exec(ctx,
+			`SELECT CASE WHEN s.active AND $2 THEN pg_catalog.pg_terminate_backend(s.active_pid, 100) END,
 			pg_catalog.pg_drop_replication_slot(s.slot_name)
 			FROM pg_catalog.pg_replication_slots s WHERE s.slot_name::text = $1`, slot.Name, slot.Physical)
 		if sqlState(err) != codeObjectInUse || !slot.Physical {

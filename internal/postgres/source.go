@@ -343,7 +343,8 @@ func (s *Sources) connectSourceAs(ctx context.Context, src Source, cred Credenti
 // failure does not prevent following the source, because its agent may still create the slot.
 func (l *sourceConn) reserveSlot(ctx context.Context) {
 	err := l.with(ctx, func(conn *pgconn.PgConn) error {
-		if l.sources.major() >= 15 { // older versions lack this command, so the attempt fails there and the source logs an error
+		// older versions lack this command, so the attempt fails there and the source logs an error
+		if l.sources.major() >= 15 {
 			row, err := replicationRow(ctx, conn, `READ_REPLICATION_SLOT "`+l.src.Slot+`"`, 1)
 			if err != nil || row[0] != "" {
 				return err
@@ -353,8 +354,10 @@ func (l *sourceConn) reserveSlot(ctx context.Context) {
 		return err
 	})
 	if err != nil && sqlState(err) != codeDuplicateObject {
-		l.sources.log.Warn("could not create this member's replication slot on the source; the source's agent will create it",
-			zap.String("source", l.src.String()), zap.Error(err))
+		l.sources.log.Warn(
+			"could not create this member's replication slot on the source; the source's agent will create it",
+			zap.String("source", l.src.String()), zap.Error(err),
+		)
 	}
 }
 

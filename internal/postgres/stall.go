@@ -18,8 +18,8 @@ import (
 	"github.com/pgha/pgha/internal/postgres/proc"
 )
 
-// commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O. The wait events of COPY are
-// left out, because it may read from a pipe.
+// commitPathText is an expression for a CommitPath. It takes no lock that is held during I/O. The wait events of COPY
+// are left out, because it may read from a pipe.
 const commitPathText = `(SELECT json_build_object(
    'flush', pg_current_wal_flush_lsn() - '0/0',
    'blocked', (array_agg(a.pid ORDER BY a.query_start)
@@ -72,7 +72,9 @@ func (p *StallProbe) Session(ctx context.Context, try bool) election.SessionEvid
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if try && !p.running {
-		p.running, p.session.Pending, p.session.Accepted = true, true, false
+		p.running = true
+		p.session.Pending = true
+		p.session.Accepted = false
 		go p.attempt(ctx)
 	}
 	if !try {
@@ -169,7 +171,8 @@ func (p *StallProbe) commit(ctx context.Context, addr address, blocked int) (rol
 	if _, err := conn.Exec(ctx, "SET synchronous_commit = local; "+canarySQL); err != nil {
 		return "", err
 	}
-	err = conn.QueryRow(ctx, "SELECT pg_get_userbyid(usesysid)::text FROM pg_stat_get_activity($1)", blocked).Scan(&role)
+	err = conn.QueryRow(ctx, "SELECT pg_get_userbyid(usesysid)::text FROM pg_stat_get_activity($1)",
+		blocked).Scan(&role)
 	return role, err
 }
 
@@ -201,7 +204,9 @@ func (p *StallProbe) Children(postmaster int) []int { return childPIDs(postmaste
 // completes a write. They are empty if that is unknown.
 func (p *StallProbe) Disks(postmaster int) (data, wal string) {
 	p.mu.Lock()
-	dataDevice, walDevice, known := p.data, p.wal, p.foundFor == postmaster
+	dataDevice := p.data
+	walDevice := p.wal
+	known := p.foundFor == postmaster
 	p.foundFor = postmaster
 	p.mu.Unlock()
 	if !known {
@@ -214,11 +219,14 @@ func (p *StallProbe) Disks(postmaster int) (data, wal string) {
 
 func (p *StallProbe) find() {
 	var data, wal unix.Stat_t
-	_, _ = unix.Stat(p.conns.Data.Path(), &data), unix.Stat(p.conns.Data.Path("pg_wal"), &wal) // device 0 has no counters
+	// device 0 has no counters
+	_, _ = unix.Stat(p.conns.Data.Path(), &data), unix.Stat(p.conns.Data.Path("pg_wal"), &wal)
 	addresses, _ := p.conns.localAddresses()
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.data, p.wal, p.addresses = data.Dev, wal.Dev, addresses
+	p.data = data.Dev
+	p.wal = wal.Dev
+	p.addresses = addresses
 }
 
 // TestDisks starts a test write in the background unless it is still running. It returns the number of those tests that

@@ -75,9 +75,11 @@ func (t *Timelines) moveHistory(tl election.Timeline, segments []string) error {
 	if err := t.moveTorn(append([]string{filepath.Base(t.historyPath(tl))}, segments...)); err != nil {
 		return fmt.Errorf("could not move %s: %w", t.historyPath(tl), err)
 	}
-	t.log.Warn("moved a stray timeline history file out of pg_wal; the WAL of this standby does not continue on that timeline",
+	t.log.Warn(
+		"moved a stray timeline history file out of pg_wal; the WAL of this standby does not continue on that timeline",
 		zap.String("file", t.historyPath(tl)), zap.String("moved_to", t.Data.StatePath("torn_wal")),
-		zap.Strings("segments", segments))
+		zap.Strings("segments", segments),
+	)
 	return nil
 }
 
@@ -89,7 +91,9 @@ func (w *WALFiles) HasFutureHistories(tl election.Timeline) bool {
 // MoveStrayHistories moves away the history files that contradict the history of the primary, from a running standby
 // that has replayed timeline current up to lsn. Timelines with local WAL are left to Divergence. targeted reports that
 // the standby may have chosen one of the files as its target, which only a restart undoes.
-func (t *Timelines) MoveStrayHistories(current election.Timeline, lsn election.LSN, primary SourceInfo) (targeted bool, err error) {
+func (t *Timelines) MoveStrayHistories(
+	current election.Timeline, lsn election.LSN, primary SourceInfo,
+) (targeted bool, err error) {
 	c, err := t.Data.Control()
 	if err != nil {
 		return false, err

@@ -16,15 +16,15 @@ import (
 
 // PostgreSQL trusts the flush position that a standby reports, without checking its history. A standby that had
 // received more WAL than the new primary reports its higher position as soon as it connects. Commits up to that
-// position then return although no other server has them (docs/concepts/safety.md, hazard 21). A standby that may be ahead is
-// therefore listed under a name that matches no standby, until it is seen to follow the primary's timeline.
+// position then return although no other server has them (docs/concepts/safety.md, hazard 21). A standby that may be
+// ahead is therefore listed under a name that matches no standby, until it is seen to follow the primary's timeline.
 
 // unprovenSuffix is appended to the name of such a standby.
 const unprovenSuffix = " (history not proven)"
 
 // followsTimeline reports whether a standby has WAL of the primary's timeline, which starts at begin. A standby that is
-// past the fork on an older timeline is never sent WAL beyond the fork, so it reports more than it was sent. One that has
-// skipped the first segment of the timeline cannot replay beyond the fork (hazard 27).
+// past the fork on an older timeline is never sent WAL beyond the fork, so it reports more than it was sent. One that
+// has skipped the first segment of the timeline cannot replay beyond the fork (hazard 27).
 func (w WalSender) followsTimeline(begin election.LSN) bool {
 	const minSegmentSize = 1 << 20
 	maySkip := begin != 0 && w.ReplayLSN == begin && w.FlushLSN/minSegmentSize > begin/minSegmentSize
@@ -212,7 +212,9 @@ const UnknownStandby = "unknown"
 // UsesSlot reports whether a WAL sender uses the slot of the member whose name it has.
 func (o *Observation) UsesSlot(w WalSender) bool {
 	slot := election.SlotName(w.Member())
-	return slices.ContainsFunc(o.Slots, func(s Slot) bool { return s.Physical && s.Name == slot && s.ActivePID == w.PID })
+	return slices.ContainsFunc(o.Slots, func(s Slot) bool {
+		return s.Physical && s.Name == slot && s.ActivePID == w.PID
+	})
 }
 
 // Member returns the member name in the standby's application_name, without any suffix.

@@ -110,8 +110,8 @@ type SyncStandbys struct {
 }
 
 // SetSync writes synchronous_standby_names, reloads the server and proves that commits and WAL senders obey the value
-// (docs/concepts/safety.md, hazard 13). It polls for two seconds, or up to five if logins are slow; only ctx limits the total
-// time. If the proof is incomplete, Applied is false and Why names the missing part; call SetSync again. For an
+// (docs/concepts/safety.md, hazard 13). It polls for two seconds, or up to five if logins are slow; only ctx limits the
+// total time. If the proof is incomplete, Applied is false and Why names the missing part; call SetSync again. For an
 // unchanged setting it only repeats the proof. On a standby it only writes and loads the setting.
 //
 // SetSync weakens the setting as readily as it strengthens it. The caller must publish any required state first.
@@ -130,7 +130,10 @@ func (s *SyncStandbys) SetSync(ctx context.Context, want election.SyncSetting, r
 	s.state.mu.Lock()
 	defer s.state.mu.Unlock()
 	if p.out.Applied && s.state.text == text {
-		s.state.proven, s.state.barrier, s.state.incarnation, s.state.loaded = true, p.out.Barrier, p.incarnation, p.loaded
+		s.state.proven = true
+		s.state.barrier = p.out.Barrier
+		s.state.incarnation = p.incarnation
+		s.state.loaded = p.loaded
 		s.state.possiblyActive = applicationNames(want.Names)
 		s.log.Info("synchronous_standby_names is in effect", zap.String("setting", text),
 			zap.Stringer("barrier", p.out.Barrier))
@@ -248,7 +251,8 @@ func (s *SyncStandbys) SyncNow(o Observation) (election.LocalSync, error) {
 		return out, nil
 	}
 	wanted, err := settingText(set, s.state.unprovenNames(text), s.state.uniqueNames(text))
-	if known && !out.Foreign && o.Role == election.RolePrimary && s.state.incarnation == o.Incarnation() && err == nil &&
+	if known && !out.Foreign && o.Role == election.RolePrimary && s.state.incarnation == o.Incarnation() &&
+		err == nil &&
 		wanted == text {
 		out.Applied, out.Barrier = true, s.state.barrier
 	}

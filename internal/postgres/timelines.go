@@ -50,9 +50,9 @@ func (w *WALFiles) TimelineBegan(tl election.Timeline) (at time.Time) {
 }
 
 // A promotion chooses the first higher timeline number for which the server finds no history file. A number that
-// another member reserved, and perhaps used before it failed, must not be reused (docs/concepts/safety.md, hazard 10), and no
-// parameter selects the number. The agent therefore writes a placeholder history file for each number to skip. It lists
-// no ancestors, so no standby ever treats it as its future timeline.
+// another member reserved, and perhaps used before it failed, must not be reused (docs/concepts/safety.md, hazard 10),
+// and no parameter selects the number. The agent therefore writes a placeholder history file for each number to skip.
+// It lists no ancestors, so no standby ever treats it as its future timeline.
 //
 // A standby fails to start if such a file is the newest. Placeholders are therefore written just before a promotion and
 // removed before any later start.
@@ -125,8 +125,9 @@ func (w *WALFiles) LocalTimeline(tl election.Timeline) (found election.Timeline)
 // process's recovery target and would become the parent of the new timeline regardless. A timeline that forked exactly
 // at the local end becomes an empty parent, and one that forked earlier is not a target.
 //
-// A restart removes such a target, unless the archive supplies its history file again. That timeline is accepted, or the
-// server could never be promoted. The new history is then like that of a recovery to before a switch; see wal.Effective.
+// A restart removes such a target, unless the archive supplies its history file again. That timeline is accepted, or
+// the server could never be promoted. The new history is then like that of a recovery to before a switch; see
+// wal.Effective.
 func (t *Timelines) checkSkippedTimeline(ctx context.Context, current, tl election.Timeline, h election.History) error {
 	i := slices.IndexFunc(h, func(e election.HistoryEntry) bool { return e.Timeline == current })
 	if i < 0 {
@@ -192,8 +193,8 @@ func (w *WALFiles) ForgetReservations() error {
 //
 // The server's history file must be archived first, and the lowest placeholder is archived last, so that no recovery is
 // led to a timeline without WAL. A number that was used after all already has a history file in the archive, which
-// restore reveals. If restore is empty, the placeholder may replace that file, whose timeline the cluster has abandoned.
-// The files bypass PostgreSQL's archiver, because one rejected file would block all archiving.
+// restore reveals. If restore is empty, the placeholder may replace that file, whose timeline the cluster has
+// abandoned. The files bypass PostgreSQL's archiver, because one rejected file would block all archiving.
 func (t *Timelines) ArchiveReserved(ctx context.Context, restore string) error {
 	c, err := t.Data.Control()
 	if err != nil {

@@ -44,7 +44,8 @@ func (w *WALFiles) WALEnd(ctx context.Context, known election.LSN) (election.LSN
 		return 0, fmt.Errorf("could not find the end of the WAL: %w", err)
 	}
 	if tl, err := w.WALTimeline(found.End); err != nil || tl != r.Timeline() {
-		return found.End, errors.Join(err, errors.New("could not find the end of the WAL: it continues on a newer timeline"))
+		return found.End, errors.Join(err,
+			errors.New("could not find the end of the WAL: it continues on a newer timeline"))
 	}
 	return found.End, nil
 }
@@ -116,7 +117,9 @@ func (w *WALFiles) ObserveFiles(ctx context.Context, reached election.LSN) (Obse
 	if err != nil {
 		return o, err
 	}
-	last.system, last.timeline, last.at = c.SystemID, o.Timeline, end
+	last.system = c.SystemID
+	last.timeline = o.Timeline
+	last.at = end
 	end = max(end, reached)
 	if o.Role == election.RolePrimary {
 		o.WriteLSN, o.FlushLSN = end, end
@@ -158,8 +161,8 @@ func (w *WALFiles) WALTimeline(lsn election.LSN) (election.Timeline, error) {
 }
 
 // overshot reports whether the local WAL of timeline old ends at lsn, although timeline next forked from it earlier.
-// PostgreSQL does not stop at the fork if it starts with next as its target, and pg_wal has only the old segment. It then
-// restores the new segment, of which it can replay nothing.
+// PostgreSQL does not stop at the fork if it starts with next as its target, and pg_wal has only the old segment. It
+// then restores the new segment, of which it can replay nothing.
 func (w *WALFiles) overshot(c wal.ControlData, old, next election.Timeline, lsn election.LSN) bool {
 	history, _ := w.TimelineHistory(next) // without it there is no known fork
 	i := slices.IndexFunc(history, func(e election.HistoryEntry) bool { return e.Timeline == old && e.Switch < lsn })
@@ -208,7 +211,9 @@ func (w *WALFiles) NeedsBackupRecovery() bool {
 // endOfWAL finds the end of the valid WAL in any state except the clean shutdown of a primary. WAL that a standby
 // received but did not replay is included, because it would be replayed at the next start. known is an LSN that the WAL
 // is known to have reached.
-func (w *WALFiles) endOfWAL(ctx context.Context, c wal.ControlData, p Position, known election.LSN) (election.LSN, error) {
+func (w *WALFiles) endOfWAL(
+	ctx context.Context, c wal.ControlData, p Position, known election.LSN,
+) (election.LSN, error) {
 	r, err := wal.NewReader(w.Data.Path("pg_wal"), c, p.Timeline, p.History)
 	if err != nil {
 		return 0, err

@@ -90,7 +90,8 @@ func (t *Timelines) placeRestored(c wal.ControlData) error {
 	// newer timeline is known, it may have begun within that page.
 	var tl election.Timeline
 	at := binary.LittleEndian.Uint64(content[8:])
-	for page := 0; page < len(content) && binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
+	for page := 0; page < len(content) &&
+		binary.LittleEndian.Uint64(content[page+8:]) == at+uint64(page); page += int(c.WALBlockSize) {
 		tl = election.Timeline(binary.LittleEndian.Uint32(content[page+4:]))
 	}
 	histories, err := fs.Glob(os.DirFS(t.Data.Path("pg_wal")), "*.history")

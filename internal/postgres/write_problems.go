@@ -123,7 +123,8 @@ func (c *Checks) FullDisks() (out []problem.Problem) {
 		}
 		if old, _ := c.Data.ListPreserved(); len(old) > 0 && unix.Stat(old[0].Path, &beside) == nil &&
 			beside.Dev == st.Dev {
-			p.Remedy += "; " + old[0].Path + " is preserved old data that PostgreSQL does not need, and can be moved away"
+			p.Remedy += "; " + old[0].Path +
+				" is preserved old data that PostgreSQL does not need, and can be moved away"
 		}
 		out = append(out, p)
 	}

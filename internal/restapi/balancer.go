@@ -21,7 +21,8 @@ import (
 // delay. Such a check also returns 404 for a server that should keep its sessions but get no new ones.
 
 const (
-	// balancerStateHeader is sent by HAProxy, for example "UP; address=…; name=primary/a; weight=1/1; scur=3/3; qcur=0".
+	// balancerStateHeader is sent by HAProxy, for example "UP; address=…; name=primary/a; weight=1/1; scur=3/3;
+	// qcur=0".
 	balancerStateHeader = "X-Haproxy-Server-State"
 	// timeoutsHeader reports ttl and pgha.failover_timeout to pgha.lua, in milliseconds.
 	timeoutsHeader = "Pgha-Timeouts"

@@ -91,7 +91,8 @@ func (s *Server) runChange(w http.ResponseWriter, r *http.Request, c change, bod
 	user, _, _ := r.BasicAuth()
 	s.log.Info("REST API change request completed", zap.String("method", r.Method),
 		zap.String("path", clip(r.URL.Path)), zap.String("remote", r.RemoteAddr), zap.String("user", clip(user)),
-		zap.Int("code", reply.Code), zap.String("response", clip(reply.Text)), zap.Duration("duration", time.Since(start)))
+		zap.Int("code", reply.Code), zap.String("response", clip(reply.Text)),
+		zap.Duration("duration", time.Since(start)))
 	w.Header().Set(OutcomeHeader, string(reply.Outcome()))
 	s.writeReply(w, reply)
 }

@@ -98,7 +98,8 @@ func (s *Server) limitReads(next http.HandlerFunc) http.HandlerFunc {
 		// Reads need no body. Discard it now, because net/http would otherwise wait for it while the slot is held.
 		if _, err := io.Copy(io.Discard, http.MaxBytesReader(w, r.Body, s.settings.Load().MaxBody)); err != nil {
 			s.writeError(w, http.StatusBadRequest, apiError{
-				Code: "bad_request", Message: "the request body is incomplete or too large", Hint: "send GET without a body",
+				Code: "bad_request", Message: "the request body is incomplete or too large",
+				Hint: "send GET without a body",
 			})
 			return
 		}
@@ -163,7 +164,11 @@ func (l *readSlots) acquire(ctx context.Context, source netip.Addr) (release fun
 
 func (s *Server) writeBusy(w http.ResponseWriter, message string) {
 	w.Header().Set("Retry-After", "5")
-	s.writeError(w, http.StatusServiceUnavailable, apiError{Code: "busy", Message: message, Hint: "try again in a moment"})
+	s.writeError(w, http.StatusServiceUnavailable, apiError{
+		Code:    "busy",
+		Message: message,
+		Hint:    "try again in a moment",
+	})
 }
 
 // streamQuota counts the open streams.

@@ -120,7 +120,8 @@ func (c *collector) addServer() {
 	}
 	c.add("patroni_postgres_streaming", "1 if PostgreSQL is streaming.", prometheus.GaugeValue,
 		known(func(m snapshot) bool { return m.Server.ReplicationState == "streaming" }))
-	c.add("patroni_postgres_in_archive_recovery", "1 if PostgreSQL is replaying WAL from the archive.", prometheus.GaugeValue,
+	c.add("patroni_postgres_in_archive_recovery", "1 if PostgreSQL is replaying WAL from the archive.",
+		prometheus.GaugeValue,
 		known(func(m snapshot) bool { return m.Server.ReplicationState == "in archive recovery" }))
 	c.number("patroni_postgres_server_version", "Version of PostgreSQL, 0 if unknown.",
 		func(m snapshot) float64 { return float64(m.responding().Version) })
@@ -208,7 +209,8 @@ func (c *collector) addQuorum() {
 		func(n Counters) uint64 { return n.AbandonedFreezes })
 	count("pgha_quorum_failovers_total", "Quorum failovers in which this member became the leader.",
 		func(n Counters) uint64 { return n.QuorumFailovers })
-	count("pgha_failsafe_promises_total", "Failsafe promises given by this member to a leader that could not reach the consensus store.",
+	count("pgha_failsafe_promises_total",
+		"Failsafe promises given by this member to a leader that could not reach the consensus store.",
 		func(n Counters) uint64 { return n.PromisesGiven })
 	count(
 		"pgha_sync_waits_cancelled_total",

@@ -27,8 +27,8 @@ type Options struct {
 	// Listeners are already bound and replace Listen, for ports that only root may bind. The server closes them when it
 	// stops. A Reload with the same Listen keeps them.
 	Listeners []net.Listener
-	// StartupWait is how long after Start a health check waits for an agent that has not yet determined whether it is the
-	// leader. With zero, the check fails immediately.
+	// StartupWait is how long after Start a health check waits for an agent that has not yet determined whether it is
+	// the leader. With zero, the check fails immediately.
 	StartupWait time.Duration
 
 	// Username and Password protect all changes. If both are empty, no credentials are required.

@@ -18,22 +18,26 @@ type ParameterCheck struct {
 // MountParameterCheck serves CheckParametersPath with check, which returns the rejected parameters. It must be called
 // before Start.
 func (s *Server) MountParameterCheck(check func(context.Context, map[string]string) (map[string]string, error)) {
-	s.Mount(Route{Path: CheckParametersPath, Change: Admin, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		var req ParameterCheck
-		if r.Method != http.MethodPost || json.NewDecoder(r.Body).Decode(&req) != nil {
-			s.writeError(w, http.StatusBadRequest, apiError{
-				Code: "bad_request", Message: "expected a POST request with a JSON object",
-				Hint: `for example {"parameters": {"work_mem": "64MB"}}`,
-			})
-			return
-		}
-		ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
-		defer cancel()
-		rejected, err := check(ctx, req.Parameters)
-		if err != nil {
-			s.writeError(w, http.StatusServiceUnavailable, apiError{Code: "check_failed", Message: err.Error()})
-			return
-		}
-		s.writeJSON(w, http.StatusOK, ParameterCheck{Rejected: rejected})
-	})})
+	s.Mount(Route{
+		Path:   CheckParametersPath,
+		Change: Admin,
+		Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			var req ParameterCheck
+			if r.Method != http.MethodPost || json.NewDecoder(r.Body).Decode(&req) != nil {
+				s.writeError(w, http.StatusBadRequest, apiError{
+					Code: "bad_request", Message: "expected a POST request with a JSON object",
+					Hint: `for example {"parameters": {"work_mem": "64MB"}}`,
+				})
+				return
+			}
+			ctx, cancel := context.WithTimeout(r.Context(), queryTimeout)
+			defer cancel()
+			rejected, err := check(ctx, req.Parameters)
+			if err != nil {
+				s.writeError(w, http.StatusServiceUnavailable, apiError{Code: "check_failed", Message: err.Error()})
+				return
+			}
+			s.writeJSON(w, http.StatusOK, ParameterCheck{Rejected: rejected})
+		}),
+	})
 }

@@ -208,7 +208,9 @@ func (s *Server) getStatus(w http.ResponseWriter) {
 		doc.Fencer.FencedAgeMS = &age
 	}
 	l := m.State.Loop
-	doc.Loop = loopStatus{l.Count, (m.now - l.LastAt).Milliseconds(), remaining(m.NextLoop), l.Rule, l.Reason, l.Problems}
+	doc.Loop = loopStatus{
+		l.Count, (m.now - l.LastAt).Milliseconds(), remaining(m.NextLoop), l.Rule, l.Reason, l.Problems,
+	}
 	v := m.View
 	doc.Cluster = viewStatus{
 		m.view, remaining(m.ViewUntil), v.Leader, v.LeaderOptime, v.SynchronousMode,
@@ -252,7 +254,9 @@ func (s *Server) getCaughtUp(w http.ResponseWriter, r *http.Request) {
 	s.writeJSON(w, code, caughtUp{done, received})
 }
 
-func (s *Server) awaitWAL(w http.ResponseWriter, r *http.Request, lsn election.LSN, wait time.Duration) (election.LSN, bool) {
+func (s *Server) awaitWAL(
+	w http.ResponseWriter, r *http.Request, lsn election.LSN, wait time.Duration,
+) (election.LSN, bool) {
 	if s.Authorize(r, Member) == nil {
 		select {
 		case s.polls <- struct{}{}:

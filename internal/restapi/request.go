@@ -156,7 +156,8 @@ func parseRestart(body json.RawMessage, now time.Time) (RestartRequest, *Reply) 
 func parseReinitialize(body json.RawMessage) ReinitializeRequest {
 	f := parseFields(body)
 	return ReinitializeRequest{
-		Force: f.boolean("force"), FromLeader: f.boolean("from_leader", "from-leader"), FromRemote: f.boolean("from_remote"),
+		Force: f.boolean("force"), FromLeader: f.boolean("from_leader", "from-leader"),
+		FromRemote: f.boolean("from_remote"),
 	}
 }
 
@@ -192,7 +193,11 @@ func parseFailsafe(body json.RawMessage, received election.Instant) (FailsafeReq
 		return req, bad("pgha.ttl_ms: %d: must be between 1 ms and %s", extra.TTLMillis, maxPromise)
 	}
 	req.TTL = time.Duration(extra.TTLMillis) * time.Millisecond
-	req.Epoch, req.LeaderRevision, req.Round, req.To, req.Scope = extra.Epoch, extra.LeaderRevision, extra.Round, extra.To, extra.Scope
+	req.Epoch = extra.Epoch
+	req.LeaderRevision = extra.LeaderRevision
+	req.Round = extra.Round
+	req.To = extra.To
+	req.Scope = extra.Scope
 	req.Unarchived = extra.Unarchived
 	return req, nil
 }

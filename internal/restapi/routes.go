@@ -44,8 +44,10 @@ func (s *Server) builtinRoutes() map[string]endpoint {
 		"GET /pgha/caught-up":  {Public, s.getCaughtUp},
 		"GET /pgha/weight":     {Public, s.getWeight},
 		"GET " + HeartbeatPath: {Member, s.getHeartbeat},
-		"GET " + MemberPath:    {Member, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) }},
-		"POST /failsafe":       {failsafeCaller, s.failsafe},
+		"GET " + MemberPath: {
+			Member, func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusNoContent) },
+		},
+		"POST /failsafe": {failsafeCaller, s.failsafe},
 	}
 	for key, c := range changes() {
 		routes[key] = endpoint{Patroni, func(w http.ResponseWriter, r *http.Request) { s.change(w, r, c) }}

@@ -170,8 +170,10 @@ func (s *Server) serveOn(l net.Listener) {
 	s.serving.Go(func() {
 		err := s.http.Serve(l)
 		if err != nil && !errors.Is(err, http.ErrServerClosed) && !errors.Is(err, net.ErrClosed) {
-			s.log.Error("REST API listener failed; health checks on this address will fail until the agent is restarted",
-				zap.Stringer("address", l.Addr()), zap.Error(err))
+			s.log.Error(
+				"REST API listener failed; health checks on this address will fail until the agent is restarted",
+				zap.Stringer("address", l.Addr()), zap.Error(err),
+			)
 		}
 	})
 }
@@ -190,7 +192,8 @@ func (s *Server) Start() error {
 	s.started, s.startupDeadline = true, time.Now().Add(s.opts.StartupWait)
 	for _, l := range s.listeners {
 		s.serveOn(l)
-		s.log.Info("REST API is listening", zap.Stringer("address", l.Addr()), zap.Bool("tls", s.opts.tls() || s.opts.Identity != nil))
+		s.log.Info("REST API is listening", zap.Stringer("address", l.Addr()),
+			zap.Bool("tls", s.opts.tls() || s.opts.Identity != nil))
 	}
 	return nil
 }

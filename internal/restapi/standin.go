@@ -69,8 +69,13 @@ func isHealthCheck(segment string) bool {
 // ForHealthChecks returns a copy of st without the parts that health checks do not use. It can be encoded as JSON.
 func (st *State) ForHealthChecks() State {
 	c := *st
-	c.Tags, c.Decisions, c.Tasks, c.Loop = encodableTags(st.Tags), nil, nil, LoopState{}
-	c.View.Config, c.View.History, c.View.Failsafe = nil, nil, nil
+	c.Tags = encodableTags(st.Tags)
+	c.Decisions = nil
+	c.Tasks = nil
+	c.Loop = LoopState{}
+	c.View.Config = nil
+	c.View.History = nil
+	c.View.Failsafe = nil
 	c.View.Members, c.View.Departed = nil, nil
 	return c
 }
@@ -91,7 +96,10 @@ func (s *Server) Socket() Socket {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	socket := Socket{Options: s.opts}
-	socket.Options.Username, socket.Options.Password, socket.Options.Allowlist = "", "", nil // only changes need them
+	// only changes need them
+	socket.Options.Username = ""
+	socket.Options.Password = ""
+	socket.Options.Allowlist = nil
 	for _, l := range s.listeners {
 		if counting, ok := l.(*countingListener); ok && len(s.listeners) == 1 && len(s.opts.Listen) == 1 {
 			socket.Listener, _ = counting.Listener.(*net.TCPListener)

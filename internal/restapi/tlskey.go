@@ -44,7 +44,9 @@ func decryptKey(data []byte, password string) ([]byte, error) {
 			plain.Bytes, err = decryptPKCS8(block.Bytes, password)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("could not decrypt the private key (wrong password, damaged file or unsupported encryption): %w", err)
+			return nil, fmt.Errorf(
+				"could not decrypt the private key (wrong password, damaged file or unsupported encryption): %w", err,
+			)
 		}
 		return pem.EncodeToMemory(plain), nil
 	}

@@ -41,7 +41,9 @@ func (v *View) headline(live Live) Headline {
 		return h
 	}
 	if p, found := v.problem(problem.PrimaryWithoutLeaderKey); found && v.Pause && v.Leader == "" {
-		h.Member, h.Writable, h.Severity = p.Member, true, problem.Warning
+		h.Member = p.Member
+		h.Writable = true
+		h.Severity = problem.Warning
 		h.Text = p.Member + " accepts writes, but the paused cluster has no leader"
 		return h.because(p)
 	}
@@ -84,7 +86,9 @@ func (v *View) outage(live Live) Headline {
 		h.Text = "none of the members that respond accepts writes"
 	}
 	// An unsupported version usually predates the outage, and would hide its cause.
-	causes := slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool { return p.Code == problem.UnsupportedVersion })
+	causes := slices.DeleteFunc(slices.Clone(v.Problems), func(p Problem) bool {
+		return p.Code == problem.UnsupportedVersion
+	})
 	for _, p := range causes {
 		if p.Severity == problem.Critical && (p.Member == "" || p.Member == v.Leader) {
 			return h.because(p)

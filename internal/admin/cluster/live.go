@@ -60,7 +60,8 @@ func (c *State) Expected() []string {
 // removed reports whether the member with the given slot name was removed on purpose.
 func (c *State) removed(slot string) bool {
 	names := c.Expected()
-	return len(names) > 0 && !slices.ContainsFunc(names, func(name string) bool { return election.SlotName(name) == slot })
+	return len(names) > 0 &&
+		!slices.ContainsFunc(names, func(name string) bool { return election.SlotName(name) == slot })
 }
 
 // MissingMembers returns the sorted names of the members that have no key, although the failsafe set or the sync key
@@ -91,8 +92,10 @@ func (c *State) MissingMembers() []string {
 func missingProblem(m MissingMember) Problem {
 	return Problem{Member: m.Name, Problem: problem.New(problem.MemberMissing,
 		"is %s: it is not registered in the consensus store", m.State()).
-		WithRemedy("check its host, its agent and its connection to the consensus store; a member that was removed on " +
-			"purpose is forgotten after member_slots_ttl")}
+		WithRemedy(
+			"check its host, its agent and its connection to the consensus store; a member that was removed on " +
+				"purpose is forgotten after member_slots_ttl",
+		)}
 }
 
 // AddLive completes v, whose problems must include those that the store shows. It marks the members that do not
@@ -101,7 +104,8 @@ func (v *View) AddLive(live Live) {
 	v.Etcd = live.Etcd
 	if v.reachesNoAgent(live) {
 		v.Problems = append(v.Problems, Problem{Problem: problem.New(problem.AgentsUnreachable,
-			"could not reach any agent from this host, so this status comes from the consensus store alone: %s", live.Reports[0].Error).
+			"could not reach any agent from this host, so this status comes from the consensus store alone: %s",
+			live.Reports[0].Error).
 			WithRemedy("check the members' hosts, and this host's access to their REST API")})
 	} else {
 		v.AddReports(live.Reports)
@@ -110,7 +114,9 @@ func (v *View) AddLive(live Live) {
 	v.addMissing(live)
 	// These come last, because a member that already has a problem gets none for its failure to respond.
 	v.Problems = append(v.Problems, PatroniVersionProblems(v.Source.Cluster.Members)...)
-	slices.SortStableFunc(v.Problems, func(a, b Problem) int { return cmp.Compare(a.Severity.Rank(), b.Severity.Rank()) })
+	slices.SortStableFunc(v.Problems, func(a, b Problem) int {
+		return cmp.Compare(a.Severity.Rank(), b.Severity.Rank())
+	})
 	v.Headline = v.headline(live)
 }
 
@@ -146,8 +152,12 @@ func (v *View) markNotResponding(live Live) {
 		m.NotResponding, m.State = true, "not responding"
 		switch {
 		case m.Name == v.Leader:
-			v.Problems = slices.Insert(v.Problems, 0, Problem{Member: m.Name, Problem: v.leaderNotResponding(m, r, live)})
-		case !slices.ContainsFunc(v.Problems, func(p Problem) bool { return p.Member == m.Name && p.Severity != problem.Info }):
+			v.Problems = slices.Insert(v.Problems, 0, Problem{
+				Member:  m.Name,
+				Problem: v.leaderNotResponding(m, r, live),
+			})
+		case !slices.ContainsFunc(v.Problems,
+			func(p Problem) bool { return p.Member == m.Name && p.Severity != problem.Info }):
 			v.Problems = append(v.Problems, Problem{Member: m.Name, Problem: problem.New(problem.MemberNotResponding,
 				"its agent does not respond: %s", r.Error).WithRemedy("check its host, its agent and the network")})
 		}
@@ -214,7 +224,9 @@ func (v *View) addMissing(live Live) {
 		delete(bySlot, election.SlotName(m.Name))
 	}
 	v.Problems = slices.DeleteFunc(v.Problems, func(p Problem) bool { return p.Code == problem.MemberMissing })
-	v.Missing = slices.SortedFunc(maps.Values(bySlot), func(a, b MissingMember) int { return cmp.Compare(a.Name, b.Name) })
+	v.Missing = slices.SortedFunc(maps.Values(bySlot), func(a, b MissingMember) int {
+		return cmp.Compare(a.Name, b.Name)
+	})
 	for _, m := range v.Missing {
 		v.Problems = append(v.Problems, missingProblem(m))
 	}

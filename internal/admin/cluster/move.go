@@ -175,10 +175,12 @@ func (c *State) checkCandidate(move Move) []Check {
 			"cluster %s has no member %q", c.Scope, move.Candidate)}
 	case c.IsLeader(m):
 		return []Check{refused(move.NotPossible("cluster does not have members except leader"),
-			"choose another candidate: "+JoinNames(c.Candidates()), "member %s is already the leader of cluster %s", m.Name, c.Scope)}
+			"choose another candidate: "+JoinNames(c.Candidates()), "member %s is already the leader of cluster %s",
+			m.Name, c.Scope)}
 	case m.Member.Tags.NoFailover:
 		return []Check{refused(move.NotPossible(noGoodCandidates),
-			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover", m.Name)}
+			"choose another candidate, or remove the tag and reload its agent", "member %s is tagged nofailover",
+			m.Name)}
 	}
 	var checks []Check
 	switch excluded := election.SyncExcludes(c.Sync, m.Name); {
@@ -195,7 +197,8 @@ func (c *State) checkCandidate(move Move) []Check {
 			),
 		}
 	case excluded || move.Failover && c.Config.SyncMode != "" && !c.InSync(m.Name):
-		checks = append(checks, warning("member %s is not a synchronous standby: ACKNOWLEDGED COMMITS MAY BE LOST", m.Name))
+		checks = append(checks,
+			warning("member %s is not a synchronous standby: ACKNOWLEDGED COMMITS MAY BE LOST", m.Name))
 	}
 	if move.Failover && !c.Config.StandbyCluster && m.Timeline != 0 && m.Timeline < c.Restore.Floor {
 		checks = append(checks, warning("member %s is on timeline %d, before timeline %d of an accepted restore: "+
@@ -241,7 +244,9 @@ func (c *State) checkLag(m Member, move Move) Check {
 
 // Candidates returns the members other than the leader that are not tagged nofailover.
 func (c *State) Candidates() []Member {
-	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool { return c.IsLeader(m) || m.Member.Tags.NoFailover })
+	return slices.DeleteFunc(slices.Clone(c.Members), func(m Member) bool {
+		return c.IsLeader(m) || m.Member.Tags.NoFailover
+	})
 }
 
 // Eligible returns the candidates that m may promote, according to the store. A switchover is limited to the

@@ -65,8 +65,10 @@ func (f *finder) inCluster() {
 	case init.State == election.BootstrapNever && len(election.MembersWithData(f.Cluster, "")) > 0:
 		f.add("", problem.New(problem.EtcdDataLost,
 			"the consensus store has lost the cluster's keys: members have data, but no cluster is recorded").
-			WithRemedy("start the member that was the leader last; if it is lost, run pghactl failover %s --candidate NAME",
-				f.Scope))
+			WithRemedy(
+				"start the member that was the leader last; if it is lost, run pghactl failover %s --candidate NAME",
+				f.Scope,
+			))
 	case init.State == election.BootstrapNever:
 		f.add("", problem.New(problem.NotBootstrapped, "the cluster was never bootstrapped").
 			WithRemedy("start an agent whose configuration has a bootstrap section"))
@@ -86,7 +88,8 @@ func (f *finder) inCluster() {
 	}
 	if err := f.Config.refused; err != nil {
 		f.add("", problem.New(problem.DynamicConfigRejected,
-			"the dynamic configuration in the consensus store was rejected, so the previous one remains in effect: %v", err).
+			"the dynamic configuration in the consensus store was rejected, so the previous one remains in effect: %v",
+			err).
 			WithRemedy("correct it with pghactl edit-config %s", f.Scope))
 	}
 	if f.Config.Pause {
@@ -163,7 +166,8 @@ func (f *finder) inMember(m Member) {
 		p := problem.New(problem.PrimaryWithoutLeaderKey, "is running as a primary without holding the leader key").
 			WithRemedy("check its agent immediately; this server should have been stopped")
 		if f.Config.Pause {
-			p = p.WithRemedy("resuming may stop it and discard its writes; pghactl why %s explains how to keep them", m.Name)
+			p = p.WithRemedy("resuming may stop it and discard its writes; pghactl why %s explains how to keep them",
+				m.Name)
 		}
 		f.add(m.Name, p)
 	}

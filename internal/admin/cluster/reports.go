@@ -27,7 +27,9 @@ type Report struct {
 func (v *View) AddReports(reports []Report) {
 	stored := slices.Clone(v.Problems)
 	for _, r := range reports {
-		i := slices.IndexFunc(v.Problems, func(p Problem) bool { return p.Member == r.Member && p.Severity != problem.Info })
+		i := slices.IndexFunc(v.Problems, func(p Problem) bool {
+			return p.Member == r.Member && p.Severity != problem.Info
+		})
 		if i < 0 && v.Leader == "" && (len(r.Decisions) > 0 || r.Error != "") {
 			i = len(v.Problems)
 			v.Problems = append(v.Problems,
@@ -70,7 +72,8 @@ func hasCode(problems []Problem, member string, code problem.Code) bool {
 }
 
 // ProblemsOf returns the problems that one member exports: those that the store shows for it and for the cluster, and
-// those in reported with any other code. The leader also gets those of members that have no working agent to export them.
+// those in reported with any other code. The leader also gets those of members that have no working agent to export
+// them.
 func ProblemsOf(c *State, member string, reported []problem.Problem) []problem.Problem {
 	var out []problem.Problem
 	stored := append(Problems(c), InvalidKeyProblems(c)...)

@@ -99,7 +99,9 @@ func decodeConfig(kv dcs.KV, exists, patroniMembers bool) Config {
 	if patroniMembers {
 		d = d.ForPatroniPeers()
 	}
-	out.LoopWait, out.StallTimeout, out.ttl = d.LoopWait, d.StallTimeout, d.TTL
+	out.LoopWait = d.LoopWait
+	out.StallTimeout = d.StallTimeout
+	out.ttl = d.TTL
 	out.maximumLag = uint64(max(0, d.MaximumLagOnFailover))
 	out.Pause = d.Pause
 	out.syncStrict = d.SynchronousModeStrict
@@ -115,7 +117,9 @@ func (c Config) StrictSync() bool { return c.SyncMode != "" && c.syncStrict }
 
 // syncStandbys returns the standbys in the sync key, without the placeholder that strict mode uses when there is none.
 func (c *State) syncStandbys() []string {
-	return slices.DeleteFunc(slices.Clone(c.Sync.Standbys), func(name string) bool { return name == election.StrictPlaceholder })
+	return slices.DeleteFunc(slices.Clone(c.Sync.Standbys), func(name string) bool {
+		return name == election.StrictPlaceholder
+	})
 }
 
 // WithoutStore reports whether the members were discovered through the REST API instead of the store.
@@ -163,7 +167,11 @@ func (c *State) names(of func(Member) bool) (names []string) {
 // DisplayRole returns the role to display for m (row R-064).
 func (c *State) DisplayRole(m Member) string {
 	return restapi.ClusterRole(
-		restapi.ClusterView{Cluster: c.Cluster, SynchronousMode: c.Config.SyncMode, StandbyCluster: c.Config.StandbyCluster},
+		restapi.ClusterView{
+			Cluster:         c.Cluster,
+			SynchronousMode: c.Config.SyncMode,
+			StandbyCluster:  c.Config.StandbyCluster,
+		},
 		m.Member,
 	)
 }

@@ -106,7 +106,11 @@ func ViewOf(c *State, namespace string) *View {
 		v.LeaderLSN = c.Status.Optime.String()
 	}
 	if !c.Failover.IsZero() && !c.Failover.ScheduledAt.IsZero() {
-		v.Switchover = &ScheduledSwitchover{At: c.Failover.ScheduledAt.UTC(), From: c.Failover.Leader, To: c.Failover.Candidate}
+		v.Switchover = &ScheduledSwitchover{
+			At:   c.Failover.ScheduledAt.UTC(),
+			From: c.Failover.Leader,
+			To:   c.Failover.Candidate,
+		}
 	}
 	for _, m := range c.Members {
 		v.Members = append(v.Members, viewOfMember(c, m))

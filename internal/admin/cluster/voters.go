@@ -57,7 +57,8 @@ func activeVotes(c *State) []Vote {
 			continue
 		}
 		out = append(out, Vote{
-			Member: vote.Name, Epoch: vote.Epoch, LeaderRevision: vote.LeaderRevision, Timeline: vote.Timeline, LSN: vote.LSN.String(),
+			Member: vote.Name, Epoch: vote.Epoch, LeaderRevision: vote.LeaderRevision, Timeline: vote.Timeline,
+			LSN: vote.LSN.String(),
 		})
 	}
 	return out

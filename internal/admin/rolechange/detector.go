@@ -196,9 +196,14 @@ func (d *detector) delay(s Sample, frozen time.Duration) *fault {
 	case s.LeaderUntil != 0 && s.Now-s.LeaderUntil >= minDelay:
 		return observed(Isolated, "no contact with the store or the standbys", s.LeaderUntil, s.Now)
 	case s.StandbyWait >= minDelay:
-		return observed(StandbyWait, "commits waited for synchronous standbys", s.ObservedAt-s.StandbyWait, s.ObservedAt)
+		return observed(StandbyWait, "commits waited for synchronous standbys", s.ObservedAt-s.StandbyWait,
+			s.ObservedAt)
 	case s.Rejecting: // the checks are infrequent, so the start is unknown
-		return &fault{reason: reason{WritesFailed, "PostgreSQL rejected writes or sessions"}, since: s.Now, until: s.Now}
+		return &fault{
+			reason: reason{WritesFailed, "PostgreSQL rejected writes or sessions"},
+			since:  s.Now,
+			until:  s.Now,
+		}
 	}
 	return nil
 }

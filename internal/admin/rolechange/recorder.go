@@ -105,7 +105,9 @@ func (r *Recorder) complete(ctx context.Context, c change) (_ Record, ok bool) {
 	if !commitTime.IsZero() {
 		lastCommit = end - wall.Sub(commitTime)
 	}
-	c.Time, c.Timeline, c.Phases = wall.UTC().Truncate(time.Millisecond), uint32(timeline), c.phases(lastCommit, end)
+	c.Time = wall.UTC().Truncate(time.Millisecond)
+	c.Timeline = uint32(timeline)
+	c.Phases = c.phases(lastCommit, end)
 	return c.Record, true
 }
 

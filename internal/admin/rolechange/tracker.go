@@ -60,8 +60,8 @@ func (s *stall) observe(reported bool, now election.Instant) {
 	}
 }
 
-// explain extends a change by the stall, if that led to it. The old leader's release names the stall too, but the standbys
-// can vote before it is written.
+// explain extends a change by the stall, if that led to it. The old leader's release names the stall too, but the
+// standbys can vote before it is written.
 func (s *stall) explain(c *change) {
 	if s.since == 0 || c.clean || s.ended != 0 && c.estimate-s.ended > election.StallNotice {
 		return
@@ -107,7 +107,9 @@ func (t *Tracker) Observe(v *election.View, p *election.Plan) (lost string) {
 	t.decided.observe(v, p)
 	c, self := &v.Store.Cluster, v.Self.Name
 	if t.leader == "" && !c.Leader.Present && c.LeaderEpoch.Holder != "" {
-		t.leader, t.revision, t.outage.late = c.LeaderEpoch.Holder, c.LeaderEpoch.ModRevision, true
+		t.leader = c.LeaderEpoch.Holder
+		t.revision = c.LeaderEpoch.ModRevision
+		t.outage.late = true
 	}
 	replacing := t.leader != "" && t.leader != self
 	switch {
@@ -129,7 +131,8 @@ func (t *Tracker) observeLeader(v *election.View, p *election.Plan) {
 	c, o := &v.Store.Cluster, &t.outage
 	m, registered := c.Member(c.Leader.Name)
 	running := m.State == election.StateRunning && !m.RefusesSessions
-	unreachable := election.LostLeader(*v) != 0 || v.Local.Freeze.Recorded && v.Local.Freeze.LeaderRevision == c.Leader.ModRevision
+	unreachable := election.LostLeader(*v) != 0 ||
+		v.Local.Freeze.Recorded && v.Local.Freeze.LeaderRevision == c.Leader.ModRevision
 	if c.Leader.Name != t.leader || running && !unreachable {
 		*o = outage{}
 	}
@@ -137,7 +140,9 @@ func (t *Tracker) observeLeader(v *election.View, p *election.Plan) {
 		t.stall = stall{}
 	}
 	t.stall.observe(m.Stalled, v.Now)
-	t.leader, t.revision, o.patroni = c.Leader.Name, c.Leader.ModRevision, registered && !m.IsPgha()
+	t.leader = c.Leader.Name
+	t.revision = c.Leader.ModRevision
+	o.patroni = registered && !m.IsPgha()
 	if !running {
 		o.estimate = cmp.Or(o.estimate, v.Now)
 	}
@@ -200,14 +205,18 @@ func (t *Tracker) observeTakeover(v *election.View, p *election.Plan) {
 	if !v.LeaderLease.Held() {
 		return
 	}
-	if o.elected = cmp.Or(o.elected, v.Now); c.LeaderEpoch.Holder != v.Self.Name || c.Revision < v.LeaderLease.Revision {
+	if o.elected = cmp.Or(o.elected, v.Now); c.LeaderEpoch.Holder != v.Self.Name ||
+		c.Revision < v.LeaderLease.Revision {
 		return
 	}
 	select {
 	case t.changes <- t.describe(c):
 	default: // the recorder is stuck, which must not affect the decision loop
 	}
-	t.leader, t.revision, t.outage, t.stall = v.Self.Name, v.LeaderLease.Revision, outage{}, stall{}
+	t.leader = v.Self.Name
+	t.revision = v.LeaderLease.Revision
+	t.outage = outage{}
+	t.stall = stall{}
 }
 
 // released reports whether the last observed leader gave up its key with its server down.
@@ -216,7 +225,9 @@ func (t *Tracker) released(c *election.Cluster) bool {
 }
 
 func (t *Tracker) describe(c *election.Cluster) change {
-	o, epoch, released := t.outage, c.LeaderEpoch, t.released(c)
+	o := t.outage
+	epoch := c.LeaderEpoch
+	released := t.released(c)
 	r := Record{
 		Epoch: epoch.Epoch, From: t.leader, To: epoch.Holder, FromTimeline: uint32(epoch.ParentTimeline),
 		Cause: LeaderLost, Rule: string(o.rule), LagBytes: election.Behind(o.optime, epoch.LSN),

@@ -105,7 +105,8 @@ func (c *Runner) after(kind election.JobKind, before, role string) (events []Eve
 	case election.JobRestart:
 		events = []Event{{"on_restart", role}}
 	case election.JobNone, election.JobBootstrap, election.JobRewind, election.JobCompare, election.JobRestore,
-		election.JobEndRestore, election.JobUpgrade, election.JobCommitUpgrade, election.JobEndUpgrade, election.JobReuse:
+		election.JobEndRestore, election.JobUpgrade, election.JobCommitUpgrade, election.JobEndUpgrade,
+		election.JobReuse:
 		return nil
 	}
 	c.lastRole = role
@@ -144,9 +145,11 @@ func (c *Runner) WithoutJob(v *election.View, p *election.Plan) []Event {
 	}
 	standbyRoles := []string{restapi.RoleStandbyLeader, restapi.RoleReplica}
 	switch now := v.Policy.PublishedRole(&v.Local, v.LeaderLease.Held()); {
-	case c.lastRole == restapi.RolePrimary && v.Local.Server == election.ServerDown && (!v.LeaderLease.Held() || releasesLeader(p)):
+	case c.lastRole == restapi.RolePrimary && v.Local.Server == election.ServerDown &&
+		(!v.LeaderLease.Held() || releasesLeader(p)):
 		c.lastRole = demotedRole
-	case v.Local.Server == election.ServerRunning && now != c.lastRole && slices.Contains(standbyRoles, now) && slices.Contains(standbyRoles, c.lastRole):
+	case v.Local.Server == election.ServerRunning && now != c.lastRole && slices.Contains(standbyRoles, now) &&
+		slices.Contains(standbyRoles, c.lastRole):
 		c.lastRole = now
 	default:
 		return nil
@@ -155,7 +158,10 @@ func (c *Runner) WithoutJob(v *election.View, p *election.Plan) []Event {
 }
 
 func releasesLeader(p *election.Plan) bool {
-	return slices.ContainsFunc(p.Actions, func(a election.Action) bool { _, ok := a.(election.ReleaseLeader); return ok })
+	return slices.ContainsFunc(p.Actions, func(a election.Action) bool {
+		_, ok := a.(election.ReleaseLeader)
+		return ok
+	})
 }
 
 // FoundRunning returns the event for a running server that a new agent takes over.
@@ -163,7 +169,8 @@ func (c *Runner) FoundRunning(v *election.View) []Event {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	l := v.Local
-	if c.lastRole != "" || v.Job.Kind != election.JobNone || l.Server != election.ServerRunning || l.Role == election.RoleUnknown ||
+	if c.lastRole != "" || v.Job.Kind != election.JobNone || l.Server != election.ServerRunning ||
+		l.Role == election.RoleUnknown ||
 		l.Role == election.RolePrimary && !v.LeaderLease.Held() {
 		return nil
 	}
@@ -205,7 +212,9 @@ func (c *Runner) Notify(events ...Event) {
 			default:
 				c.cancel()
 			}
-			c.cancel, c.ended, c.last = stop, ended, events[len(events)-1].Action
+			c.cancel = stop
+			c.ended = ended
+			c.last = events[len(events)-1].Action
 		})
 	}
 	c.Go(func(context.Context) {

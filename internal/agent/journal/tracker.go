@@ -117,7 +117,8 @@ func (t *Tracker) log(p problem.Problem, origin zap.Field) {
 		level = zap.InfoLevel
 	}
 	fields := []zap.Field{
-		zap.String("problem", p.Summary), zap.String("code", string(p.Code)), zap.String("severity", string(p.Severity)),
+		zap.String("problem", p.Summary), zap.String("code", string(p.Code)),
+		zap.String("severity", string(p.Severity)),
 	}
 	if p.Remedy != "" {
 		fields = append(fields, zap.String("remedy", p.Remedy))

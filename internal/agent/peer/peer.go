@@ -59,8 +59,12 @@ var _ member.Peers = (*Peers)(nil)
 type Requester interface {
 	Peer(ctx context.Context, apiURL string) (client.PeerStatus, error)
 	ProbeAll(ctx context.Context, targets []client.Target, timeout time.Duration) []client.Probe
-	FailsafeAll(ctx context.Context, targets []client.Target, call client.FailsafeCall, timeout time.Duration) []client.FailsafeResult
-	CaughtUp(ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration) (received election.LSN, ok bool, err error)
+	FailsafeAll(
+		ctx context.Context, targets []client.Target, call client.FailsafeCall, timeout time.Duration,
+	) []client.FailsafeResult
+	CaughtUp(
+		ctx context.Context, apiURL string, lsn election.LSN, wait time.Duration,
+	) (received election.LSN, ok bool, err error)
 }
 
 // Probe queries the other members in parallel. It skips a leader that has just missed its heartbeats, which would only
@@ -68,7 +72,9 @@ type Requester interface {
 // server accepts writes.
 func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.Probe {
 	v := p.View()
-	limit, present, gap := max(ProbeTimeout, v.Policy.Sync.FailoverTimeout/3), v.Store.Cluster.Members, v.Store.Vacancy
+	limit := max(ProbeTimeout, v.Policy.Sync.FailoverTimeout/3)
+	present := v.Store.Cluster.Members
+	gap := v.Store.Vacancy
 	if gap.Patroni != "" {
 		limit = patroniProbeTimeout
 	}
@@ -83,13 +89,15 @@ func (p *Peers) Probe(ctx context.Context, others []election.Member) []election.
 	here := func(name string) bool {
 		return slices.ContainsFunc(present, func(m election.Member) bool { return m.Name == name })
 	}
-	if i := slices.IndexFunc(others, func(m election.Member) bool { return m.Name == gap.Patroni }); i >= 0 && !here(gap.Patroni) {
+	if i := slices.IndexFunc(others, func(m election.Member) bool { return m.Name == gap.Patroni }); i >= 0 &&
+		!here(gap.Patroni) {
 		gone = others[i]
 	}
 	var responses []election.Probe
 	probes := p.Client.ProbeAll(ctx, targets, limit)
 	for _, got := range probes {
-		if name := got.Target.Name; !here(name) && name != gone.Name && (got.Status.Name != name || got.Status.Scope != p.Scope) {
+		if name := got.Target.Name; !here(name) && name != gone.Name &&
+			(got.Status.Name != name || got.Status.Scope != p.Scope) {
 			got.Err = errors.Join(got.Err, errMoved)
 		}
 		responses = append(responses, probeOf(got))
@@ -186,7 +194,8 @@ func (p *Peers) CaughtUp(ctx context.Context, m election.Member, end election.LS
 		case err != nil:
 			return fmt.Errorf("candidate %s did not receive the shutdown checkpoint: %w", m.Name, err)
 		case got <= before && wait == caughtUpTimeout:
-			return fmt.Errorf("candidate %s received WAL only up to %s, but the shutdown checkpoint ends at %s", m.Name, got, end)
+			return fmt.Errorf("candidate %s received WAL only up to %s, but the shutdown checkpoint ends at %s",
+				m.Name, got, end)
 		}
 		before = got
 	}

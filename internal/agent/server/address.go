@@ -64,7 +64,9 @@ func connectAddress(p config.PostgreSQL, now listening) string {
 	// only the first address is known for a server started outside pgha
 	firstAlone := len(now.hosts) == 1 && slices.Contains(hosts, now.hosts[0])
 	if len(now.hosts) > 0 && !firstAlone && !slices.ContainsFunc(now.hosts, covers) && slices.Contains(hosts, host) {
-		host = now.hosts[max(0, slices.IndexFunc(now.hosts, func(at string) bool { return at != "localhost" && !net.ParseIP(at).IsLoopback() }))]
+		host = now.hosts[max(0,
+			slices.IndexFunc(now.hosts,
+				func(at string) bool { return at != "localhost" && !net.ParseIP(at).IsLoopback() }))]
 	}
 	return net.JoinHostPort(host, port)
 }
@@ -90,7 +92,8 @@ func missingListeners(p config.PostgreSQL, dial func(address string) error) (out
 		}
 		if err := dial(net.JoinHostPort(host, strconv.Itoa(port))); err != nil {
 			out = append(out, problem.New(problem.AddressNotListening,
-				"PostgreSQL does not listen on %s: the address was missing at startup, or is new in postgresql.listen", host).
+				"PostgreSQL does not listen on %s: the address was missing at startup, or is new in postgresql.listen",
+				host).
 				WithRemedy("pghactl restart MEMBER"))
 		}
 	}
@@ -99,7 +102,9 @@ func missingListeners(p config.PostgreSQL, dial func(address string) error) (out
 
 // loopbackOnly reports listen settings whose host name resolves only to a loopback address. Debian's /etc/hosts maps
 // the host name to 127.0.1.1.
-func loopbackOnly(p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([]string, error)) (out []problem.Problem) {
+func loopbackOnly(
+	p config.PostgreSQL, r config.RestAPI, lookup func(host string) ([]string, error),
+) (out []problem.Problem) {
 	hosts, _ := p.ListenAddresses()
 	rest, _, _ := net.SplitHostPort(r.Listen)
 	for _, l := range []struct {

@@ -146,7 +146,9 @@ type archiverWatch struct {
 func (w *archiverWatch) hung(now election.Instant, call postgres.ArchiverCall, io proc.Activity) bool {
 	sameCall := call.PID != 0 && call == w.call
 	if !sameCall || w.patient && io != w.io {
-		w.call, w.io, w.since = call, io, now
+		w.call = call
+		w.io = io
+		w.since = now
 	}
 	if w.patient {
 		return now-w.since > finalArchiverStall

@@ -170,7 +170,10 @@ func (g *archiveGate) track(s recoveryState) bool {
 	case g.streamingSince == 0:
 		g.streamingSince = now
 	case now-g.streamingSince > bypassDuration: // a stream that fails at once does not count
-		g.slowest, g.hung, g.timeouts, g.unreachable = 0, 0, 0, false
+		g.slowest = 0
+		g.hung = 0
+		g.timeouts = 0
+		g.unreachable = false
 		g.SetProblems("restore_command")
 	}
 	if now < g.until {
@@ -277,7 +280,8 @@ func (w *serverObserver) observeArchive(l *member.Observation) {
 		s.recovering = s.recovering && o.Role == election.RoleStandby
 	} else if s.recovering {
 		const positionDigits = 16 // the end of a WAL file name, without the timeline
-		if doing := w.pg.Processes.RecoveryActivity(l.Postmaster); len(doing) > positionDigits && !strings.HasSuffix(doing, "history") {
+		if doing := w.pg.Processes.RecoveryActivity(l.Postmaster); len(doing) > positionDigits &&
+			!strings.HasSuffix(doing, "history") {
 			s.segment = doing[len(doing)-positionDigits:]
 		}
 	}

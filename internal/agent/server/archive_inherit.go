@@ -32,9 +32,9 @@ type archivePosition struct {
 	timeline   election.Timeline // on which this server was the primary; zero until unarchived has been measured
 }
 
-// suspectsGap reports whether the WAL between published and oldest, which a standby on the given timeline no longer has,
-// may be missing from the archive. A former primary that is still on its own timeline removed that WAL as the primary,
-// and so after archiving it; only the published position is outdated.
+// suspectsGap reports whether the WAL between published and oldest, which a standby on the given timeline no longer
+// has, may be missing from the archive. A former primary that is still on its own timeline removed that WAL as the
+// primary, and so after archiving it; only the published position is outdated.
 func (a archivePosition) suspectsGap(timeline election.Timeline, published, oldest election.LSN) bool {
 	archivedHere := a.timeline == timeline && published >= a.inherited.From
 	return published != 0 && oldest > published && !archivedHere
@@ -86,7 +86,8 @@ func (s *Server) ReserveTimeline(ctx context.Context, current, next election.Tim
 	})
 	if before.suspectsGap(current, from, got.From) {
 		s.ReportEvent("archive.not_inherited", problem.New(problem.ArchiveGapPossible,
-			"the former primary may not have archived the WAL from %s to %s, and this member no longer has it", from, got.From).
+			"the former primary may not have archived the WAL from %s to %s, and this member no longer has it",
+			from, got.From).
 			WithRemedy("start the former primary, which archives that WAL, or take a new base backup"))
 	}
 	return s.serverFiles.ReserveTimeline(ctx, current, next)
@@ -120,7 +121,9 @@ func (s *Server) inherit(ctx context.Context, from election.LSN) postgres.Inheri
 
 // archivePositionWork finds the oldest WAL that the leader has not archived.
 func (s *Server) archivePositionWork(v *election.View) task.Work {
-	flushed, timeline, epoch := v.Local.LSN, v.Local.Timeline, v.Store.Cluster.LeaderEpoch.Epoch
+	flushed := v.Local.LSN
+	timeline := v.Local.Timeline
+	epoch := v.Store.Cluster.LeaderEpoch.Epoch
 	if flushed == 0 || v.Job.Kind != election.JobNone {
 		return nil
 	}
@@ -173,7 +176,8 @@ func (s *serverData) awaitInherited(ctx context.Context) election.LSN {
 	ctx, cancel := context.WithTimeout(ctx, inheritedWait)
 	defer cancel()
 	for {
-		if archived, published := inheritedBy(&s.known().Store.Cluster); published || !wait.Sleep(ctx, 10*member.PollInterval) {
+		if archived, published := inheritedBy(&s.known().Store.Cluster); published ||
+			!wait.Sleep(ctx, 10*member.PollInterval) {
 			return archived.From
 		}
 	}

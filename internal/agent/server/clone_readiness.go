@@ -31,7 +31,8 @@ func (s *serverData) checkCloneReadiness(ctx context.Context) error {
 	}
 	blocked("a base backup of this member would fail", dir.CheckCopyable(ctx))
 	// The repository does not always have a suitable backup, so it is no substitute for pg_basebackup.
-	if m := eff.ReplicaMethods; m[len(m)-1].Name == config.BaseBackupMethod && (len(m) == 1 || m[0].Name == config.RepositoryMethod) {
+	if m := eff.ReplicaMethods; m[len(m)-1].Name == config.BaseBackupMethod &&
+		(len(m) == 1 || m[0].Name == config.RepositoryMethod) {
 		_, err := exec.LookPath(s.pg.Program("pg_basebackup"))
 		blocked("this member could not be cloned", err)
 	}

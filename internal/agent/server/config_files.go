@@ -71,7 +71,8 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	files := eff.For(fileRole(v, standby))
 	spec := postgres.ConfigSpec{
 		Standby: standby, Parameters: files.Parameters, RecoveryConf: set.recoveryConf(v), CustomConf: eff.CustomConf,
-		Unattended: v.Policy.Pause, KrbSrvName: eff.KrbSrvName, Frozen: standby && up.ConnURL == "" && election.WithoutArchive(v),
+		Unattended: v.Policy.Pause, KrbSrvName: eff.KrbSrvName, Frozen: standby && up.ConnURL == "" &&
+			election.WithoutArchive(v),
 		MayArchive: s.mayArchive,
 	}
 	spec.Target, _ = s.restore.get()
@@ -79,7 +80,8 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 		s.lastRestore.Store(&restore)
 	}
 	const retry = "wal_retrieve_retry_interval"
-	if c := set.Dynamic.StandbyCluster; standby && c != nil && c.Host == "" && up.ConnURL == "" && spec.Parameters[retry] == "" {
+	if c := set.Dynamic.StandbyCluster; standby && c != nil && c.Host == "" && up.ConnURL == "" &&
+		spec.Parameters[retry] == "" {
 		spec.Parameters[retry] = "2s" // each attempt runs restore_command and may fetch a whole segment again
 	}
 	if standby && s.feedback() { // row C-186
@@ -122,7 +124,8 @@ func (s *serverFiles) Configure(v *election.View, standby bool, up member.Upstre
 	if err == nil {
 		s.SetProblems("settings", s.pg.HeldBack()...)
 	}
-	if spec.Upstream != nil && v.Local.Server == election.ServerRunning && slices.Contains(changed.Settings, "primary_conninfo") {
+	if spec.Upstream != nil && v.Local.Server == election.ServerRunning &&
+		slices.Contains(changed.Settings, "primary_conninfo") {
 		s.bypassArchive() // commits may be waiting for this standby, and each archive lookup delays the stream
 	}
 	return member.Changed{Files: changed.Files, Settings: changed.Settings, RestartNeeded: changed.RestartNeeded}, err
@@ -167,7 +170,8 @@ func (s *serverFiles) Freeze(ctx context.Context, rec member.Freezing) (end memb
 	}
 	s.bypassArchive() // the startup process must not be in restore_command when it is to reload
 	frozen, err := s.freezer.Freeze(ctx, postgres.FreezeRecord{
-		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since, Abandoned: rec.Abandoned,
+		Epoch: rec.Epoch, LeaderRevision: rec.LeaderRevision, Leader: rec.Leader, Since: rec.Since,
+		Abandoned: rec.Abandoned,
 	}, s.reload)
 	if err == nil {
 		return member.Frozen{Timeline: frozen.Timeline, LSN: frozen.LSN, Since: frozen.StartTime}, true, nil

@@ -118,7 +118,8 @@ func (s *serverData) Compare(ctx context.Context, v *election.View, with electio
 // compared logs the result of a comparison.
 func (s *serverData) compared(with string, d postgres.Divergence) member.Comparison {
 	s.Log.With(zap.String("with", with), zap.String("outcome", d.Why)).Info("compared timelines", lossFields(d,
-		zap.Uint32("own_timeline", uint32(d.LocalTimeline)), zap.Stringer("own_lsn", d.LocalLSN), zap.Stringer("fork", d.ForkLSN))...)
+		zap.Uint32("own_timeline", uint32(d.LocalTimeline)), zap.Stringer("own_lsn", d.LocalLSN),
+		zap.Stringer("fork", d.ForkLSN))...)
 	return member.NewComparison(d)
 }
 
@@ -199,7 +200,8 @@ func (s *serverData) Rewind(ctx context.Context, _ *election.View, act election.
 	}
 	eff := s.settings().Effective
 	done, err := s.pg.Rewinder.Rewind(ctx, src, postgres.RewindOptions{
-		Options: eff.Rewind, Redundant: redundant, RestoreCommand: strings.TrimSpace(eff.RecoveryConf["restore_command"]),
+		Options: eff.Rewind, Redundant: redundant,
+		RestoreCommand: strings.TrimSpace(eff.RecoveryConf["restore_command"]),
 	}, s.progress.set)
 	if err != nil {
 		return err
@@ -254,7 +256,9 @@ func (s *serverData) CanClone(ctx context.Context, v *election.View, act electio
 // canClone checks that a base backup of the source can be taken and used here, and returns the source to use. streams
 // means that the local server streams from it. Without usable local data there is nothing to protect, so errors are
 // left to pg_basebackup.
-func (s *serverData) canClone(ctx context.Context, v *election.View, src postgres.Source, streams bool) (postgres.Source, error) {
+func (s *serverData) canClone(
+	ctx context.Context, v *election.View, src postgres.Source, streams bool,
+) (postgres.Source, error) {
 	ctx, cancel := context.WithTimeout(ctx, preflightTimeout)
 	defer cancel()
 	found, err := s.pg.Cloner.CanClone(ctx, src, s.settings().Effective.BaseBackup, streams)
@@ -350,7 +354,9 @@ func (s *serverData) verifySources(ctx context.Context, v *election.View, src po
 	case err != nil || src.Name == election.RemoteCluster:
 		return err
 	case ok && leader.Name == src.Name && info.InRecovery == election.Yes && !v.Policy.StandbyCluster:
-		return classified{election.ClassPeer, fmt.Errorf("could not clone from %s: the leader has not been promoted yet", src)}
+		return classified{
+			election.ClassPeer, fmt.Errorf("could not clone from %s: the leader has not been promoted yet", src),
+		}
 	case ok && leader.Name == src.Name:
 		return nil
 	}
@@ -363,7 +369,9 @@ func (s *serverData) verifySources(ctx context.Context, v *election.View, src po
 	case err != nil:
 		return err
 	case lead.InRecovery == election.Yes && !v.Policy.StandbyCluster:
-		return classified{election.ClassPeer, fmt.Errorf("could not clone from %s: the leader %s is not a primary", src, from)}
+		return classified{
+			election.ClassPeer, fmt.Errorf("could not clone from %s: the leader %s is not a primary", src, from),
+		}
 	case info.Timeline != lead.Timeline || !info.History.SameBranch(lead.History):
 		return classified{
 			election.ClassPeer,
@@ -379,17 +387,22 @@ func (s *serverData) verifySources(ctx context.Context, v *election.View, src po
 	return nil
 }
 
-func (s *serverData) verifySource(ctx context.Context, v *election.View, src postgres.Source) (postgres.SourceInfo, error) {
+func (s *serverData) verifySource(
+	ctx context.Context, v *election.View, src postgres.Source,
+) (postgres.SourceInfo, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
 	info, err := s.against.IdentifySource(ctx, src)
 	if err != nil {
-		return info, classified{election.ClassPeer, fmt.Errorf("could not connect to the clone source: %w", proc.WithHint(err))}
+		return info, classified{
+			election.ClassPeer, fmt.Errorf("could not connect to the clone source: %w", proc.WithHint(err)),
+		}
 	}
 	if id := strconv.FormatUint(info.SystemID, 10); id != v.Store.Cluster.Initialize.SystemID {
 		return info, classified{
 			election.ClassPeer,
-			fmt.Errorf("could not clone: %s has system identifier %s, but the cluster has %s", src, id, v.Store.Cluster.Initialize.SystemID),
+			fmt.Errorf("could not clone: %s has system identifier %s, but the cluster has %s",
+				src, id, v.Store.Cluster.Initialize.SystemID),
 		}
 	}
 	return info, nil

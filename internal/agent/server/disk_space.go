@@ -105,8 +105,13 @@ func (s *serverData) makeSpace(ctx context.Context, v *election.View, src postgr
 			return s.discardData(ctx, v, src, space, plan, lost)
 		}
 		old, superseded := s.surplus(space.Unique)
-		if err = s.preserve(space.Unique); err == nil && plan.Prune { // prune afterwards, because the rename needs no space
-			return s.removePreserved(election.Removal{Rule: plan.Rule, Reason: plan.Reason, Paths: append(old, superseded...)})
+		// prune afterwards, because the rename needs no space
+		if err = s.preserve(space.Unique); err == nil && plan.Prune {
+			return s.removePreserved(election.Removal{
+				Rule:   plan.Rule,
+				Reason: plan.Reason,
+				Paths:  append(old, superseded...),
+			})
 		}
 		if err == nil || space.MoveError != "" {
 			return err
@@ -275,7 +280,8 @@ func (s *serverData) saveDivergedWAL(d postgres.Divergence, reserve int64) bool 
 func (s *serverData) spaceWork(v *election.View) task.Work {
 	var space *election.Space
 	s.with(func() {
-		if !slices.ContainsFunc(v.Results, func(r election.JobResult) bool { return r.Kind == election.JobClone && r.Err != "" }) {
+		if !slices.ContainsFunc(v.Results,
+			func(r election.JobResult) bool { return r.Kind == election.JobClone && r.Err != "" }) {
 			s.wanted = nil // the clone is no longer failing
 		}
 		space = s.wanted
@@ -393,7 +399,8 @@ func (s *serverData) prunePreserved(context.Context) error {
 	if err := errors.Join(err, err2); err != nil {
 		return err
 	}
-	return errors.Join(s.removePreserved(election.SurplusOf(all, tight)), s.removePreserved(election.TornSurplusOf(all)))
+	return errors.Join(s.removePreserved(election.SurplusOf(all, tight)),
+		s.removePreserved(election.TornSurplusOf(all)))
 }
 
 // removePreserved removes preserved data unless the guard refuses.

@@ -51,17 +51,20 @@ func (f *Facts) ApplyDynamic(s dcs.Snapshot, tracker *journal.Tracker) bool {
 	}
 	d, warnings, err := config.ParseDynamic(kv.Value)
 	if err != nil {
-		f.Known.ConfigUnread = f.Dynamic.StandbyCluster == nil && (len(f.RawConfig) == 0 || config.NamesStandbyCluster(kv.Value))
+		f.Known.ConfigUnread = f.Dynamic.StandbyCluster == nil &&
+			(len(f.RawConfig) == 0 || config.NamesStandbyCluster(kv.Value))
 		tracker.Log.Error("rejected an invalid dynamic configuration; the previous one remains in effect; correct it "+
 			"with pghactl edit-config", zap.Error(err))
 		tracker.Record("configuration", problem.New(problem.DynamicConfigRejected,
-			"the dynamic configuration in the consensus store was rejected, so the previous one remains in effect: %v", err).
+			"the dynamic configuration in the consensus store was rejected, so the previous one remains in effect: %v",
+			err).
 			WithRemedy("correct it with pghactl edit-config"))
 		return false
 	}
 	// a member that joined later has never seen the valid section
 	leader, _ := f.Known.Cluster.Member(f.Known.Cluster.Leader.Name)
-	f.Known.ConfigUnread = d.StandbyUnclear && f.Dynamic.StandbyCluster == nil && leader.Role == restapi.RoleStandbyLeader
+	f.Known.ConfigUnread = d.StandbyUnclear && f.Dynamic.StandbyCluster == nil &&
+		leader.Role == restapi.RoleStandbyLeader
 	if f.Known.ConfigUnread || d.StandbyUnclear && f.Dynamic.StandbyCluster != nil {
 		tracker.Record("configuration", problem.New(problem.DynamicConfigRejected,
 			"standby_cluster in the dynamic configuration: %s", config.WhyUnclear).

@@ -52,7 +52,8 @@ func (w *restartDetector) detectRestart(o postgres.Observation, adopted bool) {
 	default:
 		cause := cmp.Or(w.pg.CrashReason(logFile(w.pg.Options()), true), "cause unknown")
 		w.ReportEvent("server.restarted", problem.New(problem.PostgresRestarted,
-			"PostgreSQL restarted after a crash, which ended all sessions: %s", cause).WithRemedy("check PostgreSQL's log"))
+			"PostgreSQL restarted after a crash, which ended all sessions: %s",
+			cause).WithRemedy("check PostgreSQL's log"))
 	}
 	if o.Role != election.RoleStandby {
 		return

@@ -133,9 +133,12 @@ func (f *Facts) SetConfig(c *config.Config, d config.Dynamic) {
 	f.Effective = config.Effective(c, d)
 	f.Self = selfOf(c)
 	own := d // a primary may have to continue as one, with its mode and slots
-	own.SynchronousMode, own.FailsafeMode, own.StandbyCluster = d.WrittenMode, d.WrittenFailsafe, nil
+	own.SynchronousMode = d.WrittenMode
+	own.FailsafeMode = d.WrittenFailsafe
+	own.StandbyCluster = nil
 	policy, kept := policyOf(c, d, f.Effective), member.PrimaryPolicy{
-		Sync: withUserSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode, Slots: slotPolicy(own, f.Effective.Parameters),
+		Sync: withUserSync(syncPolicyOf(own), f.Effective), FailsafeMode: own.FailsafeMode,
+		Slots: slotPolicy(own, f.Effective.Parameters),
 	}
 	if f.decodesOnDemand() {
 		policy.Slots.Logical, kept.Slots.Logical = true, true
@@ -213,7 +216,8 @@ func withUserSync(p election.SyncPolicy, e config.EffectivePostgres) election.Sy
 func syncPolicyOf(d config.Dynamic) election.SyncPolicy {
 	p := election.SyncPolicy{
 		Strict: d.SynchronousModeStrict, Nodes: d.SynchronousNodeCount,
-		MaximumLag: uint64(max(0, d.MaximumLagOnSyncnode)), FailoverTimeout: d.FailoverTimeout, TimeOnly: d.FailoverByTimeOnly,
+		MaximumLag: uint64(max(0, d.MaximumLagOnSyncnode)), FailoverTimeout: d.FailoverTimeout,
+		TimeOnly: d.FailoverByTimeOnly,
 	}
 	switch d.SynchronousMode {
 	case config.SyncOn:
@@ -252,7 +256,10 @@ func APIURL(c *config.Config) string {
 // they change only with a restart of the agent, which then migrates the leader key (dcs.RewriteLeader).
 func keepIdentity(old, next *config.Config) *config.Config {
 	c := *next
-	c.Name, c.Scope, c.Namespace, c.PostgreSQL.DataDir = old.Name, old.Scope, old.Namespace, old.PostgreSQL.DataDir
+	c.Name = old.Name
+	c.Scope = old.Scope
+	c.Namespace = old.Namespace
+	c.PostgreSQL.DataDir = old.PostgreSQL.DataDir
 	c.RestAPI = old.RestAPI // until the REST server has applied the new settings
 	return &c
 }

@@ -83,7 +83,8 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 		case errors.Is(err, fencer.ErrSuperseded):
 			return fmt.Errorf("another agent is already running for this member: %w", err)
 		case err != nil:
-			l.Log.Error("could not connect to the fencer process; retrying; see fencer.log in the state directory", zap.Error(err))
+			l.Log.Error("could not connect to the fencer process; retrying; see fencer.log in the state directory",
+				zap.Error(err))
 			if !wait.Sleep(ctx, fencerRetry) {
 				return ctx.Err()
 			}
@@ -96,7 +97,8 @@ func (l *fencerLink) KeepFencerConnected(ctx context.Context) error {
 		}
 		l.Log.Info("connected to the fencer", zap.Int("fencer_pid", st.PID), zap.Bool("armed", st.Armed),
 			zap.Int("postmaster", st.Postmaster), zap.String("priority", st.Priority),
-			zap.String("kill_method", st.KillMethod), zap.String("network_fence", string(st.NetFence)), zap.Strings("problems", st.Problems))
+			zap.String("kill_method", st.KillMethod), zap.String("network_fence", string(st.NetFence)),
+			zap.Strings("problems", st.Problems))
 		l.reconnected(ctx)
 		// Events is closed with the connection.
 		unhook := context.AfterFunc(ctx, func() { _ = c.Close() })
@@ -179,7 +181,8 @@ func (l *fencerLink) RenewFencer(ctx context.Context) {
 			return
 		}
 		if !wait.Sleep(ctx, member.PollInterval) {
-			l.Log.Error("timed out waiting for the replacement fencer; see fencer.log in the state directory", zap.Int("old_pid", old.PID))
+			l.Log.Error("timed out waiting for the replacement fencer; see fencer.log in the state directory",
+				zap.Int("old_pid", old.PID))
 			return
 		}
 	}
@@ -194,8 +197,9 @@ func (l *fencerLink) FencerProblems() []problem.Problem {
 // fencerProblems implements FencerProblems. connected is false if st is out of date.
 func fencerProblems(opts fencer.Options, st fencer.State, connected bool) (out []problem.Problem) {
 	if st.NetFence == fencer.NetFenceFailed {
-		out = append(out, problem.New(problem.NetworkFenceFailed, "could not set up the network fence (pgha.network_fence)").
-			WithRemedy("check that the fencer has CAP_NET_ADMIN and nftables; if it was killed, restart the agent"))
+		out = append(out,
+			problem.New(problem.NetworkFenceFailed, "could not set up the network fence (pgha.network_fence)").
+				WithRemedy("check that the fencer has CAP_NET_ADMIN and nftables; if it was killed, restart the agent"))
 	}
 	if !connected || !opts.Outdated(st) {
 		return out

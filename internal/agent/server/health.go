@@ -142,14 +142,16 @@ func sessionProblems(result postgres.SessionResult, err error) []problem.Problem
 	}
 }
 
-// ReportHealth reports a server that refuses sessions, crashes repeatedly or is stalled, and an ignored replicatefrom tag.
+// ReportHealth reports a server that refuses sessions, crashes repeatedly or is stalled, and an ignored replicatefrom
+// tag.
 func (c *sessionCheck) ReportHealth(v *election.View) {
 	c.SetProblems("sessions", refusedSessionProblems(v)...)
 	c.SetProblems("crashes", crashProblems(v)...)
 	c.SetProblems("blocked session", blockedSessionProblems(v)...)
 	c.SetProblems("failovers", backoffProblems(v)...)
 	c.SetProblems("stall", stallProblems(v)...)
-	if s := v.Local.Sessions; s.State == election.SessionsRefused && v.Job.Kind == election.JobNone && !v.Policy.Pause &&
+	if s := v.Local.Sessions; s.State == election.SessionsRefused && v.Job.Kind == election.JobNone &&
+		!v.Policy.Pause &&
 		c.reported != s.Since {
 		c.reported = s.Since // the problem ends with the restart, before an operator could see it
 		c.ReportEvent("server.sessions_refused", problem.New(problem.PostgresRestarted,
@@ -206,8 +208,10 @@ func crashProblems(v *election.View) []problem.Problem {
 		if !crashes.LedInCrashLoop(v.Now) {
 			return nil
 		}
-		return []problem.Problem{problem.New(problem.CrashLoop, "PostgreSQL recently crashed repeatedly as the primary").
-			WithSeverity(problem.Warning).WithRemedy(remedy)}
+		return []problem.Problem{
+			problem.New(problem.CrashLoop, "PostgreSQL recently crashed repeatedly as the primary").
+				WithSeverity(problem.Warning).WithRemedy(remedy),
+		}
 	}
 	p := problem.New(problem.CrashLoop, "PostgreSQL crashed at least %d times within %s", election.CrashLoopCount,
 		journal.Minutes(election.CrashLoopWindow)).WithRemedy(remedy).WithField("crashes", float64(n))
@@ -227,7 +231,8 @@ func Degraded(problems []problem.Problem) string {
 	var codes []string
 	for _, p := range problems {
 		switch p.Code {
-		case problem.ParameterRejected, problem.CertificateInvalid, problem.AddressNotListening, problem.CollationMismatch,
+		case problem.ParameterRejected, problem.CertificateInvalid, problem.AddressNotListening,
+			problem.CollationMismatch,
 			problem.DiskFull, problem.DiskReadOnly, problem.ReplayPaused, problem.LogicalSlotCopyFailed,
 			problem.SessionsRefused, problem.CrashLoop:
 			codes = append(codes, string(p.Code))

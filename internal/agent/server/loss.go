@@ -41,7 +41,8 @@ func (s *serverData) recordLoss(d postgres.Divergence) {
 	repeated := false
 	s.with(func() {
 		last := s.discarded.last
-		if repeated = last.LostBytes > 0 && last.ForkTimeline == d.ForkTimeline && last.ForkLSN == d.ForkLSN; !repeated {
+		if repeated = last.LostBytes > 0 && last.ForkTimeline == d.ForkTimeline &&
+			last.ForkLSN == d.ForkLSN; !repeated {
 			s.discarded.last, s.discarded.unpublished = d, append(s.discarded.unpublished, loss)
 		}
 	})

@@ -42,7 +42,12 @@ type serverObserver struct {
 
 func newServerObserver(t *journal.Tracker, pg *postgres.Server, f *Facts) *serverObserver {
 	w := &serverObserver{Tracker: t, pg: pg, facts: f, naming: make(chan struct{}, 1)}
-	w.directory = directoryObserver{pg: pg.Bootstrap, dir: pg.Data, hasStandbySignal: pg.Config.HasStandbySignal, facts: f}
+	w.directory = directoryObserver{
+		pg:               pg.Bootstrap,
+		dir:              pg.Data,
+		hasStandbySignal: pg.Config.HasStandbySignal,
+		facts:            f,
+	}
 	w.restarts = restartDetector{Tracker: t, pg: pg.Processes, resetID: pg.Data.ResetID, facts: f}
 	w.gate = &archiveGate{Tracker: t, pg: pg.ArchiveGate, clock: func() election.Instant { return f.Clock() }}
 	w.observed.init()
@@ -191,7 +196,8 @@ func (w *serverObserver) diagnose(ctx context.Context, err error, l *member.Obse
 	}
 	ctx, cancel := context.WithTimeout(ctx, readyTimeout)
 	defer cancel()
-	if l.Ready, _ = w.pg.Status.Ready(ctx); l.Ready == postgres.ShuttingDown && !errors.Is(err, postgres.ErrNotRunning) {
+	if l.Ready, _ = w.pg.Status.Ready(ctx); l.Ready == postgres.ShuttingDown &&
+		!errors.Is(err, postgres.ErrNotRunning) {
 		l.Ready = postgres.ReadyUnknown
 	}
 }
@@ -280,7 +286,8 @@ func (w *serverObserver) observeRefusing(ctx context.Context, err error) *postgr
 	w.facts.With(func(f *Facts) { reached = f.Local.LSN })
 	o, err := w.pg.WAL.ObserveFiles(ctx, reached)
 	if err != nil {
-		w.Log.Debug("PostgreSQL rejects the agent's query, and its WAL position could not be read from its files", zap.Error(err))
+		w.Log.Debug("PostgreSQL rejects the agent's query, and its WAL position could not be read from its files",
+			zap.Error(err))
 		return nil
 	}
 	return &o

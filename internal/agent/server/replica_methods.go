@@ -84,7 +84,9 @@ func (s *serverData) canRunAnyMethod(ctx context.Context, v *election.View, src 
 }
 
 // cloneWith clones the member with one method.
-func (s *serverData) cloneWith(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) error {
+func (s *serverData) cloneWith(
+	ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod,
+) error {
 	if m.Name == config.BaseBackupMethod {
 		return s.baseBackup(ctx, v, src)
 	}
@@ -108,7 +110,9 @@ func (s *serverData) cloneWith(ctx context.Context, v *election.View, src postgr
 	return s.runMethod(ctx, src, system, method)
 }
 
-func (s *serverData) runMethod(ctx context.Context, src postgres.Source, system uint64, method postgres.Method) (err error) {
+func (s *serverData) runMethod(
+	ctx context.Context, src postgres.Source, system uint64, method postgres.Method,
+) (err error) {
 	if method.Builtin {
 		if method.Fill, err = s.replicaFromBackup(ctx, src); err != nil {
 			return err
@@ -152,7 +156,9 @@ func systemOf(v *election.View) (uint64, error) {
 
 // mayReuseData reports whether a keep_data method may work on the old data. That saves most of the transfer but
 // overwrites the data, so data that may be unique is preserved instead.
-func (s *serverData) mayReuseData(ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod) (bool, error) {
+func (s *serverData) mayReuseData(
+	ctx context.Context, v *election.View, src postgres.Source, m config.ReplicaMethod,
+) (bool, error) {
 	st, err := s.pg.Data.State()
 	keepsData := m.KeepData && m.Name != config.RepositoryMethod
 	hasData := st == datadir.Cluster || st == datadir.Partial

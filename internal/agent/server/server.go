@@ -106,8 +106,10 @@ func New(o Options) *Server {
 		},
 		serverSync: sync,
 		serverRun: &serverRun{
-			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View, lastObservation: f.lastObservation,
-			scripts: o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate, progress: o.Progress,
+			Runtime: o.Runtime, Tracker: o.Tracker, pg: pg, settings: f.CurrentSettings, known: o.View,
+			lastObservation: f.lastObservation,
+			scripts:         o.Callbacks, walAccess: log, endpoint: link.endpointOf, archive: observer.gate,
+			progress:  o.Progress,
 			restoring: restoreTarget{o.Restore}.active,
 		},
 		lastStart: &lastStart{Tracker: o.Tracker, write: pg.Config.RecordStarted},
@@ -132,7 +134,8 @@ func New(o Options) *Server {
 		serverSlots: &serverSlots{Tracker: o.Tracker, pg: pg.Slots, facts: f},
 		checks:      periodic,
 		sessionCheck: &sessionCheck{
-			Tracker: o.Tracker, try: postgres.NewSessionProbe(pg).Try, observed: f.serverSigns, retryDelay: sessionRetryDelay,
+			Tracker: o.Tracker, try: postgres.NewSessionProbe(pg).Try, observed: f.serverSigns,
+			retryDelay: sessionRetryDelay,
 		},
 		fencerLink: link,
 		stalls:     postgres.NewStallProbe(pg),
@@ -141,7 +144,9 @@ func New(o Options) *Server {
 
 // Attach connects the parts to the member and its fencer.
 func (s *Server) Attach(m *member.Member, seen Metrics) {
-	s.serverFiles.reload, s.serverSync.reload, s.walAccess.reload = m.Fencer.Reload, m.Fencer.Reload, m.Fencer.Reload
+	s.serverFiles.reload = m.Fencer.Reload
+	s.serverSync.reload = m.Fencer.Reload
+	s.walAccess.reload = m.Fencer.Reload
 	s.walAccess.write = m.ChangeFiles
 	s.checks.reload, s.checks.observeNow = m.Fencer.Reload, m.ObserveNow
 	s.steps, s.metrics = m, seen
@@ -303,7 +308,8 @@ func logFile(o postgres.Options) string { return filepath.Join(o.StateDir, "post
 // BeforeStandby prepares a stopped server to start as a standby: it restricts access to its WAL if necessary, and
 // repairs the end of its WAL.
 func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.Upstream) error {
-	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.Config.WithholdsWAL())); err != nil { // this does not prevent the start
+	// this does not prevent the start
+	if _, err := s.walAccess.withhold(election.WithholdsWAL(*v, s.pg.Config.WithholdsWAL())); err != nil {
 		s.Log.Warn("could not update pg_hba.conf to block replication connections to this former primary; starting "+
 			"it anyway", zap.Error(err))
 	}
@@ -311,7 +317,8 @@ func (s *Server) BeforeStandby(ctx context.Context, v *election.View, up member.
 		s.serverSlots.copy(ctx, v)
 	}
 	if v.Local.Restore.ID != 0 {
-		return nil // its WAL comes only from the archive, and it needs the history file of a timeline that it may not reach
+		// its WAL comes only from the archive, and it needs the history file of a timeline that it may not reach
+		return nil
 	}
 	// Try streaming first. A crashed primary must not take its target timeline from the archive at the start, because
 	// PostgreSQL checks only a later change of the target against the WAL that it has replayed.

@@ -67,7 +67,12 @@ func slotPolicy(d config.Dynamic, parameters map[string]string) (p election.Slot
 		if standby && (s.ClusterType == "primary" || s.Plugin != "") || !standby && s.ClusterType == "standby" {
 			continue
 		}
-		p.Permanent = append(p.Permanent, election.WantedSlot{Name: s.Name, Database: s.Database, Plugin: s.Plugin, Permanent: true})
+		p.Permanent = append(p.Permanent, election.WantedSlot{
+			Name:      s.Name,
+			Database:  s.Database,
+			Plugin:    s.Plugin,
+			Permanent: true,
+		})
 	}
 	return p
 }
@@ -101,7 +106,9 @@ func (f *Facts) loadSlotUsers(stateDir, self string) {
 func (f *Facts) slotUsers(now election.Instant) map[string]slotUse {
 	users := map[string]slotUse{}
 	note := func(m *election.Member) {
-		users[election.SlotName(m.Name)] = slotUse{m.Tags.ReplicateFrom == f.Self.Name, m.Tags.NoStream || m.Name == f.Self.Name}
+		users[election.SlotName(m.Name)] = slotUse{
+			m.Tags.ReplicateFrom == f.Self.Name, m.Tags.NoStream || m.Name == f.Self.Name,
+		}
 	}
 	f.Known.Departed = slices.DeleteFunc(slices.Clone(f.Known.Departed), func(g election.DepartedMember) bool {
 		return now-g.Since >= f.Policy.Slots.KeepFor && !f.HasSlot(election.SlotName(g.Name))
@@ -162,7 +169,8 @@ func (k *serverSlots) SetSlots(ctx context.Context, c election.SlotChanges) erro
 		k.reportReleased(done.Released)
 	}
 	if done.Any() {
-		k.Log.Info("updated replication slots", zap.Strings("created", done.Created), zap.Strings("dropped", done.Dropped))
+		k.Log.Info("updated replication slots", zap.Strings("created", done.Created),
+			zap.Strings("dropped", done.Dropped))
 	}
 	if err != nil {
 		return fmt.Errorf("could not update replication slots: %w", err)
@@ -227,7 +235,8 @@ func sharedSlots(v *election.View) (out []problem.Problem) {
 		slot := election.SlotName(m.Name)
 		if other := users[slot]; other != "" {
 			out = append(out, problem.New(problem.SlotNameConflict,
-				"%s and %s share the replication slot %s, so only one of them can stream at a time", other, m.Name, slot).
+				"%s and %s share the replication slot %s, so only one of them can stream at a time",
+				other, m.Name, slot).
 				WithRemedy("rename one of the members"))
 		}
 		users[slot] = m.Name

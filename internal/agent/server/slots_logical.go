@@ -19,7 +19,9 @@ const copySlotsTimeout = 10 * time.Second
 // GivesFeedback reports whether hot_standby_feedback is required, because this standby or one that streams from it has
 // logical slots. The primary would otherwise vacuum rows that they need (row H-116). The caller must hold the lock.
 func (f *Facts) GivesFeedback() bool {
-	return len(f.LogicalSlots(f.Self.Tags)) > 0 || slices.ContainsFunc(f.Known.Cluster.Members, func(m election.Member) bool {
+	return len(f.LogicalSlots(f.Self.Tags)) > 0 || slices.ContainsFunc(f.Known.Cluster.Members, func(
+		m election.Member,
+	) bool {
 		return m.Tags.ReplicateFrom == f.Self.Name && len(f.LogicalSlots(m.Tags)) > 0
 	})
 }

@@ -53,7 +53,9 @@ func (s *Server) walSpaceWork(v *election.View) task.Work {
 			}
 			needed := false
 			s.facts.With(func(f *Facts) {
-				f.slots.space, f.slots.spaceAt, f.slots.segment = space, f.Clock(), space.Segment
+				f.slots.space = space
+				f.slots.spaceAt = f.Clock()
+				f.slots.segment = space.Segment
 				needed = retainsWAL(&f.Local)
 			})
 			if !needed {
@@ -87,7 +89,9 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 	l := &v.Local
 	for i := range l.Slots {
 		s := &l.Slots[i]
-		retained, limit, expendable := l.Retained(s), l.RetentionLimit(s), v.Expendable(s)
+		retained := l.Retained(s)
+		limit := l.RetentionLimit(s)
+		expendable := v.Expendable(s)
 		// The leader reports the slots that standbys only mirror.
 		kept := v.LeaderLease.Held() || !expendable
 		inactive := !s.Active && !s.Synced
@@ -100,7 +104,8 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 		case m != nil && !s.Active && m.XlogLocation >= l.Redo:
 			continue // the member reads from another server, and its slot is about to be advanced
 		case expendable && m != nil:
-			p = problem.New(problem.MemberRetainsWAL, "pg_wal holds %s of WAL for member %s", atLeast(retained), m.Name).
+			p = problem.New(problem.MemberRetainsWAL, "pg_wal holds %s of WAL for member %s",
+				atLeast(retained), m.Name).
 				WithRemedy("run pghactl why %s; the WAL is released before the volume is full, and %[1]s may then "+
 					"need a new clone", m.Name)
 		case expendable:
@@ -108,10 +113,13 @@ func retentionProblems(v *election.View) (out []problem.Problem) {
 				atLeast(retained), s.Name).
 				WithRemedy("check the slot's consumer; this copy is released before the volume is full")
 		default:
-			p = problem.New(problem.SlotRetainsWAL, "pg_wal holds %s of WAL for replication slot %s, which pgha never drops",
+			p = problem.New(problem.SlotRetainsWAL,
+				"pg_wal holds %s of WAL for replication slot %s, which pgha never drops",
 				atLeast(retained), s.Name).
-				WithRemedy("check its consumer, set max_slot_wal_keep_size, or drop it: SELECT pg_drop_replication_slot('%s')",
-					s.Name)
+				WithRemedy(
+					"check its consumer, set max_slot_wal_keep_size, or drop it: SELECT pg_drop_replication_slot('%s')",
+					s.Name,
+				)
 			if l.RetainsMoreThan(s, limit) {
 				p = p.WithSeverity(problem.Critical)
 			}
@@ -134,7 +142,8 @@ func (k *serverSlots) reportReleased(names []string) {
 			if m, _ := f.Known.SlotUser(name); m != nil {
 				p = problem.New(problem.SlotReleased, "released the WAL held for member %s, because it would have "+
 					"filled the volume", m.Name).
-					WithRemedy("run pghactl why %s; it is cloned again automatically if it still needs that WAL", m.Name)
+					WithRemedy("run pghactl why %s; it is cloned again automatically if it still needs that WAL",
+						m.Name)
 			}
 		})
 		k.ReportEvent("slot.released", p)

@@ -51,7 +51,8 @@ func (f *Facts) slotProblems(leads bool, conflicts []string, now election.Instan
 	}
 	for _, s := range f.UnmanagedSlots() {
 		switch {
-		case !leads && f.Permanent(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name): // it advances with the leader's slot
+		// it advances with the leader's slot
+		case !leads && f.Permanent(s.Name) && f.Known.Cluster.Status.HasSlot(s.Name):
 		case s.WALStatus == "lost":
 			out = append(out, problem.New(problem.SlotInvalidated,
 				"replication slot %s has lost its WAL (max_slot_wal_keep_size)", s.Name).

@@ -21,7 +21,10 @@ func remoteOf(s *config.StandbyCluster) election.Source {
 	if s == nil || s.Host == "" {
 		return election.Source{}
 	}
-	return election.Source{Name: election.RemoteCluster, ConnURL: "postgres://" + net.JoinHostPort(s.Host, strconv.Itoa(s.Port))}
+	return election.Source{
+		Name:    election.RemoteCluster,
+		ConnURL: "postgres://" + net.JoinHostPort(s.Host, strconv.Itoa(s.Port)),
+	}
 }
 
 // remoteSlot returns the slot to use on the remote cluster, or "" (row C-165).
@@ -98,7 +101,9 @@ func (s *serverData) confirmDiverged(ctx context.Context, src postgres.Source) e
 		err = errors.New(d.Why)
 	}
 	if err != nil {
-		return classified{election.ClassPeer, fmt.Errorf("could not confirm that a clone of the remote cluster is needed: %w", err)}
+		return classified{
+			election.ClassPeer, fmt.Errorf("could not confirm that a clone of the remote cluster is needed: %w", err),
+		}
 	}
 	return nil
 }
@@ -143,7 +148,9 @@ func archiveOnly(d config.Dynamic) bool {
 	return d.StandbyCluster != nil && d.StandbyCluster.Host == ""
 }
 
-var errNoRestore = errors.New("create_replica_methods has no method with no_leader, which is required without a source server")
+var errNoRestore = errors.New(
+	"create_replica_methods has no method with no_leader, which is required without a source server",
+)
 
 // canRestore checks that a method can restore a backup of the remote cluster.
 func (s *Settings) canRestore() error {
@@ -181,8 +188,10 @@ func (s *serverData) canRebuildFromBackup(ctx context.Context, v *election.View)
 	// Nothing shows beforehand that a script will succeed, and this may be the only copy at its site.
 	space, _, err := s.measureSpace(ctx, v, postgres.Source{})
 	if err == nil && election.PlanSpace(space).Disposition != election.DataPreserved {
-		err = errors.New("the old data could not be preserved while the replica method runs: free disk space, or stop " +
-			"this member and empty its data directory")
+		err = errors.New(
+			"the old data could not be preserved while the replica method runs: free disk space, or stop " +
+				"this member and empty its data directory",
+		)
 	}
 	return err
 }

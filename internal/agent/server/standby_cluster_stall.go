@@ -35,7 +35,10 @@ type replayWatch struct {
 // nothing else would show that the cluster is falling behind.
 func (s *Server) stallWork(v *election.View) task.Work {
 	const topic = "standby cluster"
-	name, local, remote, w := v.Self.Name, v.Local, v.Policy.Remote.ConnURL, &s.replay
+	name := v.Self.Name
+	local := v.Local
+	remote := v.Policy.Remote.ConnURL
+	w := &s.replay
 	follows := v.LeaderLease.Held() && election.ReadOnlyStandby(*v) && v.Job.Kind != election.JobClone
 	settings, cause := s.facts.CurrentSettings(), v.Result(election.JobCompare).Err
 	recovery, section := settings.recoveryConf(v), settings.Dynamic.StandbyCluster
@@ -44,7 +47,9 @@ func (s *Server) stallWork(v *election.View) task.Work {
 	return func(ctx context.Context) error {
 		now, replayed := s.Clock(), s.facts.lastObservation().ReplayLSN
 		if w.watching.Store(follows); !follows || local.Streaming || replayed != w.position {
-			w.position, w.since, w.probed = replayed, now, 0
+			w.position = replayed
+			w.since = now
+			w.probed = 0
 			s.SetProblems(topic)
 			return nil
 		}
@@ -60,7 +65,8 @@ func (s *Server) stallWork(v *election.View) task.Work {
 		}
 		overdue := now-w.since >= stallTimeout
 		stalled := func(cause any) problem.Problem {
-			return problem.New(problem.StandbyClusterStalled, "the standby cluster has stopped at %s: %v", replayed, cause)
+			return problem.New(problem.StandbyClusterStalled, "the standby cluster has stopped at %s: %v",
+				replayed, cause)
 		}
 		switch {
 		case errors.Is(err, postgres.ErrArchiveDiverged):
@@ -70,7 +76,8 @@ func (s *Server) stallWork(v *election.View) task.Work {
 				WithRemedy("see pghactl why %s; if the source has removed the WAL, run pghactl reinit %[1]s", name))
 		case overdue && err != nil:
 			s.SetProblems(topic, stalled(err).
-				WithRemedy("check restore_command and PostgreSQL's log; if the WAL has expired, run pghactl reinit %s", name))
+				WithRemedy("check restore_command and PostgreSQL's log; if the WAL has expired, run pghactl reinit %s",
+					name))
 		default:
 			s.SetProblems(topic)
 		}

@@ -80,7 +80,9 @@ func (s *serverRun) StartSpec(spec fencer.StartSpec, local bool) (fencer.StartSp
 		recovery := s.pg.Bootstrap.TakeRecovery()
 		args, spec.Recover = append(args, recovery...), len(recovery) > 0
 	}
-	spec.Bin, spec.Args, spec.Env = bin, append([]string{bin}, args...), env
+	spec.Bin = bin
+	spec.Args = append([]string{bin}, args...)
+	spec.Env = env
 	spec.LogFile = logFile(s.pg.Options())
 	if why := s.pg.Processes.CrashReason(spec.LogFile, false); why != "" {
 		s.ReportEvent("server.ended", problem.New(problem.PostgresRestarted,
@@ -107,7 +109,8 @@ func (s *serverRun) StartWithFallback(ctx context.Context, start, write func() e
 	if s.pg.Config.ForceEnglish(err) {
 		err = s.startInEnglish(ctx, start, write, err)
 	}
-	for err != nil && (s.pg.WAL.CreateTablespaceDir(ctx, err.Error()) || s.pg.Processes.RemoveStaleLock(ctx, err.Error())) {
+	for err != nil && (s.pg.WAL.CreateTablespaceDir(ctx, err.Error()) ||
+		s.pg.Processes.RemoveStaleLock(ctx, err.Error())) {
 		err = start()
 	}
 	return s.pg.Config.HoldBack(err, func() error {
@@ -216,7 +219,8 @@ func (s *serverRun) foreignTimeline(err error) error {
 	}
 	return classified{election.ClassEnv, fmt.Errorf("the WAL archive has timeline %d, but this cluster is on "+
 		"timeline %d: another cluster shares the archive, or a server was promoted manually. Give the other cluster "+
-		"its own archive, and remove %08[1]X.history and the files that begin with %08[1]X from this one: %[3]w", uint32(tl), cluster, err)}
+		"its own archive, and remove %08[1]X.history and the files that begin with %08[1]X from this one: %[3]w",
+		uint32(tl), cluster, err)}
 }
 
 // slowScriptThreshold is how long a blocking script may run before it is reported.
@@ -250,7 +254,8 @@ func (s *serverRun) BeforePromotion(ctx context.Context) error {
 	if err := s.walAccess.allow(ctx); err != nil {
 		s.Log.Warn("could not update pg_hba.conf to allow replication connections again; retrying", zap.Error(err))
 	}
-	if err := s.awaitScript(ctx, "pre_promote", s.settings().Effective.PrePromote, "there is no primary until it ends"); err != nil {
+	if err := s.awaitScript(ctx, "pre_promote", s.settings().Effective.PrePromote,
+		"there is no primary until it ends"); err != nil {
 		return classified{election.ClassRefused, err}
 	}
 	return nil
@@ -262,7 +267,8 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 	// lets a callback move an IP address meanwhile
 	s.scripts.AfterJob(election.Job{Kind: election.JobPromote, Writable: true}, election.RoleStandby, nil)
 	if s.restoring() {
-		s.pg.Freezer.UnblockReplay(ctx) // a server that is paused at its target checks for the signal only once a second
+		// a server that is paused at its target checks for the signal only once a second
+		s.pg.Freezer.UnblockReplay(ctx)
 	}
 	var replayed election.LSN
 	postmaster, _, _ := s.fencer.Server()
@@ -283,7 +289,9 @@ func (s *serverRun) AwaitPromotion(ctx context.Context) error {
 		case s.fencer.IsDown():
 			return errors.New("PostgreSQL exited")
 		case err == nil && o.ReplayLSN != replayed:
-			replayed, moved, written = o.ReplayLSN, s.Now(), ""
+			replayed = o.ReplayLSN
+			moved = s.Now()
+			written = ""
 		case s.Now()-moved > promoteTimeout:
 			now := s.pg.Processes.ReplayWriteCounter(postmaster)
 			if now == written {
@@ -314,7 +322,8 @@ func (s *serverRun) awaitEndOfRecovery(ctx context.Context) bool {
 
 // BeforeStop runs before_stop. The stop proceeds even if the script fails (row H-214).
 func (s *serverRun) BeforeStop(ctx context.Context) {
-	if err := s.awaitScript(ctx, "before_stop", s.settings().Effective.BeforeStop, "the server is not stopped until it ends"); err != nil {
+	if err := s.awaitScript(ctx, "before_stop", s.settings().Effective.BeforeStop,
+		"the server is not stopped until it ends"); err != nil {
 		s.Log.Warn("the before_stop script failed; stopping PostgreSQL anyway", zap.Error(err))
 	}
 }
@@ -368,8 +377,8 @@ func (s *serverRun) StopTimeout() time.Duration {
 	return min(d, cmp.Or(s.StopLimit(), d))
 }
 
-// StopLimit returns primary_stop_timeout on the primary of a synchronous cluster, which loses nothing when it is killed.
-// Otherwise it returns zero.
+// StopLimit returns primary_stop_timeout on the primary of a synchronous cluster, which loses nothing when it is
+// killed. Otherwise it returns zero.
 func (s *serverRun) StopLimit() time.Duration {
 	d := s.settings().Dynamic
 	if d.SynchronousMode == config.SyncOff || s.lastObservation().Role != election.RolePrimary {

@@ -98,7 +98,9 @@ func epochPath(c *config.Config) string { return c.Namespace + "/" + c.Scope }
 // loadLeaderEpoch restores the saved epoch, so that the first snapshot of the store is checked for a rollback.
 func (f *Facts) loadLeaderEpoch(stateDir string, c *config.Config) {
 	if kept := loadState[savedLeaderEpoch](stateDir, epochFile); kept.Path == epochPath(c) {
-		f.saved.epoch, f.Known.Cluster.LeaderEpoch, f.Known.Revision = kept.LeaderEpoch, kept.LeaderEpoch, kept.LeaderEpoch.ModRevision
+		f.saved.epoch = kept.LeaderEpoch
+		f.Known.Cluster.LeaderEpoch = kept.LeaderEpoch
+		f.Known.Revision = kept.LeaderEpoch.ModRevision
 		f.Known.KeyAtStop = loadState[election.Leader](stateDir, keyAtStopFile)
 	}
 }
@@ -136,13 +138,20 @@ func (s *Server) unsavedState(v *election.View) task.Work {
 		if current && leaderEpoch != f.saved.epoch {
 			files = append(
 				files,
-				file{epochFile, savedLeaderEpoch{epochPath(f.Config), leaderEpoch}, func(f *Facts) { f.saved.epoch = leaderEpoch }},
+				file{
+					epochFile,
+					savedLeaderEpoch{epochPath(f.Config), leaderEpoch},
+					func(f *Facts) { f.saved.epoch = leaderEpoch },
+				},
 			)
 		}
 	})
 	if c.Leader.Present && v.Local.SystemID != "" && c.Initialize.SystemID == v.Local.SystemID {
-		if names := election.MembersWithData(*c, v.Self.Name); v.Local.Members == nil || !slices.Equal(names, v.Local.Members) {
-			files = append(files, file{membersFile, names, func(f *Facts) { f.saved.members, f.Local.Members = names, names }})
+		if names := election.MembersWithData(*c, v.Self.Name); v.Local.Members == nil ||
+			!slices.Equal(names, v.Local.Members) {
+			files = append(files, file{
+				membersFile, names, func(f *Facts) { f.saved.members, f.Local.Members = names, names },
+			})
 		}
 	}
 	if len(files) == 0 {

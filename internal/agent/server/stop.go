@@ -58,7 +58,8 @@ type processes interface {
 // StopCleanly requests a fast shutdown. PostgreSQL writes the shutdown checkpoint only after every WAL sender has
 // caught up, so a hung archive host or a lagging subscriber could leave the cluster without a primary for
 // wal_sender_timeout or longer. Senders for non-members are therefore terminated after a short delay; their clients
-// reconnect elsewhere. A handover does the same for all members but the candidate, from which they get the remaining WAL.
+// reconnect elsewhere. A handover does the same for all members but the candidate, from which they get the remaining
+// WAL.
 func (s *serverStop) StopCleanly(ctx context.Context) error {
 	octx, cancel := context.WithTimeout(ctx, externalReceiverTimeout)
 	now, _ := s.observe(octx) // one may have connected since the last observation, which is the fallback
@@ -98,7 +99,8 @@ func (s *serverStop) streamsWork(*election.View) task.Work {
 			return postmaster == left.postmaster
 		}
 		logged := map[int]bool{}
-		for waited := terminateInterval; wait.Sleep(ctx, terminateInterval) && shutsDown(); waited += terminateInterval {
+		for waited := terminateInterval; wait.Sleep(ctx, terminateInterval) &&
+			shutsDown(); waited += terminateInterval {
 			for _, w := range left.senders {
 				if waited < w.timeout {
 					continue
@@ -159,7 +161,8 @@ func (s *serverStop) endHungReceiver(context.Context) error {
 	if now-s.connecting.since < time.Duration(hosts)*receiverConnectTimeout {
 		return nil
 	}
-	s.Log.Warn("terminating a WAL receiver that timed out connecting to its upstream; PostgreSQL starts a new one", zap.Int("pid", pid))
+	s.Log.Warn("terminating a WAL receiver that timed out connecting to its upstream; PostgreSQL starts a new one",
+		zap.Int("pid", pid))
 	_, err := s.pg.TerminateBackend(postmaster, pid)
 	return err
 }

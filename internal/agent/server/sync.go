@@ -68,10 +68,13 @@ func (s *serverSync) SetSync(ctx context.Context, setting election.SyncSetting) 
 		}
 	}
 	res, err := s.pg.SetSync(ctx, setting, s.reload)
-	return member.SyncProof{Applied: res.Applied, Loaded: res.Loaded || res.Standby && s.commitsWait(), Why: res.Why}, err
+	return member.SyncProof{Applied: res.Applied, Loaded: res.Loaded ||
+		res.Standby && s.commitsWait(), Why: res.Why}, err
 }
 
-func (s *serverSync) LoadSync(ctx context.Context, setting election.SyncSetting, ahead []string) (done bool, err error) {
+func (s *serverSync) LoadSync(
+	ctx context.Context, setting election.SyncSetting, ahead []string,
+) (done bool, err error) {
 	s.pg.MarkUnprovenStandbys(ahead)
 	if setting.Wait == 0 || !s.commitsWait() {
 		return false, nil

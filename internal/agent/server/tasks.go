@@ -12,7 +12,10 @@ import (
 // Tasks returns the background tasks that maintain the server.
 func (s *Server) Tasks() []*task.Task {
 	always := task.Always()
-	writable := task.Scope{Name: "while this member is the leader and PostgreSQL is running", Active: election.LeadsRunning}
+	writable := task.Scope{
+		Name:   "while this member is the leader and PostgreSQL is running",
+		Active: election.LeadsRunning,
+	}
 	responding := task.Scope{Name: "while PostgreSQL responds and no job is running", Active: s.facts.idle}
 	unpaused := task.Scope{
 		Name:   "while PostgreSQL responds, no job is running and the cluster is not paused",
@@ -22,17 +25,27 @@ func (s *Server) Tasks() []*task.Task {
 		Name:   "while no job is running",
 		Active: func(v *election.View) bool { return v.Job.Kind == election.JobNone },
 	}
-	standby := task.Scope{Name: "while PostgreSQL is a standby and no job is running", Active: func(v *election.View) bool {
-		return v.Local.Server == election.ServerRunning && v.Local.Role == election.RoleStandby && v.Job.Kind == election.JobNone
-	}}
-	running := task.Scope{Name: "while PostgreSQL is running and no job is running", Active: func(v *election.View) bool {
-		return v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
-	}}
+	standby := task.Scope{
+		Name: "while PostgreSQL is a standby and no job is running",
+		Active: func(v *election.View) bool {
+			return v.Local.Server == election.ServerRunning && v.Local.Role == election.RoleStandby &&
+				v.Job.Kind == election.JobNone
+		},
+	}
+	running := task.Scope{
+		Name: "while PostgreSQL is running and no job is running",
+		Active: func(v *election.View) bool {
+			return v.Local.Server == election.ServerRunning && v.Job.Kind == election.JobNone && !v.Stopping
+		},
+	}
 	stopping := task.Scope{
 		Name:   "while a shutdown waits for WAL senders",
 		Active: func(*election.View) bool { return s.left.Load() != nil },
 	}
-	candidate := task.Scope{Name: "while this standby is the candidate of a switchover", Active: election.MustUnblockReplay}
+	candidate := task.Scope{
+		Name:   "while this standby is the candidate of a switchover",
+		Active: election.MustUnblockReplay,
+	}
 	return slices.Concat([]*task.Task{
 		{Step: task.Named("save the agent state"), While: always, Timeout: fencerTimeout, Due: s.unsavedState},
 		{
@@ -47,7 +60,10 @@ func (s *Server) Tasks() []*task.Task {
 			Step:  task.Named("terminate WAL senders that delay the shutdown"),
 			While: stopping, Timeout: member.FastTimeout, Due: s.streamsWork,
 		},
-		{Step: task.Named("unblock WAL replay"), While: candidate, Timeout: time.Hour, Due: task.Whenever(s.keepReplayUnblocked)},
+		{
+			Step: task.Named("unblock WAL replay"), While: candidate, Timeout: time.Hour,
+			Due: task.Whenever(s.keepReplayUnblocked),
+		},
 		{
 			Step:  task.Named("publish the number of lost transactions"),
 			While: always, Interval: time.Second, Timeout: member.StoreTimeout, Due: s.publishLossWork,
@@ -95,7 +111,8 @@ func (s *Server) diskTasks(responding, idle task.Scope) []*task.Task {
 		},
 		{
 			Step:  task.Quiet("check that a clone or rewind would be possible"),
-			While: responding, Interval: readinessInterval, Timeout: checkTimeout, Due: task.Whenever(s.checkCloneReadiness),
+			While: responding, Interval: readinessInterval, Timeout: checkTimeout,
+			Due:     task.Whenever(s.checkCloneReadiness),
 			Routine: true,
 		},
 		{
@@ -123,7 +140,8 @@ func (s *Server) archiveTasks(writable, responding, standby task.Scope) []*task.
 	return []*task.Task{
 		{
 			Step:  task.Named("test the connection to the upstream"),
-			While: backedOff, Interval: upstreamProbeInterval, Timeout: 2 * upstreamProbeInterval, Due: s.upstreamProbeWork,
+			While: backedOff, Interval: upstreamProbeInterval, Timeout: 2 * upstreamProbeInterval,
+			Due: s.upstreamProbeWork,
 		},
 		{
 			Step:  task.Named("stop a hung archiver"),

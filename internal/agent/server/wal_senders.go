@@ -102,7 +102,8 @@ func (s *senders) proven(o *postgres.Observation, w postgres.WalSender, m electi
 		slotted = m.Stream.Slot
 	}
 	alone := len(
-		slices.DeleteFunc(slices.Clone(o.Replication), func(x postgres.WalSender) bool { return !strings.EqualFold(x.Member(), m.Name) }),
+		slices.DeleteFunc(slices.Clone(o.Replication),
+			func(x postgres.WalSender) bool { return !strings.EqualFold(x.Member(), m.Name) }),
 	) == 1
 	if slotted || !alone || m.ModRevision == 0 || m.Stream.Receiver != "" && s.published[m.Name] == m.Stream.Receiver {
 		return false
@@ -214,7 +215,8 @@ func (f *Facts) Stream() election.Stream {
 	case f.Local.Role != election.RolePrimary:
 	case f.Responding && f.Local.Sync.Applied:
 		s.UniquelyNamed = f.senders.named
-	case f.Managed(): // the setting is briefly unconfirmed; a member that changed its name now could not confirm commits
+	// the setting is briefly unconfirmed; a member that changed its name now could not confirm commits
+	case f.Managed():
 		s.UniquelyNamed = published.Stream.UniquelyNamed
 	}
 	return s

@@ -53,7 +53,8 @@ func Claim(stateDir, listen string) (*Predecessor, error) {
 		p.Listener, address, err = receiveListener(conn)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("could not obtain the REST API port from the stand-in: %w", err), conn.Close())
+		return nil, errors.Join(fmt.Errorf("could not obtain the REST API port from the stand-in: %w", err),
+			conn.Close())
 	}
 	_ = conn.SetDeadline(time.Time{})
 	go func() {

@@ -80,8 +80,8 @@ func (k *Keeper) refresh() error {
 	return k.send(false)
 }
 
-// send sends the current state, to a new stand-in if necessary. After an error there is no stand-in, because one with an
-// outdated state must not serve. The caller must hold mu.
+// send sends the current state, to a new stand-in if necessary. After an error there is no stand-in, because one with
+// an outdated state must not serve. The caller must hold mu.
 func (k *Keeper) send(serve bool) (err error) {
 	defer func() {
 		if err != nil {
@@ -94,7 +94,9 @@ func (k *Keeper) send(serve bool) (err error) {
 		if err := k.start(socket); err != nil {
 			return fmt.Errorf("could not start the stand-in: %w", err)
 		}
-		u.Options, u.TLS, u.DataDir = &socket.Options, socket.Options.Identity.Options(), k.DataDir
+		u.Options = &socket.Options
+		u.TLS = socket.Options.Identity.Options()
+		u.DataDir = k.DataDir
 	}
 	if err := k.conn.SetDeadline(time.Now().Add(sendTimeout)); err != nil {
 		return err
@@ -122,15 +124,20 @@ func (k *Keeper) start(socket restapi.Socket) error {
 	}
 	// /proc/self/exe is this build, even after a package upgrade has replaced the file.
 	cmd := exec.Command("/proc/self/exe", Command, k.StateDir) //nolint:noctx // it must outlive the agent
-	cmd.Args[0], cmd.Stdin, cmd.Env = os.Args[0], theirs, []string{"GOMAXPROCS=1"}
-	if cmd.Dir, err = os.Getwd(); err != nil || unix.Access(cmd.Dir, unix.X_OK) != nil { // for relative certificate paths
+	cmd.Args[0] = os.Args[0]
+	cmd.Stdin = theirs
+	cmd.Env = []string{"GOMAXPROCS=1"}
+	// for relative certificate paths
+	if cmd.Dir, err = os.Getwd(); err != nil || unix.Access(cmd.Dir, unix.X_OK) != nil {
 		cmd.Dir = "/"
 	}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return errors.Join(err, conn.Close())
 	}
-	k.process, k.conn, k.socket = cmd, conn, socket
+	k.process = cmd
+	k.conn = conn
+	k.socket = socket
 	return sendListener(conn, socket.Listener, socket.Options.Listen[0])
 }
 
@@ -176,10 +183,13 @@ func (k *Keeper) Leave(ctx context.Context) {
 	}
 	k.finished = true
 	if err := k.send(true); err != nil {
-		k.Log.Warn("could not pass the REST API port to the stand-in; health checks fail until the agent is started again",
-			zap.Error(err))
+		k.Log.Warn(
+			"could not pass the REST API port to the stand-in; health checks fail until the agent is started again",
+			zap.Error(err),
+		)
 		return
 	}
 	k.REST.Drain(ctx)
-	k.Log.Info("the stand-in responds to health checks until the agent is started again", zap.Int("pid", k.process.Process.Pid))
+	k.Log.Info("the stand-in responds to health checks until the agent is started again",
+		zap.Int("pid", k.process.Process.Pid))
 }

@@ -30,7 +30,12 @@ type member struct {
 var _ restapi.StandIn = (*member)(nil)
 
 func newMember(u update, dataDir string) *member {
-	m := &member{state: u.State, data: datadir.New(dataDir, "", nil, zap.NewNop()), until: u.Permit.Until, permit: u.Permit}
+	m := &member{
+		state:  u.State,
+		data:   datadir.New(dataDir, "", nil, zap.NewNop()),
+		until:  u.Permit.Until,
+		permit: u.Permit,
+	}
 	if u.State.LeaderRevision == 0 {
 		m.until = u.State.Server.ObservedAt + u.State.TTL
 	}
@@ -51,7 +56,10 @@ func (m *member) Now() election.Instant { return fencer.Now() }
 // State checks the server on each call, because the next agent may already be stopping it.
 func (m *member) State() *restapi.State {
 	if !m.current() {
-		return &restapi.State{Name: m.state.Name, Server: restapi.ServerState{State: election.StateUnknown, Writable: election.No}}
+		return &restapi.State{
+			Name:   m.state.Name,
+			Server: restapi.ServerState{State: election.StateUnknown, Writable: election.No},
+		}
 	}
 	return &m.state
 }

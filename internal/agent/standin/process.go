@@ -140,7 +140,8 @@ func (c *claims) serve(ctx context.Context, listener *net.UnixListener, release 
 			defer context.AfterFunc(ctx, func() { _, _ = conn.Write([]byte{'.'}) })()
 			if _, err := conn.Read(make([]byte, 1)); err == nil {
 				release()
-				_, _ = io.Copy(io.Discard, conn) // the end of the connection shows the agent that this process has exited
+				// the end of the connection shows the agent that this process has exited
+				_, _ = io.Copy(io.Discard, conn)
 			}
 		}()
 	}

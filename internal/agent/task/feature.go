@@ -14,6 +14,7 @@ func FromFeature(t feature.IsolatedTask) *Task {
 		scope = Scope{"while the leader lease is valid", func(v *election.View) bool { return v.LeaderLease.Held() }}
 	}
 	return &Task{
-		Step: Quiet(t.Name), While: scope, Interval: t.Interval, Timeout: t.Timeout, Due: Whenever(t.Run), Routine: true,
+		Step: Quiet(t.Name), While: scope, Interval: t.Interval, Timeout: t.Timeout, Due: Whenever(t.Run),
+		Routine: true,
 	}
 }

@@ -70,8 +70,8 @@ func (c *Conn) Established() { c.advance(requesting) }
 // Trust ends the limits, because the client has been authenticated.
 func (c *Conn) Trust() { c.advance(trusted) }
 
-// Close closes the connection. A Read or Write that waits for its turn fails with net.ErrClosed, so that the server does
-// not process the data of many closed connections at once.
+// Close closes the connection. A Read or Write that waits for its turn fails with net.ErrClosed, so that the server
+// does not process the data of many closed connections at once.
 func (c *Conn) Close() error {
 	c.advance(closed)
 	return c.Conn.Close()
@@ -223,7 +223,9 @@ func (q *queue) pass() {
 		q.overdue = nil
 	}
 	if len(q.waiters) == 0 {
-		q.holder, q.used, q.floor = nil, nil, 0
+		q.holder = nil
+		q.used = nil
+		q.floor = 0
 		return
 	}
 	q.used[q.holder.source] = max(q.used[q.holder.source], q.floor) + time.Since(q.since)
@@ -231,7 +233,9 @@ func (q *queue) pass() {
 		return cmp.Compare(q.used[a.conn.source], q.used[b.conn.source])
 	})
 	q.wake(next.conn)
-	q.holder, q.since, q.floor = next.conn, time.Now(), max(q.floor, q.used[next.conn.source])
+	q.holder = next.conn
+	q.since = time.Now()
+	q.floor = max(q.floor, q.used[next.conn.source])
 	// Addresses that come and go must not fill the map during a long flood.
 	if len(q.used) > 2*len(q.waiters)+1024 {
 		clear(q.used)

@@ -47,7 +47,11 @@ func Load(context string) (Connection, error) {
 
 // WithToken connects with a CA certificate and a token file, which is read again periodically.
 func WithToken(server, namespace, caFile, tokenFile string) (Connection, error) {
-	return connect(&rest.Config{Host: server, BearerTokenFile: tokenFile, TLSClientConfig: rest.TLSClientConfig{CAFile: caFile}}, namespace)
+	return connect(&rest.Config{
+		Host:            server,
+		BearerTokenFile: tokenFile,
+		TLSClientConfig: rest.TLSClientConfig{CAFile: caFile},
+	}, namespace)
 }
 
 func connect(config *rest.Config, namespace string) (Connection, error) {
@@ -57,7 +61,12 @@ func connect(config *rest.Config, namespace string) (Connection, error) {
 	if err != nil {
 		return Connection{}, fmt.Errorf("could not configure TLS for the Kubernetes API server: %w", err)
 	}
-	pool := &http.Transport{TLSClientConfig: tlsConfig, Proxy: config.Proxy, IdleConnTimeout: 30 * time.Second, MaxIdleConnsPerHost: 4}
+	pool := &http.Transport{
+		TLSClientConfig:     tlsConfig,
+		Proxy:               config.Proxy,
+		IdleConnTimeout:     30 * time.Second,
+		MaxIdleConnsPerHost: 4,
+	}
 	authenticated, err := rest.HTTPWrappersForConfig(config, pool)
 	if err != nil {
 		return Connection{}, fmt.Errorf("could not load the Kubernetes credentials: %w", err)

@@ -162,7 +162,8 @@ func (p Program) unknown(name string) string {
 	if len(near) == 1 {
 		return "expected its full name: " + near[0]
 	}
-	if head, _, ok := strings.Cut(name, ":"); ok && slices.ContainsFunc(p.rows, func(r row) bool { return r.name == head }) {
+	if head, _, ok := strings.Cut(name, ":"); ok &&
+		slices.ContainsFunc(p.rows, func(r row) bool { return r.name == head }) {
 		return "expected quotes around the value only: " + head + `: "…"`
 	}
 	return p.Name + " has no such option: remove it"

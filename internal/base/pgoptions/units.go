@@ -75,7 +75,8 @@ func ParseBytes(s string, bare int64) (int64, error) {
 	return int64(math.Round(f * float64(scale))), nil
 }
 
-// Longest bounds every duration. It is far above any sensible setting, and far below where arithmetic with time.Duration overflows.
+// Longest bounds every duration. It is far above any sensible setting, and far below where arithmetic with
+// time.Duration overflows.
 const Longest = 365 * 24 * time.Hour
 
 // ErrTooLong is returned for a duration above Longest.

@@ -52,7 +52,9 @@ func compression(s string) error {
 	method, detail, _ := strings.Cut(s, ":")
 	limit := map[string]int{"server-gzip": 9, "server-lz4": 12, "server-zstd": 22}[method]
 	if limit == 0 {
-		return errors.New("expected server-gzip, server-lz4 or server-zstd, because the result must be a plain directory")
+		return errors.New(
+			"expected server-gzip, server-lz4 or server-zstd, because the result must be a plain directory",
+		)
 	}
 	if detail == "" {
 		if strings.Contains(s, ":") {
@@ -65,7 +67,10 @@ func compression(s string) error {
 		n, err := strconv.Atoi(value)
 		_, notBool := ParseBool(value)
 		if bare, berr := strconv.Atoi(detail); berr == nil {
-			key, n, err, given = "level", bare, nil, true
+			key = "level"
+			n = bare
+			err = nil
+			given = true
 		}
 		switch {
 		case key == "level" && err == nil && n >= 1 && n <= limit:
@@ -163,11 +168,19 @@ func localeProvider(pass []Option, major int) []Remark {
 	}
 	switch {
 	case provider == "icu" && major == 15 && !Has(pass, "icu-locale"):
-		return []Remark{{Name: "locale-provider", Value: provider, Why: "expected icu-locale as well, e.g. icu-locale: en"}}
+		return []Remark{{
+			Name:  "locale-provider",
+			Value: provider,
+			Why:   "expected icu-locale as well, e.g. icu-locale: en",
+		}}
 	case provider == "builtin" && major > 0 && major < 17:
 		return []Remark{{Name: "locale-provider", Value: provider, Why: "it requires version 17 or later"}}
 	case provider == "builtin" && !Has(pass, "builtin-locale") && !Has(pass, "locale"):
-		return []Remark{{Name: "locale-provider", Value: provider, Why: "expected builtin-locale as well, e.g. builtin-locale: C.UTF-8"}}
+		return []Remark{{
+			Name:  "locale-provider",
+			Value: provider,
+			Why:   "expected builtin-locale as well, e.g. builtin-locale: C.UTF-8",
+		}}
 	}
 	return nil
 }

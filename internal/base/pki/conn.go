@@ -27,7 +27,8 @@ func (i *Identity) ServerConfig() *tls.Config {
 func (i *Identity) ClientConfig() *tls.Config {
 	m := i.current.Load()
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{m.cert}, RootCAs: m.roots, ServerName: i.MemberName(),
+		MinVersion: tls.VersionTLS13, Certificates: []tls.Certificate{m.cert}, RootCAs: m.roots,
+		ServerName: i.MemberName(),
 	}
 }
 
@@ -39,7 +40,8 @@ func (i *Identity) IsMember(state *tls.ConnectionState) bool {
 	}
 	authorities := i.current.Load().authorities
 	return slices.ContainsFunc(state.VerifiedChains, func(chain []*x509.Certificate) bool {
-		return slices.ContainsFunc(authorities, chain[len(chain)-1].Equal) && chain[0].VerifyHostname(i.MemberName()) == nil
+		return slices.ContainsFunc(authorities, chain[len(chain)-1].Equal) &&
+			chain[0].VerifyHostname(i.MemberName()) == nil
 	})
 }
 
@@ -74,7 +76,8 @@ func (i *Identity) Dial(ctx context.Context, address, protocol string, dial, fal
 // HandshakeError is a failed handshake with a member. Nothing else was sent.
 type HandshakeError struct{ Err error }
 
-// Error returns the cause and, if there is one, the remedy. The remedy is part of the text because gRPC keeps only that.
+// Error returns the cause and, if there is one, the remedy. The remedy is part of the text because gRPC keeps only
+// that.
 func (e *HandshakeError) Error() string { return HandshakeFailed + e.cause() }
 
 // HandshakeFailed begins the text of every HandshakeError.

@@ -130,8 +130,10 @@ func (i *Identity) replace(old *material, source [][]byte) error {
 	}
 	if _, err := verify(m.cert, old.roots, i.MemberName()); err != nil {
 		if i.key != nil {
-			return settingError(i.secretSetting(), "the new first secret was not in the file before, so the other members "+
-				"may not accept it", "add it as the second line on all members first, or restart this member to use it now")
+			return settingError(i.secretSetting(),
+				"the new first secret was not in the file before, so the other members "+
+					"may not accept it",
+				"add it as the second line on all members first, or restart this member to use it now")
 		}
 		return settingError(
 			"pgha.tls.cert_file "+i.opts.CertFile, "the new certificate is from a CA that was not trusted "+
@@ -273,7 +275,8 @@ func (i *Identity) Status() Status {
 	s := Status{
 		Source: "secret", Permissive: i.opts.Permissive, CAFingerprint: hex.EncodeToString(sum[:8]),
 		TrustedCAs: len(m.authorities),
-		NotAfter:   slices.MinFunc(m.chain, func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter,
+		NotAfter: slices.MinFunc(m.chain,
+			func(a, b *x509.Certificate) int { return a.NotAfter.Compare(b.NotAfter) }).NotAfter,
 	}
 	if i.key == nil {
 		s.Source = "files"

@@ -46,7 +46,8 @@ func NewSecret() string { return rand.Text() }
 // SecretFromPassword derives a cluster secret from a password, salted with the name of the cluster. It takes a few
 // tenths of a second, to slow down guessing. The result is only as strong as the password.
 func SecretFromPassword(password, cluster string) string {
-	return hex.EncodeToString(must(pbkdf2.Key(sha256.New, password, []byte("pgha cluster secret "+cluster), passwordRounds, 32)))
+	return hex.EncodeToString(must(pbkdf2.Key(sha256.New, password, []byte("pgha cluster secret "+cluster),
+		passwordRounds, 32)))
 }
 
 // Password derives the password of an account from a secret. It reveals neither the secret nor any other password.
@@ -75,15 +76,17 @@ func parseSecrets(setting, text string) ([]string, error) {
 	}
 	for i, secret := range secrets {
 		if strings.HasPrefix(secret, "#") {
-			return nil, settingError(setting, "contains a comment, but each word in it is trusted as a secret", "remove the comment")
+			return nil, settingError(setting, "contains a comment, but each word in it is trusted as a secret",
+				"remove the comment")
 		}
 		if len(secret) < MinSecretLength {
 			return nil, settingError(setting, fmt.Sprintf("secret %d has %d characters, but needs at least %d",
 				i+1, len(secret), MinSecretLength), hint)
 		}
 		if distinct := distinctBytes(secret); distinct < minDistinct {
-			return nil, settingError(setting, fmt.Sprintf("secret %d is not random: it has only %d different characters",
-				i+1, distinct), hint)
+			return nil, settingError(setting,
+				fmt.Sprintf("secret %d is not random: it has only %d different characters",
+					i+1, distinct), hint)
 		}
 	}
 	return secrets, nil

@@ -37,12 +37,14 @@ func IssueServer(secret, name string, hosts []string) (certPEM, keyPEM []byte, e
 			continue
 		}
 		if !ValidName(host) {
-			return nil, nil, fmt.Errorf("could not issue a certificate: %q is neither a host name nor an IP address", host)
+			return nil, nil, fmt.Errorf("could not issue a certificate: %q is neither a host name nor an IP address",
+				host)
 		}
 		template.DNSNames = append(template.DNSNames, host)
 	}
 	if template.VerifyHostname(DerivedMemberName) == nil {
-		return nil, nil, fmt.Errorf("could not issue a certificate: the name %s is reserved for members", DerivedMemberName)
+		return nil, nil, fmt.Errorf("could not issue a certificate: the name %s is reserved for members",
+			DerivedMemberName)
 	}
 	return ca.issueWithNewKey(template)
 }

@@ -1,4 +1,5 @@
-// Package priority gives the agent precedence over PostgreSQL for CPU and memory, and withholds it from child processes.
+// Package priority gives the agent precedence over PostgreSQL for CPU and memory, and withholds it from child
+// processes.
 //
 // A child inherits the nice value and the OOM score, so the agent must start programs with Start or Run. Only the
 // stand-in and the embedded etcd, which also keep the leader alive, are started directly.

@@ -185,7 +185,8 @@ func eventCatalog() Catalog {
 			Action: "Check PostgreSQL's log, and the kernel's log for the OOM killer.",
 		},
 		{
-			Code: PostgresControlledExternally, Severity: Warning, Title: "PostgreSQL was started or stopped outside pgha",
+			Code: PostgresControlledExternally, Severity: Warning,
+			Title: "PostgreSQL was started or stopped outside pgha",
 			Explanation: "The agent adopted a server that it did not start, or completed a smart shutdown that it did " +
 				"not request. Shown for ten minutes.",
 			Action: "Use `pghactl restart`, or `pghactl pause` before manual work. Disable any other service that " +

@@ -102,5 +102,6 @@ func Strings(problems []Problem) []string {
 
 // Same reports whether p and other differ at most in their measurements.
 func (p Problem) Same(other Problem) bool {
-	return p.Code == other.Code && p.Severity == other.Severity && p.Summary == other.Summary && p.Remedy == other.Remedy
+	return p.Code == other.Code && p.Severity == other.Severity && p.Summary == other.Summary &&
+		p.Remedy == other.Remedy
 }

@@ -83,7 +83,8 @@ the consensus store is unavailable, the last known addresses remain in use.`,
 	}
 	cmd.Flags().StringVar(&scope, "scope", "", "with a URL: name of the cluster (required)")
 	cmd.Flags().StringVar(&caFile, "ca-file", "", "with an https URL: certificate of the cluster's CA (required)")
-	cmd.Flags().StringVar(&memberName, "member-name", pki.DerivedMemberName, "with your own certificates: pgha.tls.member_name")
+	cmd.Flags().StringVar(&memberName, "member-name", pki.DerivedMemberName,
+		"with your own certificates: pgha.tls.member_name")
 	return cmd
 }
 
@@ -171,7 +172,8 @@ func (a *addressSyncer) report(err error) {
 		message = err.Error()
 	}
 	if message != a.lastError && message != "" {
-		a.log.Error("could not update HAProxy's server addresses; clients may be routed to an old address", zap.String("error", message))
+		a.log.Error("could not update HAProxy's server addresses; clients may be routed to an old address",
+			zap.String("error", message))
 	}
 	a.lastError = message
 }
@@ -282,7 +284,8 @@ func (a *addressSyncer) reconcile(ctx context.Context) error {
 			errs = append(errs, errors.New(responses[name]))
 			continue
 		}
-		a.log.Info("updated server address in HAProxy", zap.String("server", name), zap.Stringer("address", servers[name].want))
+		a.log.Info("updated server address in HAProxy", zap.String("server", name),
+			zap.Stringer("address", servers[name].want))
 	}
 	return errors.Join(errs...)
 }

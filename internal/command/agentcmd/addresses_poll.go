@@ -47,7 +47,9 @@ func newClusterPoller(address, scope, caFile, memberName string) (*clusterPoller
 		MinVersion: tls.VersionTLS12,
 		// Certificates cannot list the changing addresses of pods, so the URL's host is not verified.
 		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection verifies the chain
-		VerifyConnection:   func(s tls.ConnectionState) error { return verifyMember(s.PeerCertificates, caFile, memberName) },
+		VerifyConnection: func(s tls.ConnectionState) error {
+			return verifyMember(s.PeerCertificates, caFile, memberName)
+		},
 	}}
 	return &clusterPoller{scheme: u.Scheme, seed: u.Host, preferred: u.Host, scope: scope, http: &http.Client{
 		Transport: transport, Timeout: clusterPollTimeout,

@@ -47,7 +47,8 @@ The unit pgha-backup.service and the Helm chart's container "backup" run this co
 			defer stop()
 			time.AfterFunc(trimDelay, trimMemory)
 			format := zapcore.NewConsoleEncoder(zap.NewDevelopmentEncoderConfig())
-			return proc.ServeWorker(ctx, args[0], zap.New(zapcore.NewCore(format, zapcore.Lock(os.Stderr), zap.InfoLevel)))
+			return proc.ServeWorker(ctx, args[0],
+				zap.New(zapcore.NewCore(format, zapcore.Lock(os.Stderr), zap.InfoLevel)))
 		},
 	}
 }

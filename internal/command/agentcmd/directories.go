@@ -24,8 +24,10 @@ func prepareDirs(dirs ...string) error {
 			err = unix.EACCES
 		}
 		if errors.Is(err, os.ErrPermission) {
-			return fmt.Errorf("could not use directory %s as user %s: %w (create it with: install -d -o %[2]s -m 700 %[1]s; "+
-				"if another user owns the data, set User= in the unit, or use --user)", dir, currentUser(), err)
+			return fmt.Errorf(
+				"could not use directory %s as user %s: %w (create it with: install -d -o %[2]s -m 700 %[1]s; "+
+					"if another user owns the data, set User= in the unit, or use --user)", dir, currentUser(), err,
+			)
 		}
 		if err != nil {
 			return fmt.Errorf("could not create directory %s: %w", dir, err)
@@ -56,7 +58,8 @@ func makeDir(dir string) error {
 // the error itself if this function fails.
 func prepareSockets(c *config.Config) {
 	settings := c.PostgreSQL.Parameters
-	for dir := range strings.SplitSeq(cmp.Or(settings["unix_socket_directories"], "/run/postgresql")+","+settings["stats_temp_directory"], ",") {
+	for dir := range strings.SplitSeq(cmp.Or(settings["unix_socket_directories"],
+		"/run/postgresql")+","+settings["stats_temp_directory"], ",") {
 		dir = strings.Trim(strings.TrimSpace(dir), `"`)
 		if _, err := os.Stat(dir); !filepath.IsAbs(dir) || !errors.Is(err, os.ErrNotExist) || makeDir(dir) != nil {
 			continue

@@ -107,7 +107,9 @@ const stopRetryInterval = time.Second
 
 // stopOnSignal stops the member: immediately on SIGINT, and on SIGTERM as soon as the others have a majority without
 // it. A service manager sends SIGTERM only once, so the request remains pending until it can be granted.
-func stopOnSignal(ctx context.Context, cancel context.CancelFunc, serving *atomic.Pointer[etcdserver.Member], log *zap.Logger) {
+func stopOnSignal(
+	ctx context.Context, cancel context.CancelFunc, serving *atomic.Pointer[etcdserver.Member], log *zap.Logger,
+) {
 	sigs := make(chan os.Signal, 2)
 	signal.Notify(sigs, syscall.SIGTERM, syscall.SIGINT)
 	var again <-chan time.Time
@@ -240,7 +242,9 @@ func startEtcd(c *config.Config, path string) error {
 	}
 	defer func() { _ = out.Close() }()
 	cmd := exec.Command(self, "etcd", path) //nolint:noctx // it outlives the agent
-	cmd.Stdout, cmd.Stderr, cmd.Dir = out, out, "/"
+	cmd.Stdout = out
+	cmd.Stderr = out
+	cmd.Dir = "/"
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	if err := cmd.Start(); err != nil {
 		return err

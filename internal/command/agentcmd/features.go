@@ -51,7 +51,8 @@ import (
 // hooks hold their clients in this order.
 func (p *parts) registerFeatures(host *feature.Host, path string) {
 	client := p.adminClient(p.started)
-	poolers := pooler.Register(host, kube.DiscoverPoolers(host)) // before drain: they need their route until they are paused
+	// before drain: they need their route until they are paused
+	poolers := pooler.Register(host, kube.DiscoverPoolers(host))
 	drain.Register(host)
 	prewarm.Register(host)
 	certrenewal.Register(host, p.identity)
@@ -98,7 +99,10 @@ func (p *parts) newFeatures(path string, log *zap.Logger) *feature.Host {
 		Snapshot: p.agent.StoreSnapshot, Status: p.agent.State, Changed: p.agent.NextState, Now: p.agent.Now,
 		Postgres: p.pg, Connect: p.connectExactly, Agents: p.peers,
 	})
-	host.REST, host.Metrics, host.Schedule, host.OnBusy = p.rest, p.registry, p.agent.AddTask, setMaxProcs
+	host.REST = p.rest
+	host.Metrics = p.registry
+	host.Schedule = p.agent.AddTask
+	host.OnBusy = setMaxProcs
 	host.Codes = problemCodes()
 	p.agent.Codes, p.stops = host.Codes, host.Stops()
 	p.agent.SetStopHooks(stopHooks{p.stops})

@@ -60,8 +60,10 @@ The agent uses the gateway if KUBERNETES_GATEWAY_SOCKET and POD_NAMESPACE are se
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&lease, "lease", "", "also allow the use of the Lease with this `name` as the consensus store")
-	cmd.Flags().StringVar(&secrets, "secrets", "", "`file` that lists the generated Secrets; see pgha-agent credentials")
+	cmd.Flags().StringVar(&lease, "lease", "",
+		"also allow the use of the Lease with this `name` as the consensus store")
+	cmd.Flags().StringVar(&secrets, "secrets", "",
+		"`file` that lists the generated Secrets; see pgha-agent credentials")
 	cmd.Flags().StringVar(&copyFile, "copy", "", "`file` in which to keep the copy of those Secrets")
 	cmd.MarkFlagsRequiredTogether("secrets", "copy")
 	return cmd

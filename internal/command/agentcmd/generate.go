@@ -49,8 +49,9 @@ const changeMe = "change-me"
 // generateConfig writes a configuration file that Patroni also accepts (row C-014).
 func generateConfig(cmd *cobra.Command, path string, f flags) error {
 	r := &postgres.Running{
-		Superuser: "postgres", DataDir: "/var/lib/postgresql/data", Port: "5432", ListenAddresses: "*", HBAMethod: "scram-sha-256",
-		HBA: []string{"local all all peer", "host all all 127.0.0.1/32 scram-sha-256"},
+		Superuser: "postgres", DataDir: "/var/lib/postgresql/data", Port: "5432", ListenAddresses: "*",
+		HBAMethod: "scram-sha-256",
+		HBA:       []string{"local all all peer", "host all all 127.0.0.1/32 scram-sha-256"},
 	}
 	if f.generate {
 		ctx, cancel := context.WithTimeout(cmd.Context(), 10*time.Second)
@@ -108,9 +109,13 @@ func configFor(r *postgres.Running, fresh bool) ([]byte, error) {
 			delete(local, name)
 		}
 	}
-	superuserPassword, replicationPassword, hbaType := cmp.Or(r.Password, changeMe), changeMe, "host"
+	superuserPassword := cmp.Or(r.Password, changeMe)
+	replicationPassword := changeMe
+	hbaType := "host"
 	if fresh {
-		superuserPassword, replicationPassword, hbaType = rand.Text(), rand.Text(), "hostssl"
+		superuserPassword = rand.Text()
+		replicationPassword = rand.Text()
+		hbaType = "hostssl"
 	}
 	bootstrap := entries{{"dcs", entries{
 		{"ttl", 20},
@@ -174,16 +179,19 @@ func headerLines(r *postgres.Running, replicator string, fresh bool) []string {
 		"- set the addresses of your etcd servers, and their credentials: whoever can write to etcd controls the cluster",
 	}
 	if !fresh {
-		lines[0] = "This configuration was generated from the server on port " + r.Port + ". Before you start the agent:"
+		lines[0] = "This configuration was generated from the server on port " + r.Port +
+			". Before you start the agent:"
 		lines = append(lines, "- replace "+changeMe)
 		if r.ReplicationRole == "" {
-			lines = append(lines, "- create the replication role: CREATE ROLE "+replicator+" LOGIN REPLICATION PASSWORD '…'")
+			lines = append(lines,
+				"- create the replication role: CREATE ROLE "+replicator+" LOGIN REPLICATION PASSWORD '…'")
 		}
 		lines = append(lines, "- disable the service that starts PostgreSQL; the server can keep running, and the "+
 			"agent takes it over")
 		if r.Settings["ssl"] == "on" {
-			lines = append(lines, "- PostgreSQL keeps its certificate, which the members do not verify; to use the cluster's, "+
-				"remove pgha.tls.postgresql, ssl_cert_file and ssl_key_file")
+			lines = append(lines,
+				"- PostgreSQL keeps its certificate, which the members do not verify; to use the cluster's, "+
+					"remove pgha.tls.postgresql, ssl_cert_file and ssl_key_file")
 		}
 	}
 	return append(lines, "For the other members, copy this file, change the name and addresses, and start with an "+

@@ -145,11 +145,13 @@ has are in the section "pgha". To create the file for a new cluster, run "pgha-a
 	cmd.Flags().BoolVar(&f.version, "version", false, "print the version and exit")
 	cmd.Flags().StringVar(&f.onStop, "on-stop", stopServer, "effect of SIGTERM on PostgreSQL: stop or keep")
 	addUserFlag(cmd, &f.user)
-	cmd.Flags().BoolVar(&f.underInit, "under-init", false, "the parent process is the fencer, running as PID 1 (internal)")
+	cmd.Flags().BoolVar(&f.underInit, "under-init", false,
+		"the parent process is the fencer, running as PID 1 (internal)")
 	_ = cmd.Flags().MarkHidden("under-init")
 	cmd.SetOut(safetext.NewWriter(os.Stdout, false))
 	cmd.SetErr(safetext.NewWriter(os.Stderr, false))
-	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand(), newTLSCommand(), newPoolerCommand(), newProxyCommand())
+	cmd.AddCommand(newInitCommand(), newEtcdCommand(), newEtcdReadyCommand(), newTLSCommand(), newPoolerCommand(),
+		newProxyCommand())
 	cmd.AddCommand(newAddressesCommand(), newEndSessionsCommand(), newAliveCommand(), newCredentialsCommand())
 	cmd.AddCommand(newGatewayCommand(), newBackupWorkerCommand())
 	return cmd

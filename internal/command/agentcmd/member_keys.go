@@ -19,7 +19,8 @@ type memberKeys struct {
 func (k *memberKeys) open(c *config.Config, log *zap.Logger) *memberkey.Ring {
 	k.openRing = func(password string) *memberkey.Ring {
 		return memberkey.Open(c.Pgha.StateDir, password, c.Scope, func(err error) {
-			log.Warn("could not save the member key; change the replication password on all members at once", zap.Error(err))
+			log.Warn("could not save the member key; change the replication password on all members at once",
+				zap.Error(err))
 		})
 	}
 	k.password = c.MemberPassword()

@@ -23,7 +23,10 @@ func newTimedStore(store dcs.Store, registry prometheus.Registerer) timedStore {
 		Buckets: []float64{.001, .0025, .005, .01, .025, .05, .1, .25, .5, 1, 2.5, 5},
 	}, []string{"request"})
 	registry.MustRegister(durations)
-	return timedStore{store, durations.WithLabelValues("read"), durations.WithLabelValues("write"), durations.WithLabelValues("renew")}
+	return timedStore{
+		store, durations.WithLabelValues("read"), durations.WithLabelValues("write"),
+		durations.WithLabelValues("renew"),
+	}
 }
 
 func observeSince(o prometheus.Observer, start time.Time) { o.Observe(time.Since(start).Seconds()) }

@@ -74,10 +74,13 @@ PGHA_POOLERS_PASSWORD, and the cluster secret as PGHA_CLUSTER_SECRET.`,
 	text(&f.KeyFile, "key-file", "PGHA_TLS_KEY_FILE", "", "its key")
 	text(&f.CAFile, "ca-file", "PGHA_TLS_CA_FILE", "", "CA that verifies PostgreSQL")
 	text(&f.secretFile, "secret-file", "PGHA_CLUSTER_SECRET_FILE", "", "issue these from the cluster secret")
-	cmd.Flags().StringSliceVar(&f.hosts, "tls-hosts", nil, usage("tls-hosts", "PGHA_TLS_HOSTS", "names in an issued certificate"))
+	cmd.Flags().StringSliceVar(&f.hosts, "tls-hosts", nil,
+		usage("tls-hosts", "PGHA_TLS_HOSTS", "names in an issued certificate"))
 	cmd.Flags().BoolVar(&f.noTLS, "no-tls", false, usage("no-tls", "PGHA_POOLER_NO_TLS", "do not encrypt connections"))
-	cmd.Flags().BoolVar(&f.Replicas, "replicas", false, usage("replicas", "PGHA_POOLER_REPLICAS", "--server leads to the standbys"))
-	cmd.Flags().StringArrayVar(&f.Settings, "set", nil, usage("set", "PGHA_POOLER_SET", "PgBouncer setting as name=value; repeatable"))
+	cmd.Flags().BoolVar(&f.Replicas, "replicas", false,
+		usage("replicas", "PGHA_POOLER_REPLICAS", "--server leads to the standbys"))
+	cmd.Flags().StringArrayVar(&f.Settings, "set", nil,
+		usage("set", "PGHA_POOLER_SET", "PgBouncer setting as name=value; repeatable"))
 	cmd.Flags().DurationVar(&f.ShutdownTimeout, "shutdown-timeout", 10*time.Second,
 		usage("shutdown-timeout", "PGHA_POOLER_SHUTDOWN_TIMEOUT", "wait for clients"))
 	addUserFlag(cmd, &f.user)
@@ -112,7 +115,10 @@ func setFromEnvironment(cmd *cobra.Command, variables map[string]string) error {
 }
 
 func runPooler(ctx context.Context, f poolerFlags) (err error) {
-	login := config.Poolers{Password: config.NewSecret(os.Getenv("PGHA_POOLERS_PASSWORD")), PasswordFile: f.passwordFile}
+	login := config.Poolers{
+		Password:     config.NewSecret(os.Getenv("PGHA_POOLERS_PASSWORD")),
+		PasswordFile: f.passwordFile,
+	}
 	if f.Password, err = login.ReadPassword(); err != nil {
 		return withAccessHint(err)
 	} else if f.Password == "" {
@@ -136,7 +142,8 @@ func runPooler(ctx context.Context, f poolerFlags) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := rejectOld(versions.Check(versions.Found{Program: versions.PgBouncer, Version: f.Version}), logVersion(log)); err != nil {
+	if err := rejectOld(versions.Check(versions.Found{Program: versions.PgBouncer, Version: f.Version}),
+		logVersion(log)); err != nil {
 		return err
 	}
 	setMaxProcs(false)

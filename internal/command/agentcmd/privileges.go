@@ -58,8 +58,8 @@ func (a account) assume() error {
 	return errors.Join(os.Setenv("HOME", a.HomeDir), os.Setenv("USER", a.Username), os.Setenv("LOGNAME", a.Username))
 }
 
-// restrictPrivileges leaves this process with at most the fencer's capabilities, which only a fencer inherits. A process
-// of root becomes the named user, with a cgroup of its own as under systemd's Delegate=.
+// restrictPrivileges leaves this process with at most the fencer's capabilities, which only a fencer inherits. A
+// process of root becomes the named user, with a cgroup of its own as under systemd's Delegate=.
 func restrictPrivileges(name string) error {
 	if os.Geteuid() != 0 {
 		return fencer.WithholdCapabilities()

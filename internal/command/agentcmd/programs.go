@@ -35,7 +35,10 @@ func findPrograms(ctx context.Context, c *config.Config) error {
 		return err
 	}
 	p.BinDir = dir
-	for _, name := range []*string{&p.BinName.PgCtl, &p.BinName.InitDB, &p.BinName.PgControldata, &p.BinName.PgBasebackup, &p.BinName.PgIsReady, &p.BinName.PgRewind} {
+	for _, name := range []*string{
+		&p.BinName.PgCtl, &p.BinName.InitDB, &p.BinName.PgControldata, &p.BinName.PgBasebackup, &p.BinName.PgIsReady,
+		&p.BinName.PgRewind,
+	} {
 		if _, err := os.Stat(filepath.Join(dir, *name)); err == nil {
 			continue
 		}

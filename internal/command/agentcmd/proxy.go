@@ -54,7 +54,8 @@ member can exceed 150 ms, set the variable CONNECT_TIMEOUT, for example to 200ms
 	flags.StringVar(&f.Replicas, "replicas", "127.0.0.1:6435", "for reads")
 	flags.StringVar(&f.dir, "dir", "/run/pgha-proxy", "for generated files")
 	variables := map[string]string{
-		"members": "PGHA_PROXY_MEMBERS", "agent-port": "PGHA_PROXY_AGENT_PORT", "scope": "PGHA_PROXY_SCOPE", "dir": "PGHA_PROXY_DIR",
+		"members": "PGHA_PROXY_MEMBERS", "agent-port": "PGHA_PROXY_AGENT_PORT", "scope": "PGHA_PROXY_SCOPE",
+		"dir":     "PGHA_PROXY_DIR",
 		"ca-file": "PGHA_TLS_CA_FILE", "primary": "PGHA_POOLER_SERVER", "replicas": "PGHA_POOLER_READ_SERVER",
 	}
 	for flag, variable := range variables {
@@ -106,7 +107,8 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	f.Servers = slots.servers(f.agentPort)
 	path, err := haproxy.Write(f.dir, f.Setup)
 	if err != nil {
-		return errhint.With(fmt.Errorf("could not write the configuration: %w", err), "--dir must exist and be writable by this user")
+		return errhint.With(fmt.Errorf("could not write the configuration: %w", err),
+			"--dir must exist and be writable by this user")
 	}
 	runtime.LockOSThread() // the kernel sends Pdeathsig when this thread ends
 	defer runtime.UnlockOSThread()
@@ -123,7 +125,8 @@ func runProxy(ctx context.Context, f proxyFlags) error {
 	}()
 	slots.follow(running, poller)
 	if ctx.Err() == nil {
-		return errhint.With(fmt.Errorf("HAProxy has exited unexpectedly: %s", cmd.ProcessState), "its own messages above give the reason")
+		return errhint.With(fmt.Errorf("HAProxy has exited unexpectedly: %s", cmd.ProcessState),
+			"its own messages above give the reason")
 	}
 	return nil
 }

@@ -53,12 +53,18 @@ func newProxySlots(syncer *addressSyncer, members []string) *proxySlots {
 // servers returns the placeholders for HAProxy's configuration.
 func (s *proxySlots) servers(agentPort int) (servers []haproxy.Server) {
 	for i := range s.slots {
-		servers = append(servers, haproxy.Server{Name: slotName(i), Address: "127.0.0.1:1", AgentPort: agentPort, Disabled: true})
+		servers = append(servers, haproxy.Server{
+			Name:      slotName(i),
+			Address:   "127.0.0.1:1",
+			AgentPort: agentPort,
+			Disabled:  true,
+		})
 	}
 	return servers
 }
 
-// follow keeps HAProxy's servers up to date until ctx ends. The initial members are routed to even if no agent responds.
+// follow keeps HAProxy's servers up to date until ctx ends. The initial members are routed to even if no agent
+// responds.
 func (s *proxySlots) follow(ctx context.Context, poller *clusterPoller) {
 	for wait.Sleep(ctx, proxyCheckInterval/50) {
 		if _, err := s.syncer.execute(ctx, "show info"); err == nil {
@@ -121,7 +127,8 @@ func (s *proxySlots) apply(ctx context.Context) (err error) {
 			if err := s.setServer(ctx, i, "state maint"); err != nil {
 				return err
 			}
-			s.syncer.log.Info("stopped routing to a member that has left the cluster", zap.String("member", slot.member))
+			s.syncer.log.Info("stopped routing to a member that has left the cluster",
+				zap.String("member", slot.member))
 			delete(s.syncer.members, slotName(i))
 			s.slots[i] = proxySlot{}
 		case address != slot.active:

@@ -100,7 +100,8 @@ func runAgent(ctx context.Context, path string, f flags) error {
 		return err
 	}
 	if len(withheld) > 0 {
-		log.Info("some environment variables are not passed to PostgreSQL and its programs", zap.Strings("names", withheld))
+		log.Info("some environment variables are not passed to PostgreSQL and its programs",
+			zap.Strings("names", withheld))
 	}
 	runtime.MemProfileRate = 0 // the profile is not exposed, and sampling costs an idle agent CPU time and memory
 	if _, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS); err == nil && !f.underInit &&
@@ -135,7 +136,8 @@ func checkPortFree(ctx context.Context, address string) error {
 		case !errors.Is(err, syscall.EADDRINUSE):
 			return nil // reported and retried later
 		case time.Now().After(until):
-			return fmt.Errorf("the port of restapi.listen is in use, probably by another agent for this member: %w", err)
+			return fmt.Errorf("the port of restapi.listen is in use, probably by another agent for this member: %w",
+				err)
 		}
 		select {
 		case <-ctx.Done():
@@ -161,7 +163,8 @@ func absolute(path string) (string, error) {
 	return filepath.Abs(path)
 }
 
-// runAsInit replaces this process with the fencer, the init process of the container (docs/concepts/safety.md, hazard 7).
+// runAsInit replaces this process with the fencer, the init process of the container (docs/concepts/safety.md,
+// hazard 7).
 func runAsInit(ctx context.Context, c *config.Config, path string, f flags, opts fencer.Options) error {
 	self, err := os.Executable()
 	if err != nil {
@@ -355,7 +358,11 @@ func logExit(log *zap.Logger, toStderr bool, err error) error {
 		return nil
 	}
 	// log.Fatal would exit the process immediately.
-	entry := zapcore.Entry{Level: zapcore.FatalLevel, Time: time.Now(), Message: "agent is exiting after a fatal error: " + err.Error()}
+	entry := zapcore.Entry{
+		Level:   zapcore.FatalLevel,
+		Time:    time.Now(),
+		Message: "agent is exiting after a fatal error: " + err.Error(),
+	}
 	if log.Core().Write(entry, nil) == nil && toStderr {
 		return exitError(1)
 	}

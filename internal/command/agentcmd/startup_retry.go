@@ -125,7 +125,8 @@ func (h *startupReporter) report(ctx context.Context, reason string) {
 		}
 	}
 	if err := h.publish(ctx, reason); err != nil {
-		h.log.Debug("could not publish the startup error in the consensus store", zap.String("error", errhint.Text(err)))
+		h.log.Debug("could not publish the startup error in the consensus store",
+			zap.String("error", errhint.Text(err)))
 		h.lease, h.revision = 0, 0
 	}
 }

@@ -67,7 +67,10 @@ func refreshIdentity(ctx context.Context, identity *pki.Identity, log *zap.Logge
 }
 
 func newTLSCommand() *cobra.Command {
-	cmd := &cobra.Command{Use: "tls", Short: "Create a cluster secret or a pooler's certificate, or print the CA certificate"}
+	cmd := &cobra.Command{
+		Use:   "tls",
+		Short: "Create a cluster secret or a pooler's certificate, or print the CA certificate",
+	}
 	cmd.AddCommand(newTLSSecretCommand(), newTLSIssueCommand(), &cobra.Command{
 		Use:   "ca [CONFIG.yml]",
 		Short: "Print the CA certificates with which clients verify PostgreSQL and poolers",
@@ -122,8 +125,10 @@ cluster, so every member gets the same result. It is only as strong as the passw
 						"pipe the password into this command")
 				}
 				if pki.Guessable(password) {
-					cmd.PrintErrf("warning: the password is too weak for a cluster secret, which needs %d random characters\n",
-						pki.MinSecretLength)
+					cmd.PrintErrf(
+						"warning: the password is too weak for a cluster secret, which needs %d random characters\n",
+						pki.MinSecretLength,
+					)
 				}
 				secret = pki.SecretFromPassword(password, cluster)
 			}

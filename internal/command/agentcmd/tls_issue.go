@@ -40,7 +40,8 @@ The secret is that of PGHA_CLUSTER_SECRET, PGHA_CLUSTER_SECRET_FILE or the confi
 				return err
 			}
 			secret := config.TLS{
-				Secret: config.NewSecret(os.Getenv("PGHA_CLUSTER_SECRET")), SecretFile: os.Getenv("PGHA_CLUSTER_SECRET_FILE"),
+				Secret:     config.NewSecret(os.Getenv("PGHA_CLUSTER_SECRET")),
+				SecretFile: os.Getenv("PGHA_CLUSTER_SECRET_FILE"),
 			}
 			if len(args) > 0 || !secret.Enabled() {
 				c, err := config.LoadClient(append(args, setup.DefaultConfig)[0], os.Environ())

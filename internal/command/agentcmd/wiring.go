@@ -240,7 +240,11 @@ func binNames(b config.BinName) map[string]string {
 }
 
 func roles(a config.Authentication) postgres.Roles {
-	return postgres.Roles{Superuser: credentials(a.Superuser), Replication: credentials(a.Replication), Rewind: credentials(a.Rewind)}
+	return postgres.Roles{
+		Superuser:   credentials(a.Superuser),
+		Replication: credentials(a.Replication),
+		Rewind:      credentials(a.Rewind),
+	}
 }
 
 func credentials(u config.User) postgres.Credentials {
@@ -268,13 +272,18 @@ func peerOptions(c *config.Config, identity *pki.Identity, keys *memberkey.Ring)
 	if !auth.IsSet() {
 		auth = c.RestAPI.Authentication
 	}
-	certificate, key, password := c.Ctl.CertFile, c.Ctl.KeyFile, c.Ctl.KeyFilePassword
+	certificate := c.Ctl.CertFile
+	key := c.Ctl.KeyFile
+	password := c.Ctl.KeyFilePassword
 	if certificate == "" && c.RestAPI.VerifyClient != config.VerifyClientNone { // as Patroni did until 3.0
-		certificate, key, password = c.RestAPI.CertFile, c.RestAPI.KeyFile, c.RestAPI.KeyFilePassword
+		certificate = c.RestAPI.CertFile
+		key = c.RestAPI.KeyFile
+		password = c.RestAPI.KeyFilePassword
 	}
 	return client.Options{
 		Username: auth.Username, Password: auth.Password.Reveal(), CertFile: certificate, KeyFile: key,
-		KeyFilePassword: password.Reveal(), Insecure: true, UserAgent: "pgha-agent", Identity: identity, MemberKeys: keys,
+		KeyFilePassword: password.Reveal(), Insecure: true, UserAgent: "pgha-agent", Identity: identity,
+		MemberKeys:       keys,
 		ReuseConnections: true,
 	}
 }
@@ -329,7 +338,9 @@ func (p *parts) reload(path string, log *zap.Logger) (*config.Config, error) {
 // gives the reason.
 func reloadedOptions(old, now postgres.Options, missing error) (postgres.Options, error) {
 	if missing == nil && now.BinDir != old.BinDir {
-		missing = errors.New("the new names refer to a different bin_dir, which takes effect when the agent is restarted")
+		missing = errors.New(
+			"the new names refer to a different bin_dir, which takes effect when the agent is restarted",
+		)
 	}
 	if missing == nil || maps.Equal(now.BinNames, old.BinNames) {
 		return now, nil
@@ -405,7 +416,8 @@ func etcdProblems(servers []etcd.EndpointStatus) []problem.Problem {
 				"etcd at %s does not respond: %s", v.Endpoint, dialCause(v.Err)).WithRemedy(remedy))
 		}
 		for _, text := range v.Problems {
-			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s reports: %s", v.Endpoint, strings.TrimSpace(text)).
+			p := problem.New(problem.EtcdEndpointUnhealthy, "etcd at %s reports: %s",
+				v.Endpoint, strings.TrimSpace(text)).
 				WithRemedy(remedy)
 			if strings.Contains(text, "NOSPACE") {
 				p = problem.New(problem.EtcdFull, "etcd is full and rejects writes, so no failover is possible").

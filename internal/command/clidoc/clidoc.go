@@ -134,7 +134,8 @@ func Man(root *cobra.Command) string {
 	b.WriteString(".\\\" Generated from the command's help by \"make gen\". Do not edit.\n")
 	fmt.Fprintf(&b, ".TH %s 1 \"\" pgha \"pgha Manual\"\n.nh\n.ad l\n", roff(strings.ToUpper(root.Name())))
 	fmt.Fprintf(&b, ".SH NAME\n%s \\- %s\n", roff(root.Name()), roff(root.Short))
-	fmt.Fprintf(&b, ".SH SYNOPSIS\n%s\n.br\n%s COMMAND [flags]\n.SH DESCRIPTION\n", roff(root.UseLine()), roff(root.Name()))
+	fmt.Fprintf(&b, ".SH SYNOPSIS\n%s\n.br\n%s COMMAND [flags]\n.SH DESCRIPTION\n",
+		roff(root.UseLine()), roff(root.Name()))
 	describe(root, ".SH OPTIONS\n", ".SH EXAMPLES\n")
 	b.WriteString(".SH COMMANDS\n")
 	for _, cmd := range subcommands(root) {

@@ -24,7 +24,8 @@ func openKubernetes(k *config.KubernetesStore, scope string) (document.WatchTran
 	labels := map[string]string{cmp.Or(k.ScopeLabel, "cluster-name"): scope}
 	maps.Copy(labels, k.Labels)
 	return kubernetes.New(kubernetes.Options{
-		Server: connection.Server, HTTP: connection.HTTP, Namespace: cmp.Or(k.Namespace, connection.Namespace), Name: scope,
+		Server: connection.Server, HTTP: connection.HTTP, Namespace: cmp.Or(k.Namespace, connection.Namespace),
+		Name:   scope,
 		Labels: labels, PatroniUsesEndpoints: k.UseEndpoints,
 	}), nil
 }

@@ -81,7 +81,8 @@ func (c *converter) controlPlaneUser(f field) {
 	if c.addRole(user, name, nil) != nil {
 		c.addDatabase(database).set("owner", name)
 		user.note(Changed, "the role owns the database and is not a superuser")
-		password.note(Action, "a new password is generated; applications read it from the Secret RELEASE-pgha-role-NAME")
+		password.note(Action,
+			"a new password is generated; applications read it from the Secret RELEASE-pgha-role-NAME")
 	}
 }
 
@@ -94,13 +95,16 @@ func (c *converter) controlPlaneVolume(f field) {
 		return
 	}
 	maxCapacity, minFree := scaling.get("maxCapacity"), scaling.get("minFreePercentage")
-	size, limit, percentage := capacity.number(1, 10), maxCapacity.number(1, 100), minFree.number(1, 10)
+	size := capacity.number(1, 10)
+	limit := maxCapacity.number(1, 100)
+	percentage := minFree.number(1, 10)
 	switch {
 	case limit < 1 || limit >= size: // number has reported a limit below 1
 	case maxCapacity.present():
 		maxCapacity.failWithRemedy(fmt.Sprintf("at least the capacity (%d)", size), "raise it, or disable autoscaling")
 	default:
-		capacity.failWithRemedy(fmt.Sprintf("at most the default maxCapacity (%d)", limit), "set autoscaling.maxCapacity")
+		capacity.failWithRemedy(fmt.Sprintf("at most the default maxCapacity (%d)", limit),
+			"set autoscaling.maxCapacity")
 	}
 	if percentage > 99 {
 		minFree.failWithRemedy("a percentage from 1 to 99", "use 10 to grow the volume when it is 90% full")
@@ -131,7 +135,8 @@ func (c *converter) controlPlaneAccess(f field) {
 			continue
 		}
 		peers = append(peers, map[string]any{
-			"namespaceSelector": namespaceSelector(link[1]), "podSelector": map[string]any{"matchLabels": map[string]any{"app": link[2]}},
+			"namespaceSelector": namespaceSelector(link[1]),
+			"podSelector":       map[string]any{"matchLabels": map[string]any{"app": link[2]}},
 		})
 	}
 	switch {
@@ -147,7 +152,8 @@ func (c *converter) controlPlaneAccess(f field) {
 		peers = append(peers, map[string]any{"podSelector": map[string]any{}})
 	}
 	c.values.set("access.from", peers)
-	workloads.note(Action, "check access.from, which expects each GVC as a namespace and each workload's name in the label app")
+	workloads.note(Action,
+		"check access.from, which expects each GVC as a namespace and each workload's name in the label app")
 }
 
 func (c *converter) controlPlaneBackup(f field) {
@@ -163,13 +169,21 @@ func (c *converter) controlPlaneBackup(f field) {
 	mode, provider := f.get("mode"), f.get("provider").oneOf("aws", "gcp")
 	cloud := f.get(provider)
 	name, prefix := cloud.get("bucket").required(), cmp.Or(cloud.get("prefix").text(), "postgres/backups")
-	storage, bucket, location := "gcs", values{"bucket": name}, url.URL{Scheme: "gs", Host: name, Path: path.Join("/", prefix)}
+	storage := "gcs"
+	bucket := values{"bucket": name}
+	location := url.URL{Scheme: "gs", Host: name, Path: path.Join("/", prefix)}
 	if provider == "aws" {
 		region := cmp.Or(cloud.get("region").text(), "us-east-1")
-		storage, bucket, location.Scheme, location.RawQuery = "s3", s3Bucket(name, region), "s3", "region="+url.QueryEscape(region)
+		storage = "s3"
+		bucket = s3Bucket(name, region)
+		location.Scheme = "s3"
+		location.RawQuery = "region=" + url.QueryEscape(region)
 	}
 	if mode.oneOf("logical", "wal-g") == "logical" {
-		c.values.set("backup.logical", values{"to": location.String(), "schedule": cmp.Or(f.get("logical.schedule").text(), "0 2 * * *")})
+		c.values.set("backup.logical", values{
+			"to":       location.String(),
+			"schedule": cmp.Or(f.get("logical.schedule").text(), "0 2 * * *"),
+		})
 		mode.note(Changed, "pgha keeps its last 7 dumps; set backup.logical.keep")
 		f.get("walg").take()
 	} else {
@@ -183,7 +197,8 @@ func (c *converter) controlPlaneBackup(f field) {
 		mode.note(Changed, "pgBackRest replaces WAL-G, cannot read its backups, and keeps %d full backups", keep)
 		f.get("logical").take()
 	}
-	cloud.note(Action, "give the members access to the bucket with serviceAccount.annotations; see docs/how-to/kubernetes-backups.md")
+	cloud.note(Action,
+		"give the members access to the bucket with serviceAccount.annotations; see docs/how-to/kubernetes-backups.md")
 	f.get("aws").take()
 	f.get("gcp").take()
 }

@@ -69,7 +69,9 @@ type Result struct {
 }
 
 // ErrUnknownSource is returned when the kind of a document cannot be detected.
-var ErrUnknownSource = errors.New("the file is not a PostgresCluster or a postgresql resource, and its keys do not identify a chart")
+var ErrUnknownSource = errors.New(
+	"the file is not a PostgresCluster or a postgresql resource, and its keys do not identify a chart",
+)
 
 // converter holds the state of one translation.
 type converter struct {
@@ -161,7 +163,9 @@ func (c *converter) read(text []byte) (field, error) {
 	}
 	for _, f := range all {
 		if f.node != clusters[0].node {
-			c.Notes = append(c.Notes, Note{Dropped, "(other object)", f.line, "only the cluster is converted; apply this object yourself"})
+			c.Notes = append(c.Notes, Note{
+				Dropped, "(other object)", f.line, "only the cluster is converted; apply this object yourself",
+			})
 		}
 	}
 	return clusters[0], nil
@@ -205,7 +209,11 @@ func (c *converter) checkSettings() {
 		err = invalid
 	}
 	if err != nil {
-		c.Notes = append(c.Notes, Note{Kind: Action, Field: "(converted values)", Text: strings.ReplaceAll(err.Error(), "\n", "; ")})
+		c.Notes = append(c.Notes, Note{
+			Kind:  Action,
+			Field: "(converted values)",
+			Text:  strings.ReplaceAll(err.Error(), "\n", "; "),
+		})
 	}
 }
 

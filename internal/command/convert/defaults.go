@@ -35,8 +35,9 @@ func (c *converter) spiloDefaults() {
 	}
 	c.addDefaults(defaults)
 	c.addExtension(statStatements)
-	c.noteDefaults(Dropped, "Spilo also preloads bg_mon, pgextwlist, pg_auth_mon, set_user, pg_cron, pg_stat_kcache and "+
-		"timescaledb, and logs connections and DDL; add what you use to the image and to parameters")
+	c.noteDefaults(Dropped,
+		"Spilo also preloads bg_mon, pgextwlist, pg_auth_mon, set_user, pg_cron, pg_stat_kcache and "+
+			"timescaledb, and logs connections and DDL; add what you use to the image and to parameters")
 }
 
 // pgoDefaults adds the defaults of PGO, which preloads its libraries in addition to those of the document.

@@ -58,7 +58,12 @@ func (f field) get(path string) field {
 func (f field) child(key string) field {
 	parent := typed[map[string]any](f, "a mapping")
 	f.c.visited[f.path] = true
-	below := field{c: f.c, path: strings.TrimPrefix(f.path+"."+key, "."), value: parent[key], remove: func() { delete(parent, key) }}
+	below := field{
+		c:      f.c,
+		path:   strings.TrimPrefix(f.path+"."+key, "."),
+		value:  parent[key],
+		remove: func() { delete(parent, key) },
+	}
 	for i := 0; f.node != nil && f.node.Kind == yaml.MappingNode && i+1 < len(f.node.Content); i += 2 {
 		if f.node.Content[i].Value == key {
 			below.node, below.line = f.node.Content[i+1], f.node.Content[i].Line
@@ -80,7 +85,13 @@ func (f field) items() (all []field) {
 	list := typed[[]any](f, "a list")
 	f.c.visited[f.path] = true
 	for i, value := range list {
-		item := field{c: f.c, path: fmt.Sprintf("%s[%d]", f.path, i), value: value, line: f.line, remove: func() { list[i] = nil }}
+		item := field{
+			c:      f.c,
+			path:   fmt.Sprintf("%s[%d]", f.path, i),
+			value:  value,
+			line:   f.line,
+			remove: func() { list[i] = nil },
+		}
 		if f.node != nil && f.node.Kind == yaml.SequenceNode {
 			item.node, item.line = f.node.Content[i], f.node.Content[i].Line
 		}
@@ -110,7 +121,8 @@ func (f field) failWithRemedy(expected, remedy string) {
 	case []any:
 		got = "a list"
 	default:
-		if got = fmt.Sprintf("%.40q", fmt.Sprint(v)); regexp.MustCompile(`(?i)credentials|password|^postgres$`).MatchString(f.path) {
+		if got = fmt.Sprintf("%.40q",
+			fmt.Sprint(v)); regexp.MustCompile(`(?i)credentials|password|^postgres$`).MatchString(f.path) {
 			got = "another type"
 		}
 	}

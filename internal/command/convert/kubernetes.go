@@ -14,7 +14,8 @@ const (
 	maxNameLength = 45
 )
 
-// resource takes the name of a Kubernetes resource and the fields that do not describe the cluster, and returns its spec.
+// resource takes the name of a Kubernetes resource and the fields that do not describe the cluster, and returns its
+// spec.
 func (c *converter) resource(root field) field {
 	name := root.get("metadata.name")
 	if c.Release = name.required(); len(c.Release) > maxNameLength {
@@ -85,7 +86,8 @@ func memberResources(f field) values {
 // be copied, because they select the labels of the old pods.
 func antiAffinity(affinity field, topologyKey string) (strength string) {
 	for _, kind := range []struct{ strength, term string }{{"preferred", "podAffinityTerm."}, {"required", ""}} {
-		for _, rule := range affinity.get("podAntiAffinity." + kind.strength + "DuringSchedulingIgnoredDuringExecution").items() {
+		for _, rule := range affinity.get("podAntiAffinity." + kind.strength +
+			"DuringSchedulingIgnoredDuringExecution").items() {
 			if rule.value != nil && rule.get(kind.term+"topologyKey").value == topologyKey {
 				strength = kind.strength
 				rule.take()
@@ -104,7 +106,8 @@ func (c *converter) nodeAffinity(f field, strength string) values {
 	if len(nodes) == 0 {
 		return nil
 	}
-	f.note(Changed, "applies to the members only, and replaces their spread across zones; use nodeSelector for all pods")
+	f.note(Changed,
+		"applies to the members only, and replaces their spread across zones; use nodeSelector for all pods")
 	term := map[string]any{"topologyKey": hostnameKey, "labelSelector": map[string]any{"matchLabels": map[string]any{
 		"pgha/cluster": c.Release, "app.kubernetes.io/component": "member",
 	}}}
@@ -122,7 +125,8 @@ func (c *converter) nodeAffinity(f field, strength string) values {
 func (c *converter) sidecars(f field) {
 	if list := f.list(); len(list) > 0 {
 		c.values.set("sidecars", list)
-		f.note(Action, "check the containers: the operator's variables, volume names and sockets do not exist in pgha's pods")
+		f.note(Action,
+			"check the containers: the operator's variables, volume names and sockets do not exist in pgha's pods")
 	}
 }
 

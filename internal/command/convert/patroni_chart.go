@@ -18,7 +18,8 @@ func (c *converter) patroniChart(root field) map[string]string {
 		f := root.get("credentials." + role[0])
 		password := cmp.Or(f.text(), role[1])
 		if c.values.set("credentials."+role[0], password); password == role[1] {
-			f.note(Action, "this is the old chart's public default; change the password in PostgreSQL and in the values")
+			f.note(Action,
+				"this is the old chart's public default; change the password in PostgreSQL and in the values")
 		}
 	}
 	c.values.set("database", "postgres")
@@ -27,7 +28,8 @@ func (c *converter) patroniChart(root field) map[string]string {
 	c.values.set("roleLabel", values{"name": "spilo-role", "primary": "master", "replica": "replica"})
 	// The md5 method accepts both the MD5 hashes of old passwords and SCRAM verifiers.
 	c.values.set("pgHba", append(memberRules("md5"), "hostssl all all all md5"))
-	root.get("credentials").note(Changed, "the superuser cannot log in from other pods, and applications need TLS; see pgHba")
+	root.get("credentials").note(Changed,
+		"the superuser cannot log in from other pods, and applications need TLS; see pgHba")
 
 	volume := root.get("persistentVolume")
 	if enabled := volume.get("enabled"); enabled.present() && !enabled.enabled() {
@@ -86,9 +88,11 @@ func (c *converter) patroniChartStore(root field) {
 	}
 	switch zooKeeper := root.get("zookeeper"); {
 	case c.values["etcd"] != nil:
-		etcd.note(Action, "check that this etcd serves API v3, or remove etcd from the values to let the chart deploy one")
+		etcd.note(Action,
+			"check that this etcd serves API v3, or remove etcd from the values to let the chart deploy one")
 	case etcd.get("enable").enabled(): // the chart deploys etcd
-	case zooKeeper.get("enable").enabled() && !zooKeeper.get("deployChart").enabled() && zooKeeper.get("hosts").text() != "":
+	case zooKeeper.get("enable").enabled() && !zooKeeper.get("deployChart").enabled() &&
+		zooKeeper.get("hosts").text() != "":
 		var hosts []any
 		for host := range strings.SplitSeq(zooKeeper.get("hosts").text(), ",") {
 			hosts = append(hosts, strings.Trim(host, ` '"`))
@@ -96,7 +100,8 @@ func (c *converter) patroniChartStore(root field) {
 		c.values.set("store.type", "zookeeper")
 		c.values.set("store.zookeeper.hosts", hosts)
 	case zooKeeper.get("enable").enabled():
-		zooKeeper.note(Changed, "the chart deploys etcd, not ZooKeeper; for your own ensemble, set store.type and store.zookeeper.hosts")
+		zooKeeper.note(Changed,
+			"the chart deploys etcd, not ZooKeeper; for your own ensemble, set store.type and store.zookeeper.hosts")
 	case root.get("consul.enable").enabled():
 		root.get("consul").note(Changed, "Consul is not supported; the chart deploys etcd")
 	default:
@@ -130,6 +135,8 @@ func (c *converter) walE(f field) {
 	backup.set("replicas.threshold_megabytes", f.get("backupThresholdMegabytes").number(0, 1024))
 	backup.set("replicas.threshold_backup_size_percentage", f.get("backupThresholdPercentage").number(0, 30))
 	c.values.set("backup", backup)
-	f.get("kubernetesSecret").drop(Action, "pgBackRest needs its own credentials; see docs/how-to/kubernetes-backups.md")
-	f.note(Changed, "pgBackRest replaces WAL-E and cannot read its backups; keep them until the new ones cover your retention")
+	f.get("kubernetesSecret").drop(Action,
+		"pgBackRest needs its own credentials; see docs/how-to/kubernetes-backups.md")
+	f.note(Changed,
+		"pgBackRest replaces WAL-E and cannot read its backups; keep them until the new ones cover your retention")
 }

@@ -39,7 +39,9 @@ func (c *converter) pgo(root field) map[string]string {
 		c.values.set("settings."+key, dynamic.get(key).take())
 	}
 
-	schemas := root.get("metadata.annotations").child("postgres-operator.crunchydata.com/autoCreateUserSchema").enabled()
+	schemas := root.get("metadata.annotations").child(
+		"postgres-operator.crunchydata.com/autoCreateUserSchema",
+	).enabled()
 	c.pgoUsers(spec.get("users"), spec.get("databaseInitSQL"), schemas)
 	c.pgoPooler(spec.get("proxy.pgBouncer"))
 	c.pgoMonitoring(spec.get("monitoring.pgmonitor.exporter"))
@@ -188,7 +190,8 @@ func (c *converter) pgoUsers(users, initSQL field, schemas bool) {
 		addDatabases(role, names)
 	}
 	if !schemas && first != nil {
-		users.note(Changed, "the first user of a database owns it and the others get schemas, so that each can create tables")
+		users.note(Changed,
+			"the first user of a database owns it and the others get schemas, so that each can create tables")
 	}
 	if initSQL.present() && first != nil {
 		c.values.set("initSQLConfigMap", initSQL.get("name").required())

@@ -25,7 +25,8 @@ func (c *converter) pgoBackups(spec field) {
 		}
 		return
 	case c.values["backup"] != nil:
-		backrest.note(Changed, "backups go to a new stanza, named after the cluster's scope; the old ones stay and no longer expire")
+		backrest.note(Changed,
+			"backups go to a new stanza, named after the cluster's scope; the old ones stay and no longer expire")
 	}
 	standby.take()
 
@@ -42,7 +43,8 @@ func (c *converter) pgoBackups(spec field) {
 	}
 }
 
-// pgoBackupResources translates the resources of the sidecar, which reads and compresses the files, or else of the jobs.
+// pgoBackupResources translates the resources of the sidecar, which reads and compresses the files, or else of the
+// jobs.
 func (c *converter) pgoBackupResources(backrest field) {
 	for _, path := range []string{"sidecars.pgbackrest.resources", "jobs.resources"} {
 		if given := backrest.get(path); given.present() {
@@ -79,7 +81,8 @@ func (c *converter) pgoRepositories(f field, repos []field) values {
 	secret := regexp.MustCompile(`-(secret|pass|token|s3-key|azure-key|sse-customer-key)$`)
 	for _, key := range f.get("global").keys() {
 		if secret.MatchString(key) {
-			f.get("global").child(key).drop(Action, "values must not contain secrets; move it to the Secret backupStorage.filesSecret")
+			f.get("global").child(key).drop(Action,
+				"values must not contain secrets; move it to the Secret backupStorage.filesSecret")
 		}
 	}
 	section.set("global", f.get("global").mapping())

@@ -79,7 +79,8 @@ func (c *converter) patroniSettings(f field) {
 	}
 	c.timing(f.get("ttl"), f.get("loop_wait"), f.get("retry_timeout"))
 	for _, key := range []string{
-		"maximum_lag_on_failover", "maximum_lag_on_syncnode", "synchronous_node_count", "failsafe_mode", "check_timeline",
+		"maximum_lag_on_failover", "maximum_lag_on_syncnode", "synchronous_node_count", "failsafe_mode",
+		"check_timeline",
 		"primary_start_timeout", "primary_stop_timeout", "slots", "ignore_slots", "member_slots_ttl",
 	} {
 		c.values.set("settings."+key, f.get(key).take())

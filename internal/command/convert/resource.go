@@ -15,7 +15,12 @@ func (r *Result) Resource() map[string]any {
 	if r.namespace != "" {
 		metadata["namespace"] = r.namespace
 	}
-	return map[string]any{"apiVersion": "pgha.github.io/v1alpha1", "kind": "PghaCluster", "metadata": metadata, "spec": r.Values}
+	return map[string]any{
+		"apiVersion": "pgha.github.io/v1alpha1",
+		"kind":       "PghaCluster",
+		"metadata":   metadata,
+		"spec":       r.Values,
+	}
 }
 
 // ResourceNotes returns the notes that apply to Resource.

@@ -51,7 +51,8 @@ func (c *converter) zalando(root field) map[string]string {
 	c.spiloDefaults()
 	if backup := spec.get("enableLogicalBackup"); backup.enabled() {
 		// The chart rejects a schedule without a destination, so the note carries it. A schedule is no secret.
-		backup.note(Action, "the bucket is in the operator's configuration; add backup.logical: {to: URL, schedule: %q}",
+		backup.note(Action,
+			"the bucket is in the operator's configuration; add backup.logical: {to: URL, schedule: %q}",
 			cmp.Or(spec.get("logicalBackupSchedule").text(), zalandoDumpSchedule))
 	}
 	if host := spec.get("standby.standby_host").text(); host != "" {
@@ -59,9 +60,11 @@ func (c *converter) zalando(root field) map[string]string {
 		c.values.set("standby.host", host)
 		c.values.set("standby.port", spec.get("standby.standby_port").number(1, 5432))
 	} else {
-		spec.get("standby").drop(Action, "pgha's image cannot read Spilo's archive; set standby.host, or the cluster starts empty")
+		spec.get("standby").drop(Action,
+			"pgha's image cannot read Spilo's archive; set standby.host, or the cluster starts empty")
 	}
-	spec.get("clone").drop(Action, "pgha's image cannot read Spilo's backups, so the cluster starts empty; import a dump")
+	spec.get("clone").drop(Action,
+		"pgha's image cannot read Spilo's backups, so the cluster starts empty; import a dump")
 	return map[string]string{
 		"spec.teamId":             "pgha has no teams; declare the team's roles in roles",
 		"spec.env":                "Spilo's variables have no effect; use backup for archiving, and env for others",
@@ -91,7 +94,8 @@ func (c *converter) zalandoUsers(spec field) {
 		if database := c.addDatabase(name); slices.Contains(declared, owner) {
 			database.set("owner", owner)
 		} else if owner != "postgres" {
-			f.note(Action, "the owner is not a declared role, so the superuser owns the database; add the owner to roles")
+			f.note(Action,
+				"the owner is not a declared role, so the superuser owns the database; add the owner to roles")
 		}
 	}
 }
@@ -106,7 +110,8 @@ func (c *converter) zalandoServices(spec field) {
 		}
 		c.values.set(prefix+"service.type", "LoadBalancer")
 		if c.values.set(prefix+"service.loadBalancerSourceRanges", networks); len(networks) == 0 {
-			enable.note(Action, "the load balancer accepts every address; set %sservice.loadBalancerSourceRanges", prefix)
+			enable.note(Action, "the load balancer accepts every address; set %sservice.loadBalancerSourceRanges",
+				prefix)
 		}
 		return true
 	}
@@ -146,7 +151,8 @@ func (c *converter) zalandoVolumes(f field) {
 		c.values.add("extraVolumes", volume)
 		targets := item.get("targetContainers")
 		if len(targets.list()) > 0 {
-			targets.note(Action, "the volume is mounted in the container postgres; add volumeMounts to the sidecars that need it")
+			targets.note(Action,
+				"the volume is mounted in the container postgres; add volumeMounts to the sidecars that need it")
 		}
 		mount := values{"name": name, "mountPath": item.get("mountPath").required()}
 		mount.set("subPath", item.get("subPath").text())

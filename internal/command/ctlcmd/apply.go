@@ -87,7 +87,8 @@ func (a *app) runApply(ctx context.Context, name string, opt applyOptions) error
 	result.Differs = len(plan.Changes) > 0 || result.SettingsDiff != ""
 	a.printApplyPlan(plan.Changes, result.SettingsDiff)
 	if !opt.dryRun {
-		if err := newPrompter(a.env, opt.force || !plan.Drops()).confirm("Drop these objects from cluster " + c.Scope + "?"); err != nil {
+		if err := newPrompter(a.env, opt.force || !plan.Drops()).confirm("Drop these objects from cluster " + c.Scope +
+			"?"); err != nil {
 			return err
 		}
 		if err := declaration.Apply(ctx, s.Client, c, plan); err != nil {

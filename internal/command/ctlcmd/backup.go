@@ -62,14 +62,17 @@ leader repeats it.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if logical {
 				if cmd.Flags().Changed("type") || cmd.Flags().Changed("repo") {
-					return errhint.With(usagef("--type and --repo do not apply to a dump"), "remove them, or remove --logical")
+					return errhint.With(usagef("--type and --repo do not apply to a dump"),
+						"remove them, or remove --logical")
 				}
 				return a.dumpNow(cmd.Context(), firstArg(args), !noWait)
 			}
 			if !slices.Contains(types, kind) {
-				return errhint.With(usagef("unknown backup type %q", kind), "use --type full, differential or incremental")
+				return errhint.With(usagef("unknown backup type %q", kind),
+					"use --type full, differential or incremental")
 			}
-			return a.backUp(cmd.Context(), firstArg(args), backup.Params{Repo: repository, Type: repo.Type(kind)}, !noWait)
+			return a.backUp(cmd.Context(), firstArg(args), backup.Params{Repo: repository, Type: repo.Type(kind)},
+				!noWait)
 		},
 	}
 	cmd.Flags().StringVar(&kind, "type", types[0], "type of backup: full, differential or incremental")
@@ -106,7 +109,9 @@ func (a *app) backUp(ctx context.Context, name string, p backup.Params, wait boo
 }
 
 // followOperation shows the progress of an operation until it has finished. It returns an error unless it succeeded.
-func (a *app) followOperation(ctx context.Context, client *admin.Client, started feature.Record) (feature.Record, error) {
+func (a *app) followOperation(
+	ctx context.Context, client *admin.Client, started feature.Record,
+) (feature.Record, error) {
 	line := newProgressLine(a.env)
 	defer line.end()
 	return client.WaitOperation(ctx, started.ID, func(r feature.Record) {

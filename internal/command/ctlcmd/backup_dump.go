@@ -24,7 +24,8 @@ func (a *app) dumpNow(ctx context.Context, name string, wait bool) error {
 	defer s.close()
 	leader, ok := c.LeadingMember()
 	if !ok {
-		return errhint.With(fmt.Errorf("cluster %s has no leader to dump", c.Scope), "to see why, run: pghactl why %s", c.Scope)
+		return errhint.With(fmt.Errorf("cluster %s has no leader to dump", c.Scope), "to see why, run: pghactl why %s",
+			c.Scope)
 	}
 	r, err := s.StartOperation(ctx, leader, dump.Kind, nil)
 	if err != nil {
@@ -43,7 +44,8 @@ func (a *app) dumpNow(ctx context.Context, name string, wait bool) error {
 	if d.RetentionError != "" {
 		fmt.Fprintln(a.env.stderr, "warning: old dumps were not removed:", d.RetentionError)
 	}
-	return a.result(d, "Success: dump %s of %s took %s on %s and has %s", d.Name, english.Plural(d.Databases, "database", ""),
+	return a.result(d, "Success: dump %s of %s took %s on %s and has %s", d.Name,
+		english.Plural(d.Databases, "database", ""),
 		roundDuration(d.FinishedAt.Sub(d.StartedAt)), cmp.Or(d.Member, r.Member), humanize.IBytes(uint64(d.Bytes)))
 }
 
@@ -71,7 +73,9 @@ func printDumps(w io.Writer, o backup.Overview) {
 		if !d.FinishedAt.IsZero() {
 			databases, size = strconv.Itoa(d.Databases), humanize.IBytes(uint64(d.SQLBytes))
 		}
-		t.rows = append(t.rows, []string{d.Name, d.Scope, string(d.Status), databases, size, humanize.IBytes(uint64(d.Bytes))})
+		t.rows = append(t.rows, []string{
+			d.Name, d.Scope, string(d.Status), databases, size, humanize.IBytes(uint64(d.Bytes)),
+		})
 	}
 	t.render(w)
 }

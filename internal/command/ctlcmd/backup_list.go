@@ -48,7 +48,8 @@ func (a *app) listBackups(ctx context.Context, name string) error {
 	}
 	if o.Tool == "" && len(o.Jobs)+len(o.Extra)+len(o.ExtraErrors) == 0 {
 		return errhint.With(fmt.Errorf("cluster %s has no backups configured", c.Scope),
-			"to start with a shared directory, run: pghactl edit-config %s --set pgha.backup=/var/lib/pgbackrest", c.Scope)
+			"to start with a shared directory, run: pghactl edit-config %s --set pgha.backup=/var/lib/pgbackrest",
+			c.Scope)
 	}
 	var errs []error
 	if a.out.structured() {
@@ -94,7 +95,8 @@ func printRepository(w io.Writer, r backup.RepoOverview) {
 	}}
 	outside := false
 	for _, b := range r.Backups {
-		if !slices.ContainsFunc(r.Window.Intervals, func(v repo.Interval) bool { return slices.Contains(v.Backups, b.Name) }) {
+		if !slices.ContainsFunc(r.Window.Intervals,
+			func(v repo.Interval) bool { return slices.Contains(v.Backups, b.Name) }) {
 			b.Name, outside = b.Name+"*", true
 		}
 		t.rows = append(t.rows, []string{
@@ -141,7 +143,8 @@ func printJobs(w io.Writer, jobs []backup.JobOverview, now time.Time) {
 		}
 		switch {
 		case j.Running != nil && j.Running.Progress.Total > 0:
-			next = fmt.Sprintf("running on %s, %d%%", j.Running.Member, 100*j.Running.Progress.Done/j.Running.Progress.Total)
+			next = fmt.Sprintf("running on %s, %d%%",
+				j.Running.Member, 100*j.Running.Progress.Done/j.Running.Progress.Total)
 		case j.Running != nil:
 			next = "running on " + j.Running.Member
 		case !j.Next.IsZero() && j.Next.Before(now):

@@ -59,7 +59,8 @@ func (a *app) adopt(ctx context.Context, name string, force bool) error {
 	case !r.Changed:
 		return a.result(r, "Cluster %s already writes to its repository", c.Scope)
 	case r.BackupRequested:
-		return a.result(r, "Success: cluster %s has adopted its repository, and a full backup will start shortly", c.Scope)
+		return a.result(r, "Success: cluster %s has adopted its repository, and a full backup will start shortly",
+			c.Scope)
 	}
 	return a.result(r, "Success: cluster %s has adopted its repository; take a full backup now", c.Scope)
 }
@@ -109,7 +110,8 @@ func (a *app) verifyBackup(ctx context.Context, name, member string, params veri
 		return err
 	}
 	if !wait {
-		return a.result(started, "Success: started the test restore on member %s as operation %d", started.Member, started.ID)
+		return a.result(started, "Success: started the test restore on member %s as operation %d",
+			started.Member, started.ID)
 	}
 	r, err := operationResult[verify.Result](ctx, a, s, started)
 	if err != nil {
@@ -120,7 +122,8 @@ func (a *app) verifyBackup(ctx context.Context, name, member string, params veri
 	if r.Probed {
 		probe = "returned true"
 	}
-	return a.result(r, "Success: member %s restored backup %s from %s\n  Files: %s in %s\n  WAL:   %s in %s\n  Probe: %s",
+	return a.result(r,
+		"Success: member %s restored backup %s from %s\n  Files: %s in %s\n  WAL:   %s in %s\n  Probe: %s",
 		started.Member, r.Backup, r.Repo, humanize.IBytes(uint64(r.RestoredBytes)), seconds(r.RestoreSeconds),
 		humanize.IBytes(uint64(r.WALBytes)), seconds(r.ReplaySeconds), probe)
 }

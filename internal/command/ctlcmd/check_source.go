@@ -49,7 +49,8 @@ temporary server in TMPDIR. The exit status is 1 if a finding is critical. The c
 		RunE: func(cmd *cobra.Command, args []string) error {
 			for _, name := range opt.ignore {
 				if !slices.Contains(doctor.SourceChecks(), name) {
-					return errhint.With(usagef("invalid --ignore %q", name), "use one of %s", strings.Join(doctor.SourceChecks(), ", "))
+					return errhint.With(usagef("invalid --ignore %q", name), "use one of %s",
+						strings.Join(doctor.SourceChecks(), ", "))
 				}
 			}
 			return a.runCheckSource(cmd.Context(), args[0], opt)
@@ -68,7 +69,8 @@ func (a *app) runCheckSource(ctx context.Context, host string, opt checkSourceOp
 	ctx, cancel := context.WithTimeout(ctx, opt.timeout)
 	defer cancel()
 	if opt.ReplicationPassword = a.env.getenv("PGHA_REPLICATION_PASSWORD"); opt.ReplicationPassword == "" {
-		return errhint.With(usagef("PGHA_REPLICATION_PASSWORD is not set"), "set it to the password of role %s", opt.ReplicationUser)
+		return errhint.With(usagef("PGHA_REPLICATION_PASSWORD is not set"), "set it to the password of role %s",
+			opt.ReplicationUser)
 	}
 	dsn, err := conf.RenderConnInfo(map[string]string{
 		"host": host, "user": cmp.Or(a.env.getenv("PGUSER"), "postgres"), "dbname": "postgres", "connect_timeout": "10",
@@ -110,7 +112,8 @@ func (a *app) printSourceReport(report doctor.SourceReport, ignore []string) err
 		w := a.env.colored(a.env.stdout)
 		fmt.Fprintf(w, "Checked %s: %s\n", report.Source, english.Plural(len(report.Findings), "finding", ""))
 		for _, f := range report.Findings {
-			paragraph(w, paint(w, severityColor(f.Severity), strings.ToUpper(string(f.Severity))+":")+" ", f.Summary+" ["+f.Check+"]")
+			paragraph(w, paint(w, severityColor(f.Severity), strings.ToUpper(string(f.Severity))+":")+" ",
+				f.Summary+" ["+f.Check+"]")
 			paragraph(w, "    do: ", f.Remedy)
 		}
 	} else if err := encode(a.env.stdout, a.out.format, report); err != nil {

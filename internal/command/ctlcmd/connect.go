@@ -23,9 +23,13 @@ func loadSettings(e *env, path string) (settings, error) {
 	if err != nil {
 		return s, fmt.Errorf("could not load the configuration: %w", err)
 	}
-	s.scope, s.configuredScope, s.namespace = cfg.Scope, cfg.Scope, cfg.Namespace
+	s.scope = cfg.Scope
+	s.configuredScope = cfg.Scope
+	s.namespace = cfg.Namespace
 	s.installation = cfg.Pgha.Installation
-	s.etcd, s.kubernetes, s.zookeeper = cfg.Etcd3, cfg.Kubernetes, cfg.ZooKeeper
+	s.etcd = cfg.Etcd3
+	s.kubernetes = cfg.Kubernetes
+	s.zookeeper = cfg.ZooKeeper
 	if address := cfg.RestAPI.ConnectAddress; address != "" {
 		s.localAPI = cfg.APIScheme() + "://" + address + "/patroni"
 	}

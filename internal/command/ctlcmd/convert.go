@@ -73,7 +73,8 @@ func (a *app) runConvert(file, from string, resource bool) error {
 		return errhint.With(fmt.Errorf("could not convert %s: %w", file, err), "%s", formats)
 	}
 	if err != nil {
-		return errhint.With(fmt.Errorf("could not convert %s:\n%w", file, err), "correct the input; nothing was written")
+		return errhint.With(fmt.Errorf("could not convert %s:\n%w", file, err),
+			"correct the input; nothing was written")
 	}
 	if resource {
 		return a.printResource(r)
@@ -99,7 +100,8 @@ func (a *app) printResource(r *convert.Result) error {
 	}
 	text, err := encodeYAML(r.Resource())
 	if err == nil {
-		_, err = fmt.Fprintf(a.env.stdout, "# Converted from %s. Install with: kubectl apply -f THIS_FILE\n%s", r.Source, text)
+		_, err = fmt.Fprintf(a.env.stdout, "# Converted from %s. Install with: kubectl apply -f THIS_FILE\n%s",
+			r.Source, text)
 	}
 	return err
 }
@@ -108,7 +110,8 @@ func (a *app) printResource(r *convert.Result) error {
 func printNotes(w io.Writer, notes []convert.Note) {
 	const width = 96
 	titles := map[convert.Kind]string{
-		convert.Action: "Do this before you install:", convert.Changed: "Converted with a difference:", convert.Dropped: "Not converted:",
+		convert.Action: "Do this before you install:", convert.Changed: "Converted with a difference:",
+		convert.Dropped: "Not converted:",
 	}
 	for i, n := range notes {
 		if i == 0 {

@@ -37,7 +37,8 @@ The exit status is 1 if a finding is critical.`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if timeout < time.Second || timeout > doctor.MaxTimeout {
-				return errhint.With(usagef("invalid --timeout %s", timeout), "use a duration from 1s to %s", doctor.MaxTimeout)
+				return errhint.With(usagef("invalid --timeout %s", timeout), "use a duration from 1s to %s",
+					doctor.MaxTimeout)
 			}
 			return a.runDoctor(cmd.Context(), firstArg(args), timeout)
 		},
@@ -88,7 +89,8 @@ func printReport(w io.Writer, r doctor.Report) {
 		counts = fmt.Sprintf("%d critical, %s, %d info",
 			r.Count(problem.Critical), english.Plural(r.Count(problem.Warning), "warning", ""), r.Count(problem.Info))
 	}
-	paragraph(w, "", fmt.Sprintf("Checked %s of cluster %s: %s", english.Plural(len(r.Checked), "member", ""), r.Cluster, counts))
+	paragraph(w, "", fmt.Sprintf("Checked %s of cluster %s: %s",
+		english.Plural(len(r.Checked), "member", ""), r.Cluster, counts))
 	if len(r.Findings) > 0 {
 		fmt.Fprintln(w)
 		printProblems(w, r.Findings)
@@ -105,7 +107,9 @@ func printReport(w io.Writer, r doctor.Report) {
 		{title: "Reason", wrap: true},
 	}}
 	for _, f := range r.Failures {
-		leader, writes, loss := strings.Join(f.Leaders, " or "), "continue", "none"
+		leader := strings.Join(f.Leaders, " or ")
+		writes := "continue"
+		loss := "none"
 		switch f.Outcome {
 		case doctor.Failover:
 			writes = fmt.Sprintf("resume in about %.3gs", f.AfterSeconds)
@@ -120,7 +124,9 @@ func printReport(w io.Writer, r doctor.Report) {
 				leader = "none"
 			}
 		case doctor.Unknown:
-			leader, writes, loss = "unknown", "unknown", "unknown"
+			leader = "unknown"
+			writes = "unknown"
+			loss = "unknown"
 		case doctor.Unaffected:
 		}
 		t.rows = append(t.rows, []string{f.Member, leader, writes, loss, f.Reason})

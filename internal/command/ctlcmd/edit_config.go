@@ -157,7 +157,8 @@ func (a *app) runEditConfig(ctx context.Context, name string, opt editOptions) e
 
 func (a *app) printPendingRestarts(scope string, pending admin.PendingRestarts) {
 	for _, name := range slices.Sorted(maps.Keys(pending.Members)) {
-		a.env.infof("%s needs a restart%s", name, prefixed(" for ", cluster.PendingReasons(pending.Members[name], 0, ", ")))
+		a.env.infof("%s needs a restart%s",
+			name, prefixed(" for ", cluster.PendingReasons(pending.Members[name], 0, ", ")))
 	}
 	if len(pending.Members) > 0 {
 		a.env.infof("hint: to apply the change, run: pghactl restart %s --rolling --pending", scope)
@@ -172,7 +173,9 @@ func (a *app) printPendingRestarts(scope string, pending admin.PendingRestarts) 
 type configCheck func(doc map[string]any) (warnings admin.Findings, err error)
 
 // confirmConfig shows and validates a change, and prompts for confirmation.
-func (a *app) confirmConfig(c *cluster.State, check configCheck, doc map[string]any, diff string, opt editOptions) error {
+func (a *app) confirmConfig(
+	c *cluster.State, check configCheck, doc map[string]any, diff string, opt editOptions,
+) error {
 	if !opt.quiet && !a.out.structured() {
 		fmt.Fprint(a.env.stdout, diff)
 	}

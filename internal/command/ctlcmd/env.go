@@ -100,7 +100,9 @@ func runEditor(ctx context.Context, getenv func(string) string, path string) err
 	}
 	//nolint:forbidigo // killing the editor on cancellation is safe
 	cmd := exec.CommandContext(ctx, words[0], append(words[1:], path)...)
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = os.Stdin, os.Stdout, os.Stderr
+	cmd.Stdin = os.Stdin
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
 	if err := cmd.Run(); err != nil {
 		return fmt.Errorf("could not run editor %s: %w", words[0], err)
 	}

@@ -66,7 +66,9 @@ func (a *app) runHistory(ctx context.Context, name, format string) error {
 	}
 	w := a.env.colored(a.env.stdout)
 	unrecorded := slices.DeleteFunc(slices.Clone(rows), func(h admin.HistoryEntry) bool {
-		return slices.ContainsFunc(changes, func(r rolechange.Record) bool { return r.FromTimeline == h.Timeline && r.Timeline != h.Timeline })
+		return slices.ContainsFunc(changes, func(r rolechange.Record) bool {
+			return r.FromTimeline == h.Timeline && r.Timeline != h.Timeline
+		})
 	})
 	switch {
 	case len(changes) == 0 && len(rows) == 0:
@@ -116,7 +118,8 @@ func printRoleChanges(w io.Writer, changes []rolechange.Record) {
 		for _, p := range r.Phases.List() {
 			phases = append(phases, p.Name+" "+p.Duration.String())
 		}
-		return strings.Join(phases, ", ") + "; rule " + r.Rule + prefixed("\nrequested by ", r.Requester) + prefixed("\n", r.Detail)
+		return strings.Join(phases, ", ") + "; rule " + r.Rule + prefixed("\nrequested by ", r.Requester) +
+			prefixed("\n", r.Detail)
 	}
 	t.render(w)
 }
@@ -135,7 +138,9 @@ func printInterruptions(w io.Writer, interruptions []rolechange.Interruption) {
 	}}
 	for _, i := range interruptions {
 		cause := strings.ReplaceAll(string(i.Cause), "_", " ")
-		t.rows = append(t.rows, []string{i.Time.UTC().Format(time.DateTime), i.Member, cause, i.DurationText(), i.Detail})
+		t.rows = append(t.rows, []string{
+			i.Time.UTC().Format(time.DateTime), i.Member, cause, i.DurationText(), i.Detail,
+		})
 	}
 	t.render(w)
 }

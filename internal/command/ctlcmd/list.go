@@ -56,7 +56,8 @@ an agent's configuration file (-c), or --agent. Set NO_COLOR to turn off color o
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags, scheduled restarts and hints")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false,
+		"also show versions, tags, scheduled restarts and hints")
 	cmd.Flags().BoolVarP(&opt.timestamp, "timestamp", "t", false, "print the current time before the table")
 	cmd.Flags().StringSliceVar(&opt.agents, "agent", nil, "agents to query if the store is unavailable (HOST:PORT)")
 	addFormatFlag(cmd, &opt.format)
@@ -76,7 +77,8 @@ tag appears below the member that it streams from. All other members appear belo
 			return a.runList(cmd.Context(), args, opt)
 		},
 	}
-	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false, "also show versions, tags, scheduled restarts and hints")
+	cmd.Flags().BoolVarP(&opt.extended, "extended", "e", false,
+		"also show versions, tags, scheduled restarts and hints")
 	addFormatFlag(cmd, &opt.format)
 	opt.watch.add(cmd)
 	return cmd
@@ -105,7 +107,9 @@ func (a *app) runList(ctx context.Context, clusters []string, opt listOptions) e
 			return err
 		}
 		if slices.ContainsFunc(views, func(v *cluster.View) bool { return v.FromAgents }) {
-			return errors.New("could not read the cluster from the consensus store; the status above comes from the agents")
+			return errors.New(
+				"could not read the cluster from the consensus store; the status above comes from the agents",
+			)
 		}
 		return nil
 	})
@@ -245,7 +249,8 @@ func printCluster(w io.Writer, v *cluster.View, opt listOptions) {
 // isAdvice reports whether p describes a lasting choice and not the present state, so that each list would repeat it.
 func isAdvice(p cluster.Problem) bool {
 	return p.Severity == problem.Info && slices.Contains([]problem.Code{
-		exposure.RESTAPIOpen, exposure.EtcdOpen, doctor.BackupUnverified, doctor.FencerLowPriority, doctor.NetworkFenceOff,
+		exposure.RESTAPIOpen, exposure.EtcdOpen, doctor.BackupUnverified, doctor.FencerLowPriority,
+		doctor.NetworkFenceOff,
 		doctor.AgentLowPriority, problem.OrphanedFiles,
 	}, p.Code)
 }
@@ -332,7 +337,8 @@ func printDetails(w io.Writer, v *cluster.View) {
 		paragraph(w, "  "+m.Name+": ", strings.Join(parts, "; "))
 	}
 	for _, m := range v.Etcd {
-		paragraph(w, "  etcd"+prefixed(" ", m.Name)+": ", suffixed(m.Endpoint, "; ")+cmp.Or(m.Error, "version "+m.Version))
+		paragraph(w, "  etcd"+prefixed(" ", m.Name)+": ",
+			suffixed(m.Endpoint, "; ")+cmp.Or(m.Error, "version "+m.Version))
 	}
 }
 

@@ -1,5 +1,5 @@
-// Package ctlcmd implements pghactl. It parses the command line, prompts and prints. The operations are in package admin
-// and in the features.
+// Package ctlcmd implements pghactl. It parses the command line, prompts and prints. The operations are in package
+// admin and in the features.
 package ctlcmd
 
 import (

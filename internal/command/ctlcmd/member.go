@@ -24,7 +24,8 @@ func newMemberCmd(a *app) *cobra.Command {
 		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 0 {
-				return errhint.With(usagef("unknown command %q", args[0]), "use pghactl member list, or pghactl member remove")
+				return errhint.With(usagef("unknown command %q", args[0]),
+					"use pghactl member list, or pghactl member remove")
 			}
 			return cmd.Help()
 		},
@@ -39,7 +40,8 @@ The command refuses to remove a member whose agent or etcd is running, and to ch
 has no majority. The member's credentials stay valid until you rotate the cluster's secrets.`,
 		Example: `  pghactl member remove db3
   pghactl member remove 8e9e05c52164694d --force`,
-		Args: argsBetween(1, 2, "an optional cluster name and a member name"), ValidArgsFunction: cobra.NoFileCompletions,
+		Args:              argsBetween(1, 2, "an optional cluster name and a member name"),
+		ValidArgsFunction: cobra.NoFileCompletions,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			last := len(args) - 1
 			return a.removeMember(cmd.Context(), firstArg(args[:last]), args[last], force)
@@ -84,7 +86,9 @@ func (a *app) listMembership(ctx context.Context, name string) error {
 		if m.Etcd != "" && !m.EtcdResponding {
 			etcd += ", down"
 		}
-		t.rows = append(t.rows, []string{m.Name, cmp.Or(titleRole(m.Role), "-"), cmp.Or(m.State, "-"), etcd, m.EtcdID, m.EtcdEndpoint})
+		t.rows = append(t.rows, []string{
+			m.Name, cmp.Or(titleRole(m.Role), "-"), cmp.Or(m.State, "-"), etcd, m.EtcdID, m.EtcdEndpoint,
+		})
 	}
 	if !slices.ContainsFunc(membership.Members, func(m admin.MemberInfo) bool { return m.Etcd != "" }) {
 		t.cols = t.cols[:memberColumns]

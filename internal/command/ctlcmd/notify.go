@@ -59,7 +59,8 @@ func (a *app) testNotifications(ctx context.Context, args []string) error {
 	}
 	if !a.out.structured() {
 		t.render(a.env.stdout)
-	} else if err := encode(a.env.stdout, a.out.format, map[string]any{"cluster": c.Scope, "results": results}); err != nil {
+	} else if err := encode(a.env.stdout, a.out.format,
+		map[string]any{"cluster": c.Scope, "results": results}); err != nil {
 		return err
 	}
 	if failed > 0 {

@@ -142,7 +142,8 @@ func (a *app) runQuery(ctx context.Context, name string, opt queryOptions) error
 	})
 }
 
-// exportWriter removes the filter for control characters unless w is a terminal, because an export must keep the values.
+// exportWriter removes the filter for control characters unless w is a terminal, because an export must keep the
+// values.
 func (a *app) exportWriter(w io.Writer) io.Writer {
 	if a.env.stdoutTTY {
 		return w

@@ -81,7 +81,8 @@ func (a *app) runRollingRestart(ctx context.Context, args []string, opt restartO
 	start := a.env.now()
 	runner.Started = func(i int) { a.env.infof("[%d/%d] %s", i+1, len(plan.Steps), plan.Steps[i]) }
 	if result.Completed, err = runner.Run(ctx, plan); err == nil {
-		return a.result(result, "rolling restart of cluster %s completed in %s", c.Scope, roundDuration(a.env.now().Sub(start)))
+		return a.result(result, "rolling restart of cluster %s completed in %s",
+			c.Scope, roundDuration(a.env.now().Sub(start)))
 	}
 	if a.out.structured() {
 		if err := encode(a.env.stdout, a.out.format, result); err != nil {

@@ -39,7 +39,9 @@ The only member of a cluster is restored in place, and accepts no writes until t
   pghactl restore --to-latest --timeline 3`,
 		Args: optionalCluster(),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if err := opt.target.Validate(func(key string) string { return "--" + strings.ReplaceAll(key, "_", "-") }); err != nil {
+			if err := opt.target.Validate(func(key string) string {
+				return "--" + strings.ReplaceAll(key, "_", "-")
+			}); err != nil {
 				return errhint.With(usagef("%w", err), "for usage, run: pghactl restore --help")
 			}
 			return a.withRestore(cmd.Context(), args, func(ctx context.Context, r *restoreRun) error {
@@ -133,13 +135,18 @@ func (a *app) withRestore(ctx context.Context, args []string, run func(context.C
 	}
 	defer s.close()
 	r, last := &restoreRun{app: a, state: c, line: newProgressLine(a.env)}, ""
-	r.client = restore.Client{Admin: s.Client, Store: s.store, Agents: s.agents, Progress: func(step string, done, total int64) {
-		if step != last { // each step has its own rate
-			r.line.end()
-			r.line, last = newProgressLine(a.env), step
-		}
-		r.line.update(step, done, total, 0)
-	}}
+	r.client = restore.Client{
+		Admin:  s.Client,
+		Store:  s.store,
+		Agents: s.agents,
+		Progress: func(step string, done, total int64) {
+			if step != last { // each step has its own rate
+				r.line.end()
+				r.line, last = newProgressLine(a.env), step
+			}
+			r.line.update(step, done, total, 0)
+		},
+	}
 	defer func() { r.line.end() }()
 	return run(ctx, r)
 }
@@ -239,6 +246,7 @@ func (r *restoreRun) abandon(ctx context.Context, force bool) error {
 	if err != nil {
 		return err
 	}
-	return r.result(r.client.Status(ctx, r.state), "Success: the restore is abandoned, and member %s returns to service",
+	return r.result(r.client.Status(ctx, r.state),
+		"Success: the restore is abandoned, and member %s returns to service",
 		current.Member)
 }

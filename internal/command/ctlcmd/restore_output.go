@@ -43,8 +43,10 @@ func planText(c *cluster.State, choice restore.Choice, p restore.Plan, accept bo
 		[2]string{"Cluster", c.Scope},
 		[2]string{"Target", fmt.Sprintf("%s, following timeline %d", p.Target, p.Timeline)},
 		[2]string{"Member", member},
-		[2]string{"Backup", fmt.Sprintf("%s, %s, finished %s UTC", p.Backup.Name, humanize.IBytes(uint64(p.Backup.Size)),
-			operationTime(p.Backup.Stop))},
+		[2]string{
+			"Backup", fmt.Sprintf("%s, %s, finished %s UTC", p.Backup.Name, humanize.IBytes(uint64(p.Backup.Size)),
+				operationTime(p.Backup.Stop)),
+		},
 		[2]string{"WAL", "up to " + humanize.IBytes(uint64(p.WALBytes)) + " to replay"},
 		[2]string{"Duration", "roughly " + roundDuration(time.Duration(p.Seconds)*time.Second).String()},
 		[2]string{"Discards", discards},

@@ -81,16 +81,24 @@ func addCommands(root *cobra.Command, a *app) {
 		commands []func(*app) *cobra.Command
 	}{
 		{"Inspect", []func(*app) *cobra.Command{
-			newListCmd, newTopologyCmd, newWhyCmd, newHistoryCmd, newDoctorCmd, newOperationsCmd, newPoolersCmd, newVersionCmd,
+			newListCmd, newTopologyCmd, newWhyCmd, newHistoryCmd, newDoctorCmd, newOperationsCmd, newPoolersCmd,
+			newVersionCmd,
 		}},
 		{"Change roles", []func(*app) *cobra.Command{
-			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd, newDemoteClusterCmd,
+			newSwitchoverCmd, newFailoverCmd, newFlushCmd, newPauseCmd, newResumeCmd, newPromoteClusterCmd,
+			newDemoteClusterCmd,
 		}},
-		{"Maintain members", []func(*app) *cobra.Command{newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd}},
+		{
+			"Maintain members",
+			[]func(*app) *cobra.Command{newRestartCmd, newReloadCmd, newReinitCmd, newUpgradeCmd, newMemberCmd},
+		},
 		{"Configure", []func(*app) *cobra.Command{
 			newShowConfigCmd, newEditConfigCmd, newApplyCmd, newRotatePasswordCmd, newConvertCmd, newCheckSourceCmd,
 		}},
-		{"Back up, restore and rehearse", []func(*app) *cobra.Command{newBackupCmd, newRestoreCmd, newDrillCmd, newNotifyCmd}},
+		{
+			"Back up, restore and rehearse",
+			[]func(*app) *cobra.Command{newBackupCmd, newRestoreCmd, newDrillCmd, newNotifyCmd},
+		},
 		{"Connect", []func(*app) *cobra.Command{newDSNCmd, newQueryCmd}},
 		{"Repair the consensus store", []func(*app) *cobra.Command{newStoreCmd, newRemoveCmd}},
 	} {
@@ -145,7 +153,9 @@ const completionTimeout = 2 * time.Second
 
 // completeMembers registers member names as the shell completions for a flag.
 func (a *app) completeMembers(cmd *cobra.Command, flag string) {
-	_ = cmd.RegisterFlagCompletionFunc(flag, func(cmd *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
+	_ = cmd.RegisterFlagCompletionFunc(flag, func(
+		cmd *cobra.Command, args []string, _ string,
+	) ([]string, cobra.ShellCompDirective) {
 		return a.memberCompletions(cmd.Context(), firstArg(args)), cobra.ShellCompDirectiveNoFileComp
 	})
 }

@@ -63,7 +63,8 @@ func (a *app) rotatePassword(ctx context.Context, scope, name, file string, forc
 		return err
 	}
 	defer s.close()
-	if err := newPrompter(a.env, force).confirm("Replace the password of " + what + " in cluster " + c.Scope + "?"); err != nil {
+	if err := newPrompter(a.env, force).confirm("Replace the password of " + what + " in cluster " + c.Scope +
+		"?"); err != nil {
 		return err
 	}
 	result, err := passwords.RequestRotation(ctx, s.Client, c, req)
@@ -77,7 +78,8 @@ func (a *app) rotatePassword(ctx context.Context, scope, name, file string, forc
 		a.env.infof("hint: it overrides %s; update that setting when convenient", result.Setting)
 	}
 	if len(result.Unconfirmed) > 0 {
-		return errhint.With(fmt.Errorf("not all members have the new password: %s", strings.Join(result.Unconfirmed, "; ")),
+		return errhint.With(fmt.Errorf("not all members have the new password: %s", strings.Join(result.Unconfirmed,
+			"; ")),
 			"they fetch it automatically; pghactl list reports a member that cannot")
 	}
 	return nil

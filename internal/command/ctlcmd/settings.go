@@ -191,8 +191,13 @@ func (s *settings) applyDCSURL(text string) error {
 	}
 	s.kubernetes, s.zookeeper = nil, zookeeper
 	e := &s.etcd
-	e.Protocol, e.Port, e.Hosts = transport, 2379, list
-	e.Host, e.URL, e.Proxy, e.SRV = "", "", "", ""
+	e.Protocol = transport
+	e.Port = 2379
+	e.Hosts = list
+	e.Host = ""
+	e.URL = ""
+	e.Proxy = ""
+	e.SRV = ""
 	if namespace = strings.Trim(namespace, "/"); namespace != "" {
 		s.namespace = "/" + namespace
 	}

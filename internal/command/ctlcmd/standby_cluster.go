@@ -41,7 +41,8 @@ and waits until the leader has all of its commits.`,
 		},
 	}
 	addForceFlag(cmd, &opt.force)
-	cmd.Flags().StringVar(&opt.controldata, "source-controldata", "", "file with the remote primary's pg_controldata, or -")
+	cmd.Flags().StringVar(&opt.controldata, "source-controldata", "",
+		"file with the remote primary's pg_controldata, or -")
 	cmd.Flags().DurationVar(&opt.timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
 	return cmd
 }
@@ -95,7 +96,11 @@ func (a *app) readStoppedSource(file string) (admin.StoppedSource, error) {
 			fmt.Errorf("the source is in the state %q, not %q; nothing was changed", control.State, wal.ShutDown),
 			"pause Patroni, and stop the source's primary with: pg_ctl stop -m fast")
 	}
-	return admin.StoppedSource{SystemID: control.SystemID, Timeline: control.Timeline, Checkpoint: control.Checkpoint}, nil
+	return admin.StoppedSource{
+		SystemID:   control.SystemID,
+		Timeline:   control.Timeline,
+		Checkpoint: control.Checkpoint,
+	}, nil
 }
 
 type demoteOptions struct {

@@ -22,7 +22,8 @@ type switchoverOptions struct {
 	timeout   time.Duration
 }
 
-// addSwitchoverTimeoutFlag adds --wait-timeout. Its default exceeds the time after which the agents abandon a stalled step.
+// addSwitchoverTimeoutFlag adds --wait-timeout. Its default exceeds the time after which the agents abandon a stalled
+// step.
 func addSwitchoverTimeoutFlag(cmd *cobra.Command, timeout *time.Duration) {
 	cmd.Flags().DurationVar(timeout, "wait-timeout", 2*time.Minute, "maximum time to wait without progress")
 }

@@ -56,12 +56,14 @@ The upgrade continues if this command is interrupted.`,
 		},
 	}
 	cmd.Flags().IntVar(&opt.to, "to", 0, "`major` version to upgrade to")
-	cmd.Flags().StringVar(&opt.method, "method", string(majorupgrade.Link), "`mode` of pg_upgrade: link, or clone (needs reflinks)")
+	cmd.Flags().StringVar(&opt.method, "method", string(majorupgrade.Link),
+		"`mode` of pg_upgrade: link, or clone (needs reflinks)")
 	cmd.Flags().BoolVar(&opt.check, "check", false, "only check whether the upgrade is possible")
 	cmd.Flags().BoolVar(&opt.noWait, "no-wait", false, "return as soon as the upgrade has started")
 	cmd.Flags().BoolVar(&opt.keepStandby, "keep-standby", false, "keep one standby on the old version, for a revert")
 	cmd.Flags().StringVar(&opt.keepMember, "keep-member", "", "like --keep-standby, with the standby's `name`")
-	cmd.Flags().BoolVar(&opt.discardUnlogged, "discard-unlogged", false, "agree that unlogged tables and sequences are reset")
+	cmd.Flags().BoolVar(&opt.discardUnlogged, "discard-unlogged", false,
+		"agree that unlogged tables and sequences are reset")
 	addForceFlag(cmd, &opt.force)
 	cmd.AddCommand(newUpgradeFinishCmd(a), newUpgradeRevertCmd(a))
 	return cmd
@@ -103,7 +105,8 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		if opt.check || r.Blocked() {
 			return a.printUpgradeCheck(c.Scope, r)
 		}
-		summary := fmt.Sprintf("upgrade from PostgreSQL %d to %d%s%s", r.From, r.To, upgradeForecast(r), upgradeFindings(r))
+		summary := fmt.Sprintf("upgrade from PostgreSQL %d to %d%s%s",
+			r.From, r.To, upgradeForecast(r), upgradeFindings(r))
 		if err := a.confirmAction(c, false, summary, continuePrompt); err != nil {
 			return err
 		}
@@ -114,7 +117,8 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 		return err
 	}
 	if opt.noWait {
-		return a.result(started, "Success: started the upgrade on member %s as operation %d", started.Member, started.ID)
+		return a.result(started, "Success: started the upgrade on member %s as operation %d",
+			started.Member, started.ID)
 	}
 	r, err := operationResult[majorupgrade.Result](ctx, a, s, started)
 	if err != nil {
@@ -122,13 +126,18 @@ func (a *app) upgrade(ctx context.Context, name string, opt upgradeOptions) erro
 	}
 	outage := ""
 	if r.OutageSeconds > 0 {
-		outage = fmt.Sprintf("; writes stopped for %s", roundDuration(time.Duration(r.OutageSeconds*float64(time.Second))))
+		outage = fmt.Sprintf("; writes stopped for %s",
+			roundDuration(time.Duration(r.OutageSeconds*float64(time.Second))))
 	}
 	if r.Kept != "" {
-		outage += fmt.Sprintf("\n  %s keeps PostgreSQL %d until you run pghactl upgrade finish or pghactl upgrade revert", r.Kept, r.From)
+		outage += fmt.Sprintf(
+			"\n  %s keeps PostgreSQL %d until you run pghactl upgrade finish or pghactl upgrade revert", r.Kept, r.From,
+		)
 	}
 	news := r
-	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f majorupgrade.Finding) bool { return slices.Contains(shown, f) })
+	news.Findings = slices.DeleteFunc(slices.Clone(r.Findings), func(f majorupgrade.Finding) bool {
+		return slices.Contains(shown, f)
+	})
 	return a.result(r, "Success: cluster %s runs PostgreSQL %d%s%s", c.Scope, r.To, outage, upgradeFindings(news))
 }
 
@@ -162,7 +171,9 @@ func upgradeForecast(r majorupgrade.Result) string {
 func upgradeFindings(r majorupgrade.Result) string {
 	var merged []majorupgrade.Finding
 	for _, f := range r.Findings {
-		i := slices.IndexFunc(merged, func(m majorupgrade.Finding) bool { return m.Message == f.Message && m.Member != "" })
+		i := slices.IndexFunc(merged, func(m majorupgrade.Finding) bool {
+			return m.Message == f.Message && m.Member != ""
+		})
 		if i >= 0 && f.Member != "" {
 			merged[i].Member += ", " + f.Member
 		} else {

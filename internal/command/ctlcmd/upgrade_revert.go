@@ -92,7 +92,8 @@ func (a *app) revertUpgrade(ctx context.Context, name string, opt upgradeOptions
 		return err
 	}
 	if leader, ok := c.LeadingMember(); ok {
-		commits, err := admin.Get[majorupgrade.Commits](ctx, s.Client, leader, majorupgrade.CommitsTimeout, majorupgrade.CommitsPath)
+		commits, err := admin.Get[majorupgrade.Commits](ctx, s.Client, leader, majorupgrade.CommitsTimeout,
+			majorupgrade.CommitsPath)
 		if err == nil {
 			r.Discarded = commits
 		} else {
@@ -144,7 +145,8 @@ func discardedCommits(r majorupgrade.RevertResult) string {
 	default:
 		count += ", and any that follow until the shutdown"
 	}
-	text := fmt.Sprintf("\n  from:    %s, transaction ID %d\n  commits: %s", d.Since.Format(time.RFC3339), d.FirstXID, count)
+	text := fmt.Sprintf("\n  from:    %s, transaction ID %d\n  commits: %s",
+		d.Since.Format(time.RFC3339), d.FirstXID, count)
 	if r.DiscardedEnd != "" {
 		text += fmt.Sprintf("\n  until:   WAL position %s, in the preserved data of %s", r.DiscardedEnd, r.DiscardedOn)
 	}

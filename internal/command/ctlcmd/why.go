@@ -163,7 +163,8 @@ func printExplanation(w io.Writer, e admin.Explanation, opt whyOptions) bool {
 				text = p.Remedy
 			}
 			if p.Code != problem.DecisionBlocked && (opt.decisions || needsAttention(p)) {
-				paragraph(w, "  "+paint(w, severityColor(p.Severity), string(p.Severity)+":")+" ", text+" ["+string(p.Code)+"]")
+				paragraph(w, "  "+paint(w, severityColor(p.Severity), string(p.Severity)+":")+" ",
+					text+" ["+string(p.Code)+"]")
 			}
 		}
 		tasks = slices.DeleteFunc(slices.Clone(now.Tasks),

@@ -30,14 +30,16 @@ func Main() int {
 		fmt.Fprintln(os.Stdout, fencer.ProgramName, buildinfo.Version())
 		return 0
 	case os.Geteuid() == 0:
-		fmt.Fprintln(os.Stderr, "pgha-fencer: error: the fencer does not run as root: start the agent, which starts the fencer")
+		fmt.Fprintln(os.Stderr,
+			"pgha-fencer: error: the fencer does not run as root: start the agent, which starts the fencer")
 		return 1
 	}
 	// A process that was started through /proc/self/exe would appear as "exe" in top.
 	_ = os.WriteFile("/proc/self/comm", []byte(fencer.ProgramName), 0)
 	log := logging.NewStderr(logging.Inherited())
 	defer logging.Flush(log)
-	status, err := daemon.Main(context.Background(), buildinfo.Version(), logging.Handler(log.Named("fencer")), os.Args[1:])
+	status, err := daemon.Main(context.Background(), buildinfo.Version(), logging.Handler(log.Named("fencer")),
+		os.Args[1:])
 	if err != nil {
 		fmt.Fprintln(os.Stderr, "pgha-fencer: error: "+safetext.Line(err.Error()))
 		return 1

@@ -18,7 +18,12 @@ const logVariable = "FENCER_LOG"
 
 // Export makes the fencers that this process starts use the format in c.
 func Export(c config.Log) error {
-	text, err := json.Marshal(config.Log{Type: c.Type, Format: c.Format, DateFormat: c.DateFormat, StaticFields: c.StaticFields})
+	text, err := json.Marshal(config.Log{
+		Type:         c.Type,
+		Format:       c.Format,
+		DateFormat:   c.DateFormat,
+		StaticFields: c.StaticFields,
+	})
 	if err != nil {
 		return err
 	}

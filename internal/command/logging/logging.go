@@ -31,10 +31,13 @@ func New(c config.Log) Logger {
 	s := &logSection{level: zap.NewAtomicLevel()}
 	s.set(c)
 	waiting := zap.New(logCore{section: s, out: s}, zap.AddCaller())
-	queue := newLogQueue(s, func() int { return cmp.Or(s.current.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) },
+	queue := newLogQueue(s,
+		func() int { return cmp.Or(s.current.Load().MaxQueueSize, config.Default().Log.MaxQueueSize) },
 		func(lines uint64) {
-			waiting.Error("log lines were dropped because the log output was blocked; check the log disk or reader, or "+
-				"raise log.max_queue_size", zap.Uint64("lines", lines))
+			waiting.Error(
+				"log lines were dropped because the log output was blocked; check the log disk or reader, or "+
+					"raise log.max_queue_size", zap.Uint64("lines", lines),
+			)
 		})
 	return Logger{zap.New(logCore{section: s, out: queue}, zap.AddCaller()), waiting, s}
 }
@@ -69,7 +72,10 @@ func (l Logger) Reload(c config.Log) error {
 	var err error
 	if !sameFile(old.Log, c) {
 		if err = CreateFile(c); err != nil {
-			c.Dir, c.Mode, c.FileNum, c.FileSize = old.Dir, old.Mode, old.FileNum, old.FileSize
+			c.Dir = old.Dir
+			c.Mode = old.Mode
+			c.FileNum = old.FileNum
+			c.FileSize = old.FileSize
 		}
 	}
 	s.set(c)

@@ -36,7 +36,8 @@ const (
 func (p *plan) parseBackup() (err error) {
 	if p.Backup != "" {
 		if p.backup, err = config.ParseBackup("--backup", p.Backup); err != nil {
-			return errhint.With(err, "use a directory that all hosts share, or a URL such as s3://bucket/prefix?region=eu-west-1")
+			return errhint.With(err,
+				"use a directory that all hosts share, or a URL such as s3://bucket/prefix?region=eu-west-1")
 		}
 	}
 	return nil
@@ -58,7 +59,8 @@ func (p *plan) readBackupOptions(environ []string) error {
 		switch {
 		case !strings.HasPrefix(name, variablePrefix+"REPO1_"):
 		case value == "" || strings.ContainsAny(value, "\r\n"):
-			return errhint.With(fmt.Errorf("%s: expected a single line that is not empty", name), "correct or unset the variable")
+			return errhint.With(fmt.Errorf("%s: expected a single line that is not empty", name),
+				"correct or unset the variable")
 		case global[option] != "":
 			return errhint.With(fmt.Errorf("%s: --backup already sets this option to %q", name, global[option]),
 				"unset the variable; you can change pgha.backup later with pghactl edit-config")
@@ -114,7 +116,8 @@ func (p *plan) checkBackup(ctx context.Context, progress io.Writer) error {
 		return flagError("backup", p.backup.To, result.Problem, result.Hint)
 	}
 	var root, dir syscall.Stat_t
-	if len(p.Hosts) > 1 && syscall.Stat("/", &root) == nil && syscall.Stat(p.backup.To, &dir) == nil && root.Dev == dir.Dev {
+	if len(p.Hosts) > 1 && syscall.Stat("/", &root) == nil && syscall.Stat(p.backup.To, &dir) == nil &&
+		root.Dev == dir.Dev {
 		fmt.Fprintf(progress, "Warning: %s is on the root file system. Unless this host exports it to the others,\n"+
 			"backups are lost together with a host. Mount shared storage there.\n", p.backup.To)
 	}
@@ -146,7 +149,8 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 			return probeResult{"could not find the directory: " + err.Error(), hint}
 		}
 	}
-	// As variables, secrets are not written to disk and are removed from errors. By default, requests are retried for a minute.
+	// As variables, secrets are not written to disk and are removed from errors. By default, requests are retried for a
+	// minute.
 	options := map[string]string{"io-timeout": "5"}
 	maps.Copy(options, r.Options)
 	for name, value := range options {
@@ -154,7 +158,12 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 			return probeResult{"could not set " + name + ": " + err.Error(), hint}
 		}
 	}
-	local := repo.Local{Scope: r.Cluster, Dir: dir, DataDir: filepath.Join(dir, "data"), Runner: proc.Runner{Log: zap.NewNop()}}
+	local := repo.Local{
+		Scope:   r.Cluster,
+		Dir:     dir,
+		DataDir: filepath.Join(dir, "data"),
+		Runner:  proc.Runner{Log: zap.NewNop()},
+	}
 	tool := repo.New(config.Backup{PgBackRest: r.Settings}, local)
 	catalog, err := tool.Catalog(ctx, "")
 	const codeOptionRequired = 37 // a listing does not return the message of this exit status
@@ -171,11 +180,16 @@ func (r probeRequest) probe(ctx context.Context, dir string) probeResult {
 		}
 	}
 	if r.MustExist && catalog.SystemID == 0 {
-		return probeResult{"this host does not find the cluster's files in the repository", hint + "\ncheck pghactl backup list"}
+		return probeResult{
+			"this host does not find the cluster's files in the repository", hint + "\ncheck pghactl backup list",
+		}
 	}
 	// pgBackRest writes to a repository only on behalf of a data directory.
-	if _, err := run(ctx, filepath.Join(r.BinDir, "initdb"), "--no-sync", "--wal-segsize=1", local.DataDir); err != nil {
-		return probeResult{"could not create a temporary cluster for the check: " + err.Error(), "free 30 MB in " + os.TempDir()}
+	if _, err := run(ctx, filepath.Join(r.BinDir, "initdb"), "--no-sync", "--wal-segsize=1",
+		local.DataDir); err != nil {
+		return probeResult{
+			"could not create a temporary cluster for the check: " + err.Error(), "free 30 MB in " + os.TempDir(),
+		}
 	}
 	if err := tool.Probe(ctx); err != nil {
 		return probeResult{"could not write to the repository: " + err.Error(), hint}

@@ -94,8 +94,10 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 	}
 	if len(p.BackupOptions) > 0 && !hasRun {
 		if dir := filepath.Dir(backupOptionsFile); !onlyRootControls(dir) {
-			return nil, errhint.With(fmt.Errorf("could not store the backup credentials: other users than root can change %s", dir),
-				"make root the owner of it and its parent, with mode 755")
+			return nil, errhint.With(
+				fmt.Errorf("could not store the backup credentials: other users than root can change %s", dir),
+				"make root the owner of it and its parent, with mode 755",
+			)
 		}
 		files = append(files, file{path: backupOptionsFile, text: p.backupOptionsText(), group: group})
 	}
@@ -115,8 +117,8 @@ func (p *plan) fileChanges(hasRun bool) ([]change, error) {
 	return changes, nil
 }
 
-// directoryChanges creates a data directory and its state directory outside baseDir, where the agent may not be able to.
-// It never changes the owner of an existing directory.
+// directoryChanges creates a data directory and its state directory outside baseDir, where the agent may not be able
+// to. It never changes the owner of an existing directory.
 func (p *plan) directoryChanges(ctx context.Context, hasRun bool) (changes []change, _ error) {
 	owner, err := proc.Unprivileged()
 	if err != nil || owner == nil || hasRun || fsutil.Inside(p.DataDir, baseDir) {
@@ -163,12 +165,15 @@ func (p *plan) unitChanges(ctx context.Context, hasRun bool) (changes []change, 
 	if hasRun {
 		units = p.poolerUnits()
 	}
-	units = slices.DeleteFunc(units, func(unit string) bool { return unitIs(ctx, unit, "enabled") && unitIs(ctx, unit, "active") })
+	units = slices.DeleteFunc(units, func(unit string) bool {
+		return unitIs(ctx, unit, "enabled") && unitIs(ctx, unit, "active")
+	})
 	if len(units) == 0 {
 		return nil, nil
 	}
 	if _, err := run(ctx, "systemctl", append([]string{"cat"}, units...)...); err != nil {
-		return nil, errhint.With(fmt.Errorf("could not find pgha's units: %w", err), "install the pgha package, or use --no-start")
+		return nil, errhint.With(fmt.Errorf("could not find pgha's units: %w", err),
+			"install the pgha package, or use --no-start")
 	}
 	if unitIs(ctx, "pgha-agent", "active") {
 		changes = append(changes, systemctl(ctx, "Reloaded pgha-agent.", "reload", "pgha-agent"))

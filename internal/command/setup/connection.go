@@ -48,7 +48,8 @@ func savedFailoverTimeout(stateDir string) time.Duration {
 
 // userTimeout returns tcp_user_timeout. It must outlast a pause of the host that causes no failover, and the wait for
 // the client's next packet. After a pause of 2 s, that is a retransmission at about 3.4 s, because TCP doubles its
-// interval, or the third keepalive. A client of a pooler can afford a fourth, because the proxy detects a failover for it.
+// interval, or the third keepalive. A client of a pooler can afford a fourth, because the proxy detects a failover for
+// it.
 func (p *plan) userTimeout() time.Duration {
 	failover := cmp.Or(p.failoverTimeout, config.DefaultFailoverTimeout)
 	if p.Pooler {
@@ -60,8 +61,8 @@ func (p *plan) userTimeout() time.Duration {
 // connections returns the strings for writes and for reads.
 //
 // A lost host sends no reset. tcp_user_timeout limits both the connection attempt and the wait for an acknowledgment,
-// and keepalives cover the wait for a result. The kernel responds to all of these, so they do not end a long statement or
-// a pause of the pooler, unless the client is blocked from sending for that long.
+// and keepalives cover the wait for a result. The kernel responds to all of these, so they do not end a long statement
+// or a pause of the pooler, unless the client is blocked from sending for that long.
 func (p *plan) connections() (write, read connection) {
 	timeouts := fmt.Sprintf("&connect_timeout=2&tcp_user_timeout=%d&keepalives_idle=1&keepalives_interval=1",
 		p.userTimeout().Milliseconds())

@@ -56,7 +56,8 @@ func unusedDebianClusters(ctx context.Context, port int) ([]debianCluster, error
 		if c.owner != "postgres" { // the owner is that of a directory, which postgres can replace by a link
 			reason = "belongs to the user " + c.owner
 		} else if c.running {
-			reason, err = run(ctx, "runuser", "-u", "postgres", "--", "psql", "--cluster", c.String(), "-XAtqw", "-d", "postgres",
+			reason, err = run(ctx, "runuser", "-u", "postgres", "--", "psql", "--cluster", c.String(), "-XAtqw", "-d",
+				"postgres",
 				"-c", usageQuery)
 			if err != nil {
 				reason = "could not be inspected (" + err.Error() + ")"
@@ -67,7 +68,8 @@ func unusedDebianClusters(ctx context.Context, port int) ([]debianCluster, error
 				fmt.Sprintf("the existing PostgreSQL cluster %s uses this port and %s; it was not changed", c, reason),
 				"to keep it running, choose another port with --port\n"+
 					"to have pgha manage it, run pgha-agent --generate-config instead\n"+
-					fmt.Sprintf("to disable it, run: pg_ctlcluster %s %s stop; echo manual > %s", c.version, c.name, c.startConf()))
+					fmt.Sprintf("to disable it, run: pg_ctlcluster %s %s stop; echo manual > %s",
+						c.version, c.name, c.startConf()))
 		}
 		unused = append(unused, c)
 	}

@@ -27,7 +27,8 @@ func existingPlan(o Options) (_ *plan, err error) {
 	}
 	var choices Choices
 	if p.token, choices, err = recordedToken(string(p.existing)); err != nil {
-		return nil, flagError("config", o.Config, "the file already exists, has no token of pgha-agent init, and is never overwritten",
+		return nil, flagError("config", o.Config,
+			"the file already exists, has no token of pgha-agent init, and is never overwritten",
 			"if this host has never been a member, move the file away\n"+manualPoolerHint)
 	}
 	if o.Token != "" {
@@ -47,10 +48,14 @@ func existingPlan(o Options) (_ *plan, err error) {
 	// The file may have been edited since the token was written.
 	var port string
 	p.Address, port, _ = net.SplitHostPort(c.PostgreSQL.ConnectAddress) // Parse has validated the addresses
-	p.Name, p.DataDir, p.hasPooler = c.Name, c.PostgreSQL.DataDir, c.Pgha.Poolers.OnMembers
+	p.Name = c.Name
+	p.DataDir = c.PostgreSQL.DataDir
+	p.hasPooler = c.Pgha.Poolers.OnMembers
 	p.tlsHosts = c.Pgha.TLS.Hosts
 	p.failoverTimeout = savedFailoverTimeout(c.Pgha.StateDir)
-	choices.Cluster, choices.Pooler, choices.Hosts = c.Scope, p.hasPooler, nil
+	choices.Cluster = c.Scope
+	choices.Pooler = p.hasPooler
+	choices.Hosts = nil
 	choices.Port, _ = strconv.Atoi(port)
 	version, _ := fsutil.ReadSmall(filepath.Join(p.DataDir, "PG_VERSION"), 16) // it is missing before the first start
 	if major, err := strconv.Atoi(strings.TrimSpace(string(version))); err == nil {
@@ -65,7 +70,8 @@ func existingPlan(o Options) (_ *plan, err error) {
 		choices.Hosts = append(choices.Hosts, host)
 	}
 	if validateHosts(choices.Hosts) != nil || !c.StoreUsesTLS() || c.Pgha.TLS.SecretFile != p.SecretFile {
-		return nil, flagError("config", o.Config, "it no longer uses the embedded etcd and "+p.SecretFile, manualPoolerHint)
+		return nil, flagError("config", o.Config, "it no longer uses the embedded etcd and "+p.SecretFile,
+			manualPoolerHint)
 	}
 	if p.Pooler && !p.hasPooler && (c.Pgha.Poolers.Enabled() || !strings.Contains(string(p.existing), pghaSection)) {
 		return nil, flagError("pooler", "", o.Config+` lists other poolers, or has no line "pgha:"`,

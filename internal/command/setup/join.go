@@ -76,7 +76,10 @@ func (p *plan) inspectCluster(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	client := &http.Client{Timeout: requestTimeout, Transport: &http.Transport{TLSClientConfig: identity.ClientConfig()}}
+	client := &http.Client{
+		Timeout:   requestTimeout,
+		Transport: &http.Transport{TLSClientConfig: identity.ClientConfig()},
+	}
 	defer client.CloseIdleConnections()
 	var newest runningCluster // a standby can keep the old version after a major upgrade
 	var errs []error
@@ -88,14 +91,17 @@ func (p *plan) inspectCluster(ctx context.Context) error {
 		}
 	}
 	if newest.status.ServerVersion == 0 {
-		return errhint.With(fmt.Errorf("--join: could not find a running member of cluster %s:\n%w", p.Cluster, errors.Join(errs...)),
+		return errhint.With(
+			fmt.Errorf("--join: could not find a running member of cluster %s:\n%w", p.Cluster, errors.Join(errs...)),
 			"check pghactl list on a member, and that this host can reach its port %d\n"+
-				"if the cluster secret was rotated, copy %s from a member first", restPort, p.SecretFile)
+				"if the cluster secret was rotated, copy %s from a member first", restPort, p.SecretFile,
+		)
 	}
 	for _, m := range newest.document.Members {
 		switch {
 		case m.Name == p.Name:
-			return flagError("name", p.Name, "the cluster already has a member of this name", "choose another one with --name")
+			return flagError("name", p.Name, "the cluster already has a member of this name",
+				"choose another one with --name")
 		case m.Host == p.Address:
 			return flagError("address", p.Address, "member "+m.Name+" has this address", "set --address to this host's")
 		}

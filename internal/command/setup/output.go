@@ -31,7 +31,8 @@ func (p *plan) nextSteps() string {
 	step := func(text string, lines ...string) {
 		fmt.Fprintf(&b, "\n%s\n\n    %s\n", text, strings.Join(lines, "\n    "))
 	}
-	fmt.Fprintf(&b, "This host is member %s of cluster %s. Check the cluster with \"pghactl list\".\n", p.Name, p.Cluster)
+	fmt.Fprintf(&b, "This host is member %s of cluster %s. Check the cluster with \"pghactl list\".\n",
+		p.Name, p.Cluster)
 	addsPooler := p.existing != nil && p.Pooler && !p.hasPooler
 	switch start := "systemctl enable --now " + strings.Join(p.units(), " "); {
 	case p.Config != DefaultConfig:
@@ -46,16 +47,19 @@ func (p *plan) nextSteps() string {
 	const keepSecret = "\nKeep the token secret: all passwords and keys derive from it."
 	switch {
 	case p.existing != nil:
-		step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret, command)
+		step("To set up another host, run this there. If the cluster is already running, add --join."+keepSecret,
+			command)
 	case !p.first:
 		return b.String()
 	case len(p.Hosts) > 1:
-		step("Run this on each of the other hosts. The cluster comes up when all of them have started."+keepSecret, command)
+		step("Run this on each of the other hosts. The cluster comes up when all of them have started."+keepSecret,
+			command)
 	}
 	write, read := p.connections()
 	step("Connection strings for writes, for libpq and for JDBC:", write.Libpq, write.JDBC)
 	step("For reads from the standbys:", read.Libpq, read.JDBC)
-	fmt.Fprintf(&b, "\nRemove tcp_user_timeout for bulk loads: it also disconnects a client that cannot send for %.1f s.\n",
+	fmt.Fprintf(&b,
+		"\nRemove tcp_user_timeout for bulk loads: it also disconnects a client that cannot send for %.1f s.\n",
 		p.userTimeout().Seconds())
 	if !p.Pooler {
 		b.WriteString("For pgx, remove the keepalives parameters: it passes them to PostgreSQL, which rejects them.\n")
@@ -64,12 +68,15 @@ func (p *plan) nextSteps() string {
 		"export PGPASSWORD="+p.token.password(adminUser))
 	step("The superuser can log in only on a member's host:", fmt.Sprintf("su postgres -c 'psql -p %d'", p.Port))
 	if addsPooler {
-		step("Every member needs the pooler before the next switchover. On those that lack it, run:", "pgha-agent init --pooler")
+		step("Every member needs the pooler before the next switchover. On those that lack it, run:",
+			"pgha-agent init --pooler")
 	}
 	if p.first && p.SynchronousMode != "off" {
-		step("Commits wait for a standby (synchronous_mode: "+p.SynchronousMode+"), so a failover loses none of them.\n"+
-			"This typically adds 1 to 3 ms to each commit within a region. To turn it off:",
-			"pghactl edit-config -s synchronous_mode=off")
+		step(
+			"Commits wait for a standby (synchronous_mode: "+p.SynchronousMode+"), so a failover loses none of them.\n"+
+				"This typically adds 1 to 3 ms to each commit within a region. To turn it off:",
+			"pghactl edit-config -s synchronous_mode=off",
+		)
 	}
 	if len(p.Hosts) < 3 {
 		b.WriteString("\nWarning: automatic failover needs at least three hosts, because etcd needs a majority.\n")

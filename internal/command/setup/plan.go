@@ -130,7 +130,8 @@ func (p *plan) adopt(c Choices, source string) error {
 		conflict("pg-version", p.PGVersion, c.PGVersion, source, "to change the version, run pghactl upgrade"),
 		conflict("synchronous-mode", p.SynchronousMode, c.SynchronousMode, source,
 			"to change the mode, run pghactl edit-config --set synchronous_mode=MODE"),
-		conflict("backup", p.Backup, c.Backup, source, "to change the backups, run pghactl edit-config --set pgha.backup.to=URL"),
+		conflict("backup", p.Backup, c.Backup, source,
+			"to change the backups, run pghactl edit-config --set pgha.backup.to=URL"),
 	)
 	c.Pooler = c.Pooler || p.Pooler
 	p.Choices = c
@@ -212,7 +213,8 @@ func locate(ctx context.Context, o Options, m machine) (address, listen string, 
 	}
 	list := strings.Join(o.Hosts, ",")
 	if o.Address != "" && !slices.Contains(o.Hosts, o.Address) && !o.Join {
-		return "", "", flagError("address", o.Address, "not one of --hosts "+list, "use this host's entry in --hosts\n"+joinHint)
+		return "", "", flagError("address", o.Address, "not one of --hosts "+list,
+			"use this host's entry in --hosts\n"+joinHint)
 	}
 	local := map[string]string{}
 	for _, host := range o.Hosts {
@@ -261,7 +263,8 @@ func findPostgres(ctx context.Context, o Options, m machine) (dir string, major 
 	if o.BinDir != "" {
 		major, err := proc.MajorVersionAs(ctx, m.postgres, filepath.Join(o.BinDir, "postgres"))
 		if err != nil {
-			return "", 0, flagError("bin-dir", o.BinDir, err.Error(), "use the directory that contains postgres and initdb")
+			return "", 0, flagError("bin-dir", o.BinDir, err.Error(),
+				"use the directory that contains postgres and initdb")
 		}
 		installed[major] = o.BinDir
 	} else {

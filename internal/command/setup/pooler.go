@@ -67,11 +67,13 @@ ignore_startup_parameters=extra_float_digits,tcp_user_timeout,keepalives_idle,ke
 
 // poolerFiles returns the files of the pooler. None of them reveals the cluster secret.
 func (p *plan) poolerFiles(secret string) ([]file, error) {
-	group, err := lookupGroup("pgha-pooler", "install the pgha package, or run: useradd --system --user-group pgha-pooler")
+	group, err := lookupGroup("pgha-pooler",
+		"install the pgha package, or run: useradd --system --user-group pgha-pooler")
 	if err != nil {
 		return nil, err
 	}
-	cert, key, err := pki.IssueServer(secret, "pgha pooler", append([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts...))
+	cert, key, err := pki.IssueServer(secret, "pgha pooler",
+		append([]string{p.Address, "localhost", "127.0.0.1"}, p.tlsHosts...))
 	if err != nil {
 		return nil, err
 	}
@@ -85,7 +87,8 @@ func (p *plan) poolerFiles(secret string) ([]file, error) {
 	}, nil
 }
 
-// equivalentCertificate reports whether an old certificate has the CA and the names of a new one, and need not be renewed.
+// equivalentCertificate reports whether an old certificate has the CA and the names of a new one, and need not be
+// renewed.
 func equivalentCertificate(oldPEM, newPEM []byte) bool {
 	oldPair, oldErr := tls.X509KeyPair(oldPEM, oldPEM)
 	newPair, newErr := tls.X509KeyPair(newPEM, newPEM)
@@ -110,7 +113,8 @@ func disablePackagedPgBouncer(ctx context.Context) (_ []change, active bool, _ e
 		return nil, false, nil
 	case err != nil || configured:
 		return nil, false, flagError("pooler", "",
-			fmt.Sprintf("the service pgbouncer uses port %d and may have databases in %s; it was not changed", port, ini),
+			fmt.Sprintf("the service pgbouncer uses port %d and may have databases in %s; it was not changed",
+				port, ini),
 			"to replace it, run: systemctl disable --now pgbouncer")
 	}
 	return []change{
@@ -118,7 +122,8 @@ func disablePackagedPgBouncer(ctx context.Context) (_ []change, active bool, _ e
 	}, active, nil
 }
 
-// parsePgBouncerINI returns the port in a configuration of PgBouncer, and whether it lists a database or includes a file.
+// parsePgBouncerINI returns the port in a configuration of PgBouncer, and whether it lists a database or includes a
+// file.
 func parsePgBouncerINI(text string) (port int, configured bool) {
 	port, section := writePort, ""
 	for line := range strings.Lines(text) {

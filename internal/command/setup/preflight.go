@@ -91,7 +91,11 @@ func (p *plan) checkPrograms(ctx context.Context) error {
 		if err != nil {
 			return errhint.With(fmt.Errorf("could not run %s: %w", name, err), "reinstall the package %s", name)
 		}
-		for _, found := range versions.Check(versions.Found{Program: program.name, Version: out, Postgres: p.PGVersion}) {
+		for _, found := range versions.Check(versions.Found{
+			Program:  program.name,
+			Version:  out,
+			Postgres: p.PGVersion,
+		}) {
 			if found.Severity == problem.Critical {
 				return errhint.With(fmt.Errorf("%s: %s", path, found.Summary), "%s", found.Remedy)
 			}

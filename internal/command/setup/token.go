@@ -45,7 +45,9 @@ func parseToken(text string) (t token, c Choices, _ error) {
 	t.secret = parts[1]
 	fields := strings.Split(text, ".")
 	if len(t.secret) != tokenSecretLen || len(fields) != 3 || t.withPayload(fields[1]) != text {
-		return t, c, errors.New("the checksum does not match, so the token is incomplete, mistyped or from an older pgha")
+		return t, c, errors.New(
+			"the checksum does not match, so the token is incomplete, mistyped or from an older pgha",
+		)
 	}
 	decoder := json.NewDecoder(base64.NewDecoder(base64.RawURLEncoding, strings.NewReader(fields[1])))
 	decoder.DisallowUnknownFields()

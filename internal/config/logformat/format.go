@@ -70,7 +70,10 @@ func New(o Options) (*Format, error) {
 		}
 		f.date = date.FormatString
 	}
-	fields := zapcore.EncoderConfig{EncodeTime: zapcore.ISO8601TimeEncoder, EncodeDuration: zapcore.StringDurationEncoder}
+	fields := zapcore.EncoderConfig{
+		EncodeTime:     zapcore.ISO8601TimeEncoder,
+		EncodeDuration: zapcore.StringDurationEncoder,
+	}
 	read := readText
 	f.encoder = zapcore.NewConsoleEncoder(fields)
 	if o.JSON {
@@ -96,7 +99,9 @@ func readText(format string) (parts []part, err error) {
 	}
 	between := directive.Split(format, -1)
 	for i, m := range directive.FindAllStringSubmatch(format, -1) {
-		name, flags, conversion := m[1], m[2], m[3]
+		name := m[1]
+		flags := m[2]
+		conversion := m[3]
 		value := new(record).attribute(name)
 		_, isText := value.(string)
 		asText := strings.Contains("sra", conversion)

@@ -192,7 +192,9 @@ func testOneOrder(t *testing.T, h Harness) {
 		if i%2 == 1 {
 			s, key = other, dcs.MemberKey("b")
 		}
-		now := must(t, s, dcs.Txn{Then: []dcs.Op{{Key: key, Value: []byte("x")}, {Key: dcs.KeyStatus, Value: []byte("{}")}}})
+		now := must(t, s, dcs.Txn{
+			Then: []dcs.Op{{Key: key, Value: []byte("x")}, {Key: dcs.KeyStatus, Value: []byte("{}")}},
+		})
 		snap := load(t, one)
 		written, _ := snap.Get(key)
 		sibling, _ := snap.Get(dcs.KeyStatus)
@@ -221,7 +223,8 @@ func testAcquireRace(t *testing.T, h Harness) {
 		seen := dcs.Decode(load(t, s))
 		wg.Go(func() {
 			name := fmt.Sprintf("member%d", i)
-			res, err := s.Apply(ctxOf(t), dcs.AcquireLeader(name, id, seen, election.LeaderEpoch{Epoch: 1, Holder: name}, nil))
+			res, err := s.Apply(ctxOf(t),
+				dcs.AcquireLeader(name, id, seen, election.LeaderEpoch{Epoch: 1, Holder: name}, nil))
 			if err != nil {
 				t.Errorf("acquire: %v", err)
 			}
@@ -266,7 +269,10 @@ func testConditions(t *testing.T, h Harness) {
 		res := apply(
 			t,
 			s,
-			dcs.Txn{If: []dcs.Cmp{c}, Then: []dcs.Op{{Key: "sync", Value: []byte("z")}, {Key: "history", Value: []byte("z")}}},
+			dcs.Txn{
+				If:   []dcs.Cmp{c},
+				Then: []dcs.Op{{Key: "sync", Value: []byte("z")}, {Key: "history", Value: []byte("z")}},
+			},
 		)
 		if res.Done {
 			t.Errorf("%s: the transaction was done", name)
@@ -292,7 +298,8 @@ func testConditions(t *testing.T, h Harness) {
 func testHandOver(t *testing.T, h Harness) {
 	a, b := open(t, h), open(t, h)
 	la, lb := grant(t, a, 60*time.Second), grant(t, b, 60*time.Second)
-	rev := must(t, a, dcs.AcquireLeader("a", la, dcs.Decode(load(t, a)), election.LeaderEpoch{Epoch: 1, Holder: "a"}, nil))
+	rev := must(t, a, dcs.AcquireLeader("a", la, dcs.Decode(load(t, a)), election.LeaderEpoch{Epoch: 1, Holder: "a"},
+		nil))
 	must(t, b, dcs.PutOffer(election.Offer{Name: "b", Lease: lb, Incarnation: "i", For: rev}))
 	must(t, b, dcs.WriteFailover(election.FailoverRequest{Leader: "a", Candidate: "b"}))
 	seen := dcs.Decode(load(t, a))

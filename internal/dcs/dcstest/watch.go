@@ -217,7 +217,8 @@ func ForgetDeletions(t *testing.T, s dcs.Store) {
 	var create, drop dcs.Txn
 	for i := range 100 {
 		key := fmt.Sprint("pgha/filler-", i)
-		create.Then, drop.Then = append(create.Then, dcs.Op{Key: key}), append(drop.Then, dcs.Op{Key: key, Delete: true})
+		create.Then, drop.Then = append(create.Then, dcs.Op{Key: key}),
+			append(drop.Then, dcs.Op{Key: key, Delete: true})
 	}
 	must(t, s, create)
 	must(t, s, drop)

@@ -185,7 +185,8 @@ func (c *Client) get(ctx context.Context) (Version, error) {
 		d, err = c.decode(o)
 	}
 	if err != nil {
-		return Version{}, c.failed(dcs.ErrUnavailable, fmt.Errorf("could not read %s: %w", c.opts.Transport.Describe(), err))
+		return Version{}, c.failed(dcs.ErrUnavailable,
+			fmt.Errorf("could not read %s: %w", c.opts.Transport.Describe(), err))
 	}
 	if !o.Exists() {
 		return Version{d, o, before.Era}, nil // not recorded: members observe only the document that replaces it
@@ -210,11 +211,13 @@ func (c *Client) create(ctx context.Context) (Version, error) {
 	}
 	d.Sign(c.opts.Random())
 	if _, err := c.opts.Transport.Put(ctx, Object{}, d.Encode(), ""); err != nil && !errors.Is(err, ErrConflict) {
-		return Version{}, c.failed(dcs.ErrUnavailable, fmt.Errorf("could not create %s: %w", c.opts.Transport.Describe(), err))
+		return Version{}, c.failed(dcs.ErrUnavailable,
+			fmt.Errorf("could not create %s: %w", c.opts.Transport.Describe(), err))
 	}
 	v, err := c.get(ctx)
 	if err == nil && !v.Object.Exists() {
-		err = c.failed(dcs.ErrUnavailable, fmt.Errorf("%s was deleted right after its creation", c.opts.Transport.Describe()))
+		err = c.failed(dcs.ErrUnavailable,
+			fmt.Errorf("%s was deleted right after its creation", c.opts.Transport.Describe()))
 	}
 	return v, err
 }
@@ -254,24 +257,32 @@ func (c *Client) update(ctx context.Context, limit int, apply change) (v Version
 		}
 		current = true
 	}
-	return v, fmt.Errorf("%w: could not write %s: too many concurrent changes", dcs.ErrUnavailable, c.opts.Transport.Describe())
+	return v, fmt.Errorf("%w: could not write %s: too many concurrent changes",
+		dcs.ErrUnavailable, c.opts.Transport.Describe())
 }
 
 // write replaces previous by next. If another write was faster, done is false and v is the current version.
-func (c *Client) write(ctx context.Context, previous Version, next *Document, limit int) (v Version, done bool, err error) {
+func (c *Client) write(
+	ctx context.Context, previous Version, next *Document, limit int,
+) (v Version, done bool, err error) {
 	token, name := c.opts.Random(), c.opts.Transport.Describe()
 	next.Installation = cmp.Or(next.Installation, c.opts.Installation)
 	next.Sign(token)
 	data := next.Encode()
 	if len(data) > limit && len(data) > len(previous.Object.Data) {
-		return v, false, fmt.Errorf("%w: could not write %s: it would grow to %d KiB, and the limit is %d KiB; shorten the "+
-			"dynamic configuration or set max_timelines_history", dcs.ErrUnavailable, name, len(data)>>10, limit>>10)
+		return v, false, fmt.Errorf(
+			"%w: could not write %s: it would grow to %d KiB, and the limit is %d KiB; shorten the "+
+				"dynamic configuration or set max_timelines_history", dcs.ErrUnavailable, name, len(data)>>10,
+			limit>>10,
+		)
 	}
 	leader, _ := next.Get(dcs.KeyLeader)
 	before, sent := c.Newest(), c.opts.Now()
 	stored, err := c.opts.Transport.Put(ctx, previous.Object, data, string(leader.Value))
 	if err == nil && (!bytes.Equal(stored.Data, data) || stored.Identity != previous.Object.Identity) {
-		err = errors.New("the server stored something other than what was sent; exclude the object from mutating admission webhooks")
+		err = errors.New(
+			"the server stored something other than what was sent; exclude the object from mutating admission webhooks",
+		)
 	}
 	switch {
 	case err == nil:

@@ -73,15 +73,17 @@ func storeKey(kv dcs.KV, deleted int64) storedKey {
 
 func (k storedKey) load() dcs.KV {
 	return dcs.KV{
-		Key: k.Key, Value: append(k.Binary, k.Text...), CreateRevision: k.Created, ModRevision: k.Modified, Lease: k.Lease,
+		Key: k.Key, Value: append(k.Binary, k.Text...), CreateRevision: k.Created, ModRevision: k.Modified,
+		Lease: k.Lease,
 	}
 }
 
 // Encode returns the document as JSON with a format version and a checksum.
 func (d *Document) Encode() []byte {
 	s := storedDocument{
-		ID: d.ID, Sequence: d.Sequence, Revision: d.Revision, Forgotten: d.Forgotten, StalePatroniLock: d.StalePatroniLock,
-		Installation: d.Installation,
+		ID: d.ID, Sequence: d.Sequence, Revision: d.Revision, Forgotten: d.Forgotten,
+		StalePatroniLock: d.StalePatroniLock,
+		Installation:     d.Installation,
 	}
 	for _, kv := range d.Keys {
 		s.Keys = append(s.Keys, storeKey(kv, 0))
@@ -118,8 +120,9 @@ func Decode(data []byte) (*Document, error) {
 		return nil, fmt.Errorf("%w: %w", ErrDamaged, err)
 	}
 	d := &Document{
-		ID: s.ID, Sequence: s.Sequence, Revision: s.Revision, Forgotten: s.Forgotten, StalePatroniLock: s.StalePatroniLock,
-		Installation: s.Installation,
+		ID: s.ID, Sequence: s.Sequence, Revision: s.Revision, Forgotten: s.Forgotten,
+		StalePatroniLock: s.StalePatroniLock,
+		Installation:     s.Installation,
 	}
 	for i, k := range s.Keys {
 		if i > 0 && k.Key <= s.Keys[i-1].Key {

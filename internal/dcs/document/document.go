@@ -100,7 +100,13 @@ func (d *Document) Apply(txn dcs.Txn) (done bool, err error) {
 
 func (d *Document) change(op dcs.Op) {
 	i, exists := d.find(op.Key)
-	kv := dcs.KV{Key: op.Key, Value: slices.Clone(op.Value), CreateRevision: d.Revision, ModRevision: d.Revision, Lease: op.Lease}
+	kv := dcs.KV{
+		Key:            op.Key,
+		Value:          slices.Clone(op.Value),
+		CreateRevision: d.Revision,
+		ModRevision:    d.Revision,
+		Lease:          op.Lease,
+	}
 	switch {
 	case op.Delete && exists:
 		d.recordDeletion(d.Keys[i])
@@ -165,14 +171,14 @@ func (d *Document) critical(id election.LeaseID) bool {
 // that time its keep-alives need only a read, which halves the writes of an idle cluster.
 func writeInterval(ttl time.Duration) time.Duration { return ttl + ttl/4 }
 
-// RollbackGrace returns how much longer than its TTL a lease with a critical key lasts after a renewal. The holder relies
-// on a renewal only if it follows the previous one within this time, so the lease still lasts for its TTL if the store
-// loses the last renewal. Even after the allowance for drift, it is longer than election.RenewInterval.
+// RollbackGrace returns how much longer than its TTL a lease with a critical key lasts after a renewal. The holder
+// relies on a renewal only if it follows the previous one within this time, so the lease still lasts for its TTL if the
+// store loses the last renewal. Even after the allowance for drift, it is longer than election.RenewInterval.
 func RollbackGrace(ttl time.Duration) time.Duration { return ttl / 5 * 2 }
 
-// surelyWithin reports whether a time that the holder of a lease has measured is at most limit on every observer's clock.
-// It allows the same drift as election.MarginFloor, one eighth. That margin covers only the TTL, so each period that
-// observers add to the TTL needs its own allowance.
+// surelyWithin reports whether a time that the holder of a lease has measured is at most limit on every observer's
+// clock. It allows the same drift as election.MarginFloor, one eighth. That margin covers only the TTL, so each period
+// that observers add to the TTL needs its own allowance.
 func surelyWithin(measured, limit time.Duration) bool { return measured <= limit-limit/8 }
 
 // lifetime returns how long the counter of a lease must stay unchanged before the lease may be ended, without

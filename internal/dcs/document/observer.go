@@ -42,7 +42,9 @@ func (o *observer) observe(d *Document, now election.Instant) {
 		if i := slices.IndexFunc(o.timers, func(t timer) bool { return t.lease == l }); i >= 0 {
 			old := o.timers[i]
 			longer := max(0, t.lifetime-old.lifetime)
-			t.lifetime, t.deadline, t.confirmed = old.lifetime+longer, old.deadline+longer, old.confirmed+longer
+			t.lifetime = old.lifetime + longer
+			t.deadline = old.deadline + longer
+			t.confirmed = old.confirmed + longer
 		} else {
 			t.restart(now)
 		}
@@ -78,7 +80,9 @@ func (o *observer) expired(l Lease) bool {
 func (o *observer) next() (due election.Instant, timeout time.Duration, ok bool) {
 	for _, t := range o.timers {
 		if at := min(t.confirmed+t.lease.TTL/10, t.deadline); !ok || at < due {
-			due, timeout, ok = at, t.lease.TTL/4, true
+			due = at
+			timeout = t.lease.TTL / 4
+			ok = true
 		}
 	}
 	return due, timeout, ok

@@ -64,8 +64,10 @@ func (c *Client) checkPatroni(ctx context.Context, withKeys bool) (Patroni, erro
 		return p, nil
 	}
 	c.observer.failed(now) // no lease can be ended meanwhile
-	return p, fmt.Errorf("%w: %w (%q); stop Patroni and its PostgreSQL on all members, and wait until the lock has expired",
-		dcs.ErrUnavailable, ErrPatroniLeads, p.Holder)
+	return p, fmt.Errorf(
+		"%w: %w (%q); stop Patroni and its PostgreSQL on all members, and wait until the lock has expired",
+		dcs.ErrUnavailable, ErrPatroniLeads, p.Holder,
+	)
 }
 
 // Origin describes the past of a member's data directory.
@@ -89,8 +91,10 @@ func (c *Client) importPatroni(ctx context.Context, d *Document) error {
 		return err
 	}
 	if c.opts.Origin == NoData && len(p.Keys[dcs.KeyInitialize]) > 0 {
-		return fmt.Errorf("%w: the store has a Patroni cluster of this name; start pgha on a member that has its data, or "+
-			"delete Patroni's objects to create a new cluster", dcs.ErrUnavailable)
+		return fmt.Errorf(
+			"%w: the store has a Patroni cluster of this name; start pgha on a member that has its data, or "+
+				"delete Patroni's objects to create a new cluster", dcs.ErrUnavailable,
+		)
 	}
 	var txn dcs.Txn
 	for _, key := range ImportedKeys() {

@@ -83,8 +83,8 @@ func (c *Client) Grant(ctx context.Context, ttl time.Duration) (dcs.Grant, error
 
 // KeepAlive implements dcs.Store. For a lease without a critical key, it usually only reads the document.
 //
-// If the previous renewal of a critical lease may be older than RollbackGrace, the lease is renewed twice. Observers that
-// miss the last write then still wait for the TTL after this call began.
+// If the previous renewal of a critical lease may be older than RollbackGrace, the lease is renewed twice. Observers
+// that miss the last write then still wait for the TTL after this call began.
 func (c *Client) KeepAlive(ctx context.Context, id election.LeaseID) (dcs.KeepAlive, error) {
 	ka, late, err := c.renew(ctx, id)
 	if late {

@@ -150,7 +150,8 @@ func (s *Store) keepExpiring() {
 			s.pause(firstWatchRetry)
 		}
 		for _, l := range ended {
-			s.opts.Log.Info("ended a lease that was not renewed", zap.Int64("lease", int64(l.ID)), zap.Duration("ttl", l.TTL))
+			s.opts.Log.Info("ended a lease that was not renewed", zap.Int64("lease", int64(l.ID)),
+				zap.Duration("ttl", l.TTL))
 		}
 	}
 }

@@ -36,8 +36,8 @@ type Transport interface {
 	// dcs.ErrUnavailable only if the write certainly had no effect, or ErrRefused if an earlier attempt of a proxy
 	// may have. leader is the name in the leader key, for display.
 	Put(ctx context.Context, previous Object, data []byte, leader string) (Object, error)
-	// Patroni returns what a Patroni cluster of the same name keeps in this store. Its keys are read only if withKeys is
-	// set.
+	// Patroni returns what a Patroni cluster of the same name keeps in this store. Its keys are read only if withKeys
+	// is set.
 	Patroni(ctx context.Context, withKeys bool) (Patroni, error)
 	// Describe names the object for messages, for example "Lease default/pg".
 	Describe() string

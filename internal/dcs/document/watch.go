@@ -89,7 +89,10 @@ func (s *Store) deliver(ctx context.Context, w *watcher, out chan<- dcs.Update) 
 		s.mu.Lock()
 		if w.ready {
 			w.pending.Vanished = append(next.Vanished, w.pending.Vanished...)
-			next, send, w.pending, w.ready = w.pending, out, dcs.Update{}, false
+			next = w.pending
+			send = out
+			w.pending = dcs.Update{}
+			w.ready = false
 		}
 		s.mu.Unlock()
 		select {

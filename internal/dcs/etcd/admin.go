@@ -37,7 +37,9 @@ func (s *Store) Admin() *Admin { return &Admin{s} }
 
 // MemberList returns the members of the etcd cluster.
 func (a *Admin) MemberList(ctx context.Context) ([]Member, error) {
-	resp, err := hedge(ctx, a.s, "could not list etcd members", func(ctx context.Context, e *endpoint) (*pb.MemberListResponse, error) {
+	resp, err := hedge(ctx, a.s, "could not list etcd members", func(
+		ctx context.Context, e *endpoint,
+	) (*pb.MemberListResponse, error) {
 		return e.cluster.MemberList(ctx, &pb.MemberListRequest{Linearizable: true})
 	})
 	if err != nil {
@@ -121,7 +123,10 @@ func (a *Admin) Status(ctx context.Context) []EndpointStatus {
 				_, out[i].Err = classify(err)
 				return
 			}
-			out[i].Version, out[i].Member, out[i].Leader, out[i].Problems = resp.Version, resp.Header.GetMemberId(), resp.Leader, resp.Errors
+			out[i].Version = resp.Version
+			out[i].Member = resp.Header.GetMemberId()
+			out[i].Leader = resp.Leader
+			out[i].Problems = resp.Errors
 		})
 	}
 	wg.Wait()

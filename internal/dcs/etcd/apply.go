@@ -23,7 +23,11 @@ func (s *Store) Apply(ctx context.Context, txn dcs.Txn) (dcs.TxnResult, error) {
 		if err := s.checkWrite(e, resp.Header); err != nil {
 			return dcs.TxnResult{}, err
 		}
-		return dcs.TxnResult{Done: resp.Succeeded, Revision: resp.Header.GetRevision(), RaftTerm: resp.Header.GetRaftTerm()}, nil
+		return dcs.TxnResult{
+			Done:     resp.Succeeded,
+			Revision: resp.Header.GetRevision(),
+			RaftTerm: resp.Header.GetRaftTerm(),
+		}, nil
 	}, func(r dcs.TxnResult) bool { return r.Done })
 	if errors.Is(err, errFull) && !s.refusedByFull(ctx, txn, req.Compare) {
 		err = unknownOutcome(err)
@@ -239,7 +243,9 @@ var errFull = errors.New("etcd's database is full: raise its quota or compact an
 // and a key that it would have changed still has the required revision.
 func (s *Store) refusedByFull(ctx context.Context, txn dcs.Txn, conditions []*pb.Compare) bool {
 	conclusive := slices.ContainsFunc(txn.Then, func(op dcs.Op) bool {
-		return slices.ContainsFunc(txn.If, func(c dcs.Cmp) bool { return c.Key == op.Key && c.Kind == dcs.CmpModRevision })
+		return slices.ContainsFunc(txn.If, func(c dcs.Cmp) bool {
+			return c.Key == op.Key && c.Kind == dcs.CmpModRevision
+		})
 	})
 	if !conclusive {
 		return false

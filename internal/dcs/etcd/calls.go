@@ -33,7 +33,11 @@ func (s *Store) load(ctx context.Context, e *endpoint) (dcs.Snapshot, error) {
 	if err := s.checkTerm(resp.Header); err != nil {
 		return dcs.Snapshot{}, err
 	}
-	snap := dcs.Snapshot{Revision: resp.Header.Revision, ClusterID: resp.Header.ClusterId, RaftTerm: resp.Header.RaftTerm}
+	snap := dcs.Snapshot{
+		Revision:  resp.Header.Revision,
+		ClusterID: resp.Header.ClusterId,
+		RaftTerm:  resp.Header.RaftTerm,
+	}
 	for _, kv := range resp.Kvs {
 		snap.KVs = append(snap.KVs, s.keyValue(kv))
 	}
@@ -171,9 +175,11 @@ func (s *Store) leaseGone(ctx context.Context, e *endpoint, id election.LeaseID)
 }
 
 // leaseGoneOnLeader is the fallback for users who may not list leases because other users' keys are attached to some.
-// LeaseTimeToLive needs no such permission. etcd's leader serves it after applying what it has committed, but a new leader
-// may not have committed the grant yet. Linearizable reads before and after it in one raft term rule that out.
-func (s *Store) leaseGoneOnLeader(ctx context.Context, e *endpoint, id election.LeaseID, before *pb.ResponseHeader) (bool, error) {
+// LeaseTimeToLive needs no such permission. etcd's leader serves it after applying what it has committed, but a new
+// leader may not have committed the grant yet. Linearizable reads before and after it in one raft term rule that out.
+func (s *Store) leaseGoneOnLeader(
+	ctx context.Context, e *endpoint, id election.LeaseID, before *pb.ResponseHeader,
+) (bool, error) {
 	ttl, err := e.lease.LeaseTimeToLive(ctx, &pb.LeaseTimeToLiveRequest{ID: int64(id)})
 	if err != nil || ttl.GrantedTTL > 0 { // a lease that is overdue but not revoked can be extended by the next leader
 		return false, err
@@ -183,8 +189,10 @@ func (s *Store) leaseGoneOnLeader(ctx context.Context, e *endpoint, id election.
 		return false, err
 	}
 	for _, h := range []*pb.ResponseHeader{ttl.Header, after.Header} {
-		if h.GetClusterId() != before.ClusterId || h.GetMemberId() != before.MemberId || h.GetRaftTerm() != before.RaftTerm {
-			return false, fmt.Errorf("%w: the etcd leader or the responding member changed during the check", dcs.ErrUnavailable)
+		if h.GetClusterId() != before.ClusterId || h.GetMemberId() != before.MemberId ||
+			h.GetRaftTerm() != before.RaftTerm {
+			return false, fmt.Errorf("%w: the etcd leader or the responding member changed during the check",
+				dcs.ErrUnavailable)
 		}
 	}
 	return ttl.TTL < 0, nil

@@ -43,7 +43,9 @@ type Diagnosis struct {
 func (a *Admin) Diagnose(ctx context.Context) ([]Diagnosis, error) {
 	ctx, cancel := a.s.bound(ctx)
 	defer cancel()
-	list, err := hedge(ctx, a.s, "list etcd members", func(ctx context.Context, e *endpoint) (*pb.MemberListResponse, error) {
+	list, err := hedge(ctx, a.s, "list etcd members", func(
+		ctx context.Context, e *endpoint,
+	) (*pb.MemberListResponse, error) {
 		return e.cluster.MemberList(ctx, &pb.MemberListRequest{})
 	})
 	if err != nil {
@@ -73,7 +75,9 @@ func (a *Admin) Diagnose(ctx context.Context) ([]Diagnosis, error) {
 				d = results[j]
 			}
 		}
-		d.Name, d.Address, d.Learner = m.Name, address, m.IsLearner
+		d.Name = m.Name
+		d.Address = address
+		d.Learner = m.IsLearner
 		out[i] = d
 	}
 	return out, nil
@@ -88,7 +92,11 @@ func (a *Admin) diagnoseEndpoint(ctx context.Context, e *endpoint) (id uint64, d
 	}
 	d.Version, d.SizeBytes = status.Version, status.DbSize
 	// This request has no token, but its connection may have a client certificate.
-	_, err = e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(a.s.prefix + dcs.KeyLeader), CountOnly: true, Serializable: true})
+	_, err = e.kv.Range(ctx, &pb.RangeRequest{
+		Key:          []byte(a.s.prefix + dcs.KeyLeader),
+		CountOnly:    true,
+		Serializable: true,
+	})
 	withoutToken := err == nil
 	t, identity := e.target, a.s.opts.Identity
 	if identity != nil { // the scheme is then ignored, and permissive mode uses either
@@ -116,7 +124,9 @@ func (a *Admin) get(ctx context.Context, t target, path string, certificate bool
 	}
 	transport := &http.Transport{
 		TLSClientConfig: config, DisableKeepAlives: true,
-		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) { return a.s.opts.Dial(ctx, address) },
+		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			return a.s.opts.Dial(ctx, address)
+		},
 	}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, t.String()+path, nil)
 	if err != nil {
@@ -151,7 +161,9 @@ func (d *Diagnosis) readMetrics(r io.Reader) error {
 		}
 		if le, ok := strings.CutPrefix(name, `etcd_disk_wal_fsync_duration_seconds_bucket{le="`); ok {
 			if bound, err := strconv.ParseFloat(strings.TrimSuffix(le, `"}`), 64); err == nil {
-				bounds, counts, d.Fsyncs = append(bounds, bound), append(counts, value), int64(value)
+				bounds = append(bounds, bound)
+				counts = append(counts, value)
+				d.Fsyncs = int64(value)
 			}
 		}
 	}

@@ -115,9 +115,12 @@ func (s *Store) queryPeer(ctx context.Context, peer target) ([]target, error) {
 	if err != nil {
 		return nil, err
 	}
-	transport := &http.Transport{TLSClientConfig: cfg, DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
-		return s.opts.Dial(ctx, address)
-	}}
+	transport := &http.Transport{
+		TLSClientConfig: cfg,
+		DialContext: func(ctx context.Context, _, address string) (net.Conn, error) {
+			return s.opts.Dial(ctx, address)
+		},
+	}
 	defer transport.CloseIdleConnections()
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, peer.String()+"/members", nil)
 	if err != nil {
@@ -152,7 +155,9 @@ func (s *Store) queryPeer(ctx context.Context, peer target) ([]target, error) {
 // discoverMembers adds the client URLs of the etcd members and drops discovered endpoints that are no longer listed.
 // Configured endpoints are always kept.
 func (s *Store) discoverMembers(ctx context.Context) error {
-	resp, err := hedge(ctx, s, "could not list etcd members", func(ctx context.Context, e *endpoint) (*pb.MemberListResponse, error) {
+	resp, err := hedge(ctx, s, "could not list etcd members", func(
+		ctx context.Context, e *endpoint,
+	) (*pb.MemberListResponse, error) {
 		return e.cluster.MemberList(ctx, &pb.MemberListRequest{})
 	})
 	if err != nil {

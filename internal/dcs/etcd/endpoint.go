@@ -77,8 +77,9 @@ func newEndpoint(t target, o *Options) (*endpoint, error) {
 	login := make(chan struct{}, 1)
 	login <- struct{}{}
 	return &endpoint{
-		login: login, target: t, client: client, user: user{o.Username, o.Password}, authOff: o.Username == "", configured: o.Login,
-		kv: pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), watch: pb.NewWatchClient(conn),
+		login: login, target: t, client: client, user: user{o.Username, o.Password}, authOff: o.Username == "",
+		configured: o.Login,
+		kv:         pb.NewKVClient(conn), lease: pb.NewLeaseClient(conn), watch: pb.NewWatchClient(conn),
 		cluster: pb.NewClusterClient(conn), maint: pb.NewMaintenanceClient(conn), auth: pb.NewAuthClient(conn),
 	}, nil
 }
@@ -92,7 +93,9 @@ func dialOptions(o *Options, creds credentials.TransportCredentials) []grpc.Dial
 	}
 	return []grpc.DialOption{
 		grpc.WithTransportCredentials(creds),
-		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) { return dial(ctx, address) }),
+		grpc.WithContextDialer(func(ctx context.Context, address string) (net.Conn, error) {
+			return dial(ctx, address)
+		}),
 		grpc.WithNoProxy(),
 		grpc.WithReadBufferSize(bufferSize), grpc.WithWriteBufferSize(bufferSize),
 		grpc.WithStaticStreamWindowSize(windowSize), grpc.WithStaticConnWindowSize(windowSize),
@@ -100,7 +103,12 @@ func dialOptions(o *Options, creds credentials.TransportCredentials) []grpc.Dial
 		grpc.WithDisableRetry(), grpc.WithDisableServiceConfig(), grpc.WithDisableHealthCheck(),
 		grpc.WithIdleTimeout(connIdle),
 		grpc.WithConnectParams(grpc.ConnectParams{
-			Backoff:           backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 1.6, Jitter: 0.2, MaxDelay: maxRedialBackoff},
+			Backoff: backoff.Config{
+				BaseDelay:  50 * time.Millisecond,
+				Multiplier: 1.6,
+				Jitter:     0.2,
+				MaxDelay:   maxRedialBackoff,
+			},
 			MinConnectTimeout: 2 * time.Second,
 		}),
 		grpc.WithStatsHandler(sentHandler{}),
@@ -123,6 +131,7 @@ type sentHandler struct{}
 func (sentHandler) TagRPC(ctx context.Context, _ *stats.RPCTagInfo) context.Context   { return ctx }
 func (sentHandler) TagConn(ctx context.Context, _ *stats.ConnTagInfo) context.Context { return ctx }
 func (sentHandler) HandleConn(context.Context, stats.ConnStats)                       {}
+
 func (sentHandler) HandleRPC(ctx context.Context, s stats.RPCStats) {
 	if _, ok := s.(*stats.OutHeader); !ok {
 		return
@@ -230,7 +239,10 @@ func (e *endpoint) logIn(ctx context.Context, u user) error {
 		return nil
 	}
 	// The login must not set the sent flag of a write.
-	resp, err := e.auth.Authenticate(context.WithValue(ctx, sentKey{}, nil), &pb.AuthenticateRequest{Name: u.name, Password: u.password})
+	resp, err := e.auth.Authenticate(context.WithValue(ctx, sentKey{}, nil), &pb.AuthenticateRequest{
+		Name:     u.name,
+		Password: u.password,
+	})
 	if authOff(err) {
 		e.authOff = true
 		return nil

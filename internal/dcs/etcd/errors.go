@@ -48,11 +48,14 @@ func classify(err error) (verdict, error) {
 	switch {
 	case is(st, rpctypes.ErrGRPCLeaseNotFound):
 		return verdictFinal, dcs.ErrLeaseNotFound
-	case is(st, rpctypes.ErrGRPCAuthFailed), is(st, rpctypes.ErrGRPCPermissionDenied), is(st, rpctypes.ErrGRPCUserEmpty),
-		is(st, rpctypes.ErrGRPCInvalidAuthToken), is(st, rpctypes.ErrGRPCAuthOldRevision), st.Code() == codes.Unauthenticated:
+	case is(st, rpctypes.ErrGRPCAuthFailed), is(st, rpctypes.ErrGRPCPermissionDenied),
+		is(st, rpctypes.ErrGRPCUserEmpty),
+		is(st, rpctypes.ErrGRPCInvalidAuthToken), is(st, rpctypes.ErrGRPCAuthOldRevision),
+		st.Code() == codes.Unauthenticated:
 		return verdictFinal, fmt.Errorf("%w: %s", dcs.ErrAuth, st.Message())
 	case is(st, rpctypes.ErrGRPCNoLeader), is(st, rpctypes.ErrGRPCRequestTooManyRequests),
-		is(st, rpctypes.ErrGRPCNotSupportedForLearner), is(st, rpctypes.ErrGRPCNotCapable), st.Code() == codes.Unimplemented:
+		is(st, rpctypes.ErrGRPCNotSupportedForLearner), is(st, rpctypes.ErrGRPCNotCapable),
+		st.Code() == codes.Unimplemented:
 		// etcd returns these before it proposes the request.
 		return verdictRefused, unavailable
 	case is(st, rpctypes.ErrGRPCNoSpace):
@@ -83,7 +86,8 @@ func tokenRejected(err error) bool {
 // authOff reports whether the error means that authentication is disabled in etcd.
 func authOff(err error) bool {
 	st, ok := status.FromError(err)
-	return ok && (is(st, rpctypes.ErrGRPCAuthNotEnabled) || strings.Contains(st.Message(), "authentication is not enabled"))
+	return ok && (is(st, rpctypes.ErrGRPCAuthNotEnabled) ||
+		strings.Contains(st.Message(), "authentication is not enabled"))
 }
 
 // unavailable returns the error for a request that no endpoint served in time.

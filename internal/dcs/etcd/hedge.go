@@ -24,7 +24,9 @@ type response[T any] struct {
 // hedge tries the endpoints in order, starting the next as soon as the previous has failed or is slow, and returns the
 // first successful or final response. The request must be harmless if several endpoints execute it. op is the prefix
 // for errors.
-func hedge[T any](ctx context.Context, s *Store, op string, call func(context.Context, *endpoint) (T, error)) (T, error) {
+func hedge[T any](
+	ctx context.Context, s *Store, op string, call func(context.Context, *endpoint) (T, error),
+) (T, error) {
 	v, err := hedgeRounds(ctx, s, call)
 	if err != nil {
 		return v, fmt.Errorf("%s: %w", op, err)
@@ -73,7 +75,13 @@ func hedgeRound[T any]( //nolint:revive // the flag belongs last
 ) (T, error, bool) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	r := &round[T]{s: s, order: order, call: call, delay: s.hedgeDelay(ctx), responses: make(chan response[T], len(order))}
+	r := &round[T]{
+		s:         s,
+		order:     order,
+		call:      call,
+		delay:     s.hedgeDelay(ctx),
+		responses: make(chan response[T], len(order)),
+	}
 	ended := make(chan struct{})
 	late := time.AfterFunc(r.delay, func() {
 		defer close(ended)
@@ -134,7 +142,9 @@ func (r *round[T]) follow(ctx context.Context, next bool) {
 			v, err := classify(a.err)
 			if v == verdictFinal {
 				r.s.prefer(a.from, before(r.order[:tried], a.from))
-				r.value, r.err, r.decided = a.value, err, true
+				r.value = a.value
+				r.err = err
+				r.decided = true
 				return
 			}
 			r.err = err

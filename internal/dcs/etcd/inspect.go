@@ -105,7 +105,11 @@ func (s *Store) serverStatus(ctx context.Context, e *endpoint) (*pb.StatusRespon
 	if status.Code(err) != codes.PermissionDenied {
 		return resp, err
 	}
-	read, err := e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(s.prefix + dcs.KeyLeader), CountOnly: true, Serializable: true})
+	read, err := e.kv.Range(ctx, &pb.RangeRequest{
+		Key:          []byte(s.prefix + dcs.KeyLeader),
+		CountOnly:    true,
+		Serializable: true,
+	})
 	if err != nil {
 		return nil, err
 	}
@@ -171,10 +175,13 @@ func (s *Store) describeMembers(members []*pb.Member, probes []probe) []dcs.Stor
 		member := dcs.StoreMember{Endpoint: t.address, Error: "it has no usable client address"}
 		if p, responded := responseOf(probes, m); responded {
 			member = describe(p)
-		} else if i := slices.IndexFunc(probes, func(p probe) bool { return p.address == t.address && p.err != nil }); i >= 0 {
+		} else if i := slices.IndexFunc(probes,
+			func(p probe) bool { return p.address == t.address && p.err != nil }); i >= 0 {
 			member = describe(probes[i])
 		}
-		member.ID, member.Name, member.Learner = m.ID, m.Name, m.IsLearner
+		member.ID = m.ID
+		member.Name = m.Name
+		member.Learner = m.IsLearner
 		out = append(out, member)
 	}
 	if members == nil {

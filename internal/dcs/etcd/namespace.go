@@ -17,9 +17,12 @@ const maxNamespaceKeys = 20000
 // clusters. The reads are not linearizable, so no decision may depend on the result.
 func (a *Admin) Clusters(ctx context.Context, namespace string) (map[string]dcs.Snapshot, error) {
 	read := func(prefix string, keysOnly bool) (*pb.RangeResponse, error) {
-		return hedge(ctx, a.s, "could not list the clusters", func(ctx context.Context, e *endpoint) (*pb.RangeResponse, error) {
+		return hedge(ctx, a.s, "could not list the clusters", func(
+			ctx context.Context, e *endpoint,
+		) (*pb.RangeResponse, error) {
 			return e.kv.Range(ctx, &pb.RangeRequest{
-				Key: []byte(prefix), RangeEnd: prefixEnd(prefix), KeysOnly: keysOnly, Limit: maxNamespaceKeys, Serializable: true,
+				Key: []byte(prefix), RangeEnd: prefixEnd(prefix), KeysOnly: keysOnly, Limit: maxNamespaceKeys,
+				Serializable: true,
 			})
 		})
 	}

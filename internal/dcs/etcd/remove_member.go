@@ -12,7 +12,9 @@ import (
 // RemoveMember removes a server from the etcd cluster. It succeeds if the cluster has no such member.
 func (s *Store) RemoveMember(ctx context.Context, id uint64) error {
 	// IDs are never reused, so the request is harmless if several endpoints execute it.
-	_, err := hedge(ctx, s, fmt.Sprintf("could not remove etcd member %x", id), func(ctx context.Context, e *endpoint) (struct{}, error) {
+	_, err := hedge(ctx, s, fmt.Sprintf("could not remove etcd member %x", id), func(
+		ctx context.Context, e *endpoint,
+	) (struct{}, error) {
 		_, err := e.cluster.MemberRemove(ctx, &pb.MemberRemoveRequest{ID: id})
 		if errors.Is(rpctypes.Error(err), rpctypes.ErrMemberNotFound) {
 			err = nil

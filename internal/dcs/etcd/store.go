@@ -52,7 +52,8 @@ func New(o Options) (*Store, error) {
 		return nil, fmt.Errorf("etcd: %w", err)
 	}
 	s := &Store{
-		opts: o, prefix: strings.TrimRight(o.BasePath, "/") + "/", log: o.Logger.Named("etcd"), closed: make(chan struct{}),
+		opts: o, prefix: strings.TrimRight(o.BasePath, "/") + "/", log: o.Logger.Named("etcd"),
+		closed:    make(chan struct{}),
 		clusterID: o.ClusterID, termSeen: time.Now(),
 	}
 	for _, text := range o.Endpoints {
@@ -217,7 +218,9 @@ func (s *Store) checkTerm(h *pb.ResponseHeader) error {
 		return errForeign
 	}
 	if h.ClusterId != s.clusterID {
-		s.clusterID, s.term, s.termSeen = h.ClusterId, h.RaftTerm, now
+		s.clusterID = h.ClusterId
+		s.term = h.RaftTerm
+		s.termSeen = now
 		return nil
 	}
 	if h.RaftTerm < s.term && now.Sub(s.termSeen) < staleTerm {

@@ -52,7 +52,9 @@ func newFreshTLS(files TLS) credentials.TransportCredentials {
 	return &freshTLS{files: files, base: credentials.NewTLS(&tls.Config{MinVersion: tls.VersionTLS12})}
 }
 
-func (f *freshTLS) ClientHandshake(ctx context.Context, authority string, raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
+func (f *freshTLS) ClientHandshake(
+	ctx context.Context, authority string, raw net.Conn,
+) (net.Conn, credentials.AuthInfo, error) {
 	cfg, err := f.files.clientTLS()
 	if err != nil {
 		return nil, nil, err

@@ -76,7 +76,8 @@ func (w *watcher) run(ctx context.Context) {
 			err = w.follow(ctx, e)
 			if ctx.Err() == nil {
 				w.s.demote(e)
-				w.s.log.Info("etcd watch was interrupted; reloading all keys", zap.String("endpoint", e.target.address), zap.Error(err))
+				w.s.log.Info("etcd watch was interrupted; reloading all keys", zap.String("endpoint", e.target.address),
+					zap.Error(err))
 			}
 			continue
 		}
@@ -129,7 +130,8 @@ func (w *watcher) list(ctx context.Context) error {
 		w.deliver(dcs.Update{Snapshot: snap})
 	case snap.ClusterID != w.clusterID || snap.Revision < w.revision:
 		w.s.log.Warn("etcd was replaced or restored from a backup",
-			zap.Uint64("cluster_id", snap.ClusterID), zap.Int64("revision", snap.Revision), zap.Int64("seen_revision", w.revision))
+			zap.Uint64("cluster_id", snap.ClusterID), zap.Int64("revision", snap.Revision),
+			zap.Int64("seen_revision", w.revision))
 		w.relist(snap, true)
 	case w.lost:
 		w.relist(snap, false)
@@ -167,7 +169,9 @@ func (w *watcher) adopt(snap dcs.Snapshot) {
 	for _, kv := range snap.KVs {
 		w.state[kv.Key] = kv
 	}
-	w.revision, w.clusterID, w.term = snap.Revision, snap.ClusterID, snap.RaftTerm
+	w.revision = snap.Revision
+	w.clusterID = snap.ClusterID
+	w.term = snap.RaftTerm
 	w.ahead, w.lost = nil, false
 }
 
@@ -285,10 +289,12 @@ func (w *watcher) stream(
 		cancel()
 		return err
 	}
-	err = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
-		Key: []byte(w.s.prefix), RangeEnd: prefixEnd(w.s.prefix),
-		StartRevision: start, PrevKv: true, ProgressNotify: true,
-	}}})
+	err = stream.Send(&pb.WatchRequest{
+		RequestUnion: &pb.WatchRequest_CreateRequest{CreateRequest: &pb.WatchCreateRequest{
+			Key: []byte(w.s.prefix), RangeEnd: prefixEnd(w.s.prefix),
+			StartRevision: start, PrevKv: true, ProgressNotify: true,
+		}},
+	})
 	if err != nil {
 		cancel()
 		return err
@@ -305,7 +311,9 @@ func (w *watcher) stream(
 				// respond to a linearizable read, so the probe then times out. The result is irrelevant.
 				_, _ = e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(w.s.prefix + dcs.KeyLeader), KeysOnly: true})
 				// A failed send shows as a failed receive.
-				_ = stream.Send(&pb.WatchRequest{RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}}})
+				_ = stream.Send(&pb.WatchRequest{
+					RequestUnion: &pb.WatchRequest_ProgressRequest{ProgressRequest: &pb.WatchProgressRequest{}},
+				})
 			}
 		}
 	}()

@@ -46,7 +46,10 @@ const (
 )
 
 func (s state) String() string {
-	return [...]string{"does not respond", "has no data either", "has just joined and cannot add members yet", "has data but no quorum", "runs"}[s]
+	return [...]string{
+		"does not respond", "has no data either", "has just joined and cannot add members yet",
+		"has data but no quorum", "runs",
+	}[s]
 }
 
 // peerStatus is the response of another member.
@@ -115,7 +118,8 @@ func (c *Config) startEmpty(ctx context.Context, log *zap.Logger) error {
 // tryStart joins a cluster, or finds that this member may create one. Otherwise it returns the reason to wait.
 func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	found := c.queryOthers(ctx)
-	if running := slices.DeleteFunc(slices.Clone(found), func(o peerStatus) bool { return o.state != runs }); len(running) > 0 {
+	if running := slices.DeleteFunc(slices.Clone(found),
+		func(o peerStatus) bool { return o.state != runs }); len(running) > 0 {
 		for _, o := range running[1:] {
 			if o.cluster != running[0].cluster {
 				return fmt.Sprintf(
@@ -140,7 +144,9 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 			missing = append(missing, o.String())
 			errs = append(errs, o.err)
 		} else if o.founder != c.AdvertiseClient {
-			missing = append(missing, fmt.Sprintf("the join list of %s names %s as the member that creates the cluster", o.address, o.founder))
+			missing = append(missing,
+				fmt.Sprintf("the join list of %s names %s as the member that creates the cluster",
+					o.address, o.founder))
 		}
 	}
 	switch list := c.list(); {
@@ -150,7 +156,8 @@ func (c *Config) tryStart(ctx context.Context) (why string, _ error) {
 	case len(list) == 0 || list[0] != c.AdvertiseClient:
 		return "no member is running: " + strings.Join(all, ", "), errors.Join(errs...)
 	case len(missing) > 0:
-		return "it creates a new cluster only if all others have no data either: " + strings.Join(missing, ", "), errors.Join(errs...)
+		return "it creates a new cluster only if all others have no data either: " +
+			strings.Join(missing, ", "), errors.Join(errs...)
 	}
 	return "", nil
 }
@@ -200,7 +207,9 @@ func (c *Config) queryMember(ctx context.Context, address string) peerStatus {
 			o.state, o.err = idle, err
 			return o
 		}
-		o.state, o.cluster, o.members = runs, list.Header.ClusterId, list.Members
+		o.state = runs
+		o.cluster = list.Header.ClusterId
+		o.members = list.Members
 	}
 	return o
 }
@@ -215,7 +224,8 @@ func (c *Config) serveEmpty() (*grpc.Server, error) {
 	list := c.list()
 	options := []grpc.ServerOption{grpc.UnknownServiceHandler(func(_ any, stream grpc.ServerStream) error {
 		stream.SetTrailer(metadata.Pairs(emptyKey, c.AdvertiseClient, founderKey, list[0]))
-		return status.Error(codes.Unavailable, "etcd member "+c.Name+" has no data yet and is waiting to join the cluster")
+		return status.Error(codes.Unavailable,
+			"etcd member "+c.Name+" has no data yet and is waiting to join the cluster")
 	})}
 	if c.Identity.Required() {
 		options = append(options, grpc.Creds(credentials.NewTLS(&tls.Config{

@@ -122,7 +122,8 @@ func (m *Member) voteHelps(ctx context.Context) bool {
 			learners = append(learners, other)
 		}
 	}
-	return voters%2 == 0 || slices.ContainsFunc(learners, func(l *membership.Member) bool { return m.cfg.alive(ctx, l.ClientURLs) })
+	return voters%2 == 0 ||
+		slices.ContainsFunc(learners, func(l *membership.Member) bool { return m.cfg.alive(ctx, l.ClientURLs) })
 }
 
 // updatePeerAddress publishes this member's peer address if it has changed since the member joined.
@@ -142,11 +143,13 @@ func (m *Member) updatePeerAddress(ctx context.Context) {
 		_, err := s.UpdateMember(uctx, now)
 		cancel()
 		if err == nil {
-			m.log.Info("updated the peer address of this etcd member", zap.Strings("before", known.PeerURLs), zap.String("now", own))
+			m.log.Info("updated the peer address of this etcd member", zap.Strings("before", known.PeerURLs),
+				zap.String("now", own))
 			return
 		}
 		if !reported {
-			m.log.Warn("could not update the peer address of this etcd member; retrying", zap.Strings("known", known.PeerURLs), zap.Error(err))
+			m.log.Warn("could not update the peer address of this etcd member; retrying",
+				zap.Strings("known", known.PeerURLs), zap.Error(err))
 		}
 		select {
 		case <-ctx.Done():

@@ -128,7 +128,14 @@ func (c Config) run(ctx context.Context, peerScheme *string, log *zap.Logger) er
 		return err
 	}
 	server.Store(e)
-	m := &Member{cfg: &c, etcd: e, log: log.Named("etcd"), endStreams: endStreams, peerScheme: *peerScheme, trustedCA: trustedCA}
+	m := &Member{
+		cfg:        &c,
+		etcd:       e,
+		log:        log.Named("etcd"),
+		endStreams: endStreams,
+		peerScheme: *peerScheme,
+		trustedCA:  trustedCA,
+	}
 	defer stop()
 	defer m.prepareStop()
 	if err = m.serve(ctx); errors.Is(err, errRestart) {
@@ -161,7 +168,9 @@ func endingWith(end context.Context) grpc.StreamServerInterceptor {
 // recoverOnStop fails requests that race with the stop of a removed member. Its server closes the database while
 // clients are still served, and a read then panics.
 func recoverOnStop(server *atomic.Pointer[embed.Etcd]) grpc.UnaryServerInterceptor {
-	return func(ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler) (responding any, err error) {
+	return func(
+		ctx context.Context, req any, _ *grpc.UnaryServerInfo, handler grpc.UnaryHandler,
+	) (responding any, err error) {
 		defer func() {
 			what := recover()
 			if what == nil {
@@ -197,7 +206,8 @@ func (m *Member) serve(ctx context.Context) error {
 	if err := m.cfg.writeMarker(s.Cluster().ID().String(), s.MemberID().String()); err != nil {
 		return err
 	}
-	m.log.Info("etcd member is ready", zap.String("member_id", s.MemberID().String()), zap.Bool("learner", s.IsLearner()))
+	m.log.Info("etcd member is ready", zap.String("member_id", s.MemberID().String()),
+		zap.Bool("learner", s.IsLearner()))
 	m.cfg.report("serves")
 	if m.cfg.Ready != nil {
 		m.cfg.Ready(m)
@@ -255,8 +265,14 @@ func (m *Member) untilReady(ctx context.Context) error {
 				return errRemoved
 			}
 			why := "is waiting for a majority of the members to start"
-			if i := slices.IndexFunc(found, func(o peerStatus) bool { return o.state == runs && o.cluster != uint64(m.etcd.Server.Cluster().ID()) }); i >= 0 {
-				why = fmt.Sprintf("has data of another cluster than the one that %s belongs to: to join that cluster, move %s away", found[i].address, m.cfg.DataDir)
+			if i := slices.IndexFunc(found,
+				func(o peerStatus) bool {
+					return o.state == runs && o.cluster != uint64(m.etcd.Server.Cluster().ID())
+				}); i >= 0 {
+				why = fmt.Sprintf(
+					"has data of another cluster than the one that %s belongs to: to join that cluster, move %s away",
+					found[i].address, m.cfg.DataDir,
+				)
 			}
 			if why != reported {
 				reported = why

@@ -43,8 +43,8 @@ func (m *Member) peerPorts() map[string]bool {
 	return ports
 }
 
-// setPeerTimeouts sets the timeouts if fd is a TCP connection from or to one of the ports. It ignores errors, because fd
-// may be closed at any time.
+// setPeerTimeouts sets the timeouts if fd is a TCP connection from or to one of the ports. It ignores errors, because
+// fd may be closed at any time.
 func setPeerTimeouts(fd int, ports map[string]bool) {
 	if timeout, err := unix.GetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT); err != nil || timeout != 0 {
 		return
@@ -54,7 +54,8 @@ func setPeerTimeouts(fd int, ports map[string]bool) {
 	if err != nil || !ports[portOf(local)] && !ports[portOf(remote)] {
 		return
 	}
-	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(rafthttp.DefaultConnReadTimeout.Milliseconds()))
+	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT,
+		int(rafthttp.DefaultConnReadTimeout.Milliseconds()))
 	// The receiver of a stream sends nothing that could time out.
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_KEEPALIVE, 1)
 	_ = unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_KEEPINTVL, 1)

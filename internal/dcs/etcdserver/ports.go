@@ -26,9 +26,9 @@ import (
 	"github.com/pgha/pgha/internal/base/admission"
 )
 
-// With TLS, this package serves both ports itself, using etcd's handlers, TLS settings and timeouts. etcd's own listeners
-// run any number of handshakes at once, so a client without a certificate could starve the lease renewals. Its peer
-// listener also extends the handshake deadline with every byte, and never accepts again after one error.
+// With TLS, this package serves both ports itself, using etcd's handlers, TLS settings and timeouts. etcd's own
+// listeners run any number of handshakes at once, so a client without a certificate could starve the lease renewals.
+// Its peer listener also extends the handshake deadline with every byte, and never accepts again after one error.
 
 const (
 	// handshakeTimeout is the same as etcd's.
@@ -59,7 +59,8 @@ func startEtcd(settings *embed.Config, log *zap.Logger) (e *embed.Etcd, stop fun
 		settings.ListenPeerUrls = nil
 	}
 	if client := settings.ListenClientUrls[0]; client.Scheme == "https" {
-		if clientPort, err = listen(client.Host, settings.ClientTLSInfo, log.With(zap.String("port", "client"))); err != nil {
+		if clientPort, err = listen(client.Host, settings.ClientTLSInfo,
+			log.With(zap.String("port", "client"))); err != nil {
 			return nil, nil, err
 		}
 		settings.ListenClientUrls = nil
@@ -113,7 +114,9 @@ type port struct {
 	serving          sync.WaitGroup
 }
 
-func listen(address string, info transport.TLSInfo, log *zap.Logger, options ...transport.ListenerOption) (*port, error) {
+func listen(
+	address string, info transport.TLSInfo, log *zap.Logger, options ...transport.ListenerOption,
+) (*port, error) {
 	if _, err := info.ServerConfig(); err != nil {
 		return nil, fmt.Errorf("could not load the certificates: %w", err)
 	}
@@ -138,7 +141,8 @@ func listen(address string, info transport.TLSInfo, log *zap.Logger, options ...
 
 // serve returns when close has begun.
 func (p *port) serve(handler http.Handler, http2 bool) {
-	secure, err := transport.NewTLSListener(&handshakeLimiter{Listener: p.tcp, timeout: handshakeTimeout, log: p.log}, &p.info)
+	secure, err := transport.NewTLSListener(&handshakeLimiter{Listener: p.tcp, timeout: handshakeTimeout, log: p.log},
+		&p.info)
 	if err != nil {
 		p.log.Error("could not load the certificates", zap.Error(err))
 		return
@@ -223,7 +227,12 @@ func (l *handshakeLimiter) Accept() (net.Conn, error) {
 func (l *handshakeLimiter) add(raw net.Conn) (limited, evicted *limitedConn) {
 	conn := l.turns.Wrap(raw)
 	host, _, _ := net.SplitHostPort(conn.RemoteAddr().String())
-	limited = &limitedConn{Conn: conn, limiter: l, host: host, timer: time.AfterFunc(l.timeout, func() { _ = conn.Close() })}
+	limited = &limitedConn{
+		Conn:    conn,
+		limiter: l,
+		host:    host,
+		timer:   time.AfterFunc(l.timeout, func() { _ = conn.Close() }),
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.pending = append(l.pending, limited)

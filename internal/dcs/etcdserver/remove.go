@@ -50,7 +50,8 @@ func (m *Member) removeUnlisted(ctx context.Context) {
 		list := m.cfg.list()
 		var unlisted []*membership.Member
 		leader := s.Cluster().Member(s.Leader())
-		if slices.Contains(list, m.cfg.AdvertiseClient) && leader != nil && (leader.ID == s.MemberID() || !named(list, leader)) {
+		if slices.Contains(list, m.cfg.AdvertiseClient) && leader != nil &&
+			(leader.ID == s.MemberID() || !named(list, leader)) {
 			unlisted = slices.DeleteFunc(s.Cluster().Members(), func(o *membership.Member) bool {
 				return o.ID == s.MemberID() || o.ID == leader.ID || named(list, o)
 			})
@@ -80,7 +81,8 @@ func (m *Member) removeUnlisted(ctx context.Context) {
 func (m *Member) responding(ctx context.Context) map[types.ID]bool {
 	members := m.etcd.Server.Cluster().Members()
 	up := map[types.ID]bool{}
-	for i, results := range concurrently(members, func(other *membership.Member) bool { return m.cfg.responds(ctx, other) }) {
+	for i, results := range concurrently(members,
+		func(other *membership.Member) bool { return m.cfg.responds(ctx, other) }) {
 		up[members[i].ID] = results
 	}
 	return up

@@ -57,7 +57,10 @@ func (m *Member) announceStop(ctx context.Context) (denied bool) {
 	m.withLocalClient(ctx, func(ctx context.Context, conn *grpc.ClientConn) {
 		lease, err := pb.NewLeaseClient(conn).LeaseGrant(ctx, &pb.LeaseGrantRequest{TTL: stopAnnouncementTTL})
 		if err == nil {
-			_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{Key: []byte(stopKey(m.etcd.Server.MemberID())), Lease: lease.ID})
+			_, err = pb.NewKVClient(conn).Put(ctx, &pb.PutRequest{
+				Key:   []byte(stopKey(m.etcd.Server.MemberID())),
+				Lease: lease.ID,
+			})
 		}
 		// etcd reports a missing user name as an invalid argument.
 		denied = status.Code(err) == codes.InvalidArgument || status.Code(err) == codes.PermissionDenied
@@ -103,7 +106,9 @@ func (m *Member) CanStop(ctx context.Context) error {
 	} else if self.IsLearner {
 		return nil // a learner does not vote
 	}
-	others := slices.DeleteFunc(cluster.Members(), func(v *membership.Member) bool { return v.IsLearner || v.ID == own })
+	others := slices.DeleteFunc(cluster.Members(), func(v *membership.Member) bool {
+		return v.IsLearner || v.ID == own
+	})
 	if len(others) == 0 {
 		return nil // a single member has no majority to protect
 	}

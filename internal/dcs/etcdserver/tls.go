@@ -71,8 +71,9 @@ func (c *Config) tlsInfo() transport.TLSInfo {
 	}
 	member, name := filepath.Join(c.tlsDir(), pki.MemberFileName), c.Identity.MemberName()
 	return transport.TLSInfo{
-		CertFile: member, KeyFile: member, TrustedCAFile: filepath.Join(c.tlsDir(), pki.CAFileName), ClientCertAuth: true,
-		ServerName: name, AllowedHostnames: []string{name}, SkipClientSANVerify: true,
+		CertFile: member, KeyFile: member, TrustedCAFile: filepath.Join(c.tlsDir(), pki.CAFileName),
+		ClientCertAuth: true,
+		ServerName:     name, AllowedHostnames: []string{name}, SkipClientSANVerify: true,
 	}
 }
 
@@ -147,14 +148,15 @@ func (m *Member) recordedPeerScheme() string {
 	return scheme
 }
 
-// restartWithoutQuorum reports whether a member that has had no quorum for the given time should restart. If all members
-// were switched to TLS while they were down, none can reach another, and none can record its new URL. Each then first
-// listens as recorded.
+// restartWithoutQuorum reports whether a member that has had no quorum for the given time should restart. If all
+// members were switched to TLS while they were down, none can reach another, and none can record its new URL. Each then
+// first listens as recorded.
 func (m *Member) restartWithoutQuorum(waited time.Duration) bool {
 	if m.cfg.Identity == nil {
 		return false
 	}
-	return !bytes.Equal(m.trustedCA, m.cfg.currentCA()) || waited > peerSchemeWait && m.recordedPeerScheme() != m.peerScheme
+	return !bytes.Equal(m.trustedCA, m.cfg.currentCA()) ||
+		waited > peerSchemeWait && m.recordedPeerScheme() != m.peerScheme
 }
 
 // awaitRestart returns true when the member needs a restart for its TLS settings and the cluster can tolerate it, and

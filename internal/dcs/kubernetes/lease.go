@@ -73,7 +73,12 @@ type lease struct {
 
 func (l lease) object() document.Object {
 	m := l.Metadata
-	return document.Object{Identity: m.UID, Version: m.ResourceVersion, Data: []byte(m.Annotations[Annotation]), Native: m}
+	return document.Object{
+		Identity: m.UID,
+		Version:  m.ResourceVersion,
+		Data:     []byte(m.Annotations[Annotation]),
+		Native:   m,
+	}
 }
 
 func (t *Transport) leases() string {
@@ -97,7 +102,9 @@ func (t *Transport) Get(ctx context.Context) (document.Object, error) {
 
 // Put implements document.Transport. It also creates the Lease with PUT, because RBAC can limit only such a creation to
 // one name. The UID is a precondition, so a delayed write cannot bring back a deleted Lease.
-func (t *Transport) Put(ctx context.Context, previous document.Object, data []byte, leader string) (document.Object, error) {
+func (t *Transport) Put(
+	ctx context.Context, previous document.Object, data []byte, leader string,
+) (document.Object, error) {
 	l := lease{APIVersion: "coordination.k8s.io/v1", Kind: "Lease"}
 	old, _ := previous.Native.(metadata)
 	l.Metadata = old
@@ -133,7 +140,8 @@ func (t *Transport) Watch(ctx context.Context, from document.Object, deliver fun
 	// version would often be refused as too old, because the history of all Leases is kept together. One that started
 	// at the latest version would time out if the server's etcd cannot report its progress.
 	query := url.Values{
-		"watch": {"true"}, "fieldSelector": {"metadata.name=" + t.opts.Name}, "timeoutSeconds": {fmt.Sprint(watchSeconds)},
+		"watch": {"true"}, "fieldSelector": {"metadata.name=" + t.opts.Name},
+		"timeoutSeconds":  {fmt.Sprint(watchSeconds)},
 		"resourceVersion": {"0"},
 	}
 	ctx, cancel := context.WithTimeout(ctx, (watchSeconds+30)*time.Second)

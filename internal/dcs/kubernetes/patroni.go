@@ -68,7 +68,8 @@ func (t *Transport) patroniAnnotations(ctx context.Context, endpoints bool, suff
 		resource = "/endpoints/"
 	}
 	var object struct{ Metadata metadata }
-	_, err := t.get(ctx, "/api/v1/namespaces/"+url.PathEscape(t.opts.Namespace)+resource+url.PathEscape(t.opts.Name+suffix), &object)
+	_, err := t.get(ctx,
+		"/api/v1/namespaces/"+url.PathEscape(t.opts.Namespace)+resource+url.PathEscape(t.opts.Name+suffix), &object)
 	return object.Metadata.Annotations, err
 }
 

@@ -42,7 +42,8 @@ func (e *statusError) Error() string {
 func (e *statusError) Is(target error) bool {
 	switch target {
 	case dcs.ErrUnavailable:
-		return e.Code >= http.StatusBadRequest && e.Code < http.StatusInternalServerError && e.Code != http.StatusRequestTimeout
+		return e.Code >= http.StatusBadRequest && e.Code < http.StatusInternalServerError &&
+			e.Code != http.StatusRequestTimeout
 	case document.ErrRefused:
 		return e.Code != notForwarded && e.Is(dcs.ErrUnavailable)
 	case dcs.ErrAuth:
@@ -55,7 +56,9 @@ func (e *statusError) Is(target error) bool {
 // had no effect.
 func (t *Transport) send(ctx context.Context, method, path string, body []byte) (*http.Response, error) {
 	var connected atomic.Bool
-	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { connected.Store(true) }})
+	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{
+		GotConn: func(httptrace.GotConnInfo) { connected.Store(true) },
+	})
 	r, err := http.NewRequestWithContext(ctx, method, t.opts.Server+path, bytes.NewReader(body))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", dcs.ErrUnavailable, err)

@@ -92,7 +92,9 @@ func (s *Server) expire() {
 // revoke ends a lease and deletes all its keys in one revision.
 func (s *Server) revoke(id election.LeaseID) {
 	delete(s.leases, id)
-	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(s.keys)), func(key string) bool { return s.keys[key].Lease != id })
+	keys := slices.DeleteFunc(slices.Sorted(maps.Keys(s.keys)), func(key string) bool {
+		return s.keys[key].Lease != id
+	})
 	if len(keys) > 0 {
 		s.revision++
 	}
@@ -108,7 +110,12 @@ func (s *Server) set(key string, value []byte, id election.LeaseID, deleted bool
 	if deleted {
 		delete(s.keys, key)
 	} else {
-		next := dcs.KV{Value: append([]byte{}, value...), CreateRevision: s.revision, ModRevision: s.revision, Lease: id}
+		next := dcs.KV{
+			Value:          append([]byte{}, value...),
+			CreateRevision: s.revision,
+			ModRevision:    s.revision,
+			Lease:          id,
+		}
 		if exists {
 			next.CreateRevision = old.CreateRevision
 		}
@@ -383,6 +390,9 @@ func (w *watch) next() (u dcs.Update, ok bool) {
 		return u, false
 	}
 	u = dcs.Update{Snapshot: s.snapshot(w.h.prefix), Vanished: w.vanished}
-	w.changed, w.broken, w.vanished, w.last = false, false, nil, u.Snapshot
+	w.changed = false
+	w.broken = false
+	w.vanished = nil
+	w.last = u.Snapshot
 	return u, true
 }

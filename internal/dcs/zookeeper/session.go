@@ -61,7 +61,8 @@ func (o Options) acl() (list []zk.ACL, err error) {
 		for _, name := range o.ACL[principal] {
 			permission, ok := permissions[strings.ToUpper(name)]
 			if !ok {
-				return nil, fmt.Errorf("set_acls: unknown permission %q; use CREATE, READ, WRITE, DELETE, ADMIN or ALL", name)
+				return nil, fmt.Errorf("set_acls: unknown permission %q; use CREATE, READ, WRITE, DELETE, ADMIN or ALL",
+					name)
 			}
 			entry.Perms |= permission
 		}
@@ -113,7 +114,9 @@ func (s *sessions) spawn(run func()) bool {
 func (s *sessions) get(ctx context.Context) (_ *session, err error) {
 	for range s.opts.Servers {
 		s.mu.Lock()
-		current, closed, server := s.current, s.closed, s.opts.Servers[s.next]
+		current := s.current
+		closed := s.closed
+		server := s.opts.Servers[s.next]
 		if current != nil && current.ctx.Err() == nil {
 			s.mu.Unlock()
 			return current, nil

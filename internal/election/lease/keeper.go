@@ -21,7 +21,8 @@ type Lease struct {
 // last keep-alive was served in another Raft term, possibly by a deposed etcd leader. The key is attached to the lease
 // regardless, and is then adopted with a separate proof.
 func (l Lease) LeaderLease(revision int64, term uint64) (own election.LeaderLease, sure bool) {
-	return election.LeaderLease{Revision: revision, Lease: l.ID, Sent: l.Sent, TTL: l.TTL}, l.Term == 0 || l.Term == term
+	return election.LeaderLease{Revision: revision, Lease: l.ID, Sent: l.Sent, TTL: l.TTL}, l.Term == 0 ||
+		l.Term == term
 }
 
 // Keeper tracks an agent's lease and the leader key that it holds. The zero value has neither.
@@ -103,7 +104,9 @@ func (k *Keeper) Prolong(own election.LeaderLease) {
 // Drop clears the leader lease and returns the arm number to disarm, or zero. handsOff leaves the fencer, and with it
 // the server, of a paused cluster untouched.
 func (k *Keeper) Drop(handsOff bool) (disarm uint64) {
-	k.Leadership, k.Claim, k.Releasing = election.LeaderLease{}, false, 0
+	k.Leadership = election.LeaderLease{}
+	k.Claim = false
+	k.Releasing = 0
 	if handsOff {
 		return 0
 	}

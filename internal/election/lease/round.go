@@ -57,7 +57,12 @@ type Round struct {
 
 // Next starts a round.
 func (k *Keeper) Next(e Env) Round {
-	r := Round{Lease: k.Lease.ID, LeaderLease: k.Leadership, Interval: election.RenewInterval(e.TTL), Timeout: GrantTimeout(e.TTL)}
+	r := Round{
+		Lease:       k.Lease.ID,
+		LeaderLease: k.Leadership,
+		Interval:    election.RenewInterval(e.TTL),
+		Timeout:     GrantTimeout(e.TTL),
+	}
 	for _, ttl := range []time.Duration{k.Lease.TTL, k.Leadership.TTL} {
 		if ttl > 0 { // use the granted TTL, which may differ from the configured one
 			r.Interval = min(r.Interval, election.RenewInterval(ttl))
@@ -154,7 +159,9 @@ func (k Keeper) Promised(revision int64, sent election.Instant, e Env) (election
 // KeptAlive records the response to a keep-alive.
 func (k *Keeper) KeptAlive(id election.LeaseID, a Response) {
 	if k.Lease.ID == id {
-		k.Lease.Sent, k.Lease.TTL, k.Lease.Term = a.Sent, a.TTL, a.Term
+		k.Lease.Sent = a.Sent
+		k.Lease.TTL = a.TTL
+		k.Lease.Term = a.Term
 	}
 }
 

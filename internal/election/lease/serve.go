@@ -42,8 +42,8 @@ func (k Keeper) ServeUntil(s Serving) election.Instant {
 }
 
 // ProofDue returns when to prove ownership after the round that started at started: as soon as the voters' heartbeats
-// are half an interval late, and then at their rate. A primary that reaches only the store thus keeps passing its health
-// check. Safety does not depend on the result.
+// are half an interval late, and then at their rate. A primary that reaches only the store thus keeps passing its
+// health check. Safety does not depend on the result.
 func ProofDue(heartbeatAt, started election.Instant, timeout time.Duration) election.Instant {
 	interval := election.HeartbeatInterval(timeout)
 	return max(heartbeatAt+interval/2, started) + interval
@@ -52,7 +52,9 @@ func ProofDue(heartbeatAt, started election.Instant, timeout time.Duration) elec
 // Superseded reports whether a snapshot shows a leader key other than this member's, or a later epoch of another member
 // whose key has been deleted. A key attached to this member's lease has merely been rewritten.
 func (k Keeper) Superseded(c *election.Cluster) bool {
-	l, e, own := &c.Leader, &c.LeaderEpoch, k.Leader()
+	l := &c.Leader
+	e := &c.LeaderEpoch
+	own := k.Leader()
 	another := l.Present && l.ModRevision != own.Revision && l.Lease != k.Lease.ID
 	epochOfOtherLease := e.Lease != 0 && e.Lease != k.Lease.ID
 	later := !l.Present && e.ModRevision > own.Revision && epochOfOtherLease

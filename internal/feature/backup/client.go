@@ -20,7 +20,8 @@ const listMargin = 10 * time.Second
 func Start(ctx context.Context, c *admin.Client, state *cluster.State, p Params) (feature.Record, error) {
 	leader, ok := state.LeadingMember()
 	if !ok {
-		return feature.Record{}, admin.WithWhyHint(fmt.Errorf("cluster %s has no leader to back up", state.Scope), state.Scope)
+		return feature.Record{}, admin.WithWhyHint(fmt.Errorf("cluster %s has no leader to back up", state.Scope),
+			state.Scope)
 	}
 	return c.StartOperation(ctx, leader, Kind, p)
 }
@@ -39,8 +40,8 @@ func List(ctx context.Context, c *admin.Client, state *cluster.State) (Overview,
 	return Overview{}, failure
 }
 
-// CheckTool is for admin.Checks. It returns an error if next switches to a backup tool that is missing on a member that may become the
-// leader. A member that does not respond reports the problem itself later.
+// CheckTool is for admin.Checks. It returns an error if next switches to a backup tool that is missing on a member that
+// may become the leader. A member that does not respond reports the problem itself later.
 func CheckTool(ctx context.Context, c *admin.Client, state *cluster.State, next []byte) error {
 	before, _, _ := config.ParseDynamic(state.Config.Raw) // an invalid configuration names no tool
 	after, _, _ := config.ParseDynamic(next)
@@ -62,6 +63,8 @@ func CheckTool(ctx context.Context, c *admin.Client, state *cluster.State, next 
 	if len(lacking) == 0 {
 		return nil
 	}
-	return errhint.With(fmt.Errorf("pgha.backup: %s is not installed on %s; nothing was written", program, cluster.JoinNames(lacking)),
-		"install %s on every member that can become the leader, in the agent's PATH", program)
+	return errhint.With(
+		fmt.Errorf("pgha.backup: %s is not installed on %s; nothing was written", program, cluster.JoinNames(lacking)),
+		"install %s on every member that can become the leader, in the agent's PATH", program,
+	)
 }

@@ -56,7 +56,8 @@ type Job struct {
 	Immediately bool
 	// OnRequest records the runs that operators request while there is a repository but no schedule for the job.
 	OnRequest bool
-	// Start, if set, starts the operation, possibly on another member. By default the leader runs it, without parameters.
+	// Start, if set, starts the operation, possibly on another member. By default the leader runs it, without
+	// parameters.
 	Start func(ctx context.Context) error
 }
 
@@ -96,7 +97,13 @@ func New(host *feature.Host, opt Options) *Manager {
 	host.AddService(feature.Service{Name: "backup repository", LeaderOnly: true, Run: m.watchRepos})
 	host.AddService(feature.Service{Name: "backup source", LeaderOnly: true, Run: m.watchSource})
 	host.AddService(feature.Service{Name: "backup schedule", LeaderOnly: true, Run: m.schedule})
-	host.AddOperation(feature.Operation{Kind: Kind, LeaderOnly: true, Resumable: true, Validate: m.validate, Run: m.backUp})
+	host.AddOperation(feature.Operation{
+		Kind:       Kind,
+		LeaderOnly: true,
+		Resumable:  true,
+		Validate:   m.validate,
+		Run:        m.backUp,
+	})
 	return m
 }
 

@@ -24,9 +24,12 @@ func (m *Manager) Collector() prometheus.Collector {
 			"End of the last successful run, by kind of job. 0 if there was none.", "kind"),
 		failure: desc("pgha_backup_last_failure_timestamp_seconds",
 			"End of the last failed run, by kind of job. 0 if there was none.", "kind"),
-		duration: desc("pgha_backup_last_duration_seconds", "Duration of the last successful run, by kind of job.", "kind"),
-		window:   desc("pgha_backup_window_start_timestamp_seconds", "Oldest time that can be restored, by repository.", "repo"),
-		lastFull: desc("pgha_backup_last_full_timestamp_seconds", "End of the newest full backup, by repository.", "repo"),
+		duration: desc("pgha_backup_last_duration_seconds", "Duration of the last successful run, by kind of job.",
+			"kind"),
+		window: desc("pgha_backup_window_start_timestamp_seconds", "Oldest time that can be restored, by repository.",
+			"repo"),
+		lastFull: desc("pgha_backup_last_full_timestamp_seconds", "End of the newest full backup, by repository.",
+			"repo"),
 	}
 }
 

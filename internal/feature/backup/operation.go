@@ -52,7 +52,9 @@ func parseParams(raw json.RawMessage, tool repo.Tool) (p Params, err error) {
 	case !slices.Contains(backupTypes(), p.Type):
 		err = fmt.Errorf("type: %q: expected full, differential or incremental", p.Type)
 	case p.Type != repo.Full && tool.Name() == "wal-g":
-		err = fmt.Errorf("type: %q: WAL-G chooses the type itself: use full, and WALG_DELTA_MAX_STEPS for delta backups", p.Type)
+		err = fmt.Errorf(
+			"type: %q: WAL-G chooses the type itself: use full, and WALG_DELTA_MAX_STEPS for delta backups", p.Type,
+		)
 	}
 	return p, err
 }

@@ -85,7 +85,9 @@ func (m *Manager) Overview(ctx context.Context) Overview {
 		case err != nil:
 			r.Error = err.Error()
 		default:
-			r.Backups, r.Window, r.WAL = append(r.Backups, c.Backups...), c.Window(0), append(r.WAL, c.Ranges()...)
+			r.Backups = append(r.Backups, c.Backups...)
+			r.Window = c.Window(0)
+			r.WAL = append(r.WAL, c.Ranges()...)
 			if known := m.repoStatus(); known.ready && known.needs[name] == "" && r.Window.NeedsBackup() {
 				m.requestListing() // the scheduler should not learn of a gap later than the operator
 			}
@@ -104,7 +106,8 @@ func (m *Manager) Jobs(ctx context.Context) []JobOverview {
 	jobs := []JobOverview{}
 	for _, e := range list {
 		j := JobOverview{
-			Name: e.name, Schedule: e.schedule.String(), Next: s.next(e, needs[e.params.Repo]).at, JobStatus: s.Jobs[e.name],
+			Name: e.name, Schedule: e.schedule.String(), Next: s.next(e, needs[e.params.Repo]).at,
+			JobStatus: s.Jobs[e.name],
 		}
 		for _, r := range records {
 			if !r.Status.Finished() && e.owns(r) {

@@ -53,7 +53,8 @@ func (m *Manager) ReplayHost() replay.Host {
 	bin, _, _ := pg.Config.StartArgs()
 	o := pg.Options()
 	return replay.Host{
-		Runner: proc.Runner{Log: m.host.Log.Named("backup")}, Postgres: bin, User: o.Superuser.Username, Database: o.Database,
+		Runner: proc.Runner{Log: m.host.Log.Named("backup")}, Postgres: bin, User: o.Superuser.Username,
+		Database:    o.Database,
 		Controldata: pg.Program("pg_controldata"), Parameters: m.host.Settings().Effective.Parameters,
 	}
 }

@@ -138,7 +138,9 @@ func (s *state) due(list []entry, records []feature.Record, repos repoStatus, no
 	for _, e := range list {
 		r := s.next(e, repos.needs[e.params.Repo])
 		// Starting an operation marks the one of a lost member as interrupted.
-		lost := slices.ContainsFunc(records, func(record feature.Record) bool { return record.MemberLost && e.owns(record) })
+		lost := slices.ContainsFunc(records, func(record feature.Record) bool {
+			return record.MemberLost && e.owns(record)
+		})
 		if !busy[e.Kind] && !e.recordOnly && (lost || !r.at.IsZero() && !r.at.After(now)) {
 			busy[e.Kind] = true
 			runs = append(runs, r)
@@ -183,7 +185,9 @@ func (m *Manager) schedule(ctx context.Context, env feature.Env) error {
 			s.record(list, records, now)
 			// The window is kept while a new leader has not listed the repositories yet.
 			if id := fingerprint(settings); repos.ready || id != s.Settings {
-				s.WindowStart, s.LastFull, s.Settings = repos.windowStart, repos.lastFull, id
+				s.WindowStart = repos.windowStart
+				s.LastFull = repos.lastFull
+				s.Settings = id
 			}
 		})
 		if err != nil {
@@ -218,7 +222,8 @@ func (m *Manager) start(ctx context.Context, env feature.Env, r run) (err error)
 		return nil
 	}
 	if err == nil {
-		env.Log.Info("started scheduled job", zap.String("job", r.name), zap.String("reason", cmp.Or(r.params.Reason, "schedule")))
+		env.Log.Info("started scheduled job", zap.String("job", r.name),
+			zap.String("reason", cmp.Or(r.params.Reason, "schedule")))
 	}
 	return err
 }

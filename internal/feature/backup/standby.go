@@ -18,7 +18,9 @@ import (
 const MemberAnnotation = "pgha-member"
 
 // copyLocal backs up the files of this member.
-func (m *Manager) copyLocal(ctx context.Context, tool repo.Tool, o repo.BackupOptions, report func(feature.Progress)) error {
+func (m *Manager) copyLocal(
+	ctx context.Context, tool repo.Tool, o repo.BackupOptions, report func(feature.Progress),
+) error {
 	annotations := map[string]string{MemberAnnotation: m.host.Member.State().Name}
 	maps.Copy(annotations, o.Annotations)
 	o.Annotations, o.Progress = annotations, func(at repo.Progress) {
@@ -28,10 +30,13 @@ func (m *Manager) copyLocal(ctx context.Context, tool repo.Tool, o repo.BackupOp
 }
 
 // serveStandby is the leader's side of a backup of member. The port is open only during this call.
-func (m *Manager) serveStandby(ctx context.Context, tool repo.Tool, o repo.BackupOptions, member string, send standby.Send) error {
+func (m *Manager) serveStandby(
+	ctx context.Context, tool repo.Tool, o repo.BackupOptions, member string, send standby.Send,
+) error {
 	server, ok := tool.(repo.PrimaryServer)
 	if !ok || !m.opt.Identity.FromSecret() {
-		return fmt.Errorf("%w: a physical backup of a standby requires pgBackRest and a cluster secret", standby.ErrUnsuitable)
+		return fmt.Errorf("%w: a physical backup of a standby requires pgBackRest and a cluster secret",
+			standby.ErrUnsuitable)
 	}
 	c := m.host.Settings().Config
 	listen, _, listenErr := config.SplitHostPort(c.RestAPI.Listen, c.Pgha.BackupPort)

@@ -129,7 +129,9 @@ func (j *JobStatus) finish(r feature.Record, p Params, retry, own bool) {
 		j.Owed = true
 		return
 	case feature.Failed:
-		j.Owed, j.LastFailure, j.Error = retry, r.FinishedAt, r.Error
+		j.Owed = retry
+		j.LastFailure = r.FinishedAt
+		j.Error = r.Error
 		j.Failures++
 		return
 	case feature.Succeeded:
@@ -138,11 +140,15 @@ func (j *JobStatus) finish(r feature.Record, p Params, retry, own bool) {
 			p.Reason = ""
 		}
 		if own {
-			j.LastSuccess, j.Seconds, j.Result = r.FinishedAt, r.FinishedAt.Sub(r.CreatedAt).Seconds(), r.Result
+			j.LastSuccess = r.FinishedAt
+			j.Seconds = r.FinishedAt.Sub(r.CreatedAt).Seconds()
+			j.Result = r.Result
 		}
 	default:
 	}
-	j.Owed, j.Request, j.Reason = false, max(j.Request, p.Request), p.Reason
+	j.Owed = false
+	j.Request = max(j.Request, p.Request)
+	j.Reason = p.Reason
 }
 
 // fingerprint identifies the settings of the tool.

@@ -21,8 +21,8 @@ const (
 	tick = time.Second
 	// recheckInterval is the delay after a failed check, and between the checks that need no repository.
 	recheckInterval = 5 * time.Second
-	// The interval between listings doubles from recheckInterval to maxListInterval. It starts again after a promotion or
-	// a backup, when a gap is most likely to appear.
+	// The interval between listings doubles from recheckInterval to maxListInterval. It starts again after a promotion
+	// or a backup, when a gap is most likely to appear.
 	maxListInterval = 10 * time.Minute
 	// problemListInterval is the longest interval after a listing that found a problem, which may be temporary.
 	problemListInterval = time.Minute
@@ -135,7 +135,8 @@ func (m *Manager) watchSharing(ctx context.Context, env feature.Env) error {
 			env.Problems.Clear("sharing")
 		} else if misses > 2 { // the oldest backup may just have expired
 			env.Problems.Set("sharing", Codes().New(BackupRepositoryNotShared,
-				"this member does not see the leader's backups in %s, so a failover would split the WAL archive", lacking).
+				"this member does not see the leader's backups in %s, so a failover would split the WAL archive",
+				lacking).
 				WithRemedy("mount the same shared storage on all members, or use a bucket in pgha.backup"))
 		}
 	}
@@ -245,7 +246,8 @@ func (m *Manager) inspect(
 		}
 	}
 	status := repoStatus{
-		tool: tool, ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{}, lastFull: map[string]time.Time{},
+		tool: tool, ready: true, needs: map[string]string{}, windowStart: map[string]time.Time{},
+		lastFull: map[string]time.Time{},
 	}
 	var problems []problem.Problem
 	for _, name := range tool.Repos() {
@@ -307,8 +309,9 @@ func (m *Manager) addWindow(status repoStatus, name string, c repo.Catalog, tl e
 		WithRemedy("wait for the full backup that the leader takes; see pghactl backup list")}
 }
 
-// watchSource reports a standby cluster whose repository has passed to another database system, as after a major upgrade
-// of the source. restore_command then still returns the old WAL, so the source looks idle. It runs on the leader.
+// watchSource reports a standby cluster whose repository has passed to another database system, as after a major
+// upgrade of the source. restore_command then still returns the old WAL, so the source looks idle. It runs on the
+// leader.
 func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
 	const source = "source"
 	defer env.Problems.Clear(source)
@@ -322,7 +325,8 @@ func (m *Manager) watchSource(ctx context.Context, env feature.Env) error {
 		c, err := tool.Catalog(listCtx, "")
 		cancel()
 		own := dcs.Decode(m.host.Snapshot()).Initialize.SystemID
-		if repo.IgnoreUnlistedWAL(err) != nil || c.SystemID == 0 || own == "" || strconv.FormatUint(c.SystemID, 10) == own {
+		if repo.IgnoreUnlistedWAL(err) != nil || c.SystemID == 0 || own == "" ||
+			strconv.FormatUint(c.SystemID, 10) == own {
 			env.Problems.Clear(source)
 			wait.Sleep(ctx, maxListInterval)
 			continue

@@ -69,9 +69,11 @@ func problems(s pki.Status, writeErr error, now time.Time) (found []problem.Prob
 	at := s.NotAfter.UTC().Format(time.RFC3339)
 	switch left := s.NotAfter.Sub(now); {
 	case left < 0:
-		found = append(found, Codes().New(CertificateExpired, "the TLS certificate expired at %s", at).WithRemedy(renew))
+		found = append(found,
+			Codes().New(CertificateExpired, "the TLS certificate expired at %s", at).WithRemedy(renew))
 	case left < pki.ExpiryWarning:
-		found = append(found, Codes().New(CertificateExpiring, "the TLS certificate expires at %s", at).WithRemedy(renew))
+		found = append(found,
+			Codes().New(CertificateExpiring, "the TLS certificate expires at %s", at).WithRemedy(renew))
 	}
 	if e, ok := errors.AsType[*pki.Error](s.Err); ok {
 		found = append(found, Codes().New(TLSReloadFailed, "could not reload %s: %s", e.Setting, e.Problem).

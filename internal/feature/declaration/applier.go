@@ -73,7 +73,9 @@ func (a *Applier) Pending() bool {
 }
 
 // run plans d and, if approve returns true, executes the plan.
-func (a *Applier) run(ctx context.Context, d *config.Declaration, approve func(Plan) (bool, error)) (_ Plan, err error) {
+func (a *Applier) run(
+	ctx context.Context, d *config.Declaration, approve func(Plan) (bool, error),
+) (_ Plan, err error) {
 	ctx, cancel := context.WithTimeout(ctx, ApplyTimeout)
 	defer cancel()
 	if err := a.rotator.Busy.Acquire(ctx, 1); err != nil {
@@ -118,7 +120,8 @@ func (a *Applier) Apply(ctx context.Context, req Request) (Plan, error) {
 func (r Request) approves(p Plan) (bool, error) {
 	for _, c := range p.Changes {
 		if !r.DryRun && !slices.Contains(r.Approved, c) {
-			return false, errhint.With(fmt.Errorf("the plan has changed (%s); nothing was changed", c), "repeat the command")
+			return false, errhint.With(fmt.Errorf("the plan has changed (%s); nothing was changed", c),
+				"repeat the command")
 		}
 	}
 	return !r.DryRun, nil

@@ -141,8 +141,8 @@ func (c *catalog) readUses(ctx context.Context, conn *pgx.Conn, d *config.Declar
 type content struct {
 	marker     string
 	extensions []string
-	// empty reports that there is no table, view or sequence outside extensions, and no function, operator or type of an
-	// ordinary user, which could take the place of one that a script uses.
+	// empty reports that there is no table, view or sequence outside extensions, and no function, operator or type of
+	// an ordinary user, which could take the place of one that a script uses.
 	empty bool
 }
 

@@ -32,7 +32,8 @@ func (p *ApplyPlan) Drops() bool {
 
 // RefusedDeclaration returns the error for a declaration with the given mistakes, one per line.
 func RefusedDeclaration(mistakes string) error {
-	return fmt.Errorf("could not apply the declaration; nothing was changed\n  %s", strings.ReplaceAll(mistakes, "\n", "\n  "))
+	return fmt.Errorf("could not apply the declaration; nothing was changed\n  %s",
+		strings.ReplaceAll(mistakes, "\n", "\n  "))
 }
 
 // PlanApply validates a declaration against the cluster and returns its plan. It changes nothing.
@@ -62,7 +63,8 @@ func request(ctx context.Context, c *admin.Client, state *cluster.State, req Req
 func planSettings(ctx context.Context, c *admin.Client, state *cluster.State, plan *ApplyPlan) (err error) {
 	d, raw := plan.declaration, state.Config.Raw
 	if len(raw) == 0 {
-		return errhint.With(errors.New("the cluster has no dynamic configuration yet"), "retry when pghactl list shows a leader")
+		return errhint.With(errors.New("the cluster has no dynamic configuration yet"),
+			"retry when pghactl list shows a leader")
 	}
 	// The record of the last declaration belongs to the members if they have one. This is then a manual change.
 	if !slices.ContainsFunc(state.Members, func(m cluster.Member) bool { return m.DeclaredID != "" }) {

@@ -84,7 +84,8 @@ func (p *planner) planDatabase(ctx context.Context, path string, want config.Dec
 	needsContent := have.runsScript(want) || have.closed() || len(want.Extensions) > 0
 	if exists && needsContent {
 		if !have.AllowsSessions {
-			p.refuse(path+".name", want.Name, "the database does not allow connections: set ALLOW_CONNECTIONS, or remove the entry")
+			p.refuse(path+".name", want.Name,
+				"the database does not allow connections: set ALLOW_CONNECTIONS, or remove the entry")
 			return nil
 		}
 		if inside, err = p.inspect(ctx, want.Name); err != nil {
@@ -99,7 +100,11 @@ func (p *planner) planDatabase(ctx context.Context, path string, want config.Dec
 // planWork returns the steps that turn a database with the given content into want.
 func (p *planner) planWork(path string, want config.DeclaredDatabase, inside content) databaseWork {
 	have, exists := p.have.database(want.Name)
-	work := databaseWork{DeclaredDatabase: want, create: !exists, changeOwner: exists && p.ownerOf(want.Name) != have.Owner}
+	work := databaseWork{
+		DeclaredDatabase: want,
+		create:           !exists,
+		changeOwner:      exists && p.ownerOf(want.Name) != have.Owner,
+	}
 	switch {
 	case work.create && want.Owner != "":
 		p.add(Create, kindDatabase, want.Name, "owner %s", want.Owner)
@@ -164,7 +169,8 @@ func (p *planner) planDatabaseDrop(path, name string) {
 		uses = append(uses, "the setting postgresql.database")
 	}
 	if len(uses) > 0 {
-		p.refuse(path+".state", config.StateAbsent, "database %s is in use by %s: remove these uses first", name, strings.Join(uses, ", "))
+		p.refuse(path+".state", config.StateAbsent, "database %s is in use by %s: remove these uses first",
+			name, strings.Join(uses, ", "))
 	}
 	p.dropDatabases = append(p.dropDatabases, name)
 	p.add(Drop, kindDatabase, name, "with all its data")
@@ -197,7 +203,8 @@ func (p *planner) executeDatabase(ctx context.Context, work databaseWork) error 
 	}
 	err := p.inDatabase(ctx, work.Name, func(tx pgx.Tx) error { return p.fill(ctx, tx, work) })
 	if err != nil && work.open {
-		return fmt.Errorf("could not initialize database %s, which stays empty and closed to clients: %w", work.Name, err)
+		return fmt.Errorf("could not initialize database %s, which stays empty and closed to clients: %w",
+			work.Name, err)
 	} else if err != nil {
 		return fmt.Errorf("could not change database %s: %w", work.Name, err)
 	}
@@ -227,7 +234,8 @@ func (p *planner) fill(ctx context.Context, tx pgx.Tx, work databaseWork) error 
 		statements = append(statements, "ALTER DATABASE "+quote(work.Name)+" CONNECTION LIMIT -1")
 	}
 	if work.marker != "" {
-		statements = append(statements, fmt.Sprintf("ALTER DATABASE %s SET %s = '%s'", quote(work.Name), marker, work.marker))
+		statements = append(statements,
+			fmt.Sprintf("ALTER DATABASE %s SET %s = '%s'", quote(work.Name), marker, work.marker))
 	}
 	if err := execAll(ctx, tx, statements); err != nil || work.marker != markerDone {
 		return err
@@ -255,7 +263,8 @@ func runScript(ctx context.Context, tx pgx.Tx, owner, script string) error {
 		return err
 	}
 	where := ""
-	if text, n := []rune(script), int(failure.InternalPosition); failure.InternalQuery == script && n > 0 && n <= len(text)+1 {
+	if text, n := []rune(script), int(failure.InternalPosition); failure.InternalQuery == script && n > 0 &&
+		n <= len(text)+1 {
 		where = fmt.Sprintf(" at line %d", 1+strings.Count(string(text[:n-1]), "\n"))
 	}
 	return errhint.With(fmt.Errorf("init_sql failed%s: %s", where, failure.Message),

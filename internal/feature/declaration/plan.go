@@ -104,7 +104,9 @@ func (p *planner) plan(ctx context.Context) (err error) {
 // compare collects the steps that turn p.have into p.decl, which must be valid.
 func (p *planner) compare(ctx context.Context) (err error) {
 	p.passwords = map[string]string{}
-	p.Changes, p.Credentials, p.logins = []Change{}, map[string]string{}, map[string]passwords.Login{}
+	p.Changes = []Change{}
+	p.Credentials = map[string]string{}
+	p.logins = map[string]passwords.Login{}
 	for i, r := range p.decl.Roles {
 		switch path := fmt.Sprintf("roles[%d]", i); {
 		case passwords.IsMemberRole(p.local, r.Name):

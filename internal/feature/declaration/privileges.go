@@ -86,7 +86,10 @@ func checkExtensions(ctx context.Context, tx pgx.Tx, names []string) error {
 	for _, check := range []struct{ query, cause string }{
 		{`EXISTS (SELECT FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()
   AND backend_xid IS NOT NULL AND usesysid NOT IN (SELECT oid FROM pg_authid WHERE rolsuper))`, "an ordinary role is writing"},
-		{"EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database())", "there are prepared transactions"},
+		{
+			"EXISTS (SELECT FROM pg_prepared_xacts WHERE database = current_database())",
+			"there are prepared transactions",
+		},
 		{ordinaryCode, "ordinary roles own functions, operators or types"},
 	} {
 		var found bool
@@ -103,8 +106,8 @@ func checkExtensions(ctx context.Context, tx pgx.Tx, names []string) error {
 // disarmCommit ensures that COMMIT, which runs as the superuser, executes nothing that init_sql has left behind. It
 // discards the script's settings and cursors, and fails if a deferred trigger is still pending.
 func disarmCommit(ctx context.Context, tx pgx.Tx) error {
-	// No view shows pending triggers, but they make any ALTER TABLE fail, including this one without an effect. The lock
-	// prevents another session from redirecting the table's name by renaming schemas.
+	// No view shows pending triggers, but they make any ALTER TABLE fail, including this one without an effect. The
+	// lock prevents another session from redirecting the table's name by renaming schemas.
 	err := execAll(ctx, tx, []string{
 		"RESET ALL", "CLOSE ALL", fmt.Sprintf("SET LOCAL lock_timeout = %d", lockTimeout.Milliseconds()),
 		"SET LOCAL search_path = pg_catalog, pg_temp", // otherwise the script's temporary tables would hide the catalogs

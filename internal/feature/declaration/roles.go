@@ -74,7 +74,8 @@ func (p *planner) planRole(ctx context.Context, path string, want config.Declare
 		}
 	}
 	if !exists || len(options) > 0 {
-		p.roleSQL = append(p.roleSQL, fmt.Sprintf("%s ROLE %s %s", action, quote(want.Name), strings.Join(options, " ")))
+		p.roleSQL = append(p.roleSQL,
+			fmt.Sprintf("%s ROLE %s %s", action, quote(want.Name), strings.Join(options, " ")))
 	}
 	if !exists || len(details) > 0 {
 		p.add(action, kindRole, want.Name, "%s", strings.Join(details, ", "))
@@ -96,7 +97,8 @@ func (p *planner) planSchemas(ctx context.Context, want config.DeclaredRole) err
 		var found bool
 		if _, exists := p.have.database(name); exists {
 			err := p.inDatabase(ctx, name, func(tx pgx.Tx) error {
-				return tx.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)", want.Name).Scan(&found)
+				return tx.QueryRow(ctx, "SELECT EXISTS (SELECT FROM pg_namespace WHERE nspname = $1)",
+					want.Name).Scan(&found)
 			})
 			if err != nil {
 				return fmt.Errorf("database %s: %w", name, err)
@@ -176,7 +178,8 @@ func (p *planner) planMemberships(path string, have role, want config.DeclaredRo
 			p.refuse(path+".in", group, "no such role: declare it under roles, or correct the name")
 		} else if !slices.Contains(groups, group) {
 			sql := fmt.Sprintf("GRANT %s TO %s", quote(group), quote(want.Name))
-			if p.have.major >= 16 { // without options, GRANT would not change the membership that the group's creator has
+			// without options, GRANT would not change the membership that the group's creator has
+			if p.have.major >= 16 {
 				sql += fmt.Sprintf(" WITH SET true, INHERIT %t", !have.NoInherit)
 			}
 			p.grantSQL = append(p.grantSQL, sql)
@@ -209,7 +212,8 @@ func (p *planner) planPrivileges(path string, want config.DeclaredRole) {
 		owner := p.ownerOf(name)
 		// The privileges of an owner pass to the next owner.
 		if owner != want.Name && (have.Owner == want.Name || !slices.Contains(have.Granted, want.Name)) {
-			p.privilegeSQL = append(p.privilegeSQL, fmt.Sprintf("GRANT ALL ON DATABASE %s TO %s", quote(name), quote(want.Name)))
+			p.privilegeSQL = append(p.privilegeSQL,
+				fmt.Sprintf("GRANT ALL ON DATABASE %s TO %s", quote(name), quote(want.Name)))
 			p.add(Alter, kindRole, want.Name, "grant all privileges on database %s", name)
 		}
 	}
@@ -234,7 +238,8 @@ func (p *planner) planRoleDrop(path, name string) {
 		switch {
 		case p.decl.Database(d.Inside).Absent(), p.decl.Database(d.Database).Absent():
 		case d.Database != "" && !d.Owned:
-			p.dropRoleSQL = append(p.dropRoleSQL, fmt.Sprintf("REVOKE ALL ON DATABASE %s FROM %s", quote(d.Database), quote(name)))
+			p.dropRoleSQL = append(p.dropRoleSQL,
+				fmt.Sprintf("REVOKE ALL ON DATABASE %s FROM %s", quote(d.Database), quote(name)))
 		case d.Database != "":
 			if owner := p.ownerOf(d.Database); owner == "" || owner == name {
 				uses = append(uses, "it owns database "+d.Database)

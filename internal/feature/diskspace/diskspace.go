@@ -58,7 +58,8 @@ func lowVolume(u *restapi.Usage) (restapi.Volume, bool) {
 // is clearly more than the primary's reserve, and all volumes of the standby are well above their own.
 func spare(standby *restapi.Usage, low restapi.Volume) int64 {
 	if standby == nil || len(standby.Volumes) == 0 ||
-		slices.ContainsFunc(standby.Volumes, func(v restapi.Volume) bool { return v.FreeBytes < clearlyMore*reserve(v) }) {
+		slices.ContainsFunc(standby.Volumes,
+			func(v restapi.Volume) bool { return v.FreeBytes < clearlyMore*reserve(v) }) {
 		return 0
 	}
 	// Without a separate WAL volume, WAL goes to the first one.
@@ -74,7 +75,8 @@ func choose(
 	state *cluster.State, details map[string]admin.MemberDetails, low restapi.Volume, now time.Time,
 ) (candidate, reason string) {
 	for _, r := range admin.RoleChanges(state) {
-		if r.Cause == rolechange.Switchover && strings.HasPrefix(r.Requester, requester) && now.Sub(r.Time) < onceWithin {
+		if r.Cause == rolechange.Switchover && strings.HasPrefix(r.Requester, requester) &&
+			now.Sub(r.Time) < onceWithin {
 			return "", "the cluster has already switched over for disk space in the last 24 hours"
 		}
 	}
@@ -109,16 +111,19 @@ type guard struct {
 func Register(host *feature.Host, client *admin.Client, sampled <-chan struct{}) {
 	g := &guard{admin: client}
 	// It is not LeaderOnly, because the handover would end its context.
-	host.AddService(feature.Service{Name: "disk space of the primary", Run: func(ctx context.Context, env feature.Env) error {
-		for {
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-sampled:
-				g.check(ctx, env, host.REST.Usage())
+	host.AddService(feature.Service{
+		Name: "disk space of the primary",
+		Run: func(ctx context.Context, env feature.Env) error {
+			for {
+				select {
+				case <-ctx.Done():
+					return nil
+				case <-sampled:
+					g.check(ctx, env, host.REST.Usage())
+				}
 			}
-		}
-	}})
+		},
+	})
 }
 
 func (g *guard) check(ctx context.Context, env feature.Env, usage *restapi.Usage) {

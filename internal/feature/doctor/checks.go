@@ -51,8 +51,10 @@ func (e *examination) checkClocks(responses []Response) {
 		if offset < 0 {
 			direction = "behind"
 		}
-		e.add(r.member, Codes().New(ClockOffset, "its clock is %s %s the other hosts", offset.Abs().Round(100*time.Millisecond), direction).
-			WithRemedy("on its host, run timedatectl set-ntp true").WithField("offset_seconds", offset.Seconds()))
+		e.add(r.member,
+			Codes().New(ClockOffset, "its clock is %s %s the other hosts",
+				offset.Abs().Round(100*time.Millisecond), direction).
+				WithRemedy("on its host, run timedatectl set-ntp true").WithField("offset_seconds", offset.Seconds()))
 	}
 }
 
@@ -64,7 +66,10 @@ func (v Volume) Problem() (p problem.Problem, found bool) {
 	}
 	p = Codes().New(DiskSpaceLow, "the volume of %s is %.0f%% full: %s of %s are free",
 		v.Path, 100*used, humanize.IBytes(uint64(v.FreeBytes)), humanize.IBytes(uint64(v.SizeBytes))).
-		WithRemedy("enlarge the volume, or find what uses it with du -xh --max-depth=2 %s; never delete files in pg_wal", v.Path).
+		WithRemedy(
+			"enlarge the volume, or find what uses it with du -xh --max-depth=2 %s; never delete files in pg_wal",
+			v.Path,
+		).
 		WithField("free_bytes", float64(v.FreeBytes)).WithField("size_bytes", float64(v.SizeBytes))
 	if used >= diskCritical {
 		p.Severity = problem.Critical
@@ -80,9 +85,11 @@ func (e *examination) checkHost(f *Facts) {
 	}
 	for _, c := range f.Certificates {
 		left, date := c.NotAfter.Sub(f.FinishedAt), c.NotAfter.UTC().Format("2006-01-02 15:04 UTC")
-		p := certrenewal.Codes().New(certrenewal.CertificateExpiring, "the certificate %s (%s) expires on %s", c.Path, c.Setting, date)
+		p := certrenewal.Codes().New(certrenewal.CertificateExpiring, "the certificate %s (%s) expires on %s",
+			c.Path, c.Setting, date)
 		if left <= 0 {
-			p = certrenewal.Codes().New(certrenewal.CertificateExpired, "the certificate %s (%s) expired on %s", c.Path, c.Setting, date)
+			p = certrenewal.Codes().New(certrenewal.CertificateExpired, "the certificate %s (%s) expired on %s",
+				c.Path, c.Setting, date)
 		}
 		if left < certificateNotice {
 			e.add(f.Member, p.WithRemedy("replace the file, and run pghactl reload %s %s", e.scope, f.Member).
@@ -103,23 +110,29 @@ func (e *examination) checkFencer(f *Facts) {
 		return
 	case !f.View.Fencer.Alive:
 		e.add(f.Member, Codes().New(FencerUnavailable, "its fencer is not responding, so it cannot lead").
-			WithRemedy("check fencer.log in its state directory; if the process hangs, kill it, and the agent starts another"))
+			WithRemedy(
+				"check fencer.log in its state directory; if the process hangs, kill it, and the agent starts another",
+			))
 		return
 	case f.View.Fencer.Unmet != "":
 		e.add(f.Member, Codes().New(FencerUnavailable, "it cannot lead: %s", f.View.Fencer.Unmet).
 			WithRemedy("meet that requirement or relax the setting, and run systemctl restart pgha-agent"))
 	}
 	if f.Fencer.Priority == "normal" {
-		e.add(f.Member, Codes().New(FencerLowPriority, "its fencer runs at normal priority, so an overloaded host can delay fencing").
-			WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does with AmbientCapabilities"))
+		e.add(f.Member,
+			Codes().New(FencerLowPriority,
+				"its fencer runs at normal priority, so an overloaded host can delay fencing").
+				WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does with AmbientCapabilities"))
 	}
 	if f.Fencer.AgentLowPriority {
 		e.add(f.Member, Codes().New(AgentLowPriority, "its agent has no precedence over PostgreSQL for the CPU").
 			WithRemedy("give the agent CAP_SYS_NICE, as pgha-agent.service does, and set no nice value"))
 	}
 	if f.Fencer.NetworkFence == "off" {
-		e.add(f.Member, Codes().New(NetworkFenceOff, "the network fence is off, so a primary whose fencers are frozen stays reachable").
-			WithRemedy("set pgha.network_fence: auto in its file; run systemctl restart pgha-agent, then pghactl restart %s %s", e.scope, f.Member))
+		e.add(f.Member,
+			Codes().New(NetworkFenceOff,
+				"the network fence is off, so a primary whose fencers are frozen stays reachable").
+				WithRemedy("set pgha.network_fence: auto in its file; run systemctl restart pgha-agent, then pghactl restart %s %s", e.scope, f.Member))
 	}
 }
 
@@ -140,7 +153,8 @@ func (e *examination) checkSlots(f *Facts) {
 		if s.RestartLSN != 0 {
 			retained = election.Behind(v.Local.LSN, s.RestartLSN)
 		}
-		p := Codes().New(SlotUnused, "replication slot %s has no consumer and retains %s of WAL", s.Name, humanize.IBytes(retained)).
+		p := Codes().New(SlotUnused, "replication slot %s has no consumer and retains %s of WAL",
+			s.Name, humanize.IBytes(retained)).
 			WithRemedy("start its consumer, or run on that member: SELECT pg_drop_replication_slot('%s')", s.Name)
 		if slices.Contains(v.Local.SlotsCreated, s.Name) {
 			p = p.WithRemedy("start its consumer, or run pghactl edit-config %s -s slots.%s=null", e.scope, s.Name)
@@ -158,7 +172,8 @@ func (e *examination) checkPostgres(member string, p *Postgres) {
 			continue
 		}
 		found := Codes().New(DurabilityOff, "%s is off, so a crash of the host can corrupt the data", setting.name).
-			WithRemedy("pghactl edit-config %s -p %s=on, and remove the setting from the member's own file", e.scope, setting.name)
+			WithRemedy("pghactl edit-config %s -p %s=on, and remove the setting from the member's own file",
+				e.scope, setting.name)
 		if setting.name != "fsync" {
 			found.Severity = problem.Warning // safe on file systems without partial writes, such as ZFS
 		}
@@ -166,19 +181,27 @@ func (e *examination) checkPostgres(member string, p *Postgres) {
 	}
 	if !p.Checksums {
 		e.add(member, Codes().New(ChecksumsOff, "data checksums are off, so damaged pages go unnoticed").
-			WithRemedy("on one standby at a time, stop the member and run pg_checksums --enable -D DATA_DIR; then switch over"))
+			WithRemedy(
+				"on one standby at a time, stop the member and run pg_checksums --enable -D DATA_DIR; then switch over",
+			))
 	}
 	if len(p.Trusted) > 0 {
-		e.add(member, Codes().New(PostgresTrustsNetwork, "pg_hba.conf admits other hosts without a password: %s", strings.Join(p.Trusted, "; ")).
-			WithRemedy("replace trust with scram-sha-256 in postgresql.pg_hba (pghactl edit-config %s, or the member's file)", e.scope))
+		e.add(member,
+			Codes().New(PostgresTrustsNetwork, "pg_hba.conf admits other hosts without a password: %s",
+				strings.Join(p.Trusted, "; ")).
+				WithRemedy("replace trust with scram-sha-256 in postgresql.pg_hba (pghactl edit-config %s, or the member's file)", e.scope))
 	}
 	if len(p.MissingExtensions) > 0 {
-		e.add(member, Codes().New(ExtensionMissing, "extensions are in use, but not installed on this host: %s", summarize(p.MissingExtensions)).
-			WithRemedy("install their packages on this host, or run DROP EXTENSION on the primary"))
+		e.add(member,
+			Codes().New(ExtensionMissing, "extensions are in use, but not installed on this host: %s",
+				summarize(p.MissingExtensions)).
+				WithRemedy("install their packages on this host, or run DROP EXTENSION on the primary"))
 	}
 	if len(p.MissingLibraries) > 0 {
-		e.add(member, Codes().New(LibraryMissing, "libraries are in use, but not installed on this host: %s", summarize(p.MissingLibraries)).
-			WithRemedy("install their packages on this host; on a member that has them, dpkg -S or rpm -qf names the package"))
+		e.add(member,
+			Codes().New(LibraryMissing, "libraries are in use, but not installed on this host: %s",
+				summarize(p.MissingLibraries)).
+				WithRemedy("install their packages on this host; on a member that has them, dpkg -S or rpm -qf names the package"))
 	}
 }
 
@@ -189,7 +212,8 @@ func (e *examination) checkCollations(member string, p *Postgres) {
 	for _, c := range p.Collations {
 		want := c.Recorded
 		if reference := e.members[0].Postgres; want == "" && reference != nil {
-			if i := slices.IndexFunc(reference.Collations, func(r Collation) bool { return r.Database == c.Database && r.Name == c.Name }); i >= 0 {
+			if i := slices.IndexFunc(reference.Collations,
+				func(r Collation) bool { return r.Database == c.Database && r.Name == c.Name }); i >= 0 {
 				want = reference.Collations[i].Actual
 			}
 		}
@@ -202,9 +226,12 @@ func (e *examination) checkCollations(member string, p *Postgres) {
 		return
 	}
 	// This finding is newer and more complete than the agent's own.
-	e.findings = slices.DeleteFunc(e.findings, func(f cluster.Problem) bool { return f.Member == member && f.Code == problem.CollationMismatch })
+	e.findings = slices.DeleteFunc(e.findings, func(f cluster.Problem) bool {
+		return f.Member == member && f.Code == problem.CollationMismatch
+	})
 	e.add(member, problem.New(problem.CollationMismatch,
-		"this host has other collation versions than the indexes were built with, so queries may miss rows: %s", summarize(differing)).
+		"this host has other collation versions than the indexes were built with, so queries may miss rows: %s",
+		summarize(differing)).
 		WithRemedy("install the same C library and ICU on all members; then run REINDEX DATABASE in each database, "+
 			"and ALTER DATABASE … REFRESH COLLATION VERSION or ALTER COLLATION … REFRESH VERSION"))
 }
@@ -220,7 +247,8 @@ func (e *examination) checkBackups() {
 		return
 	}
 	if !b.Configured {
-		p := Codes().New(BackupNotConfigured, "there are no physical backups and no WAL archive, and standbys replicate mistakes too")
+		p := Codes().New(BackupNotConfigured,
+			"there are no physical backups and no WAL archive, and standbys replicate mistakes too")
 		if f.Postgres.Archives {
 			p = Codes().New(BackupNotConfigured, "WAL is archived by your own tool, whose backups pgha cannot check").
 				WithSeverity(problem.Info)
@@ -231,7 +259,8 @@ func (e *examination) checkBackups() {
 	if age := f.FinishedAt.Sub(b.LastBackup); age > maxBackupAge {
 		p := Codes().New(BackupStale, "pgha has no record of a completed backup")
 		if !b.LastBackup.IsZero() {
-			p = Codes().New(BackupStale, "the newest backup is %d days old", age/day).WithField("age_seconds", age.Round(time.Second).Seconds())
+			p = Codes().New(BackupStale, "the newest backup is %d days old", age/day).WithField("age_seconds",
+				age.Round(time.Second).Seconds())
 		}
 		e.add("", p.WithRemedy("pghactl backup now %s", e.scope))
 	}
@@ -240,7 +269,8 @@ func (e *examination) checkBackups() {
 		if !b.VerifyScheduled {
 			remedy += ", and schedule it with pgha.backup.verify"
 		}
-		e.add("", Codes().New(BackupUnverified, "pgha has no record of a successful test restore").WithRemedy("%s", remedy))
+		e.add("", Codes().New(BackupUnverified, "pgha has no record of a successful test restore").WithRemedy("%s",
+			remedy))
 	}
 }
 

@@ -42,7 +42,9 @@ func Run(ctx context.Context, c *admin.Client, state *cluster.State, timeout tim
 }
 
 // currentProblems returns the problems that pghactl list shows or, without the store, those that the agents report.
-func currentProblems(ctx context.Context, c *admin.Client, state *cluster.State, timeout time.Duration) []cluster.Problem {
+func currentProblems(
+	ctx context.Context, c *admin.Client, state *cluster.State, timeout time.Duration,
+) []cluster.Problem {
 	if !state.WithoutStore() {
 		view := c.Status(state)
 		c.AddReports(ctx, view)
@@ -50,8 +52,10 @@ func currentProblems(ctx context.Context, c *admin.Client, state *cluster.State,
 	}
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	current := []cluster.Problem{{Problem: problem.New(problem.EtcdUnreachable, "could not read the cluster from the consensus store").
-		WithSeverity(problem.Critical).WithRemedy("restore the store or a majority of its servers")}}
+	current := []cluster.Problem{{
+		Problem: problem.New(problem.EtcdUnreachable, "could not read the cluster from the consensus store").
+			WithSeverity(problem.Critical).WithRemedy("restore the store or a majority of its servers"),
+	}}
 	for _, e := range c.Explain(ctx, state, state.Members, 1) {
 		if e.Now != nil {
 			for _, p := range e.Now.Problems {

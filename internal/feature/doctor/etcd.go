@@ -100,16 +100,19 @@ func etcdRemedy(members []etcdMember) string {
 	if len(down) == 0 {
 		return "run etcd on three hosts; add members with pgha.etcd.join or etcdctl member add"
 	}
-	return "start or replace the unreachable etcd " + english.PluralWord(len(down), "member", "") + " " + summarize(down)
+	return "start or replace the unreachable etcd " + english.PluralWord(len(down), "member", "") + " " +
+		summarize(down)
 }
 
 func (e *examination) checkEtcd() {
 	members := e.etcdMembers()
 	if healthy, voters := etcdVotes(members, ""); voters > 0 && healthy-1 <= voters/2 {
-		p := Codes().New(EtcdNotRedundant, "etcd has %s, so it cannot tolerate a failure", english.Plural(voters, "voting member", "")).
+		p := Codes().New(EtcdNotRedundant, "etcd has %s, so it cannot tolerate a failure",
+			english.Plural(voters, "voting member", "")).
 			WithRemedy("%s", etcdRemedy(members))
 		if healthy < voters {
-			p = Codes().New(EtcdNotRedundant, "only %d of etcd's %d voting members respond, so it cannot tolerate another failure", healthy, voters).
+			p = Codes().New(EtcdNotRedundant,
+				"only %d of etcd's %d voting members respond, so it cannot tolerate another failure", healthy, voters).
 				WithRemedy("%s", etcdRemedy(members))
 		}
 		e.add("", p.WithField("voters", float64(voters)).WithField("healthy", float64(healthy)))
@@ -130,22 +133,26 @@ func (e *examination) checkEtcdMember(m etcdMember) {
 		e.checkFailed("", "the disk latency and quota of etcd member "+m.Name, m.MetricsError)
 	}
 	if m.Fsyncs >= minFsyncs && m.FsyncP99Seconds >= slowFsyncSeconds {
-		e.add("", Codes().New(EtcdFsyncSlow, "etcd member %s has a slow disk: at least 1%% of its flushes took more than %s",
-			m.Name, time.Duration(m.FsyncP99Seconds*float64(time.Second)).Round(time.Millisecond)).
-			WithRemedy("move its data directory to a faster disk that PostgreSQL does not use").
-			WithField("fsync_p99_seconds", m.FsyncP99Seconds))
+		e.add("",
+			Codes().New(EtcdFsyncSlow, "etcd member %s has a slow disk: at least 1%% of its flushes took more than %s",
+				m.Name, time.Duration(m.FsyncP99Seconds*float64(time.Second)).Round(time.Millisecond)).
+				WithRemedy("move its data directory to a faster disk that PostgreSQL does not use").
+				WithField("fsync_p99_seconds", m.FsyncP99Seconds))
 	}
 	if m.QuotaBytes > 0 && float64(m.SizeBytes) >= quotaWarning*float64(m.QuotaBytes) {
 		e.add("", Codes().New(EtcdQuotaLow, "etcd member %s uses %s of its quota of %s, at which it rejects writes",
 			m.Name, humanize.IBytes(uint64(m.SizeBytes)), humanize.IBytes(uint64(m.QuotaBytes))).
-			WithRemedy("run etcdctl compact REVISION and etcdctl defrag --cluster, and set etcd's --auto-compaction-retention").
+			WithRemedy(
+				"run etcdctl compact REVISION and etcdctl defrag --cluster, and set etcd's --auto-compaction-retention",
+			).
 			WithField("size_bytes", float64(m.SizeBytes)).WithField("quota_bytes", float64(m.QuotaBytes)))
 	}
 	// The agents report an etcd that they use without credentials. This finds one that does not require theirs.
 	reported := slices.ContainsFunc(e.findings, func(f cluster.Problem) bool { return f.Code == exposure.EtcdOpen })
 	if m.Anonymous && !reported && !isLoopback(hostOf(m.Address)) {
-		e.add("", Codes().New(EtcdAnonymousAccess, "etcd at %s accepts clients without a password or certificate", m.Address).
-			WithRemedy("run etcdctl auth enable, or start etcd with --client-cert-auth"))
+		e.add("",
+			Codes().New(EtcdAnonymousAccess, "etcd at %s accepts clients without a password or certificate", m.Address).
+				WithRemedy("run etcdctl auth enable, or start etcd with --client-cert-auth"))
 	}
 }
 

@@ -86,7 +86,8 @@ func Examine(scope string, current []cluster.Problem, responses []Response) Repo
 	report.Failures = forecast(responses, e.etcdMembers())
 	e.checkFailures(report.Failures)
 	slices.SortStableFunc(e.findings, func(a, b cluster.Problem) int {
-		return cmp.Or(cmp.Compare(a.Severity.Rank(), b.Severity.Rank()), cmp.Compare(a.Code, b.Code), cmp.Compare(a.Member, b.Member))
+		return cmp.Or(cmp.Compare(a.Severity.Rank(), b.Severity.Rank()), cmp.Compare(a.Code, b.Code),
+			cmp.Compare(a.Member, b.Member))
 	})
 	report.Findings = e.findings
 	return report
@@ -121,8 +122,9 @@ func (e *examination) checkFailed(member, subject, cause string) {
 func (e *examination) checkFailures(failures []Failure) {
 	for _, f := range failures {
 		if f.Outcome == Outage {
-			e.add(f.Member, Codes().New(SinglePointOfFailure, "if this member failed, writes would stop until an operator acts").
-				WithRemedy("%s", f.remedy))
+			e.add(f.Member,
+				Codes().New(SinglePointOfFailure, "if this member failed, writes would stop until an operator acts").
+					WithRemedy("%s", f.remedy))
 		}
 	}
 }

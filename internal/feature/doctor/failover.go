@@ -42,7 +42,11 @@ type rehearsal struct {
 // leaderFailure returns the effect of losing the leader just after it has renewed its lease, which is the worst case.
 func leaderFailure(leader *election.View, standbys []*election.View) Failure {
 	if len(standbys) == 0 {
-		return Failure{Outcome: Outage, Reason: "there is no standby", remedy: "start another member with the same scope"}
+		return Failure{
+			Outcome: Outage,
+			Reason:  "there is no standby",
+			remedy:  "start another member with the same scope",
+		}
 	}
 	r := newRehearsal(leader, standbys)
 	limit := horizon(leader) + replayTime(slowestReplay(standbys))
@@ -84,7 +88,9 @@ func leaderFailure(leader *election.View, standbys []*election.View) Failure {
 }
 
 func slowestReplay(standbys []*election.View) *election.View {
-	return slices.MaxFunc(standbys, func(a, b *election.View) int { return cmp.Compare(a.Local.ReplayLag, b.Local.ReplayLag) })
+	return slices.MaxFunc(standbys, func(a, b *election.View) int {
+		return cmp.Compare(a.Local.ReplayLag, b.Local.ReplayLag)
+	})
 }
 
 // addReplay adds the replay that the failover waits for. A voter replays its WAL before it votes, which the rehearsal
@@ -114,7 +120,9 @@ func newRehearsal(leader *election.View, standbys []*election.View) *rehearsal {
 				v.Local.LSN = w.LSN
 			}
 		}
-		v.Local.Streaming, v.Probes, v.Commands = false, election.Probes{}, nil
+		v.Local.Streaming = false
+		v.Probes = election.Probes{}
+		v.Commands = nil
 		v.LeaderHeartbeat.RecordResponse(v.Now)
 		r.standbys = append(r.standbys, &v)
 	}
@@ -197,7 +205,9 @@ func (r *rehearsal) execute(v *election.View, action election.Action) bool {
 		if v.Now-freeze.Since < replayTime(v) {
 			return false
 		}
-		freeze.Proven, freeze.Timeline, freeze.LSN = true, v.Local.Timeline, v.Local.LSN
+		freeze.Proven = true
+		freeze.Timeline = v.Local.Timeline
+		freeze.LSN = v.Local.LSN
 	case election.CastVote:
 		freeze.SendVote(a.Vote)
 		r.storeVote(a.Vote)
@@ -214,7 +224,9 @@ func (r *rehearsal) execute(v *election.View, action election.Action) bool {
 
 func (r *rehearsal) storeVote(vote election.Vote) {
 	vote.ModRevision = r.store.Revision + 1
-	votes := slices.DeleteFunc(slices.Clone(r.store.Votes), func(old election.Vote) bool { return old.Name == vote.Name })
+	votes := slices.DeleteFunc(slices.Clone(r.store.Votes), func(old election.Vote) bool {
+		return old.Name == vote.Name
+	})
 	r.store.Votes = append(votes, vote)
 	slices.SortFunc(r.store.Votes, func(a, b election.Vote) int { return strings.Compare(a.Name, b.Name) })
 	r.publish(nil)
@@ -228,7 +240,10 @@ func (r *rehearsal) probe(from *election.View) (responses []election.Probe) {
 		}
 		p := election.Probe{Name: v.Self.Name, Pending: election.PendingCandidacy(*v)}
 		if v.Local.Server == election.ServerRunning {
-			p.Responded, p.Role, p.Timeline, p.LSN = true, v.Local.Role, v.Local.Timeline, v.Local.LSN
+			p.Responded = true
+			p.Role = v.Local.Role
+			p.Timeline = v.Local.Timeline
+			p.LSN = v.Local.LSN
 			p.NoFailover, p.Priority = v.Self.Tags.NoFailover, v.Self.Tags.FailoverPriority
 			p.WatchdogFailed, p.Lost = election.CannotLead(*v) != "", election.LostLeader(*v)
 		}

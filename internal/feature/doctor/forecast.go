@@ -114,7 +114,8 @@ func standbyFailure(leader election.View, standby string) Failure {
 	leader.LeaderLease.Sent = leader.Now
 	switch {
 	case election.CommitsBlocked(leader):
-		f.Outcome, f.Reason = Outage, "commits block: synchronous_mode_strict is on, and no other standby can confirm them"
+		f.Outcome, f.Reason = Outage,
+			"commits block: synchronous_mode_strict is on, and no other standby can confirm them"
 		f.remedy = "add a standby, or run pghactl edit-config -s synchronous_mode_strict=false"
 	case !managed && !enough:
 		f.Outcome, f.Reason = Outage, "commits block: too few standbys remain for your synchronous_standby_names"

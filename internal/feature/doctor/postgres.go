@@ -83,7 +83,9 @@ func (c *Collector) checkPostgres(ctx context.Context) (func(*Facts), error) {
 			errs = append(errs, fmt.Errorf("database %s: %w", database, err))
 		}
 	}
-	return func(f *Facts) { f.Postgres, f.Certificates = &p, append(f.Certificates, certificates...) }, errors.Join(errs...)
+	return func(f *Facts) {
+		f.Postgres, f.Certificates = &p, append(f.Certificates, certificates...)
+	}, errors.Join(errs...)
 }
 
 // checkDatabase adds the collations of a database to p, and the extensions and libraries that it cannot load.

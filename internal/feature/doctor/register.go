@@ -41,7 +41,8 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *e
 			fencer, view := agent.Fresh(ctx).Fencer, agent.View()
 			view.Fencer.Alive = view.Fencer.Alive && responds
 			return view, Fencer{
-				Priority: fencer.Priority, NetworkFence: fencer.NetFence, AgentLowPriority: competesWith(fencer.Postmaster),
+				Priority: fencer.Priority, NetworkFence: fencer.NetFence,
+				AgentLowPriority: competesWith(fencer.Postmaster),
 			}
 		},
 		Etcd: func(ctx context.Context) ([]etcd.Diagnosis, error) {
@@ -50,7 +51,9 @@ func Register(host *feature.Host, backups *backup.Manager, agent Agent, store *e
 			}
 			return store.Admin().Diagnose(ctx)
 		},
-		Backups:          func(ctx context.Context) Backups { return backupFacts(backups.Settings(), backups.Jobs(ctx)) },
+		Backups: func(ctx context.Context) Backups {
+			return backupFacts(backups.Settings(), backups.Jobs(ctx))
+		},
 		Volumes:          func() ([]Volume, error) { return MeasureVolumes(c.PostgreSQL.DataDir, etcdDirs...) },
 		CertificateFiles: func() map[string]string { return certificateFiles(host.Settings().Config) },
 		RenewedDir:       filepath.Join(c.Pgha.StateDir, "tls"),

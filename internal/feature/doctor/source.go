@@ -102,11 +102,14 @@ func (e *sourceExam) checkCluster(ctx context.Context) error {
 		return err
 	}
 	if local := e.local.version / 10000; major != local {
-		e.add(problem.Critical, "version", fmt.Sprintf("the source runs PostgreSQL %d, but this image has %d", major, local),
-			fmt.Sprintf("use an image that is built with PG_MAJOR=%d and upgrade after the move, or use pg_dump", major))
+		e.add(problem.Critical, "version",
+			fmt.Sprintf("the source runs PostgreSQL %d, but this image has %d", major, local),
+			fmt.Sprintf("use an image that is built with PG_MAJOR=%d and upgrade after the move, or use pg_dump",
+				major))
 	}
 	if len(tablespaces) > 0 {
-		e.add(problem.Critical, "tablespace", "the members have no volumes for the tablespaces in "+summarize(tablespaces),
+		e.add(problem.Critical, "tablespace",
+			"the members have no volumes for the tablespaces in "+summarize(tablespaces),
 			"move their objects with ALTER TABLE … SET TABLESPACE pg_default, and drop the tablespaces")
 	}
 	if len(slots) > 0 {
@@ -153,7 +156,8 @@ func (e *sourceExam) checkRoles(ctx context.Context) error {
 		}
 	}
 	if len(hashed) > 0 {
-		e.add(problem.Warning, "password", "the chart's default pgHba rejects roles with an MD5 password: "+summarize(hashed),
+		e.add(problem.Warning, "password",
+			"the chart's default pgHba rejects roles with an MD5 password: "+summarize(hashed),
 			rehash+"; or use the method md5 for these roles in pgHba")
 	}
 	return nil
@@ -166,7 +170,8 @@ func (e *sourceExam) checkReplication(ctx context.Context) error {
 	var senders, slots int
 	err := e.source.QueryRow(ctx, `SELECT
 		current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication),
-		current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)`).Scan(&senders, &slots)
+		current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots)`).Scan(&senders,
+		&slots)
 	if err != nil {
 		return err
 	}
@@ -182,14 +187,20 @@ func (e *sourceExam) checkReplication(ctx context.Context) error {
 // checkReplicationLogin logs in as the standby leader will with standby_cluster.external_ca.
 func (e *sourceExam) checkReplicationLogin(ctx context.Context) {
 	cfg := e.Superuser.Copy()
-	cfg.User, cfg.Password, cfg.ChannelBinding, cfg.Fallbacks = e.ReplicationUser, e.ReplicationPassword, "require", nil
+	cfg.User = e.ReplicationUser
+	cfg.Password = e.ReplicationPassword
+	cfg.ChannelBinding = "require"
+	cfg.Fallbacks = nil
 	cfg.RuntimeParams = map[string]string{"replication": "true"}
 	conn, err := postgres.Connect(ctx, cfg)
 	if err == nil {
 		_ = conn.Close(ctx) // only the login matters
 		return
 	}
-	e.add(problem.Critical, "replication", "could not open a replication connection: "+strings.Join(strings.Fields(err.Error()), " "),
-		fmt.Sprintf("the source needs TLS, the role's password, and this line in the pg_hba of its Patroni configuration: "+
-			"hostssl replication %s all scram-sha-256", e.ReplicationUser))
+	e.add(problem.Critical, "replication",
+		"could not open a replication connection: "+strings.Join(strings.Fields(err.Error()), " "),
+		fmt.Sprintf(
+			"the source needs TLS, the role's password, and this line in the pg_hba of its Patroni configuration: "+
+				"hostssl replication %s all scram-sha-256", e.ReplicationUser,
+		))
 }

@@ -36,8 +36,8 @@ const sourceObjectsQuery = `SELECT
 	ARRAY(SELECT oid::regclass::text FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r' ORDER BY 1)`
 
 // indexCollationsQuery returns the provider, the locale and the recorded version of each collation that an index uses.
-// The rows are read as JSON, because the columns depend on the version. PostgreSQL 14 records no version for the default
-// collation, but all collations of the C library have the same one.
+// The rows are read as JSON, because the columns depend on the version. PostgreSQL 14 records no version for the
+// default collation, but all collations of the C library have the same one.
 const indexCollationsQuery = `SELECT provider, locale, version FROM (
 		SELECT 100::oid, coalesce(j->>'datlocprovider', 'c'), coalesce(j->>'datlocale', j->>'daticulocale', j->>'datcollate'),
 			coalesce(j->>'datcollversion', (SELECT max(collversion) FROM pg_collation
@@ -129,10 +129,12 @@ func (e *sourceExam) checkObjects(ctx context.Context, conn *pgx.Conn) (findings
 		}
 		f := Finding{
 			"extension", problem.Warning, "this image lacks the extension " + name + ", which no table depends on",
-			"if you use it, add it to the image; otherwise run DROP EXTENSION " + pgx.Identifier{name}.Sanitize() + " before or after the move",
+			"if you use it, add it to the image; otherwise run DROP EXTENSION " + pgx.Identifier{name}.Sanitize() +
+				" before or after the move",
 		}
 		if needed {
-			f.Severity, f.Summary = problem.Critical, "this image lacks the extension "+name+", which tables or DDL statements need"
+			f.Severity, f.Summary = problem.Critical,
+				"this image lacks the extension "+name+", which tables or DDL statements need"
 			f.Remedy = "add it to the image, or run on the source: DROP EXTENSION " + pgx.Identifier{name}.Sanitize()
 		}
 		findings, missing = append(findings, f), append(missing, name)

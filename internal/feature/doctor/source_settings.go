@@ -38,7 +38,9 @@ var (
 	// generatedSetting matches those that the generated file sets, which only ALTER SYSTEM overrides.
 	generatedSetting = regexp.MustCompile(`^(ssl|ssl_(ca|cert|key)_file|unix_socket_directories|hba_file|ident_file)$`)
 	// localSetting matches those that name the source's programs, files or standbys.
-	localSetting = regexp.MustCompile(`_(command|file|dir|directory|directories|library)$|^ssl$|^synchronous_standby_names$`)
+	localSetting = regexp.MustCompile(
+		`_(command|file|dir|directory|directories|library)$|^ssl$|^synchronous_standby_names$`,
+	)
 )
 
 // checkFiles checks the lines of the configuration files that the copy inherits, and lists the others.
@@ -51,7 +53,9 @@ func (e *sourceExam) checkFiles(ctx context.Context) error {
 	var lost, outside []string
 	for _, l := range lines {
 		altered := filepath.Base(l.File) == "postgresql.auto.conf"
-		shared := slices.ContainsFunc(pgoptions.SharedSettings(), func(s pgoptions.Shared) bool { return s.Name == l.Name })
+		shared := slices.ContainsFunc(pgoptions.SharedSettings(), func(s pgoptions.Shared) bool {
+			return s.Name == l.Name
+		})
 		switch {
 		case l.Kept && l.Outside:
 			outside = append(outside, l.File)
@@ -65,11 +69,13 @@ func (e *sourceExam) checkFiles(ctx context.Context) error {
 		}
 	}
 	if outside = slices.Compact(outside); len(outside) > 0 {
-		e.add(problem.Critical, "setting", "the configuration includes files outside the data directory: "+summarize(outside),
+		e.add(problem.Critical, "setting",
+			"the configuration includes files outside the data directory: "+summarize(outside),
 			"remove the include on the source, and set its parameters through Patroni")
 	}
 	if len(lost) > 0 {
-		e.add(problem.Info, "parameters", "Patroni's configuration is not copied; it also sets "+strings.Join(lost, ", "),
+		e.add(problem.Info, "parameters",
+			"Patroni's configuration is not copied; it also sets "+strings.Join(lost, ", "),
 			"add those that you need to the value parameters; pghactl convert does so for the manifest")
 	}
 	return nil
@@ -90,7 +96,8 @@ func (e *sourceExam) checkInherited(ctx context.Context, l fileSetting, altered 
 				"add them to the image, or "+remedy)
 		}
 	case localSetting.MatchString(l.Name) && l.Value != "" && !relativeLog:
-		e.add(problem.Critical, "setting", where+" is specific to the source, but would apply to the new members", remedy)
+		e.add(problem.Critical, "setting", where+" is specific to the source, but would apply to the new members",
+			remedy)
 	case strings.Contains(l.Name, "."): // an extension's parameter has no effect without its library
 	default:
 		if err := e.local.accepts(ctx, l.Name, l.Value); err != nil {
@@ -104,7 +111,8 @@ func (e *sourceExam) checkReplacedLibraries(l fileSetting) {
 	present, missing := e.local.splitLibraries(l.Value)
 	if len(missing) > 0 {
 		e.add(problem.Warning, "library",
-			"the new members start without these libraries of "+l.Name+", which this image lacks: "+strings.Join(missing, ", "),
+			"the new members start without these libraries of "+l.Name+", which this image lacks: "+
+				strings.Join(missing, ", "),
 			"if you use them, add them to the image and to the value parameters")
 	}
 	if len(present) > 0 {
@@ -118,7 +126,8 @@ func (e *sourceExam) checkParameters(ctx context.Context) error {
 	var higher []string
 	for _, s := range pgoptions.SharedSettings() {
 		var value string
-		if err := e.source.QueryRow(ctx, "SELECT coalesce(current_setting($1, true), '')", s.Name).Scan(&value); err != nil {
+		if err := e.source.QueryRow(ctx, "SELECT coalesce(current_setting($1, true), '')",
+			s.Name).Scan(&value); err != nil {
 			return err
 		}
 		standard := s.DefaultFor(e.local.version / 10000)
@@ -129,14 +138,16 @@ func (e *sourceExam) checkParameters(ctx context.Context) error {
 		}
 	}
 	if len(higher) > 0 {
-		e.add(problem.Warning, "parameters", "the source has higher settings than pgha's defaults, which apply after the promotion",
+		e.add(problem.Warning, "parameters",
+			"the source has higher settings than pgha's defaults, which apply after the promotion",
 			"keep them with parameters: {"+strings.Join(higher, ", ")+"}")
 	}
 	var libraries string
 	err := e.source.QueryRow(ctx, `SELECT coalesce(string_agg(DISTINCT split_part(c, '=', 2), ','), '')
 		FROM pg_db_role_setting, unnest(setconfig) c WHERE c LIKE 'session\_preload\_libraries=%'`).Scan(&libraries)
 	if _, missing := e.local.splitLibraries(libraries); len(missing) > 0 {
-		e.add(problem.Critical, "library", "a role or database preloads libraries that this image lacks: "+summarize(missing),
+		e.add(problem.Critical, "library",
+			"a role or database preloads libraries that this image lacks: "+summarize(missing),
 			"add them to the image, or run ALTER ROLE or ALTER DATABASE … RESET session_preload_libraries on the source")
 	}
 	return err

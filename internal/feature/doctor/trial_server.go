@@ -90,7 +90,8 @@ func (s *trialServer) connect(ctx context.Context, socketDir string) error {
 // accepts returns PostgreSQL's error if it rejects a setting. The server never loads it.
 func (s *trialServer) accepts(ctx context.Context, name, value string) error {
 	var statement string
-	err := s.conn.QueryRow(ctx, "SELECT format('ALTER SYSTEM SET %I = %L', $1::text, $2::text)", name, value).Scan(&statement)
+	err := s.conn.QueryRow(ctx, "SELECT format('ALTER SYSTEM SET %I = %L', $1::text, $2::text)",
+		name, value).Scan(&statement)
 	if err == nil {
 		_, err = s.conn.Exec(ctx, statement)
 	}
@@ -105,7 +106,8 @@ func (s *trialServer) hasLocale(ctx context.Context, locale string) bool {
 func (s *trialServer) collationVersion(ctx context.Context, icu bool, locale string) (version string, err error) {
 	if !icu {
 		if s.hasLocale(ctx, locale) {
-			err = s.conn.QueryRow(ctx, "SELECT coalesce(max(collversion), '') FROM pg_collation WHERE collprovider = 'c'").Scan(&version)
+			err = s.conn.QueryRow(ctx,
+				"SELECT coalesce(max(collversion), '') FROM pg_collation WHERE collprovider = 'c'").Scan(&version)
 		}
 		return version, err
 	}

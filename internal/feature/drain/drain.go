@@ -21,7 +21,9 @@ const (
 
 // Register adds the stop hook, which never refuses the stop.
 func Register(host *feature.Host) {
-	drain := func(ctx context.Context, limit time.Duration, done func(restapi.BalancerUsage) bool) restapi.BalancerUsage {
+	drain := func(
+		ctx context.Context, limit time.Duration, done func(restapi.BalancerUsage) bool,
+	) restapi.BalancerUsage {
 		ctx, cancel := context.WithTimeout(ctx, limit)
 		defer cancel()
 		host.REST.SetDraining(true)
@@ -33,7 +35,9 @@ func Register(host *feature.Host) {
 			if stop.Primary {
 				return nil // no other server could take its clients during the checkpoint
 			}
-			left := drain(ctx, replicaDrainTimeout, func(u restapi.BalancerUsage) bool { return u.Counted && u.Sessions == 0 })
+			left := drain(ctx, replicaDrainTimeout, func(u restapi.BalancerUsage) bool {
+				return u.Counted && u.Sessions == 0
+			})
 			if left.Sessions > 0 {
 				env.Log.Warn("load balancers still have sessions on this standby; stopping PostgreSQL will end them",
 					zap.Int("sessions", left.Sessions), zap.Duration("timeout", replicaDrainTimeout))

@@ -15,8 +15,8 @@ import (
 const crashKind = "crash-drill"
 
 // Register adds the operations that kill and stop the primary's processes. They are not LeaderOnly, because the fault
-// itself would then interrupt them. A crash is not Resumable, so that one request kills at most once. A hang is, so that
-// a restarted agent ends it.
+// itself would then interrupt them. A crash is not Resumable, so that one request kills at most once. A hang is, so
+// that a restarted agent ends it.
 func Register(host *feature.Host) {
 	dataDir := host.Settings().Config.PostgreSQL.DataDir
 	host.AddOperation(feature.Operation{

@@ -65,7 +65,8 @@ func (o Options) Validate() error {
 	case o.Limit < 0:
 		return errhint.With(admin.Invalidf("invalid --limit %s", o.Limit), "use a duration such as 2s")
 	case o.Timeout <= o.Limit:
-		return errhint.With(admin.Invalidf("invalid --timeout %s", o.Timeout), "use a duration that is longer than --limit")
+		return errhint.With(admin.Invalidf("invalid --timeout %s", o.Timeout),
+			"use a duration that is longer than --limit")
 	case o.Through == "":
 		return nil
 	}
@@ -76,8 +77,10 @@ func (o Options) Validate() error {
 func parseDSN(dsn string) (*pgx.ConnConfig, error) {
 	config, err := pgx.ParseConfig(dsn)
 	if err != nil { // its text can contain the password
-		return nil, errhint.With(admin.Invalidf("invalid --through: could not parse the connection string or read its files"),
-			"use the form 'host=db port=5000 user=app dbname=app', and check the PG… environment variables")
+		return nil, errhint.With(
+			admin.Invalidf("invalid --through: could not parse the connection string or read its files"),
+			"use the form 'host=db port=5000 user=app dbname=app', and check the PG… environment variables",
+		)
 	}
 	return config, nil
 }
@@ -152,7 +155,10 @@ func Run(ctx context.Context, client *admin.Client, state *cluster.State, o Opti
 		return Result{}, err
 	}
 	result := w.log.result(present)
-	result.Cluster, result.Kind, result.From, result.LimitSeconds = state.Scope, o.Kind, leader.Name, o.Limit.Seconds()
+	result.Cluster = state.Scope
+	result.Kind = o.Kind
+	result.From = leader.Name
+	result.LimitSeconds = o.Limit.Seconds()
 	if after, err := client.Load(ctx); err == nil { // the measurement is valid without it
 		result.To = after.Leader.Name
 	}
@@ -230,7 +236,8 @@ func inject(ctx context.Context, client *admin.Client, state *cluster.State, lea
 	return err
 }
 
-// injectHang returns when the hung server has been killed or resumed. If ctx ends first, it requests that it be resumed.
+// injectHang returns when the hung server has been killed or resumed. If ctx ends first, it requests that it be
+// resumed.
 func injectHang(ctx context.Context, client *admin.Client, leader cluster.Member, o Options) error {
 	// Both requests have their own timeouts. Without the response to the first, the operation could not be canceled.
 	uninterrupted := context.WithoutCancel(ctx)

@@ -44,8 +44,10 @@ func (r Result) Err() error {
 		return errhint.With(fmt.Errorf("drill failed: %d of %d acknowledged rows were lost", r.Lost, r.Acknowledged),
 			"to prevent this, run: pghactl edit-config %s --set synchronous_mode=quorum", r.Cluster)
 	case r.LimitSeconds > 0 && r.OutageSeconds > r.LimitSeconds:
-		return errhint.With(fmt.Errorf("drill failed: the outage of %.3fs exceeds --limit %gs", r.OutageSeconds, r.LimitSeconds),
-			"for the cluster's share of it, run: pghactl history %s", r.Cluster)
+		return errhint.With(
+			fmt.Errorf("drill failed: the outage of %.3fs exceeds --limit %gs", r.OutageSeconds, r.LimitSeconds),
+			"for the cluster's share of it, run: pghactl history %s", r.Cluster,
+		)
 	}
 	return nil
 }

@@ -74,7 +74,9 @@ func (w *writer) exec(ctx context.Context, sql string) error {
 }
 
 func (w *writer) scan(ctx context.Context, value any, sql string, args ...any) error {
-	return w.use(ctx, func(ctx context.Context, conn *pgx.Conn) error { return conn.QueryRow(ctx, sql, args...).Scan(value) })
+	return w.use(ctx, func(ctx context.Context, conn *pgx.Conn) error {
+		return conn.QueryRow(ctx, sql, args...).Scan(value)
+	})
 }
 
 // startTime identifies one run of one server. It is in binary form, so that it does not depend on DateStyle.
@@ -114,8 +116,10 @@ func (w *writer) createTable(ctx context.Context) error {
 	if err == nil {
 		var exposed bool
 		if err = w.scan(ctx, &exposed, exposedQuery); exposed {
-			return errhint.With(fmt.Errorf("drill refused: an ordinary role owns schema %q, and could replace the table to "+
-				"run its code as the superuser; nothing was changed", *schema), "run the drill as an ordinary role")
+			return errhint.With(
+				fmt.Errorf("drill refused: an ordinary role owns schema %q, and could replace the table to "+
+					"run its code as the superuser; nothing was changed", *schema), "run the drill as an ordinary role",
+			)
 		}
 	}
 	if err == nil {
@@ -179,7 +183,8 @@ func (w *writer) presentRows(ctx context.Context) (map[int64]bool, error) {
 func (w *writer) write(ctx context.Context) (time.Time, error) {
 	w.lastID++
 	connecting := w.conn == nil
-	server, err := w.scanStart(ctx, fmt.Sprintf("INSERT INTO %s VALUES (%d) RETURNING %s", w.table, w.lastID, startTime))
+	server, err := w.scanStart(ctx,
+		fmt.Sprintf("INSERT INTO %s VALUES (%d) RETURNING %s", w.table, w.lastID, startTime))
 	if err != nil {
 		w.log.fail(err, connecting)
 	} else {
@@ -189,8 +194,8 @@ func (w *writer) write(ctx context.Context) (time.Time, error) {
 	return server, err
 }
 
-// writeAround writes before, during and after inject. It ends when inject has returned and a server that was not started
-// at the time before has acknowledged enough writes, which proves that the fault has happened.
+// writeAround writes before, during and after inject. It ends when inject has returned and a server that was not
+// started at the time before has acknowledged enough writes, which proves that the fault has happened.
 func (w *writer) writeAround(
 	ctx context.Context, before time.Time, timeout time.Duration, inject func(context.Context) error,
 ) error {
@@ -214,8 +219,10 @@ func (w *writer) writeAround(
 		case ctx.Err() != nil:
 			return fmt.Errorf("drill interrupted: %w", ctx.Err())
 		case limited.Err() != nil:
-			return errhint.With(fmt.Errorf("drill failed: writes did not resume on a new or restarted primary within %s: %w",
-				timeout, last), "check the cluster now: pghactl list")
+			return errhint.With(
+				fmt.Errorf("drill failed: writes did not resume on a new or restarted primary within %s: %w",
+					timeout, last), "check the cluster now: pghactl list",
+			)
 		case err != nil:
 			last = err
 		case !server.Equal(before):

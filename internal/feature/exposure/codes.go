@@ -38,7 +38,8 @@ func Codes() problem.Catalog {
 			"then connects without checking whether a server's certificate has been revoked.",
 		Action: "Install the list, or correct the path in `postgresql.authentication`.",
 	}, {
-		Code: MemberCredentialsRejected, Severity: problem.Warning, Title: "another member rejects this member's credentials",
+		Code: MemberCredentialsRejected, Severity: problem.Warning,
+		Title: "another member rejects this member's credentials",
 		Explanation: "Without `pgha.tls`, members derive their credentials from the replication password, and two " +
 			"members have no password in common. A leader does not count heartbeats that it rejects, so in the " +
 			"synchronous modes `/primary` fails if too few remain. No data is at risk.",

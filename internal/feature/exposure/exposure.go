@@ -106,7 +106,10 @@ func Register(host *feature.Host) {
 			return nil
 		},
 	})
-	c := Checker{Members: func() []string { return host.Status().View.MemberAPIURLs }, Rejects: host.Agents.RejectsMember}
+	c := Checker{
+		Members: func() []string { return host.Status().View.MemberAPIURLs },
+		Rejects: host.Agents.RejectsMember,
+	}
 	host.AddTask(feature.Task{
 		Name: "member credentials", Interval: 15 * time.Second,
 		Run: func(ctx context.Context, env feature.Env) error {

@@ -163,7 +163,8 @@ func (c *Client) forwardResize(r *http.Request, name string, _ *json.RawMessage)
 	}
 	size, limit := patch.Spec.Resources.Requests.Storage, quantity(max(policies[i].Size, policies[i].MaxCapacity))
 	if size <= current.Spec.Resources.Requests.Storage || size > limit {
-		return refuse("the size %s; it must be above %s and at most %s", size, current.Spec.Resources.Requests.Storage, limit)
+		return refuse("the size %s; it must be above %s and at most %s",
+			size, current.Spec.Resources.Requests.Storage, limit)
 	}
 	return c.resizeClaim(r.Context(), name, size, r.URL.Query().Has("dryRun"))
 }

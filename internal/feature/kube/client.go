@@ -51,13 +51,16 @@ func InCluster() (*Client, error) {
 func WithAccount(account string) (*Client, error) {
 	host, port := os.Getenv("KUBERNETES_SERVICE_HOST"), os.Getenv("KUBERNETES_SERVICE_PORT")
 	if host == "" || port == "" {
-		return nil, errors.New("not running in a Kubernetes pod: KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set")
+		return nil, errors.New(
+			"not running in a Kubernetes pod: KUBERNETES_SERVICE_HOST and KUBERNETES_SERVICE_PORT are not set",
+		)
 	}
 	namespace, err := os.ReadFile(filepath.Join(account, "namespace"))
 	if err != nil {
 		return nil, fmt.Errorf("could not read the service account (set automountServiceAccountToken): %w", err)
 	}
-	connection, err := kubeconfig.WithToken("https://"+net.JoinHostPort(host, port), strings.TrimSpace(string(namespace)),
+	connection, err := kubeconfig.WithToken("https://"+net.JoinHostPort(host, port),
+		strings.TrimSpace(string(namespace)),
 		filepath.Join(account, "ca.crt"), filepath.Join(account, "token"))
 	if err != nil {
 		return nil, err

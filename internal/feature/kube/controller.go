@@ -27,7 +27,8 @@ const (
 
 // Cluster provides the local agent's view of the cluster.
 type Cluster interface {
-	// Leads reports whether this member is the leader and accepts writes, or leads a standby cluster. It must not block.
+	// Leads reports whether this member is the leader and accepts writes, or leads a standby cluster. It must not
+	// block.
 	Leads() bool
 	// Changed returns a channel that is closed when the member's state next changes. While the member holds the leader
 	// key, Leads can also become true without such a change, after a delay or a heartbeat.
@@ -39,8 +40,8 @@ type Cluster interface {
 // Labels holds the key and the values of the role label.
 type Labels struct{ Key, Primary, Replica string }
 
-// Controller maintains the role labels of the members' pods and performs rolling updates. It modifies pods only while its
-// member is the leader.
+// Controller maintains the role labels of the members' pods and performs rolling updates. It modifies pods only while
+// its member is the leader.
 type Controller struct {
 	api     *Client
 	self    string
@@ -59,7 +60,8 @@ type Controller struct {
 	waitingForRestarts time.Time
 }
 
-// NewController returns a Controller. self is the name of the local member and its pod, in the form STATEFULSET-ORDINAL.
+// NewController returns a Controller. self is the name of the local member and its pod, in the form
+// STATEFULSET-ORDINAL.
 func NewController(api *Client, self string, labels Labels, cluster Cluster, log *zap.Logger) *Controller {
 	return &Controller{
 		api: api, self: self, labels: labels, cluster: cluster, log: log,
@@ -189,7 +191,8 @@ func (k *Controller) rollOut(ctx context.Context, members []Member) error {
 		return err
 	}
 	i := slices.IndexFunc(k.set.pods, func(p pod) bool { return p.Metadata.Name == name })
-	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name), zap.String("revision", k.set.pods[i].revision))
+	k.log.Info("rolling update: deleting outdated pod", zap.String("pod", name),
+		zap.String("revision", k.set.pods[i].revision))
 	return k.api.deletePod(ctx, name, k.set.pods[i].Metadata.UID)
 }
 
@@ -205,7 +208,8 @@ func (k *Controller) reportBlocked(blocked bool) {
 		k.blockedSince = time.Now()
 	case time.Since(k.blockedSince) >= rolloutProblemDelay:
 		k.problems.Set(source, Codes().New(RolloutBlocked, "the members' pods are not updated, because StatefulSet %s "+
-			"has pods that are outdated or not ready", k.set.etcd).WithRemedy("run: kubectl describe statefulset %s", k.set.etcd))
+			"has pods that are outdated or not ready", k.set.etcd).WithRemedy("run: kubectl describe statefulset %s",
+			k.set.etcd))
 	}
 }
 
@@ -219,7 +223,9 @@ func (c *Client) deletePod(ctx context.Context, name, uid string) error {
 // replaces the etcd pods as well, and they go first: the primary confirms its leadership through either its standbys or
 // etcd, and must not lose both at once. A member that is down does not wait.
 func (k *Controller) etcdAllows(ctx context.Context, name string, members []Member) (bool, error) {
-	running := slices.ContainsFunc(members, func(m Member) bool { return m.Name == name && (m.IsLeader || m.IsRunningStandby) })
+	running := slices.ContainsFunc(members, func(m Member) bool {
+		return m.Name == name && (m.IsLeader || m.IsRunningStandby)
+	})
 	if k.set.etcd == "" || !running && name != k.self {
 		return true, nil
 	}

@@ -42,7 +42,8 @@ type secretCopy struct {
 }
 
 func (c secretCopy) hash() string {
-	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", c.Salt, c.Origin, c.Data))) // fmt sorts the keys
+	// fmt sorts the keys
+	return fmt.Sprintf("%x", sha256.Sum256(fmt.Appendf(nil, "%q %q %q", c.Salt, c.Origin, c.Data)))
 }
 
 // checkOrigin rejects a Secret that was generated for another cluster than the one that c belongs to. An empty member
@@ -53,7 +54,8 @@ func (c secretCopy) checkOrigin(name, origin string, data map[string][]byte) err
 	}
 	return fmt.Errorf("%w: Secret %s was generated for a new cluster, and differs from this member's copy; to restore the "+
 		"copy, stop all members, delete the generated Secrets and the claims of the members that started empty, and start "+
-		"the members; to discard the copy, run kubectl annotate secret %[2]s %s-", ErrSecretLost, name, originAnnotation)
+		"the members; to discard the copy, run kubectl annotate secret %[2]s %s-", ErrSecretLost, name,
+		originAnnotation)
 }
 
 // load reads the copies from the volume, once. If the claim has the annotation, only those that match it are trusted.
@@ -77,10 +79,16 @@ func (k *Keeper) load(ctx context.Context, plan *SecretPlan) error {
 		if !found {
 			continue
 		}
-		c.version, c.saved, c.trusted = records[name].Version, true, records == nil || records[name].Hash == c.hash()
+		c.version = records[name].Version
+		c.saved = true
+		c.trusted = records == nil || records[name].Hash == c.hash()
 		if k.copies[name] = c; !c.trusted {
-			k.log(fmt.Sprintf("ignoring the copy of Secret %s: it does not match the annotation %s of PersistentVolumeClaim %s",
-				name, copiesAnnotation, k.claim(plan)))
+			k.log(
+				fmt.Sprintf(
+					"ignoring the copy of Secret %s: it does not match the annotation %s of PersistentVolumeClaim %s",
+					name, copiesAnnotation, k.claim(plan),
+				),
+			)
 		}
 	}
 	if records == nil && len(k.copies) > 0 { // from now on, empty members wait for this one
@@ -177,7 +185,9 @@ func (k *Keeper) annotate(ctx context.Context, plan *SecretPlan) error {
 	}
 	text, err := json.Marshal(records)
 	if err == nil {
-		patch := map[string]any{"metadata": map[string]any{"annotations": map[string]string{copiesAnnotation: string(text)}}}
+		patch := map[string]any{
+			"metadata": map[string]any{"annotations": map[string]string{copiesAnnotation: string(text)}},
+		}
 		err = k.api.call(ctx, http.MethodPatch, claimsPath, claim, contentMergePatch, patch, nil)
 	}
 	if err != nil {
@@ -192,8 +202,10 @@ func (c *Client) copyRecords(ctx context.Context, name string) (records map[stri
 	if err != nil && !isStatus(err, http.StatusNotFound) {
 		return nil, err
 	}
-	if text := claim.Metadata.Annotations[copiesAnnotation]; text != "" && json.Unmarshal([]byte(text), &records) != nil {
-		return nil, fmt.Errorf("could not parse the annotation %s of PersistentVolumeClaim %s; remove it", copiesAnnotation, name)
+	if text := claim.Metadata.Annotations[copiesAnnotation]; text != "" &&
+		json.Unmarshal([]byte(text), &records) != nil {
+		return nil, fmt.Errorf("could not parse the annotation %s of PersistentVolumeClaim %s; remove it",
+			copiesAnnotation, name)
 	}
 	return records, nil
 }

@@ -107,20 +107,25 @@ func (p *SecretPlan) metadata(name string) secretMetadata {
 func (p *SecretPlan) checkOwner(name string, s secret) error {
 	m := s.Metadata
 	if owner := m.Labels[clusterLabel]; owner != "" && owner != p.Labels[clusterLabel] {
-		return fmt.Errorf("could not use Secret %s: its label %s names the cluster %s; choose another name", name, clusterLabel, owner)
+		return fmt.Errorf("could not use Secret %s: its label %s names the cluster %s; choose another name",
+			name, clusterLabel, owner)
 	}
 	onlyPassword := m.Annotations[roleAnnotation] == "" && len(s.Data) == 1 && len(s.Data[keyRolePassword]) > 0
 	adoptable := onlyPassword && len(m.OwnerReferences) == 0 && m.Labels[managedByLabel] == ""
 	if role := p.Roles[name]; role != "" && m.Annotations[roleAnnotation] != role && !adoptable {
-		return fmt.Errorf("could not use the existing Secret %s: to allow that, run kubectl annotate secret %[1]s %s=%s",
-			name, roleAnnotation, role)
+		return fmt.Errorf(
+			"could not use the existing Secret %s: to allow that, run kubectl annotate secret %[1]s %s=%s",
+			name, roleAnnotation, role,
+		)
 	}
 	return nil
 }
 
 // generate adds the missing keys of one of the members' Secrets to data. If hasData is set, it refuses to make up a
 // value that the existing cluster already uses.
-func (k *Keeper) generate(ctx context.Context, plan *SecretPlan, name string, data map[string][]byte, hasData bool) error {
+func (k *Keeper) generate(
+	ctx context.Context, plan *SecretPlan, name string, data map[string][]byte, hasData bool,
+) error {
 	if name == plan.Credentials && len(plan.missing(name, data)) > 0 {
 		initial, err := k.api.getSecret(ctx, plan.InitialCredentials)
 		if err != nil {

@@ -28,8 +28,8 @@ const (
 	eventRepeatInterval = 45 * time.Minute
 )
 
-// delayFor returns how long a problem must last before it is published. After every upgrade of the settings, the members'
-// files differ until all kubelets have delivered the new ConfigMap.
+// delayFor returns how long a problem must last before it is published. After every upgrade of the settings, the
+// members' files differ until all kubelets have delivered the new ConfigMap.
 func delayFor(code problem.Code) time.Duration {
 	if code == problem.DeclaredConfigNotApplied {
 		return configMapDelay
@@ -38,7 +38,9 @@ func delayFor(code problem.Code) time.Duration {
 }
 
 // PublishProblems publishes each persistent problem as an Event of the pod, until ctx is canceled.
-func (c *Client) PublishProblems(ctx context.Context, env feature.Env, podName string, problems func() []problem.Problem) {
+func (c *Client) PublishProblems(
+	ctx context.Context, env feature.Env, podName string, problems func() []problem.Problem,
+) {
 	known := map[string]problemState{}
 	lastError := ""
 	for range env.Every(ctx, eventPollInterval, func() bool { return len(problems()) > 0 }) {
@@ -55,7 +57,8 @@ func (c *Client) PublishProblems(ctx context.Context, env feature.Env, podName s
 				if err := c.CreateEvent(ctx, podName, p); err != nil {
 					if err.Error() != lastError {
 						lastError = err.Error()
-						env.Log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p), zap.Error(err))
+						env.Log.Warn("could not publish a problem as a Kubernetes Event", zap.String("problem", p),
+							zap.Error(err))
 					}
 					s = problemState{since: now} // retry after the delay
 				}

@@ -209,7 +209,8 @@ func (k *Keeper) complete(
 func lostError(name, key, claim string, ofRole bool) error {
 	remedy := "no volume has a verified copy of its current values; create the Secret with the previous values"
 	if claim != "" {
-		remedy = "the current copy is on the volume " + claim + "; start that member, or create the Secret with the previous values"
+		remedy = "the current copy is on the volume " + claim +
+			"; start that member, or create the Secret with the previous values"
 	}
 	if ofRole {
 		remedy += "; to give the role a new password instead, as after declaring a removed role again, " +

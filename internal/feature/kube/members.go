@@ -17,7 +17,8 @@ import (
 func expectedMembersTask(api *Client, self string) feature.Task {
 	run := func(ctx context.Context, env feature.Env) error {
 		set := podSet{api: api, name: self[:max(0, strings.LastIndexByte(self, '-'))]}
-		if err := set.refresh(ctx, false); err != nil { // the Controller sends the same request, and warns of its failure
+		// the Controller sends the same request, and warns of its failure
+		if err := set.refresh(ctx, false); err != nil {
 			env.Log.Debug("could not read the expected members", zap.Error(err))
 			return nil
 		}

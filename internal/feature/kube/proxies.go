@@ -95,7 +95,8 @@ func (m *proxyMonitor) refresh(ctx context.Context, isLeader bool) {
 	previous, text := m.set.pods, ""
 	if err := m.set.refresh(ctx, true); err != nil {
 		if text = err.Error(); text != m.lastError {
-			m.log.Warn("could not read the proxy pods from Kubernetes; using their last known addresses", zap.Error(err))
+			m.log.Warn("could not read the proxy pods from Kubernetes; using their last known addresses",
+				zap.Error(err))
 		}
 		m.set.pods = previous
 	}

@@ -33,14 +33,16 @@ func (k *Controller) restartsGoFirst(next string, members []Member) bool {
 	othersCurrent := k.set.current && !slices.ContainsFunc(k.set.pods, func(p pod) bool {
 		return p.missingOrTerminating() || p.outdated() && p.Metadata.Name != k.self
 	})
-	leaderWaits := next == k.self && slices.ContainsFunc(members, func(m Member) bool { return m.AwaitsRestart && !m.IsLeader })
+	leaderWaits := next == k.self &&
+		slices.ContainsFunc(members, func(m Member) bool { return m.AwaitsRestart && !m.IsLeader })
 	if !leaderWaits {
 		k.waitingForRestarts = time.Time{}
 	} else if k.waitingForRestarts.IsZero() {
 		k.waitingForRestarts = time.Now()
 	}
 	leaderWaits = leaderWaits && time.Since(k.waitingForRestarts) < standbyRestartWait
-	busy := k.restarts.Allow(othersCurrent && (next == "" || leaderWaits), !slices.ContainsFunc(k.set.pods, pod.outdated))
+	busy := k.restarts.Allow(othersCurrent && (next == "" || leaderWaits),
+		!slices.ContainsFunc(k.set.pods, pod.outdated))
 	return busy || leaderWaits
 }
 

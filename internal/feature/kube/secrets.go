@@ -74,12 +74,14 @@ func (c *Client) writeSecret(
 	ctx context.Context, s secret, metadata secretMetadata, data map[string][]byte, origin string,
 ) (secret, error) {
 	var err error
-	if read := s.Data; !hasAll(s.Metadata.Labels, metadata.Labels) || !hasAll(s.Metadata.Annotations, metadata.Annotations) {
-		// RBAC can limit the verb create to names only for a server-side apply. That has no precondition, so it must not
-		// include the data.
+	if read := s.Data; !hasAll(s.Metadata.Labels, metadata.Labels) ||
+		!hasAll(s.Metadata.Annotations, metadata.Annotations) {
+		// RBAC can limit the verb create to names only for a server-side apply. That has no precondition, so it must
+		// not include the data.
 		object := map[string]any{"apiVersion": "v1", "kind": "Secret", "metadata": metadata}
 		s = secret{}
-		err = c.call(ctx, http.MethodPatch, secretsPath, metadata.Name+"?fieldManager=pgha&force=true", contentApply, object, &s)
+		err = c.call(ctx, http.MethodPatch, secretsPath, metadata.Name+"?fieldManager=pgha&force=true", contentApply,
+			object, &s)
 		if err == nil && !sameData(s.Data, read) {
 			err = &StatusError{http.StatusConflict, "it has been modified"}
 		}
@@ -116,7 +118,8 @@ func (c *Client) RoleSecret(ctx context.Context, name, role string) (map[string]
 		return nil, err
 	}
 	if owner := s.Metadata.Annotations[roleAnnotation]; owner != role {
-		return nil, fmt.Errorf("could not use Secret %s: its annotation %s is %q, not %q", name, roleAnnotation, owner, role)
+		return nil, fmt.Errorf("could not use Secret %s: its annotation %s is %q, not %q",
+			name, roleAnnotation, owner, role)
 	}
 	return s.Data, nil
 }
@@ -132,7 +135,8 @@ func (c *Client) PatchSecret(ctx context.Context, name string, data map[string][
 // handleSecrets adds the gateway's routes for Secrets.
 func (c *Client) handleSecrets(mux *http.ServeMux) {
 	for _, method := range []string{http.MethodGet, http.MethodPatch} {
-		mux.HandleFunc(method+" "+fmt.Sprintf(secretsPath, c.namespace)+"{name}", func(w http.ResponseWriter, r *http.Request) {
+		mux.HandleFunc(method+" "+fmt.Sprintf(secretsPath,
+			c.namespace)+"{name}", func(w http.ResponseWriter, r *http.Request) {
 			out, err := c.forwardSecret(r, r.PathValue("name"))
 			respond(w, out, err)
 		})

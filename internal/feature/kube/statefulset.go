@@ -107,7 +107,9 @@ func (s *podSet) refresh(ctx context.Context, withPods bool) error {
 			pods = append(pods, p)
 		}
 	}
-	s.pods, s.current, s.etcd = pods, current, set.Metadata.Annotations[etcdAnnotation]
+	s.pods = pods
+	s.current = current
+	s.etcd = set.Metadata.Annotations[etcdAnnotation]
 	if !withPods {
 		return nil
 	}

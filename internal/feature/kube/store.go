@@ -66,14 +66,16 @@ func (c *Client) forwardStore(mux *http.ServeMux, scope string) {
 	leases := fmt.Sprintf(leasesPath, c.namespace)
 	mux.HandleFunc("GET "+leases, func(w http.ResponseWriter, r *http.Request) {
 		forward(w, r, url.Values{
-			"watch": {"true"}, "fieldSelector": {"metadata.name=" + scope}, "timeoutSeconds": {r.URL.Query().Get("timeoutSeconds")},
+			"watch": {"true"}, "fieldSelector": {"metadata.name=" + scope},
+			"timeoutSeconds":  {r.URL.Query().Get("timeoutSeconds")},
 			"resourceVersion": {"0"},
 		})
 	})
 	patterns := []string{"GET " + leases + "/" + scope, "PUT " + leases + "/" + scope}
 	for _, suffix := range []string{"", "-leader", "-config", "-sync"} {
 		for _, resource := range []string{"configmaps", "endpoints"} {
-			patterns = append(patterns, fmt.Sprintf("GET /api/v1/namespaces/%s/%s/%s%s", c.namespace, resource, scope, suffix))
+			patterns = append(patterns,
+				fmt.Sprintf("GET /api/v1/namespaces/%s/%s/%s%s", c.namespace, resource, scope, suffix))
 		}
 	}
 	for _, pattern := range patterns {

@@ -25,7 +25,8 @@ const (
 type Volumes struct {
 	API *Client
 	Pod string
-	// Space returns the size and the free space in bytes of the file system "data" or "wal". The size is zero if unknown.
+	// Space returns the size and the free space in bytes of the file system "data" or "wal". The size is zero if
+	// unknown.
 	Space func(volume string) (size, free int64)
 	// Leader returns the name of the leader's pod, or "".
 	Leader   func() string
@@ -158,7 +159,8 @@ func (v *Volumes) probe(ctx context.Context, name string, policy VolumePolicy, c
 func resizeProblem(name string, c claim, want quantity, err error) []problem.Problem {
 	if notExpandable(err) {
 		return []problem.Problem{Codes().New(VolumeNotExpandable,
-			"claim %s cannot grow to %s: its storage class %q does not allow volume expansion", name, want, c.Spec.StorageClassName).
+			"claim %s cannot grow to %s: its storage class %q does not allow volume expansion",
+			name, want, c.Spec.StorageClassName).
 			WithRemedy("set allowVolumeExpansion in the StorageClass if its driver supports that; otherwise restore " +
 				"the previous size and turn off autoscaling")}
 	}

@@ -115,7 +115,8 @@ func (l *Local) readCatalog(ctx context.Context) (c catalog, err error) {
 		ARRAY(` + databasesQuery + `)::text[]
 		FROM pg_database WHERE datname = 'template0'`
 	err = l.session(ctx, "", func(conn *pgx.Conn) error {
-		return conn.QueryRow(ctx, query).Scan(&c.encoding, &c.collate, &c.ctype, &c.installUser, &c.fullPageWrites, &c.archives,
+		return conn.QueryRow(ctx, query).Scan(&c.encoding, &c.collate, &c.ctype, &c.installUser, &c.fullPageWrites,
+			&c.archives,
 			&c.archiveCommand, &c.staleWAL, &c.prepared, &c.slots, &c.logicalSlots, &c.databases)
 	})
 	for _, database := range c.databases {
@@ -124,7 +125,8 @@ func (l *Local) readCatalog(ctx context.Context) (c catalog, err error) {
 		}
 		err = l.session(ctx, database, func(conn *pgx.Conn) error {
 			extensions, err := texts(ctx, conn, `SELECT extname::text FROM pg_extension`)
-			libraries, err2 := texts(ctx, conn, `SELECT DISTINCT probin FROM pg_proc WHERE prolang = 13 AND oid >= 16384`)
+			libraries, err2 := texts(ctx, conn,
+				`SELECT DISTINCT probin FROM pg_proc WHERE prolang = 13 AND oid >= 16384`)
 			c.extensions, c.libraries = append(c.extensions, extensions...), append(c.libraries, libraries...)
 			var size int64
 			err3 := conn.QueryRow(ctx, `SELECT sum(CASE WHEN oid < 16384 AND relname NOT IN ('pg_largeobject',
@@ -132,7 +134,9 @@ func (l *Local) readCatalog(ctx context.Context) (c catalog, err error) {
 			c.schemaSize += size
 			unlogged, err4 := texts(ctx, conn, unloggedQuery)
 			for _, name := range unlogged {
-				c.unlogged = append(c.unlogged, FailedObject{database, safetext.Line(name), "its content would be lost"})
+				c.unlogged = append(c.unlogged, FailedObject{
+					database, safetext.Line(name), "its content would be lost",
+				})
 			}
 			return errors.Join(err, err2, err3, err4)
 		})
@@ -173,13 +177,16 @@ func (w workspace) checkMember(ctx context.Context, major int) (p plan, c catalo
 		return p, c, found
 	}
 	if err := w.withServer(ctx, p.To, func() error {
-		return w.session(ctx, "template1", func(conn *pgx.Conn) error { return found.checkExtensions(ctx, conn, c, major) })
+		return w.session(ctx, "template1", func(conn *pgx.Conn) error {
+			return found.checkExtensions(ctx, conn, c, major)
+		})
 	}); err != nil {
 		found.blockOnStart(err, major)
 	}
 	if c.archives && strings.Contains(c.archiveCommand, "pgbackrest") {
 		if err := w.checkPgBackRest(ctx); err != nil {
-			found.block("install a newer pgBackRest on every member", "pgBackRest cannot back up PostgreSQL %d: %v", major, err)
+			found.block("install a newer pgBackRest on every member", "pgBackRest cannot back up PostgreSQL %d: %v",
+				major, err)
 		}
 	}
 	return p, c, found
@@ -200,7 +207,8 @@ func (f *findings) blockOnStart(err error, major int) {
 func (w workspace) checkLayout(p plan, c catalog) (found findings) {
 	o := w.pg.Options()
 	for _, name := range []string{
-		"initdb", "pg_ctl", "pg_upgrade", "pg_basebackup", "pg_rewind", "vacuumdb", "pg_dump", "pg_dumpall", "pg_restore", "psql",
+		"initdb", "pg_ctl", "pg_upgrade", "pg_basebackup", "pg_rewind", "vacuumdb", "pg_dump", "pg_dumpall",
+		"pg_restore", "psql",
 	} {
 		if !exists(p.To.path(name)) {
 			found.block("install the server and client packages", "%s does not exist", p.To.path(name))
@@ -218,7 +226,8 @@ func (w workspace) checkLayout(p plan, c catalog) (found findings) {
 	}
 	var data, state syscall.Stat_t
 	if errors.Join(syscall.Stat(o.DataDir, &data), syscall.Stat(o.StateDir, &state)) != nil || data.Dev != state.Dev {
-		found.block("put pgha.state_dir on the data volume", "%s and %s are on different file systems", o.DataDir, o.StateDir)
+		found.block("put pgha.state_dir on the data volume", "%s and %s are on different file systems",
+			o.DataDir, o.StateDir)
 	}
 	if target, err := os.Readlink(w.pg.Data.Path("pg_wal")); err == nil && !filepath.IsAbs(target) {
 		found.block("make the link absolute", "pg_wal is a relative symbolic link to %s", target)
@@ -230,7 +239,8 @@ func (w workspace) checkLayout(p plan, c catalog) (found findings) {
 	// The package's removal script drops every cluster that has its configuration there, whatever the data's version.
 	if old := p.From.Major; strings.HasPrefix(o.ConfigDir, fmt.Sprintf("/etc/postgresql/%d/", old)) {
 		found.warn("uninstall it with apt remove, and never purge it",
-			"apt purge postgresql-%d would delete the upgraded data, because its configuration stays in %s", old, o.ConfigDir)
+			"apt purge postgresql-%d would delete the upgraded data, because its configuration stays in %s",
+			old, o.ConfigDir)
 	}
 	const longestSocket = 107
 	if socket := w.pg.Data.StatePath(trialDir) + "/.s.PGSQL." + privatePort; len(socket) > longestSocket {
@@ -256,7 +266,8 @@ func (f *findings) checkExtensions(ctx context.Context, conn *pgx.Conn, c catalo
 	return err
 }
 
-// checkPgBackRest creates a stanza for the empty cluster in the workspace. pgBackRest refuses versions newer than itself.
+// checkPgBackRest creates a stanza for the empty cluster in the workspace. pgBackRest refuses versions newer than
+// itself.
 func (w workspace) checkPgBackRest(ctx context.Context) error {
 	// The member's options may name other repositories, so they are kept out of the environment.
 	output, err := w.runner.Run(ctx, proc.Cmd{Name: "pgbackrest", Path: "env", Dir: w.dir, Args: []string{
@@ -283,7 +294,8 @@ func (f *findings) checkPrimary(c catalog, keptSlots []string, managed bool) {
 	}
 	if len(c.logicalSlots) > 0 { // pg_upgrade can check this only after the shutdown
 		f.warn("keep their consumers connected and without lag, or drop the slots",
-			"the upgrade fails after the shutdown if these logical slots have unread changes: %s", strings.Join(c.logicalSlots, ", "))
+			"the upgrade fails after the shutdown if these logical slots have unread changes: %s",
+			strings.Join(c.logicalSlots, ", "))
 	}
 	if !c.archives {
 		return
@@ -315,7 +327,8 @@ func (f *findings) checkRestoreCommand(command string) {
 	}
 }
 
-// checkMissing reports members that are not registered. They block a declared upgrade, whose warnings nobody reads first.
+// checkMissing reports members that are not registered. They block a declared upgrade, whose warnings nobody reads
+// first.
 func (f *findings) checkMissing(names []string, declared bool) {
 	report := f.warn
 	if declared {

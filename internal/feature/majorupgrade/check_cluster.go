@@ -143,7 +143,9 @@ func (u *Upgrader) checkCluster(ctx context.Context, to int) (found findings) {
 	return found
 }
 
-func (u *Upgrader) checkLeader(ctx context.Context, c *election.Cluster, to int, method Method) (plan, catalog, findings) {
+func (u *Upgrader) checkLeader(
+	ctx context.Context, c *election.Cluster, to int, method Method,
+) (plan, catalog, findings) {
 	u.Local.working.Lock()
 	defer u.Local.working.Unlock()
 	w := u.Local.workspace(workDir)

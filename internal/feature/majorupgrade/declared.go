@@ -12,8 +12,8 @@ import (
 
 const (
 	declaredInterval = 3 * time.Second
-	// The delay after a failed check doubles between these limits. Checks fail while the members are being restarted with
-	// a new image.
+	// The delay after a failed check doubles between these limits. Checks fail while the members are being restarted
+	// with a new image.
 	minRetry, maxRetry = 15 * time.Second, 10 * time.Minute
 	// rehearsalRetry applies after the new version has rejected objects, because a rehearsal locks every table.
 	rehearsalRetry = time.Hour
@@ -47,7 +47,8 @@ func (d declared) run(ctx context.Context, env feature.Env) error {
 		case err != nil || have == want:
 			env.Problems.Clear(source)
 		case last.Kept != "" && last.To == have && last.From == want: // a setting must not discard commits
-			blocked("a downgrade discards all commits since the upgrade", "run pghactl upgrade revert, or correct the setting")
+			blocked("a downgrade discards all commits since the upgrade",
+				"run pghactl upgrade revert, or correct the setting")
 		case want < have:
 			blocked("a downgrade is not possible", "set it to the running version")
 		case last.Phase == election.UpgradeFailed && last.To == want: // another attempt means another outage

@@ -24,7 +24,9 @@ const discardedPath = "/pgha/upgrade/discarded"
 
 // serveDiscarded can fail while a clone moves the discarded data to the preserved data.
 func (u *Upgrader) serveDiscarded(r *http.Request, commits Commits) (Commits, error) {
-	c, l, ctx := u.cluster(), u.Local, r.Context()
+	c := u.cluster()
+	l := u.Local
+	ctx := r.Context()
 	if !c.Reverted() {
 		return commits, errors.New("the last upgrade was not reverted")
 	}
@@ -46,7 +48,9 @@ func (u *Upgrader) serveDiscarded(r *http.Request, commits Commits) (Commits, er
 
 // countFinal completes commits from the data in dir. It fails unless that data ends at the shutdown checkpoint that the
 // revert has recorded.
-func (l *Local) countFinal(ctx context.Context, p programs, dir string, reverted election.Upgrade, commits *Commits) error {
+func (l *Local) countFinal(
+	ctx context.Context, p programs, dir string, reverted election.Upgrade, commits *Commits,
+) error {
 	status, err := os.OpenRoot(filepath.Join(dir, "pg_xact")) // it remains valid if the data is moved
 	if err != nil {
 		return err

@@ -64,7 +64,8 @@ func (p *failureParser) belongsToFailed(cause string) bool {
 	kind, _, _ := strings.Cut(p.object, ` "`)
 	attribute := slices.Contains([]string{"ACL", "COMMENT", "SECURITY LABEL", "STATISTICS DATA"}, kind)
 	// Privileges on a catalog object that the new version lacks fail on their own.
-	return attribute && len(p.failed) > 0 && strings.HasSuffix(cause, "does not exist") && !strings.Contains(p.object, `"pg_catalog.`)
+	return attribute && len(p.failed) > 0 && strings.HasSuffix(cause, "does not exist") &&
+		!strings.Contains(p.object, `"pg_catalog.`)
 }
 
 // blockOnObjects names the first object, for readers who do not get the whole list.

@@ -115,7 +115,8 @@ func canSpare(c *election.Cluster, name string, required int) bool {
 
 func (u *Upgrader) requirePrimary() error {
 	if s := u.Member.State(); u.Member.LeaderFor() <= 0 || !s.Writable {
-		return errhint.With(fmt.Errorf("member %s is not a writable primary", s.Name), "retry when pghactl list shows one")
+		return errhint.With(fmt.Errorf("member %s is not a writable primary", s.Name),
+			"retry when pghactl list shows one")
 	}
 	return nil
 }
@@ -137,7 +138,9 @@ func (u *Upgrader) serveFinish(r *http.Request, ref Reference) (Reference, error
 		return ref, nil
 	}
 	finished := c.Upgrade
-	finished.Kept, finished.Revert, finished.RevertEpoch = "", "", 0
+	finished.Kept = ""
+	finished.Revert = ""
+	finished.RevertEpoch = 0
 	if err := u.apply(r.Context(), dcs.WriteUpgrade(finished)); err != nil {
 		return ref, fmt.Errorf("could not finish the upgrade: %w", err)
 	}

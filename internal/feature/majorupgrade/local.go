@@ -177,8 +177,8 @@ func (l *Local) Convert(ctx context.Context, u election.Upgrade) error {
 	return l.save(rec)
 }
 
-// EndUpgrade completes the data directory in the new version if install is true, and otherwise in the old one. It may be
-// repeated after an interruption at any point.
+// EndUpgrade completes the data directory in the new version if install is true, and otherwise in the old one. It may
+// be repeated after an interruption at any point.
 func (l *Local) EndUpgrade(ctx context.Context, install bool) error {
 	l.working.Lock()
 	defer l.working.Unlock()

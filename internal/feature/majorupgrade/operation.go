@@ -166,8 +166,9 @@ func (u *Upgrader) upgrade(ctx context.Context, env feature.Env, run *feature.Ex
 	c := u.cluster()
 	request := election.Upgrade{
 		ID: max(c.Revision, c.Upgrade.ID+1), Member: env.Member.State().Name, Phase: election.UpgradeRequested,
-		From: saved.Result.From, To: saved.Result.To, OldSystemID: c.Initialize.SystemID, ModRevision: c.Upgrade.ModRevision,
-		Kept: saved.Result.Kept,
+		From: saved.Result.From, To: saved.Result.To, OldSystemID: c.Initialize.SystemID,
+		ModRevision: c.Upgrade.ModRevision,
+		Kept:        saved.Result.Kept,
 	}
 	saved.ID = request.ID
 	run.Report(feature.Progress{Message: "running a checkpoint"})
@@ -289,7 +290,9 @@ func (u *Upgrader) cancel(ctx context.Context, id int64) error {
 }
 
 // finish performs the steps after the commit. Their failures are findings, because the cluster is upgraded regardless.
-func (u *Upgrader) finish(ctx context.Context, env feature.Env, run *feature.Execution, id int64, r Result) (Result, error) {
+func (u *Upgrader) finish(
+	ctx context.Context, env feature.Env, run *feature.Execution, id int64, r Result,
+) (Result, error) {
 	var found findings
 	env.Log.Info("upgraded to a new major version", zap.Int("from", r.From), zap.Int("to", r.To))
 	run.Report(feature.Progress{Message: "collecting planner statistics"})
@@ -336,7 +339,8 @@ func (l *Local) analyze(ctx context.Context, major int) error {
 		args = append(args, "--missing-stats-only")
 	}
 	// No synchronous standby exists yet.
-	env = append(env, "PGOPTIONS=-c synchronous_commit=local -c statement_timeout=0 -c default_transaction_read_only=off")
+	env = append(env,
+		"PGOPTIONS=-c synchronous_commit=local -c statement_timeout=0 -c default_transaction_read_only=off")
 	_, err = l.runner.Run(ctx, proc.Cmd{Name: "vacuumdb", Path: l.pg.Program("vacuumdb"), Args: args, Env: env})
 	return err
 }

@@ -55,8 +55,8 @@ func majorIn(ctx context.Context, dir string) int {
 	return major
 }
 
-// BinDir returns the directory of the programs that a member must use. That is configured, which may be empty, unless an
-// upgrade has selected another major version, and either the data is of that version or there is no data and the
+// BinDir returns the directory of the programs that a member must use. That is configured, which may be empty, unless
+// an upgrade has selected another major version, and either the data is of that version or there is no data and the
 // configured version is older.
 func BinDir(ctx context.Context, configured, stateDir, dataDir string) string {
 	var saved programs

@@ -52,7 +52,9 @@ type rehearsal struct {
 
 // rehearse returns the objects that the new version rejects. If there are none, outage is the expected time without
 // writes, apart from the checks of pg_upgrade.
-func (l *Local) rehearse(ctx context.Context, to programs, c catalog) (outage time.Duration, _ []FailedObject, err error) {
+func (l *Local) rehearse(
+	ctx context.Context, to programs, c catalog,
+) (outage time.Duration, _ []FailedObject, err error) {
 	// The dumps, the copy and its WAL share the primary's volume.
 	dir, need := l.pg.Options().StateDir, 2*c.schemaSize+rehearsalWALSize
 	if free, err := datadir.FreeSpace(dir); err == nil && free < need {
@@ -145,16 +147,21 @@ func (r *rehearsal) dump(ctx context.Context) error {
 
 func (r *rehearsal) restore(ctx context.Context) error {
 	// template1 goes first and alone, because the other restores connect to it.
-	others := slices.DeleteFunc(slices.Clone(r.catalog.databases), func(name string) bool { return name == "template1" })
+	others := slices.DeleteFunc(slices.Clone(r.catalog.databases), func(name string) bool {
+		return name == "template1"
+	})
 	return fsutil.Sequence(
 		func() error { return r.client(ctx, "", "vacuumdb", "--all", "--analyze") },
 		func() error { return r.client(ctx, "", "vacuumdb", "--all", "--freeze") },
 		func() error {
-			return r.client(ctx, "", "psql", "--no-psqlrc", "--quiet", "--echo-errors", "--dbname=template1", "--file="+r.globalsFile())
+			return r.client(ctx, "", "psql", "--no-psqlrc", "--quiet", "--echo-errors", "--dbname=template1",
+				"--file="+r.globalsFile())
 		},
 		func() error { return r.restoreDatabase(ctx, "template1", "postgres") },
 		func() error {
-			return eachDatabase(others, func(database string) error { return r.restoreDatabase(ctx, database, "template1") })
+			return eachDatabase(others, func(database string) error {
+				return r.restoreDatabase(ctx, database, "template1")
+			})
 		},
 	)
 }
@@ -179,7 +186,8 @@ func (r *rehearsal) client(ctx context.Context, database, name string, args ...s
 	parser := failureParser{database: database}
 	err := r.runCmd(ctx, r.to, proc.Cmd{
 		Name: name, OnLine: parser.line,
-		Args: append([]string{"--host=" + r.dir, "--port=" + privatePort, "--username=" + r.user(), "--no-password"}, args...),
+		Args: append([]string{"--host=" + r.dir, "--port=" + privatePort, "--username=" + r.user(), "--no-password"},
+			args...),
 	})
 	if len(parser.failed) == 0 || ctx.Err() != nil {
 		return err

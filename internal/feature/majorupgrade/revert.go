@@ -46,7 +46,13 @@ type RevertResult struct {
 // PlanRevert describes the revert of the last upgrade, or returns the reason why it is refused.
 func PlanRevert(c *cluster.State) (RevertResult, error) {
 	u := c.Upgrade
-	r := RevertResult{From: u.To, To: u.From, Member: u.Kept, Discarded: CommitsSince(u), DiscardedOn: c.LeaderEpoch.Holder}
+	r := RevertResult{
+		From:        u.To,
+		To:          u.From,
+		Member:      u.Kept,
+		Discarded:   CommitsSince(u),
+		DiscardedOn: c.LeaderEpoch.Holder,
+	}
 	r.BlocksCommits = c.Config.StrictSync()
 	if err := RequireRevertible(&c.Cluster); err != nil {
 		return r, err
@@ -58,8 +64,10 @@ func PlanRevert(c *cluster.State) (RevertResult, error) {
 		return r, err
 	}
 	if m, _ := c.Find(u.Kept); m.State != election.StateKept {
-		return r, errhint.With(fmt.Errorf("member %s does not report the PostgreSQL %d data (%s)", m.Name, u.From, m.State),
-			"retry if its agent is starting; if the data is lost, run pghactl upgrade finish")
+		return r, errhint.With(
+			fmt.Errorf("member %s does not report the PostgreSQL %d data (%s)", m.Name, u.From, m.State),
+			"retry if its agent is starting; if the data is lost, run pghactl upgrade finish",
+		)
 	}
 	return r, nil
 }
@@ -107,7 +115,8 @@ func (u *Upgrader) runRevert(ctx context.Context, env feature.Env, run *feature.
 	case err != nil:
 		return nil, errors.Join(failure, fmt.Errorf("could not determine whether the upgrade was reverted: %w", err))
 	case !r.done(&c):
-		return nil, fmt.Errorf("nothing was discarded, and the cluster stays on PostgreSQL %d: %w", c.MajorVersion(), failure)
+		return nil, fmt.Errorf("nothing was discarded, and the cluster stays on PostgreSQL %d: %w",
+			c.MajorVersion(), failure)
 	case c.Upgrade.End != 0:
 		r.result.DiscardedEnd = c.Upgrade.End.String()
 		if err := r.countDiscarded(ctx, &c); err != nil {
@@ -176,7 +185,8 @@ func (r *revert) perform(ctx context.Context, env feature.Env) (err error) {
 		return err
 	}
 	defer resume()
-	if _, err = r.advance(ctx, c, election.RevertAccepted, fmt.Sprintf("stopping PostgreSQL %d", r.result.From)); err != nil {
+	if _, err = r.advance(ctx, c, election.RevertAccepted,
+		fmt.Sprintf("stopping PostgreSQL %d", r.result.From)); err != nil {
 		_, _ = r.settle(ctx) // before the poolers resume; the caller repeats it and reports a failure
 	}
 	return err

@@ -47,7 +47,8 @@ func (l *Local) loadVerification() {
 	l.verification.Store(v)
 }
 
-// replaceVerification saves next, or removes the record if next is nil. If old is not nil, it must be the current record.
+// replaceVerification saves next, or removes the record if next is nil. If old is not nil, it must be the current
+// record.
 func (l *Local) replaceVerification(old, next *verification) (err error) {
 	l.verifying.Lock()
 	defer l.verifying.Unlock()
@@ -97,15 +98,21 @@ func (u *Upgrader) verifyReused(ctx context.Context, env feature.Env) error {
 		dispute, disputed := errors.AsType[*disputeError](err)
 		switch s := state(); {
 		case s.Mismatch != "":
-			report(Codes().New(ReusedFilesDiffer, "files reused in the major upgrade failed verification: %s", s.Mismatch).
-				WithRemedy("a standby is cloned automatically; on the leader, run pg_amcheck and then pghactl switchover"))
+			report(Codes().New(ReusedFilesDiffer, "files reused in the major upgrade failed verification: %s",
+				s.Mismatch).
+				WithRemedy(
+					"a standby is cloned automatically; on the leader, run pg_amcheck and then pghactl switchover",
+				))
 		case disputed:
 			report(Codes().New(ReusedFilesDiffer, "files reused in the major upgrade differ: %v", err).
 				WithRemedy("run pg_amcheck on both members, and pghactl reinit on the damaged one, after a switchover if it leads"))
 			env.Tick(ctx, dispute.retry)
 		case err != nil && ctx.Err() == nil:
-			report(Codes().New(ReusedFilesUnverified, "could not verify the files reused in the major upgrade: %v", err).
-				WithSeverity(problem.Warning).WithRemedy("it is retried automatically; pghactl reinit replaces the files"))
+			report(Codes().New(ReusedFilesUnverified, "could not verify the files reused in the major upgrade: %v",
+				err).
+				WithSeverity(problem.Warning).WithRemedy(
+				"it is retried automatically; pghactl reinit replaces the files",
+			))
 		case !s.Unverified:
 			env.Problems.Clear(source)
 		}
@@ -126,7 +133,8 @@ func references(c *election.Cluster, self string) (found []election.Member, _ er
 	}
 	original, _ := c.Member(c.Upgrade.Member)
 	for _, m := range append([]election.Member{original, leader}, c.Members...) {
-		if m.Name != self && follows(m) && !slices.ContainsFunc(found, func(o election.Member) bool { return o.Name == m.Name }) {
+		if m.Name != self && follows(m) &&
+			!slices.ContainsFunc(found, func(o election.Member) bool { return o.Name == m.Name }) {
 			found = append(found, m)
 		}
 	}
@@ -161,7 +169,8 @@ func (u *Upgrader) compareReused(ctx context.Context, env feature.Env, report fu
 	v := verifier{u, u.Local.verification.Load(), env.Status().Server.DataIncarnation, c.Leader.ModRevision, report}
 	others, err := references(&c, env.Member.State().Name)
 	if errors.Is(err, errNotFollowing) || v.record == nil {
-		report(Codes().New(ReusedFilesUnverified, "files reused in the major upgrade will be verified when this member streams"))
+		report(Codes().New(ReusedFilesUnverified,
+			"files reused in the major upgrade will be verified when this member streams"))
 		return nil
 	} else if err != nil {
 		return err
@@ -181,7 +190,8 @@ func (v *verifier) with(ctx context.Context, other election.Member, use func(*re
 		return err
 	}
 	defer remote.Close(ctx) //nolint:errcheck // likewise
-	comparison, err := reuse.NewComparison(ctx, v.Local.pg.Data.Path(), v.record.Start, reuse.Server{Conn: local}, remote)
+	comparison, err := reuse.NewComparison(ctx, v.Local.pg.Data.Path(), v.record.Start, reuse.Server{Conn: local},
+		remote)
 	if err != nil {
 		return err
 	}
@@ -258,7 +268,8 @@ func (v *verifier) compareFiles(ctx context.Context, comparison *reuse.Compariso
 		}
 		if done += files[i].Size; time.Now().After(due) && done > 0 {
 			rate := float64(done) / time.Since(started).Seconds()
-			v.report(Codes().New(ReusedFilesUnverified, "comparing reused files with %s: %d of %d MB, %.0f MB/s, ETA %s",
+			v.report(Codes().New(ReusedFilesUnverified,
+				"comparing reused files with %s: %d of %d MB, %.0f MB/s, ETA %s",
 				other, done>>20, total>>20, rate/(1<<20), time.Duration(float64(total-done)/rate)*time.Second))
 			if err := v.save(ctx, comparison, i+1, ""); err != nil {
 				return err

@@ -125,7 +125,8 @@ func (w workspace) checkReadable(to programs) error {
 }
 
 // configure gives the cluster in dir the member's configuration, so that it loads the same libraries and writes no WAL
-// that the standbys would refuse. It overrides whatever reaches outside the workspace or could cancel pg_upgrade's work.
+// that the standbys would refuse. It overrides whatever reaches outside the workspace or could cancel pg_upgrade's
+// work.
 func (w workspace) configure(dir string, p programs) error {
 	settings := map[string]string{
 		"listen_addresses": "", "port": privatePort, "unix_socket_directories": w.dir, "ssl": "off",
@@ -144,8 +145,12 @@ func (w workspace) configure(dir string, p programs) error {
 		settings["event_triggers"] = "off" // a login trigger could write to files that both versions share
 	}
 	if filepath.Base(w.dir) == rehearsalDir {
-		settings["fsync"], settings["full_page_writes"], settings["synchronous_commit"] = "off", "off", "off" // as in pg_upgrade
-		settings["max_logical_replication_workers"] = "0"                                                     // a copied subscription must not consume the primary's changes
+		// as in pg_upgrade
+		settings["fsync"] = "off"
+		settings["full_page_writes"] = "off"
+		settings["synchronous_commit"] = "off"
+		// a copied subscription must not consume the primary's changes
+		settings["max_logical_replication_workers"] = "0"
 		settings["max_worker_processes"], settings["wal_keep_size"] = "0", "0"
 		if control, err := w.pg.Data.Control(); err == nil {
 			settings["max_wal_size"] = fmt.Sprintf("%dMB", max(rehearsalWALSize, 2*int64(control.WALSegmentSize))>>20)
@@ -206,9 +211,11 @@ func (w workspace) withServer(ctx context.Context, to programs, use func() error
 	if err := fsutil.Remove(logFile); err != nil {
 		return err
 	}
-	if err := w.run(ctx, to, "pg_ctl", "start", "--pgdata="+w.new(), "--log="+logFile, "--options=-b", "-t", "600"); err != nil {
+	if err := w.run(ctx, to, "pg_ctl", "start", "--pgdata="+w.new(), "--log="+logFile, "--options=-b", "-t",
+		"600"); err != nil {
 		text, _ := os.ReadFile(logFile) // without a log, the error of pg_ctl remains
-		causes := regexp.MustCompile(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`).FindAllString(string(text), 2)
+		causes := regexp.MustCompile(`(?m)(?:FATAL:|LOG: +unrecognized|LOG: +invalid) +.*$`).FindAllString(string(text),
+			2)
 		if len(causes) > 0 && ctx.Err() == nil {
 			err = errors.New(condense(strings.Join(causes, "; ")))
 		}
@@ -292,8 +299,10 @@ func (w workspace) checkLive(ctx context.Context, p plan) error {
 	if o.Superuser.Password != "" {
 		env = []string{"PGPASSWORD=" + o.Superuser.Password}
 	}
-	// If the primary has stopped meanwhile, pg_upgrade would start it without the fencer. An invalid option prevents that.
-	return w.pgUpgrade(ctx, p, env, "--old-datadir="+o.DataDir, "--old-port="+port, "--check", "--old-options=-c port=0")
+	// If the primary has stopped meanwhile, pg_upgrade would start it without the fencer. An invalid option prevents
+	// that.
+	return w.pgUpgrade(ctx, p, env, "--old-datadir="+o.DataDir, "--old-port="+port, "--check",
+		"--old-options=-c port=0")
 }
 
 func (w workspace) pgUpgrade(ctx context.Context, p plan, env []string, args ...string) error {

@@ -1,4 +1,5 @@
-// Package minorupgrade reports a pending minor upgrade: the installed PostgreSQL binary is newer than the running server.
+// Package minorupgrade reports a pending minor upgrade: the installed PostgreSQL binary is newer than the running
+// server.
 package minorupgrade
 
 import (
@@ -42,12 +43,15 @@ func Register(host *feature.Host) {
 		}
 		return 0
 	}}
-	host.AddService(feature.Service{Name: "installed PostgreSQL version", Run: func(ctx context.Context, env feature.Env) error {
-		for env.Tick(ctx, checkInterval) {
-			env.Problems.Set("version", w.check(ctx, env.Member.State())...)
-		}
-		return nil
-	}})
+	host.AddService(feature.Service{
+		Name: "installed PostgreSQL version",
+		Run: func(ctx context.Context, env feature.Env) error {
+			for env.Tick(ctx, checkInterval) {
+				env.Problems.Set("version", w.check(ctx, env.Member.State())...)
+			}
+			return nil
+		},
+	})
 	feature.Get(InstalledPath, restapi.Public, func(ctx context.Context) Installed {
 		return Installed{Version: w.installedVersion(ctx)}
 	}).Mount(host)

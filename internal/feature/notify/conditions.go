@@ -128,7 +128,8 @@ func (s survey) conditions(codes problem.Catalog) map[string]Message {
 		removed := s.store != nil && len(s.store.Expected) > 0 && !slices.Contains(s.store.Expected, name)
 		if !s.present(name) && !removed {
 			found[string(problem.MemberMissing)+"/"+name] = Message{
-				Cluster: s.scope, Code: string(problem.MemberMissing), Severity: problem.Warning, Members: []string{name},
+				Cluster: s.scope, Code: string(problem.MemberMissing), Severity: problem.Warning,
+				Members: []string{name},
 				Title:   "member " + name + " is lost",
 				Details: "Its agent does not respond.\nDo: check its host, and run pghactl list " + s.scope,
 			}
@@ -140,7 +141,8 @@ func (s survey) conditions(codes problem.Catalog) map[string]Message {
 			lines = append(lines, name+": "+s.reports[name].Decision)
 		}
 		found[string(problem.NoLeader)] = Message{
-			Cluster: s.scope, Code: string(problem.NoLeader), Severity: problem.Critical, Title: "no primary: no member accepts writes",
+			Cluster: s.scope, Code: string(problem.NoLeader), Severity: problem.Critical,
+			Title:   "no primary: no member accepts writes",
 			Details: strings.Join(append(lines, "Do: pghactl why "+s.scope), "\n"),
 		}
 	}

@@ -24,7 +24,8 @@ const (
 	SendTimeout = 10 * time.Second
 	// The delay before a failed delivery is repeated doubles from pollInterval to maxRetryDelay.
 	maxRetryDelay = time.Minute
-	// refreshInterval is how often Alertmanager receives the conditions that last, because it keeps them only in memory.
+	// refreshInterval is how often Alertmanager receives the conditions that last, because it keeps them only in
+	// memory.
 	refreshInterval = time.Minute
 )
 
@@ -52,8 +53,9 @@ func (n *Notifier) deliver(ctx context.Context, env feature.Env, name string) er
 		if err := n.deliverPending(ctx, env.Log, name, refresh); err != nil {
 			failures++
 			retryAt = time.Now().Add(backoff.After(failures))
-			env.Problems.Set("delivery", Codes().New(NotificationFailed, "could not send a notification to %s: %v", name, err).
-				WithRemedy("check pgha.notify.%s, and run pghactl notify --test", name))
+			env.Problems.Set("delivery",
+				Codes().New(NotificationFailed, "could not send a notification to %s: %v", name, err).
+					WithRemedy("check pgha.notify.%s, and run pghactl notify --test", name))
 			continue
 		}
 		if refresh {
@@ -73,7 +75,8 @@ func (n *Notifier) deliverPending(ctx context.Context, log *zap.Logger, name str
 	if !target.Enabled() {
 		return nil
 	}
-	least, recipient := problem.Severity(cmp.Or(target.MinSeverity, settings.MinSeverity, string(problem.Warning))), name
+	least, recipient := problem.Severity(cmp.Or(target.MinSeverity, settings.MinSeverity, string(problem.Warning))),
+		name
 	if refresh {
 		recipient = "" // has received nothing
 	}
@@ -131,8 +134,10 @@ func (n *Notifier) sendTest(r *http.Request, _ feature.NoBody) ([]TestResult, er
 	now, targets := time.Now().UTC(), enabledTargets(n.opt.Settings())
 	key := "test/" + n.opt.Member + "/" + now.Format(time.RFC3339Nano)
 	e := entry{Version: now.UnixMilli(), Message: Message{
-		ID: n.opt.Scope + "/" + key, Cluster: n.opt.Scope, Code: "test", Status: Event, Severity: problem.Info, Since: now,
-		Members: []string{n.opt.Member}, Title: "test message from member " + n.opt.Member, Details: "Sent by pghactl notify --test.",
+		ID: n.opt.Scope + "/" + key, Cluster: n.opt.Scope, Code: "test", Status: Event, Severity: problem.Info,
+		Since:   now,
+		Members: []string{n.opt.Member}, Title: "test message from member " + n.opt.Member,
+		Details: "Sent by pghactl notify --test.",
 	}}
 	results := make([]TestResult, len(targets))
 	var wg sync.WaitGroup

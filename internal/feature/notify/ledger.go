@@ -141,7 +141,8 @@ func (l *ledger) update(t *timers, current map[string]Message, ended func(entry)
 	*t = timers{present: map[string]time.Time{}, absent: map[string]time.Time{}}
 	for key, m := range current {
 		old := l.Entries[key]
-		if old.Status == Firing && m.Severity.Rank() >= old.Severity.Rank() && len(union(old.Members, m.Members)) == len(old.Members) {
+		if old.Status == Firing && m.Severity.Rank() >= old.Severity.Rank() &&
+			len(union(old.Members, m.Members)) == len(old.Members) {
 			continue
 		}
 		if m.Since = cmp.Or(before.present[key], now); now.Sub(m.Since) < holdTime {
@@ -170,7 +171,10 @@ func (e entry) fire(m Message, now time.Time) entry {
 	next.Status, next.Since = Firing, m.Since.UTC()
 	switch {
 	case e.Status == Firing:
-		next.Since, next.Repeats, next.Escalated, next.Members = e.Since, e.Repeats, e.Escalated, union(e.Members, m.Members)
+		next.Since = e.Since
+		next.Repeats = e.Repeats
+		next.Escalated = e.Escalated
+		next.Members = union(e.Members, m.Members)
 		if m.Severity.Rank() < e.Severity.Rank() {
 			next.Escalated = append(slices.Clone(e.Escalated), e.Severity)
 		} else {
@@ -184,7 +188,8 @@ func (e entry) fire(m Message, now time.Time) entry {
 
 // resolve returns the entry for a condition that ended at the given time.
 func (e entry) resolve(at time.Time) entry {
-	e.Status, e.Details = Resolved, fmt.Sprintf("After about %s. It was: %s", at.Sub(e.Since).Round(time.Second), e.Title)
+	e.Status, e.Details = Resolved,
+		fmt.Sprintf("After about %s. It was: %s", at.Sub(e.Since).Round(time.Second), e.Title)
 	switch problem.Code(e.Code) {
 	case problem.MemberMissing:
 		e.Title = "member " + strings.Join(e.Members, ", ") + " is back"

@@ -106,22 +106,33 @@ func New(o Options) *Notifier {
 func (n *Notifier) Services() []feature.Service {
 	services := []feature.Service{{Name: "notifications", Run: n.run}}
 	for _, name := range slices.Sorted(maps.Keys(n.wake)) {
-		services = append(services, feature.Service{Name: "notifications to " + name, Run: func(ctx context.Context, env feature.Env) error {
-			return n.deliver(ctx, env, name)
-		}})
+		services = append(services, feature.Service{
+			Name: "notifications to " + name,
+			Run: func(ctx context.Context, env feature.Env) error {
+				return n.deliver(ctx, env, name)
+			},
+		})
 	}
 	return services
 }
 
 func (n *Notifier) report() report {
 	local := n.opt.Local()
-	r := report{Cluster: n.opt.Scope, Member: n.opt.Member, Leading: local.Leading, Decision: local.Decision, Problems: local.Problems}
+	r := report{
+		Cluster:  n.opt.Scope,
+		Member:   n.opt.Member,
+		Leading:  local.Leading,
+		Decision: local.Decision,
+		Problems: local.Problems,
+	}
 	if local.Store != nil {
 		r.Store = newStoreReport(*local.Store, n.opt.Scope)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	r.Eligible, r.Sender, r.Ledger = n.eligible, n.sender, n.ledger.clone()
+	r.Eligible = n.eligible
+	r.Sender = n.sender
+	r.Ledger = n.ledger.clone()
 	if n.idle {
 		r.Ledger.Started = time.Now()
 	}
@@ -149,7 +160,11 @@ func (n *Notifier) run(ctx context.Context, env feature.Env) error {
 func (n *Notifier) setIdle(idle bool) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	n.idle, n.eligible, n.sender, n.mayDeliver, n.ledger.Started = idle, false, false, nil, time.Now()
+	n.idle = idle
+	n.eligible = false
+	n.sender = false
+	n.mayDeliver = nil
+	n.ledger.Started = time.Now()
 }
 
 func (n *Notifier) wakeDeliveries() {
@@ -198,7 +213,8 @@ func (n *Notifier) poll(ctx context.Context, log *zap.Logger) {
 		n.ledger.update(&n.timers, s.conditions(n.opt.Codes), s.ended, now)
 		n.mayDeliver = func(string) bool { return true }
 	case !n.eligible:
-		n.ledger.update(&n.timers, map[string]Message{key: s.isolation(n.opt.Member)}, func(entry) bool { return false }, now)
+		n.ledger.update(&n.timers, map[string]Message{key: s.isolation(n.opt.Member)},
+			func(entry) bool { return false }, now)
 		n.mayDeliver = func(k string) bool { return k == key }
 	default:
 		n.timers = timers{}

@@ -37,7 +37,9 @@ func localState(host *feature.Host, dataDir string) Local {
 	local := Local{
 		Leading: host.Member.LeaderFor() > 0, Decision: s.Loop.Reason, Problems: slices.Clone(s.Loop.Problems),
 	}
-	unreachable := slices.ContainsFunc(s.Loop.Problems, func(p problem.Problem) bool { return p.Code == problem.EtcdUnreachable })
+	unreachable := slices.ContainsFunc(s.Loop.Problems, func(p problem.Problem) bool {
+		return p.Code == problem.EtcdUnreachable
+	})
 	if !unreachable && s.ViewUntil > host.Now() {
 		local.Store = new(host.Snapshot())
 	}

@@ -84,7 +84,10 @@ func (n *Notifier) post(ctx context.Context, address string, header http.Header,
 	}
 	req.Header, req.Close = header, true
 	// A redirect would drop the body or pass on the token.
-	client := http.Client{Transport: n.opt.Transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	client := http.Client{
+		Transport:     n.opt.Transport,
+		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
+	}
 	resp, err := client.Do(req)
 	if errors.Is(err, context.DeadlineExceeded) {
 		return fmt.Errorf("no response from %s within %s", req.URL.Host, SendTimeout)
@@ -141,9 +144,18 @@ type alert struct {
 func alerts(key string, e entry, now time.Time) []alert {
 	with := func(severity problem.Severity, lifetime time.Duration) alert {
 		a := alert{
-			Labels:      map[string]string{"alertname": "pgha_" + e.Code, "cluster": e.Cluster, "severity": string(severity), "key": key},
-			Annotations: map[string]string{"summary": e.headline(), "description": e.Details, "members": strings.Join(e.Members, ", ")},
-			StartsAt:    e.Since, EndsAt: now.Add(lifetime),
+			Labels: map[string]string{
+				"alertname": "pgha_" + e.Code,
+				"cluster":   e.Cluster,
+				"severity":  string(severity),
+				"key":       key,
+			},
+			Annotations: map[string]string{
+				"summary":     e.headline(),
+				"description": e.Details,
+				"members":     strings.Join(e.Members, ", "),
+			},
+			StartsAt: e.Since, EndsAt: now.Add(lifetime),
 		}
 		if a.StartsAt.After(now) { // it comes from another member's clock
 			a.StartsAt = now

@@ -17,8 +17,8 @@ import (
 
 const keyPassword = "password"
 
-// keys returns the files or the Secret's keys for a role. addresses are host:port pairs. The names are those of PGO, and
-// username is Zalando's.
+// keys returns the files or the Secret's keys for a role. addresses are host:port pairs. The names are those of PGO,
+// and username is Zalando's.
 func keys(role string, login Login, addresses []string) map[string][]byte {
 	data := map[string][]byte{"user": []byte(role), "username": []byte(role), keyPassword: []byte(login.Password)}
 	if len(addresses) == 0 {
@@ -38,7 +38,8 @@ func keys(role string, login Login, addresses []string) map[string][]byte {
 		uri, jdbc = uri+"?target_session_attrs=read-write", jdbc+"&targetServerType=primary"
 	}
 	for key, value := range map[string]string{
-		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "dbname": database, "uri": uri, "jdbc-uri": jdbc,
+		"host": strings.Join(hosts, ","), "port": strings.Join(ports, ","), "dbname": database, "uri": uri,
+		"jdbc-uri": jdbc,
 	} {
 		data[key] = []byte(value)
 	}

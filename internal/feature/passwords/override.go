@@ -55,8 +55,8 @@ func IsMemberRole(c *config.Config, role string) bool {
 	return found && role != RESTAPI
 }
 
-// Override replaces each password in c that a rotation has superseded, because the agent can change neither its file nor
-// its environment. Any other password remains, so an operator can still set one by hand.
+// Override replaces each password in c that a rotation has superseded, because the agent can change neither its file
+// nor its environment. Any other password remains, so an operator can still set one by hand.
 func (v *Vault) Override(c *config.Config) {
 	entries := v.all()
 	list := append(accounts(c), account{name: RESTAPI, password: &c.Ctl.Authentication.Password})

@@ -106,12 +106,13 @@ func (r *Rotator) serve(req *http.Request, request RotateRequest) (Rotation, err
 	return result, nil
 }
 
-// Rotate stores a new password and then sets it in PostgreSQL. If it is interrupted in between, the leader completes the
-// change. Existing sessions are not affected.
+// Rotate stores a new password and then sets it in PostgreSQL. If it is interrupted in between, the leader completes
+// the change. Existing sessions are not affected.
 func (r *Rotator) Rotate(ctx context.Context, req RotateRequest) (Rotation, error) {
 	result := Rotation{Name: req.Name}
 	if len(req.Password) > maxPasswordBytes || strings.ContainsFunc(req.Password, unicode.IsControl) {
-		return result, fmt.Errorf("the password must be one line of at most %d bytes, without control characters", maxPasswordBytes)
+		return result, fmt.Errorf("the password must be one line of at most %d bytes, without control characters",
+			maxPasswordBytes)
 	}
 	if req.Password == "" {
 		req.Password = rand.Text()
@@ -188,12 +189,15 @@ func (r *Rotator) saveForMembers(ctx context.Context, a account, password string
 			"set it on all members")
 	}
 	if !v.shared {
-		return result, errhint.With(errors.New("the members cannot exchange a password without TLS; nothing was changed"),
-			"set pgha.tls with mode: required, or change %s by hand as described in docs/security.md", a.setting)
+		return result, errhint.With(
+			errors.New("the members cannot exchange a password without TLS; nothing was changed"),
+			"set pgha.tls with mode: required, or change %s by hand as described in docs/security.md", a.setting,
+		)
 	}
 	if failures := v.prepare(ctx); len(failures) > 0 {
 		return result, errhint.With(
-			fmt.Errorf("not all members can take a new password; nothing was changed: %s", strings.Join(failures, "; ")),
+			fmt.Errorf("not all members can take a new password; nothing was changed: %s", strings.Join(failures,
+				"; ")),
 			"each member in pghactl list must respond, and have a valid configuration file")
 	}
 	v.changing.Lock()
@@ -211,7 +215,9 @@ func (r *Rotator) saveForMembers(ctx context.Context, a account, password string
 
 // publish writes the members' rotated passwords to their Kubernetes Secret, from which new pods read them.
 func (r *Rotator) publish(ctx context.Context) error {
-	secret, entries, outdated := r.Secrets.Settings().MemberSecret, r.Vault.all(), r.Vault.outdated()
+	secret := r.Secrets.Settings().MemberSecret
+	entries := r.Vault.all()
+	outdated := r.Vault.outdated()
 	for _, a := range accounts(r.Vault.opts.Config()) {
 		e := entries[a.name]
 		unpublished := secret != "" && a.secretKey != "" && e.Version != r.published[a.secretKey]
@@ -332,7 +338,8 @@ func hashMatches(hash, role, password string) bool {
 }
 
 func verifierOf(ctx context.Context, conn *pgx.Conn, role string) (verifier string, err error) {
-	err = conn.QueryRow(ctx, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname::text = $1", role).Scan(&verifier)
+	err = conn.QueryRow(ctx, "SELECT coalesce(rolpassword, '') FROM pg_authid WHERE rolname::text = $1",
+		role).Scan(&verifier)
 	return verifier, err
 }
 

@@ -36,14 +36,20 @@ const (
 // can reload its configuration. Without mutual TLS it refuses all requests.
 func (v *Vault) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if !v.shared || r.TLS == nil {
-		restapi.WriteFailure(w, http.StatusForbidden, "tls_required", errors.New("passwords are shared only if pgha.tls is required"))
+		restapi.WriteFailure(w, http.StatusForbidden, "tls_required",
+			errors.New("passwords are shared only if pgha.tls is required"))
 		return
 	}
 	if r.Method == http.MethodGet {
-		feature.Get(SharePath, restapi.Member, func(context.Context) map[string]entry { return v.all() }).ServeHTTP(w, r)
+		feature.Get(SharePath, restapi.Member, func(context.Context) map[string]entry { return v.all() }).ServeHTTP(w,
+			r)
 		return
 	}
-	feature.Route[map[string]entry, feature.NoBody]{Method: http.MethodPost, Path: SharePath, Serve: v.adopt}.ServeHTTP(w, r)
+	feature.Route[map[string]entry, feature.NoBody]{
+		Method: http.MethodPost,
+		Path:   SharePath,
+		Serve:  v.adopt,
+	}.ServeHTTP(w, r)
 }
 
 func (v *Vault) adopt(_ *http.Request, theirs map[string]entry) (none feature.NoBody, _ error) {
@@ -200,7 +206,9 @@ func (s *syncer) sync(ctx context.Context) (problems []problem.Problem) {
 	} else if time.Since(s.complete) > missingDelay {
 		problems = append(problems, Codes().New(PasswordUnavailable,
 			"this member does not have the current password of %s", strings.Join(missing, ", ")).
-			WithRemedy("start the member that has it, or run pghactl rotate-password; sharing passwords needs pgha.tls"))
+			WithRemedy(
+				"start the member that has it, or run pghactl rotate-password; sharing passwords needs pgha.tls",
+			))
 	}
 	if len(entries) == 0 {
 		return problems

@@ -95,8 +95,8 @@ type Vault struct {
 	changing sync.Mutex
 }
 
-// Open returns the vault in the state directory of c. If its file is unreadable, it returns an empty vault together with
-// the error, and the passwords are fetched again.
+// Open returns the vault in the state directory of c. If its file is unreadable, it returns an empty vault together
+// with the error, and the passwords are fetched again.
 func Open(c *config.Config, opts Options) (*Vault, error) {
 	entries, err := readEntries(filepath.Join(c.Pgha.StateDir, vaultFile))
 	return &Vault{opts: opts, dir: c.Pgha.StateDir, shared: c.Pgha.TLS.Required(), entries: entries}, err

@@ -32,8 +32,8 @@ func List(ctx context.Context, c *admin.Client, state *cluster.State) ([]Status,
 	return list, nil
 }
 
-// CheckMove is for admin.Checks. It returns the preflight checks of the poolers. If the leader does not report them, it still refuses a
-// switchover for which it cannot pause them.
+// CheckMove is for admin.Checks. It returns the preflight checks of the poolers. If the leader does not report them, it
+// still refuses a switchover for which it cannot pause them.
 func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move cluster.Move) (checks []cluster.Check) {
 	hasPrimary := state.Leader.Present && !state.Config.StandbyCluster
 	if move.Failover || move.WithoutPoolers || !hasPrimary {
@@ -50,7 +50,10 @@ func CheckMove(ctx context.Context, c *admin.Client, state *cluster.State, move 
 		checks = append(checks, check)
 	}
 	if len(list) > 0 && !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable }) {
-		checks = append(checks, cluster.Check{Severity: problem.Info, Text: fmt.Sprintf("all poolers respond (%d)", len(list))})
+		checks = append(checks, cluster.Check{
+			Severity: problem.Info,
+			Text:     fmt.Sprintf("all poolers respond (%d)", len(list)),
+		})
 	}
 	return checks
 }

@@ -70,7 +70,9 @@ func (e endpoint) config(database string) (*pgx.ConnConfig, error) {
 	if err != nil {
 		return nil, err
 	}
-	cfg.Password, cfg.RequireAuth, cfg.MaxProtocolMessageBodyLen = e.Password, "!password", maxMessage
+	cfg.Password = e.Password
+	cfg.RequireAuth = "!password"
+	cfg.MaxProtocolMessageBodyLen = maxMessage
 	cfg.RuntimeParams = map[string]string{"application_name": "pgha"}
 	return cfg, nil
 }
@@ -266,7 +268,8 @@ func (c *console) resume(ctx context.Context, databases []string) error {
 func (c *console) paused(ctx context.Context, databases []string) (bool, error) {
 	if len(databases) > 0 {
 		rows, err := c.query(ctx, "SHOW DATABASES")
-		return slices.ContainsFunc(rows, func(r row) bool { return r["paused"] == "1" && slices.Contains(databases, r["name"]) }), err
+		return slices.ContainsFunc(rows,
+			func(r row) bool { return r["paused"] == "1" && slices.Contains(databases, r["name"]) }), err
 	}
 	rows, err := c.query(ctx, "SHOW STATE")
 	if i := slices.IndexFunc(rows, func(r row) bool { return r["key"] == "paused" }); i >= 0 {

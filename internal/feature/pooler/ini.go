@@ -94,7 +94,8 @@ func (c Config) settings() (map[string]string, error) {
 	address := regexp.MustCompile(`^(\[[0-9a-fA-F:.]+\]|[\w.*-]*):[1-9]\d{0,4}$`)
 	switch {
 	case !address.MatchString(c.Server) || strings.HasPrefix(c.Server, ":"):
-		return nil, fmt.Errorf("invalid value %q for --server: expected the host:port that leads to the primary", c.Server)
+		return nil, fmt.Errorf("invalid value %q for --server: expected the host:port that leads to the primary",
+			c.Server)
 	case !address.MatchString(c.Listen):
 		return nil, fmt.Errorf("invalid value %q for --listen: expected host:port, such as 0.0.0.0:6432", c.Listen)
 	case !slices.Contains([]string{"transaction", sessionMode, "statement"}, c.PoolMode):
@@ -106,10 +107,12 @@ func (c Config) settings() (map[string]string, error) {
 	for _, text := range c.Settings {
 		parts := regexp.MustCompile(`^\s*([a-z_0-9]+)\s*=\s*([^\r\n]*?)\s*$`).FindStringSubmatch(text)
 		if parts == nil {
-			return nil, fmt.Errorf("invalid value %q for --set: expected name=value, such as default_pool_size=50", text)
+			return nil, fmt.Errorf("invalid value %q for --set: expected name=value, such as default_pool_size=50",
+				text)
 		}
 		if _, isFixed := fixed[parts[1]]; isFixed {
-			return nil, fmt.Errorf("invalid value %q for --set: pgha sets %s itself; see pgha-agent pooler --help", text, parts[1])
+			return nil, fmt.Errorf("invalid value %q for --set: pgha sets %s itself; see pgha-agent pooler --help",
+				text, parts[1])
 		}
 		settings[parts[1]] = parts[2]
 	}
@@ -128,8 +131,10 @@ func enablePreparedStatements(settings map[string]string, version string) error 
 		settings[preparedSetting] = cmp.Or(value, "200")
 	case isSet:
 		found, _, _ := strings.Cut(version, "\n")
-		return fmt.Errorf("invalid value %q for --set: it needs version 1.21 or later, found %s; remove it or upgrade PgBouncer",
-			preparedSetting+"="+value, found)
+		return fmt.Errorf(
+			"invalid value %q for --set: it needs version 1.21 or later, found %s; remove it or upgrade PgBouncer",
+			preparedSetting+"="+value, found,
+		)
 	}
 	return nil
 }

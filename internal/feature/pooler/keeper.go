@@ -61,7 +61,8 @@ type keeper struct {
 
 func newKeeper(c *console, routes []endpoint, log *zap.Logger) *keeper {
 	return &keeper{
-		console: c, probe: func(ctx context.Context) error { return probeRoutes(ctx, routes) }, lease: defaultLease, log: log,
+		console: c, probe: func(ctx context.Context) error { return probeRoutes(ctx, routes) }, lease: defaultLease,
+		log: log,
 	}
 }
 
@@ -74,7 +75,9 @@ func (k *keeper) observe(ctx context.Context) (same bool, err error) {
 	if m.State == "" || m.String() == k.current.String() {
 		return true, nil
 	}
-	k.current, k.changed, k.denied = m, time.Now(), time.Time{}
+	k.current = m
+	k.changed = time.Now()
+	k.denied = time.Time{}
 	return false, nil
 }
 
@@ -131,8 +134,10 @@ func (k *keeper) routeReady(ctx context.Context) bool {
 	if time.Since(k.denied) < deniedGrace {
 		return false
 	}
-	k.log.Warn("could not verify that the server is writable; resuming the pools; check pg_hba and the pooler's password",
-		zap.String("pooler", k.console.Address), zap.Error(err))
+	k.log.Warn(
+		"could not verify that the server is writable; resuming the pools; check pg_hba and the pooler's password",
+		zap.String("pooler", k.console.Address), zap.Error(err),
+	)
 	return true
 }
 
@@ -178,7 +183,10 @@ func startKeeper(job keeperJob) error {
 	}
 	// /proc/self/exe is this build, even after a package upgrade has replaced the file.
 	cmd := exec.Command("/proc/self/exe", KeeperCommand) //nolint:noctx // it must outlive the agent
-	cmd.Args[0], cmd.Stdin, cmd.Stderr, cmd.Env = os.Args[0], read, os.Stderr, []string{"GOMAXPROCS=1"}
+	cmd.Args[0] = os.Args[0]
+	cmd.Stdin = read
+	cmd.Stderr = os.Stderr
+	cmd.Env = []string{"GOMAXPROCS=1"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	_, err = priority.Start(cmd) // it logs its own failures
 	return err

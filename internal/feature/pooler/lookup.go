@@ -27,8 +27,8 @@ LANGUAGE sql STABLE SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $b
 
 	lookupBody = pooledRole + ` AND session_user = '%s' AND NOT EXISTS (` + roleControllers + `session_user)
 `
-	// pooledRole selects the role $1 if it may log in through a pooler. It omits the roles that can become a superuser or
-	// run programs on the server; see docs/security.md.
+	// pooledRole selects the role $1 if it may log in through a pooler. It omits the roles that can become a superuser
+	// or run programs on the server; see docs/security.md.
 	pooledRole = `
 SELECT rolname, rolpassword FROM pg_catalog.pg_authid r
 WHERE rolname = $1::pg_catalog.name AND rolcanlogin AND NOT rolreplication
@@ -58,7 +58,8 @@ type installer struct {
 	accepted func(context.Context) bool
 	log      *zap.Logger
 
-	// user and password are those that the role is known to have. installed holds the OIDs of the databases that are done.
+	// user and password are those that the role is known to have. installed holds the OIDs of the databases that are
+	// done.
 	user, password string
 	installed      map[uint32]bool
 }
@@ -90,7 +91,8 @@ func (i *installer) run(ctx context.Context, s config.Poolers) []problem.Problem
 		}
 		failure := i.session(ctx, db.Name, i.createFunction)
 		if i.installed[db.OID] = failure == nil; failure != nil {
-			err = cmp.Or(err, fmt.Errorf("could not install the lookup function in database %s: %w", printable(db.Name), failure))
+			err = cmp.Or(err, fmt.Errorf("could not install the lookup function in database %s: %w",
+				printable(db.Name), failure))
 		}
 	}
 	if err != nil {
@@ -104,8 +106,10 @@ func checkControllers(ctx context.Context, conn *pgx.Conn, role string) error {
 	rows, _ := conn.Query(ctx, roleControllers+"$1 LIMIT 1", role)
 	names, err := pgx.CollectRows(rows, pgx.RowTo[string])
 	if len(names) > 0 {
-		return fmt.Errorf("role %s is a member of %s and could read all verifiers: drop %[2]s, and pgha creates it again",
-			printable(names[0]), role)
+		return fmt.Errorf(
+			"role %s is a member of %s and could read all verifiers: drop %[2]s, and pgha creates it again",
+			printable(names[0]), role,
+		)
 	}
 	return err
 }
@@ -127,7 +131,8 @@ func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poo
 		return err
 	}
 	var comment string
-	err = conn.QueryRow(ctx, "SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles WHERE rolname = $1",
+	err = conn.QueryRow(ctx,
+		"SELECT coalesce(shobj_description(oid, 'pg_authid'), '') FROM pg_roles WHERE rolname = $1",
 		s.UserName()).Scan(&comment)
 	exists := err == nil
 	if !exists && !errors.Is(err, pgx.ErrNoRows) {
@@ -159,12 +164,16 @@ func (i *installer) createRole(ctx context.Context, conn *pgx.Conn, s config.Poo
 }
 
 // roleStatement returns the SQL that gives the poolers' role the verifier, or "" if the role must remain unchanged. The
-// change is postponed until accepted returns true, because a mistake in this member's file must not lock the poolers out.
-func roleStatement(name, verifier string, exists bool, comment string, accepted func() bool) (sql string, postponed bool) {
+// change is postponed until accepted returns true, because a mistake in this member's file must not lock the poolers
+// out.
+func roleStatement(
+	name, verifier string, exists bool, comment string, accepted func() bool,
+) (sql string, postponed bool) {
 	role := pgx.Identifier{name}.Sanitize()
 	switch {
 	case !exists:
-		return fmt.Sprintf("CREATE ROLE %s LOGIN PASSWORD '%s'; COMMENT ON ROLE %[1]s IS '%[3]s'", role, verifier, roleComment), false
+		return fmt.Sprintf("CREATE ROLE %s LOGIN PASSWORD '%s'; COMMENT ON ROLE %[1]s IS '%[3]s'",
+			role, verifier, roleComment), false
 	case comment != roleComment:
 		return "", false
 	case !accepted():
@@ -181,7 +190,8 @@ func (i *installer) createFunction(ctx context.Context, conn *pgx.Conn) error {
 		EXISTS (SELECT FROM pg_proc WHERE oid = to_regprocedure('pg_catalog.pgha_pooler_lookup(text)') AND prosrc = $2)`,
 		i.user, body).Scan(&name, &mayConnect, &current)
 	if err == nil && !mayConnect {
-		_, err = conn.Exec(ctx, "GRANT CONNECT ON DATABASE "+pgx.Identifier{name}.Sanitize()+" TO "+pgx.Identifier{i.user}.Sanitize())
+		_, err = conn.Exec(ctx,
+			"GRANT CONNECT ON DATABASE "+pgx.Identifier{name}.Sanitize()+" TO "+pgx.Identifier{i.user}.Sanitize())
 	}
 	if err != nil || current {
 		return err

@@ -139,7 +139,8 @@ func (m *Manager) lead(ctx context.Context, env feature.Env, leads func() bool) 
 					env.Problems.Set("poolers", Problems(list)...)
 				}
 				m.repair(ctx, list)
-				if !slices.ContainsFunc(list, func(s Status) bool { return s.State == StateUnavailable || len(s.stalledRoles) > 0 }) {
+				if !slices.ContainsFunc(list,
+					func(s Status) bool { return s.State == StateUnavailable || len(s.stalledRoles) > 0 }) {
 					checked = time.Now()
 				}
 			}
@@ -162,7 +163,11 @@ func (m *Manager) install(ctx context.Context, i *installer) []problem.Problem {
 // a pause holds would fail without it. After a failure, the Service tries again and reports the problem.
 func (m *Manager) InstallLookup(ctx context.Context) {
 	if s := m.opts.Settings(); s.Enabled() && s.UsesAuthQuery() {
-		m.install(ctx, &installer{connect: m.opts.Connect, accepted: func(context.Context) bool { return false }, log: m.opts.Log})
+		m.install(ctx, &installer{
+			connect:  m.opts.Connect,
+			accepted: func(context.Context) bool { return false },
+			log:      m.opts.Log,
+		})
 	}
 }
 
@@ -204,7 +209,8 @@ func (m *Manager) RefreshLogin(ctx context.Context, role, password string) {
 	})
 	for _, t := range targets {
 		if t.err != nil {
-			m.opts.Log.Warn("could not log in to a pooler with a new password", zap.String("role", role), zap.Error(t.failure()))
+			m.opts.Log.Warn("could not log in to a pooler with a new password", zap.String("role", role),
+				zap.Error(t.failure()))
 		}
 	}
 }
@@ -250,7 +256,8 @@ func (m *Manager) afterRoleChange(ctx context.Context) {
 				t.err = t.dropConnections(ctx, s.Databases)
 			}
 			if t.err != nil && ctx.Err() == nil {
-				m.opts.Log.Warn("could not close a pooler's connections to the previous primary", zap.Error(t.failure()))
+				m.opts.Log.Warn("could not close a pooler's connections to the previous primary",
+					zap.Error(t.failure()))
 			}
 		})
 	}
@@ -281,7 +288,9 @@ func (m *Manager) finishAbandoned(ctx context.Context) {
 		if !pause.pausing() || t.supervised() {
 			return nil
 		}
-		t.whole, t.pausable, t.routes = len(pause.Databases) == 0, pause.Databases, nil
+		t.whole = len(pause.Databases) == 0
+		t.pausable = pause.Databases
+		t.routes = nil
 		_ = t.findRoutes(s.Route) // without a route, the pools resume unchecked
 		ctx, cancel := context.WithTimeout(ctx, abandonedTimeout)
 		defer cancel()

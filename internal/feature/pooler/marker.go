@@ -69,7 +69,8 @@ func markerIn(settings row) marker {
 			v, _ := url.ParseQuery(text)                   // the fields that can be parsed still apply
 			ms, _ := strconv.ParseInt(v.Get("ms"), 10, 32) // without a limit, the pause ends immediately
 			m := marker{
-				ID: v.Get("id"), State: state(v.Get("state")), Left: time.Duration(ms) * time.Millisecond, Databases: v["db"],
+				ID: v.Get("id"), State: state(v.Get("state")), Left: time.Duration(ms) * time.Millisecond,
+				Databases: v["db"],
 			}
 			if v.Has("t") {
 				m.Timeouts = strings.Split(v.Get("t"), "_")
@@ -104,15 +105,18 @@ func (c *console) mark(ctx context.Context, m marker) error {
 
 // withMarker returns the value of markerSetting in which m replaces any other marker.
 func withMarker(settings row, m marker) string {
-	list := slices.DeleteFunc(entries(settings), func(entry string) bool { return strings.HasPrefix(entry, markerPrefix) })
+	list := slices.DeleteFunc(entries(settings), func(entry string) bool {
+		return strings.HasPrefix(entry, markerPrefix)
+	})
 	return strings.Join(append(list, m.String()), ",")
 }
 
 // markerFits reports whether every marker of a pause of these databases can be written.
 func markerFits(settings row, databases []string, timeouts ...string) bool {
 	longest := marker{
-		ID: strings.Repeat("x", idLength), State: released, Left: math.MaxInt32 * time.Millisecond, Databases: databases,
-		Timeouts: timeouts,
+		ID: strings.Repeat("x", idLength), State: released, Left: math.MaxInt32 * time.Millisecond,
+		Databases: databases,
+		Timeouts:  timeouts,
 	}
 	return len(quote(withMarker(settings, longest))) <= maxValue
 }

@@ -33,12 +33,13 @@ func newCollector(local endpoint) *collector {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	return &collector{
-		console:      console{endpoint: local},
-		up:           desc("pgha_pooler_up", "1 if PgBouncer responds."),
-		paused:       desc("pgha_pooler_paused", "1 while pgha has paused the pools."),
-		clients:      desc("pgha_pooler_clients", "Client connections.", "database", "state"),
-		servers:      desc("pgha_pooler_servers", "Server connections.", "database", "state"),
-		maxWait:      desc("pgha_pooler_max_wait_seconds", "How long the oldest waiting client has waited.", "database"),
+		console: console{endpoint: local},
+		up:      desc("pgha_pooler_up", "1 if PgBouncer responds."),
+		paused:  desc("pgha_pooler_paused", "1 while pgha has paused the pools."),
+		clients: desc("pgha_pooler_clients", "Client connections.", "database", "state"),
+		servers: desc("pgha_pooler_servers", "Server connections.", "database", "state"),
+		maxWait: desc("pgha_pooler_max_wait_seconds", "How long the oldest waiting client has waited.",
+			"database"),
 		transactions: desc("pgha_pooler_transactions_total", "Pooled transactions.", "database"),
 	}
 }
@@ -67,7 +68,8 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 	gauge(c.paused, map[bool]float64{true: 1}[pause.pausing()])
 	// These have the names of pgbouncer_exporter, which the dashboard uses.
 	for _, r := range lists {
-		if name := r["list"]; slices.Contains([]string{"pools", "used_clients", "login_clients", "used_servers"}, name) {
+		if name := r["list"]; slices.Contains([]string{"pools", "used_clients", "login_clients", "used_servers"},
+			name) {
 			gauge(prometheus.NewDesc("pgbouncer_"+name, "The row "+name+" of SHOW LISTS.", nil, nil), r.number("items"))
 		}
 	}
@@ -91,6 +93,7 @@ func (c *collector) Collect(out chan<- prometheus.Metric) {
 		gauge(c.servers, sum["sv_active"], name, "active")
 		gauge(c.servers, sum["sv_idle"]+sum["sv_used"]+sum["sv_tested"], name, "idle")
 		gauge(c.maxWait, wait, name)
-		out <- prometheus.MustNewConstMetric(c.transactions, prometheus.CounterValue, db.number("total_xact_count"), name)
+		out <- prometheus.MustNewConstMetric(c.transactions, prometheus.CounterValue, db.number("total_xact_count"),
+			name)
 	}
 }

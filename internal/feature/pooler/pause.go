@@ -87,13 +87,20 @@ func (m *Manager) Pause(ctx context.Context, o PauseOptions) (*Pause, error) {
 		}
 	}
 	if len(p.paused) > 0 {
-		m.opts.Log.Info("paused the poolers", zap.Int("poolers", len(p.paused)), zap.Duration("took", time.Since(p.start)))
+		m.opts.Log.Info("paused the poolers", zap.Int("poolers", len(p.paused)),
+			zap.Duration("took", time.Since(p.start)))
 	}
 	return p, nil
 }
 
 func (p *Pause) marker(t *target, s state) marker {
-	return marker{ID: p.id, State: s, Left: time.Until(p.limit) - resumeMargin, Databases: t.pausable, Timeouts: t.timeouts}
+	return marker{
+		ID:        p.id,
+		State:     s,
+		Left:      time.Until(p.limit) - resumeMargin,
+		Databases: t.pausable,
+		Timeouts:  t.timeouts,
+	}
 }
 
 // claim writes the marker and makes sure that a keeper watches it, before anything is paused. It waits for the end of
@@ -161,7 +168,8 @@ func (p *Pause) drain(ctx context.Context, timeout time.Duration) {
 		case !t.sent:
 			return errors.Join(err, p.withdraw(ctx, t))
 		case rejected(err, "") && t.pausedAsWhole(ctx):
-			p.m.opts.Log.Info("pooler is already paused by someone else, and stays paused", zap.String("pooler", t.Address))
+			p.m.opts.Log.Info("pooler is already paused by someone else, and stays paused",
+				zap.String("pooler", t.Address))
 			return p.withdraw(ctx, t)
 		case errors.Is(err, context.DeadlineExceeded):
 			t.hint = "end these sessions, or raise pgha.poolers.drain_timeout"
@@ -195,7 +203,8 @@ func (t *target) pause(ctx context.Context, timeout time.Duration) error {
 func (t *target) awaitLogins(ctx context.Context) {
 	for until := time.Now().Add(loginTimeout); time.Now().Before(until); {
 		pools, _ := t.query(ctx, "SHOW POOLS") // if the pooler is lost, PAUSE fails too
-		if !slices.ContainsFunc(pools, func(r row) bool { return r.number("sv_login") > 0 }) || !wait.Sleep(ctx, time.Millisecond) {
+		if !slices.ContainsFunc(pools, func(r row) bool { return r.number("sv_login") > 0 }) ||
+			!wait.Sleep(ctx, time.Millisecond) {
 			return
 		}
 	}
@@ -211,7 +220,8 @@ func (p *Pause) startRenewal(t *target) {
 		for wait.Sleep(ctx, renewInterval) {
 			// A renewal is not canceled, because it could then arrive after the release.
 			if err := c.mark(context.WithoutCancel(ctx), p.marker(t, held)); err != nil {
-				p.m.opts.Log.Warn("could not renew the pause of a pooler", zap.String("pooler", t.Address), zap.Error(err))
+				p.m.opts.Log.Warn("could not renew the pause of a pooler", zap.String("pooler", t.Address),
+					zap.Error(err))
 			}
 		}
 	})

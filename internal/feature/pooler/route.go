@@ -72,7 +72,8 @@ func probeRoutes(ctx context.Context, routes []endpoint) error {
 		wg.Go(func() {
 			route := routes[i/probesPerRoute]
 			if err := probe(ctx, route); err != nil {
-				errs[i] = fmt.Errorf("could not reach the primary through %s: %w", printable(route.Address), briefError{err})
+				errs[i] = fmt.Errorf("could not reach the primary through %s: %w",
+					printable(route.Address), briefError{err})
 			}
 		})
 	}

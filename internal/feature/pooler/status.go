@@ -80,8 +80,9 @@ func (m *Manager) Status(ctx context.Context) []Status {
 
 func (t *target) status() Status {
 	s := Status{
-		Address: t.Address, State: StateRunning, Supervised: t.supervised(), PoolMode: printable(t.settings["pool_mode"]),
-		Version: printable(strings.TrimPrefix(t.settings["version"], "PgBouncer ")),
+		Address: t.Address, State: StateRunning, Supervised: t.supervised(),
+		PoolMode: printable(t.settings["pool_mode"]),
+		Version:  printable(strings.TrimPrefix(t.settings["version"], "PgBouncer ")),
 	}
 	for _, pool := range t.pools {
 		s.Waiting += int(pool.number("cl_waiting"))
@@ -126,7 +127,9 @@ func (s *Status) addStalledPools(pools []row) {
 			s.Problems = append(s.Problems, Codes().New(PoolerStalled,
 				"pooler %s has waiting clients and no server connection for role %s in database %s",
 				s.Address, printable(pool["user"]), printable(pool["database"])).
-				WithRemedy("if the role's password was changed, log in once through this pooler; otherwise see its log"))
+				WithRemedy(
+					"if the role's password was changed, log in once through this pooler; otherwise see its log",
+				))
 		}
 	}
 }

@@ -88,7 +88,9 @@ func (s *Supervisor) Run(ctx context.Context) error {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	cmd := exec.Command(s.config.Program, filepath.Join(s.config.Dir, iniFile)) //nolint:noctx // it is stopped gracefully below
-	cmd.Stdout, cmd.Stderr, cmd.Env = os.Stdout, os.Stderr, []string{}
+	cmd.Stdout = os.Stdout
+	cmd.Stderr = os.Stderr
+	cmd.Env = []string{}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setpgid: true}
 	if err := cmd.Start(); err != nil {
 		return errhint.With(fmt.Errorf("could not start PgBouncer: %w", err),
@@ -205,7 +207,8 @@ func (s *Supervisor) awaitClients(ctx context.Context) {
 	defer c.close()
 	for {
 		clients, _ := c.query(ctx, "SHOW CLIENTS") // a PgBouncer that does not respond serves no clients
-		if !slices.ContainsFunc(clients, func(r row) bool { return r["database"] != consoleDatabase }) || !wait.Sleep(ctx, idleInterval) {
+		if !slices.ContainsFunc(clients, func(r row) bool { return r["database"] != consoleDatabase }) ||
+			!wait.Sleep(ctx, idleInterval) {
 			return
 		}
 	}

@@ -86,9 +86,16 @@ func (m *Manager) find(ctx context.Context, s config.Poolers) []*target {
 	optional := false
 	add := func(address string, failure error, hint string) {
 		if !slices.ContainsFunc(targets, func(t *target) bool { return t.Address == address }) {
-			login := endpoint{Address: address, User: s.UserName(), Password: password, SSLMode: s.SSLMode, CAFile: s.CAFile}
+			login := endpoint{
+				Address:  address,
+				User:     s.UserName(),
+				Password: password,
+				SSLMode:  s.SSLMode,
+				CAFile:   s.CAFile,
+			}
 			targets = append(targets, &target{
-				console: console{endpoint: login}, err: failure, hint: hint, memberCA: m.opts.MemberCAFile, optional: optional,
+				console: console{endpoint: login}, err: failure, hint: hint, memberCA: m.opts.MemberCAFile,
+				optional: optional,
 			})
 		}
 	}

@@ -16,7 +16,9 @@ const minBacklogWait, maxBacklogWait = time.Second, 15 * time.Second
 // clientTimeouts returns the settings of PgBouncer that count the time for which a pause holds a client. Markers refer
 // to them by position, so new ones must be appended.
 func clientTimeouts() []string {
-	return []string{"query_wait_timeout", "client_login_timeout", "query_timeout", "client_idle_timeout", "transaction_timeout"}
+	return []string{
+		"query_wait_timeout", "client_login_timeout", "query_timeout", "client_idle_timeout", "transaction_timeout",
+	}
 }
 
 // timeoutsIn returns the value of each of the clientTimeouts, or "" for one that is off or that this version lacks.
@@ -76,7 +78,8 @@ func (c *console) restoreTimeouts(ctx context.Context, m marker, backlogWait tim
 	return nil
 }
 
-// awaitBacklog waits for the clients that have been waiting since before resumed, which a timeout would disconnect at once.
+// awaitBacklog waits for the clients that have been waiting since before resumed, which a timeout would disconnect at
+// once.
 func (c *console) awaitBacklog(ctx context.Context, resumed time.Time, timeout time.Duration) {
 	for {
 		elapsed := time.Since(resumed)

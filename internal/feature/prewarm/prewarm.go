@@ -1,6 +1,6 @@
 // Package prewarm loads the pages in the primary's shared buffers into those of a switchover's candidate, while the
-// primary still serves clients (pgha.prewarm). The leader lists the pages with pg_buffercache, and the candidate's agent
-// reads them with pg_prewarm. The package creates nothing: it skips the databases that lack either extension.
+// primary still serves clients (pgha.prewarm). The leader lists the pages with pg_buffercache, and the candidate's
+// agent reads them with pg_prewarm. The package creates nothing: it skips the databases that lack either extension.
 package prewarm
 
 import (

@@ -39,8 +39,8 @@ func (p *prewarmer) open(ctx context.Context, database string) (*pgx.Conn, error
 	return conn, nil
 }
 
-// schemaOf returns the quoted schema of an extension, or "" if the database does not have it in a schema of a superuser.
-// The owner of a schema can replace it, and the superuser's next query would then run that role's code.
+// schemaOf returns the quoted schema of an extension, or "" if the database does not have it in a schema of a
+// superuser. The owner of a schema can replace it, and the superuser's next query would then run that role's code.
 func schemaOf(ctx context.Context, conn *pgx.Conn, extension string) (schema string, err error) {
 	err = conn.QueryRow(ctx, `SELECT coalesce((SELECT quote_ident(nspname) FROM pg_extension e
 		JOIN pg_namespace n ON n.oid = e.extnamespace JOIN pg_roles r ON r.oid = n.nspowner
@@ -92,7 +92,9 @@ func (p *prewarmer) cachedPages(ctx context.Context, database string) (batches [
 		}
 		b := &batches[len(batches)-1]
 		b.Relations, b.Forks = append(b.Relations, relation), append(b.Forks, fork)
-		b.First, b.Last, b.pages = append(b.First, first), append(b.Last, last), b.pages+last-first+1
+		b.First = append(b.First, first)
+		b.Last = append(b.Last, last)
+		b.pages = b.pages + last - first + 1
 		return nil
 	})
 	return batches, true, err

@@ -104,7 +104,8 @@ func (a *Auto) check(ctx context.Context, env feature.Env, state *cluster.State)
 	if err := a.runStep(ctx, env.Log, plan); err != nil && ctx.Err() == nil {
 		a.failedAt = state.Config.ModRevision
 		env.Problems.Set(autoSource, Codes().New(AutoRestartFailed, "the automatic restart has stopped: %v", err).
-			WithRemedy("correct the setting, or fix the cause and run pghactl restart %s --rolling --pending", state.Scope))
+			WithRemedy("correct the setting, or fix the cause and run pghactl restart %s --rolling --pending",
+				state.Scope))
 	}
 }
 
@@ -144,7 +145,8 @@ func (a *Auto) runStep(ctx context.Context, log *zap.Logger, plan Plan) error {
 		return err
 	}
 	status, err := a.Admin.AppliedStatus(ctx, state, step.Member)
-	if err == nil && len(status.PendingReason) > 0 && (Member{Pending: status.PendingReason}).changes() == step.Changes {
+	if err == nil && len(status.PendingReason) > 0 &&
+		(Member{Pending: status.PendingReason}).changes() == step.Changes {
 		return fmt.Errorf("the restart of %s has not applied the changes", step.Member)
 	}
 	return err

@@ -63,7 +63,8 @@ func (m Member) changes() string {
 		parts = append(parts, fmt.Sprintf("PostgreSQL %s -> %s", version(m.Running), version(m.Installed)))
 	}
 	for _, name := range slices.Sorted(maps.Keys(m.Pending)) {
-		parts = append(parts, fmt.Sprintf("%s %s -> %s", name, display(m.Pending[name].Old), display(m.Pending[name].New)))
+		parts = append(parts, fmt.Sprintf("%s %s -> %s",
+			name, display(m.Pending[name].Old), display(m.Pending[name].New)))
 	}
 	return strings.Join(parts, ", ")
 }

@@ -20,8 +20,9 @@ import (
 // a hint if the cluster is not healthy enough for a rolling restart.
 func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Member, error) {
 	if reason := unhealthy(state, nil); reason != "" {
-		return nil, errhint.With(errors.New(reason), "a rolling restart needs a healthy cluster; see: pghactl list %s\n"+
-			"to restart a single member regardless, omit --rolling", state.Scope)
+		return nil, errhint.With(errors.New(reason),
+			"a rolling restart needs a healthy cluster; see: pghactl list %s\n"+
+				"to restart a single member regardless, omit --rolling", state.Scope)
 	}
 	var members []Member
 	for _, m := range state.Members {
@@ -34,7 +35,8 @@ func observe(ctx context.Context, c *admin.Client, state *cluster.State) ([]Memb
 				"wait for the other restart to end; see: pghactl list %s", state.Scope)
 		}
 		if !status.Responding {
-			return nil, errhint.With(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s", m.Name)
+			return nil, errhint.With(fmt.Errorf("PostgreSQL on %s does not respond", m.Name), "see: pghactl why %s",
+				m.Name)
 		}
 		installed, err := minorupgrade.InstalledVersion(ctx, c, m)
 		if err != nil {
@@ -141,7 +143,8 @@ func (r Runner) restarting(ctx context.Context, state *cluster.State) string {
 func (r Runner) restart(ctx context.Context, state *cluster.State, name string) error {
 	// WaitCaughtUp awaits a standby, because it allows for a long replay.
 	request := admin.RestartRequest{
-		Members: []string{name}, Wait: name == state.Leader.Name, WaitTimeout: r.Timeout, WithoutPoolers: r.WithoutPoolers,
+		Members: []string{name}, Wait: name == state.Leader.Name, WaitTimeout: r.Timeout,
+		WithoutPoolers: r.WithoutPoolers,
 	}
 	results, err := r.Admin.Restart(ctx, state, request)
 	if err != nil {

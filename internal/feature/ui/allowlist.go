@@ -9,8 +9,8 @@ import (
 )
 
 // The UI changes only the parameters in this file, and the cluster settings that package config marks as editable. None
-// of them names a command, a library, a file or a host, or affects authentication. A stolen session therefore cannot run
-// code on a member, and a parameter that a later version of PostgreSQL or an extension adds is refused until it is
+// of them names a command, a library, a file or a host, or affects authentication. A stolen session therefore cannot
+// run code on a member, and a parameter that a later version of PostgreSQL or an extension adds is refused until it is
 // listed here.
 
 const parametersPrefix = "postgresql.parameters."

@@ -98,21 +98,30 @@ func newBackupsView(l backupListing, scope string, now time.Time, showErrors boo
 }
 
 func backupFacts(o backup.Overview, now time.Time) []fact {
-	oldest, newest := fact{Label: "Oldest restorable time", Value: "None"}, fact{Label: "Newest restorable time", Value: "None"}
+	oldest, newest := fact{Label: "Oldest restorable time", Value: "None"}, fact{
+		Label: "Newest restorable time",
+		Value: "None",
+	}
 	last, verified := fact{Label: "Last backup", Value: "None"}, fact{Label: "Last verified restore", Value: "Never"}
 	var from, to, stop time.Time
 	for _, r := range o.Repos {
 		for _, v := range r.Window.Intervals {
 			if from.IsZero() || v.From.Before(from) {
-				from, oldest.Value, oldest.Note = v.From, ago(v.From, now), formatTime(v.From)
+				from = v.From
+				oldest.Value = ago(v.From, now)
+				oldest.Note = formatTime(v.From)
 			}
 			if v.To.After(to) {
-				to, newest.Value, newest.Note = v.To, ago(v.To, now), formatTime(v.To)
+				to = v.To
+				newest.Value = ago(v.To, now)
+				newest.Note = formatTime(v.To)
 			}
 		}
 		for _, b := range r.Backups {
 			if b.Stop.After(stop) {
-				stop, last.Value, last.Note = b.Stop, ago(b.Stop, now), string(b.Type)+", "+formatBytes(uint64(b.Size))
+				stop = b.Stop
+				last.Value = ago(b.Stop, now)
+				last.Note = string(b.Type) + ", " + formatBytes(uint64(b.Size))
 			}
 		}
 	}
@@ -135,16 +144,23 @@ func newRepoView(r backup.RepoOverview, tool string, now time.Time) repoView {
 	first := r.Backups[0].Stop
 	v.Axis = newAxis("Recovery window of "+r.Name, first.Add(-now.Sub(first)/40), now)
 	for _, i := range r.Window.Intervals {
-		v.Axis.addSpan(i.From, i.To, toneOK, "restorable", "Restorable from "+formatTime(i.From)+" to "+formatTime(i.To))
+		v.Axis.addSpan(i.From, i.To, toneOK, "restorable",
+			"Restorable from "+formatTime(i.From)+" to "+formatTime(i.To))
 	}
 	for _, gap := range r.Window.Gaps {
-		end, until, t := gap.To, formatTime(gap.To), toneWarning
+		end := gap.To
+		until := formatTime(gap.To)
+		t := toneWarning
 		if gap.Open {
-			end, until, t = now, "the next backup", toneCritical
+			end = now
+			until = "the next backup"
+			t = toneCritical
 		}
 		text := fmt.Sprintf("Gap from %s to %s", formatTime(gap.From), until)
 		v.Axis.addSpan(gap.From, end, toneCritical, "gap", text)
-		v.Notes = append(v.Notes, notice{t, text, english.Plural(gap.Missing, "WAL segment", "") + " missing from " + gap.FirstMissing})
+		v.Notes = append(v.Notes, notice{
+			t, text, english.Plural(gap.Missing, "WAL segment", "") + " missing from " + gap.FirstMissing,
+		})
 	}
 	for _, b := range r.Backups {
 		icon := "ring"

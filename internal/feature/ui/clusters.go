@@ -42,7 +42,9 @@ func (h *Handler) getClusters(w http.ResponseWriter, r *http.Request) {
 		snapshots, err := h.opts.Clusters(ctx)
 		v := newClustersView(snapshots, h.opts.Namespace, h.opts.Scope)
 		if err != nil {
-			v.Error = &notice{toneCritical, sentence(err.Error()), "check that this member's etcd user may read the namespace"}
+			v.Error = &notice{
+				toneCritical, sentence(err.Error()), "check that this member's etcd user may read the namespace",
+			}
 		}
 		return v
 	})
@@ -63,7 +65,9 @@ func newClustersView(snapshots map[string]dcs.Snapshot, namespace, own string) c
 		}
 		urgent := urgentProblems(v)
 		if len(urgent) > 0 {
-			worst := slices.MinFunc(urgent, func(a, b cluster.Problem) int { return a.Severity.Rank() - b.Severity.Rank() })
+			worst := slices.MinFunc(urgent, func(a, b cluster.Problem) int {
+				return a.Severity.Rank() - b.Severity.Rank()
+			})
 			row.Tone, row.Status = toneOf(worst.Severity), english.Plural(len(urgent), "problem", "")
 		}
 		switch {

@@ -59,7 +59,8 @@ func ago(t, now time.Time) string { return formatAge(now.Sub(t)) + " ago" }
 
 // sentence capitalizes a message. It must not be used for a text that may begin with the name of a member or setting.
 func sentence(text string) string {
-	if text == "" || text[0] < 'a' || text[0] > 'z' || strings.HasPrefix(text, "pg") || strings.HasPrefix(text, "etcd") {
+	if text == "" || text[0] < 'a' || text[0] > 'z' || strings.HasPrefix(text, "pg") ||
+		strings.HasPrefix(text, "etcd") {
 		return text
 	}
 	return strings.ToUpper(text[:1]) + text[1:]

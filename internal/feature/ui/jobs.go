@@ -62,7 +62,8 @@ func (js *jobs) start(title string, work jobFunc, fields ...zap.Field) error {
 	j := &job{Title: title, Message: "In progress", Tone: toneInfo, Started: time.Now()}
 	js.all = slices.Insert(js.all, 0, j)
 	if len(js.all) > keptJobs {
-		js.all = append(js.all[:keptJobs], slices.DeleteFunc(js.all[keptJobs:], func(j *job) bool { return !j.Finished.IsZero() })...)
+		js.all = append(js.all[:keptJobs],
+			slices.DeleteFunc(js.all[keptJobs:], func(j *job) bool { return !j.Finished.IsZero() })...)
 	}
 	js.version.Add(1)
 	log := js.log.With(fields...)
@@ -83,7 +84,12 @@ func (js *jobs) finish(log *zap.Logger, j *job, message string, err error) {
 	} else {
 		log.Info("web UI action succeeded")
 	}
-	js.update(func() { j.Tone, j.Message, j.Hint, j.Finished = t, sentence(message), errhint.Of(err), time.Now() })
+	js.update(func() {
+		j.Tone = t
+		j.Message = sentence(message)
+		j.Hint = errhint.Of(err)
+		j.Finished = time.Now()
+	})
 }
 
 func (js *jobs) update(change func()) {

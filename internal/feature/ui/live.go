@@ -39,7 +39,8 @@ func (h *Handler) currentFrame(w http.ResponseWriter, r *http.Request) *frame {
 	defer cancel()
 	f, err := h.monitor.next(ctx, nil)
 	if err != nil {
-		h.fail(w, r, http.StatusServiceUnavailable, "The agent is not ready", sentence(err.Error())+". Reload the page.")
+		h.fail(w, r, http.StatusServiceUnavailable, "The agent is not ready",
+			sentence(err.Error())+". Reload the page.")
 	}
 	return f
 }

@@ -151,7 +151,10 @@ func lagGauge(f *frame, m member) gauge {
 	}
 	format := func(n float64) string { return formatBytes(uint64(n)) }
 	const floor = 1 << 20 // a few bytes of lag should not look like a peak
-	g := gauge{Value: formatBytes(lag), Spark: newSparkline(f.Trends[m.Name].lag, point{f.Now, float64(lag)}, floor, format)}
+	g := gauge{
+		Value: formatBytes(lag),
+		Spark: newSparkline(f.Trends[m.Name].lag, point{f.Now, float64(lag)}, floor, format),
+	}
 	if u := f.Details[m.Name].Usage; u != nil && u.Lag != nil && u.Lag.Seconds >= 1 {
 		g.Note = formatAge(time.Duration(u.Lag.Seconds*float64(time.Second))) + " behind"
 	}

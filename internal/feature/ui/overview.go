@@ -74,7 +74,8 @@ func staleNotice(f *frame) *notice {
 	}
 	text := fmt.Sprintf("This page is stale: agent %s has not reached the consensus store since it started.", f.Agent)
 	if !f.StoreSeen.IsZero() {
-		text = fmt.Sprintf("This page is stale: agent %s last reached the consensus store %s.", f.Agent, ago(f.StoreSeen, f.Now))
+		text = fmt.Sprintf("This page is stale: agent %s last reached the consensus store %s.",
+			f.Agent, ago(f.StoreSeen, f.Now))
 	}
 	return &notice{toneWarning, text, "roles may have changed since then; open the UI of another member"}
 }
@@ -115,7 +116,9 @@ func unlessNamed(v *cluster.View, text string) string {
 
 // urgentProblems returns the problems that need attention. One that several members share counts once.
 func urgentProblems(v *cluster.View) []cluster.Problem {
-	return slices.DeleteFunc(cluster.MergeProblems(v.Problems), func(p cluster.Problem) bool { return p.Severity == problem.Info })
+	return slices.DeleteFunc(cluster.MergeProblems(v.Problems), func(p cluster.Problem) bool {
+		return p.Severity == problem.Info
+	})
 }
 
 func healthSummary(v *cluster.View) string {

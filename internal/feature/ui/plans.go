@@ -85,7 +85,9 @@ func planMove(state *cluster.State, m cluster.Member, failover bool) plan {
 	}
 	if failover {
 		move.Leader, move.Failover = "", true
-		p.Title, p.Verb, p.Destructive = "Fail over to "+m.Name, "Fail over", true
+		p.Title = "Fail over to " + m.Name
+		p.Verb = "Fail over"
+		p.Destructive = true
 		p.Effect = fmt.Sprintf("Member %s is promoted even if it lacks commits. Those commits are lost.", m.Name)
 		p.Command = commandLine("failover", state.Scope, "--candidate", m.Name)
 	}
@@ -101,15 +103,22 @@ func planMove(state *cluster.State, m cluster.Member, failover bool) plan {
 func planRestart(state *cluster.State, m cluster.Member) plan {
 	p := plan{
 		Title: "Restart " + m.Name, Verb: "Restart", Member: m.Name, Href: memberHref("restart", m.Name),
-		Effect:      fmt.Sprintf("PostgreSQL on %s shuts down cleanly and starts again. Its clients are disconnected.", m.Name),
+		Effect: fmt.Sprintf("PostgreSQL on %s shuts down cleanly and starts again. Its clients are disconnected.",
+			m.Name),
 		Command:     commandLine("restart", state.Scope, m.Name),
 		Destructive: true,
 	}
 	if state.IsLeader(m) {
-		p.Checks = append(p.Checks, notice{Tone: toneWarning, Text: "this is the leader: writes fail until it has started"})
+		p.Checks = append(p.Checks, notice{
+			Tone: toneWarning,
+			Text: "this is the leader: writes fail until it has started",
+		})
 	}
 	if m.PendingRestart {
-		p.Checks = append(p.Checks, notice{Tone: toneInfo, Text: "applies " + cluster.PendingReasons(m.PendingReason, 0, ", ")})
+		p.Checks = append(p.Checks, notice{
+			Tone: toneInfo,
+			Text: "applies " + cluster.PendingReasons(m.PendingReason, 0, ", "),
+		})
 	}
 	p.run = func(ctx context.Context, c *admin.Client, _ string) (string, error) {
 		request := admin.RestartRequest{Members: []string{m.Name}, Wait: true, WaitTimeout: progressTimeout}
@@ -145,7 +154,11 @@ func planReinit(state *cluster.State, m cluster.Member) plan {
 
 func planPause(state *cluster.State, pause bool) plan {
 	name, outcome := "resume", "maintenance mode is off"
-	p := plan{Title: "Resume the cluster", Verb: "Resume", Effect: "Ends maintenance mode. Automatic failover is on again."}
+	p := plan{
+		Title:  "Resume the cluster",
+		Verb:   "Resume",
+		Effect: "Ends maintenance mode. Automatic failover is on again.",
+	}
 	if pause {
 		name, outcome = "pause", "maintenance mode is on"
 		p = plan{

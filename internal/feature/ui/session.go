@@ -105,7 +105,8 @@ func (h *Handler) signedIn(next func(http.ResponseWriter, *http.Request, session
 			})
 		case r.Method != http.MethodGet && !hmac.Equal([]byte(r.PostFormValue("csrf")), []byte(s.CSRF)):
 			h.logRefusal(r, "wrong form token")
-			h.fail(w, r, http.StatusForbidden, "The form has expired", "Nothing was changed. Reload the page and try again.")
+			h.fail(w, r, http.StatusForbidden, "The form has expired",
+				"Nothing was changed. Reload the page and try again.")
 		default:
 			next(w, r, s)
 		}
@@ -164,7 +165,8 @@ func (h *Handler) postSignIn(w http.ResponseWriter, r *http.Request) {
 		form.Error = errorNotice(err)
 		h.renderSignIn(w, r, http.StatusForbidden, form)
 	default:
-		h.opts.Log.Info("user signed in to the web UI", zap.String("user", form.User), zap.String("remote", r.RemoteAddr))
+		h.opts.Log.Info("user signed in to the web UI", zap.String("user", form.User),
+			zap.String("remote", r.RemoteAddr))
 		value := h.newSessionValue(time.Now().Add(sessionLifetime))
 		http.SetCookie(w, h.cookie(r, value, int(sessionLifetime.Seconds())))
 		http.Redirect(w, r, localTarget(r.PostFormValue("next")), http.StatusSeeOther) //nolint:gosec // see localTarget

@@ -61,7 +61,10 @@ func newSettingsView(settings map[string]setting, query string) settingsView {
 	groups := []settingGroup{
 		{Title: "Failover and replication"},
 		{Title: "PostgreSQL", Note: "Search to find parameters that are not set."},
-		{Title: "Protected", Note: "These can run commands, load code or hold secrets. Use pghactl to see and change them."},
+		{
+			Title: "Protected",
+			Note:  "These can run commands, load code or hold secrets. Use pghactl to see and change them.",
+		},
 	}
 	needle := strings.ReplaceAll(strings.ToLower(strings.TrimSpace(query)), " ", "_")
 	for _, name := range slices.Sorted(maps.Keys(settings)) {
@@ -76,7 +79,10 @@ func newSettingsView(settings map[string]setting, query string) settingsView {
 		}
 		groups[group].Rows = append(groups[group].Rows, s)
 	}
-	return settingsView{Query: query, Groups: slices.DeleteFunc(groups, func(g settingGroup) bool { return len(g.Rows) == 0 })}
+	return settingsView{
+		Query:  query,
+		Groups: slices.DeleteFunc(groups, func(g settingGroup) bool { return len(g.Rows) == 0 }),
+	}
 }
 
 // settingsOf returns the settings that are in effect on this member, by full name. The values of settings that are not
@@ -87,7 +93,9 @@ func settingsOf(state *cluster.State, local *config.Config, major int) map[strin
 	set := func(name, value, source string) {
 		s := setting{Name: name, Label: strings.TrimPrefix(name, parametersPrefix), Source: source}
 		if s.Editable = slices.Contains(editable, name); s.Editable {
-			s.Value, s.Restart, s.Pending = value, needsRestart(name), pendingOn(state, s.Label)
+			s.Value = value
+			s.Restart = needsRestart(name)
+			s.Pending = pendingOn(state, s.Label)
 		}
 		settings[name] = s
 	}

@@ -51,7 +51,8 @@ func (h *Handler) loadSetting(w http.ResponseWriter, r *http.Request) (settingFo
 	if !slices.Contains(editableSettings(), name) {
 		h.logRefusal(r, "protected setting")
 		h.fail(w, r, http.StatusForbidden, "This setting is protected",
-			"The UI changes only settings that cannot run commands or load code. To change "+name+", use pghactl edit-config.")
+			"The UI changes only settings that cannot run commands or load code. To change "+name+
+				", use pghactl edit-config.")
 		return settingForm{}, nil
 	}
 	state, ok := h.load(w, r)
@@ -148,13 +149,22 @@ func (h *Handler) reviewSetting(ctx context.Context, state *cluster.State, form 
 		change.Objections = append(change.Objections, notice{toneWarning, w.Message, w.Hint})
 	}
 	if form.Restart {
-		change.Objections = append(change.Objections, notice{Tone: toneInfo, Text: "Takes effect when PostgreSQL restarts."})
+		change.Objections = append(change.Objections, notice{
+			Tone: toneInfo,
+			Text: "Takes effect when PostgreSQL restarts.",
+		})
 	}
 	if form.Source == sourceDeclared {
-		change.Objections = append(change.Objections, notice{Tone: toneWarning, Text: "The next change of pgha.declared restores the declared value."})
+		change.Objections = append(change.Objections, notice{
+			Tone: toneWarning,
+			Text: "The next change of pgha.declared restores the declared value.",
+		})
 	}
 	if _, overridden := localParameters(h.opts.Config())[form.Label]; overridden {
-		change.Objections = append(change.Objections, notice{Tone: toneWarning, Text: "The file of " + h.opts.Name + " overrides this value."})
+		change.Objections = append(change.Objections, notice{
+			Tone: toneWarning,
+			Text: "The file of " + h.opts.Name + " overrides this value.",
+		})
 	}
 	return change, nil
 }

@@ -128,7 +128,9 @@ func leaderNode(f *frame, leader *member, b box) node {
 	}
 	n := node{box: b, Class: "critical absent", Tone: toneCritical, Name: "No leader", State: "no writes"}
 	if name := f.View.Leader; name != "" {
-		n.Name, n.FullName, n.State = shorten(name, 14), name, "not registered"
+		n.Name = shorten(name, 14)
+		n.FullName = name
+		n.State = "not registered"
 	}
 	return n
 }
@@ -211,14 +213,19 @@ func (d *diagram) stack(f *frame, standbys []standby, top box, gap int) (boxes [
 		}
 		shift := min(s.depth, 2) * indent
 		b := box{top.X + shift, y, top.W - shift, nodeHeight}
-		boxes, d.Nodes, y = append(boxes, b), append(d.Nodes, newNode(s.member, b)), y+nodeHeight
+		boxes = append(boxes, b)
+		d.Nodes = append(d.Nodes, newNode(s.member, b))
+		y = y + nodeHeight
 		if s.depth > 0 {
 			from := boxes[s.upstream]
 			d.Edges = append(d.Edges, elbow(s, b.X-indent/2, from, b))
 		}
 		if i == last {
 			y += setPadding + setCaption - 6
-			d.Set = &syncSet{box{top.X - setPadding, top.Y, top.W + 2*setPadding, y - top.Y}, sentence(syncSummary(f.View))}
+			d.Set = &syncSet{
+				box{top.X - setPadding, top.Y, top.W + 2*setPadding, y - top.Y},
+				sentence(syncSummary(f.View)),
+			}
 		}
 	}
 	return boxes, y
@@ -243,7 +250,8 @@ func wideDiagram(f *frame) diagram {
 	d.Edges = append(d.Edges, leaseEdge(f, fmt.Sprintf("M%d %dH%d", d.Store.X+d.Store.W, from.middle(), from.X)))
 	for i, s := range standbys {
 		if x, y := from.X+from.W, boxes[i].middle(); s.depth == 0 {
-			path := fmt.Sprintf("M%d %dC%d %d %d %d %d %dH%d", x, from.middle(), x+40, from.middle(), x+24, y, x+64, y, column.X)
+			path := fmt.Sprintf("M%d %dC%d %d %d %d %d %dH%d",
+				x, from.middle(), x+40, from.middle(), x+24, y, x+64, y, column.X)
 			d.Edges = append(d.Edges, newEdge(s, path, x+108, y))
 		}
 	}

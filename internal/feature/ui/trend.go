@@ -84,7 +84,10 @@ func newSparkline(history []point, current point, floor float64, format func(flo
 		}
 		line = append(line, fmt.Sprintf("%.1f,%.1f", x, 29-28*p.value/max(peak, floor)))
 	}
-	s := &sparkline{Line: strings.Join(line, " "), Label: "Highest in the last " + formatAge(period) + ": " + format(peak)}
+	s := &sparkline{
+		Line:  strings.Join(line, " "),
+		Label: "Highest in the last " + formatAge(period) + ": " + format(peak),
+	}
 	s.Area = fmt.Sprintf("%.1f,30 %s 100,30", left, s.Line)
 	return s
 }

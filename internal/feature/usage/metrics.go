@@ -23,13 +23,16 @@ func Collector(last func() *restapi.Usage) prometheus.Collector {
 		return prometheus.NewDesc(name, help, labels, nil)
 	}
 	return collector{
-		last:       last,
-		size:       desc("pgha_disk_size_bytes", "Size of the file system of the data directory or of pg_wal.", "volume"),
-		free:       desc("pgha_disk_free_bytes", "Space that PostgreSQL can still use on that file system.", "volume"),
-		slot:       desc("pgha_slot_retained_wal_bytes", "WAL that a replication slot retains on this member.", "slot"),
-		archive:    desc("pgha_archive_waiting_wal_bytes", "Size of the WAL segments on this member that wait to be archived."),
-		lagBytes:   desc("pgha_replication_lag_bytes", "WAL of the leader that this standby has not replayed."),
-		lagSeconds: desc("pgha_replication_lag_seconds", "Time since the oldest WAL that this standby has not replayed was observed."),
+		last: last,
+		size: desc("pgha_disk_size_bytes", "Size of the file system of the data directory or of pg_wal.",
+			"volume"),
+		free: desc("pgha_disk_free_bytes", "Space that PostgreSQL can still use on that file system.", "volume"),
+		slot: desc("pgha_slot_retained_wal_bytes", "WAL that a replication slot retains on this member.", "slot"),
+		archive: desc("pgha_archive_waiting_wal_bytes",
+			"Size of the WAL segments on this member that wait to be archived."),
+		lagBytes: desc("pgha_replication_lag_bytes", "WAL of the leader that this standby has not replayed."),
+		lagSeconds: desc("pgha_replication_lag_seconds",
+			"Time since the oldest WAL that this standby has not replayed was observed."),
 	}
 }
 

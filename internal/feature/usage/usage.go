@@ -38,7 +38,12 @@ func Register(host *feature.Host) <-chan struct{} {
 
 func sample(env feature.Env, dataDir string, lag *lagClock) *restapi.Usage {
 	state := env.Status()
-	u := &restapi.Usage{SampledAt: time.Now().UTC(), Volumes: volumes(dataDir), Slots: slots(state), Lag: lag.observe(state)}
+	u := &restapi.Usage{
+		SampledAt: time.Now().UTC(),
+		Volumes:   volumes(dataDir),
+		Slots:     slots(state),
+		Lag:       lag.observe(state),
+	}
 	if waiting, err := waitingWAL(env.Postgres.Data); err == nil { // fails while there is no data directory
 		u.ArchiveWaitingBytes = waiting
 	}
@@ -76,7 +81,12 @@ func slots(state *restapi.State) []restapi.SlotUsage {
 	}
 	end := max(server.Location, server.Received, server.Replayed)
 	for _, slot := range server.Slots {
-		u := restapi.SlotUsage{Name: slot.Name, Logical: !slot.Physical, Active: slot.Active, Lost: slot.WALStatus == "lost"}
+		u := restapi.SlotUsage{
+			Name:    slot.Name,
+			Logical: !slot.Physical,
+			Active:  slot.Active,
+			Lost:    slot.WALStatus == "lost",
+		}
 		if slot.RestartLSN != 0 && !u.Lost {
 			u.RetainedBytes = int64(election.Behind(end, slot.RestartLSN))
 		}

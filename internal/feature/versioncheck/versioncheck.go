@@ -1,5 +1,5 @@
-// Package versioncheck reports the local programs with an unsupported version. The agent's check of etcd, package pooler
-// and pghactl check the versions of etcd, PgBouncer and Patroni.
+// Package versioncheck reports the local programs with an unsupported version. The agent's check of etcd, package
+// pooler and pghactl check the versions of etcd, PgBouncer and Patroni.
 package versioncheck
 
 import (

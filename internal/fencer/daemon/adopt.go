@@ -158,7 +158,9 @@ func (s *server) restoreInstance(r *instance, last *savedServer) {
 		return
 	}
 	r.known = true
-	r.primary, r.promoted, r.control = last.Primary, last.Promoted, last.Control
+	r.primary = last.Primary
+	r.promoted = last.Promoted
+	r.control = last.Control
 	if last.Cgroup == "" || !inCgroup(r.pid, last.Cgroup) {
 		return
 	}

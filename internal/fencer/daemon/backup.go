@@ -160,7 +160,8 @@ func runBackup(opts ServerOptions) error {
 	priority, more := takePriority()
 	_, _ = kill.scan.scan() // warm up; see watcher.run
 	l := &backupFencer{sh: sh, kill: kill, timer: timer, ready: ready, opts: opts, log: opts.Log}
-	l.log.Info("backup fencer is ready", slog.String("priority", priority), slog.Any("problems", append(problems, more...)))
+	l.log.Info("backup fencer is ready", slog.String("priority", priority),
+		slog.Any("problems", append(problems, more...)))
 	fds := make([]unix.PollFd, 3)
 	for l.step(fds) {
 	}

@@ -163,7 +163,8 @@ func (g *cgroups) usable() bool { return g.base != "" }
 func (g *cgroups) next() (*serverCgroup, error) {
 	g.count++
 	// The PID and the time since boot keep the name unique across fencer restarts.
-	return g.make(strconv.Itoa(os.Getpid()) + "-" + strconv.FormatInt(int64(fencer.Now()), 36) + "-" + strconv.Itoa(g.count))
+	return g.make(strconv.Itoa(os.Getpid()) + "-" + strconv.FormatInt(int64(fencer.Now()), 36) + "-" +
+		strconv.Itoa(g.count))
 }
 
 func (g *cgroups) make(name string) (*serverCgroup, error) {

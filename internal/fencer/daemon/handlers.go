@@ -81,7 +81,8 @@ func (s *server) emitHealth() {
 	s.healthMu.Lock()
 	defer s.healthMu.Unlock()
 	st := s.state()
-	if st.BackupPID == s.health.Pid && st.NetFence == s.health.NetFence && slices.Equal(st.Problems, s.health.Problems) {
+	if st.BackupPID == s.health.Pid && st.NetFence == s.health.NetFence &&
+		slices.Equal(st.Problems, s.health.Problems) {
 		return
 	}
 	s.health = fencer.Event{
@@ -199,12 +200,16 @@ func (s *server) setToken(t fencer.Token) error {
 		if err := s.extend(t.Until); err != nil {
 			return err
 		}
-		s.d.Token.Lease, s.d.Token.LeaderRevision, s.d.Token.Watchdog = t.Lease, t.LeaderRevision, t.Watchdog
+		s.d.Token.Lease = t.Lease
+		s.d.Token.LeaderRevision = t.LeaderRevision
+		s.d.Token.Watchdog = t.Watchdog
 		return nil
 	}
 	raw := rawDeadline(t.Until)
 	s.sh.arm(t.Until, raw)
-	s.d.Armed, s.d.Token, s.d.UntilRaw = true, t, raw
+	s.d.Armed = true
+	s.d.Token = t
+	s.d.UntilRaw = raw
 	s.d.LastArm = max(s.d.LastArm, t.Arm)
 	return nil
 }
@@ -222,7 +227,8 @@ func (s *server) checkCanArm(t fencer.Token) error {
 	}
 	superseded := s.d.Armed && t.Arm < s.d.Token.Arm
 	if t.Arm == 0 || t.Arm <= s.d.EndedArm || superseded {
-		return fmt.Errorf("%w: got %d, current %d, last fenced %d", fencer.ErrArmMismatch, t.Arm, s.d.Token.Arm, s.d.EndedArm)
+		return fmt.Errorf("%w: got %d, current %d, last fenced %d",
+			fencer.ErrArmMismatch, t.Arm, s.d.Token.Arm, s.d.EndedArm)
 	}
 	if s.srv != nil && s.srv.killPending {
 		return fmt.Errorf("%w: %s", fencer.ErrBusy, reasonUnarmed)

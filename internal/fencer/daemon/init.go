@@ -47,7 +47,8 @@ func agentSignals() []os.Signal {
 }
 
 // RunInit is like Run, for PID 1. It also starts the agent as a child, restarts it after a crash, forwards signals to
-// it and reaps orphans. If the agent were PID 1, its crash would end the whole container (docs/concepts/safety.md, hazard 7).
+// it and reaps orphans. If the agent were PID 1, its crash would end the whole container (docs/concepts/safety.md,
+// hazard 7).
 //
 // RunInit returns when the agent exits with status 0, unless SIGUSR1 requested its restart, or with any status after
 // SIGTERM, SIGINT or SIGQUIT. A server that is still running gets a fast shutdown first. The result is the container's

@@ -258,7 +258,9 @@ func (s *server) forkChecked(spec fencer.StartSpec, attr *syscall.ProcAttr, r *i
 		missing := errors.Is(err, os.ErrNotExist) || errors.Is(err, unix.ENOEXEC)
 		return missing || !attr.Sys.UseCgroupFD, err
 	}
-	r.child, r.pid, r.pidfd = c, c.pid, c.pidfd
+	r.child = c
+	r.pid = c.pid
+	r.pidfd = c.pidfd
 	r.since = time.Now()
 	return true, nil
 }

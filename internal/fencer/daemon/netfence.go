@@ -108,8 +108,10 @@ func (w *networkFence) failed(err error) {
 		text = "the network fence needs CAP_NET_ADMIN (" + text + ")"
 	}
 	if last := w.problem.Swap(&text); last == nil || *last != text {
-		w.log.Warn("network fence is unavailable: nftables will not block PostgreSQL's port if the fencer processes die",
-			slog.String("error", text))
+		w.log.Warn(
+			"network fence is unavailable: nftables will not block PostgreSQL's port if the fencer processes die",
+			slog.String("error", text),
+		)
 	}
 }
 
@@ -243,7 +245,9 @@ func (s *server) setEndpoint(e netfence.Endpoint, starts bool) {
 	defer w.mu.Unlock()
 	s.mu.Lock()
 	runs := s.srv != nil || s.watch.busy()
-	armed, until, lost := s.d.Armed, s.d.Token.Until, s.stateLost
+	armed := s.d.Armed
+	until := s.d.Token.Until
+	lost := s.stateLost
 	s.mu.Unlock()
 	if !starts && runs && !w.endpoint.IsZero() && !e.IsZero() || s.sh.state() == stateFenced && !w.endpoint.IsZero() {
 		e = w.endpoint // a fenced server keeps it until it is proven down

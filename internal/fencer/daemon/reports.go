@@ -71,7 +71,8 @@ func (s *server) exited(n report) {
 	s.srv.exitReported = true
 	s.lastExitPid, s.lastExit = pid, status
 	s.mu.Unlock()
-	s.emit(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: status, At: n.at}) // before logging, which may block
+	// before logging, which may block
+	s.emit(fencer.Event{Kind: fencer.EventExited, Pid: pid, Status: status, At: n.at})
 	s.log.Info("postmaster exited", slog.Int("pid", pid), slog.Any("status", status))
 }
 

@@ -154,7 +154,8 @@ func (s *scanner) runsServerProgram(pid int) bool {
 func isPostgresName(exe []byte) bool {
 	exe = bytes.TrimSuffix(exe, []byte(" (deleted)"))
 	base := exe[bytes.LastIndexByte(exe, '/')+1:]
-	return bytes.Contains(base, []byte("postgres")) || bytes.Equal(base, []byte("postmaster")) // also edb-postgres, .postgres-wrapped
+	// also edb-postgres, .postgres-wrapped
+	return bytes.Contains(base, []byte("postgres")) || bytes.Equal(base, []byte("postmaster"))
 }
 
 func (s *scanner) spared(pid int) bool {
@@ -276,7 +277,8 @@ func (s *server) updateDataDirID() error {
 func dataDirID(path string) (dev, ino uint64, err error) {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {
-		return 0, 0, fmt.Errorf("could not access the data directory: %w", &os.PathError{Op: "stat", Path: path, Err: err})
+		return 0, 0, fmt.Errorf("could not access the data directory: %w",
+			&os.PathError{Op: "stat", Path: path, Err: err})
 	}
 	return st.Dev, st.Ino, nil
 }

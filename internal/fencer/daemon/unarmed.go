@@ -20,8 +20,8 @@ const (
 )
 
 // monitorUnarmed watches a server that runs without a token. If the server becomes writable, it is killed after a short
-// grace period (docs/concepts/safety.md, hazard 14). Possible causes are a manual promotion, a recovery target with action
-// promote, and a normal start after a crashed promotion. The monitor reads the disk, so it runs on a separate
+// grace period (docs/concepts/safety.md, hazard 14). Possible causes are a manual promotion, a recovery target with
+// action promote, and a normal start after a crashed promotion. The monitor reads the disk, so it runs on a separate
 // goroutine.
 func (s *server) monitorUnarmed(ctx context.Context) {
 	var w controlWatch
@@ -121,7 +121,9 @@ func (s *server) monitorOnce(watched bool) time.Duration {
 	bound := r != nil && (r.primary || r.promoted)
 	if r != nil && !unarmed {
 		// it has had a token, so AdoptGrace no longer applies
-		r.writableSince, r.observed, r.foundWritable = 0, false, false
+		r.writableSince = 0
+		r.observed = false
+		r.foundWritable = false
 	}
 	s.mu.Unlock()
 	switch {
@@ -133,7 +135,8 @@ func (s *server) monitorOnce(watched bool) time.Duration {
 	}
 	c, err := readControl(s.opts.DataDir)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		s.log.Warn("could not read pg_control to check whether PostgreSQL is writable", slog.String("error", err.Error()))
+		s.log.Warn("could not read pg_control to check whether PostgreSQL is writable",
+			slog.String("error", err.Error()))
 	}
 	writable := bound || err == nil && c.writableSince(r.control, r.since)
 	if err == nil && !writable {
@@ -197,7 +200,8 @@ func (s *server) enforceUnarmed(r *instance, writable bool) time.Duration {
 
 func (s *server) reportUnarmed(pid int, kill bool, left time.Duration) {
 	if kill {
-		s.log.Error("fencing: killing PostgreSQL because it accepts writes without the leader lease", slog.Int("pid", pid))
+		s.log.Error("fencing: killing PostgreSQL because it accepts writes without the leader lease",
+			slog.Int("pid", pid))
 		s.emit(fencer.Event{Kind: fencer.EventKilled, Pid: pid, At: fencer.Now(), Reason: reasonUnarmed.String()})
 		return
 	}

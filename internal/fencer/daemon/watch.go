@@ -205,8 +205,8 @@ func (w *watcher) setTimer() {
 	}
 }
 
-// timerValue returns the absolute time of the next wake-up. It reads the clock before the remaining time, so that a pause
-// between the two makes the wake-up early instead of late.
+// timerValue returns the absolute time of the next wake-up. It reads the clock before the remaining time, so that a
+// pause between the two makes the wake-up early instead of late.
 func timerValue(now, remaining func() time.Duration) unix.Timespec {
 	return unix.NsecToTimespec(int64(wakeAt(now(), remaining())))
 }

@@ -162,7 +162,8 @@ func openWatchdog(path string) (int, error) {
 	}
 	// This excludes the files of /proc and /sys, and the fencer's shared memory, which /proc/self/fd leads to.
 	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFCHR && st.Mode&unix.S_IFMT != unix.S_IFIFO {
+	if err := unix.Fstat(fd, &st); err != nil ||
+		st.Mode&unix.S_IFMT != unix.S_IFCHR && st.Mode&unix.S_IFMT != unix.S_IFIFO {
 		_ = unix.Close(fd)
 		return -1, errors.Join(errors.New("not a watchdog device"), err)
 	}
@@ -181,7 +182,8 @@ func (w *watchdog) setTimeout(device fencer.Watchdog) error {
 		return fmt.Errorf("not a watchdog device, or it has no timeout: %w", err)
 	}
 	if has == 0 || int(has) > seconds {
-		return errors.Join(fmt.Errorf("the device's timeout is %d s and could not be set to %d s", has, seconds), refused)
+		return errors.Join(fmt.Errorf("the device's timeout is %d s and could not be set to %d s", has, seconds),
+			refused)
 	}
 	w.timeout = time.Duration(has) * time.Second
 	return nil
@@ -198,7 +200,8 @@ func (w *watchdog) stop() time.Duration {
 	if w.fd < 0 {
 		return watchdogIdle
 	}
-	if !w.set.Testing && errors.Is(unix.IoctlSetPointerInt(w.fd, unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD), unix.EBUSY) {
+	if !w.set.Testing &&
+		errors.Is(unix.IoctlSetPointerInt(w.fd, unix.WDIOC_SETOPTIONS, unix.WDIOS_DISABLECARD), unix.EBUSY) {
 		if !w.noWayOut.Swap(true) {
 			w.failed(fmt.Errorf("%s cannot be disabled (nowayout): the machine will reset when the fencer exits",
 				w.set.Device))

@@ -206,9 +206,13 @@ func (r *rules) jump(from netip.Addr) {
 	r.load(unix.NFT_PAYLOAD_TRANSPORT_HEADER, sourcePort, 2)
 	r.compare(unix.NFT_CMP_EQ, r.port())
 	if from.IsValid() {
-		family, at, size := byte(unix.NFPROTO_IPV4), uint32(ipv4Source), uint32(ipv4SourceLen)
+		family := byte(unix.NFPROTO_IPV4)
+		at := uint32(ipv4Source)
+		size := uint32(ipv4SourceLen)
 		if from.Is6() {
-			family, at, size = unix.NFPROTO_IPV6, ipv6Source, ipv6SourceLen
+			family = unix.NFPROTO_IPV6
+			at = ipv6Source
+			size = ipv6SourceLen
 		}
 		r.meta(unix.NFT_META_NFPROTO)
 		r.compare(unix.NFT_CMP_EQ, []byte{family})

@@ -76,8 +76,10 @@ func RenderPassFile(entries []PassEntry) (string, error) {
 		fields := []string{e.Host, e.Port, e.Database, e.User, e.Password}
 		for i, f := range fields {
 			if strings.ContainsAny(f, "\x00\r\n") {
-				return "", fmt.Errorf("invalid password file entry: field %d for user %q contains a line break or a zero byte", i+1,
-					e.User)
+				return "", fmt.Errorf(
+					"invalid password file entry: field %d for user %q contains a line break or a zero byte", i+1,
+					e.User,
+				)
 			}
 			fields[i] = escape.Replace(f)
 		}

@@ -150,8 +150,10 @@ func RenderLines(header, lines []string) (string, error) {
 	for i, l := range lines {
 		l = strings.TrimRight(l, " \t\r\n")
 		if strings.ContainsAny(l, "\x00\r\n") {
-			return "", fmt.Errorf("line %d contains a line break or a zero byte: use a separate list item for each line",
-				i+1)
+			return "", fmt.Errorf(
+				"line %d contains a line break or a zero byte: use a separate list item for each line",
+				i+1,
+			)
 		}
 		if strings.HasSuffix(l, `\`) {
 			return "", fmt.Errorf("line %d ends in a backslash, which would join it to the next line", i+1)

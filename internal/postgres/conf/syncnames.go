@@ -79,7 +79,8 @@ func ParseSyncNames(text string) (election.SyncSetting, error) {
 		toks, explicit = toks[2:len(toks)-1], false
 	}
 	if explicit {
-		return election.SyncSetting{}, fmt.Errorf("%w: %q: expected a number and a list in parentheses", ErrSyncNames, text)
+		return election.SyncSetting{}, fmt.Errorf("%w: %q: expected a number and a list in parentheses",
+			ErrSyncNames, text)
 	}
 	out.Names, err = syncList(toks)
 	return out, err

@@ -60,7 +60,8 @@ func inBaseUnit(s, unit string) (float64, error) {
 	}
 	sizes := map[string]float64{
 		"us": 1e-3, "ms": 1, "s": 1e3, "min": 60e3, "h": 3600e3, "d": 86400e3,
-		"B": 1, "kB": 1 << 10, "8kB": 8 << 10, "16kB": 16 << 10, "32kB": 32 << 10, "MB": 1 << 20, "GB": 1 << 30, "TB": 1 << 40,
+		"B": 1, "kB": 1 << 10, "8kB": 8 << 10, "16kB": 16 << 10, "32kB": 32 << 10, "MB": 1 << 20, "GB": 1 << 30,
+		"TB": 1 << 40,
 	}
 	from, to := sizes[given], sizes[unit]
 	if from == 0 || to == 0 {

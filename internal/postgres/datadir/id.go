@@ -123,7 +123,10 @@ type diskCache struct {
 
 func (k *diskCache) of(major, minor uint32) string {
 	if !k.known || k.major != major || k.minor != minor {
-		k.major, k.minor, k.name, k.known = major, minor, diskName(sysBlock, major, minor), true
+		k.major = major
+		k.minor = minor
+		k.name = diskName(sysBlock, major, minor)
+		k.known = true
 	}
 	return k.name
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/pgha/pgha/internal/base/errhint"
 )
 
-// CheckInspectable returns an error if a postmaster runs whose working directory this process may not read. Linux denies
-// that if the postmaster has another user or group, or a capability that this process lacks. The fencer identifies the
-// server's processes by their working directory, so it could not fence such a server.
+// CheckInspectable returns an error if a postmaster runs whose working directory this process may not read. Linux
+// denies that if the postmaster has another user or group, or a capability that this process lacks. The fencer
+// identifies the server's processes by their working directory, so it could not fence such a server.
 func (d *Dir) CheckInspectable() error {
 	pm, err := d.ReadPIDFile()
 	if err != nil || pm.PID <= 0 {

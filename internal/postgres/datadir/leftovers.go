@@ -97,7 +97,8 @@ func (d *Dir) PreserveOrphan(ctx context.Context, t Target, system uint64) error
 	if err := moveContents(ctx, from, to, from+".preserved-"+stamp); err != nil {
 		return fmt.Errorf("could not move the files of a former data directory out of %s: %w", t.Path, err)
 	}
-	d.log.Warn("preserved files that a former data directory left behind", zap.String("from", t.Path), zap.String("path", to))
+	d.log.Warn("preserved files that a former data directory left behind", zap.String("from", t.Path),
+		zap.String("path", to))
 	return nil
 }
 
@@ -114,12 +115,15 @@ func moveContents(ctx context.Context, from, to, sibling string) error {
 	}
 	free, err := FreeSpace(filepath.Dir(to))
 	if size := TreeSize(ctx, from); err != nil || size > free/2 { // the clone needs space there too
-		return errors.Join(err, fmt.Errorf("it cannot be renamed, and a copy of %d MB would take more than half of the "+
-			"free space in %s: move or delete its contents", size>>20, filepath.Dir(to)))
+		return errors.Join(err,
+			fmt.Errorf("it cannot be renamed, and a copy of %d MB would take more than half of the "+
+				"free space in %s: move or delete its contents", size>>20, filepath.Dir(to)))
 	}
 	err = copyTree(from, to)
 	if err == nil {
-		err = errors.Join(fsutil.Sync(filepath.Dir(to)), filepath.WalkDir(to, func(path string, e fs.DirEntry, err error) error {
+		err = errors.Join(fsutil.Sync(filepath.Dir(to)), filepath.WalkDir(to, func(
+			path string, e fs.DirEntry, err error,
+		) error {
 			if err != nil || !e.IsDir() {
 				return err
 			}

@@ -46,7 +46,8 @@ func isClusterEntry(dir string, e os.DirEntry) bool {
 		switch name {
 		case "PG_VERSION", "backup_label", "backup_label.old", "tablespace_map", "tablespace_map.old",
 			"backup_manifest", "recovery.signal",
-			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate", "current_logfiles", IDFile,
+			"standby.signal", "recovery.conf", "postmaster.pid", "postmaster.opts", "promote", "logrotate",
+			"current_logfiles", IDFile,
 			OriginFile, VolumesFile:
 			return true
 		}
@@ -61,8 +62,10 @@ func isClusterEntry(dir string, e os.DirEntry) bool {
 // since restoring such a link over a new clone would point it at old data. pg_stat_tmp is omitted because its contents
 // do not survive a restart.
 func ClusterDirs() []string {
-	return strings.Fields(`base global pg_commit_ts pg_dynshmem pg_logical pg_multixact pg_notify pg_replslot pg_serial pg_snapshots
-		pg_stat pg_subtrans pg_tblspc pg_twophase pg_wal pg_xact`)
+	return strings.Fields(
+		`base global pg_commit_ts pg_dynshmem pg_logical pg_multixact pg_notify pg_replslot pg_serial pg_snapshots
+		pg_stat pg_subtrans pg_tblspc pg_twophase pg_wal pg_xact`,
+	)
 }
 
 // hasOnlyTextFiles reports whether a directory contains only configuration files, certificates, scripts or logs.
@@ -437,7 +440,8 @@ func (d *Dir) Layout() (wal string, tablespaces map[string]string) {
 	}
 	tablespaces = map[string]string{}
 	link := filepath.Join(from, "pg_wal")
-	if target, err := os.Readlink(link); err == nil { // test the link itself, since a parent directory may also be a link
+	// test the link itself, since a parent directory may also be a link
+	if target, err := os.Readlink(link); err == nil {
 		wal = target // the target may be missing; it can be recreated
 		if target, err := filepath.EvalSymlinks(link); err == nil {
 			wal = target

@@ -51,7 +51,8 @@ func (d *Dir) CheckMounts() error {
 
 func (d *Dir) checkSameVolume(rel string) error {
 	if same, err := sameVolume(d.path, d.Path(rel)); err == nil && !same {
-		return fmt.Errorf("%s is a mount point inside the data directory: mount it elsewhere and link to it", d.Path(rel))
+		return fmt.Errorf("%s is a mount point inside the data directory: mount it elsewhere and link to it",
+			d.Path(rel))
 	}
 	return nil
 }
@@ -89,7 +90,9 @@ func (d *Dir) checkEntry(rel string, e fs.DirEntry) error {
 		// A base backup creates the other directories of the cluster empty, or follows the link.
 		needed := strings.Fields("base global pg_commit_ts pg_logical pg_multixact pg_tblspc pg_twophase pg_xact")
 		if filepath.Dir(rel) == "base" || slices.Contains(needed, rel) {
-			return fmt.Errorf("%s is a symbolic link, which pg_basebackup skips: move its target there, or use a tablespace", path)
+			return fmt.Errorf(
+				"%s is a symbolic link, which pg_basebackup skips: move its target there, or use a tablespace", path,
+			)
 		}
 		return nil
 	case e.IsDir():

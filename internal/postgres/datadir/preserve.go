@@ -137,8 +137,10 @@ func (d *Dir) Clear() error {
 	}
 	for _, path := range found {
 		if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return fmt.Errorf("could not empty the data directory: %w: pg_basebackup requires that lost+found be removed",
-				err)
+			return fmt.Errorf(
+				"could not empty the data directory: %w: pg_basebackup requires that lost+found be removed",
+				err,
+			)
 		}
 	}
 	before, err := d.Unfinished()

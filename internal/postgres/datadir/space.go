@@ -41,7 +41,8 @@ func (d *Dir) Volumes(ctx context.Context, p Demand) ([]election.Volume, error) 
 	}
 	links, err := d.Links()
 	if err != nil {
-		d.log.Warn("could not resolve pg_wal and tablespace links; the disk space estimate excludes them", zap.Error(err))
+		d.log.Warn("could not resolve pg_wal and tablespace links; the disk space estimate excludes them",
+			zap.Error(err))
 	}
 	dirs := d.clusterEntries()
 	for _, l := range links {
@@ -183,7 +184,8 @@ func (d *Dir) WALSpace() (space election.WALSpace, free int64, err error) {
 		return space, 0, err
 	}
 	return election.WALSpace{
-		Oldest: slices.Min(segments) * size, FullAt: (slices.Max(segments)+1)*size + election.LSN(free), Segment: int64(size),
+		Oldest: slices.Min(segments) * size, FullAt: (slices.Max(segments)+1)*size + election.LSN(free),
+		Segment: int64(size),
 	}, free, nil
 }
 

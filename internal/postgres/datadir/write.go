@@ -17,7 +17,9 @@ import (
 // WriteFile atomically and durably replaces a file: it writes and syncs a temporary file, renames it, and syncs the
 // directory. When running as root, it gives the file to the PostgreSQL user.
 func (d *Dir) WriteFile(path string, content []byte, mode fs.FileMode) error {
-	err := fsutil.Replace(path, content, func(f *os.File) error { return errors.Join(f.Chmod(mode), d.Chown(f), f.Sync()) })
+	err := fsutil.Replace(path, content, func(f *os.File) error {
+		return errors.Join(f.Chmod(mode), d.Chown(f), f.Sync())
+	})
 	if err == nil {
 		err = fsutil.Sync(filepath.Dir(path))
 	}

@@ -27,8 +27,10 @@ func Settings(t testing.TB, dsn string, contexts ...string) []Setting {
 		t.Fatal(err)
 	}
 	defer conn.Close(t.Context())
-	rows, err := conn.Query(t.Context(), `SELECT name, context, vartype, COALESCE(unit, ''), COALESCE(min_val, ''), COALESCE(max_val, ''),
-		COALESCE(boot_val, ''), COALESCE(enumvals, '{}') FROM pg_settings WHERE context = ANY($1) ORDER BY name`, contexts)
+	rows, err := conn.Query(t.Context(),
+		`SELECT name, context, vartype, COALESCE(unit, ''), COALESCE(min_val, ''), COALESCE(max_val, ''),
+		COALESCE(boot_val, ''), COALESCE(enumvals, '{}') FROM pg_settings WHERE context = ANY($1) ORDER BY name`,
+		contexts)
 	if err != nil {
 		t.Fatal(err)
 	}

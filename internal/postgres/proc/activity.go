@@ -34,7 +34,9 @@ func TreeActivity(pid int) Activity {
 	for field := range strings.FieldsSeq(string(children)) {
 		if child, err := strconv.Atoi(field); err == nil {
 			a := TreeActivity(child)
-			sum.Read, sum.Written, sum.DiskWaits = sum.Read+a.Read, sum.Written+a.Written, sum.DiskWaits+a.DiskWaits
+			sum.Read = sum.Read + a.Read
+			sum.Written = sum.Written + a.Written
+			sum.DiskWaits = sum.DiskWaits + a.DiskWaits
 		}
 	}
 	return sum

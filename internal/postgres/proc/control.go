@@ -69,10 +69,16 @@ func (r Runner) controldata(program, dataDir string) (wal.ControlData, error) {
 		return wal.ControlData{}, err
 	}
 	if have != need {
-		return wal.ControlData{}, fmt.Errorf("it is version %d, but the data requires %d: check postgresql.bin_dir", have, need)
+		return wal.ControlData{}, fmt.Errorf("it is version %d, but the data requires %d: check postgresql.bin_dir",
+			have, need)
 	}
 	var stdout strings.Builder
-	stderr, err := r.Run(ctx, Cmd{Name: "pg_controldata", Path: program, Args: []string{"-D", dataDir}, Stdout: &stdout})
+	stderr, err := r.Run(ctx, Cmd{
+		Name:   "pg_controldata",
+		Path:   program,
+		Args:   []string{"-D", dataDir},
+		Stdout: &stdout,
+	})
 	if err != nil {
 		return wal.ControlData{}, err
 	}

@@ -20,7 +20,8 @@ func Environment() []string {
 func ScrubEnvironment() (scriptEnv, withheld []string, err error) {
 	_, withheld = filterEnvironment(os.Environ())
 	for _, name := range withheld {
-		if strings.HasPrefix(name, "PG") && slices.Contains(overrideVariables(), name) { // the agent itself needs the rest
+		// the agent itself needs the rest
+		if strings.HasPrefix(name, "PG") && slices.Contains(overrideVariables(), name) {
 			scriptEnv = append(scriptEnv, name+"="+os.Getenv(name))
 			err = errors.Join(err, os.Unsetenv(name))
 		}

@@ -108,7 +108,8 @@ func (r Runner) Run(ctx context.Context, h Cmd) (output string, err error) {
 	case <-time.After(drainTimeout): // a descendant still has the pipe open
 	}
 	output = tail.String()
-	r.Log.Debug("program exited", zap.String("program", h.Name), zap.Duration("took", time.Since(start)), zap.Error(err))
+	r.Log.Debug("program exited", zap.String("program", h.Name), zap.Duration("took", time.Since(start)),
+		zap.Error(err))
 	if err == nil {
 		return output, nil
 	}

@@ -72,7 +72,8 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 	case need != 0 && found[need] != "":
 		return found[need], need, nil
 	case broken != nil && (need != 0 || len(found) == 0):
-		return "", 0, fmt.Errorf("could not run PostgreSQL: %w: repair the installation or set postgresql.bin_dir", broken)
+		return "", 0, fmt.Errorf("could not run PostgreSQL: %w: repair the installation or set postgresql.bin_dir",
+			broken)
 	case need != 0 && len(other) > 0:
 		return "", 0, fmt.Errorf("data directory %s requires PostgreSQL %d, but only other versions are installed "+
 			"(%s): install that version or set postgresql.bin_dir",
@@ -83,11 +84,15 @@ func (p Search) Find(ctx context.Context) (dir string, major int, err error) {
 		}
 	case len(found) > 1:
 		slices.Sort(other)
-		return "", 0, fmt.Errorf("several versions of PostgreSQL are installed (%s): set postgresql.bin_dir to choose one",
-			strings.Join(other, ", "))
+		return "", 0, fmt.Errorf(
+			"several versions of PostgreSQL are installed (%s): set postgresql.bin_dir to choose one",
+			strings.Join(other, ", "),
+		)
 	}
-	return "", 0, fmt.Errorf("could not find %s in PATH (%s) or in %s: install the PostgreSQL server or set postgresql.bin_dir",
-		p.Server, p.Path, strings.Join(p.Globs, ", "))
+	return "", 0, fmt.Errorf(
+		"could not find %s in PATH (%s) or in %s: install the PostgreSQL server or set postgresql.bin_dir",
+		p.Server, p.Path, strings.Join(p.Globs, ", "),
+	)
 }
 
 func executable(path string) bool {

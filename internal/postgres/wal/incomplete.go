@@ -10,8 +10,8 @@ import (
 )
 
 // A primary writes and sends whole pages of a record before the record is complete. After its failure, the WAL of a
-// standby can therefore end in an incomplete record. No commit depends on that record, and the next timeline begins where
-// it does.
+// standby can therefore end in an incomplete record. No commit depends on that record, and the next timeline begins
+// where it does.
 
 // incompleteError reports a record that begins at start, but does not continue in the page at end.
 type incompleteError struct {

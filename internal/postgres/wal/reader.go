@@ -164,7 +164,8 @@ func (r *Reader) page(at uint64) (page []byte, header uint64, err error) {
 	if at%r.segSize == 0 {
 		header = LongHeaderSize
 		if le.Uint64(p[24:]) != r.sysID || uint64(le.Uint32(p[32:])) != r.segSize {
-			return nil, 0, fmt.Errorf("%w: page %s belongs to a different database system", ErrNoRecord, election.LSN(at))
+			return nil, 0, fmt.Errorf("%w: page %s belongs to a different database system",
+				ErrNoRecord, election.LSN(at))
 		}
 	}
 	if (info&flagLongHeader != 0) != (header == LongHeaderSize) {

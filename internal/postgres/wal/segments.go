@@ -66,7 +66,9 @@ func (m *Segments) Names(tl election.Timeline) []string {
 
 // Torn returns an ancestor of tl that has all the segments of tl and more WAL in them, or zero if there is none.
 // reached reports whether the WAL of that ancestor extends to the switch point.
-func (m *Segments) Torn(tl election.Timeline, h election.History) (ancestor election.Timeline, reached bool, err error) {
+func (m *Segments) Torn(
+	tl election.Timeline, h election.History,
+) (ancestor election.Timeline, reached bool, err error) {
 	first := m.Files[tl][0]
 	for _, e := range slices.Backward(Effective(h)) {
 		covered := !slices.ContainsFunc(m.Files[tl],

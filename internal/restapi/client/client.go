@@ -138,8 +138,8 @@ func (c *Client) newHTTP(reuse bool) *http.Client {
 }
 
 // reuseTime is how long an idle connection is kept. That spares the requests of one role change their TLS handshakes,
-// and is too short for a firewall to forget the connection. If the agent has closed it, the request is repeated on a new
-// one, so a stopped agent still refuses the connection.
+// and is too short for a firewall to forget the connection. If the agent has closed it, the request is repeated on a
+// new one, so a stopped agent still refuses the connection.
 const reuseTime = time.Second
 
 // dialTimeout bounds the wait for an unreachable host, independently of the request's timeout.
@@ -279,7 +279,9 @@ func (c *Client) sign(req *http.Request, body []byte) {
 	}
 }
 
-func (c *Client) open(ctx context.Context, with credentials, method, address string, body []byte) (*http.Response, error) {
+func (c *Client) open(
+	ctx context.Context, with credentials, method, address string, body []byte,
+) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, address, bytes.NewReader(body))
 	if err != nil {
 		return nil, fmt.Errorf("could not create the request: %w", err)
@@ -332,7 +334,8 @@ func (c *Client) send(ctx context.Context, with credentials, method, address str
 		return Response{}, &Error{URL: address, Kind: KindBadResponse, Text: "the response is nested too deeply"}
 	}
 	return Response{
-		Code: resp.StatusCode, Text: safetext.Truncate(plainText(data), maxText), Body: data, Header: resp.Header, URL: address,
+		Code: resp.StatusCode, Text: safetext.Truncate(plainText(data), maxText), Body: data, Header: resp.Header,
+		URL: address,
 	}, nil
 }
 
@@ -375,7 +378,8 @@ func (c *Client) Stream(ctx context.Context, apiURL, path string, body any) (io.
 	if err != nil {
 		return nil, err
 	}
-	if err := (Response{Code: resp.StatusCode, Text: http.StatusText(resp.StatusCode), URL: base + path}).Err(); err != nil {
+	if err := (Response{Code: resp.StatusCode, Text: http.StatusText(resp.StatusCode), URL: base +
+		path}).Err(); err != nil {
 		_ = resp.Body.Close() // read-only
 		return nil, err
 	}

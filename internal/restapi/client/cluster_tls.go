@@ -11,8 +11,9 @@ import (
 )
 
 // useClusterTLS makes h authenticate with Options.Identity and verify the agents against it. That also applies to http
-// URLs: whoever can write a member key must not be able to turn TLS off, and an agent that has just begun to require TLS
-// has not yet published its https URL. timeout bounds the connection and the handshake, which can outlive their request.
+// URLs: whoever can write a member key must not be able to turn TLS off, and an agent that has just begun to require
+// TLS has not yet published its https URL. timeout bounds the connection and the handshake, which can outlive their
+// request.
 func (c *Client) useClusterTLS(h *http.Client, timeout time.Duration) *http.Client {
 	identity := c.opts.Identity
 	t, ok := h.Transport.(*http.Transport)

@@ -56,7 +56,9 @@ func (c *Client) Failsafe(ctx context.Context, t Target, call FailsafeCall) Fail
 }
 
 // FailsafeAll calls all targets concurrently and waits at most timeout. The results are in the order of targets.
-func (c *Client) FailsafeAll(ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration) []FailsafeResult {
+func (c *Client) FailsafeAll(
+	ctx context.Context, targets []Target, call FailsafeCall, timeout time.Duration,
+) []FailsafeResult {
 	return queryAll(ctx, targets, timeout, func(ctx context.Context,
 		t Target,
 	) FailsafeResult {

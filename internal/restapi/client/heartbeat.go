@@ -55,7 +55,8 @@ func (c *Client) Heartbeats(connectTimeout time.Duration) *Heartbeats {
 func (p *Heartbeats) Close() { p.http.CloseIdleConnections() }
 
 // Send sends a heartbeat request to the agent at apiURL, and returns the timestamp in its response. An *Error of
-// KindStatus or KindBadResponse means that the responder is not a pgha agent, or does not accept the member credentials.
+// KindStatus or KindBadResponse means that the responder is not a pgha agent, or does not accept the member
+// credentials.
 func (p *Heartbeats) Send(ctx context.Context, apiURL string, q restapi.HeartbeatQuery) (election.Instant, error) {
 	base, err := Base(apiURL)
 	if err != nil {

@@ -128,7 +128,9 @@ func (c *Client) ProbeAll(ctx context.Context, targets []Target, timeout time.Du
 	})
 }
 
-func queryAll[T any](ctx context.Context, targets []Target, timeout time.Duration, query func(context.Context, Target) T) []T {
+func queryAll[T any](
+	ctx context.Context, targets []Target, timeout time.Duration, query func(context.Context, Target) T,
+) []T {
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	results := make([]T, len(targets))
@@ -175,7 +177,9 @@ func ParsePeer(body []byte) (p PeerStatus, ok bool) {
 		p.Role = restapi.RolePrimary
 	}
 	agent, _ := parseObject(o["patroni"])
-	p.Name, p.Scope, p.Version = get[string](agent, "name"), get[string](agent, "scope"), get[string](agent, "version")
+	p.Name = get[string](agent, "name")
+	p.Scope = get[string](agent, "scope")
+	p.Version = get[string](agent, "version")
 	position, has := parseObject(o["xlog"])
 	if !has {
 		position, has = parseObject(o["wal"])
@@ -194,7 +198,8 @@ func parsePgha(o object) PeerPgha {
 	p := PeerPgha{
 		Version: get[string](o, "version"), Incarnation: get[string](o, "incarnation"),
 		DataIncarnation: get[string](o, "data_incarnation"), ConfigRevision: get[int64](o, "config_revision"),
-		ReplayingWAL: get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"), Job: get[PeerJob](o, "job"),
+		ReplayingWAL: get[bool](o, "replaying_wal"), LostLeader: get[int64](o, "lost_leader"),
+		Job:               get[PeerJob](o, "job"),
 		RefusesSwitchover: get[string](o, "refuses_switchover"), RefusesFailover: get[string](o, "refuses_failover"),
 	}
 	if s, ok := parseObject(o["eligible_soon"]); ok {

@@ -45,7 +45,8 @@ func (ca *CA) Issue(t testing.TB, name string, notAfter time.Time, usages ...x50
 		t.Fatal(err)
 	}
 	cert := ca.sign(t, &x509.Certificate{
-		Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, NotBefore: ca.cert.NotBefore, NotAfter: notAfter,
+		Subject: pkix.Name{CommonName: name}, DNSNames: []string{name}, NotBefore: ca.cert.NotBefore,
+		NotAfter: notAfter,
 		KeyUsage: x509.KeyUsageDigitalSignature, ExtKeyUsage: usages,
 	}, key)
 	return append(cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: der})...)

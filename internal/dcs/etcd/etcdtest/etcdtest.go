@@ -16,8 +16,11 @@ import (
 func Start(t *testing.T, dir, client, peer string) (stop func()) {
 	t.Helper()
 	cfg := embed.NewConfig()
-	cfg.Dir, cfg.LogLevel, cfg.LogOutputs = dir, "warn", []string{dir + ".log"}
-	cfg.ListenClientUrls, cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: client}}, []url.URL{{Scheme: "http", Host: peer}}
+	cfg.Dir = dir
+	cfg.LogLevel = "warn"
+	cfg.LogOutputs = []string{dir + ".log"}
+	cfg.ListenClientUrls, cfg.ListenPeerUrls = []url.URL{{Scheme: "http", Host: client}},
+		[]url.URL{{Scheme: "http", Host: peer}}
 	cfg.AdvertiseClientUrls, cfg.AdvertisePeerUrls = cfg.ListenClientUrls, cfg.ListenPeerUrls
 	cfg.InitialCluster = cfg.InitialClusterFromName(cfg.Name)
 	server, err := embed.StartEtcd(cfg)

@@ -116,10 +116,13 @@ func (l *Limiter) limit(ctx context.Context, env feature.Env) error {
 	if err != nil {
 		return err
 	}
-	b.Free, b.Reserve, b.Paused = free, reserve, env.Member.State().Paused
+	b.Free = free
+	b.Reserve = reserve
+	b.Paused = env.Member.State().Paused
 	removal := election.WALToDrop(b)
 	if why := election.DropViolation(b, removal.Paths); why != "" {
-		return fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s", removal.Rule, why)
+		return fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s",
+			removal.Rule, why)
 	}
 	names, err := l.Server.Drop(removal.Paths)
 	if len(names) == 0 {

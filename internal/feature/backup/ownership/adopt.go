@@ -50,7 +50,8 @@ func (g *Guard) adopt(ctx context.Context, env feature.Env, _ *feature.Execution
 	if result.ClusterID = id.ID; err != nil || !result.Changed {
 		return result, err
 	}
-	env.Log.Info("adopted the backup repository", zap.String("cluster_id", id.ID), zap.String("previous_owner", c.Owner))
+	env.Log.Info("adopted the backup repository", zap.String("cluster_id", id.ID),
+		zap.String("previous_owner", c.Owner))
 	if repository := g.commandRepository(); c.Newest != "" {
 		_, pgBackRest, _ := repository.split()
 		if err := repository.claim(ctx, c.Newest, id.ID); err != nil {
@@ -90,8 +91,10 @@ func (g *Guard) sameSystem(c Contents) error {
 func (g *Guard) latestTimeline(c Contents) error {
 	control, err := g.opt.Data.Control()
 	if own := max(control.Timeline, control.MinRecoveryEndTimeline); err == nil && c.Timeline > own {
-		return fmt.Errorf("the repository has timeline %d, but this cluster is on timeline %d, so a restore would follow "+
-			"the other cluster: use another stanza or prefix", c.Timeline, own)
+		return fmt.Errorf(
+			"the repository has timeline %d, but this cluster is on timeline %d, so a restore would follow "+
+				"the other cluster: use another stanza or prefix", c.Timeline, own,
+		)
 	}
 	return err
 }

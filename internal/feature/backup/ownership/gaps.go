@@ -30,7 +30,9 @@ func (g *Guard) watchGaps(ctx context.Context, env feature.Env) error {
 	for range env.Every(ctx, idleInterval, g.protected) {
 		applied := g.applied.Load()
 		if applied.command != command {
-			command, list, listed = applied.command, g.commandRepository().catalog(), time.Time{}
+			command = applied.command
+			list = g.commandRepository().catalog()
+			listed = time.Time{}
 		}
 		if list == nil || !applied.allowed || g.opt.Tool() != nil || !env.Member.State().Writable {
 			env.Problems.Clear(source)
@@ -62,7 +64,8 @@ func openGap(w repo.Window) []problem.Problem {
 	}
 	gap := w.Gaps[len(w.Gaps)-1]
 	return []problem.Problem{problem.New(problem.ArchiveGap,
-		"the WAL archive lacks %d segments from %s on, so nothing after them can be restored", gap.Missing, gap.FirstMissing).
+		"the WAL archive lacks %d segments from %s on, so nothing after them can be restored",
+		gap.Missing, gap.FirstMissing).
 		WithRemedy("take a new backup; if pgBackRest has dropped the segments, raise archive-push-queue-max").
 		WithField("missing_files", float64(gap.Missing))}
 }

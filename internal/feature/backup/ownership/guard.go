@@ -87,8 +87,9 @@ type Agent interface {
 // Register adds a Guard, with its services and its operation, and makes archiving and backups depend on it.
 func Register(host *feature.Host, backups *backup.Manager, agent Agent) {
 	g := New(Options{
-		Scope: host.Settings().Config.Scope, Data: host.Postgres.Data, Runner: proc.Runner{Log: host.Log.Named("backup")},
-		Env: host.Env, Settings: backups.Settings, Tool: backups.Tool,
+		Scope: host.Settings().Config.Scope, Data: host.Postgres.Data,
+		Runner: proc.Runner{Log: host.Log.Named("backup")},
+		Env:    host.Env, Settings: backups.Settings, Tool: backups.Tool,
 		Reconfigure: agent.Reconfigure, Adopted: backups.FullRequester("the repository was adopted"),
 	})
 	agent.SetMayArchive(g.MayArchive)

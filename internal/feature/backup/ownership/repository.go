@@ -80,7 +80,12 @@ func (r commandRepository) split() (base string, pgBackRest bool, err error) {
 
 func (r commandRepository) run(ctx context.Context, line string) ([]byte, error) {
 	var out bytes.Buffer
-	_, err := r.runner.Run(ctx, proc.Cmd{Name: "archive_command", Path: "/bin/sh", Args: []string{"-c", line}, Stdout: &out})
+	_, err := r.runner.Run(ctx, proc.Cmd{
+		Name:   "archive_command",
+		Path:   "/bin/sh",
+		Args:   []string{"-c", line},
+		Stdout: &out,
+	})
 	return out.Bytes(), err
 }
 
@@ -242,7 +247,9 @@ func inspectTool(ctx context.Context, tool repo.Tool) (Contents, error) {
 		if err == nil && len(catalog.Backups) == 0 && len(catalog.Segments) == 0 {
 			continue
 		}
-		c.Used, c.SystemID, c.Major = true, catalog.SystemID, catalog.Major
+		c.Used = true
+		c.SystemID = catalog.SystemID
+		c.Major = catalog.Major
 		c.Timeline = max(c.Timeline, catalog.Newest())
 		for _, b := range catalog.Backups {
 			if b.SystemID == catalog.SystemID && !b.Stop.Before(newest.Stop) {

@@ -19,7 +19,8 @@ func (g *Guard) volumes() []string {
 	if tool := b.PgBackRest; tool != nil {
 		for _, r := range tool.Repos {
 			if r.Volume != nil {
-				names = append(names, filepath.Join(tool.Global[r.Name+"-path"], "archive", tool.StanzaFor(g.opt.Scope)))
+				names = append(names, filepath.Join(tool.Global[r.Name+"-path"], "archive",
+					tool.StanzaFor(g.opt.Scope)))
 			}
 		}
 	}

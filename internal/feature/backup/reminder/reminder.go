@@ -70,8 +70,8 @@ func check(ctx context.Context, env feature.Env, applies bool) error {
 	return nil
 }
 
-// lastRecovery returns the newest timeline switch that a recovery target caused. The reasons are those that PostgreSQL's
-// getRecoveryStopReason writes; an ordinary promotion has "no recovery target specified".
+// lastRecovery returns the newest timeline switch that a recovery target caused. The reasons are those that
+// PostgreSQL's getRecoveryStopReason writes; an ordinary promotion has "no recovery target specified".
 func lastRecovery(h election.History) (election.HistoryEntry, bool) {
 	for _, e := range slices.Backward(h) {
 		for _, prefix := range []string{"before ", "after ", "at restore point ", "reached consistency"} {

@@ -65,7 +65,9 @@ func (o *output) add(line string) {
 		o.file, o.failures = strings.TrimPrefix(line, failedPrefix), o.failures+1
 		o.toolError, o.toolOutput = postgres.SummarizeOutput(o.toolOutput), ""
 	case strings.HasPrefix(line, fetchedPrefix):
-		o.file, o.failures, o.toolOutput = strings.TrimPrefix(line, fetchedPrefix), 0, ""
+		o.file = strings.TrimPrefix(line, fetchedPrefix)
+		o.failures = 0
+		o.toolOutput = ""
 		if o.fetches[o.file]++; o.fetches[o.file] >= maxRefetches && !strings.HasSuffix(o.file, ".history") {
 			o.refetched = o.file
 		}
@@ -78,7 +80,8 @@ func (o *output) add(line string) {
 	case strings.HasPrefix(message, "FATAL:  the database system is"): // a connection attempt
 	case strings.HasPrefix(message, "FATAL:"), strings.HasPrefix(message, "PANIC:"):
 		o.lastFatal = message
-	case strings.Contains(message, "invalid"), strings.Contains(message, "incorrect"), strings.Contains(message, "unexpected"):
+	case strings.Contains(message, "invalid"), strings.Contains(message, "incorrect"),
+		strings.Contains(message, "unexpected"):
 		o.invalid = strings.TrimPrefix(message, "LOG:  ")
 	}
 }
@@ -169,7 +172,9 @@ func (s *Server) position(ctx context.Context) (replayed election.LSN, paused bo
 	var at int64
 	if s.conn.QueryRow(ctx, query).Scan(&at, &paused) != nil { // a recovery conflict, or an exit that the output shows
 		_ = s.conn.Close(ctx)
-		s.conn, at, paused = nil, 0, false
+		s.conn = nil
+		at = 0
+		paused = false
 	}
 	return election.LSN(at), paused, nil
 }

@@ -1,5 +1,6 @@
 // Package replay recovers a restored backup in a private PostgreSQL server. The server accepts connections only on a
-// socket in a directory of its own, archives nothing and never runs in the member's data directory, so it needs no fence.
+// socket in a directory of its own, archives nothing and never runs in the member's data directory, so it needs no
+// fence.
 //
 // The server runs as a standby and reads only the WAL that the repository's listing shows. A file that is listed but
 // cannot be fetched is retried, so an error of the repository is never mistaken for the end of the WAL.
@@ -196,7 +197,10 @@ func (s *Server) Connect(ctx context.Context, user, database string) (*pgx.Conn,
 	if err != nil {
 		return nil, err
 	}
-	config.Host, config.Port, config.User, config.Database = s.opt.RunDir, 5432, user, database
+	config.Host = s.opt.RunDir
+	config.Port = 5432
+	config.User = user
+	config.Database = database
 	config.RuntimeParams["statement_timeout"], config.RuntimeParams["idle_session_timeout"] = "0", "0"
 	return postgres.Connect(ctx, config)
 }
@@ -250,8 +254,8 @@ func (s *Server) signal(sig syscall.Signal) {
 	}
 }
 
-// postmasterPID returns the process ID in the text of a postmaster.pid, or zero unless it is that of a server in dataDir.
-// A file from the backup would name another directory, and perhaps the member's own server.
+// postmasterPID returns the process ID in the text of a postmaster.pid, or zero unless it is that of a server in
+// dataDir. A file from the backup would name another directory, and perhaps the member's own server.
 func postmasterPID(text, dataDir string) int {
 	first, rest, _ := strings.Cut(text, "\n")
 	dir, _, _ := strings.Cut(rest, "\n")

@@ -99,7 +99,8 @@ func (p *pgBackRest) configuration() []byte {
 const (
 	// codeLocked is pgBackRest's exit status for a lock that another of its processes holds. It has then done no work.
 	codeLocked = 50
-	// lockTimeout covers the short commands: stanza-create, an asynchronous archive-push, or the workers of a killed agent.
+	// lockTimeout covers the short commands: stanza-create, an asynchronous archive-push, or the workers of a killed
+	// agent.
 	lockTimeout = 15 * time.Second
 	lockRetry   = 250 * time.Millisecond
 )
@@ -136,12 +137,14 @@ func (p *pgBackRest) runOnce(ctx context.Context, cmd proc.Cmd) error {
 		level = "off"
 	}
 	args := []string{
-		"--config-path=" + p.local.Dir, "--log-level-console=" + level, "--log-level-stderr=error", "--no-log-timestamp",
+		"--config-path=" + p.local.Dir, "--log-level-console=" + level, "--log-level-stderr=error",
+		"--no-log-timestamp",
 	}
 	// The option --stanza is internal for repo-ls and repo-get. A command ignores the variable if it lacks the option.
 	env := append([]string{"PGBACKREST_STANZA=" + p.stanza()}, cmd.Env...)
 	output, err := p.local.Runner.Run(ctx, proc.Cmd{
-		Name: "pgbackrest", Path: "pgbackrest", Args: append(args, cmd.Args...), Env: env, OnLine: cmd.OnLine, Stdout: cmd.Stdout,
+		Name: "pgbackrest", Path: "pgbackrest", Args: append(args, cmd.Args...), Env: env, OnLine: cmd.OnLine,
+		Stdout:  cmd.Stdout,
 		Limited: cmd.Limited,
 	})
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
@@ -261,7 +264,9 @@ func (p *pgBackRest) Backup(ctx context.Context, o BackupOptions) error {
 
 func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	// With the type preserve, pgBackRest writes no recovery settings and keeps existing ones.
-	args := []string{"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir, "--type=preserve"}
+	args := []string{
+		"restore", p.repoOption(o.Backup.Repo), "--set=" + o.Backup.Name, "--pg1-path=" + o.Dir, "--type=preserve",
+	}
 	if o.Delta {
 		args = append(args, "--delta")
 	}
@@ -276,7 +281,8 @@ func (p *pgBackRest) Restore(ctx context.Context, o RestoreOptions) error {
 	if err := os.MkdirAll(o.Dir, 0o700); err != nil {
 		return fmt.Errorf("could not create the directory for the restore: %w", err)
 	}
-	if err := p.run(ctx, proc.Cmd{Args: args, Limited: o.Limited, OnLine: progressParser(o.Backup.Size, o.Progress)}); err != nil {
+	if err := p.run(ctx, proc.Cmd{Args: args, Limited: o.Limited, OnLine: progressParser(o.Backup.Size,
+		o.Progress)}); err != nil {
 		return err
 	}
 	return removeSignalFiles(o.Dir)

@@ -55,7 +55,9 @@ const statusOther = 99
 
 // ExternalCatalog returns a function that lists the first repository of a pgBackRest that pgha has not configured. run
 // calls that pgBackRest with its stanza and the given arguments, and returns the standard output.
-func ExternalCatalog(run func(ctx context.Context, args []string) ([]byte, error)) func(context.Context) (Catalog, error) {
+func ExternalCatalog(
+	run func(ctx context.Context, args []string) ([]byte, error),
+) func(context.Context) (Catalog, error) {
 	p := &pgBackRest{external: run}
 	p.name, p.settings.PgBackRest = "pgbackrest", &config.PgBackRest{Repos: []config.PgBackRestRepo{{Name: "repo1"}}}
 	return func(ctx context.Context) (Catalog, error) { return p.Catalog(ctx, "") }
@@ -147,7 +149,10 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 		major, _ := strconv.Atoi(db.Version) // zero for 9.6 and older, which never match
 		systems[db.ID] = Backup{SystemID: db.SystemID, Major: major}
 		if db.ID > current {
-			current, c.SystemID, c.Major, archiveID = db.ID, db.SystemID, major, fmt.Sprintf("%s-%d", db.Version, db.ID)
+			current = db.ID
+			c.SystemID = db.SystemID
+			c.Major = major
+			archiveID = fmt.Sprintf("%s-%d", db.Version, db.ID)
 		}
 	}
 	c.SegmentSize = defaultSegmentSize
@@ -156,7 +161,9 @@ func (c *Catalog) addInfo(info stanzaInfo) (archiveID string, err error) {
 			continue
 		}
 		b := systems[listed.Database.ID]
-		b.Name, b.Repo, b.Annotations = listed.Label, c.Repo, listed.Annotation
+		b.Name = listed.Label
+		b.Repo = c.Repo
+		b.Annotations = listed.Annotation
 		b.Type = map[string]Type{"full": Full, "diff": Differential, "incr": Incremental}[listed.Type]
 		b.Start, b.Stop = time.Unix(listed.Timestamp.Start, 0).UTC(), time.Unix(listed.Timestamp.Stop, 0).UTC()
 		b.Size, b.StoredSize = listed.Info.Size, listed.Info.Repository.Delta

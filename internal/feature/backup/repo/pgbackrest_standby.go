@@ -47,7 +47,9 @@ type Primary struct {
 	Database     string `json:"database"`
 }
 
-func (p *pgBackRest) ServePrimary(ctx context.Context, o ServerOptions, use func(context.Context, Primary) error) error {
+func (p *pgBackRest) ServePrimary(
+	ctx context.Context, o ServerOptions, use func(context.Context, Primary) error,
+) error {
 	// Newer versions of pgBackRest wait for many minutes if the port is in use.
 	listener, err := (&net.ListenConfig{}).Listen(ctx, "tcp", net.JoinHostPort(o.Listen, strconv.Itoa(o.Port)))
 	if err != nil {
@@ -79,7 +81,8 @@ func (p *pgBackRest) ServePrimary(ctx context.Context, o ServerOptions, use func
 		cancel(cmp.Or(p.runOnce(ctx, proc.Cmd{Limited: true, Env: env, Args: []string{
 			"server", "--tls-server-address=" + o.Listen, "--tls-server-port=" + strconv.Itoa(o.Port),
 			"--tls-server-ca-file=" + filepath.Join(p.local.TLSDir, pki.CAFileName),
-			"--tls-server-cert-file=" + keys, "--tls-server-key-file=" + keys, "--tls-server-auth=" + o.Client + "=" + p.stanza(),
+			"--tls-server-cert-file=" + keys, "--tls-server-key-file=" + keys,
+			"--tls-server-auth=" + o.Client + "=" + p.stanza(),
 		}}), errors.New("pgbackrest server exited")))
 	}()
 	return use(ctx, Primary{

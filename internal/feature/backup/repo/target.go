@@ -65,7 +65,8 @@ const listRemedy = "choose a target within the recovery window that pghactl back
 // where a transaction ID or a restore point is, so these get the oldest backup after the last gap.
 func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 	if t.Time.After(now) {
-		return Selection{}, targetErrorf("choose an earlier time, and check its time zone", "%s is in the future", formatTime(t.Time))
+		return Selection{}, targetErrorf("choose an earlier time, and check its time zone", "%s is in the future",
+			formatTime(t.Time))
 	}
 	tl, err := c.timelineFor(t)
 	if err != nil {
@@ -86,7 +87,8 @@ func (c Catalog) Select(t Target, now time.Time) (Selection, error) {
 	}
 	if len(usable) == 0 {
 		if t.Backup != "" {
-			return Selection{}, targetErrorf("choose an earlier backup, or omit it", "backup %s ended after the target", t.Backup)
+			return Selection{}, targetErrorf("choose an earlier backup, or omit it", "backup %s ended after the target",
+				t.Backup)
 		}
 		return Selection{}, targetErrorf(listRemedy,
 			"the target is before the end of backup %s (%s, LSN %s), and no earlier backup reaches it",
@@ -119,7 +121,8 @@ func (c Catalog) timelineFor(t Target) (election.Timeline, error) {
 	}
 	if t.Timeline != 0 {
 		if _, known := c.Histories[t.Timeline]; !known && t.Timeline != 1 {
-			return 0, targetErrorf("see pghactl backup list -o json for the timelines", "%s has no timeline %d", c.Repo, t.Timeline)
+			return 0, targetErrorf("see pghactl backup list -o json for the timelines", "%s has no timeline %d",
+				c.Repo, t.Timeline)
 		}
 		return t.Timeline, nil
 	}
@@ -153,7 +156,8 @@ func (c Catalog) branches() []branch {
 	paths := []lineage{c.lineage(c.Newest())}
 	timelines := slices.Sorted(maps.Keys(c.Histories))
 	for _, s := range slices.Backward(c.Segments) {
-		if slices.ContainsFunc(paths, func(p lineage) bool { return c.reads(p, s) }) || s.Timeline == found[0].timeline {
+		if slices.ContainsFunc(paths, func(p lineage) bool { return c.reads(p, s) }) ||
+			s.Timeline == found[0].timeline {
 			continue
 		}
 		b := branch{timeline: s.Timeline, lastArchived: s.Archived}
@@ -174,7 +178,8 @@ func (c Catalog) intervalFor(t Target, w Window) (Interval, error) {
 	}
 	i := len(w.Intervals) - 1
 	if t.Backup != "" {
-		if i = slices.IndexFunc(w.Intervals, func(v Interval) bool { return slices.Contains(v.Backups, t.Backup) }); i < 0 {
+		if i = slices.IndexFunc(w.Intervals,
+			func(v Interval) bool { return slices.Contains(v.Backups, t.Backup) }); i < 0 {
 			return Interval{}, targetErrorf("choose another backup",
 				"backup %s is not in the history of timeline %d, or its WAL is missing", t.Backup, w.Timeline)
 		}

@@ -59,8 +59,8 @@ type Tool interface {
 	Check(ctx context.Context) error
 	// Backup backs up the running server. The tool takes a full backup if the requested type has nothing to build on.
 	Backup(ctx context.Context, o BackupOptions) error
-	// CanRestore returns an error if Restore would refuse the layout of the directory. It changes nothing, and the server
-	// may be running.
+	// CanRestore returns an error if Restore would refuse the layout of the directory. It changes nothing, and the
+	// server may be running.
 	CanRestore(o RestoreOptions) error
 	// Restore copies a backup into a directory. It leaves backup_label, but no signal file and no recovery settings.
 	Restore(ctx context.Context, o RestoreOptions) error

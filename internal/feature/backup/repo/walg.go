@@ -54,7 +54,8 @@ func (w *walG) run(ctx context.Context, env []string, args ...string) ([]byte, e
 	})
 	if exit, ok := errors.AsType[*proc.ExitError](err); ok {
 		text := cmp.Or(log[max(0, len(log)-maxErrorText):], exit.Status)
-		if all := regexp.MustCompile(`(?m)^(?:ERROR|FATAL): [\d/]+ [\d:.]+ (.*)`).FindAllStringSubmatch(log, -1); len(all) > 0 {
+		if all := regexp.MustCompile(`(?m)^(?:ERROR|FATAL): [\d/]+ [\d:.]+ (.*)`).FindAllStringSubmatch(log,
+			-1); len(all) > 0 {
 			text = all[len(all)-1][1]
 		}
 		err = w.newError(args[0], 0, text, env)

@@ -131,7 +131,8 @@ func CheckAccept(state *cluster.State) error {
 	m, _ := state.Find(r.Member)
 	switch {
 	case !r.Active():
-		return errhint.With(errors.New("no restore is in progress"), "to start one, run: pghactl restore --to-time TIME")
+		return errhint.With(errors.New("no restore is in progress"),
+			"to start one, run: pghactl restore --to-time TIME")
 	case r.Phase != election.RestoreReady || m.State != election.StateRestored:
 		return errhint.With(fmt.Errorf("member %s is not paused at the recovery target", r.Member),
 			"to follow its progress, run: pghactl restore status --wait")
@@ -161,7 +162,8 @@ func (c Client) WaitAccepted(ctx context.Context, id int64) (*cluster.State, err
 			if !r.Accept {
 				reason = "the acceptance has expired or was withdrawn"
 			}
-			return true, errhint.With(errors.New(reason), "nothing was discarded; to retry, run: pghactl restore accept")
+			return true, errhint.With(errors.New(reason),
+				"nothing was discarded; to retry, run: pghactl restore accept")
 		}
 		c.Progress("waiting for member "+r.Member+" to become the primary", 0, 0)
 		m, _ := state.Find(state.Leader.Name)
@@ -201,8 +203,11 @@ func (c Client) withdraw(ctx context.Context, id int64) error {
 			}
 			r.Accept = false
 			if err = c.write(ctx, r); err == nil {
-				return errhint.With(fmt.Errorf("member %s did not take over, so the acceptance was withdrawn", r.Member),
-					"nothing was discarded, and the restore continues; see pghactl restore status and pghactl why %s", r.Member)
+				return errhint.With(
+					fmt.Errorf("member %s did not take over, so the acceptance was withdrawn", r.Member),
+					"nothing was discarded, and the restore continues; see pghactl restore status and pghactl why %s",
+					r.Member,
+				)
 			}
 		}
 		if !errors.Is(err, errChanged) { // otherwise the member has advanced the phase

@@ -112,8 +112,10 @@ func (d *Declared) expireAcceptance(ctx context.Context, env feature.Env, snapsh
 		return fmt.Errorf("could not withdraw the expired acceptance of the restore: %w", err)
 	}
 	if res.Done {
-		env.Log.Warn("withdrew the acceptance of a restore that did not begin in time; the member will pause at the target",
-			zap.String("restored_member", r.Member), zap.Duration("timeout", startTimeout))
+		env.Log.Warn(
+			"withdrew the acceptance of a restore that did not begin in time; the member will pause at the target",
+			zap.String("restored_member", r.Member), zap.Duration("timeout", startTimeout),
+		)
 	}
 	return nil
 }
@@ -216,7 +218,8 @@ func (d *Declared) start(ctx context.Context, env feature.Env, want config.Resto
 		return err
 	}
 	if ids[want.ID] == "" {
-		env.Log.Warn("requested the declared restore", zap.String("id", want.ID), zap.Stringer("target", want.RecoveryTarget),
+		env.Log.Warn("requested the declared restore", zap.String("id", want.ID),
+			zap.Stringer("target", want.RecoveryTarget),
 			zap.Bool("accept", want.Accept))
 	}
 	return d.remember(ids)

@@ -102,11 +102,14 @@ func (r *record) settings() map[string]string {
 		"recovery_target_action":   "pause",
 		"recovery_target_timeline": strconv.FormatUint(uint64(r.Plan.Timeline), 10),
 		"recovery_min_apply_delay": "0", "restore_command": "", "archive_cleanup_command": "",
-		// pg_wal_replay_resume() ends recovery. The fencer then stops the server, but its timeline must not be archived.
+		// pg_wal_replay_resume() ends recovery. The fencer then stops the server, but its timeline must not be
+		// archived.
 		"archive_command": "",
 	}
 	t := r.Plan.Target
-	name, value, inclusive := "lsn", t.ToLSN, !t.Exclusive
+	name := "lsn"
+	value := t.ToLSN
+	inclusive := !t.Exclusive
 	switch {
 	case r.StopAfter != 0:
 		value, inclusive = r.StopAfter.String(), true
@@ -168,8 +171,10 @@ func (l *Local) check(ctx context.Context, v *election.View) error {
 	}
 	if err == nil && free < plan.Backup.Size {
 		if available := free + l.replacedBytes(ctx); available < plan.Backup.Size {
-			return fmt.Errorf("backup %s needs %s, but %s has room for %s: enlarge the volume, or restore another member",
-				plan.Backup.Name, humanize.IBytes(uint64(plan.Backup.Size)), dir, humanize.IBytes(uint64(available)))
+			return fmt.Errorf(
+				"backup %s needs %s, but %s has room for %s: enlarge the volume, or restore another member",
+				plan.Backup.Name, humanize.IBytes(uint64(plan.Backup.Size)), dir, humanize.IBytes(uint64(available)),
+			)
 		}
 	}
 	if v.Store.Cluster.Restore.InPlace && v.Local.Restore.ID == 0 && v.Local.Data == election.DataCluster {
@@ -220,7 +225,11 @@ func (l *Local) PrepareData(ctx context.Context, damaged bool) error {
 			return nil
 		}
 	}
-	if err := l.update(func(r *record) { r.Filled, r.Reached, r.Exhausted = false, false, 0 }); err != nil {
+	if err := l.update(func(r *record) {
+		r.Filled = false
+		r.Reached = false
+		r.Exhausted = 0
+	}); err != nil {
 		return err
 	}
 	plan := l.record.Load().Plan

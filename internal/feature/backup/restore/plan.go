@@ -1,6 +1,6 @@
-// Package restore performs point-in-time recovery of one member while the cluster keeps serving. It plans a restore from
-// the backup catalog, records an operator's requests in the consensus store, and carries out the steps on the restored
-// member. The rules in internal/election decide when each step runs, and when the restored member may lead.
+// Package restore performs point-in-time recovery of one member while the cluster keeps serving. It plans a restore
+// from the backup catalog, records an operator's requests in the consensus store, and carries out the steps on the
+// restored member. The rules in internal/election decide when each step runs, and when the restored member may lead.
 package restore
 
 import (
@@ -70,9 +70,16 @@ var errNoTool = errors.New("pgha.backup names no backup tool: configure backups 
 
 // Register connects local to the backup tool, and adds the route PlanPath and the task for pgha.restore. progress
 // receives the current step of local.
-func Register(host *feature.Host, backups *backup.Manager, local *Local, progress func(step string, done, total int64)) {
+func Register(
+	host *feature.Host, backups *backup.Manager, local *Local, progress func(step string, done, total int64),
+) {
 	local.Tool, local.Progress = backups.Tool, progress
-	planner := Planner{Tool: backups.Tool, Member: host.Member, Snapshot: host.Snapshot, Major: host.Postgres.Data.MajorVersion}
+	planner := Planner{
+		Tool:     backups.Tool,
+		Member:   host.Member,
+		Snapshot: host.Snapshot,
+		Major:    host.Postgres.Data.MajorVersion,
+	}
 	planner.route().Mount(host)
 	declared := &Declared{
 		Planner: planner, Store: host.Store, State: host.Postgres.Data,
@@ -146,13 +153,16 @@ func (p Planner) planFrom(ctx context.Context, tool repo.Tool, name string, req 
 		return Plan{}, err
 	}
 	system, _ := strconv.ParseUint(dcs.Decode(p.Snapshot()).Initialize.SystemID, 10, 64) // zero if unknown
-	major, _ := p.Major()                                                                // zero if the data directory is empty
+	// zero if the data directory is empty
+	major, _ := p.Major()
 	if err := found.Backup.Matches(system, major); err != nil {
 		return Plan{}, err
 	}
 	if req.InPlace {
 		if _, err := catalog.Select(repo.Target{}, now); err != nil {
-			return Plan{}, fmt.Errorf("refusing to restore in place, because the current data could not be restored: %w", err)
+			return Plan{}, fmt.Errorf(
+				"refusing to restore in place, because the current data could not be restored: %w", err,
+			)
 		}
 	}
 	found.Backup.Annotations = nil
@@ -182,7 +192,8 @@ func estimate(backups []repo.Backup, s repo.Selection) int64 {
 
 func (p Planner) route() feature.Route[PlanRequest, Plan] {
 	return feature.Route[PlanRequest, Plan]{
-		Method: http.MethodPost, Path: PlanPath, Access: restapi.Admin, Timeout: planTimeout, Strict: true, Serve: p.serve,
+		Method: http.MethodPost, Path: PlanPath, Access: restapi.Admin, Timeout: planTimeout, Strict: true,
+		Serve: p.serve,
 	}
 }
 

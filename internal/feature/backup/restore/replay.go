@@ -72,10 +72,13 @@ func (l *Local) paused(ctx context.Context, o postgres.Observation) (restart, cl
 	}
 	restart = stop != 0 && o.ReplayLSN > stop
 	if restart {
-		l.log.Info("replaying again to stop before the uncommitted changes of a later transaction", zap.Stringer("lsn", stop))
+		l.log.Info("replaying again to stop before the uncommitted changes of a later transaction",
+			zap.Stringer("lsn", stop))
 	}
 	return restart, false, l.update(func(r *record) {
-		r.StopBefore, r.Reached, r.Filled = stop, !restart, filled
+		r.StopBefore = stop
+		r.Reached = !restart
+		r.Filled = filled
 		r.noteCommit(o)
 	})
 }

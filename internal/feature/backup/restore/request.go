@@ -44,7 +44,8 @@ func Choose(c *cluster.State, name string) (Choice, error) {
 		return c.IsLeader(m) || m.State != election.StateRunning || m.ReplicationState != "streaming"
 	})
 	candidates := slices.DeleteFunc(slices.Clone(c.Members), func(m cluster.Member) bool {
-		usable := hasRestoredData(m) || slices.ContainsFunc(standbys, func(s cluster.Member) bool { return s.Name == m.Name })
+		usable := hasRestoredData(m) ||
+			slices.ContainsFunc(standbys, func(s cluster.Member) bool { return s.Name == m.Name })
 		return !usable || name != "" && m.Name != name
 	})
 	if len(candidates) == 0 {
@@ -88,7 +89,9 @@ func hasRestoredData(m cluster.Member) bool {
 func chooseInPlace(c *cluster.State, named bool) (Choice, error) {
 	m := c.Members[0]
 	// A standby that is merely restarting must not turn a harmless restore into an outage of the primary.
-	absent := slices.DeleteFunc(slices.Clone(c.Status.RetainSlots), func(s string) bool { return s == election.SlotName(m.Name) })
+	absent := slices.DeleteFunc(slices.Clone(c.Status.RetainSlots), func(s string) bool {
+		return s == election.SlotName(m.Name)
+	})
 	if len(absent) > 0 && c.IsLeader(m) && !named {
 		return Choice{}, errhint.With(
 			fmt.Errorf("no standby is registered, but the cluster recently had %s", strings.Join(absent, ", ")),

@@ -73,9 +73,11 @@ func unusable(snapshot dcs.Snapshot) error {
 	return nil
 }
 
-// Replica returns a function that restores the newest backup from which a standby can catch up with upstream. It returns
-// an error if there is none, or if pg_basebackup is preferable. Without a server to clone, upstream has no LSN.
-func (s *Source) Replica(ctx context.Context, upstream postgres.SourceInfo, report postgres.Report) (postgres.Fill, error) {
+// Replica returns a function that restores the newest backup from which a standby can catch up with upstream. It
+// returns an error if there is none, or if pg_basebackup is preferable. Without a server to clone, upstream has no LSN.
+func (s *Source) Replica(
+	ctx context.Context, upstream postgres.SourceInfo, report postgres.Report,
+) (postgres.Fill, error) {
 	tool := s.Tool()
 	if tool == nil {
 		return nil, errors.New("pgha.backup has no repository")
@@ -111,7 +113,8 @@ func checkThresholds(limits config.BackupReplicas, b repo.Backup, now election.L
 	default:
 		return nil
 	}
-	return fmt.Errorf("the %s of WAL since backup %s exceed pgha.backup.replicas.%s", conf.FormatBytes(written), b.Name, setting)
+	return fmt.Errorf("the %s of WAL since backup %s exceed pgha.backup.replicas.%s",
+		conf.FormatBytes(written), b.Name, setting)
 }
 
 // choose selects a backup of the given system, or of any if system is zero, that the installed PostgreSQL can run. It
@@ -230,7 +233,8 @@ func (s *Source) checkSpace(ctx context.Context, b repo.Backup) error {
 		return err
 	}
 	if v := volumes[0]; v.Free+v.Current < v.Need {
-		return fmt.Errorf("backup %s needs %s, but %s has %s free: enlarge the volume", b.Name, conf.FormatBytes(v.Need),
+		return fmt.Errorf("backup %s needs %s, but %s has %s free: enlarge the volume", b.Name,
+			conf.FormatBytes(v.Need),
 			v.Path, conf.FormatBytes(v.Free))
 	}
 	return nil

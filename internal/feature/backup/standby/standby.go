@@ -1,5 +1,6 @@
 // Package standby moves the work of a backup or dump to a standby. The operation remains the leader's, so it ends with
-// the leader lease. The work lasts as long as one request of the leader, whose response is a stream of progress reports.
+// the leader lease. The work lasts as long as one request of the leader, whose response is a stream of progress
+// reports.
 package standby
 
 import (
@@ -65,13 +66,17 @@ type Dispatcher struct {
 func New(host *feature.Host) *Dispatcher {
 	d := &Dispatcher{host: host, handlers: map[string]*handler{}}
 	// A former leader takes no backup that would clear its problems.
-	host.AddService(feature.Service{Name: "backup fallback", LeaderOnly: true, Run: func(ctx context.Context, _ feature.Env) error {
-		<-ctx.Done()
-		for kind := range d.handlers {
-			host.Problems.Clear(problemSource(kind))
-		}
-		return nil
-	}})
+	host.AddService(feature.Service{
+		Name:       "backup fallback",
+		LeaderOnly: true,
+		Run: func(ctx context.Context, _ feature.Env) error {
+			<-ctx.Done()
+			for kind := range d.handlers {
+				host.Problems.Clear(problemSource(kind))
+			}
+			return nil
+		},
+	})
 	return d
 }
 
@@ -107,7 +112,8 @@ func (d *Dispatcher) Run(ctx context.Context, run *feature.Execution, t Task) er
 	for _, m := range members {
 		failure := t.OnStandby(ctx, m.Name, unconfirmed, func(ctx context.Context, params, result any) error {
 			err := d.send(ctx, run, m, params, result)
-			// After a restart of the leader's agent, a standby that refuses may still be busy with the previous attempt.
+			// After a restart of the leader's agent, a standby that refuses may still be busy with the previous
+			// attempt.
 			ended := errors.As(err, new(*feature.RemoteError)) || errors.Is(err, ErrUnsuitable) && run.Attempt == 1
 			unconfirmed = unconfirmed || !ended
 			return err
@@ -150,7 +156,9 @@ func candidates(c election.Cluster) []election.Member {
 		}
 		return 0
 	}
-	slices.SortFunc(members, func(a, b election.Member) int { return cmp.Or(rank(a)-rank(b), cmp.Compare(a.Name, b.Name)) })
+	slices.SortFunc(members, func(a, b election.Member) int {
+		return cmp.Or(rank(a)-rank(b), cmp.Compare(a.Name, b.Name))
+	})
 	return members
 }
 
@@ -159,7 +167,9 @@ func (d *Dispatcher) fingerprint() string {
 	return fmt.Sprintf("%x", sha256.Sum256(text))
 }
 
-func (d *Dispatcher) send(ctx context.Context, run *feature.Execution, m election.Member, params, result any) (err error) {
+func (d *Dispatcher) send(
+	ctx context.Context, run *feature.Execution, m election.Member, params, result any,
+) (err error) {
 	r := request{Operation: run.ID, Settings: d.fingerprint()}
 	if r.Params, err = json.Marshal(params); err != nil {
 		return err
@@ -198,8 +208,8 @@ type unsuitableError string
 func (e unsuitableError) Error() string { return string(e) }
 func (e unsuitableError) Unwrap() error { return ErrUnsuitable }
 
-// position returns an LSN after all commits so far, including asynchronous ones. It commits a record of its own, because
-// the insert position can lie after a page header that no standby reaches while the primary is idle.
+// position returns an LSN after all commits so far, including asynchronous ones. It commits a record of its own,
+// because the insert position can lie after a page header that no standby reaches while the primary is idle.
 func (d *Dispatcher) position(ctx context.Context) (lsn string, _ error) {
 	conn, err := d.host.Connect(ctx, "")
 	if err != nil {

@@ -243,7 +243,9 @@ func awaitSegment(ctx context.Context, position func() election.LSN, size, want 
 	}
 }
 
-func (v *Verifier) restore(ctx context.Context, tool repo.Tool, o replay.Options, e *feature.Execution) (Result, error) {
+func (v *Verifier) restore(
+	ctx context.Context, tool repo.Tool, o replay.Options, e *feature.Execution,
+) (Result, error) {
 	backup := o.Selection.Backup
 	result := Result{Backup: backup.Name, Repo: backup.Repo, RestoredBytes: backup.Size, WALBytes: o.Selection.WALBytes}
 	report := func(message string) func(done, total int64) {
@@ -304,15 +306,15 @@ func checkTablespaces(data *datadir.Dir, restored string) error {
 	return nil
 }
 
-// probeUserQuery returns the role $1, or else the owner of the database $2, and whether it can use the server's files or
-// programs.
+// probeUserQuery returns the role $1, or else the owner of the database $2, and whether it can use the server's files
+// or programs.
 const probeUserQuery = `
 SELECT r.rolname, EXISTS (SELECT FROM pg_roles p WHERE pg_has_role(r.oid, p.oid, 'MEMBER') AND (p.rolsuper
 	OR p.rolname IN ('pg_execute_server_program', 'pg_read_server_files', 'pg_write_server_files')))
 FROM pg_database d JOIN pg_roles r ON r.rolname = $1 OR $1 = '' AND r.oid = d.datdba WHERE datname = $2`
 
-// probeUser returns the role that runs the probe. The owner of a table can replace it with a view that runs any code, so
-// the role must be an ordinary one.
+// probeUser returns the role that runs the probe. The owner of a table can replace it with a view that runs any code,
+// so the role must be an ordinary one.
 func probeUser(ctx context.Context, server *replay.Server, o replay.Options, user, database string) (string, error) {
 	conn, err := server.Connect(ctx, o.User, o.Database)
 	if err != nil {
@@ -343,7 +345,8 @@ func probe(ctx context.Context, server *replay.Server, o replay.Options, setting
 	}
 	conn, err := server.Connect(ctx, user, database)
 	if err != nil {
-		return fmt.Errorf("could not connect to verify.database %q as %q, which verify.user can change: %w", database, user, err)
+		return fmt.Errorf("could not connect to verify.database %q as %q, which verify.user can change: %w",
+			database, user, err)
 	}
 	defer func() { _ = conn.Close(ctx) }()
 	var ok *bool

@@ -56,7 +56,9 @@ type service struct {
 
 // Register adds the service on Kubernetes. rolesPending reports whether declared roles or databases are not applied
 // yet, and path is the configuration file.
-func Register(host *feature.Host, client *admin.Client, backups *backup.Manager, rolesPending func() bool, path string) {
+func Register(
+	host *feature.Host, client *admin.Client, backups *backup.Manager, rolesPending func() bool, path string,
+) {
 	if host.Settings().Config.Pgha.Kubernetes.RoleLabel == "" {
 		return
 	}
@@ -64,7 +66,13 @@ func Register(host *feature.Host, client *admin.Client, backups *backup.Manager,
 	if err != nil {
 		return // kube.Register logs it
 	}
-	s := &service{api: api, admin: client, jobs: backups.Jobs, rolesPending: rolesPending, configDir: filepath.Dir(path)}
+	s := &service{
+		api:          api,
+		admin:        client,
+		jobs:         backups.Jobs,
+		rolesPending: rolesPending,
+		configDir:    filepath.Dir(path),
+	}
 	s.requests.perform = actions{client, host.Env}.perform
 	// It is not LeaderOnly, because a switchover would end its context.
 	host.AddService(feature.Service{Name: "kubernetes status", Run: s.run})

@@ -103,7 +103,10 @@ func (q *requests) claim(ctx context.Context, env feature.Env, request report.Re
 		if r.ID != "" && !slices.Contains(r.Earlier, r.ID) {
 			r.Earlier = append(r.Earlier, r.ID)[max(0, len(r.Earlier)+1-maxEarlierIDs):]
 		}
-		r.ID, r.Member, r.State, r.Message = request.ID, env.Member.State().Name, report.Running, ""
+		r.ID = request.ID
+		r.Member = env.Member.State().Name
+		r.State = report.Running
+		r.Message = ""
 		if !claimed {
 			r.State, r.Message = report.Failed, "an earlier request had this value; set a new one"
 		}
@@ -111,7 +114,8 @@ func (q *requests) claim(ctx context.Context, env feature.Env, request report.Re
 	if err != nil || !claimed {
 		return err
 	}
-	env.Log.Info("starting a request from pgha-operator", zap.String("action", request.Action), zap.String("id", request.ID))
+	env.Log.Info("starting a request from pgha-operator", zap.String("action", request.Action),
+		zap.String("id", request.ID))
 	q.active.Store(request.Action, true)
 	go func() {
 		defer q.active.Delete(request.Action)
@@ -184,7 +188,12 @@ func (a actions) perform(ctx context.Context, request report.Request) (string, e
 	if err != nil {
 		return "", err
 	}
-	restores := restore.Client{Admin: a.admin, Store: a.env.Store, Agents: a.env.Agents, Progress: func(string, int64, int64) {}}
+	restores := restore.Client{
+		Admin:    a.admin,
+		Store:    a.env.Store,
+		Agents:   a.env.Agents,
+		Progress: func(string, int64, int64) {},
+	}
 	switch request.Action {
 	case report.Switchover:
 		move := cluster.Move{Leader: state.Leader.Name, Candidate: request.Argument, Requester: "pgha-operator"}

@@ -49,7 +49,11 @@ func storedStatus(state *cluster.State, env feature.Env, rolesPending bool) repo
 	}
 	if changes := admin.RoleChanges(state); len(changes) > 0 {
 		last := changes[len(changes)-1]
-		s.LastRoleChange = &report.Result{ID: strconv.FormatUint(last.Epoch, 10), State: "Failover", Message: last.Summary()}
+		s.LastRoleChange = &report.Result{
+			ID:      strconv.FormatUint(last.Epoch, 10),
+			State:   "Failover",
+			Message: last.Summary(),
+		}
 		if last.Cause.Planned() {
 			s.LastRoleChange.State = "Switchover"
 		}

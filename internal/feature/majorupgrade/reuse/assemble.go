@@ -60,8 +60,10 @@ func (s Standby) Assemble(ctx context.Context, image io.Reader, target string) (
 		}); err != nil {
 			return m, err
 		}
-		if dir, name := filepath.Split(f.Path); dir == "pg_wal/" { // this segment is incomplete, and must not be archived
-			if err := os.WriteFile(filepath.Join(target, dir, "archive_status", name+".done"), nil, s.FileMode); err != nil {
+		// this segment is incomplete, and must not be archived
+		if dir, name := filepath.Split(f.Path); dir == "pg_wal/" {
+			if err := os.WriteFile(filepath.Join(target, dir, "archive_status", name+".done"), nil,
+				s.FileMode); err != nil {
 				return m, err
 			}
 		}
@@ -84,9 +86,13 @@ func (s Standby) check(m *Manifest) error {
 	switch c, old := &s.Control, &m.Old; {
 	case c.State != wal.ShutDownInRecovery:
 		return fmt.Errorf("this standby is %s", c.State)
-	case c.SystemID != old.SystemID || c.Timeline != old.Timeline || c.Checkpoint != old.Checkpoint || c.Redo != old.Redo:
-		return fmt.Errorf("the last restartpoint is at %s on timeline %d of system %d, but the leader shut down at %s on "+
-			"timeline %d of system %d", c.Checkpoint, c.Timeline, c.SystemID, old.Checkpoint, old.Timeline, old.SystemID)
+	case c.SystemID != old.SystemID || c.Timeline != old.Timeline || c.Checkpoint != old.Checkpoint ||
+		c.Redo != old.Redo:
+		return fmt.Errorf(
+			"the last restartpoint is at %s on timeline %d of system %d, but the leader shut down at %s on "+
+				"timeline %d of system %d", c.Checkpoint, c.Timeline, c.SystemID, old.Checkpoint, old.Timeline,
+			old.SystemID,
+		)
 	case c.DataChecksums != m.New.DataChecksums:
 		return errors.New("data checksums are enabled on only one of this member and the leader")
 	case slices.ContainsFunc(m.Dirs, foreignDir) || slices.ContainsFunc(slices.Concat(m.Copied, m.Reused), foreignFile):

@@ -60,9 +60,12 @@ func NewComparison(ctx context.Context, dir string, start election.LSN, local, r
 	c := &Comparison{dir: dir, local: local, remote: remote, start: start, end: start}
 	err := remote.query(ctx, `SELECT pg_catalog.current_setting('block_size')::bigint, setting::bigint,
 		'on' IN (pg_catalog.current_setting('wal_log_hints'), pg_catalog.current_setting('data_checksums'))
-		FROM pg_catalog.pg_settings WHERE name = 'segment_size'`, nil, []any{&c.pageSize, &c.segmentPages, &c.hintsLogged}, nil)
+		FROM pg_catalog.pg_settings WHERE name = 'segment_size'`, nil,
+		[]any{&c.pageSize, &c.segmentPages, &c.hintsLogged}, nil)
 	// The bits for one chunk can span two pages of the visibility map.
-	c.ours, c.theirs, c.visibility = make([]byte, chunkSize), make([]byte, chunkSize), make([]byte, 2*c.pageSize)
+	c.ours = make([]byte, chunkSize)
+	c.theirs = make([]byte, chunkSize)
+	c.visibility = make([]byte, 2*c.pageSize)
 	return c, err
 }
 

@@ -85,7 +85,8 @@ func list(dataDir string, major int, paths ...string) (dirs []string, files []en
 	for ; len(paths) > 0; paths = paths[1:] {
 		path := paths[0]
 		name, inTablespace := filepath.Base(path), filepath.Dir(filepath.Dir(path)) == "pg_tblspc"
-		if strings.HasPrefix(name, "pgsql_tmp") || inTablespace && !strings.HasPrefix(name, fmt.Sprintf("PG_%d_", major)) {
+		if strings.HasPrefix(name, "pgsql_tmp") ||
+			inTablespace && !strings.HasPrefix(name, fmt.Sprintf("PG_%d_", major)) {
 			continue
 		}
 		info, err := os.Stat(filepath.Join(dataDir, path))
@@ -93,10 +94,15 @@ func list(dataDir string, major int, paths ...string) (dirs []string, files []en
 			return nil, nil, err
 		}
 		if st, ok := info.Sys().(*syscall.Stat_t); ok && !info.IsDir() {
-			files = append(files, entry{File{Path: path, Size: info.Size()}, inode{st.Dev, st.Ino}, info.ModTime().UnixNano()})
+			files = append(files, entry{
+				File{Path: path, Size: info.Size()},
+				inode{st.Dev, st.Ino},
+				info.ModTime().UnixNano(),
+			})
 			continue
 		}
-		if dirs = append(dirs, path); path == "pg_replslot" || path == "pg_stat" { // their content belongs to one server
+		// their content belongs to one server
+		if dirs = append(dirs, path); path == "pg_replslot" || path == "pg_stat" {
 			continue
 		}
 		children, err := os.ReadDir(filepath.Join(dataDir, path))

@@ -40,7 +40,9 @@ func (p page) allVisible() bool  { return get16(p, pageFlags)&0x0004 != 0 }
 
 // valid reports whether the page has a plausible header. A page of zeros has none.
 func (p page) valid() bool {
-	lower, upper, special := get16(p, pageLower), get16(p, pageUpper), get16(p, pageSpecial)
+	lower := get16(p, pageLower)
+	upper := get16(p, pageUpper)
+	special := get16(p, pageSpecial)
 	ordered := pageHeaderSize <= lower && lower <= upper && upper <= special && special <= len(p)
 	return ordered && get16(p, pageVersion)&0xFF00 == len(p)
 }
@@ -63,7 +65,8 @@ func (p page) items(yield func(pointer uint32, item []byte) bool) {
 func (p page) allFrozen() bool {
 	const firstNormalXID = 3
 	for _, t := range p.items {
-		if len(t) >= tupleHeaderSize && get32(t, 0) >= firstNormalXID && get16(t, tupleInfomask)&xminFrozen != xminFrozen {
+		if len(t) >= tupleHeaderSize && get32(t, 0) >= firstNormalXID &&
+			get16(t, tupleInfomask)&xminFrozen != xminFrozen {
 			return false
 		}
 	}
@@ -135,7 +138,8 @@ func (p page) appendHintedIndex(out, special []byte, kind int) []byte {
 
 // appendUsed appends everything between the header and the special space, except the free space.
 func (p page) appendUsed(out []byte) []byte {
-	return append(append(out, p[pageHeaderSize:get16(p, pageLower)]...), p[get16(p, pageUpper):get16(p, pageSpecial)]...)
+	return append(append(out, p[pageHeaderSize:get16(p, pageLower)]...),
+		p[get16(p, pageUpper):get16(p, pageSpecial)]...)
 }
 
 // appendItems appends the items of an index page, without their positions and their LP_DEAD hints.
@@ -163,7 +167,8 @@ func (p page) appendTuples(out []byte, block int64) []byte {
 			ignored &^= xminFrozen
 		}
 		unset(tuple, tupleInfomask, ignored)
-		if get16(tuple, tupleCTID+4) == speculativeToken { // left by a failed INSERT ON CONFLICT; replay stores the position
+		// left by a failed INSERT ON CONFLICT; replay stores the position
+		if get16(tuple, tupleCTID+4) == speculativeToken {
 			put16(tuple, tupleCTID, int(block>>16))
 			put16(tuple, tupleCTID+2, int(block))
 			put16(tuple, tupleCTID+4, number)

@@ -87,7 +87,8 @@ func (f readerFunc) Read(p []byte) (int, error) { return f(p) }
 // replaces each page that it changes.
 func (s Server) CheckWAL(ctx context.Context, image wal.ControlData, timeline election.Timeline) error {
 	var fullPages bool
-	if err := s.query(ctx, "SELECT pg_catalog.current_setting('full_page_writes')::bool", nil, []any{&fullPages}, nil); err != nil {
+	if err := s.query(ctx, "SELECT pg_catalog.current_setting('full_page_writes')::bool", nil, []any{&fullPages},
+		nil); err != nil {
 		return err
 	}
 	if !fullPages {

@@ -61,8 +61,8 @@ func AmbientCapabilities() (list []uintptr) {
 	return list
 }
 
-// InheritOnThread makes the program that the calling thread executes inherit FencerCapabilities. The thread must be locked
-// to its goroutine.
+// InheritOnThread makes the program that the calling thread executes inherit FencerCapabilities. The thread must be
+// locked to its goroutine.
 func InheritOnThread() error {
 	held := AmbientCapabilities()
 	if len(held) == 0 {

@@ -97,8 +97,8 @@ func ProcessStartTime(pid int) (int64, error) {
 	return st.Start, nil
 }
 
-// FileID returns the device and inode of a file, which distinguish it from a newer file at the same path, or "" after an
-// error. IDs are compared only while both files are in use, so the inode cannot have been reused.
+// FileID returns the device and inode of a file, which distinguish it from a newer file at the same path, or "" after
+// an error. IDs are compared only while both files are in use, so the inode cannot have been reused.
 func FileID(path string) string {
 	var st unix.Stat_t
 	if err := unix.Stat(path, &st); err != nil {

@@ -75,7 +75,8 @@ func (f *Fixture) Want(t testing.TB, status dump.Status, names ...string) {
 
 // Shell runs a bash script with pgha-dump and PostgreSQL's programs in PATH, connected to the fixture's server.
 func (f *Fixture) Shell(t testing.TB, script string, args ...string) (string, error) {
-	cmd := exec.CommandContext(t.Context(), "bash", append([]string{"-eo", "pipefail", "-c", script, "bash"}, args...)...)
+	cmd := exec.CommandContext(t.Context(), "bash",
+		append([]string{"-eo", "pipefail", "-c", script, "bash"}, args...)...)
 	cmd.Env = slices.Concat(cmd.Environ(), f.Source.Env,
 		[]string{"PATH=" + filepath.Dir(f.Client.Program) + ":" + f.Source.BinDir + ":/usr/bin:/bin"})
 	out, err := cmd.CombinedOutput()

@@ -48,12 +48,17 @@ func Register(host *feature.Host, backups *backup.Manager) {
 		},
 	})
 	host.AddService(feature.Service{Name: "dump destination", Run: d.watch})
-	backups.AddJob(backup.Job{Kind: dump.Kind, Retry: true, Immediately: true, Schedule: func(b config.Backup) config.Schedule {
-		if b.Logical == nil || backups.Server().StandbyCluster {
-			return config.Schedule{}
-		}
-		return b.Logical.Schedule
-	}})
+	backups.AddJob(backup.Job{
+		Kind:        dump.Kind,
+		Retry:       true,
+		Immediately: true,
+		Schedule: func(b config.Backup) config.Schedule {
+			if b.Logical == nil || backups.Server().StandbyCluster {
+				return config.Schedule{}
+			}
+			return b.Logical.Schedule
+		},
+	})
 	backups.AddListing(dump.Listing, d.list)
 }
 
@@ -61,7 +66,9 @@ func (d dumper) enabled() (*config.LogicalBackup, error) {
 	settings := d.backups.Settings().Logical
 	switch {
 	case settings == nil:
-		return nil, errors.New("no destination for dumps is configured: set pgha.backup.logical.to with pghactl edit-config")
+		return nil, errors.New(
+			"no destination for dumps is configured: set pgha.backup.logical.to with pghactl edit-config",
+		)
 	case d.backups.Server().StandbyCluster:
 		return nil, errors.New("a standby cluster makes no dumps: dump the primary cluster")
 	}
@@ -80,7 +87,8 @@ func (d dumper) dumpLocal(ctx context.Context, report func(feature.Progress)) (d
 	}
 	o := d.host.Postgres.Options()
 	source := dump.Source{
-		Scope: o.Scope, Env: clientEnv, BinDir: o.BinDir, Databases: settings.Databases, Custom: settings.Format == "custom",
+		Scope: o.Scope, Env: clientEnv, BinDir: o.BinDir, Databases: settings.Databases,
+		Custom:     settings.Format == "custom",
 		AgentRoles: []string{o.Superuser.Username, o.Replication.Username, o.Rewind.Username},
 	}
 	result, err := d.client.Dump(ctx, source, settings.To, settings.Keep, func(p dump.Progress) {
@@ -108,7 +116,8 @@ func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution
 	err = d.backups.Standbys.Run(ctx, run, standby.Task{
 		Kind: dump.Kind,
 		OnStandby: func(ctx context.Context, _ string, _ bool, send standby.Send) error {
-			if err := d.withSnapshots(ctx, settings.Databases, func() error { return send(ctx, nil, &result) }); err != nil {
+			if err := d.withSnapshots(ctx, settings.Databases,
+				func() error { return send(ctx, nil, &result) }); err != nil {
 				return err
 			}
 			return d.checkListed(ctx, settings.To, result.Name)
@@ -125,8 +134,9 @@ func (d dumper) run(ctx context.Context, env feature.Env, run *feature.Execution
 	if result.RetentionError == "" {
 		env.Problems.Clear("retention")
 	} else {
-		env.Problems.Set("retention", Codes().New(DumpRetentionFailed, "old dumps remain in %s: %s", settings.To, result.RetentionError).
-			WithRemedy("check the permission to delete; the next dump tries again"))
+		env.Problems.Set("retention",
+			Codes().New(DumpRetentionFailed, "old dumps remain in %s: %s", settings.To, result.RetentionError).
+				WithRemedy("check the permission to delete; the next dump tries again"))
 	}
 	return result, nil
 }
@@ -171,8 +181,10 @@ func (d dumper) check(ctx context.Context, to string) []problem.Problem {
 		return nil
 	}
 	if _, err := d.client.Find(); err != nil {
-		return []problem.Problem{Codes().New(DumpProgramMissing, "pgha-dump is not installed, so this member cannot make dumps").
-			WithRemedy("install it next to pgha-agent; it is in pgha's packages, and make build-dump builds it")}
+		return []problem.Problem{
+			Codes().New(DumpProgramMissing, "pgha-dump is not installed, so this member cannot make dumps").
+				WithRemedy("install it next to pgha-agent; it is in pgha's packages, and make build-dump builds it"),
+		}
 	}
 	if err := d.client.Check(ctx, to); err != nil && ctx.Err() == nil {
 		return []problem.Problem{Codes().New(DumpDestinationUnusable, "this member cannot store dumps: %v", err).

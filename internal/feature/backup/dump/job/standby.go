@@ -72,10 +72,12 @@ func (d dumper) dumpStandby(ctx context.Context, _ json.RawMessage, report func(
 		return nil, fmt.Errorf("could not read max_standby_streaming_delay: %w", err)
 	}
 	if unlimited && d.backups.Server().MayLead {
-		return nil, fmt.Errorf("%w: max_standby_streaming_delay is -1, so a dump could stop its replay", standby.ErrUnsuitable)
+		return nil, fmt.Errorf("%w: max_standby_streaming_delay is -1, so a dump could stop its replay",
+			standby.ErrUnsuitable)
 	}
 	if d.host.Settings().Effective.Parameters["synchronous_commit"] == "remote_apply" {
-		return nil, fmt.Errorf("%w: synchronous_commit is remote_apply, so a dump could delay commits", standby.ErrUnsuitable)
+		return nil, fmt.Errorf("%w: synchronous_commit is remote_apply, so a dump could delay commits",
+			standby.ErrUnsuitable)
 	}
 	return d.dumpLocal(ctx, report)
 }

@@ -112,7 +112,11 @@ func (e *entry) applyManifest(text []byte) {
 		e.Status = dump.Damaged
 		return
 	}
-	e.Status, e.Scope, e.StartedAt, e.FinishedAt, e.files = dump.Complete, m.Scope, m.StartedAt, m.FinishedAt, m.Files
+	e.Status = dump.Complete
+	e.Scope = m.Scope
+	e.StartedAt = m.StartedAt
+	e.FinishedAt = m.FinishedAt
+	e.files = m.Files
 	for _, f := range m.Files {
 		if size, ok := e.objects[f.Key]; !ok || size != f.Bytes {
 			e.Status = dump.Damaged
@@ -136,9 +140,11 @@ func expired(all []entry, fresh string, keep int) ([]entry, error) {
 	}
 	removal := election.DumpsToExpire(stored, fresh, keep)
 	if why := election.ExpiryViolation(stored, fresh, keep, removal.Paths); why != "" {
-		return nil, fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s", removal.Rule, why)
+		return nil, fmt.Errorf("the safety guard rejected rule %s; this is a bug in pgha, please report it: %s",
+			removal.Rule, why)
 	}
-	return slices.DeleteFunc(slices.Clone(all), func(e entry) bool { return !slices.Contains(removal.Paths, e.Name) }), nil
+	return slices.DeleteFunc(slices.Clone(all),
+		func(e entry) bool { return !slices.Contains(removal.Paths, e.Name) }), nil
 }
 
 // remove deletes a dump. The manifest goes first, so that an interruption leaves an incomplete dump.

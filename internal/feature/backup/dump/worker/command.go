@@ -173,7 +173,9 @@ func printTable(out io.Writer, all []entry) error {
 	table := tabwriter.NewWriter(out, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(table, "NAME\tCLUSTER\tSTATUS\tSIZE\tDURATION\tDATABASES")
 	for _, e := range all {
-		scope, took, databases := "-", "-", "-"
+		scope := "-"
+		took := "-"
+		databases := "-"
 		if len(e.files) > 0 {
 			scope, took = e.Scope, e.FinishedAt.Sub(e.StartedAt).Round(time.Second).String()
 			databases = fmt.Sprint(e.Databases)
@@ -232,7 +234,8 @@ func (e *entry) copy(ctx context.Context, out io.Writer, store Store, database s
 		return fmt.Errorf("could not copy %s: %w", key, err)
 	}
 	if hex.EncodeToString(sum.Sum(nil)) != e.files[i].SHA256 {
-		return fmt.Errorf("%s does not match the checksum in the manifest; discard the output and use another dump", key)
+		return fmt.Errorf("%s does not match the checksum in the manifest; discard the output and use another dump",
+			key)
 	}
 	return nil
 }

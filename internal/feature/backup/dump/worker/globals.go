@@ -8,8 +8,8 @@ import (
 )
 
 // The output of pg_dumpall contains text that any role can choose, so it is never edited. These commands surround it
-// instead, and let a running cluster load it. They ignore the errors of roles that already exist, as PostgreSQL's manual
-// advises. The transaction ends only after the agents' roles have their own passwords and attributes again.
+// instead, and let a running cluster load it. They ignore the errors of roles that already exist, as PostgreSQL's
+// manual advises. The transaction ends only after the agents' roles have their own passwords and attributes again.
 const (
 	beforeRoles = `\set pgha_on_error_stop :ON_ERROR_STOP
 \set ON_ERROR_STOP on

@@ -48,8 +48,10 @@ func open(ctx context.Context, to string, bucket Opener) (Store, error) {
 	case (u.Scheme == "s3" || u.Scheme == "gs" || u.Scheme == "azblob") && u.Host != "":
 		return bucket(ctx, u)
 	}
-	return nil, fmt.Errorf("invalid destination %q: use s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH or "+
-		"file:///DIRECTORY", to)
+	return nil, fmt.Errorf(
+		"invalid destination %q: use s3://BUCKET/PATH, gs://BUCKET/PATH, azblob://CONTAINER/PATH or "+
+			"file:///DIRECTORY", to,
+	)
 }
 
 // directory is a Store in a file system. gocloud's fileblob is not used because it does not sync, so a crash could

@@ -269,7 +269,7 @@ func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(contex
 		if self < 0 {
 			return nil
 		}
-		var healthy []uint64
+		var others []etcd.EndpointStatus
 		leads := false
 		for _, st := range admin.Status(ctx) {
 			if st.Err != nil {
@@ -277,13 +277,15 @@ func etcdMover(c *config.Config, store *etcd.Store, log *zap.Logger) func(contex
 			}
 			leads = leads || st.Leader == members[self].ID
 			if st.Member != members[self].ID {
-				healthy = append(healthy, st.Member)
+				others = append(others, st)
 			}
 		}
-		if !leads || len(healthy) == 0 {
-			return nil
+		for _, other := range others {
+			if leads && admin.CanLead(ctx, other) {
+				log.Info("moving etcd leadership away from the primary's host")
+				return admin.MoveLeader(ctx, other.Member)
+			}
 		}
-		log.Info("moving etcd leadership away from the primary's host")
-		return admin.MoveLeader(ctx, healthy[0])
+		return nil
 	}
 }

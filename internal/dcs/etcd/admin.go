@@ -52,6 +52,17 @@ func (a *Admin) MemberList(ctx context.Context) ([]Member, error) {
 	return out, nil
 }
 
+// CanLead reports whether a member that has returned its status also serves a linearizable read. A learner does not, nor
+// does a member whose disk has stalled. While etcd tries to transfer its leadership to the latter, it rejects all writes.
+func (a *Admin) CanLead(ctx context.Context, member EndpointStatus) bool {
+	ctx, cancel := a.s.bound(ctx)
+	defer cancel()
+	_, err := do(ctx, member.from, func(ctx context.Context, e *endpoint) (*pb.RangeResponse, error) {
+		return e.kv.Range(ctx, &pb.RangeRequest{Key: []byte(a.s.prefix + dcs.KeyLeader), KeysOnly: true})
+	})
+	return err == nil
+}
+
 // MoveLeader transfers etcd's leadership to target. The request goes to the current leader, the only member that
 // accepts it. It succeeds immediately if target is already the leader.
 func (a *Admin) MoveLeader(ctx context.Context, target uint64) error {

@@ -161,7 +161,7 @@ func (c *Client) restartEach(
 	return results
 }
 
-func (r RestartRequest) body() map[string]any {
+func (r RestartRequest) body(m cluster.Member) map[string]any {
 	body := map[string]any{}
 	if r.BelowVersion != "" {
 		body["postgres_version"] = r.BelowVersion
@@ -177,7 +177,10 @@ func (r RestartRequest) body() map[string]any {
 		// The role may change before the scheduled time, so the agent has to check it again.
 		roles := map[string]string{
 			"primary": "primary", "master": "primary", "replica": "replica", "standby": "replica",
-			"standby-leader": "standby_leader", "standby_leader": "standby_leader",
+			"standby-leader": "standby_leader", "standby_leader": "standby_leader", "leader": "primary",
+		}
+		if m.Role == restapi.RoleStandbyLeader {
+			roles["leader"] = "standby_leader"
 		}
 		if role, ok := roles[r.Role]; ok {
 			body["role"] = role
@@ -195,7 +198,7 @@ func (c *Client) restartMember(ctx context.Context, m cluster.Member, req Restar
 	}
 	// A restart changes the facts that the conditions refer to, so they must be evaluated before the request.
 	notNeeded := !m.IsPgha() && req.At.IsZero() && c.restartConditionsFail(ctx, m, req)
-	body := req.body()
+	body := req.body(m)
 	if req.WithoutPoolers && m.IsPgha() { // Patroni rejects unknown fields
 		body["without_poolers"] = true
 	}

@@ -41,6 +41,7 @@ func TestRestart_SparesLeaderAfterFailure(t *testing.T) {
 func TestRestart_ScheduleKeepsRoleCondition(t *testing.T) {
 	for role, want := range map[string]string{
 		"primary":        restapi.RolePrimary,
+		"leader":         restapi.RolePrimary,
 		"master":         restapi.RolePrimary,
 		"standby-leader": restapi.RoleStandbyLeader,
 		"standby_leader": restapi.RoleStandbyLeader,

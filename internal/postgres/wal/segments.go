@@ -87,6 +87,9 @@ func (m *Segments) Torn(
 		if childEnd < min(ancestorEnd, e.Switch) {
 			return e.Timeline, ancestorEnd >= e.Switch, nil
 		}
+		if childEnd >= e.Switch {
+			break // the earlier ancestors end before this point, and a segment can have dozens of them
+		}
 	}
 	return 0, false, nil
 }

@@ -38,3 +38,18 @@ func TestSource_WithinSizeLimits(t *testing.T) {
 		}
 	}
 }
+
+func TestSource_HasOneAssignmentPerLine(t *testing.T) {
+	shipped := func(path string) bool {
+		return isCode(path) && (strings.HasPrefix(path, "internal/") || strings.HasPrefix(path, "cmd/"))
+	}
+	for _, path := range files(t, shipped) {
+		set, f := parse(t, path)
+		ast.Inspect(f, func(n ast.Node) bool {
+			if a, ok := n.(*ast.AssignStmt); ok && len(a.Rhs) > 2 {
+				t.Errorf("%s: write these %d assignments on separate lines", set.Position(a.Pos()), len(a.Rhs))
+			}
+			return true
+		})
+	}
+}
